@@ -52,7 +52,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .compile_fds(set)?;
     // Clients parse these responses as JSON, possibly from a newer controller, so they ignore
     // unknown fields. Requests and events reject them.
-    let answers = [
+    let responses = [
         ".cvlan.v1.AccessEnd",
         ".cvlan.v1.AccessPrefix",
         ".cvlan.v1.AccessRule",
@@ -89,7 +89,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     pbjson_build::Builder::new()
         .register_descriptors(&bytes)?
         .emit_fields()
-        .exclude(answers)
+        .exclude(responses)
         .build(&[".cvlan.v1"])?;
     let json = out.join("cvlan.v1.serde.rs");
     std::fs::write(&json, with_null(&std::fs::read_to_string(&json)?)?)?;
@@ -100,7 +100,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .emit_fields()
         .ignore_unknown_fields()
         .out_dir(out)
-        .build(&answers)?;
+        .build(&responses)?;
     Ok(())
 }
 

@@ -18,9 +18,9 @@ pub enum Permission {
     /// Read all tenants and the cluster's status.
     ClusterRead,
     /// Create, update and delete a tenant's users and API keys.
-    PeopleWrite,
+    UsersWrite,
     /// Read a tenant's users.
-    PeopleRead,
+    UsersRead,
     /// Read the audit log, history and exports.
     AuditRead,
     /// Create, update and delete CVLANs, nodes and tokens.
@@ -35,8 +35,8 @@ impl Permission {
     pub const ALL: [Self; 8] = [
         Self::ClusterWrite,
         Self::ClusterRead,
-        Self::PeopleWrite,
-        Self::PeopleRead,
+        Self::UsersWrite,
+        Self::UsersRead,
         Self::AuditRead,
         Self::NetworkWrite,
         Self::NetworkRead,
@@ -46,14 +46,14 @@ impl Permission {
 
 /// Returns true if a user or API key with this role and own tenant (nil = global) has the
 /// permission in the target tenant (nil = the cluster).
-pub fn allowed(role: Role, home: TenantId, permission: Permission, tenant: TenantId) -> bool {
+pub fn allowed(role: Role, own_tenant: TenantId, permission: Permission, tenant: TenantId) -> bool {
     use Permission as P;
-    let reach = home.is_nil() || home == tenant;
-    let may = match role {
-        Role::Superadmin => home.is_nil(),
+    let is_in_scope = own_tenant.is_nil() || own_tenant == tenant;
+    let role_allows = match role {
+        Role::Superadmin => own_tenant.is_nil(),
         Role::Tenantadmin => match permission {
-            P::PeopleWrite
-            | P::PeopleRead
+            P::UsersWrite
+            | P::UsersRead
             | P::AuditRead
             | P::NetworkWrite
             | P::NetworkRead
@@ -62,29 +62,27 @@ pub fn allowed(role: Role, home: TenantId, permission: Permission, tenant: Tenan
         },
         Role::Member => match permission {
             P::NetworkWrite | P::NetworkRead | P::PolicyWrite => true,
-            P::ClusterWrite | P::ClusterRead | P::PeopleWrite | P::PeopleRead | P::AuditRead => {
-                false
-            }
+            P::ClusterWrite | P::ClusterRead | P::UsersWrite | P::UsersRead | P::AuditRead => false,
         },
         Role::Readonly => match permission {
             P::NetworkRead => true,
             P::ClusterWrite
             | P::ClusterRead
-            | P::PeopleWrite
-            | P::PeopleRead
+            | P::UsersWrite
+            | P::UsersRead
             | P::AuditRead
             | P::NetworkWrite
             | P::PolicyWrite => false,
         },
         Role::Auditor => match permission {
-            P::PeopleRead | P::AuditRead | P::NetworkRead => true,
-            P::ClusterRead => home.is_nil(),
-            P::ClusterWrite | P::PeopleWrite | P::NetworkWrite | P::PolicyWrite => false,
+            P::UsersRead | P::AuditRead | P::NetworkRead => true,
+            P::ClusterRead => own_tenant.is_nil(),
+            P::ClusterWrite | P::UsersWrite | P::NetworkWrite | P::PolicyWrite => false,
         },
     };
     // Only a superadmin and a global auditor have access to more than one tenant.
     let global = matches!(role, Role::Superadmin | Role::Auditor);
-    may && reach && (global || !home.is_nil())
+    role_allows && is_in_scope && (global || !own_tenant.is_nil())
 }
 
 /// Checks that the actor has the permission in the target tenant (nil = the cluster). Machines and
@@ -95,24 +93,24 @@ pub fn permit(
     permission: Permission,
     tenant: TenantId,
 ) -> Result<(), Rejection> {
-    let (role, home) = match actor {
+    let (role, own_tenant) = match actor {
         Actor::System => return Ok(()),
         Actor::User(id, _) => {
-            let user = state.users.get(id).ok_or_else(user_gone)?;
+            let user = state.users.get(id).ok_or_else(user_deleted)?;
             (user.role, user.tenant)
         }
         Actor::ApiKey(id, _) => {
-            let key = state.api_keys.get(*id).ok_or_else(api_key_gone)?;
+            let key = state.api_keys.get(*id).ok_or_else(api_key_invalid)?;
             (key.role, key.tenant)
         }
         Actor::Node(..) | Actor::Token(_) | Actor::VRouter(..) => {
             return Err(forbidden(permission));
         }
     };
-    if allowed(role, home, permission, tenant) {
+    if allowed(role, own_tenant, permission, tenant) {
         return Ok(());
     }
-    if !tenant.is_nil() && !home.is_nil() && home != tenant {
+    if !tenant.is_nil() && !own_tenant.is_nil() && own_tenant != tenant {
         return Err(tenant_unknown());
     }
     Err(forbidden(permission))
@@ -138,14 +136,13 @@ pub fn permit_event(actor: &Actor, event: &str) -> Result<(), Rejection> {
     }
 }
 
-fn user_gone() -> Rejection {
+fn user_deleted() -> Rejection {
     Rejection::unproven("user_gone", "this user was deleted; log in as another user")
 }
 
 /// The rejection for a well-formed API key that this cluster does not know.
-pub fn api_key_gone() -> Rejection {
-    let detail =
-        "this API key was deleted or belongs to another cluster; create one with `cvlanctl \
+pub fn api_key_invalid() -> Rejection {
+    let detail = "this API key was deleted or belongs to another cluster; create one with `cvlanctl \
          api-key create`";
     Rejection::unproven("api_key_invalid", detail)
 }
@@ -162,8 +159,8 @@ fn forbidden(permission: Permission) -> Rejection {
     let who = match permission {
         Permission::ClusterWrite => "a superadmin",
         Permission::ClusterRead => "a superadmin or a global auditor",
-        Permission::PeopleWrite => "a superadmin or tenantadmin",
-        Permission::PeopleRead | Permission::AuditRead => "a superadmin, tenantadmin or auditor",
+        Permission::UsersWrite => "a superadmin or tenantadmin",
+        Permission::UsersRead | Permission::AuditRead => "a superadmin, tenantadmin or auditor",
         Permission::NetworkWrite | Permission::PolicyWrite => "a superadmin, tenantadmin or member",
         Permission::NetworkRead => "a user of this tenant",
     };
@@ -176,7 +173,7 @@ mod tests {
     use uuid::Uuid;
 
     #[test]
-    fn the_table() {
+    fn role_permission_matrix() {
         use Permission as P;
         let (own, other, nil) =
             (TenantId(Uuid::from_u128(1)), TenantId(Uuid::from_u128(2)), TenantId::default());
@@ -188,8 +185,8 @@ mod tests {
                 Role::Tenantadmin,
                 own,
                 &[
-                    P::PeopleWrite,
-                    P::PeopleRead,
+                    P::UsersWrite,
+                    P::UsersRead,
                     P::AuditRead,
                     P::NetworkWrite,
                     P::NetworkRead,
@@ -200,21 +197,21 @@ mod tests {
             ),
             (Role::Member, own, &[P::NetworkWrite, P::NetworkRead, P::PolicyWrite], &[], &[]),
             (Role::Readonly, own, &[P::NetworkRead], &[], &[]),
-            (Role::Auditor, own, &[P::PeopleRead, P::AuditRead, P::NetworkRead], &[], &[]),
+            (Role::Auditor, own, &[P::UsersRead, P::AuditRead, P::NetworkRead], &[], &[]),
             (
                 Role::Auditor,
                 nil,
-                &[P::ClusterRead, P::PeopleRead, P::AuditRead, P::NetworkRead],
-                &[P::ClusterRead, P::PeopleRead, P::AuditRead, P::NetworkRead],
-                &[P::ClusterRead, P::PeopleRead, P::AuditRead, P::NetworkRead],
+                &[P::ClusterRead, P::UsersRead, P::AuditRead, P::NetworkRead],
+                &[P::ClusterRead, P::UsersRead, P::AuditRead, P::NetworkRead],
+                &[P::ClusterRead, P::UsersRead, P::AuditRead, P::NetworkRead],
             ),
         ];
-        for (role, home, in_own, in_other, in_cluster) in table {
+        for (role, own_tenant, in_own, in_other, in_cluster) in table {
             for permission in P::ALL {
-                for (tenant, may) in [(own, in_own), (other, in_other), (nil, in_cluster)] {
+                for (tenant, role_allows) in [(own, in_own), (other, in_other), (nil, in_cluster)] {
                     assert_eq!(
-                        allowed(role, home, permission, tenant),
-                        may.contains(&permission),
+                        allowed(role, own_tenant, permission, tenant),
+                        role_allows.contains(&permission),
                         "{role:?} {permission:?} {tenant}"
                     );
                 }

@@ -10,10 +10,10 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// How long a released address is quarantined, in milliseconds of event time.
-pub const REST_MS: u64 = 10 * 60 * 1000;
+pub const QUARANTINE_MS: u64 = 10 * 60 * 1000;
 /// Maximum number of expired quarantine entries scanned per allocation. Bounded because a rejected
 /// request also pays for the scan.
-const RESTED_SEEN: usize = 64;
+const QUARANTINE_SCAN_MAX: usize = 64;
 /// Longest IPv6 prefix of a CVLAN: 256 addresses.
 pub const IPV6_PREFIX_MAX: u8 = 120;
 /// Shortest IPv6 prefix of a CVLAN.
@@ -30,7 +30,7 @@ pub struct Pool {
     /// address, so that allocating the lowest one, the common case, changes no key.
     free: OrdMap<u128, u128>,
     /// (end of quarantine, address).
-    resting: OrdSet<(u64, u128)>,
+    quarantined: OrdSet<(u64, u128)>,
 }
 
 impl Pool {
@@ -51,7 +51,7 @@ impl Pool {
 
     fn between(low: u128, high: u128) -> Self {
         let free = if low <= high { OrdMap::unit(high, low) } else { OrdMap::new() };
-        Self { free, resting: OrdSet::new() }
+        Self { free, quarantined: OrdSet::new() }
     }
 
     /// The address that would be allocated at `now_ms`: a low free one, or else the one quarantined
@@ -62,36 +62,39 @@ impl Pool {
 
     /// Like `next`, but removes the address. Only for tentative allocation, because expired
     /// quarantine entries are not returned to the free ranges.
-    pub fn draw(&mut self, now_ms: u64) -> Option<u128> {
-        let (address, rested) = self.pick(now_ms)?;
-        match rested {
-            Some(until) => drop(self.resting.remove(&(until, address))),
-            None => _ = self.take_free(address),
+    pub fn allocate_tentative(&mut self, now_ms: u64) -> Option<u128> {
+        let (address, expired) = self.pick(now_ms)?;
+        match expired {
+            Some(until) => drop(self.quarantined.remove(&(until, address))),
+            None => _ = self.allocate_free(address),
         }
         Some(address)
     }
 
     /// Returns the next address, with the end of its quarantine if it has one.
     fn pick(&self, now_ms: u64) -> Option<(u128, Option<u64>)> {
-        let rested =
-            self.resting.iter().take(RESTED_SEEN).take_while(|(until, _)| *until <= now_ms);
-        let rested = rested.map(|(until, address)| (*address, Some(*until)));
+        let expired = self
+            .quarantined
+            .iter()
+            .take(QUARANTINE_SCAN_MAX)
+            .take_while(|(until, _)| *until <= now_ms);
+        let expired = expired.map(|(until, address)| (*address, Some(*until)));
         let free = self.free.get_min().map(|(_, low)| (*low, None));
-        let oldest = || self.resting.get_min().map(|(until, address)| (*address, Some(*until)));
-        rested.chain(free).min().or_else(oldest)
+        let oldest = || self.quarantined.get_min().map(|(until, address)| (*address, Some(*until)));
+        expired.chain(free).min().or_else(oldest)
     }
 
     /// Allocates a specific free or quarantined address. Returns false if it is neither.
-    pub fn take(&mut self, address: u128, now_ms: u64) -> bool {
-        self.ripen(now_ms);
-        if self.take_free(address) {
+    pub fn allocate(&mut self, address: u128, now_ms: u64) -> bool {
+        self.expire_quarantine(now_ms);
+        if self.allocate_free(address) {
             return true;
         }
-        let resting = self.resting.iter().find(|(_, a)| *a == address).copied();
-        resting.is_some_and(|entry| self.resting.remove(&entry).is_some())
+        let quarantined = self.quarantined.iter().find(|(_, a)| *a == address).copied();
+        quarantined.is_some_and(|entry| self.quarantined.remove(&entry).is_some())
     }
 
-    fn take_free(&mut self, address: u128) -> bool {
+    fn allocate_free(&mut self, address: u128) -> bool {
         // Fast path: it is nearly always the lowest one.
         let lowest = self.free.get_min().filter(|(high, _)| *high >= address);
         let range = lowest
@@ -111,50 +114,52 @@ impl Pool {
         false
     }
 
-    /// Releases an address and quarantines it until `now_ms` + [`REST_MS`].
+    /// Releases an address and quarantines it until `now_ms` + [`QUARANTINE_MS`].
     pub fn release(&mut self, address: u128, now_ms: u64) {
-        self.ripen(now_ms);
-        self.resting.insert((now_ms + REST_MS, address));
+        self.expire_quarantine(now_ms);
+        self.quarantined.insert((now_ms + QUARANTINE_MS, address));
     }
 
     /// Returns true if any quarantine ends later than that of an address released at `now_ms`.
-    pub(crate) fn rests_too_long(&self, now_ms: u64) -> bool {
-        self.resting.get_max().is_some_and(|(until, _)| *until > now_ms.saturating_add(REST_MS))
+    pub(crate) fn has_overlong_quarantine(&self, now_ms: u64) -> bool {
+        self.quarantined
+            .get_max()
+            .is_some_and(|(until, _)| *until > now_ms.saturating_add(QUARANTINE_MS))
     }
 
     /// Shortens such quarantines as if the addresses were released at `now_ms`.
-    pub(crate) fn set_back(&mut self, now_ms: u64) {
-        while self.rests_too_long(now_ms)
-            && let Some((until, address)) = self.resting.get_max().copied()
+    pub(crate) fn clamp_quarantine(&mut self, now_ms: u64) {
+        while self.has_overlong_quarantine(now_ms)
+            && let Some((until, address)) = self.quarantined.get_max().copied()
         {
-            self.resting.remove(&(until, address));
-            self.resting.insert((now_ms.saturating_add(REST_MS), address));
+            self.quarantined.remove(&(until, address));
+            self.quarantined.insert((now_ms.saturating_add(QUARANTINE_MS), address));
         }
     }
 
     /// Quarantined addresses, for snapshots.
-    pub fn resting(&self) -> impl Iterator<Item = (u64, u128)> + '_ {
-        self.resting.iter().copied()
+    pub fn quarantined(&self) -> impl Iterator<Item = (u64, u128)> + '_ {
+        self.quarantined.iter().copied()
     }
 
     /// Restores a quarantined address when a snapshot is loaded.
-    pub fn rest(&mut self, until_ms: u64, address: u128) {
-        if self.take(address, 0) {
-            self.resting.insert((until_ms, address));
+    pub fn restore_quarantined(&mut self, until_ms: u64, address: u128) {
+        if self.allocate(address, 0) {
+            self.quarantined.insert((until_ms, address));
         }
     }
 
     /// Number of free addresses, including quarantined ones.
     pub fn available(&self) -> u128 {
         self.free.iter().map(|(high, low)| high - low + 1).sum::<u128>()
-            + self.resting.len() as u128
+            + self.quarantined.len() as u128
     }
 
-    fn ripen(&mut self, now_ms: u64) {
+    fn expire_quarantine(&mut self, now_ms: u64) {
         while let Some((until, address)) =
-            self.resting.get_min().copied().filter(|(until, _)| *until <= now_ms)
+            self.quarantined.get_min().copied().filter(|(until, _)| *until <= now_ms)
         {
-            self.resting.remove(&(until, address));
+            self.quarantined.remove(&(until, address));
             self.put_free(address);
         }
     }
@@ -182,7 +187,7 @@ pub fn gateway_ipv4(net: Ipv4Net) -> Ipv4Addr {
 }
 
 /// The address that a CVLAN reserves for its gateway's DNS server: the last usable one.
-pub fn names_ipv4(net: Ipv4Net) -> Ipv4Addr {
+pub fn dns_ipv4(net: Ipv4Net) -> Ipv4Addr {
     Ipv4Addr::from(u32::from(net.broadcast()).saturating_sub(1))
 }
 
@@ -235,10 +240,10 @@ pub fn ipv6_text(address: Ipv6Addr) -> String {
 
 /// Parses an IPv4 address like `FromStr`, with a fast path for the common form.
 pub fn ipv4_of(text: &str) -> Option<Ipv4Addr> {
-    ipv4_usual(text).or_else(|| text.parse().ok())
+    parse_ipv4_fast(text).or_else(|| text.parse().ok())
 }
 
-fn ipv4_usual(text: &str) -> Option<Ipv4Addr> {
+fn parse_ipv4_fast(text: &str) -> Option<Ipv4Addr> {
     let (mut octets, mut count, mut number, mut digits) = ([0; 4], 0, 0u16, 0);
     for byte in text.bytes().chain([b'.']) {
         match byte {
@@ -257,10 +262,10 @@ fn ipv4_usual(text: &str) -> Option<Ipv4Addr> {
 
 /// Parses an IPv6 address like `FromStr`, with a fast path for purely hexadecimal groups.
 pub fn ipv6_of(text: &str) -> Option<Ipv6Addr> {
-    ipv6_usual(text).or_else(|| text.parse().ok())
+    parse_ipv6_fast(text).or_else(|| text.parse().ok())
 }
 
-fn ipv6_usual(text: &str) -> Option<Ipv6Addr> {
+fn parse_ipv6_fast(text: &str) -> Option<Ipv6Addr> {
     let (mut groups, mut count, mut gap) = ([0; 8], 0, None);
     let (mut group, mut digits, mut before) = (0u16, 0, 0);
     for byte in text.bytes() {
@@ -321,8 +326,8 @@ pub fn network_parse(text: &str) -> Option<IpNet> {
     match length.parse::<IpAddr>() {
         Ok(netmask) => {
             let address: IpAddr = address.parse().ok()?;
-            let is_of_family = address.is_ipv4() == netmask.is_ipv4();
-            IpNet::with_netmask(address, netmask).ok().filter(|_| is_of_family)
+            let is_same_family = address.is_ipv4() == netmask.is_ipv4();
+            IpNet::with_netmask(address, netmask).ok().filter(|_| is_same_family)
         }
         Err(_) => text.trim().parse().ok(),
     }
@@ -426,8 +431,7 @@ pub fn prefix_parse(text: &str) -> Result<IpNet, Rejection> {
     }
     let mut never = NEVER_ROUTED.iter().filter_map(|text| text.parse::<IpNet>().ok());
     if let Some(never) = never.find(|never| overlap(never, &net)) {
-        let detail =
-            format!("{net} overlaps {never}, which is not routable");
+        let detail = format!("{net} overlaps {never}, which is not routable");
         return Err(Rejection::invalid("cidr_not_unicast", detail));
     }
     Ok(net)
@@ -494,34 +498,34 @@ mod tests {
     }
 
     #[test]
-    fn lowest_first_and_a_released_one_rests() {
+    fn allocates_lowest_first_and_quarantines_released() {
         let mut p = pool("10.0.0.0/24");
         for n in 2..=4 {
             assert_eq!(p.next(0), Some(host(n)));
-            assert!(p.take(host(n), 0));
-            assert!(!p.take(host(n), 0), "taken twice");
+            assert!(p.allocate(host(n), 0));
+            assert!(!p.allocate(host(n), 0), "taken twice");
         }
         p.release(host(2), 1000);
-        assert_eq!(p.next(1000 + REST_MS - 1), Some(host(5)));
-        assert_eq!(p.next(1000 + REST_MS), Some(host(2)));
+        assert_eq!(p.next(1000 + QUARANTINE_MS - 1), Some(host(5)));
+        assert_eq!(p.next(1000 + QUARANTINE_MS), Some(host(2)));
     }
 
     #[test]
-    fn an_exhausted_range_gives_the_longest_rested_then_nothing() {
+    fn exhausted_pool_reuses_oldest_quarantined_then_fails() {
         let mut p = pool("10.0.0.0/29");
         for n in 2..=5 {
-            assert!(p.take(host(n), 0));
+            assert!(p.allocate(host(n), 0));
         }
         assert_eq!(p.next(0), None);
         p.release(host(4), 10);
         p.release(host(3), 20);
         assert_eq!(p.next(30), Some(host(4)));
-        assert!(p.take(host(4), 30));
+        assert!(p.allocate(host(4), 30));
         assert_eq!(p.next(30), Some(host(3)));
     }
 
     #[test]
-    fn texts_are_as_the_library_writes_them() {
+    fn formatting_matches_std() {
         let mut rng = crate::generator::Rng(1);
         for _ in 0..20_000 {
             let ([a, b, c, d, zeros, ..], mut groups) = (rng.bytes::<8>(), [0u16; 8]);
@@ -535,13 +539,13 @@ mod tests {
             }
             let (v4, v6) = (Ipv4Addr::new(a, b, c >> (d & 7), d), Ipv6Addr::from(groups));
             assert_eq!((ipv4_text(v4), ipv6_text(v6)), (v4.to_string(), v6.to_string()));
-            let read = (ipv4_usual(&ipv4_text(v4)), ipv6_of(&ipv6_text(v6)));
+            let read = (parse_ipv4_fast(&ipv4_text(v4)), ipv6_of(&ipv6_text(v6)));
             assert_eq!(read, (Some(v4), Some(v6)));
         }
     }
 
     #[test]
-    fn texts_are_read_as_the_library_reads_them() {
+    fn parsing_matches_std() {
         let mut rng = crate::generator::Rng(2);
         let usual = [
             "", "1", "0", ":", "::", ".", "00", "25", "6", "10.0.0.7", "ffff", "FEED", "12345",
@@ -549,9 +553,9 @@ mod tests {
         ];
         let mut read = [0; 2];
         for _ in 0..200_000 {
-            let pieces = 1 + rng.below(9);
+            let parts = 1 + rng.below(9);
             let text: String =
-                (0..pieces).map(|_| usual[rng.below(usual.len() as u64) as usize]).collect();
+                (0..parts).map(|_| usual[rng.below(usual.len() as u64) as usize]).collect();
             assert_eq!(
                 (ipv4_of(&text), ipv6_of(&text)),
                 (text.parse().ok(), text.parse().ok()),
@@ -559,8 +563,8 @@ mod tests {
             );
             // Whatever the fast path accepts, std accepts too.
             for (quick, slow) in [
-                (ipv4_usual(&text).map(IpAddr::from), text.parse().ok().map(Ipv4Addr::into)),
-                (ipv6_usual(&text).map(IpAddr::from), text.parse().ok().map(Ipv6Addr::into)),
+                (parse_ipv4_fast(&text).map(IpAddr::from), text.parse().ok().map(Ipv4Addr::into)),
+                (parse_ipv6_fast(&text).map(IpAddr::from), text.parse().ok().map(Ipv6Addr::into)),
             ] {
                 if let Some(quick) = quick {
                     assert_eq!(Some(quick), slow, "{text:?}");
@@ -572,7 +576,7 @@ mod tests {
     }
 
     #[test]
-    fn special_addresses_are_as_the_library_writes_them() {
+    fn special_address_formatting_matches_std() {
         for text in [
             "::",
             "::1",
@@ -600,12 +604,12 @@ mod tests {
     }
 
     #[test]
-    fn a_nearly_full_slash_8_is_quick_and_right() {
+    fn nearly_full_slash_8_is_fast_and_correct() {
         let mut p = pool("10.0.0.0/8");
         let high = u128::from(u32::from(Ipv4Addr::new(10, 255, 255, 253)));
         p.free = OrdMap::unit(high, high);
         assert_eq!(p.next(0), Some(high));
-        assert!(p.take(high, 0));
+        assert!(p.allocate(high, 0));
         assert_eq!(p.next(0), None);
     }
 
@@ -615,7 +619,7 @@ mod tests {
         let fresh = p.clone();
         let mut taken = BTreeSet::new();
         while let Some(a) = p.next(0) {
-            assert!(p.take(a, 0) && taken.insert(a));
+            assert!(p.allocate(a, 0) && taken.insert(a));
         }
         for (i, a) in taken
             .iter()
@@ -625,7 +629,7 @@ mod tests {
         {
             p.release(*a, i as u64);
         }
-        p.ripen(u64::MAX);
+        p.expire_quarantine(u64::MAX);
         assert_eq!(p, fresh);
     }
 
@@ -678,7 +682,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_is_read_however_people_write_it() {
+    fn network_parsing_accepts_spaces_and_netmasks() {
         for (text, wanted) in [
             ("10.20.0.0/24", Some("10.20.0.0/24")),
             (" 10.20.0.0/24\n", Some("10.20.0.0/24")),
@@ -695,22 +699,25 @@ mod tests {
     }
 
     #[test]
-    fn what_is_drawn_is_what_would_be_given_and_nothing_has_to_ripen_for_it() {
+    fn tentative_allocation_matches_next_without_expiring_quarantine() {
         let mut p = pool("10.0.0.0/16");
-        let all: Vec<u128> = (0..1000).filter_map(|_| p.draw(0)).collect();
+        let all: Vec<u128> = (0..1000).filter_map(|_| p.allocate_tentative(0)).collect();
         assert_eq!((all.len(), all[0], all[999]), (1000, host(2), host(2) + 999));
         all.iter().for_each(|address| p.release(*address, 0));
-        let (rested, mut tried) = (p.resting.len(), p.clone());
+        let (expired, mut tried) = (p.quarantined.len(), p.clone());
         for n in 0..1000 {
-            let next = tried.next(REST_MS);
-            assert_eq!((tried.draw(REST_MS), next), (next, Some(host(2) + n)));
+            let next = tried.next(QUARANTINE_MS);
+            assert_eq!((tried.allocate_tentative(QUARANTINE_MS), next), (next, Some(host(2) + n)));
         }
-        assert_eq!((tried.resting.len(), p.resting.len()), (0, rested));
+        assert_eq!((tried.quarantined.len(), p.quarantined.len()), (0, expired));
         // With nothing free, the address quarantined longest is used.
         let mut p = pool("10.0.0.0/29");
-        while p.draw(0).is_some() {}
+        while p.allocate_tentative(0).is_some() {}
         p.release(host(4), 5);
         p.release(host(3), 7);
-        assert_eq!([p.draw(8), p.draw(8), p.draw(8)], [Some(host(4)), Some(host(3)), None]);
+        assert_eq!(
+            [p.allocate_tentative(8), p.allocate_tentative(8), p.allocate_tentative(8)],
+            [Some(host(4)), Some(host(3)), None]
+        );
     }
 }

@@ -22,9 +22,9 @@ pub struct ApiKey {
     /// Event time of the last recorded use; 0 = never used.
     pub used_ms: u64,
     /// The user who created it; nil = the cluster itself. The user may have been deleted.
-    pub maker: UserId,
+    pub creator: UserId,
     /// The creator's name at the time of creation.
-    pub maker_name: Arc<str>,
+    pub creator_name: Arc<str>,
     /// Event time.
     pub created_ms: u64,
     /// Last change. A use does not count as a change.
@@ -59,8 +59,11 @@ impl ApiKeys {
     /// One tenant's keys in name order; nil = the global keys.
     pub fn of(&self, tenant: TenantId) -> impl Iterator<Item = &Arc<ApiKey>> {
         let from: (TenantId, Arc<str>) = (tenant, Arc::from(""));
-        let theirs = self.by_name.range(from..).take_while(move |((home, _), _)| *home == tenant);
-        theirs.filter_map(move |(_, id)| self.by_id.get(id))
+        let entries = self
+            .by_name
+            .range(from..)
+            .take_while(move |((tenant_state, _), _)| *tenant_state == tenant);
+        entries.filter_map(move |(_, id)| self.by_id.get(id))
     }
 
     /// All keys in id order.

@@ -30,7 +30,7 @@ const RETIRED_MAX: usize = 4;
 const NAMED_MAX: usize = 5;
 /// A machine's certificate is valid for a year, and controllers renew it up to a week later. A
 /// machine that was offline for longer needs a new token.
-const AWAY_MAX_MS: u64 = (365 + 7) * 24 * 3_600_000;
+const OFFLINE_MAX_MS: u64 = (365 + 7) * 24 * 3_600_000;
 
 /// The CAs that succeeded the first one. `Default` means that the cluster still has its first CA.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -122,8 +122,9 @@ pub(crate) fn replace(state: &State, event: &v1::CaReplaced) -> Result<Kind, Rej
              retire it first with `cvlanctl cluster ca retire`",
         ));
     }
-    let signs = event.former.as_ref().is_some_and(|ca| ca.certificate == system.ca_certificate);
-    if !signs || event.ca.is_none() {
+    let is_current =
+        event.former.as_ref().is_some_and(|ca| ca.certificate == system.ca_certificate);
+    if !is_current || event.ca.is_none() {
         return Err(Rejection::conflict(
             "ca_changed",
             "the new certificate authority was not signed by the current one; try again",
@@ -183,7 +184,7 @@ impl State {
             }
         };
         let is_new = |id: Uuid| !ca.learned.contains(&id);
-        for member in self.members.values().filter(|m| m.is_in() && is_new(m.id.uuid())) {
+        for member in self.members.values().filter(|m| m.has_joined() && is_new(m.id.uuid())) {
             let (id, name) = (member.id.to_string(), member.name.to_string());
             let version = member.to_proto().version;
             add(&|| waiting("member", id.clone(), name.clone(), version.clone()));
@@ -195,15 +196,15 @@ impl State {
                 waiting("vrouter", vrouter.id.text(), name.clone(), joined.version.to_string())
             });
         }
-        for home in self.tenants.values() {
-            for node in home.nodes.values().filter(|node| is_new(node.id.0)) {
+        for tenant in self.tenants.values() {
+            for node in tenant.nodes.values().filter(|node| is_new(node.id.0)) {
                 let Some(enrolment) = &node.enrolment else { continue };
-                if is_lost_anyway(home, node, now_ms) {
+                if has_expired_certificate(tenant, node, now_ms) {
                     continue;
                 }
                 add(&|| CaWaiting {
-                    tenant: home.record.slug.to_string(),
-                    online: home.presence.get(&node.id).is_some_and(|last| last.online),
+                    tenant: tenant.record.slug.to_string(),
+                    online: tenant.presence.get(&node.id).is_some_and(|last| last.online),
                     ..waiting(
                         "node",
                         node.id.text(),
@@ -217,9 +218,10 @@ impl State {
     }
 
     /// Returns true once all certificates of the former CA have expired and nothing depends on it.
-    pub fn ca_has_ended(&self, now_ms: u64) -> bool {
+    pub fn former_ca_has_expired(&self, now_ms: u64) -> bool {
         let replaced = self.system.ca.former.as_ref().map(|former| former.replaced_ms);
-        replaced.is_some_and(|at| now_ms >= at + AWAY_MAX_MS) && self.ca_waiting(now_ms, 0).0 == 0
+        replaced.is_some_and(|at| now_ms >= at + OFFLINE_MAX_MS)
+            && self.ca_waiting(now_ms, 0).0 == 0
     }
 }
 
@@ -228,10 +230,10 @@ fn waiting(kind: &str, id: String, name: String, version: String) -> CaWaiting {
 }
 
 /// Returns true if the node's certificate has expired, so that it needs a new token anyway.
-fn is_lost_anyway(home: &TenantState, node: &Node, now_ms: u64) -> bool {
-    let last = home.presence.get(&node.id);
+fn has_expired_certificate(tenant: &TenantState, node: &Node, now_ms: u64) -> bool {
+    let last = tenant.presence.get(&node.id);
     let since_ms = last.map_or(node.created_ms, |last| last.since_ms);
-    !last.is_some_and(|last| last.online) && now_ms >= since_ms.saturating_add(AWAY_MAX_MS)
+    !last.is_some_and(|last| last.online) && now_ms >= since_ms.saturating_add(OFFLINE_MAX_MS)
 }
 
 pub(crate) fn apply_replaced(state: &mut State, event: &v1::CaReplaced, time_ms: u64) {
@@ -294,7 +296,7 @@ pub(crate) fn ca_of(row: Option<v1::SavedCa>) -> Result<CaState, Unreadable> {
 mod tests {
     use super::*;
     use crate::Command;
-    use crate::machine::Machine as _;
+    use crate::machine::StateMachine as _;
     use crate::rules::Rules;
     use crate::system::SystemCommand;
     use crate::testing::{World, given, machine, node, node_create, vrouter, vrouter_joined};
@@ -335,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn the_former_authority_goes_when_nobody_needs_it() {
+    fn former_ca_is_retired_once_nothing_needs_it() {
         let mut w = given();
         w.register(machine(1)).unwrap();
         w.register(machine(2)).unwrap();
@@ -401,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn an_authority_that_was_replaced_meanwhile_makes_no_other_one() {
+    fn replaced_ca_cannot_sign_a_successor() {
         let mut w = given();
         let (second, other) = (replacement(&w, 2), replacement(&w, 3));
         w.ok(second);
@@ -410,22 +412,22 @@ mod tests {
     }
 
     #[test]
-    fn it_ends_by_itself_with_its_last_certificate() {
+    fn former_ca_expires_with_its_last_certificate() {
         let mut w = given();
         w.register(machine(1)).unwrap();
         let second = replacement(&w, 2);
         w.ok(second);
         w.ok(learn(CaLearner::Member(MemberId::FOUNDER)));
         assert_eq!(names(&w), ["node web"]);
-        let ended = |w: &World| w.state.ca_has_ended(w.now_ms);
-        w.now_ms += AWAY_MAX_MS - 1;
+        let ended = |w: &World| w.state.former_ca_has_expired(w.now_ms);
+        w.now_ms += OFFLINE_MAX_MS - 1;
         assert_eq!((names(&w).len(), ended(&w)), (1, false));
         w.now_ms += 1;
         assert_eq!((names(&w).len(), ended(&w)), (0, true));
     }
 
     #[test]
-    fn a_pin_that_is_retired_is_something_new() {
+    fn retiring_a_pin_changes_the_checksum() {
         let pins = |trusted: &[&str], retired: &[&str]| {
             let owned = |all: &[&str]| all.iter().map(|&pin| pin.to_owned()).collect();
             Some(CaPins { trusted: owned(trusted), retired: owned(retired) })

@@ -14,7 +14,7 @@ pub const TOMBSTONES_MIN: usize = 1024;
 
 /// The resource that a row refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Thing {
+pub enum ChangedResource {
     /// The CVLAN's own record.
     Network,
     /// A node of the CVLAN.
@@ -22,34 +22,34 @@ pub enum Thing {
 }
 
 /// A resource and its last change.
-pub type Row = (Seq, Thing);
+pub type Row = (Seq, ChangedResource);
 
 /// Sorts at or before every row.
-pub const FIRST_ROW: Row = (Seq(0), Thing::Network);
+pub const FIRST_ROW: Row = (Seq(0), ChangedResource::Network);
 
 /// `last change → resource`, plus the tombstones of deleted nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct ChangeIndex {
     live: OrdSet<Row>,
-    gone: OrdSet<(Seq, NodeId)>,
+    deleted: OrdSet<(Seq, NodeId)>,
     floor: Seq,
 }
 
 impl ChangeIndex {
     /// Records that a resource changed at `now`. `before` is its previous change, unless it is new.
-    pub fn change(&mut self, before: Option<Seq>, now: Seq, thing: Thing) {
+    pub fn change(&mut self, before: Option<Seq>, now: Seq, resource: ChangedResource) {
         if let Some(before) = before {
-            self.live.remove(&(before, thing));
+            self.live.remove(&(before, resource));
         }
-        self.live.insert((now, thing));
+        self.live.insert((now, resource));
     }
 
     /// Records that the node, last changed at `before`, was deleted at `now`.
     pub fn remove(&mut self, before: Seq, now: Seq, node: NodeId) {
-        self.live.remove(&(before, Thing::Node(node)));
-        self.gone.insert((now, node));
-        while self.gone.len() > TOMBSTONES_MIN.max(2 * self.live.len()) {
-            if let Some((seq, _)) = self.gone.remove_min() {
+        self.live.remove(&(before, ChangedResource::Node(node)));
+        self.deleted.insert((now, node));
+        while self.deleted.len() > TOMBSTONES_MIN.max(2 * self.live.len()) {
+            if let Some((seq, _)) = self.deleted.remove_min() {
                 self.floor = seq;
             }
         }
@@ -61,8 +61,8 @@ impl ChangeIndex {
     }
 
     /// Resources that changed after `seq`, oldest change first.
-    pub fn changed_after(&self, seq: Seq) -> impl Iterator<Item = Thing> + '_ {
-        self.rows_from((after(seq), Thing::Network)).map(|(_, thing)| thing)
+    pub fn changed_after(&self, seq: Seq) -> impl Iterator<Item = ChangedResource> + '_ {
+        self.rows_from((after(seq), ChangedResource::Network)).map(|(_, resource)| resource)
     }
 
     /// Live rows from this row on, oldest first.
@@ -72,35 +72,35 @@ impl ChangeIndex {
 
     /// The live nodes.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> + '_ {
-        self.live.iter().filter_map(|(_, thing)| match thing {
-            Thing::Network => None,
-            Thing::Node(id) => Some(*id),
+        self.live.iter().filter_map(|(_, resource)| match resource {
+            ChangedResource::Network => None,
+            ChangedResource::Node(id) => Some(*id),
         })
     }
 
     /// A value that changes exactly when a node is added or removed.
-    pub fn members(&self) -> (usize, Seq) {
-        (self.live.len(), self.gone.get_max().map(|(seq, _)| *seq).unwrap_or_default())
+    pub fn membership_version(&self) -> (usize, Seq) {
+        (self.live.len(), self.deleted.get_max().map(|(seq, _)| *seq).unwrap_or_default())
     }
 
     /// Nodes deleted after `seq`, oldest first.
-    pub fn gone_after(&self, seq: Seq) -> impl Iterator<Item = NodeId> + '_ {
-        self.gone.range((after(seq), NodeId::default())..).map(|(_, node)| *node)
+    pub fn deleted_after(&self, seq: Seq) -> impl Iterator<Item = NodeId> + '_ {
+        self.deleted.range((after(seq), NodeId::default())..).map(|(_, node)| *node)
     }
 
     /// Returns true if anything changed after `seq`.
     pub fn any_after(&self, seq: Seq) -> bool {
-        self.changed_after(seq).next().is_some() || self.gone_after(seq).next().is_some()
+        self.changed_after(seq).next().is_some() || self.deleted_after(seq).next().is_some()
     }
 
     pub(crate) fn tombstones(&self) -> impl Iterator<Item = (Seq, NodeId)> + '_ {
-        self.gone.iter().copied()
+        self.deleted.iter().copied()
     }
 
     /// Restores the floor and the tombstones from a snapshot.
-    pub(crate) fn restore(&mut self, floor: Seq, gone: impl IntoIterator<Item = (Seq, NodeId)>) {
+    pub(crate) fn restore(&mut self, floor: Seq, deleted: impl IntoIterator<Item = (Seq, NodeId)>) {
         self.floor = floor;
-        self.gone = gone.into_iter().collect();
+        self.deleted = deleted.into_iter().collect();
     }
 }
 
@@ -120,19 +120,19 @@ mod tests {
     #[test]
     fn a_newer_change_replaces_the_row() {
         let mut s = ChangeIndex::default();
-        s.change(None, Seq(1), Thing::Node(node(1)));
-        s.change(None, Seq(2), Thing::Node(node(2)));
-        s.change(Some(Seq(1)), Seq(3), Thing::Node(node(1)));
+        s.change(None, Seq(1), ChangedResource::Node(node(1)));
+        s.change(None, Seq(2), ChangedResource::Node(node(2)));
+        s.change(Some(Seq(1)), Seq(3), ChangedResource::Node(node(1)));
         assert_eq!(
             s.changed_after(Seq(0)).collect::<Vec<_>>(),
-            [Thing::Node(node(2)), Thing::Node(node(1))]
+            [ChangedResource::Node(node(2)), ChangedResource::Node(node(1))]
         );
-        assert_eq!(s.changed_after(Seq(2)).collect::<Vec<_>>(), [Thing::Node(node(1))]);
-        let members = s.members();
+        assert_eq!(s.changed_after(Seq(2)).collect::<Vec<_>>(), [ChangedResource::Node(node(1))]);
+        let membership_version = s.membership_version();
         s.remove(Seq(3), Seq(4), node(1));
-        assert_eq!((members, s.members()), ((2, Seq(0)), (1, Seq(4))));
+        assert_eq!((membership_version, s.membership_version()), ((2, Seq(0)), (1, Seq(4))));
         assert_eq!(
-            (s.changed_after(Seq(2)).count(), s.gone_after(Seq(3)).collect::<Vec<_>>()),
+            (s.changed_after(Seq(2)).count(), s.deleted_after(Seq(3)).collect::<Vec<_>>()),
             (0, vec![node(1)])
         );
         assert!(!s.any_after(Seq(4)));
@@ -142,10 +142,10 @@ mod tests {
     fn tombstones_are_bounded_and_the_floor_moves() {
         let mut s = ChangeIndex::default();
         for i in 0..3000u64 {
-            s.change(None, Seq(2 * i + 1), Thing::Node(node(i.into())));
+            s.change(None, Seq(2 * i + 1), ChangedResource::Node(node(i.into())));
             s.remove(Seq(2 * i + 1), Seq(2 * i + 2), node(i.into()));
         }
-        assert_eq!(s.gone_after(Seq(0)).count(), TOMBSTONES_MIN);
+        assert_eq!(s.deleted_after(Seq(0)).count(), TOMBSTONES_MIN);
         assert_eq!(s.floor(), Seq(2 * (3000 - TOMBSTONES_MIN as u64)));
     }
 }

@@ -33,11 +33,11 @@ pub enum SecretOf {
 impl State {
     /// The sealed secrets of all tenants.
     pub fn tenant_secrets(&self) -> impl Iterator<Item = (SecretOf, TenantId, Uuid, &Sealed)> {
-        self.tenants.iter().flat_map(|(tenant, home)| {
-            let keys = home.record.signing_keys.iter();
+        self.tenants.iter().flat_map(|(tenant, tenant_state)| {
+            let keys = tenant_state.record.signing_keys.iter();
             let seeds = keys.filter_map(|key| Some((key.id.0, key.seed.as_ref()?)));
             let seeds = seeds.map(|(id, seed)| (SecretOf::SigningKey, *tenant, id, seed));
-            let sites = home.sites.values();
+            let sites = tenant_state.sites.values();
             seeds.chain(sites.map(|site| (SecretOf::Site, *tenant, site.id.0, &site.secret)))
         })
     }
@@ -69,13 +69,13 @@ pub(crate) fn replace(state: &State, event: &v1::ClusterKeyReplaced) -> Result<K
         count += 1;
         given.contains(&(&*tenant.text(), &*id.to_string()))
     });
-    let is_whole = event.former_key_id == system.challenge_key.key_id
+    let is_complete = event.former_key_id == system.challenge_key.key_id
         && new(event.challenge_key.as_ref())
         && new(event.jwt_key.as_ref().and_then(|key| key.secret.as_ref()))
         && event.ca_key.is_none() == system.ca.fingerprint.is_empty()
         && has_all
         && count == event.secrets.len();
-    match is_whole {
+    match is_complete {
         true => Ok(Kind::ClusterKeyReplaced(Box::new(event.clone()))),
         false => Err(changed()),
     }
@@ -89,13 +89,14 @@ pub(crate) fn apply_replaced(state: &mut State, event: &v1::ClusterKeyReplaced) 
         system.ca.key = key.clone();
     }
     for TenantSecret { tenant_id, id, secret } in &event.secrets {
-        let (Some(home), Ok(id)) = (state.tenant_mut(TenantId::of(tenant_id)), Uuid::parse_str(id))
+        let (Some(tenant), Ok(id)) =
+            (state.tenant_mut(TenantId::of(tenant_id)), Uuid::parse_str(id))
         else {
             continue;
         };
-        if let Some(key) = home.record.signing_keys.iter_mut().find(|key| key.id.0 == id) {
+        if let Some(key) = tenant.record.signing_keys.iter_mut().find(|key| key.id.0 == id) {
             key.seed = secret.clone();
-        } else if let Some(site) = home.sites.get_mut(&crate::id::SiteId(id)) {
+        } else if let Some(site) = tenant.sites.get_mut(&crate::id::SiteId(id)) {
             Arc::make_mut(site).secret = secret.clone().unwrap_or_default();
         }
     }
@@ -133,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_is_sealed_anew_or_nothing() {
+    fn resealing_is_all_or_nothing() {
         let mut w = given();
         assert!(w.state.tenant_secrets().count() > 0, "the tenants of the tests have secrets");
         let good = replacement(&w, "k2");

@@ -4,7 +4,7 @@
 //! The list only advises the administrator; no decision in the log depends on it.
 
 use crate::event::timestamp;
-use crate::gateway::played;
+use crate::gateway::hosted_gateways;
 use crate::id::{CvlanId, GroupId, Key, NodeId, TokenId, VRouterId};
 use crate::policy::names::Names;
 use crate::policy::selector::{Pairs, Term};
@@ -29,18 +29,18 @@ pub struct Consequences<'s> {
     omitted: u32,
 }
 
-fn item(home: Option<&TenantState>, kind: &str, id: String, name: &str) -> Consequence {
-    let tenant = home.map(|home| home.record.slug.to_string()).unwrap_or_default();
+fn item(tenant: Option<&TenantState>, kind: &str, id: String, name: &str) -> Consequence {
+    let tenant = tenant.map(|tenant| tenant.record.slug.to_string()).unwrap_or_default();
     Consequence { kind: kind.into(), id, name: name.into(), tenant, ..Consequence::default() }
 }
 
-fn cvlan_name(home: &TenantState, id: CvlanId) -> String {
-    home.cvlans.get(&id).map(|cvlan| cvlan.record.name.to_string()).unwrap_or_default()
+fn cvlan_name(tenant: &TenantState, id: CvlanId) -> String {
+    tenant.cvlans.get(&id).map(|cvlan| cvlan.record.name.to_string()).unwrap_or_default()
 }
 
-fn node_item(home: &TenantState, node: &Node) -> Consequence {
-    let cvlan = cvlan_name(home, node.cvlan);
-    Consequence { cvlan, ..item(Some(home), "node", node.id.text(), &node.name) }
+fn node_item(tenant: &TenantState, node: &Node) -> Consequence {
+    let cvlan = cvlan_name(tenant, node.cvlan);
+    Consequence { cvlan, ..item(Some(tenant), "node", node.id.text(), &node.name) }
 }
 
 /// Sets the resource's path below the API root, and `remedy` as the action that revokes it.
@@ -60,9 +60,9 @@ impl<'s> Consequences<'s> {
 
     /// Adds an item, or counts it as omitted.
     pub fn add(&mut self, effect: &str, item: Consequence) {
-        let alike = self.items.entry((effect.to_owned(), item.kind.clone())).or_default();
-        if alike.len() < CONSEQUENCES_MAX {
-            alike.push(Consequence { effect: effect.to_owned(), ..item });
+        let same_kind = self.items.entry((effect.to_owned(), item.kind.clone())).or_default();
+        if same_kind.len() < CONSEQUENCES_MAX {
+            same_kind.push(Consequence { effect: effect.to_owned(), ..item });
         } else {
             self.omitted = self.omitted.saturating_add(1);
         }
@@ -70,9 +70,9 @@ impl<'s> Consequences<'s> {
 
     /// The list, sorted by effect, kind and name.
     pub fn finish(self) -> ConsequenceList {
-        let sorted = |mut alike: Vec<Consequence>| {
-            alike.sort_by(|a, b| a.name.cmp(&b.name));
-            alike
+        let sorted = |mut same_kind: Vec<Consequence>| {
+            same_kind.sort_by(|a, b| a.name.cmp(&b.name));
+            same_kind
         };
         let items = self.items.into_values().flat_map(sorted).collect();
         ConsequenceList { items, omitted: self.omitted, ..ConsequenceList::default() }
@@ -81,30 +81,30 @@ impl<'s> Consequences<'s> {
     /// Describes a resource that grants access. Returns `None` if it is deleted, expired or disabled.
     pub fn access(&self, key: Key) -> Option<Consequence> {
         let state = self.state;
-        let home = state.tenants.get(&key.tenant()).map(|home| &**home);
+        let tenant = state.tenants.get(&key.tenant()).map(|tenant| &**tenant);
         match key {
             Key::User(_, id) => {
                 let user = state.users.get(&id)?;
-                let found = item(home, "user", id.text(), &user.name);
+                let found = item(tenant, "user", id.text(), &user.name);
                 let role = user.role.as_str().into();
                 Some(revocable(Consequence { role, ..found }, "delete", "users"))
             }
             Key::ApiKey(_, id) => {
                 let key = state.api_keys.get(id).filter(|key| !key.has_expired(self.now_ms))?;
-                let found = item(home, "api_key", id.text(), &key.name);
+                let found = item(tenant, "api_key", id.text(), &key.name);
                 let (role, expires_at) =
                     (key.role.as_str().into(), Some(timestamp(key.expires_ms)));
                 Some(revocable(Consequence { role, expires_at, ..found }, "delete", "api-keys"))
             }
-            Key::Token(_, id) => self.active_token(home?, id),
+            Key::Token(_, id) => self.active_token(tenant?, id),
             Key::Node(_, id) => {
-                let node = home?.nodes.get(&id).filter(|node| node.status == Status::Active)?;
-                Some(revocable(node_item(home?, node), "disable", "nodes"))
+                let node = tenant?.nodes.get(&id).filter(|node| node.status == Status::Active)?;
+                Some(revocable(node_item(tenant?, node), "disable", "nodes"))
             }
             Key::Site(_, id) => {
-                let site = home?.sites.get(&id)?;
-                let cvlan = cvlan_name(home?, site.cvlan);
-                Some(Consequence { cvlan, ..item(home, "site", id.text(), &site.name) })
+                let site = tenant?.sites.get(&id)?;
+                let cvlan = cvlan_name(tenant?, site.cvlan);
+                Some(Consequence { cvlan, ..item(tenant, "site", id.text(), &site.name) })
             }
             Key::Vrouter(id) => {
                 let vrouter = state.vrouters.get(&id)?;
@@ -113,7 +113,7 @@ impl<'s> Consequences<'s> {
             }
             Key::Member(id) => {
                 let member = state.members.get(&id)?;
-                let unused = member.admission.as_ref().filter(|_| !member.is_in());
+                let unused = member.admission.as_ref().filter(|_| !member.has_joined());
                 let found = item(None, "member", id.to_string(), &member.name);
                 self.joining(found, unused, "cluster/members")
             }
@@ -134,85 +134,85 @@ impl<'s> Consequences<'s> {
         (admission.expires_ms > self.now_ms).then(|| revocable(found, "delete", collection))
     }
 
-    fn active_token(&self, home: &TenantState, id: TokenId) -> Option<Consequence> {
+    fn active_token(&self, tenant: &TenantState, id: TokenId) -> Option<Consequence> {
         let token =
-            home.tokens.get(&id).filter(|token| home.is_token_active(token, self.now_ms))?;
+            tenant.tokens.get(&id).filter(|token| tenant.is_token_active(token, self.now_ms))?;
         let found = Consequence {
-            cvlan: cvlan_name(home, token.cvlan),
+            cvlan: cvlan_name(tenant, token.cvlan),
             uses_left: token.max_uses.saturating_sub(token.uses),
             expires_at: Some(timestamp(token.expires_ms)),
-            ..item(Some(home), "token", id.text(), &id.text())
+            ..item(Some(tenant), "token", id.text(), &id.text())
         };
         Some(revocable(found, "delete", "tokens"))
     }
 
     /// The deletion of nodes. The node of a gateway is skipped: only [`Self::delete_gateway`]
     /// removes it.
-    pub fn delete_nodes(&mut self, home: &TenantState, ids: &BTreeSet<NodeId>) {
-        let nodes = ids.iter().filter_map(|id| home.nodes.get(id));
+    pub fn delete_nodes(&mut self, tenant: &TenantState, ids: &BTreeSet<NodeId>) {
+        let nodes = ids.iter().filter_map(|id| tenant.nodes.get(id));
         let ids = nodes.filter(|node| node.reached != Reached::AsGateway).map(|n| n.id).collect();
-        self.enrolment_tokens(home, &ids);
-        self.remove_nodes(home, &ids, None);
+        self.enrolment_tokens(tenant, &ids);
+        self.remove_nodes(tenant, &ids, None);
     }
 
     /// Disabling nodes keeps all references to them, but stops their forwarding.
-    pub fn disable_nodes(&mut self, home: &TenantState, ids: &BTreeSet<NodeId>) {
-        self.enrolment_tokens(home, ids);
-        self.routes(home, ids, "suspended");
-        self.devices(home, ids);
+    pub fn disable_nodes(&mut self, tenant: &TenantState, ids: &BTreeSet<NodeId>) {
+        self.enrolment_tokens(tenant, ids);
+        self.routes(tenant, ids, "suspended");
+        self.devices(tenant, ids);
     }
 
     /// The deletion of a CVLAN together with all its nodes, which are not listed.
-    pub fn delete_cvlan(&mut self, home: &TenantState, cvlan: &Cvlan) {
-        let ids = home.nodes.values().filter(|node| node.cvlan == cvlan.id).map(|node| node.id);
-        self.remove_nodes(home, &ids.collect(), Some(cvlan));
-        if home.gateways.contains_key(&cvlan.id) {
-            self.gateway(home, cvlan.id);
+    pub fn delete_cvlan(&mut self, tenant: &TenantState, cvlan: &Cvlan) {
+        let ids = tenant.nodes.values().filter(|node| node.cvlan == cvlan.id).map(|node| node.id);
+        self.remove_nodes(tenant, &ids.collect(), Some(cvlan));
+        if tenant.gateways.contains_key(&cvlan.id) {
+            self.gateway(tenant, cvlan.id);
         }
-        for token in home.tokens.values().filter(|token| token.cvlan == cvlan.id) {
-            if let Some(found) = self.active_token(home, token.id) {
+        for token in tenant.tokens.values().filter(|token| token.cvlan == cvlan.id) {
+            if let Some(found) = self.active_token(tenant, token.id) {
                 self.add("unusable", found);
             }
         }
     }
 
     /// The deletion of a gateway, and of its node.
-    pub fn delete_gateway(&mut self, home: &TenantState, gateway: &Gateway) {
-        self.remove_nodes(home, &gateway.node.into_iter().collect(), None);
+    pub fn delete_gateway(&mut self, tenant: &TenantState, gateway: &Gateway) {
+        self.remove_nodes(tenant, &gateway.node.into_iter().collect(), None);
     }
 
     /// The removal of a vrouter deletes each gateway that no other vrouter can host.
     pub fn delete_vrouter(&mut self, id: VRouterId) {
-        for (home, gateway) in played(self.state, id) {
+        for (tenant, gateway) in hosted_gateways(self.state, id) {
             let mut others = gateway.vrouters.iter().filter(|other| **other != id);
-            if !others.any(|other| gateway.is_playable_by(*other)) {
-                self.gateway(home, gateway.cvlan);
-                self.delete_gateway(home, gateway);
+            if !others.any(|other| gateway.can_be_hosted_by(*other)) {
+                self.gateway(tenant, gateway.cvlan);
+                self.delete_gateway(tenant, gateway);
             }
         }
     }
 
-    pub fn delete_route(&mut self, home: &TenantState, route: &Route) {
-        if route.prefix.prefix_len() > 0 || route.waits {
+    pub fn delete_route(&mut self, tenant: &TenantState, route: &Route) {
+        if route.prefix.prefix_len() > 0 || route.awaits_approval {
             return;
         }
-        for device in home.nodes.values().filter(|node| node.details.exit() == Some(route.via)) {
-            self.add("loses_exit", node_item(home, device));
+        for device in tenant.nodes.values().filter(|node| node.details.exit() == Some(route.via)) {
+            self.add("loses_exit", node_item(tenant, device));
         }
     }
 
     /// The deletion of a group, which rules and tests prevent.
-    pub fn delete_group(&mut self, home: &TenantState, id: GroupId) {
-        self.rules(home, |term| (*term == Term::Group(id)).then_some("blocks"));
+    pub fn delete_group(&mut self, tenant: &TenantState, id: GroupId) {
+        self.rules(tenant, |term| (*term == Term::Group(id)).then_some("blocks"));
     }
 
     /// The references to a deleted user. Resources that the user created are in the audit log.
     pub fn delete_user(&mut self, user: &User) {
         let state = self.state;
-        let Some(home) = state.tenants.get(&user.tenant) else { return };
+        let Some(tenant) = state.tenants.get(&user.tenant) else { return };
         let member = |group: &Group| group.users.contains(&user.id).then(|| user.name.to_string());
-        let groups = self.groups(home, member);
-        self.rules(home, |term| match term {
+        let groups = self.groups(tenant, member);
+        self.rules(tenant, |term| match term {
             Term::User(id) if *id == user.id => Some("unmatched"),
             Term::Group(id) if groups.contains(id) => Some("loses_member"),
             _ => None,
@@ -220,45 +220,51 @@ impl<'s> Consequences<'s> {
     }
 
     /// The deletion of a tenant. The list is empty while CVLANs or users prevent it.
-    pub fn delete_tenant(&mut self, home: &TenantState) {
-        let (state, tenant) = (self.state, home.record.id);
-        if !home.cvlans.is_empty() || state.users.values().any(|user| user.tenant == tenant) {
+    pub fn delete_tenant(&mut self, tenant_state: &TenantState) {
+        let (state, tenant) = (self.state, tenant_state.record.id);
+        if !tenant_state.cvlans.is_empty() || state.users.values().any(|user| user.tenant == tenant)
+        {
             return;
         }
         for key in state.api_keys.of(tenant) {
-            self.add("deleted", item(Some(home), "api_key", key.id.text(), &key.name));
+            self.add("deleted", item(Some(tenant_state), "api_key", key.id.text(), &key.name));
         }
-        for group in home.groups.values() {
-            self.add("deleted", item(Some(home), "group", group.id.text(), &group.name));
+        for group in tenant_state.groups.values() {
+            self.add("deleted", item(Some(tenant_state), "group", group.id.text(), &group.name));
         }
-        for rule in home.policy.iter().flat_map(|policy| policy.rules.values()) {
-            self.add("deleted", item(Some(home), "rule", String::new(), &rule.name));
+        for rule in tenant_state.policy.iter().flat_map(|policy| policy.rules.values()) {
+            self.add("deleted", item(Some(tenant_state), "rule", String::new(), &rule.name));
         }
     }
 
-    fn gateway(&mut self, home: &TenantState, id: CvlanId) {
-        let cvlan = cvlan_name(home, id);
-        let found = item(Some(home), "gateway", id.text(), &cvlan);
+    fn gateway(&mut self, tenant: &TenantState, id: CvlanId) {
+        let cvlan = cvlan_name(tenant, id);
+        let found = item(Some(tenant), "gateway", id.text(), &cvlan);
         self.add("deleted", Consequence { cvlan, ..found });
     }
 
     /// `cvlan` is deleted with the nodes.
-    fn remove_nodes(&mut self, home: &TenantState, ids: &BTreeSet<NodeId>, cvlan: Option<&Cvlan>) {
-        self.routes(home, ids, "deleted");
-        self.devices(home, ids);
+    fn remove_nodes(
+        &mut self,
+        tenant: &TenantState,
+        ids: &BTreeSet<NodeId>,
+        cvlan: Option<&Cvlan>,
+    ) {
+        self.routes(tenant, ids, "deleted");
+        self.devices(tenant, ids);
         let member = |group: &Group| {
             let id = group.nodes.iter().find(|id| ids.contains(id))?;
-            home.nodes.get(id).map(|node| node.name.to_string())
+            tenant.nodes.get(id).map(|node| node.name.to_string())
         };
-        let groups = self.groups(home, member);
+        let groups = self.groups(tenant, member);
         // A replacement gets a different address, so a rule for the old address misses it too.
-        let nodes = ids.iter().filter_map(|id| home.nodes.get(id));
+        let nodes = ids.iter().filter_map(|id| tenant.nodes.get(id));
         let hosts = nodes.flat_map(|node| [Some(IpAddr::V4(node.ipv4)), node.ipv6.map(IpAddr::V6)]);
         let hosts: BTreeSet<IpNet> = hosts.flatten().map(IpNet::from).collect();
         let ranges = cvlan.iter().flat_map(|c| [Some(IpNet::V4(c.ipv4)), c.ipv6.map(IpNet::V6)]);
         let ranges: Vec<IpNet> = ranges.flatten().collect();
         let is_freed = |net: &IpNet| hosts.contains(net) || ranges.iter().any(|r| r.contains(net));
-        self.rules(home, |term| match term {
+        self.rules(tenant, |term| match term {
             Term::Node(id) if ids.contains(id) => Some("unmatched"),
             Term::Cvlan(id) if cvlan.is_some_and(|cvlan| cvlan.id == *id) => Some("unmatched"),
             Term::Network(net) if is_freed(net) => Some("unmatched"),
@@ -267,37 +273,37 @@ impl<'s> Consequences<'s> {
         });
     }
 
-    fn enrolment_tokens(&mut self, home: &TenantState, ids: &BTreeSet<NodeId>) {
+    fn enrolment_tokens(&mut self, tenant: &TenantState, ids: &BTreeSet<NodeId>) {
         let mut seen = BTreeSet::new();
-        for node in ids.iter().filter_map(|id| home.nodes.get(id)) {
+        for node in ids.iter().filter_map(|id| tenant.nodes.get(id)) {
             let token = node.enrolment.as_ref().map(|enrolment| enrolment.token);
             let token = token.filter(|token| seen.insert(*token));
-            if let Some(found) = token.and_then(|token| self.active_token(home, token)) {
+            if let Some(found) = token.and_then(|token| self.active_token(tenant, token)) {
                 self.add("enrols_again", Consequence { cause: node.name.to_string(), ..found });
             }
         }
     }
 
     /// The routes through the nodes. The route of a site is listed as that site.
-    fn routes(&mut self, home: &TenantState, ids: &BTreeSet<NodeId>, effect: &str) {
-        for (route, _) in ids.iter().flat_map(|id| home.routes_via(*id)) {
-            let found = match home.sites.values().find(|site| site.route == route.id) {
-                Some(site) => item(Some(home), "site", site.id.text(), &site.name),
-                None => item(Some(home), "route", route.id.text(), &route.prefix.to_string()),
+    fn routes(&mut self, tenant: &TenantState, ids: &BTreeSet<NodeId>, effect: &str) {
+        for (route, _) in ids.iter().flat_map(|id| tenant.routes_via(*id)) {
+            let found = match tenant.sites.values().find(|site| site.route == route.id) {
+                Some(site) => item(Some(tenant), "site", site.id.text(), &site.name),
+                None => item(Some(tenant), "route", route.id.text(), &route.prefix.to_string()),
             };
-            self.add(effect, Consequence { cvlan: cvlan_name(home, route.cvlan), ..found });
+            self.add(effect, Consequence { cvlan: cvlan_name(tenant, route.cvlan), ..found });
         }
     }
 
     /// The remaining devices whose gateway or exit node is among the nodes.
-    fn devices(&mut self, home: &TenantState, ids: &BTreeSet<NodeId>) {
+    fn devices(&mut self, tenant: &TenantState, ids: &BTreeSet<NodeId>) {
         let is_lost = |node: Option<NodeId>| node.is_some_and(|id| ids.contains(&id));
-        for device in home.nodes.values().filter(|node| !ids.contains(&node.id)) {
-            let gateway = || home.gateways.get(&device.cvlan).and_then(|gateway| gateway.node);
+        for device in tenant.nodes.values().filter(|node| !ids.contains(&node.id)) {
+            let gateway = || tenant.gateways.get(&device.cvlan).and_then(|gateway| gateway.node);
             if device.reached == Reached::ThroughGateway && is_lost(gateway()) {
-                self.add("loses_gateway", node_item(home, device));
+                self.add("loses_gateway", node_item(tenant, device));
             } else if is_lost(device.details.exit()) {
-                self.add("loses_exit", node_item(home, device));
+                self.add("loses_exit", node_item(tenant, device));
             }
         }
     }
@@ -305,13 +311,13 @@ impl<'s> Consequences<'s> {
     /// Adds and returns the groups for which `member` returns a departing group member.
     fn groups(
         &mut self,
-        home: &TenantState,
+        tenant: &TenantState,
         member: impl Fn(&Group) -> Option<String>,
     ) -> BTreeSet<GroupId> {
         let mut ids = BTreeSet::new();
-        for group in home.groups.values() {
+        for group in tenant.groups.values() {
             let Some(cause) = member(group) else { continue };
-            let found = item(Some(home), "group", group.id.text(), &group.name);
+            let found = item(Some(tenant), "group", group.id.text(), &group.name);
             self.add("loses_member", Consequence { cause, ..found });
             ids.insert(group.id);
         }
@@ -319,22 +325,25 @@ impl<'s> Consequences<'s> {
     }
 
     /// Adds the rules and tests that have a term for which `effect` returns an effect.
-    fn rules(&mut self, home: &TenantState, effect: impl Fn(&Term) -> Option<&'static str>) {
-        let Some(policy) = home.policy.as_deref() else { return };
-        let names = Names { state: self.state, home, policy, shows_users: true };
+    fn rules(&mut self, tenant: &TenantState, effect: impl Fn(&Term) -> Option<&'static str>) {
+        let Some(policy) = tenant.policy.as_deref() else { return };
+        let names = Names { state: self.state, tenant, policy, shows_users: true };
         let mut seen = BTreeSet::new();
         let mut check = |kind: &'static str, name: String, action: &str, pairs: &Pairs| {
             for term in pairs.terms() {
                 let Some(effect) = effect(term) else { continue };
                 if seen.insert((effect, kind, name.clone())) {
-                    let found = item(Some(home), kind, String::new(), &name);
+                    let found = item(Some(tenant), kind, String::new(), &name);
                     let (cause, action) = (names.text(term), action.to_owned());
                     self.add(effect, Consequence { cause, action, ..found });
                 }
             }
         };
         // A rollback of an unconfirmed change restores the earlier rules.
-        for policy in [policy].into_iter().chain(policy.trial.as_ref().map(|trial| &trial.before)) {
+        for policy in [policy]
+            .into_iter()
+            .chain(policy.pending.as_ref().map(|unconfirmed| &unconfirmed.before))
+        {
             for rule in policy.rules.values() {
                 check("rule", rule.name.to_string(), rule.effect.as_str(), &rule.pairs);
             }
@@ -348,7 +357,7 @@ impl<'s> Consequences<'s> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::policy::rule::Trial;
+    use crate::policy::rule::PendingChange;
     use crate::policy::testing::{DBA, policy, world};
     use crate::testing::{World, cvlan, machine, node, tenant, token};
     use std::sync::Arc;
@@ -373,9 +382,9 @@ mod tests {
             "excepted deny all from any except node:ci to tag:db",
         ]);
         let before = policy(&["earlier deny all from any to node:ci"]);
-        rules.trial = Some(Arc::new(Trial { until_ms: u64::MAX, before }));
+        rules.pending = Some(Arc::new(PendingChange { until_ms: u64::MAX, before }));
         w.state.tenant_mut(tenant(1)).unwrap().policy = Some(Arc::new(rules));
-        let of_node = |n| lines(&w, |c, home| c.delete_nodes(home, &[node(n)].into()));
+        let of_node = |n| lines(&w, |c, tenant| c.delete_nodes(tenant, &[node(n)].into()));
         let by_address = format!("unmatched rule by-address {address}/32");
         assert_eq!(of_node(4), [by_address.as_str(), "unmatched rule by-name node:db"]);
         assert_eq!(
@@ -387,13 +396,13 @@ mod tests {
             ["loses_member group dba ann-1", "loses_member rule by-group group:dba"]
         );
         assert!(of_node(5).is_empty());
-        assert!(lines(&w, |c, home| c.disable_nodes(home, &[node(4)].into())).is_empty());
+        assert!(lines(&w, |c, tenant| c.disable_nodes(tenant, &[node(4)].into())).is_empty());
         assert_eq!(
-            lines(&w, |c, home| c.delete_group(home, DBA)),
+            lines(&w, |c, tenant| c.delete_group(tenant, DBA)),
             ["blocks rule by-group group:dba"]
         );
         let of_cvlan =
-            |n| lines(&w, |c, home| c.delete_cvlan(home, &home.cvlans[&cvlan(n)].record));
+            |n| lines(&w, |c, tenant| c.delete_cvlan(tenant, &tenant.cvlans[&cvlan(n)].record));
         assert_eq!(of_cvlan(11), ["unmatched rule by-cvlan cvlan:lab"]);
         for line in ["unmatched rule by-range 10.0.0.0/25", &format!("unusable token {}", token(1))]
         {
@@ -402,11 +411,11 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_named_while_the_machine_can_enrol_with_it_again() {
+    fn token_is_listed_while_the_machine_can_re_enrol_with_it() {
         let mut w = world();
         let named = |w: &World| {
-            let deleted = lines(w, |c, home| c.delete_nodes(home, &[node(20)].into()));
-            assert_eq!(lines(w, |c, home| c.disable_nodes(home, &[node(20)].into())), deleted);
+            let deleted = lines(w, |c, tenant| c.delete_nodes(tenant, &[node(20)].into()));
+            assert_eq!(lines(w, |c, tenant| c.disable_nodes(tenant, &[node(20)].into())), deleted);
             deleted
         };
         assert_eq!(w.register(machine(20)), Ok(1));

@@ -7,7 +7,7 @@
 use crate::gateway::no_gateway;
 use crate::id::{CvlanId, NodeId};
 use crate::public_key::is_weak_x25519;
-use crate::reach::Reach;
+use crate::reach::AddressScope;
 use crate::rejection::Rejection;
 use crate::state::{Node, Reached, State, Status, TenantState};
 use cvlan_proto::v1;
@@ -106,7 +106,8 @@ impl IssuedConfig {
 
 /// A WireGuard peer has a single endpoint: the first public one, else the first.
 pub fn preferred_endpoint(mut all: impl Iterator<Item = SocketAddr> + Clone) -> Option<SocketAddr> {
-    let is_public = |endpoint: &SocketAddr| Reach::of(endpoint.ip()) == Reach::Internet;
+    let is_public =
+        |endpoint: &SocketAddr| AddressScope::of(endpoint.ip()) == AddressScope::Internet;
     all.clone().find(is_public).or_else(|| all.next())
 }
 
@@ -155,13 +156,14 @@ impl<'s> Configs<'s> {
         let Some(IssuedConfig { config, .. }) = node.details.config() else {
             return Some(ConfigState::Unknown);
         };
-        let wanted = self.wanted(node, config.no_dns, config.ipv4_only);
-        let changes = wanted.map_or(vec![Change::Gateway], |wanted| differences(config, &wanted));
+        let desired = self.desired(node, config.no_dns, config.ipv4_only);
+        let changes =
+            desired.map_or(vec![Change::Gateway], |desired| differences(config, &desired));
         Some(if changes.is_empty() { ConfigState::Current } else { ConfigState::Outdated(changes) })
     }
 
     /// The content of a file that is issued now. Fails if the device's gateway has no key.
-    pub fn wanted(
+    pub fn desired(
         &mut self,
         device: &Node,
         no_dns: bool,
@@ -253,24 +255,24 @@ fn split_networks(config: &v1::DeviceConfig) -> (Vec<&String>, Vec<&String>) {
     config.networks.iter().partition(|network| is_default_route(network))
 }
 
-fn differences(issued: &v1::DeviceConfig, wanted: &v1::DeviceConfig) -> Vec<Change> {
+fn differences(issued: &v1::DeviceConfig, desired: &v1::DeviceConfig) -> Vec<Change> {
     let is_direct = issued.gateway_key.is_empty();
-    if is_direct != wanted.gateway_key.is_empty() {
+    if is_direct != desired.gateway_key.is_empty() {
         return vec![Change::Gateway];
     }
-    let (before, now) = (split_networks(issued), split_networks(wanted));
-    let has_other_exit = before.0 != now.0 || issued.exit_id != wanted.exit_id;
+    let (before, now) = (split_networks(issued), split_networks(desired));
+    let has_other_exit = before.0 != now.0 || issued.exit_id != desired.exit_id;
     // Behind a gateway, the default routes replace all others.
     let has_other_subnets = before.1 != now.1 && (is_direct || !has_other_exit);
     let has_other_interface =
-        issued.addresses != wanted.addresses || issued.listen_port != wanted.listen_port;
+        issued.addresses != desired.addresses || issued.listen_port != desired.listen_port;
     let parts = [
-        (Change::GatewayKey, issued.gateway_key != wanted.gateway_key),
-        (Change::GatewayEndpoint, issued.gateway_endpoint != wanted.gateway_endpoint),
-        (Change::Routes, has_other_subnets || issued.routers_digest != wanted.routers_digest),
+        (Change::GatewayKey, issued.gateway_key != desired.gateway_key),
+        (Change::GatewayEndpoint, issued.gateway_endpoint != desired.gateway_endpoint),
+        (Change::Routes, has_other_subnets || issued.routers_digest != desired.routers_digest),
         (Change::Exit, has_other_exit),
-        (Change::Dns, issued.dns != wanted.dns),
-        (Change::Peers, issued.peers_digest != wanted.peers_digest),
+        (Change::Dns, issued.dns != desired.dns),
+        (Change::Peers, issued.peers_digest != desired.peers_digest),
         (Change::Interface, has_other_interface),
     ];
     parts.into_iter().filter_map(|(change, differs)| differs.then_some(change)).collect()
@@ -281,7 +283,7 @@ mod tests {
     use super::*;
     use crate::gateway::GatewayCommand;
     use crate::id::RouteId;
-    use crate::machine::Machine as _;
+    use crate::machine::StateMachine as _;
     use crate::network_map::node_view;
     use crate::node::{IssueConfig, NodeCommand};
     use crate::route::RouteCommand;
@@ -308,8 +310,12 @@ mod tests {
     }
 
     fn issue(w: &World, n: u128, wg_key: Option<WgKey>) -> Command {
-        let home = &w.state.tenants[&tenant(1)];
-        let config = Configs::new(&w.state, home).wanted(&home.nodes[&node(n)], n == 52, n == 52);
+        let tenant_state = &w.state.tenants[&tenant(1)];
+        let config = Configs::new(&w.state, tenant_state).desired(
+            &tenant_state.nodes[&node(n)],
+            n == 52,
+            n == 52,
+        );
         let issue = IssueConfig { tenant: tenant(1), id: node(n), config: config.unwrap(), wg_key };
         Command::Node(NodeCommand::IssueConfig(Box::new(issue)))
     }
@@ -326,10 +332,14 @@ mod tests {
         w.ok(Command::Node(NodeCommand::Change { tenant: tenant(1), id: node(n), request }));
     }
 
-    fn about(w: &mut World, endpoint: &str, answers_names: bool) {
+    fn about(w: &mut World, endpoint: &str, responses_names: bool) {
         let (endpoint, version) = (endpoint.to_owned(), "1".to_owned());
-        let request =
-            v1::VRouterAboutRequest { endpoint, version, answers_names, ..Default::default() };
+        let request = v1::VRouterAboutRequest {
+            endpoint,
+            version,
+            answers_names: responses_names,
+            ..Default::default()
+        };
         w.ok(Command::Vrouter(VRouterCommand::About { id: vrouter(1), request }));
     }
 
@@ -361,20 +371,20 @@ mod tests {
     }
 
     fn states(state: &State) -> [String; 3] {
-        let home = &state.tenants[&tenant(1)];
-        let mut configs = Configs::new(state, home);
-        DEVICES.map(|n| match configs.state_of(&home.nodes[&node(n)]).unwrap() {
+        let tenant = &state.tenants[&tenant(1)];
+        let mut configs = Configs::new(state, tenant);
+        DEVICES.map(|n| match configs.state_of(&tenant.nodes[&node(n)]).unwrap() {
             found @ ConfigState::Outdated(_) => found.change_codes().join(" "),
             found => found.code().to_owned(),
         })
     }
 
     #[track_caller]
-    fn check(change: impl Fn(&mut World), wanted: [&str; 3]) {
+    fn check(change: impl Fn(&mut World), expected: [&str; 3]) {
         let mut w = world();
         change(&mut w);
-        assert_eq!(states(&w.state), wanted);
-        assert_eq!(states(&Rules::load(&crate::tests::saved(&w.state)).unwrap()), wanted);
+        assert_eq!(states(&w.state), expected);
+        assert_eq!(states(&Rules::load(&crate::tests::saved(&w.state)).unwrap()), expected);
     }
 
     #[test]

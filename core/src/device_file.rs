@@ -4,7 +4,7 @@
 //! `cvlanctl` can render the file for a controller that cannot.
 
 use crate::device_config::{Configs, INTERNET, preferred_endpoint};
-use crate::name::text_shown;
+use crate::name::sanitize_text;
 use crate::rejection::Rejection;
 use crate::state::{Node, State, Status, TenantState};
 use cvlan_proto::v1;
@@ -40,7 +40,7 @@ pub struct FileSource {
 impl FileSource {
     /// Fails if the device's gateway is missing or has no key.
     pub fn of(state: &State, tenant: &TenantState, device: &Node) -> Result<Self, Rejection> {
-        let config = Configs::new(state, tenant).wanted(device, false, false)?;
+        let config = Configs::new(state, tenant).desired(device, false, false)?;
         let cvlan = tenant.cvlans.get(&device.cvlan).ok_or_else(crate::cvlan::cvlan_unknown)?;
         let gateway = tenant.gateways.get(&device.cvlan).filter(|_| !config.gateway_key.is_empty());
         let peers = match gateway {
@@ -71,7 +71,8 @@ impl FileSource {
             Peers::Gateway(_) => "This file remains valid when machines are added.",
             Peers::Direct { .. } => "Regenerate this file after adding machines.",
         };
-        let title = text_shown(&format!("{} in {} of {tenant}. {remark}", device.name, cvlan.name));
+        let title =
+            sanitize_text(&format!("{} in {} of {tenant}. {remark}", device.name, cvlan.name));
         let mut file = Writer { options, text: "\n".to_owned(), peer_count: 0 };
         // With the prefix length of the CVLAN, its whole range is routed into the tunnel.
         let addresses = [(&device.ipv4, &cvlan.ipv4_cidr), (&device.ipv6, &cvlan.ipv6_cidr)];
@@ -145,7 +146,7 @@ struct Writer {
 impl Writer {
     /// Control characters are replaced, so that no value can add a line such as `PostUp`.
     fn line(&mut self, line: &str) {
-        self.text.push_str(&text_shown(line));
+        self.text.push_str(&sanitize_text(line));
         self.text.push('\n');
     }
 

@@ -8,7 +8,7 @@
 use crate::event::tenant_of;
 use crate::gateway::Gateway;
 use crate::id::{CvlanId, NodeId, TenantId, VRouterId};
-use crate::state::{DeviceHeard, Node, Reached, State, TenantState};
+use crate::state::{DeviceLastSeen, Node, Reached, State, TenantState};
 use cvlan_proto::v1::{self, event::Body, presence_event::Kind};
 use std::collections::BTreeMap;
 
@@ -23,26 +23,26 @@ pub struct DevicePresence {
     /// The device is connected to its gateway.
     pub online: bool,
     /// When the gateway last saw the device, according to the log.
-    pub heard_ms: Option<u64>,
+    pub last_seen_ms: Option<u64>,
 }
 
 impl State {
-    pub fn device_presence(&self, home: &TenantState, device: &Node) -> DevicePresence {
-        let last = home.devices.get(&device.id);
-        let mut heard_ms = last.map(|last| last.heard_ms);
+    pub fn device_presence(&self, tenant: &TenantState, device: &Node) -> DevicePresence {
+        let last = tenant.devices.get(&device.id);
+        let mut last_seen_ms = last.map(|last| last.last_seen_ms);
         let through = device.reached == Reached::ThroughGateway;
-        let Some(gateway) = home.gateways.get(&device.cvlan).filter(|_| through) else {
-            return DevicePresence { heard_ms, ..DevicePresence::default() };
+        let Some(gateway) = tenant.gateways.get(&device.cvlan).filter(|_| through) else {
+            return DevicePresence { last_seen_ms, ..DevicePresence::default() };
         };
         let is_online =
-            last.is_some_and(|last| last.online && last.heard_ms >= keyed_ms(home, gateway));
-        let connection = gateway.node.and_then(|node| home.presence.get(&node));
+            last.is_some_and(|last| last.online && last.last_seen_ms >= keyed_ms(tenant, gateway));
+        let connection = gateway.node.and_then(|node| tenant.presence.get(&node));
         if let Some(lost) = connection.filter(|gateway| is_online && !gateway.online) {
-            heard_ms = heard_ms.max(Some(lost.since_ms));
+            last_seen_ms = last_seen_ms.max(Some(lost.since_ms));
         }
-        let forwards = gateway.node.is_some_and(|node| home.fault_of(node).is_none());
+        let forwards = gateway.node.is_some_and(|node| tenant.fault_of(node).is_none());
         let is_known = forwards && self.reports_devices(gateway);
-        DevicePresence { is_known, online: is_known && is_online, heard_ms }
+        DevicePresence { is_known, online: is_known && is_online, last_seen_ms }
     }
 
     /// The gateways whose device presence becomes known with this event.
@@ -52,8 +52,8 @@ impl State {
         else {
             return Vec::new();
         };
-        let home = self.tenants.get(&tenant_of(event)).filter(|_| e.devices.is_empty());
-        let gateways = home.into_iter().flat_map(|home| home.gateways.values());
+        let tenant = self.tenants.get(&tenant_of(event)).filter(|_| e.devices.is_empty());
+        let gateways = tenant.into_iter().flat_map(|tenant| tenant.gateways.values());
         let vrouter = VRouterId::of(&e.vrouter_id);
         gateways.filter(|it| it.active() == Some(vrouter)).filter_map(|it| it.node).collect()
     }
@@ -66,39 +66,44 @@ impl State {
 }
 
 /// When the gateway got its key. Earlier reports came from a previous gateway, whose sessions are gone.
-fn keyed_ms(home: &TenantState, gateway: &Gateway) -> u64 {
-    gateway.node.and_then(|node| home.nodes.get(&node)).map_or(0, |node| node.created_ms)
+fn keyed_ms(tenant: &TenantState, gateway: &Gateway) -> u64 {
+    gateway.node.and_then(|node| tenant.nodes.get(&node)).map_or(0, |node| node.created_ms)
 }
 
 /// Extracts the changes from a vrouter's report; `None` if there are none, or if it is not the
 /// gateway's active vrouter.
-pub(crate) fn devices_heard(
+pub(crate) fn device_changes(
     state: &State,
-    home: &TenantState,
+    tenant: &TenantState,
     now_ms: u64,
     (cvlan, vrouter): (CvlanId, VRouterId),
-    said: &[v1::DeviceNews],
+    report: &[v1::DeviceNews],
 ) -> Option<v1::PresenceDevicesHeard> {
-    let gateway = home.gateways.get(&cvlan).filter(|it| it.active() == Some(vrouter))?;
-    let said: BTreeMap<NodeId, &v1::DeviceNews> =
-        said.iter().take(DEVICES_MAX).map(|news| (NodeId::of(&news.node_id), news)).collect();
-    let keyed_ms = keyed_ms(home, gateway);
-    let changed = said.into_iter().filter_map(|(id, news)| {
-        let device = home.nodes.get(&id)?;
+    let gateway = tenant.gateways.get(&cvlan).filter(|it| it.active() == Some(vrouter))?;
+    let report: BTreeMap<NodeId, &v1::DeviceNews> =
+        report.iter().take(DEVICES_MAX).map(|news| (NodeId::of(&news.node_id), news)).collect();
+    let keyed_ms = keyed_ms(tenant, gateway);
+    let changed = report.into_iter().filter_map(|(id, news)| {
+        let device = tenant.nodes.get(&id)?;
         if device.cvlan != cvlan || device.reached != Reached::ThroughGateway {
             return None;
         }
-        let last = home.devices.get(&id);
-        let was_online = last.is_some_and(|last| last.online && last.heard_ms >= keyed_ms);
+        let last = tenant.devices.get(&id);
+        let was_online = last.is_some_and(|last| last.online && last.last_seen_ms >= keyed_ms);
         let silent_ms = u64::from(news.silent_s) * 1_000;
-        let heard_ms = now_ms.saturating_sub(silent_ms).max(last.map_or(0, |last| last.heard_ms));
+        let last_seen_ms =
+            now_ms.saturating_sub(silent_ms).max(last.map_or(0, |last| last.last_seen_ms));
         let (node_id, online) = (id.text(), news.online);
-        let heard_ms = if online { heard_ms.max(keyed_ms) } else { heard_ms };
-        (was_online != online).then_some(v1::DeviceHeard { node_id, online, heard_ms })
+        let last_seen_ms = if online { last_seen_ms.max(keyed_ms) } else { last_seen_ms };
+        (was_online != online).then_some(v1::DeviceHeard {
+            node_id,
+            online,
+            heard_ms: last_seen_ms,
+        })
     });
     let devices: Vec<_> = changed.collect();
-    let is_news = !devices.is_empty() || !state.reports_devices(gateway);
-    is_news.then(|| v1::PresenceDevicesHeard { vrouter_id: vrouter.text(), devices })
+    let has_changes = !devices.is_empty() || !state.reports_devices(gateway);
+    has_changes.then(|| v1::PresenceDevicesHeard { vrouter_id: vrouter.text(), devices })
 }
 
 pub(crate) fn apply(state: &mut State, tenant: TenantId, e: &v1::PresenceDevicesHeard) {
@@ -107,10 +112,10 @@ pub(crate) fn apply(state: &mut State, tenant: TenantId, e: &v1::PresenceDevices
     if let Some(joined) = vrouter.and_then(|vrouter| vrouter.joined.as_mut()) {
         joined.reports_devices = true;
     }
-    let Some(home) = state.tenant_mut(tenant) else { return };
+    let Some(tenant) = state.tenant_mut(tenant) else { return };
     for device in &e.devices {
-        let heard = DeviceHeard { online: device.online, heard_ms: device.heard_ms };
-        home.devices.insert(NodeId::of(&device.node_id), heard);
+        let seen = DeviceLastSeen { online: device.online, last_seen_ms: device.heard_ms };
+        tenant.devices.insert(NodeId::of(&device.node_id), seen);
     }
 }
 
@@ -119,7 +124,7 @@ mod tests {
     use super::*;
     use crate::gateway::GatewayCommand;
     use crate::id::MemberId;
-    use crate::machine::Machine as _;
+    use crate::machine::StateMachine as _;
     use crate::node::{NewNode, NodeCommand};
     use crate::presence::{PresenceCommand, Transition};
     use crate::testing::{World, cvlan, given, node, tenant, vrouter, vrouter_joined};
@@ -142,9 +147,9 @@ mod tests {
             wg_public_key: "hSDwCYkwp1R0i33ctD73Wg2/Og0mOBr066SpjqqbTmo=".into(),
             ..v1::NodeCreateRequest::default()
         };
-        let home = w.state.tenants[&tenant].clone();
-        let level = crate::event::HEALTH_LEVEL;
-        let add = NodeCommand::add(&home, level, vec![NewNode { id: node(7), request }]);
+        let tenant = w.state.tenants[&tenant].clone();
+        let level = crate::event::LEVEL_7;
+        let add = NodeCommand::add(&tenant, level, vec![NewNode { id: node(7), request }]);
         w.ok(Command::Node(add.unwrap()));
         w
     }
@@ -157,40 +162,46 @@ mod tests {
     }
 
     /// Returns the number of resulting events.
-    fn says(w: &mut World, by: u128, news: &[(u128, bool, u32)]) -> usize {
+    fn report_devices(w: &mut World, by: u128, news: &[(u128, bool, u32)]) -> usize {
         let news = news.iter().map(|(n, online, silent_s)| v1::DeviceNews {
             node_id: node(*n).text(),
             online: *online,
             silent_s: *silent_s,
         });
-        let said = v1::DevicesHeardRequest { devices: news.collect() };
+        let report = v1::DevicesHeardRequest { devices: news.collect() };
         let (tenant, cvlan, vrouter) = (tenant(1), cvlan(1), vrouter(by));
-        let command = PresenceCommand::Devices { tenant, cvlan, vrouter, said };
+        let command = PresenceCommand::Devices { tenant, cvlan, vrouter, said: report };
         let actor = Actor::VRouter(vrouter, "edge".into());
         w.when(actor, Command::Presence(command)).unwrap().len()
     }
 
     fn phone(w: &World) -> (bool, bool, Option<u64>) {
-        let home = &w.state.tenants[&tenant(1)];
-        let seen = w.state.device_presence(home, &home.nodes[&node(7)]);
-        (seen.is_known, seen.online, seen.heard_ms)
+        let tenant = &w.state.tenants[&tenant(1)];
+        let seen = w.state.device_presence(tenant, &tenant.nodes[&node(7)]);
+        (seen.is_known, seen.online, seen.last_seen_ms)
     }
 
     #[test]
-    fn a_phone_is_connected_while_its_gateway_hears_it() {
+    fn phone_is_online_while_its_gateway_sees_it() {
         let mut w = with_phone();
         assert_eq!(phone(&w), (false, false, None), "an old gateway says nothing");
-        assert_eq!((says(&mut w, 2, &[(7, true, 0)]), says(&mut w, 1, &[])), (0, 1));
+        assert_eq!(
+            (report_devices(&mut w, 2, &[(7, true, 0)]), report_devices(&mut w, 1, &[])),
+            (0, 1)
+        );
         assert_eq!(phone(&w), (true, false, None), "it never came");
         let came = w.now_ms;
         // A machine and an unknown node are not devices.
         let news = [(7, true, 0), (900, true, 0), (8, true, 0)];
-        assert_eq!((says(&mut w, 1, &news), says(&mut w, 1, &news)), (1, 0));
+        assert_eq!((report_devices(&mut w, 1, &news), report_devices(&mut w, 1, &news)), (1, 0));
         assert_eq!(phone(&w), (true, true, Some(came)));
         w.now_ms += 900_000;
         let last = w.now_ms - 300_000;
         assert_eq!(
-            (says(&mut w, 1, &[(7, false, 300)]), says(&mut w, 1, &[(7, false, 400)])),
+            (
+                report_devices(&mut w, 1, &[(7, false, 300)]),
+                report_devices(&mut w, 1, &[(7, false, 400)])
+            ),
             (1, 0)
         );
         assert_eq!(phone(&w), (true, false, Some(last)));
@@ -204,19 +215,19 @@ mod tests {
     #[test]
     fn a_new_gateway_does_not_inherit_the_sessions_of_a_lost_one() {
         let mut w = with_phone();
-        says(&mut w, 1, &[(7, true, 0)]);
-        let heard = w.now_ms;
+        report_devices(&mut w, 1, &[(7, true, 0)]);
+        let seen = w.now_ms;
         w.now_ms += 60_000;
         let (tenant, cvlan, vrouter) = (tenant(1), cvlan(1), vrouter(1));
         w.ok(Command::Gateway(GatewayCommand::Unset { tenant, cvlan }));
-        assert_eq!(phone(&w), (false, false, Some(heard)));
+        assert_eq!(phone(&w), (false, false, Some(seen)));
         let request = v1::GatewaySetRequest { vrouters: vec!["edge1".into()] };
         w.ok(Command::Gateway(GatewayCommand::Set { tenant, cvlan, request }));
         let key = GatewayCommand::Key { tenant, cvlan, vrouter, node: node(900), wg_key: [98; 32] };
         w.ok(Command::Gateway(key));
         gateway_is(&mut w, true);
-        assert_eq!(phone(&w), (true, false, Some(heard)));
-        assert_eq!(says(&mut w, 1, &[(7, true, 1)]), 1, "the phone has its new file");
+        assert_eq!(phone(&w), (true, false, Some(seen)));
+        assert_eq!(report_devices(&mut w, 1, &[(7, true, 1)]), 1, "the phone has its new file");
         assert!(phone(&w).1);
         let fault = v1::Fault { code: "port_taken".into(), ..v1::Fault::default() };
         let nodes = vec![v1::NodeFaults {
@@ -230,9 +241,9 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_known_while_no_gateway_reports() {
+    fn presence_is_unknown_while_no_gateway_reports() {
         let mut w = with_phone();
-        says(&mut w, 1, &[(7, true, 0)]);
+        report_devices(&mut w, 1, &[(7, true, 0)]);
         w.now_ms += 60_000;
         let lost = w.now_ms;
         gateway_is(&mut w, false);

@@ -22,7 +22,7 @@ pub const DETAILS_LEVEL: u32 = 5;
 pub const GATEWAYS_LEVEL: u32 = 6;
 /// Feature level that added fault reports, inbound routes, exit nodes for devices, log time repair,
 /// API keys, access rules and CA rotation.
-pub const HEALTH_LEVEL: u32 = 7;
+pub const LEVEL_7: u32 = 7;
 /// Level of the events and fields that version 0.2 adds after its third release.
 pub const LEVEL_8: u32 = 8;
 
@@ -51,8 +51,10 @@ pub(crate) fn check_revision(meta: &Meta, revision: Seq) -> Result<(), Rejection
     match meta.if_revision {
         Some(seen) if seen != revision.0 => Err(Rejection::stale(
             "revision_mismatch",
-            format!("the resource has changed: its revision is {revision}, but you saw {seen}; read \
-                 it again"),
+            format!(
+                "the resource has changed: its revision is {revision}, but you saw {seen}; read \
+                 it again"
+            ),
         )),
         Some(_) | None => Ok(()),
     }

@@ -5,7 +5,7 @@
 //! The list of nouns gives each noun's level. This file covers later additions.
 
 use crate::event::{
-    DETAILS_LEVEL, EDITS_LEVEL, FIRST_LEVEL, GATEWAYS_LEVEL, HEALTH_LEVEL, HISTORY_LEVEL, LEVEL_8,
+    DETAILS_LEVEL, EDITS_LEVEL, FIRST_LEVEL, GATEWAYS_LEVEL, HISTORY_LEVEL, LEVEL_7, LEVEL_8,
     SESSIONS_LEVEL,
 };
 use crate::nouns::noun_level;
@@ -30,7 +30,7 @@ fn later_level(body: &Body) -> u32 {
                 | system_event::Kind::CaLearned(_)
                 | system_event::Kind::CaRetired(_)
                 | system_event::Kind::ClusterKeyReplaced(_),
-            ) => HEALTH_LEVEL,
+            ) => LEVEL_7,
             _ => FIRST_LEVEL,
         },
         Body::User(e) => match &e.kind {
@@ -47,11 +47,11 @@ fn later_level(body: &Body) -> u32 {
             }
             Some(
                 presence_event::Kind::FaultsChanged(_) | presence_event::Kind::DevicesHeard(_),
-            ) => HEALTH_LEVEL,
+            ) => LEVEL_7,
             _ => FIRST_LEVEL,
         },
         Body::Gateway(e) => match &e.kind {
-            Some(gateway_event::Kind::StandbyChanged(_)) => HEALTH_LEVEL,
+            Some(gateway_event::Kind::StandbyChanged(_)) => LEVEL_7,
             _ => FIRST_LEVEL,
         },
         Body::Policy(e) => match &e.kind {
@@ -64,7 +64,7 @@ fn later_level(body: &Body) -> u32 {
                 Some(route_event::Kind::Updated(e)) => e.inbound,
                 Some(route_event::Kind::Deleted(_)) | None => None,
             };
-            if inbound.is_some() { HEALTH_LEVEL } else { FIRST_LEVEL }
+            if inbound.is_some() { LEVEL_7 } else { FIRST_LEVEL }
         }
         _ => FIRST_LEVEL,
     }
@@ -72,9 +72,9 @@ fn later_level(body: &Body) -> u32 {
 
 fn node_level_min(event: &v1::NodeEvent) -> u32 {
     match &event.kind {
-        Some(node_event::Kind::Created(e)) if e.exit_id.is_some() => HEALTH_LEVEL,
+        Some(node_event::Kind::Created(e)) if e.exit_id.is_some() => LEVEL_7,
         Some(node_event::Kind::Updated(e)) if e.exit_id.is_some() || e.upgrade_to.is_some() => {
-            HEALTH_LEVEL
+            LEVEL_7
         }
         Some(node_event::Kind::Created(e)) => {
             match (e.through_gateway.or(e.gateway), e.description()) {
@@ -104,7 +104,7 @@ mod tests {
     use crate::gateway::GatewayCommand;
     use crate::group::GroupCommand;
     use crate::id::{Epoch, GroupId, RouteId, Seq, SiteId};
-    use crate::machine::{Context, Machine as _};
+    use crate::machine::{Context, StateMachine as _};
     use crate::route::RouteCommand;
     use crate::site::SiteCommand;
     use crate::testing::{cvlan, given, tenant, vrouter};
@@ -119,7 +119,14 @@ mod tests {
             let codes = [level - 1, level].map(|level| {
                 let (next_seq, time_ms) = (Seq(w.seq + 1), w.now_ms);
                 let (epoch, clock_ms, known_level) = (Epoch([1; 16]), time_ms, Rules::LEVEL);
-                let context = Context { epoch, next_seq, time_ms, clock_ms, level, known_level };
+                let context = Context {
+                    epoch,
+                    next_seq,
+                    time_ms,
+                    clock_ms,
+                    level,
+                    supported_level: known_level,
+                };
                 let command = CommandEnvelope { meta: Meta::default(), command: command.clone() };
                 Rules::decide(&w.state, &context, &command).unwrap_err().code
             });

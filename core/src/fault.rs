@@ -12,7 +12,7 @@ use crate::event::LEVEL_8;
 use crate::fault_record::describe;
 use crate::id::{MemberId, NodeId, TenantId};
 use crate::ipv6_off::is_switched;
-use crate::name::text_shown;
+use crate::name::sanitize_text;
 use crate::route::is_online;
 use crate::state::{Node, Reached, State, Status, TenantState};
 use cvlan_proto::v1;
@@ -43,9 +43,9 @@ const NAMED_MAX: usize = 5;
 const ERRNO: &str = " (os error ";
 
 /// Sanitises and sorts the faults that a machine reported, enforcing all limits.
-pub fn faults_read(said: &[v1::Fault]) -> Vec<v1::Fault> {
-    let mut room = NETWORKS_MAX;
-    let faults = said.iter().filter_map(|fault| clean(fault, &mut room));
+pub fn faults_read(raw_faults: &[v1::Fault]) -> Vec<v1::Fault> {
+    let mut budget = NETWORKS_MAX;
+    let faults = raw_faults.iter().filter_map(|fault| sanitize(fault, &mut budget));
     let mut faults: Vec<_> = faults.take(FAULTS_MAX).collect();
     faults.sort_by(|a, b| (&a.code, &a.detail).cmp(&(&b.code, &b.detail)));
     faults.dedup();
@@ -66,28 +66,28 @@ pub fn errno_strip(text: &str) -> String {
 }
 
 /// Sanitises one fault; `None` if it is invalid.
-fn clean(said: &v1::Fault, room: &mut usize) -> Option<v1::Fault> {
-    let is_named = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
-    let code = said.code.clone();
-    if code.is_empty() || code.len() > CODE_MAX || !code.chars().all(is_named) {
+fn sanitize(raw: &v1::Fault, budget: &mut usize) -> Option<v1::Fault> {
+    let is_code_char = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
+    let code = raw.code.clone();
+    if code.is_empty() || code.len() > CODE_MAX || !code.chars().all(is_code_char) {
         return None;
     }
-    let mut detail = errno_strip(&text_shown(&said.detail));
+    let mut detail = errno_strip(&sanitize_text(&raw.detail));
     detail.truncate(detail.floor_char_boundary(DETAIL_MAX));
-    let networks = said.networks.iter().filter_map(|net| net.parse::<IpNet>().ok());
+    let networks = raw.networks.iter().filter_map(|net| net.parse::<IpNet>().ok());
     let mut networks: BTreeSet<IpNet> = networks.map(|net| net.trunc()).collect();
-    if networks.is_empty() && !said.networks.is_empty() {
+    if networks.is_empty() && !raw.networks.is_empty() {
         return None;
     }
-    match room.checked_sub(networks.len()) {
-        Some(left) => *room = left,
-        None => networks = everywhere().into(),
+    match budget.checked_sub(networks.len()) {
+        Some(left) => *budget = left,
+        None => networks = all_networks().into(),
     }
     let networks = networks.iter().map(IpNet::to_string).collect();
     Some(v1::Fault { code, detail, networks, ..v1::Fault::default() })
 }
 
-fn everywhere() -> [IpNet; 2] {
+fn all_networks() -> [IpNet; 2] {
     [IpNet::V4(Ipv4Net::default()), IpNet::V6(Ipv6Net::default())]
 }
 
@@ -98,11 +98,11 @@ pub fn faults_of_agent(features: &[String]) -> Vec<v1::Fault> {
     let detail = "its agent is too old to forward packets to subnets or to reach devices behind a \
          gateway; upgrade CVLAN on this machine";
     let old = lacks(GATEWAYS).then(|| new_fault(AGENT_OLD, detail));
-    let unruled =
+    let unenforced =
         lacks(POLICY).then(|| rules_unenforced("the agent is too old; upgrade CVLAN there"));
     let detail = "the agent cannot distinguish subnets; upgrade CVLAN there";
     let coarse = (lacks(SUBNETS) && !lacks(POLICY)).then(|| new_fault(SUBNETS_UNSUPPORTED, detail));
-    old.into_iter().chain(unruled).chain(coarse).collect()
+    old.into_iter().chain(unenforced).chain(coarse).collect()
 }
 
 /// The fault of a machine that does not enforce access rules; `why` includes the remedy.
@@ -135,12 +135,12 @@ impl State {
     /// Counts the machines that have ever connected, by state. A faulty machine is connected but
     /// passes no traffic.
     pub fn machine_counts(&self) -> [(&'static str, usize); 3] {
-        let known: usize = self.tenants.values().map(|home| home.presence.len()).sum();
-        let is_faulty = |home: &TenantState, node: &NodeId, faults: &[Fault]| {
-            is_online(home, *node) && faults.iter().any(Fault::is_critical)
+        let known: usize = self.tenants.values().map(|tenant| tenant.presence.len()).sum();
+        let is_faulty = |tenant: &TenantState, node: &NodeId, faults: &[Fault]| {
+            is_online(tenant, *node) && faults.iter().any(Fault::is_critical)
         };
-        let faulty = self.tenants.values().map(|home| {
-            home.faults.iter().filter(|(node, faults)| is_faulty(home, node, faults)).count()
+        let faulty = self.tenants.values().map(|tenant| {
+            tenant.faults.iter().filter(|(node, faults)| is_faulty(tenant, node, faults)).count()
         });
         let (online, faulty) = (self.online.len(), faulty.sum::<usize>());
         [("online", online - faulty), ("faulty", faulty), ("offline", known - online)]
@@ -155,12 +155,12 @@ impl TenantState {
 
     /// The faults shown to users. A fault limited to networks is hidden if the node has no route to
     /// them.
-    pub fn faults_shown(&self, node: NodeId) -> Vec<v1::Fault> {
+    pub fn visible_faults(&self, node: NodeId) -> Vec<v1::Fault> {
         let concerns = |fault: &&Fault| match fault.listed() {
             Listed::Always => true,
-            Listed::IfRouted => {
-                self.routes_via(node).any(|(route, _)| !route.waits && fault.covers(&route.prefix))
-            }
+            Listed::IfRouted => self
+                .routes_via(node)
+                .any(|(route, _)| !route.awaits_approval && fault.covers(&route.prefix)),
             Listed::Never => false,
         };
         self.faults(node).iter().filter(concerns).map(Fault::to_response).collect()
@@ -191,7 +191,7 @@ impl TenantState {
             let Some(node) = self.nodes.get(id).filter(|_| is_old) else { continue };
             // An offline node keeps its fault after the rules have changed.
             if *needed.entry(node.cvlan).or_insert_with(|| self.needs_subnets(node.cvlan)) {
-                let is_router = self.routes_via(*id).any(|(route, _)| !route.waits);
+                let is_router = self.routes_via(*id).any(|(route, _)| !route.awaits_approval);
                 if is_router { &mut routers } else { &mut others }.push(&*node.name);
             }
         }
@@ -217,13 +217,13 @@ impl TenantState {
     /// Returns true if the node's agent needs [`GATEWAYS`]: a route goes through it, or its CVLAN
     /// has a gateway.
     pub fn needs_routes(&self, node: NodeId) -> bool {
-        let here = self.nodes.get(&node).map(|node| node.cvlan);
-        here.is_some_and(|cvlan| self.gateways.contains_key(&cvlan))
-            || self.routes_via(node).any(|(route, _)| !route.waits)
+        let cvlan_id = self.nodes.get(&node).map(|node| node.cvlan);
+        cvlan_id.is_some_and(|cvlan| self.gateways.contains_key(&cvlan))
+            || self.routes_via(node).any(|(route, _)| !route.awaits_approval)
     }
 
     /// The fault that blocks traffic to this network through the node, if any.
-    pub(crate) fn fault_on_way(&self, node: NodeId, prefix: &IpNet) -> Option<v1::Fault> {
+    pub(crate) fn fault_for_prefix(&self, node: NodeId, prefix: &IpNet) -> Option<v1::Fault> {
         self.fault_if(node, |fault| fault.covers(prefix))
     }
 
@@ -232,9 +232,9 @@ impl TenantState {
         self.fault_if(node, |fault| fault.is_critical())
     }
 
-    fn fault_if(&self, node: NodeId, is_in_way: impl Fn(&&Fault) -> bool) -> Option<v1::Fault> {
+    fn fault_if(&self, node: NodeId, blocks: impl Fn(&&Fault) -> bool) -> Option<v1::Fault> {
         if is_online(self, node) {
-            return self.faults(node).iter().find(is_in_way).map(Fault::to_response);
+            return self.faults(node).iter().find(blocks).map(Fault::to_response);
         }
         let detail = offline_detail(self.nodes.get(&node)?);
         Some(describe(new_fault(NODE_OFFLINE, detail)))
@@ -275,58 +275,60 @@ pub fn faults_due(
     state: &State,
     member: MemberId,
     node: NodeId,
-    said: &[v1::Fault],
+    raw_faults: &[v1::Fault],
 ) -> Option<(TenantId, v1::NodeFaults)> {
     let tenant = state.node_tenant(node)?;
-    let changed = changed(state.tenants.get(&tenant)?, member, node, said)?;
+    let changed = changed(state.tenants.get(&tenant)?, member, node, raw_faults)?;
     Some((tenant, changed))
 }
 
 fn changed(
-    home: &TenantState,
+    tenant: &TenantState,
     member: MemberId,
     node: NodeId,
-    said: &[v1::Fault],
+    raw_faults: &[v1::Fault],
 ) -> Option<v1::NodeFaults> {
     // Only the cluster member with the node's stream is authoritative.
-    home.presence.get(&node).filter(|last| last.online && last.member == member)?;
-    let mut faults = faults_read(said);
+    tenant.presence.get(&node).filter(|last| last.online && last.member == member)?;
+    let mut faults = faults_read(raw_faults);
     // An old agent is a fault only once a feature that it lacks is in use.
-    let (needs_routes, has_rules) = (home.needs_routes(node), home.rules().is_some());
+    let (needs_routes, has_rules) = (tenant.needs_routes(node), tenant.rules().is_some());
     faults.retain(|fault| match fault.code.as_str() {
         AGENT_OLD => needs_routes,
         RULES_UNENFORCED => has_rules,
-        SUBNETS_UNSUPPORTED => home.nodes.get(&node).is_some_and(|it| home.needs_subnets(it.cvlan)),
-        IPV6_OFF => home.nodes.get(&node).is_some_and(|node| node.ipv6.is_some()),
+        SUBNETS_UNSUPPORTED => {
+            tenant.nodes.get(&node).is_some_and(|it| tenant.needs_subnets(it.cvlan))
+        }
+        IPV6_OFF => tenant.nodes.get(&node).is_some_and(|node| node.ipv6.is_some()),
         _ => true,
     });
-    let is_new = !faults.iter().map(Fault::of).eq(home.faults(node).iter().cloned());
+    let is_new = !faults.iter().map(Fault::of).eq(tenant.faults(node).iter().cloned());
     is_new.then(|| v1::NodeFaults { node_id: node.text(), faults, peer_changed: None })
 }
 
 /// The changes in a cluster member's report, at most one per node.
 pub(crate) fn reported(
-    home: &TenantState,
+    tenant: &TenantState,
     member: MemberId,
-    said: &[v1::NodeFaults],
+    raw_faults: &[v1::NodeFaults],
     level: u32,
 ) -> Vec<v1::NodeFaults> {
     let nodes: BTreeMap<NodeId, _> =
-        said.iter().map(|node| (NodeId::of(&node.node_id), &node.faults)).collect();
+        raw_faults.iter().map(|node| (NodeId::of(&node.node_id), &node.faults)).collect();
     let nodes = nodes.into_iter().take(FAULTY_NODES_MAX);
     let marked = |next: v1::NodeFaults| {
-        let peer_changed = (level >= LEVEL_8 && is_switched(home, &next)).then_some(true);
+        let peer_changed = (level >= LEVEL_8 && is_switched(tenant, &next)).then_some(true);
         v1::NodeFaults { peer_changed, ..next }
     };
-    nodes.filter_map(|(node, faults)| changed(home, member, node, faults)).map(marked).collect()
+    nodes.filter_map(|(node, faults)| changed(tenant, member, node, faults)).map(marked).collect()
 }
 
 /// Stores a node's faults in the state. A node that has never connected has none.
-pub(crate) fn insert(home: &mut TenantState, node: NodeId, said: &[v1::Fault]) {
-    if said.is_empty() || !home.presence.contains_key(&node) {
-        home.faults.remove(&node);
+pub(crate) fn insert(tenant: &mut TenantState, node: NodeId, raw_faults: &[v1::Fault]) {
+    if raw_faults.is_empty() || !tenant.presence.contains_key(&node) {
+        tenant.faults.remove(&node);
     } else {
-        home.faults.insert(node, said.iter().map(Fault::of).collect());
+        tenant.faults.insert(node, raw_faults.iter().map(Fault::of).collect());
     }
 }
 
@@ -356,11 +358,11 @@ mod tests {
     }
 
     /// Reports any pending faults; returns true if there were some.
-    fn tells(w: &mut World, member: MemberId, said: &[v1::Fault]) -> bool {
-        let Some((tenant, told)) = faults_due(&w.state, member, node(1), said) else {
+    fn report_faults(w: &mut World, member: MemberId, raw_faults: &[v1::Fault]) -> bool {
+        let Some((tenant, reported)) = faults_due(&w.state, member, node(1), raw_faults) else {
             return false;
         };
-        let nodes = vec![told.clone(), told];
+        let nodes = vec![reported.clone(), reported];
         let command =
             PresenceCommand::Faults { tenant, member, nodes: v1::PresenceFaultsChanged { nodes } };
         assert_eq!(w.ok(Command::Presence(command.clone())).len(), 1);
@@ -374,14 +376,18 @@ mod tests {
         let mut w = given();
         w.register(machine(1)).unwrap();
         let (down, none) = ([fault("tunnel_down", &[])], []);
-        assert!(!tells(&mut w, A, &down), "it is not connected");
+        assert!(!report_faults(&mut w, A, &down), "it is not connected");
         online(&mut w, A);
-        assert!(!tells(&mut w, A, &none) && !tells(&mut w, B, &down));
-        assert!(tells(&mut w, A, &down) && !tells(&mut w, A, &down));
+        assert!(!report_faults(&mut w, A, &none) && !report_faults(&mut w, B, &down));
+        assert!(report_faults(&mut w, A, &down) && !report_faults(&mut w, A, &down));
         // Faults persist until the next cluster member reports otherwise.
         online(&mut w, B);
         assert_eq!(w.state.tenants[&tenant(1)].faults(node(1)).len(), 1);
-        assert!(!tells(&mut w, A, &none) && !tells(&mut w, B, &down) && tells(&mut w, B, &none));
+        assert!(
+            !report_faults(&mut w, A, &none)
+                && !report_faults(&mut w, B, &down)
+                && report_faults(&mut w, B, &none)
+        );
         assert!(w.state.tenants[&tenant(1)].faults.is_empty());
         let nodes = v1::PresenceFaultsChanged::default();
         let forged = PresenceCommand::Faults { tenant: tenant(1), member: B, nodes };
@@ -390,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn agents_that_know_no_rules_are_named_once_there_are_some() {
+    fn agents_without_policy_support_are_listed_once_rules_exist() {
         let mut w = given();
         w.register(machine(1)).unwrap();
         online(&mut w, A);
@@ -398,25 +404,28 @@ mod tests {
             known.iter().map(|&feature| feature.to_owned()).collect()
         };
         let old = faults_of_agent(&features(&[GATEWAYS]));
-        assert!(!tells(&mut w, A, &old), "there are no rules");
+        assert!(!report_faults(&mut w, A, &old), "there are no rules");
         let rule = v1::PolicyRuleAdded { number: 2, rule: Some(v1::PolicyRule::default()) };
         let change = v1::PolicyChanged { added: vec![rule], ..v1::PolicyChanged::default() };
         let (tenant_id, tested) = (tenant(1), crate::id::Seq(w.seq));
         let change = crate::policy::PolicyCommand::Change { tenant: tenant_id, tested, change };
         w.ok(Command::Policy(change));
-        assert!(tells(&mut w, A, &old));
-        let home = &w.state.tenants[&tenant(1)];
-        let named = home.rules_ignored(|_| true);
+        assert!(report_faults(&mut w, A, &old));
+        let tenant_state = &w.state.tenants[&tenant(1)];
+        let named = tenant_state.rules_ignored(|_| true);
         assert!(named[0].contains("not enforced on web: the agent is too old"), "{named:?}");
-        assert!(home.rules_ignored(|id| id != node(1)).is_empty());
+        assert!(tenant_state.rules_ignored(|id| id != node(1)).is_empty());
         // Lists show the fault of a machine that phones cannot reach, although other machines can.
         let mut alone = TenantState::clone(&w.state.tenants[&tenant(1)]);
         insert(&mut alone, node(1), &[gateway_unreached("no answer")]);
-        assert!(alone.faults_shown(node(1)).len() == 1 && alone.fault_of(node(1)).is_none());
+        assert!(alone.visible_faults(node(1)).len() == 1 && alone.fault_of(node(1)).is_none());
         // Traffic passes, so no node list shows a fault.
-        assert!(home.faults_shown(node(1)).is_empty() && home.fault_of(node(1)).is_none());
+        assert!(
+            tenant_state.visible_faults(node(1)).is_empty()
+                && tenant_state.fault_of(node(1)).is_none()
+        );
         let new = faults_of_agent(&features(&[GATEWAYS, POLICY, SUBNETS]));
-        assert!(new.is_empty() && tells(&mut w, A, &new));
+        assert!(new.is_empty() && report_faults(&mut w, A, &new));
     }
 
     #[test]
@@ -449,8 +458,8 @@ mod tests {
         ] {
             let reported = [describe(fault(code, networks))];
             assert_eq!(faults_read(&reported), [fault(code, networks)]);
-            tells(&mut w, A, &reported);
-            let shown = w.state.tenants[&tenant(1)].faults_shown(node(1));
+            report_faults(&mut w, A, &reported);
+            let shown = w.state.tenants[&tenant(1)].visible_faults(node(1));
             let shown = shown.first().map(|fault| (fault.severity(), fault.title()));
             assert_eq!(shown, expected, "{code}");
         }
@@ -480,29 +489,29 @@ mod tests {
     }
 
     #[test]
-    fn whatever_a_machine_says_has_limits() {
+    fn reported_faults_are_bounded() {
         let many: Vec<String> = (0..40).map(|n| format!("10.{n}.0.0/16")).collect();
         let many: Vec<&str> = many.iter().map(String::as_str).collect();
-        let everywhere = Some(vec!["0.0.0.0/0", "::/0"]);
+        let all_networks = Some(vec!["0.0.0.0/0", "::/0"]);
         for (code, networks, wanted) in [
             (
                 "network_down",
                 &["192.168.1.9/24", "192.168.1.0/24"][..],
                 Some(vec!["192.168.1.0/24"]),
             ),
-            ("network_down", &many, everywhere),
+            ("network_down", &many, all_networks),
             ("network_down", &["lan"], None),
             ("", &[], None),
             ("Not a code", &[], None),
         ] {
             let networks: Vec<String> = networks.iter().map(|&net| net.to_owned()).collect();
-            let said = v1::Fault {
+            let raw_faults = v1::Fault {
                 networks,
                 detail: "é\n".repeat(200),
                 code: code.to_owned(),
                 ..v1::Fault::default()
             };
-            let read = faults_read(&[said.clone(), said]);
+            let read = faults_read(&[raw_faults.clone(), raw_faults]);
             let found = read.first().map(|f| f.networks.iter().map(String::as_str).collect());
             assert_eq!(found, wanted, "{code}");
             let fits = |f: &v1::Fault| f.detail.len() <= DETAIL_MAX && !f.detail.contains('\n');

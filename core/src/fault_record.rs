@@ -57,12 +57,12 @@ pub struct Fault {
 impl Fault {
     /// Converts from an event or a snapshot row, which [`faults_read`](crate::fault::faults_read)
     /// has already sanitised.
-    pub(crate) fn of(said: &v1::Fault) -> Self {
+    pub(crate) fn of(fault: &v1::Fault) -> Self {
         Self {
-            code: said.code.as_str().into(),
-            detail: said.detail.as_str().into(),
-            networks: said.networks.iter().filter_map(|net| net.parse().ok()).collect(),
-            severity: severity_of(&said.networks),
+            code: fault.code.as_str().into(),
+            detail: fault.detail.as_str().into(),
+            networks: fault.networks.iter().filter_map(|net| net.parse().ok()).collect(),
+            severity: severity_of(&fault.networks),
         }
     }
 

@@ -27,14 +27,14 @@ pub(crate) enum TrustedSender {
     /// A voter about any cluster member, or this member about itself.
     OwnOrVoter(u64),
     /// A voter, on behalf of a user or an API key.
-    Person,
+    User,
     /// Like the previous one, or on behalf of an administrator with access to the voter's data
     /// directory.
-    PersonOrFolder,
+    UserOrLocalAdmin,
     /// A voter, on behalf of a machine with a registration token.
     Token,
     /// Any cluster member on behalf of a machine, or a voter on behalf of a user.
-    MachineOrPerson,
+    MachineOrUser,
     /// A voter, on behalf of a vrouter.
     VRouter,
 }
@@ -46,27 +46,27 @@ pub(crate) fn check(
     from: Sender,
 ) -> Result<(), &'static str> {
     let system = meta.actor == Actor::System;
-    let person = matches!(meta.actor, Actor::User(..) | Actor::ApiKey(..));
-    let may = match trusted {
+    let is_user = matches!(meta.actor, Actor::User(..) | Actor::ApiKey(..));
+    let is_allowed = match trusted {
         TrustedSender::None => false,
         TrustedSender::Own(member) => system && member == from.member,
-        TrustedSender::Voter => system && from.votes,
-        TrustedSender::OwnOrVoter(member) => system && (from.votes || member == from.member),
-        TrustedSender::Person => from.votes && person,
-        TrustedSender::PersonOrFolder => from.votes && (system || person),
-        TrustedSender::Token => from.votes && matches!(meta.actor, Actor::Token(_)),
-        TrustedSender::MachineOrPerson => match meta.actor {
+        TrustedSender::Voter => system && from.is_voter,
+        TrustedSender::OwnOrVoter(member) => system && (from.is_voter || member == from.member),
+        TrustedSender::User => from.is_voter && is_user,
+        TrustedSender::UserOrLocalAdmin => from.is_voter && (system || is_user),
+        TrustedSender::Token => from.is_voter && matches!(meta.actor, Actor::Token(_)),
+        TrustedSender::MachineOrUser => match meta.actor {
             Actor::Node(..) => true,
-            Actor::User(..) | Actor::ApiKey(..) => from.votes,
+            Actor::User(..) | Actor::ApiKey(..) => from.is_voter,
             Actor::System | Actor::Token(_) | Actor::VRouter(..) => false,
         },
-        TrustedSender::VRouter => from.votes && matches!(meta.actor, Actor::VRouter(..)),
+        TrustedSender::VRouter => from.is_voter && matches!(meta.actor, Actor::VRouter(..)),
     };
-    if may && (from.votes || plain(meta)) { Ok(()) } else { Err(command) }
+    if is_allowed && (from.is_voter || is_minimal(meta)) { Ok(()) } else { Err(command) }
 }
 
 /// Returns true if the metadata has no user-only fields and no oversized values.
-fn plain(meta: &Meta) -> bool {
+fn is_minimal(meta: &Meta) -> bool {
     let Meta { id: _, actor, request_id, reason, source, once: _, idempotency, if_revision } = meta;
     let name = match actor {
         Actor::Node(_, name) => name,
@@ -89,14 +89,14 @@ mod tests {
     use crate::api_key::ApiKeyCommand;
     use crate::ca::CaLearner;
     use crate::cvlan::CvlanCommand;
-    use crate::gateway::{Due, GatewayCommand, MoveReason};
+    use crate::gateway::{GatewayCommand, GatewayMove, MoveReason};
     use crate::generator::Generator;
     use crate::group::GroupCommand;
     use crate::id::{
         ApiKeyId, CvlanId, GroupId, KeyId, MemberId, RouteId, SessionId, SiteId, VRouterId,
     };
     use crate::idempotency::Idempotency;
-    use crate::machine::{Machine as _, SystemFact};
+    use crate::machine::{StateMachine as _, SystemFact};
     use crate::member::MemberCommand;
     use crate::node::NodeCommand;
     use crate::presence::PresenceCommand;
@@ -161,7 +161,7 @@ mod tests {
     }
 
     /// One command of every other kind.
-    fn people() -> Vec<Command> {
+    fn user_commands() -> Vec<Command> {
         let (tenant, id, group) = (tenant(1), node(1), GroupId::default());
         let (cvlan, route) = (CvlanId::default(), RouteId::default());
         vec![
@@ -263,18 +263,18 @@ mod tests {
 
     fn gateway_move() -> Command {
         let (from, to, reason) = (VRouterId::default(), VRouterId::default(), MoveReason::Silent);
-        let due = Due { tenant: tenant(1), cvlan: CvlanId::default(), from, to, reason };
+        let due = GatewayMove { tenant: tenant(1), cvlan: CvlanId::default(), from, to, reason };
         Command::Gateway(GatewayCommand::Move { due, endpoints: vec![] })
     }
 
     #[test]
-    fn who_may_send_what() {
+    fn forwarding_permissions_by_sender_and_actor() {
         let fact =
             SystemFact::Checkpointed { seq: crate::id::Seq(3), root: [0; 32], digest: [0; 32] };
         let facts =
             [SystemFact::CheckpointOpened, fact].map(|fact| Rules::system(fact, [1; 16]).command);
         let register = || Command::Node(NodeCommand::Register(Box::new(machine(1))));
-        let (system, person) = (Actor::System, Actor::User(user(1), "ann".into()));
+        let (system, user_actor) = (Actor::System, Actor::User(user(1), "ann".into()));
         let (machine, token) = (Actor::Node(node(1), "box".into()), Actor::Token(token(1)));
         let vrouter = Actor::VRouter(VRouterId::default(), "edge".into());
         let script = Actor::ApiKey(ApiKeyId::default(), "ci".into());
@@ -284,13 +284,13 @@ mod tests {
         type Row<'a> = (Vec<Command>, &'a [&'a Actor], &'a [&'a Actor]);
         let table: [Row<'_>; 12] = [
             (of(OWN).into(), &[&system], &[&system]),
-            (vec![endpoints(), offer()], &[&machine], &[&machine, &person, &script]),
+            (vec![endpoints(), offer()], &[&machine], &[&machine, &user_actor, &script]),
             (vec![announce], &[], &[&system]),
             (vec![ca_learns(CaLearner::Member(MemberId(OWN)))], &[&system], &[&system]),
             (vec![ca_learns(CaLearner::Node(node(1)))], &[], &[&system]),
             (joins().into(), &[], &[&system]),
             (vec![register()], &[], &[&token]),
-            (people(), &[], &[&person, &script]),
+            (user_commands(), &[], &[&user_actor, &script]),
             (vrouters().into(), &[], &[&vrouter]),
             (vec![advertise, report, used, expire(OWN), expire(OWN + 1), gateway_move()], &[], &[]),
             (facts.into(), &[], &[]),
@@ -298,14 +298,17 @@ mod tests {
         ];
         for (commands, follower, voter) in table {
             for command in commands {
-                for actor in [&system, &person, &machine, &token, &vrouter, &script] {
-                    for (votes, may) in [(false, follower), (true, voter)] {
+                for actor in [&system, &user_actor, &machine, &token, &vrouter, &script] {
+                    for (votes, is_allowed) in [(false, follower), (true, voter)] {
                         let meta = Meta { actor: actor.clone(), ..Meta::default() };
                         let command = CommandEnvelope { meta, command: command.clone() };
-                        let got = Rules::from_member(&command, Sender { member: OWN, votes });
+                        let got = Rules::check_forwarded(
+                            &command,
+                            Sender { member: OWN, is_voter: votes },
+                        );
                         assert_eq!(
                             got.is_ok(),
-                            may.contains(&actor),
+                            is_allowed.contains(&actor),
                             "{command:?} {votes} {got:?}"
                         );
                     }
@@ -316,7 +319,7 @@ mod tests {
 
     /// Cluster members of other versions identify a command by its variant index.
     #[test]
-    fn no_command_ever_changes_its_place() {
+    fn command_variant_indexes_never_change() {
         let (tenant, id) = (tenant(1), user(1));
         let key = SigningKey { id: KeyId::default(), public_key: [1; 32], seed: None };
         let more = [
@@ -342,17 +345,18 @@ mod tests {
             Command::User(UserCommand::Password { id, password_hash: String::new() }),
             Command::User(UserCommand::EndSession { id, session: SessionId::default() }),
         ];
-        let place = |command: Command| {
+        let index = |command: Command| {
             let bytes =
                 bincode::serde::encode_to_vec(&command, bincode::config::standard()).unwrap();
             format!("{}.{} {}", bytes[0], bytes[1], command.forward_policy().1)
         };
-        let all = of(OWN).into_iter().chain(joins()).chain(people()).chain(vrouters()).chain(more);
-        let places: BTreeSet<String> = all.map(place).collect();
-        assert_eq!(places.iter().map(String::as_str).collect::<Vec<_>>(), PLACES);
+        let all =
+            of(OWN).into_iter().chain(joins()).chain(user_commands()).chain(vrouters()).chain(more);
+        let indexes: BTreeSet<String> = all.map(index).collect();
+        assert_eq!(indexes.iter().map(String::as_str).collect::<Vec<_>>(), INDEXES);
     }
 
-    const PLACES: [&str; 60] = [
+    const INDEXES: [&str; 60] = [
         "0.0 system.bootstrap",
         "0.1 system.advertise",
         "0.2 system.fact",
@@ -416,7 +420,7 @@ mod tests {
     ];
 
     #[test]
-    fn a_password_is_a_persons_or_the_folders_to_change_through_a_voter() {
+    fn password_change_needs_a_user_or_local_admin_via_a_voter() {
         let command =
             || Command::User(UserCommand::Password { id: user(1), password_hash: String::new() });
         for (actor, voter) in [
@@ -432,19 +436,21 @@ mod tests {
                     meta: Meta { actor: actor.clone(), ..Meta::default() },
                     command: command(),
                 };
-                let may = Rules::from_member(&command, Sender { member: OWN, votes }).is_ok();
-                assert_eq!(may, votes && voter, "{actor:?} {votes}");
+                let is_allowed =
+                    Rules::check_forwarded(&command, Sender { member: OWN, is_voter: votes })
+                        .is_ok();
+                assert_eq!(is_allowed, votes && voter, "{actor:?} {votes}");
             }
         }
     }
 
     #[test]
-    fn what_a_follower_sends_bears_nothing_of_a_person() {
+    fn non_voter_commands_carry_no_user_metadata() {
         let actor = Actor::Node(node(1), "box".into());
         let good = Meta { actor: actor.clone(), source: "192.0.2.1".into(), ..Meta::default() };
         let key = Idempotency { key: "k".into(), body_hash: [1; 32] };
         let long = |n| "x".repeat(n);
-        for (what, meta, may) in [
+        for (what, meta, is_allowed) in [
             ("good", good.clone(), true),
             ("request", Meta { request_id: "r".into(), ..good.clone() }, false),
             ("reason", Meta { reason: "r".into(), ..good.clone() }, false),
@@ -454,8 +460,9 @@ mod tests {
             ("name", Meta { actor: Actor::Node(node(1), long(64)), ..good.clone() }, false),
         ] {
             let command = CommandEnvelope { meta, command: endpoints() };
-            let send = |votes| Rules::from_member(&command, Sender { member: OWN, votes });
-            assert_eq!(send(false).is_ok(), may, "{what}");
+            let send =
+                |votes| Rules::check_forwarded(&command, Sender { member: OWN, is_voter: votes });
+            assert_eq!(send(false).is_ok(), is_allowed, "{what}");
             assert_eq!(send(true), Ok(()), "{what}: a voter is believed");
         }
     }

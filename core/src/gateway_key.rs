@@ -6,10 +6,10 @@ use std::sync::Arc;
 #[derive(Clone, Debug, PartialEq)]
 pub enum GatewayKey {
     /// The vrouter generated the key.
-    Made,
+    Generated,
     /// Another vrouter sealed the key for it.
     Sealed {
-        text: Arc<[u8]>,
+        ciphertext: Arc<[u8]>,
         /// The other vrouter's box key.
         sender: [u8; 32],
     },

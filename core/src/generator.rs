@@ -10,10 +10,10 @@ use crate::id::{
     CommandId, CvlanId, Epoch, KeyId, MemberId, NodeId, RouteId, SessionId, TenantId, TokenId,
     UserId,
 };
-use crate::idempotency::{Idempotency, KEPT_MS};
-use crate::machine::{Machine as _, Once};
+use crate::idempotency::{Idempotency, KEY_LIFETIME_MS};
+use crate::machine::{DedupId, StateMachine as _};
 use crate::member::{MEMBERS_MAX, MemberCommand, URLS_TOTAL_BYTES, URLS_TOTAL_MAX};
-use crate::node::{Device, Machine, NodeCommand, Register};
+use crate::node::{Device, MachineInfo, NodeCommand, Register};
 use crate::noun::Noun as _;
 use crate::nouns;
 use crate::presence::{PresenceCommand, Transition};
@@ -112,10 +112,10 @@ impl Generator {
         if known > 0 && self.keys.one_in(16) {
             let at = self.keys.below(known) as usize;
             if let Some((name, command)) = self.keyed.get(at) {
-                return (name, self.again(command.clone()));
+                return (name, self.replay(command.clone()));
             }
         }
-        let (name, mut command) = self.drawn(state);
+        let (name, mut command) = self.random_command(state);
         if self.keys.one_in(5) {
             // A small key space, so that some keys are reused for a different request.
             let key = format!("k{}", self.keys.below(256));
@@ -130,7 +130,7 @@ impl Generator {
 
     /// Builds the command that a listener would for a retried request. Occasionally changes the
     /// body but keeps the key.
-    fn again(&mut self, mut command: CommandEnvelope) -> CommandEnvelope {
+    fn replay(&mut self, mut command: CommandEnvelope) -> CommandEnvelope {
         command.meta.id = CommandId(self.keys.uuid());
         if self.keys.one_in(8)
             && let Some(given) = &mut command.meta.idempotency
@@ -140,7 +140,7 @@ impl Generator {
         command
     }
 
-    fn drawn(&mut self, state: &State) -> (&'static str, CommandEnvelope) {
+    fn random_command(&mut self, state: &State) -> (&'static str, CommandEnvelope) {
         let mut at = self.rng.below(self.weights.iter().sum());
         let mut kind = KINDS.len() - 1;
         for (i, weight) in self.weights.iter().enumerate() {
@@ -273,7 +273,7 @@ impl Generator {
 
     /// Adds a session and sequence number to the command, for exactly-once execution.
     pub fn numbered(mut command: CommandEnvelope, session: u64, n: u64) -> CommandEnvelope {
-        command.meta.once = Some(Once { session, n });
+        command.meta.once = Some(DedupId { session, n });
         command
     }
 
@@ -363,10 +363,10 @@ impl Generator {
         })
     }
 
-    fn node_create(&mut self, tenant: TenantId, home: Option<&TenantState>) -> Command {
+    fn node_create(&mut self, tenant: TenantId, tenant_state: Option<&TenantState>) -> Command {
         let count = if self.rng.one_in(4) { self.rng.below(6) } else { 1 };
         let devices = (0..count).map(|_| Device {
-            cvlan: self.cvlan(home),
+            cvlan: self.cvlan(tenant_state),
             id: NodeId(self.rng.uuid()),
             name: self.name("n", 64),
             wg_key: if self.rng.one_in(20) { [0; 32] } else { self.rng.bytes() },
@@ -376,10 +376,14 @@ impl Generator {
         Command::Node(NodeCommand::Create { tenant, devices: devices.collect() })
     }
 
-    fn register(&mut self, tenant: TenantId, home: Option<&TenantState>) -> CommandEnvelope {
+    fn register(
+        &mut self,
+        tenant: TenantId,
+        tenant_state: Option<&TenantState>,
+    ) -> CommandEnvelope {
         let known = self.registered.len() as u64;
-        let again = (known > 0 && self.rng.one_in(4)).then(|| self.rng.below(known) as usize);
-        let register = match again.and_then(|i| self.registered.get(i).cloned()) {
+        let replay = (known > 0 && self.rng.one_in(4)).then(|| self.rng.below(known) as usize);
+        let register = match replay.and_then(|i| self.registered.get(i).cloned()) {
             Some(mut same) => {
                 same.id = NodeId(self.rng.uuid());
                 match self.rng.below(4) {
@@ -390,7 +394,8 @@ impl Generator {
                 same
             }
             None => {
-                let tokens: Vec<_> = home.into_iter().flat_map(|t| t.tokens.values()).collect();
+                let tokens: Vec<_> =
+                    tenant_state.into_iter().flat_map(|t| t.tokens.values()).collect();
                 let token = self.rng.pick(tokens.iter()).map(|t| (t.id, t.key)).unwrap_or_default();
                 Register {
                     id: NodeId(self.rng.uuid()),
@@ -401,7 +406,10 @@ impl Generator {
                     csr_key_hash: self.rng.bytes(),
                     nonce: self.rng.bytes(),
                     device_binding: self.rng.bytes(),
-                    machine: Machine { hostname: self.name("host", 8), ..Machine::default() },
+                    machine: MachineInfo {
+                        hostname: self.name("host", 8),
+                        ..MachineInfo::default()
+                    },
                 }
             }
         };
@@ -414,8 +422,12 @@ impl Generator {
         command
     }
 
-    fn endpoints(&mut self, tenant: TenantId, home: Option<&TenantState>) -> CommandEnvelope {
-        let id = self.node(home);
+    fn endpoints(
+        &mut self,
+        tenant: TenantId,
+        tenant_state: Option<&TenantState>,
+    ) -> CommandEnvelope {
+        let id = self.node(tenant_state);
         let endpoints = (0..self.rng.below(3))
             .map(|_| format!("198.51.100.{}:51820", 1 + self.rng.below(250)))
             .collect();
@@ -437,15 +449,15 @@ impl Generator {
         &mut self,
         state: &State,
         tenant: TenantId,
-        home: Option<&TenantState>,
+        tenant_state: Option<&TenantState>,
     ) -> Command {
         let mut member = self.absent();
         let transitions = (0..self.rng.below(5)).map(|_| {
-            let (node, online) = (self.node(home), self.rng.one_in(2));
+            let (node, online) = (self.node(tenant_state), self.rng.one_in(2));
             let mut session = self.rng.below(16);
             let known = state.presence(node).filter(|p| p.member >= ABSENT);
-            if let Some(has) = known.filter(|_| !online && !self.rng.one_in(4)) {
-                (member, session) = (has.member, has.session);
+            if let Some(current) = known.filter(|_| !online && !self.rng.one_in(4)) {
+                (member, session) = (current.member, current.session);
             }
             Transition { node, session, online }
         });
@@ -453,12 +465,14 @@ impl Generator {
         Command::Presence(PresenceCommand::Report { tenant, member, transitions })
     }
 
-    fn token_create(&mut self, tenant: TenantId, home: Option<&TenantState>) -> Command {
-        let key =
-            home.and_then(|t| t.record.signing_keys.first()).map(|k| k.id).unwrap_or_default();
+    fn token_create(&mut self, tenant: TenantId, tenant_state: Option<&TenantState>) -> Command {
+        let key = tenant_state
+            .and_then(|t| t.record.signing_keys.first())
+            .map(|k| k.id)
+            .unwrap_or_default();
         Command::Token(TokenCommand::Create {
             tenant,
-            cvlan: self.cvlan(home),
+            cvlan: self.cvlan(tenant_state),
             id: TokenId(self.rng.uuid()),
             key,
             tags: Vec::new(),
@@ -505,53 +519,57 @@ impl Generator {
 pub fn check_invariants(state: &State) -> Result<(), String> {
     let mut keys = BTreeSet::new();
     for (id, tenant) in &state.tenants {
-        holds(state.slugs.get(&tenant.record.slug) == Some(id), || format!("slug of tenant {id}"))?;
+        require(state.slugs.get(&tenant.record.slug) == Some(id), || {
+            format!("slug of tenant {id}")
+        })?;
         let (mut v4, mut v6) = (BTreeSet::new(), BTreeSet::new());
         for node in tenant.nodes.values() {
             let of = |what: &str| format!("{what} of node {} in tenant {id}: {node:?}", node.id);
             let cvlan = tenant.cvlans.get(&node.cvlan).ok_or_else(|| of("CVLAN"))?;
-            holds(v4.insert(node.ipv4) && cvlan.record.ipv4.contains(&node.ipv4), || {
+            require(v4.insert(node.ipv4) && cvlan.record.ipv4.contains(&node.ipv4), || {
                 of("IPv4 address")
             })?;
-            let good = match (node.ipv6, cvlan.record.ipv6) {
+            let is_valid = match (node.ipv6, cvlan.record.ipv6) {
                 (None, None) => true,
                 (Some(address), Some(net)) => v6.insert(address) && net.contains(&address),
                 (Some(_), None) | (None, Some(_)) => false,
             };
-            holds(good, || of("IPv6 address"))?;
-            holds(
+            require(is_valid, || of("IPv6 address"))?;
+            require(
                 keys.insert(node.wg_key)
                     && state.node_by_key(&node.wg_key).map(|(_, n)| n.id) == Some(node.id),
                 || of("WireGuard key"),
             )?;
-            holds(state.node_tenant(node.id) == Some(*id), || of("tenant"))?;
-            holds(tenant.node_named(cvlan, &node.name).map(|n| n.id) == Some(node.id), || {
+            require(state.node_tenant(node.id) == Some(*id), || of("tenant"))?;
+            require(tenant.node_named(cvlan, &node.name).map(|n| n.id) == Some(node.id), || {
                 of("name")
             })?;
         }
         let named: usize = tenant.cvlans.values().map(|c| c.names.len()).sum();
-        holds(named == tenant.nodes.len(), || {
+        require(named == tenant.nodes.len(), || {
             format!("{named} names of {} nodes in tenant {id}", tenant.nodes.len())
         })?;
         for token in tenant.tokens.values() {
-            holds(token.uses <= token.max_uses, || {
+            require(token.uses <= token.max_uses, || {
                 format!("{} uses of token {}", token.uses, token.id)
             })?;
         }
         nouns::check(state, tenant)?;
         let nets: Vec<_> = tenant.cvlans.values().map(|c| c.record.ipv4).collect();
-        let apart = |(i, a): (usize, &ipnet::Ipv4Net)| {
+        let is_disjoint = |(i, a): (usize, &ipnet::Ipv4Net)| {
             nets.iter().skip(i + 1).all(|b| !a.contains(b) && !b.contains(a))
         };
-        holds(nets.iter().enumerate().all(apart), || format!("ranges of tenant {id}: {nets:?}"))?;
+        require(nets.iter().enumerate().all(is_disjoint), || {
+            format!("ranges of tenant {id}: {nets:?}")
+        })?;
     }
     check_members(state)?;
     check_presence(state)?;
     state.used_keys.check()?;
-    holds(keys.len() == state.wg_keys.len(), || {
+    require(keys.len() == state.wg_keys.len(), || {
         format!("{} WireGuard keys, {} indexed", keys.len(), state.wg_keys.len())
     })?;
-    holds(state.node_tenants.len() == keys.len(), || {
+    require(state.node_tenants.len() == keys.len(), || {
         format!("{} nodes, {} indexed", keys.len(), state.node_tenants.len())
     })
 }
@@ -563,10 +581,10 @@ pub fn check_keys(events: &[Event]) -> Result<(), String> {
     for event in events.iter().filter(|e| !e.idempotency_key.is_empty()) {
         let actor = event.actor.as_ref().map(|a| a.id.as_str()).unwrap_or_default();
         let time_ms = Rules::time_ms(event);
-        if let Some((seq, then_ms)) =
+        if let Some((seq, first_used_ms)) =
             used.insert((actor, &event.idempotency_key), (event.seq, time_ms))
         {
-            holds(time_ms >= then_ms + KEPT_MS, || {
+            require(time_ms >= first_used_ms + KEY_LIFETIME_MS, || {
                 format!(
                     "key {:?} was used by event {seq} and again by {}",
                     event.idempotency_key, event.seq
@@ -580,23 +598,25 @@ pub fn check_keys(events: &[Event]) -> Result<(), String> {
 fn check_members(state: &State) -> Result<(), String> {
     let members = || state.members.values();
     let names: BTreeSet<_> = members().map(|m| &m.name).collect();
-    holds(names.len() == state.members.len() && names.len() <= MEMBERS_MAX, || {
+    require(names.len() == state.members.len() && names.len() <= MEMBERS_MAX, || {
         format!("names of members {names:?}")
     })?;
     let joined: Vec<_> =
         members().filter_map(|m| m.joined.as_ref()).map(|j| j.key_sha256).collect();
-    holds(BTreeSet::from_iter(&joined).len() == joined.len(), || {
+    require(BTreeSet::from_iter(&joined).len() == joined.len(), || {
         format!("keys of members {joined:?}")
     })?;
-    let (begun, founder) =
+    let (is_bootstrapped, founder) =
         (!state.system.ca_certificate.is_empty(), state.members.get(&MemberId::FOUNDER));
-    holds(founder.is_some() == (begun && !state.system.founder_gone), || {
+    require(founder.is_some() == (is_bootstrapped && !state.system.founder_removed), || {
         format!("founder {founder:?}")
     })?;
-    holds(!begun || members().any(|m| m.is_in()), || "no member has joined".to_owned())?;
+    require(!is_bootstrapped || members().any(|m| m.has_joined()), || {
+        "no member has joined".to_owned()
+    })?;
     for urls in [state.node_urls(), state.api_urls()] {
         let bytes: usize = urls.iter().map(String::len).sum();
-        holds(urls.len() <= URLS_TOTAL_MAX && bytes <= URLS_TOTAL_BYTES, || {
+        require(urls.len() <= URLS_TOTAL_MAX && bytes <= URLS_TOTAL_BYTES, || {
             format!("{urls:?} are advertised")
         })?;
     }
@@ -607,16 +627,16 @@ fn check_presence(state: &State) -> Result<(), String> {
     let mut online = BTreeSet::new();
     for (id, tenant) in &state.tenants {
         for (node, p) in &tenant.presence {
-            holds(tenant.nodes.contains_key(node), || {
+            require(tenant.nodes.contains_key(node), || {
                 format!("presence of unknown node {node} in tenant {id}: {p:?}")
             })?;
             online.extend(p.online.then_some((p.member, *node)));
         }
     }
     let indexed: BTreeSet<_> = state.online.iter().copied().collect();
-    holds(online == indexed, || format!("online: {online:?}, indexed: {indexed:?}"))
+    require(online == indexed, || format!("online: {online:?}, indexed: {indexed:?}"))
 }
 
-fn holds(fact: bool, what: impl FnOnce() -> String) -> Result<(), String> {
-    if fact { Ok(()) } else { Err(what()) }
+fn require(condition: bool, what: impl FnOnce() -> String) -> Result<(), String> {
+    if condition { Ok(()) } else { Err(what()) }
 }

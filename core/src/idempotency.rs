@@ -1,11 +1,11 @@
 //! Tracks `Idempotency-Key` values, so that a retried request takes effect only once.
 //!
 //! ```text
-//! (actor, key) ─► never used, or [`KEPT_MS`] ago: decide │ for the same request: its event │ for another one: refused
+//! (actor, key) ─► never used, or [`KEY_LIFETIME_MS`] ago: decide │ for the same request: its event │ for another one: refused
 //! ```
 //! The keys are replicated state, folded from the envelope of each command's first event. Rejected
 //! and no-op requests write no event and are not recorded. A live key is never evicted; at the
-//! limit, new keys are rejected. Keys expire by log time, and each event removes at most [`SWEEP`]
+//! limit, new keys are rejected. Keys expire by log time, and each event removes at most [`SWEEP_MAX`]
 //! expired ones.
 
 use crate::event::{Stamp, tenant_of};
@@ -24,15 +24,15 @@ pub use crate::meta::Idempotency;
 /// Maximum key length in bytes.
 pub const KEY_MAX: usize = 255;
 /// Lifetime of a key, in milliseconds of event time.
-pub const KEPT_MS: u64 = 24 * 3_600_000;
+pub const KEY_LIFETIME_MS: u64 = 24 * 3_600_000;
 /// Maximum number of live keys per tenant (the cluster counts as one), and in total.
-pub const USED_MAX: Used = Used { tenant: 10_000, all: 1_000_000 };
+pub const KEY_LIMITS: KeyLimits = KeyLimits { tenant: 10_000, all: 1_000_000 };
 /// Maximum number of expired keys that one event removes, in addition to one of its own tenant.
-const SWEEP: usize = 4;
+const SWEEP_MAX: usize = 4;
 
 /// Limits on the number of keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Used {
+pub struct KeyLimits {
     pub tenant: usize,
     pub all: usize,
 }
@@ -52,8 +52,8 @@ pub struct UsedKey {
 }
 
 impl UsedKey {
-    fn is_over(&self, now_ms: u64) -> bool {
-        now_ms >= self.time_ms.saturating_add(KEPT_MS)
+    fn is_expired(&self, now_ms: u64) -> bool {
+        now_ms >= self.time_ms.saturating_add(KEY_LIFETIME_MS)
     }
 }
 
@@ -82,7 +82,7 @@ impl UsedKeys {
 
     /// Returns the first event of the earlier request with this key. Fails if that was a different
     /// request.
-    pub fn seen(
+    pub fn find_earlier_use(
         &self,
         actor: &Actor,
         given: &Idempotency,
@@ -91,7 +91,7 @@ impl UsedKeys {
         let Some(seq) = self.by_key.get(&(actor.uuid(), Arc::from(given.key.as_str()))) else {
             return Ok(None);
         };
-        let used = self.by_seq.get(seq).filter(|used| !used.is_over(now_ms));
+        let used = self.by_seq.get(seq).filter(|used| !used.is_expired(now_ms));
         match used {
             None => Ok(None),
             Some(used) if used.body_hash == given.body_hash => Ok(Some(*seq)),
@@ -108,10 +108,15 @@ impl UsedKeys {
     }
 
     /// Fails if another key for this tenant would exceed a limit.
-    fn check_limit(&self, tenant: TenantId, now_ms: u64, most: Used) -> Result<(), Rejection> {
+    fn check_limit(
+        &self,
+        tenant: TenantId,
+        now_ms: u64,
+        limits: KeyLimits,
+    ) -> Result<(), Rejection> {
         // An expired oldest key frees a slot.
-        let over = |seq: Option<&Seq>| {
-            seq.and_then(|s| self.by_seq.get(s)).is_some_and(|used| used.is_over(now_ms))
+        let is_expired = |seq: Option<&Seq>| {
+            seq.and_then(|s| self.by_seq.get(s)).is_some_and(|used| used.is_expired(now_ms))
         };
         let own = self.by_tenant.get(&tenant);
         let full = |what: String| {
@@ -121,18 +126,21 @@ impl UsedKeys {
             );
             Err(Rejection::new(Kind::Full, "idempotency_keys_full", detail))
         };
-        let own_full = own.is_some_and(|own| own.len() >= most.tenant);
-        if own_full && !over(own.and_then(OrdSet::get_min)) {
-            return full(format!("{} of this tenant's", most.tenant));
+        let own_full = own.is_some_and(|own| own.len() >= limits.tenant);
+        if own_full && !is_expired(own.and_then(OrdSet::get_min)) {
+            return full(format!("{} of this tenant's", limits.tenant));
         }
-        if !own_full && self.len() >= most.all && !over(self.by_seq.get_min().map(|(seq, _)| seq)) {
-            return full(most.all.to_string());
+        if !own_full
+            && self.len() >= limits.all
+            && !is_expired(self.by_seq.get_min().map(|(seq, _)| seq))
+        {
+            return full(limits.all.to_string());
         }
         Ok(())
     }
 
     /// Clamps to `now_ms` the timestamps recorded while the log's time was ahead.
-    pub(crate) fn set_back(&mut self, now_ms: u64) {
+    pub(crate) fn clamp_time(&mut self, now_ms: u64) {
         let late = self.by_seq.iter().filter(|(_, used)| used.time_ms > now_ms);
         let late: Vec<(Seq, Arc<UsedKey>)> = late.map(|(seq, used)| (*seq, used.clone())).collect();
         for (seq, used) in late {
@@ -142,11 +150,11 @@ impl UsedKeys {
     }
 
     fn sweep(&mut self, now_ms: u64) {
-        for _ in 0..SWEEP {
+        for _ in 0..SWEEP_MAX {
             match self
                 .by_seq
                 .get_min()
-                .filter(|(_, used)| used.is_over(now_ms))
+                .filter(|(_, used)| used.is_expired(now_ms))
                 .map(|(seq, _)| *seq)
             {
                 Some(seq) => self.remove(seq),
@@ -155,10 +163,10 @@ impl UsedKeys {
         }
     }
 
-    fn note(&mut self, seq: Seq, used: UsedKey) {
+    fn record(&mut self, seq: Seq, used: UsedKey) {
         let oldest = self.by_tenant.get(&used.tenant).and_then(|own| own.get_min().copied());
         if let Some(oldest) = oldest
-            && self.by_seq.get(&oldest).is_some_and(|other| other.is_over(used.time_ms))
+            && self.by_seq.get(&oldest).is_some_and(|other| other.is_expired(used.time_ms))
         {
             self.remove(oldest);
         }
@@ -167,8 +175,8 @@ impl UsedKeys {
 
     /// Inserts a key and updates the indexes.
     pub(crate) fn insert(&mut self, seq: Seq, used: UsedKey) {
-        if let Some(ended) = self.by_key.insert((used.actor, used.key.clone()), seq) {
-            self.remove_seq(ended);
+        if let Some(replaced) = self.by_key.insert((used.actor, used.key.clone()), seq) {
+            self.remove_seq(replaced);
         }
         self.by_tenant.entry(used.tenant).or_default().insert(seq);
         self.by_seq.insert(seq, Arc::new(used));
@@ -194,7 +202,9 @@ impl UsedKeys {
     /// Checks the invariants. The error describes the first violation.
     pub(crate) fn check(&self) -> Result<(), String> {
         let of_tenants: usize = self.by_tenant.values().map(OrdSet::len).sum();
-        if self.by_key.len() != self.len() || of_tenants != self.len() || self.len() > USED_MAX.all
+        if self.by_key.len() != self.len()
+            || of_tenants != self.len()
+            || self.len() > KEY_LIMITS.all
         {
             return Err(format!(
                 "{} used keys, {} by key, {of_tenants} by tenant",
@@ -203,7 +213,7 @@ impl UsedKeys {
             ));
         }
         if let Some((tenant, own)) =
-            self.by_tenant.iter().find(|(_, own)| own.len() > USED_MAX.tenant)
+            self.by_tenant.iter().find(|(_, own)| own.len() > KEY_LIMITS.tenant)
         {
             return Err(format!("{} used keys of tenant {tenant}", own.len()));
         }
@@ -253,7 +263,7 @@ fn used_key_of(r: v1::SavedUsedKey) -> Result<UsedKey, Unreadable> {
 }
 
 /// Validates a key: 1 to [`KEY_MAX`] visible ASCII characters.
-pub fn key_check(key: &str) -> Result<(), Rejection> {
+pub fn validate_key(key: &str) -> Result<(), Rejection> {
     if (1..=KEY_MAX).contains(&key.len()) && key.bytes().all(|b| b.is_ascii_graphic()) {
         return Ok(());
     }
@@ -265,14 +275,14 @@ pub fn key_check(key: &str) -> Result<(), Rejection> {
 
 /// Runs before a command is decided. Rejects an invalid key, and a request that was already
 /// executed, naming its event.
-pub(crate) fn before(
+pub(crate) fn check_before_decide(
     used_keys: &UsedKeys,
     actor: &Actor,
     given: &Idempotency,
     now_ms: u64,
 ) -> Result<(), Rejection> {
-    key_check(&given.key)?;
-    match used_keys.seen(actor, given, now_ms)? {
+    validate_key(&given.key)?;
+    match used_keys.find_earlier_use(actor, given, now_ms)? {
         None => Ok(()),
         Some(seq) => Err(Rejection {
             kind: Kind::Repeated(seq),
@@ -289,7 +299,7 @@ pub(crate) fn check_limit(
     tenant: TenantId,
     now_ms: u64,
 ) -> Result<(), Rejection> {
-    used_keys.check_limit(tenant, now_ms, USED_MAX)
+    used_keys.check_limit(tenant, now_ms, KEY_LIMITS)
 }
 
 /// Records the key in an event's envelope, and removes some expired keys.
@@ -306,7 +316,7 @@ pub(crate) fn apply(used: &mut UsedKeys, stamp: Stamp, event: &Event) {
         tenant: tenant_of(event),
         time_ms: stamp.time_ms,
     };
-    used.note(stamp.seq, key);
+    used.record(stamp.seq, key);
 }
 
 #[cfg(test)]
@@ -336,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_request_again_has_one_effect() {
+    fn retried_request_takes_effect_once() {
         let (mut w, [one, two]) = world();
         let first = w.when_meta(meta(&one, "k", 1), create(1, 11)).unwrap();
         assert_eq!(
@@ -356,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn what_left_no_event_may_be_sent_again() {
+    fn request_without_an_event_may_be_retried() {
         let (mut w, [one, _]) = world();
         assert_eq!(
             w.when_meta(meta(&one, "k", 1), create(2, 11)).unwrap_err().code,
@@ -387,36 +397,36 @@ mod tests {
     }
 
     #[test]
-    fn a_key_ends_by_the_logs_time() {
+    fn key_expires_by_log_time() {
         let (mut w, [one, _]) = world();
         w.when_meta(meta(&one, "k", 1), create(1, 11)).unwrap();
         let used_ms = w.now_ms;
-        w.now_ms = used_ms + KEPT_MS - 1;
+        w.now_ms = used_ms + KEY_LIFETIME_MS - 1;
         assert_eq!(
             w.when_meta(meta(&one, "k", 1), create(1, 12)).unwrap_err().code,
             "idempotency_repeated"
         );
         // Even before an event has removed it.
-        w.now_ms = used_ms + KEPT_MS;
+        w.now_ms = used_ms + KEY_LIFETIME_MS;
         assert_eq!(w.state.used_keys.len(), 1);
         assert_eq!(w.when_meta(meta(&one, "k", 2), create(1, 12)).unwrap().len(), 1);
         assert_eq!(w.state.used_keys.len(), 1);
-        for n in 0..2 * SWEEP {
+        for n in 0..2 * SWEEP_MAX {
             w.when_meta(meta(&one, &format!("k{n}"), 1), create(1, 100 + n as u128)).unwrap();
         }
-        w.now_ms += KEPT_MS;
+        w.now_ms += KEY_LIFETIME_MS;
         let before = w.state.used_keys.len();
         w.ok(create(2, 21));
         assert_eq!(
             w.state.used_keys.len(),
-            before - SWEEP,
+            before - SWEEP_MAX,
             "bounded work, also where much has ended"
         );
         w.state.used_keys.check().unwrap();
     }
 
     #[test]
-    fn keys_that_are_none() {
+    fn invalid_keys_are_rejected() {
         let (mut w, [one, _]) = world();
         for bad in ["", "a b", "ä", "a\u{7f}", &"k".repeat(KEY_MAX + 1)] {
             assert_eq!(
@@ -428,12 +438,12 @@ mod tests {
     }
 
     #[test]
-    fn one_tenant_has_ten_thousand() {
+    fn tenant_is_limited_to_ten_thousand_keys() {
         let (mut w, [one, two]) = world();
         let id = crate::testing::tenant(1);
         let rename =
             |n: usize| Command::Tenant(TenantCommand::Update { id, name: Some(format!("t{n}")) });
-        for n in 0..USED_MAX.tenant {
+        for n in 0..KEY_LIMITS.tenant {
             w.when_meta(meta(&Actor::System, &n.to_string(), 1), rename(n)).unwrap();
         }
         let full = w.when_meta(meta(&one, "k", 1), create(1, 11)).unwrap_err();
@@ -445,32 +455,36 @@ mod tests {
         // Requests succeed without a key, in another tenant, and once the oldest key has expired.
         assert!(w.when(one.clone(), create(1, 11)).is_ok());
         assert!(w.when_meta(meta(&two, "k", 1), create(2, 21)).is_ok());
-        w.now_ms += KEPT_MS;
+        w.now_ms += KEY_LIFETIME_MS;
         assert!(w.when_meta(meta(&one, "k", 1), create(1, 12)).is_ok());
         w.state.used_keys.check().unwrap();
     }
 
     #[test]
-    fn all_tenants_together_have_a_bound_too() {
+    fn total_number_of_keys_is_limited() {
         let tenant = |n: u128| TenantId(Uuid::from_u128(n));
-        let most = Used { tenant: 2, all: 3 };
+        let limits = KeyLimits { tenant: 2, all: 3 };
         let mut used = UsedKeys::default();
         for (seq, (t, time_ms)) in [(1, 10), (2, 20), (2, 30)].into_iter().enumerate() {
-            assert_eq!(used.check_limit(tenant(t), time_ms, most), Ok(()));
+            assert_eq!(used.check_limit(tenant(t), time_ms, limits), Ok(()));
             let key: Arc<str> = format!("k{seq}").as_str().into();
             let (actor, body_hash, tenant) = (Uuid::nil(), [0; 32], tenant(t));
             used.insert(Seq(seq as u64 + 1), UsedKey { actor, key, body_hash, tenant, time_ms });
         }
         let code =
-            |t: u128, now_ms: u64| used.check_limit(tenant(t), now_ms, most).map_err(|r| r.code);
+            |t: u128, now_ms: u64| used.check_limit(tenant(t), now_ms, limits).map_err(|r| r.code);
         assert_eq!(code(1, 30), Err("idempotency_keys_full"));
         assert_eq!(
-            code(2, 10 + KEPT_MS),
+            code(2, 10 + KEY_LIFETIME_MS),
             Err("idempotency_keys_full"),
             "its own oldest has not ended"
         );
         assert_eq!(
-            (code(1, 10 + KEPT_MS), code(2, 20 + KEPT_MS), code(3, 10 + KEPT_MS)),
+            (
+                code(1, 10 + KEY_LIFETIME_MS),
+                code(2, 20 + KEY_LIFETIME_MS),
+                code(3, 10 + KEY_LIFETIME_MS)
+            ),
             (Ok(()), Ok(()), Ok(()))
         );
     }

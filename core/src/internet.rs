@@ -5,7 +5,7 @@ use ipnet::{IpNet, Ipv6Net};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// Link-scoped ranges. Clouds serve instance credentials there.
-const LINK: [IpNet; 5] = [
+const LINK_SCOPED: [IpNet; 5] = [
     ipv4([169, 254, 0, 0], 16),        // link-local, RFC 3927
     ipv4([224, 0, 0, 0], 4),           // multicast, RFC 5771
     ipv4([255, 255, 255, 255], 32),    // broadcast, RFC 919
@@ -13,7 +13,7 @@ const LINK: [IpNet; 5] = [
     ipv6([0xff00, 0, 0, 0, 0, 0], 8),  // multicast, RFC 4291
 ];
 /// Other addresses of cloud platform services: DNS, time and credentials.
-const CLOUD: [IpNet; 4] = [
+const CLOUD_SERVICES: [IpNet; 4] = [
     ipv4([168, 63, 129, 16], 32),              // Azure
     ipv4([100, 100, 100, 200], 32),            // Alibaba
     ipv6([0xfd00, 0xec2, 0, 0, 0, 0], 32),     // Amazon
@@ -28,9 +28,9 @@ const PRIVATE: [IpNet; 5] = [
     ipv6([0xfc00, 0, 0, 0, 0, 0], 7), // RFC 4193
 ];
 /// The well-known NAT64 prefix (RFC 6052).
-const TRANSLATED: Ipv6Addr = Ipv6Addr::new(0x64, 0xff9b, 0, 0, 0, 0, 0, 0);
+const NAT64_PREFIX: Ipv6Addr = Ipv6Addr::new(0x64, 0xff9b, 0, 0, 0, 0, 0, 0);
 /// Length of the NAT64 prefix.
-const TRANSLATED_BITS: u8 = 96;
+const NAT64_PREFIX_LEN: u8 = 96;
 
 const fn ipv4([a, b, c, d]: [u8; 4], length: u8) -> IpNet {
     IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(a, b, c, d)), length)
@@ -42,26 +42,26 @@ const fn ipv6([a, b, c, d, g, h]: [u16; 6], length: u8) -> IpNet {
 }
 
 /// Ranges that are local to every machine and never routed through an exit node.
-pub fn around_machine() -> impl Iterator<Item = IpNet> {
-    LINK.into_iter().chain(CLOUD)
+pub fn host_local_ranges() -> impl Iterator<Item = IpNet> {
+    LINK_SCOPED.into_iter().chain(CLOUD_SERVICES)
 }
 
 /// All non-internet ranges, aggregated. An exit node does not forward to them.
-pub fn beyond_internet() -> Vec<IpNet> {
-    let ranges = || around_machine().chain(PRIVATE);
-    IpNet::aggregate(&ranges().chain(ranges().filter_map(translated)).collect())
+pub fn non_internet_ranges() -> Vec<IpNet> {
+    let ranges = || host_local_ranges().chain(PRIVATE);
+    IpNet::aggregate(&ranges().chain(ranges().filter_map(to_nat64)).collect())
 }
 
 /// Returns true for a globally routable address.
 pub fn is_on_internet(address: IpAddr) -> bool {
-    !beyond_internet().iter().any(|range| range.contains(&address))
+    !non_internet_ranges().iter().any(|range| range.contains(&address))
 }
 
 /// Maps an IPv4 range into the NAT64 prefix.
-fn translated(range: IpNet) -> Option<IpNet> {
+fn to_nat64(range: IpNet) -> Option<IpNet> {
     let IpNet::V4(range) = range else { return None };
-    let address = u128::from(TRANSLATED) | u128::from(u32::from(range.network()));
-    Ipv6Net::new(address.into(), TRANSLATED_BITS + range.prefix_len()).ok().map(IpNet::V6)
+    let address = u128::from(NAT64_PREFIX) | u128::from(u32::from(range.network()));
+    Ipv6Net::new(address.into(), NAT64_PREFIX_LEN + range.prefix_len()).ok().map(IpNet::V6)
 }
 
 #[cfg(test)]
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_exit_leads_to_the_internet_and_its_translated_addresses_alone() {
+    fn exit_node_forwards_only_to_public_and_nat64_public_addresses() {
         for (on_internet, addresses) in [
             (
                 true,
@@ -89,7 +89,7 @@ mod tests {
         }
         let near = |address: &str| {
             let address: IpAddr = address.parse().unwrap();
-            around_machine().any(|range| range.contains(&address))
+            host_local_ranges().any(|range| range.contains(&address))
         };
         assert!(near("169.254.7.7") && near("fd00:ec2::7") && near("fd20:ce::254"));
         assert!(!near("10.1.2.3") && !near("fd00::1"), "a route may open them");

@@ -9,7 +9,7 @@
 
 use crate::fault::IPV6_OFF;
 use crate::id::{CvlanId, NodeId};
-use crate::presence::faulty;
+use crate::presence::fault_changes;
 use crate::state::TenantState;
 use cvlan_proto::v1;
 
@@ -28,7 +28,7 @@ pub(crate) fn is_switched(tenant: &TenantState, next: &v1::NodeFaults) -> bool {
 
 /// The CVLANs in which this event enables or disables IPv6 on a machine.
 pub(crate) fn scopes_switched(tenant: &TenantState, event: &v1::Event) -> Vec<CvlanId> {
-    let switched = faulty(event).iter().filter(|node| node.peer_changed());
+    let switched = fault_changes(event).iter().filter(|node| node.peer_changed());
     let nodes = switched.filter_map(|node| tenant.nodes.get(&NodeId::of(&node.node_id)));
     nodes.map(|node| node.cvlan).collect()
 }
@@ -72,7 +72,7 @@ mod tests {
             let is_woken = scopes(&w.state, &event).any(|scope| scope == (tenant(1), cvlan(1)));
             let needs_level = event_level_min(event.body.as_ref().unwrap()) == LEVEL_8;
             assert_eq!([is_woken, needs_level], [has_ipv6.is_some(); 2]);
-            let shown = view.tenant.faults_shown(node(1));
+            let shown = view.tenant.visible_faults(node(1));
             assert!(shown.iter().all(|fault| fault.code == "tunnel_down"), "{shown:?}");
             crate::generator::check_invariants(&w.state).unwrap();
         }

@@ -4,7 +4,7 @@
 //! A token is `cvm_` + base64url(protobuf `JoinTokenClaims`). It needs no signature: the log stores
 //! the hash of its secret and accepts the secret only once.
 
-use crate::name::{name_check, secret_pasted};
+use crate::name::{clean_pasted_secret, name_check};
 use crate::rejection::Rejection;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64URL;
@@ -33,7 +33,7 @@ pub fn secret_hash(secret: &[u8]) -> [u8; 32] {
 }
 
 /// Encodes a join token.
-pub fn join_token_make(claims: &JoinTokenClaims) -> String {
+pub fn join_token_encode(claims: &JoinTokenClaims) -> String {
     format!("{PREFIX}{}", BASE64URL.encode(claims.encode_to_vec()))
 }
 
@@ -45,7 +45,7 @@ pub fn join_token_parse(text: &str) -> Result<JoinTokenClaims, Rejection> {
             "this is not a valid join token; copy the whole token, starting with cvm_",
         )
     };
-    let text = secret_pasted(text);
+    let text = clean_pasted_secret(text);
     if text.len() > JOIN_TOKEN_MAX {
         return Err(malformed());
     }
@@ -63,8 +63,8 @@ pub fn join_token_parse(text: &str) -> Result<JoinTokenClaims, Rejection> {
 /// Validates a HOST:PORT that other hosts can connect to. HOST is a DNS name, an IPv4 address, or
 /// an IPv6 address in brackets.
 pub fn address_check(address: &str) -> Result<(), Rejection> {
-    let fits = |(host, port): (&str, &str)| {
-        let host_fits = match host.strip_prefix('[').and_then(|h| h.strip_suffix(']')) {
+    let is_valid = |(host, port): (&str, &str)| {
+        let is_host_valid = match host.strip_prefix('[').and_then(|h| h.strip_suffix(']')) {
             Some(v6) => {
                 v6.parse::<Ipv6Addr>().is_ok_and(|a| !a.is_unspecified() && !a.is_multicast())
             }
@@ -76,9 +76,9 @@ pub fn address_check(address: &str) -> Result<(), Rejection> {
             },
         };
         let digits = port.bytes().all(|b| b.is_ascii_digit());
-        host_fits && digits && port.parse::<u16>().is_ok_and(|p| p != 0)
+        is_host_valid && digits && port.parse::<u16>().is_ok_and(|p| p != 0)
     };
-    if address.len() <= ADDRESS_MAX && address.rsplit_once(':').is_some_and(fits) {
+    if address.len() <= ADDRESS_MAX && address.rsplit_once(':').is_some_and(is_valid) {
         return Ok(());
     }
     Err(Rejection::invalid(
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_join_token_is_read_back_or_refused() {
+    fn join_token_round_trips_or_is_rejected() {
         let claims = JoinTokenClaims {
             member_id: 42,
             secret: vec![7; 32],
@@ -106,7 +106,7 @@ mod tests {
                 "a.example:8445".into(),
             ],
         };
-        let text = join_token_make(&claims);
+        let text = join_token_encode(&claims);
         assert_eq!(
             join_token_parse(&format!(" {text}\n")),
             Ok(claims.clone()),
@@ -119,14 +119,14 @@ mod tests {
             text[..text.len() - 2].into(),
             format!("{text}!"),
             "x".repeat(JOIN_TOKEN_MAX + 1),
-            join_token_make(&JoinTokenClaims { member_id: 0, ..claims.clone() }),
-            join_token_make(&JoinTokenClaims { secret: vec![7; 31], ..claims.clone() }),
-            join_token_make(&JoinTokenClaims { ca_spki_sha256: Vec::new(), ..claims.clone() }),
-            join_token_make(&JoinTokenClaims {
+            join_token_encode(&JoinTokenClaims { member_id: 0, ..claims.clone() }),
+            join_token_encode(&JoinTokenClaims { secret: vec![7; 31], ..claims.clone() }),
+            join_token_encode(&JoinTokenClaims { ca_spki_sha256: Vec::new(), ..claims.clone() }),
+            join_token_encode(&JoinTokenClaims {
                 addresses: vec!["a.example".into()],
                 ..claims.clone()
             }),
-            join_token_make(&JoinTokenClaims {
+            join_token_encode(&JoinTokenClaims {
                 addresses: vec!["a:1".into(); MEMBERS_MAX + 1],
                 ..claims
             }),

@@ -12,59 +12,62 @@
 
 use crate::id::{CvlanId, TenantId, UserId};
 use crate::state::{State, TenantState};
-use crate::user::ENDED_MS;
+use crate::user::REVOCATION_RETENTION_MS;
 use std::sync::Arc;
 
 /// Treats everything recorded while the log's time was ahead as recorded at `now_ms`.
-pub(crate) fn set_back(state: &mut State, now_ms: u64) {
-    state.used_keys.set_back(now_ms);
-    let rests = |home: &TenantState| {
-        let late = home.cvlans.iter().filter(|(_, cvlan)| {
-            cvlan.pool4.rests_too_long(now_ms) || cvlan.pool6.rests_too_long(now_ms)
+pub(crate) fn clamp_times(state: &mut State, now_ms: u64) {
+    state.used_keys.clamp_time(now_ms);
+    let affected_cvlans = |tenant: &TenantState| {
+        let late = tenant.cvlans.iter().filter(|(_, cvlan)| {
+            cvlan.pool4.has_overlong_quarantine(now_ms)
+                || cvlan.pool6.has_overlong_quarantine(now_ms)
         });
         late.map(|(id, _)| *id).collect::<Vec<_>>()
     };
     let late: Vec<(TenantId, Vec<CvlanId>)> =
-        state.tenants.iter().map(|(id, home)| (*id, rests(home))).collect();
+        state.tenants.iter().map(|(id, tenant)| (*id, affected_cvlans(tenant))).collect();
     for (tenant, cvlans) in late.into_iter().filter(|(_, cvlans)| !cvlans.is_empty()) {
-        let Some(home) = state.tenant_mut(tenant) else { continue };
+        let Some(tenant) = state.tenant_mut(tenant) else { continue };
         for cvlan in cvlans {
-            if let Some(cvlan) = home.cvlan_mut(cvlan) {
-                cvlan.pool4.set_back(now_ms);
-                cvlan.pool6.set_back(now_ms);
+            if let Some(cvlan) = tenant.cvlan_mut(cvlan) {
+                cvlan.pool4.clamp_quarantine(now_ms);
+                cvlan.pool6.clamp_quarantine(now_ms);
             }
         }
     }
-    let latest = now_ms.saturating_add(ENDED_MS);
-    let late = state.users.iter().filter(|(_, user)| user.ended.iter().any(|end| end.1 > latest));
+    let latest = now_ms.saturating_add(REVOCATION_RETENTION_MS);
+    let late =
+        state.users.iter().filter(|(_, user)| user.logged_out.iter().any(|end| end.1 > latest));
     let late: Vec<UserId> = late.map(|(id, _)| *id).collect();
     for user in late {
         if let Some(user) = state.users.get_mut(&user).map(Arc::make_mut) {
-            user.ended = user.ended.iter().map(|(id, until)| (*id, latest.min(*until))).collect();
+            user.logged_out =
+                user.logged_out.iter().map(|(id, until)| (*id, latest.min(*until))).collect();
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::address::REST_MS;
+    use crate::address::QUARANTINE_MS;
     use crate::generator::check_invariants;
     use crate::id::SessionId;
-    use crate::idempotency::{Idempotency, KEPT_MS};
-    use crate::machine::{CLOCK_FAR_MS, Machine as _, SystemFact};
+    use crate::idempotency::{Idempotency, KEY_LIFETIME_MS};
+    use crate::machine::{CLOCK_SKEW_MAX_MS, StateMachine as _, SystemFact};
     use crate::node::NodeCommand;
     use crate::system::SystemCommand;
     use crate::testing::{
         cvlan_create, given, node, node_create, tenant, token, token_create, user, user_create,
     };
-    use crate::user::{ENDED_MS, UserCommand};
+    use crate::user::{REVOCATION_RETENTION_MS, UserCommand};
     use crate::{Actor, Command, Meta, Rules};
 
     const YEAR_MS: u64 = 365 * 24 * 3_600_000;
     const REPAIR: Command = Command::System(SystemCommand::RepairTime);
 
     #[test]
-    fn what_came_while_the_time_was_ahead_counts_from_the_repair_on() {
+    fn periods_begun_while_time_was_ahead_restart_at_the_repair() {
         let mut w = given();
         w.ok(user_create(Some(1), 1, "ann", "tenantadmin"));
         w.ok(node_create(1, 1, 1, "a"));
@@ -94,12 +97,15 @@ mod tests {
         (w.now_ms, w.clock_ms) = (now_ms, None);
         check_invariants(&w.state).unwrap();
         let resting = |w: &crate::testing::World| {
-            let cvlans = w.state.tenants.values().flat_map(|home| home.cvlans.values());
-            cvlans.flat_map(|cvlan| cvlan.pool4.resting()).map(|(until, _)| until).max()
+            let cvlans = w.state.tenants.values().flat_map(|tenant| tenant.cvlans.values());
+            cvlans.flat_map(|cvlan| cvlan.pool4.quarantined()).map(|(until, _)| until).max()
         };
-        assert_eq!(resting(&w), Some(now_ms + REST_MS));
-        assert_eq!(w.state.users[&user(1)].ended[..], [(session, now_ms + ENDED_MS)]);
-        w.now_ms += KEPT_MS - 1;
+        assert_eq!(resting(&w), Some(now_ms + QUARANTINE_MS));
+        assert_eq!(
+            w.state.users[&user(1)].logged_out[..],
+            [(session, now_ms + REVOCATION_RETENTION_MS)]
+        );
+        w.now_ms += KEY_LIFETIME_MS - 1;
         let again = w.when_meta(meta.clone(), cvlan_create(1, 51, "late", "", ""));
         assert_eq!(again.unwrap_err().code, "idempotency_repeated");
         w.now_ms += 1;
@@ -108,11 +114,11 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_is_a_little_ahead_is_right() {
+    fn slightly_ahead_log_time_is_accepted() {
         let mut w = given();
-        w.clock_ms = Some(w.now_ms - CLOCK_FAR_MS);
+        w.clock_ms = Some(w.now_ms - CLOCK_SKEW_MAX_MS);
         assert_eq!(w.code(REPAIR), "log_time_right");
-        w.clock_ms = Some(w.now_ms - CLOCK_FAR_MS - 1);
+        w.clock_ms = Some(w.now_ms - CLOCK_SKEW_MAX_MS - 1);
         assert_eq!(w.ok(REPAIR).len(), 1);
     }
 }

@@ -15,12 +15,16 @@ use std::fmt::{Debug, Display};
 
 /// Maximum tolerated clock skew in milliseconds: five minutes, as in Kerberos (RFC 4120, section
 /// 5.2.3).
-pub const CLOCK_FAR_MS: u64 = 5 * 60_000;
+pub const CLOCK_SKEW_MAX_MS: u64 = 5 * 60_000;
 
 /// The current time: the later of log time and the clock. If a leader's fast clock has put log time
 /// far ahead, the clock is used.
 pub fn present_ms(log_ms: u64, clock_ms: u64) -> u64 {
-    if log_ms > clock_ms.saturating_add(CLOCK_FAR_MS) { clock_ms } else { log_ms.max(clock_ms) }
+    if log_ms > clock_ms.saturating_add(CLOCK_SKEW_MAX_MS) {
+        clock_ms
+    } else {
+        log_ms.max(clock_ms)
+    }
 }
 
 /// What the leader adds to a command: facts that must not come from a caller.
@@ -37,7 +41,7 @@ pub struct Context {
     /// The log's feature level. No event of a higher level is written.
     pub level: u32,
     /// The highest level that the leader supports. A new log starts at it.
-    pub known_level: u32,
+    pub supported_level: u32,
 }
 
 impl Context {
@@ -50,7 +54,7 @@ impl Context {
 /// A number that a listener's process assigns to a command, so that it executes exactly once
 /// however often it is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Once {
+pub struct DedupId {
     /// Random ID of the listener's process; never 0.
     pub session: u64,
     /// Number of the command in that session, from 1.
@@ -85,9 +89,7 @@ pub enum SystemFact {
         first: Seq,
     },
     /// Every member supports the event kinds up to this level.
-    LevelRaised {
-        level: u32,
-    },
+    LevelRaised { level: u32 },
     /// An administrator reset the log's time, which was ahead of the clocks.
     TimeSetBack {
         /// Milliseconds since 1970 (UTC).
@@ -101,7 +103,7 @@ pub struct Sender {
     /// The member ID from its certificate.
     pub member: u64,
     /// True if it is a voter in the membership under which the command is decided.
-    pub votes: bool,
+    pub is_voter: bool,
 }
 
 /// Log or snapshot data that this version cannot read. The member must stop, or its state would
@@ -116,7 +118,7 @@ pub struct Unreadable {
 }
 
 /// A deterministic state machine whose every change is an event in the log.
-pub trait Machine: Send + Sync + 'static {
+pub trait StateMachine: Send + Sync + 'static {
     /// Cheap to clone (persistent data structures): a copy is O(1).
     type State: Clone + Default + Send + Sync + 'static;
     /// A command, including the IDs and secret hashes that the listener chose, so that deciding it
@@ -150,7 +152,7 @@ pub trait Machine: Send + Sync + 'static {
     /// Checks that this member may forward this command to the leader. Local commands are not
     /// checked. The error names the kind of command. By default every forwarded command is
     /// rejected.
-    fn from_member(command: &Self::Command, from: Sender) -> Result<(), &'static str> {
+    fn check_forwarded(command: &Self::Command, from: Sender) -> Result<(), &'static str> {
         let (_, _) = (command, from);
         Err("command")
     }
@@ -161,7 +163,7 @@ pub trait Machine: Send + Sync + 'static {
     /// The bytes that are stored, hashed and served: written once, never re-encoded.
     fn encode(event: &Self::Event, into: &mut Vec<u8>);
 
-    /// How many bytes [`Machine::encode`] writes.
+    /// How many bytes [`StateMachine::encode`] writes.
     fn encoded_len(event: &Self::Event) -> usize;
 
     /// Decodes an event. An event kind unknown to this version is an error.
@@ -174,19 +176,19 @@ pub trait Machine: Send + Sync + 'static {
     fn time_ms(event: &Self::Event) -> u64;
 
     /// The command's deduplication number.
-    fn once(command: &Self::Command) -> Option<Once>;
+    fn dedup_id(command: &Self::Command) -> Option<DedupId>;
 
     /// Assigns a deduplication number to a command that has none, so that it can be retried safely.
-    fn number(command: &mut Self::Command, once: Once);
+    fn set_dedup_id(command: &mut Self::Command, dedup_id: DedupId);
 
     /// The deduplication number on a command's first event.
-    fn event_once(event: &Self::Event) -> Option<Once>;
+    fn event_dedup_id(event: &Self::Event) -> Option<DedupId>;
 
     /// Returns true if `next`, which follows `previous` in an entry and has no deduplication
     /// number, belongs to the same command.
     fn same_command(previous: &Self::Event, next: &Self::Event) -> bool {
         let _ = previous;
-        Self::event_once(next).is_none()
+        Self::event_dedup_id(next).is_none()
     }
 
     /// Builds the command that records one of raft/'s own facts. `id` is random.
@@ -216,10 +218,10 @@ pub trait Machine: Send + Sync + 'static {
     /// every replica and in every version with the same features.
     fn save(state: &Self::State, put: &mut dyn FnMut(&[u8]));
 
-    /// Reads what [`Machine::save`] wrote.
+    /// Reads what [`StateMachine::save`] wrote.
     fn load(bytes: &[u8]) -> Result<Self::State, Unreadable>;
 
     /// Records the last event that a loaded state contains. It must not change what
-    /// [`Machine::save`] writes.
+    /// [`StateMachine::save`] writes.
     fn set_loaded_at(_state: &mut Self::State, _seq: Seq) {}
 }

@@ -1,7 +1,7 @@
 //! The actor of a command, and the metadata that is copied into the envelopes of its events.
 
 use crate::id::{ApiKeyId, CommandId, NodeId, TokenId, UserId, VRouterId};
-use crate::machine::Once;
+use crate::machine::DedupId;
 use cvlan_proto::v1;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -20,7 +20,7 @@ pub enum Actor {
     Token(TokenId),
     /// A vrouter, by its certificate or its join token. Requires [`crate::rules::GATEWAYS_LEVEL`].
     VRouter(VRouterId, String),
-    /// A script, by its API key. Requires [`crate::rules::HEALTH_LEVEL`].
+    /// A script, by its API key. Requires [`crate::rules::LEVEL_7`].
     ApiKey(ApiKeyId, String),
 }
 
@@ -64,7 +64,7 @@ pub struct Meta {
     /// The caller's address.
     pub source: String,
     /// The listener's deduplication number, so that a retry is not executed twice.
-    pub once: Option<Once>,
+    pub once: Option<DedupId>,
     /// The caller's idempotency key.
     pub idempotency: Option<Idempotency>,
     /// Execute only if the resource has this revision (`If-Match`).

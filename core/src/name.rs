@@ -112,7 +112,7 @@ fn is_ignorable(c: char) -> bool {
 }
 
 /// Replaces each of the text's [`hidden_characters`] with U+FFFD.
-pub fn text_shown(text: &str) -> String {
+pub fn sanitize_text(text: &str) -> String {
     let mut hidden = hidden_characters(text).map(|(at, _)| at).peekable();
     let shown = text.char_indices().map(|(at, c)| match hidden.next_if_eq(&at) {
         Some(_) => '\u{fffd}',
@@ -124,7 +124,7 @@ pub fn text_shown(text: &str) -> String {
 /// Strips whitespace, quotation marks and invisible characters from a pasted token, key or
 /// fingerprint, which never contain them. Do not use it for user-chosen secrets and passwords,
 /// which may.
-pub fn secret_pasted(text: &str) -> String {
+pub fn clean_pasted_secret(text: &str) -> String {
     let keep = |c: &char| !(c.is_whitespace() || is_ignorable(*c) || QUOTES.contains(*c));
     text.chars().filter(keep).collect()
 }
@@ -136,7 +136,7 @@ type PathTest = fn(&str) -> bool;
 
 /// Syntax that only a shell, service manager or template would expand. Taken literally, such a path
 /// would start the program in a new, empty directory.
-const NOT_REPLACED: [(PathTest, &str); 8] = [
+const PATH_MISTAKES: [(PathTest, &str); 8] = [
     (
         |path| path.chars().any(char::is_control),
         "the path contains a control character; check the line endings of the file with this setting",
@@ -183,8 +183,8 @@ const NOT_REPLACED: [(PathTest, &str); 8] = [
 
 /// Returns the reason if the path is probably a mistake. A path that exists under this exact name
 /// is intentional.
-pub fn path_fault(path: &str) -> Option<&'static str> {
-    NOT_REPLACED.iter().find(|(is_left, _)| is_left(path)).map(|(_, fault)| *fault)
+pub fn path_mistake(path: &str) -> Option<&'static str> {
+    PATH_MISTAKES.iter().find(|(has_mistake, _)| has_mistake(path)).map(|(_, fault)| *fault)
 }
 
 /// A description: at most [`DESCRIPTION_MAX`] bytes on one line.
@@ -218,13 +218,13 @@ pub fn endpoints_check(endpoints: &[String]) -> Result<(), Rejection> {
         ));
     }
     for text in endpoints {
-        let fits = text.parse::<std::net::SocketAddr>().is_ok_and(|a| {
+        let is_valid = text.parse::<std::net::SocketAddr>().is_ok_and(|a| {
             a.port() != 0
                 && !a.ip().is_unspecified()
                 && !a.ip().is_multicast()
                 && !a.ip().is_loopback()
         });
-        if !fits || text.len() > ENDPOINT_LEN_MAX {
+        if !is_valid || text.len() > ENDPOINT_LEN_MAX {
             let text: String = text.chars().take(ENDPOINT_LEN_MAX).collect();
             return Err(Rejection::invalid(
                 "endpoint_invalid",
@@ -240,7 +240,7 @@ pub fn endpoints_check(endpoints: &[String]) -> Result<(), Rejection> {
 
 /// Derives a node name from a hostname: the first label in lower case, with other characters
 /// replaced by hyphens, or `node` if nothing is left. An IP address is used in full.
-pub fn name_of_hostname(hostname: &str) -> String {
+pub fn name_from_hostname(hostname: &str) -> String {
     let is_address = hostname.parse::<std::net::IpAddr>().is_ok();
     let label = if is_address { hostname } else { hostname.split('.').next().unwrap_or_default() };
     let label = label.to_ascii_lowercase();
@@ -277,13 +277,13 @@ mod tests {
             ("192.168.1.50", "192-168-1-50"),
             (&"x".repeat(70), &"x".repeat(63)),
         ] {
-            assert_eq!(name_of_hostname(host), name);
+            assert_eq!(name_from_hostname(host), name);
             assert!(name_check("name", name).is_ok());
         }
     }
 
     #[test]
-    fn texts_show_every_character() {
+    fn text_with_invisible_characters_is_rejected() {
         for good in [
             "",
             "grün ✓",
@@ -293,7 +293,7 @@ mod tests {
             "🏳\u{fe0f}\u{200d}🌈",
         ] {
             assert!(text_check("note", good).is_ok(), "{good}");
-            assert_eq!(text_shown(good), good);
+            assert_eq!(sanitize_text(good), good);
         }
         for bad in [
             "a\u{202e}b",
@@ -311,14 +311,14 @@ mod tests {
         ] {
             let error = text_check("note", bad).unwrap_err();
             assert!(error.code == "text_invalid" && error.detail.contains("U+"), "{error:?}");
-            assert!(text_shown(bad).contains('\u{fffd}'), "{bad:?}");
-            assert_eq!(hidden_characters(&text_shown(bad)).count(), 0, "{bad:?}");
+            assert!(sanitize_text(bad).contains('\u{fffd}'), "{bad:?}");
+            assert_eq!(hidden_characters(&sanitize_text(bad)).count(), 0, "{bad:?}");
         }
         assert!(text_check("note", &"x".repeat(TEXT_MAX + 1)).is_err());
     }
 
     #[test]
-    fn a_description_is_refused_for_what_is_wrong_with_it() {
+    fn invalid_description_is_rejected_with_the_reason() {
         for (bad, why) in [
             ("x".repeat(DESCRIPTION_MAX + 1), "too long: 1025 bytes"),
             ("second\nfloor".to_owned(), "a line break, U+000A, after \"second\""),
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pasted_secret_loses_what_no_secret_has() {
+    fn pasted_secret_is_stripped_of_stray_characters() {
         for pasted in [
             " cvj_a-b\r\n",
             "\u{feff}cvj_\n  a-b",
@@ -339,14 +339,14 @@ mod tests {
             "`cvj_a\u{200b}-b`",
             "<cvj_\u{a0}a-b>",
         ] {
-            assert_eq!(secret_pasted(pasted), "cvj_a-b", "{pasted:?}");
+            assert_eq!(clean_pasted_secret(pasted), "cvj_a-b", "{pasted:?}");
         }
     }
 
     #[test]
-    fn a_path_is_one_that_no_shell_has_to_read_first() {
+    fn path_with_unexpanded_shell_syntax_is_reported() {
         for good in ["/var/lib/cvlan", "./cvlan-data", "a b/c~", "/srv/100%", "/srv/it's", "ä"] {
-            assert_eq!(path_fault(good), None, "{good}");
+            assert_eq!(path_mistake(good), None, "{good}");
         }
         for (bad, fault) in [
             ("~", "begins with ~"),
@@ -364,7 +364,7 @@ mod tests {
             ("/srv/my\\ disk", "shell takes away"),
             ("/srv/cvlan # the large disk", "remark"),
         ] {
-            let found = path_fault(bad).unwrap_or_default();
+            let found = path_mistake(bad).unwrap_or_default();
             assert!(found.contains(fault), "{bad}: {found}");
         }
     }

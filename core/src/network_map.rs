@@ -5,7 +5,7 @@
 //! which some traffic is allowed. An agent that supports the [`POLICY`] feature also receives the
 //! rules, and filters packets by them.
 
-use crate::change_index::{Row, Thing};
+use crate::change_index::{ChangedResource, Row};
 use crate::event::tenant_of;
 use crate::id::{Checkpoint, CvlanId, Epoch, NodeId, Seq, TenantId};
 use crate::ipv6_off::scopes_switched;
@@ -14,7 +14,7 @@ use crate::nouns;
 use crate::policy::access::labels;
 use crate::policy::compiled::Compiled;
 use crate::policy::rule::Policy;
-use crate::policy::sight::{Sight, Sights, Viewer};
+use crate::policy::sight::{PeerVisibility, Viewer, VisibilityCache};
 use crate::route;
 use crate::state::{CvlanState, State, TenantState};
 use cvlan_proto::{StringList, v1};
@@ -25,10 +25,10 @@ pub use crate::agent_feature::{EXITS, GATEWAYS, INBOUND, LABELS, POLICY, PREFIXE
 
 /// Whether an agent supports the features [`GATEWAYS`], [`EXITS`] and [`POLICY`], which add fields
 /// to its peers.
-pub(crate) type Knows = (bool, bool, bool);
+pub(crate) type AgentFeatures = (bool, bool, bool);
 
 /// Maximum number of nodes that [`NodeView::peers_from`] returns.
-const PEERS_AT_ONCE: usize = 256;
+const PEER_BATCH_MAX: usize = 256;
 
 /// Why an agent is rejected. Its stream is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,7 +64,7 @@ pub struct NodeView {
     pub cvlan: Arc<CvlanState>,
     pub node: Arc<Node>,
     /// Peer visibility, computed on first use.
-    sight: OnceLock<Arc<Sight>>,
+    visibility: OnceLock<Arc<PeerVisibility>>,
 }
 
 /// Returns the view of a node, if it may connect.
@@ -74,7 +74,7 @@ pub fn node_view(state: &State, id: NodeId) -> Result<NodeView, Refusal> {
     match node.status {
         Status::Active => {
             let (tenant, cvlan, node) = (tenant.clone(), cvlan.clone(), node.clone());
-            Ok(NodeView { tenant, cvlan, node, sight: OnceLock::new() })
+            Ok(NodeView { tenant, cvlan, node, visibility: OnceLock::new() })
         }
         Status::Disabled => Err(Refusal::Disabled),
     }
@@ -84,7 +84,7 @@ pub fn node_view(state: &State, id: NodeId) -> Result<NodeView, Refusal> {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Changes {
     /// The node's own entry, if it changed.
-    pub own: Option<v1::Self_>,
+    pub self_entry: Option<v1::Self_>,
     /// Peers that are new or changed.
     pub upserts: Vec<Arc<Node>>,
     /// Peers to remove.
@@ -93,7 +93,7 @@ pub struct Changes {
 
 impl NodeView {
     /// The machine's own entry in its map. `gateways`: its agent supports the feature [`GATEWAYS`].
-    pub fn own(&self, gateways: bool) -> v1::Self_ {
+    pub fn self_entry(&self, gateways: bool) -> v1::Self_ {
         let (node, net) = (&self.node, &self.cvlan.record);
         let mut addresses = vec![format!("{}/{}", node.ipv4, net.ipv4.prefix_len())];
         if let (Some(address), Some(net)) = (node.ipv6, net.ipv6) {
@@ -126,7 +126,7 @@ impl NodeView {
     }
 
     /// The event at which the access rules last changed.
-    fn rules_since(&self) -> Seq {
+    fn rules_revision(&self) -> Seq {
         self.rules().map(|rules| rules.revision).unwrap_or_default()
     }
 
@@ -134,31 +134,31 @@ impl NodeView {
         self.node.reached == Reached::AsGateway
     }
 
-    fn sight(&self) -> Option<&Sight> {
+    fn visibility(&self) -> Option<&PeerVisibility> {
         let rules = self.rules()?;
-        let made = || {
+        let compute = || {
             let compiled = Arc::new(Compiled::of(&self.tenant, &self.cvlan, rules));
-            Arc::new(Sight::of((&self.tenant, &self.cvlan), compiled, Viewer::Filtering))
+            Arc::new(PeerVisibility::of((&self.tenant, &self.cvlan), compiled, Viewer::Filtering))
         };
-        Some(self.sight.get_or_init(made))
+        Some(self.visibility.get_or_init(compute))
     }
 
     /// Reuses the peer visibility already computed for other machines of the CVLAN.
-    pub(crate) fn sight_share(&self, epoch: Epoch, sights: &Sights, viewer: Viewer) {
+    pub(crate) fn share_visibility(&self, epoch: Epoch, cache: &VisibilityCache, viewer: Viewer) {
         if let Some(rules) = self.rules() {
-            self.sight
-                .get_or_init(|| sights.get(epoch, (&self.tenant, &self.cvlan), rules, viewer));
+            self.visibility
+                .get_or_init(|| cache.get(epoch, (&self.tenant, &self.cvlan), rules, viewer));
         }
     }
 
     /// The access rules that the machine enforces; `None` if all packets are allowed. `subnets`:
     /// its agent supports the feature [`SUBNETS`].
     pub(crate) fn access(&self, subnets: bool) -> Option<v1::AccessRules> {
-        Some(self.sight()?.compiled.access_rules(&self.tenant, &self.node, subnets))
+        Some(self.visibility()?.compiled.access_rules(&self.tenant, &self.node, subnets))
     }
 
     /// Returns true if the machine's rules are the same as under the visibility `before`.
-    pub(crate) fn has_same_access(&self, before: &Sight, subnets: bool) -> bool {
+    pub(crate) fn has_same_access(&self, before: &PeerVisibility, subnets: bool) -> bool {
         self.access(subnets)
             == Some(before.compiled.access_rules(&self.tenant, &self.node, subnets))
     }
@@ -191,10 +191,10 @@ impl NodeView {
     pub fn peers_from(&self, row: Row) -> (VecDeque<Arc<Node>>, Option<Row>) {
         let mut nodes = VecDeque::new();
         for row in self.cvlan.scope.rows_from(row) {
-            if nodes.len() == PEERS_AT_ONCE {
+            if nodes.len() == PEER_BATCH_MAX {
                 return (nodes, Some(row));
             }
-            if let (_, Thing::Node(id)) = row {
+            if let (_, ChangedResource::Node(id)) = row {
                 nodes.extend(self.peer_node(id).cloned());
             }
         }
@@ -229,7 +229,11 @@ impl NodeView {
     }
 
     /// Builds the map entry of a peer with every field that the agent's features allow.
-    pub(crate) fn peer_known(&self, node: &Node, (gateways, exits, policy): Knows) -> v1::Peer {
+    pub(crate) fn peer_for_features(
+        &self,
+        node: &Node,
+        (gateways, exits, policy): AgentFeatures,
+    ) -> v1::Peer {
         let mut peer = self.peer(node, gateways, exits);
         if policy && self.rules().is_some() {
             peer.labels = Some(labels(&self.tenant, node)).filter(|labels| !labels.is_empty());
@@ -240,41 +244,43 @@ impl NodeView {
     /// Returns the node if it is visible to the machine.
     pub(crate) fn peer_node(&self, id: NodeId) -> Option<&Arc<Node>> {
         let node = self.tenant.nodes.get(&id)?;
-        let is_here = node.cvlan == self.node.cvlan && node.status == Status::Active;
-        (id != self.node.id && is_here && self.sees(node)).then_some(node)
+        let is_active_in_cvlan = node.cvlan == self.node.cvlan && node.status == Status::Active;
+        (id != self.node.id && is_active_in_cvlan && self.sees(node)).then_some(node)
     }
 
     /// The gateway forwards the packets of devices, so it and all machines see each other.
     fn sees(&self, other: &Node) -> bool {
         self.is_gateway()
             || other.reached == Reached::AsGateway
-            || self.sight().is_none_or(|sight| sight.sees(self.node.id, other.id))
+            || self.visibility().is_none_or(|visibility| visibility.sees(self.node.id, other.id))
     }
 
     /// Returns true if a delta can bring an agent at this checkpoint up to date.
     pub fn can_delta(&self, epoch: Epoch, from: Checkpoint) -> bool {
         from.epoch == epoch
             && from.seq >= self.cvlan.scope.floor()
-            && from.seq >= self.node.home_since
+            && from.seq >= self.node.full_map_before
     }
 
     /// The changes after `from`. Valid only if [`NodeView::can_delta`]. `gateways` is as for
-    /// [`NodeView::own`].
+    /// [`NodeView::self_entry`].
     pub fn changes(&self, from: Seq, gateways: bool) -> Changes {
         let mut changes = Changes::default();
-        for thing in self.cvlan.scope.changed_after(from) {
-            match thing {
-                Thing::Network => changes.own = Some(self.own(gateways)),
-                Thing::Node(id) if id == self.node.id => changes.own = Some(self.own(gateways)),
-                Thing::Node(id) => match self.peer_node(id) {
+        for item in self.cvlan.scope.changed_after(from) {
+            match item {
+                ChangedResource::Network => changes.self_entry = Some(self.self_entry(gateways)),
+                ChangedResource::Node(id) if id == self.node.id => {
+                    changes.self_entry = Some(self.self_entry(gateways))
+                }
+                ChangedResource::Node(id) => match self.peer_node(id) {
                     Some(node) => changes.upserts.push(node.clone()),
                     None => changes.removed.push(id),
                 },
             }
         }
-        changes.removed.extend(self.cvlan.scope.gone_after(from));
-        if self.rules_since() > from {
-            changes.own = Some(self.own(gateways));
+        changes.removed.extend(self.cvlan.scope.deleted_after(from));
+        if self.rules_revision() > from {
+            changes.self_entry = Some(self.self_entry(gateways));
         }
         changes
     }
@@ -284,31 +290,36 @@ impl NodeView {
     /// needs their full entries.
     pub(crate) fn take_relabelled(
         &self,
-        before: &Sight,
+        before: &PeerVisibility,
         from: Seq,
         changes: &mut Changes,
     ) -> Vec<Arc<Node>> {
-        let was_told = |node: &Node| {
+        let was_visible = |node: &Node| {
             self.is_gateway()
                 || node.reached == Reached::AsGateway
                 || before.sees(self.node.id, node.id)
         };
         let is_relabelled =
-            |node: &mut Arc<Node>| node.described_revision <= from && was_told(node);
+            |node: &mut Arc<Node>| node.described_revision <= from && was_visible(node);
         changes.upserts.extract_if(.., is_relabelled).collect()
     }
 
     /// The cached peer visibility; `None` while the tenant has no rules of its own.
-    pub(crate) fn sight_kept(&self) -> Option<Arc<Sight>> {
-        self.sight.get().filter(|_| self.rules().is_some()).cloned()
+    pub(crate) fn cached_visibility(&self) -> Option<Arc<PeerVisibility>> {
+        self.visibility.get().filter(|_| self.rules().is_some()).cloned()
     }
 
     /// Adds the peers that became visible since `before`, and removes those that no longer are.
     /// `changes` already has the peers that changed after `from`.
-    pub(crate) fn sight_changed(&self, before: &Sight, from: Seq, changes: &mut Changes) {
+    pub(crate) fn add_visibility_changes(
+        &self,
+        before: &PeerVisibility,
+        from: Seq,
+        changes: &mut Changes,
+    ) {
         // A gateway always sees every node.
-        let Some(sight) = self.sight().filter(|_| !self.is_gateway()) else { return };
-        for (id, sees) in sight.difference(before, self.node.id) {
+        let Some(visibility) = self.visibility().filter(|_| !self.is_gateway()) else { return };
+        for (id, sees) in visibility.difference(before, self.node.id) {
             if self.tenant.nodes.get(&id).is_some_and(|node| node.peer_revision > from) {
                 continue;
             }
@@ -322,8 +333,8 @@ impl NodeView {
     }
 
     /// Returns true if the machine's map may have changed after `from`.
-    pub fn changed(&self, from: Seq) -> bool {
-        self.cvlan.scope.any_after(from) || self.rules_since() > from || self.is_rerouted(from)
+    pub fn has_changed(&self, from: Seq) -> bool {
+        self.cvlan.scope.any_after(from) || self.rules_revision() > from || self.is_rerouted(from)
     }
 }
 
@@ -344,10 +355,14 @@ fn peer_of(node: &Node) -> v1::Peer {
 /// access rules and for presence, which can fail over the routers of several.
 pub fn scopes(state: &State, event: &v1::Event) -> impl Iterator<Item = (TenantId, CvlanId)> {
     let tenant = tenant_of(event);
-    let home = state.tenants.get(&tenant).map(|home| &**home);
-    let moved = home.map(|home| route::scopes_moved(home, event)).unwrap_or_default();
-    let ruled = home.map(|home| nouns::policy::scopes_ruled(home, event)).unwrap_or_default();
-    let switched = home.map(|home| scopes_switched(home, event)).unwrap_or_default();
-    let scopes = nouns::scope(home, event).into_iter().chain(moved).chain(ruled).chain(switched);
+    let tenant_state = state.tenants.get(&tenant).map(|tenant| &**tenant);
+    let moved =
+        tenant_state.map(|tenant| route::failover_scopes(tenant, event)).unwrap_or_default();
+    let ruled = tenant_state
+        .map(|tenant| nouns::policy::scopes_affected_by_rules(tenant, event))
+        .unwrap_or_default();
+    let switched = tenant_state.map(|tenant| scopes_switched(tenant, event)).unwrap_or_default();
+    let scopes =
+        nouns::scope(tenant_state, event).into_iter().chain(moved).chain(ruled).chain(switched);
     scopes.map(move |cvlan| (tenant, cvlan))
 }

@@ -13,10 +13,10 @@ use std::sync::Arc;
 
 /// A node's optional attributes. Most nodes have none, and then nothing is allocated.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct NodeDetails(Option<Arc<Given>>);
+pub struct NodeDetails(Option<Arc<Fields>>);
 
 #[derive(Clone, Debug, Default, PartialEq)]
-struct Given {
+struct Fields {
     description: Box<str>,
     exit: Option<NodeId>,
     upgrade: Option<Upgrade>,
@@ -42,36 +42,36 @@ pub struct IssuedConfig {
 }
 
 impl NodeDetails {
-    fn new(given: Given) -> Self {
-        Self((given != Given::default()).then(|| Arc::new(given)))
+    fn new(fields: Fields) -> Self {
+        Self((fields != Fields::default()).then(|| Arc::new(fields)))
     }
 
-    fn given(&self) -> Given {
+    fn fields(&self) -> Fields {
         self.0.as_deref().cloned().unwrap_or_default()
     }
 
     /// The purpose of the node; empty by default.
     pub fn description(&self) -> &str {
-        self.0.as_ref().map_or("", |given| &given.description)
+        self.0.as_ref().map_or("", |fields| &fields.description)
     }
 
     /// The exit node of a plain device. That node may have been deleted.
     pub fn exit(&self) -> Option<NodeId> {
-        self.0.as_ref().and_then(|given| given.exit)
+        self.0.as_ref().and_then(|fields| fields.exit)
     }
 
     /// The machine's desired version; `None` if it is up to date.
     pub fn upgrade(&self) -> Option<&Upgrade> {
-        self.0.as_ref().and_then(|given| given.upgrade.as_ref())
+        self.0.as_ref().and_then(|fields| fields.upgrade.as_ref())
     }
 
     /// The last WireGuard file that was issued for a device, if one is on record.
     pub fn config(&self) -> Option<&IssuedConfig> {
-        self.0.as_ref().and_then(|given| given.config.as_deref())
+        self.0.as_ref().and_then(|fields| fields.config.as_deref())
     }
 
     pub(crate) fn set_config(&mut self, config: IssuedConfig) {
-        *self = Self::new(Given { config: Some(Arc::new(config)), ..self.given() });
+        *self = Self::new(Fields { config: Some(Arc::new(config)), ..self.fields() });
     }
 
     /// Returns true if a create request sets any details.
@@ -115,30 +115,30 @@ impl NodeDetails {
     }
 
     /// Builds the details of a new node from its event.
-    pub(crate) fn created(event: &v1::NodeCreated) -> Self {
+    pub(crate) fn from_event(event: &v1::NodeCreated) -> Self {
         let (description, exit) = (event.description().into(), exit_of(event.exit_id()));
-        Self::new(Given { description, exit, upgrade: None, config: None })
+        Self::new(Fields { description, exit, upgrade: None, config: None })
     }
 
     /// Applies an update event.
-    pub(crate) fn updated(&mut self, event: &v1::NodeUpdated, seq: Seq) {
-        let mut given = self.given();
+    pub(crate) fn apply_update(&mut self, event: &v1::NodeUpdated, seq: Seq) {
+        let mut fields = self.fields();
         if let Some(description) = &event.description {
-            given.description = description.as_str().into();
+            fields.description = description.as_str().into();
         }
         if let Some(exit) = &event.exit_id {
-            given.exit = exit_of(exit);
+            fields.exit = exit_of(exit);
         }
         if let Some(version) = &event.upgrade_to {
-            given.upgrade = upgrade_of(version, seq);
+            fields.upgrade = upgrade_of(version, seq);
         }
-        *self = Self::new(given);
+        *self = Self::new(fields);
     }
 
     /// Clears the desired version if the machine now runs it.
-    pub(crate) fn runs(&mut self, version: &str) {
+    pub(crate) fn record_running_version(&mut self, version: &str) {
         if self.upgrade().is_some_and(|upgrade| *upgrade.version == *version) {
-            *self = Self::new(Given { upgrade: None, ..self.given() });
+            *self = Self::new(Fields { upgrade: None, ..self.fields() });
         }
     }
 
@@ -162,14 +162,14 @@ impl NodeDetails {
         let upgrade = upgrade_of(upgrade, Seq(row.upgrade_request));
         let issued_ms = row.config_issued_ms;
         let config = row.config.clone().map(|config| Arc::new(IssuedConfig { config, issued_ms }));
-        Self::new(Given { description, exit, upgrade, config })
+        Self::new(Fields { description, exit, upgrade, config })
     }
 
     /// Copies the details into an API response.
-    pub(crate) fn show(&self, shown: &mut v1::Node) {
-        self.description().clone_into(&mut shown.description);
-        shown.exit_id = self.exit().map(|exit| exit.text()).unwrap_or_default();
-        shown.upgrade_to = self.upgrade().map_or("", |upgrade| &upgrade.version).to_owned();
+    pub(crate) fn fill_proto(&self, proto: &mut v1::Node) {
+        self.description().clone_into(&mut proto.description);
+        proto.exit_id = self.exit().map(|exit| exit.text()).unwrap_or_default();
+        proto.upgrade_to = self.upgrade().map_or("", |upgrade| &upgrade.version).to_owned();
     }
 
     /// Picks a description for random requests. One of the three is invalid.

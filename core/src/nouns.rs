@@ -41,7 +41,7 @@ pub mod user;
 pub mod vrouter;
 
 use crate::event::{
-    DETAILS_LEVEL, FIRST_LEVEL, Fact, GATEWAYS_LEVEL, HEALTH_LEVEL, LEVEL_8, Stamp, tenant_of,
+    DETAILS_LEVEL, FIRST_LEVEL, Fact, GATEWAYS_LEVEL, LEVEL_7, LEVEL_8, Stamp, tenant_of,
 };
 use crate::forward_policy::TrustedSender;
 use crate::id::{CvlanId, Key, TenantId};
@@ -217,9 +217,9 @@ nouns! {
     /// Sites.
     Site: site::SiteCommand from GATEWAYS_LEVEL,
     /// API keys.
-    ApiKey: api_key::ApiKeyCommand from HEALTH_LEVEL,
+    ApiKey: api_key::ApiKeyCommand from LEVEL_7,
     /// Access rules.
-    Policy: policy::PolicyCommand from HEALTH_LEVEL,
+    Policy: policy::PolicyCommand from LEVEL_7,
     /// Rollouts.
     Rollout: rollout::RolloutCommand from LEVEL_8,
 }

@@ -82,7 +82,7 @@ mod tests {
     use super::*;
     use crate::Command;
     use crate::gateway::GatewayCommand;
-    use crate::machine::Machine as _;
+    use crate::machine::StateMachine as _;
     use crate::node::{Device, NodeCommand, Register};
     use crate::testing::{World, cvlan, device, given, machine, node, tenant};
     use crate::testing::{vrouter, vrouter_joined};
@@ -121,7 +121,7 @@ mod tests {
     }
 
     /// The rejection codes for a single device, an import, a registration and a gateway.
-    fn refusals(w: &mut World, wg_key: WgKey) -> [&'static str; 4] {
+    fn rejection_codes(w: &mut World, wg_key: WgKey) -> [&'static str; 4] {
         let (tenant, cvlan, vrouter) = (tenant(1), cvlan(1), vrouter(1));
         let gateway = GatewayCommand::Key { tenant, cvlan, vrouter, node: node(900), wg_key };
         [
@@ -133,12 +133,12 @@ mod tests {
     }
 
     #[test]
-    fn weak_keys_are_refused_on_every_route() {
+    fn weak_keys_are_rejected_on_every_route() {
         let mut w = with_gateway();
         let low_order = low_order_keys();
         assert!(low_order.iter().all(|key| x25519([7; 32], *key) == [0; 32]));
         for key in low_order.into_iter().chain([X25519_BASEPOINT_BYTES, key(0xf6, 0xff, 0x7f)]) {
-            assert_eq!(refusals(&mut w, key), ["wg_key_invalid"; 4], "{key:02x?}");
+            assert_eq!(rejection_codes(&mut w, key), ["wg_key_invalid"; 4], "{key:02x?}");
             let request =
                 v1::VRouterAboutRequest { box_key: BASE64.encode(key), ..Default::default() };
             let about = Command::Vrouter(VRouterCommand::About { id: vrouter(1), request });
@@ -153,7 +153,7 @@ mod tests {
             let (mut w, second) = (with_gateway(), other_encoding(&first));
             assert_eq!(w.code(create(&[first, second])), "wg_key_in_use");
             w.register(Register { wg_key: first, ..machine(1) }).unwrap();
-            assert_eq!(refusals(&mut w, second), ["wg_key_in_use"; 4]);
+            assert_eq!(rejection_codes(&mut w, second), ["wg_key_in_use"; 4]);
         }
     }
 

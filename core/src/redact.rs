@@ -10,10 +10,10 @@ pub fn redact(event: &mut Event) -> bool {
 
 /// Prepares an event for the API and sinks: redacts it, and gives a new node a description even if
 /// empty. The log's own JSON omits an empty one, because the first version rejects the field.
-pub fn show(event: &mut Event) {
+pub fn prepare_for_output(event: &mut Event) {
     redact(event);
-    if let Some(Body::Node(NodeEvent { kind: Some(Kind::Created(made)) })) = &mut event.body {
-        made.description.get_or_insert_default();
+    if let Some(Body::Node(NodeEvent { kind: Some(Kind::Created(created)) })) = &mut event.body {
+        created.description.get_or_insert_default();
     }
 }
 
@@ -26,11 +26,11 @@ mod tests {
     fn a_new_node_is_shown_with_its_description() {
         for (description, wanted) in [(None, ""), (Some("a printer"), "a printer")] {
             let description = description.map(str::to_owned);
-            let made = NodeCreated { description, ..NodeCreated::default() };
-            let kind = Some(Kind::Created(made.into()));
+            let created = NodeCreated { description, ..NodeCreated::default() };
+            let kind = Some(Kind::Created(created.into()));
             let mut event =
                 Event { body: Some(Body::Node(NodeEvent { kind })), ..Event::default() };
-            show(&mut event);
+            prepare_for_output(&mut event);
             let json = serde_json::to_value(&event).unwrap();
             assert_eq!(json["node"]["created"]["description"], wanted);
         }

@@ -127,15 +127,15 @@ impl<'de> Deserialize<'de> for Rejection {
 /// Interns a code from another member, because codes are `&'static str`.
 fn code(code: String) -> &'static str {
     let mut codes = CODES.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some(known) = codes.get(code.as_str()) {
-        return known;
+    if let Some(existing) = codes.get(code.as_str()) {
+        return existing;
     }
     if codes.len() >= CODES_MAX.0 || code.len() > CODES_MAX.1 {
         return "rejected";
     }
-    let kept: &'static str = Box::leak(code.into_boxed_str());
-    codes.insert(kept);
-    kept
+    let interned: &'static str = Box::leak(code.into_boxed_str());
+    codes.insert(interned);
+    interned
 }
 
 macro_rules! kinds {
@@ -166,18 +166,23 @@ pub fn with_causes(error: &(dyn std::error::Error + 'static)) -> String {
 /// Rejects a count above its limit. Limits exist because every controller holds all resources in
 /// memory.
 pub(crate) fn check_limit(
-    things: &str,
-    of: &str,
-    wanted: usize,
-    most: usize,
+    resources: &str,
+    owner: &str,
+    count: usize,
+    max: usize,
 ) -> Result<(), Rejection> {
-    let detail = || format!("a {of} can have at most {most} {things}; delete some that are no longer needed");
-    if wanted <= most { Ok(()) } else { Err(Rejection::conflict("limit_reached", detail())) }
+    let detail = || {
+        format!(
+            "a {owner} can have at most {max} {resources}; delete some that are no longer needed"
+        )
+    };
+    if count <= max { Ok(()) } else { Err(Rejection::conflict("limit_reached", detail())) }
 }
 
 /// Rejects an operation that needs a higher feature level than the cluster has.
 pub fn level_needed(level: u32, needed: u32) -> Result<(), Rejection> {
-    let detail = "a cluster member runs a version that does not support this yet; upgrade all members first";
+    let detail =
+        "a cluster member runs a version that does not support this yet; upgrade all members first";
     if level >= needed { Ok(()) } else { Err(Rejection::conflict("feature_level", detail)) }
 }
 
@@ -210,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cause_is_said_once() {
+    fn each_cause_appears_once() {
         let file = || File { path: "x", source: std::io::Error::other("no\nroom") };
         assert_eq!(with_causes(&file()), "x: no room");
         assert_eq!(with_causes(&Start(file())), "it does not start: x: no room");

@@ -8,7 +8,7 @@
 //!
 //!  frame = kind u8 ‖ length u16, big endian ‖ body
 //! ```
-//! Two machines need not be connected to the same controller: [`Between`] forwards packets between
+//! Two machines need not be connected to the same controller: [`MeshFrame`] forwards packets between
 //! relays.
 //!
 //! A client proves possession of the WireGuard key that the log records for its node. The relay is
@@ -31,16 +31,16 @@ pub const BODY_MAX: usize = 4_200;
 /// Maximum size of a relayed packet.
 pub const PACKET_MAX: usize = BODY_MAX - KEY_BYTES;
 /// A client's keepalive interval in milliseconds.
-pub const ALIVE_MS: u64 = 60_000;
+pub const KEEPALIVE_INTERVAL_MS: u64 = 60_000;
 /// A client that is silent for this long is considered disconnected.
-pub const DEAD_MS: u64 = 150_000;
+pub const IDLE_TIMEOUT_MS: u64 = 150_000;
 
-const HEAD_BYTES: usize = 3;
+const HEADER_BYTES: usize = 3;
 const KEY_BYTES: usize = 32;
 const ID_BYTES: usize = 16;
 const MAC_BYTES: usize = 32;
 /// Maximum body size between two relays: a packet with its CVLAN, sender and receiver.
-const BETWEEN_MAX: usize = ID_BYTES + 2 * KEY_BYTES + PACKET_MAX;
+const MESH_BODY_MAX: usize = ID_BYTES + 2 * KEY_BYTES + PACKET_MAX;
 
 /// An X25519 public key (RFC 7748).
 pub type Key = [u8; KEY_BYTES];
@@ -50,7 +50,7 @@ pub type Key = [u8; KEY_BYTES];
 pub enum Frame {
     /// The relay's first frame: an ephemeral X25519 key for this connection.
     Challenge(Key),
-    /// The client's response: its node and the output of [`proof_make`].
+    /// The client's response: its node and the output of [`compute_proof`].
     Proof {
         node: NodeId,
         /// Proof of possession of its WireGuard key.
@@ -65,17 +65,17 @@ pub enum Frame {
         packet: Bytes,
     },
     /// A packet from the peer with this key.
-    Got {
+    Recv {
         from: Key,
         /// At most [`PACKET_MAX`] bytes.
         packet: Bytes,
     },
     /// The peer with this key is not connected.
-    Gone(Key),
+    PeerGone(Key),
     /// A keepalive.
-    Alive,
+    KeepAlive,
     /// The relay is shutting down. Reconnect, to it or another relay, after this many milliseconds.
-    Leaving(u32),
+    ShuttingDown(u32),
 }
 
 /// A malformed frame. The connection must be closed.
@@ -91,20 +91,22 @@ pub struct Malformed {
 impl Frame {
     pub fn encode(&self, out: &mut BytesMut) {
         match self {
-            Frame::Challenge(key) => put(out, BODY_MAX, 1, &[key]),
-            Frame::Proof { node, mac } => put(out, BODY_MAX, 2, &[node.0.as_bytes(), mac]),
-            Frame::Welcome => put(out, BODY_MAX, 3, &[]),
-            Frame::Send { to, packet } => put(out, BODY_MAX, 4, &[to, packet]),
-            Frame::Got { from, packet } => put(out, BODY_MAX, 5, &[from, packet]),
-            Frame::Gone(key) => put(out, BODY_MAX, 6, &[key]),
-            Frame::Alive => put(out, BODY_MAX, 7, &[]),
-            Frame::Leaving(after_ms) => put(out, BODY_MAX, 8, &[&after_ms.to_be_bytes()]),
+            Frame::Challenge(key) => put_frame(out, BODY_MAX, 1, &[key]),
+            Frame::Proof { node, mac } => put_frame(out, BODY_MAX, 2, &[node.0.as_bytes(), mac]),
+            Frame::Welcome => put_frame(out, BODY_MAX, 3, &[]),
+            Frame::Send { to, packet } => put_frame(out, BODY_MAX, 4, &[to, packet]),
+            Frame::Recv { from, packet } => put_frame(out, BODY_MAX, 5, &[from, packet]),
+            Frame::PeerGone(key) => put_frame(out, BODY_MAX, 6, &[key]),
+            Frame::KeepAlive => put_frame(out, BODY_MAX, 7, &[]),
+            Frame::ShuttingDown(after_ms) => {
+                put_frame(out, BODY_MAX, 8, &[&after_ms.to_be_bytes()])
+            }
         }
     }
 
     /// Consumes the next complete frame from `buffer`. Kinds from a newer version are skipped.
     pub fn decode(buffer: &mut BytesMut) -> Result<Option<Self>, Malformed> {
-        while let Some((malformed, body)) = body_take(buffer, BODY_MAX)? {
+        while let Some((malformed, body)) = next_body(buffer, BODY_MAX)? {
             if (1..=8).contains(&malformed.kind) {
                 return Self::of(malformed.kind, body).map(Some).ok_or(malformed);
             }
@@ -114,17 +116,17 @@ impl Frame {
 
     fn of(kind: u8, mut body: Bytes) -> Option<Self> {
         let frame = match kind {
-            1 => Frame::Challenge(take(&mut body)?),
+            1 => Frame::Challenge(read_array(&mut body)?),
             2 => {
-                let node = NodeId(uuid::Uuid::from_bytes(take::<ID_BYTES>(&mut body)?));
-                Frame::Proof { node, mac: take(&mut body)? }
+                let node = NodeId(uuid::Uuid::from_bytes(read_array::<ID_BYTES>(&mut body)?));
+                Frame::Proof { node, mac: read_array(&mut body)? }
             }
             3 => Frame::Welcome,
-            4 => return Some(Frame::Send { to: take(&mut body)?, packet: body }),
-            5 => return Some(Frame::Got { from: take(&mut body)?, packet: body }),
-            6 => Frame::Gone(take(&mut body)?),
-            7 => Frame::Alive,
-            8 => Frame::Leaving(u32::from_be_bytes(take(&mut body)?)),
+            4 => return Some(Frame::Send { to: read_array(&mut body)?, packet: body }),
+            5 => return Some(Frame::Recv { from: read_array(&mut body)?, packet: body }),
+            6 => Frame::PeerGone(read_array(&mut body)?),
+            7 => Frame::KeepAlive,
+            8 => Frame::ShuttingDown(u32::from_be_bytes(read_array(&mut body)?)),
             _ => return None,
         };
         body.is_empty().then_some(frame)
@@ -133,21 +135,18 @@ impl Frame {
 
 /// A frame between the relays of two controllers, with the same framing.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Between {
+pub enum MeshFrame {
     /// A machine is connected to the sender.
-    Here {
+    PeerPresent {
         cvlan: CvlanId,
         key: Key,
         /// True if it has just connected, so that its connections to other relays are older.
         new: bool,
     },
     /// A machine has disconnected from the sender.
-    Left {
-        cvlan: CvlanId,
-        key: Key,
-    },
+    PeerGone { cvlan: CvlanId, key: Key },
     /// A packet for a machine that is connected to the receiver.
-    Pass {
+    Forward {
         /// The CVLAN of both machines.
         cvlan: CvlanId,
         /// The sending machine.
@@ -158,26 +157,28 @@ pub enum Between {
         packet: Bytes,
     },
     /// The connection of this node broke, and the node may not have noticed.
-    Lost(NodeId),
+    ConnectionLost(NodeId),
 }
 
-impl Between {
+impl MeshFrame {
     pub fn encode(&self, out: &mut BytesMut) {
         match self {
-            Self::Here { cvlan, key, new } => {
-                put(out, BETWEEN_MAX, 1, &[cvlan.0.as_bytes(), key, &[u8::from(*new)]]);
+            Self::PeerPresent { cvlan, key, new } => {
+                put_frame(out, MESH_BODY_MAX, 1, &[cvlan.0.as_bytes(), key, &[u8::from(*new)]]);
             }
-            Self::Left { cvlan, key } => put(out, BETWEEN_MAX, 2, &[cvlan.0.as_bytes(), key]),
-            Self::Pass { cvlan, from, to, packet } => {
-                put(out, BETWEEN_MAX, 3, &[cvlan.0.as_bytes(), from, to, packet]);
+            Self::PeerGone { cvlan, key } => {
+                put_frame(out, MESH_BODY_MAX, 2, &[cvlan.0.as_bytes(), key])
             }
-            Self::Lost(node) => put(out, BETWEEN_MAX, 4, &[node.0.as_bytes()]),
+            Self::Forward { cvlan, from, to, packet } => {
+                put_frame(out, MESH_BODY_MAX, 3, &[cvlan.0.as_bytes(), from, to, packet]);
+            }
+            Self::ConnectionLost(node) => put_frame(out, MESH_BODY_MAX, 4, &[node.0.as_bytes()]),
         }
     }
 
     /// Consumes the next complete frame from `buffer`. Kinds from a newer version are skipped.
     pub fn decode(buffer: &mut BytesMut) -> Result<Option<Self>, Malformed> {
-        while let Some((malformed, body)) = body_take(buffer, BETWEEN_MAX)? {
+        while let Some((malformed, body)) = next_body(buffer, MESH_BODY_MAX)? {
             if (1..=4).contains(&malformed.kind) {
                 return Self::of(malformed.kind, body).map(Some).ok_or(malformed);
             }
@@ -186,19 +187,19 @@ impl Between {
     }
 
     fn of(kind: u8, mut body: Bytes) -> Option<Self> {
-        let id = uuid::Uuid::from_bytes(take::<ID_BYTES>(&mut body)?);
+        let id = uuid::Uuid::from_bytes(read_array::<ID_BYTES>(&mut body)?);
         let cvlan = CvlanId(id);
         let frame = match kind {
             1 => {
-                let (key, [new]) = (take(&mut body)?, take(&mut body)?);
-                Self::Here { cvlan, key, new: new != 0 }
+                let (key, [new]) = (read_array(&mut body)?, read_array(&mut body)?);
+                Self::PeerPresent { cvlan, key, new: new != 0 }
             }
-            2 => Self::Left { cvlan, key: take(&mut body)? },
+            2 => Self::PeerGone { cvlan, key: read_array(&mut body)? },
             3 => {
-                let (from, to) = (take(&mut body)?, take(&mut body)?);
-                return Some(Self::Pass { cvlan, from, to, packet: body });
+                let (from, to) = (read_array(&mut body)?, read_array(&mut body)?);
+                return Some(Self::Forward { cvlan, from, to, packet: body });
             }
-            4 => Self::Lost(NodeId(id)),
+            4 => Self::ConnectionLost(NodeId(id)),
             _ => return None,
         };
         body.is_empty().then_some(frame)
@@ -207,7 +208,7 @@ impl Between {
 
 /// Consumes the next complete frame from `buffer`. Returns its body, and the error to use if that
 /// does not parse.
-fn body_take(
+fn next_body(
     buffer: &mut BytesMut,
     body_max: usize,
 ) -> Result<Option<(Malformed, Bytes)>, Malformed> {
@@ -217,18 +218,18 @@ fn body_take(
     if length > body_max {
         return Err(malformed);
     }
-    if buffer.len() < HEAD_BYTES + length {
+    if buffer.len() < HEADER_BYTES + length {
         return Ok(None);
     }
-    buffer.advance(HEAD_BYTES);
+    buffer.advance(HEADER_BYTES);
     Ok(Some((malformed, buffer.split_to(length).freeze())))
 }
 
 /// Appends a frame whose body is in parts. An oversized frame is dropped.
-fn put(out: &mut BytesMut, body_max: usize, kind: u8, parts: &[&[u8]]) {
+fn put_frame(out: &mut BytesMut, body_max: usize, kind: u8, parts: &[&[u8]]) {
     let length: usize = parts.iter().map(|part| part.len()).sum();
     let Some(short) = u16::try_from(length).ok().filter(|_| length <= body_max) else { return };
-    out.reserve(HEAD_BYTES + length);
+    out.reserve(HEADER_BYTES + length);
     out.put_u8(kind);
     out.put_u16(short);
     for part in parts {
@@ -236,20 +237,20 @@ fn put(out: &mut BytesMut, body_max: usize, kind: u8, parts: &[&[u8]]) {
     }
 }
 
-fn take<const N: usize>(body: &mut Bytes) -> Option<[u8; N]> {
-    let taken = body.first_chunk::<N>().copied()?;
+fn read_array<const N: usize>(body: &mut Bytes) -> Option<[u8; N]> {
+    let bytes = body.first_chunk::<N>().copied()?;
     body.advance(N);
-    Some(taken)
+    Some(bytes)
 }
 
 /// Proof that a machine holds its WireGuard key: HMAC-SHA256 under HKDF-SHA256(X25519 shared
 /// secret), over `"cvlan-relay-v1" ‖ node ‖ the relay's key` (RFC 2104, RFC 5869, RFC 7748).
-pub fn proof_make(shared: &[u8; 32], node: NodeId, challenge: &Key) -> [u8; MAC_BYTES] {
+pub fn compute_proof(shared: &[u8; 32], node: NodeId, challenge: &Key) -> [u8; MAC_BYTES] {
     proof_mac(shared, node, challenge).finalize().into_bytes().into()
 }
 
-/// Verifies the output of [`proof_make`] in constant time.
-pub fn proof_check(proof: &[u8; 32], shared: &[u8; 32], node: NodeId, challenge: &Key) -> bool {
+/// Verifies the output of [`compute_proof`] in constant time.
+pub fn verify_proof(proof: &[u8; 32], shared: &[u8; 32], node: NodeId, challenge: &Key) -> bool {
     proof_mac(shared, node, challenge).verify_slice(proof).is_ok()
 }
 
@@ -292,16 +293,16 @@ mod tests {
             Frame::Proof { node: NodeId(Uuid::from_bytes([2; 16])), mac: [3; 32] },
             Frame::Welcome,
             Frame::Send { to: [4; 32], packet: packet.clone() },
-            Frame::Got { from: [5; 32], packet },
+            Frame::Recv { from: [5; 32], packet },
             Frame::Send { to: [4; 32], packet: Bytes::new() },
-            Frame::Gone([6; 32]),
-            Frame::Alive,
-            Frame::Leaving(500),
+            Frame::PeerGone([6; 32]),
+            Frame::KeepAlive,
+            Frame::ShuttingDown(500),
         ]
     }
 
     #[test]
-    fn frames_come_back_however_they_are_cut() {
+    fn frames_round_trip_across_any_split() {
         let mut bytes = BytesMut::new();
         frames().iter().for_each(|frame| frame.encode(&mut bytes));
         for size in [1, 2, 3, 4_203, bytes.len()] {
@@ -317,14 +318,14 @@ mod tests {
     }
 
     #[test]
-    fn relays_understand_each_other() {
+    fn mesh_frames_round_trip() {
         let (cvlan, packet) = (CvlanId(Uuid::from_bytes([1; 16])), vec![7; PACKET_MAX].into());
         let frames = [
-            Between::Here { cvlan, key: [2; 32], new: true },
-            Between::Here { cvlan, key: [2; 32], new: false },
-            Between::Left { cvlan, key: [2; 32] },
-            Between::Pass { cvlan, from: [2; 32], to: [3; 32], packet },
-            Between::Lost(NodeId(Uuid::from_bytes([4; 16]))),
+            MeshFrame::PeerPresent { cvlan, key: [2; 32], new: true },
+            MeshFrame::PeerPresent { cvlan, key: [2; 32], new: false },
+            MeshFrame::PeerGone { cvlan, key: [2; 32] },
+            MeshFrame::Forward { cvlan, from: [2; 32], to: [3; 32], packet },
+            MeshFrame::ConnectionLost(NodeId(Uuid::from_bytes([4; 16]))),
         ];
         let mut bytes = BytesMut::new();
         for frame in &frames {
@@ -332,22 +333,22 @@ mod tests {
             bytes.extend_from_slice(&[99, 0, 1, 0]);
             frame.encode(&mut bytes);
         }
-        let found: Vec<_> = std::iter::from_fn(|| Between::decode(&mut bytes).unwrap()).collect();
+        let found: Vec<_> = std::iter::from_fn(|| MeshFrame::decode(&mut bytes).unwrap()).collect();
         assert_eq!((found, bytes.len()), (frames.to_vec(), 0));
-        let short = Between::decode(&mut [&[2, 0, 16][..], &[0; 16]].concat()[..].into());
+        let short = MeshFrame::decode(&mut [&[2, 0, 16][..], &[0; 16]].concat()[..].into());
         assert_eq!(short, Err(Malformed { kind: 2, length: 16 }));
     }
 
     #[test]
-    fn bytes_that_are_no_frame() {
+    fn malformed_frames_are_rejected() {
         let check = |bytes: &[u8], expected: Result<Option<Frame>, Malformed>| {
             assert_eq!(Frame::decode(&mut bytes.into()), expected, "{bytes:?}");
         };
         check(&[], Ok(None));
         check(&[7, 0], Ok(None));
-        check(&[7, 0, 0], Ok(Some(Frame::Alive)));
+        check(&[7, 0, 0], Ok(Some(Frame::KeepAlive)));
         // From a newer version.
-        check(&[99, 0, 2, 1, 1, 7, 0, 0], Ok(Some(Frame::Alive)));
+        check(&[99, 0, 2, 1, 1, 7, 0, 0], Ok(Some(Frame::KeepAlive)));
         check(&[99, 0, 2, 1], Ok(None));
         check(&[7, 0, 1, 0], Err(Malformed { kind: 7, length: 1 }));
         check(&[1, 0, 2, 0, 0], Err(Malformed { kind: 1, length: 2 }));
@@ -361,11 +362,11 @@ mod tests {
     }
 
     #[test]
-    fn a_proof_is_of_one_node_and_one_connection() {
+    fn proof_is_bound_to_node_and_connection() {
         let node = |n| NodeId(Uuid::from_bytes([n; 16]));
-        let proof = proof_make(&[1; 32], node(1), &[2; 32]);
+        let proof = compute_proof(&[1; 32], node(1), &[2; 32]);
         let check = |shared: u8, n: u8, challenge: u8, expected: bool| {
-            let checked = proof_check(&proof, &[shared; 32], node(n), &[challenge; 32]);
+            let checked = verify_proof(&proof, &[shared; 32], node(n), &[challenge; 32]);
             assert_eq!(checked, expected, "{shared} {n} {challenge}");
         };
         check(1, 1, 2, true);
@@ -375,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn the_order_of_relays_is_the_cvlans_own() {
+    fn relay_order_depends_on_the_cvlan() {
         let urls = |order: &[u8]| order.iter().map(|n| format!("https://c{n}:8444")).collect();
         let first = |cvlan: u8, order: &[u8]| {
             relays_of(CvlanId(Uuid::from_bytes([cvlan; 16])), urls(order)).remove(0)

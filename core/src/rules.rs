@@ -1,10 +1,10 @@
-//! [`Rules`] implements [`Machine`]. It dispatches each command and event to its noun, and wraps
+//! [`Rules`] implements [`StateMachine`]. It dispatches each command and event to its noun, and wraps
 //! every fact in an event envelope.
 
 use crate::access::permit_event;
 use crate::event::{Fact, Stamp};
 use crate::id::{CommandId, Seq, TenantId};
-use crate::machine::{Context, Machine, Once, Sender, SystemFact, Unreadable};
+use crate::machine::{Context, DedupId, Sender, StateMachine, SystemFact, Unreadable};
 use crate::meta::{Actor, Meta};
 use crate::nouns::{self, Command, CommandEnvelope};
 use crate::rejection::{Rejection, level_needed};
@@ -14,7 +14,7 @@ use cvlan_proto::Message;
 use cvlan_proto::v1::{Event, event::Body};
 
 pub use crate::event::{
-    DETAILS_LEVEL, EDITS_LEVEL, GATEWAYS_LEVEL, HEALTH_LEVEL, LEVEL_8, SESSIONS_LEVEL, tenant_of,
+    DETAILS_LEVEL, EDITS_LEVEL, GATEWAYS_LEVEL, LEVEL_7, LEVEL_8, SESSIONS_LEVEL, tenant_of,
     timestamp, timestamp_ms,
 };
 pub use crate::event_level::event_level_min;
@@ -25,7 +25,7 @@ pub use crate::nouns::{NOUNS, kind_of};
 #[derive(Clone, Copy, Debug)]
 pub enum Rules {}
 
-impl Machine for Rules {
+impl StateMachine for Rules {
     type State = State;
     type Command = CommandEnvelope;
     type Event = Event;
@@ -40,8 +40,13 @@ impl Machine for Rules {
         command: &CommandEnvelope,
     ) -> Result<Vec<Event>, Rejection> {
         let meta = &command.meta;
-        if let Some(given) = &meta.idempotency {
-            idempotency::before(&state.used_keys, &meta.actor, given, ctx.time_ms)?;
+        if let Some(idempotency_key) = &meta.idempotency {
+            idempotency::check_before_decide(
+                &state.used_keys,
+                &meta.actor,
+                idempotency_key,
+                ctx.time_ms,
+            )?;
         }
         let facts = command.command.decide(state, ctx, meta)?;
         let level = facts.iter().map(|fact| event_level_min(&fact.body)).max();
@@ -62,7 +67,7 @@ impl Machine for Rules {
         command.command.weight()
     }
 
-    fn from_member(command: &CommandEnvelope, from: Sender) -> Result<(), &'static str> {
+    fn check_forwarded(command: &CommandEnvelope, from: Sender) -> Result<(), &'static str> {
         forward_policy::check(command.command.forward_policy(), &command.meta, from)
     }
 
@@ -104,16 +109,16 @@ impl Machine for Rules {
         event.time.as_ref().map(timestamp_ms).unwrap_or_default()
     }
 
-    fn once(command: &CommandEnvelope) -> Option<Once> {
+    fn dedup_id(command: &CommandEnvelope) -> Option<DedupId> {
         command.meta.once
     }
 
-    fn number(command: &mut CommandEnvelope, once: Once) {
+    fn set_dedup_id(command: &mut CommandEnvelope, once: DedupId) {
         command.meta.once.get_or_insert(once);
     }
 
-    fn event_once(event: &Event) -> Option<Once> {
-        (event.session != 0).then_some(Once { session: event.session, n: event.session_n })
+    fn event_dedup_id(event: &Event) -> Option<DedupId> {
+        (event.session != 0).then_some(DedupId { session: event.session, n: event.session_n })
     }
 
     fn same_command(previous: &Event, next: &Event) -> bool {
@@ -165,7 +170,7 @@ impl Machine for Rules {
 }
 
 fn envelopes(state: &State, ctx: &Context, meta: &Meta, facts: Vec<Fact>) -> Vec<Event> {
-    let (one, mut events) = (facts.len() == 1, Vec::with_capacity(facts.len()));
+    let (is_single, mut events) = (facts.len() == 1, Vec::with_capacity(facts.len()));
     // A Vec suffices, because most commands affect one tenant.
     let mut counts: Vec<(TenantId, u64)> = Vec::new();
     for (i, fact) in facts.into_iter().enumerate() {
@@ -178,7 +183,7 @@ fn envelopes(state: &State, ctx: &Context, meta: &Meta, facts: Vec<Fact>) -> Vec
                     *seq += 1;
                     *seq
                 }
-                None if one => before() + 1,
+                None if is_single => before() + 1,
                 None => {
                     let seq = before() + 1;
                     counts.push((fact.tenant, seq));
@@ -188,7 +193,7 @@ fn envelopes(state: &State, ctx: &Context, meta: &Meta, facts: Vec<Fact>) -> Vec
             (fact.tenant.text(), seq)
         };
         let once = meta.once.filter(|_| i == 0);
-        let given = meta.idempotency.as_ref().filter(|_| i == 0);
+        let idempotency_key = meta.idempotency.as_ref().filter(|_| i == 0);
         events.push(Event {
             seq: ctx.next_seq.0 + i as u64,
             time: Some(timestamp(ctx.time_ms)),
@@ -199,8 +204,8 @@ fn envelopes(state: &State, ctx: &Context, meta: &Meta, facts: Vec<Fact>) -> Vec
             request_id: meta.request_id.clone(),
             reason: meta.reason.clone(),
             source: meta.source.clone(),
-            idempotency_key: given.map(|g| g.key.clone()).unwrap_or_default(),
-            body_hash: given.map(|g| g.body_hash.to_vec()).unwrap_or_default(),
+            idempotency_key: idempotency_key.map(|g| g.key.clone()).unwrap_or_default(),
+            body_hash: idempotency_key.map(|g| g.body_hash.to_vec()).unwrap_or_default(),
             session: once.map_or(0, |o| o.session),
             session_n: once.map_or(0, |o| o.n),
             body: Some(fact.body),

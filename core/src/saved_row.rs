@@ -32,7 +32,7 @@ impl<'r> Rows<'r> {
     }
 }
 
-pub(crate) fn bad(detail: impl Into<String>) -> Unreadable {
+pub(crate) fn corrupt(detail: impl Into<String>) -> Unreadable {
     Unreadable { what: "saved state", detail: detail.into() }
 }
 
@@ -46,7 +46,7 @@ pub(crate) fn raw_tenant(id: TenantId) -> Vec<u8> {
 }
 
 pub(crate) fn id(bytes: &[u8]) -> Result<Uuid, Unreadable> {
-    Uuid::from_slice(bytes).map_err(|e| bad(e.to_string()))
+    Uuid::from_slice(bytes).map_err(|e| corrupt(e.to_string()))
 }
 
 pub(crate) fn tenant_id(bytes: &[u8]) -> Result<TenantId, Unreadable> {
@@ -54,10 +54,10 @@ pub(crate) fn tenant_id(bytes: &[u8]) -> Result<TenantId, Unreadable> {
 }
 
 pub(crate) fn array<const N: usize>(bytes: &[u8]) -> Result<[u8; N], Unreadable> {
-    bytes.try_into().map_err(|_| bad(format!("found {} bytes, expected {N}", bytes.len())))
+    bytes.try_into().map_err(|_| corrupt(format!("found {} bytes, expected {N}", bytes.len())))
 }
 
 /// The tenant that a row belongs to.
 pub(crate) fn tenant(state: &mut State, id: TenantId) -> Result<&mut TenantState, Unreadable> {
-    state.tenant_mut(id).ok_or_else(|| bad("a row precedes its tenant's row"))
+    state.tenant_mut(id).ok_or_else(|| corrupt("a row precedes its tenant's row"))
 }

@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn opens_only_for_its_use_and_unaltered() {
+    fn opens_only_for_its_purpose_and_unaltered() {
         let key = ClusterKey::new("k1", [1; 32]);
         let sealed = key.seal("jwt", [2; 24], b"secret").unwrap();
         assert_eq!(key.open("jwt", &sealed).unwrap(), b"secret");
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mac_is_of_its_key_its_purpose_and_what_is_said() {
+    fn mac_depends_on_key_purpose_and_message() {
         let (key, other) = (ClusterKey::new("k1", [1; 32]), ClusterKey::new("k1", [2; 32]));
         let mac = key.mac("a", &[b"one", b"two"]);
         assert_eq!(mac, key.mac("a", &[b"onetwo"]));

@@ -36,17 +36,17 @@ const STALE_MIN: usize = 1024;
 
 /// Number of candidates with one hash that triggers a rebuild, because every lookup checks them
 /// all. A name or key that is repeatedly reused adds a candidate each time.
-const ALIKE_MAX: usize = 256;
+const COLLISIONS_MAX: usize = 256;
 
 /// Maximum number of buffered keys that are not in the table yet.
-const NEWEST_MAX: usize = 32;
+const BUFFERED_MAX: usize = 32;
 
 /// See the module documentation.
 #[derive(Clone)]
 pub struct SharedIndex<V> {
     table: Arc<RwLock<Table<V>>>,
     /// Hash and value of this state's entries that may not be in the table yet.
-    newest: Vec<(u32, V)>,
+    buffered: Vec<(u32, V)>,
     /// The table's hasher.
     hasher: RandomState,
     /// Number of keys in this state.
@@ -64,29 +64,31 @@ struct Table<V> {
 impl<V: Copy + Eq> Table<V> {
     /// The values with this hash.
     fn of(&self, hash: u32) -> impl Iterator<Item = V> {
-        let slots = self.slots.iter_hash(wide(hash)).filter(move |slot| slot.0 == hash);
+        let slots = self.slots.iter_hash(widen_hash(hash)).filter(move |slot| slot.0 == hash);
         slots.filter_map(|slot| self.values.get(slot.1 as usize).copied())
     }
 
     /// Inserts the value if it is absent. Returns the number of entries seen with the same hash.
     fn put(&mut self, hash: u32, value: V) -> usize {
         let Self { slots, values } = self;
-        let mut alike = 0;
+        let mut collisions = 0;
         let same = |slot: &(u32, u32)| {
-            let met = slot.0 == hash;
-            alike += usize::from(met);
-            met && values.get(slot.1 as usize) == Some(&value)
+            let is_same_hash = slot.0 == hash;
+            collisions += usize::from(is_same_hash);
+            is_same_hash && values.get(slot.1 as usize) == Some(&value)
         };
-        if let Entry::Vacant(room) = slots.entry(wide(hash), same, |slot| wide(slot.0)) {
-            room.insert((hash, values.len() as u32));
+        if let Entry::Vacant(vacant) =
+            slots.entry(widen_hash(hash), same, |slot| widen_hash(slot.0))
+        {
+            vacant.insert((hash, values.len() as u32));
             values.push(value);
         }
-        alike
+        collisions
     }
 }
 
 /// Repeats the hash in both halves, because the table uses both its high and its low bits.
-fn wide(hash: u32) -> u64 {
+fn widen_hash(hash: u32) -> u64 {
     u64::from(hash) << 32 | u64::from(hash)
 }
 
@@ -94,32 +96,33 @@ impl<V> Default for SharedIndex<V> {
     fn default() -> Self {
         let table = Table { slots: HashTable::new(), values: Vec::new() };
         let (table, hasher) = (Arc::new(RwLock::new(table)), RandomState::default());
-        Self { table, newest: Vec::new(), hasher, len: 0, stale: 0 }
+        Self { table, buffered: Vec::new(), hasher, len: 0, stale: 0 }
     }
 }
 
 impl<V: Copy + Eq> SharedIndex<V> {
     /// Builds an index of exactly these items.
     pub(crate) fn of<K: Hash>(items: impl Iterator<Item = (K, V)>) -> Self {
-        let mut finder = Self::default();
-        items.for_each(|(key, value)| finder.insert(&key, value));
-        finder
+        let mut index = Self::default();
+        items.for_each(|(key, value)| index.insert(&key, value));
+        index
     }
 
     /// Adds a key that this state did not have.
     pub(crate) fn insert(&mut self, key: &(impl Hash + ?Sized), value: V) {
         self.len += 1;
-        self.newest.push((self.hash(key), value));
-        if self.newest.len() >= NEWEST_MAX {
-            self.settle();
+        self.buffered.push((self.hash(key), value));
+        if self.buffered.len() >= BUFFERED_MAX {
+            self.flush();
         }
     }
 
     /// Flushes the buffered keys into the table.
-    fn settle(&mut self) {
+    fn flush(&mut self) {
         let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
-        let most = self.newest.drain(..).map(|(hash, value)| table.put(hash, value)).max();
-        if most >= Some(ALIKE_MAX) {
+        let max_collisions =
+            self.buffered.drain(..).map(|(hash, value)| table.put(hash, value)).max();
+        if max_collisions >= Some(COLLISIONS_MAX) {
             self.stale = usize::MAX;
         }
     }
@@ -131,7 +134,7 @@ impl<V: Copy + Eq> SharedIndex<V> {
     }
 
     /// Returns true if the table should be rebuilt.
-    pub(crate) fn due(&self) -> bool {
+    pub(crate) fn needs_rebuild(&self) -> bool {
         self.stale > self.len.max(STALE_MIN)
     }
 
@@ -142,8 +145,9 @@ impl<V: Copy + Eq> SharedIndex<V> {
         mut check: impl FnMut(V) -> Option<T>,
     ) -> Option<T> {
         let hash = self.hash(key);
-        let newest = self.newest.iter().filter(|new| new.0 == hash).find_map(|new| check(new.1));
-        newest.or_else(|| self.read().of(hash).find_map(check))
+        let buffered =
+            self.buffered.iter().filter(|new| new.0 == hash).find_map(|new| check(new.1));
+        buffered.or_else(|| self.read().of(hash).find_map(check))
     }
 
     /// Returns true if none of these keys has a candidate.
@@ -151,9 +155,10 @@ impl<V: Copy + Eq> SharedIndex<V> {
         // Compute all hashes first, so that the lookups' memory accesses overlap.
         let hashes: Vec<u32> = keys.map(|key| self.hash(&key)).collect();
         let table = self.read();
-        let known = |hash: &u32| table.slots.find(wide(*hash), |slot| slot.0 == *hash).is_some();
-        let new = |hash: &u32| self.newest.iter().any(|(other, _)| other == hash);
-        hashes.iter().filter(|hash| known(hash)).count() == 0 && !hashes.iter().any(new)
+        let is_in_table =
+            |hash: &u32| table.slots.find(widen_hash(*hash), |slot| slot.0 == *hash).is_some();
+        let new = |hash: &u32| self.buffered.iter().any(|(other, _)| other == hash);
+        hashes.iter().filter(|hash| is_in_table(hash)).count() == 0 && !hashes.iter().any(new)
     }
 
     fn hash(&self, key: &(impl Hash + ?Sized)) -> u32 {
@@ -179,9 +184,9 @@ mod tests {
     use super::*;
 
     /// All candidates of a key.
-    fn of(finder: &SharedIndex<u32>, key: &str) -> Vec<u32> {
+    fn of(index: &SharedIndex<u32>, key: &str) -> Vec<u32> {
         let mut found = Vec::new();
-        let none: Option<()> = finder.find(key, |value| {
+        let none: Option<()> = index.find(key, |value| {
             found.push(value);
             None
         });
@@ -193,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn what_one_copy_has_is_a_candidate_in_all() {
+    fn key_of_one_copy_is_a_candidate_in_all() {
         let mut now = SharedIndex::default();
         now.insert("a", 1);
         let mut lost = now.clone();
@@ -203,8 +208,8 @@ mod tests {
             (of(&now, "a"), of(&lost, "a"), of(&lost, "b"), of(&now, "c")),
             (vec![1], vec![1, 2], vec![], vec![])
         );
-        now.settle();
-        lost.settle();
+        now.flush();
+        lost.flush();
         assert_eq!((of(&now, "a"), of(&lost, "b"), of(&now, "c")), (vec![1, 2], vec![3], vec![]));
         assert_eq!((now.len(), lost.len()), (2, 2));
         now.remove();
@@ -214,46 +219,53 @@ mod tests {
 
     #[test]
     fn a_key_is_found_in_the_list_and_in_the_table() {
-        let mut finder = SharedIndex::default();
-        for n in 0..3 * NEWEST_MAX as u32 + 5 {
+        let mut index = SharedIndex::default();
+        for n in 0..3 * BUFFERED_MAX as u32 + 5 {
             let new: Vec<String> = (n..n + 3).map(|n| n.to_string()).collect();
-            assert!(finder.has_none(new.iter()), "{n}");
-            finder.insert(&new[0], n);
-            let before = finder.clone();
-            for known in 0..=n {
-                assert_eq!(of(&before, &known.to_string()), [known], "{known} of {n}");
+            assert!(index.has_none(new.iter()), "{n}");
+            index.insert(&new[0], n);
+            let before = index.clone();
+            for is_in_table in 0..=n {
+                assert_eq!(
+                    of(&before, &is_in_table.to_string()),
+                    [is_in_table],
+                    "{is_in_table} of {n}"
+                );
                 assert!(
-                    !before.has_none([&new[1], &known.to_string()].into_iter()),
-                    "{known} of {n}"
+                    !before.has_none([&new[1], &is_in_table.to_string()].into_iter()),
+                    "{is_in_table} of {n}"
                 );
             }
         }
-        assert_eq!(finder.newest.len(), 5);
+        assert_eq!(index.buffered.len(), 5);
     }
 
     #[test]
-    fn a_new_table_is_due_where_one_key_comes_and_goes() {
-        let mut finder = SharedIndex::of((0..100_000u32).map(|n| (n, n)));
-        let due = (0..2 * ALIKE_MAX as u32).position(|n| {
-            finder.insert("ci", n);
-            finder.remove();
-            finder.due()
+    fn rebuild_is_due_when_one_key_churns() {
+        let mut index = SharedIndex::of((0..100_000u32).map(|n| (n, n)));
+        let needs_rebuild = (0..2 * COLLISIONS_MAX as u32).position(|n| {
+            index.insert("ci", n);
+            index.remove();
+            index.needs_rebuild()
         });
         // The number of keys in the table by then.
-        assert_eq!(due, Some(ALIKE_MAX.next_multiple_of(NEWEST_MAX) + NEWEST_MAX - 1));
+        assert_eq!(
+            needs_rebuild,
+            Some(COLLISIONS_MAX.next_multiple_of(BUFFERED_MAX) + BUFFERED_MAX - 1)
+        );
     }
 
     #[test]
-    fn a_new_table_is_due_once_more_is_stale_than_alive() {
-        let mut finder = SharedIndex::default();
+    fn rebuild_is_due_once_stale_entries_outnumber_live_ones() {
+        let mut index = SharedIndex::default();
         let all = STALE_MIN * 3;
-        (0..all as u32).for_each(|n| finder.insert(&n, n));
-        let due = (0..all).position(|_| {
-            finder.remove();
-            finder.due()
+        (0..all as u32).for_each(|n| index.insert(&n, n));
+        let needs_rebuild = (0..all).position(|_| {
+            index.remove();
+            index.needs_rebuild()
         });
-        assert_eq!(due, Some(all / 2), "half of them");
+        assert_eq!(needs_rebuild, Some(all / 2), "half of them");
         let few = SharedIndex::of([("a", 1u32), ("b", 2)].into_iter());
-        assert_eq!((of(&few, "a"), few.len(), few.due()), (vec![1], 2, false));
+        assert_eq!((of(&few, "a"), few.len(), few.needs_rebuild()), (vec![1], 2, false));
     }
 }

@@ -7,7 +7,7 @@
 
 use crate::id::{Seq, TenantId};
 use crate::machine::Unreadable;
-use crate::saved_row::{Rows, bad, id};
+use crate::saved_row::{Rows, corrupt, id};
 use crate::state::State;
 use crate::{idempotency, nouns, system};
 use cvlan_proto::Message;
@@ -27,9 +27,8 @@ pub(crate) fn load(mut bytes: &[u8]) -> Result<State, Unreadable> {
     let (mut state, mut tenant) = (State::default(), TenantId::default());
     while !bytes.is_empty() {
         let saved =
-            SavedRow::decode_length_delimited(&mut bytes).map_err(|e| bad(e.to_string()))?;
-        let row =
-            saved.row.ok_or_else(|| bad("this version does not support a row's kind"))?;
+            SavedRow::decode_length_delimited(&mut bytes).map_err(|e| corrupt(e.to_string()))?;
+        let row = saved.row.ok_or_else(|| corrupt("this version does not support a row's kind"))?;
         if let Row::Tenant(row) = &row {
             tenant = TenantId(id(&row.id)?);
         }
@@ -41,11 +40,12 @@ pub(crate) fn load(mut bytes: &[u8]) -> Result<State, Unreadable> {
 /// A snapshot does not record when routes last changed, so its last event is used instead. Only
 /// access rules need this.
 pub(crate) fn set_loaded_at(state: &mut State, seq: Seq) {
-    let ruled = state.tenants.values().filter(|home| home.rules().is_some());
-    let cvlans = ruled.flat_map(|home| home.cvlans.keys().map(|id| (home.record.id, *id)));
+    let with_rules = state.tenants.values().filter(|tenant| tenant.rules().is_some());
+    let cvlans =
+        with_rules.flat_map(|tenant| tenant.cvlans.keys().map(|id| (tenant.record.id, *id)));
     let cvlans: Vec<_> = cvlans.collect();
     for (tenant, id) in cvlans {
-        if let Some(cvlan) = state.tenant_mut(tenant).and_then(|home| home.cvlan_mut(id)) {
+        if let Some(cvlan) = state.tenant_mut(tenant).and_then(|tenant| tenant.cvlan_mut(id)) {
             cvlan.routes_revision = seq;
         }
     }

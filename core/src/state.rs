@@ -76,7 +76,7 @@ pub struct State {
     /// Connected nodes, by the cluster member that they are connected to.
     pub online: OrdSet<(MemberId, NodeId)>,
     /// (vrouter, gateway number) → the CVLAN whose gateway it hosts under that number.
-    pub played: OrdMap<(VRouterId, u32), (TenantId, CvlanId)>,
+    pub hosted: OrdMap<(VRouterId, u32), (TenantId, CvlanId)>,
 }
 
 /// A tenant and all its resources.
@@ -100,7 +100,7 @@ pub struct TenantState {
     /// The last session of each node that has ever connected.
     pub presence: OrdMap<NodeId, Presence>,
     /// Plain devices that their CVLAN's gateway has seen.
-    pub devices: OrdMap<NodeId, DeviceHeard>,
+    pub devices: OrdMap<NodeId, DeviceLastSeen>,
     /// The faults of nodes that have any.
     pub faults: OrdMap<NodeId, Arc<[Fault]>>,
     pub groups: OrdMap<GroupId, Arc<Group>>,
@@ -181,7 +181,7 @@ impl State {
     pub fn node_deleted(&self, id: NodeId) -> bool {
         let mut scopes =
             self.tenants.values().flat_map(|t| t.cvlans.values()).map(|cvlan| &cvlan.scope);
-        scopes.any(|scope| scope.tombstones().any(|(_, gone)| gone == id))
+        scopes.any(|scope| scope.tombstones().any(|(_, deleted)| deleted == id))
     }
 
     /// The node's tenant.
@@ -429,7 +429,7 @@ pub struct Node {
     pub described_revision: Seq,
     /// An agent with an earlier checkpoint needs a full map, because the node's scope or its
     /// classification by the access rules has changed.
-    pub home_since: Seq,
+    pub full_map_before: Seq,
     /// Certificates issued before this time are rejected.
     pub certs_valid_from_ms: u64,
 }
@@ -475,7 +475,7 @@ pub struct User {
     pub sessions_valid_from_ms: u64,
     /// Sessions logged out since then, sorted by id, each with the event time until which it is
     /// kept.
-    pub ended: Arc<[(SessionId, u64)]>,
+    pub logged_out: Arc<[(SessionId, u64)]>,
     /// Event time.
     pub created_ms: u64,
     /// Event time.
@@ -544,11 +544,11 @@ pub struct Presence {
 
 /// When a gateway last saw a plain device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DeviceHeard {
+pub struct DeviceLastSeen {
     /// The gateway still sees the device.
     pub online: bool,
     /// When the device came online, or when the gateway last saw it.
-    pub heard_ms: u64,
+    pub last_seen_ms: u64,
 }
 
 /// A named set of nodes and users of one tenant.
@@ -601,7 +601,7 @@ pub struct VRouterJoined {
     /// Its software version.
     pub version: Arc<str>,
     /// Its gateways answer DNS queries.
-    pub answers_names: bool,
+    pub serves_dns: bool,
     /// Its gateways connect sites.
     pub connects_sites: bool,
     /// The vrouter has reported device presence with this version.
@@ -649,7 +649,7 @@ pub struct Route {
     /// The machine advertised the route and may withdraw it.
     pub offered: bool,
     /// An offer that no administrator has approved yet.
-    pub waits: bool,
+    pub awaits_approval: bool,
     pub description: Arc<str>,
     /// Its first event; for an offer, its approval.
     pub created: Seq,

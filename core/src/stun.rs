@@ -11,56 +11,57 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 /// The transaction id, which matches a response to its request.
-pub type Transaction = [u8; 12];
+pub type TransactionId = [u8; 12];
 
 /// The size of every request, and the maximum size of a response.
 pub const REQUEST_BYTES: usize = 44;
 
-const BINDING: [u8; 2] = [0x00, 0x01];
-const SUCCESS: [u8; 2] = [0x01, 0x01];
-const MAGIC: [u8; 4] = [0x21, 0x12, 0xa4, 0x42];
-const HEAD_BYTES: usize = 20;
+const BINDING_REQUEST: [u8; 2] = [0x00, 0x01];
+const BINDING_SUCCESS: [u8; 2] = [0x01, 0x01];
+const MAGIC_COOKIE: [u8; 4] = [0x21, 0x12, 0xa4, 0x42];
+const HEADER_BYTES: usize = 20;
 /// PADDING of RFC 5780, section 7.6, and XOR-MAPPED-ADDRESS.
 const PADDING: [u8; 2] = [0x00, 0x26];
-const ADDRESS: [u8; 2] = [0x00, 0x20];
-const PADDED: u16 = 20;
+const XOR_MAPPED_ADDRESS: [u8; 2] = [0x00, 0x20];
+const PADDING_BYTES: u16 = 20;
 
 /// Encodes a request, padded to [`REQUEST_BYTES`].
-pub fn request(transaction: Transaction) -> Vec<u8> {
-    let length = (PADDED + 4).to_be_bytes();
-    let head = [&BINDING[..], &length, &MAGIC, &transaction].concat();
-    [&head[..], &PADDING, &PADDED.to_be_bytes(), &[0; PADDED as usize]].concat()
+pub fn request(transaction: TransactionId) -> Vec<u8> {
+    let length = (PADDING_BYTES + 4).to_be_bytes();
+    let header = [&BINDING_REQUEST[..], &length, &MAGIC_COOKIE, &transaction].concat();
+    [&header[..], &PADDING, &PADDING_BYTES.to_be_bytes(), &[0; PADDING_BYTES as usize]].concat()
 }
 
 /// Parses a request; `None` if the packet is not one or is too short to get a response.
-pub fn request_read(packet: &[u8]) -> Option<Transaction> {
-    let (transaction, _) = message(packet, BINDING)?;
+pub fn parse_request(packet: &[u8]) -> Option<TransactionId> {
+    let (transaction, _) = message(packet, BINDING_REQUEST)?;
     (packet.len() >= REQUEST_BYTES).then_some(transaction)
 }
 
 /// Encodes the response to a request received from `from`.
-pub fn answer(transaction: Transaction, from: SocketAddr) -> Vec<u8> {
+pub fn encode_response(transaction: TransactionId, from: SocketAddr) -> Vec<u8> {
     let (family, ip) = match from.ip().to_canonical() {
         IpAddr::V4(ip) => (1, ip.octets().to_vec()),
         IpAddr::V6(ip) => (2, ip.octets().to_vec()),
     };
-    let port = masked(&from.port().to_be_bytes(), &transaction);
-    let value = [&[0, family][..], &port, &masked(&ip, &transaction)].concat();
+    let port = xor_address(&from.port().to_be_bytes(), &transaction);
+    let value = [&[0, family][..], &port, &xor_address(&ip, &transaction)].concat();
     // 8 or 20 bytes.
     let length = value.len() as u16;
-    let head = [&SUCCESS[..], &(length + 4).to_be_bytes(), &MAGIC, &transaction].concat();
-    [&head[..], &ADDRESS, &length.to_be_bytes(), &value].concat()
+    let header =
+        [&BINDING_SUCCESS[..], &(length + 4).to_be_bytes(), &MAGIC_COOKIE, &transaction].concat();
+    [&header[..], &XOR_MAPPED_ADDRESS, &length.to_be_bytes(), &value].concat()
 }
 
 /// Parses a response and returns its mapped address.
-pub fn answer_read(packet: &[u8]) -> Option<(Transaction, SocketAddr)> {
-    let (transaction, mut rest) = message(packet, SUCCESS)?;
+pub fn parse_response(packet: &[u8]) -> Option<(TransactionId, SocketAddr)> {
+    let (transaction, mut rest) = message(packet, BINDING_SUCCESS)?;
     loop {
         let (kind, after) = rest.split_first_chunk::<2>()?;
         let (length, after) = after.split_first_chunk::<2>()?;
         let length = usize::from(u16::from_be_bytes(*length));
         let (value, after) = after.split_at_checked(length)?;
-        if *kind == ADDRESS {
+        if *kind == XOR_MAPPED_ADDRESS {
             return Some((transaction, address(value, &transaction)?));
         }
         // Attributes are aligned to four bytes.
@@ -68,11 +69,11 @@ pub fn answer_read(packet: &[u8]) -> Option<(Transaction, SocketAddr)> {
     }
 }
 
-fn address(value: &[u8], transaction: &Transaction) -> Option<SocketAddr> {
+fn address(value: &[u8], transaction: &TransactionId) -> Option<SocketAddr> {
     let (&[_, family], rest) = value.split_first_chunk::<2>()?;
     let (port, ip) = rest.split_first_chunk::<2>()?;
-    let port = u16::from_be_bytes(masked(port, transaction).try_into().ok()?);
-    let ip = masked(ip, transaction);
+    let port = u16::from_be_bytes(xor_address(port, transaction).try_into().ok()?);
+    let ip = xor_address(ip, transaction);
     let ip: IpAddr = match family {
         1 => Ipv4Addr::from(<[u8; 4]>::try_from(ip).ok()?).into(),
         2 => Ipv6Addr::from(<[u8; 16]>::try_from(ip).ok()?).into(),
@@ -82,15 +83,21 @@ fn address(value: &[u8], transaction: &Transaction) -> Option<SocketAddr> {
 }
 
 /// XORs an address, because some NATs rewrite addresses wherever they appear in a packet.
-fn masked(bytes: &[u8], transaction: &Transaction) -> Vec<u8> {
-    bytes.iter().zip(MAGIC.iter().chain(transaction)).map(|(byte, mask)| byte ^ mask).collect()
+fn xor_address(bytes: &[u8], transaction: &TransactionId) -> Vec<u8> {
+    bytes
+        .iter()
+        .zip(MAGIC_COOKIE.iter().chain(transaction))
+        .map(|(byte, mask)| byte ^ mask)
+        .collect()
 }
 
-fn message(packet: &[u8], kind: [u8; 2]) -> Option<(Transaction, &[u8])> {
-    let (head, rest) = packet.split_first_chunk::<HEAD_BYTES>()?;
-    let (start, transaction) = head.split_first_chunk::<8>()?;
+fn message(packet: &[u8], kind: [u8; 2]) -> Option<(TransactionId, &[u8])> {
+    let (header, rest) = packet.split_first_chunk::<HEADER_BYTES>()?;
+    let (start, transaction) = header.split_first_chunk::<8>()?;
     let length = u16::try_from(rest.len()).ok()?.to_be_bytes();
-    let expected = [kind, length, [MAGIC[0], MAGIC[1]], [MAGIC[2], MAGIC[3]]].concat();
+    let expected =
+        [kind, length, [MAGIC_COOKIE[0], MAGIC_COOKIE[1]], [MAGIC_COOKIE[2], MAGIC_COOKIE[3]]]
+            .concat();
     (start[..] == expected).then_some((*transaction.first_chunk()?, rest))
 }
 
@@ -99,42 +106,42 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_says_where_the_request_came_from() {
+    fn response_contains_the_source_address() {
         let id = [7; 12];
-        let asked = request(id);
-        assert_eq!((asked.len(), request_read(&asked)), (REQUEST_BYTES, Some(id)));
+        let packet = request(id);
+        assert_eq!((packet.len(), parse_request(&packet)), (REQUEST_BYTES, Some(id)));
         for (from, seen) in [
             ("192.0.2.1:51820", "192.0.2.1:51820"),
             ("[::ffff:192.0.2.1]:1", "192.0.2.1:1"),
             ("[2001:db8::1]:65535", "[2001:db8::1]:65535"),
         ] {
-            let answered = answer(id, from.parse().unwrap());
+            let answered = encode_response(id, from.parse().unwrap());
             assert!(answered.len() <= REQUEST_BYTES);
-            assert_eq!(answer_read(&answered), Some((id, seen.parse().unwrap())));
-            assert_eq!(request_read(&answered), None);
+            assert_eq!(parse_response(&answered), Some((id, seen.parse().unwrap())));
+            assert_eq!(parse_request(&answered), None);
             for cut in 0..answered.len() {
-                assert_eq!(answer_read(&answered[..cut]), None, "{from} {cut}");
+                assert_eq!(parse_response(&answered[..cut]), None, "{from} {cut}");
             }
         }
     }
 
     #[test]
-    fn the_answer_of_rfc_5769_is_read() {
+    fn rfc_5769_sample_response_is_parsed() {
         // Section 2.2, without the attributes after the address.
         let packet = [
             0x01, 0x01, 0x00, 0x0c, 0x21, 0x12, 0xa4, 0x42, 0xb7, 0xe7, 0xa7, 0x01, 0xbc, 0x34,
             0xd6, 0x86, 0xfa, 0x87, 0xdf, 0xae, 0x00, 0x20, 0x00, 0x08, 0x00, 0x01, 0xa1, 0x47,
             0xe1, 0x12, 0xa6, 0x43,
         ];
-        let (_, seen) = answer_read(&packet).unwrap();
+        let (_, seen) = parse_response(&packet).unwrap();
         assert_eq!(seen, "192.0.2.1:32853".parse().unwrap());
     }
 
     #[test]
-    fn a_short_request_gets_no_answer() {
-        let bare = [&BINDING[..], &[0, 0], &MAGIC, &[7; 12]].concat();
-        assert_eq!(request_read(&bare), None);
-        assert_eq!(request_read(&[]), None);
-        assert_eq!(request_read(&[1; REQUEST_BYTES]), None);
+    fn short_request_gets_no_response() {
+        let bare = [&BINDING_REQUEST[..], &[0, 0], &MAGIC_COOKIE, &[7; 12]].concat();
+        assert_eq!(parse_request(&bare), None);
+        assert_eq!(parse_request(&[]), None);
+        assert_eq!(parse_request(&[1; REQUEST_BYTES]), None);
     }
 }

@@ -17,11 +17,11 @@ pub struct SystemState {
     /// HMAC keys of user sessions, newest last.
     pub jwt_keys: Vec<JwtKey>,
     /// The founder was removed.
-    pub founder_gone: bool,
+    pub founder_removed: bool,
     /// The last `CHECKPOINTS_MAX` completed checkpoints, oldest first.
     pub checkpoints: Vec<CheckpointRecord>,
     /// Events before this one may be trimmed; 0 = keep all.
     pub history_from: Seq,
-    /// The log's feature level from [`HEALTH_LEVEL`](crate::rules::HEALTH_LEVEL) on, and 0 below it.
+    /// The log's feature level from [`LEVEL_7`](crate::rules::HEALTH_LEVEL) on, and 0 below it.
     pub feature_level: u32,
 }

@@ -3,8 +3,8 @@
 use crate::cvlan::CvlanCommand;
 use crate::generator::Generator;
 use crate::id::{CvlanId, Epoch, KeyId, NodeId, Seq, TenantId, TokenId, UserId, VRouterId};
-use crate::machine::{Context, Machine as _};
-use crate::node::{Device, Machine, NodeCommand, Register};
+use crate::machine::{Context, StateMachine as _};
+use crate::node::{Device, MachineInfo, NodeCommand, Register};
 use crate::tenant::{SigningKey, TenantCommand};
 use crate::token::TokenCommand;
 use crate::user::UserCommand;
@@ -92,7 +92,7 @@ impl World {
             time_ms: self.now_ms,
             clock_ms: self.clock_ms.unwrap_or(self.now_ms),
             level: Rules::LEVEL,
-            known_level: Rules::LEVEL,
+            supported_level: Rules::LEVEL,
         };
         let events = Rules::decide(&self.state, &ctx, &CommandEnvelope { meta, command })?;
         self.seq += events.len() as u64;
@@ -185,6 +185,6 @@ pub(crate) fn machine(n: u128) -> Register {
         csr_key_hash: [n as u8; 32],
         nonce: [n as u8; 16],
         device_binding: [n as u8; 32],
-        machine: Machine { hostname: "web".into(), ..Machine::default() },
+        machine: MachineInfo { hostname: "web".into(), ..MachineInfo::default() },
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::generator::{Generator, KINDS, Rng, check_invariants, check_keys};
 use crate::id::{Checkpoint, Epoch, MemberId, NodeId, Seq};
-use crate::machine::{Context, Machine};
+use crate::machine::{Context, StateMachine};
 use crate::network_map::{GATEWAYS, node_view};
 use crate::node::Status;
 use crate::sync::{HEARTBEAT_MS, Output, Session, View};
@@ -40,7 +40,7 @@ impl Run {
             kinds: BTreeMap::new(),
         };
         let first = run.grammar.bootstrap();
-        run.carry_out(&first).unwrap();
+        run.execute(&first).unwrap();
         run
     }
 
@@ -52,15 +52,16 @@ impl Run {
         }
         let (kind, command) = self.grammar.next(&self.state);
         *self.kinds.entry(kind).or_default() += 1;
-        if let Err(code) = self.carry_out(&command) {
+        if let Err(code) = self.execute(&command) {
             *self.codes.entry(code).or_default() += 1;
         }
     }
 
-    fn carry_out(&mut self, command: &crate::CommandEnvelope) -> Result<(), &'static str> {
+    fn execute(&mut self, command: &crate::CommandEnvelope) -> Result<(), &'static str> {
         let (next_seq, level) = (Seq(self.seq + 1), Rules::LEVEL);
         let (time_ms, clock_ms) = (self.now_ms, self.now_ms);
-        let ctx = Context { epoch: EPOCH, next_seq, time_ms, clock_ms, level, known_level: level };
+        let ctx =
+            Context { epoch: EPOCH, next_seq, time_ms, clock_ms, level, supported_level: level };
         let events = Rules::decide(&self.state, &ctx, command).map_err(|r| r.code)?;
         assert_eq!(
             Rules::decide(&self.state, &ctx, command).ok().as_ref(),
@@ -87,7 +88,7 @@ pub(crate) fn saved(state: &State) -> Vec<u8> {
 }
 
 #[test]
-fn replay_is_live_a_saved_state_is_the_state_and_invariants_hold() {
+fn replay_and_snapshot_match_the_live_state_and_invariants_hold() {
     let (mut kinds, mut bodies, mut codes) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     for seed in 0..60 {
         let mut run = Run::new(seed);
@@ -245,7 +246,7 @@ struct Agent {
 }
 
 impl Agent {
-    fn take(&mut self, frame: SyncFrame) {
+    fn apply_frame(&mut self, frame: SyncFrame) {
         match frame.frame.unwrap() {
             Frame::Map(map) => {
                 self.maps += 1;
@@ -271,20 +272,20 @@ impl Agent {
         let mut session = Session::new(node, 0);
         let checkpoint = self.checkpoint.clone();
         // Half of the agents support routes.
-        let knows = node.0.as_bytes()[1].is_multiple_of(2);
-        let features = knows.then(|| GATEWAYS.to_owned()).into_iter().collect();
+        let network_map = node.0.as_bytes()[1].is_multiple_of(2);
+        let features = network_map.then(|| GATEWAYS.to_owned()).into_iter().collect();
         let hello = v1::Hello { checkpoint, features, ..v1::Hello::default() };
         session.handle(0, SyncFrame { frame: Some(Frame::Hello(hello)) }).unwrap();
         let view = View { epoch: EPOCH, seq: Seq(run.seq), state: &run.state };
         while let Some(Output::Send(frame) | Output::Close(frame)) = session.poll(0, view) {
-            self.take(frame);
+            self.apply_frame(frame);
             if self.gone {
                 break;
             }
         }
     }
 
-    fn knows(&self) -> (Option<v1::Self_>, BTreeMap<String, v1::Peer>) {
+    fn network_map(&self) -> (Option<v1::Self_>, BTreeMap<String, v1::Peer>) {
         (self.own.clone(), self.peers.clone())
     }
 }
@@ -322,7 +323,7 @@ fn a_delta_from_any_checkpoint_gives_what_a_full_map_gives() {
                 removed += 1;
                 continue;
             }
-            assert_eq!(agent.knows(), fresh.knows(), "seed {seed} {id:?}");
+            assert_eq!(agent.network_map(), fresh.network_map(), "seed {seed} {id:?}");
             by_delta += agent.deltas;
             assert_eq!(fresh.maps, 1);
         }
@@ -378,7 +379,7 @@ fn a_member_that_is_behind_an_agent_never_sends_older_data() {
 }
 
 #[test]
-fn another_epoch_gets_the_full_map_and_a_disabled_node_is_sent_away() {
+fn another_epoch_gets_a_full_map_and_a_disabled_node_is_disconnected() {
     let mut run = Run::new(5);
     for _ in 0..300 {
         run.step();

@@ -6,7 +6,7 @@
 use crate::id::{CvlanId, VRouterId};
 use crate::key_proof::mac;
 use crate::member::URLS_TOTAL_MAX;
-use crate::name::secret_pasted;
+use crate::name::clean_pasted_secret;
 use crate::rejection::Rejection;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64URL;
@@ -42,7 +42,7 @@ pub fn vrouter_token_parse(text: &str) -> Result<VRouterTokenClaims, Rejection> 
             "not a valid vrouter join token; copy the whole token, starting with cvr_",
         )
     };
-    let text = secret_pasted(text);
+    let text = clean_pasted_secret(text);
     if text.len() > VROUTER_TOKEN_MAX {
         return Err(malformed());
     }
@@ -87,7 +87,7 @@ mod tests {
     use uuid::Uuid;
 
     #[test]
-    fn a_token_is_read_back_or_refused() {
+    fn token_round_trips_and_malformed_ones_are_rejected() {
         let claims = VRouterTokenClaims {
             vrouter_id: vec![1; 16],
             secret: vec![7; 32],

@@ -7,11 +7,11 @@
 
 use crate::error::Error;
 use crate::list::{LIMIT_DEFAULT, LIMIT_MAX};
-use crate::sql::{Ask, Sql};
-use crate::table::{Cell, Kind, Table, Tables, Value, int, no_status};
+use crate::sql::{Sql, SqlReader};
+use crate::table::{Cell, ColumnType, Table, Tables, Value, int, no_status};
 use cvlan_core::Rules;
 use cvlan_core::id::{Checkpoint, Seq, TenantId};
-use cvlan_core::machine::Machine;
+use cvlan_core::machine::StateMachine;
 use cvlan_core::rules::{Key, kind_of, tenant_of};
 use cvlan_proto::v1::{Event, event::Body, node_event};
 use std::sync::OnceLock;
@@ -20,26 +20,26 @@ use uuid::Uuid;
 pub(crate) static TABLE: Table = Table {
     name: "audit",
     columns: &[
-        ("seq", Kind::Int),
-        ("tenant", Kind::Id),
-        ("actor", Kind::IdOrNull),
-        ("noun", Kind::Text),
+        ("seq", ColumnType::Int),
+        ("tenant", ColumnType::Id),
+        ("actor", ColumnType::IdOrNull),
+        ("noun", ColumnType::Text),
         // A cluster member's id is its number, encoded in 16 bytes.
-        ("id", Kind::IdOrNull),
-        ("kind", Kind::Text),
-        ("time_ms", Kind::Int),
+        ("id", ColumnType::IdOrNull),
+        ("kind", ColumnType::Text),
+        ("time_ms", ColumnType::Int),
     ],
     indexes: &[
         ("audit_by_tenant", "(tenant, seq)"),
         ("audit_by_id", "(id, seq) WHERE id IS NOT NULL"),
         ("audit_by_actor", "(actor, seq) WHERE actor IS NOT NULL"),
     ],
-    once: true,
-    home: "tenant",
+    insert_only: true,
+    tenant_column: "tenant",
     sorts: &[("seq", "seq")],
     by_cvlan: false,
     status: no_status,
-    texts: OnceLock::new(),
+    statements: OnceLock::new(),
 };
 
 /// An audit query. The default returns the newest events, unfiltered.
@@ -105,10 +105,10 @@ fn replaces_key(event: &Event) -> bool {
     matches!(&node.kind, Some(node_event::Kind::ConfigIssued(e)) if e.wg_public_key.is_some())
 }
 
-pub(crate) fn page(db: &(impl Ask + ?Sized), query: &AuditQuery) -> Result<AuditPage, Error> {
+pub(crate) fn page(db: &(impl SqlReader + ?Sized), query: &AuditQuery) -> Result<AuditPage, Error> {
     let limit = if query.limit == 0 { LIMIT_DEFAULT } else { query.limit.min(LIMIT_MAX) };
     let mut seqs = Vec::new();
-    db.ask(&statement(query, limit), &mut |row| {
+    db.for_each_row(&statement(query, limit), &mut |row| {
         seqs.push(Seq(row.number()?));
         Ok(true)
     })?;
@@ -119,24 +119,27 @@ pub(crate) fn page(db: &(impl Ask + ?Sized), query: &AuditQuery) -> Result<Audit
 
 /// The event that created a resource, and its actor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Making {
+pub struct Creation {
     pub id: Uuid,
     pub seq: Seq,
     pub actor: Uuid,
 }
 
-const MAKING: &str = "SELECT seq, actor FROM audit WHERE actor IS NOT NULL AND kind IN ('created', 'admitted') AND id = ";
+const CREATION_SQL: &str = "SELECT seq, actor FROM audit WHERE actor IS NOT NULL AND kind IN ('created', 'admitted') AND id = ";
 
 /// Returns the creation event of each resource, if the audit table reaches back that far.
-pub(crate) fn makings(db: &(impl Ask + ?Sized), ids: &[Uuid]) -> Result<Vec<Making>, Error> {
+pub(crate) fn creations(
+    db: &(impl SqlReader + ?Sized),
+    ids: &[Uuid],
+) -> Result<Vec<Creation>, Error> {
     let mut found = Vec::new();
     for id in ids {
-        let mut sql = Sql { text: MAKING.to_owned(), args: Vec::new() };
+        let mut sql = Sql { text: CREATION_SQL.to_owned(), args: Vec::new() };
         sql.arg(Value::Bytes(id.as_bytes().to_vec()));
         sql.push(" ORDER BY seq LIMIT 1");
-        db.ask(&sql, &mut |row| {
+        db.for_each_row(&sql, &mut |row| {
             let (seq, actor) = (Seq(row.number()?), Uuid::from_bytes(row.epoch()?));
-            found.push(Making { id: *id, seq, actor });
+            found.push(Creation { id: *id, seq, actor });
             Ok(false)
         })?;
     }
@@ -149,7 +152,7 @@ pub(crate) fn makings(db: &(impl Ask + ?Sized), ids: &[Uuid]) -> Result<Vec<Maki
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
     /// The resource, the event and the actor.
-    pub making: Making,
+    pub creation: Creation,
     /// The resource's tenant; nil for the cluster.
     pub tenant: TenantId,
     /// The resource's noun.
@@ -167,7 +170,7 @@ const GRANTS: &str = "SELECT seq, id, tenant, noun, kind FROM audit WHERE id IS 
 
 /// Returns the newest `limit` grants of an actor.
 pub(crate) fn grants(
-    db: &(impl Ask + ?Sized),
+    db: &(impl SqlReader + ?Sized),
     actor: Uuid,
     limit: usize,
 ) -> Result<Vec<Grant>, Error> {
@@ -176,21 +179,25 @@ pub(crate) fn grants(
     sql.push(" ORDER BY seq DESC LIMIT ");
     sql.arg(Value::Int(int(limit as u64)));
     let mut found = Vec::new();
-    db.ask(&sql, &mut |row| {
+    db.for_each_row(&sql, &mut |row| {
         let (seq, id) = (Seq(row.number()?), Uuid::from_bytes(row.epoch()?));
         let tenant = TenantId(Uuid::from_bytes(row.epoch()?));
-        let making = Making { id, seq, actor };
-        found.push(Grant { making, tenant, noun: row.text()?, verb: row.text()? });
+        let creation = Creation { id, seq, actor };
+        found.push(Grant { creation, tenant, noun: row.text()?, verb: row.text()? });
         Ok(true)
     })?;
     Ok(found)
 }
 
 /// Maximum number of a resource's updates that are searched for its name.
-const NAMINGS_MAX: usize = 64;
+const NAME_EVENTS_MAX: usize = 64;
 
 /// The events that may hold the last name of a resource before an event: its newest updates, then its creation.
-pub(crate) fn namings(db: &(impl Ask + ?Sized), id: Uuid, before: Seq) -> Result<Vec<Seq>, Error> {
+pub(crate) fn name_events(
+    db: &(impl SqlReader + ?Sized),
+    id: Uuid,
+    before: Seq,
+) -> Result<Vec<Seq>, Error> {
     let mut found = Vec::new();
     for kind in ["updated", "created", "admitted"] {
         let mut sql =
@@ -198,8 +205,8 @@ pub(crate) fn namings(db: &(impl Ask + ?Sized), id: Uuid, before: Seq) -> Result
         sql.arg(Value::Bytes(id.as_bytes().to_vec()));
         sql.push(" AND seq < ");
         sql.arg(Value::Int(int(before.0)));
-        sql.push(&format!(" AND kind = '{kind}' ORDER BY seq DESC LIMIT {NAMINGS_MAX}"));
-        db.ask(&sql, &mut |row| {
+        sql.push(&format!(" AND kind = '{kind}' ORDER BY seq DESC LIMIT {NAME_EVENTS_MAX}"));
+        db.for_each_row(&sql, &mut |row| {
             found.push(Seq(row.number()?));
             Ok(true)
         })?;
@@ -234,11 +241,11 @@ pub(crate) fn statement(query: &AuditQuery, limit: usize) -> Sql {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::postgres::testing::both;
+    use crate::postgres::testing::all_backends;
     use crate::testing::{Lists, World};
 
     #[test]
-    fn every_shape_prepares() {
+    fn every_query_shape_prepares() {
         let mut db = rusqlite::Connection::open_in_memory().unwrap();
         crate::sqlite::create(&mut db).unwrap();
         shapes().iter().for_each(|sql| crate::list::tests::prepares(&db, sql));
@@ -266,11 +273,11 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn pages_are_what_the_log_says() {
+    fn pages_match_the_log() {
         let world = World::new(22, 600);
         assert!(!world.events.iter().all(audited));
-        let folder = tempfile::tempdir().unwrap();
-        for views in both(&world, folder.path()) {
+        let dir = tempfile::tempdir().unwrap();
+        for views in all_backends(&world, dir.path()) {
             pages(&world, &*views);
         }
     }
@@ -308,12 +315,12 @@ pub(crate) mod tests {
         let made = |e: &&Event| ["created", "admitted"].contains(&kind_of(e).1) && by(e).is_some();
         let made = world.events.iter().filter(made).filter_map(|e| {
             let id = Rules::touched(e).first()?.uuid();
-            Some(Making { id, seq: Seq(e.seq), actor: by(e)? })
+            Some(Creation { id, seq: Seq(e.seq), actor: by(e)? })
         });
         let made: Vec<_> = made.collect();
-        let ids: Vec<_> = made.iter().map(|making| making.id).chain([Uuid::max()]).collect();
+        let ids: Vec<_> = made.iter().map(|creation| creation.id).chain([Uuid::max()]).collect();
         assert!(!made.is_empty());
-        assert_eq!(views.read(|db| makings(db, &ids)).unwrap(), made);
+        assert_eq!(views.read(|db| creations(db, &ids)).unwrap(), made);
         for (query, fits) in cases {
             for oldest_first in [true, false] {
                 for limit in [1, 7, 1000] {

@@ -1,7 +1,7 @@
 //! The SQLite file of the views: one write connection, a pool of read connections, and recovery
 //! from corruption.
 
-use crate::audit::{self, AuditPage, AuditQuery, Grant, Making};
+use crate::audit::{self, AuditPage, AuditQuery, Creation, Grant};
 use crate::error::Error;
 use crate::list::{self, Page, Query};
 use crate::nouns::{self, for_each_noun, tenant};
@@ -23,7 +23,7 @@ const READERS: usize = 4;
 /// How long a read waits for a free connection.
 const READER_WAIT: Duration = Duration::from_secs(5);
 /// Prepared statement cache size per connection. It exceeds the number of list query shapes in use.
-const STATEMENTS: usize = 128;
+const STATEMENT_CACHE_SIZE: usize = 128;
 
 /// Views of the state in a SQLite file. Every call blocks, so async code must use a blocking
 /// thread.
@@ -48,7 +48,7 @@ impl Views {
         let file = match File::open(&path) {
             Ok(Some(file)) => file,
             Ok(None) => File::replace(&path, "different schema")?,
-            Err(error) if error.is_damage() => File::replace(&path, &error.to_string())?,
+            Err(error) if error.is_corruption() => File::replace(&path, &error.to_string())?,
             Err(error) => return Err(error),
         };
         Ok(Self { path, file: RwLock::new(Arc::new(file)), damaged: AtomicBool::new(false) })
@@ -72,8 +72,8 @@ impl Views {
     /// Folds the events that follow the view's checkpoint; `state` is at or after the last of them.
     pub fn fold(&self, state: &State, events: &[&Event]) -> Result<Checkpoint, Error> {
         self.write(|db| {
-            let was = meta::read(db)?.0;
-            sqlite::fold(db, was, state, events)
+            let previous = meta::read(db)?.0;
+            sqlite::fold(db, previous, state, events)
         })
     }
 
@@ -85,8 +85,8 @@ impl Views {
             *self.file.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(file);
         }
         self.write(|db| {
-            let was = meta::read(db)?.0;
-            sqlite::rebuild(db, was, state, checkpoint)
+            let previous = meta::read(db)?.0;
+            sqlite::rebuild(db, previous, state, checkpoint)
         })?;
         if damaged {
             self.damaged.store(false, Ordering::Release);
@@ -98,8 +98,8 @@ impl Views {
     /// event.
     pub fn audit_backfill(&self, events: &[Event]) -> Result<Seq, Error> {
         self.write(|db| {
-            let was = meta::read(db)?.0;
-            sqlite::backfill(db, was, events)
+            let previous = meta::read(db)?.0;
+            sqlite::backfill(db, previous, events)
         })
     }
 
@@ -118,8 +118,8 @@ impl Views {
     }
 
     /// Returns the creation event of each resource, if the audit table reaches back that far.
-    pub fn makings(&self, ids: &[Uuid]) -> Result<Vec<Making>, Error> {
-        self.read(|db| audit::makings(db, ids))
+    pub fn creations(&self, ids: &[Uuid]) -> Result<Vec<Creation>, Error> {
+        self.read(|db| audit::creations(db, ids))
     }
 
     /// The newest `limit` events by which an actor granted access.
@@ -128,8 +128,8 @@ impl Views {
     }
 
     /// The events that may hold the last name of a resource before an event, newest first.
-    pub fn namings(&self, id: Uuid, before: Seq) -> Result<Vec<Seq>, Error> {
-        self.read(|db| audit::namings(db, id, before))
+    pub fn name_events(&self, id: Uuid, before: Seq) -> Result<Vec<Seq>, Error> {
+        self.read(|db| audit::name_events(db, id, before))
     }
 
     /// Returns true once a read or write has detected corruption. Reads return [`Error::Busy`]
@@ -149,19 +149,19 @@ impl Views {
         let db = file.reader()?;
         // Use one transaction, so that all reads see the same snapshot.
         let result = db.unchecked_transaction().map_err(Error::from).and_then(|tx| f(&tx));
-        file.give_back(db);
-        self.note(result)
+        file.release_reader(db);
+        self.check_corruption(result)
     }
 
     fn write<T>(&self, f: impl FnOnce(&mut Connection) -> Result<T, Error>) -> Result<T, Error> {
         let file = self.current();
         let result = f(&mut lock(&file.writer));
-        self.note(result)
+        self.check_corruption(result)
     }
 
-    fn note<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
+    fn check_corruption<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
         match result {
-            Err(error) if error.is_damage() => {
+            Err(error) if error.is_corruption() => {
                 tracing::warn!(%error, path = %self.path.display(), "the view is corrupt");
                 self.damaged.store(true, Ordering::Release);
                 Err(Error::Busy)
@@ -206,17 +206,17 @@ impl Target for Arc<Views> {
         self.audit_backfill(events).map(drop)
     }
 
-    fn failed(&mut self, _: &Error) {}
+    fn record_failure(&mut self, _: &Error) {}
 
     fn is_damaged(&self) -> bool {
         Views::is_damaged(self)
     }
 
-    fn is_astray(&mut self) -> bool {
+    fn has_diverged(&mut self) -> bool {
         Views::is_damaged(self)
     }
 
-    fn is_own(&self) -> bool {
+    fn is_local(&self) -> bool {
         true
     }
 }
@@ -235,7 +235,7 @@ impl File {
             0i64 => None,
             _ => writer.query_row(meta::SCHEMA, [], |row| row.get(0)).optional()?,
         };
-        if schema != Some(sqlite::schema()) {
+        if schema != Some(sqlite::schema_version()) {
             return Ok(None);
         }
         let readers = (0..READERS).map(|_| reader(path)).collect::<Result<_, _>>()?;
@@ -267,7 +267,7 @@ impl File {
         free.pop().ok_or(Error::Busy)
     }
 
-    fn give_back(&self, db: Connection) {
+    fn release_reader(&self, db: Connection) {
         lock(&self.readers).push(db);
         self.returned.notify_one();
     }
@@ -276,17 +276,17 @@ impl File {
 /// SQLite memory-maps its WAL index from a file, and the kernel kills a process that dirties a
 /// mapped page on a full disk. This VFS keeps the index in memory instead. No other process can
 /// open the file in the meantime.
-const ONE_PROCESS: &CStr = c"unix-excl";
+const EXCLUSIVE_VFS: &CStr = c"unix-excl";
 
 fn connect(path: &Path) -> Result<Connection, Error> {
-    let db = Connection::open_with_flags_and_vfs(path, OpenFlags::default(), ONE_PROCESS)?;
+    let db = Connection::open_with_flags_and_vfs(path, OpenFlags::default(), EXCLUSIVE_VFS)?;
     db.busy_timeout(Duration::from_millis(5000))?;
     // With NORMAL, a power loss may lose the newest folds but never tears one. The log still has
     // them.
     db.execute_batch(
         "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA temp_store = MEMORY",
     )?;
-    db.set_prepared_statement_cache_capacity(STATEMENTS);
+    db.set_prepared_statement_cache_capacity(STATEMENT_CACHE_SIZE);
     Ok(db)
 }
 
@@ -315,12 +315,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_page_is_mapped_that_a_full_disk_could_refuse() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("views.db");
+    fn wal_index_is_not_memory_mapped() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("views.db");
         let views = Views::open(&path).unwrap();
         assert_eq!(views.checkpoint().unwrap().seq, Seq(0));
-        let beside = |tail: &str| folder.path().join(format!("views.db{tail}")).exists();
+        let beside = |tail: &str| dir.path().join(format!("views.db{tail}")).exists();
         assert_eq!([beside("-wal"), beside("-shm")], [true, false]);
     }
 }

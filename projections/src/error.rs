@@ -21,13 +21,10 @@ pub enum Error {
     Standby,
     /// The view is ahead of this member.
     #[error(
-        "the view is at event {there}, but this member is at {here}; a more up-to-date member is \
+        "the view is at event {view_seq}, but this member is at {local_seq}; a more up-to-date member is \
          writing it"
     )]
-    Ahead {
-        there: Seq,
-        here: Seq,
-    },
+    Ahead { view_seq: Seq, local_seq: Seq },
     /// The view belongs to a different log, and this member is not the leader.
     #[error("the view belongs to a different epoch; the leader will replace it")]
     Foreign,
@@ -69,10 +66,7 @@ pub enum Error {
     },
     /// The filter or its value is not valid for this list.
     #[error("this list cannot be filtered by {filter} = {value:?}")]
-    Filter {
-        filter: &'static str,
-        value: String,
-    },
+    Filter { filter: &'static str, value: String },
     /// The search text is too long.
     #[error("the search text is longer than {0} bytes")]
     Search(usize),
@@ -99,7 +93,7 @@ impl Error {
     }
 
     /// Returns true if the caller's request is at fault rather than the view.
-    pub fn is_request(&self) -> bool {
+    pub fn is_caller_error(&self) -> bool {
         match self {
             Self::Cursor | Self::Sort { .. } | Self::Filter { .. } | Self::Search(_) => true,
             Self::Sql(_)
@@ -114,7 +108,7 @@ impl Error {
     }
 
     /// Returns true if the file is corrupt and must be discarded and rebuilt.
-    pub(crate) fn is_damage(&self) -> bool {
+    pub(crate) fn is_corruption(&self) -> bool {
         use rusqlite::ErrorCode::{DatabaseCorrupt, NotADatabase};
         match self {
             Self::Sql(e) => matches!(e.sqlite_error_code(), Some(DatabaseCorrupt | NotADatabase)),

@@ -8,7 +8,7 @@ use crate::error::Error;
 use crate::table::Tables;
 use crate::{audit, nouns};
 use cvlan_core::id::{Checkpoint, Seq};
-use cvlan_core::machine::Machine;
+use cvlan_core::machine::StateMachine;
 use cvlan_core::{Rules, State};
 use cvlan_proto::v1::Event;
 use std::collections::BTreeSet;
@@ -17,11 +17,11 @@ use std::collections::BTreeSet;
 /// after the last event.
 pub(crate) fn fold(
     tables: &mut impl Tables,
-    was: Checkpoint,
+    previous: Checkpoint,
     state: &State,
     events: &[&Event],
 ) -> Result<Checkpoint, Error> {
-    let mut to = was;
+    let mut to = previous;
     let mut keys = BTreeSet::new();
     for event in events {
         if event.seq != to.seq.0 + 1 {
@@ -60,7 +60,7 @@ pub(crate) fn backfill(
 mod tests {
     use super::*;
     use crate::db::Views;
-    use crate::testing::{World, agree, dump};
+    use crate::testing::{World, assert_views_match, dump};
     use proptest::prelude::*;
 
     fn folded(world: &World, path: &std::path::Path, mut sizes: impl FnMut() -> usize) -> Views {
@@ -78,14 +78,14 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(24))]
         #[test]
-        fn a_kept_view_is_a_rebuilt_one(seed in any::<u64>(), sizes in any::<u64>()) {
+        fn incremental_view_equals_rebuilt_view(seed in any::<u64>(), sizes in any::<u64>()) {
             let mut world = World::new(seed, 150);
-            let folder = tempfile::tempdir().unwrap();
-            let (kept, rebuilt) = (folder.path().join("kept.db"), folder.path().join("rebuilt.db"));
+            let dir = tempfile::tempdir().unwrap();
+            let (kept, rebuilt) = (dir.path().join("kept.db"), dir.path().join("rebuilt.db"));
             let mut dice = World::new(sizes, 0);
             let views = folded(&world, &kept, || dice.below(30) as usize);
             world.now_ms += world.below(600_000);
-            agree(&views, &world.state, world.now_ms);
+            assert_views_match(&views, &world.state, world.now_ms);
 
             let views = Views::open(&rebuilt).unwrap();
             views.rebuild(&world.state, world.checkpoint()).unwrap();
@@ -97,11 +97,11 @@ mod tests {
     }
 
     #[test]
-    fn a_state_ahead_of_the_events_is_caught_up_with() {
+    fn view_catches_up_with_state_ahead_of_events() {
         // Replaying the log folds old events against the newest state, with the same result.
         let world = World::new(5, 200);
-        let folder = tempfile::tempdir().unwrap();
-        let (early, ahead) = (folder.path().join("early.db"), folder.path().join("ahead.db"));
+        let dir = tempfile::tempdir().unwrap();
+        let (early, ahead) = (dir.path().join("early.db"), dir.path().join("ahead.db"));
         folded(&world, &early, || 9);
         let views = Views::open(&ahead).unwrap();
         views.rebuild(&State::default(), world.at(0).1).unwrap();
@@ -112,13 +112,13 @@ mod tests {
     }
 
     #[test]
-    fn nothing_of_a_tenant_outlives_it() {
+    fn deleting_a_tenant_removes_all_its_rows() {
         let mut world = World::new(1, 0);
         let tenant = *world.state.tenants.keys().next().unwrap();
-        world.token_left_behind(tenant);
+        world.add_orphan_token(tenant);
         assert_eq!(world.state.tenants[&tenant].tokens.len(), 1);
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("views.db");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("views.db");
         let views = folded(&world, &path, || 0);
         let tokens = || dump(&path).iter().filter(|row| row.starts_with("tokens")).count();
         assert_eq!(tokens(), 1);
@@ -131,10 +131,10 @@ mod tests {
     }
 
     #[test]
-    fn missing_events_are_refused_and_nothing_is_written() {
+    fn event_gap_is_rejected_without_writing() {
         let world = World::new(1, 60);
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("views.db");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("views.db");
         let views = Views::open(&path).unwrap();
         views.fold(&world.state, &world.events[..10].iter().collect::<Vec<_>>()).unwrap();
         let before = dump(&path);
@@ -152,11 +152,11 @@ mod tests {
     }
 
     #[test]
-    fn no_secret_is_in_a_view() {
+    fn views_contain_no_secrets() {
         let world = World::new(3, 200);
-        let folder = tempfile::tempdir().unwrap();
-        folded(&world, &folder.path().join("views.db"), || 20);
+        let dir = tempfile::tempdir().unwrap();
+        folded(&world, &dir.path().join("views.db"), || 20);
         assert!(world.state.users.values().any(|u| u.password_hash.contains("argon2id")));
-        assert!(!dump(&folder.path().join("views.db")).iter().any(|row| row.contains("argon2id")));
+        assert!(!dump(&dir.path().join("views.db")).iter().any(|row| row.contains("argon2id")));
     }
 }

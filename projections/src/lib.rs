@@ -38,9 +38,9 @@ mod target;
 mod testing;
 mod writer;
 
-pub use audit::{AuditPage, AuditQuery, Grant, Making};
+pub use audit::{AuditPage, AuditQuery, Creation, Grant};
 pub use db::Views;
 pub use error::Error;
 pub use list::{LIMIT_DEFAULT, LIMIT_MAX, Page, Query};
 pub use postgres::{PostgresStatus, PostgresUrl};
-pub use writer::{Advanced, History, PENDING_MAX, Past, Writer};
+pub use writer::{Advanced, History, HistoryReadError, PENDING_MAX, Writer};

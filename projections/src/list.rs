@@ -4,7 +4,7 @@
 //! inserts and deletes between pages neither repeat nor hide other rows.
 
 use crate::error::Error;
-use crate::sql::{Ask, Sql};
+use crate::sql::{Sql, SqlReader};
 use crate::table::{Reader, Table, Value, int};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64URL;
@@ -62,27 +62,27 @@ pub(crate) struct Statements {
 /// Returns one page of `table` for a tenant. `None` selects all tenants, for callers that may list
 /// them all.
 pub(crate) fn page<T>(
-    db: &(impl Ask + ?Sized),
+    db: &(impl SqlReader + ?Sized),
     table: &Table,
-    home: Option<TenantId>,
+    tenant: Option<TenantId>,
     query: &Query,
     read: fn(&mut Reader<'_>, u64) -> Result<T, Error>,
 ) -> Result<Page<T>, Error> {
-    let made = statements(table, home, query)?;
+    let built = statements(table, tenant, query)?;
     let (mut total, mut items, mut next_cursor) = (0, Vec::new(), String::new());
-    db.ask(&made.count, &mut |row| {
+    db.for_each_row(&built.count, &mut |row| {
         total = row.number()?;
         Ok(false)
     })?;
     let mut last = None;
-    db.ask(&made.page, &mut |row| {
-        if items.len() == made.limit {
+    db.for_each_row(&built.page, &mut |row| {
+        if items.len() == built.limit {
             next_cursor = last.take().unwrap_or_default();
             return Ok(false);
         }
         items.push(read(row, query.now_ms)?);
-        if items.len() == made.limit {
-            last = Some(cursor_write(&made.sort, row)?);
+        if items.len() == built.limit {
+            last = Some(encode_cursor(&built.sort, row)?);
         }
         Ok(true)
     })?;
@@ -93,13 +93,13 @@ pub(crate) fn page<T>(
 /// Builds the count and page statements.
 pub(crate) fn statements(
     table: &Table,
-    home: Option<TenantId>,
+    tenant: Option<TenantId>,
     query: &Query,
 ) -> Result<Statements, Error> {
     let (sort, column, descending) = sort_of(table, &query.sort)?;
     let limit = if query.limit == 0 { LIMIT_DEFAULT } else { query.limit.min(LIMIT_MAX) };
     let mut filter = Sql::default();
-    filters(&mut filter, table, home, query)?;
+    filters(&mut filter, table, tenant, query)?;
 
     let mut count = Sql { text: format!("SELECT COUNT(*) FROM {}", table.name), args: Vec::new() };
     count.push(&filter.text);
@@ -110,41 +110,41 @@ pub(crate) fn statements(
     let mut page = Sql { text, args: filter.args };
     page.push(&filter.text);
     if !query.cursor.is_empty() {
-        let (value, id) = cursor_read(&query.cursor, &sort)?;
+        let (value, id) = decode_cursor(&query.cursor, &sort)?;
         page.push(&format!(" AND ({column}, id) {} (", if descending { "<" } else { ">" }));
         page.arg(value);
         page.push(", ");
         page.arg(Value::Bytes(id));
         page.push(")");
     }
-    let way = if descending { " DESC" } else { "" };
-    page.push(&format!(" ORDER BY {column}{way}, id{way} LIMIT "));
+    let direction = if descending { " DESC" } else { "" };
+    page.push(&format!(" ORDER BY {column}{direction}, id{direction} LIMIT "));
     page.arg(Value::Int(int(limit as u64 + 1)));
     Ok(Statements { count, page, sort, limit })
 }
 
-fn sort_of(table: &Table, asked: &str) -> Result<(String, &'static str, bool), Error> {
-    let name = asked.strip_prefix('-').unwrap_or(asked);
+fn sort_of(table: &Table, requested: &str) -> Result<(String, &'static str, bool), Error> {
+    let name = requested.strip_prefix('-').unwrap_or(requested);
     let found = table.sorts.iter().find(|(known, _)| name.is_empty() || *known == name);
     let unknown = || {
         let known = table.sorts.iter().map(|(known, _)| *known).collect::<Vec<_>>().join(", ");
-        Error::Sort { sort: asked.to_owned(), known }
+        Error::Sort { sort: requested.to_owned(), known }
     };
     let (known, column) = found.ok_or_else(unknown)?;
-    let descending = asked.starts_with('-');
+    let descending = requested.starts_with('-');
     Ok((format!("{}{known}", if descending { "-" } else { "" }), column, descending))
 }
 
 fn filters(
     sql: &mut Sql,
     table: &Table,
-    home: Option<TenantId>,
+    tenant: Option<TenantId>,
     query: &Query,
 ) -> Result<(), Error> {
     sql.push(" WHERE 1 = 1");
-    if let Some(home) = home {
-        sql.push(&format!(" AND {} = ", table.home));
-        sql.arg(Value::Bytes(home.0.as_bytes().to_vec()));
+    if let Some(tenant) = tenant {
+        sql.push(&format!(" AND {} = ", table.tenant_column));
+        sql.arg(Value::Bytes(tenant.0.as_bytes().to_vec()));
     }
     if let Some(cvlan) = query.cvlan {
         if !table.by_cvlan {
@@ -209,7 +209,7 @@ fn id_range(text: &str) -> Option<([u8; 16], [u8; 16])> {
 
 /// Encodes base64url(sort \n id \n value type and value). The row must have been read up to its
 /// sort value.
-fn cursor_write(sort: &str, row: &mut Reader<'_>) -> Result<String, Error> {
+fn encode_cursor(sort: &str, row: &mut Reader<'_>) -> Result<String, Error> {
     let value = match row.value()? {
         Value::Int(n) => format!("i{n}"),
         Value::Text(text) => format!("t{text}"),
@@ -219,7 +219,7 @@ fn cursor_write(sort: &str, row: &mut Reader<'_>) -> Result<String, Error> {
     Ok(BASE64URL.encode(format!("{sort}\n{id}\n{value}")))
 }
 
-fn cursor_read(cursor: &str, sort: &str) -> Result<(Value, Vec<u8>), Error> {
+fn decode_cursor(cursor: &str, sort: &str) -> Result<(Value, Vec<u8>), Error> {
     let read = || {
         let text = String::from_utf8(BASE64URL.decode(cursor).ok()?).ok()?;
         let mut parts = text.splitn(3, '\n');
@@ -238,7 +238,7 @@ fn cursor_read(cursor: &str, sort: &str) -> Result<(Value, Vec<u8>), Error> {
 pub(crate) mod tests {
     use super::*;
     use crate::nouns::{TABLES, api_key, cvlan, node, tenant, token, user};
-    use crate::postgres::testing::both;
+    use crate::postgres::testing::all_backends;
     use crate::testing::{Lists, World, all};
     use rusqlite::Connection;
     use std::collections::BTreeSet;
@@ -273,7 +273,7 @@ pub(crate) mod tests {
             let sorts =
                 table.sorts.iter().flat_map(|(sort, _)| [(*sort).to_owned(), format!("-{sort}")]);
             for sort in sorts {
-                for (home, cvlan, status, q, cursor) in shapes_of(table, &statuses) {
+                for (tenant, cvlan, status, q, cursor) in shapes_of(table, &statuses) {
                     let id = Uuid::from_u128(7);
                     let cursor = if cursor {
                         BASE64URL.encode(format!("{sort}\n{id}\ntx"))
@@ -282,8 +282,8 @@ pub(crate) mod tests {
                     };
                     let query =
                         Query { cvlan, status, q, sort: sort.clone(), cursor, ..Query::default() };
-                    let made = statements(table, home, &query).unwrap();
-                    shapes.extend([made.count.text, made.page.text]);
+                    let built = statements(table, tenant, &query).unwrap();
+                    shapes.extend([built.count.text, built.page.text]);
                 }
             }
         }
@@ -296,7 +296,7 @@ pub(crate) mod tests {
     fn shapes_of(table: &Table, statuses: &[&str]) -> Vec<Shape> {
         let known = |s: &&&str| s.is_empty() || (table.status)(s).is_some();
         let mut shapes = Vec::new();
-        for home in [None, Some(TenantId::default())] {
+        for tenant in [None, Some(TenantId::default())] {
             for cvlan in [None, Some(CvlanId::default())]
                 .into_iter()
                 .filter(|c| c.is_none() || table.by_cvlan)
@@ -304,7 +304,7 @@ pub(crate) mod tests {
                 for status in statuses.iter().filter(known) {
                     for q in ["", "web", "ab12"] {
                         shapes.extend([false, true].map(|cursor| {
-                            (home, cvlan, (*status).to_owned(), q.to_owned(), cursor)
+                            (tenant, cvlan, (*status).to_owned(), q.to_owned(), cursor)
                         }));
                     }
                 }
@@ -314,19 +314,19 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_usual_lists_walk_an_index() {
+    fn common_lists_use_an_index() {
         let mut db = Connection::open_in_memory().unwrap();
         crate::sqlite::create(&mut db).unwrap();
-        let home = Some(TenantId::default());
+        let tenant = Some(TenantId::default());
         let in_cvlan = Some(CvlanId::default());
-        for (table, home, cvlan) in [
+        for (table, tenant, cvlan) in [
             (&tenant::TABLE, None, None),
-            (&cvlan::TABLE, home, None),
-            (&node::TABLE, home, None),
-            (&node::TABLE, home, in_cvlan),
-            (&token::TABLE, home, None),
-            (&user::TABLE, home, None),
-            (&api_key::TABLE, home, None),
+            (&cvlan::TABLE, tenant, None),
+            (&node::TABLE, tenant, None),
+            (&node::TABLE, tenant, in_cvlan),
+            (&token::TABLE, tenant, None),
+            (&user::TABLE, tenant, None),
+            (&api_key::TABLE, tenant, None),
         ] {
             for cursor in ["", "x"] {
                 let sort = table.sorts[0].0;
@@ -335,44 +335,45 @@ pub(crate) mod tests {
                 } else {
                     BASE64URL.encode(format!("{sort}\n{}\ntx", Uuid::nil()))
                 };
-                let made =
-                    statements(table, home, &Query { cvlan, cursor, ..Query::default() }).unwrap();
-                let plan = plan(&db, &made.page.text);
+                let built = statements(table, tenant, &Query { cvlan, cursor, ..Query::default() })
+                    .unwrap();
+                let plan = plan(&db, &built.page.text);
                 assert!(
                     plan.contains("USING INDEX") && !plan.contains("B-TREE"),
                     "{}: {plan}",
-                    made.page.text
+                    built.page.text
                 );
             }
         }
     }
 
     /// Runs the same check against each database backend.
-    fn each(check: impl Fn(World, &dyn Lists)) {
-        let folder = tempfile::tempdir().unwrap();
-        for views in both(&World::new(11, 1500), folder.path()) {
+    fn for_each_backend(check: impl Fn(World, &dyn Lists)) {
+        let dir = tempfile::tempdir().unwrap();
+        for views in all_backends(&World::new(11, 1500), dir.path()) {
             check(World::new(11, 1500), &*views);
         }
     }
 
     #[test]
     fn pages_cover_every_row_once_in_order() {
-        each(check_pages_cover_every_row_once_in_order);
+        for_each_backend(check_pages_cover_every_row_once_in_order);
     }
 
     fn check_pages_cover_every_row_once_in_order(world: World, views: &dyn Lists) {
-        let (home, state) = world.state.tenants.iter().max_by_key(|(_, t)| t.nodes.len()).unwrap();
+        let (tenant, state) =
+            world.state.tenants.iter().max_by_key(|(_, t)| t.nodes.len()).unwrap();
         assert!(state.nodes.len() > 20, "{}", state.nodes.len());
         for (sort, _) in node::TABLE.sorts {
             for descending in [false, true] {
                 let sort = format!("{}{sort}", if descending { "-" } else { "" });
                 let query = Query { sort: sort.clone(), ..Query::default() };
-                let whole = all(LIMIT_MAX, &query, |q| views.nodes(*home, q).unwrap());
+                let whole = all(LIMIT_MAX, &query, |q| views.nodes(*tenant, q).unwrap());
                 let ids: BTreeSet<_> = whole.iter().map(|n| n.id.clone()).collect();
                 assert_eq!(ids, state.nodes.keys().map(ToString::to_string).collect());
                 for limit in [1, 2, 3, 7, whole.len(), whole.len() + 1] {
                     assert_eq!(
-                        all(limit, &query, |q| views.nodes(*home, q).unwrap()),
+                        all(limit, &query, |q| views.nodes(*tenant, q).unwrap()),
                         whole,
                         "{sort} {limit}"
                     );
@@ -386,35 +387,35 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_row_that_goes_hides_no_other() {
-        each(check_a_row_that_goes_hides_no_other);
+    fn deleted_row_does_not_hide_others() {
+        for_each_backend(check_deleted_row_does_not_hide_others);
     }
 
-    fn check_a_row_that_goes_hides_no_other(mut world: World, views: &dyn Lists) {
-        let (home, _) = world.state.tenants.iter().max_by_key(|(_, t)| t.nodes.len()).unwrap();
-        let home = *home;
-        let whole = all(LIMIT_MAX, &Query::default(), |q| views.nodes(home, q).unwrap());
-        let page = views.nodes(home, &Query { limit: 5, ..Query::default() }).unwrap();
+    fn check_deleted_row_does_not_hide_others(mut world: World, views: &dyn Lists) {
+        let (tenant, _) = world.state.tenants.iter().max_by_key(|(_, t)| t.nodes.len()).unwrap();
+        let tenant = *tenant;
+        let whole = all(LIMIT_MAX, &Query::default(), |q| views.nodes(tenant, q).unwrap());
+        let page = views.nodes(tenant, &Query { limit: 5, ..Query::default() }).unwrap();
         // Delete the row that the cursor points to.
         let gone = page.items[4].id.parse().unwrap();
         let before = world.events.len();
-        let delete = cvlan_core::node::NodeCommand::Delete { tenant: home, id: gone };
+        let delete = cvlan_core::node::NodeCommand::Delete { tenant, id: gone };
         assert!(world.run(cvlan_core::Command::Node(delete)));
         views.fold(&world.state, &world.events[before..].iter().collect::<Vec<_>>()).unwrap();
         let query = Query { limit: LIMIT_MAX, cursor: page.next_cursor, ..Query::default() };
-        assert_eq!(views.nodes(home, &query).unwrap().items, whole[5..]);
+        assert_eq!(views.nodes(tenant, &query).unwrap().items, whole[5..]);
     }
 
     #[test]
-    fn filters_and_searches_are_what_the_state_says() {
-        each(check_filters_and_searches_are_what_the_state_says);
+    fn filters_and_searches_match_the_state() {
+        for_each_backend(check_filters_and_searches_match_the_state);
     }
 
-    fn check_filters_and_searches_are_what_the_state_says(world: World, views: &dyn Lists) {
-        for (home, state) in &world.state.tenants {
+    fn check_filters_and_searches_match_the_state(world: World, views: &dyn Lists) {
+        for (tenant, state) in &world.state.tenants {
             for status in ["active", "disabled"] {
                 let query = Query { status: status.into(), ..Query::default() };
-                let found = all(50, &query, |q| views.nodes(*home, q).unwrap());
+                let found = all(50, &query, |q| views.nodes(*tenant, q).unwrap());
                 assert_eq!(
                     found.len(),
                     state.nodes.values().filter(|n| n.status.as_str() == status).count()
@@ -423,7 +424,7 @@ pub(crate) mod tests {
             for now_ms in [world.now_ms, world.now_ms + 400_000, u64::MAX] {
                 for status in ["active", "expired", "used_up", "cvlan_deleted"] {
                     let query = Query { status: status.into(), now_ms, ..Query::default() };
-                    let found = all(50, &query, |q| views.tokens(*home, q).unwrap());
+                    let found = all(50, &query, |q| views.tokens(*tenant, q).unwrap());
                     let found: BTreeSet<_> = found.into_iter().map(|t| t.id).collect();
                     let shown = state.tokens.values().map(|t| state.token_proto(t, now_ms));
                     assert_eq!(found, shown.filter(|t| t.status == status).map(|t| t.id).collect());
@@ -431,7 +432,7 @@ pub(crate) mod tests {
             }
             for (id, cvlan) in &state.cvlans {
                 let query = Query { cvlan: Some(*id), ..Query::default() };
-                let found: BTreeSet<_> = all(3, &query, |q| views.nodes(*home, q).unwrap())
+                let found: BTreeSet<_> = all(3, &query, |q| views.nodes(*tenant, q).unwrap())
                     .into_iter()
                     .map(|n| n.id)
                     .collect();
@@ -449,7 +450,7 @@ pub(crate) mod tests {
                     &node.ipv4.to_string(),
                 ] {
                     let query = Query { q: q.to_owned(), ..Query::default() };
-                    let found = all(50, &query, |q| views.nodes(*home, q).unwrap());
+                    let found = all(50, &query, |q| views.nodes(*tenant, q).unwrap());
                     assert!(found.iter().any(|n| n.id == id), "{q}");
                     let fits = |n: &cvlan_proto::v1::Node| {
                         let q = q.to_lowercase();
@@ -465,7 +466,7 @@ pub(crate) mod tests {
             }
             for q in ["%", "_", "\\", "'", "no such", "%%' OR 1 = 1 --"] {
                 assert_eq!(
-                    views.nodes(*home, &Query { q: q.into(), ..Query::default() }).unwrap().total,
+                    views.nodes(*tenant, &Query { q: q.into(), ..Query::default() }).unwrap().total,
                     0,
                     "{q}"
                 );
@@ -475,54 +476,54 @@ pub(crate) mod tests {
 
     #[test]
     fn tenants_never_see_each_others_rows() {
-        each(check_tenants_never_see_each_others_rows);
+        for_each_backend(check_tenants_never_see_each_others_rows);
     }
 
     fn check_tenants_never_see_each_others_rows(world: World, views: &dyn Lists) {
         assert!(world.state.tenants.len() > 2);
-        for home in world.state.tenants.keys() {
-            let own = home.to_string();
-            let one = |q: &Query| views.tenants(Some(*home), q).unwrap();
+        for tenant in world.state.tenants.keys() {
+            let own = tenant.to_string();
+            let one = |q: &Query| views.tenants(Some(*tenant), q).unwrap();
             assert_eq!(
                 all(9, &Query::default(), one).iter().map(|t| &t.id).collect::<Vec<_>>(),
                 [&own]
             );
             assert!(
-                all(9, &Query::default(), |q| views.cvlans(*home, q).unwrap())
+                all(9, &Query::default(), |q| views.cvlans(*tenant, q).unwrap())
                     .iter()
                     .all(|c| c.tenant_id == own)
             );
             assert!(
-                all(9, &Query::default(), |q| views.nodes(*home, q).unwrap())
+                all(9, &Query::default(), |q| views.nodes(*tenant, q).unwrap())
                     .iter()
                     .all(|n| n.tenant_id == own)
             );
             assert!(
-                all(9, &Query::default(), |q| views.tokens(*home, q).unwrap())
+                all(9, &Query::default(), |q| views.tokens(*tenant, q).unwrap())
                     .iter()
                     .all(|t| t.tenant_id == own)
             );
             assert!(
-                all(9, &Query::default(), |q| views.users(*home, q).unwrap())
+                all(9, &Query::default(), |q| views.users(*tenant, q).unwrap())
                     .iter()
                     .all(|u| u.tenant_id == own)
             );
             assert!(
-                all(9, &Query::default(), |q| views.api_keys(*home, q).unwrap())
+                all(9, &Query::default(), |q| views.api_keys(*tenant, q).unwrap())
                     .iter()
                     .all(|k| k.tenant_id == own)
             );
             // Not even by naming another tenant's CVLAN or node.
-            for other in world.state.tenants.values().filter(|t| t.record.id != *home) {
+            for other in world.state.tenants.values().filter(|t| t.record.id != *tenant) {
                 for cvlan in other.cvlans.keys() {
                     let query = Query { cvlan: Some(*cvlan), ..Query::default() };
-                    assert_eq!(views.nodes(*home, &query).unwrap().total, 0);
-                    assert_eq!(views.tokens(*home, &query).unwrap().total, 0);
+                    assert_eq!(views.nodes(*tenant, &query).unwrap().total, 0);
+                    assert_eq!(views.tokens(*tenant, &query).unwrap().total, 0);
                 }
                 for node in other.nodes.keys() {
                     assert_eq!(
                         views
-                            .nodes(*home, &Query { q: node.to_string(), ..Query::default() })
+                            .nodes(*tenant, &Query { q: node.to_string(), ..Query::default() })
                             .unwrap()
                             .total,
                         0
@@ -534,11 +535,11 @@ pub(crate) mod tests {
 
     #[test]
     fn bad_queries_are_the_callers_fault() {
-        each(check_bad_queries_are_the_callers_fault);
+        for_each_backend(check_bad_queries_are_the_callers_fault);
     }
 
     fn check_bad_queries_are_the_callers_fault(world: World, views: &dyn Lists) {
-        let home = *world.state.tenants.keys().next().unwrap();
+        let tenant = *world.state.tenants.keys().next().unwrap();
         let cursor = |text: &str| Query { cursor: text.into(), ..Query::default() };
         let encoded = |text: &str| cursor(&BASE64URL.encode(text));
         let nil = Uuid::nil();
@@ -557,15 +558,15 @@ pub(crate) mod tests {
             (Query { status: "sleeping".into(), ..Query::default() }, "filter_invalid"),
             (Query { q: "x".repeat(SEARCH_MAX + 1), ..Query::default() }, "search_too_long"),
         ] {
-            let error = views.nodes(home, &query).unwrap_err();
-            assert!(error.is_request());
+            let error = views.nodes(tenant, &query).unwrap_err();
+            assert!(error.is_caller_error());
             assert_eq!(error.code(), code, "{query:?}");
         }
         let by_cvlan = Query { cvlan: Some(CvlanId::default()), ..Query::default() };
-        assert_eq!(views.users(home, &by_cvlan).unwrap_err().code(), "filter_invalid");
+        assert_eq!(views.users(tenant, &by_cvlan).unwrap_err().code(), "filter_invalid");
         assert_eq!(
             views
-                .nodes(home, &Query { limit: usize::MAX, ..Query::default() })
+                .nodes(tenant, &Query { limit: usize::MAX, ..Query::default() })
                 .unwrap()
                 .next_cursor,
             ""

@@ -2,8 +2,8 @@
 //! writers, because an update must name the previous checkpoint.
 
 use crate::error::Error;
-use crate::sql::{Ask, Sql};
-use crate::table::{Kind, Table, int, no_status};
+use crate::sql::{Sql, SqlReader};
+use crate::table::{ColumnType, Table, int, no_status};
 use cvlan_core::id::{Checkpoint, Epoch, Seq};
 use std::sync::OnceLock;
 
@@ -11,19 +11,19 @@ pub(crate) static TABLE: Table = Table {
     name: "meta",
     columns: &[
         // The table has a single row.
-        ("one", Kind::Int),
-        ("schema", Kind::Int),
-        ("epoch", Kind::Bytes),
-        ("seq", Kind::Int),
-        ("audit_from", Kind::Int),
+        ("one", ColumnType::Int),
+        ("schema", ColumnType::Int),
+        ("epoch", ColumnType::Bytes),
+        ("seq", ColumnType::Int),
+        ("audit_from", ColumnType::Int),
     ],
     indexes: &[],
-    once: true,
-    home: "one",
+    insert_only: true,
+    tenant_column: "one",
     sorts: &[("seq", "seq")],
     by_cvlan: false,
     status: no_status,
-    texts: OnceLock::new(),
+    statements: OnceLock::new(),
 };
 
 pub(crate) const READ: &str = "SELECT epoch, seq, audit_from FROM meta WHERE one = 1";
@@ -41,9 +41,9 @@ pub(crate) fn version<'s>(statements: impl IntoIterator<Item = &'s String>) -> i
 }
 
 /// Returns the checkpoint and the first event in the audit table.
-pub(crate) fn read(db: &(impl Ask + ?Sized)) -> Result<(Checkpoint, Seq), Error> {
+pub(crate) fn read(db: &(impl SqlReader + ?Sized)) -> Result<(Checkpoint, Seq), Error> {
     let mut found = (Checkpoint::default(), Seq(1));
-    db.ask(&Sql { text: READ.to_owned(), args: Vec::new() }, &mut |row| {
+    db.for_each_row(&Sql { text: READ.to_owned(), args: Vec::new() }, &mut |row| {
         let epoch = Epoch(row.epoch()?);
         found = (Checkpoint { epoch, seq: Seq(row.number()?) }, Seq(row.number()?));
         Ok(false)

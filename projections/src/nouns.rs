@@ -61,7 +61,7 @@ macro_rules! tables {
             if let Key::Node(tenant, id) = key
                 && node::row(state, tenant, id).is_none()
             {
-                tables.sweep(&route::OF_MACHINE, id.0)?;
+                tables.sweep(&route::BY_MACHINE, id.0)?;
             }
             match key {
                 Key::Tenant(id) => match tenant::row(state, id) {

@@ -22,11 +22,11 @@ impl Sql {
 }
 
 /// A database to read from. The caller holds one transaction, so that all reads are consistent.
-pub(crate) trait Ask {
+pub(crate) trait SqlReader {
     /// Calls `on_row` for each row, until it returns false.
-    fn ask(
+    fn for_each_row(
         &self,
         sql: &Sql,
-        each: &mut dyn FnMut(&mut Reader<'_>) -> Result<bool, Error>,
+        on_row: &mut dyn FnMut(&mut Reader<'_>) -> Result<bool, Error>,
     ) -> Result<(), Error>;
 }

@@ -4,7 +4,7 @@ use crate::error::Error;
 use crate::fold;
 use crate::meta;
 use crate::nouns::{self, TABLES};
-use crate::sql::{Ask, Sql};
+use crate::sql::{Sql, SqlReader};
 use crate::table::{Cell, Dialect, Reader, Table, Tables, Value, int};
 use cvlan_core::State;
 use cvlan_core::id::{Checkpoint, Epoch, Seq};
@@ -14,7 +14,7 @@ use rusqlite::{Connection, params, params_from_iter};
 use uuid::Uuid;
 
 /// The schema version.
-pub(crate) fn schema() -> i64 {
+pub(crate) fn schema_version() -> i64 {
     meta::version(&nouns::create(Dialect::Sqlite))
 }
 
@@ -24,21 +24,21 @@ pub(crate) fn create(db: &mut Connection) -> Result<(), Error> {
     for ddl in nouns::create(Dialect::Sqlite) {
         tx.execute_batch(&ddl)?;
     }
-    tx.execute(meta::CREATE, params![schema(), Epoch::default().0])?;
+    tx.execute(meta::CREATE, params![schema_version(), Epoch::default().0])?;
     Ok(tx.commit()?)
 }
 
 /// Folds the events that follow `previous`; `state` is at or after the last of them.
 pub(crate) fn fold(
     db: &mut Connection,
-    was: Checkpoint,
+    previous: Checkpoint,
     state: &State,
     events: &[&Event],
 ) -> Result<Checkpoint, Error> {
     let tx = db.transaction()?;
-    let to = fold::fold(&mut Rows(&tx), was, state, events)?;
+    let to = fold::fold(&mut Rows(&tx), previous, state, events)?;
     let (_, audit_from) = meta::read(&*tx)?;
-    meta_move(&tx, was, to, audit_from)?;
+    move_checkpoint(&tx, previous, to, audit_from)?;
     tx.commit()?;
     Ok(to)
 }
@@ -46,7 +46,7 @@ pub(crate) fn fold(
 /// Rewrites all tables. The audit table starts after `to`.
 pub(crate) fn rebuild(
     db: &mut Connection,
-    was: Checkpoint,
+    previous: Checkpoint,
     state: &State,
     to: Checkpoint,
 ) -> Result<(), Error> {
@@ -55,7 +55,7 @@ pub(crate) fn rebuild(
         tx.execute(&format!("DELETE FROM {}", table.name), [])?;
     }
     nouns::all(&mut Rows(&tx), state)?;
-    meta_move(&tx, was, to, Seq(to.seq.0 + 1))?;
+    move_checkpoint(&tx, previous, to, Seq(to.seq.0 + 1))?;
     Ok(tx.commit()?)
 }
 
@@ -63,25 +63,31 @@ pub(crate) fn rebuild(
 /// one.
 pub(crate) fn backfill(
     db: &mut Connection,
-    was: Checkpoint,
+    previous: Checkpoint,
     events: &[Event],
 ) -> Result<Seq, Error> {
     let tx = db.transaction()?;
     let (_, from) = meta::read(&*tx)?;
     let from = fold::backfill(&mut Rows(&tx), from, events)?;
-    meta_move(&tx, was, was, from)?;
+    move_checkpoint(&tx, previous, previous, from)?;
     tx.commit()?;
     Ok(from)
 }
 
 /// Moves the checkpoint, unless another writer has moved it.
-fn meta_move(
+fn move_checkpoint(
     db: &Connection,
-    was: Checkpoint,
+    previous: Checkpoint,
     to: Checkpoint,
     audit_from: Seq,
 ) -> Result<(), Error> {
-    let args = params![to.epoch.0, int(to.seq.0), int(audit_from.0), was.epoch.0, int(was.seq.0)];
+    let args = params![
+        to.epoch.0,
+        int(to.seq.0),
+        int(audit_from.0),
+        previous.epoch.0,
+        int(previous.seq.0)
+    ];
     match db.prepare_cached(meta::MOVE)?.execute(args)? {
         1 => Ok(()),
         _ => Err(Error::Fenced),
@@ -96,7 +102,7 @@ impl Tables for Rows<'_> {
         Ok(())
     }
 
-    fn take(&mut self, table: &'static Table, id: Uuid) -> Result<(), Error> {
+    fn delete(&mut self, table: &'static Table, id: Uuid) -> Result<(), Error> {
         self.0.prepare_cached(&table.sql().delete)?.execute([id.as_bytes()])?;
         Ok(())
     }
@@ -107,18 +113,18 @@ impl Tables for Rows<'_> {
     }
 }
 
-impl Ask for Connection {
-    fn ask(
+impl SqlReader for Connection {
+    fn for_each_row(
         &self,
         sql: &Sql,
-        each: &mut dyn FnMut(&mut Reader<'_>) -> Result<bool, Error>,
+        on_row: &mut dyn FnMut(&mut Reader<'_>) -> Result<bool, Error>,
     ) -> Result<(), Error> {
         let mut statement = self.prepare_cached(&sql.text)?;
         let columns = statement.column_count();
         let mut rows = statement.query(params_from_iter(&sql.args))?;
         while let Some(row) = rows.next()? {
             let mut values = (0..columns).map(|i| Ok::<_, Error>(value(row.get_ref(i)?)));
-            if !each(&mut Reader::new(&mut values))? {
+            if !on_row(&mut Reader::new(&mut values))? {
                 return Ok(());
             }
         }
@@ -167,8 +173,8 @@ mod tests {
     #[test]
     fn two_writers_cannot_both_move_the_checkpoint() {
         let world = World::new(1, 60);
-        let folder = tempfile::tempdir().unwrap();
-        let mut db = Connection::open(folder.path().join("views.db")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let mut db = Connection::open(dir.path().join("views.db")).unwrap();
         create(&mut db).unwrap();
         let start = Checkpoint::default();
         fold(&mut db, start, &world.state, &[&world.events[0]]).unwrap();

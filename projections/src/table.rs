@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 /// The type of a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum ColumnType {
     /// A 16-byte ID.
     Id,
     /// A nullable ID.
@@ -36,7 +36,7 @@ pub(crate) enum Dialect {
     Postgres,
 }
 
-impl Kind {
+impl ColumnType {
     fn sql(self, dialect: Dialect) -> &'static str {
         match (self, dialect) {
             (Self::Id | Self::Bytes, Dialect::Sqlite) => "BLOB NOT NULL",
@@ -59,13 +59,13 @@ pub(crate) struct Table {
     pub(crate) name: &'static str,
     /// The first is the key. Lists pass them in this order to the noun's `read`, except for the
     /// last one, `search`.
-    pub(crate) columns: &'static [(&'static str, Kind)],
+    pub(crate) columns: &'static [(&'static str, ColumnType)],
     /// Name and columns of each index.
     pub(crate) indexes: &'static [(&'static str, &'static str)],
     /// Rows are insert-only: a second one with the same key is ignored.
-    pub(crate) once: bool,
+    pub(crate) insert_only: bool,
     /// The column that holds a row's tenant.
-    pub(crate) home: &'static str,
+    pub(crate) tenant_column: &'static str,
     /// The sort keys of lists, each as API name and column name. The first is the default.
     pub(crate) sorts: &'static [(&'static str, &'static str)],
     /// True if rows can be filtered by their CVLAN.
@@ -73,11 +73,11 @@ pub(crate) struct Table {
     /// The SQL condition for a status. `{now}` stands for the time of evaluation.
     pub(crate) status: fn(&str) -> Option<&'static str>,
     /// The cache of [`Table::sql`].
-    pub(crate) texts: OnceLock<Texts>,
+    pub(crate) statements: OnceLock<RowStatements>,
 }
 
 /// The SQL statements for writing rows.
-pub(crate) struct Texts {
+pub(crate) struct RowStatements {
     /// Takes one argument per column.
     pub(crate) upsert: String,
     /// Takes the row's key.
@@ -93,7 +93,7 @@ impl Table {
     }
 
     /// All columns, separated by commas.
-    pub(crate) fn all(&self) -> String {
+    pub(crate) fn column_list(&self) -> String {
         self.columns.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(", ")
     }
 
@@ -104,7 +104,7 @@ impl Table {
     }
 
     /// The non-key columns.
-    pub(crate) fn others(&self) -> impl Iterator<Item = &'static str> {
+    pub(crate) fn non_key_columns(&self) -> impl Iterator<Item = &'static str> {
         self.columns.iter().skip(1).map(|(name, _)| *name)
     }
 
@@ -117,7 +117,7 @@ impl Table {
         let columns = columns.collect::<Vec<_>>().join(",\n");
         // A non-integer key would need a second B-tree in addition to the rowid's.
         let end = match (dialect, self.columns.first()) {
-            (Dialect::Sqlite, Some((_, Kind::Id))) => " WITHOUT ROWID",
+            (Dialect::Sqlite, Some((_, ColumnType::Id))) => " WITHOUT ROWID",
             _ => "",
         };
         format!("CREATE TABLE {} (\n{columns}\n){end}", self.name)
@@ -131,28 +131,31 @@ impl Table {
 
     /// The `ON CONFLICT` clause of `INSERT`.
     pub(crate) fn conflict(&self) -> String {
-        if self.once {
+        if self.insert_only {
             return format!("ON CONFLICT ({}) DO NOTHING", self.key());
         }
-        let set =
-            self.others().map(|c| format!("{c} = excluded.{c}")).collect::<Vec<_>>().join(", ");
+        let set = self
+            .non_key_columns()
+            .map(|c| format!("{c} = excluded.{c}"))
+            .collect::<Vec<_>>()
+            .join(", ");
         format!("ON CONFLICT ({}) DO UPDATE SET {set}", self.key())
     }
 
     /// The statements for writing rows, which are the same for all databases.
-    pub(crate) fn sql(&self) -> &Texts {
-        self.texts.get_or_init(|| {
+    pub(crate) fn sql(&self) -> &RowStatements {
+        self.statements.get_or_init(|| {
             let (name, key) = (self.name, self.key());
             let values =
                 (1..=self.columns.len()).map(|i| format!("${i}")).collect::<Vec<_>>().join(", ");
-            Texts {
+            RowStatements {
                 upsert: format!(
                     "INSERT INTO {name} ({}) VALUES ({values}) {}",
-                    self.all(),
+                    self.column_list(),
                     self.conflict()
                 ),
                 delete: format!("DELETE FROM {name} WHERE {key} = $1"),
-                sweep: format!("DELETE FROM {name} WHERE {} = $1", self.home),
+                sweep: format!("DELETE FROM {name} WHERE {} = $1", self.tenant_column),
             }
         })
     }
@@ -209,7 +212,7 @@ pub(crate) trait Tables {
     /// Writes a row; `row` has the table's columns.
     fn put(&mut self, table: &'static Table, row: &[Cell<'_>]) -> Result<(), Error>;
     /// Deletes the row with this key, if it exists.
-    fn take(&mut self, table: &'static Table, id: Uuid) -> Result<(), Error>;
+    fn delete(&mut self, table: &'static Table, id: Uuid) -> Result<(), Error>;
     /// Deletes all rows of this tenant.
     fn sweep(&mut self, table: &'static Table, tenant: Uuid) -> Result<(), Error>;
 }

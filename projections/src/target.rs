@@ -17,12 +17,12 @@ pub(crate) trait Target: Send + 'static {
     /// Adds the events that directly precede the first one in the audit table.
     fn backfill(&mut self, events: &[Event]) -> Result<(), Error>;
     /// Reports an error from the database, or from the writer on its behalf.
-    fn failed(&mut self, error: &Error);
+    fn record_failure(&mut self, error: &Error);
     /// Returns true if the database cannot be written until it is rebuilt.
     fn is_damaged(&self) -> bool;
     /// Returns true if the checkpoint differs from the one that this writer left. Polled
     /// periodically.
-    fn is_astray(&mut self) -> bool;
+    fn has_diverged(&mut self) -> bool;
     /// Returns true if the database is private to this member, so that it may be rolled back.
-    fn is_own(&self) -> bool;
+    fn is_local(&self) -> bool;
 }

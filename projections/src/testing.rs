@@ -6,7 +6,7 @@ use crate::error::Error;
 use crate::list::{self, Page, Query};
 use crate::meta;
 use crate::nouns::{self, TABLES, for_each_noun, tenant};
-use crate::sql::{Ask, Sql};
+use crate::sql::{Sql, SqlReader};
 use cvlan_core::api_key::ApiKeyCommand;
 use cvlan_core::cvlan::CvlanCommand;
 use cvlan_core::group::GroupCommand;
@@ -14,9 +14,9 @@ use cvlan_core::id::{
     ApiKeyId, Checkpoint, CommandId, CvlanId, Epoch, GroupId, KeyId, MemberId, NodeId, RouteId,
     Seq, TenantId, TokenId, UserId,
 };
-use cvlan_core::machine::{Context, Machine, SystemFact};
+use cvlan_core::machine::{Context, StateMachine, SystemFact};
 use cvlan_core::member::MemberCommand;
-use cvlan_core::node::{Device, Machine as Reported, NodeCommand, Register};
+use cvlan_core::node::{Device, MachineInfo as Reported, NodeCommand, Register};
 use cvlan_core::presence::{PresenceCommand, Transition, transitions};
 use cvlan_core::route::RouteCommand;
 use cvlan_core::system::SystemCommand;
@@ -81,7 +81,7 @@ impl World {
         let next_seq = Seq(self.events.len() as u64 + 1);
         let (time_ms, clock_ms, level) = (self.now_ms, self.now_ms, Rules::LEVEL);
         let epoch = self.epoch;
-        let context = Context { epoch, next_seq, time_ms, clock_ms, level, known_level: level };
+        let context = Context { epoch, next_seq, time_ms, clock_ms, level, supported_level: level };
         let Ok(events) = Rules::decide(&self.state, &context, &CommandEnvelope { meta, command })
         else {
             return false;
@@ -123,10 +123,10 @@ impl World {
             self.tenant_create("first");
             return;
         };
-        let home = self.state.tenants[&tenant].clone();
-        let cvlan = self.pick(home.cvlans.keys().copied().collect()).unwrap_or_default();
-        let node = self.pick(home.nodes.keys().copied().collect()).unwrap_or_default();
-        let token = self.pick(home.tokens.keys().copied().collect()).unwrap_or_default();
+        let tenant_state = self.state.tenants[&tenant].clone();
+        let cvlan = self.pick(tenant_state.cvlans.keys().copied().collect()).unwrap_or_default();
+        let node = self.pick(tenant_state.nodes.keys().copied().collect()).unwrap_or_default();
+        let token = self.pick(tenant_state.tokens.keys().copied().collect()).unwrap_or_default();
         let user = self
             .pick(self.state.users.values().map(|u| (u.tenant, u.id)).collect())
             .unwrap_or_default();
@@ -170,10 +170,10 @@ impl World {
             15 => return self.node_register(tenant, token),
             16 => Command::Token(TokenCommand::Delete { tenant, id: token }),
             17 => {
-                let home = [tenant, TenantId::default()][self.below(2) as usize];
-                let role = if home.is_nil() { "superadmin" } else { "member" }.to_owned();
+                let tenant = [tenant, TenantId::default()][self.below(2) as usize];
+                let role = if tenant.is_nil() { "superadmin" } else { "member" }.to_owned();
                 let (id, password_hash) = (UserId(self.uuid()), "$argon2id$v=19$secret".to_owned());
-                Command::User(UserCommand::Create { tenant: home, id, name, role, password_hash })
+                Command::User(UserCommand::Create { tenant, id, name, role, password_hash })
             }
             18 => Command::User(UserCommand::Delete { tenant: user.0, id: user.1 }),
             19 => self.group(tenant, node, name),
@@ -189,11 +189,11 @@ impl World {
     /// Runs an API key command with its own random stream, so that the other commands do not depend
     /// on it.
     fn api_key(&mut self, tenant: TenantId) {
-        let dice = self.seed;
-        self.seed = !dice;
+        let saved_seed = self.seed;
+        self.seed = !saved_seed;
         let tenant = [tenant, TenantId::default()][self.below(2) as usize];
-        let known = self.state.api_keys.of(tenant).map(|key| key.id).collect();
-        let command = match (self.pick(known), self.below(4)) {
+        let existing = self.state.api_keys.of(tenant).map(|key| key.id).collect();
+        let command = match (self.pick(existing), self.below(4)) {
             (Some(id), 0) => ApiKeyCommand::Delete { tenant, id },
             (Some(id), 1) => ApiKeyCommand::ReportUse { member: MemberId::FOUNDER, ids: vec![id] },
             _ => {
@@ -206,11 +206,11 @@ impl World {
             }
         };
         self.run(Command::ApiKey(command));
-        self.seed = dice;
+        self.seed = saved_seed;
     }
 
     /// Leaves a token whose CVLAN was deleted. It does not prevent deleting its tenant.
-    pub(crate) fn token_left_behind(&mut self, tenant: TenantId) {
+    pub(crate) fn add_orphan_token(&mut self, tenant: TenantId) {
         let command = self.cvlan_create(tenant, "gone".to_owned());
         assert!(self.run(command));
         let cvlan = *self.state.tenants[&tenant].cvlans.keys().next().unwrap();
@@ -261,9 +261,9 @@ impl World {
     }
 
     fn group(&mut self, tenant: TenantId, node: NodeId, name: String) -> Command {
-        let known = self.pick(self.state.tenants[&tenant].groups.keys().copied().collect());
+        let existing = self.pick(self.state.tenants[&tenant].groups.keys().copied().collect());
         let nodes = if node.is_nil() { Vec::new() } else { vec![node.to_string()] };
-        Command::Group(match (known, self.below(4)) {
+        Command::Group(match (existing, self.below(4)) {
             (Some(id), 0) => GroupCommand::Delete { tenant, id },
             (Some(id), 1 | 2) => {
                 let request = v1::GroupUpdateRequest {
@@ -282,13 +282,13 @@ impl World {
     }
 
     fn route(&mut self, tenant: TenantId) -> Command {
-        let home = &self.state.tenants[&tenant];
-        let machines = home.nodes.values().filter(|node| node.enrolment.is_some());
+        let tenant_state = &self.state.tenants[&tenant];
+        let machines = tenant_state.nodes.values().filter(|node| node.enrolment.is_some());
         let machines: Vec<_> = machines.map(|node| node.id).collect();
-        let known = home.routes.keys().copied().collect();
+        let existing = tenant_state.routes.keys().copied().collect();
         let via = self.pick(machines).unwrap_or_default().to_string();
-        let known = self.pick(known);
-        Command::Route(match (known, self.below(4)) {
+        let existing = self.pick(existing);
+        Command::Route(match (existing, self.below(4)) {
             (Some(id), 0) => RouteCommand::Delete { tenant, id },
             (Some(id), 1) => {
                 let request = v1::RouteUpdateRequest { via: Some(via), ..Default::default() };
@@ -305,7 +305,7 @@ impl World {
     /// Admits or joins a cluster member. Otherwise a machine connects, or a checkpoint opens.
     fn member(&self, tenant: TenantId, node: NodeId) -> Command {
         let (n, secret_hash) = (self.events.len(), [3; 32]);
-        match self.state.members.values().find(|m| !m.is_in()).map(|m| m.id) {
+        match self.state.members.values().find(|m| !m.has_joined()).map(|m| m.id) {
             Some(id) => {
                 let (address, version) = ("192.0.2.1:8445".to_owned(), "0.1.0".to_owned());
                 let key_sha256 = [n.to_be_bytes(); 4].concat().try_into().unwrap();
@@ -365,12 +365,15 @@ impl World {
 /// The interface through which tests read a view in any database.
 pub(crate) trait Lists {
     /// Calls `read` once with the database.
-    fn open(&self, read: &mut dyn FnMut(&dyn Ask));
+    fn open(&self, read: &mut dyn FnMut(&dyn SqlReader));
     fn fold(&self, state: &State, events: &[&Event]) -> Result<Checkpoint, Error>;
 }
 
 impl dyn Lists + '_ {
-    pub(crate) fn read<T>(&self, read: impl Fn(&dyn Ask) -> Result<T, Error>) -> Result<T, Error> {
+    pub(crate) fn read<T>(
+        &self,
+        read: impl Fn(&dyn SqlReader) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         let mut found = None;
         self.open(&mut |db| found = Some(read(db)));
         found.unwrap()
@@ -407,7 +410,7 @@ macro_rules! lists {
 for_each_noun!(lists);
 
 impl Lists for Views {
-    fn open(&self, read: &mut dyn FnMut(&dyn Ask)) {
+    fn open(&self, read: &mut dyn FnMut(&dyn SqlReader)) {
         self.read(|db| {
             read(db);
             Ok(())
@@ -431,11 +434,12 @@ pub(crate) fn statements() -> Vec<String> {
 }
 
 /// Every row of every table, as text, in the order of the keys: the same in all databases.
-pub(crate) fn rows(db: &impl Ask) -> Vec<String> {
+pub(crate) fn rows(db: &impl SqlReader) -> Vec<String> {
     let mut all = Vec::new();
     for table in TABLES {
-        let sql = format!("SELECT {} FROM {} ORDER BY {}", table.all(), table.name, table.key());
-        db.ask(&Sql { text: sql, args: Vec::new() }, &mut |row| {
+        let sql =
+            format!("SELECT {} FROM {} ORDER BY {}", table.column_list(), table.name, table.key());
+        db.for_each_row(&Sql { text: sql, args: Vec::new() }, &mut |row| {
             let cells: Vec<_> =
                 table.columns.iter().map(|_| format!("{:?}", row.value().unwrap())).collect();
             all.push(format!("{}: {}", table.name, cells.join(" | ")));
@@ -470,12 +474,12 @@ pub(crate) fn all<T>(limit: usize, query: &Query, list: impl Fn(&Query) -> Page<
 }
 
 /// Asserts that the views match the state, message by message.
-pub(crate) fn agree(views: &Views, state: &State, now_ms: u64) {
-    agrees(views, state, now_ms);
+pub(crate) fn assert_views_match(views: &Views, state: &State, now_ms: u64) {
+    assert_lists_match(views, state, now_ms);
 }
 
 /// Asserts that the views in any database match the state.
-pub(crate) fn agrees(views: &dyn Lists, state: &State, now_ms: u64) {
+pub(crate) fn assert_lists_match(views: &dyn Lists, state: &State, now_ms: u64) {
     let query = Query { now_ms, ..Query::default() };
     fn sorted<T: std::fmt::Debug>(items: impl IntoIterator<Item = T>) -> Vec<String> {
         let mut all: Vec<_> = items.into_iter().map(|item| format!("{item:?}")).collect();
@@ -484,35 +488,38 @@ pub(crate) fn agrees(views: &dyn Lists, state: &State, now_ms: u64) {
     }
     let tenants = all(7, &query, |q| views.tenants(None, q).unwrap());
     assert_eq!(sorted(tenants), sorted(state.tenants.values().map(|t| t.to_proto())));
-    for (id, home) in &state.tenants {
+    for (id, tenant) in &state.tenants {
         let only = all(7, &query, |q| views.tenants(Some(*id), q).unwrap());
-        assert_eq!(sorted(only), sorted([home.to_proto()]));
+        assert_eq!(sorted(only), sorted([tenant.to_proto()]));
         let cvlans = all(7, &query, |q| views.cvlans(*id, q).unwrap());
-        assert_eq!(sorted(cvlans), sorted(home.cvlans.values().map(|c| c.to_proto())));
+        assert_eq!(sorted(cvlans), sorted(tenant.cvlans.values().map(|c| c.to_proto())));
         let nodes = all(7, &query, |q| views.nodes(*id, q).unwrap());
-        assert_eq!(sorted(nodes), sorted(home.nodes.values().map(|n| n.to_proto())));
+        assert_eq!(sorted(nodes), sorted(tenant.nodes.values().map(|n| n.to_proto())));
         let groups = all(7, &query, |q| views.groups(*id, q).unwrap());
         let without_sizes = |group: v1::Group| v1::Group { nodes: 0, users: 0, ..group };
         assert_eq!(
             sorted(groups),
-            sorted(home.groups.values().map(|g| without_sizes(g.to_proto())))
+            sorted(tenant.groups.values().map(|g| without_sizes(g.to_proto())))
         );
         let routes = all(7, &query, |q| views.routes(*id, q).unwrap());
         let plain = |route: v1::Route| {
             let (cvlan, via, state, inbound, fault) = Default::default();
             v1::Route { cvlan, via, state, inbound, fault, ..route }
         };
-        assert_eq!(sorted(routes), sorted(home.routes.values().map(|r| plain(r.to_proto(home)))));
+        assert_eq!(
+            sorted(routes),
+            sorted(tenant.routes.values().map(|r| plain(r.to_proto(tenant))))
+        );
         let tokens = all(7, &query, |q| views.tokens(*id, q).unwrap());
-        assert_eq!(sorted(tokens), sorted(home.tokens.values().map(|t| t.to_proto(now_ms))));
+        assert_eq!(sorted(tokens), sorted(tenant.tokens.values().map(|t| t.to_proto(now_ms))));
     }
-    for home in state.tenants.keys().copied().chain([TenantId::default()]) {
-        let users = all(7, &query, |q| views.users(home, q).unwrap());
+    for tenant in state.tenants.keys().copied().chain([TenantId::default()]) {
+        let users = all(7, &query, |q| views.users(tenant, q).unwrap());
         assert_eq!(
             sorted(users),
-            sorted(state.users.values().filter(|u| u.tenant == home).map(|u| u.to_proto()))
+            sorted(state.users.values().filter(|u| u.tenant == tenant).map(|u| u.to_proto()))
         );
-        let keys = all(7, &query, |q| views.api_keys(home, q).unwrap());
-        assert_eq!(sorted(keys), sorted(state.api_keys.of(home).map(|k| k.to_proto(now_ms))));
+        let keys = all(7, &query, |q| views.api_keys(tenant, q).unwrap());
+        assert_eq!(sorted(keys), sorted(state.api_keys.of(tenant).map(|k| k.to_proto(now_ms))));
     }
 }

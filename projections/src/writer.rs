@@ -31,27 +31,27 @@ pub const PENDING_MAX: usize = 65_536;
 /// Maximum number of events folded in one transaction.
 const FOLD_MAX: usize = 16_384;
 /// Events per step of the audit backfill.
-const BACKFILL: usize = 4_096;
+const BACKFILL_BATCH: usize = 4_096;
 /// Minimum interval between folds, unless a reader is waiting.
-const COALESCE: Duration = Duration::from_millis(50);
+const COALESCE_INTERVAL: Duration = Duration::from_millis(50);
 /// Retry interval after a failure, and the interval between idle checks.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Backoff for an unresponsive remote database: half the first delay, and the maximum delay.
-const AWAY: Duration = Duration::from_millis(125);
-const AWAY_MAX: Duration = Duration::from_secs(5);
+const BACKOFF_BASE: Duration = Duration::from_millis(125);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
 /// Why the log cannot return the requested events.
 #[derive(Debug)]
-pub enum Past {
+pub enum HistoryReadError {
     /// The events were trimmed. Holds the oldest remaining one.
-    Gone(Seq),
+    Trimmed(Seq),
     /// The log is temporarily unavailable.
     Unavailable(String),
 }
 
 /// Reads up to the given number of events from the log, in order, from a sequence number. An empty
 /// result means that they do not exist yet. Called on the writer's thread, and may block.
-pub type History = Box<dyn FnMut(Seq, usize) -> Result<Vec<Event>, Past> + Send>;
+pub type History = Box<dyn FnMut(Seq, usize) -> Result<Vec<Event>, HistoryReadError> + Send>;
 /// Called on the writer's thread each time the views advance.
 pub type Advanced = Box<dyn Fn(Checkpoint) + Send>;
 
@@ -94,14 +94,14 @@ impl Writer {
     }
 
     /// Starts a writer for PostgreSQL without waiting for a connection. One of the configured
-    /// members writes and the others stand by. `leads` returns whether this member has the newest
+    /// members writes and the others stand by. `is_leader` returns whether this member has the newest
     /// log; only the leader replaces a view of a different epoch.
     pub fn postgres(
         url: PostgresUrl,
         history: History,
-        leads: Box<dyn Fn() -> bool + Send>,
+        is_leader: Box<dyn Fn() -> bool + Send>,
     ) -> Result<(Self, Arc<PostgresStatus>), Error> {
-        let (database, interrupt) = Postgres::new(url, leads);
+        let (database, interrupt) = Postgres::new(url, is_leader);
         let status = database.status();
         let (interrupt, advanced) = (Some(interrupt), Box::new(|_| {}));
         let writer =
@@ -121,9 +121,9 @@ impl Writer {
             inbox: Mutex::new(Inbox { done, ..Inbox::default() }),
             ..Shared::default()
         });
-        let keeper = Keeper::new(target, history, advanced, shared.clone());
+        let worker = WriterThread::new(target, history, advanced, shared.clone());
         let thread =
-            std::thread::Builder::new().name(name.to_owned()).spawn(move || keeper.run())?;
+            std::thread::Builder::new().name(name.to_owned()).spawn(move || worker.run())?;
         Ok(Self { shared, thread: Some(thread), interrupt })
     }
 
@@ -157,7 +157,7 @@ impl Writer {
 
     /// Requests an immediate fold, because a reader is waiting for this event. [`Advanced`] reports
     /// when it is folded.
-    pub fn want(&self, seq: Seq) {
+    pub fn request_fold(&self, seq: Seq) {
         let mut inbox = self.shared.inbox();
         inbox.wanted = inbox.wanted.max(seq);
         drop(inbox);
@@ -167,11 +167,13 @@ impl Writer {
     /// Blocks until the views reach `checkpoint`. Returns false after `limit`, or if the epoch
     /// differs.
     pub fn wait(&self, checkpoint: Checkpoint, limit: Duration) -> bool {
-        self.want(checkpoint.seq);
-        let there = |done: Checkpoint| done.epoch == checkpoint.epoch && done.seq >= checkpoint.seq;
+        self.request_fold(checkpoint.seq);
+        let reached =
+            |done: Checkpoint| done.epoch == checkpoint.epoch && done.seq >= checkpoint.seq;
         let inbox = self.shared.inbox();
-        let waited = self.shared.moved.wait_timeout_while(inbox, limit, |inbox| !there(inbox.done));
-        there(waited.unwrap_or_else(PoisonError::into_inner).0.done)
+        let waited =
+            self.shared.moved.wait_timeout_while(inbox, limit, |inbox| !reached(inbox.done));
+        reached(waited.unwrap_or_else(PoisonError::into_inner).0.done)
     }
 }
 
@@ -206,40 +208,40 @@ enum Task {
 }
 
 /// The state of the writer thread.
-struct Keeper<T> {
+struct WriterThread<T> {
     target: T,
     history: History,
     advanced: Advanced,
     shared: Arc<Shared>,
     /// The last state that was pushed.
-    known: Option<(Box<State>, Checkpoint)>,
+    latest: Option<(Box<State>, Checkpoint)>,
     /// The audit backfill is complete.
     audit_done: bool,
     /// Earliest time of the next fold. A waiting reader overrides it, except after a failure.
     due: Instant,
     failed: bool,
-    away: Duration,
+    backoff: Duration,
     /// The last logged error code, to avoid repeating it.
-    said: &'static str,
+    last_logged: &'static str,
     idle_due: Instant,
 }
 
-impl<T: Target> Keeper<T> {
+impl<T: Target> WriterThread<T> {
     fn new(target: T, history: History, advanced: Advanced, shared: Arc<Shared>) -> Self {
         let now = Instant::now();
-        let (known, audit_done, failed, said) = (None, false, false, "");
-        let (due, idle_due, away) = (now, now, AWAY);
+        let (latest, audit_done, failed, last_logged) = (None, false, false, "");
+        let (due, idle_due, backoff) = (now, now, BACKOFF_BASE);
         Self {
             target,
             history,
             advanced,
             shared,
-            known,
+            latest,
             audit_done,
             due,
             failed,
-            away,
-            said,
+            backoff,
+            last_logged,
             idle_due,
         }
     }
@@ -248,9 +250,9 @@ impl<T: Target> Keeper<T> {
         loop {
             match self.next() {
                 // A remote database resumes from its own checkpoint under its next writer.
-                Task::Fold { stop: true, .. } if !self.target.is_own() => return,
+                Task::Fold { stop: true, .. } if !self.target.is_local() => return,
                 Task::Fold { pushed, batches, stop } => {
-                    self.known = Some(pushed);
+                    self.latest = Some(pushed);
                     self.attempt(&batches);
                     if stop {
                         return;
@@ -267,8 +269,8 @@ impl<T: Target> Keeper<T> {
         loop {
             let now = Instant::now();
             if inbox.newest.is_some() {
-                let hurry = inbox.stop || inbox.wanted > inbox.done.seq && !self.failed;
-                if now < self.due && !hurry {
+                let urgent = inbox.stop || inbox.wanted > inbox.done.seq && !self.failed;
+                if now < self.due && !urgent {
                     inbox = self.shared.sleep(inbox, self.due - now);
                 } else if let Some(pushed) = inbox.newest.take() {
                     inbox.events = 0;
@@ -289,13 +291,14 @@ impl<T: Target> Keeper<T> {
     }
 
     fn attempt(&mut self, batches: &[Batch]) {
-        let Some((state, checkpoint)) = self.known.clone() else { return };
-        let mut result = self.bring(&state, checkpoint, batches);
+        let Some((state, checkpoint)) = self.latest.clone() else { return };
+        let mut result = self.catch_up(&state, checkpoint, batches);
         if result.is_err() && self.target.is_damaged() {
             result = self.rebuild(&state, checkpoint);
         }
         self.failed = result.is_err();
-        self.due = Instant::now() + if self.failed { self.wait(&result) } else { COALESCE };
+        self.due = Instant::now()
+            + if self.failed { self.retry_delay(&result) } else { COALESCE_INTERVAL };
         match result {
             Ok(()) => {
                 let mut inbox = self.shared.inbox();
@@ -304,15 +307,15 @@ impl<T: Target> Keeper<T> {
                 }
                 inbox.done = checkpoint;
                 drop(inbox);
-                (self.said, self.away) = ("", AWAY);
+                (self.last_logged, self.backoff) = ("", BACKOFF_BASE);
                 self.shared.moved.notify_all();
                 (self.advanced)(checkpoint);
             }
             Err(error) => {
-                self.target.failed(&error);
-                if self.target.is_own() || self.said != error.code() {
-                    self.said = error.code();
-                    say(&error, "failed to update the view; retrying");
+                self.target.record_failure(&error);
+                if self.target.is_local() || self.last_logged != error.code() {
+                    self.last_logged = error.code();
+                    log_error(&error, "failed to update the view; retrying");
                 }
                 // The events are in the log, so only the state must be kept.
                 self.shared.inbox().newest.get_or_insert((state, checkpoint));
@@ -322,47 +325,47 @@ impl<T: Target> Keeper<T> {
 
     /// Returns the delay before the next attempt. A standby polls often; an unreachable database
     /// gets exponential backoff.
-    fn wait(&mut self, result: &Result<(), Error>) -> Duration {
+    fn retry_delay(&mut self, result: &Result<(), Error>) -> Duration {
         if matches!(result, Err(Error::Postgres(_))) {
-            self.away = (self.away * 2).min(AWAY_MAX);
-            return self.away;
+            self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
+            return self.backoff;
         }
-        RETRY
+        RETRY_INTERVAL
     }
 
     /// Advances the views to `to`, whose state is given, using the pushed events and the log.
-    fn bring(&mut self, state: &State, to: Checkpoint, batches: &[Batch]) -> Result<(), Error> {
+    fn catch_up(&mut self, state: &State, to: Checkpoint, batches: &[Batch]) -> Result<(), Error> {
         if self.target.is_damaged() {
             return self.rebuild(state, to);
         }
-        let (mut have, _) = self.target.meta()?;
-        if have.epoch != to.epoch || self.target.is_own() && have.seq > to.seq {
+        let (mut current, _) = self.target.meta()?;
+        if current.epoch != to.epoch || self.target.is_local() && current.seq > to.seq {
             return self.rebuild(state, to);
         }
-        if have.seq > to.seq {
-            return Err(Error::Ahead { there: have.seq, here: to.seq });
+        if current.seq > to.seq {
+            return Err(Error::Ahead { view_seq: current.seq, local_seq: to.seq });
         }
-        let fresh = |e: &&Event| e.seq > have.seq.0 && e.seq <= to.seq.0;
+        let is_new = |e: &&Event| e.seq > current.seq.0 && e.seq <= to.seq.0;
         let pushed: Vec<&Event> =
-            batches.iter().flat_map(|batch| batch.iter()).filter(fresh).collect();
+            batches.iter().flat_map(|batch| batch.iter()).filter(is_new).collect();
         let missing_to = pushed.first().map_or(to.seq.0, |e| e.seq - 1);
-        while have.seq.0 < missing_to {
+        while current.seq.0 < missing_to {
             if self.shared.inbox().stop {
                 return Err(Error::Log(
                     "interrupted by shutdown; the next start resumes from here".to_owned(),
                 ));
             }
-            let from = Seq(have.seq.0 + 1);
+            let from = Seq(current.seq.0 + 1);
             let mut events = match (self.history)(from, FOLD_MAX) {
                 Ok(events) => events,
-                Err(Past::Gone(_)) => return self.rebuild(state, to),
-                Err(Past::Unavailable(why)) => return Err(Error::Log(why)),
+                Err(HistoryReadError::Trimmed(_)) => return self.rebuild(state, to),
+                Err(HistoryReadError::Unavailable(why)) => return Err(Error::Log(why)),
             };
             events.retain(|e| e.seq <= missing_to);
             if events.is_empty() {
                 return Err(Error::Log(format!("event {from} is not available yet")));
             }
-            have = self.target.fold(state, &events.iter().collect::<Vec<_>>())?;
+            current = self.target.fold(state, &events.iter().collect::<Vec<_>>())?;
         }
         for events in pushed.chunks(FOLD_MAX) {
             self.target.fold(state, events)?;
@@ -377,27 +380,27 @@ impl<T: Target> Keeper<T> {
 
     /// Between folds, repairs corruption that a reader detected, and backfills the audit table.
     fn idle(&mut self) {
-        let more = if self.target.is_astray() {
+        let more = if self.target.has_diverged() {
             self.attempt(&[]);
-            !self.failed && self.known.is_some()
+            !self.failed && self.latest.is_some()
         } else {
             !self.audit_done
                 && self.backfill().unwrap_or_else(|error| {
-                    self.target.failed(&error);
-                    say(&error, "failed to backfill the audit table; retrying");
+                    self.target.record_failure(&error);
+                    log_error(&error, "failed to backfill the audit table; retrying");
                     false
                 })
         };
-        self.idle_due = Instant::now() + if more { Duration::ZERO } else { RETRY };
+        self.idle_due = Instant::now() + if more { Duration::ZERO } else { RETRY_INTERVAL };
     }
 
     /// Runs one backfill step. Returns true if another step can follow immediately.
     fn backfill(&mut self) -> Result<bool, Error> {
         let end = self.target.meta()?.1.0;
-        let mut from = end.saturating_sub(BACKFILL as u64).max(1);
+        let mut from = end.saturating_sub(BACKFILL_BATCH as u64).max(1);
         let mut events: Vec<Event> = Vec::new();
         while from < end {
-            match (self.history)(Seq(from), BACKFILL) {
+            match (self.history)(Seq(from), BACKFILL_BATCH) {
                 Ok(page) if page.is_empty() => {
                     return Err(Error::Log(format!("event {from} is not available yet")));
                 }
@@ -405,10 +408,12 @@ impl<T: Target> Keeper<T> {
                     events.extend(page.into_iter().filter(|e| e.seq < end));
                     from = events.last().map_or(end, |e| e.seq + 1);
                 }
-                Err(Past::Gone(first)) if first.0 > from && events.is_empty() => from = first.0,
+                Err(HistoryReadError::Trimmed(first)) if first.0 > from && events.is_empty() => {
+                    from = first.0
+                }
                 // Trimmed in the meantime.
-                Err(Past::Gone(_)) => return Ok(false),
-                Err(Past::Unavailable(why)) => return Err(Error::Log(why)),
+                Err(HistoryReadError::Trimmed(_)) => return Ok(false),
+                Err(HistoryReadError::Unavailable(why)) => return Err(Error::Log(why)),
             }
         }
         // A log that does not start at event 1 may be backfilled further later.
@@ -422,7 +427,7 @@ impl<T: Target> Keeper<T> {
 }
 
 /// Logs an error. Standby is a normal state, so it is logged at info level.
-fn say(error: &Error, what: &str) {
+fn log_error(error: &Error, what: &str) {
     match error {
         Error::Standby => tracing::info!(%error, code = error.code(), "standing by"),
         error => tracing::warn!(%error, code = error.code(), "{what}"),
@@ -432,8 +437,8 @@ fn say(error: &Error, what: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{World, agree, dump};
-    use cvlan_testkit::{PATIENCE, until_blocking};
+    use crate::testing::{World, assert_views_match, dump};
+    use cvlan_testkit::{TEST_TIMEOUT, until_blocking};
     use std::path::Path;
     use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -442,7 +447,7 @@ mod tests {
         let events = world.events.clone();
         Box::new(move |from, limit| {
             if from.0 < first {
-                return Err(Past::Gone(Seq(first)));
+                return Err(HistoryReadError::Trimmed(Seq(first)));
             }
             // Pages are shorter than requested, as a real log's may be.
             Ok(events.iter().skip(from.0 as usize - 1).take(limit.min(37)).cloned().collect())
@@ -463,8 +468,8 @@ mod tests {
     }
 
     /// Returns the expected view of the whole world.
-    fn whole(world: &World, folder: &Path) -> Vec<String> {
-        let path = folder.join("whole.db");
+    fn expected_view(world: &World, dir: &Path) -> Vec<String> {
+        let path = dir.join("whole.db");
         let views = Views::open(&path).unwrap();
         views.rebuild(&world.state, world.checkpoint()).unwrap();
         views.audit_backfill(&world.events).unwrap();
@@ -472,44 +477,44 @@ mod tests {
     }
 
     #[test]
-    fn what_is_pushed_is_there_when_waited_for() {
+    fn pushed_events_are_visible_after_wait() {
         let world = World::new(1, 300);
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("views.db");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("views.db");
         let (views, writer) = open(&path, log(&world, 1));
         let mut from = 0;
         for to in (0..world.events.len()).step_by(17).chain([world.events.len()]) {
             let (state, checkpoint) = world.at(to);
             writer.push(state.clone(), checkpoint, world.events[from..to].to_vec());
-            assert!(writer.wait(checkpoint, PATIENCE));
+            assert!(writer.wait(checkpoint, TEST_TIMEOUT));
             assert_eq!(views.checkpoint().unwrap(), checkpoint);
-            agree(&views, &state, world.now_ms);
+            assert_views_match(&views, &state, world.now_ms);
             from = to;
         }
         complete(&views, 1);
         drop(writer);
-        assert_eq!(dump(&path), whole(&world, folder.path()));
+        assert_eq!(dump(&path), expected_view(&world, dir.path()));
     }
 
     #[test]
-    fn a_wait_for_what_does_not_come_ends() {
+    fn wait_for_missing_event_times_out() {
         let world = World::new(1, 20);
-        let folder = tempfile::tempdir().unwrap();
-        let (_views, writer) = open(&folder.path().join("views.db"), log(&world, 1));
+        let dir = tempfile::tempdir().unwrap();
+        let (_views, writer) = open(&dir.path().join("views.db"), log(&world, 1));
         writer.push(world.state.clone(), world.checkpoint(), Vec::new());
         let mut beyond = world.checkpoint();
         beyond.seq.0 += 1;
         assert!(!writer.wait(beyond, Duration::from_millis(80)));
         let other = Checkpoint { epoch: cvlan_core::id::Epoch([9; 16]), ..world.checkpoint() };
         assert!(!writer.wait(other, Duration::from_millis(80)));
-        assert!(writer.wait(world.checkpoint(), PATIENCE));
+        assert!(writer.wait(world.checkpoint(), TEST_TIMEOUT));
     }
 
     #[test]
-    fn many_pushes_are_few_folds() {
+    fn pushes_are_coalesced() {
         let world = World::new(2, 400);
-        let folder = tempfile::tempdir().unwrap();
-        let views = Arc::new(Views::open(folder.path().join("views.db")).unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let views = Arc::new(Views::open(dir.path().join("views.db")).unwrap());
         let folds = Arc::new(AtomicU64::new(0));
         let counted = folds.clone();
         let count = Box::new(move |_| {
@@ -519,22 +524,22 @@ mod tests {
         let writer = Writer::start(views, log(&world, 1), count).unwrap();
         let mut state = State::default();
         for event in &world.events {
-            <cvlan_core::Rules as cvlan_core::machine::Machine>::apply(&mut state, event);
+            <cvlan_core::Rules as cvlan_core::machine::StateMachine>::apply(&mut state, event);
             let checkpoint = Checkpoint { epoch: world.epoch, seq: Seq(event.seq) };
             writer.push(state.clone(), checkpoint, vec![event.clone()]);
         }
-        assert!(writer.wait(world.checkpoint(), PATIENCE));
+        assert!(writer.wait(world.checkpoint(), TEST_TIMEOUT));
         // The first fold, one per interval, and one that the wait triggers.
         let folds = u128::from(folds.load(Ordering::Relaxed));
-        let intervals = started.elapsed().as_millis().div_ceil(COALESCE.as_millis());
+        let intervals = started.elapsed().as_millis().div_ceil(COALESCE_INTERVAL.as_millis());
         assert!(folds <= intervals + 2, "{folds} folds in {intervals} intervals");
     }
 
     #[test]
-    fn what_was_not_pushed_is_read_from_the_log() {
+    fn missing_events_are_read_from_the_log() {
         let world = World::new(3, 300);
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("views.db");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("views.db");
         let middle = world.events.len() / 2;
         let views = Views::open(&path).unwrap();
         let (state, checkpoint) = world.at(middle);
@@ -545,81 +550,82 @@ mod tests {
         let (_, writer) = open(&path, log(&world, 1));
         let (state, checkpoint) = world.at(middle + 60);
         writer.push(state, checkpoint, world.events[middle + 50..middle + 60].to_vec());
-        assert!(writer.wait(checkpoint, PATIENCE));
+        assert!(writer.wait(checkpoint, TEST_TIMEOUT));
         writer.push(world.state.clone(), world.checkpoint(), world.events[middle + 55..].to_vec());
-        assert!(writer.wait(world.checkpoint(), PATIENCE));
+        assert!(writer.wait(world.checkpoint(), TEST_TIMEOUT));
         drop(writer);
-        assert_eq!(dump(&path), whole(&world, folder.path()));
+        assert_eq!(dump(&path), expected_view(&world, dir.path()));
     }
 
     #[test]
-    fn what_is_pushed_twice_is_folded_once_and_needs_no_log() {
+    fn duplicate_push_is_folded_once_without_reading_the_log() {
         let world = World::new(13, 100);
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("views.db");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("views.db");
         let (state, start) = world.at(0);
         Views::open(&path).unwrap().rebuild(&state, start).unwrap();
-        let silent: History = Box::new(|_, _| Err(Past::Unavailable("not asked for".into())));
+        let silent: History =
+            Box::new(|_, _| Err(HistoryReadError::Unavailable("not asked for".into())));
         let (views, writer) = open(&path, silent);
         let (state, checkpoint) = world.at(50);
         writer.push(state, checkpoint, world.events[..50].to_vec());
-        assert!(writer.wait(checkpoint, PATIENCE));
+        assert!(writer.wait(checkpoint, TEST_TIMEOUT));
         writer.push(world.state.clone(), world.checkpoint(), world.events[40..].to_vec());
-        assert!(writer.wait(world.checkpoint(), PATIENCE));
+        assert!(writer.wait(world.checkpoint(), TEST_TIMEOUT));
         drop(writer);
         assert_eq!(views.audit_from().unwrap(), Seq(1));
-        assert_eq!(dump(&path), whole(&world, folder.path()));
+        assert_eq!(dump(&path), expected_view(&world, dir.path()));
     }
 
     #[test]
-    fn more_than_can_be_kept_is_read_from_the_log() {
+    fn buffer_overflow_is_read_from_the_log() {
         let world = World::new(4, 200);
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("views.db");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("views.db");
         let (views, writer) = open(&path, log(&world, 1));
         // More pushes than the limit, before the thread has consumed any.
         let (state, checkpoint) = world.at(1);
         writer.push(state, checkpoint, world.events[..1].to_vec());
-        assert!(writer.wait(checkpoint, PATIENCE));
+        assert!(writer.wait(checkpoint, TEST_TIMEOUT));
         writer.push(
             world.state.clone(),
             world.checkpoint(),
             vec![Event::default(); PENDING_MAX + 1],
         );
         assert_eq!(writer.shared.inbox().events, 0);
-        assert!(writer.wait(world.checkpoint(), PATIENCE));
+        assert!(writer.wait(world.checkpoint(), TEST_TIMEOUT));
         complete(&views, 1);
         drop(writer);
-        assert_eq!(dump(&path), whole(&world, folder.path()));
+        assert_eq!(dump(&path), expected_view(&world, dir.path()));
     }
 
     #[test]
-    fn where_the_log_no_longer_reaches_the_view_is_rebuilt_and_the_audit_says_from_when() {
+    fn trimmed_log_causes_rebuild_and_audit_reports_its_start() {
         let world = World::new(5, 300);
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("views.db");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("views.db");
         let (state, checkpoint) = world.at(40);
         Views::open(&path).unwrap().rebuild(&state, checkpoint).unwrap();
         let (views, writer) = open(&path, log(&world, 101));
         writer.push(world.state.clone(), world.checkpoint(), Vec::new());
-        assert!(writer.wait(world.checkpoint(), PATIENCE));
-        agree(&views, &world.state, world.now_ms);
+        assert!(writer.wait(world.checkpoint(), TEST_TIMEOUT));
+        assert_views_match(&views, &world.state, world.now_ms);
         complete(&views, 101);
         assert_eq!(views.audit(&crate::AuditQuery::default()).unwrap().complete_from, Seq(101));
     }
 
     #[test]
-    fn another_epoch_or_an_older_state_is_a_rebuild() {
+    fn different_epoch_or_older_state_causes_rebuild() {
         let (old, new) = (World::new(6, 200), World::new(7, 100));
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("views.db");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("views.db");
         let views = Views::open(&path).unwrap();
         views.rebuild(&old.state, old.checkpoint()).unwrap();
         views.audit_backfill(&old.events).unwrap();
         drop(views);
         let (views, writer) = open(&path, log(&new, 1));
         writer.push(new.state.clone(), new.checkpoint(), Vec::new());
-        assert!(writer.wait(new.checkpoint(), PATIENCE));
+        assert!(writer.wait(new.checkpoint(), TEST_TIMEOUT));
         complete(&views, 1);
         let (state, checkpoint) = new.at(50);
         writer.push(state.clone(), checkpoint, Vec::new());
@@ -627,39 +633,39 @@ mod tests {
             at if at == checkpoint => Ok(()),
             at => Err(format!("it is at {at}")),
         });
-        agree(&views, &state, new.now_ms);
+        assert_views_match(&views, &state, new.now_ms);
     }
 
     #[test]
     fn a_crash_at_any_moment_resumes_from_a_checkpoint() {
         let world = World::new(8, 400);
-        let folder = tempfile::tempdir().unwrap();
-        let (path, crashed) = (folder.path().join("views.db"), folder.path().join("crashed.db"));
+        let dir = tempfile::tempdir().unwrap();
+        let (path, crashed) = (dir.path().join("views.db"), dir.path().join("crashed.db"));
         let (views, writer) = open(&path, log(&world, 1));
-        let expected = whole(&world, folder.path());
+        let expected = expected_view(&world, dir.path());
         let mut dice = World::new(9, 0);
         let (mut from, mut resumed_at) = (0, std::collections::BTreeSet::new());
         while from < world.events.len() {
             let to = (from + 1 + dice.below(40) as usize).min(world.events.len());
             let (state, checkpoint) = world.at(to);
             writer.push(state, checkpoint, world.events[from..to].to_vec());
-            assert!(writer.wait(checkpoint, PATIENCE));
+            assert!(writer.wait(checkpoint, TEST_TIMEOUT));
             // The writer must be idle while its two files are copied.
             complete(&views, 1);
             from = to;
             // The disk contents after a power loss: the file and any prefix of its write-ahead log.
             std::fs::copy(&path, &crashed).unwrap();
-            let wal = std::fs::read(folder.path().join("views.db-wal")).unwrap_or_default();
+            let wal = std::fs::read(dir.path().join("views.db-wal")).unwrap_or_default();
             let cut = dice.below(wal.len() as u64 + 1) as usize;
-            std::fs::write(folder.path().join("crashed.db-wal"), &wal[..cut]).unwrap();
-            let _ = std::fs::remove_file(folder.path().join("crashed.db-shm"));
+            std::fs::write(dir.path().join("crashed.db-wal"), &wal[..cut]).unwrap();
+            let _ = std::fs::remove_file(dir.path().join("crashed.db-shm"));
 
             let (views, writer) = open(&crashed, log(&world, 1));
             let resumed = views.checkpoint().unwrap();
             assert!(resumed.seq <= checkpoint.seq);
             resumed_at.insert(resumed.seq);
             writer.push(world.state.clone(), world.checkpoint(), Vec::new());
-            assert!(writer.wait(world.checkpoint(), PATIENCE));
+            assert!(writer.wait(world.checkpoint(), TEST_TIMEOUT));
             complete(&views, 1);
             drop((views, writer));
             assert_eq!(dump(&crashed), expected, "cut after {cut} of {} bytes", wal.len());
@@ -670,15 +676,15 @@ mod tests {
     #[test]
     fn a_malformed_file_is_rebuilt() {
         let world = World::new(10, 300);
-        let folder = tempfile::tempdir().unwrap();
-        let expected = whole(&world, folder.path());
-        let good = std::fs::read(folder.path().join("whole.db")).unwrap();
-        let path = folder.path().join("views.db");
+        let dir = tempfile::tempdir().unwrap();
+        let expected = expected_view(&world, dir.path());
+        let good = std::fs::read(dir.path().join("whole.db")).unwrap();
+        let path = dir.path().join("views.db");
         let noise = |bytes: &mut Vec<u8>, from: usize, to: usize| {
             bytes[from..to].iter_mut().for_each(|b| *b ^= 0x5a)
         };
         let other_schema = {
-            let db = folder.path().join("other.db");
+            let db = dir.path().join("other.db");
             rusqlite::Connection::open(&db)
                 .unwrap()
                 .execute_batch("CREATE TABLE notes (id INTEGER)")
@@ -686,7 +692,7 @@ mod tests {
             std::fs::read(db).unwrap()
         };
         let newer = {
-            let db = folder.path().join("newer.db");
+            let db = dir.path().join("newer.db");
             std::fs::write(&db, &good).unwrap();
             rusqlite::Connection::open(&db)
                 .unwrap()
@@ -709,57 +715,57 @@ mod tests {
         for (i, bytes) in cases.into_iter().enumerate() {
             std::fs::write(&path, bytes).unwrap();
             for tail in ["views.db-wal", "views.db-shm"] {
-                let _ = std::fs::remove_file(folder.path().join(tail));
+                let _ = std::fs::remove_file(dir.path().join(tail));
             }
             let (views, writer) = open(&path, log(&world, 1));
             // A list detects corruption that opening missed. The thread repairs it when idle.
             writer.push(world.state.clone(), world.checkpoint(), Vec::new());
-            assert!(writer.wait(world.checkpoint(), PATIENCE), "case {i}");
+            assert!(writer.wait(world.checkpoint(), TEST_TIMEOUT), "case {i}");
             until_blocking("the view is repaired", || {
-                let read = world.state.tenants.keys().all(|home| {
+                let read = world.state.tenants.keys().all(|tenant| {
                     let query = crate::Query { sort: "-created".into(), ..crate::Query::default() };
                     let lists = (
-                        views.nodes(*home, &query),
-                        views.tokens(*home, &query),
-                        views.cvlans(*home, &query),
+                        views.nodes(*tenant, &query),
+                        views.tokens(*tenant, &query),
+                        views.cvlans(*tenant, &query),
                     );
                     lists.0.is_ok()
                         && lists.1.is_ok()
                         && lists.2.is_ok()
-                        && views.users(*home, &query).is_ok()
+                        && views.users(*tenant, &query).is_ok()
                 });
                 let audit =
                     views.audit(&crate::AuditQuery { limit: 1000, ..crate::AuditQuery::default() });
-                let whole = audit.is_ok_and(|page| {
+                let expected_view = audit.is_ok_and(|page| {
                     page.complete_from == Seq(1) && page.seqs.len() == world.audited()
                 });
-                let is_repaired = read && whole && !views.is_damaged();
+                let is_repaired = read && expected_view && !views.is_damaged();
                 if is_repaired { Ok(()) } else { Err(format!("case {i}")) }
             });
-            agree(&views, &world.state, world.now_ms);
+            assert_views_match(&views, &world.state, world.now_ms);
             drop((views, writer));
             assert_eq!(dump(&path), expected, "case {i}");
         }
     }
 
     #[test]
-    fn a_log_that_fails_for_a_while_only_delays() {
+    fn temporary_log_failure_only_delays_the_view() {
         let world = World::new(12, 100);
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("views.db");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("views.db");
         let (state, checkpoint) = world.at(10);
         Views::open(&path).unwrap().rebuild(&state, checkpoint).unwrap();
         let (mut good, mut failures) = (log(&world, 1), 2);
         let history: History = Box::new(move |from, limit| {
             if failures > 0 {
                 failures -= 1;
-                return Err(Past::Unavailable("the disk is asleep".into()));
+                return Err(HistoryReadError::Unavailable("the disk is asleep".into()));
             }
             good(from, limit)
         });
         let (views, writer) = open(&path, history);
         writer.push(world.state.clone(), world.checkpoint(), Vec::new());
-        assert!(writer.wait(world.checkpoint(), PATIENCE));
-        agree(&views, &world.state, world.now_ms);
+        assert!(writer.wait(world.checkpoint(), TEST_TIMEOUT));
+        assert_views_match(&views, &world.state, world.now_ms);
     }
 }

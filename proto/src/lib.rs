@@ -32,7 +32,7 @@ mod tests {
     use super::v1::{NodeUpdateRequest, TokenCreateRequest};
 
     #[test]
-    fn null_stands_for_the_default_of_a_field() {
+    fn null_is_the_default_of_a_field() {
         let fields = ["cvlan", "maxUses", "expiresInSeconds", "tags", "note"];
         let body = fields.map(|field| format!("\"{field}\": null")).join(", ");
         let request: TokenCreateRequest = serde_json::from_str(&format!("{{{body}}}")).unwrap();

@@ -8,19 +8,21 @@ use serde::ser::{Serialize, Serializer};
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
 pub struct StringList {
     #[prost(message, repeated, tag = "1")]
-    values: Vec<Text>,
+    values: Vec<StringValue>,
 }
 
 /// `google.protobuf.Value`, of which only `string_value` is used.
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
-struct Text {
+struct StringValue {
     #[prost(string, tag = "3")]
     string_value: String,
 }
 
 impl From<Vec<String>> for StringList {
     fn from(values: Vec<String>) -> Self {
-        Self { values: values.into_iter().map(|string_value| Text { string_value }).collect() }
+        Self {
+            values: values.into_iter().map(|string_value| StringValue { string_value }).collect(),
+        }
     }
 }
 

@@ -42,8 +42,8 @@ impl Serialize for Timestamp {
 
 impl<'de> Deserialize<'de> for Timestamp {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Text;
-        impl Visitor<'_> for Text {
+        struct TimestampVisitor;
+        impl Visitor<'_> for TimestampVisitor {
             type Value = Timestamp;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -63,7 +63,7 @@ impl<'de> Deserialize<'de> for Timestamp {
                 })
             }
         }
-        deserializer.deserialize_str(Text)
+        deserializer.deserialize_str(TimestampVisitor)
     }
 }
 
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn json_is_utc_with_as_many_digits_as_it_takes() {
+    fn json_is_utc_with_minimal_fraction_digits() {
         check(0, 0, "1970-01-01T00:00:00Z");
         check(1_700_000_000, 0, "2023-11-14T22:13:20Z");
         check(1_700_000_000, 250_000_000, "2023-11-14T22:13:20.250Z");

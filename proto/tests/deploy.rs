@@ -7,29 +7,29 @@ use std::path::{Path, PathBuf};
 
 const ALERTS: &str = "deploy/monitoring/alerts.yml";
 
-fn at(name: &str) -> PathBuf {
+fn repo_path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name)
 }
 
 fn read(name: &str) -> String {
-    std::fs::read_to_string(at(name)).unwrap()
+    std::fs::read_to_string(repo_path(name)).unwrap()
 }
 
 /// Every word that starts with `prefix` and follows `before`; `None` means at a word boundary.
 fn words<'a>(text: &'a str, prefix: &str, before: Option<char>) -> BTreeSet<&'a str> {
     let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
-    let words = text.match_indices(prefix).filter(|(at, _)| {
-        let last = text[..*at].chars().next_back();
+    let words = text.match_indices(prefix).filter(|(repo_path, _)| {
+        let last = text[..*repo_path].chars().next_back();
         before.map_or(!last.is_some_and(is_word), |before| last == Some(before))
     });
-    words.map(|(at, _)| text[at..].split(|c| !is_word(c)).next().unwrap()).collect()
+    words.map(|(repo_path, _)| text[repo_path..].split(|c| !is_word(c)).next().unwrap()).collect()
 }
 
 /// Every such word in a string literal in the sources of these directories.
-fn named_in_sources(prefix: &str, folders: &[&str]) -> BTreeSet<String> {
+fn named_in_sources(prefix: &str, dirs: &[&str]) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
-    for folder in folders {
-        for file in std::fs::read_dir(at(folder)).unwrap() {
+    for dir in dirs {
+        for file in std::fs::read_dir(repo_path(dir)).unwrap() {
             let path = file.unwrap().path();
             if path.extension().is_some_and(|extension| extension == "rs") {
                 let text = std::fs::read_to_string(path).unwrap();
@@ -59,7 +59,7 @@ fn every_metric_that_is_named_exists() {
 }
 
 #[test]
-fn every_alert_is_tried_and_says_what_to_do() {
+fn every_alert_is_tested_and_has_a_remedy() {
     let (alerts, tests) = (read(ALERTS), read("deploy/monitoring/alerts.test.yml"));
     let rules: Vec<&str> = alerts.split("- alert: ").skip(1).collect();
     assert!(rules.len() > 15, "{rules:?}");

@@ -17,7 +17,7 @@ fn golden() -> Vec<Value> {
 }
 
 #[test]
-fn bytes_and_json_are_what_they_were() {
+fn bytes_and_json_are_unchanged() {
     for line in golden() {
         let bytes = hex::decode(line["bytes"].as_str().unwrap()).unwrap();
         let event = Event::decode(bytes.as_slice()).unwrap();
@@ -54,7 +54,7 @@ fn no_kind_is_missing() {
 }
 
 #[test]
-fn unknown_json_fields_are_refused() {
+fn unknown_json_fields_are_rejected() {
     let mut json = golden().remove(0)["json"].clone();
     json["surprise"] = Value::Bool(true);
     assert!(serde_json::from_value::<Event>(json).is_err());
@@ -86,7 +86,7 @@ fn a_later_field_is_absent_until_it_is_used() {
 }
 
 #[test]
-fn answers_may_have_fields_of_a_later_version() {
+fn responses_may_have_fields_of_a_later_version() {
     let stats = serde_json::json!({"memberId": "7", "surprise": [1], "sinks": [{"number": 1, "surprise": {}}]});
     let stats: LogStats = serde_json::from_value(stats).unwrap();
     assert_eq!((stats.member_id, stats.sinks[0].number), (7, 1));

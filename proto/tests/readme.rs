@@ -35,7 +35,7 @@ fn runs(line: &[String], command: &str) -> bool {
 }
 
 #[test]
-fn the_manual_says_what_the_demo_runs() {
+fn manual_commands_match_the_demo() {
     let page = read("docs/first-network.md");
     let (lines, demo) = (lines(&page, "\n## Network and token\n"), demo());
     assert_eq!(lines.len(), 4, "{lines:?}");

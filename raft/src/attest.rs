@@ -2,16 +2,16 @@
 //! the log; every replica compares its own. This runs on demand, and periodically if the state has
 //! changed.
 
-use crate::digests::Found;
+use crate::digests::CheckpointDigest;
 use crate::error::WriteError;
 use crate::peer::codec::{self, Request};
 use crate::peer::limits::RETRY_PAUSE;
 use crate::peer::link::CallError;
-use crate::pipeline::Answer;
+use crate::pipeline::CommandResponse;
 use crate::running_member::RunningMember;
 use crate::types::Cfg;
 use cvlan_core::id::{Checkpoint, Epoch, Seq};
-use cvlan_core::machine::{Machine, SystemFact};
+use cvlan_core::machine::{StateMachine, SystemFact};
 use openraft::AsyncRuntime;
 use openraft::async_runtime::{Select2, WatchReceiver};
 use openraft::type_config::TypeConfigExt;
@@ -31,14 +31,14 @@ pub struct Attested {
 }
 
 /// Timeout for computing the digest of the state.
-const DIGEST_LIMIT: Duration = Duration::from_secs(60);
+const DIGEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Timeout for the leader's response.
-const ASK_LIMIT: Duration = Duration::from_secs(70);
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(70);
 
 /// Opens and attests a checkpoint, or forwards the request to the leader: a leader attests only the
 /// digest that it computed itself.
-pub(crate) async fn checkpoint<M: Machine, RT: AsyncRuntime>(
+pub(crate) async fn checkpoint<M: StateMachine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
 ) -> Result<Attested, WriteError<M::Rejection>> {
     let shared = &member.shared;
@@ -54,8 +54,8 @@ pub(crate) async fn checkpoint<M: Machine, RT: AsyncRuntime>(
             return Err(WriteError::Stopped);
         }
         let attested = match member.leader() {
-            Some(leader) if leader == shared.member => lead(member).await,
-            Some(leader) => ask(member, leader).await,
+            Some(leader) if leader == shared.member => checkpoint_as_leader(member).await,
+            Some(leader) => forward_to_leader(member, leader).await,
             None => Err(WriteError::NoLeader),
         };
         if !matches!(attested, Err(WriteError::NoLeader)) {
@@ -68,11 +68,11 @@ pub(crate) async fn checkpoint<M: Machine, RT: AsyncRuntime>(
     }
 }
 
-async fn ask<M: Machine, RT: AsyncRuntime>(
+async fn forward_to_leader<M: StateMachine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     leader: u64,
 ) -> Result<Attested, WriteError<M::Rejection>> {
-    match member.peers.link(leader).call(Request::Checkpoint, &[], ASK_LIMIT).await {
+    match member.peers.link(leader).call(Request::Checkpoint, &[], FORWARD_TIMEOUT).await {
         Ok((codec::Response::Attested { epoch, seq, root, digest }, _)) => {
             let checkpoint = Checkpoint { epoch: Epoch(epoch), seq: Seq(seq) };
             Ok(Attested { checkpoint, root, digest })
@@ -88,7 +88,7 @@ async fn ask<M: Machine, RT: AsyncRuntime>(
 }
 
 /// Opens and attests a checkpoint on the leader.
-pub(crate) async fn lead<M: Machine, RT: AsyncRuntime>(
+pub(crate) async fn checkpoint_as_leader<M: StateMachine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
 ) -> Result<Attested, WriteError<M::Rejection>> {
     let opened = decide(member, SystemFact::CheckpointOpened, "opened").await?;
@@ -96,14 +96,14 @@ pub(crate) async fn lead<M: Machine, RT: AsyncRuntime>(
 }
 
 /// Attests a checkpoint that was just opened. Runs on the leader.
-pub(crate) async fn attest<M: Machine, RT: AsyncRuntime>(
+pub(crate) async fn attest<M: StateMachine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     opened: Checkpoint,
 ) -> Result<Attested, WriteError<M::Rejection>> {
     let seq = opened.seq;
     // If a snapshot replaced that event, it is never digested here.
-    let found = Cfg::<RT>::timeout(DIGEST_LIMIT, member.shared.digests.wait(seq)).await;
-    let Found { root, digest } = match found {
+    let found = Cfg::<RT>::timeout(DIGEST_TIMEOUT, member.shared.digests.wait(seq)).await;
+    let CheckpointDigest { root, digest } = match found {
         Ok(Ok(found)) => found,
         Ok(Err(_)) => return Err(WriteError::Stopped),
         Err(_) => return Err(WriteError::OutcomeUnknown),
@@ -113,12 +113,12 @@ pub(crate) async fn attest<M: Machine, RT: AsyncRuntime>(
 }
 
 /// Appends a system fact to the log. Runs on the leader.
-pub(crate) async fn decide<M: Machine, RT: AsyncRuntime>(
+pub(crate) async fn decide<M: StateMachine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     fact: SystemFact,
-    what: &str,
-) -> Result<Answer<M>, WriteError<M::Rejection>> {
-    match member.decide(Box::new(M::system(fact, id(member, what))), None).await {
+    label: &str,
+) -> Result<CommandResponse<M>, WriteError<M::Rejection>> {
+    match member.decide(Box::new(M::system(fact, command_id(member, label))), None).await {
         // This member has just lost leadership, and the new leader accepts no system facts from
         // others.
         Err(WriteError::NotAllowed { .. }) => Err(WriteError::NoLeader),
@@ -127,23 +127,24 @@ pub(crate) async fn decide<M: Machine, RT: AsyncRuntime>(
 }
 
 /// Opens checkpoints periodically while this member is the leader.
-pub(crate) async fn keep<M: Machine, RT: AsyncRuntime>(
+pub(crate) async fn run_periodic_checkpoints<M: StateMachine, RT: AsyncRuntime>(
     member: Weak<RunningMember<M, RT>>,
-    every: Duration,
+    interval: Duration,
 ) {
     let Some(mut halt) = member.upgrade().map(|member| member.shared.halt()) else { return };
     while !*halt.borrow_watched() {
-        if let Select2::First(_) = Cfg::<RT>::select2(halt.changed(), Cfg::<RT>::sleep(every)).await
+        if let Select2::First(_) =
+            Cfg::<RT>::select2(halt.changed(), Cfg::<RT>::sleep(interval)).await
         {
             return;
         }
         let Some(member) = member.upgrade() else { return };
         // The newest checkpoint is always followed by the event that attests it.
-        let quiet = member.shared.digests.newest().map_or(0, |newest| newest.0 + 1);
-        let due = member.shared.head().seq.0 > quiet;
+        let unchanged_seq = member.shared.digests.newest().map_or(0, |newest| newest.0 + 1);
+        let due = member.shared.head().seq.0 > unchanged_seq;
         if due
             && member.shared.pipeline.writable()
-            && let Err(error) = lead(&member).await
+            && let Err(error) = checkpoint_as_leader(&member).await
         {
             tracing::warn!(code = error.code(), "checkpoint failed; retrying later");
         }
@@ -151,10 +152,13 @@ pub(crate) async fn keep<M: Machine, RT: AsyncRuntime>(
 }
 
 /// The ID of an internal command: unique, but deterministic in a simulation.
-fn id<M: Machine, RT: AsyncRuntime>(member: &RunningMember<M, RT>, what: &str) -> [u8; 16] {
+fn command_id<M: StateMachine, RT: AsyncRuntime>(
+    member: &RunningMember<M, RT>,
+    label: &str,
+) -> [u8; 16] {
     let (head, shared) = (member.shared.head(), &member.shared);
     let hash = Sha256::new()
-        .chain_update(what)
+        .chain_update(label)
         .chain_update(head.epoch.0)
         .chain_update(head.root)
         .chain_update(shared.member.to_le_bytes())

@@ -26,7 +26,7 @@ use bytes::Bytes;
 use cvlan_core::id::Seq;
 use cvlan_core::log::entry_decode;
 use cvlan_core::log::merkle::{CompactRange, Hash, leaf_hash};
-use cvlan_core::machine::Machine;
+use cvlan_core::machine::StateMachine;
 use openraft::async_runtime::{Mutex as _, Select2, WatchReceiver};
 use openraft::type_config::TypeConfigExt;
 use openraft::{AsyncRuntime, EntryPayload};
@@ -36,21 +36,21 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// Timeout for a response. The sender may first have to build the Merkle tree of the whole history.
-const ASK_LIMIT: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The pause after a chunk, as a multiple of the time that it took, and its upper limit.
-const REST: u32 = 4;
-const REST_MAX: Duration = Duration::from_secs(2);
+const PAUSE_FACTOR: u32 = 4;
+const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// Number of rounds without a base snapshot request after an invalid one.
-const BASE_REST: u32 = 60;
+const BASE_BACKOFF_ROUNDS: u32 = 60;
 
 /// Maximum size of a chunk, as a multiple of the requested size.
-const PIECE_MAX: u64 = 4;
+const CHUNK_SIZE_FACTOR_MAX: u64 = 4;
 
 /// The start of the local history.
 #[derive(Clone, Copy, Debug)]
-struct Edge {
+struct HistoryStart {
     /// Its first entry.
     index: u64,
     /// Its first event.
@@ -60,205 +60,223 @@ struct Edge {
 }
 
 /// Why a chunk was rejected.
-type Why = String;
+type BackfillError = String;
 
 /// Fetches missing history until the member stops.
-pub(crate) async fn run<M: Machine, RT: AsyncRuntime>(shares: TaskContext<M, RT>) {
-    let every = Duration::from_millis(shares.shared.limits.backfill_ms);
-    let mut halt = shares.shared.halt();
-    let (mut said, mut rest) = (String::new(), 0);
-    while !every.is_zero() && !*halt.borrow_watched() {
+pub(crate) async fn run<M: StateMachine, RT: AsyncRuntime>(context: TaskContext<M, RT>) {
+    let interval = Duration::from_millis(context.shared.limits.backfill_ms);
+    let mut halt = context.shared.halt();
+    let (mut last_error, mut backoff_rounds) = (String::new(), 0);
+    while !interval.is_zero() && !*halt.borrow_watched() {
         let round = async {
-            Cfg::<RT>::sleep(every).await;
-            fill(&shares).await?;
+            Cfg::<RT>::sleep(interval).await;
+            backfill(&context).await?;
             // A snapshot is large, so an invalid one is not fetched again immediately.
-            if rest > 0 {
-                rest -= 1;
+            if backoff_rounds > 0 {
+                backoff_rounds -= 1;
                 return Ok(());
             }
-            base_snapshot::fetch(&shares).await.inspect_err(|_| rest = BASE_REST)
+            base_snapshot::fetch(&context)
+                .await
+                .inspect_err(|_| backoff_rounds = BASE_BACKOFF_ROUNDS)
         };
         match Cfg::<RT>::select2(halt.changed(), round).await {
             Select2::First(_) => return,
-            Select2::Second(Ok(())) => said.clear(),
+            Select2::Second(Ok(())) => last_error.clear(),
             Select2::Second(Err(why)) => {
-                if said != why {
+                if last_error != why {
                     tracing::warn!(why, "cannot backfill older history; retrying");
                 }
-                said = why;
+                last_error = why;
             }
         }
     }
 }
 
 /// Fetches all older history that the other members have. Fails if one of them sends invalid data.
-async fn fill<M: Machine, RT: AsyncRuntime>(shares: &TaskContext<M, RT>) -> Result<(), Why> {
-    let TaskContext { shared, peers, .. } = shares;
-    if enough(shared) || shared.head().seq.0 == 0 || shared.removed() || shared.wal.full() {
+async fn backfill<M: StateMachine, RT: AsyncRuntime>(
+    context: &TaskContext<M, RT>,
+) -> Result<(), BackfillError> {
+    let TaskContext { shared, peers, .. } = context;
+    if is_complete(shared) || shared.head().seq.0 == 0 || shared.removed() || shared.wal.full() {
         return Ok(());
     }
-    let Some(mut edge) = edge(shared).await.map_err(|error| error.to_string())? else {
+    let Some(mut start) = history_start(shared).await.map_err(|error| error.to_string())? else {
         return Ok(());
     };
     let (members, clock) = (shared.head().members.clone(), &shared.clock);
-    let (mut wrong, mut older) = (None, false);
+    let (mut failure, mut may_have_older) = (None, false);
     for id in members.addresses.keys().filter(|id| **id != shared.member) {
-        let answers =
-            |link: &Arc<Link<RT>>| link.heard.answered_ms(&**clock).is_some_and(|ms| ms <= LOST_MS);
-        let Some(link) = peers.known(*id).filter(answers) else {
+        let is_responsive = |link: &Arc<Link<RT>>| {
+            link.activity.response_age_ms(&**clock).is_some_and(|ms| ms <= LOST_MS)
+        };
+        let Some(link) = peers.existing_link(*id).filter(is_responsive) else {
             // It may have older history.
-            older = true;
+            may_have_older = true;
             continue;
         };
         loop {
-            let began = clock.monotonic_us();
-            match piece(shared, &link, edge).await {
-                Ok(Given::Piece(next)) => edge = next,
-                Ok(Given::Nothing) => break,
-                Ok(Given::NotNow) => {
-                    older = true;
+            let started_us = clock.monotonic_us();
+            match chunk(shared, &link, start).await {
+                Ok(FetchOutcome::Chunk(next)) => start = next,
+                Ok(FetchOutcome::Nothing) => break,
+                Ok(FetchOutcome::Unavailable) => {
+                    may_have_older = true;
                     break;
                 }
                 Err(why) => {
-                    older = true;
-                    wrong = Some(format!("member {id}: {why}"));
+                    may_have_older = true;
+                    failure = Some(format!("member {id}: {why}"));
                     break;
                 }
             }
-            if enough(shared) {
-                tracing::info!(from = edge.seq.0, "history backfill complete");
+            if is_complete(shared) {
+                tracing::info!(from = start.seq.0, "history backfill complete");
                 return Ok(());
             }
-            let took = Duration::from_micros(clock.monotonic_us().saturating_sub(began));
-            Cfg::<RT>::sleep((took * REST).min(REST_MAX)).await;
+            let took = Duration::from_micros(clock.monotonic_us().saturating_sub(started_us));
+            Cfg::<RT>::sleep((took * PAUSE_FACTOR).min(PAUSE_MAX)).await;
         }
     }
-    shared.no_older_history.store(!older, Relaxed);
-    wrong.map_or(Ok(()), Err)
+    shared.no_older_history.store(!may_have_older, Relaxed);
+    failure.map_or(Ok(()), Err)
 }
 
 /// Returns true if all history is present, or all that must be retained.
-fn enough<M: Machine, RT: AsyncRuntime>(shared: &MemberState<M, RT>) -> bool {
-    let kept = M::history_from(&shared.head().machine).min(Seq(shared.history_held.load(Relaxed)));
-    shared.wal.oldest() == 0 || (kept > Seq(1) && shared.history_from() <= kept)
+fn is_complete<M: StateMachine, RT: AsyncRuntime>(shared: &MemberState<M, RT>) -> bool {
+    let retained_from =
+        M::history_from(&shared.head().state).min(Seq(shared.history_held.load(Relaxed)));
+    shared.wal.oldest() == 0 || (retained_from > Seq(1) && shared.history_from() <= retained_from)
 }
 
 /// The result of a request to one member.
-enum Given {
+enum FetchOutcome {
     /// A chunk was accepted, and history now starts at this point.
-    Piece(Edge),
+    Chunk(HistoryStart),
     /// The member has nothing older.
     Nothing,
     /// The member is unavailable, or the local log has changed.
-    NotNow,
+    Unavailable,
 }
 
 /// The start of the local history; `None` while it is changing.
-async fn edge<M: Machine, RT: AsyncRuntime>(
+async fn history_start<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
-) -> Result<Option<Edge>, HistoryError> {
+) -> Result<Option<HistoryStart>, HistoryError> {
     let (index, seq) = (shared.wal.oldest(), shared.history_from());
     let found = first_event(shared, index).await?;
     let head = shared.head();
     Ok(match found {
-        Some((first, root)) => (first == seq).then_some(Edge { index, seq, root }),
-        None => (head.seq.0 + 1 == seq.0).then_some(Edge { index, seq, root: head.root }),
+        Some((first, root)) => (first == seq).then_some(HistoryStart { index, seq, root }),
+        None => (head.seq.0 + 1 == seq.0).then_some(HistoryStart { index, seq, root: head.root }),
     })
 }
 
 /// Fetches one chunk from one member.
-async fn piece<M: Machine, RT: AsyncRuntime>(
+async fn chunk<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     link: &Arc<Link<RT>>,
-    edge: Edge,
-) -> Result<Given, Why> {
+    start: HistoryStart,
+) -> Result<FetchOutcome, BackfillError> {
     let bytes = shared.limits.backfill_bytes;
-    let asked = link.call(Request::Before { end: edge.index, bytes }, &[], ASK_LIMIT).await;
-    let (from, before, roots) = match asked {
+    let result = link.call(Request::Before { end: start.index, bytes }, &[], REQUEST_TIMEOUT).await;
+    let (from, events_before, roots) = match result {
         Ok((Response::Before { from, size, roots }, _)) => (from, size, roots),
-        Ok((Response::Nothing, _)) => return Ok(Given::Nothing),
-        Ok(_) | Err(_) => return Ok(Given::NotNow),
+        Ok((Response::Nothing, _)) => return Ok(FetchOutcome::Nothing),
+        Ok(_) | Err(_) => return Ok(FetchOutcome::Unavailable),
     };
-    let mut piece = Piece::begin(edge, (from, before, roots), bytes)?;
-    while piece.due < edge.index {
-        let asked =
-            link.call(Request::Past { from: piece.due, end: edge.index }, &[], ASK_LIMIT).await;
-        let Ok((Response::Past, body)) = asked else { return Ok(Given::NotNow) };
-        piece.take(body)?;
+    let mut chunk = Chunk::begin(start, (from, events_before, roots), bytes)?;
+    while chunk.next_index < start.index {
+        let result = link
+            .call(Request::Past { from: chunk.next_index, end: start.index }, &[], REQUEST_TIMEOUT)
+            .await;
+        let Ok((Response::Past, body)) = result else { return Ok(FetchOutcome::Unavailable) };
+        chunk.add_page(body)?;
     }
-    let (began, base, entries) = piece.fits()?;
-    let _alone = shared.history_lock.lock().await;
-    if enough(shared) {
-        return Ok(Given::NotNow);
+    let (chunk_start, base, entries) = chunk.verify()?;
+    let _guard = shared.history_lock.lock().await;
+    if is_complete(shared) {
+        return Ok(FetchOutcome::Unavailable);
     }
     let wal = shared.wal.clone();
     let job = move |files: &dyn Files| {
-        let taken = wal.prepend(files, &entries)?;
+        let accepted = wal.prepend(files, &entries)?;
         // The entries are stored even if this write fails: proofs then start from later roots.
-        if taken && let Err(error) = tree::base_write(files, &base) {
+        if accepted && let Err(error) = tree::write_base(files, &base) {
             tracing::warn!(%error, "cannot write the base roots for Merkle proofs");
         }
-        Ok(taken)
+        Ok(accepted)
     };
-    let taken = on_disk::<RT, io::Result<bool>>(&shared.disk, Lane::Work, job).await;
-    if !taken.and_then(|taken| taken).map_err(|error| error.to_string())? {
-        return Ok(Given::NotNow);
+    let accepted = on_disk::<RT, io::Result<bool>>(&shared.disk, Lane::Work, job).await;
+    if !accepted.and_then(|accepted| accepted).map_err(|error| error.to_string())? {
+        return Ok(FetchOutcome::Unavailable);
     }
-    shared.history_begins(edge.seq, began.seq);
-    Ok(Given::Piece(began))
+    shared.move_history_start(start.seq, chunk_start.seq);
+    Ok(FetchOutcome::Chunk(chunk_start))
 }
 
 /// A chunk that is being received.
-struct Piece {
-    edge: Edge,
-    began: Edge,
+struct Chunk {
+    local_start: HistoryStart,
+    chunk_start: HistoryStart,
     /// The Merkle tree before its first entry.
     base: CompactRange,
     range: CompactRange,
     entries: Vec<Entry>,
-    due: u64,
-    room: u64,
+    next_index: u64,
+    bytes_left: u64,
 }
 
-impl Piece {
+impl Chunk {
     /// Starts a chunk at entry `from`, which follows `before` events.
     fn begin(
-        edge: Edge,
-        (from, before, roots): (u64, u64, Vec<Hash>),
+        local_start: HistoryStart,
+        (from, events_before, roots): (u64, u64, Vec<Hash>),
         bytes: u64,
-    ) -> Result<Self, Why> {
-        let range =
-            CompactRange::new(before, roots).filter(|_| from < edge.index && before < edge.seq.0);
+    ) -> Result<Self, BackfillError> {
+        let range = CompactRange::new(events_before, roots)
+            .filter(|_| from < local_start.index && events_before < local_start.seq.0);
         let range = range.ok_or("it announced an invalid range")?;
-        let began = Edge { index: from, seq: Seq(before + 1), root: range.root() };
-        let room = bytes.saturating_mul(PIECE_MAX).max(codec::FRAME_MAX as u64);
-        Ok(Self { edge, began, base: range.clone(), range, entries: Vec::new(), due: from, room })
+        let chunk_start =
+            HistoryStart { index: from, seq: Seq(events_before + 1), root: range.root() };
+        let bytes_left = bytes.saturating_mul(CHUNK_SIZE_FACTOR_MAX).max(codec::FRAME_MAX as u64);
+        Ok(Self {
+            local_start,
+            chunk_start,
+            base: range.clone(),
+            range,
+            entries: Vec::new(),
+            next_index: from,
+            bytes_left,
+        })
     }
 
     /// Adds the next page of entries.
-    fn take(&mut self, body: Bytes) -> Result<(), Why> {
-        self.room =
-            self.room.checked_sub(body.len() as u64).ok_or("it sent more data than requested")?;
+    fn add_page(&mut self, body: Bytes) -> Result<(), BackfillError> {
+        self.bytes_left = self
+            .bytes_left
+            .checked_sub(body.len() as u64)
+            .ok_or("it sent more data than requested")?;
         let page = codec::get_entries(body).map_err(|error| error.to_string())?;
         if page.is_empty() {
-            return Err(format!("it did not send entry {}", self.due));
+            return Err(format!("it did not send entry {}", self.next_index));
         }
         for entry in page {
-            if entry.log_id.index != self.due || self.due >= self.edge.index {
+            if entry.log_id.index != self.next_index || self.next_index >= self.local_start.index {
                 return Err(format!(
                     "it sent entry {} instead of entry {}",
-                    entry.log_id.index, self.due
+                    entry.log_id.index, self.next_index
                 ));
             }
-            self.due += 1;
-            self.grow(&entry)?;
+            self.next_index += 1;
+            self.append_events(&entry)?;
             self.entries.push(entry);
         }
         Ok(())
     }
 
     /// Adds an entry's events, which must continue the tree.
-    fn grow(&mut self, entry: &Entry) -> Result<(), Why> {
+    fn append_events(&mut self, entry: &Entry) -> Result<(), BackfillError> {
         let EntryPayload::Normal(frame) = &entry.payload else { return Ok(()) };
         let read =
             entry_decode(&frame.0).map_err(|error| format!("entry {}: {error}", entry.log_id))?;
@@ -271,29 +289,35 @@ impl Piece {
 
     /// Verifies that the entries lead to the root at the start of the local history. Returns their
     /// start, the tree at that point, and the entries.
-    fn fits(self) -> Result<(Edge, CompactRange, Vec<Entry>), Why> {
-        match (self.range.size() + 1, self.range.root()) == (self.edge.seq.0, self.edge.root) {
-            true => Ok((self.began, self.base, self.entries)),
+    fn verify(self) -> Result<(HistoryStart, CompactRange, Vec<Entry>), BackfillError> {
+        match (self.range.size() + 1, self.range.root())
+            == (self.local_start.seq.0, self.local_start.root)
+        {
+            true => Ok((self.chunk_start, self.base, self.entries)),
             false => Err(format!(
                 "its entries do not hash to the root before event {}",
-                self.edge.seq
+                self.local_start.seq
             )),
         }
     }
 }
 
 /// Handles a [`Request::Before`].
-pub(crate) async fn before<M: Machine, RT: AsyncRuntime>(
+pub(crate) async fn handle_before<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     end: u64,
     bytes: u64,
 ) -> Response {
-    let answer = async {
-        let applied = index(&lock(&shared.place).last).map_or(0, |last| last + 1);
+    let response = async {
+        let applied = index(&lock(&shared.position).last).map_or(0, |last| last + 1);
         if end > applied {
-            return Ok(Response::Unable("the entry has not been applied on this member yet".into()));
+            return Ok(Response::Unable(
+                "the entry has not been applied on this member yet".into(),
+            ));
         }
-        let Some(mut from) = shared.wal.before(end, bytes) else { return Ok(Response::Nothing) };
+        let Some(mut from) = shared.wal.index_before(end, bytes) else {
+            return Ok(Response::Nothing);
+        };
         let first = first_event(shared, from).await?;
         let first = first.map_or_else(|| Seq(shared.head().seq.0 + 1), |(first, _)| first);
         if first < shared.history_from() {
@@ -306,7 +330,7 @@ pub(crate) async fn before<M: Machine, RT: AsyncRuntime>(
         let size = first.0 - 1;
         let roots = match size {
             0 => Vec::new(),
-            size => proofs::hide(shared, Seq(size), Vec::new())
+            size => proofs::subtree_roots(shared, Seq(size), Vec::new())
                 .await?
                 .into_iter()
                 .map(|(_, root)| root)
@@ -314,12 +338,12 @@ pub(crate) async fn before<M: Machine, RT: AsyncRuntime>(
         };
         Ok::<_, HistoryError>(Response::Before { from, size, roots })
     };
-    answer.await.unwrap_or_else(|error| Response::Unable(error.to_string()))
+    response.await.unwrap_or_else(|error| Response::Unable(error.to_string()))
 }
 
 /// Handles a [`Request::Past`]. Returns at least one entry, and exceeds
 /// [`crate::reading::PAGE_BYTES`] by at most one entry.
-pub(crate) async fn past<M: Machine, RT: AsyncRuntime>(
+pub(crate) async fn handle_past<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     from: u64,
     end: u64,
@@ -327,18 +351,18 @@ pub(crate) async fn past<M: Machine, RT: AsyncRuntime>(
     if from < shared.wal.oldest() {
         return (Response::Nothing, Bytes::new());
     }
-    let told = history(shared, from, end).await.map(|(mut entries, _)| {
-        let mut room = codec::FRAME_MAX / 2;
+    let page = history(shared, from, end).await.map(|(mut entries, _)| {
+        let mut bytes_left = codec::FRAME_MAX / 2;
         let fit = entries.iter().take_while(|entry| {
-            let fits = room > 0;
-            room = room.saturating_sub(entry_bytes(entry));
-            fits
+            let has_space = bytes_left > 0;
+            bytes_left = bytes_left.saturating_sub(entry_bytes(entry));
+            has_space
         });
         let fit = fit.count();
         entries.truncate(fit);
         codec::put_entries(&entries)
     });
-    match told {
+    match page {
         Ok(body) => (Response::Past, body),
         Err(error) => (Response::Unable(error.to_string()), Bytes::new()),
     }
@@ -375,29 +399,33 @@ mod tests {
         (entries, trees)
     }
 
-    fn taken(
-        edge: Edge,
+    fn accepted(
+        history_start: HistoryStart,
         begin: (u64, u64, Vec<Hash>),
         pages: &[&[Entry]],
-    ) -> Result<(Edge, Vec<Entry>), Why> {
-        let mut piece = Piece::begin(edge, begin, 1)?;
+    ) -> Result<(HistoryStart, Vec<Entry>), BackfillError> {
+        let mut chunk = Chunk::begin(history_start, begin, 1)?;
         for page in pages {
-            piece.take(codec::put_entries(page))?;
+            chunk.add_page(codec::put_entries(page))?;
         }
-        assert_eq!(piece.due, edge.index, "as the loop has it");
-        piece.fits().map(|(began, _, entries)| (began, entries))
+        assert_eq!(chunk.next_index, history_start.index, "as the loop has it");
+        chunk.verify().map(|(chunk_start, _, entries)| (chunk_start, entries))
     }
 
     #[test]
-    fn what_does_not_come_to_the_root_is_not_taken_whatever_was_said() {
+    fn chunk_that_does_not_match_root_is_rejected() {
         let (log, trees) = log();
-        let edge = Edge { index: 9, seq: Seq(17), root: trees[8].root() };
+        let history_start = HistoryStart { index: 9, seq: Seq(17), root: trees[8].root() };
         let begin = || (4, 6, trees[3].roots().to_vec());
-        let (began, entries) = taken(edge, begin(), &[&log[4..6], &log[6..9]]).unwrap();
-        assert_eq!((began.index, began.seq, began.root), (4, Seq(7), trees[3].root()));
+        let (chunk_start, entries) =
+            accepted(history_start, begin(), &[&log[4..6], &log[6..9]]).unwrap();
+        assert_eq!(
+            (chunk_start.index, chunk_start.seq, chunk_start.root),
+            (4, Seq(7), trees[3].root())
+        );
         assert_eq!(entries, log[4..9]);
-        let (began, entries) = taken(edge, (0, 0, vec![]), &[&log[..9]]).unwrap();
-        assert_eq!((began.index, began.seq, entries.len()), (0, Seq(1), 9));
+        let (chunk_start, entries) = accepted(history_start, (0, 0, vec![]), &[&log[..9]]).unwrap();
+        assert_eq!((chunk_start.index, chunk_start.seq, entries.len()), (0, Seq(1), 9));
 
         let other = |index: usize, events: &[&[u8]]| {
             entry(index as u64, 2 * index as u64 - 1, trees[index - 1].root(), events)
@@ -419,7 +447,7 @@ mod tests {
         let gap = Entry { log_id: log[7].log_id, ..log[8].clone() };
         lies.push(("one left out", [&log[4..7], &[gap], &log[8..9]].concat()));
         for (what, page) in lies {
-            assert!(taken(edge, begin(), &[&page]).is_err(), "{what}");
+            assert!(accepted(history_start, begin(), &[&page]).is_err(), "{what}");
         }
         for (what, begin) in [
             ("roots of another tree", (4, 6, trees[7].roots()[..2].to_vec())),
@@ -428,16 +456,16 @@ mod tests {
             ("more events than there are", (4, 17, trees[8].roots().to_vec())),
             ("beyond the edge", (9, 6, trees[3].roots().to_vec())),
         ] {
-            assert!(taken(edge, begin, &[&log[4..9]]).is_err(), "{what}");
+            assert!(accepted(history_start, begin, &[&log[4..9]]).is_err(), "{what}");
         }
-        let mut piece = Piece::begin(edge, begin(), 1).unwrap();
+        let mut chunk = Chunk::begin(history_start, begin(), 1).unwrap();
         for (what, page) in
             [("nothing", &log[..0]), ("an earlier one", &log[3..9]), ("too many", &log[4..11])]
         {
-            assert!(piece.take(codec::put_entries(page)).is_err(), "{what}");
-            piece = Piece::begin(edge, begin(), 1).unwrap();
+            assert!(chunk.add_page(codec::put_entries(page)).is_err(), "{what}");
+            chunk = Chunk::begin(history_start, begin(), 1).unwrap();
         }
         let large = vec![0; codec::FRAME_MAX + 1];
-        assert_eq!(piece.take(large.into()).unwrap_err(), "it sent more data than requested");
+        assert_eq!(chunk.add_page(large.into()).unwrap_err(), "it sent more data than requested");
     }
 }

@@ -15,18 +15,20 @@ use crate::error::{HistoryError, OpenError};
 use crate::head::Head;
 use crate::member_state::MemberState;
 use crate::peer::codec::{Request, Response};
-use crate::peer::limits::{CHUNK_BYTES, CHUNK_LIMIT, LOST_MS, PARCEL_MAX, SAVED_MAX};
+use crate::peer::limits::{
+    CHUNK_BYTES, CHUNK_TIMEOUT, LOST_MS, SNAPSHOT_COMPRESSED_MAX, SNAPSHOT_UNCOMPRESSED_MAX,
+};
 use crate::peer::link::Link;
 use crate::reading::{history, page};
 use crate::replay::{self, Replay};
 use crate::running_member::TaskContext;
 use crate::store::codec::SnapshotHead;
-use crate::store::snapshot::{self, Read, Snapshot};
+use crate::store::snapshot::{self, LoadedSnapshot, Snapshot};
 use crate::types::{Cfg, SnapshotMeta, index};
 use bytes::Bytes;
 use cvlan_core::id::Seq;
 use cvlan_core::log::{CompactRange, Hash};
-use cvlan_core::machine::Machine;
+use cvlan_core::machine::StateMachine;
 use openraft::async_runtime::Mutex as _;
 use openraft::async_runtime::WatchReceiver;
 use openraft::type_config::TypeConfigExt;
@@ -38,7 +40,7 @@ use std::time::Duration;
 
 /// A base snapshot, in the form that a backup stores.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Base {
+pub struct BaseSnapshot {
     /// The last event in it.
     pub seq: Seq,
     /// The Merkle tree of the events up to that one.
@@ -51,25 +53,26 @@ pub struct Base {
     pub packed: Bytes,
 }
 
-impl Base {
+impl BaseSnapshot {
     /// Unpacks the state, and verifies it against the metadata.
-    pub(crate) fn head<M: Machine>(&self) -> Result<Head<M::State>, OpenError> {
-        let wrong = |why: String| {
+    pub(crate) fn head<M: StateMachine>(&self) -> Result<Head<M::State>, OpenError> {
+        let failure = |why: String| {
             OpenError::Incomplete(format!("the state after event {}: {why}", self.seq))
         };
-        if self.length > SAVED_MAX {
-            return Err(wrong(format!("it is {} bytes long", self.length)));
+        if self.length > SNAPSHOT_UNCOMPRESSED_MAX {
+            return Err(failure(format!("it is {} bytes long", self.length)));
         }
-        let head = snapshot::unpack::<M>(&self.packed, self.length, &self.digest).map_err(wrong)?;
+        let head =
+            snapshot::unpack::<M>(&self.packed, self.length, &self.digest).map_err(failure)?;
         match head.seq == self.seq && head.tree == self.tree && head.seq.0 > 0 {
             true => Ok(head),
-            false => Err(wrong("it belongs to a different history".into())),
+            false => Err(failure("it belongs to a different history".into())),
         }
     }
 }
 
-impl<S> From<Read<S>> for Base {
-    fn from(Read { snapshot, length, digest, packed }: Read<S>) -> Self {
+impl<S> From<LoadedSnapshot<S>> for BaseSnapshot {
+    fn from(LoadedSnapshot { snapshot, length, digest, packed }: LoadedSnapshot<S>) -> Self {
         let Head { seq, tree, .. } = snapshot.head;
         Self { seq, tree, digest, length, packed: packed.into() }
     }
@@ -77,10 +80,10 @@ impl<S> From<Read<S>> for Base {
 
 /// The base snapshot for a history whose first entry is `oldest`; `None` if that is the very first
 /// entry.
-pub(crate) async fn find<M: Machine, RT: AsyncRuntime>(
+pub(crate) async fn find<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     oldest: u64,
-) -> Result<Option<Read<M::State>>, HistoryError> {
+) -> Result<Option<LoadedSnapshot<M::State>>, HistoryError> {
     if oldest == 0 {
         return Ok(None);
     }
@@ -91,23 +94,23 @@ pub(crate) async fn find<M: Machine, RT: AsyncRuntime>(
     let found = found.map_err(|_| HistoryError::Stopped)?;
     let found = found.map_err(|error| HistoryError::Damaged(format!("snapshots/: {error}")))?;
     // Purged entries always have a snapshot, but it may be corrupt on disk.
-    found.map(Some).ok_or_else(|| HistoryError::Gone { first: shared.history_from() })
+    found.map(Some).ok_or_else(|| HistoryError::Trimmed { first: shared.history_from() })
 }
 
 /// Builds the base snapshot for a history that will start at entry `oldest`; `None` if the current
 /// one suffices. Replays all entries to be purged in one run, with a second state in memory. The
 /// first run over a long log takes minutes, and starts again after a restart.
-pub(crate) async fn moved<M: Machine, RT: AsyncRuntime>(
+pub(crate) async fn advance_base<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     oldest: u64,
 ) -> Result<Option<Snapshot<M::State>>, HistoryError> {
     let mut replay = Replay::<M>::default();
     let (mut from, halt) = (shared.wal.oldest(), shared.halt());
-    if let Some(Read { snapshot: Snapshot { meta, skipped, head }, .. }) =
+    if let Some(LoadedSnapshot { snapshot: Snapshot { meta, skipped, head }, .. }) =
         find(shared, from).await?
     {
         from = index(&meta.last_log_id).map_or(0, |last| last + 1);
-        (replay.place.last, replay.place.membership, replay.place.skipped) =
+        (replay.position.last, replay.position.membership, replay.position.skipped) =
             (meta.last_log_id, meta.last_membership, skipped);
         replay.head = head;
     }
@@ -136,89 +139,100 @@ pub(crate) async fn moved<M: Machine, RT: AsyncRuntime>(
         let took = shared.clock.monotonic_us().saturating_sub(began);
         Cfg::<RT>::sleep(Duration::from_micros(took)).await;
     }
-    let meta =
-        SnapshotMeta { last_log_id: replay.place.last, last_membership: replay.place.membership };
-    Ok(Some(Snapshot { meta, skipped: replay.place.skipped, head: replay.head }))
+    let meta = SnapshotMeta {
+        last_log_id: replay.position.last,
+        last_membership: replay.position.membership,
+    };
+    Ok(Some(Snapshot { meta, skipped: replay.position.skipped, head: replay.head }))
 }
 
 /// Fetches an older base snapshot if this member has the history that follows it. Only its root is
 /// checked here; the state is trusted until the next `log verify`.
-pub(crate) async fn fetch<M: Machine, RT: AsyncRuntime>(
-    shares: &TaskContext<M, RT>,
+pub(crate) async fn fetch<M: StateMachine, RT: AsyncRuntime>(
+    context: &TaskContext<M, RT>,
 ) -> Result<(), String> {
-    let TaskContext { shared, peers, .. } = shares;
+    let TaskContext { shared, peers, .. } = context;
     let oldest = shared.wal.oldest();
     if oldest == 0 || shared.wal.full() || shared.removed() {
         return Ok(());
     }
-    let Some((own, _)) = about(shared, oldest).await.map_err(|error| error.to_string())? else {
+    let Some((own, _)) = base_metadata(shared, oldest).await.map_err(|error| error.to_string())?
+    else {
         return Ok(());
     };
-    let end = next(&own);
+    let end = next_index(&own);
     if end <= oldest {
         return Ok(());
     }
-    let (members, mut wrong) = (shared.head().members.clone(), None);
+    let (members, mut failure) = (shared.head().members.clone(), None);
     for id in members.addresses.keys().filter(|id| **id != shared.member) {
-        let answers = |link: &Arc<Link<RT>>| {
-            link.heard.answered_ms(&*shared.clock).is_some_and(|ms| ms <= LOST_MS)
+        let is_responsive = |link: &Arc<Link<RT>>| {
+            link.activity.response_age_ms(&*shared.clock).is_some_and(|ms| ms <= LOST_MS)
         };
-        let Some(link) =
-            peers.known(*id).filter(answers).filter(|link| link.heard.level() >= LEVEL)
+        let Some(link) = peers
+            .existing_link(*id)
+            .filter(is_responsive)
+            .filter(|link| link.activity.level() >= BASE_REQUEST_LEVEL)
         else {
             continue;
         };
-        match from_one(shared, &link, oldest..end).await {
+        match fetch_from_member(shared, &link, oldest..end).await {
             Ok(true) => return Ok(()),
             Ok(false) => {}
-            Err(why) => wrong = Some(format!("the base snapshot of member {id}: {why}")),
+            Err(why) => failure = Some(format!("the base snapshot of member {id}: {why}")),
         }
     }
-    wrong.map_or(Ok(()), Err)
+    failure.map_or(Ok(()), Err)
 }
 
 /// The feature level that introduced these requests.
-const LEVEL: u32 = 2;
+const BASE_REQUEST_LEVEL: u32 = 2;
 
-fn next(about: &SnapshotHead) -> u64 {
-    about.last.map_or(0, |last| last.index + 1)
+fn next_index(metadata: &SnapshotHead) -> u64 {
+    metadata.last.map_or(0, |last| last.index + 1)
 }
 
-async fn about<M: Machine, RT: AsyncRuntime>(
+async fn base_metadata<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     oldest: u64,
 ) -> io::Result<Option<(SnapshotHead, u64)>> {
-    on_disk::<RT, _>(&shared.disk, Lane::Work, move |files| snapshot::base_about(files, oldest))
+    on_disk::<RT, _>(&shared.disk, Lane::Work, move |files| snapshot::base_metadata(files, oldest))
         .await?
 }
 
 /// Fetches one member's base snapshot, which must be followed by one of `entries`. Returns false if
 /// it has none, or is unavailable.
-async fn from_one<M: Machine, RT: AsyncRuntime>(
+async fn fetch_from_member<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     link: &Arc<Link<RT>>,
     entries: Range<u64>,
 ) -> Result<bool, String> {
-    let asked = link
-        .call(Request::Base { oldest: entries.start, end: entries.end }, &[], CHUNK_LIMIT)
+    let result = link
+        .call(Request::Base { oldest: entries.start, end: entries.end }, &[], CHUNK_TIMEOUT)
         .await;
-    let Ok((Response::Base { about, packed: due }, _)) = asked else { return Ok(false) };
-    let (seq, after) = (about.seq, next(&about));
-    if !entries.contains(&after) || due > PARCEL_MAX || about.length > SAVED_MAX {
+    let Ok((Response::Base { about: metadata, packed: packed_len }, _)) = result else {
+        return Ok(false);
+    };
+    let (seq, after) = (metadata.seq, next_index(&metadata));
+    if !entries.contains(&after)
+        || packed_len > SNAPSHOT_COMPRESSED_MAX
+        || metadata.length > SNAPSHOT_UNCOMPRESSED_MAX
+    {
         return Err("it does not match the request".into());
     }
     let mut packed = Vec::new();
-    while (packed.len() as u64) < due {
-        let asked =
-            link.call(Request::State { seq, offset: packed.len() as u64 }, &[], CHUNK_LIMIT).await;
-        let Ok((Response::State, piece)) = asked else { return Ok(false) };
-        if piece.is_empty() || (packed.len() + piece.len()) as u64 > due {
+    while (packed.len() as u64) < packed_len {
+        let result = link
+            .call(Request::State { seq, offset: packed.len() as u64 }, &[], CHUNK_TIMEOUT)
+            .await;
+        let Ok((Response::State, chunk)) = result else { return Ok(false) };
+        if chunk.is_empty() || (packed.len() + chunk.len()) as u64 > packed_len {
             return Err("its size differs from the announced size".into());
         }
-        packed.extend_from_slice(&piece);
+        packed.extend_from_slice(&chunk);
     }
     let unpacked = on_disk::<RT, _>(&shared.disk, Lane::Work, move |_| {
-        snapshot::received::<M>(*about, &packed)
+        snapshot::decode_received::<M>(*metadata, &packed)
     })
     .await;
     let base = unpacked.map_err(|error| error.to_string())??;
@@ -226,9 +240,9 @@ async fn from_one<M: Machine, RT: AsyncRuntime>(
     if level > shared.limits.known_level::<M>() {
         return Err(format!("it requires feature level {level}"));
     }
-    let _alone = shared.history_lock.lock().await;
+    let _guard = shared.history_lock.lock().await;
     // The entries after it must be the same on both members.
-    if !continued(shared, after, &base.head).await? {
+    if !log_continues(shared, after, &base.head).await? {
         return Err("the local log does not continue it".into());
     }
     let wal = shared.wal.clone();
@@ -249,7 +263,7 @@ async fn from_one<M: Machine, RT: AsyncRuntime>(
 }
 
 /// Returns true if the first event at or after entry `from` continues this head.
-async fn continued<M: Machine, RT: AsyncRuntime>(
+async fn log_continues<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     mut from: u64,
     head: &Head<M::State>,
@@ -261,22 +275,22 @@ async fn continued<M: Machine, RT: AsyncRuntime>(
         from = last.log_id.index + 1;
         for entry in &entries {
             if let EntryPayload::Normal(frame) = &entry.payload {
-                let read = replay::read::<M>(frame).map_err(|fault| fault.to_string())?;
-                return Ok(head.fits(read.continues, read.first_seq, &read.prev_root));
+                let read = replay::decode_frame::<M>(frame).map_err(|fault| fault.to_string())?;
+                return Ok(head.is_continued_by(read.continues, read.first_seq, &read.prev_root));
             }
         }
     }
 }
 
 /// Handles a [`Request::Base`].
-pub(crate) async fn asked<M: Machine, RT: AsyncRuntime>(
+pub(crate) async fn handle_base<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     oldest: u64,
     end: u64,
 ) -> Response {
-    match about(shared, shared.wal.oldest().max(1)).await {
-        Ok(Some((about, packed))) if (oldest..end).contains(&next(&about)) => {
-            Response::Base { about: Box::new(about), packed }
+    match base_metadata(shared, shared.wal.oldest().max(1)).await {
+        Ok(Some((metadata, packed))) if (oldest..end).contains(&next_index(&metadata)) => {
+            Response::Base { about: Box::new(metadata), packed }
         }
         Ok(_) => Response::Nothing,
         Err(error) => Response::Unable(error.to_string()),
@@ -284,14 +298,14 @@ pub(crate) async fn asked<M: Machine, RT: AsyncRuntime>(
 }
 
 /// Handles a [`Request::State`].
-pub(crate) async fn piece<M: Machine, RT: AsyncRuntime>(
+pub(crate) async fn chunk<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     seq: u64,
     offset: u64,
 ) -> (Response, Bytes) {
-    let job = move |files: &dyn Files| snapshot::piece(files, seq, offset, CHUNK_BYTES);
-    match on_disk::<RT, _>(&shared.disk, Lane::Work, job).await.and_then(|piece| piece) {
-        Ok(piece) => (Response::State, piece.into()),
+    let job = move |files: &dyn Files| snapshot::chunk(files, seq, offset, CHUNK_BYTES);
+    match on_disk::<RT, _>(&shared.disk, Lane::Work, job).await.and_then(|chunk| chunk) {
+        Ok(chunk) => (Response::State, chunk.into()),
         Err(error) => (Response::Unable(error.to_string()), Bytes::new()),
     }
 }

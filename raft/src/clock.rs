@@ -9,7 +9,7 @@
 //! command of a term: to the wall clock, or to the other voters' clocks if a majority agrees on
 //! another time.
 
-use cvlan_core::machine::CLOCK_FAR_MS;
+use cvlan_core::machine::CLOCK_SKEW_MAX_MS;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
@@ -90,7 +90,9 @@ impl VotersClock {
         self.compared.store(true, Relaxed);
         match (before, offset_ms) {
             (0, 0) => {}
-            (_, 0) => tracing::info!("this machine's clock agrees with the majority of voters again"),
+            (_, 0) => {
+                tracing::info!("this machine's clock agrees with the majority of voters again")
+            }
             (0, offset_ms) => tracing::error!(
                 offset_s = offset_ms / 1000,
                 "this machine's clock differs greatly from the majority of voters; correct it. \
@@ -103,10 +105,10 @@ impl VotersClock {
 
 /// The median of the large skews, if a majority of voters agrees with it; otherwise 0.
 fn agreed_offset_ms(mut skews: Vec<i64>, voters: usize) -> i64 {
-    skews.retain(|skew| skew.unsigned_abs() > CLOCK_FAR_MS);
+    skews.retain(|skew| skew.unsigned_abs() > CLOCK_SKEW_MAX_MS);
     skews.sort_unstable();
     let median = skews.get(skews.len() / 2).copied().unwrap_or_default();
-    let agree = skews.iter().filter(|skew| skew.abs_diff(median) <= CLOCK_FAR_MS).count();
+    let agree = skews.iter().filter(|skew| skew.abs_diff(median) <= CLOCK_SKEW_MAX_MS).count();
     if agree * 2 > voters { median } else { 0 }
 }
 
@@ -118,12 +120,12 @@ pub(crate) fn ago_ms(us: &AtomicU64, clock: &dyn Clock) -> Option<u64> {
 
 /// The cluster time that a leader keeps during one term.
 #[derive(Clone, Debug)]
-pub(crate) struct OwnTime {
+pub(crate) struct LeaderTime {
     own_us: u64,
     read_at_us: u64,
 }
 
-impl OwnTime {
+impl LeaderTime {
     /// Anchors to the current wall clock. Log time never goes back: after a leader whose clock was
     /// hours ahead, events keep that time until real time catches up or an administrator resets it.
     pub(crate) fn anchored(clock: &dyn Clock) -> Self {
@@ -134,10 +136,12 @@ impl OwnTime {
     pub(crate) fn now_ms(&mut self, clock: &dyn Clock) -> u64 {
         let read_at_us = clock.monotonic_us();
         let elapsed = read_at_us.saturating_sub(self.read_at_us);
-        let straight = self.own_us.saturating_add(elapsed);
+        let unadjusted = self.own_us.saturating_add(elapsed);
         let wall = clock.wall_ms().saturating_mul(1000);
-        self.own_us = wall
-            .clamp(straight.saturating_sub(elapsed / 10), straight.saturating_add(elapsed / 10));
+        self.own_us = wall.clamp(
+            unadjusted.saturating_sub(elapsed / 10),
+            unadjusted.saturating_add(elapsed / 10),
+        );
         self.read_at_us = read_at_us;
         self.own_us / 1000
     }
@@ -148,12 +152,12 @@ mod tests {
     use super::*;
 
     #[derive(Default)]
-    struct Hands {
+    struct ManualClock {
         wall_ms: AtomicU64,
         monotonic_us: AtomicU64,
     }
 
-    impl Clock for Hands {
+    impl Clock for ManualClock {
         fn wall_ms(&self) -> u64 {
             self.wall_ms.load(Relaxed)
         }
@@ -164,19 +168,19 @@ mod tests {
 
     /// Anchors at wall = 1,000,000 ms; then `elapsed` ms pass while the wall clock goes to `wall`.
     fn check(elapsed_ms: u64, wall_ms: u64, own_ms: u64) {
-        let hands = Hands::default();
+        let hands = ManualClock::default();
         hands.wall_ms.store(1_000_000, Relaxed);
-        let mut own = OwnTime::anchored(&hands);
+        let mut own = LeaderTime::anchored(&hands);
         hands.monotonic_us.store(elapsed_ms * 1000, Relaxed);
         hands.wall_ms.store(wall_ms, Relaxed);
         assert_eq!(own.now_ms(&hands), own_ms, "{elapsed_ms} ms, wall {wall_ms}");
     }
 
     #[test]
-    fn most_voters_have_the_time() {
+    fn majority_of_voters_sets_the_time() {
         const HOUR: i64 = 3_600_000;
         let check = |skews: &[i64], voters: usize, offset: i64, compared: bool| {
-            let clock = VotersClock::new(Arc::new(Hands::default()));
+            let clock = VotersClock::new(Arc::new(ManualClock::default()));
             clock.compare(skews.to_vec(), voters, true);
             assert_eq!(
                 (clock.offset_ms(), clock.is_compared()),
@@ -191,20 +195,20 @@ mod tests {
         check(&[-HOUR], 3, 0, true);
         check(&[], 3, 0, false);
         check(&[HOUR, 5 * HOUR], 3, 0, true);
-        check(&[CLOCK_FAR_MS as i64, CLOCK_FAR_MS as i64], 3, 0, true);
+        check(&[CLOCK_SKEW_MAX_MS as i64, CLOCK_SKEW_MAX_MS as i64], 3, 0, true);
         check(&[HOUR, HOUR, HOUR, 0], 5, HOUR, true);
         check(&[HOUR, HOUR, 0, 0], 5, 0, true);
         check(&[HOUR], 5, 0, false);
 
         // The majority's offset is kept while they are silent.
-        let clock = VotersClock::new(Arc::new(Hands::default()));
+        let clock = VotersClock::new(Arc::new(ManualClock::default()));
         clock.compare(vec![HOUR, HOUR], 3, true);
         clock.compare(vec![], 3, true);
         assert_eq!((clock.offset_ms(), clock.wall_ms()), (HOUR, HOUR as u64));
     }
 
     #[test]
-    fn own_time_follows_the_wall_clock_by_at_most_a_tenth() {
+    fn leader_time_slews_by_at_most_a_tenth() {
         check(0, 1_000_000, 1_000_000);
         check(1000, 1_001_000, 1_001_000);
         check(1000, 1_001_050, 1_001_050);

@@ -4,7 +4,7 @@
 use crate::pipeline::UnloggedCommands;
 use crate::sync::lock;
 use crate::types::{Cfg, Oneshot};
-use cvlan_core::machine::Machine;
+use cvlan_core::machine::StateMachine;
 use futures_util::task::AtomicWaker;
 use openraft::AsyncRuntime;
 use openraft::type_config::TypeConfigExt;
@@ -13,32 +13,32 @@ use std::sync::Mutex;
 use std::task::{Context, Poll};
 
 /// Maximum number of waiting readers.
-const READERS: usize = 16_384;
+const READERS_MAX: usize = 16_384;
 
 /// The callers that share the next confirmation.
-pub(crate) struct Round<M: Machine, RT: AsyncRuntime> {
+pub(crate) struct Round<M: StateMachine, RT: AsyncRuntime> {
     pub(crate) unlogged: Vec<UnloggedCommands<M, RT>>,
     pub(crate) readers: Vec<Oneshot<RT, u64>>,
 }
 
-impl<M: Machine, RT: AsyncRuntime> Default for Round<M, RT> {
+impl<M: StateMachine, RT: AsyncRuntime> Default for Round<M, RT> {
     fn default() -> Self {
         Self { unlogged: Vec::new(), readers: Vec::new() }
     }
 }
 
-pub(crate) struct ConfirmQueue<M: Machine, RT: AsyncRuntime> {
+pub(crate) struct ConfirmQueue<M: StateMachine, RT: AsyncRuntime> {
     next: Mutex<Option<Round<M, RT>>>,
     waker: AtomicWaker,
 }
 
-impl<M: Machine, RT: AsyncRuntime> Default for ConfirmQueue<M, RT> {
+impl<M: StateMachine, RT: AsyncRuntime> Default for ConfirmQueue<M, RT> {
     fn default() -> Self {
         Self { next: Mutex::new(Some(Round::default())), waker: AtomicWaker::new() }
     }
 }
 
-impl<M: Machine, RT: AsyncRuntime> ConfirmQueue<M, RT> {
+impl<M: StateMachine, RT: AsyncRuntime> ConfirmQueue<M, RT> {
     /// Queues commands that produced no log entry.
     pub(crate) fn unlogged(&self, unlogged: UnloggedCommands<M, RT>) {
         if let Some(round) = &mut *lock(&self.next) {
@@ -52,7 +52,7 @@ impl<M: Machine, RT: AsyncRuntime> ConfirmQueue<M, RT> {
     pub(crate) fn read(&self) -> OneshotReceiverOf<Cfg<RT>, u64> {
         let (tx, rx) = Cfg::<RT>::oneshot();
         if let Some(round) = &mut *lock(&self.next)
-            && round.readers.len() < READERS
+            && round.readers.len() < READERS_MAX
         {
             round.readers.push(tx);
         }

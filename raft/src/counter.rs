@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use cvlan_core::id::{Epoch, Seq};
-use cvlan_core::machine::{Context, Machine, Once, Sender, SystemFact, Unreadable};
+use cvlan_core::machine::{Context, DedupId, Sender, StateMachine, SystemFact, Unreadable};
 use serde::{Deserialize, Serialize};
 
 /// The state machine.
@@ -31,7 +31,7 @@ pub enum Command {
         /// An opaque payload.
         note: Bytes,
         /// The deduplication number.
-        once: Option<Once>,
+        once: Option<DedupId>,
     },
     /// Always rejected. Only voters may forward it.
     Refuse,
@@ -47,7 +47,7 @@ impl Command {
 
     /// A single addition with a deduplication number.
     pub fn add_once(by: u64, session: u64, n: u64) -> Self {
-        Self::Add { by, times: 1, note: Bytes::new(), once: Some(Once { session, n }) }
+        Self::Add { by, times: 1, note: Bytes::new(), once: Some(DedupId { session, n }) }
     }
 }
 
@@ -58,7 +58,7 @@ pub struct Event {
     /// The index of this event within its command, from 0.
     pub nth: u32,
     /// The command's deduplication number; set on the first event only.
-    pub once: Option<Once>,
+    pub once: Option<DedupId>,
     pub body: Body,
 }
 
@@ -78,7 +78,7 @@ pub enum Body {
 #[error("refused")]
 pub struct Refused;
 
-impl Machine for Counter {
+impl StateMachine for Counter {
     type State = Count;
     type Command = Command;
     type Event = Event;
@@ -113,10 +113,10 @@ impl Machine for Counter {
         }
     }
 
-    fn from_member(command: &Command, from: Sender) -> Result<(), &'static str> {
+    fn check_forwarded(command: &Command, from: Sender) -> Result<(), &'static str> {
         match command {
             Command::Add { .. } => Ok(()),
-            Command::Refuse if from.votes => Ok(()),
+            Command::Refuse if from.is_voter => Ok(()),
             Command::Refuse => Err("refuse"),
             Command::System(_) => Err("system"),
         }
@@ -138,7 +138,7 @@ impl Machine for Counter {
     }
 
     fn encode(event: &Event, into: &mut Vec<u8>) {
-        let once = event.once.unwrap_or(Once { session: 0, n: 0 });
+        let once = event.once.unwrap_or(DedupId { session: 0, n: 0 });
         for number in [event.seq.0, event.time_ms, u64::from(event.nth), once.session, once.n] {
             into.extend_from_slice(&number.to_le_bytes());
         }
@@ -202,14 +202,14 @@ impl Machine for Counter {
         event.time_ms
     }
 
-    fn once(command: &Command) -> Option<Once> {
+    fn dedup_id(command: &Command) -> Option<DedupId> {
         match command {
             Command::Add { once, .. } => *once,
             Command::Refuse | Command::System(_) => None,
         }
     }
 
-    fn number(command: &mut Command, number: Once) {
+    fn set_dedup_id(command: &mut Command, number: DedupId) {
         match command {
             Command::Add { once, .. } => {
                 once.get_or_insert(number);
@@ -218,7 +218,7 @@ impl Machine for Counter {
         }
     }
 
-    fn event_once(event: &Event) -> Option<Once> {
+    fn event_dedup_id(event: &Event) -> Option<DedupId> {
         event.once
     }
 
@@ -262,7 +262,7 @@ impl Machine for Counter {
 fn read(bytes: &[u8]) -> Option<Event> {
     let mut from = Numbers(bytes);
     let (seq, time_ms, nth) = (Seq(from.next()?), from.next()?, from.next()? as u32);
-    let once = Once { session: from.next()?, n: from.next()? };
+    let once = DedupId { session: from.next()?, n: from.next()? };
     let (kind, rest) = from.0.split_first()?;
     let mut from = Numbers(rest);
     let body = match kind {

@@ -13,19 +13,19 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// Maximum number of retained checkpoints.
-const KEPT: usize = 64;
+const CHECKPOINTS_MAX: usize = 64;
 
 /// Root and digest at an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Found {
+pub(crate) struct CheckpointDigest {
     pub(crate) root: [u8; 32],
     pub(crate) digest: [u8; 32],
 }
 
 struct DigestsState<RT: AsyncRuntime> {
-    own: BTreeMap<Seq, Found>,
-    attested: BTreeMap<Seq, Found>,
-    waiting: Vec<(Seq, Oneshot<RT, Found>)>,
+    own: BTreeMap<Seq, CheckpointDigest>,
+    attested: BTreeMap<Seq, CheckpointDigest>,
+    waiting: Vec<(Seq, Oneshot<RT, CheckpointDigest>)>,
 }
 
 /// The checkpoints of a replica.
@@ -45,24 +45,24 @@ impl<RT: AsyncRuntime> Default for Digests<RT> {
 
 impl<RT: AsyncRuntime> Digests<RT> {
     /// Records the digest that this replica computed.
-    pub(crate) fn own(&self, seq: Seq, found: Found) {
+    pub(crate) fn record_own(&self, seq: Seq, found: CheckpointDigest) {
         let mut inner = lock(&self.inner);
-        keep(&mut inner.own, seq, found);
+        insert_bounded(&mut inner.own, seq, found);
         let (ready, waiting) =
             std::mem::take(&mut inner.waiting).into_iter().partition(|(at, _)| *at == seq);
         inner.waiting = waiting;
         self.compare(&inner, seq);
         drop(inner);
-        let ready: Vec<(Seq, Oneshot<RT, Found>)> = ready;
+        let ready: Vec<(Seq, Oneshot<RT, CheckpointDigest>)> = ready;
         for (_, tx) in ready {
             let _ = tx.send(found);
         }
     }
 
     /// Records the digest that the leader attested.
-    pub(crate) fn attested(&self, seq: Seq, found: Found) {
+    pub(crate) fn record_attested(&self, seq: Seq, found: CheckpointDigest) {
         let mut inner = lock(&self.inner);
-        keep(&mut inner.attested, seq, found);
+        insert_bounded(&mut inner.attested, seq, found);
         self.compare(&inner, seq);
     }
 
@@ -72,7 +72,7 @@ impl<RT: AsyncRuntime> Digests<RT> {
     }
 
     /// Waits for this replica's digest at `seq`.
-    pub(crate) fn wait(&self, seq: Seq) -> OneshotReceiverOf<Cfg<RT>, Found> {
+    pub(crate) fn wait(&self, seq: Seq) -> OneshotReceiverOf<Cfg<RT>, CheckpointDigest> {
         let (tx, rx) = Cfg::<RT>::oneshot();
         let mut inner = lock(&self.inner);
         match inner.own.get(&seq).copied() {
@@ -97,9 +97,9 @@ impl<RT: AsyncRuntime> Digests<RT> {
     }
 }
 
-fn keep(map: &mut BTreeMap<Seq, Found>, seq: Seq, found: Found) {
+fn insert_bounded(map: &mut BTreeMap<Seq, CheckpointDigest>, seq: Seq, found: CheckpointDigest) {
     map.insert(seq, found);
-    while map.len() > KEPT {
+    while map.len() > CHECKPOINTS_MAX {
         map.pop_first();
     }
 }

@@ -11,10 +11,8 @@ use std::fmt::{Debug, Display};
 /// An error opening a data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    #[error("the data directory {folder} is locked by another process")]
-    Locked {
-        folder: String,
-    },
+    #[error("the data directory {dir} is locked by another process")]
+    Locked { dir: String },
     /// Written by a newer version.
     #[error(
         "{what} has format {found}, but this version supports only formats up to {known}; start \
@@ -35,11 +33,8 @@ pub enum OpenError {
         /// The member that is opening it.
         expected: u64,
     },
-    #[error("the log in this data directory is stored in {found}, not in {asked}")]
-    OtherStore {
-        found: LogStore,
-        asked: LogStore,
-    },
+    #[error("the log in this data directory is stored in {found}, not in {requested}")]
+    OtherStore { found: LogStore, requested: LogStore },
     /// A snapshot belongs to a different epoch than the log.
     #[error(
         "snapshot {snapshot} has epoch {found}, but the log has epoch {expected}; they do not \
@@ -59,8 +54,10 @@ pub enum OpenError {
         detail: String,
     },
     /// Snapshots exist but the log is empty, so this member's entries and votes are lost.
-    #[error("this controller's log is missing; a cluster member that has lost its vote history must \
-         not vote again")]
+    #[error(
+        "this controller's log is missing; a cluster member that has lost its vote history must \
+         not vote again"
+    )]
     Lost,
     /// The log lacks entries that this member had acknowledged.
     #[error(
@@ -195,7 +192,9 @@ pub enum MemberError {
     #[error("cluster member {0} not found")]
     Unknown(u64),
     /// The member has not caught up, so it must not vote yet.
-    #[error("cluster member {id} is not ready: it is not responding, or is {behind} entries behind")]
+    #[error(
+        "cluster member {id} is not ready: it is not responding, or is {behind} entries behind"
+    )]
     Behind {
         id: u64,
         /// Number of the leader's entries that it lacks.
@@ -274,7 +273,7 @@ impl SnapshotError {
 pub enum HistoryError {
     /// Events before `first` were trimmed from this member.
     #[error("history starts at event {first}")]
-    Gone {
+    Trimmed {
         /// The oldest available event.
         first: Seq,
     },
@@ -289,7 +288,7 @@ impl HistoryError {
     /// Stable error code.
     pub fn code(&self) -> &'static str {
         match self {
-            Self::Gone { .. } => "history_gone",
+            Self::Trimmed { .. } => "history_gone",
             Self::Damaged(_) => "history_damaged",
             Self::Stopped => "stopped",
         }

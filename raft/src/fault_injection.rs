@@ -30,9 +30,9 @@ pub struct FaultInjection {
     /// Outcomes of numbered commands are forgotten in a new term.
     pub forgotten_once: bool,
     /// History is trimmed although the log requires keeping it.
-    pub kept_goes: bool,
+    pub trims_retained: bool,
     /// History is trimmed although it is pinned.
-    pub held_goes: bool,
+    pub trims_pinned: bool,
     /// The leader raises the feature level to its own, without waiting for the other members.
     pub level_early: bool,
     /// Fork detection does no I/O of its own: it neither syncs the commit index nor queries the leader.
@@ -41,6 +41,6 @@ pub struct FaultInjection {
 
 /// Returns true if the bug is injected. Always false without the feature, so the check is compiled
 /// out.
-pub(crate) const fn planted(bug: bool) -> bool {
+pub(crate) const fn is_injected(bug: bool) -> bool {
     cfg!(feature = "fault-injection") && bug
 }

@@ -13,13 +13,13 @@ use crate::disk::{Files, Lane, on_disk};
 use crate::error::OpenError;
 use crate::head::Members;
 use crate::options::Options;
-use crate::recovery::{From, Recovered, recover};
+use crate::recovery::{Recovered, RecoveryParams, recover};
 use crate::status::Stats;
 use crate::store::{fork_marker, regressed};
 use crate::types::{Cfg, Entry, Frame, Leader, LeaderId, LogId, Payload, Vote, index};
 use cvlan_core::id::{Epoch, Seq};
 use cvlan_core::log::EntryWriter;
-use cvlan_core::machine::{Context, Machine, SystemFact};
+use cvlan_core::machine::{Context, StateMachine, SystemFact};
 use openraft::async_runtime::OneshotSender;
 use openraft::type_config::TypeConfigExt;
 use openraft::{AsyncRuntime, BasicNode, EntryPayload};
@@ -45,42 +45,41 @@ pub struct Forced {
 /// Makes `options.member` the only member of a new cluster in epoch `to`, if the log's epoch is
 /// `from`. No member may have the directory open. The change is durable on return. Until then the
 /// old log is unchanged, except that a newer snapshot may be recorded in it, as at any start.
-pub async fn force_new_cluster<M: Machine, RT: AsyncRuntime>(
+pub async fn force_new_cluster<M: StateMachine, RT: AsyncRuntime>(
     options: &Options<M>,
     from: Option<Epoch>,
     to: Epoch,
 ) -> Result<Forced, OpenError> {
     let recovered = recovered::<M, RT>(options).await?;
     let head = &recovered.replay.head;
-    let due = from == Some(head.epoch) && head.members.addresses.len() > 1;
-    epoch_begin::<M, RT>(options, recovered, due.then_some(to)).await
+    let should_force = from == Some(head.epoch) && head.members.addresses.len() > 1;
+    epoch_begin::<M, RT>(options, recovered, should_force.then_some(to)).await
 }
 
 /// Recovers a data directory with its whole log, committed or not.
-pub(crate) async fn recovered<M: Machine, RT: AsyncRuntime>(
+pub(crate) async fn recovered<M: StateMachine, RT: AsyncRuntime>(
     options: &Options<M>,
 ) -> Result<Recovered<M>, OpenError> {
     let disk = &options.disk;
-    let folder = From {
+    let dir = RecoveryParams {
         member: options.member,
         disk: disk.clone(),
         clock: options.clock.clone(),
         stats: Arc::new(Stats::default()),
-        limits: options.limits.clone().sane(),
+        limits: options.limits.clone().clamped(),
         faults: options.faults,
-        whole: true,
+        include_uncommitted: true,
     };
-    let recovered =
-        on_disk::<RT, _>(disk, Lane::Log, move |files| recover::<M>(files, folder)).await;
+    let recovered = on_disk::<RT, _>(disk, Lane::Log, move |files| recover::<M>(files, dir)).await;
     let recovered = recovered.map_err(OpenError::io("recovering"))??;
     // No running member would retry, so a write on a full disk must fail.
-    recovered.wal.give_up();
+    recovered.wal.abort_waiting_write();
     Ok(recovered)
 }
 
 /// Starts epoch `to` after the existing log, with only this member. Without `to`, only reports the
 /// current state.
-pub(crate) async fn epoch_begin<M: Machine, RT: AsyncRuntime>(
+pub(crate) async fn epoch_begin<M: StateMachine, RT: AsyncRuntime>(
     options: &Options<M>,
     recovered: Recovered<M>,
     to: Option<Epoch>,
@@ -95,18 +94,18 @@ pub(crate) async fn epoch_begin<M: Machine, RT: AsyncRuntime>(
     };
     // A snapshot was installed but the log was not purged before shutdown. Purge it now, as the
     // next start would.
-    let snapshot = recovered.replay.place.last;
+    let snapshot = recovered.replay.position.last;
     if to.is_some()
         && index(&snapshot) > index(&wal.marks().last)
         && let Some(upto) = snapshot
     {
-        durable::<RT>(|done| wal.purge(upto, done))
+        await_durable::<RT>(|done| wal.purge(upto, done))
             .await
             .map_err(OpenError::io("purging the log"))?;
     }
     let marks = wal.marks();
     let Some((last, to)) = marks.last.max(marks.purged).zip(to) else {
-        settle::<RT>(options, &wal).await?;
+        close_log::<RT>(options, &wal).await?;
         return Ok(found);
     };
 
@@ -116,11 +115,12 @@ pub(crate) async fn epoch_begin<M: Machine, RT: AsyncRuntime>(
     let (clock_ms, next_seq) = (options.clock.wall_ms(), Seq(head.seq.0 + 1));
     let time_ms = head.time_ms.max(clock_ms);
     let (level, known_level) = (head.feature_level, options.limits.known_level::<M>());
-    let context = Context { epoch: to, next_seq, time_ms, clock_ms, level, known_level };
-    let refused = |error: M::Rejection| {
+    let context =
+        Context { epoch: to, next_seq, time_ms, clock_ms, level, supported_level: known_level };
+    let rejected = |error: M::Rejection| {
         OpenError::Raft(format!("the state machine rejected the new epoch: {error}"))
     };
-    let events = M::decide(&head.machine, &context, &M::system(fact, id)).map_err(refused)?;
+    let events = M::decide(&head.state, &context, &M::system(fact, id)).map_err(rejected)?;
     let mut entry = EntryWriter::new(to, context.next_seq, head.root, events.len(), 0);
     for event in &events {
         entry.push(|out| M::encode(event, out));
@@ -131,7 +131,7 @@ pub(crate) async fn epoch_begin<M: Machine, RT: AsyncRuntime>(
     let leader_id = LeaderId { term: voted.max(last.leader_id.term) + 1, node_id: options.member };
     let at = |index: u64| LogId { leader_id: Leader::from(leader_id), index };
     let entries = [
-        Entry { log_id: at(last.index + 1), payload: alone(options)? },
+        Entry { log_id: at(last.index + 1), payload: single_member(options)? },
         Entry { log_id: at(last.index + 2), payload: EntryPayload::Normal(frame) },
     ];
     let writing = || OpenError::io("starting a new epoch");
@@ -143,31 +143,31 @@ pub(crate) async fn epoch_begin<M: Machine, RT: AsyncRuntime>(
     let unmarked = on_disk::<RT, _>(&options.disk, Lane::Work, unmark).await;
     unmarked.and_then(|unmarked| unmarked).map_err(writing())?;
     // One block makes both entries atomic.
-    durable::<RT>(|done| wal.append(entries, done)).await.map_err(writing())?;
+    await_durable::<RT>(|done| wal.append(entries, done)).await.map_err(writing())?;
     wal.committed(Some(at(last.index + 2)));
-    durable::<RT>(|done| wal.vote(&Vote { leader_id, committed: true }, done))
+    await_durable::<RT>(|done| wal.vote(&Vote { leader_id, committed: true }, done))
         .await
         .map_err(writing())?;
-    settle::<RT>(options, &wal).await?;
+    close_log::<RT>(options, &wal).await?;
     Ok(Forced { done: true, ..found })
 }
 
 /// A membership with only this member.
-pub(crate) fn alone(options: &Options<impl Machine>) -> Result<Payload, OpenError> {
+pub(crate) fn single_member(options: &Options<impl StateMachine>) -> Result<Payload, OpenError> {
     let address = BasicNode::new(options.address.clone());
-    let alone = BTreeSet::from([options.member]);
+    let single_member = BTreeSet::from([options.member]);
     let membership =
-        openraft::Membership::new(vec![alone], BTreeMap::from([(options.member, address)]));
+        openraft::Membership::new(vec![single_member], BTreeMap::from([(options.member, address)]));
     membership.map(EntryPayload::Membership).map_err(|error| OpenError::Raft(error.to_string()))
 }
 
 /// Waits for the log to close and for its pending disk jobs.
-pub(crate) async fn settle<RT: AsyncRuntime>(
-    options: &Options<impl Machine>,
+pub(crate) async fn close_log<RT: AsyncRuntime>(
+    options: &Options<impl StateMachine>,
     wal: &Arc<crate::store::wal::Wal>,
 ) -> Result<(), OpenError> {
     let closing = || OpenError::io("closing the log");
-    let closed = durable::<RT>(|done| {
+    let closed = await_durable::<RT>(|done| {
         wal.close(done);
         Ok(())
     });
@@ -175,7 +175,7 @@ pub(crate) async fn settle<RT: AsyncRuntime>(
     on_disk::<RT, _>(&options.disk, Lane::Work, |_| ()).await.map_err(closing())
 }
 
-pub(crate) async fn durable<RT: AsyncRuntime>(
+pub(crate) async fn await_durable<RT: AsyncRuntime>(
     write: impl FnOnce(crate::store::state::OnDurable) -> io::Result<()>,
 ) -> io::Result<()> {
     let (tx, rx) = Cfg::<RT>::oneshot();

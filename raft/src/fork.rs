@@ -14,7 +14,7 @@
 //! time loses the evidence. A snapshot is accepted if the leader cannot supply the entry to compare.
 
 use crate::disk::{Files, Lane, on_disk};
-use crate::fault_injection::planted;
+use crate::fault_injection::is_injected;
 use crate::head::Head;
 use crate::member_state::MemberState;
 use crate::peer::codec::{self, Request, Response};
@@ -23,10 +23,10 @@ use crate::reading::{first_event, history};
 use crate::running_member::TaskContext;
 use crate::status::LostEvents;
 use crate::store::fork_marker;
-use crate::store::history::Sought;
+use crate::store::history::SeekTarget;
 use crate::sync::lock;
 use crate::types::{Cfg, Entry, LeaderId, LogId, SnapshotMeta, index};
-use cvlan_core::machine::Machine;
+use cvlan_core::machine::StateMachine;
 use openraft::async_runtime::{Select2, WatchReceiver};
 use openraft::type_config::TypeConfigExt;
 use openraft::{AsyncRuntime, EntryPayload};
@@ -54,7 +54,10 @@ fn conflict(committed: LogId, id: LogId) -> bool {
 
 /// Records a sender, and returns true unless a newer leader is known. A deposed leader may lack
 /// committed entries without any fault.
-fn is_current<M: Machine, RT: AsyncRuntime>(shared: &MemberState<M, RT>, leader: LeaderId) -> bool {
+fn is_current<M: StateMachine, RT: AsyncRuntime>(
+    shared: &MemberState<M, RT>,
+    leader: LeaderId,
+) -> bool {
     let voted = shared.wal.marks().vote.map(|vote| vote.leader_id);
     let mut newest = lock(&shared.newest_leader);
     *newest = (*newest).max(voted).max(Some(leader));
@@ -62,20 +65,20 @@ fn is_current<M: Machine, RT: AsyncRuntime>(shared: &MemberState<M, RT>, leader:
 }
 
 /// Returns true if `ids`, which are in the log of `leader`, exclude an entry that is committed here.
-pub(crate) fn contradicts<M: Machine, RT: AsyncRuntime>(
+pub(crate) fn contradicts<M: StateMachine, RT: AsyncRuntime>(
     shared: &MemberState<M, RT>,
     leader: LeaderId,
     mut ids: impl Iterator<Item = LogId>,
 ) -> bool {
     // Read first: the leader that committed this entry is then known to `is_current`.
-    let applied = lock(&shared.place).last;
+    let applied = lock(&shared.position).last;
     let committed = shared.wal.marks().committed.max(applied);
     is_current(shared, leader)
         && committed.is_some_and(|committed| ids.any(|id| conflict(committed, id)))
 }
 
 /// Returns true if a snapshot from `leader` lacks entries that are committed here.
-pub(crate) async fn snapshot_forks<M: Machine, RT: AsyncRuntime>(
+pub(crate) async fn snapshot_forks<M: StateMachine, RT: AsyncRuntime>(
     context: &TaskContext<M, RT>,
     leader: LeaderId,
     meta: &SnapshotMeta,
@@ -86,8 +89,8 @@ pub(crate) async fn snapshot_forks<M: Machine, RT: AsyncRuntime>(
         return true;
     }
     let (applied, own) = {
-        let place = lock(&shared.place);
-        (place.last, shared.head())
+        let position = lock(&shared.position);
+        (position.last, shared.head())
     };
     if !is_current(shared, leader) || applied.is_none() || meta.last_log_id <= applied {
         return false;
@@ -95,19 +98,19 @@ pub(crate) async fn snapshot_forks<M: Machine, RT: AsyncRuntime>(
     if head.seq < own.seq || (head.seq == own.seq && head.root != own.root) {
         return true;
     }
-    if planted(shared.faults.passive_fork_checks) {
+    if is_injected(shared.faults.passive_fork_checks) {
         return false;
     }
     // The leader may have joined after the last membership that is known here.
     let link = peers.link(leader.node_id);
     if let Some(node) = meta.last_membership.membership().get_node(&leader.node_id) {
-        link.moved(&node.addr);
+        link.set_address(&node.addr);
     }
     differs_from_leader(shared, &link).await == Some(true)
 }
 
 /// Compares this log with the leader's after a start, an election or a skipped entry.
-pub(crate) async fn watch<M: Machine, RT: AsyncRuntime>(context: TaskContext<M, RT>) {
+pub(crate) async fn watch<M: StateMachine, RT: AsyncRuntime>(context: TaskContext<M, RT>) {
     let TaskContext { shared, raft, peers } = &context;
     let metrics = raft.server_metrics();
     let compare = async {
@@ -116,7 +119,7 @@ pub(crate) async fn watch<M: Machine, RT: AsyncRuntime>(context: TaskContext<M, 
             Cfg::<RT>::sleep(POLL_INTERVAL).await;
             let vote = metrics.borrow_watched().vote;
             let due = Some((vote.leader_id, shared.stats.skipped.load(Relaxed)));
-            let link = peers.known(vote.leader_id.node_id);
+            let link = peers.existing_link(vote.leader_id.node_id);
             let Some(link) = link.filter(|_| vote.committed && due != compared) else { continue };
             match differs_from_leader(shared, &link).await {
                 Some(true) => stop_replication(&context, link.to),
@@ -129,7 +132,7 @@ pub(crate) async fn watch<M: Machine, RT: AsyncRuntime>(context: TaskContext<M, 
 }
 
 /// Takes this member out of Raft, then determines and records the lost events.
-pub(crate) fn stop_replication<M: Machine, RT: AsyncRuntime>(
+pub(crate) fn stop_replication<M: StateMachine, RT: AsyncRuntime>(
     context: &TaskContext<M, RT>,
     leader: u64,
 ) {
@@ -142,7 +145,7 @@ pub(crate) fn stop_replication<M: Machine, RT: AsyncRuntime>(
         Cfg::<RT>::spawn(async move { until_halt(&shared, report(&shared, &link)).await });
 }
 
-async fn until_halt<M: Machine, RT: AsyncRuntime>(
+async fn until_halt<M: StateMachine, RT: AsyncRuntime>(
     shared: &MemberState<M, RT>,
     work: impl Future<Output = ()> + Send,
 ) {
@@ -152,7 +155,7 @@ async fn until_halt<M: Machine, RT: AsyncRuntime>(
     }
 }
 
-async fn report<M: Machine, RT: AsyncRuntime>(
+async fn report<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     link: &Arc<Link<RT>>,
 ) {
@@ -174,13 +177,13 @@ async fn report<M: Machine, RT: AsyncRuntime>(
 
 /// Searches for the first entry that differs. It starts at the end, because the leader may have
 /// trimmed old entries. An entry that cannot be compared counts as lost.
-async fn find_lost_events<M: Machine, RT: AsyncRuntime>(
+async fn find_lost_events<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     link: &Arc<Link<RT>>,
 ) -> LostEvents {
     let (end, last) = {
-        let place = lock(&shared.place);
-        (index(&place.last).map_or(0, |last| last + 1), shared.head().seq.0)
+        let position = lock(&shared.position);
+        (index(&position.last).map_or(0, |last| last + 1), shared.head().seq.0)
     };
     // The fork point is in `low..=high`.
     let (mut low, mut high) = (shared.wal.oldest(), end);
@@ -192,7 +195,7 @@ async fn find_lost_events<M: Machine, RT: AsyncRuntime>(
         };
         step = step.saturating_mul(2);
         let entries = own_entry(shared, at).await.zip(leader_entry(link, at).await);
-        match entries.map(|(own, theirs)| own == theirs) {
+        match entries.map(|(own, leaders)| own == leaders) {
             Some(true) => (low, has_common) = (at + 1, true),
             compared => (high, exact) = (at, compared.is_some()),
         }
@@ -207,25 +210,25 @@ async fn find_lost_events<M: Machine, RT: AsyncRuntime>(
 
 /// Compares the last applied entry that has events. Its Merkle root covers all earlier events.
 /// Returns `None` if the leader does not supply its entry.
-async fn differs_from_leader<M: Machine, RT: AsyncRuntime>(
+async fn differs_from_leader<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     link: &Arc<Link<RT>>,
 ) -> Option<bool> {
-    let applied = lock(&shared.place).last?;
+    let applied = lock(&shared.position).last?;
     let Some(own) = last_entry_with_events(shared).await else {
         return Some(leader_entry(link, applied.index).await?.log_id != applied);
     };
-    let theirs = leader_entry(link, own.log_id.index).await?;
+    let leaders = leader_entry(link, own.log_id.index).await?;
     // A member serves an entry that it skipped as a blank one.
-    let has_events = matches!(theirs.payload, EntryPayload::Normal(_));
-    Some(theirs.log_id != own.log_id || (has_events && theirs != own))
+    let has_events = matches!(leaders.payload, EntryPayload::Normal(_));
+    Some(leaders.log_id != own.log_id || (has_events && leaders != own))
 }
 
-async fn last_entry_with_events<M: Machine, RT: AsyncRuntime>(
+async fn last_entry_with_events<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
 ) -> Option<Entry> {
-    let end = lock(&shared.place).last?.index + 1;
-    let mut from = shared.wal.locate(Sought::Seq(shared.head().seq));
+    let end = lock(&shared.position).last?.index + 1;
+    let mut from = shared.wal.locate(SeekTarget::Seq(shared.head().seq));
     let mut found = None;
     while from < end {
         let (entries, _) = history(shared, from, end).await.ok()?;
@@ -236,7 +239,7 @@ async fn last_entry_with_events<M: Machine, RT: AsyncRuntime>(
     found
 }
 
-async fn own_entry<M: Machine, RT: AsyncRuntime>(
+async fn own_entry<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     at: u64,
 ) -> Option<Entry> {

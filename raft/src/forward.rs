@@ -15,10 +15,10 @@ use crate::error::WriteError;
 use crate::member_state::MemberState;
 use crate::options::Events;
 use crate::peer::codec::{self, FRAME_MAX, FrameError, Request};
-use crate::peer::limits::{RETRY_PAUSE, slow};
+use crate::peer::limits::{RETRY_PAUSE, transfer_time};
 use crate::peer::link::CallError;
 use crate::peer::peers::Peers;
-use crate::pipeline::{Answer, Completed, PendingCommand};
+use crate::pipeline::{CommandResponse, Completed, PendingCommand};
 use crate::replica::Raft;
 use crate::running_member::TaskContext;
 use crate::sessions::WINDOW;
@@ -26,7 +26,7 @@ use crate::sync::lock;
 use crate::types::Cfg;
 use bytes::Bytes;
 use cvlan_core::id::{Checkpoint, Epoch, Seq};
-use cvlan_core::machine::{Machine, Once};
+use cvlan_core::machine::{DedupId, StateMachine};
 use futures_util::StreamExt;
 use futures_util::future::{Either, pending};
 use futures_util::stream::FuturesUnordered;
@@ -40,22 +40,22 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Maximum number of commands in flight to the leader.
-const FORWARDS: usize = 512;
+const IN_FLIGHT_MAX: usize = 512;
 
 /// Timeout of one attempt. The next attempt reuses the number.
-const ATTEMPT: Duration = Duration::from_secs(1);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The command numbers of this process's session.
-struct Numbers {
+struct CommandNumbers {
     session: u64,
     next: u64,
     /// The numbers of unanswered commands.
-    open: BTreeSet<u64>,
+    in_flight: BTreeSet<u64>,
 }
 
-impl Numbers {
+impl CommandNumbers {
     /// Creates a session id that is unique per process, yet deterministic in a simulation.
-    fn new<M: Machine, RT: AsyncRuntime>(shared: &MemberState<M, RT>) -> Self {
+    fn new<M: StateMachine, RT: AsyncRuntime>(shared: &MemberState<M, RT>) -> Self {
         let head = shared.head();
         let hash = Sha256::new()
             .chain_update("session")
@@ -66,76 +66,83 @@ impl Numbers {
             .chain_update(format!("{:?}", shared.wal.marks()))
             .finalize();
         let random = hash.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
-        Self { session: session(shared.member, random), next: 0, open: BTreeSet::new() }
+        Self { session: session(shared.member, random), next: 0, in_flight: BTreeSet::new() }
     }
 
     /// How many more commands may be numbered now.
     fn free_numbers(&self) -> usize {
-        let oldest = self.open.first().copied().unwrap_or(self.next);
+        let oldest = self.in_flight.first().copied().unwrap_or(self.next);
         let spread = self.next.saturating_sub(oldest) as usize;
         (WINDOW as usize - 1).saturating_sub(spread)
     }
 
-    fn take(&mut self) -> Once {
+    fn allocate(&mut self) -> DedupId {
         self.next += 1;
-        self.open.insert(self.next);
-        Once { session: self.session, n: self.next }
+        self.in_flight.insert(self.next);
+        DedupId { session: self.session, n: self.next }
     }
 }
 
 /// Mask of the low bits of a session id, which hold the low bits of its owner's member id.
-const OWNER: u64 = (1 << 24) - 1;
+const OWNER_MASK: u64 = (1 << 24) - 1;
 
 /// Builds a session id for this member; never 0.
 fn session(member: u64, random: u64) -> u64 {
-    ((random & !OWNER) | (member & OWNER)).max(1)
+    ((random & !OWNER_MASK) | (member & OWNER_MASK)).max(1)
 }
 
 /// Returns true if this number belongs to one of the member's own sessions. Using another member's
 /// number would make that member treat its own command as already executed.
-pub(crate) fn owns(member: u64, once: Once) -> bool {
-    once.session & OWNER == member & OWNER
+pub(crate) fn owns(member: u64, once: DedupId) -> bool {
+    once.session & OWNER_MASK == member & OWNER_MASK
 }
 
 /// The forwarder's state.
-struct Forward<M: Machine, RT: AsyncRuntime> {
+struct Forwarder<M: StateMachine, RT: AsyncRuntime> {
     shared: Arc<MemberState<M, RT>>,
     raft: Raft<M, RT>,
     peers: Arc<Peers<RT>>,
-    numbers: Mutex<Numbers>,
+    numbers: Mutex<CommandNumbers>,
 }
 
 /// Stops the member if the forwarder exits unexpectedly.
-impl<M: Machine, RT: AsyncRuntime> Drop for Forward<M, RT> {
+impl<M: StateMachine, RT: AsyncRuntime> Drop for Forwarder<M, RT> {
     fn drop(&mut self) {
-        self.shared.ended("the forwarder");
+        self.shared.task_exited("the forwarder");
     }
 }
 
 /// Runs until the pipeline is closed.
-pub(crate) async fn run<M: Machine, RT: AsyncRuntime>(shares: TaskContext<M, RT>) {
-    let TaskContext { shared, raft, peers } = shares;
-    let numbers = Mutex::new(Numbers::new(&shared));
-    let forward = Forward { shared, raft, peers, numbers };
-    let mut open = FuturesUnordered::new();
+pub(crate) async fn run<M: StateMachine, RT: AsyncRuntime>(task_context: TaskContext<M, RT>) {
+    let TaskContext { shared, raft, peers } = task_context;
+    let numbers = Mutex::new(CommandNumbers::new(&shared));
+    let forward = Forwarder { shared, raft, peers, numbers };
+    let mut in_flight = FuturesUnordered::new();
     loop {
-        let room = FORWARDS.saturating_sub(open.len()).min(lock(&forward.numbers).free_numbers());
+        let capacity = IN_FLIGHT_MAX
+            .saturating_sub(in_flight.len())
+            .min(lock(&forward.numbers).free_numbers());
         let pipeline = &forward.shared.pipeline;
-        let taken = if room > 0 {
-            Either::Left(poll_fn(|context| pipeline.poll_forward(context, room)))
+        let taken = if capacity > 0 {
+            Either::Left(poll_fn(|context| pipeline.poll_forward(context, capacity)))
         } else {
             Either::Right(pending())
         };
-        let done =
-            if open.is_empty() { Either::Left(pending()) } else { Either::Right(open.next()) };
+        let done = if in_flight.is_empty() {
+            Either::Left(pending())
+        } else {
+            Either::Right(in_flight.next())
+        };
         match Cfg::<RT>::select2(done, taken).await {
             Select2::First(_) => {}
             Select2::Second(None) => return,
             // Number them immediately, because the remaining capacity depends on it.
-            Select2::Second(Some(items)) => open.extend(items.into_iter().map(|mut pending| {
-                let own = forward.number(&mut pending);
-                forward.run(pending, own)
-            })),
+            Select2::Second(Some(items)) => {
+                in_flight.extend(items.into_iter().map(|mut pending| {
+                    let own = forward.number(&mut pending);
+                    forward.run(pending, own)
+                }))
+            }
         }
         if pipeline.is_stopped() {
             return;
@@ -144,34 +151,34 @@ pub(crate) async fn run<M: Machine, RT: AsyncRuntime>(shares: TaskContext<M, RT>
 }
 
 /// The result of an attempt.
-enum Tried<M: Machine> {
+enum AttemptResult<M: StateMachine> {
     /// The leader's response.
-    Told(Result<Answer<M>, WriteError<M::Rejection>>),
+    Response(Result<CommandResponse<M>, WriteError<M::Rejection>>),
     /// The command was certainly not executed there.
-    NotThere,
+    NotExecuted,
     /// The command may have been executed.
     Unknown,
 }
 
-impl<M: Machine, RT: AsyncRuntime> Forward<M, RT> {
+impl<M: StateMachine, RT: AsyncRuntime> Forwarder<M, RT> {
     /// Assigns a number of this process's session to a command that has none.
     fn number(&self, pending: &mut PendingCommand<M, RT>) -> Option<u64> {
-        M::once(&pending.command).is_none().then(|| {
-            let once = lock(&self.numbers).take();
-            M::number(&mut pending.command, once);
+        M::dedup_id(&pending.command).is_none().then(|| {
+            let once = lock(&self.numbers).allocate();
+            M::set_dedup_id(&mut pending.command, once);
             once.n
         })
     }
 
     async fn run(&self, mut pending: PendingCommand<M, RT>, own: Option<u64>) {
         if let Some(reply) = self.send(&mut pending, own.is_some()).await {
-            let _ = pending.reply.send(reply.map(Completed::Answer));
+            let _ = pending.reply.send(reply.map(Completed::CommandResponse));
             self.shared.pipeline.forward_answered();
         } else {
             self.shared.pipeline.requeue(pending);
         }
         if let Some(n) = own {
-            lock(&self.numbers).open.remove(&n);
+            lock(&self.numbers).in_flight.remove(&n);
         }
     }
 
@@ -180,7 +187,7 @@ impl<M: Machine, RT: AsyncRuntime> Forward<M, RT> {
         &self,
         pending: &mut PendingCommand<M, RT>,
         own: bool,
-    ) -> Option<Result<Answer<M>, WriteError<M::Rejection>>> {
+    ) -> Option<Result<CommandResponse<M>, WriteError<M::Rejection>>> {
         let mut body = Vec::new();
         codec::put(&pending.command, &mut body);
         if body.len() > FRAME_MAX / 2 {
@@ -188,16 +195,16 @@ impl<M: Machine, RT: AsyncRuntime> Forward<M, RT> {
         }
         // The command travels to the leader, and from there to the others. It goes in one frame, so
         // a very large one delays heartbeats on a slow link.
-        let slow = slow(2 * body.len());
+        let slow = transfer_time(2 * body.len());
         let limit_us = self.shared.limits.leader_wait_ms * 1000 + slow.as_micros() as u64;
-        let numbered = M::once(&pending.command).is_some();
+        let numbered = M::dedup_id(&pending.command).is_some();
         let mut metrics = self.raft.server_metrics();
         loop {
             let leader = metrics.borrow_and_update().current_leader;
             let waited_us = self.shared.clock.monotonic_us().saturating_sub(pending.since_us);
             let left_us = limit_us.saturating_sub(waited_us);
-            if left_us == 0 || (pending.maybe_done && !numbered) {
-                return Some(Err(if pending.maybe_done {
+            if left_us == 0 || (pending.maybe_executed && !numbered) {
+                return Some(Err(if pending.maybe_executed {
                     WriteError::OutcomeUnknown
                 } else {
                     WriteError::NoLeader
@@ -206,7 +213,7 @@ impl<M: Machine, RT: AsyncRuntime> Forward<M, RT> {
             match leader {
                 Some(leader) if leader == self.shared.member => return None,
                 Some(leader) => {
-                    let limit = (ATTEMPT + slow).min(Duration::from_micros(left_us));
+                    let limit = (ATTEMPT_TIMEOUT + slow).min(Duration::from_micros(left_us));
                     let attempt = self.attempt(leader, pending.epoch, &body, limit);
                     let other = async {
                         while metrics.changed().await.is_ok() {
@@ -220,14 +227,14 @@ impl<M: Machine, RT: AsyncRuntime> Forward<M, RT> {
                         }
                     };
                     match Cfg::<RT>::select2(attempt, other).await {
-                        Select2::First(Tried::Told(told)) => {
-                            if let Some(reply) = final_reply(pending, told, own) {
+                        Select2::First(AttemptResult::Response(result)) => {
+                            if let Some(reply) = final_reply(pending, result, own) {
                                 return Some(reply);
                             }
                         }
-                        Select2::First(Tried::NotThere) => {}
-                        Select2::First(Tried::Unknown) | Select2::Second(()) => {
-                            pending.maybe_done = true
+                        Select2::First(AttemptResult::NotExecuted) => {}
+                        Select2::First(AttemptResult::Unknown) | Select2::Second(()) => {
+                            pending.maybe_executed = true
                         }
                     }
                     Cfg::<RT>::sleep(RETRY_PAUSE).await;
@@ -246,29 +253,29 @@ impl<M: Machine, RT: AsyncRuntime> Forward<M, RT> {
         first: Option<Epoch>,
         body: &[u8],
         limit: Duration,
-    ) -> Tried<M> {
+    ) -> AttemptResult<M> {
         let epoch = self.shared.head().epoch.0;
         let request = Request::Write { epoch, first: first.map(|epoch| epoch.0) };
         match self.peers.link(leader).call(request, body, limit).await {
-            Ok((answer, body)) => told(answer, body).unwrap_or_else(|error| {
+            Ok((response, body)) => decode_response(response, body).unwrap_or_else(|error| {
                 tracing::warn!(member = leader, %error, "cannot decode the response");
-                Tried::Unknown
+                AttemptResult::Unknown
             }),
-            Err(CallError::Unreachable(_)) => Tried::NotThere,
-            Err(CallError::Lost | CallError::TimedOut) => Tried::Unknown,
+            Err(CallError::Unreachable(_)) => AttemptResult::NotExecuted,
+            Err(CallError::Lost | CallError::TimedOut) => AttemptResult::Unknown,
         }
     }
 }
 
 /// Returns the caller's reply if the leader's response is final, or `None` to resend the command.
-fn final_reply<M: Machine, RT: AsyncRuntime>(
+fn final_reply<M: StateMachine, RT: AsyncRuntime>(
     pending: &mut PendingCommand<M, RT>,
-    told: Result<Answer<M>, WriteError<M::Rejection>>,
+    result: Result<CommandResponse<M>, WriteError<M::Rejection>>,
     own: bool,
-) -> Option<Result<Answer<M>, WriteError<M::Rejection>>> {
-    match told {
-        Ok(answer) if answer.first_seq.0 > 0 => {
-            Some(Ok(Answer { repeated: answer.repeated && !own, ..answer }))
+) -> Option<Result<CommandResponse<M>, WriteError<M::Rejection>>> {
+    match result {
+        Ok(response) if response.first_seq.0 > 0 => {
+            Some(Ok(CommandResponse { repeated: response.repeated && !own, ..response }))
         }
         // After an attempt with an unknown outcome, only events prove what happened to the command.
         // Rejections are not recorded, so one is final only if no earlier attempt may still be in
@@ -278,60 +285,64 @@ fn final_reply<M: Machine, RT: AsyncRuntime>(
             WriteError::Rejected(_)
             | WriteError::AlreadyBootstrapped
             | WriteError::NotAllowed { .. },
-        ) if pending.maybe_done => Some(Err(WriteError::OutcomeUnknown)),
+        ) if pending.maybe_executed => Some(Err(WriteError::OutcomeUnknown)),
         Err(WriteError::NoLeader | WriteError::Removed | WriteError::Diverged) => None,
         Err(WriteError::Stopped) => {
-            pending.maybe_done = true;
+            pending.maybe_executed = true;
             None
         }
-        Err(WriteError::Busy | WriteError::DiskFull) if pending.maybe_done => None,
-        told => Some(told),
+        Err(WriteError::Busy | WriteError::DiskFull) if pending.maybe_executed => None,
+        result => Some(result),
     }
 }
 
-fn told<M: Machine>(answer: codec::Response, body: Bytes) -> Result<Tried<M>, FrameError> {
-    match answer {
+fn decode_response<M: StateMachine>(
+    response: codec::Response,
+    body: Bytes,
+) -> Result<AttemptResult<M>, FrameError> {
+    match response {
         codec::Response::Written { epoch, first_seq, seq, repeated } => {
-            let pieces = codec::pieces(body)?;
-            let events = pieces.iter().map(|bytes| M::decode(bytes)).collect::<Result<Vec<_>, _>>();
+            let encoded_events = codec::chunks(body)?;
+            let events =
+                encoded_events.iter().map(|bytes| M::decode(bytes)).collect::<Result<Vec<_>, _>>();
             let events = events.map_err(|error| FrameError::Malformed(error.to_string()))?;
             let checkpoint = Checkpoint { epoch: Epoch(epoch), seq: Seq(seq) };
             let first_seq = Seq(first_seq);
-            Ok(Tried::Told(Ok(Answer {
+            Ok(AttemptResult::Response(Ok(CommandResponse {
                 checkpoint,
                 first_seq,
                 events: Events::of(events),
                 repeated,
             })))
         }
-        codec::Response::Refused => Ok(Tried::Told(Err(codec::get(&body)?))),
-        codec::Response::NotLeader { .. } => Ok(Tried::NotThere),
+        codec::Response::Refused => Ok(AttemptResult::Response(Err(codec::get(&body)?))),
+        codec::Response::NotLeader { .. } => Ok(AttemptResult::NotExecuted),
         _ => Err(FrameError::Unexpected("not a response to a command")),
     }
 }
 
 /// Encodes the result of a command for the member that sent it.
-pub(crate) fn tell<M: Machine>(
-    result: Result<Answer<M>, WriteError<M::Rejection>>,
+pub(crate) fn encode_response<M: StateMachine>(
+    result: Result<CommandResponse<M>, WriteError<M::Rejection>>,
 ) -> (codec::Response, Bytes) {
     match result {
-        Ok(answer) => {
+        Ok(response) => {
             let mut bytes = Vec::new();
-            let mut raw = Vec::with_capacity(answer.events.len());
-            for event in answer.events.iter() {
+            let mut raw = Vec::with_capacity(response.events.len());
+            for event in response.events.iter() {
                 let start = bytes.len();
                 M::encode(event, &mut bytes);
                 raw.push(start..bytes.len());
             }
-            let body = codec::put_pieces(
+            let body = codec::put_chunks(
                 raw.into_iter().map(|range| bytes.get(range).unwrap_or_default()),
             );
-            let Checkpoint { epoch, seq } = answer.checkpoint;
+            let Checkpoint { epoch, seq } = response.checkpoint;
             let written = codec::Response::Written {
                 epoch: epoch.0,
-                first_seq: answer.first_seq.0,
+                first_seq: response.first_seq.0,
                 seq: seq.0,
-                repeated: answer.repeated,
+                repeated: response.repeated,
             };
             (written, body)
         }

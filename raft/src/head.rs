@@ -10,12 +10,12 @@
 //! Invariants: between entries, `seq` is the number of leaves in `tree`; equal histories give equal
 //! bytes from [`Head::save`]; a clone is O(1) in the state's size.
 
-use crate::saved_fields::{Reader, Strides, put_len, unreadable};
+use crate::saved_fields::{Reader, YieldCounter, put_len, unreadable};
 use crate::sessions::Sessions;
 use crate::types::Membership;
 use cvlan_core::id::{Checkpoint, Epoch, Seq};
 use cvlan_core::log::{CompactRange, Hash};
-use cvlan_core::machine::{Machine, Once, SystemFact, Unreadable};
+use cvlan_core::machine::{DedupId, StateMachine, SystemFact, Unreadable};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -69,7 +69,7 @@ pub struct Head<S> {
     /// The log contains no event of a higher feature level.
     pub feature_level: u32,
     /// The state machine's state.
-    pub machine: S,
+    pub state: S,
 }
 
 impl<S: Default> Default for Head<S> {
@@ -84,14 +84,14 @@ impl<S: Default> Default for Head<S> {
             sessions: Sessions::default(),
             members: Arc::default(),
             feature_level: 1,
-            machine: S::default(),
+            state: S::default(),
         }
     }
 }
 
 /// Facts in the events that concern the log itself.
 #[derive(Clone, Debug)]
-pub(crate) enum Noted<S> {
+pub(crate) enum LogFact<S> {
     /// A `CheckpointOpened`: the head right after it, once the tree has grown.
     Opened(Head<S>),
     /// A `Checkpointed`: the root and digest that the leader computed.
@@ -107,42 +107,40 @@ impl<S> Head<S> {
     /// Returns true if an entry continues exactly this history in `epoch`, that is, unless it lost
     /// a race. The very first entry sets the epoch; the first entry of a later epoch names the one
     /// that it continues.
-    pub(crate) fn fits(&self, epoch: Epoch, first_seq: Seq, prev_root: &[u8]) -> bool {
-        let nothing_yet = self.seq.0 == 0 && self.epoch == Epoch::default();
-        (self.epoch == epoch || nothing_yet)
-            && first_seq.0 == self.seq.0 + 1
-            && prev_root == self.root
+    pub(crate) fn is_continued_by(&self, epoch: Epoch, first_seq: Seq, prev_root: &[u8]) -> bool {
+        let is_empty = self.seq.0 == 0 && self.epoch == Epoch::default();
+        (self.epoch == epoch || is_empty) && first_seq.0 == self.seq.0 + 1 && prev_root == self.root
     }
 }
 
 impl<S: Clone> Head<S> {
-    /// Folds the events of one entry that [`Head::fits`], each with its leaf hash.
+    /// Folds the events of one entry that [`Head::is_continued_by`], each with its leaf hash.
     pub(crate) fn fold_entry<'e, M>(
         &mut self,
         epoch: Epoch,
         events: impl Iterator<Item = (&'e M::Event, Hash)>,
-    ) -> Vec<Noted<S>>
+    ) -> Vec<LogFact<S>>
     where
-        M: Machine<State = S>,
+        M: StateMachine<State = S>,
     {
         self.epoch = epoch;
-        let (mut noted, mut leaves) = (Vec::new(), Vec::new());
-        let mut before: Option<(&M::Event, Option<Once>)> = None;
+        let (mut facts, mut leaves) = (Vec::new(), Vec::new());
+        let mut before: Option<(&M::Event, Option<DedupId>)> = None;
         for (event, leaf) in events {
-            let once = self.fold::<M>(event, before, &mut noted);
+            let once = self.fold::<M>(event, before, &mut facts);
             before = Some((event, once));
             leaves.push(leaf);
         }
-        self.grow(leaves, &mut noted);
-        noted
+        self.append_leaves(leaves, &mut facts);
+        facts
     }
 
     /// Appends the leaves of the events just folded to the tree. A head captured at one of them
     /// gets the tree as of that event.
-    pub(crate) fn grow(&mut self, leaves: Vec<Hash>, noted: &mut [Noted<S>]) {
-        let opened = noted.iter_mut().filter_map(|note| match note {
-            Noted::Opened(head) => Some(head),
-            Noted::Checkpointed { .. } => None,
+    pub(crate) fn append_leaves(&mut self, leaves: Vec<Hash>, facts: &mut [LogFact<S>]) {
+        let opened = facts.iter_mut().filter_map(|note| match note {
+            LogFact::Opened(head) => Some(head),
+            LogFact::Checkpointed { .. } => None,
         });
         let mut opened = opened.peekable();
         for leaf in leaves {
@@ -160,17 +158,17 @@ impl<S: Clone> Head<S> {
     pub(crate) fn fold<M>(
         &mut self,
         event: &M::Event,
-        before: Option<(&M::Event, Option<Once>)>,
-        noted: &mut Vec<Noted<S>>,
-    ) -> Option<Once>
+        before: Option<(&M::Event, Option<DedupId>)>,
+        facts: &mut Vec<LogFact<S>>,
+    ) -> Option<DedupId>
     where
-        M: Machine<State = S>,
+        M: StateMachine<State = S>,
     {
         self.seq.0 += 1;
         self.time_ms = self.time_ms.max(M::time_ms(event));
-        let once = match (M::event_once(event), before) {
+        let once = match (M::event_dedup_id(event), before) {
             (Some(once), _) => {
-                self.sessions.note(once, self.seq);
+                self.sessions.record(once, self.seq);
                 Some(once)
             }
             (None, Some((previous, once))) if M::same_command(previous, event) => {
@@ -181,11 +179,11 @@ impl<S: Clone> Head<S> {
             }
             (None, _) => None,
         };
-        M::apply(&mut self.machine, event);
+        M::apply(&mut self.state, event);
         match M::event_fact(event) {
-            Some(SystemFact::CheckpointOpened) => noted.push(Noted::Opened(self.clone())),
+            Some(SystemFact::CheckpointOpened) => facts.push(LogFact::Opened(self.clone())),
             Some(SystemFact::Checkpointed { seq, root, digest }) => {
-                noted.push(Noted::Checkpointed { seq, root, digest });
+                facts.push(LogFact::Checkpointed { seq, root, digest });
             }
             Some(SystemFact::TimeSetBack { to_ms }) => self.time_ms = to_ms,
             Some(_) | None => {}
@@ -196,10 +194,10 @@ impl<S: Clone> Head<S> {
         once
     }
 
-    /// The canonical bytes, in the format of [`Head::pieces`].
-    pub fn save<M: Machine<State = S>>(&self) -> Vec<u8> {
+    /// The canonical bytes, in the format of [`Head::write_chunks`].
+    pub fn save<M: StateMachine<State = S>>(&self) -> Vec<u8> {
         let mut out = Vec::new();
-        self.pieces::<M>(&mut |piece| out.extend_from_slice(piece));
+        self.write_chunks::<M>(&mut |chunk| out.extend_from_slice(chunk));
         out
     }
 
@@ -209,7 +207,7 @@ impl<S: Clone> Head<S> {
     /// ```text
     /// u8 format │ 16 epoch │ u64 seq │ u64 time │ u32 feature level │ tree: u64 size, roots │ members │ sessions │ machine
     /// ```
-    pub(crate) fn pieces<M: Machine<State = S>>(&self, put: &mut dyn FnMut(&[u8])) {
+    pub(crate) fn write_chunks<M: StateMachine<State = S>>(&self, put: &mut dyn FnMut(&[u8])) {
         let mut out = vec![HEAD_FORMAT];
         out.extend_from_slice(&self.epoch.0);
         out.extend_from_slice(&self.seq.0.to_le_bytes());
@@ -234,23 +232,24 @@ impl<S: Clone> Head<S> {
         }
         put(&out);
         self.sessions.save(put);
-        M::save(&self.machine, put);
+        M::save(&self.state, put);
     }
 
     /// Reads what [`Head::save`] wrote.
-    pub fn load<M: Machine<State = S>>(bytes: &[u8]) -> Result<Self, Unreadable> {
+    pub fn load<M: StateMachine<State = S>>(bytes: &[u8]) -> Result<Self, Unreadable> {
         let mut from = Reader(bytes);
-        let format = from.take::<1>()?[0];
+        let format = from.read_array::<1>()?[0];
         if format != HEAD_FORMAT {
             return Err(unreadable(format!("format {format} is not supported by this version")));
         }
-        let epoch = Epoch(from.take()?);
+        let epoch = Epoch(from.read_array()?);
         let seq = Seq(from.u64()?);
         let time_ms = from.u64()?;
-        let feature_level = u32::from_le_bytes(from.take()?);
+        let feature_level = u32::from_le_bytes(from.read_array()?);
         let size = from.u64()?;
-        let roots =
-            (0..size.count_ones()).map(|_| from.take::<32>()).collect::<Result<Vec<_>, _>>()?;
+        let roots = (0..size.count_ones())
+            .map(|_| from.read_array::<32>())
+            .collect::<Result<Vec<_>, _>>()?;
         let tree =
             CompactRange::new(size, roots).ok_or_else(|| unreadable("the tree's roots".into()))?;
         if size != seq.0 {
@@ -259,8 +258,8 @@ impl<S: Clone> Head<S> {
         let voters = from.list(|from| Ok(from.list(Reader::u64)?.into_iter().collect()))?;
         let addresses = from.list(|from| Ok((from.u64()?, from.text()?)))?.into_iter().collect();
         let sessions = Sessions::load(&mut from)?;
-        let mut machine = M::load(from.0)?;
-        M::set_loaded_at(&mut machine, seq);
+        let mut state = M::load(from.0)?;
+        M::set_loaded_at(&mut state, seq);
         let members = Arc::new(Members { voters, addresses });
         Ok(Self {
             epoch,
@@ -271,24 +270,24 @@ impl<S: Clone> Head<S> {
             sessions,
             members,
             feature_level,
-            machine,
+            state,
         })
     }
 
     /// SHA-256 of [`Head::save`]: equal on every replica at the same event.
-    pub fn digest<M: Machine<State = S>>(&self) -> [u8; 32] {
-        self.digest_beside::<M>(&mut || ())
+    pub fn digest<M: StateMachine<State = S>>(&self) -> [u8; 32] {
+        self.digest_yielding::<M>(&mut || ())
     }
 
-    /// Like `digest`, but yields the CPU periodically; see [`crate::Files::give_way`].
-    pub(crate) fn digest_beside<M: Machine<State = S>>(
+    /// Like `digest`, but yields the CPU periodically; see [`crate::Files::yield_cpu`].
+    pub(crate) fn digest_yielding<M: StateMachine<State = S>>(
         &self,
-        give_way: &mut dyn FnMut(),
+        yield_cpu: &mut dyn FnMut(),
     ) -> [u8; 32] {
-        let (mut digest, mut strides) = (Sha256::new(), Strides::default());
-        self.pieces::<M>(&mut |piece| {
-            digest.update(piece);
-            strides.after(piece.len(), give_way);
+        let (mut digest, mut strides) = (Sha256::new(), YieldCounter::default());
+        self.write_chunks::<M>(&mut |chunk| {
+            digest.update(chunk);
+            strides.add_bytes(chunk.len(), yield_cpu);
         });
         digest.finalize().into()
     }

@@ -12,19 +12,19 @@ use std::sync::{Arc, Mutex};
 
 /// The positions of all readers.
 #[derive(Debug, Default)]
-pub(crate) struct Readers(Mutex<BTreeMap<u64, Seq>>);
+pub(crate) struct HistoryPins(Mutex<BTreeMap<u64, Seq>>);
 
-impl Readers {
+impl HistoryPins {
     /// Adds a reader that starts at event `from`.
-    pub(crate) fn begin(self: &Arc<Self>, from: Seq) -> Reading {
+    pub(crate) fn pin(self: &Arc<Self>, from: Seq) -> HistoryPin {
         let mut all = lock(&self.0);
         let number = all.last_key_value().map_or(0, |(last, _)| last + 1);
         all.insert(number, before(from));
-        Reading { readers: self.clone(), number }
+        HistoryPin { readers: self.clone(), number }
     }
 
     /// Runs `then` unless a reader still needs an event before this one. Returns true if it ran.
-    pub(crate) fn unless_before(&self, event: Seq, then: impl FnOnce()) -> bool {
+    pub(crate) fn run_if_unpinned(&self, event: Seq, then: impl FnOnce()) -> bool {
         let all = lock(&self.0);
         let free = all.values().all(|from| *from >= event);
         if free {
@@ -46,19 +46,19 @@ fn before(event: Seq) -> Seq {
 
 /// A reader's pin. Events that it has yet to read are kept until it is dropped.
 #[derive(Debug)]
-pub struct Reading {
-    readers: Arc<Readers>,
+pub struct HistoryPin {
+    readers: Arc<HistoryPins>,
     number: u64,
 }
 
-impl Reading {
+impl HistoryPin {
     /// Advances the pin: all events before `next` have been read.
-    pub fn at(&self, next: Seq) {
+    pub fn advance(&self, next: Seq) {
         lock(&self.readers.0).insert(self.number, before(next));
     }
 }
 
-impl Drop for Reading {
+impl Drop for HistoryPin {
     fn drop(&mut self) {
         lock(&self.readers.0).remove(&self.number);
     }
@@ -69,20 +69,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_slowest_reader_counts_until_it_is_through() {
-        let readers = Arc::new(Readers::default());
+    fn slowest_reader_pins_history_until_it_finishes() {
+        let readers = Arc::new(HistoryPins::default());
         assert_eq!(readers.from(), Seq(u64::MAX));
-        let (slow, fast) = (readers.begin(Seq(5)), readers.begin(Seq(1)));
+        let (slow, fast) = (readers.pin(Seq(5)), readers.pin(Seq(1)));
         assert_eq!(readers.from(), Seq(0));
-        fast.at(Seq(90));
+        fast.advance(Seq(90));
         assert_eq!(readers.from(), Seq(4));
         drop(slow);
-        let late = readers.begin(Seq(70));
+        let late = readers.pin(Seq(70));
         assert_eq!(readers.from(), Seq(69));
         let mut done = 0;
         assert!(
-            !readers.unless_before(Seq(70), || done += 1)
-                && readers.unless_before(Seq(69), || done += 1)
+            !readers.run_if_unpinned(Seq(70), || done += 1)
+                && readers.run_if_unpinned(Seq(69), || done += 1)
         );
         assert_eq!(done, 1);
         drop((fast, late));

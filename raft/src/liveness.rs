@@ -16,7 +16,7 @@ pub const FORKED: &str = "the cluster lost events that this controller has commi
 
 /// Why this member makes no progress. Raft keeps reporting the last leader, reachable or not, until
 /// a new one is elected.
-pub fn why(raft: &Status, members: &Members) -> Option<&'static str> {
+pub fn stall_reason(raft: &Status, members: &Members) -> Option<&'static str> {
     if raft.forked {
         return Some(FORKED);
     }
@@ -30,13 +30,13 @@ pub fn why(raft: &Status, members: &Members) -> Option<&'static str> {
     if raft.disk_stalled && others {
         return Some("the disk is not responding, so the log cannot accept writes");
     }
-    not_led(raft, members)
+    leaderless_reason(raft, members)
 }
 
 /// Returns true if this member is the effective leader. A partitioned leader does not learn of a
 /// new election, so a quorum must be responding to it.
-pub fn decides(raft: &Status, members: &Members) -> bool {
-    raft.writable && why(raft, members).is_none()
+pub fn is_effective_leader(raft: &Status, members: &Members) -> bool {
+    raft.writable && stall_reason(raft, members).is_none()
 }
 
 fn silent_for(ms: Option<u64>) -> bool {
@@ -45,30 +45,31 @@ fn silent_for(ms: Option<u64>) -> bool {
 
 /// Returns true if another member is not responding, has an older copy of the log, or has lost
 /// events.
-fn silent(raft: &Status, id: u64) -> bool {
+fn is_unresponsive(raft: &Status, id: u64) -> bool {
     let peer = raft.peers.iter().find(|peer| peer.id == id && !peer.regressed);
     let peer = peer.filter(|peer| peer.lost_events.is_none());
-    silent_for(peer.and_then(|peer| peer.answered_ms))
+    silent_for(peer.and_then(|peer| peer.last_response_ms))
 }
 
 /// Number of voters that are not responding to this member.
-pub fn silent_voters(raft: &Status, members: &Members) -> usize {
+pub fn unresponsive_voters(raft: &Status, members: &Members) -> usize {
     let voters: BTreeSet<&u64> = members.voters.iter().flatten().collect();
-    voters.into_iter().filter(|id| **id != raft.member && silent(raft, **id)).count()
+    voters.into_iter().filter(|id| **id != raft.member && is_unresponsive(raft, **id)).count()
 }
 
 /// Why the cluster has no working leader, as far as this member knows.
-pub fn not_led(raft: &Status, members: &Members) -> Option<&'static str> {
+pub fn leaderless_reason(raft: &Status, members: &Members) -> Option<&'static str> {
     match raft.leader {
         None => Some("no leader"),
         Some(leader) if leader != raft.member => {
             // A responding leader is not enough: it may be unable to reach this member.
-            silent_for(raft.led_ms).then_some("no leader: the last one is not responding")
+            silent_for(raft.leader_seen_ms).then_some("no leader: the last one is not responding")
         }
         Some(own) => {
-            let there = |id: &&u64| **id == own || !silent(raft, **id);
-            let majority =
-                |voters: &BTreeSet<u64>| 2 * voters.iter().filter(there).count() > voters.len();
+            let is_reachable = |id: &&u64| **id == own || !is_unresponsive(raft, **id);
+            let majority = |voters: &BTreeSet<u64>| {
+                2 * voters.iter().filter(is_reachable).count() > voters.len()
+            };
             (!members.voters.iter().all(majority))
                 .then_some("no quorum: too few voters are responding")
         }

@@ -2,20 +2,20 @@
 //! and shuts down cleanly.
 
 use crate::attest::Attested;
-use crate::base_snapshot::{self, Base};
+use crate::base_snapshot::{self, BaseSnapshot};
 use crate::disk::{Lane, on_disk};
 use crate::error::{HistoryError, MemberError, OpenError, SnapshotError, VerifyError, WriteError};
-use crate::fault_injection::planted;
+use crate::fault_injection::is_injected;
 use crate::head::Head;
-use crate::history_pins::Reading;
+use crate::history_pins::HistoryPin;
 use crate::member_state::{MemberState, StartState};
 use crate::options::{Options, Timing};
 use crate::peer::codec::Change;
-use crate::peer::limits::Known;
+use crate::peer::limits::Capabilities;
 use crate::peer::network::Network;
 use crate::peer::peers::Peers;
-use crate::peer::snapshot_transfer::Incoming;
-use crate::pipeline::Answer;
+use crate::peer::snapshot_transfer::IncomingSnapshot;
+use crate::pipeline::CommandResponse;
 use crate::proofs::{self, Proof};
 use crate::reading::{EntryFrame, Item};
 use crate::recovery::{self, recover};
@@ -33,7 +33,7 @@ use crate::{attest, backfill, fork, maintenance, membership, retain, step_down, 
 use bytes::Bytes;
 use cvlan_core::id::{Checkpoint, Epoch, Seq};
 use cvlan_core::log::merkle::Hash;
-use cvlan_core::machine::Machine;
+use cvlan_core::machine::StateMachine;
 use openraft::async_runtime::{OneshotSender, WatchReceiver};
 use openraft::type_config::TypeConfigExt;
 use openraft::{AsyncRuntime, BasicNode, Config, RaftMetrics, ServerState, SnapshotPolicy};
@@ -47,43 +47,43 @@ use std::time::Duration;
 const PURGE_BATCH: u64 = 10_000;
 
 /// How long a shutdown waits for Raft, and for remaining users of the log.
-const STOP_LIMIT: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a stopping leader waits for its successor.
-const HAND_OVER_LIMIT: Duration = Duration::from_secs(1);
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a linearizable read waits for its read index to be applied locally.
-const APPLY_LIMIT: Duration = Duration::from_secs(5);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A backup pauses for this multiple of its read time between pages, up to the maximum.
-const BACKUP_REST: u64 = 4;
-const BACKUP_REST_MAX: Duration = Duration::from_millis(100);
+const BACKUP_PAUSE_FACTOR: u64 = 4;
+const BACKUP_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// A member of the cluster; cheap to clone.
-pub struct Member<M: Machine, RT: AsyncRuntime>(Arc<RunningMember<M, RT>>);
+pub struct Member<M: StateMachine, RT: AsyncRuntime>(Arc<RunningMember<M, RT>>);
 
-impl<M: Machine, RT: AsyncRuntime> Clone for Member<M, RT> {
+impl<M: StateMachine, RT: AsyncRuntime> Clone for Member<M, RT> {
     fn clone(&self) -> Self {
         Self(self.0.clone())
     }
 }
 
-impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
+impl<M: StateMachine, RT: AsyncRuntime> Member<M, RT> {
     /// Recovers the state, then starts Raft, the sequencer and the background tasks.
     pub async fn open<T: Transport<RT>>(
         options: Options<M>,
         transport: T,
     ) -> Result<Self, OpenError> {
         let stats = Arc::new(Stats::default());
-        let limits = options.limits.sane();
-        let from = recovery::From {
+        let limits = options.limits.clamped();
+        let from = recovery::RecoveryParams {
             member: options.member,
             disk: options.disk.clone(),
             clock: options.clock.clone(),
             stats: stats.clone(),
             limits: limits.clone(),
             faults: options.faults,
-            whole: false,
+            include_uncommitted: false,
         };
         let recovered =
             on_disk::<RT, _>(&options.disk, Lane::Log, move |files| recover::<M>(files, from))
@@ -97,59 +97,62 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
             wal: recovered.wal,
             stats,
             observers: options.observers,
-            place: recovered.replay.place,
+            position: recovered.replay.position,
             head: recovered.replay.head,
-            kept: recovered.kept,
-            grown: recovered.grown,
+            latest_snapshot: recovered.latest_snapshot,
+            growth: recovered.log_growth,
             history_from: recovered.history_from,
             faults: options.faults,
         });
         let weak = Arc::downgrade(&shared);
         let epoch =
             Arc::new(move || weak.upgrade().map(|shared| shared.head().epoch).unwrap_or_default());
-        let known = Known::of::<M>(&shared.limits);
+        let known = Capabilities::of::<M>(&shared.limits);
         let peers = Peers::new(options.member, transport, shared.clock.clone(), epoch, known);
         let raft = start(&shared, options.timing, &peers).await?;
-        lead(&shared, &raft, options.initialize.then_some(options.address)).await?;
+        initialize_or_elect(&shared, &raft, options.initialize.then_some(options.address)).await?;
         if raft.voter_ids().all(|id| id == shared.member) {
             // There is no other clock to compare with.
             shared.voters_clock.compare(Vec::new(), 1, true);
         }
-        let shares =
+        let task_context =
             TaskContext { shared: shared.clone(), raft: raft.clone(), peers: peers.clone() };
         let _sequencer = Cfg::<RT>::spawn(crate::sequencer::run(shared.clone()));
         let _proposer = Cfg::<RT>::spawn(crate::proposer::run(shared.clone(), raft.clone()));
-        let _forward = Cfg::<RT>::spawn(crate::forward::run(shares.clone()));
-        let _confirm = Cfg::<RT>::spawn(crate::read_index::run(shares.clone()));
-        let _ping = Cfg::<RT>::spawn(crate::ping::run(shares.clone()));
-        let _watch = Cfg::<RT>::spawn(maintenance::watch(shares.clone()));
-        let _backfill = Cfg::<RT>::spawn(backfill::run(shares.clone()));
-        if !planted(shared.faults.passive_fork_checks) {
-            let _fork = Cfg::<RT>::spawn(fork::watch(shares.clone()));
+        let _forward = Cfg::<RT>::spawn(crate::forward::run(task_context.clone()));
+        let _confirm = Cfg::<RT>::spawn(crate::read_index::run(task_context.clone()));
+        let _ping = Cfg::<RT>::spawn(crate::ping::run(task_context.clone()));
+        let _watch = Cfg::<RT>::spawn(maintenance::watch(task_context.clone()));
+        let _backfill = Cfg::<RT>::spawn(backfill::run(task_context.clone()));
+        if !is_injected(shared.faults.passive_fork_checks) {
+            let _fork = Cfg::<RT>::spawn(fork::watch(task_context.clone()));
         }
-        let _housekeeping = Cfg::<RT>::spawn(maintenance::keep(shares));
-        let every = Duration::from_millis(shared.limits.checkpoint_ms);
+        let _housekeeping = Cfg::<RT>::spawn(maintenance::run_housekeeping(task_context));
+        let checkpoint_interval = Duration::from_millis(shared.limits.checkpoint_ms);
         let inner = Arc::new(RunningMember {
             shared,
             raft,
             peers,
-            incoming: Incoming::default(),
+            incoming: IncomingSnapshot::default(),
             changing: false.into(),
             level_wanted: false.into(),
         });
-        if !every.is_zero() {
-            let _attest = Cfg::<RT>::spawn(attest::keep(Arc::downgrade(&inner), every));
+        if !checkpoint_interval.is_zero() {
+            let _attest = Cfg::<RT>::spawn(attest::run_periodic_checkpoints(
+                Arc::downgrade(&inner),
+                checkpoint_interval,
+            ));
         }
-        let _upgrade = Cfg::<RT>::spawn(upgrade::keep(Arc::downgrade(&inner)));
-        let _retain = Cfg::<RT>::spawn(retain::keep(Arc::downgrade(&inner)));
-        let _relief = Cfg::<RT>::spawn(step_down::keep(Arc::downgrade(&inner)));
+        let _upgrade = Cfg::<RT>::spawn(upgrade::run_level_upgrade(Arc::downgrade(&inner)));
+        let _retain = Cfg::<RT>::spawn(retain::run_retention(Arc::downgrade(&inner)));
+        let _step_down = Cfg::<RT>::spawn(step_down::run(Arc::downgrade(&inner)));
         Ok(Self(inner))
     }
 
     /// Reconnects to the other members on next use, because this member's certificate now grants
     /// more.
     pub fn connections_renew(&self) {
-        self.0.peers.renew();
+        self.0.peers.reconnect_all();
     }
 
     /// Serves one connection from another member until it is lost or this member stops. `from` is
@@ -166,11 +169,11 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
     }
 
     /// Executes a command and returns once it is durable on a quorum. Any member accepts it; the
-    /// leader decides it. The local state may still be behind [`Answer::checkpoint`].
+    /// leader decides it. The local state may still be behind [`CommandResponse::checkpoint`].
     pub fn write(
         &self,
         command: M::Command,
-    ) -> impl Future<Output = Result<Answer<M>, WriteError<M::Rejection>>> + Send {
+    ) -> impl Future<Output = Result<CommandResponse<M>, WriteError<M::Rejection>>> + Send {
         self.0.decide(Box::new(command), None)
     }
 
@@ -179,7 +182,7 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
         &self,
         epoch: Epoch,
         command: M::Command,
-    ) -> Result<Answer<M>, WriteError<M::Rejection>> {
+    ) -> Result<CommandResponse<M>, WriteError<M::Rejection>> {
         self.0.decide(Box::new(command), Some(epoch)).await
     }
 
@@ -205,7 +208,7 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
 
     /// Returns true if this member is the leader and accepts commands, so its applied state is the
     /// newest.
-    pub fn leads(&self) -> bool {
+    pub fn is_leader(&self) -> bool {
         self.0.shared.pipeline.writable()
     }
 
@@ -266,15 +269,18 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
         let clock = &self.0.shared.clock;
         let begin = clock.monotonic_us();
         let items = crate::reading::items(&self.0.shared, from, limit).await?;
-        let took = clock.monotonic_us().saturating_sub(begin);
-        Cfg::<RT>::sleep(Duration::from_micros(took * BACKUP_REST).min(BACKUP_REST_MAX)).await;
+        let elapsed = clock.monotonic_us().saturating_sub(begin);
+        Cfg::<RT>::sleep(
+            Duration::from_micros(elapsed * BACKUP_PAUSE_FACTOR).min(BACKUP_PAUSE_MAX),
+        )
+        .await;
         Ok(items)
     }
 
     /// The base state of a backup, if history does not start at the first event.
-    pub async fn backup_base(&self) -> Result<Option<Base>, HistoryError> {
+    pub async fn backup_base(&self) -> Result<Option<BaseSnapshot>, HistoryError> {
         let shared = &self.0.shared;
-        Ok(base_snapshot::find(shared, shared.wal.oldest()).await?.map(Base::from))
+        Ok(base_snapshot::find(shared, shared.wal.oldest()).await?.map(BaseSnapshot::from))
     }
 
     /// Pins history from event `from` on, regardless of retention. [`u64::MAX`] pins nothing.
@@ -284,12 +290,12 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
 
     /// Pins history from event `from` on for a reader. Events present on return are kept until the
     /// pin is dropped or advanced.
-    pub fn history_reading(&self, from: Seq) -> Reading {
-        self.0.shared.readers.begin(from)
+    pub fn pin_history(&self, from: Seq) -> HistoryPin {
+        self.0.shared.readers.pin(from)
     }
 
     /// Returns true if no responding member has history older than the local history.
-    pub fn history_sought(&self) -> bool {
+    pub fn has_no_older_history(&self) -> bool {
         self.0.shared.no_older_history.load(Relaxed)
     }
 
@@ -323,14 +329,18 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
 
     /// Returns the subtree roots, with their levels, that cover the events up to `to`. No subtree
     /// crosses a size in `since`.
-    pub async fn hide(&self, to: Seq, since: Vec<Seq>) -> Result<Vec<(u32, Hash)>, HistoryError> {
-        proofs::hide(&self.0.shared, to, since).await
+    pub async fn subtree_roots(
+        &self,
+        to: Seq,
+        since: Vec<Seq>,
+    ) -> Result<Vec<(u32, Hash)>, HistoryError> {
+        proofs::subtree_roots(&self.0.shared, to, since).await
     }
 
     /// Replays the log from its first event or base state, up to event `to` or the last applied
     /// event.
     pub async fn log_verify(&self, to: Option<Seq>) -> Result<VerifyReport, VerifyError> {
-        verify::live(&self.0.shared, to).await
+        verify::verify_live(&self.0.shared, to).await
     }
 
     /// Ensures that a snapshot covers at least the applied state. Fails if it could not be written
@@ -338,16 +348,19 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
     /// beside an empty log for a lost log.
     pub async fn snapshot(&self) -> Result<(), SnapshotError> {
         let shared = &self.0.shared;
-        let wanted = lock(&shared.place).last;
+        let wanted = lock(&shared.position).last;
         if wanted.is_none() {
             return Ok(());
         }
-        let made = || {
-            let kept = lock(&shared.kept);
-            kept.as_ref().filter(|kept| kept.meta.last_log_id >= wanted).map(|kept| kept.written)
+        let is_written = || {
+            let latest = lock(&shared.latest_snapshot);
+            latest
+                .as_ref()
+                .filter(|latest| latest.meta.last_log_id >= wanted)
+                .map(|latest| latest.written)
         };
         let written = loop {
-            if let Some(written) = made() {
+            if let Some(written) = is_written() {
                 break written;
             }
             // Raft ignores the trigger if a snapshot is already in progress.
@@ -366,7 +379,7 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
     /// locally.
     pub async fn linearize(&self) -> Result<(), MemberError> {
         let RunningMember { shared, raft, .. } = &*self.0;
-        if planted(shared.faults.stale_read) {
+        if is_injected(shared.faults.stale_read) {
             return Ok(());
         }
         // The leader's read index refers to another history.
@@ -390,7 +403,7 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
             Cfg::<RT>::sleep(crate::peer::limits::RETRY_PAUSE).await;
         };
         let applied =
-            raft.wait(Some(APPLY_LIMIT)).applied_index_at_least(Some(index), "linearize").await;
+            raft.wait(Some(APPLY_TIMEOUT)).applied_index_at_least(Some(index), "linearize").await;
         applied.map(drop).map_err(|_| match shared.pipeline.is_stopped() {
             true => MemberError::Stopped,
             false => MemberError::TimedOut,
@@ -406,28 +419,28 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
 
     /// Adds a learner, or changes a member's address.
     pub async fn learner_add(&self, id: u64, address: String) -> Result<(), MemberError> {
-        membership::ask(&self.0, Change::Learner { id, address }).await.map(drop)
+        membership::request_change(&self.0, Change::Learner { id, address }).await.map(drop)
     }
 
     /// Checks whether a learner could be promoted now.
     pub async fn promotable(&self, id: u64) -> Result<(), MemberError> {
-        membership::ask(&self.0, Change::Promotable { id }).await.map(drop)
+        membership::request_change(&self.0, Change::Promotable { id }).await.map(drop)
     }
 
     /// Promotes a learner to voter, if it has caught up.
     pub async fn promote(&self, id: u64) -> Result<(), MemberError> {
-        membership::ask(&self.0, Change::Promote { id }).await.map(drop)
+        membership::request_change(&self.0, Change::Promote { id }).await.map(drop)
     }
 
     /// Permanently removes a member. A leader transfers leadership first.
     pub async fn member_remove(&self, id: u64) -> Result<(), MemberError> {
-        membership::ask(&self.0, Change::Remove { id }).await.map(drop)
+        membership::request_change(&self.0, Change::Remove { id }).await.map(drop)
     }
 
     /// Transfers leadership to the given voter, or to the most caught-up one. Returns the new
     /// leader.
     pub async fn transfer(&self, to: Option<u64>) -> Result<u64, MemberError> {
-        membership::ask(&self.0, Change::Transfer { to }).await
+        membership::request_change(&self.0, Change::Transfer { to }).await
     }
 
     /// A snapshot of this member's status.
@@ -437,10 +450,10 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
         let metrics = metrics.borrow_watched();
         let (log_bytes, segments) = shared.wal.size();
         let (queue, in_flight) = shared.pipeline.load();
-        let about = |kept: &LatestSnapshot<M::State>| {
-            (index(&kept.meta.last_log_id), kept.head.seq.0, kept.made_us)
+        let summarize = |latest: &LatestSnapshot<M::State>| {
+            (index(&latest.meta.last_log_id), latest.head.seq.0, latest.created_us)
         };
-        let kept = lock(&shared.kept).as_ref().map(about);
+        let latest = lock(&shared.latest_snapshot).as_ref().map(summarize);
         // Read before building the status, which takes the same lock.
         let behind = shared.behind();
         let now_us = shared.clock.monotonic_us();
@@ -458,7 +471,7 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
             member: shared.member,
             term: metrics.current_term,
             leader: metrics.current_leader,
-            led_ms: shared.led_ms(),
+            leader_seen_ms: shared.leader_silence_ms(),
             removed: shared.removed(),
             history_from: shared.history_from().0,
             feature_level: shared.head().feature_level,
@@ -468,7 +481,7 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
             clock_offset_ms: shared.voters_clock.offset_ms(),
             last_index: metrics.last_log_index.unwrap_or_default(),
             committed_index: index(&shared.wal.marks().committed),
-            applied_index: index(&lock(&shared.place).last),
+            applied_index: index(&lock(&shared.position).last),
             behind,
             regressed: shared.regressed(),
             forked: shared.forked(),
@@ -476,11 +489,11 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
             purged_index: index(&metrics.purged),
             log_bytes,
             segments,
-            snapshot_index: kept.map(|(last, ..)| last.unwrap_or_default()),
-            snapshot_seq: kept.map(|(_, seq, _)| seq),
-            snapshot_age_ms: kept
+            snapshot_index: latest.map(|(last, ..)| last.unwrap_or_default()),
+            snapshot_seq: latest.map(|(_, seq, _)| seq),
+            snapshot_age_ms: latest
                 .and_then(|(.., made_us)| made_us)
-                .map(|made| now_us.saturating_sub(made) / 1000),
+                .map(|is_written| now_us.saturating_sub(is_written) / 1000),
             snapshot_error: lock(&shared.stats.snapshot_error).clone(),
             queue,
             in_flight,
@@ -505,8 +518,8 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         let last = metrics.last_log_index.map_or(0, |last| last + 1);
         let status = |(id, node): (&u64, &BasicNode)| {
-            let link = peers.known(*id);
-            let heard = link.as_ref().map(|link| link.heard.clone());
+            let link = peers.existing_link(*id);
+            let activity = link.as_ref().map(|link| link.activity.clone());
             let replication = metrics.replication.as_ref();
             let matched =
                 replication.map(|matched| matched.get(id).copied().flatten().map(|id| id.index));
@@ -514,9 +527,13 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
                 id: *id,
                 address: node.addr.clone(),
                 voter: voters.contains(id),
-                heard_ms: heard.as_ref().and_then(|heard| heard.ago_ms(&*shared.clock)),
-                answered_ms: heard.as_ref().and_then(|heard| heard.answered_ms(&*shared.clock)),
-                skew_ms: heard.and_then(|heard| heard.skew_ms()),
+                last_seen_ms: activity
+                    .as_ref()
+                    .and_then(|activity| activity.ago_ms(&*shared.clock)),
+                last_response_ms: activity
+                    .as_ref()
+                    .and_then(|activity| activity.response_age_ms(&*shared.clock)),
+                skew_ms: activity.and_then(|activity| activity.skew_ms()),
                 matched: matched.flatten(),
                 behind: matched.map(|matched| last.saturating_sub(matched.map_or(0, |at| at + 1))),
                 lost_events: link.as_ref().and_then(|link| *lock(&link.lost_events)),
@@ -533,15 +550,15 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
     pub async fn shutdown(&self) {
         let RunningMember { shared, raft, peers, .. } = &*self.0;
         if membership::can_hand_over(&self.0)
-            && let Err(error) = membership::hand_over(&self.0, None, HAND_OVER_LIMIT).await
+            && let Err(error) = membership::hand_over(&self.0, None, HAND_OVER_TIMEOUT).await
         {
             tracing::warn!(%error, "leadership transfer failed");
         }
         shared.stop();
         peers.close();
         // Where the disk is full or stalled, Raft may wait for it.
-        shared.wal.give_up();
-        let _ = Cfg::<RT>::timeout(STOP_LIMIT, raft.shutdown()).await;
+        shared.wal.abort_waiting_write();
+        let _ = Cfg::<RT>::timeout(STOP_TIMEOUT, raft.shutdown()).await;
         let (tx, rx) = Cfg::<RT>::oneshot();
         shared.wal.close(Box::new(move |result| {
             let _ = tx.send(result);
@@ -552,20 +569,22 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
                 Cfg::<RT>::sleep(Duration::from_millis(1)).await;
             }
         };
-        let _ = Cfg::<RT>::timeout(STOP_LIMIT, wait).await;
-        shared.wal.let_go();
+        let _ = Cfg::<RT>::timeout(STOP_TIMEOUT, wait).await;
+        shared.wal.release_files();
         let (tx, rx) = Cfg::<RT>::oneshot();
         shared.disk.close(Box::new(move || {
             let _ = tx.send(());
         }));
-        if Cfg::<RT>::timeout(STOP_LIMIT, rx).await.is_err() {
-            tracing::warn!("the disk is not responding; the data directory stays locked until it does");
+        if Cfg::<RT>::timeout(STOP_TIMEOUT, rx).await.is_err() {
+            tracing::warn!(
+                "the disk is not responding; the data directory stays locked until it does"
+            );
         }
     }
 }
 
 /// Starts Raft on the recovered state.
-async fn start<M: Machine, RT: AsyncRuntime>(
+async fn start<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     timing: Timing,
     peers: &Arc<Peers<RT>>,
@@ -578,7 +597,7 @@ async fn start<M: Machine, RT: AsyncRuntime>(
         enable_pre_vote: Some(true),
         // A crashed leader may have lost entries that it had sent, so it must win an election
         // before leading again.
-        enable_leader_restore: Some(planted(shared.faults.leader_restore)),
+        enable_leader_restore: Some(is_injected(shared.faults.leader_restore)),
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: shared.limits.purge_behind,
         purge_batch_size: PURGE_BATCH.min(shared.limits.purge_behind.max(1)),
@@ -597,7 +616,7 @@ async fn start<M: Machine, RT: AsyncRuntime>(
 
 /// Initialises a new log with this member, at `address`, as its only voter. The only voter of an
 /// existing log starts an election at once.
-async fn lead<M: Machine, RT: AsyncRuntime>(
+async fn initialize_or_elect<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     raft: &Raft<M, RT>,
     address: Option<String>,

@@ -6,10 +6,10 @@ use crate::digests::Digests;
 use crate::disk::{Disk, Files, Lane};
 use crate::fault_injection::FaultInjection;
 use crate::head::Head;
-use crate::history_pins::Readers;
+use crate::history_pins::HistoryPins;
 use crate::options::{Limits, Observer};
 use crate::pipeline::Pipeline;
-use crate::replay::Place;
+use crate::replay::LogPosition;
 use crate::status::{LostEvents, Stats};
 use crate::store::regressed;
 use crate::store::snapshot::LatestSnapshot;
@@ -18,7 +18,7 @@ use crate::sync::lock;
 use crate::tree::Tree;
 use crate::types::{Cfg, LeaderId, LogId, index};
 use cvlan_core::id::Seq;
-use cvlan_core::machine::Machine;
+use cvlan_core::machine::StateMachine;
 use openraft::AsyncRuntime;
 use openraft::async_runtime::{Mutex as _, WatchSender};
 use openraft::type_config::TypeConfigExt;
@@ -26,7 +26,7 @@ use openraft::type_config::alias::{WatchReceiverOf, WatchSenderOf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-pub(crate) struct MemberState<M: Machine, RT: AsyncRuntime> {
+pub(crate) struct MemberState<M: StateMachine, RT: AsyncRuntime> {
     pub(crate) member: u64,
     pub(crate) limits: Limits,
     pub(crate) disk: Arc<dyn Disk>,
@@ -40,7 +40,7 @@ pub(crate) struct MemberState<M: Machine, RT: AsyncRuntime> {
     /// History from this event on is kept, even if the log no longer requires it.
     pub(crate) history_held: AtomicU64,
     /// Readers of history, which pin it against trimming.
-    pub(crate) readers: Arc<Readers>,
+    pub(crate) readers: Arc<HistoryPins>,
     /// Held by a task that changes the start of history.
     pub(crate) history_lock: RT::Mutex<()>,
     /// No responding member has older history.
@@ -49,10 +49,10 @@ pub(crate) struct MemberState<M: Machine, RT: AsyncRuntime> {
     pub(crate) tree: RT::Mutex<Tree>,
     pub(crate) stats: Arc<Stats>,
     pub(crate) observers: Vec<Observer<M>>,
-    pub(crate) place: Mutex<Place>,
-    pub(crate) kept: Mutex<Option<LatestSnapshot<M::State>>>,
+    pub(crate) position: Mutex<LogPosition>,
+    pub(crate) latest_snapshot: Mutex<Option<LatestSnapshot<M::State>>>,
     /// Bytes and events since the last snapshot.
-    pub(crate) grown: [AtomicU64; 2],
+    pub(crate) growth: [AtomicU64; 2],
     /// The first locally readable event.
     pub(crate) history_from: AtomicU64,
     pub(crate) head: RwLock<Arc<Head<M::State>>>,
@@ -63,7 +63,7 @@ pub(crate) struct MemberState<M: Machine, RT: AsyncRuntime> {
     /// leader.
     pub(crate) removed: [AtomicBool; 2],
     /// Local monotonic time of the last message from a leader; 0 = never.
-    led_us: AtomicU64,
+    leader_contact_us: AtomicU64,
     /// Number of committed entries, as reported by leaders.
     leader_committed: AtomicU64,
     /// This member lost entries that it had acknowledged.
@@ -77,7 +77,7 @@ pub(crate) struct MemberState<M: Machine, RT: AsyncRuntime> {
 }
 
 /// The initial state of a member.
-pub(crate) struct StartState<M: Machine> {
+pub(crate) struct StartState<M: StateMachine> {
     pub(crate) member: u64,
     pub(crate) limits: Limits,
     pub(crate) disk: Arc<dyn Disk>,
@@ -85,27 +85,27 @@ pub(crate) struct StartState<M: Machine> {
     pub(crate) wal: Arc<Wal>,
     pub(crate) stats: Arc<Stats>,
     pub(crate) observers: Vec<Observer<M>>,
-    pub(crate) place: Place,
+    pub(crate) position: LogPosition,
     pub(crate) head: Head<M::State>,
-    pub(crate) kept: Option<LatestSnapshot<M::State>>,
-    pub(crate) grown: [u64; 2],
+    pub(crate) latest_snapshot: Option<LatestSnapshot<M::State>>,
+    pub(crate) growth: [u64; 2],
     pub(crate) history_from: Seq,
     pub(crate) faults: FaultInjection,
 }
 
 /// Stops the member if this task exits while the member is running.
-pub(crate) struct EssentialTask<M: Machine, RT: AsyncRuntime>(
+pub(crate) struct EssentialTask<M: StateMachine, RT: AsyncRuntime>(
     pub(crate) Arc<MemberState<M, RT>>,
     pub(crate) &'static str,
 );
 
-impl<M: Machine, RT: AsyncRuntime> Drop for EssentialTask<M, RT> {
+impl<M: StateMachine, RT: AsyncRuntime> Drop for EssentialTask<M, RT> {
     fn drop(&mut self) {
-        self.0.ended(self.1);
+        self.0.task_exited(self.1);
     }
 }
 
-impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
+impl<M: StateMachine, RT: AsyncRuntime> MemberState<M, RT> {
     pub(crate) fn new(parts: StartState<M>) -> Arc<Self> {
         let voters_clock = Arc::new(VotersClock::new(parts.clock.clone()));
         let pipeline = Pipeline::new(
@@ -132,15 +132,15 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
             tree: RT::Mutex::new(Tree::default()),
             stats: parts.stats,
             observers: parts.observers,
-            place: Mutex::new(parts.place),
-            kept: Mutex::new(parts.kept),
-            grown: parts.grown.map(AtomicU64::new),
+            position: Mutex::new(parts.position),
+            latest_snapshot: Mutex::new(parts.latest_snapshot),
+            growth: parts.growth.map(AtomicU64::new),
             history_from: AtomicU64::new(parts.history_from.0),
             head: RwLock::new(Arc::new(parts.head)),
             fatal: Mutex::new(None),
             halt: Mutex::new(Cfg::<RT>::watch_channel(false).0),
             removed: Default::default(),
-            led_us: AtomicU64::new(0),
+            leader_contact_us: AtomicU64::new(0),
             leader_committed: AtomicU64::new(0),
             regressed: AtomicBool::new(false),
             newest_leader: Mutex::new(None),
@@ -185,13 +185,13 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
     }
 
     /// Records a message from a leader.
-    pub(crate) fn led(&self) {
-        self.led_us.store(self.clock.monotonic_us().max(1), Relaxed);
+    pub(crate) fn record_leader_contact(&self) {
+        self.leader_contact_us.store(self.clock.monotonic_us().max(1), Relaxed);
     }
 
     /// Milliseconds since the last message from a leader.
-    pub(crate) fn led_ms(&self) -> Option<u64> {
-        ago_ms(&self.led_us, &*self.clock)
+    pub(crate) fn leader_silence_ms(&self) -> Option<u64> {
+        ago_ms(&self.leader_contact_us, &*self.clock)
     }
 
     /// Records that a leader reports entry `last` as committed.
@@ -202,7 +202,7 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
     /// Number of entries known to be committed but not applied locally.
     pub(crate) fn behind(&self) -> u64 {
         let committed = index(&self.wal.marks().committed).map_or(0, |last| last + 1);
-        let applied = index(&lock(&self.place).last).map_or(0, |last| last + 1);
+        let applied = index(&lock(&self.position).last).map_or(0, |last| last + 1);
         committed.max(self.leader_committed.load(Relaxed)).saturating_sub(applied)
     }
 
@@ -223,7 +223,7 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
         let marks = self.wal.marks();
         // A later leader may have replaced the entry.
         let replaced = marks.vote.is_some_and(|vote| vote.leader_id > leader);
-        if replaced || marks.last.max(lock(&self.place).last) >= Some(id) {
+        if replaced || marks.last.max(lock(&self.position).last) >= Some(id) {
             return false;
         }
         if !self.regressed.swap(true, Relaxed) {
@@ -244,10 +244,12 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
 
     /// Records whether the leader reports this member as removed. Receiving entries implies that it
     /// is not.
-    pub(crate) fn told(&self, removed: bool) {
-        let [_, told] = &self.removed;
-        if told.swap(removed, Relaxed) != removed && removed {
-            tracing::warn!("this controller was removed from the cluster; the leader does not know it");
+    pub(crate) fn set_removed_by_leader(&self, removed: bool) {
+        let [_, set_removed_by_leader] = &self.removed;
+        if set_removed_by_leader.swap(removed, Relaxed) != removed && removed {
+            tracing::warn!(
+                "this controller was removed from the cluster; the leader does not know it"
+            );
         }
     }
 
@@ -257,12 +259,12 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
     }
 
     /// Moves the start of history from `from` to `to`, unless it has changed meanwhile.
-    pub(crate) fn history_begins(&self, from: Seq, to: Seq) {
+    pub(crate) fn move_history_start(&self, from: Seq, to: Seq) {
         let _ = self.history_from.compare_exchange(from.0, to.0, Relaxed, Relaxed);
     }
 
     /// Stops the member because a task has exited, unless it is already stopping.
-    pub(crate) fn ended(&self, part: &str) {
+    pub(crate) fn task_exited(&self, part: &str) {
         if !self.pipeline.is_stopped() {
             self.fail(self.wal.closed().unwrap_or_else(|| format!("{part} has exited")));
         }

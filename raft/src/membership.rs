@@ -13,7 +13,7 @@ use crate::ping;
 use crate::replica::Raft;
 use crate::running_member::RunningMember;
 use crate::types::{Cfg, Membership};
-use cvlan_core::machine::{Machine, Sender};
+use cvlan_core::machine::{Sender, StateMachine};
 use openraft::async_runtime::{Select2, WatchReceiver};
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::type_config::TypeConfigExt;
@@ -23,56 +23,56 @@ use std::sync::atomic::{AtomicBool, Ordering::AcqRel, Ordering::Relaxed, Orderin
 use std::time::Duration;
 
 /// Maximum lag, in entries, of a member that is to become a voter or the leader.
-const CAUGHT_UP: u64 = 1_000;
+const LAG_MAX: u64 = 1_000;
 
 /// Timeout for committing a change.
-const CHANGE_LIMIT: Duration = Duration::from_secs(5);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time within which the future quorum must accept a probe entry.
-const ENTRY_LIMIT: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a change is retried.
-const ASK_LIMIT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout for a new leader to emerge.
-pub(crate) const TRANSFER_LIMIT: Duration = Duration::from_secs(3);
+pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Maximum address length in bytes.
 const ADDRESS_MAX: usize = 255;
 
 /// Why a change was not executed.
-pub(crate) enum Not {
+pub(crate) enum ChangeError {
     /// This member is not the leader, or cannot confirm it. The value is the probable leader.
-    Leader(Option<u64>),
-    Done(MemberError),
+    NotLeader(Option<u64>),
+    Failed(MemberError),
 }
 
-impl From<MemberError> for Not {
+impl From<MemberError> for ChangeError {
     fn from(error: MemberError) -> Self {
-        Self::Done(error)
+        Self::Failed(error)
     }
 }
 
 /// Describes a requesting peer; `None` if the local membership does not include it.
-pub(crate) fn sender<M: Machine, RT: AsyncRuntime>(
+pub(crate) fn sender<M: StateMachine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     peer: u64,
 ) -> Option<Sender> {
     let members = members(member);
     let known = members.membership().get_node(&peer).is_some();
-    known.then(|| Sender { member: peer, votes: members.voter_ids().any(|id| id == peer) })
+    known.then(|| Sender { member: peer, is_voter: members.voter_ids().any(|id| id == peer) })
 }
 
 /// Returns true if the peer is a voter in the local membership, which is the newest on the leader.
-pub(crate) fn votes<M: Machine, RT: AsyncRuntime>(
+pub(crate) fn votes<M: StateMachine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     peer: u64,
 ) -> bool {
-    sender(member, peer).is_some_and(|sender| sender.votes)
+    sender(member, peer).is_some_and(|sender| sender.is_voter)
 }
 
 /// Handles a change requested by another member, which must be a voter.
-pub(crate) async fn asked<M: Machine, RT: AsyncRuntime>(
+pub(crate) async fn handle_change<M: StateMachine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     peer: u64,
     change: Change,
@@ -85,15 +85,15 @@ pub(crate) async fn asked<M: Machine, RT: AsyncRuntime>(
         not_allowed(member, peer, "a membership change");
         return Response::Failed(MemberError::NotAllowed(peer));
     }
-    match lead(member, change).await {
+    match execute_change(member, change).await {
         Ok(leader) => Response::Changed { leader },
-        Err(Not::Leader(leader)) => Response::NotLeader { leader },
-        Err(Not::Done(error)) => Response::Failed(error),
+        Err(ChangeError::NotLeader(leader)) => Response::NotLeader { leader },
+        Err(ChangeError::Failed(error)) => Response::Failed(error),
     }
 }
 
 /// Logs and counts an unauthorised request from a member.
-pub(crate) fn not_allowed<M: Machine, RT: AsyncRuntime>(
+pub(crate) fn not_allowed<M: StateMachine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     peer: u64,
     what: &str,
@@ -103,15 +103,15 @@ pub(crate) fn not_allowed<M: Machine, RT: AsyncRuntime>(
 }
 
 /// Requests a change from the leader. Returns the leader after the change.
-pub(crate) async fn ask<M: Machine, RT: AsyncRuntime>(
+pub(crate) async fn request_change<M: StateMachine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     change: Change,
 ) -> Result<u64, MemberError> {
     let clock = &member.shared.clock;
-    let until_us = clock.monotonic_us() + ASK_LIMIT.as_micros() as u64;
+    let until_us = clock.monotonic_us() + REQUEST_TIMEOUT.as_micros() as u64;
     // Without a leader, wait only as long as an election takes.
     let leader_us = clock.monotonic_us() + member.shared.limits.leader_wait_ms * 1000;
-    let question = matches!(change, Change::Promotable { .. });
+    let is_query = matches!(change, Change::Promotable { .. });
     let mut sent = false;
     loop {
         if member.shared.removed() {
@@ -128,10 +128,10 @@ pub(crate) async fn ask<M: Machine, RT: AsyncRuntime>(
         match leader {
             None => {}
             Some(leader) if leader == member.shared.member => {
-                match lead(member, change.clone()).await {
+                match execute_change(member, change.clone()).await {
                     Ok(leader) => return Ok(leader),
-                    Err(Not::Done(error)) => return Err(error),
-                    Err(Not::Leader(_)) => {}
+                    Err(ChangeError::Failed(error)) => return Err(error),
+                    Err(ChangeError::NotLeader(_)) => {}
                 }
             }
             Some(leader) => {
@@ -142,7 +142,7 @@ pub(crate) async fn ask<M: Machine, RT: AsyncRuntime>(
                 if let Ok(conn) = member.peers.link(leader).connected(left()).await {
                     // An older version does not support this query, but rejects a premature
                     // promotion itself.
-                    if question && !conn.parts() {
+                    if is_query && !conn.parts() {
                         return Ok(leader);
                     }
                     match conn.call(Request::Change(change.clone()), &[], left()).await {
@@ -150,7 +150,7 @@ pub(crate) async fn ask<M: Machine, RT: AsyncRuntime>(
                         Ok((Response::Failed(error), _)) => return Err(error),
                         Ok(_) | Err(CallError::Unreachable(_)) => {}
                         // A query changes nothing, whether or not it arrived.
-                        Err(CallError::Lost | CallError::TimedOut) => sent |= !question,
+                        Err(CallError::Lost | CallError::TimedOut) => sent |= !is_query,
                     }
                 }
             }
@@ -160,46 +160,46 @@ pub(crate) async fn ask<M: Machine, RT: AsyncRuntime>(
 }
 
 /// A guard that admits the next change when this one ends, whatever its outcome.
-struct Turn<'a>(&'a AtomicBool);
+struct ChangeGuard<'a>(&'a AtomicBool);
 
-impl Drop for Turn<'_> {
+impl Drop for ChangeGuard<'_> {
     fn drop(&mut self) {
         self.0.store(false, Release);
     }
 }
 
 /// Executes a change as the leader.
-async fn lead<M: Machine, RT: AsyncRuntime>(
+async fn execute_change<M: StateMachine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     change: Change,
-) -> Result<u64, Not> {
+) -> Result<u64, ChangeError> {
     let me = member.shared.member;
     match member.leader() {
         Some(leader) if leader == me => {}
-        leader => return Err(Not::Leader(leader)),
+        leader => return Err(ChangeError::NotLeader(leader)),
     }
     if let Change::Remove { id } = change {
         // Check before contacting a quorum, which may be unreachable.
-        quorum_kept(member, id)?;
+        check_quorum_without(member, id)?;
     }
-    confirmed(member).await?;
+    confirm_leadership(member).await?;
     if member.changing.swap(true, AcqRel) {
         return Err(MemberError::InProgress.into());
     }
-    let _turn = Turn(&member.changing);
+    let _guard = ChangeGuard(&member.changing);
     if members(member).membership().get_joint_config().len() > 1 {
-        finish(&member.raft).await?;
+        finish_joint_consensus(&member.raft).await?;
     }
     let raft = &member.raft;
     let membership = members(member);
-    let node = membership.membership().get_node(&change_of(&change));
-    let voter = membership.voter_ids().any(|id| id == change_of(&change));
+    let node = membership.membership().get_node(&change_target(&change));
+    let voter = membership.voter_ids().any(|id| id == change_target(&change));
     match change {
         Change::Learner { address, .. } if address.is_empty() || address.len() > ADDRESS_MAX => {
             Err(MemberError::Address.into())
         }
         Change::Learner { address, .. } if node.is_some_and(|node| node.addr == address) => {
-            already(member, &membership).await
+            await_applied(member, &membership).await
         }
         Change::Learner { id, address } if node.is_some() => {
             let nodes = BTreeMap::from([(id, BasicNode::new(address))]);
@@ -212,7 +212,7 @@ async fn lead<M: Machine, RT: AsyncRuntime>(
             Ok(me)
         }
         Change::Promote { .. } | Change::Promotable { .. } if voter => {
-            already(member, &membership).await
+            await_applied(member, &membership).await
         }
         Change::Promotable { id } => {
             promotable(member, id)?;
@@ -220,46 +220,46 @@ async fn lead<M: Machine, RT: AsyncRuntime>(
         }
         Change::Promote { id } => {
             promotable(member, id)?;
-            if !entry_comes(member, |has| has(id)).await? {
+            if !probe_replication(member, |has| has(id)).await? {
                 return Err(MemberError::Behind { id, behind: behind(member, id) }.into());
             }
             commit(raft, ChangeMembers::AddVoterIds(BTreeSet::from([id])), true).await?;
             Ok(me)
         }
-        Change::Remove { .. } if node.is_none() => already(member, &membership).await,
+        Change::Remove { .. } if node.is_none() => await_applied(member, &membership).await,
         Change::Remove { id } if !voter => {
             commit(raft, ChangeMembers::RemoveNodes(BTreeSet::from([id])), false).await?;
             Ok(me)
         }
         Change::Remove { id } => remove_voter(member, id, &membership).await,
-        Change::Transfer { to } => Ok(hand_over(member, to, TRANSFER_LIMIT).await?),
+        Change::Transfer { to } => Ok(hand_over(member, to, TRANSFER_TIMEOUT).await?),
     }
 }
 
 /// Removes a voter, if the others keep a quorum without it.
-async fn remove_voter<M: Machine, RT: AsyncRuntime>(
+async fn remove_voter<M: StateMachine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     id: u64,
     membership: &Membership,
-) -> Result<u64, Not> {
-    quorum_kept(member, id)?;
+) -> Result<u64, ChangeError> {
+    check_quorum_without(member, id)?;
     let left: Vec<u64> = membership.voter_ids().filter(|voter| *voter != id).collect();
     let enough = |has: &dyn Fn(u64) -> bool| {
         left.iter().filter(|voter| has(**voter)).count() * 2 > left.len()
     };
-    if !entry_comes(member, enough).await? {
+    if !probe_replication(member, enough).await? {
         return Err(MemberError::Quorum(id).into());
     }
     let me = member.shared.member;
     if id == me {
-        return Err(Not::Leader(Some(hand_over(member, None, TRANSFER_LIMIT).await?)));
+        return Err(ChangeError::NotLeader(Some(hand_over(member, None, TRANSFER_TIMEOUT).await?)));
     }
     commit(&member.raft, ChangeMembers::RemoveVoters(BTreeSet::from([id])), false).await?;
     Ok(me)
 }
 
 /// Checks that a member is reachable and has nearly all of the leader's log.
-fn promotable<M: Machine, RT: AsyncRuntime>(
+fn promotable<M: StateMachine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     id: u64,
 ) -> Result<(), MemberError> {
@@ -267,20 +267,20 @@ fn promotable<M: Machine, RT: AsyncRuntime>(
         return Err(MemberError::Unknown(id));
     }
     let behind = behind(member, id);
-    match behind > CAUGHT_UP || !member.peers.alive(id) {
+    match behind > LAG_MAX || !member.peers.is_alive(id) {
         true => Err(MemberError::Behind { id, behind }),
         false => Ok(()),
     }
 }
 
 /// Checks that the reachable voters still form a quorum without this member.
-fn quorum_kept<M: Machine, RT: AsyncRuntime>(
+fn check_quorum_without<M: StateMachine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     id: u64,
 ) -> Result<(), MemberError> {
     let (leaves, left): (Vec<u64>, Vec<u64>) =
         members(member).voter_ids().partition(|voter| *voter == id);
-    let alive = left.iter().filter(|voter| member.peers.alive(**voter)).count();
+    let alive = left.iter().filter(|voter| member.peers.is_alive(**voter)).count();
     if !leaves.is_empty() && alive * 2 <= left.len() {
         Err(MemberError::Quorum(id))
     } else {
@@ -291,48 +291,55 @@ fn quorum_kept<M: Machine, RT: AsyncRuntime>(
 /// Writes a no-op entry and returns true if it reaches `enough` members in time. A ping needs no
 /// disk, so a member with a full disk still responds. Once needed for a quorum, it would block all
 /// writes, including further membership changes.
-async fn entry_comes<M: Machine, RT: AsyncRuntime>(
+async fn probe_replication<M: StateMachine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     enough: impl Fn(&dyn Fn(u64) -> bool) -> bool + Send + Sync,
-) -> Result<bool, Not> {
+) -> Result<bool, ChangeError> {
     let me = member.shared.member;
-    let node = members(member).membership().get_node(&me).cloned().ok_or(Not::Leader(None))?;
+    let node =
+        members(member).membership().get_node(&me).cloned().ok_or(ChangeError::NotLeader(None))?;
     let mut metrics = member.raft.data_metrics();
-    let come = async {
+    let replicated = async {
         let entry =
             commit(&member.raft, ChangeMembers::SetNodes(BTreeMap::from([(me, node)])), true)
                 .await?;
         loop {
-            let there = {
+            let is_replicated = {
                 let now = metrics.borrow_and_update();
                 let at = |id: u64| {
                     now.replication.as_ref().and_then(|all| all.get(&id).copied().flatten())
                 };
                 enough(&|id| id == me || at(id).is_some_and(|log_id| log_id.index >= entry))
             };
-            if there || metrics.changed().await.is_err() {
-                return Ok::<_, Not>(there);
+            if is_replicated || metrics.changed().await.is_err() {
+                return Ok::<_, ChangeError>(is_replicated);
             }
         }
     };
-    let come = Cfg::<RT>::timeout(ENTRY_LIMIT, come).await.unwrap_or(Ok(false))?;
+    let replicated = Cfg::<RT>::timeout(PROBE_TIMEOUT, replicated).await.unwrap_or(Ok(false))?;
     // A former leader no longer receives replication progress.
-    if come || member.leader() == Some(me) { Ok(come) } else { Err(Not::Leader(member.leader())) }
+    if replicated || member.leader() == Some(me) {
+        Ok(replicated)
+    } else {
+        Err(ChangeError::NotLeader(member.leader()))
+    }
 }
 
 /// Confirms leadership with a quorum, so that the local membership is current. A deposed,
 /// partitioned leader would otherwise report a change as done that the cluster never saw.
-async fn confirmed<M: Machine, RT: AsyncRuntime>(member: &RunningMember<M, RT>) -> Result<(), Not> {
+async fn confirm_leadership<M: StateMachine, RT: AsyncRuntime>(
+    member: &RunningMember<M, RT>,
+) -> Result<(), ChangeError> {
     let read = member.raft.get_read_linearizer(ReadPolicy::ReadIndex);
-    match Cfg::<RT>::timeout(CHANGE_LIMIT, read).await {
+    match Cfg::<RT>::timeout(CHANGE_TIMEOUT, read).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(RaftError::Fatal(_))) => Err(MemberError::Stopped.into()),
-        Ok(Err(RaftError::APIError(_))) | Err(_) => Err(Not::Leader(None)),
+        Ok(Err(RaftError::APIError(_))) | Err(_) => Err(ChangeError::NotLeader(None)),
     }
 }
 
 /// The member that a change concerns; 0 if there is none.
-fn change_of(change: &Change) -> u64 {
+fn change_target(change: &Change) -> u64 {
     match change {
         Change::Learner { id, .. }
         | Change::Promote { id }
@@ -343,12 +350,12 @@ fn change_of(change: &Change) -> u64 {
 }
 
 /// The effective membership, committed or not.
-fn members<M: Machine, RT: AsyncRuntime>(member: &RunningMember<M, RT>) -> Membership {
+fn members<M: StateMachine, RT: AsyncRuntime>(member: &RunningMember<M, RT>) -> Membership {
     Membership::clone(&member.raft.server_metrics().borrow_watched().membership_config)
 }
 
 /// Number of the leader's entries that a member is not known to have.
-fn behind<M: Machine, RT: AsyncRuntime>(member: &RunningMember<M, RT>, id: u64) -> u64 {
+fn behind<M: StateMachine, RT: AsyncRuntime>(member: &RunningMember<M, RT>, id: u64) -> u64 {
     let metrics = member.raft.data_metrics();
     let metrics = metrics.borrow_watched();
     let last = metrics.last_log.map_or(0, |id| id.index + 1);
@@ -362,31 +369,33 @@ fn behind<M: Machine, RT: AsyncRuntime>(member: &RunningMember<M, RT>, id: u64) 
 /// A change of voters takes two steps. A leader that is lost between them leaves the joint
 /// configuration behind, which needs a majority of both sets. The next leader takes the second step
 /// (Raft dissertation, section 4.3).
-pub(crate) async fn finish<M: Machine, RT: AsyncRuntime>(raft: &Raft<M, RT>) -> Result<(), Not> {
+pub(crate) async fn finish_joint_consensus<M: StateMachine, RT: AsyncRuntime>(
+    raft: &Raft<M, RT>,
+) -> Result<(), ChangeError> {
     commit(raft, ChangeMembers::AddVoterIds(BTreeSet::new()), true).await.map(drop)
 }
 
 /// Completes a change that is already in effect, once its membership is applied.
-async fn already<M: Machine, RT: AsyncRuntime>(
+async fn await_applied<M: StateMachine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
-    is: &Membership,
-) -> Result<u64, Not> {
-    let index = is.log_id().as_ref().map(|id| id.index);
+    membership: &Membership,
+) -> Result<u64, ChangeError> {
+    let index = membership.log_id().as_ref().map(|id| id.index);
     let applied =
-        member.raft.wait(Some(CHANGE_LIMIT)).applied_index_at_least(index, "membership").await;
+        member.raft.wait(Some(CHANGE_TIMEOUT)).applied_index_at_least(index, "membership").await;
     match applied {
-        Ok(_) if members(member).log_id() == is.log_id() => Ok(member.shared.member),
+        Ok(_) if members(member).log_id() == membership.log_id() => Ok(member.shared.member),
         _ => Err(MemberError::OutcomeUnknown.into()),
     }
 }
 
 /// Commits a membership change and returns the entry's index.
-async fn commit<M: Machine, RT: AsyncRuntime>(
+async fn commit<M: StateMachine, RT: AsyncRuntime>(
     raft: &Raft<M, RT>,
     change: ChangeMembers<u64, BasicNode>,
     retain: bool,
-) -> Result<u64, Not> {
-    let changed = Cfg::<RT>::timeout(CHANGE_LIMIT, raft.change_membership(change, retain)).await;
+) -> Result<u64, ChangeError> {
+    let changed = Cfg::<RT>::timeout(CHANGE_TIMEOUT, raft.change_membership(change, retain)).await;
     let error = match changed {
         Ok(Ok(done)) => return Ok(done.log_id.index),
         Ok(Err(RaftError::APIError(error))) => error,
@@ -394,7 +403,7 @@ async fn commit<M: Machine, RT: AsyncRuntime>(
         Err(_) => return Err(MemberError::OutcomeUnknown.into()),
     };
     Err(match error {
-        ClientWriteError::ForwardToLeader(forward) => Not::Leader(forward.leader_id),
+        ClientWriteError::ForwardToLeader(forward) => ChangeError::NotLeader(forward.leader_id),
         ClientWriteError::LogEntryDiscarded(_) => MemberError::OutcomeUnknown.into(),
         ClientWriteError::ChangeMembershipError(error) => match error {
             ChangeMembershipError::LearnerNotFound(missing) => {
@@ -410,10 +419,12 @@ async fn commit<M: Machine, RT: AsyncRuntime>(
 }
 
 /// Returns true if this member is the leader and another voter is reachable.
-pub(crate) fn can_hand_over<M: Machine, RT: AsyncRuntime>(member: &RunningMember<M, RT>) -> bool {
+pub(crate) fn can_hand_over<M: StateMachine, RT: AsyncRuntime>(
+    member: &RunningMember<M, RT>,
+) -> bool {
     let me = member.shared.member;
     member.leader() == Some(me)
-        && member.raft.voter_ids().any(|id| id != me && member.peers.alive(id))
+        && member.raft.voter_ids().any(|id| id != me && member.peers.is_alive(id))
 }
 
 /// Transfers leadership to the given voter, or to the most caught-up reachable one. Returns the new
@@ -422,7 +433,7 @@ pub(crate) fn can_hand_over<M: Machine, RT: AsyncRuntime>(member: &RunningMember
 /// Once the transfer starts, this leader accepts no writes and sends no heartbeats, and its
 /// followers may vote for others. If the target dies, another up-to-date voter is elected within
 /// about one election timeout. The target is therefore pinged first.
-pub(crate) async fn hand_over<M: Machine, RT: AsyncRuntime>(
+pub(crate) async fn hand_over<M: StateMachine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     to: Option<u64>,
     limit: Duration,
@@ -433,7 +444,8 @@ pub(crate) async fn hand_over<M: Machine, RT: AsyncRuntime>(
         Some(to) if !voters.contains(&to) => return Err(MemberError::NotVoter(to)),
         Some(to) => to,
         None => {
-            let others = voters.iter().copied().filter(|id| *id != me && member.peers.alive(*id));
+            let others =
+                voters.iter().copied().filter(|id| *id != me && member.peers.is_alive(*id));
             others.min_by_key(|id| behind(member, *id)).ok_or(MemberError::Quorum(me))?
         }
     };
@@ -441,12 +453,15 @@ pub(crate) async fn hand_over<M: Machine, RT: AsyncRuntime>(
         return Ok(me);
     }
     let behind = behind(member, to);
-    if behind > CAUGHT_UP || !member.peers.alive(to) || !ping::answers(&member.peers, to).await {
+    if behind > LAG_MAX
+        || !member.peers.is_alive(to)
+        || !ping::is_reachable(&member.peers, to).await
+    {
         return Err(MemberError::Behind { id: to, behind });
     }
     let mut metrics = member.raft.server_metrics();
     member.raft.trigger().transfer_leader(to).await.map_err(|_| MemberError::Stopped)?;
-    let led = async {
+    let new_leader = async {
         loop {
             let leader = metrics.borrow_and_update().current_leader;
             if let Some(leader) = leader.filter(|leader| *leader != me) {
@@ -455,8 +470,8 @@ pub(crate) async fn hand_over<M: Machine, RT: AsyncRuntime>(
             metrics.changed().await.map_err(|_| MemberError::Stopped)?;
         }
     };
-    match Cfg::<RT>::select2(led, Cfg::<RT>::sleep(limit)).await {
-        Select2::First(led) => led,
+    match Cfg::<RT>::select2(new_leader, Cfg::<RT>::sleep(limit)).await {
+        Select2::First(new_leader) => new_leader,
         Select2::Second(()) => Err(MemberError::TimedOut),
     }
 }

@@ -5,7 +5,7 @@ use crate::disk::Disk;
 use crate::fault_injection::FaultInjection;
 use crate::head::Head;
 use bytes::Bytes;
-use cvlan_core::machine::Machine;
+use cvlan_core::machine::StateMachine;
 use std::ops::{Deref, Range};
 use std::sync::Arc;
 
@@ -57,7 +57,7 @@ pub struct Limits {
     pub history_held: u64,
     /// Delay in ms before a single-member log moves to a new feature level. Until then a rollback
     /// to the older version is possible. 0 = immediately.
-    pub level_trial_ms: u64,
+    pub level_hold_ms: u64,
     /// Emulates a version with this feature level; `None` = this version.
     pub level: Option<u32>,
 }
@@ -84,7 +84,7 @@ impl Default for Limits {
             history_ms: 0,
             history_check_ms: 60_000,
             history_held: u64::MAX,
-            level_trial_ms: 0,
+            level_hold_ms: 0,
             level: None,
         }
     }
@@ -92,13 +92,13 @@ impl Default for Limits {
 
 impl Limits {
     /// The highest supported feature level.
-    pub(crate) fn known_level<M: Machine>(&self) -> u32 {
+    pub(crate) fn known_level<M: StateMachine>(&self) -> u32 {
         self.level.unwrap_or(M::LEVEL)
     }
 
     /// Clamps the limits to what the formats allow (an entry's frame is at most 8 MiB) and to
     /// values that allow progress.
-    pub(crate) fn sane(mut self) -> Self {
+    pub(crate) fn clamped(mut self) -> Self {
         self.segment_bytes = self.segment_bytes.max(4 << 10);
         self.queue = self.queue.max(1);
         self.entry_commands = self.entry_commands.max(1);
@@ -130,7 +130,7 @@ impl Default for Timing {
 }
 
 /// An applied entry, as passed to observers.
-pub struct Applied<M: Machine> {
+pub struct Applied<M: StateMachine> {
     /// The head after the entry.
     pub head: Arc<Head<M::State>>,
     /// Its events, in order. Empty if a snapshot was installed, in which case anything may have
@@ -182,7 +182,7 @@ impl<E: std::fmt::Debug> std::fmt::Debug for Events<E> {
     }
 }
 
-pub struct Options<M: Machine> {
+pub struct Options<M: StateMachine> {
     /// This member's id, which must never be reused.
     pub member: u64,
     /// The address at which other members reach it.
@@ -199,7 +199,7 @@ pub struct Options<M: Machine> {
     pub faults: FaultInjection,
 }
 
-impl<M: Machine> Options<M> {
+impl<M: StateMachine> Options<M> {
     /// Options for the only member of a new or existing log on `disk`, with the system clock and
     /// default limits.
     pub fn single(disk: Arc<dyn Disk>) -> Self {

@@ -4,15 +4,17 @@
 use crate::disk::{Files, Lane, on_disk};
 use crate::error::HistoryError;
 use crate::member_state::MemberState;
-use crate::reading::{begins, first_event, page};
-use crate::store::history::Sought;
+use crate::reading::{check_history_from, first_event, page};
+use crate::store::history::SeekTarget;
 use crate::sync::lock;
-use crate::tree::{BLOCK, LATE_MAX, TILE, TILE_LEVEL, Tree, View, base_read, base_write};
+use crate::tree::{
+    BLOCK, MAX_LEAVES_AFTER_BASE, TILE, TILE_LEVEL, Tree, View, read_base, write_base,
+};
 use crate::types::{Entry, index};
 use cvlan_core::id::Seq;
 use cvlan_core::log::merkle::{CompactRange, Hash};
 use cvlan_core::log::proof::{self, Subtrees};
-use cvlan_core::machine::Machine;
+use cvlan_core::machine::StateMachine;
 use openraft::{AsyncRuntime, EntryPayload};
 use std::io;
 use std::sync::Arc;
@@ -48,43 +50,44 @@ pub struct Proof {
 
 /// Runs `job` on the tree of all applied events. If `job` returns `None`, a tree file is corrupt,
 /// and the files are rebuilt once.
-async fn with<M: Machine, RT: AsyncRuntime, T: Send + 'static>(
+async fn with_tree<M: StateMachine, RT: AsyncRuntime, T: Send + 'static>(
     shared: &Arc<MemberState<M, RT>>,
     job: impl Fn(&View<'_>) -> Result<Option<T>, HistoryError> + Send + Sync + 'static,
 ) -> Result<T, HistoryError> {
     use openraft::async_runtime::Mutex as _;
     let job = Arc::new(job);
-    let mut kept = shared.tree.lock().await;
+    let mut cached = shared.tree.lock().await;
     for _ in 0..2 {
-        let mut tree = std::mem::take(&mut *kept);
+        let mut tree = std::mem::take(&mut *cached);
         // Older history may have been backfilled since.
         let from = shared.history_from();
-        let grown = tree.begins >= from.0 && (from <= Seq(1) || base(shared).await?.is_some());
+        let grown = tree.base_size >= from.0 && (from <= Seq(1) || base(shared).await?.is_some());
         if !tree.opened || grown {
-            tree = disk(shared, |files| Tree::open(files)).await?;
+            tree = read_on_disk(shared, |files| Tree::open(files)).await?;
         }
         let head = shared.head();
-        let (caught_up, fits) = catch_up(shared, tree, head.seq).await?;
-        let fits = fits && (caught_up.size() > head.seq.0 || caught_up.range.root() == head.root);
+        let (caught_up, is_consistent) = catch_up(shared, tree, head.seq).await?;
+        let is_consistent =
+            is_consistent && (caught_up.size() > head.seq.0 || caught_up.range.root() == head.root);
         // Tree files outlive history, so those that cannot be rebuilt are kept.
-        let again = begins(shared, Seq(1)).is_ok();
+        let can_rebuild = check_history_from(shared, Seq(1)).is_ok();
         let job = job.clone();
-        let (tree, found) = disk(shared, move |files| {
+        let (tree, found) = read_on_disk(shared, move |files| {
             let mut tree = caught_up;
-            let found = match fits {
+            let found = match is_consistent {
                 true => (*job)(&View { tree: &tree, files }),
                 false => Ok(None),
             };
-            if matches!(found, Ok(None)) && again {
-                tree.forget(files)?;
+            if matches!(found, Ok(None)) && can_rebuild {
+                tree.remove_files(files)?;
             }
             Ok((tree, found))
         })
         .await?;
-        *kept = tree;
+        *cached = tree;
         match found {
-            Ok(Some(made)) => return Ok(made),
-            Ok(None) if again => {
+            Ok(Some(result)) => return Ok(result),
+            Ok(None) if can_rebuild => {
                 tracing::warn!(
                     "the Merkle tree files do not match the log's root; rebuilding them"
                 );
@@ -97,7 +100,7 @@ async fn with<M: Machine, RT: AsyncRuntime, T: Send + 'static>(
 }
 
 /// Runs a job on the disk's read lane.
-async fn disk<M: Machine, RT: AsyncRuntime, T: Send + 'static>(
+async fn read_on_disk<M: StateMachine, RT: AsyncRuntime, T: Send + 'static>(
     shared: &Arc<MemberState<M, RT>>,
     job: impl FnOnce(&dyn Files) -> io::Result<T> + Send + 'static,
 ) -> Result<T, HistoryError> {
@@ -107,32 +110,35 @@ async fn disk<M: Machine, RT: AsyncRuntime, T: Send + 'static>(
 }
 
 /// Adds the applied events up to `to`. Returns false if an entry does not continue the tree.
-async fn catch_up<M: Machine, RT: AsyncRuntime>(
+async fn catch_up<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     mut tree: Tree,
     to: Seq,
 ) -> Result<(Tree, bool), HistoryError> {
-    let mut fits = true;
+    let mut is_consistent = true;
     if tree.size() >= to.0 {
-        return Ok((tree, fits));
+        return Ok((tree, is_consistent));
     }
-    let grown = tree.begins > 0 && tree.leaves.len() > LATE_MAX;
-    if grown || begins(shared, Seq(tree.size() + 1)).is_err() {
+    let grown = tree.base_size > 0 && tree.leaves.len() > MAX_LEAVES_AFTER_BASE;
+    if grown || check_history_from(shared, Seq(tree.size() + 1)).is_err() {
         tree = match base(shared).await? {
-            Some(base) if !grown && to.0.saturating_sub(base.size()) <= LATE_MAX as u64 => {
-                Tree::late(&base)
+            Some(base)
+                if !grown && to.0.saturating_sub(base.size()) <= MAX_LEAVES_AFTER_BASE as u64 =>
+            {
+                Tree::from_base(&base)
             }
-            _ => return Ok((Tree::late(&shared.head().tree), fits)),
+            _ => return Ok((Tree::from_base(&shared.head().tree), is_consistent)),
         };
     }
-    let mut from = shared.wal.locate(Sought::Seq(Seq(tree.size() + 1)));
-    while fits && tree.size() < to.0 {
-        let place = lock(&shared.place).clone();
-        let entries = page(shared, from, index(&place.last).map_or(0, |last| last + 1)).await?;
+    let mut from = shared.wal.locate(SeekTarget::Seq(Seq(tree.size() + 1)));
+    while is_consistent && tree.size() < to.0 {
+        let position = lock(&shared.position).clone();
+        let entries = page(shared, from, index(&position.last).map_or(0, |last| last + 1)).await?;
         let Some(last) = entries.last() else { break };
         from = last.log_id.index + 1;
-        let skipped = move |entry: &Entry| place.skipped.binary_search(&entry.log_id.index).is_ok();
-        (tree, fits) = disk(shared, move |files| {
+        let skipped =
+            move |entry: &Entry| position.skipped.binary_search(&entry.log_id.index).is_ok();
+        (tree, is_consistent) = read_on_disk(shared, move |files| {
             for entry in entries.iter().filter(|entry| !skipped(entry)) {
                 let EntryPayload::Normal(frame) = &entry.payload else { continue };
                 if !tree.add(frame).map_err(io::Error::other)? {
@@ -149,16 +155,16 @@ async fn catch_up<M: Machine, RT: AsyncRuntime>(
         })
         .await?;
     }
-    Ok((tree, fits))
+    Ok((tree, is_consistent))
 }
 
 /// Persists enough of the tree that it no longer needs the first `size` events of history.
-pub(crate) async fn secure<M: Machine, RT: AsyncRuntime>(
+pub(crate) async fn prepare_for_trim<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     size: Seq,
 ) -> Result<(), HistoryError> {
-    with(shared, move |view| {
-        if view.tree.begins > size.0 {
+    with_tree(shared, move |view| {
+        if view.tree.base_size > size.0 {
             return Ok(Some(()));
         }
         let subtrees = proof::subtrees(0, size.0).into_iter();
@@ -166,11 +172,11 @@ pub(crate) async fn secure<M: Machine, RT: AsyncRuntime>(
             .map(|(level, index)| view.subtree(level, index))
             .collect::<Result<Vec<_>, _>>();
         let base = CompactRange::new(size.0, roots?)
-            .filter(|base| view.knows(size.0, &base.root()).unwrap_or(false));
+            .filter(|base| view.has_root(size.0, &base.root()).unwrap_or(false));
         let Some(base) = base else { return Ok(None) };
-        let written = match view.tree.begins {
-            0 => view.tree.partial_write(view.files),
-            _ => base_write(view.files, &base),
+        let written = match view.tree.base_size {
+            0 => view.tree.write_partial(view.files),
+            _ => write_base(view.files, &base),
         };
         written.map_err(|error| HistoryError::Damaged(format!("Merkle tree: {error}")))?;
         Ok(Some(()))
@@ -179,12 +185,13 @@ pub(crate) async fn secure<M: Machine, RT: AsyncRuntime>(
 }
 
 /// The tree at the start of history, if this member has it.
-async fn base<M: Machine, RT: AsyncRuntime>(
+async fn base<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
 ) -> Result<Option<CompactRange>, HistoryError> {
     let from = shared.history_from();
-    let Some(base) =
-        disk(shared, |files| base_read(files)).await?.filter(|base| base.size() + 1 == from.0)
+    let Some(base) = read_on_disk(shared, |files| read_base(files))
+        .await?
+        .filter(|base| base.size() + 1 == from.0)
     else {
         return Ok(None);
     };
@@ -197,38 +204,41 @@ async fn base<M: Machine, RT: AsyncRuntime>(
 }
 
 /// See [`crate::Member::prove`].
-pub(crate) async fn prove<M: Machine, RT: AsyncRuntime>(
+pub(crate) async fn prove<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     size: Seq,
     event: Option<Seq>,
     old: Option<Seq>,
 ) -> Result<Proof, HistoryError> {
-    with(shared, move |tree| {
+    with_tree(shared, move |tree| {
         let root = proof::root(tree, size.0)?.unwrap_or_else(|| CompactRange::default().root());
         let inclusion = event.filter(|event| (1..=size.0).contains(&event.0)).map(|event| {
-            let path = proof::inclusion(tree, event.0 - 1, size.0)?;
+            let path = proof::inclusion_proof(tree, event.0 - 1, size.0)?;
             Ok(Inclusion { leaf: tree.subtree(0, event.0 - 1)?, path })
         });
         let consistency = old.filter(|old| *old <= size).map(|old| {
-            let was = proof::root(tree, old.0)?.unwrap_or_else(|| CompactRange::default().root());
-            Ok(Consistency { root: was, path: proof::consistency(tree, old.0, size.0)? })
+            let old_root =
+                proof::root(tree, old.0)?.unwrap_or_else(|| CompactRange::default().root());
+            Ok(Consistency { root: old_root, path: proof::consistency_proof(tree, old.0, size.0)? })
         });
         let (inclusion, consistency) = (inclusion.transpose()?, consistency.transpose()?);
         let included = inclusion.as_ref().zip(event);
-        let good = included
-            .is_none_or(|(i, event)| proof::included(i.leaf, event.0 - 1, size.0, &root, &i.path));
+        let is_valid = included.is_none_or(|(i, event)| {
+            proof::verify_inclusion(i.leaf, event.0 - 1, size.0, &root, &i.path)
+        });
         let continued = consistency.as_ref().zip(old);
-        let good = good
-            && continued
-                .is_none_or(|(c, old)| proof::continued(old.0, &c.root, size.0, &root, &c.path));
-        let good = good && tree.knows(size.0, &root)?;
-        Ok(good.then_some(Proof { root, inclusion, consistency }))
+        let is_valid = is_valid
+            && continued.is_none_or(|(c, old)| {
+                proof::check_continuation(old.0, &c.root, size.0, &root, &c.path)
+            });
+        let is_valid = is_valid && tree.has_root(size.0, &root)?;
+        Ok(is_valid.then_some(Proof { root, inclusion, consistency }))
     })
     .await
 }
 
 /// See [`crate::Member::tile`].
-pub(crate) async fn tile<M: Machine, RT: AsyncRuntime>(
+pub(crate) async fn tile<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     level: u32,
     index: u64,
@@ -244,7 +254,7 @@ pub(crate) async fn tile<M: Machine, RT: AsyncRuntime>(
     let Some(leaves) = leaves.filter(|leaves| *leaves <= shared.head().seq.0) else {
         return Ok(None);
     };
-    with(shared, move |view| {
+    with_tree(shared, move |view| {
         if leaves > view.tree.size() {
             return Ok(Some(None));
         }
@@ -253,13 +263,13 @@ pub(crate) async fn tile<M: Machine, RT: AsyncRuntime>(
     .await
 }
 
-/// See [`crate::Member::hide`].
-pub(crate) async fn hide<M: Machine, RT: AsyncRuntime>(
+/// See [`crate::Member::subtree_roots`].
+pub(crate) async fn subtree_roots<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     to: Seq,
     since: Vec<Seq>,
 ) -> Result<Vec<(u32, Hash)>, HistoryError> {
-    with(shared, move |tree| {
+    with_tree(shared, move |tree| {
         let mut cuts: Vec<u64> =
             since.iter().map(|seq| seq.0).filter(|seq| *seq < to.0).chain([to.0]).collect();
         cuts.sort_unstable();
@@ -271,8 +281,8 @@ pub(crate) async fn hide<M: Machine, RT: AsyncRuntime>(
             at = cut;
         }
         let mut range = CompactRange::default();
-        let fits = found.iter().all(|(level, root)| range.push_subtree(*level, *root));
-        Ok((fits && tree.knows(to.0, &range.root())?).then_some(found))
+        let is_consistent = found.iter().all(|(level, root)| range.push_subtree(*level, *root));
+        Ok((is_consistent && tree.has_root(to.0, &range.root())?).then_some(found))
     })
     .await
 }

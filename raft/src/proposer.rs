@@ -12,7 +12,7 @@ use crate::member_state::{EssentialTask, MemberState};
 use crate::replica::Raft;
 use crate::sync::yield_now;
 use crate::types::Hook;
-use cvlan_core::machine::Machine;
+use cvlan_core::machine::StateMachine;
 use openraft::AsyncRuntime;
 use openraft::errors::{ClientWriteError, ForwardReason};
 use std::future::poll_fn;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// Runs until the member stops.
-pub(crate) async fn run<M: Machine, RT: AsyncRuntime>(
+pub(crate) async fn run<M: StateMachine, RT: AsyncRuntime>(
     shared: Arc<MemberState<M, RT>>,
     raft: Raft<M, RT>,
 ) {
@@ -43,7 +43,7 @@ pub(crate) async fn run<M: Machine, RT: AsyncRuntime>(
                     ForwardReason::LeaseExpired | ForwardReason::LeadershipTransfer => true,
                     ForwardReason::NotLeader => false,
                 };
-                state.pipeline.entry_refused(serial, leader, same_term);
+                state.pipeline.entry_rejected(serial, leader, same_term);
             }
         }));
         if let Err(fatal) = raft.write(frame).with_leader(leader).responder(hook).await {

@@ -6,13 +6,13 @@ use crate::disk::{Lane, on_disk};
 use crate::error::HistoryError;
 use crate::head::Members;
 use crate::member_state::MemberState;
-use crate::store::history::Sought;
+use crate::store::history::SeekTarget;
 use crate::sync::lock;
 use crate::types::{Entry, Frame, index};
 use bytes::Bytes;
 use cvlan_core::id::Seq;
 use cvlan_core::log::{Hash, entry_decode};
-use cvlan_core::machine::Machine;
+use cvlan_core::machine::StateMachine;
 use openraft::{AsyncRuntime, EntryPayload, StoredMembership};
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ pub const PAGE_BYTES: usize = 1 << 20;
 const BACKUP_BYTES: usize = 256 << 10;
 
 /// Maximum number of entries read in one step.
-const STEP: u64 = 1024;
+const PAGE_ENTRIES_MAX: u64 = 1024;
 
 /// One entry of history, as stored.
 #[derive(Clone, Debug)]
@@ -43,56 +43,57 @@ pub enum Item {
     Members(Members),
 }
 
-/// Reads entries from `from` up to `end`: at least one, and at most [`PAGE_BYTES`] or [`STEP`].
-pub(crate) async fn page<M: Machine, RT: AsyncRuntime>(
+/// Reads entries from `from` up to `end`: at least one, and at most [`PAGE_BYTES`] or [`PAGE_ENTRIES_MAX`].
+pub(crate) async fn page<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     from: u64,
     end: u64,
 ) -> Result<Vec<Entry>, HistoryError> {
-    piece(shared, from, end, PAGE_BYTES).await
+    read_page(shared, from, end, PAGE_BYTES).await
 }
 
 /// Reads a page of at most `bytes`.
-async fn piece<M: Machine, RT: AsyncRuntime>(
+async fn read_page<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     from: u64,
     end: u64,
     bytes: usize,
 ) -> Result<Vec<Entry>, HistoryError> {
     // The entries may have been trimmed in the meantime.
-    let gone = || {
-        (from < shared.wal.oldest()).then(|| HistoryError::Gone { first: shared.history_from() })
+    let trimmed = || {
+        (from < shared.wal.oldest()).then(|| HistoryError::Trimmed { first: shared.history_from() })
     };
-    if let Some(gone) = gone() {
-        return Err(gone);
+    if let Some(trimmed) = trimmed() {
+        return Err(trimmed);
     }
-    let plan = shared.wal.plan(from..end.min(from.saturating_add(STEP)));
+    let plan = shared.wal.plan(from..end.min(from.saturating_add(PAGE_ENTRIES_MAX)));
     if plan.in_memory() {
         return Ok(plan.memory());
     }
     let read =
         on_disk::<RT, _>(&shared.disk, Lane::Read, move |files| plan.read(files, bytes)).await;
-    let damaged =
-        |error: std::io::Error| gone().unwrap_or_else(|| HistoryError::Damaged(error.to_string()));
+    let damaged = |error: std::io::Error| {
+        trimmed().unwrap_or_else(|| HistoryError::Damaged(error.to_string()))
+    };
     read.map_err(|_| HistoryError::Stopped)?.map_err(damaged)
 }
 
 /// Calls `visit` with the frames of applied entries from index `from` on, until it returns false.
-async fn walk<M: Machine, RT: AsyncRuntime>(
+async fn walk<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     mut from: u64,
-    mut each: impl FnMut(&Frame) -> Result<bool, HistoryError>,
+    mut visit: impl FnMut(&Frame) -> Result<bool, HistoryError>,
 ) -> Result<(), HistoryError> {
     loop {
-        let place = lock(&shared.place).clone();
-        let end = index(&place.last).map_or(0, |last| last + 1);
+        let position = lock(&shared.position).clone();
+        let end = index(&position.last).map_or(0, |last| last + 1);
         let entries = page(shared, from, end).await?;
         let Some(last) = entries.last() else { return Ok(()) };
         from = last.log_id.index + 1;
         for entry in &entries {
             if let EntryPayload::Normal(frame) = &entry.payload
-                && place.skipped.binary_search(&entry.log_id.index).is_err()
-                && !each(frame)?
+                && position.skipped.binary_search(&entry.log_id.index).is_err()
+                && !visit(frame)?
             {
                 return Ok(());
             }
@@ -101,7 +102,7 @@ async fn walk<M: Machine, RT: AsyncRuntime>(
 }
 
 /// The first event at or after an entry, and the root before it.
-pub(crate) async fn first_event<M: Machine, RT: AsyncRuntime>(
+pub(crate) async fn first_event<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     mut from: u64,
 ) -> Result<Option<(Seq, Hash)>, HistoryError> {
@@ -124,16 +125,16 @@ pub(crate) async fn first_event<M: Machine, RT: AsyncRuntime>(
 
 /// A page of applied entries, with skipped ones blanked, and the index after the last applied
 /// entry.
-pub(crate) async fn history<M: Machine, RT: AsyncRuntime>(
+pub(crate) async fn history<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     from: u64,
     end: u64,
 ) -> Result<(Vec<Entry>, u64), HistoryError> {
-    let place = lock(&shared.place).clone();
-    let applied = index(&place.last).map_or(0, |last| last + 1);
+    let position = lock(&shared.position).clone();
+    let applied = index(&position.last).map_or(0, |last| last + 1);
     let mut entries = page(shared, from, end.min(applied)).await?;
     for entry in &mut entries {
-        if place.skipped.binary_search(&entry.log_id.index).is_ok() {
+        if position.skipped.binary_search(&entry.log_id.index).is_ok() {
             entry.payload = EntryPayload::Blank;
         }
     }
@@ -141,47 +142,47 @@ pub(crate) async fn history<M: Machine, RT: AsyncRuntime>(
 }
 
 /// See [`crate::Member::history`].
-pub(crate) async fn events<M: Machine, RT: AsyncRuntime>(
+pub(crate) async fn events<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     from: Seq,
     limit: usize,
 ) -> Result<Vec<(Seq, Bytes)>, HistoryError> {
     let mut found = Vec::new();
-    let mut room = PAGE_BYTES;
+    let mut bytes_left = PAGE_BYTES;
     each_entry(shared, from, &mut |first_seq, events, _| {
         for (event, seq) in events.into_iter().zip(first_seq.0..) {
-            if seq >= from.0 && found.len() < limit && room > 0 {
-                room = room.saturating_sub(event.len());
+            if seq >= from.0 && found.len() < limit && bytes_left > 0 {
+                bytes_left = bytes_left.saturating_sub(event.len());
                 found.push((Seq(seq), event));
             }
         }
-        found.len() < limit && room > 0
+        found.len() < limit && bytes_left > 0
     })
     .await?;
     Ok(found)
 }
 
 /// See [`crate::Member::entries_from`].
-pub(crate) async fn frames<M: Machine, RT: AsyncRuntime>(
+pub(crate) async fn frames<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     from: Seq,
     limit: usize,
 ) -> Result<Vec<EntryFrame>, HistoryError> {
     let mut found = Vec::new();
-    let mut room = PAGE_BYTES;
+    let mut bytes_left = PAGE_BYTES;
     each_entry(shared, from, &mut |first_seq, _, frame| {
         if found.len() < limit {
-            room = room.saturating_sub(frame.0.len());
+            bytes_left = bytes_left.saturating_sub(frame.0.len());
             found.push(EntryFrame { first_seq, frame: frame.0.clone() });
         }
-        found.len() < limit && room > 0
+        found.len() < limit && bytes_left > 0
     })
     .await?;
     Ok(found)
 }
 
 /// See [`crate::Member::backup_from`].
-pub(crate) async fn items<M: Machine, RT: AsyncRuntime>(
+pub(crate) async fn items<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     from: Seq,
     limit: usize,
@@ -189,18 +190,19 @@ pub(crate) async fn items<M: Machine, RT: AsyncRuntime>(
     if from > shared.head().seq {
         return Ok(Vec::new());
     }
-    begins(shared, from)?;
+    check_history_from(shared, from)?;
     // A membership entry lies between two entries with events, so reading starts with the event
     // before.
     let mut at = match from.0 {
         0 | 1 => shared.wal.oldest(),
-        from => shared.wal.locate(Sought::Seq(Seq(from - 1))),
+        from => shared.wal.locate(SeekTarget::Seq(Seq(from - 1))),
     };
-    let (mut found, mut room) = (Vec::new(), BACKUP_BYTES);
+    let (mut found, mut bytes_left) = (Vec::new(), BACKUP_BYTES);
     loop {
-        let place = lock(&shared.place).clone();
+        let position = lock(&shared.position).clone();
         let entries =
-            piece(shared, at, index(&place.last).map_or(0, |last| last + 1), BACKUP_BYTES).await?;
+            read_page(shared, at, index(&position.last).map_or(0, |last| last + 1), BACKUP_BYTES)
+                .await?;
         let Some(last) = entries.last() else { return Ok(found) };
         at = last.log_id.index + 1;
         for entry in entries {
@@ -211,7 +213,7 @@ pub(crate) async fn items<M: Machine, RT: AsyncRuntime>(
                     ))));
                 }
                 EntryPayload::Normal(frame)
-                    if place.skipped.binary_search(&entry.log_id.index).is_err() =>
+                    if position.skipped.binary_search(&entry.log_id.index).is_err() =>
                 {
                     let read = entry_decode(&frame.0)
                         .map_err(|error| HistoryError::Damaged(error.to_string()))?;
@@ -219,12 +221,12 @@ pub(crate) async fn items<M: Machine, RT: AsyncRuntime>(
                         found.clear();
                         continue;
                     }
-                    room = room.saturating_sub(frame.0.len());
+                    bytes_left = bytes_left.saturating_sub(frame.0.len());
                     found.push(Item::Frame(EntryFrame {
                         first_seq: Seq(read.first_seq),
                         frame: frame.0,
                     }));
-                    if found.len() >= limit || room == 0 {
+                    if found.len() >= limit || bytes_left == 0 {
                         return Ok(found);
                     }
                 }
@@ -235,42 +237,42 @@ pub(crate) async fn items<M: Machine, RT: AsyncRuntime>(
 }
 
 /// Fails unless history reaches back to event `from`.
-pub(crate) fn begins<M: Machine, RT: AsyncRuntime>(
+pub(crate) fn check_history_from<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     from: Seq,
 ) -> Result<(), HistoryError> {
     let first = shared.history_from();
-    if first > from.max(Seq(1)) { Err(HistoryError::Gone { first }) } else { Ok(()) }
+    if first > from.max(Seq(1)) { Err(HistoryError::Trimmed { first }) } else { Ok(()) }
 }
 
 /// Visits the entries from the one that holds event `from`, until `visit` returns false.
-async fn each_entry<M: Machine, RT: AsyncRuntime>(
+async fn each_entry<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     from: Seq,
-    each: &mut (dyn FnMut(Seq, Vec<Bytes>, &Frame) -> bool + Send),
+    visit: &mut (dyn FnMut(Seq, Vec<Bytes>, &Frame) -> bool + Send),
 ) -> Result<(), HistoryError> {
     if from > shared.head().seq {
         return Ok(());
     }
-    begins(shared, from)?;
+    check_history_from(shared, from)?;
     let mut first = None;
-    walk(shared, shared.wal.locate(Sought::Seq(from)), |frame| {
+    walk(shared, shared.wal.locate(SeekTarget::Seq(from)), |frame| {
         let entry =
             entry_decode(&frame.0).map_err(|error| HistoryError::Damaged(error.to_string()))?;
         let oldest = *first.get_or_insert(Seq(entry.first_seq));
         if oldest > from.max(Seq(1)) {
-            return Err(HistoryError::Gone { first: oldest });
+            return Err(HistoryError::Trimmed { first: oldest });
         }
         if entry.first_seq + entry.events.len() as u64 <= from.0 {
             return Ok(true);
         }
-        Ok(each(Seq(entry.first_seq), entry.events, frame))
+        Ok(visit(Seq(entry.first_seq), entry.events, frame))
     })
     .await
 }
 
 /// See [`crate::Member::seq_at_time`].
-pub(crate) async fn seq_at_time<M: Machine, RT: AsyncRuntime>(
+pub(crate) async fn seq_at_time<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     time_ms: u64,
 ) -> Result<Seq, HistoryError> {
@@ -279,7 +281,7 @@ pub(crate) async fn seq_at_time<M: Machine, RT: AsyncRuntime>(
         return Ok(head.seq);
     }
     let mut found = Seq(0);
-    walk(shared, shared.wal.locate(Sought::Time(time_ms)), |frame| {
+    walk(shared, shared.wal.locate(SeekTarget::Time(time_ms)), |frame| {
         let damaged = |error: &dyn ToString| HistoryError::Damaged(error.to_string());
         for bytes in entry_decode(&frame.0).map_err(|error| damaged(&error))?.events {
             let event = M::decode(&bytes).map_err(|error| damaged(&error))?;
@@ -293,7 +295,7 @@ pub(crate) async fn seq_at_time<M: Machine, RT: AsyncRuntime>(
     .await?;
     if found == Seq(0) {
         // The last event at or before that time is not in the local history.
-        begins(shared, Seq(1))?;
+        check_history_from(shared, Seq(1))?;
     }
     Ok(found)
 }

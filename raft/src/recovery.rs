@@ -11,7 +11,7 @@ use crate::disk::{Disk, Files};
 use crate::error::OpenError;
 use crate::fault_injection::FaultInjection;
 use crate::options::Limits;
-use crate::replay::{self, Fault, Replay, Replayed, Step, probe, unpack};
+use crate::replay::{self, Replay, ReplayError, Replayed, Step, decode_entry, probe};
 use crate::status::Stats;
 use crate::store::snapshot::{LatestSnapshot, Snapshot};
 use crate::store::state::WalSetup;
@@ -20,25 +20,25 @@ use crate::store::{fork_marker, open, regressed, snapshot};
 use crate::types::{Entry, LogId, SnapshotMeta, entry_bytes, index};
 use cvlan_core::id::{Epoch, Seq};
 use cvlan_core::log::entry_decode;
-use cvlan_core::machine::Machine;
+use cvlan_core::machine::StateMachine;
 use openraft::EntryPayload;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 
 /// The result of a recovery.
-pub(crate) struct Recovered<M: Machine> {
+pub(crate) struct Recovered<M: StateMachine> {
     pub(crate) wal: Arc<Wal>,
     pub(crate) replay: Replay<M>,
-    pub(crate) kept: Option<LatestSnapshot<M::State>>,
+    pub(crate) latest_snapshot: Option<LatestSnapshot<M::State>>,
     /// Bytes and events after the snapshot.
-    pub(crate) grown: [u64; 2],
+    pub(crate) log_growth: [u64; 2],
     /// The first event that can be read.
     pub(crate) history_from: Seq,
 }
 
 /// The parameters of a recovery.
-pub(crate) struct From {
+pub(crate) struct RecoveryParams {
     pub(crate) member: u64,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) clock: Arc<dyn Clock>,
@@ -46,23 +46,23 @@ pub(crate) struct From {
     pub(crate) limits: Limits,
     pub(crate) faults: FaultInjection,
     /// Replay the whole log, including uncommitted entries.
-    pub(crate) whole: bool,
+    pub(crate) include_uncommitted: bool,
 }
 
 /// Opens a data directory. Runs on the disk's lane.
-pub(crate) fn recover<M: Machine>(
+pub(crate) fn recover<M: StateMachine>(
     files: &dyn Files,
-    from: From,
+    params: RecoveryParams,
 ) -> Result<Recovered<M>, OpenError> {
     let setup = WalSetup {
-        member: Some(from.member),
-        segment_bytes: from.limits.segment_bytes,
-        tail_bytes: from.limits.tail_bytes,
-        faults: from.faults,
+        member: Some(params.member),
+        segment_bytes: params.limits.segment_bytes,
+        tail_bytes: params.limits.tail_bytes,
+        faults: params.faults,
         probe: Arc::new(probe::<M>),
     };
     // A new epoch may start from an older copy, because it has made no promises yet.
-    if !from.whole {
+    if !params.include_uncommitted {
         let names = files.list("log").map_err(OpenError::io("reading log/"))?;
         if let Some(lost) = fork_marker::find(&names) {
             return Err(OpenError::Forked(lost));
@@ -72,59 +72,67 @@ pub(crate) fn recover<M: Machine>(
         }
     }
     let state = open::open(files, &setup)?;
-    let wal = Wal::new(from.disk, from.clock, from.stats, setup, state);
+    let wal = Wal::new(params.disk, params.clock, params.stats, setup, state);
     let oldest = wal.oldest();
     let usable = |next: u64| next >= oldest;
     let found = snapshot::newest::<M>(files, oldest)?;
-    let known = from.limits.known_level::<M>();
+    let known_level = params.limits.known_level::<M>();
     if let Some(snapshot) = &found {
-        check_snapshot::<M>(&wal, snapshot, known)?;
+        check_snapshot::<M>(&wal, snapshot, known_level)?;
     }
     let mut replay = Replay::<M>::default();
-    let kept = found.map(|snapshot| {
-        replay.place.last = snapshot.meta.last_log_id;
-        replay.place.membership = snapshot.meta.last_membership.clone();
-        replay.place.skipped = snapshot.skipped;
+    let latest_snapshot = found.map(|snapshot| {
+        replay.position.last = snapshot.meta.last_log_id;
+        replay.position.membership = snapshot.meta.last_membership.clone();
+        replay.position.skipped = snapshot.skipped;
         replay.head = snapshot.head.clone();
         LatestSnapshot {
             meta: snapshot.meta,
             head: Arc::new(snapshot.head),
-            made_us: None,
+            created_us: None,
             written: true,
         }
     });
-    let start = next(&replay.place.last);
+    let start = next_index(&replay.position.last);
     if !usable(start) {
         return Err(OpenError::Incomplete(format!(
             "the log starts at entry {oldest}, but no snapshot covers the entries before it"
         )));
     }
     let marks = wal.marks();
-    if marks.committed < replay.place.last {
-        wal.committed(replay.place.last);
+    if marks.committed < replay.position.last {
+        wal.committed(replay.position.last);
     }
     // Purged entries were applied, and so were committed.
-    let end = if from.whole { u64::MAX } else { next(&marks.committed.max(marks.purged)) };
-    let (replay, grown) = fold(replay, &wal, start..end, known)?;
+    let end = if params.include_uncommitted {
+        u64::MAX
+    } else {
+        next_index(&marks.committed.max(marks.purged))
+    };
+    let (replay, log_growth) = fold(replay, &wal, start..end, known_level)?;
     // openraft needs a snapshot that covers all purged entries. If those on disk are older or
     // corrupt, the rebuilt state serves as one.
-    let covers = |kept: &LatestSnapshot<M::State>| kept.meta.last_log_id >= marks.purged;
-    let kept = kept.filter(covers).or_else(|| {
-        let (place, head) = (&replay.place, Arc::new(replay.head.clone()));
-        let meta =
-            SnapshotMeta { last_log_id: place.last, last_membership: place.membership.clone() };
-        marks.purged.map(|_| LatestSnapshot { meta, head, made_us: None, written: false })
+    let covers = |latest_snapshot: &LatestSnapshot<M::State>| {
+        latest_snapshot.meta.last_log_id >= marks.purged
+    };
+    let latest_snapshot = latest_snapshot.filter(covers).or_else(|| {
+        let (position, head) = (&replay.position, Arc::new(replay.head.clone()));
+        let meta = SnapshotMeta {
+            last_log_id: position.last,
+            last_membership: position.membership.clone(),
+        };
+        marks.purged.map(|_| LatestSnapshot { meta, head, created_us: None, written: false })
     });
     let history_from = history_from(&wal, &replay)?;
     wal.prepare();
-    Ok(Recovered { wal, replay, kept, grown, history_from })
+    Ok(Recovered { wal, replay, latest_snapshot, log_growth, history_from })
 }
 
 /// Checks that a snapshot belongs to this log, and that this version knows its feature level.
-fn check_snapshot<M: Machine>(
+fn check_snapshot<M: StateMachine>(
     wal: &Wal,
     snapshot: &Snapshot<M::State>,
-    known: u32,
+    known_level: u32,
 ) -> Result<(), OpenError> {
     let (seq, found, level) = (snapshot.head.seq, snapshot.head.epoch, snapshot.head.feature_level);
     let last = snapshot.meta.last_log_id.map_or(0, |last| last.index);
@@ -134,24 +142,24 @@ fn check_snapshot<M: Machine>(
     {
         return Err(OpenError::WrongEpoch { snapshot: seq, found, expected });
     }
-    if level > known {
+    if level > known_level {
         let what = "the feature level of the log".into();
-        return Err(OpenError::Newer { what, found: level, known });
+        return Err(OpenError::Newer { what, found: level, known: known_level });
     }
     Ok(())
 }
 
 /// The first event of the oldest entry that can be read, up to what is applied.
-fn history_from<M: Machine>(wal: &Wal, replay: &Replay<M>) -> Result<Seq, OpenError> {
+fn history_from<M: StateMachine>(wal: &Wal, replay: &Replay<M>) -> Result<Seq, OpenError> {
     let mut found = Seq(replay.head.seq.0 + 1);
-    let end = next(&replay.place.last);
+    let end = next_index(&replay.position.last);
     // The log ends before the snapshot, so its entries do not count as history.
-    if index(&wal.marks().last) < index(&replay.place.last) {
+    if index(&wal.marks().last) < index(&replay.position.last) {
         return Ok(found);
     }
     wal.visit(wal.oldest()..end, &mut |entry| {
         if let EntryPayload::Normal(frame) = &entry.payload
-            && replay.place.skipped.binary_search(&entry.log_id.index).is_err()
+            && replay.position.skipped.binary_search(&entry.log_id.index).is_err()
             && let Ok(entry) = entry_decode(&frame.0)
         {
             found = Seq(entry.first_seq);
@@ -164,12 +172,12 @@ fn history_from<M: Machine>(wal: &Wal, replay: &Replay<M>) -> Result<Seq, OpenEr
 }
 
 /// The log's epoch after its entry `last`, by that entry or the first one after it that has events.
-fn epoch<M: Machine>(wal: &Wal, last: u64) -> Result<Option<Epoch>, OpenError> {
+fn epoch<M: StateMachine>(wal: &Wal, last: u64) -> Result<Option<Epoch>, OpenError> {
     let mut found = None;
     wal.visit(last.max(wal.oldest())..u64::MAX, &mut |entry| {
         if let EntryPayload::Normal(frame) = &entry.payload {
             // The replay reports entries that cannot be read.
-            let read = replay::read::<M>(frame).ok();
+            let read = replay::decode_frame::<M>(frame).ok();
             found = read
                 .map(|read| if entry.log_id.index == last { read.epoch } else { read.continues });
         }
@@ -180,38 +188,38 @@ fn epoch<M: Machine>(wal: &Wal, last: u64) -> Result<Option<Epoch>, OpenError> {
 }
 
 /// Maximum number of entries that are read ahead of the fold.
-const AHEAD: usize = 64;
+const READ_AHEAD: usize = 64;
 
-type Grown = [u64; 2];
+type LogGrowth = [u64; 2];
 
 /// Folds entries in a separate thread, which is the bottleneck. This thread reads and checks the
 /// following entries, and frees those that were folded.
-fn fold<M: Machine>(
+fn fold<M: StateMachine>(
     mut replay: Replay<M>,
     wal: &Wal,
     entries: Range<u64>,
-    known: u32,
-) -> Result<(Replay<M>, Grown), OpenError> {
-    let (tx, rx) = sync_channel(AHEAD);
-    let (spent, free) = sync_channel(AHEAD);
+    known_level: u32,
+) -> Result<(Replay<M>, LogGrowth), OpenError> {
+    let (tx, rx) = sync_channel(READ_AHEAD);
+    let (spent, free) = sync_channel(READ_AHEAD);
     std::thread::scope(|scope| {
         let folded = scope.spawn(move || {
-            let mut grown = [0; 2];
+            let mut log_growth = [0; 2];
             for (bytes, step) in rx {
                 if let Replayed::Folded { events, .. } = replay.step(&step) {
-                    let [all_bytes, all_events] = &mut grown;
+                    let [all_bytes, all_events] = &mut log_growth;
                     *all_bytes += bytes as u64;
                     *all_events += events as u64;
                 }
                 // If the channel is full, the step is freed here.
                 let _ = spent.try_send(step);
             }
-            (replay, grown)
+            (replay, log_growth)
         });
         let mut failed = None;
         let read = wal.visit(entries, &mut |entry| {
             free.try_iter().for_each(drop);
-            match unpack::<M>(&entry).and_then(|step| known_step::<M>(step, known)) {
+            match decode_entry::<M>(&entry).and_then(|step| check_level::<M>(step, known_level)) {
                 Ok(step) => tx.send((entry_bytes(&entry), step)).is_ok(),
                 Err(fault) => {
                     failed = Some(unreadable(&entry, fault));
@@ -226,26 +234,31 @@ fn fold<M: Machine>(
     })
 }
 
-type Unpacked<M> = (LogId, Step<<M as Machine>::Event>);
+type Unpacked<M> = (LogId, Step<<M as StateMachine>::Event>);
 
-fn known_step<M: Machine>(step: Unpacked<M>, known: u32) -> Result<Unpacked<M>, Fault> {
-    if let (_, Step::Read(read)) = &step {
-        read.level_known(known)?;
+fn check_level<M: StateMachine>(
+    step: Unpacked<M>,
+    known_level: u32,
+) -> Result<Unpacked<M>, ReplayError> {
+    if let (_, Step::DecodedEntry(read)) = &step {
+        read.check_level(known_level)?;
     }
     Ok(step)
 }
 
-fn unreadable(entry: &Entry, fault: Fault) -> OpenError {
+fn unreadable(entry: &Entry, fault: ReplayError) -> OpenError {
     let record = format!("entry {}", entry.log_id);
     match fault {
-        Fault::Event { source, .. } => OpenError::Unreadable { record, source },
-        Fault::Level { level, known } => OpenError::Newer { what: record, found: level, known },
-        Fault::Frame(_) | Fault::Epoch | Fault::Number { .. } => {
+        ReplayError::Event { source, .. } => OpenError::Unreadable { record, source },
+        ReplayError::Level { level, known: known_level } => {
+            OpenError::Newer { what: record, found: level, known: known_level }
+        }
+        ReplayError::Frame(_) | ReplayError::Epoch | ReplayError::Number { .. } => {
             OpenError::Damaged { record, detail: fault.to_string() }
         }
     }
 }
 
-fn next(id: &Option<crate::types::LogId>) -> u64 {
+fn next_index(id: &Option<crate::types::LogId>) -> u64 {
     index(id).map_or(0, |index| index + 1)
 }

@@ -1,19 +1,19 @@
 //! Replays entries onto a standalone head, for recovery and log verification. As everywhere else,
-//! [`Head::fits`] decides which entries are skipped.
+//! [`Head::is_continued_by`] decides which entries are skipped.
 
-use crate::head::{Head, Members, Noted};
+use crate::head::{Head, LogFact, Members};
 use crate::types::{Entry, Frame, LogId, Membership};
 use bytes::Bytes;
 use cvlan_core::id::{Epoch, Seq};
 use cvlan_core::log::{EntryError, Hash, entry_decode, leaf_hash};
-use cvlan_core::machine::{Machine, SystemFact, Unreadable};
+use cvlan_core::machine::{StateMachine, SystemFact, Unreadable};
 use cvlan_core::released_text::FEATURE_LEVEL;
 use openraft::{BasicNode, EntryPayload, StoredMembership};
 use std::sync::Arc;
 
 /// The position of a head in the Raft log.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Place {
+pub(crate) struct LogPosition {
     pub(crate) last: Option<LogId>,
     pub(crate) membership: Membership,
     /// Indexes of the skipped entries.
@@ -22,7 +22,7 @@ pub(crate) struct Place {
 
 /// Why an entry cannot be applied. The member must stop.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Fault {
+pub(crate) enum ReplayError {
     /// The frame is corrupt.
     #[error("{0}")]
     Frame(EntryError),
@@ -42,7 +42,7 @@ pub(crate) enum Fault {
 }
 
 /// A decoded entry frame.
-pub(crate) struct Read<E> {
+pub(crate) struct DecodedEntry<E> {
     pub(crate) epoch: Epoch,
     /// The epoch of the history that the entry continues. This is its own epoch, unless it starts a
     /// new one.
@@ -56,23 +56,29 @@ pub(crate) struct Read<E> {
     level: u32,
 }
 
-impl<E> Read<E> {
+impl<E> DecodedEntry<E> {
     /// Fails if the entry raises the feature level above `known`.
-    pub(crate) fn level_known(&self, known: u32) -> Result<(), Fault> {
-        if self.level > known { Err(Fault::Level { level: self.level, known }) } else { Ok(()) }
+    pub(crate) fn check_level(&self, known: u32) -> Result<(), ReplayError> {
+        if self.level > known {
+            Err(ReplayError::Level { level: self.level, known })
+        } else {
+            Ok(())
+        }
     }
 }
 
 /// Decodes an entry's frame.
-pub(crate) fn read<M: Machine>(frame: &Frame) -> Result<Read<M::Event>, Fault> {
-    let entry = entry_decode(&frame.0).map_err(Fault::Frame)?;
-    let epoch = entry.epoch.as_slice().try_into().map_err(|_| Fault::Epoch)?;
+pub(crate) fn decode_frame<M: StateMachine>(
+    frame: &Frame,
+) -> Result<DecodedEntry<M::Event>, ReplayError> {
+    let entry = entry_decode(&frame.0).map_err(ReplayError::Frame)?;
+    let epoch = entry.epoch.as_slice().try_into().map_err(|_| ReplayError::Epoch)?;
     let raw = entry.events;
     let mut events = Vec::with_capacity(raw.len());
     for (bytes, seq) in raw.iter().zip(entry.first_seq..) {
-        let event = M::decode(bytes).map_err(|source| Fault::Event { seq, source })?;
+        let event = M::decode(bytes).map_err(|source| ReplayError::Event { seq, source })?;
         if M::seq(&event).0 != seq {
-            return Err(Fault::Number { seq, found: M::seq(&event) });
+            return Err(ReplayError::Number { seq, found: M::seq(&event) });
         }
         events.push(event);
     }
@@ -84,11 +90,20 @@ pub(crate) fn read<M: Machine>(frame: &Frame) -> Result<Read<M::Event>, Fault> {
     };
     let level = events.iter().filter_map(M::event_level).max().unwrap_or(1);
     let first_seq = Seq(entry.first_seq);
-    Ok(Read { epoch, continues, first_seq, prev_root: entry.prev_root, events, raw, leaves, level })
+    Ok(DecodedEntry {
+        epoch,
+        continues,
+        first_seq,
+        prev_root: entry.prev_root,
+        events,
+        raw,
+        leaves,
+        level,
+    })
 }
 
 /// Returns the sequence number and time of a frame's first event.
-pub(crate) fn probe<M: Machine>(frame: &Frame) -> Option<(Seq, u64)> {
+pub(crate) fn probe<M: StateMachine>(frame: &Frame) -> Option<(Seq, u64)> {
     let entry = entry_decode(&frame.0).ok()?;
     let event = M::decode(entry.events.first()?).ok()?;
     Some((Seq(entry.first_seq), M::time_ms(&event)))
@@ -97,47 +112,49 @@ pub(crate) fn probe<M: Machine>(frame: &Frame) -> Option<(Seq, u64)> {
 pub(crate) enum Step<E> {
     Blank,
     Membership(openraft::Membership<u64, BasicNode>),
-    Read(Read<E>),
+    DecodedEntry(DecodedEntry<E>),
 }
 
 /// Decodes an entry. This does not depend on earlier entries, so it can run ahead of applying them.
-pub(crate) fn unpack<M: Machine>(entry: &Entry) -> Result<(LogId, Step<M::Event>), Fault> {
+pub(crate) fn decode_entry<M: StateMachine>(
+    entry: &Entry,
+) -> Result<(LogId, Step<M::Event>), ReplayError> {
     let step = match &entry.payload {
         EntryPayload::Blank => Step::Blank,
         EntryPayload::Membership(membership) => Step::Membership(membership.clone()),
-        EntryPayload::Normal(frame) => Step::Read(read::<M>(frame)?),
+        EntryPayload::Normal(frame) => Step::DecodedEntry(decode_frame::<M>(frame)?),
     };
     Ok((entry.log_id, step))
 }
 
 /// The effect of an entry on a head.
-pub(crate) enum Replayed<M: Machine> {
+pub(crate) enum Replayed<M: StateMachine> {
     /// The entry has no events.
     Nothing,
     /// The entry continues a different history.
     Skipped,
     /// The entry's events were applied.
-    Folded { events: usize, noted: Vec<Noted<M::State>> },
+    Folded { events: usize, noted: Vec<LogFact<M::State>> },
 }
 
 /// A head that is being folded in place.
-pub(crate) struct Replay<M: Machine> {
+pub(crate) struct Replay<M: StateMachine> {
     pub(crate) head: Head<M::State>,
-    pub(crate) place: Place,
+    pub(crate) position: LogPosition,
     /// Events after this one are ignored.
     pub(crate) to: Option<Seq>,
 }
 
-impl<M: Machine> Default for Replay<M> {
+impl<M: StateMachine> Default for Replay<M> {
     fn default() -> Self {
-        Self { head: Head::default(), place: Place::default(), to: None }
+        Self { head: Head::default(), position: LogPosition::default(), to: None }
     }
 }
 
-impl<M: Machine> Replay<M> {
+impl<M: StateMachine> Replay<M> {
     /// Applies the next entry.
-    pub(crate) fn entry(&mut self, entry: &Entry) -> Result<Replayed<M>, Fault> {
-        unpack::<M>(entry).map(|step| self.step(&step))
+    pub(crate) fn entry(&mut self, entry: &Entry) -> Result<Replayed<M>, ReplayError> {
+        decode_entry::<M>(entry).map(|step| self.step(&step))
     }
 
     /// Applies the next entry, already decoded.
@@ -146,22 +163,22 @@ impl<M: Machine> Replay<M> {
         let done = match step {
             Step::Blank => Replayed::Nothing,
             Step::Membership(membership) => {
-                self.place.membership = StoredMembership::new(Some(id), membership.clone());
-                self.head.members = Arc::new(Members::from(&self.place.membership));
+                self.position.membership = StoredMembership::new(Some(id), membership.clone());
+                self.head.members = Arc::new(Members::from(&self.position.membership));
                 Replayed::Nothing
             }
-            Step::Read(read) => self.fold(read),
+            Step::DecodedEntry(read) => self.fold(read),
         };
         if let Replayed::Skipped = done {
             tracing::warn!(entry = %id, "skipped an entry that continues a different history");
-            self.place.skipped.push(id.index);
+            self.position.skipped.push(id.index);
         }
-        self.place.last = Some(id);
+        self.position.last = Some(id);
         done
     }
 
-    fn fold(&mut self, read: &Read<M::Event>) -> Replayed<M> {
-        if !self.head.fits(read.continues, read.first_seq, &read.prev_root) {
+    fn fold(&mut self, read: &DecodedEntry<M::Event>) -> Replayed<M> {
+        if !self.head.is_continued_by(read.continues, read.first_seq, &read.prev_root) {
             return Replayed::Skipped;
         }
         let wanted =

@@ -8,21 +8,21 @@
 //!                     └ no ─► skipped                 └─► checkpoint opened: digest, off the path
 //! ```
 
-use crate::digests::Found;
-use crate::disk::{Files, Lane, no_room, on_disk};
-use crate::fault_injection::planted;
-use crate::head::{Head, Members, Noted};
+use crate::digests::CheckpointDigest;
+use crate::disk::{Files, Lane, is_out_of_space, on_disk};
+use crate::fault_injection::is_injected;
+use crate::head::{Head, LogFact, Members};
 use crate::member_state::MemberState;
 use crate::options::{Applied, Events};
 use crate::pipeline::PreparedEntry;
-use crate::replay::{self, Place};
+use crate::replay::{self, LogPosition};
 use crate::store::snapshot::{self, LatestSnapshot, Snapshot};
 use crate::sync::lock;
 use crate::tree;
 use crate::types::{Cfg, Entry, Frame, LogId, Membership, Snap, SnapshotMeta, index};
 use bytes::Bytes;
 use cvlan_core::id::{Epoch, Seq};
-use cvlan_core::machine::Machine;
+use cvlan_core::machine::StateMachine;
 use futures_util::{Stream, StreamExt};
 use openraft::async_runtime::{Select2, WatchReceiver};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
@@ -38,12 +38,12 @@ pub(crate) type Raft<M, RT> = openraft::Raft<Cfg<RT>, Replica<M, RT>>;
 
 /// The interval between snapshots is at least this multiple of the last snapshot's duration.
 /// Otherwise a large state under heavy writes would be saved continuously.
-const SNAPSHOT_REST: u64 = 20;
+const SNAPSHOT_INTERVAL_FACTOR: u64 = 20;
 
 /// Delay before a write to a full disk is retried.
-const FULL_REST: Duration = Duration::from_millis(500);
+const DISK_FULL_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
+impl<M: StateMachine, RT: AsyncRuntime> MemberState<M, RT> {
     fn publish(&self, head: Head<M::State>) -> Arc<Head<M::State>> {
         let head = Arc::new(head);
         let old = std::mem::replace(
@@ -59,8 +59,8 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
         let id = entry.log_id;
         match entry.payload {
             EntryPayload::Blank => {
-                lock(&self.place).last = Some(id);
-                self.term_begins(&id);
+                lock(&self.position).last = Some(id);
+                self.begin_term(&id);
             }
             EntryPayload::Membership(membership) => {
                 self.membership(id, StoredMembership::new(Some(id), membership))
@@ -75,9 +75,9 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
     }
 
     /// A leader's first entry is blank. Once it is applied, all earlier entries are applied too.
-    fn term_begins(&self, id: &LogId) {
-        let leads = |vote: crate::types::Vote| vote.committed && vote.leader_id == id.leader_id;
-        if id.leader_id.node_id == self.member && self.wal.marks().vote.is_some_and(leads) {
+    fn begin_term(&self, id: &LogId) {
+        let is_leader = |vote: crate::types::Vote| vote.committed && vote.leader_id == id.leader_id;
+        if id.leader_id.node_id == self.member && self.wal.marks().vote.is_some_and(is_leader) {
             self.pipeline.open_term(id.leader_id, Head::clone(&self.head()));
         }
     }
@@ -85,14 +85,14 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
     fn membership(&self, id: LogId, membership: Membership) {
         let mut head = Head::clone(&self.head());
         head.members = Arc::new(Members::from(&membership));
-        let mut place = lock(&self.place);
-        place.last = Some(id);
-        self.members_change(&place.membership, &membership);
-        place.membership = membership;
+        let mut position = lock(&self.position);
+        position.last = Some(id);
+        self.on_membership_change(&position.membership, &membership);
+        position.membership = membership;
         self.publish(head);
     }
 
-    fn members_change(&self, before: &Membership, now: &Membership) {
+    fn on_membership_change(&self, before: &Membership, now: &Membership) {
         let of = |membership: &Membership| membership.membership().get_node(&self.member).is_some();
         let [applied, _] = &self.removed;
         match (of(before), of(now)) {
@@ -106,16 +106,17 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
     }
 
     fn fits(&self, now: &Head<M::State>, epoch: Epoch, first_seq: Seq, prev_root: &[u8]) -> bool {
-        let number =
-            planted(self.faults.wrong_root) && epoch == now.epoch && first_seq.0 == now.seq.0 + 1;
-        number || now.fits(epoch, first_seq, prev_root)
+        let number = is_injected(self.faults.wrong_root)
+            && epoch == now.epoch
+            && first_seq.0 == now.seq.0 + 1;
+        number || now.is_continued_by(epoch, first_seq, prev_root)
     }
 
-    fn frame(self: &Arc<Self>, id: LogId, frame: &Frame) -> Result<(), replay::Fault> {
+    fn frame(self: &Arc<Self>, id: LogId, frame: &Frame) -> Result<(), replay::ReplayError> {
         let now = self.head();
         match self.pipeline.match_applied(frame) {
             Some((in_flight, written))
-                if planted(self.faults.lost_head)
+                if is_injected(self.faults.lost_head)
                     || self.fits(
                         &now,
                         written.head.epoch,
@@ -133,7 +134,7 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
                 head.members = now.members.clone();
                 let all = Events::new(events.clone(), 0..events.len());
                 self.applied(id, frame.0.len(), head, all, raw, noted);
-                self.pipeline.answer(in_flight.decided, &events, first_seq, epoch);
+                self.pipeline.respond(in_flight.decided, &events, first_seq, epoch);
                 // Free the old state only after the callers have their responses.
                 drop(now);
             }
@@ -142,8 +143,8 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
                 self.pipeline.entry_skipped(in_flight, now.seq);
             }
             None => {
-                let read = replay::read::<M>(frame)?;
-                read.level_known(self.limits.known_level::<M>())?;
+                let read = replay::decode_frame::<M>(frame)?;
+                read.check_level(self.limits.known_level::<M>())?;
                 if !self.fits(&now, read.continues, read.first_seq, &read.prev_root) {
                     self.skip(id);
                     return Ok(());
@@ -160,9 +161,9 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
     fn skip(&self, id: LogId) {
         tracing::warn!(entry = %id, "skipped an entry that continues a different history");
         self.stats.skipped.fetch_add(1, Relaxed);
-        let mut place = lock(&self.place);
-        place.last = Some(id);
-        place.skipped.push(id.index);
+        let mut position = lock(&self.position);
+        position.last = Some(id);
+        position.skipped.push(id.index);
     }
 
     fn applied(
@@ -172,16 +173,16 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
         head: Head<M::State>,
         events: Events<M::Event>,
         raw: Vec<Bytes>,
-        noted: Vec<Noted<M::State>>,
+        noted: Vec<LogFact<M::State>>,
     ) {
         let members = head.members.clone();
-        let [grown_bytes, grown_events] = &self.grown;
+        let [grown_bytes, grown_events] = &self.growth;
         grown_bytes.fetch_add(bytes as u64, Relaxed);
         grown_events.fetch_add(events.len() as u64, Relaxed);
         let head = {
             // Update both under the lock, because a snapshot reads both.
-            let mut place = lock(&self.place);
-            place.last = Some(id);
+            let mut position = lock(&self.position);
+            position.last = Some(id);
             self.publish(head)
         };
         if !self.observers.is_empty() {
@@ -195,46 +196,52 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
         }
     }
 
-    fn noted(self: &Arc<Self>, note: Noted<M::State>, members: Arc<Members>) {
+    fn noted(self: &Arc<Self>, note: LogFact<M::State>, members: Arc<Members>) {
         match note {
-            Noted::Opened(mut head) => {
+            LogFact::Opened(mut head) => {
                 head.members = members;
                 let shared = self.clone();
                 self.disk.run(
                     Lane::Work,
                     Box::new(move |files| {
-                        let digest = head.digest_beside::<M>(&mut || files.give_way());
-                        let found = Found { root: head.root, digest };
-                        shared.digests.own(head.seq, found);
+                        let digest = head.digest_yielding::<M>(&mut || files.yield_cpu());
+                        let found = CheckpointDigest { root: head.root, digest };
+                        shared.digests.record_own(head.seq, found);
                     }),
                 );
             }
-            Noted::Checkpointed { seq, root, digest } => {
-                self.digests.attested(seq, Found { root, digest })
+            LogFact::Checkpointed { seq, root, digest } => {
+                self.digests.record_attested(seq, CheckpointDigest { root, digest })
             }
         }
     }
 
-    /// Returns true if enough was applied since the last snapshot, and [`SNAPSHOT_REST`] times its
+    /// Returns true if enough was applied since the last snapshot, and [`SNAPSHOT_INTERVAL_FACTOR`] times its
     /// duration has elapsed.
     pub(crate) fn snapshot_due(&self) -> bool {
-        let [bytes, events] = &self.grown;
+        let [bytes, events] = &self.growth;
         let enough = bytes.load(Relaxed) >= self.limits.snapshot_bytes
             || events.load(Relaxed) >= self.limits.snapshot_events;
-        let rest = self.stats.snapshot_us.load(Relaxed).saturating_mul(SNAPSHOT_REST);
-        let rested = |made_us: u64| self.clock.monotonic_us().saturating_sub(made_us) >= rest;
-        enough && lock(&self.kept).as_ref().and_then(|kept| kept.made_us).is_none_or(rested)
+        let min_interval_us =
+            self.stats.snapshot_us.load(Relaxed).saturating_mul(SNAPSHOT_INTERVAL_FACTOR);
+        let interval_elapsed =
+            |made_us: u64| self.clock.monotonic_us().saturating_sub(made_us) >= min_interval_us;
+        enough
+            && lock(&self.latest_snapshot)
+                .as_ref()
+                .and_then(|kept| kept.created_us)
+                .is_none_or(interval_elapsed)
     }
 
     /// Returns a consistent view of the head and its log position.
-    fn cut(&self) -> (Arc<Head<M::State>>, Place) {
-        let place = lock(&self.place);
-        (self.head(), place.clone())
+    fn head_and_position(&self) -> (Arc<Head<M::State>>, LogPosition) {
+        let position = lock(&self.position);
+        (self.head(), position.clone())
     }
 
     /// Records a snapshot as the latest, unless a newer one exists.
-    fn keep(&self, kept: LatestSnapshot<M::State>) {
-        let mut now = lock(&self.kept);
+    fn set_latest_snapshot(&self, kept: LatestSnapshot<M::State>) {
+        let mut now = lock(&self.latest_snapshot);
         if now.as_ref().is_none_or(|now| now.meta.last_log_id <= kept.meta.last_log_id) {
             *now = Some(kept);
         }
@@ -253,7 +260,7 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
             snapshot::write::<M>(files, &snapshot)?;
             // Read the oldest entry now: a trim that ran before this job has written a new base
             // snapshot.
-            snapshot::thin(files, kept, wal.oldest())
+            snapshot::prune(files, kept, wal.oldest())
         };
         on_disk::<RT, _>(&self.disk, Lane::Work, job).await?
     }
@@ -267,25 +274,26 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
         skipped: Vec<u64>,
     ) -> io::Result<()> {
         let mut halt = self.halt();
-        let mut said = false;
+        let mut logged = false;
         loop {
             let error = match self.write(head, meta, skipped.clone()).await {
-                Err(error) if no_room(&error) => error,
+                Err(error) if is_out_of_space(&error) => error,
                 done => {
-                    if said {
+                    if logged {
                         self.stats.snapshot_failed(None);
                     }
                     return done;
                 }
             };
-            if !std::mem::replace(&mut said, true) {
+            if !std::mem::replace(&mut logged, true) {
                 tracing::warn!(%error, "waiting for free disk space to write the leader's snapshot");
                 self.stats.snapshot_failed(Some(error.to_string()));
             }
             let halted = *halt.borrow_watched();
             if halted
                 || matches!(
-                    Cfg::<RT>::select2(halt.changed(), Cfg::<RT>::sleep(FULL_REST)).await,
+                    Cfg::<RT>::select2(halt.changed(), Cfg::<RT>::sleep(DISK_FULL_RETRY_DELAY))
+                        .await,
                     Select2::First(_)
                 )
             {
@@ -296,20 +304,20 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
 }
 
 /// The state machine that openraft drives.
-pub(crate) struct Replica<M: Machine, RT: AsyncRuntime> {
+pub(crate) struct Replica<M: StateMachine, RT: AsyncRuntime> {
     pub(crate) shared: Arc<MemberState<M, RT>>,
 }
 
-impl<M: Machine, RT: AsyncRuntime> Drop for Replica<M, RT> {
+impl<M: StateMachine, RT: AsyncRuntime> Drop for Replica<M, RT> {
     fn drop(&mut self) {
-        self.shared.ended("the replica");
+        self.shared.task_exited("the replica");
     }
 }
 
 /// Builds a snapshot of the applied state on request.
-pub(crate) struct Builder<M: Machine, RT: AsyncRuntime>(Arc<MemberState<M, RT>>);
+pub(crate) struct SnapshotCreator<M: StateMachine, RT: AsyncRuntime>(Arc<MemberState<M, RT>>);
 
-impl<M: Machine, RT: AsyncRuntime> RaftSnapshotBuilder<Cfg<RT>> for Builder<M, RT> {
+impl<M: StateMachine, RT: AsyncRuntime> RaftSnapshotBuilder<Cfg<RT>> for SnapshotCreator<M, RT> {
     type SnapshotData = Arc<Head<M::State>>;
 
     /// A snapshot that cannot be written (full disk) is still kept in memory. Recovery never
@@ -317,12 +325,13 @@ impl<M: Machine, RT: AsyncRuntime> RaftSnapshotBuilder<Cfg<RT>> for Builder<M, R
     async fn build_snapshot(&mut self) -> Result<Snap<Self::SnapshotData>, io::Error> {
         let shared = &self.0;
         let started = shared.clock.monotonic_us();
-        for grown in &shared.grown {
+        for grown in &shared.growth {
             grown.store(0, Relaxed);
         }
-        let (head, place) = shared.cut();
-        let meta = SnapshotMeta { last_log_id: place.last, last_membership: place.membership };
-        let written = shared.write(&head, &meta, place.skipped).await;
+        let (head, position) = shared.head_and_position();
+        let meta =
+            SnapshotMeta { last_log_id: position.last, last_membership: position.membership };
+        let written = shared.write(&head, &meta, position.skipped).await;
         if let Err(error) = &written {
             tracing::warn!(%error, "failed to write a snapshot");
         }
@@ -330,23 +339,23 @@ impl<M: Machine, RT: AsyncRuntime> RaftSnapshotBuilder<Cfg<RT>> for Builder<M, R
         shared.stats.snapshot_failed(written.err().map(|error| error.to_string()));
         let now = shared.clock.monotonic_us();
         shared.stats.snapshot_us.store(now.saturating_sub(started), Relaxed);
-        shared.keep(LatestSnapshot {
+        shared.set_latest_snapshot(LatestSnapshot {
             meta: meta.clone(),
             head: head.clone(),
-            made_us: Some(now),
+            created_us: Some(now),
             written: on_disk,
         });
         Ok(Snap { meta, snapshot: head })
     }
 }
 
-impl<M: Machine, RT: AsyncRuntime> RaftStateMachine<Cfg<RT>> for Replica<M, RT> {
+impl<M: StateMachine, RT: AsyncRuntime> RaftStateMachine<Cfg<RT>> for Replica<M, RT> {
     type SnapshotData = Arc<Head<M::State>>;
-    type SnapshotBuilder = Builder<M, RT>;
+    type SnapshotBuilder = SnapshotCreator<M, RT>;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, Membership), io::Error> {
-        let place = lock(&self.shared.place);
-        Ok((place.last, place.membership.clone()))
+        let position = lock(&self.shared.position);
+        Ok((position.last, position.membership.clone()))
     }
 
     async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
@@ -356,8 +365,8 @@ impl<M: Machine, RT: AsyncRuntime> RaftStateMachine<Cfg<RT>> for Replica<M, RT> 
         let mut held = None;
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
-            let late =
-                planted(self.shared.faults.out_of_order) && entry.log_id.index.is_multiple_of(5);
+            let late = is_injected(self.shared.faults.out_of_order)
+                && entry.log_id.index.is_multiple_of(5);
             if late && held.is_none() {
                 held = Some(entry);
             } else {
@@ -374,7 +383,7 @@ impl<M: Machine, RT: AsyncRuntime> RaftStateMachine<Cfg<RT>> for Replica<M, RT> 
     }
 
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
-        Builder(self.shared.clone())
+        SnapshotCreator(self.shared.clone())
     }
 
     /// Applied entries remain as history if the local log reaches the snapshot. Otherwise history
@@ -386,29 +395,32 @@ impl<M: Machine, RT: AsyncRuntime> RaftStateMachine<Cfg<RT>> for Replica<M, RT> 
         head: Self::SnapshotData,
     ) -> Result<(), io::Error> {
         let shared = &self.shared;
-        let (before, own) = shared.cut();
+        let (before, own) = shared.head_and_position();
         if before.epoch != Epoch::default() && before.epoch != head.epoch {
-            let why = format!("received a snapshot of epoch {}, but the local epoch is {}", head.epoch, before.epoch);
+            let why = format!(
+                "received a snapshot of epoch {}, but the local epoch is {}",
+                head.epoch, before.epoch
+            );
             shared.fail(why.clone());
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }
         let known = shared.limits.known_level::<M>();
         if head.feature_level > known {
-            let why = replay::Fault::Level { level: head.feature_level, known }.to_string();
+            let why = replay::ReplayError::Level { level: head.feature_level, known }.to_string();
             shared.fail(why.clone());
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }
         let skipped = own.skipped;
         shared.write_received(&head, meta, skipped).await?;
-        shared.wal.superseded(own.last);
+        shared.wal.mark_superseded(own.last);
         shared.pipeline.snapshot_installed();
         if index(&shared.wal.marks().last) < index(&meta.last_log_id)
-            && !planted(shared.faults.kept_tail)
+            && !is_injected(shared.faults.kept_tail)
         {
             // Proofs start from here, or from a later snapshot if this write fails.
             let tree = head.tree.clone();
             let kept = on_disk::<RT, _>(&shared.disk, Lane::Work, move |files| {
-                tree::base_write(files, &tree)
+                tree::write_base(files, &tree)
             })
             .await;
             if let Err(error) = kept.and_then(|kept| kept) {
@@ -418,13 +430,13 @@ impl<M: Machine, RT: AsyncRuntime> RaftStateMachine<Cfg<RT>> for Replica<M, RT> 
             shared.no_older_history.store(false, Relaxed);
         }
         let head = {
-            let mut place = lock(&shared.place);
-            place.last = meta.last_log_id;
-            shared.members_change(&place.membership, &meta.last_membership);
-            place.membership = meta.last_membership.clone();
+            let mut position = lock(&shared.position);
+            position.last = meta.last_log_id;
+            shared.on_membership_change(&position.membership, &meta.last_membership);
+            position.membership = meta.last_membership.clone();
             shared.publish(Head::clone(&head))
         };
-        for grown in &shared.grown {
+        for grown in &shared.growth {
             grown.store(0, Relaxed);
         }
         // An empty event list tells observers that everything may have changed.
@@ -439,14 +451,19 @@ impl<M: Machine, RT: AsyncRuntime> RaftStateMachine<Cfg<RT>> for Replica<M, RT> 
             observer(&applied);
         }
         let made_us = Some(shared.clock.monotonic_us());
-        shared.keep(LatestSnapshot { meta: meta.clone(), head, made_us, written: true });
+        shared.set_latest_snapshot(LatestSnapshot {
+            meta: meta.clone(),
+            head,
+            created_us: made_us,
+            written: true,
+        });
         Ok(())
     }
 
     async fn get_current_snapshot(
         &mut self,
     ) -> Result<Option<Snap<Self::SnapshotData>>, io::Error> {
-        let kept = lock(&self.shared.kept).clone();
+        let kept = lock(&self.shared.latest_snapshot).clone();
         Ok(kept.map(|kept| Snap { meta: kept.meta, snapshot: kept.head }))
     }
 }

@@ -9,10 +9,10 @@
 //! verify it. The log keeps its sequence numbers, Merkle tree and history. Members of the old
 //! cluster cannot rejoin on their own. Clients with a checkpoint of the old epoch start over.
 
-use crate::base_snapshot::Base;
+use crate::base_snapshot::BaseSnapshot;
 use crate::disk::{Files, Lane, on_disk};
 use crate::error::{OpenError, VerifyError};
-use crate::force::{Forced, durable, epoch_begin, recovered, settle};
+use crate::force::{Forced, await_durable, close_log, epoch_begin, recovered};
 use crate::head::{Head, Members};
 use crate::options::Options;
 use crate::store::snapshot::{self, Snapshot};
@@ -21,7 +21,7 @@ use crate::types::{Entry, Frame, Leader, LeaderId, LogId, Payload, SnapshotMeta,
 use crate::verify::verify_dir;
 use bytes::Bytes;
 use cvlan_core::id::Epoch;
-use cvlan_core::machine::Machine;
+use cvlan_core::machine::StateMachine;
 use openraft::{AsyncRuntime, BasicNode, EntryPayload, StoredMembership};
 use std::collections::BTreeMap;
 use std::io;
@@ -43,14 +43,14 @@ fn membership(Members { voters, addresses }: Members) -> Result<Payload, OpenErr
 }
 
 /// Bytes written and synced per batch.
-const WRITE: usize = 1 << 20;
+const WRITE_BATCH_BYTES: usize = 1 << 20;
 
 /// Writes the records from `next` to a new log, in order, after `base`. Then starts epoch `to` with
 /// `options.member` as the only member. `fits` validates the resulting state. The log is durable on
 /// success; after an error the directory is unusable.
-pub async fn restore<M: Machine, RT: AsyncRuntime>(
+pub async fn restore<M: StateMachine, RT: AsyncRuntime>(
     options: &Options<M>,
-    base: Option<Base>,
+    base: Option<BaseSnapshot>,
     mut next: impl FnMut() -> io::Result<Option<Restored>>,
     fits: impl FnOnce(&M::State) -> Result<(), String>,
     to: Epoch,
@@ -58,7 +58,7 @@ pub async fn restore<M: Machine, RT: AsyncRuntime>(
     let empty = recovered::<M, RT>(options).await?;
     let wal = empty.wal;
     if wal.marks().last.is_some() {
-        settle::<RT>(options, &wal).await?;
+        close_log::<RT>(options, &wal).await?;
         return Err(OpenError::Incomplete(
             "a backup must be restored into an empty directory, but this one contains a log".into(),
         ));
@@ -67,16 +67,16 @@ pub async fn restore<M: Machine, RT: AsyncRuntime>(
     let at = |index: u64| LogId { leader_id: Leader::from(leader_id), index };
     let writing = || OpenError::io("writing the log");
     let (mut batch, mut next_index, mut bytes) = (Vec::new(), 0, 0);
-    let late = base.is_some();
+    let has_base = base.is_some();
     if let Some(base) = base {
-        begin_late::<M, RT>(options, base.head::<M>()?, at(0)).await?;
-        durable::<RT>(|done| wal.purge(at(0), done)).await.map_err(writing())?;
+        install_base_state::<M, RT>(options, base.head::<M>()?, at(0)).await?;
+        await_durable::<RT>(|done| wal.purge(at(0), done)).await.map_err(writing())?;
         next_index = 1;
     }
     loop {
-        let given = next().map_err(OpenError::io("reading the backup"))?;
-        let end = given.is_none();
-        let payload = match given {
+        let record = next().map_err(OpenError::io("reading the backup"))?;
+        let end = record.is_none();
+        let payload = match record {
             None => None,
             Some(Restored::Frame(frame)) => {
                 bytes += frame.len();
@@ -88,9 +88,9 @@ pub async fn restore<M: Machine, RT: AsyncRuntime>(
             batch.push(Entry { log_id: at(next_index), payload });
             next_index += 1;
         }
-        if end || bytes >= WRITE {
+        if end || bytes >= WRITE_BATCH_BYTES {
             let entries = std::mem::take(&mut batch);
-            durable::<RT>(|done| wal.append(entries, done)).await.map_err(writing())?;
+            await_durable::<RT>(|done| wal.append(entries, done)).await.map_err(writing())?;
             bytes = 0;
         }
         if end {
@@ -98,28 +98,28 @@ pub async fn restore<M: Machine, RT: AsyncRuntime>(
         }
     }
     let Some(last) = next_index.checked_sub(1) else {
-        settle::<RT>(options, &wal).await?;
+        close_log::<RT>(options, &wal).await?;
         return Err(OpenError::Incomplete("the backup is empty".into()));
     };
     wal.committed(Some(at(last)));
-    durable::<RT>(|done| wal.vote(&Vote { leader_id, committed: true }, done))
+    await_durable::<RT>(|done| wal.vote(&Vote { leader_id, committed: true }, done))
         .await
         .map_err(writing())?;
-    settle::<RT>(options, &wal).await?;
+    close_log::<RT>(options, &wal).await?;
     drop(wal);
-    if late {
-        attested::<M, RT>(options).await?;
+    if has_base {
+        verify_base_state::<M, RT>(options).await?;
     }
     let written = recovered::<M, RT>(options).await?;
-    if let Err(why) = fits(&written.replay.head.machine) {
-        settle::<RT>(options, &written.wal).await?;
+    if let Err(why) = fits(&written.replay.head.state) {
+        close_log::<RT>(options, &written.wal).await?;
         return Err(OpenError::Incomplete(why));
     }
     epoch_begin::<M, RT>(options, written, Some(to)).await
 }
 
 /// Installs a base state as the snapshot at entry `at`.
-async fn begin_late<M: Machine, RT: AsyncRuntime>(
+async fn install_base_state<M: StateMachine, RT: AsyncRuntime>(
     options: &Options<M>,
     head: Head<M::State>,
     at: LogId,
@@ -133,7 +133,7 @@ async fn begin_late<M: Machine, RT: AsyncRuntime>(
     };
     let snapshot = Snapshot { meta, skipped: Vec::new(), head };
     let job = move |files: &dyn Files| {
-        tree::base_write(files, &snapshot.head.tree)?;
+        tree::write_base(files, &snapshot.head.tree)?;
         snapshot::write::<M>(files, &snapshot)
     };
     let written = on_disk::<RT, _>(&options.disk, Lane::Work, job).await;
@@ -141,11 +141,11 @@ async fn begin_late<M: Machine, RT: AsyncRuntime>(
 }
 
 /// Verifies the directory's base state against the checkpoints in its log.
-async fn attested<M: Machine, RT: AsyncRuntime>(options: &Options<M>) -> Result<(), OpenError> {
+async fn verify_base_state<M: StateMachine, RT: AsyncRuntime>(
+    options: &Options<M>,
+) -> Result<(), OpenError> {
     let refused = |why: String| {
-        OpenError::Incomplete(format!(
-            "the backup's base state does not match its log: {why}"
-        ))
+        OpenError::Incomplete(format!("the backup's base state does not match its log: {why}"))
     };
     match verify_dir::<M, RT>(options.disk.clone()).await {
         Ok(report) if report.checkpoints.is_empty() => {

@@ -12,16 +12,16 @@
 use crate::clock::Clock as _;
 use crate::disk::{Files, Lane, on_disk};
 use crate::error::HistoryError;
-use crate::fault_injection::planted;
+use crate::fault_injection::is_injected;
 use crate::member_state::MemberState;
 use crate::reading::first_event;
 use crate::running_member::RunningMember;
-use crate::store::history::Sought;
+use crate::store::history::SeekTarget;
 use crate::store::snapshot::{self, Snapshot};
 use crate::types::{Cfg, index};
 use crate::{attest, base_snapshot, proofs, reading};
 use cvlan_core::id::Seq;
-use cvlan_core::machine::{Machine, SystemFact, present_ms};
+use cvlan_core::machine::{StateMachine, SystemFact, present_ms};
 use openraft::AsyncRuntime;
 use openraft::async_runtime::{Select2, WatchReceiver};
 use openraft::type_config::TypeConfigExt;
@@ -31,21 +31,24 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// Runs the periodic check until the member stops.
-pub(crate) async fn keep<M: Machine, RT: AsyncRuntime>(member: Weak<RunningMember<M, RT>>) {
-    let Some((mut halt, every)) = member
+pub(crate) async fn run_retention<M: StateMachine, RT: AsyncRuntime>(
+    member: Weak<RunningMember<M, RT>>,
+) {
+    let Some((mut halt, interval)) = member
         .upgrade()
         .map(|member| (member.shared.halt(), member.shared.limits.history_check_ms))
     else {
         return;
     };
-    let every = Duration::from_millis(every.max(1));
+    let interval = Duration::from_millis(interval.max(1));
     while !*halt.borrow_watched() {
-        if let Select2::First(_) = Cfg::<RT>::select2(halt.changed(), Cfg::<RT>::sleep(every)).await
+        if let Select2::First(_) =
+            Cfg::<RT>::select2(halt.changed(), Cfg::<RT>::sleep(interval)).await
         {
             return;
         }
         let Some(member) = member.upgrade() else { return };
-        if let Err(error) = decide(&member).await {
+        if let Err(error) = advance_retention(&member).await {
             tracing::warn!(%error, "failed to decide the history retention point; retrying");
         }
         if let Err(error) = trim(&member.shared).await {
@@ -55,7 +58,7 @@ pub(crate) async fn keep<M: Machine, RT: AsyncRuntime>(member: Weak<RunningMembe
 }
 
 /// On the leader, advances the first retained event if that would free a file.
-async fn decide<M: Machine, RT: AsyncRuntime>(
+async fn advance_retention<M: StateMachine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
 ) -> Result<(), HistoryError> {
     let (shared, head) = (&member.shared, member.shared.head());
@@ -65,17 +68,17 @@ async fn decide<M: Machine, RT: AsyncRuntime>(
         return Ok(());
     }
     // Events that are already trimmable still exist: they are held, or the disk is full.
-    let due = M::history_from(&head.machine);
-    if due > Seq(1) && shared.wal.trimmable(bound(shared, due).await?) > 0 {
+    let due = M::history_from(&head.state);
+    if due > Seq(1) && shared.wal.trimmable(trim_bound(shared, due).await?) > 0 {
         return Ok(());
     }
     let last = match reading::seq_at_time(shared, oldest_ms).await {
         // All local history is within the retention period.
-        Err(HistoryError::Gone { .. }) => return Ok(()),
+        Err(HistoryError::Trimmed { .. }) => return Ok(()),
         found => found?,
     };
     let first = Seq(last.0 + 1);
-    if first <= due || shared.wal.trimmable(bound(shared, first).await?) == 0 {
+    if first <= due || shared.wal.trimmable(trim_bound(shared, first).await?) == 0 {
         return Ok(());
     }
     match attest::decide(member, SystemFact::HistoryTrimmed { first }, "trimmed").await {
@@ -91,7 +94,7 @@ async fn decide<M: Machine, RT: AsyncRuntime>(
 
 /// Returns the entry before which files may be removed. History must still include event `first`,
 /// and recovery must work from every retained snapshot.
-async fn bound<M: Machine, RT: AsyncRuntime>(
+async fn trim_bound<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     first: Seq,
 ) -> Result<u64, HistoryError> {
@@ -105,32 +108,39 @@ async fn bound<M: Machine, RT: AsyncRuntime>(
     };
     let wal = &shared.wal;
     let purged = index(&wal.purged()).map_or(0, |purged| purged + 1);
-    Ok(wal.locate(Sought::Seq(first)).min(wal.locate(Sought::Seq(Seq(*snapshot)))).min(purged))
+    Ok(wal
+        .locate(SeekTarget::Seq(first))
+        .min(wal.locate(SeekTarget::Seq(Seq(*snapshot))))
+        .min(purged))
 }
 
-fn removing(error: io::Error) -> HistoryError {
+fn removal_error(error: io::Error) -> HistoryError {
     HistoryError::Damaged(format!("removing old files: {error}"))
 }
 
 /// Removes history that is no longer retained. A full disk delays this, because the tree's last
 /// leaves and the new base state are written before any file is removed.
-async fn trim<M: Machine, RT: AsyncRuntime>(
+async fn trim<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
 ) -> Result<(), HistoryError> {
     use openraft::async_runtime::Mutex as _;
-    let _alone = shared.history_lock.lock().await;
+    let _guard = shared.history_lock.lock().await;
     let wal = shared.wal.clone();
-    let buried = on_disk::<RT, _>(&shared.disk, Lane::Work, move |files| wal.bury(files)).await;
-    buried.map_err(|_| HistoryError::Stopped)?.map_err(removing)?;
+    let buried =
+        on_disk::<RT, _>(&shared.disk, Lane::Work, move |files| wal.remove_superseded(files)).await;
+    buried.map_err(|_| HistoryError::Stopped)?.map_err(removal_error)?;
     let head = shared.head();
-    let let_go =
-        if planted(shared.faults.kept_goes) { head.seq } else { M::history_from(&head.machine) };
-    let held = if planted(shared.faults.held_goes) {
+    let retained_from = if is_injected(shared.faults.trims_retained) {
+        head.seq
+    } else {
+        M::history_from(&head.state)
+    };
+    let held = if is_injected(shared.faults.trims_pinned) {
         Seq(u64::MAX)
     } else {
         Seq(shared.history_held.load(Relaxed))
     };
-    let (due, read) = (let_go.min(held), shared.readers.from());
+    let (due, read) = (retained_from.min(held), shared.readers.from());
     let (first, from) = (due.min(read), shared.history_from());
     if due <= Seq(1) || shared.wal.full() {
         return Ok(());
@@ -141,13 +151,13 @@ async fn trim<M: Machine, RT: AsyncRuntime>(
             "history from this event on is being read; keeping it until the read finishes"
         );
     }
-    let bound = bound(shared, first).await?;
+    let bound = trim_bound(shared, first).await?;
     if shared.wal.trimmable(bound) == 0 {
         return Ok(());
     }
     let Some(oldest) = shared.wal.oldest_after(bound) else { return Ok(()) };
     let Some((begins, root)) = first_event(shared, oldest).await? else { return Ok(()) };
-    let base = base_snapshot::moved(shared, oldest).await?;
+    let base = base_snapshot::advance_base(shared, oldest).await?;
     if let Some(Snapshot { head, .. }) = &base
         && (head.seq.0 + 1, head.root) != (begins.0, root)
     {
@@ -157,23 +167,26 @@ async fn trim<M: Machine, RT: AsyncRuntime>(
             head.seq
         )));
     }
-    proofs::secure(shared, Seq(begins.0 - 1)).await?;
-    let (wal, kept, told) = (shared.wal.clone(), shared.limits.snapshots_kept, shared.clone());
+    proofs::prepare_for_trim(shared, Seq(begins.0 - 1)).await?;
+    let (wal, kept, member_state) =
+        (shared.wal.clone(), shared.limits.snapshots_kept, shared.clone());
     // Use a single job, because other snapshot jobs treat the old base as current until it
     // completes.
     let job = move |files: &dyn Files| {
         base.map_or(Ok(()), |base| snapshot::write::<M>(files, &base))?;
         // If a reader has started in the meantime, the next check resumes the trim.
-        let goes = told.readers.unless_before(begins, || told.history_begins(from, begins));
-        let gone = if goes { Some(wal.trim(files, bound)?) } else { None };
-        snapshot::thin(files, kept, wal.oldest())?;
-        Ok::<_, io::Error>(gone)
+        let can_trim = member_state
+            .readers
+            .run_if_unpinned(begins, || member_state.move_history_start(from, begins));
+        let removed = if can_trim { Some(wal.trim(files, bound)?) } else { None };
+        snapshot::prune(files, kept, wal.oldest())?;
+        Ok::<_, io::Error>(removed)
     };
-    let gone = on_disk::<RT, _>(&shared.disk, Lane::Work, job).await;
-    let gone = gone.map_err(|_| HistoryError::Stopped)?;
-    let gone = gone.map_err(removing)?;
-    if let Some(gone) = gone {
-        tracing::info!(files = gone, begins = begins.0, "history was trimmed");
+    let removed = on_disk::<RT, _>(&shared.disk, Lane::Work, job).await;
+    let removed = removed.map_err(|_| HistoryError::Stopped)?;
+    let removed = removed.map_err(removal_error)?;
+    if let Some(removed) = removed {
+        tracing::info!(files = removed, begins = begins.0, "history was trimmed");
     }
     Ok(())
 }

@@ -3,19 +3,19 @@
 use cvlan_core::machine::Unreadable;
 
 /// A thread that saves a state yields after this many bytes, about every 50 µs.
-const STRIDE: usize = 16 << 10;
+const YIELD_INTERVAL_BYTES: usize = 16 << 10;
 
 /// Counts the bytes since the thread last yielded.
 #[derive(Default)]
-pub(crate) struct Strides(usize);
+pub(crate) struct YieldCounter(usize);
 
-impl Strides {
+impl YieldCounter {
     /// Counts saved bytes and yields periodically.
-    pub(crate) fn after(&mut self, bytes: usize, give_way: &mut dyn FnMut()) {
+    pub(crate) fn add_bytes(&mut self, bytes: usize, yield_cpu: &mut dyn FnMut()) {
         self.0 += bytes;
-        if self.0 >= STRIDE {
+        if self.0 >= YIELD_INTERVAL_BYTES {
             self.0 = 0;
-            give_way();
+            yield_cpu();
         }
     }
 }
@@ -33,7 +33,7 @@ pub(crate) fn put_len(out: &mut Vec<u8>, len: usize) {
 pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
 
 impl Reader<'_> {
-    pub(crate) fn take<const N: usize>(&mut self) -> Result<[u8; N], Unreadable> {
+    pub(crate) fn read_array<const N: usize>(&mut self) -> Result<[u8; N], Unreadable> {
         let (field, rest) =
             self.0.split_first_chunk::<N>().ok_or_else(|| unreadable("truncated".into()))?;
         self.0 = rest;
@@ -41,11 +41,11 @@ impl Reader<'_> {
     }
 
     pub(crate) fn u64(&mut self) -> Result<u64, Unreadable> {
-        self.take().map(u64::from_le_bytes)
+        self.read_array().map(u64::from_le_bytes)
     }
 
     pub(crate) fn len(&mut self) -> Result<usize, Unreadable> {
-        self.take().map(|b| u32::from_le_bytes(b) as usize)
+        self.read_array().map(|b| u32::from_le_bytes(b) as usize)
     }
 
     pub(crate) fn list<T>(
@@ -60,6 +60,7 @@ impl Reader<'_> {
         let (text, rest) =
             self.0.split_at_checked(len).ok_or_else(|| unreadable("truncated".into()))?;
         self.0 = rest;
-        String::from_utf8(text.to_vec()).map_err(|_| unreadable("an address is not valid UTF-8".into()))
+        String::from_utf8(text.to_vec())
+            .map_err(|_| unreadable("an address is not valid UTF-8".into()))
     }
 }

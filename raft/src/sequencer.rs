@@ -10,16 +10,16 @@ use crate::sessions::Seen;
 use crate::sync::yield_now;
 use cvlan_core::id::{Epoch, Seq};
 use cvlan_core::log::EntryWriter;
-use cvlan_core::machine::{Context, Machine, Once, SystemFact};
+use cvlan_core::machine::{Context, DedupId, StateMachine, SystemFact};
 use openraft::AsyncRuntime;
 use std::future::poll_fn;
 use std::sync::Arc;
 
 /// Maximum number of events to preallocate for an entry.
-const EVENTS_ROOM: usize = 4096;
+const MAX_PREALLOCATED_EVENTS: usize = 4096;
 
 /// Runs until the pipeline is closed.
-pub(crate) async fn run<M: Machine, RT: AsyncRuntime>(shared: Arc<MemberState<M, RT>>) {
+pub(crate) async fn run<M: StateMachine, RT: AsyncRuntime>(shared: Arc<MemberState<M, RT>>) {
     let _watch = EssentialTask(shared.clone(), "the sequencer");
     while let Some(turn) = poll_fn(|context| shared.pipeline.poll_turn(context)).await {
         let generation = turn.generation;
@@ -34,13 +34,16 @@ pub(crate) async fn run<M: Machine, RT: AsyncRuntime>(shared: Arc<MemberState<M,
 }
 
 /// Decides commands in order, each against the head that the previous ones produced.
-pub(crate) fn decide<M: Machine, RT: AsyncRuntime>(
+pub(crate) fn decide<M: StateMachine, RT: AsyncRuntime>(
     turn: Turn<M, RT>,
     limits: &Limits,
 ) -> Decision<M, RT> {
     let Turn { head, clock_ms, commands: mut rest, .. } = turn;
-    let events =
-        rest.iter().map(|pending| M::weight(&pending.command)).sum::<usize>().min(EVENTS_ROOM);
+    let events = rest
+        .iter()
+        .map(|pending| M::weight(&pending.command))
+        .sum::<usize>()
+        .min(MAX_PREALLOCATED_EVENTS);
     let mut work = Work::<M> {
         clock_ms,
         known_level: limits.known_level::<M>(),
@@ -67,53 +70,60 @@ pub(crate) fn decide<M: Machine, RT: AsyncRuntime>(
     Decision { draft: work.draft, decided, rest }
 }
 
-struct Work<M: Machine> {
+struct Work<M: StateMachine> {
     clock_ms: u64,
     known_level: u32,
     /// The deduplication number of the latest command that produced events.
-    last: Option<Once>,
+    last: Option<DedupId>,
     draft: Draft<M>,
 }
 
-impl<M: Machine> Work<M> {
+impl<M: StateMachine> Work<M> {
     fn command(
         &mut self,
         command: &M::Command,
         epoch: Option<Epoch>,
         command_bytes: usize,
     ) -> Verdict<M> {
-        let Draft { head, noted, events: all, bytes: taken, .. } = &mut self.draft;
+        let Draft { head, noted, events: all, bytes: total_bytes, .. } = &mut self.draft;
         match epoch {
-            Some(_) if head.seq.0 > 0 => return Verdict::Refused(WriteError::AlreadyBootstrapped),
-            None if head.seq.0 == 0 => return Verdict::Refused(WriteError::NotBootstrapped),
+            Some(_) if head.seq.0 > 0 => return Verdict::Rejected(WriteError::AlreadyBootstrapped),
+            None if head.seq.0 == 0 => return Verdict::Rejected(WriteError::NotBootstrapped),
             _ => {}
         }
-        if let Some(once) = M::once(command) {
-            match head.sessions.look(once) {
+        if let Some(once) = M::dedup_id(command) {
+            match head.sessions.lookup(once) {
                 Seen::No => {}
                 Seen::Done(outcome) => return Verdict::Repeated(outcome),
-                Seen::Forgotten => return Verdict::Refused(WriteError::OutcomeUnknown),
+                Seen::Forgotten => return Verdict::Rejected(WriteError::OutcomeUnknown),
             }
         }
         let next_seq = Seq(head.seq.0 + 1);
         let (epoch_now, level, known_level) = (head.epoch, head.feature_level, self.known_level);
         // Recomputed for each command, because the previous one may have set the log's time back.
         let (time_ms, clock_ms) = (head.time_ms.max(self.clock_ms), self.clock_ms);
-        let context = Context { epoch: epoch_now, next_seq, time_ms, clock_ms, level, known_level };
-        let events = match M::decide(&head.machine, &context, command) {
+        let context = Context {
+            epoch: epoch_now,
+            next_seq,
+            time_ms,
+            clock_ms,
+            level,
+            supported_level: known_level,
+        };
+        let events = match M::decide(&head.state, &context, command) {
             Ok(events) => events,
-            Err(rejection) => return Verdict::Refused(WriteError::Rejected(rejection)),
+            Err(rejection) => return Verdict::Rejected(WriteError::Rejected(rejection)),
         };
         let Some(first) = events.first() else { return Verdict::Unchanged(head.checkpoint()) };
         // An epoch can only be started offline, in a directory that no member has open.
         if let Some(SystemFact::EpochBegun { .. }) = M::event_fact(first) {
-            return Verdict::Refused(WriteError::AlreadyBootstrapped);
+            return Verdict::Rejected(WriteError::AlreadyBootstrapped);
         }
         // Check the size before folding, so that an oversized command has no effect.
         let bytes =
             events.iter().map(|event| EntryWriter::event_bytes(M::encoded_len(event))).sum();
         if bytes > command_bytes {
-            return Verdict::Refused(WriteError::TooLarge { bytes, limit: command_bytes });
+            return Verdict::Rejected(WriteError::TooLarge { bytes, limit: command_bytes });
         }
         let mut before = all.last();
         for event in &events {
@@ -124,7 +134,7 @@ impl<M: Machine> Work<M> {
         }
         // The bootstrap command supplies the epoch.
         head.epoch = epoch.unwrap_or(head.epoch);
-        *taken += bytes;
+        *total_bytes += bytes;
         let first = all.len();
         all.extend(events);
         Verdict::Events(first..all.len())
@@ -157,7 +167,7 @@ mod tests {
                 reply,
                 since_us: 0,
                 decided_before: false,
-                maybe_done: false,
+                maybe_executed: false,
             }
         };
         Turn {
@@ -181,8 +191,9 @@ mod tests {
     }
 
     fn command() -> impl Strategy<Value = Command> {
-        let once =
-            proptest::option::of((1u64..4, 1u64..8).prop_map(|(session, n)| Once { session, n }));
+        let once = proptest::option::of(
+            (1u64..4, 1u64..8).prop_map(|(session, n)| DedupId { session, n }),
+        );
         prop_oneof![
             8 => (any::<u64>(), 0u32..4, proptest::collection::vec(any::<u8>(), 0..40), once)
                 .prop_map(|(by, times, note, once)| Command::Add { by, times, note: note.into(), once }),
@@ -199,7 +210,7 @@ mod tests {
         /// leader continues from heads without their tree, or from complete ones as after a new
         /// term.
         #[test]
-        fn replay_is_live(batches in proptest::collection::vec((any::<bool>(), proptest::collection::vec(command(), 1..12)), 1..12)) {
+        fn replay_matches_live_state(batches in proptest::collection::vec((any::<bool>(), proptest::collection::vec(command(), 1..12)), 1..12)) {
             let limits = Limits { entry_bytes: 300, ..Limits::default() };
             let first = written(&Head::default(), 1);
             let mut replay = Replay::<Counter>::default();
@@ -226,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_goes_on_from_where_it_was_set_back_to_in_the_same_entry() {
+    fn time_continues_from_reset_value_within_an_entry() {
         let mut head = written(&Head::default(), 1).head;
         head.time_ms = 9_000_000;
         let repair = Command::System(SystemFact::TimeSetBack { to_ms: 1_000_000 });
@@ -255,21 +266,21 @@ mod tests {
             })
             .collect();
         assert_eq!(folded, [true, true, false, false, false, false, true]);
-        assert_eq!(replay.place.skipped, [2, 3, 4, 5]);
+        assert_eq!(replay.position.skipped, [2, 3, 4, 5]);
         assert_eq!(replay.head.save::<Counter>(), third.head.save::<Counter>());
     }
 
     #[test]
-    fn what_is_too_large_leaves_no_trace() {
+    fn oversized_command_has_no_effect() {
         let limits = Limits { command_bytes: 200, ..Limits::default() };
         let large = Command::Add { by: 1, times: 9, note: Bytes::new(), once: None };
         let turn =
             turn(written(&Head::default(), 1).head, vec![Command::add(1), large, Command::add(2)]);
         let Decision { draft, decided, .. } = decide(turn, &limits);
-        assert_eq!(draft.head.machine.sum, 4);
+        assert_eq!(draft.head.state.sum, 4);
         assert!(matches!(
             decided[1].1,
-            Verdict::Refused(WriteError::TooLarge { bytes: 459, limit: 200 })
+            Verdict::Rejected(WriteError::TooLarge { bytes: 459, limit: 200 })
         ));
         assert_eq!(draft.events.len(), 2);
     }

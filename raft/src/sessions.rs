@@ -8,7 +8,7 @@
 
 use crate::saved_fields::{Reader, put_len, unreadable};
 use cvlan_core::id::Seq;
-use cvlan_core::machine::{Once, Unreadable};
+use cvlan_core::machine::{DedupId, Unreadable};
 use imbl::OrdMap;
 use std::sync::Arc;
 
@@ -48,17 +48,17 @@ const RECENT: usize = 16;
 #[derive(Clone, Debug)]
 struct Session {
     highest: u64,
-    used: Seq,
+    last_used: Seq,
     recent: [Numbered; RECENT],
     len: usize,
-    older: Arc<Vec<Arc<Older>>>,
+    older: Arc<Vec<Arc<OutcomeChunk>>>,
 }
 
 #[derive(Debug)]
-struct Older {
+struct OutcomeChunk {
     /// The lowest and highest number in `outcomes`.
-    least: u64,
-    most: u64,
+    min_number: u64,
+    max_number: u64,
     outcomes: Vec<Numbered>,
 }
 
@@ -66,9 +66,9 @@ struct Older {
 pub struct Sessions(OrdMap<u64, Arc<Session>>);
 
 impl Session {
-    fn new(used: Seq) -> Self {
+    fn new(last_used: Seq) -> Self {
         let none = (0, Outcome { first_seq: Seq(0), count: 0 });
-        Self { highest: 0, used, recent: [none; RECENT], len: 0, older: Arc::default() }
+        Self { highest: 0, last_used, recent: [none; RECENT], len: 0, older: Arc::default() }
     }
 
     fn recent(&self) -> &[Numbered] {
@@ -84,8 +84,12 @@ impl Session {
         let among = |outcomes: &[Numbered]| {
             outcomes.iter().rfind(|(other, _)| *other == n).map(|(_, outcome)| *outcome)
         };
-        let older =
-            || self.older.iter().rev().filter(|older| (older.least..=older.most).contains(&n));
+        let older = || {
+            self.older
+                .iter()
+                .rev()
+                .filter(|older| (older.min_number..=older.max_number).contains(&n))
+        };
         among(self.recent()).or_else(|| older().find_map(|older| among(&older.outcomes)))
     }
 
@@ -94,12 +98,12 @@ impl Session {
         if self.len == RECENT {
             let outcomes = self.recent.to_vec();
             let numbers = || outcomes.iter().map(|(n, _)| *n);
-            let (least, most) =
+            let (min_number, max_number) =
                 (numbers().min().unwrap_or_default(), numbers().max().unwrap_or_default());
             let highest = self.highest;
             let older = Arc::make_mut(&mut self.older);
-            older.retain(|older| older.most.saturating_add(WINDOW) > highest);
-            older.push(Arc::new(Older { least, most, outcomes }));
+            older.retain(|older| older.max_number.saturating_add(WINDOW) > highest);
+            older.push(Arc::new(OutcomeChunk { min_number, max_number, outcomes }));
             self.len = 0;
         }
         if let Some(free) = self.recent.get_mut(self.len) {
@@ -122,7 +126,8 @@ impl Session {
 
 impl PartialEq for Session {
     fn eq(&self, other: &Self) -> bool {
-        (self.highest, self.used, self.outcomes()) == (other.highest, other.used, other.outcomes())
+        (self.highest, self.last_used, self.outcomes())
+            == (other.highest, other.last_used, other.outcomes())
     }
 }
 
@@ -130,7 +135,7 @@ impl Eq for Session {}
 
 impl Sessions {
     /// Looks up a numbered command.
-    pub fn look(&self, once: Once) -> Seen {
+    pub fn lookup(&self, once: DedupId) -> Seen {
         let Some(session) = self.0.get(&once.session) else { return Seen::No };
         if once.n > session.highest {
             return Seen::No;
@@ -151,22 +156,22 @@ impl Sessions {
     }
 
     /// Records a command's first event.
-    pub(crate) fn note(&mut self, once: Once, seq: Seq) {
+    pub(crate) fn record(&mut self, once: DedupId, seq: Seq) {
         let numbered = (once.n, Outcome { first_seq: seq, count: 1 });
         if let Some(session) = self.0.get_mut(&once.session) {
             let session = Arc::make_mut(session);
-            session.used = seq;
+            session.last_used = seq;
             session.push(numbered);
             return;
         }
-        self.make_room();
+        self.evict_if_full();
         let mut session = Session::new(seq);
         session.push(numbered);
         self.0.insert(once.session, Arc::new(session));
     }
 
     /// Counts one more event for the most recently recorded command.
-    pub(crate) fn extend(&mut self, once: Once) {
+    pub(crate) fn extend(&mut self, once: DedupId) {
         if let Some(session) = self.0.get_mut(&once.session).map(Arc::make_mut)
             && let Some(last) = session.len.checked_sub(1)
             && let Some((n, outcome)) = session.recent.get_mut(last)
@@ -178,10 +183,10 @@ impl Sessions {
 
     /// New sessions are rare (one per start of a listener's process), so scanning for the oldest is
     /// cheap enough.
-    fn make_room(&mut self) {
+    fn evict_if_full(&mut self) {
         if self.0.len() >= MAX_SESSIONS
             && let Some(oldest) =
-                self.0.iter().min_by_key(|(_, session)| session.used).map(|(id, _)| *id)
+                self.0.iter().min_by_key(|(_, session)| session.last_used).map(|(id, _)| *id)
         {
             self.0.remove(&oldest);
         }
@@ -194,7 +199,7 @@ impl Sessions {
         put(&out);
         for (id, session) in &self.0 {
             out.clear();
-            for number in [*id, session.highest, session.used.0] {
+            for number in [*id, session.highest, session.last_used.0] {
                 out.extend_from_slice(&number.to_le_bytes());
             }
             let outcomes = session.outcomes();
@@ -210,17 +215,17 @@ impl Sessions {
 
     pub(crate) fn load(from: &mut Reader<'_>) -> Result<Self, Unreadable> {
         let sessions = from.list(|from| {
-            let (id, highest, used) = (from.u64()?, from.u64()?, Seq(from.u64()?));
+            let (id, highest, last_used) = (from.u64()?, from.u64()?, Seq(from.u64()?));
             let outcomes = from.list(|from| {
                 Ok((
                     from.u64()?,
                     Outcome {
                         first_seq: Seq(from.u64()?),
-                        count: u32::from_le_bytes(from.take()?),
+                        count: u32::from_le_bytes(from.read_array()?),
                     },
                 ))
             })?;
-            let mut session = Session { highest, ..Session::new(used) };
+            let mut session = Session { highest, ..Session::new(last_used) };
             outcomes.into_iter().for_each(|numbered| session.push(numbered));
             Ok((id, Arc::new(session)))
         })?;
@@ -238,75 +243,78 @@ mod tests {
 
     fn saved(sessions: &Sessions) -> Vec<u8> {
         let mut bytes = Vec::new();
-        sessions.save(&mut |piece| bytes.extend_from_slice(piece));
+        sessions.save(&mut |chunk| bytes.extend_from_slice(chunk));
         bytes
     }
 
-    fn once(session: u64, n: u64) -> Once {
-        Once { session, n }
+    fn once(session: u64, n: u64) -> DedupId {
+        DedupId { session, n }
     }
 
     #[test]
     fn an_outcome_is_kept_within_the_window_and_forgotten_below_it() {
         let mut sessions = Sessions::default();
         for n in 1..=WINDOW + 10 {
-            sessions.note(once(7, n), Seq(n * 2));
+            sessions.record(once(7, n), Seq(n * 2));
         }
         sessions.extend(once(7, WINDOW + 10));
         let highest = WINDOW + 10;
         assert_eq!(
-            sessions.look(once(7, highest)),
+            sessions.lookup(once(7, highest)),
             Seen::Done(Outcome { first_seq: Seq(highest * 2), count: 2 })
         );
         assert_eq!(
-            sessions.look(once(7, 11)),
+            sessions.lookup(once(7, 11)),
             Seen::Done(Outcome { first_seq: Seq(22), count: 1 })
         );
-        assert_eq!(sessions.look(once(7, 10)), Seen::Forgotten);
-        assert_eq!(sessions.look(once(7, highest + 1)), Seen::No);
-        assert_eq!(sessions.look(once(8, 1)), Seen::No);
+        assert_eq!(sessions.lookup(once(7, 10)), Seen::Forgotten);
+        assert_eq!(sessions.lookup(once(7, highest + 1)), Seen::No);
+        assert_eq!(sessions.lookup(once(8, 1)), Seen::No);
     }
 
     #[test]
     fn numbers_may_arrive_out_of_order() {
         let mut sessions = Sessions::default();
-        sessions.note(once(1, 5), Seq(1));
-        assert_eq!(sessions.look(once(1, 4)), Seen::No);
-        sessions.note(once(1, 4), Seq(2));
-        assert_eq!(sessions.look(once(1, 4)), Seen::Done(Outcome { first_seq: Seq(2), count: 1 }));
+        sessions.record(once(1, 5), Seq(1));
+        assert_eq!(sessions.lookup(once(1, 4)), Seen::No);
+        sessions.record(once(1, 4), Seq(2));
+        assert_eq!(
+            sessions.lookup(once(1, 4)),
+            Seen::Done(Outcome { first_seq: Seq(2), count: 1 })
+        );
     }
 
     #[test]
-    fn the_session_unused_for_longest_makes_room() {
+    fn least_recently_used_session_is_evicted() {
         let mut sessions = Sessions::default();
         for id in 1..=MAX_SESSIONS as u64 {
-            sessions.note(once(id, 1), Seq(id));
+            sessions.record(once(id, 1), Seq(id));
         }
-        sessions.note(once(1, 2), Seq(5000));
-        sessions.note(once(99_999, 1), Seq(5001));
+        sessions.record(once(1, 2), Seq(5000));
+        sessions.record(once(99_999, 1), Seq(5001));
         assert_eq!(sessions.len(), MAX_SESSIONS);
-        assert_eq!(sessions.look(once(2, 1)), Seen::No, "the oldest went");
-        assert!(matches!(sessions.look(once(1, 1)), Seen::Done(_)));
+        assert_eq!(sessions.lookup(once(2, 1)), Seen::No, "the oldest went");
+        assert!(matches!(sessions.lookup(once(1, 1)), Seen::Done(_)));
     }
 
     proptest::proptest! {
         /// With numbers that are early, late, missing or too late, the session keeps what a plain
         /// map keeps and little more.
         #[test]
-        fn kept_is_the_window_whatever_the_order(steps in proptest::collection::vec((0u64..40, 0u64..1300, 0u32..3), 1..3000)) {
+        fn window_is_kept_in_any_arrival_order(steps in proptest::collection::vec((0u64..40, 0u64..1300, 0u32..3), 1..3000)) {
             let (mut sessions, mut all, mut highest) = (Sessions::default(), BTreeMap::new(), 1u64);
             for ((ahead, late, more), seq) in steps.into_iter().zip(1..) {
                 let n = if late < 1200 { highest + ahead } else { (highest + 1).saturating_sub(late - 1200).max(1) };
-                if sessions.look(once(1, n)) != Seen::No {
+                if sessions.lookup(once(1, n)) != Seen::No {
                     continue;
                 }
-                sessions.note(once(1, n), Seq(seq));
+                sessions.record(once(1, n), Seq(seq));
                 (0..more).for_each(|_| sessions.extend(once(1, n)));
                 all.insert(n, Outcome { first_seq: Seq(seq), count: 1 + more });
                 highest = highest.max(n);
                 all.retain(|n, _| n + WINDOW > highest);
                 let wanted = all.get(&n).map_or(Seen::Forgotten, |outcome| Seen::Done(*outcome));
-                proptest::prop_assert_eq!(sessions.look(once(1, n)), wanted);
+                proptest::prop_assert_eq!(sessions.lookup(once(1, n)), wanted);
             }
             for n in 1..=highest + 2 {
                 let wanted = match all.get(&n) {
@@ -314,7 +322,7 @@ mod tests {
                     None if n + WINDOW <= highest => Seen::Forgotten,
                     None => Seen::No,
                 };
-                proptest::prop_assert_eq!(sessions.look(once(1, n)), wanted, "{}", n);
+                proptest::prop_assert_eq!(sessions.lookup(once(1, n)), wanted, "{}", n);
             }
             proptest::prop_assert_eq!(sessions.0.get(&1).unwrap().outcomes(), Vec::from_iter(all));
             proptest::prop_assert!(sessions.0.get(&1).unwrap().older.len() <= 2 * WINDOW as usize / RECENT + 1);
@@ -326,10 +334,10 @@ mod tests {
     }
 
     #[test]
-    fn what_was_saved_is_loaded() {
+    fn save_and_load_round_trip() {
         let mut sessions = Sessions::default();
         for (session, n) in [(3, 1), (3, 2), (1, 9), (u64::MAX, 1)] {
-            sessions.note(once(session, n), Seq(n + session % 1000));
+            sessions.record(once(session, n), Seq(n + session % 1000));
         }
         let bytes = saved(&sessions);
         assert_eq!(Sessions::load(&mut Reader(&bytes)).unwrap(), sessions);

@@ -160,10 +160,10 @@ pub struct PeerStatus {
     /// The member is a voter.
     pub voter: bool,
     /// Time since the member was last seen, ms. `None` if it has not been seen since startup.
-    pub heard_ms: Option<u64>,
+    pub last_seen_ms: Option<u64>,
     /// Time since its last response, ms. A member that sends requests but does not respond does not
     /// count as alive.
-    pub answered_ms: Option<u64>,
+    pub last_response_ms: Option<u64>,
     /// Its wall clock minus the local one, ms.
     pub skew_ms: Option<i64>,
     /// The last entry that it is known to have. Only the leader knows this.
@@ -186,7 +186,7 @@ pub struct Status {
     pub leader: Option<u64>,
     /// Time since entries, a heartbeat or a snapshot last arrived from a leader, ms. `None` if none
     /// has arrived since startup.
-    pub led_ms: Option<u64>,
+    pub leader_seen_ms: Option<u64>,
     /// This member was removed from the cluster and serves no writes.
     pub removed: bool,
     /// The first event in the local history.

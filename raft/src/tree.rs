@@ -24,7 +24,7 @@ use cvlan_core::log::merkle::{CompactRange, Hash, leaf_hash, node_hash};
 use cvlan_core::log::proof::{self, Subtrees};
 use std::io;
 
-const FOLDER: &str = "tiles";
+const DIR: &str = "tiles";
 const MAGIC: &[u8; 8] = b"CVLANTIL";
 /// Version of the file format.
 const FORMAT: u32 = 1;
@@ -37,9 +37,9 @@ pub(crate) const TILE: usize = 1 << TILE_LEVEL;
 const HASH: usize = 32;
 /// magic │ u32 format │ u64 number │ zeros up to 32 bytes
 const HEADER: usize = 32;
-const EIGHTS_AT: usize = HEADER + BLOCK * HASH;
-const ROOT_AT: usize = EIGHTS_AT + BLOCK / TILE * HASH;
-const FILE: usize = ROOT_AT + HASH;
+const TILE_ROOTS_OFFSET: usize = HEADER + BLOCK * HASH;
+const ROOT_OFFSET: usize = TILE_ROOTS_OFFSET + BLOCK / TILE * HASH;
+const LEAVES_PER_FILE: usize = ROOT_OFFSET + HASH;
 
 /// "CVLANPRT" │ u32 format │ u64 number of the future file │ zeros up to 32 bytes │ leaves │ root
 /// of the whole tree
@@ -49,11 +49,11 @@ const PARTIAL: &str = "tiles/partial";
 const BASE: &str = "tiles/base";
 const BASE_MAGIC: &[u8; 8] = b"CVLANBAS";
 /// Maximum number of leaves in memory for a tree that starts from a base.
-pub(crate) const LATE_MAX: usize = 32 * BLOCK;
+pub(crate) const MAX_LEAVES_AFTER_BASE: usize = 32 * BLOCK;
 const PARTIAL_MAGIC: &[u8; 8] = b"CVLANPRT";
 
 fn name(number: usize) -> String {
-    format!("{FOLDER}/{number:010}.tile")
+    format!("{DIR}/{number:010}.tile")
 }
 
 /// The tree of the events so far.
@@ -65,13 +65,13 @@ pub(crate) struct Tree {
     /// Leaves after the last file.
     pub(crate) leaves: Vec<Hash>,
     /// The root of each full tile of 256 of those leaves.
-    eights: Vec<Hash>,
+    tile_roots: Vec<Hash>,
     /// The compact range of the whole tree.
     pub(crate) range: CompactRange,
     /// For a tree that starts from a base: the subtrees before the leaves, as level, index and
     /// root. The next field counts their events.
     base: Vec<(u32, u64, Hash)>,
-    pub(crate) begins: u64,
+    pub(crate) base_size: u64,
 }
 
 impl Tree {
@@ -80,7 +80,7 @@ impl Tree {
     }
 
     /// Creates a tree that starts from a head's compact range.
-    pub(crate) fn late(range: &CompactRange) -> Self {
+    pub(crate) fn from_base(range: &CompactRange) -> Self {
         let (mut at, size) = (0, range.size());
         let levels = (0..u64::BITS).rev().filter(|level| size >> level & 1 == 1);
         let base = levels.zip(range.roots()).map(|(level, root)| {
@@ -91,7 +91,7 @@ impl Tree {
         Self {
             opened: true,
             base: base.collect(),
-            begins: size,
+            base_size: size,
             range: range.clone(),
             ..Self::default()
         }
@@ -100,35 +100,35 @@ impl Tree {
     /// Loads the existing files, up to the first missing or invalid one.
     pub(crate) fn open(files: &dyn Files) -> io::Result<Self> {
         let mut tree = Self { opened: true, ..Self::default() };
-        files.make_folder(FOLDER)?;
-        let there = files.list(FOLDER)?;
-        let whole = |number: usize| -> io::Result<Option<Hash>> {
-            if !there.iter().any(|found| name(number).ends_with(found.as_str())) {
+        files.create_dir(DIR)?;
+        let existing = files.list(DIR)?;
+        let read_root = |number: usize| -> io::Result<Option<Hash>> {
+            if !existing.iter().any(|found| name(number).ends_with(found.as_str())) {
                 return Ok(None);
             }
             let file = files.open(&name(number))?;
             let mut header = [0; HEADER];
-            if file.len()? < FILE as u64 {
+            if file.len()? < LEAVES_PER_FILE as u64 {
                 return Ok(None);
             }
             file.read_at(0, &mut header)?;
             if header != header_of(number) {
                 return Ok(None);
             }
-            hashes(&*file, ROOT_AT, 1).map(|root| root.first().copied())
+            hashes(&*file, ROOT_OFFSET, 1).map(|root| root.first().copied())
         };
-        while let Some(root) = whole(tree.blocks.len())? {
+        while let Some(root) = read_root(tree.blocks.len())? {
             tree.range.push_subtree(BLOCK_LEVEL, root);
             tree.blocks.push(root);
         }
-        if there.iter().any(|found| PARTIAL.ends_with(found.as_str())) {
-            tree.partial_read(files)?;
+        if existing.iter().any(|found| PARTIAL.ends_with(found.as_str())) {
+            tree.read_partial(files)?;
         }
         Ok(tree)
     }
 
     /// Loads the leaves saved after the last file, if they match their stored root.
-    fn partial_read(&mut self, files: &dyn Files) -> io::Result<()> {
+    fn read_partial(&mut self, files: &dyn Files) -> io::Result<()> {
         let file = files.open(PARTIAL)?;
         let len = file.len()? as usize;
         let mut header = [0; HEADER];
@@ -144,17 +144,17 @@ impl Tree {
         let mut range = self.range.clone();
         leaves.iter().for_each(|leaf| range.push_hash(*leaf));
         if header == header_as(PARTIAL_MAGIC, self.blocks.len()) && root == Some(range.root()) {
-            self.eights = leaves.as_chunks::<TILE>().0.iter().map(|tile| fold(tile)).collect();
+            self.tile_roots = leaves.as_chunks::<TILE>().0.iter().map(|tile| fold(tile)).collect();
             (self.leaves, self.range) = (leaves, range);
         }
         Ok(())
     }
 
     /// Saves the leaves after the last file, because their history is about to be trimmed.
-    pub(crate) fn partial_write(&self, files: &dyn Files) -> io::Result<()> {
+    pub(crate) fn write_partial(&self, files: &dyn Files) -> io::Result<()> {
         let mut bytes = header_as(PARTIAL_MAGIC, self.blocks.len()).to_vec();
         bytes.extend(self.leaves.iter().chain([&self.range.root()]).flatten());
-        write_whole(files, PARTIAL, &bytes)
+        write_atomic(files, PARTIAL, &bytes)
     }
 
     /// Adds an entry's events that are not yet in the tree. Returns false if the entry belongs to a
@@ -180,7 +180,7 @@ impl Tree {
             if let (tiles, []) = self.leaves.as_chunks::<TILE>()
                 && let Some(last) = tiles.last()
             {
-                self.eights.push(fold(last));
+                self.tile_roots.push(fold(last));
             }
         }
         Ok(true)
@@ -188,32 +188,32 @@ impl Tree {
 
     /// Writes full files to disk.
     pub(crate) fn seal(&mut self, files: &dyn Files) -> io::Result<()> {
-        while self.begins == 0
-            && let Some((leaves, eights)) =
-                self.leaves.get(..BLOCK).zip(self.eights.get(..BLOCK / TILE))
+        while self.base_size == 0
+            && let Some((leaves, tile_roots)) =
+                self.leaves.get(..BLOCK).zip(self.tile_roots.get(..BLOCK / TILE))
         {
             let number = self.blocks.len();
-            let root = fold(eights);
+            let root = fold(tile_roots);
             let mut bytes = header_of(number).to_vec();
-            bytes.extend(leaves.iter().chain(eights).chain([&root]).flatten());
-            write_whole(files, &name(number), &bytes)?;
+            bytes.extend(leaves.iter().chain(tile_roots).chain([&root]).flatten());
+            write_atomic(files, &name(number), &bytes)?;
             self.blocks.push(root);
             self.leaves.drain(..BLOCK);
-            self.eights.drain(..BLOCK / TILE);
+            self.tile_roots.drain(..BLOCK / TILE);
         }
         Ok(())
     }
 
     /// Removes the files, because their contents do not yield the expected root.
-    pub(crate) fn forget(&mut self, files: &dyn Files) -> io::Result<()> {
+    pub(crate) fn remove_files(&mut self, files: &dyn Files) -> io::Result<()> {
         for number in 0..self.blocks.len() {
             files.remove(&name(number))?;
         }
-        if files.list(FOLDER)?.iter().any(|found| PARTIAL.ends_with(found.as_str())) {
+        if files.list(DIR)?.iter().any(|found| PARTIAL.ends_with(found.as_str())) {
             files.remove(PARTIAL)?;
         }
         *self = Self { opened: true, ..Self::default() };
-        files.sync_folder(FOLDER)
+        files.sync_dir(DIR)
     }
 }
 
@@ -228,7 +228,7 @@ impl View<'_> {
     fn memory(&self, level: u32, index: usize) -> Option<Hash> {
         match level {
             0 => self.tree.leaves.get(index).copied(),
-            TILE_LEVEL => self.tree.eights.get(index).copied(),
+            TILE_LEVEL => self.tree.tile_roots.get(index).copied(),
             _ => Some(node_hash(
                 &self.memory(level - 1, 2 * index)?,
                 &self.memory(level - 1, 2 * index + 1)?,
@@ -237,23 +237,23 @@ impl View<'_> {
     }
 
     /// Returns a subtree root of a tree that starts from a base.
-    fn late(&self, level: u32, index: u64) -> Result<Hash, HistoryError> {
+    fn subtree_from_base(&self, level: u32, index: u64) -> Result<Hash, HistoryError> {
         let is = |at: &&(u32, u64, Hash)| (at.0, at.1) == (level, index);
         if let Some((_, _, root)) = self.tree.base.iter().find(is) {
             return Ok(*root);
         }
         let leaf = (index << level)
-            .checked_sub(self.tree.begins)
+            .checked_sub(self.tree.base_size)
             .and_then(|at| self.tree.leaves.get(at as usize));
         match (level, leaf) {
             (0, Some(leaf)) => Ok(*leaf),
             // Subtrees inside the base roots are not available.
-            _ if level == 0 || ((index + 1) << level) <= self.tree.begins => {
-                Err(HistoryError::Gone { first: Seq(self.tree.begins + 1) })
+            _ if level == 0 || ((index + 1) << level) <= self.tree.base_size => {
+                Err(HistoryError::Trimmed { first: Seq(self.tree.base_size + 1) })
             }
             _ => Ok(node_hash(
-                &self.late(level - 1, 2 * index)?,
-                &self.late(level - 1, 2 * index + 1)?,
+                &self.subtree_from_base(level - 1, 2 * index)?,
+                &self.subtree_from_base(level - 1, 2 * index + 1)?,
             )),
         }
     }
@@ -266,7 +266,7 @@ impl View<'_> {
         let below = level % TILE_LEVEL;
         let at = match level < TILE_LEVEL {
             true => HEADER + within * HASH,
-            false => EIGHTS_AT + within / TILE * HASH,
+            false => TILE_ROOTS_OFFSET + within / TILE * HASH,
         };
         hashes(&*file, at, 1 << below).map(|hashes| fold(&hashes))
     }
@@ -282,16 +282,17 @@ impl View<'_> {
     ) -> Result<Option<Vec<Hash>>, HistoryError> {
         let (below, first) = (level * TILE_LEVEL, index << TILE_LEVEL);
         let (leaf, sealed) = (first << below, (self.tree.blocks.len() as u64) << BLOCK_LEVEL);
-        if self.tree.begins > 0 || below >= BLOCK_LEVEL || leaf >= sealed {
+        if self.tree.base_size > 0 || below >= BLOCK_LEVEL || leaf >= sealed {
             return (first..first + width as u64)
                 .map(|at| self.subtree(below, at))
                 .collect::<Result<_, _>>()
                 .map(Some);
         }
         let (number, within) = ((leaf >> BLOCK_LEVEL) as usize, leaf as usize % BLOCK);
-        let at = if level == 0 { HEADER + within * HASH } else { EIGHTS_AT };
+        let at = if level == 0 { HEADER + within * HASH } else { TILE_ROOTS_OFFSET };
         let read = self.files.open(&name(number)).and_then(|file| hashes(&*file, at, TILE));
-        let mut tile = read.map_err(|error| HistoryError::Damaged(format!("Merkle tree: {error}")))?;
+        let mut tile =
+            read.map_err(|error| HistoryError::Damaged(format!("Merkle tree: {error}")))?;
         // Verify the tile against its parent hash.
         let good = fold(&tile) == self.subtree(below + TILE_LEVEL, index)?;
         tile.truncate(width);
@@ -303,8 +304,8 @@ impl Subtrees for View<'_> {
     type Error = HistoryError;
 
     fn subtree(&self, level: u32, index: u64) -> Result<Hash, HistoryError> {
-        if self.tree.begins > 0 {
-            return self.late(level, index);
+        if self.tree.base_size > 0 {
+            return self.subtree_from_base(level, index);
         }
         let sealed = (self.tree.blocks.len() as u64) << BLOCK_LEVEL;
         let damaged =
@@ -347,18 +348,18 @@ fn header_of(number: usize) -> [u8; HEADER] {
 }
 
 /// Writes a file atomically: temporary file, sync, rename.
-fn write_whole(files: &dyn Files, name: &str, bytes: &[u8]) -> io::Result<()> {
+fn write_atomic(files: &dyn Files, name: &str, bytes: &[u8]) -> io::Result<()> {
     // The temporary name is unique, because backfill writes at the same time.
-    let beside = format!("{name}.tmp");
+    let tmp_name = format!("{name}.tmp");
     let write = || {
-        let file = files.create(&beside, bytes.len() as u64)?;
+        let file = files.create(&tmp_name, bytes.len() as u64)?;
         file.write_at(0, bytes)?;
         file.sync()?;
-        files.rename(&beside, name)?;
-        files.sync_folder(FOLDER)
+        files.rename(&tmp_name, name)?;
+        files.sync_dir(DIR)
     };
     write().inspect_err(|_| {
-        let _ = files.remove(&beside);
+        let _ = files.remove(&tmp_name);
     })
 }
 
@@ -381,23 +382,23 @@ fn hashes(file: &dyn File, at: usize, count: usize) -> io::Result<Vec<Hash>> {
 impl View<'_> {
     /// Returns true if `root` is the root of the first `size` events. The check uses all files, so
     /// that no single file is trusted.
-    pub(crate) fn knows(&self, size: u64, root: &Hash) -> Result<bool, HistoryError> {
+    pub(crate) fn has_root(&self, size: u64, root: &Hash) -> Result<bool, HistoryError> {
         let (all, range) = (self.tree.size(), &self.tree.range);
-        let path = proof::consistency(self, size, all)?;
-        Ok(size <= all && proof::continued(size, root, all, &range.root(), &path))
+        let path = proof::consistency_proof(self, size, all)?;
+        Ok(size <= all && proof::check_continuation(size, root, all, &range.root(), &path))
     }
 }
 
 /// Saves the base tree of the history.
-pub(crate) fn base_write(files: &dyn Files, base: &CompactRange) -> io::Result<()> {
-    files.make_folder(FOLDER)?;
+pub(crate) fn write_base(files: &dyn Files, base: &CompactRange) -> io::Result<()> {
+    files.create_dir(DIR)?;
     let mut bytes = header_as(BASE_MAGIC, base.size() as usize).to_vec();
     bytes.extend(base.roots().iter().flatten());
-    write_whole(files, BASE, &bytes)
+    write_atomic(files, BASE, &bytes)
 }
 
-pub(crate) fn base_read(files: &dyn Files) -> io::Result<Option<CompactRange>> {
-    if !files.list(FOLDER)?.iter().any(|found| BASE.ends_with(found.as_str())) {
+pub(crate) fn read_base(files: &dyn Files) -> io::Result<Option<CompactRange>> {
+    if !files.list(DIR)?.iter().any(|found| BASE.ends_with(found.as_str())) {
         return Ok(None);
     }
     let file = files.open(BASE)?;

@@ -5,7 +5,7 @@ use crate::base_snapshot;
 use crate::disk::{Disk, Lane, on_disk};
 use crate::error::{HistoryError, OpenError, VerifyError};
 use crate::fault_injection::FaultInjection;
-use crate::head::{Head, Noted};
+use crate::head::{Head, LogFact};
 use crate::member_state::MemberState;
 use crate::replay::{Replay, Replayed, probe};
 use crate::status::Stats;
@@ -18,7 +18,7 @@ use crate::types::{Entry, index};
 use bytes::Bytes;
 use cvlan_core::id::{Epoch, Seq};
 use cvlan_core::log::{CompactRange, entry_decode};
-use cvlan_core::machine::Machine;
+use cvlan_core::machine::StateMachine;
 use openraft::{AsyncRuntime, EntryPayload};
 use std::sync::Arc;
 
@@ -59,19 +59,19 @@ pub struct VerifyReport {
 }
 
 /// Replays a running member's applied entries page by page, concurrently with its writes.
-pub(crate) async fn live<M: Machine, RT: AsyncRuntime>(
+pub(crate) async fn verify_live<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     to: Option<Seq>,
 ) -> Result<VerifyReport, VerifyError> {
-    let end = index(&lock(&shared.place).last).map_or(0, |last| last + 1);
+    let end = index(&lock(&shared.position).last).map_or(0, |last| last + 1);
     let oldest = shared.wal.oldest();
     let base = base_snapshot::find(shared, oldest).await?;
-    let mut check = Check::<M>::begin(base.map(|base| base.snapshot));
+    let mut check = Verifier::<M>::begin(base.map(|base| base.snapshot));
     if to.is_some_and(|to| to < check.base) {
-        return Err(HistoryError::Gone { first: Seq(check.base.0 + 1) }.into());
+        return Err(HistoryError::Trimmed { first: Seq(check.base.0 + 1) }.into());
     }
     check.replay.to = to;
-    check.known = lock(&shared.place).skipped.clone();
+    check.known_skipped = lock(&shared.position).skipped.clone();
     let mut from = check.next(oldest);
     while from < end && !check.reached() {
         let entries = crate::reading::page(shared, from, end).await?;
@@ -86,7 +86,7 @@ pub(crate) async fn live<M: Machine, RT: AsyncRuntime>(
 }
 
 /// Replays the log in a directory that no member has open, without modifying it.
-pub async fn verify_dir<M: Machine, RT: AsyncRuntime>(
+pub async fn verify_dir<M: StateMachine, RT: AsyncRuntime>(
     disk: Arc<dyn Disk>,
 ) -> Result<VerifyReport, VerifyError> {
     read_dir::<M, RT>(disk, |_| {}, |_, _| {}).await
@@ -94,10 +94,10 @@ pub async fn verify_dir<M: Machine, RT: AsyncRuntime>(
 
 /// Like `verify_dir`, but also passes the base tree to a callback, and then each following event
 /// with its bytes, in order.
-pub async fn read_dir<M: Machine, RT: AsyncRuntime>(
+pub async fn read_dir<M: StateMachine, RT: AsyncRuntime>(
     disk: Arc<dyn Disk>,
-    begins: impl FnOnce(&CompactRange) + Send + 'static,
-    mut each: impl FnMut(Seq, &Bytes) + Send + 'static,
+    on_base: impl FnOnce(&CompactRange) + Send + 'static,
+    mut on_event: impl FnMut(Seq, &Bytes) + Send + 'static,
 ) -> Result<VerifyReport, VerifyError> {
     let jobs = disk.clone();
     let report = on_disk::<RT, _>(&disk, Lane::Log, move |files| {
@@ -118,8 +118,8 @@ pub async fn read_dir<M: Machine, RT: AsyncRuntime>(
         );
         let oldest = wal.oldest();
         let base = if oldest == 0 { None } else { snapshot::base::<M>(files, oldest, false)? };
-        let mut check = Check::<M>::begin(base.map(|base| base.snapshot));
-        begins(&check.replay.head.tree);
+        let mut check = Verifier::<M>::begin(base.map(|base| base.snapshot));
+        on_base(&check.replay.head.tree);
         let mut failed = None;
         wal.visit(check.next(oldest)..u64::MAX, &mut |entry| {
             let before = check.replay.head.seq;
@@ -132,7 +132,7 @@ pub async fn read_dir<M: Machine, RT: AsyncRuntime>(
                     .events
                     .iter()
                     .zip(entry.first_seq..)
-                    .for_each(|(bytes, seq)| each(Seq(seq), bytes));
+                    .for_each(|(bytes, seq)| on_event(Seq(seq), bytes));
             }
             failed.is_none()
         })
@@ -142,31 +142,32 @@ pub async fn read_dir<M: Machine, RT: AsyncRuntime>(
     report.await.map_err(|_| HistoryError::Stopped)?
 }
 
-struct Check<M: Machine> {
+struct Verifier<M: StateMachine> {
     replay: Replay<M>,
     /// The last event of the base snapshot.
     base: Seq,
     /// Entries that the member is known to have skipped.
-    known: Vec<u64>,
+    known_skipped: Vec<u64>,
     /// The first skipped entry that the member did not skip.
-    other: Option<u64>,
+    first_unexpected_skip: Option<u64>,
     entries: u64,
     opened: Vec<CheckpointChecked>,
     checkpoints: Vec<CheckpointChecked>,
 }
 
-impl<M: Machine> Check<M> {
+impl<M: StateMachine> Verifier<M> {
     /// Starts from the first event, or from a base snapshot.
     fn begin(base: Option<Snapshot<M::State>>) -> Self {
         let mut replay = Replay::default();
         if let Some(Snapshot { meta, skipped: _, head }) = base {
-            (replay.place.last, replay.place.membership) = (meta.last_log_id, meta.last_membership);
+            (replay.position.last, replay.position.membership) =
+                (meta.last_log_id, meta.last_membership);
             replay.head = head;
         }
         Self {
             base: replay.head.seq,
-            known: Vec::new(),
-            other: None,
+            known_skipped: Vec::new(),
+            first_unexpected_skip: None,
             replay,
             entries: 0,
             opened: Vec::new(),
@@ -176,7 +177,7 @@ impl<M: Machine> Check<M> {
 
     /// Returns the first entry to replay, at or after `oldest`.
     fn next(&self, oldest: u64) -> u64 {
-        index(&self.replay.place.last).map_or(oldest, |last| last + 1)
+        index(&self.replay.position.last).map_or(oldest, |last| last + 1)
     }
 
     fn reached(&self) -> bool {
@@ -194,37 +195,43 @@ impl<M: Machine> Check<M> {
     }
 
     fn entry(&mut self, entry: &Entry) -> Result<(), VerifyError> {
-        let wrong = |seq: Seq, detail: String| VerifyError::Entry {
+        let entry_error = |seq: Seq, detail: String| VerifyError::Entry {
             index: entry.log_id.index,
             seq,
             detail,
         };
-        let due = Seq(self.replay.head.seq.0 + 1);
-        match self.replay.entry(entry).map_err(|fault| wrong(due, fault.to_string()))? {
+        let expected_seq = Seq(self.replay.head.seq.0 + 1);
+        match self
+            .replay
+            .entry(entry)
+            .map_err(|fault| entry_error(expected_seq, fault.to_string()))?
+        {
             Replayed::Nothing => {}
             // Nothing can be skipped before the first event.
-            Replayed::Skipped if due == Seq(1) => {
-                return Err(HistoryError::Gone { first: first_seq(entry) }.into());
+            Replayed::Skipped if expected_seq == Seq(1) => {
+                return Err(HistoryError::Trimmed { first: first_seq(entry) }.into());
             }
-            Replayed::Skipped if self.known.binary_search(&entry.log_id.index).is_ok() => {}
-            Replayed::Skipped => self.other = self.other.or(Some(entry.log_id.index)),
+            Replayed::Skipped if self.known_skipped.binary_search(&entry.log_id.index).is_ok() => {}
+            Replayed::Skipped => {
+                self.first_unexpected_skip = self.first_unexpected_skip.or(Some(entry.log_id.index))
+            }
             Replayed::Folded { noted, .. } => {
                 self.entries += 1;
                 for note in noted {
-                    self.note(note).map_err(|(seq, detail)| wrong(seq, detail))?;
+                    self.note(note).map_err(|(seq, detail)| entry_error(seq, detail))?;
                 }
             }
         }
         Ok(())
     }
 
-    fn note(&mut self, note: Noted<M::State>) -> Result<(), (Seq, String)> {
+    fn note(&mut self, note: LogFact<M::State>) -> Result<(), (Seq, String)> {
         match note {
-            Noted::Opened(head) => {
+            LogFact::Opened(head) => {
                 let Head { seq, root, .. } = head;
                 self.opened.push(CheckpointChecked { seq, root, digest: head.digest::<M>() });
             }
-            Noted::Checkpointed { seq, root, digest } => {
+            LogFact::Checkpointed { seq, root, digest } => {
                 let attested = CheckpointChecked { seq, root, digest };
                 // The checkpoint was opened before the replayed range.
                 if seq <= self.base && self.base.0 > 0 {
@@ -251,7 +258,7 @@ impl<M: Machine> Check<M> {
 
     fn report(self) -> Result<VerifyReport, VerifyError> {
         // If no entry fits the base snapshot, the snapshot belongs to a different log.
-        if let (Some(index), 1.., 0) = (self.other, self.base.0, self.entries) {
+        if let (Some(index), 1.., 0) = (self.first_unexpected_skip, self.base.0, self.entries) {
             let detail = "it does not continue from the base snapshot".to_owned();
             return Err(VerifyError::Entry { index, seq: Seq(self.base.0 + 1), detail });
         }
@@ -260,8 +267,8 @@ impl<M: Machine> Check<M> {
             epoch,
             from: Seq(self.base.0 + 1),
             entries: self.entries,
-            all_entries: index(&self.replay.place.last).map_or(0, |last| last + 1),
-            skipped: self.replay.place.skipped.len() as u64,
+            all_entries: index(&self.replay.position.last).map_or(0, |last| last + 1),
+            skipped: self.replay.position.skipped.len() as u64,
             events: seq.0,
             seq,
             root,

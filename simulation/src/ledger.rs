@@ -8,14 +8,14 @@
 //! ```
 
 use crate::lock;
-use crate::trace::{Sign, Trace};
+use crate::trace::{MarkKind, Trace};
 use bytes::Bytes;
 use cvlan_core::id::{CommandId, CvlanId, Seq, TenantId};
 use cvlan_core::log::CompactRange;
-use cvlan_core::machine::{Context, Machine, SystemFact};
+use cvlan_core::machine::{Context, StateMachine, SystemFact};
 use cvlan_core::{CommandEnvelope, Rules, State};
 use cvlan_proto::v1::Event;
-use cvlan_raft::{Answer, Applied, Head};
+use cvlan_raft::{Applied, CommandResponse, Head};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
@@ -25,11 +25,11 @@ pub type Violation = String;
 /// Records what a seed's members have reported, and the first violation.
 pub struct Ledger {
     trace: Trace,
-    known: Mutex<Known>,
+    known: Mutex<LedgerState>,
 }
 
 #[derive(Default)]
-struct Known {
+struct LedgerState {
     /// Event `n + 1` is at index `n`.
     events: Vec<Bytes>,
     /// The Merkle root after each event.
@@ -46,9 +46,9 @@ struct Known {
     heads: BTreeMap<u64, Arc<Head<State>>>,
     /// The head after the last entry ever observed.
     head: Option<Arc<Head<State>>>,
-    done: BTreeMap<CommandId, Place>,
+    done: BTreeMap<CommandId, EventRange>,
     /// Commands that were definitely rejected or had no effect.
-    nothing: BTreeSet<CommandId>,
+    no_effect: BTreeSet<CommandId>,
     lookups: Vec<Lookup>,
     highest: u64,
     violation: Option<Violation>,
@@ -72,8 +72,9 @@ pub struct Lookup {
 
 impl Lookup {
     fn finds_in(&self, state: &State) -> bool {
-        let home = state.tenants.get(&self.tenant);
-        home.and_then(|home| home.cvlan_find(&self.name))
+        let tenant = state.tenants.get(&self.tenant);
+        tenant
+            .and_then(|tenant| tenant.cvlan_find(&self.name))
             .is_some_and(|cvlan| cvlan.record.id == self.cvlan)
     }
 }
@@ -81,10 +82,10 @@ impl Lookup {
 const DAY_MS: u64 = 86_400_000;
 
 /// Number of heads kept to validate rejections.
-const HEADS: usize = 512;
+const MAX_HEADS: usize = 512;
 
 /// A command's first event and its event count.
-type Place = (u64, u64);
+type EventRange = (u64, u64);
 
 impl Ledger {
     pub fn new(trace: Trace) -> Self {
@@ -97,7 +98,7 @@ impl Ledger {
     }
 
     /// Records a violation unless the ledger is closed.
-    pub fn broken(&self, violation: Violation) {
+    pub fn report_violation(&self, violation: Violation) {
         if !self.is_closed() {
             self.fail(violation);
         }
@@ -115,7 +116,7 @@ impl Ledger {
 
     /// Records a violation even if the ledger is closed.
     pub fn fail(&self, violation: Violation) {
-        self.trace.mark(None, Sign::Violation, format_args!("VIOLATION {violation}"));
+        self.trace.mark(None, MarkKind::Violation, format_args!("VIOLATION {violation}"));
         lock(&self.known).violation.get_or_insert(violation);
     }
 
@@ -127,7 +128,7 @@ impl Ledger {
     /// Returns the number of commands whose outcome is known.
     pub fn answered(&self) -> usize {
         let known = lock(&self.known);
-        known.done.len() + known.nothing.iter().filter(|id| !known.done.contains_key(id)).count()
+        known.done.len() + known.no_effect.iter().filter(|id| !known.done.contains_key(id)).count()
     }
 
     /// Returns the last event of the gapless known prefix.
@@ -141,7 +142,7 @@ impl Ledger {
     }
 
     /// Records that a member starts. It reports events from wherever its recovery ended.
-    pub fn starts(&self, member: u64) {
+    pub fn on_member_start(&self, member: u64) {
         lock(&self.known).observed.remove(&member);
     }
 
@@ -157,7 +158,7 @@ impl Ledger {
         }
         let seen = lock(&self.known).observe(member, applied);
         if let Err(violation) = seen {
-            self.broken(format!("member {member}: {violation}"));
+            self.report_violation(format!("member {member}: {violation}"));
         }
     }
 
@@ -180,33 +181,33 @@ impl Ledger {
         });
         drop(known);
         if let Some(violation) = wrong {
-            self.broken(format!("history: {violation}"));
+            self.report_violation(format!("history: {violation}"));
         }
     }
 
     /// Records a command that a member acknowledged. `highest` was acknowledged before the command
     /// was first sent.
-    pub fn done(&self, command: &CommandEnvelope, answer: &Answer<Rules>, highest: u64) {
+    pub fn done(&self, command: &CommandEnvelope, response: &CommandResponse<Rules>, highest: u64) {
         let (first, count, last) =
-            (answer.first_seq.0, answer.events.len() as u64, answer.checkpoint.seq.0);
+            (response.first_seq.0, response.events.len() as u64, response.checkpoint.seq.0);
         let id = command.meta.id;
         self.trace.line(format_args!(
             "done {id}: {count} events from {first}, {last}, again: {}",
-            answer.repeated
+            response.repeated
         ));
         let ends = if count == 0 { first == 0 } else { first + count - 1 == last };
         if !ends {
-            self.broken(format!("{id}: {count} events from {first} end at {last}"));
+            self.report_violation(format!("{id}: {count} events from {first} end at {last}"));
         }
         if last < highest {
-            self.broken(format!(
+            self.report_violation(format!(
                 "the response to {id} is at event {last}, but {highest} had been acknowledged \
                  before it was sent"
             ));
         }
-        for (event, seq) in answer.events.iter().zip(first..) {
+        for (event, seq) in response.events.iter().zip(first..) {
             if event.command_id != id.to_string() || event.seq != seq {
-                self.broken(format!(
+                self.report_violation(format!(
                     "the response to {id} contains event {} of {}",
                     event.seq, event.command_id
                 ));
@@ -217,41 +218,43 @@ impl Ledger {
             // in this or an earlier run of the process.
             let same = lock(&self.known).equals(seq, &raw);
             if let Err(violation) = same {
-                self.broken(format!("{id}: {violation}"));
+                self.report_violation(format!("{id}: {violation}"));
             }
         }
-        let place = (first, count);
+        let range = (first, count);
         let before = {
             let mut known = lock(&self.known);
             known.highest = known.highest.max(last);
-            if count > 0 { known.done.insert(id, place) } else { None }
+            if count > 0 { known.done.insert(id, range) } else { None }
         };
-        if let Some(before) = before.filter(|before| *before != place) {
-            self.broken(format!("{id} was acknowledged as both {before:?} and {place:?}"));
+        if let Some(before) = before.filter(|before| *before != range) {
+            self.report_violation(format!(
+                "{id} was acknowledged as both {before:?} and {range:?}"
+            ));
         }
     }
 
     /// Records a command that was rejected or had no effect, with no attempt still open. It must
     /// not appear in the log.
-    pub fn leaves_nothing(&self, command: &CommandEnvelope) {
-        lock(&self.known).nothing.insert(command.meta.id);
+    pub fn expect_no_effect(&self, command: &CommandEnvelope) {
+        lock(&self.known).no_effect.insert(command.meta.id);
     }
 
     /// Records that a resource was looked up by name and a command on it was executed.
-    pub fn looked_up(&self, lookup: Lookup) {
+    pub fn record_lookup(&self, lookup: Lookup) {
         lock(&self.known).lookups.push(lookup);
     }
 
     /// Records a command that a member rejected. Some state since event `highest`, which was
     /// acknowledged before the command was first sent, must justify the rejection.
-    pub fn refused(&self, command: &CommandEnvelope, code: &str, highest: u64) {
+    pub fn record_rejection(&self, command: &CommandEnvelope, code: &str, highest: u64) {
         self.trace.line(format_args!("refused {}: {code}", command.meta.id));
         let wrong = {
             let known = lock(&self.known);
-            !known.refusable(command, highest)
+            !known.is_rejectable(command, highest)
         };
         if wrong {
-            self.broken(format!(
+            self.report_violation(format!(
                 "{} was rejected with {code}, but every state since event {highest} would accept \
                  it",
                 command.meta.id
@@ -267,7 +270,9 @@ impl Ledger {
             .checked_sub(1)
             .map_or(Some(CompactRange::default().root()), |n| known.roots.get(n).copied());
         let wrong = match root {
-            None => Some(format!("a head is at event {seq}, but only {} are known", known.events.len())),
+            None => {
+                Some(format!("a head is at event {seq}, but only {} are known", known.events.len()))
+            }
             Some(root)
                 if root != head.root || head.tree.root() != root || head.tree.size() != seq =>
             {
@@ -280,9 +285,9 @@ impl Ledger {
             Some(_) => None,
         };
         drop(known);
-        let wrong = wrong.or_else(|| cvlan_core::generator::check_invariants(&head.machine).err());
+        let wrong = wrong.or_else(|| cvlan_core::generator::check_invariants(&head.state).err());
         if let Some(violation) = wrong {
-            self.broken(violation);
+            self.report_violation(violation);
         }
     }
 
@@ -301,16 +306,16 @@ impl Ledger {
             Rules::save(state, &mut |row| bytes.extend_from_slice(row));
             bytes
         };
-        if save(&state) != save(&head.machine) {
+        if save(&state) != save(&head.state) {
             return Err(format!("the state at event {} does not match its events", head.seq));
         }
         // The log's time after an event is the event's own time, unless it sets the time back.
-        let leaves = |event: &Event| match Rules::event_fact(event) {
+        let time_after = |event: &Event| match Rules::event_fact(event) {
             Some(SystemFact::TimeSetBack { to_ms }) => to_ms,
             Some(_) | None => Rules::time_ms(event),
         };
         if let Some(two) =
-            events.windows(2).find(|two| matches!(two, [a, b] if leaves(a) > Rules::time_ms(b)))
+            events.windows(2).find(|two| matches!(two, [a, b] if time_after(a) > Rules::time_ms(b)))
         {
             return Err(format!(
                 "time goes backwards after event {}",
@@ -318,8 +323,8 @@ impl Ledger {
             ));
         }
         cvlan_core::generator::check_keys(&events)?;
-        known.names_were_held(&events)?;
-        known.once_only(&events)
+        known.check_lookups(&events)?;
+        known.check_exactly_once(&events)
     }
 
     /// Returns the gapless prefix of known events, decoded.
@@ -340,11 +345,11 @@ impl Ledger {
     }
 }
 
-impl Known {
+impl LedgerState {
     fn observe(&mut self, member: u64, applied: &Applied<Rules>) -> Result<(), Violation> {
         let last = applied.head.seq.0;
         if applied.events.is_empty() {
-            return self.installed(member, applied);
+            return self.observe_snapshot(member, applied);
         }
         let first = last + 1 - applied.events.len() as u64;
         if let Some((seq, index)) = self.observed.get(&member).copied()
@@ -387,7 +392,7 @@ impl Known {
         if self.head.as_ref().is_none_or(|head| head.seq.0 < last) {
             self.head = Some(applied.head.clone());
             self.heads.insert(last, applied.head.clone());
-            if self.heads.len() > HEADS {
+            if self.heads.len() > MAX_HEADS {
                 self.heads.pop_first();
             }
         }
@@ -395,7 +400,7 @@ impl Known {
     }
 
     /// Checks an installed snapshot. It must move forward, and match the known root.
-    fn installed(&mut self, member: u64, applied: &Applied<Rules>) -> Result<(), Violation> {
+    fn observe_snapshot(&mut self, member: u64, applied: &Applied<Rules>) -> Result<(), Violation> {
         let (last, index) = (applied.head.seq.0, applied.index);
         if let Some((seq, before)) = self.observed.insert(member, (last, index))
             && (last < seq || index < before)
@@ -416,21 +421,28 @@ impl Known {
 
     /// Returns false if no state since event `from` rejects the command. Returns true if some of
     /// those states are unknown.
-    fn refusable(&self, command: &CommandEnvelope, from: u64) -> bool {
+    fn is_rejectable(&self, command: &CommandEnvelope, from: u64) -> bool {
         let Some((oldest, first)) = self.heads.range(..=from).next_back() else { return true };
-        let refuses = |state: &State, head: &Head<State>, seq: u64, time_ms: u64| {
+        let rejects = |state: &State, head: &Head<State>, seq: u64, time_ms: u64| {
             let (epoch, next_seq, level) = (head.epoch, Seq(seq + 1), head.feature_level);
             // A token may have expired since the last event.
             [time_ms, time_ms + DAY_MS].into_iter().any(|time_ms| {
                 let (clock_ms, known_level) = (time_ms, level);
-                let context = Context { epoch, next_seq, time_ms, clock_ms, level, known_level };
+                let context = Context {
+                    epoch,
+                    next_seq,
+                    time_ms,
+                    clock_ms,
+                    level,
+                    supported_level: known_level,
+                };
                 Rules::decide(state, &context, command).is_err()
             })
         };
         if self
             .heads
             .range(oldest..)
-            .any(|(seq, head)| refuses(&head.machine, head, *seq, head.time_ms))
+            .any(|(seq, head)| rejects(&head.state, head, *seq, head.time_ms))
         {
             return true;
         }
@@ -438,12 +450,12 @@ impl Known {
             return true;
         }
         // The commands of one entry are decided in sequence, so check the intermediate states too.
-        let mut state = first.machine.clone();
+        let mut state = first.state.clone();
         let later = self.events.iter().enumerate().skip(*oldest as usize);
         later.filter_map(|(at, raw)| Some((at as u64 + 1, Rules::decode(raw).ok()?))).any(
             |(seq, event)| {
                 Rules::apply(&mut state, &event);
-                refuses(&state, first, seq, Rules::time_ms(&event))
+                rejects(&state, first, seq, Rules::time_ms(&event))
             },
         )
     }
@@ -473,14 +485,16 @@ impl Known {
 
     fn equals(&self, seq: u64, raw: &[u8]) -> Result<(), Violation> {
         match self.events.get(seq as usize - 1).or_else(|| self.ahead.get(&seq)) {
-            Some(known) if known != raw => Err(format!("event {seq} differs from its earlier version")),
+            Some(known) if known != raw => {
+                Err(format!("event {seq} differs from its earlier version"))
+            }
             Some(_) | None => Ok(()),
         }
     }
 
     /// Checks that a resource that was looked up by name and changed had that name at some point
     /// between the request and the change.
-    fn names_were_held(&self, events: &[Event]) -> Result<(), Violation> {
+    fn check_lookups(&self, events: &[Event]) -> Result<(), Violation> {
         let change = |lookup: &Lookup| self.done.get(&lookup.command).map(|(first, _)| *first);
         let lookups = self.lookups.iter();
         let mut unproven: Vec<(u64, &Lookup)> =
@@ -504,10 +518,10 @@ impl Known {
 
     /// Checks that each acknowledged command is in the log exactly once, at its reported position,
     /// and that rejected or no-op commands are absent.
-    fn once_only(&self, events: &[Event]) -> Result<(), Violation> {
-        let mut places: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
+    fn check_exactly_once(&self, events: &[Event]) -> Result<(), Violation> {
+        let mut ranges: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
         for event in events {
-            let (first, count) = places.entry(&event.command_id).or_insert((event.seq, 0));
+            let (first, count) = ranges.entry(&event.command_id).or_insert((event.seq, 0));
             if *first + *count != event.seq {
                 return Err(format!(
                     "command {} has events starting at {first} and again at {}",
@@ -516,15 +530,15 @@ impl Known {
             }
             *count += 1;
         }
-        for (id, due) in &self.done {
-            let place = places.get(id.to_string().as_str()).copied();
-            if place != Some(*due) {
+        for (id, expected) in &self.done {
+            let range = ranges.get(id.to_string().as_str()).copied();
+            if range != Some(*expected) {
                 return Err(format!(
-                    "acknowledged command {id} was reported at {due:?}, but the log has {place:?}"
+                    "acknowledged command {id} was reported at {expected:?}, but the log has {range:?}"
                 ));
             }
         }
-        match self.nothing.iter().find(|id| places.contains_key(id.to_string().as_str())) {
+        match self.no_effect.iter().find(|id| ranges.contains_key(id.to_string().as_str())) {
             Some(id) => {
                 Err(format!("command {id} was rejected or had no effect, but is in the log"))
             }

@@ -8,7 +8,7 @@ use cvlan_sim::cluster::run;
 use cvlan_sim::progress::Progress;
 use cvlan_sim::report::Report;
 use cvlan_sim::runner::{Summary, seeds};
-use cvlan_sim::setup::{PLANTS, Setup, reproduce};
+use cvlan_sim::setup::{INJECTABLE_BUGS, Setup, reproduce};
 use cvlan_sim::{ledger::short, picture, shrink};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +21,7 @@ use std::sync::Mutex;
 const CORPUS: &str = "simulation/tests/corpus/seeds.txt";
 
 /// Prints a line to stdout, ignoring a closed pipe.
-macro_rules! say {
+macro_rules! report {
     ($($text:tt)*) => {{
         let _ = writeln!(std::io::stdout(), $($text)*);
     }};
@@ -51,7 +51,7 @@ enum Verb {
 }
 
 #[derive(Args)]
-struct Play {
+struct SimOptions {
     /// Simulate a single member, with more disk, power and process faults.
     #[arg(long)]
     alone: bool,
@@ -71,23 +71,25 @@ struct Play {
     #[arg(long, value_delimiter = ',')]
     faults: Option<Vec<usize>>,
     /// Inject a bug that the checks should find; can be repeated.
-    #[arg(long, value_parser = PossibleValuesParser::new(PLANTS.map(|(name, _)| name)))]
+    #[arg(long, value_parser = PossibleValuesParser::new(INJECTABLE_BUGS.map(|(name, _)| name)))]
     plant: Vec<String>,
 }
 
-impl Play {
+impl SimOptions {
     fn setup(&self) -> Setup {
-        let basis = if self.alone { Setup::alone() } else { Setup::cluster() };
+        let base = if self.alone { Setup::alone() } else { Setup::cluster() };
         let setup = Setup {
-            commands: self.commands.unwrap_or(basis.commands),
-            minutes: self.minutes.unwrap_or(basis.minutes).max(2),
-            plain: self.plain || basis.plain,
+            commands: self.commands.unwrap_or(base.commands),
+            minutes: self.minutes.unwrap_or(base.minutes).max(2),
+            plain: self.plain || base.plain,
             rollback: self.rollback,
             only: self.faults.as_ref().map(|faults| BTreeSet::from_iter(faults.iter().copied())),
-            ..basis
+            ..base
         };
         // The parser has already validated the names.
-        self.plant.iter().fold(setup, |setup, name| setup.clone().with_plant(name).unwrap_or(setup))
+        self.plant
+            .iter()
+            .fold(setup, |setup, name| setup.clone().with_injected_bug(name).unwrap_or(setup))
     }
 }
 
@@ -113,7 +115,7 @@ struct Run {
     #[arg(long)]
     twice: bool,
     #[command(flatten)]
-    play: Play,
+    options: SimOptions,
 }
 
 #[derive(Args)]
@@ -128,7 +130,7 @@ struct Seeds {
     #[arg(long, default_value_t = 2)]
     threads: usize,
     #[command(flatten)]
-    play: Play,
+    options: SimOptions,
 }
 
 #[derive(Args)]
@@ -140,7 +142,7 @@ struct Same {
     #[arg(long, value_parser = range, default_value = "1..4")]
     seeds: std::ops::Range<u64>,
     #[command(flatten)]
-    play: Play,
+    options: SimOptions,
 }
 
 fn range(text: &str) -> Result<std::ops::Range<u64>, String> {
@@ -152,17 +154,17 @@ fn range(text: &str) -> Result<std::ops::Range<u64>, String> {
 fn main() -> anyhow::Result<ExitCode> {
     version::set(VERSION);
     match Cli::parse().verb {
-        Verb::Run(args) => one_by_one(&args),
-        Verb::Seeds(args) => many(&args),
-        Verb::Same(args) => same(&args).map(|()| ExitCode::SUCCESS),
+        Verb::Run(args) => run_sequentially(&args),
+        Verb::Seeds(args) => run_many(&args),
+        Verb::Same(args) => compare_builds(&args).map(|()| ExitCode::SUCCESS),
     }
 }
 
-fn one_by_one(args: &Run) -> anyhow::Result<ExitCode> {
+fn run_sequentially(args: &Run) -> anyhow::Result<ExitCode> {
     let setup = Setup {
         text: args.trace.is_some() || args.html.is_some(),
         schedule: args.twice,
-        ..args.play.setup()
+        ..args.options.setup()
     };
     let (mut all, mut text, mut violations) = (Vec::new(), String::new(), 0);
     let range = args.seeds.clone().unwrap_or(args.seed..args.seed.saturating_add(1));
@@ -182,7 +184,7 @@ fn one_by_one(args: &Run) -> anyhow::Result<ExitCode> {
         all.push(report.digest);
         let report = if report.violation.is_some() {
             violations += 1;
-            failed(report, &setup, args.no_shrink)
+            report_failure(report, &setup, args.no_shrink)
         } else {
             (setup.clone(), report)
         };
@@ -194,13 +196,13 @@ fn one_by_one(args: &Run) -> anyhow::Result<ExitCode> {
     if let Some(path) = &args.trace {
         write(path, &text)?;
     }
-    say!("{}", digest_line(&all));
+    report!("{}", digest_line(&all));
     Ok(if violations == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Runs each seed in both builds concurrently.
-fn same(args: &Same) -> anyhow::Result<()> {
-    let setup = args.play.setup();
+fn compare_builds(args: &Same) -> anyhow::Result<()> {
+    let setup = args.options.setup();
     for seed in args.seeds.clone() {
         let mut other = Command::new(&args.other);
         other
@@ -209,13 +211,13 @@ fn same(args: &Same) -> anyhow::Result<()> {
             .stdout(Stdio::piped());
         let other = other.spawn().with_context(|| args.other.display().to_string())?;
         let report = run(seed, &setup);
-        let said = String::from_utf8(other.wait_with_output()?.stdout)?;
+        let stdout = String::from_utf8(other.wait_with_output()?.stdout)?;
         let (here, there) =
-            (digest_line(&[report.digest]), said.lines().last().unwrap_or_default());
+            (digest_line(&[report.digest]), stdout.lines().last().unwrap_or_default());
         if here != there {
             bail!("seed {seed}: {here} in this build, but {there:?} in {}", args.other.display());
         }
-        say!(
+        report!(
             "seed {seed}: {here} in both builds, {} trace lines, {} ms",
             report.lines,
             report.virtual_ms
@@ -236,18 +238,18 @@ fn write(path: &Path, text: &str) -> anyhow::Result<()> {
 }
 
 /// Prints the violation and the smallest set of faults that causes it. Returns that run.
-fn failed(report: Report, setup: &Setup, as_it_is: bool) -> (Setup, Report) {
+fn report_failure(report: Report, setup: &Setup, no_shrink: bool) -> (Setup, Report) {
     let seed = report.seed;
-    say!(
+    report!(
         "seed {seed}: VIOLATION: {}\n  {}",
         report.violation.as_deref().unwrap_or_default(),
         reproduce(seed, setup)
     );
-    if as_it_is {
+    if no_shrink {
         return (setup.clone(), report);
     }
     let progress = std::io::stderr().is_terminal();
-    let (fewer, report) = shrink::shrink(seed, setup, report, &|runs, left| {
+    let (shrunk, report) = shrink::shrink(seed, setup, report, &|runs, left| {
         if progress {
             eprint!("\rshrinking: run {runs}, {left} faults left ");
         }
@@ -255,18 +257,19 @@ fn failed(report: Report, setup: &Setup, as_it_is: bool) -> (Setup, Report) {
     if progress {
         eprintln!();
     }
-    let left = fewer.only.clone().unwrap_or_default();
-    say!("  with {} faults: {}", left.len(), report.violation.as_deref().unwrap_or_default());
-    for place in &left {
-        say!("    {place:>3} {}", report.faults.get(*place).map_or("", |fault| fault));
+    let left = shrunk.only.clone().unwrap_or_default();
+    report!("  with {} faults: {}", left.len(), report.violation.as_deref().unwrap_or_default());
+    for index in &left {
+        report!("    {index:>3} {}", report.faults.get(*index).map_or("", |fault| fault));
     }
-    say!("  {}", reproduce(seed, &fewer));
-    (fewer, report)
+    report!("  {}", reproduce(seed, &shrunk));
+    (shrunk, report)
 }
 
 /// Appends a failed seed to the corpus, if this is a checkout, so that the tests replay it.
-fn keep(report: &Report, setup: &Setup) {
-    let Some(violation) = report.violation.as_deref().filter(|_| setup.planted().is_empty()) else {
+fn add_to_corpus(report: &Report, setup: &Setup) {
+    let Some(violation) = report.violation.as_deref().filter(|_| setup.injected_bugs().is_empty())
+    else {
         return;
     };
     if let Ok(mut file) = std::fs::OpenOptions::new().append(true).open(CORPUS) {
@@ -276,17 +279,17 @@ fn keep(report: &Report, setup: &Setup) {
 
 fn print(report: &Report) {
     let Report { seed, lines, virtual_ms, counts, digest, .. } = report;
-    say!(
+    report!(
         "seed {seed}: {lines} trace lines, {virtual_ms} ms, {}\n  {}",
         short(digest),
         counts.line()
     );
 }
 
-fn many(args: &Seeds) -> anyhow::Result<ExitCode> {
-    let setup = args.play.setup();
+fn run_many(args: &Seeds) -> anyhow::Result<ExitCode> {
+    let setup = args.options.setup();
     let total = (args.to + 1).saturating_sub(args.from);
-    let progress = Progress::of(total);
+    let progress = Progress::new(total);
     // Seeds finish in any order, but the digest uses seed order.
     let state: Mutex<(BTreeMap<u64, [u8; 32]>, u64)> = Mutex::default();
     let summary: Summary = seeds(args.from..=args.to, args.threads, &setup, false, &|report| {
@@ -294,19 +297,19 @@ fn many(args: &Seeds) -> anyhow::Result<ExitCode> {
         state.0.insert(report.seed, report.digest);
         if let Some(violation) = &report.violation {
             state.1 += 1;
-            keep(report, &setup);
+            add_to_corpus(report, &setup);
             progress.clear();
-            say!(
+            report!(
                 "seed {}: VIOLATION: {violation}\n  {}",
                 report.seed,
                 reproduce(report.seed, &setup)
             );
         }
-        progress.tell(state.0.len() as u64, state.1);
+        progress.report(state.0.len() as u64, state.1);
     });
     progress.clear();
-    say!("{}", summary.line());
+    report!("{}", summary.line());
     let digests = state.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner).0;
-    say!("{}", digest_line(digests.values()));
+    report!("{}", digest_line(digests.values()));
     Ok(if summary.failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -11,8 +11,8 @@
 //! but no bandwidth. A test in raft/ covers slow links.
 
 use crate::lock;
-use crate::runtime::{Inside, NodeRt, Process, Until, Waiters, now_us, sleep_us};
-use crate::trace::{Sign, Trace};
+use crate::runtime::{NodeRt, Process, ProcessScope, Until, Waiters, now_us, sleep_us};
+use crate::trace::{MarkKind, Trace};
 use bytes::Bytes;
 use cvlan_core::Rules;
 use cvlan_core::generator::Rng;
@@ -27,16 +27,16 @@ use std::sync::{Arc, Mutex, Weak};
 use std::task::Waker;
 
 /// Number of frames that a side can write before the other side reads.
-const PIPE: usize = 32;
+const PIPE_CAPACITY: usize = 32;
 
 /// Maximum number of frames in flight per direction. Further ones wait in the pipe.
 const WINDOW: usize = 64;
 
 /// Poll interval of a partitioned direction, µs.
-const CUT_STEP_US: u64 = 20_000;
+const PARTITION_POLL_US: u64 = 20_000;
 
 /// Connect timeout across a partition or to a powered-off machine, µs.
-const CONNECT_LIMIT_US: u64 = 1_500_000;
+const CONNECT_TIMEOUT_US: u64 = 1_500_000;
 
 /// A temporary network fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,7 +62,7 @@ struct State {
     rng: Rng,
     listeners: BTreeMap<usize, Listener>,
     /// Machines that are powered off.
-    dark: BTreeSet<usize>,
+    powered_off: BTreeSet<usize>,
     effects: BTreeMap<u64, Effect>,
     last_effect: u64,
     connections: Vec<Weak<Connection>>,
@@ -89,7 +89,7 @@ struct Connection {
 struct Condition {
     broken: bool,
     /// Per direction: all further frames are dropped.
-    swallows: [bool; 2],
+    blackholed: [bool; 2],
     /// Per end: its machine lost power, so the other end was not notified.
     silent: [bool; 2],
     waiters: Waiters,
@@ -111,7 +111,7 @@ impl Net {
         let state = State {
             rng,
             listeners: BTreeMap::new(),
-            dark: BTreeSet::new(),
+            powered_off: BTreeSet::new(),
             effects: BTreeMap::new(),
             last_effect: 0,
             connections: Vec::new(),
@@ -139,10 +139,10 @@ impl Net {
     pub fn power(&self, machine: usize, on: bool) {
         let mut state = lock(&self.0.state);
         if on {
-            state.dark.remove(&machine);
+            state.powered_off.remove(&machine);
             return;
         }
-        state.dark.insert(machine);
+        state.powered_off.insert(machine);
         for connection in state.live() {
             for (end, silent) in connection.ends.iter().zip(&mut lock(&connection.now).silent) {
                 *silent |= *end == machine;
@@ -179,17 +179,17 @@ impl Net {
     }
 
     /// Breaks all connections between two machines, or drops all later frames from `a` to `b`.
-    pub fn disturb(&self, a: usize, b: usize, swallow: bool) {
+    pub fn disturb(&self, a: usize, b: usize, blackhole: bool) {
         let between: Vec<_> =
             lock(&self.0.state).live().filter(|c| c.ends == [a, b] || c.ends == [b, a]).collect();
         for connection in between {
-            if !swallow {
+            if !blackhole {
                 connection.end();
                 continue;
             }
             let direction = usize::from(connection.ends != [a, b]);
-            if let Some(swallows) = lock(&connection.now).swallows.get_mut(direction) {
-                *swallows = true;
+            if let Some(blackholed) = lock(&connection.now).blackholed.get_mut(direction) {
+                *blackholed = true;
             }
         }
     }
@@ -206,8 +206,8 @@ impl Net {
     }
 
     /// Returns true if a request from one machine to another would get a response.
-    pub fn answers(&self, from: usize, to: usize) -> bool {
-        !self.cut(from, to) && !self.cut(to, from) && !self.is_dark(to)
+    pub fn is_reachable(&self, from: usize, to: usize) -> bool {
+        !self.cut(from, to) && !self.cut(to, from) && !self.is_powered_off(to)
     }
 
     fn cut(&self, from: usize, to: usize) -> bool {
@@ -220,40 +220,41 @@ impl Net {
     /// Returns the latency of a frame, µs.
     fn delay(&self, from: usize, to: usize) -> u64 {
         let state = &mut *lock(&self.0.state);
-        let slower = state.effects.values().map(|effect| match effect {
+        let extra_us = state.effects.values().map(|effect| match effect {
             Effect::Slow(a, b, us) if [*a, *b] == [from, to] || [*b, *a] == [from, to] => *us,
             Effect::Slow(..) | Effect::Cut(..) => 0,
         });
-        let slower: u64 = slower.sum();
+        let extra_us: u64 = extra_us.sum();
         let usual = self.0.base_us + state.rng.below(self.0.base_us);
         let usual = if state.rng.one_in(500) { usual * 20 } else { usual };
-        usual + slower / 2 + state.rng.below(slower)
+        usual + extra_us / 2 + state.rng.below(extra_us)
     }
 
-    fn is_dark(&self, machine: usize) -> bool {
-        lock(&self.0.state).dark.contains(&machine)
+    fn is_powered_off(&self, machine: usize) -> bool {
+        lock(&self.0.state).powered_off.contains(&machine)
     }
 
     /// Forwards frames in one direction until the connection closes.
     async fn relay(
         self,
         connection: Arc<Connection>,
-        way: usize,
+        direction: usize,
         mut rx: Rx<NodeRt, Bytes>,
         tx: Tx<NodeRt, Bytes>,
     ) {
         let [from, to] =
-            if way == 0 { connection.ends } else { [connection.ends[1], connection.ends[0]] };
-        let mut line: VecDeque<(u64, u64, Bytes)> = VecDeque::new();
+            if direction == 0 { connection.ends } else { [connection.ends[1], connection.ends[0]] };
+        let mut in_flight: VecDeque<(u64, u64, Bytes)> = VecDeque::new();
         let (mut last_due, mut open) = (0, true);
         loop {
             let (now, cut) = (now_us(), self.cut(from, to));
-            if let Some((_, sent, frame)) = line.pop_front_if(|(due, ..)| *due <= now && !cut) {
-                if connection.swallows(way) || self.is_dark(to) {
+            if let Some((_, sent, frame)) = in_flight.pop_front_if(|(due, ..)| *due <= now && !cut)
+            {
+                if connection.blackholed(direction) || self.is_powered_off(to) {
                     continue;
                 }
                 let (id, sum) = (connection.id, crc32c::crc32c(&frame));
-                let sign = Sign::Frame(from, sent);
+                let sign = MarkKind::Frame(from, sent);
                 self.0.trace.mark(
                     Some(to),
                     sign,
@@ -265,17 +266,18 @@ impl Net {
                 }
                 return connection.end();
             }
-            if line.is_empty() && !open {
+            if in_flight.is_empty() && !open {
                 // A machine that lost power sends no reset. The other end finds out when it sends
                 // after the machine has restarted.
-                if connection.is_silent(way) {
+                if connection.is_silent(direction) {
                     connection.broken().await;
                 }
                 return connection.end();
             }
-            let wake = line.front().map(|(due, ..)| if cut { now + CUT_STEP_US } else { *due });
+            let wake =
+                in_flight.front().map(|(due, ..)| if cut { now + PARTITION_POLL_US } else { *due });
             let next = async {
-                if open && line.len() < WINDOW {
+                if open && in_flight.len() < WINDOW {
                     rx.recv().await
                 } else {
                     std::future::pending().await
@@ -291,7 +293,7 @@ impl Net {
                 Select3::First(()) => return,
                 Select3::Second(Some(frame)) => {
                     last_due = (now_us() + self.delay(from, to)).max(last_due);
-                    line.push_back((last_due, now_us(), frame));
+                    in_flight.push_back((last_due, now_us(), frame));
                 }
                 Select3::Second(None) => open = false,
                 Select3::Third(()) => {}
@@ -313,7 +315,7 @@ impl Connection {
         let wakers = {
             let mut now = lock(&self.now);
             now.broken = true;
-            now.waiters.take()
+            now.waiters.take_task()
         };
         wakers.for_each(Waker::wake);
     }
@@ -326,8 +328,8 @@ impl Connection {
         lock(&self.now).silent.get(end).copied().unwrap_or_default()
     }
 
-    fn swallows(&self, way: usize) -> bool {
-        lock(&self.now).swallows.get(way).copied().unwrap_or_default()
+    fn blackholed(&self, direction: usize) -> bool {
+        lock(&self.now).blackholed.get(direction).copied().unwrap_or_default()
     }
 }
 
@@ -341,37 +343,40 @@ pub struct SimTransport {
 
 impl Transport<NodeRt> for SimTransport {
     async fn connect(&self, to: u64, address: &str) -> io::Result<Pipe<NodeRt>> {
-        let Some(there) = machine_of(address) else {
+        let Some(remote) = machine_of(address) else {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
                 format!("{address:?} of member {to}"),
             ));
         };
-        let (net, here) = (&self.net, self.machine);
-        let limit = now_us() + CONNECT_LIMIT_US;
-        sleep_us(net.delay(here, there)).await;
-        while net.cut(here, there) || net.cut(there, here) || net.is_dark(there) {
+        let (net, local) = (&self.net, self.machine);
+        let limit = now_us() + CONNECT_TIMEOUT_US;
+        sleep_us(net.delay(local, remote)).await;
+        while net.cut(local, remote) || net.cut(remote, local) || net.is_powered_off(remote) {
             if now_us() > limit {
                 return Err(io::ErrorKind::TimedOut.into());
             }
-            sleep_us(CUT_STEP_US).await;
+            sleep_us(PARTITION_POLL_US).await;
         }
         let (connection, listener) = {
             let mut state = lock(&net.0.state);
-            let listener =
-                state.listeners.get(&there).cloned().filter(|listener| !listener.process.is_dead());
+            let listener = state
+                .listeners
+                .get(&remote)
+                .cloned()
+                .filter(|listener| !listener.process.is_dead());
             let Some(listener) = listener else {
                 return Err(io::ErrorKind::ConnectionRefused.into());
             };
             state.opened += 1;
             let id = state.opened;
             let connection =
-                Arc::new(Connection { id, ends: [here, there], now: Mutex::default() });
+                Arc::new(Connection { id, ends: [local, remote], now: Mutex::default() });
             state.connections.push(Arc::downgrade(&connection));
             (connection, listener)
         };
         net.0.trace.line(format_args!(
-            "s{here} connects to s{there}, m{} to m{to}: #{}",
+            "s{local} connects to s{remote}, m{} to m{to}: #{}",
             self.member, connection.id
         ));
         let (mine, theirs) = net.pipes(&connection);
@@ -385,11 +390,11 @@ impl Transport<NodeRt> for SimTransport {
 impl Net {
     /// The two ends of a connection, with the relays between them.
     fn pipes(&self, connection: &Arc<Connection>) -> (Pipe<NodeRt>, Pipe<NodeRt>) {
-        let channel = || Cfg::<NodeRt>::mpsc::<Bytes>(PIPE);
+        let channel = || Cfg::<NodeRt>::mpsc::<Bytes>(PIPE_CAPACITY);
         let ((here_tx, from_here), (to_there, there_rx)) = (channel(), channel());
         let ((there_tx, from_there), (to_here, here_rx)) = (channel(), channel());
         // The relays belong to the simulation, so they survive a killed process.
-        let _world = Inside::of(None);
+        let _world = ProcessScope::enter(None);
         let _there = NodeRt::spawn(self.clone().relay(connection.clone(), 0, from_here, to_there));
         let _here = NodeRt::spawn(self.clone().relay(connection.clone(), 1, from_there, to_here));
         (Pipe { tx: here_tx, rx: here_rx }, Pipe { tx: there_tx, rx: there_rx })

@@ -10,14 +10,14 @@
 
 use crate::report::Report;
 use crate::setup::{Setup, reproduce};
-use crate::trace::{Mark, Sign};
+use crate::trace::{Mark, MarkKind};
 use std::fmt::Write;
 
 const LANE: u64 = 140;
 const LEFT: u64 = 90;
 
 /// Length of the final interval that is drawn with frames, µs.
-const CLOSE_US: u64 = 4_000_000;
+const DETAIL_US: u64 = 4_000_000;
 
 struct View {
     from_us: u64,
@@ -41,8 +41,8 @@ impl View {
 pub fn html(report: &Report, setup: &Setup) -> String {
     let end_us = report.virtual_ms * 1000;
     let whole = View { from_us: 0, to_us: end_us, height: 1_400, frames: false };
-    let close = View {
-        from_us: end_us.saturating_sub(CLOSE_US),
+    let detail = View {
+        from_us: end_us.saturating_sub(DETAIL_US),
         to_us: end_us,
         height: 6_000,
         frames: true,
@@ -66,8 +66,8 @@ pub fn html(report: &Report, setup: &Setup) -> String {
         faults.len(),
         escape(&faults.join("\n")),
         svg(&report.marks, &whole),
-        CLOSE_US / 1000,
-        svg(&report.marks, &close),
+        DETAIL_US / 1000,
+        svg(&report.marks, &detail),
     );
     page
 }
@@ -107,40 +107,46 @@ fn draw(out: &mut String, view: &View, mark: &Mark, later: &[Mark], width: u64) 
     let title = format!("{} µs: {}", mark.at_us, escape(&mark.text));
     let lane = x(mark.lane.unwrap_or_default());
     // A bar lasts until the next mark on the same machine that ends it.
-    let until = |ends: fn(&Sign) -> bool| {
-        let next = later.iter().find(|other| other.lane == mark.lane && ends(&other.sign));
+    let until = |ends: fn(&MarkKind) -> bool| {
+        let next = later.iter().find(|other| other.lane == mark.lane && ends(&other.kind));
         next.map_or(view.to_us, |other| other.at_us)
     };
-    let mut bar = |class: &str, x: u64, wide: u64, from_us: u64, to_us: u64| {
+    let mut bar = |class: &str, x: u64, bar_width: u64, from_us: u64, to_us: u64| {
         if view.shows(from_us, to_us) {
             let (y, end) = (view.y(from_us), view.y(to_us));
-            let tall = (end - y).max(2);
+            let bar_height = (end - y).max(2);
             let _ = write!(
                 out,
-                "<rect class=\"{class}\" x=\"{x}\" y=\"{y}\" width=\"{wide}\" height=\"{tall}\"><title>{title}</title></rect>"
+                "<rect class=\"{class}\" x=\"{x}\" y=\"{y}\" width=\"{bar_width}\" height=\"{bar_height}\"><title>{title}</title></rect>"
             );
         }
     };
-    match mark.sign {
-        Sign::Up => bar("up", lane - 5, 10, mark.at_us, until(|sign| matches!(sign, Sign::Down))),
-        Sign::Leads(_) => {
-            let ends = |sign: &Sign| matches!(sign, Sign::Down | Sign::Follows | Sign::Leads(_));
+    match mark.kind {
+        MarkKind::Up => {
+            bar("up", lane - 5, 10, mark.at_us, until(|sign| matches!(sign, MarkKind::Down)))
+        }
+        MarkKind::BecameLeader(_) => {
+            let ends = |sign: &MarkKind| {
+                matches!(sign, MarkKind::Down | MarkKind::SteppedDown | MarkKind::BecameLeader(_))
+            };
             bar("leads", lane + 5, 5, mark.at_us, until(ends));
         }
-        Sign::Fault(to_us) => match mark.lane {
+        MarkKind::Fault(to_us) => match mark.lane {
             Some(_) => bar("fault", lane - 30, 20, mark.at_us, to_us),
             None => bar("fault", LEFT, width - LEFT, mark.at_us, to_us),
         },
-        Sign::Answer(since_us) if view.frames => bar("answer", lane + 14, 4, since_us, mark.at_us),
-        Sign::Violation => bar("violation", LEFT, width - LEFT, mark.at_us, mark.at_us),
-        Sign::Frame(from, sent_us) if view.frames && view.shows(sent_us, mark.at_us) => {
+        MarkKind::Response(since_us) if view.frames => {
+            bar("answer", lane + 14, 4, since_us, mark.at_us)
+        }
+        MarkKind::Violation => bar("violation", LEFT, width - LEFT, mark.at_us, mark.at_us),
+        MarkKind::Frame(from, sent_us) if view.frames && view.shows(sent_us, mark.at_us) => {
             let (x1, y1, y2) = (x(from), view.y(sent_us), view.y(mark.at_us));
             let _ = write!(
                 out,
                 "<line class=\"frame\" x1=\"{x1}\" y1=\"{y1}\" x2=\"{lane}\" y2=\"{y2}\"><title>{title}</title></line>"
             );
         }
-        Sign::Down | Sign::Follows | Sign::Answer(_) | Sign::Frame(..) => {}
+        MarkKind::Down | MarkKind::SteppedDown | MarkKind::Response(_) | MarkKind::Frame(..) => {}
     }
 }
 
@@ -160,16 +166,16 @@ mod tests {
     use crate::report::Tally;
 
     #[test]
-    fn what_happened_is_in_the_picture() {
+    fn diagram_shows_the_marks() {
         let mark =
-            |at_us, lane, sign, text: &str| Mark { at_us, lane, sign, text: text.to_owned() };
+            |at_us, lane, sign, text: &str| Mark { at_us, lane, kind: sign, text: text.to_owned() };
         let marks = vec![
-            mark(1_000, Some(0), Sign::Up, "m1 is open"),
-            mark(2_000, Some(0), Sign::Leads(3), "leads"),
-            mark(5_000, Some(1), Sign::Frame(0, 4_000), "frame <7>"),
-            mark(6_000, None, Sign::Fault(9_000), "Blackout"),
-            mark(8_000, Some(0), Sign::Down, "m1 ended"),
-            mark(10_000, None, Sign::Violation, "VIOLATION a < b"),
+            mark(1_000, Some(0), MarkKind::Up, "m1 is open"),
+            mark(2_000, Some(0), MarkKind::BecameLeader(3), "leads"),
+            mark(5_000, Some(1), MarkKind::Frame(0, 4_000), "frame <7>"),
+            mark(6_000, None, MarkKind::Fault(9_000), "Blackout"),
+            mark(8_000, Some(0), MarkKind::Down, "m1 ended"),
+            mark(10_000, None, MarkKind::Violation, "VIOLATION a < b"),
         ];
         let report = Report {
             seed: 7,

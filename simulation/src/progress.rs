@@ -7,32 +7,37 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// Interval between progress lines.
-const EVERY: Duration = Duration::from_secs(10);
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// Width of the bar in characters.
-const BAR: usize = 30;
+const BAR_WIDTH: usize = 30;
 
 /// The progress of one run.
 pub struct Progress {
     total: u64,
     since: Instant,
     terminal: bool,
-    told: Mutex<Instant>,
+    last_report: Mutex<Instant>,
 }
 
 impl Progress {
     /// Starts tracking a run of `total` seeds.
-    pub fn of(total: u64) -> Self {
+    pub fn new(total: u64) -> Self {
         let now = Instant::now();
-        Self { total, since: now, terminal: std::io::stderr().is_terminal(), told: Mutex::new(now) }
+        Self {
+            total,
+            since: now,
+            terminal: std::io::stderr().is_terminal(),
+            last_report: Mutex::new(now),
+        }
     }
 
     /// Shows how many seeds are done and how many failed.
-    pub fn tell(&self, done: u64, failed: u64) {
-        let mut told = lock(&self.told);
-        if !self.terminal && told.elapsed() < EVERY {
+    pub fn report(&self, done: u64, failed: u64) {
+        let mut last_report = lock(&self.last_report);
+        if !self.terminal && last_report.elapsed() < REPORT_INTERVAL {
             return;
         }
-        *told = Instant::now();
+        *last_report = Instant::now();
         let line = line(done, failed, self.total, self.since.elapsed());
         // Ignore a closed pipe.
         let _ = match self.terminal {
@@ -51,12 +56,13 @@ impl Progress {
 }
 
 fn bar(done: u64, total: u64) -> String {
-    let full = (done.min(total) as usize * BAR).checked_div(total as usize).unwrap_or(BAR);
-    format!("[{}{}]", "=".repeat(full), " ".repeat(BAR - full))
+    let full =
+        (done.min(total) as usize * BAR_WIDTH).checked_div(total as usize).unwrap_or(BAR_WIDTH);
+    format!("[{}{}]", "=".repeat(full), " ".repeat(BAR_WIDTH - full))
 }
 
-fn line(done: u64, failed: u64, total: u64, took: Duration) -> String {
-    let rate = done as f64 / took.as_secs_f64().max(0.001);
+fn line(done: u64, failed: u64, total: u64, elapsed: Duration) -> String {
+    let rate = done as f64 / elapsed.as_secs_f64().max(0.001);
     let left_s = (total.saturating_sub(done) as f64 / rate.max(1e-9)).round() as u64;
     let left = match left_s {
         0..120 => format!("{left_s} s"),
@@ -71,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_says_how_far_how_fast_and_how_long() {
+    fn line_shows_progress_rate_and_remaining_time() {
         let second = Duration::from_secs(1);
         assert_eq!(
             line(50, 1, 200, 100 * second),

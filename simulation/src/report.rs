@@ -10,7 +10,7 @@ pub struct Tally(BTreeMap<&'static str, u64>);
 
 impl Tally {
     /// Increments a counter.
-    pub fn one(&mut self, what: &'static str) {
+    pub fn increment(&mut self, what: &'static str) {
         self.add(what, 1);
     }
 
@@ -22,9 +22,9 @@ impl Tally {
     }
 
     /// Keeps the largest value of a measurement.
-    pub fn most(&mut self, what: &'static str, n: u64) {
-        let most = self.0.entry(what).or_default();
-        *most = n.max(*most);
+    pub fn record_max(&mut self, what: &'static str, n: u64) {
+        let record_max = self.0.entry(what).or_default();
+        *record_max = n.max(*record_max);
     }
 
     /// Returns a count, or 0 if it never happened.

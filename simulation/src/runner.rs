@@ -23,7 +23,7 @@ pub const WALL_LIMIT: Duration = Duration::from_secs(120);
 thread_local! {
     static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
     /// The command that reproduces this thread's seed.
-    static AGAIN: RefCell<String> = const { RefCell::new(String::new()) };
+    static REPRODUCE_COMMAND: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
 /// Records every further panic on this thread, because the runtime hides a task's panic in its
@@ -36,12 +36,13 @@ fn watch_panics() {
         std::panic::set_hook(Box::new(move |panic| {
             let text = panic.to_string().replace('\n', " ");
             if text.contains("rt-sim: ") {
-                let again = AGAIN.try_with(|line| line.borrow().clone()).unwrap_or_default();
-                eprintln!("VIOLATION: {text}\n  {again}");
+                let command =
+                    REPRODUCE_COMMAND.try_with(|line| line.borrow().clone()).unwrap_or_default();
+                eprintln!("VIOLATION: {text}\n  {command}");
                 std::process::exit(1);
             }
-            let watched = PANIC.try_with(|noted| {
-                noted.borrow_mut().as_mut().map(|noted| noted.push_str(&text)).is_some()
+            let watched = PANIC.try_with(|recorded| {
+                recorded.borrow_mut().as_mut().map(|recorded| recorded.push_str(&text)).is_some()
             });
             if !watched.unwrap_or(false) {
                 before(panic);
@@ -58,19 +59,19 @@ fn take_panic() -> Option<String> {
 
 /// Runs a simulation on this thread in virtual time. Returns that time in ms, and the panic that
 /// ended it, if any.
-pub fn stage(
+pub fn run_world(
     seed: u64,
     setup: &Setup,
     trace: &Trace,
-    play: impl Future<Output = u64>,
+    world: impl Future<Output = u64>,
 ) -> (u64, Option<String>) {
     watch_panics();
-    AGAIN.set(reproduce(seed, setup));
+    REPRODUCE_COMMAND.set(reproduce(seed, setup));
     let mut rt = NodeRt::with_seed(seed);
     rt.sim().record_trace(setup.schedule);
     // A task's panic stays in its handle and is recorded by the hook. This catches the executor's
     // own panics.
-    let virtual_ms = catch_unwind(AssertUnwindSafe(|| rt.block_on(play))).unwrap_or_default();
+    let virtual_ms = catch_unwind(AssertUnwindSafe(|| rt.block_on(world))).unwrap_or_default();
     if setup.schedule {
         for step in rt.sim().take_trace() {
             trace.line(format_args!("{step}"));
@@ -81,12 +82,12 @@ pub fn stage(
 }
 
 /// Checks that the seed has freed its memory: otherwise the next seeds would run out of it.
-pub fn over(mut report: Report, trace: &Trace) -> Report {
-    let others = trace.others();
+pub fn check_freed(mut report: Report, trace: &Trace) -> Report {
+    let others = trace.other_refs();
     if others > 0 {
-        report
-            .violation
-            .get_or_insert_with(|| format!("{others} parts of the finished simulation were not freed"));
+        report.violation.get_or_insert_with(|| {
+            format!("{others} parts of the finished simulation were not freed")
+        });
     }
     report
 }
@@ -124,7 +125,7 @@ impl Summary {
 }
 
 /// Measures how long a thread has been running a seed.
-struct Begun {
+struct SeedTimer {
     at: Instant,
     /// Time that the thread had already waited for a CPU at the start.
     waited: Duration,
@@ -133,9 +134,9 @@ struct Begun {
     schedstat: PathBuf,
 }
 
-impl Begun {
+impl SeedTimer {
     /// Starts timing the current thread.
-    fn here() -> Self {
+    fn start() -> Self {
         let thread = std::fs::read_link("/proc/thread-self").unwrap_or_default();
         Self::of(Path::new("/proc").join(thread).join("schedstat"))
     }
@@ -145,12 +146,12 @@ impl Begun {
     }
 
     /// Returns the elapsed wall time minus run-queue waits, which can last minutes on a busy host.
-    fn took(&self) -> Duration {
+    fn elapsed(&self) -> Duration {
         self.at.elapsed().saturating_sub(waited(&self.schedstat).saturating_sub(self.waited))
     }
 
-    fn is_late(&self) -> bool {
-        self.at.elapsed() > WALL_LIMIT && self.took() > WALL_LIMIT
+    fn is_overdue(&self) -> bool {
+        self.at.elapsed() > WALL_LIMIT && self.elapsed() > WALL_LIMIT
     }
 }
 
@@ -173,7 +174,7 @@ pub fn seeds(
 ) -> Summary {
     let started = Instant::now();
     let (next, done) = (AtomicU64::new(*range.start()), AtomicBool::new(false));
-    let running: Mutex<BTreeMap<u64, Begun>> = Mutex::default();
+    let running: Mutex<BTreeMap<u64, SeedTimer>> = Mutex::default();
     let summary: Mutex<Summary> = Mutex::default();
     std::thread::scope(|scope| {
         scope.spawn(|| watchdog(&running, &done, setup));
@@ -183,8 +184,8 @@ pub fn seeds(
                     while let Some(seed) =
                         Some(next.fetch_add(1, Relaxed)).filter(|seed| range.contains(seed))
                     {
-                        let begun = Begun::here();
-                        lock(&running).insert(seed, begun);
+                        let timer = SeedTimer::start();
+                        lock(&running).insert(seed, timer);
                         let report = run(seed, setup);
                         lock(&running).remove(&seed);
                         lock(&summary).add(&report);
@@ -217,10 +218,11 @@ impl Summary {
     }
 }
 
-fn watchdog(running: &Mutex<BTreeMap<u64, Begun>>, done: &AtomicBool, setup: &Setup) {
+fn watchdog(running: &Mutex<BTreeMap<u64, SeedTimer>>, done: &AtomicBool, setup: &Setup) {
     while !done.load(Relaxed) {
         std::thread::sleep(Duration::from_millis(20));
-        let late = lock(running).iter().find(|(_, begun)| begun.is_late()).map(|(seed, _)| *seed);
+        let late =
+            lock(running).iter().find(|(_, timer)| timer.is_overdue()).map(|(seed, _)| *seed);
         if let Some(seed) = late {
             eprintln!(
                 "seed {seed}: VIOLATION: still running after {} s, not counting time spent waiting for a CPU\n  {}",
@@ -237,19 +239,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_thread_waits_for_a_processor_is_not_time_of_its_seed() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("schedstat");
+    fn cpu_wait_time_does_not_count_towards_a_seed() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("schedstat");
         let second = Duration::from_secs(1);
-        let long_ago = |begun: Begun| Begun { at: begun.at - 2 * WALL_LIMIT, ..begun };
+        let long_ago = |timer: SeedTimer| SeedTimer { at: timer.at - 2 * WALL_LIMIT, ..timer };
         std::fs::write(&file, "3000000000 7000000000 9\n").unwrap();
-        let begun = long_ago(Begun::of(file.clone()));
-        assert_eq!(begun.waited, 7 * second);
-        assert!(begun.is_late(), "what it waited before counts for nothing");
+        let timer = long_ago(SeedTimer::of(file.clone()));
+        assert_eq!(timer.waited, 7 * second);
+        assert!(timer.is_overdue(), "what it waited before counts for nothing");
         std::fs::write(&file, "6000000000 240000000000 99\n").unwrap();
-        assert!(begun.took() >= 7 * second && !begun.is_late(), "{:?}", begun.took());
+        assert!(timer.elapsed() >= 7 * second && !timer.is_overdue(), "{:?}", timer.elapsed());
         assert!(
-            long_ago(Begun::of(folder.path().join("none"))).is_late(),
+            long_ago(SeedTimer::of(dir.path().join("none"))).is_overdue(),
             "no such file: all time counts"
         );
     }

@@ -30,7 +30,7 @@ struct Tasks {
     /// When the last pause ended, µs.
     resumed_us: u64,
     all: Vec<Weak<dyn Kill>>,
-    mourners: Waiters,
+    kill_waiters: Waiters,
     /// Tasks that were woken during a pause.
     held: Waiters,
 }
@@ -50,7 +50,7 @@ impl Waiters {
     }
 
     /// Removes and returns the wakers in the order in which they started waiting.
-    pub(crate) fn take(&mut self) -> impl Iterator<Item = Waker> + use<> {
+    pub(crate) fn take_task(&mut self) -> impl Iterator<Item = Waker> + use<> {
         std::mem::take(&mut self.wakers).into_values()
     }
 }
@@ -59,13 +59,13 @@ impl Waiters {
 pub(crate) struct Until<'a, T> {
     state: &'a Mutex<T>,
     /// Whether the condition holds, and the tasks that wait for it.
-    look: fn(&mut T) -> (bool, &mut Waiters),
-    place: Option<u64>,
+    check: fn(&mut T) -> (bool, &mut Waiters),
+    slot: Option<u64>,
 }
 
 impl<'a, T> Until<'a, T> {
-    pub(crate) fn new(state: &'a Mutex<T>, look: fn(&mut T) -> (bool, &mut Waiters)) -> Self {
-        Self { state, look, place: None }
+    pub(crate) fn new(state: &'a Mutex<T>, check: fn(&mut T) -> (bool, &mut Waiters)) -> Self {
+        Self { state, check, slot: None }
     }
 }
 
@@ -74,27 +74,27 @@ impl<T> Future for Until<'_, T> {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let mut state = lock(self.state);
-        let (so, waiters) = (self.look)(&mut state);
-        if so {
+        let (ready, waiters) = (self.check)(&mut state);
+        if ready {
             return Poll::Ready(());
         }
-        let place = self.place.unwrap_or_else(|| {
+        let slot = self.slot.unwrap_or_else(|| {
             waiters.next += 1;
             waiters.next
         });
-        let before = waiters.wakers.insert(place, cx.waker().clone());
+        let before = waiters.wakers.insert(slot, cx.waker().clone());
         drop(state);
         drop(before);
-        self.place = Some(place);
+        self.slot = Some(slot);
         Poll::Pending
     }
 }
 
 impl<T> Drop for Until<'_, T> {
     fn drop(&mut self) {
-        if let Some(place) = self.place {
+        if let Some(slot) = self.slot {
             // Drop the waker outside the lock, because it may hold the last reference to its task.
-            let waker = (self.look)(&mut lock(self.state)).1.wakers.remove(&place);
+            let waker = (self.check)(&mut lock(self.state)).1.wakers.remove(&slot);
             drop(waker);
         }
     }
@@ -107,7 +107,7 @@ impl Process {
         F: Future + Send + 'static,
         F::Output: Send + 'static,
     {
-        let _inside = Inside::of(Some(self.clone()));
+        let _scope = ProcessScope::enter(Some(self.clone()));
         NodeRt::spawn(future)
     }
 
@@ -116,10 +116,10 @@ impl Process {
         let (tasks, waiters) = {
             let mut tasks = lock(&self.0);
             (tasks.dead, tasks.paused) = (true, false);
-            let waiters = tasks.mourners.take().chain(tasks.held.take());
+            let waiters = tasks.kill_waiters.take_task().chain(tasks.held.take_task());
             (std::mem::take(&mut tasks.all), waiters)
         };
-        let _inside = Inside::of(Some(self.clone()));
+        let _scope = ProcessScope::enter(Some(self.clone()));
         for task in tasks.iter().filter_map(Weak::upgrade) {
             task.kill();
         }
@@ -137,7 +137,7 @@ impl Process {
         let held = {
             let mut tasks = lock(&self.0);
             (tasks.paused, tasks.resumed_us) = (false, now_us());
-            tasks.held.take()
+            tasks.held.take_task()
         };
         held.for_each(Waker::wake);
     }
@@ -159,7 +159,7 @@ impl Process {
     }
 
     /// If the process is paused, stores the waker until it resumes and returns true.
-    fn holds(&self, waker: &Waker) -> bool {
+    fn defer_if_paused(&self, waker: &Waker) -> bool {
         let mut tasks = lock(&self.0);
         if tasks.paused {
             tasks.held.add(waker.clone());
@@ -168,8 +168,8 @@ impl Process {
     }
 
     /// Completes once the process is killed, for external callers that await its response.
-    pub fn gone(&self) -> impl Future<Output = ()> {
-        Until::new(&self.0, |tasks| (tasks.dead, &mut tasks.mourners))
+    pub fn killed(&self) -> impl Future<Output = ()> {
+        Until::new(&self.0, |tasks| (tasks.dead, &mut tasks.kill_waiters))
     }
 
     /// Returns true after [`Process::kill`].
@@ -191,15 +191,15 @@ impl Process {
 }
 
 /// A guard under which code runs as this process, or outside any process (`None`).
-pub struct Inside(Option<Arc<Process>>);
+pub struct ProcessScope(Option<Arc<Process>>);
 
-impl Inside {
-    pub fn of(process: Option<Arc<Process>>) -> Self {
+impl ProcessScope {
+    pub fn enter(process: Option<Arc<Process>>) -> Self {
         Self(CURRENT.replace(process))
     }
 }
 
-impl Drop for Inside {
+impl Drop for ProcessScope {
     fn drop(&mut self) {
         CURRENT.set(self.0.take());
     }
@@ -227,12 +227,12 @@ impl<F: Future + Send> Future for Owned<F> {
     type Output = F::Output;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
-        if self.process.holds(cx.waker()) {
+        if self.process.defer_if_paused(cx.waker()) {
             return Poll::Pending;
         }
         // A killed task never runs again.
         let Some(mut future) = lock(&self.slot.0).take() else { return Poll::Pending };
-        let _inside = Inside::of(Some(self.process.clone()));
+        let _scope = ProcessScope::enter(Some(self.process.clone()));
         let polled = future.as_mut().poll(cx);
         if polled.is_pending() && !self.process.is_dead() {
             *lock(&self.slot.0) = Some(future);
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn a_paused_process_does_nothing_until_it_goes_on_or_is_killed() {
+    fn paused_process_does_nothing_until_resumed_or_killed() {
         NodeRt::with_seed(1).block_on(async {
             let (process, ticks) = (Arc::new(Process::default()), Arc::new(AtomicU64::new(0)));
             let mine = ticks.clone();

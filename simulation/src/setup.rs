@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::fmt::Write;
 
 /// An injectable bug's name and its switch.
-pub type Planted = (&'static str, fn(&mut Setup) -> &mut bool);
+pub type InjectableBug = (&'static str, fn(&mut Setup) -> &mut bool);
 
 /// The injectable bugs by name. The checks must find each of them.
-pub const PLANTS: [Planted; 25] = [
+pub const INJECTABLE_BUGS: [InjectableBug; 25] = [
     ("skip_fsync", |setup| &mut setup.faults.skip_fsync),
     ("early_ack", |setup| &mut setup.faults.early_ack),
     ("wrong_quorum", |setup| &mut setup.faults.wrong_quorum),
@@ -20,8 +20,8 @@ pub const PLANTS: [Planted; 25] = [
     ("kept_tail", |setup| &mut setup.faults.kept_tail),
     ("leader_restore", |setup| &mut setup.faults.leader_restore),
     ("forgotten_once", |setup| &mut setup.faults.forgotten_once),
-    ("kept_goes", |setup| &mut setup.faults.kept_goes),
-    ("held_goes", |setup| &mut setup.faults.held_goes),
+    ("kept_goes", |setup| &mut setup.faults.trims_retained),
+    ("held_goes", |setup| &mut setup.faults.trims_pinned),
     ("level_early", |setup| &mut setup.faults.level_early),
     ("two_sessions", |setup| &mut setup.two_sessions),
     ("lost_tombstone", |setup| &mut setup.lost_tombstone),
@@ -117,16 +117,16 @@ impl Setup {
     }
 
     /// Returns the setup with the named bug injected, or `None` if the name is unknown.
-    pub fn with_plant(mut self, name: &str) -> Option<Self> {
-        let (_, bug) = PLANTS.iter().find(|(known, _)| *known == name)?;
+    pub fn with_injected_bug(mut self, name: &str) -> Option<Self> {
+        let (_, bug) = INJECTABLE_BUGS.iter().find(|(known, _)| *known == name)?;
         *bug(&mut self) = true;
         Some(self)
     }
 
     /// Returns the names of the injected bugs.
-    pub fn planted(&self) -> Vec<&'static str> {
+    pub fn injected_bugs(&self) -> Vec<&'static str> {
         let mut copy = self.clone();
-        PLANTS.iter().filter(|(_, bug)| *bug(&mut copy)).map(|(name, _)| *name).collect()
+        INJECTABLE_BUGS.iter().filter(|(_, bug)| *bug(&mut copy)).map(|(name, _)| *name).collect()
     }
 
     /// Returns the `cvlan-sim run` arguments for one seed of this setup.
@@ -142,13 +142,13 @@ impl Setup {
         if self.rollback {
             line.push_str(" --rollback");
         }
-        for name in self.planted() {
+        for name in self.injected_bugs() {
             // Writing into a String cannot fail.
             let _ = write!(line, " --plant {name}");
         }
         if let Some(only) = &self.only {
-            let places: Vec<String> = only.iter().map(usize::to_string).collect();
-            let _ = write!(line, " --faults {}", places.join(","));
+            let indexes: Vec<String> = only.iter().map(usize::to_string).collect();
+            let _ = write!(line, " --faults {}", indexes.join(","));
         }
         line
     }

@@ -6,7 +6,7 @@ use crate::setup::Setup;
 use std::collections::BTreeSet;
 
 /// Maximum number of runs per search.
-pub const RUNS: usize = 60;
+pub const MAX_RUNS: usize = 60;
 
 /// Removes as many faults as possible from a failing seed's schedule, in chunks that halve in size
 /// down to single faults. `each` is called after every run. Returns the setup with the remaining
@@ -18,7 +18,7 @@ pub fn shrink(
     each: &dyn Fn(usize, usize),
 ) -> (Setup, Report) {
     let mut best = failed;
-    let mut left: Vec<usize> = match &setup.only {
+    let mut remaining: Vec<usize> = match &setup.only {
         Some(only) => only.iter().copied().collect(),
         None => (0..best.faults.len()).collect(),
     };
@@ -26,29 +26,29 @@ pub fn shrink(
         only: Some(BTreeSet::from_iter(faults.iter().copied())),
         ..setup.clone()
     };
-    let (mut runs, mut piece) = (0, left.len());
-    while piece > 0 && runs < RUNS {
-        let (mut at, mut less) = (0, false);
-        while at < left.len() && runs < RUNS {
-            let fewer: Vec<usize> = left
+    let (mut runs, mut chunk) = (0, remaining.len());
+    while chunk > 0 && runs < MAX_RUNS {
+        let (mut at, mut shrunk) = (0, false);
+        while at < remaining.len() && runs < MAX_RUNS {
+            let fewer: Vec<usize> = remaining
                 .iter()
                 .enumerate()
-                .filter(|(n, _)| !(at..at + piece).contains(n))
+                .filter(|(n, _)| !(at..at + chunk).contains(n))
                 .map(|(_, f)| *f)
                 .collect();
             runs += 1;
             let report = run(seed, &with(&fewer));
-            each(runs, left.len());
+            each(runs, remaining.len());
             if report.violation.is_some() {
-                (best, left, less) = (report, fewer, true);
+                (best, remaining, shrunk) = (report, fewer, true);
             } else {
-                at += piece;
+                at += chunk;
             }
         }
-        if piece == 1 && !less {
+        if chunk == 1 && !shrunk {
             break;
         }
-        piece = if less && piece == 1 { 1 } else { piece / 2 };
+        chunk = if shrunk && chunk == 1 { 1 } else { chunk / 2 };
     }
-    (with(&left), best)
+    (with(&remaining), best)
 }

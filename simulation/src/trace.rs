@@ -9,25 +9,25 @@ use std::fmt::{Arguments, Write};
 use std::sync::{Arc, Mutex};
 
 /// Maximum number of marks kept for the diagram. The newest are kept.
-pub const MARKS: usize = 60_000;
+pub const MAX_MARKS: usize = 60_000;
 
 /// The kind of a mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sign {
+pub enum MarkKind {
     /// A member has opened.
     Up,
     /// A process has exited.
     Down,
     /// A member became the leader in this term.
-    Leads(u64),
+    BecameLeader(u64),
     /// A member is no longer the leader.
-    Follows,
+    SteppedDown,
     /// A fault that lasts until the given time, µs.
     Fault(u64),
     /// A frame arrived, with its source machine and send time in µs.
     Frame(usize, u64),
     /// A command or read got its response, with the request's send time in µs.
-    Answer(u64),
+    Response(u64),
     /// An invariant was violated.
     Violation,
 }
@@ -39,7 +39,7 @@ pub struct Mark {
     pub at_us: u64,
     /// The machine, or `None` for a global mark.
     pub lane: Option<usize>,
-    pub sign: Sign,
+    pub kind: MarkKind,
     pub text: String,
 }
 
@@ -76,15 +76,15 @@ impl Trace {
     }
 
     /// Adds a line that also appears in the diagram.
-    pub fn mark(&self, lane: Option<usize>, sign: Sign, what: Arguments<'_>) {
+    pub fn mark(&self, lane: Option<usize>, kind: MarkKind, what: Arguments<'_>) {
         match lane {
             Some(lane) => self.line(format_args!("s{lane} {what}")),
             None => self.line(what),
         }
         let lines = &mut *lock(&self.0);
         if lines.kept.is_some() {
-            lines.marks.push_back(Mark { at_us: now_us(), lane, sign, text: what.to_string() });
-            if lines.marks.len() > MARKS {
+            lines.marks.push_back(Mark { at_us: now_us(), lane, kind, text: what.to_string() });
+            if lines.marks.len() > MAX_MARKS {
                 lines.marks.pop_front();
             }
         }
@@ -102,7 +102,7 @@ impl Trace {
 
     /// The number of other references. Every part of a simulation has one, so 0 means that all of
     /// it is freed.
-    pub fn others(&self) -> usize {
+    pub fn other_refs(&self) -> usize {
         Arc::strong_count(&self.0) - 1
     }
 

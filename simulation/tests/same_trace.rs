@@ -27,14 +27,14 @@ fn check_same(setup: Setup, seeds: impl IntoIterator<Item = u64>, lines_min: u64
 }
 
 #[test]
-fn a_seed_twice_in_one_process_is_the_same_to_the_last_step() {
+fn seed_is_deterministic_within_one_process() {
     check_same(Setup { minutes: 2, commands: 300, ..Setup::alone() }, 301..=304, 10_000);
     // The second seed has vrouters.
     check_same(Setup { minutes: 2, commands: 200, ..Setup::cluster() }, [11, 21], 50_000);
 }
 
 #[test]
-fn a_seed_in_two_processes_is_the_same_whatever_runs_beside_it() {
+fn seed_is_deterministic_across_processes() {
     let one = cvlan_sim(&["run", "--minutes", "2", "--seeds", "21..23"]);
     let beside =
         cvlan_sim(&["seeds", "--minutes", "2", "--from", "21", "--to", "22", "--threads", "3"]);
@@ -45,7 +45,7 @@ fn a_seed_in_two_processes_is_the_same_whatever_runs_beside_it() {
 }
 
 #[test]
-fn a_violation_is_one_exit_code_and_one_line_to_run_it_again() {
+fn violation_sets_exit_code_and_prints_reproduce_command() {
     let output =
         cvlan_sim(&["run", "--alone", "--seeds", "1..20", "--no-shrink", "--plant", "skip_fsync"]);
     let text = String::from_utf8(output.stdout.clone()).unwrap();

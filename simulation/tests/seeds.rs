@@ -3,29 +3,29 @@
 
 mod common;
 
-use common::{check_reach, cluster, run_seeds};
+use common::{check_coverage, cluster, run_seeds};
 use cvlan_sim::runner::seeds;
 use cvlan_sim::setup::Setup;
 
 #[test]
-fn one_member_keeps_its_promises() {
+fn single_member_upholds_invariants() {
     let counts = run_seeds(1..=20, &Setup::alone());
-    check_reach(&counts, &[("in_recovery", 10), ("unsynced", 60), ("damaged_snapshots", 5)]);
+    check_coverage(&counts, &[("in_recovery", 10), ("unsynced", 60), ("damaged_snapshots", 5)]);
 }
 
 #[test]
-fn clusters_keep_their_promises() {
+fn clusters_uphold_invariants() {
     let counts = run_seeds(26..=35, &cluster());
     let due =
         [("snapshots", 10), ("trims", 40), ("upgrades", 1), ("keys_opened", 2), ("takeovers", 2)];
-    check_reach(&counts, &due);
+    check_coverage(&counts, &due);
 }
 
 /// Without the fence, entries with the right index and the wrong root reach the log.
 #[test]
 fn entries_decided_on_a_lost_head_are_skipped() {
-    let counts = run_seeds(18..=18, &cluster().with_plant("no_fence").unwrap());
-    check_reach(&counts, &[("skipped", 1)]);
+    let counts = run_seeds(18..=18, &cluster().with_injected_bug("no_fence").unwrap());
+    check_coverage(&counts, &[("skipped", 1)]);
 }
 
 #[test]
@@ -33,7 +33,7 @@ fn a_voter_on_an_older_disk_loses_no_write_silently() {
     let mut setup = Setup { minutes: 2, commands: 100, rollback: true, ..Setup::cluster() };
     let summary = seeds(1..=4, 2, &setup, false, &|_| {});
     assert_eq!(summary.failed.first_key_value(), None);
-    check_reach(&summary.counts, &[("forks_reported", 4), ("rollback_snapshots", 1)]);
+    check_coverage(&summary.counts, &[("forks_reported", 4), ("rollback_snapshots", 1)]);
 
     setup.faults.passive_fork_checks = true;
     let summary = seeds(1..=4, 1, &setup, true, &|_| {});

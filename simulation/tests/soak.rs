@@ -4,14 +4,14 @@
 
 mod common;
 
-use common::{check_reach, cluster, run_seeds};
+use common::{check_coverage, cluster, run_seeds};
 use cvlan_sim::setup::Setup;
 use std::sync::Mutex;
 
 #[test]
-fn one_member_keeps_its_promises() {
+fn single_member_upholds_invariants() {
     let seeds = 60;
-    check_reach(
+    check_coverage(
         &run_seeds(1..=seeds, &Setup::alone()),
         &[
             ("lives", 8 * seeds),
@@ -34,13 +34,13 @@ fn one_member_keeps_its_promises() {
 #[test]
 fn rollbacks_lose_no_write_silently() {
     let counts = run_seeds(26..=35, &Setup { rollback: true, ..cluster() });
-    check_reach(&counts, &[("forks_reported", 10), ("rollback_snapshots", 1)]);
+    check_coverage(&counts, &[("forks_reported", 10), ("rollback_snapshots", 1)]);
 }
 
 #[test]
-fn clusters_keep_their_promises() {
+fn clusters_uphold_invariants() {
     let seeds = 25;
-    check_reach(
+    check_coverage(
         &run_seeds(26..=25 + seeds, &cluster()),
         &[
             ("lives", 12 * seeds),
@@ -93,8 +93,8 @@ fn clusters_keep_their_promises() {
 
 #[test]
 fn entries_decided_on_a_lost_head_are_skipped() {
-    let counts = run_seeds(1..=40, &cluster().with_plant("no_fence").unwrap());
-    check_reach(&counts, &[("skipped", 1)]);
+    let counts = run_seeds(1..=40, &cluster().with_injected_bug("no_fence").unwrap());
+    check_coverage(&counts, &[("skipped", 1)]);
 }
 
 /// Replays every seed that ever failed with its original arguments. `tests/corpus/seeds.txt` has
@@ -107,12 +107,12 @@ fn seeds_that_failed_before_do_not_fail_again() {
     let next = || waiting.lock().unwrap().next();
     std::thread::scope(|scope| {
         for _ in 0..2 {
-            scope.spawn(|| std::iter::from_fn(next).for_each(play_again));
+            scope.spawn(|| std::iter::from_fn(next).for_each(replay_seed));
         }
     });
 }
 
-fn play_again(line: &str) {
+fn replay_seed(line: &str) {
     let output = std::process::Command::new(env!("CARGO_BIN_EXE_cvlan-sim"))
         .args(["run", "--no-shrink"])
         .args(line.split(' '))

@@ -15,24 +15,25 @@ use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
 
 /// The environment variable that overrides the version number.
-const NUMBER: &str = "CVLAN_VERSION";
+const VERSION_VARIABLE: &str = "CVLAN_VERSION";
 /// Hex digits of the commit that are shown.
-const DIGITS: usize = 8;
+const COMMIT_DIGITS: usize = 8;
 
 /// The version as a `&'static str`.
 #[proc_macro]
 pub fn version(_: TokenStream) -> TokenStream {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap_or(Path::new("/"));
     let Commit { id, files } = Commit::find(root);
-    let number = std::env::var(NUMBER).ok().filter(|number| !number.is_empty());
+    let number = std::env::var(VERSION_VARIABLE).ok().filter(|number| !number.is_empty());
     let number = number.unwrap_or_else(|| env!("CARGO_PKG_VERSION").to_owned());
     let version = [number, id].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>();
     let version = version.join("+");
     // The compiler tracks included files, so cargo recompiles if one of them changes.
-    let noted = files.iter().map(|file| format!("const _: &[u8] = include_bytes!({file:?});"));
-    let noted = noted.collect::<String>();
-    let code =
-        format!("{{ {noted} const _: Option<&str> = option_env!({NUMBER:?}); {version:?} }}");
+    let includes = files.iter().map(|file| format!("const _: &[u8] = include_bytes!({file:?});"));
+    let includes = includes.collect::<String>();
+    let code = format!(
+        "{{ {includes} const _: Option<&str> = option_env!({VERSION_VARIABLE:?}); {version:?} }}"
+    );
     code.parse().unwrap_or_default()
 }
 
@@ -47,7 +48,7 @@ struct Commit {
 
 impl Commit {
     fn find(root: &Path) -> Self {
-        let Some(git) = git_folder(root) else {
+        let Some(git) = git_dir(root) else {
             let archived = root.join("version/commit");
             return Self::new(read(&archived), vec![archived]);
         };
@@ -72,7 +73,7 @@ impl Commit {
 
     fn new(id: String, mut files: Vec<PathBuf>) -> Self {
         files.retain(|file| file.is_file());
-        let digits = id.get(..DIGITS).filter(|_| is_id(&id)).unwrap_or_default();
+        let digits = id.get(..COMMIT_DIGITS).filter(|_| is_id(&id)).unwrap_or_default();
         Self { id: digits.to_owned(), files }
     }
 }
@@ -82,7 +83,7 @@ fn is_id(text: &str) -> bool {
 }
 
 /// The git directory of this work tree.
-fn git_folder(root: &Path) -> Option<PathBuf> {
+fn git_dir(root: &Path) -> Option<PathBuf> {
     let git = root.join(".git");
     match read(&git).strip_prefix("gitdir: ") {
         Some(elsewhere) => Some(root.join(elsewhere)),

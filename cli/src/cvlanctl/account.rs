@@ -1,13 +1,13 @@
 //! Commands for the caller's own account: `login`, `logout` and `passwd`.
 
 use crate::Global;
-use crate::client::{Client, api_key_of_environment, pin_parse};
+use crate::client::{Client, api_key_from_env, parse_pin};
 use crate::context_store::{Context, Store};
 use crate::failure::Failure;
-use crate::print::{self, talk, text};
+use crate::print::{self, print_message, text};
 use crate::prompt;
 use clap::Args;
-use cvlan_core::name::secret_pasted;
+use cvlan_core::name::clean_pasted_secret;
 use serde_json::{Value, json};
 
 /// `cvlanctl login`
@@ -39,95 +39,106 @@ pub struct Login {
 impl Login {
     /// Logs in and makes the context the current one.
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
-        let store = Store::of_environment()?;
+        let store = Store::from_env()?;
         let contexts = store.read()?;
-        let url = self.url.as_deref().map(url_check).transpose()?;
-        let asked = match (&global.context, &url) {
+        let url = self.url.as_deref().map(validate_url).transpose()?;
+        let requested_name = match (&global.context, &url) {
             (Some(name), _) => name.clone(),
             (None, Some(url)) => context_name(url, global.tenant.as_deref().unwrap_or_default()),
             (None, None) => contexts.current.clone(),
         };
-        let known = contexts.contexts.get(&asked).cloned();
-        let again = known.clone().unwrap_or_default();
-        let Some(url) = url.or_else(|| known.as_ref().map(|k| k.url.clone())) else {
-            let which = global
-                .again("no controller specified: cvlanctl login https://HOST:8443 --ca-pin sha256:…");
-            return Err(Failure::usage(which).hint("cvlan-api prints the login command at startup"));
+        let existing = contexts.contexts.get(&requested_name).cloned();
+        let saved = existing.clone().unwrap_or_default();
+        let Some(url) = url.or_else(|| existing.as_ref().map(|k| k.url.clone())) else {
+            let message = global.with_login_context(
+                "no controller specified: cvlanctl login https://HOST:8443 --ca-pin sha256:…",
+            );
+            return Err(
+                Failure::usage(message).hint("cvlan-api prints the login command at startup")
+            );
         };
-        let same = url == again.url || again.urls.contains(&url);
+        let same = url == saved.url || saved.urls.contains(&url);
         let Some(pin) = self
             .ca_pin
             .as_deref()
-            .map(secret_pasted)
-            .or_else(|| Some(again.ca_pin.clone()).filter(|p| same && !p.is_empty()))
+            .map(clean_pasted_secret)
+            .or_else(|| Some(saved.ca_pin.clone()).filter(|p| same && !p.is_empty()))
         else {
             return Err(Failure::usage(
                 "the first login to a controller requires --ca-pin sha256:…",
             )
             .hint("cvlan-api prints the pin at startup; there is no trust on first use"));
         };
-        pin_parse(&pin)?;
-        let kept = |text: &str| Some(text.to_owned()).filter(|t| same && !t.is_empty());
+        parse_pin(&pin)?;
+        let reuse = |text: &str| Some(text.to_owned()).filter(|t| same && !t.is_empty());
         let api_key = self.api_key()?;
         let is_user = api_key.is_empty();
-        let usual = if is_user { "admin" } else { "" };
-        let user =
-            self.name.clone().or_else(|| kept(&again.user)).unwrap_or_else(|| usual.to_owned());
-        let home = global.tenant.clone().or_else(|| kept(&again.home)).unwrap_or_default();
+        let default_user = if is_user { "admin" } else { "" };
+        let user = self
+            .name
+            .clone()
+            .or_else(|| reuse(&saved.user))
+            .unwrap_or_else(|| default_user.to_owned());
+        let tenant_path = global.tenant.clone().or_else(|| reuse(&saved.home)).unwrap_or_default();
 
         // Keep the other controller URLs if this is the same cluster. A login with an API key also
         // keeps the user's session.
-        let is_known = same && pin == again.ca_pin;
-        let before = if is_known && !is_user { again.clone() } else { Context::default() };
-        let others = [again.url].into_iter().chain(again.urls).filter(|other| *other != url);
+        let is_known = same && pin == saved.ca_pin;
+        let before = if is_known && !is_user { saved.clone() } else { Context::default() };
+        let others = [saved.url].into_iter().chain(saved.urls).filter(|other| *other != url);
         let urls = if is_known { others.collect() } else { Vec::new() };
-        let fresh = Context {
+        let new_context = Context {
             url,
             urls,
             ca_pin: pin,
             user: user.clone(),
-            home: home.clone(),
+            home: tenant_path.clone(),
             checkpoint: String::new(),
             ..before
         };
-        let mut client = Client::at(fresh, global)?.with_api_key(api_key);
+        let mut client = Client::for_context(new_context, global)?.with_api_key(api_key);
         let me = if is_user {
-            client.reach().await?;
+            client.check_connection().await?;
             let password = self.password(&user).await?;
-            let answer = client.login(&user, &password, &home).await?;
-            answer.get("user").cloned().unwrap_or_default()
+            let response = client.login(&user, &password, &tenant_path).await?;
+            response.get("user").cloned().unwrap_or_default()
         } else {
             client.get("/me").await?
         };
         if text(&me, "tenantId").is_empty() {
             // Discover the other controllers. Not every user may read the cluster status.
             let cluster = client.get("/cluster").await.unwrap_or_default();
-            client.learn(&[cluster])?;
+            client.save_member_urls(&[cluster])?;
         }
         let mut context = client.context;
-        context.tenant =
-            if home.is_empty() { kept(&again.tenant).unwrap_or_default() } else { home };
+        context.tenant = if tenant_path.is_empty() {
+            reuse(&saved.tenant).unwrap_or_default()
+        } else {
+            tenant_path
+        };
         let who = if is_user { user } else { format!("API key {}", text(&me, "name")) };
         let (role, url) = (text(&me, "role"), context.url.clone());
         store.change(|contexts| {
-            contexts.contexts.insert(asked.clone(), context);
-            contexts.current.clone_from(&asked);
+            contexts.contexts.insert(requested_name.clone(), context);
+            contexts.current.clone_from(&requested_name);
             Ok(())
         })?;
-        talk(&format!(
-            "logged in to {url} as {who} ({role}); current context is {asked:?}"
+        print_message(&format!(
+            "logged in to {url} as {who} ({role}); current context is {requested_name:?}"
         ));
-        if is_user && api_key_of_environment() != Ok(String::new()) {
-            talk("warning: while CVLAN_API_KEY is set, commands use that key instead of this \
-                 session");
+        if is_user && api_key_from_env() != Ok(String::new()) {
+            print_message(
+                "warning: while CVLAN_API_KEY is set, commands use that key instead of this \
+                 session",
+            );
         }
         Ok(())
     }
 
     /// Returns the API key from the environment, unless the arguments imply a user login.
     fn api_key(&self) -> Result<String, Failure> {
-        let is_user = self.name.is_some() || self.password_stdin || password_given().is_some();
-        if is_user { Ok(String::new()) } else { api_key_of_environment() }
+        let is_user = self.name.is_some() || self.password_stdin || password_from_env().is_some();
+        if is_user { Ok(String::new()) } else { api_key_from_env() }
     }
 
     async fn password(&self, user: &str) -> Result<String, Failure> {
@@ -135,7 +146,7 @@ impl Login {
             let [password] = prompt::stdin_lines()?;
             return Ok(password);
         }
-        match password_given() {
+        match password_from_env() {
             Some(password) => Ok(password),
             None => prompt::password(&format!("Password for {user}")).await,
         }
@@ -143,30 +154,30 @@ impl Login {
 }
 
 /// Returns `CVLAN_PASSWORD` if it is set and not empty.
-fn password_given() -> Option<String> {
+fn password_from_env() -> Option<String> {
     std::env::var("CVLAN_PASSWORD").ok().filter(|password| !password.is_empty())
 }
 
 /// Validates and normalises a controller URL: `https://HOST[:PORT]`, without a path.
-fn url_check(text: &str) -> Result<String, Failure> {
-    let wrong = |why: &str| {
+fn validate_url(text: &str) -> Result<String, Failure> {
+    let invalid = |why: &str| {
         Err(Failure::usage(format!("{text:?} is not a valid controller URL: {why}"))
             .hint("https://HOST:8443"))
     };
     let url = text.trim().trim_end_matches('/');
     let Some((scheme, authority)) = url.split_once("://") else {
-        return wrong("it must start with https://");
+        return invalid("it must start with https://");
     };
     if !scheme.eq_ignore_ascii_case("https") {
-        return wrong("it must start with https://");
+        return invalid("it must start with https://");
     }
     if authority.is_empty() || authority.contains(['/', '?', '#', '@', ' ']) {
-        return wrong("it must contain only a host and a port");
+        return invalid("it must contain only a host and a port");
     }
     match reqwest::Url::parse(url) {
         Ok(parsed) if parsed.has_host() => Ok(format!("https://{}", authority.to_lowercase())),
-        Ok(_) => wrong("it has no host"),
-        Err(e) => wrong(&e.to_string()),
+        Ok(_) => invalid("it has no host"),
+        Err(e) => invalid(&e.to_string()),
     }
 }
 
@@ -179,17 +190,19 @@ fn context_name(url: &str, tenant: &str) -> String {
 pub async fn logout(global: &Global) -> Result<(), Failure> {
     let mut client = Client::open(global)?;
     client.logout().await?;
-    talk(&format!(
+    print_message(&format!(
         "logged out of {}; {}",
         client.context.url,
-        global.again("run `cvlanctl login` to log in again")
+        global.with_login_context("run `cvlanctl login` to log in again")
     ));
     Ok(())
 }
 
 /// `cvlanctl passwd`
 #[derive(Args)]
-#[command(after_help = "Changing the password revokes all your sessions; this context gets a new one.")]
+#[command(
+    after_help = "Changing the password revokes all your sessions; this context gets a new one."
+)]
 pub struct Passwd {
     /// Read two lines from stdin: the old password, then the new one
     #[arg(long)]
@@ -208,22 +221,22 @@ impl Passwd {
         let user = text(&me, "name");
         let (old, new) = if self.password_stdin {
             let [old, new] = prompt::stdin_lines()?;
-            prompt::encoding_check(&new)?;
+            prompt::check_encoding(&new)?;
             (old, new)
         } else {
             (
                 prompt::password(&format!("Old password for {user}")).await?,
-                prompt::password_new(&user).await?,
+                prompt::new_password(&user).await?,
             )
         };
         // Known limit: if the response is lost, this reports an expired session although the new
         // password may be in effect.
         client.post("/me/password", Some(json!({"oldPassword": old, "newPassword": new}))).await?;
-        let home = client.context.home.clone();
-        client.login(&user, &new, &home).await?;
-        talk(&format!(
+        let tenant_path = client.context.home.clone();
+        client.login(&user, &new, &tenant_path).await?;
+        print_message(&format!(
             "changed the password of {}; all other sessions are revoked",
-            print::plain(&user)
+            print::sanitize(&user)
         ));
         Ok(())
     }
@@ -234,7 +247,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_is_https_host_and_port() {
+    fn url_must_be_https_host_and_port() {
         for (text, wanted) in [
             ("https://127.0.0.1:8443", Some("https://127.0.0.1:8443")),
             ("https://c.example/", Some("https://c.example")),
@@ -247,12 +260,12 @@ mod tests {
             ("https://u@c", None),
             ("https://c:99999", None),
         ] {
-            assert_eq!(url_check(text).ok().as_deref(), wanted, "{text}");
+            assert_eq!(validate_url(text).ok().as_deref(), wanted, "{text}");
         }
     }
 
     #[test]
-    fn a_context_is_named_after_where_and_whose() {
+    fn context_is_named_after_host_and_tenant() {
         assert_eq!(context_name("https://c:8443", ""), "c:8443");
         assert_eq!(context_name("https://c:8443", "acme"), "acme@c:8443");
     }

@@ -3,11 +3,11 @@
 use crate::Global;
 use crate::client::{Client, secret_lost};
 use crate::failure::Failure;
-use crate::print::{Column, Format, Names, Noun, document, lines, talk, text, time};
+use crate::print::{Column, Format, Names, Noun, document, lines, print_message, text, time};
 use crate::revocation::{Creator, Revoke};
-use crate::target::{DeleteArgs, Target, find, find_sure};
+use crate::target::{DeleteArgs, Target, find, find_for_delete};
 use crate::tenant::Filter;
-use crate::token::{maker, seconds_parse};
+use crate::token::{creator, parse_seconds};
 use crate::user::Role;
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Value, json};
@@ -25,14 +25,14 @@ pub enum Verb {
         #[arg(long, value_enum)]
         status: Option<Status>,
         #[command(flatten)]
-        whose: Whose,
+        whose: KeyScope,
     },
     /// Show all fields of one API key, except its secret
     Get {
         #[command(flatten)]
         target: Target,
         #[command(flatten)]
-        whose: Whose,
+        whose: KeyScope,
     },
     /// Delete an API key; all controllers reject it immediately. Lists the users, keys, tokens and
     /// nodes that it created
@@ -42,7 +42,7 @@ pub enum Verb {
         #[command(flatten)]
         revoke: Revoke,
         #[command(flatten)]
-        whose: Whose,
+        whose: KeyScope,
     },
 }
 
@@ -66,10 +66,10 @@ pub struct Create {
     #[arg(long, value_enum)]
     role: Role,
     /// Lifetime of the key, at most a year: 12h, 7d, 90d
-    #[arg(long, value_name = "TIME", default_value = "90d", value_parser = seconds_parse)]
+    #[arg(long, value_name = "TIME", default_value = "90d", value_parser = parse_seconds)]
     expires: u64,
     #[command(flatten)]
-    whose: Whose,
+    whose: KeyScope,
 }
 
 /// Status of an API key.
@@ -92,15 +92,15 @@ impl Status {
 
 /// Selects tenant or cluster scope.
 #[derive(Args)]
-pub struct Whose {
+pub struct KeyScope {
     /// The key belongs to the cluster, not to a tenant
     #[arg(long)]
     global: bool,
 }
 
-impl Whose {
+impl KeyScope {
     /// Returns the API path prefix for keys in this scope.
-    async fn home(&self, client: &mut Client, global: &Global) -> Result<String, Failure> {
+    async fn path_prefix(&self, client: &mut Client, global: &Global) -> Result<String, Failure> {
         if self.global { Ok(String::new()) } else { client.tenant_path(global).await }
     }
 }
@@ -116,7 +116,7 @@ pub const NOUN: Noun = Noun {
         Column { name: "status", wide: false, value: |i, _| text(i, "status") },
         Column { name: "expires", wide: false, value: |i, _| time(i, "expiresAt") },
         Column { name: "used", wide: false, value: |i, _| time(i, "lastUsedAt") },
-        Column { name: "maker", wide: false, value: |i, _| maker(i) },
+        Column { name: "maker", wide: false, value: |i, _| creator(i) },
         Column { name: "created", wide: true, value: |i, _| time(i, "createdAt") },
         Column { name: "tenant", wide: true, value: |i, _| text(i, "tenantId") },
         Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
@@ -127,27 +127,32 @@ pub const NOUN: Noun = Noun {
 impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         // Validate the column selection before making any change.
-        NOUN.chosen(global)?;
+        NOUN.selected_columns(global)?;
         let (mut client, none) = (Client::open(global)?, Names::default());
         match self {
             Self::Create(create) => create.run(client, global).await,
             Self::List { filter, status, whose } => {
-                let home = whose.home(&mut client, global).await?;
+                let tenant_path = whose.path_prefix(&mut client, global).await?;
                 let query = filter.query(&[("status", status.map(Status::name))]);
-                let items = client.list(&format!("{home}/api-keys{query}"), filter.limit).await?;
+                let items =
+                    client.list(&format!("{tenant_path}/api-keys{query}"), filter.limit).await?;
                 NOUN.list(global, items, &none)
             }
             Self::Get { target, whose } => {
-                let home = whose.home(&mut client, global).await?;
-                NOUN.sheet(global, &find(&mut client, &NOUN, &home, &target.target).await?, &none)
+                let tenant_path = whose.path_prefix(&mut client, global).await?;
+                NOUN.print_details(
+                    global,
+                    &find(&mut client, &NOUN, &tenant_path, &target.target).await?,
+                    &none,
+                )
             }
             Self::Delete { delete: DeleteArgs { target, yes }, revoke, whose } => {
-                let home = whose.home(&mut client, global).await?;
-                let item = find_sure(&mut client, &NOUN, &home, &target, yes).await?;
+                let tenant_path = whose.path_prefix(&mut client, global).await?;
+                let item = find_for_delete(&mut client, &NOUN, &tenant_path, &target, yes).await?;
                 let name = NOUN.name_of(&item);
                 let question = format!("delete API key {name} ({})", text(&item, "role"));
                 let done = format!("deleted API key {name}; all controllers now reject it");
-                let creator = Creator::new(&home, NOUN.path, &item)?;
+                let creator = Creator::new(&tenant_path, NOUN.path, &item)?;
                 creator.delete(&mut client, global, (&question, &done), (revoke, yes)).await
             }
         }
@@ -157,21 +162,21 @@ impl Verb {
 impl Create {
     async fn run(self, mut client: Client, global: &Global) -> Result<(), Failure> {
         let Self { name, role, expires, whose } = self;
-        let (home, role) = (whose.home(&mut client, global).await?, role.name());
+        let (tenant_path, role) = (whose.path_prefix(&mut client, global).await?, role.name());
         let body = json!({"name": name, "role": role, "expiresInSeconds": expires.to_string()});
-        let made = client.post(&format!("{home}/api-keys"), Some(body)).await?;
-        let secret = text(&made, "secret");
-        let key = made.get("apiKey").unwrap_or(&Value::Null);
+        let created = client.post(&format!("{tenant_path}/api-keys"), Some(body)).await?;
+        let secret = text(&created, "secret");
+        let key = created.get("apiKey").unwrap_or(&Value::Null);
         if secret.is_empty() {
             let flag = if whose.global { " --global" } else { "" };
             return Err(secret_lost(&format!("cvlanctl api-key delete{flag}"), Some(key)));
         }
         match global.output {
             Format::Name => lines([secret]),
-            Format::Json | Format::Yaml => document(global.output, &made),
+            Format::Json | Format::Yaml => document(global.output, &created),
             Format::Table | Format::Wide => {
                 let until = time(key, "expiresAt");
-                talk(&format!(
+                print_message(&format!(
                     "API key {name} ({role}) is valid until {until}. It is shown only once.\nIn \
                      a script:\n"
                 ));

@@ -3,16 +3,18 @@
 use crate::Global;
 use crate::client::Client;
 use crate::failure::Failure;
-use crate::print::{Column, Format, Names, Noun, document, number, sheet, talk, text, time};
+use crate::print::{
+    Column, Format, Names, Noun, document, number, print_details, print_message, text, time,
+};
 use crate::prompt::confirm;
-use crate::token::seconds_parse;
+use crate::token::parse_seconds;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// Interval between status requests.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A machine, gateway or controller that trusts only the previous CA.
 const WAITING: Noun = Noun {
@@ -69,7 +71,7 @@ restart cvlan-ctrl on it. It remains the same node.")]
 #[derive(Args)]
 pub struct Replace {
     /// Maximum time to wait for machines, gateways and controllers to trust the new CA
-    #[arg(long, value_name = "TIME", default_value = "2m", value_parser = seconds_parse)]
+    #[arg(long, value_name = "TIME", default_value = "2m", value_parser = parse_seconds)]
     wait: u64,
     /// Do not ask for confirmation
     #[arg(short, long)]
@@ -79,7 +81,7 @@ pub struct Replace {
 impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         // Validate the column selection before making any change.
-        WAITING.chosen(global)?;
+        WAITING.selected_columns(global)?;
         let mut client = Client::open(global)?;
         match self {
             Self::Status => show(global, &status(&mut client).await?),
@@ -92,8 +94,8 @@ impl Verb {
                 client.post("/cluster/ca/retire", Some(json!({"force": force}))).await?;
                 // A controller that has not switched is now locked out, so it is no reason to keep
                 // the previous pin.
-                client.trust(&json!({"fingerprint": before.get("fingerprint")}));
-                talk(
+                client.pin_active_ca(&json!({"fingerprint": before.get("fingerprint")}));
+                print_message(
                     "retired the previous certificate authority and deleted the tokens created \
                      before the rotation; take a new backup, and copy keys/ from a voter again",
                 );
@@ -107,13 +109,13 @@ impl Replace {
     async fn run(self, mut client: Client, global: &Global) -> Result<(), Failure> {
         confirm("switch to a new certificate authority", self.yes)?;
         client.post("/cluster/ca", None).await?;
-        let (end, mut before) = (Instant::now() + Duration::from_secs(self.wait), None);
+        let (deadline, mut before) = (Instant::now() + Duration::from_secs(self.wait), None);
         loop {
             let status = status(&mut client).await?;
             let waiting = number(&status, "waitingCount");
-            if waiting == 0 || Instant::now() >= end {
+            if waiting == 0 || Instant::now() >= deadline {
                 show(global, &status)?;
-                talk(match waiting {
+                print_message(match waiting {
                     0 => {
                         "all machines trust the new certificate authority; to stop trusting the \
                          previous one: cvlanctl cluster ca retire"
@@ -126,18 +128,18 @@ impl Replace {
                 return Ok(());
             }
             if before.replace(waiting) != Some(waiting) {
-                talk(&format!(
+                print_message(&format!(
                     "machines that still need the previous certificate authority: {waiting}"
                 ));
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 async fn status(client: &mut Client) -> Result<Value, Failure> {
     let status = client.get("/cluster/ca").await?;
-    client.trust(&status);
+    client.pin_active_ca(&status);
     Ok(status)
 }
 
@@ -150,10 +152,10 @@ fn show(global: &Global, status: &Value) -> Result<(), Failure> {
     }
     let former = text(status, "formerFingerprint");
     if former.is_empty() {
-        return sheet(&[("signs", text(status, "fingerprint"))]);
+        return print_details(&[("signs", text(status, "fingerprint"))]);
     }
     let count = number(status, "waitingCount");
-    sheet(&[
+    print_details(&[
         ("signs", text(status, "fingerprint")),
         ("since", time(status, "replacedAt")),
         ("former", former),
@@ -164,7 +166,7 @@ fn show(global: &Global, status: &Value) -> Result<(), Failure> {
         WAITING.list(global, items, &Names::default())?;
     }
     if more > 0 {
-        talk(&format!("and {more} more"));
+        print_message(&format!("and {more} more"));
     }
     Ok(())
 }

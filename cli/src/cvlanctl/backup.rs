@@ -4,15 +4,15 @@
 use crate::Global;
 use crate::client::{self, Client};
 use crate::failure::Failure;
-use crate::file::{io, target_fits};
-use crate::log_file::{bar, keys_read as keys, newer, unknown_keys};
-use crate::print::{Format, document, sheet, talk, text};
+use crate::file::{check_target, io};
+use crate::log_file::{newer_version_error, progress_bar, read_keys as keys, unknown_keys};
+use crate::print::{Format, document, print_details, print_message, text};
 use clap::Args;
 use cvlan_core::id::Seq;
 pub use cvlan_core::log::backup::MAGIC;
 use cvlan_core::log::backup::{BackupFault, BackupReport, Checker, FORMAT, end};
 use cvlan_core::log::note::Verifier;
-use cvlan_core::log::records::{Splitter, record_write};
+use cvlan_core::log::records::{Splitter, write_record};
 use cvlan_proto::v1::BackupRecord;
 use cvlan_proto::v1::backup_record::Kind;
 use serde_json::json;
@@ -23,11 +23,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Size of one file read, in bytes.
-const PIECE: usize = 1 << 20;
+const READ_CHUNK_SIZE: usize = 1 << 20;
 
 /// An older partial file is discarded instead of resumed, because a backup must reflect the current
 /// state.
-const PART_MAX: Duration = Duration::from_secs(3600);
+const PART_AGE_MAX: Duration = Duration::from_secs(3600);
 
 /// `cvlanctl cluster backup`
 #[derive(Args)]
@@ -52,15 +52,15 @@ pub struct Backup {
 
 impl Backup {
     pub async fn run(self, mut client: Client, global: &Global) -> Result<(), Failure> {
-        target_fits(&self.to)?;
+        check_target(&self.to)?;
         if self.to == Path::new("-") {
             return Err(Failure::usage(
                 "a backup must be written to a file so that it can be resumed; encrypt the file \
                  afterwards",
             ));
         }
-        let known = keys(self.keys.as_deref())?;
-        let beside = self.to.with_added_extension("part");
+        let verifiers = keys(self.keys.as_deref())?;
+        let part_path = self.to.with_added_extension("part");
         // The backup contains password hashes.
         let open = OpenOptions::new()
             .read(true)
@@ -68,79 +68,81 @@ impl Backup {
             .create(true)
             .truncate(false)
             .mode(0o600)
-            .open(&beside);
-        let mut file = open.map_err(io(&beside))?;
-        file.try_lock().map_err(|e| io(&beside)(e.into()))?;
-        let mut checker = Checker::new(known.clone());
-        let mut whole = held(&mut file, &mut checker).map_err(io(&beside))?;
-        if let Some(why) = foreign(&mut client, &mut file, &checker).await? {
-            let said = format!("{} {why}", beside.display());
+            .open(&part_path);
+        let mut file = open.map_err(io(&part_path))?;
+        file.try_lock().map_err(|e| io(&part_path)(e.into()))?;
+        let mut checker = Checker::new(verifiers.clone());
+        let mut valid_len = scan_partial_file(&mut file, &mut checker).map_err(io(&part_path))?;
+        if let Some(why) = mismatch_reason(&mut client, &mut file, &checker).await? {
+            let message = format!("{} {why}", part_path.display());
             if !self.force {
-                return Err(Failure::new("backup_other", format!("{said}; cannot resume it")).hint(
+                return Err(Failure::new("backup_other", format!("{message}; cannot resume it")).hint(
                     "move it elsewhere to keep it, as it may be the only remaining copy; --force \
                      discards it and starts over",
                 ));
             }
-            talk(&format!("{said}; starting over"));
-            whole = 0;
+            print_message(&format!("{message}; starting over"));
+            valid_len = 0;
         }
         let age = file
             .metadata()
             .and_then(|m| m.modified())
-            .map_err(io(&beside))?
+            .map_err(io(&part_path))?
             .elapsed()
             .unwrap_or_default();
-        if age > PART_MAX {
-            talk(&format!("{} is too old to resume; starting over", beside.display()));
-            whole = 0;
+        if age > PART_AGE_MAX {
+            print_message(&format!("{} is too old to resume; starting over", part_path.display()));
+            valid_len = 0;
         }
         // Resume only if the initial snapshot is complete; otherwise there is little to save.
-        if whole > 0 && checker.has_state() {
-            let (done, all) = checker.progress();
-            talk(&format!("resuming {}: {done} of {all} events already downloaded", beside.display()));
+        if valid_len > 0 && checker.has_state() {
+            let (done, total) = checker.progress();
+            print_message(&format!(
+                "resuming {}: {done} of {total} events already downloaded",
+                part_path.display()
+            ));
         } else {
-            (checker, whole) = (Checker::new(known.clone()), 0);
+            (checker, valid_len) = (Checker::new(verifiers.clone()), 0);
         }
-        file.set_len(whole).and_then(|()| file.seek(SeekFrom::End(0))).map_err(io(&beside))?;
-        let (done, all) = checker.progress();
-        if done < all || all == 0 {
-            match fetch(&mut client, &mut checker, &mut file, &beside).await {
+        file.set_len(valid_len)
+            .and_then(|()| file.seek(SeekFrom::End(0)))
+            .map_err(io(&part_path))?;
+        let (done, total) = checker.progress();
+        if done < total || total == 0 {
+            match fetch(&mut client, &mut checker, &mut file, &part_path).await {
                 // The next events are no longer retained, at least by the responding member.
                 Err(f) if f.code == "history_gone" && done > 0 => {
-                    talk(&format!(
+                    print_message(&format!(
                         "cannot resume {} ({}); starting over",
-                        beside.display(),
+                        part_path.display(),
                         f.detail
                     ));
-                    checker = Checker::new(known);
+                    checker = Checker::new(verifiers);
                     file.set_len(0)
                         .and_then(|()| file.seek(SeekFrom::Start(0)))
-                        .map_err(io(&beside))?;
-                    fetch(&mut client, &mut checker, &mut file, &beside).await?;
+                        .map_err(io(&part_path))?;
+                    fetch(&mut client, &mut checker, &mut file, &part_path).await?;
                 }
                 fetched => fetched?,
             }
         }
         let mut last = Vec::new();
         let record = end(checker.entries(), checker.progress().0);
-        record_write(&record, &mut last);
+        write_record(&record, &mut last);
         checker.record(record).map_err(fault)?;
         let report = checker.finish().map_err(fault)?;
-        file.write_all(&last).and_then(|()| file.sync_all()).map_err(io(&beside))?;
-        std::fs::rename(&beside, &self.to).map_err(io(&self.to))?;
-        let folder = self
-            .to
-            .parent()
-            .filter(|folder| !folder.as_os_str().is_empty())
-            .unwrap_or(Path::new("."));
-        File::open(folder).and_then(|folder| folder.sync_all()).map_err(io(folder))?;
+        file.write_all(&last).and_then(|()| file.sync_all()).map_err(io(&part_path))?;
+        std::fs::rename(&part_path, &self.to).map_err(io(&self.to))?;
+        let dir =
+            self.to.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        File::open(dir).and_then(|dir| dir.sync_all()).map_err(io(dir))?;
         print(global, &report)
     }
 }
 
 /// Returns the reason if the partial file is not a prefix of a backup of this log. It may be the
 /// only remaining copy of another log.
-async fn foreign(
+async fn mismatch_reason(
     client: &mut Client,
     file: &mut File,
     checker: &Checker,
@@ -154,7 +156,10 @@ async fn foreign(
     };
     let epoch = text(&client.get("/cluster").await?, "epoch");
     if header.epoch != epoch {
-        return Ok(Some(format!("is from epoch {}, but the cluster is in epoch {epoch}", header.epoch)));
+        return Ok(Some(format!(
+            "is from epoch {}, but the cluster is in epoch {epoch}",
+            header.epoch
+        )));
     }
     let (done, to) = (checker.progress().0, header.to_seq);
     let beyond = |to| {
@@ -188,34 +193,36 @@ async fn fetch(
     client: &mut Client,
     checker: &mut Checker,
     file: &mut File,
-    beside: &Path,
+    part_path: &Path,
 ) -> Result<(), Failure> {
-    let wanted = checker.header().map(|header| (header.epoch.clone(), header.to_seq));
+    let resume_from = checker.header().map(|header| (header.epoch.clone(), header.to_seq));
     let mut path = "/cluster/backup".to_owned();
-    match &wanted {
+    match &resume_from {
         Some((_, to)) => path.push_str(&format!("?from={}&to={to}", checker.progress().0 + 1)),
-        None => file.write_all(&[MAGIC.as_slice(), &[FORMAT]].concat()).map_err(io(beside))?,
+        None => file.write_all(&[MAGIC.as_slice(), &[FORMAT]].concat()).map_err(io(part_path))?,
     }
-    let (mut records, bar, mut ended) = (Splitter::new(MAGIC, FORMAT), bar(), false);
+    let (mut records, bar, mut ended) = (Splitter::new(MAGIC, FORMAT), progress_bar(), false);
     let mut stream = client.stream(&path, "*/*").await?;
     if stream.headers().contains_key("cvlan-no-majority") {
-        talk(
+        print_message(
             "cvlanctl: too few voters were reachable to sign the backup, so it cannot be \
              verified with their keys; back up again later",
         );
     }
-    let lost = |why: &str| {
+    let interrupted = |why: &str| {
         Failure::new("unreachable", format!("the backup was interrupted: {why}")).hint(
             "run the same command to resume; it reports the reason if you no longer have access",
         )
     };
-    while let Some(piece) = client::piece(&mut stream).await.map_err(|why| lost(&why))? {
-        records.push(piece.as_ref());
+    while let Some(chunk) =
+        client::next_chunk(&mut stream).await.map_err(|why| interrupted(&why))?
+    {
+        records.push(chunk.as_ref());
         while let Some((record, bytes)) = records
-            .take::<BackupRecord>()
-            .map_err(|what| fault(unreadable(&records, checker, what)))?
+            .next_record::<BackupRecord>()
+            .map_err(|what| fault(decode_fault(&records, checker, what)))?
         {
-            match (&record.kind, &wanted) {
+            match (&record.kind, &resume_from) {
                 (Some(Kind::Header(header)), Some((epoch, to))) => {
                     if (&header.epoch, &header.to_seq) != (epoch, to) {
                         return Err(Failure::new(
@@ -227,52 +234,52 @@ async fn fetch(
                 (Some(Kind::End(_)), _) => ended = true,
                 (Some(Kind::Header(_) | Kind::State(_) | Kind::Entry(_)) | None, _) => {
                     checker.record(record).map_err(fault)?;
-                    file.write_all(&bytes).map_err(io(beside))?;
+                    file.write_all(&bytes).map_err(io(part_path))?;
                 }
             }
         }
-        let (done, all) = checker.progress();
-        bar.set_length(all);
+        let (done, total) = checker.progress();
+        bar.set_length(total);
         bar.set_position(done);
     }
     bar.finish_and_clear();
-    if ended { Ok(()) } else { Err(lost("the controller closed the stream")) }
+    if ended { Ok(()) } else { Err(interrupted("the controller closed the stream")) }
 }
 
 fn fault(fault: BackupFault) -> Failure {
     if fault.is_newer {
-        return newer(fault);
+        return newer_version_error(fault);
     }
-    Failure::new("backup_invalid", fault.to_string())
-        .hint("remove the partial file and start over")
+    Failure::new("backup_invalid", fault.to_string()).hint("remove the partial file and start over")
 }
 
 /// Returns the error for a record that cannot be decoded.
-fn unreadable(records: &Splitter, checker: &Checker, what: String) -> BackupFault {
+fn decode_fault(records: &Splitter, checker: &Checker, what: String) -> BackupFault {
     if records.is_newer() { checker.unknown(what) } else { checker.fault(what) }
 }
 
 /// Reads the partial file up to its last complete, valid record. Returns that length in bytes.
-fn held(file: &mut File, checker: &mut Checker) -> std::io::Result<u64> {
-    let (mut records, mut piece, mut whole) = (Splitter::new(MAGIC, FORMAT), vec![0; PIECE], 0);
+fn scan_partial_file(file: &mut File, checker: &mut Checker) -> std::io::Result<u64> {
+    let (mut records, mut chunk, mut valid_len) =
+        (Splitter::new(MAGIC, FORMAT), vec![0; READ_CHUNK_SIZE], 0);
     loop {
-        let length = file.read(&mut piece)?;
+        let length = file.read(&mut chunk)?;
         if length == 0 {
-            return Ok(whole);
+            return Ok(valid_len);
         }
-        records.push(piece.get(..length).unwrap_or_default());
+        records.push(chunk.get(..length).unwrap_or_default());
         loop {
-            let (record, bytes) = match records.take::<BackupRecord>() {
+            let (record, bytes) = match records.next_record::<BackupRecord>() {
                 Ok(Some(found)) => found,
                 Ok(None) => break,
-                Err(_) => return Ok(whole),
+                Err(_) => return Ok(valid_len),
             };
             // The end record is always rewritten.
             if matches!(record.kind, Some(Kind::End(_))) || checker.record(record).is_err() {
-                return Ok(whole);
+                return Ok(valid_len);
             }
-            let begin = if whole == 0 { MAGIC.len() as u64 + 1 } else { 0 };
-            whole += begin + bytes.len() as u64;
+            let begin = if valid_len == 0 { MAGIC.len() as u64 + 1 } else { 0 };
+            valid_len += begin + bytes.len() as u64;
         }
     }
 }
@@ -281,36 +288,36 @@ fn held(file: &mut File, checker: &mut Checker) -> std::io::Result<u64> {
 pub fn verify(
     global: &Global,
     (path, file): (&Path, &mut impl Read),
-    known: Vec<Verifier>,
+    verifiers: Vec<Verifier>,
 ) -> Result<(), Failure> {
-    let wrong = |fault: BackupFault| {
+    let to_failure = |fault: BackupFault| {
         if fault.is_newer {
-            return newer(format!("{}: {fault}", path.display()));
+            return newer_version_error(format!("{}: {fault}", path.display()));
         }
         Failure::new("backup_invalid", format!("{}: {fault}", path.display()))
             .hint("take a new backup, and check who had access to this one")
     };
-    let (mut records, mut checker) = (Splitter::new(MAGIC, FORMAT), Checker::new(known));
-    let (mut piece, bar) = (vec![0; PIECE], bar());
+    let (mut records, mut checker) = (Splitter::new(MAGIC, FORMAT), Checker::new(verifiers));
+    let (mut chunk, bar) = (vec![0; READ_CHUNK_SIZE], progress_bar());
     loop {
-        let length = file.read(&mut piece).map_err(io(path))?;
-        let Some(piece) = piece.get(..length).filter(|piece| !piece.is_empty()) else { break };
-        records.push(piece);
+        let length = file.read(&mut chunk).map_err(io(path))?;
+        let Some(chunk) = chunk.get(..length).filter(|chunk| !chunk.is_empty()) else { break };
+        records.push(chunk);
         while let Some((record, _)) = records
-            .take::<BackupRecord>()
-            .map_err(|what| wrong(unreadable(&records, &checker, what)))?
+            .next_record::<BackupRecord>()
+            .map_err(|what| to_failure(decode_fault(&records, &checker, what)))?
         {
-            checker.record(record).map_err(wrong)?;
+            checker.record(record).map_err(to_failure)?;
         }
-        let (done, all) = checker.progress();
-        bar.set_length(all);
+        let (done, total) = checker.progress();
+        bar.set_length(total);
         bar.set_position(done);
     }
     bar.finish_and_clear();
     if !records.is_empty() {
-        return Err(wrong(checker.fault("the file is truncated in the middle of a record")));
+        return Err(to_failure(checker.fault("the file is truncated in the middle of a record")));
     }
-    print(global, &checker.finish().map_err(wrong)?)
+    print(global, &checker.finish().map_err(to_failure)?)
 }
 
 fn print(global: &Global, report: &BackupReport) -> Result<(), Failure> {
@@ -327,18 +334,14 @@ fn print(global: &Global, report: &BackupReport) -> Result<(), Failure> {
         });
         return document(global.output, &report);
     }
-    sheet(&[
+    print_details(&[
         ("result", "ok: all events match the root hash".to_owned()),
         ("log", format!("{}.{}", report.epoch, report.events)),
         ("history", history(report)),
         ("entries", report.entries.to_string()),
         ("root", hex::encode(report.root)),
         ("signed by", report.signers.as_ref().map_or_else(unknown_keys, |names| names.join(", "))),
-        (
-            "keys",
-            "not included: keep a copy of a voter's keys/ in a safe place"
-                .to_owned(),
-        ),
+        ("keys", "not included: keep a copy of a voter's keys/ in a safe place".to_owned()),
     ])
 }
 

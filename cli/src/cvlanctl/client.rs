@@ -16,10 +16,10 @@ use crate::clock::now_s;
 use crate::context_store::{Context, Store};
 use crate::failure::Failure;
 use crate::older_member::{self, is_unknown_request};
-use crate::print::talk;
+use crate::print::print_message;
 use cvlan_core::api_key::api_key_parse;
-use cvlan_core::name::secret_pasted;
-use cvlan_link::https::{HttpsClient, HttpsOptions, RequestError, body_read};
+use cvlan_core::name::clean_pasted_secret;
+use cvlan_link::https::{HttpsClient, HttpsOptions, RequestError, read_body};
 use cvlan_link::proxy::Proxy;
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::{Method, RequestBuilder, Response, StatusCode, header};
@@ -36,20 +36,20 @@ pub const PAGE_MAX: usize = 1000;
 /// Maximum number of items that one command lists. Larger sets need a filter.
 pub const LIST_MAX: usize = 100_000;
 /// Response timeout. It does not apply to `log verify`.
-const ANSWER_TIME: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Connect timeout. The shorter one applies if there are other controllers to try.
-const CONNECT_TIME: Duration = Duration::from_secs(10);
-const CONNECT_TIME_OTHERS: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const FAILOVER_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A stream that is idle for this long is dead. A controller may have to read its log before it
 /// sends the first byte.
-const STREAM_SILENCE: Duration = Duration::from_secs(300);
+const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Maximum number of retries after `Retry-After` or a failed connection.
-const REPEATS: u32 = 3;
+const RETRIES_MAX: u32 = 3;
 /// Errors for a retried write that do not reveal whether its first attempt succeeded.
 const UNREPLAYABLE: [&str; 3] =
     ["session_invalid", "idempotency_key_reused", "idempotency_answer_gone"];
 /// Maximum delay between retries.
-const REPEAT_WAIT_S: u64 = 5;
+const RETRY_DELAY_MAX_S: u64 = 5;
 /// An access token that expires within this margin is refreshed.
 const ACCESS_MARGIN_S: u64 = 30;
 
@@ -65,7 +65,7 @@ pub fn encoded(text: &str) -> String {
 }
 
 /// A response body and the relevant headers.
-pub struct Answer {
+pub struct ApiResponse {
     /// Null if the body was empty.
     pub body: Value,
     /// `Cvlan-Complete-From`: the first event that a filtered page covers.
@@ -73,14 +73,15 @@ pub struct Answer {
 }
 
 /// Returns the key in `CVLAN_API_KEY`, or an empty string if it is unset.
-pub fn api_key_of_environment() -> Result<String, Failure> {
+pub fn api_key_from_env() -> Result<String, Failure> {
     let text = std::env::var_os("CVLAN_API_KEY").unwrap_or_default();
-    let key = secret_pasted(&text.to_string_lossy());
+    let key = clean_pasted_secret(&text.to_string_lossy());
     if !key.is_empty() {
         api_key_parse(&key).map_err(|refused| {
-            Failure::usage(format!("CVLAN_API_KEY: {refused}"))
-                .hint("create a key with `cvlanctl api-key create`, or unset the variable to use \
-                     your session")
+            Failure::usage(format!("CVLAN_API_KEY: {refused}")).hint(
+                "create a key with `cvlanctl api-key create`, or unset the variable to use \
+                     your session",
+            )
         })?;
     }
     Ok(key)
@@ -95,28 +96,27 @@ pub struct Client {
     api_key: String,
     reason: String,
     if_revision: Option<u64>,
-    waits: bool,
+    no_timeout: bool,
     /// Whether the warning that the context cannot be saved has been printed.
-    told: bool,
+    save_warning_shown: bool,
 }
 
 impl Client {
     /// Opens a client for the context that the command names, or for the current one.
     pub fn open(global: &Global) -> Result<Self, Failure> {
-        let store = Store::of_environment()?;
+        let store = Store::from_env()?;
         let contexts = store.read()?;
         let name = global.context.clone().unwrap_or_else(|| contexts.current.clone());
         let Some(context) = contexts.contexts.get(&name).cloned() else {
-            let log_in =
-                "log in first: cvlanctl login URL --ca-pin sha256:… (cvlan-api prints this \
+            let log_in = "log in first: cvlanctl login URL --ca-pin sha256:… (cvlan-api prints this \
                  command at startup)";
             return Err(match name.as_str() {
                 "" => Failure::new("not_logged_in", "no context exists yet").hint(log_in),
-                _ => contexts.unknown(&name),
+                _ => contexts.not_found(&name),
             });
         };
         let (reason, if_revision) = (global.reason.clone().unwrap_or_default(), global.if_revision);
-        let client = Self::at(context, global)?.with_api_key(api_key_of_environment()?);
+        let client = Self::for_context(context, global)?.with_api_key(api_key_from_env()?);
         Ok(Self { store: Some((store, name)), reason, if_revision, ..client })
     }
 
@@ -126,20 +126,21 @@ impl Client {
     }
 
     /// Creates a client for a context that is not saved yet.
-    pub fn at(context: Context, global: &Global) -> Result<Self, Failure> {
-        let tls = cvlan_link::tls::client_config(pin_parse(&context.ca_pin)?, None);
+    pub fn for_context(context: Context, global: &Global) -> Result<Self, Failure> {
+        let tls = cvlan_link::tls::client_config(parse_pin(&context.ca_pin)?, None);
         let tls = tls.map_err(|e| Failure::new("tls", e.to_string()))?;
-        let connect_time = if context.urls.is_empty() { CONNECT_TIME } else { CONNECT_TIME_OTHERS };
+        let connect_timeout =
+            if context.urls.is_empty() { CONNECT_TIMEOUT } else { FAILOVER_CONNECT_TIMEOUT };
         let options = HttpsOptions {
             user_agent: concat!("cvlanctl/", env!("CARGO_PKG_VERSION")),
-            connect_max: connect_time,
+            connect_timeout,
             idle_connections_max: 1,
         };
         // HTTPS_PROXY is ignored here: controllers are often reached without that proxy.
-        let proxy = Proxy::named(global.proxy.as_deref().unwrap_or_default());
+        let proxy = Proxy::from_setting(global.proxy.as_deref().unwrap_or_default());
         let proxy = proxy.map_err(|error| Failure::usage(error.to_string()))?;
         let https = HttpsClient::new(&tls, options, proxy)
-            .map_err(|e| Failure::unanswered(&context.url, &e))?;
+            .map_err(|e| Failure::from_request_error(&context.url, &e))?;
         Ok(Self {
             https,
             store: None,
@@ -147,24 +148,24 @@ impl Client {
             api_key: String::new(),
             reason: String::new(),
             if_revision: None,
-            waits: false,
-            told: false,
+            no_timeout: false,
+            save_warning_shown: false,
         })
     }
 
     /// Makes subsequent writes conditional on this revision, unless the command specifies another.
-    pub fn expect(&mut self, revision: u64) {
+    pub fn expect_revision(&mut self, revision: u64) {
         self.if_revision.get_or_insert(revision);
     }
 
     /// Clears the revision precondition, because subsequent writes target other resources.
-    pub fn expect_any(&mut self) {
+    pub fn expect_any_revision(&mut self) {
         self.if_revision = None;
     }
 
     /// Disables the response timeout.
-    pub fn patient(self) -> Self {
-        Self { waits: true, ..self }
+    pub fn without_timeout(self) -> Self {
+        Self { no_timeout: true, ..self }
     }
 
     pub async fn get(&mut self, path: &str) -> Result<Value, Failure> {
@@ -172,7 +173,7 @@ impl Client {
     }
 
     /// Like `get`, but also returns the relevant headers.
-    pub async fn read(&mut self, path: &str) -> Result<Answer, Failure> {
+    pub async fn read(&mut self, path: &str) -> Result<ApiResponse, Failure> {
         self.send(Method::GET, path, None).await
     }
 
@@ -209,7 +210,7 @@ impl Client {
             cursor = body.get("nextCursor").and_then(Value::as_str).unwrap_or_default().to_owned();
             if cursor.is_empty() || items.len() >= limit {
                 if !cursor.is_empty() && limit == LIST_MAX {
-                    talk(&format!(
+                    print_message(&format!(
                         "warning: showing only the first {LIST_MAX} results; narrow the list \
                          with -q"
                     ));
@@ -224,19 +225,20 @@ impl Client {
         method: Method,
         path: &str,
         body: Option<Value>,
-    ) -> Result<Answer, Failure> {
-        self.access_ensure().await?;
-        let mut key = if method == Method::GET { String::new() } else { key_draw()? };
-        let (mut repeats, mut renewed) = (0, false);
-        let mut unanswered = None;
+    ) -> Result<ApiResponse, Failure> {
+        self.ensure_access_token().await?;
+        let mut key =
+            if method == Method::GET { String::new() } else { generate_idempotency_key()? };
+        let (mut retries, mut renewed) = (0, false);
+        let mut first_failure = None;
         loop {
-            let failure = match self.once(&method, path, body.as_ref(), &key).await {
+            let failure = match self.send_once(&method, path, body.as_ref(), &key).await {
                 Err(failure) => failure,
-                answer => return answer,
+                result => return result,
             };
             // The lost attempt may have caused this error, for example by rotating the cluster key.
             if let Some(first) =
-                unanswered.take_if(|_| UNREPLAYABLE.contains(&failure.code.as_str()))
+                first_failure.take_if(|_| UNREPLAYABLE.contains(&failure.code.as_str()))
             {
                 return Err(first);
             }
@@ -244,7 +246,7 @@ impl Client {
                 // Logged out elsewhere, or clock skew. The request had no effect.
                 "session_invalid" if !renewed && self.api_key.is_empty() => self.refresh().await?,
                 // The controller started a new epoch, so the saved checkpoint is meaningless.
-                "epoch_other" if !renewed => self.remember(|c| c.checkpoint.clear())?,
+                "epoch_other" if !renewed => self.update_context(|c| c.checkpoint.clear())?,
                 // The request had no effect. Send it once more, without a key.
                 "idempotency_keys_full" if !key.is_empty() => {
                     key.clear();
@@ -252,96 +254,102 @@ impl Client {
                 }
                 // Safe to retry: a read, or a write with an idempotency key.
                 _ if (method == Method::GET || !key.is_empty())
-                    && wait_for_retry(&failure, &mut repeats).await =>
+                    && wait_for_retry(&failure, &mut retries).await =>
                 {
                     if !key.is_empty() && failure.code == "unreachable" {
-                        unanswered = Some(failure);
+                        first_failure = Some(failure);
                     }
                     continue;
                 }
-                _ => return Err(self.explained(failure).await),
+                _ => return Err(self.explain_failure(failure).await),
             }
             renewed = true;
         }
     }
 
     /// Adds to the error which cluster member is too old for the request.
-    async fn explained(&mut self, failure: Failure) -> Failure {
+    async fn explain_failure(&mut self, failure: Failure) -> Failure {
         if !is_unknown_request(&failure) {
             return failure;
         }
-        let status = self.once(&Method::GET, "/cluster", None, "").await;
+        let status = self.send_once(&Method::GET, "/cluster", None, "").await;
         // Not every user may read the cluster status.
-        let status = status.map_or(Value::Null, |answer| answer.body);
-        older_member::explained(failure, &self.context, &status)
+        let status = status.map_or(Value::Null, |read_response| read_response.body);
+        older_member::explain_failure(failure, &self.context, &status)
     }
 
     /// Sends one request and reads the response. A non-empty `key` is sent as the idempotency key.
-    async fn once(
+    async fn send_once(
         &mut self,
         method: &Method,
         path: &str,
         body: Option<&Value>,
         key: &str,
-    ) -> Result<Answer, Failure> {
-        let ask = |client: &Self| {
+    ) -> Result<ApiResponse, Failure> {
+        let build_request = |client: &Self| {
             let mut request = client.request(method.clone(), path);
             if !key.is_empty() {
                 request = request.header(IDEMPOTENCY_KEY, key);
             }
-            if !client.waits {
-                request = request.timeout(ANSWER_TIME);
+            if !client.no_timeout {
+                request = request.timeout(RESPONSE_TIMEOUT);
             }
             match body {
                 Some(body) => request.json(body),
                 None => request,
             }
         };
-        let response = self.sent(ask, *method == Method::GET || !key.is_empty(), None).await?;
-        self.answer(response).await
+        let response = self
+            .send_with_failover(build_request, *method == Method::GET || !key.is_empty(), None)
+            .await?;
+        self.read_response(response).await
     }
 
     /// Tries each controller in turn until one responds. A request that may have arrived is resent
     /// only if `retryable`. `header_timeout` bounds the wait for the response headers.
-    async fn sent(
+    async fn send_with_failover(
         &mut self,
-        ask: impl Fn(&Self) -> RequestBuilder,
-        again: bool,
-        within: Option<Duration>,
+        build_request: impl Fn(&Self) -> RequestBuilder,
+        retryable: bool,
+        header_timeout: Option<Duration>,
     ) -> Result<Response, Failure> {
         let mut others = self.context.urls.len();
         loop {
-            let error = match self.https.send(ask(self), within.unwrap_or(Duration::MAX)).await {
+            let error = match self
+                .https
+                .send(build_request(self), header_timeout.unwrap_or(Duration::MAX))
+                .await
+            {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
             let next = match error {
                 RequestError::Unreachable(_) | RequestError::Timeout { sent: false } => true,
-                RequestError::Broken(_) | RequestError::Timeout { sent: true } => again,
+                RequestError::Broken(_) | RequestError::Timeout { sent: true } => retryable,
                 _ => false,
             };
             if others == 0 || !next {
-                return Err(Failure::unanswered(&self.context.url, &error));
+                return Err(Failure::from_request_error(&self.context.url, &error));
             }
             others -= 1;
-            let away = self.context.url.clone();
+            let failed_url = self.context.url.clone();
             // Another command may have chosen another controller meanwhile. Known limit: this saves
             // the next controller as the current one before it has responded.
-            self.remember(|c| {
-                if c.url == away {
+            self.update_context(|c| {
+                if c.url == failed_url {
                     c.next_controller();
                 }
             })?;
-            talk(&format!("{away} is not responding; trying {}", self.context.url));
+            print_message(&format!("{failed_url} is not responding; trying {}", self.context.url));
         }
     }
 
     /// Saves the API URLs of all cluster members.
-    pub fn learn(&mut self, members: &[Value]) -> Result<(), Failure> {
+    pub fn save_member_urls(&mut self, members: &[Value]) -> Result<(), Failure> {
         let urls = members.iter().filter_map(|m| m.get("apiUrls")?.as_array());
         let urls: Vec<String> =
             urls.flatten().filter_map(Value::as_str).map(str::to_owned).collect();
-        self.remember(|c| c.learn(&urls))
+        self.update_context(|c| c.set_controller_urls(&urls))
     }
 
     fn request(&self, method: Method, path: &str) -> RequestBuilder {
@@ -369,7 +377,7 @@ impl Client {
         request
     }
 
-    async fn answer(&mut self, response: Response) -> Result<Answer, Failure> {
+    async fn read_response(&mut self, response: Response) -> Result<ApiResponse, Failure> {
         let status = response.status();
         let text = |r: &Response, name: &str| {
             r.headers().get(name).and_then(|v| v.to_str().ok()).map(str::to_owned)
@@ -378,22 +386,22 @@ impl Client {
             (text(&response, "retry-after"), text(&response, CHECKPOINT));
         let complete_from =
             text(&response, "cvlan-complete-from").and_then(|v| v.parse().ok()).unwrap_or(1);
-        let body = body_read(response, BODY_MAX)
+        let body = read_body(response, BODY_MAX)
             .await
-            .map_err(|e| Failure::unanswered(&self.context.url, &e))?;
+            .map_err(|e| Failure::from_request_error(&self.context.url, &e))?;
         if !status.is_success() {
             let retry_after = retry_after.and_then(|v| v.parse().ok());
-            return Err(Failure::answered(&self.context.url, status, &body, retry_after));
+            return Err(Failure::from_response(&self.context.url, status, &body, retry_after));
         }
         if let Some(checkpoint) = checkpoint {
-            self.remember_if_possible(|c| c.seen(&checkpoint));
+            self.try_update_context(|c| c.advance_checkpoint(&checkpoint));
         }
         let body = match body.as_slice() {
             [] => Value::Null,
             body => serde_json::from_slice(body)
-                .map_err(|_| Failure::answered(&self.context.url, status, b"", None))?,
+                .map_err(|_| Failure::from_response(&self.context.url, status, b"", None))?,
         };
-        Ok(Answer { body, complete_from })
+        Ok(ApiResponse { body, complete_from })
     }
 
     /// Logs in and saves the session.
@@ -403,11 +411,11 @@ impl Client {
         password: &str,
         tenant: &str,
     ) -> Result<Value, Failure> {
-        self.context.forget_session();
+        self.context.clear_session();
         let body = json!({"name": name, "password": password, "tenant": tenant});
-        let body = self.once(&Method::POST, "/auth/login", Some(&body), "").await?.body;
-        let session = self.session_of(&body)?;
-        self.remember(|c| session.keep(c))?;
+        let body = self.send_once(&Method::POST, "/auth/login", Some(&body), "").await?.body;
+        let session = self.parse_session(&body)?;
+        self.update_context(|c| session.save_to(c))?;
         Ok(body)
     }
 
@@ -416,7 +424,7 @@ impl Client {
         if self.api_key.is_empty() { &self.context.access_token } else { &self.api_key }
     }
 
-    async fn access_ensure(&mut self) -> Result<(), Failure> {
+    async fn ensure_access_token(&mut self) -> Result<(), Failure> {
         if !self.api_key.is_empty() {
             return Ok(());
         }
@@ -432,9 +440,9 @@ impl Client {
     }
 
     /// Connects before the password prompt, so that a closed port or a wrong CA is reported early.
-    pub async fn reach(&mut self) -> Result<(), Failure> {
-        match self.once(&Method::GET, "/me", None, "").await {
-            Err(failure) if !failure.is_refusal() => Err(failure),
+    pub async fn check_connection(&mut self) -> Result<(), Failure> {
+        match self.send_once(&Method::GET, "/me", None, "").await {
+            Err(failure) if !failure.is_rejection() => Err(failure),
             Ok(_) | Err(_) => Ok(()),
         }
     }
@@ -443,32 +451,32 @@ impl Client {
     pub async fn refresh(&mut self) -> Result<(), Failure> {
         self.context.access_token.clear();
         let body = json!({"refreshToken": self.context.refresh_token});
-        let mut repeats = 0;
+        let mut retries = 0;
         // A refresh changes nothing at the controller, so it needs no idempotency key.
         let body = loop {
-            match self.once(&Method::POST, "/auth/refresh", Some(&body), "").await {
-                Err(failure) if wait_for_retry(&failure, &mut repeats).await => {}
-                answer => break answer?.body,
+            match self.send_once(&Method::POST, "/auth/refresh", Some(&body), "").await {
+                Err(failure) if wait_for_retry(&failure, &mut retries).await => {}
+                result => break result?.body,
             }
         };
-        let (before, session) = (self.context.refresh_token.clone(), self.session_of(&body)?);
+        let (before, session) = (self.context.refresh_token.clone(), self.parse_session(&body)?);
         // Another command may have logged in to this context meanwhile.
-        self.remember_if_possible(|c| {
+        self.try_update_context(|c| {
             if c.refresh_token == before {
-                session.keep(c);
+                session.save_to(c);
             }
         });
         Ok(())
     }
 
-    fn session_of(&self, body: &Value) -> Result<Session, Failure> {
+    fn parse_session(&self, body: &Value) -> Result<Session, Failure> {
         let text =
             |name: &str| body.get(name).and_then(Value::as_str).unwrap_or_default().to_owned();
         let life_s = text("expiresInSeconds").parse::<u64>().unwrap_or_default();
         let (access, refresh, expires_s) =
             (text("accessToken"), text("refreshToken"), now_s() + life_s);
         if access.is_empty() || refresh.is_empty() {
-            return Err(Failure::answered(&self.context.url, StatusCode::OK, b"", None));
+            return Err(Failure::from_response(&self.context.url, StatusCode::OK, b"", None));
         }
         let ca_pin = Some(text("caFingerprint")).filter(|pin| !pin.is_empty());
         Ok(Session { access, refresh, expires_s, ca_pin })
@@ -478,44 +486,45 @@ impl Client {
     pub async fn logout(&mut self) -> Result<(), Failure> {
         if !self.context.refresh_token.is_empty() {
             let body = json!({"refreshToken": self.context.refresh_token});
-            match self.once(&Method::POST, "/auth/logout", Some(&body), "").await {
+            match self.send_once(&Method::POST, "/auth/logout", Some(&body), "").await {
                 Ok(_) => {}
                 Err(failure) if failure.code == "session_invalid" => {}
                 Err(failure) if failure.code == "no_leader" => {
-                    talk(
+                    print_message(
                         "warning: the cluster has no leader, so controllers may accept this session for up to a week",
                     );
                 }
                 Err(failure) => return Err(failure),
             }
         }
-        self.remember(Context::forget_session)
+        self.update_context(Context::clear_session)
     }
 
     /// Pins the active CA for subsequent commands, unless a controller still presents the previous
     /// one.
-    pub fn trust(&mut self, ca_status: &Value) {
+    pub fn pin_active_ca(&mut self, ca_status: &Value) {
         let waiting = ca_status.get("waiting").and_then(Value::as_array);
-        let is_shown = waiting.is_none_or(|all| all.iter().all(|one| one["kind"] != "member"));
-        if let Some(pin) = ca_status.get("fingerprint").and_then(Value::as_str).filter(|_| is_shown)
+        let is_presented = waiting.is_none_or(|all| all.iter().all(|one| one["kind"] != "member"));
+        if let Some(pin) =
+            ca_status.get("fingerprint").and_then(Value::as_str).filter(|_| is_presented)
         {
-            self.remember_if_possible(|c| pin.clone_into(&mut c.ca_pin));
+            self.try_update_context(|c| pin.clone_into(&mut c.ca_pin));
         }
     }
 
     /// Like `update_context`, but only warns if the file cannot be written, for example on a full
     /// disk.
-    fn remember_if_possible(&mut self, change: impl Fn(&mut Context)) {
-        if let Err(failure) = self.remember(change) {
-            if !self.told {
-                talk(&format!("warning: {failure}"));
+    fn try_update_context(&mut self, change: impl Fn(&mut Context)) {
+        if let Err(failure) = self.update_context(change) {
+            if !self.save_warning_shown {
+                print_message(&format!("warning: {failure}"));
             }
-            self.told = true;
+            self.save_warning_shown = true;
         }
     }
 
     /// Applies a change to the context, and saves it if anything changed.
-    pub fn remember(&mut self, change: impl Fn(&mut Context)) -> Result<(), Failure> {
+    pub fn update_context(&mut self, change: impl Fn(&mut Context)) -> Result<(), Failure> {
         let before = self.context.clone();
         change(&mut self.context);
         let Some((store, name)) = self.store.as_ref().filter(|_| before != self.context) else {
@@ -523,8 +532,8 @@ impl Client {
         };
         store.change(|contexts| {
             // A context that was deleted meanwhile stays deleted.
-            if let Some(kept) = contexts.contexts.get_mut(name) {
-                change(kept);
+            if let Some(saved) = contexts.contexts.get_mut(name) {
+                change(saved);
             }
             Ok(())
         })
@@ -537,16 +546,16 @@ impl Client {
 
     /// Fetches a small public file outside the API. Returns `None` if it does not exist.
     pub async fn file(&mut self, path: &str) -> Result<Option<String>, Failure> {
-        let ask = |client: &Self| {
+        let build_request = |client: &Self| {
             let url = format!("{}{path}", client.context.url);
-            client.https.request(Method::GET, url).timeout(ANSWER_TIME)
+            client.https.request(Method::GET, url).timeout(RESPONSE_TIMEOUT)
         };
-        let response = self.sent(ask, true, None).await?;
+        let response = self.send_with_failover(build_request, true, None).await?;
         if response.status() == StatusCode::NOT_FOUND {
             return Ok(None);
         }
         if !response.status().is_success() {
-            return self.answer(response).await.map(|_| None);
+            return self.read_response(response).await.map(|_| None);
         }
         let body = response.text().await;
         body.map(Some).map_err(|e| Failure::new("answer_broken", format!("{path}: {e}")))
@@ -554,37 +563,39 @@ impl Client {
 
     /// Sends a GET whose response is read in chunks.
     pub async fn stream(&mut self, path: &str, accept: &str) -> Result<Response, Failure> {
-        self.access_ensure().await?;
-        let ask = |client: &Self| {
+        self.ensure_access_token().await?;
+        let build_request = |client: &Self| {
             let request =
                 client.https.request(Method::GET, format!("{}{BASE}{path}", client.context.url));
             request.header(header::ACCEPT, accept).bearer_auth(client.credential())
         };
-        let mut response = self.sent(ask, true, Some(STREAM_SILENCE)).await?;
+        let mut response =
+            self.send_with_failover(build_request, true, Some(STREAM_IDLE_TIMEOUT)).await?;
         if response.status() == StatusCode::UNAUTHORIZED && self.api_key.is_empty() {
             self.refresh().await?;
-            response = self.sent(ask, true, Some(STREAM_SILENCE)).await?;
+            response =
+                self.send_with_failover(build_request, true, Some(STREAM_IDLE_TIMEOUT)).await?;
         }
         if response.status().is_success() {
             return Ok(response);
         }
-        match self.answer(response).await {
-            Err(failure) => Err(self.explained(failure).await),
-            Ok(_) => Err(Failure::answered(&self.context.url, StatusCode::OK, b"", None)),
+        match self.read_response(response).await {
+            Err(failure) => Err(self.explain_failure(failure).await),
+            Ok(_) => Err(Failure::from_response(&self.context.url, StatusCode::OK, b"", None)),
         }
     }
 }
 
 /// Pauses before the next attempt. Returns false if the failure is final or no retry is left.
-async fn wait_for_retry(failure: &Failure, repeats: &mut u32) -> bool {
+async fn wait_for_retry(failure: &Failure, retries: &mut u32) -> bool {
     // Behind a load balancer one URL leads to several controllers. While one of them restarts, a
     // connection may be refused or reset, and the next connection reaches another controller.
     let reconnect = (failure.code == "unreachable").then_some(1);
-    let Some(wait_s) = failure.retry_after.or(reconnect).filter(|_| *repeats < REPEATS) else {
+    let Some(wait_s) = failure.retry_after.or(reconnect).filter(|_| *retries < RETRIES_MAX) else {
         return false;
     };
-    *repeats += 1;
-    tokio::time::sleep(Duration::from_secs(wait_s.clamp(1, REPEAT_WAIT_S))).await;
+    *retries += 1;
+    tokio::time::sleep(Duration::from_secs(wait_s.clamp(1, RETRY_DELAY_MAX_S))).await;
     true
 }
 
@@ -598,7 +609,7 @@ struct Session {
 }
 
 impl Session {
-    fn keep(&self, context: &mut Context) {
+    fn save_to(&self, context: &mut Context) {
         context.access_token.clone_from(&self.access);
         context.refresh_token.clone_from(&self.refresh);
         context.access_expires_s = self.expires_s;
@@ -607,17 +618,17 @@ impl Session {
 }
 
 /// Returns the next chunk of a stream, or `None` at its end.
-pub async fn piece(stream: &mut Response) -> Result<Option<impl AsRef<[u8]> + use<>>, String> {
-    match tokio::time::timeout(STREAM_SILENCE, stream.chunk()).await {
-        Ok(piece) => piece.map_err(|e| e.to_string()),
-        Err(_) => Err(format!("no data received for {} s", STREAM_SILENCE.as_secs())),
+pub async fn next_chunk(stream: &mut Response) -> Result<Option<impl AsRef<[u8]> + use<>>, String> {
+    match tokio::time::timeout(STREAM_IDLE_TIMEOUT, stream.chunk()).await {
+        Ok(next_chunk) => next_chunk.map_err(|e| e.to_string()),
+        Err(_) => Err(format!("no data received for {} s", STREAM_IDLE_TIMEOUT.as_secs())),
     }
 }
 
 /// The error for a lost response that carried a secret, which the controller returns only once.
-pub fn secret_lost(delete: &str, made: Option<&Value>) -> Failure {
-    let id = made
-        .and_then(|made| made.get("id"))
+pub fn secret_lost(delete: &str, created: Option<&Value>) -> Failure {
+    let id = created
+        .and_then(|created| created.get("id"))
         .map(|id| id.as_str().map_or_else(|| id.to_string(), str::to_owned));
     Failure::new(
         "secret_lost",
@@ -628,10 +639,11 @@ pub fn secret_lost(delete: &str, made: Option<&Value>) -> Failure {
 }
 
 /// A random `Idempotency-Key`.
-fn key_draw() -> Result<String, Failure> {
+fn generate_idempotency_key() -> Result<String, Failure> {
     let mut key = [0; 16];
-    getrandom::fill(&mut key)
-        .map_err(|e| Failure::new("random", format!("cannot get random bytes from the system: {e}")))?;
+    getrandom::fill(&mut key).map_err(|e| {
+        Failure::new("random", format!("cannot get random bytes from the system: {e}"))
+    })?;
     Ok(hex::encode(key))
 }
 
@@ -644,8 +656,8 @@ pub fn segment(name: &str) -> Result<String, Failure> {
 }
 
 /// Parses a pin of the form `sha256:HEX`.
-pub fn pin_parse(text: &str) -> Result<[u8; 32], Failure> {
-    let (mut pin, text) = ([0; 32], secret_pasted(text));
+pub fn parse_pin(text: &str) -> Result<[u8; 32], Failure> {
+    let (mut pin, text) = ([0; 32], clean_pasted_secret(text));
     let hex = text.strip_prefix("sha256:").unwrap_or_default();
     hex::decode_to_slice(hex, &mut pin).map_err(|_| {
         Failure::usage(format!("{text:?} is not a valid pin: expected sha256: and 64 hex digits"))
@@ -659,7 +671,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_leads_elsewhere_is_no_name() {
+    fn dot_segments_are_not_valid_names() {
         for (name, wanted) in [
             ("web-1", Some("web-1")),
             ("a b/c", Some("a%20b%2Fc")),
@@ -675,7 +687,7 @@ mod tests {
     #[test]
     fn a_pin_is_sha256_and_64_hex_digits() {
         let good = format!("sha256:{}", "0a".repeat(32));
-        assert_eq!(pin_parse(&good).unwrap(), [10; 32]);
+        assert_eq!(parse_pin(&good).unwrap(), [10; 32]);
         for bad in [
             "",
             "sha256:",
@@ -685,7 +697,7 @@ mod tests {
             &format!("{good}00"),
             &good.replace('0', "g"),
         ] {
-            assert_eq!(pin_parse(bad).unwrap_err().exit, crate::failure::USAGE, "{bad}");
+            assert_eq!(parse_pin(bad).unwrap_err().exit, crate::failure::USAGE, "{bad}");
         }
     }
 }

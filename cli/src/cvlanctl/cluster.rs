@@ -7,10 +7,10 @@ use crate::client::{Client, secret_lost, segment};
 use crate::cluster_key;
 use crate::failure::Failure;
 use crate::member::NOUN;
-use crate::print::{Format, Names, document, lines, talk, text, time};
+use crate::print::{Format, Names, document, lines, print_message, text, time};
 use crate::prompt::confirm;
-use crate::target::{DeleteArgs, Target, find_sure, find_whole};
-use crate::token::seconds_parse;
+use crate::target::{DeleteArgs, Target, find_exact, find_for_delete};
+use crate::token::parse_seconds;
 use clap::{Args, Subcommand};
 use cvlan_core::member::join_token_parse;
 use serde_json::{Value, json};
@@ -49,7 +49,9 @@ A removed member that is still running shuts down. Its id is never reused.")]
     /// Back up the running cluster's log to a file, for `cvlan-api restore`
     Backup(backup::Backup),
     /// Transfer leadership to another controller, for example before maintenance
-    #[command(after_help = "A leader that is stopped with SIGTERM transfers leadership automatically.")]
+    #[command(
+        after_help = "A leader that is stopped with SIGTERM transfers leadership automatically."
+    )]
     Transfer {
         /// Name or id of a voter [default: the most up-to-date voter]
         #[arg(add = crate::complete::targets())]
@@ -71,7 +73,7 @@ pub struct Add {
     /// Name of the new controller, unique in the cluster
     name: String,
     /// Lifetime of the join token: 60s to 7d
-    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = seconds_parse)]
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_seconds)]
     expires: u64,
 }
 
@@ -83,7 +85,7 @@ impl Verb {
             _ => {}
         }
         // Validate the column selection before making any change.
-        NOUN.chosen(global)?;
+        NOUN.selected_columns(global)?;
         let (mut client, none) = (Client::open(global)?, Names::default());
         match self {
             Self::Status => {
@@ -92,11 +94,11 @@ impl Verb {
                     Some(Value::Array(items)) => items,
                     Some(_) | None => Vec::new(),
                 };
-                client.learn(&items)?;
+                client.save_member_urls(&items)?;
                 NOUN.list(global, items, &none)?;
                 let warnings = body.get("warnings").and_then(Value::as_array);
                 for warning in warnings.into_iter().flatten().filter_map(Value::as_str) {
-                    talk(&format!("warning: {warning}"));
+                    print_message(&format!("warning: {warning}"));
                 }
                 Ok(())
             }
@@ -105,7 +107,7 @@ impl Verb {
             Self::Backup(backup) => backup.run(client, global).await,
             Self::Add(add) => add.run(client, global).await,
             Self::Remove(DeleteArgs { target, yes }) => {
-                let item = find_sure(&mut client, &NOUN, "", &target, yes).await?;
+                let item = find_for_delete(&mut client, &NOUN, "", &target, yes).await?;
                 let name = NOUN.name_of(&item);
                 confirm(
                     &format!("permanently remove member {name} ({})", text(&item, "address")),
@@ -114,17 +116,19 @@ impl Verb {
                 client
                     .delete(&format!("/cluster/members/{}", segment(&text(&item, "id"))?))
                     .await?;
-                talk(&format!("removed member {name}; its --data-dir can no longer be used"));
+                print_message(&format!(
+                    "removed member {name}; its --data-dir can no longer be used"
+                ));
                 Ok(())
             }
             Self::Promote(Target { target }) => {
-                let id = text(&find_whole(&mut client, &NOUN, "", &target).await?, "id");
+                let id = text(&find_exact(&mut client, &NOUN, "", &target).await?, "id");
                 let path = format!("/cluster/members/{}/promote", segment(&id)?);
                 NOUN.row(global, &client.post(&path, None).await?, &none)
             }
             Self::Transfer { target } => {
                 let to = match target {
-                    Some(target) => text(&find_whole(&mut client, &NOUN, "", &target).await?, "id"),
+                    Some(target) => text(&find_exact(&mut client, &NOUN, "", &target).await?, "id"),
                     None => String::new(),
                 };
                 // Known limit: without a target, a retried request may transfer leadership twice.
@@ -137,37 +141,37 @@ impl Verb {
 }
 
 /// Returns true if HOST:PORT is a loopback address.
-fn is_here(address: &str) -> bool {
-    ["127.", "[::1]", "localhost:"].iter().any(|here| address.starts_with(here))
+fn is_loopback(address: &str) -> bool {
+    ["127.", "[::1]", "localhost:"].iter().any(|prefix| address.starts_with(prefix))
 }
 
 impl Add {
     async fn run(self, mut client: Client, global: &Global) -> Result<(), Failure> {
         let body = json!({"name": self.name, "expiresInSeconds": self.expires.to_string()});
-        let made = client.post("/cluster/members", Some(body)).await?;
-        let token = text(&made, "joinToken");
+        let created = client.post("/cluster/members", Some(body)).await?;
+        let token = text(&created, "joinToken");
         if token.is_empty() {
-            return Err(secret_lost("cvlanctl cluster remove", made.get("member")));
+            return Err(secret_lost("cvlanctl cluster remove", created.get("member")));
         }
         match global.output {
             Format::Name => lines([token]),
-            Format::Json | Format::Yaml => document(global.output, &made),
+            Format::Json | Format::Yaml => document(global.output, &created),
             Format::Table | Format::Wide => {
                 let addresses =
                     join_token_parse(&token).map(|claims| claims.addresses).unwrap_or_default();
-                if addresses.iter().all(|address| is_here(address)) {
-                    talk(
+                if addresses.iter().all(|address| is_loopback(address)) {
+                    print_message(
                         "warning: all cluster members advertise a loopback address; first start \
                          one with --cluster-listen 0.0.0.0:8445 --advertise-cluster HOST:8445, \
                          or specify it with --join",
                     );
                 }
-                talk(&format!(
+                print_message(&format!(
                     "member {} may join until {}. Its token grants access to the cluster and is \
                      shown only once.\nRun this on its host, where HOST is the address at which \
                      users, machines and the other members reach it:\n",
                     self.name,
-                    made.get("member").map(|m| time(m, "expiresAt")).unwrap_or_default(),
+                    created.get("member").map(|m| time(m, "expiresAt")).unwrap_or_default(),
                 ));
                 lines([
                     format!("CVLAN_JOIN_TOKEN={token} \\"),
@@ -176,7 +180,7 @@ impl Add {
                     "  --advertise-api https://HOST:8443 --advertise-node https://HOST:8444 \\".to_owned(),
                     "  --advertise-cluster HOST:8445".to_owned(),
                 ])?;
-                talk(
+                print_message(
                     "\nWith the cvlan-controller package, as root: CVLAN_JOIN_TOKEN=… cvlan-api setup HOST",
                 );
                 Ok(())

@@ -3,7 +3,7 @@
 use crate::Global;
 use crate::client::Client;
 use crate::failure::Failure;
-use crate::print::talk;
+use crate::print::print_message;
 use crate::prompt::confirm;
 use clap::Subcommand;
 
@@ -31,7 +31,7 @@ impl Verb {
         let mut client = Client::open(global)?;
         confirm("rotate the cluster key and revoke all user sessions", yes)?;
         client.post("/cluster/key", None).await?;
-        talk(
+        print_message(
             "rotated the cluster key; log in again (cvlanctl login), take a new backup, and copy keys/ from a voter again",
         );
         Ok(())

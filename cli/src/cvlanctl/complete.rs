@@ -41,7 +41,7 @@ pub fn tenants() -> ArgValueCompleter {
 }
 
 fn names(noun: Option<&'static str>) -> ArgValueCompleter {
-    ArgValueCompleter::new(move |begun: &OsStr| {
-        FIND_NAMES.get().map(|find| find(noun, begun)).unwrap_or_default()
+    ArgValueCompleter::new(move |prefix: &OsStr| {
+        FIND_NAMES.get().map(|find| find(noun, prefix)).unwrap_or_default()
     })
 }

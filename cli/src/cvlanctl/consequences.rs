@@ -3,7 +3,7 @@
 
 use crate::client::Client;
 use crate::failure::Failure;
-use crate::print::{talk, text, time};
+use crate::print::{print_message, text, time};
 use cvlan_core::name::plural;
 use cvlan_proto::v1::{Consequence, ConsequenceList};
 use serde_json::{Value, json};
@@ -33,7 +33,7 @@ fn parse(response: Result<Value, Failure>) -> Result<Option<ConsequenceList>, Fa
 impl Consequences {
     fn or_warn(list: Option<ConsequenceList>) -> Self {
         if list.is_none() {
-            talk(
+            print_message(
                 "warning: this controller is too old to list the affected routes, rules and tokens",
             );
         }
@@ -48,20 +48,20 @@ impl Consequences {
     /// Fetches the consequences of deleting or disabling the nodes.
     pub async fn of_nodes(
         client: &mut Client,
-        home: &str,
+        tenant_path: &str,
         nodes: &[Value],
         disable: bool,
     ) -> Result<Self, Failure> {
         let ids: Vec<_> = nodes.iter().map(|node| text(node, "id")).collect();
         let body = json!({"nodes": ids, "disable": disable});
-        parse(client.post(&format!("{home}/nodes:consequences"), Some(body)).await)
+        parse(client.post(&format!("{tenant_path}/nodes:consequences"), Some(body)).await)
             .map(Self::or_warn)
     }
 
     /// Prints one warning for each effect.
     pub fn warn(&self) {
         for warning in self.warnings() {
-            talk(&format!("warning: {warning}"));
+            print_message(&format!("warning: {warning}"));
         }
     }
 
@@ -72,28 +72,28 @@ impl Consequences {
 
     /// The end of the sentence that reports the deletion: `, with the route to 192.168.1.0/24`.
     /// `first` names what else was deleted.
-    pub fn ending(&self, first: &str) -> String {
+    pub fn summary_suffix(&self, first: &str) -> String {
         let parts = [first.to_owned(), self.resources("deleted")];
         let parts: Vec<String> = parts.into_iter().filter(|part| !part.is_empty()).collect();
         if parts.is_empty() { String::new() } else { format!(", with {}", parts.join(" and ")) }
     }
 
-    fn with<'a>(&'a self, effect: &'a str) -> impl Iterator<Item = &'a Consequence> {
+    fn with_effect<'a>(&'a self, effect: &'a str) -> impl Iterator<Item = &'a Consequence> {
         self.0.items.iter().filter(move |item| item.effect == effect)
     }
 
     /// `the routes to 10.1.0.0/24, 10.2.0.0/24 and site berlin`.
     fn resources(&self, effect: &str) -> String {
-        let items: Vec<_> = self.with(effect).collect();
-        let kinds = items.chunk_by(|a, b| a.kind == b.kind).filter_map(|alike| {
-            let s = if alike.len() == 1 { "" } else { "s" };
-            let noun = match alike.first()?.kind.as_str() {
+        let items: Vec<_> = self.with_effect(effect).collect();
+        let kinds = items.chunk_by(|a, b| a.kind == b.kind).filter_map(|same_kind| {
+            let s = if same_kind.len() == 1 { "" } else { "s" };
+            let noun = match same_kind.first()?.kind.as_str() {
                 "route" => format!("the route{s} to"),
                 "gateway" => format!("the gateway{s} of"),
                 "api_key" => format!("API key{s}"),
                 kind => format!("{kind}{s}"),
             };
-            Some(format!("{noun} {}", names(alike.iter().copied())))
+            Some(format!("{noun} {}", names(same_kind.iter().copied())))
         });
         kinds.collect::<Vec<_>>().join(" and ")
     }
@@ -110,18 +110,18 @@ impl Consequences {
         add("machines can no longer enrol with", self.resources("unusable"), "");
         add(
             "these devices lose their only path into the CVLAN:",
-            names(self.with("loses_gateway")),
+            names(self.with_effect("loses_gateway")),
             ". `cvlanctl node update NAME --through-gateway=false`, then `cvlanctl node config \
              NAME` restores access",
         );
         add(
             "these devices lose their exit node:",
-            names(self.with("loses_exit")),
+            names(self.with_effect("loses_exit")),
             ". `cvlanctl node update NAME --exit NODE` selects another one",
         );
         for effect in ["unmatched", "loses_member", "enrols_again"] {
-            lines.extend(self.with(effect).take(NAMED_MAX).map(sentence));
-            let more = self.with(effect).count().saturating_sub(NAMED_MAX);
+            lines.extend(self.with_effect(effect).take(NAMED_MAX).map(sentence));
+            let more = self.with_effect(effect).count().saturating_sub(NAMED_MAX);
             if more > 0 {
                 lines.push(format!("the same applies to {more} more"));
             }
@@ -188,9 +188,10 @@ mod tests {
                 ..Consequence::default()
             })
         };
-        let ending = |first, routes, sites| {
+        let summary_suffix = |first, routes, sites| {
             let items = deleted("route", routes).chain(deleted("site", sites)).collect();
-            Consequences(ConsequenceList { items, ..ConsequenceList::default() }).ending(first)
+            Consequences(ConsequenceList { items, ..ConsequenceList::default() })
+                .summary_suffix(first)
         };
         for (first, routes, sites, wanted) in [
             ("", 0, 0, ""),
@@ -199,9 +200,9 @@ mod tests {
             ("", 2, 1, ", with the routes to n0, n1 and site n0"),
             ("3 nodes", 0, 2, ", with 3 nodes and sites n0, n1"),
         ] {
-            assert_eq!(ending(first, routes, sites), wanted);
+            assert_eq!(summary_suffix(first, routes, sites), wanted);
         }
-        assert!(ending("", 25, 0).ends_with("n19, 5 more"));
+        assert!(summary_suffix("", 25, 0).ends_with("n19, 5 more"));
     }
 
     #[test]

@@ -4,8 +4,8 @@ use crate::Global;
 use crate::client::Client;
 use crate::context_store::Store;
 use crate::failure::Failure;
-use crate::print::{Column, Names, Noun, talk, text};
-use crate::target::find_whole;
+use crate::print::{Column, Names, Noun, print_message, text};
+use crate::target::find_exact;
 use crate::tenant;
 use clap::Subcommand;
 use serde_json::json;
@@ -57,7 +57,7 @@ const NOUN: Noun = Noun {
 
 impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
-        let store = Store::of_environment()?;
+        let store = Store::from_env()?;
         match self {
             Self::List => {
                 let contexts = store.read()?;
@@ -73,40 +73,40 @@ impl Verb {
             Self::Use { name } => {
                 store.change(|c| {
                     if !c.contexts.contains_key(&name) {
-                        return Err(c.unknown(&name));
+                        return Err(c.not_found(&name));
                     }
                     c.current.clone_from(&name);
                     Ok(())
                 })?;
-                talk(&format!("current context is {name:?}"));
+                print_message(&format!("current context is {name:?}"));
                 Ok(())
             }
             Self::Delete { name } => {
                 store.change(|c| {
                     if c.contexts.remove(&name).is_none() {
-                        return Err(c.unknown(&name));
+                        return Err(c.not_found(&name));
                     }
                     if c.current == name {
                         c.current.clear();
                     }
                     Ok(())
                 })?;
-                talk(&format!("deleted context {name:?}"));
+                print_message(&format!("deleted context {name:?}"));
                 Ok(())
             }
-            Self::Tenant { slug } => tenant_default(global, slug).await,
+            Self::Tenant { slug } => set_default_tenant(global, slug).await,
         }
     }
 }
 
-async fn tenant_default(global: &Global, slug: Option<String>) -> Result<(), Failure> {
+async fn set_default_tenant(global: &Global, slug: Option<String>) -> Result<(), Failure> {
     let mut client = Client::open(global)?;
     let slug = match slug {
-        Some(slug) => text(&find_whole(&mut client, &tenant::NOUN, "", &slug).await?, "slug"),
+        Some(slug) => text(&find_exact(&mut client, &tenant::NOUN, "", &slug).await?, "slug"),
         None => String::new(),
     };
-    client.remember(|c| c.tenant.clone_from(&slug))?;
-    talk(&match slug.as_str() {
+    client.update_context(|c| c.tenant.clone_from(&slug))?;
+    print_message(&match slug.as_str() {
         "" => "cleared the default tenant".to_owned(),
         slug => format!("the default tenant is now {slug}; -t overrides it"),
     });

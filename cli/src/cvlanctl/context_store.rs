@@ -5,9 +5,9 @@
 //! forward within its epoch.
 
 use crate::failure::Failure;
-use crate::similar_name::nearest;
+use crate::similar_name::closest_match;
 use cvlan_core::id::Checkpoint;
-use cvlan_link::settings::path_check;
+use cvlan_link::settings::check_path;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -50,7 +50,7 @@ pub struct Context {
 
 impl Context {
     /// Records the checkpoint of a response. It only moves forward, unless the epoch changes.
-    pub fn seen(&mut self, checkpoint: &str) {
+    pub fn advance_checkpoint(&mut self, checkpoint: &str) {
         let Ok(new) = checkpoint.parse::<Checkpoint>() else { return };
         match self.checkpoint.parse::<Checkpoint>() {
             Ok(old) if old.epoch == new.epoch && old.seq >= new.seq => {}
@@ -69,7 +69,7 @@ impl Context {
     }
 
     /// Records the URLs of all controllers in the cluster. The current one stays selected.
-    pub fn learn(&mut self, urls: &[String]) {
+    pub fn set_controller_urls(&mut self, urls: &[String]) {
         let mut others: Vec<String> = Vec::new();
         for url in urls.iter().filter(|url| **url != self.url && url.starts_with("https://")) {
             if !others.contains(url) && others.len() < URLS_MAX {
@@ -83,7 +83,7 @@ impl Context {
     }
 
     /// Clears the session, but keeps the URL, user and pin.
-    pub fn forget_session(&mut self) {
+    pub fn clear_session(&mut self) {
         self.refresh_token.clear();
         self.access_token.clear();
         self.access_expires_s = 0;
@@ -102,10 +102,10 @@ pub struct Contexts {
 
 impl Contexts {
     /// Returns the error for an unknown context name.
-    pub fn unknown(&self, name: &str) -> Failure {
+    pub fn not_found(&self, name: &str) -> Failure {
         let names: Vec<_> = self.contexts.keys().cloned().collect();
-        let guess = nearest(name, &names).map(|name| format!("; did you mean {name}?"));
-        let detail = format!("context {name:?} not found{}", guess.unwrap_or_default());
+        let suggestion = closest_match(name, &names).map(|name| format!("; did you mean {name}?"));
+        let detail = format!("context {name:?} not found{}", suggestion.unwrap_or_default());
         Failure::new("context_not_found", detail).hint("list contexts with `cvlanctl context list`")
     }
 }
@@ -118,13 +118,13 @@ pub struct Store {
 
 impl Store {
     /// `$CVLAN_CONTEXT_DIR`, else `$XDG_CONFIG_HOME/cvlan`, else `~/.config/cvlan`.
-    pub fn of_environment() -> Result<Self, Failure> {
+    pub fn from_env() -> Result<Self, Failure> {
         let set = |name: &str| std::env::var_os(name).filter(|v| !v.is_empty()).map(PathBuf::from);
         let dir = set("CVLAN_CONTEXT_DIR")
             .or_else(|| set("XDG_CONFIG_HOME").map(|d| d.join("cvlan")))
             .or_else(|| set("HOME").map(|d| d.join(".config/cvlan")));
         if let Some(dir) = set("CVLAN_CONTEXT_DIR") {
-            path_check(&dir, true).map_err(|fault| {
+            check_path(&dir, true).map_err(|fault| {
                 Failure::usage(format!("CVLAN_CONTEXT_DIR is {dir:?}: {fault}"))
             })?;
         }
@@ -145,7 +145,9 @@ impl Store {
     pub fn read(&self) -> Result<Contexts, Failure> {
         let path = self.file();
         let text = match fs::metadata(&path) {
-            Ok(meta) if meta.len() > FILE_MAX => return Err(damaged(&path, "the file is too large")),
+            Ok(meta) if meta.len() > FILE_MAX => {
+                return Err(damaged(&path, "the file is too large"));
+            }
             Ok(_) => fs::read_to_string(&path).map_err(|e| unusable(&path, &e))?,
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Contexts::default()),
             Err(e) => return Err(unusable(&path, &e)),
@@ -160,32 +162,32 @@ impl Store {
     ) -> Result<T, Failure> {
         let failed = |e: io::Error| unusable(&self.dir, &e);
         DirBuilder::new().recursive(true).mode(0o700).create(&self.dir).map_err(failed)?;
-        let lock = private(&self.dir.join("contexts.lock")).map_err(failed)?;
+        let lock = create_private_file(&self.dir.join("contexts.lock")).map_err(failed)?;
         lock.lock().map_err(failed)?;
         let old = self.read()?;
         let mut new = old.clone();
-        let answer = change(&mut new)?;
+        let result = change(&mut new)?;
         if new != old {
             self.write(&new).map_err(failed)?;
         }
-        Ok(answer)
+        Ok(result)
     }
 
     fn write(&self, contexts: &Contexts) -> io::Result<()> {
-        let aside = self.dir.join("contexts.json.new");
+        let temp_path = self.dir.join("contexts.json.new");
         // A file left by a crash may have different permissions.
-        match fs::remove_file(&aside) {
+        match fs::remove_file(&temp_path) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
             Ok(()) | Err(_) => {}
         }
-        let mut file = private(&aside)?;
+        let mut file = create_private_file(&temp_path)?;
         file.write_all(&serde_json::to_vec_pretty(contexts)?)?;
         file.sync_all()?;
-        fs::rename(&aside, self.file())
+        fs::rename(&temp_path, self.file())
     }
 }
 
-fn private(path: &Path) -> io::Result<File> {
+fn create_private_file(path: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)
 }
 
@@ -207,9 +209,9 @@ mod tests {
     const EPOCH: &str = "00112233445566778899aabbccddeeff";
 
     #[test]
-    fn a_checkpoint_moves_forward_in_its_epoch_alone() {
+    fn checkpoint_only_moves_forward_within_an_epoch() {
         let other = "ff".repeat(16);
-        for (old, seen, kept) in [
+        for (old, advance_checkpoint, kept) in [
             (String::new(), format!("{EPOCH}.5"), format!("{EPOCH}.5")),
             (format!("{EPOCH}.5"), format!("{EPOCH}.7"), format!("{EPOCH}.7")),
             (format!("{EPOCH}.7"), format!("{EPOCH}.5"), format!("{EPOCH}.7")),
@@ -217,17 +219,23 @@ mod tests {
             (format!("{EPOCH}.7"), "nonsense".to_owned(), format!("{EPOCH}.7")),
         ] {
             let mut context = Context { checkpoint: old, ..Context::default() };
-            context.seen(&seen);
-            assert_eq!(context.checkpoint, kept, "{seen}");
+            context.advance_checkpoint(&advance_checkpoint);
+            assert_eq!(context.checkpoint, kept, "{advance_checkpoint}");
         }
     }
 
     #[test]
-    fn the_next_controller_is_asked_in_turn() {
+    fn controllers_are_tried_in_turn() {
         let urls = |urls: &[&str]| urls.iter().map(|u| (*u).to_owned()).collect::<Vec<_>>();
         let mut context = Context { url: "https://a".into(), ..Context::default() };
         assert!(!context.next_controller());
-        context.learn(&urls(&["https://b", "https://a", "https://c", "https://b", "http://d"]));
+        context.set_controller_urls(&urls(&[
+            "https://b",
+            "https://a",
+            "https://c",
+            "https://b",
+            "http://d",
+        ]));
         assert_eq!(context.urls, ["https://b", "https://c"]);
         for (url, others) in
             [("https://b", ["https://c", "https://a"]), ("https://c", ["https://a", "https://b"])]
@@ -236,14 +244,14 @@ mod tests {
             assert_eq!((context.url.as_str(), context.urls.as_slice()), (url, &urls(&others)[..]));
         }
         let before = context.clone();
-        context.learn(&urls(&["https://c", "https://b", "https://a"]));
+        context.set_controller_urls(&urls(&["https://c", "https://b", "https://a"]));
         assert_eq!(context, before, "nothing new");
-        context.learn(&urls(&["https://c"]));
+        context.set_controller_urls(&urls(&["https://c"]));
         assert_eq!(context.urls, [""; 0]);
     }
 
     #[test]
-    fn the_file_is_private_whole_and_changed_under_a_lock() {
+    fn file_is_private_and_updated_atomically_under_a_lock() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store { dir: dir.path().join("deep/cvlan") };
         assert_eq!(store.read().unwrap(), Contexts::default());

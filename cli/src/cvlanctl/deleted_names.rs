@@ -2,7 +2,7 @@
 //! resource. JSON and YAML keep the id, so that `policy apply` accepts them.
 
 use crate::client::Client;
-use crate::print::{talk, text};
+use crate::print::{print_message, text};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -13,7 +13,10 @@ pub async fn annotate(client: &mut Client, policy: &str, mut rows: Vec<Value>) -
         Err(failure) if failure.code == "route_not_found" => return rows,
         // The rules matter more than the names.
         Err(failure) => {
-            talk(&format!("warning: deleted resources are shown by id: {}", failure.detail));
+            print_message(&format!(
+                "warning: deleted resources are shown by id: {}",
+                failure.detail
+            ));
             return rows;
         }
         Ok(list) => list,

@@ -3,7 +3,7 @@
 use crate::client::{Client, LIST_MAX, segment};
 use crate::cvlan_routes;
 use crate::failure::Failure;
-use crate::print::{number, talk, text};
+use crate::print::{number, print_message, text};
 use cvlan_core::device_file::{FileOptions, FileSource, Peers};
 use cvlan_proto::v1::DeviceFile;
 use serde::de::DeserializeOwned;
@@ -54,33 +54,39 @@ pub async fn fetch(
 /// Records with the controller that this device gets a new file. Returns the device.
 pub async fn record(
     client: &mut Client,
-    home: &str,
+    tenant_path: &str,
     node: &Value,
     request: Value,
 ) -> Result<Value, Failure> {
-    client.put(&format!("{home}/nodes/{}/config", segment(&text(node, "id"))?), request).await
+    client
+        .put(&format!("{tenant_path}/nodes/{}/config", segment(&text(node, "id"))?), request)
+        .await
 }
 
 /// Names the devices that need a new file after a change of this route. A failed lookup does not
 /// affect the change.
-pub async fn warn_after_route_change(client: &mut Client, home: &str, route: &Value) {
+pub async fn warn_after_route_change(client: &mut Client, tenant_path: &str, route: &Value) {
     // A default route changes no file until a device selects the exit node.
     if text(route, "prefix").ends_with("/0") {
         return;
     }
     let Ok(cvlan) = segment(&text(route, "cvlanId")) else { return };
-    let Ok(summary) = client.get(&format!("{home}/cvlans/{cvlan}/configs")).await else { return };
+    let Ok(summary) = client.get(&format!("{tenant_path}/cvlans/{cvlan}/configs")).await else {
+        return;
+    };
     let (outdated, unknown) = (names(&summary, "outdated"), names(&summary, "unknown"));
     if !outdated.is_empty() {
-        talk(&format!("warning: these devices have an outdated WireGuard file: {outdated}"));
+        print_message(&format!(
+            "warning: these devices have an outdated WireGuard file: {outdated}"
+        ));
     }
     if !unknown.is_empty() {
-        talk(&format!(
+        print_message(&format!(
             "warning: these devices have no WireGuard file on record, and may lack this route: {unknown}"
         ));
     }
     if !outdated.is_empty() || !unknown.is_empty() {
-        talk("`cvlanctl node config NAME --new-key` issues a new file");
+        print_message("`cvlanctl node config NAME --new-key` issues a new file");
     }
 }
 

@@ -6,11 +6,12 @@
 //! ```
 //! Ambiguous input is rejected with an error that names the line, the value and the fix.
 
-use crate::similar_name::nearest;
+use crate::similar_name::closest_match;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_core::name::{
-    description_check, endpoints_check, hidden_characters, name_check, secret_pasted, tags_check,
+    clean_pasted_secret, description_check, endpoints_check, hidden_characters, name_check,
+    tags_check,
 };
 use cvlan_core::node::wg_key_parse;
 use cvlan_core::public_key::{check_wg_key, masked};
@@ -36,9 +37,9 @@ const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
 /// Maximum number of rows searched for the header. Titles and empty rows may precede it.
 const HEADER_ROWS_MAX: usize = 20;
 /// Sentinel appended after the last row. An unterminated quoted cell swallows it.
-const END: char = '\u{3}';
+const END_SENTINEL: char = '\u{3}';
 /// Maximum length of a value quoted in an error.
-const SHOWN_MAX: usize = 60;
+const ERROR_VALUE_MAX: usize = 60;
 
 /// A device read from a file.
 #[derive(Clone, Debug, PartialEq)]
@@ -51,7 +52,7 @@ pub struct Device {
 
 impl Device {
     /// `line 3, device "printer"`.
-    pub fn place(&self) -> String {
+    pub fn location(&self) -> String {
         let name = self.text("name").unwrap_or_default();
         let name = if name.is_empty() { "without a name".to_owned() } else { format!("{name:?}") };
         match self.line {
@@ -72,7 +73,7 @@ impl Device {
 
     /// Applies the controller's validation locally, so that errors can name the line.
     fn check(&self) -> Result<(), String> {
-        let at = |why: String| format!("{}: {why}", self.place());
+        let at = |why: String| format!("{}: {why}", self.location());
         for (field, value) in &self.fields {
             let text = value.to_string();
             if let Some((_, hidden)) = hidden_characters(&text).next() {
@@ -87,20 +88,20 @@ impl Device {
                 )));
             }
         }
-        let refused = |refusal: cvlan_core::Rejection| at(refusal.detail);
-        name_check("device", self.text("name").unwrap_or_default()).map_err(refused)?;
-        tags_check(&self.list("tags")).map_err(refused)?;
-        endpoints_check(&self.list("endpoints")).map_err(refused)?;
-        description_check(self.text("description").unwrap_or_default()).map_err(refused)?;
+        let rejected = |rejection: cvlan_core::Rejection| at(rejection.detail);
+        name_check("device", self.text("name").unwrap_or_default()).map_err(rejected)?;
+        tags_check(&self.list("tags")).map_err(rejected)?;
+        endpoints_check(&self.list("endpoints")).map_err(rejected)?;
+        description_check(self.text("description").unwrap_or_default()).map_err(rejected)?;
         let key = self.text("wgPublicKey").unwrap_or_default();
         if !is_key(key) {
             return Err(at(format!(
                 "{:?} is not a WireGuard public key, which has 44 characters and ends in =; if a \
                  spreadsheet changed it, format the column as text",
-                shown(key)
+                truncate_value(key)
             )));
         }
-        wg_key_parse(key).and_then(|key| check_wg_key(&key)).map_err(refused)
+        wg_key_parse(key).and_then(|key| check_wg_key(&key)).map_err(rejected)
     }
 }
 
@@ -108,8 +109,8 @@ fn is_key(text: &str) -> bool {
     BASE64.decode(text).is_ok_and(|key| key.len() == 32)
 }
 
-fn shown(text: &str) -> String {
-    text.chars().take(SHOWN_MAX).collect()
+fn truncate_value(text: &str) -> String {
+    text.chars().take(ERROR_VALUE_MAX).collect()
 }
 
 #[derive(Debug, Default)]
@@ -153,8 +154,8 @@ fn check_distinct(devices: &[Device]) -> Result<(), String> {
             if let Some(before) = before {
                 return Err(format!(
                     "{}: {} has the same {what}; it must be unique to each device",
-                    device.place(),
-                    before.place()
+                    device.location(),
+                    before.location()
                 ));
             }
         }
@@ -180,7 +181,7 @@ fn value_of(field: &str, text: &str) -> Value {
         list if LISTS.contains(&list) => {
             text.split(separators).filter(|item| !item.is_empty()).collect()
         }
-        "wgPublicKey" => secret_pasted(text).into(),
+        "wgPublicKey" => clean_pasted_secret(text).into(),
         _ => text.trim_matches(is_blank).into(),
     }
 }
@@ -188,7 +189,7 @@ fn value_of(field: &str, text: &str) -> Value {
 /// Parses a table: a header row, then one device per row.
 fn rows(text: &str) -> Result<Devices, String> {
     let mut tables = DELIMITERS.iter().filter_map(|delimiter| {
-        let rows = rows_read(text, *delimiter);
+        let rows = read_rows(text, *delimiter);
         let at = rows.iter().take(HEADER_ROWS_MAX).position(|row| {
             let fields: Vec<_> = row.cells.iter().filter_map(|cell| field_of(cell)).collect();
             fields.contains(&"name") && fields.contains(&"wgPublicKey")
@@ -197,15 +198,15 @@ fn rows(text: &str) -> Result<Devices, String> {
     });
     let Some((mut rows, at, delimiter)) = tables.next() else {
         // An unterminated quoted cell may have swallowed the header.
-        let mut rows = DELIMITERS.iter().flat_map(|delimiter| rows_read(text, *delimiter));
-        if let Some(open) = rows.find(|row| row.has_rows) {
-            return Err(open.stray_mark());
+        let mut rows = DELIMITERS.iter().flat_map(|delimiter| read_rows(text, *delimiter));
+        if let Some(open) = rows.find(|row| row.spans_rows) {
+            return Err(open.stray_quote_error());
         }
         let first = text.lines().find(|line| !line.trim_matches(is_blank).is_empty());
         return Err(format!(
             "no header row with the columns name and wgPublicKey found; add one above the \
              devices, such as \"name,wgPublicKey,cvlan,tags\". The file begins with {:?}",
-            shown(first.unwrap_or_default())
+            truncate_value(first.unwrap_or_default())
         ));
     };
     let devices = rows.split_off(at + 1);
@@ -229,7 +230,7 @@ struct Row {
     line: usize,
     cells: Vec<String>,
     /// A quoted cell has swallowed other rows.
-    has_rows: bool,
+    spans_rows: bool,
 }
 
 impl Row {
@@ -239,16 +240,18 @@ impl Row {
         let has_cells = |cell: &String| self.cells.len() < width && cell.starts_with(delimiter);
         // After a space, a quotation mark does not open a quoted cell, so delimiters before the
         // closing mark split the cell.
-        let is_half = |cell: &String| {
+        let is_unbalanced = |cell: &String| {
             cell.len() > 1 && cell.starts_with('"') && !cell.contains(char::is_whitespace)
         };
-        match self.has_rows || self.cells.iter().any(|cell| has_cells(cell) || is_half(cell)) {
-            true => Err(self.stray_mark()),
+        match self.spans_rows
+            || self.cells.iter().any(|cell| has_cells(cell) || is_unbalanced(cell))
+        {
+            true => Err(self.stray_quote_error()),
             false => Ok(()),
         }
     }
 
-    fn stray_mark(&self) -> String {
+    fn stray_quote_error(&self) -> String {
         format!(
             "line {}: a stray quotation mark merges the following cells or rows into one cell; \
              delete it, or write \"\"\"\" for a cell that is a quotation mark",
@@ -258,17 +261,17 @@ impl Row {
 }
 
 /// Returns true if the cell has swallowed device rows or the end of the file.
-fn has_rows(cell: &str, delimiter: char) -> bool {
+fn spans_rows(cell: &str, delimiter: char) -> bool {
     let is_blank_or_mark = |c: char| is_blank(c) || c == '"';
     let has_key =
         |line: &str| line.split(delimiter).any(|part| is_key(part.trim_matches(is_blank_or_mark)));
-    let is_several = cell.contains('\n') && !is_key(cell.trim_matches(is_blank));
-    is_several && (cell.ends_with(END) || cell.lines().any(has_key))
+    let is_multiline = cell.contains('\n') && !is_key(cell.trim_matches(is_blank));
+    is_multiline && (cell.ends_with(END_SENTINEL) || cell.lines().any(has_key))
 }
 
 /// Reads the non-empty rows, with their line numbers.
-fn rows_read(text: &str, delimiter: u8) -> Vec<Row> {
-    let end = format!("\n{END}");
+fn read_rows(text: &str, delimiter: u8) -> Vec<Row> {
+    let end = format!("\n{END_SENTINEL}");
     let mut reader = csv::ReaderBuilder::new()
         .has_headers(false)
         .flexible(true)
@@ -280,7 +283,7 @@ fn rows_read(text: &str, delimiter: u8) -> Vec<Row> {
             let rest = text.get(at.byte() as usize..).unwrap_or_default();
             at.line() as usize + rest.chars().take_while(|c| *c == '\n').count()
         });
-        let has_rows = record.iter().any(|cell| has_rows(cell, char::from(delimiter)));
+        let spans_rows = record.iter().any(|cell| spans_rows(cell, char::from(delimiter)));
         let cells = record.iter().map(|cell| {
             let cell = cell.trim_matches(is_blank);
             // The CSV reader keeps quotation marks that follow a space, but users mean them as
@@ -288,9 +291,9 @@ fn rows_read(text: &str, delimiter: u8) -> Vec<Row> {
             let inner = cell.strip_prefix('"').and_then(|cell| cell.strip_suffix('"'));
             inner.unwrap_or(cell).to_owned()
         });
-        Row { line, cells: cells.collect(), has_rows }
+        Row { line, cells: cells.collect(), spans_rows }
     });
-    rows.filter(|row| row.has_rows || row.cells.iter().any(|cell| !cell.is_empty())).collect()
+    rows.filter(|row| row.spans_rows || row.cells.iter().any(|cell| !cell.is_empty())).collect()
 }
 
 /// The purpose of a column.
@@ -314,7 +317,7 @@ fn columns(line: usize, header: &[String]) -> Result<Vec<Column>, String> {
         if let Column::Field(field) = column
             && columns.contains(&column)
         {
-            let cell = shown(cell);
+            let cell = truncate_value(cell);
             return Err(format!(
                 "line {line}: {cell:?} is a duplicate column for {field}; delete one of the two"
             ));
@@ -328,10 +331,10 @@ fn columns(line: usize, header: &[String]) -> Result<Vec<Column>, String> {
         // Too many unrelated words resemble `exit`.
         let missing = missing.filter(|(field, _)| *field != "exit");
         let missing: Vec<String> = missing.map(|(field, _)| (*field).to_owned()).collect();
-        if let Some(meant) = nearest(name, &missing) {
-            let name = shown(name);
+        if let Some(suggestion) = closest_match(name, &missing) {
+            let name = truncate_value(name);
             return Err(format!(
-                "line {line}: unknown column {name:?}; rename it to {meant} if you meant that, or delete it"
+                "line {line}: unknown column {name:?}; rename it to {suggestion} if you meant that, or delete it"
             ));
         }
     }
@@ -350,7 +353,7 @@ fn device(line: usize, cells: &[String], columns: &[Column]) -> Result<Device, S
                 return Err(format!(
                     "line {line}: {:?} is in column {}, which has no name in the header; put quotation \
                      marks around a cell with several values, as in \"iot,floor-2\"",
-                    shown(cell),
+                    truncate_value(cell),
                     at + 1
                 ));
             }
@@ -379,15 +382,15 @@ fn objects(text: &str) -> Result<Vec<Device>, String> {
         })?;
         let length = values.byte_offset();
         match value {
-            Value::Object(mut object) => match wrapped(&mut object) {
+            Value::Object(mut object) => match unwrap_items(&mut object) {
                 Some(items) => {
                     for item in items {
-                        devices.push(object_read(0, item)?);
+                        devices.push(read_object(0, item)?);
                     }
                 }
-                None => devices.push(object_read(line, Value::Object(object))?),
+                None => devices.push(read_object(line, Value::Object(object))?),
             },
-            other => devices.push(object_read(line, other)?),
+            other => devices.push(read_object(line, other)?),
         }
         line += next.get(..length).unwrap_or_default().matches('\n').count();
         at += between.len() + length;
@@ -399,7 +402,7 @@ fn objects(text: &str) -> Result<Vec<Device>, String> {
 }
 
 /// Returns the array inside a wrapper object.
-fn wrapped(object: &mut Map<String, Value>) -> Option<Vec<Value>> {
+fn unwrap_items(object: &mut Map<String, Value>) -> Option<Vec<Value>> {
     let key =
         ["items", "value"].into_iter().find(|key| object.get(*key).is_some_and(Value::is_array));
     match object.remove(key?) {
@@ -408,9 +411,12 @@ fn wrapped(object: &mut Map<String, Value>) -> Option<Vec<Value>> {
     }
 }
 
-fn object_read(line: usize, value: Value) -> Result<Device, String> {
+fn read_object(line: usize, value: Value) -> Result<Device, String> {
     let Value::Object(object) = value else {
-        return Err(format!("line {line}: {} is not a JSON object", shown(&value.to_string())));
+        return Err(format!(
+            "line {line}: {} is not a JSON object",
+            truncate_value(&value.to_string())
+        ));
     };
     let mut device = Device { line, fields: Map::new() };
     // Read the name first, so that errors can include it.
@@ -424,12 +430,12 @@ fn object_read(line: usize, value: Value) -> Result<Device, String> {
         let Some(field) = field_of(&key) else {
             return Err(format!(
                 "{}: unknown field {key:?}; valid fields are {}",
-                device.place(),
+                device.location(),
                 known_fields()
             ));
         };
         if seen.contains(&field) {
-            return Err(format!("{}: {field} appears twice, once as {key:?}", device.place()));
+            return Err(format!("{}: {field} appears twice, once as {key:?}", device.location()));
         }
         seen.push(field);
         let value = match value {
@@ -439,9 +445,13 @@ fn object_read(line: usize, value: Value) -> Result<Device, String> {
                 Value::Array(items)
             }
             other => {
-                let wanted = if LISTS.contains(&field) { "a list of strings" } else { "a string" };
-                let other = shown(&other.to_string());
-                return Err(format!("{}: its {field} is {other}, not {wanted}", device.place()));
+                let expected =
+                    if LISTS.contains(&field) { "a list of strings" } else { "a string" };
+                let other = truncate_value(&other.to_string());
+                return Err(format!(
+                    "{}: its {field} is {other}, not {expected}",
+                    device.location()
+                ));
             }
         };
         device.fields.insert(field.to_owned(), value);
@@ -462,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn one_table_in_every_form_is_the_same_devices() {
+    fn all_formats_yield_the_same_devices() {
         let plain = "name,wgPublicKey,cvlan,tags,endpoints\n\
                      printer,KEY1,office,iot,192.0.2.1:51820\n\
                      phone,KEY2,office,\"phones,floor-2\",\n";
@@ -500,7 +510,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_for_people_are_left_out_and_said() {
+    fn unused_columns_are_ignored_and_reported() {
         let text = format!("name,Serial,wgPublicKey,Remarks\na,7,{A},2nd floor\n");
         let read = read(&text).unwrap();
         assert_eq!(read.unused, ["Serial", "Remarks"]);
@@ -511,7 +521,7 @@ mod tests {
     }
 
     #[test]
-    fn quotation_marks_that_are_meant_are_read() {
+    fn intentional_quotes_are_parsed() {
         let remarks = [
             "\"\"\"\"",
             "24\" screen",

@@ -6,10 +6,11 @@ use crate::clock::{rfc_3339, time_text};
 use crate::event_line::Rows;
 use crate::failure::Failure;
 use crate::print::{
-    Column, Format, Names, Noun, document, fitting, lines, number, plain, talk, text,
+    Column, Format, Names, Noun, document, fit_columns, lines, number, print_message, sanitize,
+    text,
 };
 use crate::tenant::limit_range;
-use crate::token::seconds_parse;
+use crate::token::parse_seconds;
 use clap::Args;
 use cvlan_proto::Timestamp;
 use reqwest::Response;
@@ -17,15 +18,15 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 /// Number of events shown by default.
-const LAST: usize = 100;
+const DEFAULT_LIMIT: usize = 100;
 /// Maximum number of log entries searched backwards for the latest events.
 const SPAN_MAX: u64 = 100_000;
 /// The controller sends a keepalive every 15 s. A connection that is idle for this long is dead.
-const SILENCE: Duration = Duration::from_secs(45);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(45);
 /// Maximum length of a line in the event stream.
 const LINE_MAX: usize = 4 << 20;
 /// Delay before reconnecting.
-const AGAIN: Duration = Duration::from_secs(2);
+const RECONNECT_DELAY: Duration = Duration::from_secs(2);
 
 /// `cvlanctl events`
 #[derive(Args)]
@@ -47,7 +48,7 @@ pub struct Events {
     from: Option<u64>,
     /// Start this long ago (30m, 2h, 1d), or at this date and time (UTC unless it includes a time
     /// zone)
-    #[arg(long, value_name = "TIME", value_parser = since_parse, conflicts_with = "from")]
+    #[arg(long, value_name = "TIME", value_parser = parse_since, conflicts_with = "from")]
     since: Option<String>,
     /// Maximum number of events [default: the last 100; all with --from and --since]
     #[arg(long, value_name = "N", value_parser = limit_range())]
@@ -89,33 +90,38 @@ impl Events {
             }
             None => None,
         };
-        let whose = |event: &Value| tenant.as_ref().is_none_or(|id| text(event, "tenantId") == *id);
+        let matches_tenant =
+            |event: &Value| tenant.as_ref().is_none_or(|id| text(event, "tenantId") == *id);
         let since = self.since.map(|since| format!("/log/events?since={}", encoded(&since)));
         if self.follow {
-            let begins = match (&since, self.from) {
-                (Some(since), _) => pages(&mut client, since, 1, false, |_| true)
+            let start = match (&since, self.from) {
+                (Some(since), _) => fetch_pages(&mut client, since, 1, false, |_| true)
                     .await?
                     .0
                     .first()
                     .map(|e| number(e, "seq")),
                 (None, from) => from,
             };
-            let (from, limit) = (begins.unwrap_or(head + 1), self.limit.unwrap_or(usize::MAX));
-            return Follow::new(global, from, limit)?.run(client, whose).await;
+            let (from, limit) = (start.unwrap_or(head + 1), self.limit.unwrap_or(usize::MAX));
+            return Follow::new(global, from, limit)?.run(client, matches_tenant).await;
         }
-        let begins = since.or_else(|| self.from.map(|from| format!("/log/events?from={from}")));
-        let limit = self.limit.unwrap_or(if begins.is_some() { LIST_MAX } else { LAST });
-        let events = match begins {
-            Some(path) => pages(&mut client, &path, limit, is_table(global), whose).await?.0,
-            None => last(&mut client, head, limit, is_table(global), whose).await?,
+        let start = since.or_else(|| self.from.map(|from| format!("/log/events?from={from}")));
+        let limit = self.limit.unwrap_or(if start.is_some() { LIST_MAX } else { DEFAULT_LIMIT });
+        let events = match start {
+            Some(path) => {
+                fetch_pages(&mut client, &path, limit, is_table(global), matches_tenant).await?.0
+            }
+            None => {
+                fetch_latest(&mut client, head, limit, is_table(global), matches_tenant).await?
+            }
         };
         show(&mut client, global, events).await
     }
 }
 
 /// 2h, 2026-01-31, 2026-01-31 09:15:00Z → RFC 3339.
-fn since_parse(text: &str) -> Result<String, String> {
-    if let Ok(ago_s) = seconds_parse(text) {
+fn parse_since(text: &str) -> Result<String, String> {
+    if let Ok(ago_s) = parse_seconds(text) {
         return Ok(time_text(ago_s));
     }
     let text = text.trim();
@@ -123,23 +129,26 @@ fn since_parse(text: &str) -> Result<String, String> {
     let times = forms.into_iter().filter_map(|form| serde_json::from_value(form.into()).ok());
     let time = times.map(|time: Timestamp| rfc_3339(time)).next();
     time.ok_or_else(|| {
-        format!("{text:?} is not a valid time; use 2h, 1d12h, 2026-01-31 or \"2026-01-31 09:15:00Z\"")
+        format!(
+            "{text:?} is not a valid time; use 2h, 1d12h, 2026-01-31 or \"2026-01-31 09:15:00Z\""
+        )
     })
 }
 
 /// Fetches the latest events visible to the caller, searching a growing window back from the head.
-async fn last(
+async fn fetch_latest(
     client: &mut Client,
     head: u64,
     limit: usize,
     display: bool,
-    whose: impl Fn(&Value) -> bool,
+    matches_tenant: impl Fn(&Value) -> bool,
 ) -> Result<Vec<Value>, Failure> {
     let mut span = limit as u64;
     loop {
         let from = head.saturating_sub(span) + 1;
         let path = format!("/log/events?from={from}&to={head}");
-        let mut found = pages(client, &path, span as usize, display, &whose).await?.0;
+        let mut found =
+            fetch_pages(client, &path, span as usize, display, &matches_tenant).await?.0;
         if found.len() >= limit || from == 1 || span >= SPAN_MAX {
             return Ok(found.split_off(found.len().saturating_sub(limit)));
         }
@@ -153,12 +162,12 @@ pub fn is_table(global: &Global) -> bool {
 }
 
 /// Events, page by page, and the first that they may be complete from. `display` requests their sentences.
-pub async fn pages(
+pub async fn fetch_pages(
     client: &mut Client,
     path: &str,
     limit: usize,
     display: bool,
-    whose: impl Fn(&Value) -> bool,
+    matches_tenant: impl Fn(&Value) -> bool,
 ) -> Result<(Vec<Value>, u64), Failure> {
     let (mut events, mut next, mut complete_from) = (Vec::new(), 0, 1);
     loop {
@@ -175,17 +184,17 @@ pub async fn pages(
         complete_from = complete_from.max(page.complete_from);
         next = number(&page.body, "nextSeq");
         if let Some(Value::Array(items)) = page.body.get_mut("items").map(Value::take) {
-            events.extend(items.into_iter().filter(|e| whose(e)));
+            events.extend(items.into_iter().filter(|e| matches_tenant(e)));
         }
         if next == 0 || events.len() >= limit {
             let more = next > 0 || events.len() > limit;
             events.truncate(limit);
             if more && limit == LIST_MAX {
-                let last = events.last().map_or(0, |event| number(event, "seq"));
-                talk(&format!(
+                let last_seq = events.last().map_or(0, |event| number(event, "seq"));
+                print_message(&format!(
                     "warning: showing only the first {LIST_MAX} events; continue with `events \
                      --from {}`",
-                    last + 1
+                    last_seq + 1
                 ));
             }
             return Ok((events, complete_from));
@@ -204,8 +213,9 @@ fn lacks_display(failure: &Failure) -> bool {
 
 fn without_from(path: &str) -> String {
     let (path, query) = path.split_once('?').unwrap_or((path, ""));
-    let begins = |pair: &&str| pair.starts_with("from=") || pair.starts_with("since=");
-    let kept: Vec<_> = query.split('&').filter(|pair| !begins(pair) && !pair.is_empty()).collect();
+    let is_start = |pair: &&str| pair.starts_with("from=") || pair.starts_with("since=");
+    let kept: Vec<_> =
+        query.split('&').filter(|pair| !is_start(pair) && !pair.is_empty()).collect();
     format!("{path}?{}", kept.join("&"))
 }
 
@@ -230,32 +240,33 @@ struct Follow<'a> {
     columns: Vec<&'static Column>,
     rows: Rows,
     next: u64,
-    left: usize,
+    remaining: usize,
 }
 
 impl<'a> Follow<'a> {
-    fn new(global: &'a Global, next: u64, left: usize) -> Result<Self, Failure> {
-        let columns = fitting(global, NOUN.chosen(global)?, |column| width(column.name));
-        Ok(Self { global, columns, rows: Rows::default(), next, left })
+    fn new(global: &'a Global, next: u64, remaining: usize) -> Result<Self, Failure> {
+        let columns =
+            fit_columns(global, NOUN.selected_columns(global)?, |column| width(column.name));
+        Ok(Self { global, columns, rows: Rows::default(), next, remaining })
     }
 
     async fn run(
         mut self,
         mut client: Client,
-        whose: impl Fn(&Value) -> bool,
+        matches_tenant: impl Fn(&Value) -> bool,
     ) -> Result<(), Failure> {
         if is_table(self.global) && !self.global.no_headers {
-            let heads: Vec<_> =
+            let headers: Vec<_> =
                 self.columns.iter().map(|c| (c.name, c.name.to_uppercase())).collect();
-            lines([padded(&heads)])?;
+            lines([padded(&headers)])?;
         }
         let mut stream = Some(self.connect(&mut client).await?);
-        while self.left > 0 {
+        while self.remaining > 0 {
             match stream.take() {
-                Some(live) => self.read(&mut client, live, &whose).await?,
-                None => tokio::time::sleep(AGAIN).await,
+                Some(live) => self.read(&mut client, live, &matches_tenant).await?,
+                None => tokio::time::sleep(RECONNECT_DELAY).await,
             }
-            if self.left == 0 {
+            if self.remaining == 0 {
                 break;
             }
             // The stream ended: the session expired, the controller stopped, or the network failed.
@@ -266,7 +277,7 @@ impl<'a> Follow<'a> {
                     if matches!(failure.code.as_str(), "unreachable" | "timeout")
                         || failure.retry_after.is_some() =>
                 {
-                    talk(&format!("cvlanctl: {failure}; retrying"));
+                    print_message(&format!("cvlanctl: {failure}; retrying"));
                     None
                 }
                 Err(failure) => return Err(failure),
@@ -289,18 +300,18 @@ impl<'a> Follow<'a> {
         &mut self,
         client: &mut Client,
         mut live: Response,
-        whose: impl Fn(&Value) -> bool,
+        matches_tenant: impl Fn(&Value) -> bool,
     ) -> Result<(), Failure> {
-        let mut lines = Lines::default();
-        while let Ok(Ok(Some(piece))) = tokio::time::timeout(SILENCE, live.chunk()).await {
-            for data in lines.events(&piece)? {
+        let mut lines = SseParser::default();
+        while let Ok(Ok(Some(chunk))) = tokio::time::timeout(IDLE_TIMEOUT, live.chunk()).await {
+            for data in lines.events(&chunk)? {
                 let Ok(event) = serde_json::from_str::<Value>(&data) else { continue };
                 self.next = number(&event, "seq") + 1;
-                if whose(&event) {
+                if matches_tenant(&event) {
                     self.show(client, &event).await?;
-                    self.left -= 1;
+                    self.remaining -= 1;
                 }
-                if self.left == 0 {
+                if self.remaining == 0 {
                     return Ok(());
                 }
             }
@@ -341,7 +352,7 @@ fn padded(cells: &[(&str, String)]) -> String {
     let mut line = String::new();
     for (name, cell) in cells {
         let width = width(name);
-        line.push_str(&format!("{:<width$}  ", plain(cell)));
+        line.push_str(&format!("{:<width$}  ", sanitize(cell)));
     }
     line.trim_end().to_owned()
 }
@@ -349,17 +360,17 @@ fn padded(cells: &[(&str, String)]) -> String {
 /// Parses the subset of server-sent events (WHATWG HTML §9.2) that the controller sends:
 /// `event: event` with one data line.
 #[derive(Default)]
-struct Lines {
+struct SseParser {
     rest: Vec<u8>,
     kind: String,
     data: String,
 }
 
-impl Lines {
+impl SseParser {
     /// Returns the data of the log events that this chunk completes.
-    fn events(&mut self, piece: &[u8]) -> Result<Vec<String>, Failure> {
+    fn events(&mut self, chunk: &[u8]) -> Result<Vec<String>, Failure> {
         let mut complete = Vec::new();
-        self.rest.extend_from_slice(piece);
+        self.rest.extend_from_slice(chunk);
         while let Some(end) = self.rest.iter().position(|b| *b == b'\n') {
             let line: Vec<u8> = self.rest.drain(..=end).collect();
             let line = String::from_utf8_lossy(&line);
@@ -397,7 +408,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_that_was_printed_is_taken() {
+    fn printed_timestamp_is_accepted() {
         for (text, wanted) in [
             ("2026-01-31 09:15:00Z", Some("2026-01-31T09:15:00Z")),
             ("2026-01-31T09:15:00.5Z", Some("2026-01-31T09:15:00.500Z")),
@@ -408,29 +419,29 @@ mod tests {
             ("yesterday", None),
             ("", None),
         ] {
-            assert_eq!(since_parse(text).ok().as_deref(), wanted, "{text}");
+            assert_eq!(parse_since(text).ok().as_deref(), wanted, "{text}");
         }
-        assert!(since_parse("2h").unwrap().ends_with('Z'));
+        assert!(parse_since("2h").unwrap().ends_with('Z'));
     }
 
     #[test]
-    fn a_stream_is_read_however_it_is_cut() {
+    fn stream_is_parsed_across_any_chunk_boundary() {
         let stream = ":\n\nid: 7\nevent: event\ndata: {\"seq\":\"7\"}\n\nevent: presence\ndata: {\"nodeId\":\"n\"}\n\n:\n\n\
                       id: 8\nevent: event\ndata: {\"reason\":\"ü: x\"}\n\n";
         for size in 1..stream.len() {
-            let mut lines = Lines::default();
+            let mut lines = SseParser::default();
             let read: Vec<_> =
                 stream.as_bytes().chunks(size).flat_map(|p| lines.events(p).unwrap()).collect();
             assert_eq!(read, ["{\"seq\":\"7\"}", "{\"reason\":\"ü: x\"}"], "pieces of {size}");
         }
         assert_eq!(
-            Lines::default().events(&vec![b'x'; LINE_MAX + 1]).unwrap_err().code,
+            SseParser::default().events(&vec![b'x'; LINE_MAX + 1]).unwrap_err().code,
             "answer_too_large"
         );
     }
 
     #[test]
-    fn a_later_page_starts_elsewhere() {
+    fn later_page_replaces_the_start_parameter() {
         assert_eq!(without_from("/log/events?from=1&to=9"), "/log/events?to=9");
         assert_eq!(without_from("/log/events?noun=node&id=x"), "/log/events?noun=node&id=x");
     }

@@ -77,8 +77,8 @@ impl Failure {
     }
 
     /// Returns true if a controller received the request and rejected it.
-    pub fn is_refusal(&self) -> bool {
-        let own = [
+    pub fn is_rejection(&self) -> bool {
+        let local_codes = [
             "not_a_controller",
             "unreachable",
             "timeout",
@@ -86,7 +86,7 @@ impl Failure {
             "name_mismatch",
             "tls",
         ];
-        !own.contains(&self.code.as_str())
+        !local_codes.contains(&self.code.as_str())
     }
 
     /// Returns true if the name matched no resource or several. `noun` is spelled as in error
@@ -97,7 +97,12 @@ impl Failure {
 
     /// Builds a failure from an error response, normally the controller's
     /// `application/problem+json` (RFC 9457).
-    pub fn answered(url: &str, status: StatusCode, body: &[u8], retry_after: Option<u64>) -> Self {
+    pub fn from_response(
+        url: &str,
+        status: StatusCode,
+        body: &[u8],
+        retry_after: Option<u64>,
+    ) -> Self {
         #[derive(Deserialize)]
         struct Problem {
             code: String,
@@ -106,14 +111,19 @@ impl Failure {
             location: Option<v1::ProblemLocation>,
         }
         let failure = match serde_json::from_slice::<Problem>(body) {
-            Ok(Problem { code, detail, cause: None, location: None }) => Self::from_released(&code, &detail),
+            Ok(Problem { code, detail, cause: None, location: None }) => {
+                Self::from_released(&code, &detail)
+            }
             Ok(Problem { code, detail, cause, location }) => Self {
                 cause: cause.as_deref().and_then(Unknown::parse),
                 location: location.map(Box::new),
                 ..Self::new(&code, detail)
             },
-            Err(_) => Self::new("not_a_controller", format!("{url} returned {status} and does not appear to be a CVLAN controller"))
-                .hint("use the URL of the controller's web UI and API, by default on port 8443"),
+            Err(_) => Self::new(
+                "not_a_controller",
+                format!("{url} returned {status} and does not appear to be a CVLAN controller"),
+            )
+            .hint("use the URL of the controller's web UI and API, by default on port 8443"),
         };
         let hint = match failure.code.as_str() {
             "session_invalid" | "session_missing" | "not_logged_in" => "cvlanctl login",
@@ -146,25 +156,30 @@ impl Failure {
     }
 
     /// Builds a failure from a request that got no response.
-    pub fn unanswered(url: &str, error: &RequestError) -> Self {
+    pub fn from_request_error(url: &str, error: &RequestError) -> Self {
         match error {
-            RequestError::UnknownCa => {
-                Self::new("ca_pin_mismatch", format!("{url} did not present a certificate signed by the pinned CA")).hint(
-                    "another server may be at this address, or the controller was reinitialised \
+            RequestError::UnknownCa => Self::new(
+                "ca_pin_mismatch",
+                format!("{url} did not present a certificate signed by the pinned CA"),
+            )
+            .hint(
+                "another server may be at this address, or the controller was reinitialised \
                      or has a new certificate authority; check the --ca-pin that cvlan-api \
                      prints, then run `cvlanctl login URL --ca-pin sha256:…`",
-                )
-            }
-            RequestError::OtherName(why) => Self::new(
+            ),
+            RequestError::NameMismatch(why) => Self::new(
                 "name_mismatch",
                 format!("the certificate of {url} is not valid for that name: {why}"),
             )
             .hint("use a URL that is configured on the controller with --advertise-api"),
-            RequestError::Tls(why) => Self::new("tls", format!("TLS connection to {url} failed: {why}")),
+            RequestError::Tls(why) => {
+                Self::new("tls", format!("TLS connection to {url} failed: {why}"))
+            }
             RequestError::Timeout { .. } => {
-                Self::new("timeout", format!("{url} did not respond in time"))
-                    .hint("check whether the controller is overloaded or a firewall blocks the \
-                         connection")
+                Self::new("timeout", format!("{url} did not respond in time")).hint(
+                    "check whether the controller is overloaded or a firewall blocks the \
+                         connection",
+                )
             }
             RequestError::Unreachable(why) | RequestError::Broken(why) => {
                 Self::new("unreachable", format!("cannot reach {url}: {why}")).hint(
@@ -172,9 +187,8 @@ impl Failure {
                      configured URL",
                 )
             }
-            RequestError::TooLong(_) => {
-                Self::new("answer_too_large", error.to_string()).hint("request fewer results with --limit")
-            }
+            RequestError::TooLong(_) => Self::new("answer_too_large", error.to_string())
+                .hint("request fewer results with --limit"),
         }
     }
 }
@@ -206,7 +220,7 @@ mod tests {
     #[test]
     fn cause_and_location_do_not_depend_on_the_wording() {
         let read = |body: &str| {
-            Failure::answered("https://c", StatusCode::BAD_REQUEST, body.as_bytes(), None)
+            Failure::from_response("https://c", StatusCode::BAD_REQUEST, body.as_bytes(), None)
         };
         let unknown =
             read(r#"{"code": "route_not_found", "detail": "x", "cause": "unknown_path"}"#);
@@ -222,7 +236,7 @@ mod tests {
     fn a_failure_is_one_line_with_its_code() {
         let check = |body: &str, line: &str, hint: &str| {
             let failure =
-                Failure::answered("https://c", StatusCode::CONFLICT, body.as_bytes(), None);
+                Failure::from_response("https://c", StatusCode::CONFLICT, body.as_bytes(), None);
             assert_eq!(failure.to_string(), line);
             assert!(failure.hint.starts_with(hint), "{}", failure.hint);
         };

@@ -10,9 +10,9 @@ pub fn io(path: &Path) -> impl Fn(std::io::Error) -> Failure + '_ {
 
 /// Rejects a target that is not a regular file. The atomic rename would otherwise replace it, even
 /// /dev/null.
-pub fn target_fits(path: &Path) -> Result<(), Failure> {
+pub fn check_target(path: &Path) -> Result<(), Failure> {
     match std::fs::metadata(path) {
-        Ok(there) if !there.is_file() => {
+        Ok(metadata) if !metadata.is_file() => {
             Err(Failure::usage(format!("{} is not a regular file", path.display())))
         }
         Ok(_) | Err(_) => Ok(()),

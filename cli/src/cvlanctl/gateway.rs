@@ -6,9 +6,11 @@ use crate::complete::{cvlans, vrouters};
 use crate::consequences::Consequences;
 use crate::cvlan;
 use crate::failure::Failure;
-use crate::print::{Column, Names, Noun, fault_words, number, talk, text, time, with_fault};
+use crate::print::{
+    Column, Names, Noun, fault_label, number, print_message, text, time, with_fault,
+};
 use crate::prompt::confirm;
-use crate::target::{find_whole, only};
+use crate::target::{find_exact, find_only};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
@@ -29,19 +31,19 @@ pub enum Verb {
     /// Set the gateway of a CVLAN: cvlanctl gateway set --cvlan office edge1
     Set {
         #[command(flatten)]
-        place: Place,
+        selector: GatewayTarget,
         /// The vrouters that host the gateway: one, or two for failover (the second is the standby)
         #[arg(required = true, value_name = "VROUTER", add = vrouters())]
         vrouters: Vec<String>,
     },
     /// Show the gateway of a CVLAN and the devices behind it
-    Get(Place),
+    Get(GatewayTarget),
     /// List the gateways of a tenant
     List,
     /// Remove the gateway of a CVLAN; lists the devices that lose connectivity
     Unset {
         #[command(flatten)]
-        place: Place,
+        selector: GatewayTarget,
         /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,
@@ -50,7 +52,7 @@ pub enum Verb {
 
 /// Selects a gateway by its CVLAN.
 #[derive(Args)]
-pub struct Place {
+pub struct GatewayTarget {
     /// The CVLAN; optional if there is only one
     #[arg(long, value_name = "CVLAN", add = cvlans())]
     cvlan: Option<String>,
@@ -101,7 +103,7 @@ fn state(gateway: &Value) -> String {
         ("", _, _) => "waits for its vrouter".to_owned(),
         (_, Some(fault), _) => with_fault("offline", fault),
         _ if vrouters > 1 && !standby_ready => "second vrouter waits for the key".to_owned(),
-        (_, None, Some(fault)) => format!("ready, second vrouter {}", fault_words(fault)),
+        (_, None, Some(fault)) => format!("ready, second vrouter {}", fault_label(fault)),
         (_, None, None) => "ready".to_owned(),
     }
 }
@@ -125,72 +127,77 @@ fn devices(gateway: &Value) -> String {
     names.join(", ")
 }
 
-impl Place {
+impl GatewayTarget {
     /// Returns the CVLAN's name and the API path of its gateway.
-    async fn path(self, client: &mut Client, home: &str) -> Result<(String, String), Failure> {
+    async fn path(
+        self,
+        client: &mut Client,
+        tenant_path: &str,
+    ) -> Result<(String, String), Failure> {
         let cvlan = match self.cvlan {
-            Some(cvlan) => find_whole(client, &cvlan::NOUN, home, &cvlan).await?,
-            None => only(client, &cvlan::NOUN, home, "--cvlan CVLAN").await?,
+            Some(cvlan) => find_exact(client, &cvlan::NOUN, tenant_path, &cvlan).await?,
+            None => find_only(client, &cvlan::NOUN, tenant_path, "--cvlan CVLAN").await?,
         };
         let id = segment(&text(&cvlan, "id"))?;
-        Ok((cvlan::NOUN.name_of(&cvlan), format!("{home}/cvlans/{id}/gateway")))
+        Ok((cvlan::NOUN.name_of(&cvlan), format!("{tenant_path}/cvlans/{id}/gateway")))
     }
 }
 
 impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         // Validate --columns before making any change.
-        if matches!(self, Self::Get(_)) { &SHEET } else { &NOUN }.chosen(global)?;
+        if matches!(self, Self::Get(_)) { &SHEET } else { &NOUN }.selected_columns(global)?;
         let (mut client, none) = (Client::open(global)?, Names::default());
-        let home = client.tenant_path(global).await?;
+        let tenant_path = client.tenant_path(global).await?;
         match self {
-            Self::Set { place, vrouters } => {
-                let (cvlan, path) = place.path(&mut client, &home).await?;
+            Self::Set { selector: target, vrouters } => {
+                let (cvlan, path) = target.path(&mut client, &tenant_path).await?;
                 let is_new = match client.get(&path).await {
                     Err(failure) if failure.code == "gateway_not_found" => true,
-                    known => known.map(|_| false)?,
+                    existing => existing.map(|_| false)?,
                 };
                 let gateway = client.put(&path, json!({ "vrouters": vrouters })).await?;
-                talk(&format!(
+                print_message(&format!(
                     "new plain WireGuard devices in {cvlan} will use this gateway as their only \
                      peer. To move an existing device behind it, run `cvlanctl node update NAME \
                      --through-gateway` and issue a new file"
                 ));
-                let known = if is_new { devices(&client.get(&path).await?) } else { String::new() };
-                if !known.is_empty() {
-                    talk(&format!(
+                let existing =
+                    if is_new { devices(&client.get(&path).await?) } else { String::new() };
+                if !existing.is_empty() {
+                    print_message(&format!(
                         "warning: this gateway's key differs from the previous gateway's. These \
-                         devices need a new configuration: {known}. Issue it with `cvlanctl node \
+                         devices need a new configuration: {existing}. Issue it with `cvlanctl node \
                          config NAME --new-key`"
                     ));
                 }
                 let old = text(&gateway, "oldMachines");
                 if !old.is_empty() {
-                    talk(&format!(
+                    print_message(&format!(
                         "warning: devices behind the gateway cannot reach these machines, whose \
                          agents are too old: {old}. Upgrade CVLAN on them"
                     ));
                 }
                 if vrouters.len() > 1 {
-                    talk(&two_vrouters(&gateway));
+                    print_message(&failover_advice(&gateway));
                 }
                 NOUN.row(global, &gateway, &none)
             }
-            Self::Get(place) => {
-                let (_, path) = place.path(&mut client, &home).await?;
-                SHEET.sheet(global, &client.get(&path).await?, &none)
+            Self::Get(target) => {
+                let (_, path) = target.path(&mut client, &tenant_path).await?;
+                SHEET.print_details(global, &client.get(&path).await?, &none)
             }
             Self::List => {
-                let items = client.list(&format!("{home}/gateways"), LIST_MAX).await?;
+                let items = client.list(&format!("{tenant_path}/gateways"), LIST_MAX).await?;
                 NOUN.list(global, items, &none)
             }
-            Self::Unset { place, yes } => unset(client, &home, place, yes).await,
+            Self::Unset { selector: target, yes } => unset(client, &tenant_path, target, yes).await,
         }
     }
 }
 
 /// Explains what is required for devices to stay connected after a failover.
-fn two_vrouters(gateway: &Value) -> String {
+fn failover_advice(gateway: &Value) -> String {
     format!(
         "phone apps and site routers send only to {}, the endpoint in their configuration. For \
          failover to work for them, that address must move with the gateway: start both vrouters \
@@ -201,13 +208,21 @@ fn two_vrouters(gateway: &Value) -> String {
     )
 }
 
-async fn unset(mut client: Client, home: &str, place: Place, yes: bool) -> Result<(), Failure> {
-    let (cvlan, path) = place.path(&mut client, home).await?;
+async fn unset(
+    mut client: Client,
+    tenant_path: &str,
+    target: GatewayTarget,
+    yes: bool,
+) -> Result<(), Failure> {
+    let (cvlan, path) = target.path(&mut client, tenant_path).await?;
     let consequences = Consequences::of(&mut client, &path).await?;
     consequences.warn();
     confirm(&format!("remove the gateway of CVLAN {cvlan}"), yes)?;
     client.delete(&path).await?;
-    talk(&format!("deleted the gateway of CVLAN {cvlan}{}", consequences.ending("")));
+    print_message(&format!(
+        "deleted the gateway of CVLAN {cvlan}{}",
+        consequences.summary_suffix("")
+    ));
     Ok(())
 }
 
@@ -234,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn devices_are_named_as_far_as_there_is_room() {
+    fn device_list_is_truncated() {
         let names: Vec<_> = (0..30).map(|n| format!("d{n}")).collect();
         for (gateway, wanted) in [
             (json!({"devices": [], "deviceCount": 0}), ""),

@@ -54,7 +54,7 @@ pub struct Global {
 
 impl Global {
     /// Adds this command's --context to any `cvlanctl login` in the text.
-    pub fn again(&self, text: &str) -> String {
+    pub fn with_login_context(&self, text: &str) -> String {
         match &self.context {
             Some(name) if !name.is_empty() => {
                 text.replace("cvlanctl login", &format!("cvlanctl --context {name} login"))

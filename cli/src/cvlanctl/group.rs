@@ -4,9 +4,9 @@ use crate::Global;
 use crate::client::{Client, segment};
 use crate::consequences::Consequences;
 use crate::failure::Failure;
-use crate::print::{Column, Names, Noun, number, talk, text, time};
+use crate::print::{Column, Names, Noun, number, print_message, text, time};
 use crate::prompt::confirm;
-use crate::target::{DeleteArgs, Target, find, find_sure, find_whole};
+use crate::target::{DeleteArgs, Target, find, find_exact, find_for_delete};
 use crate::tenant::Filter;
 use clap::{Args, Subcommand};
 use cvlan_link::settings::trimmed;
@@ -71,7 +71,7 @@ pub struct Members {
 
 impl Members {
     /// Builds the body of an update, using the given field names.
-    fn change(self, nodes: &str, users: &str) -> Result<Value, Failure> {
+    fn to_patch(self, nodes: &str, users: &str) -> Result<Value, Failure> {
         if self.nodes.is_empty() && self.users.is_empty() {
             return Err(Failure::usage("specify members with --node or --user".to_owned()));
         }
@@ -123,59 +123,66 @@ fn members_of(group: &Value, kind: &str) -> String {
 impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         // Validate --columns before making any change.
-        NOUN.chosen(global)?;
+        NOUN.selected_columns(global)?;
         let (mut client, none) = (Client::open(global)?, Names::default());
-        let home = client.tenant_path(global).await?;
+        let tenant_path = client.tenant_path(global).await?;
         let (target, change) = match self {
             Self::Create { name, description, members } => {
                 let body = json!({
                     "name": name, "description": description.unwrap_or_default(),
                     "nodes": members.nodes, "users": members.users,
                 });
-                let made = client.post(&format!("{home}/groups"), Some(body)).await?;
-                return NOUN.row(global, &made, &none);
+                let created = client.post(&format!("{tenant_path}/groups"), Some(body)).await?;
+                return NOUN.row(global, &created, &none);
             }
             Self::List(filter) => {
-                let path = format!("{home}/groups{}", filter.query(&[]));
+                let path = format!("{tenant_path}/groups{}", filter.query(&[]));
                 return NOUN.list(global, client.list(&path, filter.limit).await?, &none);
             }
-            Self::Get(Target { target }) => return get(client, global, &home, &target).await,
-            Self::Delete(doomed) => return delete(client, &home, doomed).await,
+            Self::Get(Target { target }) => {
+                return get(client, global, &tenant_path, &target).await;
+            }
+            Self::Delete(args) => return delete(client, &tenant_path, args).await,
             Self::Update { target, name, description } => {
                 let fields = [("name", name), ("description", description)];
                 let given = fields.into_iter().filter_map(|(field, text)| Some((field, text?)));
                 (target, Value::from_iter(given))
             }
-            Self::Add { target, members } => (target, members.change("addNodes", "addUsers")?),
+            Self::Add { target, members } => (target, members.to_patch("addNodes", "addUsers")?),
             Self::Remove { target, members } => {
-                (target, members.change("removeNodes", "removeUsers")?)
+                (target, members.to_patch("removeNodes", "removeUsers")?)
             }
         };
-        let item = find_whole(&mut client, &NOUN, &home, &target.target).await?;
-        let path = format!("{home}/groups/{}", segment(&text(&item, "id"))?);
+        let item = find_exact(&mut client, &NOUN, &tenant_path, &target.target).await?;
+        let path = format!("{tenant_path}/groups/{}", segment(&text(&item, "id"))?);
         NOUN.row(global, &client.patch(&path, change).await?, &none)
     }
 }
 
-async fn get(mut client: Client, global: &Global, home: &str, target: &str) -> Result<(), Failure> {
-    let mut group = find(&mut client, &NOUN, home, target).await?;
-    let path = format!("{home}/groups/{}/members", segment(&text(&group, "id"))?);
+async fn get(
+    mut client: Client,
+    global: &Global,
+    tenant_path: &str,
+    target: &str,
+) -> Result<(), Failure> {
+    let mut group = find(&mut client, &NOUN, tenant_path, target).await?;
+    let path = format!("{tenant_path}/groups/{}/members", segment(&text(&group, "id"))?);
     let members = client.get(&path).await?;
     if let Some(fields) = group.as_object_mut() {
         let items = members.get("items").cloned().unwrap_or_else(|| json!([]));
         fields.insert("members".to_owned(), items);
     }
-    SHEET.sheet(global, &group, &Names::default())
+    SHEET.print_details(global, &group, &Names::default())
 }
 
 async fn delete(
     mut client: Client,
-    home: &str,
+    tenant_path: &str,
     DeleteArgs { target, yes }: DeleteArgs,
 ) -> Result<(), Failure> {
-    let item = find_sure(&mut client, &NOUN, home, &target, yes).await?;
+    let item = find_for_delete(&mut client, &NOUN, tenant_path, &target, yes).await?;
     let name = NOUN.name_of(&item);
-    let path = format!("{home}/groups/{}", segment(&text(&item, "id"))?);
+    let path = format!("{tenant_path}/groups/{}", segment(&text(&item, "id"))?);
     let blockers = Consequences::of(&mut client, &path).await?.blockers();
     if !blockers.is_empty() {
         let detail = format!("group {name} is used in the access rules: {blockers}");
@@ -184,6 +191,6 @@ async fn delete(
     }
     confirm(&format!("delete group {name}"), yes)?;
     client.delete(&path).await?;
-    talk(&format!("deleted group {name}; its members were not deleted"));
+    print_message(&format!("deleted group {name}; its members were not deleted"));
     Ok(())
 }

@@ -2,10 +2,10 @@
 
 use crate::Global;
 use crate::client::{Client, LIST_MAX, segment};
-use crate::event::{is_table, pages, show};
+use crate::event::{fetch_pages, is_table, show};
 use crate::failure::Failure;
 use crate::nouns::NOUNS;
-use crate::print::{Noun, talk, text};
+use crate::print::{Noun, print_message, text};
 use crate::target::find;
 use crate::user;
 use clap::Args;
@@ -46,21 +46,24 @@ impl History {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         let mut client = Client::open(global)?;
         let noun = self.noun;
-        let home = match noun.name {
+        let tenant_path = match noun.name {
             "tenant" | "member" | "vrouter" => String::new(),
             "api-key" if self.global => String::new(),
-            "user" => user::Whose { global: self.global }.home(&mut client, global).await?,
+            "user" => {
+                user::UserScope { global: self.global }.base_path(&mut client, global).await?
+            }
             _ => client.tenant_path(global).await?,
         };
-        let exact = client.get(&format!("{home}/{}/{}", noun.path, segment(&self.target)?)).await;
+        let exact =
+            client.get(&format!("{tenant_path}/{}/{}", noun.path, segment(&self.target)?)).await;
         let id = match exact {
             Ok(item) => text(&item, "id"),
             // An exact match on a deleted resource takes precedence over a prefix match on an
             // existing one.
             Err(failure) if failure.is_unresolved(&noun.code()) => {
-                match called(&mut client, noun, &home, &self.target).await? {
+                match resolve_name(&mut client, noun, &tenant_path, &self.target).await? {
                     Some(id) => id,
-                    None => text(&find(&mut client, noun, &home, &self.target).await?, "id"),
+                    None => text(&find(&mut client, noun, &tenant_path, &self.target).await?, "id"),
                 }
             }
             Err(failure) => return Err(failure),
@@ -69,9 +72,9 @@ impl History {
         // if `--force-new-cluster` removed several members, only the first shows that event.
         let path = format!("/log/events?id={id}");
         let (events, complete_from) =
-            pages(&mut client, &path, LIST_MAX, is_table(global), |_| true).await?;
+            fetch_pages(&mut client, &path, LIST_MAX, is_table(global), |_| true).await?;
         if complete_from > 1 {
-            talk(&format!(
+            print_message(&format!(
                 "warning: the audit log is being rebuilt; events before {complete_from} are not \
                  available yet"
             ));
@@ -81,19 +84,19 @@ impl History {
 }
 
 /// Resolves a current or former name to a unique id. Falls back to a prefix match on ids and names.
-async fn called(
+async fn resolve_name(
     client: &mut Client,
     noun: &Noun,
-    home: &str,
+    tenant_path: &str,
     wanted: &str,
 ) -> Result<Option<String>, Failure> {
-    let tenant = match home {
+    let tenant = match tenant_path {
         "" => String::new(),
-        home => text(&client.get(home).await?, "id"),
+        tenant_path => text(&client.get(tenant_path).await?, "id"),
     };
-    let ours = |event: &Value| noun.name == "tenant" || text(event, "tenantId") == tenant;
+    let in_tenant = |event: &Value| noun.name == "tenant" || text(event, "tenantId") == tenant;
     let path = format!("/log/events?noun={}", noun.code());
-    let (events, _) = pages(client, &path, LIST_MAX, false, ours).await?;
+    let (events, _) = fetch_pages(client, &path, LIST_MAX, false, in_tenant).await?;
     let mut names: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for event in events.iter().filter_map(|event| Event::deserialize(event).ok()) {
         let Some(subject) = render(&event).parts.into_iter().find(|part| part.kind == noun.code())
@@ -105,10 +108,10 @@ async fn called(
             .or_default()
             .extend(name_in(&event).map(|(_, name)| name.to_owned()));
     }
-    let pick = |fits: &dyn Fn(&str) -> bool| -> Vec<_> {
+    let pick = |is_match: &dyn Fn(&str) -> bool| -> Vec<_> {
         names
             .iter()
-            .filter(|(id, names)| fits(id) || names.iter().any(|n| fits(n)))
+            .filter(|(id, names)| is_match(id) || names.iter().any(|n| is_match(n)))
             .map(|(id, _)| id.clone())
             .collect()
     };

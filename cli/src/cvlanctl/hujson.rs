@@ -8,16 +8,16 @@ use std::fmt;
 /// Maximum nesting depth of lists and objects.
 const DEPTH_MAX: usize = 32;
 /// Maximum number of characters quoted in an error.
-const SHOWN_MAX: usize = 30;
+const EXCERPT_MAX: usize = 30;
 
 /// A position in the file. Line and column are 1-based.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct Position {
     pub line: u64,
     pub column: u64,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "line {}, column {}", self.line, self.column)
     }
@@ -25,82 +25,82 @@ impl fmt::Display for Place {
 
 /// A value and its start position.
 #[derive(Debug)]
-pub struct Part {
-    pub place: Place,
+pub struct SpannedValue {
+    pub position: Position,
     value: Value,
 }
 
 #[derive(Debug)]
 enum Value {
     Text(String),
-    List(Vec<Part>),
-    Object(Vec<(String, Part)>),
+    List(Vec<SpannedValue>),
+    Object(Vec<(String, SpannedValue)>),
     /// A number, `true`, `false` or `null`.
-    Word(String),
+    Literal(String),
 }
 
 /// Returns the start of the first line of `text`, for an error message.
 fn excerpt(text: &str) -> String {
     let line = text.lines().next().unwrap_or_default().trim_end();
-    match line.char_indices().nth(SHOWN_MAX) {
+    match line.char_indices().nth(EXCERPT_MAX) {
         Some((end, _)) => format!("{}…", line.get(..end).unwrap_or_default()),
         None => line.to_owned(),
     }
 }
 
-impl Part {
+impl SpannedValue {
     /// Parses a top-level object, accepting any line endings. Errors include the position.
     pub fn read(text: &str) -> Result<Self, String> {
         let text = text.replace("\r\n", "\n").replace('\r', "\n");
-        let mut reader = Reader { rest: &text, place: Place { line: 1, column: 1 } };
-        reader.skip_blanks()?;
+        let mut reader = Reader { rest: &text, position: Position { line: 1, column: 1 } };
+        reader.skip_whitespace()?;
         if reader.rest.is_empty() {
             return Err("the file is empty".to_owned());
         }
         if !reader.rest.starts_with('{') {
-            return Err(reader.missing("the opening { of a HuJSON document"));
+            return Err(reader.expected_error("the opening { of a HuJSON document"));
         }
         let part = reader.value(0)?;
-        reader.skip_blanks()?;
+        reader.skip_whitespace()?;
         match reader.rest.is_empty() {
             true => Ok(part),
-            false => Err(reader.missing("the end of the file")),
+            false => Err(reader.expected_error("the end of the file")),
         }
     }
 
     /// Formats an error at this value's position.
-    pub fn fault(&self, what: &str) -> String {
-        format!("{}: {what}", self.place)
+    pub fn error_at(&self, what: &str) -> String {
+        format!("{}: {what}", self.position)
     }
 
-    fn unfit(&self, wanted: &str) -> String {
+    fn type_error(&self, expected: &str) -> String {
         let found = match &self.value {
             Value::Text(text) => format!("{:?}", excerpt(text)),
             Value::List(_) => "a list".to_owned(),
             Value::Object(_) => "an object".to_owned(),
-            Value::Word(word) => excerpt(word),
+            Value::Literal(word) => excerpt(word),
         };
-        self.fault(&format!("found {found}; expected {wanted}"))
+        self.error_at(&format!("found {found}; expected {expected}"))
     }
 
     pub fn text(&self) -> Result<&str, String> {
         match &self.value {
             Value::Text(text) => Ok(text),
-            _ => Err(self.unfit("a quoted string")),
+            _ => Err(self.type_error("a quoted string")),
         }
     }
 
     pub fn list(&self) -> Result<&[Self], String> {
         match &self.value {
             Value::List(items) => Ok(items),
-            _ => Err(self.unfit("a list in [ ]")),
+            _ => Err(self.type_error("a list in [ ]")),
         }
     }
 
     pub fn fields(&self) -> Result<&[(String, Self)], String> {
         match &self.value {
             Value::Object(fields) => Ok(fields),
-            _ => Err(self.unfit("an object in { }")),
+            _ => Err(self.type_error("an object in { }")),
         }
     }
 
@@ -108,7 +108,7 @@ impl Part {
     pub fn field(&self, name: &str) -> Option<&Self> {
         let Value::Object(fields) = &self.value else { return None };
         let found = fields.iter().find(|(known, _)| known.eq_ignore_ascii_case(name))?;
-        Some(&found.1).filter(|part| !matches!(&part.value, Value::Word(word) if word == "null"))
+        Some(&found.1).filter(|part| !matches!(&part.value, Value::Literal(word) if word == "null"))
     }
 
     /// Returns true if the value is `null`, `false` or empty.
@@ -117,7 +117,7 @@ impl Part {
             Value::Text(text) => text.is_empty(),
             Value::List(items) => items.is_empty(),
             Value::Object(fields) => fields.is_empty(),
-            Value::Word(word) => ["null", "false"].contains(&word.as_str()),
+            Value::Literal(word) => ["null", "false"].contains(&word.as_str()),
         }
     }
 }
@@ -125,29 +125,29 @@ impl Part {
 /// The remaining input and its position.
 struct Reader<'t> {
     rest: &'t str,
-    place: Place,
+    position: Position,
 }
 
 impl<'t> Reader<'t> {
     /// Formats an error about what was expected next.
-    fn missing(&self, wanted: &str) -> String {
-        let place = self.place;
+    fn expected_error(&self, expected: &str) -> String {
+        let position = self.position;
         match self.rest.is_empty() {
-            true => format!("{place}: expected {wanted}, but the file ends"),
-            false => format!("{place}: expected {wanted} before {}", excerpt(self.rest)),
+            true => format!("{position}: expected {expected}, but the file ends"),
+            false => format!("{position}: expected {expected} before {}", excerpt(self.rest)),
         }
     }
 
     fn skip(&mut self, length: usize) -> &'t str {
-        let (passed, rest) = self.rest.split_at_checked(length).unwrap_or((self.rest, ""));
-        for c in passed.chars() {
-            self.place = match c {
-                '\n' => Place { line: self.place.line + 1, column: 1 },
-                _ => Place { column: self.place.column + 1, ..self.place },
+        let (skipped, rest) = self.rest.split_at_checked(length).unwrap_or((self.rest, ""));
+        for c in skipped.chars() {
+            self.position = match c {
+                '\n' => Position { line: self.position.line + 1, column: 1 },
+                _ => Position { column: self.position.column + 1, ..self.position },
             };
         }
         self.rest = rest;
-        passed
+        skipped
     }
 
     /// Skips this character, if it comes next.
@@ -160,14 +160,14 @@ impl<'t> Reader<'t> {
     }
 
     /// Skips white space and comments.
-    fn skip_blanks(&mut self) -> Result<(), String> {
+    fn skip_whitespace(&mut self) -> Result<(), String> {
         loop {
             self.skip(self.rest.len() - self.rest.trim_start().len());
             if self.rest.starts_with("//") {
                 self.skip(self.rest.find('\n').unwrap_or(self.rest.len()));
             } else if let Some(comment) = self.rest.strip_prefix("/*") {
                 let Some(length) = comment.find("*/") else {
-                    return Err(format!("{}: unterminated comment; add */", self.place));
+                    return Err(format!("{}: unterminated comment; add */", self.position));
                 };
                 self.skip(length + 4);
             } else {
@@ -176,30 +176,31 @@ impl<'t> Reader<'t> {
         }
     }
 
-    fn value(&mut self, depth: usize) -> Result<Part, String> {
-        self.skip_blanks()?;
-        let place = self.place;
+    fn value(&mut self, depth: usize) -> Result<SpannedValue, String> {
+        self.skip_whitespace()?;
+        let position = self.position;
         if depth > DEPTH_MAX {
-            return Err(format!("{place}: lists and objects are nested more than {DEPTH_MAX} levels deep"));
+            return Err(format!(
+                "{position}: lists and objects are nested more than {DEPTH_MAX} levels deep"
+            ));
         }
         let value = if self.skip_if('[') {
             Value::List(self.items(']', |reader| reader.value(depth + 1))?)
         } else if self.skip_if('{') {
             let fields = self.items('}', |reader| reader.field(depth + 1))?;
             let mut names = BTreeSet::new();
-            let second = fields.iter().find(|(name, _)| !names.insert(name.to_lowercase()));
-            if let Some((name, part)) = second {
-                let fault =
-                    format!("duplicate key {name:?} in this object; delete one of the two");
-                return Err(part.fault(&fault));
+            let duplicate = fields.iter().find(|(name, _)| !names.insert(name.to_lowercase()));
+            if let Some((name, part)) = duplicate {
+                let fault = format!("duplicate key {name:?} in this object; delete one of the two");
+                return Err(part.error_at(&fault));
             }
             Value::Object(fields)
         } else if self.rest.starts_with('"') {
             Value::Text(self.text()?)
         } else {
-            Value::Word(self.word()?)
+            Value::Literal(self.word()?)
         };
-        Ok(Part { place, value })
+        Ok(SpannedValue { position, value })
     }
 
     /// Reads up to the closing bracket.
@@ -210,32 +211,32 @@ impl<'t> Reader<'t> {
     ) -> Result<Vec<T>, String> {
         let mut items = Vec::new();
         loop {
-            self.skip_blanks()?;
+            self.skip_whitespace()?;
             if self.skip_if(close) {
                 return Ok(items);
             }
             items.push(read(self)?);
-            self.skip_blanks()?;
+            self.skip_whitespace()?;
             if !self.skip_if(',') && !self.rest.starts_with(close) {
-                return Err(self.missing(&format!("a comma or {close}")));
+                return Err(self.expected_error(&format!("a comma or {close}")));
             }
         }
     }
 
-    fn field(&mut self, depth: usize) -> Result<(String, Part), String> {
+    fn field(&mut self, depth: usize) -> Result<(String, SpannedValue), String> {
         if !self.rest.starts_with('"') {
-            return Err(self.missing("a quoted field name"));
+            return Err(self.expected_error("a quoted field name"));
         }
         let name = self.text()?;
-        self.skip_blanks()?;
+        self.skip_whitespace()?;
         match self.skip_if(':') {
             true => Ok((name, self.value(depth)?)),
-            false => Err(self.missing("a colon")),
+            false => Err(self.expected_error("a colon")),
         }
     }
 
     fn text(&mut self) -> Result<String, String> {
-        let place = self.place;
+        let position = self.position;
         let mut is_escaped = false;
         let end = self.rest.char_indices().skip(1).find(|(_, c)| {
             let ends = *c == '\n' || (*c == '"' && !is_escaped);
@@ -244,15 +245,17 @@ impl<'t> Reader<'t> {
         });
         let Some((end, '"')) = end else {
             return Err(format!(
-                "{place}: unterminated string; add a closing quotation mark on the same line"
+                "{position}: unterminated string; add a closing quotation mark on the same line"
             ));
         };
         let quoted = self.skip(end + 1);
-        let shown = excerpt(quoted);
+        let snippet = excerpt(quoted);
         let text: String = serde_json::from_str(quoted)
-            .map_err(|_| format!("{place}: {shown} contains an invalid \\ escape or a character that JSON forbids"))?;
+            .map_err(|_| format!("{position}: {snippet} contains an invalid \\ escape or a character that JSON forbids"))?;
         match text.contains(char::REPLACEMENT_CHARACTER) {
-            true => Err(format!("{place}: {shown} is not valid UTF-8; save the file as UTF-8")),
+            true => {
+                Err(format!("{position}: {snippet} is not valid UTF-8; save the file as UTF-8"))
+            }
             false => Ok(text),
         }
     }
@@ -262,12 +265,12 @@ impl<'t> Reader<'t> {
         let word = self.rest.get(..self.rest.find(ends).unwrap_or(self.rest.len()));
         let word = word.unwrap_or_default();
         if word.is_empty() {
-            return Err(self.missing("a value"));
+            return Err(self.expected_error("a value"));
         }
         // Numbers of any size are accepted, because no rule uses one.
         if serde_json::from_str::<IgnoredAny>(word).is_err() {
-            let (place, word) = (self.place, excerpt(word));
-            return Err(format!("{place}: {word} is not a valid value; strings must be quoted"));
+            let (position, word) = (self.position, excerpt(word));
+            return Err(format!("{position}: {word} is not a valid value; strings must be quoted"));
         }
         Ok(self.skip(word.len()).to_owned())
     }
@@ -278,15 +281,16 @@ mod tests {
     use super::*;
 
     /// Renders the value as JSON, in file order.
-    fn shown(part: &Part) -> String {
+    fn to_json(part: &SpannedValue) -> String {
         match &part.value {
             Value::Text(text) => format!("{text:?}"),
-            Value::Word(word) => word.clone(),
+            Value::Literal(word) => word.clone(),
             Value::List(items) => {
-                format!("[{}]", items.iter().map(shown).collect::<Vec<_>>().join(","))
+                format!("[{}]", items.iter().map(to_json).collect::<Vec<_>>().join(","))
             }
             Value::Object(fields) => {
-                let field = |(name, part): &(String, Part)| format!("{name:?}:{}", shown(part));
+                let field =
+                    |(name, part): &(String, SpannedValue)| format!("{name:?}:{}", to_json(part));
                 format!("{{{}}}", fields.iter().map(field).collect::<Vec<_>>().join(","))
             }
         }
@@ -294,7 +298,7 @@ mod tests {
 
     #[test]
     fn comments_and_trailing_commas_are_read() {
-        for (text, wanted) in [
+        for (text, expected) in [
             ("{}", "{}"),
             ("// a\r\n{\"a\": [1, -2.5e3, true, null,],} // b", "{\"a\":[1,-2.5e3,true,null]}"),
             ("/*/ { */{\"a\"/**/:/* \" */\"b\"}/**/", "{\"a\":\"b\"}"),
@@ -309,15 +313,19 @@ mod tests {
                 "{\"a\":{\"b\":[[],{}]},\"c\":\"é\"}",
             ),
         ] {
-            assert_eq!(Part::read(text).as_ref().map(shown).as_deref(), Ok(wanted), "{text}");
+            assert_eq!(
+                SpannedValue::read(text).as_ref().map(to_json).as_deref(),
+                Ok(expected),
+                "{text}"
+            );
         }
-        let part = Part::read("{\n  // é\n  \"ACLs\": null, \"é\": [\"b\"]\n}").unwrap();
+        let part = SpannedValue::read("{\n  // é\n  \"ACLs\": null, \"é\": [\"b\"]\n}").unwrap();
         assert!(part.field("acls").is_none(), "null");
-        assert_eq!(part.field("é").unwrap().place, Place { line: 3, column: 22 });
+        assert_eq!(part.field("é").unwrap().position, Position { line: 3, column: 22 });
     }
 
     #[test]
-    fn an_error_names_the_place_and_what_to_write() {
+    fn error_names_the_position_and_the_fix() {
         let deep = format!("{{\"a\": {}", "[".repeat(40));
         let long = format!("{{\"a\": {}}}", "a".repeat(1_000));
         for (text, error) in [
@@ -342,10 +350,10 @@ mod tests {
             (&deep, "over 32 lists and objects"),
             (&long, "aaa… is no value"),
         ] {
-            let found = Part::read(text).map(|part| shown(&part)).unwrap_err();
+            let found = SpannedValue::read(text).map(|part| to_json(&part)).unwrap_err();
             assert!(found.contains(error), "{text}: {found}");
         }
-        let part = Part::read("{\"a\": 5}").unwrap();
+        let part = SpannedValue::read("{\"a\": 5}").unwrap();
         let error = part.field("a").unwrap().list().unwrap_err();
         assert_eq!(error, "line 1, column 7: 5 stands here; write a list in [ ]");
     }

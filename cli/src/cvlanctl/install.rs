@@ -2,7 +2,7 @@
 
 use crate::client::Client;
 use crate::failure::Failure;
-use cvlan_core::install_line::{SCRIPT, install_line};
+use cvlan_core::install_line::{SCRIPT, install_command};
 use cvlan_core::token::token_parse;
 
 /// Fetches the controller's install script.
@@ -14,7 +14,7 @@ pub async fn script(client: &mut Client) -> Result<String, Failure> {
 }
 
 /// Returns the install command, to be run in a root shell.
-pub fn line(script: &str, secret: &str) -> Result<String, Failure> {
+pub fn install_command(script: &str, secret: &str) -> Result<String, Failure> {
     let token = token_parse(secret).map_err(|e| Failure::new(e.code, e.detail))?;
-    Ok(install_line(script, secret, &token.claims.urls))
+    Ok(install_command(script, secret, &token.claims.urls))
 }

@@ -10,14 +10,14 @@ use crate::print::{number, text};
 use cvlan_proto::v1::{Consequence, ConsequenceList};
 use serde_json::Value;
 
-fn maker(item: &Value) -> String {
+fn creator_id(item: &Value) -> String {
     item.get("createdBy").map(|by| text(by, "id")).unwrap_or_default()
 }
 
 /// `item` is an entry of the list at `home/collection`.
 fn credential(
     kind: &str,
-    home: &str,
+    tenant_path: &str,
     collection: &str,
     item: &Value,
 ) -> Result<Consequence, Failure> {
@@ -26,11 +26,11 @@ fn credential(
         effect: "outlives".into(),
         kind: kind.into(),
         name: if kind == "token" { id.clone() } else { text(item, "name") },
-        tenant: home.trim_start_matches("/tenants/").into(),
+        tenant: tenant_path.trim_start_matches("/tenants/").into(),
         role: text(item, "role"),
         expires_at: serde_json::from_value(text(item, "expiresAt").into()).ok(),
         remedy: "delete".into(),
-        path: format!("{home}/{collection}/{}", segment(&id)?),
+        path: format!("{tenant_path}/{collection}/{}", segment(&id)?),
         id,
         ..Consequence::default()
     })
@@ -48,43 +48,45 @@ async fn list(client: &mut Client, path: &str) -> Result<Vec<Value>, Failure> {
 pub async fn search(
     client: &mut Client,
     global: &Global,
-    home: &str,
+    tenant_path: &str,
     creator: &str,
 ) -> Result<ConsequenceList, Failure> {
-    let (mut items, mut homes) = (Vec::new(), vec![home.to_owned()]);
-    if home.is_empty() {
+    let (mut items, mut tenant_paths) = (Vec::new(), vec![tenant_path.to_owned()]);
+    if tenant_path.is_empty() {
         // A global user may create API keys and tokens in every tenant.
         let tenants = client.list("/tenants", LIST_MAX).await?;
-        homes.extend(tenants.iter().map(|tenant| format!("/tenants/{}", text(tenant, "slug"))));
+        tenant_paths
+            .extend(tenants.iter().map(|tenant| format!("/tenants/{}", text(tenant, "slug"))));
     }
-    let mut makers = vec![creator.to_owned()];
-    for home in &homes {
-        let keys = list(client, &format!("{home}/api-keys")).await?;
-        for key in keys.iter().filter(|key| maker(key) == creator) {
-            makers.push(text(key, "id"));
+    let mut creators = vec![creator.to_owned()];
+    for tenant_path in &tenant_paths {
+        let keys = list(client, &format!("{tenant_path}/api-keys")).await?;
+        for key in keys.iter().filter(|key| creator_id(key) == creator) {
+            creators.push(text(key, "id"));
             if text(key, "status") == "active" {
-                items.push(credential("api_key", home, "api-keys", key)?);
+                items.push(credential("api_key", tenant_path, "api-keys", key)?);
             }
         }
     }
-    let is_theirs = |item: &Value| makers.contains(&maker(item));
-    for home in homes.iter().filter(|home| !home.is_empty()) {
-        let mut tokens = client.list(&format!("{home}/tokens?status=active"), LIST_MAX).await?;
+    let is_theirs = |item: &Value| creators.contains(&creator_id(item));
+    for tenant_path in tenant_paths.iter().filter(|tenant_path| !tenant_path.is_empty()) {
+        let mut tokens =
+            client.list(&format!("{tenant_path}/tokens?status=active"), LIST_MAX).await?;
         tokens.retain(is_theirs);
         if tokens.is_empty() {
             continue;
         }
-        let names = cvlan::names(client, global, home).await?;
+        let names = cvlan::names(client, global, tenant_path).await?;
         for token in &tokens {
-            let left = number(token, "maxUses").saturating_sub(number(token, "uses"));
+            let uses_left = number(token, "maxUses").saturating_sub(number(token, "uses"));
             items.push(Consequence {
                 cvlan: names.name(&text(token, "cvlanId")),
-                uses_left: u32::try_from(left).unwrap_or(u32::MAX),
-                ..credential("token", home, "tokens", token)?
+                uses_left: u32::try_from(uses_left).unwrap_or(u32::MAX),
+                ..credential("token", tenant_path, "tokens", token)?
             });
         }
     }
-    if home.is_empty() {
+    if tenant_path.is_empty() {
         for (kind, collection) in [("vrouter", "vrouters"), ("member", "cluster/members")] {
             let now = time_text(0);
             for item in list(client, &format!("/{collection}")).await? {

@@ -15,10 +15,10 @@ pub struct Listing<'a> {
     /// Flags common to all list commands.
     pub filter: Filter,
     /// Query parameters specific to this resource type.
-    pub more: &'a [(&'a str, Option<&'a str>)],
+    pub params: &'a [(&'a str, Option<&'a str>)],
     /// `--sort` keys that the controller does not support (addresses and times), with their JSON
     /// fields.
-    pub sorted_here: &'a [(&'a str, &'a str)],
+    pub client_sort_keys: &'a [(&'a str, &'a str)],
     /// Only items that have all these tags.
     pub tags: &'a [String],
 }
@@ -30,16 +30,16 @@ impl Listing<'_> {
             Some(name) => (true, name),
             None => (false, sort.as_str()),
         };
-        let own = self.sorted_here.iter().find(|(known, _)| *known == name);
-        if own.is_some() {
+        let client_key = self.client_sort_keys.iter().find(|(key, _)| *key == name);
+        if client_key.is_some() {
             self.filter.sort = None;
         }
         let limit = self.filter.limit;
-        let is_whole = own.is_some() || !self.tags.is_empty();
-        let path = format!("{}{}", self.path, self.filter.query(self.more));
-        let mut items = client.list(&path, if is_whole { LIST_MAX } else { limit }).await?;
+        let needs_all = client_key.is_some() || !self.tags.is_empty();
+        let path = format!("{}{}", self.path, self.filter.query(self.params));
+        let mut items = client.list(&path, if needs_all { LIST_MAX } else { limit }).await?;
         items.retain(|item| has_tags(item, self.tags));
-        if let Some((_, field)) = own {
+        if let Some((_, field)) = client_key {
             sort_by(&mut items, field, descending);
         }
         items.truncate(limit);
@@ -49,7 +49,7 @@ impl Listing<'_> {
 
 fn has_tags(item: &Value, wanted: &[String]) -> bool {
     let tags = item.get("tags").and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
-    wanted.iter().all(|tag| tags.iter().any(|there| there.as_str() == Some(tag)))
+    wanted.iter().all(|tag| tags.iter().any(|present| present.as_str() == Some(tag)))
 }
 
 /// Sorts addresses numerically and timestamps chronologically. Items without a value come last.
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn machines_are_sorted_by_when_they_were_seen() {
+    fn machines_are_sorted_by_last_seen() {
         let times =
             ["2026-01-31T09:15:00.250Z", "", "2026-01-31T09:15:00Z", "2026-01-30T23:00:00Z"];
         let mut items = times.map(|time| json!({ "lastSeenAt": time })).to_vec();
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn every_tag_is_needed() {
+    fn all_tags_must_match() {
         let item = json!({"tags": ["iot", "red"]});
         for (wanted, has) in [(vec![], true), (vec!["iot"], true), (vec!["iot", "blue"], false)] {
             let wanted: Vec<String> = wanted.into_iter().map(str::to_owned).collect();

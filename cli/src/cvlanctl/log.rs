@@ -3,7 +3,9 @@
 use crate::Global;
 use crate::client::Client;
 use crate::failure::Failure;
-use crate::print::{Column, Format, Names, Noun, document, number, sheet, talk, text};
+use crate::print::{
+    Column, Format, Names, Noun, document, number, print_details, print_message, text,
+};
 use crate::prompt::confirm;
 use crate::proof;
 use crate::status::duration;
@@ -70,19 +72,21 @@ impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         match self {
             Self::Verify(args) => match args.run(global)? {
-                Some(trust) => verify(Client::open(global)?.patient(), global, &trust).await,
+                Some(trust) => {
+                    verify(Client::open(global)?.without_timeout(), global, &trust).await
+                }
                 None => Ok(()),
             },
             Self::Stats => stats(global).await,
-            Self::RepairTime { yes } => time_repair(Client::open(global)?, yes).await,
+            Self::RepairTime { yes } => repair_time(Client::open(global)?, yes).await,
             Self::Export(args) => args.run(global).await,
             Self::Keys => proof::keys(global).await,
             Self::Note { size } => proof::note(global, size).await,
             Self::Proof(args) => args.run(global).await,
             Self::Checkpoint => {
                 let mut client = Client::open(global)?;
-                let made = client.post("/log/checkpoint", None).await?;
-                CHECKPOINT.row(global, &made, &Names::default())
+                let checkpoint = client.post("/log/checkpoint", None).await?;
+                CHECKPOINT.row(global, &checkpoint, &Names::default())
             }
             Self::Checkpoints => {
                 let mut client = Client::open(global)?;
@@ -97,13 +101,13 @@ impl Verb {
     }
 }
 
-async fn time_repair(mut client: Client, yes: bool) -> Result<(), Failure> {
+async fn repair_time(mut client: Client, yes: bool) -> Result<(), Failure> {
     let ahead = number(&client.get("/cluster").await?, "logAheadSeconds");
     if ahead == 0 {
-        talk("the log's time is not ahead of the clock; nothing to repair");
+        print_message("the log's time is not ahead of the clock; nothing to repair");
         return Ok(());
     }
-    talk(&format!(
+    print_message(&format!(
         "The log's time is {} ahead of the controller's clock. Existing events keep their \
          timestamps. New events will use the clock,\nwhich must be correct: check it with \
          `timedatectl` on the controller.",
@@ -111,7 +115,7 @@ async fn time_repair(mut client: Client, yes: bool) -> Result<(), Failure> {
     ));
     confirm("reset the log's time to the clock", yes)?;
     client.post("/log/repair-time", None).await?;
-    talk(
+    print_message(
         "the log's time has been reset to the clock; check `cvlanctl token list` for tokens that \
          expire too late",
     );
@@ -119,33 +123,38 @@ async fn time_repair(mut client: Client, yes: bool) -> Result<(), Failure> {
 }
 
 async fn stats(global: &Global) -> Result<(), Failure> {
-    let answer = Client::open(global)?.get("/log/stats").await?;
+    let response = Client::open(global)?.get("/log/stats").await?;
     if matches!(global.output, Format::Json | Format::Yaml) {
-        return document(global.output, &answer);
+        return document(global.output, &response);
     }
-    let stats: LogStats = serde_json::from_value(answer).map_err(|e| {
+    let stats: LogStats = serde_json::from_value(response).map_err(|e| {
         Failure::new("answer_unknown", format!("cannot parse the controller's response: {e}"))
     })?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_millis() as u64);
     let mut facts = vec![("member", stats.member_id.to_string())];
-    facts.extend(stats::facts(&stats, now));
-    sheet(&facts)
+    facts.extend(stats::stat_rows(&stats, now));
+    print_details(&facts)
 }
 
 async fn verify(mut client: Client, global: &Global, trust: &proof::Trust) -> Result<(), Failure> {
     // Drawn only if stderr is a terminal.
     let spinner = ProgressBar::new_spinner().with_message("replaying the log");
     spinner.enable_steady_tick(Duration::from_millis(100));
-    let answer = client.post("/log/verify", None).await;
+    let response = client.post("/log/verify", None).await;
     spinner.finish_and_clear();
-    let report = answer?;
+    let report = response?;
     let (ok, problem) =
         (report.get("ok").and_then(Value::as_bool).unwrap_or_default(), text(&report, "problem"));
     // Proofs are meaningless if the replay failed.
     let proven = match ok {
         true => {
-            proof::live(&mut client, trust, number(&report, "events"), &text(&report, "root"))
-                .await?
+            proof::verify_live_log(
+                &mut client,
+                trust,
+                number(&report, "events"),
+                &text(&report, "root"),
+            )
+            .await?
         }
         false => Vec::new(),
     };
@@ -164,7 +173,7 @@ async fn verify(mut client: Client, global: &Global, trust: &proof::Trust) -> Re
     facts.extend(proven);
     let printed = match global.output {
         Format::Json | Format::Yaml => document(global.output, &report),
-        Format::Table | Format::Wide | Format::Name => sheet(&facts),
+        Format::Table | Format::Wide | Format::Name => print_details(&facts),
     };
     match ok {
         true => printed,

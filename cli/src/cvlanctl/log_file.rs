@@ -9,7 +9,7 @@ use std::fmt::Display;
 use std::path::Path;
 
 /// Reads the voters' keys from a file. Returns no keys if there is no file.
-pub fn keys_read(path: Option<&Path>) -> Result<Vec<Verifier>, Failure> {
+pub fn read_keys(path: Option<&Path>) -> Result<Vec<Verifier>, Failure> {
     let Some(path) = path else { return Ok(Vec::new()) };
     let text = std::fs::read_to_string(path).map_err(io(path))?;
     Verifier::parse_all(&text)
@@ -23,18 +23,18 @@ pub fn unknown_keys() -> String {
 
 /// The error for content that this version does not support. It does not mean that the file is
 /// invalid.
-pub fn newer(what: impl Display) -> Failure {
+pub fn newer_version_error(what: impl Display) -> Failure {
     Failure::new(NEWER, format!("created by a newer version: {what}"))
         .hint("update cvlanctl, then check the file again")
 }
 
 /// Creates a progress bar that counts events, drawn only on a terminal.
-pub fn bar() -> ProgressBar {
-    let bar = ProgressBar::new(0);
+pub fn progress_bar() -> ProgressBar {
+    let progress_bar = ProgressBar::new(0);
     if let Ok(style) =
         ProgressStyle::with_template("{bar:30} {human_pos}/{human_len} events  {per_sec}  {eta}")
     {
-        bar.set_style(style);
+        progress_bar.set_style(style);
     }
-    bar
+    progress_bar
 }

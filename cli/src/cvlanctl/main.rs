@@ -209,41 +209,41 @@ fn main() -> ExitCode {
     let Cli { global, command } = cvlan_link::settings::parse();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return ended(&global, Err(error.into())),
+        Err(error) => return report_result(&global, Err(error.into())),
     };
-    let done = runtime.block_on(async {
+    let result = runtime.block_on(async {
         match run(&global, command).await {
             Err(failure) if failure.code == "tenant_not_found" => {
-                Err(tenant_explained(&global, failure).await)
+                Err(explain_missing_tenant(&global, failure).await)
             }
-            done => done,
+            result => result,
         }
     });
     // Otherwise exiting would wait for a pending DNS lookup, up to 20 s if the name servers are
     // down.
     runtime.shutdown_background();
-    ended(&global, done)
+    report_result(&global, result)
 }
 
 /// Adds the name of the missing tenant to the error, and suggests the most similar one.
-async fn tenant_explained(global: &Global, failure: Failure) -> Failure {
+async fn explain_missing_tenant(global: &Global, failure: Failure) -> Failure {
     let Ok(mut client) = Client::open(global) else { return failure };
     let named = client.tenant(global).to_owned();
     if named.is_empty() || failure.names_target {
         return failure;
     }
-    target::unknown(&mut client, &tenant::NOUN, "", &named, failure).await
+    target::unknown_name_error(&mut client, &tenant::NOUN, "", &named, failure).await
 }
 
-fn ended(global: &Global, done: Result<(), Failure>) -> ExitCode {
-    let failure = match done {
+fn report_result(global: &Global, result: Result<(), Failure>) -> ExitCode {
+    let failure = match result {
         Ok(()) => return ExitCode::SUCCESS,
         Err(failure) if failure.is_broken_pipe() => return ExitCode::SUCCESS,
         Err(failure) => failure,
     };
-    print::talk(&format!("cvlanctl: {}", print::plain(&failure.to_string())));
+    print::print_message(&format!("cvlanctl: {}", print::sanitize(&failure.to_string())));
     if !failure.hint.is_empty() {
-        print::talk(&format!("  hint: {}", global.again(&failure.hint)));
+        print::print_message(&format!("  hint: {}", global.with_login_context(&failure.hint)));
     }
     ExitCode::from(failure.exit)
 }
@@ -298,7 +298,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_grammar_is_sound() {
+    fn cli_definition_is_valid() {
         Cli::command().debug_assert();
     }
 

@@ -50,7 +50,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_role_is_what_people_call_it() {
+    fn role_is_shown_by_its_display_name() {
         for (item, wanted) in [
             (json!({"role": "leader", "state": "joined"}), "leader"),
             (json!({"role": "follower", "state": "joined"}), "voter"),

@@ -13,18 +13,18 @@ use std::ffi::OsStr;
 use std::time::Duration;
 
 /// Short, because a user is waiting at the shell.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of candidates.
 const NAMES_MAX: usize = 1000;
 
 /// Returns the names that start with the prefix, for the given noun or else the command's own.
-pub fn find(noun: Option<&str>, begun: &OsStr) -> Vec<CompletionCandidate> {
-    let words = Words::of_line(std::env::args());
+pub fn find(noun: Option<&str>, prefix: &OsStr) -> Vec<CompletionCandidate> {
+    let words = Words::parse(std::env::args());
     let noun = match noun {
         Some(name) => noun_of(name),
         None => words.noun(),
     };
-    noun.map(|noun| names(noun, &words, begun)).unwrap_or_default()
+    noun.map(|noun| names(noun, &words, prefix)).unwrap_or_default()
 }
 
 fn noun_of(name: &str) -> Option<&'static Noun> {
@@ -41,7 +41,7 @@ struct Words {
 }
 
 impl Words {
-    fn of_line(args: impl Iterator<Item = String>) -> Self {
+    fn parse(args: impl Iterator<Item = String>) -> Self {
         let mut words = Self::default();
         let mut line = args.skip_while(|word| word != "--").skip(2);
         while let Some(word) = line.next() {
@@ -70,11 +70,12 @@ impl Words {
 }
 
 fn names(noun: &Noun, words: &Words, current: &OsStr) -> Vec<CompletionCandidate> {
-    let Some(begun) = current.to_str() else { return Vec::new() };
+    let Some(prefix) = current.to_str() else { return Vec::new() };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let Ok(runtime) = runtime else { return Vec::new() };
-    let found = runtime
-        .block_on(async { tokio::time::timeout(ANSWER_MAX, begin_with(noun, words, begun)).await });
+    let found = runtime.block_on(async {
+        tokio::time::timeout(LOOKUP_TIMEOUT, fetch_matching(noun, words, prefix)).await
+    });
     // A DNS lookup may still be running.
     runtime.shutdown_background();
     match found {
@@ -83,28 +84,28 @@ fn names(noun: &Noun, words: &Words, current: &OsStr) -> Vec<CompletionCandidate
     }
 }
 
-fn context_of_environment() -> Option<String> {
+fn context_from_env() -> Option<String> {
     std::env::var("CVLAN_CONTEXT").ok().filter(|name| !name.is_empty())
 }
 
-async fn begin_with(noun: &Noun, words: &Words, begun: &str) -> Result<Vec<String>, Failure> {
+async fn fetch_matching(noun: &Noun, words: &Words, prefix: &str) -> Result<Vec<String>, Failure> {
     let global = Global {
         tenant: words.tenant.clone(),
-        context: words.context.clone().or_else(context_of_environment),
+        context: words.context.clone().or_else(context_from_env),
         proxy: std::env::var("CVLAN_PROXY").ok(),
         ..Global::default()
     };
     let mut client = Client::open(&global)?;
-    let home = match noun.name {
+    let tenant_path = match noun.name {
         "tenant" | "member" | "vrouter" => String::new(),
         "user" if words.global || client.tenant(&global).is_empty() => String::new(),
         "api-key" if words.global => String::new(),
         _ => client.tenant_path(&global).await?,
     };
-    let search = if begun.is_empty() { String::new() } else { format!("?q={}", encoded(begun)) };
-    let found = client.list(&format!("{home}/{}{search}", noun.path), NAMES_MAX).await?;
+    let search = if prefix.is_empty() { String::new() } else { format!("?q={}", encoded(prefix)) };
+    let found = client.list(&format!("{tenant_path}/{}{search}", noun.path), NAMES_MAX).await?;
     let names = found.iter().map(|item| noun.name_of(item));
-    Ok(names.filter(|name| name.starts_with(begun)).collect())
+    Ok(names.filter(|name| name.starts_with(prefix)).collect())
 }
 
 #[cfg(test)]
@@ -112,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_says_where_to_look() {
+    fn command_line_determines_lookup_scope() {
         for (line, noun, tenant, context) in [
             ("cvlanctl -- cvlanctl node get we", Some("node"), None, None),
             ("cvlanctl -- cvlanctl -t acme cvlan delete", Some("cvlan"), Some("acme"), None),
@@ -122,7 +123,7 @@ mod tests {
             ("cvlanctl -- cvlanctl status", None, None, None),
             ("cvlanctl node get", None, None, None),
         ] {
-            let words = Words::of_line(line.split(' ').map(str::to_owned));
+            let words = Words::parse(line.split(' ').map(str::to_owned));
             let found = (
                 words.noun().map(|noun| noun.name),
                 words.tenant.as_deref(),

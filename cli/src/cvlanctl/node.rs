@@ -5,17 +5,17 @@ use crate::client::{Client, LIST_MAX, segment};
 use crate::complete::{cvlans, nodes};
 use crate::consequences::Consequences;
 use crate::cvlan;
-use crate::device::{Form, Key, Reissue, create};
+use crate::device::{ConfigOptions, Key, Reissue, create};
 use crate::failure::Failure;
 use crate::import::Import;
 use crate::listing::Listing;
 pub use crate::node_columns::NOUN;
 use crate::node_filter::NodeFilter;
-use crate::node_selection::{Selection, change_all, filtered, in_words};
-use crate::print::{Names, number, talk, text};
+use crate::node_selection::{Selection, change_all, describe_nodes, filter_nodes};
+use crate::print::{Names, number, print_message, text};
 use crate::prompt::confirm;
 use crate::refusal;
-use crate::target::{Target, find, find_sure, find_whole};
+use crate::target::{Target, find, find_exact, find_for_delete};
 use crate::tenant::{Filter, limit_range};
 use crate::upgrade::Upgrade;
 use clap::{Subcommand, ValueEnum};
@@ -48,7 +48,7 @@ Machines that run cvlan-ctrl enrol with a registration token instead:
         #[arg(long, value_name = "FILE", conflicts_with = "wg_public_key")]
         config_file: Option<PathBuf>,
         #[command(flatten)]
-        form: Form,
+        form: ConfigOptions,
         /// A tag; repeat the option for more
         #[arg(long = "tag", value_name = "TAG")]
         tags: Vec<String>,
@@ -226,22 +226,22 @@ impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         let lists_refusals = matches!(self, Self::Refusals { .. });
         // Validate --columns before making any change.
-        if lists_refusals { &refusal::NOUN } else { &NOUN }.chosen(global)?;
+        if lists_refusals { &refusal::NOUN } else { &NOUN }.selected_columns(global)?;
         let mut client = Client::open(global)?;
-        let home = client.tenant_path(global).await?;
+        let tenant_path = client.tenant_path(global).await?;
         let item = match self {
             Self::List { words, mut filter, cvlan, status, tags } => {
-                let wanted = NodeFilter::parse(&words.join(" ")).map_err(Failure::usage)?;
+                let node_filter = NodeFilter::parse(&words.join(" ")).map_err(Failure::usage)?;
                 let limit = filter.limit;
                 if !words.is_empty() {
                     filter.limit = LIST_MAX;
                 }
-                let cvlan = cvlan::id(&mut client, &home, cvlan).await?;
+                let cvlan = cvlan::id(&mut client, &tenant_path, cvlan).await?;
                 let items = Listing {
-                    path: format!("{home}/nodes"),
+                    path: format!("{tenant_path}/nodes"),
                     filter,
-                    more: &[("cvlan", cvlan.as_deref()), ("status", status.map(Status::name))],
-                    sorted_here: &[
+                    params: &[("cvlan", cvlan.as_deref()), ("status", status.map(Status::name))],
+                    client_sort_keys: &[
                         ("ipv4", "ipv4"),
                         ("ipv6", "ipv6"),
                         ("address", "ipv4"),
@@ -251,28 +251,31 @@ impl Verb {
                 };
                 let items = items.fetch(&mut client).await?;
                 if words.is_empty() {
-                    let names = cvlan::names(&mut client, global, &home).await?;
-                    return NOUN.list(global, cvlan::named(items, &names), &names);
+                    let names = cvlan::names(&mut client, global, &tenant_path).await?;
+                    return NOUN.list(global, cvlan::add_names(items, &names), &names);
                 }
-                let names = Names::of(&client.list(&format!("{home}/cvlans"), LIST_MAX).await?);
-                let items = cvlan::named(items, &names);
-                let mut items = filtered(&mut client, &home, items, &wanted).await?;
+                let names = Names::from_items(
+                    &client.list(&format!("{tenant_path}/cvlans"), LIST_MAX).await?,
+                );
+                let items = cvlan::add_names(items, &names);
+                let mut items =
+                    filter_nodes(&mut client, &tenant_path, items, &node_filter).await?;
                 items.truncate(limit);
                 return NOUN.list(global, items, &names);
             }
             Self::Get(Target { target }) => {
-                let item = find(&mut client, &NOUN, &home, &target).await?;
-                let names = cvlan::names(&mut client, global, &home).await?;
-                return NOUN.sheet(global, &cvlan::named_one(item, &names), &names);
+                let item = find(&mut client, &NOUN, &tenant_path, &target).await?;
+                let names = cvlan::names(&mut client, global, &tenant_path).await?;
+                return NOUN.print_details(global, &cvlan::add_name(item, &names), &names);
             }
             Self::Refusals { limit } => {
-                let items = client.list(&format!("{home}/refusals"), limit).await?;
+                let items = client.list(&format!("{tenant_path}/refusals"), limit).await?;
                 return refusal::NOUN.list(global, items, &Names::default());
             }
-            Self::Import(import) => return import.run(client, global, &home).await,
-            Self::Config(reissue) => return reissue.run(client, global, &home).await,
-            Self::Upgrade(upgrade) => return upgrade.run(client, global, &home).await,
-            Self::Delete(nodes) => return delete(client, &home, nodes).await,
+            Self::Import(import) => return import.run(client, global, &tenant_path).await,
+            Self::Config(reissue) => return reissue.run(client, global, &tenant_path).await,
+            Self::Upgrade(upgrade) => return upgrade.run(client, global, &tenant_path).await,
+            Self::Delete(nodes) => return delete(client, &tenant_path, nodes).await,
             Self::Create {
                 name,
                 cvlan,
@@ -284,7 +287,7 @@ impl Verb {
                 description,
                 exit,
             } => {
-                let key = wg_public_key.map_or(Key::New(config_file), Key::OfDevice);
+                let key = wg_public_key.map_or(Key::New(config_file), Key::Existing);
                 let mut body = json!({"name": name, "tags": tags, "endpoints": endpoints});
                 // Older controllers reject these fields.
                 for (field, text) in [("description", description), ("exit", exit)] {
@@ -292,7 +295,7 @@ impl Verb {
                         fields.insert(field.to_owned(), text.into());
                     }
                 }
-                return create(client, global, &home, (cvlan, key, form), body).await;
+                return create(client, global, &tenant_path, (cvlan, key, form), body).await;
             }
             Self::Update {
                 nodes,
@@ -305,21 +308,22 @@ impl Verb {
                 exit,
             } => {
                 let changes_tags = !add_tags.is_empty() || !remove_tags.is_empty();
-                let own = [name.is_some(), description.is_some(), exit.is_some()];
-                let is_own = own.contains(&true) || through_gateway.is_some();
+                let single_node_flags = [name.is_some(), description.is_some(), exit.is_some()];
+                let needs_single_node =
+                    single_node_flags.contains(&true) || through_gateway.is_some();
                 let status = status.map(|status| status.name().to_owned());
                 let Some(target) = nodes.single().filter(|_| !changes_tags) else {
-                    if is_own {
+                    if needs_single_node {
                         let detail = "--name, --description, --exit and --through-gateway cannot be \
                              combined with tag changes or multiple nodes";
                         return Err(Failure::usage(detail).hint("use two commands"));
                     }
                     let change =
                         json!({"addTags": add_tags, "removeTags": remove_tags, "status": status});
-                    let Some(node) = nodes.change(&mut client, &home, change).await? else {
+                    let Some(node) = nodes.change(&mut client, &tenant_path, change).await? else {
                         return Ok(());
                     };
-                    return shown(&mut client, global, &home, node).await;
+                    return print_node(&mut client, global, &tenant_path, node).await;
                 };
                 let needs_file = through_gateway.is_some() || exit.is_some();
                 let fields = [
@@ -334,128 +338,137 @@ impl Verb {
                 let through =
                     through_gateway.map(|through| ("throughGateway", Value::from(through)));
                 let body = Value::from_iter(given.chain(through));
-                let node = change(&mut client, &home, target, body).await?;
+                let node = change(&mut client, &tenant_path, target, body).await?;
                 if needs_file {
                     let name = NOUN.name_of(&node);
-                    talk(&format!(
+                    print_message(&format!(
                         "{name} needs a new file: `cvlanctl node config {name} --new-key`"
                     ));
                 }
                 node
             }
             Self::Rename { target, name } => {
-                change(&mut client, &home, &target.target, json!({"name": name})).await?
+                change(&mut client, &tenant_path, &target.target, json!({"name": name})).await?
             }
-            Self::Tag { target, tags } => tag(&mut client, &home, &target, tags).await?,
+            Self::Tag { target, tags } => tag(&mut client, &tenant_path, &target, tags).await?,
             Self::Endpoints { target, endpoints, none: _ } => {
-                let path = path(&mut client, &home, &target.target).await?;
+                let path = path(&mut client, &tenant_path, &target.target).await?;
                 client.put(&format!("{path}/endpoints"), json!({"endpoints": endpoints})).await?
             }
             Self::Disable(nodes) => {
-                match change_status(&mut client, &home, &nodes, Status::Disabled).await? {
+                match change_status(&mut client, &tenant_path, &nodes, Status::Disabled).await? {
                     Some(node) => node,
                     None => return Ok(()),
                 }
             }
             Self::Enable(nodes) => {
-                match change_status(&mut client, &home, &nodes, Status::Active).await? {
+                match change_status(&mut client, &tenant_path, &nodes, Status::Active).await? {
                     Some(node) => node,
                     None => return Ok(()),
                 }
             }
         };
-        shown(&mut client, global, &home, item).await
+        print_node(&mut client, global, &tenant_path, item).await
     }
 }
 
 /// Prints a changed node. The change has been made, so a failure to fetch CVLAN names is ignored.
-async fn shown(
+async fn print_node(
     client: &mut Client,
     global: &Global,
-    home: &str,
+    tenant_path: &str,
     node: Value,
 ) -> Result<(), Failure> {
-    let names = cvlan::names(client, global, home).await.unwrap_or_default();
-    NOUN.row(global, &cvlan::named_one(node, &names), &names)
+    let names = cvlan::names(client, global, tenant_path).await.unwrap_or_default();
+    NOUN.row(global, &cvlan::add_name(node, &names), &names)
 }
 
 /// Returns the updated node, or `None` if several nodes were selected.
 async fn change_status(
     client: &mut Client,
-    home: &str,
+    tenant_path: &str,
     nodes: &Selection,
     status: Status,
 ) -> Result<Option<Value>, Failure> {
     let body = json!({"status": status.name()});
     if let Some(target) = nodes.single() {
-        return change(client, home, target, body).await.map(Some);
+        return change(client, tenant_path, target, body).await.map(Some);
     }
-    nodes.change(client, home, body).await
+    nodes.change(client, tenant_path, body).await
 }
 
-async fn path(client: &mut Client, home: &str, target: &str) -> Result<String, Failure> {
-    let id = text(&find_whole(client, &NOUN, home, target).await?, "id");
-    Ok(format!("{home}/nodes/{}", segment(&id)?))
+async fn path(client: &mut Client, tenant_path: &str, target: &str) -> Result<String, Failure> {
+    let id = text(&find_exact(client, &NOUN, tenant_path, target).await?, "id");
+    Ok(format!("{tenant_path}/nodes/{}", segment(&id)?))
 }
 
 async fn change(
     client: &mut Client,
-    home: &str,
+    tenant_path: &str,
     target: &str,
     body: Value,
 ) -> Result<Value, Failure> {
-    let node = find_whole(client, &NOUN, home, target).await?;
+    let node = find_exact(client, &NOUN, tenant_path, target).await?;
     if text(&body, "status") == Status::Disabled.name() {
-        Consequences::of_nodes(client, home, std::slice::from_ref(&node), true).await?.warn();
+        Consequences::of_nodes(client, tenant_path, std::slice::from_ref(&node), true)
+            .await?
+            .warn();
     }
-    client.patch(&format!("{home}/nodes/{}", segment(&text(&node, "id"))?), body).await
+    client.patch(&format!("{tenant_path}/nodes/{}", segment(&text(&node, "id"))?), body).await
 }
 
 async fn tag(
     client: &mut Client,
-    home: &str,
+    tenant_path: &str,
     target: &Target,
     changes: Vec<String>,
 ) -> Result<Value, Failure> {
-    let item = find_whole(client, &NOUN, home, &target.target).await?;
-    let there =
+    let item = find_exact(client, &NOUN, tenant_path, &target.target).await?;
+    let current =
         item.get("tags").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str);
-    let tags = tags_after(there.map(str::to_owned).collect(), changes);
+    let tags = apply_tag_changes(current.map(str::to_owned).collect(), changes);
     // Require the revision just read, so that a concurrent change is not overwritten.
-    client.expect(number(&item, "revision"));
+    client.expect_revision(number(&item, "revision"));
     client
-        .put(&format!("{home}/nodes/{}/tags", segment(&text(&item, "id"))?), json!({"tags": tags}))
+        .put(
+            &format!("{tenant_path}/nodes/{}/tags", segment(&text(&item, "id"))?),
+            json!({"tags": tags}),
+        )
         .await
 }
 
-fn tags_after(mut tags: BTreeSet<String>, changes: Vec<String>) -> BTreeSet<String> {
+fn apply_tag_changes(mut tags: BTreeSet<String>, changes: Vec<String>) -> BTreeSet<String> {
     for change in changes {
         match change.strip_suffix('-') {
-            Some(gone) => drop(tags.remove(gone)),
+            Some(removed) => drop(tags.remove(removed)),
             None => drop(tags.insert(change)),
         }
     }
     tags
 }
 
-async fn delete(mut client: Client, home: &str, nodes: Selection) -> Result<(), Failure> {
+async fn delete(mut client: Client, tenant_path: &str, nodes: Selection) -> Result<(), Failure> {
     let Some(target) = nodes.single() else {
-        let found = nodes.find(&mut client, home).await?;
+        let found = nodes.find(&mut client, tenant_path).await?;
         nodes.preview(&found);
-        let consequences = Consequences::of_nodes(&mut client, home, &found, false).await?;
+        let consequences = Consequences::of_nodes(&mut client, tenant_path, &found, false).await?;
         consequences.warn();
-        confirm(&format!("delete {}", in_words(&found)), nodes.yes)?;
-        change_all(&mut client, home, &found, json!({"delete": true})).await?;
-        talk(&format!("deleted {}{}", in_words(&found), consequences.ending("")));
+        confirm(&format!("delete {}", describe_nodes(&found)), nodes.yes)?;
+        change_all(&mut client, tenant_path, &found, json!({"delete": true})).await?;
+        print_message(&format!(
+            "deleted {}{}",
+            describe_nodes(&found),
+            consequences.summary_suffix("")
+        ));
         return Ok(());
     };
-    let item = find_sure(&mut client, &NOUN, home, target, nodes.yes).await?;
+    let item = find_for_delete(&mut client, &NOUN, tenant_path, target, nodes.yes).await?;
     let (name, id) = (NOUN.name_of(&item), text(&item, "id"));
     let found = std::slice::from_ref(&item);
-    let consequences = Consequences::of_nodes(&mut client, home, found, false).await?;
+    let consequences = Consequences::of_nodes(&mut client, tenant_path, found, false).await?;
     consequences.warn();
     confirm(&format!("delete node {name} ({})", text(&item, "ipv4")), nodes.yes)?;
-    client.delete(&format!("{home}/nodes/{}", segment(&id)?)).await?;
-    talk(&format!("node {name} is deleted{}", consequences.ending("")));
+    client.delete(&format!("{tenant_path}/nodes/{}", segment(&id)?)).await?;
+    print_message(&format!("node {name} is deleted{}", consequences.summary_suffix("")));
     Ok(())
 }

@@ -68,8 +68,8 @@ fn through(item: &Value) -> &'static str {
 /// The running version and, if an upgrade is pending, the desired version.
 fn version(item: &Value) -> String {
     match (text(item, "agentVersion"), text(item, "upgradeTo")) {
-        (runs, wanted) if wanted.is_empty() => runs,
-        (runs, wanted) => format!("{runs}, upgrading to {wanted}"),
+        (running, desired) if desired.is_empty() => running,
+        (running, desired) => format!("{running}, upgrading to {desired}"),
     }
 }
 
@@ -146,9 +146,9 @@ mod tests {
     }
 
     #[test]
-    fn a_device_is_offline_only_if_its_gateway_says_so() {
+    fn device_is_offline_only_if_its_gateway_reports_it() {
         let fault = json!([{"code": "tunnel_down"}]);
-        for (node, wanted) in [
+        for (node, desired) in [
             (json!({"online": false}), "not known"),
             (json!({"online": false, "cvlanName": "office", "tokenId": "t"}), "offline"),
             (json!({"state": "offline"}), "offline"),
@@ -159,7 +159,7 @@ mod tests {
             (json!({"gateway": true, "online": false}), "offline"),
             (json!({"gateway": true, "online": true, "faults": fault}), "online, tunnel down"),
         ] {
-            assert_eq!(presence(&node, &Names::default()), wanted, "{node}");
+            assert_eq!(presence(&node, &Names::default()), desired, "{node}");
         }
     }
 }

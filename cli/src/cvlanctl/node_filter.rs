@@ -23,7 +23,7 @@ use std::cmp::Ordering;
 /// The attributes of a node that a filter can match. Strings are lower case.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Facts {
+struct NodeAttributes {
     text: String,
     id: String,
     /// The IPv6 address and the endpoints.
@@ -40,23 +40,23 @@ struct Facts {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-enum Wanted {
+enum Term {
     /// The field has one of these values.
-    Named(&'static str, Vec<String>),
+    Field(&'static str, Vec<String>),
     /// The version is equal to, below or above these components.
     Version(Ordering, Vec<u64>),
     /// Offline for at least this many milliseconds.
-    Off(u64),
+    OfflineFor(u64),
     Trouble,
     Text(String),
 }
 
 /// The terms that a node must match, each with a negation flag.
 #[derive(Clone, Debug, PartialEq)]
-pub struct NodeFilter(Vec<(bool, Wanted)>);
+pub struct NodeFilter(Vec<(bool, Term)>);
 
 const STATES: [&str; 6] = ["online", "faulty", "offline", "disabled", "device", "refused"];
-const WAYS: [&str; 3] = ["direct", "relayed", "gateway"];
+const PATHS: [&str; 3] = ["direct", "relayed", "gateway"];
 /// The fields that take values: name, allowed values (empty for any), and an example.
 const FIELDS: [(&str, &[&str], &str); 7] = [
     ("tag", &[], "tag db"),
@@ -64,8 +64,8 @@ const FIELDS: [(&str, &[&str], &str); 7] = [
     ("owner", &[], "owner mara"),
     ("system", &[], "system linux"),
     ("state", &STATES, "state offline"),
-    ("path", &WAYS, "path relayed"),
-    ("way", &WAYS, "way relayed"),
+    ("path", &PATHS, "path relayed"),
+    ("way", &PATHS, "way relayed"),
 ];
 /// Minimum length of a word that is compared with the start of an id.
 const ID_PREFIX_MIN: usize = 8;
@@ -79,8 +79,8 @@ const UNITS: [(&[&str], u64); 4] = [
 ];
 
 /// Splits at whitespace outside quotes. The selector form `tag:db` is read as `tag db`.
-fn words(text: &str) -> Vec<String> {
-    let (mut words, mut rest) = (Vec::new(), text.trim_start());
+fn tokens(text: &str) -> Vec<String> {
+    let (mut tokens, mut rest) = (Vec::new(), text.trim_start());
     while let Some(first) = rest.chars().next() {
         let end = match first {
             '"' => rest.get(1..).and_then(|inner| inner.find('"')).map(|at| at + 2),
@@ -89,24 +89,24 @@ fn words(text: &str) -> Vec<String> {
         let (word, after) = rest.split_at(end.unwrap_or(rest.len()));
         match word.split_once([':', '=']) {
             Some((field, value)) if FIELDS.iter().any(|(name, ..)| *name == field) => {
-                words.extend([field, value].map(str::to_owned));
+                tokens.extend([field, value].map(str::to_owned));
             }
-            _ => words.push(word.to_owned()),
+            _ => tokens.push(word.to_owned()),
         }
         rest = after.trim_start();
     }
-    words
+    tokens
 }
 
 /// Parses `0.10.2+c0ffee12` into 0, 10, 2.
-fn numbers(version: &str) -> Vec<u64> {
+fn version_components(version: &str) -> Vec<u64> {
     let end = version.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(version.len());
     version.split_at(end).0.split('.').map(|part| part.parse().unwrap_or_default()).collect()
 }
 
 /// Compares only the given components, so 0.9.2 equals 0.9.
-fn compare(version: &str, wanted: &[u64]) -> Ordering {
-    let own = numbers(version).into_iter().chain(std::iter::repeat(0));
+fn compare_version(version: &str, wanted: &[u64]) -> Ordering {
+    let own = version_components(version).into_iter().chain(std::iter::repeat(0));
     own.zip(wanted)
         .map(|(own, wanted)| own.cmp(wanted))
         .find(|it| it.is_ne())
@@ -116,50 +116,51 @@ fn compare(version: &str, wanted: &[u64]) -> Ordering {
 impl NodeFilter {
     /// Parses a filter. An error states what is missing and gives an example.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let all = words(&text.to_lowercase());
+        let all = tokens(&text.to_lowercase());
         let (mut words, mut terms) = (all.iter().map(String::as_str).peekable(), Vec::new());
         while words.peek().is_some() {
-            let mut is_not = false;
+            let mut negated = false;
             while words.next_if_eq(&"not").is_some() {
-                is_not = !is_not;
+                negated = !negated;
             }
             let Some(word) = words.next() else {
                 return Err("not: expected a term to exclude, for example: not tag lab".to_owned());
             };
             let named = FIELDS.iter().find(|(field, ..)| *field == word);
             let wanted = match (word, named) {
-                (_, Some(field)) => wanted_names(field, words.next().unwrap_or_default())?,
+                (_, Some(field)) => parse_field_term(field, words.next().unwrap_or_default())?,
                 ("version", _) => {
-                    let side = match words.peek() {
+                    let ordering = match words.peek() {
                         Some(&"below") => Ordering::Less,
                         Some(&"above") => Ordering::Greater,
                         _ => Ordering::Equal,
                     };
-                    if side.is_ne() {
+                    if ordering.is_ne() {
                         words.next();
                     }
                     let value = words.next().unwrap_or_default();
                     let is_number = |part: &str| part.parse::<u64>().is_ok();
                     if !value.split('.').all(is_number) {
                         return Err(
-                            "version: expected a version number, for example: version below 0.9".to_owned()
+                            "version: expected a version number, for example: version below 0.9"
+                                .to_owned(),
                         );
                     }
-                    Wanted::Version(side, numbers(value))
+                    Term::Version(ordering, version_components(value))
                 }
-                ("off", _) => off(&mut words)?,
-                ("trouble", _) => Wanted::Trouble,
-                (text, None) => Wanted::Text(text.replace('"', "")),
+                ("off", _) => parse_offline_term(&mut words)?,
+                ("trouble", _) => Term::Trouble,
+                (text, None) => Term::Text(text.replace('"', "")),
             };
-            terms.push((is_not, wanted));
+            terms.push((negated, wanted));
         }
         Ok(Self(terms))
     }
 
     /// Returns true if the filter has the term `trouble`, which includes offline routers and
     /// gateways.
-    pub fn asks_for_trouble(&self) -> bool {
-        self.0.iter().any(|(_, wanted)| *wanted == Wanted::Trouble)
+    pub fn has_trouble_term(&self) -> bool {
+        self.0.iter().any(|(_, wanted)| *wanted == Term::Trouble)
     }
 
     /// Rejects a filter that would select every node by accident: an empty one, or `not` before a
@@ -171,7 +172,7 @@ impl NodeFilter {
             );
         }
         let mut excluded = self.0.iter().flat_map(|term| match term {
-            (true, Wanted::Named("network", names)) => names.as_slice(),
+            (true, Term::Field("network", names)) => names.as_slice(),
             _ => &[],
         });
         let unknown = excluded.find(|name| !cvlans.contains(name));
@@ -179,50 +180,52 @@ impl NodeFilter {
     }
 
     /// True for a node of a list that meets all terms. The node needs its `state` and `attention`.
-    pub fn holds(&self, node: &Value, now_ms: u64) -> bool {
-        self.holds_for(&facts(node), now_ms)
+    pub fn matches(&self, node: &Value, now_ms: u64) -> bool {
+        self.matches_attributes(&node_attributes(node), now_ms)
     }
 
-    fn holds_for(&self, facts: &Facts, now_ms: u64) -> bool {
-        self.0.iter().all(|(is_not, wanted)| wanted.holds(facts, now_ms) != *is_not)
+    fn matches_attributes(&self, facts: &NodeAttributes, now_ms: u64) -> bool {
+        self.0.iter().all(|(negated, wanted)| wanted.matches(facts, now_ms) != *negated)
     }
 }
 
-fn wanted_names(
-    (field, known, example): &(&'static str, &[&str], &str),
+fn parse_field_term(
+    (field, allowed, example): &(&'static str, &[&str], &str),
     value: &str,
-) -> Result<Wanted, String> {
+) -> Result<Term, String> {
     let names: Vec<&str> = value.split(',').filter(|name| !name.is_empty()).collect();
-    if let Some(strange) = names.iter().find(|name| !known.is_empty() && !known.contains(name)) {
-        return Err(format!("{field}: “{strange}” is not one of {}", known.join(", ")));
+    if let Some(invalid) = names.iter().find(|name| !allowed.is_empty() && !allowed.contains(name))
+    {
+        return Err(format!("{field}: “{invalid}” is not one of {}", allowed.join(", ")));
     }
     if names.is_empty() {
         return Err(format!("{field}: expected a value, for example: {example}"));
     }
-    Ok(Wanted::Named(field, names.into_iter().map(str::to_owned).collect()))
+    Ok(Term::Field(field, names.into_iter().map(str::to_owned).collect()))
 }
 
 /// Parses `off`, `off 48h` or `off 30 days`.
-fn off<'w>(
+fn parse_offline_term<'w>(
     words: &mut std::iter::Peekable<impl Iterator<Item = &'w str>>,
-) -> Result<Wanted, String> {
-    let is_length = |word: &&str| {
+) -> Result<Term, String> {
+    let is_duration = |word: &&str| {
         let unit = word.trim_start_matches(|c: char| c.is_ascii_digit());
         unit.len() < word.len() && unit.chars().all(|c| c.is_ascii_lowercase())
     };
-    let Some(length) = words.next_if(is_length) else { return Ok(Wanted::Off(0)) };
+    let Some(length) = words.next_if(is_duration) else { return Ok(Term::OfflineFor(0)) };
     let at = length.find(|c: char| !c.is_ascii_digit()).unwrap_or(length.len());
     let (digits, joined) = length.split_at(at);
     let unit = if joined.is_empty() { words.next().unwrap_or_default() } else { joined };
     let found = UNITS.iter().find(|(names, _)| names.contains(&unit));
-    let (_, unit_ms) = found.ok_or("off: expected a unit after the number, for example: off 30 days")?;
-    Ok(Wanted::Off(digits.parse::<u64>().unwrap_or(u64::MAX).saturating_mul(*unit_ms)))
+    let (_, unit_ms) =
+        found.ok_or("off: expected a unit after the number, for example: off 30 days")?;
+    Ok(Term::OfflineFor(digits.parse::<u64>().unwrap_or(u64::MAX).saturating_mul(*unit_ms)))
 }
 
-impl Wanted {
-    fn holds(&self, facts: &Facts, now_ms: u64) -> bool {
+impl Term {
+    fn matches(&self, facts: &NodeAttributes, now_ms: u64) -> bool {
         match self {
-            Self::Named(field, names) => names.iter().any(|name| match *field {
+            Self::Field(field, names) => names.iter().any(|name| match *field {
                 "tag" => facts.tags.contains(name),
                 "path" | "way" => facts.ways.contains(name),
                 "system" => facts.system.contains(name),
@@ -230,11 +233,11 @@ impl Wanted {
                 "owner" => facts.owner == *name,
                 _ => facts.state == *name,
             }),
-            Self::Version(side, wanted) => {
-                !facts.version.is_empty() && compare(&facts.version, wanted) == *side
+            Self::Version(ordering, wanted) => {
+                !facts.version.is_empty() && compare_version(&facts.version, wanted) == *ordering
             }
-            Self::Off(least_ms) => {
-                facts.off_since_ms.is_some_and(|since| now_ms.saturating_sub(since) >= *least_ms)
+            Self::OfflineFor(min_ms) => {
+                facts.off_since_ms.is_some_and(|since| now_ms.saturating_sub(since) >= *min_ms)
             }
             Self::Trouble => facts.trouble,
             Self::Text(text) => {
@@ -246,9 +249,9 @@ impl Wanted {
     }
 }
 
-fn facts(node: &Value) -> Facts {
+fn node_attributes(node: &Value) -> NodeAttributes {
     let is = |field: &str| node.get(field).and_then(Value::as_bool).unwrap_or_default();
-    let small = |field: &str| text(node, field).to_lowercase();
+    let lowercase = |field: &str| text(node, field).to_lowercase();
     let list = |field: &str| -> Vec<String> {
         let items = node.get(field).and_then(Value::as_array).into_iter().flatten();
         items.filter_map(Value::as_str).map(str::to_owned).collect()
@@ -258,21 +261,21 @@ fn facts(node: &Value) -> Facts {
     let ways = match state.as_str() {
         _ if is("throughGateway") => vec!["gateway"],
         "online" => {
-            ["direct", "relayed"].into_iter().filter(|way| number(health, way) > 0).collect()
+            ["direct", "relayed"].into_iter().filter(|path| number(health, path) > 0).collect()
         }
         _ => Vec::new(),
     };
     let seen = Some(text(node, "lastSeenAt")).filter(|at| !at.is_empty());
     let since: Option<Timestamp> =
         serde_json::from_value(seen.unwrap_or_else(|| text(node, "createdAt")).into()).ok();
-    Facts {
-        text: ["name", "ipv4", "hostname", "description"].map(small).join(" "),
-        id: small("id"),
-        addresses: ["ipv6", "endpoints"].map(small).join(" "),
+    NodeAttributes {
+        text: ["name", "ipv4", "hostname", "description"].map(lowercase).join(" "),
+        id: lowercase("id"),
+        addresses: ["ipv6", "endpoints"].map(lowercase).join(" "),
         tags: list("tags"),
-        network: small("cvlanName"),
+        network: lowercase("cvlanName"),
         owner: String::new(),
-        system: small("os"),
+        system: lowercase("os"),
         state: state.clone(),
         ways: ways.into_iter().map(str::to_owned).collect(),
         version: text(node, "agentVersion"),
@@ -293,13 +296,13 @@ mod tests {
     #[serde(rename_all = "camelCase")]
     struct Cases {
         now_ms: u64,
-        machines: BTreeMap<String, Facts>,
+        machines: BTreeMap<String, NodeAttributes>,
         filters: BTreeMap<String, String>,
         incomplete: BTreeMap<String, String>,
     }
 
     #[test]
-    fn a_change_refuses_a_filter_that_selects_all_by_accident() {
+    fn change_rejects_a_filter_that_selects_all_by_accident() {
         for (words, is_refused) in [
             ("", true),
             (" ", true),
@@ -313,13 +316,14 @@ mod tests {
     }
 
     #[test]
-    fn the_words_mean_what_they_mean_on_the_page() {
+    fn filter_matches_the_web_ui_examples() {
         let cases = include_str!("../../../ui/src/features/machines/filter.cases.json");
         let cases: Cases = serde_json::from_str(cases).unwrap();
         assert!(cases.filters.len() > 30 && cases.incomplete.len() > 8);
         for (text, names) in &cases.filters {
             let filter = NodeFilter::parse(text).unwrap();
-            let found = cases.machines.iter().filter(|(_, m)| filter.holds_for(m, cases.now_ms));
+            let found =
+                cases.machines.iter().filter(|(_, m)| filter.matches_attributes(m, cases.now_ms));
             let found: BTreeSet<&str> = found.map(|(name, _)| name.as_str()).collect();
             assert_eq!(found, names.split_whitespace().collect(), "{text:?}");
         }
@@ -329,13 +333,13 @@ mod tests {
     }
 
     #[test]
-    fn a_node_of_a_list_has_these_facts() {
+    fn attributes_are_derived_from_a_listed_node() {
         let node = json!({
             "id": "n1", "ipv6": "fdb0::1", "endpoints": ["[2001:db8::1]:7"], "name": "nas", "cvlanName": "office", "tokenId": "t", "state": "offline", "attention": "outage",
             "lastSeenAt": "2026-12-20T12:00:00Z", "tags": ["lab"], "os": "Linux 6.1", "agentVersion": "0.2.0+c0ffee12",
         });
         let now_ms = 1_797_940_800_000;
-        for (text, holds) in [
+        for (text, matches) in [
             ("nas tag lab network office system linux version 0.2 off 2 days", true),
             ("trouble", true),
             ("n1", false),
@@ -345,8 +349,10 @@ mod tests {
             ("state online", false),
         ] {
             let filter = NodeFilter::parse(text).unwrap();
-            assert_eq!(filter.holds(&node, now_ms), holds, "{text}");
+            assert_eq!(filter.matches(&node, now_ms), matches, "{text}");
         }
-        assert!(!NodeFilter::parse("trouble").unwrap().holds(&json!({"state": "offline"}), now_ms));
+        assert!(
+            !NodeFilter::parse("trouble").unwrap().matches(&json!({"state": "offline"}), now_ms)
+        );
     }
 }

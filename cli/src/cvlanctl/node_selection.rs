@@ -9,9 +9,9 @@ use crate::cvlan;
 use crate::failure::Failure;
 use crate::node_columns::{NOUN, with_state};
 use crate::node_filter::NodeFilter;
-use crate::print::{Names, is_dialogue, number, talk, text};
+use crate::print::{Names, is_interactive, number, print_message, text};
 use crate::prompt::confirm;
-use crate::target::find_whole;
+use crate::target::find_exact;
 use clap::Args;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -43,21 +43,26 @@ impl Selection {
     }
 
     /// Resolves the selection to at least one node.
-    pub async fn find(&self, client: &mut Client, home: &str) -> Result<Vec<Value>, Failure> {
+    pub async fn find(
+        &self,
+        client: &mut Client,
+        tenant_path: &str,
+    ) -> Result<Vec<Value>, Failure> {
         let Some(words) = &self.wanted else {
             let mut found = Vec::with_capacity(self.nodes.len());
             for name in &self.nodes {
-                found.push(find_whole(client, &NOUN, home, name).await?);
+                found.push(find_exact(client, &NOUN, tenant_path, name).await?);
             }
             return Ok(found);
         };
-        let wanted = NodeFilter::parse(words).map_err(Failure::usage)?;
-        let cvlans = client.list(&format!("{home}/cvlans"), LIST_MAX).await?;
-        let known: Vec<String> = cvlans.iter().map(|cvlan| text(cvlan, "name")).collect();
-        wanted.check_for_change(&known).map_err(Failure::usage)?;
-        let names = Names::of(&cvlans);
-        let all = client.list(&format!("{home}/nodes"), LIST_MAX).await?;
-        let found = filtered(client, home, cvlan::named(all, &names), &wanted).await?;
+        let filter = NodeFilter::parse(words).map_err(Failure::usage)?;
+        let cvlans = client.list(&format!("{tenant_path}/cvlans"), LIST_MAX).await?;
+        let cvlan_names: Vec<String> = cvlans.iter().map(|cvlan| text(cvlan, "name")).collect();
+        filter.check_for_change(&cvlan_names).map_err(Failure::usage)?;
+        let names = Names::from_items(&cvlans);
+        let all = client.list(&format!("{tenant_path}/nodes"), LIST_MAX).await?;
+        let found =
+            filter_nodes(client, tenant_path, cvlan::add_names(all, &names), &filter).await?;
         match found.is_empty() {
             true => Err(Failure::usage(format!("no node matches {words:?}"))
                 .hint("test the filter with `cvlanctl node list WORDS`")),
@@ -67,17 +72,17 @@ impl Selection {
 
     /// Lists the nodes that `--where` selected, if a prompt will follow. Returns true if it did.
     pub fn preview(&self, nodes: &[Value]) -> bool {
-        if self.wanted.is_none() || self.yes || !is_dialogue() {
+        if self.wanted.is_none() || self.yes || !is_interactive() {
             return false;
         }
         for node in nodes.iter().take(PREVIEWED_MAX) {
             let [name, cvlan, address] =
                 ["name", "cvlanName", "ipv4"].map(|field| text(node, field));
-            talk(&format!("  {name}.{cvlan}  {address}"));
+            print_message(&format!("  {name}.{cvlan}  {address}"));
         }
         if nodes.len() > PREVIEWED_MAX {
             let more = nodes.len() - PREVIEWED_MAX;
-            talk(&format!("  and {more} more; `cvlanctl node list WORDS` shows all"));
+            print_message(&format!("  and {more} more; `cvlanctl node list WORDS` shows all"));
         }
         true
     }
@@ -87,56 +92,60 @@ impl Selection {
     pub async fn change(
         &self,
         client: &mut Client,
-        home: &str,
+        tenant_path: &str,
         change: Value,
     ) -> Result<Option<Value>, Failure> {
-        let found = self.find(client, home).await?;
-        let asks = self.preview(&found);
+        let found = self.find(client, tenant_path).await?;
+        let needs_prompt = self.preview(&found);
         if text(&change, "status") == "disabled" {
-            Consequences::of_nodes(client, home, &found, true).await?.warn();
+            Consequences::of_nodes(client, tenant_path, &found, true).await?.warn();
         }
-        confirm(&format!("change {}", in_words(&found)), !asks)?;
-        change_all(client, home, &found, change).await?;
+        confirm(&format!("change {}", describe_nodes(&found)), !needs_prompt)?;
+        change_all(client, tenant_path, &found, change).await?;
         if self.single().is_none() {
-            talk(&format!("updated {}", in_words(&found)));
+            print_message(&format!("updated {}", describe_nodes(&found)));
             return Ok(None);
         }
         let id = found.first().map(|node| text(node, "id")).unwrap_or_default();
-        client.get(&format!("{home}/nodes/{}", segment(&id)?)).await.map(Some)
+        client.get(&format!("{tenant_path}/nodes/{}", segment(&id)?)).await.map(Some)
     }
 }
 
 /// Returns the listed nodes that match the filter.
-pub async fn filtered(
+pub async fn filter_nodes(
     client: &mut Client,
-    home: &str,
+    tenant_path: &str,
     mut items: Vec<Value>,
-    wanted: &NodeFilter,
+    filter: &NodeFilter,
 ) -> Result<Vec<Value>, Failure> {
     // An older controller does not send the state of a node.
     let lacks_state = items.iter().any(|item| item.get("state").is_none());
-    let needed = match lacks_state && wanted.asks_for_trouble() {
-        true => needed(client, home).await?,
+    let critical_ids = match lacks_state && filter.has_trouble_term() {
+        true => critical_node_ids(client, tenant_path).await?,
         false => BTreeSet::new(),
     };
     let now_ms = now_s() * 1_000;
-    items
-        .retain(|item| wanted.holds(&with_state(item, needed.contains(&text(item, "id"))), now_ms));
+    items.retain(|item| {
+        filter.matches(&with_state(item, critical_ids.contains(&text(item, "id"))), now_ms)
+    });
     Ok(items)
 }
 
 /// Returns the ids of nodes that others depend on: offline routers, and gateways with devices.
-async fn needed(client: &mut Client, home: &str) -> Result<BTreeSet<String>, Failure> {
-    let mut routes = client.list(&format!("{home}/routes"), LIST_MAX).await?;
+async fn critical_node_ids(
+    client: &mut Client,
+    tenant_path: &str,
+) -> Result<BTreeSet<String>, Failure> {
+    let mut routes = client.list(&format!("{tenant_path}/routes"), LIST_MAX).await?;
     routes.retain(|route| text(route, "state") == "offline");
-    let mut gateways = client.list(&format!("{home}/gateways"), LIST_MAX).await?;
+    let mut gateways = client.list(&format!("{tenant_path}/gateways"), LIST_MAX).await?;
     gateways.retain(|gateway| number(gateway, "deviceCount") > 0);
     let routers = routes.iter().map(|route| text(route, "viaId"));
     Ok(routers.chain(gateways.iter().map(|gateway| text(gateway, "nodeId"))).collect())
 }
 
 /// Summarises nodes as `3 nodes: db, web-1, web-2`.
-pub fn in_words(nodes: &[Value]) -> String {
+pub fn describe_nodes(nodes: &[Value]) -> String {
     let mut names: Vec<_> = nodes.iter().take(NAMED_MAX).map(|node| NOUN.name_of(node)).collect();
     if nodes.len() > names.len() {
         names.push(format!("{} more", nodes.len() - names.len()));
@@ -148,7 +157,7 @@ pub fn in_words(nodes: &[Value]) -> String {
 /// Applies the same change to all of these nodes atomically.
 pub async fn change_all(
     client: &mut Client,
-    home: &str,
+    tenant_path: &str,
     nodes: &[Value],
     mut change: Value,
 ) -> Result<(), Failure> {
@@ -156,7 +165,7 @@ pub async fn change_all(
     if let Some(fields) = change.as_object_mut() {
         fields.insert("nodes".to_owned(), json!(ids));
     }
-    client.patch(&format!("{home}/nodes"), change).await?;
+    client.patch(&format!("{tenant_path}/nodes"), change).await?;
     Ok(())
 }
 
@@ -165,9 +174,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sentence_names_a_few_nodes() {
+    fn summary_names_only_a_few_nodes() {
         let nodes: Vec<_> = (1..=7).map(|n| json!({"name": format!("web-{n}")})).collect();
-        assert_eq!(in_words(&nodes), "7 nodes: web-1, web-2, web-3, web-4, web-5, 2 more");
-        assert_eq!(in_words(&nodes[..1]), "1 node: web-1");
+        assert_eq!(describe_nodes(&nodes), "7 nodes: web-1, web-2, web-3, web-4, web-5, 2 more");
+        assert_eq!(describe_nodes(&nodes[..1]), "1 node: web-1");
     }
 }

@@ -21,7 +21,7 @@ pub fn is_unknown_request(failure: &Failure) -> bool {
 
 /// Adds to the error which cluster member is too old for the request. `status` is that member's
 /// cluster status, or null if the user may not read it.
-pub fn explained(failure: Failure, context: &Context, status: &Value) -> Failure {
+pub fn explain_failure(failure: Failure, context: &Context, status: &Value) -> Failure {
     let (version, id) = (text(status, "version"), text(status, "memberId"));
     // An unknown field may also come from the user's own file.
     if !is_unknown_route(&failure) && !is_older(&version) {
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_that_is_too_old_is_named() {
+    fn error_names_the_outdated_member() {
         let context =
             Context { url: "https://b".into(), ca_pin: "PIN".into(), ..Context::default() };
         let own = env!("CARGO_PKG_VERSION");
@@ -84,12 +84,12 @@ mod tests {
         ] {
             let failure = Failure::from_released(code, detail);
             let is_named = is_unknown_request(&failure)
-                && explained(failure.clone(), &context, status) != failure;
+                && explain_failure(failure.clone(), &context, status) != failure;
             assert_eq!(is_named, !names.is_empty(), "{failure}");
             if is_named {
-                let said = explained(failure, &context, status);
-                assert!(said.code == code && said.detail.contains(names), "{said}");
-                assert_eq!(said.hint.contains("login https://a --ca-pin PIN"), !status.is_null());
+                let result = explain_failure(failure, &context, status);
+                assert!(result.code == code && result.detail.contains(names), "{result}");
+                assert_eq!(result.hint.contains("login https://a --ca-pin PIN"), !status.is_null());
             }
         }
     }

@@ -6,16 +6,16 @@ use crate::complete::nodes;
 use crate::deleted_names::annotate;
 use crate::failure::Failure;
 use crate::policy_file::{PolicyFile, names_external};
-use crate::policy_import::{Import, NO_MACHINE, refuses_only_mode, without_mode};
+use crate::policy_import::{Import, NO_MACHINE, rejects_only_mode, without_mode};
 use crate::policy_output::{
     RULE, SUBNET, advise_on_routers, items, print_policy, subnets, warn, warnings,
 };
 use crate::policy_query::{check, explain, preview, print_preview, who};
-use crate::policy_request::{Trial, explain_unsupported, preview_file, put_file};
+use crate::policy_request::{ChangeOptions, explain_unsupported, preview_file, put_file};
 use crate::policy_subnet::{SeparateRouters, SubnetVerb};
-use crate::print::{Format, Names, document, lines, talk, text};
+use crate::print::{Format, Names, document, lines, print_message, text};
 use crate::prompt::confirm;
-use crate::token::seconds_parse;
+use crate::token::parse_seconds;
 use clap::{Args, Subcommand};
 use cvlan_core::name::plural;
 use serde_json::{Value, json};
@@ -68,7 +68,7 @@ Examples:
         /// Name of the rule
         rule: String,
         #[command(flatten)]
-        trial: Trial,
+        confirmation: ChangeOptions,
     },
     /// Show the rules and subnets; -o yaml prints the whole policy as a file for `apply`
     Show,
@@ -90,7 +90,7 @@ Example file:
         #[arg(long)]
         force: bool,
         #[command(flatten)]
-        trial: Trial,
+        confirmation: ChangeOptions,
     },
     /// Confirm a change made with --confirm-within, before its timer rolls it back
     Confirm {
@@ -167,10 +167,10 @@ pub struct NewRule {
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
     /// Expire the rule after this time: 30m, 8h, 7d
-    #[arg(long = "for", value_name = "TIME", value_parser = seconds_parse)]
+    #[arg(long = "for", value_name = "TIME", value_parser = parse_seconds)]
     lasts: Option<u64>,
     #[command(flatten)]
-    trial: Trial,
+    confirmation: ChangeOptions,
 }
 
 /// A policy file argument.
@@ -182,7 +182,7 @@ pub struct FromFile {
 }
 
 /// Splits a comma-separated list.
-fn list(text: &str) -> Vec<&str> {
+fn split_list(text: &str) -> Vec<&str> {
     text.split(',').map(str::trim).filter(|item| !item.is_empty()).collect()
 }
 
@@ -192,27 +192,28 @@ impl NewRule {
         let except = self.except.as_deref().unwrap_or_default();
         let rule = json!({
             "name": self.name.as_deref().unwrap_or_default(),
-            effect: list(&self.ports),
-            "from": list(&self.from),
-            "except": list(except),
-            "to": list(&self.to),
-            "toExcept": list(self.to_except.as_deref().unwrap_or_default()),
+            effect: split_list(&self.ports),
+            "from": split_list(&self.from),
+            "except": split_list(except),
+            "to": split_list(&self.to),
+            "toExcept": split_list(self.to_except.as_deref().unwrap_or_default()),
         });
         let lasts = self.lasts.unwrap_or_default().to_string();
-        self.trial.put_into(json!({"setRules": [rule], "expiresInSeconds": lasts}))
+        self.confirmation
+            .with_rollback_timer(json!({"setRules": [rule], "expiresInSeconds": lasts}))
     }
 
     /// Finds the rule that the controller created. An unnamed rule is the newest, unless an equal
     /// rule already existed.
-    fn made(&self, effect: &str, policy: &Value) -> Value {
+    fn find_created(&self, effect: &str, policy: &Value) -> Value {
         let rules = items(policy, "rules");
-        let is_it = |rule: &&Value| match &self.name {
+        let is_match = |rule: &&Value| match &self.name {
             Some(name) => text(rule, "name") == *name,
             None => {
                 let fields = [(effect, &self.ports), ("from", &self.from), ("to", &self.to)];
                 fields.iter().all(|(name, typed)| {
                     let shown = text(rule, name);
-                    let (typed, shown) = (list(typed), list(&shown));
+                    let (typed, shown) = (split_list(typed), split_list(&shown));
                     typed.len() == shown.len()
                         && typed
                             .iter()
@@ -221,7 +222,7 @@ impl NewRule {
                 })
             }
         };
-        rules.iter().rev().find(is_it).or(rules.last()).cloned().unwrap_or_default()
+        rules.iter().rev().find(is_match).or(rules.last()).cloned().unwrap_or_default()
     }
 }
 
@@ -245,25 +246,31 @@ impl Verb {
             return import.print(global);
         }
         let mut client = Client::open(global)?;
-        let home = client.tenant_path(global).await?;
-        let path = format!("{home}/policy");
-        let done = match self {
+        let tenant_path = client.tenant_path(global).await?;
+        let path = format!("{tenant_path}/policy");
+        let result = match self {
             Self::Allow(rule) => add(&mut client, global, &path, ("allow", rule)).await,
             Self::Deny(rule) => add(&mut client, global, &path, ("deny", rule)).await,
-            Self::Delete { rule, trial } => delete(&mut client, global, &path, &rule, &trial).await,
+            Self::Delete { rule, confirmation } => {
+                delete(&mut client, global, &path, &rule, &confirmation).await
+            }
             Self::Show => show(&mut client, global, &path).await,
-            Self::Apply { from, force, trial } => {
+            Self::Apply { from, force, confirmation } => {
                 let mut file = PolicyFile::read(&from.file)?;
                 if force {
                     file.body = file.body_without_base();
                 }
-                apply(&mut client, global, &path, &file, &trial).await
+                apply(&mut client, global, &path, &file, &confirmation).await
             }
             Self::Confirm { take_back, .. } => {
-                let asked = Some(json!({"takeBack": take_back}));
-                let policy = client.post(&format!("{path}/confirm"), asked).await?;
+                let body = Some(json!({"takeBack": take_back}));
+                let policy = client.post(&format!("{path}/confirm"), body).await?;
                 print_policy(global, &policy)?;
-                talk(if take_back { "rolled back to the previous rules" } else { "confirmed the policy change" });
+                print_message(if take_back {
+                    "rolled back to the previous rules"
+                } else {
+                    "confirmed the policy change"
+                });
                 Ok(warnings(&policy))
             }
             Self::Subnet(verb) => verb.run(&mut client, global, &path).await,
@@ -271,17 +278,17 @@ impl Verb {
             Self::Preview(from) => {
                 preview(&mut client, global, &path, &PolicyFile::read(&from.file)?).await
             }
-            Self::Import(from) => import(&mut client, global, &home, &from).await,
+            Self::Import(from) => import(&mut client, global, &tenant_path, &from).await,
             Self::Explain { from, to, port } => {
-                explain(&mut client, global, &home, [&from, &to], port).await
+                explain(&mut client, global, &tenant_path, [&from, &to], port).await
             }
             Self::Who { node, port, outbound } => {
                 let end = if outbound { "from" } else { "to" };
-                who(&mut client, global, &home, (end, &node), port).await
+                who(&mut client, global, &tenant_path, (end, &node), port).await
             }
             Self::Check => check(&mut client, global, &path).await,
         };
-        warn(&done?);
+        warn(&result?);
         Ok(())
     }
 }
@@ -292,7 +299,7 @@ async fn add(
     path: &str,
     (effect, rule): (&str, NewRule),
 ) -> Result<Vec<Value>, Failure> {
-    RULE.chosen(global)?;
+    RULE.selected_columns(global)?;
     let selectors =
         [Some(&rule.from), rule.except.as_ref(), Some(&rule.to), rule.to_except.as_ref()];
     let needs_subnets = selectors.into_iter().flatten().any(|list| names_external(list));
@@ -302,12 +309,12 @@ async fn add(
         }
         result => result?,
     };
-    let made = rule.made(effect, &policy);
-    RULE.row(global, &made, &Names::default())?;
+    let created = rule.find_created(effect, &policy);
+    RULE.row(global, &created, &Names::default())?;
     if effect == "allow" {
         advise_on_routers(&policy);
     }
-    Ok(with_findings(client, path, &policy, Some(&text(&made, "name"))).await)
+    Ok(with_findings(client, path, &policy, Some(&text(&created, "name"))).await)
 }
 
 /// Returns the warnings of a changed policy, plus those of `policy check` for one rule or for all.
@@ -323,14 +330,14 @@ async fn with_findings(
         let mut words = finding.as_str().unwrap_or_default().split([' ', ':']);
         rule.is_none() || (words.next(), words.next()) == (Some("rule"), rule)
     };
-    let known = warnings(policy);
+    let existing = warnings(policy);
     let mut findings = warnings(&report);
-    findings.retain(|finding| is_relevant(finding) && !known.contains(finding));
+    findings.retain(|finding| is_relevant(finding) && !existing.contains(finding));
     if findings.len() > FINDINGS_MAX {
         let more = findings.split_off(FINDINGS_MAX).len();
         findings.push(format!("`cvlanctl policy check` lists {more} more").into());
     }
-    [known, findings].concat()
+    [existing, findings].concat()
 }
 
 async fn delete(
@@ -338,20 +345,22 @@ async fn delete(
     global: &Global,
     path: &str,
     rule: &str,
-    trial: &Trial,
+    confirmation: &ChangeOptions,
 ) -> Result<Vec<Value>, Failure> {
-    confirm(&format!("delete rule {rule}"), trial.yes)?;
-    let policy = client.patch(path, trial.put_into(json!({"removeRules": [rule]}))).await?;
+    confirm(&format!("delete rule {rule}"), confirmation.yes)?;
+    let policy = client
+        .patch(path, confirmation.with_rollback_timer(json!({"removeRules": [rule]})))
+        .await?;
     // The names of the remaining rules would look like a list of the deleted ones.
     if global.output != Format::Name {
         print_policy(global, &policy)?;
     }
-    talk(&format!("deleted rule {rule}"));
+    print_message(&format!("deleted rule {rule}"));
     Ok(warnings(&policy))
 }
 
 async fn show(client: &mut Client, global: &Global, path: &str) -> Result<Vec<Value>, Failure> {
-    RULE.chosen(global)?;
+    RULE.selected_columns(global)?;
     let policy = client.get(path).await?;
     print_policy(global, &policy)?;
     if matches!(global.output, Format::Table | Format::Wide) {
@@ -365,7 +374,7 @@ async fn show(client: &mut Client, global: &Global, path: &str) -> Result<Vec<Va
         }
         let routers = text(&policy, "routers");
         if !routers.is_empty() {
-            talk(&format!("routers: {routers}"));
+            print_message(&format!("routers: {routers}"));
         }
     }
     advise_on_routers(&policy);
@@ -377,14 +386,14 @@ async fn apply(
     global: &Global,
     path: &str,
     file: &PolicyFile,
-    trial: &Trial,
+    confirmation: &ChangeOptions,
 ) -> Result<Vec<Value>, Failure> {
-    let policy = put_file(client, path, file, trial).await?;
+    let policy = put_file(client, path, file, confirmation).await?;
     print_policy(global, &policy)?;
     if matches!(global.output, Format::Table | Format::Wide) {
         let rules = plural(items(&policy, "rules").len(), "rule");
         let tests = plural(items(&policy, "tests").len(), "test");
-        talk(&match subnets(&policy).len() {
+        print_message(&match subnets(&policy).len() {
             0 => format!("the policy has {rules} and {tests}"),
             count => format!("the policy has {rules}, {} and {tests}", plural(count, "subnet")),
         });
@@ -397,33 +406,36 @@ async fn apply(
 async fn import(
     client: &mut Client,
     global: &Global,
-    home: &str,
+    tenant_path: &str,
     import: &Import,
 ) -> Result<Vec<Value>, Failure> {
-    let (path, groups) = (format!("{home}/policy"), format!("{home}/groups"));
+    let (path, groups) = (format!("{tenant_path}/policy"), format!("{tenant_path}/groups"));
     let converted = import.read()?;
     let listed = client.list(&groups, LIST_MAX).await?;
     let listed = listed.iter().map(|group| (text(group, "name"), text(group, "description")));
     let listed: BTreeMap<String, String> = listed.collect();
-    let (known, new): (Vec<_>, Vec<_>) =
+    let (existing, new): (Vec<_>, Vec<_>) =
         converted.groups.iter().partition(|(name, _)| listed.contains_key(*name));
-    for (name, meaning) in known {
+    for (name, description) in existing {
         // The existing group may contain more nodes than the file intends.
-        if import.yes && listed.get(name) != Some(meaning) {
-            let fault = format!("group {name} already exists, and its description is not {meaning}");
+        if import.yes && listed.get(name) != Some(description) {
+            let fault =
+                format!("group {name} already exists, and its description is not {description}");
             return Err(Failure::usage(fault)
                 .hint("review its nodes, then set that description or omit --yes"));
         }
-        talk(&format!("group {name} already exists; the rules use its nodes for {meaning}"));
+        print_message(&format!(
+            "group {name} already exists; the rules use its nodes for {description}"
+        ));
     }
     let new_names: Vec<&str> = new.iter().map(|(name, _)| name.as_str()).collect();
     let draft = import.policy(&converted, &new_names);
     // Preview first, so that a controller rejects an invalid policy before any group is created.
     let mut file = import.policy(&converted, &[]);
     let mut found = match preview_file(client, &path, &draft).await {
-        Err(failure) if refuses_only_mode(&failure, &draft) => {
+        Err(failure) if rejects_only_mode(&failure, &draft) => {
             file = without_mode(file);
-            talk(
+            print_message(
                 "warning: this cluster is too old for `routers: separate`, so subnets and the \
                  internet behind a node count as that node; review the rules that allow access \
                  to nodes with routes",
@@ -445,16 +457,16 @@ async fn import(
         confirm("replace all rules, services and tests of the policy", false)?;
     }
     // The revision given on the command line applies to the policy, not to the groups.
-    client.expect_any();
-    for (name, meaning) in new {
-        let group = json!({"name": name, "description": meaning});
+    client.expect_any_revision();
+    for (name, description) in new {
+        let group = json!({"name": name, "description": description});
         client.post(&groups, Some(group)).await?;
-        talk(&format!("created empty group {name}; add the nodes of {meaning}"));
+        print_message(&format!("created empty group {name}; add the nodes of {description}"));
     }
     if let Some(revision) = global.if_revision {
-        client.expect(revision);
+        client.expect_revision(revision);
     }
-    let applied = apply(client, global, &path, &file, &Trial::default()).await;
+    let applied = apply(client, global, &path, &file, &ChangeOptions::default()).await;
     applied.map_err(|failure| match failure.code.as_str() {
         "policy_test_fails" => failure.hint("omit --apply to print the rules and tests as a file"),
         _ => failure,
@@ -466,7 +478,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_rule_has_lists() {
+    fn new_rule_splits_comma_separated_lists() {
         let rule = NewRule {
             from: "group:dba, tag:app+tag:eu".into(),
             to: "tag:db".into(),
@@ -475,7 +487,7 @@ mod tests {
             to_except: None,
             name: None,
             lasts: Some(60),
-            trial: Trial::default(),
+            confirmation: ChangeOptions::default(),
         };
         let request = rule.request("deny");
         let made = &request["setRules"][0];
@@ -484,8 +496,8 @@ mod tests {
         assert_eq!(request["expiresInSeconds"], "60");
         let other = json!({"name": "rule-9", "allow": ["all"], "from": ["any"], "to": ["any"]});
         let policy = json!({"rules": [made, other]});
-        assert_eq!(rule.made("deny", &policy), *made, "there was such a rule already");
+        assert_eq!(rule.find_created("deny", &policy), *made, "there was such a rule already");
         let short = NewRule { from: "dba,app+eu".into(), to: "db".into(), ..rule };
-        assert_eq!(short.made("deny", &policy), *made, "also with bare names");
+        assert_eq!(short.find_created("deny", &policy), *made, "also with bare names");
     }
 }

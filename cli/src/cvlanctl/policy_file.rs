@@ -20,44 +20,44 @@ const YAML_NODES_MAX: usize = 2_000_000;
 
 /// A string or a list of strings.
 #[derive(Debug, Default, Serialize)]
-struct Texts(Vec<String>);
+struct StringList(Vec<String>);
 
-impl Texts {
+impl StringList {
     fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 }
 
-impl<'de> Deserialize<'de> for Texts {
+impl<'de> Deserialize<'de> for StringList {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         struct OneOrMore;
         impl<'de> Visitor<'de> for OneOrMore {
-            type Value = Texts;
+            type Value = StringList;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("a string or a list of strings")
             }
 
-            fn visit_str<E: de::Error>(self, text: &str) -> Result<Texts, E> {
-                Ok(Texts(vec![text.to_owned()]))
+            fn visit_str<E: de::Error>(self, text: &str) -> Result<StringList, E> {
+                Ok(StringList(vec![text.to_owned()]))
             }
 
             /// A key without a value.
-            fn visit_unit<E: de::Error>(self) -> Result<Texts, E> {
-                Ok(Texts::default())
+            fn visit_unit<E: de::Error>(self) -> Result<StringList, E> {
+                Ok(StringList::default())
             }
 
             /// A bare port.
-            fn visit_u64<E: de::Error>(self, number: u64) -> Result<Texts, E> {
-                Ok(Texts(vec![number.to_string()]))
+            fn visit_u64<E: de::Error>(self, number: u64) -> Result<StringList, E> {
+                Ok(StringList(vec![number.to_string()]))
             }
 
-            fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Texts, A::Error> {
+            fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<StringList, A::Error> {
                 let mut all = Vec::new();
-                while let Some(Texts(some)) = items.next_element()? {
+                while let Some(StringList(some)) = items.next_element()? {
                     all.extend(some);
                 }
-                Ok(Texts(all))
+                Ok(StringList(all))
             }
         }
         from.deserialize_any(OneOrMore)
@@ -68,18 +68,18 @@ impl<'de> Deserialize<'de> for Texts {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct Rule {
     name: String,
-    #[serde(default, skip_serializing_if = "Texts::is_empty")]
-    allow: Texts,
-    #[serde(default, skip_serializing_if = "Texts::is_empty")]
-    deny: Texts,
-    #[serde(default, skip_serializing_if = "Texts::is_empty")]
-    from: Texts,
-    #[serde(default, skip_serializing_if = "Texts::is_empty")]
-    except: Texts,
-    #[serde(default, skip_serializing_if = "Texts::is_empty")]
-    to: Texts,
-    #[serde(default, skip_serializing_if = "Texts::is_empty")]
-    to_except: Texts,
+    #[serde(default, skip_serializing_if = "StringList::is_empty")]
+    allow: StringList,
+    #[serde(default, skip_serializing_if = "StringList::is_empty")]
+    deny: StringList,
+    #[serde(default, skip_serializing_if = "StringList::is_empty")]
+    from: StringList,
+    #[serde(default, skip_serializing_if = "StringList::is_empty")]
+    except: StringList,
+    #[serde(default, skip_serializing_if = "StringList::is_empty")]
+    to: StringList,
+    #[serde(default, skip_serializing_if = "StringList::is_empty")]
+    to_except: StringList,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     until: Option<String>,
 }
@@ -88,11 +88,11 @@ struct Rule {
 #[serde(deny_unknown_fields)]
 struct Test {
     #[serde(default)]
-    from: Texts,
+    from: StringList,
     #[serde(default)]
-    to: Texts,
+    to: StringList,
     #[serde(default, alias = "port")]
-    ports: Texts,
+    ports: StringList,
     expect: String,
 }
 
@@ -100,7 +100,7 @@ struct Test {
 #[serde(deny_unknown_fields)]
 struct Service {
     name: String,
-    ports: Texts,
+    ports: StringList,
 }
 
 /// `postgres: tcp/5432`, or a list as the controller prints it.
@@ -123,7 +123,7 @@ impl<'de> Deserialize<'de> for Services {
 
             fn visit_map<A: MapAccess<'de>>(self, mut items: A) -> Result<Services, A::Error> {
                 let mut all = Vec::new();
-                while let Some((name, ports)) = items.next_entry::<String, Spanned<Texts>>()? {
+                while let Some((name, ports)) = items.next_entry::<String, Spanned<StringList>>()? {
                     all.push((ports.referenced.line(), Service { name, ports: ports.value }));
                 }
                 Ok(Services(all))
@@ -145,7 +145,7 @@ impl<'de> Deserialize<'de> for Services {
 #[serde(deny_unknown_fields)]
 struct Subnet {
     name: String,
-    prefixes: Texts,
+    prefixes: StringList,
 }
 
 /// `printer: 192.168.1.77`, a list of subnets, or `items` with such a list, as in the API.
@@ -176,7 +176,7 @@ fn subnets_present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Subnets>
                     all.extend(subnets.into_iter().map(|subnet| (line, subnet)));
                     continue;
                 }
-                let prefixes = Texts::deserialize(&entry.value).map_err(|_| {
+                let prefixes = StringList::deserialize(&entry.value).map_err(|_| {
                     de::Error::custom(format!(
                         "subnet {name:?} needs a prefix such as 192.168.1.0/24, or a list of prefixes"
                     ))
@@ -199,7 +199,7 @@ fn subnets_present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Subnets>
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a policy with the key `rules`")]
-struct Written {
+struct RawPolicy {
     #[serde(default)]
     routers: Option<String>,
     #[serde(default)]
@@ -291,16 +291,16 @@ impl PolicyFile {
                 enforce_alias_anchor_ratio: false,
             },
         };
-        let written: Option<Written> = serde_saphyr::from_str_with_options(text, options)
-            .map_err(|error| unreadable(name, text, &error.without_snippet().to_string()))?;
+        let raw: Option<RawPolicy> = serde_saphyr::from_str_with_options(text, options)
+            .map_err(|error| parse_error(name, text, &error.without_snippet().to_string()))?;
         // A truncated file must not deny all traffic.
         let no_rules = || {
             Failure::usage(format!("{name} has no rules"))
                 .hint("list them under `rules:`, or write `rules: []` to deny all traffic")
         };
-        let written = written.ok_or_else(no_rules)?;
-        let (rule_lines, rules) = parts(written.rules.ok_or_else(no_rules)?);
-        let (test_lines, tests) = parts(written.tests.unwrap_or_default());
+        let raw = raw.ok_or_else(no_rules)?;
+        let (rule_lines, rules) = unzip_spans(raw.rules.ok_or_else(no_rules)?);
+        let (test_lines, tests) = unzip_spans(raw.tests.unwrap_or_default());
         for (rule, line) in rules.iter().zip(&rule_lines) {
             if let Some(until) = rule.until.as_ref().filter(|until| !is_time(until)) {
                 return Err(Failure::usage(format!(
@@ -311,7 +311,7 @@ impl PolicyFile {
         }
         let (mut service_lines, mut subnet_lines) = (Vec::new(), Vec::new());
         let mut services = Vec::new();
-        for (line, service) in written.services.0 {
+        for (line, service) in raw.services.0 {
             service_lines.push((service.name.clone(), line));
             services.push(service);
         }
@@ -320,16 +320,16 @@ impl PolicyFile {
         set("rules", json!(rules));
         set("services", json!(services));
         set("tests", json!(tests));
-        if let Some(Subnets(subnets)) = written.subnets {
+        if let Some(Subnets(subnets)) = raw.subnets {
             subnet_lines.extend(subnets.iter().map(|(line, subnet)| (subnet.name.clone(), *line)));
             let items: Vec<&Subnet> = subnets.iter().map(|(_, subnet)| subnet).collect();
             set("subnets", json!({ "items": items }));
         }
-        if let Some(routers) = written.routers {
+        if let Some(routers) = raw.routers {
             set("routers", routers.into());
         }
-        if let Some(revision) = written.revision {
-            set("base", base(name, &revision, written.tenant_id)?);
+        if let Some(revision) = raw.revision {
+            set("base", base(name, &revision, raw.tenant_id)?);
         }
         let body = Value::Object(body);
         if body.to_string().len() > REQUEST_BYTES_MAX {
@@ -374,15 +374,15 @@ impl PolicyFile {
 
     /// Returns why the file must not replace `current`, for a controller that does not compare
     /// revisions itself.
-    pub fn staleness(&self, current: &Value) -> Option<String> {
+    pub fn stale_reason(&self, current: &Value) -> Option<String> {
         let base = self.body.get("base")?;
-        let (seen, revision) = (number(base, "revision"), number(current, "revision"));
+        let (base_revision, revision) = (number(base, "revision"), number(current, "revision"));
         let is_own = [String::new(), text(current, "tenantId")].contains(&text(base, "tenantId"));
-        if !is_own || seen == revision {
+        if !is_own || base_revision == revision {
             return None;
         }
         let mut detail = format!(
-            "the file is based on revision {seen}, but the policy is at revision {revision}"
+            "the file is based on revision {base_revision}, but the policy is at revision {revision}"
         );
         let Ok(current) = Self::parse("", &current.to_string()) else { return Some(detail) };
         let set = |file: &Self, key: &str| -> BTreeSet<String> {
@@ -406,7 +406,7 @@ impl PolicyFile {
     }
 
     /// Adds the line number to an error. The controller only identifies rules and tests by index.
-    pub fn placed(&self, failure: Failure) -> Failure {
+    pub fn with_line_number(&self, failure: Failure) -> Failure {
         let detail = match failure.location.as_deref().and_then(|location| self.line(location)) {
             Some(line) => format!("{}, line {line}: {}", self.name, failure.detail),
             None => failure.detail.clone(),
@@ -432,7 +432,7 @@ impl PolicyFile {
 }
 
 /// Rewords the YAML parser's error, and points out common artefacts of pasted text.
-fn unreadable(name: &str, text: &str, error: &str) -> Failure {
+fn parse_error(name: &str, text: &str, error: &str) -> Failure {
     let error = error
         .replace(
             "expected mapping start",
@@ -472,8 +472,8 @@ pub fn names_external(selectors: &str) -> bool {
 }
 
 /// Splits spanned items into line numbers and values.
-fn parts<T>(written: Vec<Spanned<T>>) -> (Vec<u64>, Vec<T>) {
-    written.into_iter().map(|part| (part.referenced.line(), part.value)).unzip()
+fn unzip_spans<T>(raw: Vec<Spanned<T>>) -> (Vec<u64>, Vec<T>) {
+    raw.into_iter().map(|part| (part.referenced.line(), part.value)).unzip()
 }
 
 fn is_time(text: &str) -> bool {
@@ -499,7 +499,7 @@ tests: [{from: tag:ci, to: tag:db, port: postgres, expect: deny}]
 ";
 
     #[test]
-    fn a_file_has_single_texts_and_lists() {
+    fn file_accepts_single_strings_and_lists() {
         let file = PolicyFile::parse("p.yaml", POLICY).unwrap();
         let rule = &file.body["rules"][1];
         assert_eq!(rule["deny"], json!(["postgres", "22"]));
@@ -537,8 +537,9 @@ tests: [{from: tag:ci, to: tag:db, port: postgres, expect: deny}]
             assert_eq!(file.needs_subnets(), !section.is_empty());
         }
         let file = PolicyFile::parse("p", "rules: []\nsubnets:\n  a: x\n  b: y").unwrap();
-        let placed = file.placed(Failure::from_released("policy_invalid", "subnet \"b\": why"));
-        assert!(placed.detail.starts_with("p, line 4: "), "{placed}");
+        let with_line_number =
+            file.with_line_number(Failure::from_released("policy_invalid", "subnet \"b\": why"));
+        assert!(with_line_number.detail.starts_with("p, line 4: "), "{with_line_number}");
     }
 
     #[test]
@@ -552,19 +553,19 @@ tests: [{from: tag:ci, to: tag:db, port: postgres, expect: deny}]
     #[test]
     fn the_revision_is_compared_for_an_earlier_controller() {
         let file = PolicyFile::parse("p", "revision: 7\ntenantId: t\nrules: [{name: a}]").unwrap();
-        let staleness = |tenant: &str, revision: &str, names: &[&str]| {
+        let stale_reason = |tenant: &str, revision: &str, names: &[&str]| {
             let rules: Vec<_> =
                 names.iter().map(|name| json!({"name": name, "deny": []})).collect();
-            file.staleness(&json!({"tenantId": tenant, "revision": revision, "rules": rules}))
+            file.stale_reason(&json!({"tenantId": tenant, "revision": revision, "rules": rules}))
         };
-        assert_eq!(staleness("t", "7", &["b"]), None);
-        assert_eq!(staleness("t", "9", &["a"]), None, "it equals the policy");
-        assert_eq!(staleness("other", "9", &["b"]), None);
-        assert!(staleness("t", "9", &["a", "stolen"]).unwrap().ends_with("overwrite: stolen"));
+        assert_eq!(stale_reason("t", "7", &["b"]), None);
+        assert_eq!(stale_reason("t", "9", &["a"]), None, "it equals the policy");
+        assert_eq!(stale_reason("other", "9", &["b"]), None);
+        assert!(stale_reason("t", "9", &["a", "stolen"]).unwrap().ends_with("overwrite: stolen"));
     }
 
     #[test]
-    fn a_refusal_names_the_line_of_the_file() {
+    fn error_names_the_line_of_the_file() {
         let file = PolicyFile::parse("p.yaml", POLICY).unwrap();
         for (detail, line) in [
             ("rule 2 of 2, \"db-closed\": deny: \"22\" is no port", Some(5)),
@@ -574,13 +575,14 @@ tests: [{from: tag:ci, to: tag:db, port: postgres, expect: deny}]
             ("the cluster has no leader", None),
         ] {
             let begins = line.map_or(String::new(), |line| format!("p.yaml, line {line}: "));
-            let said = file.placed(Failure::from_released("policy_invalid", detail)).detail;
-            assert_eq!(said, format!("{begins}{detail}"));
+            let detail_with_line =
+                file.with_line_number(Failure::from_released("policy_invalid", detail)).detail;
+            assert_eq!(detail_with_line, format!("{begins}{detail}"));
         }
     }
 
     #[test]
-    fn pasted_text_gets_a_remedy() {
+    fn paste_artefacts_get_a_hint() {
         for (text, remedy) in [
             ("```yaml\nrules: []\n```", "line 1 is a Markdown fence"),
             ("// office\n{\"rules\": []}", "line 1 starts with //"),
@@ -593,7 +595,7 @@ tests: [{from: tag:ci, to: tag:db, port: postgres, expect: deny}]
     }
 
     #[test]
-    fn what_cannot_be_read_is_refused_with_its_line() {
+    fn unparsable_input_is_rejected_with_its_line() {
         for (text, part) in [
             ("rules:\n- {name: a, colour: red}", "line 2"),
             ("rules:\n- {name: a}\n- {name: b, until: tomorrow}", "p, line 3: until \"tomorrow\""),

@@ -3,7 +3,7 @@
 use crate::Global;
 use crate::failure::Failure;
 use crate::policy_file::{PolicyFile, read_text};
-use crate::print::{Format, document, lines, plain, talk};
+use crate::print::{Format, document, lines, print_message, sanitize};
 use crate::tailscale_policy::{Converted, Rule, Test, convert};
 use clap::Args;
 use cvlan_core::policy::subnet::Routers;
@@ -50,10 +50,10 @@ impl Import {
             }
         }
         for (line, note) in &converted.notes {
-            talk(&plain(&format!("{file}, line {line}: {note}")));
+            print_message(&sanitize(&format!("{file}, line {line}: {note}")));
         }
         if converted.rules.iter().any(Rule::may_match_subnets) {
-            talk(
+            print_message(
                 "the import adds no routes: add subnet routers and exit nodes with `cvlanctl \
                  route add`, and --inbound if hosts in a subnet initiate connections",
             );
@@ -73,12 +73,12 @@ impl Import {
             Format::Table | Format::Wide | Format::Yaml => lines(yaml(&self.file, &converted)?)?,
         }
         if !converted.groups.is_empty() {
-            talk("the rules need these groups; create them, and add nodes with --node:");
+            print_message("the rules need these groups; create them, and add nodes with --node:");
         }
-        for (name, meaning) in &converted.groups {
+        for (name, description) in &converted.groups {
             // A shell treats everything in single quotes literally.
-            let meaning = meaning.replace('\'', r"'\''");
-            talk(&format!("  cvlanctl group create {name} --description '{meaning}'"));
+            let description = description.replace('\'', r"'\''");
+            print_message(&format!("  cvlanctl group create {name} --description '{description}'"));
         }
         Ok(())
     }
@@ -86,22 +86,22 @@ impl Import {
     /// Builds the policy for the controller. `new` lists the groups that do not exist yet and so
     /// have no nodes.
     pub fn policy(&self, converted: &Converted, new: &[&str]) -> PolicyFile {
-        let known = |selectors: &[String]| -> Vec<String> {
+        let substitute = |selectors: &[String]| -> Vec<String> {
             let is_new = |selector: &str| {
                 selector.strip_prefix("group:").is_some_and(|group| new.contains(&group))
             };
-            let known = |selector: &String| match is_new(selector) {
+            let substitute = |selector: &String| match is_new(selector) {
                 true => NO_MACHINE.to_owned(),
                 false => selector.clone(),
             };
-            selectors.iter().map(known).collect()
+            selectors.iter().map(substitute).collect()
         };
         let rules = converted.rules.iter().filter(|rule| rule.limited_by.is_none()).map(|rule| {
-            let (from, to) = (known(&rule.from), known(&rule.to));
+            let (from, to) = (substitute(&rule.from), substitute(&rule.to));
             (rule.line, json!(Rule { from, to, ..rule.clone() }))
         });
         let tests = converted.tests.iter().map(|test| {
-            let (from, to) = (known(&test.from), known(&test.to));
+            let (from, to) = (substitute(&test.from), substitute(&test.to));
             (test.line, json!(Test { from, to, ..test.clone() }))
         });
         let subnets = converted.subnets.iter();
@@ -126,13 +126,13 @@ pub fn without_mode(mut file: PolicyFile) -> PolicyFile {
 
 /// Returns true if a cluster rejected an import only for its mode: it is too old, and the import
 /// names no address.
-pub fn refuses_only_mode(failure: &Failure, file: &PolicyFile) -> bool {
+pub fn rejects_only_mode(failure: &Failure, file: &PolicyFile) -> bool {
     (failure.code == "feature_level" || failure.code == "body_invalid") && !file.names_addresses()
 }
 
 /// Renders YAML for `policy apply -f`, annotated with the line numbers of the original file.
 fn yaml(file: &str, converted: &Converted) -> Result<Vec<String>, Failure> {
-    let mut all = vec![format!("# From {}, with its lines.", plain(file))];
+    let mut all = vec![format!("# From {}, with its lines.", sanitize(file))];
     all.push(format!("routers: {}", Routers::Separate.as_str()));
     if !converted.subnets.is_empty() {
         all.push("subnets:".to_owned());
@@ -141,13 +141,13 @@ fn yaml(file: &str, converted: &Converted) -> Result<Vec<String>, Failure> {
         let (name, prefixes) = (one_line(name)?, one_line(&FlowSeq(&subnet.prefixes))?);
         all.push(format!("  {name}: {prefixes} # line {}", subnet.line));
     }
-    let is_closed = converted.rules.iter().all(|rule| rule.limited_by.is_some());
-    all.push(if is_closed { "rules: []" } else { "rules:" }.to_owned());
+    let all_disabled = converted.rules.iter().all(|rule| rule.limited_by.is_some());
+    all.push(if all_disabled { "rules: []" } else { "rules:" }.to_owned());
     for rule in &converted.rules {
         let (text, line) = (one_line(&FlowMap(rule))?, rule.line);
         all.push(match &rule.limited_by {
             None => format!("- {text} # line {line}"),
-            Some(field) => format!("# - {text} # line {line}, switched off: {}", plain(field)),
+            Some(field) => format!("# - {text} # line {line}, switched off: {}", sanitize(field)),
         });
     }
     if !converted.tests.is_empty() {
@@ -182,7 +182,7 @@ mod tests {
                 json!({"acls": [{"action": "accept", "src": ["*"], "dst": [format!("{to}:22")]}]});
             let file = import.policy(&convert(&acls.to_string()).unwrap(), &[]);
             let failure = Failure::new(code, String::new());
-            assert_eq!(refuses_only_mode(&failure, &file), falls_back, "{to} {code}");
+            assert_eq!(rejects_only_mode(&failure, &file), falls_back, "{to} {code}");
             assert_eq!(without_mode(file).needs_subnets(), to.contains('.'));
         }
     }

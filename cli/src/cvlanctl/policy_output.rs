@@ -3,7 +3,7 @@
 use crate::Global;
 use crate::failure::Failure;
 use crate::policy_yaml;
-use crate::print::{Column, Format, Noun, document, lines, number, talk, text, time};
+use crate::print::{Column, Format, Noun, document, lines, number, print_message, text, time};
 use cvlan_core::name::plural;
 use serde_json::Value;
 
@@ -19,8 +19,8 @@ pub const RULE: Noun = Noun {
         Column { name: "name", wide: false, value: |i, _| text(i, "name") },
         Column { name: "effect", wide: false, value: |i, _| effect(i).0.to_owned() },
         Column { name: "ports", wide: false, value: |i, _| effect(i).1 },
-        Column { name: "from", wide: false, value: |i, _| end(i, "from", "except") },
-        Column { name: "to", wide: false, value: |i, _| end(i, "to", "toExcept") },
+        Column { name: "from", wide: false, value: |i, _| describe_selectors(i, "from", "except") },
+        Column { name: "to", wide: false, value: |i, _| describe_selectors(i, "to", "toExcept") },
         Column { name: "until", wide: false, value: |i, _| time(i, "until") },
     ],
 };
@@ -37,7 +37,7 @@ pub const SUBNET: Noun = Noun {
 };
 
 /// Table layout of the rules that decide a connection between two nodes.
-pub const DECIDING: Noun = Noun {
+pub const DECIDING_RULE: Noun = Noun {
     columns: &[
         Column { name: "rule", wide: false, value: |i, _| text(i, "name") },
         Column { name: "effect", wide: false, value: |i, _| text(i, "effect") },
@@ -49,7 +49,7 @@ pub const DECIDING: Noun = Noun {
 };
 
 /// Table layout of the peers that `policy who` lists.
-pub const REACHED: Noun = Noun {
+pub const PEER: Noun = Noun {
     name: "node",
     path: "nodes",
     key: "name",
@@ -69,8 +69,8 @@ pub const DIFFERENCE: Noun = Noun {
     key: "change",
     columns: &[
         Column { name: "change", wide: false, value: |i, _| text(i, "change") },
-        Column { name: "from", wide: false, value: |i, _| machines(i.get("from")) },
-        Column { name: "to", wide: false, value: |i, _| machines(i.get("to")) },
+        Column { name: "from", wide: false, value: |i, _| describe_nodes(i.get("from")) },
+        Column { name: "to", wide: false, value: |i, _| describe_nodes(i.get("to")) },
         Column { name: "ports", wide: false, value: |i, _| text(i, "ports") },
     ],
 };
@@ -107,7 +107,7 @@ fn effect(rule: &Value) -> (&'static str, String) {
     if denied.is_empty() { ("allow", text(rule, "allow")) } else { ("deny", denied) }
 }
 
-fn end(rule: &Value, name: &str, except: &str) -> String {
+fn describe_selectors(rule: &Value, name: &str, except: &str) -> String {
     match (text(rule, name), text(rule, except)) {
         (all, except) if except.is_empty() => all,
         (all, except) => format!("{all} except {except}"),
@@ -120,7 +120,7 @@ pub fn result(test: &Value) -> &'static str {
 }
 
 /// Describes a set of nodes: by name if there are few, otherwise by count and selectors.
-fn machines(set: Option<&Value>) -> String {
+fn describe_nodes(set: Option<&Value>) -> String {
     let set = set.unwrap_or(&Value::Null);
     let (count, names) = (number(set, "count"), items(set, "names"));
     match text(set, "selectors") {
@@ -149,7 +149,7 @@ pub fn warnings(policy: &Value) -> Vec<Value> {
 /// Prints warnings on stderr.
 pub fn warn(warnings: &[Value]) {
     for warning in warnings {
-        talk(&format!("warning: {}", warning.as_str().unwrap_or_default()));
+        print_message(&format!("warning: {}", warning.as_str().unwrap_or_default()));
     }
 }
 
@@ -164,7 +164,7 @@ pub fn advise_on_routers(policy: &Value) {
         2..=RULES_NAMED_MAX => format!("rules {names} name"),
         count => format!("rules {names} and {} more name", count - RULES_NAMED_MAX),
     };
-    talk(&format!(
+    print_message(&format!(
         "hint: {rules} a router, which includes its subnets and, for an exit node, the internet. \
          `cvlanctl policy separate-routers --dry-run` shows separate rules for them."
     ));
@@ -194,12 +194,12 @@ mod tests {
     fn a_few_nodes_are_named_and_many_are_described() {
         let set = |count: usize, selectors: &[&str]| {
             let names = ["a", "b"].iter().take(count).collect::<Vec<_>>();
-            machines(Some(&json!({"count": count, "names": names, "selectors": selectors})))
+            describe_nodes(Some(&json!({"count": count, "names": names, "selectors": selectors})))
         };
         assert_eq!(set(2, &["cvlan:lab"]), "a,b");
         assert_eq!(set(9, &["cvlan:lab", "tag:db"]), "9 nodes (cvlan:lab,tag:db)");
         assert_eq!(set(9, &[]), "9 nodes");
         let ranges = json!({"count": 7, "names": ["10.1.0.0/16", "internet"], "external": true});
-        assert_eq!(machines(Some(&ranges)), "10.1.0.0/16,internet and 5 more");
+        assert_eq!(describe_nodes(Some(&ranges)), "10.1.0.0/16,internet and 5 more");
     }
 }

@@ -8,11 +8,11 @@ use crate::failure::Failure;
 use crate::node;
 use crate::policy_file::{PolicyFile, names_external};
 use crate::policy_output::{
-    DECIDING, DIFFERENCE, REACHED, TEST, field, items, result, warn, warnings,
+    DECIDING_RULE, DIFFERENCE, PEER, TEST, field, items, result, warn, warnings,
 };
 use crate::policy_request::{explain_unsupported, preview_file};
-use crate::print::{Format, Names, document, lines, number, talk, text};
-use crate::target::{find_destination, find_whole};
+use crate::print::{Format, Names, document, lines, number, print_message, text};
+use crate::target::{find_destination, find_exact};
 use cvlan_core::name::plural;
 use cvlan_core::policy::subnet::parse_prefix;
 use serde_json::{Value, json};
@@ -24,7 +24,7 @@ pub async fn preview(
     path: &str,
     file: &PolicyFile,
 ) -> Result<Vec<Value>, Failure> {
-    DIFFERENCE.chosen(global)?;
+    DIFFERENCE.selected_columns(global)?;
     let found = preview_file(client, path, file).await?;
     match global.output {
         Format::Json | Format::Yaml => document(global.output, &found)?,
@@ -37,42 +37,46 @@ pub async fn preview(
 pub fn print_preview(global: &Global, found: &Value) -> Result<(), Failure> {
     let mut all = Vec::new();
     for (name, change) in [("gains", "gains"), ("losses", "loses")] {
-        all.extend(items(found, name).into_iter().map(|item| with(item, "change", change)));
+        all.extend(items(found, name).into_iter().map(|item| with_field(item, "change", change)));
     }
     match all.is_empty() {
-        true => talk("no node gains or loses access"),
+        true => print_message("no node gains or loses access"),
         false => DIFFERENCE.list(global, all, &Names::default())?,
     }
     let (gain, lose) = (number(found, "pairsGaining"), number(found, "pairsLosing"));
-    talk(&format!("node pairs that gain access: {gain}; that lose access: {lose}"));
+    print_message(&format!("node pairs that gain access: {gain}; that lose access: {lose}"));
     for test in numbered(items(found, "tests")).iter().filter(|test| result(test) == "fails") {
         let (number, why) = (text(test, "number"), text(test, "detail"));
-        talk(&format!("warning: test {number} fails with these rules: {why}"));
+        print_message(&format!("warning: test {number} fails with these rules: {why}"));
     }
     warn(&warnings(found));
     Ok(())
 }
 
 /// Resolves an argument to a node's id. Other addresses, subnets and `internet` are left to the controller.
-pub async fn endpoint(client: &mut Client, home: &str, wanted: &str) -> Result<String, Failure> {
-    if wanted == "internet" {
+pub async fn endpoint(
+    client: &mut Client,
+    tenant_path: &str,
+    target: &str,
+) -> Result<String, Failure> {
+    if target == "internet" {
         // A node may have this name.
-        let node = find_whole(client, &node::NOUN, home, wanted).await;
-        return Ok(node.map_or_else(|_| wanted.to_owned(), |node| text(&node, "id")));
+        let node = find_exact(client, &node::NOUN, tenant_path, target).await;
+        return Ok(node.map_or_else(|_| target.to_owned(), |node| text(&node, "id")));
     }
-    if wanted.starts_with("subnet:") {
-        return Ok(wanted.to_owned());
+    if target.starts_with("subnet:") {
+        return Ok(target.to_owned());
     }
-    if wanted.contains('/') && parse_prefix(wanted).is_some() {
-        return Ok(format!("subnet:{wanted}"));
+    if target.contains('/') && parse_prefix(target).is_some() {
+        return Ok(format!("subnet:{target}"));
     }
-    let name = wanted.strip_prefix("node:").unwrap_or(wanted);
-    let found = find_destination(client, &node::NOUN, home, name).await;
+    let name = target.strip_prefix("node:").unwrap_or(target);
+    let found = find_destination(client, &node::NOUN, tenant_path, name).await;
     if found.as_ref().is_err_and(|failure| &*failure.code == "node_not_found") {
-        let policy = client.get(&format!("{home}/policy")).await.unwrap_or_default();
+        let policy = client.get(&format!("{tenant_path}/policy")).await.unwrap_or_default();
         let subnets = items(field(&policy, "subnets"), "items");
-        if subnets.iter().any(|subnet| text(subnet, "name") == wanted) {
-            return Ok(format!("subnet:{wanted}"));
+        if subnets.iter().any(|subnet| text(subnet, "name") == target) {
+            return Ok(format!("subnet:{target}"));
         }
     }
     found
@@ -82,10 +86,10 @@ pub async fn endpoint(client: &mut Client, home: &str, wanted: &str) -> Result<S
 async fn query(
     client: &mut Client,
     path: &str,
-    question: &str,
+    query_path: &str,
     endpoints: &[&str],
 ) -> Result<Value, Failure> {
-    match client.get(&format!("{path}/{question}")).await {
+    match client.get(&format!("{path}/{query_path}")).await {
         Err(failure) if endpoints.iter().copied().any(names_external) => {
             Err(explain_unsupported(client, path, failure).await)
         }
@@ -95,7 +99,7 @@ async fn query(
 
 /// Returns an endpoint's display name. For a single address, the response has its router's name,
 /// and the address in `external`.
-fn end_name(end: &Value) -> String {
+fn endpoint_name(end: &Value) -> String {
     let external = text(end, "external");
     match external.strip_prefix("subnet:").and_then(|prefix| prefix.split_once('/')) {
         Some((address, _)) if !text(end, "id").is_empty() => address.to_owned(),
@@ -104,8 +108,8 @@ fn end_name(end: &Value) -> String {
 }
 
 /// Formats the result of `policy explain` as a sentence.
-fn sentence(found: &Value) -> String {
-    let [from, to] = ["from", "to"].map(|end| end_name(field(found, end)));
+fn format_verdict(found: &Value) -> String {
+    let [from, to] = ["from", "to"].map(|end| endpoint_name(field(found, end)));
     let ports = |name: &str| match text(found, name) {
         all if all.starts_with("all") => all.replacen("all", "all ports", 1),
         some => some,
@@ -127,23 +131,24 @@ fn sentence(found: &Value) -> String {
 pub async fn explain(
     client: &mut Client,
     global: &Global,
-    home: &str,
+    tenant_path: &str,
     [from, to]: [&str; 2],
     port: Option<String>,
 ) -> Result<Vec<Value>, Failure> {
-    DECIDING.chosen(global)?;
-    let (path, port) = (format!("{home}/policy"), encoded(&port.unwrap_or_default()));
-    let (from, to) = (endpoint(client, home, from).await?, endpoint(client, home, to).await?);
-    let question = format!("explain?from={}&to={}&port={port}", encoded(&from), encoded(&to));
-    let found = query(client, &path, &question, &[&from, &to]).await?;
+    DECIDING_RULE.selected_columns(global)?;
+    let (path, port) = (format!("{tenant_path}/policy"), encoded(&port.unwrap_or_default()));
+    let (from, to) =
+        (endpoint(client, tenant_path, from).await?, endpoint(client, tenant_path, to).await?);
+    let query_path = format!("explain?from={}&to={}&port={port}", encoded(&from), encoded(&to));
+    let found = query(client, &path, &query_path, &[&from, &to]).await?;
     match global.output {
         Format::Json | Format::Yaml => document(global.output, &found)?,
         Format::Name => lines([text(&found, "verdict")])?,
         Format::Table | Format::Wide => {
-            lines([sentence(&found)])?;
+            lines([format_verdict(&found)])?;
             match items(&found, "rules") {
-                none if none.is_empty() => talk("no rule allows this, so it is denied"),
-                rules => DECIDING.list(
+                none if none.is_empty() => print_message("no rule allows this, so it is denied"),
+                rules => DECIDING_RULE.list(
                     global,
                     annotate(client, &path, rules).await,
                     &Names::default(),
@@ -152,7 +157,7 @@ pub async fn explain(
             for end in ["from", "to"].map(|end| field(&found, end)) {
                 let via = text(end, "via");
                 if !via.is_empty() {
-                    talk(&format!("{} is routed via {via}", end_name(end)));
+                    print_message(&format!("{} is routed via {via}", endpoint_name(end)));
                 }
             }
         }
@@ -164,23 +169,24 @@ pub async fn explain(
 pub async fn who(
     client: &mut Client,
     global: &Global,
-    home: &str,
-    (end, wanted): (&str, &str),
+    tenant_path: &str,
+    (end, target): (&str, &str),
     port: Option<String>,
 ) -> Result<Vec<Value>, Failure> {
-    REACHED.chosen(global)?;
-    let (path, port) = (format!("{home}/policy"), encoded(&port.unwrap_or_default()));
-    let subject = endpoint(client, home, wanted).await?;
-    let question = format!("who?{end}={}&port={port}", encoded(&subject));
-    let first = query(client, &path, &format!("{question}&limit={PAGE_MAX}"), &[&subject]).await?;
+    PEER.selected_columns(global)?;
+    let (path, port) = (format!("{tenant_path}/policy"), encoded(&port.unwrap_or_default()));
+    let subject = endpoint(client, tenant_path, target).await?;
+    let query_path = format!("who?{end}={}&port={port}", encoded(&subject));
+    let first =
+        query(client, &path, &format!("{query_path}&limit={PAGE_MAX}"), &[&subject]).await?;
     let mut machines = items(&first, "items");
     if !text(&first, "nextCursor").is_empty() {
-        machines = client.list(&format!("{path}/{question}"), LIST_MAX).await?;
+        machines = client.list(&format!("{path}/{query_path}"), LIST_MAX).await?;
     }
     let external = field(&first, "external");
     let row = |item: Value| {
         let scope = if field(&item, "partly").is_null() { "" } else { " (some addresses)" };
-        with(field(&item, "node").clone(), "open", &(text(&item, "open") + scope))
+        with_field(field(&item, "node").clone(), "open", &(text(&item, "open") + scope))
     };
     match global.output {
         Format::Json | Format::Yaml if external.is_null() => {
@@ -191,11 +197,11 @@ pub async fn who(
         }
         // Scripts pass these names on to the `node` commands.
         Format::Name => {
-            REACHED.list(global, machines.into_iter().map(row).collect(), &Names::default())?
+            PEER.list(global, machines.into_iter().map(row).collect(), &Names::default())?
         }
         Format::Table | Format::Wide => {
             let rows = machines.into_iter().chain(items(external, "items")).map(row);
-            REACHED.list(global, rows.collect(), &Names::default())?;
+            PEER.list(global, rows.collect(), &Names::default())?;
         }
     }
     let mut all = warnings(&first);
@@ -211,7 +217,7 @@ pub async fn check(
     global: &Global,
     path: &str,
 ) -> Result<Vec<Value>, Failure> {
-    TEST.chosen(global)?;
+    TEST.selected_columns(global)?;
     let report = client.get(&format!("{path}/check")).await?;
     let tests = numbered(items(&report, "tests"));
     let failed = tests.iter().filter(|test| result(test) == "fails").count();
@@ -228,7 +234,7 @@ pub async fn check(
     Ok(Vec::new())
 }
 
-fn with(mut item: Value, name: &str, value: &str) -> Value {
+fn with_field(mut item: Value, name: &str, value: &str) -> Value {
     if let Some(fields) = item.as_object_mut() {
         fields.insert(name.to_owned(), value.into());
     }
@@ -237,7 +243,7 @@ fn with(mut item: Value, name: &str, value: &str) -> Value {
 
 /// Adds to each test the number by which the controller refers to it.
 fn numbered(tests: Vec<Value>) -> Vec<Value> {
-    let number = |(at, test): (usize, Value)| with(test, "number", &(at + 1).to_string());
+    let number = |(at, test): (usize, Value)| with_field(test, "number", &(at + 1).to_string());
     tests.into_iter().enumerate().map(number).collect()
 }
 
@@ -249,12 +255,12 @@ mod tests {
     fn a_single_address_is_not_called_by_its_routers_name() {
         let to = json!({"id": "7", "name": "nas", "external": "subnet:fd00::7/128"});
         let found = json!({"from": {"name": "a"}, "to": to, "verdict": "allow", "asked": "tcp/22"});
-        assert_eq!(sentence(&found), "a may reach fd00::7 on tcp/22");
+        assert_eq!(format_verdict(&found), "a may reach fd00::7 on tcp/22");
     }
 
     #[test]
-    fn an_answer_is_a_sentence() {
-        for (verdict, asked, open, wanted) in [
+    fn verdict_is_formatted_as_a_sentence() {
+        for (verdict, asked, open, target) in [
             ("allow", "tcp/22", "all", "a may reach b on tcp/22"),
             ("deny", "all", "nothing", "a may not reach b on all ports"),
             (
@@ -268,7 +274,7 @@ mod tests {
                 "from": {"name": "a"}, "to": {"name": "b"},
                 "verdict": verdict, "asked": asked, "open": open,
             });
-            assert_eq!(sentence(&found), wanted);
+            assert_eq!(format_verdict(&found), target);
         }
     }
 }

@@ -5,25 +5,25 @@ use crate::failure::Failure;
 use crate::older_member::is_unknown_request;
 use crate::policy_file::PolicyFile;
 use crate::print::number;
-use crate::token::seconds_parse;
+use crate::token::parse_seconds;
 use clap::Args;
 use cvlan_core::released_text::refuses_field;
 use serde_json::{Value, json};
 
 /// Options of every command that changes the policy.
 #[derive(Args, Default)]
-pub struct Trial {
+pub struct ChangeOptions {
     /// Roll the change back after this time, unless it is confirmed with `policy confirm`: 5m
-    #[arg(long, value_name = "TIME", value_parser = seconds_parse)]
+    #[arg(long, value_name = "TIME", value_parser = parse_seconds)]
     confirm_within: Option<u64>,
     /// Do not prompt; only deletions have a prompt
     #[arg(short, long)]
     pub yes: bool,
 }
 
-impl Trial {
+impl ChangeOptions {
     /// Adds the rollback timer to a request. Earlier controllers accept a request without a timer.
-    pub fn put_into(&self, mut request: Value) -> Value {
+    pub fn with_rollback_timer(&self, mut request: Value) -> Value {
         if let (Some(seconds), Some(fields)) = (self.confirm_within, request.as_object_mut()) {
             fields.insert("confirmWithinSeconds".to_owned(), seconds.to_string().into());
         }
@@ -33,7 +33,7 @@ impl Trial {
 
 /// Replaces the error of a request that needs subnets, if the controller does not support them.
 pub async fn explain_unsupported(client: &mut Client, path: &str, failure: Failure) -> Failure {
-    if !failure.is_refusal() || failure.is_uncertain() {
+    if !failure.is_rejection() || failure.is_uncertain() {
         return failure;
     }
     // Builds with and without subnets can have the same version number. A newer one rejects the
@@ -55,18 +55,18 @@ pub async fn put_file(
     client: &mut Client,
     path: &str,
     file: &PolicyFile,
-    trial: &Trial,
+    options: &ChangeOptions,
 ) -> Result<Value, Failure> {
-    let mut result = client.put(path, trial.put_into(file.body.clone())).await;
-    if result.as_ref().is_err_and(refuses_base) {
+    let mut result = client.put(path, options.with_rollback_timer(file.body.clone())).await;
+    if result.as_ref().is_err_and(rejects_base) {
         let current = client.get(path).await?;
-        if let Some(detail) = file.staleness(&current) {
+        if let Some(detail) = file.stale_reason(&current) {
             return Err(Failure::new("policy_stale", detail).hint(STALE_HINT));
         }
-        client.expect(number(&current, "revision"));
-        result = client.put(path, trial.put_into(file.body_without_base())).await;
+        client.expect_revision(number(&current, "revision"));
+        result = client.put(path, options.with_rollback_timer(file.body_without_base())).await;
     }
-    locate(client, path, file, result).await
+    annotate_failure(client, path, file, result).await
 }
 
 /// Returns the effect that a file would have.
@@ -77,10 +77,10 @@ pub async fn preview_file(
 ) -> Result<Value, Failure> {
     let preview = format!("{path}/preview");
     let mut result = client.post(&preview, Some(file.body.clone())).await;
-    if result.as_ref().is_err_and(refuses_base) {
+    if result.as_ref().is_err_and(rejects_base) {
         result = client.post(&preview, Some(file.body_without_base())).await;
     }
-    locate(client, path, file, result).await
+    annotate_failure(client, path, file, result).await
 }
 
 const STALE_HINT: &str =
@@ -88,18 +88,18 @@ const STALE_HINT: &str =
 
 /// Returns true if an older controller, which does not compare revisions, rejected the `base`
 /// field.
-fn refuses_base(failure: &Failure) -> bool {
+fn rejects_base(failure: &Failure) -> bool {
     is_unknown_request(failure) && refuses_field(&failure.detail, "base")
 }
 
 /// Adds the line number, or another cause, to a failure.
-async fn locate(
+async fn annotate_failure(
     client: &mut Client,
     path: &str,
     file: &PolicyFile,
     result: Result<Value, Failure>,
 ) -> Result<Value, Failure> {
-    match result.map_err(|failure| file.placed(failure)) {
+    match result.map_err(|failure| file.with_line_number(failure)) {
         Err(failure) if failure.code == "policy_stale" => Err(failure.hint(STALE_HINT)),
         Err(failure) if file.needs_subnets() => {
             Err(explain_unsupported(client, path, failure).await)

@@ -6,8 +6,8 @@ use crate::deleted_names::annotate;
 use crate::failure::Failure;
 use crate::policy_output::{RULE, SUBNET, field, items, print_policy, subnets, warnings};
 use crate::policy_query::print_preview;
-use crate::policy_request::{Trial, explain_unsupported};
-use crate::print::{Format, Names, document, lines, talk, text};
+use crate::policy_request::{ChangeOptions, explain_unsupported};
+use crate::print::{Format, Names, document, lines, print_message, text};
 use crate::prompt::confirm;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
@@ -32,14 +32,14 @@ pub enum SubnetVerb {
         #[arg(required = true, value_name = "PREFIX", value_delimiter = ',')]
         prefixes: Vec<String>,
         #[command(flatten)]
-        trial: Trial,
+        confirmation: ChangeOptions,
     },
     /// Delete a subnet that no rule or test refers to
     Delete {
         /// Name of the subnet
         name: String,
         #[command(flatten)]
-        trial: Trial,
+        confirmation: ChangeOptions,
     },
     /// List the named subnets
     List,
@@ -63,7 +63,7 @@ pub struct SeparateRouters {
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    trial: Trial,
+    confirmation: ChangeOptions,
 }
 
 impl SubnetVerb {
@@ -74,28 +74,29 @@ impl SubnetVerb {
         global: &Global,
         path: &str,
     ) -> Result<Vec<Value>, Failure> {
-        SUBNET.chosen(global)?;
+        SUBNET.selected_columns(global)?;
         match self {
-            Self::Set { name, prefixes, trial } => {
+            Self::Set { name, prefixes, confirmation } => {
                 let prefixes = prefixes.iter().map(|prefix| prefix.trim());
                 let prefixes: Vec<&str> = prefixes.filter(|prefix| !prefix.is_empty()).collect();
                 let name = unqualified(&name);
                 let request =
                     json!({"setSubnets": {"items": [{"name": name, "prefixes": prefixes}]}});
-                let policy = update(client, path, trial.put_into(request)).await?;
+                let policy =
+                    update(client, path, confirmation.with_rollback_timer(request)).await?;
                 let subnet = subnets(&policy).into_iter().find(|item| text(item, "name") == name);
                 SUBNET.row(global, &subnet.unwrap_or_default(), &Names::default())?;
                 Ok(warnings(&policy))
             }
-            Self::Delete { name, trial } => {
+            Self::Delete { name, confirmation } => {
                 let name = unqualified(&name);
-                confirm(&format!("delete subnet {name}"), trial.yes)?;
-                let request = trial.put_into(json!({"removeSubnets": [name]}));
+                confirm(&format!("delete subnet {name}"), confirmation.yes)?;
+                let request = confirmation.with_rollback_timer(json!({"removeSubnets": [name]}));
                 let policy = update(client, path, request).await?;
                 if global.output != Format::Name {
                     print_policy(global, &policy)?;
                 }
-                talk(&format!("deleted subnet {name}"));
+                print_message(&format!("deleted subnet {name}"));
                 Ok(warnings(&policy))
             }
             Self::List => {
@@ -126,8 +127,10 @@ impl SeparateRouters {
         global: &Global,
         path: &str,
     ) -> Result<Vec<Value>, Failure> {
-        RULE.chosen(global)?;
-        let request = self.trial.put_into(json!({"dryRun": self.dry_run, "force": self.force}));
+        RULE.selected_columns(global)?;
+        let request = self
+            .confirmation
+            .with_rollback_timer(json!({"dryRun": self.dry_run, "force": self.force}));
         let found = match client.post(&format!("{path}/separate-routers"), Some(request)).await {
             Ok(found) => found,
             Err(failure) => return Err(explain_unsupported(client, path, failure).await),
@@ -141,7 +144,7 @@ impl SeparateRouters {
             Format::Name => lines(rules.iter().map(|rule| RULE.name_of(rule)))?,
             Format::Table | Format::Wide => {
                 match rules.is_empty() {
-                    true => talk("no rule needs a change"),
+                    true => print_message("no rule needs a change"),
                     false => {
                         RULE.list(global, annotate(client, path, rules).await, &Names::default())?
                     }
@@ -152,13 +155,15 @@ impl SeparateRouters {
             }
         }
         if self.dry_run {
-            talk("dry run: nothing was changed");
+            print_message("dry run: nothing was changed");
             return Ok(Vec::new());
         }
-        talk("routers: separate");
+        print_message("routers: separate");
         if !changed.is_empty() {
-            talk("to deny access to subnets or the internet, remove their selectors from the \
-                 changed rules");
+            print_message(
+                "to deny access to subnets or the internet, remove their selectors from the \
+                 changed rules",
+            );
         }
         Ok(warnings(policy))
     }

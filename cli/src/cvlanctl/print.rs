@@ -6,7 +6,7 @@ use crate::Global;
 use crate::failure::Failure;
 pub use crate::global::Format;
 use comfy_table::{ContentArrangement, Table, presets};
-use cvlan_core::name::{hidden_characters, text_shown};
+use cvlan_core::name::{hidden_characters, sanitize_text};
 use cvlan_core::released_text::COLUMNS_FOLLOW;
 use rustix::termios::tcgetwinsize;
 use serde_json::{Value, json};
@@ -14,7 +14,7 @@ use std::collections::HashMap;
 use std::io::{IsTerminal, Write};
 
 /// Columns that are omitted if the terminal is too narrow, least important first.
-const LEAST: [&str; 19] = [
+const DROP_ORDER: [&str; 19] = [
     "reason",
     "note",
     "created",
@@ -36,9 +36,9 @@ const LEAST: [&str; 19] = [
     "session",
 ];
 /// Number of spaces between two columns.
-const GAP: usize = 2;
+const COLUMN_GAP: usize = 2;
 /// Minimum number of characters of the last column that must fit. The terminal wraps the rest.
-const LAST_MIN: usize = 24;
+const LAST_COLUMN_WIDTH_MIN: usize = 24;
 
 /// Maps resource ids to names.
 #[derive(Debug, Default)]
@@ -46,23 +46,23 @@ pub struct Names(HashMap<String, String>);
 
 impl Names {
     /// Collects the names of listed resources.
-    pub fn of(items: &[Value]) -> Self {
+    pub fn from_items(items: &[Value]) -> Self {
         Self(items.iter().map(|i| (text(i, "id"), text(i, "name"))).collect())
     }
 
     /// A map with a single name.
-    pub fn one(id: String, name: String) -> Self {
+    pub fn single(id: String, name: String) -> Self {
         Self(HashMap::from([(id, name)]))
     }
 
     /// Returns the name, if it is known and not empty.
-    pub fn known(&self, id: &str) -> Option<&str> {
+    pub fn get(&self, id: &str) -> Option<&str> {
         self.0.get(id).map(String::as_str).filter(|name| !name.is_empty())
     }
 
     /// Returns the name, or the id if the name is unknown.
     pub fn name(&self, id: &str) -> String {
-        self.known(id).unwrap_or(id).to_owned()
+        self.get(id).unwrap_or(id).to_owned()
     }
 }
 
@@ -113,7 +113,7 @@ impl Noun {
     }
 
     /// Returns the columns that the command selects.
-    pub fn chosen(&self, global: &Global) -> Result<Vec<&'static Column>, Failure> {
+    pub fn selected_columns(&self, global: &Global) -> Result<Vec<&'static Column>, Failure> {
         if global.columns.is_empty() {
             let wide = global.output == Format::Wide;
             return Ok(self.columns.iter().filter(|c| wide || !c.wide).collect());
@@ -121,9 +121,10 @@ impl Noun {
         let find = |wanted: &String| {
             self.columns.iter().find(|c| c.name.eq_ignore_ascii_case(wanted.trim())).ok_or_else(
                 || {
-                    let known = self.columns.iter().map(|c| c.name).collect::<Vec<_>>().join(", ");
+                    let available =
+                        self.columns.iter().map(|c| c.name).collect::<Vec<_>>().join(", ");
                     Failure::usage(format!(
-                        "unknown column {wanted:?}; {COLUMNS_FOLLOW} {known}"
+                        "unknown column {wanted:?}; {COLUMNS_FOLLOW} {available}"
                     ))
                 },
             )
@@ -133,7 +134,7 @@ impl Noun {
 
     /// Prints a list of resources.
     pub fn list(&self, global: &Global, items: Vec<Value>, names: &Names) -> Result<(), Failure> {
-        let columns = self.chosen(global)?;
+        let columns = self.selected_columns(global)?;
         match global.output {
             Format::Table | Format::Wide => self.rows(global, &columns, &items, names),
             Format::Json | Format::Yaml => document(global.output, &json!({ "items": items })),
@@ -143,7 +144,7 @@ impl Noun {
 
     /// Prints one resource as a table row.
     pub fn row(&self, global: &Global, item: &Value, names: &Names) -> Result<(), Failure> {
-        let columns = self.chosen(global)?;
+        let columns = self.selected_columns(global)?;
         match global.output {
             Format::Table | Format::Wide => {
                 self.rows(global, &columns, std::slice::from_ref(item), names)
@@ -154,12 +155,18 @@ impl Noun {
     }
 
     /// Prints all fields of one resource, one per line.
-    pub fn sheet(&self, global: &Global, item: &Value, names: &Names) -> Result<(), Failure> {
+    pub fn print_details(
+        &self,
+        global: &Global,
+        item: &Value,
+        names: &Names,
+    ) -> Result<(), Failure> {
         if global.output != Format::Table || !global.columns.is_empty() {
             return self.row(global, item, names);
         }
-        let facts: Vec<_> = self.columns.iter().map(|c| (c.name, (c.value)(item, names))).collect();
-        sheet(&facts)
+        let fields: Vec<_> =
+            self.columns.iter().map(|c| (c.name, (c.value)(item, names))).collect();
+        print_details(&fields)
     }
 
     fn rows(
@@ -170,38 +177,38 @@ impl Noun {
         names: &Names,
     ) -> Result<(), Failure> {
         if items.is_empty() {
-            talk(&format!("no {}", self.plural()));
+            print_message(&format!("no {}", self.plural()));
             return Ok(());
         }
         let width = |column: &Column| {
             let cells = items.iter().map(|item| (column.value)(item, names).chars().count());
             cells.max().unwrap_or_default().max(column.name.len())
         };
-        let columns = fitting(global, columns.to_vec(), width);
-        let heads = columns.iter().map(|c| c.name.to_uppercase()).collect();
+        let columns = fit_columns(global, columns.to_vec(), width);
+        let headers = columns.iter().map(|c| c.name.to_uppercase()).collect();
         let rows = items.iter().map(|i| columns.iter().map(|c| (c.value)(i, names)).collect());
-        table((!global.no_headers).then_some(heads), rows)
+        table((!global.no_headers).then_some(headers), rows)
     }
 }
 
 /// Omits the least important columns if the terminal is too narrow, unless the command selects
 /// columns.
-pub fn fitting(
+pub fn fit_columns(
     global: &Global,
     mut columns: Vec<&'static Column>,
     width: impl Fn(&Column) -> usize,
 ) -> Vec<&'static Column> {
-    let is_free = global.output == Format::Table && global.columns.is_empty();
+    let may_omit = global.output == Format::Table && global.columns.is_empty();
     let terminal = tcgetwinsize(std::io::stdout()).map_or(0, |size| usize::from(size.ws_col));
-    if is_free && terminal > 0 {
-        let left_out =
+    if may_omit && terminal > 0 {
+        let omitted =
             left_out(columns.iter().map(|column| (column.name, width(column))).collect(), terminal);
-        columns.retain(|column| !left_out.contains(&column.name));
-        if !left_out.is_empty() {
-            talk(&format!(
+        columns.retain(|column| !omitted.contains(&column.name));
+        if !omitted.is_empty() {
+            print_message(&format!(
                 "The terminal is too narrow for all columns. Omitted: {}. Use `-o wide` to show \
                  them.",
-                left_out.join(", ")
+                omitted.join(", ")
             ));
         }
     }
@@ -211,42 +218,43 @@ pub fn fitting(
 /// Given column names and widths, returns the columns to omit so that the rest fit.
 fn left_out(mut columns: Vec<(&'static str, usize)>, terminal: usize) -> Vec<&'static str> {
     let mut left_out = Vec::new();
-    for least in LEAST {
+    for candidate in DROP_ORDER {
         let (last, others) = columns.split_last().map_or((0, &[][..]), |((_, last), o)| (*last, o));
-        let width = others.iter().map(|(_, width)| width + GAP).sum::<usize>() + last.min(LAST_MIN);
+        let width = others.iter().map(|(_, width)| width + COLUMN_GAP).sum::<usize>()
+            + last.min(LAST_COLUMN_WIDTH_MIN);
         if width <= terminal {
             break;
         }
-        if columns.len() > 1 && columns.iter().any(|(name, _)| *name == least) {
-            columns.retain(|(name, _)| *name != least);
-            left_out.push(least);
+        if columns.len() > 1 && columns.iter().any(|(name, _)| *name == candidate) {
+            columns.retain(|(name, _)| *name != candidate);
+            left_out.push(candidate);
         }
     }
     left_out
 }
 
 /// Returns a short label for a fault: tunnel down, offline. Empty if there is no fault.
-pub fn fault_words(fault: &Value) -> String {
+pub fn fault_label(fault: &Value) -> String {
     let code = text(fault, "code");
-    let short = ["node_", "vrouter_"].iter().find_map(|whose| code.strip_prefix(whose));
+    let short = ["node_", "vrouter_"].iter().find_map(|prefix| code.strip_prefix(prefix));
     short.unwrap_or(&code).replace('_', " ")
 }
 
 /// Appends the fault to a state: online, tunnel down.
 pub fn with_fault(state: &str, fault: &Value) -> String {
-    let words = fault_words(fault);
+    let words = fault_label(fault);
     if words.is_empty() || words == state { state.to_owned() } else { format!("{state}, {words}") }
 }
 
 /// Prints aligned columns, one line per row.
 pub fn table(
-    heads: Option<Vec<String>>,
+    headers: Option<Vec<String>>,
     rows: impl Iterator<Item = Vec<String>>,
 ) -> Result<(), Failure> {
     let mut table = Table::new();
     table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
-    if let Some(heads) = heads {
-        table.set_header(heads);
+    if let Some(headers) = headers {
+        table.set_header(headers);
     }
     for row in rows {
         // An empty cell in the middle of a row is printed as "-", so that scripts can count
@@ -254,7 +262,7 @@ pub fn table(
         let last = row.len().saturating_sub(1);
         let cells = row.iter().enumerate();
         table.add_row(cells.map(|(i, cell)| {
-            if cell.is_empty() && i < last { "-".to_owned() } else { plain(cell) }
+            if cell.is_empty() && i < last { "-".to_owned() } else { sanitize(cell) }
         }));
     }
     for column in table.column_iter_mut() {
@@ -264,15 +272,15 @@ pub fn table(
 }
 
 /// Prints `name   value` pairs, one per line. Empty values are omitted.
-pub fn sheet(facts: &[(&str, String)]) -> Result<(), Failure> {
-    let width = facts.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
-    let known = facts.iter().filter(|(_, value)| !value.is_empty());
-    lines(known.map(|(name, value)| format!("{name:<width$}  {}", plain(value))))
+pub fn print_details(fields: &[(&str, String)]) -> Result<(), Failure> {
+    let width = fields.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
+    let known = fields.iter().filter(|(_, value)| !value.is_empty());
+    lines(known.map(|(name, value)| format!("{name:<width$}  {}", sanitize(value))))
 }
 
 /// Escapes invisible characters in JSON. The data is unchanged, and a terminal cannot reorder the
 /// text.
-fn json_shown(json: &str) -> String {
+fn escape_invisible_json(json: &str) -> String {
     let mut hidden = hidden_characters(json).filter(|(_, c)| *c != '\n').peekable();
     let mut shown = String::with_capacity(json.len());
     for (at, c) in json.char_indices() {
@@ -295,7 +303,7 @@ pub fn document(format: Format, value: &Value) -> Result<(), Failure> {
         }
         Format::Table | Format::Wide | Format::Json | Format::Name => {
             let json = serde_json::to_string_pretty(value);
-            json_shown(&json.map_err(|e| Failure::new("json", e.to_string()))?)
+            escape_invisible_json(&json.map_err(|e| Failure::new("json", e.to_string()))?)
         }
     };
     lines([text.trim_end().to_owned()])
@@ -306,7 +314,7 @@ pub fn lines(lines: impl IntoIterator<Item = String>) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();
     let is_terminal = out.is_terminal();
     for line in lines {
-        writeln!(out, "{}", if is_terminal { plain_lines(&line) } else { line })?;
+        writeln!(out, "{}", if is_terminal { sanitize_lines(&line) } else { line })?;
     }
     Ok(out.flush()?)
 }
@@ -317,15 +325,15 @@ fn is_completing() -> bool {
 }
 
 /// Prints a status message, warning or hint to stderr.
-pub fn talk(text: &str) {
+pub fn print_message(text: &str) {
     // If stderr is closed, there is nowhere to report that.
     if !is_completing() {
-        let _ = writeln!(std::io::stderr(), "{}", plain_lines(text));
+        let _ = writeln!(std::io::stderr(), "{}", sanitize_lines(text));
     }
 }
 
 /// Prints character graphics to stderr, with fixed colours on a terminal.
-pub fn picture(text: &str) {
+pub fn print_graphic(text: &str) {
     let mut err = std::io::stderr().lock();
     let (begin, end) = if err.is_terminal() { ("\u{1b}[40;97m", "\u{1b}[0m") } else { ("", "") };
     for line in text.lines() {
@@ -334,18 +342,18 @@ pub fn picture(text: &str) {
 }
 
 /// Returns true if the user can be prompted.
-pub fn is_dialogue() -> bool {
+pub fn is_interactive() -> bool {
     std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
 }
 
 /// Sanitises untrusted text for a terminal: one line, with no control, invisible or reordering
 /// characters.
-pub fn plain(text: &str) -> String {
-    text_shown(text)
+pub fn sanitize(text: &str) -> String {
+    sanitize_text(text)
 }
 
-fn plain_lines(text: &str) -> String {
-    let lines = text.split('\n').map(|line| plain(&line.replace('\t', "    ")));
+fn sanitize_lines(text: &str) -> String {
+    let lines = text.split('\n').map(|line| sanitize(&line.replace('\t', "    ")));
     lines.collect::<Vec<_>>().join("\n")
 }
 
@@ -429,13 +437,13 @@ mod tests {
     }
 
     #[test]
-    fn nobody_elses_control_character_works() {
-        assert_eq!(plain("a\u{1b}[31mb\nc"), "a\u{fffd}[31mb\u{fffd}c");
-        assert_eq!(plain("grün ✓"), "grün ✓");
-        assert_eq!(plain("a\u{202e}b\u{200b}c"), "a\u{fffd}b\u{fffd}c");
-        assert_eq!(plain_lines("a\tb\u{202e}\nc"), "a    b\u{fffd}\nc");
+    fn untrusted_control_characters_are_neutralised() {
+        assert_eq!(sanitize("a\u{1b}[31mb\nc"), "a\u{fffd}[31mb\u{fffd}c");
+        assert_eq!(sanitize("grün ✓"), "grün ✓");
+        assert_eq!(sanitize("a\u{202e}b\u{200b}c"), "a\u{fffd}b\u{fffd}c");
+        assert_eq!(sanitize_lines("a\tb\u{202e}\nc"), "a    b\u{fffd}\nc");
         let value = json!({"note": "a\u{202e}b\u{e0041}", "list": ["✓"]});
-        let shown = json_shown(&serde_json::to_string_pretty(&value).unwrap());
+        let shown = escape_invisible_json(&serde_json::to_string_pretty(&value).unwrap());
         assert!(shown.contains(r"a\u202eb\udb40\udc41") && shown.contains('✓'), "{shown}");
         assert_eq!(serde_json::from_str::<Value>(&shown).unwrap(), value);
     }

@@ -1,7 +1,7 @@
 //! Interactive prompts: passwords without echo, and confirmations.
 
 use crate::failure::{Failure, INTERRUPTED};
-use crate::print::{is_dialogue, plain, talk};
+use crate::print::{is_interactive, print_message, sanitize};
 use cvlan_core::name::plural;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use std::fs::{File, OpenOptions};
@@ -13,32 +13,32 @@ use tokio::signal::unix::{SignalKind, signal};
 const LINE_MAX: u64 = 4096;
 
 /// Disables terminal echo until it is dropped.
-struct Silent {
+struct NoEchoGuard {
     tty: File,
-    before: Termios,
+    saved: Termios,
 }
 
 /// True while terminal echo is disabled.
-static ASKING: AtomicBool = AtomicBool::new(false);
+static ECHO_DISABLED: AtomicBool = AtomicBool::new(false);
 
-impl Silent {
+impl NoEchoGuard {
     fn new() -> io::Result<Self> {
         let tty = OpenOptions::new().read(true).write(true).open("/dev/tty")?;
-        let before = tcgetattr(&tty)?;
-        let mut silent = before.clone();
-        silent.local_modes.remove(LocalModes::ECHO);
-        tcsetattr(&tty, OptionalActions::Flush, &silent)?;
-        ASKING.store(true, Relaxed);
-        Ok(Self { tty, before })
+        let saved = tcgetattr(&tty)?;
+        let mut no_echo = saved.clone();
+        no_echo.local_modes.remove(LocalModes::ECHO);
+        tcsetattr(&tty, OptionalActions::Flush, &no_echo)?;
+        ECHO_DISABLED.store(true, Relaxed);
+        Ok(Self { tty, saved })
     }
 }
 
-impl Drop for Silent {
+impl Drop for NoEchoGuard {
     fn drop(&mut self) {
         // If the terminal is gone, there is nothing to restore.
-        let _ = tcsetattr(&self.tty, OptionalActions::Flush, &self.before);
+        let _ = tcsetattr(&self.tty, OptionalActions::Flush, &self.saved);
         let _ = writeln!(self.tty);
-        ASKING.store(false, Relaxed);
+        ECHO_DISABLED.store(false, Relaxed);
     }
 }
 
@@ -51,10 +51,10 @@ fn no_terminal() -> Failure {
 pub async fn password(question: &str) -> Result<String, Failure> {
     // Install the handler before disabling echo, or a Ctrl-C in between would leave echo off.
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut silent = Silent::new().map_err(|_| no_terminal())?;
-    write!(silent.tty, "{question}: ")?;
-    silent.tty.flush()?;
-    let mut reader = BufReader::new(silent.tty.try_clone()?.take(LINE_MAX));
+    let mut no_echo = NoEchoGuard::new().map_err(|_| no_terminal())?;
+    write!(no_echo.tty, "{question}: ")?;
+    no_echo.tty.flush()?;
+    let mut reader = BufReader::new(no_echo.tty.try_clone()?.take(LINE_MAX));
     let (tx, rx) = tokio::sync::oneshot::channel();
     // Use a dedicated thread, not the runtime's: a blocked read must not delay process exit.
     std::thread::spawn(move || {
@@ -67,12 +67,12 @@ pub async fn password(question: &str) -> Result<String, Failure> {
             return Err(Failure { exit: INTERRUPTED, ..Failure::new("interrupted", "nothing was changed") });
         }
     };
-    drop(silent);
+    drop(no_echo);
     // Once a handler is installed, SIGINT no longer terminates the process, so exit here. A later
     // prompt handles the signal itself.
     tokio::spawn(async move {
         while interrupt.recv().await.is_some() {
-            if !ASKING.load(Relaxed) {
+            if !ECHO_DISABLED.load(Relaxed) {
                 std::process::exit(i32::from(INTERRUPTED));
             }
         }
@@ -81,8 +81,8 @@ pub async fn password(question: &str) -> Result<String, Failure> {
 }
 
 /// Prompts twice for a new password.
-pub async fn password_new(whose: &str) -> Result<String, Failure> {
-    let first = password(&format!("New password for {whose} (at least 12 characters)")).await?;
+pub async fn new_password(user: &str) -> Result<String, Failure> {
+    let first = password(&format!("New password for {user} (at least 12 characters)")).await?;
     match password("Repeat the password").await? {
         second if second == first => Ok(first),
         _ => Err(Failure::usage("the passwords do not match; nothing was changed")),
@@ -104,8 +104,8 @@ pub fn stdin_lines<const N: usize>() -> Result<[String; N], Failure> {
     }
     let text = cvlan_link::text::decode(&bytes);
     let mut lines = text.lines();
-    let mut taken = std::array::from_fn(|_| String::new());
-    for line in &mut taken {
+    let mut result = std::array::from_fn(|_| String::new());
+    for line in &mut result {
         *line = match lines.next() {
             Some(line) => line.trim_end_matches('\r').to_owned(),
             None => {
@@ -116,12 +116,12 @@ pub fn stdin_lines<const N: usize>() -> Result<[String; N], Failure> {
             }
         };
     }
-    Ok(taken)
+    Ok(result)
 }
 
 /// Rejects a new password from a file with an unknown encoding: typed on a keyboard, it would not
 /// match.
-pub fn encoding_check(password: &str) -> Result<(), Failure> {
+pub fn check_encoding(password: &str) -> Result<(), Failure> {
     match password.contains(char::REPLACEMENT_CHARACTER) {
         true => Err(Failure::usage("the new password is not valid UTF-8")
             .hint("save the password file as UTF-8")),
@@ -130,25 +130,27 @@ pub fn encoding_check(password: &str) -> Result<(), Failure> {
 }
 
 /// Asks for confirmation of an irreversible action. Without a terminal, `--yes` is required.
-pub fn confirm(what: &str, yes: bool) -> Result<(), Failure> {
+pub fn confirm(action: &str, yes: bool) -> Result<(), Failure> {
     if yes {
         return Ok(());
     }
-    if !is_dialogue() {
-        return Err(Failure::usage(format!("{what}: cannot ask for confirmation without a terminal"))
-            .hint("say --yes"));
+    if !is_interactive() {
+        return Err(Failure::usage(format!(
+            "{action}: cannot ask for confirmation without a terminal"
+        ))
+        .hint("say --yes"));
     }
-    if ask(what)? {
+    if ask_yes_no(action)? {
         return Ok(());
     }
-    talk("cancelled");
+    print_message("cancelled");
     Err(Failure::new("declined", "nothing was changed"))
 }
 
 /// Asks a yes/no question on the terminal.
-pub fn ask(what: &str) -> Result<bool, Failure> {
+pub fn ask_yes_no(action: &str) -> Result<bool, Failure> {
     let mut err = io::stderr();
-    write!(err, "{}? [y/N] ", plain(what))?;
+    write!(err, "{}? [y/N] ", sanitize(action))?;
     err.flush()?;
     let mut line = String::new();
     BufReader::new(io::stdin().lock().take(LINE_MAX)).read_line(&mut line)?;

@@ -5,19 +5,21 @@ use crate::Global;
 use crate::backup;
 use crate::client::{self, Client, encoded};
 use crate::failure::Failure;
-use crate::file::{io, target_fits};
-use crate::log_file::{bar, keys_read, newer, unknown_keys};
-use crate::print::{Column, Format, Names, Noun, document, lines, number, sheet, talk, text};
+use crate::file::{check_target, io};
+use crate::log_file::{newer_version_error, progress_bar, read_keys, unknown_keys};
+use crate::print::{
+    Column, Format, Names, Noun, document, lines, number, print_details, print_message, text,
+};
 use clap::{Args, ValueEnum};
 use cvlan_core::id::Seq;
 use cvlan_core::log::export::{
-    Checker, DIFFERS, ExportFault, ExportReport, FORMAT, MAGIC, NEWER, majority,
+    Checker, DIFFERS, ExportFault, ExportReport, FORMAT, MAGIC, NEWER, check_majority,
 };
 use cvlan_core::log::merkle::Hash;
 use cvlan_core::log::note::{NOTE_MAX, Note, TreeHead, Verifier};
-use cvlan_core::log::proof::{continued, included};
+use cvlan_core::log::proof::{check_continuation, verify_inclusion};
 use cvlan_core::log::records::{RECORD_MAX, Splitter};
-use cvlan_core::log::trusted_head::{TrustedHeadError, held_read, reaches};
+use cvlan_core::log::trusted_head::{TrustedHeadError, check_size, parse_trusted_head};
 use cvlan_link::settings::trimmed;
 use cvlan_proto::v1::ExportRecord;
 use indicatif::ProgressBar;
@@ -28,11 +30,11 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 /// Maximum number of redacted events that the summary lists.
-const REDACTED_NAMED: usize = 12;
+const REDACTED_LISTED_MAX: usize = 12;
 /// Maximum line length: a record's bytes in base64, plus its decoded form.
 const LINE_MAX: usize = 4 * RECORD_MAX;
 /// Size of one file read, in bytes.
-const PIECE: usize = 1 << 20;
+const READ_CHUNK_SIZE: usize = 1 << 20;
 
 /// The format of an export.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -133,7 +135,7 @@ const KEY: Noun = Noun {
 
 impl Trust {
     fn keys(&self) -> Result<Vec<Verifier>, Failure> {
-        keys_read(self.keys.as_deref())
+        read_keys(self.keys.as_deref())
     }
 
     fn held(&self) -> Result<Vec<TreeHead>, Failure> {
@@ -141,7 +143,7 @@ impl Trust {
             let mut bytes = Vec::new();
             let file = File::open(path).map_err(io(path))?;
             file.take(NOTE_MAX as u64 + 1).read_to_end(&mut bytes).map_err(io(path))?;
-            held_read(&bytes)
+            parse_trusted_head(&bytes)
                 .map_err(|e| Failure::new("note_invalid", format!("{}: {e}", path.display())))
         };
         self.held.iter().map(read).collect()
@@ -151,11 +153,11 @@ impl Trust {
 /// Lists the signing keys of all cluster members; with `-o name`, only those of voters.
 pub async fn keys(global: &Global) -> Result<(), Failure> {
     let mut client = Client::open(global)?;
-    let answer = client.get("/log/keys").await?;
+    let response = client.get("/log/keys").await?;
     if matches!(global.output, Format::Json | Format::Yaml) {
-        return document(global.output, &answer);
+        return document(global.output, &response);
     }
-    let items = answer.get("items").and_then(Value::as_array).cloned().unwrap_or_default();
+    let items = response.get("items").and_then(Value::as_array).cloned().unwrap_or_default();
     // `-o name` is the input for `--keys`, where only voters count.
     let votes = |item: &Value| item.get("voter").and_then(Value::as_bool).unwrap_or_default();
     let items =
@@ -174,7 +176,7 @@ pub async fn note(global: &Global, size: Option<u64>) -> Result<(), Failure> {
         number(&proof, "voters"),
     );
     if signers as u64 * 2 <= voters {
-        talk(&format!(
+        print_message(&format!(
             "cvlanctl: only {signers} of {voters} voters have signed, which is not a majority; \
              try again later"
         ));
@@ -184,78 +186,80 @@ pub async fn note(global: &Global, size: Option<u64>) -> Result<(), Failure> {
 
 impl Prove {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
-        let (known, held) = (self.trust.keys()?, self.trust.held()?);
+        let (verifiers, held) = (self.trust.keys()?, self.trust.held()?);
         let mut client = Client::open(global)?;
         let mut path = format!("/log/proof?seq={}", self.seq);
         if let Some(size) = self.size {
             path.push_str(&format!("&size={size}"));
         }
         let proof = client.get(&path).await?;
-        let (size, signed) = checked(&proof, &known)?;
-        if self.size.is_some_and(|asked| asked != size.size) {
+        let (size, signed) = verify_tree_head(&proof, &verifiers)?;
+        if self.size.is_some_and(|requested| requested != size.size) {
             return Err(differs(format!(
                 "the controller returned a tree of {} events, not the requested size",
                 size.size
             )));
         }
-        let (leaf, hashes) = (hash(&proof, "leaf")?, path_of(&proof, "inclusion")?);
+        let (leaf, hashes) = (hash(&proof, "leaf")?, hash_path(&proof, "inclusion")?);
         if number(&proof, "seq") != self.seq
-            || !included(leaf, self.seq - 1, size.size, &size.root, &hashes)
+            || !verify_inclusion(leaf, self.seq - 1, size.size, &size.root, &hashes)
         {
             return Err(Failure::new(
                 "proof_wrong",
                 format!("the controller's inclusion proof for event {} is invalid", self.seq),
             ));
         }
-        let continues = continues(&mut client, &size, &held).await?;
+        let consistent_with = verify_consistency(&mut client, &size, &held).await?;
         if matches!(global.output, Format::Json | Format::Yaml) {
             return document(global.output, &proof);
         }
-        sheet(&[
+        print_details(&[
             ("result", format!("ok: event {} is in the log of {} events", self.seq, size.size)),
             ("leaf", hex::encode(leaf)),
             ("path", format!("{} hashes", hashes.len())),
             ("root", hex::encode(size.root)),
             ("signed by", signed),
-            ("continues", continues),
+            ("continues", consistent_with),
         ])
     }
 }
 
 /// Verifies a proof's note. Returns its tree head and the signers.
-fn checked(proof: &Value, known: &[Verifier]) -> Result<(TreeHead, String), Failure> {
-    let wrong = |e: &dyn ToString| Failure::new("note_invalid", e.to_string());
-    let note = Note::parse(text(proof, "note").as_bytes()).map_err(|e| wrong(&e))?;
-    let head = TreeHead::parse(note.text()).map_err(|e| wrong(&e))?;
+fn verify_tree_head(proof: &Value, verifiers: &[Verifier]) -> Result<(TreeHead, String), Failure> {
+    let invalid = |e: &dyn ToString| Failure::new("note_invalid", e.to_string());
+    let note = Note::parse(text(proof, "note").as_bytes()).map_err(|e| invalid(&e))?;
+    let head = TreeHead::parse(note.text()).map_err(|e| invalid(&e))?;
     if head.size != number(proof, "size") || head.root != hash(proof, "root")? {
-        return Err(wrong(&"the note does not match the tree of the proof"));
+        return Err(invalid(&"the note does not match the tree of the proof"));
     }
-    let signers = match known {
+    let signers = match verifiers {
         [] => unknown_keys(),
-        known => majority(&note, known).map_err(|e| Failure::new("not_signed", e))?.join(", "),
+        verifiers => {
+            check_majority(&note, verifiers).map_err(|e| Failure::new("not_signed", e))?.join(", ")
+        }
     };
     Ok((head, signers))
 }
 
 /// Verifies the controller's consistency proofs from each saved tree head to `head`.
-async fn continues(
+async fn verify_consistency(
     client: &mut Client,
     head: &TreeHead,
     held: &[TreeHead],
 ) -> Result<String, Failure> {
     for old in held {
         let fault = |error: TrustedHeadError| {
-            let error = error.explained(old, &head.origin);
+            let error = error.or_foreign(old, &head.origin);
             Failure::new(error.code(), error.to_string())
         };
-        reaches(old, head.size).map_err(fault)?;
+        check_size(old, head.size).map_err(fault)?;
         if old.size == 0 {
             continue;
         }
         let proof =
             client.get(&format!("/log/proof?size={}&since={}", head.size, old.size)).await?;
-        let path = path_of(&proof, "consistency")?;
-        if !continued(old.size, &old.root, head.size, &head.root, &path) {
+        let path = hash_path(&proof, "consistency")?;
+        if !check_continuation(old.size, &old.root, head.size, &head.root, &path) {
             return Err(fault(TrustedHeadError::Rewritten { size: old.size }));
         }
     }
@@ -270,18 +274,18 @@ fn differs(detail: String) -> Failure {
 }
 
 /// Verifies the live log's signed tree head, and its consistency with the saved notes.
-pub async fn live(
+pub async fn verify_live_log(
     client: &mut Client,
     trust: &Trust,
     size: u64,
     root: &str,
 ) -> Result<Vec<(&'static str, String)>, Failure> {
-    let (known, held) = (trust.keys()?, trust.held()?);
-    if known.is_empty() && held.is_empty() {
+    let (verifiers, held) = (trust.keys()?, trust.held()?);
+    if verifiers.is_empty() && held.is_empty() {
         return Ok(Vec::new());
     }
     let proof = client.get(&format!("/log/proof?size={size}")).await?;
-    let (head, signed) = checked(&proof, &known)?;
+    let (head, signed) = verify_tree_head(&proof, &verifiers)?;
     if head.size != size {
         return Err(differs(format!(
             "{size} events were replayed, but the signed tree has {}",
@@ -294,7 +298,7 @@ pub async fn live(
             hex::encode(head.root)
         )));
     }
-    Ok(vec![("signed by", signed), ("continues", continues(client, &head, &held).await?)])
+    Ok(vec![("signed by", signed), ("continues", verify_consistency(client, &head, &held).await?)])
 }
 
 fn hash(proof: &Value, name: &str) -> Result<Hash, Failure> {
@@ -307,7 +311,7 @@ fn unhex(text: &str) -> Option<Hash> {
     hex::decode_to_slice(text, &mut hash).ok().map(|()| hash)
 }
 
-fn path_of(proof: &Value, name: &str) -> Result<Vec<Hash>, Failure> {
+fn hash_path(proof: &Value, name: &str) -> Result<Vec<Hash>, Failure> {
     let items = proof.get(name).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
     let path: Option<Vec<Hash>> = items.iter().map(|item| unhex(item.as_str()?)).collect();
     path.ok_or_else(|| Failure::new("proof_wrong", format!("{name} is not a valid hash path")))
@@ -320,7 +324,7 @@ impl Export {
         if self.all_tenants && global.tenant.is_some() {
             return Err(Failure::usage("-t TENANT and -A are mutually exclusive"));
         }
-        target_fits(&self.file)?;
+        check_target(&self.file)?;
         let mut client = Client::open(global)?;
         let form = if self.form == Form::Binary { "binary" } else { "ndjson" };
         let mut path = format!("/log/export?form={form}");
@@ -339,36 +343,37 @@ impl Export {
         }
         let mut stream = client.stream(&path, "*/*").await?;
         let stdout = self.file == Path::new("-");
-        let beside = self.file.with_added_extension("part");
+        let part_path = self.file.with_added_extension("part");
         let mut out: Box<dyn Write> = match stdout {
             true => Box::new(std::io::stdout().lock()),
-            false => Box::new(private(&beside).map_err(io(&beside))?),
+            false => Box::new(create_private_file(&part_path).map_err(io(&part_path))?),
         };
         if stream.headers().contains_key("cvlan-no-majority") {
-            talk(
+            print_message(
                 "cvlanctl: too few voters were reachable to sign the export, so it cannot be \
                  verified with --keys; export again later",
             );
         }
-        let (mut check, bar) = (Check::new(Vec::new(), Vec::new(), self.from.unwrap_or(1)), bar());
-        let lost = |why: String| {
+        let (mut check, bar) =
+            (ExportVerifier::new(Vec::new(), Vec::new(), self.from.unwrap_or(1)), progress_bar());
+        let interrupted = |why: String| {
             Failure::new("unreachable", format!("the export was interrupted: {why}"))
                 .hint("run the export again")
         };
         // A broken pipe needs no file name in its error.
-        let to = |error: std::io::Error| if stdout { error.into() } else { io(&beside)(error) };
-        while let Some(piece) = client::piece(&mut stream).await.map_err(lost)? {
-            out.write_all(piece.as_ref()).map_err(to)?;
-            check.take(piece.as_ref()).map_err(fault)?;
-            check.show(&bar);
+        let to = |error: std::io::Error| if stdout { error.into() } else { io(&part_path)(error) };
+        while let Some(chunk) = client::next_chunk(&mut stream).await.map_err(interrupted)? {
+            out.write_all(chunk.as_ref()).map_err(to)?;
+            check.feed(chunk.as_ref()).map_err(fault)?;
+            check.update_progress(&bar);
         }
         out.flush().map_err(to)?;
         drop(out);
         bar.finish_and_clear();
         let report = check.finish().map_err(fault)?;
         if !stdout {
-            File::open(&beside).and_then(|file| file.sync_all()).map_err(io(&beside))?;
-            std::fs::rename(&beside, &self.file).map_err(io(&self.file))?;
+            File::open(&part_path).and_then(|file| file.sync_all()).map_err(io(&part_path))?;
+            std::fs::rename(&part_path, &self.file).map_err(io(&self.file))?;
             return print(global, &report);
         }
         Ok(())
@@ -393,14 +398,16 @@ impl Verify {
             backup::verify(global, (&path, &mut file), self.trust.keys()?)?;
             return Ok(None);
         }
-        let (mut check, bar) =
-            (Check::new(self.trust.keys()?, self.trust.held()?, self.from), bar());
-        let mut piece = vec![0; PIECE];
+        let (mut check, bar) = (
+            ExportVerifier::new(self.trust.keys()?, self.trust.held()?, self.from),
+            progress_bar(),
+        );
+        let mut chunk = vec![0; READ_CHUNK_SIZE];
         loop {
-            let length = file.read(&mut piece).map_err(io(&path))?;
-            let Some(piece) = piece.get(..length).filter(|piece| !piece.is_empty()) else { break };
-            check.take(piece).map_err(fault)?;
-            check.show(&bar);
+            let length = file.read(&mut chunk).map_err(io(&path))?;
+            let Some(chunk) = chunk.get(..length).filter(|chunk| !chunk.is_empty()) else { break };
+            check.feed(chunk).map_err(fault)?;
+            check.update_progress(&bar);
         }
         bar.finish_and_clear();
         print(global, &check.finish().map_err(fault)?)?;
@@ -410,7 +417,7 @@ impl Verify {
 
 /// Creates a file that only this user can read, because the log records user activity. Replaces any
 /// file left by an interrupted run.
-fn private(path: &Path) -> std::io::Result<File> {
+fn create_private_file(path: &Path) -> std::io::Result<File> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
         Ok(()) | Err(_) => {}
@@ -421,8 +428,10 @@ fn private(path: &Path) -> std::io::Result<File> {
 fn fault(fault: ExportFault) -> Failure {
     let failure = Failure::new(fault.code, fault.to_string());
     match fault.code {
-        DIFFERS => failure.hint("do not trust this file; export again, and check who had access to it"),
-        NEWER => newer(fault.to_string()),
+        DIFFERS => {
+            failure.hint("do not trust this file; export again, and check who had access to it")
+        }
+        NEWER => newer_version_error(fault.to_string()),
         _ => failure,
     }
 }
@@ -441,20 +450,20 @@ fn print(global: &Global, report: &ExportReport) -> Result<(), Failure> {
             "root": hex::encode(report.root),
             "signers": report.signers,
             "checkpoints": report.checkpoints.to_string(),
-            "held": report.held.to_string(),
+            "held": report.trusted.to_string(),
         });
         return document(global.output, &report);
     }
     let named = report
         .redacted
         .iter()
-        .take(REDACTED_NAMED)
+        .take(REDACTED_LISTED_MAX)
         .map(|seq| seq.0.to_string())
         .collect::<Vec<_>>()
         .join(", ");
     let redacted = match report.redacted.len() {
         0 => String::new(),
-        n if n > REDACTED_NAMED => {
+        n if n > REDACTED_LISTED_MAX => {
             format!("{n} ({named}, …): their existence is proven, their displayed content is not")
         }
         _ => format!("{named}: their existence is proven, their displayed content is not"),
@@ -463,7 +472,7 @@ fn print(global: &Global, report: &ExportReport) -> Result<(), Failure> {
         1 => String::new(),
         from => format!("{from}: earlier events are not included"),
     };
-    sheet(&[
+    print_details(&[
         ("result", "ok: all included events match the root hash".to_owned()),
         ("log", format!("{}.{}", report.epoch, report.to)),
         ("from", from),
@@ -472,12 +481,18 @@ fn print(global: &Global, report: &ExportReport) -> Result<(), Failure> {
         ("redacted", redacted),
         ("root", hex::encode(report.root)),
         ("signed by", report.signers.as_ref().map_or_else(unknown_keys, |names| names.join(", "))),
-        ("compared", format!("{} checkpoints in the file, {} saved notes", report.checkpoints, report.held)),
+        (
+            "compared",
+            format!(
+                "{} checkpoints in the file, {} saved notes",
+                report.checkpoints, report.trusted
+            ),
+        ),
     ])
 }
 
 /// Splits a stream in either export format into records, and verifies them.
-struct Check {
+struct ExportVerifier {
     checker: Checker,
     binary: Splitter,
     /// The incomplete current line.
@@ -486,31 +501,31 @@ struct Check {
     lines: Option<bool>,
 }
 
-impl Check {
-    fn new(known: Vec<Verifier>, held: Vec<TreeHead>, from: u64) -> Self {
+impl ExportVerifier {
+    fn new(verifiers: Vec<Verifier>, held: Vec<TreeHead>, from: u64) -> Self {
         let (checker, binary) =
-            (Checker::new(known, held, Seq(from)), Splitter::new(MAGIC, FORMAT));
+            (Checker::new(verifiers, held, Seq(from)), Splitter::new(MAGIC, FORMAT));
         Self { checker, binary, line: Vec::new(), lines: None }
     }
 
-    fn show(&self, bar: &ProgressBar) {
+    fn update_progress(&self, bar: &ProgressBar) {
         let (done, all) = self.checker.progress();
         bar.set_length(all);
         bar.set_position(done);
     }
 
-    fn take(&mut self, piece: &[u8]) -> Result<(), ExportFault> {
-        let Some(first) = piece.first() else { return Ok(()) };
+    fn feed(&mut self, chunk: &[u8]) -> Result<(), ExportFault> {
+        let Some(first) = chunk.first() else { return Ok(()) };
         match *self.lines.get_or_insert(*first == b'{') {
-            true => self.lines(piece),
-            false => self.records(piece),
+            true => self.lines(chunk),
+            false => self.records(chunk),
         }
     }
 
-    fn records(&mut self, piece: &[u8]) -> Result<(), ExportFault> {
-        self.binary.push(piece);
+    fn records(&mut self, chunk: &[u8]) -> Result<(), ExportFault> {
+        self.binary.push(chunk);
         loop {
-            match self.binary.take() {
+            match self.binary.next_record() {
                 Ok(Some((record, _))) => self.checker.record(record)?,
                 Ok(None) => return Ok(()),
                 Err(what) if self.binary.is_newer() => return Err(self.checker.unknown(&what)),
@@ -519,16 +534,16 @@ impl Check {
         }
     }
 
-    fn lines(&mut self, mut piece: &[u8]) -> Result<(), ExportFault> {
-        while let Some(end) = piece.iter().position(|b| *b == b'\n') {
-            let (line, rest) = piece.split_at(end + 1);
+    fn lines(&mut self, mut chunk: &[u8]) -> Result<(), ExportFault> {
+        while let Some(end) = chunk.iter().position(|b| *b == b'\n') {
+            let (line, rest) = chunk.split_at(end + 1);
             self.line.extend_from_slice(line);
             let record = serde_json::from_slice::<ExportRecord>(&self.line);
-            self.checker.record(record.map_err(|error| self.unparsed(&error))?)?;
+            self.checker.record(record.map_err(|error| self.parse_fault(&error))?)?;
             self.line.clear();
-            piece = rest;
+            chunk = rest;
         }
-        self.line.extend_from_slice(piece);
+        self.line.extend_from_slice(chunk);
         match self.line.len() > LINE_MAX {
             true => Err(self.checker.unreadable("it exceeds the maximum record length")),
             false => Ok(()),
@@ -537,7 +552,7 @@ impl Check {
 
     /// Returns the error for a line that is not a record. For an unknown field, serde also lists
     /// all expected ones.
-    fn unparsed(&self, error: &serde_json::Error) -> ExportFault {
+    fn parse_fault(&self, error: &serde_json::Error) -> ExportFault {
         let what = error.to_string();
         match what.split_once(", expected") {
             Some((field, _)) if field.starts_with("unknown field") => self.checker.unknown(field),
@@ -546,12 +561,12 @@ impl Check {
     }
 
     fn finish(self) -> Result<ExportReport, ExportFault> {
-        let cut = match self.lines {
+        let is_truncated = match self.lines {
             None => return Err(self.checker.unreadable("the file is empty")),
             Some(true) => !self.line.is_empty(),
             Some(false) => !self.binary.is_empty(),
         };
-        match cut {
+        match is_truncated {
             true => Err(self.checker.unreadable("it is truncated")),
             false => self.checker.finish(),
         }
@@ -563,7 +578,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_of_a_newer_version_is_not_called_forged() {
+    fn file_from_a_newer_version_is_not_reported_as_forged() {
         for (file, code) in [
             (&br#"{"surprise":1}"#[..], NEWER),
             (br#"{"header":{"epoch":"","surprise":1}}"#, NEWER),
@@ -573,8 +588,8 @@ mod tests {
             (b"{", DIFFERS),
             (b"CVLANEXP\x00", DIFFERS),
         ] {
-            let mut check = Check::new(Vec::new(), Vec::new(), 1);
-            let failed = check.take(&[file, b"\n"].concat()).unwrap_err();
+            let mut check = ExportVerifier::new(Vec::new(), Vec::new(), 1);
+            let failed = check.feed(&[file, b"\n"].concat()).unwrap_err();
             assert_eq!(failed.code, code, "{failed}");
             let hint = fault(failed).hint;
             assert_eq!(hint.contains("update cvlanctl"), code == NEWER, "{hint}");

@@ -1,21 +1,21 @@
 //! Renders QR codes as terminal characters, or as a PNG file if the terminal is too narrow.
 
-use crate::print::{picture, talk};
+use crate::print::{print_graphic, print_message};
 use qrcode::render::unicode::Dense1x2;
 use qrcode::{Color, EcLevel, QrCode};
 use rustix::termios::tcgetwinsize;
 
 /// Width of the quiet zone in modules. Without it, a camera cannot find the code.
-const BORDER: usize = 4;
+const QUIET_ZONE: usize = 4;
 /// Pixels per module in the PNG file.
-const PIXELS: usize = 8;
+const MODULE_PIXELS: usize = 8;
 /// Maximum size of a stored (uncompressed) block, in bytes (RFC 1951, section 3.2.4).
 const STORED_MAX: usize = 65_535;
 
 /// The QR code of a device's WireGuard configuration.
-pub struct SettingsCode(QrCode);
+pub struct ConfigQrCode(QrCode);
 
-impl SettingsCode {
+impl ConfigQrCode {
     /// A smaller code is easier to scan, so comments and empty lines are omitted. Returns `None` if
     /// the configuration is too long.
     pub fn new(settings: &str) -> Option<Self> {
@@ -32,23 +32,23 @@ impl SettingsCode {
     }
 
     /// Shows the code and returns true, unless it is wider than the terminal. `elsewhere` explains how to get the file.
-    pub fn show(&self, elsewhere: &str) -> bool {
+    pub fn show(&self, file_hint: &str) -> bool {
         let text = self.text();
         let width = text.lines().map(|line| line.chars().count()).max().unwrap_or_default();
         let height = text.lines().count();
         let terminal = tcgetwinsize(std::io::stderr()).ok();
         let (columns, rows) = terminal.map_or((0, 0), |size| (size.ws_col, size.ws_row));
         if (1..width).contains(&columns.into()) {
-            talk(&format!(
+            print_message(&format!(
                 "\nThe QR code needs {width} columns, but this terminal has {columns}: widen it, \
-                 or {elsewhere}"
+                 or {file_hint}"
             ));
             return false;
         }
-        talk("\nScan this with the WireGuard app.\n");
-        picture(&text);
+        print_message("\nScan this with the WireGuard app.\n");
+        print_graphic(&text);
         if (1..=height).contains(&rows.into()) {
-            talk(&format!(
+            print_message(&format!(
                 "The QR code needs {height} rows, but this terminal has {rows}: enlarge the \
                  window, or reduce the font size."
             ));
@@ -59,10 +59,11 @@ impl SettingsCode {
     /// Renders the code as an uncompressed black-and-white PNG.
     pub fn png(&self) -> Vec<u8> {
         let (modules, colors) = (self.0.width(), self.0.to_colors());
-        let side = (modules + 2 * BORDER) * PIXELS;
+        let side = (modules + 2 * QUIET_ZONE) * MODULE_PIXELS;
         let is_dark = |x: usize, y: usize| {
-            let place = |at: usize| (at / PIXELS).checked_sub(BORDER).filter(|at| *at < modules);
-            let at = place(x).zip(place(y)).map(|(x, y)| y * modules + x);
+            let module_index =
+                |at: usize| (at / MODULE_PIXELS).checked_sub(QUIET_ZONE).filter(|at| *at < modules);
+            let at = module_index(x).zip(module_index(y)).map(|(x, y)| y * modules + x);
             at.and_then(|at| colors.get(at)) == Some(&Color::Dark)
         };
         let mut rows = Vec::new();
@@ -117,19 +118,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_fit_into_a_code_or_there_is_none() {
-        let code = SettingsCode::new("# phone\n[Interface]\nPrivateKey = x\n").unwrap().text();
+    fn oversized_config_has_no_qr_code() {
+        let code = ConfigQrCode::new("# phone\n[Interface]\nPrivateKey = x\n").unwrap().text();
         assert!(code.lines().count() > 10 && code.contains('█'), "{code}");
-        assert!(SettingsCode::new(&"AllowedIPs = 10.0.0.1/32\n".repeat(200)).is_none());
+        assert!(ConfigQrCode::new(&"AllowedIPs = 10.0.0.1/32\n".repeat(200)).is_none());
     }
 
     #[test]
-    fn a_picture_file_has_the_sums_that_readers_check() {
+    fn png_has_valid_checksums() {
         // The last chunk of every PNG file.
         assert_eq!(chunk(b"IEND", &[]), b"\0\0\0\0IEND\xae\x42\x60\x82");
         // Adler-32 of "Wikipedia", a known value.
         assert!(zlib(b"Wikipedia").ends_with(&0x11e6_0398_u32.to_be_bytes()));
-        let png = SettingsCode::new("[Interface]").unwrap().png();
+        let png = ConfigQrCode::new("[Interface]").unwrap().png();
         assert!(png.starts_with(b"\x89PNG") && png.len() > 1000);
     }
 }

@@ -6,8 +6,8 @@ use crate::client::{Client, segment};
 use crate::consequences::{self, Consequences, NAMED_MAX, expiry};
 use crate::failure::Failure;
 use crate::invitation;
-use crate::print::{is_dialogue, talk, text};
-use crate::prompt::{ask, confirm};
+use crate::print::{is_interactive, print_message, text};
+use crate::prompt::{ask_yes_no, confirm};
 use clap::Args;
 use cvlan_core::name::plural;
 use cvlan_proto::v1::{Consequence, ConsequenceList};
@@ -63,7 +63,7 @@ impl Tier {
     }
 
     /// Returns the list heading, the prompt, and the flag that confirms it.
-    fn words(self) -> (&'static str, &'static str, &'static str) {
+    fn prompt_texts(self) -> (&'static str, &'static str, &'static str) {
         match self {
             Self::Credentials => {
                 ("created credentials that are still valid", "delete them", "--with-tokens")
@@ -79,7 +79,7 @@ impl Tier {
 
 /// A user or an API key.
 pub struct Creator {
-    home: String,
+    tenant_path: String,
     id: String,
     name: String,
     path: String,
@@ -87,15 +87,15 @@ pub struct Creator {
 
 impl Creator {
     /// `collection` is `users` or `api-keys`, below `home`.
-    pub fn new(home: &str, collection: &str, item: &Value) -> Result<Self, Failure> {
+    pub fn new(tenant_path: &str, collection: &str, item: &Value) -> Result<Self, Failure> {
         let (id, name) = (text(item, "id"), text(item, "name"));
-        let path = format!("{home}/{collection}/{}", segment(&id)?);
-        Ok(Self { home: home.to_owned(), id, name, path })
+        let path = format!("{tenant_path}/{collection}/{}", segment(&id)?);
+        Ok(Self { tenant_path: tenant_path.to_owned(), id, name, path })
     }
 
     async fn list(&self, client: &mut Client, global: &Global) -> Result<ConsequenceList, Failure> {
         let list = match consequences::fetch(client, &self.path).await {
-            Ok(None) => invitation::search(client, global, &self.home, &self.id).await,
+            Ok(None) => invitation::search(client, global, &self.tenant_path, &self.id).await,
             found => found.map(Option::unwrap_or_default),
         };
         list.map_err(|f| {
@@ -123,19 +123,19 @@ impl Creator {
             revoke
         };
         // The caller can revoke nothing after its own deletion.
-        let settles_first = is_caller && global.if_revision.is_none();
-        if settles_first {
-            self.settle(client, global, Scope::All, (revoke, !yes)).await?;
+        let revokes_first = is_caller && global.if_revision.is_none();
+        if revokes_first {
+            self.review_and_revoke(client, global, Scope::All, (revoke, !yes)).await?;
         }
         client.delete(&self.path).await?;
-        talk(done);
-        if settles_first {
+        print_message(done);
+        if revokes_first {
             return Ok(());
         }
-        self.settle(client, global, Scope::All, (revoke, !yes)).await
+        self.review_and_revoke(client, global, Scope::All, (revoke, !yes)).await
     }
 
-    /// Confirms a demotion with `--cascade` on a terminal. Returns the flags for [`Self::settle`].
+    /// Confirms a demotion with `--cascade` on a terminal. Returns the flags for [`Self::review_and_revoke`].
     pub async fn confirm_demotion(
         &self,
         client: &mut Client,
@@ -143,7 +143,7 @@ impl Creator {
         (question, scope): (&str, Scope),
         (revoke, yes): (Revoke, bool),
     ) -> Result<Revoke, Failure> {
-        if yes || !revoke.cascade || !is_dialogue() {
+        if yes || !revoke.cascade || !is_interactive() {
             return Ok(revoke);
         }
         let list = self.list(client, global).await.ok();
@@ -159,7 +159,7 @@ impl Creator {
         revoke: Revoke,
     ) -> Result<Revoke, Failure> {
         let Some(list) = list else {
-            talk(&format!(
+            print_message(&format!(
                 "warning: cannot list what {} created; --cascade will ask separately",
                 self.name
             ));
@@ -189,7 +189,7 @@ impl Creator {
     }
 
     /// Lists what still grants access, and revokes what the flags or the administrator choose.
-    pub async fn settle(
+    pub async fn review_and_revoke(
         &self,
         client: &mut Client,
         global: &Global,
@@ -197,7 +197,7 @@ impl Creator {
         (revoke, may_ask): (Revoke, bool),
     ) -> Result<(), Failure> {
         // --if-revision applied only to the creator.
-        client.expect_any();
+        client.expect_any_revision();
         let list = self.list(client, global).await?;
         if revoke.is_confirmed {
             let tiers = [Tier::Credentials, Tier::Users, Tier::Nodes];
@@ -216,10 +216,13 @@ impl Creator {
 
     fn warn_if_partial(&self, list: &ConsequenceList) {
         if list.omitted > 0 {
-            talk(&format!("{} not listed", plural(list.omitted as usize, "more resource")));
+            print_message(&format!(
+                "{} not listed",
+                plural(list.omitted as usize, "more resource")
+            ));
         }
         if list.incomplete {
-            talk(&format!(
+            print_message(&format!(
                 "warning: this controller cannot list everything that {} created; check the \
                  users, API keys and tokens",
                 self.name
@@ -238,36 +241,38 @@ impl Creator {
         if tier == Tier::Credentials && revoke.with_tokens {
             return Ok(true);
         }
-        let (_, question, flag) = tier.words();
+        let (_, question, flag) = tier.prompt_texts();
         let is_flagged = revoke.cascade && tier != Tier::Manual;
         self.show(tier, items, is_flagged);
         if is_flagged || tier == Tier::Manual {
             return Ok(is_flagged);
         }
-        let is_chosen = may_ask && is_dialogue() && ask(question)?;
+        let is_chosen = may_ask && is_interactive() && ask_yes_no(question)?;
         if !is_chosen {
-            talk(&format!("run these commands to revoke them; next time, pass {flag} to do so automatically"));
+            print_message(&format!(
+                "run these commands to revoke them; next time, pass {flag} to do so automatically"
+            ));
         }
         Ok(is_chosen)
     }
 
     /// Prints the items of a tier, each with its command unless a flag revokes it.
     fn show(&self, tier: Tier, items: &[&Consequence], is_flagged: bool) {
-        let (heading, ..) = tier.words();
-        talk(&format!("{} {heading}:", self.name));
+        let (heading, ..) = tier.prompt_texts();
+        print_message(&format!("{} {heading}:", self.name));
         // There can be thousands of nodes. Credentials are never omitted, because each grants
         // access.
         let shown = if tier == Tier::Nodes { NAMED_MAX } else { items.len() };
         for item in items.iter().take(shown) {
-            let maker =
+            let creator =
                 item.created_by.as_ref().filter(|by| by.id != self.id && !by.name.is_empty());
-            let by = maker.map(|by| format!(", by {}", by.name)).unwrap_or_default();
+            let by = creator.map(|by| format!(", by {}", by.name)).unwrap_or_default();
             let remedy =
                 if is_flagged { String::new() } else { format!(":\n    {}", command(item)) };
-            talk(&format!("  {}{by}{remedy}", describe(item)));
+            print_message(&format!("  {}{by}{remedy}", describe(item)));
         }
         if items.len() > shown {
-            talk(&format!("  and {} more", items.len() - shown));
+            print_message(&format!("  and {} more", items.len() - shown));
         }
     }
 
@@ -294,14 +299,20 @@ impl Creator {
                 };
                 match result {
                     Ok(()) => *counts.entry(plural_noun(item)).or_default() += 1,
-                    Err(refused) if refused.code.ends_with("_not_found") => {}
+                    Err(rejection) if rejection.code.ends_with("_not_found") => {}
                     // One rejected request, such as for the last superadmin, must not stop the
                     // other revocations.
-                    Err(refused) if refused.is_refusal() && refused.retry_after.is_none() => {
-                        talk(&format!("{} was not revoked: {}", describe(item), refused.detail));
-                        failure = Some(refused);
+                    Err(rejection)
+                        if rejection.is_rejection() && rejection.retry_after.is_none() =>
+                    {
+                        print_message(&format!(
+                            "{} was not revoked: {}",
+                            describe(item),
+                            rejection.detail
+                        ));
+                        failure = Some(rejection);
                     }
-                    Err(other) => return Err(self.unfinished(other)),
+                    Err(other) => return Err(self.incomplete_error(other)),
                 }
             }
             if failure.is_some() {
@@ -311,15 +322,15 @@ impl Creator {
         }
         for (noun, count) in counts {
             let outcome = if noun == "nodes" { "were disabled" } else { "ended" };
-            talk(&format!("{noun} of {} that {outcome}: {count}", self.name));
+            print_message(&format!("{noun} of {} that {outcome}: {count}", self.name));
         }
         if failure.is_none() && !select(&list, scope, tiers).is_empty() {
             failure = Some(Failure::new("limit_reached", "new credentials keep appearing"));
         }
-        failure.map_or(Ok(()), |failure| Err(self.unfinished(failure)))
+        failure.map_or(Ok(()), |failure| Err(self.incomplete_error(failure)))
     }
 
-    fn unfinished(&self, failure: Failure) -> Failure {
+    fn incomplete_error(&self, failure: Failure) -> Failure {
         failure.hint(format!("some access that {} granted is still valid", self.name))
     }
 }

@@ -3,7 +3,7 @@
 use crate::Global;
 use crate::client::{Client, LIST_MAX, segment};
 use crate::failure::{Failure, INTERRUPTED};
-use crate::print::{Column, Format, Names, Noun, lines, number, table, talk, text, time};
+use crate::print::{Column, Format, Names, Noun, lines, number, print_message, table, text, time};
 use crate::rollout_progress::{Progress, explain, name_of};
 use clap::{Args, Subcommand};
 use cvlan_core::rollout::{RolloutState, STEP_TIMEOUT_MS};
@@ -97,7 +97,7 @@ impl RolloutArg {
 
 impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
-        NOUN.chosen(global)?;
+        NOUN.selected_columns(global)?;
         let mut client = Client::open(global)?;
         let tenant_path = client.tenant_path(global).await?;
         match self {
@@ -116,7 +116,9 @@ impl Verb {
             Self::Cancel(rollout) => {
                 let path = rollout.path(&mut client, &tenant_path).await?;
                 let response = client.post(&format!("{path}/cancel"), None).await?;
-                talk("the rollout is cancelled; machines that are already updating continue");
+                print_message(
+                    "the rollout is cancelled; machines that are already updating continue",
+                );
                 NOUN.row(global, &response, &Names::default())
             }
         }
@@ -124,7 +126,7 @@ impl Verb {
 }
 
 fn show(global: &Global, response: &Value) -> Result<(), Failure> {
-    NOUN.sheet(global, response, &Names::default())?;
+    NOUN.print_details(global, response, &Names::default())?;
     if !matches!(global.output, Format::Table | Format::Wide) || !global.columns.is_empty() {
         return Ok(());
     }

@@ -1,7 +1,7 @@
 //! The progress and outcome of a rollout as text.
 
 use crate::failure::Failure;
-use crate::print::{plain, talk};
+use crate::print::{print_message, sanitize};
 use cvlan_core::rollout::{Reason, STEP_TIMEOUT_MS, UpdateState};
 use cvlan_proto::v1::RolloutNode;
 use std::borrow::Cow;
@@ -71,7 +71,7 @@ impl Progress {
                 continue;
             }
             let name = name_of(node);
-            talk(&plain(&match UpdateState::parse(&node.state) {
+            print_message(&sanitize(&match UpdateState::parse(&node.state) {
                 Some(UpdateState::Updated) => {
                     self.updated += 1;
                     format!("{name} runs {version} ({} of {total})", self.updated)

@@ -6,9 +6,9 @@ use crate::complete::{cvlans, nodes, targets};
 use crate::consequences::Consequences;
 use crate::device_config::warn_after_route_change;
 use crate::failure::Failure;
-use crate::print::{Column, Names, Noun, talk, text, time, with_fault};
+use crate::print::{Column, Names, Noun, print_message, text, time, with_fault};
 use crate::prompt::confirm;
-use crate::target::{find, find_whole};
+use crate::target::{find, find_exact};
 use crate::tenant::Filter;
 use crate::{cvlan, node};
 use clap::{Args, Subcommand};
@@ -46,7 +46,7 @@ pub enum Verb {
         #[arg(long, value_name = "NODE", add = nodes())]
         via: String,
         #[command(flatten)]
-        how: How,
+        how: RouteOptions,
     },
     /// List the routes of a tenant, and which subnet routers are active
     List {
@@ -57,17 +57,17 @@ pub enum Verb {
         cvlan: Option<String>,
     },
     /// Show all fields of one route
-    Get(Which),
+    Get(RouteSelector),
     /// Change a route's subnet router, forwarding options or description
     #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
     Update {
         #[command(flatten)]
-        which: Which,
+        which: RouteSelector,
         /// The new subnet router
         #[arg(long, value_name = "NODE", group = "change", add = nodes())]
         new_via: Option<String>,
         #[command(flatten)]
-        how: How,
+        how: RouteOptions,
     },
     /// Approve a subnet that a machine advertises, making it reachable from its CVLAN
     #[command(after_help = "\
@@ -85,7 +85,7 @@ the subnet. To reject an advertised route, delete it.")]
     /// Delete a route; its subnet becomes unreachable unless another machine routes to it
     Delete {
         #[command(flatten)]
-        which: Which,
+        which: RouteSelector,
         /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,
@@ -94,7 +94,7 @@ the subnet. To reject an advertised route, delete it.")]
 
 /// Identifies one route.
 #[derive(Args)]
-pub struct Which {
+pub struct RouteSelector {
     /// Prefix or id of the route
     #[arg(value_name = "PREFIX", add = targets())]
     target: String,
@@ -105,7 +105,7 @@ pub struct Which {
 
 /// Forwarding options of a route.
 #[derive(Args)]
-pub struct How {
+pub struct RouteOptions {
     /// Masquerade (SNAT) packets with the machine's address in the subnet. If false, the subnet
     /// needs a return route to the CVLAN [default: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", group = "change")]
@@ -119,7 +119,7 @@ pub struct How {
     description: Option<String>,
 }
 
-impl How {
+impl RouteOptions {
     /// Converts the options to request fields.
     fn fields(self) -> Map<String, Value> {
         let masquerade = self.masquerade.map(|masquerade| ("masquerade", masquerade.into()));
@@ -159,17 +159,17 @@ fn fault(route: &Value) -> &Value {
     route.get("fault").unwrap_or(&Value::Null)
 }
 
-impl Which {
-    async fn find(self, client: &mut Client, home: &str) -> Result<Value, Failure> {
+impl RouteSelector {
+    async fn find(self, client: &mut Client, tenant_path: &str) -> Result<Value, Failure> {
         let Some(via) = self.via else {
-            let found = find_whole(client, &NOUN, home, &self.target).await;
+            let found = find_exact(client, &NOUN, tenant_path, &self.target).await;
             return found.map_err(|failure| match failure.code.as_str() {
                 "name_ambiguous" => failure.hint("also specify its machine: --via NODE"),
                 _ => failure,
             });
         };
-        let machine = find(client, &node::NOUN, home, &via).await?;
-        let path = format!("{home}/routes?q={}", encoded(&self.target));
+        let machine = find(client, &node::NOUN, tenant_path, &via).await?;
+        let path = format!("{tenant_path}/routes?q={}", encoded(&self.target));
         let mut routes = client.list(&path, LIST_MAX).await?;
         routes.retain(|route| {
             let is_named = [text(route, "prefix"), text(route, "id")].contains(&self.target);
@@ -185,60 +185,65 @@ impl Which {
 impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         // Validate the column selection before making any change.
-        NOUN.chosen(global)?;
+        NOUN.selected_columns(global)?;
         let (mut client, none) = (Client::open(global)?, Names::default());
-        let home = client.tenant_path(global).await?;
+        let tenant_path = client.tenant_path(global).await?;
         match self {
             Self::Add { prefix, via, how } => {
-                let machine = find_whole(&mut client, &node::NOUN, &home, &via).await?;
+                let machine = find_exact(&mut client, &node::NOUN, &tenant_path, &via).await?;
                 let mut body = how.fields();
                 body.insert("prefix".to_owned(), prefix.into());
                 body.insert("via".to_owned(), text(&machine, "id").into());
-                let path = format!("{home}/routes");
+                let path = format!("{tenant_path}/routes");
                 let route = client.post(&path, Some(Value::Object(body))).await?;
                 let detail = text(fault(&route), "detail");
                 if !detail.is_empty() {
-                    talk(&format!("warning: this machine cannot forward packets to the subnet: {detail}"));
+                    print_message(&format!(
+                        "warning: this machine cannot forward packets to the subnet: {detail}"
+                    ));
                 }
-                warn_after_route_change(&mut client, &home, &route).await;
+                warn_after_route_change(&mut client, &tenant_path, &route).await;
                 NOUN.row(global, &route, &none)
             }
             Self::List { filter, cvlan } => {
-                let cvlan = cvlan::id(&mut client, &home, cvlan).await?;
+                let cvlan = cvlan::id(&mut client, &tenant_path, cvlan).await?;
                 let query = filter.query(&[("cvlan", cvlan.as_deref())]);
-                let routes = client.list(&format!("{home}/routes{query}"), filter.limit).await?;
+                let routes =
+                    client.list(&format!("{tenant_path}/routes{query}"), filter.limit).await?;
                 NOUN.list(global, routes, &none)
             }
-            Self::Get(which) => NOUN.sheet(global, &which.find(&mut client, &home).await?, &none),
+            Self::Get(which) => {
+                NOUN.print_details(global, &which.find(&mut client, &tenant_path).await?, &none)
+            }
             Self::Update { which, new_via, how } => {
-                let path = path(&home, &which.find(&mut client, &home).await?)?;
+                let path = path(&tenant_path, &which.find(&mut client, &tenant_path).await?)?;
                 let mut body = how.fields();
                 if let Some(via) = new_via {
-                    let machine = find_whole(&mut client, &node::NOUN, &home, &via).await?;
+                    let machine = find_exact(&mut client, &node::NOUN, &tenant_path, &via).await?;
                     body.insert("via".to_owned(), text(&machine, "id").into());
                 }
                 NOUN.row(global, &client.patch(&path, json!(body)).await?, &none)
             }
             Self::Approve { prefix, via } => {
-                let which = Which { target: prefix, via: Some(via) };
-                let path = path(&home, &which.find(&mut client, &home).await?)?;
+                let which = RouteSelector { target: prefix, via: Some(via) };
+                let path = path(&tenant_path, &which.find(&mut client, &tenant_path).await?)?;
                 let route = client.patch(&path, json!({"approved": true})).await?;
-                warn_after_route_change(&mut client, &home, &route).await;
+                warn_after_route_change(&mut client, &tenant_path, &route).await;
                 NOUN.row(global, &route, &none)
             }
             Self::Delete { which, yes } => {
-                let route = which.find(&mut client, &home).await?;
+                let route = which.find(&mut client, &tenant_path).await?;
                 let name = format!("{} via {}", text(&route, "prefix"), text(&route, "via"));
-                Consequences::of(&mut client, &path(&home, &route)?).await?.warn();
+                Consequences::of(&mut client, &path(&tenant_path, &route)?).await?.warn();
                 confirm(&format!("delete the route to {name}"), yes)?;
-                client.delete(&path(&home, &route)?).await?;
-                talk(&format!("deleted the route to {name}"));
+                client.delete(&path(&tenant_path, &route)?).await?;
+                print_message(&format!("deleted the route to {name}"));
                 Ok(())
             }
         }
     }
 }
 
-fn path(home: &str, route: &Value) -> Result<String, Failure> {
-    Ok(format!("{home}/routes/{}", segment(&text(route, "id"))?))
+fn path(tenant_path: &str, route: &Value) -> Result<String, Failure> {
+    Ok(format!("{tenant_path}/routes/{}", segment(&text(route, "id"))?))
 }

@@ -6,9 +6,9 @@ use crate::complete::cvlans;
 use crate::cvlan;
 use crate::failure::Failure;
 use crate::file::io;
-use crate::print::{Column, Format, Names, Noun, document, lines, talk, text, time};
+use crate::print::{Column, Format, Names, Noun, document, lines, print_message, text, time};
 use crate::prompt::confirm;
-use crate::target::{DeleteArgs, Target, find, find_sure, only};
+use crate::target::{DeleteArgs, Target, find, find_for_delete, find_only};
 use clap::{Args, Subcommand};
 use cvlan_core::Rejection;
 use cvlan_core::site::secret_check;
@@ -95,22 +95,23 @@ pub const NOUN: Noun = Noun {
 };
 
 /// Reads the secret verbatim from a file, except for trailing newlines.
-fn read(path: &Path) -> Result<String, Failure> {
+fn read_secret(path: &Path) -> Result<String, Failure> {
     let bytes = std::fs::read(path).map_err(io(path))?;
     let secret = cvlan_link::text::decode(&bytes);
     let secret = secret.trim_end_matches(['\r', '\n']);
-    let refused = |refusal: Rejection| {
-        Failure::new(refusal.code, format!("{}: {}", path.display(), refusal.detail))
+    let to_failure = |rejection: Rejection| {
+        Failure::new(rejection.code, format!("{}: {}", path.display(), rejection.detail))
     };
-    secret_check(secret).map_err(refused)?;
+    secret_check(secret).map_err(to_failure)?;
     Ok(secret.to_owned())
 }
 
 /// Generates 32 random bytes, hex-encoded so that no program interprets them differently.
-fn secret_new() -> Result<String, Failure> {
+fn generate_secret() -> Result<String, Failure> {
     let mut bytes = [0; 32];
-    getrandom::fill(&mut bytes)
-        .map_err(|e| Failure::new("random", format!("cannot get random bytes from the system: {e}")))?;
+    getrandom::fill(&mut bytes).map_err(|e| {
+        Failure::new("random", format!("cannot get random bytes from the system: {e}"))
+    })?;
     Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
@@ -123,35 +124,41 @@ fn settings(site: &Value, secret: &str) -> String {
 impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         // Validate the column selection before making any change.
-        NOUN.chosen(global)?;
+        NOUN.selected_columns(global)?;
         let (mut client, none) = (Client::open(global)?, Names::default());
-        let home = client.tenant_path(global).await?;
+        let tenant_path = client.tenant_path(global).await?;
         match self {
-            Self::Add(add) => add.run(client, global, &home).await,
+            Self::Add(add) => add.run(client, global, &tenant_path).await,
             Self::List => {
-                let items = client.list(&format!("{home}/sites"), LIST_MAX).await?;
+                let items = client.list(&format!("{tenant_path}/sites"), LIST_MAX).await?;
                 NOUN.list(global, items, &none)
             }
-            Self::Get(Target { target }) => {
-                NOUN.sheet(global, &find(&mut client, &NOUN, &home, &target).await?, &none)
-            }
+            Self::Get(Target { target }) => NOUN.print_details(
+                global,
+                &find(&mut client, &NOUN, &tenant_path, &target).await?,
+                &none,
+            ),
             Self::Config { target, secret } => {
-                let site = find(&mut client, &NOUN, &home, &target.target).await?;
-                let secret = secret.secret_file.as_deref().map(read).transpose()?;
+                let site = find(&mut client, &NOUN, &tenant_path, &target.target).await?;
+                let secret = secret.secret_file.as_deref().map(read_secret).transpose()?;
                 if secret.is_none() {
-                    talk(&format!(
+                    print_message(&format!(
                         "replace {SECRET} with the pre-shared key, or pass --secret-file"
                     ));
                 }
                 lines([settings(&site, secret.as_deref().unwrap_or(SECRET))])
             }
             Self::Delete(DeleteArgs { target, yes }) => {
-                let site = find_sure(&mut client, &NOUN, &home, &target, yes).await?;
+                let site = find_for_delete(&mut client, &NOUN, &tenant_path, &target, yes).await?;
                 let name = NOUN.name_of(&site);
-                let along = format!("with the route to {}", text(&site, "network"));
-                confirm(&format!("delete site {name}, {along}"), yes)?;
-                client.delete(&format!("{home}/sites/{}", segment(&text(&site, "id"))?)).await?;
-                talk(&format!("deleted site {name}, {along}; you can remove the tunnel from its router"));
+                let dependents = format!("with the route to {}", text(&site, "network"));
+                confirm(&format!("delete site {name}, {dependents}"), yes)?;
+                client
+                    .delete(&format!("{tenant_path}/sites/{}", segment(&text(&site, "id"))?))
+                    .await?;
+                print_message(&format!(
+                    "deleted site {name}, {dependents}; you can remove the tunnel from its router"
+                ));
                 Ok(())
             }
         }
@@ -159,21 +166,27 @@ impl Verb {
 }
 
 impl Add {
-    async fn run(self, mut client: Client, global: &Global, home: &str) -> Result<(), Failure> {
+    async fn run(
+        self,
+        mut client: Client,
+        global: &Global,
+        tenant_path: &str,
+    ) -> Result<(), Failure> {
         let cvlan = match self.cvlan {
             Some(cvlan) => cvlan,
             None => {
-                let only = only(&mut client, &cvlan::NOUN, home, "--cvlan CVLAN").await?;
+                let only =
+                    find_only(&mut client, &cvlan::NOUN, tenant_path, "--cvlan CVLAN").await?;
                 cvlan::NOUN.name_of(&only)
             }
         };
         let secret = match &self.secret.secret_file {
-            Some(path) => read(path)?,
+            Some(path) => read_secret(path)?,
             None if global.output == Format::Name => {
                 return Err(Failure::usage("-o name does not print the new secret")
                     .hint("also pass --secret-file FILE"));
             }
-            None => secret_new()?,
+            None => generate_secret()?,
         };
         let body = json!({
             "name": self.name,
@@ -182,7 +195,7 @@ impl Add {
             "network": self.network,
             "secret": secret,
         });
-        let mut site = client.post(&format!("{home}/sites"), Some(body)).await?;
+        let mut site = client.post(&format!("{tenant_path}/sites"), Some(body)).await?;
         match global.output {
             Format::Name => lines([text(&site, "name")]),
             Format::Json | Format::Yaml => {
@@ -193,7 +206,7 @@ impl Add {
             }
             Format::Table | Format::Wide => {
                 lines([settings(&site, &secret)])?;
-                talk(&format!(
+                print_message(&format!(
                     "\nSave this in /etc/swanctl/conf.d on the router of {}, then run `swanctl \
                      --load-all`.\nThe secret is shown only once.",
                     self.name
@@ -209,23 +222,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_of_a_file_stays_as_it_is_or_is_refused() {
+    fn secret_file_is_read_verbatim_or_rejected() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let read = |text: &str| {
+        let read_secret = |text: &str| {
             std::fs::write(file.path(), text).unwrap();
-            read(file.path())
+            read_secret(file.path())
         };
-        assert_eq!(read("blue<Sky>'s-2026\r\n").unwrap(), "blue<Sky>'s-2026");
-        let refused = read("blue Sky of Berlin 2026\n").unwrap_err();
-        assert!(refused.detail.contains("character 5 of the secret is a space"), "{refused}");
-        assert!(!refused.detail.contains("Sky"), "{refused}");
+        assert_eq!(read_secret("blue<Sky>'s-2026\r\n").unwrap(), "blue<Sky>'s-2026");
+        let to_failure = read_secret("blue Sky of Berlin 2026\n").unwrap_err();
+        assert!(to_failure.detail.contains("character 5 of the secret is a space"), "{to_failure}");
+        assert!(!to_failure.detail.contains("Sky"), "{to_failure}");
     }
 
     #[test]
-    fn only_the_secret_is_put_into_the_settings() {
+    fn only_the_secret_placeholder_is_replaced() {
         let site = json!({"strongswan": "# SECRET\n  secret = \"SECRET\"\n"});
         assert_eq!(settings(&site, "s3cret"), "# SECRET\n  secret = \"s3cret\"");
-        let (one, other) = (secret_new().unwrap(), secret_new().unwrap());
+        let (one, other) = (generate_secret().unwrap(), generate_secret().unwrap());
         assert!(one != other && secret_check(&one).is_ok(), "{one}");
     }
 }

@@ -3,7 +3,7 @@
 use crate::Global;
 use crate::client::Client;
 use crate::failure::Failure;
-use crate::print::{Format, document, lines, number, sheet, text};
+use crate::print::{Format, document, lines, number, print_details, text};
 use cvlan_core::name::plural;
 use serde_json::Value;
 
@@ -22,8 +22,8 @@ pub async fn run(global: &Global) -> Result<(), Failure> {
             let count = |name: &str| number(&cluster, name);
             let behind = seq(&text(&cluster, "checkpoint"))
                 .saturating_sub(seq(&text(&cluster, "viewCheckpoint")));
-            let mut facts = here(&client, &me);
-            facts.extend([
+            let mut fields = context_fields(&client, &me);
+            fields.extend([
                 ("version", text(&cluster, "version")),
                 (
                     "member",
@@ -50,7 +50,7 @@ pub async fn run(global: &Global) -> Result<(), Failure> {
                 ),
                 ("root", text(&cluster, "root")),
                 ("digest", digest(&cluster)),
-                ("state", diverged(&cluster)),
+                ("state", describe_divergence(&cluster)),
                 (
                     "views",
                     if behind == 0 {
@@ -64,12 +64,12 @@ pub async fn run(global: &Global) -> Result<(), Failure> {
             ]);
             let warnings = cluster.get("warnings").and_then(Value::as_array);
             for warning in warnings.into_iter().flatten().filter_map(Value::as_str) {
-                facts.push(("WARNING", warning.to_owned()));
+                fields.push(("WARNING", warning.to_owned()));
             }
             if let Some(view) = cluster.get("postgres").filter(|view| !view.is_null()) {
-                facts.push(("postgres", postgres(view, seq(&text(&cluster, "checkpoint")))));
+                fields.push(("postgres", postgres(view, seq(&text(&cluster, "checkpoint")))));
             }
-            sheet(&facts)
+            print_details(&fields)
         }
     }
 }
@@ -90,7 +90,7 @@ fn postgres(view: &Value, head: u64) -> String {
 }
 
 /// Reports whether this member's state matches the leader's.
-fn diverged(cluster: &Value) -> String {
+fn describe_divergence(cluster: &Value) -> String {
     match number(cluster, "divergedSeq") {
         0 => "matches the leader's".to_owned(),
         seq => format!(
@@ -109,11 +109,12 @@ fn cluster_line(cluster: &Value) -> String {
         .filter(|m| m.get("voter").and_then(Value::as_bool).unwrap_or_default())
         .count();
     let leader = members.iter().find(|m| text(m, "role") == "leader").map(|m| text(m, "name"));
-    let leads = leader.map_or_else(|| "NO LEADER".to_owned(), |name| format!("{name} is the leader"));
-    format!("{} of {} members are voters; {leads}", voters, members.len())
+    let leader_text =
+        leader.map_or_else(|| "NO LEADER".to_owned(), |name| format!("{name} is the leader"));
+    format!("{} of {} members are voters; {leader_text}", voters, members.len())
 }
 
-fn here(client: &Client, me: &Value) -> Vec<(&'static str, String)> {
+fn context_fields(client: &Client, me: &Value) -> Vec<(&'static str, String)> {
     let tenant = &client.context.tenant;
     let who = if me["apiKey"] == true { "API key" } else { "user" };
     vec![
@@ -121,7 +122,11 @@ fn here(client: &Client, me: &Value) -> Vec<(&'static str, String)> {
         (who, format!("{} ({})", text(me, "name"), text(me, "role"))),
         (
             "tenant",
-            if tenant.is_empty() { "no default; select one with -t".to_owned() } else { tenant.clone() },
+            if tenant.is_empty() {
+                "no default; select one with -t".to_owned()
+            } else {
+                tenant.clone()
+            },
         ),
     ]
 }
@@ -132,18 +137,18 @@ async fn tenant(mut client: Client, global: &Global, me: &Value) -> Result<(), F
         Format::Json | Format::Yaml => document(global.output, &tenant),
         Format::Name => lines([text(&tenant, "slug")]),
         Format::Table | Format::Wide => {
-            let mut facts = here(&client, me);
-            facts.push(("nodes", number(&tenant, "nodeCount").to_string()));
-            facts.push(("cvlans", number(&tenant, "cvlanCount").to_string()));
-            facts.push(("log", format!("event {}", seq(&client.context.checkpoint))));
+            let mut fields = context_fields(&client, me);
+            fields.push(("nodes", number(&tenant, "nodeCount").to_string()));
+            fields.push(("cvlans", number(&tenant, "cvlanCount").to_string()));
+            fields.push(("log", format!("event {}", seq(&client.context.checkpoint))));
             // Earlier controllers have no policy.
             let path = format!("/tenants/{}/policy", text(me, "tenantId"));
             let failing = number(&client.get(&path).await.unwrap_or_default(), "failingTests");
             if failing > 0 {
                 let tests = plural(failing as usize, "failing policy test");
-                facts.push(("WARNING", format!("{tests}; run `cvlanctl policy check`")));
+                fields.push(("WARNING", format!("{tests}; run `cvlanctl policy check`")));
             }
-            sheet(&facts)
+            print_details(&fields)
         }
     }
 }

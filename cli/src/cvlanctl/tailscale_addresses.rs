@@ -1,7 +1,7 @@
 //! Resolves the addresses, `hosts` and `ipsets` of a Tailscale policy.
 
 use crate::address_set::{AddressRange, AddressSet};
-use crate::hujson::Part;
+use crate::hujson::SpannedValue;
 use cvlan_core::policy::subnet::parse_prefix;
 use ipnet::IpNet;
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ fn set_of(prefixes: &[&str]) -> AddressSet {
 /// The addresses of one selector, split by what they become.
 pub struct Addresses<'p> {
     /// The entry in `hosts` or `ipsets`, or `None` for a literal.
-    pub definition: Option<&'p Part>,
+    pub definition: Option<&'p SpannedValue>,
     /// Addresses behind subnet routers and exit nodes.
     pub external: Vec<IpNet>,
     /// Addresses of Tailscale's nodes.
@@ -39,15 +39,15 @@ pub struct Addresses<'p> {
 
 /// Resolves each host and each IP set of a file once.
 pub struct Resolver<'p> {
-    hosts: BTreeMap<&'p str, &'p Part>,
-    ipsets: BTreeMap<&'p str, &'p Part>,
+    hosts: BTreeMap<&'p str, &'p SpannedValue>,
+    ipsets: BTreeMap<&'p str, &'p SpannedValue>,
     resolved: BTreeMap<String, Result<Rc<AddressSet>, String>>,
     range_count: usize,
 }
 
 impl<'p> Resolver<'p> {
-    pub fn new(hosts: &'p [(String, Part)], ipsets: &'p [(String, Part)]) -> Self {
-        let index = |entries: &'p [(String, Part)]| -> BTreeMap<&'p str, &'p Part> {
+    pub fn new(hosts: &'p [(String, SpannedValue)], ipsets: &'p [(String, SpannedValue)]) -> Self {
+        let index = |entries: &'p [(String, SpannedValue)]| -> BTreeMap<&'p str, &'p SpannedValue> {
             entries.iter().map(|(name, part)| (name.as_str(), part)).collect()
         };
         let (hosts, ipsets) = (index(hosts), index(ipsets));
@@ -75,7 +75,7 @@ impl<'p> Resolver<'p> {
         }))
     }
 
-    fn host(&self, word: &str) -> Option<&'p Part> {
+    fn host(&self, word: &str) -> Option<&'p SpannedValue> {
         self.hosts.get(word.strip_prefix("host:").unwrap_or(word)).copied()
     }
 
@@ -88,8 +88,8 @@ impl<'p> Resolver<'p> {
         if let Some(range) = literal(word) {
             return Ok(Rc::new([range?].into_iter().collect()));
         }
-        if let Some(known) = self.resolved.get(word) {
-            return known.clone();
+        if let Some(cached) = self.resolved.get(word) {
+            return cached.clone();
         }
         if depth > DEPTH_MAX {
             return Err(format!("IP sets are nested more than {DEPTH_MAX} deep"));
@@ -107,7 +107,7 @@ impl<'p> Resolver<'p> {
         }
         if let Some(host) = self.host(word) {
             let range = literal(host.text()?);
-            let range = range.ok_or_else(|| host.fault("this is not an address or a prefix"))?;
+            let range = range.ok_or_else(|| host.error_at("this is not an address or a prefix"))?;
             return Ok([range?].into_iter().collect());
         }
         let ipset = self.ipsets.get(word).copied();
@@ -119,7 +119,7 @@ impl<'p> Resolver<'p> {
             let (is_add, target) = match words[..] {
                 [target] | ["add", target] => (true, target),
                 ["remove", target] => (false, target),
-                _ => return Err(operation.fault("expected add or remove, and one target")),
+                _ => return Err(operation.error_at("expected add or remove, and one target")),
             };
             let target = self.set(target, depth + 1)?;
             self.range_count += target.range_count();
@@ -161,7 +161,7 @@ mod tests {
 
     /// The external prefixes, then the prefixes of nodes; or the error.
     fn resolve(word: &str) -> Option<String> {
-        let root = Part::read(FILE).unwrap();
+        let root = SpannedValue::read(FILE).unwrap();
         let section = |name| root.field(name).unwrap().fields().unwrap();
         let found = Resolver::new(section("hosts"), section("ipsets")).resolve(word)?;
         let shown = |found: Addresses<'_>| {

@@ -9,7 +9,7 @@
 //! The result requires `routers: separate`: in Tailscale, a rule for a subnet router does not grant
 //! access to its subnets.
 
-use crate::hujson::Part;
+use crate::hujson::SpannedValue;
 use crate::tailscale_sections::{DEFAULT_POSTURE, entries, reason};
 use crate::tailscale_selectors::{NAMED_SECTIONS, Selectors, Side, Subnet};
 use cvlan_core::policy::draft::LIST_MAX;
@@ -74,21 +74,21 @@ pub struct Converted {
 
 /// Converts the text of a policy file. Errors include the position.
 pub fn convert(text: &str) -> Result<Converted, String> {
-    let root = Part::read(text)?;
-    Converter { root: &root, selectors: Selectors::new(&root)?, made: Converted::default() }.all()
+    let root = SpannedValue::read(text)?;
+    Converter { root: &root, selectors: Selectors::new(&root)?, output: Converted::default() }.all()
 }
 
 /// A destination and its converted ports.
 struct Target<'p> {
-    part: &'p Part,
-    whom: String,
+    part: &'p SpannedValue,
+    selector: String,
     ports: Vec<String>,
 }
 
 struct Converter<'p> {
-    root: &'p Part,
+    root: &'p SpannedValue,
     selectors: Selectors<'p>,
-    made: Converted,
+    output: Converted,
 }
 
 impl<'p> Converter<'p> {
@@ -105,13 +105,13 @@ impl<'p> Converter<'p> {
         self.selectors.note_unused()?;
         self.other_sections()?;
         let Selectors { groups, subnets, notes, .. } = self.selectors;
-        self.made.notes.extend(notes);
-        Ok(Converted { groups, subnets, ..self.made })
+        self.output.notes.extend(notes);
+        Ok(Converted { groups, subnets, ..self.output })
     }
 
     /// Returns the entries of a section. A null section counts as absent.
-    fn items(&self, section: &str) -> Result<&'p [Part], String> {
-        Ok(self.root.field(section).map(Part::list).transpose()?.unwrap_or_default())
+    fn items(&self, section: &str) -> Result<&'p [SpannedValue], String> {
+        Ok(self.root.field(section).map(SpannedValue::list).transpose()?.unwrap_or_default())
     }
 
     /// Reports the sections that are not converted. A file without rules allows everything.
@@ -130,61 +130,66 @@ impl<'p> Converter<'p> {
                 let why = reason(name);
                 // The file may belong to another program, or "acls" may be misspelt.
                 if why.is_none() && !has_rules {
-                    return Err(section.fault(&format!(
+                    return Err(section.error_at(&format!(
                         "the file has neither acls nor grants, and {name:?} is not a section of \
                          a Tailscale policy; correct the name"
                     )));
                 }
                 let why = why.unwrap_or("this version of cvlanctl does not recognise it");
-                self.made.notes.extend(entries(name, section, why));
+                self.output.notes.extend(entries(name, section, why));
             }
         }
         if has_rules { Ok(()) } else { self.allow_all() }
     }
 
-    fn note(&mut self, part: &Part, note: String) {
-        self.made.notes.insert((part.place.line, note));
+    fn note(&mut self, part: &SpannedValue, note: String) {
+        self.output.notes.insert((part.position.line, note));
     }
 
     /// Adds the allow-all rule that Tailscale applies to a file without rules.
     fn allow_all(&mut self) -> Result<(), String> {
         let (name, any) = ("allow-all", || vec!["any".to_owned()]);
-        let limited_by = self.limit(&[], &[]);
-        let says = match &limited_by {
+        let limited_by = self.restricting_field(&[], &[]);
+        let outcome = match &limited_by {
             None => "does the same".to_owned(),
             Some(field) => format!("is disabled, because {field} has no equivalent"),
         };
         let open = "the file has neither acls nor grants, so it allows all traffic";
-        self.note(self.root, format!("{open}; rule {name} {says}"));
-        self.made.rules.push(Rule {
+        self.note(self.root, format!("{open}; rule {name} {outcome}"));
+        self.output.rules.push(Rule {
             name: name.to_owned(),
-            allow: ports_of("", "*")?.unwrap_or_default(),
+            allow: convert_ports("", "*")?.unwrap_or_default(),
             from: any(),
             to: any(),
-            line: self.root.place.line,
+            line: self.root.position.line,
             limited_by,
         });
         Ok(())
     }
 
-    fn acl(&mut self, name: &str, acl: &Part) -> Result<(), String> {
-        let action = acl.field("action").map(Part::text).transpose()?.unwrap_or("accept");
+    fn acl(&mut self, name: &str, acl: &SpannedValue) -> Result<(), String> {
+        let action = acl.field("action").map(SpannedValue::text).transpose()?.unwrap_or("accept");
         if action != "accept" {
-            return Err(acl.fault(&format!("action is {action:?}; Tailscale supports only accept")));
+            return Err(
+                acl.error_at(&format!("action is {action:?}; Tailscale supports only accept"))
+            );
         }
-        let protocol = acl.field("proto").map(Part::text).transpose()?.unwrap_or_default();
-        let src = one_of(acl, &["src", "users"])?;
+        let protocol = acl.field("proto").map(SpannedValue::text).transpose()?.unwrap_or_default();
+        let src = field_by_any_name(acl, &["src", "users"])?;
         let mut targets = Vec::new();
-        for target in one_of(acl, &["dst", "ports"])?.list()? {
+        for target in field_by_any_name(acl, &["dst", "ports"])?.list()? {
             targets.push(self.target(target, protocol)?);
         }
         self.rules(name, acl, (src, targets), ACL_FIELDS)
     }
 
-    fn grant(&mut self, name: &str, grant: &Part) -> Result<(), String> {
+    fn grant(&mut self, name: &str, grant: &SpannedValue) -> Result<(), String> {
         grant.fields()?;
         if grant.field("app").is_some_and(|app| !app.is_empty()) {
-            self.note(grant, format!("{name}: app has no equivalent: access rules match ports only"));
+            self.note(
+                grant,
+                format!("{name}: app has no equivalent: access rules match ports only"),
+            );
         }
         let Some(protocols) = grant.field("ip") else {
             self.note(grant, format!("rule {name} is skipped: without ip it allows no ports"));
@@ -197,31 +202,31 @@ impl<'p> Converter<'p> {
             ports.extend(self.ports(part, protocol, numbers)?);
         }
         let mut targets = Vec::new();
-        for part in one_of(grant, &["dst"])?.list()? {
-            targets.push(Target { part, whom: part.text()?.to_owned(), ports: ports.clone() });
+        for part in field_by_any_name(grant, &["dst"])?.list()? {
+            targets.push(Target { part, selector: part.text()?.to_owned(), ports: ports.clone() });
         }
-        self.rules(name, grant, (one_of(grant, &["src"])?, targets), GRANT_FIELDS)
+        self.rules(name, grant, (field_by_any_name(grant, &["src"])?, targets), GRANT_FIELDS)
     }
 
-    fn test(&mut self, test: &Part) -> Result<(), String> {
-        if let Some(field) = self.limit(test.fields()?, TEST_FIELDS) {
+    fn test(&mut self, test: &SpannedValue) -> Result<(), String> {
+        if let Some(field) = self.restricting_field(test.fields()?, TEST_FIELDS) {
             self.note(test, format!("this test is skipped: {field} has no equivalent"));
             return Ok(());
         }
-        let protocol = test.field("proto").map(Part::text).transpose()?.unwrap_or_default();
-        let src = one_of(test, &["src", "user"])?;
+        let protocol = test.field("proto").map(SpannedValue::text).transpose()?.unwrap_or_default();
+        let src = field_by_any_name(test, &["src", "user"])?;
         let from = self.selectors.convert(src, src.text()?, Side::Source);
         for (fields, expect) in [(&["accept", "allow"][..], "allow"), (&["deny"], "deny")] {
-            let Ok(targets) = one_of(test, fields) else { continue };
+            let Ok(targets) = field_by_any_name(test, fields) else { continue };
             // In Tailscale, one allowed protocol passes the test. In CVLAN, all ports of a test
             // must be allowed.
             let protocol = if protocol.is_empty() && expect == "allow" { "tcp" } else { protocol };
             for part in targets.list()? {
-                let Target { whom, ports, .. } = self.target(part, protocol)?;
-                let to = self.selectors.convert(part, &whom, Side::Destination);
-                let line = part.place.line;
+                let Target { selector, ports, .. } = self.target(part, protocol)?;
+                let to = self.selectors.convert(part, &selector, Side::Destination);
+                let line = part.position.line;
                 for (from, to) in list_pairs(&from, &to).filter(|_| !ports.is_empty()) {
-                    self.made.tests.push(Test { from, to, ports: ports.clone(), expect, line });
+                    self.output.tests.push(Test { from, to, ports: ports.clone(), expect, line });
                 }
             }
         }
@@ -229,19 +234,30 @@ impl<'p> Converter<'p> {
     }
 
     /// Parses `tag:db:22,443` or `[fd7a:115c:a1e0::1]:22`.
-    fn target<'t>(&mut self, part: &'t Part, protocol: &str) -> Result<Target<'t>, String> {
+    fn target<'t>(&mut self, part: &'t SpannedValue, protocol: &str) -> Result<Target<'t>, String> {
         let text = part.text()?;
         let plain = text.replace(['[', ']'], "");
-        let Some((whom, numbers)) = plain.rsplit_once(':') else {
-            return Err(part.fault(&format!("{text:?} has no ports; write {text}:22 or {text}:*")));
+        let Some((selector, numbers)) = plain.rsplit_once(':') else {
+            return Err(
+                part.error_at(&format!("{text:?} has no ports; write {text}:22 or {text}:*"))
+            );
         };
-        Ok(Target { part, whom: whom.to_owned(), ports: self.ports(part, protocol, numbers)? })
+        Ok(Target {
+            part,
+            selector: selector.to_owned(),
+            ports: self.ports(part, protocol, numbers)?,
+        })
     }
 
     /// Converts a port list. Protocols other than TCP and UDP yield no ports and a note in the
     /// report.
-    fn ports(&mut self, part: &Part, protocol: &str, numbers: &str) -> Result<Vec<String>, String> {
-        let ports = ports_of(protocol, numbers).map_err(|fault| part.fault(&fault))?;
+    fn ports(
+        &mut self,
+        part: &SpannedValue,
+        protocol: &str,
+        numbers: &str,
+    ) -> Result<Vec<String>, String> {
+        let ports = convert_ports(protocol, numbers).map_err(|fault| part.error_at(&fault))?;
         if ports.is_none() {
             let why = "access rules match TCP and UDP, and ping is allowed if any port is";
             self.note(part, format!("protocol {protocol} has no equivalent: {why}"));
@@ -250,48 +266,57 @@ impl<'p> Converter<'p> {
     }
 
     /// Returns the first field that has no equivalent and may restrict what an entry allows.
-    fn limit(&self, item: &[(String, Part)], converted: &[&str]) -> Option<String> {
+    fn restricting_field(
+        &self,
+        item: &[(String, SpannedValue)],
+        converted: &[&str],
+    ) -> Option<String> {
         let default = self.root.fields().unwrap_or_default().iter();
         let default = default.filter(|(name, _)| name.eq_ignore_ascii_case(DEFAULT_POSTURE));
-        let limits = |(name, value): &&(String, Part)| {
+        let restricts = |(name, value): &&(String, SpannedValue)| {
             let is_converted = converted.iter().any(|known| known.eq_ignore_ascii_case(name));
             // Other programs put comments in fields whose names begin with #.
             !(is_converted || value.is_empty() || name.starts_with('#'))
         };
-        item.iter().chain(default).find(limits).map(|(name, _)| name.clone())
+        item.iter().chain(default).find(restricts).map(|(name, _)| name.clone())
     }
 
     /// Emits one rule for all targets with the same ports, or several if a list would be too long.
     fn rules(
         &mut self,
         name: &str,
-        item: &Part,
-        (src, targets): (&Part, Vec<Target<'_>>),
+        item: &SpannedValue,
+        (src, targets): (&SpannedValue, Vec<Target<'_>>),
         converted: &[&str],
     ) -> Result<(), String> {
         let mut from = Vec::new();
         for part in src.list()? {
             from.extend(self.selectors.convert(part, part.text()?, Side::Source));
         }
-        let mut opened: Vec<(Vec<String>, Vec<String>)> = Vec::new();
-        for Target { part, whom, ports } in targets {
-            let to = self.selectors.convert(part, &whom, Side::Destination);
+        let mut allowed: Vec<(Vec<String>, Vec<String>)> = Vec::new();
+        for Target { part, selector, ports } in targets {
+            let to = self.selectors.convert(part, &selector, Side::Destination);
             if to.is_empty() || ports.is_empty() {
                 continue;
             }
-            match opened.iter_mut().find(|(known, _)| *known == ports) {
+            match allowed.iter_mut().find(|(known, _)| *known == ports) {
                 Some((_, all)) => all.extend(to),
-                None => opened.push((ports, to)),
+                None => allowed.push((ports, to)),
             }
         }
-        let limited_by = self.limit(item.fields()?, converted);
-        if from.is_empty() || opened.is_empty() {
-            self.note(item, format!("rule {name} is skipped: no source or destination remains after conversion"));
+        let limited_by = self.restricting_field(item.fields()?, converted);
+        if from.is_empty() || allowed.is_empty() {
+            self.note(
+                item,
+                format!(
+                    "rule {name} is skipped: no source or destination remains after conversion"
+                ),
+            );
         } else if let Some(field) = &limited_by {
             let why = "has no equivalent, and without it the rule would allow more";
             self.note(item, format!("rule {name} is disabled: {field} {why}"));
         }
-        let port_lists = opened
+        let port_lists = allowed
             .iter()
             .flat_map(|(ports, to)| ports.chunks(LIST_MAX).map(move |ports| (ports, to)));
         let all = port_lists.flat_map(|(ports, to)| {
@@ -302,10 +327,10 @@ impl<'p> Converter<'p> {
             allow,
             from,
             to,
-            line: item.place.line,
+            line: item.position.line,
             limited_by: limited_by.clone(),
         });
-        self.made.rules.extend(rules);
+        self.output.rules.extend(rules);
         Ok(())
     }
 }
@@ -321,15 +346,18 @@ fn list_pairs<'l>(
 }
 
 /// Looks up a field by its current or legacy name.
-fn one_of<'p>(part: &'p Part, names: &[&str]) -> Result<&'p Part, String> {
+fn field_by_any_name<'p>(
+    part: &'p SpannedValue,
+    names: &[&str],
+) -> Result<&'p SpannedValue, String> {
     part.fields()?;
     let found = names.iter().find_map(|name| part.field(name));
-    found.ok_or_else(|| part.fault(&format!("this object has no field {}", names.join(" or "))))
+    found.ok_or_else(|| part.error_at(&format!("this object has no field {}", names.join(" or "))))
 }
 
 /// Converts `22`, `80,443`, `8000-8010` or `*`. An empty protocol means TCP and UDP. Returns `None`
 /// for an unsupported protocol.
-fn ports_of(protocol: &str, numbers: &str) -> Result<Option<Vec<String>>, String> {
+fn convert_ports(protocol: &str, numbers: &str) -> Result<Option<Vec<String>>, String> {
     let protocols: &[&str] = match protocol.to_ascii_lowercase().as_str() {
         "" => &["tcp", "udp"],
         "tcp" | "6" => &["tcp"],
@@ -360,12 +388,12 @@ mod tests {
     }
 
     /// Renders the rules, then the tests, as in `acl-1: tag:ci > tag:db tcp/5432`.
-    fn shown(made: &Converted) -> Vec<String> {
-        let rules = made.rules.iter().map(|rule| {
+    fn render(output: &Converted) -> Vec<String> {
+        let rules = output.rules.iter().map(|rule| {
             let off = if rule.limited_by.is_some() { "off " } else { "" };
             format!("{off}{}: {}", rule.name, line(&rule.from, &rule.allow, &rule.to))
         });
-        let tests = made.tests.iter();
+        let tests = output.tests.iter();
         let tests = tests
             .map(|test| format!("{}: {}", test.expect, line(&test.from, &test.ports, &test.to)));
         rules.chain(tests).collect()
@@ -373,22 +401,22 @@ mod tests {
 
     /// Every line of the report must contain `note`. If `note` is empty, the report must be empty.
     #[track_caller]
-    fn check(text: &str, wanted: &[&str], note: &str) {
-        let made = convert(text).unwrap();
-        assert_eq!(shown(&made), wanted, "{text}");
-        let notes: Vec<_> = made.notes.iter().map(|(_, note)| note.as_str()).collect();
-        let is_told = notes.iter().all(|told| !note.is_empty() && told.contains(note));
-        assert!(is_told && notes.is_empty() == note.is_empty(), "{text}: {notes:?}");
+    fn check(text: &str, expected: &[&str], note: &str) {
+        let output = convert(text).unwrap();
+        assert_eq!(render(&output), expected, "{text}");
+        let notes: Vec<_> = output.notes.iter().map(|(_, note)| note.as_str()).collect();
+        let is_reported = notes.iter().all(|reported| !note.is_empty() && reported.contains(note));
+        assert!(is_reported && notes.is_empty() == note.is_empty(), "{text}: {notes:?}");
     }
 
     #[test]
-    fn a_rule_opens_what_it_opened() {
+    fn converted_rule_allows_the_same_traffic() {
         let acl = |src: &str, dst: &str, more: &str| {
             format!(
                 "{{\"acls\": [{{\"action\": \"accept\", \"src\": [{src}], \"dst\": [{dst}]{more}}}]}}"
             )
         };
-        for (src, dst, more, wanted) in [
+        for (src, dst, more, expected) in [
             ("\"*\"", "\"*:*\"", "", &["acl-1: any > any tcp,udp"][..]),
             (
                 "\"tag:ci\"",
@@ -420,7 +448,7 @@ mod tests {
                    group:fd7a-115c-a1e0-1,subnet:10.0.0.0/8,group:db tcp/22,udp/22"],
             ),
         ] {
-            check(&acl(src, dst, more), wanted, "");
+            check(&acl(src, dst, more), expected, "");
         }
         let old =
             "{\"ACLs\": [{\"Action\": \"accept\", \"Users\": [\"*\"], \"Ports\": [\"tag:a:1\"]}]}";
@@ -428,16 +456,16 @@ mod tests {
         let grant = "{\"grants\": [{\"src\": [\"*\"], \"dst\": [\"tag:a\"], \"ip\": [\"tcp:443\", \"53\"]}]}";
         check(grant, &["grant-1: any > tag:a tcp/443,tcp/53,udp/53"], "");
         let many: Vec<String> = (0..101).map(|n| format!("\"tag:t{n}\"")).collect();
-        let made = convert(&acl(&many.join(","), "\"*:*\"", "")).unwrap();
-        assert_eq!(made.rules.iter().map(|rule| rule.from.len()).collect::<Vec<_>>(), [100, 1]);
+        let output = convert(&acl(&many.join(","), "\"*:*\"", "")).unwrap();
+        assert_eq!(output.rules.iter().map(|rule| rule.from.len()).collect::<Vec<_>>(), [100, 1]);
     }
 
     #[test]
-    fn what_has_no_equivalent_never_opens_more() {
+    fn unsupported_features_never_widen_access() {
         let open = "{\"src\": [\"*\"], \"dst\": [\"tag:a\"], \"ip\": [\"1\"]";
         let rule = "grant-1: any > tag:a tcp/1,udp/1";
         let off = format!("off {rule}");
-        for (text, wanted, note) in [
+        for (text, expected, note) in [
             ("{\"acls\": []}", &[][..], ""),
             ("{\"grants\": [], \"ssh\": []}", &[], ""),
             ("{}", &["allow-all: any > any tcp,udp"], "so everything is open"),
@@ -474,21 +502,22 @@ mod tests {
                 "matches no machine while machines have no owners",
             ),
         ] {
-            check(text, wanted, note);
+            check(text, expected, note);
         }
         for (selector, ip) in [("autogroup:shared", "*"), ("svc:web", "*"), ("tag:a", "icmp:*")] {
             let grant = format!("{{\"src\": [\"*\"], \"dst\": [{selector:?}], \"ip\": [{ip:?}]}}");
-            let made = convert(&format!("{{\"grants\": [{grant}]}}")).unwrap();
-            let notes: String = made.notes.iter().map(|(_, note)| note.as_str()).collect();
-            assert!(made.rules.is_empty(), "{:?}", made.rules);
-            let is_told = notes.contains("has no equivalent: ") && notes.contains("is left out");
-            assert!(is_told, "{selector}: {notes}");
+            let output = convert(&format!("{{\"grants\": [{grant}]}}")).unwrap();
+            let notes: String = output.notes.iter().map(|(_, note)| note.as_str()).collect();
+            assert!(output.rules.is_empty(), "{:?}", output.rules);
+            let is_reported =
+                notes.contains("has no equivalent: ") && notes.contains("is left out");
+            assert!(is_reported, "{selector}: {notes}");
         }
     }
 
     #[test]
-    fn tests_ask_for_what_they_asked() {
-        for (test, wanted, note) in [
+    fn converted_tests_assert_the_same_access() {
+        for (test, expected, note) in [
             (
                 "\"src\": \"tag:a\", \"accept\": [\"tag:b:22\"], \"deny\": [\"tag:c:22\"]",
                 &["allow: tag:a > tag:b tcp/22", "deny: tag:a > tag:c tcp/22,udp/22"][..],
@@ -505,32 +534,32 @@ mod tests {
                 "this test is left out: srcPostureAttrs has no equivalent",
             ),
         ] {
-            check(&format!("{{\"acls\": [], \"tests\": [{{{test}}}]}}"), wanted, note);
+            check(&format!("{{\"acls\": [], \"tests\": [{{{test}}}]}}"), expected, note);
         }
     }
 
     #[test]
-    fn groups_have_names_of_their_own_and_say_whom_they_are_for() {
+    fn groups_get_unique_names_and_descriptions() {
         let text = "{
             \"hosts\": {\"web\": \"100.64.0.5\"},
             \"ipsets\": {\"ipset:lan\": [\"add 100.64.0.7\", \"add 100.64.0.9\"]},
             \"acls\": [{\"src\": [\"a.b@c\", \"a_b@c\", \"web\", \"group:web\", \"ipset:lan\"], \"dst\": [\"*:*\"]}],
             \"groups\": {\"group:web\": [\"ann@\", \"bob@\"], \"group:idle\": [\"eve@\"]},
         }";
-        let made = convert(text).unwrap();
-        let groups: Vec<_> = made.groups.iter().map(|(a, b)| (a.as_str(), b.as_str())).collect();
-        let wanted = [
+        let output = convert(text).unwrap();
+        let groups: Vec<_> = output.groups.iter().map(|(a, b)| (a.as_str(), b.as_str())).collect();
+        let expected = [
             ("a-b-c", "a.b@c"),
             ("a-b-c-2", "a_b@c"),
             ("ipset-lan", "add 100.64.0.7, add 100.64.0.9"),
             ("web", "ann@, bob@"),
             ("web-2", "100.64.0.5"),
         ];
-        assert_eq!(groups, wanted);
+        assert_eq!(groups, expected);
         let from = "group:a-b-c,group:a-b-c-2,group:web-2,group:web,group:ipset-lan";
-        assert_eq!(made.rules[0].from.join(","), from);
+        assert_eq!(output.rules[0].from.join(","), from);
         let unused = "group:idle is left out: no rule and no test names it".to_owned();
-        assert_eq!(made.notes, BTreeSet::from([(5, unused)]));
+        assert_eq!(output.notes, BTreeSet::from([(5, unused)]));
     }
 
     #[test]
@@ -546,9 +575,9 @@ mod tests {
         ] {
             let grant = format!(r#"{{"src": ["{src}"], "dst": ["{dst}"], "ip": ["tcp:80"]}}"#);
             let test = format!(r#"{{"src": "{src}", "accept": ["{dst}:80"]}}"#);
-            let wanted = ["grant-1", "allow"].map(|kind| format!("{kind}: {from} > {to} tcp/80"));
-            let wanted = wanted.each_ref().map(String::as_str);
-            check(&format!(r#"{{"grants": [{grant}], "tests": [{test}]}}"#), &wanted, note);
+            let expected = ["grant-1", "allow"].map(|kind| format!("{kind}: {from} > {to} tcp/80"));
+            let expected = expected.each_ref().map(String::as_str);
+            check(&format!(r#"{{"grants": [{grant}], "tests": [{test}]}}"#), &expected, note);
         }
         for (src, dst, note) in [
             ("autogroup:internet", "*", "has no equivalent as a source"),
@@ -556,14 +585,14 @@ mod tests {
             ("*", "ipset:none", "ipset:none is left out: the file does not define"),
         ] {
             let grant = format!(r#"{{"src": ["{src}"], "dst": ["{dst}"], "ip": ["*"]}}"#);
-            let made = convert(&format!(r#"{{"grants": [{grant}]}}"#)).unwrap();
-            assert!(made.rules.is_empty(), "{:?}", made.rules);
-            assert!(made.notes.iter().any(|(_, text)| text.contains(note)), "{:?}", made.notes);
+            let output = convert(&format!(r#"{{"grants": [{grant}]}}"#)).unwrap();
+            assert!(output.rules.is_empty(), "{:?}", output.rules);
+            assert!(output.notes.iter().any(|(_, text)| text.contains(note)), "{:?}", output.notes);
         }
     }
 
     #[test]
-    fn hosts_and_ip_sets_become_subnets_with_names_of_their_own() {
+    fn hosts_and_ip_sets_become_uniquely_named_subnets() {
         let many = (0..1001).map(|n| format!("\"10.9.{}.{}\"", n / 100, n % 100 * 2));
         let many = many.collect::<Vec<_>>().join(",");
         let text = format!(
@@ -580,7 +609,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_names_the_place() {
+    fn error_names_the_position() {
         for (text, error) in [
             ("{\"acls\": {}}", "line 1, column 10: an object stands here; write a list in [ ]"),
             ("{\"acls\": [\"a\"]}", "line 1, column 11: \"a\" stands here; write an object in { }"),

@@ -1,6 +1,6 @@
 //! Sections of a Tailscale policy that access rules have no equivalent for.
 
-use crate::hujson::Part;
+use crate::hujson::SpannedValue;
 
 /// Restricts every rule in the file.
 pub const DEFAULT_POSTURE: &str = "defaultsrcposture";
@@ -32,9 +32,9 @@ pub fn reason(section: &str) -> Option<&'static str> {
 }
 
 /// Returns a note for each entry of a section, with its line number.
-pub fn entries(name: &str, section: &Part, why: &str) -> Vec<(u64, String)> {
-    let note = |part: &Part, entry: &str| {
-        (part.place.line, format!("{entry}{name} has no equivalent: {why}"))
+pub fn entries(name: &str, section: &SpannedValue, why: &str) -> Vec<(u64, String)> {
+    let note = |part: &SpannedValue, entry: &str| {
+        (part.position.line, format!("{entry}{name} has no equivalent: {why}"))
     };
     if section.is_empty() {
         Vec::new()
@@ -53,14 +53,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_entry_is_named_with_its_line() {
+    fn every_entry_is_reported_with_its_line() {
         let text = "{
             \"ssh\": [{\"action\": \"accept\"},
                 {\"action\": \"check\"}],
             \"tagOwners\": {\"tag:ci\": [], \"tag:db\": [\"group:dba\"]},
             \"disableIPv4\": true, \"postures\": {}, \"derpMap\": null,
         }";
-        let root = Part::read(text).unwrap();
+        let root = SpannedValue::read(text).unwrap();
         let sections = root.fields().unwrap().iter();
         let all = sections.flat_map(|(name, part)| entries(name, part, reason(name).unwrap()));
         let all: Vec<_> = all.collect();

@@ -3,9 +3,9 @@
 //! Addresses in Tailscale's own ranges become groups. Machines get different addresses in CVLAN, so
 //! a prefix could match the wrong ones.
 
-use crate::hujson::Part;
+use crate::hujson::SpannedValue;
 use crate::tailscale_addresses::{Addresses, GLOBAL, INTERNET, Resolver};
-use cvlan_core::name::{DESCRIPTION_MAX, NAME_MAX, name_check, text_shown};
+use cvlan_core::name::{DESCRIPTION_MAX, NAME_MAX, name_check, sanitize_text};
 use cvlan_core::policy::subnet::PREFIXES_MAX;
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,15 +40,15 @@ pub struct Subnet {
 /// Assigns unique names. If two selectors shared a name, a rule for one would also match the other.
 #[derive(Default)]
 struct Names {
-    known: BTreeMap<String, String>,
+    assigned: BTreeMap<String, String>,
     taken: BTreeSet<String>,
 }
 
 impl Names {
     /// Returns the name of `word`, which is derived from `basis` at the first call.
     fn name(&mut self, word: &str, basis: &str) -> String {
-        if let Some(known) = self.known.get(word) {
-            return known.clone();
+        if let Some(assigned) = self.assigned.get(word) {
+            return assigned.clone();
         }
         let plain = basis.to_ascii_lowercase();
         let parts = plain.split(|c: char| !c.is_ascii_alphanumeric());
@@ -62,14 +62,14 @@ impl Names {
         let mut free = std::iter::once(plain.to_owned()).chain(numbered);
         let name = free.find(|name| !self.taken.contains(name)).unwrap_or_default();
         self.taken.insert(name.clone());
-        self.known.insert(word.to_owned(), name.clone());
+        self.assigned.insert(word.to_owned(), name.clone());
         name
     }
 }
 
 /// The state of one conversion.
 pub struct Selectors<'p> {
-    root: &'p Part,
+    root: &'p SpannedValue,
     resolver: Resolver<'p>,
     group_names: Names,
     subnet_names: Names,
@@ -81,7 +81,7 @@ pub struct Selectors<'p> {
 }
 
 impl<'p> Selectors<'p> {
-    pub fn new(root: &'p Part) -> Result<Self, String> {
+    pub fn new(root: &'p SpannedValue) -> Result<Self, String> {
         let resolver = Resolver::new(section(root, "hosts")?, section(root, "ipsets")?);
         let (group_names, subnet_names, groups, subnets, notes) = Default::default();
         let mut new = Self { root, resolver, group_names, subnet_names, groups, subnets, notes };
@@ -94,7 +94,7 @@ impl<'p> Selectors<'p> {
     }
 
     /// Converts one selector, and reports anything that is lost.
-    pub fn convert(&mut self, part: &Part, word: &str, side: Side) -> Vec<String> {
+    pub fn convert(&mut self, part: &SpannedValue, word: &str, side: Side) -> Vec<String> {
         if let Some((_, why)) = NO_EQUIVALENT.iter().find(|(begin, _)| word.starts_with(begin)) {
             self.note(part, format!("{word} has no equivalent: {why}"));
             return Vec::new();
@@ -104,7 +104,8 @@ impl<'p> Selectors<'p> {
             // As a source, `*` is every node and every approved subnet. No other source reaches a CVLAN.
             "*" | "autogroup:danger-all" => vec!["any".to_owned()],
             "autogroup:self" => {
-                let why = "becomes same-user, which matches nothing as long as machines have no owners";
+                let why =
+                    "becomes same-user, which matches nothing as long as machines have no owners";
                 self.note(part, format!("{word} {why}"));
                 vec!["same-user".to_owned()]
             }
@@ -125,7 +126,7 @@ impl<'p> Selectors<'p> {
     pub fn note_unused(&mut self) -> Result<(), String> {
         for name in NAMED_SECTIONS {
             for (word, part) in section(self.root, name)? {
-                let group = self.group_names.known.get(word);
+                let group = self.group_names.assigned.get(word);
                 let is_group = group.is_some_and(|group| self.groups.contains_key(group));
                 if !is_group && !self.resolver.is_used(word) {
                     self.note(part, format!("{word} is skipped: no rule or test uses it"));
@@ -135,27 +136,28 @@ impl<'p> Selectors<'p> {
         Ok(())
     }
 
-    fn note(&mut self, part: &Part, note: String) {
-        self.notes.insert((part.place.line, note));
+    fn note(&mut self, part: &SpannedValue, note: String) {
+        self.notes.insert((part.position.line, note));
     }
 
-    fn internet(&mut self, part: &Part, side: Side) -> Option<String> {
+    fn internet(&mut self, part: &SpannedValue, side: Side) -> Option<String> {
         if side == Side::Source {
             let why = "exit nodes accept no inbound connections";
             self.note(part, format!("{INTERNET} has no equivalent as a source: {why}"));
             return None;
         }
-        let lost = "the CVLAN's routes, multicast and cloud metadata services";
-        self.note(part, format!("{INTERNET} becomes internet, which excludes {lost}"));
+        let excluded = "the CVLAN's routes, multicast and cloud metadata services";
+        self.note(part, format!("{INTERNET} becomes internet, which excludes {excluded}"));
         let name = self.subnet_names.name(INTERNET, GLOBAL_SUBNET);
-        let subnet = Subnet { prefixes: GLOBAL.map(str::to_owned).into(), line: part.place.line };
+        let subnet =
+            Subnet { prefixes: GLOBAL.map(str::to_owned).into(), line: part.position.line };
         self.subnets.entry(name.clone()).or_insert(subnet);
         Some(format!("internet+subnet:{name}"))
     }
 
     fn addresses(
         &mut self,
-        part: &Part,
+        part: &SpannedValue,
         word: &str,
         side: Side,
         addresses: &Addresses<'_>,
@@ -166,7 +168,10 @@ impl<'p> Selectors<'p> {
             None => external.iter().map(|prefix| format!("subnet:{prefix}")).collect(),
         };
         if side == Side::Source && !external.is_empty() {
-            self.note(part, format!("{word} can initiate connections only if its route has --inbound"));
+            self.note(
+                part,
+                format!("{word} can initiate connections only if its route has --inbound"),
+            );
         }
         if !nodes.is_empty() {
             let group = self.group(word);
@@ -190,14 +195,19 @@ impl<'p> Selectors<'p> {
     }
 
     /// Defines a subnet for a host or an IP set, or several if it has too many prefixes for one.
-    fn named_subnets(&mut self, word: &str, definition: &Part, prefixes: &[IpNet]) -> Vec<String> {
+    fn named_subnets(
+        &mut self,
+        word: &str,
+        definition: &SpannedValue,
+        prefixes: &[IpNet],
+    ) -> Vec<String> {
         let word = word.strip_prefix("host:").unwrap_or(word);
         let basis = word.strip_prefix("ipset:").unwrap_or(word);
         let define = |(index, chunk): (usize, &[IpNet])| {
             let name = self.subnet_names.name(&format!("{index} {word}"), basis);
             self.subnets.entry(name.clone()).or_insert_with(|| Subnet {
                 prefixes: chunk.iter().map(IpNet::to_string).collect(),
-                line: definition.place.line,
+                line: definition.position.line,
             });
             format!("subnet:{name}")
         };
@@ -218,15 +228,15 @@ impl<'p> Selectors<'p> {
             let items = found.and_then(|part| part.list().ok()).unwrap_or_default().iter();
             let texts = items.chain(found).filter_map(|part| part.text().ok());
             let texts = texts.collect::<Vec<_>>().join(", ");
-            let mut meaning = text_shown(if texts.is_empty() { word } else { &texts });
-            meaning.truncate(meaning.floor_char_boundary(DESCRIPTION_MAX));
-            self.groups.insert(name.clone(), meaning);
+            let mut description = sanitize_text(if texts.is_empty() { word } else { &texts });
+            description.truncate(description.floor_char_boundary(DESCRIPTION_MAX));
+            self.groups.insert(name.clone(), description);
         }
         format!("group:{name}")
     }
 }
 
 /// The entries of a section that defines names.
-fn section<'p>(root: &'p Part, name: &str) -> Result<&'p [(String, Part)], String> {
-    Ok(root.field(name).map(Part::fields).transpose()?.unwrap_or_default())
+fn section<'p>(root: &'p SpannedValue, name: &str) -> Result<&'p [(String, SpannedValue)], String> {
+    Ok(root.field(name).map(SpannedValue::fields).transpose()?.unwrap_or_default())
 }

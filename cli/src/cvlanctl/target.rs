@@ -3,8 +3,8 @@
 
 use crate::client::{Client, LIST_MAX, PAGE_MAX, encoded, segment};
 use crate::failure::Failure;
-use crate::print::{Noun, is_dialogue, text};
-use crate::similar_name::nearest;
+use crate::print::{Noun, is_interactive, text};
+use crate::similar_name::closest_match;
 use clap::Args;
 use serde_json::Value;
 use std::net::IpAddr;
@@ -36,20 +36,20 @@ pub struct DeleteArgs {
 pub async fn find(
     client: &mut Client,
     noun: &Noun,
-    home: &str,
+    tenant_path: &str,
     wanted: &str,
 ) -> Result<Value, Failure> {
-    resolve(client, noun, home, wanted, true).await
+    resolve(client, noun, tenant_path, wanted, true).await
 }
 
 /// Resolves a destination to a node id, or to an address that may be in a routed subnet.
 pub async fn find_destination(
     client: &mut Client,
     noun: &Noun,
-    home: &str,
+    tenant_path: &str,
     wanted: &str,
 ) -> Result<String, Failure> {
-    match find(client, noun, home, wanted).await {
+    match find(client, noun, tenant_path, wanted).await {
         Ok(node) => Ok(text(&node, "id")),
         Err(failure) if failure.is_unresolved(&noun.code()) && wanted.parse::<IpAddr>().is_ok() => {
             Ok(wanted.to_owned())
@@ -59,45 +59,49 @@ pub async fn find_destination(
 }
 
 /// Finds a resource by its full name, for commands that make changes without confirmation.
-pub async fn find_whole(
+pub async fn find_exact(
     client: &mut Client,
     noun: &Noun,
-    home: &str,
+    tenant_path: &str,
     wanted: &str,
 ) -> Result<Value, Failure> {
-    resolve(client, noun, home, wanted, false).await
+    resolve(client, noun, tenant_path, wanted, false).await
 }
 
 /// Finds a resource to delete. A prefix is accepted only with interactive confirmation; otherwise a
 /// script that deletes web-1 twice would delete web-10.
-pub async fn find_sure(
+pub async fn find_for_delete(
     client: &mut Client,
     noun: &Noun,
-    home: &str,
+    tenant_path: &str,
     wanted: &str,
     yes: bool,
 ) -> Result<Value, Failure> {
-    resolve(client, noun, home, wanted, !yes && is_dialogue()).await
+    resolve(client, noun, tenant_path, wanted, !yes && is_interactive()).await
 }
 
 /// Returns the only resource of this type. `option` is the flag that selects one of several.
-pub async fn only(
+pub async fn find_only(
     client: &mut Client,
     noun: &Noun,
-    home: &str,
+    tenant_path: &str,
     option: &str,
 ) -> Result<Value, Failure> {
-    let mut found = client.list(&format!("{home}/{}", noun.path), CANDIDATES_MAX + 1).await?;
-    let (one, name) = (noun.title(), noun.name);
+    let mut found =
+        client.list(&format!("{tenant_path}/{}", noun.path), CANDIDATES_MAX + 1).await?;
+    let (title, name) = (noun.title(), noun.name);
     match (found.len(), found.pop()) {
         (1, Some(item)) => Ok(item),
-        (_, None) => Err(Failure::usage(format!("no {one} exists yet"))
+        (_, None) => Err(Failure::usage(format!("no {title} exists yet"))
             .hint(format!("create one with `cvlanctl {name} create NAME`"))),
         (count, Some(last)) => {
             let mut names: Vec<_> = found.iter().map(|item| noun.name_of(item)).collect();
             let last = if count > CANDIDATES_MAX { "more".to_owned() } else { noun.name_of(&last) };
             names.push(last);
-            let detail = format!("more than one {one} exists ({}); select one with {option}", names.join(", "));
+            let detail = format!(
+                "more than one {title} exists ({}); select one with {option}",
+                names.join(", ")
+            );
             Err(Failure::usage(detail))
         }
     }
@@ -115,11 +119,11 @@ fn is_host(item: &Value, wanted: &str) -> bool {
 async fn resolve(
     client: &mut Client,
     noun: &Noun,
-    home: &str,
+    tenant_path: &str,
     wanted: &str,
-    near: bool,
+    allow_prefix: bool,
 ) -> Result<Value, Failure> {
-    let base = format!("{home}/{}", noun.path);
+    let base = format!("{tenant_path}/{}", noun.path);
     let failure = match client.get(&format!("{base}/{}", segment(wanted)?)).await {
         Ok(item) => return Ok(item),
         Err(failure) => failure,
@@ -128,10 +132,10 @@ async fn resolve(
         return Err(failure);
     }
     let address = wanted.parse::<IpAddr>().ok();
-    let asked = address.map_or_else(|| wanted.to_owned(), |address| address.to_string());
+    let query = address.map_or_else(|| wanted.to_owned(), |address| address.to_string());
     // The search also matches substrings of names and addresses. Only name prefixes, id prefixes
     // and full addresses count here.
-    let found = client.list(&format!("{base}?q={}", encoded(&asked)), LIST_MAX).await?;
+    let found = client.list(&format!("{base}?q={}", encoded(&query)), LIST_MAX).await?;
     let is_exact = |item: &&Value| {
         let has = |field| address.is_some() && text(item, field).parse::<IpAddr>().ok() == address;
         noun.name_of(item) == wanted || has("ipv4") || has("ipv6") || is_host(item, wanted)
@@ -139,58 +143,59 @@ async fn resolve(
     let exact: Vec<_> = found.iter().filter(is_exact).collect();
     let starts =
         |i: &&Value| noun.name_of(i).starts_with(wanted) || text(i, "id").starts_with(wanted);
-    let is_whole = !exact.is_empty();
-    let candidates = if is_whole { exact } else { found.iter().filter(starts).collect() };
+    let has_exact = !exact.is_empty();
+    let candidates = if has_exact { exact } else { found.iter().filter(starts).collect() };
     match candidates.as_slice() {
-        [] => Err(unknown(client, noun, home, wanted, failure).await),
-        [one] if !near && !is_whole => {
+        [] => Err(unknown_name_error(client, noun, tenant_path, wanted, failure).await),
+        [one] if !allow_prefix && !has_exact => {
             let hint = format!(
                 "{} matches this prefix, but without a confirmation prompt the full name or id \
                  is required",
                 noun.name_of(one)
             );
-            Err(named(noun, home, wanted, None, failure).hint(&hint))
+            Err(not_found_error(noun, tenant_path, wanted, None, failure).hint(&hint))
         }
         [one] => client.get(&format!("{base}/{}", segment(&text(one, "id"))?)).await,
-        several => Err(ambiguous(noun, wanted, several)),
+        matches => Err(ambiguous_error(noun, wanted, matches)),
     }
 }
 
 /// Builds the error for an unknown name, and suggests the most similar existing one.
-pub async fn unknown(
+pub async fn unknown_name_error(
     client: &mut Client,
     noun: &Noun,
-    home: &str,
+    tenant_path: &str,
     wanted: &str,
     failure: Failure,
 ) -> Failure {
-    let there = client.list(&format!("{home}/{}", noun.path), PAGE_MAX).await.unwrap_or_default();
-    let names: Vec<_> = there.iter().map(|item| noun.name_of(item)).collect();
-    named(noun, home, wanted, nearest(wanted, &names), failure)
+    let existing =
+        client.list(&format!("{tenant_path}/{}", noun.path), PAGE_MAX).await.unwrap_or_default();
+    let names: Vec<_> = existing.iter().map(|item| noun.name_of(item)).collect();
+    not_found_error(noun, tenant_path, wanted, closest_match(wanted, &names), failure)
 }
 
-fn named(
+fn not_found_error(
     noun: &Noun,
-    home: &str,
+    tenant_path: &str,
     wanted: &str,
     nearest: Option<&str>,
     failure: Failure,
 ) -> Failure {
-    let place = home.strip_prefix("/tenants/").map(|tenant| format!(" in tenant {tenant}"));
-    let guess = nearest.map(|name| format!("; did you mean {name}?"));
+    let scope = tenant_path.strip_prefix("/tenants/").map(|tenant| format!(" in tenant {tenant}"));
+    let suggestion = nearest.map(|name| format!("; did you mean {name}?"));
     let detail = format!(
         "{} {wanted:?} not found{}{}",
         noun.title(),
-        place.unwrap_or_default(),
-        guess.unwrap_or_default()
+        scope.unwrap_or_default(),
+        suggestion.unwrap_or_default()
     );
     let list =
         if noun.name == "member" { "cluster status" } else { &format!("{} list", noun.name) };
     Failure { detail, names_target: true, ..failure }.hint(format!("`cvlanctl {list}` lists them"))
 }
 
-fn ambiguous(noun: &Noun, wanted: &str, several: &[&Value]) -> Failure {
-    let mut named: Vec<_> = several
+fn ambiguous_error(noun: &Noun, wanted: &str, matches: &[&Value]) -> Failure {
+    let mut listed: Vec<_> = matches
         .iter()
         .take(CANDIDATES_MAX)
         .map(|i| match (noun.name_of(i), text(i, "id")) {
@@ -198,11 +203,11 @@ fn ambiguous(noun: &Noun, wanted: &str, several: &[&Value]) -> Failure {
             (name, id) => format!("{name} ({id})"),
         })
         .collect();
-    if several.len() > named.len() {
-        named.push(format!("{} more", several.len() - named.len()));
+    if matches.len() > listed.len() {
+        listed.push(format!("{} more", matches.len() - listed.len()));
     }
-    let (count, nouns) = (several.len(), noun.plural());
-    let detail = format!("{wanted:?} matches {count} {nouns}: {}", named.join(", "));
+    let (count, nouns) = (matches.len(), noun.plural());
+    let detail = format!("{wanted:?} matches {count} {nouns}: {}", listed.join(", "));
     Failure::new("name_ambiguous", detail).hint("use a longer prefix or the id")
 }
 
@@ -215,7 +220,7 @@ mod tests {
     fn candidates_are_named_and_bounded() {
         let items: Vec<_> =
             (0..12).map(|n| json!({"id": format!("id-{n}"), "name": format!("web-{n}")})).collect();
-        let failure = ambiguous(&crate::node::NOUN, "web", &items.iter().collect::<Vec<_>>());
+        let failure = ambiguous_error(&crate::node::NOUN, "web", &items.iter().collect::<Vec<_>>());
         assert!(
             failure.detail.starts_with("\"web\" may be 12 nodes: web-0 (id-0), web-1 (id-1), "),
             "{failure}"

@@ -4,9 +4,9 @@ use crate::Global;
 use crate::client::{Client, LIST_MAX, segment};
 use crate::consequences::Consequences;
 use crate::failure::Failure;
-use crate::print::{Column, Names, Noun, number, talk, text, time};
+use crate::print::{Column, Names, Noun, number, print_message, text, time};
 use crate::prompt::confirm;
-use crate::target::{DeleteArgs, Target, find, find_sure, find_whole, only};
+use crate::target::{DeleteArgs, Target, find, find_exact, find_for_delete, find_only};
 use clap::Subcommand;
 use clap::builder::RangedU64ValueParser;
 use serde_json::json;
@@ -89,15 +89,12 @@ impl Client {
     /// Returns the API path of the selected tenant, or of the only tenant if none is selected.
     pub async fn tenant_path(&mut self, global: &Global) -> Result<String, Failure> {
         if self.tenant(global).is_empty() {
-            let found =
-                only(self, &NOUN, "", "-t TENANT").await.map_err(|failure| {
-                    match failure.hint.as_str() {
-                        "" => {
-                            failure.hint("set a default with `cvlanctl context tenant TENANT`")
-                        }
-                        _ => failure,
-                    }
-                })?;
+            let found = find_only(self, &NOUN, "", "-t TENANT").await.map_err(|failure| {
+                match failure.hint.as_str() {
+                    "" => failure.hint("set a default with `cvlanctl context tenant TENANT`"),
+                    _ => failure,
+                }
+            })?;
             // Applies to this command only; the context is not changed.
             self.context.tenant = text(&found, "slug");
         }
@@ -113,14 +110,14 @@ impl Client {
 impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         // Validate --columns before making any change.
-        NOUN.chosen(global)?;
+        NOUN.selected_columns(global)?;
         let (mut client, none) = (Client::open(global)?, Names::default());
         match self {
             Self::Create { slug, display_name } => {
                 let name = display_name.unwrap_or_default();
-                let made =
+                let item =
                     client.post("/tenants", Some(json!({"slug": slug, "name": name}))).await?;
-                NOUN.row(global, &made, &none)
+                NOUN.row(global, &item, &none)
             }
             Self::List(filter) => {
                 let items =
@@ -128,23 +125,23 @@ impl Verb {
                 NOUN.list(global, items, &none)
             }
             Self::Get(Target { target }) => {
-                NOUN.sheet(global, &find(&mut client, &NOUN, "", &target).await?, &none)
+                NOUN.print_details(global, &find(&mut client, &NOUN, "", &target).await?, &none)
             }
             Self::Rename { target, display_name } => {
-                let id = text(&find_whole(&mut client, &NOUN, "", &target.target).await?, "id");
-                let made = client
+                let id = text(&find_exact(&mut client, &NOUN, "", &target.target).await?, "id");
+                let item = client
                     .patch(&format!("/tenants/{}", segment(&id)?), json!({"name": display_name}))
                     .await?;
-                NOUN.row(global, &made, &none)
+                NOUN.row(global, &item, &none)
             }
             Self::Delete(DeleteArgs { target, yes }) => {
-                let item = find_sure(&mut client, &NOUN, "", &target, yes).await?;
+                let item = find_for_delete(&mut client, &NOUN, "", &target, yes).await?;
                 let slug = NOUN.name_of(&item);
                 let path = format!("/tenants/{}", segment(&text(&item, "id"))?);
                 Consequences::of(&mut client, &path).await?.warn();
                 confirm(&format!("delete tenant {slug}"), yes)?;
                 client.delete(&path).await?;
-                talk(&format!("deleted tenant {slug}"));
+                print_message(&format!("deleted tenant {slug}"));
                 Ok(())
             }
         }

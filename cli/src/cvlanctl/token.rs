@@ -6,9 +6,9 @@ use crate::complete::cvlans;
 use crate::cvlan;
 use crate::failure::Failure;
 use crate::install;
-use crate::print::{Column, Format, Noun, document, lines, number, talk, text, time};
+use crate::print::{Column, Format, Noun, document, lines, number, print_message, text, time};
 use crate::prompt::confirm;
-use crate::target::{DeleteArgs, Target, find, find_sure, only};
+use crate::target::{DeleteArgs, Target, find, find_for_delete, find_only};
 use crate::tenant::Filter;
 use clap::{Args, Subcommand, ValueEnum};
 use cvlan_core::name::plural;
@@ -52,7 +52,7 @@ pub struct Create {
     #[arg(long, value_name = "CVLAN", add = cvlans())]
     cvlan: Option<String>,
     /// Lifetime of the token: 90s, 30m, 24h, 7d, 1d12h [default with --install: 24h]
-    #[arg(long, value_name = "TIME", value_parser = seconds_parse, required_unless_present = "install")]
+    #[arg(long, value_name = "TIME", value_parser = parse_seconds, required_unless_present = "install")]
     expires: Option<u64>,
     /// Maximum number of machines that can enrol with the token
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
@@ -109,7 +109,7 @@ pub const NOUN: Noun = Noun {
             value: |i, _| format!("{}/{}", number(i, "uses"), number(i, "maxUses")),
         },
         Column { name: "expires", wide: false, value: |i, _| time(i, "expiresAt") },
-        Column { name: "maker", wide: false, value: |i, _| maker(i) },
+        Column { name: "maker", wide: false, value: |i, _| creator(i) },
         Column { name: "tags", wide: false, value: |i, _| text(i, "tags") },
         Column { name: "note", wide: false, value: |i, _| text(i, "note") },
         Column { name: "created", wide: true, value: |i, _| time(i, "createdAt") },
@@ -118,41 +118,44 @@ pub const NOUN: Noun = Noun {
 };
 
 /// Returns the name of the user or API key that created a resource.
-pub fn maker(thing: &Value) -> String {
-    let maker = thing.get("createdBy").unwrap_or(&Value::Null);
-    let name = Some(text(maker, "name")).filter(|name| !name.is_empty());
-    let name = name.unwrap_or_else(|| text(maker, "id"));
-    let name = if maker["kind"] == "api_key" { format!("API key {name}") } else { name };
-    if maker["deleted"] == true { format!("{name} (deleted)") } else { name }
+pub fn creator(resource: &Value) -> String {
+    let creator = resource.get("createdBy").unwrap_or(&Value::Null);
+    let name = Some(text(creator, "name")).filter(|name| !name.is_empty());
+    let name = name.unwrap_or_else(|| text(creator, "id"));
+    let name = if creator["kind"] == "api_key" { format!("API key {name}") } else { name };
+    if creator["deleted"] == true { format!("{name} (deleted)") } else { name }
 }
 
 impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         // Validate --columns before making any change.
-        NOUN.chosen(global)?;
+        NOUN.selected_columns(global)?;
         let mut client = Client::open(global)?;
-        let home = client.tenant_path(global).await?;
+        let tenant_path = client.tenant_path(global).await?;
         match self {
-            Self::Create(create) => create.run(client, global, &home).await,
+            Self::Create(create) => create.run(client, global, &tenant_path).await,
             Self::List { filter, cvlan, status } => {
-                let cvlan = cvlan::id(&mut client, &home, cvlan).await?;
+                let cvlan = cvlan::id(&mut client, &tenant_path, cvlan).await?;
                 let query = filter
                     .query(&[("cvlan", cvlan.as_deref()), ("status", status.map(Status::name))]);
-                let items = client.list(&format!("{home}/tokens{query}"), filter.limit).await?;
-                let names = cvlan::names(&mut client, global, &home).await?;
-                NOUN.list(global, cvlan::named(items, &names), &names)
+                let items =
+                    client.list(&format!("{tenant_path}/tokens{query}"), filter.limit).await?;
+                let names = cvlan::names(&mut client, global, &tenant_path).await?;
+                NOUN.list(global, cvlan::add_names(items, &names), &names)
             }
             Self::Get(Target { target }) => {
-                let item = find(&mut client, &NOUN, &home, &target).await?;
-                let names = cvlan::names(&mut client, global, &home).await?;
-                NOUN.sheet(global, &cvlan::named_one(item, &names), &names)
+                let item = find(&mut client, &NOUN, &tenant_path, &target).await?;
+                let names = cvlan::names(&mut client, global, &tenant_path).await?;
+                NOUN.print_details(global, &cvlan::add_name(item, &names), &names)
             }
             Self::Delete(DeleteArgs { target, yes }) => {
-                let item = find_sure(&mut client, &NOUN, &home, &target, yes).await?;
+                let item = find_for_delete(&mut client, &NOUN, &tenant_path, &target, yes).await?;
                 let id = NOUN.name_of(&item);
                 confirm(&format!("delete token {id}"), yes)?;
-                client.delete(&format!("{home}/tokens/{}", segment(&id)?)).await?;
-                talk(&format!("deleted token {id}; nodes enrolled with it are not affected"));
+                client.delete(&format!("{tenant_path}/tokens/{}", segment(&id)?)).await?;
+                print_message(&format!(
+                    "deleted token {id}; nodes enrolled with it are not affected"
+                ));
                 Ok(())
             }
         }
@@ -160,12 +163,17 @@ impl Verb {
 }
 
 impl Create {
-    async fn run(self, mut client: Client, global: &Global, home: &str) -> Result<(), Failure> {
+    async fn run(
+        self,
+        mut client: Client,
+        global: &Global,
+        tenant_path: &str,
+    ) -> Result<(), Failure> {
         let cvlan = match self.cvlan {
             Some(cvlan) => cvlan,
-            None => {
-                cvlan::NOUN.name_of(&only(&mut client, &cvlan::NOUN, home, "--cvlan CVLAN").await?)
-            }
+            None => cvlan::NOUN.name_of(
+                &find_only(&mut client, &cvlan::NOUN, tenant_path, "--cvlan CVLAN").await?,
+            ),
         };
         // Fetch the script first, so that a failure leaves no unused token behind.
         let script = match self.install {
@@ -177,36 +185,38 @@ impl Create {
             "cvlan": cvlan, "maxUses": self.max_uses, "expiresInSeconds": expires.to_string(),
             "tags": self.tags, "note": self.note.unwrap_or_default(),
         });
-        let made = match client.post(&format!("{home}/tokens"), Some(body)).await {
-            Ok(made) => made,
-            Err(failure) => return Err(cvlan::explained(&mut client, home, &cvlan, failure).await),
+        let created = match client.post(&format!("{tenant_path}/tokens"), Some(body)).await {
+            Ok(created) => created,
+            Err(failure) => {
+                return Err(cvlan::explain_failure(&mut client, tenant_path, &cvlan, failure).await);
+            }
         };
-        for warning in made.get("warnings").and_then(Value::as_array).into_iter().flatten() {
-            talk(&format!("warning: {}", warning.as_str().unwrap_or_default()));
+        for warning in created.get("warnings").and_then(Value::as_array).into_iter().flatten() {
+            print_message(&format!("warning: {}", warning.as_str().unwrap_or_default()));
         }
-        let secret = text(&made, "secret");
+        let secret = text(&created, "secret");
         if secret.is_empty() {
-            return Err(secret_lost("cvlanctl token delete", made.get("token")));
+            return Err(secret_lost("cvlanctl token delete", created.get("token")));
         }
         match global.output {
             Format::Name => lines([secret]),
-            Format::Json | Format::Yaml => document(global.output, &made),
+            Format::Json | Format::Yaml => document(global.output, &created),
             Format::Table | Format::Wide => {
-                talk(&format!(
+                print_message(&format!(
                     "created a token for {} in CVLAN {}, valid until {}. Its secret is shown \
                      only once.\nRun on each machine, as root:\n",
                     plural(self.max_uses as usize, "machine"),
                     cvlan,
-                    made.get("token").map(|t| time(t, "expiresAt")).unwrap_or_default(),
+                    created.get("token").map(|t| time(t, "expiresAt")).unwrap_or_default(),
                 ));
                 if let Some(script) = script {
-                    return lines([install::line(&script, &secret)?]);
+                    return lines([install::install_command(&script, &secret)?]);
                 }
                 lines([
                     "cvland &".to_owned(),
                     format!("echo {secret} | cvlan-ctrl --token-file /dev/stdin"),
                 ])?;
-                talk(
+                print_message(
                     "\nIf the cvlan package is installed, write the token to /etc/cvlan/token \
                      and restart cvlan-ctrl.",
                 );
@@ -217,8 +227,8 @@ impl Create {
 }
 
 /// Parses a duration such as 90s, 30m, 24h, 7d or 1d12h into seconds.
-pub fn seconds_parse(text: &str) -> Result<u64, String> {
-    let wrong = || format!("{text:?} is not a valid duration; use 90s, 30m, 24h, 7d or 1d12h");
+pub fn parse_seconds(text: &str) -> Result<u64, String> {
+    let invalid = || format!("{text:?} is not a valid duration; use 90s, 30m, 24h, 7d or 1d12h");
     let (mut total, mut digits) = (0u64, String::new());
     for c in text.chars() {
         let unit = match c {
@@ -230,13 +240,13 @@ pub fn seconds_parse(text: &str) -> Result<u64, String> {
             'm' => 60,
             'h' => 3600,
             'd' => 86_400,
-            _ => return Err(wrong()),
+            _ => return Err(invalid()),
         };
-        let count: u64 = digits.parse().map_err(|_| wrong())?;
-        total = count.checked_mul(unit).and_then(|s| total.checked_add(s)).ok_or_else(wrong)?;
+        let count: u64 = digits.parse().map_err(|_| invalid())?;
+        total = count.checked_mul(unit).and_then(|s| total.checked_add(s)).ok_or_else(invalid)?;
         digits.clear();
     }
-    if total == 0 || !digits.is_empty() { Err(wrong()) } else { Ok(total) }
+    if total == 0 || !digits.is_empty() { Err(invalid()) } else { Ok(total) }
 }
 
 #[cfg(test)]
@@ -244,7 +254,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_have_units() {
+    fn durations_require_units() {
         for (text, wanted) in [
             ("90s", Some(90)),
             ("30m", Some(1800)),
@@ -261,7 +271,7 @@ mod tests {
             ("99999999999999999999d", None),
             ("999999999999999999d", None),
         ] {
-            assert_eq!(seconds_parse(text).ok(), wanted, "{text}");
+            assert_eq!(parse_seconds(text).ok(), wanted, "{text}");
         }
     }
 }

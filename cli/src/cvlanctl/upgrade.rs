@@ -4,8 +4,8 @@
 use crate::Global;
 use crate::client::{Client, LIST_MAX, segment};
 use crate::failure::Failure;
-use crate::node_selection::{Selection, change_all, in_words};
-use crate::print::{Names, talk};
+use crate::node_selection::{Selection, change_all, describe_nodes};
+use crate::print::{Names, print_message};
 use crate::prompt::confirm;
 use crate::rollout::{self, POLL_INTERVAL, STEP_TIMEOUT, decode, is_failover};
 use crate::rollout_progress::{Progress, describe};
@@ -67,7 +67,7 @@ impl Upgrade {
         tenant_path: &str,
     ) -> Result<(), Failure> {
         if self.no_wait {
-            rollout::NOUN.chosen(global)?;
+            rollout::NOUN.selected_columns(global)?;
         }
         let found = self.nodes.find(&mut client, tenant_path).await?;
         let version = self.target_version(&mut client).await?;
@@ -100,7 +100,7 @@ impl Upgrade {
             nodes.insert(id, node);
         }
         for (reason, items) in &skipped {
-            talk(&format!("skipped, {}: {}", describe(*reason), in_words(items)));
+            print_message(&format!("skipped, {}: {}", describe(*reason), describe_nodes(items)));
         }
         let asks = !due.is_empty() && self.nodes.preview(&due);
         confirm(&format!("upgrade {} to {version}", plural(due.len(), "machine")), !asks)?;
@@ -108,11 +108,11 @@ impl Upgrade {
             change_all(&mut client, tenant_path, &settled, json!({"upgradeTo": ""})).await?;
         }
         if due.is_empty() {
-            talk(&format!("no machine is left to upgrade to {version}"));
+            print_message(&format!("no machine is left to upgrade to {version}"));
             return Ok(());
         }
         let created = self.create(&mut client, tenant_path, selected, &version).await?;
-        talk(&format!("{} to {version}", in_words(&due)));
+        print_message(&format!("{} to {version}", describe_nodes(&due)));
         let Some(response) = created else {
             return run_locally(&mut client, tenant_path, local, nodes).await;
         };
@@ -170,7 +170,7 @@ impl Upgrade {
         if self.no_wait {
             return Err(obstacle.hint("without --no-wait, cvlanctl runs the rollout itself"));
         }
-        talk(&format!("{}; cvlanctl runs this one, and Ctrl-C stops it", obstacle.detail));
+        print_message(&format!("{}; cvlanctl runs this one, and Ctrl-C stops it", obstacle.detail));
         Ok(None)
     }
 }

@@ -3,10 +3,10 @@
 use crate::Global;
 use crate::client::{Client, segment};
 use crate::failure::Failure;
-use crate::print::{Column, Names, Noun, talk, text, time};
+use crate::print::{Column, Names, Noun, print_message, text, time};
 use crate::prompt;
 use crate::revocation::{Creator, Revoke, Scope};
-use crate::target::{DeleteArgs, Target, find, find_sure, find_whole};
+use crate::target::{DeleteArgs, Target, find, find_exact, find_for_delete};
 use crate::tenant::Filter;
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::json;
@@ -24,21 +24,21 @@ pub enum Verb {
         #[arg(long)]
         password_stdin: bool,
         #[command(flatten)]
-        whose: Whose,
+        whose: UserScope,
     },
     /// List the users of a tenant, or the global ones
     List {
         #[command(flatten)]
         filter: Filter,
         #[command(flatten)]
-        whose: Whose,
+        whose: UserScope,
     },
     /// Show the details of a user
     Get {
         #[command(flatten)]
         target: Target,
         #[command(flatten)]
-        whose: Whose,
+        whose: UserScope,
     },
     /// Change a user's role; this ends all of the user's sessions
     Role {
@@ -53,7 +53,7 @@ pub enum Verb {
         #[arg(short, long)]
         yes: bool,
         #[command(flatten)]
-        whose: Whose,
+        whose: UserScope,
     },
     /// Set a user's password; this ends all of the user's sessions and clears a lockout after
     /// failed logins
@@ -64,7 +64,7 @@ pub enum Verb {
         #[arg(long)]
         password_stdin: bool,
         #[command(flatten)]
-        whose: Whose,
+        whose: UserScope,
     },
     /// Delete a user; this ends all of the user's sessions
     Delete {
@@ -73,7 +73,7 @@ pub enum Verb {
         #[command(flatten)]
         revoke: Revoke,
         #[command(flatten)]
-        whose: Whose,
+        whose: UserScope,
     },
 }
 
@@ -94,7 +94,7 @@ pub enum Role {
 
 impl Role {
     /// Returns the credentials that a user with this role may not create.
-    fn ends(self) -> Option<Scope> {
+    fn revoked_scope(self) -> Option<Scope> {
         match self {
             Self::Superadmin | Self::Tenantadmin => None,
             Self::Member => Some(Scope::Accounts),
@@ -116,15 +116,15 @@ impl Role {
 
 /// Selects tenant users or global users.
 #[derive(Args)]
-pub struct Whose {
+pub struct UserScope {
     /// Operate on global users instead of a tenant's; this is the default if no tenant is selected
     #[arg(long)]
     pub global: bool,
 }
 
-impl Whose {
+impl UserScope {
     /// Returns the API path prefix of these users.
-    pub async fn home(&self, client: &mut Client, global: &Global) -> Result<String, Failure> {
+    pub async fn base_path(&self, client: &mut Client, global: &Global) -> Result<String, Failure> {
         match self.global || client.tenant(global).is_empty() {
             true => Ok(String::new()),
             false => client.tenant_path(global).await,
@@ -132,8 +132,8 @@ impl Whose {
     }
 
     /// Adds a hint that only global users were searched. `command` is the verb and the user.
-    fn explained(&self, home: &str, command: &str, failure: Failure) -> Failure {
-        if self.global || !home.is_empty() || failure.code != "user_not_found" {
+    fn explain_failure(&self, base_path: &str, command: &str, failure: Failure) -> Failure {
+        if self.global || !base_path.is_empty() || failure.code != "user_not_found" {
             return failure;
         }
         failure.hint(format!(
@@ -159,85 +159,94 @@ pub const NOUN: Noun = Noun {
     ],
 };
 
-async fn password_of(name: &str, stdin: bool) -> Result<String, Failure> {
+async fn read_password(name: &str, stdin: bool) -> Result<String, Failure> {
     if stdin {
         let [password] = prompt::stdin_lines()?;
-        prompt::encoding_check(&password)?;
+        prompt::check_encoding(&password)?;
         return Ok(password);
     }
-    prompt::password_new(name).await
+    prompt::new_password(name).await
 }
 
 impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         // Validate --columns before making any change.
-        NOUN.chosen(global)?;
+        NOUN.selected_columns(global)?;
         let (mut client, none) = (Client::open(global)?, Names::default());
         match self {
             Self::Create { name, role, password_stdin, whose } => {
-                let home = whose.home(&mut client, global).await?;
-                let password = password_of(&name, password_stdin).await?;
+                let tenant_path = whose.base_path(&mut client, global).await?;
+                let password = read_password(&name, password_stdin).await?;
                 let body = json!({"name": name, "role": role.name(), "password": password});
-                NOUN.row(global, &client.post(&format!("{home}/users"), Some(body)).await?, &none)
+                NOUN.row(
+                    global,
+                    &client.post(&format!("{tenant_path}/users"), Some(body)).await?,
+                    &none,
+                )
             }
             Self::List { filter, whose } => {
-                let home = whose.home(&mut client, global).await?;
+                let tenant_path = whose.base_path(&mut client, global).await?;
                 let items = client
-                    .list(&format!("{home}/users{}", filter.query(&[])), filter.limit)
+                    .list(&format!("{tenant_path}/users{}", filter.query(&[])), filter.limit)
                     .await?;
                 NOUN.list(global, items, &none)
             }
             Self::Get { target, whose } => {
-                let home = whose.home(&mut client, global).await?;
-                let found = find(&mut client, &NOUN, &home, &target.target).await;
+                let tenant_path = whose.base_path(&mut client, global).await?;
+                let found = find(&mut client, &NOUN, &tenant_path, &target.target).await;
                 let command = format!("get {}", target.target);
-                let item = found.map_err(|f| whose.explained(&home, &command, f))?;
-                NOUN.sheet(global, &item, &none)
+                let item = found.map_err(|f| whose.explain_failure(&tenant_path, &command, f))?;
+                NOUN.print_details(global, &item, &none)
             }
             Self::Role { target, role, mut revoke, yes, whose } => {
-                let home = whose.home(&mut client, global).await?;
-                let found = find_whole(&mut client, &NOUN, &home, &target.target).await;
+                let tenant_path = whose.base_path(&mut client, global).await?;
+                let found = find_exact(&mut client, &NOUN, &tenant_path, &target.target).await;
                 let command = format!("role {} {}", target.target, role.name());
-                let item = found.map_err(|f| whose.explained(&home, &command, f))?;
-                let path = format!("{home}/users/{}", segment(&text(&item, "id"))?);
-                let creator = Creator::new(&home, NOUN.path, &item)?;
-                if let Some(scope) = role.ends() {
-                    let question =
-                        format!("change the role of user {} to {}", NOUN.name_of(&item), role.name());
+                let item = found.map_err(|f| whose.explain_failure(&tenant_path, &command, f))?;
+                let path = format!("{tenant_path}/users/{}", segment(&text(&item, "id"))?);
+                let creator = Creator::new(&tenant_path, NOUN.path, &item)?;
+                if let Some(scope) = role.revoked_scope() {
+                    let question = format!(
+                        "change the role of user {} to {}",
+                        NOUN.name_of(&item),
+                        role.name()
+                    );
                     revoke = creator
                         .confirm_demotion(&mut client, global, (&question, scope), (revoke, yes))
                         .await?;
                 }
                 let user = client.patch(&path, json!({"role": role.name()})).await?;
                 NOUN.row(global, &user, &none)?;
-                let Some(scope) = role.ends() else { return Ok(()) };
-                creator.settle(&mut client, global, scope, (revoke, !yes)).await
+                let Some(scope) = role.revoked_scope() else { return Ok(()) };
+                creator.review_and_revoke(&mut client, global, scope, (revoke, !yes)).await
             }
             Self::Passwd { target, password_stdin, whose } => {
-                let home = whose.home(&mut client, global).await?;
-                let found = find_whole(&mut client, &NOUN, &home, &target.target).await;
+                let tenant_path = whose.base_path(&mut client, global).await?;
+                let found = find_exact(&mut client, &NOUN, &tenant_path, &target.target).await;
                 let command = format!("passwd {}", target.target);
-                let item = found.map_err(|f| whose.explained(&home, &command, f))?;
+                let item = found.map_err(|f| whose.explain_failure(&tenant_path, &command, f))?;
                 let name = NOUN.name_of(&item);
-                let body = json!({"password": password_of(&name, password_stdin).await?});
+                let body = json!({"password": read_password(&name, password_stdin).await?});
                 client
                     .post(
-                        &format!("{home}/users/{}/password", segment(&text(&item, "id"))?),
+                        &format!("{tenant_path}/users/{}/password", segment(&text(&item, "id"))?),
                         Some(body),
                     )
                     .await?;
-                talk(&format!("changed the password of user {name} and ended all of the user's sessions"));
+                print_message(&format!(
+                    "changed the password of user {name} and ended all of the user's sessions"
+                ));
                 Ok(())
             }
             Self::Delete { delete: DeleteArgs { target, yes }, revoke, whose } => {
-                let home = whose.home(&mut client, global).await?;
-                let found = find_sure(&mut client, &NOUN, &home, &target, yes).await;
+                let tenant_path = whose.base_path(&mut client, global).await?;
+                let found = find_for_delete(&mut client, &NOUN, &tenant_path, &target, yes).await;
                 let command = format!("delete {target}");
-                let item = found.map_err(|f| whose.explained(&home, &command, f))?;
+                let item = found.map_err(|f| whose.explain_failure(&tenant_path, &command, f))?;
                 let name = NOUN.name_of(&item);
                 let question = format!("delete user {name} ({})", text(&item, "role"));
                 let done = format!("deleted user {name}");
-                let creator = Creator::new(&home, NOUN.path, &item)?;
+                let creator = Creator::new(&tenant_path, NOUN.path, &item)?;
                 creator.delete(&mut client, global, (&question, &done), (revoke, yes)).await
             }
         }

@@ -4,10 +4,10 @@ use crate::Global;
 use crate::client::{Client, LIST_MAX, secret_lost, segment};
 use crate::consequences::Consequences;
 use crate::failure::Failure;
-use crate::print::{Column, Format, Names, Noun, document, lines, talk, text, time};
+use crate::print::{Column, Format, Names, Noun, document, lines, print_message, text, time};
 use crate::prompt::confirm;
-use crate::target::{DeleteArgs, Target, find, find_sure, find_whole};
-use crate::token::seconds_parse;
+use crate::target::{DeleteArgs, Target, find, find_exact, find_for_delete};
+use crate::token::parse_seconds;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
@@ -46,7 +46,7 @@ pub struct Add {
     /// Name of the new vrouter, unique in the cluster: a-z, 0-9 and -
     name: String,
     /// Lifetime of the join token: 60s to 7d
-    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = seconds_parse)]
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_seconds)]
     expires: u64,
 }
 
@@ -73,13 +73,13 @@ pub const NOUN: Noun = Noun {
 impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         // Validate --columns before making any change.
-        NOUN.chosen(global)?;
+        NOUN.selected_columns(global)?;
         let (mut client, none) = (Client::open(global)?, Names::default());
         match self {
             Self::Add(add) => add.run(client, global).await,
             Self::List => NOUN.list(global, client.list("/vrouters", LIST_MAX).await?, &none),
             Self::Get(Target { target }) => {
-                NOUN.sheet(global, &find(&mut client, &NOUN, "", &target).await?, &none)
+                NOUN.print_details(global, &find(&mut client, &NOUN, "", &target).await?, &none)
             }
             Self::Drain { target, off } => drain(client, &target.target, off).await,
             Self::Remove(args) => remove(client, args).await,
@@ -105,7 +105,7 @@ fn presence(vrouter: &Value) -> String {
 }
 
 /// Returns the gateways of this vrouter that have no standby.
-async fn alone(client: &mut Client, path: &str) -> Result<Vec<Value>, Failure> {
+async fn without_standby(client: &mut Client, path: &str) -> Result<Vec<Value>, Failure> {
     let mut gateways = client.list(&format!("{path}/gateways"), LIST_MAX).await?;
     gateways.retain(|gateway| {
         gateway.get("vrouters").and_then(Value::as_array).is_none_or(|vrouters| vrouters.len() < 2)
@@ -120,21 +120,21 @@ fn cvlans(gateways: &[Value]) -> String {
 }
 
 async fn drain(mut client: Client, target: &str, off: bool) -> Result<(), Failure> {
-    let item = find_whole(&mut client, &NOUN, "", target).await?;
+    let item = find_exact(&mut client, &NOUN, "", target).await?;
     let (name, path) = (NOUN.name_of(&item), format!("/vrouters/{}", segment(&text(&item, "id"))?));
     client.patch(&path, json!({ "draining": !off })).await?;
     if off {
-        talk(&format!("vrouter {name} can host gateways again"));
+        print_message(&format!("vrouter {name} can host gateways again"));
         return Ok(());
     }
-    talk(&format!(
+    print_message(&format!(
         "vrouter {name} is draining: it accepts no new gateways, and its gateways fail over to \
          their standby vrouters"
     ));
-    let alone = cvlans(&alone(&mut client, &path).await?);
-    if !alone.is_empty() {
-        talk(&format!(
-            "warning: these gateways have no standby and will not move: {alone}. Add one with \
+    let unmoved = cvlans(&without_standby(&mut client, &path).await?);
+    if !unmoved.is_empty() {
+        print_message(&format!(
+            "warning: these gateways have no standby and will not move: {unmoved}. Add one with \
              `cvlanctl gateway set --cvlan CVLAN {name} OTHER`"
         ));
     }
@@ -142,30 +142,30 @@ async fn drain(mut client: Client, target: &str, off: bool) -> Result<(), Failur
 }
 
 async fn remove(mut client: Client, DeleteArgs { target, yes }: DeleteArgs) -> Result<(), Failure> {
-    let item = find_sure(&mut client, &NOUN, "", &target, yes).await?;
+    let item = find_for_delete(&mut client, &NOUN, "", &target, yes).await?;
     let (name, path) = (NOUN.name_of(&item), format!("/vrouters/{}", segment(&text(&item, "id"))?));
     let consequences = Consequences::of(&mut client, &path).await?;
     consequences.warn();
     confirm(&format!("permanently remove vrouter {name}"), yes)?;
     client.delete(&path).await?;
-    talk(&format!("removed vrouter {name}{}", consequences.ending("")));
+    print_message(&format!("removed vrouter {name}{}", consequences.summary_suffix("")));
     Ok(())
 }
 
 impl Add {
     async fn run(self, mut client: Client, global: &Global) -> Result<(), Failure> {
         let body = json!({"name": self.name, "expiresInSeconds": self.expires.to_string()});
-        let made = client.post("/vrouters", Some(body)).await?;
-        let (token, vrouter) = (text(&made, "joinToken"), made.get("vrouter"));
+        let created = client.post("/vrouters", Some(body)).await?;
+        let (token, vrouter) = (text(&created, "joinToken"), created.get("vrouter"));
         if token.is_empty() {
             return Err(secret_lost("cvlanctl vrouter remove", vrouter));
         }
         match global.output {
             Format::Name => lines([token]),
-            Format::Json | Format::Yaml => document(global.output, &made),
+            Format::Json | Format::Yaml => document(global.output, &created),
             Format::Table | Format::Wide => {
                 let until = vrouter.map(|vrouter| time(vrouter, "expiresAt")).unwrap_or_default();
-                talk(&format!(
+                print_message(&format!(
                     "vrouter {} can join until {until}. Its token is shown only once.\nRun this \
                      on its host, where HOST is the address at which phones and machines reach \
                      it over UDP:\n",
@@ -175,7 +175,7 @@ impl Add {
                     format!("CVLAN_JOIN_TOKEN={token} \\"),
                     "  vrouterd --endpoint HOST:51820".to_owned(),
                 ])?;
-                talk(
+                print_message(
                     "\nIf the cvlan-gateway package is installed, write CVLAN_JOIN_TOKEN=… and \
                      CVLAN_ENDPOINT=HOST:51820\nto /etc/cvlan/vrouter.env, and run: systemctl \
                      enable --now vrouterd",
@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_vrouter_that_is_off_is_shown_so() {
+    fn offline_vrouter_is_shown_as_offline() {
         for (vrouter, wanted) in [
             (json!({"state": "joined"}), ""),
             (json!({"state": "joined", "online": true}), "online"),

@@ -39,27 +39,28 @@ const LINK: Noun = Noun {
     columns: &[
         Column { name: "link", wide: false, value: |i, _| text(i, "kind") },
         Column { name: "state", wide: false, value: |i, _| text(i, "state") },
-        Column { name: "what", wide: false, value: |i, _| what(i) },
+        Column { name: "what", wide: false, value: |i, _| description(i) },
     ],
 };
 
-fn what(link: &Value) -> String {
+fn description(link: &Value) -> String {
     match (text(link, "text"), text(link, "remedy")) {
-        (what, remedy) if remedy.is_empty() => what,
-        (what, remedy) => format!("{what}: {remedy}"),
+        (description, remedy) if remedy.is_empty() => description,
+        (description, remedy) => format!("{description}: {remedy}"),
     }
 }
 
 impl Why {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
-        LINK.chosen(global)?;
+        LINK.selected_columns(global)?;
         let mut client = Client::open(global)?;
-        let home = client.tenant_path(global).await?;
-        let from = endpoint(&mut client, &home, &self.from).await?;
-        let to = endpoint(&mut client, &home, &self.to).await?;
+        let tenant_path = client.tenant_path(global).await?;
+        let from = endpoint(&mut client, &tenant_path, &self.from).await?;
+        let to = endpoint(&mut client, &tenant_path, &self.to).await?;
         let port = encoded(&self.port.unwrap_or_default());
         let (from, to) = (encoded(&from), encoded(&to));
-        let chain = client.get(&format!("{home}/chain?from={from}&to={to}&port={port}")).await?;
+        let chain =
+            client.get(&format!("{tenant_path}/chain?from={from}&to={to}&port={port}")).await?;
         let links = chain.get("links").and_then(Value::as_array).cloned().unwrap_or_default();
         warn(&warnings(&chain));
         match global.output {

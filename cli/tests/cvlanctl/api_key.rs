@@ -14,8 +14,8 @@ fn a_script_works_with_a_key_until_it_is_deleted() {
 
     // A script needs only the printed lines.
     let script = Shell::new();
-    let said = script.with_key(key, lines[1].strip_prefix("cvlanctl ").unwrap()).ok().err;
-    assert!(said.contains(" as API key ci (member); "), "{said}");
+    let output = script.with_key(key, lines[1].strip_prefix("cvlanctl ").unwrap()).ok().err;
+    assert!(output.contains(" as API key ci (member); "), "{output}");
     script.with_key(key, "cvlan create office").ok();
     let status = script.with_key(key, "status").ok().out;
     assert!(status.contains("API key     ci (member)\n"), "{status}");
@@ -52,7 +52,7 @@ fn a_script_works_with_a_key_until_it_is_deleted() {
 }
 
 #[test]
-fn a_key_of_the_cluster_sees_every_tenant() {
+fn cluster_key_sees_every_tenant() {
     let controller = Controller::start();
     let admin = Shell::admin(&controller);
     for slug in ["acme", "beta"] {

@@ -49,16 +49,16 @@ fn bash(line: &str, at: &Path, shell: &Shell, ports: [u16; 4]) -> Command {
 }
 
 #[track_caller]
-fn type_in(line: &str, at: &Path, shell: &Shell, ports: [u16; 4]) -> String {
-    let said = bash(line, at, shell, ports).output().unwrap();
+fn run_line(line: &str, at: &Path, shell: &Shell, ports: [u16; 4]) -> String {
+    let output = bash(line, at, shell, ports).output().unwrap();
     let (out, err) =
-        (String::from_utf8(said.stdout).unwrap(), String::from_utf8(said.stderr).unwrap());
-    assert!(said.status.success(), "$ {line}\n{out}{err}");
+        (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap());
+    assert!(output.status.success(), "$ {line}\n{out}{err}");
     out
 }
 
 #[test]
-fn the_drill_of_the_docs_brings_everything_back() {
+fn documented_drill_restores_everything() {
     let mut controller = Controller::start();
     let shell = Shell::admin(&controller);
     shell.run("tenant create acme").ok();
@@ -69,7 +69,7 @@ fn the_drill_of_the_docs_brings_everything_back() {
     let at = data.parent().unwrap().to_owned();
     let [before, after] = drill().try_into().unwrap();
     for line in &before {
-        type_in(line, &at, &shell, ports);
+        run_line(line, &at, &shell, ports);
     }
     shell.run("tenant create afterwards").ok();
     let epoch = shell.run("status -o json").json()["epoch"].as_str().unwrap().to_owned();
@@ -94,10 +94,10 @@ fn the_drill_of_the_docs_brings_everything_back() {
                 runs = Some(child);
             }
             None => {
-                let said = type_in(line, &at, &shell, ports);
+                let output = run_line(line, &at, &shell, ports);
                 assert!(
-                    !line.contains("restore --from") || said.contains("signed by   cvlan/"),
-                    "{said}"
+                    !line.contains("restore --from") || output.contains("signed by   cvlan/"),
+                    "{output}"
                 );
             }
         }
@@ -118,12 +118,12 @@ fn the_drill_of_the_docs_brings_everything_back() {
             && !events.contains("afterwards")
     );
     // The controller can be backed up again with its current keys.
-    type_in("cvlanctl log keys -o name > now.keys", &at, &shell, ports);
-    type_in("cvlanctl cluster backup --to again.cvbackup --keys now.keys", &at, &shell, ports);
+    run_line("cvlanctl log keys -o name > now.keys", &at, &shell, ports);
+    run_line("cvlanctl cluster backup --to again.cvbackup --keys now.keys", &at, &shell, ports);
 }
 
 #[test]
-fn a_backup_goes_on_where_it_was_cut_off_and_what_is_wrong_is_refused() {
+fn interrupted_backup_resumes_and_invalid_input_is_rejected() {
     let controller = Controller::start();
     let shell = Shell::admin(&controller);
     shell.run("tenant create acme").ok();
@@ -138,8 +138,8 @@ fn a_backup_goes_on_where_it_was_cut_off_and_what_is_wrong_is_refused() {
     let whole = std::fs::read(file("whole")).unwrap();
     for cut in [0, 5, 9, 200, whole.len() / 2, whole.len() - 30, whole.len() - 3, whole.len()] {
         std::fs::write(file("cut.part"), &whole[..cut]).unwrap();
-        let said = backup("cut").ok();
-        assert_eq!(said.err.contains("going on with"), cut > 400, "{cut}: {}", said.err);
+        let output = backup("cut").ok();
+        assert_eq!(output.err.contains("going on with"), cut > 400, "{cut}: {}", output.err);
         assert!(!at.join("cut.part").exists());
         if cut > 400 {
             assert_eq!(std::fs::read(file("cut")).unwrap(), whole, "{cut}");
@@ -156,12 +156,12 @@ fn a_backup_goes_on_where_it_was_cut_off_and_what_is_wrong_is_refused() {
         let mut command = Command::new(binary());
         command.args(["restore", "--from", &file(from), "--keys", keys, "--data-dir", &file(data)]);
         command.args(voters.iter().flat_map(|v| ["--voters", v]));
-        let said = command.output().unwrap();
-        (said.status.success(), String::from_utf8(said.stderr).unwrap())
+        let output = command.output().unwrap();
+        (output.status.success(), String::from_utf8(output.stderr).unwrap())
     };
     let keys = controller.data().join("keys").display().to_string();
-    let refused = |said: (bool, String), words: &str| {
-        assert!(!said.0 && said.1.contains(words), "{words:?} is not in: {}", said.1);
+    let refused = |output: (bool, String), words: &str| {
+        assert!(!output.0 && output.1.contains(words), "{words:?} is not in: {}", output.1);
         let left = std::fs::read_dir(at.join("none"))
             .into_iter()
             .flatten()
@@ -190,8 +190,8 @@ fn a_backup_goes_on_where_it_was_cut_off_and_what_is_wrong_is_refused() {
         std::fs::copy(format!("{keys}/{name}"), at.join("few").join(name)).unwrap();
     }
     refused(restore("whole", &file("few"), "none", None), "lacks ca.key");
-    let (done, said) = restore("whole", &keys, "none", None);
-    assert!(done, "{said}");
+    let (done, output) = restore("whole", &keys, "none", None);
+    assert!(done, "{output}");
     // Only a superadmin can create a backup.
     shell.with_stdin(
         &["-t", "acme", "user", "create", "chief", "--role", "tenantadmin", "--password-stdin"],
@@ -218,7 +218,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn a_part_of_another_log_is_not_gone_on_with() {
+fn partial_backup_of_another_log_is_not_resumed() {
     let (mut controller, other) = (Controller::start(), Controller::start());
     let (shell, stranger) = (Shell::admin(&controller), Shell::admin(&other));
     let at = shell.dir.path().to_owned();
@@ -227,7 +227,7 @@ fn a_part_of_another_log_is_not_gone_on_with() {
     // Two histories of one epoch.
     controller.kill();
     copy(&controller.data(), &saved);
-    controller.again();
+    controller.start_again();
     for n in 0..12 {
         shell.run(&format!("tenant create this-{n}")).ok();
     }
@@ -237,7 +237,7 @@ fn a_part_of_another_log_is_not_gone_on_with() {
     controller.kill();
     std::fs::remove_dir_all(controller.data()).unwrap();
     std::fs::rename(&saved, controller.data()).unwrap();
-    controller.again();
+    controller.start_again();
     // The partial file's last position does not exist in this history.
     let shell = Shell::admin(&controller);
     let backup = |flags: &[&str]| {
@@ -263,13 +263,13 @@ fn a_part_of_another_log_is_not_gone_on_with() {
     let part = std::fs::File::options().append(true).open(file("mine.part")).unwrap();
     part.set_modified(std::time::SystemTime::now() - Duration::from_secs(7200)).unwrap();
     backup(&[]).fails(1, "of another history");
-    let said = backup(&["--force"]).ok();
-    assert!(said.err.contains("beginning anew"), "{}", said.err);
+    let output = backup(&["--force"]).ok();
+    assert!(output.err.contains("beginning anew"), "{}", output.err);
     assert!(!at.join("mine.part").exists() && at.join("mine").exists());
 }
 
 #[test]
-fn a_folder_into_which_is_restored_is_locked_and_does_not_start_before_it_is_whole() {
+fn restore_directory_is_locked_and_cannot_start_until_complete() {
     let controller = Controller::start();
     let shell = Shell::admin(&controller);
     shell.run("tenant create acme").ok();
@@ -293,14 +293,14 @@ fn a_folder_into_which_is_restored_is_locked_and_does_not_start_before_it_is_who
     let start = |words: &[&str]| {
         let mut command = Command::new(binary());
         command.arg("--data-dir").arg(&data).args(words);
-        for door in ["--listen", "--node-listen", "--metrics-listen", "--cluster-listen"] {
-            command.args([door, "127.0.0.1:0"]);
+        for listener in ["--listen", "--node-listen", "--metrics-listen", "--cluster-listen"] {
+            command.args([listener, "127.0.0.1:0"]);
         }
-        let said = command.output().unwrap();
-        (said.status.success(), String::from_utf8(said.stderr).unwrap())
+        let output = command.output().unwrap();
+        (output.status.success(), String::from_utf8(output.stderr).unwrap())
     };
-    let refused = |said: (bool, String), words: &str| {
-        assert!(!said.0 && said.1.contains(words), "{words}: {}", said.1)
+    let refused = |output: (bool, String), words: &str| {
+        assert!(!output.0 && output.1.contains(words), "{words}: {}", output.1)
     };
     // The backup is read once to validate it, then again entry by entry, where the restore blocks.
     let mut running = restore(&pipe).stdout(Stdio::null()).spawn().unwrap();
@@ -332,8 +332,8 @@ fn a_folder_into_which_is_restored_is_locked_and_does_not_start_before_it_is_who
     refused(start(&[]), "`cvlan-api restore` with the same backup");
     refused(start(&["log", "verify"]), "has not finished");
     assert!(restore(&at.join("whole")).output().unwrap().status.success());
-    let (good, said) = start(&["log", "verify"]);
-    assert!(good, "{said}");
+    let (good, output) = start(&["log", "verify"]);
+    assert!(good, "{output}");
     // Files that do not belong to a restore are left alone.
     std::fs::create_dir(data.join(".restoring")).unwrap();
     let again = restore(&at.join("whole")).output().unwrap();

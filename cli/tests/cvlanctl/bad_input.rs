@@ -41,9 +41,9 @@ fn bad_input_is_one_line_and_changes_nothing() {
         ("api-key get nope", 1, "(api_key_not_found)"),
         ("history node nope", 1, "(node_not_found)"),
     ] {
-        let said = shell.run(line);
-        assert!(said.err.contains(words), "{line}: {words:?} is not in {}", said.err);
-        said.fails(exit, words);
+        let output = shell.run(line);
+        assert!(output.err.contains(words), "{line}: {words:?} is not in {}", output.err);
+        output.fails(exit, words);
     }
     shell
         .run(&format!("node create b --cvlan office --wg-public-key {key}"))
@@ -69,14 +69,14 @@ fn bad_input_is_one_line_and_changes_nothing() {
         "node list --insecure",
         "token create --cvlan office --expires 1h --max-uses 0",
     ] {
-        let said = shell.run(line);
-        assert_eq!((said.exit, said.out.as_str()), (2, ""), "{line}: {}", said.err);
+        let output = shell.run(line);
+        assert_eq!((output.exit, output.out.as_str()), (2, ""), "{line}: {}", output.err);
     }
     assert_eq!(shell.run("status -o name").ok().out, before, "nothing was appended to the log");
 }
 
 #[test]
-fn a_damaged_context_file_is_said_so() {
+fn corrupt_context_file_is_reported() {
     let shell = Shell::new();
     std::fs::write(shell.dir.path().join("contexts.json"), "{\"current\":").unwrap();
     shell.run("status").fails(1, "(context_damaged)");
@@ -86,7 +86,7 @@ fn a_damaged_context_file_is_said_so() {
 }
 
 #[test]
-fn a_reader_that_goes_away_is_no_failure() {
+fn closed_stdout_is_not_a_failure() {
     let controller = Controller::start();
     let shell = Shell::admin(&controller);
     let mut child = shell.command(&["completions", "zsh"]).spawn().unwrap();

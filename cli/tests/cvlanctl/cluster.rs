@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 #[test]
-fn members_come_and_go() {
+fn members_are_added_and_removed() {
     let controller = Controller::start();
     let shell = Shell::admin(&controller);
     let status =
@@ -50,7 +50,7 @@ fn members_come_and_go() {
 }
 
 #[test]
-fn where_one_controller_does_not_answer_the_next_is_asked() {
+fn client_fails_over_to_the_next_controller() {
     let controller = Controller::start();
     let shell = Shell::admin(&controller);
     let free = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -58,11 +58,11 @@ fn where_one_controller_does_not_answer_the_next_is_asked() {
     drop(free);
     shell.tamper("url", json!(away));
     shell.tamper("urls", json!([controller.url]));
-    let said = shell.run("tenant create acme").ok();
+    let output = shell.run("tenant create acme").ok();
     assert!(
-        said.err.contains(&format!("{away} is not responding; trying {}", controller.url)),
+        output.err.contains(&format!("{away} is not responding; trying {}", controller.url)),
         "{}",
-        said.err
+        output.err
     );
     assert_eq!(
         (shell.current("url"), shell.current("urls")),
@@ -80,8 +80,12 @@ fn where_one_controller_does_not_answer_the_next_is_asked() {
         shell.tamper("url", json!(away));
         shell.tamper("urls", json!([controller.url]));
         let words: Vec<&str> = line.split(' ').collect();
-        let said = shell.with_stdin(&words, &controller.password).ok();
-        assert!(said.err.contains(&format!("asking {}", controller.url)), "{line}: {}", said.err);
+        let output = shell.with_stdin(&words, &controller.password).ok();
+        assert!(
+            output.err.contains(&format!("asking {}", controller.url)),
+            "{line}: {}",
+            output.err
+        );
         assert_eq!(shell.current("url"), json!(controller.url), "{line}");
     }
     shell.tamper("url", json!(away));
@@ -94,19 +98,19 @@ fn where_one_controller_does_not_answer_the_next_is_asked() {
     let mute = format!("https://{}", silent.local_addr().unwrap());
     shell.tamper("url", json!(mute));
     shell.tamper("urls", json!([controller.url]));
-    let said = shell.run("tenant create beta").ok();
+    let output = shell.run("tenant create beta").ok();
     assert!(
-        said.err.contains(&format!("{mute} does not answer; asking {}", controller.url)),
+        output.err.contains(&format!("{mute} does not answer; asking {}", controller.url)),
         "{}",
-        said.err
+        output.err
     );
     assert_eq!(shell.run("tenant list -o name").ok().out, "acme\nbeta\n");
 
     // No controller responds.
     shell.tamper("url", json!(away));
     shell.tamper("urls", json!([away]));
-    let said = shell.run("tenant list");
-    assert!(said.exit == 1 && said.err.contains("(unreachable)"), "{said:?}");
+    let output = shell.run("tenant list");
+    assert!(output.exit == 1 && output.err.contains("(unreachable)"), "{output:?}");
 }
 
 /// Copies until one side closes. Data is discarded once `swallow` is set.
@@ -127,30 +131,30 @@ fn copy(
 }
 
 #[test]
-fn a_write_whose_answer_is_lost_is_sent_again_and_has_one_effect() {
+fn write_with_lost_response_is_retried_and_applied_once() {
     let controller = Controller::start();
     let (shell, other) = (Shell::admin(&controller), Shell::admin(&controller));
     // A proxy that forwards a request but drops its response. The request is the client's second
     // write, after the handshake.
     let between = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("https://{}", between.local_addr().unwrap());
-    let door = ("127.0.0.1", controller.ports[0]);
+    let listener = ("127.0.0.1", controller.ports[0]);
     shell.tamper("url", json!(url));
     shell.tamper("urls", json!([controller.url]));
     let child = shell.command(&["tenant", "create", "acme"]).spawn().unwrap();
     let (near, _) = between.accept().unwrap();
-    let (far, lost) = (TcpStream::connect(door).unwrap(), Arc::new(AtomicBool::new(false)));
+    let (far, lost) = (TcpStream::connect(listener).unwrap(), Arc::new(AtomicBool::new(false)));
     let (up, down) = (
         (near.try_clone().unwrap(), far.try_clone().unwrap()),
         (far.try_clone().unwrap(), near.try_clone().unwrap()),
     );
     let mut spoken = 0;
-    let said = lost.clone();
+    let output = lost.clone();
     let threads = [
         std::thread::spawn(move || {
             copy(up.0, up.1, None, move || {
                 spoken += 1;
-                said.store(spoken > 1, SeqCst);
+                output.store(spoken > 1, SeqCst);
             });
         }),
         std::thread::spawn(move || copy(down.0, down.1, Some(lost), || {})),

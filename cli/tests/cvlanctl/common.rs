@@ -49,8 +49,8 @@ impl Controller {
         let http = reqwest::Client::builder().tls_certs_only([ca]).no_proxy().build().unwrap();
         let url = format!("https://127.0.0.1:{}/client/register", self.ports[1]);
         let body = json!({"token": token, "hostname": hostname, "csr": "nonsense"});
-        let answer = http.post(url).json(&body).send().await.unwrap();
-        assert!(answer.status().is_client_error());
+        let response = http.post(url).json(&body).send().await.unwrap();
+        assert!(response.status().is_client_error());
     }
 
     /// Kills the controller immediately.
@@ -59,9 +59,9 @@ impl Controller {
     }
 
     /// Restarts the controller with the same directory and ports, after [`Controller::kill`].
-    pub fn again(&mut self) {
+    pub fn start_again(&mut self) {
         self.member.flags.clone_from(&self.more);
-        self.member.again();
+        self.member.start_again();
     }
 }
 
@@ -72,13 +72,13 @@ pub struct Shell {
 
 /// The output of a command.
 #[derive(Debug)]
-pub struct Said {
+pub struct CommandOutput {
     pub exit: i32,
     pub out: String,
     pub err: String,
 }
 
-impl Said {
+impl CommandOutput {
     #[track_caller]
     pub fn ok(self) -> Self {
         assert_eq!(self.exit, 0, "{}{}", self.out, self.err);
@@ -103,8 +103,9 @@ impl Said {
 
     #[track_caller]
     pub fn json(self) -> Value {
-        let said = self.ok();
-        serde_json::from_str(&said.out).unwrap_or_else(|e| panic!("{e}: {}", said.out))
+        let command_output = self.ok();
+        serde_json::from_str(&command_output.out)
+            .unwrap_or_else(|e| panic!("{e}: {}", command_output.out))
     }
 }
 
@@ -133,26 +134,26 @@ impl Shell {
         command
     }
 
-    pub fn with_stdin(&self, args: &[&str], input: &str) -> Said {
+    pub fn with_stdin(&self, args: &[&str], input: &str) -> CommandOutput {
         let mut child = self.command(args).stdin(Stdio::piped()).spawn().unwrap();
         // A command that fails before reading has already closed its stdin.
         let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
-        said(child.wait_with_output().unwrap())
+        command_output(child.wait_with_output().unwrap())
     }
 
     /// Runs a command line, split at spaces.
-    pub fn run(&self, line: &str) -> Said {
+    pub fn run(&self, line: &str) -> CommandOutput {
         self.args(&line.split_whitespace().collect::<Vec<_>>())
     }
 
     /// Like `run`, with an API key in the environment.
-    pub fn with_key(&self, key: &str, line: &str) -> Said {
+    pub fn with_key(&self, key: &str, line: &str) -> CommandOutput {
         let args: Vec<_> = line.split_whitespace().collect();
-        said(self.command(&args).env("CVLAN_API_KEY", key).output().unwrap())
+        command_output(self.command(&args).env("CVLAN_API_KEY", key).output().unwrap())
     }
 
-    pub fn args(&self, args: &[&str]) -> Said {
-        said(self.command(args).output().unwrap())
+    pub fn args(&self, args: &[&str]) -> CommandOutput {
+        command_output(self.command(args).output().unwrap())
     }
 
     pub fn contexts(&self) -> Value {
@@ -174,9 +175,9 @@ impl Shell {
     }
 }
 
-fn said(output: std::process::Output) -> Said {
+fn command_output(output: std::process::Output) -> CommandOutput {
     let text = |bytes| String::from_utf8(bytes).unwrap();
-    Said {
+    CommandOutput {
         exit: output.status.code().unwrap_or(-1),
         out: text(output.stdout),
         err: text(output.stderr),

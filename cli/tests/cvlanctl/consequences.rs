@@ -25,12 +25,12 @@ fn enrol(controller: &Controller, name: &str, token: &str) {
 
 /// Runs a command on a terminal and answers its questions. Returns the exit status, and the output
 /// up to the last question.
-fn answer(shell: &Shell, line: &str, answers: &[&str]) -> (Option<i32>, String) {
+fn run_interactive(shell: &Shell, line: &str, answers: &[&str]) -> (Option<i32>, String) {
     let mut terminal = Terminal::start(shell, &line.split(' ').collect::<Vec<_>>());
     let mut shown = String::new();
-    for answer in answers {
-        shown += &terminal.shows("[y/N] ");
-        writeln!(terminal.master, "{answer}").unwrap();
+    for run_interactive in answers {
+        shown += &terminal.read_until("[y/N] ");
+        writeln!(terminal.master, "{run_interactive}").unwrap();
     }
     (terminal.exit(), shown)
 }
@@ -41,13 +41,16 @@ fn a_bulk_change_lists_its_nodes_and_asks_only_on_a_terminal() {
     let shell = office(&controller, &["db", "web-1", "web-2"]);
     let before = shell.run("node list -o json").json();
     for verb in ["update --add-tag lab", "disable", "enable", "delete"] {
-        let (exit, shown) = answer(&shell, &format!("node {verb} --where web"), &["n"]);
+        let (exit, shown) = run_interactive(&shell, &format!("node {verb} --where web"), &["n"]);
         assert!(shown.contains("web-1.office") && shown.contains("web-2.office"), "{shown}");
         assert_eq!((exit, shown.contains("db")), (Some(1), false), "{verb}: {shown}");
     }
     assert_eq!(shell.run("node list -o json").json(), before);
-    assert_eq!(answer(&shell, "node update --where web --add-tag a", &["y"]).0, Some(0));
-    assert_eq!(answer(&shell, "node update --where web --add-tag b --yes", &[]).0, Some(0));
+    assert_eq!(run_interactive(&shell, "node update --where web --add-tag a", &["y"]).0, Some(0));
+    assert_eq!(
+        run_interactive(&shell, "node update --where web --add-tag b --yes", &[]).0,
+        Some(0)
+    );
     shell.run("node update --where web --add-tag c").ok();
     assert_eq!(shell.run("node list tag a tag b tag c -o name").ok().out, "web-1\nweb-2\n");
 }
@@ -62,15 +65,15 @@ fn rules_are_named_before_a_deletion_and_show_the_last_name_after_it() {
     shell.run("node rename old-db db").ok();
     shell.run("group delete front --yes").fails(1, "group front: rule db-closed (group_in_use)");
 
-    let said = shell.run("node delete db --yes").ok().err;
-    assert!(said.contains("rule db-closed (deny) refers to node:db"), "{said}");
+    let output = shell.run("node delete db --yes").ok().err;
+    assert!(output.contains("rule db-closed (deny) refers to node:db"), "{output}");
     shell.args(&["node", "create", "db", "--wg-public-key", &wg_key(9)]).ok();
-    let said = shell.run("node delete web cache --yes").ok().err;
+    let output = shell.run("node delete web cache --yes").ok().err;
     for words in ["rule cache-closed (deny) refers to node:cache", "group front loses web"] {
-        assert!(said.contains(words), "{said}");
+        assert!(output.contains(words), "{output}");
     }
-    let said = shell.run("cvlan delete office --with-nodes --yes").ok().err;
-    assert!(said.contains("rule cache-closed (deny) refers to cvlan:office"), "{said}");
+    let output = shell.run("cvlan delete office --with-nodes --yes").ok().err;
+    assert!(output.contains("rule cache-closed (deny) refers to cvlan:office"), "{output}");
 
     let rules = shell.run("policy show").ok().out;
     for words in ["node:db (deleted)", "node:cache (deleted)", "cvlan:office (deleted)"] {
@@ -82,7 +85,7 @@ fn rules_are_named_before_a_deletion_and_show_the_last_name_after_it() {
 }
 
 #[test]
-fn every_way_to_lock_a_machine_out_names_its_active_token() {
+fn every_lockout_command_names_the_active_token() {
     let controller = Controller::start();
     let shell = office(&controller, &[]);
     let made = shell.run("token create --expires 1h --max-uses 5 -o json").json();
@@ -95,16 +98,16 @@ fn every_way_to_lock_a_machine_out_names_its_active_token() {
         "node update laptop --status disabled --add-tag stolen",
         "node delete laptop --yes",
     ] {
-        let said = shell.run(line).ok().err;
+        let output = shell.run(line).ok().err;
         assert!(
-            said.contains("laptop can enrol again") && said.contains(&revoke),
-            "{line}: {said}"
+            output.contains("laptop can enrol again") && output.contains(&revoke),
+            "{line}: {output}"
         );
     }
 }
 
 #[test]
-fn all_that_a_key_created_is_listed_and_revoked_on_request() {
+fn resources_created_by_a_key_are_listed_and_revoked_on_request() {
     let controller = Controller::start();
     let shell = office(&controller, &["unrelated"]);
     let names = |list: &str| shell.run(&format!("{list} -o name")).ok().out;
@@ -135,13 +138,13 @@ fn all_that_a_key_created_is_listed_and_revoked_on_request() {
         ("api-key delete ci --cascade", "delete 1 token, delete 1 user"),
         ("user role heir1 readonly --cascade", "delete 1 API key, delete 1 token"),
     ] {
-        let (exit, shown) = answer(&shell, line, &["n"]);
+        let (exit, shown) = run_interactive(&shell, line, &["n"]);
         let question = format!("{first}, disable 1 node? [y/N]");
         assert!(shown.contains("node m1 in office") && shown.contains(&question), "{shown}");
         assert_eq!((exit, left()), (Some(1), before.clone()), "{line}");
     }
     assert_eq!(shell.run("user get heir1 -o json").json()["role"], "tenantadmin");
-    let (exit, shown) = answer(&shell, "api-key delete ci", &["y", "y", "n"]);
+    let (exit, shown) = run_interactive(&shell, "api-key delete ci", &["y", "y", "n"]);
     for words in ["user heir1", "API key next1", "1 more machine", "node m1 in office"] {
         assert!(shown.contains(words), "{shown}");
     }
@@ -153,17 +156,17 @@ fn all_that_a_key_created_is_listed_and_revoked_on_request() {
 
     // --with-tokens never deletes a user.
     chain(3);
-    let said = shell.run("api-key delete ci --yes --with-tokens").ok().err;
-    assert!(said.contains("cvlanctl -t acme user delete heir3 --yes"), "{said}");
+    let output = shell.run("api-key delete ci --yes --with-tokens").ok().err;
+    assert!(output.contains("cvlanctl -t acme user delete heir3 --yes"), "{output}");
     assert_eq!(left(), "heir3\nnext3\nm1\nm3\nunrelated\n");
 
     // One confirmation covers the whole cascade.
-    assert_eq!(answer(&shell, "user role heir3 readonly --cascade", &["y"]).0, Some(0));
+    assert_eq!(run_interactive(&shell, "user role heir3 readonly --cascade", &["y"]).0, Some(0));
     assert_eq!(left(), "heir3\nm1\nunrelated\n");
 
     let key = shell.run("api-key create ci --role member -o name").ok().out;
     shell.with_key(&key, "node config unrelated --new-key").ok();
-    let said = shell.run("api-key delete ci --yes --cascade").ok().err;
-    assert!(said.contains("the key of device unrelated in office was replaced"), "{said}");
+    let output = shell.run("api-key delete ci --yes --cascade").ok().err;
+    assert!(output.contains("the key of device unrelated in office was replaced"), "{output}");
     assert_eq!(left(), "heir3\nm1\n");
 }

@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use x25519_dalek::StaticSecret;
 
 #[test]
-fn a_person_says_no_more_than_is_needed() {
+fn commands_need_only_minimal_arguments() {
     let controller = Controller::start();
     let shell = Shell::admin(&controller);
     shell.run("cvlan list").fails(2, "there is no tenant yet");
@@ -18,7 +18,7 @@ fn a_person_says_no_more_than_is_needed() {
     assert_eq!(shell.run("token list -o json").json(), json!({"items": []}));
     a_phone_gets_its_settings(&shell);
     names_are_found(&shell);
-    lists_know_tags_and_addresses(&shell);
+    lists_filter_by_tag_and_address(&shell);
     the_shell_completes_names(&shell);
 
     shell.run("cvlan create lab").ok();
@@ -26,25 +26,25 @@ fn a_person_says_no_more_than_is_needed() {
         .run("token create --expires 1h")
         .fails(2, "which CVLAN? There are lab, office; say --cvlan");
     shell.run("cvlan delete office --yes").fails(1, "(cvlan_not_empty)");
-    let said = shell.run("cvlan delete office --with-nodes --yes").ok();
-    assert_eq!(said.err, "CVLAN office is deleted, with 3 nodes\n");
-    let said = shell.run("cvlan create wide --ipv4 8.8.8.0/24").ok();
-    assert!(said.err.starts_with("warning: 8.8.8.0/24 is a public range"), "{}", said.err);
+    let output = shell.run("cvlan delete office --with-nodes --yes").ok();
+    assert_eq!(output.err, "CVLAN office is deleted, with 3 nodes\n");
+    let output = shell.run("cvlan create wide --ipv4 8.8.8.0/24").ok();
+    assert!(output.err.starts_with("warning: 8.8.8.0/24 is a public range"), "{}", output.err);
     shell.run("tenant create other").ok();
     shell.run("cvlan list").fails(2, "which tenant? There are acme, other; say -t TENANT");
 }
 
 fn a_phone_gets_its_settings(shell: &Shell) {
-    let said = shell.run("node create phone").ok();
-    let line = |begin: &str| said.out.lines().any(|line| line.starts_with(begin));
+    let output = shell.run("node create phone").ok();
+    let line = |begin: &str| output.out.lines().any(|line| line.starts_with(begin));
     assert!(line("[Interface]") && line("PrivateKey = ") && line("Address = 10.20.0.2/24"));
-    assert!(said.err.contains("Scan this") && said.err.contains('█'), "{}", said.err);
+    assert!(output.err.contains("Scan this") && output.err.contains('█'), "{}", output.err);
 
     let file = shell.dir.path().join("tv.conf");
     let create =
         ["node", "create", "tv", "--tag", "screen", "--config-file", file.to_str().unwrap()];
-    let said = shell.args(&create).ok();
-    assert!(said.out.contains("tv") && !said.out.contains("PrivateKey"), "{}", said.out);
+    let output = shell.args(&create).ok();
+    assert!(output.out.contains("tv") && !output.out.contains("PrivateKey"), "{}", output.out);
     assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
     let settings = std::fs::read_to_string(&file).unwrap();
     let key = settings.lines().find_map(|line| line.strip_prefix("PrivateKey = ")).unwrap();
@@ -62,8 +62,10 @@ fn a_phone_gets_its_settings(shell: &Shell) {
     assert_eq!((&made["cvlan"], &made["cvlanName"]), (&json!("office"), &json!("office")));
     shell.run("node create clock -o name").fails(2, "--config-file");
     // With a key that the device generated, no secret is printed.
-    let said = shell.run(&format!("node create old --wg-public-key {}", wg_key(9))).ok();
-    assert!(said.out.contains("old") && !said.out.contains("PrivateKey") && said.err.is_empty());
+    let output = shell.run(&format!("node create old --wg-public-key {}", wg_key(9))).ok();
+    assert!(
+        output.out.contains("old") && !output.out.contains("PrivateKey") && output.err.is_empty()
+    );
     shell.run("node delete old --yes").ok();
 }
 
@@ -86,7 +88,7 @@ fn names_are_found(shell: &Shell) {
     assert_eq!(shell.run("node get 10.20.0.3 -o name").ok().out, "tv\n");
 }
 
-fn lists_know_tags_and_addresses(shell: &Shell) {
+fn lists_filter_by_tag_and_address(shell: &Shell) {
     assert_eq!(shell.run("node list --tag screen -o name").ok().out, "tv\n");
     let sorted = shell.run("node list --sort -ipv4 --limit 2 -o json").json();
     let names: Vec<_> = sorted["items"].as_array().unwrap().iter().map(|n| &n["name"]).collect();
@@ -176,10 +178,10 @@ fn a_new_route_outdates_a_file_until_it_is_issued_again() {
         ["current\n", "unknown\n", "outdated: peers\n"]
     );
 
-    let said = shell.run("route add 192.168.1.0/24 --via nas").ok().err;
+    let output = shell.run("route add 192.168.1.0/24 --via nas").ok().err;
     assert!(
-        said.contains("file: early, phone\n") && said.contains("may lack this route: tv\n"),
-        "{said}"
+        output.contains("file: early, phone\n") && output.contains("may lack this route: tv\n"),
+        "{output}"
     );
     assert!(shell.run("node list phone").ok().out.contains("config outdated"));
     assert_eq!(
@@ -207,16 +209,16 @@ fn a_new_route_outdates_a_file_until_it_is_issued_again() {
     shell.run("node config nas --new-key").fails(1, "(node_runs_agent)");
     assert_eq!(shell.run("node get phone -o json").json(), before);
 
-    let said = shell.run("node config phone --new-key").ok();
+    let output = shell.run("node config phone --new-key").ok();
     assert!(
-        said.out.contains("10.20.0.0/24, 192.168.1.0/24\n") && said.err.contains('█'),
-        "{said:?}"
+        output.out.contains("10.20.0.0/24, 192.168.1.0/24\n") && output.err.contains('█'),
+        "{output:?}"
     );
     shell.args(&["node", "config", "phone", "--private-key", old]).fails(2, "has no private key");
     assert_eq!((state("phone").as_str(), link(ends[0]).as_str()), ("current\n", "none"));
     shell.run("route delete 192.168.1.0/24 --yes").ok();
     assert_eq!(state("phone"), "outdated: routes\n");
-    std::fs::write(old, said.out).unwrap();
+    std::fs::write(old, output.out).unwrap();
     shell.args(&["node", "config", "phone", "--private-key", old]).ok();
     shell.run("node config tv --mark-current").ok();
     assert_eq!(["phone", "tv"].map(state), ["current\n"; 2]);
@@ -238,9 +240,9 @@ fn a_file_that_is_too_long_for_a_qr_code_names_the_gateway() {
     let file = shell.dir.path().join("devices.csv");
     std::fs::write(&file, format!("name,wgPublicKey,endpoints\n{rows}")).unwrap();
     shell.args(&["node", "import", file.to_str().unwrap()]).ok();
-    let said = shell.run("node create phone").ok().err;
+    let output = shell.run("node create phone").ok().err;
     assert!(
-        said.contains("too long for a QR code") && said.contains("phone --through-gateway"),
-        "{said}"
+        output.contains("too long for a QR code") && output.contains("phone --through-gateway"),
+        "{output}"
     );
 }

@@ -12,9 +12,9 @@ fn a_phone_has_one_peer() {
     shell.run("tenant create acme").ok();
     shell.run("cvlan create office --ipv4 10.20.0.0/24").ok();
     shell.run("gateway set edge1").fails(1, "cvlanctl vrouter add");
-    let said = shell.run("vrouter add edge1").ok();
-    assert!(said.out.contains("vrouterd --endpoint HOST:51820"), "{}", said.out);
-    let token = said.out.split(['=', ' ']).nth(1).unwrap().to_owned();
+    let output = shell.run("vrouter add edge1").ok();
+    assert!(output.out.contains("vrouterd --endpoint HOST:51820"), "{}", output.out);
+    let token = output.out.split(['=', ' ']).nth(1).unwrap().to_owned();
     shell.run("gateway set edge1").fails(1, "has not joined yet");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let vrouter =
@@ -24,8 +24,8 @@ fn a_phone_has_one_peer() {
 
     // The vrouter has not generated the gateway's key yet, so the command waits for it.
     let mut create = shell.command(&["node", "create", "phone"]).spawn().unwrap();
-    let (mut said, mut line) = (BufReader::new(create.stderr.take().unwrap()), String::new());
-    said.read_line(&mut line).unwrap();
+    let (mut output, mut line) = (BufReader::new(create.stderr.take().unwrap()), String::new());
+    output.read_line(&mut line).unwrap();
     assert!(line.starts_with("waiting until vrouter edge1 has started"), "{line}");
     let cvlan = shell.run("cvlan get office -o json").json();
     let wg = StaticSecret::from(random::<32>());
@@ -39,31 +39,36 @@ fn a_phone_has_one_peer() {
     let made = shell.run("node create tv").ok();
     let file = file.to_str().unwrap();
     let config = shell.args(&["node", "config", "phone", "--qr", "--private-key", file]).ok();
-    for said in [&made, &config] {
-        assert_eq!(said.out.matches("[Peer]").count(), 1, "{}", said.out);
+    for output in [&made, &config] {
+        assert_eq!(output.out.matches("[Peer]").count(), 1, "{}", output.out);
         let peer = "\nAllowedIPs = 10.20.0.0/24\nEndpoint = gw.example.net:51820\n";
-        assert!(said.out.contains(peer) && said.err.contains('█'), "{}{}", said.out, said.err);
+        assert!(
+            output.out.contains(peer) && output.err.contains('█'),
+            "{}{}",
+            output.out,
+            output.err
+        );
     }
     shell.run("node config gateway").fails(2, "its vrouter has its key");
     shell.run("node delete gateway --yes").fails(1, "hint: cvlanctl gateway unset");
     assert!(shell.run("gateway get").ok().out.contains("phone, tv"));
     assert!(shell.run("gateway list --no-headers").ok().out.starts_with("office"));
 
-    let said = shell.run("gateway unset --yes").ok();
-    assert!(said.err.contains("phone, tv"), "{}", said.err);
+    let output = shell.run("gateway unset --yes").ok();
+    assert!(output.err.contains("phone, tv"), "{}", output.err);
     shell.run("node config phone").fails(1, "cvlanctl node update phone --through-gateway=false");
     shell.run("node update phone --through-gateway=false").ok();
     assert!(shell.run("node config phone").ok().out.contains("Address = 10.20.0.2/24"));
 
-    let said = shell.run("gateway set edge1").ok();
-    assert!(said.err.contains("need new settings: tv."), "{}", said.err);
-    let said = shell.run("vrouter drain edge1").ok();
-    assert!(said.err.contains("no second vrouter, and stay: office of acme"), "{}", said.err);
+    let output = shell.run("gateway set edge1").ok();
+    assert!(output.err.contains("need new settings: tv."), "{}", output.err);
+    let output = shell.run("vrouter drain edge1").ok();
+    assert!(output.err.contains("no second vrouter, and stay: office of acme"), "{}", output.err);
     assert!(shell.run("vrouter list").ok().out.contains("draining"));
     shell.run("vrouter drain edge1 --off").ok();
     assert!(shell.run("vrouter list").ok().out.contains("joined"));
-    let said = shell.run("vrouter remove edge1 --yes").ok();
-    assert!(said.err.contains("office of acme"), "{}", said.err);
+    let output = shell.run("vrouter remove edge1 --yes").ok();
+    assert!(output.err.contains("office of acme"), "{}", output.err);
     assert_eq!(shell.run("vrouter list -o name").ok().out, "");
     let history = shell.run("history cvlan office --columns what --no-headers").ok().out;
     for line in [

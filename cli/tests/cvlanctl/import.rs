@@ -4,7 +4,7 @@ use crate::common::{Controller, Shell, wg_key};
 use serde_json::json;
 
 #[test]
-fn devices_come_from_a_file() {
+fn devices_are_imported_from_a_file() {
     let controller = Controller::start();
     let shell = Shell::admin(&controller);
     shell.run("tenant create acme").ok();
@@ -19,15 +19,16 @@ fn devices_come_from_a_file() {
     std::fs::write(&file, lines.join("\n")).unwrap();
     let path = file.to_str().unwrap();
     shell.args(&["node", "import", path]).fails(2, "line 1, device \"dev-0\": which CVLAN?");
-    let said = shell.args(&["node", "import", path, "--cvlan", "warehouse"]).ok();
-    assert_eq!((said.out.as_str(), said.err.as_str()), ("", "nodes added: 620\n"));
+    let output = shell.args(&["node", "import", path, "--cvlan", "warehouse"]).ok();
+    assert_eq!((output.out.as_str(), output.err.as_str()), ("", "nodes added: 620\n"));
     // A second import adds nothing and explains why.
-    let said =
+    let output =
         shell.args(&["node", "import", path, "--cvlan", "warehouse"]).fails(1, "(node_exists)");
     assert!(
-        said.err.contains("line 1, device \"dev-0\"") && said.err.contains("0 of 620 were added"),
+        output.err.contains("line 1, device \"dev-0\"")
+            && output.err.contains("0 of 620 were added"),
         "{}",
-        said.err
+        output.err
     );
     std::fs::write(&file, "[7]").unwrap();
     shell

@@ -12,8 +12,8 @@ fn an_operator_walks_through_everything() {
     nodes(&shell);
     targets(&shell);
     users(&shell);
-    the_log(&shell);
-    the_end(&shell);
+    log_commands(&shell);
+    teardown(&shell);
 }
 
 fn tenants_and_networks(shell: &Shell) {
@@ -47,22 +47,22 @@ fn tenants_and_networks(shell: &Shell) {
 }
 
 fn tokens(shell: &Shell) {
-    let said =
+    let output =
         shell.run("token create --cvlan office --expires 1h --max-uses 3 --tag web -o name").ok();
     assert!(
-        said.out.starts_with("cvj_")
-            && said.out.trim_end().len() > 100
-            && said.out.lines().count() == 1,
+        output.out.starts_with("cvj_")
+            && output.out.trim_end().len() > 100
+            && output.out.lines().count() == 1,
         "{}",
-        said.out
+        output.out
     );
     assert!(
-        said.err.starts_with("warning: the advertised node URL https://127.0.0.1:"),
+        output.err.starts_with("warning: the advertised node URL https://127.0.0.1:"),
         "{}",
-        said.err
+        output.err
     );
 
-    let said = shell
+    let output = shell
         .args(&[
             "token",
             "create",
@@ -74,10 +74,10 @@ fn tokens(shell: &Shell) {
             "for the hall",
         ])
         .ok();
-    let lines: Vec<_> = said.out.lines().collect();
+    let lines: Vec<_> = output.out.lines().collect();
     assert_eq!(lines[0], "cvland &");
-    assert!(lines[1].starts_with("echo cvj_") && lines.len() == 2, "{}", said.out);
-    assert!(said.err.contains("1 machine into CVLAN office, good until 20"), "{}", said.err);
+    assert!(lines[1].starts_with("echo cvj_") && lines.len() == 2, "{}", output.out);
+    assert!(output.err.contains("1 machine into CVLAN office, good until 20"), "{}", output.err);
 
     let made = shell.run("token create --cvlan office --expires 90s -o json").json();
     assert!(
@@ -152,7 +152,9 @@ fn nodes(shell: &Shell) {
     assert_eq!(shell.run("node list --status disabled -o name").ok().out, "web-1\n");
     let filtered = "node list not state disabled web --sort -name -o name";
     assert_eq!(shell.run(filtered).ok().out, "web-2\n");
-    shell.run("node list off 30").fails(2, "off: expected a unit after the number, for example: off 30 days");
+    shell
+        .run("node list off 30")
+        .fails(2, "off: expected a unit after the number, for example: off 30 days");
     let revision = disabled["revision"].as_str().unwrap();
     shell.run(&format!("node enable web-1 --if-revision {revision}")).ok();
     shell
@@ -198,8 +200,12 @@ fn several_nodes(shell: &Shell) {
 }
 
 fn targets(shell: &Shell) {
-    let said = shell.run("node get web").fails(1, "\"web\" may be 2 nodes: web-2 (");
-    assert!(said.err.contains("web-3 (") && said.err.contains("(name_ambiguous)"), "{}", said.err);
+    let output = shell.run("node get web").fails(1, "\"web\" may be 2 nodes: web-2 (");
+    assert!(
+        output.err.contains("web-3 (") && output.err.contains("(name_ambiguous)"),
+        "{}",
+        output.err
+    );
     shell.run("node delete web --yes").fails(1, "(name_ambiguous)");
     // A name prefix is enough to show a node, but not for a script that changes it.
     for line in
@@ -234,17 +240,17 @@ fn targets(shell: &Shell) {
     shell.run("node get printer").ok();
 
     shell.run("node delete web-2").fails(2, "--yes");
-    let said = shell.run("node delete web-2 --yes").ok();
-    assert_eq!((said.out.as_str(), said.err.as_str()), ("", "node web-2 is deleted\n"));
+    let output = shell.run("node delete web-2 --yes").ok();
+    assert_eq!((output.out.as_str(), output.err.as_str()), ("", "node web-2 is deleted\n"));
     shell.run("node get web-2").fails(1, "(node_not_found)");
 }
 
 fn users(shell: &Shell) {
-    let said = shell.with_stdin(
+    let output = shell.with_stdin(
         &["user", "create", "ada", "--role", "tenantadmin", "--password-stdin"],
         "ada's long password\n",
     );
-    assert!(said.ok().out.contains("ada   tenantadmin"), "NAME  ROLE");
+    assert!(output.ok().out.contains("ada   tenantadmin"), "NAME  ROLE");
     assert_eq!(shell.run("user list -o name").ok().out, "ada\n");
     assert_eq!(shell.run("user list --global -o name").ok().out, "admin\n");
     let short = shell
@@ -258,7 +264,7 @@ fn users(shell: &Shell) {
     assert_eq!(shell.run("user list").ok().err, "no users\n");
 }
 
-fn the_log(shell: &Shell) {
+fn log_commands(shell: &Shell) {
     let made = shell.run("log checkpoint -o json").json();
     let (seq, digest) = (made["seq"].as_str().unwrap(), made["digest"].as_str().unwrap());
     assert_eq!(cells(&shell.run("log checkpoints").ok().out), [["SEQ", "DIGEST"], [seq, digest]]);
@@ -290,7 +296,7 @@ fn the_log(shell: &Shell) {
     }
 }
 
-fn the_end(shell: &Shell) {
+fn teardown(shell: &Shell) {
     shell.run("cvlan delete office --yes").fails(1, "(cvlan_not_empty)");
     for node in ["printer", "web-3"] {
         shell.run(&format!("node delete {node} --yes")).ok();
@@ -309,7 +315,7 @@ fn the_end(shell: &Shell) {
 }
 
 #[test]
-fn a_list_longer_than_a_page_is_listed_whole() {
+fn list_longer_than_a_page_is_complete() {
     let controller = Controller::start();
     let shell = Shell::admin(&controller);
     shell.run("tenant create acme").ok();
@@ -353,7 +359,7 @@ async fn a_machine_that_was_refused_is_listed_with_the_reason() {
 }
 
 #[test]
-fn every_shell_has_a_script() {
+fn every_shell_has_a_completion_script() {
     let shell = Shell::new();
     for name in ["bash", "zsh", "fish"] {
         let script = shell.run(&format!("completions {name}")).ok().out;

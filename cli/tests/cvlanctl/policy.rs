@@ -12,7 +12,7 @@ tests:
 ";
 
 #[test]
-fn a_policy_is_tried_before_it_is_applied() {
+fn policy_is_previewed_before_it_is_applied() {
     let controller = Controller::start();
     let shell = Shell::admin(&controller);
     shell.run("tenant create acme").ok();
@@ -82,15 +82,15 @@ fn a_policy_is_tried_before_it_is_applied() {
     assert!(again.starts_with("the policy has 2 rules and 1 test\n"), "{again}");
     std::fs::write(file, POLICY.replace("group:dba", "group:dbaa")).unwrap();
     let wrong = shell.args(&["policy", "apply", "-f", file]);
-    let place = "policy.yaml, line 4: rule 2 of 2, \"closed\": except: ";
-    wrong.fails(1, &format!("{place}there is no group \"dbaa\""));
+    let location = "policy.yaml, line 4: rule 2 of 2, \"closed\": except: ";
+    wrong.fails(1, &format!("{location}there is no group \"dbaa\""));
     std::fs::write(file, POLICY.replace("expect: deny", "expect: allow")).unwrap();
     let broken = shell.args(&["policy", "apply", "-f", file]);
     broken.fails(1, "policy.yaml, line 6: test 1 of 1 would fail");
 }
 
 #[test]
-fn single_rules_come_and_go() {
+fn individual_rules_are_added_and_deleted() {
     let controller = Controller::start();
     let shell = Shell::admin(&controller);
     shell.run("tenant create acme").ok();
@@ -139,7 +139,7 @@ tests:
 ";
 
 #[test]
-fn a_policy_of_tailscale_becomes_rules() {
+fn tailscale_policy_is_converted_to_rules() {
     // The conversion needs no controller.
     let shell = Shell::new();
     let file = shell.dir.path().join("acl.hujson");
@@ -148,12 +148,12 @@ fn a_policy_of_tailscale_becomes_rules() {
     let utf16 = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for text in [TAILSCALE.as_bytes().to_vec(), windows.into_bytes(), utf16] {
         std::fs::write(&file, text).unwrap();
-        let said = shell.args(&["policy", "import", path]).ok();
-        assert_eq!(said.out.split_once('\n').unwrap().1, CONVERTED);
+        let output = shell.args(&["policy", "import", path]).ok();
+        assert_eq!(output.out.split_once('\n').unwrap().1, CONVERTED);
         let note = "acl.hujson, line 6: rule acl-2 is switched off: srcPosture has no equivalent";
-        assert!(said.err.contains(note), "{}", said.err);
+        assert!(output.err.contains(note), "{}", output.err);
         let group = r"group create dba --description 'ann@example.com, o'\''neil@example.com'";
-        assert!(said.err.contains(group), "{}", said.err);
+        assert!(output.err.contains(group), "{}", output.err);
     }
 
     let controller = Controller::start();
@@ -164,9 +164,9 @@ fn a_policy_of_tailscale_becomes_rules() {
         let key = wg_key(n);
         shell.args(&["node", "create", name, "--wg-public-key", &key, "--tag", name]).ok();
     }
-    let asked = shell.args(&["policy", "import", path, "--apply"]);
-    assert!(asked.exit == 2 && asked.err.contains("say --yes"), "{}", asked.err);
-    assert!(asked.err.contains("that gain: 0; that lose: 6"), "{}", asked.err);
+    let prompted = shell.args(&["policy", "import", path, "--apply"]);
+    assert!(prompted.exit == 2 && prompted.err.contains("say --yes"), "{}", prompted.err);
+    assert!(prompted.err.contains("that gain: 0; that lose: 6"), "{}", prompted.err);
     assert_eq!(shell.run("group list -o name").ok().out, "");
     let applied = shell.args(&["policy", "import", path, "--apply", "--yes"]).ok().err;
     assert!(applied.contains("group dba is made and empty; add the nodes of ann@"), "{applied}");

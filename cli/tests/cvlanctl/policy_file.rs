@@ -1,6 +1,6 @@
 //! A policy as a file that administrators save, edit and apply, and its named subnets.
 
-use crate::common::{Controller, Said, Shell, cells, wg_key};
+use crate::common::{CommandOutput, Controller, Shell, cells, wg_key};
 use serde_json::json;
 
 const POLICY: &str = "\
@@ -21,7 +21,7 @@ fn office(controller: &Controller) -> Shell {
     shell
 }
 
-fn apply(shell: &Shell, file: &str, options: &[&str]) -> Said {
+fn apply(shell: &Shell, file: &str, options: &[&str]) -> CommandOutput {
     shell.with_stdin(&[&["policy", "apply", "-f", "-"], options].concat(), file)
 }
 

@@ -5,33 +5,33 @@ use cvlan_testkit::until_blocking;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
-struct Place {
+struct Fixture {
     shell: Shell,
     _controller: Controller,
 }
 
-impl Place {
+impl Fixture {
     /// Sets up two tenants with a few nodes each, a file of the voters' keys, and a signed note
     /// saved halfway.
     fn new() -> Self {
         let controller = Controller::start();
         let shell = Shell::admin(&controller);
-        let place = Self { shell, _controller: controller };
+        let fixture = Self { shell, _controller: controller };
         for tenant in ["acme", "other"] {
-            place.run(&format!("tenant create {tenant}"));
-            place.run(&format!("-t {tenant} cvlan create office"));
+            fixture.run(&format!("tenant create {tenant}"));
+            fixture.run(&format!("-t {tenant} cvlan create office"));
         }
-        place.run("log checkpoint");
-        place.write("voters.keys", &place.run("log keys -o name"));
-        place.write("held.note", &place.run("log note"));
+        fixture.run("log checkpoint");
+        fixture.write("voters.keys", &fixture.run("log keys -o name"));
+        fixture.write("held.note", &fixture.run("log note"));
         for n in 0..20 {
             let tenant = if n % 3 == 0 { "other" } else { "acme" };
-            place.run(&format!(
+            fixture.run(&format!(
                 "-t {tenant} token create --cvlan office --expires 24h --max-uses {}",
                 n + 1
             ));
         }
-        place
+        fixture
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -73,35 +73,35 @@ impl Place {
 }
 
 #[test]
-fn an_export_is_checked_offline_and_what_was_done_to_it_is_named() {
-    let place = Place::new();
-    place.run("log export @all.ndjson");
-    place.run("log export --form binary @all.cvx");
-    let last: u64 = place.run("log note").lines().nth(1).unwrap().parse().unwrap();
-    let old: u64 = place.read("held.note").lines().nth(1).unwrap().parse().unwrap();
+fn export_is_verified_offline_and_tampering_is_reported() {
+    let fixture = Fixture::new();
+    fixture.run("log export @all.ndjson");
+    fixture.run("log export --form binary @all.cvx");
+    let last: u64 = fixture.run("log note").lines().nth(1).unwrap().parse().unwrap();
+    let old: u64 = fixture.read("held.note").lines().nth(1).unwrap().parse().unwrap();
     assert!(last > old);
-    place.run(&format!("log export --from {last} @late.ndjson"));
-    place.run(&format!("-t acme log export --since {old} @acme.ndjson"));
-    place.run(&format!("-t acme log export --since {old} --form binary @acme.cvx"));
+    fixture.run(&format!("log export --from {last} @late.ndjson"));
+    fixture.run(&format!("-t acme log export --since {old} @acme.ndjson"));
+    fixture.run(&format!("-t acme log export --since {old} --form binary @acme.cvx"));
 
-    let stats: Value = serde_json::from_str(&place.run("log stats -o json")).unwrap();
+    let stats: Value = serde_json::from_str(&fixture.run("log stats -o json")).unwrap();
     assert_eq!(
         (stats["events"].as_str(), stats["firstSeq"].as_str()),
         (Some(last.to_string().as_str()), Some("1"))
     );
-    let sheet = place.run("log stats");
-    let said =
+    let sheet = fixture.run("log stats");
+    let output =
         |name: &str, value: &str| sheet.lines().any(|l| l.starts_with(name) && l.contains(value));
     assert!(
-        said("events", &last.to_string())
-            && said("first event", "1, ")
-            && said("tree", "leaves, root"),
+        output("events", &last.to_string())
+            && output("first event", "1, ")
+            && output("tree", "leaves, root"),
         "{sheet}"
     );
 
     for file in ["all.ndjson", "all.cvx", "acme.ndjson", "acme.cvx"] {
-        let report =
-            place.run(&format!("log verify @{file} --keys @voters.keys --held @held.note -o json"));
+        let report = fixture
+            .run(&format!("log verify @{file} --keys @voters.keys --held @held.note -o json"));
         let report: Value = serde_json::from_str(&report).unwrap();
         assert_eq!(
             (report["ok"].as_bool(), report["held"].as_str()),
@@ -112,22 +112,22 @@ fn an_export_is_checked_offline_and_what_was_done_to_it_is_named() {
         let hidden = report["hidden"].as_str().unwrap() != "0";
         assert_eq!(hidden, file.starts_with("acme"), "{report}");
     }
-    place.fails("log verify @late.ndjson", &format!("say so with --from {last}"));
-    let sheet = place.run(&format!("log verify @late.ndjson --from {last}"));
+    fixture.fails("log verify @late.ndjson", &format!("say so with --from {last}"));
+    let sheet = fixture.run(&format!("log verify @late.ndjson --from {last}"));
     assert!(
         sheet.contains(&format!("1 shown, {} hidden", last - 1))
             && sheet.contains("name the voters' keys"),
         "{sheet}"
     );
-    place.fails(&format!("log verify @late.ndjson --from {last} --held @held.note"), "--since");
+    fixture.fails(&format!("log verify @late.ndjson --from {last} --held @held.note"), "--since");
 
     // The export contains no secrets, and acme's export has no events of another tenant.
-    let all = place.lines("all.ndjson");
+    let all = fixture.lines("all.ndjson");
     let redacted = all.iter().filter(|line| line["event"]["redacted"] == true).count();
     assert!(redacted >= 3, "the bootstrap, two tenants' keys: {redacted}");
-    assert!(!place.read("all.ndjson").contains("$argon2"));
+    assert!(!fixture.read("all.ndjson").contains("$argon2"));
     let events = |name: &str| -> Vec<Value> {
-        let lines = place.lines(name).into_iter();
+        let lines = fixture.lines(name).into_iter();
         lines.filter_map(|line| line["event"].get("decoded").cloned()).collect()
     };
     let tenants: std::collections::BTreeSet<String> = events("acme.ndjson")
@@ -140,8 +140,8 @@ fn an_export_is_checked_offline_and_what_was_done_to_it_is_named() {
     // Tamper with it as someone who has only the file.
     let verify = |lines: &[Value], words: &str| {
         let text: String = lines.iter().map(|line| format!("{line}\n")).collect();
-        place.write("bad.ndjson", &text);
-        place.fails("log verify @bad.ndjson --keys @voters.keys", words);
+        fixture.write("bad.ndjson", &text);
+        fixture.fails("log verify @bad.ndjson --keys @voters.keys", words);
     };
     let mut bad = all.clone();
     bad[12]["event"]["decoded"]["reason"] = json!("another");
@@ -158,68 +158,68 @@ fn an_export_is_checked_offline_and_what_was_done_to_it_is_named() {
     bad.clone_from(&all);
     bad.truncate(12);
     verify(&bad, "it was cut off");
-    place.write("cut.ndjson", &place.read("all.ndjson")[..2000]);
-    place.fails("log verify @cut.ndjson", "cut off");
-    let mut bytes = std::fs::read(place.path("all.cvx")).unwrap();
+    fixture.write("cut.ndjson", &fixture.read("all.ndjson")[..2000]);
+    fixture.fails("log verify @cut.ndjson", "cut off");
+    let mut bytes = std::fs::read(fixture.path("all.cvx")).unwrap();
     // Flip a bit within an event: a flipped length would be reported differently.
     let at = bytes.windows(6).rposition(|window| window == b"office").unwrap();
     bytes[at] ^= 1;
-    std::fs::write(place.path("bad.cvx"), bytes).unwrap();
-    place.fails("log verify @bad.cvx", "the record's checksum does not match");
-    place.fails("log verify @held.note", "does not begin with CVLANEXP");
-    place.fails("log verify @all.ndjson --keys @held.note", "is no verifier key");
-    place.fails("log verify @all.ndjson --held @voters.keys", "this is no signed note");
-    place.fails("log verify @nothing", "No such file");
+    std::fs::write(fixture.path("bad.cvx"), bytes).unwrap();
+    fixture.fails("log verify @bad.cvx", "the record's checksum does not match");
+    fixture.fails("log verify @held.note", "does not begin with CVLANEXP");
+    fixture.fails("log verify @all.ndjson --keys @held.note", "is no verifier key");
+    fixture.fails("log verify @all.ndjson --held @voters.keys", "this is no signed note");
+    fixture.fails("log verify @nothing", "No such file");
 
     // A foreign key, and a note from a different history.
     let key = "PeterNeumann+c74f20a3+ARpc2QcUPDhMQegwxbzhKqiBfsVkmqq/LDE4izWy10TW";
-    place.write("others.keys", key);
-    place.fails("log verify @all.ndjson --keys @others.keys", "no majority");
-    place.write("two.keys", &format!("# both\n{key}\n{}", place.read("voters.keys")));
-    place.fails("log verify @all.ndjson --keys @two.keys", "no majority");
-    let root = place.read("held.note").lines().nth(2).unwrap().to_owned();
+    fixture.write("others.keys", key);
+    fixture.fails("log verify @all.ndjson --keys @others.keys", "no majority");
+    fixture.write("two.keys", &format!("# both\n{key}\n{}", fixture.read("voters.keys")));
+    fixture.fails("log verify @all.ndjson --keys @two.keys", "no majority");
+    let root = fixture.read("held.note").lines().nth(2).unwrap().to_owned();
     let first = if root.starts_with('A') { 'B' } else { 'A' };
-    let other = place.read("held.note").replace(&root, &format!("{first}{}", &root[1..]));
-    place.write("other.note", &other);
-    place.fails("log verify @all.ndjson --held @other.note", "history was rewritten");
-    place.fails("log verify --held @other.note", "history was rewritten");
-    place.write(
+    let other = fixture.read("held.note").replace(&root, &format!("{first}{}", &root[1..]));
+    fixture.write("other.note", &other);
+    fixture.fails("log verify @all.ndjson --held @other.note", "history was rewritten");
+    fixture.fails("log verify --held @other.note", "history was rewritten");
+    fixture.write(
         "later.note",
-        &place.read("held.note").replacen(&format!("\n{old}\n"), "\n99999\n", 1),
+        &fixture.read("held.note").replacen(&format!("\n{old}\n"), "\n99999\n", 1),
     );
-    place.fails("log verify @all.ndjson --held @later.note", "the end was cut off");
-    place.fails("log verify --held @later.note", "its end was cut off");
+    fixture.fails("log verify @all.ndjson --held @later.note", "the end was cut off");
+    fixture.fails("log verify --held @later.note", "its end was cut off");
 }
 
 #[test]
-fn the_running_log_is_proven_against_what_was_held() {
-    let place = Place::new();
-    let sheet = place.run("log verify --keys @voters.keys --held @held.note");
+fn live_log_is_verified_against_a_saved_note() {
+    let fixture = Fixture::new();
+    let sheet = fixture.run("log verify --keys @voters.keys --held @held.note");
     assert!(
         sheet.contains("signed by   cvlan/") && sheet.contains("continues   event "),
         "{sheet}"
     );
-    let sheet = place.run("log proof 3 --keys @voters.keys --held @held.note");
+    let sheet = fixture.run("log proof 3 --keys @voters.keys --held @held.note");
     assert!(
         sheet.contains("ok: event 3 is in the log of ") && sheet.contains("signed by"),
         "{sheet}"
     );
-    let proof: Value = serde_json::from_str(&place.run("log proof 3 --size 5 -o json")).unwrap();
+    let proof: Value = serde_json::from_str(&fixture.run("log proof 3 --size 5 -o json")).unwrap();
     assert_eq!(
         (proof["size"].as_str(), proof["inclusion"].as_array().unwrap().len()),
         (Some("5"), 3)
     );
-    place.fails("log proof 3 --size 2", "seq_beyond");
-    place.fails("log proof 99999", "seq_beyond");
-    place.fails("log note 99999", "seq_beyond");
-    place.fails("log export --from 99999 @x", "seq_beyond");
-    place.fails("-t nobody log export @x", "tenant_not_found");
-    place.fails("log export @no/such/folder", "No such file");
-    let table = place.run("log keys");
+    fixture.fails("log proof 3 --size 2", "seq_beyond");
+    fixture.fails("log proof 99999", "seq_beyond");
+    fixture.fails("log note 99999", "seq_beyond");
+    fixture.fails("log export --from 99999 @x", "seq_beyond");
+    fixture.fails("-t nobody log export @x", "tenant_not_found");
+    fixture.fails("log export @no/such/folder", "No such file");
+    let table = fixture.run("log keys");
     assert!(table.contains("founder") && table.contains("true"), "{table}");
     // The new checkpoint is eventually signed and stored.
     until_blocking("the checkpoint is signed", || {
-        let list = place.run("log checkpoints -o json");
+        let list = fixture.run("log checkpoints -o json");
         if list.contains("\\u2014 cvlan/") || list.contains("— cvlan/") {
             Ok(())
         } else {

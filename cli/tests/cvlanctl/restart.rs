@@ -76,7 +76,7 @@ impl Balancer {
 }
 
 #[tokio::test]
-async fn a_connection_that_is_closed_at_once_is_made_again() {
+async fn immediately_closed_connection_is_retried() {
     let controller = Controller::start();
     let shell = Shell::admin(&controller);
     let balancer = Balancer::start(&controller, &shell).await;
@@ -94,7 +94,7 @@ async fn a_connection_that_is_closed_at_once_is_made_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_without_a_response_is_repeated_at_the_same_url_and_has_one_effect() {
+async fn write_without_a_response_is_retried_and_applied_once() {
     let controller = Controller::start();
     let (shell, observer) = (Shell::admin(&controller), Shell::admin(&controller));
     let balancer = Balancer::start(&controller, &shell).await;
@@ -129,7 +129,7 @@ async fn a_lost_response_to_a_key_rotation_is_not_reported_as_a_refusal() {
 }
 
 #[test]
-fn waiting_for_other_controllers_at_the_start_is_no_warning() {
+fn waiting_for_other_controllers_at_startup_logs_no_warning() {
     let mut first = Controller::start();
     let shell = Shell::admin(&first);
     let token = shell.run("cluster add m2 -o name").ok().out;

@@ -2,7 +2,7 @@
 
 use crate::common::{Shell, binary};
 use cvlan_core::fault::upgrade_failed;
-use cvlan_core::sync::KNOWN;
+use cvlan_core::sync::SUPPORTED_FEATURES;
 use cvlan_proto::v1::{self, sync_frame::Frame};
 use cvlan_testkit::{
     AgentListener, Machine, Member, Process, Sync, announced, free_ports, start, until_blocking,
@@ -64,7 +64,7 @@ fn until_json(shell: &Shell, command: &str, holds: impl Fn(&Value) -> bool) -> V
 async fn report_failure(agent: &mut Sync) {
     let faults = vec![upgrade_failed("the upgrade to 2 failed: rolled back")];
     let health = Some(v1::Health { faults, ..Default::default() });
-    agent.say(Frame::Heartbeat(v1::Heartbeat { health, ..Default::default() })).await;
+    agent.send(Frame::Heartbeat(v1::Heartbeat { health, ..Default::default() })).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -91,7 +91,7 @@ async fn a_rollout_survives_cvlanctl_and_its_leader_and_stops_after_failures() {
         let machine = Machine::new(name);
         let given = machine.register(&founder, token["secret"].as_str().unwrap()).await;
         let mut agent = machine.sync(&founder, &given.certificate).await.unwrap();
-        agent.hello_knowing("", &KNOWN).await;
+        agent.hello_with_features("", &SUPPORTED_FEATURES).await;
         agents.push(agent);
         until_json(&shell, &format!("node get {name}"), |node| node["online"] == true);
     }

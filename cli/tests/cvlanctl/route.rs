@@ -4,7 +4,7 @@ use crate::common::{Controller, Shell, cells};
 use cvlan_testkit::Machine;
 
 #[test]
-fn a_network_behind_a_machine() {
+fn subnet_routes_and_exit_nodes_are_managed() {
     let controller = Controller::start();
     let shell = Shell::admin(&controller);
     shell.run("tenant create acme").ok();
@@ -53,8 +53,8 @@ fn a_network_behind_a_machine() {
     ] {
         assert!(history.contains(line), "{line} is not in: {history}");
     }
-    let said = shell.run("route delete 192.168.1.0/24 --yes").ok().err;
-    assert_eq!(said, "the route to 192.168.1.0/24 via nas-2 is deleted\n");
+    let output = shell.run("route delete 192.168.1.0/24 --yes").ok().err;
+    assert_eq!(output, "the route to 192.168.1.0/24 via nas-2 is deleted\n");
 
     // A device keeps its exit node until that machine is deleted.
     shell.run("route add 0.0.0.0/0 --via nas").ok();
@@ -62,8 +62,8 @@ fn a_network_behind_a_machine() {
     assert!(shell.run("node update tv --exit nas").ok().err.contains("tv needs a new file"));
     let settings = shell.run("node config tv").ok().out;
     assert!(settings.contains("AllowedIPs = 10.20.0.2/32, 0.0.0.0/0\n"), "{settings}");
-    let said = shell.run("node delete nas --yes").ok().err;
-    assert!(said.contains("lose their exit to the internet: tv."), "{said}");
-    assert!(said.ends_with("node nas is deleted, with the route to 0.0.0.0/0\n"), "{said}");
+    let output = shell.run("node delete nas --yes").ok().err;
+    assert!(output.contains("lose their exit to the internet: tv."), "{output}");
+    assert!(output.ends_with("node nas is deleted, with the route to 0.0.0.0/0\n"), "{output}");
     shell.run("node config tv").fails(2, "the exit of tv is deleted");
 }

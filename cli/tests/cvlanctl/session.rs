@@ -13,7 +13,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::{Child, Command, Stdio};
 
 #[test]
-fn a_session_lives_in_its_context() {
+fn session_is_stored_in_its_context() {
     let controller = Controller::start();
     let shell = Shell::admin(&controller);
     let file = shell.dir.path().join("contexts.json");
@@ -62,9 +62,9 @@ fn a_session_lives_in_its_context() {
     shell.run("tenant list").fails(1, "(session_invalid)");
 
     // Log in again without URL and pin, with the password from the environment.
-    let said =
+    let output =
         shell.command(&["login"]).env("CVLAN_PASSWORD", &controller.password).output().unwrap();
-    assert!(said.status.success(), "{said:?}");
+    assert!(output.status.success(), "{output:?}");
     shell.run("tenant list").ok();
     let name = shell.contexts()["current"].as_str().unwrap().to_owned();
     shell.run(&format!("context delete {name}")).ok();
@@ -101,13 +101,13 @@ fn proxy_to(controller: SocketAddr) -> SocketAddr {
 }
 
 #[test]
-fn a_controller_is_reached_through_a_proxy_that_the_user_names() {
+fn controller_is_reached_through_a_configured_proxy() {
     let mut controller = Controller::start();
     let port = controller.ports[0];
     let url = format!("https://controller.test:{port}");
     controller.kill();
     controller.more = vec!["--advertise-api".into(), url.clone()];
-    controller.again();
+    controller.start_again();
     let proxy = format!("http://{}", proxy_to(([127, 0, 0, 1], port).into()));
     let shell = Shell::new();
     let login = ["login", &url, "--ca-pin", &controller.pin, "--password-stdin"];
@@ -122,10 +122,10 @@ fn a_controller_is_reached_through_a_proxy_that_the_user_names() {
 }
 
 #[tokio::test]
-async fn browsers_are_shown_a_certificate_that_they_know_and_cvlanctl_the_pinned_one() {
+async fn browsers_get_the_public_certificate_and_cvlanctl_the_pinned_one() {
     let mut controller = Controller::start();
-    let folder = tempfile::tempdir().unwrap();
-    let file = |name: &str| folder.path().join(name).display().to_string();
+    let dir = tempfile::tempdir().unwrap();
+    let file = |name: &str| dir.path().join(name).display().to_string();
     let key = rcgen::KeyPair::generate().unwrap();
     let made = rcgen::CertificateParams::new(vec!["localhost".to_owned()])
         .unwrap()
@@ -136,7 +136,7 @@ async fn browsers_are_shown_a_certificate_that_they_know_and_cvlanctl_the_pinned
     controller.kill();
     controller.more =
         vec!["--tls-cert".into(), file("page.pem"), "--tls-key".into(), file("page.key")];
-    controller.again();
+    controller.start_again();
 
     let _ = cvlan_testkit::crypto_provider().install_default();
     let own = std::fs::read_to_string(controller.data().join("ca.pem")).unwrap();
@@ -220,17 +220,17 @@ fn a_tenants_user_sees_its_tenant() {
 }
 
 #[test]
-fn nobody_else_is_talked_to() {
+fn controller_with_another_ca_is_rejected() {
     let (controller, other) = (Controller::start(), Controller::start());
     let shell = Shell::new();
     let login = |url: &str, pin: &str| {
-        let said = shell
+        let output = shell
             .with_stdin(&["login", url, "--ca-pin", pin, "--password-stdin"], &controller.password);
         assert!(
             !shell.dir.path().join("contexts.json").exists(),
             "nothing is kept of a login that failed"
         );
-        said
+        output
     };
     login(&controller.url, &other.pin).fails(1, "(ca_pin_mismatch)");
     login(&controller.url, "sha256:1234").fails(2, "64 hex digits");
@@ -281,12 +281,12 @@ impl Terminal {
     }
 
     /// Reads until the terminal shows `wanted`.
-    pub fn shows(&mut self, wanted: &str) -> String {
+    pub fn read_until(&mut self, wanted: &str) -> String {
         let mut shown = String::new();
         while !shown.contains(wanted) {
-            let mut piece = [0; 4096];
-            let n = self.master.read(&mut piece).unwrap();
-            shown.push_str(&String::from_utf8_lossy(&piece[..n]));
+            let mut chunk = [0; 4096];
+            let n = self.master.read(&mut chunk).unwrap();
+            shown.push_str(&String::from_utf8_lossy(&chunk[..n]));
         }
         shown
     }
@@ -302,42 +302,42 @@ fn a_password_is_typed_without_echo() {
     let shell = Shell::new();
     let login = ["login", &controller.url, "--ca-pin", &controller.pin];
     let mut terminal = Terminal::start(&shell, &login);
-    terminal.shows("Password of admin: ");
+    terminal.read_until("Password of admin: ");
     assert!(!terminal.echo());
     writeln!(terminal.master, "{}", controller.password).unwrap();
-    let shown = terminal.shows("is the current one");
+    let shown = terminal.read_until("is the current one");
     assert!(!shown.contains(&controller.password), "{shown}");
     assert_eq!(terminal.exit(), Some(0));
     assert!(terminal.echo(), "it is given back as it was");
     shell.run("status").ok();
 
     let mut terminal = Terminal::start(&Shell::new(), &login);
-    terminal.shows("Password of admin: ");
+    terminal.read_until("Password of admin: ");
     terminal.master.write_all(b"\x03").unwrap();
     assert_eq!(terminal.exit(), Some(130), "Ctrl-C");
     assert!(terminal.echo(), "it is given back as it was");
 }
 
 #[test]
-fn a_password_is_asked_for_once_the_controller_answers() {
+fn password_prompt_waits_until_the_controller_responds() {
     let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let (url, pin) = (format!("https://{closed}"), format!("sha256:{}", "0a".repeat(32)));
     let mut terminal = Terminal::start(&Shell::new(), &["login", &url, "--ca-pin", &pin]);
-    let shown = terminal.shows("(unreachable)");
+    let shown = terminal.read_until("(unreachable)");
     assert!(!shown.contains("Password"), "{shown}");
     assert_eq!(terminal.exit(), Some(1));
 }
 
 #[test]
-fn a_person_is_asked_before_something_goes() {
+fn deletion_prompts_for_confirmation() {
     let controller = Controller::start();
     let shell = Shell::admin(&controller);
     shell.run("tenant create acme").ok();
-    for (answer, exit, left) in [("n", 1, "acme\n"), ("", 1, "acme\n"), ("y", 0, "")] {
+    for (response, exit, left) in [("n", 1, "acme\n"), ("", 1, "acme\n"), ("y", 0, "")] {
         let mut terminal = Terminal::start(&shell, &["tenant", "delete", "acme"]);
-        terminal.shows("delete tenant acme? [y/N] ");
-        writeln!(terminal.master, "{answer}").unwrap();
-        assert_eq!(terminal.exit(), Some(exit), "{answer:?}");
-        assert_eq!(shell.run("tenant list -o name").ok().out, left, "{answer:?}");
+        terminal.read_until("delete tenant acme? [y/N] ");
+        writeln!(terminal.master, "{response}").unwrap();
+        assert_eq!(terminal.exit(), Some(exit), "{response:?}");
+        assert_eq!(shell.run("tenant list -o name").ok().out, left, "{response:?}");
     }
 }

@@ -10,18 +10,18 @@ const SINK_PASSWORD: &str = "hush-4711";
 
 /// The files of an archive, without the top-level directory.
 fn unpacked(archive: &Path) -> BTreeMap<String, String> {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let mut tar = Command::new("tar");
-    tar.arg("-xzf").arg(archive).arg("--strip-components=1").arg("-C").arg(folder.path());
+    tar.arg("-xzf").arg(archive).arg("--strip-components=1").arg("-C").arg(dir.path());
     assert!(tar.status().unwrap().success());
-    let (mut files, mut folders) = (BTreeMap::new(), vec![folder.path().to_owned()]);
-    while let Some(next) = folders.pop() {
+    let (mut files, mut dirs) = (BTreeMap::new(), vec![dir.path().to_owned()]);
+    while let Some(next) = dirs.pop() {
         for entry in std::fs::read_dir(next).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
-                folders.push(path);
+                dirs.push(path);
             } else {
-                let name = path.strip_prefix(folder.path()).unwrap().display().to_string();
+                let name = path.strip_prefix(dir.path()).unwrap().display().to_string();
                 files.insert(name, std::fs::read_to_string(&path).unwrap());
             }
         }
@@ -53,7 +53,7 @@ async fn a_support_bundle_has_no_secret() {
     controller.more =
         vec!["--sink".to_owned(), format!("http://ann:{SINK_PASSWORD}@127.0.0.1:9/in")];
     controller.kill();
-    controller.again();
+    controller.start_again();
     let shell = Shell::admin(&controller);
     shell.run("tenant create acme").ok();
     shell.run("cvlan create office").ok();
@@ -73,9 +73,9 @@ async fn a_support_bundle_has_no_secret() {
 
     let path = shell.dir.path().join("bundle.tar.gz");
     let to = path.to_str().unwrap();
-    let said = shell.args(&["support-bundle", "--to", to]).ok();
-    assert_eq!(said.out.trim(), to);
-    assert!(said.err.contains("names and addresses"), "{}", said.err);
+    let output = shell.args(&["support-bundle", "--to", to]).ok();
+    assert_eq!(output.out.trim(), to);
+    assert!(output.err.contains("names and addresses"), "{}", output.err);
     let files = unpacked(&path);
     for (name, part) in [
         ("README.txt", "names and addresses"),

@@ -1,7 +1,7 @@
 //! Tests the event timeline: paging, following, and the history of one resource.
 
 use crate::common::{Controller, Shell, wg_key};
-use cvlan_testkit::PATIENCE;
+use cvlan_testkit::TEST_TIMEOUT;
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::process::Child;
@@ -65,7 +65,7 @@ fn events_are_sentences() {
 }
 
 #[test]
-fn a_thing_has_a_history_even_when_it_is_gone() {
+fn deleted_resource_keeps_its_history() {
     let controller = Controller::start();
     let shell = office(&controller);
     node(&shell, "c", 1);
@@ -76,9 +76,9 @@ fn a_thing_has_a_history_even_when_it_is_gone() {
     let history = |line: &str| shell.run(&format!("history {line} --columns what --no-headers"));
     // A deleted node is found by its former name. The exact match "c" wins over "cam-1", the only
     // existing node with that prefix.
-    let said = history("node c");
+    let output = history("node c");
     let live = "node cam-1 was added to office as 10.0.0.3\n";
-    assert_eq!(said.ok().out, of_c);
+    assert_eq!(output.ok().out, of_c);
     assert_eq!(history("node cam").ok().out, live);
     history("node nope").fails(1, "(node_not_found)");
     assert_eq!(history("cvlan office").ok().out, "CVLAN office created with 10.0.0.0/24\n");
@@ -91,8 +91,8 @@ fn a_thing_has_a_history_even_when_it_is_gone() {
     // Two deleted resources with the same name are ambiguous; the command never guesses.
     node(&shell, "c", 3);
     shell.run("node delete c --yes").ok();
-    let said = history("node c").fails(1, "2 nodes are or were once called \"c\": ");
-    let id = said.err.split("\"c\": ").nth(1).unwrap().split(',').next().unwrap().to_owned();
+    let output = history("node c").fails(1, "2 nodes are or were once called \"c\": ");
+    let id = output.err.split("\"c\": ").nth(1).unwrap().split(',').next().unwrap().to_owned();
     assert_eq!(history(&format!("node {id}")).ok().out, of_c);
 }
 
@@ -113,7 +113,7 @@ impl Follower {
     }
 
     fn line(&self) -> String {
-        self.lines.recv_timeout(PATIENCE).expect("a line in time")
+        self.lines.recv_timeout(TEST_TIMEOUT).expect("a line in time")
     }
 }
 
@@ -125,7 +125,7 @@ impl Drop for Follower {
 }
 
 #[test]
-fn a_follower_misses_nothing_while_the_controller_dies() {
+fn follow_misses_no_event_across_a_controller_crash() {
     let mut controller = Controller::start();
     let shell = office(&controller);
     let live = Follower::start(&shell, &["--from", "6", "-o", "json"]);
@@ -141,7 +141,7 @@ fn a_follower_misses_nothing_while_the_controller_dies() {
     assert_eq!(seq(&live.line()), 7);
     controller.kill();
     shell.run("node list").fails(1, "(unreachable)");
-    controller.again();
+    controller.start_again();
     node(&shell, "b", 2);
     node(&shell, "c", 3);
     assert_eq!([seq(&live.line()), seq(&live.line())], [8, 9], "none left out, none twice");

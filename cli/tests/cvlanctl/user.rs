@@ -5,7 +5,7 @@ use crate::common::{Controller, Shell};
 const PASSWORD: &str = "correct horse battery";
 
 #[test]
-fn the_tokens_of_a_user_who_leaves_are_named_and_ended() {
+fn tokens_of_a_departing_user_are_listed_and_revoked() {
     let controller = Controller::start();
     let shell = Shell::admin(&controller);
     shell.run("tenant create acme").ok();
@@ -16,8 +16,9 @@ fn the_tokens_of_a_user_who_leaves_are_named_and_ended() {
     let create = ["user", "create", "bob", "--role", "member", "--password-stdin"];
     shell.with_stdin(&create, PASSWORD).ok();
     let bob = Shell::new();
-    let place = ["login", &controller.url, "--ca-pin", &controller.pin, "-t", "acme"];
-    bob.with_stdin(&[&place[..], &["--name", "bob", "--password-stdin"]].concat(), PASSWORD).ok();
+    let login_args = ["login", &controller.url, "--ca-pin", &controller.pin, "-t", "acme"];
+    bob.with_stdin(&[&login_args[..], &["--name", "bob", "--password-stdin"]].concat(), PASSWORD)
+        .ok();
     let made = bob.run("token create --expires 1h --max-uses 3 -o json").json();
     assert_eq!(made["token"]["createdBy"]["name"], "bob");
     let id = made["token"]["id"].as_str().unwrap();
@@ -28,28 +29,29 @@ fn the_tokens_of_a_user_who_leaves_are_named_and_ended() {
     assert_eq!(shell.run("user role bob tenantadmin").ok().err, "");
     let end = format!("\n    cvlanctl -t acme token delete {id} --yes\n");
     for line in ["user role bob readonly", "user delete bob --yes"] {
-        let said = shell.run(line).ok().err;
-        let is_told = said.contains("3 more machines into office") && said.contains(&end);
-        assert!(is_told && said.contains("--with-tokens"), "{line}: {said}");
+        let output = shell.run(line).ok().err;
+        let is_reported = output.contains("3 more machines into office") && output.contains(&end);
+        assert!(is_reported && output.contains("--with-tokens"), "{line}: {output}");
     }
     // The log still identifies a deleted user.
     assert_eq!(makers(), "admin\nbob (deleted)\n");
 
     shell.with_stdin(&create, PASSWORD).ok();
-    let said = shell.run("user delete bob --yes --with-tokens").ok().err;
-    assert_eq!(said, "user bob is deleted\n", "another bob");
+    let output = shell.run("user delete bob --yes --with-tokens").ok().err;
+    assert_eq!(output, "user bob is deleted\n", "another bob");
     shell.run(&format!("token delete {id} --yes")).ok();
 
     shell.with_stdin(&create, PASSWORD).ok();
-    bob.with_stdin(&[&place[..], &["--name", "bob", "--password-stdin"]].concat(), PASSWORD).ok();
+    bob.with_stdin(&[&login_args[..], &["--name", "bob", "--password-stdin"]].concat(), PASSWORD)
+        .ok();
     bob.run("token create --expires 1h").ok();
-    let said = shell.run("user delete bob --yes --with-tokens").ok().err;
-    assert!(said.ends_with("tokens of bob that ended: 1\n"), "{said}");
+    let output = shell.run("user delete bob --yes --with-tokens").ok().err;
+    assert!(output.ends_with("tokens of bob that ended: 1\n"), "{output}");
     assert_eq!(makers(), "admin\n");
 }
 
 #[test]
-fn the_api_keys_of_a_user_who_leaves_are_named_and_ended() {
+fn api_keys_of_a_departing_user_are_listed_and_revoked() {
     let controller = Controller::start();
     let shell = Shell::admin(&controller);
     for line in ["tenant create acme", "context tenant acme", "cvlan create office"] {
@@ -64,16 +66,16 @@ fn the_api_keys_of_a_user_who_leaves_are_named_and_ended() {
     bob.with_key(&key, "token create --expires 1h --max-uses 2").ok();
 
     // The role `member` may create tokens, but not API keys.
-    let said = shell.run("user role bob member").ok().err;
+    let output = shell.run("user role bob member").ok().err;
     let end = "\n    cvlanctl -t acme api-key delete deploy --yes\n";
-    assert!(said.contains("API key deploy (member)") && said.contains(end), "{said}");
-    assert!(said.contains("--with-tokens") && !said.contains("more machine"), "{said}");
+    assert!(output.contains("API key deploy (member)") && output.contains(end), "{output}");
+    assert!(output.contains("--with-tokens") && !output.contains("more machine"), "{output}");
     bob.with_key(&key, "cvlan list").ok();
 
     // Resources created with the key also count as bob's.
-    let said = shell.run("user delete bob --yes --with-tokens").ok().err;
+    let output = shell.run("user delete bob --yes --with-tokens").ok().err;
     let ended = "API keys of bob that ended: 1\ntokens of bob that ended: 1\n";
-    assert_eq!(said, format!("user bob is deleted\n{ended}"));
+    assert_eq!(output, format!("user bob is deleted\n{ended}"));
     bob.with_key(&key, "cvlan list").fails(1, "(api_key_invalid)");
     assert_eq!(shell.run("token list").ok().err, "no tokens\n");
 }

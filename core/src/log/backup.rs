@@ -8,7 +8,7 @@
 //! File: `CVLANBAK` │ u8 format │ records ([`super::records`]).
 
 use super::entry::{EntryError, entry_decode};
-use super::export::{majority, origin};
+use super::export::{check_majority, origin};
 use super::merkle::{CompactRange, Hash};
 use super::note::{Note, TreeHead, Verifier};
 use crate::id::{Epoch, Seq};
@@ -70,7 +70,7 @@ pub enum Part {
 /// Verifies a backup, record by record.
 #[derive(Default)]
 pub struct Checker {
-    known: Vec<Verifier>,
+    voter_keys: Vec<Verifier>,
     header: Option<BackupHeader>,
     tree: CompactRange,
     /// Remaining bytes of the base snapshot.
@@ -82,8 +82,8 @@ pub struct Checker {
 
 impl Checker {
     /// Takes the voters' keys. If there are none, signatures are not verified.
-    pub fn new(known: Vec<Verifier>) -> Self {
-        Self { known, ..Self::default() }
+    pub fn new(voter_keys: Vec<Verifier>) -> Self {
+        Self { voter_keys, ..Self::default() }
     }
 
     /// Returns the number of events processed, and the total.
@@ -133,12 +133,10 @@ impl Checker {
                     return Err(self.fault("the header is invalid"));
                 }
                 if let Some(base) = &header.base {
-                    self.tree = begins(base)
+                    self.tree = base_tree(base)
                         .filter(|tree| tree.size() <= header.to_seq)
                         .ok_or_else(|| {
-                            self.fault(
-                                "the header's description of the base snapshot is invalid",
-                            )
+                            self.fault("the header's description of the base snapshot is invalid")
                         })?;
                     self.state = base.packed_length;
                 }
@@ -148,13 +146,13 @@ impl Checker {
             (Some(Kind::Header(_)), Some(_)) => Err(self.fault("duplicate header")),
             (None, _) => Err(self.unknown("this version does not support the record's kind")),
             (Some(_), None) => Err(self.fault("the backup does not start with a header")),
-            (Some(Kind::State(BackupState { piece })), Some(_)) => {
-                let more = piece.len() as u64;
+            (Some(Kind::State(BackupState { piece: chunk })), Some(_)) => {
+                let more = chunk.len() as u64;
                 if more == 0 || more > self.state {
                     return Err(self.fault("the base snapshot is longer than the header declares"));
                 }
                 self.state -= more;
-                Ok(Some(Part::State(piece)))
+                Ok(Some(Part::State(chunk)))
             }
             (Some(_), Some(_)) if self.state > 0 => {
                 Err(self.fault("the base snapshot is incomplete"))
@@ -166,9 +164,9 @@ impl Checker {
             (Some(Kind::End(end)), Some(header)) => {
                 let (events, entries) = (self.tree.size(), self.entries);
                 if events != header.to_seq || (end.events, end.entries) != (events, entries) {
-                    let (wanted, announced) = (header.to_seq, (end.events, end.entries));
+                    let (expected, announced) = (header.to_seq, (end.events, end.entries));
                     return Err(self.fault(format!(
-                        "expected {wanted} events; the end record declares {announced:?} events \
+                        "expected {expected} events; the end record declares {announced:?} events \
                          and entries, but the file has {events} and {entries}"
                     )));
                 }
@@ -188,15 +186,18 @@ impl Checker {
             EntryError::Format(_) => self.unknown(error.to_string()),
             _ => self.fault(error.to_string()),
         })?;
-        let due = self.tree.size() + 1;
-        if entry.first_seq != due {
-            return Err(self.fault(format!("found event {}, expected {due}", entry.first_seq)));
+        let expected_seq = self.tree.size() + 1;
+        if entry.first_seq != expected_seq {
+            return Err(
+                self.fault(format!("found event {}, expected {expected_seq}", entry.first_seq))
+            );
         }
         if entry.prev_root != self.tree.root() {
-            return Err(self
-                .fault("the entry continues a different history: an earlier event was altered"));
+            return Err(
+                self.fault("the entry continues a different history: an earlier event was altered")
+            );
         }
-        if entry.events.is_empty() || entry.events.len() as u64 > to + 1 - due {
+        if entry.events.is_empty() || entry.events.len() as u64 > to + 1 - expected_seq {
             return Err(self.fault(format!(
                 "invalid entry of {} events; the backup ends at event {to}",
                 entry.events.len()
@@ -215,15 +216,15 @@ impl Checker {
         let epoch: Epoch = header.epoch.parse().map_err(|_| self.fault("the header is invalid"))?;
         let note = Note::parse(header.note.as_bytes())
             .map_err(|e| self.fault(format!("invalid signed note: {e}")))?;
-        let head =
-            TreeHead::parse(note.text()).map_err(|e| self.fault(format!("invalid signed note: {e}")))?;
+        let head = TreeHead::parse(note.text())
+            .map_err(|e| self.fault(format!("invalid signed note: {e}")))?;
         let root = self.tree.root();
         if head != (TreeHead { origin: origin(epoch), size: header.to_seq, root }) {
             return Err(self.fault("the root of the events does not match the signed root"));
         }
-        let signers = match self.known.as_slice() {
+        let signers = match self.voter_keys.as_slice() {
             [] => None,
-            known => Some(majority(&note, known).map_err(|what| self.fault(what))?),
+            voter_keys => Some(check_majority(&note, voter_keys).map_err(|what| self.fault(what))?),
         };
         let (entries, events) = (self.entries, self.tree.size());
         let from = Seq(header.base.as_ref().map_or(0, |base| base.seq) + 1);
@@ -232,14 +233,14 @@ impl Checker {
 }
 
 /// The Merkle tree of the events that precede the backup's first event.
-pub fn begins(base: &BackupBase) -> Option<CompactRange> {
+pub fn base_tree(base: &BackupBase) -> Option<CompactRange> {
     let roots = base
         .roots
         .iter()
         .map(|root| root.as_ref().try_into().ok())
         .collect::<Option<Vec<Hash>>>()?;
-    let good = base.seq > 0 && base.packed_length > 0 && base.digest.len() == size_of::<Hash>();
-    CompactRange::new(base.seq, roots).filter(|_| good)
+    let is_valid = base.seq > 0 && base.packed_length > 0 && base.digest.len() == size_of::<Hash>();
+    CompactRange::new(base.seq, roots).filter(|_| is_valid)
 }
 
 /// Builds the end record.
@@ -252,7 +253,7 @@ mod tests {
     use super::*;
     use crate::log::entry::EntryWriter;
     use crate::log::export::signer;
-    use crate::log::records::{Splitter, record_write};
+    use crate::log::records::{Splitter, write_record};
     use cvlan_proto::v1::{BackupMembers, BackupVoters};
     use ed25519_dalek::SigningKey;
 
@@ -311,13 +312,13 @@ mod tests {
     }
 
     #[test]
-    fn what_was_backed_up_comes_back() {
+    fn backup_round_trips() {
         let (records, frames) = backup(&[1, 5, 300, 2]);
         let mut bytes = [MAGIC.as_slice(), &[FORMAT]].concat();
-        records.iter().for_each(|record| record_write(record, &mut bytes));
+        records.iter().for_each(|record| write_record(record, &mut bytes));
         let (mut splitter, mut read) = (Splitter::new(MAGIC, FORMAT), Vec::new());
         splitter.push(&bytes);
-        while let Some((record, _)) = splitter.take::<BackupRecord>().unwrap() {
+        while let Some((record, _)) = splitter.next_record::<BackupRecord>().unwrap() {
             read.push(record);
         }
         assert_eq!(read, records);
@@ -333,7 +334,7 @@ mod tests {
     #[test]
     fn golden_bytes() {
         let mut bytes = [MAGIC.as_slice(), &[FORMAT]].concat();
-        backup(&[1, 5, 300, 2]).0.iter().for_each(|record| record_write(record, &mut bytes));
+        backup(&[1, 5, 300, 2]).0.iter().for_each(|record| write_record(record, &mut bytes));
         assert_eq!(
             hex::encode(crate::log::leaf_hash(&bytes)),
             "0c5636c98e2f960fd6442c71920363fe44533d45e2c55b3eba55144631f723e4"
@@ -341,11 +342,11 @@ mod tests {
     }
 
     /// The same backup, with its first entries replaced by a 700-byte snapshot.
-    fn late(sizes: &[u64], gone: usize) -> Vec<BackupRecord> {
+    fn backup_with_base(sizes: &[u64], pruned: usize) -> Vec<BackupRecord> {
         let (mut records, _) = backup(sizes);
         let is_frame = |record: &BackupRecord| matches!(&record.kind, Some(Kind::Entry(e)) if e.members.is_none());
         let mut tree = CompactRange::default();
-        for _ in 0..gone {
+        for _ in 0..pruned {
             let at = records.iter().position(is_frame).unwrap();
             let Some(Kind::Entry(entry)) = records.remove(at).kind else { panic!() };
             entry_decode(&entry.frame).unwrap().events.iter().for_each(|event| tree.push(event));
@@ -359,21 +360,21 @@ mod tests {
         };
         let Some(Kind::Header(header)) = &mut records[0].kind else { panic!() };
         header.base = Some(base);
-        let piece = |n: usize| record(Kind::State(BackupState { piece: vec![n as u8; n].into() }));
-        records.splice(1..1, [piece(600), piece(100)]);
+        let chunk = |n: usize| record(Kind::State(BackupState { piece: vec![n as u8; n].into() }));
+        records.splice(1..1, [chunk(600), chunk(100)]);
         let last = records.len() - 1;
-        records[last] = end((sizes.len() - gone) as u64, sizes.iter().sum());
+        records[last] = end((sizes.len() - pruned) as u64, sizes.iter().sum());
         records
     }
 
     #[test]
-    fn it_begins_with_a_state_where_history_does() {
-        let records = late(&[1, 5, 300, 2], 2);
+    fn backup_of_pruned_history_starts_with_a_snapshot() {
+        let records = backup_with_base(&[1, 5, 300, 2], 2);
         let (report, frames) = check(&records).unwrap();
         assert_eq!((report.from, report.entries, report.events), (Seq(7), 2, 308));
         assert_eq!(frames.len(), 2);
         // Only the snapshot.
-        assert_eq!(check(&late(&[1, 5], 2)).unwrap().0.from, Seq(7));
+        assert_eq!(check(&backup_with_base(&[1, 5], 2)).unwrap().0.from, Seq(7));
         type Change<'a> = &'a dyn Fn(&mut Vec<BackupRecord>);
         fn base(records: &mut [BackupRecord]) -> &mut BackupBase {
             let Some(Kind::Header(BackupHeader { base: Some(base), .. })) = &mut records[0].kind
@@ -385,7 +386,9 @@ mod tests {
         let cases: &[(&str, Change)] = &[
             ("is not whole", &|r| drop(r.remove(2))),
             ("is not whole", &|r| drop(r.drain(1..3))),
-            ("the base snapshot is longer than the header declares", &|r| r.insert(3, r[2].clone())),
+            ("the base snapshot is longer than the header declares", &|r| {
+                r.insert(3, r[2].clone())
+            }),
             ("the base snapshot is longer than the header declares", &|r| {
                 r.insert(1, record(Kind::State(BackupState::default())))
             }),
@@ -405,8 +408,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
-        let (good, _) = backup(&[1, 5, 3, 2]);
+    fn errors_describe_the_corruption() {
+        let (is_valid, _) = backup(&[1, 5, 3, 2]);
         type Change<'a> = &'a dyn Fn(&mut Vec<BackupRecord>);
         let cases: &[(&str, u64, Change)] = &[
             ("cut off", 9, &|r| r.truncate(5)),
@@ -442,11 +445,11 @@ mod tests {
             }),
         ];
         for (what, after, change) in cases {
-            let mut records = good.clone();
+            let mut records = is_valid.clone();
             change(&mut records);
             let fault = check(&records).expect_err(what);
             assert!(fault.what.contains(what) && fault.after == Seq(*after), "{what}: {fault}");
         }
-        assert!(check(&good).is_ok());
+        assert!(check(&is_valid).is_ok());
     }
 }

@@ -20,10 +20,7 @@ pub const MAX_FRAME_BYTES: usize = 8 << 20;
 pub enum EntryError {
     /// Fewer bytes than the frame's length field declares.
     #[error("the frame is truncated: {have} of {need} bytes")]
-    Short {
-        have: usize,
-        need: usize,
-    },
+    Short { have: usize, need: usize },
     /// Longer than [`MAX_FRAME_BYTES`].
     #[error("a frame of {0} bytes exceeds the maximum size")]
     Oversized(usize),
@@ -159,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_written_as_the_library_writes_it() {
+    fn encoding_matches_prost() {
         let events: Vec<Bytes> =
             [0, 1, 127, 128, 300, 70_000].map(|n| vec![n as u8; n].into()).into();
         let mut writer = EntryWriter::new(Epoch([7; 16]), Seq(300), [9; 32], 6, 1000);
@@ -182,14 +179,14 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_is_read() {
+    fn frame_round_trips() {
         let entry = entry_decode(&frame().into()).unwrap();
         assert_eq!((entry.first_seq, entry.events.len()), (3, 2));
         assert_eq!(entry.events[1].as_ref(), b"two");
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_is_noticed() {
+    fn every_bit_flip_and_truncation_is_detected() {
         let good = frame();
         for at in 0..good.len() {
             for bit in 0..8 {

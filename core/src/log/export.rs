@@ -32,19 +32,19 @@ pub const FORMAT: u8 = 1;
 
 /// Returns an error if a trusted tree head's origin is not the log of `epoch`. A head from an
 /// earlier epoch may still be continued, so this is called only for heads that do not match.
-fn foreign(held: &TreeHead, epoch: &str) -> Option<TrustedHeadError> {
-    let here = epoch.parse().map(origin).ok()?;
-    (held.origin != here).then(|| TrustedHeadError::foreign(held, &here))
+fn check_head_origin(trusted: &TreeHead, epoch: &str) -> Option<TrustedHeadError> {
+    let this_origin = epoch.parse().map(origin).ok()?;
+    (trusted.origin != this_origin).then(|| TrustedHeadError::foreign(trusted, &this_origin))
 }
 
 /// Returns an error if all the given voter keys belong to a different log than this note.
-fn foreign_keys(note: &Note, known: &[Verifier]) -> Option<String> {
-    let here = TreeHead::parse(note.text()).ok()?.origin;
+fn check_keys_origin(note: &Note, voter_keys: &[Verifier]) -> Option<String> {
+    let this_origin = TreeHead::parse(note.text()).ok()?.origin;
     let of = |key: &Verifier| key.name().rsplit_once('/').map(|(origin, _)| origin.to_owned());
-    let other = of(known.first()?)?;
-    known.iter().all(|key| of(key).is_some_and(|origin| origin != here)).then(|| {
+    let other = of(voter_keys.first()?)?;
+    voter_keys.iter().all(|key| of(key).is_some_and(|origin| origin != this_origin)).then(|| {
         format!(
-            "the given voter keys belong to the log {other}, but this one is {here}; `cvlanctl \
+            "the given voter keys belong to the log {other}, but this one is {this_origin}; `cvlanctl \
              log keys -o name` prints the keys of the running log"
         )
     })
@@ -172,12 +172,12 @@ pub struct ExportReport {
     /// Number of the log's checkpoints that were verified.
     pub checkpoints: u64,
     /// Number of trusted earlier tree heads that the export is consistent with.
-    pub held: u64,
+    pub trusted: u64,
 }
 
 /// A verification error in an export, with its position.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{}{what}", place(self.record, self.seq))]
+#[error("{}{what}", format_position(self.record, self.seq))]
 pub struct ExportFault {
     /// Record or line number, from 1; 0 = the whole file.
     pub record: u64,
@@ -195,7 +195,7 @@ pub const DIFFERS: &str = "log_differs";
 /// A newer version wrote the file, and this version cannot read all of it.
 pub const NEWER: &str = "newer_version";
 
-fn place(record: u64, seq: Option<Seq>) -> String {
+fn format_position(record: u64, seq: Option<Seq>) -> String {
     match (record, seq) {
         (0, None) => String::new(),
         (0, Some(seq)) => format!("event {seq}: "),
@@ -206,9 +206,9 @@ fn place(record: u64, seq: Option<Seq>) -> String {
 
 /// Verifies an export, record by record.
 pub struct Checker {
-    known: Vec<Verifier>,
+    voter_keys: Vec<Verifier>,
     /// Sorted by size.
-    held: Vec<TreeHead>,
+    trusted: Vec<TreeHead>,
     header: Option<ExportHeader>,
     ended: bool,
     records: u64,
@@ -219,23 +219,23 @@ pub struct Checker {
     redacted: Vec<Seq>,
     hidden: u64,
     /// The last sequence number of each tenant.
-    numbers: HashMap<Bytes, u64>,
+    tenant_seqs: HashMap<Bytes, u64>,
     /// Roots at the checkpoints that were opened and not yet attested.
     opened: Vec<(u64, Hash)>,
     checkpoints: u64,
     continued: u64,
     /// Tree size verified so far, by a trusted head or an attested checkpoint.
-    sure: u64,
+    verified_size: u64,
 }
 
 impl Checker {
     /// Takes the voters' keys (if there are none, signatures are not verified), trusted earlier
     /// tree heads, and the first event that must be shown.
-    pub fn new(known: Vec<Verifier>, mut held: Vec<TreeHead>, from: Seq) -> Self {
-        held.sort_by_key(|head| head.size);
+    pub fn new(voter_keys: Vec<Verifier>, mut trusted: Vec<TreeHead>, from: Seq) -> Self {
+        trusted.sort_by_key(|head| head.size);
         Self {
-            known,
-            held,
+            voter_keys,
+            trusted,
             header: None,
             ended: false,
             records: 0,
@@ -244,11 +244,11 @@ impl Checker {
             events: 0,
             redacted: Vec::new(),
             hidden: 0,
-            numbers: HashMap::new(),
+            tenant_seqs: HashMap::new(),
             opened: Vec::new(),
             checkpoints: 0,
             continued: 0,
-            sure: 0,
+            verified_size: 0,
         }
     }
 
@@ -261,7 +261,7 @@ impl Checker {
     pub fn unreadable(&self, what: &str) -> ExportFault {
         ExportFault {
             record: self.records + 1,
-            seq: self.header.as_ref().map(|_| self.due()),
+            seq: self.header.as_ref().map(|_| self.next_seq()),
             what: what.to_owned(),
             code: DIFFERS,
         }
@@ -272,7 +272,7 @@ impl Checker {
         ExportFault { code: NEWER, ..self.unreadable(what) }
     }
 
-    fn due(&self) -> Seq {
+    fn next_seq(&self) -> Seq {
         Seq(self.tree.size() + 1)
     }
 
@@ -316,25 +316,25 @@ impl Checker {
             return Err(self.fault("the header's tenant ID is invalid"));
         }
         if header.from_seq != self.from {
-            let (from, wanted) = (header.from_seq, self.from);
+            let (from, expected) = (header.from_seq, self.from);
             let what = format!(
-                "the export starts at event {from}, not at event {wanted}; if that is intended, \
+                "the export starts at event {from}, not at event {expected}; if that is intended, \
                  pass --from {from}"
             );
             return Err(self.fault_at(from, what));
         }
-        if let Some(head) = self.held.iter().find(|head| head.size > header.to_seq) {
-            if let Some(error) = foreign(head, &header.epoch) {
+        if let Some(head) = self.trusted.iter().find(|head| head.size > header.to_seq) {
+            if let Some(error) = check_head_origin(head, &header.epoch) {
                 return Err(ExportFault { code: error.code(), ..self.fault(error.to_string()) });
             }
-            let (held, to) = (head.size, header.to_seq);
+            let (trusted, to) = (head.size, header.to_seq);
             let what = format!(
-                "your checkpoint has {held} events, but the export has only {to}: it was truncated, or requested with an earlier end"
+                "your checkpoint has {trusted} events, but the export has only {to}: it was truncated, or requested with an earlier end"
             );
             return Err(self.fault_at(to + 1, what));
         }
         self.header = Some(header);
-        self.grown()
+        self.check_trusted_heads()
     }
 
     fn header(&self) -> Result<&ExportHeader, ExportFault> {
@@ -342,28 +342,29 @@ impl Checker {
     }
 
     fn event(&mut self, event: &ExportEvent) -> Result<(), ExportFault> {
-        let due = self.due().0;
+        let next_seq = self.next_seq().0;
         let header = self.header()?;
         let (first, whole) = (header.from_seq, header.tenant_id.is_empty());
         let head = EventHead::decode(event.event.clone());
         let head =
-            head.map_err(|e| self.fault_at(due, format!("cannot parse the event: {e}")))?;
+            head.map_err(|e| self.fault_at(next_seq, format!("cannot parse the event: {e}")))?;
         match head.seq {
-            seq if due < first => {
-                return Err(
-                    self.fault_at(seq, format!("found in place of event {due}, which should be hidden"))
-                );
+            seq if next_seq < first => {
+                return Err(self.fault_at(
+                    seq,
+                    format!("found in place of event {next_seq}, which should be hidden"),
+                ));
             }
-            seq if seq > due => {
-                let what = if seq - due == 1 {
-                    format!("event {due} is missing")
+            seq if seq > next_seq => {
+                let what = if seq - next_seq == 1 {
+                    format!("event {next_seq} is missing")
                 } else {
-                    format!("events {due} to {} are missing", seq - 1)
+                    format!("events {next_seq} to {} are missing", seq - 1)
                 };
-                return Err(self.fault_at(due, format!("{what}: the next event is {seq}")));
+                return Err(self.fault_at(next_seq, format!("{what}: the next event is {seq}")));
             }
-            seq if seq < due => {
-                return Err(self.fault_at(seq, format!("found in place of event {due}")));
+            seq if seq < next_seq => {
+                return Err(self.fault_at(seq, format!("found in place of event {next_seq}")));
             }
             _ => {}
         }
@@ -371,21 +372,23 @@ impl Checker {
             && Event::decode(event.event.clone()) != Ok(as_written(shown))
         {
             return Err(self.fault_at(
-                due,
+                next_seq,
                 "the event was altered: its decoded form does not match its bytes",
             ));
         }
         let leaf: Hash = match (event.redacted, <[u8; 32]>::try_from(event.leaf.as_ref())) {
             (true, Ok(leaf)) => {
-                self.redactable(due, event)?;
+                self.check_redaction(next_seq, event)?;
                 leaf
             }
-            (true, Err(_)) => return Err(self.fault_at(due, "the event is redacted but has no hash")),
+            (true, Err(_)) => {
+                return Err(self.fault_at(next_seq, "the event is redacted but has no hash"));
+            }
             (false, given) => {
                 let found = leaf_hash(&event.event);
                 if given.ok() != Some(found) {
                     return Err(self.fault_at(
-                        due,
+                        next_seq,
                         "the event was altered: its bytes do not match the accompanying hash",
                     ));
                 }
@@ -393,23 +396,23 @@ impl Checker {
             }
         };
         if !whole && head.tenant_id != header.tenant_id.as_bytes() {
-            return Err(self.fault_at(due, "the event belongs to another tenant"));
+            return Err(self.fault_at(next_seq, "the event belongs to another tenant"));
         }
-        self.number(due, &head, first)?;
+        self.check_tenant_seq(next_seq, &head, first)?;
         self.events += 1;
         if event.redacted {
-            self.redacted.push(Seq(due));
+            self.redacted.push(Seq(next_seq));
         }
         self.tree.push_hash(leaf);
         if let Some(system) = head.system {
-            self.attested(due, system)?;
+            self.check_checkpoint(next_seq, system)?;
         }
-        self.grown()
+        self.check_trusted_heads()
     }
 
     /// Only an event that contains a secret may be redacted. Any other must show all the bytes of
     /// its leaf.
-    fn redactable(&self, seq: u64, event: &ExportEvent) -> Result<(), ExportFault> {
+    fn check_redaction(&self, seq: u64, event: &ExportEvent) -> Result<(), ExportFault> {
         let read = Event::decode(event.event.clone());
         let mut shown =
             read.map_err(|e| self.fault_at(seq, format!("cannot parse the event: {e}")))?;
@@ -431,29 +434,35 @@ impl Checker {
     }
 
     /// Checks that the tenant's sequence number increases by one.
-    fn number(&mut self, seq: u64, head: &EventHead, first: u64) -> Result<(), ExportFault> {
+    fn check_tenant_seq(
+        &mut self,
+        seq: u64,
+        head: &EventHead,
+        first: u64,
+    ) -> Result<(), ExportFault> {
         if head.tenant_id.is_empty() {
             return Ok(());
         }
-        let last = self.numbers.get_mut(&head.tenant_id);
-        let wanted = match &last {
+        let last = self.tenant_seqs.get_mut(&head.tenant_id);
+        let expected = match &last {
             Some(last) => Some(last.saturating_add(1)),
             // An export from the first event must contain all of the tenant's events.
             None => (first == 1).then_some(1),
         };
-        if wanted.is_none_or(|wanted| wanted == head.tenant_seq) {
+        if expected.is_none_or(|expected| expected == head.tenant_seq) {
             match last {
                 Some(last) => *last = head.tenant_seq,
                 // Copy it, because a slice would keep the whole read buffer alive.
                 None => drop(
-                    self.numbers.insert(Bytes::copy_from_slice(&head.tenant_id), head.tenant_seq),
+                    self.tenant_seqs
+                        .insert(Bytes::copy_from_slice(&head.tenant_id), head.tenant_seq),
                 ),
             }
-        } else if let Some(wanted) = wanted {
+        } else if let Some(expected) = expected {
             let (tenant, found) =
                 (String::from_utf8_lossy(&head.tenant_id).into_owned(), head.tenant_seq);
             let what = format!(
-                "tenant {tenant} has sequence number {found}, expected {wanted}: one of its events is missing or hidden"
+                "tenant {tenant} has sequence number {found}, expected {expected}: one of its events is missing or hidden"
             );
             return Err(self.fault_at(seq, what));
         }
@@ -461,7 +470,7 @@ impl Checker {
     }
 
     /// Verifies the root that one of the log's own checkpoints attests.
-    fn attested(&mut self, seq: u64, system: SystemEvent) -> Result<(), ExportFault> {
+    fn check_checkpoint(&mut self, seq: u64, system: SystemEvent) -> Result<(), ExportFault> {
         match system.kind {
             Some(system_event::Kind::CheckpointOpened(_)) => {
                 self.opened.push((seq, self.tree.root()))
@@ -474,12 +483,12 @@ impl Checker {
                             "the checkpoint attests a different root at event {}: one of the \
                              events {} to {} was altered",
                             c.seq,
-                            self.sure + 1,
+                            self.verified_size + 1,
                             c.seq
                         );
                         return Err(self.fault_at(seq, what));
                     }
-                    (self.sure, self.checkpoints) = (c.seq, self.checkpoints + 1);
+                    (self.verified_size, self.checkpoints) = (c.seq, self.checkpoints + 1);
                 }
             }
             Some(_) | None => {}
@@ -488,48 +497,53 @@ impl Checker {
     }
 
     fn hide(&mut self, hidden: &ExportHidden) -> Result<(), ExportFault> {
-        let (due, header) = (self.due().0, self.header()?);
+        let (next_seq, header) = (self.next_seq().0, self.header()?);
         let leaves = 1u64.checked_shl(hidden.level).unwrap_or_default();
-        let end = (due - 1).checked_add(leaves).filter(|end| *end <= header.to_seq);
+        let end = (next_seq - 1).checked_add(leaves).filter(|end| *end <= header.to_seq);
         if header.tenant_id.is_empty() && end.is_none_or(|end| end >= header.from_seq) {
-            return Err(self.fault_at(due, "the event is hidden, but the export covers all tenants"));
+            return Err(
+                self.fault_at(next_seq, "the event is hidden, but the export covers all tenants")
+            );
         }
         let root = <[u8; 32]>::try_from(hidden.root.as_ref());
         let (Some(end), Ok(root)) = (end, root) else {
-            return Err(self.fault_at(due, "the record for the hidden events that start here is invalid"));
+            return Err(self.fault_at(
+                next_seq,
+                "the record for the hidden events that start here is invalid",
+            ));
         };
-        if let Some(held) =
-            self.held.iter().map(|head| head.size).find(|size| (due..end).contains(size))
+        if let Some(trusted) =
+            self.trusted.iter().map(|head| head.size).find(|size| (next_seq..end).contains(size))
         {
             let what = format!(
-                "a hidden range spans event {held}, for which you have a checkpoint; export with \
-                 --since {held}"
+                "a hidden range spans event {trusted}, for which you have a checkpoint; export with \
+                 --since {trusted}"
             );
-            return Err(self.fault_at(due, what));
+            return Err(self.fault_at(next_seq, what));
         }
         if !self.tree.push_subtree(hidden.level, root) {
             return Err(self.fault_at(
-                due,
+                next_seq,
                 "a hidden range of this size cannot start here: an earlier event is missing or extra",
             ));
         }
         self.hidden += leaves;
-        self.grown()
+        self.check_trusted_heads()
     }
 
     /// Compares the tree with any trusted head of its current size.
-    fn grown(&mut self) -> Result<(), ExportFault> {
+    fn check_trusted_heads(&mut self) -> Result<(), ExportFault> {
         let size = self.tree.size();
-        let next = self.held.get(self.continued as usize..).unwrap_or_default();
-        let here: Vec<TreeHead> =
+        let next = self.trusted.get(self.continued as usize..).unwrap_or_default();
+        let heads: Vec<TreeHead> =
             next.iter().take_while(|head| head.size == size).cloned().collect();
-        for held in here {
-            let known = self
-                .held
+        for trusted in heads {
+            let previous_size = self
+                .trusted
                 .get((self.continued as usize).wrapping_sub(1))
                 .map_or(0, |head| head.size);
-            if self.tree.root() != held.root {
-                if let Some(error) = foreign(&held, &self.header()?.epoch) {
+            if self.tree.root() != trusted.root {
+                if let Some(error) = check_head_origin(&trusted, &self.header()?.epoch) {
                     return Err(ExportFault {
                         code: error.code(),
                         ..self.fault(error.to_string())
@@ -538,23 +552,23 @@ impl Checker {
                 let what = format!(
                     "history was rewritten: the root at event {size} does not match your \
                      checkpoint; the change is in events {} to {size}",
-                    known + 1
+                    previous_size + 1
                 );
                 return Err(self.fault_at(size, what));
             }
-            (self.continued, self.sure) = (self.continued + 1, size);
+            (self.continued, self.verified_size) = (self.continued + 1, size);
         }
         Ok(())
     }
 
     fn end(&mut self, end: &ExportEnd) -> Result<(), ExportFault> {
-        let (due, to) = (self.due().0, self.header()?.to_seq);
-        if due <= to {
-            return Err(self.fault_at(due, format!("events {due} to {to} are missing")));
+        let (next_seq, to) = (self.next_seq().0, self.header()?.to_seq);
+        if next_seq <= to {
+            return Err(self.fault_at(next_seq, format!("events {next_seq} to {to} are missing")));
         }
-        if due > to + 1 {
+        if next_seq > to + 1 {
             return Err(self.fault_at(
-                due - 1,
+                next_seq - 1,
                 format!("the event is present, but the header declares {to} as the last"),
             ));
         }
@@ -573,7 +587,7 @@ impl Checker {
     /// Completes verification after the last record.
     pub fn finish(mut self) -> Result<ExportReport, ExportFault> {
         if !self.ended {
-            let seq = self.header.as_ref().map(|_| self.due());
+            let seq = self.header.as_ref().map(|_| self.next_seq());
             let what = "the file is truncated: the end record is missing".to_owned();
             return Err(ExportFault { record: self.records + 1, seq, what, code: DIFFERS });
         }
@@ -584,26 +598,27 @@ impl Checker {
         let head = TreeHead::parse(note.text()).map_err(whole)?;
         let ours = header.epoch.parse().map(origin).is_ok_and(|origin| origin == head.origin);
         if !ours || head.size != header.to_seq {
-            return Err(
-                self.fault(format!("the signed note does not match the export: it is for {} with {} events", head.origin, head.size))
-            );
+            return Err(self.fault(format!(
+                "the signed note does not match the export: it is for {} with {} events",
+                head.origin, head.size
+            )));
         }
         let root = self.tree.root();
         if head.root != root {
             let what = format!(
                 "the computed root does not match the signed root: the note or one of the events {} to {} was altered",
-                self.sure + 1,
+                self.verified_size + 1,
                 head.size
             );
             return Err(self.fault(what));
         }
-        let signers = match self.known.as_slice() {
+        let signers = match self.voter_keys.as_slice() {
             [] => None,
-            known => {
-                let other = foreign_keys(&note, known).is_some();
+            voter_keys => {
+                let other = check_keys_origin(&note, voter_keys).is_some();
                 let code = if other { "keys_of_other_log" } else { DIFFERS };
                 let fault = |what: String| ExportFault { code, ..self.fault(what) };
-                Some(majority(&note, known).map_err(fault)?)
+                Some(check_majority(&note, voter_keys).map_err(fault)?)
             }
         };
         Ok(ExportReport {
@@ -617,7 +632,7 @@ impl Checker {
             root,
             signers,
             checkpoints: self.checkpoints,
-            held: self.continued,
+            trusted: self.continued,
         })
     }
 }
@@ -626,37 +641,39 @@ impl Checker {
 /// an empty string, which the bytes lack.
 fn as_written(shown: &Event) -> Event {
     let mut shown = shown.clone();
-    if let Some(Body::Node(NodeEvent { kind: Some(node_event::Kind::Created(made)) })) =
+    if let Some(Body::Node(NodeEvent { kind: Some(node_event::Kind::Created(created)) })) =
         &mut shown.body
     {
-        made.description = made.description.take().filter(|text| !text.is_empty());
+        created.description = created.description.take().filter(|text| !text.is_empty());
     }
     shown
 }
 
 /// Returns the known voters that signed this note, or an error if they are not a majority.
-pub fn majority(note: &Note, known: &[Verifier]) -> Result<Vec<String>, String> {
-    let signers = note.signers(known).map_err(|e| format!("invalid signed note: {e}"))?;
+pub fn check_majority(note: &Note, voter_keys: &[Verifier]) -> Result<Vec<String>, String> {
+    let signers = note.signers(voter_keys).map_err(|e| format!("invalid signed note: {e}"))?;
     let names: Vec<String> = signers.iter().map(|v| v.name().to_owned()).collect();
     // One key under two names is one voter.
     let keys = |of: &mut dyn Iterator<Item = &[u8; 32]>| of.copied().collect::<BTreeSet<_>>().len();
-    let all = keys(&mut known.iter().map(Verifier::key));
+    let all = keys(&mut voter_keys.iter().map(Verifier::key));
     if keys(&mut signers.iter().map(|v| v.key())) * 2 > all {
         return Ok(names);
     }
-    if let Some(what) = foreign_keys(note, known) {
+    if let Some(what) = check_keys_origin(note, voter_keys) {
         return Err(what);
     }
     let who = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-    Err(format!("the note is not signed by a majority of the {all} voters whose keys you gave; signers: \
-         {who}"))
+    Err(format!(
+        "the note is not signed by a majority of the {all} voters whose keys you gave; signers: \
+         {who}"
+    ))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::generator::Rng;
-    use crate::log::records::{Splitter, record_write};
+    use crate::log::records::{Splitter, write_record};
     use cvlan_proto::v1::{CheckpointOpened, Checkpointed, NodeCreated};
     use ed25519_dalek::SigningKey;
 
@@ -673,7 +690,7 @@ mod tests {
 
     impl Log {
         fn new(count: u64) -> Self {
-            let (mut rng, mut numbers, mut tree) = (Rng(5), [0, 0], CompactRange::default());
+            let (mut rng, mut tenant_seqs, mut tree) = (Rng(5), [0, 0], CompactRange::default());
             let (mut log, mut opened) =
                 (Self { events: Vec::new(), roots: vec![tree.root()] }, None);
             for seq in 1..=count {
@@ -696,7 +713,7 @@ mod tests {
                     }
                     _ => {
                         let tenant = rng.below(5) as usize / 2;
-                        if let Some(number) = numbers.get_mut(tenant) {
+                        if let Some(number) = tenant_seqs.get_mut(tenant) {
                             *number += 1;
                             (event.tenant_seq, event.tenant_id) =
                                 (*number, TENANTS[tenant].to_owned());
@@ -762,27 +779,27 @@ mod tests {
             .collect()
     }
 
-    fn check(records: &[ExportRecord], held: &[TreeHead]) -> Result<ExportReport, ExportFault> {
+    fn check(records: &[ExportRecord], trusted: &[TreeHead]) -> Result<ExportReport, ExportFault> {
         let from = match &records[0].kind {
             Some(Kind::Header(header)) => header.from_seq,
             _ => 1,
         };
-        let mut checker = Checker::new(voters(), held.to_vec(), Seq(from));
+        let mut checker = Checker::new(voters(), trusted.to_vec(), Seq(from));
         records.iter().try_for_each(|record| checker.record(record.clone()))?;
         checker.finish()
     }
 
     #[test]
-    fn what_was_exported_is_what_the_log_had() {
+    fn export_matches_the_log() {
         let log = Log::new(300);
         for tenant in ["", TENANTS[0], TENANTS[1]] {
             for from in [1, 2, 77, 256, 300] {
-                let held =
+                let trusted =
                     [log.head(1), log.head(100), log.head(100), log.head(129), log.head(300)];
                 let export = log.export(tenant, from, &[1, 100, 129]);
-                let report =
-                    check(&export, &held).unwrap_or_else(|e| panic!("{tenant} from {from}: {e}"));
-                assert_eq!((report.to, report.root, report.held), (Seq(300), log.roots[300], 5));
+                let report = check(&export, &trusted)
+                    .unwrap_or_else(|e| panic!("{tenant} from {from}: {e}"));
+                assert_eq!((report.to, report.root, report.trusted), (Seq(300), log.roots[300], 5));
                 assert_eq!(report.events + report.hidden, 300);
                 assert_eq!(report.signers.unwrap().len(), 2);
                 assert_eq!(report.checkpoints > 0, tenant.is_empty() && from < 271, "{from}");
@@ -796,14 +813,14 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_read_as_written_and_every_flipped_bit_is_noticed() {
+    fn binary_export_round_trips_and_detects_every_bit_flip() {
         let export = Log::new(20).export(TENANTS[0], 1, &[]);
         let mut bytes = [MAGIC.as_slice(), &[FORMAT]].concat();
-        export.iter().for_each(|record| record_write(record, &mut bytes));
+        export.iter().for_each(|record| write_record(record, &mut bytes));
         let read = |bytes: &[u8]| -> Result<Vec<ExportRecord>, String> {
             let (mut splitter, mut records) = (Splitter::new(MAGIC, FORMAT), Vec::new());
             splitter.push(bytes);
-            while let Some((record, _)) = splitter.take()? {
+            while let Some((record, _)) = splitter.next_record()? {
                 records.push(record);
             }
             if splitter.is_empty() { Ok(records) } else { Err("cut off".into()) }
@@ -820,8 +837,8 @@ mod tests {
     fn a_node_without_a_description_may_be_shown_with_an_empty_one() {
         let created = |description: Option<&str>| {
             let description = description.map(str::to_owned);
-            let made = NodeCreated { name: "db".into(), description, ..NodeCreated::default() };
-            let kind = Some(node_event::Kind::Created(made.into()));
+            let created = NodeCreated { name: "db".into(), description, ..NodeCreated::default() };
+            let kind = Some(node_event::Kind::Created(created.into()));
             Event { body: Some(Body::Node(NodeEvent { kind })), ..Event::default() }
         };
         assert_eq!(as_written(&created(Some(""))), created(None));
@@ -829,7 +846,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named_by_its_number() {
+    fn errors_name_the_record_and_event() {
         let log = Log::new(300);
         let (all, one) = (log.export("", 1, &[]), log.export(TENANTS[0], 1, &[]));
         let event =
@@ -938,7 +955,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_held_before_shows_a_cut_tail_and_a_rewritten_history() {
+    fn trusted_head_reveals_truncation_and_rewritten_history() {
         let (log, mut other) = (Log::new(300), Log::new(300));
         let cut = Log { events: log.events[..200].to_vec(), roots: log.roots[..201].to_vec() };
         let fault = check(&cut.export("", 1, &[]), &[log.head(250)]).unwrap_err();
@@ -996,7 +1013,7 @@ mod tests {
         Log::new(60)
             .export(TENANTS[0], 5, &[9])
             .iter()
-            .for_each(|record| record_write(record, &mut bytes));
+            .for_each(|record| write_record(record, &mut bytes));
         assert_eq!(
             hex::encode(leaf_hash(&bytes)),
             "e379cf3d8149aea4ca47bcd9922da311060c7f1f70955e530e00278f0acd75ed"

@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn the_root_is_that_of_the_rfc_at_every_size() {
+    fn root_matches_the_rfc_at_every_size() {
         let leaves: Vec<Vec<u8>> = (0..200u32).map(|i| i.to_le_bytes().to_vec()).collect();
         let mut range = CompactRange::default();
         for n in 0..leaves.len() {
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn subtrees_stand_for_their_leaves() {
+    fn subtree_roots_are_equivalent_to_their_leaves() {
         let leaf = |n: u64| leaf_hash(&n.to_le_bytes());
         let range = |from: u64, to: u64| {
             let mut range = CompactRange::default();

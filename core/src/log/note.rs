@@ -69,7 +69,7 @@ fn key_id(name: &str, key: &VerifyingKey) -> [u8; 4] {
 }
 
 /// A name must be non-empty and contain neither whitespace nor a plus sign.
-fn name_good(name: &str) -> bool {
+fn is_valid_name(name: &str) -> bool {
     !name.is_empty() && !name.contains(|c: char| c.is_whitespace() || c == '+')
 }
 
@@ -77,7 +77,7 @@ impl Verifier {
     /// Returns `None` if the name is invalid or the key is not a point on the curve.
     pub fn new(name: &str, key: &[u8; 32]) -> Option<Self> {
         let key = VerifyingKey::from_bytes(key).ok()?;
-        name_good(name).then(|| Self { name: name.to_owned(), key })
+        is_valid_name(name).then(|| Self { name: name.to_owned(), key })
     }
 
     pub fn name(&self) -> &str {
@@ -165,11 +165,11 @@ impl TreeHead {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Note {
     text: String,
-    signatures: Vec<Line>,
+    signatures: Vec<SignatureLine>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Line {
+struct SignatureLine {
     name: String,
     id: [u8; 4],
     signature: Vec<u8>,
@@ -190,10 +190,10 @@ impl Note {
     pub fn sign(&mut self, name: &str, key: &SigningKey) {
         let id = key_id(name, &key.verifying_key());
         let signature = key.sign(self.text.as_bytes()).to_bytes().to_vec();
-        self.add(Line { name: name.to_owned(), id, signature });
+        self.add(SignatureLine { name: name.to_owned(), id, signature });
     }
 
-    fn add(&mut self, line: Line) {
+    fn add(&mut self, line: SignatureLine) {
         self.signatures.retain(|other| (&other.name, other.id) != (&line.name, line.id));
         self.signatures.push(line);
     }
@@ -218,7 +218,7 @@ impl Note {
         let (text, lines) =
             note.rsplit_once("\n\n").ok_or(malformed("no empty line before the signatures"))?;
         let lines = lines.strip_suffix('\n').ok_or(malformed("no newline at the end"))?;
-        let signatures = lines.split('\n').map(Line::parse).collect::<Option<Vec<_>>>();
+        let signatures = lines.split('\n').map(SignatureLine::parse).collect::<Option<Vec<_>>>();
         let signatures = signatures.ok_or(malformed("malformed signature line"))?;
         if signatures.len() > SIGNATURES_MAX {
             return Err(malformed("more than 100 signatures"));
@@ -227,9 +227,10 @@ impl Note {
     }
 
     /// Returns the note with only this key's signature; `None` if that is missing or invalid.
-    pub fn only(&self, key: &Verifier) -> Option<Self> {
-        let by = |line: &&Line| line.name == key.name && line.id == key_id(&key.name, &key.key);
-        let signatures = self.signatures.iter().filter(by).cloned().collect();
+    pub fn with_only_signer(&self, key: &Verifier) -> Option<Self> {
+        let is_by_key =
+            |line: &&SignatureLine| line.name == key.name && line.id == key_id(&key.name, &key.key);
+        let signatures = self.signatures.iter().filter(is_by_key).cloned().collect();
         let own = Self { text: self.text.clone(), signatures };
         own.signers(std::slice::from_ref(key))
             .is_ok_and(|signers| !signers.is_empty())
@@ -241,12 +242,13 @@ impl Note {
     pub fn signers<'v>(&self, known: &'v [Verifier]) -> Result<Vec<&'v Verifier>, NoteError> {
         let mut signers: Vec<&Verifier> = Vec::new();
         for line in &self.signatures {
-            let is = |v: &&Verifier| v.name == line.name && key_id(&v.name, &v.key) == line.id;
-            let Some(verifier) = known.iter().find(is) else { continue };
+            let is_signer =
+                |v: &&Verifier| v.name == line.name && key_id(&v.name, &v.key) == line.id;
+            let Some(verifier) = known.iter().find(is_signer) else { continue };
             let signature = Signature::from_slice(&line.signature);
-            let good = signature
+            let is_valid = signature
                 .is_ok_and(|s| verifier.key.verify_strict(self.text.as_bytes(), &s).is_ok());
-            if !good {
+            if !is_valid {
                 return Err(NoteError::Signature(line.name.clone()));
             }
             if !signers.contains(&verifier) {
@@ -267,13 +269,13 @@ impl Display for Note {
     }
 }
 
-impl Line {
+impl SignatureLine {
     fn parse(line: &str) -> Option<Self> {
         let (name, signature) = line.strip_prefix(DASH)?.split_once(' ')?;
         let bytes = BASE64.decode(signature).ok()?;
         let (id, signature) = bytes.split_first_chunk()?;
-        let good = name_good(name) && !signature.is_empty();
-        good.then(|| Self { name: name.to_owned(), id: *id, signature: signature.to_vec() })
+        let is_valid = is_valid_name(name) && !signature.is_empty();
+        is_valid.then(|| Self { name: name.to_owned(), id: *id, signature: signature.to_vec() })
     }
 }
 
@@ -301,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_note_of_gos_is_read_and_checked() {
+    fn go_example_note_parses_and_verifies() {
         let peter = Verifier::parse(PETER).unwrap();
         assert_eq!((peter.name(), peter.to_string()), ("PeterNeumann", PETER.to_owned()));
         let note = Note::parse(PETERS.as_bytes()).unwrap();
@@ -312,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn several_sign_and_only_the_known_count() {
+    fn only_known_signers_count() {
         let (mut note, mut second) = (Note::new(head().text()), Note::new(head().text()));
         note.sign("cvlan/00ff/1", &key(1));
         note.sign("cvlan/00ff/1", &key(1));
@@ -327,9 +329,12 @@ mod tests {
             [verifier("cvlan/00ff/2", 2), verifier("cvlan/00ff/3", 3), verifier("cvlan/00ff/1", 1)];
         assert_eq!(read.signers(&known), Ok(vec![&known[2], &known[0]]));
         let (first, third) = (verifier("cvlan/00ff/1", 1), verifier("cvlan/00ff/3", 3));
-        let own = read.only(&first).unwrap();
+        let own = read.with_only_signer(&first).unwrap();
         assert_eq!((own.signers(&known), own.text()), (Ok(vec![&known[2]]), read.text()));
-        assert_eq!((read.only(&third), read.only(&verifier("cvlan/00ff/1", 9))), (None, None));
+        assert_eq!(
+            (read.with_only_signer(&third), read.with_only_signer(&verifier("cvlan/00ff/1", 9))),
+            (None, None)
+        );
         // The same key under another name, and another key under the same name, are both unknown.
         assert_eq!(
             read.signers(&[verifier("cvlan/00ff/9", 1), verifier("cvlan/00ff/1", 9)]),
@@ -338,30 +343,30 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_note_is_refused() {
+    fn malformed_note_is_rejected() {
         let mut note = Note::new(head().text());
         note.sign("a", &key(1));
-        let good = note.to_string();
-        let line = good.lines().last().unwrap().to_owned();
+        let is_valid = note.to_string();
+        let line = is_valid.lines().last().unwrap().to_owned();
         let bad = [
-            ("no signature", good.replace(&format!("{line}\n"), "")),
-            ("no newline at the end", good.trim_end().to_owned()),
-            ("no empty line", good.replace("\n\n", "\n")),
-            ("a hyphen", good.replace('\u{2014}', "-")),
-            ("a name with a plus", good.replace("\u{2014} a ", "\u{2014} a+ ")),
-            ("no name", good.replace("\u{2014} a ", "\u{2014}  ")),
-            ("no base64", good.replace(&line, &format!("{line}!"))),
-            ("a key id alone", good.replace(&line, "\u{2014} a AAAAAA==")),
-            ("a control character", good.replacen('c', "\u{1}", 1)),
-            ("too many", format!("{good}{}", format!("{line}\n").repeat(100))),
-            ("too long", format!("{}{good}", "x".repeat(NOTE_MAX))),
+            ("no signature", is_valid.replace(&format!("{line}\n"), "")),
+            ("no newline at the end", is_valid.trim_end().to_owned()),
+            ("no empty line", is_valid.replace("\n\n", "\n")),
+            ("a hyphen", is_valid.replace('\u{2014}', "-")),
+            ("a name with a plus", is_valid.replace("\u{2014} a ", "\u{2014} a+ ")),
+            ("no name", is_valid.replace("\u{2014} a ", "\u{2014}  ")),
+            ("no base64", is_valid.replace(&line, &format!("{line}!"))),
+            ("a key id alone", is_valid.replace(&line, "\u{2014} a AAAAAA==")),
+            ("a control character", is_valid.replacen('c', "\u{1}", 1)),
+            ("too many", format!("{is_valid}{}", format!("{line}\n").repeat(100))),
+            ("too long", format!("{}{is_valid}", "x".repeat(NOTE_MAX))),
         ];
         for (what, text) in bad {
             assert!(matches!(Note::parse(text.as_bytes()), Err(NoteError::Malformed(_))), "{what}");
         }
-        assert!(Note::parse(&[good.as_bytes(), &[0xff]].concat()).is_err());
-        for at in 0..good.len() {
-            let mut bytes = good.clone().into_bytes();
+        assert!(Note::parse(&[is_valid.as_bytes(), &[0xff]].concat()).is_err());
+        for at in 0..is_valid.len() {
+            let mut bytes = is_valid.clone().into_bytes();
             bytes[at] ^= 1;
             let still =
                 Note::parse(&bytes).and_then(|n| n.signers(&[verifier("a", 1)]).map(|s| s.len()));
@@ -370,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_tree_head_or_key_is_refused() {
+    fn malformed_tree_head_or_key_is_rejected() {
         let root = BASE64.encode([7; 32]);
         for text in [
             "",

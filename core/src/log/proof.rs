@@ -51,7 +51,7 @@ pub fn subtrees(from: u64, to: u64) -> Vec<(u32, u64)> {
 
 /// Audit path of leaf `index` (from 0) in the tree of the first `size` leaves: PATH(m, D\[n\]) of
 /// RFC 9162 §2.1.3.1. Empty if the leaf does not exist.
-pub fn inclusion<S: Subtrees + ?Sized>(
+pub fn inclusion_proof<S: Subtrees + ?Sized>(
     tree: &S,
     index: u64,
     size: u64,
@@ -73,7 +73,7 @@ pub fn inclusion<S: Subtrees + ?Sized>(
 
 /// Consistency proof between the trees of the first `old` and `size` leaves: PROOF(m, D\[n\]) of
 /// RFC 9162 §2.1.4.1. Empty if `old` is 0 or at least `size`.
-pub fn consistency<S: Subtrees + ?Sized>(
+pub fn consistency_proof<S: Subtrees + ?Sized>(
     tree: &S,
     old: u64,
     size: u64,
@@ -102,7 +102,7 @@ pub fn consistency<S: Subtrees + ?Sized>(
 
 /// Verifies that the leaf is at `index` (from 0) in the tree of `size` leaves with this root. RFC
 /// 9162 §2.1.3.2.
-pub fn included(leaf: Hash, index: u64, size: u64, root: &Hash, path: &[Hash]) -> bool {
+pub fn verify_inclusion(leaf: Hash, index: u64, size: u64, root: &Hash, path: &[Hash]) -> bool {
     if index >= size {
         return false;
     }
@@ -127,7 +127,7 @@ pub fn included(leaf: Hash, index: u64, size: u64, root: &Hash, path: &[Hash]) -
 /// Verifies that the tree of `size` leaves with root `new` extends the tree of `old_size` leaves
 /// with root `old`. RFC 9162 §2.1.4.2. Every tree extends the empty tree, for which the path must
 /// be empty.
-pub fn continued(old_size: u64, old: &Hash, size: u64, new: &Hash, path: &[Hash]) -> bool {
+pub fn check_continuation(old_size: u64, old: &Hash, size: u64, new: &Hash, path: &[Hash]) -> bool {
     if old_size > size {
         return false;
     }
@@ -201,7 +201,7 @@ mod tests {
     const ALL: u64 = 70;
 
     #[test]
-    fn leaves_are_cut_into_subtrees() {
+    fn leaf_range_splits_into_full_subtrees() {
         for from in 0..ALL {
             for to in from..ALL {
                 let mut at = from;
@@ -217,70 +217,79 @@ mod tests {
     }
 
     #[test]
-    fn every_leaf_of_every_tree_is_proven_and_nothing_else_is() {
+    fn inclusion_proofs_verify_only_for_the_right_leaf() {
         let leaves = Leaves::new(ALL);
         let roots = roots(&leaves);
         for size in 1..=ALL {
             let head = &roots[size as usize];
             assert_eq!(root(&leaves, size), Ok(Some(*head)));
             for index in 0..size {
-                let Ok(path) = inclusion(&leaves, index, size);
+                let Ok(path) = inclusion_proof(&leaves, index, size);
                 let leaf = leaves.0[index as usize];
-                assert!(included(leaf, index, size, head, &path), "{index} of {size}");
-                assert!(!included(leaf_hash(b"other"), index, size, head, &path));
-                assert!(!included(leaf, index, size, &roots[size as usize - 1], &path));
+                assert!(verify_inclusion(leaf, index, size, head, &path), "{index} of {size}");
+                assert!(!verify_inclusion(leaf_hash(b"other"), index, size, head, &path));
+                assert!(!verify_inclusion(leaf, index, size, &roots[size as usize - 1], &path));
                 for other in (0..size + 3).filter(|other| *other != index) {
                     assert!(
-                        !included(leaf, other, size, head, &path),
+                        !verify_inclusion(leaf, other, size, head, &path),
                         "{index} as {other} of {size}"
                     );
                 }
                 for (n, _) in path.iter().enumerate() {
                     let mut bad = path.clone();
                     bad[n][0] ^= 1;
-                    assert!(!included(leaf, index, size, head, &bad));
+                    assert!(!verify_inclusion(leaf, index, size, head, &bad));
                     bad = path.clone();
                     bad.remove(n);
-                    assert!(!included(leaf, index, size, head, &bad));
+                    assert!(!verify_inclusion(leaf, index, size, head, &bad));
                 }
-                assert!(!included(leaf, index, size, head, &[path, vec![[7; 32]]].concat()));
+                assert!(!verify_inclusion(
+                    leaf,
+                    index,
+                    size,
+                    head,
+                    &[path, vec![[7; 32]]].concat()
+                ));
             }
         }
-        assert_eq!((root(&leaves, 0), inclusion(&leaves, 5, 5)), (Ok(None), Ok(Vec::new())));
+        assert_eq!((root(&leaves, 0), inclusion_proof(&leaves, 5, 5)), (Ok(None), Ok(Vec::new())));
     }
 
     #[test]
-    fn every_tree_continues_those_before_it_and_no_other() {
+    fn consistency_proofs_verify_only_for_prefixes() {
         let leaves = Leaves::new(ALL);
         let roots = roots(&leaves);
         for size in 0..=ALL {
             for old in 0..=size {
                 let (was, is) = (&roots[old as usize], &roots[size as usize]);
-                let Ok(path) = consistency(&leaves, old, size);
-                assert!(continued(old, was, size, is, &path), "{old} → {size}");
-                assert!(!continued(size + 1, is, size, is, &path));
+                let Ok(path) = consistency_proof(&leaves, old, size);
+                assert!(check_continuation(old, was, size, is, &path), "{old} → {size}");
+                assert!(!check_continuation(size + 1, is, size, is, &path));
                 if old == 0 || old == size {
                     assert!(path.is_empty());
                     continue;
                 }
                 assert!(
-                    !continued(old, &[7; 32], size, is, &path),
+                    !check_continuation(old, &[7; 32], size, is, &path),
                     "another old one: {old} → {size}"
                 );
                 assert!(
-                    !continued(old, was, size, &[7; 32], &path),
+                    !check_continuation(old, was, size, &[7; 32], &path),
                     "another new one: {old} → {size}"
                 );
-                assert!(!continued(old - 1, was, size, is, &path), "another size: {old} → {size}");
+                assert!(
+                    !check_continuation(old - 1, was, size, is, &path),
+                    "another size: {old} → {size}"
+                );
                 for (n, _) in path.iter().enumerate() {
                     let mut bad = path.clone();
                     bad[n][31] ^= 1;
-                    assert!(!continued(old, was, size, is, &bad));
+                    assert!(!check_continuation(old, was, size, is, &bad));
                     bad = path.clone();
                     bad.remove(n);
-                    assert!(!continued(old, was, size, is, &bad));
+                    assert!(!check_continuation(old, was, size, is, &bad));
                 }
-                assert!(!continued(old, was, size, is, &[path, vec![[7; 32]]].concat()));
+                assert!(!check_continuation(old, was, size, is, &[path, vec![[7; 32]]].concat()));
             }
         }
     }

@@ -13,7 +13,7 @@ pub const RECORD_MAX: usize = 9 << 20;
 const HEADER: usize = 8;
 
 /// Appends a record.
-pub fn record_write(record: &impl Message, out: &mut Vec<u8>) {
+pub fn write_record(record: &impl Message, out: &mut Vec<u8>) {
     let body = record.encode_to_vec();
     out.extend_from_slice(&(body.len() as u32).to_le_bytes());
     out.extend_from_slice(&crc32c::crc32c(&body).to_le_bytes());
@@ -46,57 +46,59 @@ fn read<R: Message + Default>(bytes: &Bytes) -> Result<R, String> {
 pub struct Splitter {
     magic: &'static [u8; 8],
     format: u8,
-    begun: bool,
-    rest: BytesMut,
+    has_header: bool,
+    buffer: BytesMut,
 }
 
 impl Splitter {
     /// Creates a splitter for a file with this magic and format version.
     pub fn new(magic: &'static [u8; 8], format: u8) -> Self {
-        Self { magic, format, begun: false, rest: BytesMut::new() }
+        Self { magic, format, has_header: false, buffer: BytesMut::new() }
     }
 
     /// Appends input.
-    pub fn push(&mut self, piece: &[u8]) {
-        self.rest.extend_from_slice(piece);
+    pub fn push(&mut self, chunk: &[u8]) {
+        self.buffer.extend_from_slice(chunk);
     }
 
     /// Returns the next complete record and its bytes.
-    pub fn take<R: Message + Default>(&mut self) -> Result<Option<(R, Bytes)>, String> {
-        if !self.begun {
-            let Some((magic, rest)) = self.rest.split_first_chunk::<8>() else { return Ok(None) };
+    pub fn next_record<R: Message + Default>(&mut self) -> Result<Option<(R, Bytes)>, String> {
+        if !self.has_header {
+            let Some((magic, buffer)) = self.buffer.split_first_chunk::<8>() else {
+                return Ok(None);
+            };
             if magic != self.magic {
                 return Err(format!(
                     "the file does not start with {}",
                     String::from_utf8_lossy(self.magic)
                 ));
             }
-            match rest.first() {
+            match buffer.first() {
                 None => return Ok(None),
                 Some(format) if *format != self.format => {
                     return Err(format!("this version does not support format {format}"));
                 }
                 Some(_) => {
-                    self.begun = true;
-                    drop(self.rest.split_to(9));
+                    self.has_header = true;
+                    drop(self.buffer.split_to(9));
                 }
             }
         }
-        let Some(length) = length(&self.rest)? else { return Ok(None) };
-        let bytes = self.rest.split_to(length).freeze();
+        let Some(length) = length(&self.buffer)? else { return Ok(None) };
+        let bytes = self.buffer.split_to(length).freeze();
         Ok(Some((read(&bytes)?, bytes)))
     }
 
     /// Returns true if the file's format is newer than this version supports.
     pub fn is_newer(&self) -> bool {
-        !self.begun
-            && self.rest.starts_with(self.magic)
-            && self.rest.get(self.magic.len()).is_some_and(|format| *format > self.format)
+        !self.has_header
+            && self.buffer.starts_with(self.magic)
+            && self.buffer.get(self.magic.len()).is_some_and(|format| *format > self.format)
     }
 
     /// Returns true if the file header was read and no partial record remains.
     pub fn is_empty(&self) -> bool {
-        self.rest.is_empty() && self.begun
+        self.buffer.is_empty() && self.has_header
     }
 }
 
@@ -106,17 +108,17 @@ mod tests {
     use cvlan_proto::v1::BackupEnd;
 
     #[test]
-    fn records_are_cut_out_of_pieces_of_any_length() {
+    fn records_are_split_from_chunks_of_any_length() {
         let records: Vec<BackupEnd> =
             (0..50).map(|n| BackupEnd { entries: n, events: n * 1000 }).collect();
         let mut bytes = b"CVLANTST\x07".to_vec();
-        records.iter().for_each(|record| record_write(record, &mut bytes));
+        records.iter().for_each(|record| write_record(record, &mut bytes));
         for size in 1..bytes.len() {
             let (mut splitter, mut found, mut raw) =
                 (Splitter::new(b"CVLANTST", 7), Vec::new(), Vec::new());
-            for piece in bytes.chunks(size) {
-                splitter.push(piece);
-                while let Some((record, bytes)) = splitter.take::<BackupEnd>().unwrap() {
+            for chunk in bytes.chunks(size) {
+                splitter.push(chunk);
+                while let Some((record, bytes)) = splitter.next_record::<BackupEnd>().unwrap() {
                     found.push(record);
                     raw.extend(bytes);
                 }
@@ -131,11 +133,11 @@ mod tests {
         {
             let mut splitter = Splitter::new(b"CVLANTST", 7);
             splitter.push(begin);
-            assert!(splitter.take::<BackupEnd>().unwrap_err().contains(what));
+            assert!(splitter.next_record::<BackupEnd>().unwrap_err().contains(what));
             assert_eq!(splitter.is_newer(), what == "format 8");
         }
         let mut splitter = Splitter::new(b"CVLANTST", 7);
         splitter.push(&[&bytes[..9], &[0xff; 8]].concat());
-        assert!(splitter.take::<BackupEnd>().unwrap_err().contains("length"));
+        assert!(splitter.next_record::<BackupEnd>().unwrap_err().contains("length"));
     }
 }

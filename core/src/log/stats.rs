@@ -6,16 +6,16 @@ use cvlan_proto::v1::LogStats;
 
 /// Returns the labels and values, one pair per line. `now_ms` is the reader's clock, for computing
 /// ages.
-pub fn facts(stats: &LogStats, now_ms: u64) -> Vec<(&'static str, String)> {
+pub fn stat_rows(stats: &LogStats, now_ms: u64) -> Vec<(&'static str, String)> {
     let at = |time: &Option<Timestamp>| time.as_ref().map(ms_of);
-    let old = |time: &Option<Timestamp>| {
+    let age_suffix = |time: &Option<Timestamp>| {
         at(time).map_or_else(String::new, |ms| format!(", {} old", age(now_ms, ms)))
     };
     let first = match at(&stats.first_time) {
         None => "none readable".to_owned(),
         Some(ms) => format!("{}, {} old", stats.first_seq, age(now_ms, ms)),
     };
-    let mut facts = vec![
+    let mut stat_rows = vec![
         ("epoch", stats.epoch.clone()),
         ("events", stats.events.to_string()),
         ("entries", stats.entries.to_string()),
@@ -30,9 +30,14 @@ pub fn facts(stats: &LogStats, now_ms: u64) -> Vec<(&'static str, String)> {
         ("tree", format!("{} leaves, root {}", stats.tree_size, stats.tree_root)),
     ];
     for snapshot in &stats.snapshots {
-        facts.push((
+        stat_rows.push((
             "snapshot",
-            format!("event {}, {} bytes{}", snapshot.seq, snapshot.bytes, old(&snapshot.time)),
+            format!(
+                "event {}, {} bytes{}",
+                snapshot.seq,
+                snapshot.bytes,
+                age_suffix(&snapshot.time)
+            ),
         ));
     }
     if let Some(backup) = &stats.last_backup {
@@ -42,7 +47,7 @@ pub fn facts(stats: &LogStats, now_ms: u64) -> Vec<(&'static str, String)> {
             "made before startup".to_owned()
         };
         let file = if backup.file.is_empty() { "downloaded by a client" } else { &backup.file };
-        facts.push(("last backup", format!("{to}, {file}{}", old(&backup.time))));
+        stat_rows.push(("last backup", format!("{to}, {file}{}", age_suffix(&backup.time))));
     }
     for sink in &stats.sinks {
         let behind = match stats.events.saturating_sub(sink.seq) {
@@ -57,12 +62,12 @@ pub fn facts(stats: &LogStats, now_ms: u64) -> Vec<(&'static str, String)> {
         let problem =
             if sink.problem.is_empty() { String::new() } else { format!(": {}", sink.problem) };
         let number = if sink.number > 0 { format!("{} ", sink.number) } else { String::new() };
-        facts.push((
+        stat_rows.push((
             "sink",
             format!("{number}{} is at event {}{behind}{skipped}{problem}", sink.sink, sink.seq),
         ));
     }
-    facts
+    stat_rows
 }
 
 /// Formats an age in its two largest units.
@@ -83,7 +88,7 @@ mod tests {
     use cvlan_proto::v1::{LogBackup, LogSink, LogSnapshot};
 
     #[test]
-    fn every_number_has_its_line() {
+    fn every_statistic_has_a_row() {
         let time = |seconds| Some(Timestamp { seconds, nanos: 0 });
         let stats = LogStats {
             events: 12,
@@ -100,7 +105,7 @@ mod tests {
             }],
             ..LogStats::default()
         };
-        let said: Vec<_> = facts(&stats, 200_000_000)
+        let lines: Vec<_> = stat_rows(&stats, 200_000_000)
             .into_iter()
             .map(|(name, value)| format!("{name}: {value}"))
             .collect();
@@ -111,9 +116,9 @@ mod tests {
             "last backup: event 9, sent to a caller, 30 s old",
             "sink: 1 file:/a has 7, 5 behind, 2 gone before it had them: it is full",
         ] {
-            assert!(said.iter().any(|s| s == line), "{line}: {said:?}");
+            assert!(lines.iter().any(|s| s == line), "{line}: {lines:?}");
         }
-        let none = facts(&LogStats::default(), 0);
+        let none = stat_rows(&LogStats::default(), 0);
         assert!(none.contains(&("first event", "none readable".to_owned())));
     }
 }

@@ -12,11 +12,11 @@ use crate::forward_policy::TrustedSender;
 use crate::id::{ApiKeyId, Key, MemberId, Seq, TenantId, UserId};
 use crate::machine::{Context, Unreadable};
 use crate::meta::{Actor, Meta};
-use crate::name::{name_check, secret_pasted};
+use crate::name::{clean_pasted_secret, name_check};
 use crate::noun::Noun;
 use crate::rejection::{Rejection, check_limit};
 use crate::rng::Rng;
-use crate::saved_row::{Rows, array, bad, id, raw, raw_tenant, tenant_id};
+use crate::saved_row::{Rows, array, corrupt, id, raw, raw_tenant, tenant_id};
 use crate::state::{Role, State, TenantState};
 use crate::user::role_check;
 use base64::Engine as _;
@@ -37,7 +37,7 @@ pub const API_KEY_MAX: usize = 256;
 /// Maximum number of keys per tenant, including expired ones.
 pub const API_KEYS_MAX: usize = 1_000;
 /// Minimum and maximum key lifetime in milliseconds.
-pub const LIFE_MS: std::ops::RangeInclusive<u64> = 60_000..=366 * 24 * 3_600_000;
+pub const LIFETIME_MS: std::ops::RangeInclusive<u64> = 60_000..=366 * 24 * 3_600_000;
 /// Maximum number of keys in one usage report.
 pub const REPORTED_MAX: usize = 1_000;
 
@@ -124,7 +124,7 @@ pub fn secret_hash(secret: &[u8; 32]) -> [u8; 32] {
 }
 
 /// Encodes a secret as an API key.
-pub fn api_key_make(secret: &[u8; 32]) -> String {
+pub fn api_key_encode(secret: &[u8; 32]) -> String {
     let checksum = crc32c::crc32c(secret).to_le_bytes();
     format!("{PREFIX}{}", BASE64URL.encode([secret.as_slice(), &checksum].concat()))
 }
@@ -133,7 +133,7 @@ pub fn api_key_make(secret: &[u8; 32]) -> String {
 /// from a deleted one.
 pub fn api_key_parse(text: &str) -> Result<[u8; 32], Rejection> {
     let read = || {
-        let text = Some(text).filter(|text| text.len() <= API_KEY_MAX).map(secret_pasted)?;
+        let text = Some(text).filter(|text| text.len() <= API_KEY_MAX).map(clean_pasted_secret)?;
         let bytes = BASE64URL.decode(text.strip_prefix(PREFIX)?).ok()?;
         let (secret, checksum) = bytes.split_first_chunk::<32>()?;
         (crc32c::crc32c(secret).to_le_bytes() == *checksum).then(|| secret_hash(secret))
@@ -150,12 +150,14 @@ fn fact(tenant: TenantId, kind: Kind) -> Fact {
     Fact { tenant, body: Body::ApiKey(v1::ApiKeyEvent { kind: Some(kind) }) }
 }
 
-fn life_check(life_ms: u64) -> Result<(), Rejection> {
-    if LIFE_MS.contains(&life_ms) {
+fn check_lifetime(life_ms: u64) -> Result<(), Rejection> {
+    if LIFETIME_MS.contains(&life_ms) {
         return Ok(());
     }
-    let (least, most) = (LIFE_MS.start() / 1000, LIFE_MS.end() / 1000);
-    let detail = format!("an API key's lifetime must be between {least} s and {most} s (one minute to one year)");
+    let (min, max) = (LIFETIME_MS.start() / 1000, LIFETIME_MS.end() / 1000);
+    let detail = format!(
+        "an API key's lifetime must be between {min} s and {max} s (one minute to one year)"
+    );
     Err(Rejection::invalid("expiry_invalid", detail))
 }
 
@@ -180,13 +182,13 @@ impl Noun for ApiKeyCommand {
     fn decide(&self, state: &State, ctx: &Context, meta: &Meta) -> Result<Vec<Fact>, Rejection> {
         match self {
             Self::Create { tenant, id, name, role, secret_hash, life_ms } => {
-                permit(state, &meta.actor, Permission::PeopleWrite, *tenant)?;
+                permit(state, &meta.actor, Permission::UsersWrite, *tenant)?;
                 if !tenant.is_nil() && !state.tenants.contains_key(tenant) {
                     return Err(tenant_unknown());
                 }
                 name_check("API key", name)?;
                 role_check(role, *tenant)?;
-                life_check(*life_ms)?;
+                check_lifetime(*life_ms)?;
                 let keys = &state.api_keys;
                 if keys.of(*tenant).any(|key| *key.name == **name) {
                     let detail = format!(
@@ -209,7 +211,7 @@ impl Noun for ApiKeyCommand {
                 Ok(vec![fact(*tenant, Kind::Created(created))])
             }
             Self::Delete { tenant, id } => {
-                permit(state, &meta.actor, Permission::PeopleWrite, *tenant)?;
+                permit(state, &meta.actor, Permission::UsersWrite, *tenant)?;
                 let found = state.api_keys.get(*id).filter(|key| key.tenant == *tenant);
                 let key = found.ok_or_else(api_key_unknown)?;
                 check_revision(meta, key.revision)?;
@@ -237,8 +239,8 @@ impl Noun for ApiKeyCommand {
 
     fn forward_policy(&self) -> (TrustedSender, &'static str) {
         match self {
-            Self::Create { .. } => (TrustedSender::Person, "api_key.create"),
-            Self::Delete { .. } => (TrustedSender::Person, "api_key.delete"),
+            Self::Create { .. } => (TrustedSender::User, "api_key.create"),
+            Self::Delete { .. } => (TrustedSender::User, "api_key.delete"),
             Self::ReportUse { member, .. } => (TrustedSender::Own(member.0), "api_key.report_use"),
         }
     }
@@ -255,8 +257,8 @@ impl Noun for ApiKeyCommand {
                     secret_hash: e.secret_hash.as_slice().try_into().unwrap_or_default(),
                     expires_ms: e.expires_at.as_ref().map(timestamp_ms).unwrap_or_default(),
                     used_ms: 0,
-                    maker: UserId::default(),
-                    maker_name: "".into(),
+                    creator: UserId::default(),
+                    creator_name: "".into(),
                     created_ms: stamp.time_ms,
                     revision: stamp.seq,
                 });
@@ -280,14 +282,15 @@ impl Noun for ApiKeyCommand {
             Some(Body::ApiKey(v1::ApiKeyEvent { kind: Some(Kind::Created(e)) })) => {
                 let key = state.api_keys.get_mut(ApiKeyId::of(&e.api_key_id));
                 if let (Some(key), Some(actor)) = (key, &event.actor) {
-                    key.maker = UserId::of(&actor.id);
-                    key.maker_name = actor.name.as_str().into();
+                    key.creator = UserId::of(&actor.id);
+                    key.creator_name = actor.name.as_str().into();
                 }
             }
             Some(Body::Tenant(v1::TenantEvent { kind: Some(tenant_event::Kind::Deleted(e)) })) => {
                 let tenant = TenantId::of(&e.tenant_id);
-                let theirs: Vec<ApiKeyId> = state.api_keys.of(tenant).map(|key| key.id).collect();
-                theirs.into_iter().for_each(|id| state.api_keys.remove(id));
+                let tenant_keys: Vec<ApiKeyId> =
+                    state.api_keys.of(tenant).map(|key| key.id).collect();
+                tenant_keys.into_iter().for_each(|id| state.api_keys.remove(id));
             }
             _ => {}
         }
@@ -331,12 +334,12 @@ impl Noun for ApiKeyCommand {
         Ok(())
     }
 
-    fn random(rng: &mut Rng, state: &State, home: &TenantState) -> Option<Self> {
+    fn random(rng: &mut Rng, state: &State, tenant: &TenantState) -> Option<Self> {
         // Rarely, because the other nouns have more cases to cover.
         if !rng.one_in(6) {
             return None;
         }
-        let tenant = home.record.id;
+        let tenant = tenant.record.id;
         let known: Vec<ApiKeyId> = state.api_keys.of(tenant).map(|key| key.id).collect();
         Some(match (rng.pick(known.iter()).copied(), rng.below(4)) {
             (Some(id), 0) => Self::Delete { tenant, id },
@@ -353,12 +356,12 @@ impl Noun for ApiKeyCommand {
     }
 
     fn check(state: &State, tenant: &TenantState) -> Result<(), String> {
-        let (keys, home) = (&state.api_keys, tenant.record.id);
+        let (keys, tenant) = (&state.api_keys, tenant.record.id);
         let is_found = |key: &ApiKey| {
-            keys.find(home, &key.name).is_some_and(|found| found.id == key.id)
+            keys.find(tenant, &key.name).is_some_and(|found| found.id == key.id)
                 && keys.by_secret(&key.secret_hash).is_some_and(|found| found.id == key.id)
         };
-        if let Some(key) = keys.values().find(|key| key.tenant == home && !is_found(key)) {
+        if let Some(key) = keys.values().find(|key| key.tenant == tenant && !is_found(key)) {
             return Err(format!("name and secret of API key {}: {key:?}", key.id));
         }
         let is_known =
@@ -381,8 +384,8 @@ fn api_key_row(key: &ApiKey) -> v1::SavedApiKey {
         created_ms: key.created_ms,
         revision: key.revision.0,
         used_ms: key.used_ms,
-        maker_id: if key.maker.is_nil() { Vec::new() } else { raw(key.maker.0) },
-        maker_name: key.maker_name.to_string(),
+        maker_id: if key.creator.is_nil() { Vec::new() } else { raw(key.creator.0) },
+        maker_name: key.creator_name.to_string(),
     }
 }
 
@@ -391,12 +394,12 @@ fn api_key_of(r: v1::SavedApiKey) -> Result<ApiKey, Unreadable> {
         id: ApiKeyId(id(&r.id)?),
         tenant: tenant_id(&r.tenant_id)?,
         name: r.name.into(),
-        role: Role::of(&r.role).ok_or_else(|| bad(format!("role {}", r.role)))?,
+        role: Role::of(&r.role).ok_or_else(|| corrupt(format!("role {}", r.role)))?,
         secret_hash: array(&r.secret_hash)?,
         expires_ms: r.expires_ms,
         used_ms: r.used_ms,
-        maker: UserId(if r.maker_id.is_empty() { Uuid::nil() } else { id(&r.maker_id)? }),
-        maker_name: r.maker_name.into(),
+        creator: UserId(if r.maker_id.is_empty() { Uuid::nil() } else { id(&r.maker_id)? }),
+        creator_name: r.maker_name.into(),
         created_ms: r.created_ms,
         revision: Seq(r.revision),
     })
@@ -406,10 +409,10 @@ fn api_key_of(r: v1::SavedApiKey) -> Result<ApiKey, Unreadable> {
 mod tests {
     use super::*;
     use crate::cvlan::CvlanCommand;
-    use crate::event::HEALTH_LEVEL;
+    use crate::event::LEVEL_7;
     use crate::generator::check_invariants;
     use crate::id::Epoch;
-    use crate::machine::Machine as _;
+    use crate::machine::StateMachine as _;
     use crate::tenant::TenantCommand;
     use crate::testing::{World, cvlan, cvlan_create, given, tenant, user, user_create};
     use crate::user::UserCommand;
@@ -446,8 +449,8 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_read_as_it_was_pasted_and_a_part_of_it_is_none() {
-        let text = api_key_make(&[7; 32]);
+    fn pasted_key_parses_and_truncated_key_is_rejected() {
+        let text = api_key_encode(&[7; 32]);
         assert_eq!((text.len(), api_key_parse(&text)), (52, Ok(secret_hash(&[7; 32]))));
         assert_eq!(api_key_parse(&format!(" “{text}”\n")), Ok(secret_hash(&[7; 32])));
         for bad in [
@@ -465,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals() {
+    fn rejections() {
         let lives = |life_ms| {
             let (tenant, id, name) = (tenant(1), key(2), "other".to_owned());
             let (role, secret_hash) = ("member".to_owned(), [2; 32]);
@@ -481,7 +484,7 @@ mod tests {
             (create(None, 2, "other", "member"), "role_place"),
             (create(Some(9), 2, "other", "member"), "tenant_not_found"),
             (lives(59_999), "expiry_invalid"),
-            (lives(LIFE_MS.end() + 1), "expiry_invalid"),
+            (lives(LIFETIME_MS.end() + 1), "expiry_invalid"),
             (delete(2, 1), "api_key_not_found"),
             (delete(1, 2), "api_key_not_found"),
             (report(vec![key(1); REPORTED_MAX + 1]), "too_many_api_keys"),
@@ -498,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_may_do_what_its_role_says_and_makes_no_other() {
+    fn key_has_its_role_but_cannot_create_keys() {
         let mut w = given();
         w.ok(create(Some(1), 1, "ci", "member"));
         w.ok(create(Some(1), 2, "admin", "tenantadmin"));
@@ -530,13 +533,13 @@ mod tests {
             assert_eq!(made, wanted, "key {n}: {command:?}");
         }
         let events = w.when(actor(2, "admin"), net(1, 14)).unwrap();
-        let said = events[0].actor.clone().unwrap();
-        assert_eq!((said.kind.as_str(), said.name.as_str()), ("api_key", "admin"));
-        assert_eq!(said.id, key(2).text());
+        let actor = events[0].actor.clone().unwrap();
+        assert_eq!((actor.kind.as_str(), actor.name.as_str()), ("api_key", "admin"));
+        assert_eq!(actor.id, key(2).text());
     }
 
     #[test]
-    fn a_key_outlives_its_maker_whom_the_state_knows_but_not_its_tenant() {
+    fn key_outlives_its_creator_but_not_its_tenant() {
         let mut w = given();
         w.ok(user_create(Some(1), 1, "ann", "tenantadmin"));
         w.when(Actor::User(user(1), "ann".into()), create(Some(1), 1, "ci", "member")).unwrap();
@@ -544,7 +547,7 @@ mod tests {
         w.ok(Command::User(UserCommand::Delete { tenant: tenant(1), id: user(1) }));
         w.state = reloaded(&w.state);
         let ci = w.state.api_keys.find(tenant(1), "ci").unwrap().clone();
-        assert_eq!((ci.id, ci.maker, &*ci.maker_name), (key(1), user(1), "ann"));
+        assert_eq!((ci.id, ci.creator, &*ci.creator_name), (key(1), user(1), "ann"));
         assert_eq!(w.state.api_keys.by_secret(&[1; 32]), Some(&ci));
 
         w.ok(Command::Cvlan(CvlanCommand::Delete { tenant: tenant(1), id: cvlan(1) }));
@@ -555,7 +558,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_notes_one_use_of_a_key_a_day() {
+    fn log_records_one_use_per_key_per_day() {
         let mut w = given();
         for (t, n) in [(1, 1), (1, 2), (2, 3)] {
             w.ok(create(Some(t), n, &format!("k{n}"), "member"));
@@ -577,22 +580,29 @@ mod tests {
     }
 
     #[test]
-    fn members_of_older_versions_meet_no_key() {
+    fn keys_are_rejected_below_their_feature_level() {
         let w = given();
         let decide = |level| {
             let (epoch, next_seq, time_ms) = (Epoch([1; 16]), Seq(w.seq + 1), w.now_ms);
             let known_level = Rules::LEVEL;
-            let ctx = Context { epoch, next_seq, time_ms, clock_ms: time_ms, level, known_level };
+            let ctx = Context {
+                epoch,
+                next_seq,
+                time_ms,
+                clock_ms: time_ms,
+                level,
+                supported_level: known_level,
+            };
             let command = create(Some(1), 1, "ci", "member");
             let command = CommandEnvelope { meta: Meta::default(), command };
             Rules::decide(&w.state, &ctx, &command).map(|events| events.len()).map_err(|r| r.code)
         };
-        assert_eq!(decide(HEALTH_LEVEL - 1), Err("feature_level"));
-        assert_eq!(decide(HEALTH_LEVEL), Ok(1));
+        assert_eq!(decide(LEVEL_7 - 1), Err("feature_level"));
+        assert_eq!(decide(LEVEL_7), Ok(1));
     }
 
     #[test]
-    fn a_tenant_has_so_many_keys() {
+    fn keys_per_tenant_are_limited() {
         let mut w: World = given();
         w.ok(create(Some(1), 0, "first", "member"));
         let first = ApiKey::clone(w.state.api_keys.get(key(0)).unwrap());

@@ -2,7 +2,7 @@
 
 use crate::access::{Permission, permit, tenant_unknown};
 use crate::address::{Pool, ipv4_parse, ipv4_pick, ipv6_parse, ipv6_unique_local};
-use crate::change_index::{ChangeIndex, Thing};
+use crate::change_index::{ChangeIndex, ChangedResource};
 use crate::event::{Fact, Stamp, check_revision, timestamp};
 use crate::forward_policy::TrustedSender;
 use crate::id::{CvlanId, Key, NodeId, Seq, TenantId};
@@ -11,7 +11,7 @@ use crate::meta::Meta;
 use crate::name::{name_check, plural};
 use crate::noun::Noun;
 use crate::rejection::{Rejection, check_limit};
-use crate::saved_row::{self, Rows, array, bad, id, raw};
+use crate::saved_row::{self, Rows, array, corrupt, id, raw};
 use crate::shared_index::SharedIndex;
 use crate::state::{CvlanState, State, TenantState};
 use cvlan_proto::v1::{self, cvlan_event::Kind, event::Body, saved_row::Row};
@@ -47,10 +47,7 @@ pub enum CvlanCommand {
         name: Option<String>,
     },
     /// Deletes a CVLAN. Rejected while it has nodes.
-    Delete {
-        tenant: TenantId,
-        id: CvlanId,
-    },
+    Delete { tenant: TenantId, id: CvlanId },
 }
 
 impl CvlanState {
@@ -72,7 +69,7 @@ impl CvlanState {
 
     pub(crate) fn new(record: Cvlan) -> Self {
         let mut scope = ChangeIndex::default();
-        scope.change(None, record.revision, Thing::Network);
+        scope.change(None, record.revision, ChangedResource::Network);
         let (pool4, pool6) =
             (Pool::ipv4(record.ipv4), record.ipv6.map(Pool::ipv6).unwrap_or_default());
         Self { record, pool4, pool6, names: SharedIndex::default(), scope, routes_revision: Seq(0) }
@@ -88,30 +85,34 @@ impl Noun for CvlanCommand {
         | Self::Update { tenant, .. }
         | Self::Delete { tenant, .. }) = self;
         permit(state, &meta.actor, Permission::NetworkWrite, *tenant)?;
-        let home = state.tenants.get(tenant).ok_or_else(tenant_unknown)?;
+        let tenant_state = state.tenants.get(tenant).ok_or_else(tenant_unknown)?;
         let kind = match self {
             Self::Create { id, name, ipv4, ipv6, global_id, .. } => {
                 name_check("CVLAN", name)?;
-                if home.cvlan_names.contains_key(name.as_str()) || home.cvlans.contains_key(id) {
+                if tenant_state.cvlan_names.contains_key(name.as_str())
+                    || tenant_state.cvlans.contains_key(id)
+                {
                     return Err(Rejection::conflict(
                         "cvlan_exists",
                         format!("CVLAN {name:?} already exists"),
                     ));
                 }
-                check_limit("CVLANs", "tenant", home.cvlans.len() + 1, CVLANS_MAX)?;
-                let doors = state.node_hosts();
-                let ipv4 = range4(home, ipv4, &doors)?;
-                let ipv6 = range6(home, ipv6, *global_id)?;
-                let inside = |door: &&IpAddr| match (door, ipv6) {
+                check_limit("CVLANs", "tenant", tenant_state.cvlans.len() + 1, CVLANS_MAX)?;
+                let controller_ips = state.node_hosts();
+                let ipv4 = choose_ipv4_range(tenant_state, ipv4, &controller_ips)?;
+                let ipv6 = choose_ipv6_range(tenant_state, ipv6, *global_id)?;
+                let inside = |controller_ip: &&IpAddr| match (controller_ip, ipv6) {
                     (IpAddr::V4(ip), _) => ipv4.contains(ip),
                     (IpAddr::V6(ip), Some(net)) => net.contains(ip),
                     (IpAddr::V6(_), None) => false,
                 };
                 let nets = [Some(ipv4.into()), ipv6.map(IpNet::from)];
-                nets.into_iter().flatten().try_for_each(|net| routes_check(home, net))?;
-                if let Some(door) = doors.iter().find(inside) {
+                nets.into_iter()
+                    .flatten()
+                    .try_for_each(|net| check_no_route_overlap(tenant_state, net))?;
+                if let Some(controller_ip) = controller_ips.iter().find(inside) {
                     let detail = format!(
-                        "this range contains {door}, the address of a controller, which its machines could then not reach; choose another range"
+                        "this range contains {controller_ip}, the address of a controller, which its machines could then not reach; choose another range"
                     );
                     return Err(Rejection::conflict("cidr_controller", detail));
                 }
@@ -123,13 +124,13 @@ impl Noun for CvlanCommand {
                 }))
             }
             Self::Update { id, name, .. } => {
-                let cvlan = home.cvlans.get(id).ok_or_else(cvlan_unknown)?;
+                let cvlan = tenant_state.cvlans.get(id).ok_or_else(cvlan_unknown)?;
                 check_revision(meta, cvlan.record.revision)?;
                 let Some(name) = name.as_ref().filter(|n| ***n != *cvlan.record.name) else {
                     return Ok(Vec::new());
                 };
                 name_check("CVLAN", name)?;
-                if home.cvlan_names.contains_key(name.as_str()) {
+                if tenant_state.cvlan_names.contains_key(name.as_str()) {
                     return Err(Rejection::conflict(
                         "cvlan_exists",
                         format!("CVLAN {name:?} already exists"),
@@ -141,7 +142,7 @@ impl Noun for CvlanCommand {
                 })
             }
             Self::Delete { id, .. } => {
-                let cvlan = home.cvlans.get(id).ok_or_else(cvlan_unknown)?;
+                let cvlan = tenant_state.cvlans.get(id).ok_or_else(cvlan_unknown)?;
                 check_revision(meta, cvlan.record.revision)?;
                 if !cvlan.names.is_empty() {
                     return Err(Rejection::conflict(
@@ -169,14 +170,14 @@ impl Noun for CvlanCommand {
 
     fn forward_policy(&self) -> (TrustedSender, &'static str) {
         match self {
-            Self::Create { .. } => (TrustedSender::Person, "cvlan.create"),
-            Self::Update { .. } => (TrustedSender::Person, "cvlan.update"),
-            Self::Delete { .. } => (TrustedSender::Person, "cvlan.delete"),
+            Self::Create { .. } => (TrustedSender::User, "cvlan.create"),
+            Self::Update { .. } => (TrustedSender::User, "cvlan.update"),
+            Self::Delete { .. } => (TrustedSender::User, "cvlan.delete"),
         }
     }
 
     fn apply(state: &mut State, stamp: Stamp, tenant: TenantId, event: &v1::CvlanEvent) {
-        let Some(home) = state.tenant_mut(tenant) else { return };
+        let Some(tenant_state) = state.tenant_mut(tenant) else { return };
         match &event.kind {
             Some(Kind::Created(e)) => {
                 let id = CvlanId::of(&e.cvlan_id);
@@ -190,28 +191,28 @@ impl Noun for CvlanCommand {
                     updated_ms: stamp.time_ms,
                     revision: stamp.seq,
                 };
-                insert(home, CvlanState::new(record));
+                insert(tenant_state, CvlanState::new(record));
             }
             Some(Kind::Updated(e)) => {
                 let id = CvlanId::of(&e.cvlan_id);
-                let Some(cvlan) = home.cvlan_mut(id) else { return };
+                let Some(cvlan) = tenant_state.cvlan_mut(id) else { return };
                 let before = cvlan.record.revision;
                 cvlan.record.updated_ms = stamp.time_ms;
                 cvlan.record.revision = stamp.seq;
-                cvlan.scope.change(Some(before), stamp.seq, Thing::Network);
+                cvlan.scope.change(Some(before), stamp.seq, ChangedResource::Network);
                 if let Some(name) = &e.name {
                     let name: Arc<str> = name.as_str().into();
                     let old = std::mem::replace(&mut cvlan.record.name, name.clone());
-                    home.cvlan_names.remove(&old);
-                    home.cvlan_names.insert(name, id);
+                    tenant_state.cvlan_names.remove(&old);
+                    tenant_state.cvlan_names.insert(name, id);
                 }
             }
             Some(Kind::Deleted(e)) => {
-                if let Some(cvlan) = home.cvlans.remove(&CvlanId::of(&e.cvlan_id)) {
-                    home.cvlan_names.remove(&cvlan.record.name);
-                    home.ranges4.remove(&cvlan.record.ipv4.network());
+                if let Some(cvlan) = tenant_state.cvlans.remove(&CvlanId::of(&e.cvlan_id)) {
+                    tenant_state.cvlan_names.remove(&cvlan.record.name);
+                    tenant_state.ranges4.remove(&cvlan.record.ipv4.network());
                     if let Some(net) = cvlan.record.ipv6 {
-                        home.ranges6.remove(&net.network());
+                        tenant_state.ranges6.remove(&net.network());
                     }
                 }
             }
@@ -255,9 +256,10 @@ impl Noun for CvlanCommand {
 
 fn cvlan_row(c: &CvlanState) -> v1::SavedCvlan {
     let r = &c.record;
-    let resting4 =
-        c.pool4.resting().map(|(until_ms, a)| (until_ms, (a as u32).to_be_bytes().to_vec()));
-    let resting6 = c.pool6.resting().map(|(until_ms, a)| (until_ms, a.to_be_bytes().to_vec()));
+    let quarantined4 =
+        c.pool4.quarantined().map(|(until_ms, a)| (until_ms, (a as u32).to_be_bytes().to_vec()));
+    let quarantined6 =
+        c.pool6.quarantined().map(|(until_ms, a)| (until_ms, a.to_be_bytes().to_vec()));
     v1::SavedCvlan {
         id: raw(r.id.0),
         name: r.name.to_string(),
@@ -266,8 +268,8 @@ fn cvlan_row(c: &CvlanState) -> v1::SavedCvlan {
         created_ms: r.created_ms,
         updated_ms: r.updated_ms,
         revision: r.revision.0,
-        resting: resting4
-            .chain(resting6)
+        resting: quarantined4
+            .chain(quarantined6)
             .map(|(until_ms, address)| v1::SavedResting { until_ms, address })
             .collect(),
         tombstones: c
@@ -283,32 +285,34 @@ fn cvlan_of(tenant: TenantId, r: v1::SavedCvlan) -> Result<CvlanState, Unreadabl
     let ipv6 = if r.ipv6_cidr.is_empty() {
         None
     } else {
-        Some(r.ipv6_cidr.parse().map_err(|_| bad(r.ipv6_cidr.clone()))?)
+        Some(r.ipv6_cidr.parse().map_err(|_| corrupt(r.ipv6_cidr.clone()))?)
     };
     let mut cvlan = CvlanState::new(Cvlan {
         id: CvlanId(id(&r.id)?),
         tenant,
         name: r.name.into(),
-        ipv4: r.ipv4_cidr.parse().map_err(|_| bad(r.ipv4_cidr.clone()))?,
+        ipv4: r.ipv4_cidr.parse().map_err(|_| corrupt(r.ipv4_cidr.clone()))?,
         ipv6,
         created_ms: r.created_ms,
         updated_ms: r.updated_ms,
         revision: Seq(r.revision),
     });
-    for rest in r.resting {
-        match *rest.address.as_slice() {
-            [a, b, c, d] => {
-                cvlan.pool4.rest(rest.until_ms, u128::from(u32::from_be_bytes([a, b, c, d])))
+    for entry in r.resting {
+        match *entry.address.as_slice() {
+            [a, b, c, d] => cvlan
+                .pool4
+                .restore_quarantined(entry.until_ms, u128::from(u32::from_be_bytes([a, b, c, d]))),
+            ref long => {
+                cvlan.pool6.restore_quarantined(entry.until_ms, u128::from_be_bytes(array(long)?))
             }
-            ref long => cvlan.pool6.rest(rest.until_ms, u128::from_be_bytes(array(long)?)),
         }
     }
-    let gone = r
+    let tombstones = r
         .tombstones
         .iter()
         .map(|t| Ok((Seq(t.seq), NodeId(id(&t.node_id)?))))
         .collect::<Result<Vec<_>, Unreadable>>()?;
-    cvlan.scope.restore(Seq(r.floor), gone);
+    cvlan.scope.restore(Seq(r.floor), tombstones);
     Ok(cvlan)
 }
 
@@ -321,20 +325,26 @@ pub fn cvlan_unknown() -> Rejection {
 }
 
 /// Validates or picks an IPv4 range. A picked range avoids the controllers' addresses.
-fn range4(home: &TenantState, text: &str, doors: &[IpAddr]) -> Result<Ipv4Net, Rejection> {
+fn choose_ipv4_range(
+    tenant: &TenantState,
+    text: &str,
+    controller_ips: &[IpAddr],
+) -> Result<Ipv4Net, Rejection> {
     if text.is_empty() {
-        let around = |door: &IpAddr| match door {
+        let enclosing_subnet = |controller_ip: &IpAddr| match controller_ip {
             IpAddr::V4(ip) => Ipv4Net::new(*ip, 24).ok().map(|net| net.trunc()),
             IpAddr::V6(_) => None,
         };
-        let networks = home.routes.values().filter(|route| route.is_network());
+        let networks = tenant.routes.values().filter(|route| route.is_network());
         let routed = networks.filter_map(|route| match route.prefix {
             IpNet::V4(net) => Some(net),
             IpNet::V6(_) => None,
         });
-        let ranges = home.ranges4.values().copied();
-        let mut taken: Vec<Ipv4Net> =
-            ranges.chain(doors.iter().filter_map(around)).chain(routed).collect();
+        let ranges = tenant.ranges4.values().copied();
+        let mut taken: Vec<Ipv4Net> = ranges
+            .chain(controller_ips.iter().filter_map(enclosing_subnet))
+            .chain(routed)
+            .collect();
         taken.sort();
         return ipv4_pick(|| taken.iter()).ok_or_else(|| {
             Rejection::conflict(
@@ -344,14 +354,14 @@ fn range4(home: &TenantState, text: &str, doors: &[IpAddr]) -> Result<Ipv4Net, R
         });
     }
     let net = ipv4_parse(text)?;
-    match range_overlapping(home, net.into()) {
+    match range_overlapping(tenant, net.into()) {
         Some(other) => Err(overlap(text, &other.to_string())),
         None => Ok(net),
     }
 }
 
-fn range6(
-    home: &TenantState,
+fn choose_ipv6_range(
+    tenant: &TenantState,
     text: &str,
     global_id: [u8; 5],
 ) -> Result<Option<Ipv6Net>, Rejection> {
@@ -362,32 +372,34 @@ fn range6(
         })?,
         text => ipv6_parse(text)?,
     };
-    match range_overlapping(home, net.into()) {
+    match range_overlapping(tenant, net.into()) {
         Some(other) => Err(overlap(&net.to_string(), &other.to_string())),
         None => Ok(Some(net)),
     }
 }
 
 /// Returns a range of the tenant's CVLANs that overlaps this network.
-pub(crate) fn range_overlapping(home: &TenantState, net: IpNet) -> Option<IpNet> {
+pub(crate) fn range_overlapping(tenant: &TenantState, net: IpNet) -> Option<IpNet> {
     // Ranges are sorted and disjoint, so only the last one that starts at or before the end of
     // `net` can overlap it.
     match net {
         IpNet::V4(net) => {
-            let last = home.ranges4.range(..=net.broadcast()).next_back().map(|(_, range)| *range);
+            let last =
+                tenant.ranges4.range(..=net.broadcast()).next_back().map(|(_, range)| *range);
             last.filter(|range| range.broadcast() >= net.network()).map(IpNet::V4)
         }
         IpNet::V6(net) => {
-            let last = home.ranges6.range(..=net.broadcast()).next_back().map(|(_, range)| *range);
+            let last =
+                tenant.ranges6.range(..=net.broadcast()).next_back().map(|(_, range)| *range);
             last.filter(|range| range.broadcast() >= net.network()).map(IpNet::V6)
         }
     }
 }
 
 /// Rejects a range that overlaps a routed subnet, because machines could not tell the two apart.
-fn routes_check(home: &TenantState, net: IpNet) -> Result<(), Rejection> {
-    let Some(route) = home.route_overlapping(net) else { return Ok(()) };
-    let via = home.nodes.get(&route.via).map_or("", |node| &node.name);
+fn check_no_route_overlap(tenant: &TenantState, net: IpNet) -> Result<(), Rejection> {
+    let Some(route) = tenant.route_overlapping(net) else { return Ok(()) };
+    let via = tenant.nodes.get(&route.via).map_or("", |node| &node.name);
     let detail = format!(
         "{net} overlaps {}, a subnet routed by machine {via}; choose another range or delete \
          that route",
@@ -407,14 +419,14 @@ fn overlap(net: &str, other: &str) -> Rejection {
 }
 
 /// Inserts a CVLAN into its tenant and updates the indexes.
-pub(crate) fn insert(home: &mut TenantState, cvlan: CvlanState) {
+pub(crate) fn insert(tenant: &mut TenantState, cvlan: CvlanState) {
     let record = &cvlan.record;
-    home.cvlan_names.insert(record.name.clone(), record.id);
-    home.ranges4.insert(record.ipv4.network(), record.ipv4);
+    tenant.cvlan_names.insert(record.name.clone(), record.id);
+    tenant.ranges4.insert(record.ipv4.network(), record.ipv4);
     if let Some(net) = record.ipv6 {
-        home.ranges6.insert(net.network(), net);
+        tenant.ranges6.insert(net.network(), net);
     }
-    home.cvlans.insert(record.id, Arc::new(cvlan));
+    tenant.cvlans.insert(record.id, Arc::new(cvlan));
 }
 
 #[cfg(test)]
@@ -449,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals() {
+    fn rejections() {
         let mut w = given();
         assert_eq!(w.code(cvlan_create(1, 5, "net", "", "")), "cvlan_exists");
         assert_eq!(w.code(cvlan_create(9, 5, "net", "", "")), "tenant_not_found");
@@ -479,7 +491,7 @@ mod tests {
 
     #[test]
     fn roles() {
-        for (home, role, code) in [
+        for (tenant, role, code) in [
             (Some(1), "tenantadmin", None),
             (Some(1), "member", None),
             (Some(1), "readonly", Some("forbidden")),
@@ -489,15 +501,15 @@ mod tests {
             (Some(2), "tenantadmin", Some("tenant_not_found")),
         ] {
             let mut w = given();
-            w.ok(user_create(home, 1, "ann", role));
+            w.ok(user_create(tenant, 1, "ann", role));
             let got =
                 w.when(Actor::User(user(1), "ann".into()), cvlan_create(1, 5, "other", "", ""));
-            assert_eq!(got.err().map(|r| r.code), code, "{home:?} {role}");
+            assert_eq!(got.err().map(|r| r.code), code, "{tenant:?} {role}");
         }
     }
 
     #[test]
-    fn a_range_does_not_hide_where_machines_find_controllers() {
+    fn range_must_not_contain_a_controller_address() {
         let mut w = given();
         let urls = [
             "https://10.64.0.5:8444",

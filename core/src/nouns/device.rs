@@ -21,7 +21,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 /// Information that a machine reports about itself.
 #[derive(Clone, Debug, PartialEq, Default, Serialize, Deserialize)]
-pub struct Machine {
+pub struct MachineInfo {
     pub hostname: String,
     pub os: String,
     /// Version of its agent.
@@ -68,7 +68,7 @@ pub const TENANT_NODES_MAX: usize = 1_000_000;
 /// IDs, names, keys and addresses claimed by earlier devices of the command and not yet in the
 /// state.
 #[derive(Default)]
-struct Taken<'d> {
+struct Claimed<'d> {
     ids: HashSet<NodeId>,
     names: HashSet<(CvlanId, &'d str)>,
     keys: HashSet<WgKey>,
@@ -77,7 +77,7 @@ struct Taken<'d> {
     all_new: bool,
 }
 
-impl Taken<'_> {
+impl Claimed<'_> {
     fn with_capacity(devices: usize) -> Self {
         let (ids, names, keys) = (
             HashSet::with_capacity(devices),
@@ -90,8 +90,8 @@ impl Taken<'_> {
 
 /// Returns true if the state has no ID, name or WireGuard key of these devices. May return a false
 /// negative if they span several CVLANs.
-fn all_new(state: &State, home: &TenantState, devices: &[Device]) -> bool {
-    let first = devices.first().and_then(|first| home.cvlans.get(&first.cvlan));
+fn all_new(state: &State, tenant: &TenantState, devices: &[Device]) -> bool {
+    let first = devices.first().and_then(|first| tenant.cvlans.get(&first.cvlan));
     let cvlan = first.filter(|cvlan| {
         devices.iter().all(|d| d.cvlan == cvlan.record.id)
             && cvlan.names.has_none(devices.iter().map(|d| &*d.name))
@@ -108,18 +108,19 @@ fn all_new(state: &State, home: &TenantState, devices: &[Device]) -> bool {
 pub(crate) fn create(
     state: &State,
     ctx: &Context,
-    home: &TenantState,
+    tenant: &TenantState,
     devices: &[Device],
 ) -> Result<Vec<Kind>, Rejection> {
     check_count(devices.len())?;
-    check_limit("nodes", "tenant", home.nodes.len() + devices.len(), TENANT_NODES_MAX)?;
-    let many = devices.len() > 1;
-    let mut taken = if many { Taken::with_capacity(devices.len()) } else { Taken::default() };
-    taken.all_new = many && all_new(state, home, devices);
+    check_limit("nodes", "tenant", tenant.nodes.len() + devices.len(), TENANT_NODES_MAX)?;
+    let is_bulk = devices.len() > 1;
+    let mut claimed =
+        if is_bulk { Claimed::with_capacity(devices.len()) } else { Claimed::default() };
+    claimed.all_new = is_bulk && all_new(state, tenant, devices);
     let mut kinds = Vec::with_capacity(devices.len());
     for (device, n) in devices.iter().zip(1..) {
-        let made = device_created(state, ctx, home, device, &mut taken, many);
-        kinds.push(Kind::Created(made.map_err(naming(n, devices.len()))?.into()));
+        let event = device_created(state, ctx, tenant, device, &mut claimed, is_bulk);
+        kinds.push(Kind::Created(event.map_err(with_position(n, devices.len()))?.into()));
     }
     Ok(kinds)
 }
@@ -128,35 +129,39 @@ pub(crate) fn create(
 pub(crate) fn add(
     state: &State,
     ctx: &Context,
-    home: &TenantState,
+    tenant: &TenantState,
     items: &[NewNode],
 ) -> Result<Vec<Kind>, Rejection> {
-    let mut kinds = create(state, ctx, home, &devices_of(home, items)?)?;
+    let mut kinds = create(state, ctx, tenant, &devices_of(tenant, items)?)?;
     for ((kind, item), n) in kinds.iter_mut().zip(items).zip(1..) {
-        if let Kind::Created(made) = kind {
+        if let Kind::Created(event) = kind {
             if item.request.through_gateway == Some(false) {
-                made.through_gateway = None;
+                event.through_gateway = None;
             }
-            NodeDetails::create(ctx, &item.request, made)
-                .and_then(|()| device_exit::create(state, ctx, home, &item.request, made))
-                .map_err(naming(n, items.len()))?;
+            NodeDetails::create(ctx, &item.request, event)
+                .and_then(|()| device_exit::create(state, ctx, tenant, &item.request, event))
+                .map_err(with_position(n, items.len()))?;
         }
     }
     Ok(kinds)
 }
 
 /// Converts requests to devices.
-pub(crate) fn devices_of(home: &TenantState, items: &[NewNode]) -> Result<Vec<Device>, Rejection> {
+pub(crate) fn devices_of(
+    tenant: &TenantState,
+    items: &[NewNode],
+) -> Result<Vec<Device>, Rejection> {
     check_count(items.len())?;
-    let device =
-        |(item, n): (&NewNode, usize)| device_of(home, item).map_err(naming(n, items.len()));
+    let device = |(item, n): (&NewNode, usize)| {
+        device_of(tenant, item).map_err(with_position(n, items.len()))
+    };
     items.iter().zip(1..).map(device).collect()
 }
 
-fn device_of(home: &TenantState, NewNode { id, request }: &NewNode) -> Result<Device, Rejection> {
+fn device_of(tenant: &TenantState, NewNode { id, request }: &NewNode) -> Result<Device, Rejection> {
     Ok(Device {
         id: *id,
-        cvlan: home.cvlan_find(&request.cvlan).ok_or_else(cvlan_unknown)?.record.id,
+        cvlan: tenant.cvlan_find(&request.cvlan).ok_or_else(cvlan_unknown)?.record.id,
         name: request.name.clone(),
         wg_key: wg_key_parse(&request.wg_public_key)?,
         tags: request.tags.clone(),
@@ -185,12 +190,12 @@ fn check_count(devices: usize) -> Result<(), Rejection> {
 }
 
 /// Prefixes a rejection with the device's position, if there are several devices.
-fn naming(n: usize, all: usize) -> impl Fn(Rejection) -> Rejection {
-    move |refused| match all {
-        1 => refused,
+fn with_position(n: usize, all: usize) -> impl Fn(Rejection) -> Rejection {
+    move |rejection| match all {
+        1 => rejection,
         _ => {
-            let (detail, location) = locate_device(n, all, &refused.detail);
-            Rejection { detail, location, ..refused }
+            let (detail, location) = locate_device(n, all, &rejection.detail);
+            Rejection { detail, location, ..rejection }
         }
     }
 }
@@ -198,62 +203,63 @@ fn naming(n: usize, all: usize) -> impl Fn(Rejection) -> Rejection {
 fn device_created<'d>(
     state: &State,
     ctx: &Context,
-    home: &TenantState,
+    tenant: &TenantState,
     device: &'d Device,
-    taken: &mut Taken<'d>,
-    many: bool,
+    claimed: &mut Claimed<'d>,
+    is_bulk: bool,
 ) -> Result<v1::NodeCreated, Rejection> {
     let Device { id, cvlan: cvlan_id, name, wg_key, tags, endpoints } = device;
     name_check("node", name)?;
-    let cvlan = home.cvlans.get(cvlan_id).ok_or_else(cvlan_unknown)?;
+    let cvlan = tenant.cvlans.get(cvlan_id).ok_or_else(cvlan_unknown)?;
     check_limit("nodes", "CVLAN", cvlan.names.len() + 1, NODES_MAX)?;
-    let twice = many && !(taken.names.insert((*cvlan_id, name)) && taken.ids.insert(*id));
-    let known = || home.node_named(cvlan, name).is_some() || state.node_find(*id).is_some();
-    if twice || !taken.all_new && known() {
+    let is_duplicate =
+        is_bulk && !(claimed.names.insert((*cvlan_id, name)) && claimed.ids.insert(*id));
+    let exists = || tenant.node_named(cvlan, name).is_some() || state.node_find(*id).is_some();
+    if is_duplicate || !claimed.all_new && exists() {
         return Err(Rejection::conflict(
             "node_exists",
             format!("node {name:?} already exists in this CVLAN"),
         ));
     }
-    let key_known =
-        many && !taken.keys.insert(masked(wg_key)) || !taken.all_new && state.has_wg_key(wg_key);
-    let machine = Machine { endpoints: endpoints.clone(), ..Machine::default() };
+    let key_exists = is_bulk && !claimed.keys.insert(masked(wg_key))
+        || !claimed.all_new && state.has_wg_key(wg_key);
+    let machine = MachineInfo { endpoints: endpoints.clone(), ..MachineInfo::default() };
     // Its configuration file then has a single peer, which does not change as machines are added.
-    let through_gateway = home.gateways.contains_key(cvlan_id).then_some(true);
-    if !many {
+    let through_gateway = tenant.gateways.contains_key(cvlan_id).then_some(true);
+    if !is_bulk {
         let pools = (&cvlan.pool4, &cvlan.pool6);
-        let made = created(ctx, cvlan, pools, *id, name.clone(), wg_key, tags, machine)?;
-        let made = v1::NodeCreated { through_gateway, ..made };
-        return if key_known { Err(key_taken()) } else { Ok(made) };
+        let event = node_created(ctx, cvlan, pools, *id, name.clone(), wg_key, tags, machine)?;
+        let event = v1::NodeCreated { through_gateway, ..event };
+        return if key_exists { Err(key_in_use()) } else { Ok(event) };
     }
-    let pools = taken.pools.entry(*cvlan_id);
+    let pools = claimed.pools.entry(*cvlan_id);
     let (pool4, pool6) = pools.or_insert_with(|| (cvlan.pool4.clone(), cvlan.pool6.clone()));
-    let made = created(ctx, cvlan, (pool4, pool6), *id, name.clone(), wg_key, tags, machine)?;
-    if key_known {
-        return Err(key_taken());
+    let event = node_created(ctx, cvlan, (pool4, pool6), *id, name.clone(), wg_key, tags, machine)?;
+    if key_exists {
+        return Err(key_in_use());
     }
-    pool4.draw(ctx.time_ms);
-    if !made.ipv6.is_empty() {
-        pool6.draw(ctx.time_ms);
+    pool4.allocate_tentative(ctx.time_ms);
+    if !event.ipv6.is_empty() {
+        pool6.allocate_tentative(ctx.time_ms);
     }
-    Ok(v1::NodeCreated { through_gateway, ..made })
+    Ok(v1::NodeCreated { through_gateway, ..event })
 }
 
 /// Sorts and deduplicates tags for storage.
-pub(crate) fn sorted(mut tags: Vec<String>) -> Vec<String> {
+pub(crate) fn normalize_tags(mut tags: Vec<String>) -> Vec<String> {
     tags.sort();
     tags.dedup();
     tags
 }
 
-pub(crate) fn key_taken() -> Rejection {
+pub(crate) fn key_in_use() -> Rejection {
     let detail = "this WireGuard key is already in use; every node needs its own key. On a cloned \
          machine, remove /var/lib/cvland/wg.key and restart cvland";
     Rejection::conflict("wg_key_in_use", detail)
 }
 
 #[allow(clippy::too_many_arguments)] // The event has this many fields.
-pub(crate) fn created(
+pub(crate) fn node_created(
     ctx: &Context,
     cvlan: &CvlanState,
     (pool4, pool6): (&Pool, &Pool),
@@ -261,7 +267,7 @@ pub(crate) fn created(
     name: String,
     wg_key: &WgKey,
     tags: &[String],
-    machine: Machine,
+    machine: MachineInfo,
 ) -> Result<v1::NodeCreated, Rejection> {
     tags_check(tags)?;
     endpoints_check(&machine.endpoints)?;
@@ -291,7 +297,7 @@ pub(crate) fn created(
         wg_public_key: wg_key.to_vec(),
         ipv4: ipv4_text(Ipv4Addr::from(ipv4 as u32)),
         ipv6: ipv6.map(|a| ipv6_text(Ipv6Addr::from(a))).unwrap_or_default(),
-        tags: sorted(tags.to_vec()),
+        tags: normalize_tags(tags.to_vec()),
         endpoints: machine.endpoints,
         hostname: machine.hostname,
         os: machine.os,

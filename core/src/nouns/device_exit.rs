@@ -10,7 +10,7 @@
 
 use super::route_prefix::is_internet;
 use crate::cvlan::cvlan_unknown;
-use crate::event::HEALTH_LEVEL;
+use crate::event::LEVEL_7;
 use crate::id::{CvlanId, NodeId};
 use crate::machine::Context;
 use crate::rejection::{Rejection, level_needed};
@@ -21,13 +21,17 @@ use cvlan_proto::v1;
 const VERSION_OLD: &str = "0.1.";
 
 /// Resolves the requested exit node by ID or name; `None` if the request has none.
-fn find(home: &TenantState, cvlan: &CvlanState, named: &str) -> Result<Option<NodeId>, Rejection> {
+fn find(
+    tenant: &TenantState,
+    cvlan: &CvlanState,
+    named: &str,
+) -> Result<Option<NodeId>, Rejection> {
     if named.is_empty() {
         return Ok(None);
     }
-    let by_id = named.parse().ok().and_then(|id: NodeId| home.nodes.get(&id));
+    let by_id = named.parse().ok().and_then(|id: NodeId| tenant.nodes.get(&id));
     let by_id = by_id.filter(|node| node.cvlan == cvlan.record.id);
-    let exit = by_id.or_else(|| home.node_named(cvlan, named)).ok_or_else(|| {
+    let exit = by_id.or_else(|| tenant.node_named(cvlan, named)).ok_or_else(|| {
         let detail = format!(
             "node {named:?} not found in CVLAN {}; `cvlanctl route list` shows the exit nodes, \
              which are machines with a route to 0.0.0.0/0 or ::/0",
@@ -35,8 +39,8 @@ fn find(home: &TenantState, cvlan: &CvlanState, named: &str) -> Result<Option<No
         );
         Rejection::not_found("exit_not_found", detail)
     })?;
-    let mut routes = home.routes_via(exit.id);
-    if routes.any(|(route, _)| !route.waits && is_internet(&route.prefix)) {
+    let mut routes = tenant.routes_via(exit.id);
+    if routes.any(|(route, _)| !route.awaits_approval && is_internet(&route.prefix)) {
         return Ok(Some(exit.id));
     }
     let name = &exit.name;
@@ -51,15 +55,15 @@ fn find(home: &TenantState, cvlan: &CvlanState, named: &str) -> Result<Option<No
 pub(super) fn create(
     state: &State,
     ctx: &Context,
-    home: &TenantState,
+    tenant: &TenantState,
     request: &v1::NodeCreateRequest,
     event: &mut v1::NodeCreated,
 ) -> Result<(), Rejection> {
-    let cvlan = home.cvlan_find(&request.cvlan).ok_or_else(cvlan_unknown)?;
-    let Some(exit) = find(home, cvlan, request.exit())? else { return Ok(()) };
-    level_needed(ctx.level, HEALTH_LEVEL)?;
+    let cvlan = tenant.cvlan_find(&request.cvlan).ok_or_else(cvlan_unknown)?;
+    let Some(exit) = find(tenant, cvlan, request.exit())? else { return Ok(()) };
+    level_needed(ctx.level, LEVEL_7)?;
     if event.through_gateway() {
-        gateway_check(state, home, cvlan.record.id)?;
+        check_gateway(state, tenant, cvlan.record.id)?;
     }
     event.exit_id = Some(exit.text());
     Ok(())
@@ -69,7 +73,7 @@ pub(super) fn create(
 /// none.
 pub(super) fn change(
     ctx: &Context,
-    home: &TenantState,
+    tenant: &TenantState,
     node: &Node,
     named: &str,
 ) -> Result<Option<String>, Rejection> {
@@ -85,22 +89,22 @@ pub(super) fn change(
         );
         return Err(Rejection::conflict("node_runs_agent", detail));
     }
-    let cvlan = home.cvlans.get(&node.cvlan).ok_or_else(cvlan_unknown)?;
-    let exit = find(home, cvlan, named)?;
+    let cvlan = tenant.cvlans.get(&node.cvlan).ok_or_else(cvlan_unknown)?;
+    let exit = find(tenant, cvlan, named)?;
     if exit == node.details.exit() {
         return Ok(None);
     }
-    level_needed(ctx.level, HEALTH_LEVEL)?;
+    level_needed(ctx.level, LEVEL_7)?;
     Ok(Some(exit.map(|exit| exit.text()).unwrap_or_default()))
 }
 
 /// Rejects a gateway with a vrouter that cannot forward a device's packets to an exit node.
-pub(super) fn gateway_check(
+pub(super) fn check_gateway(
     state: &State,
-    home: &TenantState,
+    tenant: &TenantState,
     cvlan: CvlanId,
 ) -> Result<(), Rejection> {
-    let vrouters = home.gateways.get(&cvlan).into_iter().flat_map(|gateway| &*gateway.vrouters);
+    let vrouters = tenant.gateways.get(&cvlan).into_iter().flat_map(|gateway| &*gateway.vrouters);
     for vrouter in vrouters.filter_map(|id| state.vrouters.get(id)) {
         let Some(joined) = &vrouter.joined else { continue };
         let name = &vrouter.name;
@@ -175,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_device_has_an_exit_that_leads_to_the_internet() {
+    fn device_exit_node_must_have_a_default_route() {
         let mut w = world();
         let names = [1, 2].map(|n| w.state.tenants[&tenant(1)].nodes[&node(n)].name.to_string());
         let [gw, web] = &names;
@@ -204,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gateway_is_told_of_exits_if_it_can_use_them() {
+    fn gateway_receives_exit_nodes_only_if_supported() {
         let mut w = world();
         vrouter_joined(&mut w, 1, "edge1");
         let about = |version: &str, connects_sites| {
@@ -227,19 +231,19 @@ mod tests {
         w.ok(about("0.2.0", false));
         w.ok(exit(50, &gw));
 
-        let told = |w: &World, exits: bool| {
+        let peer_exit = |w: &World, exits: bool| {
             let view = node_view(&w.state, node(1)).unwrap();
             let phone = w.state.tenants[&tenant].nodes[&node(50)].clone();
             view.peer(&phone, true, exits).exit_id
         };
-        assert_eq!([true, false].map(|exits| told(&w, exits)), [Some(gw), None]);
+        assert_eq!([true, false].map(|exits| peer_exit(&w, exits)), [Some(gw), None]);
         // A device that reaches its exit node directly needs no gateway.
         let through = |through: bool| v1::NodeUpdateRequest {
             through_gateway: Some(through),
             ..v1::NodeUpdateRequest::default()
         };
         w.ok(update(50, through(false)));
-        assert_eq!(told(&w, true), None);
+        assert_eq!(peer_exit(&w, true), None);
         w.ok(about("0.2.0", true));
         assert_eq!(w.code(update(50, through(true))), "vrouter_on_vpp");
     }

@@ -4,7 +4,7 @@ use crate::device_config::{Configs, IssuedConfig};
 use crate::event::Stamp;
 use crate::id::{NodeId, TenantId};
 use crate::meta::Meta;
-use crate::nouns::device::key_taken;
+use crate::nouns::device::key_in_use;
 use crate::public_key::check_wg_key;
 use crate::rejection::Rejection;
 use crate::rng::Rng;
@@ -40,7 +40,7 @@ impl IssueConfig {
         let new_key = self.wg_key.filter(|key| *key != node.wg_key);
         check_wg_key(&self.wg_key.unwrap_or(node.wg_key))?;
         if new_key.is_some_and(|key| state.has_wg_key(&key)) {
-            return Err(key_taken());
+            return Err(key_in_use());
         }
         let is_recorded = node.details.config().is_some_and(|issued| issued.config == self.config);
         if is_recorded && new_key.is_none() {
@@ -62,7 +62,7 @@ impl IssueConfig {
         id: NodeId,
     ) -> Option<Self> {
         let config =
-            Configs::new(state, tenant).wanted(tenant.nodes.get(&id)?, false, false).ok()?;
+            Configs::new(state, tenant).desired(tenant.nodes.get(&id)?, false, false).ok()?;
         let wg_key = rng.one_in(2).then(|| rng.bytes());
         Some(Self { tenant: tenant.record.id, id, config, wg_key })
     }
@@ -116,7 +116,7 @@ pub(super) fn index_new_key(state: &mut State, event: &v1::NodeConfigIssued) {
     let Some(key) = new_key_of(event).filter(|_| state.node_find(id).is_some()) else { return };
     state.wg_keys.remove();
     state.wg_keys.insert(&key, id);
-    if state.wg_keys.due() {
+    if state.wg_keys.needs_rebuild() {
         state.wg_keys = SharedIndex::of(state.nodes().map(|node| (node.wg_key, node.id)));
     }
 }

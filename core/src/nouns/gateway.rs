@@ -11,7 +11,7 @@
 //! removed, they are unreachable until they get a new configuration file.
 
 use crate::access::{Permission, permit, tenant_unknown};
-use crate::address::{gateway_ipv4, gateway_ipv6, ipv4_text, ipv6_text, names_ipv4};
+use crate::address::{dns_ipv4, gateway_ipv4, gateway_ipv6, ipv4_text, ipv6_text};
 use crate::cvlan::cvlan_unknown;
 use crate::event::{Fact, Stamp, check_revision, timestamp};
 use crate::forward_policy::TrustedSender;
@@ -20,11 +20,11 @@ use crate::machine::{Context, Unreadable};
 use crate::meta::Meta;
 use crate::name::DOMAIN;
 use crate::noun::Noun;
-use crate::nouns::device::{NODES_MAX, TENANT_NODES_MAX, fact as node_fact, key_taken};
+use crate::nouns::device::{NODES_MAX, TENANT_NODES_MAX, fact as node_fact, key_in_use};
 use crate::nouns::node::deleted;
 use crate::nouns::standby::standby_changed;
 use crate::nouns::takeover;
-use crate::nouns::vrouter::itself;
+use crate::nouns::vrouter::require_same_vrouter;
 use crate::public_key::check_wg_key;
 use crate::rejection::{Rejection, check_limit};
 use crate::rng::Rng;
@@ -39,14 +39,15 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 pub use crate::gateway_key::GatewayKey;
-pub use crate::nouns::standby::{OFFLINE_MS, StandbyNews, standby_news};
+pub use crate::nouns::standby::{OFFLINE_MS, StandbyChange, standby_changes};
 pub use crate::nouns::takeover::{
-    CONNECTED_MS, Due, GATEWAYS_MAX, Heard, MoveReason, SILENCE_MS, due,
+    CONNECTED_MS, FAILOVER_TIMEOUT_MS, GATEWAYS_MAX, GatewayMove, MoveReason, VRouterHealth,
+    due_moves,
 };
 pub use crate::state::Gateway;
 
 /// Maximum number of devices listed in a gateway's record.
-pub const DEVICES_NAMED_MAX: usize = 1_000;
+pub const DEVICES_LISTED_MAX: usize = 1_000;
 /// The gateway node's name, unless another node of the CVLAN has it.
 const NAME: &str = "gateway";
 
@@ -72,10 +73,7 @@ pub enum GatewayCommand {
         wg_key: WgKey,
     },
     /// Removes the CVLAN's gateway.
-    Unset {
-        tenant: TenantId,
-        cvlan: CvlanId,
-    },
+    Unset { tenant: TenantId, cvlan: CvlanId },
     /// A vrouter shares the gateway's private key with the other vrouter. Controllers cannot
     /// decrypt it.
     Seal {
@@ -90,13 +88,13 @@ pub enum GatewayCommand {
     /// Fails over to the standby vrouter. Issued only by the leader.
     Move {
         /// The gateway, and its old and new vrouters.
-        due: Due,
+        due: GatewayMove,
         /// ADDRESS:PORT at the new vrouter.
         endpoints: Vec<String>,
     },
     /// Records whether the standby vrouter is ready to take over. Issued only by the leader.
-    /// Requires [`HEALTH_LEVEL`](crate::rules::HEALTH_LEVEL).
-    Standby(StandbyNews),
+    /// Requires [`LEVEL_7`](crate::rules::HEALTH_LEVEL).
+    Standby(StandbyChange),
 }
 
 impl Cvlan {
@@ -115,15 +113,16 @@ impl Cvlan {
 impl Gateway {
     /// Converts to the API form, without the devices.
     pub fn to_proto(&self, state: &State) -> v1::Gateway {
-        let home = state.tenants.get(&self.tenant);
-        let cvlan = home.and_then(|home| home.cvlans.get(&self.cvlan)).map(|cvlan| &cvlan.record);
-        let node = home.and_then(|home| home.nodes.get(&self.node?));
+        let tenant = state.tenants.get(&self.tenant);
+        let cvlan =
+            tenant.and_then(|tenant| tenant.cvlans.get(&self.cvlan)).map(|cvlan| &cvlan.record);
+        let node = tenant.and_then(|tenant| tenant.nodes.get(&self.node?));
         let vrouters: Vec<_> =
             self.vrouters.iter().filter_map(|id| state.vrouters.get(id)).collect();
         let active = vrouters.first();
-        let back = self.home(state).and_then(|id| state.vrouters.get(&id));
+        let primary = self.primary(state).and_then(|id| state.vrouters.get(&id));
         let endpoint = |vrouter: &Arc<VRouter>| vrouter.endpoint(self.number);
-        let networks = home.map(|home| home.networks_of(self.cvlan)).unwrap_or_default();
+        let networks = tenant.map(|tenant| tenant.networks_of(self.cvlan)).unwrap_or_default();
         let routes = cvlan.map(Cvlan::ranges).unwrap_or_default();
         v1::Gateway {
             cvlan_id: self.cvlan.text(),
@@ -131,25 +130,25 @@ impl Gateway {
             node_id: self.node.map(|id| id.text()).unwrap_or_default(),
             vrouters: vrouters.iter().map(|vrouter| vrouter.name.to_string()).collect(),
             active: active.map(|vrouter| vrouter.name.to_string()).unwrap_or_default(),
-            endpoint: back.or(active.copied()).map(endpoint).unwrap_or_default(),
+            endpoint: primary.or(active.copied()).map(endpoint).unwrap_or_default(),
             wg_public_key: node.map(|node| BASE64.encode(node.wg_key)).unwrap_or_default(),
             routes: routes.into_iter().chain(networks.iter().map(IpNet::to_string)).collect(),
             created_at: Some(timestamp(self.created_ms)),
             revision: self.revision.0,
             tenant_id: self.tenant.text(),
-            tenant: home.map(|home| home.record.slug.to_string()).unwrap_or_default(),
+            tenant: tenant.map(|tenant| tenant.record.slug.to_string()).unwrap_or_default(),
             device_count: 0,
             devices: Vec::new(),
             standby_ready: self.standby_ready().is_some(),
-            dns: cvlan.filter(|_| answers_names(&vrouters)).map(dns).unwrap_or_default(),
+            dns: cvlan.filter(|_| all_serve_dns(&vrouters)).map(dns).unwrap_or_default(),
             // A gateway that has just received its key is about to connect.
-            fault: home.and_then(|home| {
-                let node = self.node.filter(|node| home.presence.contains_key(node))?;
-                home.fault_of(node)
+            fault: tenant.and_then(|tenant| {
+                let node = self.node.filter(|node| tenant.presence.contains_key(node))?;
+                tenant.fault_of(node)
             }),
-            standby_fault: self.standby_fault_shown(state),
-            old_machines: home
-                .map(|home| self.old_machines(home, DEVICES_NAMED_MAX))
+            standby_fault: self.describe_standby_fault(state),
+            old_machines: tenant
+                .map(|tenant| self.old_machines(tenant, DEVICES_LISTED_MAX))
                 .unwrap_or_default(),
             active_endpoint: active.copied().map(endpoint).unwrap_or_default(),
         }
@@ -158,10 +157,10 @@ impl Gateway {
     /// The devices that connect through it.
     fn devices<'s>(&self, state: &'s State) -> impl Iterator<Item = &'s Arc<Node>> + use<'s> {
         let cvlan = self.cvlan;
-        let nodes = state.tenants.get(&self.tenant).into_iter().flat_map(move |home| {
-            let cvlan = home.cvlans.get(&cvlan);
-            let here = cvlan.into_iter().flat_map(|cvlan| cvlan.scope.nodes());
-            here.filter_map(move |id| home.nodes.get(&id))
+        let nodes = state.tenants.get(&self.tenant).into_iter().flat_map(move |tenant| {
+            let cvlan = tenant.cvlans.get(&cvlan);
+            let node_ids = cvlan.into_iter().flat_map(|cvlan| cvlan.scope.nodes());
+            node_ids.filter_map(move |id| tenant.nodes.get(&id))
         });
         nodes.filter(|node| node.reached == Reached::ThroughGateway)
     }
@@ -176,7 +175,7 @@ impl Gateway {
             self.devices(state).map(|node| node.name.to_string()).collect();
         devices.sort();
         let device_count = devices.len() as u32;
-        devices.truncate(DEVICES_NAMED_MAX);
+        devices.truncate(DEVICES_LISTED_MAX);
         v1::Gateway { device_count, devices, ..self.to_proto(state) }
     }
 
@@ -184,16 +183,16 @@ impl Gateway {
     pub fn to_vrouter(
         &self,
         state: &State,
-        home: &TenantState,
+        tenant: &TenantState,
         vrouter: VRouterId,
     ) -> v1::VRouterGateway {
-        let cvlan = home.cvlans.get(&self.cvlan).map(|cvlan| cvlan.record.name.to_string());
-        let node = self.node.and_then(|id| home.nodes.get(&id));
+        let cvlan = tenant.cvlans.get(&self.cvlan).map(|cvlan| cvlan.record.name.to_string());
+        let node = self.node.and_then(|id| tenant.nodes.get(&id));
         let (sealed_key, sealed_by) = match self.keys.get(&vrouter) {
-            Some(GatewayKey::Sealed { text, sender }) => {
+            Some(GatewayKey::Sealed { ciphertext: text, sender }) => {
                 (BASE64.encode(text), BASE64.encode(sender))
             }
-            Some(GatewayKey::Made) | None => Default::default(),
+            Some(GatewayKey::Generated) | None => Default::default(),
         };
         let needs_key = |id: &&VRouterId| !self.keys.contains_key(*id);
         let seal_to =
@@ -202,7 +201,7 @@ impl Gateway {
         v1::VRouterGateway {
             cvlan_id: self.cvlan.text(),
             cvlan: cvlan.unwrap_or_default(),
-            tenant: home.record.slug.to_string(),
+            tenant: tenant.record.slug.to_string(),
             tenant_id: self.tenant.text(),
             number: self.number,
             node_id: self.node.map(|id| id.text()).unwrap_or_default(),
@@ -219,38 +218,38 @@ impl Gateway {
 }
 
 /// Returns true if all the vrouters serve DNS. A device's file must work with each of them.
-fn answers_names(vrouters: &[&Arc<VRouter>]) -> bool {
-    let answers =
-        |vrouter: &&Arc<VRouter>| vrouter.joined.as_ref().is_some_and(|j| j.answers_names);
-    !vrouters.is_empty() && vrouters.iter().all(answers)
+fn all_serve_dns(vrouters: &[&Arc<VRouter>]) -> bool {
+    let serves_dns =
+        |vrouter: &&Arc<VRouter>| vrouter.joined.as_ref().is_some_and(|j| j.serves_dns);
+    !vrouters.is_empty() && vrouters.iter().all(serves_dns)
 }
 
 /// The `DNS` setting of devices: the gateway's DNS server and the search domain.
 fn dns(cvlan: &Cvlan) -> Vec<String> {
-    vec![ipv4_text(names_ipv4(cvlan.ipv4)), format!("{}.{DOMAIN}", cvlan.name)]
+    vec![ipv4_text(dns_ipv4(cvlan.ipv4)), format!("{}.{DOMAIN}", cvlan.name)]
 }
 
 /// The gateways that a vrouter hosts, ordered by number.
-pub fn played(
+pub fn hosted_gateways(
     state: &State,
     vrouter: VRouterId,
 ) -> impl Iterator<Item = (&Arc<TenantState>, &Arc<Gateway>)> {
-    let numbers = state.played.range((vrouter, 0)..=(vrouter, u32::MAX));
+    let numbers = state.hosted.range((vrouter, 0)..=(vrouter, u32::MAX));
     numbers.filter_map(move |(_, (tenant, cvlan))| {
-        let home = state.tenants.get(tenant)?;
-        Some((home, home.gateways.get(cvlan)?))
+        let tenant = state.tenants.get(tenant)?;
+        Some((tenant, tenant.gateways.get(cvlan)?))
     })
 }
 
 /// Returns the gateway of this node, if this vrouter hosts it.
 pub fn gateway_of(state: &State, vrouter: VRouterId, node: NodeId) -> Option<&Arc<Gateway>> {
-    let (home, found) = state.node_find(node)?;
-    let gateway = home.gateways.get(&found.cvlan)?;
+    let (tenant, found) = state.node_find(node)?;
+    let gateway = tenant.gateways.get(&found.cvlan)?;
     (gateway.node == Some(node) && gateway.vrouters.contains(&vrouter)).then_some(gateway)
 }
 
 /// Returns true if this vrouter may act for a gateway's node; false while it is the standby.
-pub fn speaks_for(state: &State, vrouter: VRouterId, node: NodeId) -> bool {
+pub fn may_act_for(state: &State, vrouter: VRouterId, node: NodeId) -> bool {
     gateway_of(state, vrouter, node).is_none_or(|gateway| gateway.active() == Some(vrouter))
 }
 
@@ -261,11 +260,11 @@ pub fn no_gateway(cvlan: &str) -> Rejection {
 }
 
 /// The facts that remove a gateway and its node.
-pub(crate) fn unset(home: &TenantState, gateway: &Gateway) -> Vec<Fact> {
+pub(crate) fn unset(tenant: &TenantState, gateway: &Gateway) -> Vec<Fact> {
     let unset = Kind::Unset(v1::GatewayUnset { cvlan_id: gateway.cvlan.text() });
-    let node = gateway.node.and_then(|id| home.nodes.get(&id));
-    let gone = node.map(|node| node_fact(gateway.tenant, deleted(node)));
-    std::iter::once(fact(gateway.tenant, unset)).chain(gone).collect()
+    let node = gateway.node.and_then(|id| tenant.nodes.get(&id));
+    let node_deleted = node.map(|node| node_fact(gateway.tenant, deleted(node)));
+    std::iter::once(fact(gateway.tenant, unset)).chain(node_deleted).collect()
 }
 
 pub(super) fn fact(tenant: TenantId, kind: Kind) -> Fact {
@@ -275,18 +274,18 @@ pub(super) fn fact(tenant: TenantId, kind: Kind) -> Fact {
 /// Creates the gateway's node. A no-op if it already exists with this key.
 fn key(
     state: &State,
-    home: &TenantState,
+    tenant: &TenantState,
     (cvlan, vrouter): (CvlanId, VRouterId),
     id: NodeId,
     wg_key: &WgKey,
 ) -> Result<Vec<Fact>, Rejection> {
-    let found = home.cvlans.get(&cvlan).zip(home.gateways.get(&cvlan));
+    let found = tenant.cvlans.get(&cvlan).zip(tenant.gateways.get(&cvlan));
     let (cvlan, gateway) =
         found.filter(|(_, gateway)| gateway.vrouters.contains(&vrouter)).ok_or_else(|| {
             let detail = "this vrouter no longer hosts the gateway of that CVLAN";
             Rejection::not_found("gateway_not_found", detail)
         })?;
-    if let Some(node) = gateway.node.and_then(|id| home.nodes.get(&id)) {
+    if let Some(node) = gateway.node.and_then(|id| tenant.nodes.get(&id)) {
         if node.wg_key == *wg_key {
             return Ok(Vec::new());
         }
@@ -304,17 +303,17 @@ fn key(
     }
     check_wg_key(wg_key)?;
     if state.has_wg_key(wg_key) || state.node_find(id).is_some() {
-        return Err(key_taken());
+        return Err(key_in_use());
     }
-    check_limit("nodes", "tenant", home.nodes.len() + 1, TENANT_NODES_MAX)?;
+    check_limit("nodes", "tenant", tenant.nodes.len() + 1, TENANT_NODES_MAX)?;
     check_limit("nodes", "CVLAN", cvlan.names.len() + 1, NODES_MAX)?;
     let record = &cvlan.record;
     let active = state.vrouters.get(&vrouter);
     let endpoints = active.map(|active| takeover::endpoints(active, gateway.number));
-    let made = v1::NodeCreated {
+    let created = v1::NodeCreated {
         node_id: id.text(),
         cvlan_id: record.id.text(),
-        name: free_name(home, cvlan, id),
+        name: free_name(tenant, cvlan, id),
         wg_public_key: wg_key.to_vec(),
         ipv4: ipv4_text(gateway_ipv4(record.ipv4)),
         ipv6: record.ipv6.map(|net| ipv6_text(gateway_ipv6(net))).unwrap_or_default(),
@@ -323,13 +322,13 @@ fn key(
         ..v1::NodeCreated::default()
     };
     let keyed = v1::GatewayKeyed { cvlan_id: record.id.text(), node_id: id.text() };
-    let tenant = home.record.id;
-    let made = node_fact(tenant, node_event::Kind::Created(made.into()));
-    Ok(vec![made, fact(tenant, Kind::Keyed(keyed))])
+    let tenant = tenant.record.id;
+    let created = node_fact(tenant, node_event::Kind::Created(created.into()));
+    Ok(vec![created, fact(tenant, Kind::Keyed(keyed))])
 }
 
-fn free_name(home: &TenantState, cvlan: &CvlanState, id: NodeId) -> String {
-    match home.node_named(cvlan, NAME) {
+fn free_name(tenant: &TenantState, cvlan: &CvlanState, id: NodeId) -> String {
+    match tenant.node_named(cvlan, NAME) {
         None => NAME.to_owned(),
         Some(_) => format!("{NAME}-{}", id.0.simple()),
     }
@@ -344,31 +343,33 @@ impl Noun for GatewayCommand {
         | Self::Key { tenant, cvlan, .. }
         | Self::Unset { tenant, cvlan }
         | Self::Seal { tenant, cvlan, .. }
-        | Self::Move { due: Due { tenant, cvlan, .. }, .. }
-        | Self::Standby(StandbyNews { tenant, cvlan, .. })) = self;
+        | Self::Move { due: GatewayMove { tenant, cvlan, .. }, .. }
+        | Self::Standby(StandbyChange { tenant, cvlan, .. })) = self;
         match self {
-            Self::Key { vrouter, .. } | Self::Seal { vrouter, .. } => itself(meta, *vrouter)?,
-            Self::Move { .. } | Self::Standby(_) => takeover::leader(meta)?,
+            Self::Key { vrouter, .. } | Self::Seal { vrouter, .. } => {
+                require_same_vrouter(meta, *vrouter)?
+            }
+            Self::Move { .. } | Self::Standby(_) => takeover::require_leader(meta)?,
             Self::Set { .. } | Self::Unset { .. } => {
                 permit(state, &meta.actor, Permission::NetworkWrite, *tenant)?;
             }
         }
-        let home = state.tenants.get(tenant).ok_or_else(tenant_unknown)?;
+        let tenant = state.tenants.get(tenant).ok_or_else(tenant_unknown)?;
         match self {
-            Self::Set { request, .. } => takeover::set(state, home, *cvlan, request, meta),
+            Self::Set { request, .. } => takeover::set(state, tenant, *cvlan, request, meta),
             Self::Seal { vrouter, request, .. } => {
-                takeover::seal(state, home, (*cvlan, *vrouter), request)
+                takeover::seal(state, tenant, (*cvlan, *vrouter), request)
             }
-            Self::Move { due, endpoints } => Ok(takeover::moved(home, due, endpoints)),
-            Self::Standby(news) => Ok(standby_changed(home, news)),
+            Self::Move { due, endpoints } => Ok(takeover::decide_move(tenant, due, endpoints)),
+            Self::Standby(change) => Ok(standby_changed(tenant, change)),
             Self::Key { vrouter, node, wg_key, .. } => {
-                key(state, home, (*cvlan, *vrouter), *node, wg_key)
+                key(state, tenant, (*cvlan, *vrouter), *node, wg_key)
             }
             Self::Unset { .. } => {
-                let name = &home.cvlans.get(cvlan).ok_or_else(cvlan_unknown)?.record.name;
-                let gateway = home.gateways.get(cvlan).ok_or_else(|| no_gateway(name))?;
+                let name = &tenant.cvlans.get(cvlan).ok_or_else(cvlan_unknown)?.record.name;
+                let gateway = tenant.gateways.get(cvlan).ok_or_else(|| no_gateway(name))?;
                 check_revision(meta, gateway.revision)?;
-                Ok(unset(home, gateway))
+                Ok(unset(tenant, gateway))
             }
         }
     }
@@ -384,9 +385,9 @@ impl Noun for GatewayCommand {
 
     fn forward_policy(&self) -> (TrustedSender, &'static str) {
         match self {
-            Self::Set { .. } => (TrustedSender::Person, "gateway.set"),
+            Self::Set { .. } => (TrustedSender::User, "gateway.set"),
             Self::Key { .. } => (TrustedSender::VRouter, "gateway.key"),
-            Self::Unset { .. } => (TrustedSender::Person, "gateway.unset"),
+            Self::Unset { .. } => (TrustedSender::User, "gateway.unset"),
             Self::Seal { .. } => (TrustedSender::VRouter, "gateway.seal"),
             Self::Move { .. } => (TrustedSender::None, "gateway.move"),
             Self::Standby(_) => (TrustedSender::None, "gateway.standby"),
@@ -418,13 +419,13 @@ impl Noun for GatewayCommand {
             Some(Kind::Keyed(e)) => change(state, stamp, tenant, &e.cvlan_id, |gateway| {
                 gateway.node = Some(NodeId::of(&e.node_id));
                 gateway.keys =
-                    gateway.active().map(|id| (id, GatewayKey::Made)).into_iter().collect();
+                    gateway.active().map(|id| (id, GatewayKey::Generated)).into_iter().collect();
             }),
             Some(Kind::Unset(e)) => drop(remove(state, tenant, CvlanId::of(&e.cvlan_id))),
             Some(Kind::Sealed(e)) => change(state, stamp, tenant, &e.cvlan_id, |gateway| {
                 let text = e.sealed_key.as_slice().into();
                 let sender = e.sender_box_key.as_slice().try_into().unwrap_or_default();
-                let key = GatewayKey::Sealed { text, sender };
+                let key = GatewayKey::Sealed { ciphertext: text, sender };
                 gateway.keys.insert(VRouterId::of(&e.vrouter_id), key);
             }),
             Some(Kind::Moved(e)) => change(state, stamp, tenant, &e.cvlan_id, |gateway| {
@@ -434,9 +435,9 @@ impl Noun for GatewayCommand {
                 gateway.standby_fault = Box::default();
             }),
             Some(Kind::StandbyChanged(e)) => {
-                let home = state.tenant_mut(tenant);
+                let tenant = state.tenant_mut(tenant);
                 let gateway =
-                    home.and_then(|home| home.gateways.get_mut(&CvlanId::of(&e.cvlan_id)));
+                    tenant.and_then(|tenant| tenant.gateways.get_mut(&CvlanId::of(&e.cvlan_id)));
                 // Keep the revision, so that this change cannot conflict with an edit.
                 if let Some(gateway) = gateway.map(Arc::make_mut) {
                     gateway.standby_fault = e.fault.as_str().into();
@@ -524,9 +525,9 @@ impl Noun for GatewayCommand {
         Ok(())
     }
 
-    fn random(rng: &mut Rng, state: &State, home: &TenantState) -> Option<Self> {
-        let tenant = home.record.id;
-        let known = rng.pick(home.gateways.values().collect::<Vec<_>>().iter()).copied();
+    fn random(rng: &mut Rng, state: &State, tenant_state: &TenantState) -> Option<Self> {
+        let tenant = tenant_state.record.id;
+        let known = rng.pick(tenant_state.gateways.values().collect::<Vec<_>>().iter()).copied();
         let active = known.and_then(|gateway| Some((gateway, gateway.active()?)));
         if let Some((gateway, vrouter)) = active.filter(|_| !rng.one_in(3)) {
             let cvlan = gateway.cvlan;
@@ -534,13 +535,13 @@ impl Noun for GatewayCommand {
                 (0, Some(vrouter)) => {
                     let fault =
                         if rng.one_in(2) { "vrouter_offline".to_owned() } else { String::new() };
-                    Self::Standby(StandbyNews { tenant, cvlan, vrouter, fault })
+                    Self::Standby(StandbyChange { tenant, cvlan, vrouter, fault })
                 }
                 (0, None) => Self::Unset { tenant, cvlan },
                 (1..4, Some(to)) => {
                     let reason =
                         if rng.one_in(2) { MoveReason::Silent } else { MoveReason::Draining };
-                    let due = Due { tenant, cvlan, from: vrouter, to, reason };
+                    let due = GatewayMove { tenant, cvlan, from: vrouter, to, reason };
                     let endpoints = vec![format!("198.51.100.{}:51820", 1 + rng.below(9))];
                     Self::Move { due, endpoints }
                 }
@@ -557,7 +558,7 @@ impl Noun for GatewayCommand {
                 }
             });
         }
-        let cvlan = *rng.pick(home.cvlans.keys().collect::<Vec<_>>().iter()).copied()?;
+        let cvlan = *rng.pick(tenant_state.cvlans.keys().collect::<Vec<_>>().iter()).copied()?;
         let joined = state.vrouters.values().filter(|vrouter| vrouter.joined.is_some());
         let all: Vec<_> = joined.map(|vrouter| vrouter.name.to_string()).collect();
         let one = rng.pick(all.iter())?.clone();
@@ -575,14 +576,15 @@ impl Noun for GatewayCommand {
             {
                 return Err(at("vrouters"));
             }
-            let place = Some(&(gateway.tenant, *cvlan));
-            let plays = |id: &VRouterId| state.played.get(&(*id, gateway.number)) == place;
-            if gateway.active() == gateway.standby() || !gateway.vrouters.iter().all(plays) {
+            let slot = Some(&(gateway.tenant, *cvlan));
+            let hosts = |id: &VRouterId| state.hosted.get(&(*id, gateway.number)) == slot;
+            if gateway.active() == gateway.standby() || !gateway.vrouters.iter().all(hosts) {
                 return Err(at("number"));
             }
             let has_key = gateway.active().is_some_and(|id| gateway.keys.contains_key(&id));
-            let is_played = gateway.keys.keys().all(|id| gateway.vrouters.contains(id));
-            if has_key != gateway.node.is_some() || !is_played {
+            let are_keys_of_own_vrouters =
+                gateway.keys.keys().all(|id| gateway.vrouters.contains(id));
+            if has_key != gateway.node.is_some() || !are_keys_of_own_vrouters {
                 return Err(at("keys"));
             }
             let Some(id) = gateway.node else { continue };
@@ -608,19 +610,19 @@ impl Noun for GatewayCommand {
 fn insert(state: &mut State, gateway: Gateway) {
     let (tenant, cvlan) = (gateway.tenant, gateway.cvlan);
     for vrouter in &*gateway.vrouters {
-        state.played.insert((*vrouter, gateway.number), (tenant, cvlan));
+        state.hosted.insert((*vrouter, gateway.number), (tenant, cvlan));
     }
-    if let Some(home) = state.tenant_mut(tenant) {
-        home.gateways.insert(cvlan, Arc::new(gateway));
+    if let Some(tenant) = state.tenant_mut(tenant) {
+        tenant.gateways.insert(cvlan, Arc::new(gateway));
     }
 }
 
 fn remove(state: &mut State, tenant: TenantId, cvlan: CvlanId) -> Option<Arc<Gateway>> {
     // Avoid the copy-on-write if the CVLAN has no gateway, which is the common case.
-    state.tenants.get(&tenant).filter(|home| home.gateways.contains_key(&cvlan))?;
+    state.tenants.get(&tenant).filter(|tenant| tenant.gateways.contains_key(&cvlan))?;
     let gateway = state.tenant_mut(tenant)?.gateways.remove(&cvlan)?;
     for vrouter in &*gateway.vrouters {
-        state.played.remove(&(*vrouter, gateway.number));
+        state.hosted.remove(&(*vrouter, gateway.number));
     }
     Some(gateway)
 }
@@ -632,8 +634,8 @@ fn change(
     cvlan: &str,
     change: impl FnOnce(&mut Gateway),
 ) {
-    let home = state.tenant_mut(tenant);
-    let gateway = home.and_then(|home| home.gateways.get_mut(&CvlanId::of(cvlan)));
+    let tenant = state.tenant_mut(tenant);
+    let gateway = tenant.and_then(|tenant| tenant.gateways.get_mut(&CvlanId::of(cvlan)));
     if let Some(gateway) = gateway.map(Arc::make_mut) {
         change(gateway);
         gateway.revision = stamp.seq;
@@ -642,16 +644,16 @@ fn change(
 
 fn key_row((vrouter, key): (&VRouterId, &GatewayKey)) -> v1::SavedGatewayKey {
     let (sealed_key, sender_box_key) = match key {
-        GatewayKey::Made => Default::default(),
-        GatewayKey::Sealed { text, sender } => (text.to_vec(), sender.to_vec()),
+        GatewayKey::Generated => Default::default(),
+        GatewayKey::Sealed { ciphertext: text, sender } => (text.to_vec(), sender.to_vec()),
     };
     v1::SavedGatewayKey { vrouter_id: raw(vrouter.0), sealed_key, sender_box_key }
 }
 
 fn key_of(row: &v1::SavedGatewayKey) -> Result<(VRouterId, GatewayKey), Unreadable> {
     let key = match row.sealed_key.as_slice() {
-        [] => GatewayKey::Made,
-        text => GatewayKey::Sealed { text: text.into(), sender: array(&row.sender_box_key)? },
+        [] => GatewayKey::Generated,
+        text => GatewayKey::Sealed { ciphertext: text.into(), sender: array(&row.sender_box_key)? },
     };
     Ok((VRouterId(id(&row.vrouter_id)?), key))
 }
@@ -678,15 +680,15 @@ mod tests {
         let (tenant, cvlan, vrouter) = (tenant(1), cvlan(c), vrouter(n));
         let (node, wg_key) = (node(900 + c), [key; 32]);
         let command = GatewayCommand::Key { tenant, cvlan, vrouter, node, wg_key };
-        let made = w.when(Actor::VRouter(vrouter, String::new()), Command::Gateway(command));
-        made.map(|events| events.len()).map_err(|refused| refused.code)
+        let created = w.when(Actor::VRouter(vrouter, String::new()), Command::Gateway(command));
+        created.map(|events| events.len()).map_err(|refused| refused.code)
     }
 
     /// Vrouter `n` reports that it serves DNS.
-    fn about(w: &mut World, n: u128) {
+    fn report_serves_dns(w: &mut World, n: u128) {
         let request = v1::VRouterAboutRequest { answers_names: true, ..Default::default() };
-        let about = Command::Vrouter(VRouterCommand::About { id: vrouter(n), request });
-        w.when(Actor::VRouter(vrouter(n), String::new()), about).unwrap();
+        let report_serves_dns = Command::Vrouter(VRouterCommand::About { id: vrouter(n), request });
+        w.when(Actor::VRouter(vrouter(n), String::new()), report_serves_dns).unwrap();
     }
 
     fn unset(c: u128) -> Command {
@@ -709,11 +711,11 @@ mod tests {
         crate::snapshot::save(&w.state, &mut |row| bytes.extend_from_slice(row));
         let loaded = crate::snapshot::load(&bytes).unwrap();
         crate::generator::check_invariants(&loaded).unwrap();
-        assert_eq!((&loaded.vrouters, &loaded.played), (&w.state.vrouters, &w.state.played));
+        assert_eq!((&loaded.vrouters, &loaded.hosted), (&w.state.vrouters, &w.state.hosted));
     }
 
     #[test]
-    fn new_devices_go_through_the_gateway_and_old_ones_if_they_are_told() {
+    fn new_devices_use_the_gateway_and_old_ones_on_request() {
         let mut w = given();
         vrouter_joined(&mut w, 1, "edge1");
         w.ok(node_create(1, 1, 1, "old"));
@@ -731,20 +733,20 @@ mod tests {
         assert_eq!(key(&mut w, 1, 1, 99), Ok(2));
         assert_eq!(w.code(through(901, true)), "node_is_gateway");
         check(&w);
-        let home = &w.state.tenants[&tenant(1)];
-        let gateway = home.gateways[&cvlan(1)].to_proto_with_devices(&w.state);
+        let tenant_state = &w.state.tenants[&tenant(1)];
+        let gateway = tenant_state.gateways[&cvlan(1)].to_proto_with_devices(&w.state);
         assert_eq!(
             (gateway.device_count, gateway.devices),
             (2, vec!["old".into(), "phone".into()])
         );
         assert_eq!(gateway.routes, ["10.0.0.0/24", "fd00::/64"]);
         assert!(gateway.dns.is_empty());
-        about(&mut w, 1);
-        let home = &w.state.tenants[&tenant(1)];
-        let dns = home.gateways[&cvlan(1)].to_proto(&w.state).dns;
+        report_serves_dns(&mut w, 1);
+        let tenant = &w.state.tenants[&tenant(1)];
+        let dns = tenant.gateways[&cvlan(1)].to_proto(&w.state).dns;
         assert_eq!(
             dns,
-            ["10.0.0.254".to_owned(), format!("{}.internal", home.cvlans[&cvlan(1)].record.name)]
+            ["10.0.0.254".to_owned(), format!("{}.internal", tenant.cvlans[&cvlan(1)].record.name)]
         );
         w.ok(unset(1));
         assert_eq!(reached(&w, 2), Reached::ThroughGateway, "nothing else can reach it");
@@ -771,20 +773,20 @@ mod tests {
         ] {
             assert_eq!(key(&mut w, 1, vrouter, wg), wanted, "{vrouter} {wg}");
         }
-        let made = w.state.tenants[&tenant(1)].nodes[&node(901)].clone();
+        let created = w.state.tenants[&tenant(1)].nodes[&node(901)].clone();
         assert_eq!(
-            (made.ipv4.to_string(), made.ipv6.unwrap().to_string()),
+            (created.ipv4.to_string(), created.ipv6.unwrap().to_string()),
             ("10.0.0.1".into(), "fd00::1".into())
         );
-        assert_eq!(*made.endpoints, ["192.0.2.1:51820".to_owned()]);
-        assert!(made.name.starts_with("gateway-"), "{}", made.name);
-        let plays = |n, id| gateway_of(&w.state, vrouter(n), node(id)).is_some();
-        assert!(plays(1, 901) && !plays(2, 901) && !plays(1, 1));
+        assert_eq!(*created.endpoints, ["192.0.2.1:51820".to_owned()]);
+        assert!(created.name.starts_with("gateway-"), "{}", created.name);
+        let hosts = |n, id| gateway_of(&w.state, vrouter(n), node(id)).is_some();
+        assert!(hosts(1, 901) && !hosts(2, 901) && !hosts(1, 1));
         let delete = NodeCommand::Delete { tenant: tenant(1), id: node(901) };
         assert_eq!(w.code(Command::Node(delete)), "node_is_gateway");
         assert_eq!(w.ok(unset(1)).len(), 2);
         // Its address stays reserved long afterwards.
-        w.now_ms += 2 * crate::address::REST_MS;
+        w.now_ms += 2 * crate::address::QUARANTINE_MS;
         w.ok(node_create(1, 1, 2, "late"));
         let late = w.state.tenants[&tenant(1)].nodes[&node(2)].ipv4;
         assert_eq!(late.to_string(), "10.0.0.4");
@@ -792,7 +794,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_say_what_to_do() {
+    fn rejections_include_a_remedy() {
         let mut w = given();
         assert!(
             w.when(Actor::System, set(1, 1, &["x"])).unwrap_err().detail.contains("vrouter add")
@@ -813,7 +815,7 @@ mod tests {
     }
 
     #[test]
-    fn each_gateway_has_a_port_and_ends_with_its_vrouter() {
+    fn each_gateway_has_a_port_and_is_removed_with_its_vrouter() {
         let mut w = given();
         vrouter_joined(&mut w, 1, "edge1");
         for n in 10..13 {
@@ -827,12 +829,12 @@ mod tests {
         let delete = crate::cvlan::CvlanCommand::Delete { tenant: tenant(1), id: cvlan(12) };
         w.ok(Command::Cvlan(delete));
         w.ok(set(1, 1, &["edge1"]));
-        let numbers: Vec<_> = w.state.played.iter().map(|((_, n), (_, c))| (*n, *c)).collect();
+        let numbers: Vec<_> = w.state.hosted.iter().map(|((_, n), (_, c))| (*n, *c)).collect();
         assert_eq!(numbers, [(0, cvlan(10)), (1, cvlan(1)), (3, cvlan(2))]);
         check(&w);
-        let gone = w.ok(Command::Vrouter(VRouterCommand::Remove { id: vrouter(1) }));
-        assert_eq!(gone.len(), 5, "three gateways, one of them a node, and the vrouter");
-        assert!(w.state.played.is_empty() && w.state.vrouters.is_empty());
+        let node_deleted = w.ok(Command::Vrouter(VRouterCommand::Remove { id: vrouter(1) }));
+        assert_eq!(node_deleted.len(), 5, "three gateways, one of them a node, and the vrouter");
+        assert!(w.state.hosted.is_empty() && w.state.vrouters.is_empty());
         check(&w);
     }
 }

@@ -12,7 +12,7 @@ use crate::machine::{Context, Unreadable};
 use crate::meta::Meta;
 use crate::name::{description_check, name_check};
 use crate::noun::Noun;
-use crate::nouns::policy::{check_unnamed, relabel};
+use crate::nouns::policy::{check_group_unused, relabel};
 use crate::rejection::{Rejection, check_limit};
 use crate::rng::Rng;
 use crate::saved_row::{self, Rows, id, raw};
@@ -33,7 +33,7 @@ pub const GROUPS_MAX: usize = 1_000;
 /// Maximum number of nodes and users per group.
 pub const MEMBERS_MAX: usize = 10_000;
 /// Maximum number of nodes and users in one request.
-pub const NAMED_MAX: usize = 1_000;
+pub const REQUEST_MEMBERS_MAX: usize = 1_000;
 
 /// Commands about groups. Requests identify nodes and users by id: see [`resolve`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -54,10 +54,7 @@ pub enum GroupCommand {
         request: v1::GroupUpdateRequest,
     },
     /// Deletes the group, but not its members.
-    Delete {
-        tenant: TenantId,
-        id: GroupId,
-    },
+    Delete { tenant: TenantId, id: GroupId },
 }
 
 impl Group {
@@ -134,7 +131,7 @@ pub fn resolve<Id: FromStr + ToString, E>(
 }
 
 /// Parses the IDs, and rejects the first that does not exist.
-fn known<Id: Ord + FromStr>(
+fn parse_existing_ids<Id: Ord + FromStr>(
     texts: &[String],
     is_known: impl Fn(&Id) -> bool,
     noun: &str,
@@ -153,30 +150,32 @@ fn known<Id: Ord + FromStr>(
 }
 
 /// Validates the members in a request.
-struct Named<'s> {
+struct MemberLookup<'s> {
     state: &'s State,
     tenant: &'s TenantState,
 }
 
-impl Named<'_> {
+impl MemberLookup<'_> {
     fn nodes(&self, texts: &[String]) -> Result<BTreeSet<NodeId>, Rejection> {
         let is_known = |id: &NodeId| self.tenant.nodes.contains_key(id);
-        known(texts, is_known, "node", "node_not_found")
+        parse_existing_ids(texts, is_known, "node", "node_not_found")
     }
 
     fn users(&self, texts: &[String]) -> Result<BTreeSet<UserId>, Rejection> {
         let tenant = self.tenant.record.id;
         let is_known = |id: &UserId| self.state.users.get(id).is_some_and(|u| u.tenant == tenant);
-        known(texts, is_known, "user", "user_not_found")
+        parse_existing_ids(texts, is_known, "user", "user_not_found")
     }
 }
 
-fn named_check(lists: &[&Vec<String>]) -> Result<(), Rejection> {
-    let named: usize = lists.iter().map(|list| list.len()).sum();
-    if named <= NAMED_MAX {
+fn check_member_count(lists: &[&Vec<String>]) -> Result<(), Rejection> {
+    let count: usize = lists.iter().map(|list| list.len()).sum();
+    if count <= REQUEST_MEMBERS_MAX {
         return Ok(());
     }
-    let detail = format!("{named} members; a request accepts at most {NAMED_MAX}, so split it into several");
+    let detail = format!(
+        "{count} members; a request accepts at most {REQUEST_MEMBERS_MAX}, so split it into several"
+    );
     Err(Rejection::invalid("members_count", detail))
 }
 
@@ -190,30 +189,30 @@ fn new_name(tenant: &TenantState, name: &str) -> Result<String, Rejection> {
 }
 
 fn create(
-    named: &Named<'_>,
+    lookup: &MemberLookup<'_>,
     id: GroupId,
     request: &v1::GroupCreateRequest,
 ) -> Result<Kind, Rejection> {
     let v1::GroupCreateRequest { name, description, nodes, users } = request;
-    let name = new_name(named.tenant, name)?;
+    let name = new_name(lookup.tenant, name)?;
     description_check(description)?;
-    named_check(&[nodes, users])?;
-    check_limit("groups", "tenant", named.tenant.groups.len() + 1, GROUPS_MAX)?;
-    if named.tenant.groups.contains_key(&id) {
+    check_member_count(&[nodes, users])?;
+    check_limit("groups", "tenant", lookup.tenant.groups.len() + 1, GROUPS_MAX)?;
+    if lookup.tenant.groups.contains_key(&id) {
         return Err(Rejection::conflict("group_exists", "a group with this id already exists"));
     }
     Ok(Kind::Created(v1::GroupCreated {
         group_id: id.text(),
         name,
         description: description.clone(),
-        node_ids: named.nodes(nodes)?.iter().map(NodeId::text).collect(),
-        user_ids: named.users(users)?.iter().map(UserId::text).collect(),
+        node_ids: lookup.nodes(nodes)?.iter().map(NodeId::text).collect(),
+        user_ids: lookup.users(users)?.iter().map(UserId::text).collect(),
     }))
 }
 
 /// Returns `None` if nothing changes. A member that is both added and removed ends up in the group.
 fn update(
-    named: &Named<'_>,
+    lookup: &MemberLookup<'_>,
     group: &Group,
     request: &v1::GroupUpdateRequest,
 ) -> Result<Option<Kind>, Rejection> {
@@ -225,20 +224,20 @@ fn update(
         add_users,
         remove_users,
     } = request;
-    named_check(&[add_nodes, remove_nodes, add_users, remove_users])?;
+    check_member_count(&[add_nodes, remove_nodes, add_users, remove_users])?;
     let name = name.as_deref().filter(|name| **name != *group.name);
-    let name = name.map(|name| new_name(named.tenant, name)).transpose()?;
+    let name = name.map(|name| new_name(lookup.tenant, name)).transpose()?;
     let description = description.clone().filter(|text| **text != *group.description);
     description_check(description.as_deref().unwrap_or_default())?;
-    let (nodes, users) = (named.nodes(add_nodes)?, named.users(add_users)?);
+    let (nodes, users) = (lookup.nodes(add_nodes)?, lookup.users(add_users)?);
     let leaving = |texts: &[String], stays: &dyn Fn(Uuid) -> bool| -> BTreeSet<Uuid> {
         let ids = texts.iter().filter_map(|text| text.parse::<Uuid>().ok());
         ids.filter(|id| !stays(*id)).collect()
     };
-    let nodes_gone = leaving(remove_nodes, &|id| {
+    let removed_nodes = leaving(remove_nodes, &|id| {
         nodes.contains(&NodeId(id)) || !group.nodes.contains(&NodeId(id))
     });
-    let users_gone = leaving(remove_users, &|id| {
+    let removed_users = leaving(remove_users, &|id| {
         users.contains(&UserId(id)) || !group.users.contains(&UserId(id))
     });
     let texts = |ids: BTreeSet<Uuid>| ids.iter().map(Uuid::to_string).collect();
@@ -251,13 +250,13 @@ fn update(
             .filter(|id| !group.nodes.contains(*id))
             .map(NodeId::text)
             .collect(),
-        removed_node_ids: texts(nodes_gone),
+        removed_node_ids: texts(removed_nodes),
         added_user_ids: users
             .iter()
             .filter(|id| !group.users.contains(*id))
             .map(UserId::text)
             .collect(),
-        removed_user_ids: texts(users_gone),
+        removed_user_ids: texts(removed_users),
     };
     let added = updated.added_node_ids.len() + updated.added_user_ids.len();
     let removed = updated.removed_node_ids.len() + updated.removed_user_ids.len();
@@ -283,13 +282,13 @@ impl Noun for GroupCommand {
             let group = tenant.groups.get(id).ok_or_else(group_unknown)?;
             check_revision(meta, group.revision).map(|()| group)
         };
-        let named = Named { state, tenant };
+        let lookup = MemberLookup { state, tenant };
         let kind = match self {
-            Self::Create { id, request, .. } => Some(create(&named, *id, request)?),
-            Self::Update { id, request, .. } => update(&named, group(id)?, request)?,
+            Self::Create { id, request, .. } => Some(create(&lookup, *id, request)?),
+            Self::Update { id, request, .. } => update(&lookup, group(id)?, request)?,
             Self::Delete { id, .. } => {
                 let group = group(id)?;
-                check_unnamed(tenant, group)?;
+                check_group_unused(tenant, group)?;
                 Some(Kind::Deleted(v1::GroupDeleted { group_id: group.id.text() }))
             }
         };
@@ -300,14 +299,14 @@ impl Noun for GroupCommand {
 
     fn forward_policy(&self) -> (TrustedSender, &'static str) {
         match self {
-            Self::Create { .. } => (TrustedSender::Person, "group.create"),
-            Self::Update { .. } => (TrustedSender::Person, "group.update"),
-            Self::Delete { .. } => (TrustedSender::Person, "group.delete"),
+            Self::Create { .. } => (TrustedSender::User, "group.create"),
+            Self::Update { .. } => (TrustedSender::User, "group.update"),
+            Self::Delete { .. } => (TrustedSender::User, "group.delete"),
         }
     }
 
     fn apply(state: &mut State, stamp: Stamp, tenant: TenantId, event: &v1::GroupEvent) {
-        let Some(home) = state.tenant_mut(tenant) else { return };
+        let Some(tenant_state) = state.tenant_mut(tenant) else { return };
         let ids = |texts: &[String]| texts.iter().map(|id| NodeId::of(id)).collect::<Vec<_>>();
         let moved = match &event.kind {
             Some(Kind::Created(e)) => {
@@ -323,11 +322,12 @@ impl Noun for GroupCommand {
                     updated_ms: stamp.time_ms,
                     revision: stamp.seq,
                 };
-                home.groups.insert(id, Arc::new(group));
+                tenant_state.groups.insert(id, Arc::new(group));
                 ids(&e.node_ids)
             }
             Some(Kind::Updated(e)) => {
-                let group = home.groups.get_mut(&GroupId::of(&e.group_id)).map(Arc::make_mut);
+                let group =
+                    tenant_state.groups.get_mut(&GroupId::of(&e.group_id)).map(Arc::make_mut);
                 let Some(group) = group else { return };
                 if let Some(name) = &e.name {
                     group.name = name.as_str().into();
@@ -348,12 +348,12 @@ impl Noun for GroupCommand {
                 [ids(&e.added_node_ids), ids(&e.removed_node_ids)].concat()
             }
             Some(Kind::Deleted(e)) => {
-                let group = home.groups.remove(&GroupId::of(&e.group_id));
+                let group = tenant_state.groups.remove(&GroupId::of(&e.group_id));
                 group.map(|group| group.nodes.iter().copied().collect()).unwrap_or_default()
             }
             None => Vec::new(),
         };
-        relabel(home, &moved, stamp.seq);
+        relabel(tenant_state, &moved, stamp.seq);
     }
 
     fn follow(state: &mut State, tenant: TenantId, event: &Event) {
@@ -366,15 +366,15 @@ impl Noun for GroupCommand {
             }
             _ => return,
         };
-        let Some(home) = state.tenant_mut(tenant) else { return };
+        let Some(tenant) = state.tenant_mut(tenant) else { return };
         let is_in = |group: &Group| {
             node.is_some_and(|id| group.nodes.contains(&id))
                 || user.is_some_and(|id| group.users.contains(&id))
         };
         let left: Vec<_> =
-            home.groups.values().filter(|group| is_in(group)).map(|group| group.id).collect();
+            tenant.groups.values().filter(|group| is_in(group)).map(|group| group.id).collect();
         for id in left {
-            if let Some(group) = home.groups.get_mut(&id).map(Arc::make_mut) {
+            if let Some(group) = tenant.groups.get_mut(&id).map(Arc::make_mut) {
                 if let Some(id) = node {
                     group.nodes.remove(&id);
                 }
@@ -442,10 +442,10 @@ impl Noun for GroupCommand {
     }
 
     fn random(rng: &mut Rng, state: &State, tenant: &TenantState) -> Option<Self> {
-        let home = tenant.record.id;
+        let tenant_state = tenant.record.id;
         let name = format!("g{}", rng.below(8));
         let mut nodes: Vec<_> = tenant.nodes.keys().map(NodeId::text).collect();
-        let users = state.users.values().filter(|user| user.tenant == home);
+        let users = state.users.values().filter(|user| user.tenant == tenant_state);
         let users: Vec<_> = users.map(|user| user.id.text()).collect();
         // Occasionally a member that does not exist.
         nodes.extend(rng.one_in(16).then(|| NodeId::default().text()));
@@ -454,11 +454,11 @@ impl Noun for GroupCommand {
         };
         let [add_nodes, remove_nodes] = [some(&nodes), some(&nodes)];
         let [add_users, remove_users] = [some(&users), some(&users)];
-        let known = rng.pick(tenant.groups.keys().copied().collect::<Vec<_>>().iter()).copied();
+        let existing = rng.pick(tenant.groups.keys().copied().collect::<Vec<_>>().iter()).copied();
         let description = if rng.one_in(2) { name.clone() } else { String::new() };
-        Some(match (known, rng.below(8)) {
+        Some(match (existing, rng.below(8)) {
             (None, _) | (_, 0 | 1) => Self::Create {
-                tenant: home,
+                tenant: tenant_state,
                 id: GroupId(rng.uuid()),
                 request: v1::GroupCreateRequest {
                     name,
@@ -467,9 +467,9 @@ impl Noun for GroupCommand {
                     users: add_users,
                 },
             },
-            (Some(id), 2) => Self::Delete { tenant: home, id },
+            (Some(id), 2) => Self::Delete { tenant: tenant_state, id },
             (Some(id), _) => Self::Update {
-                tenant: home,
+                tenant: tenant_state,
                 id,
                 request: v1::GroupUpdateRequest {
                     name: rng.one_in(4).then_some(name),
@@ -488,14 +488,14 @@ impl Noun for GroupCommand {
         if names.len() != tenant.groups.len() || names.len() > GROUPS_MAX {
             return Err(format!("names of {} groups: {names:?}", tenant.groups.len()));
         }
-        let user_is_here =
+        let is_tenant_user =
             |id: &UserId| state.users.get(id).is_some_and(|user| user.tenant == tenant.record.id);
-        let is_sound = |group: &Group| {
+        let is_valid = |group: &Group| {
             group.nodes.iter().all(|id| tenant.nodes.contains_key(id))
-                && group.users.iter().all(user_is_here)
+                && group.users.iter().all(is_tenant_user)
                 && group.nodes.len() + group.users.len() <= MEMBERS_MAX
         };
-        match tenant.groups.values().find(|group| !is_sound(group)) {
+        match tenant.groups.values().find(|group| !is_valid(group)) {
             Some(group) => Err(format!("members of group {}: {group:?}", group.id)),
             None => Ok(()),
         }
@@ -543,7 +543,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals() {
+    fn rejections() {
         let change = |f: fn(&mut v1::GroupUpdateRequest)| {
             let mut request = v1::GroupUpdateRequest::default();
             f(&mut request);
@@ -556,7 +556,7 @@ mod tests {
             (create(other, "No Name", &[], &[]), "name_invalid"),
             (create(other, "other", &[node(3)], &[]), "node_not_found"),
             (create(other, "other", &[], &[user(3)]), "user_not_found"),
-            (create(other, "other", &[node(1); NAMED_MAX + 1], &[]), "members_count"),
+            (create(other, "other", &[node(1); REQUEST_MEMBERS_MAX + 1], &[]), "members_count"),
             (change(|r| r.description = Some("x".repeat(1025))), "description_invalid"),
             (change(|r| r.description = Some("a\nb".into())), "description_invalid"),
             (change(|r| r.add_users = vec!["ann".into()]), "user_not_found"),
@@ -579,7 +579,7 @@ mod tests {
     }
 
     #[test]
-    fn members_come_go_and_are_named_once() {
+    fn members_are_added_removed_and_deduplicated() {
         let mut w = world();
         w.ok(create(ID, "dbs", &[node(1), node(1)], &[user(1)]));
         assert_eq!(size(&w), (1, 1));
@@ -598,7 +598,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_deleted_leaves_its_groups() {
+    fn deleted_nodes_and_users_leave_their_groups() {
         let mut w = world();
         w.ok(create(ID, "dbs", &[node(1), node(2)], &[user(1)]));
         w.ok(Command::Node(NodeCommand::Delete { tenant: tenant(1), id: node(1) }));

@@ -26,7 +26,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 pub use crate::join_token::{
-    JOIN_TOKEN_MAX, MEMBERS_MAX, PREFIX, address_check, join_token_make, join_token_parse,
+    JOIN_TOKEN_MAX, MEMBERS_MAX, PREFIX, address_check, join_token_encode, join_token_parse,
     secret_hash,
 };
 pub use crate::state::{Admission, Joined, Member};
@@ -40,7 +40,7 @@ pub const URLS_TOTAL_MAX: usize = 64;
 /// below [`crate::token::TOKEN_MAX`].
 pub const URLS_TOTAL_BYTES: usize = 3072;
 /// Minimum and maximum lifetime of a join token in milliseconds.
-pub const LIFE_MS: std::ops::RangeInclusive<u64> = 60_000..=7 * 24 * 3_600_000;
+pub const TOKEN_LIFETIME_MS: std::ops::RangeInclusive<u64> = 60_000..=7 * 24 * 3_600_000;
 /// The name of the member that bootstrapped the log.
 pub const FOUNDER_NAME: &str = "founder";
 
@@ -84,9 +84,7 @@ pub enum MemberCommand {
         note_key: Option<[u8; 32]>,
     },
     /// Removes a member. Rejected for the last joined member.
-    Remove {
-        id: MemberId,
-    },
+    Remove { id: MemberId },
     /// A member that lost its log rejoins with its key. It keeps its name but gets a new ID,
     /// because a voter that forgot its votes must not vote again. Idempotent for the same secret.
     /// As with [`Self::Announce`], the listener authenticates the sender.
@@ -128,7 +126,7 @@ impl Member {
     }
 
     /// Returns true if the member has joined. The founder always has.
-    pub fn is_in(&self) -> bool {
+    pub fn has_joined(&self) -> bool {
         self.admission.is_none() || self.joined.is_some()
     }
 
@@ -143,7 +141,7 @@ impl Member {
         v1::Member {
             id: self.id.0,
             name: self.name.to_string(),
-            state: if self.is_in() { "joined" } else { "admitted" }.to_owned(),
+            state: if self.has_joined() { "joined" } else { "admitted" }.to_owned(),
             address: self.address().to_owned(),
             version: joined.map(|j| j.version.to_string()).unwrap_or_default(),
             node_urls: self.node_urls.to_vec(),
@@ -203,18 +201,18 @@ impl Noun for MemberCommand {
                 vec![Kind::Admitted(admit(state, ctx, name, secret_hash, *life_ms)?)]
             }
             Self::Join { id, secret_hash, key_sha256, address, version } => {
-                itself(meta)?;
-                let member = proven(state, ctx, *id, secret_hash)?;
+                require_system_actor(meta)?;
+                let member = authenticate(state, ctx, *id, secret_hash)?;
                 let note_key = member.joined.as_ref().and_then(|j| j.note_key);
-                arrive(state, member, key_sha256, (address, version, note_key))?
+                decide_join(state, member, key_sha256, (address, version, note_key))?
                     .map(Kind::Joined)
                     .into_iter()
                     .collect()
             }
             Self::Announce { id, key_sha256, address, version, note_key } => {
-                itself(meta)?;
-                let member = inside(state, *id)?;
-                arrive(state, member, key_sha256, (address, version, *note_key))?
+                require_system_actor(meta)?;
+                let member = joined_member(state, *id)?;
+                decide_join(state, member, key_sha256, (address, version, *note_key))?
                     .map(Kind::Joined)
                     .into_iter()
                     .collect()
@@ -224,12 +222,15 @@ impl Noun for MemberCommand {
                 vec![Kind::Removed(remove(state, meta, *id)?)]
             }
             Self::Rebuild { id, key_sha256, secret_hash, address, version } => {
-                itself(meta)?;
+                require_system_actor(meta)?;
                 match rebuild(state, *id, key_sha256, secret_hash)? {
                     Rebuild::Done(_) => Vec::new(),
-                    Rebuild::Due(_) => {
-                        anew(state, ctx, inside(state, *id)?, (secret_hash, address, version))?
-                    }
+                    Rebuild::Due(_) => readmit(
+                        state,
+                        ctx,
+                        joined_member(state, *id)?,
+                        (secret_hash, address, version),
+                    )?,
                 }
             }
         };
@@ -242,10 +243,10 @@ impl Noun for MemberCommand {
 
     fn forward_policy(&self) -> (TrustedSender, &'static str) {
         match self {
-            Self::Admit { .. } => (TrustedSender::Person, "member.admit"),
+            Self::Admit { .. } => (TrustedSender::User, "member.admit"),
             Self::Join { .. } => (TrustedSender::Voter, "member.join"),
             Self::Announce { id, .. } => (TrustedSender::OwnOrVoter(id.0), "member.announce"),
-            Self::Remove { .. } => (TrustedSender::Person, "member.remove"),
+            Self::Remove { .. } => (TrustedSender::User, "member.remove"),
             Self::Rebuild { .. } => (TrustedSender::Voter, "member.rebuild"),
         }
     }
@@ -318,7 +319,7 @@ impl Noun for MemberCommand {
     }
 
     fn save_cluster(state: &State, rows: &mut Rows<'_>) {
-        let own_row = state.members.values().filter(|member| !implied(member));
+        let own_row = state.members.values().filter(|member| !is_implied(member));
         own_row.for_each(|member| rows.put(Row::Member(member_row(member))));
     }
 
@@ -331,7 +332,7 @@ impl Noun for MemberCommand {
 
 /// Returns true for a founder that has only bootstrapped the log. It gets no snapshot row, so that
 /// logs from before clustering keep their digests.
-pub(crate) fn implied(member: &Member) -> bool {
+pub(crate) fn is_implied(member: &Member) -> bool {
     member.admission.is_none() && member.joined.is_none()
 }
 
@@ -385,16 +386,17 @@ fn member_of(r: v1::SavedMember) -> Result<Member, Unreadable> {
 }
 
 /// Commands that members issue for themselves are not available to users of any role.
-fn itself(meta: &Meta) -> Result<(), Rejection> {
+fn require_system_actor(meta: &Meta) -> Result<(), Rejection> {
     match meta.actor {
         Actor::System => Ok(()),
         Actor::User(..)
         | Actor::Node(..)
         | Actor::Token(_)
         | Actor::VRouter(..)
-        | Actor::ApiKey(..) => {
-            Err(Rejection::forbidden("forbidden", "only a cluster member itself may report its address"))
-        }
+        | Actor::ApiKey(..) => Err(Rejection::forbidden(
+            "forbidden",
+            "only a cluster member itself may report its address",
+        )),
     }
 }
 
@@ -412,10 +414,12 @@ fn admit(
             format!("{name} is all digits and could be mistaken for an id; choose another name"),
         ));
     }
-    if !LIFE_MS.contains(&life_ms) {
-        let (least, most) = (LIFE_MS.start() / 1000, LIFE_MS.end() / 1000);
-        let detail = format!("a join token's lifetime must be between {least} s and {most} s (one minute to one \
-             week)");
+    if !TOKEN_LIFETIME_MS.contains(&life_ms) {
+        let (min, max) = (TOKEN_LIFETIME_MS.start() / 1000, TOKEN_LIFETIME_MS.end() / 1000);
+        let detail = format!(
+            "a join token's lifetime must be between {min} s and {max} s (one minute to one \
+             week)"
+        );
         return Err(Rejection::invalid("expiry_invalid", detail));
     }
     if state.members.values().any(|m| *m.name == *name) {
@@ -443,7 +447,7 @@ fn admit(
 
 /// Returns the member that this secret authenticates. An unknown member, a removed member and a
 /// wrong secret are indistinguishable.
-fn proven<'a>(
+fn authenticate<'a>(
     state: &'a State,
     ctx: &Context,
     id: MemberId,
@@ -471,9 +475,9 @@ fn proven<'a>(
 }
 
 /// Returns a member that has joined.
-fn inside(state: &State, id: MemberId) -> Result<&Member, Rejection> {
+fn joined_member(state: &State, id: MemberId) -> Result<&Member, Rejection> {
     let member = state.members.get(&id).ok_or_else(member_unknown)?;
-    if member.is_in() {
+    if member.has_joined() {
         return Ok(member);
     }
     Err(Rejection::conflict(
@@ -482,7 +486,7 @@ fn inside(state: &State, id: MemberId) -> Result<&Member, Rejection> {
     ))
 }
 
-fn arrive(
+fn decide_join(
     state: &State,
     member: &Member,
     key_sha256: &[u8; 32],
@@ -505,21 +509,27 @@ fn arrive(
     if let Some(other) = state.members.values().find(owner).filter(|m| m.id != member.id) {
         return Err(Rejection::conflict(
             "member_key_in_use",
-            format!("member {} already uses this key; every member must generate its own", other.id),
+            format!(
+                "member {} already uses this key; every member must generate its own",
+                other.id
+            ),
         ));
     }
-    let signs = |m: &&Arc<Member>| {
+    let has_note_key = |m: &&Arc<Member>| {
         note_key.is_some() && m.joined.as_ref().is_some_and(|j| j.note_key == note_key)
     };
-    if let Some(other) = state.members.values().find(|m| m.id != member.id && signs(m)) {
+    if let Some(other) = state.members.values().find(|m| m.id != member.id && has_note_key(m)) {
         return Err(Rejection::conflict(
             "note_key_in_use",
-            format!("member {} already signs with this key; every member must generate its own", other.id),
+            format!(
+                "member {} already signs with this key; every member must generate its own",
+                other.id
+            ),
         ));
     }
-    let says =
+    let is_unchanged =
         |j: &Joined| *j.address == *address && *j.version == *version && j.note_key == note_key;
-    let same = member.joined.as_ref().is_some_and(says);
+    let same = member.joined.as_ref().is_some_and(is_unchanged);
     Ok((!same).then(|| v1::MemberJoined {
         member_id: member.id.0,
         address: address.to_owned(),
@@ -532,7 +542,7 @@ fn arrive(
 fn remove(state: &State, meta: &Meta, id: MemberId) -> Result<v1::MemberRemoved, Rejection> {
     let member = state.members.get(&id).ok_or_else(member_unknown)?;
     check_revision(meta, member.revision)?;
-    if member.is_in() && is_last(state, id) {
+    if member.has_joined() && is_last(state, id) {
         return Err(Rejection::conflict(
             "last_member",
             "cannot remove the last joined cluster member; add another one first, or just stop it",
@@ -542,7 +552,7 @@ fn remove(state: &State, meta: &Meta, id: MemberId) -> Result<v1::MemberRemoved,
 }
 
 fn is_last(state: &State, id: MemberId) -> bool {
-    !state.members.values().any(|m| m.id != id && m.is_in())
+    !state.members.values().any(|m| m.id != id && m.has_joined())
 }
 
 /// Checks whether the member that proved this key, and claims to have been `id`, may be rebuilt or
@@ -588,7 +598,7 @@ pub fn rebuild(
 }
 
 /// Re-adds the member with the same name and key. Its new ID is the second event's sequence number.
-fn anew(
+fn readmit(
     state: &State,
     ctx: &Context,
     member: &Member,
@@ -622,7 +632,7 @@ pub(crate) fn advertise(
     node_urls: &[String],
     api_urls: &[String],
 ) -> Result<Option<v1::AdvertisementChanged>, Rejection> {
-    let member = inside(state, id)?;
+    let member = joined_member(state, id)?;
     if *member.node_urls == *node_urls && *member.api_urls == *api_urls {
         return Ok(None);
     }
@@ -692,7 +702,7 @@ pub(crate) fn apply_advertised(state: &mut State, event: &v1::AdvertisementChang
 
 pub(crate) fn apply_removed(state: &mut State, id: MemberId) {
     if state.members.remove(&id).is_some() && id == MemberId::FOUNDER {
-        Arc::make_mut(&mut state.system).founder_gone = true;
+        Arc::make_mut(&mut state.system).founder_removed = true;
     }
 }
 
@@ -763,12 +773,12 @@ mod tests {
         /// Returns the number of events, or the code of a rejection that appended nothing.
         fn try_join(&mut self, join: MemberCommand) -> Result<usize, &'static str> {
             let before = self.seq;
-            let said = self
+            let reported = self
                 .when(Actor::System, Command::Member(join))
                 .map(|e| e.len())
                 .map_err(|r| r.code);
-            assert!(said.is_ok() || self.seq == before);
-            said
+            assert!(reported.is_ok() || self.seq == before);
+            reported
         }
     }
 
@@ -776,7 +786,7 @@ mod tests {
     fn a_log_begins_with_its_founder() {
         let mut w = given();
         let founder = &w.state.members[&MemberId::FOUNDER];
-        assert_eq!((w.ids(), founder.is_in(), founder.address()), (vec![1], true, ""));
+        assert_eq!((w.ids(), founder.has_joined(), founder.address()), (vec![1], true, ""));
         assert_eq!(
             w.try_join(join(MemberId::FOUNDER, "", 1)),
             Err("join_token_invalid"),
@@ -786,19 +796,19 @@ mod tests {
         assert_eq!((w.ok(first.clone()).len(), w.ok(first).len()), (1, 0));
         assert_eq!(w.ok(announce(MemberId::FOUNDER, 1, "b.example:8445")).len(), 1, "it moved");
         assert_eq!(w.code(announce(MemberId::FOUNDER, 2, "b.example:8445")), "member_other_key");
-        let said = w.state.member_find("founder").unwrap().to_proto();
+        let reported = w.state.member_find("founder").unwrap().to_proto();
         assert_eq!(
-            (said.id, said.state.as_str(), said.address.as_str()),
+            (reported.id, reported.state.as_str(), reported.address.as_str()),
             (1, "joined", "b.example:8445")
         );
-        assert_eq!((said.revision, said.admitted_at), (w.seq, None));
+        assert_eq!((reported.revision, reported.admitted_at), (w.seq, None));
     }
 
     #[test]
-    fn a_member_is_admitted_joins_once_and_is_removed_for_good() {
+    fn member_is_admitted_joins_once_and_is_removed_permanently() {
         let mut w = given();
         let id = w.admitted("m2");
-        assert_eq!((w.ids(), w.state.members[&id].is_in()), (vec![1, w.seq], false));
+        assert_eq!((w.ids(), w.state.members[&id].has_joined()), (vec![1, w.seq], false));
         assert_eq!(w.code(announce(id, 2, "192.0.2.2:8445")), "member_not_joined");
         assert_eq!(w.code(advertise(id, &["https://x"], &[])), "member_not_joined");
         assert_eq!(w.try_join(join(id, "m2", 2)), Ok(1));
@@ -829,7 +839,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_lost_its_log_comes_anew_once() {
+    fn member_that_lost_its_log_is_rebuilt_once() {
         let rebuild = |id: MemberId, key: u8, secret: u8, address: &str| {
             let (address, version) = (address.to_owned(), "0.2.0".to_owned());
             MemberCommand::Rebuild {
@@ -858,7 +868,7 @@ mod tests {
             (joined.key_sha256, member.address(), &*joined.version),
             ([2; 32], "192.0.2.2:8445", "0.2.0")
         );
-        assert_eq!((member.is_in(), w.state.node_urls()), (true, Vec::new()));
+        assert_eq!((member.has_joined(), w.state.node_urls()), (true, Vec::new()));
         assert_eq!(w.try_join(rebuild(id, 2, 7, "")), Ok(0), "the same rebuild again");
         assert_eq!(w.try_join(rebuild(member.id, 2, 7, "")), Ok(0), "and once it knows its new id");
         for (command, code) in [
@@ -881,8 +891,8 @@ mod tests {
         w.ok(user_create(None, 1, "root2", "superadmin"));
         let root = Actor::User(user(1), "root2".into());
         let last = w.state.member_find("founder").unwrap().id;
-        let asked = Command::Member(rebuild(last, 1, 10, ""));
-        assert_eq!(w.when(root, asked).unwrap_err().code, "forbidden", "people do not");
+        let command = Command::Member(rebuild(last, 1, 10, ""));
+        assert_eq!(w.when(root, command).unwrap_err().code, "forbidden", "people do not");
     }
 
     #[test]
@@ -900,7 +910,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_member_that_is_in_stays() {
+    fn last_joined_member_cannot_be_removed() {
         let mut w = given();
         let waiting = w.admitted("m2");
         assert_eq!(
@@ -915,7 +925,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals() {
+    fn rejections() {
         let life =
             |life_ms| MemberCommand::Admit { name: "m3".into(), secret_hash: [0; 32], life_ms };
         let mut w = given();
@@ -937,7 +947,7 @@ mod tests {
             (admit("Bad Name"), "name_invalid"),
             (admit("12"), "name_invalid"),
             (Command::Member(life(59_999)), "expiry_invalid"),
-            (Command::Member(life(LIFE_MS.end() + 1)), "expiry_invalid"),
+            (Command::Member(life(TOKEN_LIFETIME_MS.end() + 1)), "expiry_invalid"),
             (Command::Member(join(three, "guess", 3)), "join_token_invalid"),
             (Command::Member(join(MemberId(99), "waiting", 3)), "join_token_invalid"),
             (Command::Member(join(two, "waiting", 3)), "join_token_invalid"),
@@ -956,7 +966,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_clusters_admins_choose_and_only_members_join() {
+    fn only_cluster_admins_admit_and_only_members_join() {
         let mut w = given();
         w.ok(user_create(None, 1, "root2", "superadmin"));
         w.ok(user_create(Some(1), 2, "ann", "tenantadmin"));
@@ -987,7 +997,7 @@ mod tests {
     }
 
     #[test]
-    fn every_member_has_doors_of_its_own() {
+    fn every_member_advertises_its_own_urls() {
         let mut w = given();
         let (two, three) = (w.joined("m2", 2), w.joined("m3", 3));
         w.ok(advertise(three, &["https://c", "https://all"], &["https://api-c"]));

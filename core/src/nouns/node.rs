@@ -3,10 +3,9 @@
 
 use crate::access::{Permission, permit, tenant_unknown};
 use crate::address::{ipv4_of, ipv4_text, ipv6_of, ipv6_text};
-use crate::change_index::Thing;
+use crate::change_index::ChangedResource;
 use crate::event::{
-    DETAILS_LEVEL, Fact, GATEWAYS_LEVEL, HEALTH_LEVEL, Stamp, check_revision, timestamp,
-    timestamp_ms,
+    DETAILS_LEVEL, Fact, GATEWAYS_LEVEL, LEVEL_7, Stamp, check_revision, timestamp, timestamp_ms,
 };
 use crate::forward_policy::TrustedSender;
 use crate::id::{CvlanId, Key, NodeId, Seq, TenantId, TokenId};
@@ -16,8 +15,8 @@ use crate::name::text_check;
 use crate::noun::Noun;
 use crate::nouns::device::{self, fact};
 use crate::nouns::device_issue;
-use crate::nouns::node_bulk_change::{facts_of_all, one_change};
-use crate::nouns::node_change::{changes, is_about_alone};
+use crate::nouns::node_bulk_change::{facts_of_all, update_for_node};
+use crate::nouns::node_change::{decide_update, is_about_only};
 use crate::nouns::node_row::{fill_row, node_from_row};
 use crate::nouns::registration::register;
 use crate::presence;
@@ -35,7 +34,7 @@ use std::sync::Arc;
 
 pub use crate::node_details::NodeDetails;
 pub use crate::nouns::device::{
-    DEVICES_MAX, DRY_RUN_DEVICES_MAX, Device, Machine, NODES_MAX, NewNode, TENANT_NODES_MAX,
+    DEVICES_MAX, DRY_RUN_DEVICES_MAX, Device, MachineInfo, NODES_MAX, NewNode, TENANT_NODES_MAX,
     wg_key_parse,
 };
 pub use crate::nouns::device_issue::IssueConfig;
@@ -71,10 +70,7 @@ pub enum NodeCommand {
         endpoints: Vec<String>,
     },
     /// Deletes a node: its streams close, its peers drop it, and its address is quarantined.
-    Delete {
-        tenant: TenantId,
-        id: NodeId,
-    },
+    Delete { tenant: TenantId, id: NodeId },
     /// Replaces the tags.
     Tags {
         tenant: TenantId,
@@ -103,7 +99,7 @@ pub enum NodeCommand {
         #[serde(with = "crate::proto_serde")]
         about: v1::NodeAbout,
     },
-    /// Applies the same change to many nodes atomically. Requires [`HEALTH_LEVEL`].
+    /// Applies the same change to many nodes atomically. Requires [`LEVEL_7`].
     BulkChange {
         tenant: TenantId,
         ids: Vec<NodeId>,
@@ -137,7 +133,7 @@ impl NodeCommand {
     pub fn add(tenant: &TenantState, level: u32, items: Vec<NewNode>) -> Result<Self, Rejection> {
         let id = tenant.record.id;
         if items.iter().any(|item| !item.request.exit().is_empty()) {
-            level_needed(level, HEALTH_LEVEL)?;
+            level_needed(level, LEVEL_7)?;
         }
         if level >= DETAILS_LEVEL {
             return Ok(Self::Add { tenant: id, items });
@@ -160,7 +156,7 @@ impl NodeCommand {
             level_needed(level, GATEWAYS_LEVEL)?;
         }
         if request.exit.is_some() || request.upgrade_to.is_some() {
-            level_needed(level, HEALTH_LEVEL)?;
+            level_needed(level, LEVEL_7)?;
         }
         if level >= DETAILS_LEVEL {
             return Ok(Self::Change { tenant, id, request });
@@ -182,7 +178,7 @@ impl Node {
     }
 
     /// Returns true if the report contains nothing new. Always true for a plain device.
-    pub fn is_about(&self, about: &v1::NodeAbout) -> bool {
+    pub fn matches_about(&self, about: &v1::NodeAbout) -> bool {
         let v1::NodeAbout { hostname, os, agent_version } = about;
         self.enrolment.is_none() || self.about() == [&**hostname, os, agent_version]
     }
@@ -190,7 +186,7 @@ impl Node {
     /// Converts to the API form. The service layer adds presence, which is stored separately.
     pub fn to_proto(&self) -> v1::Node {
         let [hostname, os, agent_version] = self.about().map(str::to_owned);
-        let mut shown = v1::Node {
+        let mut proto = v1::Node {
             id: self.id.text(),
             tenant_id: self.tenant.text(),
             cvlan_id: self.cvlan.text(),
@@ -215,8 +211,8 @@ impl Node {
             gateway: self.reached == Reached::AsGateway,
             ..v1::Node::default()
         };
-        self.details.show(&mut shown);
-        shown
+        self.details.fill_proto(&mut proto);
+        proto
     }
 }
 
@@ -235,17 +231,17 @@ impl Noun for NodeCommand {
     fn decide(&self, state: &State, ctx: &Context, meta: &Meta) -> Result<Vec<Fact>, Rejection> {
         let tenant = self.tenant();
         authorize(state, meta, self)?;
-        let home = state.tenants.get(&tenant).ok_or_else(tenant_unknown)?;
+        let tenant_state = state.tenants.get(&tenant).ok_or_else(tenant_unknown)?;
         let change = |id: &NodeId, request: &v1::NodeUpdateRequest| {
-            let node = home.nodes.get(id).ok_or_else(node_unknown)?;
-            changes(state, home, ctx, meta, node, request)
+            let node = tenant_state.nodes.get(id).ok_or_else(node_unknown)?;
+            decide_update(state, tenant_state, ctx, meta, node, request)
         };
         let kinds = match self {
-            Self::Create { devices, .. } => device::create(state, ctx, home, devices)?,
-            Self::Add { items, .. } => device::add(state, ctx, home, items)?,
-            Self::Register(r) => register(state, ctx, home, r)?
+            Self::Create { devices, .. } => device::create(state, ctx, tenant_state, devices)?,
+            Self::Add { items, .. } => device::add(state, ctx, tenant_state, items)?,
+            Self::Register(r) => register(state, ctx, tenant_state, r)?
                 .into_iter()
-                .map(|made| Kind::Created(made.into()))
+                .map(|created| Kind::Created(created.into()))
                 .collect(),
             Self::Update { id, name, status, .. } => {
                 let (name, status) = (name.clone(), status.clone());
@@ -260,25 +256,29 @@ impl Noun for NodeCommand {
                 change(id, &v1::NodeUpdateRequest { tags, ..Default::default() })?
             }
             Self::Change { id, request, .. } => change(id, request)?,
-            Self::IssueConfig(issue) => {
-                issue.decide(state, meta, home.nodes.get(&issue.id).ok_or_else(node_unknown)?)?
-            }
+            Self::IssueConfig(issue) => issue.decide(
+                state,
+                meta,
+                tenant_state.nodes.get(&issue.id).ok_or_else(node_unknown)?,
+            )?,
             Self::About { id, about, .. } => {
-                let node = home.nodes.get(id).ok_or_else(node_unknown)?;
+                let node = tenant_state.nodes.get(id).ok_or_else(node_unknown)?;
                 about_changed(ctx, node, about)?.into_iter().collect()
             }
             Self::BulkChange { ids, request, .. } => {
                 let find = |id: &NodeId| -> Result<&Node, Rejection> {
-                    home.nodes.get(id).map(|node| &**node).ok_or_else(node_unknown)
+                    tenant_state.nodes.get(id).map(|node| &**node).ok_or_else(node_unknown)
                 };
                 facts_of_all(ids, find, |node| match request.delete {
-                    true => deletion(home, meta, node),
-                    false => change(&node.id, &one_change(node, request)),
+                    true => decide_delete(tenant_state, meta, node),
+                    false => change(&node.id, &update_for_node(node, request)),
                 })?
             }
-            Self::Delete { id, .. } => {
-                deletion(home, meta, home.nodes.get(id).ok_or_else(node_unknown)?)?
-            }
+            Self::Delete { id, .. } => decide_delete(
+                tenant_state,
+                meta,
+                tenant_state.nodes.get(id).ok_or_else(node_unknown)?,
+            )?,
         };
         Ok(kinds.into_iter().map(|kind| fact(tenant, kind)).collect())
     }
@@ -297,7 +297,7 @@ impl Noun for NodeCommand {
         match event.kind.as_ref()? {
             Kind::Created(e) => Some(CvlanId::of(&e.cvlan_id)),
             // A machine's report about itself is not sent to its peers.
-            Kind::Updated(e) if is_about_alone(e) => None,
+            Kind::Updated(e) if is_about_only(e) => None,
             Kind::Updated(e) => cvlan_of(&e.node_id),
             Kind::EndpointsChanged(e) => cvlan_of(&e.node_id),
             Kind::TagsChanged(e) => cvlan_of(&e.node_id),
@@ -308,28 +308,30 @@ impl Noun for NodeCommand {
 
     fn forward_policy(&self) -> (TrustedSender, &'static str) {
         match self {
-            Self::Create { .. } => (TrustedSender::Person, "node.create"),
+            Self::Create { .. } => (TrustedSender::User, "node.create"),
             Self::Register(_) => (TrustedSender::Token, "node.register"),
-            Self::Update { .. } => (TrustedSender::Person, "node.update"),
-            Self::Endpoints { .. } => (TrustedSender::MachineOrPerson, "node.endpoints"),
-            Self::Tags { .. } => (TrustedSender::Person, "node.tags"),
-            Self::Delete { .. } => (TrustedSender::Person, "node.delete"),
-            Self::Add { .. } => (TrustedSender::Person, "node.add"),
-            Self::Change { .. } => (TrustedSender::Person, "node.change"),
-            Self::About { .. } => (TrustedSender::MachineOrPerson, "node.about"),
-            Self::BulkChange { .. } => (TrustedSender::Person, "node.bulk_change"),
-            Self::IssueConfig(_) => (TrustedSender::Person, "node.issue_config"),
+            Self::Update { .. } => (TrustedSender::User, "node.update"),
+            Self::Endpoints { .. } => (TrustedSender::MachineOrUser, "node.endpoints"),
+            Self::Tags { .. } => (TrustedSender::User, "node.tags"),
+            Self::Delete { .. } => (TrustedSender::User, "node.delete"),
+            Self::Add { .. } => (TrustedSender::User, "node.add"),
+            Self::Change { .. } => (TrustedSender::User, "node.change"),
+            Self::About { .. } => (TrustedSender::MachineOrUser, "node.about"),
+            Self::BulkChange { .. } => (TrustedSender::User, "node.bulk_change"),
+            Self::IssueConfig(_) => (TrustedSender::User, "node.issue_config"),
         }
     }
 
     fn apply(state: &mut State, stamp: Stamp, tenant: TenantId, event: &v1::NodeEvent) {
         match &event.kind {
             Some(Kind::Created(e)) => apply_created(state, stamp, tenant, e),
-            Some(Kind::Updated(e)) if is_about_alone(e) => apply_about(state, stamp, tenant, e),
+            Some(Kind::Updated(e)) if is_about_only(e) => apply_about(state, stamp, tenant, e),
             Some(Kind::Updated(e)) => {
-                let is_way = e.through_gateway.is_some() || e.exit_id.is_some();
-                let to_peers =
-                    is_way || e.name.is_some() || e.status.is_some() || files_texts(state);
+                let is_path_change = e.through_gateway.is_some() || e.exit_id.is_some();
+                let to_peers = is_path_change
+                    || e.name.is_some()
+                    || e.status.is_some()
+                    || indexes_text_changes(state);
                 change(state, stamp, tenant, (NodeId::of(&e.node_id), to_peers), |node, cvlan| {
                     if let Some(name) = &e.name {
                         cvlan.names.remove();
@@ -342,7 +344,7 @@ impl Noun for NodeCommand {
                     if let Some(through) = e.through_gateway {
                         node.reached = Reached::of(through, false);
                     }
-                    node.details.updated(e, stamp.seq);
+                    node.details.apply_update(e, stamp.seq);
                 })
             }
             Some(Kind::EndpointsChanged(e)) => {
@@ -351,7 +353,7 @@ impl Noun for NodeCommand {
                 })
             }
             Some(Kind::TagsChanged(e)) => {
-                let to_peers = files_texts(state);
+                let to_peers = indexes_text_changes(state);
                 change(state, stamp, tenant, (NodeId::of(&e.node_id), to_peers), |node, _| {
                     node.tags = list(&*e.tags);
                 })
@@ -430,7 +432,7 @@ impl Noun for NodeCommand {
     }
 
     fn random(rng: &mut Rng, state: &State, tenant: &TenantState) -> Option<Self> {
-        let home = tenant.record.id;
+        let tenant_state = tenant.record.id;
         let known = rng.pick(tenant.nodes.values().collect::<Vec<_>>().iter()).map(|node| node.id);
         if let Some(id) = known.filter(|_| rng.one_in(6)) {
             return IssueConfig::random(rng, state, tenant, id)
@@ -446,7 +448,7 @@ impl Noun for NodeCommand {
                 endpoints: rng.one_in(8).then(|| vec!["192.0.2.9:51820".to_owned()].into()),
                 ..v1::NodeUpdateRequest::default()
             };
-            return Some(Self::Change { tenant: home, id, request });
+            return Some(Self::Change { tenant: tenant_state, id, request });
         }
         let cvlan = rng.pick(tenant.cvlans.keys().collect::<Vec<_>>().iter())?.text();
         let (name, id) = (format!("n{}", rng.below(64)), NodeId(rng.uuid()));
@@ -458,7 +460,7 @@ impl Noun for NodeCommand {
             description,
             ..v1::NodeCreateRequest::default()
         };
-        Some(Self::Add { tenant: home, items: vec![NewNode { id, request }] })
+        Some(Self::Add { tenant: tenant_state, items: vec![NewNode { id, request }] })
     }
 }
 
@@ -467,16 +469,16 @@ pub(crate) fn deleted(node: &Node) -> Kind {
     Kind::Deleted(v1::NodeDeleted { node_id: node.id.text(), cvlan_id: node.cvlan.text() })
 }
 
-fn deletion(home: &TenantState, meta: &Meta, node: &Node) -> Result<Vec<Kind>, Rejection> {
+fn decide_delete(tenant: &TenantState, meta: &Meta, node: &Node) -> Result<Vec<Kind>, Rejection> {
     check_revision(meta, node.revision)?;
     if node.reached == Reached::AsGateway {
-        return Err(gateway_stays(home, node));
+        return Err(gateway_not_deletable(tenant, node));
     }
     Ok(vec![deleted(node)])
 }
 
-fn gateway_stays(home: &TenantState, node: &Node) -> Rejection {
-    let cvlan = home.cvlans.get(&node.cvlan).map_or("", |cvlan| &cvlan.record.name);
+fn gateway_not_deletable(tenant: &TenantState, node: &Node) -> Rejection {
+    let cvlan = tenant.cvlans.get(&node.cvlan).map_or("", |cvlan| &cvlan.record.name);
     let detail = format!(
         "{} is the gateway of CVLAN {cvlan}; remove the gateway from the CVLAN instead",
         node.name
@@ -489,7 +491,7 @@ fn about_changed(
     node: &Node,
     about: &v1::NodeAbout,
 ) -> Result<Option<Kind>, Rejection> {
-    if node.is_about(about) {
+    if node.matches_about(about) {
         return Ok(None);
     }
     let v1::NodeAbout { hostname, os, agent_version } = about;
@@ -504,15 +506,16 @@ fn about_changed(
 /// Like presence, this changes no revision and notifies no peer, because all machines report at
 /// about the same time after an agent upgrade.
 fn apply_about(state: &mut State, stamp: Stamp, tenant: TenantId, event: &v1::NodeUpdated) {
-    let node =
-        state.tenant_mut(tenant).and_then(|home| home.nodes.get_mut(&NodeId::of(&event.node_id)));
+    let node = state
+        .tenant_mut(tenant)
+        .and_then(|tenant| tenant.nodes.get_mut(&NodeId::of(&event.node_id)));
     let Some(node) = node.map(Arc::make_mut) else { return };
     if let (Some(enrolment), Some(about)) = (&mut node.enrolment, &event.about) {
         let enrolment = Arc::make_mut(enrolment);
         enrolment.hostname = about.hostname.as_str().into();
         enrolment.os = about.os.as_str().into();
         enrolment.agent_version = about.agent_version.as_str().into();
-        node.details.runs(&about.agent_version);
+        node.details.record_running_version(&about.agent_version);
         node.updated_ms = stamp.time_ms;
     }
 }
@@ -573,13 +576,13 @@ fn node_of(stamp: Stamp, tenant: TenantId, e: &v1::NodeCreated) -> Node {
         status: Status::Active,
         enrolment: enrolment.map(Arc::new),
         reached: Reached::of(e.through_gateway(), e.gateway()),
-        details: NodeDetails::created(e),
+        details: NodeDetails::from_event(e),
         created_ms: stamp.time_ms,
         updated_ms: stamp.time_ms,
         revision: stamp.seq,
         peer_revision: stamp.seq,
         described_revision: stamp.seq,
-        home_since: stamp.seq,
+        full_map_before: stamp.seq,
         certs_valid_from_ms: 0,
     }
 }
@@ -587,14 +590,14 @@ fn node_of(stamp: Stamp, tenant: TenantId, e: &v1::NodeCreated) -> Node {
 fn apply_created(state: &mut State, stamp: Stamp, tenant: TenantId, e: &v1::NodeCreated) {
     let node = node_of(stamp, tenant, e);
     if let Some(x) = &e.enrolment
-        && let Some(home) = state.tenant_mut(tenant)
+        && let Some(tenant) = state.tenant_mut(tenant)
     {
         let token = TokenId::of(&x.token_id);
-        if let Some(token) = home.tokens.get_mut(&token).map(Arc::make_mut) {
+        if let Some(token) = tenant.tokens.get_mut(&token).map(Arc::make_mut) {
             token.uses += 1;
             token.revision = stamp.seq;
         }
-        home.nonces.insert((token, x.nonce.as_slice().try_into().unwrap_or_default()), node.id);
+        tenant.nonces.insert((token, x.nonce.as_slice().try_into().unwrap_or_default()), node.id);
     }
     insert(state, node, stamp.time_ms);
 }
@@ -603,23 +606,23 @@ fn apply_created(state: &mut State, stamp: Stamp, tenant: TenantId, e: &v1::Node
 pub(crate) fn insert(state: &mut State, node: Node, now_ms: u64) {
     state.wg_keys.insert(&node.wg_key, node.id);
     state.node_tenants.insert(&node.id, node.tenant);
-    let Some(home) = state.tenant_mut(node.tenant) else { return };
-    if let Some(cvlan) = home.cvlan_mut(node.cvlan) {
-        cvlan.pool4.take(u128::from(u32::from(node.ipv4)), now_ms);
+    let Some(tenant) = state.tenant_mut(node.tenant) else { return };
+    if let Some(cvlan) = tenant.cvlan_mut(node.cvlan) {
+        cvlan.pool4.allocate(u128::from(u32::from(node.ipv4)), now_ms);
         if let Some(address) = node.ipv6 {
-            cvlan.pool6.take(u128::from(address), now_ms);
+            cvlan.pool6.allocate(u128::from(address), now_ms);
         }
         cvlan.names.insert(&*node.name, node.id);
-        cvlan.scope.change(None, node.peer_revision, Thing::Node(node.id));
+        cvlan.scope.change(None, node.peer_revision, ChangedResource::Node(node.id));
     }
-    home.nodes.insert(node.id, Arc::new(node));
+    tenant.nodes.insert(node.id, Arc::new(node));
 }
 
 /// Returns true if description and tag changes must be indexed for peers, which do not receive
 /// those fields. Older members index them anyway, advancing every agent's checkpoint, and all
 /// replicas must agree.
-fn files_texts(state: &State) -> bool {
-    state.system.feature_level < HEALTH_LEVEL
+fn indexes_text_changes(state: &State) -> bool {
+    state.system.feature_level < LEVEL_7
 }
 
 /// Changes a node and, if `to_peers`, records the change in its CVLAN's change index.
@@ -630,34 +633,36 @@ fn change(
     (id, to_peers): (NodeId, bool),
     f: impl FnOnce(&mut Node, &mut CvlanState),
 ) {
-    let Some(home) = state.tenant_mut(tenant) else { return };
-    let Some(node) = home.nodes.get_mut(&id).map(Arc::make_mut) else { return };
-    let Some(cvlan) = home.cvlans.get_mut(&node.cvlan).map(Arc::make_mut) else { return };
+    let Some(tenant) = state.tenant_mut(tenant) else { return };
+    let Some(node) = tenant.nodes.get_mut(&id).map(Arc::make_mut) else { return };
+    let Some(cvlan) = tenant.cvlans.get_mut(&node.cvlan).map(Arc::make_mut) else { return };
     f(node, cvlan);
     node.updated_ms = stamp.time_ms;
     node.revision = stamp.seq;
     if to_peers {
         node.described_revision = stamp.seq;
         let before = std::mem::replace(&mut node.peer_revision, stamp.seq);
-        cvlan.scope.change(Some(before), stamp.seq, Thing::Node(id));
+        cvlan.scope.change(Some(before), stamp.seq, ChangedResource::Node(id));
     }
     let id = node.cvlan;
-    names_renew(home, id);
+    rebuild_name_index(tenant, id);
 }
 
 /// Rebuilds the name index if it is due.
-fn names_renew(home: &mut TenantState, id: CvlanId) {
-    let Some(cvlan) = home.cvlans.get_mut(&id).filter(|cvlan| cvlan.names.due()) else { return };
-    let here = cvlan.scope.nodes().filter_map(|node| home.nodes.get(&node));
-    let names = SharedIndex::of(here.map(|node| (&*node.name, node.id)));
+fn rebuild_name_index(tenant: &mut TenantState, id: CvlanId) {
+    let Some(cvlan) = tenant.cvlans.get_mut(&id).filter(|cvlan| cvlan.names.needs_rebuild()) else {
+        return;
+    };
+    let nodes = cvlan.scope.nodes().filter_map(|node| tenant.nodes.get(&node));
+    let names = SharedIndex::of(nodes.map(|node| (&*node.name, node.id)));
     Arc::make_mut(cvlan).names = names;
 }
 
 fn apply_deleted(state: &mut State, stamp: Stamp, tenant: TenantId, id: NodeId) {
     presence::remove(state, tenant, id);
-    let Some(home) = state.tenant_mut(tenant) else { return };
-    let Some(node) = home.nodes.remove(&id) else { return };
-    if let Some(cvlan) = home.cvlan_mut(node.cvlan) {
+    let Some(tenant) = state.tenant_mut(tenant) else { return };
+    let Some(node) = tenant.nodes.remove(&id) else { return };
+    if let Some(cvlan) = tenant.cvlan_mut(node.cvlan) {
         // The gateway's addresses are reserved: no other node gets them.
         if node.reached != Reached::AsGateway {
             cvlan.pool4.release(u128::from(u32::from(node.ipv4)), stamp.time_ms);
@@ -668,13 +673,13 @@ fn apply_deleted(state: &mut State, stamp: Stamp, tenant: TenantId, id: NodeId) 
         cvlan.names.remove();
         cvlan.scope.remove(node.peer_revision, stamp.seq, id);
     }
-    names_renew(home, node.cvlan);
+    rebuild_name_index(tenant, node.cvlan);
     state.wg_keys.remove();
     state.node_tenants.remove();
-    if state.wg_keys.due() {
+    if state.wg_keys.needs_rebuild() {
         state.wg_keys = SharedIndex::of(state.nodes().map(|node| (node.wg_key, node.id)));
     }
-    if state.node_tenants.due() {
+    if state.node_tenants.needs_rebuild() {
         state.node_tenants = SharedIndex::of(state.nodes().map(|node| (node.id, node.tenant)));
     }
 }
@@ -689,20 +694,23 @@ mod tests {
     };
 
     #[test]
-    fn a_registration_repeated_is_the_same_node() {
+    fn repeated_registration_returns_the_same_node() {
         let mut w = given();
         assert_eq!(w.register(machine(1)), Ok(1));
         let again = Register { id: node(7), nonce: [9; 16], ..machine(1) };
         assert_eq!(w.register(again), Ok(0), "another nonce, the same triple");
-        let home = &w.state.tenants[&tenant(1)];
-        let made = &home.nodes[&node(1)];
-        assert_eq!((home.nodes.len(), home.tokens[&token(1)].uses), (1, 1));
-        assert_eq!((made.ipv4, made.ipv6), ("10.0.0.2".parse().unwrap(), "fd00::2".parse().ok()));
-        assert_eq!(*made.tags, ["a".to_owned(), "b".to_owned()]);
+        let tenant = &w.state.tenants[&tenant(1)];
+        let created = &tenant.nodes[&node(1)];
+        assert_eq!((tenant.nodes.len(), tenant.tokens[&token(1)].uses), (1, 1));
+        assert_eq!(
+            (created.ipv4, created.ipv6),
+            ("10.0.0.2".parse().unwrap(), "fd00::2".parse().ok())
+        );
+        assert_eq!(*created.tags, ["a".to_owned(), "b".to_owned()]);
     }
 
     #[test]
-    fn registrations_that_are_refused_append_nothing() {
+    fn rejected_registrations_append_nothing() {
         let other_csr = |n| Register { csr_key_hash: [99; 32], nonce: [98; 16], ..machine(n) };
         for (what, r, code) in [
             (
@@ -719,7 +727,7 @@ mod tests {
             (
                 "a bad endpoint",
                 Register {
-                    machine: Machine { endpoints: vec!["x".into()], ..Machine::default() },
+                    machine: MachineInfo { endpoints: vec!["x".into()], ..MachineInfo::default() },
                     ..machine(2)
                 },
                 "endpoint_invalid",
@@ -734,7 +742,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_expire_are_used_up_and_lead_nowhere() {
+    fn expired_exhausted_and_dangling_tokens_are_rejected() {
         let mut w = given();
         assert_eq!((w.register(machine(1)), w.register(machine(2))), (Ok(1), Ok(1)));
         assert_eq!(w.register(machine(3)), Err("token_used_up"));
@@ -751,7 +759,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_range_is_a_conflict_and_a_deleted_nodes_address_is_used_again() {
+    fn full_range_is_a_conflict_and_freed_address_is_reused() {
         let mut w = given();
         w.ok(cvlan_create(1, 3, "tiny", "10.9.0.0/29", ""));
         for n in 1..=4 {
@@ -768,7 +776,7 @@ mod tests {
     }
 
     #[test]
-    fn devices_of_one_command_are_told_apart_and_come_all_or_none() {
+    fn bulk_create_rejects_duplicates_and_is_atomic() {
         let mut w = given();
         w.ok(cvlan_create(1, 3, "tiny", "10.9.0.0/29", "fd00:9::/120"));
         let three = || vec![device(3, 1, "a"), device(1, 2, "a"), device(3, 3, "b")];
@@ -803,9 +811,12 @@ mod tests {
         }
         let events = w.ok(devices(three()));
         assert_eq!(events.iter().map(|e| e.tenant_seq).collect::<Vec<_>>(), [5, 6, 7]);
-        let home = &w.state.tenants[&tenant(1)];
+        let tenant = &w.state.tenants[&tenant(1)];
         let address = |n| {
-            (home.nodes[&node(n)].ipv4.to_string(), home.nodes[&node(n)].ipv6.unwrap().to_string())
+            (
+                tenant.nodes[&node(n)].ipv4.to_string(),
+                tenant.nodes[&node(n)].ipv6.unwrap().to_string(),
+            )
         };
         assert_eq!(address(1), ("10.9.0.2".into(), "fd00:9::2".into()));
         assert_eq!(address(2), ("10.0.0.2".into(), "fd00::2".into()));
@@ -819,7 +830,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_from_before_still_finds_what_is_gone_and_its_successors_do_not() {
+    fn deleted_node_is_found_only_in_earlier_states() {
         let mut w = given();
         w.ok(cvlan_create(1, 3, "large", "10.9.0.0/16", ""));
         let all = 2_500;
@@ -833,11 +844,11 @@ mod tests {
         let (then, now) = (&before.tenants[&tenant(1)], &w.state.tenants[&tenant(1)]);
         for n in 10..10 + all {
             let (key, name, gone) = (device(3, n, "").wg_key, format!("n{n}"), n < 10 + all - 5);
-            for (state, home, gone) in [(&before, then, false), (&w.state, now, gone)] {
+            for (state, tenant, gone) in [(&before, then, false), (&w.state, now, gone)] {
                 let found = [
                     state.node_by_key(&key).map(|(_, found)| found.id),
                     state.node_find(node(n)).map(|(_, found)| found.id),
-                    home.node_find(&name).unwrap().map(|found| found.id),
+                    tenant.node_find(&name).unwrap().map(|found| found.id),
                 ];
                 assert_eq!(found, [(!gone).then(|| node(n)); 3], "{n}");
             }
@@ -880,7 +891,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_machine_says_of_itself_is_no_news_for_its_peers() {
+    fn host_information_is_not_sent_to_peers() {
         let mut w = given();
         w.register(machine(1)).unwrap();
         w.ok(node_create(1, 1, 8, "printer"));
@@ -902,7 +913,7 @@ mod tests {
     }
 
     #[test]
-    fn an_upgrade_is_asked_for_until_the_machine_runs_it_and_peers_hear_nothing() {
+    fn desired_version_persists_until_running_and_is_not_sent_to_peers() {
         let mut w = given();
         w.register(machine(1)).unwrap();
         w.ok(node_create(1, 1, 8, "printer"));
@@ -919,7 +930,7 @@ mod tests {
             let events = w.ok(upgrade(node(1), "2.0"));
             assert_eq!(
                 crate::event_level::event_level_min(events[0].body.as_ref().unwrap()),
-                HEALTH_LEVEL
+                LEVEL_7
             );
             let wanted = wanted(&w).unwrap();
             assert_eq!((&*wanted.version, wanted.request.0), ("2.0", events[0].seq), "another try");
@@ -942,7 +953,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_and_tags_are_no_news_for_peers() {
+    fn descriptions_and_tags_are_not_sent_to_peers() {
         let mut w = given();
         w.ok(node_create(1, 1, 8, "printer"));
         let update = |name: &str, description: &str, tag: &str| {
@@ -958,9 +969,9 @@ mod tests {
             Command::Node(NodeCommand::Change { tenant: tenant(1), id: node(8), request })
         };
         for (level, change, is_news) in [
-            (HEALTH_LEVEL, update("", "floor 2", ""), false),
-            (HEALTH_LEVEL, update("", "", "iot"), false),
-            (HEALTH_LEVEL, update("copier", "floor 3", ""), true),
+            (LEVEL_7, update("", "floor 2", ""), false),
+            (LEVEL_7, update("", "", "iot"), false),
+            (LEVEL_7, update("copier", "floor 3", ""), true),
             // Older members may be present.
             (0, update("", "floor 4", ""), true),
             (0, update("", "", "old"), true),
@@ -971,15 +982,15 @@ mod tests {
             let after = &w.state.node_find(node(8)).unwrap().1;
             let scope = &w.state.tenants[&tenant(1)].cvlans[&cvlan(1)].scope;
             let is_filed = after.peer_revision != before.peer_revision;
-            let is_told = scope.any_after(before.revision);
-            assert_eq!((is_filed, is_told), (is_news, is_news), "{events:?}");
+            let is_notified = scope.any_after(before.revision);
+            assert_eq!((is_filed, is_notified), (is_news, is_news), "{events:?}");
             assert!(after.revision > before.revision);
         }
         crate::generator::check_invariants(&w.state).unwrap();
     }
 
     #[test]
-    fn tags_are_replaced_and_endpoints_are_given_to_who_cannot_say_them() {
+    fn tags_are_replaced_and_endpoints_are_settable_only_on_devices() {
         let mut w = given();
         w.register(machine(1)).unwrap();
         w.ok(node_create(1, 1, 8, "printer"));
@@ -1018,9 +1029,9 @@ mod tests {
     }
 
     #[test]
-    fn below_the_level_of_details_the_older_commands_go_out() {
+    fn older_commands_are_used_below_details_level() {
         let (w, text) = (given(), "rack 7".to_owned());
-        let home = &w.state.tenants[&tenant(1)];
+        let tenant_state = &w.state.tenants[&tenant(1)];
         let add = |level, description: &str| {
             let request = v1::NodeCreateRequest {
                 cvlan: "net".into(),
@@ -1029,7 +1040,7 @@ mod tests {
                 description: description.into(),
                 ..v1::NodeCreateRequest::default()
             };
-            NodeCommand::add(home, level, vec![NewNode { id: node(1), request }])
+            NodeCommand::add(tenant_state, level, vec![NewNode { id: node(1), request }])
         };
         let change = |level, name, description| {
             let request =
@@ -1051,7 +1062,7 @@ mod tests {
     }
 
     #[test]
-    fn one_change_is_done_whole_or_not_at_all() {
+    fn change_is_atomic() {
         let mut w = given();
         w.register(machine(1)).unwrap();
         w.ok(node_create(1, 1, 2, "printer"));
@@ -1079,18 +1090,21 @@ mod tests {
         let wanted = change(node(2), "new", "192.0.2.1:1");
         assert_eq!(w.when_meta(stale, wanted.clone()).unwrap_err().code, "revision_mismatch");
         let events = w.ok(wanted.clone());
-        let made = w.state.tenants[&tenant(1)].nodes[&node(2)].to_proto();
+        let created = w.state.tenants[&tenant(1)].nodes[&node(2)].to_proto();
         assert_eq!(
-            (made.name.as_str(), made.status.as_str(), made.description.as_str()),
+            (created.name.as_str(), created.status.as_str(), created.description.as_str()),
             ("new", "disabled", "floor 2")
         );
-        assert_eq!((made.tags, made.endpoints.len()), (vec!["a".to_owned(), "b".to_owned()], 1));
-        assert_eq!(Some(made.revision), events.last().map(|event| event.seq));
+        assert_eq!(
+            (created.tags, created.endpoints.len()),
+            (vec!["a".to_owned(), "b".to_owned()], 1)
+        );
+        assert_eq!(Some(created.revision), events.last().map(|event| event.seq));
         assert!(w.ok(wanted).is_empty(), "as it is");
     }
 
     #[test]
-    fn two_machines_of_one_name_get_two() {
+    fn machines_with_the_same_hostname_get_distinct_names() {
         let mut w = given();
         w.register(machine(1)).unwrap();
         w.register(machine(2)).unwrap();

@@ -1,6 +1,6 @@
 //! Bulk changes of nodes: validates the request and derives the change for each node.
 
-use crate::event::HEALTH_LEVEL;
+use crate::event::LEVEL_7;
 use crate::id::NodeId;
 use crate::rejection::{Rejection, level_needed};
 use crate::state::Node;
@@ -12,7 +12,7 @@ pub const NODES_CHANGED_MAX: usize = 10_000;
 
 /// Rejects a request that is invalid in any state, before the nodes are looked up.
 pub fn check_bulk_change(level: u32, request: &v1::NodeBulkChangeRequest) -> Result<(), Rejection> {
-    level_needed(level, HEALTH_LEVEL)?;
+    level_needed(level, LEVEL_7)?;
     let v1::NodeBulkChangeRequest { nodes, add_tags, remove_tags, status, delete, upgrade_to } =
         request;
     if !(1..=NODES_CHANGED_MAX).contains(&nodes.len()) {
@@ -39,17 +39,17 @@ pub(crate) fn facts_of_all<'n>(
     let mut all = Vec::with_capacity(ids.len());
     for id in ids.iter().collect::<BTreeSet<_>>() {
         let node = find(id)?;
-        let named = |refusal: Rejection| {
-            let detail = format!("{}: {}", node.name, refusal.detail);
-            Rejection { detail, ..refusal }
+        let with_node_name = |rejection: Rejection| {
+            let detail = format!("{}: {}", node.name, rejection.detail);
+            Rejection { detail, ..rejection }
         };
-        all.extend(facts(node).map_err(named)?);
+        all.extend(facts(node).map_err(with_node_name)?);
     }
     Ok(all)
 }
 
 /// Derives one node's update from a bulk request that does not delete.
-pub(crate) fn one_change(
+pub(crate) fn update_for_node(
     node: &Node,
     request: &v1::NodeBulkChangeRequest,
 ) -> v1::NodeUpdateRequest {
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn all_nodes_are_changed_or_none() {
+    fn bulk_change_is_atomic() {
         let mut w = given();
         w.ok(node_create(1, 1, 1, "web"));
         w.ok(node_create(1, 1, 2, "db"));

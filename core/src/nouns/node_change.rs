@@ -1,10 +1,10 @@
 //! Validates each field of a node update request. A request is applied atomically.
 
-use crate::event::{EDITS_LEVEL, GATEWAYS_LEVEL, HEALTH_LEVEL, check_revision};
+use crate::event::{EDITS_LEVEL, GATEWAYS_LEVEL, LEVEL_7, check_revision};
 use crate::machine::Context;
 use crate::meta::{Actor, Meta};
 use crate::name::{endpoints_check, name_check, tags_check};
-use crate::nouns::device::sorted;
+use crate::nouns::device::normalize_tags;
 use crate::nouns::device_exit;
 use crate::nouns::gateway::no_gateway;
 use crate::rejection::{Rejection, level_needed};
@@ -15,7 +15,7 @@ use cvlan_proto::v1::{self, node_event::Kind};
 const VERSION_MAX: usize = 64;
 
 /// Returns the facts that apply the request to the node. Unchanged fields produce none.
-pub(crate) fn changes(
+pub(crate) fn decide_update(
     state: &State,
     tenant: &TenantState,
     ctx: &Context,
@@ -37,19 +37,19 @@ pub(crate) fn changes(
     let (node_id, mut kinds) = (node.id.text(), Vec::new());
     let name = name.as_deref().map_or(Ok(None), |name| new_name(tenant, node, name))?;
     let status = status.as_deref().map_or(Ok(None), |status| new_status(node, status))?;
-    let through_gateway =
-        through_gateway.map_or(Ok(None), |through| new_way(tenant, ctx, node, through))?;
+    let through_gateway = through_gateway
+        .map_or(Ok(None), |through| new_through_gateway(tenant, ctx, node, through))?;
     let exit =
         exit.as_deref().map_or(Ok(None), |exit| device_exit::change(ctx, tenant, node, exit))?;
     let upgrade_to =
         upgrade_to.as_deref().map_or(Ok(None), |version| new_version(ctx, node, version))?;
-    let way_changed = through_gateway.is_some() || exit.is_some();
+    let path_changed = through_gateway.is_some() || exit.is_some();
     let has_exit = exit.as_ref().map_or(node.details.exit().is_some(), |exit| !exit.is_empty());
-    let goes_through = through_gateway.unwrap_or(node.reached == Reached::ThroughGateway);
-    if way_changed && has_exit && goes_through {
-        device_exit::gateway_check(state, tenant, node.cvlan)?;
+    let uses_gateway = through_gateway.unwrap_or(node.reached == Reached::ThroughGateway);
+    if path_changed && has_exit && uses_gateway {
+        device_exit::check_gateway(state, tenant, node.cvlan)?;
     }
-    let changed = name.is_some() || status.is_some() || way_changed || upgrade_to.is_some();
+    let changed = name.is_some() || status.is_some() || path_changed || upgrade_to.is_some();
     let mut updated = v1::NodeUpdated {
         node_id: node_id.clone(),
         name,
@@ -65,7 +65,7 @@ pub(crate) fn changes(
     if let Some(tags) = tags {
         let tags: Vec<String> = tags.clone().into();
         tags_check(&tags)?;
-        let tags = sorted(tags);
+        let tags = normalize_tags(tags);
         if *node.tags != *tags {
             level_needed(ctx.level, EDITS_LEVEL)?;
             kinds.push(Kind::TagsChanged(v1::NodeTagsChanged { node_id: node_id.clone(), tags }));
@@ -75,7 +75,7 @@ pub(crate) fn changes(
         let endpoints: Vec<String> = endpoints.clone().into();
         endpoints_check(&endpoints)?;
         if *node.endpoints != *endpoints {
-            reported_check(meta, node)?;
+            check_endpoints_editable(meta, node)?;
             kinds.push(Kind::EndpointsChanged(v1::NodeEndpointsChanged { node_id, endpoints }));
         }
     }
@@ -83,7 +83,7 @@ pub(crate) fn changes(
 }
 
 /// Returns true if the event contains only a machine's report about itself.
-pub(super) fn is_about_alone(event: &v1::NodeUpdated) -> bool {
+pub(super) fn is_about_only(event: &v1::NodeUpdated) -> bool {
     let v1::NodeUpdated { name, status, description, about, through_gateway, exit_id, .. } = event;
     let texts = name.is_some() || status.is_some() || description.is_some();
     about.is_some() && !texts && through_gateway.is_none() && exit_id.is_none()
@@ -105,19 +105,19 @@ fn new_name(tenant: &TenantState, node: &Node, name: &str) -> Result<Option<Stri
 }
 
 fn new_status(node: &Node, status: &str) -> Result<Option<String>, Rejection> {
-    let wanted = Status::of(status).ok_or_else(|| {
+    let requested = Status::of(status).ok_or_else(|| {
         Rejection::invalid(
             "status_invalid",
             format!("unknown status {status:?}; use active or disabled"),
         )
     })?;
-    Ok((wanted != node.status).then(|| status.to_owned()))
+    Ok((requested != node.status).then(|| status.to_owned()))
 }
 
 /// Validates a machine's desired version. Requesting the same version again retries the update.
 fn new_version(ctx: &Context, node: &Node, version: &str) -> Result<Option<String>, Rejection> {
-    let [.., runs] = node.about();
-    if node.details.upgrade().is_none() && [runs, ""].contains(&version) {
+    let [.., running] = node.about();
+    if node.details.upgrade().is_none() && [running, ""].contains(&version) {
         return Ok(None);
     }
     if node.enrolment.is_none() {
@@ -126,13 +126,13 @@ fn new_version(ctx: &Context, node: &Node, version: &str) -> Result<Option<Strin
         return Err(Rejection::conflict("node_without_agent", detail));
     }
     version_check(version)?;
-    level_needed(ctx.level, HEALTH_LEVEL)?;
+    level_needed(ctx.level, LEVEL_7)?;
     Ok(Some(version.to_owned()))
 }
 
 pub(super) fn version_check(version: &str) -> Result<(), Rejection> {
-    let is_known = |c: char| c.is_ascii_alphanumeric() || "+-.~".contains(c);
-    if version.len() > VERSION_MAX || !version.chars().all(is_known) {
+    let is_valid_char = |c: char| c.is_ascii_alphanumeric() || "+-.~".contains(c);
+    if version.len() > VERSION_MAX || !version.chars().all(is_valid_char) {
         let detail = format!(
             "{version:?} is not a valid version; `cvlanctl node list` shows examples, such as \
              0.2.0+c0ffee12"
@@ -144,7 +144,7 @@ pub(super) fn version_check(version: &str) -> Result<(), Rejection> {
 
 /// Returns whether peers reach the node through the gateway, if that changes. A machine connects to
 /// its peers itself and never uses the gateway.
-fn new_way(
+fn new_through_gateway(
     tenant: &TenantState,
     ctx: &Context,
     node: &Node,
@@ -175,7 +175,7 @@ fn new_way(
 
 /// A machine that runs the agent reports its own endpoints, and a vrouter those of its gateways.
 /// Users cannot change them.
-fn reported_check(meta: &Meta, node: &Node) -> Result<(), Rejection> {
+fn check_endpoints_editable(meta: &Meta, node: &Node) -> Result<(), Rejection> {
     if node.reached == Reached::AsGateway && !matches!(meta.actor, Actor::Node(..)) {
         let detail = "this gateway's endpoint is reported by its vrouter; to change it, start vrouterd \
              with another --endpoint";

@@ -4,7 +4,7 @@ use crate::id::{CvlanId, NodeId, Seq, TenantId, TokenId, UserId};
 use crate::machine::Unreadable;
 use crate::node_details::NodeDetails;
 use crate::nouns::node::list;
-use crate::saved_row::{array, bad, id};
+use crate::saved_row::{array, corrupt, id};
 use crate::state::{Enrolment, Node, Reached, Status};
 use cvlan_proto::v1;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -33,7 +33,7 @@ pub(super) fn fill_row(row: &mut v1::SavedNode, n: &Node) {
         created_ms,
         updated_ms,
         revision,
-        home_since,
+        home_since: tenant_since,
         certs_valid_from_ms,
         through_gateway,
         gateway,
@@ -54,8 +54,8 @@ pub(super) fn fill_row(row: &mut v1::SavedNode, n: &Node) {
     (*n.tags).clone_into(tags);
     fill(owner_id, n.owner.as_ref().map_or(&[], |o| o.0.as_bytes()));
     text(status, n.status.as_str());
-    for (field, said) in [hostname, os, agent_version].into_iter().zip(n.about()) {
-        text(field, said);
+    for (field, value) in [hostname, os, agent_version].into_iter().zip(n.about()) {
+        text(field, value);
     }
     fill(token_id, enrolment.map_or(&[], |e| e.token.0.as_bytes()));
     fill(csr_key_hash, enrolment.map_or(&[], |e| &e.csr_key_hash));
@@ -66,7 +66,7 @@ pub(super) fn fill_row(row: &mut v1::SavedNode, n: &Node) {
     *peer_revision = if n.peer_revision == n.revision { 0 } else { n.peer_revision.0 };
     *described_revision =
         if n.described_revision == n.peer_revision { 0 } else { n.described_revision.0 };
-    *home_since = n.home_since.0;
+    *tenant_since = n.full_map_before.0;
     *certs_valid_from_ms = n.certs_valid_from_ms;
     *through_gateway = n.reached == Reached::ThroughGateway;
     *gateway = n.reached == Reached::AsGateway;
@@ -104,7 +104,7 @@ pub(super) fn node_from_row(tenant: TenantId, r: v1::SavedNode) -> Result<Node, 
         endpoints: list(r.endpoints),
         tags: list(r.tags),
         owner: if r.owner_id.is_empty() { None } else { Some(UserId(id(&r.owner_id)?)) },
-        status: Status::of(&r.status).ok_or_else(|| bad(format!("status {}", r.status)))?,
+        status: Status::of(&r.status).ok_or_else(|| corrupt(format!("status {}", r.status)))?,
         enrolment,
         reached: Reached::of(r.through_gateway, r.gateway),
         details,
@@ -113,7 +113,7 @@ pub(super) fn node_from_row(tenant: TenantId, r: v1::SavedNode) -> Result<Node, 
         revision: Seq(r.revision),
         peer_revision: Seq(peer_revision),
         described_revision: Seq(or(r.described_revision, peer_revision)),
-        home_since: Seq(r.home_since),
+        full_map_before: Seq(r.home_since),
         certs_valid_from_ms: r.certs_valid_from_ms,
     })
 }

@@ -11,14 +11,14 @@ use std::sync::Arc;
 /// Maximum number of subnets that a machine may advertise.
 pub(super) const OFFERS_MAX: usize = 16;
 /// How long a machine's offers are frozen after a new one, because each change writes an event.
-pub(super) const OFFERS_MS: u64 = 10_000;
+pub(super) const OFFER_COOLDOWN_MS: u64 = 10_000;
 /// Offers are rejected beyond this many routes in the tenant, which is half of its limit.
 const ROUTES_MAX: usize = 500;
 
 /// Updates a machine's offers. Conflicts are reported only to the administrator, because they would
 /// reveal unrelated ranges to the machine.
 pub(super) fn offer(
-    home: &TenantState,
+    tenant: &TenantState,
     now_ms: u64,
     node: &Node,
     offers: &[(RouteId, String)],
@@ -29,27 +29,28 @@ pub(super) fn offer(
         wanted.insert(prefix_parse(prefix)?, *id);
     }
     let mut kinds = Vec::new();
-    for (route, _) in home.routes_via(node.id) {
+    for (route, _) in tenant.routes_via(node.id) {
         if wanted.remove(&route.prefix).is_none() && route.offered {
             kinds.push(deleted(route));
         }
     }
     if !wanted.is_empty() {
-        let count = home.routes.len() + wanted.len();
+        let count = tenant.routes.len() + wanted.len();
         check_limit("routes if machines are to offer new ones", "tenant", count, ROUTES_MAX)?;
         let ids: BTreeSet<&RouteId> = wanted.values().collect();
-        if ids.len() < wanted.len() || ids.iter().any(|id| home.routes.contains_key(*id)) {
-            return Err(id_known());
+        if ids.len() < wanted.len() || ids.iter().any(|id| tenant.routes.contains_key(*id)) {
+            return Err(duplicate_id());
         }
     }
-    let mut own = home.routes_via(node.id).map(|(route, _)| route);
-    let is_new = |route: &Arc<Route>| {
+    let mut own = tenant.routes_via(node.id).map(|(route, _)| route);
+    let is_recent = |route: &Arc<Route>| {
         // A route's timestamp may be in the future if an earlier leader's clock was ahead.
-        let recent = route.created_ms..route.created_ms.saturating_add(OFFERS_MS);
+        let recent = route.created_ms..route.created_ms.saturating_add(OFFER_COOLDOWN_MS);
         route.offered && recent.contains(&now_ms)
     };
-    if (!kinds.is_empty() || !wanted.is_empty()) && own.any(is_new) {
-        let detail = "a machine may change its offered routes only once every 10 seconds; try again later";
+    if (!kinds.is_empty() || !wanted.is_empty()) && own.any(is_recent) {
+        let detail =
+            "a machine may change its offered routes only once every 10 seconds; try again later";
         return Err(Rejection::conflict("offers_changed", detail));
     }
     kinds.extend(wanted.into_iter().map(|(prefix, id)| {
@@ -74,6 +75,6 @@ pub(super) fn deleted(route: &Route) -> Kind {
 }
 
 /// The rejection for a duplicate ID. The listener chooses IDs at random.
-pub(super) fn id_known() -> Rejection {
+pub(super) fn duplicate_id() -> Rejection {
     Rejection::conflict("route_exists", "a route with this id already exists")
 }

@@ -11,25 +11,25 @@ use ipnet::IpNet;
 
 /// A route's forwarding options, as requested.
 #[derive(Clone, Copy)]
-pub(super) struct Passage {
+pub(super) struct ForwardingOptions {
     pub masquerade: Option<bool>,
     pub inbound: Option<bool>,
 }
 
 /// Rejects a gateway with a vrouter that runs without VPP. `what` names the feature that needs it.
-pub(super) fn vpp_check(state: &State, gateway: &Gateway, what: &str) -> Result<(), Rejection> {
+pub(super) fn check_vpp(state: &State, gateway: &Gateway, what: &str) -> Result<(), Rejection> {
     let mut vrouters = gateway.vrouters.iter().filter_map(|id| state.vrouters.get(id));
     let without = vrouters.find(|v| v.joined.as_ref().is_none_or(|joined| !joined.connects_sites));
     without.map_or(Ok(()), |vrouter| Err(without_vpp(vrouter, what)))
 }
 
 /// Rejects adding a vrouter without VPP to a gateway that needs VPP.
-pub(super) fn vrouter_check(
-    home: &TenantState,
+pub(super) fn check_vrouter(
+    tenant: &TenantState,
     gateway: &Gateway,
     vrouter: &VRouter,
 ) -> Result<(), Rejection> {
-    let needs_vpp = gateway.node.is_some_and(|node| home.routes_via(node).next().is_some());
+    let needs_vpp = gateway.node.is_some_and(|node| tenant.routes_via(node).next().is_some());
     if !needs_vpp || vrouter.joined.as_ref().is_some_and(|joined| joined.connects_sites) {
         return Ok(());
     }
@@ -46,20 +46,20 @@ fn without_vpp(vrouter: &VRouter, what: &str) -> Rejection {
 
 /// Checks that a route through this gateway into one of VPP's networks is allowed. Those networks
 /// belong to VPP's operator, so a tenant may not open them.
-pub(super) fn network_check(
+pub(super) fn check_network(
     state: &State,
-    home: &TenantState,
+    tenant: &TenantState,
     actor: &Actor,
     gateway: &Node,
     prefix: IpNet,
 ) -> Result<(), Rejection> {
-    permit(state, actor, Permission::ClusterWrite, TenantId::default()).map_err(|refused| {
+    permit(state, actor, Permission::ClusterWrite, TenantId::default()).map_err(|rejection| {
         let detail = "only a superadmin may add a route to a network of the vrouter's host; specify a \
              machine that runs cvlan-ctrl";
-        Rejection::forbidden(refused.code, detail)
+        Rejection::forbidden(rejection.code, detail)
     })?;
-    if let Some(gateway) = home.gateways.get(&gateway.cvlan) {
-        vpp_check(state, gateway, "routes through a gateway")?;
+    if let Some(gateway) = tenant.gateways.get(&gateway.cvlan) {
+        check_vpp(state, gateway, "routes through a gateway")?;
     }
     if is_internet(&prefix) {
         let detail = "a gateway cannot be an exit node; specify a machine that runs cvlan-ctrl";
@@ -69,12 +69,12 @@ pub(super) fn network_check(
 }
 
 /// VPP forwards packets unmodified, in both directions.
-pub(super) fn passage_check(passage: Passage) -> Result<(), Rejection> {
-    if passage.masquerade == Some(true) {
+pub(super) fn check_forwarding_options(options: ForwardingOptions) -> Result<(), Rejection> {
+    if options.masquerade == Some(true) {
         let detail = "any NAT is configured by VPP's operator; disable masquerading for this route";
         return Err(Rejection::invalid("masquerade_invalid", detail));
     }
-    if passage.inbound == Some(false) {
+    if options.inbound == Some(false) {
         let detail = "VPP allows connections in both directions; allow inbound connections for this \
              route, and restrict this network's hosts with rules in VPP";
         return Err(Rejection::invalid("inbound_invalid", detail));

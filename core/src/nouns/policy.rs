@@ -10,10 +10,10 @@
 //! Once a tenant has its own rules, they are sent to its machines and determine their peers: see
 //! `network_map.rs`.
 
-use super::route_choice::{file_change, note_routes_changed};
+use super::route_choice::{note_routes_changed, record_peer_change};
 use crate::Command;
 use crate::access::{Permission, permit, tenant_unknown};
-use crate::event::{Fact, HEALTH_LEVEL, Stamp, check_revision, timestamp};
+use crate::event::{Fact, LEVEL_7, Stamp, check_revision, timestamp};
 use crate::forward_policy::TrustedSender;
 use crate::id::{CvlanId, Key, NodeId, Seq, TenantId};
 use crate::machine::{Context, Unreadable};
@@ -21,7 +21,7 @@ use crate::meta::Meta;
 use crate::noun::Noun;
 use crate::policy::draft::{Draft, RULES_MAX, SERVICES_MAX, TESTS_MAX};
 use crate::policy::names::Names;
-use crate::policy::rule::{Policy, Trial};
+use crate::policy::rule::{PendingChange, Policy};
 use crate::policy::selector::{Pairs, Term};
 use crate::rejection::{Rejection, level_needed};
 use crate::rng::Rng;
@@ -36,8 +36,8 @@ use std::sync::Arc;
 /// The code of a rejection after which the tests must run again.
 pub const EDITED: &str = "policy_edited";
 /// The outcomes of a change that awaited confirmation.
-const KEPT: &str = "kept";
-const TAKEN_BACK: &str = "taken_back";
+const CONFIRMED: &str = "kept";
+const ROLLED_BACK: &str = "taken_back";
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum PolicyCommand {
@@ -59,9 +59,7 @@ pub enum PolicyCommand {
     },
     /// Issued by the leader: removes expired rules, and rolls back a change that was not confirmed
     /// in time.
-    Expire {
-        tenant: TenantId,
-    },
+    Expire { tenant: TenantId },
     /// A user confirms the change that is awaiting confirmation, or rolls it back immediately.
     Confirm {
         tenant: TenantId,
@@ -78,38 +76,38 @@ impl TenantState {
 
     /// The rules that are sent to machines; `None` while the tenant has only the default policy.
     pub fn rules(&self) -> Option<&Arc<Policy>> {
-        self.policy.as_ref().filter(|policy| !policy.is_first())
+        self.policy.as_ref().filter(|policy| !policy.is_default())
     }
 }
 
 /// Handles changed tags or groups of these machines. Their peers are notified, and they get a full
 /// map because their visibility may have changed.
-pub(crate) fn relabel(home: &mut TenantState, nodes: &[NodeId], now: Seq) {
-    if home.rules().is_none() {
+pub(crate) fn relabel(tenant: &mut TenantState, nodes: &[NodeId], now: Seq) {
+    if tenant.rules().is_none() {
         return;
     }
     for id in nodes {
-        let Some(described) = home.nodes.get(id).map(|node| node.described_revision) else {
+        let Some(described) = tenant.nodes.get(id).map(|node| node.described_revision) else {
             continue;
         };
-        file_change(home, *id, now);
-        let routed = home.routes_via(*id).next().map(|(route, _)| route.cvlan);
+        record_peer_change(tenant, *id, now);
+        let routed = tenant.routes_via(*id).next().map(|(route, _)| route.cvlan);
         if let Some(cvlan) = routed {
-            note_routes_changed(home, cvlan, now);
+            note_routes_changed(tenant, cvlan, now);
         }
-        if let Some(node) = home.nodes.get_mut(id).map(Arc::make_mut) {
-            (node.described_revision, node.home_since) = (described, now);
+        if let Some(node) = tenant.nodes.get_mut(id).map(Arc::make_mut) {
+            (node.described_revision, node.full_map_before) = (described, now);
         }
     }
 }
 
 /// The CVLANs whose agents may get different rules or peers from this event.
-pub(crate) fn scopes_ruled(home: &TenantState, event: &Event) -> Vec<CvlanId> {
+pub(crate) fn scopes_affected_by_rules(tenant: &TenantState, event: &Event) -> Vec<CvlanId> {
     let is_about_rules = matches!(event.body, Some(Body::Policy(_) | Body::Group(_)));
-    if !is_about_rules || home.rules().is_none() {
+    if !is_about_rules || tenant.rules().is_none() {
         return Vec::new();
     }
-    home.cvlans.keys().copied().collect()
+    tenant.cvlans.keys().copied().collect()
 }
 
 /// Rejects a change that was tested against a state older than the last edit.
@@ -117,24 +115,27 @@ fn check_tested(policy: &Policy, tested: Seq) -> Result<(), Rejection> {
     if policy.edited <= tested {
         return Ok(());
     }
-    let detail = "rules, groups or tags changed while the tests ran; nothing was changed, so try again";
+    let detail =
+        "rules, groups or tags changed while the tests ran; nothing was changed, so try again";
     Err(Rejection::conflict(EDITED, detail))
 }
 
 /// Rejects deleting a group that rules or tests refer to.
-pub(crate) fn check_unnamed(home: &TenantState, group: &Group) -> Result<(), Rejection> {
-    let Some(policy) = &home.policy else { return Ok(()) };
-    let names = |pairs: &Pairs| pairs.terms().any(|term| *term == Term::Group(group.id));
+pub(crate) fn check_group_unused(tenant: &TenantState, group: &Group) -> Result<(), Rejection> {
+    let Some(policy) = &tenant.policy else { return Ok(()) };
+    let refers_to_group = |pairs: &Pairs| pairs.terms().any(|term| *term == Term::Group(group.id));
     // A rollback may restore the previous rules.
-    let policies = [&**policy].into_iter().chain(policy.trial.as_ref().map(|trial| &trial.before));
-    let mut naming = policies.flat_map(|policy| {
-        let rules = policy.rules.values().filter(|rule| names(&rule.pairs));
+    let policies =
+        [&**policy].into_iter().chain(policy.pending.as_ref().map(|pending| &pending.before));
+    let mut references = policies.flat_map(|policy| {
+        let rules = policy.rules.values().filter(|rule| refers_to_group(&rule.pairs));
         let rules = rules.map(|rule| format!("rule {}", rule.name));
-        let tests = policy.tests.iter().enumerate().filter(|(_, test)| names(&test.pairs));
+        let tests =
+            policy.tests.iter().enumerate().filter(|(_, test)| refers_to_group(&test.pairs));
         rules.chain(tests.map(|(at, _)| format!("test {}", at + 1)))
     });
-    let Some(first) = naming.next() else { return Ok(()) };
-    let more = match naming.count() {
+    let Some(first) = references.next() else { return Ok(()) };
+    let more = match references.count() {
         0 => String::new(),
         more => format!(" and {more} more"),
     };
@@ -147,7 +148,7 @@ pub(crate) fn check_unnamed(home: &TenantState, group: &Group) -> Result<(), Rej
 }
 
 /// Checks a policy's invariants. The error describes the first violation.
-fn check_sound(home: &TenantState, policy: &Policy) -> Result<(), String> {
+fn check_invariants(tenant: &TenantState, policy: &Policy) -> Result<(), String> {
     let names: BTreeSet<_> = policy.rules.values().map(|rule| &rule.name).collect();
     if names.len() != policy.rules.len() || names.len() > RULES_MAX {
         return Err(format!("names of {} rules", policy.rules.len()));
@@ -160,34 +161,34 @@ fn check_sound(home: &TenantState, policy: &Policy) -> Result<(), String> {
     }
     let pairs = policy.rules.values().map(|rule| &rule.pairs);
     let mut terms = pairs.chain(policy.tests.iter().map(|test| &test.pairs)).flat_map(Pairs::terms);
-    let is_gone = |term: &&Term| match term {
-        Term::Group(id) => !home.groups.contains_key(id),
+    let is_missing = |term: &&Term| match term {
+        Term::Group(id) => !tenant.groups.contains_key(id),
         Term::Subnet(name) => !policy.subnets.contains_key(&**name),
         _ => false,
     };
-    match terms.find(is_gone) {
+    match terms.find(is_missing) {
         Some(term) => Err(format!("{term} does not exist")),
         None => Ok(()),
     }
 }
 
-fn no_trial() -> Rejection {
-    let detail =
-        "no change to the access rules is awaiting confirmation; `cvlanctl policy show` shows \
+fn nothing_to_confirm() -> Rejection {
+    let detail = "no change to the access rules is awaiting confirmation; `cvlanctl policy show` shows \
          the rules";
     Rejection::conflict("policy_not_on_trial", detail)
 }
 
 /// Without this rejection, another user's edit would confirm the pending change or be rolled back
 /// with it.
-fn on_trial() -> Rejection {
+fn awaiting_confirmation() -> Rejection {
     let detail = "another change to the access rules is awaiting confirmation; confirm it or roll it \
          back, or give this change a rollback timer too";
     Rejection::conflict("policy_on_trial", detail)
 }
 
-fn saved(policy: &Policy) -> v1::SavedPolicy {
-    let v1::PolicyChanged { added, services, tests, subnets, routers, .. } = policy.whole();
+fn policy_row(policy: &Policy) -> v1::SavedPolicy {
+    let v1::PolicyChanged { added, services, tests, subnets, routers, .. } =
+        policy.to_full_change();
     v1::SavedPolicy {
         rules: added,
         services: services.map(|services| services.items).unwrap_or_default(),
@@ -196,14 +197,14 @@ fn saved(policy: &Policy) -> v1::SavedPolicy {
         updated_ms: policy.updated_ms,
         revision: policy.revision.0,
         edited: policy.edited.0,
-        confirm_by_ms: policy.trial.as_ref().map(|trial| trial.until_ms).unwrap_or_default(),
-        before_trial: policy.trial.as_ref().map(|trial| Box::new(saved(&trial.before))),
+        confirm_by_ms: policy.pending.as_ref().map(|pending| pending.until_ms).unwrap_or_default(),
+        before_trial: policy.pending.as_ref().map(|pending| Box::new(policy_row(&pending.before))),
         subnets,
         routers,
     }
 }
 
-fn read_saved(row: v1::SavedPolicy) -> Policy {
+fn policy_from_row(row: v1::SavedPolicy) -> Policy {
     let mut policy = Policy::empty();
     policy.change(&v1::PolicyChanged {
         added: row.rules,
@@ -213,32 +214,32 @@ fn read_saved(row: v1::SavedPolicy) -> Policy {
         routers: row.routers,
         ..v1::PolicyChanged::default()
     });
-    let trial = |before: Box<v1::SavedPolicy>| {
-        Arc::new(Trial { until_ms: row.confirm_by_ms, before: read_saved(*before) })
+    let pending = |before: Box<v1::SavedPolicy>| {
+        Arc::new(PendingChange { until_ms: row.confirm_by_ms, before: policy_from_row(*before) })
     };
     Policy {
         last_number: row.last_number,
         updated_ms: row.updated_ms,
         revision: Seq(row.revision),
         edited: Seq(row.edited),
-        trial: row.before_trial.map(trial),
+        pending: row.before_trial.map(pending),
         ..policy
     }
 }
 
 /// Builds the change that restores the rules from before the unconfirmed change.
-fn taken_back(policy: &Policy, before: &Policy, now_ms: u64) -> v1::PolicyChanged {
-    let change = Draft::again(before, now_ms).change(policy).unwrap_or_default();
-    v1::PolicyChanged { trial_end: TAKEN_BACK.to_owned(), ..change }
+fn rollback_change(policy: &Policy, before: &Policy, now_ms: u64) -> v1::PolicyChanged {
+    let change = Draft::restore(before, now_ms).change(policy).unwrap_or_default();
+    v1::PolicyChanged { trial_end: ROLLED_BACK.to_owned(), ..change }
 }
 
 /// Builds the change that removes expired rules, or rolls back an unconfirmed change.
-fn expired(policy: &Policy, now_ms: u64) -> Option<v1::PolicyChanged> {
-    if let Some(trial) = policy.trial.as_ref().filter(|trial| trial.until_ms <= now_ms) {
-        return Some(taken_back(policy, &trial.before, now_ms));
+fn expiry_change(policy: &Policy, now_ms: u64) -> Option<v1::PolicyChanged> {
+    if let Some(pending) = policy.pending.as_ref().filter(|pending| pending.until_ms <= now_ms) {
+        return Some(rollback_change(policy, &pending.before, now_ms));
     }
-    let over = policy.rules.iter().filter(|(_, rule)| !rule.is_live(now_ms));
-    let ended = over
+    let expired_rules = policy.rules.iter().filter(|(_, rule)| !rule.is_live(now_ms));
+    let ended = expired_rules
         .map(|(number, rule)| v1::PolicyRuleEnded { number: *number, name: rule.name.to_string() });
     let ended: Vec<_> = ended.collect();
     let changed = v1::PolicyChanged { ended, ..v1::PolicyChanged::default() };
@@ -255,19 +256,19 @@ impl Noun for PolicyCommand {
         | Self::Expire { tenant }
         | Self::Confirm { tenant, .. }) = self;
         permit(state, &meta.actor, Permission::PolicyWrite, *tenant)?;
-        level_needed(ctx.level, HEALTH_LEVEL)?;
-        let home = state.tenants.get(tenant).ok_or_else(tenant_unknown)?;
-        let policy = home.policy();
+        level_needed(ctx.level, LEVEL_7)?;
+        let tenant_state = state.tenants.get(tenant).ok_or_else(tenant_unknown)?;
+        let policy = tenant_state.policy();
         let change = match self {
             Self::Change { tested, change, .. } => {
                 check_revision(meta, policy.revision)?;
                 check_tested(&policy, *tested)?;
                 // A group may have been deleted before there was a policy that could refer to it.
-                check_sound(home, &policy.with(change))
+                check_invariants(tenant_state, &policy.with(change))
                     .map_err(|fault| Rejection::conflict(EDITED, format!("{fault}; try again")))?;
                 let is_change = *change != v1::PolicyChanged::default();
-                if is_change && policy.trial.is_some() && change.confirm_by.is_none() {
-                    return Err(on_trial());
+                if is_change && policy.pending.is_some() && change.confirm_by.is_none() {
+                    return Err(awaiting_confirmation());
                 }
                 is_change.then(|| change.clone())
             }
@@ -275,13 +276,15 @@ impl Noun for PolicyCommand {
                 check_tested(&policy, *tested)?;
                 return command.decide(state, ctx, meta);
             }
-            Self::Expire { .. } => expired(&policy, ctx.present_ms()),
+            Self::Expire { .. } => expiry_change(&policy, ctx.present_ms()),
             Self::Confirm { take_back, .. } => {
                 check_revision(meta, policy.revision)?;
-                let trial = policy.trial.as_ref().ok_or_else(no_trial)?;
+                let pending = policy.pending.as_ref().ok_or_else(nothing_to_confirm)?;
                 Some(match take_back {
-                    true => taken_back(&policy, &trial.before, ctx.present_ms()),
-                    false => v1::PolicyChanged { trial_end: KEPT.to_owned(), ..Default::default() },
+                    true => rollback_change(&policy, &pending.before, ctx.present_ms()),
+                    false => {
+                        v1::PolicyChanged { trial_end: CONFIRMED.to_owned(), ..Default::default() }
+                    }
                 })
             }
         };
@@ -301,20 +304,20 @@ impl Noun for PolicyCommand {
 
     fn forward_policy(&self) -> (TrustedSender, &'static str) {
         match self {
-            Self::Change { .. } => (TrustedSender::Person, "policy.change"),
+            Self::Change { .. } => (TrustedSender::User, "policy.change"),
             Self::Tested { command, .. } => command.forward_policy(),
             Self::Expire { .. } => (TrustedSender::None, "policy.expire"),
-            Self::Confirm { .. } => (TrustedSender::Person, "policy.confirm"),
+            Self::Confirm { .. } => (TrustedSender::User, "policy.confirm"),
         }
     }
 
     fn apply(state: &mut State, stamp: Stamp, tenant: TenantId, event: &v1::PolicyEvent) {
-        let Some(home) = state.tenant_mut(tenant) else { return };
+        let Some(tenant) = state.tenant_mut(tenant) else { return };
         if let Some(Kind::Changed(change)) = &event.kind {
-            let mut policy = home.policy().with(change);
+            let mut policy = tenant.policy().with(change);
             (policy.updated_ms, policy.revision, policy.edited) =
                 (stamp.time_ms, stamp.seq, stamp.seq);
-            home.policy = Some(Arc::new(policy));
+            tenant.policy = Some(Arc::new(policy));
         }
     }
 
@@ -323,7 +326,7 @@ impl Noun for PolicyCommand {
             Some(Body::Group(_)) => true,
             // Such a policy needs feature level 8, so earlier logs fold as before.
             Some(Body::Route(_)) => {
-                let policy = state.tenants.get(&tenant).and_then(|home| home.policy.as_ref());
+                let policy = state.tenants.get(&tenant).and_then(|tenant| tenant.policy.as_ref());
                 policy.is_some_and(|policy| policy.tests_addresses())
             }
             Some(Body::Node(v1::NodeEvent { kind })) => match kind {
@@ -334,19 +337,19 @@ impl Noun for PolicyCommand {
             },
             _ => false,
         };
-        let has_policy = |home: &Arc<TenantState>| home.policy.is_some();
+        let has_policy = |tenant: &Arc<TenantState>| tenant.policy.is_some();
         if !is_edit || !state.tenants.get(&tenant).is_some_and(has_policy) {
             return;
         }
-        let policy = state.tenant_mut(tenant).and_then(|home| home.policy.as_mut());
+        let policy = state.tenant_mut(tenant).and_then(|tenant| tenant.policy.as_mut());
         if let Some(policy) = policy.map(Arc::make_mut) {
             policy.edited = Seq(event.seq);
         }
         if let Some(Body::Node(v1::NodeEvent { kind: Some(node_event::Kind::TagsChanged(e)) })) =
             &event.body
-            && let Some(home) = state.tenant_mut(tenant)
+            && let Some(tenant) = state.tenant_mut(tenant)
         {
-            relabel(home, &[NodeId::of(&e.node_id)], Seq(event.seq));
+            relabel(tenant, &[NodeId::of(&e.node_id)], Seq(event.seq));
         }
     }
 
@@ -367,20 +370,20 @@ impl Noun for PolicyCommand {
 
     fn save_tenant(tenant: &TenantState, rows: &mut Rows<'_>) {
         if let Some(policy) = &tenant.policy {
-            rows.put(Row::Policy(saved(policy)));
+            rows.put(Row::Policy(policy_row(policy)));
         }
     }
 
     fn load(state: &mut State, tenant: TenantId, row: v1::SavedPolicy) -> Result<(), Unreadable> {
-        saved_row::tenant(state, tenant)?.policy = Some(Arc::new(read_saved(row)));
+        saved_row::tenant(state, tenant)?.policy = Some(Arc::new(policy_from_row(row)));
         Ok(())
     }
 
-    fn random(rng: &mut Rng, state: &State, home: &TenantState) -> Option<Self> {
-        let tenant = home.record.id;
+    fn random(rng: &mut Rng, state: &State, tenant_state: &TenantState) -> Option<Self> {
+        let tenant = tenant_state.record.id;
         match rng.below(12) {
             0 => return Some(Self::Expire { tenant }),
-            1 if home.policy().trial.is_some() => {
+            1 if tenant_state.policy().pending.is_some() => {
                 return Some(Self::Confirm { tenant, take_back: rng.one_in(2) });
             }
             // Rarely, so that histories contain as much of the other nouns.
@@ -388,7 +391,7 @@ impl Noun for PolicyCommand {
             _ => {}
         }
         let mut selectors = ["any", "same-cvlan", "tag:db"].map(str::to_owned).to_vec();
-        selectors.extend(home.groups.values().map(|group| format!("group:{}", group.id)));
+        selectors.extend(tenant_state.groups.values().map(|group| format!("group:{}", group.id)));
         let mut some = || rng.pick(selectors.iter()).cloned().into_iter().collect();
         let (from, except, to) = (some(), some(), some());
         let ends = Some(timestamp(1_700_000_000_000 + rng.below(40) * 3_600_000));
@@ -401,7 +404,7 @@ impl Noun for PolicyCommand {
             until: ends.filter(|_| rng.one_in(3)),
             ..v1::PolicyRule::default()
         };
-        let policy = home.policy();
+        let policy = tenant_state.policy();
         let rules: Vec<_> = policy.rules.values().map(|rule| rule.name.to_string()).collect();
         let removed = rng.pick(rules.iter()).cloned().filter(|_| rng.one_in(3));
         let request = v1::PolicyUpdateRequest {
@@ -409,7 +412,7 @@ impl Noun for PolicyCommand {
             remove_rules: removed.into_iter().collect(),
             ..v1::PolicyUpdateRequest::default()
         };
-        let names = Names { state, home, policy: &policy, shows_users: true };
+        let names = Names { state, tenant: tenant_state, policy: &policy, shows_users: true };
         let mut change = Draft::updated(&names, &request, 0).ok()?.change(&policy)?;
         change.confirm_by = ends.filter(|_| rng.one_in(3));
         // Occasionally the tests ran before the last edit.
@@ -417,10 +420,10 @@ impl Noun for PolicyCommand {
         Some(Self::Change { tenant, tested, change })
     }
 
-    fn check(_: &State, home: &TenantState) -> Result<(), String> {
-        match &home.policy {
-            Some(policy) => check_sound(home, policy)
-                .map_err(|fault| format!("policy of tenant {}: {fault}", home.record.id)),
+    fn check(_: &State, tenant: &TenantState) -> Result<(), String> {
+        match &tenant.policy {
+            Some(policy) => check_invariants(tenant, policy)
+                .map_err(|fault| format!("policy of tenant {}: {fault}", tenant.record.id)),
             None => Ok(()),
         }
     }
@@ -436,9 +439,10 @@ mod tests {
 
     /// Builds the command that a controller would for this request, against the current state.
     fn change(w: &World, request: &v1::PolicySetRequest) -> Command {
-        let home = &w.state.tenants[&tenant(1)];
-        let policy = home.policy();
-        let names = Names { state: &w.state, home, policy: &policy, shows_users: true };
+        let tenant_state = &w.state.tenants[&tenant(1)];
+        let policy = tenant_state.policy();
+        let names =
+            Names { state: &w.state, tenant: tenant_state, policy: &policy, shows_users: true };
         let change = Draft::of(&names, request, 0).unwrap().change(&policy).unwrap();
         Command::Policy(PolicyCommand::Change { tenant: tenant(1), tested: Seq(w.seq), change })
     }
@@ -484,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn no_rule_gets_the_number_of_another_one() {
+    fn rule_numbers_are_never_reused() {
         let mut w = world();
         for (rules, number) in [
             (&[][..], None),
@@ -498,7 +502,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_rules_name_stays() {
+    fn group_used_by_rules_cannot_be_deleted() {
         let mut w = world();
         let delete = || Command::Group(GroupCommand::Delete { tenant: tenant(1), id: DBA });
         let rules = ["a allow all from group:dba to any", "b allow all from any to group:dba"];
@@ -511,7 +515,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_ends_once_its_time_is_over() {
+    fn rule_is_removed_when_it_expires() {
         let mut w = world();
         let mut wanted = request(&["a allow all from any to any", "b allow all from any to any"]);
         wanted.rules[0].until = Some(timestamp(w.now_ms + 1000));
@@ -525,8 +529,8 @@ mod tests {
     }
 
     #[test]
-    fn a_change_on_trial_stays_only_if_somebody_confirms_it() {
-        let on_trial = |w: &World, rules: &[&str]| {
+    fn unconfirmed_change_is_rolled_back() {
+        let awaiting_confirmation = |w: &World, rules: &[&str]| {
             let Command::Policy(PolicyCommand::Change { tenant, tested, mut change }) =
                 change(w, &request(rules))
             else {
@@ -551,8 +555,8 @@ mod tests {
             let mut w = world();
             assert_eq!(w.code(confirm(false)), "policy_not_on_trial");
             w.ok(change(&w, &request(&[old])));
-            w.ok(on_trial(&w, &[new]));
-            w.ok(on_trial(&w, &[new, newer]));
+            w.ok(awaiting_confirmation(&w, &[new]));
+            w.ok(awaiting_confirmation(&w, &[new, newer]));
             let delete = Command::Group(GroupCommand::Delete { tenant: tenant(1), id: DBA });
             assert_eq!(w.code(delete), "group_in_use", "its rule may come back");
             assert!(w.ok(expire()).is_empty(), "there is time left");
@@ -565,7 +569,7 @@ mod tests {
             crate::generator::check_invariants(&w.state).unwrap();
         }
         let mut w = world();
-        w.ok(on_trial(&w, &[new]));
+        w.ok(awaiting_confirmation(&w, &[new]));
         assert_eq!(w.code(change(&w, &request(&[new, newer]))), "policy_on_trial");
         w.now_ms += 1000;
         assert_eq!(w.ok(expire()).len(), 1, "a change without a trial does not end the trial");
@@ -574,7 +578,7 @@ mod tests {
 
     /// Members of other versions identify a command by its position.
     #[test]
-    fn a_tested_command_comes_from_those_who_may_send_it_without_tests() {
+    fn tested_command_has_the_forward_policy_of_its_inner_command() {
         let w = world();
         let tested = |command: Command| {
             let (tenant, command) = (tenant(1), Box::new(command));
@@ -582,23 +586,23 @@ mod tests {
         };
         let change = v1::PolicyChanged::default();
         let expire = PolicyCommand::Expire { tenant: tenant(1) };
-        for (command, place, policy) in [
+        for (command, position, policy) in [
             (
                 PolicyCommand::Change { tenant: tenant(1), tested: Seq(0), change },
                 0,
-                (TrustedSender::Person, "policy.change"),
+                (TrustedSender::User, "policy.change"),
             ),
-            (tested(tags(&w, "x")), 1, (TrustedSender::Person, "node.tags")),
+            (tested(tags(&w, "x")), 1, (TrustedSender::User, "node.tags")),
             (tested(Command::Policy(expire.clone())), 1, (TrustedSender::None, "policy.expire")),
             (expire, 2, (TrustedSender::None, "policy.expire")),
             (
                 PolicyCommand::Confirm { tenant: tenant(1), take_back: false },
                 3,
-                (TrustedSender::Person, "policy.confirm"),
+                (TrustedSender::User, "policy.confirm"),
             ),
         ] {
             let bytes = bincode::serde::encode_to_vec(&command, bincode::config::standard());
-            assert_eq!((bytes.unwrap()[0], command.forward_policy()), (place, policy));
+            assert_eq!((bytes.unwrap()[0], command.forward_policy()), (position, policy));
         }
     }
 }

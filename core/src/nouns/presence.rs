@@ -12,7 +12,7 @@
 //! applies only to the node's current session, so a previous member cannot mark an agent offline
 //! after it has moved.
 
-use super::route_choice::file_change;
+use super::route_choice::record_peer_change;
 use crate::device_presence;
 use crate::event::{Fact, Stamp};
 use crate::fault::{self, Fault};
@@ -22,11 +22,11 @@ use crate::id::{CvlanId, Key, MemberId, NodeId, TenantId, VRouterId};
 use crate::machine::{Context, Unreadable};
 use crate::meta::{Actor, Meta};
 use crate::noun::Noun;
-use crate::nouns::vrouter::itself;
+use crate::nouns::vrouter::require_same_vrouter;
 use crate::rejection::Rejection;
 use crate::rng::Rng;
 use crate::saved_row::{self, Rows, id, raw};
-use crate::state::{DeviceHeard, Reached, State, TenantState};
+use crate::state::{DeviceLastSeen, Reached, State, TenantState};
 use cvlan_proto::v1::{self, event::Body, presence_event::Kind, saved_row::Row};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -48,11 +48,11 @@ pub struct Transition {
 
 /// An open stream, as seen by the cluster member that serves it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Open {
+pub struct OpenStream {
     pub session: u64,
     /// The log has recorded this session once. From then on, a later claim by another cluster
     /// member wins.
-    pub told: bool,
+    pub is_reported: bool,
 }
 
 /// Presence commands, issued by cluster members.
@@ -67,11 +67,9 @@ pub enum PresenceCommand {
         transitions: Vec<Transition>,
     },
     /// Ends the sessions of a lost cluster member, at most [`TRANSITIONS_MAX`] per command.
-    Expire {
-        member: MemberId,
-    },
+    Expire { member: MemberId },
     /// Reports the faults of a cluster member's nodes. Unchanged faults are ignored. Added in
-    /// [`HEALTH_LEVEL`](crate::rules::HEALTH_LEVEL).
+    /// [`LEVEL_7`](crate::rules::HEALTH_LEVEL).
     Faults {
         tenant: TenantId,
         /// The reporting cluster member.
@@ -81,7 +79,7 @@ pub enum PresenceCommand {
         nodes: v1::PresenceFaultsChanged,
     },
     /// Reports the plain devices that a gateway has seen. Unchanged devices are ignored. Added in
-    /// [`HEALTH_LEVEL`](crate::rules::HEALTH_LEVEL).
+    /// [`LEVEL_7`](crate::rules::HEALTH_LEVEL).
     Devices {
         tenant: TenantId,
         /// The CVLAN of the gateway.
@@ -135,7 +133,7 @@ pub fn transitions(event: &v1::Event) -> Option<&[v1::PresenceTransition]> {
 }
 
 /// The nodes whose faults this event changes.
-pub fn faulty(event: &v1::Event) -> &[v1::NodeFaults] {
+pub fn fault_changes(event: &v1::Event) -> &[v1::NodeFaults] {
     match &event.body {
         Some(Body::Presence(v1::PresenceEvent { kind: Some(Kind::FaultsChanged(e)) })) => &e.nodes,
         _ => &[],
@@ -153,21 +151,21 @@ pub fn devices(event: &v1::Event) -> &[v1::DeviceHeard] {
 /// The transition that this cluster member must report for a node, with the node's tenant. Returns
 /// `None` if the state already matches or another member is responsible. Calling it on every stream
 /// or state change reconciles the two.
-pub fn due(
+pub fn pending_transition(
     state: &State,
     member: MemberId,
     node: NodeId,
-    open: Option<Open>,
+    open: Option<OpenStream>,
 ) -> Option<(TenantId, Transition)> {
     let tenant = state.node_tenant(node)?;
-    let known = state.presence(node).filter(|p| p.online);
-    let (session, online) = match (open, known) {
+    let current = state.presence(node).filter(|p| p.online);
+    let (session, online) = match (open, current) {
         (Some(open), Some(p)) if p.member == member => {
             (open.session != p.session).then_some((open.session, true))
         }
         // The node may have moved there, so only a session that was never reported overrides the
         // log.
-        (Some(open), Some(_)) => (!open.told).then_some((open.session, true)),
+        (Some(open), Some(_)) => (!open.is_reported).then_some((open.session, true)),
         (Some(open), None) => Some((open.session, true)),
         (None, Some(p)) if p.member == member => Some((p.session, false)),
         (None, Some(_) | None) => None,
@@ -180,14 +178,14 @@ impl Noun for PresenceCommand {
     type Row = v1::SavedPresence;
 
     fn decide(&self, state: &State, ctx: &Context, meta: &Meta) -> Result<Vec<Fact>, Rejection> {
-        if let Self::Devices { tenant, cvlan, vrouter, said } = self {
-            itself(meta, *vrouter)?;
-            let home = state.tenants.get(tenant);
-            let (place, now_ms) = ((*cvlan, *vrouter), ctx.present_ms());
-            let heard = home.and_then(|home| {
-                device_presence::devices_heard(state, home, now_ms, place, &said.devices)
+        if let Self::Devices { tenant, cvlan, vrouter, said: reported } = self {
+            require_same_vrouter(meta, *vrouter)?;
+            let tenant_state = state.tenants.get(tenant);
+            let (gateway, now_ms) = ((*cvlan, *vrouter), ctx.present_ms());
+            let changes = tenant_state.and_then(|tenant| {
+                device_presence::device_changes(state, tenant, now_ms, gateway, &reported.devices)
             });
-            return Ok(heard
+            return Ok(changes
                 .map(|e| fact_of(*tenant, Kind::DevicesHeard(e)))
                 .into_iter()
                 .collect());
@@ -216,9 +214,13 @@ impl Noun for PresenceCommand {
                         ),
                     ));
                 }
-                let counted =
-                    state.tenants.get(tenant).map(|home| counted(home, *member, transitions));
-                Ok(fact(*tenant, *member, counted.unwrap_or_default()).into_iter().collect())
+                let effective_transitions = state
+                    .tenants
+                    .get(tenant)
+                    .map(|tenant| effective_transitions(tenant, *member, transitions));
+                Ok(fact(*tenant, *member, effective_transitions.unwrap_or_default())
+                    .into_iter()
+                    .collect())
             }
             Self::Expire { member } => {
                 let mut ends: BTreeMap<TenantId, Vec<Transition>> = BTreeMap::new();
@@ -237,9 +239,10 @@ impl Noun for PresenceCommand {
                     .filter_map(|(tenant, ends)| fact(tenant, *member, ends))
                     .collect())
             }
-            Self::Faults { tenant, member, nodes: said } => {
-                let home = state.tenants.get(tenant);
-                let nodes = home.map(|home| fault::reported(home, *member, &said.nodes, ctx.level));
+            Self::Faults { tenant, member, nodes: reported } => {
+                let tenant_state = state.tenants.get(tenant);
+                let nodes = tenant_state
+                    .map(|tenant| fault::reported(tenant, *member, &reported.nodes, ctx.level));
                 let nodes = nodes.unwrap_or_default();
                 let changed = (!nodes.is_empty()).then_some(v1::PresenceFaultsChanged { nodes });
                 let kind = changed.map(Kind::FaultsChanged);
@@ -270,11 +273,11 @@ impl Noun for PresenceCommand {
                 }
             }
             Some(Kind::FaultsChanged(e)) => {
-                let Some(home) = state.tenant_mut(tenant) else { return };
+                let Some(tenant) = state.tenant_mut(tenant) else { return };
                 for node in &e.nodes {
-                    fault::insert(home, NodeId::of(&node.node_id), &node.faults);
+                    fault::insert(tenant, NodeId::of(&node.node_id), &node.faults);
                     if node.peer_changed() {
-                        file_change(home, NodeId::of(&node.node_id), stamp.seq);
+                        record_peer_change(tenant, NodeId::of(&node.node_id), stamp.seq);
                     }
                 }
             }
@@ -309,7 +312,7 @@ impl Noun for PresenceCommand {
         let devices = tenant.devices.iter().map(|(node, last)| v1::SavedPresence {
             node_id: raw(node.0),
             online: last.online,
-            since_ms: last.heard_ms,
+            since_ms: last.last_seen_ms,
             ..v1::SavedPresence::default()
         });
         rows_of.chain(devices).for_each(|row| rows.put(Row::Presence(row)));
@@ -318,8 +321,8 @@ impl Noun for PresenceCommand {
     fn load(state: &mut State, tenant: TenantId, row: v1::SavedPresence) -> Result<(), Unreadable> {
         let (node, presence) = presence_of(&row)?;
         if presence.member == MemberId::default() {
-            let heard = DeviceHeard { online: row.online, heard_ms: row.since_ms };
-            saved_row::tenant(state, tenant)?.devices.insert(node, heard);
+            let last_seen = DeviceLastSeen { online: row.online, last_seen_ms: row.since_ms };
+            saved_row::tenant(state, tenant)?.devices.insert(node, last_seen);
             return Ok(());
         }
         insert(state, tenant, node, presence);
@@ -327,17 +330,18 @@ impl Noun for PresenceCommand {
         Ok(())
     }
 
-    fn random(rng: &mut Rng, state: &State, home: &TenantState) -> Option<Self> {
+    fn random(rng: &mut Rng, state: &State, tenant: &TenantState) -> Option<Self> {
         // Rarely, because the other nouns have more cases to cover.
         if !rng.one_in(6) {
             return None;
         }
         if rng.one_in(3) {
-            return device_random(rng, home);
+            return device_random(rng, tenant);
         }
         // Do not contradict the reports of real cluster members.
-        let told = home.presence.iter().filter(|(_, last)| last.online && last.member >= ABSENT);
-        let (node, last) = rng.pick(told.collect::<Vec<_>>().iter()).copied()?;
+        let simulated =
+            tenant.presence.iter().filter(|(_, last)| last.online && last.member >= ABSENT);
+        let (node, last) = rng.pick(simulated.collect::<Vec<_>>().iter()).copied()?;
         let networks = match rng.below(3) {
             0 => vec!["192.168.1.0/24".to_owned()],
             _ => Vec::new(),
@@ -349,12 +353,12 @@ impl Noun for PresenceCommand {
         Some(Self::Faults { tenant: state.node_tenant(*node)?, member: last.member, nodes })
     }
 
-    fn check(_: &State, home: &TenantState) -> Result<(), String> {
-        if let Some(node) = home.devices.keys().find(|node| !home.nodes.contains_key(*node)) {
+    fn check(_: &State, tenant: &TenantState) -> Result<(), String> {
+        if let Some(node) = tenant.devices.keys().find(|node| !tenant.nodes.contains_key(*node)) {
             return Err(format!("presence of device {node}, which does not exist"));
         }
-        let is_known = |node: &NodeId| home.presence.contains_key(node);
-        match home.faults.iter().find(|(node, all)| !is_known(node) || all.is_empty()) {
+        let is_known = |node: &NodeId| tenant.presence.contains_key(node);
+        match tenant.faults.iter().find(|(node, all)| !is_known(node) || all.is_empty()) {
             Some((node, faults)) => Err(format!("faults of node {node}: {faults:?}")),
             None => Ok(()),
         }
@@ -362,15 +366,16 @@ impl Noun for PresenceCommand {
 }
 
 /// Generates a command that marks a device online or offline.
-fn device_random(rng: &mut Rng, home: &TenantState) -> Option<PresenceCommand> {
-    let devices = home.nodes.values().filter(|node| node.reached == Reached::ThroughGateway);
+fn device_random(rng: &mut Rng, tenant_state: &TenantState) -> Option<PresenceCommand> {
+    let devices =
+        tenant_state.nodes.values().filter(|node| node.reached == Reached::ThroughGateway);
     let device = rng.pick(devices.collect::<Vec<_>>().iter()).copied()?;
-    let (tenant, cvlan, node_id) = (home.record.id, device.cvlan, device.id.text());
-    let vrouter = home.gateways.get(&cvlan)?.active()?;
+    let (tenant, cvlan, node_id) = (tenant_state.record.id, device.cvlan, device.id.text());
+    let vrouter = tenant_state.gateways.get(&cvlan)?.active()?;
     let (online, silent_s) = (rng.one_in(2), rng.below(600) as u32);
     let devices = vec![v1::DeviceNews { node_id, online, silent_s }];
-    let said = v1::DevicesHeardRequest { devices };
-    Some(PresenceCommand::Devices { tenant, cvlan, vrouter, said })
+    let reported = v1::DevicesHeardRequest { devices };
+    Some(PresenceCommand::Devices { tenant, cvlan, vrouter, said: reported })
 }
 
 fn presence_row(node: NodeId, p: &Presence) -> v1::SavedPresence {
@@ -393,14 +398,18 @@ fn presence_of(r: &v1::SavedPresence) -> Result<(NodeId, Presence), Unreadable> 
 }
 
 /// Keeps the transitions that change something, evaluating each after the previous ones.
-fn counted(home: &TenantState, member: MemberId, transitions: &[Transition]) -> Vec<Transition> {
+fn effective_transitions(
+    tenant: &TenantState,
+    member: MemberId,
+    transitions: &[Transition],
+) -> Vec<Transition> {
     let mut now: BTreeMap<NodeId, Option<(MemberId, u64)>> = BTreeMap::new();
     let changes = |t: &&Transition| {
         let has = now.entry(t.node).or_insert_with(|| {
-            home.presence.get(&t.node).filter(|p| p.online).map(|p| (p.member, p.session))
+            tenant.presence.get(&t.node).filter(|p| p.online).map(|p| (p.member, p.session))
         });
         let own = *has == Some((member, t.session));
-        let counts = home.nodes.contains_key(&t.node) && own != t.online;
+        let counts = tenant.nodes.contains_key(&t.node) && own != t.online;
         if counts {
             *has = t.online.then_some((member, t.session));
         }
@@ -429,10 +438,11 @@ fn fact_of(tenant: TenantId, kind: Kind) -> Fact {
 
 /// Stores a node's last session and updates the derived indexes.
 pub(crate) fn insert(state: &mut State, tenant: TenantId, node: NodeId, presence: Presence) {
-    let Some(home) = state.tenant_mut(tenant).filter(|home| home.nodes.contains_key(&node)) else {
+    let Some(tenant) = state.tenant_mut(tenant).filter(|tenant| tenant.nodes.contains_key(&node))
+    else {
         return;
     };
-    if let Some(before) = home.presence.insert(node, presence).filter(|p| p.online) {
+    if let Some(before) = tenant.presence.insert(node, presence).filter(|p| p.online) {
         state.online.remove(&(before.member, node));
     }
     if presence.online {
@@ -442,10 +452,10 @@ pub(crate) fn insert(state: &mut State, tenant: TenantId, node: NodeId, presence
 
 /// Removes a deleted node's presence.
 pub(crate) fn remove(state: &mut State, tenant: TenantId, node: NodeId) {
-    let Some(home) = state.tenant_mut(tenant) else { return };
-    home.faults.remove(&node);
-    home.devices.remove(&node);
-    let Some(last) = home.presence.remove(&node) else { return };
+    let Some(tenant) = state.tenant_mut(tenant) else { return };
+    tenant.faults.remove(&node);
+    tenant.devices.remove(&node);
+    let Some(last) = tenant.presence.remove(&node) else { return };
     state.online.remove(&(last.member, node));
 }
 
@@ -454,7 +464,7 @@ mod tests {
     use super::*;
     use crate::Command;
     use crate::id::{CvlanId, Seq};
-    use crate::machine::Machine as _;
+    use crate::machine::StateMachine as _;
     use crate::network_map::scopes;
     use crate::node::NodeCommand;
     use crate::rules::Rules;
@@ -463,7 +473,7 @@ mod tests {
     const A: MemberId = MemberId(1);
     const B: MemberId = MemberId(7);
 
-    fn say(node: NodeId, session: u64, online: bool) -> Transition {
+    fn transition(node: NodeId, session: u64, online: bool) -> Transition {
         Transition { node, session, online }
     }
 
@@ -485,7 +495,7 @@ mod tests {
 
     impl World {
         /// Returns the number of transitions in the event; 0 = no event.
-        fn said(&mut self, member: MemberId, these: &[Transition]) -> usize {
+        fn apply_report(&mut self, member: MemberId, these: &[Transition]) -> usize {
             match self.ok(report(member, these)).as_slice() {
                 [] => 0,
                 [event] => transitions(event).unwrap().len(),
@@ -499,7 +509,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_session_that_a_node_has_can_end_it() {
+    fn only_the_current_session_can_mark_a_node_offline() {
         let mut w = two();
         // Columns: member, session, online; whether it changes anything; the node's resulting
         // session.
@@ -519,7 +529,7 @@ mod tests {
             w.now_ms += 1_000;
             let (seq, now) = (w.seq, w.now_ms);
             assert_eq!(
-                w.said(member, &[say(node(1), session, online)]),
+                w.apply_report(member, &[transition(node(1), session, online)]),
                 usize::from(changes),
                 "{member} {session}"
             );
@@ -534,27 +544,34 @@ mod tests {
     }
 
     #[test]
-    fn a_command_has_one_event_with_what_changes() {
+    fn command_yields_one_event_with_only_the_changes() {
         let mut w = two();
         let both = [
-            say(node(1), 1, true),
-            say(node(2), 2, true),
-            say(node(9), 3, true),
-            say(node(1), 1, true),
+            transition(node(1), 1, true),
+            transition(node(2), 2, true),
+            transition(node(9), 3, true),
+            transition(node(1), 1, true),
         ];
         assert_eq!(
-            w.said(A, &both),
+            w.apply_report(A, &both),
             2,
             "a node that is not there, and one that is online already, are left out"
         );
         assert_eq!(w.state.online_at(A).collect::<Vec<_>>(), [node(1), node(2)]);
         // Within one command, each transition is decided after the previous ones.
         assert_eq!(
-            w.said(B, &[say(node(1), 4, true), say(node(1), 4, false), say(node(1), 1, false)]),
+            w.apply_report(
+                B,
+                &[
+                    transition(node(1), 4, true),
+                    transition(node(1), 4, false),
+                    transition(node(1), 1, false)
+                ]
+            ),
             2
         );
         assert_eq!((w.at(1), w.at(2)), (None, Some((A, 2))));
-        let many = vec![say(node(1), 1, true); TRANSITIONS_MAX + 1];
+        let many = vec![transition(node(1), 1, true); TRANSITIONS_MAX + 1];
         assert_eq!(w.code(report(A, &many)), "too_many_transitions");
         let elsewhere =
             PresenceCommand::Report { tenant: tenant(9), member: A, transitions: both.to_vec() };
@@ -565,10 +582,10 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_members_sessions_end_and_no_other() {
+    fn only_a_lost_members_sessions_expire() {
         let mut w = two();
-        w.said(A, &[say(node(1), 1, true)]);
-        w.said(B, &[say(node(2), 2, true)]);
+        w.apply_report(A, &[transition(node(1), 1, true)]);
+        w.apply_report(B, &[transition(node(2), 2, true)]);
         assert_eq!(w.state.online_members(), [A, B]);
         let expire = |member| Command::Presence(PresenceCommand::Expire { member });
         assert_eq!(
@@ -579,27 +596,27 @@ mod tests {
     }
 
     #[test]
-    fn presence_is_no_configuration_and_goes_with_its_node() {
+    fn presence_changes_no_revision_and_is_deleted_with_its_node() {
         let mut w = two();
         let before = w.state.tenants[&tenant(1)].nodes[&node(1)].clone();
-        let place = w.state.tenants[&tenant(1)].cvlans[&before.cvlan].clone();
+        let slot = w.state.tenants[&tenant(1)].cvlans[&before.cvlan].clone();
         w.now_ms += 5_000;
-        let events = w.ok(report(A, &[say(node(1), 1, true)]));
-        let home = &w.state.tenants[&tenant(1)];
-        assert_eq!(*home.nodes[&node(1)], *before);
-        assert!(!home.cvlans[&CvlanId(before.cvlan.0)].scope.any_after(Seq(w.seq - 1)));
-        assert_eq!(home.cvlans[&before.cvlan].scope, place.scope);
+        let events = w.ok(report(A, &[transition(node(1), 1, true)]));
+        let tenant_state = &w.state.tenants[&tenant(1)];
+        assert_eq!(*tenant_state.nodes[&node(1)], *before);
+        assert!(!tenant_state.cvlans[&CvlanId(before.cvlan.0)].scope.any_after(Seq(w.seq - 1)));
+        assert_eq!(tenant_state.cvlans[&before.cvlan].scope, slot.scope);
         assert_eq!(scopes(&w.state, &events[0]).next(), None);
         assert_eq!(Rules::touched(&events[0]), []);
 
         let delete = || Command::Node(NodeCommand::Delete { tenant: tenant(1), id: node(1) });
         w.ok(delete());
         assert_eq!((w.state.presence(node(1)), w.state.online.len()), (None, 0));
-        assert_eq!(w.said(A, &[say(node(1), 1, false)]), 0);
+        assert_eq!(w.apply_report(A, &[transition(node(1), 1, false)]), 0);
     }
 
     #[test]
-    fn nobody_from_outside_says_who_is_there() {
+    fn only_cluster_members_can_report_presence() {
         for actor in [
             Actor::User(user(1), String::new()),
             Actor::Node(node(1), String::new()),
@@ -607,7 +624,7 @@ mod tests {
         ] {
             let mut w = two();
             for command in [
-                report(A, &[say(node(1), 1, true)]),
+                report(A, &[transition(node(1), 1, true)]),
                 Command::Presence(PresenceCommand::Expire { member: A }),
             ] {
                 assert_eq!(w.when(actor.clone(), command).unwrap_err().code, "forbidden");
@@ -616,11 +633,11 @@ mod tests {
     }
 
     #[test]
-    fn what_a_member_is_to_tell() {
-        let open = |session, told| Some(Open { session, told });
+    fn pending_transitions_of_a_member() {
+        let open = |session, notified| Some(OpenStream { session, is_reported: notified });
         let (on, off) = (|session| Some((session, true)), |session| Some((session, false)));
         // Columns: the state's session, the stream open at A, and what A reports.
-        for (has, open, says) in [
+        for (has, open, report) in [
             (None, None, None),
             (None, open(1, false), on(1)),
             // Expired by mistake.
@@ -635,15 +652,19 @@ mod tests {
         ] {
             let mut w = two();
             if let Some((member, session)) = has {
-                w.said(member, &[say(node(1), session, true)]);
+                w.apply_report(member, &[transition(node(1), session, true)]);
             }
-            let due = due(&w.state, A, node(1), open);
+            let pending_transition = pending_transition(&w.state, A, node(1), open);
             assert_eq!(
-                due,
-                says.map(|(session, online)| (tenant(1), say(node(1), session, online))),
+                pending_transition,
+                report.map(|(session, online)| (tenant(1), transition(node(1), session, online))),
                 "{has:?} {open:?}"
             );
         }
-        assert_eq!(due(&two().state, A, node(9), open(1, false)), None, "no such node");
+        assert_eq!(
+            pending_transition(&two().state, A, node(9), open(1, false)),
+            None,
+            "no such node"
+        );
     }
 }

@@ -2,8 +2,8 @@
 
 use crate::id::{KeyId, NodeId, TenantId, TokenId};
 use crate::machine::Context;
-use crate::name::{NAME_MAX, name_of_hostname, plural};
-use crate::nouns::device::{Machine, NODES_MAX, TENANT_NODES_MAX, created, key_taken};
+use crate::name::{NAME_MAX, name_from_hostname, plural};
+use crate::nouns::device::{MachineInfo, NODES_MAX, TENANT_NODES_MAX, key_in_use, node_created};
 use crate::nouns::token;
 use crate::rejection::{Rejection, check_limit};
 use crate::state::{State, TenantState, WgKey};
@@ -30,28 +30,28 @@ pub struct Register {
     /// SHA-256(mac ‖ nonce).
     pub device_binding: [u8; 32],
     /// Details reported by the machine.
-    pub machine: Machine,
+    pub machine: MachineInfo,
 }
 
 /// Returns the new node; `None` if the machine is already a node.
 pub(crate) fn register(
     state: &State,
     ctx: &Context,
-    home: &TenantState,
+    tenant: &TenantState,
     r: &Register,
 ) -> Result<Option<v1::NodeCreated>, Rejection> {
-    let token = token::usable(home, ctx, r.token, r.key)?;
-    let cvlan = home.cvlans.get(&token.cvlan).ok_or_else(|| {
+    let token = token::usable_token(tenant, ctx, r.token, r.key)?;
+    let cvlan = tenant.cvlans.get(&token.cvlan).ok_or_else(|| {
         Rejection::conflict(
             "token_cvlan_gone",
             "this token's CVLAN was deleted; ask for a new token",
         )
     })?;
-    let known = state.node_by_key(&r.wg_key).map(|(_, node)| node.id);
-    let same = known.and_then(|id| home.nodes.get(&id)).filter(|n| {
+    let existing = state.node_by_key(&r.wg_key).map(|(_, node)| node.id);
+    let same = existing.and_then(|id| tenant.nodes.get(&id)).filter(|n| {
         n.enrolment.as_ref().is_some_and(|e| e.token == r.token && e.csr_key_hash == r.csr_key_hash)
     });
-    if let Some(owner) = home.nonces.get(&(r.token, r.nonce))
+    if let Some(owner) = tenant.nonces.get(&(r.token, r.nonce))
         && same.is_none_or(|n| n.id != *owner)
     {
         return Err(Rejection::conflict(
@@ -63,7 +63,7 @@ pub(crate) fn register(
         return Ok(None);
     }
     if state.has_wg_key(&r.wg_key) {
-        return Err(key_taken());
+        return Err(key_in_use());
     }
     if token.uses >= token.max_uses {
         return Err(Rejection::conflict(
@@ -74,18 +74,19 @@ pub(crate) fn register(
             ),
         ));
     }
-    check_limit("nodes", "tenant", home.nodes.len() + 1, TENANT_NODES_MAX)?;
+    check_limit("nodes", "tenant", tenant.nodes.len() + 1, TENANT_NODES_MAX)?;
     check_limit("nodes", "CVLAN", cvlan.names.len() + 1, NODES_MAX)?;
-    let host = name_of_hostname(&r.machine.hostname);
-    let taken = |name: &str| home.node_named(cvlan, name).is_some();
+    let host = name_from_hostname(&r.machine.hostname);
+    let taken = |name: &str| tenant.node_named(cvlan, name).is_some();
     // The suffix is short and deterministic. Among tens of thousands of machines with one host
     // name, two suffixes may collide.
-    let tail = |length| r.id.0.simple().to_string().chars().rev().take(length).collect::<String>();
-    let with_tail = |length| {
+    let suffix =
+        |length| r.id.0.simple().to_string().chars().rev().take(length).collect::<String>();
+    let with_suffix = |length| {
         let host = host.get(..NAME_MAX - 1 - length).unwrap_or(&host).trim_end_matches('-');
-        format!("{host}-{}", tail(length))
+        format!("{host}-{}", suffix(length))
     };
-    let mut names = std::iter::once(host.clone()).chain([8, 14].map(with_tail));
+    let mut names = std::iter::once(host.clone()).chain([8, 14].map(with_suffix));
     let name = names.find(|name| !taken(name)).ok_or_else(|| {
         Rejection::conflict(
             "node_exists",
@@ -94,7 +95,7 @@ pub(crate) fn register(
     })?;
     let pools = (&cvlan.pool4, &cvlan.pool6);
     let mut created =
-        created(ctx, cvlan, pools, r.id, name, &r.wg_key, &token.tags, r.machine.clone())?;
+        node_created(ctx, cvlan, pools, r.id, name, &r.wg_key, &token.tags, r.machine.clone())?;
     created.enrolment = Some(v1::Enrolment {
         token_id: r.token.text(),
         csr_key_hash: r.csr_key_hash.to_vec(),

@@ -13,7 +13,7 @@ use crate::nouns::node_change::version_check;
 use crate::nouns::route_choice::is_online;
 use crate::rejection::Rejection;
 use crate::rng::Rng;
-use crate::saved_row::{self, Rows, bad, id, raw};
+use crate::saved_row::{self, Rows, corrupt, id, raw};
 use crate::state::{State, Status, TenantState};
 use cvlan_proto::v1::{self, Event, event::Body, node_event, rollout_event::Kind, saved_row::Row};
 use serde::{Deserialize, Serialize};
@@ -300,8 +300,8 @@ impl Noun for RolloutCommand {
 
     fn forward_policy(&self) -> (TrustedSender, &'static str) {
         match self {
-            Self::Create { .. } => (TrustedSender::Person, "rollout.create"),
-            Self::Cancel { .. } => (TrustedSender::Person, "rollout.cancel"),
+            Self::Create { .. } => (TrustedSender::User, "rollout.create"),
+            Self::Cancel { .. } => (TrustedSender::User, "rollout.cancel"),
             Self::Advance { .. } => (TrustedSender::None, "rollout.advance"),
         }
     }
@@ -431,7 +431,7 @@ fn to_row(rollout: &Rollout) -> v1::SavedRollout {
 }
 
 fn from_row(row: v1::SavedRollout) -> Result<Rollout, Unreadable> {
-    let unknown = |state: &str| bad(format!("rollout state {state:?}"));
+    let unknown = |state: &str| corrupt(format!("rollout state {state:?}"));
     let nodes = row.nodes.into_iter().enumerate().map(|(position, node)| {
         let progress = NodeProgress {
             position,

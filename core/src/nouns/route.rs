@@ -13,8 +13,10 @@
 //! approval. Until then it affects no traffic, no other route and no CVLAN range.
 
 use super::offer::{deleted, offer};
-use super::route_change::{Here, create, is_gateway, machine, update};
-use super::route_choice::{concerned, file_change, in_force, note_routes_changed, settle};
+use super::route_change::{RouteContext, create, is_gateway, machine, update};
+use super::route_choice::{
+    active_routes, affected_nodes, note_routes_changed, record_peer_change, select_router,
+};
 use super::route_prefix::is_internet;
 use crate::access::{Permission, permit, tenant_unknown};
 use crate::address::{network_parse, overlap};
@@ -27,7 +29,7 @@ use crate::meta::{Actor, Meta};
 use crate::noun::Noun;
 use crate::rejection::Rejection;
 use crate::rng::Rng;
-use crate::saved_row::{self, Rows, bad, id, raw};
+use crate::saved_row::{self, Rows, corrupt, id, raw};
 use crate::state::{Ambiguous, State, TenantState};
 use cvlan_proto::StringList;
 use cvlan_proto::v1::node_event;
@@ -39,7 +41,7 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 pub use super::route_change::ROUTES_MAX;
-pub(crate) use super::route_choice::{is_online, scopes_moved};
+pub(crate) use super::route_choice::{failover_scopes, is_online};
 pub use crate::state::Route;
 
 /// Route commands. Requests identify the machine by id.
@@ -77,13 +79,13 @@ impl Route {
     /// Returns true for a subnet route that machines use automatically: neither an exit node's
     /// route nor an unapproved offer.
     pub fn is_network(&self) -> bool {
-        !is_internet(&self.prefix) && !self.waits
+        !is_internet(&self.prefix) && !self.awaits_approval
     }
 
     /// Converts to the API form.
-    pub fn to_proto(&self, home: &TenantState) -> v1::Route {
-        let cvlan = home.cvlans.get(&self.cvlan).map(|cvlan| cvlan.record.name.to_string());
-        let via = home.nodes.get(&self.via).map(|node| node.name.to_string());
+    pub fn to_proto(&self, tenant: &TenantState) -> v1::Route {
+        let cvlan = tenant.cvlans.get(&self.cvlan).map(|cvlan| cvlan.record.name.to_string());
+        let via = tenant.nodes.get(&self.via).map(|node| node.name.to_string());
         v1::Route {
             id: self.id.text(),
             tenant_id: self.tenant.text(),
@@ -94,12 +96,13 @@ impl Route {
             via: via.unwrap_or_default(),
             masquerade: self.masquerade,
             description: self.description.to_string(),
-            state: self.state(home).to_owned(),
+            state: self.state(tenant).to_owned(),
             created_at: Some(timestamp(self.created_ms)),
             updated_at: Some(timestamp(self.updated_ms)),
             revision: self.revision.0,
-            fault: self.fault(home),
-            inbound: self.inbound || home.nodes.get(&self.via).is_some_and(|node| is_gateway(node)),
+            fault: self.fault(tenant),
+            inbound: self.inbound
+                || tenant.nodes.get(&self.via).is_some_and(|node| is_gateway(node)),
         }
     }
 }
@@ -119,7 +122,7 @@ impl TenantState {
     pub fn routes_via(&self, node: NodeId) -> impl Iterator<Item = (&Arc<Route>, bool)> {
         let all = (node, RouteId::default())..=(node, RouteId(Uuid::max()));
         let all = self.route_machines.range(all);
-        all.filter_map(|((_, id), in_force)| Some((self.routes.get(id)?, *in_force)))
+        all.filter_map(|((_, id), is_selected)| Some((self.routes.get(id)?, *is_selected)))
     }
 
     /// Finds a route by id, or by a prefix that is unique in the tenant; `Err` if it is ambiguous.
@@ -130,8 +133,8 @@ impl TenantState {
         }
         let Some(prefix) = network_parse(text) else { return Ok(None) };
         let all = || self.routes.values().filter(|route| route.prefix == prefix);
-        let approved = all().any(|route| !route.waits);
-        let mut found = all().filter(|route| !approved || !route.waits);
+        let approved = all().any(|route| !route.awaits_approval);
+        let mut found = all().filter(|route| !approved || !route.awaits_approval);
         match (found.next(), found.next()) {
             (_, Some(_)) => Err(Ambiguous),
             (one, None) => Ok(one),
@@ -181,10 +184,14 @@ pub fn route_unknown() -> Rejection {
 }
 
 /// Rejects changes to a route that belongs to a site.
-fn no_site_check(home: &TenantState, route: &Route) -> Result<(), Rejection> {
-    let Some(site) = home.sites.values().find(|site| site.route == route.id) else { return Ok(()) };
+fn check_not_site_route(tenant: &TenantState, route: &Route) -> Result<(), Rejection> {
+    let Some(site) = tenant.sites.values().find(|site| site.route == route.id) else {
+        return Ok(());
+    };
     let (prefix, name) = (route.prefix, &site.name);
-    let detail = format!("{prefix} is the network of site {name}; remove it with `cvlanctl site delete {name}`");
+    let detail = format!(
+        "{prefix} is the network of site {name}; remove it with `cvlanctl site delete {name}`"
+    );
     Err(Rejection::conflict("route_of_site", detail))
 }
 
@@ -201,21 +208,21 @@ impl Noun for RouteCommand {
             (Actor::Node(actor, _), Self::Offer { node, .. }) if actor == node => {}
             _ => permit(state, &meta.actor, Permission::NetworkWrite, *id)?,
         }
-        let home = state.tenants.get(id).ok_or_else(tenant_unknown)?;
+        let tenant = state.tenants.get(id).ok_or_else(tenant_unknown)?;
         let route = |id: &RouteId| {
-            let route = home.routes.get(id).ok_or_else(route_unknown)?;
-            no_site_check(home, route)?;
+            let route = tenant.routes.get(id).ok_or_else(route_unknown)?;
+            check_not_site_route(tenant, route)?;
             check_revision(meta, route.revision).map(|()| route)
         };
-        let here = |home| Here { state, home, actor: &meta.actor };
+        let here = |tenant| RouteContext { state, tenant, actor: &meta.actor };
         let kinds = match self {
-            Self::Create { id, request, .. } => vec![create(&here(home), *id, request)?],
+            Self::Create { id, request, .. } => vec![create(&here(tenant), *id, request)?],
             Self::Update { id, request, .. } => {
-                update(&here(home), route(id)?, request)?.into_iter().collect()
+                update(&here(tenant), route(id)?, request)?.into_iter().collect()
             }
             Self::Delete { id, .. } => vec![deleted(route(id)?)],
             Self::Offer { node, offers, .. } => {
-                offer(home, ctx.present_ms(), machine(home, &node.text())?, offers)?
+                offer(tenant, ctx.present_ms(), machine(tenant, &node.text())?, offers)?
             }
         };
         let fact =
@@ -240,15 +247,15 @@ impl Noun for RouteCommand {
 
     fn forward_policy(&self) -> (TrustedSender, &'static str) {
         match self {
-            Self::Create { .. } => (TrustedSender::Person, "route.create"),
-            Self::Update { .. } => (TrustedSender::Person, "route.update"),
-            Self::Delete { .. } => (TrustedSender::Person, "route.delete"),
-            Self::Offer { .. } => (TrustedSender::MachineOrPerson, "route.offer"),
+            Self::Create { .. } => (TrustedSender::User, "route.create"),
+            Self::Update { .. } => (TrustedSender::User, "route.update"),
+            Self::Delete { .. } => (TrustedSender::User, "route.delete"),
+            Self::Offer { .. } => (TrustedSender::MachineOrUser, "route.offer"),
         }
     }
 
     fn apply(state: &mut State, stamp: Stamp, tenant: TenantId, event: &v1::RouteEvent) {
-        let Some(home) = state.tenant_mut(tenant) else { return };
+        let Some(tenant_state) = state.tenant_mut(tenant) else { return };
         match &event.kind {
             Some(Kind::Created(e)) => {
                 let Ok(prefix) = e.prefix.parse() else { return };
@@ -261,24 +268,26 @@ impl Noun for RouteCommand {
                     masquerade: e.masquerade,
                     inbound: e.inbound == Some(true),
                     offered: e.offered,
-                    waits: e.offered,
+                    awaits_approval: e.offered,
                     description: e.description.as_str().into(),
                     created: stamp.seq,
                     created_ms: stamp.time_ms,
                     updated_ms: stamp.time_ms,
                     revision: stamp.seq,
                 };
-                insert(home, route, Some(stamp.seq));
+                insert(tenant_state, route, Some(stamp.seq));
             }
-            Some(Kind::Updated(e)) => apply_updated(home, stamp, e),
-            Some(Kind::Deleted(e)) => remove(home, RouteId::of(&e.route_id), stamp.seq),
+            Some(Kind::Updated(e)) => apply_updated(tenant_state, stamp, e),
+            Some(Kind::Deleted(e)) => remove(tenant_state, RouteId::of(&e.route_id), stamp.seq),
             None => {}
         }
     }
 
     fn follow(state: &mut State, tenant: TenantId, event: &Event) {
         // Avoids a copy-on-write clone for a tenant without routes, which is the common case.
-        let Some(home) = state.tenants.get(&tenant).filter(|home| !home.routes.is_empty()) else {
+        let Some(tenant_state) =
+            state.tenants.get(&tenant).filter(|tenant| !tenant.routes.is_empty())
+        else {
             return;
         };
         let (machines, deleted) = match &event.body {
@@ -290,17 +299,17 @@ impl Noun for RouteCommand {
             {
                 (vec![NodeId::of(&e.node_id)], false)
             }
-            Some(Body::Presence(e)) => (concerned(e), false),
+            Some(Body::Presence(e)) => (affected_nodes(e), false),
             _ => return,
         };
-        let routes = machines.iter().flat_map(|node| home.routes_via(*node));
+        let routes = machines.iter().flat_map(|node| tenant_state.routes_via(*node));
         let routes: Vec<_> = routes.map(|(route, _)| route.clone()).collect();
-        let Some(home) = state.tenant_mut(tenant).filter(|_| !routes.is_empty()) else { return };
+        let Some(tenant) = state.tenant_mut(tenant).filter(|_| !routes.is_empty()) else { return };
         for route in routes {
             if deleted {
-                remove(home, route.id, Seq(event.seq));
+                remove(tenant, route.id, Seq(event.seq));
             } else {
-                settle(home, route.cvlan, route.prefix, Some(Seq(event.seq)));
+                select_router(tenant, route.cvlan, route.prefix, Some(Seq(event.seq)));
             }
         }
     }
@@ -342,7 +351,7 @@ impl Noun for RouteCommand {
                 updated_ms: route.updated_ms,
                 revision: route.revision.0,
                 offered: route.offered,
-                waits: route.waits,
+                waits: route.awaits_approval,
                 inbound: route.inbound,
             }));
         }
@@ -353,12 +362,12 @@ impl Noun for RouteCommand {
             id: RouteId(id(&r.id)?),
             tenant,
             cvlan: CvlanId(id(&r.cvlan_id)?),
-            prefix: r.prefix.parse().map_err(|_| bad(r.prefix.clone()))?,
+            prefix: r.prefix.parse().map_err(|_| corrupt(r.prefix.clone()))?,
             via: NodeId(id(&r.node_id)?),
             masquerade: r.masquerade,
             inbound: r.inbound,
             offered: r.offered,
-            waits: r.waits,
+            awaits_approval: r.waits,
             description: r.description.into(),
             created: Seq(r.created),
             created_ms: r.created_ms,
@@ -369,17 +378,18 @@ impl Noun for RouteCommand {
         Ok(())
     }
 
-    fn random(rng: &mut Rng, _: &State, home: &TenantState) -> Option<Self> {
-        let tenant = home.record.id;
-        let known = rng.pick(home.routes.values().collect::<Vec<_>>().iter()).copied();
+    fn random(rng: &mut Rng, _: &State, tenant_state: &TenantState) -> Option<Self> {
+        let tenant = tenant_state.record.id;
+        let existing = rng.pick(tenant_state.routes.values().collect::<Vec<_>>().iter()).copied();
         // Mostly machines of one CVLAN and few prefixes, so that several machines share a prefix.
         let any = rng.one_in(16);
-        let machines = home.nodes.values().filter(|node| {
-            any || node.enrolment.is_some() && known.is_none_or(|route| route.cvlan == node.cvlan)
+        let machines = tenant_state.nodes.values().filter(|node| {
+            any || node.enrolment.is_some()
+                && existing.is_none_or(|route| route.cvlan == node.cvlan)
         });
         let via = rng.pick(machines.collect::<Vec<_>>().iter()).map(|node| node.id.text())?;
         let masquerade = rng.one_in(2).then(|| rng.one_in(2));
-        Some(match known.map(|route| (route.id, rng.below(16))) {
+        Some(match existing.map(|route| (route.id, rng.below(16))) {
             Some((id, 0)) => Self::Delete { tenant, id },
             Some((id, 1..=3)) => {
                 let (via, description) = (rng.one_in(2).then_some(via), Some("lab".to_owned()));
@@ -410,31 +420,31 @@ impl Noun for RouteCommand {
         })
     }
 
-    fn check(_: &State, home: &TenantState) -> Result<(), String> {
-        let count = home.routes.len();
+    fn check(_: &State, tenant: &TenantState) -> Result<(), String> {
+        let count = tenant.routes.len();
         if count > ROUTES_MAX
-            || home.route_prefixes.len() != count
-            || home.route_machines.len() != count
+            || tenant.route_prefixes.len() != count
+            || tenant.route_machines.len() != count
         {
-            return Err(format!("{count} routes: {:?}", home.route_machines));
+            return Err(format!("{count} routes: {:?}", tenant.route_machines));
         }
-        for route in home.routes.values() {
+        for route in tenant.routes.values() {
             let at = |what: &str| format!("{what} of route {}: {route:?}", route.id);
-            let node = home.nodes.get(&route.via).ok_or_else(|| at("machine"))?;
+            let node = tenant.nodes.get(&route.via).ok_or_else(|| at("machine"))?;
             let is_router = is_gateway(node) || node.enrolment.is_some();
             if node.cvlan != route.cvlan || !is_router {
                 return Err(at("machine"));
             }
-            if route.is_network() && range_overlapping(home, route.prefix).is_some() {
+            if route.is_network() && range_overlapping(tenant, route.prefix).is_some() {
                 return Err(at("prefix"));
             }
-            let same = home.routes_to(route.cvlan, route.prefix);
+            let same = tenant.routes_to(route.cvlan, route.prefix);
             if same.filter(|other| other.via == route.via).count() != 1 {
                 return Err(at("machine and prefix"));
             }
-            let in_force = in_force(home, route.cvlan, route.prefix);
+            let in_force = active_routes(tenant, route.cvlan, route.prefix);
             let is_in_force = in_force.contains(&(route.via, route.id));
-            if home.route_machines.get(&(route.via, route.id)) != Some(&is_in_force) {
+            if tenant.route_machines.get(&(route.via, route.id)) != Some(&is_in_force) {
                 return Err(at("state"));
             }
         }
@@ -442,19 +452,19 @@ impl Noun for RouteCommand {
     }
 }
 
-fn insert(home: &mut TenantState, route: Route, now: Option<Seq>) {
+fn insert(tenant: &mut TenantState, route: Route, now: Option<Seq>) {
     let Route { id, cvlan, prefix, created, .. } = route;
-    home.route_prefixes.insert((cvlan, prefix, created), id);
-    home.routes.insert(id, Arc::new(route));
-    settle(home, cvlan, prefix, now);
+    tenant.route_prefixes.insert((cvlan, prefix, created), id);
+    tenant.routes.insert(id, Arc::new(route));
+    select_router(tenant, cvlan, prefix, now);
     if let Some(now) = now {
-        note_routes_changed(home, cvlan, now);
+        note_routes_changed(tenant, cvlan, now);
     }
 }
 
-fn apply_updated(home: &mut TenantState, stamp: Stamp, event: &v1::RouteUpdated) {
+fn apply_updated(tenant: &mut TenantState, stamp: Stamp, event: &v1::RouteUpdated) {
     let id = RouteId::of(&event.route_id);
-    let Some(route) = home.routes.get_mut(&id).map(Arc::make_mut) else { return };
+    let Some(route) = tenant.routes.get_mut(&id).map(Arc::make_mut) else { return };
     let (cvlan, prefix, before) = (route.cvlan, route.prefix, route.via);
     if let Some(node) = &event.node_id {
         route.via = NodeId::of(node);
@@ -468,9 +478,9 @@ fn apply_updated(home: &mut TenantState, stamp: Stamp, event: &v1::RouteUpdated)
     if event.approved == Some(true) {
         // An approved route ranks after the existing ones, so approval takes no traffic from
         // another subnet router.
-        home.route_prefixes.remove(&(cvlan, prefix, route.created));
-        home.route_prefixes.insert((cvlan, prefix, stamp.seq), id);
-        (route.waits, route.created) = (false, stamp.seq);
+        tenant.route_prefixes.remove(&(cvlan, prefix, route.created));
+        tenant.route_prefixes.insert((cvlan, prefix, stamp.seq), id);
+        (route.awaits_approval, route.created) = (false, stamp.seq);
     }
     if let Some(description) = &event.description {
         route.description = description.as_str().into();
@@ -478,31 +488,31 @@ fn apply_updated(home: &mut TenantState, stamp: Stamp, event: &v1::RouteUpdated)
     route.updated_ms = stamp.time_ms;
     route.revision = stamp.seq;
     let moves = route.via != before;
-    let was_in_force = home.route_machines.get(&(before, id)) == Some(&true);
+    let was_in_force = tenant.route_machines.get(&(before, id)) == Some(&true);
     if moves {
-        home.route_machines.remove(&(before, id));
+        tenant.route_machines.remove(&(before, id));
     }
-    let passes_otherwise = event.masquerade.is_some() || event.inbound.is_some();
-    if was_in_force && (moves || passes_otherwise) {
-        file_change(home, before, stamp.seq);
+    let changes_forwarding = event.masquerade.is_some() || event.inbound.is_some();
+    if was_in_force && (moves || changes_forwarding) {
+        record_peer_change(tenant, before, stamp.seq);
     }
-    settle(home, cvlan, prefix, Some(stamp.seq));
-    note_routes_changed(home, cvlan, stamp.seq);
+    select_router(tenant, cvlan, prefix, Some(stamp.seq));
+    note_routes_changed(tenant, cvlan, stamp.seq);
 }
 
-fn remove(home: &mut TenantState, id: RouteId, now: Seq) {
-    let Some(route) = home.routes.remove(&id) else { return };
-    home.route_prefixes.remove(&(route.cvlan, route.prefix, route.created));
-    if home.route_machines.remove(&(route.via, id)) == Some(true) {
-        file_change(home, route.via, now);
+fn remove(tenant: &mut TenantState, id: RouteId, now: Seq) {
+    let Some(route) = tenant.routes.remove(&id) else { return };
+    tenant.route_prefixes.remove(&(route.cvlan, route.prefix, route.created));
+    if tenant.route_machines.remove(&(route.via, id)) == Some(true) {
+        record_peer_change(tenant, route.via, now);
     }
-    settle(home, route.cvlan, route.prefix, Some(now));
-    note_routes_changed(home, route.cvlan, now);
+    select_router(tenant, route.cvlan, route.prefix, Some(now));
+    note_routes_changed(tenant, route.cvlan, now);
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::offer::{OFFERS_MAX, OFFERS_MS};
+    use super::super::offer::{OFFER_COOLDOWN_MS, OFFERS_MAX};
     use super::*;
     use crate::cvlan::CvlanCommand;
     use crate::id::MemberId;
@@ -548,7 +558,7 @@ mod tests {
 
     /// Executes the command. Checks that every change of a machine's subnets wakes the agents,
     /// appears in a delta and survives a snapshot.
-    fn told(w: &mut World, command: Command) -> [Vec<String>; 2] {
+    fn apply_and_check(w: &mut World, command: Command) -> [Vec<String>; 2] {
         let (seq, before) = (Seq(w.seq), networks(w));
         let events = w.ok(command);
         crate::generator::check_invariants(&w.state).unwrap();
@@ -556,14 +566,20 @@ mod tests {
         let after = networks(w);
         for (n, (before, after)) in (1..).zip(before.iter().zip(&after)) {
             let Ok(view) = node_view(&w.state, node(n)) else { continue };
-            assert!(before == after || woken && view.changes(seq, true).own.is_some(), "{n}");
+            assert!(
+                before == after || woken && view.changes(seq, true).self_entry.is_some(),
+                "{n}"
+            );
         }
         let mut bytes = Vec::new();
         crate::snapshot::save(&w.state, &mut |row| bytes.extend_from_slice(row));
         let loaded = crate::snapshot::load(&bytes).unwrap();
-        let (home, loaded) = (&w.state.tenants[&tenant(1)], &loaded.tenants[&tenant(1)]);
-        assert_eq!((&loaded.routes, &loaded.route_machines), (&home.routes, &home.route_machines));
-        assert!(loaded.cvlans[&cvlan(1)].scope == home.cvlans[&cvlan(1)].scope);
+        let (tenant, loaded) = (&w.state.tenants[&tenant(1)], &loaded.tenants[&tenant(1)]);
+        assert_eq!(
+            (&loaded.routes, &loaded.route_machines),
+            (&tenant.routes, &tenant.route_machines)
+        );
+        assert!(loaded.cvlans[&cvlan(1)].scope == tenant.cvlans[&cvlan(1)].scope);
         after
     }
 
@@ -571,13 +587,13 @@ mod tests {
     fn networks(w: &World) -> [Vec<String>; 2] {
         [1, 2].map(|n| {
             let Ok(view) = node_view(&w.state, node(n)) else { return Vec::new() };
-            let own = view.own(true);
+            let own = view.self_entry(true);
             let mut networks: Vec<String> = own.networks.unwrap_or_default().into();
             networks.extend(Vec::from(own.networks_plain.unwrap_or_default()));
             let routes = view.peer(&view.node, true, true).routes;
             assert_eq!(Vec::<String>::from(routes.unwrap_or_default()), networks);
             assert_eq!(view.peer(&view.node, false, false).routes, None, "for an older agent");
-            assert_eq!(view.own(false).networks, None, "for an older agent");
+            assert_eq!(view.self_entry(false).networks, None, "for an older agent");
             networks
         })
     }
@@ -589,16 +605,16 @@ mod tests {
     }
 
     fn states(w: &World) -> Vec<String> {
-        let home = &w.state.tenants[&tenant(1)];
-        home.routes.values().map(|route| route.to_proto(home).state).collect()
+        let tenant = &w.state.tenants[&tenant(1)];
+        tenant.routes.values().map(|route| route.to_proto(tenant).state).collect()
     }
 
     #[test]
     fn the_first_machine_that_is_online_is_the_router() {
         let mut w = world();
         let (lan, none) = (|| vec![LAN.to_owned()], Vec::new);
-        assert_eq!(told(&mut w, create(1, LAN, 1)), [lan(), none()]);
-        assert_eq!(told(&mut w, create(2, LAN, 2)), [lan(), none()]);
+        assert_eq!(apply_and_check(&mut w, create(1, LAN, 1)), [lan(), none()]);
+        assert_eq!(apply_and_check(&mut w, create(2, LAN, 2)), [lan(), none()]);
         assert_eq!(states(&w), ["offline", "standby"]);
         for (command, wanted, shown) in [
             (connects(2, true), [none(), lan()], ["standby", "active"]),
@@ -608,40 +624,40 @@ mod tests {
             (status(1, "active"), [lan(), none()], ["active", "standby"]),
             (connects(1, false), [lan(), none()], ["offline", "standby"]),
         ] {
-            assert_eq!(told(&mut w, command.clone()), wanted, "{command:?}");
+            assert_eq!(apply_and_check(&mut w, command.clone()), wanted, "{command:?}");
             assert_eq!(states(&w), shown, "{command:?}");
         }
         let delete = Command::Node(NodeCommand::Delete { tenant: tenant(1), id: node(1) });
-        assert_eq!(told(&mut w, delete), [none(), lan()]);
+        assert_eq!(apply_and_check(&mut w, delete), [none(), lan()]);
         assert_eq!(states(&w), ["offline"], "a deleted node takes its route along");
         let delete = RouteCommand::Delete { tenant: tenant(1), id: route(2) };
-        assert_eq!(told(&mut w, Command::Route(delete)), [none(), none()]);
+        assert_eq!(apply_and_check(&mut w, Command::Route(delete)), [none(), none()]);
     }
 
     #[test]
-    fn a_route_moves_and_changes_the_addresses_of_packets() {
+    fn route_can_change_its_router_and_masquerading() {
         let mut w = world();
         w.ok(create(1, LAN, 1));
         let plain = || v1::RouteUpdateRequest { masquerade: Some(false), ..Default::default() };
-        told(&mut w, update(1, plain()));
-        let own = node_view(&w.state, node(1)).unwrap().own(true);
+        apply_and_check(&mut w, update(1, plain()));
+        let own = node_view(&w.state, node(1)).unwrap().self_entry(true);
         assert_eq!((own.networks, own.networks_plain), (None, Some(vec![LAN.to_owned()].into())));
         assert!(w.ok(update(1, plain())).is_empty(), "it is so already");
         let via = || v1::RouteUpdateRequest { via: Some(node(2).text()), ..Default::default() };
-        assert_eq!(told(&mut w, update(1, via())), [vec![], vec![LAN.to_owned()]]);
+        assert_eq!(apply_and_check(&mut w, update(1, via())), [vec![], vec![LAN.to_owned()]]);
         w.ok(create(2, LAN, 1));
         assert_eq!(w.code(update(2, via())), "route_exists");
         w.ok(cvlan_create(1, 5, "lab", "", ""));
         w.ok(node_create(1, 5, 9, "far"));
-        let home = w.state.tenant_mut(tenant(1)).unwrap();
-        let enrolment = home.nodes[&node(1)].enrolment.clone();
-        Arc::make_mut(home.nodes.get_mut(&node(9)).unwrap()).enrolment = enrolment;
+        let tenant = w.state.tenant_mut(tenant(1)).unwrap();
+        let enrolment = tenant.nodes[&node(1)].enrolment.clone();
+        Arc::make_mut(tenant.nodes.get_mut(&node(9)).unwrap()).enrolment = enrolment;
         let far = v1::RouteUpdateRequest { via: Some(node(9).text()), ..Default::default() };
         assert_eq!(w.code(update(1, far)), "node_elsewhere");
     }
 
     #[test]
-    fn hosts_of_a_network_open_connections_where_its_route_lets_them() {
+    fn subnet_hosts_open_connections_if_the_route_allows_inbound() {
         let mut w = world();
         w.ok(create(1, LAN, 1));
         let inbound = |inbound| {
@@ -651,11 +667,11 @@ mod tests {
         let open = |w: &World| node_view(&w.state, node(1)).unwrap().networks_inbound();
         assert_eq!(open(&w), None);
         let before = Seq(w.seq);
-        told(&mut w, inbound(true));
+        apply_and_check(&mut w, inbound(true));
         assert_eq!(open(&w), Some(vec![LAN.to_owned()].into()));
-        assert!(node_view(&w.state, node(1)).unwrap().changes(before, true).own.is_some());
+        assert!(node_view(&w.state, node(1)).unwrap().changes(before, true).self_entry.is_some());
         assert!(w.ok(inbound(true)).is_empty(), "it is so already");
-        told(&mut w, inbound(false));
+        apply_and_check(&mut w, inbound(false));
         assert_eq!(open(&w), None);
         let via = node(1).text();
         let exit = |prefix: &str, inbound| {
@@ -675,16 +691,25 @@ mod tests {
     }
 
     #[test]
-    fn all_machines_with_a_route_to_the_internet_are_exits() {
+    fn all_machines_with_a_default_route_are_exit_nodes() {
         let mut w = world();
         let exit = |all: &str| all.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
-        assert_eq!(told(&mut w, create(1, "0.0.0.0/0", 1)), [exit("0.0.0.0/0"), exit("")]);
-        assert_eq!(told(&mut w, create(2, "0.0.0.0/0", 2)), [exit("0.0.0.0/0"), exit("0.0.0.0/0")]);
-        assert_eq!(told(&mut w, create(3, "::/0", 2)), [exit("0.0.0.0/0"), exit("0.0.0.0/0 ::/0")]);
-        told(&mut w, connects(2, true));
+        assert_eq!(
+            apply_and_check(&mut w, create(1, "0.0.0.0/0", 1)),
+            [exit("0.0.0.0/0"), exit("")]
+        );
+        assert_eq!(
+            apply_and_check(&mut w, create(2, "0.0.0.0/0", 2)),
+            [exit("0.0.0.0/0"), exit("0.0.0.0/0")]
+        );
+        assert_eq!(
+            apply_and_check(&mut w, create(3, "::/0", 2)),
+            [exit("0.0.0.0/0"), exit("0.0.0.0/0 ::/0")]
+        );
+        apply_and_check(&mut w, connects(2, true));
         assert_eq!(states(&w), ["offline", "active", "active"]);
         assert_eq!(
-            told(&mut w, status(1, "disabled")),
+            apply_and_check(&mut w, status(1, "disabled")),
             [exit(""), exit("0.0.0.0/0 ::/0")],
             "a disabled machine is no exit"
         );
@@ -703,12 +728,12 @@ mod tests {
         let command = RouteCommand::Offer { tenant: tenant(1), node: node(1), offers };
         let events = w.when(Actor::Node(node(1), "web".into()), Command::Route(command));
         crate::generator::check_invariants(&w.state).unwrap();
-        w.now_ms += OFFERS_MS;
+        w.now_ms += OFFER_COOLDOWN_MS;
         events.map(|events| events.len()).map_err(|refused| refused.code)
     }
 
     #[test]
-    fn an_offer_waits_for_approval_and_ends_with_the_machines_word() {
+    fn offer_awaits_approval_and_ends_when_withdrawn() {
         let mut w = world();
         let none: [Vec<String>; 2] = [vec![], vec![]];
         assert_eq!(offers(&mut w, "192.168.1.0/24 10.0.0.0/8"), Ok(2));
@@ -716,12 +741,15 @@ mod tests {
         assert_eq!((networks(&w), states(&w)), (none, vec!["offered".to_owned(); 2]));
         // The offers block neither a new range nor another machine's route.
         w.ok(cvlan_create(1, 5, "lab", "10.99.0.0/24", ""));
-        told(&mut w, create(2, LAN, 2));
-        let home = &w.state.tenants[&tenant(1)];
-        assert_eq!(home.route_find(LAN).unwrap().unwrap().via, node(2));
+        apply_and_check(&mut w, create(2, LAN, 2));
+        let tenant_state = &w.state.tenants[&tenant(1)];
+        assert_eq!(tenant_state.route_find(LAN).unwrap().unwrap().via, node(2));
         let offer = |w: &World, prefix: &str| {
             let mut routes = w.state.tenants[&tenant(1)].routes.values();
-            routes.find(|route| route.waits && route.prefix.to_string() == prefix).unwrap().id
+            routes
+                .find(|route| route.awaits_approval && route.prefix.to_string() == prefix)
+                .unwrap()
+                .id
         };
         let approve = |id: RouteId| {
             let request = v1::RouteUpdateRequest { approved: Some(true), ..Default::default() };
@@ -734,9 +762,9 @@ mod tests {
         let id = offer(&w, LAN);
         let machine = Actor::Node(node(1), "web".into());
         assert_eq!(w.when(machine, approve(id)).unwrap_err().code, "forbidden");
-        assert_eq!(told(&mut w, approve(id)), [vec![], vec![LAN.to_owned()]]);
+        assert_eq!(apply_and_check(&mut w, approve(id)), [vec![], vec![LAN.to_owned()]]);
         assert!(w.ok(approve(id)).is_empty(), "it is approved already");
-        assert_eq!(told(&mut w, connects(1, true)), [vec![LAN.to_owned()], vec![]]);
+        assert_eq!(apply_and_check(&mut w, connects(1, true)), [vec![LAN.to_owned()], vec![]]);
 
         assert_eq!(offers(&mut w, "192.168.1.0/24"), Ok(1), "one ends, the other stays approved");
         assert_eq!(networks(&w), [vec![LAN.to_owned()], vec![]]);
@@ -758,7 +786,7 @@ mod tests {
         assert_eq!(offers(&mut w, &many(0, OFFERS_MAX + 1)), Err("limit_reached"));
         assert_eq!(offers(&mut w, "172.16.0.1/24"), Err("cidr_not_network"));
         assert_eq!(offers(&mut w, &many(0, OFFERS_MAX)), Ok(OFFERS_MAX));
-        w.now_ms -= OFFERS_MS;
+        w.now_ms -= OFFER_COOLDOWN_MS;
         assert_eq!(offers(&mut w, ""), Err("offers_changed"), "too soon");
         assert_eq!(offers(&mut w, ""), Ok(OFFERS_MAX), "an administrator's route stays");
         assert_eq!(states(&w), ["offline"]);
@@ -768,7 +796,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_say_what_to_do() {
+    fn rejections_include_a_remedy() {
         let mut w = world();
         let advertise = SystemCommand::Advertise {
             member: MemberId::FOUNDER,
@@ -778,7 +806,7 @@ mod tests {
         w.ok(Command::System(advertise));
         w.ok(create(1, LAN, 1));
         w.ok(node_create(2, 2, 7, "theirs"));
-        for (prefix, via, code, said) in [
+        for (prefix, via, code, text) in [
             ("lan", 1, "cidr_invalid", "192.168.1.0/24"),
             ("192.168.2.9", 1, "cidr_invalid", "192.168.2.9/32"),
             ("192.168.2.9/24", 1, "cidr_not_network", "192.168.2.0/24"),
@@ -795,7 +823,7 @@ mod tests {
         ] {
             let refused = w.when(Actor::System, create(2, prefix, via)).unwrap_err();
             assert_eq!(refused.code, code, "{prefix} {via}");
-            assert!(refused.detail.contains(said), "{refused}");
+            assert!(refused.detail.contains(text), "{refused}");
         }
         w.ok(create(2, LAN, 2));
         assert_eq!(w.code(create(2, "192.168.2.0/24", 1)), "route_exists");
@@ -805,7 +833,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_cvlan_has_no_range_that_is_behind_a_machine() {
+    fn new_cvlan_range_avoids_routed_subnets() {
         let mut w = world();
         w.ok(create(1, "10.64.0.0/24", 1));
         w.ok(create(2, "fd07::/48", 1));

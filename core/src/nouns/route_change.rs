@@ -1,7 +1,7 @@
 //! Validates new and changed routes, with the checks shared between both.
 
-use super::offer::id_known;
-use super::on_vpp::{self, Passage, network_check};
+use super::offer::duplicate_id;
+use super::on_vpp::{self, ForwardingOptions, check_network};
 use super::route_prefix::{is_internet, prefix_check};
 use crate::address::prefix_parse;
 use crate::id::{NodeId, RouteId};
@@ -18,9 +18,9 @@ use std::sync::Arc;
 pub const ROUTES_MAX: usize = 1_000;
 
 /// The state, tenant and actor for which a request is decided.
-pub(super) struct Here<'a> {
+pub(super) struct RouteContext<'a> {
     pub state: &'a State,
-    pub home: &'a TenantState,
+    pub tenant: &'a TenantState,
     pub actor: &'a Actor,
 }
 
@@ -28,14 +28,14 @@ pub(super) fn is_gateway(node: &Node) -> bool {
     node.reached == Reached::AsGateway
 }
 
-fn node_find<'a>(home: &'a TenantState, via: &str) -> Result<&'a Arc<Node>, Rejection> {
-    let node = via.parse().ok().and_then(|id: NodeId| home.nodes.get(&id));
+fn node_find<'a>(tenant: &'a TenantState, via: &str) -> Result<&'a Arc<Node>, Rejection> {
+    let node = via.parse().ok().and_then(|id: NodeId| tenant.nodes.get(&id));
     node.ok_or_else(node_unknown)
 }
 
 /// Finds the machine with this id, and checks that it can forward packets.
-pub(super) fn machine<'a>(home: &'a TenantState, via: &str) -> Result<&'a Arc<Node>, Rejection> {
-    let node = node_find(home, via)?;
+pub(super) fn machine<'a>(tenant: &'a TenantState, via: &str) -> Result<&'a Arc<Node>, Rejection> {
+    let node = node_find(tenant, via)?;
     let name = &node.name;
     if is_gateway(node) {
         let detail =
@@ -52,23 +52,23 @@ pub(super) fn machine<'a>(home: &'a TenantState, via: &str) -> Result<&'a Arc<No
     Ok(node)
 }
 
-impl Here<'_> {
+impl RouteContext<'_> {
     /// Checks that the actor may make this node the subnet router for the prefix.
     fn router_check(&self, node: &Arc<Node>, prefix: IpNet) -> Result<(), Rejection> {
         if is_gateway(node) {
-            network_check(self.state, self.home, self.actor, node, prefix)?;
+            check_network(self.state, self.tenant, self.actor, node, prefix)?;
         } else {
-            machine(self.home, &node.id.text())?;
+            machine(self.tenant, &node.id.text())?;
         }
-        self.twice_check(prefix, node)
+        self.check_duplicate(prefix, node)
     }
 
     /// Rejects a second route with this prefix through the same machine.
-    fn twice_check(&self, prefix: IpNet, node: &Node) -> Result<(), Rejection> {
-        let mut routes = self.home.routes_to(node.cvlan, prefix);
+    fn check_duplicate(&self, prefix: IpNet, node: &Node) -> Result<(), Rejection> {
+        let mut routes = self.tenant.routes_to(node.cvlan, prefix);
         let Some(route) = routes.find(|route| route.via == node.id) else { return Ok(()) };
         let name = &node.name;
-        let detail = if route.waits {
+        let detail = if route.awaits_approval {
             format!("{name} already advertises {prefix}; approve that route")
         } else {
             format!("a route to {prefix} via {name} already exists")
@@ -78,13 +78,13 @@ impl Here<'_> {
 }
 
 /// Checks that the router supports these masquerade and inbound settings.
-fn passage_check(
+fn check_forwarding(
     router: Option<&Arc<Node>>,
     prefix: &IpNet,
-    passage: Passage,
+    passage: ForwardingOptions,
 ) -> Result<(), Rejection> {
     if router.is_some_and(|router| is_gateway(router)) {
-        return on_vpp::passage_check(passage);
+        return on_vpp::check_forwarding_options(passage);
     }
     if passage.inbound == Some(true) && is_internet(prefix) {
         let detail = "an exit node cannot accept inbound connections from the internet; disable inbound \
@@ -95,21 +95,21 @@ fn passage_check(
 }
 
 pub(super) fn create(
-    here: &Here<'_>,
+    context: &RouteContext<'_>,
     id: RouteId,
     request: &v1::RouteCreateRequest,
 ) -> Result<Kind, Rejection> {
     let v1::RouteCreateRequest { prefix, via, masquerade, description, inbound } = request;
-    let (prefix, home) = (prefix_parse(prefix)?, here.home);
-    let node = node_find(home, via)?;
+    let (prefix, tenant) = (prefix_parse(prefix)?, context.tenant);
+    let node = node_find(tenant, via)?;
     let inbound = inbound.filter(|inbound| *inbound || is_gateway(node));
     description_check(description)?;
-    passage_check(Some(node), &prefix, Passage { masquerade: *masquerade, inbound })?;
-    here.router_check(node, prefix)?;
-    prefix_check(here.state, home, prefix)?;
-    check_limit("routes", "tenant", home.routes.len() + 1, ROUTES_MAX)?;
-    if home.routes.contains_key(&id) {
-        return Err(id_known());
+    check_forwarding(Some(node), &prefix, ForwardingOptions { masquerade: *masquerade, inbound })?;
+    context.router_check(node, prefix)?;
+    prefix_check(context.state, tenant, prefix)?;
+    check_limit("routes", "tenant", tenant.routes.len() + 1, ROUTES_MAX)?;
+    if tenant.routes.contains_key(&id) {
+        return Err(duplicate_id());
     }
     Ok(Kind::Created(v1::RouteCreated {
         route_id: id.text(),
@@ -125,7 +125,7 @@ pub(super) fn create(
 
 /// Returns `None` if the request changes nothing.
 pub(super) fn update(
-    here: &Here<'_>,
+    context: &RouteContext<'_>,
     route: &Route,
     request: &v1::RouteUpdateRequest,
 ) -> Result<Option<Kind>, Rejection> {
@@ -134,22 +134,22 @@ pub(super) fn update(
         let detail = "an approval cannot be revoked; delete the route instead";
         return Err(Rejection::invalid("approval_invalid", detail));
     }
-    let approved = approved.filter(|_| route.waits);
+    let approved = approved.filter(|_| route.awaits_approval);
     if approved.is_some() {
-        prefix_check(here.state, here.home, route.prefix)?;
+        prefix_check(context.state, context.tenant, route.prefix)?;
     }
-    let node = via.as_deref().map(|via| node_find(here.home, via)).transpose()?;
+    let node = via.as_deref().map(|via| node_find(context.tenant, via)).transpose()?;
     let node = node.filter(|node| node.id != route.via);
     if let Some(node) = node {
-        move_check(here, route, node)?;
+        move_check(context, route, node)?;
     }
     // A gateway does not masquerade.
     let masquerade = masquerade.or(node.filter(|node| is_gateway(node)).map(|_| false));
     let masquerade = masquerade.filter(|masquerade| *masquerade != route.masquerade);
-    let router = node.or_else(|| here.home.nodes.get(&route.via));
+    let router = node.or_else(|| context.tenant.nodes.get(&route.via));
     let is_inbound = route.inbound || router.is_some_and(|router| is_gateway(router));
     let inbound = inbound.filter(|inbound| *inbound != is_inbound);
-    passage_check(router, &route.prefix, Passage { masquerade, inbound })?;
+    check_forwarding(router, &route.prefix, ForwardingOptions { masquerade, inbound })?;
     let description = description.clone().filter(|text| **text != *route.description);
     description_check(description.as_deref().unwrap_or_default())?;
     let updated = v1::RouteUpdated {
@@ -160,18 +160,21 @@ pub(super) fn update(
         approved,
         inbound,
     };
-    let nothing = v1::RouteUpdated { route_id: updated.route_id.clone(), ..Default::default() };
-    Ok((updated != nothing).then_some(Kind::Updated(updated)))
+    let unchanged = v1::RouteUpdated { route_id: updated.route_id.clone(), ..Default::default() };
+    Ok((updated != unchanged).then_some(Kind::Updated(updated)))
 }
 
 /// Checks that the route may move to this node.
-fn move_check(here: &Here<'_>, route: &Route, node: &Arc<Node>) -> Result<(), Rejection> {
+fn move_check(
+    context: &RouteContext<'_>,
+    route: &Route,
+    node: &Arc<Node>,
+) -> Result<(), Rejection> {
     let (prefix, name) = (route.prefix, &node.name);
     if node.cvlan != route.cvlan {
-        let cvlan = here.home.cvlans.get(&route.cvlan).map_or("", |cvlan| &cvlan.record.name);
-        let detail = format!(
-            "{name} is not in this route's CVLAN, {cvlan}; add another route via {name}"
-        );
+        let cvlan = context.tenant.cvlans.get(&route.cvlan).map_or("", |cvlan| &cvlan.record.name);
+        let detail =
+            format!("{name} is not in this route's CVLAN, {cvlan}; add another route via {name}");
         return Err(Rejection::conflict("node_elsewhere", detail));
     }
     if route.offered {
@@ -181,5 +184,5 @@ fn move_check(here: &Here<'_>, route: &Route, node: &Arc<Node>) -> Result<(), Re
         );
         return Err(Rejection::conflict("route_offered", detail));
     }
-    here.router_check(node, prefix)
+    context.router_check(node, prefix)
 }

@@ -14,14 +14,14 @@ pub(super) fn is_internet(prefix: &IpNet) -> bool {
 /// that uses an exit node keeps both.
 pub(super) fn prefix_check(
     state: &State,
-    home: &TenantState,
+    tenant: &TenantState,
     prefix: IpNet,
 ) -> Result<(), Rejection> {
     if is_internet(&prefix) {
         return Ok(());
     }
-    if let Some(range) = range_overlapping(home, prefix) {
-        let cvlan = home.cvlans.values().find(|cvlan| cvlan.record.has_range(range));
+    if let Some(range) = range_overlapping(tenant, prefix) {
+        let cvlan = tenant.cvlans.values().find(|cvlan| cvlan.record.has_range(range));
         let detail = format!(
             "{prefix} overlaps {range}, the range of CVLAN {}; choose a subnet outside all CVLANs",
             cvlan.map_or("", |cvlan| &cvlan.record.name)

@@ -9,7 +9,7 @@
 //! its routes.
 
 use super::offer::deleted as route_deleted;
-use super::on_vpp::vpp_check;
+use super::on_vpp::check_vpp;
 use super::route_prefix::{is_internet, prefix_check};
 use crate::access::{Permission, permit, tenant_unknown};
 use crate::address::prefix_parse;
@@ -23,11 +23,11 @@ use crate::machine::{Context, Unreadable};
 use crate::meta::Meta;
 use crate::name::name_check;
 use crate::noun::Noun;
-use crate::nouns::vrouter::itself;
+use crate::nouns::vrouter::require_same_vrouter;
 use crate::rejection::{Rejection, check_limit};
 use crate::rng::Rng;
 use crate::route::ROUTES_MAX;
-use crate::saved_row::{self, Rows, array, bad, id, raw};
+use crate::saved_row::{self, Rows, array, corrupt, id, raw};
 use crate::seal::clear;
 use crate::state::{CvlanState, Gateway, State, TenantState};
 use cvlan_proto::v1::{self, Event, Sealed, event::Body, saved_row::Row, site_event::Kind};
@@ -45,7 +45,7 @@ pub const SITES_MAX: usize = 100;
 /// The gateway's IKE identity towards a site's router. The site's own identity is its id.
 pub const GATEWAY_IDENTITY: &str = "cvlan";
 /// Flap damping: a tunnel's state change is logged at most once in this interval.
-const REPORT_MS: u64 = 10_000;
+const FLAP_DAMPING_MS: u64 = 10_000;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum SiteCommand {
@@ -80,21 +80,23 @@ pub enum SiteCommand {
 impl Site {
     /// Converts to the API form.
     pub fn to_proto(&self, state: &State) -> v1::Site {
-        let home = state.tenants.get(&self.tenant);
-        let cvlan = home.and_then(|home| home.cvlans.get(&self.cvlan)).map(|cvlan| &cvlan.record);
-        let gateway = home.and_then(|home| home.gateways.get(&self.cvlan));
+        let tenant = state.tenants.get(&self.tenant);
+        let cvlan =
+            tenant.and_then(|tenant| tenant.cvlans.get(&self.cvlan)).map(|cvlan| &cvlan.record);
+        let gateway = tenant.and_then(|tenant| tenant.gateways.get(&self.cvlan));
         let endpoint = gateway.map(|gateway| gateway.to_proto(state).endpoint).unwrap_or_default();
         let gateway_host = endpoint.rsplit_once(':').map(|(host, _)| host.trim_matches(['[', ']']));
         let node = gateway.and_then(|gateway| gateway.node);
-        let is_online = home.zip(node).is_some_and(|(home, node)| home.fault_of(node).is_none());
-        let shown = v1::Site {
+        let is_online =
+            tenant.zip(node).is_some_and(|(tenant, node)| tenant.fault_of(node).is_none());
+        let site_proto = v1::Site {
             id: self.id.text(),
             tenant_id: self.tenant.text(),
             cvlan_id: self.cvlan.text(),
             cvlan: cvlan.map(|cvlan| cvlan.name.to_string()).unwrap_or_default(),
             name: self.name.to_string(),
             remote: self.remote.to_string(),
-            network: home.and_then(|home| self.network(home)).unwrap_or_default(),
+            network: tenant.and_then(|tenant| self.network(tenant)).unwrap_or_default(),
             state: match (is_online, self.is_connected) {
                 (false, _) => "offline",
                 (true, true) => "connected",
@@ -110,24 +112,24 @@ impl Site {
             gateway_identity: GATEWAY_IDENTITY.to_owned(),
             strongswan: String::new(),
         };
-        v1::Site { strongswan: strongswan(&shown), ..shown }
+        v1::Site { strongswan: strongswan(&site_proto), ..site_proto }
     }
 
-    fn network(&self, home: &TenantState) -> Option<String> {
-        Some(home.routes.get(&self.route)?.prefix.to_string())
+    fn network(&self, tenant: &TenantState) -> Option<String> {
+        Some(tenant.routes.get(&self.route)?.prefix.to_string())
     }
 
     /// Converts to the form sent to the vrouter.
     pub fn to_vrouter(&self, state: &State, secret: String) -> v1::VRouterSite {
-        let shown = self.to_proto(state);
+        let site_proto = self.to_proto(state);
         v1::VRouterSite {
-            site_id: shown.id,
-            name: shown.name,
-            remote: shown.remote,
-            network: shown.network,
-            gateway_network: shown.gateway_network,
-            identity: shown.identity,
-            gateway_identity: shown.gateway_identity,
+            site_id: site_proto.id,
+            name: site_proto.name,
+            remote: site_proto.remote,
+            network: site_proto.network,
+            gateway_network: site_proto.gateway_network,
+            identity: site_proto.identity,
+            gateway_identity: site_proto.gateway_identity,
             secret,
         }
     }
@@ -234,23 +236,23 @@ fn remote_parse(text: &str) -> Result<Ipv4Addr, Rejection> {
 /// Finds the gateway for a new site and checks that it supports sites.
 fn gateway_of<'a>(
     state: &State,
-    home: &'a TenantState,
+    tenant: &'a TenantState,
     cvlan: &CvlanState,
 ) -> Result<&'a Gateway, Rejection> {
     let name = &cvlan.record.name;
-    let gateway = home.gateways.get(&cvlan.record.id).ok_or_else(|| no_gateway(name))?;
+    let gateway = tenant.gateways.get(&cvlan.record.id).ok_or_else(|| no_gateway(name))?;
     if gateway.node.is_none() {
         let detail =
             format!("the gateway of CVLAN {name} has not started yet; see `vrouterctl status`");
         return Err(Rejection::conflict("gateway_waits", detail));
     }
-    vpp_check(state, gateway, "sites")?;
+    check_vpp(state, gateway, "sites")?;
     Ok(gateway)
 }
 
 fn create(
     state: &State,
-    home: &TenantState,
+    tenant: &TenantState,
     (id, route): (SiteId, RouteId),
     request: &v1::SiteCreateRequest,
     secret: &Sealed,
@@ -259,14 +261,16 @@ fn create(
     name_check("site", name)?;
     let (remote, network) = (remote_parse(remote)?, prefix_parse(network)?);
     if matches!(network, IpNet::V6(_)) || is_internet(&network) {
-        let detail = format!("{network}: a site's network must be a single IPv4 prefix other than the default route");
+        let detail = format!(
+            "{network}: a site's network must be a single IPv4 prefix other than the default route"
+        );
         return Err(Rejection::invalid("network_invalid", detail));
     }
-    let cvlan = cvlan.parse().ok().and_then(|id: CvlanId| home.cvlans.get(&id));
+    let cvlan = cvlan.parse().ok().and_then(|id: CvlanId| tenant.cvlans.get(&id));
     let cvlan = cvlan.ok_or_else(cvlan_unknown)?;
     let cvlan_id = cvlan.record.id;
-    let node = gateway_of(state, home, cvlan)?.node.unwrap_or_default();
-    for site in home.sites.values() {
+    let node = gateway_of(state, tenant, cvlan)?.node.unwrap_or_default();
+    for site in tenant.sites.values() {
         let detail = if *site.name == **name {
             format!("site {name} already exists in this tenant")
         } else if site.remote == remote {
@@ -279,16 +283,16 @@ fn create(
         };
         return Err(Rejection::conflict("site_exists", detail));
     }
-    if home.sites.contains_key(&id) || home.routes.contains_key(&route) {
+    if tenant.sites.contains_key(&id) || tenant.routes.contains_key(&route) {
         return Err(Rejection::conflict("site_exists", "a site with this id already exists"));
     }
-    prefix_check(state, home, network)?;
-    if home.routes_via(node).any(|(other, _)| other.prefix == network) {
+    prefix_check(state, tenant, network)?;
+    if tenant.routes_via(node).any(|(other, _)| other.prefix == network) {
         let detail = format!("a route to {network} through this gateway already exists");
         return Err(Rejection::conflict("site_exists", detail));
     }
-    check_limit("sites", "tenant", home.sites.len() + 1, SITES_MAX)?;
-    check_limit("routes", "tenant", home.routes.len() + 1, ROUTES_MAX)?;
+    check_limit("sites", "tenant", tenant.sites.len() + 1, SITES_MAX)?;
+    check_limit("routes", "tenant", tenant.routes.len() + 1, ROUTES_MAX)?;
     let created = v1::SiteCreated {
         site_id: id.text(),
         cvlan_id: cvlan_id.text(),
@@ -297,7 +301,7 @@ fn create(
         route_id: route.text(),
         secret: Some(secret.clone()),
     };
-    let behind = v1::RouteCreated {
+    let route_created = v1::RouteCreated {
         route_id: route.text(),
         cvlan_id: cvlan_id.text(),
         prefix: network.to_string(),
@@ -307,8 +311,8 @@ fn create(
         offered: false,
         inbound: None,
     };
-    let behind = v1::RouteEvent { kind: Some(route_event::Kind::Created(behind)) };
-    Ok([body(Kind::Created(created)), Body::Route(behind)])
+    let route_created = v1::RouteEvent { kind: Some(route_event::Kind::Created(route_created)) };
+    Ok([body(Kind::Created(created)), Body::Route(route_created)])
 }
 
 fn body(kind: Kind) -> Body {
@@ -317,18 +321,18 @@ fn body(kind: Kind) -> Body {
 
 /// Returns the events for tunnels that came up or went down.
 fn report(
-    home: &TenantState,
+    tenant: &TenantState,
     now_ms: u64,
     (cvlan, vrouter): (CvlanId, VRouterId),
     connected: &BTreeSet<SiteId>,
 ) -> Vec<Body> {
-    if home.gateways.get(&cvlan).and_then(|gateway| gateway.active()) != Some(vrouter) {
+    if tenant.gateways.get(&cvlan).and_then(|gateway| gateway.active()) != Some(vrouter) {
         return Vec::new();
     }
-    let here = home.sites.values().filter(|site| site.cvlan == cvlan);
+    let here = tenant.sites.values().filter(|site| site.cvlan == cvlan);
     let changed = here.filter(|site| {
         // The last change may be in the future: an earlier leader's clock was ahead.
-        let recent = site.changed_ms..site.changed_ms.saturating_add(REPORT_MS);
+        let recent = site.changed_ms..site.changed_ms.saturating_add(FLAP_DAMPING_MS);
         site.is_connected != connected.contains(&site.id) && !recent.contains(&now_ms)
     });
     let kinds = changed.map(|site| {
@@ -350,27 +354,27 @@ impl Noun for SiteCommand {
         | Self::Delete { tenant, .. }
         | Self::Report { tenant, .. }) = self;
         match self {
-            Self::Report { vrouter, .. } => itself(meta, *vrouter)?,
+            Self::Report { vrouter, .. } => require_same_vrouter(meta, *vrouter)?,
             Self::Create { .. } | Self::Delete { .. } => {
                 permit(state, &meta.actor, Permission::NetworkWrite, *tenant)?;
             }
         }
-        let home = state.tenants.get(tenant).ok_or_else(tenant_unknown)?;
+        let tenant_state = state.tenants.get(tenant).ok_or_else(tenant_unknown)?;
         let bodies = match self {
             Self::Create { id, route, request, secret, .. } => {
                 seal_check(state, Some(secret))?;
-                create(state, home, (*id, *route), request, secret)?.into()
+                create(state, tenant_state, (*id, *route), request, secret)?.into()
             }
             Self::Delete { id, .. } => {
-                let site = home.sites.get(id).ok_or_else(site_unknown)?;
+                let site = tenant_state.sites.get(id).ok_or_else(site_unknown)?;
                 check_revision(meta, site.revision)?;
                 let deleted = body(Kind::Deleted(v1::SiteDeleted { site_id: id.text() }));
-                let route = home.routes.get(&site.route).map(|route| route_deleted(route));
+                let route = tenant_state.routes.get(&site.route).map(|route| route_deleted(route));
                 let route = route.map(|kind| Body::Route(v1::RouteEvent { kind: Some(kind) }));
                 std::iter::once(deleted).chain(route).collect()
             }
             Self::Report { cvlan, vrouter, connected, .. } => {
-                report(home, ctx.present_ms(), (*cvlan, *vrouter), connected)
+                report(tenant_state, ctx.present_ms(), (*cvlan, *vrouter), connected)
             }
         };
         Ok(bodies.into_iter().map(|body| Fact { tenant: *tenant, body }).collect())
@@ -385,14 +389,14 @@ impl Noun for SiteCommand {
 
     fn forward_policy(&self) -> (TrustedSender, &'static str) {
         match self {
-            Self::Create { .. } => (TrustedSender::Person, "site.create"),
-            Self::Delete { .. } => (TrustedSender::Person, "site.delete"),
+            Self::Create { .. } => (TrustedSender::User, "site.create"),
+            Self::Delete { .. } => (TrustedSender::User, "site.delete"),
             Self::Report { .. } => (TrustedSender::VRouter, "site.report"),
         }
     }
 
     fn apply(state: &mut State, stamp: Stamp, tenant: TenantId, event: &v1::SiteEvent) {
-        let Some(home) = state.tenant_mut(tenant) else { return };
+        let Some(tenant_state) = state.tenant_mut(tenant) else { return };
         match &event.kind {
             Some(Kind::Created(e)) => {
                 let site = Site {
@@ -408,18 +412,20 @@ impl Noun for SiteCommand {
                     created_ms: stamp.time_ms,
                     revision: stamp.seq,
                 };
-                home.sites.insert(site.id, Arc::new(site));
+                tenant_state.sites.insert(site.id, Arc::new(site));
             }
-            Some(Kind::Deleted(e)) => drop(home.sites.remove(&SiteId::of(&e.site_id))),
-            Some(Kind::Connected(e)) => connected_set(home, stamp, &e.site_id, true),
-            Some(Kind::Disconnected(e)) => connected_set(home, stamp, &e.site_id, false),
+            Some(Kind::Deleted(e)) => drop(tenant_state.sites.remove(&SiteId::of(&e.site_id))),
+            Some(Kind::Connected(e)) => connected_set(tenant_state, stamp, &e.site_id, true),
+            Some(Kind::Disconnected(e)) => connected_set(tenant_state, stamp, &e.site_id, false),
             None => {}
         }
     }
 
     fn follow(state: &mut State, tenant: TenantId, event: &Event) {
         // Avoids a copy-on-write clone for a tenant without sites, which is the common case.
-        let Some(home) = state.tenants.get(&tenant).filter(|home| !home.sites.is_empty()) else {
+        let Some(tenant_state) =
+            state.tenants.get(&tenant).filter(|tenant| !tenant.sites.is_empty())
+        else {
             return;
         };
         let Some(Body::Node(v1::NodeEvent { kind: Some(node_event::Kind::Deleted(_)) })) =
@@ -428,10 +434,13 @@ impl Noun for SiteCommand {
             return;
         };
         // The gateway's routes have already been removed.
-        let ended = home.sites.values().filter(|site| !home.routes.contains_key(&site.route));
+        let ended = tenant_state
+            .sites
+            .values()
+            .filter(|site| !tenant_state.routes.contains_key(&site.route));
         let ended: Vec<SiteId> = ended.map(|site| site.id).collect();
-        if let Some(home) = state.tenant_mut(tenant).filter(|_| !ended.is_empty()) {
-            ended.iter().for_each(|id| drop(home.sites.remove(id)));
+        if let Some(tenant) = state.tenant_mut(tenant).filter(|_| !ended.is_empty()) {
+            ended.iter().for_each(|id| drop(tenant.sites.remove(id)));
         }
     }
 
@@ -491,7 +500,7 @@ impl Noun for SiteCommand {
             name: r.name.into(),
             remote: array::<4>(&r.remote)?.into(),
             route: RouteId(id(&r.route_id)?),
-            secret: r.secret.ok_or_else(|| bad("a site without its secret"))?,
+            secret: r.secret.ok_or_else(|| corrupt("a site without its secret"))?,
             is_connected: r.connected,
             changed_ms: r.changed_ms,
             created_ms: r.created_ms,
@@ -501,12 +510,12 @@ impl Noun for SiteCommand {
         Ok(())
     }
 
-    fn random(rng: &mut Rng, _: &State, home: &TenantState) -> Option<Self> {
-        let tenant = home.record.id;
-        let known = rng.pick(home.sites.values().collect::<Vec<_>>().iter()).copied();
-        if let Some(site) = known.filter(|_| !rng.one_in(4)) {
+    fn random(rng: &mut Rng, _: &State, tenant_state: &TenantState) -> Option<Self> {
+        let tenant = tenant_state.record.id;
+        let existing = rng.pick(tenant_state.sites.values().collect::<Vec<_>>().iter()).copied();
+        if let Some(site) = existing.filter(|_| !rng.one_in(4)) {
             let (id, cvlan) = (site.id, site.cvlan);
-            let vrouter = home.gateways.get(&cvlan).and_then(|gateway| gateway.active());
+            let vrouter = tenant_state.gateways.get(&cvlan).and_then(|gateway| gateway.active());
             return Some(match vrouter.filter(|_| !rng.one_in(4)) {
                 Some(vrouter) => {
                     let connected = rng.one_in(2).then_some(id).into_iter().collect();
@@ -515,7 +524,7 @@ impl Noun for SiteCommand {
                 None => Self::Delete { tenant, id },
             });
         }
-        let keyed = home.gateways.values().filter(|gateway| gateway.node.is_some());
+        let keyed = tenant_state.gateways.values().filter(|gateway| gateway.node.is_some());
         let gateway = rng.pick(keyed.collect::<Vec<_>>().iter()).copied()?;
         let request = v1::SiteCreateRequest {
             name: format!("site{}", rng.below(4)),
@@ -529,27 +538,27 @@ impl Noun for SiteCommand {
         Some(Self::Create { tenant, id, route, request, secret })
     }
 
-    fn check(_: &State, home: &TenantState) -> Result<(), String> {
-        for site in home.sites.values() {
-            let route = home.routes.get(&site.route);
-            let gateway = home.gateways.get(&site.cvlan).and_then(|gateway| gateway.node);
+    fn check(_: &State, tenant: &TenantState) -> Result<(), String> {
+        for site in tenant.sites.values() {
+            let route = tenant.routes.get(&site.route);
+            let gateway = tenant.gateways.get(&site.cvlan).and_then(|gateway| gateway.node);
             if gateway.is_none()
                 || route.map(|route| (route.cvlan, Some(route.via))) != Some((site.cvlan, gateway))
             {
                 return Err(format!("{site:?} and its route {route:?}"));
             }
         }
-        let names: BTreeSet<_> = home.sites.values().map(|site| &site.name).collect();
-        if home.sites.len() == names.len() {
+        let names: BTreeSet<_> = tenant.sites.values().map(|site| &site.name).collect();
+        if tenant.sites.len() == names.len() {
             Ok(())
         } else {
-            Err(format!("two sites with the same name: {:?}", home.sites))
+            Err(format!("two sites with the same name: {:?}", tenant.sites))
         }
     }
 }
 
-fn connected_set(home: &mut TenantState, stamp: Stamp, id: &str, is_connected: bool) {
-    let Some(site) = home.sites.get_mut(&SiteId::of(id)).map(Arc::make_mut) else { return };
+fn connected_set(tenant: &mut TenantState, stamp: Stamp, id: &str, is_connected: bool) {
+    let Some(site) = tenant.sites.get_mut(&SiteId::of(id)).map(Arc::make_mut) else { return };
     (site.is_connected, site.changed_ms) = (is_connected, stamp.time_ms);
 }
 
@@ -612,12 +621,12 @@ mod tests {
         create_in(1, n, name, remote, network)
     }
 
-    fn shown(w: &World, n: u128) -> v1::Site {
+    fn site_proto(w: &World, n: u128) -> v1::Site {
         w.state.tenants[&tenant(1)].sites[&site(n)].to_proto(&w.state)
     }
 
     #[test]
-    fn a_gateway_without_a_filter_is_named_before_it_reports_a_fault() {
+    fn gateway_without_a_filter_is_listed_before_it_reports_a_fault() {
         use crate::policy::{Policy, enforcement};
         let mut w = world();
         w.ok(create(1, "berlin", "203.0.113.9", LAN));
@@ -642,7 +651,7 @@ mod tests {
     }
 
     #[test]
-    fn machines_reach_a_site_through_the_gateway_until_either_ends() {
+    fn site_is_reachable_until_it_or_its_gateway_is_deleted() {
         let mut w = world();
         let gateway_routes = |w: &World| {
             let view = node_view(&w.state, node(1)).unwrap();
@@ -654,8 +663,8 @@ mod tests {
         {
             w.ok(create(1, "berlin", "203.0.113.9", LAN));
             assert_eq!(gateway_routes(&w), ["10.0.0.0/24", "fd00::/64", LAN]);
-            let told = w.state.tenants[&tenant(1)].sites[&site(1)].to_vrouter(&w.state, "s".into());
-            assert_eq!((&*told.network, &*told.gateway_network), (LAN, "10.0.0.0/24"));
+            let sent = w.state.tenants[&tenant(1)].sites[&site(1)].to_vrouter(&w.state, "s".into());
+            assert_eq!((&*sent.network, &*sent.gateway_network), (LAN, "10.0.0.0/24"));
             let route = RouteCommand::Delete { tenant: tenant(1), id: RouteId(site(1).0) };
             assert_eq!(w.code(Command::Route(route)), "route_of_site");
             // A gateway is removed by its own command, which emits this as its second event.
@@ -667,14 +676,14 @@ mod tests {
                 false => end,
             };
             w.ok(end);
-            let home = &w.state.tenants[&tenant(1)];
-            assert!(home.sites.is_empty() && home.routes.is_empty());
+            let tenant = &w.state.tenants[&tenant(1)];
+            assert!(tenant.sites.is_empty() && tenant.routes.is_empty());
             crate::generator::check_invariants(&w.state).unwrap();
         }
     }
 
     #[test]
-    fn a_tunnel_that_comes_and_goes_is_an_event_now_and_then() {
+    fn flapping_tunnel_is_damped() {
         let mut w = world();
         w.ok(create(1, "berlin", "203.0.113.9", LAN));
         w.ok(create(2, "paris", "203.0.113.8", "192.168.8.0/24"));
@@ -682,18 +691,18 @@ mod tests {
             let (tenant, cvlan, vrouter) = (tenant(1), cvlan(1), vrouter(n));
             let connected = connected.iter().map(|n| site(*n)).collect();
             let report = SiteCommand::Report { tenant, cvlan, vrouter, connected };
-            let told = w.when(Actor::VRouter(vrouter, String::new()), Command::Site(report));
-            told.map(|events| events.len()).map_err(|refused| refused.code)
+            let sent = w.when(Actor::VRouter(vrouter, String::new()), Command::Site(report));
+            sent.map(|events| events.len()).map_err(|refused| refused.code)
         };
         assert_eq!(report(&mut w, 1, &[1]), Ok(1));
         assert_eq!(report(&mut w, 1, &[1]), Ok(0));
         assert_eq!(report(&mut w, 1, &[]), Ok(0), "too soon");
         assert_eq!(report(&mut w, 1, &[2]), Ok(1), "the other one has just come up");
         assert_eq!(report(&mut w, 2, &[]), Ok(0), "it does not play this gateway");
-        w.now_ms += REPORT_MS;
-        assert_eq!(shown(&w, 1).state, "offline", "the gateway is not connected");
+        w.now_ms += FLAP_DAMPING_MS;
+        assert_eq!(site_proto(&w, 1).state, "offline", "the gateway is not connected");
         assert_eq!(report(&mut w, 1, &[]), Ok(2));
-        assert!(shown(&w, 1).changed_at.is_some());
+        assert!(site_proto(&w, 1).changed_at.is_some());
         let ann = Actor::User(crate::testing::user(1), "ann".into());
         let (tenant, cvlan, vrouter) = (tenant(1), cvlan(1), vrouter(1));
         let report = SiteCommand::Report { tenant, cvlan, vrouter, connected: BTreeSet::new() };
@@ -716,7 +725,7 @@ mod tests {
         assert_eq!(w.code(route(LAN, Some(true))), "masquerade_invalid");
         assert_eq!(w.code(route("0.0.0.0/0", None)), "node_is_gateway");
         w.ok(route(LAN, None));
-        let own = node_view(&w.state, node(900)).unwrap().own(true);
+        let own = node_view(&w.state, node(900)).unwrap().self_entry(true);
         assert_eq!((own.networks, own.networks_plain), (None, Some(vec![LAN.to_owned()].into())));
         assert_eq!(w.code(create(1, "berlin", "203.0.113.9", LAN)), "site_exists");
 
@@ -733,9 +742,9 @@ mod tests {
         let refused = w.when(ann.clone(), update(None, None, 900)).unwrap_err();
         assert_eq!(refused.code, "forbidden", "{refused}");
         w.ok(update(None, None, 900));
-        let home = &w.state.tenants[&tenant(1)];
-        let shown = home.routes[&RouteId(site(9).0)].to_proto(home);
-        assert_eq!((shown.masquerade, shown.inbound), (false, true));
+        let tenant_state = &w.state.tenants[&tenant(1)];
+        let site_proto = tenant_state.routes[&RouteId(site(9).0)].to_proto(tenant_state);
+        assert_eq!((site_proto.masquerade, site_proto.inbound), (false, true));
         let (tenant, cvlan) = (tenant(1), cvlan(1));
         vrouter_joined(&mut w, 2, "edge2");
         let request = v1::GatewaySetRequest { vrouters: vec!["edge1".into(), "edge2".into()] };
@@ -750,11 +759,11 @@ mod tests {
     }
 
     #[test]
-    fn refusals_say_what_to_do() {
+    fn rejections_include_a_remedy() {
         let mut w = world();
         w.ok(cvlan_create(1, 5, "lab", "10.2.0.0/24", ""));
         w.ok(create(1, "berlin", "203.0.113.9", LAN));
-        for (command, code, said) in [
+        for (command, code, text) in [
             (create(2, "Paris", "203.0.113.8", LAN), "name_invalid", "a-z"),
             (create(2, "paris", "vpn.example", LAN), "remote_invalid", "vpn.example"),
             (create(2, "paris", "127.0.0.1", LAN), "remote_invalid", "127.0.0.1"),
@@ -769,7 +778,7 @@ mod tests {
         ] {
             let refused = w.when(Actor::System, command.clone()).unwrap_err();
             assert_eq!(refused.code, code, "{command:?}");
-            assert!(refused.detail.contains(said), "{refused}");
+            assert!(refused.detail.contains(text), "{refused}");
         }
         w.ok(about(false));
         let refused = w.when(Actor::System, create(2, "paris", "203.0.113.8", "192.168.8.0/24"));
@@ -778,7 +787,7 @@ mod tests {
     }
 
     #[test]
-    fn both_ends_read_a_secret_alike() {
+    fn secret_must_parse_the_same_at_both_ends() {
         let long = "x".repeat(129);
         for (secret, fault) in [
             ("0123456789abcdef", None),

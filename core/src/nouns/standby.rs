@@ -6,7 +6,7 @@ use crate::fault::{
     AGENT_OLD, Fault, VROUTER_DRAINING, VROUTER_FAILING, VROUTER_OFFLINE, new_fault,
 };
 use crate::fault_record::describe;
-use crate::gateway::{Gateway, Heard, fact, played};
+use crate::gateway::{Gateway, VRouterHealth, fact, hosted_gateways};
 use crate::id::{CvlanId, TenantId, VRouterId};
 use crate::state::{State, TenantState};
 use cvlan_proto::v1::{self, gateway_event::Kind};
@@ -18,7 +18,7 @@ pub const OFFLINE_MS: u64 = 5_000;
 
 /// A change in a standby vrouter's health, as observed by the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StandbyNews {
+pub struct StandbyChange {
     pub tenant: TenantId,
     pub cvlan: CvlanId,
     /// The standby vrouter.
@@ -29,32 +29,41 @@ pub struct StandbyNews {
 
 /// The standbys whose logged state differs from the leader's observation. The leader has been
 /// receiving heartbeats for `listened_ms`.
-pub fn standby_news(state: &State, listened_ms: u64, heard: &impl Heard) -> Vec<StandbyNews> {
-    let gateways = state.tenants.values().flat_map(|home| home.gateways.values());
-    let news = gateways.filter_map(|gateway| {
+pub fn standby_changes(
+    state: &State,
+    listened_ms: u64,
+    heartbeats: &impl VRouterHealth,
+) -> Vec<StandbyChange> {
+    let gateways = state.tenants.values().flat_map(|tenant| tenant.gateways.values());
+    let changes = gateways.filter_map(|gateway| {
         let (vrouter, cvlan) = (gateway.standby()?, gateway.cvlan);
-        let silent_ms = heard.silence_ms(vrouter).unwrap_or(u64::MAX);
+        let silent_ms = heartbeats.silence_ms(vrouter).unwrap_or(u64::MAX);
         let fault = match silent_ms >= OFFLINE_MS {
             // A new leader must wait for heartbeats first.
             true if listened_ms < OFFLINE_MS => return None,
             true => VROUTER_OFFLINE,
-            false if heard.fails(vrouter, cvlan) => VROUTER_FAILING,
+            false if heartbeats.is_failing(vrouter, cvlan) => VROUTER_FAILING,
             false => "",
         };
         let is_new = *gateway.standby_fault != *fault;
-        is_new.then(|| StandbyNews { tenant: gateway.tenant, cvlan, vrouter, fault: fault.into() })
+        is_new.then(|| StandbyChange {
+            tenant: gateway.tenant,
+            cvlan,
+            vrouter,
+            fault: fault.into(),
+        })
     });
-    news.collect()
+    changes.collect()
 }
 
 /// Returns no facts if the gateway has changed since the leader's observation.
-pub(super) fn standby_changed(home: &TenantState, news: &StandbyNews) -> Vec<Fact> {
-    let gateway = home.gateways.get(&news.cvlan);
-    let stands = |gateway: &&std::sync::Arc<Gateway>| {
-        gateway.standby() == Some(news.vrouter) && *gateway.standby_fault != *news.fault
+pub(super) fn standby_changed(tenant: &TenantState, change: &StandbyChange) -> Vec<Fact> {
+    let gateway = tenant.gateways.get(&change.cvlan);
+    let is_pending = |gateway: &&std::sync::Arc<Gateway>| {
+        gateway.standby() == Some(change.vrouter) && *gateway.standby_fault != *change.fault
     };
-    let Some(gateway) = gateway.filter(stands) else { return Vec::new() };
-    let (cvlan_id, fault) = (news.cvlan.text(), news.fault.clone());
+    let Some(gateway) = gateway.filter(is_pending) else { return Vec::new() };
+    let (cvlan_id, fault) = (change.cvlan.text(), change.fault.clone());
     let changed = v1::GatewayStandbyChanged { cvlan_id, fault };
     vec![fact(gateway.tenant, Kind::StandbyChanged(changed))]
 }
@@ -63,11 +72,11 @@ impl State {
     /// Whether a vrouter is connected, and since which event time, derived from its gateways in the
     /// log.
     pub(super) fn vrouter_seen(&self, vrouter: VRouterId) -> Option<(bool, Option<u64>)> {
-        let seen = played(self, vrouter).filter_map(|(home, gateway)| {
+        let seen = hosted_gateways(self, vrouter).filter_map(|(tenant, gateway)| {
             if gateway.active() != Some(vrouter) {
                 return Some((*gateway.standby_fault != *VROUTER_OFFLINE, None));
             }
-            let last = home.presence.get(&gateway.node?)?;
+            let last = tenant.presence.get(&gateway.node?)?;
             Some((last.online, Some(last.since_ms)))
         });
         // The vrouter is connected if any of its gateways is.
@@ -77,15 +86,17 @@ impl State {
 
 impl Gateway {
     /// The reason why the standby vrouter could not take over.
-    pub(super) fn standby_fault_shown(&self, state: &State) -> Option<v1::Fault> {
+    pub(super) fn describe_standby_fault(&self, state: &State) -> Option<v1::Fault> {
         let vrouter = state.vrouters.get(&self.standby()?)?;
         let name = &vrouter.name;
         let code = if vrouter.is_draining { VROUTER_DRAINING } else { &*self.standby_fault };
         let detail = match code {
             "" => return None,
             VROUTER_DRAINING => {
-                format!("vrouter {name} is draining and will not take over any gateway; stop \
-                     draining it")
+                format!(
+                    "vrouter {name} is draining and will not take over any gateway; stop \
+                     draining it"
+                )
             }
             VROUTER_OFFLINE => format!(
                 "vrouter {name} is not connected to a controller; check that it is powered on \
@@ -100,11 +111,12 @@ impl Gateway {
     }
 
     /// Machines whose agents are too old to reach devices behind the gateway.
-    pub(super) fn old_machines(&self, home: &TenantState, most: usize) -> Vec<String> {
+    pub(super) fn old_machines(&self, tenant: &TenantState, limit: usize) -> Vec<String> {
         let is_old = |faults: &[Fault]| faults.iter().any(|fault| *fault.code == *AGENT_OLD);
-        let old = home.faults.iter().filter(|(_, faults)| is_old(faults));
-        let here = old.filter_map(|(id, _)| home.nodes.get(id)).filter(|n| n.cvlan == self.cvlan);
-        here.map(|node| node.name.to_string()).take(most).collect()
+        let old = tenant.faults.iter().filter(|(_, faults)| is_old(faults));
+        let in_cvlan =
+            old.filter_map(|(id, _)| tenant.nodes.get(id)).filter(|n| n.cvlan == self.cvlan);
+        in_cvlan.map(|node| node.name.to_string()).take(limit).collect()
     }
 }
 
@@ -118,7 +130,7 @@ mod tests {
     use crate::testing::{World, cvlan, given, node, tenant, vrouter, vrouter_joined};
 
     #[test]
-    fn the_log_says_which_vrouters_are_connected() {
+    fn log_records_which_vrouters_are_connected() {
         let mut w = given();
         for n in 1..=2 {
             vrouter_joined(&mut w, n, &format!("edge{n}"));
@@ -135,18 +147,18 @@ mod tests {
         let (vrouter, node) = (vrouter(1), node(900));
         let key = GatewayCommand::Key { tenant, cvlan, vrouter, node, wg_key: [99; 32] };
         w.ok(Command::Gateway(key));
-        let says = |online| {
+        let report = |online| {
             let transitions = vec![Transition { node, session: 1, online }];
             let member = MemberId(1);
             Command::Presence(PresenceCommand::Report { tenant, member, transitions })
         };
-        w.ok(says(true));
+        w.ok(report(true));
         check(&w, [Some(true), Some(true)], [false; 2]);
         let vrouter = crate::testing::vrouter(2);
-        let news = StandbyNews { tenant, cvlan, vrouter, fault: VROUTER_OFFLINE.to_owned() };
+        let news = StandbyChange { tenant, cvlan, vrouter, fault: VROUTER_OFFLINE.to_owned() };
         w.ok(Command::Gateway(GatewayCommand::Standby(news)));
         check(&w, [Some(true), Some(false)], [false; 2]);
-        w.ok(says(false));
+        w.ok(report(false));
         check(&w, [Some(false), Some(false)], [true, false]);
     }
 }

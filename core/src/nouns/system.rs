@@ -4,11 +4,11 @@
 use crate::access::{Permission, permit};
 use crate::ca::{self, CaLearner, CaReplacement};
 use crate::cluster_key::{self, KeyReplacement};
-use crate::event::{Fact, HEALTH_LEVEL, HISTORY_LEVEL, Stamp, timestamp, timestamp_ms};
+use crate::event::{Fact, HISTORY_LEVEL, LEVEL_7, Stamp, timestamp, timestamp_ms};
 use crate::forward_policy::TrustedSender;
 use crate::id::{Epoch, Key, MemberId, Seq, TenantId, UserId};
 use crate::log_time;
-use crate::machine::{CLOCK_FAR_MS, Context, SystemFact, Unreadable};
+use crate::machine::{CLOCK_SKEW_MAX_MS, Context, SystemFact, Unreadable};
 use crate::member;
 use crate::meta::Meta;
 use crate::noun::Noun;
@@ -47,9 +47,7 @@ pub enum SystemCommand {
     CaReplace(Box<CaReplacement>),
     /// Records that a machine, vrouter or cluster member trusts the new CA and no longer needs the
     /// former one.
-    CaLearn {
-        learner: CaLearner,
-    },
+    CaLearn { learner: CaLearner },
     /// Stops trusting the former CA.
     CaRetire {
         /// Proceed even if machines, vrouters or cluster members would be cut off.
@@ -107,7 +105,11 @@ impl Noun for SystemCommand {
                     challenge_public_key: b.challenge_public_key.to_vec(),
                     challenge_key: Some(b.challenge_key.clone()),
                     jwt_key: Some(b.jwt_key.clone()),
-                    feature_level: if context.known_level > 1 { context.known_level } else { 0 },
+                    feature_level: if context.supported_level > 1 {
+                        context.supported_level
+                    } else {
+                        0
+                    },
                 }));
                 let admin =
                     user::created_superadmin(b.admin_id, &b.admin_name, &b.admin_password_hash);
@@ -159,7 +161,7 @@ impl Noun for SystemCommand {
                 false => return Ok(Vec::new()),
             },
             Self::RepairTime | Self::Fact(SystemFact::TimeSetBack { .. }) => {
-                if context.time_ms <= context.clock_ms + CLOCK_FAR_MS {
+                if context.time_ms <= context.clock_ms + CLOCK_SKEW_MAX_MS {
                     return Err(Rejection::conflict(
                         "log_time_right",
                         "the log's time is not ahead of the leader's clock, so there is nothing \
@@ -187,20 +189,20 @@ impl Noun for SystemCommand {
             Self::Bootstrap(_) => (TrustedSender::None, "system.bootstrap"),
             Self::Advertise { member, .. } => (TrustedSender::Own(member.0), "system.advertise"),
             Self::Fact(_) => (TrustedSender::None, "system.fact"),
-            Self::RepairTime => (TrustedSender::Person, "system.repair_time"),
-            Self::CaReplace(_) => (TrustedSender::Person, "system.ca_replace"),
+            Self::RepairTime => (TrustedSender::User, "system.repair_time"),
+            Self::CaReplace(_) => (TrustedSender::User, "system.ca_replace"),
             Self::CaLearn { learner: CaLearner::Member(id) } => {
                 (TrustedSender::OwnOrVoter(id.0), "system.ca_learn")
             }
             Self::CaLearn { .. } => (TrustedSender::Voter, "system.ca_learn"),
-            Self::CaRetire { .. } => (TrustedSender::Person, "system.ca_retire"),
-            Self::KeyReplace(_) => (TrustedSender::Person, "system.key_replace"),
+            Self::CaRetire { .. } => (TrustedSender::User, "system.ca_retire"),
+            Self::KeyReplace(_) => (TrustedSender::User, "system.key_replace"),
         }
     }
 
     fn apply(state: &mut State, stamp: Stamp, _: TenantId, event: &v1::SystemEvent) {
         let system = Arc::make_mut(&mut state.system);
-        if let Some(level) = level_of(event).filter(|level| *level >= HEALTH_LEVEL) {
+        if let Some(level) = level_of(event).filter(|level| *level >= LEVEL_7) {
             system.feature_level = level;
         }
         match &event.kind {
@@ -228,7 +230,7 @@ impl Noun for SystemCommand {
                 };
                 system.checkpoints.push(record);
             }
-            Some(Kind::TimeSetBack(e)) => log_time::set_back(state, set_back_to_ms(e)),
+            Some(Kind::TimeSetBack(e)) => log_time::clamp_times(state, set_back_to_ms(e)),
             Some(Kind::CaReplaced(e)) => ca::apply_replaced(state, e, stamp.time_ms),
             Some(Kind::CaLearned(e)) => ca::apply_learned(state, e),
             Some(Kind::CaRetired(_)) => ca::apply_retired(state),
@@ -326,7 +328,7 @@ impl Noun for SystemCommand {
             challenge_public_key: array(&r.challenge_public_key)?,
             challenge_key: r.challenge_key.unwrap_or_default(),
             jwt_keys: r.jwt_keys,
-            founder_gone: r.founder_gone,
+            founder_removed: r.founder_gone,
             checkpoints: r.checkpoints,
             history_from: Seq(r.history_from),
             feature_level: r.feature_level,
@@ -338,7 +340,7 @@ impl Noun for SystemCommand {
 
 pub(crate) fn system_row(state: &State) -> v1::SavedSystem {
     let (s, founder) =
-        (&state.system, state.members.get(&MemberId::FOUNDER).filter(|m| member::implied(m)));
+        (&state.system, state.members.get(&MemberId::FOUNDER).filter(|m| member::is_implied(m)));
     v1::SavedSystem {
         ca_certificate: s.ca_certificate.clone(),
         challenge_public_key: s.challenge_public_key.to_vec(),
@@ -347,7 +349,7 @@ pub(crate) fn system_row(state: &State) -> v1::SavedSystem {
         node_urls: founder.map(|m| m.node_urls.to_vec()).unwrap_or_default(),
         api_urls: founder.map(|m| m.api_urls.to_vec()).unwrap_or_default(),
         checkpoints: s.checkpoints.clone(),
-        founder_gone: s.founder_gone,
+        founder_gone: s.founder_removed,
         history_from: s.history_from.0,
         feature_level: s.feature_level,
         ca: ca::ca_row(&s.ca),

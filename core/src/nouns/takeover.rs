@@ -16,8 +16,8 @@ use crate::id::{CvlanId, TenantId, VRouterId};
 use crate::meta::{Actor, Meta};
 use crate::name::endpoints_check;
 use crate::nouns::device::fact as node_fact;
-use crate::nouns::gateway::{Gateway, fact, played, unset};
-use crate::nouns::on_vpp::vrouter_check;
+use crate::nouns::gateway::{Gateway, fact, hosted_gateways, unset};
+use crate::nouns::on_vpp::check_vrouter;
 use crate::rejection::{Rejection, check_limit};
 use crate::state::{State, TenantState, VRouter};
 use base64::Engine as _;
@@ -33,7 +33,7 @@ pub const GATEWAYS_MAX: usize = 1_000;
 const VROUTERS_MAX: usize = 2;
 /// A vrouter's gateways fail over, where possible, after the leader has had no heartbeat from it
 /// for this long.
-pub const SILENCE_MS: u64 = 2_500;
+pub const FAILOVER_TIMEOUT_MS: u64 = 2_500;
 /// A standby takes over only if the leader has had a heartbeat from it within this time.
 pub const CONNECTED_MS: u64 = 1_500;
 /// Size of a sealed private key: 32 bytes of key, 32 of public key and 16 of tag.
@@ -53,18 +53,18 @@ pub enum MoveReason {
 }
 
 /// The leader's view of the vrouters' health.
-pub trait Heard {
+pub trait VRouterHealth {
     /// Time since the vrouter's last heartbeat; `None` if it has sent none.
     fn silence_ms(&self, vrouter: VRouterId) -> Option<u64>;
     /// Returns true if the vrouter reports that it cannot host this gateway.
-    fn fails(&self, vrouter: VRouterId, cvlan: CvlanId) -> bool;
+    fn is_failing(&self, vrouter: VRouterId, cvlan: CvlanId) -> bool;
     /// Returns true if the vrouter has been able to host this gateway long enough for a failback.
-    fn is_steady(&self, vrouter: VRouterId, cvlan: CvlanId) -> bool;
+    fn is_stable(&self, vrouter: VRouterId, cvlan: CvlanId) -> bool;
 }
 
 /// A gateway move that is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Due {
+pub struct GatewayMove {
     pub tenant: TenantId,
     pub cvlan: CvlanId,
     /// The active vrouter.
@@ -98,17 +98,18 @@ impl Gateway {
 
     /// The vrouter that generated the key, if its address does not float with the gateway. Devices
     /// are configured with that address.
-    pub fn home(&self, state: &State) -> Option<VRouterId> {
+    pub fn primary(&self, state: &State) -> Option<VRouterId> {
         let [one, other] = &*self.vrouters else { return None };
         let endpoint = |id| state.vrouters.get(id).map(|vrouter| vrouter.endpoint(self.number));
-        let made = |id: &&VRouterId| matches!(self.keys.get(*id), Some(GatewayKey::Made));
-        let home = self.vrouters.iter().find(made).copied();
-        home.filter(|_| endpoint(one) != endpoint(other))
+        let generated_key =
+            |id: &&VRouterId| matches!(self.keys.get(*id), Some(GatewayKey::Generated));
+        let primary = self.vrouters.iter().find(generated_key).copied();
+        primary.filter(|_| endpoint(one) != endpoint(other))
     }
 
     /// Returns true if this vrouter can be the active one. Until the gateway has a key, either
     /// vrouter can generate it.
-    pub(crate) fn is_playable_by(&self, vrouter: VRouterId) -> bool {
+    pub(crate) fn can_be_hosted_by(&self, vrouter: VRouterId) -> bool {
         self.vrouters.contains(&vrouter)
             && (self.node.is_none() || self.keys.contains_key(&vrouter))
     }
@@ -122,58 +123,69 @@ impl Gateway {
 /// Returns the gateways that should move. `listened_ms` is how long this leader has been receiving
 /// heartbeats, because a new leader has seen none. The last argument includes the gateways of
 /// healthy vrouters, which is slower.
-pub fn due(state: &State, listened_ms: u64, heard: &impl Heard, every: bool) -> Vec<Due> {
+pub fn due_moves(
+    state: &State,
+    listened_ms: u64,
+    health: &impl VRouterHealth,
+    include_healthy: bool,
+) -> Vec<GatewayMove> {
     let mut found = Vec::new();
     for vrouter in state.vrouters.values() {
-        let silent_ms = heard.silence_ms(vrouter.id).unwrap_or(u64::MAX).min(listened_ms);
-        let leaves = match (silent_ms >= SILENCE_MS, vrouter.is_draining) {
+        let silent_ms = health.silence_ms(vrouter.id).unwrap_or(u64::MAX).min(listened_ms);
+        let vrouter_reason = match (silent_ms >= FAILOVER_TIMEOUT_MS, vrouter.is_draining) {
             (true, _) => Some(MoveReason::Silent),
             (false, true) => Some(MoveReason::Draining),
-            (false, false) if every => None,
+            (false, false) if include_healthy => None,
             (false, false) => continue,
         };
-        found.extend(played(state, vrouter.id).filter_map(|(_, gateway)| {
+        found.extend(hosted_gateways(state, vrouter.id).filter_map(|(_, gateway)| {
             let (from, to) = (gateway.active()?, gateway.standby()?);
-            if from != vrouter.id || !gateway.is_playable_by(to) {
+            if from != vrouter.id || !gateway.can_be_hosted_by(to) {
                 return None;
             }
             let (tenant, cvlan) = (gateway.tenant, gateway.cvlan);
-            let is_home = || gateway.home(state) == Some(to) && heard.is_steady(to, cvlan);
-            let reason = leaves
-                .or_else(|| heard.fails(from, cvlan).then_some(MoveReason::Failing))
-                .or_else(|| is_home().then_some(MoveReason::Back))?;
-            let is_connected = heard.silence_ms(to).is_some_and(|ms| ms < CONNECTED_MS);
+            let can_fail_back =
+                || gateway.primary(state) == Some(to) && health.is_stable(to, cvlan);
+            let reason = vrouter_reason
+                .or_else(|| health.is_failing(from, cvlan).then_some(MoveReason::Failing))
+                .or_else(|| can_fail_back().then_some(MoveReason::Back))?;
+            let is_connected = health.silence_ms(to).is_some_and(|ms| ms < CONNECTED_MS);
             let is_draining = state.vrouters.get(&to).is_none_or(|vrouter| vrouter.is_draining);
-            let takes = is_connected && !is_draining && !heard.fails(to, cvlan);
-            takes.then_some(Due { tenant, cvlan, from, to, reason })
+            let can_take_over = is_connected && !is_draining && !health.is_failing(to, cvlan);
+            can_take_over.then_some(GatewayMove { tenant, cvlan, from, to, reason })
         }));
     }
     found
 }
 
 /// Resolves the vrouters in a request.
-fn named<'a>(
+fn requested_vrouters<'a>(
     state: &'a State,
     request: &v1::GatewaySetRequest,
 ) -> Result<Vec<&'a Arc<VRouter>>, Rejection> {
     let names = &request.vrouters;
     let count = |detail| Rejection::invalid("vrouters_count", detail);
     if names.is_empty() || names.len() > VROUTERS_MAX {
-        let named = names.len();
-        return Err(count(format!("{named} vrouters were specified; a gateway needs one or two")));
+        let requested_vrouters = names.len();
+        return Err(count(format!(
+            "{requested_vrouters} vrouters were specified; a gateway needs one or two"
+        )));
     }
-    let found = names.iter().map(|name| joined(state, name)).collect::<Result<Vec<_>, _>>()?;
+    let found =
+        names.iter().map(|name| joined_vrouter(state, name)).collect::<Result<Vec<_>, _>>()?;
     match found.as_slice() {
         [one, other] if one.id == other.id => {
             let name = &one.name;
-            Err(count(format!("vrouter {name} is listed twice; specify it once, or specify a different second \
-                 vrouter")))
+            Err(count(format!(
+                "vrouter {name} is listed twice; specify it once, or specify a different second \
+                 vrouter"
+            )))
         }
         _ => Ok(found),
     }
 }
 
-fn joined<'a>(state: &'a State, name: &str) -> Result<&'a Arc<VRouter>, Rejection> {
+fn joined_vrouter<'a>(state: &'a State, name: &str) -> Result<&'a Arc<VRouter>, Rejection> {
     let vrouter = state.vrouter_find(name).ok_or_else(|| {
         let detail = if state.vrouters.is_empty() {
             "no vrouter exists yet; a superadmin must run `cvlanctl vrouter add NAME`, which \
@@ -181,8 +193,10 @@ fn joined<'a>(state: &'a State, name: &str) -> Result<&'a Arc<VRouter>, Rejectio
              phones can reach"
                 .to_owned()
         } else {
-            format!("vrouter {name:?} not found; a superadmin can list the vrouters with `cvlanctl \
-                 vrouter list`")
+            format!(
+                "vrouter {name:?} not found; a superadmin can list the vrouters with `cvlanctl \
+                 vrouter list`"
+            )
         };
         Rejection::not_found("vrouter_not_found", detail)
     })?;
@@ -201,17 +215,17 @@ fn joined<'a>(state: &'a State, name: &str) -> Result<&'a Arc<VRouter>, Rejectio
 /// the key.
 pub(super) fn set(
     state: &State,
-    home: &TenantState,
+    tenant_state: &TenantState,
     cvlan: CvlanId,
     request: &v1::GatewaySetRequest,
     meta: &Meta,
 ) -> Result<Vec<Fact>, Rejection> {
-    let (tenant, cvlan_id) = (home.record.id, cvlan.text());
-    let name = &home.cvlans.get(&cvlan).ok_or_else(cvlan_unknown)?.record.name;
-    let vrouters = named(state, request)?;
-    let Some(gateway) = home.gateways.get(&cvlan) else {
-        let number = number_free(state, &vrouters);
-        vrouters.iter().try_for_each(|vrouter| room_check(state, vrouter, number))?;
+    let (tenant, cvlan_id) = (tenant_state.record.id, cvlan.text());
+    let name = &tenant_state.cvlans.get(&cvlan).ok_or_else(cvlan_unknown)?.record.name;
+    let vrouters = requested_vrouters(state, request)?;
+    let Some(gateway) = tenant_state.gateways.get(&cvlan) else {
+        let number = free_number(state, &vrouters);
+        vrouters.iter().try_for_each(|vrouter| check_capacity(state, vrouter, number))?;
         let vrouter_ids = vrouters.iter().map(|vrouter| vrouter.id.text()).collect();
         let set = Kind::Set(v1::GatewaySet { cvlan_id, vrouter_ids, number });
         return Ok(vec![fact(tenant, set)]);
@@ -224,16 +238,16 @@ pub(super) fn set(
     }
     // At most one stays here: if both did, nothing would change.
     let Some(stays) = staying.first() else {
-        let now = gateway.active().and_then(|id| state.vrouters.get(&id));
-        let now = now.map_or("", |vrouter| &vrouter.name);
+        let active = gateway.active().and_then(|id| state.vrouters.get(&id));
+        let active = active.map_or("", |vrouter| &vrouter.name);
         let other = added.first().map_or("", |vrouter| &vrouter.name);
         let detail = format!(
-            "vrouter {now} hosts the gateway of CVLAN {name} and holds its key. To replace it, \
-             add {other} as the second vrouter, and remove {now} once {other} is ready"
+            "vrouter {active} hosts the gateway of CVLAN {name} and holds its key. To replace it, \
+             add {other} as the second vrouter, and remove {active} once {other} is ready"
         );
         return Err(Rejection::conflict("gateway_exists", detail));
     };
-    if !gateway.is_playable_by(stays.id) {
+    if !gateway.can_be_hosted_by(stays.id) {
         let detail = format!(
             "vrouter {} does not have the gateway's private key yet; wait until it is ready",
             stays.name
@@ -241,9 +255,9 @@ pub(super) fn set(
         return Err(Rejection::conflict("gateway_key_missing", detail));
     }
     for vrouter in &added {
-        room_check(state, vrouter, gateway.number)?;
-        vrouter_check(home, gateway, vrouter)?;
-        if state.played.contains_key(&(vrouter.id, gateway.number)) {
+        check_capacity(state, vrouter, gateway.number)?;
+        check_vrouter(tenant_state, gateway, vrouter)?;
+        if state.hosted.contains_key(&(vrouter.id, gateway.number)) {
             let detail = format!(
                 "UDP port {} of vrouter {} is used by another gateway, and a gateway needs the \
                  same port offset on both vrouters; choose a vrouter with fewer gateways",
@@ -255,13 +269,13 @@ pub(super) fn set(
     }
     let vrouters: Vec<VRouterId> =
         [*stays].into_iter().chain(added).map(|vrouter| vrouter.id).collect();
-    Ok(played_by(state, home, gateway, &vrouters))
+    Ok(assign_vrouters(state, tenant_state, gateway, &vrouters))
 }
 
 /// The facts that assign these vrouters to a gateway. The first is the active one.
-fn played_by(
+fn assign_vrouters(
     state: &State,
-    home: &TenantState,
+    tenant: &TenantState,
     gateway: &Gateway,
     vrouters: &[VRouterId],
 ) -> Vec<Fact> {
@@ -270,42 +284,49 @@ fn played_by(
     let set = Kind::Set(v1::GatewaySet { cvlan_id, vrouter_ids, number });
     let active = vrouters.first().filter(|id| gateway.active() != Some(**id));
     let active = active.and_then(|id| state.vrouters.get(id));
-    let there = active.and_then(|to| endpoints_changed(home, gateway, endpoints(to, number)));
-    [fact(gateway.tenant, set)].into_iter().chain(there).collect()
+    let endpoints_fact =
+        active.and_then(|to| endpoints_changed(tenant, gateway, endpoints(to, number)));
+    [fact(gateway.tenant, set)].into_iter().chain(endpoints_fact).collect()
 }
 
 /// The facts that remove a vrouter from a gateway. The gateway is removed if no other vrouter can
 /// host it.
-pub(super) fn leave(
+pub(super) fn remove_vrouter(
     state: &State,
-    home: &TenantState,
+    tenant: &TenantState,
     gateway: &Gateway,
     vrouter: VRouterId,
 ) -> Vec<Fact> {
     let other = gateway.vrouters.iter().find(|id| **id != vrouter);
-    match other.filter(|other| gateway.is_playable_by(**other)) {
-        Some(other) => played_by(state, home, gateway, &[*other]),
-        None => unset(home, gateway),
+    match other.filter(|other| gateway.can_be_hosted_by(**other)) {
+        Some(other) => assign_vrouters(state, tenant, gateway, &[*other]),
+        None => unset(tenant, gateway),
     }
 }
 
 /// The lowest number that is free on all these vrouters.
-fn number_free(state: &State, vrouters: &[&Arc<VRouter>]) -> u32 {
-    let is_taken = |n: &u32| vrouters.iter().any(|v| state.played.contains_key(&(v.id, *n)));
+fn free_number(state: &State, vrouters: &[&Arc<VRouter>]) -> u32 {
+    let is_taken = |n: &u32| vrouters.iter().any(|v| state.hosted.contains_key(&(v.id, *n)));
     // This range is too large to be exhausted.
     let mut numbers = 0..=(VROUTERS_MAX * GATEWAYS_MAX) as u32;
     numbers.find(|n| !is_taken(n)).unwrap_or(u32::MAX)
 }
 
 /// Checks that this vrouter has capacity for another gateway with this number.
-fn room_check(state: &State, vrouter: &VRouter, number: u32) -> Result<(), Rejection> {
+fn check_capacity(state: &State, vrouter: &VRouter, number: u32) -> Result<(), Rejection> {
     let name = &vrouter.name;
     if vrouter.is_draining {
-        let detail =
-            format!("vrouter {name} is draining and accepts no new gateways; stop draining it first");
+        let detail = format!(
+            "vrouter {name} is draining and accepts no new gateways; stop draining it first"
+        );
         return Err(Rejection::conflict("vrouter_draining", detail));
     }
-    check_limit("gateways", "vrouter", played(state, vrouter.id).count() + 1, GATEWAYS_MAX)?;
+    check_limit(
+        "gateways",
+        "vrouter",
+        hosted_gateways(state, vrouter.id).count() + 1,
+        GATEWAYS_MAX,
+    )?;
     if number <= vrouter.number_max() {
         return Ok(());
     }
@@ -324,11 +345,11 @@ pub(super) fn endpoints(vrouter: &VRouter, number: u32) -> Vec<String> {
 }
 
 fn endpoints_changed(
-    home: &TenantState,
+    tenant: &TenantState,
     gateway: &Gateway,
     endpoints: Vec<String>,
 ) -> Option<Fact> {
-    let node = home.nodes.get(&gateway.node?)?;
+    let node = tenant.nodes.get(&gateway.node?)?;
     let changed = v1::NodeEndpointsChanged { node_id: node.id.text(), endpoints };
     let is_new = *node.endpoints != *changed.endpoints;
     is_new.then(|| node_fact(gateway.tenant, node_event::Kind::EndpointsChanged(changed)))
@@ -338,11 +359,11 @@ fn endpoints_changed(
 /// nothing.
 pub(super) fn seal(
     state: &State,
-    home: &TenantState,
+    tenant: &TenantState,
     (cvlan, from): (CvlanId, VRouterId),
     request: &v1::GatewaySealedKeyRequest,
 ) -> Result<Vec<Fact>, Rejection> {
-    let gateway = home.gateways.get(&cvlan).filter(|gateway| gateway.keys.contains_key(&from));
+    let gateway = tenant.gateways.get(&cvlan).filter(|gateway| gateway.keys.contains_key(&from));
     let gateway = gateway.ok_or_else(|| {
         let detail = "this vrouter does not have the key of that CVLAN's gateway";
         Rejection::not_found("gateway_not_found", detail)
@@ -353,8 +374,7 @@ pub(super) fn seal(
     let sender = state.vrouters.get(&from).and_then(|vrouter| vrouter.box_key);
     let Some(sender) = sender.filter(|_| to.box_key.is_some_and(|key| key.as_slice() == box_key))
     else {
-        let detail =
-            "the box key of one of the two vrouters has changed; GET /vrouter/gateways returns \
+        let detail = "the box key of one of the two vrouters has changed; GET /vrouter/gateways returns \
              the current keys";
         return Err(Rejection::conflict("box_key_other", detail));
     };
@@ -373,7 +393,7 @@ pub(super) fn seal(
 }
 
 /// Only the leader moves gateways. Users drain a vrouter instead.
-pub(super) fn leader(meta: &Meta) -> Result<(), Rejection> {
+pub(super) fn require_leader(meta: &Meta) -> Result<(), Rejection> {
     match meta.actor {
         Actor::System => Ok(()),
         Actor::User(..)
@@ -388,37 +408,41 @@ pub(super) fn leader(meta: &Meta) -> Result<(), Rejection> {
 
 /// Makes the standby the active vrouter. A no-op if the gateway changed after the leader decided on
 /// the move.
-pub(super) fn moved(home: &TenantState, due: &Due, endpoints: &[String]) -> Vec<Fact> {
-    let found = home.gateways.get(&due.cvlan);
-    let stands = |gateway: &&Arc<Gateway>| {
-        *gateway.vrouters == [due.from, due.to] && gateway.is_playable_by(due.to)
+pub(super) fn decide_move(
+    tenant: &TenantState,
+    due: &GatewayMove,
+    endpoints: &[String],
+) -> Vec<Fact> {
+    let found = tenant.gateways.get(&due.cvlan);
+    let is_unchanged = |gateway: &&Arc<Gateway>| {
+        *gateway.vrouters == [due.from, due.to] && gateway.can_be_hosted_by(due.to)
     };
-    let Some(gateway) = found.filter(stands) else { return Vec::new() };
-    let moved = v1::GatewayMoved {
+    let Some(gateway) = found.filter(is_unchanged) else { return Vec::new() };
+    let decide_move = v1::GatewayMoved {
         cvlan_id: due.cvlan.text(),
         vrouter_id: due.to.text(),
         reason: due.reason.text().to_owned(),
     };
     let endpoints =
         if endpoints_check(endpoints).is_ok() { endpoints.to_vec() } else { Vec::new() };
-    let there = endpoints_changed(home, gateway, endpoints);
-    [fact(gateway.tenant, Kind::Moved(moved))].into_iter().chain(there).collect()
+    let endpoints_fact = endpoints_changed(tenant, gateway, endpoints);
+    [fact(gateway.tenant, Kind::Moved(decide_move))].into_iter().chain(endpoints_fact).collect()
 }
 
 impl State {
     /// A gateway's endpoints after this move. `addresses` are those that its new vrouter reported.
-    pub fn gateway_endpoints(&self, due: &Due, addresses: &[IpAddr]) -> Vec<String> {
-        let home = self.tenants.get(&due.tenant);
-        let gateway = home.and_then(|home| home.gateways.get(&due.cvlan));
+    pub fn gateway_endpoints(&self, due: &GatewayMove, addresses: &[IpAddr]) -> Vec<String> {
+        let tenant = self.tenants.get(&due.tenant);
+        let gateway = tenant.and_then(|tenant| tenant.gateways.get(&due.cvlan));
         let Some((to, gateway)) = self.vrouters.get(&due.to).zip(gateway) else {
             return Vec::new();
         };
         let endpoint = to.endpoint(gateway.number);
         let port = endpoint.rsplit(':').next().and_then(|port| port.parse::<u16>().ok());
-        let told = addresses.iter().zip(port.into_iter().cycle());
-        let told: Vec<String> =
-            told.map(|(ip, port)| SocketAddr::new(*ip, port).to_string()).collect();
-        if told.is_empty() { endpoints(to, gateway.number) } else { told }
+        let reported = addresses.iter().zip(port.into_iter().cycle());
+        let reported: Vec<String> =
+            reported.map(|(ip, port)| SocketAddr::new(*ip, port).to_string()).collect();
+        if reported.is_empty() { endpoints(to, gateway.number) } else { reported }
     }
 }
 
@@ -468,7 +492,7 @@ mod tests {
 
     fn moves(from: u128, to: u128) -> (Actor, Command) {
         let (from, to, reason) = (vrouter(from), vrouter(to), MoveReason::Silent);
-        let due = Due { tenant: tenant(1), cvlan: cvlan(1), from, to, reason };
+        let due = GatewayMove { tenant: tenant(1), cvlan: cvlan(1), from, to, reason };
         let endpoints = vec!["198.51.100.1:51820".to_owned()];
         (Actor::System, Command::Gateway(GatewayCommand::Move { due, endpoints }))
     }
@@ -565,68 +589,68 @@ mod tests {
         }
         type Reason = Option<MoveReason>;
         let mut check =
-            |heard: [Option<u64>; 2], listened_ms, drains: [bool; 2], wanted: Reason| {
+            |health: [Option<u64>; 2], listened_ms, drains: [bool; 2], wanted: Reason| {
                 for (n, is_draining) in (1..).zip(drains) {
                     let id = vrouter(n);
                     w.ok(Command::Vrouter(VRouterCommand::Drain { id, is_draining }));
                 }
-                let heard = Said { silence_ms: heard, ..Said::default() };
-                let found = due(&w.state, listened_ms, &heard, false);
+                let health = FakeHealth { silence_ms: health, ..FakeHealth::default() };
+                let found = due_moves(&w.state, listened_ms, &health, false);
                 let found: Vec<_> = found.iter().map(|due| (due.to, due.reason)).collect();
                 let wanted: Vec<_> = wanted.map(|why| (vrouter(2), why)).into_iter().collect();
-                assert_eq!(found, wanted, "{heard:?} {listened_ms} {drains:?}");
+                assert_eq!(found, wanted, "{health:?} {listened_ms} {drains:?}");
             };
-        let (now, long, no) = (Some(100), 60_000, [false; 2]);
+        let (active, long, no) = (Some(100), 60_000, [false; 2]);
         let (silent, draining) = (Some(MoveReason::Silent), Some(MoveReason::Draining));
-        check([now, now], long, no, None);
-        check([Some(SILENCE_MS - 1), now], long, no, None);
-        check([Some(SILENCE_MS), now], long, no, silent);
-        check([None, now], long, no, silent);
+        check([active, active], long, no, None);
+        check([Some(FAILOVER_TIMEOUT_MS - 1), active], long, no, None);
+        check([Some(FAILOVER_TIMEOUT_MS), active], long, no, silent);
+        check([None, active], long, no, silent);
         // A new or paused leader must wait for heartbeats first.
-        check([None, now], SILENCE_MS - 1, no, None);
-        check([Some(long), now], 0, no, None);
+        check([None, active], FAILOVER_TIMEOUT_MS - 1, no, None);
+        check([Some(long), active], 0, no, None);
         // No better vrouter is available.
-        check([Some(SILENCE_MS), Some(CONNECTED_MS)], long, no, None);
+        check([Some(FAILOVER_TIMEOUT_MS), Some(CONNECTED_MS)], long, no, None);
         check([None, None], long, no, None);
-        check([None, now], long, [false, true], None);
-        check([now, now], long, [true, false], draining);
-        check([now, now], long, [true, true], None);
+        check([None, active], long, [false, true], None);
+        check([active, active], long, [true, false], draining);
+        check([active, active], long, [true, true], None);
     }
 
     /// What edge1 and edge2 reported.
     #[derive(Debug, Default)]
-    struct Said {
+    struct FakeHealth {
         silence_ms: [Option<u64>; 2],
-        fails: [bool; 2],
-        steady: [bool; 2],
+        is_failing: [bool; 2],
+        stable: [bool; 2],
     }
 
-    impl Heard for Said {
+    impl VRouterHealth for FakeHealth {
         fn silence_ms(&self, id: VRouterId) -> Option<u64> {
             self.silence_ms[usize::from(id == vrouter(2))]
         }
 
-        fn fails(&self, id: VRouterId, _: CvlanId) -> bool {
-            self.fails[usize::from(id == vrouter(2))]
+        fn is_failing(&self, id: VRouterId, _: CvlanId) -> bool {
+            self.is_failing[usize::from(id == vrouter(2))]
         }
 
-        fn is_steady(&self, id: VRouterId, _: CvlanId) -> bool {
-            self.steady[usize::from(id == vrouter(2))]
+        fn is_stable(&self, id: VRouterId, _: CvlanId) -> bool {
+            self.stable[usize::from(id == vrouter(2))]
         }
     }
 
     #[test]
-    fn a_gateway_goes_back_to_the_address_that_devices_have() {
+    fn gateway_fails_back_to_the_address_that_devices_use() {
         let mut w = world();
         for (actor, command) in [set(1, &["edge1", "edge2"]), key(1), seal(1, 2, SEALED_KEY_BYTES)]
         {
             w.when(actor, command).unwrap();
         }
-        let check = |w: &World, fails, steady, wanted: Option<(u128, MoveReason)>| {
-            let heard = Said { silence_ms: [Some(0); 2], fails, steady };
-            let found = due(&w.state, 60_000, &heard, true);
+        let check = |w: &World, is_failing, stable, wanted: Option<(u128, MoveReason)>| {
+            let health = FakeHealth { silence_ms: [Some(0); 2], is_failing, stable };
+            let found = due_moves(&w.state, 60_000, &health, true);
             let found = found.first().map(|due| (due.to, due.reason));
-            assert_eq!(found, wanted.map(|(n, why)| (vrouter(n), why)), "{heard:?}");
+            assert_eq!(found, wanted.map(|(n, why)| (vrouter(n), why)), "{health:?}");
         };
         let endpoint =
             |w: &World| w.state.tenants[&tenant(1)].gateways[&cvlan(1)].to_proto(&w.state).endpoint;

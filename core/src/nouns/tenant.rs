@@ -40,9 +40,7 @@ pub enum TenantCommand {
         name: Option<String>,
     },
     /// Deletes a tenant. Rejected while it has CVLANs or users.
-    Delete {
-        id: TenantId,
-    },
+    Delete { id: TenantId },
 }
 
 impl TenantState {
@@ -78,7 +76,7 @@ impl Noun for TenantCommand {
             Self::Create { id, slug, name, key } => {
                 name_check("tenant", slug)?;
                 seal_check(state, key.seed.as_ref())?;
-                let shown = shown_name(name, slug)?;
+                let display_name = check_display_name(name, slug)?;
                 if state.slugs.contains_key(slug.as_str()) || state.tenants.contains_key(id) {
                     return Err(Rejection::conflict(
                         "tenant_exists",
@@ -88,7 +86,7 @@ impl Noun for TenantCommand {
                 let created = v1::TenantCreated {
                     tenant_id: id.to_string(),
                     slug: slug.clone(),
-                    name: shown.to_owned(),
+                    name: display_name.to_owned(),
                     signing_key: Some(v1::SigningKey {
                         id: key.id.to_string(),
                         public_key: BASE64.encode(key.public_key),
@@ -101,7 +99,8 @@ impl Noun for TenantCommand {
             Self::Update { id, name } => {
                 let tenant = find(state, *id)?;
                 check_revision(meta, tenant.record.revision)?;
-                let name = name.as_deref().map(|name| shown_name(name, &tenant.record.slug));
+                let name =
+                    name.as_deref().map(|name| check_display_name(name, &tenant.record.slug));
                 let Some(name) = name.transpose()?.filter(|name| *name != &*tenant.record.name)
                 else {
                     return Ok(Vec::new());
@@ -132,9 +131,9 @@ impl Noun for TenantCommand {
 
     fn forward_policy(&self) -> (TrustedSender, &'static str) {
         match self {
-            Self::Create { .. } => (TrustedSender::Person, "tenant.create"),
-            Self::Update { .. } => (TrustedSender::Person, "tenant.update"),
-            Self::Delete { .. } => (TrustedSender::Person, "tenant.delete"),
+            Self::Create { .. } => (TrustedSender::User, "tenant.create"),
+            Self::Update { .. } => (TrustedSender::User, "tenant.update"),
+            Self::Delete { .. } => (TrustedSender::User, "tenant.delete"),
         }
     }
 
@@ -263,7 +262,7 @@ fn tenant_row(t: &TenantState) -> v1::SavedTenant {
 
 /// Validates the display name, which defaults to the slug. A whitespace-only name would look empty.
 /// Only `decide` checks this, because an existing log may contain such a name.
-fn shown_name<'a>(name: &'a str, slug: &'a str) -> Result<&'a str, Rejection> {
+fn check_display_name<'a>(name: &'a str, slug: &'a str) -> Result<&'a str, Rejection> {
     text_check("tenant name", name)?;
     if name.is_empty() {
         return Ok(slug);
@@ -296,7 +295,7 @@ mod tests {
     use crate::{Actor, Command};
 
     #[test]
-    fn refusals() {
+    fn rejections() {
         let key = SigningKey { id: KeyId::default(), public_key: [1; 32], seed: None };
         let create = |slug: &str, n| TenantCommand::Create {
             id: tenant(n),
@@ -319,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_of_blanks_is_refused_but_read_from_a_log() {
+    fn whitespace_name_is_rejected_but_replayed_from_a_log() {
         for name in [" ", "\u{a0} \u{3000}", "\u{2800}"] {
             let command = TenantCommand::Update { id: tenant(1), name: Some(name.into()) };
             let error = given().when(Actor::System, Command::Tenant(command)).unwrap_err();
@@ -336,17 +335,17 @@ mod tests {
     }
 
     #[test]
-    fn without_a_name_for_people_a_tenant_has_its_slug() {
+    fn display_name_defaults_to_the_slug() {
         let mut w = given();
-        for (name, shown) in [("Acme", "Acme"), ("", "tenant1")] {
+        for (name, display_name) in [("Acme", "Acme"), ("", "tenant1")] {
             let name = Some(name.to_owned());
             w.ok(Command::Tenant(TenantCommand::Update { id: tenant(1), name }));
-            assert_eq!(&*w.state.tenants[&tenant(1)].record.name, shown);
+            assert_eq!(&*w.state.tenants[&tenant(1)].record.name, display_name);
         }
     }
 
     #[test]
-    fn an_empty_tenant_goes_and_its_slug_is_free() {
+    fn deleting_an_empty_tenant_frees_its_slug() {
         let mut w = given();
         w.ok(user_create(Some(1), 1, "ann", "member"));
         w.ok(Command::Token(crate::token::TokenCommand::Delete {

@@ -14,7 +14,7 @@ use crate::id::{CvlanId, Key, KeyId, NodeId, Seq, TenantId, TokenId};
 use crate::key_proof::mac;
 use crate::machine::{Context, Unreadable};
 use crate::meta::Meta;
-use crate::name::{secret_pasted, tags_check, text_check};
+use crate::name::{clean_pasted_secret, tags_check, text_check};
 use crate::noun::Noun;
 use crate::rejection::{Rejection, check_limit};
 use crate::saved_row::{self, Rows, array, id, raw};
@@ -40,7 +40,7 @@ pub const USES_MAX: u32 = 1_000_000;
 /// Maximum number of tokens per tenant, including expired ones that are not yet deleted.
 pub const TOKENS_MAX: usize = 100_000;
 /// Minimum and maximum token lifetime in milliseconds.
-pub const LIFE_MS: std::ops::RangeInclusive<u64> = 60_000..=366 * 24 * 3_600_000;
+pub const LIFETIME_MS: std::ops::RangeInclusive<u64> = 60_000..=366 * 24 * 3_600_000;
 
 const DOMAIN: &[u8] = b"cvlan-token-v1\0";
 const SIGNATURE_BYTES: usize = 64;
@@ -64,10 +64,7 @@ pub enum TokenCommand {
         note: String,
     },
     /// Revokes a token. Nodes that enrolled with it are not affected.
-    Delete {
-        tenant: TenantId,
-        id: TokenId,
-    },
+    Delete { tenant: TenantId, id: TokenId },
 }
 
 impl Token {
@@ -102,11 +99,11 @@ impl Token {
 impl TenantState {
     /// The token with its status at `now_ms`, which also depends on its CVLAN.
     pub fn token_proto(&self, token: &Token, now_ms: u64) -> v1::Token {
-        let mut shown = token.to_proto(now_ms);
-        if shown.status == "active" && !self.cvlans.contains_key(&token.cvlan) {
-            "cvlan_deleted".clone_into(&mut shown.status);
+        let mut proto = token.to_proto(now_ms);
+        if proto.status == "active" && !self.cvlans.contains_key(&token.cvlan) {
+            "cvlan_deleted".clone_into(&mut proto.status);
         }
-        shown
+        proto
     }
 
     /// Returns true if a new machine can enrol with the token at `now_ms`.
@@ -164,7 +161,7 @@ fn expired() -> Rejection {
     Rejection::unproven("token_expired", "this token has expired; ask for a new one")
 }
 
-fn refused() -> Rejection {
+fn token_invalid() -> Rejection {
     Rejection::unproven(
         "token_invalid",
         "this token was altered, revoked, or signed by a key that does not belong to this \
@@ -182,7 +179,7 @@ pub fn token_sign(claims: &TokenClaims, seed: &[u8; 32]) -> String {
 
 /// Parses a token without verifying it.
 pub fn token_parse(text: &str) -> Result<ParsedToken, Rejection> {
-    let text = secret_pasted(text);
+    let text = clean_pasted_secret(text);
     if text.len() > TOKEN_MAX {
         return Err(malformed());
     }
@@ -205,27 +202,33 @@ pub fn token_parse(text: &str) -> Result<ParsedToken, Rejection> {
 /// Verifies the signature against the claimed tenant's keys. `decide` checks expiry and uses
 /// against the head; this checks only the expiry of a deleted token.
 pub fn token_verify(state: &State, token: &ParsedToken, now_ms: u64) -> Result<(), Rejection> {
-    let home = state.tenants.get(&token.tenant()).ok_or_else(refused)?;
-    let key = home.record.signing_keys.iter().find(|k| k.id == token.key()).ok_or_else(refused)?;
-    let key = VerifyingKey::from_bytes(&key.public_key).map_err(|_| refused())?;
+    let tenant = state.tenants.get(&token.tenant()).ok_or_else(token_invalid)?;
+    let key = tenant
+        .record
+        .signing_keys
+        .iter()
+        .find(|k| k.id == token.key())
+        .ok_or_else(token_invalid)?;
+    let key = VerifyingKey::from_bytes(&key.public_key).map_err(|_| token_invalid())?;
     let message = [DOMAIN, &token.signed].concat();
-    key.verify_strict(&message, &Signature::from_bytes(&token.signature)).map_err(|_| refused())?;
+    key.verify_strict(&message, &Signature::from_bytes(&token.signature))
+        .map_err(|_| token_invalid())?;
     // Tokens are deleted some time after they expire.
-    let over = token.claims.expires_at <= now_ms / 1000;
-    if over && !home.tokens.contains_key(&token.token()) { Err(expired()) } else { Ok(()) }
+    let is_expired = token.claims.expires_at <= now_ms / 1000;
+    if is_expired && !tenant.tokens.contains_key(&token.token()) { Err(expired()) } else { Ok(()) }
 }
 
 /// Returns the token if a machine may enrol with it now. The caller counts uses, because it knows
 /// whether the request is a retry.
-pub(crate) fn usable<'a>(
-    home: &'a TenantState,
+pub(crate) fn usable_token<'a>(
+    tenant: &'a TenantState,
     ctx: &Context,
     id: TokenId,
     key: KeyId,
 ) -> Result<&'a Token, Rejection> {
-    let token = home.tokens.get(&id).ok_or_else(refused)?;
-    if token.key != key || !home.record.signing_keys.iter().any(|k| k.id == key) {
-        return Err(refused());
+    let token = tenant.tokens.get(&id).ok_or_else(token_invalid)?;
+    if token.key != key || !tenant.record.signing_keys.iter().any(|k| k.id == key) {
+        return Err(token_invalid());
     }
     // Known limitation: if a registration's response is lost, a retry after the token has expired
     // is rejected.
@@ -238,7 +241,7 @@ pub(crate) fn usable<'a>(
 /// Proof that a machine holds its WireGuard key: HMAC-SHA256 under HKDF-SHA256(X25519 shared
 /// secret), over `"cvlan-register-v1" ‖ tenant ‖ token ‖ WireGuard key ‖ SHA-256(CSR DER) ‖ nonce`
 /// (RFC 2104, RFC 5869, RFC 7748).
-pub fn proof_make(
+pub fn compute_proof(
     shared: &[u8; 32],
     tenant: TenantId,
     token: TokenId,
@@ -249,8 +252,8 @@ pub fn proof_make(
     proof_mac(shared, tenant, token, wg_public, csr_sha256, nonce).finalize().into_bytes().into()
 }
 
-/// Verifies the output of [`proof_make`] in constant time.
-pub fn proof_check(
+/// Verifies the output of [`compute_proof`] in constant time.
+pub fn verify_proof(
     proof: &[u8],
     shared: &[u8; 32],
     tenant: TenantId,
@@ -281,10 +284,10 @@ impl Noun for TokenCommand {
     fn decide(&self, state: &State, ctx: &Context, meta: &Meta) -> Result<Vec<Fact>, Rejection> {
         let (Self::Create { tenant, .. } | Self::Delete { tenant, .. }) = self;
         permit(state, &meta.actor, Permission::NetworkWrite, *tenant)?;
-        let home = state.tenants.get(tenant).ok_or_else(tenant_unknown)?;
+        let tenant_state = state.tenants.get(tenant).ok_or_else(tenant_unknown)?;
         let kind = match self {
             Self::Create { cvlan, id, key, tags, max_uses, life_ms, note, .. } => {
-                home.cvlans.get(cvlan).ok_or_else(cvlan_unknown)?;
+                tenant_state.cvlans.get(cvlan).ok_or_else(cvlan_unknown)?;
                 tags_check(tags)?;
                 text_check("note", note)?;
                 if !(1..=USES_MAX).contains(max_uses) {
@@ -293,22 +296,23 @@ impl Noun for TokenCommand {
                         format!("max_uses must be between 1 and {USES_MAX}"),
                     ));
                 }
-                if !LIFE_MS.contains(life_ms) {
-                    let (least, most) = (LIFE_MS.start() / 1000, LIFE_MS.end() / 1000);
-                    let detail =
-                        format!("a token's lifetime must be between {least} s and {most} s (one \
-                             minute to one year)");
+                if !LIFETIME_MS.contains(life_ms) {
+                    let (min, max) = (LIFETIME_MS.start() / 1000, LIFETIME_MS.end() / 1000);
+                    let detail = format!(
+                        "a token's lifetime must be between {min} s and {max} s (one \
+                             minute to one year)"
+                    );
                     return Err(Rejection::invalid("expiry_invalid", detail));
                 }
-                if home.tokens.contains_key(id)
-                    || !home.record.signing_keys.iter().any(|k| k.id == *key)
+                if tenant_state.tokens.contains_key(id)
+                    || !tenant_state.record.signing_keys.iter().any(|k| k.id == *key)
                 {
                     return Err(Rejection::conflict(
                         "token_exists",
                         "a token with this id already exists, or the signing key was not found",
                     ));
                 }
-                check_limit("tokens", "tenant", home.tokens.len() + 1, TOKENS_MAX)?;
+                check_limit("tokens", "tenant", tenant_state.tokens.len() + 1, TOKENS_MAX)?;
                 let mut tags = tags.clone();
                 tags.sort();
                 tags.dedup();
@@ -323,7 +327,7 @@ impl Noun for TokenCommand {
                 }))
             }
             Self::Delete { id, .. } => {
-                let token = home.tokens.get(id).ok_or_else(token_unknown)?;
+                let token = tenant_state.tokens.get(id).ok_or_else(token_unknown)?;
                 check_revision(meta, token.revision)?;
                 Kind::Deleted(v1::TokenDeleted { token_id: id.to_string() })
             }
@@ -333,13 +337,13 @@ impl Noun for TokenCommand {
 
     fn forward_policy(&self) -> (TrustedSender, &'static str) {
         match self {
-            Self::Create { .. } => (TrustedSender::Person, "token.create"),
-            Self::Delete { .. } => (TrustedSender::Person, "token.delete"),
+            Self::Create { .. } => (TrustedSender::User, "token.create"),
+            Self::Delete { .. } => (TrustedSender::User, "token.delete"),
         }
     }
 
     fn apply(state: &mut State, stamp: Stamp, tenant: TenantId, event: &v1::TokenEvent) {
-        let Some(home) = state.tenant_mut(tenant) else { return };
+        let Some(tenant_state) = state.tenant_mut(tenant) else { return };
         match &event.kind {
             Some(Kind::Created(e)) => {
                 let id = TokenId::of(&e.token_id);
@@ -356,15 +360,18 @@ impl Noun for TokenCommand {
                     created_ms: stamp.time_ms,
                     revision: stamp.seq,
                 };
-                home.tokens.insert(id, Arc::new(token));
+                tenant_state.tokens.insert(id, Arc::new(token));
             }
             Some(Kind::Deleted(e)) => {
                 let id = TokenId::of(&e.token_id);
-                home.tokens.remove(&id);
-                let nonces: Vec<_> =
-                    home.nonces.range((id, [0; 16])..=(id, [0xff; 16])).map(|(k, _)| *k).collect();
+                tenant_state.tokens.remove(&id);
+                let nonces: Vec<_> = tenant_state
+                    .nonces
+                    .range((id, [0; 16])..=(id, [0xff; 16]))
+                    .map(|(k, _)| *k)
+                    .collect();
                 for nonce in nonces {
-                    home.nonces.remove(&nonce);
+                    tenant_state.nonces.remove(&nonce);
                 }
             }
             None => {}
@@ -511,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_read_as_a_terminal_or_a_mail_program_breaks_it() {
+    fn token_parses_after_line_wrapping() {
         let good = token_sign(&claims(), &seed(1));
         let (first, rest) = good.split_at(80);
         for text in [
@@ -524,7 +531,7 @@ mod tests {
     }
 
     #[test]
-    fn every_altered_byte_is_noticed() {
+    fn every_altered_byte_is_detected() {
         let state = given().state;
         let good = token_sign(&claims(), &seed(1));
         let bytes = BASE64URL.decode(&good[PREFIX.len()..]).unwrap();
@@ -540,7 +547,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals() {
+    fn rejections() {
         let hour = 3_600_000;
         for (command, code) in [
             (token_create(1, 5, 0, hour), "max_uses_invalid"),
@@ -557,7 +564,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_lives_from_a_minute_to_a_year_of_the_logs_time() {
+    fn token_lifetime_is_a_minute_to_a_year_of_log_time() {
         let year = 366 * 24 * 3_600_000;
         for (life_ms, taken) in [
             (0, false),
@@ -589,10 +596,10 @@ mod tests {
     #[test]
     fn a_proof_is_for_one_registration_only() {
         let make = |s: u8, n: u128, w: u8, c: u8, x: u8| {
-            proof_make(&[s; 32], tenant(n), token(n), &[w; 32], &[c; 32], &[x; 16])
+            compute_proof(&[s; 32], tenant(n), token(n), &[w; 32], &[c; 32], &[x; 16])
         };
         let good = make(1, 1, 1, 1, 1);
-        assert!(proof_check(&good, &[1; 32], tenant(1), token(1), &[1; 32], &[1; 32], &[1; 16]));
+        assert!(verify_proof(&good, &[1; 32], tenant(1), token(1), &[1; 32], &[1; 32], &[1; 16]));
         for other in [
             make(2, 1, 1, 1, 1),
             make(1, 2, 1, 1, 1),
@@ -602,7 +609,7 @@ mod tests {
         ] {
             assert_ne!(good, other);
         }
-        assert!(!proof_check(
+        assert!(!verify_proof(
             &good[..31],
             &[1; 32],
             tenant(1),

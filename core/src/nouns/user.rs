@@ -11,7 +11,7 @@ use crate::meta::{Actor, Meta};
 use crate::name::login_check;
 use crate::noun::Noun;
 use crate::rejection::{Rejection, check_limit, level_needed};
-use crate::saved_row::{Rows, bad, id, raw, raw_tenant, tenant_id};
+use crate::saved_row::{Rows, corrupt, id, raw, raw_tenant, tenant_id};
 use crate::state::{Role, State};
 use cvlan_proto::v1::{self, event::Body, saved_row::Row, user_event::Kind};
 use serde::{Deserialize, Serialize};
@@ -29,10 +29,10 @@ pub const PASSWORD_MAX: usize = 1024;
 
 /// Maximum number of logged-out sessions remembered per user. One more revokes all the user's
 /// sessions.
-pub const ENDED_MAX: usize = 1024;
+pub const REVOKED_SESSIONS_MAX: usize = 1024;
 /// How long a logged-out session is remembered, in log time. Twice a session's lifetime, because
 /// log time may be ahead.
-pub const ENDED_MS: u64 = 14 * 24 * 3_600_000;
+pub const REVOCATION_RETENTION_MS: u64 = 14 * 24 * 3_600_000;
 
 /// Maximum number of users per tenant.
 pub const USERS_MAX: usize = 10_000;
@@ -63,10 +63,7 @@ pub enum UserCommand {
         id: UserId,
     },
     /// Logs a session out on every cluster member.
-    EndSession {
-        id: UserId,
-        session: SessionId,
-    },
+    EndSession { id: UserId, session: SessionId },
     /// Changes the role and revokes all the user's sessions.
     Role {
         /// Nil = global.
@@ -79,8 +76,8 @@ pub enum UserCommand {
 
 impl User {
     /// Returns true if this session was logged out.
-    pub fn has_ended(&self, session: SessionId) -> bool {
-        self.ended.binary_search_by_key(&session, |ended| ended.0).is_ok()
+    pub fn is_logged_out(&self, session: SessionId) -> bool {
+        self.logged_out.binary_search_by_key(&session, |ended| ended.0).is_ok()
     }
 
     /// Converts to the API form.
@@ -105,8 +102,10 @@ pub fn password_check(password: &str) -> Result<(), Rejection> {
     }
     Err(Rejection::invalid(
         "password_weak",
-        format!("a password must have at least {PASSWORD_MIN} characters and at most {PASSWORD_MAX} \
-             bytes"),
+        format!(
+            "a password must have at least {PASSWORD_MIN} characters and at most {PASSWORD_MAX} \
+             bytes"
+        ),
     ))
 }
 
@@ -125,18 +124,19 @@ fn fact(tenant: TenantId, kind: Kind) -> Fact {
 }
 
 fn user_unknown() -> Rejection {
-    Rejection::not_found(
-        "user_not_found",
-        "user not found; `cvlanctl user list` shows the users",
-    )
+    Rejection::not_found("user_not_found", "user not found; `cvlanctl user list` shows the users")
 }
 
 /// Returns the user if it is the actor or the actor may manage it. Another tenant's user is
 /// reported as not found.
-fn own_or_written<'s>(state: &'s State, meta: &Meta, id: UserId) -> Result<&'s User, Rejection> {
+fn self_or_managed_user<'s>(
+    state: &'s State,
+    meta: &Meta,
+    id: UserId,
+) -> Result<&'s User, Rejection> {
     let user = state.users.get(&id).ok_or_else(user_unknown)?;
     if !matches!(&meta.actor, Actor::User(own, _) if *own == id) {
-        permit(state, &meta.actor, Permission::PeopleWrite, user.tenant).map_err(|r| {
+        permit(state, &meta.actor, Permission::UsersWrite, user.tenant).map_err(|r| {
             match r.kind {
                 crate::rejection::Kind::NotFound => user_unknown(),
                 _ => r,
@@ -158,7 +158,7 @@ impl Noun for UserCommand {
     ) -> Result<Vec<Fact>, Rejection> {
         match self {
             Self::Create { tenant, id, name, role, password_hash } => {
-                permit(state, &meta.actor, Permission::PeopleWrite, *tenant)?;
+                permit(state, &meta.actor, Permission::UsersWrite, *tenant)?;
                 if !tenant.is_nil() && !state.tenants.contains_key(tenant) {
                     return Err(tenant_unknown());
                 }
@@ -171,12 +171,12 @@ impl Noun for UserCommand {
                     ));
                 }
                 let from = (*tenant, Arc::from(""));
-                let theirs = state
+                let user_count = state
                     .user_names
                     .range(from..)
-                    .take_while(|((home, _), _)| home == tenant)
+                    .take_while(|((tenant_state, _), _)| tenant_state == tenant)
                     .count();
-                check_limit("users", "tenant", theirs + 1, USERS_MAX)?;
+                check_limit("users", "tenant", user_count + 1, USERS_MAX)?;
                 let created = v1::UserCreated {
                     user_id: id.to_string(),
                     name: name.clone(),
@@ -186,7 +186,7 @@ impl Noun for UserCommand {
                 Ok(vec![fact(*tenant, Kind::Created(created.into()))])
             }
             Self::Password { id, password_hash } => {
-                let user = own_or_written(state, meta, *id)?;
+                let user = self_or_managed_user(state, meta, *id)?;
                 check_revision(meta, user.revision)?;
                 let changed = v1::UserPasswordChanged {
                     user_id: id.to_string(),
@@ -195,15 +195,15 @@ impl Noun for UserCommand {
                 Ok(vec![fact(user.tenant, Kind::PasswordChanged(changed))])
             }
             Self::Delete { tenant, id } => {
-                permit(state, &meta.actor, Permission::PeopleWrite, *tenant)?;
+                permit(state, &meta.actor, Permission::UsersWrite, *tenant)?;
                 let user =
                     state.users.get(id).filter(|u| u.tenant == *tenant).ok_or_else(user_unknown)?;
                 check_revision(meta, user.revision)?;
-                not_the_last(state, user)?;
+                check_not_last_superadmin(state, user)?;
                 Ok(vec![fact(*tenant, Kind::Deleted(v1::UserDeleted { user_id: id.to_string() }))])
             }
             Self::Role { tenant, id, role } => {
-                permit(state, &meta.actor, Permission::PeopleWrite, *tenant)?;
+                permit(state, &meta.actor, Permission::UsersWrite, *tenant)?;
                 let user =
                     state.users.get(id).filter(|u| u.tenant == *tenant).ok_or_else(user_unknown)?;
                 check_revision(meta, user.revision)?;
@@ -211,27 +211,27 @@ impl Noun for UserCommand {
                 if user.role.as_str() == role {
                     return Ok(Vec::new());
                 }
-                not_the_last(state, user)?;
+                check_not_last_superadmin(state, user)?;
                 level_needed(context.level, EDITS_LEVEL)?;
                 let changed = v1::UserRoleChanged { user_id: id.to_string(), role: role.clone() };
                 Ok(vec![fact(*tenant, Kind::RoleChanged(changed))])
             }
             Self::EndSession { id, session } => {
-                let user = own_or_written(state, meta, *id)?;
+                let user = self_or_managed_user(state, meta, *id)?;
                 level_needed(context.level, SESSIONS_LEVEL)?;
-                if user.has_ended(*session) {
+                if user.is_logged_out(*session) {
                     return Ok(Vec::new());
                 }
                 let remembered =
-                    user.ended.iter().filter(|ended| ended.1 > context.time_ms).count();
+                    user.logged_out.iter().filter(|ended| ended.1 > context.time_ms).count();
                 let ended = v1::UserSessionEnded {
                     user_id: id.to_string(),
-                    session_id: if remembered < ENDED_MAX {
+                    session_id: if remembered < REVOKED_SESSIONS_MAX {
                         session.to_string()
                     } else {
                         String::new()
                     },
-                    until: Some(timestamp(context.time_ms + ENDED_MS)),
+                    until: Some(timestamp(context.time_ms + REVOCATION_RETENTION_MS)),
                 };
                 Ok(vec![fact(user.tenant, Kind::SessionEnded(ended))])
             }
@@ -240,12 +240,12 @@ impl Noun for UserCommand {
 
     fn forward_policy(&self) -> (TrustedSender, &'static str) {
         match self {
-            Self::Create { .. } => (TrustedSender::Person, "user.create"),
+            Self::Create { .. } => (TrustedSender::User, "user.create"),
             // `cvlan-api admin reset-password` runs without a user as its actor.
-            Self::Password { .. } => (TrustedSender::PersonOrFolder, "user.password"),
-            Self::Role { .. } => (TrustedSender::Person, "user.role"),
-            Self::Delete { .. } => (TrustedSender::Person, "user.delete"),
-            Self::EndSession { .. } => (TrustedSender::Person, "user.end_session"),
+            Self::Password { .. } => (TrustedSender::UserOrLocalAdmin, "user.password"),
+            Self::Role { .. } => (TrustedSender::User, "user.role"),
+            Self::Delete { .. } => (TrustedSender::User, "user.delete"),
+            Self::EndSession { .. } => (TrustedSender::User, "user.end_session"),
         }
     }
 
@@ -262,7 +262,7 @@ impl Noun for UserCommand {
                         role,
                         password_hash: e.password_hash.as_str().into(),
                         sessions_valid_from_ms: stamp.time_ms,
-                        ended: Arc::default(),
+                        logged_out: Arc::default(),
                         created_ms: stamp.time_ms,
                         updated_ms: stamp.time_ms,
                         revision: stamp.seq,
@@ -273,28 +273,29 @@ impl Noun for UserCommand {
                 if let Some(user) = state.users.get_mut(&UserId::of(&e.user_id)).map(Arc::make_mut)
                 {
                     user.password_hash = e.password_hash.as_str().into();
-                    end_all(user, stamp);
+                    revoke_all_sessions(user, stamp);
                 }
             }
             Some(Kind::SessionEnded(e)) => {
                 if let Some(user) = state.users.get_mut(&UserId::of(&e.user_id)).map(Arc::make_mut)
                 {
                     if e.session_id.is_empty() {
-                        return end_all(user, stamp);
+                        return revoke_all_sessions(user, stamp);
                     }
-                    let alive = user.ended.iter().copied().filter(|ended| ended.1 > stamp.time_ms);
+                    let alive =
+                        user.logged_out.iter().copied().filter(|ended| ended.1 > stamp.time_ms);
                     let until_ms = e.until.as_ref().map_or(0, timestamp_ms);
                     let mut ended: Vec<_> =
                         alive.chain([(SessionId::of(&e.session_id), until_ms)]).collect();
                     ended.sort();
-                    user.ended = ended.into();
+                    user.logged_out = ended.into();
                 }
             }
             Some(Kind::RoleChanged(e)) => {
                 let user = state.users.get_mut(&UserId::of(&e.user_id)).map(Arc::make_mut);
                 if let (Some(user), Some(role)) = (user, Role::of(&e.role)) {
                     user.role = role;
-                    end_all(user, stamp);
+                    revoke_all_sessions(user, stamp);
                 }
             }
             Some(Kind::Deleted(e)) => {
@@ -363,7 +364,7 @@ fn user_row(u: &User) -> v1::SavedUser {
         updated_ms: u.updated_ms,
         revision: u.revision.0,
         ended: u
-            .ended
+            .logged_out
             .iter()
             .map(|(id, until_ms)| v1::SavedSession { id: raw(id.0), until_ms: *until_ms })
             .collect(),
@@ -380,10 +381,10 @@ fn user_of(r: v1::SavedUser) -> Result<User, Unreadable> {
         id: UserId(id(&r.id)?),
         tenant: tenant_id(&r.tenant_id)?,
         name: r.name.into(),
-        role: Role::of(&r.role).ok_or_else(|| bad(format!("role {}", r.role)))?,
+        role: Role::of(&r.role).ok_or_else(|| corrupt(format!("role {}", r.role)))?,
         password_hash: r.password_hash.into(),
         sessions_valid_from_ms: r.sessions_valid_from_ms,
-        ended,
+        logged_out: ended,
         created_ms: r.created_ms,
         updated_ms: r.updated_ms,
         revision: Seq(r.revision),
@@ -391,7 +392,7 @@ fn user_of(r: v1::SavedUser) -> Result<User, Unreadable> {
 }
 
 /// At least one superadmin must remain.
-fn not_the_last(state: &State, user: &User) -> Result<(), Rejection> {
+fn check_not_last_superadmin(state: &State, user: &User) -> Result<(), Rejection> {
     let others = || state.users.values().any(|u| u.role == Role::Superadmin && u.id != user.id);
     if user.role != Role::Superadmin || others() {
         return Ok(());
@@ -404,29 +405,30 @@ fn not_the_last(state: &State, user: &User) -> Result<(), Rejection> {
 
 /// Validates a role name for a user or API key in this tenant (nil = global).
 pub(crate) fn role_check(role: &str, tenant: TenantId) -> Result<(), Rejection> {
-    let words = || Role::ALL.map(Role::as_str).join(", ");
+    let role_names = || Role::ALL.map(Role::as_str).join(", ");
     let role = Role::of(role).ok_or_else(|| {
         Rejection::invalid(
             "role_invalid",
-            format!("unknown role {role:?}; use one of {}", words()),
+            format!("unknown role {role:?}; use one of {}", role_names()),
         )
     })?;
-    let fits = match role {
+    let is_valid_scope = match role {
         Role::Superadmin => tenant.is_nil(),
         Role::Tenantadmin | Role::Member | Role::Readonly => !tenant.is_nil(),
         Role::Auditor => true,
     };
-    if fits {
+    if is_valid_scope {
         return Ok(());
     }
-    let place = if tenant.is_nil() { "must belong to a tenant" } else { "is global; omit the tenant" };
-    Err(Rejection::invalid("role_place", format!("a {} {place}", role.as_str())))
+    let scope_hint =
+        if tenant.is_nil() { "must belong to a tenant" } else { "is global; omit the tenant" };
+    Err(Rejection::invalid("role_place", format!("a {} {scope_hint}", role.as_str())))
 }
 
 /// Revokes all sessions, which are bound to the user's revision.
-fn end_all(user: &mut User, stamp: Stamp) {
+fn revoke_all_sessions(user: &mut User, stamp: Stamp) {
     user.sessions_valid_from_ms = stamp.time_ms;
-    user.ended = Arc::default();
+    user.logged_out = Arc::default();
     user.updated_ms = stamp.time_ms;
     user.revision = stamp.seq;
 }
@@ -444,7 +446,7 @@ mod tests {
     use crate::testing::{given, tenant, user, user_create};
 
     #[test]
-    fn refusals() {
+    fn rejections() {
         for (command, code) in [
             (user_create(Some(1), 1, "Ann!", "member"), "name_invalid"),
             (user_create(Some(1), 1, "ann", "emperor"), "role_invalid"),
@@ -466,10 +468,10 @@ mod tests {
     }
 
     #[test]
-    fn the_last_superadmin_stays_and_names_are_a_tenants_own() {
+    fn last_superadmin_is_kept_and_names_are_per_tenant() {
         let mut w = given();
-        let (id, home) = w.state.users.values().map(|u| (u.id, u.tenant)).next().unwrap();
-        let delete = Command::User(UserCommand::Delete { tenant: home, id });
+        let (id, tenant) = w.state.users.values().map(|u| (u.id, u.tenant)).next().unwrap();
+        let delete = Command::User(UserCommand::Delete { tenant, id });
         assert_eq!(w.code(delete.clone()), "last_superadmin");
         w.ok(user_create(None, 1, "root2", "superadmin"));
         w.ok(delete);
@@ -487,12 +489,12 @@ mod tests {
     }
 
     #[test]
-    fn another_role_counts_at_once_and_ends_sessions() {
+    fn role_change_applies_immediately_and_revokes_sessions() {
         let mut w = given();
         w.ok(user_create(Some(1), 2, "ann", "member"));
         w.ok(user_create(Some(1), 3, "bob", "tenantadmin"));
-        let role = |home, id, role: &str| {
-            Command::User(UserCommand::Role { tenant: home, id: user(id), role: role.to_owned() })
+        let role = |tenant, id, role: &str| {
+            Command::User(UserCommand::Role { tenant, id: user(id), role: role.to_owned() })
         };
         let bob = || Actor::User(user(3), "bob".into());
         let before = w.state.users[&user(2)].clone();
@@ -528,7 +530,7 @@ mod tests {
     }
 
     #[test]
-    fn a_logout_is_remembered_for_as_long_as_it_takes_and_too_many_end_all() {
+    fn logout_is_remembered_and_overflow_revokes_all_sessions() {
         let mut w = given();
         w.ok(user_create(Some(1), 2, "ann", "member"));
         w.ok(user_create(Some(2), 3, "ann", "tenantadmin"));
@@ -548,27 +550,31 @@ mod tests {
             assert!(w.when(own.clone(), end(2, n)).unwrap().is_empty(), "twice");
         }
         let ann = w.state.users[&user(2)].clone();
-        assert_eq!([3, 4, 5, 7].map(|n| ann.has_ended(session(n))), [true, false, true, true]);
+        assert_eq!([3, 4, 5, 7].map(|n| ann.is_logged_out(session(n))), [true, false, true, true]);
         assert_eq!(ann.revision, before.revision, "her other sessions go on");
 
-        w.now_ms += ENDED_MS + 1;
+        w.now_ms += REVOCATION_RETENTION_MS + 1;
         w.when(own.clone(), end(2, 8)).unwrap();
-        assert_eq!(w.state.users[&user(2)].ended.len(), 1, "the others are over by themselves");
-        for n in 0..ENDED_MAX as u128 - 1 {
+        assert_eq!(
+            w.state.users[&user(2)].logged_out.len(),
+            1,
+            "the others are over by themselves"
+        );
+        for n in 0..REVOKED_SESSIONS_MAX as u128 - 1 {
             w.when(own.clone(), end(2, 100 + n)).unwrap();
         }
         let ann = w.state.users[&user(2)].clone();
-        assert_eq!((ann.ended.len(), ann.revision), (ENDED_MAX, before.revision));
+        assert_eq!((ann.logged_out.len(), ann.revision), (REVOKED_SESSIONS_MAX, before.revision));
         w.when(own, end(2, 9)).unwrap();
         let ann = w.state.users[&user(2)].clone();
         assert!(
-            ann.ended.is_empty() && ann.revision > before.revision,
+            ann.logged_out.is_empty() && ann.revision > before.revision,
             "sessions of before are over, all of them"
         );
     }
 
     #[test]
-    fn a_tenant_has_so_many_users() {
+    fn users_per_tenant_are_limited() {
         let mut w = given();
         for n in 0..USERS_MAX as u128 {
             w.state.user_names.insert((tenant(1), format!("u{n}").into()), user(1000 + n));

@@ -12,12 +12,12 @@ use crate::event::{Fact, Stamp, check_revision, timestamp, timestamp_ms};
 use crate::forward_policy::TrustedSender;
 use crate::id::{Key, Seq, TenantId, VRouterId};
 use crate::machine::{Context, Unreadable};
-use crate::member::{LIFE_MS, address_check};
+use crate::member::{TOKEN_LIFETIME_MS, address_check};
 use crate::meta::{Actor, Meta};
 use crate::name::{name_check, text_check};
 use crate::noun::Noun;
 use crate::nouns::gateway;
-use crate::nouns::takeover::leave;
+use crate::nouns::takeover::remove_vrouter;
 use crate::public_key::is_weak_x25519;
 use crate::rejection::{Rejection, check_limit};
 use crate::rng::Rng;
@@ -73,15 +73,10 @@ pub enum VRouterCommand {
         request: v1::VRouterAboutRequest,
     },
     /// Removes a vrouter, and every gateway that no other vrouter can host.
-    Remove {
-        id: VRouterId,
-    },
+    Remove { id: VRouterId },
     /// Starts or stops draining. A draining vrouter's gateways move to their standbys, and it gets
     /// no new ones.
-    Drain {
-        id: VRouterId,
-        is_draining: bool,
-    },
+    Drain { id: VRouterId, is_draining: bool },
 }
 
 impl VRouter {
@@ -124,9 +119,9 @@ impl State {
             joined_at: joined.map(|j| timestamp(j.joined_ms)),
             expires_at: Some(timestamp(vrouter.admission.expires_ms)),
             revision: vrouter.revision.0,
-            gateways: gateway::played(self, vrouter.id).count() as u32,
+            gateways: gateway::hosted_gateways(self, vrouter.id).count() as u32,
             draining: vrouter.is_draining,
-            answers_names: joined.is_some_and(|j| j.answers_names),
+            answers_names: joined.is_some_and(|j| j.serves_dns),
             connects_sites: joined.is_some_and(|j| j.connects_sites),
             // The audit log has it, not the state.
             created_by: None,
@@ -148,7 +143,7 @@ pub fn vrouter_unknown() -> Rejection {
 }
 
 /// A vrouter may act only on its own behalf.
-pub(crate) fn itself(meta: &Meta, id: VRouterId) -> Result<(), Rejection> {
+pub(crate) fn require_same_vrouter(meta: &Meta, id: VRouterId) -> Result<(), Rejection> {
     match &meta.actor {
         Actor::System => Ok(()),
         Actor::VRouter(actor, _) if *actor == id => Ok(()),
@@ -167,33 +162,34 @@ impl Noun for VRouterCommand {
     type Row = v1::SavedVRouter;
 
     fn decide(&self, state: &State, ctx: &Context, meta: &Meta) -> Result<Vec<Fact>, Rejection> {
-        let administers =
+        let require_admin =
             || permit(state, &meta.actor, Permission::ClusterWrite, TenantId::default());
         let kind = match self {
             Self::Admit { id, name, secret_hash, life_ms } => {
-                administers()?;
+                require_admin()?;
                 Some(Kind::Admitted(admit(state, ctx, *id, name, secret_hash, *life_ms)?))
             }
             Self::Join { id, secret_hash, key_sha256, endpoint, version } => {
-                itself(meta, *id)?;
-                let vrouter = proven(state, ctx, *id, secret_hash, key_sha256)?;
+                require_same_vrouter(meta, *id)?;
+                let vrouter = authenticate(state, ctx, *id, secret_hash, key_sha256)?;
                 join(state, vrouter, key_sha256, (endpoint, version))?
             }
             Self::About { id, request } => {
-                itself(meta, *id)?;
+                require_same_vrouter(meta, *id)?;
                 about(state.vrouters.get(id).ok_or_else(vrouter_unknown)?, request)?
             }
             Self::Remove { id } => {
-                administers()?;
+                require_admin()?;
                 let vrouter = state.vrouters.get(id).ok_or_else(vrouter_unknown)?;
                 check_revision(meta, vrouter.revision)?;
-                let gateways = gateway::played(state, *id);
-                let left = gateways.flat_map(|(home, gateway)| leave(state, home, gateway, *id));
+                let gateways = gateway::hosted_gateways(state, *id);
+                let left = gateways
+                    .flat_map(|(tenant, gateway)| remove_vrouter(state, tenant, gateway, *id));
                 let removed = Kind::Removed(v1::VRouterRemoved { vrouter_id: id.text() });
                 return Ok(left.chain([fact(removed)]).collect());
             }
             Self::Drain { id, is_draining } => {
-                administers()?;
+                require_admin()?;
                 let vrouter = state.vrouters.get(id).ok_or_else(vrouter_unknown)?;
                 check_revision(meta, vrouter.revision)?;
                 let drained = v1::VRouterDrained { vrouter_id: id.text(), draining: *is_draining };
@@ -205,19 +201,19 @@ impl Noun for VRouterCommand {
 
     fn forward_policy(&self) -> (TrustedSender, &'static str) {
         match self {
-            Self::Admit { .. } => (TrustedSender::Person, "vrouter.admit"),
+            Self::Admit { .. } => (TrustedSender::User, "vrouter.admit"),
             Self::Join { .. } => (TrustedSender::VRouter, "vrouter.join"),
             Self::About { .. } => (TrustedSender::VRouter, "vrouter.about"),
-            Self::Remove { .. } => (TrustedSender::Person, "vrouter.remove"),
-            Self::Drain { .. } => (TrustedSender::Person, "vrouter.drain"),
+            Self::Remove { .. } => (TrustedSender::User, "vrouter.remove"),
+            Self::Drain { .. } => (TrustedSender::User, "vrouter.drain"),
         }
     }
 
     fn apply(state: &mut State, stamp: Stamp, _: TenantId, event: &v1::VRouterEvent) {
-        let known = |id: &str| VRouterId::of(id);
+        let parse_id = |id: &str| VRouterId::of(id);
         match &event.kind {
             Some(Kind::Admitted(e)) => {
-                let id = known(&e.vrouter_id);
+                let id = parse_id(&e.vrouter_id);
                 let admission = Admission {
                     secret_hash: e.secret_hash.as_slice().try_into().unwrap_or_default(),
                     expires_ms: e.expires_at.as_ref().map(timestamp_ms).unwrap_or_default(),
@@ -230,14 +226,14 @@ impl Noun for VRouterCommand {
                 state.vrouters.insert(id, Arc::new(vrouter));
             }
             Some(Kind::Joined(e)) => {
-                let vrouter = state.vrouters.get_mut(&known(&e.vrouter_id)).map(Arc::make_mut);
+                let vrouter = state.vrouters.get_mut(&parse_id(&e.vrouter_id)).map(Arc::make_mut);
                 let Some(vrouter) = vrouter else { return };
                 vrouter.joined = Some(VRouterJoined {
                     key_sha256: e.key_sha256.as_slice().try_into().unwrap_or_default(),
                     endpoint: e.endpoint.as_str().into(),
                     version: e.version.as_str().into(),
                     // It reports these with its first `About`.
-                    answers_names: false,
+                    serves_dns: false,
                     connects_sites: false,
                     reports_devices: false,
                     joined_ms: stamp.time_ms,
@@ -245,23 +241,23 @@ impl Noun for VRouterCommand {
                 vrouter.revision = stamp.seq;
             }
             Some(Kind::Updated(e)) => {
-                let vrouter = state.vrouters.get_mut(&known(&e.vrouter_id)).map(Arc::make_mut);
+                let vrouter = state.vrouters.get_mut(&parse_id(&e.vrouter_id)).map(Arc::make_mut);
                 let Some(vrouter) = vrouter else { return };
                 if let Some(joined) = &mut vrouter.joined {
                     joined.endpoint = e.endpoint.as_str().into();
                     joined.reports_devices &= *joined.version == *e.version;
                     joined.version = e.version.as_str().into();
-                    joined.answers_names = e.answers_names;
+                    joined.serves_dns = e.answers_names;
                     joined.connects_sites = e.connects_sites;
                 }
                 vrouter.box_key = e.box_key.as_slice().try_into().ok();
                 vrouter.revision = stamp.seq;
             }
             Some(Kind::Removed(e)) => {
-                state.vrouters.remove(&known(&e.vrouter_id));
+                state.vrouters.remove(&parse_id(&e.vrouter_id));
             }
             Some(Kind::Drained(e)) => {
-                let vrouter = state.vrouters.get_mut(&known(&e.vrouter_id)).map(Arc::make_mut);
+                let vrouter = state.vrouters.get_mut(&parse_id(&e.vrouter_id)).map(Arc::make_mut);
                 let Some(vrouter) = vrouter else { return };
                 vrouter.is_draining = e.draining;
                 vrouter.revision = stamp.seq;
@@ -368,7 +364,7 @@ fn vrouter_row(vrouter: &VRouter) -> v1::SavedVRouter {
         key_sha256: joined.map(|j| j.key_sha256.to_vec()).unwrap_or_default(),
         endpoint: joined.map(|j| j.endpoint.to_string()).unwrap_or_default(),
         version: joined.map(|j| j.version.to_string()).unwrap_or_default(),
-        answers_names: joined.is_some_and(|j| j.answers_names),
+        answers_names: joined.is_some_and(|j| j.serves_dns),
         connects_sites: joined.is_some_and(|j| j.connects_sites),
         reports_devices: joined.is_some_and(|j| j.reports_devices),
         joined_ms: joined.map_or(0, |j| j.joined_ms),
@@ -385,7 +381,7 @@ fn vrouter_of(r: v1::SavedVRouter) -> Result<VRouter, Unreadable> {
             key_sha256: array(key)?,
             endpoint: r.endpoint.into(),
             version: r.version.into(),
-            answers_names: r.answers_names,
+            serves_dns: r.answers_names,
             connects_sites: r.connects_sites,
             reports_devices: r.reports_devices,
             joined_ms: r.joined_ms,
@@ -415,10 +411,12 @@ fn admit(
     life_ms: u64,
 ) -> Result<v1::VRouterAdmitted, Rejection> {
     name_check("vrouter", name)?;
-    if !LIFE_MS.contains(&life_ms) {
-        let (least, most) = (LIFE_MS.start() / 1000, LIFE_MS.end() / 1000);
-        let detail = format!("a join token's lifetime must be between {least} s and {most} s (one minute to one \
-             week)");
+    if !TOKEN_LIFETIME_MS.contains(&life_ms) {
+        let (min, max) = (TOKEN_LIFETIME_MS.start() / 1000, TOKEN_LIFETIME_MS.end() / 1000);
+        let detail = format!(
+            "a join token's lifetime must be between {min} s and {max} s (one minute to one \
+             week)"
+        );
         return Err(Rejection::invalid("expiry_invalid", detail));
     }
     if state.vrouter_find(name).is_some() || state.vrouters.contains_key(&id) {
@@ -438,7 +436,7 @@ fn admit(
 
 /// Returns the vrouter that this secret authenticates. An unknown vrouter, a removed one and a
 /// wrong secret are indistinguishable. A joined vrouter may retry after the token has expired.
-fn proven<'a>(
+fn authenticate<'a>(
     state: &'a State,
     ctx: &Context,
     id: VRouterId,
@@ -453,8 +451,8 @@ fn proven<'a>(
              `cvlanctl vrouter add`",
         ));
     };
-    let again = vrouter.joined.as_ref().is_some_and(|joined| joined.key_sha256 == *key_sha256);
-    if vrouter.admission.expires_ms <= ctx.present_ms() && !again {
+    let is_retry = vrouter.joined.as_ref().is_some_and(|joined| joined.key_sha256 == *key_sha256);
+    if vrouter.admission.expires_ms <= ctx.present_ms() && !is_retry {
         return Err(Rejection::unproven(
             "vrouter_token_expired",
             "this join token has expired; remove its vrouter and create a new token with \
@@ -485,7 +483,7 @@ fn join(
                 endpoint: endpoint.to_owned(),
                 version: version.to_owned(),
                 box_key: String::new(),
-                answers_names: joined.answers_names,
+                answers_names: joined.serves_dns,
                 connects_sites: joined.connects_sites,
             };
             return about(vrouter, &request);
@@ -495,7 +493,10 @@ fn join(
     let has_key =
         |v: &&Arc<VRouter>| v.joined.as_ref().is_some_and(|j| j.key_sha256 == *key_sha256);
     if let Some(other) = state.vrouters.values().find(has_key) {
-        let detail = format!("vrouter {} already uses this key; every vrouter must generate its own", other.name);
+        let detail = format!(
+            "vrouter {} already uses this key; every vrouter must generate its own",
+            other.name
+        );
         return Err(Rejection::conflict("vrouter_key_in_use", detail));
     }
     endpoint_check(endpoint)?;
@@ -520,14 +521,14 @@ fn about(vrouter: &VRouter, request: &v1::VRouterAboutRequest) -> Result<Option<
     };
     let box_key = match request.box_key.as_str() {
         "" => vrouter.box_key,
-        text => Some(box_key_read(text)?),
+        text => Some(parse_box_key(text)?),
     };
-    let (does, did) = (
+    let (reported_features, recorded_features) = (
         (request.answers_names, request.connects_sites),
-        (joined.answers_names, joined.connects_sites),
+        (joined.serves_dns, joined.connects_sites),
     );
-    let known = (&*joined.endpoint, &*joined.version, did, vrouter.box_key);
-    if (endpoint, request.version.as_str(), does, box_key) == known {
+    let current = (&*joined.endpoint, &*joined.version, recorded_features, vrouter.box_key);
+    if (endpoint, request.version.as_str(), reported_features, box_key) == current {
         return Ok(None);
     }
     endpoint_check(endpoint)?;
@@ -542,7 +543,7 @@ fn about(vrouter: &VRouter, request: &v1::VRouterAboutRequest) -> Result<Option<
     })))
 }
 
-fn box_key_read(text: &str) -> Result<[u8; 32], Rejection> {
+fn parse_box_key(text: &str) -> Result<[u8; 32], Rejection> {
     let key: Option<[u8; 32]> = BASE64.decode(text).ok().and_then(|key| key.try_into().ok());
     key.filter(|key| !is_weak_x25519(key)).ok_or_else(|| {
         Rejection::invalid(
@@ -584,7 +585,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_lets_one_key_in() {
+    fn token_admits_only_one_key() {
         let mut w = given();
         w.ok(admit(1, "edge1"));
         w.ok(admit(2, "edge2"));
@@ -609,7 +610,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vrouter_speaks_for_itself() {
+    fn vrouter_acts_only_on_its_own_behalf() {
         let mut w = given();
         vrouter_joined(&mut w, 1, "edge1");
         vrouter_joined(&mut w, 2, "edge2");

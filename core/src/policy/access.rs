@@ -46,27 +46,27 @@ pub(crate) fn label(text: &str) -> Label {
 }
 
 /// Packs labels into their wire format.
-pub(crate) fn packed(labels: impl Iterator<Item = Label>) -> Vec<u8> {
+pub(crate) fn pack_labels(labels: impl Iterator<Item = Label>) -> Vec<u8> {
     labels.flat_map(Label::to_be_bytes).collect()
 }
 
-pub(crate) fn unpacked(bytes: &[u8]) -> impl Iterator<Item = Label> {
+pub(crate) fn unpack_labels(bytes: &[u8]) -> impl Iterator<Item = Label> {
     let labels = bytes.chunks_exact(size_of::<Label>());
     labels.filter_map(|bytes| <[u8; 8]>::try_from(bytes).ok()).map(Label::from_be_bytes)
 }
 
 /// The labels of a machine: those of its tags and its groups.
-pub(crate) fn labels(home: &TenantState, node: &Node) -> Vec<u8> {
+pub(crate) fn labels(tenant: &TenantState, node: &Node) -> Vec<u8> {
     let tags = node.tags.iter().map(|tag| label(&format!("tag:{tag}")));
     let is_in = |group: &&Arc<Group>| group.nodes.contains(&node.id);
-    let groups = home.groups.values().filter(is_in);
-    packed(tags.chain(groups.map(|group| label(&Term::Group(group.id).to_string()))))
+    let groups = tenant.groups.values().filter(is_in);
+    pack_labels(tags.chain(groups.map(|group| label(&Term::Group(group.id).to_string()))))
 }
 
 /// The labels that an endpoint of this CVLAN needs to match a selector; `None` if no endpoint there
 /// can match.
-fn needed(selector: &Selector, cvlan: CvlanId, endpoints: Endpoints) -> Option<Vec<u8>> {
-    let (mut needed, is_external) = (Vec::new(), selector.is_external());
+fn required_labels(selector: &Selector, cvlan: CvlanId, endpoints: Endpoints) -> Option<Vec<u8>> {
+    let (mut required_labels, is_external) = (Vec::new(), selector.is_external());
     if selector.0.is_empty() || is_external && endpoints == Endpoints::Machines {
         return None;
     }
@@ -76,13 +76,13 @@ fn needed(selector: &Selector, cvlan: CvlanId, endpoints: Endpoints) -> Option<V
             Term::Cvlan(id) if *id == cvlan => {}
             Term::Cvlan(_) | Term::SameUser | Term::User(_) => return None,
             _ if term.is_external() != is_external => return None,
-            _ => needed.push(label(&term.to_string())),
+            _ => required_labels.push(label(&term.to_string())),
         }
     }
-    if endpoints == Endpoints::All && needed.is_empty() && !selector.is_any() {
-        needed.push(*MACHINE_LABEL);
+    if endpoints == Endpoints::All && required_labels.is_empty() && !selector.is_any() {
+        required_labels.push(*MACHINE_LABEL);
     }
-    Some(packed(needed.into_iter()))
+    Some(pack_labels(required_labels.into_iter()))
 }
 
 /// The entries of `AccessRule.ports`.
@@ -91,14 +91,17 @@ pub(crate) fn port_texts(ports: &Ports) -> Vec<String> {
 }
 
 /// Compiles a rule for one CVLAN.
-pub(crate) fn rule_of(
+pub(crate) fn compile_rule(
     policy: &Policy,
     cvlan: CvlanId,
     (number, rule): (u32, &Rule),
     endpoints: Endpoints,
 ) -> v1::AccessRule {
     let all = |selectors: &[Selector]| -> Vec<Vec<u8>> {
-        selectors.iter().filter_map(|selector| needed(selector, cvlan, endpoints)).collect()
+        selectors
+            .iter()
+            .filter_map(|selector| required_labels(selector, cvlan, endpoints))
+            .collect()
     };
     let end = |end: &End| v1::AccessEnd { any_of: all(&end.any_of), except: all(&end.except) };
     let networks = rule.pairs.terms().filter_map(|term| match term {
@@ -124,16 +127,16 @@ pub(crate) fn has_both_ends(rule: &v1::AccessRule) -> bool {
 }
 
 /// The rules that may apply between two machines of this CVLAN, ordered by number.
-pub(crate) fn rules_of(policy: &Policy, cvlan: CvlanId) -> Vec<v1::AccessRule> {
+pub(crate) fn compile_rules(policy: &Policy, cvlan: CvlanId) -> Vec<v1::AccessRule> {
     let rules = policy.rules.iter();
-    let rules =
-        rules.map(|(number, rule)| rule_of(policy, cvlan, (*number, rule), Endpoints::Machines));
+    let rules = rules
+        .map(|(number, rule)| compile_rule(policy, cvlan, (*number, rule), Endpoints::Machines));
     rules.filter(has_both_ends).collect()
 }
 
 /// Merges the machine's own entry from two parts of a map or delta. The later part only adds rules
 /// and prefixes.
-pub fn own_joined(first: Option<v1::Self_>, later: Option<v1::Self_>) -> Option<v1::Self_> {
+pub fn merge_self_entries(first: Option<v1::Self_>, later: Option<v1::Self_>) -> Option<v1::Self_> {
     let Some(mut own) = first else { return later };
     if let Some(more) = later.and_then(|later| later.access) {
         let access = own.access.get_or_insert_default();
@@ -171,13 +174,13 @@ pub struct Sides {
 impl Sides {
     /// Returns true if the rule at this index matches the machine.
     pub(crate) fn has(&self, at: usize) -> bool {
-        self.from.has(at) || self.to.has(at)
+        self.from.contains(at) || self.to.contains(at)
     }
 }
 
 /// The result of evaluating a connection, with the index of the deciding rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Judgement {
+pub enum Evaluation {
     /// This rule allows the port.
     Open(usize),
     /// This rule denies the port.
@@ -187,26 +190,26 @@ pub enum Judgement {
 }
 
 #[derive(Debug)]
-struct Known {
+struct CompiledRule {
     number: u32,
     name: Arc<str>,
     effect: Effect,
     ports: Ports,
-    from: Needed,
-    to: Needed,
+    from: LabelMatcher,
+    to: LabelMatcher,
 }
 
 /// The labels of a rule end's selectors and exceptions.
 #[derive(Debug)]
-struct Needed {
+struct LabelMatcher {
     any_of: Vec<Vec<Label>>,
     except: Vec<Vec<Label>>,
 }
 
-impl Needed {
+impl LabelMatcher {
     fn of(end: Option<&v1::AccessEnd>) -> Self {
         let all = |selectors: &[Vec<u8>]| -> Vec<Vec<Label>> {
-            selectors.iter().map(|labels| unpacked(labels).collect()).collect()
+            selectors.iter().map(|labels| unpack_labels(labels).collect()).collect()
         };
         let end = end.cloned().unwrap_or_default();
         Self { any_of: all(&end.any_of), except: all(&end.except) }
@@ -216,9 +219,10 @@ impl Needed {
         self.any_of.iter().chain(&self.except).flatten()
     }
 
-    fn is_met(&self, class: &Class) -> bool {
-        let has =
-            |needed: &Vec<Label>| needed.iter().all(|label| class.0.binary_search(label).is_ok());
+    fn matches(&self, class: &Class) -> bool {
+        let has = |required_labels: &Vec<Label>| {
+            required_labels.iter().all(|label| class.0.binary_search(label).is_ok())
+        };
         self.any_of.iter().any(has) && !self.except.iter().any(has)
     }
 }
@@ -226,9 +230,9 @@ impl Needed {
 /// The rules of a CVLAN, or the subset that concerns one machine.
 #[derive(Debug, Default)]
 pub struct Access {
-    rules: Vec<Known>,
+    rules: Vec<CompiledRule>,
     /// All labels that the rules refer to, sorted.
-    named: Vec<Label>,
+    referenced_labels: Vec<Label>,
     networks: Vec<(IpNet, Label)>,
     /// `None` if each external address has the rules of its router.
     pub(crate) addresses: Option<Arc<AddressTable>>,
@@ -252,7 +256,7 @@ impl Access {
     pub fn read(rules: &[v1::AccessRule], now_ms: u64) -> Self {
         let live = rules.iter().filter(|rule| rule.until_ms == 0 || rule.until_ms > now_ms);
         let mut networks = BTreeMap::new();
-        let known = live.map(|rule| {
+        let compiled = live.map(|rule| {
             let read = |text: &String| Some((text.parse::<IpNet>().ok()?, label(text)));
             networks.extend(rule.networks.iter().filter_map(read));
             // Fail closed: a port syntax from a newer version allows nothing and denies everything.
@@ -261,20 +265,22 @@ impl Access {
             for text in &rule.ports {
                 ports.add(&Ports::parse(text).unwrap_or_else(|_| unknown()));
             }
-            Known {
+            CompiledRule {
                 number: rule.number,
                 name: rule.name.as_str().into(),
                 effect: if rule.deny { Effect::Deny } else { Effect::Allow },
                 ports,
-                from: Needed::of(rule.from.as_ref()),
-                to: Needed::of(rule.to.as_ref()),
+                from: LabelMatcher::of(rule.from.as_ref()),
+                to: LabelMatcher::of(rule.to.as_ref()),
             }
         });
-        let rules: Vec<Known> = known.collect();
-        let named = rules.iter().flat_map(|rule| rule.from.labels().chain(rule.to.labels()));
-        let named: BTreeSet<Label> = named.copied().collect();
-        let (named, networks) = (named.into_iter().collect(), networks.into_iter().collect());
-        Self { rules, named, networks, addresses: None }
+        let rules: Vec<CompiledRule> = compiled.collect();
+        let referenced_labels =
+            rules.iter().flat_map(|rule| rule.from.labels().chain(rule.to.labels()));
+        let referenced_labels: BTreeSet<Label> = referenced_labels.copied().collect();
+        let (referenced_labels, networks) =
+            (referenced_labels.into_iter().collect(), networks.into_iter().collect());
+        Self { rules, referenced_labels, networks, addresses: None }
     }
 
     /// Numbers and names of the rules, by index.
@@ -287,19 +293,19 @@ impl Access {
         let is_in = |network: &IpNet| addresses.iter().any(|address| network.contains(address));
         let networks = self.networks.iter().filter(|(network, _)| is_in(network));
         let own = [label(&Term::Node(node).to_string()), *MACHINE_LABEL];
-        let all = unpacked(labels).chain(networks.map(|(_, label)| *label)).chain(own);
-        Class::of(all.filter(|label| self.named.binary_search(label).is_ok()))
+        let all = unpack_labels(labels).chain(networks.map(|(_, label)| *label)).chain(own);
+        Class::of(all.filter(|label| self.referenced_labels.binary_search(label).is_ok()))
     }
 
     /// The rules that match the machines of a class.
     pub fn sides(&self, class: &Class) -> Sides {
-        let none = || Bits::with_room(self.rules.len());
+        let none = || Bits::with_capacity(self.rules.len());
         let mut sides = Sides { from: none(), to: none() };
         for (at, rule) in self.rules.iter().enumerate() {
-            if rule.from.is_met(class) {
+            if rule.from.matches(class) {
                 sides.from.insert(at);
             }
-            if rule.to.is_met(class) {
+            if rule.to.matches(class) {
                 sides.to.insert(at);
             }
         }
@@ -310,42 +316,47 @@ impl Access {
     pub(crate) fn add_denies(&self, sides: &mut Sides, class: &Class) {
         let rules = self.rules.iter().enumerate();
         for (index, rule) in rules.filter(|(_, rule)| rule.effect == Effect::Deny) {
-            if rule.from.is_met(class) {
+            if rule.from.matches(class) {
                 sides.from.insert(index);
             }
-            if rule.to.is_met(class) {
+            if rule.to.matches(class) {
                 sides.to.insert(index);
             }
         }
     }
 
     /// Evaluates a connection from one machine to this port of another.
-    pub fn judge(&self, from: &Sides, to: &Sides, port: Port) -> Judgement {
-        let mut judgement = Judgement::Closed;
+    pub fn evaluate(&self, from: &Sides, to: &Sides, port: Port) -> Evaluation {
+        let mut result = Evaluation::Closed;
         for at in from.from.common(&to.to) {
-            match self.rules.get(at).filter(|rule| rule.ports.has(port)).map(|rule| rule.effect) {
-                Some(Effect::Deny) => return Judgement::Denied(at),
-                Some(Effect::Allow) if judgement == Judgement::Closed => {
-                    judgement = Judgement::Open(at);
+            match self
+                .rules
+                .get(at)
+                .filter(|rule| rule.ports.contains(port))
+                .map(|rule| rule.effect)
+            {
+                Some(Effect::Deny) => return Evaluation::Denied(at),
+                Some(Effect::Allow) if result == Evaluation::Closed => {
+                    result = Evaluation::Open(at);
                 }
                 Some(Effect::Allow) | None => {}
             }
         }
-        judgement
+        result
     }
 
     /// Returns a rule that allows some traffic from one machine to another; `None` if there is
     /// none.
-    pub fn opens(&self, from: &Sides, to: &Sides) -> Option<usize> {
-        let opened = |port| match self.judge(from, to, port) {
-            Judgement::Open(at) => Some(at),
-            Judgement::Denied(_) | Judgement::Closed => None,
+    pub fn allowing_rule(&self, from: &Sides, to: &Sides) -> Option<usize> {
+        let allowed_by = |port| match self.evaluate(from, to, port) {
+            Evaluation::Open(at) => Some(at),
+            Evaluation::Denied(_) | Evaluation::Closed => None,
         };
         // An open range starts at the first port of an allowed range, or just after a denied range.
         from.from.common(&to.to).filter_map(|at| self.rules.get(at)).find_map(|rule| {
             match rule.effect {
-                Effect::Allow => rule.ports.firsts().find_map(opened),
-                Effect::Deny => rule.ports.nexts().find_map(opened),
+                Effect::Allow => rule.ports.range_starts().find_map(allowed_by),
+                Effect::Deny => rule.ports.ports_after_ranges().find_map(allowed_by),
             }
         })
     }

@@ -3,7 +3,7 @@
 //! The work depends on the policy, the routes and the machines together. A policy without `subnet:`
 //! is never rejected.
 
-use crate::policy::check::Moment;
+use crate::policy::check::PolicySnapshot;
 use crate::policy::classes::{Class, Classes, Failover, Scope};
 use crate::policy::conditions::{Entry, named_prefixes};
 use crate::policy::pieces::{Space, routed, topologies};
@@ -29,28 +29,36 @@ const PREVIEW_FACTOR: u64 = 4;
 ///
 /// Machines and route offers are never rejected, and may exceed it too. So a change that only
 /// deletes is always accepted.
-pub fn check_budget(before: Moment<'_>, after: Moment<'_>, now_ms: u64) -> Result<(), Rejection> {
-    let (routes, earlier) = (&after.home.routes, &before.home.routes);
+pub fn check_budget(
+    before: PolicySnapshot<'_>,
+    after: PolicySnapshot<'_>,
+    now_ms: u64,
+) -> Result<(), Rejection> {
+    let (routes, earlier) = (&after.tenant.routes, &before.tenant.routes);
     let adds_no_route = routes.ptr_eq(earlier) || routes.len() < earlier.len();
     if adds_no_route && only_deletes(before.policy, after.policy) {
         return Ok(());
     }
-    check_entries(after.home, &after.entries(now_ms), 1)
+    check_entries(after.tenant, &after.entries(now_ms), 1)
 }
 
 /// Like [`check_budget`], and also covers the comparison of the two policies.
 pub fn check_preview_budget(
-    home: &TenantState,
+    tenant: &TenantState,
     (before, after): (&Policy, &Policy),
     now_ms: u64,
 ) -> Result<(), Rejection> {
-    check_budget(Moment { home, policy: before }, Moment { home, policy: after }, now_ms)?;
+    check_budget(
+        PolicySnapshot { tenant, policy: before },
+        PolicySnapshot { tenant, policy: after },
+        now_ms,
+    )?;
     if only_deletes(before, after) {
         return Ok(());
     }
     let old = before.live(now_ms).map(|rule| Entry::rule(before, rule));
     let new = after.live(now_ms).map(|rule| Entry { is_draft: true, ..Entry::rule(after, rule) });
-    check_entries(home, &old.chain(new).collect::<Vec<_>>(), PREVIEW_FACTOR)
+    check_entries(tenant, &old.chain(new).collect::<Vec<_>>(), PREVIEW_FACTOR)
 }
 
 fn only_deletes(before: &Policy, after: &Policy) -> bool {
@@ -60,7 +68,11 @@ fn only_deletes(before: &Policy, after: &Policy) -> bool {
         && (after.tests == before.tests || after.tests.iter().all(|it| before.tests.contains(it)))
 }
 
-fn check_entries(home: &TenantState, entries: &[Entry<'_>], factor: u64) -> Result<(), Rejection> {
+fn check_entries(
+    tenant: &TenantState,
+    entries: &[Entry<'_>],
+    factor: u64,
+) -> Result<(), Rejection> {
     let named = named_prefixes(entries);
     if named.is_empty() {
         return Ok(());
@@ -76,18 +88,18 @@ fn check_entries(home: &TenantState, entries: &[Entry<'_>], factor: u64) -> Resu
         );
         Err(Rejection::conflict("policy_too_complex", detail))
     };
-    let topologies = topologies(home);
+    let topologies = topologies(tenant);
     let space = Space::cut(routed(&topologies).chain(named.iter().copied()));
     let what = "address ranges, each counted once per router or exit node";
     // Agents receive a prefix even if no route covers it.
     check(space.block_count() as u64, RANGES_MAX, what)?;
-    let (mut pieces, mut ranges) = (Vec::new(), 0);
-    for mut piece in space.each_piece(home, &topologies) {
-        ranges += piece.carriers.len() as u64;
+    let (mut segments, mut ranges) = (Vec::new(), 0);
+    for mut segment in space.each_segment(tenant, &topologies) {
+        ranges += segment.carriers.len() as u64;
         check(ranges, RANGES_MAX, what)?;
         // Peer visibility considers both directions of every route.
-        piece.carriers.iter_mut().for_each(|carrier| carrier.is_inbound = true);
-        pieces.push(piece);
+        segment.carriers.iter_mut().for_each(|carrier| carrier.is_inbound = true);
+        segments.push(segment);
     }
     let ranges = ranges.max(space.block_count() as u64);
     let overlaps = named.iter().map(|prefix| space.within(prefix).len() as u64).sum();
@@ -101,12 +113,12 @@ fn check_entries(home: &TenantState, entries: &[Entry<'_>], factor: u64) -> Resu
         check(checks, PAIR_CHECKS_MAX, "pairs of distinct endpoints times rules")
     };
     // Most policies fit even if every endpoint is a class of its own.
-    if check_pairs(home.nodes.len() as u64, ranges, ranges).is_ok() {
+    if check_pairs(tenant.nodes.len() as u64, ranges, ranges).is_ok() {
         return Ok(());
     }
     let scope =
-        Scope { machines: None, space: &space, pieces: &pieces, failover: Failover::Included };
-    let classes = Classes::of(home, entries, scope).all;
+        Scope { machines: None, space: &space, segments: &segments, failover: Failover::Included };
+    let classes = Classes::of(tenant, entries, scope).all;
     let count = |counts: fn(&Class) -> bool| classes.iter().filter(|it| counts(it)).count() as u64;
     check_pairs(
         count(|class| !class.is_external()),

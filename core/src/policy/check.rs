@@ -7,9 +7,9 @@
 use crate::id::{CvlanId, NodeId};
 use crate::policy::classes::{Bits, Class, Classes, Failover, Member, Scope, first_pair};
 use crate::policy::conditions::{Entry, named_prefixes};
-use crate::policy::explain::open;
+use crate::policy::explain::open_ports;
 use crate::policy::memo::Memo;
-use crate::policy::pieces::{Piece, Space, routed, topologies};
+use crate::policy::pieces::{Segment, Space, routed, topologies};
 use crate::policy::port::Ports;
 use crate::policy::rule::{Effect, Policy, Rule, Test};
 use crate::policy::topology::Topology;
@@ -28,7 +28,7 @@ const EXPIRIES_MAX: usize = 8;
 /// The results of a policy's tests.
 pub struct Report {
     /// Tests that fail, by index, each with a description of one failing pair.
-    pub broken: BTreeMap<usize, String>,
+    pub failing: BTreeMap<usize, String>,
     /// Deny tests that pass only until a deny expires, by index, each with the name of that deny.
     pub expiring: BTreeMap<usize, Arc<str>>,
     /// Rules with an end that matches no endpoint.
@@ -41,13 +41,13 @@ pub struct Report {
 
 /// A tenant's policy and machines at one point in time.
 #[derive(Clone, Copy)]
-pub struct Moment<'s> {
+pub struct PolicySnapshot<'s> {
     /// Machines, groups and tags.
-    pub home: &'s TenantState,
+    pub tenant: &'s TenantState,
     pub policy: &'s Policy,
 }
 
-impl<'s> Moment<'s> {
+impl<'s> PolicySnapshot<'s> {
     /// The live rules, then the tests.
     pub(super) fn entries(self, now_ms: u64) -> Vec<Entry<'s>> {
         let policy = self.policy;
@@ -60,43 +60,49 @@ impl<'s> Moment<'s> {
 type Failures = Rc<[(usize, Ports)]>;
 
 /// One evaluation of a policy's tests.
-struct Run<'s> {
-    moment: Moment<'s>,
+struct TestRun<'s> {
+    snapshot: PolicySnapshot<'s>,
     space: &'s Space,
-    pieces: Vec<Piece>,
+    segments: Vec<Segment>,
     classes: Classes<'s>,
     /// The live rules. The entries of the tests follow theirs.
     rules: Vec<(&'s Arc<Rule>, Ports)>,
     tests: Vec<(&'s Test, Ports)>,
 }
 
-impl<'s> Run<'s> {
-    fn new(moment: Moment<'s>, space: &'s Space, topologies: &[Topology], now_ms: u64) -> Self {
-        let Moment { home, policy } = moment;
-        let pieces = space.pieces(home, topologies);
-        let scope = Scope { machines: None, space, pieces: &pieces, failover: Failover::Included };
-        let classes = Classes::of(home, &moment.entries(now_ms), scope);
+impl<'s> TestRun<'s> {
+    fn new(
+        snapshot: PolicySnapshot<'s>,
+        space: &'s Space,
+        topologies: &[Topology],
+        now_ms: u64,
+    ) -> Self {
+        let PolicySnapshot { tenant, policy } = snapshot;
+        let segments = space.segments(tenant, topologies);
+        let scope =
+            Scope { machines: None, space, segments: &segments, failover: Failover::Included };
+        let classes = Classes::of(tenant, &snapshot.entries(now_ms), scope);
         let rules = policy.live(now_ms).map(|rule| (rule, policy.ports(&rule.ports))).collect();
         let tests = policy.tests.iter().map(|test| (test, policy.ports(&test.ports))).collect();
-        Self { moment, space, pieces, classes, rules, tests }
+        Self { snapshot, space, segments, classes, rules, tests }
     }
 
     /// The failures of a pair that matches these entries. Cached, because many pairs match the same
     /// entries.
-    fn failures(&self, about: Bits, cache: &mut Memo<Failures>) -> Failures {
-        let failures = cache.get(about, |about| {
-            let rules = about.iter().filter_map(|at| self.rules.get(at));
-            let open = open(rules.map(|(rule, ports)| (rule.effect, ports)));
+    fn failures(&self, matching: Bits, cache: &mut Memo<Failures>) -> Failures {
+        let failures = cache.get(matching, |matching| {
+            let rules = matching.iter().filter_map(|at| self.rules.get(at));
+            let open = open_ports(rules.map(|(rule, ports)| (rule.effect, ports)));
             let failure = |at: usize| {
-                let (test, asked) = self.tests.get(at)?;
-                let closed = asked.without(&open);
+                let (test, tested_ports) = self.tests.get(at)?;
+                let closed = tested_ports.without(&open);
                 let ports = match test.expect {
                     Effect::Allow => closed,
-                    Effect::Deny => asked.without(&closed),
+                    Effect::Deny => tested_ports.without(&closed),
                 };
                 (!ports.is_empty()).then_some((at, ports))
             };
-            let tests = about.iter().filter_map(|at| at.checked_sub(self.rules.len()));
+            let tests = matching.iter().filter_map(|at| at.checked_sub(self.rules.len()));
             tests.filter_map(failure).collect()
         });
         failures.clone()
@@ -105,10 +111,10 @@ impl<'s> Run<'s> {
     /// Visits each pair of classes, by index, for which a test fails.
     fn each_failure(&self, mut visit: impl FnMut(usize, usize, &[(usize, Ports)])) {
         let len = self.rules.len() + self.tests.len();
-        let (mut wanted, mut cache) = (Bits::with_room(len), Memo::new());
+        let (mut wanted, mut cache) = (Bits::with_capacity(len), Memo::new());
         (self.rules.len()..len).for_each(|at| wanted.insert(at));
-        self.classes.each_pair(&wanted, |from, to, about| {
-            let failures = self.failures(about, &mut cache);
+        self.classes.each_pair(&wanted, |from, to, matching| {
+            let failures = self.failures(matching, &mut cache);
             if !failures.is_empty() {
                 visit(from, to, &failures);
             }
@@ -122,21 +128,21 @@ impl<'s> Run<'s> {
         if !self.rules.iter().any(|(rule, _)| is_expiring(rule)) {
             return found;
         }
-        let mut wanted = Bits::with_room(self.rules.len() + self.tests.len());
+        let mut wanted = Bits::with_capacity(self.rules.len() + self.tests.len());
         let denies = self.tests.iter().enumerate().filter(|(_, it)| it.0.expect == Effect::Deny);
         denies.for_each(|(at, _)| wanted.insert(self.rules.len() + at));
         let mut seen = Memo::new();
-        self.classes.each_pair(&wanted, |_, _, about| {
-            seen.get(about, |about| {
-                let rules = || about.iter().filter_map(|at| self.rules.get(at));
+        self.classes.each_pair(&wanted, |_, _, matching| {
+            seen.get(matching, |matching| {
+                let rules = || matching.iter().filter_map(|at| self.rules.get(at));
                 let denies = || rules().filter(|(rule, _)| is_expiring(rule));
                 let ends: BTreeSet<u64> = denies().filter_map(|(rule, _)| rule.until_ms).collect();
                 for end_ms in ends.iter().take(EXPIRIES_MAX).chain(ends.last()) {
                     let live = rules().filter(|(rule, _)| rule.is_live(*end_ms));
-                    let open = open(live.map(|(rule, ports)| (rule.effect, ports)));
-                    for at in about.common(&wanted).map(|at| at - self.rules.len()) {
-                        let Some((_, asked)) = self.tests.get(at) else { continue };
-                        let opened = asked.without(&asked.without(&open));
+                    let open = open_ports(live.map(|(rule, ports)| (rule.effect, ports)));
+                    for at in matching.common(&wanted).map(|at| at - self.rules.len()) {
+                        let Some((_, tested_ports)) = self.tests.get(at) else { continue };
+                        let opened = tested_ports.without(&tested_ports.without(&open));
                         let mut ended = denies().filter(|(rule, _)| !rule.is_live(*end_ms));
                         if let Some((rule, _)) = ended.find(|(_, ports)| ports.overlaps(&opened)) {
                             found.entry(at).or_insert_with(|| rule.name.clone());
@@ -149,7 +155,7 @@ impl<'s> Run<'s> {
     }
 
     fn name(&self, member: Member) -> Option<String> {
-        let node = &self.moment.home.nodes.get(&member.node)?.name;
+        let node = &self.snapshot.tenant.nodes.get(&member.node)?.name;
         let Some(block) = member.block else { return Some(node.to_string()) };
         let addresses = self.space.describe(&BTreeSet::from([block])).pop()?;
         Some(format!("{addresses} (via {node})"))
@@ -164,27 +170,33 @@ impl<'s> Run<'s> {
         ports: &Ports,
     ) -> Option<String> {
         let expect = self.tests.get(test)?.0.expect;
-        let about = self.classes.about(self.classes.all.get(from)?, self.classes.all.get(to)?);
-        let mut rules = about.iter().filter_map(|at| self.rules.get(at));
-        let rule = rules.find(|(rule, has)| rule.effect != expect && has.overlaps(ports));
+        let matching =
+            self.classes.matching_entries(self.classes.all.get(from)?, self.classes.all.get(to)?);
+        let mut rules = matching.iter().filter_map(|at| self.rules.get(at));
+        let rule =
+            rules.find(|(rule, rule_ports)| rule.effect != expect && rule_ports.overlaps(ports));
         let (from, to) = (self.name(source)?, self.name(destination)?);
         Some(match (expect, rule.map(|(rule, _)| &rule.name)) {
-            (Effect::Deny, Some(rule)) => format!("rule {rule} allows {from} to reach {to} on {ports}"),
-            (Effect::Allow, Some(rule)) => format!("rule {rule} blocks {from} from reaching {to} on {ports}"),
+            (Effect::Deny, Some(rule)) => {
+                format!("rule {rule} allows {from} to reach {to} on {ports}")
+            }
+            (Effect::Allow, Some(rule)) => {
+                format!("rule {rule} blocks {from} from reaching {to} on {ports}")
+            }
             (_, None) => format!("no rule allows {from} to reach {to} on {ports}"),
         })
     }
 }
 
 /// Runs the tests with the rules in effect at `now_ms`.
-pub fn check(home: &TenantState, policy: &Policy, now_ms: u64) -> Report {
-    let (moment, topologies) = (Moment { home, policy }, topologies(home));
-    let space = Space::cut(routed(&topologies).chain(named_prefixes(&moment.entries(now_ms))));
-    let run = Run::new(moment, &space, &topologies, now_ms);
-    let mut broken = BTreeMap::new();
+pub fn check(tenant: &TenantState, policy: &Policy, now_ms: u64) -> Report {
+    let (snapshot, topologies) = (PolicySnapshot { tenant, policy }, topologies(tenant));
+    let space = Space::cut(routed(&topologies).chain(named_prefixes(&snapshot.entries(now_ms))));
+    let run = TestRun::new(snapshot, &space, &topologies, now_ms);
+    let mut failing = BTreeMap::new();
     run.each_failure(|from, to, failures| {
         for (test, ports) in failures {
-            broken.entry(*test).or_insert_with(|| {
+            failing.entry(*test).or_insert_with(|| {
                 let members = |at: usize| run.classes.all.get(at).map(|class| &class.members);
                 let pair = members(from).zip(members(to)).and_then(|(a, b)| first_pair(a, b));
                 pair.and_then(|pair| run.reason(*test, (from, to), pair, ports)).unwrap_or_default()
@@ -197,8 +209,8 @@ pub fn check(home: &TenantState, policy: &Policy, now_ms: u64) -> Report {
         Some(rule) => Owner::Rule(rule.name.clone()),
         None => Owner::Test(at - rules.len()),
     };
-    let entries = moment.entries(now_ms);
-    let mut found = unmatched(&entries, &run.classes, &space, &run.pieces);
+    let entries = snapshot.entries(now_ms);
+    let mut found = unmatched(&entries, &run.classes, &space, &run.segments);
     // A response lists a bounded number, which must include those of the rule that was just added.
     found.sort_by_key(|(position, _)| match position.at < rules.len() {
         true => rules.len() - 1 - position.at,
@@ -207,9 +219,9 @@ pub fn check(home: &TenantState, policy: &Policy, now_ms: u64) -> Report {
     let idle = run.classes.idle(entries.len());
     let idle_rules = idle.iter().filter_map(|at| rules.get(*at)).map(|rule| (*rule).clone());
     let mut expiring = run.expiring();
-    expiring.retain(|test, _| !broken.contains_key(test));
+    expiring.retain(|test, _| !failing.contains_key(test));
     Report {
-        broken,
+        failing,
         expiring,
         idle_rules: idle_rules.collect(),
         idle_tests: idle.iter().filter_map(|at| at.checked_sub(rules.len())).collect(),
@@ -225,7 +237,7 @@ type Parts = BTreeMap<Vec<usize>, Vec<Member>>;
 
 /// The failures before a change.
 struct Baseline<'s> {
-    run: Run<'s>,
+    run: TestRun<'s>,
     cache: Memo<Failures>,
     /// The class of each machine.
     machines: BTreeMap<NodeId, usize>,
@@ -236,8 +248,8 @@ struct Baseline<'s> {
 }
 
 impl<'s> Baseline<'s> {
-    fn new(run: Run<'s>, after: &Policy) -> Self {
-        let index = |test: &Test| run.tests.iter().position(|(known, _)| *known == test);
+    fn new(run: TestRun<'s>, after: &Policy) -> Self {
+        let index = |test: &Test| run.tests.iter().position(|(existing, _)| *existing == test);
         let tests = after.tests.iter().map(index).collect();
         let mut machines = BTreeMap::new();
         let mut blocks: BTreeMap<_, BTreeMap<NodeId, usize>> = BTreeMap::new();
@@ -282,7 +294,8 @@ impl<'s> Baseline<'s> {
         let classes = &self.run.classes;
         for from in from.iter().filter_map(|at| classes.all.get(*at)) {
             for to in to.iter().filter_map(|at| classes.all.get(*at)) {
-                let failures = self.run.failures(classes.about(from, to), &mut self.cache);
+                let failures =
+                    self.run.failures(classes.matching_entries(from, to), &mut self.cache);
                 let found = failures.binary_search_by_key(&test, |(test, _)| *test).ok();
                 if let Some((_, failing)) = found.and_then(|at| failures.get(at)) {
                     ports.add(failing);
@@ -318,22 +331,26 @@ impl<'s> Baseline<'s> {
 ///
 /// Existing failures are ignored, because a registration is never rejected and may have caused
 /// them.
-pub fn check_change(before: Moment<'_>, after: Moment<'_>, now_ms: u64) -> Result<(), Rejection> {
+pub fn check_change(
+    before: PolicySnapshot<'_>,
+    after: PolicySnapshot<'_>,
+    now_ms: u64,
+) -> Result<(), Rejection> {
     if after.policy.tests.is_empty() {
         return Ok(());
     }
     // Both runs share one space, so that a block is the same addresses in both.
-    let (routes_before, routes_after) = (topologies(before.home), topologies(after.home));
+    let (routes_before, routes_after) = (topologies(before.tenant), topologies(after.tenant));
     let named = named_prefixes(&before.entries(now_ms)).into_iter();
     let named = named.chain(named_prefixes(&after.entries(now_ms)));
     let space = Space::cut(named.chain(routed(&routes_before)).chain(routed(&routes_after)));
-    let run = Run::new(after, &space, &routes_after, now_ms);
+    let run = TestRun::new(after, &space, &routes_after, now_ms);
 
     let mut baseline: Option<(Baseline<'_>, Vec<Parts>)> = None;
     let mut first: Option<(usize, String)> = None;
     run.each_failure(|from, to, failures| {
         let (baseline, parts) = baseline.get_or_insert_with(|| {
-            let baseline = Run::new(before, &space, &routes_before, now_ms);
+            let baseline = TestRun::new(before, &space, &routes_before, now_ms);
             let baseline = Baseline::new(baseline, after.policy);
             let parts = run.classes.all.iter().map(|class| baseline.parts(class)).collect();
             (baseline, parts)
@@ -371,8 +388,8 @@ mod tests {
     }
 
     #[test]
-    fn a_test_holds_for_every_pair_that_it_names() {
-        let home = tenant_state();
+    fn test_must_pass_for_every_matching_pair() {
+        let tenant = tenant_state();
         let rules = [
             "within-cvlan allow all from any to same-cvlan",
             "closed deny tcp/5432 from any except group:dba to tag:db",
@@ -396,15 +413,15 @@ mod tests {
             let what = format!("{wanted:?}");
             let request = v1::PolicySetRequest { tests: vec![wanted], ..request(&rules) };
             let policy = policy_of(&world(), &request).unwrap();
-            let report = check(&home, &policy, 0);
-            let found = report.broken.get(&0).map_or("", String::as_str);
+            let report = check(&tenant, &policy, 0);
+            let found = report.failing.get(&0).map_or("", String::as_str);
             assert!(found.contains(why) && found.is_empty() == why.is_empty(), "{what}: {found}");
         }
     }
 
     #[test]
-    fn a_change_is_refused_for_what_it_breaks_itself() {
-        let (w, home) = (world(), tenant_state());
+    fn change_is_rejected_only_for_new_failures() {
+        let (w, tenant) = (world(), tenant_state());
         let of = |rule: &str, expect: &str| {
             let tests = vec![test("tag:ci", "tag:db", "postgres", expect)];
             policy_of(&w, &v1::PolicySetRequest { tests, ..request(&[rule]) }).unwrap()
@@ -418,7 +435,8 @@ mod tests {
             // It failed before.
             (of(open, "deny"), of(open, "deny"), None),
         ] {
-            let [before, after] = [&before, &after].map(|policy| Moment { home: &home, policy });
+            let [before, after] =
+                [&before, &after].map(|policy| PolicySnapshot { tenant: &tenant, policy });
             let refused = check_change(before, after, 0).err().map(|refusal| refusal.code);
             assert_eq!(refused, code);
         }
@@ -426,7 +444,7 @@ mod tests {
 
     #[test]
     fn a_failing_test_guards_its_other_pairs_and_ports() {
-        let (w, home) = (world(), tenant_state());
+        let (w, tenant) = (world(), tenant_state());
         let of = |rule: &str| {
             let tests = vec![test("group:dba", "tag:db", "tcp/20-22", "deny")];
             policy_of(&w, &v1::PolicySetRequest { tests, ..request(&[rule]) }).unwrap()
@@ -439,14 +457,15 @@ mod tests {
             ("a allow tcp/22 from node:ann-2 to any", "lets ann-2 reach db on tcp/22;"),
         ] {
             let after = of(rule);
-            let [before, after] = [&before, &after].map(|policy| Moment { home: &home, policy });
+            let [before, after] =
+                [&before, &after].map(|policy| PolicySnapshot { tenant: &tenant, policy });
             let detail = check_change(before, after, 0).err().map(|r| r.detail).unwrap_or_default();
             assert!(detail.contains(added) && detail.is_empty() == added.is_empty(), "{detail}");
         }
     }
 
     #[test]
-    fn every_selector_that_matches_nothing_is_named() {
+    fn every_unmatched_selector_is_reported() {
         let rules = [
             "a deny all from tag:ci,tag:geust except tag:opps to tag:db,internet except tag:ci+tag:db",
             "b allow all from subnet:192.168.1.0/24,any to subnet:192.168.2.0/24,subnet:::/0",
@@ -468,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_about_no_machine_is_told() {
+    fn rules_and_tests_that_match_no_machine_are_reported() {
         let rules = [
             "a allow all from any to same-cvlan",
             "b allow all from tag:old to any",

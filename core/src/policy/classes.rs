@@ -10,10 +10,10 @@
 
 use crate::id::{CvlanId, NodeId, UserId};
 use crate::policy::conditions::{
-    Condition, Entry, KnownTerms, Matched, Number, Place, Position, Selectors, conditions,
-    number_of, with_relations,
+    Condition, ConditionId, Entry, Matched, Position, SelectorSlot, Selectors, TermIndex,
+    conditions, number_of, with_relations,
 };
-use crate::policy::pieces::{Piece, Space};
+use crate::policy::pieces::{Segment, Space};
 use crate::policy::rule::Effect;
 use crate::policy::selector::Term;
 use crate::policy::subnet::Routers;
@@ -26,7 +26,7 @@ pub(crate) struct Bits(Vec<u64>);
 
 impl Bits {
     /// An empty set with capacity for `len` entries.
-    pub(crate) fn with_room(len: usize) -> Self {
+    pub(crate) fn with_capacity(len: usize) -> Self {
         Self(vec![0; len.div_ceil(64)])
     }
 
@@ -36,7 +36,7 @@ impl Bits {
         }
     }
 
-    pub(crate) fn has(&self, at: usize) -> bool {
+    pub(crate) fn contains(&self, at: usize) -> bool {
         self.0.get(at / 64).is_some_and(|word| (word >> (at % 64)) & 1 == 1)
     }
 
@@ -53,23 +53,23 @@ impl Bits {
     }
 
     /// Returns true if the three sets intersect.
-    fn meet(&self, other: &Self, third: &Self) -> bool {
+    fn intersects(&self, other: &Self, third: &Self) -> bool {
         let mut words = self.0.iter().zip(&other.0).zip(&third.0);
         words.any(|((one, other), third)| one & other & third != 0)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = usize> {
-        places(self.0.iter().copied())
+        set_bits(self.0.iter().copied())
     }
 
     /// Iterates over the intersection without allocating.
     pub(crate) fn common(&self, other: &Self) -> impl Iterator<Item = usize> {
-        places(self.0.iter().zip(&other.0).map(|(one, other)| one & other))
+        set_bits(self.0.iter().zip(&other.0).map(|(one, other)| one & other))
     }
 }
 
 /// The indexes of the set bits in these words.
-fn places(words: impl Iterator<Item = u64>) -> impl Iterator<Item = usize> {
+fn set_bits(words: impl Iterator<Item = u64>) -> impl Iterator<Item = usize> {
     words.enumerate().flat_map(|(at, word)| {
         let mut rest = word;
         std::iter::from_fn(move || {
@@ -82,7 +82,7 @@ fn places(words: impl Iterator<Item = u64>) -> impl Iterator<Item = usize> {
 
 /// What distinguishes machines: the CVLAN, the owner if a rule compares owners, and the sorted
 /// conditions that they meet.
-type Likeness = (CvlanId, Option<UserId>, Vec<Number>);
+type ClassKey = (CvlanId, Option<UserId>, Vec<ConditionId>);
 
 /// Which routers of a prefix an analysis covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,7 +99,7 @@ pub(crate) struct Scope<'s> {
     /// `None` means all machines of the tenant.
     pub(crate) machines: Option<&'s [&'s Node]>,
     pub(crate) space: &'s Space,
-    pub(crate) pieces: &'s [Piece],
+    pub(crate) segments: &'s [Segment],
     pub(crate) failover: Failover,
 }
 
@@ -132,7 +132,7 @@ pub(crate) fn first_pair(from: &[Member], to: &[Member]) -> Option<(Member, Memb
 pub(crate) struct Class {
     /// Sorted, and never empty.
     pub(crate) members: Vec<Member>,
-    likeness: Likeness,
+    key: ClassKey,
     /// The entries that match it as a source, in each of [`Relations::cases`]. Empty for external
     /// destinations.
     from: Vec<Bits>,
@@ -142,7 +142,7 @@ pub(crate) struct Class {
 
 impl Class {
     pub(crate) fn cvlan(&self) -> CvlanId {
-        self.likeness.0
+        self.key.0
     }
 
     pub(crate) fn is_external(&self) -> bool {
@@ -180,7 +180,7 @@ impl Relations {
 
     /// The index of a pair of classes in [`Self::cases`].
     fn case(self, one: &Class, other: &Class) -> usize {
-        let (one, other) = (&one.likeness, &other.likeness);
+        let (one, other) = (&one.key, &other.key);
         let same_cvlan = self.cvlan && one.0 == other.0;
         let same_owner = self.owner && one.1.is_some() && one.1 == other.1;
         usize::from(same_cvlan) + usize::from(same_owner) * (1 + usize::from(self.cvlan))
@@ -200,47 +200,48 @@ pub(crate) struct Classes<'p> {
 
 impl<'p> Classes<'p> {
     /// The space of `scope` must be cut at the `subnet:` prefixes of the entries.
-    pub(crate) fn of(home: &TenantState, entries: &[Entry<'p>], scope: Scope<'_>) -> Self {
+    pub(crate) fn of(tenant: &TenantState, entries: &[Entry<'p>], scope: Scope<'_>) -> Self {
         let with_prefixes = conditions(entries);
         let conditions: Vec<Condition<'p>> = with_prefixes.keys().copied().collect();
-        let is_named = |term: &Term| number_of(&conditions, term) != Number::MAX;
+        let is_named = |term: &Term| number_of(&conditions, term) != ConditionId::MAX;
         let relations = Relations {
             cvlan: is_named(&Term::SameCvlan),
-            owner: is_named(&Term::SameUser) && home.nodes.values().any(|n| n.owner.is_some()),
+            owner: is_named(&Term::SameUser) && tenant.nodes.values().any(|n| n.owner.is_some()),
         };
-        let known = KnownTerms::of(home, &with_prefixes, scope.machines.is_some());
+        let index = TermIndex::of(tenant, &with_prefixes, scope.machines.is_some());
         let mut selectors = Selectors::of(entries, &conditions);
-        let mut alike: BTreeMap<Likeness, Vec<Member>> = BTreeMap::new();
+        let mut members_by_key: BTreeMap<ClassKey, Vec<Member>> = BTreeMap::new();
         let mut add = |node: &Node| {
             let owner = node.owner.filter(|_| relations.owner);
-            let members = alike.entry((node.cvlan, owner, known.numbers(node))).or_default();
+            let members =
+                members_by_key.entry((node.cvlan, owner, index.numbers(node))).or_default();
             members.push(Member { node: node.id, block: None });
         };
         match scope.machines {
             Some(machines) => machines.iter().for_each(|node| add(node)),
-            None => home.nodes.values().for_each(|node| add(node)),
+            None => tenant.nodes.values().for_each(|node| add(node)),
         }
-        let mut all = Vec::with_capacity(alike.len());
-        for (likeness, members) in alike {
-            let mut class = Class { members, likeness, from: Vec::new(), to: Vec::new() };
+        let mut all = Vec::with_capacity(members_by_key.len());
+        for (key, members) in members_by_key {
+            let mut class = Class { members, key, from: Vec::new(), to: Vec::new() };
             for case in relations.cases() {
-                let has = with_relations(&conditions, class.likeness.2.clone(), case);
-                let [from, to] = selectors.matched(&has).sides();
+                let met_conditions = with_relations(&conditions, class.key.2.clone(), case);
+                let [from, to] = selectors.matched(&met_conditions).sides();
                 class.from.push(from);
                 class.to.push(to);
             }
             all.push(class);
         }
-        let mut externals = Externals::new(entries, &conditions, &known, &mut selectors);
-        scope.pieces.iter().for_each(|piece| externals.add(home, scope, piece));
-        for ((cvlan, is_source, bits), mut members) in externals.alike {
+        let mut externals = Externals::new(entries, &conditions, &index, &mut selectors);
+        scope.segments.iter().for_each(|segment| externals.add(tenant, scope, segment));
+        for ((cvlan, is_source, bits), mut members) in externals.members_by_key {
             members.sort_unstable();
             let bits = vec![bits; relations.cases().len()];
             let (from, to) = if is_source { (bits, Vec::new()) } else { (Vec::new(), bits) };
-            all.push(Class { members, likeness: (cvlan, None, Vec::new()), from, to });
+            all.push(Class { members, key: (cvlan, None, Vec::new()), from, to });
         }
-        let unmatched = selectors.places.iter().filter(|place| !place.is_matched);
-        let unmatched = unmatched.map(|place| place.position).collect();
+        let unmatched = selectors.slots.iter().filter(|slot| !slot.is_matched);
+        let unmatched = unmatched.map(|slot| slot.position).collect();
         Self { all, unmatched, conditions, relations }
     }
 
@@ -256,26 +257,28 @@ impl<'p> Classes<'p> {
 
     /// The classes that match one end of an entry.
     pub(crate) fn matching(&self, at: usize, is_source: bool) -> impl Iterator<Item = &Class> {
-        self.all.iter().filter(move |class| class.role(is_source).iter().any(|bits| bits.has(at)))
+        self.all
+            .iter()
+            .filter(move |class| class.role(is_source).iter().any(|bits| bits.contains(at)))
     }
 
     /// The entries that match connections from one class to another.
-    pub(crate) fn about(&self, from: &Class, to: &Class) -> Bits {
+    pub(crate) fn matching_entries(&self, from: &Class, to: &Class) -> Bits {
         self.sides(from, to).map(|(from, to)| from.and(to)).unwrap_or_default()
     }
 
     /// Visits, by index, each pair of classes that matches any of `wanted`, with all its matching
     /// entries. Two classes form a pair only if they have a [`first_pair`].
     pub(crate) fn each_pair(&self, wanted: &Bits, mut visit: impl FnMut(usize, usize, Bits)) {
-        let is_about = |bits: &[Bits]| bits.iter().any(|bits| bits.meet(wanted, wanted));
+        let is_wanted = |bits: &[Bits]| bits.iter().any(|bits| bits.intersects(wanted, wanted));
         let all = || self.all.iter().enumerate();
-        let seconds: Vec<_> = all().filter(|(_, class)| is_about(&class.to)).collect();
-        for (from_at, from) in all().filter(|(_, class)| is_about(&class.from)) {
+        let destinations: Vec<_> = all().filter(|(_, class)| is_wanted(&class.to)).collect();
+        for (from_at, from) in all().filter(|(_, class)| is_wanted(&class.from)) {
             let node = sole_node(&from.members);
-            for (to_at, to) in &seconds {
+            for (to_at, to) in &destinations {
                 let Some((first, second)) = self.sides(from, to) else { continue };
                 let is_pair = || node.is_none() || node != sole_node(&to.members);
-                if first.meet(second, wanted) && is_pair() {
+                if first.intersects(second, wanted) && is_pair() {
                     visit(from_at, *to_at, first.and(second));
                 }
             }
@@ -284,26 +287,26 @@ impl<'p> Classes<'p> {
 
     /// The rules and tests with an end that matches no endpoint.
     pub(crate) fn idle(&self, len: usize) -> Vec<usize> {
-        let (mut from, mut to) = (Bits::with_room(len), Bits::with_room(len));
+        let (mut from, mut to) = (Bits::with_capacity(len), Bits::with_capacity(len));
         for class in &self.all {
             class.from.iter().for_each(|bits| from.add(bits));
             class.to.iter().for_each(|bits| to.add(bits));
         }
-        (0..len).filter(|at| !(from.has(*at) && to.has(*at))).collect()
+        (0..len).filter(|at| !(from.contains(*at) && to.contains(*at))).collect()
     }
 
     /// The terms used in rules that all machines of these classes match, plus their CVLAN if they
     /// share one.
     pub(crate) fn shared_terms(&self, classes: &[&Class]) -> Vec<Term> {
         let Some((first, others)) = classes.split_first() else { return Vec::new() };
-        let has = |class: &&Class, number: &Number| class.likeness.2.binary_search(number).is_ok();
-        let numbers = first.likeness.2.iter();
+        let has = |class: &&Class, number: &ConditionId| class.key.2.binary_search(number).is_ok();
+        let numbers = first.key.2.iter();
         let shared = numbers.filter(|number| others.iter().all(|class| has(class, number)));
         let shared = shared.filter_map(|number| self.conditions.get(*number as usize));
         let mut terms: Vec<Term> = shared.map(|(term, _)| (*term).clone()).collect();
-        let cvlan = Term::Cvlan(first.likeness.0);
-        let is_one = others.iter().all(|class| class.likeness.0 == first.likeness.0);
-        if is_one && !terms.contains(&cvlan) {
+        let cvlan = Term::Cvlan(first.key.0);
+        let is_same_cvlan = others.iter().all(|class| class.key.0 == first.key.0);
+        if is_same_cvlan && !terms.contains(&cvlan) {
             terms.insert(0, cvlan);
         }
         terms
@@ -313,7 +316,7 @@ impl<'p> Classes<'p> {
 /// Sorts address segments into classes. Owners are not compared, because a router has none.
 struct Externals<'e, 'p> {
     conditions: &'e [Condition<'p>],
-    known: &'e KnownTerms<'e>,
+    index: &'e TermIndex<'e>,
     selectors: &'e mut Selectors<'p>,
     /// The rules and deny tests in which a router's selectors include its subnets.
     inheriting: Bits,
@@ -323,17 +326,17 @@ struct Externals<'e, 'p> {
     /// What the addresses behind a router inherit from it.
     routers: BTreeMap<NodeId, Matched>,
     /// Keyed by CVLAN, whether they are sources, and their matching entries.
-    alike: BTreeMap<(CvlanId, bool, Bits), Vec<Member>>,
+    members_by_key: BTreeMap<(CvlanId, bool, Bits), Vec<Member>>,
 }
 
 impl<'e, 'p> Externals<'e, 'p> {
     fn new(
         entries: &[Entry<'p>],
         conditions: &'e [Condition<'p>],
-        known: &'e KnownTerms<'e>,
+        index: &'e TermIndex<'e>,
         selectors: &'e mut Selectors<'p>,
     ) -> Self {
-        let mut inheriting = Bits::with_room(entries.len());
+        let mut inheriting = Bits::with_capacity(entries.len());
         let mut denies = inheriting.clone();
         for (at, entry) in entries.iter().enumerate() {
             if !entry.is_explicit && entry.policy.routers == Routers::IncludeSubnets {
@@ -344,53 +347,56 @@ impl<'e, 'p> Externals<'e, 'p> {
             }
         }
         let mut any = Matched::none(entries.len());
-        for Place { position, .. } in &selectors.places {
+        for SelectorSlot { position, .. } in &selectors.slots {
             let is_explicit = entries.get(position.at).is_none_or(|entry| entry.is_explicit);
             if !is_explicit && position.selector.is_any() {
                 any.insert(position);
             }
         }
-        let (routers, alike) = Default::default();
-        Self { conditions, known, selectors, inheriting, denies, any, routers, alike }
+        let (routers, members_by_key) = Default::default();
+        Self { conditions, index, selectors, inheriting, denies, any, routers, members_by_key }
     }
 
     /// The entries that match an address behind this node, as a source and as a destination.
-    fn sides(&mut self, home: &TenantState, node: NodeId, address: &Matched) -> [Bits; 2] {
+    fn sides(&mut self, tenant: &TenantState, node: NodeId, address: &Matched) -> [Bits; 2] {
         let inherited = self.routers.entry(node).or_insert_with(|| {
-            let numbers = home.nodes.get(&node).map(|node| self.known.numbers(node));
-            let has = with_relations(self.conditions, numbers.unwrap_or_default(), (true, false));
-            let matched = self.selectors.matched(&has);
+            let numbers = tenant.nodes.get(&node).map(|node| self.index.numbers(node));
+            let met_conditions =
+                with_relations(self.conditions, numbers.unwrap_or_default(), (true, false));
+            let matched = self.selectors.matched(&met_conditions);
             Matched(matched.0.map(|bits| bits.and(&self.inheriting)))
         });
         address.clone().with(inherited).sides()
     }
 
-    fn add(&mut self, home: &TenantState, scope: Scope<'_>, piece: &Piece) {
+    fn add(&mut self, tenant: &TenantState, scope: Scope<'_>, segment: &Segment) {
         let named =
-            scope.space.enclosing(piece.block).filter_map(|net| self.known.subnets.get(net));
-        let mut has: Vec<Number> = named.flatten().copied().collect();
-        has.extend(piece.route.is_none().then(|| number_of(self.conditions, &Term::Internet)));
-        has.extend(self.known.cvlans.get(&piece.cvlan));
-        let has = with_relations(self.conditions, has, (true, false));
-        let is_source = piece.carriers.iter().any(|carrier| carrier.is_inbound);
-        let address = self.selectors.matched_external(&has, is_source).with(&self.any);
+            scope.space.enclosing(segment.block).filter_map(|net| self.index.subnets.get(net));
+        let mut met_conditions: Vec<ConditionId> = named.flatten().copied().collect();
+        met_conditions
+            .extend(segment.route.is_none().then(|| number_of(self.conditions, &Term::Internet)));
+        met_conditions.extend(self.index.cvlans.get(&segment.cvlan));
+        let met_conditions = with_relations(self.conditions, met_conditions, (true, false));
+        let is_source = segment.carriers.iter().any(|carrier| carrier.is_inbound);
+        let address = self.selectors.matched_external(&met_conditions, is_source).with(&self.any);
         let sides: Vec<[Bits; 2]> =
-            piece.carriers.iter().map(|via| self.sides(home, via.node, &address)).collect();
+            segment.carriers.iter().map(|via| self.sides(tenant, via.node, &address)).collect();
         // A deny applies if it applies with any router of the prefix. Exit nodes are not each other's standby.
-        let mut denied = [Bits::with_room(self.selectors.len), Bits::with_room(self.selectors.len)];
-        for sides in sides.iter().filter(|_| piece.route.is_some()) {
+        let mut denied =
+            [Bits::with_capacity(self.selectors.len), Bits::with_capacity(self.selectors.len)];
+        for sides in sides.iter().filter(|_| segment.route.is_some()) {
             denied.iter_mut().zip(sides).for_each(|(all, bits)| all.add(&bits.and(&self.denies)));
         }
-        for (carrier, mut sides) in piece.carriers.iter().zip(sides) {
+        for (carrier, mut sides) in segment.carriers.iter().zip(sides) {
             if !carrier.is_active && scope.failover == Failover::Ignored {
                 continue;
             }
             sides.iter_mut().zip(&denied).for_each(|(bits, denied)| bits.add(denied));
             let [from, to] = sides;
-            let member = Member { node: carrier.node, block: Some(piece.block) };
-            self.alike.entry((piece.cvlan, false, to)).or_default().push(member);
+            let member = Member { node: carrier.node, block: Some(segment.block) };
+            self.members_by_key.entry((segment.cvlan, false, to)).or_default().push(member);
             if carrier.is_inbound {
-                self.alike.entry((piece.cvlan, true, from)).or_default().push(member);
+                self.members_by_key.entry((segment.cvlan, true, from)).or_default().push(member);
             }
         }
     }

@@ -8,10 +8,10 @@
 //! Every agent gets the fallback rules. They apply after a downgrade, and in a `cvland` that still runs an earlier version.
 
 use crate::id::{CvlanId, NodeId};
-use crate::internet::beyond_internet;
+use crate::internet::non_internet_ranges;
 use crate::policy::access::{
-    Access, Class, Endpoints, Label, Sides, has_both_ends, label, labels, packed, rule_of,
-    rules_of, unpacked,
+    Access, Class, Endpoints, Label, Sides, compile_rule, compile_rules, has_both_ends, label,
+    labels, pack_labels, unpack_labels,
 };
 use crate::policy::external::{AddressTable, LOCAL_ROUTER, NO_ROUTER, Path, REMOTE_ROUTER};
 use crate::policy::fallback::{Router, fallback_rules};
@@ -65,22 +65,27 @@ impl RuleSet {
         Self { access: Access::read(&rules, 0), rules }
     }
 
-    pub(crate) fn class(&self, home: &TenantState, node: &Node) -> Class {
+    pub(crate) fn class(&self, tenant: &TenantState, node: &Node) -> Class {
         let addresses = [Some(IpAddr::V4(node.ipv4)), node.ipv6.map(IpAddr::V6)];
         let addresses: Vec<IpAddr> = addresses.into_iter().flatten().collect();
-        self.access.class(node.id, &addresses, &labels(home, node))
+        self.access.class(node.id, &addresses, &labels(tenant, node))
     }
 
     /// The rules that match a machine or the addresses that it forwards to. A gateway needs all
     /// rules, for its devices.
-    fn about(&self, home: &TenantState, node: &Node, carried: &[Sides]) -> Vec<v1::AccessRule> {
-        let own = self.access.sides(&self.class(home, node));
-        let is_about = |index: usize| {
+    fn relevant_to(
+        &self,
+        tenant: &TenantState,
+        node: &Node,
+        carried: &[Sides],
+    ) -> Vec<v1::AccessRule> {
+        let own = self.access.sides(&self.class(tenant, node));
+        let is_relevant = |index: usize| {
             node.reached == Reached::AsGateway
                 || own.has(index)
                 || carried.iter().any(|sides| sides.has(index))
         };
-        let rules = self.rules.iter().enumerate().filter(|(index, _)| is_about(*index));
+        let rules = self.rules.iter().enumerate().filter(|(index, _)| is_relevant(*index));
         rules.map(|(_, rule)| rule.clone()).collect()
     }
 }
@@ -110,21 +115,21 @@ pub(crate) struct Compiled {
 }
 
 impl Compiled {
-    pub(crate) fn of(home: &TenantState, cvlan: &CvlanState, policy: &Policy) -> Self {
+    pub(crate) fn of(tenant: &TenantState, cvlan: &CvlanState, policy: &Policy) -> Self {
         let id = cvlan.record.id;
-        let topology = Topology::of(home, id);
+        let topology = Topology::of(tenant, id);
         if !policy.distinguishes_subnets(&topology) {
-            let fallback = RuleSet::new(rules_of(policy, id));
+            let fallback = RuleSet::new(compile_rules(policy, id));
             return Self { fallback, router_fallback: None, exact: None };
         }
         let both = policy.rules.iter().map(|(number, rule)| {
-            let compile = |endpoints| rule_of(policy, id, (*number, rule), endpoints);
+            let compile = |endpoints| compile_rule(policy, id, (*number, rule), endpoints);
             (compile(Endpoints::All), compile(Endpoints::Machines))
         });
         let (rules, machine_rules): (Vec<_>, Vec<_>) =
             both.filter(|(rule, _)| has_both_ends(rule)).unzip();
         let rules = RuleSet::new(rules);
-        let source = Source { home, policy, topology: &topology, rules: &rules };
+        let source = Source { tenant, policy, topology: &topology, rules: &rules };
         let (table, active) = source.table(cvlan);
         let addresses = AddressTable::read(&table);
         let [behind, nested] = [false, true].map(|nested| source.behind(&addresses, nested));
@@ -148,43 +153,44 @@ impl Compiled {
         self.exact.as_ref()?.carried.get(&node)
     }
 
-    /// The rules that the agent of `node` enforces. `knows_subnets`: it supports the feature
+    /// The rules that the agent of `node` enforces. `supports_subnets`: it supports the feature
     /// `subnets`.
     pub(crate) fn access_rules(
         &self,
-        home: &TenantState,
+        tenant: &TenantState,
         node: &Node,
-        knows_subnets: bool,
+        supports_subnets: bool,
     ) -> v1::AccessRules {
-        let exact = self.exact.as_ref().filter(|_| knows_subnets);
+        let exact = self.exact.as_ref().filter(|_| supports_subnets);
         let is_router = self.carried(node.id).is_some() && node.reached != Reached::AsGateway;
         let fallback =
             self.router_fallback.as_ref().filter(|_| is_router).unwrap_or(&self.fallback);
         v1::AccessRules {
-            labels: labels(home, node),
-            rules: fallback.about(home, node, &[]),
-            subnets: exact.map(|exact| exact.subnets(home, node)),
+            labels: labels(tenant, node),
+            rules: fallback.relevant_to(tenant, node, &[]),
+            subnets: exact.map(|exact| exact.subnets(tenant, node)),
         }
     }
 }
 
 impl Exact {
     /// A node gets all routes, but only the `subnet:` prefixes of its own rules.
-    fn subnets(&self, home: &TenantState, node: &Node) -> v1::AccessSubnets {
+    fn subnets(&self, tenant: &TenantState, node: &Node) -> v1::AccessSubnets {
         let carried = self.carried.get(&node.id).map_or(&[][..], |carried| carried);
-        let rules = self.rules.about(home, node, carried);
+        let rules = self.rules.relevant_to(tenant, node, carried);
         let ends = rules.iter().flat_map(|rule| rule.from.iter().chain(&rule.to));
         let selectors = ends.flat_map(|end| end.any_of.iter().chain(&end.except));
-        let named: BTreeSet<Label> = selectors.flat_map(|labels| unpacked(labels)).collect();
+        let named: BTreeSet<Label> = selectors.flat_map(|labels| unpack_labels(labels)).collect();
         let prefixes =
-            self.table.prefixes.iter().zip(&self.active).filter_map(|(known, active)| {
-                let labels = packed(unpacked(&known.labels).filter(|label| named.contains(label)));
-                let route = if *active == Some(node.id) { LOCAL_ROUTER } else { &known.route };
+            self.table.prefixes.iter().zip(&self.active).filter_map(|(entry, active)| {
+                let labels =
+                    pack_labels(unpack_labels(&entry.labels).filter(|label| named.contains(label)));
+                let route = if *active == Some(node.id) { LOCAL_ROUTER } else { &entry.route };
                 let is_needed = !labels.is_empty() || !route.is_empty();
                 is_needed.then(|| v1::AccessPrefix {
                     labels,
                     route: route.to_owned(),
-                    ..known.clone()
+                    ..entry.clone()
                 })
             });
         let (exits, separate) = (self.table.exits.clone(), self.table.separate);
@@ -194,7 +200,7 @@ impl Exact {
 
 /// What the exact rules are compiled from.
 struct Source<'s> {
-    home: &'s TenantState,
+    tenant: &'s TenantState,
     policy: &'s Policy,
     topology: &'s Topology,
     rules: &'s RuleSet,
@@ -210,8 +216,8 @@ struct Behind {
 
 impl Source<'_> {
     fn class(&self, node: NodeId) -> Class {
-        let node = self.home.nodes.get(&node);
-        node.map(|node| self.rules.class(self.home, node)).unwrap_or_default()
+        let node = self.tenant.nodes.get(&node);
+        node.map(|node| self.rules.class(self.tenant, node)).unwrap_or_default()
     }
 
     /// The prefixes of selectors and routes, and the active router of each.
@@ -237,7 +243,7 @@ impl Source<'_> {
             if let Some(active) = routers.active.filter(|_| !separate) {
                 let standbys = routers.all.iter().copied().filter(|node| *node != active);
                 let all = [active].into_iter().chain(standbys);
-                prefix.routers = all.map(|node| packed(self.class(node).labels())).collect();
+                prefix.routers = all.map(|node| pack_labels(self.class(node).labels())).collect();
             }
         }
         let named = prefixes.into_iter().map(|(net, (prefix, active))| {
@@ -255,10 +261,10 @@ impl Source<'_> {
         let router = |(node, behind): (NodeId, Behind)| {
             let class = self.class(node);
             let own = access.sides(&class);
-            let (lent, none) = (table.lent_class(class), Class::default());
+            let (inherited, none) = (table.inherited_class(class), Class::default());
             let sides = |index: &Option<usize>| {
                 let external = index.and_then(|index| table.externals.get(index));
-                let exit = |path| if path == Path::Internet { &lent } else { &none };
+                let exit = |path| if path == Path::Internet { &inherited } else { &none };
                 let sides = external.map(|external| external.sides(access, exit(external.path)));
                 (*index, sides.unwrap_or_default())
             };
@@ -281,7 +287,7 @@ impl Source<'_> {
     /// With `counts_nested`, the addresses of a more specific route are also behind the router of a
     /// less specific route.
     fn behind(&self, table: &AddressTable, counts_nested: bool) -> BTreeMap<NodeId, Behind> {
-        let beyond = beyond_internet();
+        let non_internet = non_internet_ranges();
         let routes = self.topology.prefixes.iter();
         let routes = routes.filter_map(|(net, routers)| Some((*net, routers.active?)));
         let mut all = BTreeMap::<NodeId, Behind>::new();
@@ -290,7 +296,8 @@ impl Source<'_> {
             let first = table.ranges.partition_point(|(first, _)| *first < net.network());
             let ranges = table.ranges.iter().skip(first);
             for (address, index) in ranges.take_while(|(address, _)| net.contains(address)) {
-                if net.prefix_len() == 0 && beyond.iter().any(|range| range.contains(address)) {
+                if net.prefix_len() == 0 && non_internet.iter().any(|range| range.contains(address))
+                {
                     continue;
                 }
                 let is_carried = match self.topology.longest_match(*address) {
@@ -311,7 +318,7 @@ impl Source<'_> {
 
     /// Whether hosts behind the route may initiate connections.
     fn is_inbound(&self, net: IpNet, node: NodeId) -> bool {
-        self.home.nodes.get(&node).is_some_and(|node| node.reached == Reached::AsGateway)
-            || self.home.routes_via(node).any(|(route, _)| route.prefix == net && route.inbound)
+        self.tenant.nodes.get(&node).is_some_and(|node| node.reached == Reached::AsGateway)
+            || self.tenant.routes_via(node).any(|(route, _)| route.prefix == net && route.inbound)
     }
 }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 /// The index of a condition.
-pub(super) type Number = u32;
+pub(super) type ConditionId = u32;
 
 /// A term, and whether it is a named subnet as a draft defines it.
 pub(super) type Condition<'p> = (&'p Term, bool);
@@ -80,17 +80,17 @@ pub(crate) fn named_prefixes(entries: &[Entry<'_>]) -> Vec<IpNet> {
 
 /// The number of a term other than a named subnet. A term that no entry uses gets a number that no
 /// selector has.
-pub(super) fn number_of(conditions: &[Condition<'_>], term: &Term) -> Number {
-    let found = conditions.binary_search_by(|(known, _)| (*known).cmp(term));
-    found.map_or(Number::MAX, |at| at as Number)
+pub(super) fn number_of(conditions: &[Condition<'_>], term: &Term) -> ConditionId {
+    let found = conditions.binary_search_by(|(candidate, _)| (*candidate).cmp(term));
+    found.map_or(ConditionId::MAX, |at| at as ConditionId)
 }
 
 /// Adds the conditions that depend on the pair, or on nothing, and sorts.
 pub(super) fn with_relations(
     conditions: &[Condition<'_>],
-    mut numbers: Vec<Number>,
+    mut numbers: Vec<ConditionId>,
     (same_cvlan, same_owner): (bool, bool),
-) -> Vec<Number> {
+) -> Vec<ConditionId> {
     let terms = [(true, Term::Any), (same_cvlan, Term::SameCvlan), (same_owner, Term::SameUser)];
     let met = terms.iter().filter(|(is_met, _)| *is_met);
     numbers.extend(met.map(|(_, term)| number_of(conditions, term)));
@@ -101,74 +101,74 @@ pub(super) fn with_relations(
 
 /// Finds the conditions that a machine meets, without scanning all of them.
 #[derive(Default)]
-pub(super) struct KnownTerms<'t> {
-    tags: BTreeMap<&'t str, Number>,
-    pub(super) cvlans: BTreeMap<CvlanId, Number>,
+pub(super) struct TermIndex<'t> {
+    tags: BTreeMap<&'t str, ConditionId>,
+    pub(super) cvlans: BTreeMap<CvlanId, ConditionId>,
     /// Of the machine itself, and of its groups.
-    nodes: BTreeMap<NodeId, Vec<Number>>,
+    nodes: BTreeMap<NodeId, Vec<ConditionId>>,
     /// Of the owner, and of the owner's groups.
-    owners: BTreeMap<UserId, Vec<Number>>,
-    networks: BTreeMap<IpNet, Number>,
+    owners: BTreeMap<UserId, Vec<ConditionId>>,
+    networks: BTreeMap<IpNet, ConditionId>,
     /// The prefix lengths of those networks, as (is IPv6, length).
     lengths: BTreeSet<(bool, u8)>,
     /// Groups that are searched for each machine, instead of indexing their members.
-    groups: Vec<(&'t Group, Number)>,
+    groups: Vec<(&'t Group, ConditionId)>,
     /// The `subnet:` conditions that have a prefix.
-    pub(super) subnets: BTreeMap<IpNet, Vec<Number>>,
+    pub(super) subnets: BTreeMap<IpNet, Vec<ConditionId>>,
 }
 
-impl<'t> KnownTerms<'t> {
+impl<'t> TermIndex<'t> {
     /// `is_for_few`: only a few machines are looked up, so an index of group members would not pay
     /// off.
     pub(super) fn of(
-        home: &'t TenantState,
+        tenant: &'t TenantState,
         conditions: &BTreeMap<Condition<'t>, &[IpNet]>,
         is_for_few: bool,
     ) -> Self {
-        let mut known = Self::default();
+        let mut index = Self::default();
         for (number, (&(term, _), prefixes)) in conditions.iter().enumerate() {
-            let number = number as Number;
+            let number = number as ConditionId;
             match term {
                 // These depend on the pair, on the routes, or on nothing.
                 Term::Any | Term::SameCvlan | Term::SameUser | Term::Internet => {}
                 Term::Subnet(_) | Term::Prefix(_) => {
                     for prefix in *prefixes {
-                        known.subnets.entry(*prefix).or_default().push(number);
+                        index.subnets.entry(*prefix).or_default().push(number);
                     }
                 }
                 Term::Cvlan(id) => {
-                    known.cvlans.insert(*id, number);
+                    index.cvlans.insert(*id, number);
                 }
                 Term::Tag(tag) => {
-                    known.tags.insert(tag, number);
+                    index.tags.insert(tag, number);
                 }
-                Term::User(id) => known.owners.entry(*id).or_default().push(number),
-                Term::Node(id) => known.nodes.entry(*id).or_default().push(number),
+                Term::User(id) => index.owners.entry(*id).or_default().push(number),
+                Term::Node(id) => index.nodes.entry(*id).or_default().push(number),
                 Term::Network(net) => {
-                    known.networks.insert(*net, number);
-                    known.lengths.insert((net.addr().is_ipv6(), net.prefix_len()));
+                    index.networks.insert(*net, number);
+                    index.lengths.insert((net.addr().is_ipv6(), net.prefix_len()));
                 }
                 Term::Group(id) => {
-                    let Some(group) = home.groups.get(id) else { continue };
+                    let Some(group) = tenant.groups.get(id) else { continue };
                     if is_for_few {
-                        known.groups.push((&**group, number));
+                        index.groups.push((&**group, number));
                         continue;
                     }
                     for node in group.nodes.iter() {
-                        known.nodes.entry(*node).or_default().push(number);
+                        index.nodes.entry(*node).or_default().push(number);
                     }
                     for user in group.users.iter() {
-                        known.owners.entry(*user).or_default().push(number);
+                        index.owners.entry(*user).or_default().push(number);
                     }
                 }
             }
         }
-        known
+        index
     }
 
     /// Sorted.
-    pub(super) fn numbers(&self, node: &Node) -> Vec<Number> {
-        let mut numbers: Vec<Number> = Vec::new();
+    pub(super) fn numbers(&self, node: &Node) -> Vec<ConditionId> {
+        let mut numbers: Vec<ConditionId> = Vec::new();
         numbers.extend(self.cvlans.get(&node.cvlan));
         numbers.extend(node.tags.iter().filter_map(|tag| self.tags.get(tag.as_str())));
         numbers.extend(self.nodes.get(&node.id).into_iter().flatten());
@@ -177,8 +177,10 @@ impl<'t> KnownTerms<'t> {
         numbers.extend(groups.map(|(_, number)| *number));
         let addresses = [Some(IpAddr::V4(node.ipv4)), node.ipv6.map(IpAddr::V6)];
         for address in addresses.into_iter().flatten() {
-            let here = self.lengths.iter().filter(|(is_ipv6, _)| *is_ipv6 == address.is_ipv6());
-            let networks = here.filter_map(|(_, length)| IpNet::new(address, *length).ok());
+            let lengths_of_family =
+                self.lengths.iter().filter(|(is_ipv6, _)| *is_ipv6 == address.is_ipv6());
+            let networks =
+                lengths_of_family.filter_map(|(_, length)| IpNet::new(address, *length).ok());
             numbers.extend(networks.filter_map(|net| self.networks.get(&net.trunc())));
         }
         numbers.sort_unstable();
@@ -197,9 +199,9 @@ pub(crate) struct Position<'p> {
     pub(crate) selector: &'p Selector,
 }
 
-pub(super) struct Place<'p> {
+pub(super) struct SelectorSlot<'p> {
     pub(super) position: Position<'p>,
-    conditions: Vec<Number>,
+    conditions: Vec<ConditionId>,
     /// True once it has matched an endpoint.
     pub(super) is_matched: bool,
 }
@@ -210,7 +212,7 @@ pub(super) struct Matched(pub(super) [Bits; 4]);
 
 impl Matched {
     pub(super) fn none(len: usize) -> Self {
-        Self(std::array::from_fn(|_| Bits::with_room(len)))
+        Self(std::array::from_fn(|_| Bits::with_capacity(len)))
     }
 
     pub(super) fn insert(&mut self, position: &Position<'_>) {
@@ -236,62 +238,71 @@ impl Matched {
 
 /// The selectors of all entries.
 pub(super) struct Selectors<'p> {
-    pub(super) places: Vec<Place<'p>>,
+    pub(super) slots: Vec<SelectorSlot<'p>>,
     /// Selector indexes, keyed by the number of one of their conditions: an external one, if they
     /// have any.
     by_condition: Vec<Vec<usize>>,
     /// The numbers of `subnet:` and `internet` conditions begin here, because these terms sort last.
-    first_external: Number,
+    first_external: ConditionId,
     /// Number of entries.
     pub(super) len: usize,
 }
 
 impl<'p> Selectors<'p> {
     pub(super) fn of(entries: &[Entry<'p>], conditions: &[Condition<'p>]) -> Self {
-        let mut places = Vec::new();
+        let mut slots = Vec::new();
         let mut by_condition: Vec<Vec<usize>> = vec![Vec::new(); conditions.len()];
         for (at, entry) in entries.iter().enumerate() {
             let number = |term: &'p Term| {
                 let found = conditions.binary_search(&entry.condition(term));
-                found.map_or(Number::MAX, |at| at as Number)
+                found.map_or(ConditionId::MAX, |at| at as ConditionId)
             };
             for position in entry.positions(at) {
-                let conditions: Vec<Number> = position.selector.0.iter().map(number).collect();
+                let conditions: Vec<ConditionId> = position.selector.0.iter().map(number).collect();
                 // A selector without a condition matches nothing.
                 let key = conditions.iter().max();
                 if let Some(keyed) = key.and_then(|key| by_condition.get_mut(*key as usize)) {
-                    keyed.push(places.len());
+                    keyed.push(slots.len());
                 }
-                places.push(Place { position, conditions, is_matched: false });
+                slots.push(SelectorSlot { position, conditions, is_matched: false });
             }
         }
-        let first_external = conditions.partition_point(|(term, _)| !term.is_external()) as Number;
-        Self { places, by_condition, first_external, len: entries.len() }
+        let first_external =
+            conditions.partition_point(|(term, _)| !term.is_external()) as ConditionId;
+        Self { slots, by_condition, first_external, len: entries.len() }
     }
 
     /// The selectors that a machine with these conditions matches.
-    pub(super) fn matched(&mut self, has: &[Number]) -> Matched {
-        self.lookup(has.iter(), has, true)
+    pub(super) fn matched(&mut self, met_conditions: &[ConditionId]) -> Matched {
+        self.lookup(met_conditions.iter(), met_conditions, true)
     }
 
     /// The selectors with `subnet:` or `internet` that an address with these conditions matches.
-    pub(super) fn matched_external(&mut self, has: &[Number], is_source: bool) -> Matched {
+    pub(super) fn matched_external(
+        &mut self,
+        met_conditions: &[ConditionId],
+        is_source: bool,
+    ) -> Matched {
         let first_external = self.first_external;
-        self.lookup(has.iter().filter(|number| **number >= first_external), has, is_source)
+        self.lookup(
+            met_conditions.iter().filter(|number| **number >= first_external),
+            met_conditions,
+            is_source,
+        )
     }
 
     fn lookup<'n>(
         &mut self,
-        keys: impl Iterator<Item = &'n Number>,
-        has: &[Number],
+        keys: impl Iterator<Item = &'n ConditionId>,
+        met_conditions: &[ConditionId],
         is_source: bool,
     ) -> Matched {
         let mut matched = Matched::none(self.len);
         for index in keys.filter_map(|key| self.by_condition.get(*key as usize)).flatten() {
-            let Some(place) = self.places.get_mut(*index) else { continue };
-            if place.conditions.iter().all(|number| has.binary_search(number).is_ok()) {
-                place.is_matched |= is_source || place.position.is_to;
-                matched.insert(&place.position);
+            let Some(slot) = self.slots.get_mut(*index) else { continue };
+            if slot.conditions.iter().all(|number| met_conditions.binary_search(number).is_ok()) {
+                slot.is_matched |= is_source || slot.position.is_to;
+                matched.insert(&slot.position);
             }
         }
         matched

@@ -30,7 +30,7 @@ pub const SERVICES_MAX: usize = 1_000;
 /// Maximum number of selectors or ports in one list.
 pub const LIST_MAX: usize = 100;
 /// Port keywords, which cannot be used as service names.
-const PORT_WORDS: [&str; 3] = ["all", "tcp", "udp"];
+const PORT_KEYWORDS: [&str; 3] = ["all", "tcp", "udp"];
 
 /// The complete desired content of a policy.
 #[derive(Clone, Debug)]
@@ -42,11 +42,11 @@ pub struct Draft {
     tests: Arc<[Test]>,
 }
 
-fn check_count(things: &str, count: usize, most: usize) -> Result<(), Rejection> {
-    if count <= most {
+fn check_count(noun: &str, count: usize, max: usize) -> Result<(), Rejection> {
+    if count <= max {
         return Ok(());
     }
-    Err(invalid(format!("{count} {things}; a tenant can have at most {most}")))
+    Err(invalid(format!("{count} {noun}; a tenant can have at most {max}")))
 }
 
 impl Draft {
@@ -68,12 +68,12 @@ impl Draft {
         };
         let routers = request.routers.as_deref().map_or(Ok(names.policy.routers), Routers::parse);
         let routers = routers.map_err(invalid)?;
-        let reader = Reader::new(names, &services, &subnets, now_ms);
-        let (mut read, mut known) = (Vec::with_capacity(rules.len()), BTreeSet::new());
+        let parser = RuleParser::new(names, &services, &subnets, now_ms);
+        let (mut read, mut existing) = (Vec::with_capacity(rules.len()), BTreeSet::new());
         for (at, rule) in rules.iter().enumerate().filter(|(_, rule)| !is_expired(rule, now_ms)) {
             let locate = |error: FieldError| error.at("rule", (at, rules.len()), Some(&rule.name));
-            let rule = reader.rule(rule).map_err(locate)?;
-            if !known.insert(rule.name.clone()) {
+            let rule = parser.rule(rule).map_err(locate)?;
+            if !existing.insert(rule.name.clone()) {
                 return Err(locate(FieldError::new(
                     "name",
                     "another rule has the same name; choose a different one",
@@ -82,7 +82,7 @@ impl Draft {
             read.push(Arc::new(rule));
         }
         let test = |(at, test): (usize, &v1::PolicyTest)| {
-            reader.test(test).map_err(|error| error.at("test", (at, tests.len()), None))
+            parser.test(test).map_err(|error| error.at("test", (at, tests.len()), None))
         };
         let tests = tests.iter().enumerate().map(test).collect::<Result<_, Rejection>>()?;
         let draft = Self { rules: read, services: Arc::new(services), subnets, routers, tests };
@@ -102,10 +102,10 @@ impl Draft {
         {
             return Ok(());
         }
-        let known: BTreeMap<&str, &Arc<Rule>> =
+        let existing: BTreeMap<&str, &Arc<Rule>> =
             current.live(now_ms).map(|rule| (&*rule.name, rule)).collect();
-        let is_known = |rule: &Arc<Rule>| known.get(&*rule.name) == Some(&rule);
-        if known.len() == self.rules.len() && self.rules.iter().all(is_known) {
+        let is_existing = |rule: &Arc<Rule>| existing.get(&*rule.name) == Some(&rule);
+        if existing.len() == self.rules.len() && self.rules.iter().all(is_existing) {
             return Ok(());
         }
         let detail = "the policy has `routers: separate`, but these rules specify no mode and use neither \
@@ -146,28 +146,29 @@ impl Draft {
         }
         let set = request.set_subnets.as_ref().map_or(&[][..], |subnets| &subnets.items);
         let subnets = with_subnets(subnets, set)?;
-        let reader = Reader::new(names, &policy.services, &subnets, now_ms);
-        let ends_ms = expires_in_seconds.saturating_mul(1000);
-        let ends_ms = (ends_ms > 0).then(|| now_ms.saturating_add(ends_ms));
+        let parser = RuleParser::new(names, &policy.services, &subnets, now_ms);
+        let expires_ms = expires_in_seconds.saturating_mul(1000);
+        let expires_ms = (expires_ms > 0).then(|| now_ms.saturating_add(expires_ms));
         for request in set_rules {
             let is_new = request.name.is_empty();
             let mut request = request.clone();
             if is_new {
                 request.name = free_name(&rules, policy.last_number);
             }
-            let mut rule = reader.rule(&request).map_err(|error| match is_new {
+            let mut rule = parser.rule(&request).map_err(|error| match is_new {
                 true => error.unlocated(),
                 false => error.named("rule", &request.name),
             })?;
-            rule.until_ms = rule.until_ms.or(ends_ms);
+            rule.until_ms = rule.until_ms.or(expires_ms);
             // Repeating the command adds no duplicate.
-            let is_known =
-                |known: &Arc<Rule>| Rule { name: rule.name.clone(), ..(**known).clone() } == rule;
-            if is_new && rules.iter().any(is_known) {
+            let is_existing = |existing: &Arc<Rule>| {
+                Rule { name: rule.name.clone(), ..(**existing).clone() } == rule
+            };
+            if is_new && rules.iter().any(is_existing) {
                 continue;
             }
-            match rules.iter_mut().find(|known| known.name == rule.name) {
-                Some(known) => *known = Arc::new(rule),
+            match rules.iter_mut().find(|existing| existing.name == rule.name) {
+                Some(existing) => *existing = Arc::new(rule),
                 None => rules.push(Arc::new(rule)),
             }
         }
@@ -190,10 +191,10 @@ impl Draft {
         let names = |pairs: &Pairs| pairs.terms().any(|term| *term == subnet);
         let rule = self.rules.iter().find(|rule| names(&rule.pairs));
         let test = self.tests.iter().position(|test| names(&test.pairs));
-        let user = rule.map(|rule| format!("rule {}", rule.name));
-        match user.or(test.map(|at| format!("test {}", at + 1))) {
-            Some(user) if !self.subnets.contains_key(name) => {
-                let detail = format!("subnet {name} is used by {user}; change that first");
+        let referrer = rule.map(|rule| format!("rule {}", rule.name));
+        match referrer.or(test.map(|at| format!("test {}", at + 1))) {
+            Some(referrer) if !self.subnets.contains_key(name) => {
+                let detail = format!("subnet {name} is used by {referrer}; change that first");
                 Err(Rejection::conflict("subnet_in_use", detail))
             }
             _ => Ok(()),
@@ -201,7 +202,7 @@ impl Draft {
     }
 
     /// Builds a draft that restores an earlier policy, without its expired rules.
-    pub(crate) fn again(policy: &Policy, now_ms: u64) -> Self {
+    pub(crate) fn restore(policy: &Policy, now_ms: u64) -> Self {
         let Policy { services, subnets, routers, tests, .. } = policy;
         let rules = policy.live(now_ms).cloned().collect();
         let (services, subnets, tests) = (services.clone(), subnets.clone(), tests.clone());
@@ -211,15 +212,15 @@ impl Draft {
     /// The change that turns `policy` into this draft; `None` if they are equal. A rule also counts
     /// as changed if its service's ports changed.
     pub fn change(&self, policy: &Policy) -> Option<v1::PolicyChanged> {
-        let known = policy.rules.iter().map(|(number, rule)| (&*rule.name, (*number, rule)));
-        let known: BTreeMap<&str, (u32, &Arc<Rule>)> = known.collect();
+        let existing = policy.rules.iter().map(|(number, rule)| (&*rule.name, (*number, rule)));
+        let existing: BTreeMap<&str, (u32, &Arc<Rule>)> = existing.collect();
         let is_same = |rule: &Arc<Rule>, before: &Arc<Rule>| {
             rule == before && ports_of(&self.services, &rule.ports) == policy.ports(&before.ports)
         };
         let (mut kept, mut added, mut last) = (BTreeSet::new(), Vec::new(), policy.last_number);
         let routers = (self.routers != policy.routers).then(|| self.routers.as_str().to_owned());
         for rule in &self.rules {
-            let same = known.get(&*rule.name).filter(|(_, before)| is_same(rule, before));
+            let same = existing.get(&*rule.name).filter(|(_, before)| is_same(rule, before));
             // A new mode renumbers the default rule, so that `Policy::is_first` becomes false and
             // agents get the rules.
             let same = same.filter(|(number, _)| routers.is_none() || *number > 1);
@@ -253,7 +254,7 @@ impl Draft {
             || tests.is_some()
             || subnets.is_some()
             || routers.is_some();
-        let trial = v1::PolicyChanged::default();
+        let defaults = v1::PolicyChanged::default();
         changes.then_some(v1::PolicyChanged {
             added,
             ended,
@@ -261,7 +262,7 @@ impl Draft {
             tests,
             subnets,
             routers,
-            ..trial
+            ..defaults
         })
     }
 }
@@ -276,10 +277,10 @@ fn free_name(rules: &[Arc<Rule>], last_number: u32) -> String {
 fn services_of(services: &[v1::PolicyService]) -> Result<Services, Rejection> {
     let mut read = Services::new();
     for v1::PolicyService { name, ports } in services {
-        let fault = |field, message: String| FieldError::new(field, message).named("service", name);
-        name_check("service", name).map_err(|refusal| fault("name", refusal.detail))?;
-        if PORT_WORDS.contains(&name.as_str()) {
-            return Err(fault(
+        let error = |field, message: String| FieldError::new(field, message).named("service", name);
+        name_check("service", name).map_err(|rejection| error("name", rejection.detail))?;
+        if PORT_KEYWORDS.contains(&name.as_str()) {
+            return Err(error(
                 "name",
                 "this name is a reserved port keyword; choose another".to_owned(),
             ));
@@ -287,9 +288,9 @@ fn services_of(services: &[v1::PolicyService]) -> Result<Services, Rejection> {
         check_list("ports", ports, "specify ports, such as tcp/443")
             .map_err(|error| error.named("service", name))?;
         let ports = ports.iter().map(|text| Ports::qualify(text));
-        let ports = ports.collect::<Result<_, _>>().map_err(|message| fault("ports", message))?;
+        let ports = ports.collect::<Result<_, _>>().map_err(|message| error("ports", message))?;
         if read.insert(name.clone(), ports).is_some() {
-            return Err(fault(
+            return Err(error(
                 "name",
                 "another service has the same name; choose a different one".to_owned(),
             ));
@@ -302,13 +303,16 @@ fn services_of(services: &[v1::PolicyService]) -> Result<Services, Rejection> {
 fn with_subnets(mut subnets: Subnets, set: &[v1::PolicySubnet]) -> Result<Arc<Subnets>, Rejection> {
     let mut seen = BTreeSet::new();
     for subnet in set {
-        let fault =
+        let error =
             |field, message: String| FieldError::new(field, message).named("subnet", &subnet.name);
         if !seen.insert(&subnet.name) {
-            return Err(fault("name", "another subnet has the same name; choose a different one".to_owned()));
+            return Err(error(
+                "name",
+                "another subnet has the same name; choose a different one".to_owned(),
+            ));
         }
-        name_check("subnet", &subnet.name).map_err(|refusal| fault("name", refusal.detail))?;
-        let prefixes = parse_subnet(subnet).map_err(|message| fault("prefixes", message))?;
+        name_check("subnet", &subnet.name).map_err(|rejection| error("name", rejection.detail))?;
+        let prefixes = parse_subnet(subnet).map_err(|message| error("prefixes", message))?;
         subnets.insert(subnet.name.clone(), prefixes);
     }
     check_count("subnets", subnets.len(), SUBNETS_MAX)?;
@@ -320,14 +324,15 @@ fn check_list(field: &'static str, list: &[String], hint: &str) -> Result<(), Fi
     match list.len() {
         0 => Err(FieldError::new(field, format!("{field} is empty; {hint}"))),
         1..=LIST_MAX => Ok(()),
-        many => {
-            Err(FieldError::new(field, format!("{field} has {many} items; the maximum is {LIST_MAX}")))
-        }
+        count => Err(FieldError::new(
+            field,
+            format!("{field} has {count} items; the maximum is {LIST_MAX}"),
+        )),
     }
 }
 
 /// Parses rules and tests. An error names the field and the value.
-struct Reader<'r> {
+struct RuleParser<'r> {
     names: &'r Names<'r>,
     services: &'r Services,
     subnets: &'r Subnets,
@@ -335,7 +340,7 @@ struct Reader<'r> {
     now_ms: u64,
 }
 
-impl<'r> Reader<'r> {
+impl<'r> RuleParser<'r> {
     fn new(
         names: &'r Names<'r>,
         services: &'r Services,
@@ -347,7 +352,7 @@ impl<'r> Reader<'r> {
 
     fn rule(&self, rule: &v1::PolicyRule) -> Result<Rule, FieldError> {
         let v1::PolicyRule { name, allow, deny, from, except, to, to_except, until } = rule;
-        name_check("rule", name).map_err(|refusal| FieldError::new("name", refusal.detail))?;
+        name_check("rule", name).map_err(|rejection| FieldError::new("name", rejection.detail))?;
         let (effect, ports) = match (allow.is_empty(), deny.is_empty()) {
             (false, true) => (Effect::Allow, allow),
             (true, false) => (Effect::Deny, deny),
@@ -358,7 +363,10 @@ impl<'r> Reader<'r> {
                 ));
             }
             (false, false) => {
-                return Err(FieldError::new("", "the rule has both allow and deny; split it into two rules"));
+                return Err(FieldError::new(
+                    "",
+                    "the rule has both allow and deny; split it into two rules",
+                ));
             }
         };
         let pairs = Pairs {
@@ -530,7 +538,7 @@ mod tests {
     }
 
     /// Numbers and names of the rules that a change adds and removes.
-    fn told(change: &v1::PolicyChanged) -> (Vec<String>, Vec<String>) {
+    fn summarize(change: &v1::PolicyChanged) -> (Vec<String>, Vec<String>) {
         let added = change.added.iter().map(|added| {
             format!("{} {}", added.number, added.rule.as_ref().map_or("", |rule| &rule.name))
         });
@@ -549,7 +557,7 @@ mod tests {
             revision += 1;
             policy = Policy { revision: Seq(revision), ..policy.with(&change) };
             assert_eq!(draft.change(&policy), None, "it is so now");
-            Some(told(&change))
+            Some(summarize(&change))
         };
         let all = |added: &[&str], ended: &[&str]| {
             let texts = |texts: &[&str]| -> Vec<String> {
@@ -573,7 +581,7 @@ mod tests {
     }
 
     #[test]
-    fn single_rules_come_and_go() {
+    fn single_rules_are_added_and_removed() {
         let (w, policy) = (world(), Policy::default());
         let names = names(&w, &policy);
         let update = |set: Vec<v1::PolicyRule>, remove: &[&str]| {
@@ -584,28 +592,32 @@ mod tests {
                 expires_in_seconds: 60,
                 ..Default::default()
             };
-            let draft = Draft::updated(&names, &request, 5000).map_err(|refusal| refusal.detail)?;
+            let draft =
+                Draft::updated(&names, &request, 5000).map_err(|rejection| rejection.detail)?;
             Ok::<_, String>(draft.change(&policy))
         };
         let unnamed = |text: &str| v1::PolicyRule { name: String::new(), ..rule(text) };
         let change = update(vec![unnamed("- allow tcp/22 from any to any")], &[]).unwrap().unwrap();
-        assert_eq!(told(&change).0, ["1 within-cvlan", "2 rule-2"]);
+        assert_eq!(summarize(&change).0, ["1 within-cvlan", "2 rule-2"]);
         let until = change.added[1].rule.as_ref().unwrap().until;
         assert_eq!(until, Some(crate::event::timestamp(65_000)));
         let same = unnamed("- allow all from any to same-cvlan");
         assert_eq!(
-            told(&update(vec![same], &["within-cvlan"]).unwrap().unwrap()).1,
+            summarize(&update(vec![same], &["within-cvlan"]).unwrap().unwrap()).1,
             ["1 within-cvlan"]
         );
-        let again = v1::PolicyUpdateRequest {
+        let restore = v1::PolicyUpdateRequest {
             set_rules: vec![unnamed("- allow all from any to same-cvlan")],
             ..v1::PolicyUpdateRequest::default()
         };
-        let again = Draft::updated(&names, &again, 5000).unwrap();
-        assert_eq!(again.change(&policy), None, "there is such a rule");
+        let restore = Draft::updated(&names, &restore, 5000).unwrap();
+        assert_eq!(restore.change(&policy), None, "there is such a rule");
         let replaced = rule("within-cvlan allow tcp from any to same-cvlan");
         let change = update(vec![replaced], &[]).unwrap().unwrap();
-        assert_eq!(told(&change), (vec!["2 within-cvlan".into()], vec!["1 within-cvlan".into()]));
+        assert_eq!(
+            summarize(&change),
+            (vec!["2 within-cvlan".into()], vec!["1 within-cvlan".into()])
+        );
         let unknown = update(Vec::new(), &["old"]).unwrap_err();
         assert!(unknown.contains("no rule \"old\""), "{unknown}");
         let wrong = update(vec![rule("a allow all from x to any")], &[]).unwrap_err();

@@ -12,10 +12,10 @@ use std::collections::BTreeSet;
 /// The versions of vrouterd that do not support access rules.
 const VERSION_WITHOUT_RULES: &str = "0.1.";
 /// Maximum number of gateways with a warning each, and of sites in one warning.
-const NAMED_MAX: usize = 10;
+const LISTED_MAX: usize = 10;
 
 /// Why a vrouter does not filter, with the remedy.
-fn reason(vrouter: &VRouter) -> Option<String> {
+fn unenforced_reason(vrouter: &VRouter) -> Option<String> {
     let (name, joined) = (&vrouter.name, vrouter.joined.as_ref()?);
     if joined.connects_sites {
         return Some(format!("vrouter {name} forwards with VPP; start its vrouterd without --vpp"));
@@ -25,16 +25,16 @@ fn reason(vrouter: &VRouter) -> Option<String> {
 }
 
 /// The warning about a gateway whose active or standby vrouter does not filter.
-fn gateway_warning(state: &State, home: &TenantState, gateway: &Gateway) -> Option<String> {
+fn gateway_warning(state: &State, tenant: &TenantState, gateway: &Gateway) -> Option<String> {
     let mut vrouters = gateway.vrouters.iter().enumerate();
-    let (index, why) =
-        vrouters.find_map(|(index, id)| Some((index, reason(state.vrouters.get(id)?)?)))?;
-    let cvlan = &home.cvlans.get(&gateway.cvlan)?.record.name;
-    let sites = home.sites.values().filter(|site| site.cvlan == gateway.cvlan);
+    let (index, why) = vrouters
+        .find_map(|(index, id)| Some((index, unenforced_reason(state.vrouters.get(id)?)?)))?;
+    let cvlan = &tenant.cvlans.get(&gateway.cvlan)?.record.name;
+    let sites = tenant.sites.values().filter(|site| site.cvlan == gateway.cvlan);
     let mut sites: Vec<&str> = sites.map(|site| &*site.name).collect();
     sites.sort_unstable();
-    let more = if sites.len() > NAMED_MAX { " and more" } else { "" };
-    sites.truncate(NAMED_MAX);
+    let more = if sites.len() > LISTED_MAX { " and more" } else { "" };
+    sites.truncate(LISTED_MAX);
     let sites = match sites.is_empty() {
         true => String::new(),
         false => format!(" and its IPsec sites ({}{more})", sites.join(", ")),
@@ -46,29 +46,29 @@ fn gateway_warning(state: &State, home: &TenantState, gateway: &Gateway) -> Opti
 /// Warns about the nodes that `counts` accepts, and that would not enforce `policy`. The default policy needs no enforcement.
 pub fn warnings(
     state: &State,
-    home: &TenantState,
+    tenant: &TenantState,
     policy: &Policy,
     counts: impl Fn(NodeId) -> bool,
 ) -> Vec<String> {
-    let gateways = home.gateways.values().filter(|_| !policy.is_first());
+    let gateways = tenant.gateways.values().filter(|_| !policy.is_default());
     let gateways = gateways.filter_map(|gateway| {
         let node = gateway.node.filter(|node| counts(*node))?;
-        Some((node, gateway_warning(state, home, gateway)?))
+        Some((node, gateway_warning(state, tenant, gateway)?))
     });
     let (named, mut all): (BTreeSet<NodeId>, Vec<String>) = gateways.unzip();
-    if let Some(more @ 1..) = all.len().checked_sub(NAMED_MAX) {
-        all.truncate(NAMED_MAX);
+    if let Some(more @ 1..) = all.len().checked_sub(LISTED_MAX) {
+        all.truncate(LISTED_MAX);
         all.push(format!("access rules are not enforced on the gateways of {more} more CVLANs"));
     }
-    all.extend(home.rules_ignored(|id| counts(id) && !named.contains(&id)));
+    all.extend(tenant.rules_ignored(|id| counts(id) && !named.contains(&id)));
     all
 }
 
 /// Returns true if this machine's agent, or this gateway's active vrouter, is known not to filter.
-pub fn ignores_rules(state: &State, home: &TenantState, node: NodeId) -> bool {
-    let gateway = home.nodes.get(&node).and_then(|node| home.gateways.get(&node.cvlan));
+pub fn ignores_rules(state: &State, tenant: &TenantState, node: NodeId) -> bool {
+    let gateway = tenant.nodes.get(&node).and_then(|node| tenant.gateways.get(&node.cvlan));
     let gateway = gateway.filter(|gateway| gateway.node == Some(node));
     let active = gateway.and_then(|gateway| state.vrouters.get(gateway.vrouters.first()?));
-    active.is_some_and(|vrouter| reason(vrouter).is_some())
-        || home.faults(node).iter().any(|fault| *fault.code == *RULES_UNENFORCED)
+    active.is_some_and(|vrouter| unenforced_reason(vrouter).is_some())
+        || tenant.faults(node).iter().any(|fault| *fault.code == *RULES_UNENFORCED)
 }

@@ -36,12 +36,12 @@ struct External<'s> {
 
 impl<'s> Machine<'s> {
     /// Includes the machine's groups and those of its owner.
-    fn new(home: &TenantState, node: &'s Node) -> Self {
+    fn new(tenant: &TenantState, node: &'s Node) -> Self {
         let is_in = |group: &&Arc<Group>| group.contains(node);
-        Self { node, groups: home.groups.values().filter(is_in).map(|group| group.id).collect() }
+        Self { node, groups: tenant.groups.values().filter(is_in).map(|group| group.id).collect() }
     }
 
-    fn has(&self, term: &Term, other: &Subject<'_>) -> bool {
+    fn matches(&self, term: &Term, other: &Subject<'_>) -> bool {
         let node = self.node;
         match term {
             Term::Any => true,
@@ -49,7 +49,7 @@ impl<'s> Machine<'s> {
             Term::SameUser => node.owner.is_some() && node.owner == other.owner(),
             Term::Cvlan(id) => node.cvlan == *id,
             Term::Group(id) => self.groups.binary_search(id).is_ok(),
-            Term::Tag(tag) => node.tags.iter().any(|has| **has == **tag),
+            Term::Tag(tag) => node.tags.iter().any(|matches| **matches == **tag),
             Term::User(id) => node.owner == Some(*id),
             Term::Node(id) => node.id == *id,
             Term::Network(IpNet::V4(net)) => net.contains(&node.ipv4),
@@ -63,18 +63,18 @@ impl<'s> Machine<'s> {
 
 impl<'s> Subject<'s> {
     /// A machine.
-    pub fn new(home: &TenantState, node: &'s Node) -> Self {
-        Self { cvlan: node.cvlan, machine: Some(Machine::new(home, node)), external: None }
+    pub fn new(tenant: &TenantState, node: &'s Node) -> Self {
+        Self { cvlan: node.cvlan, machine: Some(Machine::new(tenant, node)), external: None }
     }
 
     /// An external address that `carrier` forwards to. That is one of [`Topology::carriers`], or a standby router.
     pub fn external(
-        home: &'s TenantState,
+        tenant: &'s TenantState,
         topology: &Topology,
         address: IpAddr,
         carrier: Option<NodeId>,
     ) -> Self {
-        let machine = |id: &NodeId| home.nodes.get(id).map(|node| Machine::new(home, node));
+        let machine = |id: &NodeId| tenant.nodes.get(id).map(|node| Machine::new(tenant, node));
         let routers =
             topology.longest_match(address).into_iter().flat_map(|(_, routers)| &routers.all);
         let standbys = routers.filter(|id| Some(**id) != carrier).filter_map(machine).collect();
@@ -93,7 +93,7 @@ impl<'s> Subject<'s> {
 
     /// Whether the selector matches this machine, with another endpoint of its CVLAN at the other end.
     pub(crate) fn is_selected(&self, policy: &Policy, selector: &Selector) -> bool {
-        self.has(policy, selector, self.machine.as_ref(), &Self::unknown(self.cvlan))
+        self.matches(policy, selector, self.machine.as_ref(), &Self::unknown(self.cvlan))
     }
 
     /// The machine, or the carrier of the external address.
@@ -107,7 +107,7 @@ impl<'s> Subject<'s> {
 
     /// Returns true if the selector matches. An external address inherits the selectors of
     /// `machine`.
-    fn has(
+    fn matches(
         &self,
         policy: &Policy,
         selector: &Selector,
@@ -126,7 +126,7 @@ impl<'s> Subject<'s> {
                 })
             }
             _ => machine.is_some_and(|machine| {
-                !terms.is_empty() && terms.iter().all(|term| machine.has(term, other))
+                !terms.is_empty() && terms.iter().all(|term| machine.matches(term, other))
             }),
         }
     }
@@ -139,9 +139,9 @@ impl<'s> Subject<'s> {
         other: &Subject<'_>,
     ) -> Option<&'e Selector> {
         let with = |machine: Option<&Machine<'_>>| {
-            let has = |selector: &Selector| self.has(policy, selector, machine, other);
-            let found = end.any_of.iter().find(|selector| has(selector))?;
-            (!end.except.iter().any(has)).then_some(found)
+            let matches = |selector: &Selector| self.matches(policy, selector, machine, other);
+            let found = end.any_of.iter().find(|selector| matches(selector))?;
+            (!end.except.iter().any(matches)).then_some(found)
         };
         match (&self.external, policy.routers, effect) {
             (Some(_), Routers::Separate, _) => with(None),
@@ -185,8 +185,8 @@ pub enum Verdict {
 
 impl Verdict {
     /// The verdict for the requested ports, given the open ones.
-    pub fn of(asked: &Ports, open: &Ports) -> Self {
-        match (open.covers(asked), open.overlaps(asked)) {
+    pub fn of(requested: &Ports, open: &Ports) -> Self {
+        match (open.covers(requested), open.overlaps(requested)) {
             (true, _) => Self::Allow,
             (false, true) => Self::Partly,
             (false, false) => Self::Deny,
@@ -211,7 +211,7 @@ pub fn explain<'p>(
 ) -> Explanation<'p> {
     let rules: Vec<_> =
         policy.live(now_ms).filter_map(|rule| match_rule(policy, rule, from, to)).collect();
-    let open = open(rules.iter().map(|found| (found.rule.effect, &found.ports)));
+    let open = open_ports(rules.iter().map(|found| (found.rule.effect, &found.ports)));
     Explanation { rules, open }
 }
 
@@ -228,7 +228,7 @@ pub(crate) fn match_rule<'p>(
 }
 
 /// The ports that rules leave open: all allows minus all denies.
-pub(crate) fn open<'p>(rules: impl Iterator<Item = (Effect, &'p Ports)>) -> Ports {
+pub(crate) fn open_ports<'p>(rules: impl Iterator<Item = (Effect, &'p Ports)>) -> Ports {
     let (mut allowed, mut denied) = (Ports::default(), Ports::default());
     for (effect, ports) in rules {
         match effect {
@@ -241,14 +241,14 @@ pub(crate) fn open<'p>(rules: impl Iterator<Item = (Effect, &'p Ports)>) -> Port
 
 impl<'p> Explanation<'p> {
     /// The rules that decide these ports. If denies close all of them, allows are omitted.
-    pub fn deciding(&self, asked: &Ports) -> Vec<&Match<'p>> {
-        let mut about: Vec<_> =
-            self.rules.iter().filter(|found| found.ports.overlaps(asked)).collect();
+    pub fn deciding(&self, requested: &Ports) -> Vec<&Match<'p>> {
+        let mut relevant: Vec<_> =
+            self.rules.iter().filter(|found| found.ports.overlaps(requested)).collect();
         let is_deny = |found: &&Match<'_>| found.rule.effect == Effect::Deny;
-        if !self.open.overlaps(asked) && about.iter().any(is_deny) {
-            about.retain(is_deny);
+        if !self.open.overlaps(requested) && relevant.iter().any(is_deny) {
+            relevant.retain(is_deny);
         }
-        about
+        relevant
     }
 }
 
@@ -259,8 +259,8 @@ mod tests {
 
     /// ann-1 and ann-2 of the group dba, ci, and db, all in one CVLAN; far is in another one.
     #[test]
-    fn a_deny_wins_and_all_else_is_closed() {
-        let home = tenant_state();
+    fn deny_wins_and_default_is_deny() {
+        let tenant = tenant_state();
         let rules = policy(&[
             "within-cvlan allow all from any to same-cvlan",
             "dba allow postgres from group:dba to tag:db",
@@ -268,7 +268,7 @@ mod tests {
             "no-ssh deny tcp/22 from any except group:dba to any",
             "own deny udp/9 from any except same-cvlan to any",
         ]);
-        for (from, to, asked, verdict, open, deciding) in [
+        for (from, to, requested, verdict, open, deciding) in [
             ("ann-1", "db", "postgres", "allow", "all", &["within-cvlan", "dba"][..]),
             ("ci", "db", "postgres", "deny", "all but tcp/22, tcp/5432", &["ci-closed"]),
             ("ci", "db", "tcp/5432", "deny", "all but tcp/22, tcp/5432", &["ci-closed"]),
@@ -285,24 +285,25 @@ mod tests {
             ("ci", "far", "tcp/22", "deny", "nothing", &["no-ssh"]),
             ("far", "db", "udp/9", "deny", "nothing", &["own"]),
         ] {
-            let [a, b] = [from, to].map(|name| Subject::new(&home, node_named(&home, name)));
+            let [a, b] = [from, to].map(|name| Subject::new(&tenant, node_named(&tenant, name)));
             let found = explain(&rules, &a, &b, 0);
-            let asked = rules.ports(&[asked.to_owned()]);
-            let names: Vec<&str> = found.deciding(&asked).iter().map(|m| &*m.rule.name).collect();
-            let what = format!("{from} to {to}: {asked}");
-            assert_eq!(Verdict::of(&asked, &found.open).as_str(), verdict, "{what}");
+            let requested = rules.ports(&[requested.to_owned()]);
+            let names: Vec<&str> =
+                found.deciding(&requested).iter().map(|m| &*m.rule.name).collect();
+            let what = format!("{from} to {to}: {requested}");
+            assert_eq!(Verdict::of(&requested, &found.open).as_str(), verdict, "{what}");
             assert_eq!((found.open.to_string().as_str(), &names[..]), (open, deciding), "{what}");
         }
     }
 
     #[test]
-    fn a_rule_ends_with_its_time() {
-        let home = tenant_state();
+    fn expired_rule_no_longer_applies() {
+        let tenant = tenant_state();
         let mut rules = policy(&["ssh allow tcp/22 from any to any"]);
         let mut rule = (*rules.rules[&1]).clone();
         rule.until_ms = Some(1000);
         rules.rules.insert(1, Arc::new(rule));
-        let [a, b] = ["ci", "db"].map(|name| Subject::new(&home, node_named(&home, name)));
+        let [a, b] = ["ci", "db"].map(|name| Subject::new(&tenant, node_named(&tenant, name)));
         for (now_ms, open) in [(999, "tcp/22"), (1000, "nothing")] {
             assert_eq!(explain(&rules, &a, &b, now_ms).open.to_string(), open);
         }

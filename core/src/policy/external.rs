@@ -6,8 +6,8 @@
 //! Controllers and agents use the same table, so visibility and packet filters agree.
 
 use crate::id::NodeId;
-use crate::internet::beyond_internet;
-use crate::policy::access::{Access, Class, Label, Sides, label, unpacked};
+use crate::internet::non_internet_ranges;
+use crate::policy::access::{Access, Class, Label, Sides, label, unpack_labels};
 use crate::policy::selector::Term;
 use cvlan_proto::v1;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
@@ -48,7 +48,8 @@ impl External {
     /// they inherit.
     pub(crate) fn sides(&self, access: &Access, exit: &Class) -> Sides {
         let labels = || self.labels.iter().copied();
-        let mut classes = self.routers.iter().map(|own| Class::of(labels().chain(unpacked(own))));
+        let mut classes =
+            self.routers.iter().map(|own| Class::of(labels().chain(unpack_labels(own))));
         let active = classes.next().unwrap_or_else(|| Class::of(labels().chain(exit.labels())));
         let mut sides = access.sides(&active);
         classes.for_each(|standby| access.add_denies(&mut sides, &standby));
@@ -61,7 +62,7 @@ impl External {
 struct Entry<'t> {
     labels: Vec<Label>,
     route: Option<&'t v1::AccessPrefix>,
-    is_beyond_internet: bool,
+    is_non_internet: bool,
 }
 
 /// The whole address space, in ranges.
@@ -87,7 +88,7 @@ impl AddressTable {
             is_separate: subnets.separate,
             ..Self::default()
         };
-        let (mut pending, mut known) = (entries.iter().peekable(), BTreeMap::new());
+        let (mut pending, mut indexes) = (entries.iter().peekable(), BTreeMap::new());
         // The prefixes that contain the edge, shortest first.
         let mut containing: Vec<(&IpNet, &Entry<'_>)> = Vec::new();
         for edge in edges {
@@ -96,7 +97,7 @@ impl AddressTable {
                 containing.push(entry);
             }
             let index = external_in(&containing).map(|external| {
-                *known.entry(external).or_insert_with_key(|external: &External| {
+                *indexes.entry(external).or_insert_with_key(|external: &External| {
                     table.externals.push(external.clone());
                     table.externals.len() - 1
                 })
@@ -113,7 +114,7 @@ impl AddressTable {
     }
 
     /// The class that internet addresses inherit from an exit node.
-    pub(crate) fn lent_class(&self, exit: Class) -> Class {
+    pub(crate) fn inherited_class(&self, exit: Class) -> Class {
         if self.is_separate { Class::default() } else { exit }
     }
 }
@@ -121,13 +122,13 @@ impl AddressTable {
 fn entries(prefixes: &[v1::AccessPrefix]) -> BTreeMap<IpNet, Entry<'_>> {
     let everything = [IpNet::V4(Ipv4Net::default()), IpNet::V6(Ipv6Net::default())];
     let mut entries = BTreeMap::from(everything.map(|net| (net, Entry::default())));
-    for net in beyond_internet() {
-        entries.entry(net).or_default().is_beyond_internet = true;
+    for net in non_internet_ranges() {
+        entries.entry(net).or_default().is_non_internet = true;
     }
     for prefix in prefixes {
         let Ok(net) = prefix.prefix.parse::<IpNet>() else { continue };
         let entry = entries.entry(net.trunc()).or_default();
-        entry.labels.extend(unpacked(&prefix.labels));
+        entry.labels.extend(unpack_labels(&prefix.labels));
         if !prefix.route.is_empty() {
             entry.route = Some(prefix);
         }
@@ -149,7 +150,7 @@ fn external_in(containing: &[(&IpNet, &Entry<'_>)]) -> Option<External> {
     let Some(route) = entries().rev().find_map(|entry| entry.route) else {
         labels.insert(label(&Term::Internet.to_string()));
         let internet = External { path: Path::Internet, labels, routers: Vec::new() };
-        return entries().all(|entry| !entry.is_beyond_internet).then_some(internet);
+        return entries().all(|entry| !entry.is_non_internet).then_some(internet);
     };
     let path = match route.route.as_str() {
         LOCAL_ROUTER => Path::Local,
@@ -185,7 +186,7 @@ impl ExternalSides {
             return;
         }
         if !self.table.is_separate || self.internet.is_empty() {
-            let class = self.table.lent_class(class.clone());
+            let class = self.table.inherited_class(class.clone());
             self.internet.push(sides_of(&self.table, access, true, &class));
         }
         self.exits.insert(node, self.internet.len() - 1);

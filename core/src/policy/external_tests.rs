@@ -4,12 +4,12 @@ use crate::Command;
 use crate::id::{NodeId, RouteId, Seq};
 use crate::internet::is_on_internet;
 use crate::policy::Failover;
-use crate::policy::check::{Moment, check, check_change};
+use crate::policy::check::{PolicySnapshot, check, check_change};
 use crate::policy::explain::{Subject, explain};
 use crate::policy::pieces::Addresses;
 use crate::policy::port::Ports;
 use crate::policy::preview::{Difference, preview, preview_with};
-use crate::policy::reach::{Direction, Endpoint, Open, explain_external, reach};
+use crate::policy::reach::{Direction, Endpoint, OpenPorts, explain_external, reach};
 use crate::policy::rule::{Effect, Policy, Rule};
 use crate::policy::selector::Selector;
 use crate::policy::separate::{routers_named, separate_routers};
@@ -49,14 +49,14 @@ pub(super) fn base() -> World {
         w.ok(node_create(1, if n == 6 { 11 } else { 1 }, n, &format!("n{n}")));
     }
     let request = v1::NodeUpdateRequest { name: Some("n1".into()), ..Default::default() };
-    let level = <crate::Rules as crate::machine::Machine>::LEVEL;
+    let level = <crate::Rules as crate::machine::StateMachine>::LEVEL;
     w.ok(Command::Node(
         crate::node::NodeCommand::change(tenant(1), level, node(1), request).unwrap(),
     ));
-    let home = w.state.tenant_mut(tenant(1)).unwrap();
-    let enrolment = home.nodes[&node(1)].enrolment.clone();
+    let tenant_state = w.state.tenant_mut(tenant(1)).unwrap();
+    let enrolment = tenant_state.nodes[&node(1)].enrolment.clone();
     for n in 2..=u128::from(NODES) {
-        Arc::make_mut(home.nodes.get_mut(&node(n)).unwrap()).enrolment = enrolment.clone();
+        Arc::make_mut(tenant_state.nodes.get_mut(&node(n)).unwrap()).enrolment = enrolment.clone();
     }
     w
 }
@@ -65,7 +65,7 @@ fn copy(w: &World) -> World {
     World { state: w.state.clone(), ..*w }
 }
 
-pub(super) fn home(w: &World) -> &TenantState {
+pub(super) fn tenant_state(w: &World) -> &TenantState {
     &w.state.tenants[&tenant(1)]
 }
 
@@ -81,17 +81,17 @@ pub(super) fn add_route(w: &mut World, prefix: &str, via: u128, inbound: bool) {
 }
 
 fn retag(w: &mut World, n: u64, rng: &mut Rng) {
-    let home = w.state.tenant_mut(tenant(1)).unwrap();
+    let tenant_state = w.state.tenant_mut(tenant(1)).unwrap();
     let tags: Vec<String> = (0..2).filter(|_| rng.one_in(2)).map(|tag| format!("t{tag}")).collect();
-    Arc::make_mut(home.nodes.get_mut(&node(n.into())).unwrap()).tags = tags.into();
+    Arc::make_mut(tenant_state.nodes.get_mut(&node(n.into())).unwrap()).tags = tags.into();
 }
 
 fn random_world(base: &World, rng: &mut Rng) -> World {
     let mut w = copy(base);
     (1..=NODES).for_each(|n| retag(&mut w, n, rng));
     if rng.one_in(4) {
-        let home = w.state.tenant_mut(tenant(1)).unwrap();
-        Arc::make_mut(home.nodes.get_mut(&node(2)).unwrap()).status = Status::Disabled;
+        let tenant_state = w.state.tenant_mut(tenant(1)).unwrap();
+        Arc::make_mut(tenant_state.nodes.get_mut(&node(2)).unwrap()).status = Status::Disabled;
     }
     for _ in 0..=rng.below(10) {
         let (prefix, via) = (pick(rng, ROUTES), 1 + rng.below(NODES));
@@ -144,10 +144,11 @@ type Key = (NodeId, Option<IpAddr>);
 type Table = BTreeMap<(Key, Key), Ports>;
 
 /// The reference: one call of `explain` for each pair.
-fn table(home: &TenantState, policy: &Policy, failover: Failover) -> Table {
-    let machines = home.nodes.values().map(|it| ((it.id, None), true, Subject::new(home, it)));
+fn table(tenant_state: &TenantState, policy: &Policy, failover: Failover) -> Table {
+    let machines =
+        tenant_state.nodes.values().map(|it| ((it.id, None), true, Subject::new(tenant_state, it)));
     let mut ends: Vec<(Key, bool, Subject<'_>)> = machines.collect();
-    for topology in home.cvlans.keys().map(|cvlan| Topology::of(home, *cvlan)) {
+    for topology in tenant_state.cvlans.keys().map(|cvlan| Topology::of(tenant_state, *cvlan)) {
         for address in SAMPLES.split_whitespace().map(|text| text.parse().unwrap()) {
             let route = topology.longest_match(address);
             let carriers = match route.filter(|_| failover == Failover::Included) {
@@ -155,9 +156,10 @@ fn table(home: &TenantState, policy: &Policy, failover: Failover) -> Table {
                 None => topology.carriers(address),
             };
             for via in carriers {
-                let mut routes = home.routes.values().filter(|it| it.via == via && it.inbound);
+                let mut routes =
+                    tenant_state.routes.values().filter(|it| it.via == via && it.inbound);
                 let is_inbound = routes.any(|it| route.is_some_and(|(net, _)| *net == it.prefix));
-                let subject = Subject::external(home, &topology, address, Some(via));
+                let subject = Subject::external(tenant_state, &topology, address, Some(via));
                 ends.push(((via, Some(address)), is_inbound, subject));
             }
         }
@@ -165,7 +167,7 @@ fn table(home: &TenantState, policy: &Policy, failover: Failover) -> Table {
     let mut table = Table::new();
     for (from, _, source) in ends.iter().filter(|(_, is_source, _)| *is_source) {
         for (to, _, destination) in ends.iter().filter(|(to, ..)| to.0 != from.0) {
-            let is_local = home.nodes[&from.0].cvlan == home.nodes[&to.0].cvlan;
+            let is_local = tenant_state.nodes[&from.0].cvlan == tenant_state.nodes[&to.0].cvlan;
             if is_local || from.1.or(to.1).is_none() {
                 table.insert((*from, *to), explain(policy, source, destination, 0).open);
             }
@@ -175,9 +177,9 @@ fn table(home: &TenantState, policy: &Policy, failover: Failover) -> Table {
 }
 
 /// The ports that fail, by test and pair.
-fn failures(home: &TenantState, policy: &Policy) -> BTreeMap<(usize, (Key, Key)), Ports> {
+fn failures(tenant_state: &TenantState, policy: &Policy) -> BTreeMap<(usize, (Key, Key)), Ports> {
     let mut failures = BTreeMap::new();
-    let open = table(home, policy, Failover::Included);
+    let open = table(tenant_state, policy, Failover::Included);
     for (at, test) in policy.tests.iter().enumerate() {
         // A test matches what an allow rule with its selectors would open. An allow test matches
         // addresses only explicitly.
@@ -191,10 +193,11 @@ fn failures(home: &TenantState, policy: &Policy) -> BTreeMap<(usize, (Key, Key))
         let rule = Rule { ports: vec!["all".into()], pairs, ..Rule::default() };
         let rules = imbl::OrdMap::unit(1, Arc::new(rule));
         let alone = Policy { rules, routers, ..policy.clone() };
-        let asked = policy.ports(&test.ports);
-        for (pair, named) in table(home, &alone, Failover::Included) {
-            let closed = asked.without(&open[&pair]);
-            let ports = if test.expect == Effect::Allow { closed } else { asked.without(&closed) };
+        let tested_ports = policy.ports(&test.ports);
+        for (pair, named) in table(tenant_state, &alone, Failover::Included) {
+            let closed = tested_ports.without(&open[&pair]);
+            let ports =
+                if test.expect == Effect::Allow { closed } else { tested_ports.without(&closed) };
             if !named.is_empty() && !ports.is_empty() {
                 failures.insert((at, pair), ports);
             }
@@ -244,10 +247,12 @@ fn who_and_explain_agree_with_the_reference_for_addresses_at_scale() {
     for seed in 0..rounds() {
         let w = random_world(&base, &mut rng);
         let policy = stored(&w, &random_request(&mut rng));
-        let (home, id) = (home(&w), node(1 + u128::from(rng.below(NODES))));
-        let (table, own) =
-            (table(home, &policy, Failover::Ignored), Endpoint::Machine(&home.nodes[&id]));
-        let topology = Topology::of(home, home.nodes[&id].cvlan);
+        let (tenant_state, id) = (tenant_state(&w), node(1 + u128::from(rng.below(NODES))));
+        let (table, own) = (
+            table(tenant_state, &policy, Failover::Ignored),
+            Endpoint::Machine(&tenant_state.nodes[&id]),
+        );
+        let topology = Topology::of(tenant_state, tenant_state.nodes[&id].cvlan);
         for direction in [Direction::From, Direction::To] {
             let is_source = direction == Direction::From;
             let pairs = table
@@ -256,7 +261,7 @@ fn who_and_explain_agree_with_the_reference_for_addresses_at_scale() {
             let pairs = pairs.filter(|(near, ..)| **near == (id, None));
             let others: Vec<_> =
                 pairs.filter_map(|(_, far, open)| Some((far.0, far.1?, open))).collect();
-            let listed = reach(home, &policy, own, direction, 0).external;
+            let listed = reach(tenant_state, &policy, own, direction, 0).external;
             for (via, address, expected) in &others {
                 let items = listed
                     .iter()
@@ -280,18 +285,18 @@ fn who_and_explain_agree_with_the_reference_for_addresses_at_scale() {
                 let opens = || others.iter().filter(|(_, at, _)| is_in(at)).map(|(.., open)| *open);
                 let closed: Vec<Ports> = opens().map(|open| Ports::all().without(open)).collect();
                 let all = Ports::all().without(&union(closed.iter()));
-                let expected = opens().next().map(|_| Open { some: union(opens()), all });
+                let expected = opens().next().map(|_| OpenPorts { some: union(opens()), all });
                 uneven += usize::from(expected.as_ref().is_some_and(|open| open.some != open.all));
 
                 let (far, what) =
                     (Endpoint::External(&selector), format!("seed {seed} {direction:?} {text}"));
                 let ends = if is_source { (own, far) } else { (far, own) };
-                let found = explain_external(home, &policy, ends, &Ports::all(), 0);
+                let found = explain_external(tenant_state, &policy, ends, &Ports::all(), 0);
                 assert_eq!(found.open, expected, "{what}: {policy:?}");
                 let expected = expected.filter(|open| !open.some.is_empty());
                 assert!(expected.is_none() || !found.rules.is_empty(), "{what}: no rule is named");
                 let back = if is_source { Direction::To } else { Direction::From };
-                let machines = reach(home, &policy, far, back, 0).machines;
+                let machines = reach(tenant_state, &policy, far, back, 0).machines;
                 let found = machines.into_iter().find(|(machine, _)| machine.id == id);
                 assert_eq!(found.map(|(_, open)| open), expected, "{what}: {policy:?}");
             }
@@ -308,8 +313,8 @@ fn tests_and_previews_agree_with_the_reference_for_addresses_at_scale() {
         let w = random_world(&base, &mut rng);
         let mut wanted = random_request(&mut rng);
         let policy = stored(&w, &wanted);
-        let failed = failures(home(&w), &policy);
-        let broken = check(home(&w), &policy, 0).broken;
+        let failed = failures(tenant_state(&w), &policy);
+        let broken = check(tenant_state(&w), &policy, 0).failing;
         for at in 0..policy.tests.len() {
             let fails = failed.keys().any(|(test, _)| *test == at);
             assert_eq!(broken.contains_key(&at), fails, "seed {seed} test {at}: {policy:?}");
@@ -324,8 +329,9 @@ fn tests_and_previews_agree_with_the_reference_for_addresses_at_scale() {
             _ => retag(&mut later, 1 + rng.below(NODES), &mut rng),
         }
         let after = changed(&w, &policy, &wanted).unwrap();
-        let [old, new] = [&policy, &after].map(|policy| table(home(&w), policy, Failover::Ignored));
-        let found = preview(home(&w), &policy, &after, 0);
+        let [old, new] =
+            [&policy, &after].map(|policy| table(tenant_state(&w), policy, Failover::Ignored));
+        let found = preview(tenant_state(&w), &policy, &after, 0);
         let found = [&found.gains, &found.losses].map(|differences| external_ports(differences));
         assert_eq!(found, [beyond(&new, &old), beyond(&old, &new)], "seed {seed}: {after:?}");
         gains += usize::from(!found[0].is_empty());
@@ -333,11 +339,15 @@ fn tests_and_previews_agree_with_the_reference_for_addresses_at_scale() {
         // Identical tests count as one.
         let first =
             |at: usize| policy.tests.iter().position(|test| *test == policy.tests[at]).unwrap();
-        let adds = failures(home(&later), &after).iter().any(|((at, pair), ports)| {
+        let adds = failures(tenant_state(&later), &after).iter().any(|((at, pair), ports)| {
             failed.get(&(first(*at), *pair)).is_none_or(|known| !known.covers(ports))
         });
-        let before = Moment { home: home(&w), policy: &policy };
-        let result = check_change(before, Moment { home: home(&later), policy: &after }, 0);
+        let before = PolicySnapshot { tenant: tenant_state(&w), policy: &policy };
+        let result = check_change(
+            before,
+            PolicySnapshot { tenant: tenant_state(&later), policy: &after },
+            0,
+        );
         assert_eq!(result.is_err(), adds, "seed {seed}: {result:?} {policy:?} {after:?}");
         outcomes[usize::from(adds)] += usize::from(!failed.is_empty());
     }
@@ -355,20 +365,22 @@ fn separating_routers_opens_nothing_and_loses_only_what_it_reports_at_scale() {
     for seed in 0..2 * rounds() {
         let w = random_world(&base, &mut rng);
         let wanted = v1::PolicySetRequest { routers: None, ..random_request(&mut rng) };
-        let (home, policy) = (home(&w), stored(&w, &wanted));
-        let separation = separate_routers(home, &policy, 0).unwrap();
+        let (tenant_state, policy) = (tenant_state(&w), stored(&w, &wanted));
+        let separation = separate_routers(tenant_state, &policy, 0).unwrap();
         let after = policy.with(&separation.change.unwrap());
         assert_eq!(after.routers, Routers::Separate);
-        let [old, new] = [&policy, &after].map(|policy| table(home, policy, Failover::Included));
+        let [old, new] =
+            [&policy, &after].map(|policy| table(tenant_state, policy, Failover::Included));
         let what = format!("seed {seed}: {policy:?} {after:?}");
         assert!(new.iter().all(|(pair, open)| old[pair].covers(open)), "opens more: {what}");
-        let found = preview_with(home, (&policy, &after), Failover::Included, 0);
+        let found = preview_with(tenant_state, (&policy, &after), Failover::Included, 0);
         assert!(found.gains.is_empty(), "{what}");
         assert_eq!(external_ports(&found.losses), beyond(&old, &new), "{what}");
         assert_eq!(found.losses.is_empty(), old == new, "{what}");
         if separation.inexact.is_empty() {
             assert!(old == new, "loses access: {what}");
-            let [before, after] = [&policy, &after].map(|policy| Moment { home, policy });
+            let [before, after] =
+                [&policy, &after].map(|policy| PolicySnapshot { tenant: tenant_state, policy });
             assert!(check_change(before, after, 0).is_ok(), "{what}");
             exact += usize::from(!separation.changed_rules.is_empty());
         }
@@ -406,8 +418,12 @@ fn separating_routers_writes_the_subnets_behind_them() {
     ] {
         let policy = stored(&w, &request(rules));
         let names_router = rules[0].contains("allow tcp from any to node:");
-        assert_eq!(!routers_named(home(&w), &policy, 0).is_empty(), names_router, "{rules:?}");
-        let separation = separate_routers(home(&w), &policy, 0).unwrap();
+        assert_eq!(
+            !routers_named(tenant_state(&w), &policy, 0).is_empty(),
+            names_router,
+            "{rules:?}"
+        );
+        let separation = separate_routers(tenant_state(&w), &policy, 0).unwrap();
         let after = policy.with(&separation.change.unwrap());
         let rule = after.rules.values().find(|rule| &*rule.name == "a").unwrap();
         let found: Vec<_> =

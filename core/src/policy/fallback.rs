@@ -10,7 +10,9 @@
 //! Every bound in this file drops allows, so reaching a bound never opens a port.
 
 use crate::id::NodeId;
-use crate::policy::access::{Label, Sides, has_both_ends, label, packed, port_texts, unpacked};
+use crate::policy::access::{
+    Label, Sides, has_both_ends, label, pack_labels, port_texts, unpack_labels,
+};
 use crate::policy::classes::Bits;
 use crate::policy::draft::{LIST_MAX, RULES_MAX};
 use crate::policy::port::Ports;
@@ -77,14 +79,14 @@ impl Router {
     }
 
     fn selector(&self) -> Vec<u8> {
-        packed([label(&Term::Node(self.node).to_string())].into_iter())
+        pack_labels([label(&Term::Node(self.node).to_string())].into_iter())
     }
 
     /// Returns true if the rule's match result is `own` for the machine, but the opposite for an
     /// address behind it.
     fn differs(&self, role: Role, rule: usize, own: bool) -> bool {
-        role.rules(&self.own).has(rule) == own
-            && self.behind(role).iter().any(|sides| role.rules(sides).has(rule) != own)
+        role.rules(&self.own).contains(rule) == own
+            && self.behind(role).iter().any(|sides| role.rules(sides).contains(rule) != own)
     }
 }
 
@@ -143,7 +145,7 @@ fn intersections(allows: &[Option<Allow>], router: &Router, role: Role) -> Vec<A
         let mut found = vec![first.clone()];
         for sides in router.behind(role) {
             let is_covered =
-                |allow: &Allow| allow.parts.iter().any(|at| role.rules(sides).has(*at));
+                |allow: &Allow| allow.parts.iter().any(|at| role.rules(sides).contains(*at));
             let narrowed = found.into_iter().flat_map(|allow| match is_covered(&allow) {
                 true => vec![allow],
                 false => allow.narrow(&of(sides)),
@@ -204,7 +206,7 @@ impl Allow {
     /// Whether `other` matches every machine that this allow matches.
     fn is_within(&self, other: &Self) -> bool {
         let implies = |own: &[u8], wider: &[u8]| {
-            unpacked(wider).all(|needed| unpacked(own).any(|label| label == needed))
+            unpack_labels(wider).all(|needed| unpack_labels(own).any(|label| label == needed))
         };
         let (own, wider) = (&self.peers, &other.peers);
         own.any_of.iter().all(|own| wider.any_of.iter().any(|wider| implies(own, wider)))
@@ -219,7 +221,7 @@ impl Allow {
         let (peers, depth) = match (self.is_within(other), other.is_within(self)) {
             (true, _) => (self.peers.clone(), self.depth),
             (false, true) => (other.peers.clone(), self.depth),
-            (false, false) => (both(&self.peers, &other.peers), self.depth + 1),
+            (false, false) => (intersect_ends(&self.peers, &other.peers), self.depth + 1),
         };
         (depth <= DEPTH_MAX).then(|| Self {
             parts: [&self.parts[..], &other.parts[..]].concat(),
@@ -253,10 +255,10 @@ impl Allow {
 }
 
 /// The machines that match both ends.
-fn both(one: &AccessEnd, other: &AccessEnd) -> AccessEnd {
+fn intersect_ends(one: &AccessEnd, other: &AccessEnd) -> AccessEnd {
     let joined = |one: &[u8], other: &[u8]| {
-        let labels: BTreeSet<Label> = unpacked(one).chain(unpacked(other)).collect();
-        packed(labels.into_iter())
+        let labels: BTreeSet<Label> = unpack_labels(one).chain(unpack_labels(other)).collect();
+        pack_labels(labels.into_iter())
     };
     let pairs = one.any_of.iter().flat_map(|a| other.any_of.iter().map(move |b| joined(a, b)));
     let except: BTreeSet<&Vec<u8>> = one.except.iter().chain(&other.except).collect();

@@ -3,8 +3,8 @@
 
 use crate::event::timestamp;
 use crate::policy::budget::{check_budget, check_preview_budget};
-use crate::policy::check::{Moment, check, check_change};
-use crate::policy::external_tests::{add_route, base, home, stored};
+use crate::policy::check::{PolicySnapshot, check, check_change};
+use crate::policy::external_tests::{add_route, base, stored, tenant_state};
 use crate::policy::rule::Policy;
 use crate::policy::testing::{changed, request, rule};
 use crate::testing::World;
@@ -46,7 +46,8 @@ fn a_deny_test_guards_the_addresses_that_its_selectors_match_in_a_rule() {
         };
         let (before, after) = (of(&[]), of(&[&format!("a allow all from node:n1 to {opened}")]));
         assert!(!is_refused || after.tests_addresses(), "a change of routes can break it");
-        let [before, after] = [&before, &after].map(|policy| Moment { home: home(&w), policy });
+        let [before, after] =
+            [&before, &after].map(|policy| PolicySnapshot { tenant: tenant_state(&w), policy });
         let result = check_change(before, after, 0);
         assert_eq!(result.is_err(), is_refused, "{routers} {guards} {opened}: {result:?}");
     }
@@ -71,8 +72,8 @@ fn a_deny_test_that_an_expiry_will_break_is_reported() {
         ];
         let mut wanted = guarded(&rules, "subnet:192.168.1.0/24");
         wanted.rules.iter_mut().zip(ends).for_each(|(rule, end)| rule.until = end.map(timestamp));
-        let report = check(home(&w), &stored(&w, &wanted), 0);
-        assert!(report.broken.is_empty());
+        let report = check(tenant_state(&w), &stored(&w, &wanted), 0);
+        assert!(report.failing.is_empty());
         assert_eq!(report.expiring.get(&0).map(|name| &**name), expected, "{ends:?}");
     }
 }
@@ -104,9 +105,9 @@ fn host_rules(w: &World, sources: u32, destinations: u32) -> Policy {
 }
 
 #[test]
-fn the_analysis_budget_refuses_millions_of_distinct_pairs() {
+fn analysis_budget_rejects_millions_of_distinct_pairs() {
     let (w, first) = (routed(), Policy::default());
-    let preview = |before, after| check_preview_budget(home(&w), (before, after), 0);
+    let preview = |before, after| check_preview_budget(tenant_state(&w), (before, after), 0);
     let (fitting, excessive) = (host_rules(&w, 1_000, 1_000), host_rules(&w, 4_000, 4_000));
     preview(&first, &fitting).unwrap();
     let refusal = preview(&first, &excessive).unwrap_err();
@@ -125,8 +126,9 @@ fn the_analysis_budget_counts_a_prefix_once_for_each_exit_node() {
     policy.subnets = std::sync::Arc::new([("hosts".to_owned(), hosts.collect())].into());
     let named = crate::policy::rule::Rule::of(&rule("b deny all from any to subnet:hosts"));
     policy.rules.insert(9, named.into());
-    let [before, after] = [&before, &after].map(|w| Moment { home: home(w), policy: &policy });
-    check_budget(Moment { policy: &Policy::default(), ..before }, before, 0).unwrap();
+    let [before, after] =
+        [&before, &after].map(|w| PolicySnapshot { tenant: tenant_state(w), policy: &policy });
+    check_budget(PolicySnapshot { policy: &Policy::default(), ..before }, before, 0).unwrap();
     let refusal = check_budget(before, after, 0).unwrap_err();
     assert!(refusal.detail.contains("100000 address ranges"), "{refusal}");
 }

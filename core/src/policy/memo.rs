@@ -31,7 +31,7 @@ mod tests {
     fn distinct_keys_do_not_grow_it_beyond_its_bound() {
         let mut memo = Memo::new();
         for n in 0..2 * ENTRIES_MAX {
-            let mut key = Bits::with_room(64);
+            let mut key = Bits::with_capacity(64);
             (0..32).filter(|bit| (n >> bit) & 1 == 1).for_each(|bit| key.insert(bit));
             assert_eq!(*memo.get(key, |_| n), n);
             assert!(memo.0.len() <= ENTRIES_MAX);

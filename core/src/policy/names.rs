@@ -16,17 +16,17 @@ use ipnet::IpNet;
 use std::str::FromStr;
 
 /// Syntax help for error messages.
-const SELECTORS: &str = "use group:NAME, tag:NAME, node:NAME, cvlan:NAME, user:NAME, 10.0.0.0/8, subnet:NAME, \
+const SELECTOR_HELP: &str = "use group:NAME, tag:NAME, node:NAME, cvlan:NAME, user:NAME, 10.0.0.0/8, subnet:NAME, \
      subnet:192.168.1.0/24, internet, any, same-cvlan or same-user";
 /// Maximum number of warnings about networks that are outside every CVLAN.
-const ELSEWHERE_MAX: usize = 10;
+const NETWORK_WARNINGS_MAX: usize = 10;
 /// Maximum number of terms that `+` may join.
 const TERMS_MAX: usize = 8;
 
 /// Resolves the names of one tenant's resources.
 pub struct Names<'s> {
     pub state: &'s State,
-    pub home: &'s TenantState,
+    pub tenant: &'s TenantState,
     /// The current policy. IDs of deleted resources remain valid if it already contains them.
     pub policy: &'s Policy,
     /// True if the caller may list the tenant's users. Other callers see and write IDs.
@@ -49,7 +49,7 @@ impl Names<'_> {
         }
         match terms.len() {
             ..=TERMS_MAX => Ok(Selector(terms)),
-            many => Err(format!("{many} conditions in one selector; the maximum is {TERMS_MAX}")),
+            count => Err(format!("{count} conditions in one selector; the maximum is {TERMS_MAX}")),
         }
     }
 
@@ -64,49 +64,51 @@ impl Names<'_> {
                 "same-cvlan" => Ok(Term::SameCvlan),
                 "same-user" => Ok(Term::SameUser),
                 "internet" => Ok(Term::Internet),
-                _ => Err(format!("{text:?} is not a valid selector; {}", selector_meant(text))),
+                _ => Err(format!("{text:?} is not a valid selector; {}", selector_hint(text))),
             };
         }
         let found = match kind {
-            "cvlan" => self.home.cvlan_find(name).map(|cvlan| Term::Cvlan(cvlan.record.id)),
-            "group" => self.home.group_find(name).map(|group| Term::Group(group.id)),
+            "cvlan" => self.tenant.cvlan_find(name).map(|cvlan| Term::Cvlan(cvlan.record.id)),
+            "group" => self.tenant.group_find(name).map(|group| Term::Group(group.id)),
             "node" => self.node(name)?.map(|node| Term::Node(node.id)),
             "user" => self.user(name)?.map(Term::User),
             "subnet" => {
                 if let Some(prefix) = parse_prefix(name) {
                     return prefix.map(Term::Prefix);
                 }
-                name_check("subnet", name).map_err(|refusal| refusal.detail)?;
+                name_check("subnet", name).map_err(|rejection| rejection.detail)?;
                 return Ok(Term::Subnet(name.into()));
             }
             "tag" => {
-                name_check("tag", name).map_err(|refusal| refusal.detail)?;
+                name_check("tag", name).map_err(|rejection| rejection.detail)?;
                 return Ok(Term::Tag(name.into()));
             }
-            _ => return Err(format!("{text:?} is not a valid selector; {}", selector_meant(text))),
+            _ => return Err(format!("{text:?} is not a valid selector; {}", selector_hint(text))),
         };
-        found.or_else(|| self.deleted(text)).ok_or_else(|| {
-            format!("{kind} {name:?} not found in this tenant; `cvlanctl {kind} list` shows the \
-                 existing ones")
+        found.or_else(|| self.existing_term(text)).ok_or_else(|| {
+            format!(
+                "{kind} {name:?} not found in this tenant; `cvlanctl {kind} list` shows the \
+                 existing ones"
+            )
         })
     }
 
     /// `web`, or `web.office` if several CVLANs have a node of this name.
     fn node(&self, name: &str) -> Result<Option<&Node>, String> {
         if name.contains('.') {
-            return Ok(self.home.node_in_dns(name).map(|node| &**node));
+            return Ok(self.tenant.node_in_dns(name).map(|node| &**node));
         }
-        let found = self.home.node_find(name).map_err(|_| {
+        let found = self.tenant.node_find(name).map_err(|_| {
             format!("several CVLANs have a node {name:?}; specify one as node:{name}.CVLAN")
         });
         Ok(found?.map(|node| &**node))
     }
 
     fn user(&self, name: &str) -> Result<Option<UserId>, String> {
-        let tenant = self.home.record.id;
+        let tenant = self.tenant.record.id;
         if !self.shows_users {
             // An ID that is already in the policy may stay.
-            return match self.deleted(&format!("user:{name}")) {
+            return match self.existing_term(&format!("user:{name}")) {
                 Some(Term::User(id)) => Ok(Some(id)),
                 _ => Err("your role cannot view users; specify a group instead".to_owned()),
             };
@@ -117,11 +119,11 @@ impl Names<'_> {
     }
 
     /// Parses a term with an ID, if the policy already contains it.
-    fn deleted(&self, text: &str) -> Option<Term> {
+    fn existing_term(&self, text: &str) -> Option<Term> {
         let term = Term::from_str(text).ok()?;
         let rules = self.policy.rules.values().map(|rule| &rule.pairs);
         let mut all = rules.chain(self.policy.tests.iter().map(|test| &test.pairs));
-        all.any(|pairs| pairs.terms().any(|known| *known == term)).then_some(term)
+        all.any(|pairs| pairs.terms().any(|existing| *existing == term)).then_some(term)
     }
 
     /// Formats a term with its resource's current name. A deleted resource keeps its ID.
@@ -139,7 +141,7 @@ impl Names<'_> {
 
     /// Warnings about all machines, gateways and sites that do not enforce the policy.
     pub fn unenforced(&self) -> Vec<String> {
-        enforcement::warnings(self.state, self.home, self.policy, |_| true)
+        enforcement::warnings(self.state, self.tenant, self.policy, |_| true)
     }
 
     /// Converts the policy to its API form.
@@ -147,15 +149,15 @@ impl Names<'_> {
         let policy = self.policy;
         let term = |term: &Term| self.text(term);
         v1::Policy {
-            tenant_id: self.home.record.id.text(),
+            tenant_id: self.tenant.record.id.text(),
             rules: policy.rules.values().map(|rule| rule.to_proto(term)).collect(),
             services: services_proto(&policy.services),
             tests: policy.tests.iter().map(|test| test.to_proto(term)).collect(),
             updated_at: (policy.revision > Seq(0)).then(|| timestamp(policy.updated_ms)),
             revision: policy.revision.0,
             enforced: true,
-            warnings: [self.unenforced(), self.networks_elsewhere()].concat(),
-            confirm_by: policy.trial.as_ref().map(|trial| timestamp(trial.until_ms)),
+            warnings: [self.unenforced(), self.unknown_network_warnings()].concat(),
+            confirm_by: policy.pending.as_ref().map(|unconfirmed| timestamp(unconfirmed.until_ms)),
             subnets: (!policy.subnets.is_empty()).then(|| subnets_proto(&policy.subnets)),
             routers: policy.routers.unless_default(),
             ..v1::Policy::default()
@@ -163,8 +165,8 @@ impl Names<'_> {
     }
 
     /// One warning for each network in a rule that overlaps no CVLAN.
-    fn networks_elsewhere(&self) -> Vec<String> {
-        let ranges = self.home.cvlans.values().flat_map(|cvlan| {
+    fn unknown_network_warnings(&self) -> Vec<String> {
+        let ranges = self.tenant.cvlans.values().flat_map(|cvlan| {
             let ipv6 = cvlan.record.ipv6.map(IpNet::V6);
             [Some(IpNet::V4(cvlan.record.ipv4)), ipv6].into_iter().flatten()
         });
@@ -176,7 +178,7 @@ impl Names<'_> {
                 if ranges.iter().any(|range| overlap(range, network)) {
                     continue;
                 }
-                if found.len() == ELSEWHERE_MAX {
+                if found.len() == NETWORK_WARNINGS_MAX {
                     return found;
                 }
                 found.push(format!(
@@ -190,16 +192,16 @@ impl Names<'_> {
     }
 
     fn cvlan_name(&self, id: CvlanId) -> Option<&str> {
-        self.home.cvlans.get(&id).map(|cvlan| &*cvlan.record.name)
+        self.tenant.cvlans.get(&id).map(|cvlan| &*cvlan.record.name)
     }
 
     fn group_name(&self, id: GroupId) -> Option<&str> {
-        self.home.groups.get(&id).map(|group| &*group.name)
+        self.tenant.groups.get(&id).map(|group| &*group.name)
     }
 
     fn node_name(&self, id: NodeId) -> Option<String> {
-        let node = self.home.nodes.get(&id)?;
-        match self.home.node_find(&node.name) {
+        let node = self.tenant.nodes.get(&id)?;
+        match self.tenant.node_find(&node.name) {
             Ok(_) => Some(node.name.to_string()),
             Err(_) => Some(format!("{}.{}", node.name, self.cvlan_name(node.cvlan)?)),
         }
@@ -212,12 +214,12 @@ impl Names<'_> {
 }
 
 /// Suggests a correction for an invalid selector.
-fn selector_meant(text: &str) -> String {
+fn selector_hint(text: &str) -> String {
     match name_check("", text) {
         Ok(()) => format!(
             "no group, tag, node, CVLAN or subnet has this name; for a new tag, use tag:{text}"
         ),
-        Err(_) => SELECTORS.to_owned(),
+        Err(_) => SELECTOR_HELP.to_owned(),
     }
 }
 
@@ -243,11 +245,11 @@ mod tests {
     }
 
     fn names<'w>(w: &'w World, policy: &'w Policy, shows_users: bool) -> Names<'w> {
-        Names { state: &w.state, home: &w.state.tenants[&tenant(1)], policy, shows_users }
+        Names { state: &w.state, tenant: &w.state.tenants[&tenant(1)], policy, shows_users }
     }
 
     #[test]
-    fn what_people_write_reads_back_with_todays_names() {
+    fn selectors_round_trip_with_current_names() {
         let (w, policy) = (world(), Policy::default());
         let names = names(&w, &policy, true);
         for (text, shown) in [
@@ -271,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_have_the_value_and_what_to_write() {
+    fn errors_include_the_value_and_a_hint() {
         let (w, policy) = (world(), Policy::default());
         for (text, part) in [
             ("dba", "\"dba\" is no selector; no group, tag, node, CVLAN or subnet has"),
@@ -293,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_about_a_network_behind_a_machine_is_told_what_to_name() {
+    fn rule_for_a_routed_network_warns_to_use_subnet() {
         let mut w = given();
         w.register(machine(1)).unwrap();
         let request = v1::RouteCreateRequest {
@@ -318,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_that_the_policy_has_may_stay_after_its_thing_is_gone() {
+    fn id_of_a_deleted_resource_may_stay_in_the_policy() {
         let w = world();
         let gone = format!("node:{}", node(99));
         let mut policy = Policy::default();

@@ -7,7 +7,7 @@
 //! ```
 
 use crate::id::{CvlanId, NodeId};
-use crate::internet::beyond_internet;
+use crate::internet::non_internet_ranges;
 use crate::policy::topology::Topology;
 use crate::state::{Reached, Route, TenantState};
 use ipnet::IpNet;
@@ -52,7 +52,7 @@ pub(crate) struct Carrier {
 
 /// A block that is covered by a route or an exit node of one CVLAN.
 #[derive(Clone, Debug)]
-pub(crate) struct Piece {
+pub(crate) struct Segment {
     pub(crate) cvlan: CvlanId,
     pub(crate) block: usize,
     /// The longest matching route; `None` on the internet.
@@ -104,9 +104,9 @@ impl fmt::Display for Addresses {
 }
 
 /// The routing tables of the CVLANs that have routes.
-pub(crate) fn topologies(home: &TenantState) -> Vec<Topology> {
-    let cvlans: BTreeSet<CvlanId> = home.routes.values().map(|route| route.cvlan).collect();
-    cvlans.into_iter().map(|cvlan| Topology::of(home, cvlan)).collect()
+pub(crate) fn topologies(tenant: &TenantState) -> Vec<Topology> {
+    let cvlans: BTreeSet<CvlanId> = tenant.routes.values().map(|route| route.cvlan).collect();
+    cvlans.into_iter().map(|cvlan| Topology::of(tenant, cvlan)).collect()
 }
 
 /// The prefixes of all routes in these tables, without default routes.
@@ -124,7 +124,7 @@ fn next_address(address: IpAddr) -> Option<IpAddr> {
 impl Space {
     /// Cuts at the edges of these prefixes, and of the ranges that are not on the internet.
     pub(crate) fn cut(prefixes: impl Iterator<Item = IpNet>) -> Self {
-        let private = beyond_internet();
+        let private = non_internet_ranges();
         let mut prefixes: Vec<IpNet> =
             prefixes.chain(private.iter().copied()).chain(DEFAULT_ROUTES).collect();
         prefixes.sort_unstable();
@@ -176,23 +176,23 @@ impl Space {
     }
 
     /// The blocks that approved routes cover, sorted by CVLAN and block.
-    pub(crate) fn pieces(&self, home: &TenantState, topologies: &[Topology]) -> Vec<Piece> {
-        self.each_piece(home, topologies).collect()
+    pub(crate) fn segments(&self, tenant: &TenantState, topologies: &[Topology]) -> Vec<Segment> {
+        self.each_segment(tenant, topologies).collect()
     }
 
     /// Iterates over the same segments lazily.
-    pub(crate) fn each_piece(
+    pub(crate) fn each_segment(
         &self,
-        home: &TenantState,
+        tenant: &TenantState,
         topologies: &[Topology],
-    ) -> impl Iterator<Item = Piece> {
+    ) -> impl Iterator<Item = Segment> {
         let is_gateway =
-            |node: &NodeId| home.nodes.get(node).is_some_and(|n| n.reached == Reached::AsGateway);
+            |node: &NodeId| tenant.nodes.get(node).is_some_and(|n| n.reached == Reached::AsGateway);
         let is_inbound = |route: &&Arc<Route>| {
             !self.within(&route.prefix).is_empty() && (route.inbound || is_gateway(&route.via))
         };
         let inbound: BTreeSet<(NodeId, IpNet)> =
-            home.routes.values().filter(is_inbound).map(|r| (r.via, r.prefix)).collect();
+            tenant.routes.values().filter(is_inbound).map(|r| (r.via, r.prefix)).collect();
         let blocks = topologies.iter().flat_map(move |topology| {
             let exits = topology.exits.iter().map(|(default, _)| default);
             let prefixes: BTreeSet<&IpNet> = exits.chain(topology.prefixes.keys()).collect();
@@ -204,15 +204,15 @@ impl Space {
                 unseen.map(move |block| (topology, block))
             })
         });
-        blocks.filter_map(move |(topology, block)| self.piece(topology, block, &inbound))
+        blocks.filter_map(move |(topology, block)| self.segment(topology, block, &inbound))
     }
 
-    fn piece(
+    fn segment(
         &self,
         topology: &Topology,
         block: usize,
         inbound: &BTreeSet<(NodeId, IpNet)>,
-    ) -> Option<Piece> {
+    ) -> Option<Segment> {
         let Block { address, is_public, .. } = self.0.get(block)?;
         let address = (*address)?;
         let route = topology.longest_match(address);
@@ -233,12 +233,12 @@ impl Space {
             }
         };
         let (cvlan, route) = (topology.cvlan, route.map(|(prefix, _)| *prefix));
-        (!carriers.is_empty()).then_some(Piece { cvlan, block, route, carriers })
+        (!carriers.is_empty()).then_some(Segment { cvlan, block, route, carriers })
     }
 
     /// Describes routed blocks. A private subnet is listed separately from the internet, even if
     /// one node forwards to both.
-    pub(crate) fn describe_carried(&self, blocks: &BTreeSet<usize>) -> Vec<Addresses> {
+    pub(crate) fn describe_routed(&self, blocks: &BTreeSet<usize>) -> Vec<Addresses> {
         let is = |at: &usize, test: fn(&Block) -> bool| self.0.get(*at).is_some_and(test);
         if !blocks.iter().any(|at| is(at, |block| block.parent.is_none())) {
             return self.describe(blocks);
@@ -303,7 +303,7 @@ mod tests {
             let texts: Vec<String> = described.iter().map(Addresses::to_string).collect();
             assert_eq!(texts.join("; "), expected);
         }
-        let carried = space.describe_carried(&["0.0.0.0/0", "10.0.0.0/8"].map(block).into());
+        let carried = space.describe_routed(&["0.0.0.0/0", "10.0.0.0/8"].map(block).into());
         let texts: Vec<String> = carried.iter().map(Addresses::to_string).collect();
         assert_eq!(texts, ["10.0.0.0/8 except 10.1.0.0/16", "internet (IPv4) except 8.8.8.8/32"]);
     }

@@ -6,7 +6,7 @@ use std::fmt;
 type Range = (u16, u16);
 
 /// All valid ports; port 0 is unused.
-const WHOLE: Range = (1, u16::MAX);
+const ALL_PORTS: Range = (1, u16::MAX);
 
 /// The protocol and destination port of a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,7 +40,7 @@ pub struct Ports {
 impl Ports {
     /// All ports and protocols.
     pub fn all() -> Self {
-        Self { tcp: vec![WHOLE], udp: vec![WHOLE], others: true }
+        Self { tcp: vec![ALL_PORTS], udp: vec![ALL_PORTS], others: true }
     }
 
     /// Parses `all`, `tcp`, `udp`, `tcp/443` and `udp/1000-1010`. A bare port or range means TCP.
@@ -48,18 +48,18 @@ impl Ports {
         if text == "all" {
             return Ok(Self::all());
         }
-        if let Some(range) = range_parse(text) {
+        if let Some(range) = parse_range(text) {
             return Ok(Self { tcp: vec![range], ..Self::default() });
         }
         let (protocol, numbers) = text.split_once('/').unwrap_or((text, ""));
         let range = match numbers {
-            "" if protocol == text => Some(WHOLE),
-            numbers => range_parse(numbers),
+            "" if protocol == text => Some(ALL_PORTS),
+            numbers => parse_range(numbers),
         };
         match (protocol, range) {
             ("tcp", Some(range)) => Ok(Self { tcp: vec![range], ..Self::default() }),
             ("udp", Some(range)) => Ok(Self { udp: vec![range], ..Self::default() }),
-            _ => Err(format!("{text:?} is not a valid port; {}", port_meant(protocol, numbers))),
+            _ => Err(format!("{text:?} is not a valid port; {}", port_hint(protocol, numbers))),
         }
     }
 
@@ -67,14 +67,14 @@ impl Ports {
     /// bare port in the log.
     pub fn qualify(text: &str) -> Result<String, String> {
         Self::parse(text)?;
-        Ok(if range_parse(text).is_some() { format!("tcp/{text}") } else { text.to_owned() })
+        Ok(if parse_range(text).is_some() { format!("tcp/{text}") } else { text.to_owned() })
     }
 
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    pub fn has(&self, port: Port) -> bool {
+    pub fn contains(&self, port: Port) -> bool {
         let within = |ranges: &[Range], port: u16| {
             ranges.iter().any(|(first, last)| (*first..=*last).contains(&port))
         };
@@ -86,14 +86,14 @@ impl Ports {
     }
 
     /// The first port of each range.
-    pub(crate) fn firsts(&self) -> impl Iterator<Item = Port> {
+    pub(crate) fn range_starts(&self) -> impl Iterator<Item = Port> {
         let tcp = self.tcp.iter().map(|(first, _)| Port::Tcp(*first));
         let udp = self.udp.iter().map(|(first, _)| Port::Udp(*first));
         tcp.chain(udp).chain(self.others.then_some(Port::Other))
     }
 
     /// The port just after each range.
-    pub(crate) fn nexts(&self) -> impl Iterator<Item = Port> {
+    pub(crate) fn ports_after_ranges(&self) -> impl Iterator<Item = Port> {
         let tcp = self.tcp.iter().filter_map(|(_, last)| last.checked_add(1)).map(Port::Tcp);
         tcp.chain(self.udp.iter().filter_map(|(_, last)| last.checked_add(1)).map(Port::Udp))
     }
@@ -138,7 +138,7 @@ impl fmt::Display for Ports {
         let (before, listed) = if self.others { ("all but ", &closed) } else { ("", self) };
         let ranges = |protocol: &'static str, ranges: &[Range]| -> Vec<String> {
             let text = |(first, last): &Range| match (*first, *last) {
-                WHOLE => protocol.to_owned(),
+                ALL_PORTS => protocol.to_owned(),
                 (first, last) if first == last => format!("{protocol}/{first}"),
                 (first, last) => format!("{protocol}/{first}-{last}"),
             };
@@ -150,7 +150,7 @@ impl fmt::Display for Ports {
 }
 
 /// `443` or `8000-8010`.
-fn range_parse(text: &str) -> Option<Range> {
+fn parse_range(text: &str) -> Option<Range> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let port = |text: &str| text.parse::<u16>().ok().filter(|port| *port > 0);
     let range = (port(first)?, port(last)?);
@@ -158,8 +158,8 @@ fn range_parse(text: &str) -> Option<Range> {
 }
 
 /// Suggests a correction for an invalid port.
-fn port_meant(protocol: &str, numbers: &str) -> String {
-    match (range_parse(protocol).is_some(), numbers) {
+fn port_hint(protocol: &str, numbers: &str) -> String {
+    match (parse_range(protocol).is_some(), numbers) {
         (true, "tcp" | "udp") => format!("use {numbers}/{protocol}"),
         _ => "use a service name, tcp/443, udp/1000-1010, tcp, udp or all".to_owned(),
     }
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_port_is_refused_with_what_to_write() {
+    fn invalid_port_is_rejected_with_a_hint() {
         for (text, hint) in [
             ("0", "tcp/443"),
             ("65536", "tcp/443"),
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn sets_are_those_of_their_ports() {
+    fn set_operations_match_per_port_membership() {
         let mut rng = Rng(1);
         let mut some = || {
             let mut all = Ports::default();
@@ -256,16 +256,16 @@ mod tests {
             }
             all
         };
-        let has = |ports: &Ports, port: u16| ports.has(Port::Tcp(port));
+        let contains = |ports: &Ports, port: u16| ports.contains(Port::Tcp(port));
         for _ in 0..500 {
             let (one, other) = (some(), some());
             let mut both = one.clone();
             both.add(&other);
             let rest = one.without(&other);
             for port in 0..32 {
-                let (a, b) = (has(&one, port), has(&other, port));
-                assert_eq!(has(&both, port), a || b, "{one} and {other}: {port}");
-                assert_eq!(has(&rest, port), a && !b, "{one} without {other}: {port}");
+                let (a, b) = (contains(&one, port), contains(&other, port));
+                assert_eq!(contains(&both, port), a || b, "{one} and {other}: {port}");
+                assert_eq!(contains(&rest, port), a && !b, "{one} without {other}: {port}");
             }
             let gaps = |ranges: &[Range]| ranges.windows(2).all(|two| two[0].1 + 1 < two[1].0);
             assert!(gaps(&both.tcp) && gaps(&rest.tcp), "{both:?} {rest:?}");

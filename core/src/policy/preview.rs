@@ -8,7 +8,7 @@
 use crate::id::NodeId;
 use crate::policy::classes::{Bits, Class, Classes, Failover, Scope};
 use crate::policy::conditions::{Entry, named_prefixes};
-use crate::policy::explain::open;
+use crate::policy::explain::open_ports;
 use crate::policy::memo::Memo;
 use crate::policy::pieces::{Space, routed, topologies};
 use crate::policy::port::Ports;
@@ -19,9 +19,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Maximum number of gains, and of losses, that are reported.
-const TOLD_MAX: usize = 100;
+const REPORTED_MAX: usize = 100;
 /// Maximum number of machines listed for a set.
-const NAMED_MAX: usize = 5;
+const LISTED_MAX: usize = 5;
 /// Maximum number of differences that are collected to find the largest. Later ones only count in the totals.
 const COLLECTED_MAX: usize = 100_000;
 /// Maximum number of class indexes in the collected differences.
@@ -100,7 +100,7 @@ type Kind = (Ports, (bool, bool));
 
 /// Gains or losses, collected one source class at a time.
 #[derive(Default)]
-struct Found {
+struct DifferenceCollector {
     /// The current source class, and its destination classes.
     source: usize,
     destinations: BTreeMap<Kind, Vec<usize>>,
@@ -112,7 +112,7 @@ struct Found {
     other_pairs: u64,
 }
 
-impl Found {
+impl DifferenceCollector {
     /// Pairs arrive sorted.
     fn add(&mut self, summary: &Summary<'_>, (from, to): (usize, usize), kind: Kind) {
         if from != self.source {
@@ -124,12 +124,12 @@ impl Found {
 
     fn finish_source(&mut self, summary: &Summary<'_>) {
         for key in std::mem::take(&mut self.destinations) {
-            let has_room = self.size < COLLECTED_CLASSES_MAX;
+            let has_capacity = self.size < COLLECTED_CLASSES_MAX;
             let ((_, is_external), to) = &key;
-            if has_room && let Some(sources) = self.collected.get_mut(&key) {
+            if has_capacity && let Some(sources) = self.collected.get_mut(&key) {
                 sources.push(self.source);
                 self.size += 1;
-            } else if has_room && self.collected.len() < COLLECTED_MAX {
+            } else if has_capacity && self.collected.len() < COLLECTED_MAX {
                 self.size += 1 + to.len();
                 self.collected.insert(key, vec![self.source]);
             } else if summary.counts(*is_external) {
@@ -141,41 +141,42 @@ impl Found {
 
 /// What differs between two policies at `now_ms`, with the active routers. `after` comes from `before` by
 /// [`Policy::with`].
-pub fn preview(home: &TenantState, before: &Policy, after: &Policy, now_ms: u64) -> Preview {
-    preview_with(home, (before, after), Failover::Ignored, now_ms)
+pub fn preview(tenant: &TenantState, before: &Policy, after: &Policy, now_ms: u64) -> Preview {
+    preview_with(tenant, (before, after), Failover::Ignored, now_ms)
 }
 
 /// Like [`preview`], with a choice of routers.
 pub fn preview_with(
-    home: &TenantState,
+    tenant: &TenantState,
     (before, after): (&Policy, &Policy),
     failover: Failover,
     now_ms: u64,
 ) -> Preview {
     let rules = compared(before, after, now_ms);
-    let mut changed = Bits::with_room(rules.len());
+    let mut changed = Bits::with_capacity(rules.len());
     let differs = rules.iter().enumerate().filter(|(_, rule)| rule.before != rule.after);
     differs.for_each(|(at, _)| changed.insert(at));
     let entries = rules.iter().map(|compared| match compared.before {
         true => Entry::rule(before, compared.rule),
         false => Entry { is_draft: true, ..Entry::rule(after, compared.rule) },
     });
-    let (entries, topologies) = (entries.collect::<Vec<_>>(), topologies(home));
+    let (entries, topologies) = (entries.collect::<Vec<_>>(), topologies(tenant));
     let space = Space::cut(routed(&topologies).chain(named_prefixes(&entries)));
-    let pieces = space.pieces(home, &topologies);
-    let scope = Scope { machines: None, space: &space, pieces: &pieces, failover };
-    let classes = Classes::of(home, &entries, scope);
+    let segments = space.segments(tenant, &topologies);
+    let scope = Scope { machines: None, space: &space, segments: &segments, failover };
+    let classes = Classes::of(tenant, &entries, scope);
 
-    let counts_external = before.names_addresses() || after.names_addresses();
-    let summary = Summary::new(home, &space, &classes, counts_external);
-    let (mut gains, mut losses) = (Found::default(), Found::default());
-    let mut known: Memo<[Ports; 2]> = Memo::new();
+    let counts_external = before.uses_addresses() || after.uses_addresses();
+    let summary = Summary::new(tenant, &space, &classes, counts_external);
+    let (mut gains, mut losses) = (DifferenceCollector::default(), DifferenceCollector::default());
+    let mut cache: Memo<[Ports; 2]> = Memo::new();
     let is_external = |at: usize| classes.all.get(at).is_some_and(Class::is_external);
-    classes.each_pair(&changed, |from, to, about| {
-        let [gained, lost] = known.get(about, |about| {
+    classes.each_pair(&changed, |from, to, matching| {
+        let [gained, lost] = cache.get(matching, |matching| {
             let left_open = |counts: fn(&Compared<'_>) -> bool| {
-                let about = about.iter().filter_map(|at| rules.get(at)).filter(|rule| counts(rule));
-                open(about.map(|compared| (compared.rule.effect, &compared.ports)))
+                let matching =
+                    matching.iter().filter_map(|at| rules.get(at)).filter(|rule| counts(rule));
+                open_ports(matching.map(|compared| (compared.rule.effect, &compared.ports)))
             };
             let (before, after) = (left_open(|rule| rule.before), left_open(|rule| rule.after));
             [after.without(&before), before.without(&after)]
@@ -194,7 +195,7 @@ pub fn preview_with(
 
 /// Turns pairs of classes into differences.
 struct Summary<'s> {
-    home: &'s TenantState,
+    tenant: &'s TenantState,
     space: &'s Space,
     classes: &'s Classes<'s>,
     /// The class of each router and exit node.
@@ -204,19 +205,19 @@ struct Summary<'s> {
 
 impl<'s> Summary<'s> {
     fn new(
-        home: &'s TenantState,
+        tenant: &'s TenantState,
         space: &'s Space,
         classes: &'s Classes<'s>,
         counts_external: bool,
     ) -> Self {
         let mut carriers: BTreeMap<NodeId, usize> =
-            home.routes.values().map(|route| (route.via, 0)).collect();
+            tenant.routes.values().map(|route| (route.via, 0)).collect();
         for (at, class) in classes.all.iter().enumerate().filter(|(_, c)| !c.is_external()) {
             for member in &class.members {
                 carriers.entry(member.node).and_modify(|class| *class = at);
             }
         }
-        Self { home, space, classes, carriers, counts_external }
+        Self { tenant, space, classes, carriers, counts_external }
     }
 
     fn resolve(&self, indexes: &[usize]) -> Vec<&'s Class> {
@@ -258,7 +259,7 @@ impl<'s> Summary<'s> {
     }
 
     /// The largest differences, and the number of all pairs.
-    fn differences(&self, mut found: Found) -> (Vec<Difference>, u64) {
+    fn differences(&self, mut found: DifferenceCollector) -> (Vec<Difference>, u64) {
         found.finish_source(self);
         let (mut sets, mut total) = (Vec::new(), found.other_pairs);
         for (((ports, is_external), to), from) in found.collected {
@@ -269,7 +270,7 @@ impl<'s> Summary<'s> {
             sets.push((pairs, ports, from, to));
         }
         sets.sort_by_key(|(pairs, ..)| std::cmp::Reverse(*pairs));
-        let differences = sets.into_iter().take(TOLD_MAX).map(|(pairs, ports, from, to)| {
+        let differences = sets.into_iter().take(REPORTED_MAX).map(|(pairs, ports, from, to)| {
             Difference { from: self.describe(&from), to: self.describe(&to), ports, pairs }
         });
         (differences.collect(), total)
@@ -281,8 +282,8 @@ impl<'s> Summary<'s> {
         let terms = self.classes.shared_terms(&classes);
         if classes.iter().any(|class| class.is_external()) {
             let ranges =
-                self.space.describe_carried(&members.filter_map(|member| member.block).collect());
-            let names = ranges.iter().take(NAMED_MAX).map(|range| range.to_string().into());
+                self.space.describe_routed(&members.filter_map(|member| member.block).collect());
+            let names = ranges.iter().take(LISTED_MAX).map(|range| range.to_string().into());
             return Machines {
                 count: ranges.len(),
                 terms,
@@ -290,9 +291,9 @@ impl<'s> Summary<'s> {
                 is_external: true,
             };
         }
-        let nodes = members.filter_map(|member| self.home.nodes.get(&member.node));
+        let nodes = members.filter_map(|member| self.tenant.nodes.get(&member.node));
         let mut names: Vec<Arc<str>> =
-            nodes.take(NAMED_MAX).map(|node| node.name.clone()).collect();
+            nodes.take(LISTED_MAX).map(|node| node.name.clone()).collect();
         names.sort();
         let count = classes.iter().map(|class| class.members.len()).sum();
         Machines { count, terms, names, is_external: false }
@@ -306,7 +307,7 @@ mod tests {
     use crate::policy::testing::{changed, names, policy, request, world};
 
     /// `2 [group:dba] to 1 [tag:db]: tcp/22`, for each difference.
-    fn told(names: &Names<'_>, differences: &[Difference]) -> Vec<String> {
+    fn summarize(names: &Names<'_>, differences: &[Difference]) -> Vec<String> {
         let set = |set: &Machines| {
             let terms: Vec<_> = set.terms.iter().map(|term| names.text(term)).collect();
             format!("{} [{}]", set.count, terms.join(" "))
@@ -319,7 +320,7 @@ mod tests {
     type Case<'a> = (&'a [&'a str], &'a [&'a str], &'a [&'a str], (u64, u64));
 
     #[test]
-    fn machines_with_equal_differences_are_told_together() {
+    fn machines_with_equal_differences_are_grouped() {
         let first = "within-cvlan allow all from any to same-cvlan";
         let udp = "udp allow udp/9 from any to any";
         let ssh = "ssh allow tcp/22 from group:dba to tag:db";
@@ -342,18 +343,18 @@ mod tests {
         let names = names(&w, &before);
         for (rules, gains, losses, pairs) in cases {
             let after = changed(&w, &before, &request(rules)).unwrap();
-            let found = preview(names.home, &before, &after, 0);
-            assert_eq!(told(&names, &found.gains), gains, "{rules:?}");
-            assert_eq!(told(&names, &found.losses), losses, "{rules:?}");
+            let found = preview(names.tenant, &before, &after, 0);
+            assert_eq!(summarize(&names, &found.gains), gains, "{rules:?}");
+            assert_eq!(summarize(&names, &found.losses), losses, "{rules:?}");
             assert_eq!((found.pairs_gaining, found.pairs_losing), pairs, "{rules:?}");
         }
     }
 
     #[test]
-    fn a_few_machines_of_a_set_are_named() {
+    fn only_a_few_machines_of_a_set_are_listed() {
         let (w, before) = (world(), policy(&["a allow all from any to same-cvlan"]));
         let after = changed(&w, &before, &request(&[])).unwrap();
-        let found = preview(names(&w, &before).home, &before, &after, 0);
+        let found = preview(names(&w, &before).tenant, &before, &after, 0);
         let named: Vec<&str> = found.losses[0].to.names.iter().map(|name| &**name).collect();
         assert_eq!(named, ["ann-1", "ann-2", "ci", "db"]);
     }

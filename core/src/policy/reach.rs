@@ -5,7 +5,7 @@ use crate::policy::classes::{
     Bits, Class, Classes, Failover, Member, Scope, first_pair, sole_node,
 };
 use crate::policy::conditions::{Entry, named_prefixes};
-use crate::policy::explain::{Match, Subject, Verdict, match_rule, open};
+use crate::policy::explain::{Match, Subject, Verdict, match_rule, open_ports};
 use crate::policy::memo::Memo;
 use crate::policy::pieces::{Addresses, Space, routed, topologies};
 use crate::policy::port::Ports;
@@ -59,14 +59,14 @@ impl<'e> Endpoint<'e> {
 
 /// The open ports between an endpoint and several addresses, or through several exit nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Open {
+pub struct OpenPorts {
     /// For at least one of them.
     pub some: Ports,
     /// For all of them.
     pub all: Ports,
 }
 
-impl Open {
+impl OpenPorts {
     /// `None` if there is no pair.
     fn of<'p>(mut pairs: impl Iterator<Item = &'p Ports>) -> Option<Self> {
         let mut open = Self::uniform(pairs.next()?);
@@ -85,8 +85,8 @@ impl Open {
     }
 
     /// `Allow` and `Deny` hold for all addresses.
-    pub fn verdict(&self, asked: &Ports) -> Verdict {
-        match (self.all.covers(asked), self.some.overlaps(asked)) {
+    pub fn verdict(&self, requested: &Ports) -> Verdict {
+        match (self.all.covers(requested), self.some.overlaps(requested)) {
             (true, _) => Verdict::Allow,
             (false, true) => Verdict::Partly,
             (false, false) => Verdict::Deny,
@@ -104,24 +104,24 @@ pub struct External {
     /// The active router, or the exit nodes.
     pub via: Vec<NodeId>,
     /// The open ports.
-    pub open: Open,
+    pub open: OpenPorts,
 }
 
 /// Joins external members into address ranges, sorted by prefix.
-fn externals(space: &Space, members: Vec<(CvlanId, Member, &Open)>) -> Vec<External> {
-    let mut carriers: BTreeMap<(CvlanId, &Open, usize), BTreeSet<NodeId>> = BTreeMap::new();
+fn externals(space: &Space, members: Vec<(CvlanId, Member, &OpenPorts)>) -> Vec<External> {
+    let mut carriers: BTreeMap<(CvlanId, &OpenPorts, usize), BTreeSet<NodeId>> = BTreeMap::new();
     for (cvlan, member, open) in members {
         if let Some(block) = member.block {
             carriers.entry((cvlan, open, block)).or_default().insert(member.node);
         }
     }
-    let mut alike: BTreeMap<_, BTreeSet<usize>> = BTreeMap::new();
+    let mut groups: BTreeMap<_, BTreeSet<usize>> = BTreeMap::new();
     for ((cvlan, open, block), via) in carriers {
-        alike.entry((cvlan, open, via)).or_default().insert(block);
+        groups.entry((cvlan, open, via)).or_default().insert(block);
     }
     let mut found = Vec::new();
-    for ((cvlan, open, via), blocks) in alike {
-        found.extend(space.describe_carried(&blocks).into_iter().map(|addresses| External {
+    for ((cvlan, open, via), blocks) in groups {
+        found.extend(space.describe_routed(&blocks).into_iter().map(|addresses| External {
             cvlan,
             addresses,
             via: via.iter().copied().collect(),
@@ -149,21 +149,21 @@ impl<'p> Query<'p> {
         let rules: Vec<_> = rules.map(|rule| (rule, policy.ports(&rule.ports))).collect();
         let entries = rules.iter().map(|&(rule, _)| Entry::rule(policy, rule));
         let entries: Vec<_> = entries.chain([Entry::query(policy, pairs)]).collect();
-        let mut wanted = Bits::with_room(entries.len());
+        let mut wanted = Bits::with_capacity(entries.len());
         wanted.insert(rules.len());
         Self { rules, entries, wanted }
     }
 
-    fn open(&self, about: &Bits) -> Ports {
-        let rules = about.iter().filter_map(|at| self.rules.get(at));
-        open(rules.map(|(rule, ports)| (rule.effect, ports)))
+    fn open(&self, matching: &Bits) -> Ports {
+        let rules = matching.iter().filter_map(|at| self.rules.get(at));
+        open_ports(rules.map(|(rule, ports)| (rule.effect, ports)))
     }
 }
 
 /// The endpoints that the rules allow at the other end, with the active routers.
 pub struct Reach<'s> {
     /// Sorted by name.
-    pub machines: Vec<(&'s Arc<Node>, Open)>,
+    pub machines: Vec<(&'s Arc<Node>, OpenPorts)>,
     /// As sources, only the addresses behind inbound routes.
     pub external: Vec<External>,
     /// The routes of an external subject.
@@ -172,7 +172,7 @@ pub struct Reach<'s> {
 
 /// Finds every endpoint with open ports to or from `subject`.
 pub fn reach<'s>(
-    home: &'s TenantState,
+    tenant: &'s TenantState,
     policy: &Policy,
     subject: Endpoint<'_>,
     direction: Direction,
@@ -180,28 +180,31 @@ pub fn reach<'s>(
 ) -> Reach<'s> {
     let pairs = Pairs { from: subject.end(), to: subject.end() };
     let query = Query::new(policy, policy.live(now_ms), &pairs);
-    let topologies = topologies_between(home, subject, subject);
+    let topologies = topologies_between(tenant, subject, subject);
     let space = Space::cut(routed(&topologies).chain(named_prefixes(&query.entries)));
-    let pieces = space.pieces(home, &topologies);
+    let segments = space.segments(tenant, &topologies);
     let scope =
-        Scope { machines: None, space: &space, pieces: &pieces, failover: Failover::Ignored };
-    let classes = Classes::of(home, &query.entries, scope);
+        Scope { machines: None, space: &space, segments: &segments, failover: Failover::Ignored };
+    let classes = Classes::of(tenant, &query.entries, scope);
     let is_source = direction == Direction::From;
     let own: Vec<&Class> = classes.matching(query.rules.len(), is_source).collect();
 
     let mut cache: Memo<Ports> = Memo::new();
-    let mut reached: Vec<(CvlanId, Member, Open)> = Vec::new();
+    let mut reached: Vec<(CvlanId, Member, OpenPorts)> = Vec::new();
     for class in classes.all.iter().filter(|class| class.has_role(!is_source)) {
         let mut results: BTreeSet<(Option<NodeId>, Ports)> = BTreeSet::new();
         for own in own.iter().filter(|own| own.can_pair(class)) {
-            let about =
-                if is_source { classes.about(own, class) } else { classes.about(class, own) };
-            let open = cache.get(about, |about| query.open(about));
+            let matching = if is_source {
+                classes.matching_entries(own, class)
+            } else {
+                classes.matching_entries(class, own)
+            };
+            let open = cache.get(matching, |matching| query.open(matching));
             results.insert((sole_node(&own.members), open.clone()));
         }
         let without = |node: Option<NodeId>| {
             let others = results.iter().filter(|(sole, _)| node.is_none() || *sole != node);
-            Open::of(others.map(|(_, open)| open)).filter(|open| !open.some.is_empty())
+            OpenPorts::of(others.map(|(_, open)| open)).filter(|open| !open.some.is_empty())
         };
         let Some(general) = without(None) else { continue };
         let sole: BTreeSet<NodeId> = results.iter().filter_map(|(sole, _)| *sole).collect();
@@ -215,7 +218,7 @@ pub fn reach<'s>(
     let external = externals(&space, members.collect());
     let machines = reached.into_iter().filter(|(_, member, _)| member.block.is_none());
     let machines =
-        machines.filter_map(|(_, member, open)| Some((home.nodes.get(&member.node)?, open)));
+        machines.filter_map(|(_, member, open)| Some((tenant.nodes.get(&member.node)?, open)));
     let mut machines: Vec<_> = machines.collect();
     machines.sort_by(|(one, _), (other, _)| (&one.name, one.id).cmp(&(&other.name, other.id)));
     Reach { machines, external, coverage: Coverage::of(policy, &space, subject, &own) }
@@ -250,7 +253,7 @@ impl Coverage {
 pub struct ExternalExplanation<'p> {
     /// `None` if they do not form a pair: the addresses are unrouted, or both ends are at the same
     /// node.
-    pub open: Option<Open>,
+    pub open: Option<OpenPorts>,
     /// The rules that decide the requested ports for at least one address.
     pub rules: Vec<Match<'p>>,
     /// The destination, split by access; or the source if the destination is a machine.
@@ -260,9 +263,9 @@ pub struct ExternalExplanation<'p> {
 }
 
 /// The routing tables that can matter between two endpoints. A device with an exit node uses no other one.
-fn topologies_between(home: &TenantState, from: Endpoint<'_>, to: Endpoint<'_>) -> Vec<Topology> {
-    let Some(node) = from.node().or(to.node()) else { return topologies(home) };
-    let mut topology = Topology::of(home, node.cvlan);
+fn topologies_between(tenant: &TenantState, from: Endpoint<'_>, to: Endpoint<'_>) -> Vec<Topology> {
+    let Some(node) = from.node().or(to.node()) else { return topologies(tenant) };
+    let mut topology = Topology::of(tenant, node.cvlan);
     if let Some(chosen) = node.details.exit() {
         topology.exits.retain(|(_, exit)| *exit == chosen);
     }
@@ -271,22 +274,22 @@ fn topologies_between(home: &TenantState, from: Endpoint<'_>, to: Endpoint<'_>) 
 
 /// The first and the last address of a query; `None` for the internet.
 fn bounds(policy: &Policy, pairs: &Pairs) -> Option<(IpAddr, IpAddr)> {
-    let asked = || pairs.terms().flat_map(|term| policy.prefixes(term));
-    let bounds = asked().map(IpNet::network).min().zip(asked().map(IpNet::broadcast).max());
+    let requested = || pairs.terms().flat_map(|term| policy.prefixes(term));
+    let bounds = requested().map(IpNet::network).min().zip(requested().map(IpNet::broadcast).max());
     bounds.filter(|_| !pairs.terms().any(|term| *term == Term::Internet))
 }
 
 /// Evaluates the rules for connections between two endpoints, with the active routers and every
 /// exit node.
 pub fn explain_external<'p>(
-    home: &TenantState,
+    tenant: &TenantState,
     policy: &'p Policy,
     (from, to): (Endpoint<'_>, Endpoint<'_>),
-    asked: &Ports,
+    requested: &Ports,
     now_ms: u64,
 ) -> ExternalExplanation<'p> {
     let pairs = Pairs { from: from.end(), to: to.end() };
-    let [source, destination] = [from, to].map(|end| end.node().map(|n| Subject::new(home, n)));
+    let [source, destination] = [from, to].map(|end| end.node().map(|n| Subject::new(tenant, n)));
     // Only the prefixes and rules near the requested addresses count, so that a query about one
     // host stays cheap.
     let bounds = bounds(policy, &pairs);
@@ -308,47 +311,47 @@ pub fn explain_external<'p>(
     };
     let candidates: Vec<&'p Arc<Rule>> = policy.live(now_ms).filter(is_candidate).collect();
     let query = Query::new(policy, candidates.iter().copied(), &pairs);
-    let topologies = topologies_between(home, from, to);
+    let topologies = topologies_between(tenant, from, to);
     let prefixes = routed(&topologies).chain(named_prefixes(&query.entries));
     let space = Space::cut(prefixes.filter(is_near));
-    let pieces = space.pieces(home, &topologies);
+    let segments = space.segments(tenant, &topologies);
     let machines: Vec<&Node> = from.node().into_iter().chain(to.node()).collect();
     let (machines, failover) = (Some(machines.as_slice()), Failover::Ignored);
-    let scope = Scope { machines, space: &space, pieces: &pieces, failover };
-    let classes = Classes::of(home, &query.entries, scope);
+    let scope = Scope { machines, space: &space, segments: &segments, failover };
+    let classes = Classes::of(tenant, &query.entries, scope);
 
     let mut cache: Memo<Ports> = Memo::new();
     let mut deciding: BTreeMap<usize, (CvlanId, Member, Member)> = BTreeMap::new();
-    let mut by_class: BTreeMap<usize, Open> = BTreeMap::new();
-    classes.each_pair(&query.wanted, |from_at, to_at, about| {
-        let open = cache.get(about, |about| {
-            let open = query.open(about);
+    let mut by_class: BTreeMap<usize, OpenPorts> = BTreeMap::new();
+    classes.each_pair(&query.wanted, |from_at, to_at, matching| {
+        let open = cache.get(matching, |matching| {
+            let open = query.open(matching);
             let pair = classes.all.get(from_at).zip(classes.all.get(to_at)).and_then(|(a, b)| {
                 let (source, destination) = first_pair(&a.members, &b.members)?;
                 Some((a.cvlan(), source, destination))
             });
             if let Some(pair) = pair {
-                let rules = deciding_rules(&query, about, &open, asked);
+                let rules = deciding_rules(&query, matching, &open, requested);
                 deciding.extend(rules.into_iter().map(|at| (at, pair)));
             }
             open
         });
         let described = if to.node().is_some() { from_at } else { to_at };
-        by_class.entry(described).or_insert_with(|| Open::uniform(open)).add(open);
+        by_class.entry(described).or_insert_with(|| OpenPorts::uniform(open)).add(open);
     });
 
     let subject = |cvlan: CvlanId, member: Member| match member.block {
-        None => Some(Subject::new(home, home.nodes.get(&member.node)?)),
+        None => Some(Subject::new(tenant, tenant.nodes.get(&member.node)?)),
         Some(block) => {
             let topology = topologies.iter().find(|topology| topology.cvlan == cvlan)?;
-            Some(Subject::external(home, topology, space.address(block)?, Some(member.node)))
+            Some(Subject::external(tenant, topology, space.address(block)?, Some(member.node)))
         }
     };
     let rules = deciding.into_iter().take(DECIDING_MAX).filter_map(|(at, (cvlan, a, b))| {
         match_rule(policy, candidates.get(at).copied()?, &subject(cvlan, a)?, &subject(cvlan, b)?)
     });
     let opens = by_class.iter().filter_map(|(at, open)| classes.all.get(*at).zip(Some(open)));
-    let opens: Vec<(&Class, &Open)> = opens.collect();
+    let opens: Vec<(&Class, &OpenPorts)> = opens.collect();
     let machine = from.node().or(to.node()).map(|node| node.id);
     let members = opens.iter().flat_map(|(class, open)| {
         let members = class.members.iter().filter(move |member| Some(member.node) != machine);
@@ -359,7 +362,7 @@ pub fn explain_external<'p>(
         Coverage::of(policy, &space, end, &own)
     });
     ExternalExplanation {
-        open: Open::of(by_class.values().flat_map(|open| [&open.some, &open.all])),
+        open: OpenPorts::of(by_class.values().flat_map(|open| [&open.some, &open.all])),
         rules: rules.collect(),
         parts: externals(&space, members.collect()),
         coverage,
@@ -368,12 +371,17 @@ pub fn explain_external<'p>(
 
 /// The indexes of the rules that decide the requested ports. If denies close all of them, allows
 /// are omitted.
-fn deciding_rules(query: &Query<'_>, about: &Bits, open: &Ports, asked: &Ports) -> Vec<usize> {
+fn deciding_rules(
+    query: &Query<'_>,
+    matching: &Bits,
+    open: &Ports,
+    requested: &Ports,
+) -> Vec<usize> {
     let overlaps =
-        |at: &usize| query.rules.get(*at).is_some_and(|(_, ports)| ports.overlaps(asked));
+        |at: &usize| query.rules.get(*at).is_some_and(|(_, ports)| ports.overlaps(requested));
     let is_deny = |at: &usize| query.rules.get(*at).is_some_and(|(r, _)| r.effect == Effect::Deny);
-    let mut rules: Vec<usize> = about.iter().filter(overlaps).collect();
-    if !open.overlaps(asked) && rules.iter().any(is_deny) {
+    let mut rules: Vec<usize> = matching.iter().filter(overlaps).collect();
+    if !open.overlaps(requested) && rules.iter().any(is_deny) {
         rules.retain(is_deny);
     }
     rules

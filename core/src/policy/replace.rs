@@ -8,7 +8,7 @@ use cvlan_proto::v1;
 use std::collections::BTreeMap;
 
 /// Maximum number of rules in one list of a message.
-const NAMED_MAX: usize = 50;
+const LISTED_MAX: usize = 50;
 
 /// Returns true if the rule's `until` has passed. A whole policy is applied without such rules.
 pub(crate) fn is_expired(rule: &v1::PolicyRule, now_ms: u64) -> bool {
@@ -97,8 +97,8 @@ impl<'r> Replacement<'r> {
     /// Warnings for a preview: the expired rules, and the reasons for which the request itself
     /// would be rejected.
     pub fn preview_warnings(&self) -> Vec<String> {
-        let stale = self.check_base().err().map(|refusal| refusal.detail);
-        let is_blocked = self.before.trial.is_some()
+        let stale = self.check_base().err().map(|rejection| rejection.detail);
+        let is_blocked = self.before.pending.is_some()
             && self.request.confirm_within_seconds == 0
             && self.before != self.after;
         let blocked = is_blocked.then(|| {
@@ -142,12 +142,12 @@ fn list_rules(effect: Effect, rules: &[&Rule]) -> Option<String> {
 }
 
 fn list_names(noun: &str, names: &[&str]) -> Option<String> {
-    let named = names.iter().take(NAMED_MAX).copied().collect::<Vec<_>>().join(", ");
+    let listed = names.iter().take(LISTED_MAX).copied().collect::<Vec<_>>().join(", ");
     match names.len() {
         0 => None,
-        1 => Some(format!("{noun} {named}")),
-        2..=NAMED_MAX => Some(format!("{noun}s {named}")),
-        count => Some(format!("{noun}s {named} and {} more", count - NAMED_MAX)),
+        1 => Some(format!("{noun} {listed}")),
+        2..=LISTED_MAX => Some(format!("{noun}s {listed}")),
+        count => Some(format!("{noun}s {listed} and {} more", count - LISTED_MAX)),
     }
 }
 
@@ -174,9 +174,9 @@ mod tests {
             Replacement { tenant: tenant(1), request, before: &before, after: &after, now_ms };
         match replacement.check_base() {
             Ok(()) => replacement.warnings().join("; "),
-            Err(refusal) => {
-                assert!(replacement.preview_warnings().contains(&refusal.detail));
-                format!("refused: {}", refusal.detail.split_once("would ").unwrap().1)
+            Err(rejection) => {
+                assert!(replacement.preview_warnings().contains(&rejection.detail));
+                format!("refused: {}", rejection.detail.split_once("would ").unwrap().1)
             }
         }
     }
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_file_is_refused_and_removed_denies_are_named() {
+    fn stale_file_is_rejected_and_removed_denies_are_listed() {
         let (own, other) = (tenant(1).text(), tenant(2).text());
         let deleted = "this change deleted deny rule stolen";
         let mut other_port = request(&[SSH, STOLEN]);

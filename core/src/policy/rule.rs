@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The name of every tenant's default rule.
-pub const FIRST_RULE: &str = "within-cvlan";
+pub const DEFAULT_RULE: &str = "within-cvlan";
 
 /// Whether a rule allows or denies. A deny overrides every allow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -163,7 +163,7 @@ pub struct Policy {
     /// The highest number that a rule ever had.
     pub last_number: u32,
     /// The earliest expiry time of any rule, milliseconds since 1970; derived.
-    pub next_end_ms: Option<u64>,
+    pub next_expiry_ms: Option<u64>,
     /// Event time.
     pub updated_ms: u64,
     /// The event of the last change; 0 = none yet.
@@ -172,12 +172,12 @@ pub struct Policy {
     /// results from before it are stale.
     pub edited: Seq,
     /// Set while the last change is awaiting confirmation.
-    pub trial: Option<Arc<Trial>>,
+    pub pending: Option<Arc<PendingChange>>,
 }
 
 /// A change that is rolled back unless an administrator confirms it.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Trial {
+pub struct PendingChange {
     /// The rollback deadline, milliseconds since 1970.
     pub until_ms: u64,
     /// The last confirmed policy, which a rollback restores.
@@ -189,7 +189,7 @@ impl Default for Policy {
     fn default() -> Self {
         let end = |term| End { any_of: vec![Selector(vec![term])], except: Vec::new() };
         let rule = Rule {
-            name: FIRST_RULE.into(),
+            name: DEFAULT_RULE.into(),
             effect: Effect::Allow,
             ports: vec!["all".to_owned()],
             pairs: Pairs { from: end(Term::Any), to: end(Term::SameCvlan) },
@@ -209,22 +209,25 @@ impl Policy {
             routers: Routers::default(),
             tests: Arc::default(),
             last_number: 0,
-            next_end_ms: None,
+            next_expiry_ms: None,
             updated_ms: 0,
             revision: Seq(0),
             edited: Seq(0),
-            trial: None,
+            pending: None,
         }
     }
 
     /// When the leader must next expire a rule or roll back a change; milliseconds since 1970.
     pub fn next_due_ms(&self) -> Option<u64> {
-        self.next_end_ms.into_iter().chain(self.trial.as_ref().map(|trial| trial.until_ms)).min()
+        self.next_expiry_ms
+            .into_iter()
+            .chain(self.pending.as_ref().map(|pending| pending.until_ms))
+            .min()
     }
 
     /// Returns true if the tenant has only ever had the default rule. Machines then receive no
     /// rules, and all their peers are fully open.
-    pub fn is_first(&self) -> bool {
+    pub fn is_default(&self) -> bool {
         self.last_number <= 1 && self.rules.len() == 1
     }
 
@@ -248,7 +251,7 @@ impl Policy {
     }
 
     /// Whether rules can distinguish external addresses from their routers.
-    pub fn names_addresses(&self) -> bool {
+    pub fn uses_addresses(&self) -> bool {
         let mut terms = self.rules.values().flat_map(|rule| rule.pairs.terms());
         self.routers == Routers::Separate || terms.any(Term::is_external)
     }
@@ -257,24 +260,24 @@ impl Policy {
     /// an external address fails a deny test only if its router does.
     pub fn tests_addresses(&self) -> bool {
         self.tests.iter().flat_map(|test| test.pairs.terms()).any(Term::is_external)
-            || self.tests.iter().any(|test| test.expect == Effect::Deny) && self.names_addresses()
+            || self.tests.iter().any(|test| test.expect == Effect::Deny) && self.uses_addresses()
     }
 
     /// The policy after a change. A tenant's first change contains all rules.
     pub fn with(&self, change: &v1::PolicyChanged) -> Self {
-        let is_first = self.revision == Seq(0) && *change != v1::PolicyChanged::default();
-        let mut after = if is_first { Self::empty() } else { self.clone() };
+        let is_first_change = self.revision == Seq(0) && *change != v1::PolicyChanged::default();
+        let mut after = if is_first_change { Self::empty() } else { self.clone() };
         after.change(change);
-        after.trial = match &change.confirm_by {
-            Some(until) => Some(Arc::new(Trial {
+        after.pending = match &change.confirm_by {
+            Some(until) => Some(Arc::new(PendingChange {
                 until_ms: timestamp_ms(until),
                 // Several unconfirmed changes are rolled back together.
                 before: self
-                    .trial
+                    .pending
                     .as_ref()
-                    .map_or_else(|| self.clone(), |trial| trial.before.clone()),
+                    .map_or_else(|| self.clone(), |pending| pending.before.clone()),
             })),
-            None => self.trial.clone().filter(|_| change.trial_end.is_empty()),
+            None => self.pending.clone().filter(|_| change.trial_end.is_empty()),
         };
         after
     }
@@ -305,11 +308,11 @@ impl Policy {
         if let Some(routers) = routers {
             self.routers = Routers::parse(routers).unwrap_or(Routers::Separate);
         }
-        self.next_end_ms = self.rules.values().filter_map(|rule| rule.until_ms).min();
+        self.next_expiry_ms = self.rules.values().filter_map(|rule| rule.until_ms).min();
     }
 
     /// The whole policy as a single change, in the form of the log and snapshots.
-    pub(crate) fn whole(&self) -> v1::PolicyChanged {
+    pub(crate) fn to_full_change(&self) -> v1::PolicyChanged {
         let rule = |(number, rule): (&u32, &Arc<Rule>)| v1::PolicyRuleAdded {
             number: *number,
             rule: Some(rule.to_proto(Term::to_string)),
@@ -352,7 +355,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_policy_reads_back_from_its_own_texts() {
+    fn policy_round_trips_through_its_proto_form() {
         let mut policy = Policy::default();
         let rule = v1::PolicyRule {
             name: "db-closed".into(),
@@ -373,16 +376,16 @@ mod tests {
         let service = v1::PolicyService { name: "postgres".into(), ports: vec!["tcp/5432".into()] };
         policy.change(&v1::PolicyChanged {
             added: vec![v1::PolicyRuleAdded { number: 7, rule: Some(rule.clone()) }],
-            ended: vec![v1::PolicyRuleEnded { number: 1, name: FIRST_RULE.into() }],
+            ended: vec![v1::PolicyRuleEnded { number: 1, name: DEFAULT_RULE.into() }],
             services: Some(v1::PolicyServices { items: vec![service] }),
             tests: Some(v1::PolicyTests { items: vec![test] }),
             ..v1::PolicyChanged::default()
         });
-        assert_eq!((policy.last_number, policy.next_end_ms), (7, Some(1_700_000_000_250)));
+        assert_eq!((policy.last_number, policy.next_expiry_ms), (7, Some(1_700_000_000_250)));
         assert_eq!(policy.rules[&7].to_proto(Term::to_string), rule);
         assert_eq!(policy.ports(&policy.rules[&7].ports).to_string(), "tcp/5432, udp/53");
         let mut again = Policy::empty();
-        again.change(&policy.whole());
+        again.change(&policy.to_full_change());
         assert_eq!(again, policy);
     }
 }

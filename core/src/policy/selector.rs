@@ -64,14 +64,14 @@ impl fmt::Display for Term {
 
 /// The text is not a valid term in the log's form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NoTerm;
+pub struct InvalidTerm;
 
 impl FromStr for Term {
-    type Err = NoTerm;
+    type Err = InvalidTerm;
 
-    fn from_str(text: &str) -> Result<Self, NoTerm> {
-        fn id<Id: FromStr>(text: &str) -> Result<Id, NoTerm> {
-            text.parse().map_err(|_| NoTerm)
+    fn from_str(text: &str) -> Result<Self, InvalidTerm> {
+        fn id<Id: FromStr>(text: &str) -> Result<Id, InvalidTerm> {
+            text.parse().map_err(|_| InvalidTerm)
         }
         if let Ok(net) = text.parse() {
             return Ok(Self::Network(net));
@@ -87,7 +87,7 @@ impl FromStr for Term {
             Some(("tag", text)) => Self::Tag(text.into()),
             Some(("user", text)) => Self::User(id(text)?),
             Some(("node", text)) => Self::Node(id(text)?),
-            _ => return Err(NoTerm),
+            _ => return Err(InvalidTerm),
         })
     }
 }
@@ -157,7 +157,7 @@ mod tests {
     use uuid::Uuid;
 
     #[test]
-    fn the_log_has_texts_that_read_back() {
+    fn log_form_round_trips() {
         let id = Uuid::from_u128(7);
         let terms = [
             Term::Any,
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_matches_no_machine() {
+    fn unparsable_selector_matches_nothing() {
         for text in ["", "anyone", "group:dba", "tag:db+", "tag:db+colour:red", "10.0.0.1"] {
             assert_eq!(Selector::of(text), Selector::default(), "{text}");
         }

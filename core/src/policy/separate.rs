@@ -59,28 +59,28 @@ struct Routes<'s> {
 }
 
 impl<'s> Routes<'s> {
-    fn of(home: &'s TenantState) -> Self {
-        let mut topologies = topologies(home);
+    fn of(tenant: &'s TenantState) -> Self {
+        let mut topologies = topologies(tenant);
         // A disabled exit node may be enabled again, and a deny that matches it must then apply.
         for topology in &mut topologies {
-            let routes = home.routes.values().filter(|route| route.cvlan == topology.cvlan);
-            let exits = routes.filter(|route| !route.waits && !route.is_network());
+            let routes = tenant.routes.values().filter(|route| route.cvlan == topology.cvlan);
+            let exits = routes.filter(|route| !route.awaits_approval && !route.is_network());
             topology.exits = exits.map(|route| (route.prefix, route.via)).collect();
         }
         let space = Space::cut(routed(&topologies));
         let mut targets: BTreeMap<(CvlanId, IpNet), Target> = BTreeMap::new();
         let mut routers = BTreeMap::new();
-        for piece in space.pieces(home, &topologies) {
-            let default = space.enclosing(piece.block).last().copied();
-            let Some(prefix) = piece.route.or(default) else { continue };
-            let target = targets.entry((piece.cvlan, prefix)).or_insert_with(|| {
+        for segment in space.segments(tenant, &topologies) {
+            let default = space.enclosing(segment.block).last().copied();
+            let Some(prefix) = segment.route.or(default) else { continue };
+            let target = targets.entry((segment.cvlan, prefix)).or_insert_with(|| {
                 let carriers =
-                    piece.carriers.iter().map(|via| (via.node, via.is_inbound)).collect();
-                Target { cvlan: piece.cvlan, prefix, carriers, blocks: Vec::new() }
+                    segment.carriers.iter().map(|via| (via.node, via.is_inbound)).collect();
+                Target { cvlan: segment.cvlan, prefix, carriers, blocks: Vec::new() }
             });
-            target.blocks.push(piece.block);
-            for node in piece.carriers.iter().filter_map(|via| home.nodes.get(&via.node)) {
-                routers.entry(node.id).or_insert_with(|| Subject::new(home, node));
+            target.blocks.push(segment.block);
+            for node in segment.carriers.iter().filter_map(|via| tenant.nodes.get(&via.node)) {
+                routers.entry(node.id).or_insert_with(|| Subject::new(tenant, node));
             }
         }
         Self { space, targets: targets.into_values().collect(), routers }
@@ -117,11 +117,11 @@ fn is_general(selector: &Selector) -> bool {
 
 /// The names of the allow rules that open a subnet or the internet by matching a router or an exit
 /// node.
-pub fn routers_named(home: &TenantState, policy: &Policy, now_ms: u64) -> Vec<Arc<str>> {
-    if policy.routers == Routers::Separate || home.routes.is_empty() {
+pub fn routers_named(tenant: &TenantState, policy: &Policy, now_ms: u64) -> Vec<Arc<str>> {
+    if policy.routers == Routers::Separate || tenant.routes.is_empty() {
         return Vec::new();
     }
-    let routes = Routes::of(home);
+    let routes = Routes::of(tenant);
     let carriers = routes.targets.iter().flat_map(|target| &target.carriers);
     let inbound: BTreeSet<NodeId> =
         carriers.filter(|(_, is_inbound)| *is_inbound).map(|(id, _)| *id).collect();
@@ -182,7 +182,7 @@ struct Translator<'s> {
     policy: &'s Policy,
     routes: &'s Routes<'s>,
     /// The same prefix may be routed in another CVLAN, so selectors must include their CVLAN.
-    names_cvlan: bool,
+    includes_cvlan: bool,
     subnets: Subnets,
     subnet_names: BTreeMap<Vec<IpNet>, String>,
 }
@@ -259,7 +259,7 @@ impl Translator<'_> {
                 _ => terms.push(vec![Term::Internet]),
             }
             for mut terms in terms {
-                terms.extend(self.names_cvlan.then_some(Term::Cvlan(cvlan)));
+                terms.extend(self.includes_cvlan.then_some(Term::Cvlan(cvlan)));
                 selectors.push(Selector(terms));
             }
         }
@@ -323,7 +323,7 @@ fn too_large(detail: String) -> Rejection {
 
 /// Computes the switch to `routers: separate`.
 pub fn separate_routers(
-    home: &TenantState,
+    tenant: &TenantState,
     policy: &Policy,
     now_ms: u64,
 ) -> Result<Separation, Rejection> {
@@ -331,7 +331,7 @@ pub fn separate_routers(
     if policy.routers == Routers::Separate {
         return Ok(separation);
     }
-    let routes = Routes::of(home);
+    let routes = Routes::of(tenant);
     let sorted = |(name, prefixes): (&String, &Vec<IpNet>)| {
         let prefixes: BTreeSet<IpNet> = prefixes.iter().copied().collect();
         (prefixes.into_iter().collect::<Vec<_>>(), name.clone())
@@ -339,7 +339,7 @@ pub fn separate_routers(
     let mut translator = Translator {
         policy,
         routes: &routes,
-        names_cvlan: home.cvlans.len() > 1,
+        includes_cvlan: tenant.cvlans.len() > 1,
         subnets: (*policy.subnets).clone(),
         subnet_names: policy.subnets.iter().map(sorted).collect(),
     };
@@ -381,13 +381,13 @@ pub fn separate_routers(
     after.subnets = Arc::new(translator.subnets);
     if after.tests != policy.tests {
         // A test that would fail for its new addresses is left unchanged.
-        let broken = check(home, &after, now_ms).broken;
+        let failing = check(tenant, &after, now_ms).failing;
         let tests = policy.tests.iter().zip(after.tests.iter()).enumerate();
-        let tests = tests.map(|(at, (old, new))| if broken.contains_key(&at) { old } else { new });
+        let tests = tests.map(|(at, (old, new))| if failing.contains_key(&at) { old } else { new });
         after.tests = tests.cloned().collect();
     }
     let size = Size::measure(after.rules.values(), &after.services, &after.subnets, &after.tests);
     size.check(policy).map_err(too_large)?;
-    separation.change = Draft::again(&after, now_ms).change(policy);
+    separation.change = Draft::restore(&after, now_ms).change(policy);
     Ok(separation)
 }

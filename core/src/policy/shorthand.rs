@@ -38,13 +38,14 @@ impl<'s> Shorthand<'s> {
         if name.is_empty() || name.contains(':') || is_address || KEYWORDS.contains(&name) {
             return Ok(name.to_owned());
         }
-        let home = self.names.home;
-        let is_node = !matches!(home.node_find(name), Ok(None)) || home.node_in_dns(name).is_some();
+        let tenant = self.names.tenant;
+        let is_node =
+            !matches!(tenant.node_find(name), Ok(None)) || tenant.node_in_dns(name).is_some();
         let kinds = [
-            ("group", home.group_find(name).is_some()),
+            ("group", tenant.group_find(name).is_some()),
             ("tag", self.tags().contains(name)),
             ("node", is_node),
-            ("cvlan", home.cvlan_find(name).is_some()),
+            ("cvlan", tenant.cvlan_find(name).is_some()),
             ("subnet", self.subnets.contains_key(name)),
         ];
         let found = kinds.iter().filter(|(_, exists)| *exists);
@@ -58,9 +59,9 @@ impl<'s> Shorthand<'s> {
 
     /// The tags that nodes have, or that the current rules use.
     fn tags(&self) -> &BTreeSet<&'s str> {
-        let Names { home, policy, .. } = *self.names;
+        let Names { tenant, policy, .. } = *self.names;
         self.tags.get_or_init(|| {
-            let on_nodes = home.nodes.values().flat_map(|node| node.tags.iter());
+            let on_nodes = tenant.nodes.values().flat_map(|node| node.tags.iter());
             let terms = policy.rules.values().flat_map(|rule| rule.pairs.terms());
             let in_rules = terms.filter_map(|term| match term {
                 Term::Tag(tag) => Some(&**tag),
@@ -77,7 +78,7 @@ mod tests {
     use crate::policy::testing::{names, policy, world};
 
     #[test]
-    fn a_bare_name_is_qualified_or_refused_with_its_candidates() {
+    fn bare_name_is_qualified_or_rejected_with_its_candidates() {
         let (w, policy) = (world(), policy(&["a deny all from tag:guest,tag:far to any"]));
         let names = names(&w, &policy);
         let subnets = ["printer", "internet"].map(|name| (name.to_owned(), Vec::new())).into();

@@ -17,9 +17,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// Maximum number of cached entries. A policy change needs two for each CVLAN.
-const KEPT_MAX: usize = 16;
+const CACHE_ENTRIES_MAX: usize = 16;
 
-/// The kind of agent for which a [`Sight`] selects peers.
+/// The kind of agent for which a [`PeerVisibility`] selects peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Viewer {
     /// An agent with a packet filter.
@@ -61,14 +61,15 @@ impl Member {
 
     fn reaches(&self, other: &Self, access: &Access) -> bool {
         self.subset(&self.sources).any(|from| {
-            other.subset(&other.destinations).any(|to| access.opens(from, to).is_some())
+            other.subset(&other.destinations).any(|to| access.allowing_rule(from, to).is_some())
         })
     }
 
-    fn sees(&self, other: &Self, sight: &Sight) -> bool {
-        let access = &sight.compiled.exact().access;
-        let is_open = |a, b| access.opens(a, b).is_some() || access.opens(b, a).is_some();
-        match sight.viewer {
+    fn sees(&self, other: &Self, visibility: &PeerVisibility) -> bool {
+        let access = &visibility.compiled.exact().access;
+        let is_open =
+            |a, b| access.allowing_rule(a, b).is_some() || access.allowing_rule(b, a).is_some();
+        match visibility.viewer {
             Viewer::Filtering => self.reaches(other, access) || other.reaches(self, access),
             Viewer::Unfiltered => {
                 self.endpoints().all(|a| other.endpoints().all(|b| is_open(a, b)))
@@ -79,7 +80,7 @@ impl Member {
 
 /// The peer visibility of one CVLAN at one point in time.
 #[derive(Debug)]
-pub struct Sight {
+pub struct PeerVisibility {
     pub(crate) compiled: Arc<Compiled>,
     viewer: Viewer,
     /// Each machine, by id, with its index in `members`.
@@ -87,22 +88,22 @@ pub struct Sight {
     members: Vec<Member>,
 }
 
-impl Sight {
+impl PeerVisibility {
     /// Computes the visibility of the CVLAN's current machines under these rules.
     pub(crate) fn of(
-        (home, cvlan): (&TenantState, &CvlanState),
+        (tenant, cvlan): (&TenantState, &CvlanState),
         compiled: Arc<Compiled>,
         viewer: Viewer,
     ) -> Self {
         let rules = compiled.exact();
-        let mut known = BTreeMap::<(Class, Option<NodeId>), usize>::new();
+        let mut indexes = BTreeMap::<(Class, Option<NodeId>), usize>::new();
         let mut members = Vec::new();
-        let here = cvlan.scope.nodes().filter_map(|id| home.nodes.get(&id));
-        let mut nodes: Vec<(NodeId, usize)> = here
+        let cvlan_nodes = cvlan.scope.nodes().filter_map(|id| tenant.nodes.get(&id));
+        let mut nodes: Vec<(NodeId, usize)> = cvlan_nodes
             .map(|node| {
                 let carried = compiled.carried(node.id);
-                let key = (rules.class(home, node), carried.map(|_| node.id));
-                let index = *known.entry(key).or_insert_with_key(|(class, _)| {
+                let key = (rules.class(tenant, node), carried.map(|_| node.id));
+                let index = *indexes.entry(key).or_insert_with_key(|(class, _)| {
                     let own = rules.access.sides(class);
                     members.push(Member::new(own, carried.cloned().unwrap_or_default()));
                     members.len() - 1
@@ -127,20 +128,20 @@ impl Sight {
 
     /// The machines that are visible to `node` in only one of the two; true if that is `self`.
     /// Skips machines that exist in only one.
-    pub(crate) fn difference(&self, there: &Self, node: NodeId) -> Vec<(NodeId, bool)> {
-        let seen = |sight: &Self| -> Vec<bool> {
-            let own = sight.member(node);
-            let sees = |other| own.is_some_and(|own| own.sees(other, sight));
-            sight.members.iter().map(sees).collect()
+    pub(crate) fn difference(&self, previous: &Self, node: NodeId) -> Vec<(NodeId, bool)> {
+        let seen = |visibility: &Self| -> Vec<bool> {
+            let own = visibility.member(node);
+            let sees = |other| own.is_some_and(|own| own.sees(other, visibility));
+            visibility.members.iter().map(sees).collect()
         };
-        let (seen_here, seen_there) = (seen(self), seen(there));
-        let mut others = there.nodes.iter().peekable();
-        let differs = self.nodes.iter().filter(|(id, _)| *id != node).filter_map(|(id, here)| {
+        let (seen_now, seen_before) = (seen(self), seen(previous));
+        let mut others = previous.nodes.iter().peekable();
+        let differs = self.nodes.iter().filter(|(id, _)| *id != node).filter_map(|(id, index)| {
             while others.next_if(|(other, _)| other < id).is_some() {}
-            let (_, there) = others.next_if(|(other, _)| other == id)?;
-            let is_here = seen_here.get(*here).copied().unwrap_or_default();
-            let is_there = seen_there.get(*there).copied().unwrap_or_default();
-            (is_here != is_there).then_some((*id, is_here))
+            let (_, previous) = others.next_if(|(other, _)| other == id)?;
+            let is_visible = seen_now.get(*index).copied().unwrap_or_default();
+            let was_visible = seen_before.get(*previous).copied().unwrap_or_default();
+            (is_visible != was_visible).then_some((*id, is_visible))
         });
         differs.collect()
     }
@@ -148,40 +149,40 @@ impl Sight {
 
 /// The inputs of [`Compiled`]: the log, the CVLAN, and the revisions of its rules and routes.
 type RulesKey = (Epoch, CvlanId, Seq, Seq);
-/// The inputs of a [`Sight`]: its rules, the last edit of groups and tags, the set of machines, and the viewer.
+/// The inputs of a [`PeerVisibility`]: its rules, the last edit of groups and tags, the set of machines, and the viewer.
 type Key = (RulesKey, Seq, (usize, Seq), Viewer);
 
 /// A cache of recent results, shared by all streams of a controller.
 #[derive(Debug, Default)]
-pub(crate) struct Sights(Mutex<Vec<(Key, Arc<Sight>)>>);
+pub(crate) struct VisibilityCache(Mutex<Vec<(Key, Arc<PeerVisibility>)>>);
 
-impl Sights {
+impl VisibilityCache {
     /// The visibility of the current machines and routes under `policy`, which may be an earlier
     /// one.
     pub(crate) fn get(
         &self,
         epoch: Epoch,
-        (home, cvlan): (&TenantState, &CvlanState),
+        (tenant, cvlan): (&TenantState, &CvlanState),
         policy: &Policy,
         viewer: Viewer,
-    ) -> Arc<Sight> {
-        let edited = home.policy.as_ref().map(|policy| policy.edited).unwrap_or_default();
+    ) -> Arc<PeerVisibility> {
+        let edited = tenant.policy.as_ref().map(|policy| policy.edited).unwrap_or_default();
         let rules_key = (epoch, cvlan.record.id, policy.revision, cvlan.routes_revision);
-        let key = (rules_key, edited, cvlan.scope.members(), viewer);
+        let key = (rules_key, edited, cvlan.scope.membership_version(), viewer);
         // The lock is held while computing, so that concurrent callers share the result.
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, sight)) = kept.iter().find(|(known, _)| *known == key) {
-            return sight.clone();
+        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, visibility)) = cache.iter().find(|(cached_key, _)| *cached_key == key) {
+            return visibility.clone();
         }
-        let compiled = match kept.iter().find(|(known, _)| known.0 == rules_key) {
-            Some((_, sight)) => sight.compiled.clone(),
-            None => Arc::new(Compiled::of(home, cvlan, policy)),
+        let compiled = match cache.iter().find(|(cached_key, _)| cached_key.0 == rules_key) {
+            Some((_, visibility)) => visibility.compiled.clone(),
+            None => Arc::new(Compiled::of(tenant, cvlan, policy)),
         };
-        let sight = Arc::new(Sight::of((home, cvlan), compiled, viewer));
-        if kept.len() >= KEPT_MAX {
-            kept.remove(0);
+        let visibility = Arc::new(PeerVisibility::of((tenant, cvlan), compiled, viewer));
+        if cache.len() >= CACHE_ENTRIES_MAX {
+            cache.remove(0);
         }
-        kept.push((key, sight.clone()));
-        sight
+        cache.push((key, visibility.clone()));
+        visibility
     }
 }

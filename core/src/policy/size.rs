@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_names_the_limit() {
+    fn rejection_names_the_limit() {
         let with_service = |count: usize| {
             let ports = (1..=100).map(|port| format!("tcp/{port}")).collect();
             let services = vec![v1::PolicyService { name: "wide".into(), ports }];

@@ -60,8 +60,11 @@ pub fn parse_prefix(text: &str) -> Option<Result<IpNet, String>> {
 /// Validates a subnet of a request, and returns its prefixes.
 pub(crate) fn parse_subnet(subnet: &v1::PolicySubnet) -> Result<Vec<IpNet>, String> {
     let parse = |text: &String| {
-        let unknown =
-            || Err(format!("{text:?} is not a valid prefix or address; use a form such as 192.168.1.0/24"));
+        let unknown = || {
+            Err(format!(
+                "{text:?} is not a valid prefix or address; use a form such as 192.168.1.0/24"
+            ))
+        };
         parse_prefix(text).unwrap_or_else(unknown)
     };
     match subnet.prefixes.len() {

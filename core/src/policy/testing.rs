@@ -40,12 +40,12 @@ pub(crate) fn tenant_state() -> TenantState {
     (*world().state.tenants[&tenant(1)]).clone()
 }
 
-pub(crate) fn node_named<'s>(home: &'s TenantState, name: &str) -> &'s Node {
-    home.node_find(name).unwrap().unwrap()
+pub(crate) fn node_named<'s>(tenant: &'s TenantState, name: &str) -> &'s Node {
+    tenant.node_find(name).unwrap().unwrap()
 }
 
 pub(crate) fn names<'w>(w: &'w World, policy: &'w Policy) -> Names<'w> {
-    Names { state: &w.state, home: &w.state.tenants[&tenant(1)], policy, shows_users: true }
+    Names { state: &w.state, tenant: &w.state.tenants[&tenant(1)], policy, shows_users: true }
 }
 
 /// `NAME allow|deny PORTS from A,B [except C] to D [except E]`

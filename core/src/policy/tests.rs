@@ -7,14 +7,14 @@ use crate::id::{Epoch, GroupId, NodeId, Seq};
 use crate::network_map::{GATEWAYS, LABELS, POLICY};
 use crate::node::NodeCommand;
 use crate::policy::PolicyCommand;
-use crate::policy::access::{Access, Judgement, labels, rules_of};
+use crate::policy::access::{Access, Evaluation, compile_rules, labels};
 use crate::policy::check::check;
 use crate::policy::draft::Draft;
 use crate::policy::explain::{Subject, explain};
 use crate::policy::names::Names;
 use crate::policy::port::{Port, Ports};
 use crate::policy::preview::preview;
-use crate::policy::reach::{Direction, Endpoint, Open, reach};
+use crate::policy::reach::{Direction, Endpoint, OpenPorts, reach};
 use crate::policy::rule::{Effect, Policy, Rule};
 use crate::rng::Rng;
 use crate::state::{Node, State, TenantState};
@@ -43,16 +43,16 @@ fn empty_world() -> World {
 
 /// Randomizes tags, owners and groups.
 fn shuffle(state: &mut State, rng: &mut Rng) {
-    let home = state.tenant_mut(tenant(1)).unwrap();
-    let ids: Vec<_> = home.nodes.keys().copied().collect();
+    let tenant_state = state.tenant_mut(tenant(1)).unwrap();
+    let ids: Vec<_> = tenant_state.nodes.keys().copied().collect();
     for id in &ids {
-        let node = home.nodes.get_mut(id).map(Arc::make_mut).unwrap();
+        let node = tenant_state.nodes.get_mut(id).map(Arc::make_mut).unwrap();
         let tags: Vec<String> =
             (0..3).filter(|_| rng.one_in(3)).map(|tag| format!("t{tag}")).collect();
         node.tags = tags.into();
         node.owner = rng.one_in(2).then(|| user(1 + u128::from(rng.below(3))));
     }
-    home.groups = (0..3)
+    tenant_state.groups = (0..3)
         .map(|n| {
             let id = GroupId(Uuid::from_u128(0x8000 + n));
             let group = Group {
@@ -71,8 +71,8 @@ fn shuffle(state: &mut State, rng: &mut Rng) {
         .collect();
 }
 
-fn some(rng: &mut Rng, of: &[&str], most: u64) -> Vec<String> {
-    (0..=rng.below(most)).filter_map(|_| rng.pick(of.iter())).map(|s| (*s).to_owned()).collect()
+fn some(rng: &mut Rng, of: &[&str], max: u64) -> Vec<String> {
+    (0..=rng.below(max)).filter_map(|_| rng.pick(of.iter())).map(|s| (*s).to_owned()).collect()
 }
 
 fn selectors(rng: &mut Rng) -> Vec<String> {
@@ -134,8 +134,8 @@ fn request(rng: &mut Rng) -> v1::PolicySetRequest {
 type Table = BTreeMap<(String, String), Ports>;
 
 /// Computed pair by pair.
-fn table(home: &TenantState, policy: &Policy, now_ms: u64) -> Table {
-    let subjects: Vec<_> = home.nodes.values().map(|node| Subject::new(home, node)).collect();
+fn table(tenant: &TenantState, policy: &Policy, now_ms: u64) -> Table {
+    let subjects: Vec<_> = tenant.nodes.values().map(|node| Subject::new(tenant, node)).collect();
     let pairs = subjects.iter().flat_map(|a| subjects.iter().map(move |b| (a, b)));
     let pairs = pairs.filter(|(a, b)| a.node().unwrap().id != b.node().unwrap().id);
     let open = pairs.map(|(a, b)| {
@@ -147,15 +147,15 @@ fn table(home: &TenantState, policy: &Policy, now_ms: u64) -> Table {
 
 /// Computed from the machines' classes.
 fn table_of_classes(
-    home: &TenantState,
+    tenant: &TenantState,
     policy: &Policy,
     direction: Direction,
     now_ms: u64,
 ) -> Table {
     let of = |node: &Arc<Node>| {
         let own = node.name.to_string();
-        let others = reach(home, policy, Endpoint::Machine(node), direction, now_ms).machines;
-        let pair = move |(other, open): (&Arc<Node>, Open)| {
+        let others = reach(tenant, policy, Endpoint::Machine(node), direction, now_ms).machines;
+        let pair = move |(other, open): (&Arc<Node>, OpenPorts)| {
             let other = other.name.to_string();
             let names = match direction {
                 Direction::From => (own.clone(), other),
@@ -165,60 +165,64 @@ fn table_of_classes(
         };
         others.into_iter().map(pair).collect::<Vec<_>>()
     };
-    home.nodes.values().flat_map(of).collect()
+    tenant.nodes.values().flat_map(of).collect()
 }
 
 #[test]
-fn random_policies_say_the_same_however_they_are_asked_at_scale() {
+fn all_analyses_agree_on_random_policies_at_scale() {
     let policies = if std::env::var_os("CVLAN_SOAK").is_some() { 1000 } else { 250 };
     let (base, mut rng) = (empty_world().state, Rng(7));
     let (mut open, mut broken, mut gains) = (0, 0, 0);
     for seed in 0..policies {
         let mut state = base.clone();
         shuffle(&mut state, &mut rng);
-        let home = &state.tenants[&tenant(1)];
+        let tenant = &state.tenants[&tenant(1)];
         let draft = |policy: &Policy, rng: &mut Rng| {
-            let names = Names { state: &state, home, policy, shows_users: true };
+            let names = Names { state: &state, tenant, policy, shows_users: true };
             Draft::of(&names, &request(rng), 0).unwrap().change(policy)
         };
         let mut policy = Policy::default();
         policy = draft(&policy, &mut rng).map_or(policy.clone(), |change| policy.with(&change));
         let now_ms = [500, 1000][seed % 2];
-        let direct = table(home, &policy, now_ms);
+        let direct = table(tenant, &policy, now_ms);
         for direction in [Direction::From, Direction::To] {
-            let by_class = table_of_classes(home, &policy, direction, now_ms);
+            let by_class = table_of_classes(tenant, &policy, direction, now_ms);
             assert_eq!(by_class, direct, "seed {seed} {direction:?}: {policy:?}");
         }
         open += direct.len();
 
         // A test matches the pairs that a rule with its selectors would open.
-        let report = check(home, &policy, now_ms);
+        let report = check(tenant, &policy, now_ms);
         for (at, test) in policy.tests.iter().enumerate() {
             let (ports, pairs) = (vec!["all".into()], test.pairs.clone());
             let rule = Rule { ports, pairs, ..Rule::default() };
             let mut alone = Policy::empty();
             alone.rules.insert(1, Arc::new(rule));
-            let asked = policy.ports(&test.ports);
-            let fails = table(home, &alone, now_ms).keys().any(|pair| {
+            let tested_ports = policy.ports(&test.ports);
+            let fails = table(tenant, &alone, now_ms).keys().any(|pair| {
                 let open = direct.get(pair).cloned().unwrap_or_default();
                 match test.expect {
-                    Effect::Allow => !open.covers(&asked),
-                    Effect::Deny => open.overlaps(&asked),
+                    Effect::Allow => !open.covers(&tested_ports),
+                    Effect::Deny => open.overlaps(&tested_ports),
                 }
             });
-            assert_eq!(report.broken.contains_key(&at), fails, "seed {seed} test {at}: {policy:?}");
+            assert_eq!(
+                report.failing.contains_key(&at),
+                fails,
+                "seed {seed} test {at}: {policy:?}"
+            );
             broken += usize::from(fails);
         }
 
         let after = draft(&policy, &mut rng).map_or(policy.clone(), |change| policy.with(&change));
-        let direct_after = table(home, &after, now_ms);
+        let direct_after = table(tenant, &after, now_ms);
         let more = |one: &Table, other: &Table| {
             let beyond = |pair: &(String, String), open: &Ports| {
                 open.without(&other.get(pair).cloned().unwrap_or_default())
             };
             one.iter().filter(|(pair, open)| !beyond(pair, open).is_empty()).count() as u64
         };
-        let found = preview(home, &policy, &after, now_ms);
+        let found = preview(tenant, &policy, &after, now_ms);
         let pairs = (more(&direct_after, &direct), more(&direct, &direct_after));
         assert_eq!((found.pairs_gaining, found.pairs_losing), pairs, "seed {seed}: {after:?}");
         gains += pairs.0;
@@ -230,7 +234,7 @@ fn random_policies_say_the_same_however_they_are_asked_at_scale() {
 }
 
 /// Ports at the edges of those that rules use, and between them.
-const ASKED: [Port; 12] = [
+const PROBE_PORTS: [Port; 12] = [
     Port::Tcp(1),
     Port::Tcp(19),
     Port::Tcp(20),
@@ -246,48 +250,52 @@ const ASKED: [Port; 12] = [
 ];
 
 #[test]
-fn machines_judge_a_thousand_random_policies_as_they_are_explained() {
+fn agents_evaluate_a_thousand_random_policies_like_explain() {
     let (base, mut rng) = (empty_world().state, Rng(11));
     let (mut opened, mut closed) = (0, 0);
     for seed in 0..1000 {
         let mut state = base.clone();
         shuffle(&mut state, &mut rng);
-        let home = state.tenant_mut(tenant(1)).unwrap();
-        for id in home.nodes.keys().copied().collect::<Vec<_>>() {
+        let tenant_state = state.tenant_mut(tenant(1)).unwrap();
+        for id in tenant_state.nodes.keys().copied().collect::<Vec<_>>() {
             // As in every log.
-            home.nodes.get_mut(&id).map(Arc::make_mut).unwrap().owner = None;
+            tenant_state.nodes.get_mut(&id).map(Arc::make_mut).unwrap().owner = None;
         }
-        let home = &state.tenants[&tenant(1)];
+        let tenant = &state.tenants[&tenant(1)];
         let policy = Policy::default();
-        let names = Names { state: &state, home, policy: &policy, shows_users: true };
+        let names = Names { state: &state, tenant, policy: &policy, shows_users: true };
         let change = Draft::of(&names, &request(&mut rng), 0).unwrap().change(&policy);
         let policy = change.map_or(policy.clone(), |change| policy.with(&change));
         let now_ms = [500, 1000][seed % 2];
-        for cvlan in home.cvlans.keys() {
-            let access = Access::read(&rules_of(&policy, *cvlan), now_ms);
+        for cvlan in tenant.cvlans.keys() {
+            let access = Access::read(&compile_rules(&policy, *cvlan), now_ms);
             let sides = |node: &Arc<Node>| {
                 let addresses = [Some(IpAddr::V4(node.ipv4)), node.ipv6.map(IpAddr::V6)];
                 let addresses: Vec<IpAddr> = addresses.into_iter().flatten().collect();
-                access.sides(&access.class(node.id, &addresses, &labels(home, node)))
+                access.sides(&access.class(node.id, &addresses, &labels(tenant, node)))
             };
-            let here = home.nodes.values().filter(|node| node.cvlan == *cvlan);
-            let here: Vec<_> = here.map(|node| (Subject::new(home, node), sides(node))).collect();
+            let here = tenant.nodes.values().filter(|node| node.cvlan == *cvlan);
+            let here: Vec<_> = here.map(|node| (Subject::new(tenant, node), sides(node))).collect();
             for ((a, from), (b, to)) in here.iter().flat_map(|a| here.iter().map(move |b| (a, b))) {
                 if a.node().unwrap().id == b.node().unwrap().id {
                     continue;
                 }
                 let open = explain(&policy, a, b, now_ms).open;
-                for port in ASKED {
-                    let is_open = matches!(access.judge(from, to, port), Judgement::Open(_));
+                for port in PROBE_PORTS {
+                    let is_open = matches!(access.evaluate(from, to, port), Evaluation::Open(_));
                     let (a, b) = (&a.node().unwrap().name, &b.node().unwrap().name);
                     assert_eq!(
                         is_open,
-                        open.has(port),
+                        open.contains(port),
                         "seed {seed}: {a} to {b}, {port}: {policy:?}"
                     );
                     *(if is_open { &mut opened } else { &mut closed }) += 1;
                 }
-                assert_eq!(access.opens(from, to).is_some(), !open.is_empty(), "seed {seed}");
+                assert_eq!(
+                    access.allowing_rule(from, to).is_some(),
+                    !open.is_empty(),
+                    "seed {seed}"
+                );
             }
         }
     }
@@ -304,7 +312,7 @@ struct Agent {
 impl Agent {
     /// Applies a stream's pending messages. Returns the number of deltas, and of peers whose labels
     /// alone changed.
-    fn take(&mut self, session: &mut Session, now_ms: u64, w: &World) -> (usize, usize) {
+    fn apply_stream(&mut self, session: &mut Session, now_ms: u64, w: &World) -> (usize, usize) {
         let view = View { epoch: Epoch([1; 16]), seq: Seq(w.seq), state: &w.state };
         let by_id = |peer: v1::Peer| (peer.node_id.clone(), peer);
         let (mut deltas, mut relabelled) = (0, 0);
@@ -347,7 +355,7 @@ fn stream(id: NodeId, now_ms: u64) -> Session {
 }
 
 #[test]
-fn a_stream_gives_what_a_whole_map_gives_whatever_rules_groups_and_tags_become() {
+fn deltas_match_the_full_map_after_rule_group_and_tag_changes() {
     let (mut w, mut rng) = (empty_world(), Rng(13));
     let group = |n: u64| GroupId(Uuid::from_u128(0x8000 + u128::from(n)));
     for n in 0..3 {
@@ -361,9 +369,14 @@ fn a_stream_gives_what_a_whole_map_gives_whatever_rules_groups_and_tags_become()
         let (tenant, id) = (tenant(1), node(1 + u128::from(rng.below(NODES as u64))));
         let command = match rng.below(6) {
             0 | 1 => {
-                let home = &w.state.tenants[&tenant];
-                let policy = home.policy();
-                let names = Names { state: &w.state, home, policy: &policy, shows_users: true };
+                let tenant_state = &w.state.tenants[&tenant];
+                let policy = tenant_state.policy();
+                let names = Names {
+                    state: &w.state,
+                    tenant: tenant_state,
+                    policy: &policy,
+                    shows_users: true,
+                };
                 let change = Draft::of(&names, &request(&mut rng), 0).unwrap().change(&policy);
                 let (tested, change) = (Seq(w.seq), change.unwrap_or_default());
                 Command::Policy(PolicyCommand::Change { tenant, tested, change })
@@ -394,10 +407,10 @@ fn a_stream_gives_what_a_whole_map_gives_whatever_rules_groups_and_tags_become()
                 continue;
             }
             session.wake(now_ms, 1);
-            let told = agent.take(session, now_ms + COALESCE_MS, &w);
-            (deltas, relabelled) = (deltas + told.0, relabelled + told.1);
+            let counts = agent.apply_stream(session, now_ms + COALESCE_MS, &w);
+            (deltas, relabelled) = (deltas + counts.0, relabelled + counts.1);
             let mut fresh = Agent::default();
-            fresh.take(&mut stream(*id, 0), 0, &w);
+            fresh.apply_stream(&mut stream(*id, 0), 0, &w);
             assert_eq!(*agent, fresh, "step {step}, {id}");
             seen[usize::from(agent.peers.is_empty())] += 1;
         }

@@ -29,12 +29,14 @@ pub struct Topology {
 
 impl Topology {
     /// Collects the routes of a CVLAN.
-    pub fn of(home: &TenantState, cvlan: CvlanId) -> Self {
+    pub fn of(tenant: &TenantState, cvlan: CvlanId) -> Self {
         let mut topology = Self { cvlan, ..Self::default() };
-        let index = home.route_prefixes.range((cvlan, IpNet::V4(Default::default()), Seq(0))..);
+        let index = tenant.route_prefixes.range((cvlan, IpNet::V4(Default::default()), Seq(0))..);
         let ids = index.take_while(|((owner, ..), _)| *owner == cvlan).map(|(_, id)| id);
-        for route in ids.filter_map(|id| home.routes.get(id)).filter(|route| !route.waits) {
-            let is_active = home.route_machines.get(&(route.via, route.id)) == Some(&true);
+        for route in
+            ids.filter_map(|id| tenant.routes.get(id)).filter(|route| !route.awaits_approval)
+        {
+            let is_active = tenant.route_machines.get(&(route.via, route.id)) == Some(&true);
             if route.is_network() {
                 let routers = topology.prefixes.entry(route.prefix).or_default();
                 routers.all.push(route.via);

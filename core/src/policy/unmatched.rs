@@ -2,7 +2,7 @@
 
 use crate::policy::classes::Classes;
 use crate::policy::conditions::{Entry, Position};
-use crate::policy::pieces::{Piece, Space};
+use crate::policy::pieces::{Segment, Space};
 use crate::policy::selector::{Selector, Term};
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,21 +73,21 @@ pub(crate) fn unmatched<'p>(
     entries: &[Entry<'p>],
     classes: &Classes<'p>,
     space: &Space,
-    pieces: &[Piece],
+    segments: &[Segment],
 ) -> Vec<(Position<'p>, Option<IpNet>)> {
     let positions = classes.unmatched.iter().filter(|position| !is_wildcard(position.selector));
     let mut found: Vec<_> = positions.map(|position| (*position, None)).collect();
 
-    let carried: BTreeSet<usize> = pieces.iter().map(|piece| piece.block).collect();
-    let is_carried = |prefix: &IpNet| carried.range(space.within(prefix)).next().is_some();
+    let routed: BTreeSet<usize> = segments.iter().map(|segment| segment.block).collect();
+    let is_routed = |prefix: &IpNet| routed.range(space.within(prefix)).next().is_some();
     let mut gaps: BTreeMap<&Term, Option<IpNet>> = BTreeMap::new();
     for (at, entry) in entries.iter().enumerate() {
         for position in entry.positions(at) {
             for term in position.selector.0.iter().filter(|term| matches!(term, Term::Subnet(_))) {
                 let gap = *gaps.entry(term).or_insert_with(|| {
                     let prefixes = entry.policy.prefixes(term);
-                    let gap = prefixes.iter().find(|prefix| !is_carried(prefix));
-                    gap.copied().filter(|_| prefixes.iter().any(is_carried))
+                    let gap = prefixes.iter().find(|prefix| !is_routed(prefix));
+                    gap.copied().filter(|_| prefixes.iter().any(is_routed))
                 });
                 found.extend(gap.map(|gap| (position, Some(gap))));
             }

@@ -29,13 +29,13 @@ use crate::fault::HEALTH;
 use crate::id::{Checkpoint, CvlanId, Epoch, NodeId, Seq};
 use crate::member::urls_checksum;
 use crate::network_map::{
-    Changes, EXITS, GATEWAYS, INBOUND, Knows, LABELS, NodeView, POLICY, PREFIXES, SUBNETS,
+    AgentFeatures, Changes, EXITS, GATEWAYS, INBOUND, LABELS, NodeView, POLICY, PREFIXES, SUBNETS,
     node_view,
 };
 use crate::node::Node;
 use crate::policy::access::labels;
 use crate::policy::rule::Policy;
-use crate::policy::sight::{Sight, Sights, Viewer};
+use crate::policy::sight::{PeerVisibility, Viewer, VisibilityCache};
 use crate::relay::{FEATURE, relays_of};
 use crate::state::State;
 use cvlan_proto::Message;
@@ -55,14 +55,14 @@ pub const PART_BYTES: usize = 64 << 10;
 pub const COALESCE_MS: u64 = 20;
 /// Number of streams in a scope that adds one millisecond between frames to an agent, and the
 /// maximum added delay.
-const STREAMS_MS: u64 = 50;
-const COALESCE_MOST_MS: u64 = 2_000;
+const STREAMS_PER_COALESCE_MS: u64 = 50;
+const COALESCE_MAX_MS: u64 = 2_000;
 /// Idle time after which a heartbeat is sent.
 pub const HEARTBEAT_MS: u64 = 30_000;
 /// Silence after which the other side is considered dead.
-pub const DEAD_MS: u64 = 75_000;
+pub const DEAD_TIMEOUT_MS: u64 = 75_000;
 /// Time within which an agent must send its hello.
-pub const HELLO_MS: u64 = 10_000;
+pub const HELLO_TIMEOUT_MS: u64 = 10_000;
 /// The header in which a polling agent advertises its features.
 pub const FEATURES: &str = "cvlan-features";
 /// The header in which a polling agent reports its health, as the base64 of the message.
@@ -70,7 +70,7 @@ pub const HEALTH_HEADER: &str = "cvlan-health";
 /// The feature of agents that install the desired version set by an administrator.
 pub const UPGRADE: &str = "upgrade";
 /// The optional features that agents of this version support.
-pub const KNOWN: [&str; 10] =
+pub const SUPPORTED_FEATURES: [&str; 10] =
     [FEATURE, GATEWAYS, INBOUND, HEALTH, EXITS, POLICY, UPGRADE, LABELS, SUBNETS, PREFIXES];
 /// An agent advertises this while it holds peers received by an older version of itself, which may
 /// lack newer fields.
@@ -78,7 +78,7 @@ pub const LEARNS: &str = "learns";
 /// Maximum number of nodes in one online-status query from an agent.
 pub const ONLINE_MAX: usize = 64;
 /// Minimum interval between events for an agent's endpoints.
-pub const ENDPOINTS_MS: u64 = 10_000;
+pub const ENDPOINTS_INTERVAL_MS: u64 = 10_000;
 /// Number of the field `map` in `SyncFrame`.
 const MAP_FIELD: u32 = 1;
 
@@ -121,7 +121,7 @@ enum Due {
 
 /// The result of an agent's frame, for the listener to act on.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Upward {
+pub enum AgentAction {
     /// No action, other than checking [`Session::endpoints_due`].
     Nothing,
     /// The agent has applied this checkpoint.
@@ -142,7 +142,7 @@ pub enum SyncError {
     HelloFirst,
     /// A second hello.
     #[error("duplicate hello")]
-    HelloTwice,
+    DuplicateHello,
 }
 
 impl SyncError {
@@ -152,13 +152,13 @@ impl SyncError {
             Self::Checkpoint => "sync_checkpoint",
             Self::Direction => "sync_direction",
             Self::HelloFirst => "sync_hello_first",
-            Self::HelloTwice => "sync_hello_twice",
+            Self::DuplicateHello => "sync_hello_twice",
         }
     }
 }
 
 /// A map or delta that is being sent in parts.
-struct Sending {
+struct Transfer {
     node: NodeView,
     to: Checkpoint,
     full: bool,
@@ -175,7 +175,7 @@ struct Sending {
     sink: Option<v1::Peer>,
 }
 
-impl Sending {
+impl Transfer {
     /// Returns true if more peers remain to be sent.
     fn has_upserts(&mut self) -> bool {
         if self.upserts.is_empty()
@@ -196,17 +196,17 @@ pub struct Session {
     /// The agent has no map, or none that a delta can start from.
     needs_map: bool,
     /// The agent holds data received by an older version of itself; see [`LEARNS`].
-    learns: bool,
+    has_legacy_peers: bool,
     /// The stream is new. A controller of an earlier version may have sent the agent's rules, and
     /// ignored standby subnet routers.
     is_resumed: bool,
-    sending: Option<Sending>,
+    transfer: Option<Transfer>,
     /// When to check the state next.
     due_ms: Option<u64>,
     /// When the state was last checked.
     was_due_ms: u64,
-    last_beat_ms: u64,
-    last_heard_ms: u64,
+    last_heartbeat_ms: u64,
+    last_received_ms: u64,
     endpoints: Option<Vec<String>>,
     endpoints_after_ms: u64,
     /// Checksum of the relays sent to the agent; `None` if it does not support relays.
@@ -232,7 +232,7 @@ pub struct Session {
     labels: bool,
     /// The peer visibility at the time the agent's peers were sent. `None` in the same cases as
     /// `rules`.
-    sight: Option<Arc<Sight>>,
+    visibility: Option<Arc<PeerVisibility>>,
     /// The access rules by which the agent's peers were selected. `None` until this session has
     /// sent a map or delta, and while the tenant has the default rules.
     rules: Option<Arc<Policy>>,
@@ -247,13 +247,13 @@ impl Session {
             opened_ms: now_ms,
             sent: None,
             needs_map: false,
-            learns: false,
+            has_legacy_peers: false,
             is_resumed: false,
-            sending: None,
+            transfer: None,
             due_ms: None,
             was_due_ms: now_ms,
-            last_beat_ms: now_ms,
-            last_heard_ms: now_ms,
+            last_heartbeat_ms: now_ms,
+            last_received_ms: now_ms,
             endpoints: None,
             endpoints_after_ms: now_ms,
             relays: None,
@@ -266,7 +266,7 @@ impl Session {
             upgrade: false,
             ca: false,
             labels: false,
-            sight: None,
+            visibility: None,
             rules: None,
             routes: RouteSync::default(),
         }
@@ -279,55 +279,56 @@ impl Session {
 
     /// Forces the agent to reconnect to its relay, after a break that it may not have noticed.
     /// `repeats` must differ from the previous value, even across streams.
-    pub fn relay_again(&mut self, repeats: usize) {
+    pub fn force_relay_reconnect(&mut self, repeats: usize) {
         if self.uses_relays() {
             (self.relays, self.relay_repeats) = (Some(0), repeats);
         }
     }
 
     /// Delays the next endpoint event by `wait_ms`, because another stream wrote one recently.
-    pub fn endpoints_wait(&mut self, wait_ms: u64) {
+    pub fn delay_endpoints(&mut self, wait_ms: u64) {
         self.endpoints_after_ms = self.endpoints_after_ms.saturating_add(wait_ms);
     }
 
     /// Handles one frame from the agent.
-    pub fn handle(&mut self, now_ms: u64, frame: SyncFrame) -> Result<Upward, SyncError> {
-        self.last_heard_ms = now_ms;
+    pub fn handle(&mut self, now_ms: u64, frame: SyncFrame) -> Result<AgentAction, SyncError> {
+        self.last_received_ms = now_ms;
         match frame.frame {
             Some(Frame::Hello(hello)) => {
                 if self.sent.is_some() {
-                    return Err(SyncError::HelloTwice);
+                    return Err(SyncError::DuplicateHello);
                 }
                 self.needs_map = hello.checkpoint.is_empty();
                 let from =
                     if self.needs_map { Checkpoint::default() } else { parse(&hello.checkpoint)? };
                 self.sent = Some(from);
                 self.due_ms = Some(now_ms);
-                let knows = |feature| hello.features.iter().any(|known| known == feature);
-                self.relays = knows(FEATURE).then_some(0);
-                self.gateways = knows(GATEWAYS);
-                self.inbound = knows(INBOUND);
-                self.exits = knows(EXITS);
-                self.policy = knows(POLICY);
-                self.subnets = knows(SUBNETS);
-                self.upgrade = knows(UPGRADE);
-                self.ca = knows(ca::FEATURE);
-                self.labels = knows(LABELS);
-                self.learns = knows(LEARNS);
+                let supports =
+                    |feature| hello.features.iter().any(|feature_name| feature_name == feature);
+                self.relays = supports(FEATURE).then_some(0);
+                self.gateways = supports(GATEWAYS);
+                self.inbound = supports(INBOUND);
+                self.exits = supports(EXITS);
+                self.policy = supports(POLICY);
+                self.subnets = supports(SUBNETS);
+                self.upgrade = supports(UPGRADE);
+                self.ca = supports(ca::FEATURE);
+                self.labels = supports(LABELS);
+                self.has_legacy_peers = supports(LEARNS);
                 // A poll sends no version. If it counted as resumed, every poll would return
                 // immediately.
                 self.is_resumed = !hello.agent_version.is_empty();
                 self.routes = RouteSync::new(&hello);
-                self.endpoints_said(hello.endpoints);
-                Ok(Upward::Nothing)
+                self.queue_endpoints(hello.endpoints);
+                Ok(AgentAction::Nothing)
             }
             _ if self.sent.is_none() => Err(SyncError::HelloFirst),
-            Some(Frame::Ack(ack)) => Ok(Upward::Acked(parse(&ack.checkpoint)?)),
+            Some(Frame::Ack(ack)) => Ok(AgentAction::Acked(parse(&ack.checkpoint)?)),
             Some(Frame::Endpoints(e)) => {
-                self.endpoints_said(e.endpoints);
-                Ok(Upward::Nothing)
+                self.queue_endpoints(e.endpoints);
+                Ok(AgentAction::Nothing)
             }
-            Some(Frame::Heartbeat(_)) => Ok(Upward::Nothing),
+            Some(Frame::Heartbeat(_)) => Ok(AgentAction::Nothing),
             Some(
                 Frame::Map(_)
                 | Frame::Delta(_)
@@ -339,14 +340,14 @@ impl Session {
         }
     }
 
-    fn endpoints_said(&mut self, endpoints: Vec<String>) {
+    fn queue_endpoints(&mut self, endpoints: Vec<String>) {
         if !endpoints.is_empty() {
             self.endpoints = Some(endpoints);
         }
     }
 
     /// Returns the agent's latest WireGuard endpoints if they are due to be logged, at most every
-    /// [`ENDPOINTS_MS`]. Unchanged endpoints cause no event and no delay, because an agent sends
+    /// [`ENDPOINTS_INTERVAL_MS`]. Unchanged endpoints cause no event and no delay, because an agent sends
     /// all of them when it connects.
     pub fn endpoints_due(&mut self, now_ms: u64, state: &State) -> Option<Vec<String>> {
         if now_ms < self.endpoints_after_ms {
@@ -354,7 +355,7 @@ impl Session {
         }
         let endpoints = self.endpoints.take()?;
         if state.node_find(self.node).is_none_or(|(_, node)| *node.endpoints != *endpoints) {
-            self.endpoints_after_ms = now_ms + ENDPOINTS_MS;
+            self.endpoints_after_ms = now_ms + ENDPOINTS_INTERVAL_MS;
         }
         Some(endpoints)
     }
@@ -364,19 +365,21 @@ impl Session {
     /// coalesced for longer. This caps a cluster member at about 50,000 deltas per second,
     /// regardless of machine count and change rate.
     pub fn wake(&mut self, now_ms: u64, streams: usize) {
-        let apart_ms = COALESCE_MS + (streams as u64 / STREAMS_MS).min(COALESCE_MOST_MS);
-        let due_ms = (now_ms + COALESCE_MS).max(self.was_due_ms + apart_ms);
+        let spacing_ms =
+            COALESCE_MS + (streams as u64 / STREAMS_PER_COALESCE_MS).min(COALESCE_MAX_MS);
+        let due_ms = (now_ms + COALESCE_MS).max(self.was_due_ms + spacing_ms);
         self.due_ms.get_or_insert(due_ms);
     }
 
     /// When to call [`Session::poll`] next, if nothing else happens first.
     pub fn deadline(&self) -> u64 {
         if self.sent.is_none() {
-            return self.opened_ms + HELLO_MS;
+            return self.opened_ms + HELLO_TIMEOUT_MS;
         }
-        let mut at = (self.last_beat_ms + HEARTBEAT_MS).min(self.last_heard_ms + DEAD_MS);
-        if self.sending.is_some() {
-            return self.last_beat_ms;
+        let mut at =
+            (self.last_heartbeat_ms + HEARTBEAT_MS).min(self.last_received_ms + DEAD_TIMEOUT_MS);
+        if self.transfer.is_some() {
+            return self.last_heartbeat_ms;
         }
         if self.endpoints.is_some() {
             at = at.min(self.endpoints_after_ms);
@@ -387,7 +390,7 @@ impl Session {
     /// Returns the next action. Call it until it returns `None`, then wait for a frame, a wake-up
     /// or the deadline.
     pub fn poll(&mut self, now_ms: u64, view: View<'_>) -> Option<Output> {
-        match self.due(now_ms, view, &Sights::default())? {
+        match self.due(now_ms, view, &VisibilityCache::default())? {
             Due::Part => self.next_part().map(Output::Send),
             Due::Output(output) => Some(output),
         }
@@ -400,8 +403,8 @@ impl Session {
         view: View<'_>,
         peers: &SharedPeers,
     ) -> Option<SharedOutput> {
-        match self.due(now_ms, view, &peers.sights)? {
-            Due::Part if self.sending.as_ref().is_some_and(|sending| sending.full) => {
+        match self.due(now_ms, view, &peers.visibilities)? {
+            Due::Part if self.transfer.as_ref().is_some_and(|transfer| transfer.full) => {
                 self.next_map_part(peers).map(SharedOutput::Map)
             }
             Due::Part => self.next_part().map(Output::Send).map(SharedOutput::Other),
@@ -409,40 +412,40 @@ impl Session {
         }
     }
 
-    fn due(&mut self, now_ms: u64, view: View<'_>, sights: &Sights) -> Option<Due> {
+    fn due(&mut self, now_ms: u64, view: View<'_>, visibilities: &VisibilityCache) -> Option<Due> {
         let Some(sent) = self.sent else {
-            let silent = now_ms >= self.opened_ms + HELLO_MS;
+            let silent = now_ms >= self.opened_ms + HELLO_TIMEOUT_MS;
             return silent.then(|| Due::Output(bye("sync_silent", "timed out waiting for hello")));
         };
-        if self.sending.is_some() {
+        if self.transfer.is_some() {
             // The agent is reading, or the listener would have closed the stream. Its own frames
             // are read after the last part.
-            self.last_heard_ms = now_ms;
+            self.last_received_ms = now_ms;
         }
-        if now_ms >= self.last_heard_ms + DEAD_MS {
+        if now_ms >= self.last_received_ms + DEAD_TIMEOUT_MS {
             return Some(Due::Output(bye("sync_silent", "timed out waiting for the agent")));
         }
         // A rejection closes the stream immediately, even in the middle of a map.
-        let here = match node_view(view.state, self.node) {
-            Ok(here) => here,
+        let current = match node_view(view.state, self.node) {
+            Ok(current) => current,
             Err(refusal) => return Some(Due::Output(bye(refusal.code(), refusal.detail()))),
         };
-        let beat = now_ms >= self.last_beat_ms + HEARTBEAT_MS;
-        if (beat || self.relays == Some(0))
-            && let Some(frame) = self.relays_changed(here.cvlan.record.id, view.state)
+        let is_heartbeat_due = now_ms >= self.last_heartbeat_ms + HEARTBEAT_MS;
+        if (is_heartbeat_due || self.relays == Some(0))
+            && let Some(frame) = self.relays_changed(current.cvlan.record.id, view.state)
         {
             return Some(Due::Output(Output::Send(frame)));
         }
-        if self.sending.is_none() && self.due_ms.is_some_and(|due| due <= now_ms) {
+        if self.transfer.is_none() && self.due_ms.is_some_and(|due| due <= now_ms) {
             self.due_ms = None;
             self.was_due_ms = now_ms;
-            self.sending = self.begin_with_routes(here, sent, view, sights);
+            self.transfer = self.begin_with_routes(current, sent, view, visibilities);
         }
-        if self.sending.is_some() {
+        if self.transfer.is_some() {
             return Some(Due::Part);
         }
-        if beat {
-            self.last_beat_ms = now_ms;
+        if is_heartbeat_due {
+            self.last_heartbeat_ms = now_ms;
             return Some(Due::Output(Output::Send(self.heartbeat(sent, view))));
         }
         None
@@ -455,12 +458,12 @@ impl Session {
 
     /// Returns true if the next poll may send a map or delta.
     pub fn is_due(&self, now_ms: u64) -> bool {
-        self.sending.is_some() || self.due_ms.is_some_and(|due| due <= now_ms)
+        self.transfer.is_some() || self.due_ms.is_some_and(|due| due <= now_ms)
     }
 
     /// Returns true if no map or delta is pending, so that a heartbeat can advance the agent's checkpoint.
     pub fn is_idle(&self) -> bool {
-        self.sent.is_some() && self.sending.is_none() && self.due_ms.is_none()
+        self.sent.is_some() && self.transfer.is_none() && self.due_ms.is_none()
     }
 
     /// An early heartbeat, which ends a long poll that produced no changes.
@@ -470,23 +473,23 @@ impl Session {
 
     fn begin(
         &mut self,
-        here: NodeView,
+        current: NodeView,
         sent: Checkpoint,
         view: View<'_>,
-        sights: &Sights,
-    ) -> Option<Sending> {
+        visibilities: &VisibilityCache,
+    ) -> Option<Transfer> {
         let to = Checkpoint { epoch: view.epoch, seq: view.seq };
         if sent.epoch == view.epoch && sent.seq > view.seq {
             return None; // This cluster member is behind the agent: wait, never go back.
         }
-        let rules = here.rules().cloned();
+        let rules = current.rules().cloned();
         // All other data is sent to every agent version.
-        self.needs_map |=
-            std::mem::take(&mut self.learns) && (here.has_routers() || rules.is_some());
+        self.needs_map |= std::mem::take(&mut self.has_legacy_peers)
+            && (current.has_routers() || rules.is_some());
         let revision = rules.as_ref().map(|rules| rules.revision);
         let viewer = self.viewer();
-        let is_rerouted = here.is_rerouted(sent.seq)
-            || std::mem::take(&mut self.is_resumed) && here.has_standby_denies();
+        let is_rerouted = current.is_rerouted(sent.seq)
+            || std::mem::take(&mut self.is_resumed) && current.has_standby_denies();
         let peers_follow_routes = is_rerouted
             && rules.as_ref().is_some_and(|rules| !self.policy || rules.matches_addresses());
         let before = std::mem::replace(&mut self.rules, rules);
@@ -495,43 +498,47 @@ impl Session {
         let before = before.filter(|before| Some(before.revision) != revision);
         let has_other_peers = peers_follow_routes || before.is_some();
         // The earlier routes are unknown too.
-        self.needs_map |= is_rerouted && has_other_peers && self.sight.is_none();
-        if self.needs_map || !here.can_delta(view.epoch, sent) {
+        self.needs_map |= is_rerouted && has_other_peers && self.visibility.is_none();
+        if self.needs_map || !current.can_delta(view.epoch, sent) {
             self.needs_map = false;
-            here.sight_share(view.epoch, sights, viewer);
-            self.sight = here.sight_kept();
-            let own = Some(here.own(self.gateways));
-            let mut sending = self.sending_to(here, to, Changes { own, ..Changes::default() });
-            (sending.full, sending.rest) = (true, Some(FIRST_ROW));
-            return Some(sending);
+            current.share_visibility(view.epoch, visibilities, viewer);
+            self.visibility = current.cached_visibility();
+            let own = Some(current.self_entry(self.gateways));
+            let mut transfer =
+                self.new_transfer(current, to, Changes { self_entry: own, ..Changes::default() });
+            (transfer.full, transfer.rest) = (true, Some(FIRST_ROW));
+            return Some(transfer);
         }
-        if !is_rerouted && !here.changed(sent.seq) {
+        if !is_rerouted && !current.has_changed(sent.seq) {
             return None;
         }
-        here.sight_share(view.epoch, sights, viewer);
-        let mut changes = here.changes(sent.seq, self.gateways);
-        let told = std::mem::replace(&mut self.sight, here.sight_kept());
-        let earlier =
-            || Some(sights.get(view.epoch, (&here.tenant, &here.cvlan), &*before?, viewer));
-        if has_other_peers && let Some(before) = told.clone().or_else(earlier) {
-            here.sight_changed(&before, sent.seq, &mut changes);
+        current.share_visibility(view.epoch, visibilities, viewer);
+        let mut changes = current.changes(sent.seq, self.gateways);
+        let previous = std::mem::replace(&mut self.visibility, current.cached_visibility());
+        let earlier = || {
+            Some(visibilities.get(view.epoch, (&current.tenant, &current.cvlan), &*before?, viewer))
+        };
+        if has_other_peers && let Some(before) = previous.clone().or_else(earlier) {
+            current.add_visibility_changes(&before, sent.seq, &mut changes);
         }
-        let has_same_access = |told: &Arc<Sight>| here.has_same_access(told, self.subnets);
-        if is_rerouted && self.policy && !told.as_ref().is_some_and(has_same_access) {
-            changes.own = Some(here.own(self.gateways));
+        let has_same_access =
+            |previous: &Arc<PeerVisibility>| current.has_same_access(previous, self.subnets);
+        if is_rerouted && self.policy && !previous.as_ref().is_some_and(has_same_access) {
+            changes.self_entry = Some(current.self_entry(self.gateways));
         }
-        let told = told.filter(|_| self.labels);
-        let relabelled = told.map(|told| here.take_relabelled(&told, sent.seq, &mut changes));
-        let mut sending = self.sending_to(here, to, changes);
-        sending.relabelled = relabelled.unwrap_or_default().into();
-        Some(sending)
+        let previous = previous.filter(|_| self.labels);
+        let relabelled =
+            previous.map(|previous| current.take_relabelled(&previous, sent.seq, &mut changes));
+        let mut transfer = self.new_transfer(current, to, changes);
+        transfer.relabelled = relabelled.unwrap_or_default().into();
+        Some(transfer)
     }
 
     /// Builds a delta from these changes.
-    fn sending_to(&self, node: NodeView, to: Checkpoint, changes: Changes) -> Sending {
-        let Changes { own, upserts, removed } = changes;
+    fn new_transfer(&self, node: NodeView, to: Checkpoint, changes: Changes) -> Transfer {
+        let Changes { self_entry: own, upserts, removed } = changes;
         let own = OwnParts::new(own.map(|own| self.own(&node, own)));
-        Sending {
+        Transfer {
             node,
             to,
             full: false,
@@ -546,9 +553,9 @@ impl Session {
     }
 
     /// Adds the feature-dependent fields to the machine's own description.
-    fn own(&self, here: &NodeView, own: v1::Self_) -> v1::Self_ {
-        let networks_inbound = self.inbound.then(|| here.networks_inbound()).flatten();
-        let access = self.policy.then(|| here.access(self.subnets)).flatten();
+    fn own(&self, current: &NodeView, own: v1::Self_) -> v1::Self_ {
+        let networks_inbound = self.inbound.then(|| current.networks_inbound()).flatten();
+        let access = self.policy.then(|| current.access(self.subnets)).flatten();
         v1::Self_ { networks_inbound, access, ..own }
     }
 
@@ -556,40 +563,40 @@ impl Session {
         if self.policy { Viewer::Filtering } else { Viewer::Unfiltered }
     }
 
-    fn knows(&self) -> Knows {
+    fn features(&self) -> AgentFeatures {
         (self.gateways, self.exits, self.policy)
     }
 
     fn next_part(&mut self) -> Option<SyncFrame> {
-        let knows = self.knows();
-        let sending = self.sending.as_mut()?;
-        let checkpoint = sending.to.to_string();
-        let (own, mut bytes) = sending.own.next_part();
+        let features = self.features();
+        let transfer = self.transfer.as_mut()?;
+        let checkpoint = transfer.to.to_string();
+        let (own, mut bytes) = transfer.own.next_part();
         let (mut peers, mut removed, mut relabelled) = (Vec::new(), Vec::new(), Vec::new());
-        peers.extend(sending.sink.take());
+        peers.extend(transfer.sink.take());
         while bytes < PART_BYTES {
-            if let Some(id) = sending.removed.pop_front() {
+            if let Some(id) = transfer.removed.pop_front() {
                 bytes += 40;
                 removed.push(id.to_string());
-            } else if let Some(node) = sending.relabelled.pop_front() {
-                let labels = labels(&sending.node.tenant, &node);
+            } else if let Some(node) = transfer.relabelled.pop_front() {
+                let labels = labels(&transfer.node.tenant, &node);
                 let peer = v1::RelabelledPeer { node_id: node.id.0.as_bytes().to_vec(), labels };
                 bytes += peer.encoded_len() + 4;
                 relabelled.push(peer);
-            } else if sending.has_upserts()
-                && let Some(node) = sending.upserts.pop_front()
+            } else if transfer.has_upserts()
+                && let Some(node) = transfer.upserts.pop_front()
             {
-                let peer = sending.node.peer_known(&node, knows);
+                let peer = transfer.node.peer_for_features(&node, features);
                 bytes += peer.encoded_len() + 4;
                 peers.push(peer);
             } else {
                 break;
             }
         }
-        let has_rules = sending.own.has_more();
-        let has_known = !sending.removed.is_empty() || !sending.relabelled.is_empty();
-        let more = has_rules || sending.has_upserts() || has_known;
-        let frame = if sending.full {
+        let has_rules = transfer.own.has_more();
+        let has_known = !transfer.removed.is_empty() || !transfer.relabelled.is_empty();
+        let more = has_rules || transfer.has_upserts() || has_known;
+        let frame = if transfer.full {
             Frame::Map(v1::Map { checkpoint, self_: own, peers, more })
         } else {
             let relabelled =
@@ -598,47 +605,48 @@ impl Session {
             Frame::Delta(v1::Delta { checkpoint, self_: own, upserts, removed, more, relabelled })
         };
         if !more {
-            self.sent = Some(sending.to);
-            self.sending = None;
+            self.sent = Some(transfer.to);
+            self.transfer = None;
         }
         Some(SyncFrame { frame: Some(frame) })
     }
 
     /// Encodes the next part of a full map from the shared peers.
     fn next_map_part(&mut self, peers: &SharedPeers) -> Option<Vec<u8>> {
-        let knows = self.knows();
-        let sending = self.sending.as_mut()?;
-        let (own, own_bytes) = sending.own.next_part();
-        let sink = Vec::from_iter(sending.sink.take());
-        let shared = sending.blocks.get_or_insert_with(|| peers.blocks());
+        let features = self.features();
+        let transfer = self.transfer.as_mut()?;
+        let (own, own_bytes) = transfer.own.next_part();
+        let sink = Vec::from_iter(transfer.sink.take());
+        let shared = transfer.blocks.get_or_insert_with(|| peers.blocks());
         let (mut blocks, mut bytes) = (Vec::new(), 0);
-        while let Some(row) = sending.rest
+        while let Some(row) = transfer.rest
             && own_bytes + bytes < PART_BYTES
         {
-            let (block, rest) = shared.get(&sending.node, row, knows);
-            let told = block.told_to(&sending.node);
-            bytes += told.iter().map(ExactSizeIterator::len).sum::<usize>();
-            blocks.push((block, told));
-            sending.rest = rest;
+            let (block, rest) = shared.get(&transfer.node, row, features);
+            let visible = block.visible_ranges(&transfer.node);
+            bytes += visible.iter().map(ExactSizeIterator::len).sum::<usize>();
+            blocks.push((block, visible));
+            transfer.rest = rest;
         }
-        let more = sending.rest.is_some() || sending.own.has_more();
-        let checkpoint = sending.to.to_string();
+        let more = transfer.rest.is_some() || transfer.own.has_more();
+        let checkpoint = transfer.to.to_string();
         if !more {
-            self.sent = Some(sending.to);
-            self.sending = None;
+            self.sent = Some(transfer.to);
+            self.transfer = None;
         }
         let map = v1::Map { checkpoint, self_: own, peers: sink, more };
         let peers = blocks.iter();
-        let peers = peers.flat_map(|(block, told)| told.iter().map(move |at| block.peers(at)));
+        let peers =
+            peers.flat_map(|(block, visible)| visible.iter().map(move |at| block.peers(at)));
         Some(map_frame(&map, bytes, peers))
     }
 
     /// Returns a relay frame if the agent supports relays and the list has changed.
     fn relays_changed(&mut self, cvlan: CvlanId, state: &State) -> Option<SyncFrame> {
-        let told = self.relays.as_mut()?;
+        let sent_checksum = self.relays.as_mut()?;
         let urls = state.node_urls();
         let sum = urls_checksum(&urls);
-        (std::mem::replace(told, sum) != sum).then(|| {
+        (std::mem::replace(sent_checksum, sum) != sum).then(|| {
             let mut urls = relays_of(cvlan, urls);
             if let Some(first) = urls.first().cloned() {
                 urls.extend(std::iter::repeat_n(first, self.relay_repeats));
@@ -648,7 +656,7 @@ impl Session {
     }
 
     /// The desired version that an administrator set for the machine.
-    fn upgrade_wanted(&self, state: &State) -> Option<v1::Upgrade> {
+    fn desired_upgrade(&self, state: &State) -> Option<v1::Upgrade> {
         let (_, node) = state.node_find(self.node).filter(|_| self.upgrade)?;
         let wanted = node.details.upgrade()?;
         Some(v1::Upgrade { version: wanted.version.to_string(), request: wanted.request.0 })
@@ -658,16 +666,16 @@ impl Session {
     /// it back.
     fn heartbeat(&mut self, sent: Checkpoint, view: View<'_>) -> SyncFrame {
         let caught_up = self.due_ms.is_none() && sent.epoch == view.epoch && sent.seq <= view.seq;
-        let still =
-            caught_up && node_view(view.state, self.node).is_ok_and(|p| !p.changed(sent.seq));
-        let to = if still { Checkpoint { epoch: view.epoch, seq: view.seq } } else { sent };
+        let is_unchanged =
+            caught_up && node_view(view.state, self.node).is_ok_and(|p| !p.has_changed(sent.seq));
+        let to = if is_unchanged { Checkpoint { epoch: view.epoch, seq: view.seq } } else { sent };
         self.sent = Some(to);
         let pins = view.state.system.ca.pins().filter(|_| self.ca);
         let heartbeat = v1::Heartbeat {
             checkpoint: to.to_string(),
             controllers: urls_checksum(&view.state.node_urls()) ^ pins_checksum(pins.as_ref()),
             health: None,
-            upgrade: self.upgrade_wanted(view.state),
+            upgrade: self.desired_upgrade(view.state),
         };
         SyncFrame { frame: Some(Frame::Heartbeat(heartbeat)) }
     }
@@ -748,7 +756,7 @@ mod tests {
         // On a slow link, the whole map takes longer than the agent's silence timeout.
         let mut now = 0;
         while let Some(Output::Send(f)) = s.poll(now, view(&w)) {
-            now += DEAD_MS / 2 + 1_000;
+            now += DEAD_TIMEOUT_MS / 2 + 1_000;
             assert!(f.encoded_len() <= PART_BYTES + 4096);
             let Some(Frame::Map(map)) = f.frame else { panic!("not a map") };
             assert_eq!(map.self_.is_some(), parts == 0);
@@ -819,7 +827,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_gathered_before_they_are_sent() {
+    fn changes_are_coalesced_before_they_are_sent() {
         let mut w = given();
         w.register(machine(1)).unwrap();
         let mut s = Session::new(node(1), 0);
@@ -850,7 +858,7 @@ mod tests {
     }
 
     #[test]
-    fn relays_are_told_to_agents_that_know_of_them_and_again_when_they_change() {
+    fn relays_are_sent_to_supporting_agents_and_resent_on_change() {
         let mut w = given();
         w.register(machine(1)).unwrap();
         let state = |url: &str| {
@@ -866,7 +874,7 @@ mod tests {
             let hello = v1::Hello { features, ..v1::Hello::default() };
             s.handle(0, frame(Frame::Hello(hello))).unwrap();
             let steps = [(0, &before), (HEARTBEAT_MS, &before), (2 * HEARTBEAT_MS, &after)];
-            let told = steps.map(|(now, state)| {
+            let relay_lists = steps.map(|(now, state)| {
                 let view = View { epoch: EPOCH, seq: Seq(w.seq), state };
                 let frames = std::iter::from_fn(|| s.poll(now, view));
                 let relays = |output: &Output| match output {
@@ -875,7 +883,7 @@ mod tests {
                 };
                 frames.filter(relays).count()
             });
-            assert_eq!(told, expected);
+            assert_eq!(relay_lists, expected);
         };
         check(&[], [0, 0, 0]);
         check(&["later"], [0, 0, 0]);
@@ -892,25 +900,25 @@ mod tests {
         assert!(!s.uses_relays());
         let hello = v1::Hello { features: vec![FEATURE.to_owned()], ..v1::Hello::default() };
         s.handle(0, frame(Frame::Hello(hello))).unwrap();
-        let mut told = Vec::new();
+        let mut relay_lists = Vec::new();
         for repeats in 1..=3 {
             while let Some(Output::Send(sent)) = s.poll(0, view(&w)) {
                 if let Some(Frame::Relays(relays)) = sent.frame {
-                    told.push(relays.urls.len());
+                    relay_lists.push(relays.urls.len());
                 }
             }
-            s.relay_again(repeats);
+            s.force_relay_reconnect(repeats);
         }
-        assert_eq!(told, [1, 2, 3]);
+        assert_eq!(relay_lists, [1, 2, 3]);
     }
 
     #[test]
-    fn an_upgraded_agent_gets_a_whole_map_where_routers_are() {
+    fn upgraded_agent_gets_a_full_map_if_subnet_routers_exist() {
         let mut w = given();
         w.register(machine(1)).unwrap();
         w.register(machine(2)).unwrap();
-        let check = |w: &World, learns: bool, expected: usize| {
-            let known = KNOWN.into_iter().chain(learns.then_some(LEARNS));
+        let check = |w: &World, has_legacy_peers: bool, expected: usize| {
+            let known = SUPPORTED_FEATURES.into_iter().chain(has_legacy_peers.then_some(LEARNS));
             let checkpoint = Checkpoint { epoch: EPOCH, seq: Seq(w.seq) }.to_string();
             let features = known.map(str::to_owned).collect();
             let mut s = Session::new(node(1), 0);
@@ -920,7 +928,7 @@ mod tests {
             let maps = frames.filter(|output| {
                 matches!(output, Output::Send(SyncFrame { frame: Some(Frame::Map(_)) }))
             });
-            assert_eq!(maps.count(), expected, "learns: {learns}");
+            assert_eq!(maps.count(), expected, "learns: {has_legacy_peers}");
         };
         check(&w, true, 0);
         let (prefix, via) = ("192.168.1.0/24".to_owned(), node(2).to_string());
@@ -932,7 +940,7 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_agent_lets_no_host_open_connections() {
+    fn older_agent_allows_no_inbound_connections() {
         let mut w = given();
         w.register(machine(1)).unwrap();
         let (prefix, via) = ("192.168.1.0/24".to_owned(), node(1).to_string());
@@ -940,9 +948,11 @@ mod tests {
             v1::RouteCreateRequest { prefix, via, inbound: Some(true), ..Default::default() };
         let (tenant, id) = (tenant(1), crate::id::RouteId(uuid::Uuid::from_u128(7)));
         w.ok(Command::Route(RouteCommand::Create { tenant, id, request }));
-        for (features, forwards, inbound) in
-            [(vec![], false, false), (vec![GATEWAYS], true, false), (KNOWN.into(), true, true)]
-        {
+        for (features, forwards, inbound) in [
+            (vec![], false, false),
+            (vec![GATEWAYS], true, false),
+            (SUPPORTED_FEATURES.into(), true, true),
+        ] {
             let mut s = Session::new(node(1), 0);
             let features = features.into_iter().map(str::to_owned).collect();
             let hello = v1::Hello { features, ..v1::Hello::default() };
@@ -968,12 +978,12 @@ mod tests {
             other => panic!("{other:?}"),
         };
         let mut mute = Session::new(node(1), 0);
-        assert_eq!(mute.poll(HELLO_MS - 1, view(&w)), None);
-        assert_eq!(code(mute.poll(HELLO_MS, view(&w))), "sync_silent");
+        assert_eq!(mute.poll(HELLO_TIMEOUT_MS - 1, view(&w)), None);
+        assert_eq!(code(mute.poll(HELLO_TIMEOUT_MS, view(&w))), "sync_silent");
         let mut s = Session::new(node(1), 0);
         s.handle(0, hello("")).unwrap();
         while s.poll(0, view(&w)).is_some() {}
-        assert_eq!(code(s.poll(DEAD_MS, view(&w))), "sync_silent");
+        assert_eq!(code(s.poll(DEAD_TIMEOUT_MS, view(&w))), "sync_silent");
         w.ok(Command::Node(NodeCommand::Delete { tenant: tenant(1), id: node(1) }));
         assert_eq!(code(s.poll(1, view(&w))), "node_deleted");
     }
@@ -989,26 +999,26 @@ mod tests {
         let hello = v1::Hello { endpoints: endpoint(0), ..v1::Hello::default() };
         s.handle(0, frame(Frame::Hello(hello))).unwrap();
         assert_eq!(s.endpoints_due(0, &w.state), Some(endpoint(0)), "the node has them already");
-        let mut said = |now, n| {
+        let mut send_endpoints = |now, n| {
             let endpoints = v1::Endpoints { endpoints: endpoint(n) };
             s.handle(now, frame(Frame::Endpoints(endpoints))).unwrap();
             s.endpoints_due(now, &w.state)
         };
-        assert_eq!(said(1, 1), Some(endpoint(1)), "so the first change does not wait");
-        assert_eq!((said(2, 2), said(3, 3)), (None, None));
-        assert_eq!(s.endpoints_due(ENDPOINTS_MS, &w.state), None);
-        assert!(s.deadline() <= 1 + ENDPOINTS_MS);
-        let due = s.endpoints_due(1 + ENDPOINTS_MS, &w.state);
+        assert_eq!(send_endpoints(1, 1), Some(endpoint(1)), "so the first change does not wait");
+        assert_eq!((send_endpoints(2, 2), send_endpoints(3, 3)), (None, None));
+        assert_eq!(s.endpoints_due(ENDPOINTS_INTERVAL_MS, &w.state), None);
+        assert!(s.deadline() <= 1 + ENDPOINTS_INTERVAL_MS);
+        let due = s.endpoints_due(1 + ENDPOINTS_INTERVAL_MS, &w.state);
         assert_eq!(due, Some(endpoint(3)), "the last ones said");
     }
 
     #[test]
-    fn frames_that_make_no_sense() {
+    fn invalid_frames_are_rejected() {
         let down = || frame(Frame::Map(v1::Map::default()));
         for (frames, error) in [
             (vec![frame(Frame::Ack(v1::Ack::default()))], SyncError::HelloFirst),
             (vec![hello("x")], SyncError::Checkpoint),
-            (vec![hello(""), hello("")], SyncError::HelloTwice),
+            (vec![hello(""), hello("")], SyncError::DuplicateHello),
             (vec![hello(""), down()], SyncError::Direction),
             (vec![hello(""), SyncFrame { frame: None }], SyncError::Direction),
             (

@@ -1,5 +1,5 @@
 //! Splits `Self` over the parts of a map or delta: its rules and prefixes can exceed a frame.
-//! [`own_joined`](crate::policy::access::own_joined) reassembles it.
+//! [`merge_self_entries`](crate::policy::access::own_joined) reassembles it.
 
 use super::PART_BYTES;
 use cvlan_proto::{Message, v1};
@@ -51,10 +51,10 @@ impl OwnParts {
 }
 
 /// Takes items until the part is full.
-fn fill<Item: Message>(left: &mut VecDeque<Item>, bytes: &mut usize) -> Vec<Item> {
+fn fill<Item: Message>(remaining: &mut VecDeque<Item>, bytes: &mut usize) -> Vec<Item> {
     let mut items = Vec::new();
     while *bytes < PART_BYTES
-        && let Some(item) = left.pop_front()
+        && let Some(item) = remaining.pop_front()
     {
         *bytes += item.encoded_len() + 4;
         items.push(item);

@@ -8,11 +8,11 @@
 //! An older agent would send the packets of a hidden prefix by a less specific route. It gets the
 //! *sink*: a peer that is the router of such prefixes, and that has no endpoint and no private key.
 
-use super::{Sending, Session, View};
+use super::{Session, Transfer, View};
 use crate::id::{Checkpoint, CvlanId, NodeId, RouteId, Seq};
-use crate::internet::beyond_internet;
+use crate::internet::non_internet_ranges;
 use crate::network_map::{Changes, GATEWAYS, NodeView, PREFIXES};
-use crate::policy::sight::{Sight, Sights};
+use crate::policy::sight::{PeerVisibility, VisibilityCache};
 use crate::policy::topology::Topology;
 use cvlan_proto::{StringList, v1};
 use imbl::OrdMap;
@@ -47,14 +47,15 @@ pub(super) struct RouteSync {
 struct Inputs {
     prefixes: OrdMap<(CvlanId, IpNet, Seq), RouteId>,
     routers: OrdMap<(NodeId, RouteId), bool>,
-    sight: Option<Arc<Sight>>,
+    visibility: Option<Arc<PeerVisibility>>,
 }
 
 impl Inputs {
     fn is_same(&self, other: &Self) -> bool {
         self.prefixes.ptr_eq(&other.prefixes)
             && self.routers.ptr_eq(&other.routers)
-            && self.sight.as_ref().map(Arc::as_ptr) == other.sight.as_ref().map(Arc::as_ptr)
+            && self.visibility.as_ref().map(Arc::as_ptr)
+                == other.visibility.as_ref().map(Arc::as_ptr)
     }
 }
 
@@ -79,30 +80,30 @@ fn to_list(prefixes: &[IpNet]) -> Option<StringList> {
     (!texts.is_empty()).then(|| texts.into())
 }
 
-fn with_prefixes(here: &NodeView, own: v1::Self_) -> v1::Self_ {
-    let routes = here.tenant.routes_via(here.node.id);
+fn with_prefixes(current: &NodeView, own: v1::Self_) -> v1::Self_ {
+    let routes = current.tenant.routes_via(current.node.id);
     let standby = routes.filter(|(route, is_active)| !is_active && route.is_network());
     let standby: Vec<IpNet> = standby.map(|(route, _)| route.prefix).collect();
-    let prefixes = to_list(&here.tenant.networks_of(here.node.cvlan));
+    let prefixes = to_list(&current.tenant.networks_of(current.node.cvlan));
     v1::Self_ { prefixes, networks_standby: to_list(&standby), ..own }
 }
 
 /// The prefixes without a visible router whose packets a visible less specific route or exit node
 /// would take.
-fn sink_prefixes(here: &NodeView) -> Vec<IpNet> {
-    let topology = Topology::of(&here.tenant, here.node.cvlan);
-    let is_visible = |router: NodeId| here.peer_node(router).is_some();
+fn sink_prefixes(current: &NodeView) -> Vec<IpNet> {
+    let topology = Topology::of(&current.tenant, current.node.cvlan);
+    let is_visible = |router: NodeId| current.peer_node(router).is_some();
     let subnets = topology.prefixes.iter().filter(|(_, it)| it.active.is_some_and(is_visible));
     let exits = topology.exits.iter().filter(|(_, exit)| is_visible(*exit));
     let visible: BTreeSet<IpNet> =
         subnets.map(|(prefix, _)| *prefix).chain(exits.map(|(default, _)| *default)).collect();
-    let private = beyond_internet();
+    let private = non_internet_ranges();
     let is_caught = |prefix: &IpNet| {
         let is_public = || !private.iter().any(|range| range.contains(prefix));
         let mut wider = std::iter::successors(prefix.supernet(), IpNet::supernet);
         wider.any(|wider| visible.contains(&wider) && (wider.prefix_len() > 0 || is_public()))
     };
-    let remote = topology.prefixes.iter().filter(|(_, it)| !it.all.contains(&here.node.id));
+    let remote = topology.prefixes.iter().filter(|(_, it)| !it.all.contains(&current.node.id));
     let hidden = remote.map(|(prefix, _)| *prefix).filter(|prefix| !visible.contains(prefix));
     hidden.filter(is_caught).collect()
 }
@@ -119,13 +120,13 @@ fn sink_peer(prefixes: &[IpNet]) -> Option<v1::Peer> {
 
 impl RouteSync {
     pub(super) fn new(hello: &v1::Hello) -> Self {
-        let knows = |feature| hello.features.iter().any(|known| known == feature);
+        let supports = |feature| hello.features.iter().any(|known| known == feature);
         let reported = hello.features.iter().find_map(|feature| {
             u32::from_str_radix(feature.strip_prefix(PREFIXES)?.strip_prefix('=')?, 16).ok()
         });
         Self {
-            checksum: knows(PREFIXES).then(|| reported.unwrap_or_default()),
-            needs_sink: knows(GATEWAYS) && !knows(PREFIXES),
+            checksum: supports(PREFIXES).then(|| reported.unwrap_or_default()),
+            needs_sink: supports(GATEWAYS) && !supports(PREFIXES),
             // Only streams send the agent's version.
             is_poll: hello.agent_version.is_empty(),
             ..Self::default()
@@ -133,9 +134,14 @@ impl RouteSync {
     }
 
     /// Returns true if the inputs differ from those of the last call.
-    fn update_inputs(&mut self, here: &NodeView, sight: Option<Arc<Sight>>) -> bool {
-        let prefixes = here.tenant.route_prefixes.clone();
-        let inputs = Inputs { prefixes, routers: here.tenant.route_machines.clone(), sight };
+    fn update_inputs(
+        &mut self,
+        current: &NodeView,
+        visibility: Option<Arc<PeerVisibility>>,
+    ) -> bool {
+        let prefixes = current.tenant.route_prefixes.clone();
+        let inputs =
+            Inputs { prefixes, routers: current.tenant.route_machines.clone(), visibility };
         let is_new = self.compared.as_ref().is_none_or(|before| !before.is_same(&inputs));
         self.compared = Some(inputs);
         is_new
@@ -146,82 +152,91 @@ impl Session {
     /// Starts the next map or delta, with the prefixes or the sink if they have changed.
     pub(super) fn begin_with_routes(
         &mut self,
-        here: NodeView,
+        current: NodeView,
         sent: Checkpoint,
         view: View<'_>,
-        sights: &Sights,
-    ) -> Option<Sending> {
-        let begun = self.begin(here.clone(), sent, view, sights);
+        visibilities: &VisibilityCache,
+    ) -> Option<Transfer> {
+        let pending = self.begin(current.clone(), sent, view, visibilities);
         if sent.epoch == view.epoch && sent.seq > view.seq {
-            begun
+            pending
         } else if self.routes.checksum.is_some() {
-            self.add_prefixes(here, begun, view, sights)
-        } else if self.routes.needs_sink && here.rules().is_some() {
-            self.add_sink(here, begun, view, sights)
+            self.add_prefixes(current, pending, view, visibilities)
+        } else if self.routes.needs_sink && current.rules().is_some() {
+            self.add_sink(current, pending, view, visibilities)
         } else {
-            begun
+            pending
         }
     }
 
     fn add_prefixes(
         &mut self,
-        here: NodeView,
-        mut begun: Option<Sending>,
+        current: NodeView,
+        mut pending: Option<Transfer>,
         view: View<'_>,
-        sights: &Sights,
-    ) -> Option<Sending> {
-        let is_outdated = self.routes.update_inputs(&here, None)
-            && self.routes.checksum != Some(checksum(&with_prefixes(&here, v1::Self_::default())));
-        if is_outdated && begun.as_ref().is_none_or(|sending| sending.own.head.is_none()) {
-            here.sight_share(view.epoch, sights, self.viewer());
-            let changes = Changes { own: Some(here.own(self.gateways)), ..Changes::default() };
+        visibilities: &VisibilityCache,
+    ) -> Option<Transfer> {
+        let is_outdated = self.routes.update_inputs(&current, None)
+            && self.routes.checksum
+                != Some(checksum(&with_prefixes(&current, v1::Self_::default())));
+        if is_outdated && pending.as_ref().is_none_or(|transfer| transfer.own.head.is_none()) {
+            current.share_visibility(view.epoch, visibilities, self.viewer());
+            let changes = Changes {
+                self_entry: Some(current.self_entry(self.gateways)),
+                ..Changes::default()
+            };
             let to = Checkpoint { epoch: view.epoch, seq: view.seq };
-            let with_own = self.sending_to(here, to, changes);
-            begun = Some(match begun {
-                Some(sending) => Sending { own: with_own.own, ..sending },
+            let with_own = self.new_transfer(current, to, changes);
+            pending = Some(match pending {
+                Some(transfer) => Transfer { own: with_own.own, ..transfer },
                 None => with_own,
             });
         }
-        let mut sending = begun?;
-        sending.own.head = sending.own.head.take().map(|own| with_prefixes(&sending.node, own));
-        self.routes.checksum = sending.own.head.as_ref().map(checksum).or(self.routes.checksum);
-        Some(sending)
+        let mut transfer = pending?;
+        transfer.own.head = transfer.own.head.take().map(|own| with_prefixes(&transfer.node, own));
+        self.routes.checksum = transfer.own.head.as_ref().map(checksum).or(self.routes.checksum);
+        Some(transfer)
     }
 
     fn add_sink(
         &mut self,
-        here: NodeView,
-        begun: Option<Sending>,
+        current: NodeView,
+        pending: Option<Transfer>,
         view: View<'_>,
-        sights: &Sights,
-    ) -> Option<Sending> {
+        visibilities: &VisibilityCache,
+    ) -> Option<Transfer> {
         let is_unknown = self.routes.sink.is_none();
-        let is_idle = begun.is_none() && (self.routes.is_poll || here.tenant.routes.is_empty());
-        if is_unknown && is_idle || here.is_gateway() {
-            return begun;
+        let is_idle =
+            pending.is_none() && (self.routes.is_poll || current.tenant.routes.is_empty());
+        if is_unknown && is_idle || current.is_gateway() {
+            return pending;
         }
-        here.sight_share(view.epoch, sights, self.viewer());
-        let is_full = begun.as_ref().is_some_and(|sending| sending.full);
-        if !self.routes.update_inputs(&here, here.sight_kept()) && !is_full && !is_unknown {
-            return begun;
+        current.share_visibility(view.epoch, visibilities, self.viewer());
+        let is_full = pending.as_ref().is_some_and(|transfer| transfer.full);
+        if !self.routes.update_inputs(&current, current.cached_visibility())
+            && !is_full
+            && !is_unknown
+        {
+            return pending;
         }
-        let prefixes = sink_prefixes(&here);
+        let prefixes = sink_prefixes(&current);
         let is_current = match &self.routes.sink {
             Some(sent) => !is_full && *sent == prefixes,
             // The agent may have a sink from an earlier session. The next delta removes it.
-            None => begun.is_none() && prefixes.is_empty(),
+            None => pending.is_none() && prefixes.is_empty(),
         };
         if is_current {
-            return begun;
+            return pending;
         }
         let to = Checkpoint { epoch: view.epoch, seq: view.seq };
-        let mut sending = begun.unwrap_or_else(|| self.sending_to(here, to, Changes::default()));
-        sending.sink = sink_peer(&prefixes);
-        if sending.sink.is_none() && !is_full {
-            sending.removed.push_back(SINK_ID);
+        let mut transfer =
+            pending.unwrap_or_else(|| self.new_transfer(current, to, Changes::default()));
+        transfer.sink = sink_peer(&prefixes);
+        if transfer.sink.is_none() && !is_full {
+            transfer.removed.push_back(SINK_ID);
         }
         self.routes.sink = Some(prefixes);
-        Some(sending)
+        Some(transfer)
     }
 }
 

@@ -11,10 +11,10 @@
 //! boundaries depend on node ids, so a change leaves the other blocks intact. The blocks are freed
 //! with the last map that uses them.
 
-use crate::change_index::{Row, Thing};
-use crate::network_map::{Knows, NodeView};
+use crate::change_index::{ChangedResource, Row};
+use crate::network_map::{AgentFeatures, NodeView};
 use crate::node::Status;
-use crate::policy::sight::Sights;
+use crate::policy::sight::VisibilityCache;
 use cvlan_proto::{Message, v1};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -32,7 +32,7 @@ const BYTES_MAX: usize = 64 << 20;
 pub struct SharedPeers {
     blocks: Mutex<Weak<Blocks>>,
     /// Cached peer visibility.
-    pub(super) sights: Sights,
+    pub(super) visibilities: VisibilityCache,
 }
 
 impl SharedPeers {
@@ -49,12 +49,12 @@ impl SharedPeers {
 
 /// Blocks by their first row.
 #[derive(Debug, Default)]
-pub(super) struct Blocks(Mutex<Kept>);
+pub(super) struct Blocks(Mutex<BlockCache>);
 
 #[derive(Debug, Default)]
-struct Kept {
+struct BlockCache {
     /// Keyed by features too, because agents with more features get more peer fields.
-    blocks: BTreeMap<(Knows, Row), Arc<Block>>,
+    blocks: BTreeMap<(AgentFeatures, Row), Arc<Block>>,
     bytes: usize,
 }
 
@@ -73,42 +73,46 @@ impl Blocks {
         &self,
         view: &NodeView,
         from: Row,
-        knows: Knows,
+        features: AgentFeatures,
     ) -> (Arc<Block>, Option<Row>) {
         let mut rows = view.cvlan.scope.rows_from(from).peekable();
         let Some(first) = rows.peek().copied() else { return Default::default() };
-        let kept = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = kept().blocks.get(&(knows, first)).cloned();
-        if let Some(block) = known {
+        let cache = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let cached = cache().blocks.get(&(features, first)).cloned();
+        if let Some(block) = cached {
             let mut rows = view.cvlan.scope.rows_from(from);
             if block.rows.iter().all(|(row, _)| rows.next() == Some(*row)) {
                 return (block, rows.next());
             }
         }
-        let block = Arc::new(Block::encode(view, &mut rows, knows));
-        let mut kept = kept();
-        if kept.bytes > BYTES_MAX {
-            *kept = Kept::default();
+        let block = Arc::new(Block::encode(view, &mut rows, features));
+        let mut cache = cache();
+        if cache.bytes > BYTES_MAX {
+            *cache = BlockCache::default();
         }
-        kept.bytes += block.bytes.len();
-        if let Some(old) = kept.blocks.insert((knows, first), block.clone()) {
-            kept.bytes -= old.bytes.len();
+        cache.bytes += block.bytes.len();
+        if let Some(old) = cache.blocks.insert((features, first), block.clone()) {
+            cache.bytes -= old.bytes.len();
         }
         (block, rows.next())
     }
 }
 
 impl Block {
-    fn encode(view: &NodeView, rows: &mut impl Iterator<Item = Row>, knows: Knows) -> Self {
+    fn encode(
+        view: &NodeView,
+        rows: &mut impl Iterator<Item = Row>,
+        features: AgentFeatures,
+    ) -> Self {
         let mut block = Self::default();
         for row in rows {
             let start = block.bytes.len();
             let node = match row.1 {
-                Thing::Node(id) => view.tenant.nodes.get(&id),
-                Thing::Network => None,
+                ChangedResource::Node(id) => view.tenant.nodes.get(&id),
+                ChangedResource::Network => None,
             };
             if let Some(node) = node.filter(|node| node.status == Status::Active) {
-                let peers = vec![view.peer_known(node, knows)];
+                let peers = vec![view.peer_for_features(node, features)];
                 let map = v1::Map { peers, ..v1::Map::default() };
                 block.bytes.extend(map.encode_to_vec());
             }
@@ -123,24 +127,27 @@ impl Block {
     }
 
     /// The byte ranges of the peers visible to this machine.
-    pub(super) fn told_to(&self, view: &NodeView) -> Vec<Range<usize>> {
+    pub(super) fn visible_ranges(&self, view: &NodeView) -> Vec<Range<usize>> {
         if view.rules().is_some() {
-            let is_told = |thing: &Thing| match thing {
-                Thing::Node(id) => view.peer_node(*id).is_some(),
-                Thing::Network => false,
+            let is_visible = |resource: &ChangedResource| match resource {
+                ChangedResource::Node(id) => view.peer_node(*id).is_some(),
+                ChangedResource::Network => false,
             };
-            let rows = self.rows.iter().filter(|((_, thing), _)| is_told(thing));
-            return rows.map(|(_, place)| place.clone()).collect();
+            let rows = self.rows.iter().filter(|((_, resource), _)| is_visible(resource));
+            return rows.map(|(_, range)| range.clone()).collect();
         }
         // All other nodes of the CVLAN: those before the machine and those after it.
-        let own = self.rows.iter().find(|((_, thing), _)| *thing == Thing::Node(view.node.id));
+        let own = self
+            .rows
+            .iter()
+            .find(|((_, resource), _)| *resource == ChangedResource::Node(view.node.id));
         let own = own.map_or(0..0, |(_, own)| own.clone());
         vec![0..own.start, own.end..self.bytes.len()]
     }
 
     /// The encoded peers in this range.
-    pub(super) fn peers(&self, place: &Range<usize>) -> &[u8] {
-        self.bytes.get(place.clone()).unwrap_or_default()
+    pub(super) fn peers(&self, range: &Range<usize>) -> &[u8] {
+        self.bytes.get(range.clone()).unwrap_or_default()
     }
 }
 

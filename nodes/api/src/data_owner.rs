@@ -39,8 +39,10 @@ impl DataOwner {
             })?;
         tracing::info!("running as user {uid}, who owns {shown}");
         fs::read_dir(data).map(drop).with_context(|| {
-            format!("user {uid} owns {shown} but cannot access it (hint: move it, or run `chown -R \
-                 root` on it)")
+            format!(
+                "user {uid} owns {shown} but cannot access it (hint: move it, or run `chown -R \
+                 root` on it)"
+            )
         })
     }
 
@@ -48,15 +50,16 @@ impl DataOwner {
     /// its contents.
     pub fn chown_contents(&self, data: &Path) -> anyhow::Result<()> {
         for (path, _) in contents(data)?.iter().rev() {
-            lchown(path, Some(self.uid), Some(self.gid))
-                .with_context(|| format!("changing the owner of {} to user {}", path.display(), self.uid))?;
+            lchown(path, Some(self.uid), Some(self.gid)).with_context(|| {
+                format!("changing the owner of {} to user {}", path.display(), self.uid)
+            })?;
         }
         Ok(())
     }
 }
 
 /// Protects a command that has to stay root.
-pub fn refuse_symlinks(data: &Path) -> anyhow::Result<()> {
+pub fn reject_symlinks(data: &Path) -> anyhow::Result<()> {
     if let Some((link, _)) = contents(data)?.iter().find(|(_, found)| found.is_symlink()) {
         bail!(
             "{} is a symbolic link in another user's directory (hint: remove it, or use another --data-dir)",
@@ -95,12 +98,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_symbolic_link_is_refused_at_any_depth() {
+    fn symlink_is_rejected_at_any_depth() {
         let data = tempfile::tempdir().unwrap();
         fs::create_dir(data.path().join("keys")).unwrap();
-        refuse_symlinks(data.path()).unwrap();
+        reject_symlinks(data.path()).unwrap();
         std::os::unix::fs::symlink("missing", data.path().join("keys/link")).unwrap();
-        let error = refuse_symlinks(data.path()).unwrap_err().to_string();
+        let error = reject_symlinks(data.path()).unwrap_err().to_string();
         assert!(error.contains("keys/link is a symbolic link"), "{error}");
     }
 }

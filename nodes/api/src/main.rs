@@ -9,8 +9,8 @@ use cvlan_api::base::recent_log::RecentLog;
 use cvlan_api::cluster::runtime_error::RuntimeError;
 use cvlan_api::http::proxied::TrustedProxies;
 use cvlan_api::process::config::{ConfigError, Settings};
-use cvlan_api::process::reach::{Reach, settings_missing};
-use cvlan_api::process::start::{Ended, Options, Running, StartError, start_with};
+use cvlan_api::process::reach::{AdvertisedListener, missing_settings};
+use cvlan_api::process::start::{Options, Running, StartError, StopReason, start_with};
 use cvlan_core::rejection::with_causes;
 use cvlan_core::released_text::{BANNER_LOGIN, BANNER_METRICS, BANNER_SUPERADMIN};
 use cvlan_core::version;
@@ -32,10 +32,10 @@ mod setup_gateway;
 mod setup_settings;
 
 /// The same exit code as clap's.
-const USED_WRONGLY: u8 = 2;
+const EXIT_USAGE: u8 = 2;
 
 /// Environment variables of the other CVLAN programs.
-const OTHERS: [&str; 16] = [
+const OTHER_VARIABLES: [&str; 16] = [
     "CVLAN_API_KEY",
     "CVLAN_CONTEXT",
     "CVLAN_CONTEXT_DIR",
@@ -55,7 +55,7 @@ const OTHERS: [&str; 16] = [
 ];
 
 /// Time allowed for remaining tasks after shutdown.
-const LAST_JOBS: Duration = Duration::from_secs(1);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 // Replaces malloc: a request makes about fifty allocations, and the system allocator would account
 // for a sixth of its cost.
@@ -207,14 +207,15 @@ enum AdminSub {
 
 fn main() -> ExitCode {
     version::set(VERSION);
-    let matches = Cli::command().mut_args(unless_blank).get_matches();
+    let matches = Cli::command().mut_args(ignore_empty_env).get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     // The log holds hashes and sealed secrets, so files that this process creates are private to
     // its user.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
-    descriptors_raise();
-    let asked = std::env::var("RUST_LOG").ok().and_then(|text| text.parse().ok());
-    let usual = || Targets::new().with_default(Level::INFO).with_target("openraft", Level::ERROR);
+    raise_file_limit();
+    let log_filter = std::env::var("RUST_LOG").ok().and_then(|text| text.parse().ok());
+    let default_filter =
+        || Targets::new().with_default(Level::INFO).with_target("openraft", Level::ERROR);
     let colours = std::io::stderr().is_terminal()
         && std::env::var_os("NO_COLOR").is_none_or(|no| no.is_empty());
     let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_ansi(colours);
@@ -222,40 +223,40 @@ fn main() -> ExitCode {
     tracing_subscriber::registry()
         .with(lines)
         .with(recent.with_filter(LevelFilter::WARN))
-        .with(asked.unwrap_or_else(usual))
+        .with(log_filter.unwrap_or_else(default_filter))
         .init();
-    let said = |error: anyhow::Error| eprintln!("cvlan-api: {}", with_causes(&*error));
+    let print_error = |error: anyhow::Error| eprintln!("cvlan-api: {}", with_causes(&*error));
     if let Some(Sub::Setup(setup)) = &cli.command {
         let given = setup_settings::given(&Cli::command(), &matches);
         return given.and_then(|given| setup.run(given)).unwrap_or_else(|error| {
-            said(error);
+            print_error(error);
             ExitCode::FAILURE
         });
     }
     if let Some(Sub::ServiceUser { force }) = &cli.command {
         return service_user::run(*force).unwrap_or_else(|error| {
-            said(error);
+            print_error(error);
             ExitCode::FAILURE
         });
     }
-    let options = match configured(&cli) {
-        Ok(configured) => configured,
+    let options = match load_options(&cli) {
+        Ok(options) => options,
         Err(error) => {
             // Invalid settings do not fix themselves, so the service manager should not retry. A
             // missing file may appear later.
-            let passes = matches!(error.downcast_ref(), Some(ConfigError::File { .. }));
-            said(error);
-            return if passes { ExitCode::FAILURE } else { ExitCode::from(USED_WRONGLY) };
+            let is_transient = matches!(error.downcast_ref(), Some(ConfigError::File { .. }));
+            print_error(error);
+            return if is_transient { ExitCode::FAILURE } else { ExitCode::from(EXIT_USAGE) };
         }
     };
     run(cli, options).unwrap_or_else(|error| {
-        said(error);
+        print_error(error);
         ExitCode::FAILURE
     })
 }
 
 /// Treats an empty variable as unset, because unit files and compose files often leave them empty.
-fn unless_blank(arg: Arg) -> Arg {
+fn ignore_empty_env(arg: Arg) -> Arg {
     let value = arg.get_env().and_then(std::env::var_os);
     match value.is_some_and(|value| value.to_str().is_some_and(|text| text.trim().is_empty())) {
         true => arg.env(Resettable::Reset),
@@ -263,12 +264,12 @@ fn unless_blank(arg: Arg) -> Arg {
     }
 }
 
-fn configured(cli: &Cli) -> anyhow::Result<Options> {
+fn load_options(cli: &Cli) -> anyhow::Result<Options> {
     let file = match &cli.config {
-        Some(path) => Settings::file_read(path).context("--config")?,
+        Some(path) => Settings::read_file(path).context("--config")?,
         None => Settings::default(),
     };
-    for name in strangers() {
+    for name in unknown_variables() {
         tracing::warn!(
             "{name} is set but is not a known setting; is it misspelt? (see cvlan-api --help)"
         );
@@ -284,13 +285,15 @@ fn configured(cli: &Cli) -> anyhow::Result<Options> {
 }
 
 /// Returns the `CVLAN_` variables in the environment that no CVLAN program reads.
-fn strangers() -> Vec<String> {
+fn unknown_variables() -> Vec<String> {
     let command = Cli::command();
     let ours: Vec<_> = command.get_arguments().filter_map(|arg| arg.get_env()?.to_str()).collect();
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     names
         .filter(|name| {
-            name.starts_with("CVLAN_") && !ours.contains(&&**name) && !OTHERS.contains(&&**name)
+            name.starts_with("CVLAN_")
+                && !ours.contains(&&**name)
+                && !OTHER_VARIABLES.contains(&&**name)
         })
         .collect()
 }
@@ -319,7 +322,7 @@ fn run(cli: Cli, options: Options) -> anyhow::Result<ExitCode> {
             // Already handled in `main`, because they need none of the settings.
             Some(Sub::Setup(_) | Sub::ServiceUser { .. }) => Ok(ExitCode::SUCCESS),
             None => controller(options).await.map_err(with_hint),
-            Some(Sub::Config { what: ConfigSub::Check }) => config_check(&options),
+            Some(Sub::Config { what: ConfigSub::Check }) => check_config(&options),
             Some(Sub::Ready) => ready::check(options.metrics_listen).await,
             Some(Sub::Restore { from, keys, voters }) => {
                 offline::restore(&options, &from, &keys, voters.as_deref()).await
@@ -332,20 +335,20 @@ fn run(cli: Cli, options: Options) -> anyhow::Result<ExitCode> {
             Some(Sub::Log { what: LogSub::Events { from } }) => {
                 offline::log_events(&options, from).await
             }
-            Some(Sub::Views { what: ViewsSub::Rebuild }) => offline::views_rebuild(&options).await,
+            Some(Sub::Views { what: ViewsSub::Rebuild }) => offline::rebuild_views(&options).await,
             Some(Sub::Admin { what: AdminSub::ResetPassword { name } }) => {
                 offline::reset_password(&options, &name).await
             }
         }
     });
     // The log is closed. Do not wait for a sink's file on an unresponsive disk.
-    runtime.shutdown_timeout(LAST_JOBS);
+    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     code
 }
 
 /// Raises the file descriptor limit to the hard limit, since every connection and log file needs
 /// one.
-fn descriptors_raise() {
+fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     // If this fails, the limit is unchanged. Listeners and the log wait when descriptors run out.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
@@ -356,9 +359,9 @@ fn with_hint(error: StartError) -> anyhow::Error {
 }
 
 /// Prints the settings on stdout, and warnings about the files that they reference on stderr.
-fn config_check(options: &Options) -> anyhow::Result<ExitCode> {
-    print!("{}", options.shown.yaml());
-    let warnings = options.files_check()?;
+fn check_config(options: &Options) -> anyhow::Result<ExitCode> {
+    print!("{}", options.redacted.yaml());
+    let warnings = options.check_files()?;
     warnings.iter().for_each(|warning| eprintln!("cvlan-api: warning: {warning}"));
     Ok(ExitCode::SUCCESS)
 }
@@ -368,7 +371,7 @@ async fn controller(options: Options) -> Result<ExitCode, StartError> {
         .map_err(|e| StartError::Setup(e.to_string()))?;
     let has_proxy = options.trusted_proxies != TrustedProxies::default();
     let started = tokio::select! {
-        started = start_with(options, |running| announce(running, has_proxy)) => started,
+        started = start_with(options, |running| print_banner(running, has_proxy)) => started,
         // Exiting here is as safe as a crash, since acknowledged writes are durable. Startup may
         // wait for other members indefinitely.
         _ = terminate.recv() => return Ok(ExitCode::SUCCESS),
@@ -388,22 +391,26 @@ async fn controller(options: Options) -> Result<ExitCode, StartError> {
     let ended = tokio::select! {
         _ = terminate.recv() => None,
         _ = tokio::signal::ctrl_c() => None,
-        why = running.ended() => Some(why),
+        why = running.stopped() => Some(why),
     };
     match &ended {
-        Some(Ended::Failed(why)) => tracing::error!("the cluster member stopped: {why}"),
-        Some(Ended::Removed) => {
+        Some(StopReason::Failed(why)) => tracing::error!("the cluster member stopped: {why}"),
+        Some(StopReason::Removed) => {
             tracing::warn!("{}: {}", RuntimeError::Removed, RuntimeError::Removed.hint())
         }
         None => {}
     }
     running.stop().await;
     // A removed member must not be restarted.
-    Ok(if matches!(ended, Some(Ended::Failed(_))) { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+    Ok(if matches!(ended, Some(StopReason::Failed(_))) {
+        ExitCode::FAILURE
+    } else {
+        ExitCode::SUCCESS
+    })
 }
 
 /// Prints the startup banner on stdout, so that it appears at any log level.
-fn announce(running: &Running, has_proxy: bool) {
+fn print_banner(running: &Running, has_proxy: bool) {
     let data = &running.app().site.data;
     let data = std::path::absolute(data).unwrap_or_else(|_| data.clone());
     let (app, head) = (running.app(), running.app().log.head());
@@ -420,7 +427,7 @@ fn announce(running: &Running, has_proxy: bool) {
     }
     println!("  {BANNER_LOGIN}    cvlanctl login {ui} --ca-pin {}", running.ca_pin());
     println!("  machines       {}", app.site.node_urls.join(", "));
-    let missing = settings_missing(&ports(running), has_proxy);
+    let missing = missing_settings(&ports(running), has_proxy);
     if !missing.is_empty() {
         println!(
             "  NOTE           parts of this controller are unreachable from other hosts; to \
@@ -433,16 +440,16 @@ fn announce(running: &Running, has_proxy: bool) {
 }
 
 /// Returns the ports that users and machines connect to.
-fn ports(running: &Running) -> [Reach<'_>; 2] {
+fn ports(running: &Running) -> [AdvertisedListener<'_>; 2] {
     let site = &running.app().site;
     [
-        Reach {
+        AdvertisedListener {
             listen_flag: "--listen",
             advertise_flag: "--advertise-api",
             address: running.rest_address(),
             urls: &site.api_urls,
         },
-        Reach {
+        AdvertisedListener {
             listen_flag: "--node-listen",
             advertise_flag: "--advertise-node",
             address: running.node_address(),

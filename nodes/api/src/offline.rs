@@ -1,11 +1,11 @@
 //! Offline commands on a stopped controller's data directory. They take the same lock as the
 //! controller.
 
-use crate::data_owner::{DataOwner, refuse_symlinks};
+use crate::data_owner::{DataOwner, reject_symlinks};
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use cvlan_api::base::clock::now_ms;
-use cvlan_api::cluster::bootstrap::forget_changed;
+use cvlan_api::cluster::bootstrap::remove_if_password_changed;
 use cvlan_api::cluster::rebuild;
 use cvlan_api::cluster::restore::{self, RestoreError};
 use cvlan_api::cluster::runtime::MemberRuntime;
@@ -15,12 +15,12 @@ use cvlan_api::security::auth::password;
 use cvlan_api::security::key_files::BOOTSTRAP;
 use cvlan_api::service::{sinks, stats};
 use cvlan_core::id::{Seq, TenantId};
-use cvlan_core::log::export::{majority, origin};
+use cvlan_core::log::export::{check_majority, origin};
 use cvlan_core::log::note::{Note, TreeHead, Verifier};
-use cvlan_core::log::stats::facts;
-use cvlan_core::log::trusted_head::{held_read, reaches, same};
+use cvlan_core::log::stats::stat_rows;
+use cvlan_core::log::trusted_head::{check_root, check_size, parse_trusted_head};
 use cvlan_core::log::{CompactRange, Hash};
-use cvlan_core::machine::Machine as _;
+use cvlan_core::machine::StateMachine as _;
 use cvlan_core::rules::timestamp;
 use cvlan_core::user::UserCommand;
 use cvlan_core::{Command, CommandEnvelope, Meta, Rules};
@@ -42,7 +42,7 @@ fn lock(options: &Options) -> anyhow::Result<Arc<dyn Disk>> {
     }
     let disk = LogStore::open(options.log_store, &options.data_dir)
         .map_err(|e| super::with_hint(e.into()))?;
-    match restore::half_done(&options.data_dir).map_err(|e| super::with_hint(e.into()))? {
+    match restore::is_unfinished(&options.data_dir).map_err(|e| super::with_hint(e.into()))? {
         true => Err(super::with_hint(RuntimeError::Restoring.into())),
         false => Ok(disk),
     }
@@ -54,14 +54,14 @@ async fn open(options: &Options) -> anyhow::Result<MemberRuntime> {
     opened.map_err(super::with_hint)
 }
 
-/// Replays the log. `begins` is called with the initial tree, and `each` with every subsequent
+/// Replays the log. `begins` is called with the initial tree, and `on_event` with every subsequent
 /// event.
 async fn replay(
     options: &Options,
-    begins: impl FnOnce(&CompactRange) + Send + 'static,
-    each: impl FnMut(Seq, &Bytes) + Send + 'static,
+    on_start: impl FnOnce(&CompactRange) + Send + 'static,
+    on_event: impl FnMut(Seq, &Bytes) + Send + 'static,
 ) -> anyhow::Result<VerifyReport> {
-    read_dir::<Rules, TokioRuntime>(lock(options)?, begins, each).await.map_err(|e| match e {
+    read_dir::<Rules, TokioRuntime>(lock(options)?, on_start, on_event).await.map_err(|e| match e {
         VerifyError::Open(e) => super::with_hint(e.into()),
         VerifyError::History(_) => anyhow::anyhow!("{e} (hint: restore a backup)"),
         VerifyError::Entry { .. } => anyhow::anyhow!(
@@ -74,14 +74,14 @@ async fn replay(
 #[derive(Default)]
 struct Roots {
     tree: CompactRange,
-    wanted: BTreeSet<u64>,
+    sizes: BTreeSet<u64>,
     found: BTreeMap<u64, Hash>,
 }
 
 impl Roots {
-    fn grown(&mut self, by: impl FnOnce(&mut CompactRange)) {
-        by(&mut self.tree);
-        if self.wanted.contains(&self.tree.size()) {
+    fn grow(&mut self, update: impl FnOnce(&mut CompactRange)) {
+        update(&mut self.tree);
+        if self.sizes.contains(&self.tree.size()) {
             self.found.insert(self.tree.size(), self.tree.root());
         }
     }
@@ -90,39 +90,45 @@ impl Roots {
 /// The contents of the files that `log verify` compares the log with.
 #[derive(Default)]
 pub struct TrustedInputs {
-    known: Vec<Verifier>,
+    voter_keys: Vec<Verifier>,
     held: Vec<(PathBuf, TreeHead)>,
 }
 
 impl TrustedInputs {
     pub fn read(keys: Option<&Path>, held: &[PathBuf]) -> anyhow::Result<Self> {
-        let known = verifiers(keys)?;
+        let voter_keys = verifiers(keys)?;
         let read = |path: &PathBuf| {
             let bytes = std::fs::read(path).with_context(|| path.display().to_string())?;
-            Ok((path.clone(), held_read(&bytes).with_context(|| path.display().to_string())?))
+            Ok((
+                path.clone(),
+                parse_trusted_head(&bytes).with_context(|| path.display().to_string())?,
+            ))
         };
-        Ok(Self { known, held: held.iter().map(read).collect::<anyhow::Result<Vec<_>>>()? })
+        Ok(Self { voter_keys, held: held.iter().map(read).collect::<anyhow::Result<Vec<_>>>()? })
     }
 }
 
 pub async fn log_verify(options: &Options, trusted: TrustedInputs) -> anyhow::Result<ExitCode> {
-    let TrustedInputs { known, held } = trusted;
+    let TrustedInputs { voter_keys, held } = trusted;
     let mut compared = held.clone();
-    let signed =
-        if known.is_empty() { None } else { Some(newest_signed(&options.data_dir, &known)?) };
+    let signed = if voter_keys.is_empty() {
+        None
+    } else {
+        Some(newest_signed(&options.data_dir, &voter_keys)?)
+    };
     compared.extend(signed.iter().map(|(path, head, _)| (path.clone(), head.clone())));
-    let wanted = compared.iter().map(|(_, head)| head.size).collect();
-    let roots = Arc::new(Mutex::new(Roots { wanted, ..Roots::default() }));
-    let (begins, grows) = (roots.clone(), roots.clone());
+    let sizes = compared.iter().map(|(_, head)| head.size).collect();
+    let roots = Arc::new(Mutex::new(Roots { sizes, ..Roots::default() }));
+    let (start_roots, event_roots) = (roots.clone(), roots.clone());
     let begin = move |base: &CompactRange| {
-        begins.lock().unwrap_or_else(PoisonError::into_inner).grown(|tree| {
+        start_roots.lock().unwrap_or_else(PoisonError::into_inner).grow(|tree| {
             tree.clone_from(base);
         })
     };
-    let each = move |_, event: &Bytes| {
-        grows.lock().unwrap_or_else(PoisonError::into_inner).grown(|tree| tree.push(event))
+    let on_event = move |_, event: &Bytes| {
+        event_roots.lock().unwrap_or_else(PoisonError::into_inner).grow(|tree| tree.push(event))
     };
-    let report = replay(options, begin, each).await?;
+    let report = replay(options, begin, on_event).await?;
     let roots = roots.lock().unwrap_or_else(PoisonError::into_inner);
     for (path, head) in &compared {
         if head.size + 1 < report.from.0 {
@@ -136,15 +142,14 @@ pub async fn log_verify(options: &Options, trusted: TrustedInputs) -> anyhow::Re
             );
         }
         let root = roots.found.get(&head.size).unwrap_or(&report.root);
-        reaches(head, report.events).and_then(|()| same(head, root)).map_err(|e| {
-            let e = e.explained(head, &origin(report.epoch));
-            let hint =
-                "do not modify this directory; another cluster member or a backup has the \
+        check_size(head, report.events).and_then(|()| check_root(head, root)).map_err(|e| {
+            let e = e.or_foreign(head, &origin(report.epoch));
+            let hint = "do not modify this directory; another cluster member or a backup has the \
                  missing data";
             anyhow::anyhow!("{}: {e} ({}) (hint: {hint})", path.display(), e.code())
         })?;
     }
-    report_print(&report);
+    print_report(&report);
     if let Some((_, head, signers)) = &signed {
         println!("signed by   {}, up to event {}", signers.join(", "), head.size);
     }
@@ -159,7 +164,7 @@ pub async fn log_verify(options: &Options, trusted: TrustedInputs) -> anyhow::Re
     Ok(ExitCode::SUCCESS)
 }
 
-fn report_print(report: &VerifyReport) {
+fn print_report(report: &VerifyReport) {
     let events = report.events + 1 - report.from.0;
     println!(
         "ok          {events} events in {} entries, {} skipped",
@@ -183,12 +188,12 @@ fn report_print(report: &VerifyReport) {
 /// Returns the newest note in the directory that a majority of these keys has signed.
 fn newest_signed(
     data: &Path,
-    known: &[Verifier],
+    voter_keys: &[Verifier],
 ) -> anyhow::Result<(PathBuf, TreeHead, Vec<String>)> {
-    let folder = data.join("notes");
+    let dir = data.join("notes");
     let mut paths = Vec::new();
-    if folder.is_dir() {
-        for entry in std::fs::read_dir(&folder).with_context(|| folder.display().to_string())? {
+    if dir.is_dir() {
+        for entry in std::fs::read_dir(&dir).with_context(|| dir.display().to_string())? {
             paths.push(entry?.path());
         }
     }
@@ -205,20 +210,20 @@ fn newest_signed(
                 continue;
             }
         };
-        match majority(&note, known) {
+        match check_majority(&note, voter_keys) {
             Ok(signers) => {
                 let head =
                     TreeHead::parse(note.text()).with_context(|| path.display().to_string())?;
                 return Ok((path, head, signers));
             }
-            Err(no) => why = format!("{}: {no}", path.display()),
+            Err(error) => why = format!("{}: {error}", path.display()),
         }
     }
     bail!(
         "no note in {} is signed by a majority of the voters whose keys you passed: {why} (hint: \
          `cvlanctl log keys -o name` prints the keys of the current epoch; `cvlanctl log \
          checkpoint` creates a note)",
-        folder.display()
+        dir.display()
     )
 }
 
@@ -231,12 +236,13 @@ fn verifiers(path: Option<&Path>) -> anyhow::Result<Vec<Verifier>> {
 
 pub async fn log_stats(options: &Options) -> anyhow::Result<ExitCode> {
     let first = Arc::new(Mutex::new(None));
-    let sees = first.clone();
+    let first_slot = first.clone();
     let report = replay(
         options,
         |_| {},
         move |seq, event| {
-            sees.lock()
+            first_slot
+                .lock()
                 .unwrap_or_else(PoisonError::into_inner)
                 .get_or_insert_with(|| (seq, event.clone()));
         },
@@ -250,7 +256,7 @@ pub async fn log_stats(options: &Options) -> anyhow::Result<ExitCode> {
     let data = &options.data_dir;
     let (log_bytes, segments) =
         stats::segments(data).with_context(|| data.display().to_string())?;
-    let sinks = sinks::places(data).with_context(|| data.display().to_string())?;
+    let sinks = sinks::stored_positions(data).with_context(|| data.display().to_string())?;
     // A sink of another epoch starts from the beginning.
     let sinks = sinks.into_iter().map(|(sink, at)| LogSink {
         sink,
@@ -269,10 +275,10 @@ pub async fn log_stats(options: &Options) -> anyhow::Result<ExitCode> {
         tree_root: hex::encode(report.root),
         snapshots: stats::snapshots(data).with_context(|| data.display().to_string())?,
         sinks: sinks.collect(),
-        store: LogStore::found(data)?.unwrap_or_default().to_string(),
+        store: LogStore::detect(data)?.unwrap_or_default().to_string(),
         ..LogStats::default()
     };
-    for (name, value) in facts(&found, now_ms()) {
+    for (name, value) in stat_rows(&found, now_ms()) {
         println!("{name:<11} {value}");
     }
     Ok(ExitCode::SUCCESS)
@@ -284,7 +290,7 @@ pub async fn log_events(options: &Options, from: u64) -> anyhow::Result<ExitCode
         if seq.0 >= from
             && let Ok(mut event) = Rules::decode(bytes)
         {
-            cvlan_core::redact::show(&mut event);
+            cvlan_core::redact::prepare_for_output(&mut event);
             if let Ok(line) = serde_json::to_string(&event) {
                 // A closed pipe, as after `head`, is not an error.
                 let _ = writeln!(std::io::stdout(), "{line}");
@@ -299,14 +305,14 @@ pub async fn log_events(options: &Options, from: u64) -> anyhow::Result<ExitCode
 }
 
 pub async fn rebuild(options: &Options, from: &[String], yes: bool) -> anyhow::Result<ExitCode> {
-    let asked = rebuild::Asked {
+    let request = rebuild::RebuildOptions {
         data: &options.data_dir,
         address: options.advertise_cluster.as_deref(),
         from,
         yes,
     };
-    let done = rebuild::rebuild(asked, |step| println!("{step}")).await;
-    done.map_err(|e| super::with_hint(e.into()))?;
+    let result = rebuild::rebuild(request, |step| println!("{step}")).await;
+    result.map_err(|e| super::with_hint(e.into()))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -316,19 +322,19 @@ pub async fn restore(
     keys: &Path,
     voters: Option<&Path>,
 ) -> anyhow::Result<ExitCode> {
-    let known = verifiers(voters)?;
+    let voter_keys = verifiers(voters)?;
     let data = &options.data_dir;
     // The backup and the keys may be readable only by root, so this command keeps its privileges.
     let owner = DataOwner::of(data);
     if owner.is_some() {
-        refuse_symlinks(data)?;
+        reject_symlinks(data)?;
     }
-    let restored = restore::restored(from, keys, data, options.log_store, known).await.map_err(
-        |e| match e {
-            RestoreError::Log(e @ OpenError::Locked { .. }) => super::with_hint(e.into()),
-            e => e.into(),
-        },
-    )?;
+    let restored = restore::restore_backup(from, keys, data, options.log_store, voter_keys)
+        .await
+        .map_err(|e| match e {
+        RestoreError::Log(e @ OpenError::Locked { .. }) => super::with_hint(e.into()),
+        e => e.into(),
+    })?;
     if let Some(owner) = owner {
         owner.chown_contents(data)?;
     }
@@ -355,7 +361,7 @@ pub async fn restore(
     Ok(ExitCode::SUCCESS)
 }
 
-pub async fn views_rebuild(options: &Options) -> anyhow::Result<ExitCode> {
+pub async fn rebuild_views(options: &Options) -> anyhow::Result<ExitCode> {
     let disk = lock(options)?;
     for tail in ["", "-wal", "-shm"] {
         let path = options.data_dir.join(format!("views.db{tail}"));
@@ -367,7 +373,7 @@ pub async fn views_rebuild(options: &Options) -> anyhow::Result<ExitCode> {
         }
     }
     let core = start::open(options, disk, String::new(), None).await.map_err(super::with_hint)?;
-    let reached = core.views.reach(core.log.head().checkpoint()).await;
+    let reached = core.views.wait_for(core.log.head().checkpoint()).await;
     let at = core.views.checkpoint();
     core.close().await;
     reached.map_err(|p| anyhow::anyhow!("{}", p.detail))?;
@@ -377,22 +383,22 @@ pub async fn views_rebuild(options: &Options) -> anyhow::Result<ExitCode> {
 
 pub async fn reset_password(options: &Options, name: &str) -> anyhow::Result<ExitCode> {
     let core = open(options).await?;
-    let done = change(&core, name).await;
+    let result = change_password(&core, name).await;
     core.close().await;
-    let password = done?;
+    let password = result?;
     println!("{name}  {password}");
     println!("all sessions of {name} have been ended; log in and change the password");
     Ok(ExitCode::SUCCESS)
 }
 
-async fn change(core: &MemberRuntime, name: &str) -> anyhow::Result<String> {
+async fn change_password(core: &MemberRuntime, name: &str) -> anyhow::Result<String> {
     let head = core.log.head();
-    let Some(user) = head.machine.user_find(TenantId::default(), name) else {
+    let Some(user) = head.state.user_find(TenantId::default(), name) else {
         bail!("global user {name:?} not found (hint: --name)");
     };
     let password = password::generate();
     let password_hash =
-        password::hash_now(&password).map_err(|p| anyhow::anyhow!("{}", p.detail))?;
+        password::hash_blocking(&password).map_err(|p| anyhow::anyhow!("{}", p.detail))?;
     let command = Command::User(UserCommand::Password { id: user.id, password_hash });
     let meta = Meta {
         id: cvlan_core::id::CommandId(uuid::Uuid::new_v4()),
@@ -401,7 +407,7 @@ async fn change(core: &MemberRuntime, name: &str) -> anyhow::Result<String> {
     };
     core.log.write(CommandEnvelope { meta, command }).await.context("writing the new password")?;
     if let Some(file) = core.keys.json_read(BOOTSTRAP)? {
-        forget_changed(&core.log, &core.keys, &file)?;
+        remove_if_password_changed(&core.log, &core.keys, &file)?;
     }
     Ok(password)
 }

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::process::ExitCode;
 use std::time::Duration;
 
-const ANSWER_TIME: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Prints the response of `/readyz`, and fails unless the controller is ready.
 pub async fn check(mut metrics: SocketAddr) -> anyhow::Result<ExitCode> {
@@ -17,14 +17,14 @@ pub async fn check(mut metrics: SocketAddr) -> anyhow::Result<ExitCode> {
     let _ = cvlan_api::base::tls::crypto_provider().install_default();
     // By default the client loads the system's CA certificates, and fails on a system without them.
     let client = reqwest::Client::builder().tls_certs_only([]);
-    let client = client.no_proxy().timeout(ANSWER_TIME).build()?;
-    let asked = async {
-        let answer = client.get(format!("http://{metrics}/readyz")).send().await?;
-        let is_ready = answer.status().is_success();
-        Ok::<_, reqwest::Error>((is_ready, answer.text().await?))
+    let client = client.no_proxy().timeout(RESPONSE_TIMEOUT).build()?;
+    let request = async {
+        let response = client.get(format!("http://{metrics}/readyz")).send().await?;
+        let is_ready = response.status().is_success();
+        Ok::<_, reqwest::Error>((is_ready, response.text().await?))
     };
     let (is_ready, text) =
-        asked.await.with_context(|| format!("no controller is responding at {metrics}"))?;
+        request.await.with_context(|| format!("no controller is responding at {metrics}"))?;
     print!("{text}");
     Ok(if is_ready { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

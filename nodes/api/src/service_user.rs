@@ -187,7 +187,8 @@ fn check_unit() -> Option<String> {
     }
     // On NFS with root_squash, for example, the owner cannot be changed.
     let is_foreign = fs::metadata(DATA).is_ok_and(|data| data.uid() != 0);
-    is_foreign.then(|| format!("{DATA} does not belong to root, so its owner may not be changeable"))
+    is_foreign
+        .then(|| format!("{DATA} does not belong to root, so its owner may not be changeable"))
 }
 
 fn write_drop_in(user: &str) -> anyhow::Result<()> {
@@ -226,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_of_another_user_is_found() {
+    fn file_owned_by_another_user_is_detected() {
         if !rustix::process::geteuid().is_root() {
             eprintln!("SKIPPED: only root can give a file to another user");
             return;

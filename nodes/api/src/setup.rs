@@ -25,7 +25,7 @@ const UNFINISHED: &str = "/run/cvlan-api-setup-unfinished";
 #[derive(Args)]
 pub struct Setup {
     /// The hostname or address at which machines and users reach this host, such as ctl.example.net
-    #[arg(value_parser = host_read)]
+    #[arg(value_parser = parse_host)]
     host: String,
     /// Name of the first tenant, which owns networks
     #[arg(long, value_name = "NAME", default_value = "main")]
@@ -68,7 +68,7 @@ impl Setup {
         let is_new = settings.write(Path::new(SETTINGS))?;
         eprintln!("{SETTINGS} {}", if is_new { "was written" } else { "already exists" });
         let url = settings.api_url();
-        if let Err(error) = service_start(is_new, was_running) {
+        if let Err(error) = start_service(is_new, was_running) {
             if is_new {
                 roll_back(has_cluster, was_running)?;
             }
@@ -77,8 +77,10 @@ impl Setup {
         eprintln!("the controller is running at {url}");
         if settings.joins() {
             let _ = fs::remove_file(UNFINISHED);
-            eprintln!("it has joined the cluster; `cvlanctl cluster status` shows when it becomes a \
-                 voter");
+            eprintln!(
+                "it has joined the cluster; `cvlanctl cluster status` shows when it becomes a \
+                 voter"
+            );
             return Ok(ExitCode::SUCCESS);
         }
         let pem = keys.ca_pem()?.context("the controller has no CA yet")?;
@@ -112,7 +114,7 @@ impl Setup {
             self.gateway.print_login_required();
             return Ok(ExitCode::SUCCESS);
         }
-        self.network_make()?;
+        self.create_network()?;
         let gateway = self.gateway.run(&self.host, &self.tenant, &self.cvlan, cvlanctl);
         eprintln!(
             "\nThe web UI is at {url}. Log in as admin, with the password shown by:\n  sudo grep \
@@ -136,7 +138,7 @@ impl Setup {
     }
 
     /// Creates the tenant and the CVLAN if they do not exist.
-    fn network_make(&self) -> anyhow::Result<()> {
+    fn create_network(&self) -> anyhow::Result<()> {
         let (tenant, cvlan) = (self.tenant.as_str(), self.cvlan.as_str());
         if !succeeds(&["tenant", "get", tenant]) {
             run(cvlanctl().args(["tenant", "create", tenant]).stdout(Stdio::null()))?;
@@ -152,7 +154,7 @@ impl Setup {
 }
 
 /// Starts the controller, and waits until it is ready.
-fn service_start(has_new_settings: bool, is_running: bool) -> anyhow::Result<()> {
+fn start_service(has_new_settings: bool, is_running: bool) -> anyhow::Result<()> {
     // Settings that were copied from a lost host may name directories that are missing here.
     if has_new_settings || !is_running {
         service_user::choose()?;
@@ -207,7 +209,7 @@ impl ContextList {
         let mut items = self.items.iter();
         let used = items.find(|item| chosen.map_or(item.current, |name| name == item.name));
         used.is_some_and(|used| {
-            used.urls.iter().chain([&used.url]).any(|known| known.eq_ignore_ascii_case(url))
+            used.urls.iter().chain([&used.url]).any(|candidate| candidate.eq_ignore_ascii_case(url))
         })
     }
 }
@@ -231,7 +233,7 @@ fn succeeds(args: &[&str]) -> bool {
 /// `cvlanctl` for the user who typed the command: with sudo, the user who called sudo and not root.
 fn cvlanctl() -> Command {
     let program = std::env::current_exe().unwrap_or_default().with_file_name("cvlanctl");
-    let Some((user, home)) = person_behind_sudo() else { return Command::new(program) };
+    let Some((user, home)) = sudo_user() else { return Command::new(program) };
     let mut command = Command::new("runuser");
     command.args(["-u", &user, "--"]).arg(program).env("HOME", home).env_remove("XDG_CONFIG_HOME");
     command
@@ -240,10 +242,10 @@ fn cvlanctl() -> Command {
 /// Repeats a change of the sudo user's context for root, so that `sudo cvlanctl` works too.
 fn run_for_root(args: &[&str], password: Option<&str>) {
     // With that variable both users have the same file, which root must not take over.
-    if person_behind_sudo().is_none() || std::env::var_os("CVLAN_CONTEXT_DIR").is_some() {
+    if sudo_user().is_none() || std::env::var_os("CVLAN_CONTEXT_DIR").is_some() {
         return;
     }
-    let Some(home) = home_of("root") else { return };
+    let Some(home) = home_dir_of("root") else { return };
     let program = std::env::current_exe().unwrap_or_default().with_file_name("cvlanctl");
     let mut command = Command::new(program);
     command.args(args).env("HOME", home).env_remove("XDG_CONFIG_HOME");
@@ -254,13 +256,13 @@ fn run_for_root(args: &[&str], password: Option<&str>) {
 }
 
 /// The name and the home directory of the user who called sudo.
-fn person_behind_sudo() -> Option<(String, String)> {
+fn sudo_user() -> Option<(String, String)> {
     let user = std::env::var("SUDO_USER").ok().filter(|user| !user.is_empty() && user != "root")?;
-    let home = home_of(&user)?;
+    let home = home_dir_of(&user)?;
     Some((user, home))
 }
 
-fn home_of(user: &str) -> Option<String> {
+fn home_dir_of(user: &str) -> Option<String> {
     let entry = Command::new("getent").args(["passwd", "--", user]).output().ok()?;
     Some(String::from_utf8(entry.stdout).ok()?.split(':').nth(5)?.to_owned())
 }
@@ -275,7 +277,7 @@ fn run(command: &mut Command) -> anyhow::Result<()> {
 }
 
 /// Parses a hostname or an address into its URL form.
-fn host_read(text: &str) -> Result<String, String> {
+fn parse_host(text: &str) -> Result<String, String> {
     let host = text.trim().trim_end_matches('.').to_lowercase();
     if let Ok(address) = host.trim_matches(['[', ']']).parse::<IpAddr>() {
         return match address {
@@ -322,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_are_names_and_addresses_that_others_reach() {
+    fn host_must_be_a_remotely_reachable_name_or_address() {
         for (text, wanted) in [
             ("ctl.example.net", Some("ctl.example.net")),
             (" Ctl.Example.net. ", Some("ctl.example.net")),
@@ -340,7 +342,7 @@ mod tests {
             ("", None),
             ("a b", None),
         ] {
-            assert_eq!(host_read(text).ok().as_deref(), wanted, "{text:?}");
+            assert_eq!(parse_host(text).ok().as_deref(), wanted, "{text:?}");
         }
     }
 }

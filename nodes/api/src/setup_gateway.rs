@@ -225,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_gateway_never_takes_the_port_of_cvland() {
+    fn gateway_never_uses_the_cvland_port() {
         for (text, wanted) in [
             ("51900", Some(51_900)),
             ("443", Some(443)),
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_in_use_is_refused_with_the_remedy() {
+    fn port_in_use_is_rejected_with_a_hint() {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         let error = check_port_free(socket.local_addr().unwrap().port()).unwrap_err();
         assert!(error.to_string().contains("--gateway-port"), "{error}");

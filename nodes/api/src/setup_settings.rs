@@ -17,7 +17,7 @@ const PORTS: [(&str, &str, &str, &str); 3] = [
 ];
 /// Settings that `setup` does not support, because it reads the keys from the unit's data
 /// directory.
-const REFUSED: [&str; 2] = ["config", "data-dir"];
+const UNSUPPORTED: [&str; 2] = ["config", "data-dir"];
 
 /// Collects the settings passed to this process as flags or environment variables, keyed by
 /// variable name.
@@ -32,7 +32,7 @@ pub fn given(
         if matches.value_source(id) == Some(ValueSource::DefaultValue) {
             continue;
         }
-        let variable = setting.get_env().filter(|_| !REFUSED.contains(&flag));
+        let variable = setting.get_env().filter(|_| !UNSUPPORTED.contains(&flag));
         let variable = variable.with_context(|| {
             format!(
                 "setup does not accept --{flag} (hint: docs/first-network.md describes the \
@@ -69,9 +69,9 @@ impl ServiceSettings {
     /// on.
     pub fn new(host: &str, mut given: Vec<(String, String)>) -> Self {
         let mut all = Vec::new();
-        let mut add = |name: &str, usual: String| {
+        let mut add = |name: &str, default_value: String| {
             let at = given.iter().position(|(other, _)| other == name);
-            let value = at.map_or(usual, |at| given.remove(at).1);
+            let value = at.map_or(default_value, |at| given.remove(at).1);
             all.push((name.to_owned(), value.clone()));
             value
         };
@@ -110,7 +110,7 @@ impl ServiceSettings {
     pub fn write(&self, file: &Path) -> anyhow::Result<bool> {
         let text = self.text();
         match fs::read_to_string(file) {
-            Ok(there) if there == text => return Ok(false),
+            Ok(existing) if existing == text => return Ok(false),
             Ok(_) => bail!(
                 "{} contains different settings, so this controller is already set up (hint: \
                  edit the file and restart cvlan-api, or move the file away)",
@@ -118,8 +118,8 @@ impl ServiceSettings {
             ),
             Err(_) => {}
         }
-        if let Some(folder) = file.parent() {
-            fs::create_dir_all(folder).with_context(|| folder.display().to_string())?;
+        if let Some(dir) = file.parent() {
+            fs::create_dir_all(dir).with_context(|| dir.display().to_string())?;
         }
         let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(file);
         let written = opened.and_then(|mut file| file.write_all(text.as_bytes()));
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_are_written_into_the_file_or_refused() {
+    fn flags_are_written_to_the_file_or_rejected() {
         for (flags, wanted) in [
             (&[][..], Ok("CVLAN_ADVERTISE_NODE=https://a.example:8444\n")),
             (&["--node-listen", "0.0.0.0:443"], Ok("CVLAN_NODE_LISTEN=0.0.0.0:443\n")),
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_join_token_founds_no_cluster_and_people_use_the_first_url() {
+    fn join_token_skips_bootstrap_and_first_api_url_is_used() {
         assert!(!settings(&[]).unwrap().joins());
         assert!(settings(&["--join-token", "cvm_x"]).unwrap().joins());
         assert_eq!(settings(&["--listen", "[::]:443"]).unwrap().api_url(), "https://a.example:443");
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_of_another_setup_stay() {
+    fn existing_settings_are_not_overwritten() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("cvlan/api.env");
         let write = |host: &str| ServiceSettings::new(host, Vec::new()).write(&file);

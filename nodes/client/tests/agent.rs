@@ -10,12 +10,12 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use cvlan_client::ctrl::status::Status;
 use cvlan_core::id::{TenantId, TokenId};
-use cvlan_core::token::{proof_check, proof_make, token_parse, token_sign};
+use cvlan_core::token::{compute_proof, token_parse, token_sign, verify_proof};
 use cvlan_link::local::{self, Config, Proof, Reply, Request};
 use cvlan_link::sync::codec::{self, Decoder};
 use cvlan_link::tls::spki_sha256;
 use cvlan_proto::v1::{self, SyncFrame, TokenClaims, sync_frame::Frame};
-use cvlan_testkit::{PATIENCE, until};
+use cvlan_testkit::{TEST_TIMEOUT, until};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
@@ -56,7 +56,7 @@ struct Machine {
 
 /// The scripted response to a registration.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Answer {
+enum RegisterReply {
     Accept,
     /// Accept, with a certificate that expired yesterday.
     Old,
@@ -75,7 +75,7 @@ struct Controller {
     ca_der: CertificateDer<'static>,
     ca_pem: String,
     challenge: StaticSecret,
-    answers: Mutex<Vec<Answer>>,
+    responses: Mutex<Vec<RegisterReply>>,
     seen: Mutex<Vec<Machine>>,
     streams: mpsc::Sender<Stream>,
     /// Set if a proxy strips the HTTP upgrade. Polls are then delivered here.
@@ -106,26 +106,26 @@ fn problem(status: u16, code: &str) -> Response {
 }
 
 impl Controller {
-    fn new(answers: &[Answer]) -> (Arc<Self>, mpsc::Receiver<Stream>) {
+    fn new(responses: &[RegisterReply]) -> (Arc<Self>, mpsc::Receiver<Stream>) {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let cert = params.self_signed(&key).unwrap();
-        let (streams, opened) = mpsc::channel(4);
-        let mut answers = answers.to_vec();
-        answers.reverse();
+        let (streams, next_stream) = mpsc::channel(4);
+        let mut responses = responses.to_vec();
+        responses.reverse();
         let controller = Self {
             ca_der: cert.der().clone(),
             ca_pem: cert.pem(),
             ca: Issuer::new(params, key),
             challenge: StaticSecret::from([9; 32]),
-            answers: Mutex::new(answers),
+            responses: Mutex::new(responses),
             seen: Mutex::default(),
             streams,
             polls: Mutex::default(),
             ahead: AtomicBool::new(false),
         };
-        (Arc::new(controller), opened)
+        (Arc::new(controller), next_stream)
     }
 
     fn token(&self, port: u16) -> String {
@@ -183,7 +183,7 @@ impl Controller {
                     let Ok(tls) = acceptor.accept(tcp).await else { return };
                     let proven = tls.get_ref().1.peer_certificates().is_some();
                     let service = hyper::service::service_fn(|request| {
-                        controller.clone().answer(request, proven)
+                        controller.clone().respond(request, proven)
                     });
                     let connection = hyper::server::conn::http1::Builder::new()
                         .serve_connection(TokioIo::new(tls), service);
@@ -194,7 +194,7 @@ impl Controller {
         (port, task)
     }
 
-    async fn answer(
+    async fn respond(
         self: Arc<Self>,
         request: hyper::Request<Incoming>,
         proven: bool,
@@ -219,9 +219,9 @@ impl Controller {
             "/client/renew" => {
                 assert!(!proven, "a certificate that is over is not shown");
                 let body = request.into_body().collect().await.unwrap().to_bytes();
-                let asked: v1::RenewRequest = serde_json::from_slice(&body).unwrap();
-                let mut csr = CertificateSigningRequestParams::from_pem(&asked.csr).unwrap();
-                let had = CertificateDer::from_pem_slice(asked.certificate.as_bytes()).unwrap();
+                let received: v1::RenewRequest = serde_json::from_slice(&body).unwrap();
+                let mut csr = CertificateSigningRequestParams::from_pem(&received.csr).unwrap();
+                let had = CertificateDer::from_pem_slice(received.certificate.as_bytes()).unwrap();
                 let key = Sha256::digest(csr.public_key.subject_public_key_info());
                 assert_eq!(spki_sha256(&had), Some(key.into()), "the key stays");
                 if self.ahead.swap(false, Ordering::Relaxed) {
@@ -249,9 +249,9 @@ impl Controller {
                 assert!(proven, "poll without a certificate");
                 let polls = self.polls.lock().unwrap().clone().ok_or("nobody polls")?;
                 let body = request.into_body().collect().await.unwrap().to_bytes();
-                let (answer, answered) = oneshot::channel();
+                let (response, answered) = oneshot::channel();
                 polls
-                    .send((serde_json::from_slice(&body).unwrap(), answer))
+                    .send((serde_json::from_slice(&body).unwrap(), response))
                     .await
                     .map_err(|e| e.to_string())?;
                 answered.await.map_err(|e| e.to_string())
@@ -272,7 +272,7 @@ impl Controller {
     }
 
     fn register(&self, body: &v1::RegisterRequest) -> Result<Response, String> {
-        let answer = self.answers.lock().unwrap().pop().unwrap_or(Answer::Accept);
+        let response = self.responses.lock().unwrap().pop().unwrap_or(RegisterReply::Accept);
         let mut csr = CertificateSigningRequestParams::from_pem(&body.csr).unwrap();
         let csr_der =
             rustls::pki_types::CertificateSigningRequestDer::from_pem_slice(body.csr.as_bytes())
@@ -285,22 +285,30 @@ impl Controller {
         let csr_sha256 = Sha256::digest(&csr_der).into();
         let nonce = decode(&body.nonce).try_into().unwrap();
         assert!(
-            proof_check(&decode(&body.proof), &shared, tenant, token, &wg_key, &csr_sha256, &nonce),
+            verify_proof(
+                &decode(&body.proof),
+                &shared,
+                tenant,
+                token,
+                &wg_key,
+                &csr_sha256,
+                &nonce
+            ),
             "the proof"
         );
         assert_eq!((body.mac.len(), body.hostname.as_str()), (17, "m1"));
         let csr_key = csr.public_key.subject_public_key_info();
         let (wg_key, nonce) = (body.wg_public_key.clone(), body.nonce.clone());
         self.seen.lock().unwrap().push(Machine { wg_key, csr_key, nonce });
-        match answer {
-            Answer::Busy => return Ok(problem(503, "no_leader")),
-            Answer::Replayed => return Ok(problem(409, "nonce_replayed")),
-            Answer::Refuse => return Ok(problem(401, "token_expired")),
+        match response {
+            RegisterReply::Busy => return Ok(problem(503, "no_leader")),
+            RegisterReply::Replayed => return Ok(problem(409, "nonce_replayed")),
+            RegisterReply::Refuse => return Ok(problem(401, "token_expired")),
             // A service error drops the connection.
-            Answer::CutOff => return Err("cut off".into()),
-            Answer::Accept | Answer::Old => {}
+            RegisterReply::CutOff => return Err("cut off".into()),
+            RegisterReply::Accept | RegisterReply::Old => {}
         }
-        if answer == Answer::Old {
+        if response == RegisterReply::Old {
             csr.params.not_after = rcgen::date_time_ymd(1970, 1, 1)
                 + SystemTime::now().duration_since(UNIX_EPOCH).unwrap()
                 - Duration::from_secs(24 * 3600);
@@ -372,7 +380,7 @@ impl Stream {
                 return frame.frame.unwrap();
             }
             let length =
-                timeout(PATIENCE, self.io.read(&mut buffer)).await.expect("a frame").unwrap();
+                timeout(TEST_TIMEOUT, self.io.read(&mut buffer)).await.expect("a frame").unwrap();
             assert!(length > 0, "the agent closed the stream");
             self.decoder.push(&buffer[..length]);
         }
@@ -397,21 +405,21 @@ impl Stream {
 }
 
 /// A data daemon that records its requests.
-fn plane(socket: PathBuf) -> mpsc::Receiver<Request> {
-    let (asked, requests) = mpsc::channel(64);
+fn fake_data_daemon(socket: PathBuf) -> mpsc::Receiver<Request> {
+    let (received, requests) = mpsc::channel(64);
     let listener = local::listen(&socket).unwrap();
     tokio::spawn(async move {
         loop {
             let (stream, _) = listener.accept().await.unwrap();
-            let asked = asked.clone();
-            let answer = move |request| plane_answer(request, asked.clone());
-            tokio::spawn(local::serve(stream, Duration::MAX, answer));
+            let received = received.clone();
+            let response = move |request| handle_daemon_request(request, received.clone());
+            tokio::spawn(local::serve(stream, Duration::MAX, response));
         }
     });
     requests
 }
 
-async fn plane_answer(request: Request, asked: mpsc::Sender<Request>) -> Reply {
+async fn handle_daemon_request(request: Request, received: mpsc::Sender<Request>) -> Reply {
     let key = StaticSecret::from([77; 32]);
     let public_key = PublicKey::from(&key).to_bytes();
     match &request {
@@ -420,7 +428,7 @@ async fn plane_answer(request: Request, asked: mpsc::Sender<Request>) -> Reply {
             listen_port: 51820,
             ifname: "cvlan0".into(),
             checkpoint: "x".into(),
-            keeps_rules: true,
+            enforces_rules: true,
             ..local::Status::default()
         })),
         Request::Prove(c) => {
@@ -430,7 +438,7 @@ async fn plane_answer(request: Request, asked: mpsc::Sender<Request>) -> Reply {
             let (csr, nonce) = (c.csr_sha256.as_slice(), c.nonce.as_slice());
             let (csr, nonce) = (csr.try_into().unwrap(), nonce.try_into().unwrap());
             let (tenant, token) = (TenantId(tenant), TokenId(token));
-            let proof = proof_make(&shared, tenant, token, &public_key, csr, nonce);
+            let proof = compute_proof(&shared, tenant, token, &public_key, csr, nonce);
             Reply::Proof(Proof { public_key: public_key.to_vec(), proof: proof.to_vec() })
         }
         // Only the addresses of controllers and relays.
@@ -438,51 +446,51 @@ async fn plane_answer(request: Request, asked: mpsc::Sender<Request>) -> Reply {
             Reply::Done(())
         }
         Request::Configure(_) | Request::Down(()) => {
-            asked.send(request).await.unwrap();
+            received.send(request).await.unwrap();
             Reply::Done(())
         }
-        Request::Ask(_) => Reply::unknown(),
+        Request::Query(_) => Reply::unknown(),
     }
 }
 
-async fn asked(requests: &mut mpsc::Receiver<Request>) -> Request {
-    timeout(PATIENCE, requests.recv()).await.expect("a request to the data daemon").unwrap()
+async fn next_request(requests: &mut mpsc::Receiver<Request>) -> Request {
+    timeout(TEST_TIMEOUT, requests.recv()).await.expect("a request to the data daemon").unwrap()
 }
 
 /// The next full configuration.
-async fn configured(requests: &mut mpsc::Receiver<Request>) -> Config {
-    let Request::Configure(config) = asked(requests).await else { panic!() };
+async fn next_config(requests: &mut mpsc::Receiver<Request>) -> Config {
+    let Request::Configure(config) = next_request(requests).await else { panic!() };
     assert_eq!(config.base, None);
     *config
 }
 
 /// The base and the contents of the next patch.
-async fn patched(requests: &mut mpsc::Receiver<Request>) -> (String, Config) {
-    let Request::Configure(config) = asked(requests).await else { panic!() };
+async fn next_patch(requests: &mut mpsc::Receiver<Request>) -> (String, Config) {
+    let Request::Configure(config) = next_request(requests).await else { panic!() };
     (config.base.clone().unwrap(), *config)
 }
 
 struct Agent(Child);
 
 impl Agent {
-    fn start(folder: &Path, token: Option<&str>) -> Self {
-        Self::start_with(folder, token, &[])
+    fn start(dir: &Path, token: Option<&str>) -> Self {
+        Self::start_with(dir, token, &[])
     }
 
-    fn start_with(folder: &Path, token: Option<&str>, settings: &[(&str, &str)]) -> Self {
-        Self(Self::command(folder, token, settings).spawn().unwrap())
+    fn start_with(dir: &Path, token: Option<&str>, settings: &[(&str, &str)]) -> Self {
+        Self(Self::command(dir, token, settings).spawn().unwrap())
     }
 
-    fn command(folder: &Path, token: Option<&str>, settings: &[(&str, &str)]) -> Command {
+    fn command(dir: &Path, token: Option<&str>, settings: &[(&str, &str)]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_cvlan-ctrl"));
         command
             .arg("--state-dir")
-            .arg(folder.join("state"))
+            .arg(dir.join("state"))
             .arg("--cvland-socket")
-            .arg(folder.join("cvland.sock"));
+            .arg(dir.join("cvland.sock"));
         command.args(["--hostname", "m1"]).env_remove("CVLAN_TOKEN");
         command.envs(settings.iter().copied());
-        command.arg("--hosts-file").arg(folder.join("hosts"));
+        command.arg("--hosts-file").arg(dir.join("hosts"));
         if let Some(token) = token {
             command.args(["--token", token]);
         }
@@ -490,7 +498,7 @@ impl Agent {
         command
     }
 
-    async fn ends(&mut self) -> Option<i32> {
+    async fn exit_code(&mut self) -> Option<i32> {
         let check = async || self.0.try_wait().unwrap().ok_or_else(|| "it runs".to_owned());
         until("cvlan-ctrl ends", check).await.code()
     }
@@ -503,18 +511,18 @@ impl Drop for Agent {
     }
 }
 
-async fn status(folder: &Path) -> Status {
+async fn status(dir: &Path) -> Status {
     let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_cvlan-ctrl"));
-    command.arg("status").arg("--state-dir").arg(folder.join("state")).args(["-o", "json"]);
+    command.arg("status").arg("--state-dir").arg(dir.join("state")).args(["-o", "json"]);
     let output = command.output().await.unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
 /// Waits until the running agent reports an error that contains `text`.
-async fn until_error(folder: &Path, text: &str) -> Status {
+async fn until_error(dir: &Path, text: &str) -> Status {
     until(&format!("the agent reports an error with {text:?}"), async || {
-        let shown = status(folder).await;
+        let shown = status(dir).await;
         let is_reported = shown.running && !shown.error.is_empty() && shown.error.contains(text);
         if is_reported { Ok(shown) } else { Err(format!("{shown:?}")) }
     })
@@ -525,23 +533,23 @@ fn run(test: impl Future<Output = ()>) {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(test);
 }
 
-async fn opened(streams: &mut mpsc::Receiver<Stream>) -> Stream {
-    timeout(PATIENCE, streams.recv()).await.expect("a sync stream").unwrap()
+async fn next_stream(streams: &mut mpsc::Receiver<Stream>) -> Stream {
+    timeout(TEST_TIMEOUT, streams.recv()).await.expect("a sync stream").unwrap()
 }
 
 #[test]
-fn a_machine_joins_follows_and_goes_on_after_every_restart() {
+fn machine_enrols_syncs_and_resumes_after_every_restart() {
     run(async {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let (controller, mut streams) =
-            Controller::new(&[Answer::Busy, Answer::CutOff, Answer::Accept]);
-        let (port, door) = controller.open(0).await;
-        let mut requests = plane(folder.path().join("cvland.sock"));
-        let agent = Agent::start(folder.path(), Some(&controller.token(port)));
+            Controller::new(&[RegisterReply::Busy, RegisterReply::CutOff, RegisterReply::Accept]);
+        let (port, listener) = controller.open(0).await;
+        let mut requests = fake_data_daemon(dir.path().join("cvland.sock"));
+        let agent = Agent::start(dir.path(), Some(&controller.token(port)));
 
         // Enrolment: busy, then interrupted after it was accepted, then retried. It is the same
         // machine each time.
-        let mut stream = opened(&mut streams).await;
+        let mut stream = next_stream(&mut streams).await;
         let seen = controller.seen.lock().unwrap().clone();
         assert_eq!(seen.len(), 3);
         assert!(seen.iter().all(|machine| *machine == seen[0]), "{seen:?}");
@@ -549,7 +557,7 @@ fn a_machine_joins_follows_and_goes_on_after_every_restart() {
         // The network map from the registration is applied before the first sync frame.
         let hello = stream.hello().await;
         assert_eq!(hello.checkpoint, at(10));
-        let config = configured(&mut requests).await;
+        let config = next_config(&mut requests).await;
         assert_eq!((config.checkpoint.as_str(), config.peers.len()), (at(10).as_str(), 1));
         assert_eq!(config.own.unwrap().addresses, ["10.0.0.2/24"]);
         stream.acked(&at(10)).await;
@@ -564,7 +572,7 @@ fn a_machine_joins_follows_and_goes_on_after_every_restart() {
         };
         stream.send(Frame::Delta(part(vec![peer(2)], true))).await;
         stream.send(Frame::Delta(part(vec![peer(3)], false))).await;
-        let (base, patch) = patched(&mut requests).await;
+        let (base, patch) = next_patch(&mut requests).await;
         assert_eq!((base, patch.checkpoint, patch.peers.len()), (at(10), at(12), 2));
         stream.acked(&at(12)).await;
         // Nothing changed: the checkpoint advances, and the data daemon is not reconfigured.
@@ -572,7 +580,7 @@ fn a_machine_joins_follows_and_goes_on_after_every_restart() {
             .send(Frame::Heartbeat(v1::Heartbeat { checkpoint: at(15), ..Default::default() }))
             .await;
         stream.acked(&at(15)).await;
-        let shown = status(folder.path()).await;
+        let shown = status(dir.path()).await;
         assert_eq!(
             (shown.node_id.as_str(), shown.name.as_str()),
             (NODE.to_string().as_str(), "m1")
@@ -586,21 +594,21 @@ fn a_machine_joins_follows_and_goes_on_after_every_restart() {
         // After kill -9 it resumes from its checkpoint with a delta, without a token.
         drop(agent);
         drop(stream);
-        let shown = status(folder.path()).await;
+        let shown = status(dir.path()).await;
         assert_eq!(
             (shown.checkpoint.as_str(), shown.connected, shown.running),
             (at(15).as_str(), false, false)
         );
-        let mut agent = Agent::start(folder.path(), None);
-        let config = configured(&mut requests).await;
+        let mut agent = Agent::start(dir.path(), None);
+        let config = next_config(&mut requests).await;
         assert_eq!((config.checkpoint, config.peers.len()), (at(15), 3));
-        let mut stream = opened(&mut streams).await;
+        let mut stream = next_stream(&mut streams).await;
         assert_eq!(stream.hello().await.checkpoint, at(15));
         let removed = vec![peer(1).node_id];
         stream
             .send(Frame::Delta(v1::Delta { checkpoint: at(16), removed, ..v1::Delta::default() }))
             .await;
-        let (base, patch) = patched(&mut requests).await;
+        let (base, patch) = next_patch(&mut requests).await;
         assert_eq!((base, patch.removed), (at(15), vec![peer(1).node_id]));
         stream.acked(&at(16)).await;
 
@@ -614,17 +622,17 @@ fn a_machine_joins_follows_and_goes_on_after_every_restart() {
                 more: true,
             }))
             .await;
-        door.abort();
-        let _ = door.await;
+        listener.abort();
+        let _ = listener.await;
         drop(stream);
-        let (_, door) = controller.open(port).await;
-        let mut stream = opened(&mut streams).await;
+        let (_, listener) = controller.open(port).await;
+        let mut stream = next_stream(&mut streams).await;
         assert_eq!(stream.hello().await.checkpoint, at(16));
         // A checkpoint that goes backwards is rejected.
         stream.send(Frame::Delta(v1::Delta { checkpoint: at(3), ..v1::Delta::default() })).await;
-        let mut stream = opened(&mut streams).await;
+        let mut stream = next_stream(&mut streams).await;
         assert_eq!(stream.hello().await.checkpoint, at(16));
-        let shown = status(folder.path()).await;
+        let shown = status(dir.path()).await;
         assert_eq!(
             (shown.full_maps, shown.deltas, shown.full_maps_total, shown.deltas_total),
             (0, 1, 1, 2)
@@ -639,7 +647,7 @@ fn a_machine_joins_follows_and_goes_on_after_every_restart() {
             more: false,
         };
         stream.send(Frame::Map(map)).await;
-        let config = configured(&mut requests).await;
+        let config = next_config(&mut requests).await;
         assert_eq!((&config.checkpoint, config.peers.len()), (&epoch, 1));
         stream.acked(&epoch).await;
 
@@ -647,108 +655,108 @@ fn a_machine_joins_follows_and_goes_on_after_every_restart() {
         stream
             .send(Frame::Bye(v1::Bye { code: "node_deleted".into(), detail: "deleted".into() }))
             .await;
-        assert_eq!(asked(&mut requests).await, Request::Down(()));
-        assert_eq!(agent.ends().await, Some(4));
-        let shown = status(folder.path()).await;
+        assert_eq!(next_request(&mut requests).await, Request::Down(()));
+        assert_eq!(agent.exit_code().await, Some(4));
+        let shown = status(dir.path()).await;
         assert_eq!((shown.status.as_str(), shown.peers.len()), ("deleted", 0));
         let text = shown.to_string();
         assert!(text.starts_with("deleted: to join again, run a new install command"), "{text}");
         assert_eq!(["deleted", "new token"].map(|part| text.matches(part).count()), [1, 1]);
-        door.abort();
+        listener.abort();
     });
 }
 
 #[test]
-fn a_certificate_that_is_over_is_renewed_and_shown() {
+fn expired_certificate_is_renewed_and_presented() {
     run(async {
-        let folder = tempfile::tempdir().unwrap();
-        let (controller, mut streams) = Controller::new(&[Answer::Old]);
-        let (port, door) = controller.open(0).await;
-        let _requests = plane(folder.path().join("cvland.sock"));
+        let dir = tempfile::tempdir().unwrap();
+        let (controller, mut streams) = Controller::new(&[RegisterReply::Old]);
+        let (port, listener) = controller.open(0).await;
+        let _requests = fake_data_daemon(dir.path().join("cvland.sock"));
         // Two controllers. The clock of the first is ahead, so its certificate is not yet valid.
         controller.ahead.store(true, Ordering::Relaxed);
         let urls = vec![format!("https://127.0.0.1:{port}"), format!("https://127.0.0.1:{port}/")];
-        let agent = Agent::start(folder.path(), Some(&controller.token_of(2, urls)));
+        let agent = Agent::start(dir.path(), Some(&controller.token_of(2, urls)));
         // TLS rejects an expired certificate.
-        let mut stream = opened(&mut streams).await;
+        let mut stream = next_stream(&mut streams).await;
         stream.hello().await;
-        let shown = status(folder.path()).await;
+        let shown = status(dir.path()).await;
         assert!(shown.certificate_until.as_str() > "2100", "{}", shown.certificate_until);
         // The new certificate is persisted.
         drop((agent, stream));
-        let _agent = Agent::start(folder.path(), None);
-        opened(&mut streams).await.hello().await;
+        let _agent = Agent::start(dir.path(), None);
+        next_stream(&mut streams).await.hello().await;
         assert!(!controller.ahead.load(Ordering::Relaxed));
-        door.abort();
+        listener.abort();
     });
 }
 
 #[test]
-fn a_new_token_tells_a_registered_machine_where_the_controllers_went() {
+fn new_token_updates_controller_urls_of_registered_machine() {
     run(async {
-        let folder = tempfile::tempdir().unwrap();
-        let (controller, mut streams) = Controller::new(&[Answer::Accept]);
-        let (port, door) = controller.open(0).await;
-        let _requests = plane(folder.path().join("cvland.sock"));
-        let agent = Agent::start(folder.path(), Some(&controller.token(port)));
-        let mut stream = opened(&mut streams).await;
+        let dir = tempfile::tempdir().unwrap();
+        let (controller, mut streams) = Controller::new(&[RegisterReply::Accept]);
+        let (port, listener) = controller.open(0).await;
+        let _requests = fake_data_daemon(dir.path().join("cvland.sock"));
+        let agent = Agent::start(dir.path(), Some(&controller.token(port)));
+        let mut stream = next_stream(&mut streams).await;
         stream.hello().await;
         // In this order: an agent whose stream closes opens another one.
         drop((agent, stream));
-        door.abort();
-        let _ = door.await;
+        listener.abort();
+        let _ = listener.await;
         let old_port = format!(":{port}");
 
-        let (port, door) = controller.open(0).await;
+        let (port, listener) = controller.open(0).await;
         let token = controller.token_of(7, vec![format!("https://127.0.0.1:{port}")]);
         // A token for another certificate authority changes nothing.
         let other_ca = Controller::new(&[]).0.token_of(8, vec!["https://127.0.0.1:1".into()]);
         for token in [other_ca, "cvj_nonsense".into()] {
-            let _agent = Agent::start(folder.path(), Some(&token));
-            let shown = until_error(folder.path(), "").await;
+            let _agent = Agent::start(dir.path(), Some(&token));
+            let shown = until_error(dir.path(), "").await;
             assert!(shown.controller.ends_with(":1") || shown.controller.ends_with(&old_port));
             assert!(streams.try_recv().is_err());
         }
-        let agent = Agent::start(folder.path(), Some(&token));
-        let mut stream = opened(&mut streams).await;
+        let agent = Agent::start(dir.path(), Some(&token));
+        let mut stream = next_stream(&mut streams).await;
         stream.hello().await;
         drop((agent, stream));
         // The new addresses are persisted.
-        let _agent = Agent::start(folder.path(), None);
-        opened(&mut streams).await.hello().await;
+        let _agent = Agent::start(dir.path(), None);
+        next_stream(&mut streams).await.hello().await;
         assert_eq!(controller.seen.lock().unwrap().len(), 1, "it registered once");
-        door.abort();
+        listener.abort();
     });
 }
 
 #[test]
-fn a_deleted_machine_joins_again_with_a_new_token_alone() {
+fn deleted_machine_rejoins_only_with_new_token() {
     run(async {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let (controller, mut streams) = Controller::new(&[]);
-        let (port, door) = controller.open(0).await;
-        let mut requests = plane(folder.path().join("cvland.sock"));
+        let (port, listener) = controller.open(0).await;
+        let mut requests = fake_data_daemon(dir.path().join("cvland.sock"));
         let urls = vec![format!("https://127.0.0.1:{port}")];
         let (first, second) = (controller.token_of(2, urls.clone()), controller.token_of(7, urls));
         let deleted =
             || Frame::Bye(v1::Bye { code: "node_deleted".into(), detail: "deleted".into() });
         // Each start: the token, the number of registrations by then, and the exit code.
-        for (token, registered, ends) in
+        for (token, registered, exit_code) in
             [(Some(&first), 1, Some(4)), (Some(&second), 2, None), (Some(&second), 2, Some(4))]
         {
-            let mut agent = Agent::start(folder.path(), token.map(String::as_str));
-            let mut stream = opened(&mut streams).await;
+            let mut agent = Agent::start(dir.path(), token.map(String::as_str));
+            let mut stream = next_stream(&mut streams).await;
             stream.hello().await;
             assert_eq!(
                 controller.seen.lock().unwrap().len(),
-                registered.min(2) - usize::from(ends.is_none())
+                registered.min(2) - usize::from(exit_code.is_none())
             );
             stream.send(deleted()).await;
-            while asked(&mut requests).await != Request::Down(()) {}
-            match ends {
-                Some(code) => assert_eq!(agent.ends().await, Some(code)),
+            while next_request(&mut requests).await != Request::Down(()) {}
+            match exit_code {
+                Some(code) => assert_eq!(agent.exit_code().await, Some(code)),
                 None => {
-                    opened(&mut streams).await.hello().await;
+                    next_stream(&mut streams).await.hello().await;
                     let seen = controller.seen.lock().unwrap().clone();
                     assert_eq!(seen.len(), registered);
                     assert_eq!(seen[0].wg_key, seen[1].wg_key);
@@ -756,14 +764,14 @@ fn a_deleted_machine_joins_again_with_a_new_token_alone() {
                 }
             }
         }
-        door.abort();
+        listener.abort();
     });
 }
 
 /// Waits until the hosts file has all of `names` and none of `others`.
-async fn named(folder: &Path, names: &[&str], others: &[&str]) -> String {
+async fn until_hosts_file_has(dir: &Path, names: &[&str], others: &[&str]) -> String {
     until(&format!("the hosts file has {names:?} and not {others:?}"), async || {
-        let text = std::fs::read_to_string(folder.join("hosts")).unwrap_or_default();
+        let text = std::fs::read_to_string(dir.join("hosts")).unwrap_or_default();
         let has = |name: &&str| text.contains(name);
         if names.iter().all(has) && !others.iter().any(has) { Ok(text) } else { Err(text) }
     })
@@ -771,167 +779,170 @@ async fn named(folder: &Path, names: &[&str], others: &[&str]) -> String {
 }
 
 #[test]
-fn machines_have_names_until_the_machine_leaves() {
+fn hosts_file_has_peer_names_until_machine_leaves() {
     run(async {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let system = "127.0.0.1 localhost\n";
-        std::fs::write(folder.path().join("hosts"), system).unwrap();
+        std::fs::write(dir.path().join("hosts"), system).unwrap();
         let (controller, mut streams) = Controller::new(&[]);
-        let (port, door) = controller.open(0).await;
-        let mut requests = plane(folder.path().join("cvland.sock"));
+        let (port, listener) = controller.open(0).await;
+        let mut requests = fake_data_daemon(dir.path().join("cvland.sock"));
         let urls = vec![format!("https://127.0.0.1:{port}")];
         let (first, second) = (controller.token_of(2, urls.clone()), controller.token_of(7, urls));
-        let mut agent = Agent::start(folder.path(), Some(&first));
-        let mut stream = opened(&mut streams).await;
+        let mut agent = Agent::start(dir.path(), Some(&first));
+        let mut stream = next_stream(&mut streams).await;
         stream.hello().await;
         let own = "10.0.0.2 m1.prod.internal\n";
-        named(folder.path(), &[own, "10.0.0.101 n1.prod.internal\n"], &[]).await;
+        until_hosts_file_has(dir.path(), &[own, "10.0.0.101 n1.prod.internal\n"], &[]).await;
         let (upserts, removed) = (vec![peer(2)], vec![peer(1).node_id]);
         let delta = v1::Delta { checkpoint: at(12), upserts, removed, ..v1::Delta::default() };
         stream.send(Frame::Delta(delta)).await;
-        let text = named(folder.path(), &[own, "10.0.0.102 n2.prod.internal\n"], &["n1."]).await;
+        let text =
+            until_hosts_file_has(dir.path(), &[own, "10.0.0.102 n2.prod.internal\n"], &["n1."])
+                .await;
         assert!(text.starts_with(system), "{text}");
         // Another program, such as Kubernetes' kubelet, rewrites the file. The agent's periodic
         // check, every 30 s, could not restore it four times within the limit.
         let restores = async {
             for _ in 0..4 {
-                std::fs::write(folder.path().join("hosts.new"), system).unwrap();
-                std::fs::rename(folder.path().join("hosts.new"), folder.path().join("hosts"))
-                    .unwrap();
-                named(folder.path(), &[own, "10.0.0.102 n2.prod.internal\n"], &["n1."]).await;
+                std::fs::write(dir.path().join("hosts.new"), system).unwrap();
+                std::fs::rename(dir.path().join("hosts.new"), dir.path().join("hosts")).unwrap();
+                until_hosts_file_has(dir.path(), &[own, "10.0.0.102 n2.prod.internal\n"], &["n1."])
+                    .await;
             }
         };
-        timeout(PATIENCE, restores).await.expect("the agent watches the file");
+        timeout(TEST_TIMEOUT, restores).await.expect("the agent watches the file");
 
         // It leaves permanently, and can only rejoin with a new token.
         let leave = async || {
             let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_cvlancli"));
-            command.arg("--state-dir").arg(folder.path().join("state")).args(["leave", "--yes"]);
+            command.arg("--state-dir").arg(dir.path().join("state")).args(["leave", "--yes"]);
             command.output().await.unwrap()
         };
         let output = leave().await;
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        while asked(&mut requests).await != Request::Down(()) {}
-        assert_eq!(agent.ends().await, Some(4));
-        assert_eq!(std::fs::read_to_string(folder.path().join("hosts")).unwrap(), system);
+        while next_request(&mut requests).await != Request::Down(()) {}
+        assert_eq!(agent.exit_code().await, Some(4));
+        assert_eq!(std::fs::read_to_string(dir.path().join("hosts")).unwrap(), system);
         assert!(!leave().await.status.success(), "it has left already");
         for token in [Some(&first), None] {
-            let mut agent = Agent::start(folder.path(), token.map(String::as_str));
-            assert_eq!(agent.ends().await, Some(4));
+            let mut agent = Agent::start(dir.path(), token.map(String::as_str));
+            assert_eq!(agent.exit_code().await, Some(4));
         }
-        let _agent = Agent::start(folder.path(), Some(&second));
-        opened(&mut streams).await.hello().await;
+        let _agent = Agent::start(dir.path(), Some(&second));
+        next_stream(&mut streams).await.hello().await;
         assert_eq!(controller.seen.lock().unwrap().len(), 2);
-        named(folder.path(), &[own], &[]).await;
-        door.abort();
+        until_hosts_file_has(dir.path(), &[own], &[]).await;
+        listener.abort();
     });
 }
 
 #[test]
 fn a_support_bundle_has_the_status_and_no_secret() {
     run(async {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let (controller, mut streams) = Controller::new(&[]);
-        let (port, door) = controller.open(0).await;
-        let _requests = plane(folder.path().join("cvland.sock"));
+        let (port, listener) = controller.open(0).await;
+        let _requests = fake_data_daemon(dir.path().join("cvland.sock"));
         let token = controller.token(port);
         // Connections to this machine need no proxy.
         let proxy = [("CVLAN_PROXY", "http://ann:hush-4711@proxy.test:3128")];
-        let _agent = Agent::start_with(folder.path(), Some(&token), &proxy);
-        let mut stream = opened(&mut streams).await;
+        let _agent = Agent::start_with(dir.path(), Some(&token), &proxy);
+        let mut stream = next_stream(&mut streams).await;
         stream.hello().await;
-        named(folder.path(), &["m1.prod.internal"], &[]).await;
+        until_hosts_file_has(dir.path(), &["m1.prod.internal"], &[]).await;
 
-        let archive = folder.path().join("bundle.tar.gz");
+        let archive = dir.path().join("bundle.tar.gz");
         let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_cvlancli"));
-        command.arg("--state-dir").arg(folder.path().join("state"));
+        command.arg("--state-dir").arg(dir.path().join("state"));
         let output = command.arg("support-bundle").arg("--to").arg(&archive).output().await;
         let output = output.unwrap();
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success() && said.contains("names and addresses"), "{said}");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success() && stderr.contains("names and addresses"), "{stderr}");
         assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), archive.to_str().unwrap());
         let text = std::process::Command::new("tar").arg("-xzOf").arg(&archive).output().unwrap();
         let text = String::from_utf8(text.stdout).unwrap();
         for part in ["proxy = proxy.test:3128", "\"dropped\"", "peers        ", "$ ip route show"] {
             assert!(text.contains(part), "{part:?} is missing: {text}");
         }
-        let store = cvlan_link::store::Store::open_to_read(&folder.path().join("state"));
+        let store = cvlan_link::store::Store::open_read_only(&dir.path().join("state"));
         let key = store.unwrap().unwrap().identity().unwrap().unwrap().device_key;
         let key = BASE64.encode(key);
         for secret in ["hush-4711", &token, &key] {
             assert!(!text.contains(secret), "{secret} is in the archive: {text}");
         }
-        door.abort();
+        listener.abort();
     });
 }
 
 #[test]
-fn who_asks_during_the_registration_hears_why_it_waits() {
+fn status_during_registration_reports_why_it_waits() {
     run(async {
-        let folder = tempfile::tempdir().unwrap();
-        let (controller, _streams) = Controller::new(&[Answer::Busy; 64]);
-        let (port, door) = controller.open(0).await;
-        let _requests = plane(folder.path().join("cvland.sock"));
+        let dir = tempfile::tempdir().unwrap();
+        let (controller, _streams) = Controller::new(&[RegisterReply::Busy; 64]);
+        let (port, listener) = controller.open(0).await;
+        let _requests = fake_data_daemon(dir.path().join("cvland.sock"));
         let url = format!("https://127.0.0.1:{port}");
         // The token as an 80-column terminal wraps it, and as Notepad saves it.
         let token = controller.token_of(2, vec![url.clone()]);
         let broken = format!("\u{feff}{}\r\n{}\r\n", &token[..80], &token[80..]);
-        let _agent = Agent::start(folder.path(), Some(&broken));
-        let shown = until_error(folder.path(), "no_leader").await;
+        let _agent = Agent::start(dir.path(), Some(&broken));
+        let shown = until_error(dir.path(), "no_leader").await;
         assert_eq!((shown.controller.as_str(), shown.running), (url.as_str(), true));
         assert!(shown.to_string().starts_with("registering with https://127.0.0.1:"), "{shown}");
-        door.abort();
+        listener.abort();
     });
 }
 
 #[test]
-fn a_disabled_node_keeps_asking_with_nothing_running() {
+fn disabled_node_keeps_retrying_with_tunnel_down() {
     run(async {
-        let folder = tempfile::tempdir().unwrap();
-        let (controller, mut streams) = Controller::new(&[Answer::Replayed, Answer::Accept]);
-        let (port, door) = controller.open(0).await;
-        let mut requests = plane(folder.path().join("cvland.sock"));
-        let _agent = Agent::start(folder.path(), Some(&controller.token(port)));
-        let mut stream = opened(&mut streams).await;
+        let dir = tempfile::tempdir().unwrap();
+        let (controller, mut streams) =
+            Controller::new(&[RegisterReply::Replayed, RegisterReply::Accept]);
+        let (port, listener) = controller.open(0).await;
+        let mut requests = fake_data_daemon(dir.path().join("cvland.sock"));
+        let _agent = Agent::start(dir.path(), Some(&controller.token(port)));
+        let mut stream = next_stream(&mut streams).await;
         let seen = controller.seen.lock().unwrap().clone();
         assert_eq!((&seen[0].wg_key, &seen[0].csr_key), (&seen[1].wg_key, &seen[1].csr_key));
         assert_ne!(seen[0].nonce, seen[1].nonce, "a nonce that was seen is not sent again");
-        configured(&mut requests).await;
+        next_config(&mut requests).await;
         stream.hello().await;
         stream
             .send(Frame::Bye(v1::Bye { code: "node_disabled".into(), detail: "disabled".into() }))
             .await;
-        assert_eq!(asked(&mut requests).await, Request::Down(()));
-        let mut stream = opened(&mut streams).await;
+        assert_eq!(next_request(&mut requests).await, Request::Down(()));
+        let mut stream = next_stream(&mut streams).await;
         assert_eq!(stream.hello().await.checkpoint, "", "back with nothing: a full map");
         let map = v1::Map { checkpoint: at(20), self_: Some(own()), peers: vec![], more: false };
         stream.send(Frame::Map(map)).await;
-        configured(&mut requests).await;
+        next_config(&mut requests).await;
         stream.acked(&at(20)).await;
-        door.abort();
+        listener.abort();
     });
 }
 
 /// Builds a response.
-type Make = Box<dyn Fn() -> Response + Send>;
+type MakeResponse = Box<dyn Fn() -> Response + Send>;
 
 /// Responds to polls by the agent's checkpoint, with the same response for a repeated poll. Polls
 /// without a scripted response are held.
-fn polls_answered<const N: usize>(
-    answers: [(String, Make); N],
+fn respond_to_polls<const N: usize>(
+    responses: [(String, MakeResponse); N],
 ) -> (mpsc::Sender<Poll>, mpsc::Receiver<Poll>) {
     let (polls, mut coming) = mpsc::channel::<Poll>(4);
     let (hold, held) = mpsc::channel(4);
     tokio::spawn(async move {
-        while let Some((request, answer)) = coming.recv().await {
+        while let Some((request, response)) = coming.recv().await {
             assert!((1..=55).contains(&request.wait), "{request:?}");
-            let known = answers.iter().find(|(checkpoint, _)| *checkpoint == request.checkpoint);
+            let known = responses.iter().find(|(checkpoint, _)| *checkpoint == request.checkpoint);
             match known.map(|(_, make)| make()) {
                 // The agent has abandoned this poll and sent another, because its endpoints have
                 // changed.
-                Some(body) => drop(answer.send(body)),
+                Some(body) => drop(response.send(body)),
                 None => {
-                    if hold.send((request, answer)).await.is_err() {
+                    if hold.send((request, response)).await.is_err() {
                         return;
                     }
                 }
@@ -942,10 +953,10 @@ fn polls_answered<const N: usize>(
 }
 
 #[test]
-fn where_an_upgrade_is_taken_away_it_polls_and_comes_back_to_the_stream() {
+fn agent_polls_if_upgrade_is_stripped_and_returns_to_stream() {
     run(async {
-        let folder = tempfile::tempdir().unwrap();
-        let (controller, mut streams) = Controller::new(&[Answer::Accept]);
+        let dir = tempfile::tempdir().unwrap();
+        let (controller, mut streams) = Controller::new(&[RegisterReply::Accept]);
         let delta = || {
             let delta =
                 v1::Delta { checkpoint: at(12), upserts: vec![peer(2)], ..v1::Delta::default() };
@@ -969,18 +980,19 @@ fn where_an_upgrade_is_taken_away_it_polls_and_comes_back_to_the_stream() {
             )
         };
         let (polls, mut held) =
-            polls_answered([(at(10), Box::new(delta)), (at(12), Box::new(keepalive))]);
+            respond_to_polls([(at(10), Box::new(delta)), (at(12), Box::new(keepalive))]);
         *controller.polls.lock().unwrap() = Some(polls);
-        let (port, door) = controller.open(0).await;
-        let mut requests = plane(folder.path().join("cvland.sock"));
-        let mut agent = Agent::start(folder.path(), Some(&controller.token(port)));
-        configured(&mut requests).await;
-        let (base, patch) = patched(&mut requests).await;
+        let (port, listener) = controller.open(0).await;
+        let mut requests = fake_data_daemon(dir.path().join("cvland.sock"));
+        let mut agent = Agent::start(dir.path(), Some(&controller.token(port)));
+        next_config(&mut requests).await;
+        let (base, patch) = next_patch(&mut requests).await;
         assert_eq!((base, patch.checkpoint, patch.peers.len()), (at(10), at(12), 1));
         // Nothing changed: the checkpoint advances, and the data daemon is not reconfigured.
-        let (request, answer) = timeout(PATIENCE, held.recv()).await.expect("a poll").unwrap();
+        let (request, response) =
+            timeout(TEST_TIMEOUT, held.recv()).await.expect("a poll").unwrap();
         assert_eq!(request.checkpoint, at(15));
-        let shown = status(folder.path()).await;
+        let shown = status(dir.path()).await;
         assert_eq!(
             (shown.checkpoint.as_str(), shown.peers.len(), shown.connected),
             (at(15).as_str(), 2, true)
@@ -988,44 +1000,44 @@ fn where_an_upgrade_is_taken_away_it_polls_and_comes_back_to_the_stream() {
 
         // The poll fails and the proxy is gone, so the agent opens a stream.
         *controller.polls.lock().unwrap() = None;
-        drop((answer, held));
-        let mut stream = opened(&mut streams).await;
+        drop((response, held));
+        let mut stream = next_stream(&mut streams).await;
         assert_eq!(stream.hello().await.checkpoint, at(15));
 
         // Back to polling. A poll reports a deleted node like the stream does.
         let deleted = || problem(401, "node_deleted");
-        let (polls, _held) = polls_answered([(at(15), Box::new(deleted))]);
+        let (polls, _held) = respond_to_polls([(at(15), Box::new(deleted))]);
         *controller.polls.lock().unwrap() = Some(polls);
         drop(stream);
-        assert_eq!(asked(&mut requests).await, Request::Down(()));
-        assert_eq!(agent.ends().await, Some(4));
-        door.abort();
+        assert_eq!(next_request(&mut requests).await, Request::Down(()));
+        assert_eq!(agent.exit_code().await, Some(4));
+        listener.abort();
     });
 }
 
 #[test]
-fn what_is_refused_ends_with_its_own_code() {
+fn rejected_registration_exits_with_specific_code() {
     run(async {
-        let folder = tempfile::tempdir().unwrap();
-        let (controller, _streams) = Controller::new(&[Answer::Refuse]);
-        let (port, door) = controller.open(0).await;
-        let _requests = plane(folder.path().join("cvland.sock"));
+        let dir = tempfile::tempdir().unwrap();
+        let (controller, _streams) = Controller::new(&[RegisterReply::Refuse]);
+        let (port, listener) = controller.open(0).await;
+        let _requests = fake_data_daemon(dir.path().join("cvland.sock"));
         assert_eq!(
-            Agent::start(folder.path(), Some(&controller.token(port))).ends().await,
+            Agent::start(dir.path(), Some(&controller.token(port))).exit_code().await,
             Some(3)
         );
-        let shown = status(folder.path()).await;
+        let shown = status(dir.path()).await;
         assert!(!shown.error.is_empty() && shown.to_string().contains(&shown.error), "{shown}");
-        assert_eq!(Agent::start(folder.path(), Some("cvj_nonsense")).ends().await, Some(3));
-        assert_eq!(Agent::start(folder.path(), None).ends().await, Some(1));
+        assert_eq!(Agent::start(dir.path(), Some("cvj_nonsense")).exit_code().await, Some(3));
+        assert_eq!(Agent::start(dir.path(), None).exit_code().await, Some(1));
         // The agent sends nothing to a controller with another CA.
         let (other, _streams) = Controller::new(&[]);
-        let (other_port, other_door) = other.open(0).await;
-        let mut agent = Agent::start(folder.path(), Some(&controller.token(other_port)));
-        until_error(folder.path(), "pinned").await;
+        let (other_port, other_listener) = other.open(0).await;
+        let mut agent = Agent::start(dir.path(), Some(&controller.token(other_port)));
+        until_error(dir.path(), "pinned").await;
         assert!(other.seen.lock().unwrap().is_empty());
         assert!(agent.0.try_wait().unwrap().is_none(), "it keeps trying");
-        door.abort();
-        other_door.abort();
+        listener.abort();
+        other_listener.abort();
     });
 }

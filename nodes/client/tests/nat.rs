@@ -20,7 +20,7 @@ mod userspace;
 mod web_page;
 
 use cvlan_client::ctrl::status::{PeerStatus, Status};
-use cvlan_link::local::{Client, Config, Reply, Request, StatusQuestion};
+use cvlan_link::local::{Client, Config, Reply, Request, StatusQuery};
 use cvlan_proto::v1;
 use cvlan_testkit::{skip, until_blocking};
 use namespaces::{Netns, ip, tool, wait_for};
@@ -107,7 +107,7 @@ fn wire(net: &Netns, netns: &Netns, address: &str) {
 
 struct Controller<'a> {
     net: &'a Netns,
-    folder: &'a Path,
+    dir: &'a Path,
     /// The port of the agent listener.
     port: u16,
     process: Option<Running>,
@@ -115,8 +115,8 @@ struct Controller<'a> {
 
 impl<'a> Controller<'a> {
     /// Starts a controller with a CVLAN, and returns a registration token for it.
-    fn new(net: &'a Netns, folder: &'a Path, port: u16) -> (Self, String) {
-        let mut controller = Self { net, folder, port, process: None };
+    fn new(net: &'a Netns, dir: &'a Path, port: u16) -> (Self, String) {
+        let mut controller = Self { net, dir, port, process: None };
         controller.start();
         controller.login();
         controller.ctl("tenant create acme");
@@ -128,10 +128,10 @@ impl<'a> Controller<'a> {
 
     fn start(&mut self) {
         let file = |name: &str| {
-            File::options().create(true).append(true).open(self.folder.join(name)).unwrap()
+            File::options().create(true).append(true).open(self.dir.join(name)).unwrap()
         };
         let mut command = self.net.command(program("cvlan-api").to_str().unwrap());
-        command.arg("--data-dir").arg(self.folder.join("data"));
+        command.arg("--data-dir").arg(self.dir.join("data"));
         let port = self.port;
         command.args(["--listen", "127.0.0.1:8443", "--node-listen", &format!("0.0.0.0:{port}")]);
         command.args(["--advertise-node", &format!("https://192.0.2.1:{port}")]);
@@ -146,7 +146,7 @@ impl<'a> Controller<'a> {
 
     fn login(&self) {
         let (pin, password) = until_blocking("the first password", || {
-            let text = std::fs::read_to_string(self.folder.join("api.out")).unwrap();
+            let text = std::fs::read_to_string(self.dir.join("api.out")).unwrap();
             let parse = || {
                 let pin =
                     text.split_whitespace().find(|word| word.starts_with("sha256:"))?.to_owned();
@@ -155,17 +155,17 @@ impl<'a> Controller<'a> {
             };
             parse().ok_or_else(|| text.clone())
         });
-        std::fs::write(self.folder.join("password"), password).unwrap();
+        std::fs::write(self.dir.join("password"), password).unwrap();
         let mut login = self.net.command(program("cvlanctl").to_str().unwrap());
-        login.env("CVLAN_CONTEXT_DIR", self.folder).args(["login", "https://127.0.0.1:8443"]);
+        login.env("CVLAN_CONTEXT_DIR", self.dir).args(["login", "https://127.0.0.1:8443"]);
         login.args(["--ca-pin", &pin, "--name", "admin", "--password-stdin"]);
-        login.stdin(File::open(self.folder.join("password")).unwrap());
+        login.stdin(File::open(self.dir.join("password")).unwrap());
         assert!(login.output().unwrap().status.success());
     }
 
     fn ctl(&self, args: &str) -> String {
         let mut command = self.net.command(program("cvlanctl").to_str().unwrap());
-        command.env("CVLAN_CONTEXT_DIR", self.folder).args(args.split_whitespace());
+        command.env("CVLAN_CONTEXT_DIR", self.dir).args(args.split_whitespace());
         let output = command.output().unwrap();
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "cvlanctl {args}: {error}");
@@ -189,7 +189,7 @@ impl<'a> Controller<'a> {
 /// The daemons of one machine.
 struct Machine<'a> {
     netns: &'a Netns,
-    folder: TempDir,
+    dir: TempDir,
     daemons: Vec<Running>,
 }
 
@@ -198,7 +198,7 @@ impl Drop for Machine<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             for log in ["cvland.log", "ctrl.log"] {
-                let text = std::fs::read_to_string(self.folder.path().join(log));
+                let text = std::fs::read_to_string(self.dir.path().join(log));
                 eprintln!("--- {log} in {}\n{}", self.netns.0, text.unwrap_or_default());
             }
         }
@@ -211,29 +211,27 @@ impl<'a> Machine<'a> {
     }
 
     fn data_plane_with(netns: &'a Netns, variables: &[(&str, &str)]) -> Self {
-        let mut machine = Self { netns, folder: tempfile::tempdir().unwrap(), daemons: Vec::new() };
-        machine.cvland_start(variables);
+        let mut machine = Self { netns, dir: tempfile::tempdir().unwrap(), daemons: Vec::new() };
+        machine.start_cvland(variables);
         machine
     }
 
     /// Kills both daemons, and starts them from their saved state.
     fn restart(&mut self, name: &str, token: &str) {
         self.daemons.clear();
-        self.cvland_start(&[]);
-        self.ctrl_start(name, token, &[]);
+        self.start_cvland(&[]);
+        self.start_ctrl(name, token, &[]);
     }
 
-    fn cvland_start(&mut self, variables: &[(&str, &str)]) {
-        let folder = &self.folder;
+    fn start_cvland(&mut self, variables: &[(&str, &str)]) {
+        let dir = &self.dir;
         let mut cvland = self.netns.command(env!("CARGO_BIN_EXE_cvland"));
         cvland.envs(variables.iter().copied());
-        cvland.stderr(File::create(folder.path().join("cvland.log")).unwrap());
-        cvland.arg("--socket").arg(folder.path().join("cvland.sock"));
-        cvland.arg("--state-dir").arg(folder.path().join("cvland"));
+        cvland.stderr(File::create(dir.path().join("cvland.log")).unwrap());
+        cvland.arg("--socket").arg(dir.path().join("cvland.sock"));
+        cvland.arg("--state-dir").arg(dir.path().join("cvland"));
         let cvland = Running(cvland.stdin(Stdio::null()).spawn().unwrap());
-        wait_for("cvland listens", || {
-            UnixStream::connect(folder.path().join("cvland.sock")).is_ok()
-        });
+        wait_for("cvland listens", || UnixStream::connect(dir.path().join("cvland.sock")).is_ok());
         self.daemons.push(cvland);
     }
 
@@ -243,12 +241,12 @@ impl<'a> Machine<'a> {
 
     fn start_with(netns: &'a Netns, name: &str, token: &str, variables: &[(&str, &str)]) -> Self {
         let mut machine = Self::data_plane_with(netns, variables);
-        machine.ctrl_start(name, token, variables);
+        machine.start_ctrl(name, token, variables);
         machine
     }
 
-    fn ctrl_start(&mut self, name: &str, token: &str, variables: &[(&str, &str)]) {
-        let file = |name: &str| self.folder.path().join(name);
+    fn start_ctrl(&mut self, name: &str, token: &str, variables: &[(&str, &str)]) {
+        let file = |name: &str| self.dir.path().join(name);
         let mut ctrl = self.netns.command(env!("CARGO_BIN_EXE_cvlan-ctrl"));
         ctrl.envs(variables.iter().copied()).stderr(File::create(file("ctrl.log")).unwrap());
         ctrl.args(["--token", token, "--hostname", name]).arg("--state-dir").arg(file("ctrl"));
@@ -259,21 +257,21 @@ impl<'a> Machine<'a> {
     /// What `cvlancli` prints, on both streams.
     fn cli(&self, args: &[&str]) -> String {
         let mut command = self.netns.command(env!("CARGO_BIN_EXE_cvlancli"));
-        command.args(args).arg("--state-dir").arg(self.folder.path().join("ctrl"));
+        command.args(args).arg("--state-dir").arg(self.dir.path().join("ctrl"));
         let output = command.output().unwrap();
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     }
 
-    fn ask(&self, request: Request) -> Reply {
+    fn request(&self, request: Request) -> Reply {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let socket = self.folder.path().join("cvland.sock");
+        let socket = self.dir.path().join("cvland.sock");
         runtime
             .block_on(async { Client::connect(&socket).await.unwrap().call(request).await })
             .unwrap()
     }
 
     fn public_key(&self) -> Vec<u8> {
-        let Reply::Status(status) = self.ask(Request::Status(StatusQuestion::default())) else {
+        let Reply::Status(status) = self.request(Request::Status(StatusQuery::default())) else {
             panic!()
         };
         status.public_key
@@ -283,13 +281,13 @@ impl<'a> Machine<'a> {
     fn status(&self, peer: &str) -> Option<(PeerStatus, bool)> {
         let mut command = self.netns.command(env!("CARGO_BIN_EXE_cvlan-ctrl"));
         command.args(["status", "-o", "json", "--check", "--state-dir"]);
-        let output = command.arg(self.folder.path().join("ctrl")).output().unwrap();
+        let output = command.arg(self.dir.path().join("ctrl")).output().unwrap();
         let status: Status = serde_json::from_slice(&output.stdout).ok()?;
         let peer = status.peers.into_iter().find(|known| known.name == peer)?;
         Some((peer, output.status.success()))
     }
 
-    fn path_is(&self, peer: &str, path: &str) {
+    fn wait_for_path(&self, peer: &str, path: &str) {
         until_blocking(&format!("{peer} is {path}"), || match self.status(peer) {
             Some((peer, true)) if peer.path == path => Ok(()),
             other => Err(format!("{other:?}")),
@@ -304,8 +302,8 @@ fn check(ports: &str, path: &str) {
     let host_c = Netns::new("c").unwrap();
     wire(&net, &host_c, "192.0.2.30/24");
 
-    let folder = tempfile::tempdir().unwrap();
-    let (mut controller, token) = Controller::new(&net, folder.path(), 8444);
+    let dir = tempfile::tempdir().unwrap();
+    let (mut controller, token) = Controller::new(&net, dir.path(), 8444);
 
     // A peer that is not connected to the relay: a phone, or a machine of an older version.
     let c = Machine::data_plane(&host_c);
@@ -322,11 +320,11 @@ fn check(ports: &str, path: &str) {
     controller.wait_for_nodes(3);
     let (address_a, address_b) = (controller.address("a"), controller.address("b"));
     // The handshake needs no direct path. The first data packet starts path discovery.
-    a.path_is("b", "relayed");
-    host_a.reaches(&address_b);
-    host_b.reaches(&address_a);
-    a.path_is("b", path);
-    b.path_is("a", path);
+    a.wait_for_path("b", "relayed");
+    host_a.wait_until_reachable(&address_b);
+    host_b.wait_until_reachable(&address_a);
+    a.wait_for_path("b", path);
+    b.wait_for_path("a", path);
 
     // A machine on a public address is reached without the relay.
     let peers = [("a", &address_a, &a), ("b", &address_b, &b)].map(|(_, address, machine)| {
@@ -338,9 +336,9 @@ fn check(ports: &str, path: &str) {
     let own = v1::Self_ { addresses: vec![format!("{address_c}/24")], ..v1::Self_::default() };
     let (own, peers) = (Some(own), peers.to_vec());
     let config = Config { checkpoint: "x.1".into(), own, peers, ..Config::default() };
-    assert_eq!(c.ask(Request::Configure(Box::new(config))), Reply::Done(()));
-    host_a.reaches(&address_c);
-    a.path_is("c", "direct");
+    assert_eq!(c.request(Request::Configure(Box::new(config))), Reply::Done(()));
+    host_a.wait_until_reachable(&address_c);
+    a.wait_for_path("c", "direct");
 
     // Traffic recovers after the relay is killed and restarted.
     controller.process = None;
@@ -350,17 +348,17 @@ fn check(ports: &str, path: &str) {
     }
     assert!(host_a.first_ping_succeeds(&address_c), "a direct path needs no controller");
     controller.start();
-    host_a.reaches(&address_b);
-    a.path_is("b", path);
+    host_a.wait_until_reachable(&address_b);
+    a.wait_for_path("b", path);
 }
 
 #[test]
-fn machines_behind_routers_of_their_own_reach_each_other() {
+fn machines_behind_separate_nats_reach_each_other() {
     check("", "direct");
 }
 
 #[test]
-fn so_do_those_whose_routers_choose_a_port_for_each_destination() {
+fn machines_behind_symmetric_nats_reach_each_other() {
     check("fully-random", "relayed");
 }
 
@@ -392,20 +390,20 @@ fn a_proxy_or_port_443_is_enough() {
          }\n",
     );
 
-    let folder = tempfile::tempdir().unwrap();
-    let (controller, token) = Controller::new(&net, folder.path(), 443);
+    let dir = tempfile::tempdir().unwrap();
+    let (controller, token) = Controller::new(&net, dir.path(), 443);
     let url = "http://ada:pa55word%231@10.0.4.1:3128";
     let variables = [("CVLAN_PROXY", url), ("CVLAN_LOG", "trace")];
     let a = Machine::start_with(&host_a, "a", &token, &variables);
     let b = Machine::start(&host_b, "b", &token);
     controller.wait_for_nodes(2);
     let (address_a, address_b) = (controller.address("a"), controller.address("b"));
-    host_a.reaches(&address_b);
-    host_b.reaches(&address_a);
-    a.path_is("b", "relayed");
-    b.path_is("a", "relayed");
+    host_a.wait_until_reachable(&address_b);
+    host_b.wait_until_reachable(&address_a);
+    a.wait_for_path("b", "relayed");
+    b.wait_for_path("a", "relayed");
     for log in ["ctrl.log", "cvland.log"] {
-        let text = std::fs::read_to_string(a.folder.path().join(log)).unwrap();
+        let text = std::fs::read_to_string(a.dir.path().join(log)).unwrap();
         assert!(text.contains("TRACE"), "{log} has all that there is");
         for secret in ["pa55word", credentials] {
             assert!(!text.contains(secret), "{log} has the proxy's password");

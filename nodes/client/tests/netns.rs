@@ -12,7 +12,7 @@ mod namespaces;
 mod reject_routes;
 mod web_page;
 
-use cvlan_link::local::{Client, Config, Reply, Request, Status, StatusQuestion};
+use cvlan_link::local::{Client, Config, Reply, Request, Status, StatusQuery};
 use cvlan_proto::v1;
 use cvlan_testkit::{skip, until_blocking};
 use namespaces::{Netns, Pings, ip, tool, wait_for};
@@ -57,12 +57,12 @@ impl Clocks {
                      udp dport 51820 @th,64,32 0x43565031 drop; }; }";
         assert!(machine.netns.command("nft").arg(rules).status().unwrap().success());
 
-        let folder = machine.folder.path();
-        let (source, library) = (folder.join("clocks.c"), folder.join("clocks.so"));
+        let dir = machine.dir.path();
+        let (source, library) = (dir.join("clocks.c"), dir.join("clocks.so"));
         std::fs::write(&source, SOURCE).unwrap();
         // The monotonic clock is far ahead of the kernel's. Otherwise threads with a deadline would spin.
         let now = i64::try_from(UNIX_EPOCH.elapsed().unwrap().as_secs()).unwrap();
-        let clocks = Self { file: folder.join("clocks"), seconds: Cell::default() };
+        let clocks = Self { file: dir.join("clocks"), seconds: Cell::default() };
         clocks.add(now, now);
         let [source, library] = [source, library].map(|path| path.to_str().unwrap().to_owned());
         let made = tool("cc", &["-D_GNU_SOURCE", "-shared", "-fPIC", "-o", &library, &source]);
@@ -99,17 +99,15 @@ struct Daemon {
 }
 
 impl Daemon {
-    fn start(netns: &Netns, folder: &Path) -> Self {
-        let socket = folder.join("cvland.sock");
+    fn start(netns: &Netns, dir: &Path) -> Self {
+        let socket = dir.join("cvland.sock");
         let mut command = netns.command(env!("CARGO_BIN_EXE_cvland"));
-        command.arg("--socket").arg(&socket).arg("--state-dir").arg(folder.join("state"));
+        command.arg("--socket").arg(&socket).arg("--state-dir").arg(dir.join("state"));
         command
             .args(["--ifname", "cvlan0", "--listen-port", "51820"])
             .env("CVLAN_LOG", "info,gotatun=warn");
-        if folder.join("clocks.so").exists() {
-            command
-                .env("LD_PRELOAD", folder.join("clocks.so"))
-                .env("CLOCKS", folder.join("clocks"));
+        if dir.join("clocks.so").exists() {
+            command.env("LD_PRELOAD", dir.join("clocks.so")).env("CLOCKS", dir.join("clocks"));
         }
         let mut child = command.stdin(Stdio::null()).spawn().unwrap();
         wait_for("cvland listens", || {
@@ -119,19 +117,19 @@ impl Daemon {
         Self { child, socket }
     }
 
-    fn ask(&self, request: Request) -> Reply {
+    fn request(&self, request: Request) -> Reply {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
             Client::connect(&self.socket).await.unwrap().call(request).await.unwrap()
         })
     }
 
-    fn done(&self, config: Config) {
-        assert_eq!(self.ask(Request::Configure(Box::new(config))), Reply::Done(()));
+    fn apply_config(&self, config: Config) {
+        assert_eq!(self.request(Request::Configure(Box::new(config))), Reply::Done(()));
     }
 
     fn status(&self) -> Status {
-        match self.ask(Request::Status(StatusQuestion::default())) {
+        match self.request(Request::Status(StatusQuery::default())) {
             Reply::Status(status) => *status,
             other => panic!("{other:?}"),
         }
@@ -161,7 +159,7 @@ impl Drop for Daemon {
 
 struct Machine {
     netns: Netns,
-    folder: TempDir,
+    dir: TempDir,
     n: u8,
 }
 
@@ -194,7 +192,7 @@ impl Machine {
     }
 
     fn start(&self) -> Daemon {
-        Daemon::start(&self.netns, self.folder.path())
+        Daemon::start(&self.netns, self.dir.path())
     }
 }
 
@@ -219,7 +217,7 @@ fn machines() -> Option<(Machine, Machine)> {
         return None;
     }
     let machine = |n: u8, name: &str| {
-        Some(Machine { netns: Netns::new(name)?, folder: tempfile::tempdir().unwrap(), n })
+        Some(Machine { netns: Netns::new(name)?, dir: tempfile::tempdir().unwrap(), n })
     };
     let (Some(a), Some(b)) = (machine(1, "a"), machine(2, "b")) else {
         skip("no network namespaces can be made here (needs root and iproute2)");
@@ -234,19 +232,21 @@ fn machines() -> Option<(Machine, Machine)> {
 }
 
 #[test]
-fn two_machines_talk_and_come_back_from_their_last_configuration() {
+fn two_machines_connect_and_restore_their_last_configuration() {
     let Some((a, b)) = machines() else { return };
     let (daemon_a, daemon_b) = (a.start(), b.start());
     let (key_a, key_b) = (daemon_a.public_key(), daemon_b.public_key());
 
     // The first candidate is unreachable, and the second is inside the tunnel itself.
     let candidates = ["198.51.100.9:51820", "10.77.0.2:51820", "192.0.2.2:51820"];
-    daemon_a.done(a.config("x.1", vec![b.peer(key_b.clone(), &candidates)]));
-    daemon_b.done(b.config("x.1", vec![a.peer(key_a, &["198.51.100.9:51820", "192.0.2.1:51820"])]));
-    a.netns.reaches("10.77.0.2");
-    a.netns.reaches("fd77::2");
-    b.netns.reaches("10.77.0.1");
-    b.netns.reaches("fd77::1");
+    daemon_a.apply_config(a.config("x.1", vec![b.peer(key_b.clone(), &candidates)]));
+    daemon_b.apply_config(
+        b.config("x.1", vec![a.peer(key_a, &["198.51.100.9:51820", "192.0.2.1:51820"])]),
+    );
+    a.netns.wait_until_reachable("10.77.0.2");
+    a.netns.wait_until_reachable("fd77::2");
+    b.netns.wait_until_reachable("10.77.0.1");
+    b.netns.wait_until_reachable("fd77::1");
     let stats = daemon_a.status().peers;
     assert_eq!(stats.len(), 1);
     assert_eq!(stats[0].endpoint.as_deref(), Some("192.0.2.2:51820"));
@@ -260,11 +260,11 @@ fn two_machines_talk_and_come_back_from_their_last_configuration() {
     // A removed peer is cut off, a new one is reachable, and changes to others lose no packet. Nor
     // does the endpoint search, which ends with the first handshake even if other candidates
     // remain.
-    daemon_a.done(Config { removed: vec![id(2)], ..change("x.1", "x.2", vec![]) });
+    daemon_a.apply_config(Config { removed: vec![id(2)], ..change("x.1", "x.2", vec![]) });
     assert!(!a.netns.pings("10.77.0.2"));
     assert!(!b.netns.pings("fd77::1"));
-    daemon_a.done(change("x.2", "x.3", vec![b.peer(key_b.clone(), &candidates)]));
-    a.netns.reaches("10.77.0.2");
+    daemon_a.apply_config(change("x.2", "x.3", vec![b.peer(key_b.clone(), &candidates)]));
+    a.netns.wait_until_reachable("10.77.0.2");
     let pings = Pings::start(&a.netns, "10.77.0.2");
     pings.assert_no_loss(1);
     for n in 0..30u8 {
@@ -275,7 +275,11 @@ fn two_machines_talk_and_come_back_from_their_last_configuration() {
             endpoints: vec!["192.0.2.99:1".into()],
             ..v1::Peer::default()
         };
-        daemon_a.done(change(&format!("x.{}", 3 + n), &format!("x.{}", 4 + n), vec![other]));
+        daemon_a.apply_config(change(
+            &format!("x.{}", 3 + n),
+            &format!("x.{}", 4 + n),
+            vec![other],
+        ));
     }
     // Long enough for the search to try another candidate, if it still ran.
     pings.assert_no_loss(150);
@@ -289,15 +293,15 @@ fn two_machines_talk_and_come_back_from_their_last_configuration() {
     );
     let daemon_b = b.start();
     assert_eq!(daemon_b.public_key(), key_b);
-    a.netns.reaches("10.77.0.2");
-    a.netns.reaches("fd77::2");
+    a.netns.wait_until_reachable("10.77.0.2");
+    a.netns.wait_until_reachable("fd77::2");
 
     // SIGTERM exits cleanly and removes the device. Down also discards the saved state.
     assert_eq!(daemon_b.terminate(), Some(0));
     assert!(
         !b.netns.command("ip").args(["link", "show", "cvlan0"]).output().unwrap().status.success()
     );
-    assert_eq!(daemon_a.ask(Request::Down(())), Reply::Done(()));
+    assert_eq!(daemon_a.request(Request::Down(())), Reply::Done(()));
     assert!(
         !a.netns.command("ip").args(["link", "show", "cvlan0"]).output().unwrap().status.success()
     );
@@ -310,21 +314,21 @@ fn a_daemon_that_starts_connects_to_the_on_link_endpoint_without_a_timer() {
     let Some(clocks_b) = Clocks::new(&b) else { return };
     let (daemon_a, daemon_b) = (a.start(), b.start());
     let candidates = ["198.51.100.9:51820", "10.77.0.2:51820", "192.0.2.2:51820"];
-    daemon_b.done(b.config("x.1", vec![a.peer(daemon_a.public_key(), &[])]));
-    daemon_a.done(a.config("x.1", vec![b.peer(daemon_b.public_key(), &candidates)]));
+    daemon_b.apply_config(b.config("x.1", vec![a.peer(daemon_a.public_key(), &[])]));
+    daemon_a.apply_config(a.config("x.1", vec![b.peer(daemon_b.public_key(), &candidates)]));
     // b has no endpoint of a, so a must have initiated the handshake.
-    b.netns.reaches("10.77.0.1");
+    b.netns.wait_until_reachable("10.77.0.1");
 
     // b would notice the restart only after 15 s.
     daemon_a.kill();
     clocks_a.add(1, 1);
     clocks_b.add(1, 1);
     let _daemon_a = a.start();
-    b.netns.reaches("10.77.0.1");
+    b.netns.wait_until_reachable("10.77.0.1");
 }
 
 #[test]
-fn a_path_that_is_not_on_link_is_found_by_rotation_and_a_lost_device_is_made_again() {
+fn off_link_path_is_found_by_rotation_and_lost_device_is_recreated() {
     let Some((a, b)) = machines() else { return };
     // Another address on the same link, outside a's networks: only rotation finds it.
     ip(&format!("-n {} addr add 203.0.113.2/32 dev veth", b.netns.0));
@@ -333,17 +337,17 @@ fn a_path_that_is_not_on_link_is_found_by_rotation_and_a_lost_device_is_made_aga
     let (daemon_a, daemon_b) = (a.start(), b.start());
     let (key_a, key_b) = (daemon_a.public_key(), daemon_b.public_key());
     let candidates = ["198.51.100.8:51820", "198.51.100.9:51820", "203.0.113.2:51820"];
-    daemon_a.done(a.config("x.1", vec![b.peer(key_b, &candidates)]));
+    daemon_a.apply_config(a.config("x.1", vec![b.peer(key_b, &candidates)]));
     // b has no endpoint of a, so it replies to the source of a's handshake.
-    daemon_b.done(b.config("x.1", vec![a.peer(key_a, &[])]));
-    a.netns.reaches("10.77.0.2");
-    b.netns.reaches("fd77::1");
+    daemon_b.apply_config(b.config("x.1", vec![a.peer(key_a, &[])]));
+    a.netns.wait_until_reachable("10.77.0.2");
+    b.netns.wait_until_reachable("fd77::1");
     assert_eq!(daemon_b.status().peers[0].endpoint.as_deref(), Some("192.0.2.1:51820"));
 
     // Repeat it, because the previous device may hold the port a moment longer.
     for _ in 0..4 {
         ip(&format!("-n {} link del cvlan0", a.netns.0));
-        a.netns.reaches("10.77.0.2");
+        a.netns.wait_until_reachable("10.77.0.2");
     }
 }
 
@@ -352,10 +356,10 @@ fn connected() -> Option<(Machine, Machine, Daemon, Daemon)> {
     let (a, b) = machines()?;
     let (daemon_a, daemon_b) = (a.start(), b.start());
     let (key_a, key_b) = (daemon_a.public_key(), daemon_b.public_key());
-    daemon_a.done(a.config("x.1", vec![b.peer(key_b, &["192.0.2.2:51820"])]));
-    daemon_b.done(b.config("x.1", vec![a.peer(key_a, &["192.0.2.1:51820"])]));
+    daemon_a.apply_config(a.config("x.1", vec![b.peer(key_b, &["192.0.2.2:51820"])]));
+    daemon_b.apply_config(b.config("x.1", vec![a.peer(key_a, &["192.0.2.1:51820"])]));
     for address in ["10.77.0.2", "fd77::2"] {
-        a.netns.reaches(address);
+        a.netns.wait_until_reachable(address);
     }
     Some((a, b, daemon_a, daemon_b))
 }
@@ -365,10 +369,11 @@ fn connected_with_clocks() -> Option<(Machine, Machine, Daemon, Daemon, Clocks)>
     let (a, b) = machines()?;
     let clocks = Clocks::new(&a)?;
     let (daemon_a, daemon_b) = (a.start(), b.start());
-    daemon_b.done(b.config("x.1", vec![a.peer(daemon_a.public_key(), &[])]));
-    daemon_a.done(a.config("x.1", vec![b.peer(daemon_b.public_key(), &["192.0.2.2:51820"])]));
+    daemon_b.apply_config(b.config("x.1", vec![a.peer(daemon_a.public_key(), &[])]));
+    daemon_a
+        .apply_config(a.config("x.1", vec![b.peer(daemon_b.public_key(), &["192.0.2.2:51820"])]));
     for address in ["10.77.0.2", "fd77::2"] {
-        a.netns.reaches(address);
+        a.netns.wait_until_reachable(address);
     }
     // The daemon handles the netlink messages about its own device.
     clocks.run(&daemon_a, 2);
@@ -376,7 +381,7 @@ fn connected_with_clocks() -> Option<(Machine, Machine, Daemon, Daemon, Clocks)>
 }
 
 #[test]
-fn what_others_take_off_the_device_is_put_back() {
+fn externally_removed_device_settings_are_restored() {
     let Some((a, _b, daemon_a, _daemon_b, clocks)) = connected_with_clocks() else { return };
     let shown = || {
         let show = |what: &[&str]| {
@@ -409,7 +414,7 @@ fn what_others_take_off_the_device_is_put_back() {
         clocks.run(&daemon_a, 3);
         wait_for(what, || shown() == before);
         for address in ["10.77.0.2", "fd77::2"] {
-            a.netns.reaches(address);
+            a.netns.wait_until_reachable(address);
         }
     }
 }
@@ -448,7 +453,7 @@ impl<'a> Lan<'a> {
     }
 
     /// The number of pings that arrived on this network.
-    fn pinged(&self) -> u64 {
+    fn ping_count(&self) -> u64 {
         let counters = ["-az", "IcmpInEchos", "Icmp6InEchos"];
         let output = self.there.command("nstat").args(counters).output().unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
@@ -470,7 +475,7 @@ fn device(netns: &Netns, address: &str) -> String {
 }
 
 #[test]
-fn a_network_with_the_addresses_of_the_cvlan_costs_neither_of_them_a_machine() {
+fn overlapping_local_network_keeps_hosts_and_peers_reachable() {
     let Some((a, b, daemon_a, _daemon_b)) = connected() else { return };
     let lan = Lan::new(&a.netns);
     lan.others(&["10.77.0.9/16", "10.77.0.2/32", "fd77::9/64", "fd77::2/128"]);
@@ -486,14 +491,14 @@ fn a_network_with_the_addresses_of_the_cvlan_costs_neither_of_them_a_machine() {
         lan.join(network);
         wait_for(&format!("{other} by {network}"), || device(&a.netns, other) == "lan");
         assert_eq!(device(&a.netns, peer), "cvlan0", "{network}");
-        a.netns.reaches(peer);
+        a.netns.wait_until_reachable(peer);
         lan.leave();
         wait_for(&format!("all is the tunnel's after {network}"), || {
             device(&a.netns, other) == "cvlan0"
         });
     }
     drop(pings);
-    assert_eq!(lan.pinged(), 0, "the other network was pinged");
+    assert_eq!(lan.ping_count(), 0, "the other network was pinged");
 
     // As in a cloud: the address alone does not reveal the size of its network.
     lan.join("10.77.0.8/32");
@@ -501,9 +506,9 @@ fn a_network_with_the_addresses_of_the_cvlan_costs_neither_of_them_a_machine() {
     ip(&format!("-n {} route add default via 10.77.0.9 dev lan", a.netns.0));
     wait_for("the router", || device(&a.netns, "10.77.0.9") == "lan");
     wait_for("a neighbour", || device(&a.netns, "10.77.0.99") == "lan");
-    a.netns.reaches("10.77.0.9");
-    a.netns.reaches("10.77.0.2");
-    b.netns.reaches("10.77.0.1");
+    a.netns.wait_until_reachable("10.77.0.9");
+    a.netns.wait_until_reachable("10.77.0.2");
+    b.netns.wait_until_reachable("10.77.0.1");
     let warnings = daemon_a.status().warnings;
     assert_eq!(warnings[0].code, "range_overlaps", "{warnings:?}");
 }
@@ -529,7 +534,7 @@ fn routed(
 ///   a ── veth ── b: the router ── lan ── 192.168.7.9, 192.168.8.9: know nothing of the CVLAN
 /// ```
 #[test]
-fn a_network_behind_a_machine_is_reached_through_it_alone() {
+fn subnet_is_reached_only_through_its_router() {
     if !tool("nft", &["--version"]) {
         skip("nft is missing (apt-get install nftables)");
         return;
@@ -558,9 +563,9 @@ fn a_network_behind_a_machine_is_reached_through_it_alone() {
     let peer_a = a.peer(daemon_a.public_key(), &["192.0.2.1:51820"]);
     let peer_b = b.peer(daemon_b.public_key(), &["192.0.2.2:51820"]);
     let behind = ["192.168.7.0/24", "192.168.8.0/24"];
-    daemon_a.done(routed(&a, &peer_b, (&behind, &[]), false));
-    daemon_b.done(routed(&b, &peer_a, (&[], &behind[..1]), false));
-    a.netns.reaches("192.168.7.9");
+    daemon_a.apply_config(routed(&a, &peer_b, (&behind, &[]), false));
+    daemon_b.apply_config(routed(&b, &peer_a, (&[], &behind[..1]), false));
+    a.netns.wait_until_reachable("192.168.7.9");
     assert!(!a.netns.pings("192.168.8.9"));
     assert!(has_rules() && forwards("conf/lan/forwarding") && !forwards("ip_forward"));
     // Nor does the router forward packets from that subnet.
@@ -574,7 +579,7 @@ fn a_network_behind_a_machine_is_reached_through_it_alone() {
     let quiet = "add table ip quiet; add chain ip quiet out { type filter hook output priority 0; }; \
                  add rule ip quiet out icmp type destination-unreachable drop";
     assert!(b.netns.command("nft").arg(quiet).status().unwrap().success());
-    assert!(web_page::comes(&a.netns, "192.168.7.9"));
+    assert!(web_page::downloads(&a.netns, "192.168.7.9"));
 
     // A machine's local network takes precedence over a subnet with the same addresses.
     let home = Lan::new(&a.netns);
@@ -583,25 +588,25 @@ fn a_network_behind_a_machine_is_reached_through_it_alone() {
     let warnings = daemon_a.status().warnings;
     assert_eq!(warnings[0].code, "network_is_own", "{warnings:?}");
     home.leave();
-    a.netns.reaches("192.168.7.9");
+    a.netns.wait_until_reachable("192.168.7.9");
 
     // A firewall restart removes all rules.
     assert!(b.netns.command("nft").args(["flush", "ruleset"]).status().unwrap().success());
     wait_for("the rules are back", has_rules);
-    a.netns.reaches("192.168.7.9");
+    a.netns.wait_until_reachable("192.168.7.9");
 
     // A killed daemon leaves its rules behind. The next one finds them, and removes them with the
     // route.
     daemon_b.kill();
     assert!(has_rules());
     let daemon_b = b.start();
-    a.netns.reaches("192.168.7.9");
-    daemon_b.done(routed(&b, &peer_a, (&[], &[]), false));
+    a.netns.wait_until_reachable("192.168.7.9");
+    daemon_b.apply_config(routed(&b, &peer_a, (&[], &[]), false));
     wait_for("nothing is left", all_is_undone);
     assert!(!a.netns.pings("192.168.7.9"));
 
-    daemon_b.done(routed(&b, &peer_a, (&[], &behind[..1]), false));
-    a.netns.reaches("192.168.7.9");
+    daemon_b.apply_config(routed(&b, &peer_a, (&[], &behind[..1]), false));
+    a.netns.wait_until_reachable("192.168.7.9");
     assert_eq!(daemon_b.terminate(), Some(0));
     assert!(all_is_undone());
 }
@@ -610,7 +615,7 @@ fn a_network_behind_a_machine_is_reached_through_it_alone() {
 ///   a ── lan ── the old way: 203.0.113.9 ── b: the exit ── lan ── the internet: 203.0.113.9
 /// ```
 #[test]
-fn internet_traffic_goes_through_the_exit_or_nowhere() {
+fn internet_traffic_uses_exit_node_or_is_dropped() {
     if !tool("nft", &["--version"]) {
         skip("nft is missing (apt-get install nftables)");
         return;
@@ -656,24 +661,24 @@ fn internet_traffic_goes_through_the_exit_or_nowhere() {
     let peer_b = b.peer(key_b, &["198.18.0.2:51820"]);
     let exit = |behind: &[&str], chosen| routed(&a, &peer_b, (behind, &[]), chosen);
     let controllers = vec!["203.0.113.77".into()];
-    daemon_a.done(Config { controllers, ..exit(&["0.0.0.0/0"], false) });
-    daemon_b.done(routed(&b, &peer_a, (&[], &["0.0.0.0/0"]), false));
-    a.netns.reaches("10.77.0.2");
+    daemon_a.apply_config(Config { controllers, ..exit(&["0.0.0.0/0"], false) });
+    daemon_b.apply_config(routed(&b, &peer_a, (&[], &["0.0.0.0/0"]), false));
+    a.netns.wait_until_reachable("10.77.0.2");
     assert_eq!(device(&a.netns, "203.0.113.9"), "lan", "no machine uses an exit by itself");
-    let pinged = old.pinged();
+    let ping_count = old.ping_count();
 
-    daemon_a.done(exit(&["0.0.0.0/0"], true));
+    daemon_a.apply_config(exit(&["0.0.0.0/0"], true));
     wait_for("the exit is used", || device(&a.netns, "203.0.113.9") == "cvlan0");
-    a.netns.reaches("203.0.113.9");
-    assert!(web_page::comes(&a.netns, "203.0.113.9"));
-    assert_eq!(old.pinged(), pinged, "a packet left by the old way");
+    a.netns.wait_until_reachable("203.0.113.9");
+    assert!(web_page::downloads(&a.netns, "203.0.113.9"));
+    assert_eq!(old.ping_count(), ping_count, "a packet left by the old way");
     // The exit node has no IPv6.
     assert_eq!(device(&a.netns, "2001:db8::9"), "");
     for near in ["192.168.7.1", "10.5.0.9", "203.0.113.77"] {
         assert_eq!(device(&a.netns, near), "lan");
-        a.netns.reaches(near);
+        a.netns.wait_until_reachable(near);
     }
-    let pinged = old.pinged();
+    let ping_count = old.ping_count();
 
     // The exit node is down, and cvland is killed. Both then recover from their saved state.
     daemon_b.kill();
@@ -681,13 +686,13 @@ fn internet_traffic_goes_through_the_exit_or_nowhere() {
     daemon_a.kill();
     assert!(!a.netns.pings("203.0.113.9"));
     let (daemon_a, _daemon_b) = (a.start(), b.start());
-    a.netns.reaches("203.0.113.9");
+    a.netns.wait_until_reachable("203.0.113.9");
     // An administrator withdraws the exit node.
-    daemon_a.done(exit(&[], true));
+    daemon_a.apply_config(exit(&[], true));
     wait_for("it is used no more", || device(&a.netns, "203.0.113.9").is_empty());
     assert!(!a.netns.pings("203.0.113.9"));
-    assert_eq!(old.pinged(), pinged, "a packet left by the old way");
-    a.netns.reaches("10.77.0.2");
+    assert_eq!(old.ping_count(), ping_count, "a packet left by the old way");
+    a.netns.wait_until_reachable("10.77.0.2");
 
     let all_is_undone = || {
         let show = |what: &[&str]| a.netns.command("ip").args(what).output().unwrap().stdout;
@@ -705,10 +710,10 @@ fn internet_traffic_goes_through_the_exit_or_nowhere() {
             && device(&a.netns, "2001:db8::9") == "lan"
     };
     assert!(!all_is_undone());
-    daemon_a.done(exit(&["0.0.0.0/0"], false));
+    daemon_a.apply_config(exit(&["0.0.0.0/0"], false));
     wait_for("the old way is back", all_is_undone);
-    a.netns.reaches("203.0.113.9");
-    daemon_a.done(exit(&["0.0.0.0/0"], true));
+    a.netns.wait_until_reachable("203.0.113.9");
+    daemon_a.apply_config(exit(&["0.0.0.0/0"], true));
     wait_for("the exit is used again", || device(&a.netns, "203.0.113.9") == "cvlan0");
     assert_eq!(daemon_a.terminate(), Some(0));
     assert!(all_is_undone());
@@ -718,7 +723,7 @@ fn internet_traffic_goes_through_the_exit_or_nowhere() {
     wait_for("the exit is used once more", || device(&a.netns, "203.0.113.9") == "cvlan0");
     daemon_a.kill();
     assert!(!all_is_undone());
-    std::fs::remove_file(a.folder.path().join("state/config.json")).unwrap();
+    std::fs::remove_file(a.dir.path().join("state/config.json")).unwrap();
     let _daemon_a = a.start();
     wait_for("nothing is left", all_is_undone);
 }
@@ -727,7 +732,7 @@ fn internet_traffic_goes_through_the_exit_or_nowhere() {
 ///   a ── veth ── b: the exit ── lan ── the internet, and a private network
 /// ```
 #[test]
-fn an_exit_leads_to_the_internet_and_into_networks_that_have_a_route() {
+fn exit_node_forwards_to_internet_and_routed_subnets() {
     if !tool("nft", &["--version"]) {
         skip("nft is missing (apt-get install nftables)");
         return;
@@ -755,10 +760,10 @@ fn an_exit_leads_to_the_internet_and_into_networks_that_have_a_route() {
     let peer_a = a.peer(daemon_a.public_key(), &["192.0.2.1:51820"]);
     let peer_b = b.peer(daemon_b.public_key(), &["192.0.2.2:51820"]);
     let all = ["0.0.0.0/0", "::/0"];
-    daemon_b.done(routed(&b, &peer_a, (&[], &all), false));
-    daemon_a.done(routed(&a, &peer_b, (&all, &[]), true));
+    daemon_b.apply_config(routed(&b, &peer_a, (&[], &all), false));
+    daemon_a.apply_config(routed(&a, &peer_b, (&all, &[]), true));
     for address in internet {
-        a.netns.reaches(address);
+        a.netns.wait_until_reachable(address);
     }
     for address in private {
         assert!(!a.netns.pings(address), "{address} answers without a route");
@@ -768,18 +773,18 @@ fn an_exit_leads_to_the_internet_and_into_networks_that_have_a_route() {
     }
 
     let all = ["0.0.0.0/0", "::/0", "192.168.8.0/24", "fd08::/64"];
-    daemon_a.done(routed(&a, &peer_b, (&all, &[]), true));
+    daemon_a.apply_config(routed(&a, &peer_b, (&all, &[]), true));
     let forwards = routed(&b, &peer_a, (&[], &all), false);
-    daemon_b.done(forwards.clone());
+    daemon_b.apply_config(forwards.clone());
     for address in [private[0], private[1], internet[0], internet[1]] {
-        a.netns.reaches(address);
+        a.netns.wait_until_reachable(address);
     }
 
     // The exit node itself uses an exit node that is down, which does not affect its clients.
-    daemon_b.done(Config { exit: Some(id(3)), ..forwards });
+    daemon_b.apply_config(Config { exit: Some(id(3)), ..forwards });
     wait_for("its own packets go nowhere", || device(&b.netns, "203.0.113.9").is_empty());
     for address in ["203.0.113.9", "2001:db8::9"] {
-        a.netns.reaches(address);
+        a.netns.wait_until_reachable(address);
     }
 }
 
@@ -788,7 +793,7 @@ fn an_exit_leads_to_the_internet_and_into_networks_that_have_a_route() {
 ///                     └── a container, behind b's address
 /// ```
 #[test]
-fn hosts_of_a_network_answer_and_open_connections_only_if_its_route_lets_them() {
+fn subnet_hosts_open_connections_only_if_route_is_inbound() {
     if !tool("nft", &["--version"]) {
         skip("nft is missing (apt-get install nftables)");
         return;
@@ -820,43 +825,43 @@ fn hosts_of_a_network_answer_and_open_connections_only_if_its_route_lets_them() 
     assert!(b.netns.command("nft").arg(published).status().unwrap().success());
     set(&b.netns, "net.ipv4.ip_forward=1");
     set(&b.netns, "net.ipv6.conf.all.forwarding=1");
-    assert!(web_page::comes(&a.netns, "10.77.0.2"));
+    assert!(web_page::downloads(&a.netns, "10.77.0.2"));
 
     let (networks, open) =
         (["192.168.7.0/24", "fd07::/64"], ["192.168.7.0/24 inbound", "fd07::/64 inbound"]);
     let peer_a = a.peer(daemon_a.public_key(), &["192.0.2.1:51820"]);
     let peer_b = b.peer(daemon_b.public_key(), &["192.0.2.2:51820"]);
     let forwards = |networks: &[&str]| routed(&b, &peer_a, (&[], networks), false);
-    daemon_a.done(routed(&a, &peer_b, (&networks, &[]), false));
-    daemon_b.done(forwards(&networks));
+    daemon_a.apply_config(routed(&a, &peer_b, (&networks, &[]), false));
+    daemon_b.apply_config(forwards(&networks));
     for host in ["192.168.7.9", "fd07::9"] {
-        a.netns.reaches(host);
+        a.netns.wait_until_reachable(host);
     }
     for machine in ["10.77.0.1", "fd77::1"] {
         assert!(!lan.there.pings(machine), "a host reaches {machine}");
     }
-    assert!(web_page::comes(&a.netns, "10.77.0.2"), "a published port");
+    assert!(web_page::downloads(&a.netns, "10.77.0.2"), "a published port");
     assert!(container.first_ping_succeeds("10.77.0.1"), "from a container");
 
-    daemon_b.done(forwards(&open));
+    daemon_b.apply_config(forwards(&open));
     for machine in ["10.77.0.1", "fd77::1"] {
-        lan.there.reaches(machine);
+        lan.there.wait_until_reachable(machine);
     }
     // The operator disables forwarding. cvland needs it only for its route.
     set(&b.netns, "net.ipv4.ip_forward=0");
-    lan.there.reaches("10.77.0.1");
-    daemon_b.done(forwards(&networks));
+    lan.there.wait_until_reachable("10.77.0.1");
+    daemon_b.apply_config(forwards(&networks));
     wait_for("hosts only answer", || !lan.there.pings("10.77.0.1"));
-    a.netns.reaches("192.168.7.9");
+    a.netns.wait_until_reachable("192.168.7.9");
 }
 
 /// ```text
 ///   a ── veth ── b: the router ── lan ── 192.168.7.9, 192.168.7.10
 /// ```
 #[test]
-fn a_router_says_whether_packets_get_into_its_network_and_out_of_it() {
+fn subnet_router_reports_forwarding_faults() {
     /// After this time `cvland` replies to a status request with its old counters.
-    const READING_MAX: Duration = Duration::from_secs(2);
+    const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
     if !tool("nft", &["--version"]) {
         skip("nft is missing (apt-get install nftables)");
         return;
@@ -870,12 +875,12 @@ fn a_router_says_whether_packets_get_into_its_network_and_out_of_it() {
     let nft = |netns: &Netns, rules: &str| {
         assert!(netns.command("nft").arg(rules).status().unwrap().success(), "{rules}");
     };
-    let says = |code: &str| {
+    let has_fault = |code: &str| {
         let warnings = until_blocking("a status with current counters", || {
-            let asked = Instant::now();
+            let requested_at = Instant::now();
             let warnings = daemon_b.status().warnings;
-            let took = asked.elapsed();
-            if took >= READING_MAX { Err(format!("it took {took:?}")) } else { Ok(warnings) }
+            let took = requested_at.elapsed();
+            if took >= STATUS_TIMEOUT { Err(format!("it took {took:?}")) } else { Ok(warnings) }
         });
         warnings.iter().any(|warning| warning.code == code && warning.networks == network)
     };
@@ -885,19 +890,19 @@ fn a_router_says_whether_packets_get_into_its_network_and_out_of_it() {
         &b.netns,
         "table inet wall { chain forward { type filter hook forward priority 10; reject; }; }",
     );
-    daemon_a.done(routed(&a, &peer_b, (&network, &[]), false));
-    daemon_b.done(routed(&b, &peer_a, (&[], &network), false));
+    daemon_a.apply_config(routed(&a, &peer_b, (&network, &[]), false));
+    daemon_b.apply_config(routed(&b, &peer_a, (&[], &network), false));
     wait_for("the router forwards", || {
         let switch = "/proc/sys/net/ipv4/conf/cvlan0/forwarding";
         b.netns.command("cat").arg(switch).output().unwrap().stdout.starts_with(b"1")
     });
-    assert!(!says("firewall_drops"));
+    assert!(!has_fault("firewall_drops"));
     assert!(!a.netns.first_ping_succeeds("192.168.7.9"));
-    assert!(says("firewall_drops"), "the very next status names the firewall");
+    assert!(has_fault("firewall_drops"), "the very next status names the firewall");
     nft(&b.netns, "delete table inet wall");
-    assert!(!says("firewall_drops"), "the firewall was mended");
-    a.netns.reaches("192.168.7.9");
-    assert!(!says("firewall_drops") && !says("network_silent"));
+    assert!(!has_fault("firewall_drops"), "the firewall was mended");
+    a.netns.wait_until_reachable("192.168.7.9");
+    assert!(!has_fault("firewall_drops") && !has_fault("network_silent"));
 
     // A firewall behind the router.
     nft(
@@ -906,15 +911,15 @@ fn a_router_says_whether_packets_get_into_its_network_and_out_of_it() {
     );
     wait_for("two silent hosts raise a warning", || {
         assert!(!a.netns.pings("192.168.7.9") && !a.netns.pings("192.168.7.10"));
-        says("network_silent")
+        has_fault("network_silent")
     });
     nft(&lan.there, "delete table inet wall");
-    a.netns.reaches("192.168.7.9");
-    assert!(!says("network_silent"), "a packet came back");
+    a.netns.wait_until_reachable("192.168.7.9");
+    assert!(!has_fault("network_silent"), "a packet came back");
 }
 
 #[test]
-fn a_machine_keeps_the_router_and_the_name_server_that_have_addresses_of_the_cvlan() {
+fn router_and_name_server_inside_cvlan_range_stay_reachable() {
     let Some((a, b)) = machines() else { return };
     // The machine's own address in the CVLAN, and a peer's.
     a.netns.etc("resolv.conf", "nameserver 10.77.0.1\nnameserver fd77::1\n");
@@ -931,18 +936,18 @@ fn a_machine_keeps_the_router_and_the_name_server_that_have_addresses_of_the_cvl
         ipv4: "10.77.0.3".into(),
         ..v1::Peer::default()
     };
-    daemon_a.done(a.config("x.1", vec![b.peer(key_b, &["192.0.2.2:51820"]), router]));
-    daemon_b.done(b.config("x.1", vec![a.peer(key_a, &["192.0.2.1:51820"])]));
+    daemon_a.apply_config(a.config("x.1", vec![b.peer(key_b, &["192.0.2.2:51820"]), router]));
+    daemon_b.apply_config(b.config("x.1", vec![a.peer(key_a, &["192.0.2.1:51820"])]));
     for (needed, peer, own) in
         [("10.77.0.1", "10.77.0.2", "10.77.0.1"), ("fd77::1", "fd77::2", "fd77::1")]
     {
-        a.netns.reaches(peer);
-        b.netns.reaches(own);
+        a.netns.wait_until_reachable(peer);
+        b.netns.wait_until_reachable(own);
         // The kernel makes an IPv6 address usable late, and its route with that; `cvland` removes
         // it.
         wait_for(&format!("{needed} is not this machine"), || {
-            let before = lan.pinged();
-            a.netns.pings(needed) && lan.pinged() > before
+            let before = lan.ping_count();
+            a.netns.pings(needed) && lan.ping_count() > before
         });
     }
     assert_eq!(device(&a.netns, "10.77.0.3"), "lan");
@@ -953,26 +958,26 @@ fn a_machine_keeps_the_router_and_the_name_server_that_have_addresses_of_the_cvl
 }
 
 #[test]
-fn an_idle_machine_that_gets_another_address_says_so_at_once() {
+fn idle_machine_announces_new_address_immediately() {
     let Some((a, b, daemon_a, _daemon_b, clocks)) = connected_with_clocks() else { return };
     ip(&format!("-n {} addr del 192.0.2.1/24 dev veth", a.netns.0));
     ip(&format!("-n {} addr add 192.0.2.77/24 dev veth", a.netns.0));
     // Its next keepalive is due only after 10 s.
     clocks.run(&daemon_a, 3);
-    b.netns.reaches("10.77.0.1");
+    b.netns.wait_until_reachable("10.77.0.1");
 }
 
 #[test]
-fn an_idle_machine_comes_back_by_itself_after_an_outage() {
+fn idle_machine_reconnects_after_outage() {
     let Some((a, b)) = machines() else { return };
     let Some(clocks) = Clocks::new(&a) else { return };
     let daemon_a = a.start();
     let daemon_b = b.start();
     let (key_a, key_b) = (daemon_a.public_key(), daemon_b.public_key());
     // b cannot initiate a handshake with a, as if a were behind a NAT.
-    daemon_b.done(b.config("x.1", vec![a.peer(key_a, &[])]));
+    daemon_b.apply_config(b.config("x.1", vec![a.peer(key_a, &[])]));
     daemon_b.kill();
-    daemon_a.done(a.config("x.1", vec![b.peer(key_b, &["192.0.2.2:51820"])]));
+    daemon_a.apply_config(a.config("x.1", vec![b.peer(key_b, &["192.0.2.2:51820"])]));
     // WireGuard gives up on a handshake after 90 s.
     clocks.run(&daemon_a, 120);
 
@@ -984,7 +989,7 @@ fn an_idle_machine_comes_back_by_itself_after_an_outage() {
 }
 
 #[test]
-fn a_machine_that_has_slept_asks_its_peers_at_once() {
+fn machine_initiates_handshakes_immediately_after_suspend() {
     let Some((_a, _b, daemon_a, daemon_b, clocks)) = connected_with_clocks() else { return };
     let age_ms = |daemon: &Daemon| daemon.status().peers[0].handshake_age_ms;
     // b, which is not suspended, drops handshakes that come 20 ms apart.
@@ -996,15 +1001,15 @@ fn a_machine_that_has_slept_asks_its_peers_at_once() {
 }
 
 #[test]
-fn a_machine_that_started_with_a_clock_of_the_past_talks_once_it_is_put_right() {
+fn machine_with_clock_in_the_past_connects_once_corrected() {
     let Some((a, b)) = machines() else { return };
     let Some(clocks_a) = Clocks::new(&a) else { return };
     let Some(clocks_b) = Clocks::new(&b) else { return };
     let (daemon_a, daemon_b) = (a.start(), b.start());
     let (key_a, key_b) = (daemon_a.public_key(), daemon_b.public_key());
-    daemon_b.done(b.config("x.1", vec![a.peer(key_a, &[])]));
-    daemon_a.done(a.config("x.1", vec![b.peer(key_b, &["192.0.2.2:51820"])]));
-    a.netns.reaches("10.77.0.2");
+    daemon_b.apply_config(b.config("x.1", vec![a.peer(key_a, &[])]));
+    daemon_a.apply_config(a.config("x.1", vec![b.peer(key_b, &["192.0.2.2:51820"])]));
+    a.netns.wait_until_reachable("10.77.0.2");
 
     daemon_a.kill();
     clocks_a.add(-86_400, 0);
@@ -1016,5 +1021,5 @@ fn a_machine_that_started_with_a_clock_of_the_past_talks_once_it_is_put_right() 
     clocks_a.add(86_401, 1);
     daemon_a.status();
     // From b: a packet from a would make `a` retransmit its handshake anyway.
-    b.netns.reaches("10.77.0.1");
+    b.netns.wait_until_reachable("10.77.0.1");
 }

@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn packets_are_judged_anew_where_rules_or_machines_change() {
+    fn filter_is_rebuilt_if_rules_or_machines_change() {
         let id = |n: u8| Uuid::from_bytes([n; 16]);
         let named = |n: u8, labels: Option<&[u8]>| v1::Peer {
             node_id: id(n).to_string(),
@@ -207,20 +207,21 @@ mod tests {
             ..v1::Self_::default()
         };
         // Whether a new filter is installed, and whether it enforces rules.
-        let told = |table: &mut AccessTable| {
-            let mut told = None;
-            let rest = table.update_filter(|filter| told = filter.map(|filter| filter.has_rules()));
-            (told, rest)
+        let announced = |table: &mut AccessTable| {
+            let mut announced = None;
+            let rest =
+                table.update_filter(|filter| announced = filter.map(|filter| filter.has_rules()));
+            (announced, rest)
         };
         let mut table = AccessTable::default();
-        assert_eq!(told(&mut table).0, Some(false), "connections are tracked from the start");
+        assert_eq!(announced(&mut table).0, Some(false), "connections are tracked from the start");
         assert!(!table.whole(Some(&own(None)), &[named(2, None)]) && table.to_bytes().is_empty());
         assert!(!table.patch(None, &[named(3, None)], &[]));
-        assert_eq!(told(&mut table), (None, Duration::MAX));
+        assert_eq!(announced(&mut table), (None, Duration::MAX));
         // The first rule still applies; the second has expired.
         let rules = [0, 1, u64::MAX];
         assert!(table.patch(Some(&own(Some(&rules))), &[], &[]));
-        let (is_judging, rest) = told(&mut table);
+        let (is_judging, rest) = announced(&mut table);
         assert!(is_judging == Some(true) && rest < Duration::MAX, "{is_judging:?} {rest:?}");
         for (upserts, removed, changes) in [
             (vec![named(2, None)], vec![], false),
@@ -231,15 +232,15 @@ mod tests {
             (vec![], vec![id(3)], false),
         ] {
             assert_eq!(table.patch(None, &upserts, &removed), changes, "{upserts:?} {removed:?}");
-            assert_eq!(told(&mut table).0, changes.then_some(true));
+            assert_eq!(announced(&mut table).0, changes.then_some(true));
         }
         let mut again = AccessTable::from_bytes(&table.to_bytes()).unwrap();
-        assert_eq!(told(&mut again).0, Some(true));
+        assert_eq!(announced(&mut again).0, Some(true));
         assert_eq!(*again.map.read(), *table.map.read());
         assert!(!again.whole(Some(&own(Some(&rules))), &[named(2, Some(&[7; 8]))]));
-        assert_eq!(told(&mut again).0, None);
+        assert_eq!(announced(&mut again).0, None);
         assert!(again.whole(None, &[]));
-        assert_eq!(told(&mut again).0, Some(false));
+        assert_eq!(announced(&mut again).0, Some(false));
         assert!(AccessTable::from_bytes(&[1, 2, 3]).is_none());
     }
 }

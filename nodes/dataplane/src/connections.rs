@@ -49,9 +49,7 @@ impl ConnectionFile {
         let is_restored = has_table && problem.is_none();
         if let Some(problem) = problem {
             let path = path.display();
-            tracing::warn!(
-                "ignoring {path}: {problem}; open connections are picked up mid-stream"
-            );
+            tracing::warn!("ignoring {path}: {problem}; open connections are picked up mid-stream");
         }
         Self { path, memory, is_restored }
     }

@@ -54,8 +54,8 @@ impl FileError {
 }
 
 /// Loads the WireGuard key from the directory, generating it on first use.
-pub fn key_load(folder: &Path) -> Result<StaticSecret, FileError> {
-    let path = folder.join(KEY);
+pub fn key_load(dir: &Path) -> Result<StaticSecret, FileError> {
+    let path = dir.join(KEY);
     if let Some(text) = read(&path)? {
         let bytes =
             BASE64.decode(text.trim()).ok().and_then(|bytes| <[u8; 32]>::try_from(bytes).ok());
@@ -87,15 +87,15 @@ pub fn replace(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
         file.write_all(bytes)?;
         file.sync_all()?;
         fs::rename(&new, path)?;
-        folder_sync(path)
+        dir_sync(path)
     };
     write().map_err(|source| FileError::Io { path: path.display().to_string(), source })
 }
 
 /// Makes the directory entry of `path` durable.
-pub fn folder_sync(path: &Path) -> io::Result<()> {
+pub fn dir_sync(path: &Path) -> io::Result<()> {
     match path.parent() {
-        Some(folder) => File::open(folder)?.sync_all(),
+        Some(dir) => File::open(dir)?.sync_all(),
         None => Ok(()),
     }
 }
@@ -107,15 +107,15 @@ mod tests {
 
     #[test]
     fn a_key_is_made_once_and_private() {
-        let folder = tempfile::tempdir().unwrap();
-        let key = key_load(folder.path()).unwrap().to_bytes();
-        assert_eq!(key_load(folder.path()).unwrap().to_bytes(), key);
-        let path = folder.path().join(KEY);
+        let dir = tempfile::tempdir().unwrap();
+        let key = key_load(dir.path()).unwrap().to_bytes();
+        assert_eq!(key_load(dir.path()).unwrap().to_bytes(), key);
+        let path = dir.path().join(KEY);
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert_eq!(fs::read_to_string(&path).unwrap().len(), 45);
         for text in ["", "x", "AAAA"] {
             fs::write(&path, text).unwrap();
-            assert_eq!(key_load(folder.path()).err().unwrap().code(), "key_damaged", "{text:?}");
+            assert_eq!(key_load(dir.path()).err().unwrap().code(), "key_damaged", "{text:?}");
         }
     }
 }

@@ -26,7 +26,7 @@ pub fn dropped(dropped: &Dropped) -> local::Dropped {
         port: dropped.port.to_string(),
         rule: dropped.rule.as_deref().map(str::to_owned),
         packets: dropped.packets,
-        seconds: dropped.quiet_ms / 1_000,
+        seconds: dropped.idle_ms / 1_000,
     }
 }
 

@@ -19,18 +19,18 @@ const HOSTS_MAX: usize = 64;
 const ADDRESSES_MAX: usize = 4;
 
 /// The process-wide address book, shared by all connections.
-static OWN: OnceLock<Arc<AddressBook>> = OnceLock::new();
+static GLOBAL: OnceLock<Arc<AddressBook>> = OnceLock::new();
 
 /// Loads the process-wide address book from `dir`, and persists it there. Call this before the
 /// first connection.
-pub fn open(folder: &Path) {
+pub fn open(dir: &Path) {
     // A second call changes nothing.
-    let _ = OWN.set(Arc::new(AddressBook::open(folder)));
+    let _ = GLOBAL.set(Arc::new(AddressBook::open(dir)));
 }
 
 /// Returns the process-wide address book. Without [`open`] it is only in memory.
-pub fn own() -> Arc<AddressBook> {
-    OWN.get_or_init(Arc::default).clone()
+pub fn global() -> Arc<AddressBook> {
+    GLOBAL.get_or_init(Arc::default).clone()
 }
 
 type Hosts = BTreeMap<String, Vec<IpAddr>>;
@@ -44,8 +44,8 @@ pub struct AddressBook {
 
 impl AddressBook {
     /// Loads the file in `dir`. A damaged file is treated as empty.
-    pub fn open(folder: &Path) -> Self {
-        let path = folder.join(FILE);
+    pub fn open(dir: &Path) -> Self {
+        let path = dir.join(FILE);
         let read = || {
             let mut text = String::new();
             File::open(&path)?.take(FILE_MAX).read_to_string(&mut text)?;
@@ -70,7 +70,7 @@ impl AddressBook {
     }
 
     /// Records that this host was reached at `address`.
-    pub fn reached(&self, host: &str, address: IpAddr) {
+    pub fn record(&self, host: &str, address: IpAddr) {
         let mut hosts = self.hosts();
         if hosts.get(host).is_some_and(|known| known.contains(&address))
             || hosts.len() >= HOSTS_MAX && !hosts.contains_key(host)
@@ -105,15 +105,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_known_after_a_restart() {
-        let folder = tempfile::tempdir().unwrap();
+    fn addresses_survive_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
         let ip = |n: u8| IpAddr::from([192, 0, 2, n]);
-        let book = AddressBook::open(folder.path());
-        (1..=5).chain([5, 3]).for_each(|n| book.reached("c.example", ip(n)));
-        let book = AddressBook::open(folder.path());
+        let book = AddressBook::open(dir.path());
+        (1..=5).chain([5, 3]).for_each(|n| book.record("c.example", ip(n)));
+        let book = AddressBook::open(dir.path());
         assert_eq!(book.addresses("c.example"), [5, 4, 3, 2].map(ip));
         assert!(book.addresses("d.example").is_empty());
-        fs::write(folder.path().join(FILE), "{").unwrap();
-        assert!(AddressBook::open(folder.path()).addresses("c.example").is_empty());
+        fs::write(dir.path().join(FILE), "{").unwrap();
+        assert!(AddressBook::open(dir.path()).addresses("c.example").is_empty());
     }
 }

@@ -1,9 +1,9 @@
 //! The agents' HTTP client for controllers: one request per connection, and the upgrade to a sync
 //! stream.
 
-use crate::https::{HttpsClient, HttpsOptions, RequestError, body_read};
+use crate::https::{HttpsClient, HttpsOptions, RequestError, read_body};
 use crate::proxy::{self, Proxy};
-use cvlan_core::sync::{FEATURES, KNOWN};
+use cvlan_core::sync::{FEATURES, SUPPORTED_FEATURES};
 use reqwest::{Method, RequestBuilder, Response, StatusCode, Upgraded, header};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -20,7 +20,7 @@ use uuid::Uuid;
 /// Maximum response size. The largest is a registration with its first map.
 const BODY_MAX: usize = 4 << 20;
 /// Response timeout, once the connection is established.
-const ANSWER_MAX: Duration = Duration::from_secs(15);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum length kept of a problem's code or detail.
 const TEXT_MAX: usize = 512;
 
@@ -30,7 +30,7 @@ const NODE: &str = "cvlan-node";
 /// Connections are not reused, so that each new one presents the latest certificate.
 const OPTIONS: HttpsOptions = HttpsOptions {
     user_agent: concat!("cvlan/", env!("CARGO_PKG_VERSION")),
-    connect_max: Duration::from_secs(5),
+    connect_timeout: Duration::from_secs(5),
     idle_connections_max: 0,
 };
 
@@ -114,7 +114,7 @@ pub enum ControllerError {
     Timeout,
     /// The response is malformed.
     #[error("{0}")]
-    Answer(String),
+    InvalidResponse(String),
     /// The controller rejected the request (RFC 9457).
     #[error("{detail} ({code}, {status})")]
     Problem {
@@ -136,7 +136,7 @@ impl ControllerError {
             ControllerError::Untrusted { code, .. } => code,
             ControllerError::Broken(_) => "door_http",
             ControllerError::Timeout => "door_timeout",
-            ControllerError::Answer(_) => "door_answer",
+            ControllerError::InvalidResponse(_) => "door_answer",
             ControllerError::Problem { code, .. } => code,
         }
     }
@@ -161,11 +161,11 @@ impl ControllerError {
             | ControllerError::Untrusted { .. }
             | ControllerError::Broken(_)
             | ControllerError::Timeout
-            | ControllerError::Answer(_) => false,
+            | ControllerError::InvalidResponse(_) => false,
         }
     }
 
-    fn of_request(url: &ControllerUrl, error: RequestError) -> Self {
+    fn from_request_error(url: &ControllerUrl, error: RequestError) -> Self {
         let untrusted = |code, what| Self::Untrusted { code, what };
         match error {
             RequestError::UnknownCa => untrusted(
@@ -176,18 +176,20 @@ impl ControllerError {
                      this machine must enrol again with a new token"
                 ),
             ),
-            RequestError::OtherName(_) => untrusted(
+            RequestError::NameMismatch(_) => untrusted(
                 "name_mismatch",
                 format!(
                     "the certificate of {url} is not valid for that name: set the controller's \
                      name with --advertise-node"
                 ),
             ),
-            RequestError::Tls(why) => untrusted("tls", format!("TLS handshake with {url} failed: {why}")),
+            RequestError::Tls(why) => {
+                untrusted("tls", format!("TLS handshake with {url} failed: {why}"))
+            }
             RequestError::Unreachable(why) => Self::Unreachable(why),
             RequestError::Broken(why) => Self::Broken(why),
             RequestError::Timeout { .. } => Self::Timeout,
-            RequestError::TooLong(_) => Self::Answer(error.to_string()),
+            RequestError::TooLong(_) => Self::InvalidResponse(error.to_string()),
         }
     }
 }
@@ -215,7 +217,7 @@ pub type Stream = Upgraded;
 
 /// The local and remote addresses of a connection, if known.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Ends {
+pub struct ConnectionAddrs {
     /// This machine's address.
     pub own: Option<IpAddr>,
     /// The controller's address. Behind a proxy, it is only known if the URL contains it.
@@ -225,13 +227,13 @@ pub struct Ends {
 impl ControllerClient {
     /// Creates a client with the trust roots and identity of `tls`, using the process-wide proxy.
     pub fn new(tls: &ClientConfig) -> Result<Self, RequestError> {
-        Self::with(tls, proxy::own().cloned(), false)
+        Self::with(tls, proxy::process_proxy().cloned(), false)
     }
 
     /// Like `new`, for streams whose protocol detects dead peers itself. An idle connection then
     /// carries only that protocol's keepalives.
     pub fn quiet(tls: &ClientConfig) -> Result<Self, RequestError> {
-        Self::with(tls, proxy::own().cloned(), true)
+        Self::with(tls, proxy::process_proxy().cloned(), true)
     }
 
     /// Returns a clone of a vrouter's client that acts for one of its gateways.
@@ -250,7 +252,7 @@ impl ControllerClient {
 
     /// Replaces the trust roots and identity for new connections. TLS sessions of the old identity
     /// are not resumed.
-    pub fn tls_set(&self, tls: &ClientConfig) -> Result<(), RequestError> {
+    pub fn set_tls(&self, tls: &ClientConfig) -> Result<(), RequestError> {
         let https = HttpsClient::for_agent(tls, OPTIONS, self.proxy.clone(), self.quiet)?;
         *self.https.lock().unwrap_or_else(PoisonError::into_inner) = https;
         Ok(())
@@ -266,18 +268,18 @@ impl ControllerClient {
         url: &ControllerUrl,
         path: &str,
     ) -> Result<A, ControllerError> {
-        self.get_slow(url, path, ANSWER_MAX).await
+        self.get_with_timeout(url, path, RESPONSE_TIMEOUT).await
     }
 
     /// Like `get`, with a response timeout of `within`.
-    pub async fn get_slow<A: DeserializeOwned>(
+    pub async fn get_with_timeout<A: DeserializeOwned>(
         &self,
         url: &ControllerUrl,
         path: &str,
         within: Duration,
     ) -> Result<A, ControllerError> {
         let response = self.send(url, Method::GET, path, within, |request| request).await?;
-        answer(url, response, BODY_MAX).await
+        parse_response(url, response, BODY_MAX).await
     }
 
     /// Sends a JSON POST and parses the JSON response.
@@ -287,12 +289,12 @@ impl ControllerClient {
         path: &str,
         body: Vec<u8>,
     ) -> Result<A, ControllerError> {
-        self.post_slow(url, path, (body, Vec::new()), ANSWER_MAX, BODY_MAX).await
+        self.post_with_limits(url, path, (body, Vec::new()), RESPONSE_TIMEOUT, BODY_MAX).await
     }
 
     /// Like `post`, with a response timeout of `within` and a size limit of `bytes_max`. `headers`
     /// override the defaults.
-    pub(crate) async fn post_slow<A: DeserializeOwned>(
+    pub(crate) async fn post_with_limits<A: DeserializeOwned>(
         &self,
         url: &ControllerUrl,
         path: &str,
@@ -311,7 +313,7 @@ impl ControllerClient {
             request.headers(headers.collect())
         };
         let response = self.send(url, Method::POST, path, within, with_body).await?;
-        answer(url, response, bytes_max).await
+        parse_response(url, response, bytes_max).await
     }
 
     /// GET with an upgrade to `protocol` (RFC 9110 §7.8).
@@ -330,20 +332,22 @@ impl ControllerClient {
         url: &ControllerUrl,
         path: &str,
         protocol: &'static str,
-    ) -> Result<(Stream, Ends), ControllerError> {
+    ) -> Result<(Stream, ConnectionAddrs), ControllerError> {
         let with_upgrade = |request: RequestBuilder| {
             request.header(header::CONNECTION, "upgrade").header(header::UPGRADE, protocol)
         };
-        let response = self.send(url, Method::GET, path, ANSWER_MAX, with_upgrade).await?;
+        let response = self.send(url, Method::GET, path, RESPONSE_TIMEOUT, with_upgrade).await?;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-            answer::<serde::de::IgnoredAny>(url, response, BODY_MAX).await?;
-            return Err(ControllerError::Answer("the controller did not upgrade the connection".to_owned()));
+            parse_response::<serde::de::IgnoredAny>(url, response, BODY_MAX).await?;
+            return Err(ControllerError::InvalidResponse(
+                "the controller did not upgrade the connection".to_owned(),
+            ));
         }
         let https = self.https();
         let (own, controller) = (https.own_address_of(&response), https.address_of(&response));
         let stream = response.upgrade().await;
         let stream = stream.map_err(|error| ControllerError::Broken(error.to_string()))?;
-        Ok((stream, Ends { own, controller }))
+        Ok((stream, ConnectionAddrs { own, controller }))
     }
 
     /// Resolves a controller's addresses. Returns none if a proxy resolves the name.
@@ -363,31 +367,33 @@ impl ControllerClient {
         complete: impl FnOnce(RequestBuilder) -> RequestBuilder,
     ) -> Result<Response, ControllerError> {
         let https = self.https();
-        let request =
-            https.request(method, format!("{url}{path}")).header(FEATURES, KNOWN.join(","));
+        let request = https
+            .request(method, format!("{url}{path}"))
+            .header(FEATURES, SUPPORTED_FEATURES.join(","));
         let request = complete(request);
         let request = match self.node {
             Some(node) => request.header(NODE, node.to_string()),
             None => request,
         };
-        let sent = https.send(request, OPTIONS.connect_max + within).await;
-        sent.map_err(|error| ControllerError::of_request(url, error))
+        let sent = https.send(request, OPTIONS.connect_timeout + within).await;
+        sent.map_err(|error| ControllerError::from_request_error(url, error))
     }
 }
 
-async fn answer<A: DeserializeOwned>(
+async fn parse_response<A: DeserializeOwned>(
     url: &ControllerUrl,
     response: Response,
     bytes_max: usize,
 ) -> Result<A, ControllerError> {
     let status = response.status();
-    let body = timeout(ANSWER_MAX, body_read(response, bytes_max)).await;
+    let body = timeout(RESPONSE_TIMEOUT, read_body(response, bytes_max)).await;
     let body = body
         .map_err(|_| ControllerError::Timeout)?
-        .map_err(|error| ControllerError::of_request(url, error))?;
+        .map_err(|error| ControllerError::from_request_error(url, error))?;
     if status.is_success() {
-        return serde_json::from_slice(&body)
-            .map_err(|error| ControllerError::Answer(format!("{status}, but the body is invalid: {error}")));
+        return serde_json::from_slice(&body).map_err(|error| {
+            ControllerError::InvalidResponse(format!("{status}, but the body is invalid: {error}"))
+        });
     }
     let problem: Problem = serde_json::from_slice(&body).unwrap_or_default();
     let or = |text: String, other: &str| {
@@ -408,11 +414,11 @@ mod tests {
     use crate::tls;
 
     #[tokio::test]
-    async fn a_stranger_is_told_from_a_controller_that_cannot_be_reached() {
+    async fn untrusted_server_is_distinguished_from_an_unreachable_one() {
         let (ours, theirs) = (tls::tests::ca(), tls::tests::ca());
         let tls = tls::client_config(tls::spki_sha256(&ours.der).unwrap(), None).unwrap();
         let client = ControllerClient::new(&tls).unwrap();
-        for (ca, name, code, says) in [
+        for (ca, name, code, expected) in [
             (&theirs, "127.0.0.1", "ca_pin_mismatch", "enrol again"),
             (&ours, "10.0.0.1", "name_mismatch", "--advertise-node"),
             (&ours, "127.0.0.1", "door_http", ""),
@@ -421,7 +427,7 @@ mod tests {
             let url: ControllerUrl = format!("https://{address}").parse().unwrap();
             let error = client.get::<serde::de::IgnoredAny>(&url, "/").await.unwrap_err();
             assert_eq!(error.code(), code, "{error}");
-            assert!(error.to_string().contains(says) && !error.is_final(), "{error}");
+            assert!(error.to_string().contains(expected) && !error.is_final(), "{error}");
             server.await.unwrap();
         }
     }
@@ -448,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_final_and_a_busy_controller_is_not() {
+    fn rejection_is_final_but_a_busy_controller_is_not() {
         let check = |status: u16, expected: bool| {
             let problem = ControllerError::Problem { status, code: "x".into(), detail: "y".into() };
             assert_eq!(problem.is_final(), expected, "{status}");

@@ -17,14 +17,14 @@ use tracing_subscriber::prelude::*;
 pub use cvlan_notify::{is_service, ready};
 
 /// Starts logging to stderr, filtered by `CVLAN_LOG` (`info`, `debug`, `cvlan_link=debug,info`, …).
-pub fn log_start() {
-    let asked = std::env::var("CVLAN_LOG").ok().filter(|text| !text.trim().is_empty());
-    let asked = asked.and_then(|text| text.parse().ok());
-    let usual = || Targets::new().with_default(Level::INFO);
+pub fn init_logging() {
+    let filter = std::env::var("CVLAN_LOG").ok().filter(|text| !text.trim().is_empty());
+    let filter = filter.and_then(|text| text.parse().ok());
+    let default_filter = || Targets::new().with_default(Level::INFO);
     let colours = std::io::stderr().is_terminal()
         && std::env::var_os("NO_COLOR").is_none_or(|no| no.is_empty());
     let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_ansi(colours);
-    tracing_subscriber::registry().with(lines).with(asked.unwrap_or_else(usual)).init();
+    tracing_subscriber::registry().with(lines).with(filter.unwrap_or_else(default_filter)).init();
 }
 
 /// Runs a daemon's `work` to completion, and logs the cause of a failure.
@@ -39,18 +39,18 @@ pub fn run<E: AsRef<dyn Error>>(
             return ExitCode::FAILURE;
         }
     };
-    let done = runtime.block_on(work);
+    let result = runtime.block_on(work);
     // Otherwise exit would wait for a pending DNS lookup, which takes 20 s if the DNS servers are
     // down.
     runtime.shutdown_background();
-    done.unwrap_or_else(|error| {
+    result.unwrap_or_else(|error| {
         tracing::error!("{}", with_causes(error.as_ref()));
         ExitCode::FAILURE
     })
 }
 
 /// Returns when the process receives SIGTERM or SIGINT.
-pub async fn ended() {
+pub async fn shutdown_signal() {
     use tokio::signal::unix::{SignalKind, signal};
     match (signal(SignalKind::terminate()), signal(SignalKind::interrupt())) {
         (Ok(mut terminate), Ok(mut interrupt)) => {
@@ -65,7 +65,7 @@ pub async fn ended() {
 }
 
 /// Returns when the process receives SIGUSR1, which means that a successor is taking over.
-pub async fn restarted() {
+pub async fn restart_signal() {
     use tokio::signal::unix::{SignalKind, signal};
     match signal(SignalKind::user_defined1()) {
         Ok(mut restart) => drop(restart.recv().await),
@@ -78,9 +78,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_exit_status_is_that_of_the_work_or_says_that_it_failed() {
-        let check = |done: Result<ExitCode, Box<dyn Error>>, expected: ExitCode| {
-            let status = run(&mut Builder::new_current_thread(), async { done });
+    fn exit_status_reflects_the_result_of_the_work() {
+        let check = |result: Result<ExitCode, Box<dyn Error>>, expected: ExitCode| {
+            let status = run(&mut Builder::new_current_thread(), async { result });
             assert_eq!(format!("{status:?}"), format!("{expected:?}"));
         };
         check(Ok(ExitCode::from(4)), ExitCode::from(4));

@@ -11,11 +11,11 @@ use crate::backoff::{Backoff, jittered};
 use crate::controller::{ControllerClient, ControllerError, ControllerUrl};
 use crate::local::{Challenge, LocalError};
 use crate::store::{Enrolment, Identity, Store, StoreError};
-use crate::sync::{Live, Session};
+use crate::sync::{Session, SyncStatus};
 use crate::tls;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use cvlan_core::name::secret_pasted;
+use cvlan_core::name::clean_pasted_secret;
 use cvlan_core::rejection::Rejection;
 use cvlan_core::token::{ParsedToken, token_parse};
 use cvlan_core::version;
@@ -38,15 +38,15 @@ const NONCES_MAX: usize = 3;
 
 /// Rejections that clear when an administrator deletes unused nodes. The machine then enrols
 /// automatically.
-const CAN_PASS: [&str; 4] =
+const RETRYABLE_REJECTIONS: [&str; 4] =
     ["addresses_exhausted", "limit_reached", "node_exists", "wg_key_in_use"];
 /// The initial and maximum delay after such a rejection. The delay doubles each time.
-const REFUSED_WAIT: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));
-const REFUSED_DOUBLED_MAX: u32 = 6;
+const REJECTED_BACKOFF: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));
+const REJECTED_DOUBLINGS_MAX: u32 = 6;
 
 /// The details that a machine reports at enrolment.
 #[derive(Clone, Debug, Default)]
-pub struct About {
+pub struct MachineInfo {
     /// The node name is derived from this.
     pub hostname: String,
     /// Operating system and version.
@@ -104,29 +104,33 @@ impl EnrolError {
     }
 }
 
-enum Attempt {
+enum AttemptError {
     /// A transient error; retry later.
-    Later(String),
+    Transient(String),
     /// Rejected for a reason that an administrator can fix.
     Refused(String),
     /// The nonce was already used.
-    Nonce,
+    NonceReplayed,
     /// A permanent error.
-    Never(EnrolError),
+    Permanent(EnrolError),
 }
 
-impl From<ControllerError> for Attempt {
+impl From<ControllerError> for AttemptError {
     fn from(error: ControllerError) -> Self {
-        let last = error.is_final();
+        let is_final = error.is_final();
         match error {
-            ControllerError::Problem { code, .. } if code == "nonce_replayed" => Attempt::Nonce,
-            ControllerError::Problem { code, detail, .. } if CAN_PASS.contains(&code.as_str()) => {
-                Attempt::Refused(format!("{detail} ({code})"))
+            ControllerError::Problem { code, .. } if code == "nonce_replayed" => {
+                AttemptError::NonceReplayed
             }
-            ControllerError::Problem { code, detail, .. } if last => {
-                Attempt::Never(EnrolError::Refused { code, detail })
+            ControllerError::Problem { code, detail, .. }
+                if RETRYABLE_REJECTIONS.contains(&code.as_str()) =>
+            {
+                AttemptError::Refused(format!("{detail} ({code})"))
             }
-            error => Attempt::Later(error.to_string()),
+            ControllerError::Problem { code, detail, .. } if is_final => {
+                AttemptError::Permanent(EnrolError::Refused { code, detail })
+            }
+            error => AttemptError::Transient(error.to_string()),
         }
     }
 }
@@ -149,7 +153,7 @@ impl Discovered {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Answer {
+struct RegisterResponse {
     node_id: Uuid,
     certificate: String,
     #[serde(default)]
@@ -161,11 +165,11 @@ struct Answer {
 struct Registered {
     wg_key: [u8; 32],
     controllers: Vec<String>,
-    answer: Answer,
+    response: RegisterResponse,
 }
 
 /// Checks the token's syntax, without contacting a controller.
-pub fn token_check(token: &str) -> Result<(), EnrolError> {
+pub fn check_token(token: &str) -> Result<(), EnrolError> {
     token_parse(token).map(drop).map_err(EnrolError::Token)
 }
 
@@ -178,7 +182,7 @@ pub fn new_token(store: &Store, token: &str) -> Result<Option<Uuid>, StoreError>
 /// Makes an enrolled machine try a new token's controllers first, because the known ones may all
 /// have moved while it was off. The caller marks the token as used once a controller accepts the
 /// node, because URLs learned after that are newer.
-pub fn controllers_take(store: &mut Store, token: &str) -> Result<(), StoreError> {
+pub fn adopt_token_controllers(store: &mut Store, token: &str) -> Result<(), StoreError> {
     let Some(enrolment) = store.enrolment()? else { return Ok(()) };
     let token = match token_parse(token) {
         Ok(token) if token.token().0 == enrolment.token_id => return Ok(()),
@@ -208,14 +212,14 @@ pub fn trust_token(store: &mut Store, pin: &[u8], token_urls: &[String]) -> Resu
         tracing::warn!(
             "the new token pins a different certificate authority, which this machine now trusts"
         );
-        store.authority_add(&pin)?;
+        store.add_authority(&pin)?;
     }
     let mut urls = token_urls.to_vec();
     urls.retain(|url| url.parse::<ControllerUrl>().is_ok());
     if !urls.is_empty() {
         tracing::info!("trying the new token's controllers first: {}", urls.join(", "));
         urls.extend(store.urls()?.into_iter().filter(|known| !token_urls.contains(known)));
-        store.urls_set(&urls)?;
+        store.set_urls(&urls)?;
     }
     Ok(())
 }
@@ -225,9 +229,9 @@ pub fn trust_token(store: &mut Store, pin: &[u8], token_urls: &[String]) -> Resu
 pub async fn enrol(
     store: &mut Store,
     token: &str,
-    about: &About,
+    about: &MachineInfo,
     prover: &mut impl Prover,
-    live: &watch::Sender<Live>,
+    live: &watch::Sender<SyncStatus>,
 ) -> Result<(), EnrolError> {
     if store.identity()?.is_some() {
         return Ok(());
@@ -243,12 +247,12 @@ pub async fn enrol(
     if urls.is_empty() {
         return Err(EnrolError::NoUrl);
     }
-    let mut enrolment = enrolment_begin(store, &parsed)?;
+    let mut enrolment = begin_enrolment(store, &parsed)?;
     let tls = tls::client_config(enrolment.ca_pin, None)
         .map_err(|error| EnrolError::Crypto(error.to_string()))?;
     let controller =
         ControllerClient::new(&tls).map_err(|error| EnrolError::Crypto(error.to_string()))?;
-    let (mut backoff, mut nonces, mut refused) = (Backoff::new(urls.len()), 0, 0);
+    let (mut backoff, mut nonces, mut rejections) = (Backoff::new(urls.len()), 0, 0);
     // Spread machines over the controllers. Without randomness, start at the first.
     let first = getrandom::u32().unwrap_or_default() as usize % urls.len();
     for url in urls.iter().cycle().skip(first) {
@@ -256,19 +260,19 @@ pub async fn enrol(
         let (error, wait) =
             match attempt(&controller, url, token, &parsed, &enrolment, about, prover).await {
                 Ok(registered) => return complete(store, &parsed, &enrolment, registered),
-                Err(Attempt::Never(error)) => return Err(error),
-                Err(Attempt::Nonce) if nonces < NONCES_MAX => {
+                Err(AttemptError::Permanent(error)) => return Err(error),
+                Err(AttemptError::NonceReplayed) if nonces < NONCES_MAX => {
                     nonces += 1;
-                    enrolment.nonce = nonce_new()?;
-                    store.enrolment_begin(&enrolment, &parsed.claims.urls)?;
+                    enrolment.nonce = generate_nonce()?;
+                    store.begin_enrolment(&enrolment, &parsed.claims.urls)?;
                     continue;
                 }
-                Err(Attempt::Nonce) => ("nonce_replayed".to_owned(), backoff.wait()),
-                Err(Attempt::Later(error)) => (error, backoff.wait()),
-                Err(Attempt::Refused(error)) => {
-                    let wait = REFUSED_WAIT.0 * (1 << refused);
-                    refused = REFUSED_DOUBLED_MAX.min(refused + 1);
-                    (error, jittered(wait.min(REFUSED_WAIT.1)))
+                Err(AttemptError::NonceReplayed) => ("nonce_replayed".to_owned(), backoff.wait()),
+                Err(AttemptError::Transient(error)) => (error, backoff.wait()),
+                Err(AttemptError::Refused(error)) => {
+                    let wait = REJECTED_BACKOFF.0 * (1 << rejections);
+                    rejections = REJECTED_DOUBLINGS_MAX.min(rejections + 1);
+                    (error, jittered(wait.min(REJECTED_BACKOFF.1)))
                 }
             };
         tracing::warn!(%url, "enrolment failed: {error}");
@@ -278,7 +282,7 @@ pub async fn enrol(
     Err(EnrolError::NoUrl)
 }
 
-fn enrolment_begin(store: &mut Store, token: &ParsedToken) -> Result<Enrolment, EnrolError> {
+fn begin_enrolment(store: &mut Store, token: &ParsedToken) -> Result<Enrolment, EnrolError> {
     let crypto = |what: &str| EnrolError::Crypto(what.to_owned());
     let ca_pin = token
         .claims
@@ -286,25 +290,25 @@ fn enrolment_begin(store: &mut Store, token: &ParsedToken) -> Result<Enrolment, 
         .as_slice()
         .try_into()
         .map_err(|_| crypto("the token's CA hash is invalid"))?;
-    let begun = store
-        .enrolment()?
-        .filter(|begun| begun.token_id == token.token().0 && begun.ca_pin == ca_pin);
-    let enrolment = match begun {
-        Some(begun) => begun,
+    let in_progress = store.enrolment()?.filter(|in_progress| {
+        in_progress.token_id == token.token().0 && in_progress.ca_pin == ca_pin
+    });
+    let enrolment = match in_progress {
+        Some(in_progress) => in_progress,
         None => Enrolment {
             token_id: token.token().0,
             tenant_slug: token.claims.tenant_slug.clone(),
             ca_pin,
-            device_key: device_key_new()?,
-            nonce: nonce_new()?,
+            device_key: generate_device_key()?,
+            nonce: generate_nonce()?,
         },
     };
-    store.enrolment_begin(&enrolment, &token.claims.urls)?;
+    store.begin_enrolment(&enrolment, &token.claims.urls)?;
     Ok(enrolment)
 }
 
 /// Generates a key for a certificate, in PKCS #8 DER.
-pub fn device_key_new() -> Result<Vec<u8>, EnrolError> {
+pub fn generate_device_key() -> Result<Vec<u8>, EnrolError> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
         .map(|key| key.serialize_der())
         .map_err(|error| EnrolError::Crypto(error.to_string()))
@@ -319,15 +323,15 @@ pub fn csr_pem(device_key: &[u8]) -> Result<String, EnrolError> {
 }
 
 /// Fails if the PEM certificate does not match the key.
-pub fn certificate_check(certificate: &str, device_key: &[u8]) -> Result<(), EnrolError> {
-    if is_of(certificate, &key_of(device_key)?) {
+pub fn check_certificate(certificate: &str, device_key: &[u8]) -> Result<(), EnrolError> {
+    if matches_key(certificate, &key_of(device_key)?) {
         Ok(())
     } else {
-        Err(EnrolError::Crypto(OTHER_KEY.to_owned()))
+        Err(EnrolError::Crypto(KEY_MISMATCH.to_owned()))
     }
 }
 
-fn nonce_new() -> Result<[u8; 16], EnrolError> {
+fn generate_nonce() -> Result<[u8; 16], EnrolError> {
     let mut nonce = [0; 16];
     getrandom::fill(&mut nonce).map_err(|error| EnrolError::Crypto(error.to_string()))?;
     Ok(nonce)
@@ -348,17 +352,18 @@ async fn attempt(
     token_text: &str,
     token: &ParsedToken,
     enrolment: &Enrolment,
-    about: &About,
+    about: &MachineInfo,
     prover: &mut impl Prover,
-) -> Result<Registered, Attempt> {
-    let tenant = slug_checked(&enrolment.tenant_slug).map_err(Attempt::Never)?;
+) -> Result<Registered, AttemptError> {
+    let tenant = validate_slug(&enrolment.tenant_slug).map_err(AttemptError::Permanent)?;
     let discovered = discover(controller, url, tenant).await?;
-    let challenge_key = discovered
-        .challenge_key()
-        .ok_or_else(|| Attempt::Later("the discovery response has no challenge key".to_owned()))?;
+    let challenge_key = discovered.challenge_key().ok_or_else(|| {
+        AttemptError::Transient("the discovery response has no challenge key".to_owned())
+    })?;
 
-    let key = key_of(&enrolment.device_key).map_err(Attempt::Never)?;
-    let crypto = |error: rcgen::Error| Attempt::Never(EnrolError::Crypto(error.to_string()));
+    let key = key_of(&enrolment.device_key).map_err(AttemptError::Permanent)?;
+    let crypto =
+        |error: rcgen::Error| AttemptError::Permanent(EnrolError::Crypto(error.to_string()));
     let csr = CertificateParams::default().serialize_request(&key).map_err(crypto)?;
     let challenge = Challenge {
         challenge_key: challenge_key.to_vec(),
@@ -367,11 +372,13 @@ async fn attempt(
         csr_sha256: Sha256::digest(csr.der()).to_vec(),
         nonce: enrolment.nonce.to_vec(),
     };
-    let (wg_key, proof) =
-        prover.prove(challenge).await.map_err(|error| Attempt::Later(error.to_string()))?;
+    let (wg_key, proof) = prover
+        .prove(challenge)
+        .await
+        .map_err(|error| AttemptError::Transient(error.to_string()))?;
     let request = v1::RegisterRequest {
         // An older controller only accepts the token exactly as it was issued.
-        token: secret_pasted(token_text),
+        token: clean_pasted_secret(token_text),
         csr: csr.pem().map_err(crypto)?,
         wg_public_key: BASE64.encode(wg_key),
         proof: BASE64.encode(proof),
@@ -382,30 +389,31 @@ async fn attempt(
         agent_version: version::get().to_owned(),
         endpoints: about.endpoints.clone(),
     };
-    let body = serde_json::to_vec(&request).map_err(|error| Attempt::Later(error.to_string()))?;
-    let answer: Answer = controller.post(url, "/client/register", body).await?;
-    if !is_of(&answer.certificate, &key) {
-        return Err(Attempt::Later(OTHER_KEY.to_owned()));
+    let body =
+        serde_json::to_vec(&request).map_err(|error| AttemptError::Transient(error.to_string()))?;
+    let response: RegisterResponse = controller.post(url, "/client/register", body).await?;
+    if !matches_key(&response.certificate, &key) {
+        return Err(AttemptError::Transient(KEY_MISMATCH.to_owned()));
     }
-    Ok(Registered { wg_key, controllers: discovered.controllers, answer })
+    Ok(Registered { wg_key, controllers: discovered.controllers, response })
 }
 
 /// The error for a certificate that does not match this machine's key.
-pub(crate) const OTHER_KEY: &str = "the certificate does not match this machine's key";
+pub(crate) const KEY_MISMATCH: &str = "the certificate does not match this machine's key";
 
 /// Returns true if the PEM certificate matches the key.
-pub(crate) fn is_of(certificate: &str, key: &KeyPair) -> bool {
+pub(crate) fn matches_key(certificate: &str, key: &KeyPair) -> bool {
     let leaf = CertificateDer::from_pem_slice(certificate.as_bytes()).ok();
     leaf.and_then(|leaf| tls::spki_sha256(&leaf))
         == Some(Sha256::digest(key.subject_public_key_info()).into())
 }
 
 /// The slug goes into a URL, so it may only contain letters, digits and hyphens.
-fn slug_checked(slug: &str) -> Result<&str, EnrolError> {
-    let fits = !slug.is_empty()
+fn validate_slug(slug: &str) -> Result<&str, EnrolError> {
+    let is_valid = !slug.is_empty()
         && slug.len() <= 63
         && slug.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
-    if fits {
+    if is_valid {
         Ok(slug)
     } else {
         Err(EnrolError::Crypto("the token's tenant is not a valid slug".to_owned()))
@@ -424,24 +432,24 @@ fn complete(
     enrolment: &Enrolment,
     registered: Registered,
 ) -> Result<(), EnrolError> {
-    let Registered { wg_key, controllers, answer } = registered;
-    store.enrolment_complete(&Identity {
-        node_id: answer.node_id,
+    let Registered { wg_key, controllers, response } = registered;
+    store.complete_enrolment(&Identity {
+        node_id: response.node_id,
         wg_key,
         ca_pin: enrolment.ca_pin,
         device_key: enrolment.device_key.clone(),
-        certificate: answer.certificate,
-        ca_chain: answer.ca_chain.concat(),
+        certificate: response.certificate,
+        ca_chain: response.ca_chain.concat(),
     })?;
     let mut urls = token.claims.urls.clone();
     urls.extend(controllers);
     urls.retain(|url| url.parse::<ControllerUrl>().is_ok());
     let mut seen = std::collections::BTreeSet::new();
     urls.retain(|url| seen.insert(url.clone()));
-    store.urls_set(&urls)?;
-    tracing::info!(node = %answer.node_id, "registered");
+    store.set_urls(&urls)?;
+    tracing::info!(node = %response.node_id, "registered");
     // A complete first map saves a round trip. Otherwise it arrives through sync.
-    let map = answer.map.and_then(|map| serde_json::from_value::<v1::Map>(map).ok());
+    let map = response.map.and_then(|map| serde_json::from_value::<v1::Map>(map).ok());
     if let Some(map) = map.filter(|map| !map.more) {
         let frame = SyncFrame { frame: Some(Frame::Map(map)) };
         if let Ok(Some(effect)) = Session::new(None).handle(frame) {
@@ -469,14 +477,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_that_can_pass_is_tried_again() {
+    fn retryable_rejection_is_retried() {
         let attempt = |status, code: &str| {
             let (code, detail) = (code.to_owned(), "d".to_owned());
-            match Attempt::from(ControllerError::Problem { status, code, detail }) {
-                Attempt::Later(_) => "later",
-                Attempt::Refused(_) => "refused",
-                Attempt::Nonce => "nonce",
-                Attempt::Never(_) => "never",
+            match AttemptError::from(ControllerError::Problem { status, code, detail }) {
+                AttemptError::Transient(_) => "later",
+                AttemptError::Refused(_) => "refused",
+                AttemptError::NonceReplayed => "nonce",
+                AttemptError::Permanent(_) => "never",
             }
         };
         for (status, code, wanted) in [

@@ -33,7 +33,7 @@ pub struct Queue {
 enum Pending {
     /// The full state.
     #[default]
-    Whole,
+    Full,
     /// These changes, in order.
     Changes(Vec<Change>),
 }
@@ -59,7 +59,7 @@ pub enum FeedError {
     Failed {
         /// What happened and what to do.
         detail: String,
-        again: Duration,
+        retry_after: Duration,
     },
     /// The change does not apply to its current state. It receives the full state immediately.
     #[error("the data plane is running a different configuration")]
@@ -99,7 +99,7 @@ pub trait DataPlane {
     fn handle(&mut self, event: Self::Event) -> impl Future<Output = Result<(), FeedError>>;
 
     /// Records why it is not running the desired state; empty if there is no error.
-    fn trouble_set(&mut self, trouble: &str);
+    fn set_error(&mut self, error: &str);
 }
 
 impl Queue {
@@ -114,15 +114,15 @@ impl Queue {
                     changes.push(Change { checkpoint, own, upserts, removed });
                 }
             }
-            (_, Effect::Patch { .. } | Effect::Replace { .. }) => *pending = Pending::Whole,
+            (_, Effect::Patch { .. } | Effect::Replace { .. }) => *pending = Pending::Full,
             (_, Effect::Advance(_) | Effect::Redirect { .. } | Effect::Bye { .. }) => {}
         }
         self.changed.notify_one();
     }
 
     /// Schedules a full resync of the data plane.
-    pub fn all_again(&self) {
-        self.pending.replace(Pending::Whole);
+    pub fn request_full_resync(&self) {
+        self.pending.replace(Pending::Full);
         self.changed.notify_one();
     }
 }
@@ -147,27 +147,27 @@ async fn run(
     plane: &mut impl DataPlane,
     running: &watch::Sender<Option<Checkpoint>>,
 ) -> Result<Infallible, StoreError> {
-    let mut done = apply(store, queue, plane, running).await;
+    let mut result = apply(store, queue, plane, running).await;
     loop {
-        let again = match done {
+        let retry_at = match result {
             Ok(()) => None,
             Err(FeedError::Store(error)) => return Err(error),
             Err(error) => {
-                queue.pending.replace(Pending::Whole);
-                running.send_if_modified(|known| known.take().is_some());
+                queue.pending.replace(Pending::Full);
+                running.send_if_modified(|current| current.take().is_some());
                 match error {
-                    FeedError::Failed { detail, again } => {
-                        plane.trouble_set(&detail);
-                        Some(Instant::now() + again)
+                    FeedError::Failed { detail, retry_after: retry_at } => {
+                        plane.set_error(&detail);
+                        Some(Instant::now() + retry_at)
                     }
                     _ => Some(Instant::now()),
                 }
             }
         };
-        done = loop {
+        result = loop {
             tokio::select! {
-                () = queue.changed.notified(), if again.is_none() => {}
-                () = sleep_until(again.unwrap_or_else(Instant::now)), if again.is_some() => {}
+                () = queue.changed.notified(), if retry_at.is_none() => {}
+                () = sleep_until(retry_at.unwrap_or_else(Instant::now)), if retry_at.is_some() => {}
                 event = plane.event() => match plane.handle(event).await {
                     Ok(()) => continue,
                     failed => break failed,
@@ -188,10 +188,10 @@ async fn apply(
     let position = store.borrow().position()?;
     match queue.pending.replace(Pending::Changes(Vec::new())) {
         _ if position.checkpoint.is_none() || !plane.is_wanted() => {
-            queue.pending.replace(Pending::Whole);
+            queue.pending.replace(Pending::Full);
             plane.down().await?;
         }
-        Pending::Whole => {
+        Pending::Full => {
             let peers = store.borrow().peers()?;
             plane.configure(&position, peers).await?;
         }
@@ -201,9 +201,9 @@ async fn apply(
             }
         }
     }
-    plane.trouble_set("");
-    running.send_if_modified(|known| {
-        std::mem::replace(known, position.checkpoint) != position.checkpoint
+    plane.set_error("");
+    running.send_if_modified(|current| {
+        std::mem::replace(current, position.checkpoint) != position.checkpoint
     });
     Ok(())
 }
@@ -255,16 +255,16 @@ mod tests {
             match event {}
         }
 
-        fn trouble_set(&mut self, _: &str) {}
+        fn set_error(&mut self, _: &str) {}
     }
 
     #[test]
-    fn changes_are_told_in_order_and_everything_where_they_do_not_lead_there() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = RefCell::new(Store::open(folder.path()).unwrap());
+    fn deltas_are_applied_in_order_with_full_resync_as_fallback() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = RefCell::new(Store::open(dir.path()).unwrap());
         let queue = Queue::default();
-        let (told_tx, mut told) = mpsc::unbounded_channel();
-        let (mut plane, running_tx) = (Fake(told_tx), watch::Sender::new(None));
+        let (calls_tx, mut calls) = mpsc::unbounded_channel();
+        let (mut plane, running_tx) = (Fake(calls_tx), watch::Sender::new(None));
         let mut running = running_tx.subscribe();
         let peers = |names: &[&str]| {
             let peer = |name: &&str| {
@@ -284,7 +284,7 @@ mod tests {
             removed: vec![],
         };
         let steps = async {
-            assert_eq!(told.recv().await.unwrap(), "down", "there is nothing yet");
+            assert_eq!(calls.recv().await.unwrap(), "down", "there is nothing yet");
             let all = Effect::Replace { checkpoint: cp(5), own: None, peers: peers(&["a"]) };
             for (effects, runs, expected) in [
                 (vec![all], 5, vec!["all a"]),
@@ -300,13 +300,13 @@ mod tests {
             ] {
                 effects.into_iter().for_each(take);
                 for expected in expected {
-                    assert_eq!(told.recv().await.unwrap(), expected);
+                    assert_eq!(calls.recv().await.unwrap(), expected);
                 }
                 running.wait_for(|running| *running == Some(cp(runs))).await.unwrap();
             }
             store.borrow_mut().wipe().unwrap();
-            queue.all_again();
-            assert_eq!(told.recv().await.unwrap(), "down");
+            queue.request_full_resync();
+            assert_eq!(calls.recv().await.unwrap(), "down");
             running.wait_for(Option::is_none).await.unwrap();
         };
         tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(

@@ -23,14 +23,14 @@ use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
 /// DNS lookup timeout: four name servers at 5 s each, the system's usual limit.
-const LOOKUP_MAX: Duration = Duration::from_secs(20);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(20);
 /// DNS lookup timeout for a host with known addresses. A late result is still used for the next
 /// connection.
-const LOOKUP_KNOWN_MAX: Duration = Duration::from_secs(3);
+const CACHED_LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Lifetime of cached addresses. A failed connection also invalidates them.
-const ADDRESSES_KEPT: Duration = Duration::from_secs(60);
+const DNS_CACHE_TTL: Duration = Duration::from_secs(60);
 /// A connection is considered broken if sent data remains unacknowledged for this long.
-const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(10);
+const TCP_USER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Idle time before TCP sends keepalive probes.
 const KEEPALIVE: Duration = Duration::from_secs(15);
 
@@ -40,14 +40,14 @@ pub struct HttpsOptions {
     /// `User-Agent`.
     pub user_agent: &'static str,
     /// Timeout for connecting, including the TLS handshake.
-    pub connect_max: Duration,
+    pub connect_timeout: Duration,
     /// Maximum number of idle connections kept for reuse.
     pub idle_connections_max: usize,
 }
 
 /// Connection settings common to all programs.
 #[derive(Clone)]
-struct Dialling {
+struct DialOptions {
     lookup: Lookup,
     book: Arc<AddressBook>,
     proxy: Option<Proxy>,
@@ -55,9 +55,9 @@ struct Dialling {
     keepalive: Option<Duration>,
 }
 
-impl Default for Dialling {
+impl Default for DialOptions {
     fn default() -> Self {
-        let book = address_book::own();
+        let book = address_book::global();
         Self { lookup: system_lookup, book, proxy: None, keepalive: Some(KEEPALIVE) }
     }
 }
@@ -70,7 +70,7 @@ pub enum RequestError {
     UnknownCa,
     /// The server's certificate is for another name.
     #[error("{0}")]
-    OtherName(String),
+    NameMismatch(String),
     /// Any other TLS failure.
     #[error("{0}")]
     Tls(String),
@@ -95,9 +95,9 @@ pub enum RequestError {
 #[derive(Clone)]
 pub struct HttpsClient {
     http: reqwest::Client,
-    addresses: Arc<Addresses>,
+    addresses: Arc<DnsCache>,
     proxy: Option<Proxy>,
-    connect_max: Duration,
+    connect_timeout: Duration,
 }
 
 impl HttpsClient {
@@ -108,7 +108,7 @@ impl HttpsClient {
         options: HttpsOptions,
         proxy: Option<Proxy>,
     ) -> Result<Self, RequestError> {
-        Self::with(tls, options, Dialling { proxy, ..Dialling::default() })
+        Self::with_dial_options(tls, options, DialOptions { proxy, ..DialOptions::default() })
     }
 
     /// Creates an agent's client. `quiet` disables TCP keepalives, for protocols that detect a dead
@@ -120,37 +120,41 @@ impl HttpsClient {
         quiet: bool,
     ) -> Result<Self, RequestError> {
         let keepalive = (!quiet).then_some(KEEPALIVE);
-        Self::with(tls, options, Dialling { proxy, keepalive, ..Dialling::default() })
+        Self::with_dial_options(
+            tls,
+            options,
+            DialOptions { proxy, keepalive, ..DialOptions::default() },
+        )
     }
 
-    fn with(
+    fn with_dial_options(
         tls: &ClientConfig,
         options: HttpsOptions,
-        dialling: Dialling,
+        dial_options: DialOptions,
     ) -> Result<Self, RequestError> {
-        let Dialling { lookup, book, proxy, keepalive } = dialling;
-        let addresses = Arc::new(Addresses { lookup, book, known: Mutex::default() });
+        let DialOptions { lookup, book, proxy, keepalive } = dial_options;
+        let addresses = Arc::new(DnsCache { lookup, book, entries: Mutex::default() });
         // Ignore the proxy that reqwest would find in the environment.
         let mut builder = reqwest::Client::builder().no_proxy();
         if let Some(proxy) = &proxy {
-            builder = builder.proxy(proxy.for_requests());
+            builder = builder.proxy(proxy.to_reqwest());
         }
         let http = builder
             .tls_backend_preconfigured(tls.clone())
             .tcp_keepalive(keepalive)
             .redirect(reqwest::redirect::Policy::none())
             .dns_resolver(addresses.clone())
-            .connect_timeout(options.connect_max)
-            .tcp_user_timeout(UNACKNOWLEDGED_MAX)
+            .connect_timeout(options.connect_timeout)
+            .tcp_user_timeout(TCP_USER_TIMEOUT)
             .pool_max_idle_per_host(options.idle_connections_max)
             .user_agent(options.user_agent)
             .build()
             .map_err(|error| RequestError::Tls(error.to_string()))?;
-        Ok(Self { http, addresses, proxy, connect_max: options.connect_max })
+        Ok(Self { http, addresses, proxy, connect_timeout: options.connect_timeout })
     }
 
     fn proxy_for(&self, url: &Url) -> Option<&Proxy> {
-        self.proxy.as_ref().filter(|proxy| proxy.takes(url))
+        self.proxy.as_ref().filter(|proxy| proxy.applies_to(url))
     }
 
     /// Returns the address of the responding server. Through a proxy, it is known only if the URL
@@ -194,7 +198,7 @@ impl HttpsClient {
     pub async fn send(
         &self,
         request: RequestBuilder,
-        answer_max: Duration,
+        response_timeout: Duration,
     ) -> Result<Response, RequestError> {
         let (http, request) = request.build_split();
         let request = request.map_err(|error| RequestError::Unreachable(error.to_string()))?;
@@ -207,31 +211,31 @@ impl HttpsClient {
             }
             None => self.addresses.ensure(&url).await?,
         };
-        let error = match timeout(answer_max, http.execute(request)).await {
+        let error = match timeout(response_timeout, http.execute(request)).await {
             Ok(Ok(response)) => {
-                self.addresses.reached(&host, response.remote_addr());
+                self.addresses.record_success(&host, response.remote_addr());
                 return Ok(response);
             }
             Ok(Err(error)) => {
                 if error.is_connect() {
-                    self.addresses.forget(&host);
+                    self.addresses.invalidate(&host);
                 }
                 RequestError::from(&error)
             }
             Err(_) => RequestError::Timeout { sent: true },
         };
         Err(match proxy {
-            Some(proxy) => proxy.explain(error, &url, self.connect_max).await,
+            Some(proxy) => proxy.explain(error, &url, self.connect_timeout).await,
             None => error,
         })
     }
 }
 
 /// Reads the whole response body, up to `bytes_max`.
-pub async fn body_read(mut response: Response, bytes_max: usize) -> Result<Vec<u8>, RequestError> {
+pub async fn read_body(mut response: Response, bytes_max: usize) -> Result<Vec<u8>, RequestError> {
     let mut body = Vec::new();
-    while let Some(piece) = response.chunk().await.map_err(|error| RequestError::from(&error))? {
-        body.extend_from_slice(&piece);
+    while let Some(chunk) = response.chunk().await.map_err(|error| RequestError::from(&error))? {
+        body.extend_from_slice(&chunk);
         if body.len() > bytes_max {
             return Err(RequestError::TooLong(bytes_max));
         }
@@ -246,7 +250,7 @@ impl From<&reqwest::Error> for RequestError {
         while let Some(cause) = at {
             last = cause.to_string();
             if let Some(tls) = cause.downcast_ref::<rustls::Error>() {
-                return Self::of_tls(tls);
+                return Self::from_tls(tls);
             }
             let io = cause.downcast_ref::<io::Error>();
             io_kind = io.map(io::Error::kind).or(io_kind);
@@ -267,22 +271,22 @@ impl From<&reqwest::Error> for RequestError {
 }
 
 impl RequestError {
-    fn of_tls(error: &rustls::Error) -> Self {
-        let rustls::Error::InvalidCertificate(wrong) = error else {
+    fn from_tls(error: &rustls::Error) -> Self {
+        let rustls::Error::InvalidCertificate(certificate_error) = error else {
             return Self::Tls(error.to_string());
         };
-        let clock = |now: u64, good: &str, limit: u64| {
+        let clock = |now: u64, bound: &str, limit: u64| {
             Self::Tls(format!(
-                "this machine's clock reads {}, but the server's certificate is valid {good} {}: \
+                "this machine's clock reads {}, but the server's certificate is valid {bound} {}: \
                  one of the two clocks is wrong; compare them with `date -u`",
                 utc(now),
                 utc(limit)
             ))
         };
-        match wrong {
+        match certificate_error {
             CertificateError::UnknownIssuer => Self::UnknownCa,
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-                Self::OtherName(error.to_string())
+                Self::NameMismatch(error.to_string())
             }
             CertificateError::ExpiredContext { time, not_after } => {
                 clock(time.as_secs(), "until", not_after.as_secs())
@@ -304,16 +308,16 @@ pub fn utc(seconds: u64) -> String {
     }
 }
 
-type Looked = Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>>;
-type Lookup = fn(String, u16) -> Looked;
+type LookupFuture = Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>>;
+type Lookup = fn(String, u16) -> LookupFuture;
 
-fn system_lookup(host: String, port: u16) -> Looked {
+fn system_lookup(host: String, port: u16) -> LookupFuture {
     Box::pin(async move { Ok(tokio::net::lookup_host((host, port)).await?.collect()) })
 }
 
 /// The cached DNS result for a host name.
 #[derive(Default)]
-struct Found {
+struct CacheEntry {
     /// When the addresses were resolved. `None` forces a new lookup; they remain in use until it
     /// completes.
     since: Option<Instant>,
@@ -321,19 +325,19 @@ struct Found {
     /// Connecting to these addresses failed, so the last known ones are tried too.
     failed: bool,
     /// A lookup is in flight.
-    asked: bool,
+    is_pending: bool,
 }
 
 /// The DNS cache. [`HttpsClient::send`] populates it before connecting.
-struct Addresses {
+struct DnsCache {
     lookup: Lookup,
     book: Arc<AddressBook>,
-    known: Mutex<HashMap<String, Found>>,
+    entries: Mutex<HashMap<String, CacheEntry>>,
 }
 
-impl Addresses {
-    fn known(&self) -> std::sync::MutexGuard<'_, HashMap<String, Found>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+impl DnsCache {
+    fn entries(&self) -> std::sync::MutexGuard<'_, HashMap<String, CacheEntry>> {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Resolves the URL's host unless it is cached. Returns the host.
@@ -342,50 +346,53 @@ impl Addresses {
         if is_address(&host) {
             return Ok(host);
         }
-        let asked = match self.known().get(&host) {
-            Some(found) if found.since.is_some_and(|at| at.elapsed() < ADDRESSES_KEPT) => {
+        let is_pending = match self.entries().get(&host) {
+            Some(found) if found.since.is_some_and(|at| at.elapsed() < DNS_CACHE_TTL) => {
                 return Ok(host);
             }
-            found => found.is_some_and(|found| found.asked),
+            found => found.is_some_and(|found| found.is_pending),
         };
-        let before = !self.candidates(&host).is_empty();
-        if asked && before {
+        let has_addresses = !self.candidates(&host).is_empty();
+        if is_pending && has_addresses {
             return Ok(host);
         }
-        let most = if before { LOOKUP_KNOWN_MAX } else { LOOKUP_MAX };
+        let lookup_timeout = if has_addresses { CACHED_LOOKUP_TIMEOUT } else { LOOKUP_TIMEOUT };
         let port = url.port_or_known_default().unwrap_or(443);
         // A separate task, so that the lookup continues after this call times out.
-        let asking = tokio::spawn(self.clone().ask(host.clone(), port));
-        match timeout(most, asking).await {
-            Ok(Ok(Err(error))) if !before => Err(RequestError::Unreachable(error.to_string())),
-            Err(_) if !before => Err(RequestError::Unreachable(format!(
+        let lookup_task = tokio::spawn(self.clone().refresh(host.clone(), port));
+        match timeout(lookup_timeout, lookup_task).await {
+            Ok(Ok(Err(error))) if !has_addresses => {
+                Err(RequestError::Unreachable(error.to_string()))
+            }
+            Err(_) if !has_addresses => Err(RequestError::Unreachable(format!(
                 "DNS lookup of {host} timed out after {} s",
-                most.as_secs()
+                lookup_timeout.as_secs()
             ))),
             Ok(_) | Err(_) => Ok(host),
         }
     }
 
     /// Performs the DNS lookup and caches the result.
-    async fn ask(self: Arc<Self>, host: String, port: u16) -> io::Result<()> {
-        self.known().entry(host.clone()).or_default().asked = true;
-        let found = timeout(LOOKUP_MAX, (self.lookup)(host.clone(), port)).await;
-        let mut known = self.known();
-        let here = known.entry(host).or_default();
-        here.asked = false;
-        (here.since, here.addresses) = (Some(Instant::now()), found??);
+    async fn refresh(self: Arc<Self>, host: String, port: u16) -> io::Result<()> {
+        self.entries().entry(host.clone()).or_default().is_pending = true;
+        let found = timeout(LOOKUP_TIMEOUT, (self.lookup)(host.clone(), port)).await;
+        let mut entries = self.entries();
+        let entry = entries.entry(host).or_default();
+        entry.is_pending = false;
+        (entry.since, entry.addresses) = (Some(Instant::now()), found??);
         Ok(())
     }
 
     /// Returns the addresses to try for a host, most likely first.
     fn candidates(&self, host: &str) -> Vec<SocketAddr> {
-        let (mut addresses, failed) = match self.known().get(host) {
+        let (mut addresses, failed) = match self.entries().get(host) {
             Some(found) => (found.addresses.clone(), found.failed),
             None => Default::default(),
         };
         if failed || addresses.is_empty() {
-            let before = self.book.addresses(host).into_iter();
-            let others = before.filter(|ip| !addresses.iter().any(|known| known.ip() == *ip));
+            let last_known = self.book.addresses(host).into_iter();
+            let others =
+                last_known.filter(|ip| !addresses.iter().any(|entries| entries.ip() == *ip));
             // Port 0 means the URL's port.
             let others: Vec<_> = others.map(|ip| SocketAddr::new(ip, 0)).collect();
             addresses.extend(others);
@@ -393,17 +400,17 @@ impl Addresses {
         addresses
     }
 
-    fn reached(&self, host: &str, at: Option<SocketAddr>) {
+    fn record_success(&self, host: &str, at: Option<SocketAddr>) {
         let Some(at) = at.filter(|_| !is_address(host)) else { return };
-        self.book.reached(host, at.ip());
-        if let Some(found) = self.known().get_mut(host) {
+        self.book.record(host, at.ip());
+        if let Some(found) = self.entries().get_mut(host) {
             // If only a fallback address worked, keep trying the fallbacks.
-            found.failed &= !found.addresses.iter().any(|known| known.ip() == at.ip());
+            found.failed &= !found.addresses.iter().any(|entries| entries.ip() == at.ip());
         }
     }
 
-    fn forget(&self, host: &str) {
-        if let Some(found) = self.known().get_mut(host) {
+    fn invalidate(&self, host: &str) {
+        if let Some(found) = self.entries().get_mut(host) {
             (found.since, found.failed) = (None, true);
         }
     }
@@ -414,7 +421,7 @@ fn is_address(host: &str) -> bool {
     host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
 }
 
-impl Resolve for Addresses {
+impl Resolve for DnsCache {
     fn resolve(&self, name: Name) -> Resolving {
         let found = self.candidates(name.as_str());
         Box::pin(async move {
@@ -430,14 +437,14 @@ impl Resolve for Addresses {
 pub(crate) mod tests {
     use super::*;
     use crate::tls;
-    use cvlan_testkit::{PATIENCE, until_blocking};
+    use cvlan_testkit::{TEST_TIMEOUT, until_blocking};
     use rustls::pki_types::{PrivatePkcs8KeyDer, UnixTime};
     use std::sync::atomic::{AtomicBool, Ordering};
     use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
     const OPTIONS: HttpsOptions = HttpsOptions {
         user_agent: "test",
-        connect_max: Duration::from_secs(2),
+        connect_timeout: Duration::from_secs(2),
         idle_connections_max: 0,
     };
 
@@ -465,34 +472,34 @@ pub(crate) mod tests {
     }
 
     /// Simulates a dead first name server: the lookup takes longer than the connect timeout.
-    fn slow_lookup(_: String, port: u16) -> Looked {
+    fn slow_lookup(_: String, port: u16) -> LookupFuture {
         Box::pin(async move {
-            tokio::time::advance(OPTIONS.connect_max * 2).await;
+            tokio::time::advance(OPTIONS.connect_timeout * 2).await;
             Ok(vec![SocketAddr::from(([127, 0, 0, 1], port))])
         })
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_name_look_up_does_not_count_as_a_silent_server() {
+    async fn slow_dns_lookup_is_not_a_server_timeout() {
         // While a blocking task runs, only `advance` moves the paused clock.
         let (_hold_clock, held) = std::sync::mpsc::channel::<()>();
-        tokio::task::spawn_blocking(move || held.recv_timeout(PATIENCE));
+        tokio::task::spawn_blocking(move || held.recv_timeout(TEST_TIMEOUT));
         let ca = tls::tests::ca();
         let (address, server) = server_that_closes(&ca, "controller.test").await;
         let tls = tls::client_config(tls::spki_sha256(&ca.der).unwrap(), None).unwrap();
-        let dialling = Dialling { lookup: slow_lookup, ..Dialling::default() };
-        let client = HttpsClient::with(&tls, OPTIONS, dialling).unwrap();
+        let dial_options = DialOptions { lookup: slow_lookup, ..DialOptions::default() };
+        let client = HttpsClient::with_dial_options(&tls, OPTIONS, dial_options).unwrap();
         let url = format!("https://controller.test:{}/", address.port());
         let request = client.request(reqwest::Method::GET, url);
-        let error = client.send(request, OPTIONS.connect_max).await.unwrap_err();
+        let error = client.send(request, OPTIONS.connect_timeout).await.unwrap_err();
         assert!(matches!(error, RequestError::Broken(_)), "it was reached: {error:?}");
         server.await.unwrap();
     }
 
     /// Succeeds only on the first lookup.
-    fn lookup_once(_: String, port: u16) -> Looked {
-        static ASKED: AtomicBool = AtomicBool::new(false);
-        let again = ASKED.swap(true, Ordering::Relaxed);
+    fn lookup_once(_: String, port: u16) -> LookupFuture {
+        static CALLED: AtomicBool = AtomicBool::new(false);
+        let again = CALLED.swap(true, Ordering::Relaxed);
         Box::pin(async move {
             let found = vec![SocketAddr::from(([127, 0, 0, 1], port))];
             if again { Err(io::ErrorKind::TimedOut.into()) } else { Ok(found) }
@@ -500,64 +507,64 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn known_addresses_count_while_no_name_server_answers() {
+    async fn cached_addresses_are_used_while_dns_is_down() {
         let (book, known) = Default::default();
-        let addresses = Arc::new(Addresses { lookup: lookup_once, book, known });
+        let addresses = Arc::new(DnsCache { lookup: lookup_once, book, entries: known });
         let [url, other] =
             ["controller", "other"].map(|name| format!("https://{name}.test/").parse().unwrap());
         for _ in 0..2 {
             assert_eq!(addresses.ensure(&url).await.as_deref(), Ok("controller.test"));
-            addresses.forget("controller.test");
+            addresses.invalidate("controller.test");
         }
         assert_eq!(addresses.candidates("controller.test").len(), 1);
         assert!(addresses.ensure(&other).await.is_err());
     }
 
     /// Simulates a machine whose name servers are reachable only through an exit node.
-    fn no_lookup(_: String, _: u16) -> Looked {
+    fn no_lookup(_: String, _: u16) -> LookupFuture {
         Box::pin(std::future::pending())
     }
 
     #[tokio::test]
-    async fn a_host_is_looked_for_where_it_was_while_no_name_server_answers() {
+    async fn last_known_addresses_are_used_while_dns_is_down() {
         let ca = tls::tests::ca();
         let tls = tls::client_config(tls::spki_sha256(&ca.der).unwrap(), None).unwrap();
         let book = Arc::new(AddressBook::default());
-        book.reached("controller.test", [127, 0, 0, 1].into());
-        let dialling = Dialling { lookup: no_lookup, book, ..Dialling::default() };
-        let options = HttpsOptions { connect_max: PATIENCE, ..OPTIONS };
-        let client = HttpsClient::with(&tls, options, dialling).unwrap();
+        book.record("controller.test", [127, 0, 0, 1].into());
+        let dial_options = DialOptions { lookup: no_lookup, book, ..DialOptions::default() };
+        let options = HttpsOptions { connect_timeout: TEST_TIMEOUT, ..OPTIONS };
+        let client = HttpsClient::with_dial_options(&tls, options, dial_options).unwrap();
         // On the second attempt, the first lookup is still in flight.
         for _ in 0..2 {
             let (address, server) = server_that_closes(&ca, "controller.test").await;
             let url = format!("https://controller.test:{}/", address.port());
             let request = client.request(reqwest::Method::GET, url);
-            let error = client.send(request, PATIENCE).await.unwrap_err();
+            let error = client.send(request, TEST_TIMEOUT).await.unwrap_err();
             assert!(matches!(error, RequestError::Broken(_)), "it was reached: {error:?}");
             server.await.unwrap();
         }
     }
 
     #[test]
-    fn addresses_of_before_are_tried_beside_those_that_do_not_answer() {
+    fn last_known_addresses_are_tried_after_a_failure() {
         let (book, known) = Default::default();
-        let addresses = Addresses { lookup: no_lookup, book, known };
+        let addresses = DnsCache { lookup: no_lookup, book, entries: known };
         let at = |n: u8| SocketAddr::from(([192, 0, 2, n], 0));
         let ips = || addresses.candidates("c").iter().map(SocketAddr::ip).collect::<Vec<_>>();
-        addresses.reached("c", Some(at(1)));
-        addresses.reached("192.0.2.9", Some(at(9)));
-        let found = Found { addresses: vec![at(2)], ..Found::default() };
-        addresses.known().insert("c".to_owned(), found);
+        addresses.record_success("c", Some(at(1)));
+        addresses.record_success("192.0.2.9", Some(at(9)));
+        let found = CacheEntry { addresses: vec![at(2)], ..CacheEntry::default() };
+        addresses.entries().insert("c".to_owned(), found);
         assert_eq!(ips(), [at(2).ip()]);
-        addresses.forget("c");
+        addresses.invalidate("c");
         assert_eq!(ips(), [at(2).ip(), at(1).ip()]);
-        addresses.reached("c", Some(at(2)));
+        addresses.record_success("c", Some(at(2)));
         assert_eq!(ips(), [at(2).ip()]);
         assert!(addresses.book.addresses("192.0.2.9").is_empty());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_address_that_is_silent_does_not_hold_up_the_next() {
+    async fn unresponsive_address_does_not_delay_the_next() {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.2:0".parse().unwrap()).unwrap();
         // Nothing accepts its connections, so the kernel stops responding once the backlog is full.
@@ -572,27 +579,29 @@ pub(crate) mod tests {
         listener.set_nonblocking(true).unwrap();
         let tls = tls::client_config([0; 32], None).unwrap();
         let client = HttpsClient::new(&tls, OPTIONS, None).unwrap();
-        let found = Found {
+        let found = CacheEntry {
             since: Some(Instant::now()),
             addresses: vec![silent, listener.local_addr().unwrap()],
-            ..Found::default()
+            ..CacheEntry::default()
         };
-        client.addresses.known().insert("controller.test".to_owned(), found);
+        client.addresses.entries().insert("controller.test".to_owned(), found);
         let url = format!("https://controller.test:{}/", silent.port());
         let request = client.request(reqwest::Method::GET, url);
         // The second address never completes TLS, but the kernel keeps its connection in the queue.
-        client.send(request, OPTIONS.connect_max).await.unwrap_err();
+        client.send(request, OPTIONS.connect_timeout).await.unwrap_err();
         until_blocking("the second address was tried before the timeout", || {
             listener.accept().map_err(|error| error.to_string())
         });
     }
 
     #[test]
-    fn a_wrong_clock_is_named_with_both_times() {
+    fn clock_error_reports_both_times() {
         let at = |s| UnixTime::since_unix_epoch(Duration::from_secs(s));
-        let check = |wrong: CertificateError, words: [&str; 2]| {
-            let said = RequestError::of_tls(&rustls::Error::InvalidCertificate(wrong)).to_string();
-            assert!(words.iter().all(|word| said.contains(word)), "{said}");
+        let check = |certificate_error: CertificateError, words: [&str; 2]| {
+            let message =
+                RequestError::from_tls(&rustls::Error::InvalidCertificate(certificate_error))
+                    .to_string();
+            assert!(words.iter().all(|word| message.contains(word)), "{message}");
         };
         check(
             CertificateError::ExpiredContext { time: at(2_000_000_000), not_after: at(0) },

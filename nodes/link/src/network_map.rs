@@ -10,7 +10,7 @@
 #[cfg(test)]
 mod tests;
 
-use crate::networks::{behind, internet_behind, is_gateway};
+use crate::networks::{default_routes, is_gateway, routed_subnets};
 use cvlan_proto::v1;
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
@@ -70,8 +70,8 @@ impl From<&v1::Peer> for MapPeer {
             public_key: peer.wg_public_key.as_slice().try_into().unwrap_or_default(),
             addresses: [&peer.ipv4, &peer.ipv6].iter().filter_map(|ip| ip.parse().ok()).collect(),
             endpoints: peer.endpoints.iter().filter_map(|text| text.parse().ok()).collect(),
-            subnets: behind(peer),
-            default_routes: internet_behind(peer),
+            subnets: routed_subnets(peer),
+            default_routes: default_routes(peer),
             kind,
             exit_node: peer.exit_id.as_ref().and_then(|id| id.parse().ok()),
             labels: peer.labels.clone().unwrap_or_default(),

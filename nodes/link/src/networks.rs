@@ -24,14 +24,14 @@ pub fn is_gateway(peer: &v1::Peer) -> bool {
 }
 
 /// Returns the subnets routed through a peer, excluding the CVLAN's own ranges and default routes.
-pub fn behind(peer: &v1::Peer) -> Vec<IpNet> {
+pub fn routed_subnets(peer: &v1::Peer) -> Vec<IpNet> {
     let (own, mut networks) = (addresses(peer), parse(peer.routes.as_ref()));
     networks.retain(|network| !is_internet(network) && !has_any(network, &own));
     networks
 }
 
 /// Returns the default routes for which a peer is an exit node: 0.0.0.0/0, ::/0, both or neither.
-pub fn internet_behind(peer: &v1::Peer) -> Vec<IpNet> {
+pub fn default_routes(peer: &v1::Peer) -> Vec<IpNet> {
     let mut networks = parse(peer.routes.as_ref());
     networks.retain(is_internet);
     networks
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_gateway_is_told_from_a_router() {
+    fn gateway_is_distinguished_from_a_subnet_router() {
         for (routes, gateway, networks) in [
             (None, false, ""),
             (Some("0.0.0.0/0 ::/0 192.168.1.0/24"), false, "192.168.1.0/24"),
@@ -86,10 +86,11 @@ mod tests {
                 routes: routes.map(|text| list(text).into()),
                 ..v1::Peer::default()
             };
-            let found: Vec<String> = behind(&peer).iter().map(ToString::to_string).collect();
+            let found: Vec<String> =
+                routed_subnets(&peer).iter().map(ToString::to_string).collect();
             assert_eq!((is_gateway(&peer), found), (gateway, list(networks)), "{routes:?}");
             let internet = routes.is_some_and(|text| text.contains("/0 "));
-            assert_eq!(internet_behind(&peer).len(), if internet { 2 } else { 0 }, "{routes:?}");
+            assert_eq!(default_routes(&peer).len(), if internet { 2 } else { 0 }, "{routes:?}");
         }
     }
 }

@@ -7,7 +7,7 @@
 //! read them. Hosts in `NO_PROXY` and loopback addresses bypass the proxy.
 
 use crate::https::RequestError;
-use cvlan_core::name::text_shown;
+use cvlan_core::name::sanitize_text;
 use http::{HeaderValue, Uri};
 use hyper_util::client::proxy::matcher::Matcher;
 use reqwest::Url;
@@ -25,7 +25,7 @@ const NONE: &str = "none";
 const LINE_MAX: u64 = 512;
 
 /// The process-wide proxy, shared by all connections.
-static OWN: OnceLock<Option<Proxy>> = OnceLock::new();
+static PROCESS_PROXY: OnceLock<Option<Proxy>> = OnceLock::new();
 
 /// An invalid proxy setting. The message omits the value, which may contain a password.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -39,25 +39,25 @@ pub struct ProxyInvalid;
 /// `--proxy`.
 pub fn set(setting: Option<&str>) -> Result<(), ProxyInvalid> {
     let proxy = match setting.map(str::trim) {
-        None | Some("") => of_environment(),
-        Some(setting) => Proxy::named(setting)?,
+        None | Some("") => from_env(),
+        Some(setting) => Proxy::from_setting(setting)?,
     };
     // A second call changes nothing.
-    let _ = OWN.set(proxy);
+    let _ = PROCESS_PROXY.set(proxy);
     Ok(())
 }
 
 /// Returns the process-wide proxy, if there is one.
-pub fn own() -> Option<&'static Proxy> {
-    OWN.get_or_init(of_environment).as_ref()
+pub fn process_proxy() -> Option<&'static Proxy> {
+    PROCESS_PROXY.get_or_init(from_env).as_ref()
 }
 
-fn of_environment() -> Option<Proxy> {
+fn from_env() -> Option<Proxy> {
     let url = variable(["HTTPS_PROXY", "https_proxy"]);
     if url.is_empty() {
         return None;
     }
-    Proxy::named(&url)
+    Proxy::from_setting(&url)
         .inspect_err(|error| tracing::warn!("ignoring HTTPS_PROXY: {error}"))
         .unwrap_or_default()
 }
@@ -109,7 +109,7 @@ impl Proxy {
     }
 
     /// Parses a proxy setting. Returns `None` if it is empty or `none`.
-    pub fn named(setting: &str) -> Result<Option<Self>, ProxyInvalid> {
+    pub fn from_setting(setting: &str) -> Result<Option<Self>, ProxyInvalid> {
         match setting.trim() {
             "" | NONE => Ok(None),
             url => Self::new(url, &variable(["NO_PROXY", "no_proxy"])).map(Some),
@@ -117,7 +117,7 @@ impl Proxy {
     }
 
     /// Returns the proxy of a daemon, given its environment in the format of `/proc/PID/environ`.
-    pub fn of_process(environment: &[u8]) -> Result<Option<Self>, ProxyInvalid> {
+    pub fn from_environ(environment: &[u8]) -> Result<Option<Self>, ProxyInvalid> {
         let environment = String::from_utf8_lossy(environment);
         let first = |names: &[&str]| {
             let value = |name: &&str| {
@@ -144,18 +144,20 @@ impl Proxy {
     }
 
     /// Returns true if connections to this URL go through the proxy.
-    pub(crate) fn takes(&self, url: &Url) -> bool {
+    pub(crate) fn applies_to(&self, url: &Url) -> bool {
         let host = url.host_str().unwrap_or_default();
         let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
-        let here = host == "localhost" || address.is_ok_and(|address| address.is_loopback());
-        let to = url.as_str().parse().ok().filter(|_| !here);
+        let is_loopback = host == "localhost" || address.is_ok_and(|address| address.is_loopback());
+        let to = url.as_str().parse().ok().filter(|_| !is_loopback);
         to.is_some_and(|to: Uri| self.hosts.intercept(&to).is_some())
     }
 
     /// Converts it to a reqwest proxy.
-    pub(crate) fn for_requests(&self) -> reqwest::Proxy {
-        let own = self.clone();
-        let proxy = reqwest::Proxy::custom(move |to| own.takes(to).then(|| own.url.clone()));
+    pub(crate) fn to_reqwest(&self) -> reqwest::Proxy {
+        let process_proxy = self.clone();
+        let proxy = reqwest::Proxy::custom(move |to| {
+            process_proxy.applies_to(to).then(|| process_proxy.url.clone())
+        });
         match &self.credentials {
             Some(credentials) => proxy.custom_http_auth(credentials.clone()),
             None => proxy,
@@ -179,10 +181,10 @@ impl Proxy {
             }
             error => return error,
         };
-        match timeout(within, self.ask(to)).await {
-            Ok(Ok(Some(refusal))) => {
-                RequestError::Unreachable(format!("the proxy {self} rejected the connection: {refusal}"))
-            }
+        match timeout(within, self.probe_connect(to)).await {
+            Ok(Ok(Some(rejection_reason))) => RequestError::Unreachable(format!(
+                "the proxy {self} rejected the connection: {rejection_reason}"
+            )),
             // reqwest treats the brackets as part of the name that it expects in the certificate.
             Ok(Ok(None)) if to.host_str().is_some_and(|host| host.starts_with('[')) => {
                 RequestError::Unreachable(format!(
@@ -202,9 +204,10 @@ impl Proxy {
     }
 
     /// Sends a CONNECT request. Returns the reason if the proxy rejects it.
-    async fn ask(&self, to: &Url) -> io::Result<Option<String>> {
-        let place = format!("{}:{}", to.host_str().unwrap_or_default(), port(to));
-        let mut head = format!("CONNECT {place} HTTP/1.1\r\nHost: {place}\r\n").into_bytes();
+    async fn probe_connect(&self, to: &Url) -> io::Result<Option<String>> {
+        let authority = format!("{}:{}", to.host_str().unwrap_or_default(), port(to));
+        let mut head =
+            format!("CONNECT {authority} HTTP/1.1\r\nHost: {authority}\r\n").into_bytes();
         if let Some(credentials) = &self.credentials {
             head.extend([&b"Proxy-Authorization: "[..], credentials.as_bytes(), b"\r\n"].concat());
         }
@@ -213,17 +216,19 @@ impl Proxy {
         tcp.write_all(&head).await?;
         let mut line = Vec::new();
         BufReader::new(tcp.take(LINE_MAX)).read_until(b'\n', &mut line).await?;
-        Ok(self.refusal(&String::from_utf8_lossy(&line), port(to)))
+        Ok(self.rejection_reason(&String::from_utf8_lossy(&line), port(to)))
     }
 
     /// Interprets the status line of a CONNECT response. Returns `None` on success.
-    fn refusal(&self, line: &str, port: u16) -> Option<String> {
-        let answer = line.trim().strip_prefix("HTTP/").and_then(|line| line.split_once(' '));
-        let Some((_, answer)) = answer else {
+    fn rejection_reason(&self, line: &str, port: u16) -> Option<String> {
+        let response = line.trim().strip_prefix("HTTP/").and_then(|line| line.split_once(' '));
+        let Some((_, response)) = response else {
             return Some("its response is not HTTP; check that it is an HTTP proxy".to_owned());
         };
-        let hint = match answer.get(..3).unwrap_or_default() {
-            "407" if self.credentials.is_some() => "; the user name or password is wrong".to_owned(),
+        let hint = match response.get(..3).unwrap_or_default() {
+            "407" if self.credentials.is_some() => {
+                "; the user name or password is wrong".to_owned()
+            }
             "407" => "; it requires credentials: http://USER:PASSWORD@HOST:PORT".to_owned(),
             "403" if port != 443 => {
                 format!("; many proxies allow only port 443, and the controller uses {port}")
@@ -231,7 +236,7 @@ impl Proxy {
             code if code.starts_with('2') => return None,
             _ => String::new(),
         };
-        Some(format!("{}{hint}", text_shown(answer)))
+        Some(format!("{}{hint}", sanitize_text(response)))
     }
 }
 
@@ -261,9 +266,9 @@ mod tests {
             ("HTTPS_PROXY=http://a:1\0CVLAN_PROXY=none\0", None),
             ("CVLAN_PROXY=http://b:2\0no_proxy=ctl.example\0", None),
         ] {
-            let proxy = Proxy::of_process(environment.as_bytes()).unwrap();
+            let proxy = Proxy::from_environ(environment.as_bytes()).unwrap();
             let used =
-                proxy.filter(|proxy| proxy.takes(&controller)).map(|proxy| proxy.to_string());
+                proxy.filter(|proxy| proxy.applies_to(&controller)).map(|proxy| proxy.to_string());
             assert_eq!(used.as_deref(), wanted, "{environment:?}");
         }
     }
@@ -295,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn some_hosts_are_reached_without_it() {
+    fn no_proxy_hosts_bypass_the_proxy() {
         let proxy = Proxy::new("http://p:1", "internal.example, 10.0.0.0/8,fd00::1").unwrap();
         for (host, expected) in [
             ("c.example", true),
@@ -310,17 +315,17 @@ mod tests {
             ("localhost", false),
         ] {
             let url: Url = format!("https://{host}:8444/").parse().unwrap();
-            assert_eq!(proxy.takes(&url), expected, "{host}");
+            assert_eq!(proxy.applies_to(&url), expected, "{host}");
         }
     }
 
     #[test]
-    fn an_asterisk_stands_for_all_hosts() {
+    fn asterisk_matches_all_hosts() {
         for (except, expected) in [("*", false), ("a.example, *", false), ("*.example", true)] {
             let proxy = Proxy::new("http://p:1", except).unwrap();
             for host in ["c.test", "192.0.2.1", "[2001:db8::1]"] {
                 let url: Url = format!("https://{host}:8444/").parse().unwrap();
-                assert_eq!(proxy.takes(&url), expected, "{except} {host}");
+                assert_eq!(proxy.applies_to(&url), expected, "{except} {host}");
             }
         }
     }
@@ -329,7 +334,7 @@ mod tests {
 
     /// Runs a proxy with a fixed response. If that is 200, all connections go to `to`. Returns its
     /// address and the request heads that it receives.
-    async fn serve(answer: &'static str, to: SocketAddr) -> (SocketAddr, Heads) {
+    async fn serve(response: &'static str, to: SocketAddr) -> (SocketAddr, Heads) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, heads) = (listener.local_addr().unwrap(), Heads::default());
         let seen = heads.clone();
@@ -340,8 +345,8 @@ mod tests {
                     head.push(tcp.read_u8().await.unwrap());
                 }
                 seen.lock().unwrap().push(String::from_utf8(head).unwrap());
-                tcp.write_all(format!("{answer}\r\n\r\n").as_bytes()).await.unwrap();
-                if answer.contains(" 200 ") {
+                tcp.write_all(format!("{response}\r\n\r\n").as_bytes()).await.unwrap();
+                if response.contains(" 200 ") {
                     let mut server = TcpStream::connect(to).await.unwrap();
                     let _ = tokio::io::copy_bidirectional(&mut tcp, &mut server).await;
                 }
@@ -351,11 +356,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_controller_that_only_the_proxy_knows_is_reached_and_a_refusal_is_told() {
+    async fn proxy_resolves_the_controller_and_rejections_are_reported() {
         let ca = tls::tests::ca();
         let tls = tls::client_config(tls::spki_sha256(&ca.der).unwrap(), None).unwrap();
         let url: ControllerUrl = "https://controller.test:8444".parse().unwrap();
-        for (user, answer, code, says) in [
+        for (user, response, code, expected) in [
             ("ada:secret@", "HTTP/1.1 200 Connected", "door_http", ""),
             ("", "HTTP/1.1 407 Who are you?", "door_unreachable", "407 Who are you?; it wants"),
             ("ada:secret@", "HTTP/1.1 407 No", "door_unreachable", "user or password is wrong"),
@@ -364,14 +369,15 @@ mod tests {
             ("", "SSH-2.0-x", "door_unreachable", "is it an HTTP proxy?"),
         ] {
             let (controller, server) = server_that_closes(&ca, "controller.test").await;
-            let (address, heads) = serve(answer, controller).await;
+            let (address, heads) = serve(response, controller).await;
             let proxy = Proxy::new(&format!("http://{user}{address}"), "").unwrap();
             let client = ControllerClient::with(&tls, Some(proxy), false).unwrap();
             let error = client.get::<serde::de::IgnoredAny>(&url, "/").await.unwrap_err();
             let text = error.to_string();
-            assert_eq!(error.code(), code, "{answer}: {text}");
-            let named = code == "door_http" || text.contains(&format!("the proxy {address} "));
-            assert!(named && text.contains(says) && !text.contains("secret"), "{text}");
+            assert_eq!(error.code(), code, "{response}: {text}");
+            let from_setting =
+                code == "door_http" || text.contains(&format!("the proxy {address} "));
+            assert!(from_setting && text.contains(expected) && !text.contains("secret"), "{text}");
             let head = heads.lock().unwrap()[0].clone();
             assert!(head.starts_with("CONNECT controller.test:8444 HTTP/1.1\r\n"), "{head}");
             let basic = "basic ywrhonnly3jlda==";
@@ -381,7 +387,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_proxy_that_is_away_is_named() {
+    async fn unreachable_proxy_is_named_in_the_error() {
         let tls = tls::client_config([0; 32], None).unwrap();
         let url: ControllerUrl = "https://controller.test:8444".parse().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -11,10 +11,10 @@
 
 use crate::backoff::jittered;
 use crate::controller::{ControllerClient, ControllerError, ControllerUrl};
-use crate::enrol::{EnrolError, OTHER_KEY, csr_pem, identity_tls, is_of, key_of};
+use crate::enrol::{EnrolError, KEY_MISMATCH, csr_pem, identity_tls, key_of, matches_key};
 use crate::https::utc;
 use crate::store::{Identity, Store, StoreError};
-use crate::tls::{self, pin_text};
+use crate::tls::{self, format_pin};
 use cvlan_core::name::plural;
 use cvlan_proto::v1::{CaPins, RenewRequest};
 use serde::Deserialize;
@@ -28,19 +28,19 @@ use uuid::Uuid;
 
 /// Interval between checks whether renewal is due. One long timer would miss suspends and clock
 /// changes.
-const LOOK: Duration = Duration::from_secs(20);
+const CHECK_INTERVAL: Duration = Duration::from_secs(20);
 /// Minimum time between renewals, unless the CA changes. Otherwise a clock that is far ahead would
 /// renew in a loop.
-const RENEWED_REST: Duration = Duration::from_secs(3600);
+const RENEWAL_COOLDOWN: Duration = Duration::from_secs(3600);
 /// Bounds of the retry delay, which is 1/24 of the certificate's remaining lifetime.
-const AGAIN: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(3600));
+const RETRY_BOUNDS: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(3600));
 /// Minimum retry delay, however often the CAs change.
-const AGAIN_MIN: Duration = Duration::from_secs(1);
+const RETRY_MIN: Duration = Duration::from_secs(1);
 
 // Parsed leniently, because newer controllers may add fields.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Answer {
+struct RenewResponse {
     certificate: String,
     ca_chain: Vec<String>,
     ca: Option<CaPins>,
@@ -75,60 +75,64 @@ async fn run(
 ) -> Result<Infallible, StoreError> {
     let mut pins = store.borrow().authorities()?;
     let mut authorities = store.borrow().watch_authorities();
-    let mut rests_until = Instant::now();
+    let mut cooldown_until = Instant::now();
     loop {
         let (identity, urls) = (store.borrow().identity()?, store.borrow().urls()?);
-        let identity = identity.ok_or(StoreError::Damaged("no identity"))?;
-        let known = store.borrow().authorities()?;
-        if known != pins {
-            pins = known;
-            tls_set(controller, &identity, &pins);
+        let identity = identity.ok_or(StoreError::Corrupt("no identity"))?;
+        let stored = store.borrow().authorities()?;
+        if stored != pins {
+            pins = stored;
+            set_tls(controller, &identity, &pins);
         }
-        let life = tls::life(&identity.certificate).ok_or(StoreError::Damaged("certificate"))?;
-        let (now, untold) = (now_s(), store.borrow().authority_untold()?);
-        let due_s = u64::try_from(due(identity.node_id, &life) - now).unwrap_or_default();
-        let wait = Duration::from_secs(due_s).max(rests_until - Instant::now());
-        if !wait.is_zero() && untold.is_none() {
-            let _ = timeout(wait.min(LOOK), authorities.changed()).await;
+        let validity = tls::validity_period(&identity.certificate)
+            .ok_or(StoreError::Corrupt("certificate"))?;
+        let (now, unreported) = (now_s(), store.borrow().unreported_authority()?);
+        let due_s =
+            u64::try_from(renewal_time(identity.node_id, &validity) - now).unwrap_or_default();
+        let wait = Duration::from_secs(due_s).max(cooldown_until - Instant::now());
+        if !wait.is_zero() && unreported.is_none() {
+            let _ = timeout(wait.min(CHECK_INTERVAL), authorities.changed()).await;
             continue;
         }
-        match next(path, &identity, (&pins, untold), &urls).await {
-            Ok(answer) => {
-                let (certificate, ca_chain) = (answer.certificate, answer.ca_chain.concat());
+        match request_certificate(path, &identity, (&pins, unreported), &urls).await {
+            Ok(response) => {
+                let (certificate, ca_chain) = (response.certificate, response.ca_chain.concat());
                 {
                     let mut store = store.borrow_mut();
-                    store.certificate_set(&certificate, &ca_chain)?;
-                    if let Some(ca) = answer.ca {
-                        store.authorities_learn(&ca)?;
+                    store.set_certificate(&certificate, &ca_chain)?;
+                    if let Some(ca) = response.ca {
+                        store.update_authorities(&ca)?;
                     }
-                    if let Some(pin) = untold {
-                        store.authority_told(&pin)?;
+                    if let Some(pin) = unreported {
+                        store.mark_authority_reported(&pin)?;
                     }
                     pins = store.authorities()?;
                 }
-                tls_set(controller, &Identity { certificate, ca_chain, ..identity }, &pins);
+                set_tls(controller, &Identity { certificate, ca_chain, ..identity }, &pins);
                 tracing::info!("renewed the certificate");
-                rests_until = Instant::now() + RENEWED_REST;
-                let _ = timeout(LOOK, authorities.changed()).await;
+                cooldown_until = Instant::now() + RENEWAL_COOLDOWN;
+                let _ = timeout(CHECK_INTERVAL, authorities.changed()).await;
             }
             Err(error) => {
-                let left = Duration::from_secs(u64::try_from(life.end - now).unwrap_or_default());
+                let remaining =
+                    Duration::from_secs(u64::try_from(validity.end - now).unwrap_or_default());
                 tracing::warn!(
                     "cannot renew the certificate, which is valid for another {}: {error}",
-                    plural(left.as_secs() as usize / 3600, "hour")
+                    plural(remaining.as_secs() as usize / 3600, "hour")
                 );
-                let again = (left / 24).clamp(AGAIN.0, AGAIN.1);
-                let pause = jittered(if untold.is_some() { AGAIN.0 } else { again });
+                let retry_delay = (remaining / 24).clamp(RETRY_BOUNDS.0, RETRY_BOUNDS.1);
+                let pause =
+                    jittered(if unreported.is_some() { RETRY_BOUNDS.0 } else { retry_delay });
                 wait_to_retry(pause, &mut authorities).await;
             }
         }
     }
 }
 
-/// Waits for `pause` or for a change of the authorities, but at least for [`AGAIN_MIN`].
+/// Waits for `pause` or for a change of the authorities, but at least for [`RETRY_MIN`].
 async fn wait_to_retry(pause: Duration, authorities: &mut watch::Receiver<()>) {
     let end = Instant::now() + pause;
-    sleep(AGAIN_MIN).await;
+    sleep(RETRY_MIN).await;
     // A closed channel does not count as a change.
     if let Ok(Err(_)) = timeout_at(end, authorities.changed()).await {
         sleep_until(end).await;
@@ -136,9 +140,9 @@ async fn wait_to_retry(pause: Duration, authorities: &mut watch::Receiver<()>) {
 }
 
 /// Uses this identity and trusts these CAs for all new connections.
-fn tls_set(controller: &ControllerClient, identity: &Identity, pins: &[[u8; 32]]) {
+fn set_tls(controller: &ControllerClient, identity: &Identity, pins: &[[u8; 32]]) {
     let tls = identity_tls(identity, pins.to_vec()).map_err(|error| error.to_string());
-    let set = tls.and_then(|tls| controller.tls_set(&tls).map_err(|error| error.to_string()));
+    let set = tls.and_then(|tls| controller.set_tls(&tls).map_err(|error| error.to_string()));
     if let Err(error) = set {
         tracing::error!("cannot use the new certificate: {error}");
     }
@@ -150,66 +154,66 @@ fn now_s() -> i64 {
 }
 
 /// Returns true if the PEM certificate is valid at `now`, in Unix seconds.
-fn good_at(certificate: &str, now: i64) -> bool {
-    tls::life(certificate).is_some_and(|life| life.contains(&now))
+fn is_valid_at(certificate: &str, now: i64) -> bool {
+    tls::validity_period(certificate).is_some_and(|validity| validity.contains(&now))
 }
 
 /// Describes why a new certificate is not valid at `now`, in Unix seconds.
-fn clocks_differ(certificate: &str, now: i64) -> String {
+fn clock_skew_message(certificate: &str, now: i64) -> String {
     let time = |seconds: i64| utc(u64::try_from(seconds).unwrap_or_default());
-    let life = tls::life(certificate).unwrap_or_default();
+    let validity = tls::validity_period(certificate).unwrap_or_default();
     format!(
         "the controller signed a certificate valid from {} to {}, but this machine's clock reads \
          {}: one of the two clocks is wrong; compare them with `date -u`",
-        time(life.start),
-        time(life.end),
+        time(validity.start),
+        time(validity.end),
         time(now)
     )
 }
 
 /// Returns the renewal time in Unix seconds, spread by node id so that machines enrolled together
 /// do not renew together.
-fn due(node: Uuid, life: &Range<i64>) -> i64 {
+fn renewal_time(node: Uuid, validity: &Range<i64>) -> i64 {
     let percent = 60 + i64::from(node.as_bytes()[15] % 16);
-    life.start + (life.end - life.start) / 100 * percent
+    validity.start + (validity.end - validity.start) / 100 * percent
 }
 
-/// Requests a new certificate. `untold` is a newly trusted CA that has not been reported to the
+/// Requests a new certificate. `unreported` is a newly trusted CA that has not been reported to the
 /// controller yet.
-async fn next(
+async fn request_certificate(
     path: &str,
     identity: &Identity,
-    (pins, untold): (&[[u8; 32]], Option<[u8; 32]>),
+    (pins, unreported): (&[[u8; 32]], Option<[u8; 32]>),
     urls: &[String],
-) -> Result<Answer, EnrolError> {
+) -> Result<RenewResponse, EnrolError> {
     let crypto = |error: String| EnrolError::Crypto(error);
     let key = key_of(&identity.device_key)?;
     let request = RenewRequest {
         certificate: identity.certificate.clone(),
         csr: csr_pem(&identity.device_key)?,
-        ca_fingerprint: untold.map(|pin| pin_text(&pin)),
+        ca_fingerprint: unreported.map(|pin| format_pin(&pin)),
     };
     let body = serde_json::to_vec(&request).map_err(|error| crypto(error.to_string()))?;
     let tls =
         tls::client_config_of(pins.to_vec(), None).map_err(|error| crypto(error.to_string()))?;
     let controller = ControllerClient::new(&tls).map_err(|error| crypto(error.to_string()))?;
-    let mut failed = EnrolError::NoUrl;
+    let mut last_error = EnrolError::NoUrl;
     for url in urls.iter().filter_map(|url| url.parse::<ControllerUrl>().ok()) {
-        match controller.post::<Answer>(&url, path, body.clone()).await {
+        match controller.post::<RenewResponse>(&url, path, body.clone()).await {
             // This controller's clock is wrong. Try another, since the current certificate is still
             // valid.
-            Ok(answer) if !good_at(&answer.certificate, now_s()) => {
-                failed = crypto(clocks_differ(&answer.certificate, now_s()))
+            Ok(response) if !is_valid_at(&response.certificate, now_s()) => {
+                last_error = crypto(clock_skew_message(&response.certificate, now_s()))
             }
-            Ok(answer) if is_of(&answer.certificate, &key) => return Ok(answer),
-            Ok(_) => failed = crypto(OTHER_KEY.to_owned()),
+            Ok(response) if matches_key(&response.certificate, &key) => return Ok(response),
+            Ok(_) => last_error = crypto(KEY_MISMATCH.to_owned()),
             Err(ControllerError::Problem { code, detail, .. }) => {
-                failed = EnrolError::Refused { code, detail }
+                last_error = EnrolError::Refused { code, detail }
             }
-            Err(error) => failed = crypto(error.to_string()),
+            Err(error) => last_error = crypto(error.to_string()),
         }
     }
-    Err(failed)
+    Err(last_error)
 }
 
 #[cfg(test)]
@@ -217,46 +221,48 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_is_good_from_its_first_second_to_before_its_last() {
+    fn certificate_validity_includes_start_and_excludes_end() {
         let mut params = rcgen::CertificateParams::default();
         let at = |s: u64| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(s);
         (params.not_before, params.not_after) = (at(1_000), at(2_000));
         let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().pem();
-        let good: Vec<_> = [999, 1_000, 1_999, 2_000].map(|now| good_at(&certificate, now)).into();
+        let good: Vec<_> =
+            [999, 1_000, 1_999, 2_000].map(|now| is_valid_at(&certificate, now)).into();
         assert_eq!(good, [false, true, true, false]);
-        assert!(!good_at("nonsense", 1_000));
-        let said = clocks_differ(&certificate, 0);
+        assert!(!is_valid_at("nonsense", 1_000));
+        let message = clock_skew_message(&certificate, 0);
         for time in ["1970-01-01T00:16:40Z to 1970", "clock says 1970-01-01T00:00:00Z"] {
-            assert!(said.contains(time), "{said}");
+            assert!(message.contains(time), "{message}");
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_new_authority_shortens_the_pause_after_a_failure() {
+    async fn new_ca_shortens_the_retry_delay() {
         let (changes, mut authorities) = watch::channel(());
         let mut waited = async || {
             let start = Instant::now();
-            wait_to_retry(AGAIN.0, &mut authorities).await;
+            wait_to_retry(RETRY_BOUNDS.0, &mut authorities).await;
             start.elapsed()
         };
         let change = async {
-            sleep(5 * AGAIN_MIN).await;
+            sleep(5 * RETRY_MIN).await;
             changes.send_replace(());
         };
-        assert_eq!(tokio::join!(waited(), change).0, 5 * AGAIN_MIN, "a change during the pause");
+        assert_eq!(tokio::join!(waited(), change).0, 5 * RETRY_MIN, "a change during the pause");
         changes.send_replace(());
-        assert_eq!(waited().await, AGAIN_MIN, "a change during the attempt");
-        assert_eq!(waited().await, AGAIN.0, "no change");
+        assert_eq!(waited().await, RETRY_MIN, "a change during the attempt");
+        assert_eq!(waited().await, RETRY_BOUNDS.0, "no change");
         drop(changes);
-        assert_eq!(waited().await, AGAIN.0, "a closed channel");
+        assert_eq!(waited().await, RETRY_BOUNDS.0, "a closed channel");
     }
 
     #[test]
-    fn machines_of_one_day_renew_on_many() {
+    fn renewals_are_spread_over_several_days() {
         let day = 24 * 3600;
-        let life = 1_000 * day..1_365 * day;
-        let days: std::collections::BTreeSet<_> =
-            (0..=255).map(|n| due(Uuid::from_bytes([n; 16]), &life) / day - 1_000).collect();
+        let validity = 1_000 * day..1_365 * day;
+        let days: std::collections::BTreeSet<_> = (0..=255)
+            .map(|n| renewal_time(Uuid::from_bytes([n; 16]), &validity) / day - 1_000)
+            .collect();
         assert_eq!((days.first(), days.last(), days.len()), (Some(&219), Some(&273), 16));
     }
 }

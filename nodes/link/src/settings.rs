@@ -4,7 +4,7 @@
 use clap::builder::Resettable;
 use clap::error::ErrorKind;
 use clap::{ArgMatches, Command, Parser};
-use cvlan_core::name::path_fault;
+use cvlan_core::name::path_mistake;
 use std::ffi::OsStr;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
@@ -19,12 +19,12 @@ pub fn parse<P: Parser>() -> P {
         let program = std::path::Path::new(&program).file_name().unwrap_or_default();
         command.set_bin_name(program.to_string_lossy());
     }
-    if let Some(fault) = line_end(&command, &read) {
+    if let Some(fault) = find_line_ending(&command, &read) {
         command.error(ErrorKind::InvalidValue, fault).exit();
     }
     let matches =
         command.try_get_matches_from_mut(std::env::args_os()).unwrap_or_else(|error| error.exit());
-    if let Some(fault) = path_wrong(&P::command(), &matches) {
+    if let Some(fault) = find_invalid_path(&P::command(), &matches) {
         command.error(ErrorKind::InvalidValue, fault).exit();
     }
     P::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
@@ -40,28 +40,28 @@ fn without_empty(command: Command, read: &dyn Fn(&OsStr) -> Option<String>) -> C
 }
 
 /// Returns an error message for the first invalid path setting.
-fn path_wrong(command: &Command, matches: &ArgMatches) -> Option<String> {
+fn find_invalid_path(command: &Command, matches: &ArgMatches) -> Option<String> {
     // Only arguments with a variable are settings. Other paths are typed at a shell.
     let mut settings = command.get_arguments().filter(|arg| arg.get_env().is_some());
     let own = settings.find_map(|arg| {
         let name = arg.get_id().as_str();
         let path = matches.try_get_one::<PathBuf>(name).ok()??;
-        let fault = path_check(path, name.ends_with("_dir")).err()?;
+        let fault = check_path(path, name.ends_with("_dir")).err()?;
         Some(format!("--{} {path:?}: {fault}", arg.get_long().unwrap_or(name)))
     });
     own.or_else(|| {
         let (name, matches) = matches.subcommand()?;
-        path_wrong(command.find_subcommand(name)?, matches)
+        find_invalid_path(command.find_subcommand(name)?, matches)
     })
 }
 
 /// Rejects a path with unexpanded shell syntax, a file where a directory is expected, and vice
 /// versa.
-pub fn path_check(path: &Path, is_folder: bool) -> Result<(), &'static str> {
-    let fault = match path_fault(&path.to_string_lossy()) {
+pub fn check_path(path: &Path, is_dir: bool) -> Result<(), &'static str> {
+    let fault = match path_mistake(&path.to_string_lossy()) {
         Some(fault) if !path.exists() => fault,
-        _ if is_folder && path.is_file() => "the path is a file; specify a directory",
-        _ if !is_folder && path.is_dir() => "the path is a directory; specify a file",
+        _ if is_dir && path.is_file() => "the path is a file; specify a directory",
+        _ if !is_dir && path.is_dir() => "the path is a directory; specify a file",
         _ => return Ok(()),
     };
     Err(fault)
@@ -99,7 +99,7 @@ pub fn trimmed<T: FromStr>(text: &str) -> Result<T, T::Err> {
 
 /// Returns an error message for the first variable that contains a control character. Secrets are
 /// sanitised where they are read.
-fn line_end(command: &Command, read: &dyn Fn(&OsStr) -> Option<String>) -> Option<String> {
+fn find_line_ending(command: &Command, read: &dyn Fn(&OsStr) -> Option<String>) -> Option<String> {
     let mut variables = command.get_arguments().filter(|arg| !arg.is_hide_env_values_set());
     let own = variables.find_map(|arg| {
         let (name, value) = (arg.get_env()?, read(arg.get_env()?)?);
@@ -111,7 +111,7 @@ fn line_end(command: &Command, read: &dyn Fn(&OsStr) -> Option<String>) -> Optio
             )
         })
     });
-    own.or_else(|| command.get_subcommands().find_map(|command| line_end(command, read)))
+    own.or_else(|| command.get_subcommands().find_map(|command| find_line_ending(command, read)))
 }
 
 #[cfg(test)]
@@ -132,20 +132,23 @@ mod tests {
     }
 
     #[test]
-    fn a_path_that_only_a_shell_reads_is_refused() {
+    fn path_that_needs_shell_expansion_is_rejected() {
         let fault = |flags: &[&str]| {
             let matches = Cli::command().get_matches_from([&["x"], flags].concat());
-            path_wrong(&Cli::command(), &matches).unwrap_or_default()
+            find_invalid_path(&Cli::command(), &matches).unwrap_or_default()
         };
         assert_eq!(fault(&[]), "");
         assert_eq!(fault(&["--state-dir", "/nowhere", "--file", "~"]), "");
-        let said = fault(&["--state-dir", "~/cvlan"]);
-        assert!(said.starts_with("--state-dir \"~/cvlan\": the path begins with ~"), "{said}");
+        let message = fault(&["--state-dir", "~/cvlan"]);
+        assert!(
+            message.starts_with("--state-dir \"~/cvlan\": the path begins with ~"),
+            "{message}"
+        );
         assert!(fault(&["--state-dir", "/proc/self/status"]).contains("name a folder"));
     }
 
     #[test]
-    fn a_list_has_commas_blanks_or_both() {
+    fn list_is_separated_by_commas_or_spaces() {
         for text in ["1,2", "1, 2", " 1 2,", "1\n2"] {
             assert_eq!(text.parse(), Ok(List(vec![1u8, 2])), "{text:?}");
         }
@@ -154,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_set_to_nothing_is_not_set() {
+    fn empty_variable_counts_as_unset() {
         for (value, env) in [("", None), (" \n", None), ("9", Some("CVLAN_TEST_PORT"))] {
             let command = without_empty(Cli::command(), &|_| Some(value.to_owned()));
             let port = command.get_arguments().find(|arg| arg.get_id() == "port").unwrap();
@@ -165,8 +168,8 @@ mod tests {
     }
 
     #[test]
-    fn a_line_end_of_windows_is_named() {
-        let fault = |value: &str| line_end(&Cli::command(), &|_| Some(value.to_owned()));
+    fn windows_line_ending_is_reported() {
+        let fault = |value: &str| find_line_ending(&Cli::command(), &|_| Some(value.to_owned()));
         assert_eq!(fault("/run/x"), None);
         assert!(fault("/run/x\r").unwrap().starts_with("CVLAN_TEST_PORT is \"/run/x\\r\""));
     }

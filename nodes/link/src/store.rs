@@ -18,7 +18,7 @@ mod room;
 #[cfg(test)]
 mod statements;
 
-use crate::store::room::Behind;
+use crate::store::room::StaleDisk;
 use crate::sync::Effect;
 use crate::{PEERS_MAX, URLS_MAX};
 use cvlan_core::id::Checkpoint;
@@ -49,7 +49,7 @@ pub fn has_left_message() -> String {
 const LOCK: &str = "lock";
 /// Format of the database, in `user_version`.
 const FORMAT: i64 = 1;
-const BUSY: Duration = Duration::from_secs(5);
+const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 
 const SCHEMA: &str = "
 CREATE TABLE identity (
@@ -87,10 +87,7 @@ CREATE TABLE daemon (
 pub enum StoreError {
     /// A file system error.
     #[error("{path}: {source}")]
-    Io {
-        path: String,
-        source: std::io::Error,
-    },
+    Io { path: String, source: std::io::Error },
     /// An SQLite error.
     #[error("state.db: {0}")]
     Sqlite(#[from] rusqlite::Error),
@@ -108,10 +105,10 @@ pub enum StoreError {
         "the disk that holds state.db is full, and this change must be stored; free some space \
          and try again"
     )]
-    NoRoom,
+    DiskFull,
     /// The content is invalid.
     #[error("state.db is corrupt: {0}")]
-    Damaged(&'static str),
+    Corrupt(&'static str),
 }
 
 impl StoreError {
@@ -122,8 +119,8 @@ impl StoreError {
             StoreError::Sqlite(_) => "state_sqlite",
             StoreError::Locked(_) => "state_locked",
             StoreError::Format(_) => "state_format",
-            StoreError::NoRoom => "state_no_room",
-            StoreError::Damaged(_) => "state_damaged",
+            StoreError::DiskFull => "state_no_room",
+            StoreError::Corrupt(_) => "state_damaged",
         }
     }
 }
@@ -184,19 +181,19 @@ pub struct Daemon {
 }
 
 /// `f_type` of the copy-on-write file systems Btrfs and bcachefs.
-const COPIES_ON_WRITE: [u64; 2] = [0x9123_683e, 0xca45_1a4e];
+const COPY_ON_WRITE_FS: [u64; 2] = [0x9123_683e, 0xca45_1a4e];
 
 /// Returns SQLite's journal mode for a file system type. WAL uses a memory-mapped index. On a full
 /// copy-on-write file system, writing to that mapping kills the process.
-fn journal(kind: u64) -> &'static str {
-    if COPIES_ON_WRITE.contains(&kind) { "persist" } else { "wal" }
+fn journal_mode(kind: u64) -> &'static str {
+    if COPY_ON_WRITE_FS.contains(&kind) { "persist" } else { "wal" }
 }
 
 /// The open database.
 pub struct Store {
     /// The latest state: on disk, or in memory while the disk is full.
     sql: Connection,
-    behind: Option<Behind>,
+    behind: Option<StaleDisk>,
     learns: bool,
     authorities_changed: watch::Sender<()>,
     _lock: Option<File>,
@@ -204,13 +201,13 @@ pub struct Store {
 
 impl Store {
     /// Opens the state directory exclusively for a daemon, creating it with mode 0700 if needed.
-    pub fn open(folder: &Path) -> Result<Self, StoreError> {
-        let lock = folder_lock(folder)?;
-        drop(private_open(&folder.join(FILE))?);
-        let mut sql = Connection::open(folder.join(FILE))?;
-        sql.busy_timeout(BUSY)?;
-        let kind = statfs(folder).map_or(0, |found| found.f_type);
-        sql.pragma_update(None, "journal_mode", journal(kind as u64))?;
+    pub fn open(dir: &Path) -> Result<Self, StoreError> {
+        let lock = lock_dir(dir)?;
+        drop(open_private(&dir.join(FILE))?);
+        let mut sql = Connection::open(dir.join(FILE))?;
+        sql.busy_timeout(BUSY_TIMEOUT)?;
+        let kind = statfs(dir).map_or(0, |found| found.f_type);
+        sql.pragma_update(None, "journal_mode", journal_mode(kind as u64))?;
         sql.pragma_update(None, "synchronous", "full")?;
         sql.pragma_update(None, "cache_size", -256)?;
         sql.pragma_update(None, "journal_size_limit", 1 << 20)?;
@@ -231,15 +228,15 @@ impl Store {
         hosts::prepare(&sql)?;
         offers::prepare(&sql)?;
         refusal::prepare(&sql)?;
-        let learns = features::learns(&sql)?;
+        let learns = features::needs_resync(&sql)?;
         let authorities_changed = watch::Sender::default();
         Ok(Self { sql, behind: None, learns, authorities_changed, _lock: Some(lock) })
     }
 
     /// Opens the state directory for reading, alongside a running daemon. Returns `None` if no
     /// daemon has created the database yet.
-    pub fn open_to_read(folder: &Path) -> Result<Option<Self>, StoreError> {
-        let path = folder.join(FILE);
+    pub fn open_read_only(dir: &Path) -> Result<Option<Self>, StoreError> {
+        let path = dir.join(FILE);
         match path.try_exists() {
             Ok(true) => {}
             Ok(false) => return Ok(None),
@@ -248,7 +245,7 @@ impl Store {
         // Reading a WAL requires its shared-memory file, which a read-only connection cannot
         // create.
         let sql = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
-        sql.busy_timeout(BUSY)?;
+        sql.busy_timeout(BUSY_TIMEOUT)?;
         sql.pragma_update(None, "query_only", true)?;
         match sql.pragma_query_value(None, "user_version", |row| row.get(0))? {
             0 => Ok(None),
@@ -292,7 +289,7 @@ impl Store {
     }
 
     /// Saves an enrolment before it is sent, replacing any other.
-    pub fn enrolment_begin(
+    pub fn begin_enrolment(
         &mut self,
         enrolment: &Enrolment,
         urls: &[String],
@@ -308,12 +305,12 @@ impl Store {
                 enrolment.nonce
             ],
         )?;
-        authority::forget(&tx)?;
-        urls_write(&tx, urls)?;
+        authority::clear(&tx)?;
+        write_urls(&tx, urls)?;
         Ok(tx.commit()?)
     }
 
-    pub fn enrolment_complete(&mut self, identity: &Identity) -> Result<(), StoreError> {
+    pub fn complete_enrolment(&mut self, identity: &Identity) -> Result<(), StoreError> {
         let changed = self.on_disk()?.execute(
             "UPDATE identity SET node_id = ?, wg_key = ?, certificate = ?, ca_chain = ?",
             params![
@@ -323,15 +320,11 @@ impl Store {
                 identity.ca_chain
             ],
         )?;
-        if changed == 1 {
-            Ok(())
-        } else {
-            Err(StoreError::Damaged("no enrolment is in progress"))
-        }
+        if changed == 1 { Ok(()) } else { Err(StoreError::Corrupt("no enrolment is in progress")) }
     }
 
     /// Stores a renewed certificate.
-    pub fn certificate_set(&mut self, certificate: &str, ca_chain: &str) -> Result<(), StoreError> {
+    pub fn set_certificate(&mut self, certificate: &str, ca_chain: &str) -> Result<(), StoreError> {
         self.change(|tx| {
             let set = "UPDATE identity SET certificate = ?, ca_chain = ?";
             tx.execute(set, [certificate, ca_chain]).map(drop)
@@ -365,12 +358,12 @@ impl Store {
     }
 
     /// Replaces the controller URLs.
-    pub fn urls_set(&mut self, urls: &[String]) -> Result<(), StoreError> {
-        self.change(|tx| urls_write(tx, urls))
+    pub fn set_urls(&mut self, urls: &[String]) -> Result<(), StoreError> {
+        self.change(|tx| write_urls(tx, urls))
     }
 
     /// Replaces the id of the enrolment token with that of a newer token.
-    pub fn token_set(&mut self, token_id: Uuid) -> Result<(), StoreError> {
+    pub fn set_token(&mut self, token_id: Uuid) -> Result<(), StoreError> {
         self.on_disk()?.execute("UPDATE identity SET token_id = ?", [token_id.as_bytes()])?;
         Ok(())
     }
@@ -398,10 +391,10 @@ impl Store {
     }
 
     /// Deletes this machine's identity. The network map counters are kept.
-    pub fn forget(&mut self) -> Result<(), StoreError> {
+    pub fn delete_identity(&mut self) -> Result<(), StoreError> {
         let tx = self.on_disk()?.transaction()?;
         tx.execute("DELETE FROM identity", [])?;
-        authority::forget(&tx)?;
+        authority::clear(&tx)?;
         tx.execute("DELETE FROM exit", [])?;
         tx.execute("DELETE FROM offer", [])?;
         tx.execute("DELETE FROM peer", [])?;
@@ -425,10 +418,10 @@ impl Store {
         )?;
         let checkpoint = match checkpoint.as_str() {
             "" => None,
-            text => Some(text.parse().map_err(|_| StoreError::Damaged("checkpoint"))?),
+            text => Some(text.parse().map_err(|_| StoreError::Corrupt("checkpoint"))?),
         };
         let own = own.map(|body| v1::Self_::decode(body.as_slice())).transpose();
-        let own = own.map_err(|_| StoreError::Damaged("own"))?;
+        let own = own.map_err(|_| StoreError::Corrupt("own"))?;
         Ok(Position { checkpoint, own, full_maps, deltas })
     }
 
@@ -439,7 +432,7 @@ impl Store {
         let mut peers = Vec::new();
         for body in bodies {
             peers
-                .push(v1::Peer::decode(body?.as_slice()).map_err(|_| StoreError::Damaged("peer"))?);
+                .push(v1::Peer::decode(body?.as_slice()).map_err(|_| StoreError::Corrupt("peer"))?);
         }
         Ok(peers)
     }
@@ -459,7 +452,7 @@ impl Store {
         let body: Option<Vec<u8>> =
             query.query_row([id.as_bytes()], |row| row.get(0)).optional()?;
         let peer = body.map(|body| v1::Peer::decode(body.as_slice())).transpose();
-        peer.map_err(|_| StoreError::Damaged("peer"))
+        peer.map_err(|_| StoreError::Corrupt("peer"))
     }
 
     /// Stores an update from the sync stream: peers and checkpoint, in one transaction.
@@ -471,8 +464,8 @@ impl Store {
             Effect::Redirect { .. } | Effect::Bye { .. } => None,
         };
         self.change(|tx| {
-            effect_write(tx, effect)?;
-            learned.map_or(Ok(()), |checkpoint| features::learned(tx, checkpoint))
+            write_effect(tx, effect)?;
+            learned.map_or(Ok(()), |checkpoint| features::mark_synced(tx, checkpoint))
         })?;
         self.learns &= learned.is_none();
         Ok(())
@@ -488,7 +481,7 @@ impl Store {
     }
 
     /// Records the start of a daemon that listens on `ctrl_socket`.
-    pub fn daemon_started(&mut self, ctrl_socket: &str) -> Result<(), StoreError> {
+    pub fn record_daemon_start(&mut self, ctrl_socket: &str) -> Result<(), StoreError> {
         self.change(|tx| {
             let set = "INSERT OR REPLACE INTO daemon SELECT 1, ?, full_maps, deltas FROM position";
             tx.execute(set, [ctrl_socket]).map(drop)
@@ -514,16 +507,16 @@ impl Store {
 
 /// Creates the directory with mode 0700 if needed, and locks it exclusively for as long as the
 /// returned file is open.
-pub fn folder_lock(folder: &Path) -> Result<File, StoreError> {
-    let made = DirBuilder::new().recursive(true).mode(0o700).create(folder);
-    made.map_err(|source| StoreError::Io { path: folder.display().to_string(), source })?;
-    let lock = private_open(&folder.join(LOCK))?;
+pub fn lock_dir(dir: &Path) -> Result<File, StoreError> {
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    created.map_err(|source| StoreError::Io { path: dir.display().to_string(), source })?;
+    let lock = open_private(&dir.join(LOCK))?;
     flock(&lock, FlockOperation::NonBlockingLockExclusive)
-        .map_err(|_| StoreError::Locked(folder.display().to_string()))?;
+        .map_err(|_| StoreError::Locked(dir.display().to_string()))?;
     Ok(lock)
 }
 
-fn private_open(path: &Path) -> Result<File, StoreError> {
+fn open_private(path: &Path) -> Result<File, StoreError> {
     let opened = OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(path);
     // Keep the tunnel working on a machine whose disk has become read-only.
     let opened = opened.or_else(|error| match error.kind() {
@@ -545,30 +538,30 @@ impl rusqlite::types::FromSql for Uuid16 {
     }
 }
 
-fn effect_write(tx: &Transaction<'_>, effect: &Effect) -> rusqlite::Result<()> {
+fn write_effect(tx: &Transaction<'_>, effect: &Effect) -> rusqlite::Result<()> {
     match effect {
         Effect::Replace { checkpoint, own, peers } => {
             // A controller has accepted this machine.
             tx.execute("DELETE FROM refusal", [])?;
             tx.execute("DELETE FROM peer", [])?;
-            peers_write(tx, peers)?;
+            write_peers(tx, peers)?;
             tx.execute(
                 "UPDATE position SET checkpoint = ?, own = NULL, full_maps = full_maps + 1",
                 [checkpoint.to_string()],
             )?;
-            own_write(tx, own.as_ref())
+            write_own(tx, own.as_ref())
         }
         Effect::Patch { checkpoint, own, upserts, removed } => {
             let mut delete = tx.prepare_cached("DELETE FROM peer WHERE node_id = ?")?;
             for id in removed {
                 delete.execute([id.as_bytes()])?;
             }
-            peers_write(tx, upserts)?;
+            write_peers(tx, upserts)?;
             tx.execute(
                 "UPDATE position SET checkpoint = ?, deltas = deltas + 1",
                 [checkpoint.to_string()],
             )?;
-            own_write(tx, own.as_ref())
+            write_own(tx, own.as_ref())
         }
         Effect::Advance(checkpoint) => {
             tx.execute("UPDATE position SET checkpoint = ?", [checkpoint.to_string()]).map(drop)
@@ -577,7 +570,7 @@ fn effect_write(tx: &Transaction<'_>, effect: &Effect) -> rusqlite::Result<()> {
     }
 }
 
-fn urls_write(tx: &Transaction<'_>, urls: &[String]) -> rusqlite::Result<()> {
+fn write_urls(tx: &Transaction<'_>, urls: &[String]) -> rusqlite::Result<()> {
     tx.execute("DELETE FROM url", [])?;
     let mut insert = tx.prepare_cached("INSERT INTO url (at, url) VALUES (?, ?)")?;
     for (at, url) in urls.iter().take(URLS_MAX).enumerate() {
@@ -586,7 +579,7 @@ fn urls_write(tx: &Transaction<'_>, urls: &[String]) -> rusqlite::Result<()> {
     Ok(())
 }
 
-fn peers_write(tx: &Transaction<'_>, peers: &[v1::Peer]) -> rusqlite::Result<()> {
+fn write_peers(tx: &Transaction<'_>, peers: &[v1::Peer]) -> rusqlite::Result<()> {
     let mut insert =
         tx.prepare_cached("INSERT OR REPLACE INTO peer (node_id, body) VALUES (?, ?)")?;
     for peer in peers.iter().take(PEERS_MAX) {
@@ -596,7 +589,7 @@ fn peers_write(tx: &Transaction<'_>, peers: &[v1::Peer]) -> rusqlite::Result<()>
     Ok(())
 }
 
-fn own_write(tx: &Transaction<'_>, own: Option<&v1::Self_>) -> rusqlite::Result<()> {
+fn write_own(tx: &Transaction<'_>, own: Option<&v1::Self_>) -> rusqlite::Result<()> {
     if let Some(own) = own {
         tx.execute("UPDATE position SET own = ?", [own.encode_to_vec()])?;
     }
@@ -628,9 +621,9 @@ mod tests {
     }
 
     #[test]
-    fn effects_are_kept_over_a_restart() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("state");
+    fn effects_survive_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("state");
         let mut store = Store::open(&path).unwrap();
         assert_eq!(store.position().unwrap(), Position::default());
         let steps = [
@@ -682,7 +675,7 @@ mod tests {
         let position = store.position().unwrap();
         assert_eq!((position.full_maps, position.deltas), (2, 2));
         assert_eq!(position.own, None);
-        store.daemon_started("/run/x.sock").unwrap();
+        store.record_daemon_start("/run/x.sock").unwrap();
         assert_eq!(
             store.daemon().unwrap(),
             Daemon { ctrl_socket: "/run/x.sock".into(), full_maps_from: 2, deltas_from: 2 }
@@ -694,8 +687,8 @@ mod tests {
 
     #[test]
     fn a_crash_inside_a_transaction_leaves_the_old_pair() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut store = Store::open(folder.path()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = Store::open(dir.path()).unwrap();
         store
             .apply_effect(&Effect::Replace {
                 checkpoint: cp(5),
@@ -710,7 +703,7 @@ mod tests {
         tx.execute("UPDATE position SET checkpoint = ?", [cp(6).to_string()]).unwrap();
         tx.cache_flush().unwrap();
         for name in [FILE, "state.db-wal"] {
-            std::fs::copy(folder.path().join(name), copy.path().join(name)).unwrap();
+            std::fs::copy(dir.path().join(name), copy.path().join(name)).unwrap();
         }
         drop(tx);
         let after = Store::open(copy.path()).unwrap();
@@ -720,8 +713,8 @@ mod tests {
 
     #[test]
     fn identity_and_enrolment() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut store = Store::open(folder.path()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = Store::open(dir.path()).unwrap();
         assert!(store.enrolment().unwrap().is_none());
         let begun = Enrolment {
             token_id: Uuid::from_bytes([1; 16]),
@@ -730,7 +723,7 @@ mod tests {
             device_key: vec![3; 100],
             nonce: [4; 16],
         };
-        store.enrolment_begin(&begun, &["https://a:1".into(), "https://b:1".into()]).unwrap();
+        store.begin_enrolment(&begun, &["https://a:1".into(), "https://b:1".into()]).unwrap();
         assert!(store.enrolment().unwrap().unwrap() == begun);
         assert!(store.identity().unwrap().is_none());
         let identity = Identity {
@@ -741,31 +734,31 @@ mod tests {
             certificate: "cert".into(),
             ca_chain: "chain".into(),
         };
-        store.enrolment_complete(&identity).unwrap();
+        store.complete_enrolment(&identity).unwrap();
         assert!(store.identity().unwrap().unwrap() == identity);
         assert_eq!(store.urls().unwrap(), ["https://a:1", "https://b:1"]);
-        store.urls_set(&vec!["https://c:1".to_owned(); 40]).unwrap();
+        store.set_urls(&vec!["https://c:1".to_owned(); 40]).unwrap();
         assert_eq!(store.urls().unwrap().len(), URLS_MAX);
         assert!(!store.has_left().unwrap());
         store.leave().unwrap();
         assert!(store.identity().unwrap().is_none() && store.has_left().unwrap());
         assert_eq!(store.enrolment().unwrap().unwrap().token_id, begun.token_id);
-        store.enrolment_begin(&begun, &[]).unwrap();
+        store.begin_enrolment(&begun, &[]).unwrap();
         assert!(!store.has_left().unwrap());
     }
 
     #[test]
-    fn the_folder_is_private_and_has_one_daemon() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("state");
-        assert!(Store::open_to_read(&path).unwrap().is_none());
+    fn state_dir_is_private_and_exclusive() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("state");
+        assert!(Store::open_read_only(&path).unwrap().is_none());
         let mut store = Store::open(&path).unwrap();
         let mode =
             |name: &str| std::fs::metadata(path.join(name)).unwrap().permissions().mode() & 0o777;
         store.apply_effect(&Effect::Advance(cp(1))).unwrap();
         assert_eq!((mode("."), mode(FILE), mode("state.db-wal")), (0o700, 0o600, 0o600));
         assert_eq!(Store::open(&path).err().unwrap().code(), "state_locked");
-        let reader = Store::open_to_read(&path).unwrap().unwrap();
+        let reader = Store::open_read_only(&path).unwrap().unwrap();
         assert_eq!(reader.position().unwrap().checkpoint, Some(cp(1)));
         assert!(reader.sql.execute("DELETE FROM peer", []).is_err());
         store.sql.pragma_update(None, "user_version", FORMAT + 1).unwrap();
@@ -774,37 +767,37 @@ mod tests {
     }
 
     #[test]
-    fn no_index_is_mapped_where_pages_are_copied_on_write() {
-        assert_eq!([journal(COPIES_ON_WRITE[0]), journal(0xef53)], ["persist", "wal"]);
-        let folder = tempfile::tempdir().unwrap();
-        let mut store = Store::open(folder.path()).unwrap();
-        let index = folder.path().join("state.db-shm");
-        store.sql.pragma_update(None, "journal_mode", journal(COPIES_ON_WRITE[0])).unwrap();
+    fn wal_is_not_used_on_copy_on_write_file_systems() {
+        assert_eq!([journal_mode(COPY_ON_WRITE_FS[0]), journal_mode(0xef53)], ["persist", "wal"]);
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = Store::open(dir.path()).unwrap();
+        let index = dir.path().join("state.db-shm");
+        store.sql.pragma_update(None, "journal_mode", journal_mode(COPY_ON_WRITE_FS[0])).unwrap();
         store.apply_effect(&Effect::Advance(cp(1))).unwrap();
-        let reader = Store::open_to_read(folder.path()).unwrap().unwrap();
+        let reader = Store::open_read_only(dir.path()).unwrap().unwrap();
         assert_eq!(reader.position().unwrap().checkpoint, Some(cp(1)));
         assert!(!index.exists(), "a store that was made with one goes on without it");
     }
 
     #[test]
-    fn a_half_written_file_is_an_error_and_is_left_as_it_is() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut store = Store::open(folder.path()).unwrap();
+    fn half_written_file_is_an_error_and_is_left_untouched() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = Store::open(dir.path()).unwrap();
         store.apply_effect(&Effect::Advance(cp(1))).unwrap();
         drop(store);
-        let file = folder.path().join(FILE);
+        let file = dir.path().join(FILE);
         let whole = std::fs::read(&file).unwrap();
         for half in [
             b"no database, but long enough to be looked at as one".to_vec(),
             whole[..whole.len() / 2 - 7].to_vec(),
         ] {
             std::fs::write(&file, &half).unwrap();
-            let refused = Store::open(folder.path())
+            let refused = Store::open(dir.path())
                 .and_then(|store| store.position().and(store.peers()).map(|_| ()));
             assert_eq!(refused.err().map(|e| e.code()), Some("state_sqlite"));
             assert_eq!(std::fs::read(&file).unwrap(), half);
         }
         std::fs::write(&file, &whole).unwrap();
-        assert_eq!(Store::open(folder.path()).unwrap().position().unwrap().checkpoint, Some(cp(1)));
+        assert_eq!(Store::open(dir.path()).unwrap().position().unwrap().checkpoint, Some(cp(1)));
     }
 }

@@ -38,24 +38,27 @@ const SECRETS: [(&str, &str); 7] = [
 
 static PATTERNS: LazyLock<Vec<(Regex, &str)>> = LazyLock::new(|| {
     // A test checks that all patterns compile.
-    SECRETS.iter().filter_map(|(pattern, rest)| Some((Regex::new(pattern).ok()?, *rest))).collect()
+    SECRETS
+        .iter()
+        .filter_map(|(pattern, replacement)| Some((Regex::new(pattern).ok()?, *replacement)))
+        .collect()
 });
 
 /// Replaces tokens, passwords and keys with `…`.
 pub fn without_secrets(text: &str) -> String {
-    PATTERNS.iter().fold(text.to_owned(), |text, (pattern, rest)| {
-        pattern.replace_all(&text, *rest).into_owned()
+    PATTERNS.iter().fold(text.to_owned(), |text, (pattern, replacement)| {
+        pattern.replace_all(&text, *replacement).into_owned()
     })
 }
 
 /// The privacy notice that users see before they share an archive.
-pub const CONTENT: &str = "The bundle contains names and addresses of machines, networks and users. Passwords, tokens \
+pub const PRIVACY_NOTICE: &str = "The bundle contains names and addresses of machines, networks and users. Passwords, tokens \
      and keys were removed. Review it before you share it.";
 
 /// An archive under construction.
 #[derive(Debug)]
 pub struct SupportBundle {
-    folder: String,
+    dir: String,
     time_s: u64,
     files: Vec<(String, String)>,
 }
@@ -64,9 +67,9 @@ impl SupportBundle {
     /// Creates a bundle with only a README. `about` names the program and its version.
     pub fn new(about: &str) -> Self {
         let time_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        let about = format!("CVLAN support bundle of {about}\n\n{CONTENT}\n");
-        let folder = format!("cvlan-support-{time_s}");
-        Self { folder, time_s, files: vec![("README.txt".to_owned(), about)] }
+        let about = format!("CVLAN support bundle of {about}\n\n{PRIVACY_NOTICE}\n");
+        let dir = format!("cvlan-support-{time_s}");
+        Self { dir, time_s, files: vec![("README.txt".to_owned(), about)] }
     }
 
     /// Adds a text file, with secrets redacted.
@@ -77,7 +80,7 @@ impl SupportBundle {
     /// Writes a new file that only its owner may read. Returns its path: `to`, or a generated name
     /// in the current directory.
     pub fn write(&self, to: Option<&Path>) -> io::Result<PathBuf> {
-        let path = to.map_or_else(|| format!("{}.tar.gz", self.folder).into(), Path::to_owned);
+        let path = to.map_or_else(|| format!("{}.tar.gz", self.dir).into(), Path::to_owned);
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
         self.pack(file).inspect_err(|_| drop(std::fs::remove_file(&path)))?;
         Ok(path)
@@ -90,7 +93,7 @@ impl SupportBundle {
             header.set_size(text.len() as u64);
             header.set_mode(0o600);
             header.set_mtime(self.time_s);
-            archive.append_data(&mut header, format!("{}/{name}", self.folder), text.as_bytes())?;
+            archive.append_data(&mut header, format!("{}/{name}", self.dir), text.as_bytes())?;
         }
         archive.into_inner()?.finish()?.flush()
     }
@@ -129,9 +132,9 @@ mod tests {
     }
 
     #[test]
-    fn an_archive_is_new_and_of_its_user_alone() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("x.tar.gz");
+    fn archive_is_a_new_file_readable_only_by_its_owner() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("x.tar.gz");
         let mut bundle = SupportBundle::new("a test");
         bundle.add("a/b.txt", "cvj_AAAAAAAAAAAA");
         assert_eq!(bundle.write(Some(&path)).unwrap(), path);
@@ -145,7 +148,7 @@ mod tests {
             .map(|entry| io::read_to_string(entry.unwrap()).unwrap())
             .collect();
         assert_eq!(texts.len(), 2);
-        assert!(texts[0].contains(CONTENT) && texts[1] == "cvj_…", "{texts:?}");
+        assert!(texts[0].contains(PRIVACY_NOTICE) && texts[1] == "cvj_…", "{texts:?}");
         assert_eq!(bundle.write(Some(&path)).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
     }
 }

@@ -38,7 +38,7 @@ pub fn spki_sha256(certificate: &[u8]) -> Option<[u8; 32]> {
 }
 
 /// Returns a PEM certificate's validity period in Unix seconds, or `None` if it cannot be parsed.
-pub fn life(certificate: &str) -> Option<Range<i64>> {
+pub fn validity_period(certificate: &str) -> Option<Range<i64>> {
     let der = CertificateDer::from_pem_slice(certificate.as_bytes()).ok()?;
     let (_, parsed) = x509_parser::parse_x509_certificate(&der).ok()?;
     let validity = parsed.validity();
@@ -46,12 +46,12 @@ pub fn life(certificate: &str) -> Option<Range<i64>> {
 }
 
 /// Formats a CA pin as `sha256:HEX`.
-pub fn pin_text(pin: &[u8; 32]) -> String {
+pub fn format_pin(pin: &[u8; 32]) -> String {
     format!("sha256:{}", hex::encode(pin))
 }
 
 /// Parses a pin of the form `sha256:HEX`.
-pub fn pin_parse(text: &str) -> Option<[u8; 32]> {
+pub fn parse_pin(text: &str) -> Option<[u8; 32]> {
     let mut pin = [0; 32];
     hex::decode_to_slice(text.strip_prefix("sha256:")?, &mut pin).ok()?;
     Some(pin)
@@ -110,7 +110,7 @@ impl PinnedCa {
 }
 
 /// Returns the current time, or the start of the certificate's validity if that is later.
-fn time_of(certificate: &CertificateDer<'_>, clock: UnixTime) -> UnixTime {
+fn verification_time(certificate: &CertificateDer<'_>, clock: UnixTime) -> UnixTime {
     let parsed = x509_parser::parse_x509_certificate(certificate).ok();
     let start = parsed.map(|(_, parsed)| parsed.validity().not_before.timestamp());
     let start = start.and_then(|start| u64::try_from(start).ok()).unwrap_or_default();
@@ -136,7 +136,7 @@ impl ServerCertVerifier for PinnedCa {
         if roots.is_empty() {
             return Err(Error::InvalidCertificate(CertificateError::UnknownIssuer));
         }
-        let now = time_of(end_entity, now);
+        let now = verification_time(end_entity, now);
         WebPkiServerVerifier::builder_with_provider(Arc::new(roots), self.provider.clone())
             .build()
             .map_err(|error| Error::General(error.to_string()))?
@@ -231,7 +231,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_new_ca_is_trusted_by_its_own_pin_and_by_that_of_the_one_that_signed_it() {
+    fn new_ca_is_trusted_by_its_own_pin_or_its_signers() {
         let (old, new, stranger) = (ca(), ca(), ca());
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -258,13 +258,13 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_pin_is_read_as_it_is_written() {
-        assert_eq!(pin_parse(&pin_text(&[7; 32])), Some([7; 32]));
-        assert_eq!([pin_parse("sha256:07"), pin_parse(&"07".repeat(32))], [None, None]);
+    fn pin_round_trips() {
+        assert_eq!(parse_pin(&format_pin(&[7; 32])), Some([7; 32]));
+        assert_eq!([parse_pin("sha256:07"), parse_pin(&"07".repeat(32))], [None, None]);
     }
 
     #[test]
-    fn a_clock_of_the_past_keeps_no_machine_from_its_controllers() {
+    fn clock_that_is_behind_does_not_block_tls() {
         let ours = ca();
         let provider = Arc::new(crypto_provider());
         let verifier = PinnedCa::new(vec![spki_sha256(&ours.der).unwrap()], provider);
@@ -279,7 +279,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn nonsense_has_no_key() {
+    fn invalid_certificate_has_no_key() {
         assert_eq!(spki_sha256(&[]), None);
         assert_eq!(spki_sha256(&[0x30, 0x80]), None);
     }

@@ -36,9 +36,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_service_manager_is_told() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("notify");
+    fn service_manager_is_notified() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("notify");
         let abstract_name = format!("cvlan-test-{}", std::process::id());
         for (socket, address) in [
             (UnixDatagram::bind(&path).unwrap(), path.as_os_str().as_bytes().to_vec()),
@@ -51,9 +51,9 @@ mod tests {
             ),
         ] {
             send(&address).unwrap();
-            let mut said = [0; 16];
-            let length = socket.recv(&mut said).unwrap();
-            assert_eq!(&said[..length], b"READY=1");
+            let mut received = [0; 16];
+            let length = socket.recv(&mut received).unwrap();
+            assert_eq!(&received[..length], b"READY=1");
         }
         assert!(send(b"/nowhere/at/all").is_err());
     }

@@ -7,7 +7,7 @@
 //! ```
 
 use crate::platform;
-use cvlan_core::reach::Reach;
+use cvlan_core::reach::AddressScope;
 use ipnet::IpNet;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,7 +41,7 @@ pub(crate) struct InterfaceAddress {
     /// The address, with its prefix length.
     pub net: IpNet,
     /// The address is temporary or deprecated, or failed duplicate address detection.
-    pub passing: bool,
+    pub transient: bool,
 }
 
 /// A snapshot of the interfaces.
@@ -70,17 +70,17 @@ impl Interfaces {
     pub fn endpoints(&self, ifname: &str, port: u16) -> Vec<SocketAddr> {
         let of = |kind| {
             let found = self.reachable(ifname).filter(move |found| found.kind == kind);
-            found.filter(|found| !found.passing).map(|found| found.net.addr())
+            found.filter(|found| !found.transient).map(|found| found.net.addr())
         };
         let mut addresses: Vec<IpAddr> = of(InterfaceKind::Network).collect();
         if addresses.is_empty() {
             addresses.extend(of(InterfaceKind::Host));
         }
-        let mut seen = BTreeMap::<(Reach, bool), usize>::new();
+        let mut seen = BTreeMap::<(AddressScope, bool), usize>::new();
         addresses.sort_by_cached_key(|address| {
-            let nth = seen.entry((Reach::of(*address), address.is_ipv6())).or_default();
+            let nth = seen.entry((AddressScope::of(*address), address.is_ipv6())).or_default();
             *nth += 1;
-            (Reverse(Reach::of(*address)), *nth, address.is_ipv6())
+            (Reverse(AddressScope::of(*address)), *nth, address.is_ipv6())
         });
         addresses.iter().take(ENDPOINTS_MAX).map(|ip| SocketAddr::new(*ip, port)).collect()
     }
@@ -96,7 +96,7 @@ impl Interfaces {
     }
 
     /// Returns true if an interface other than `ifname` is on a network that overlaps `network`.
-    pub fn is_on(&self, network: &IpNet, ifname: &str) -> bool {
+    pub fn is_connected_to(&self, network: &IpNet, ifname: &str) -> bool {
         self.addresses.iter().filter(|found| found.interface != ifname).any(|found| {
             let own = found.net.trunc();
             own.contains(network) || network.contains(&own)
@@ -105,16 +105,16 @@ impl Interfaces {
 
     /// The egress interfaces for `network`, excluding `ifname`. These are the directly connected
     /// ones, plus those with a router if they do not cover the whole network.
-    pub fn towards(&self, network: &IpNet, ifname: &str) -> BTreeSet<String> {
+    pub fn egress_interfaces(&self, network: &IpNet, ifname: &str) -> BTreeSet<String> {
         let others = self.addresses.iter().filter(|found| found.interface != ifname);
-        let near = others.filter(|found| {
+        let connected = others.filter(|found| {
             let own = found.net.trunc();
             own.contains(network) || network.contains(&own)
         });
-        let near: Vec<&InterfaceAddress> = near.collect();
+        let connected: Vec<&InterfaceAddress> = connected.collect();
         let mut names: BTreeSet<String> =
-            near.iter().map(|found| found.interface.clone()).collect();
-        if !near.iter().any(|found| found.net.contains(network)) {
+            connected.iter().map(|found| found.interface.clone()).collect();
+        if !connected.iter().any(|found| found.net.contains(network)) {
             let ipv6 = network.addr().is_ipv6();
             let through = self
                 .routers
@@ -126,7 +126,7 @@ impl Interfaces {
     }
 
     /// Returns true if an interface has this address.
-    pub fn has(&self, address: IpAddr) -> bool {
+    pub fn has_address(&self, address: IpAddr) -> bool {
         self.addresses.iter().any(|found| found.net.addr() == address)
     }
 
@@ -136,15 +136,15 @@ impl Interfaces {
         through.map(|(_, router)| *router).collect()
     }
 
-    fn networks_of(&self, ifname: &str, wanted: impl Fn(InterfaceKind) -> bool) -> Vec<IpNet> {
-        let found = self.reachable(ifname).filter(|found| wanted(found.kind));
+    fn networks_of(&self, ifname: &str, filter: impl Fn(InterfaceKind) -> bool) -> Vec<IpNet> {
+        let found = self.reachable(ifname).filter(|found| filter(found.kind));
         found.map(|found| found.net).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// Addresses with more than link-local scope.
     fn reachable(&self, ifname: &str) -> impl Iterator<Item = &InterfaceAddress> {
         let others = self.addresses.iter().filter(move |found| found.interface != ifname);
-        others.filter(|found| Reach::of(found.net.addr()) > Reach::Link)
+        others.filter(|found| AddressScope::of(found.net.addr()) > AddressScope::Link)
     }
 }
 
@@ -154,8 +154,8 @@ mod tests {
 
     fn ifaces(addresses: &[(&str, InterfaceKind, &str)]) -> Interfaces {
         let found = addresses.iter().map(|(name, kind, net)| {
-            let (interface, passing) = ((*name).to_owned(), net.contains(":dead:"));
-            InterfaceAddress { interface, kind: *kind, net: net.parse().unwrap(), passing }
+            let (interface, transient) = ((*name).to_owned(), net.contains(":dead:"));
+            InterfaceAddress { interface, kind: *kind, net: net.parse().unwrap(), transient }
         });
         let mac = [0, 1, 2, 0xa, 0xb, 0xff];
         Interfaces { addresses: found.collect(), mac, routers: Vec::new() }
@@ -177,8 +177,8 @@ mod tests {
             ("172.16.0.0/24", "wan"),
             ("fd01::/64", ""),
         ] {
-            let towards = machine.towards(&network.parse().unwrap(), "cvlan0");
-            assert_eq!(texts(towards.into_iter().collect()), expected, "{network}");
+            let egress_interfaces = machine.egress_interfaces(&network.parse().unwrap(), "cvlan0");
+            assert_eq!(texts(egress_interfaces.into_iter().collect()), expected, "{network}");
         }
     }
 
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_are_what_others_can_reach_the_farthest_first() {
+    fn endpoints_are_reachable_addresses_widest_scope_first() {
         use InterfaceKind::{Host, Network, Tunnel};
         let docker: Vec<String> = (17..32).map(|n| format!("172.{n}.0.1/16")).collect();
         let mut machine: Vec<_> = docker.iter().map(|net| ("br-1", Host, net.as_str())).collect();

@@ -3,14 +3,14 @@
 use std::io;
 use std::net::IpAddr;
 
-pub use crate::platform::{FileWatch, NameBlock, entries, file_of_system};
+pub use crate::platform::{FileWatch, NameBlock, entries, system_hosts_file};
 
 /// One device's names in a hosts file that is shared with other programs. Every operating system
 /// has such a file, in the format of hosts(5).
 pub trait NameTable {
     /// Replaces the names with the result of `lines`, which receives the rest of the file; an empty
     /// result removes them. Also removes other devices' blocks for which `is_old` returns true.
-    fn set_alone(
+    fn set_exclusive(
         &self,
         lines: impl Fn(&[u8]) -> Vec<String>,
         is_old: impl Fn(&str, &[u8]) -> bool,

@@ -19,7 +19,7 @@ pub trait NetworkWatch: Sized {
 }
 
 /// How long a container may be without a network, for example while it is moved to another.
-const GONE_AFTER: Duration = Duration::from_secs(5);
+const NETWORK_LOSS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The exit reason after [`container_network_gone`].
 pub const NETWORK_GONE: &str = "this container shares the network of another container that was restarted, and must restart \
@@ -33,15 +33,15 @@ pub async fn container_network_gone() {
         return std::future::pending().await;
     }
     // If the interfaces cannot be read, assume that the network exists.
-    let has_card = || Interfaces::read().map_or(true, |interfaces| interfaces.mac != [0; 6]);
-    let (mut watch, mut had_card) = (Watch::new(), has_card());
+    let has_interface = || Interfaces::read().map_or(true, |interfaces| interfaces.mac != [0; 6]);
+    let (mut watch, mut had_interface) = (Watch::new(), has_interface());
     loop {
         watch.changed().await;
-        if has_card() {
-            had_card = true;
-        } else if had_card {
-            sleep(GONE_AFTER).await;
-            if !has_card() {
+        if has_interface() {
+            had_interface = true;
+        } else if had_interface {
+            sleep(NETWORK_LOSS_TIMEOUT).await;
+            if !has_interface() {
                 return;
             }
         }

@@ -19,7 +19,7 @@ pub trait PacketFilter {
     fn rules(&self) -> impl Future<Output = Result<String, FilterError>> + Send;
 
     /// Lists all other tables, without counters.
-    fn rules_of_others(&self) -> impl Future<Output = Result<String, FilterError>> + Send;
+    fn foreign_rules(&self) -> impl Future<Output = Result<String, FilterError>> + Send;
 
     /// The elements of a set of names.
     fn names(&self, set: &str) -> impl Future<Output = Result<Vec<String>, FilterError>> + Send;
@@ -36,11 +36,11 @@ pub trait PacketFilter {
 
     /// Finds another program's rules that drop the device's packets of these families. Such rules
     /// override this table.
-    fn obstacle(
+    fn find_blocking_rules(
         &self,
         ifname: &str,
         families: Families,
-    ) -> impl Future<Output = Option<Obstacle>> + Send;
+    ) -> impl Future<Output = Option<BlockingRules>> + Send;
 }
 
 /// An attempt by a CVLAN machine to connect to or ping a host.
@@ -62,7 +62,7 @@ pub struct Families {
 
 /// Another program's rules that drop forwarded packets.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Obstacle {
+pub struct BlockingRules {
     /// The affected families.
     pub families: Families,
     /// Identifies the rules and explains how to fix them.

@@ -16,7 +16,7 @@ pub enum RouteTarget {
     /// Routed as they would be without the tunnel.
     Outside,
     /// Rejected, so that programs get an error immediately.
-    Nowhere,
+    Unreachable,
 }
 
 /// The desired addresses and routes of a tunnel.
@@ -50,11 +50,11 @@ impl RoutingPlan {
             let found = routes.iter().filter(|(range, _)| range.contains(&address));
             found.max_by_key(|(range, _)| range.prefix_len()).map(|(_, target)| *target)
         };
-        let is_near =
+        let is_local =
             || address.is_loopback() || networks.iter().any(|network| network.contains(&address));
         match longest(&self.routes) {
             Some(target) => target,
-            None if is_near() => RouteTarget::Outside,
+            None if is_local() => RouteTarget::Outside,
             None => longest(&self.internet).unwrap_or(RouteTarget::Outside),
         }
     }
@@ -84,8 +84,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_prefix_says_where_packets_go() {
-        use RouteTarget::{Nowhere, Outside, Tunnel};
+    fn longest_prefix_decides_the_target() {
+        use RouteTarget::{Outside, Tunnel, Unreachable};
         let routes = |all: &[(&str, RouteTarget)]| {
             all.iter().map(|(range, target)| (range.parse().unwrap(), *target)).collect()
         };
@@ -101,7 +101,8 @@ mod tests {
         };
         check(&plan, [Tunnel, Outside, Outside, Outside, Outside, Outside]);
         // The machine uses an exit node for IPv4.
-        plan.internet = routes(&[("0.0.0.0/0", Nowhere), ("0.0.0.0/1", Tunnel), ("::/0", Nowhere)]);
-        check(&plan, [Tunnel, Outside, Outside, Outside, Tunnel, Nowhere]);
+        plan.internet =
+            routes(&[("0.0.0.0/0", Unreachable), ("0.0.0.0/1", Tunnel), ("::/0", Unreachable)]);
+        check(&plan, [Tunnel, Outside, Outside, Outside, Tunnel, Unreachable]);
     }
 }

@@ -19,5 +19,5 @@ pub trait TunDevice: Sized {
     fn index(&self) -> io::Result<u32>;
 
     /// Returns true once another program has removed the device.
-    fn is_gone(&self) -> bool;
+    fn is_removed(&self) -> bool;
 }

@@ -28,9 +28,9 @@ pub use machine::{
 };
 pub use member::{LISTEN_FLAGS, Member, announced, command, start};
 pub use process::{Process, free_ports, program};
-pub use step_ca::{StepCa, page_certificate};
-pub use vrouter::{VRouter, ask_as, vrouter_joins};
-pub use wait::{PATIENCE, poll, until, until_blocking, until_true};
+pub use step_ca::{StepCa, web_certificate};
+pub use vrouter::{VRouter, request_as, vrouter_join_body};
+pub use wait::{TEST_TIMEOUT, poll, until, until_blocking, until_true};
 
 use std::io::Write;
 

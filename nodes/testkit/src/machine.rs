@@ -1,10 +1,10 @@
 //! A test agent: a machine with its keys, certificate and sync stream.
 
-use crate::wait::{PATIENCE, until};
+use crate::wait::{TEST_TIMEOUT, until};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::{Buf, BytesMut};
-use cvlan_core::token::{proof_make, token_parse};
+use cvlan_core::token::{compute_proof, token_parse};
 use cvlan_proto::Message;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
 use rcgen::{CertificateParams, KeyPair};
@@ -67,7 +67,7 @@ impl Machine {
     pub async fn request(&self, controller: &impl AgentListener, token: &str) -> Value {
         let tenant = token_parse(token).unwrap().claims.tenant_slug;
         let path = format!("/client/discover?tenant={tenant}");
-        let discovered = ask(controller, Method::GET, &path, String::new()).await;
+        let discovered = request_ok(controller, Method::GET, &path, String::new()).await;
         let discovered: Value = serde_json::from_str(&discovered).unwrap();
         self.request_for(token, discovered["challengeKey"].as_str().unwrap())
     }
@@ -78,7 +78,7 @@ impl Machine {
         let challenge = <[u8; 32]>::try_from(BASE64.decode(challenge).unwrap()).unwrap();
         let csr = CertificateParams::default().serialize_request(&self.key).unwrap();
         let public = PublicKey::from(&self.wg);
-        let proof = proof_make(
+        let proof = compute_proof(
             self.wg.diffie_hellman(&PublicKey::from(challenge)).as_bytes(),
             parsed.tenant(),
             parsed.token(),
@@ -106,7 +106,7 @@ impl Machine {
         token: &str,
     ) -> v1::RegisterResponse {
         let body = self.request(controller, token).await.to_string();
-        serde_json::from_str(&ask(controller, Method::POST, "/client/register", body).await)
+        serde_json::from_str(&request_ok(controller, Method::POST, "/client/register", body).await)
             .unwrap()
     }
 
@@ -122,7 +122,8 @@ impl Machine {
         certificate: &str,
     ) -> v1::RenewResponse {
         let body = self.renewal(certificate).to_string();
-        serde_json::from_str(&ask(controller, Method::POST, "/client/renew", body).await).unwrap()
+        serde_json::from_str(&request_ok(controller, Method::POST, "/client/renew", body).await)
+            .unwrap()
     }
 
     /// Opens a sync stream with its certificate.
@@ -154,7 +155,7 @@ pub fn is_transient(status: u16, problem: &Value) -> bool {
 
 /// Sends a request that must succeed. Agents' requests are idempotent, so it retries them during an
 /// election.
-pub(crate) async fn ask(
+pub(crate) async fn request_ok(
     controller: &impl AgentListener,
     method: Method,
     path: &str,
@@ -197,7 +198,7 @@ pub fn crypto_provider() -> rustls::crypto::CryptoProvider {
 pub fn http_client(ca_pem: &str) -> Client {
     install_tls_provider();
     let ca = reqwest::Certificate::from_pem(ca_pem.as_bytes()).unwrap();
-    Client::builder().tls_certs_only([ca]).timeout(PATIENCE).build().unwrap()
+    Client::builder().tls_certs_only([ca]).timeout(TEST_TIMEOUT).build().unwrap()
 }
 
 pub async fn tls_connect(
@@ -242,8 +243,9 @@ impl Sync {
 
     /// Opens a vrouter's stream for one of its gateway nodes.
     pub async fn upgrade_as(io: TlsStream<TcpStream>, node: &str) -> Result<Self, String> {
-        let more = format!("cvlan-node: {node}\r\n");
-        let (io, buffer) = Self::upgrade_with(io, "/client/sync", "cvlan-sync/1", &more).await?;
+        let extra_headers = format!("cvlan-node: {node}\r\n");
+        let (io, buffer) =
+            Self::upgrade_with(io, "/client/sync", "cvlan-sync/1", &extra_headers).await?;
         Ok(Self { io, buffer })
     }
 
@@ -260,12 +262,12 @@ impl Sync {
         mut io: TlsStream<TcpStream>,
         path: &str,
         protocol: &str,
-        more: &str,
+        extra_headers: &str,
     ) -> Result<(TlsStream<TcpStream>, BytesMut), String> {
-        let ask = format!(
-            "GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: upgrade\r\nupgrade: {protocol}\r\n{more}\r\n"
+        let request = format!(
+            "GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: upgrade\r\nupgrade: {protocol}\r\n{extra_headers}\r\n"
         );
-        io.write_all(ask.as_bytes()).await.map_err(|e| e.to_string())?;
+        io.write_all(request.as_bytes()).await.map_err(|e| e.to_string())?;
         let mut buffer = BytesMut::new();
         let head = loop {
             let read = io.read_buf(&mut buffer).await.map_err(|e| e.to_string())?;
@@ -283,24 +285,24 @@ impl Sync {
         Ok((io, buffer))
     }
 
-    pub async fn say(&mut self, frame: Frame) {
+    pub async fn send(&mut self, frame: Frame) {
         let bytes = SyncFrame { frame: Some(frame) }.encode_length_delimited_to_vec();
         self.io.write_all(&bytes).await.unwrap();
     }
 
     pub async fn hello(&mut self, checkpoint: &str) {
-        self.hello_knowing(checkpoint, &[]).await;
+        self.hello_with_features(checkpoint, &[]).await;
     }
 
     /// Sends the hello of an agent that supports these features.
-    pub async fn hello_knowing(&mut self, checkpoint: &str, features: &[&str]) {
+    pub async fn hello_with_features(&mut self, checkpoint: &str, features: &[&str]) {
         let hello = v1::Hello {
             checkpoint: checkpoint.into(),
             agent_version: "0".into(),
             features: features.iter().map(|&feature| feature.to_owned()).collect(),
             ..v1::Hello::default()
         };
-        self.say(Frame::Hello(hello)).await;
+        self.send(Frame::Hello(hello)).await;
     }
 
     /// Returns the next frame, or `None` if the stream has ended.
@@ -323,7 +325,9 @@ impl Sync {
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, read).await.expect("timed out waiting for a frame or the end of the stream")
+        tokio::time::timeout(TEST_TIMEOUT, read)
+            .await
+            .expect("timed out waiting for a frame or the end of the stream")
     }
 
     pub async fn map(&mut self) -> v1::Map {

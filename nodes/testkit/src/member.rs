@@ -2,7 +2,7 @@
 
 use crate::machine::AgentListener;
 use crate::process::{Process, free_ports, program};
-use crate::wait::{PATIENCE, until_blocking};
+use crate::wait::{TEST_TIMEOUT, until_blocking};
 use anyhow::{Context, bail};
 use cvlan_core::released_text::BANNER_METRICS;
 use rustix::process::Signal;
@@ -84,7 +84,7 @@ impl Member {
 
     /// Like `start`, with extra flags.
     pub fn start_with(dir: PathBuf, ports: [u16; 4], token: Option<&str>, flags: &[&str]) -> Self {
-        Self::begin(dir, ports, token, flags).unwrap()
+        Self::try_start(dir, ports, token, flags).unwrap()
     }
 
     /// Starts a member on free ports. Retries a few times, because another process may take a port
@@ -92,7 +92,7 @@ impl Member {
     pub fn on_free_ports(dir: &Path, token: Option<&str>, flags: &[&str]) -> anyhow::Result<Self> {
         let mut last = None;
         for _ in 0..5 {
-            match Self::begin(dir.to_owned(), free_ports(), token, flags) {
+            match Self::try_start(dir.to_owned(), free_ports(), token, flags) {
                 Ok(member) => return Ok(member),
                 Err(error) => last = Some(error),
             }
@@ -100,7 +100,7 @@ impl Member {
         Err(last.context("no attempt")?)
     }
 
-    fn begin(
+    fn try_start(
         dir: PathBuf,
         ports: [u16; 4],
         token: Option<&str>,
@@ -114,17 +114,18 @@ impl Member {
     /// Stops the member gracefully and restarts it with different flags.
     pub async fn restart(&mut self, flags: &[&str]) {
         self.terminate();
-        self.ended().await;
+        self.wait_for_exit().await;
         self.flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
-        self.again();
+        self.start_again();
     }
 
     /// Restarts the member with the same directory and ports. Retries, because an outgoing
     /// connection may briefly occupy a port.
-    pub fn again(&mut self) {
+    pub fn start_again(&mut self) {
         let flags: Vec<&str> = self.flags.iter().map(String::as_str).collect();
         *self = until_blocking("the controller restarts", || {
-            Self::begin(self.dir.clone(), self.ports, None, &flags).map_err(|e| format!("{e:#}"))
+            Self::try_start(self.dir.clone(), self.ports, None, &flags)
+                .map_err(|e| format!("{e:#}"))
         });
     }
 
@@ -146,13 +147,13 @@ impl Member {
     }
 
     /// Waits for the process to exit.
-    pub async fn ended(&mut self) -> ExitStatus {
-        let status = self.process.as_mut().unwrap().ended(PATIENCE).await.unwrap();
+    pub async fn wait_for_exit(&mut self) -> ExitStatus {
+        let status = self.process.as_mut().unwrap().wait_for_exit(TEST_TIMEOUT).await.unwrap();
         self.process = None;
         status
     }
 
-    pub fn runs(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         self.process.is_some()
     }
 }

@@ -13,8 +13,7 @@ use std::time::Duration;
 /// Finds a workspace binary next to the running one. Test binaries are one directory deeper.
 pub fn program(name: &str) -> anyhow::Result<PathBuf> {
     let own = std::env::current_exe()?;
-    let found =
-        own.ancestors().skip(1).take(2).map(|folder| folder.join(name)).find(|p| p.exists());
+    let found = own.ancestors().skip(1).take(2).map(|dir| dir.join(name)).find(|p| p.exists());
     found.with_context(|| format!("{name} not found next to {}; run `make build`", own.display()))
 }
 
@@ -61,13 +60,13 @@ impl Process {
     }
 
     /// Waits for the process to exit and returns its status.
-    pub async fn ended(&mut self, limit: Duration) -> anyhow::Result<ExitStatus> {
-        let look = async || match self.0.try_wait() {
+    pub async fn wait_for_exit(&mut self, limit: Duration) -> anyhow::Result<ExitStatus> {
+        let check = async || match self.0.try_wait() {
             Ok(Some(status)) => Ok(status),
             Ok(None) => Err("still running".to_owned()),
             Err(error) => Err(error.to_string()),
         };
-        poll("the process exits", limit, look).await
+        poll("the process exits", limit, check).await
     }
 
     /// Returns the resident memory in MiB.
@@ -81,7 +80,7 @@ impl Process {
 
     /// Returns the proportional set size (PSS) in MiB, which divides shared pages among their
     /// processes.
-    pub fn memory_share_mib(&self) -> anyhow::Result<f64> {
+    pub fn pss_mib(&self) -> anyhow::Result<f64> {
         let maps = std::fs::read_to_string(format!("/proc/{}/smaps_rollup", self.0.id()))?;
         let line = maps.lines().find_map(|l| l.strip_prefix("Pss:")).context("no Pss")?;
         let kib: f64 = line.trim().trim_end_matches(" kB").parse()?;

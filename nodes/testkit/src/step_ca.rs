@@ -1,6 +1,6 @@
 //! Runs step-ca in tests. It issues certificates over ACME and signs machine certificates.
 
-use crate::PATIENCE;
+use crate::TEST_TIMEOUT;
 use crate::machine::http_client;
 use crate::process::{Process, free_ports};
 use crate::wait::poll;
@@ -26,15 +26,15 @@ pub struct StepCa {
 fn program() -> Option<PathBuf> {
     let named = std::env::var_os("STEP_CA_BIN").map(PathBuf::from);
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let found = std::env::split_paths(&path).map(|folder| folder.join("step-ca"));
+    let found = std::env::split_paths(&path).map(|dir| dir.join("step-ca"));
     named.into_iter().chain(found).find(|program| program.is_file())
 }
 
 /// Returns the certificate parameters and key of a CA.
-fn authority(name: &str, below: u8) -> (CertificateParams, KeyPair) {
+fn authority(name: &str, max_path_len: u8) -> (CertificateParams, KeyPair) {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, name);
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(below));
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(max_path_len));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     (params, KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap())
 }
@@ -49,26 +49,26 @@ impl StepCa {
         };
         let (root, root_key) = authority("Company Root", 1);
         let root_pem = root.self_signed(&root_key).unwrap().pem();
-        let (middle, middle_key) = authority("Company Intermediate", 0);
-        let middle_pem =
-            middle.signed_by(&middle_key, &Issuer::new(root, &root_key)).unwrap().pem();
+        let (intermediate, intermediate_key) = authority("Company Intermediate", 0);
+        let intermediate_pem =
+            intermediate.signed_by(&intermediate_key, &Issuer::new(root, &root_key)).unwrap().pem();
         let [port, challenge_port] = free_ports();
         for (name, text) in [
             ("root.pem", root_pem.clone()),
-            ("middle.pem", middle_pem),
-            ("middle.key", middle_key.serialize_pem()),
+            ("middle.pem", intermediate_pem),
+            ("middle.key", intermediate_key.serialize_pem()),
             ("ssh.key", KeyPair::generate().unwrap().serialize_pem()),
         ] {
             std::fs::write(dir.join(name), text).unwrap();
         }
         let dir = dir.to_owned();
         let ca = Self { process: None, program, dir, port, challenge_port, root_pem };
-        ca.provisioners_set(provisioners);
+        ca.set_provisioners(provisioners);
         Some(ca)
     }
 
     /// Replaces step-ca's provisioners, effective from its next start.
-    pub fn provisioners_set(&self, provisioners: Value) {
+    pub fn set_provisioners(&self, provisioners: Value) {
         let (dir, port) = (&self.dir, self.port);
         let config = json!({
             "root": dir.join("root.pem"),
@@ -99,8 +99,8 @@ impl StepCa {
         command.arg(self.dir.join("ca.json")).stdout(Stdio::from(log.try_clone().unwrap()));
         self.process = Some(Process::start(command.stderr(log)).unwrap());
         let (http, url) = (http_client(&self.root_pem), format!("{}/health", self.url()));
-        let look = async || http.get(&url).send().await.map(drop).map_err(|e| e.to_string());
-        if let Err(error) = poll("step-ca responds", PATIENCE, look).await {
+        let check = async || http.get(&url).send().await.map(drop).map_err(|e| e.to_string());
+        if let Err(error) = poll("step-ca responds", TEST_TIMEOUT, check).await {
             panic!("{error}: {}", self.log());
         }
     }
@@ -109,8 +109,8 @@ impl StepCa {
     /// controller.
     pub fn sign(&self, uri: &str, key: &KeyPair) -> String {
         let read = |name: &str| std::fs::read_to_string(self.dir.join(name)).unwrap();
-        let middle = KeyPair::from_pem(&read("middle.key")).unwrap();
-        let issuer = Issuer::from_ca_cert_pem(&read("middle.pem"), middle).unwrap();
+        let intermediate = KeyPair::from_pem(&read("middle.key")).unwrap();
+        let issuer = Issuer::from_ca_cert_pem(&read("middle.pem"), intermediate).unwrap();
         let mut params = CertificateParams::default();
         params.subject_alt_names = vec![SanType::URI(uri.try_into().unwrap())];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
@@ -131,11 +131,11 @@ impl StepCa {
 
 /// Returns the certificate (DER) that `https://localhost:PORT/` presents to a browser that trusts
 /// this CA.
-pub async fn page_certificate(port: u16, ca_pem: &str) -> Result<Vec<u8>, String> {
+pub async fn web_certificate(port: u16, ca_pem: &str) -> Result<Vec<u8>, String> {
     let ca = reqwest::Certificate::from_pem(ca_pem.as_bytes()).unwrap();
     let browser = reqwest::Client::builder().tls_certs_only([ca]).tls_info(true).no_proxy();
     let url = format!("https://localhost:{port}/");
-    let answer = browser.build().unwrap().get(url).send().await.map_err(|e| format!("{e:?}"))?;
-    let tls = answer.extensions().get::<reqwest::tls::TlsInfo>().unwrap();
+    let response = browser.build().unwrap().get(url).send().await.map_err(|e| format!("{e:?}"))?;
+    let tls = response.extensions().get::<reqwest::tls::TlsInfo>().unwrap();
     Ok(tls.peer_certificate().unwrap().to_vec())
 }

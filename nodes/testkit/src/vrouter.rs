@@ -1,6 +1,6 @@
 //! A test vrouter: its certificate, its requests and the sync streams of its gateways.
 
-use crate::machine::{AgentListener, Sync, ask, tls_connect};
+use crate::machine::{AgentListener, Sync, request_ok, tls_connect};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_core::id::{CvlanId, VRouterId};
@@ -20,13 +20,13 @@ pub struct VRouter {
 }
 
 /// Returns the body of a join request for this key.
-pub fn vrouter_joins(key: &KeyPair, token: &str, endpoint: &str) -> Value {
+pub fn vrouter_join_body(key: &KeyPair, token: &str, endpoint: &str) -> Value {
     let csr = CertificateParams::default().serialize_request(key).unwrap().pem().unwrap();
     json!({"token": token, "csr": csr, "endpoint": endpoint, "version": "0"})
 }
 
 /// Sends a request with a certificate. Returns the status and the body.
-pub async fn ask_as(
+pub async fn request_as(
     controller: &impl AgentListener,
     identity: (&str, &KeyPair),
     head: &str,
@@ -39,32 +39,32 @@ pub async fn ask_as(
          content-length: {length}\r\n\r\n{body}"
     );
     io.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     // The response is complete even if the peer closes without a TLS close_notify.
-    let _ = io.read_to_end(&mut answer).await;
-    let answer = String::from_utf8(answer).unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap_or_else(|| panic!("{answer}"));
+    let _ = io.read_to_end(&mut response).await;
+    let response = String::from_utf8(response).unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap_or_else(|| panic!("{response}"));
     let status = head.split(' ').nth(1).unwrap().parse().unwrap();
-    (status, serde_json::from_str(body).unwrap_or_else(|error| panic!("{error}: {answer}")))
+    (status, serde_json::from_str(body).unwrap_or_else(|error| panic!("{error}: {response}")))
 }
 
 impl VRouter {
     pub async fn join(controller: &impl AgentListener, token: &str, endpoint: &str) -> Self {
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
-        let body = vrouter_joins(&key, token, endpoint).to_string();
-        let answer = ask(controller, Method::POST, "/vrouter/join", body).await;
-        let answer: v1::VRouterJoinResponse = serde_json::from_str(&answer).unwrap();
-        Self { key, id: answer.vrouter_id, certificate: answer.certificate }
+        let body = vrouter_join_body(&key, token, endpoint).to_string();
+        let response = request_ok(controller, Method::POST, "/vrouter/join", body).await;
+        let response: v1::VRouterJoinResponse = serde_json::from_str(&response).unwrap();
+        Self { key, id: response.vrouter_id, certificate: response.certificate }
     }
 
     /// `head` is the request line followed by any extra headers.
-    pub async fn ask(
+    pub async fn request(
         &self,
         controller: &impl AgentListener,
         head: &str,
         body: &str,
     ) -> (u16, Value) {
-        ask_as(controller, (&self.certificate, &self.key), head, body).await
+        request_as(controller, (&self.certificate, &self.key), head, body).await
     }
 
     /// Offers a WireGuard key for the gateway of a CVLAN.
@@ -74,17 +74,18 @@ impl VRouter {
         cvlan: &str,
         wg: &StaticSecret,
     ) -> (u16, Value) {
-        let found = ask(controller, Method::GET, "/client/discover?tenant=", String::new()).await;
+        let found =
+            request_ok(controller, Method::GET, "/client/discover?tenant=", String::new()).await;
         let found: Value = serde_json::from_str(&found).unwrap();
         let challenge = BASE64.decode(found["challengeKey"].as_str().unwrap()).unwrap();
         let challenge = PublicKey::from(<[u8; 32]>::try_from(challenge).unwrap());
         let public = PublicKey::from(wg).to_bytes();
         let shared = wg.diffie_hellman(&challenge);
-        let (vrouter, place) = (VRouterId::of(&self.id), CvlanId::of(cvlan));
-        let proof = key_proof_make(shared.as_bytes(), vrouter, place, &public);
+        let (vrouter, cvlan_id) = (VRouterId::of(&self.id), CvlanId::of(cvlan));
+        let proof = key_proof_make(shared.as_bytes(), vrouter, cvlan_id, &public);
         let body = json!({"wgPublicKey": BASE64.encode(public), "proof": BASE64.encode(proof)});
         let head = format!("POST /vrouter/gateways/{cvlan}/key HTTP/1.1");
-        self.ask(controller, &head, &body.to_string()).await
+        self.request(controller, &head, &body.to_string()).await
     }
 
     /// Opens the sync stream of a gateway's node.

@@ -6,14 +6,14 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The timeout of every wait in a test. Only a real failure reaches it, even on a busy host.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Repeats `check` until it returns `Ok`, and panics after [`PATIENCE`]. An `Err` describes the
+/// Repeats `check` until it returns `Ok`, and panics after [`TEST_TIMEOUT`]. An `Err` describes the
 /// current state. Under tokio's paused clock the timeout is simulated time.
 pub async fn until<T>(what: &str, check: impl AsyncFnMut() -> Result<T, String>) -> T {
-    poll(what, PATIENCE, check).await.unwrap_or_else(|error| panic!("{error}"))
+    poll(what, TEST_TIMEOUT, check).await.unwrap_or_else(|error| panic!("{error}"))
 }
 
 /// [`until`] for a condition that has nothing to report.
@@ -24,12 +24,12 @@ pub async fn until_true(what: &str, mut holds: impl FnMut() -> bool) {
 /// [`until`] for tests without a runtime.
 #[track_caller]
 pub fn until_blocking<T>(what: &str, mut check: impl FnMut() -> Result<T, String>) -> T {
-    let deadline = std::time::Instant::now() + PATIENCE;
+    let deadline = std::time::Instant::now() + TEST_TIMEOUT;
     loop {
         let is_last = std::time::Instant::now() > deadline;
         match check() {
             Ok(found) => return found,
-            Err(state) if is_last => panic!("timed out after {PATIENCE:?}: {what}: {state}"),
+            Err(state) if is_last => panic!("timed out after {TEST_TIMEOUT:?}: {what}: {state}"),
             Err(_) => std::thread::sleep(POLL_INTERVAL),
         }
     }

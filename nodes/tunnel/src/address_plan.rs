@@ -17,7 +17,7 @@
 //! the network. Such a network is assumed to cover the whole range.
 
 use crate::{HostNetwork, PrefixAction, PrefixTable};
-use cvlan_core::internet::{around_machine, is_on_internet};
+use cvlan_core::internet::{host_local_ranges, is_on_internet};
 use cvlan_system::routing::{RouteTarget, RoutingPlan};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use std::collections::BTreeSet;
@@ -124,22 +124,22 @@ impl AddressPlan {
     ) -> Self {
         let mut plan = Self::default();
         for own in own {
-            plan.range_add(own, peers, host);
+            plan.add_range(own, peers, host);
         }
         let routed = networks.iter().copied().chain(prefixes.with_action(PrefixAction::Route));
         let routed: BTreeSet<IpNet> = routed.filter(|network| network.prefix_len() > 0).collect();
         for network in &routed {
-            plan.network_add(network, own, host);
+            plan.add_subnet(network, own, host);
         }
         // An overlap with a rejected prefix costs the machine nothing, so it is not a conflict.
         let conflicts = plan.conflicts.len();
         for network in prefixes.with_action(PrefixAction::Reject) {
-            plan.network_add(&network, own, host);
+            plan.add_subnet(&network, own, host);
         }
         plan.conflicts.truncate(conflicts);
-        plan.local_add(prefixes, host);
+        plan.add_local_networks(prefixes, host);
         if host.exit {
-            plan.internet_add(networks, host);
+            plan.add_exit_routes(networks, host);
             let local = prefixes.with_action(PrefixAction::Local);
             plan.routing.internet.extend(local.map(|prefix| (prefix, RouteTarget::Outside)));
         }
@@ -147,21 +147,22 @@ impl AddressPlan {
     }
 
     /// Returns true if some peers have host routes, so that a new peer requires a new plan.
-    pub fn is_by_peer(&self) -> bool {
+    pub fn has_per_peer_routes(&self) -> bool {
         self.conflicts.iter().any(|conflict| matches!(conflict, Conflict::Range { .. }))
             || self.routing.routes.values().any(|target| *target == RouteTarget::Outside)
     }
 
     /// Networks that cannot contain a peer's endpoint, because packets for it would enter a tunnel.
-    pub fn inside(&self, host: &HostNetwork) -> Vec<IpNet> {
+    pub fn tunneled_networks(&self, host: &HostNetwork) -> Vec<IpNet> {
         let own = self.routing.addresses.iter().map(|own| IpNet::from(own.addr()));
         // A local network inside a tunnel's network takes precedence.
-        let apart = |tunnel: &IpNet| !host.networks.iter().any(|net| tunnel.contains(net));
-        let tunnels = host.tunnels.iter().map(IpNet::trunc).filter(apart);
+        let has_no_local_network =
+            |tunnel: &IpNet| !host.networks.iter().any(|net| tunnel.contains(net));
+        let tunnels = host.tunnels.iter().map(IpNet::trunc).filter(has_no_local_network);
         self.routing.ranges.iter().copied().chain(own).chain(tunnels).collect()
     }
 
-    fn range_add(&mut self, own: &IpNet, peers: &BTreeSet<IpAddr>, host: &HostNetwork) {
+    fn add_range(&mut self, own: &IpNet, peers: &BTreeSet<IpAddr>, host: &HostNetwork) {
         let range = own.trunc();
         let networks = overlapping(&range, host);
         let covered = is_covered(&range, &networks);
@@ -174,8 +175,8 @@ impl AddressPlan {
         }
         // An IPv6 address is a single address regardless of its prefix. An IPv4 prefix also adds a
         // broadcast address.
-        let alone = if own.addr().is_ipv4() { IpNet::from(own.addr()) } else { *own };
-        self.routing.addresses.push(alone);
+        let interface_address = if own.addr().is_ipv4() { IpNet::from(own.addr()) } else { *own };
+        self.routing.addresses.push(interface_address);
         if !covered {
             self.routing.routes.insert(range, RouteTarget::Tunnel);
             let outside = networks.iter().copied().chain(needed.iter().map(|ip| IpNet::from(*ip)));
@@ -198,30 +199,35 @@ impl AddressPlan {
 
     /// The subnet stays out of the main table: the tunnel's own UDP packets use that table, and a
     /// peer's endpoint may be in the subnet.
-    fn network_add(&mut self, network: &IpNet, ranges: &[IpNet], host: &HostNetwork) {
+    fn add_subnet(&mut self, network: &IpNet, ranges: &[IpNet], host: &HostNetwork) {
         let own = overlapping(network, host);
         let widest = own.iter().filter(|net| !is_in_wider(net, &own));
         self.conflicts.extend(widest.map(|own| Conflict::Network { network: *network, own: *own }));
         if is_covered(network, &own) {
             return;
         }
-        let is_apart = |address: &&IpAddr| {
+        let is_only_in_subnet = |address: &&IpAddr| {
             network.contains(*address)
                 && !own.iter().chain(ranges).any(|known| known.contains(*address))
         };
-        let needed: BTreeSet<IpAddr> =
-            host.required.iter().chain(&host.name_servers).filter(is_apart).copied().collect();
+        let needed: BTreeSet<IpAddr> = host
+            .required
+            .iter()
+            .chain(&host.name_servers)
+            .filter(is_only_in_subnet)
+            .copied()
+            .collect();
         self.conflicts
             .extend(needed.iter().map(|ip| Conflict::Needed { network: *network, address: *ip }));
         self.routing.routes.entry(*network).or_insert(RouteTarget::Tunnel);
-        self.routing.fallback.insert(*network, RouteTarget::Nowhere);
+        self.routing.fallback.insert(*network, RouteTarget::Unreachable);
         for outside in own.into_iter().chain(needed.into_iter().map(IpNet::from)) {
             self.routing.routes.entry(outside).or_insert(RouteTarget::Outside);
         }
     }
 
     /// Keeps the machine's own networks out of the tunnel, including the subnets that it routes.
-    fn local_add(&mut self, prefixes: &PrefixTable, host: &HostNetwork) {
+    fn add_local_networks(&mut self, prefixes: &PrefixTable, host: &HostNetwork) {
         let routing = &mut self.routing;
         let connected = || host.networks.iter().chain(&host.tunnels);
         routing.local.extend(connected().map(IpNet::trunc));
@@ -246,18 +252,21 @@ impl AddressPlan {
 
     /// The two /1 routes lead into the tunnel, and the kernel removes them with the TUN device. The
     /// default route then applies and drops packets, so nothing leaks.
-    fn internet_add(&mut self, networks: &BTreeSet<IpNet>, host: &HostNetwork) {
-        for whole in [IpNet::V4(Ipv4Net::default()), IpNet::V6(Ipv6Net::default())] {
-            self.routing.internet.insert(whole, RouteTarget::Nowhere);
-            let halves =
-                whole.subnets(1).into_iter().flatten().filter(|_| networks.contains(&whole));
+    fn add_exit_routes(&mut self, networks: &BTreeSet<IpNet>, host: &HostNetwork) {
+        for default_route in [IpNet::V4(Ipv4Net::default()), IpNet::V6(Ipv6Net::default())] {
+            self.routing.internet.insert(default_route, RouteTarget::Unreachable);
+            let halves = default_route
+                .subnets(1)
+                .into_iter()
+                .flatten()
+                .filter(|_| networks.contains(&default_route));
             self.routing.internet.extend(halves.map(|half| (half, RouteTarget::Tunnel)));
         }
         // The route to the controllers also leads to a relay, and to a proxy in front of them. The
         // exit node cannot reach a name server at this machine's site.
-        let near = host.name_servers.iter().filter(|server| !is_on_internet(**server));
-        let needed = host.required.iter().chain(near).map(|address| IpNet::from(*address));
-        let outside = needed.chain(around_machine()).map(|range| (range, RouteTarget::Outside));
+        let site_servers = host.name_servers.iter().filter(|server| !is_on_internet(**server));
+        let needed = host.required.iter().chain(site_servers).map(|address| IpNet::from(*address));
+        let outside = needed.chain(host_local_ranges()).map(|range| (range, RouteTarget::Outside));
         self.routing.internet.extend(outside);
     }
 }
@@ -324,7 +333,7 @@ mod tests {
         required: &'a str,
         name_servers: &'a str,
         /// Addresses whose packets go into the tunnel, and those whose packets must not.
-        inside: &'a str,
+        tunneled_networks: &'a str,
         outside: &'a str,
         conflicts: &'a str,
     }
@@ -335,22 +344,22 @@ mod tests {
         networks: "192.168.1.7/24",
         required: "192.168.1.1 203.0.113.9",
         name_servers: "192.168.1.1",
-        inside: "10.20.0.3 10.20.0.4 10.20.0.99",
+        tunneled_networks: "10.20.0.3 10.20.0.4 10.20.0.99",
         outside: "192.168.1.1 10.20.1.3",
         conflicts: "",
     };
 
     #[test]
-    fn peers_are_reached_and_so_is_what_the_machine_needs() {
-        let whole = ("10.20.0.0/24", "10.20.0.2/24");
+    fn peers_and_required_addresses_are_reachable() {
+        let default_route = ("10.20.0.0/24", "10.20.0.2/24");
         for (what, case, main) in [
-            ("apart", PLAIN, Some(whole)),
+            ("apart", PLAIN, Some(default_route)),
             (
                 "the machine's network is around the CVLAN",
                 Case {
                     networks: "10.20.5.7/16",
                     required: "10.20.0.1",
-                    inside: "10.20.0.3 10.20.0.4",
+                    tunneled_networks: "10.20.0.3 10.20.0.4",
                     outside: "10.20.0.1 10.20.0.99 10.20.5.1",
                     conflicts: "range_overlaps",
                     ..PLAIN
@@ -362,7 +371,7 @@ mod tests {
                 Case {
                     networks: "10.20.0.77/24",
                     required: "10.20.0.3",
-                    inside: "10.20.0.4",
+                    tunneled_networks: "10.20.0.4",
                     outside: "10.20.0.3 10.20.0.99",
                     conflicts: "range_overlaps peer_address_needed",
                     ..PLAIN
@@ -376,7 +385,7 @@ mod tests {
                     peers: "10.0.0.3 10.1.2.3 10.1.2.1",
                     networks: "10.1.2.77/24",
                     required: "10.1.2.1",
-                    inside: "10.0.0.3 10.1.2.3 10.9.9.9",
+                    tunneled_networks: "10.0.0.3 10.1.2.3 10.9.9.9",
                     outside: "10.1.2.1 10.1.2.99",
                     conflicts: "range_overlaps peer_address_needed",
                     ..PLAIN
@@ -388,7 +397,7 @@ mod tests {
                 Case {
                     networks: "10.20.0.77/32",
                     required: "10.20.0.1",
-                    inside: "10.20.0.3 10.20.0.4",
+                    tunneled_networks: "10.20.0.3 10.20.0.4",
                     outside: "10.20.0.1 10.20.0.99",
                     conflicts: "range_overlaps",
                     ..PLAIN
@@ -399,7 +408,7 @@ mod tests {
                 "only a name server behind the router has an address of the range",
                 Case {
                     name_servers: "10.20.0.53",
-                    inside: "10.20.0.3 10.20.0.99",
+                    tunneled_networks: "10.20.0.3 10.20.0.99",
                     outside: "10.20.0.53",
                     ..PLAIN
                 },
@@ -407,15 +416,20 @@ mod tests {
             ),
             (
                 "a peer is the name server",
-                Case { name_servers: "10.20.0.3", inside: "10.20.0.3", outside: "", ..PLAIN },
-                Some(whole),
+                Case {
+                    name_servers: "10.20.0.3",
+                    tunneled_networks: "10.20.0.3",
+                    outside: "",
+                    ..PLAIN
+                },
+                Some(default_route),
             ),
             (
                 "the name server has the machine's own address",
                 Case {
                     networks: "10.20.5.7/16",
                     name_servers: "10.20.0.2",
-                    inside: "10.20.0.3",
+                    tunneled_networks: "10.20.0.3",
                     outside: "10.20.0.2",
                     conflicts: "range_overlaps own_address_needed",
                     ..PLAIN
@@ -429,7 +443,7 @@ mod tests {
                     peers: "fd10::3 fd10::1",
                     networks: "fd10::77/128 fd10::5:1/64 fe80::1/64",
                     required: "fd10::1",
-                    inside: "fd10::3",
+                    tunneled_networks: "fd10::3",
                     outside: "fd10::1 fd10::99",
                     conflicts: "range_overlaps peer_address_needed",
                     ..PLAIN
@@ -451,9 +465,10 @@ mod tests {
                 &PrefixTable::default(),
                 &host,
             );
-            for (addresses, wanted) in
-                [(case.inside, RouteTarget::Tunnel), (case.outside, RouteTarget::Outside)]
-            {
+            for (addresses, wanted) in [
+                (case.tunneled_networks, RouteTarget::Tunnel),
+                (case.outside, RouteTarget::Outside),
+            ] {
                 for address in addresses.split_whitespace() {
                     assert_eq!(target(&plan.routing.routes, address), wanted, "{what}: {address}");
                 }
@@ -462,7 +477,7 @@ mod tests {
             assert_eq!(conflicts.join(" "), case.conflicts, "{what}");
             let (ranges, addresses) = main.map_or(("", ""), |main| main);
             assert_eq!(plan.routing.ranges, list(ranges), "{what}");
-            assert_eq!(plan.is_by_peer(), main.is_none(), "{what}");
+            assert_eq!(plan.has_per_peer_routes(), main.is_none(), "{what}");
             assert!(addresses.is_empty() || plan.routing.addresses == list(addresses), "{what}");
             let yields = case.conflicts.contains("own_address");
             assert_eq!(!plan.routing.yielded.is_empty(), yields, "{what}");
@@ -470,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn the_internet_is_reached_through_an_exit_or_not_at_all() {
+    fn internet_is_reached_through_exit_node_or_not_at_all() {
         for (exit, networks, expected) in [
             (false, "0.0.0.0/0", ""),
             (true, "", "0.0.0.0/0 Nowhere, 203.0.113.9/32 Outside, ::/0 Nowhere"),
@@ -493,7 +508,9 @@ mod tests {
             let plan =
                 AddressPlan::new(&own, &BTreeSet::new(), &networks, &PrefixTable::default(), &host);
             let internet = plan.routing.internet.iter();
-            let shown = internet.filter(|(range, _)| around_machine().all(|near| near != **range));
+            let shown = internet.filter(|(range, _)| {
+                host_local_ranges().all(|site_servers| site_servers != **range)
+            });
             let shown = shown.map(|(range, target)| format!("{range} {target:?}"));
             assert_eq!(shown.collect::<Vec<_>>().join(", "), expected);
             assert!(plan.routing.routes.keys().all(|range| range.prefix_len() > 0));
@@ -502,7 +519,7 @@ mod tests {
     }
 
     #[test]
-    fn an_exit_gets_nothing_that_each_machine_has_around_itself() {
+    fn machine_local_ranges_bypass_exit_node() {
         let host = HostNetwork {
             name_servers: list("172.31.0.2 169.254.7.7 fd07::53 fe80::1 9.9.9.9 10.9.0.53"),
             exit: true,
@@ -531,8 +548,8 @@ mod tests {
     }
 
     #[test]
-    fn a_network_behind_a_peer_is_reached_but_for_what_the_machine_has_itself() {
-        for (network, own, needed, inside, outside, conflicts) in [
+    fn subnet_is_routed_except_for_local_addresses() {
+        for (network, own, needed, tunneled_networks, outside, conflicts) in [
             ("192.168.1.0/24", "10.1.0.7/24", "10.1.0.1", "192.168.1.1 192.168.1.9", "", ""),
             // The remote LAN has the same range, or the machine is on that very network.
             (
@@ -579,7 +596,7 @@ mod tests {
                 &host,
             );
             for (addresses, wanted) in
-                [(inside, RouteTarget::Tunnel), (outside, RouteTarget::Outside)]
+                [(tunneled_networks, RouteTarget::Tunnel), (outside, RouteTarget::Outside)]
             {
                 for address in addresses.split_whitespace() {
                     assert_eq!(
@@ -597,9 +614,9 @@ mod tests {
     }
 
     #[test]
-    fn a_rejected_prefix_enters_the_tunnel_unless_the_machine_has_it_itself() {
+    fn rejected_prefix_enters_tunnel_unless_it_is_local() {
         use PrefixAction::{Local, Reject};
-        use RouteTarget::{Nowhere, Outside, Tunnel};
+        use RouteTarget::{Outside, Tunnel, Unreachable};
         let prefixes =
             [("192.168.0.0/16", Reject), ("192.168.5.0/24", Local), ("fd05::/64", Reject)];
         let prefixes = prefixes.iter().map(|(text, action)| (text.parse().unwrap(), *action));
@@ -612,8 +629,8 @@ mod tests {
         let plan =
             AddressPlan::new(&own, &BTreeSet::new(), &BTreeSet::new(), &prefixes.collect(), &host);
         for (address, with_device, without) in [
-            ("192.168.2.9", Tunnel, Nowhere),
-            ("fd05::9", Tunnel, Nowhere),
+            ("192.168.2.9", Tunnel, Unreachable),
+            ("fd05::9", Tunnel, Unreachable),
             ("192.168.1.9", Outside, Outside),
             ("192.168.5.9", Outside, Outside),
             ("192.168.9.9", Outside, Outside),

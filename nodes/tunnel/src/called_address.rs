@@ -13,106 +13,108 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Maximum number of tracked senders.
-const CALLERS_MAX: usize = 1 << 16;
+const SENDERS_MAX: usize = 1 << 16;
 /// Maximum number of destinations with a cached source address.
-const CHOSEN_MAX: usize = 4_096;
+const SOURCE_CACHE_MAX: usize = 4_096;
 /// How long a route lookup is cached.
-const ROUTE_AGE: Duration = Duration::from_secs(10);
+const ROUTE_CACHE_TTL: Duration = Duration::from_secs(10);
 /// The highest WireGuard message type (whitepaper, 5.4.6).
-const WIREGUARD_LAST: u8 = 4;
+const MESSAGE_TYPE_MAX: u8 = 4;
 
 /// The message type of a handshake initiation, and the length of a keepalive (5.4.2, 5.4.6).
 const INITIATION: u8 = 1;
-const EMPTY_BYTES: usize = 32;
+const KEEPALIVE_BYTES: usize = 32;
 
 /// A remote endpoint, and whether the packet is WireGuard's. Path discovery (`peer_path`) probes
 /// all addresses, and must not change the source of WireGuard's replies.
-type Caller = (SocketAddr, bool);
+type SenderKey = (SocketAddr, bool);
 
 /// The local address that each peer last sent to. Clones share the state.
 #[derive(Clone, Default)]
-pub(crate) struct CalledAddresses(Arc<Mutex<Calls>>);
+pub(crate) struct SourceAddresses(Arc<Mutex<SourceTable>>);
 
 #[derive(Default)]
-pub(crate) struct Calls {
-    by: BTreeMap<Caller, Call>,
+pub(crate) struct SourceTable {
+    by_sender: BTreeMap<SenderKey, Ingress>,
     /// Supplies the source address for peers that have not contacted this machine.
-    place: HubPlace,
+    hub: HubEndpoints,
     /// This machine's IPv6 addresses that were announced to peers.
     announced: Vec<IpNet>,
     /// The announced address chosen as the source for each destination, with the time of the
     /// lookup.
-    chosen: BTreeMap<IpAddr, (Option<IpAddr>, Instant)>,
+    source_cache: BTreeMap<IpAddr, (Option<IpAddr>, Instant)>,
 }
 
 /// The last packet received from a sender.
-struct Call {
+struct Ingress {
     to: IpAddr,
     /// The ingress interface.
     interface: u32,
     /// A packet has arrived since the hub's endpoints were last set.
-    is_new: bool,
-    is_answered: bool,
+    is_recent: bool,
+    has_reply: bool,
     /// Whether replies leave through the ingress interface, with the time of the lookup.
-    way_back: Option<(bool, Instant)>,
+    reverse_path: Option<(bool, Instant)>,
 }
 
 /// The addresses and failover state of a hub.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct HubPlace {
+pub struct HubEndpoints {
     /// Addresses at which peers reach the hub. It also initiates from them, if they are local: a
     /// peer's NAT or firewall accepts no other source.
     pub addresses: Vec<IpAddr>,
     /// Another hub may have taken over. WireGuard then sends nothing of its own to peers that may
     /// have failed over, or they would roam back.
-    pub is_doubtful: bool,
+    pub maybe_superseded: bool,
 }
 
-impl CalledAddresses {
-    pub fn calls(&self) -> MutexGuard<'_, Calls> {
+impl SourceAddresses {
+    pub fn table(&self) -> MutexGuard<'_, SourceTable> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Resets the state after this machine's addresses have changed.
     pub fn host_network_changed(&self, addresses: &[IpNet]) {
-        let mut calls = self.calls();
-        calls.by.clear();
-        calls.chosen.clear();
-        calls.announced = addresses.iter().filter(|own| own.addr().is_ipv6()).copied().collect();
+        let mut table = self.table();
+        table.by_sender.clear();
+        table.source_cache.clear();
+        table.announced = addresses.iter().filter(|own| own.addr().is_ipv6()).copied().collect();
     }
 
     /// Sets the hub's addresses and failover state.
-    pub fn place_set(&self, place: &HubPlace) {
-        let mut calls = self.calls();
-        if calls.place != *place {
-            calls.place = place.clone();
+    pub fn set_hub_endpoints(&self, hub: &HubEndpoints) {
+        let mut table = self.table();
+        if table.hub != *hub {
+            table.hub = hub.clone();
         }
-        if place.is_doubtful {
-            calls.by.values_mut().for_each(|call| call.is_new = false);
+        if hub.maybe_superseded {
+            table.by_sender.values_mut().for_each(|ingress| ingress.is_recent = false);
         }
     }
 }
 
-impl Calls {
+impl SourceTable {
     /// Records a packet from `from` to the local address `to`.
     pub fn add(&mut self, from: SocketAddr, packet: &[u8], to: IpAddr, interface: u32) {
-        let caller = caller(packet, from);
-        let known = self.by.get_mut(&caller);
-        let is_known = known.is_some();
-        if let Some(call) = known.filter(|call| (call.to, call.interface) == (to, interface)) {
-            call.is_new = true;
+        let sender_key = sender_key(packet, from);
+        let cached = self.by_sender.get_mut(&sender_key);
+        let is_known = cached.is_some();
+        if let Some(ingress) =
+            cached.filter(|ingress| (ingress.to, ingress.interface) == (to, interface))
+        {
+            ingress.is_recent = true;
             return;
         }
-        if !is_known && self.by.len() >= CALLERS_MAX {
+        if !is_known && self.by_sender.len() >= SENDERS_MAX {
             // Evict unknown senders first: they never got a reply.
-            self.by.retain(|_, call| call.is_answered);
-            if self.by.len() >= CALLERS_MAX {
-                self.by.clear();
+            self.by_sender.retain(|_, ingress| ingress.has_reply);
+            if self.by_sender.len() >= SENDERS_MAX {
+                self.by_sender.clear();
             }
         }
-        self.by.insert(
-            caller,
-            Call { to, interface, is_new: true, is_answered: false, way_back: None },
+        self.by_sender.insert(
+            sender_key,
+            Ingress { to, interface, is_recent: true, has_reply: false, reverse_path: None },
         );
     }
 
@@ -120,64 +122,70 @@ impl Calls {
     /// machines have a mark.
     pub fn source(&mut self, packet: &[u8], to: SocketAddr, mark: Option<u32>) -> Option<IpAddr> {
         let ip = to.ip();
-        let Some(call) = self.by.get_mut(&caller(packet, to)) else {
+        let Some(ingress) = self.by_sender.get_mut(&sender_key(packet, to)) else {
             let same_family = |own: &&IpAddr| own.is_ipv4() == ip.is_ipv4();
-            let own = self.place.addresses.iter().find(same_family).copied();
-            return own.or_else(|| self.announced_to(ip, mark?));
+            let own = self.hub.addresses.iter().find(same_family).copied();
+            return own.or_else(|| self.announced_source(ip, mark?));
         };
-        call.is_answered = true;
-        let Some(mark) = mark else { return Some(call.to) };
+        ingress.has_reply = true;
+        let Some(mark) = mark else { return Some(ingress.to) };
         let now = clock();
-        let known = call.way_back.filter(|(_, at)| now.saturating_duration_since(*at) < ROUTE_AGE);
-        let is_way_back = known.map_or_else(|| call.is_way_back(ip, mark), |(is, _)| is);
-        call.way_back = known.or(Some((is_way_back, now)));
-        if is_way_back { Some(call.to) } else { self.announced_to(ip, mark) }
+        let cached = ingress
+            .reverse_path
+            .filter(|(_, at)| now.saturating_duration_since(*at) < ROUTE_CACHE_TTL);
+        let is_reverse_path =
+            cached.map_or_else(|| ingress.is_reverse_path(ip, mark), |(is, _)| is);
+        ingress.reverse_path = cached.or(Some((is_reverse_path, now)));
+        if is_reverse_path { Some(ingress.to) } else { self.announced_source(ip, mark) }
     }
 
     /// The kernel prefers a temporary IPv6 source address (RFC 8981), but a peer's firewall accepts
     /// only the announced one. Returns the announced address in the same network.
-    fn announced_to(&mut self, to: IpAddr, mark: u32) -> Option<IpAddr> {
+    fn announced_source(&mut self, to: IpAddr, mark: u32) -> Option<IpAddr> {
         if self.announced.is_empty() || to.is_ipv4() {
             return None;
         }
         let now = clock();
-        let known = self.chosen.get(&to).filter(|(_, at)| now.duration_since(*at) < ROUTE_AGE);
-        if let Some((source, _)) = known {
+        let cached =
+            self.source_cache.get(&to).filter(|(_, at)| now.duration_since(*at) < ROUTE_CACHE_TTL);
+        if let Some((source, _)) = cached {
             return *source;
         }
-        let kernels = source_to(to, mark).ok().flatten();
-        let same_network = |own: &&IpNet| kernels.is_some_and(|source| own.contains(&source));
+        let kernel_source = source_to(to, mark).ok().flatten();
+        let same_network = |own: &&IpNet| kernel_source.is_some_and(|source| own.contains(&source));
         let source = self.announced.iter().find(same_network).map(IpNet::addr);
-        if self.chosen.len() >= CHOSEN_MAX {
-            self.chosen.clear();
+        if self.source_cache.len() >= SOURCE_CACHE_MAX {
+            self.source_cache.clear();
         }
-        self.chosen.insert(to, (source, now));
+        self.source_cache.insert(to, (source, now));
         source
     }
 
     /// Returns true for an initiation or keepalive to a peer that may have failed over to another
     /// hub. A peer that still sends packets has not.
-    pub fn holds_back(&self, packet: &[u8], to: SocketAddr) -> bool {
-        let is_own = packet.first() == Some(&INITIATION) || packet.len() == EMPTY_BYTES;
-        let is_here = |call: &Call| call.is_new;
-        self.place.is_doubtful && is_own && !self.by.get(&caller(packet, to)).is_some_and(is_here)
+    pub fn suppresses(&self, packet: &[u8], to: SocketAddr) -> bool {
+        let is_own = packet.first() == Some(&INITIATION) || packet.len() == KEEPALIVE_BYTES;
+        let is_active = |ingress: &Ingress| ingress.is_recent;
+        self.hub.maybe_superseded
+            && is_own
+            && !self.by_sender.get(&sender_key(packet, to)).is_some_and(is_active)
     }
 
     /// Forgets a contacted or announced address that turned out to be unusable as a source.
     pub fn forget_address(&mut self, packet: &[u8], to: SocketAddr) {
-        self.by.remove(&caller(packet, to));
-        self.chosen.remove(&to.ip());
+        self.by_sender.remove(&sender_key(packet, to));
+        self.source_cache.remove(&to.ip());
     }
 }
 
-impl Call {
-    fn is_way_back(&self, to: IpAddr, mark: u32) -> bool {
+impl Ingress {
+    fn is_reverse_path(&self, to: IpAddr, mark: u32) -> bool {
         interface_to(to, self.to, mark).is_ok_and(|interface| interface == Some(self.interface))
     }
 }
 
-fn caller(packet: &[u8], at: SocketAddr) -> Caller {
-    (at, packet.first().is_some_and(|kind| *kind <= WIREGUARD_LAST))
+fn sender_key(packet: &[u8], at: SocketAddr) -> SenderKey {
+    (at, packet.first().is_some_and(|kind| *kind <= MESSAGE_TYPE_MAX))
 }
 
 #[cfg(test)]
@@ -187,10 +195,10 @@ mod tests {
     const LOOPBACK: u32 = 1;
 
     #[test]
-    fn a_machine_answers_from_the_address_that_was_called_if_that_is_the_way_back() {
+    fn machine_replies_from_contacted_address_if_on_reverse_path() {
         let ip = |text: &str| text.parse::<IpAddr>().unwrap();
         let peer: SocketAddr = "127.0.0.1:7".parse().unwrap();
-        for (called, interface, mark, answers) in [
+        for (sources, interface, mark, responses) in [
             ("127.0.0.2", LOOPBACK, Some(0), true),
             // The machine has moved to another network.
             ("127.0.0.2", LOOPBACK + 1, Some(0), false),
@@ -198,49 +206,50 @@ mod tests {
             // A gateway does not roam.
             ("127.0.0.2", LOOPBACK + 1, None, true),
         ] {
-            let mut calls = Calls::default();
-            calls.add(peer, &[1], ip(called), interface);
-            let source = answers.then(|| ip(called));
+            let mut table = SourceTable::default();
+            table.add(peer, &[1], ip(sources), interface);
+            let source = responses.then(|| ip(sources));
             // The third is a path discovery message, and none arrived at that address.
             for (kind, expected) in [(1, source), (4, source), (9, None)] {
-                let found = calls.source(&[kind], peer, mark);
-                assert_eq!(found, expected, "{called} {interface} {mark:?} {kind}");
+                let found = table.source(&[kind], peer, mark);
+                assert_eq!(found, expected, "{sources} {interface} {mark:?} {kind}");
             }
         }
     }
 
     #[test]
-    fn a_peer_that_may_have_gone_is_left_alone() {
-        let (called, here) = (CalledAddresses::default(), IpAddr::from([192, 0, 2, 1]));
+    fn packets_to_peer_that_may_have_failed_over_are_suppressed() {
+        let (sources, here) = (SourceAddresses::default(), IpAddr::from([192, 0, 2, 1]));
         let peer = SocketAddr::from(([198, 51, 100, 1], 1));
-        let held = |called: &CalledAddresses| {
-            let packets = [vec![INITIATION; 148], vec![2; 92], vec![4; EMPTY_BYTES], vec![4; 48]];
-            packets.map(|packet| called.calls().holds_back(&packet, peer))
+        let held = |sources: &SourceAddresses| {
+            let packets =
+                [vec![INITIATION; 148], vec![2; 92], vec![4; KEEPALIVE_BYTES], vec![4; 48]];
+            packets.map(|packet| sources.table().suppresses(&packet, peer))
         };
-        called.calls().add(peer, &[4], here, 2);
-        assert_eq!(held(&called), [false; 4]);
-        let place = HubPlace { is_doubtful: true, ..HubPlace::default() };
-        called.place_set(&place);
-        assert_eq!(held(&called), [true, false, true, false]);
-        called.calls().add(peer, &[4], here, 2);
-        assert_eq!(held(&called), [false; 4], "it is still here");
-        called.place_set(&place);
-        assert_eq!(held(&called), [true, false, true, false]);
-        called.place_set(&HubPlace::default());
-        assert_eq!(held(&called), [false; 4]);
+        sources.table().add(peer, &[4], here, 2);
+        assert_eq!(held(&sources), [false; 4]);
+        let hub = HubEndpoints { maybe_superseded: true, ..HubEndpoints::default() };
+        sources.set_hub_endpoints(&hub);
+        assert_eq!(held(&sources), [true, false, true, false]);
+        sources.table().add(peer, &[4], here, 2);
+        assert_eq!(held(&sources), [false; 4], "it is still here");
+        sources.set_hub_endpoints(&hub);
+        assert_eq!(held(&sources), [true, false, true, false]);
+        sources.set_hub_endpoints(&HubEndpoints::default());
+        assert_eq!(held(&sources), [false; 4]);
     }
 
     #[test]
-    fn strangers_do_not_make_it_forget_peers() {
-        let mut calls = Calls::default();
+    fn unknown_senders_do_not_evict_peers() {
+        let mut table = SourceTable::default();
         let to = IpAddr::from([192, 0, 2, 1]);
         let peer = SocketAddr::from(([198, 51, 100, 1], 1));
-        calls.add(peer, &[4], to, 2);
-        assert_eq!(calls.source(&[4], peer, None), Some(to));
-        for n in 0..2 * CALLERS_MAX as u32 {
-            calls.add(SocketAddr::from((n.to_be_bytes(), 2)), &[1], to, 2);
+        table.add(peer, &[4], to, 2);
+        assert_eq!(table.source(&[4], peer, None), Some(to));
+        for n in 0..2 * SENDERS_MAX as u32 {
+            table.add(SocketAddr::from((n.to_be_bytes(), 2)), &[1], to, 2);
         }
-        assert!(calls.by.len() <= CALLERS_MAX);
-        assert_eq!(calls.source(&[4], peer, None), Some(to));
+        assert!(table.by_sender.len() <= SENDERS_MAX);
+        assert_eq!(table.source(&[4], peer, None), Some(to));
     }
 }

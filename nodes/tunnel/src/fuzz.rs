@@ -4,7 +4,10 @@
 use crate::datagram::DatagramSource;
 use crate::message::{Message, OwnKey};
 use crate::noise::{Channel, Demand, Event, Handshakes, Incoming, Now, Session, Tai64nClock};
-use crate::packet::{Frame, Merges, Run, addresses, clamp_mss, content, quoted, refusal, too_long};
+use crate::packet::{
+    GroBatch, GroProtocols, GsoPacket, addresses, clamp_mss, content, deny_reply, quoted,
+    too_big_reply,
+};
 use crate::{Filter, MTU_MIN};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -25,42 +28,43 @@ pub const TARGETS: [(&str, Target); 4] = [
 /// Segments a GSO packet from the TUN device.
 pub fn device_frame(bytes: &[u8]) {
     let mut frame = bytes.to_vec();
-    let Some(mut frame) = Frame::new(&mut frame) else { return };
+    let Some(mut frame) = GsoPacket::new(&mut frame) else { return };
     // A small MTU, so that short inputs are split too.
     if bytes.len().is_multiple_of(2) {
-        frame.fit(100);
+        frame.fit_to_mtu(100);
     }
     for n in 0..frame.count() {
         let mut packet = vec![0; frame.length(n)];
         let _ = frame.write(n, &mut packet);
-        let _ = (addresses(&packet), refusal(&packet), too_long(&packet, MTU_MIN));
+        let _ = (addresses(&packet), deny_reply(&packet), too_big_reply(&packet, MTU_MIN));
     }
 }
 
 /// Coalesces a peer's packets and splits them again. The first byte is the segment size.
 pub fn peer_packets(bytes: &[u8]) {
-    let Some((each, packets)) = bytes.split_first() else { return };
-    let (mut buffer, mut run) = (packets.to_vec(), Run::default());
-    let each = usize::from(*each).max(1);
-    let merges = Merges { tcp: true, udp: true };
+    let Some((segment_size, packets)) = bytes.split_first() else { return };
+    let (mut buffer, mut batch) = (packets.to_vec(), GroBatch::default());
+    let segment_size = usize::from(*segment_size).max(1);
+    let merges = GroProtocols { tcp: true, udp: true };
     let filter = Filter::without_rules(Arc::default());
-    for start in (0..packets.len()).step_by(each) {
-        let place = start..(start + each).min(packets.len());
-        let _ = packets.get(place.clone()).and_then(addresses);
-        let _ = packets.get(place.clone()).map(|packet| (content(packet), quoted(packet)));
-        let _ = packets.get(place.clone()).map(|packet| filter.lets_in(packet, Some(&PEER), 1));
-        let _ = buffer.get_mut(place.clone()).map(|packet| clamp_mss(packet, MTU_MIN));
-        if !run.add(&buffer, place.clone(), merges) {
-            let _ = run.finish(&mut buffer);
-            let _ = run.parts(&buffer).count();
-            let _ = run.split(&mut buffer);
-            run.clear();
-            run.add(&buffer, place, merges);
+    for start in (0..packets.len()).step_by(segment_size) {
+        let range = start..(start + segment_size).min(packets.len());
+        let _ = packets.get(range.clone()).and_then(addresses);
+        let _ = packets.get(range.clone()).map(|packet| (content(packet), quoted(packet)));
+        let _ =
+            packets.get(range.clone()).map(|packet| filter.allows_inbound(packet, Some(&PEER), 1));
+        let _ = buffer.get_mut(range.clone()).map(|packet| clamp_mss(packet, MTU_MIN));
+        if !batch.add(&buffer, range.clone(), merges) {
+            let _ = batch.finish(&mut buffer);
+            let _ = batch.parts(&buffer).count();
+            let _ = batch.split(&mut buffer);
+            batch.clear();
+            batch.add(&buffer, range, merges);
         }
     }
-    let _ = run.finish(&mut buffer);
+    let _ = batch.finish(&mut buffer);
     assert_eq!(
-        run.split(&mut buffer).len().min(1),
+        batch.split(&mut buffer).len().min(1),
         usize::from(!packets.is_empty()),
         "a packet was lost"
     );
@@ -87,9 +91,12 @@ pub fn handshake(bytes: &[u8]) {
         [(bytes, 0), (&addressed, 0), (&with_mac1, 0), (&with_mac1, usize::MAX)]
     {
         let result = handshakes.receive(Incoming { datagram, source, queue_length }, 2);
-        assert!(result.is_err() && channel.current(2).is_none(), "an unauthenticated sender was accepted");
+        assert!(
+            result.is_err() && channel.current(2).is_none(),
+            "an unauthenticated sender was accepted"
+        );
     }
-    if let Ok(session) = Session::looped() {
+    if let Ok(session) = Session::loopback() {
         let _ = session.open(&mut bytes.to_vec());
     }
 }
@@ -100,8 +107,8 @@ pub fn path_message(bytes: &[u8]) {
     let own = KEYS.get_or_init(|| OwnKey::new(KEY));
     let _ = own.peer_keys(&PEER).open(bytes);
     let _ = Message::decode(bytes);
-    let _ = cvlan_core::stun::answer_read(bytes);
-    let _ = cvlan_core::stun::request_read(bytes);
+    let _ = cvlan_core::stun::parse_response(bytes);
+    let _ = cvlan_core::stun::parse_request(bytes);
 }
 
 #[cfg(test)]
@@ -134,8 +141,8 @@ mod tests {
 
     #[test]
     fn each_target_has_its_file() {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/fuzz_targets");
-        let mut files: Vec<String> = std::fs::read_dir(folder)
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/fuzz_targets");
+        let mut files: Vec<String> = std::fs::read_dir(dir)
             .unwrap()
             .map(|file| file.unwrap().path().file_stem().unwrap().to_str().unwrap().to_owned())
             .collect();

@@ -10,7 +10,7 @@
 //! A gateway has a reachable endpoint, so its peers initiate the handshakes. It does no path
 //! discovery and follows each peer's source address (roaming).
 
-use crate::called_address::{CalledAddresses, HubPlace};
+use crate::called_address::{HubEndpoints, SourceAddresses};
 use crate::clock::clock;
 use crate::datagram::Destination;
 use crate::plane::{Output, Plane, RunningPlane, Socket, Start, Verdict};
@@ -51,22 +51,22 @@ pub struct Hub<S: Switch> {
     private_key: [u8; 32],
     listen_port: u16,
     switch: S,
-    place: HubPlace,
+    location: HubEndpoints,
     prefixes: PrefixTable,
     running: Option<Running>,
 }
 
 struct Running {
     plane: RunningPlane,
-    called: CalledAddresses,
+    called: SourceAddresses,
     peers: BTreeMap<PublicKey, Peer>,
 }
 
 impl<S: Switch> Hub<S> {
     /// Creates a hub, initially down.
     pub fn new(private_key: [u8; 32], listen_port: u16, switch: S) -> Self {
-        let (place, prefixes) = Default::default();
-        Self { private_key, listen_port, switch, place, prefixes, running: None }
+        let (location, prefixes) = Default::default();
+        Self { private_key, listen_port, switch, location, prefixes, running: None }
     }
 
     /// Sets all prefixes of the CVLAN. A peer may not send from a longer prefix inside its own route.
@@ -79,23 +79,23 @@ impl<S: Switch> Hub<S> {
 
     /// Sets the hub's addresses, and whether another hub may have taken over. Call it every few
     /// seconds while a takeover is possible.
-    pub fn place_set(&mut self, place: HubPlace) {
+    pub fn set_location(&mut self, location: HubEndpoints) {
         if let Some(running) = &self.running {
-            running.called.place_set(&place);
+            running.called.set_hub_endpoints(&location);
         }
-        self.place = place;
+        self.location = location;
     }
 
     /// Reconciles the hub's peers with `config`, touching only those that differ. Opens the socket
     /// if the hub is down.
     pub async fn configure(&mut self, config: &Config) -> Result<(), TunnelError> {
         let running = self.up()?;
-        let wanted: BTreeMap<&PublicKey, &Peer> =
+        let desired: BTreeMap<&PublicKey, &Peer> =
             config.peers.iter().map(|peer| (&peer.public_key, peer)).collect();
-        let gone = running.peers.keys().filter(|key| !wanted.contains_key(key));
-        let removed = gone.copied().collect();
+        let stale = running.peers.keys().filter(|key| !desired.contains_key(key));
+        let removed = stale.copied().collect();
         let differs = |peer: &&&Peer| running.peers.get(&peer.public_key) != Some(**peer);
-        let upserts = wanted.values().filter(differs).map(|peer| (*peer).clone()).collect();
+        let upserts = desired.values().filter(differs).map(|peer| (*peer).clone()).collect();
         running.patch(&Patch { addresses: None, upserts, removed });
         Ok(())
     }
@@ -108,7 +108,7 @@ impl<S: Switch> Hub<S> {
 
     /// Initiates a handshake with each of these peers that has no session, so that they learn of a
     /// restart immediately.
-    pub async fn call(&self, peers: &[PublicKey]) {
+    pub async fn initiate_handshakes(&self, peers: &[PublicKey]) {
         let Some(Running { plane, .. }) = &self.running else { return };
         let connected: Vec<PublicKey> = (plane.plane.views().into_iter())
             .filter(|view| view.session_at.is_some())
@@ -120,7 +120,7 @@ impl<S: Switch> Hub<S> {
 
     /// Initiates a handshake even with peers that have a session, because they may have a newer one
     /// with another hub.
-    pub async fn call_again(&self, peers: &[PublicKey]) {
+    pub async fn force_handshakes(&self, peers: &[PublicKey]) {
         if let Some(Running { plane, .. }) = &self.running {
             plane.plane.initiate(peers.iter().copied());
         }
@@ -155,8 +155,8 @@ impl<S: Switch> Hub<S> {
 
     fn up(&mut self) -> Result<&mut Running, TunnelError> {
         if self.running.is_none() {
-            let (port, called) = (self.listen_port, CalledAddresses::default());
-            called.place_set(&self.place);
+            let (port, called) = (self.listen_port, SourceAddresses::default());
+            called.set_hub_endpoints(&self.location);
             let socket = Socket::bind(port, None, called.clone())
                 .map_err(|source| TunnelError::Port { port, source })?;
             let switch = self.switch.clone();
@@ -180,9 +180,11 @@ impl<S: Switch> Hub<S> {
 impl Running {
     fn patch(&mut self, patch: &Patch) {
         let changed = patch.upserts.iter().filter(|peer| {
-            self.peers.get(&peer.public_key).is_none_or(|known| !known.same_allowed(peer))
+            self.peers
+                .get(&peer.public_key)
+                .is_none_or(|current| !current.has_same_allowed_ips(peer))
         });
-        let changed = changed.map(|peer| (peer.public_key, peer.allowed()));
+        let changed = changed.map(|peer| (peer.public_key, peer.allowed_ips()));
         // A known peer's observed source address takes precedence over its advertised endpoint. A
         // new peer gets no handshake and no keepalive: peers behind NAT keep their own mappings
         // open.

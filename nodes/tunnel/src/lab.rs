@@ -19,8 +19,8 @@ pub const ONE_WAY: Duration = Duration::from_millis(30);
 const LAN: Duration = Duration::from_micros(200);
 const PORT: u16 = 51820;
 /// A router's timeouts for unreplied and replied flows.
-const ONE_SIDED: Duration = Duration::from_secs(30);
-const REPLIED: Duration = Duration::from_secs(120);
+const UNREPLIED_TIMEOUT: Duration = Duration::from_secs(30);
+const REPLIED_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The kind of NAT or firewall between a machine and the internet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,11 +51,11 @@ pub struct Machine {
     pub router: Router,
     /// The router tracks unsolicited packets as addressed to itself, as Linux does without a
     /// firewall. Packets to their sender are then mapped to another port.
-    pub open: bool,
+    pub tracks_unsolicited: bool,
     pub local: SocketAddr,
     wan: IpAddr,
     flows: BTreeMap<SocketAddr, Flow>,
-    intruders: BTreeMap<SocketAddr, Instant>,
+    unsolicited: BTreeMap<SocketAddr, Instant>,
     port: u16,
     next: Option<Instant>,
     /// WireGuard's roaming endpoint, used if no path is known.
@@ -65,14 +65,15 @@ pub struct Machine {
 impl Machine {
     /// Translates an outgoing packet and returns the source address that `to` sees; `None` if it is
     /// dropped.
-    fn leave(&mut self, to: SocketAddr, now: Instant) -> Option<SocketAddr> {
+    fn translate_outbound(&mut self, to: SocketAddr, now: Instant) -> Option<SocketAddr> {
         if self.router == Router::NoUdp {
             return None;
         }
-        self.flows
-            .retain(|_, flow| now < flow.last + if flow.replied { REPLIED } else { ONE_SIDED });
-        self.intruders.retain(|_, at| now < *at + ONE_SIDED);
-        let other = self.router == Router::Symmetric || self.intruders.contains_key(&to);
+        self.flows.retain(|_, flow| {
+            now < flow.last + if flow.replied { REPLIED_TIMEOUT } else { UNREPLIED_TIMEOUT }
+        });
+        self.unsolicited.retain(|_, at| now < *at + UNREPLIED_TIMEOUT);
+        let other = self.router == Router::Symmetric || self.unsolicited.contains_key(&to);
         self.port += 1;
         let port = if other { self.port } else { PORT };
         let flow = self.flows.entry(to).or_insert(Flow { port, last: now, replied: false });
@@ -80,8 +81,8 @@ impl Machine {
         Some(SocketAddr::new(self.wan, flow.port))
     }
 
-    fn lets_in(&mut self, from: SocketAddr, port: u16, now: Instant) -> bool {
-        let asked = self.flows.iter().any(|(to, _)| to.ip() == from.ip());
+    fn allows_inbound(&mut self, from: SocketAddr, port: u16, now: Instant) -> bool {
+        let has_sent_to = self.flows.iter().any(|(to, _)| to.ip() == from.ip());
         if let Some(flow) = self.flows.get_mut(&from).filter(|flow| flow.port == port) {
             (flow.last, flow.replied) = (now, true);
             return true;
@@ -89,10 +90,10 @@ impl Machine {
         match self.router {
             Router::None => true,
             Router::FullCone => port == PORT,
-            Router::AddressRestricted => asked && port == PORT,
+            Router::AddressRestricted => has_sent_to && port == PORT,
             Router::Firewall | Router::PortRestricted | Router::Symmetric => {
-                if self.open {
-                    self.intruders.insert(from, now);
+                if self.tracks_unsolicited {
+                    self.unsolicited.insert(from, now);
                 }
                 false
             }
@@ -123,11 +124,11 @@ pub struct Lab {
     events: BTreeMap<(Instant, u64), Event>,
     count: u64,
     /// All direct traffic between the machines is dropped.
-    pub cut: bool,
+    pub drops_direct: bool,
     /// Only pings pass directly; WireGuard packets are dropped.
     pub drops_wireguard: bool,
     /// Larger datagrams between the machines are dropped.
-    pub longest: usize,
+    pub path_mtu: usize,
     /// The relay is up.
     pub relay: bool,
     pub interval: Option<Duration>,
@@ -154,15 +155,15 @@ impl Lab {
             let wan: IpAddr = [192, 0, 2, 10 * (1 + n as u8)].into();
             let translated = !matches!(routers[n], Router::None | Router::Firewall);
             let ip = if translated { [10, 0, 1 + n as u8, 2].into() } else { wan };
-            let (flows, intruders) = Default::default();
+            let (flows, unsolicited) = Default::default();
             Machine {
                 paths: PeerPaths::new([1 + n as u8; 32]),
                 router: routers[n],
-                open: false,
+                tracks_unsolicited: false,
                 local: SocketAddr::new(ip, PORT),
                 wan,
                 flows,
-                intruders,
+                unsolicited,
                 port: 1_024,
                 next: None,
                 roamed: None,
@@ -174,9 +175,9 @@ impl Lab {
             start: now,
             events: BTreeMap::new(),
             count: 0,
-            cut: false,
+            drops_direct: false,
             drops_wireguard: false,
-            longest: usize::MAX,
+            path_mtu: usize::MAX,
             relay: true,
             interval: Some(100 * MS),
             due: now,
@@ -240,7 +241,7 @@ impl Lab {
             }
             for n in [0, 1] {
                 let machine = &mut self.machines[n];
-                if machine.paths.is_early() || machine.next.is_some_and(|at| at <= next) {
+                if machine.paths.take_reschedule() || machine.next.is_some_and(|at| at <= next) {
                     let (out, after) = machine.paths.poll(next);
                     machine.next = after;
                     assert!(after.is_none_or(|after| after > next), "the timer did not advance");
@@ -258,13 +259,13 @@ impl Lab {
     }
 
     pub fn is_direct(&self) -> bool {
-        [0, 1].iter().all(|n| self.machines[*n].paths.direct_of(&key(1 - n)).is_some())
+        [0, 1].iter().all(|n| self.machines[*n].paths.direct_endpoint(&key(1 - n)).is_some())
     }
 
     /// Counts the packets that got no reply within a second.
     pub fn lost(&self) -> usize {
         let old = |sent: Instant| self.now - sent > S;
-        self.sent.iter().filter(|(sent, answer)| answer.is_none() && old(*sent)).count()
+        self.sent.iter().filter(|(sent, response)| response.is_none() && old(*sent)).count()
     }
 
     fn data_send(&mut self, n: usize, number: usize) {
@@ -321,12 +322,12 @@ impl Lab {
             if one_lan && to == other {
                 self.event(LAN, Event::Udp { from: local, to, packet });
             }
-        } else if let Some(from) = self.machines[n].leave(to, self.now) {
+        } else if let Some(from) = self.machines[n].translate_outbound(to, self.now) {
             if to != relay_at() {
                 self.event(ONE_WAY, Event::Udp { from, to, packet });
             } else if self.relay {
-                let answer = stun::answer(stun::request_read(&packet).unwrap(), from);
-                self.event(ONE_WAY * 2, Event::Udp { from: to, to: from, packet: answer });
+                let response = stun::encode_response(stun::parse_request(&packet).unwrap(), from);
+                self.event(ONE_WAY * 2, Event::Udp { from: to, to: from, packet: response });
             }
         }
     }
@@ -336,17 +337,17 @@ impl Lab {
             Event::Udp { from, to, packet } => {
                 let between = from != relay_at();
                 let dropped = self.drops_wireguard && !packet.starts_with(b"CVP1");
-                if between && (self.cut || dropped || packet.len() > self.longest) {
+                if between && (self.drops_direct || dropped || packet.len() > self.path_mtu) {
                     return;
                 }
                 let now = self.now;
-                let here = |machine: &mut Machine| {
+                let is_destination = |machine: &mut Machine| {
                     machine.local == to && machine.local.ip() != machine.wan
-                        || machine.wan == to.ip() && machine.lets_in(from, to.port(), now)
+                        || machine.wan == to.ip() && machine.allows_inbound(from, to.port(), now)
                 };
-                let Some(n) = self.machines.iter_mut().position(here) else { return };
+                let Some(n) = self.machines.iter_mut().position(is_destination) else { return };
                 match self.machines[n].paths.receive_message(&packet, from, now) {
-                    Some(answers) => self.send_messages(n, answers),
+                    Some(responses) => self.send_messages(n, responses),
                     None => {
                         let machine = &mut self.machines[n];
                         let is_known =
@@ -374,8 +375,8 @@ impl Lab {
             if self.arrived.insert(number) {
                 self.data_send(1, number);
             }
-        } else if let (_, answer @ None) = &mut self.sent[number] {
-            *answer = Some(self.now);
+        } else if let (_, response @ None) = &mut self.sent[number] {
+            *response = Some(self.now);
         }
     }
 }

@@ -85,7 +85,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub use address_plan::Conflict;
-pub use called_address::HubPlace;
+pub use called_address::HubEndpoints;
 pub use clock::uptime_ms;
 pub use drops::{DropCounters, DropReason};
 pub use filter::{
@@ -229,13 +229,13 @@ pub struct Peer {
 
 impl Peer {
     /// The peer's AllowedIPs: its addresses and subnets.
-    pub(crate) fn allowed(&self) -> Vec<IpNet> {
+    pub(crate) fn allowed_ips(&self) -> Vec<IpNet> {
         let own = self.addresses.iter().map(|address| IpNet::from(*address));
         own.chain(self.networks.iter().map(IpNet::trunc)).collect()
     }
 
     /// Returns true if `other` has the same AllowedIPs.
-    pub(crate) fn same_allowed(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_allowed_ips(&self, other: &Self) -> bool {
         self.addresses == other.addresses && self.networks == other.networks
     }
 }
@@ -291,10 +291,7 @@ pub enum TunnelError {
         "cannot create the TUN device {ifname}: {source}; this requires /dev/net/tun, \
          CAP_NET_ADMIN and an unused name"
     )]
-    Tun {
-        ifname: String,
-        source: io::Error,
-    },
+    Tun { ifname: String, source: io::Error },
     /// An address cannot be set on the TUN device.
     #[error(transparent)]
     Address(#[from] AddressRefused),
@@ -303,10 +300,7 @@ pub enum TunnelError {
         "cannot listen on UDP port {port}: {source}; another WireGuard instance may be using it; \
          choose another port (for cvland, set CVLAN_LISTEN_PORT)"
     )]
-    Port {
-        port: u16,
-        source: io::Error,
-    },
+    Port { port: u16, source: io::Error },
     /// An error in WireGuard itself.
     #[error("WireGuard: {0}")]
     WireGuard(String),
@@ -360,7 +354,7 @@ pub trait Tunnel: Send {
 
     /// Signals a resume from sleep: peers may have expired their sessions, and NAT mappings may be
     /// gone. The next tick probes them.
-    fn slept(&mut self) {}
+    fn resume_from_sleep(&mut self) {}
 
     /// Per-peer statistics, ordered by key.
     fn stats(&self) -> impl Future<Output = Vec<PeerStats>> + Send;

@@ -5,7 +5,7 @@
 //! machine would stay unreachable after an outage. A peer with no session and no initiation for one
 //! keepalive interval therefore gets a new 90 s attempt.
 //!
-//! At most [`CALLED_MAX`] absent peers are retried at a time, starting with those retried least
+//! At most [`CONCURRENT_RETRIES_MAX`] absent peers are retried at a time, starting with those retried least
 //! since they were lost.
 
 use crate::datagram::Destination;
@@ -17,11 +17,11 @@ use std::time::{Duration, Instant};
 const KEEPALIVE: Duration = Duration::from_secs(KEEPALIVE_S as u64);
 /// Maximum number of peers with concurrent retries. If they stay absent, this sends about 50
 /// packets per second indefinitely.
-const CALLED_MAX: usize = 256;
+const CONCURRENT_RETRIES_MAX: usize = 256;
 /// Maximum number of retries started in one step; the rest follow in the next.
 const STEP_MAX: usize = 64;
 /// After this many retries, a lost peer has the same priority as all other absent peers.
-const CALLS_FIRST: u8 = 3;
+const PRIORITY_RETRIES: u8 = 3;
 
 /// A peer without a session.
 #[derive(Clone, Copy)]
@@ -30,7 +30,7 @@ struct LostPeer {
     sent: (Destination, u64),
     /// When `sent` last changed.
     since: Instant,
-    calls: u8,
+    retries: u8,
 }
 
 /// All peers without a session that have an endpoint.
@@ -42,7 +42,7 @@ impl LostPeers {
     /// machine's networks have changed, so that a failed path may now work.
     pub fn step(&mut self, samples: &[PeerSample], moved: bool, now: Instant) -> Vec<PublicKey> {
         let before = std::mem::take(&mut self.0);
-        let (mut called, mut silent) = (0, Vec::new());
+        let (mut retrying, mut silent) = (0, Vec::new());
         let is_lost = |sample: &&PeerSample| {
             sample.handshake_at.is_none() && sample.destination != Destination::Nowhere
         };
@@ -50,21 +50,23 @@ impl LostPeers {
             let sent = (sample.destination, sample.initiations);
             let lost = match before.get(&sample.key) {
                 Some(lost) if lost.sent == sent => *lost,
-                known => LostPeer { sent, since: now, calls: known.map_or(0, |lost| lost.calls) },
+                previous => {
+                    LostPeer { sent, since: now, retries: previous.map_or(0, |lost| lost.retries) }
+                }
             };
             if moved || now.saturating_duration_since(lost.since) >= KEEPALIVE {
-                silent.push((lost.calls, lost.since, sample.key));
-            } else if lost.calls > 0 {
+                silent.push((lost.retries, lost.since, sample.key));
+            } else if lost.retries > 0 {
                 // The others have only let an idle session expire until the next keepalive.
-                called += 1;
+                retrying += 1;
             }
             self.0.insert(sample.key, lost);
         }
         silent.sort_unstable();
-        silent.truncate(STEP_MAX.min(CALLED_MAX.saturating_sub(called)));
+        silent.truncate(STEP_MAX.min(CONCURRENT_RETRIES_MAX.saturating_sub(retrying)));
         for (_, _, key) in &silent {
             if let Some(lost) = self.0.get_mut(key) {
-                (lost.since, lost.calls) = (now, (lost.calls + 1).min(CALLS_FIRST));
+                (lost.since, lost.retries) = (now, (lost.retries + 1).min(PRIORITY_RETRIES));
             }
         }
         silent.into_iter().map(|(_, _, key)| key).collect()
@@ -93,7 +95,7 @@ mod tests {
                     destination: Destination::Address(([10, 0, 0, 1], 1 + n).into()),
                     handshake_at: None,
                     unanswered_at: None,
-                    called_at: None,
+                    initiated_at: None,
                     initiations: 0,
                 }
             };
@@ -104,21 +106,21 @@ mod tests {
         fn step(&mut self, moved: bool) -> Vec<PublicKey> {
             let samples: Vec<PeerSample> =
                 self.peers.iter().map(|(sample, _)| sample.clone()).collect();
-            let called = self.lost_peers.step(&samples, moved, self.now);
+            let retrying = self.lost_peers.step(&samples, moved, self.now);
             for (sample, left) in &mut self.peers {
-                if called.contains(&sample.key) {
+                if retrying.contains(&sample.key) {
                     *left = 18;
                 }
             }
-            called
+            retrying
         }
 
         /// Runs steps of 5 s. Returns the number of attempts started, and the most initiations in
         /// one step.
         fn run(&mut self, seconds: u64) -> (usize, usize) {
-            let (mut calls, mut most) = (0, 0);
+            let (mut retries, mut most) = (0, 0);
             for _ in 0..seconds / 5 {
-                calls += self.step(false).len();
+                retries += self.step(false).len();
                 let mut sent = 0;
                 for (sample, left) in self.peers.iter_mut().filter(|(_, left)| *left > 0) {
                     sample.initiations += 1;
@@ -127,12 +129,12 @@ mod tests {
                 most = most.max(sent);
                 self.now += Duration::from_secs(5);
             }
-            (calls, most)
+            (retries, most)
         }
     }
 
     #[test]
-    fn a_lost_peer_is_called_again_and_again_and_a_connected_one_never() {
+    fn lost_peer_is_retried_forever_and_a_connected_one_never() {
         let mut world = World::new(1);
         world.peers[0].1 = 18;
         assert_eq!(world.run(90).0, 0, "it is still tried");
@@ -147,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn another_network_is_tried_at_once() {
+    fn network_change_triggers_an_immediate_retry() {
         let mut world = World::new(3);
         assert!(world.step(false).is_empty());
         assert_eq!(world.step(true).len(), 3);
@@ -155,11 +157,11 @@ mod tests {
     }
 
     #[test]
-    fn many_absent_peers_are_called_in_turn_and_one_just_lost_before_them() {
+    fn absent_peers_are_retried_in_turn_with_newly_lost_ones_first() {
         let mut world = World::new(1_000);
-        let (calls, most) = world.run(3600);
-        assert!(most <= CALLED_MAX, "{most}");
-        assert!(calls > 5_000, "{calls}");
+        let (retries, most) = world.run(3600);
+        assert!(most <= CONCURRENT_RETRIES_MAX, "{most}");
+        assert!(retries > 5_000, "{retries}");
         assert!(world.peers.iter().all(|(sample, _)| sample.initiations >= 4 * 18));
         let mut lost = world.peers[0].0.clone();
         lost.key = [0xff; 32];

@@ -22,13 +22,13 @@ use std::net::{IpAddr, SocketAddr};
 const MAGIC: &[u8; 4] = b"CVP1";
 const SENDER_BYTES: usize = 8;
 const NONCE_BYTES: usize = 12;
-const HEAD_BYTES: usize = MAGIC.len() + SENDER_BYTES + NONCE_BYTES;
+const HEADER_BYTES: usize = MAGIC.len() + SENDER_BYTES + NONCE_BYTES;
 const TAG_BYTES: usize = 16;
 /// Maximum message size: that of a WireGuard datagram with a full-MTU packet. Released versions
 /// read 1,232 bytes.
 const MESSAGE_MAX: usize = MTU as usize + 32;
 /// Maximum number of addresses in a [`HolePunch`].
-const SEEN_MAX: usize = 4;
+const PUBLIC_ADDRESSES_MAX: usize = 4;
 
 /// The sender id in a message's header.
 pub(crate) type Sender = [u8; SENDER_BYTES];
@@ -39,7 +39,7 @@ pub(crate) enum Message {
     Ping(u64),
     /// A ping padded to WireGuard's largest datagram, to probe the path MTU. It is decoded as a
     /// [`Message::Ping`].
-    LongPing(u64),
+    MtuProbe(u64),
     /// The reply to a ping, sent to its source address.
     Pong {
         /// The ping's id.
@@ -47,13 +47,13 @@ pub(crate) enum Message {
         /// Number of WireGuard packets received from that address. Some networks pass pings but
         /// drop WireGuard.
         packets: u32,
-        /// The sender supports [`Message::LongPing`].
-        reads_long: bool,
+        /// The sender supports [`Message::MtuProbe`].
+        supports_mtu_probe: bool,
     },
     /// Asks a peer, through the relay, to ping this machine.
     Invite(HolePunch),
     /// The reply to an invitation. Both sides start to ping when it arrives.
-    Answer(HolePunch),
+    InviteReply(HolePunch),
 }
 
 /// The parameters of a hole punching attempt.
@@ -64,15 +64,16 @@ pub(crate) struct HolePunch {
     /// Round-trip time between the sender and the relay, in milliseconds.
     pub relay_ms: u16,
     /// The sender's public (server-reflexive) addresses.
-    pub seen: Vec<SocketAddr>,
+    pub public_addresses: Vec<SocketAddr>,
 }
 
 impl HolePunch {
     fn encode(&self) -> Vec<u8> {
         let mut bytes = [&self.id.to_be_bytes()[..], &self.relay_ms.to_be_bytes()].concat();
-        let seen = self.seen.get(..SEEN_MAX).unwrap_or(&self.seen);
-        bytes.push(seen.len() as u8);
-        for at in seen {
+        let public_addresses =
+            self.public_addresses.get(..PUBLIC_ADDRESSES_MAX).unwrap_or(&self.public_addresses);
+        bytes.push(public_addresses.len() as u8);
+        for at in public_addresses {
             let ip = match at.ip() {
                 IpAddr::V4(ip) => ip.to_ipv6_mapped(),
                 IpAddr::V6(ip) => ip,
@@ -87,15 +88,19 @@ impl HolePunch {
         let (id, rest) = body.split_first_chunk()?;
         let (relay_ms, rest) = rest.split_first_chunk()?;
         let (count, mut rest) = rest.split_first()?;
-        let mut seen = Vec::new();
-        for _ in 0..usize::from(*count).min(SEEN_MAX) {
+        let mut public_addresses = Vec::new();
+        for _ in 0..usize::from(*count).min(PUBLIC_ADDRESSES_MAX) {
             let (ip, after) = rest.split_first_chunk::<16>()?;
             let (port, after) = after.split_first_chunk()?;
             let ip = IpAddr::from(*ip).to_canonical();
-            seen.push(SocketAddr::new(ip, u16::from_be_bytes(*port)));
+            public_addresses.push(SocketAddr::new(ip, u16::from_be_bytes(*port)));
             rest = after;
         }
-        Some(Self { id: u64::from_be_bytes(*id), relay_ms: u16::from_be_bytes(*relay_ms), seen })
+        Some(Self {
+            id: u64::from_be_bytes(*id),
+            relay_ms: u16::from_be_bytes(*relay_ms),
+            public_addresses,
+        })
     }
 }
 
@@ -158,17 +163,17 @@ impl PeerKeys {
         getrandom::fill(&mut nonce).ok()?;
         let (kind, body) = match message {
             Message::Ping(id) => (1, id.to_be_bytes().to_vec()),
-            Message::LongPing(id) => {
+            Message::MtuProbe(id) => {
                 let mut body = id.to_be_bytes().to_vec();
-                body.resize(MESSAGE_MAX - HEAD_BYTES - 1 - TAG_BYTES, 0);
+                body.resize(MESSAGE_MAX - HEADER_BYTES - 1 - TAG_BYTES, 0);
                 (1, body)
             }
-            Message::Pong { id, packets, reads_long } => {
-                let reads_long = [u8::from(*reads_long)];
-                (2, [&id.to_be_bytes()[..], &packets.to_be_bytes(), &reads_long].concat())
+            Message::Pong { id, packets, supports_mtu_probe } => {
+                let supports_mtu_probe = [u8::from(*supports_mtu_probe)];
+                (2, [&id.to_be_bytes()[..], &packets.to_be_bytes(), &supports_mtu_probe].concat())
             }
             Message::Invite(hole_punch) => (3, hole_punch.encode()),
-            Message::Answer(hole_punch) => (4, hole_punch.encode()),
+            Message::InviteReply(hole_punch) => (4, hole_punch.encode()),
         };
         let mut packet = [&MAGIC[..], &self.own, &nonce].concat();
         let body = [&[kind][..], &body].concat();
@@ -182,8 +187,8 @@ impl PeerKeys {
         if packet.len() > MESSAGE_MAX || !self.is_secret {
             return None;
         }
-        let (head, sealed) = packet.split_at_checked(HEAD_BYTES)?;
-        let nonce: &[u8; NONCE_BYTES] = head.last_chunk()?;
+        let (header, sealed) = packet.split_at_checked(HEADER_BYTES)?;
+        let nonce: &[u8; NONCE_BYTES] = header.last_chunk()?;
         Message::decode(&self.open.decrypt(Nonce::from_slice(nonce), sealed).ok()?)
     }
 }
@@ -197,10 +202,14 @@ impl Message {
             1 => Some(Message::Ping(id()?)),
             2 => {
                 let packets = u32::from_be_bytes(*body.get(8..)?.first_chunk()?);
-                Some(Message::Pong { id: id()?, packets, reads_long: body.get(12) == Some(&1) })
+                Some(Message::Pong {
+                    id: id()?,
+                    packets,
+                    supports_mtu_probe: body.get(12) == Some(&1),
+                })
             }
             3 => HolePunch::decode(body).map(Message::Invite),
-            4 => HolePunch::decode(body).map(Message::Answer),
+            4 => HolePunch::decode(body).map(Message::InviteReply),
             _ => None,
         }
     }
@@ -210,8 +219,12 @@ impl Message {
 mod tests {
     use super::*;
 
-    fn hole_punch(seen: &[&str]) -> HolePunch {
-        HolePunch { id: 9, relay_ms: 60, seen: seen.iter().map(|at| at.parse().unwrap()).collect() }
+    fn hole_punch(public_addresses: &[&str]) -> HolePunch {
+        HolePunch {
+            id: 9,
+            relay_ms: 60,
+            public_addresses: public_addresses.iter().map(|at| at.parse().unwrap()).collect(),
+        }
     }
 
     #[test]
@@ -226,13 +239,13 @@ mod tests {
     }
 
     #[test]
-    fn only_the_peer_itself_can_say_it_and_only_to_this_machine() {
+    fn message_is_bound_to_its_sender_and_receiver() {
         let [a, b, c] = [1, 2, 3].map(|n| OwnKey::new([n; 32]));
         for message in [
             Message::Ping(7),
-            Message::Pong { id: u64::MAX, packets: 3, reads_long: true },
+            Message::Pong { id: u64::MAX, packets: 3, supports_mtu_probe: true },
             Message::Invite(hole_punch(&["192.0.2.1:1", "[2001:db8::1]:65535"])),
-            Message::Answer(hole_punch(&[])),
+            Message::InviteReply(hole_punch(&[])),
         ] {
             let packet = a.peer_keys(&b.public).seal(&message).unwrap();
             assert_eq!(sender(&packet), Some(sender_of(&a.public)));
@@ -255,32 +268,32 @@ mod tests {
     }
 
     #[test]
-    fn a_long_ping_is_as_long_as_wireguards_datagrams_and_read_as_a_ping() {
+    fn mtu_probe_has_full_datagram_size_and_decodes_as_a_ping() {
         let [a, b] = [1, 2].map(|n| OwnKey::new([n; 32]));
-        let packet = a.peer_keys(&b.public).seal(&Message::LongPing(7)).unwrap();
+        let packet = a.peer_keys(&b.public).seal(&Message::MtuProbe(7)).unwrap();
         assert_eq!(packet.len(), 1_452);
         assert_eq!(b.peer_keys(&a.public).open(&packet), Some(Message::Ping(7)));
         // Released versions do not advertise support for it.
         let pong = [&[2][..], &[0; 12]].concat();
-        let expected = Message::Pong { id: 0, packets: 0, reads_long: false };
+        let expected = Message::Pong { id: 0, packets: 0, supports_mtu_probe: false };
         assert_eq!(Message::decode(&pong), Some(expected));
     }
 
     #[test]
-    fn a_hole_punch_has_so_many_addresses_at_most() {
-        let many = hole_punch(&["192.0.2.1:1"; SEEN_MAX + 1]);
+    fn hole_punch_addresses_are_bounded() {
+        let many = hole_punch(&["192.0.2.1:1"; PUBLIC_ADDRESSES_MAX + 1]);
         let read = HolePunch::decode(&many.encode()).unwrap();
-        assert_eq!(read, hole_punch(&["192.0.2.1:1"; SEEN_MAX]));
+        assert_eq!(read, hole_punch(&["192.0.2.1:1"; PUBLIC_ADDRESSES_MAX]));
         // A later version may send more addresses, and further fields after them.
         let mut more = many.encode();
         more[10] = 200;
         more.extend_from_slice(&[0; 200]);
-        assert_eq!(HolePunch::decode(&more).unwrap().seen.len(), SEEN_MAX);
+        assert_eq!(HolePunch::decode(&more).unwrap().public_addresses.len(), PUBLIC_ADDRESSES_MAX);
         assert_eq!(HolePunch::decode(&many.encode()[..20]), None);
     }
 
     #[test]
-    fn a_packet_of_wireguards_is_no_message() {
+    fn wireguard_packet_is_not_a_path_message() {
         for packet in
             [&[1, 0, 0, 0, 9, 9, 9, 9, 9, 9, 9, 9, 9][..], &[4, 0, 0, 0], b"CVP1short", &[]]
         {

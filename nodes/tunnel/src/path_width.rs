@@ -7,38 +7,40 @@
 //!     └──── a minute later, or when packets have no answer; if used ─────┘
 //! ```
 
-use crate::direct_path::{ANSWER_LEAST, LOST};
+use crate::direct_path::{MISSED_PONGS_MAX, PONG_TIMEOUT_MIN};
 use std::time::{Duration, Instant};
 
 /// Interval between probes of a path, because networks change.
-const AGAIN: Duration = Duration::from_secs(60);
+const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 /// The shorter interval that applies once packets go unanswered, because they may have been too
 /// large.
-const DOUBTED: Duration = Duration::from_secs(2);
+const SUSPECT_PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Tracks whether one path carries full-size datagrams.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct PathWidth {
+pub(crate) struct PathMtu {
     /// When the next step is due.
     next: Option<Instant>,
     /// When the outstanding MTU probe was sent.
-    asked: Option<Instant>,
-    in_vain: u32,
+    probe_sent: Option<Instant>,
+    lost_probes: u32,
     /// When the last verdict was reached.
-    judged: Option<Instant>,
-    pub is_narrow: bool,
+    last_verdict: Option<Instant>,
+    pub is_black_hole: bool,
 }
 
-impl PathWidth {
+impl PathMtu {
     /// Starts probing: the peer responds on this path and supports MTU probes.
-    pub fn begin(&mut self, now: Instant) {
+    pub fn start(&mut self, now: Instant) {
         self.next.get_or_insert(now);
     }
 
     /// Brings the next probe forward, because sent packets got no reply.
-    pub fn doubt(&mut self, now: Instant) {
-        if let (None, Some(next), Some(judged)) = (self.asked, self.next, self.judged) {
-            self.next = Some(next.min(now.max(judged + DOUBTED)));
+    pub fn mark_suspect(&mut self, now: Instant) {
+        if let (None, Some(next), Some(last_verdict)) =
+            (self.probe_sent, self.next, self.last_verdict)
+        {
+            self.next = Some(next.min(now.max(last_verdict + SUSPECT_PROBE_INTERVAL)));
         }
     }
 
@@ -49,33 +51,40 @@ impl PathWidth {
 
     /// Returns true if the caller should send an MTU probe now. `last_received` is the time of the
     /// last packet on the path; `None` while the peer is idle or the path is suspect.
-    pub fn step(&mut self, heard: Option<Instant>, round_trip: Duration, now: Instant) -> bool {
+    pub fn step(
+        &mut self,
+        last_received: Option<Instant>,
+        round_trip: Duration,
+        now: Instant,
+    ) -> bool {
         if self.next.is_none_or(|at| now < at) {
             return false;
         }
-        let asked = self.asked.take();
-        let Some(heard) = heard else {
-            (self.next, self.in_vain) = (None, 0);
+        let probe_sent = self.probe_sent.take();
+        let Some(last_received) = last_received else {
+            (self.next, self.lost_probes) = (None, 0);
             return false;
         };
-        (self.next, self.judged) = (Some(now + AGAIN), Some(now));
-        if let Some(asked) = asked {
+        (self.next, self.last_verdict) = (Some(now + PROBE_INTERVAL), Some(now));
+        if let Some(probe_sent) = probe_sent {
             // A completely silent path is no evidence of an MTU problem.
-            self.in_vain = if heard > asked { self.in_vain + 1 } else { 0 };
-            if self.in_vain == LOST {
-                (self.is_narrow, self.in_vain) = (true, 0);
+            self.lost_probes = if last_received > probe_sent { self.lost_probes + 1 } else { 0 };
+            if self.lost_probes == MISSED_PONGS_MAX {
+                (self.is_black_hole, self.lost_probes) = (true, 0);
             }
-            if self.in_vain == 0 {
+            if self.lost_probes == 0 {
                 return false;
             }
         }
-        (self.asked, self.next) = (Some(now), Some(now + ANSWER_LEAST.max(round_trip * 3)));
+        (self.probe_sent, self.next) =
+            (Some(now), Some(now + PONG_TIMEOUT_MIN.max(round_trip * 3)));
         true
     }
 
     /// Records the reply to an MTU probe.
-    pub fn answered(&mut self, now: Instant) {
-        *self = Self { next: Some(now + AGAIN), judged: Some(now), ..Self::default() };
+    pub fn record_reply(&mut self, now: Instant) {
+        *self =
+            Self { next: Some(now + PROBE_INTERVAL), last_verdict: Some(now), ..Self::default() };
     }
 }
 
@@ -84,29 +93,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_is_narrow_once_only_long_pings_are_lost() {
+    fn path_is_black_hole_if_only_mtu_probes_are_lost() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
-        let (mut width, round_trip) = (PathWidth::default(), Duration::from_millis(20));
+        let (mut width, round_trip) = (PathMtu::default(), Duration::from_millis(20));
         assert!(!width.step(Some(start), round_trip, start), "the peer may know no long pings");
-        width.begin(start);
+        width.start(start);
         // A broken path loses small pings too.
         assert!(width.step(Some(start), round_trip, at(1)));
-        assert!(!width.step(Some(start), round_trip, at(201)) && !width.is_narrow);
+        assert!(!width.step(Some(start), round_trip, at(201)) && !width.is_black_hole);
         for ms in [60_201, 60_401, 60_601] {
-            assert!(width.step(Some(at(ms - 1)), round_trip, at(ms)) && !width.is_narrow, "{ms}");
+            assert!(
+                width.step(Some(at(ms - 1)), round_trip, at(ms)) && !width.is_black_hole,
+                "{ms}"
+            );
         }
-        assert!(!width.step(Some(at(60_800)), round_trip, at(60_801)) && width.is_narrow);
+        assert!(!width.step(Some(at(60_800)), round_trip, at(60_801)) && width.is_black_hole);
         // The peer is idle for a while.
         assert!(!width.step(None, round_trip, at(120_801)) && width.due().is_none());
-        width.begin(at(200_000));
-        assert!(width.step(Some(at(200_000)), round_trip, at(200_000)) && width.is_narrow);
-        width.answered(at(200_020));
-        assert!(!width.is_narrow && width.due() == Some(at(260_020)));
+        width.start(at(200_000));
+        assert!(width.step(Some(at(200_000)), round_trip, at(200_000)) && width.is_black_hole);
+        width.record_reply(at(200_020));
+        assert!(!width.is_black_hole && width.due() == Some(at(260_020)));
         // A transfer hangs.
-        width.doubt(at(200_500));
+        width.mark_suspect(at(200_500));
         assert_eq!(width.due(), Some(at(202_020)));
-        width.doubt(at(210_000));
+        width.mark_suspect(at(210_000));
         assert_eq!(width.due(), Some(at(202_020)));
     }
 }

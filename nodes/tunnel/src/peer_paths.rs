@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 /// Grace period after the relay connection is lost, during which its peers stay relayed.
-const RELAY_BACK: Duration = Duration::from_secs(10);
+const RELAY_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// Maximum number of source addresses tracked per peer.
 const SOURCES_MAX: usize = 4;
 
@@ -80,7 +80,7 @@ impl PeerPaths {
         self.senders.insert(sender_of(&key), key);
         let relay = self.relay.is_ok();
         let path = self.peers.entry(key).or_insert_with(|| PeerPath::new(&self.own, &key, relay));
-        path.endpoints_set(endpoints, now);
+        path.set_endpoints(endpoints, now);
         self.schedule.add(&key, path);
     }
 
@@ -106,21 +106,21 @@ impl PeerPaths {
             (false, Ok(())) => Err(Some(now)),
             (false, before) => before,
         };
-        self.each(|path| path.relay_set(connected, now));
+        self.for_each_path(|path| path.set_relay_connected(connected, now));
     }
 
     /// Sets the STUN servers, at most one per address family.
     pub fn servers_set(&mut self, servers: &[SocketAddr]) {
-        self.public_address.servers_set(servers);
+        self.public_address.set_servers(servers);
     }
 
     /// Handles a change of this machine's networks.
     pub fn host_network_changed(&mut self, now: Instant) {
-        self.public_address.forget();
-        self.each(|path| path.host_network_changed(now));
+        self.public_address.invalidate();
+        self.for_each_path(|path| path.host_network_changed(now));
     }
 
-    fn each(&mut self, change: impl Fn(&mut PeerPath)) {
+    fn for_each_path(&mut self, change: impl Fn(&mut PeerPath)) {
         for (key, path) in &mut self.peers {
             change(path);
             self.schedule.add(key, path);
@@ -142,20 +142,20 @@ impl PeerPaths {
     }
 
     /// Returns true if the peer has responded within `limit`, or has nothing to respond to.
-    pub fn answers(&self, key: &PublicKey, limit: Duration, now: Instant) -> bool {
-        self.peers.get(key).is_some_and(|path| path.answers(limit, now))
+    pub fn is_responsive(&self, key: &PublicKey, limit: Duration, now: Instant) -> bool {
+        self.peers.get(key).is_some_and(|path| path.is_responsive(limit, now))
     }
 
     /// Returns true if a usable path to the peer exists.
-    pub fn carries(&self, key: &PublicKey, now: Instant) -> bool {
+    pub fn has_usable_path(&self, key: &PublicKey, now: Instant) -> bool {
         let has_relay = self.has_relay(now);
-        self.peers.get(key).is_some_and(|path| path.carries(has_relay, now))
+        self.peers.get(key).is_some_and(|path| path.has_path(has_relay, now))
     }
 
     /// Returns true if the relay is connected or within its grace period.
     fn has_relay(&self, now: Instant) -> bool {
-        let is_back_soon = |lost| now.saturating_duration_since(lost) < RELAY_BACK;
-        self.relay.is_ok() || self.relay.err().flatten().is_some_and(is_back_soon)
+        let is_in_grace_period = |lost| now.saturating_duration_since(lost) < RELAY_GRACE_PERIOD;
+        self.relay.is_ok() || self.relay.err().flatten().is_some_and(is_in_grace_period)
     }
 
     /// Probes once whether the peer supports path messages, at the endpoint where WireGuard
@@ -168,7 +168,7 @@ impl PeerPaths {
     }
 
     /// The peer's direct endpoint, if the path is direct.
-    pub fn direct_of(&self, key: &PublicKey) -> Option<SocketAddr> {
+    pub fn direct_endpoint(&self, key: &PublicKey) -> Option<SocketAddr> {
         self.peers.get(key)?.direct_address()
     }
 
@@ -178,8 +178,8 @@ impl PeerPaths {
     }
 
     /// Returns true if the direct path to the peer is an MTU black hole.
-    pub fn is_narrow(&self, key: &PublicKey) -> bool {
-        self.peers.get(key).is_some_and(PeerPath::is_narrow)
+    pub fn is_black_hole(&self, key: &PublicKey) -> bool {
+        self.peers.get(key).is_some_and(PeerPath::is_black_hole)
     }
 
     /// Since when traffic has been relayed to a peer that does not respond directly.
@@ -207,7 +207,7 @@ impl PeerPaths {
         let source = self.sources.get_mut(&from).filter(|source| source.key == *key);
         let Some(source) = source else {
             if let Some(path) = self.peers.get_mut(key) {
-                path.record_answer();
+                path.record_response();
             }
             return false;
         };
@@ -215,7 +215,7 @@ impl PeerPaths {
         let has_relay = self.has_relay(now);
         self.peers.get_mut(key).is_some_and(|path| {
             path.record_direct_packet(from, now);
-            path.carries(has_relay, now)
+            path.has_path(has_relay, now)
         })
     }
 
@@ -242,10 +242,10 @@ impl PeerPaths {
     ) -> Option<Vec<OutgoingMessage>> {
         let mut out = Vec::new();
         let Some(sender) = sender(packet) else {
-            if !self.public_address.receive_answer(packet, now) {
+            if !self.public_address.receive_response(packet, now) {
                 return None;
             }
-            self.each(|path| path.retry_pending(now));
+            self.for_each_path(|path| path.retry_pending(now));
             return Some(out);
         };
         let Some(key) = self.senders.get(&sender).copied() else { return Some(out) };
@@ -300,7 +300,7 @@ impl PeerPaths {
     }
 
     /// Returns true if [`PeerPaths::poll`] must be called before the deadline that it returned.
-    pub fn is_early(&mut self) -> bool {
+    pub fn take_reschedule(&mut self) -> bool {
         std::mem::take(&mut self.schedule.early)
     }
 
@@ -331,12 +331,12 @@ mod tests {
     use crate::lab::{Lab, Router, S, key};
 
     #[test]
-    fn who_is_not_at_the_relay_is_left_to_the_search() {
+    fn peer_absent_from_the_relay_falls_back_to_endpoint_search() {
         let now = Instant::now();
         let mut paths = PeerPaths::new([1; 32]);
         let b = key(1);
         let check = |paths: &PeerPaths, after_s: u64, expected: bool| {
-            assert_eq!(paths.carries(&b, now + Duration::from_secs(after_s)), expected);
+            assert_eq!(paths.has_usable_path(&b, now + Duration::from_secs(after_s)), expected);
         };
         check(&paths, 0, false);
         paths.upsert(b, vec![], now);
@@ -364,34 +364,35 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_counts_wherever_it_comes_from() {
+    fn reply_counts_from_any_address() {
         let (now, b) = (Instant::now(), key(1));
         let mut paths = PeerPaths::new([1; 32]);
         paths.upsert(b, vec![], now);
         paths.relay_set(true, now);
         assert_eq!(paths.send_via(&b, DatagramKind::Handshake, now), SendVia::Relay);
         let (limit, later) = (Duration::from_secs(10), now + Duration::from_secs(180));
-        assert!(!paths.answers(&b, limit, later));
+        assert!(!paths.is_responsive(&b, limit, later));
         assert!(!paths.record_direct_packets(&b, ([198, 51, 100, 1], 9).into(), 1, now));
-        assert!(paths.answers(&b, limit, later));
+        assert!(paths.is_responsive(&b, limit, later));
     }
 
     /// Without a relay, a packet sent over a path that is not established yet would be lost.
     #[test]
-    fn a_peer_that_asks_first_is_answered_at_its_address_until_there_is_a_path() {
+    fn initiating_peer_gets_replies_at_its_source_until_a_path_exists() {
         let (now, [at_a, at_b]) = (Instant::now(), [1, 2].map(|n| ([192, 0, 2, n], 51820).into()));
         let [mut a, mut b] = [1, 2].map(|n| PeerPaths::new([n; 32]));
         let [key_a, key_b] = [1, 2].map(|n| *OwnKey::new([n; 32]).public());
         a.upsert(key_b, vec![at_b], now);
         b.upsert(key_a, vec![at_a], now);
         b.probe(&key_a, at_a, now);
-        let mut answers = Vec::new();
+        let mut is_responsive = Vec::new();
         for (_, ping) in b.poll(now).0 {
-            answers.extend(a.receive_message(&ping, at_b, now).unwrap());
+            is_responsive.extend(a.receive_message(&ping, at_b, now).unwrap());
         }
         assert!(!a.record_direct_packets(&key_b, at_b, 1, now), "no path is known");
-        let answers = answers.iter().flat_map(|(_, message)| b.receive_message(message, at_a, now));
-        for (_, pong) in answers.flatten().collect::<Vec<_>>() {
+        let is_responsive =
+            is_responsive.iter().flat_map(|(_, message)| b.receive_message(message, at_a, now));
+        for (_, pong) in is_responsive.flatten().collect::<Vec<_>>() {
             a.receive_message(&pong, at_b, now);
         }
         assert!(a.record_direct_packets(&key_b, at_b, 1, now));
@@ -399,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_has_a_few_addresses_and_the_last_ones_count() {
+    fn only_the_most_recent_source_addresses_are_kept() {
         let mut lab = Lab::new([Router::None; 2]);
         lab.run(S);
         for n in 1..=SOURCES_MAX as u8 + 1 {

@@ -7,7 +7,7 @@
 //!  Plane ◄─ PeerTransport ◄─ UDP, or RelayInbox ◄─ relay
 //! ```
 
-use crate::called_address::CalledAddresses;
+use crate::called_address::SourceAddresses;
 use crate::clock::clock;
 use crate::datagram::{DatagramKind, Destination, OutgoingMessage, SendVia};
 use crate::peer_paths::PeerPaths;
@@ -28,7 +28,7 @@ const MOVES_MAX: usize = 64;
 
 /// The state shared by the data plane and the relay port.
 pub(crate) struct PeerTransport {
-    pub called: CalledAddresses,
+    pub called: SourceAddresses,
     paths: Mutex<PeerPaths>,
     outgoing: mpsc::Sender<(PublicKey, Bytes)>,
     /// The running data plane.
@@ -112,9 +112,9 @@ impl PeerTransport {
     pub fn send_via(&self, key: &PublicKey, kind: DatagramKind) -> (SendVia, bool) {
         let mut paths = self.paths();
         let via = paths.send_via(key, kind, clock());
-        let is_narrow = paths.is_narrow(key);
+        let is_black_hole = paths.is_black_hole(key);
         self.wake_plane(paths);
-        (via, is_narrow)
+        (via, is_black_hole)
     }
 
     /// Sends a datagram to a peer through the relay.
@@ -134,9 +134,9 @@ impl PeerTransport {
         from: SocketAddr,
     ) -> Option<Vec<OutgoingMessage>> {
         let mut paths = self.paths();
-        let answers = paths.receive_message(message, from, clock());
+        let replies = paths.receive_message(message, from, clock());
         self.wake_plane(paths);
-        answers
+        replies
     }
 
     /// Records datagrams from a peer at this address. Returns false if WireGuard must roam to the
@@ -159,7 +159,7 @@ impl PeerTransport {
 
     /// Wakes the control thread if a change has moved the next deadline earlier.
     fn wake_plane(&self, mut paths: MutexGuard<'_, PeerPaths>) {
-        let is_early = paths.is_early();
+        let is_early = paths.take_reschedule();
         drop(paths);
         if let Some(plane) = self.plane().filter(|_| is_early) {
             plane.wake();
@@ -171,9 +171,9 @@ impl PeerTransport {
     pub fn upsert(&self, key: PublicKey, endpoints: Vec<SocketAddr>, now: Instant) -> bool {
         let mut paths = self.paths();
         paths.upsert(key, endpoints, now);
-        let carries = paths.carries(&key, now);
+        let is_usable = paths.has_usable_path(&key, now);
         self.wake_plane(paths);
-        carries
+        is_usable
     }
 
     /// Handles a change of this machine's networks.
@@ -201,12 +201,12 @@ impl PeerTransport {
             if let (Some(at), Some(_)) = (sample.endpoint(), sample.handshake_at) {
                 paths.probe(&key, at, now);
             }
-            let direct = paths.direct_of(&key);
+            let direct = paths.direct_endpoint(&key);
             let is_known =
                 searches.is_searching(&key) || direct.is_some() && direct == sample.endpoint();
-            match paths.carries(&key, now) {
+            match paths.has_usable_path(&key, now) {
                 true if is_known && !is_routed => {
-                    searches.carried_set(&key, true);
+                    searches.set_path_managed(&key, true);
                     let fast = sample.handshake_at.is_none();
                     moves.push(PeerMove { key, destination: Some(Destination::Routed), fast });
                 }

@@ -42,7 +42,7 @@ const MOVES_MAX: usize = 64;
 /// Number of unanswered initiations after which an established path counts as lost. WireGuard sends
 /// the first 15 s after unanswered data, and the others 5 s apart. A lower value would mistake two
 /// lost packets for a lost path.
-const LOST: u64 = 3;
+const LOST_AFTER_INITIATIONS: u64 = 3;
 /// Two readings of one handshake's time differ by less than this, two handshakes by more.
 const AGE_ERROR: Duration = Duration::from_secs(1);
 
@@ -57,7 +57,7 @@ pub(crate) struct PeerSample {
     /// When the oldest unanswered data was sent.
     pub unanswered_at: Option<Instant>,
     /// When the oldest unanswered initiation was sent.
-    pub called_at: Option<Instant>,
+    pub initiated_at: Option<Instant>,
     /// Number of handshake initiations sent so far.
     pub initiations: u64,
 }
@@ -115,14 +115,14 @@ impl HandshakeCount {
 }
 
 struct EndpointSearch {
-    given: Vec<SocketAddr>,
+    advertised: Vec<SocketAddr>,
     order: Vec<SocketAddr>,
     at: usize,
     state: SearchState,
     /// Candidates that the peer has withdrawn.
-    dropped: Vec<SocketAddr>,
+    withdrawn: Vec<SocketAddr>,
     /// `peer_path` selects this peer's path, so the search is paused.
-    carried: bool,
+    is_path_managed: bool,
 }
 
 /// The searches for all peers.
@@ -135,7 +135,7 @@ pub(crate) struct EndpointSearches {
     /// Number of peers in a fast search, counted by the last step and incremented since.
     fast: usize,
     /// Peers that had a session and have moved.
-    left: Vec<PublicKey>,
+    moved_peers: Vec<PublicKey>,
 }
 
 impl EndpointSearches {
@@ -151,8 +151,8 @@ impl EndpointSearches {
 
     /// Takes the peers that have moved away from their session's endpoint. They need a handshake,
     /// which nothing else would start for a while.
-    pub fn take_left_peers(&mut self) -> Vec<PublicKey> {
-        std::mem::take(&mut self.left)
+    pub fn take_moved_peers(&mut self) -> Vec<PublicKey> {
+        std::mem::take(&mut self.moved_peers)
     }
 
     /// Adds a peer or updates its candidates.
@@ -163,14 +163,15 @@ impl EndpointSearches {
         initiations: u64,
         now: Instant,
     ) -> PeerMove {
-        let given: Vec<SocketAddr> = endpoints.iter().take(ENDPOINTS_MAX).copied().collect();
-        let order = order(&given, &self.tunnels, &self.locals);
+        let advertised: Vec<SocketAddr> = endpoints.iter().take(ENDPOINTS_MAX).copied().collect();
+        let order = order(&advertised, &self.tunnels, &self.locals);
         if let Some(search) = self.peers.get_mut(&key)
-            && (search.given == given || matches!(search.state, SearchState::Connected { .. }))
+            && (search.advertised == advertised
+                || matches!(search.state, SearchState::Connected { .. }))
         {
-            search.dropped =
-                search.given.iter().filter(|at| !given.contains(at)).copied().collect();
-            search.given = given;
+            search.withdrawn =
+                search.advertised.iter().filter(|at| !advertised.contains(at)).copied().collect();
+            search.advertised = advertised;
             search.order = order;
             search.at = 0;
             return PeerMove { key, destination: None, fast: search.is_fast() };
@@ -184,8 +185,11 @@ impl EndpointSearches {
             Some(SearchState::Connected { .. }) | None => None,
         };
         let state = SearchState::searching(before, endpoint, fast, initiations, now);
-        let (dropped, carried) = (Vec::new(), false);
-        self.peers.insert(key, EndpointSearch { given, order, at: 0, state, dropped, carried });
+        let (withdrawn, is_path_managed) = (Vec::new(), false);
+        self.peers.insert(
+            key,
+            EndpointSearch { advertised, order, at: 0, state, withdrawn, is_path_managed },
+        );
         PeerMove { key, destination: endpoint.map(Destination::Address), fast }
     }
 
@@ -195,9 +199,9 @@ impl EndpointSearches {
     }
 
     /// Sets whether `peer_path` selects this peer's path.
-    pub fn carried_set(&mut self, key: &PublicKey, carried: bool) {
+    pub fn set_path_managed(&mut self, key: &PublicKey, is_path_managed: bool) {
         if let Some(search) = self.peers.get_mut(key) {
-            search.carried = carried;
+            search.is_path_managed = is_path_managed;
         }
     }
 
@@ -211,11 +215,11 @@ impl EndpointSearches {
     /// Starts a search for a peer whose path `peer_path` selected until now.
     pub fn search(&mut self, sample: &PeerSample, now: Instant) -> Option<PeerMove> {
         let search = self.peers.get_mut(&sample.key)?;
-        search.order = order(&search.given, &self.tunnels, &self.locals);
+        search.order = order(&search.advertised, &self.tunnels, &self.locals);
         let endpoint = search.order.first().copied();
         let fast = self.fast < FAST_MAX;
         self.fast += usize::from(fast);
-        (search.at, search.carried) = (0, false);
+        (search.at, search.is_path_managed) = (0, false);
         let initiations = sample.initiations;
         search.state =
             SearchState::searching(sample.handshake_at, endpoint, fast, initiations, now);
@@ -243,24 +247,24 @@ impl EndpointSearches {
         let mut moves = Vec::new();
         for sample in samples {
             let Some(search) = self.peers.get_mut(&sample.key) else { continue };
-            let order = order(&search.given, &self.tunnels, locals);
-            let anew = match search.state {
+            let order = order(&search.advertised, &self.tunnels, locals);
+            let needs_search = match search.state {
                 SearchState::Searching { .. } => search.order != order,
                 SearchState::Connected { .. } => sample
                     .endpoint()
                     .is_some_and(|at| inside(&before, at.ip()) && !inside(locals, at.ip())),
             };
             (search.order, search.at) = (order, 0);
-            if search.carried {
+            if search.is_path_managed {
                 continue;
             }
-            if anew && let Some(endpoint) = search.order.first().copied() {
+            if needs_search && let Some(endpoint) = search.order.first().copied() {
                 let connected = matches!(search.state, SearchState::Connected { .. });
-                self.left.extend(connected.then_some(sample.key));
+                self.moved_peers.extend(connected.then_some(sample.key));
                 let fast = search.is_fast() || connected || self.fast < FAST_MAX;
-                let (known, initiations) = (sample.handshake_at, sample.initiations);
+                let (last_handshake, initiations) = (sample.handshake_at, sample.initiations);
                 search.state =
-                    SearchState::searching(known, Some(endpoint), fast, initiations, now);
+                    SearchState::searching(last_handshake, Some(endpoint), fast, initiations, now);
                 let destination = Some(Destination::Address(endpoint));
                 moves.push(PeerMove { key: sample.key, destination, fast });
             }
@@ -275,14 +279,15 @@ impl EndpointSearches {
             if moves.len() >= MOVES_MAX {
                 break;
             }
-            let Some(search) = self.peers.get_mut(&sample.key).filter(|search| !search.carried)
+            let Some(search) =
+                self.peers.get_mut(&sample.key).filter(|search| !search.is_path_managed)
             else {
                 continue;
             };
-            let gone = search.has_left_endpoint(sample);
-            let may_fast = gone || self.fast < FAST_MAX;
+            let has_moved = search.has_left_endpoint(sample);
+            let may_fast = has_moved || self.fast < FAST_MAX;
             if let Some(moved) = search.step(sample, now, may_fast) {
-                self.left.extend(gone.then_some(sample.key));
+                self.moved_peers.extend(has_moved.then_some(sample.key));
                 self.fast += usize::from(moved.fast);
                 moves.push(moved);
             }
@@ -295,7 +300,7 @@ impl EndpointSearches {
     pub fn step_after(&self) -> Duration {
         let wait = |search: &EndpointSearch| match search.state {
             SearchState::Searching { .. } if search.is_fast() => Duration::from_millis(250),
-            SearchState::Searching { .. } if !search.carried => Duration::from_secs(2),
+            SearchState::Searching { .. } if !search.is_path_managed => Duration::from_secs(2),
             SearchState::Searching { .. } => Duration::from_secs(5),
             SearchState::Connected { .. } => Duration::from_secs(5),
         };
@@ -325,7 +330,7 @@ impl EndpointSearch {
     /// A peer without candidates is not searched.
     fn is_fast(&self) -> bool {
         let fast = matches!(self.state, SearchState::Searching { fast: true, .. });
-        fast && !self.order.is_empty() && !self.carried
+        fast && !self.order.is_empty() && !self.is_path_managed
     }
 
     fn step(&mut self, sample: &PeerSample, now: Instant, may_fast: bool) -> Option<PeerMove> {
@@ -341,12 +346,12 @@ impl EndpointSearch {
                     return fast.then_some(PeerMove { key, destination: None, fast: false });
                 }
                 let dwell = if fast { DWELL_FAST } else { DWELL_SLOW };
-                let Some(in_vain) = sent_now.since(sent_then) else {
+                let Some(unanswered) = sent_now.since(sent_then) else {
                     self.state =
                         SearchState::Searching { before, moved, sent: sent_now, tries, fast };
                     return None;
                 };
-                if in_vain == 0 || now.saturating_duration_since(moved) < dwell {
+                if unanswered == 0 || now.saturating_duration_since(moved) < dwell {
                     return None;
                 }
                 let tries = tries.saturating_add(1);
@@ -363,13 +368,13 @@ impl EndpointSearch {
                 })
             }
             SearchState::Connected { handshake_at, sent: sent_then } => {
-                let again = newer(Some(handshake_at));
-                let in_vain = sent_now.since(sent_then);
+                let new_handshake = newer(Some(handshake_at));
+                let unanswered = sent_now.since(sent_then);
                 // The peer has roamed, or completed a new handshake.
-                if again.is_some() || in_vain.is_none() {
-                    self.dropped.clear();
+                if new_handshake.is_some() || unanswered.is_none() {
+                    self.withdrawn.clear();
                     self.state = SearchState::Connected {
-                        handshake_at: again.unwrap_or(handshake_at),
+                        handshake_at: new_handshake.unwrap_or(handshake_at),
                         sent: sent_now,
                     };
                     return None;
@@ -377,10 +382,10 @@ impl EndpointSearch {
                 if self.has_left_endpoint(sample) {
                     // Restart at the first candidate.
                     self.at = self.order.len() - 1;
-                } else if in_vain < Some(LOST) {
+                } else if unanswered < Some(LOST_AFTER_INITIATIONS) {
                     return None;
                 }
-                self.dropped.clear();
+                self.withdrawn.clear();
                 let endpoint = self.next_candidate(endpoint_now);
                 self.state = SearchState::searching(
                     Some(handshake_at),
@@ -400,8 +405,10 @@ impl EndpointSearch {
 
     /// Returns true if the peer has withdrawn its current endpoint and advertises others.
     fn has_left_endpoint(&self, sample: &PeerSample) -> bool {
-        let there = sample.endpoint().is_some_and(|at| self.dropped.contains(&at));
-        there && !self.order.is_empty() && matches!(self.state, SearchState::Connected { .. })
+        let is_withdrawn = sample.endpoint().is_some_and(|at| self.withdrawn.contains(&at));
+        is_withdrawn
+            && !self.order.is_empty()
+            && matches!(self.state, SearchState::Connected { .. })
     }
 
     /// The candidate after the current one; `None` if there is no other.
@@ -421,15 +428,16 @@ fn inside(nets: &[IpNet], ip: IpAddr) -> bool {
     nets.iter().any(|net| net.contains(&ip))
 }
 
-fn order(given: &[SocketAddr], tunnels: &[IpNet], locals: &[IpNet]) -> Vec<SocketAddr> {
-    let mut order: Vec<SocketAddr> = Vec::with_capacity(given.len());
-    for candidate in given {
+fn order(advertised: &[SocketAddr], tunnels: &[IpNet], locals: &[IpNet]) -> Vec<SocketAddr> {
+    let mut order: Vec<SocketAddr> = Vec::with_capacity(advertised.len());
+    for candidate in advertised {
         if !inside(tunnels, candidate.ip()) && candidate.port() != 0 && !order.contains(candidate) {
             order.push(*candidate);
         }
     }
-    let here = |ip: IpAddr| locals.iter().any(|net| net.addr() == ip);
-    order.sort_by_key(|candidate| (here(candidate.ip()), !inside(locals, candidate.ip())));
+    let is_own_address = |ip: IpAddr| locals.iter().any(|net| net.addr() == ip);
+    order
+        .sort_by_key(|candidate| (is_own_address(candidate.ip()), !inside(locals, candidate.ip())));
     order
 }
 
@@ -457,13 +465,13 @@ mod tests {
 
     #[test]
     fn candidates_are_ordered() {
-        let check = |given: &[&str], own: &[&str], locals: &[&str], expected: &[&str]| {
-            let given: Vec<_> = given.iter().map(|text| at(text)).collect();
+        let check = |advertised: &[&str], own: &[&str], locals: &[&str], expected: &[&str]| {
+            let advertised: Vec<_> = advertised.iter().map(|text| at(text)).collect();
             let expected: Vec<_> = expected.iter().map(|text| at(text)).collect();
             assert_eq!(
-                order(&given, &nets(own), &nets(locals)),
+                order(&advertised, &nets(own), &nets(locals)),
                 expected,
-                "{given:?} own {own:?} locals {locals:?}"
+                "{advertised:?} own {own:?} locals {locals:?}"
             );
         };
         check(&[], &[], &[], &[]);
@@ -521,7 +529,7 @@ mod tests {
                 destination: self.endpoint.map_or(Destination::Nowhere, Destination::Address),
                 handshake_at: self.handshake_at,
                 unanswered_at: None,
-                called_at: None,
+                initiated_at: None,
                 initiations: self.sent,
             }
         }
@@ -595,7 +603,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_that_answers_no_handshake_is_left() {
+    fn path_without_handshake_responses_is_abandoned() {
         let mut world = World::new(&["1.1.1.1:1", "2.2.2.2:1"], Some("1.1.1.1:1"));
         world.run(3);
         assert!(world.connected());
@@ -617,7 +625,7 @@ mod tests {
     }
 
     #[test]
-    fn other_candidates_move_a_searched_peer_and_leave_a_connected_one() {
+    fn new_candidates_move_a_searched_peer_but_not_a_connected_one() {
         let mut world = World::new(&["1.1.1.1:1"], None);
         let moved = world.searches.upsert(KEY, &[at("2.2.2.2:1")], world.sent, world.now);
         assert_eq!(to(&moved), Some(at("2.2.2.2:1")));
@@ -626,13 +634,13 @@ mod tests {
         assert!(world.connected());
         let more = [at("3.3.3.3:1"), at("2.2.2.2:1")];
         assert_eq!(world.searches.upsert(KEY, &more, world.sent, world.now).destination, None);
-        assert!(world.connected() && world.searches.take_left_peers().is_empty());
+        assert!(world.connected() && world.searches.take_moved_peers().is_empty());
         // The peer advertises a new endpoint, which is tried at once, although no initiation has
         // failed.
         world.searches.upsert(KEY, &[more[0], at("4.4.4.4:1")], world.sent, world.now);
         let sample = world.sample();
         let moves = world.searches.step(std::slice::from_ref(&sample), world.now);
-        assert_eq!((to(&moves[0]), world.searches.take_left_peers()), (Some(more[0]), vec![KEY]));
+        assert_eq!((to(&moves[0]), world.searches.take_moved_peers()), (Some(more[0]), vec![KEY]));
         (world.endpoint, world.alive) = (Some(more[0]), Some(more[0]));
         world.run(3);
         assert!(world.connected());
@@ -641,12 +649,12 @@ mod tests {
         let sample = world.sample();
         assert!(
             world.searches.step(&[sample], world.now).is_empty()
-                && world.searches.take_left_peers().is_empty()
+                && world.searches.take_moved_peers().is_empty()
         );
     }
 
     #[test]
-    fn losing_the_network_of_a_path_searches_anew() {
+    fn losing_a_paths_network_restarts_the_search() {
         let mut world = World::new(&["10.1.0.2:1", "2.2.2.2:1"], Some("10.1.0.2:1"));
         let sample = world.sample();
         let moves = world.searches.locals_set(
@@ -676,7 +684,7 @@ mod tests {
     }
 
     #[test]
-    fn only_so_many_peers_are_searched_fast() {
+    fn fast_searches_are_bounded() {
         let mut searches = EndpointSearches::default();
         let now = Instant::now();
         let fast = (0..200u8)
@@ -686,7 +694,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_returns_to_where_it_was_called_in_vain_is_not_lost() {
+    fn peer_returning_to_a_previously_failed_endpoint_is_not_lost() {
         let mut world = World::new(&["1.1.1.1:1", "2.2.2.2:1"], Some("1.1.1.1:1"));
         world.run(3);
         assert!(world.connected());

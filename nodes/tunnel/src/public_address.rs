@@ -6,18 +6,18 @@
 //! IPv6, because the peer may have only one of the two.
 
 use crate::datagram::{MessageTarget, OutgoingMessage};
-use cvlan_core::stun::{Transaction, answer_read, request};
+use cvlan_core::stun::{TransactionId, parse_response, request};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 /// How long a result is cached.
-const FRESH: Duration = Duration::from_secs(25);
+const CACHE_TTL: Duration = Duration::from_secs(25);
 /// An unanswered request is retransmitted after this time.
-const REPEAT: Duration = Duration::from_millis(300);
+const RETRANSMIT_INTERVAL: Duration = Duration::from_millis(300);
 /// Number of requests after which UDP is considered blocked. A late response is still accepted.
-const TRIES: usize = 3;
+const ATTEMPTS_MAX: usize = 3;
 /// How long to wait for the other server once one has responded.
-const OTHER: Duration = Duration::from_millis(100);
+const SECOND_SERVER_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// What to do before the endpoints can be sent to a peer.
 #[derive(Debug, PartialEq)]
@@ -25,7 +25,7 @@ pub(crate) enum LookupStep {
     /// The endpoints are known, or cannot be discovered.
     Known,
     /// Send these requests, and step again at this time.
-    Ask(Vec<OutgoingMessage>, Instant),
+    Query(Vec<OutgoingMessage>, Instant),
     /// Step again at this time.
     Wait(Instant),
 }
@@ -33,115 +33,120 @@ pub(crate) enum LookupStep {
 /// The state of public endpoint discovery.
 #[derive(Default)]
 pub(crate) struct PublicAddress {
-    servers: Vec<Server>,
+    servers: Vec<StunServer>,
 }
 
 impl PublicAddress {
     /// Sets the STUN servers to query, starting with the relay's.
-    pub fn servers_set(&mut self, servers: &[SocketAddr]) {
-        self.servers = servers.iter().map(|at| Server::new(*at)).collect();
+    pub fn set_servers(&mut self, servers: &[SocketAddr]) {
+        self.servers = servers.iter().map(|at| StunServer::new(*at)).collect();
     }
 
     /// Discards the results, because this machine's addresses may have changed.
-    pub fn forget(&mut self) {
-        self.servers.iter_mut().for_each(|server| *server = Server::new(server.at));
+    pub fn invalidate(&mut self) {
+        self.servers.iter_mut().for_each(|server| *server = StunServer::new(server.at));
     }
 
     /// The socket's public endpoints, as the servers see them.
-    pub fn seen(&self) -> Vec<SocketAddr> {
-        self.servers.iter().filter_map(|server| server.seen).collect()
+    pub fn endpoints(&self) -> Vec<SocketAddr> {
+        self.servers.iter().filter_map(|server| server.mapped).collect()
     }
 
     /// The round-trip time to the relay's controller.
     pub fn round_trip(&self) -> Duration {
-        let answered = self.servers.iter().find(|server| server.seen.is_some());
+        let answered = self.servers.iter().find(|server| server.mapped.is_some());
         answered.map(|server| server.round_trip).unwrap_or_default()
     }
 
     pub fn step(&mut self, now: Instant) -> LookupStep {
-        let answered = self.servers.iter().filter(|server| server.seen.is_some());
+        let answered = self.servers.iter().filter(|server| server.mapped.is_some());
         let first =
-            answered.filter_map(|server| server.known.filter(|at| is_fresh(*at, now))).min();
-        let enough = first.map(|first| first + OTHER);
-        if enough.is_some_and(|enough| enough <= now) {
+            answered.filter_map(|server| server.resolved_at.filter(|at| is_fresh(*at, now))).min();
+        let deadline = first.map(|first| first + SECOND_SERVER_TIMEOUT);
+        if deadline.is_some_and(|deadline| deadline <= now) {
             return LookupStep::Known;
         }
-        let (mut questions, mut again) = (Vec::new(), None::<Instant>);
+        let (mut requests, mut next_step) = (Vec::new(), None::<Instant>);
         for server in &mut self.servers {
-            let (question, at) = server.step(now);
-            questions.extend(question);
-            again = again.into_iter().chain(at).min();
+            let (due_request, at) = server.step(now);
+            requests.extend(due_request);
+            next_step = next_step.into_iter().chain(at).min();
         }
-        let Some(again) = again else { return LookupStep::Known };
-        let again = enough.map_or(again, |enough| enough.min(again));
-        if questions.is_empty() {
-            LookupStep::Wait(again)
+        let Some(next_step) = next_step else { return LookupStep::Known };
+        let next_step = deadline.map_or(next_step, |deadline| deadline.min(next_step));
+        if requests.is_empty() {
+            LookupStep::Wait(next_step)
         } else {
-            LookupStep::Ask(questions, again)
+            LookupStep::Query(requests, next_step)
         }
     }
 
     /// Returns true if the packet is a response from one of the servers.
-    pub fn receive_answer(&mut self, packet: &[u8], now: Instant) -> bool {
-        self.servers.iter_mut().any(|server| server.receive_answer(packet, now))
+    pub fn receive_response(&mut self, packet: &[u8], now: Instant) -> bool {
+        self.servers.iter_mut().any(|server| server.receive_response(packet, now))
     }
 }
 
 fn is_fresh(at: Instant, now: Instant) -> bool {
-    now.saturating_duration_since(at) < FRESH
+    now.saturating_duration_since(at) < CACHE_TTL
 }
 
 /// One STUN server, and the address that it reported.
-struct Server {
+struct StunServer {
     at: SocketAddr,
-    /// Outstanding requests, at most [`TRIES`].
-    asked: Vec<(Transaction, Instant)>,
+    /// Outstanding requests, at most [`ATTEMPTS_MAX`].
+    outstanding: Vec<(TransactionId, Instant)>,
     /// When the last lookup succeeded or was abandoned.
-    known: Option<Instant>,
-    seen: Option<SocketAddr>,
+    resolved_at: Option<Instant>,
+    mapped: Option<SocketAddr>,
     round_trip: Duration,
 }
 
-impl Server {
+impl StunServer {
     fn new(at: SocketAddr) -> Self {
-        let (asked, known, seen, round_trip) = Default::default();
-        Self { at, asked, known, seen, round_trip }
+        let (outstanding, resolved_at, mapped, round_trip) = Default::default();
+        Self { at, outstanding, resolved_at, mapped, round_trip }
     }
 
     /// Returns the request that is due and the time of the next step; neither if the address is
     /// known.
     fn step(&mut self, now: Instant) -> (Option<OutgoingMessage>, Option<Instant>) {
-        if self.known.is_some_and(|at| is_fresh(at, now)) {
+        if self.resolved_at.is_some_and(|at| is_fresh(at, now)) {
             return (None, None);
         }
-        if self.known.take().is_some() {
+        if self.resolved_at.take().is_some() {
             // Responses to earlier requests would report an outdated address.
-            self.asked.clear();
+            self.outstanding.clear();
         }
-        let again = self.asked.last().map(|(_, at)| *at + REPEAT);
-        if let Some(again) = again.filter(|again| now < *again) {
-            return (None, Some(again));
+        let next_step = self.outstanding.last().map(|(_, at)| *at + RETRANSMIT_INTERVAL);
+        if let Some(next_step) = next_step.filter(|next_step| now < *next_step) {
+            return (None, Some(next_step));
         }
-        let mut transaction = Transaction::default();
-        if self.asked.len() >= TRIES || getrandom::fill(&mut transaction).is_err() {
-            (self.known, self.seen) = (Some(now), None);
+        let mut transaction = TransactionId::default();
+        if self.outstanding.len() >= ATTEMPTS_MAX || getrandom::fill(&mut transaction).is_err() {
+            (self.resolved_at, self.mapped) = (Some(now), None);
             return (None, None);
         }
-        self.asked.push((transaction, now));
-        (Some((MessageTarget::Address(self.at), request(transaction))), Some(now + REPEAT))
+        self.outstanding.push((transaction, now));
+        (
+            Some((MessageTarget::Address(self.at), request(transaction))),
+            Some(now + RETRANSMIT_INTERVAL),
+        )
     }
 
-    fn receive_answer(&mut self, packet: &[u8], now: Instant) -> bool {
-        if self.asked.is_empty() {
+    fn receive_response(&mut self, packet: &[u8], now: Instant) -> bool {
+        if self.outstanding.is_empty() {
             return false;
         }
-        let Some((transaction, seen)) = answer_read(packet) else { return false };
-        let Some((_, at)) = self.asked.iter().find(|(asked, _)| *asked == transaction) else {
+        let Some((transaction, mapped)) = parse_response(packet) else { return false };
+        let Some((_, at)) =
+            self.outstanding.iter().find(|(outstanding, _)| *outstanding == transaction)
+        else {
             return false;
         };
         self.round_trip = now.saturating_duration_since(*at);
-        self.asked.clear();
-        (self.known, self.seen) = (Some(now), Some(seen));
+        self.outstanding.clear();
+        (self.resolved_at, self.mapped) = (Some(now), Some(mapped));
         true
     }
 }
@@ -149,7 +154,7 @@ impl Server {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cvlan_core::stun::{answer, request_read};
+    use cvlan_core::stun::{encode_response, parse_request};
 
     const SERVER: &str = "192.0.2.9:1";
     const SEEN: &str = "192.0.2.1:7";
@@ -162,74 +167,87 @@ mod tests {
 
     fn address(servers: &[&str]) -> PublicAddress {
         let mut address = PublicAddress::default();
-        address.servers_set(&servers.iter().map(|text| at(text)).collect::<Vec<_>>());
+        address.set_servers(&servers.iter().map(|text| at(text)).collect::<Vec<_>>());
         address
     }
 
     /// The requests that are due now, and the time of the next step.
-    fn ask(address: &mut PublicAddress, now: Instant) -> (Vec<OutgoingMessage>, Instant) {
+    fn query(address: &mut PublicAddress, now: Instant) -> (Vec<OutgoingMessage>, Instant) {
         match address.step(now) {
-            LookupStep::Ask(questions, again) => (questions, again),
+            LookupStep::Query(requests, next_step) => (requests, next_step),
             step => panic!("{step:?}"),
         }
     }
 
-    fn answered(address: &mut PublicAddress, (to, asked): &OutgoingMessage, now: Instant) -> bool {
-        let seen = if *to == MessageTarget::Address(at(SERVER6)) { SEEN6 } else { SEEN };
-        address.receive_answer(&answer(request_read(asked).unwrap(), at(seen)), now)
+    fn answered(
+        address: &mut PublicAddress,
+        (to, outstanding): &OutgoingMessage,
+        now: Instant,
+    ) -> bool {
+        let endpoints = if *to == MessageTarget::Address(at(SERVER6)) { SEEN6 } else { SEEN };
+        address.receive_response(
+            &encode_response(parse_request(outstanding).unwrap(), at(endpoints)),
+            now,
+        )
     }
 
     #[test]
-    fn a_server_is_asked_where_nothing_fresh_is_known() {
+    fn server_is_queried_if_cached_result_is_stale() {
         let now = Instant::now();
         assert_eq!(PublicAddress::default().step(now), LookupStep::Known);
         let mut address = address(&[SERVER]);
-        let (first, again) = ask(&mut address, now);
+        let (first, next_step) = query(&mut address, now);
         assert_eq!(
             (first[0].0, address.step(now)),
-            (MessageTarget::Address(at(SERVER)), LookupStep::Wait(again))
+            (MessageTarget::Address(at(SERVER)), LookupStep::Wait(next_step))
         );
-        let (second, _) = ask(&mut address, again);
+        let (second, _) = query(&mut address, next_step);
         // The first response is late, but still measures the round trip.
-        let late = again + REPEAT / 3;
+        let late = next_step + RETRANSMIT_INTERVAL / 3;
         assert!(answered(&mut address, &first[0], late));
         assert!(!answered(&mut address, &second[0], late));
-        assert_eq!((address.step(late), address.seen()), (LookupStep::Known, vec![at(SEEN)]));
+        assert_eq!((address.step(late), address.endpoints()), (LookupStep::Known, vec![at(SEEN)]));
         assert_eq!(address.round_trip(), late - now);
-        assert_eq!(ask(&mut address, late + FRESH).0.len(), 1);
-        address.forget();
-        assert_eq!((ask(&mut address, late).0.len(), address.seen()), (1, vec![]));
+        assert_eq!(query(&mut address, late + CACHE_TTL).0.len(), 1);
+        address.invalidate();
+        assert_eq!((query(&mut address, late).0.len(), address.endpoints()), (1, vec![]));
     }
 
     #[test]
-    fn where_udp_is_blocked_the_address_stays_unknown() {
+    fn address_stays_unknown_if_udp_is_blocked() {
         let mut now = Instant::now();
         let mut address = address(&[SERVER]);
         let mut last = Vec::new();
-        for _ in 0..TRIES {
-            (last, now) = ask(&mut address, now);
+        for _ in 0..ATTEMPTS_MAX {
+            (last, now) = query(&mut address, now);
         }
-        assert_eq!((address.step(now), address.seen()), (LookupStep::Known, vec![]));
-        assert!(answered(&mut address, &last[0], now + REPEAT), "a slow network");
-        assert_eq!(address.seen(), [at(SEEN)]);
+        assert_eq!((address.step(now), address.endpoints()), (LookupStep::Known, vec![]));
+        assert!(answered(&mut address, &last[0], now + RETRANSMIT_INTERVAL), "a slow network");
+        assert_eq!(address.endpoints(), [at(SEEN)]);
     }
 
     #[test]
-    fn addresses_of_both_families_are_known_and_a_silent_one_costs_little() {
+    fn both_families_are_discovered_and_silent_server_delays_little() {
         let now = Instant::now();
-        let soon = now + REPEAT / 10;
+        let soon = now + RETRANSMIT_INTERVAL / 10;
         let mut both = address(&[SERVER6, SERVER]);
-        let (asked, _) = ask(&mut both, now);
-        assert!(answered(&mut both, &asked[1], soon));
-        assert_eq!(both.step(soon), LookupStep::Wait(soon + OTHER));
-        assert!(answered(&mut both, &asked[0], soon));
-        assert_eq!((both.step(soon), both.seen()), (LookupStep::Known, vec![at(SEEN6), at(SEEN)]));
+        let (outstanding, _) = query(&mut both, now);
+        assert!(answered(&mut both, &outstanding[1], soon));
+        assert_eq!(both.step(soon), LookupStep::Wait(soon + SECOND_SERVER_TIMEOUT));
+        assert!(answered(&mut both, &outstanding[0], soon));
+        assert_eq!(
+            (both.step(soon), both.endpoints()),
+            (LookupStep::Known, vec![at(SEEN6), at(SEEN)])
+        );
 
         let mut silent = address(&[SERVER6, SERVER]);
-        let (asked, _) = ask(&mut silent, now);
-        assert!(answered(&mut silent, &asked[1], soon));
-        assert_eq!((silent.step(soon + OTHER), silent.seen()), (LookupStep::Known, vec![at(SEEN)]));
+        let (outstanding, _) = query(&mut silent, now);
+        assert!(answered(&mut silent, &outstanding[1], soon));
+        assert_eq!(
+            (silent.step(soon + SECOND_SERVER_TIMEOUT), silent.endpoints()),
+            (LookupStep::Known, vec![at(SEEN)])
+        );
         // Another peer gets the result immediately.
-        assert_eq!(silent.step(soon + FRESH / 2), LookupStep::Known);
+        assert_eq!(silent.step(soon + CACHE_TTL / 2), LookupStep::Known);
     }
 }

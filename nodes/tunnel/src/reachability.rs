@@ -8,27 +8,27 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// Maximum lifetime of a WireGuard session (whitepaper, 6.1).
-const SESSION: Duration = Duration::from_secs(180);
+const SESSION_LIFETIME: Duration = Duration::from_secs(180);
 /// A relayed peer that does not respond for this long is unreachable.
-const ANSWER: Duration = Duration::from_secs(10);
+const RELAYED_REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// WireGuard acknowledges data within 10 s, so a peer that stays silent for longer is offline or
 /// unreachable.
-const SILENT: Duration = Duration::from_secs(15);
+const DATA_REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 /// A peer with a plain endpoint responds to handshakes immediately. This leaves time for several
 /// retransmissions.
-const CALLED: Duration = Duration::from_secs(4);
+const HANDSHAKE_REPLY_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The last known reachability of all peers.
 #[derive(Default)]
-pub(crate) struct Reachability(BTreeMap<PublicKey, KnownReach>);
+pub(crate) struct Reachability(BTreeMap<PublicKey, ReachState>);
 
 #[derive(Clone, Copy)]
-struct KnownReach {
+struct ReachState {
     reach: Reach,
     since: Instant,
 }
 
-impl KnownReach {
+impl ReachState {
     fn is_reached(&self) -> bool {
         matches!(self.reach, Reach::Direct | Reach::Relayed)
     }
@@ -36,34 +36,34 @@ impl KnownReach {
 
 impl Reachability {
     /// Fills in the path and the endpoint on which the peer is reached.
-    pub fn show(
+    pub fn fill_stats(
         &self,
         peer: &mut PeerStats,
         is_routed: bool,
         transport: &PeerTransport,
         now: Instant,
     ) {
-        let known = self.0.get(&peer.public_key);
-        (peer.reach, peer.reach_for) = known.map_or_else(Default::default, |known| {
-            (known.reach, now.saturating_duration_since(known.since))
+        let previous = self.0.get(&peer.public_key);
+        (peer.reach, peer.reach_for) = previous.map_or_else(Default::default, |previous| {
+            (previous.reach, now.saturating_duration_since(previous.since))
         });
         if is_routed {
-            peer.endpoint = transport.paths().direct_of(&peer.public_key);
+            peer.endpoint = transport.paths().direct_endpoint(&peer.public_key);
         }
-        let way = if peer.endpoint.is_some() { Reach::Direct } else { Reach::Relayed };
+        let path = if peer.endpoint.is_some() { Reach::Direct } else { Reach::Relayed };
         // It may have changed since the last step, some seconds ago.
         let has_changed = match self.is_reached(&peer.public_key) {
-            true => is_routed && peer.reach != way,
+            true => is_routed && peer.reach != path,
             false => peer.last_handshake.is_some_and(|age| age < peer.reach_for),
         };
         if has_changed {
-            (peer.reach, peer.reach_for) = (way, Duration::ZERO);
+            (peer.reach, peer.reach_for) = (path, Duration::ZERO);
         }
     }
 
     /// Returns true if the peer is reachable, or was when packets were last sent.
     pub fn is_reached(&self, key: &PublicKey) -> bool {
-        self.0.get(key).is_some_and(KnownReach::is_reached)
+        self.0.get(key).is_some_and(ReachState::is_reached)
     }
 
     /// Updates every peer's state from its sample. Returns the peers that have just become
@@ -81,34 +81,38 @@ impl Reachability {
         let mut reached_now = Vec::new();
         for sample in samples {
             let age = |at: Instant| now.saturating_duration_since(at);
-            let known = before.remove(&sample.key);
-            let was = known.is_some_and(|known| known.is_reached());
-            let here = sample.destination == Destination::Routed;
-            let rests = here && was && paths.answers(&sample.key, ANSWER, now);
-            let is_silent = sample.unanswered_at.is_some_and(|at| age(at) >= SILENT)
-                || !here && sample.called_at.is_some_and(|at| age(at) >= CALLED);
-            let has_session = sample.handshake_at.is_some_and(|at| age(at) < SESSION) && !is_silent;
-            let reached = rests || has_session;
-            let relayed = here && paths.direct_of(&sample.key).is_none();
+            let previous = before.remove(&sample.key);
+            let was_reached = previous.is_some_and(|previous| previous.is_reached());
+            let is_routed = sample.destination == Destination::Routed;
+            let is_idle = is_routed
+                && was_reached
+                && paths.is_responsive(&sample.key, RELAYED_REPLY_TIMEOUT, now);
+            let is_silent = sample.unanswered_at.is_some_and(|at| age(at) >= DATA_REPLY_TIMEOUT)
+                || !is_routed
+                    && sample.initiated_at.is_some_and(|at| age(at) >= HANDSHAKE_REPLY_TIMEOUT);
+            let has_session =
+                sample.handshake_at.is_some_and(|at| age(at) < SESSION_LIFETIME) && !is_silent;
+            let reached = is_idle || has_session;
+            let relayed = is_routed && paths.direct_endpoint(&sample.key).is_none();
             // Its session has expired, or the relay has lost it. A handshake will soon show whether
             // it is still online.
-            let is_callable = matches!(sample.destination, Destination::Address(_));
-            let waits = known.filter(|_| is_callable && was && !is_silent);
-            let reach = match (reached, relayed, waits) {
+            let has_endpoint = matches!(sample.destination, Destination::Address(_));
+            let awaiting_handshake = previous.filter(|_| has_endpoint && was_reached && !is_silent);
+            let reach = match (reached, relayed, awaiting_handshake) {
                 (true, false, _) => Reach::Direct,
                 (true, true, _) => Reach::Relayed,
-                (false, _, Some(known)) => known.reach,
+                (false, _, Some(previous)) => previous.reach,
                 (false, _, None) => match paths.relayed_since(&sample.key) {
-                    Some(since) if age(since) >= ANSWER => Reach::Unanswered,
+                    Some(since) if age(since) >= RELAYED_REPLY_TIMEOUT => Reach::Unanswered,
                     Some(_) | None => Reach::Absent,
                 },
             };
-            if here && reached && !was {
+            if is_routed && reached && !was_reached {
                 reached_now.push(PeerMove { key: sample.key, destination: None, fast: false });
             }
-            let same = known.filter(|known| known.reach == reach);
-            let since = same.map_or(now, |known| known.since);
-            self.0.insert(sample.key, KnownReach { reach, since });
+            let same = previous.filter(|previous| previous.reach == reach);
+            let since = same.map_or(now, |previous| previous.since);
+            self.0.insert(sample.key, ReachState { reach, since });
         }
         reached_now
     }
@@ -131,7 +135,7 @@ mod tests {
                 destination: Destination::Address(([192, 0, 2, 1], 51820).into()),
                 handshake_at: handshake_s.map(at),
                 unanswered_at: None,
-                called_at: called_s.map(at),
+                initiated_at: called_s.map(at),
                 initiations: 0,
             };
             reachability.step(&transport, &[sample], at(*second));
@@ -156,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_answers_no_handshakes_is_not_reached() {
+    fn peer_that_ignores_handshakes_is_unreachable() {
         check(&[
             (1, Some(1), None, true),
             (103, Some(1), Some(100), true),

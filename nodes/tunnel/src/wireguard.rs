@@ -26,25 +26,25 @@ use std::time::{Duration, Instant};
 const KEEPALIVE_MS: u64 = KEEPALIVE_S as u64 * 1_000;
 
 /// Initial delay before another attempt to recreate a removed device. It doubles with each failure,
-/// up to [`AGAIN_MOST`]. The port's previous owner may hold it a moment longer.
-const AGAIN_FIRST: Duration = Duration::from_millis(100);
-const AGAIN_MOST: Duration = Duration::from_secs(5);
+/// up to [`RECREATE_BACKOFF_MAX`]. The port's previous owner may hold it a moment longer.
+const RECREATE_BACKOFF_MIN: Duration = Duration::from_millis(100);
+const RECREATE_BACKOFF_MAX: Duration = Duration::from_secs(5);
 
 /// Maximum number of peers that are notified immediately of an address change. The others learn it
 /// from the next keepalive.
-const TOLD_MAX: usize = 256;
+const NOTIFIED_PEERS_MAX: usize = 256;
 
 /// Poll interval while a handshake with a previously reachable peer is pending.
-const CALL_ANSWER: Duration = Duration::from_secs(1);
+const HANDSHAKE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of peers with a plain endpoint that are checked with a handshake after a direct
 /// path was lost. Usually there is one, the gateway.
-const CHECKED_MAX: usize = 8;
+const CHECKED_PEERS_MAX: usize = 8;
 /// Peers with a younger session are not checked, because a path is lost whenever a machine shuts
 /// down.
-const CHECKED_AGE: Duration = Duration::from_secs(30);
+const CHECK_SESSION_AGE_MIN: Duration = Duration::from_secs(30);
 
 /// Poll interval while the relay's response to a handshake is pending.
-const RELAY_ANSWER: Duration = Duration::from_millis(250);
+const RELAY_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// WireGuard on a TUN device, or with a userspace network stack.
 pub struct WireGuard {
@@ -65,7 +65,7 @@ pub struct WireGuard {
 
 struct LostDevice {
     config: Config,
-    again: Duration,
+    backoff: Duration,
 }
 
 /// The network stack that holds the connections of local programs.
@@ -88,11 +88,11 @@ struct Running {
     addresses: Vec<IpNet>,
     conflicts: Vec<Conflict>,
     /// Some peers have host routes, so a new peer requires a new plan.
-    is_by_peer: bool,
+    has_per_peer_routes: bool,
     host_network: HostNetwork,
     prefixes: PrefixTable,
     /// Routes or addresses may be missing in the kernel.
-    repair: bool,
+    needs_repair: bool,
     /// The machine was suspended since the last step.
     has_slept: bool,
     peers: BTreeMap<PublicKey, Peer>,
@@ -168,10 +168,10 @@ impl WireGuard {
                 routing,
                 addresses,
                 conflicts,
-                is_by_peer: false,
+                has_per_peer_routes: false,
                 host_network,
                 prefixes: self.prefixes.clone(),
-                repair: false,
+                needs_repair: false,
                 has_slept: false,
                 peers,
                 searches,
@@ -192,14 +192,14 @@ impl WireGuard {
     }
 
     /// Tears down a broken device. The next tick recreates it.
-    async fn lose(&mut self) {
+    async fn mark_lost(&mut self) {
         let Some(running) = &self.running else { return };
         let config = Config {
             addresses: running.addresses.clone(),
             peers: running.peers.values().cloned().collect(),
         };
         self.stop().await;
-        self.lost = Some(LostDevice { config, again: AGAIN_FIRST });
+        self.lost = Some(LostDevice { config, backoff: RECREATE_BACKOFF_MIN });
     }
 }
 
@@ -234,7 +234,7 @@ impl Tunnel for WireGuard {
     async fn down(&mut self) {
         if let Some(stack) = &self.stack {
             // Close the connections while the tunnel is still up, so that peers are notified.
-            stack.routing_set(RoutingPlan::default(), &[]);
+            stack.set_routing(RoutingPlan::default(), &[]);
             return self.stop().await;
         }
         self.stop().await;
@@ -252,7 +252,7 @@ impl Tunnel for WireGuard {
         running.plane.plane.initiate(running.peers.keys().copied());
     }
 
-    fn slept(&mut self) {
+    fn resume_from_sleep(&mut self) {
         if let Some(running) = &mut self.running {
             running.has_slept = true;
         }
@@ -290,7 +290,7 @@ impl Tunnel for WireGuard {
 
     fn prefixes_set(&mut self, prefixes: PrefixTable) {
         if let Some(running) = &mut self.running {
-            (running.prefixes, running.repair) = (prefixes.clone(), true);
+            (running.prefixes, running.needs_repair) = (prefixes.clone(), true);
             running.share_prefixes();
         }
         self.prefixes = prefixes;
@@ -307,36 +307,34 @@ impl Tunnel for WireGuard {
 
     fn host_network_set(&mut self, host_network: HostNetwork) {
         if let Some(running) = &mut self.running {
-            (running.host_network, running.repair) = (host_network.clone(), true);
+            (running.host_network, running.needs_repair) = (host_network.clone(), true);
         }
         self.host_network = host_network;
     }
 
     async fn tick(&mut self, now: Instant) -> Duration {
-        if self.running.as_ref().is_some_and(Running::is_gone) {
+        if self.running.as_ref().is_some_and(Running::is_removed) {
             tracing::error!("device {} has disappeared; recreating it", self.device.ifname);
-            self.lose().await;
+            self.mark_lost().await;
         }
-        if let Some(LostDevice { config, again }) = self.lost.take()
+        if let Some(LostDevice { config, backoff }) = self.lost.take()
             && let Err(error) = self.configure(&config, now).await
         {
-            tracing::warn!(
-                "{error}; retrying device {} in {again:?}",
-                self.device.ifname
-            );
+            tracing::warn!("{error}; retrying device {} in {backoff:?}", self.device.ifname);
             // Leave no partly configured device: changes made in the meantime would be lost with
             // it.
             self.stop().await;
-            self.lost = Some(LostDevice { config, again: (again * 2).min(AGAIN_MOST) });
-            return again;
+            self.lost =
+                Some(LostDevice { config, backoff: (backoff * 2).min(RECREATE_BACKOFF_MAX) });
+            return backoff;
         }
         let Some(running) = self.running.as_mut() else { return Duration::from_secs(30) };
-        match running.paths_step(now) {
+        match running.step_paths(now) {
             Ok(after) => after,
             Err(error) => {
                 tracing::warn!("{error}; recreating device {}", self.device.ifname);
-                self.lose().await;
-                AGAIN_FIRST
+                self.mark_lost().await;
+                RECREATE_BACKOFF_MIN
             }
         }
     }
@@ -367,8 +365,8 @@ impl HostStack {
         })
     }
 
-    fn is_gone(&self) -> bool {
-        matches!(self, Self::Kernel(tun) if tun.is_gone())
+    fn is_removed(&self) -> bool {
+        matches!(self, Self::Kernel(tun) if tun.is_removed())
     }
 }
 
@@ -378,17 +376,21 @@ impl Running {
             self.addresses = addresses.clone();
             self.share_prefixes();
             // Before the peers: none of their endpoints may be inside the tunnel's own ranges.
-            self.routing_set()?;
+            self.apply_routing()?;
         }
         if patch.removed.is_empty() && patch.upserts.is_empty() {
-            return if self.repair { self.routing_set() } else { Ok(()) };
+            return if self.needs_repair { self.apply_routing() } else { Ok(()) };
         }
         let is_router = |peer: &Peer| !peer.networks.is_empty();
         let known = patch.removed.iter().chain(patch.upserts.iter().map(|peer| &peer.public_key));
         let routers = patch.upserts.iter().any(is_router)
             || known.filter_map(|key| self.peers.get(key)).any(is_router);
-        self.peers_patch(patch, now);
-        if routers || self.is_by_peer || self.repair { self.routing_set() } else { Ok(()) }
+        self.patch_peers(patch, now);
+        if routers || self.has_per_peer_routes || self.needs_repair {
+            self.apply_routing()
+        } else {
+            Ok(())
+        }
     }
 
     /// The CVLAN's own ranges count as routed: a packet may be waiting for a peer that is about to join.
@@ -398,11 +400,11 @@ impl Running {
         self.plane.plane.prefixes_set(prefixes);
     }
 
-    fn peers_patch(&mut self, patch: &Patch, now: Instant) {
+    fn patch_peers(&mut self, patch: &Patch, now: Instant) {
         let changed = patch.upserts.iter().filter(|peer| {
-            self.peers.get(&peer.public_key).is_none_or(|known| !known.same_allowed(peer))
+            self.peers.get(&peer.public_key).is_none_or(|known| !known.has_same_allowed_ips(peer))
         });
-        let changed = changed.map(|peer| (peer.public_key, peer.allowed()));
+        let changed = changed.map(|peer| (peer.public_key, peer.allowed_ips()));
         let new = self.plane.plane.patch(&patch.removed, changed);
         for key in &patch.removed {
             self.transport.paths().remove(key);
@@ -415,11 +417,11 @@ impl Running {
             let mut moved =
                 self.searches.upsert(peer.public_key, &peer.endpoints, initiations, now);
             let is_known = self.peers.insert(peer.public_key, peer.clone()).is_some();
-            let carried =
+            let has_path =
                 self.transport.upsert(moved.key, self.searches.candidates(&moved.key), now);
-            if carried && (!is_known || moved.destination.is_some()) {
+            if has_path && (!is_known || moved.destination.is_some()) {
                 (moved.destination, moved.fast) = (Some(Destination::Routed), !is_known);
-                self.searches.carried_set(&moved.key, true);
+                self.searches.set_path_managed(&moved.key, true);
             }
             if !is_known {
                 state.keepalive_ms.store(KEEPALIVE_MS, Relaxed);
@@ -432,7 +434,7 @@ impl Running {
     }
 
     /// Installs or reinstalls the tunnel's addresses and routes in the system.
-    fn routing_set(&mut self) -> Result<(), TunnelError> {
+    fn apply_routing(&mut self) -> Result<(), TunnelError> {
         let peers = self.peers.values().flat_map(|peer| &peer.addresses).copied().collect();
         let networks = self.peers.values().flat_map(|peer| &peer.networks).copied().collect();
         let plan = AddressPlan::new(
@@ -445,13 +447,13 @@ impl Running {
         for conflict in plan.conflicts.iter().filter(|c| !self.conflicts.contains(c)) {
             tracing::warn!("{conflict}");
         }
-        self.searches.tunnels_set(plan.inside(&self.host_network));
-        (self.repair, self.is_by_peer) = (false, plan.is_by_peer());
+        self.searches.tunnels_set(plan.tunneled_networks(&self.host_network));
+        (self.needs_repair, self.has_per_peer_routes) = (false, plan.has_per_peer_routes());
         self.conflicts = plan.conflicts;
         match &mut self.routing {
             HostRouting::Kernel(routing) => routing.set(plan.routing)?,
             HostRouting::User(stack) => {
-                stack.routing_set(plan.routing, &self.host_network.networks)
+                stack.set_routing(plan.routing, &self.host_network.networks)
             }
         }
         Ok(())
@@ -464,15 +466,15 @@ impl Running {
     fn stats_of(&self, view: &PeerView, now: Instant) -> PeerStats {
         let mut stats = view.stats(now);
         let is_routed = view.destination == Destination::Routed;
-        self.reachability.show(&mut stats, is_routed, &self.transport, now);
+        self.reachability.fill_stats(&mut stats, is_routed, &self.transport, now);
         stats
     }
 
-    fn paths_step(&mut self, now: Instant) -> Result<Duration, TunnelError> {
-        if self.repair {
+    fn step_paths(&mut self, now: Instant) -> Result<Duration, TunnelError> {
+        if self.needs_repair {
             // Before candidates are ordered: endpoints inside the tunnel's own ranges are not
             // candidates.
-            self.routing_set()?;
+            self.apply_routing()?;
         }
         let plane = self.plane.plane.clone();
         let views = plane.views();
@@ -481,13 +483,13 @@ impl Running {
             destination: view.destination,
             handshake_at: view.session_at,
             unanswered_at: view.unanswered_at,
-            called_at: view.called_at,
+            initiated_at: view.initiated_at,
             initiations: view.initiations,
         };
         let samples: Vec<PeerSample> = views.iter().map(sample).collect();
         let is_routed = |sample: &PeerSample| sample.destination == Destination::Routed;
         for sample in &samples {
-            self.searches.carried_set(&sample.key, is_routed(sample));
+            self.searches.set_path_managed(&sample.key, is_routed(sample));
         }
         let mut moves = self.searches.step(&samples, now);
         moves.extend(self.transport.hand_over(&mut self.searches, &samples, now));
@@ -505,62 +507,65 @@ impl Running {
             }
         }
         // `peer_path` keeps a direct path open, and the relay finds the peer if there is none.
-        let rests =
+        let is_idle =
             |sample: &PeerSample| is_routed(sample) && self.reachability.is_reached(&sample.key);
-        for (sample, view) in samples.iter().zip(&views).filter(|(s, v)| rests(s) == v.is_kept_open)
+        for (sample, view) in
+            samples.iter().zip(&views).filter(|(s, v)| is_idle(s) == v.has_keepalive)
         {
             if let Some(peer) = plane.peer(&sample.key) {
-                let keepalive_ms = if view.is_kept_open { 0 } else { KEEPALIVE_MS };
+                let keepalive_ms = if view.has_keepalive { 0 } else { KEEPALIVE_MS };
                 peer.keepalive_ms.store(keepalive_ms, Relaxed);
             }
         }
-        let awake = samples.iter().filter(|s| s.handshake_at.is_some() || !rests(s));
-        let awake: Vec<PeerSample> = awake.cloned().collect();
+        let active = samples.iter().filter(|s| s.handshake_at.is_some() || !is_idle(s));
+        let active: Vec<PeerSample> = active.cloned().collect();
         // After the moves, which set the destinations.
-        let mut lost = self.lost_peers.step(&awake, moved, now);
-        lost.extend(self.searches.take_left_peers());
+        let mut lost = self.lost_peers.step(&active, moved, now);
+        lost.extend(self.searches.take_moved_peers());
         let has_lost_path = self.transport.paths().take_lost_path();
         if has_lost_path || has_slept {
             // UDP may be blocked now, or the peer may have ended the session. For an idle peer,
             // nothing else would reveal that for minutes.
             let is_due = |sample: &&PeerSample| {
-                let is_old = |at| has_slept || now.saturating_duration_since(at) >= CHECKED_AGE;
+                let is_old =
+                    |at| has_slept || now.saturating_duration_since(at) >= CHECK_SESSION_AGE_MIN;
                 !is_routed(sample) && sample.handshake_at.is_some_and(is_old)
             };
             // After a suspend, sessions with other peers may have expired too. The handshake with
             // the gateway comes first.
             let is_other = |sample: &&PeerSample| {
-                let was_called = sample.handshake_at.is_some() || sample.initiations > 0;
-                has_slept && is_routed(sample) && was_called
+                let was_contacted = sample.handshake_at.is_some() || sample.initiations > 0;
+                has_slept && is_routed(sample) && was_contacted
             };
             let due = samples.iter().filter(is_due).chain(samples.iter().filter(is_other));
-            lost.extend(due.map(|sample| sample.key).take(CHECKED_MAX));
+            lost.extend(due.map(|sample| sample.key).take(CHECKED_PEERS_MAX));
         }
         plane.initiate(lost.into_iter());
         if moved {
             // `peer_path` notifies the other peers.
             let connected =
                 samples.iter().filter(|sample| sample.handshake_at.is_some() && !is_routed(sample));
-            plane.greet(connected.map(|sample| sample.key).take(TOLD_MAX));
+            plane.send_keepalives(connected.map(|sample| sample.key).take(NOTIFIED_PEERS_MAX));
         }
         // The relay reports an unknown peer within one round trip.
-        let asked = awake.iter().any(|sample| is_routed(sample) && sample.handshake_at.is_none());
-        let is_called = |sample: &PeerSample| {
+        let awaits_relay =
+            active.iter().any(|sample| is_routed(sample) && sample.handshake_at.is_none());
+        let awaits_handshake = |sample: &PeerSample| {
             let is_reached = self.reachability.is_reached(&sample.key);
-            !is_routed(sample) && sample.called_at.is_some() && is_reached
+            !is_routed(sample) && sample.initiated_at.is_some() && is_reached
         };
         let after = self.searches.step_after();
-        Ok(match (asked, samples.iter().any(is_called)) {
-            (true, _) => after.min(RELAY_ANSWER),
-            (false, true) => after.min(CALL_ANSWER),
+        Ok(match (awaits_relay, samples.iter().any(awaits_handshake)) {
+            (true, _) => after.min(RELAY_POLL_INTERVAL),
+            (false, true) => after.min(HANDSHAKE_POLL_INTERVAL),
             (false, false) => after,
         })
     }
 
     /// Returns true once the TUN device was removed externally, even if its reader has not noticed
     /// yet.
-    fn is_gone(&self) -> bool {
-        self.plane.plane.is_failed() || self.host.is_gone()
+    fn is_removed(&self) -> bool {
+        self.plane.plane.is_failed() || self.host.is_removed()
     }
 }
 

@@ -80,7 +80,7 @@ impl Dumps {
         let src = api
             .map(|found| found.src.id)
             .ok_or(Error::Refused { message: "fib_source_dump", code: Code::NO_SUCH_ENTRY })?;
-        for table in dumps.tables.iter().filter(|table| number_of(&table.name).is_some()) {
+        for table in dumps.tables.iter().filter(|table| parse_table_name(&table.name).is_some()) {
             let routes = vpp.dump(IpRouteV2Dump { src, table: table.clone() }).await?;
             dumps.routes.extend(routes.into_iter().map(|found| found.route.route));
         }
@@ -128,7 +128,7 @@ impl Indexes {
 pub fn actual(dumps: &Dumps) -> (State, Indexes) {
     let (mut state, mut indexes) = (State::new(), Indexes::default());
     for table in &dumps.tables {
-        if let Some(number) = number_of(&table.name) {
+        if let Some(number) = parse_table_name(&table.name) {
             let [ip4, ip6] = &mut state.entry(number).or_default().tables;
             *(if table.is_ip6 { ip6 } else { ip4 }) = true;
         }
@@ -208,10 +208,10 @@ fn peers(dumps: &Dumps, sw_if_index: u32, indexes: &mut Indexes) -> BTreeMap<Pub
 }
 
 /// Returns the name of a CVLAN's table.
-pub(crate) fn name_of(number: Number) -> String {
+pub(crate) fn table_name(number: Number) -> String {
     format!("cvlan:{number}")
 }
 
-fn number_of(name: &str) -> Option<Number> {
+fn parse_table_name(name: &str) -> Option<Number> {
     name.strip_prefix("cvlan:")?.parse().ok()
 }

@@ -98,10 +98,10 @@ pub enum Step {
 /// All removals come first, so that a key, address or port can move from one CVLAN to another.
 pub fn plan(desired: &State, actual: &State) -> Vec<Step> {
     let (mut removing, mut building) = (Vec::new(), Vec::new());
-    let nothing = Parts::default();
+    let empty = Parts::default();
     for number in desired.keys().chain(actual.keys()).copied().collect::<BTreeSet<_>>() {
-        let wanted = desired.get(&number).unwrap_or(&nothing);
-        let found = actual.get(&number).unwrap_or(&nothing);
+        let wanted = desired.get(&number).unwrap_or(&empty);
+        let found = actual.get(&number).unwrap_or(&empty);
         let kept = remove(number, wanted, found, &mut removing);
         build(number, wanted, kept, &mut building);
     }
@@ -116,10 +116,10 @@ fn remove(number: Number, wanted: &Parts, found: &Parts, steps: &mut Vec<Step>) 
     let keeps_interface = identity(wanted) == identity(found);
 
     kept.peers.retain(|key, peer| {
-        let is_right = |wanted: &Peer| {
+        let is_unchanged = |wanted: &Peer| {
             wanted.allowed_ips == peer.allowed_ips && wanted.keepalive == peer.keepalive
         };
-        keeps_interface && wanted.peers.get(key).is_some_and(is_right)
+        keeps_interface && wanted.peers.get(key).is_some_and(is_unchanged)
     });
     // A tunnel borrows the address of the CVLAN's interface.
     kept.sites.retain(|remote, site| keeps_interface && wanted.sites.get(remote) == Some(site));
@@ -128,13 +128,13 @@ fn remove(number: Number, wanted: &Parts, found: &Parts, steps: &mut Vec<Step>) 
     let hosts = kept.peers.values().flat_map(|peer| &peer.allowed_ips);
     let hosts: BTreeSet<IpAddr> = hosts.map(|prefix| prefix.address).collect();
     kept.routes.retain(|prefix, next_hop| {
-        let leads_on = match next_hop {
+        let next_hop_exists = match next_hop {
             Some(NextHop::Peer(host)) => hosts.contains(host),
             Some(NextHop::Site(remote)) => kept.sites.contains_key(remote),
             Some(NextHop::Main) => true,
             None => false,
         };
-        leads_on && wanted.routes.get(prefix) == Some(next_hop)
+        next_hop_exists && wanted.routes.get(prefix) == Some(next_hop)
     });
     for prefix in found.routes.keys().filter(|prefix| !kept.routes.contains_key(prefix)) {
         steps.push(Step::RemoveRoute { number, prefix: *prefix });

@@ -23,7 +23,7 @@ use vpp_api_client::wireguard::{
 use vpp_api_client::{Api, Call, Client, Code, Error, Prefix};
 use vpp_api_client::{fib, ikev2, interface, ip, ipip, mss_clamp, wireguard};
 
-use crate::actual::{Indexes, SOURCE, name_of};
+use crate::actual::{Indexes, SOURCE, table_name};
 use crate::{FIRST_NUMBER, NextHop, Number, Peer, PublicKey, Step, site};
 
 /// The APIs of VPP that every gateway needs.
@@ -31,20 +31,20 @@ pub const APIS: &[Api] =
     &[interface::API, ip::API, fib::API, wireguard::API, mss_clamp::API, ipip::API, ikev2::API];
 
 /// The IPv6 header is 20 bytes longer than IPv4's, so its MSS is smaller.
-const IPV6_MORE_HEADER: u16 = 20;
+const IPV6_EXTRA_HEADER_BYTES: u16 = 20;
 
 /// Time allowed for on-link hosts to answer ARP or neighbour discovery.
-const HOSTS_ANSWER: Duration = Duration::from_millis(30);
+const NEIGHBOR_RESOLUTION_DELAY: Duration = Duration::from_millis(30);
 /// The priority of our FIB source, lower than those of the API and the CLI.
-const SOURCE_RANK: u8 = 0x90;
+const SOURCE_PRIORITY: u8 = 0x90;
 /// Maximum number of paths in a route.
 const PATHS_MAX: usize = 255;
 
-pub(crate) type Reply = Pin<Box<dyn Future<Output = Result<Made, Error>> + Send>>;
+pub(crate) type Reply = Pin<Box<dyn Future<Output = Result<Created, Error>> + Send>>;
 
 /// The index that VPP assigned to a new object. Other objects have none, or it is known before the
 /// next step.
-pub(crate) enum Made {
+pub(crate) enum Created {
     Nothing,
     Peer(PublicKey, u32),
     /// The index of the route's counter.
@@ -55,7 +55,7 @@ pub(crate) enum Made {
 /// returned after all replies have arrived. After an error, read VPP's state again before the next
 /// plan.
 pub async fn run(vpp: &Client, indexes: &mut Indexes, steps: Vec<Step>) -> Result<(), Error> {
-    let mut run = Run { vpp, indexes, going_up: Vec::new(), searches: Vec::new() };
+    let mut run = Run { vpp, indexes, going_up: Vec::new(), neighbor_routes: Vec::new() };
     let mut replies = Vec::with_capacity(steps.len());
     let mut result = Ok(());
     for step in steps {
@@ -69,9 +69,11 @@ pub async fn run(vpp: &Client, indexes: &mut Indexes, steps: Vec<Step>) -> Resul
     }
     for reply in replies {
         match reply.await {
-            Ok(Made::Nothing) => {}
-            Ok(Made::Peer(public_key, index)) => drop(run.indexes.peers.insert(public_key, index)),
-            Ok(Made::Route(number, prefix, index)) => {
+            Ok(Created::Nothing) => {}
+            Ok(Created::Peer(public_key, index)) => {
+                drop(run.indexes.peers.insert(public_key, index))
+            }
+            Ok(Created::Route(number, prefix, index)) => {
                 run.indexes.routes.insert((number, prefix), index);
             }
             Err(error) => result = result.and(Err(error)),
@@ -87,7 +89,7 @@ struct Run<'a> {
     /// The interfaces to bring up at the end.
     going_up: Vec<u32>,
     /// Temporary routes that only make VPP resolve neighbours.
-    searches: Vec<IpRouteAddDel>,
+    neighbor_routes: Vec<IpRouteAddDel>,
 }
 
 impl Run<'_> {
@@ -97,16 +99,16 @@ impl Run<'_> {
                 self.indexes.routes.remove(&(number, prefix));
                 let route = IpRoute { prefix, ..IpRoute::default() };
                 let request = IpRouteAddDel { is_add: false, ..route_request(number, route) };
-                self.later(request).await
+                self.send_pipelined(request).await
             }
             Step::AddRoute { number, prefix, next_hop } => {
                 let path = match next_hop {
                     NextHop::Main => FibPath::table(0, prefix),
                     NextHop::Peer(host) => FibPath::via(self.interface(number)?, host),
-                    NextHop::Site(remote) if self.is_refused(number, remote) => return nothing(),
+                    NextHop::Site(remote) if self.is_refused(number, remote) => return no_reply(),
                     NextHop::Site(remote) => {
                         let tunnel = self.indexes.tunnels.get(&(number, remote));
-                        let sw_if_index = known(tunnel.map(|(_, index)| index))?;
+                        let sw_if_index = require_index(tunnel.map(|(_, index)| index))?;
                         FibPath::via(sw_if_index, Ipv4Addr::UNSPECIFIED.into())
                     }
                 };
@@ -114,18 +116,20 @@ impl Run<'_> {
                 let route = IpRoute { prefix, paths, ..IpRoute::default() };
                 let sent = self.vpp.send(route_request(number, route)).await?;
                 Ok(Box::pin(async move {
-                    Ok(Made::Route(number, prefix, sent.reply().await?.stats_index))
+                    Ok(Created::Route(number, prefix, sent.reply().await?.stats_index))
                 }))
             }
             Step::RemovePeer { public_key, .. } => {
-                let peer_index = known(self.indexes.peers.remove(&public_key).as_ref())?;
-                self.later(WireguardPeerRemove { peer_index }).await
+                let peer_index = require_index(self.indexes.peers.remove(&public_key).as_ref())?;
+                self.send_pipelined(WireguardPeerRemove { peer_index }).await
             }
             Step::AddPeer { number, public_key, peer } => {
                 self.add_peer(number, public_key, peer).await
             }
-            Step::RemoveRange { number, prefix } => self.range(number, prefix, false).await,
-            Step::AddRange { number, prefix } => self.range(number, prefix, true).await,
+            Step::RemoveRange { number, prefix } => {
+                self.set_range_route(number, prefix, false).await
+            }
+            Step::AddRange { number, prefix } => self.set_range_route(number, prefix, true).await,
             Step::RemoveSite { number, remote } => {
                 site::remove(self.vpp, self.indexes, (number, remote)).await
             }
@@ -134,7 +138,7 @@ impl Run<'_> {
                 match site::add(self.vpp, self.indexes, (number, remote), interface, &site).await {
                     Err(Error::Refused { code, .. }) => {
                         self.indexes.refused.insert((number, remote), code);
-                        nothing()
+                        no_reply()
                     }
                     done => done,
                 }
@@ -142,7 +146,7 @@ impl Run<'_> {
             Step::DeleteInterface { number } => {
                 let sw_if_index = self.interface(number)?;
                 self.indexes.interfaces.remove(&number);
-                self.later(WireguardInterfaceDelete { sw_if_index }).await
+                self.send_pipelined(WireguardInterfaceDelete { sw_if_index }).await
             }
             Step::CreateInterface { number, interface } => {
                 let create = WireguardInterfaceCreate {
@@ -156,34 +160,40 @@ impl Run<'_> {
                     generate_key: false,
                 };
                 // The next steps need the index that VPP assigns.
-                let made = self.vpp.call(create).await?.sw_if_index;
-                self.indexes.interfaces.insert(number, made);
-                nothing()
+                let created = self.vpp.call(create).await?.sw_if_index;
+                self.indexes.interfaces.insert(number, created);
+                no_reply()
             }
             Step::DeleteTable { number, is_ip6 } => self.table(number, is_ip6, false).await,
             Step::CreateTable { number, is_ip6 } => self.table(number, is_ip6, true).await,
             Step::SetTable { number, is_ip6 } => {
                 let (sw_if_index, vrf_id) = (self.interface(number)?, FIRST_NUMBER + number);
-                self.later(SwInterfaceSetTable { sw_if_index, is_ipv6: is_ip6, vrf_id }).await
+                self.send_pipelined(SwInterfaceSetTable { sw_if_index, is_ipv6: is_ip6, vrf_id })
+                    .await
             }
             Step::SetMtu { number, mtu } => {
                 let sw_if_index = self.interface(number)?;
-                self.later(SwInterfaceSetMtu { sw_if_index, mtu: [mtu, 0, 0, 0] }).await
+                self.send_pipelined(SwInterfaceSetMtu { sw_if_index, mtu: [mtu, 0, 0, 0] }).await
             }
             Step::SetMss { number, mss } => self.set_mss(number, mss).await,
             Step::RemoveAddress { number, prefix } | Step::AddAddress { number, prefix } => {
                 let is_add = matches!(step, Step::AddAddress { .. });
                 let sw_if_index = self.interface(number)?;
-                self.later(SwInterfaceAddDelAddress { sw_if_index, is_add, del_all: false, prefix })
-                    .await
+                self.send_pipelined(SwInterfaceAddDelAddress {
+                    sw_if_index,
+                    is_add,
+                    del_all: false,
+                    prefix,
+                })
+                .await
             }
             Step::SetUp { number, is_up, hosts } => {
                 let sw_if_index = self.interface(number)?;
                 if hosts.is_empty() {
-                    return self.later(set_up(sw_if_index, is_up)).await;
+                    return self.send_pipelined(set_up(sw_if_index, is_up)).await;
                 }
                 self.going_up.push(sw_if_index);
-                self.search(number, hosts).await
+                self.resolve_neighbors(number, hosts).await
             }
         }
     }
@@ -191,12 +201,17 @@ impl Run<'_> {
     /// Makes VPP resolve the hosts' MAC addresses by adding a route to them. VPP drops packets to
     /// an unresolved on-link host, so a peer there would miss the first handshake and wait 5 s for
     /// the next.
-    async fn search(&mut self, number: Number, hosts: BTreeSet<IpAddr>) -> Result<Reply, Error> {
+    async fn resolve_neighbors(
+        &mut self,
+        number: Number,
+        hosts: BTreeSet<IpAddr>,
+    ) -> Result<Reply, Error> {
         let (ipv4, ipv6): (Vec<_>, Vec<_>) = hosts.into_iter().partition(IpAddr::is_ipv4);
         let mut sent = Vec::new();
-        for (place, hosts) in ipv4.chunks(PATHS_MAX).chain(ipv6.chunks(PATHS_MAX)).enumerate() {
+        for (chunk_index, hosts) in ipv4.chunks(PATHS_MAX).chain(ipv6.chunks(PATHS_MAX)).enumerate()
+        {
             // No CVLAN uses such an address.
-            let unused = u32::try_from(place).unwrap_or_default() + 1;
+            let unused = u32::try_from(chunk_index).unwrap_or_default() + 1;
             let unused = match hosts.first() {
                 Some(IpAddr::V6(_)) => Ipv6Addr::from(u128::from(unused)).into(),
                 Some(IpAddr::V4(_)) | None => Ipv4Addr::from(unused).into(),
@@ -204,14 +219,14 @@ impl Run<'_> {
             let paths = hosts.iter().map(|host| FibPath::host(0, *host)).collect();
             let route = IpRoute { prefix: Prefix::host(unused), paths, ..IpRoute::default() };
             let add = route_request(number, route);
-            self.searches.push(IpRouteAddDel { is_add: false, ..add.clone() });
+            self.neighbor_routes.push(IpRouteAddDel { is_add: false, ..add.clone() });
             sent.push(self.vpp.send(add).await?);
         }
         Ok(Box::pin(async {
             for sent in sent {
                 sent.reply().await?;
             }
-            Ok(Made::Nothing)
+            Ok(Created::Nothing)
         }))
     }
 
@@ -220,8 +235,8 @@ impl Run<'_> {
         if self.going_up.is_empty() {
             return Ok(());
         }
-        sleep(HOSTS_ANSWER).await;
-        let removed = self.vpp.call_all(self.searches).await;
+        sleep(NEIGHBOR_RESOLUTION_DELAY).await;
+        let removed = self.vpp.call_all(self.neighbor_routes).await;
         let up = self.going_up.into_iter().map(|sw_if_index| set_up(sw_if_index, true));
         let up = self.vpp.call_all(up).await;
         removed.into_iter().try_for_each(|reply| reply.map(drop))?;
@@ -229,7 +244,7 @@ impl Run<'_> {
     }
 
     /// Adds or removes a route in the main table. The operator's own routes take precedence.
-    async fn range(
+    async fn set_range_route(
         &mut self,
         number: Number,
         prefix: Prefix,
@@ -238,7 +253,7 @@ impl Run<'_> {
         let src = match self.indexes.source {
             Some(source) => source,
             None => {
-                let src = FibSource { priority: SOURCE_RANK, id: 0, name: SOURCE.to_owned() };
+                let src = FibSource { priority: SOURCE_PRIORITY, id: 0, name: SOURCE.to_owned() };
                 self.vpp.call(FibSourceAdd { src }).await?.id
             }
         };
@@ -246,17 +261,20 @@ impl Run<'_> {
         let paths = vec![FibPath::table(FIRST_NUMBER + number, prefix)];
         let route = IpRoute { prefix, paths, ..IpRoute::default() };
         let route = IpRouteV2 { route, src };
-        self.later(IpRouteAddDelV2 { is_add, is_multipath: false, route }).await
+        self.send_pipelined(IpRouteAddDelV2 { is_add, is_multipath: false, route }).await
     }
 
-    async fn later<C: Call<Reply: Send> + 'static>(&self, request: C) -> Result<Reply, Error> {
+    async fn send_pipelined<C: Call<Reply: Send> + 'static>(
+        &self,
+        request: C,
+    ) -> Result<Reply, Error> {
         let sent = self.vpp.send(request).await?;
-        Ok(Box::pin(async { sent.reply().await.map(|_| Made::Nothing) }))
+        Ok(Box::pin(async { sent.reply().await.map(|_| Created::Nothing) }))
     }
 
     async fn table(&self, number: Number, is_ip6: bool, is_add: bool) -> Result<Reply, Error> {
-        let table = IpTable { table_id: FIRST_NUMBER + number, is_ip6, name: name_of(number) };
-        self.later(IpTableAddDel { is_add, table }).await
+        let table = IpTable { table_id: FIRST_NUMBER + number, is_ip6, name: table_name(number) };
+        self.send_pipelined(IpTableAddDel { is_add, table }).await
     }
 
     async fn add_peer(
@@ -275,7 +293,7 @@ impl Run<'_> {
             ..WireguardPeer::default()
         };
         let sent = self.vpp.send(WireguardPeerAdd { peer }).await?;
-        Ok(Box::pin(async move { Ok(Made::Peer(public_key, sent.reply().await?.peer_index)) }))
+        Ok(Box::pin(async move { Ok(Created::Peer(public_key, sent.reply().await?.peer_index)) }))
     }
 
     async fn set_mss(&self, number: Number, mss: u16) -> Result<Reply, Error> {
@@ -284,11 +302,11 @@ impl Run<'_> {
         let request = MssClampEnableDisable {
             sw_if_index: self.interface(number)?,
             ipv4_mss: mss,
-            ipv6_mss: mss.saturating_sub(IPV6_MORE_HEADER),
+            ipv6_mss: mss.saturating_sub(IPV6_EXTRA_HEADER_BYTES),
             ipv4_direction: direction,
             ipv6_direction: direction,
         };
-        self.later(request).await
+        self.send_pipelined(request).await
     }
 
     fn is_refused(&self, number: Number, remote: Ipv4Addr) -> bool {
@@ -296,12 +314,12 @@ impl Run<'_> {
     }
 
     fn interface(&self, number: Number) -> Result<u32, Error> {
-        known(self.indexes.interfaces.get(&number))
+        require_index(self.indexes.interfaces.get(&number))
     }
 }
 
-fn nothing() -> Result<Reply, Error> {
-    Ok(Box::pin(async { Ok(Made::Nothing) }))
+fn no_reply() -> Result<Reply, Error> {
+    Ok(Box::pin(async { Ok(Created::Nothing) }))
 }
 
 fn set_up(sw_if_index: u32, is_up: bool) -> SwInterfaceSetFlags {
@@ -315,8 +333,10 @@ fn route_request(number: Number, route: IpRoute) -> IpRouteAddDel {
 }
 
 /// Fails if the index is unknown, which means that the plan was computed for a different state.
-fn known(index: Option<&u32>) -> Result<u32, Error> {
-    let missing =
-        || Error::Refused { message: "a plan computed for a different state", code: Code::NO_SUCH_ENTRY };
+fn require_index(index: Option<&u32>) -> Result<u32, Error> {
+    let missing = || Error::Refused {
+        message: "a plan computed for a different state",
+        code: Code::NO_SUCH_ENTRY,
+    };
     index.copied().ok_or_else(missing)
 }

@@ -16,7 +16,7 @@ use vpp_api_client::mss_clamp::{MssClampDir, MssClampEnableDisable};
 use vpp_api_client::{Call, Client, Error, Prefix, Secret};
 
 use crate::actual::{Dumps, Indexes};
-use crate::run::{Made, Reply};
+use crate::run::{Created, Reply};
 use crate::{FIRST_NUMBER, Number, State};
 
 /// The tunnel MTU in bytes. IPsec with NAT traversal adds up to 86 bytes.
@@ -30,7 +30,7 @@ const FIRST_TUNNEL: u32 = 1_000_000;
 const TUNNELS_MAX: u32 = 1_000;
 
 /// The IKEv2 identification type of a name.
-const NAME: u8 = 2;
+const ID_FQDN: u8 = 2;
 /// The IKEv2 authentication method of a pre-shared key.
 const SHARED_SECRET: u8 = 2;
 
@@ -52,18 +52,18 @@ pub struct Site {
 }
 
 /// The number of a CVLAN, and the public address of a site's router.
-type Place = (Number, Ipv4Addr);
+type SiteKey = (Number, Ipv4Addr);
 
 impl Site {
     /// Represents an incomplete tunnel left by a crash. It matches no desired site.
-    fn torn() -> Self {
+    fn incomplete() -> Self {
         let (network, gateway_network, secret) = Default::default();
         let (identity, gateway_identity) = Default::default();
         let source = Ipv4Addr::UNSPECIFIED.into();
         Self { source, network, gateway_network, identity, gateway_identity, secret }
     }
 
-    fn of(source: IpAddr, profile: &Ikev2Profile) -> Self {
+    fn from_profile(source: IpAddr, profile: &Ikev2Profile) -> Self {
         Self {
             source,
             network: network(&profile.rem_ts),
@@ -96,18 +96,18 @@ fn network(ts: &Ikev2Ts) -> Prefix {
     Prefix { address: ts.start_addr, len: len as u8 }
 }
 
-fn name_of((number, remote): Place) -> String {
+fn profile_name((number, remote): SiteKey) -> String {
     format!("cvlan:{number}:{remote}")
 }
 
-fn place_of(name: &str) -> Option<Place> {
+fn parse_profile_name(name: &str) -> Option<SiteKey> {
     let (number, remote) = name.strip_prefix("cvlan:")?.split_once(':')?;
     Some((number.parse().ok()?, remote.parse().ok()?))
 }
 
 /// Adds VPP's tunnels to the state, including incomplete ones.
 pub(crate) fn actual(dumps: &Dumps, state: &mut State, indexes: &mut Indexes) {
-    let mut put = |(number, remote): Place, site| {
+    let mut put = |(number, remote): SiteKey, site| {
         state.entry(number).or_default().sites.insert(remote, site);
     };
     for tunnel in &dumps.tunnels {
@@ -117,16 +117,19 @@ pub(crate) fn actual(dumps: &Dumps, state: &mut State, indexes: &mut Indexes) {
             (number, tunnel.instance, tunnel.sw_if_index, tunnel.dst)
         {
             indexes.tunnels.insert((number, remote), (instance, index));
-            put((number, remote), Site::torn());
+            put((number, remote), Site::incomplete());
         }
     }
     for profile in &dumps.profiles {
-        let Some(place) = place_of(&profile.name) else { continue };
-        indexes.profiles.insert(place);
-        let index = indexes.tunnels.get(&place).map(|(_, index)| *index);
+        let Some(site_key) = parse_profile_name(&profile.name) else { continue };
+        indexes.profiles.insert(site_key);
+        let index = indexes.tunnels.get(&site_key).map(|(_, index)| *index);
         let mut tunnels = dumps.tunnels.iter().filter(|_| profile.tun_itf == index);
         let tunnel = tunnels.find(|tunnel| index.is_some() && tunnel.sw_if_index == index);
-        put(place, tunnel.map_or_else(Site::torn, |tunnel| Site::of(tunnel.src, profile)));
+        put(
+            site_key,
+            tunnel.map_or_else(Site::incomplete, |tunnel| Site::from_profile(tunnel.src, profile)),
+        );
     }
 }
 
@@ -134,12 +137,12 @@ pub(crate) fn actual(dumps: &Dumps, state: &mut State, indexes: &mut Indexes) {
 pub(crate) async fn add(
     vpp: &Client,
     indexes: &mut Indexes,
-    place: Place,
+    site_key: SiteKey,
     interface: u32,
     site: &Site,
 ) -> Result<Reply, Error> {
-    indexes.refused.remove(&place);
-    let (number, remote) = place;
+    indexes.refused.remove(&site_key);
+    let (number, remote) = site_key;
     let first = FIRST_TUNNEL + number * TUNNELS_MAX;
     let taken = |instance: &u32| indexes.tunnels.values().any(|(known, _)| known == instance);
     let instance = (first..first + TUNNELS_MAX).find(|instance| !taken(instance)).unwrap_or(first);
@@ -151,9 +154,9 @@ pub(crate) async fn add(
     };
     // The next calls need the index that VPP assigns.
     let sw_if_index = vpp.call(IpipAddTunnel { tunnel }).await?.sw_if_index;
-    indexes.tunnels.insert(place, (instance, sw_if_index));
-    indexes.profiles.insert(place);
-    let name = || name_of(place);
+    indexes.tunnels.insert(site_key, (instance, sw_if_index));
+    indexes.profiles.insert(site_key);
+    let name = || profile_name(site_key);
     let vrf_id = FIRST_NUMBER + number;
     let ts = |is_local, network| {
         let (start_addr, end_addr) = range(network);
@@ -172,7 +175,7 @@ pub(crate) async fn add(
     let id = |is_local, identity: &str| Ikev2ProfileSetId {
         name: name(),
         is_local,
-        id_type: NAME,
+        id_type: ID_FQDN,
         data: identity.as_bytes().to_vec(),
     };
     let auth = Ikev2ProfileSetAuth {
@@ -183,42 +186,43 @@ pub(crate) async fn add(
     };
     let replies = [
         // An unnumbered interface must be in the same tables as its lender, for both families.
-        later(vpp, SwInterfaceSetTable { sw_if_index, is_ipv6: false, vrf_id }).await?,
-        later(vpp, SwInterfaceSetTable { sw_if_index, is_ipv6: true, vrf_id }).await?,
-        later(vpp, unnumbered(interface, sw_if_index, true)).await?,
-        later(vpp, SwInterfaceSetMtu { sw_if_index, mtu: [TUNNEL_MTU.into(), 0, 0, 0] }).await?,
-        later(vpp, mss(sw_if_index, TUNNEL_MTU - TCP_HEADERS)).await?,
-        later(vpp, Ikev2ProfileAddDel { name: name(), is_add: true }).await?,
-        later(vpp, auth).await?,
-        later(vpp, id(true, &site.gateway_identity)).await?,
-        later(vpp, id(false, &site.identity)).await?,
-        later(vpp, ts(true, site.gateway_network)).await?,
-        later(vpp, ts(false, site.network)).await?,
-        later(vpp, Ikev2SetTunnelInterface { name: name(), sw_if_index }).await?,
+        send_pipelined(vpp, SwInterfaceSetTable { sw_if_index, is_ipv6: false, vrf_id }).await?,
+        send_pipelined(vpp, SwInterfaceSetTable { sw_if_index, is_ipv6: true, vrf_id }).await?,
+        send_pipelined(vpp, unnumbered(interface, sw_if_index, true)).await?,
+        send_pipelined(vpp, SwInterfaceSetMtu { sw_if_index, mtu: [TUNNEL_MTU.into(), 0, 0, 0] })
+            .await?,
+        send_pipelined(vpp, mss(sw_if_index, TUNNEL_MTU - TCP_HEADERS)).await?,
+        send_pipelined(vpp, Ikev2ProfileAddDel { name: name(), is_add: true }).await?,
+        send_pipelined(vpp, auth).await?,
+        send_pipelined(vpp, id(true, &site.gateway_identity)).await?,
+        send_pipelined(vpp, id(false, &site.identity)).await?,
+        send_pipelined(vpp, ts(true, site.gateway_network)).await?,
+        send_pipelined(vpp, ts(false, site.network)).await?,
+        send_pipelined(vpp, Ikev2SetTunnelInterface { name: name(), sw_if_index }).await?,
     ];
-    Ok(all(replies))
+    Ok(join_replies(replies))
 }
 
 /// Deletes a tunnel, even an incomplete one.
 pub(crate) async fn remove(
     vpp: &Client,
     indexes: &mut Indexes,
-    place: Place,
+    site_key: SiteKey,
 ) -> Result<Reply, Error> {
-    indexes.refused.remove(&place);
+    indexes.refused.remove(&site_key);
     let mut replies = Vec::new();
     // Deleting the profile ends its session, which still needs the interface.
-    if indexes.profiles.remove(&place) {
-        let delete = Ikev2ProfileAddDel { name: name_of(place), is_add: false };
-        replies.push(later(vpp, delete).await?);
+    if indexes.profiles.remove(&site_key) {
+        let delete = Ikev2ProfileAddDel { name: profile_name(site_key), is_add: false };
+        replies.push(send_pipelined(vpp, delete).await?);
     }
-    if let Some((_, sw_if_index)) = indexes.tunnels.remove(&place) {
+    if let Some((_, sw_if_index)) = indexes.tunnels.remove(&site_key) {
         // VPP stores both settings by interface index, and reuses that index for another interface.
-        replies.push(later(vpp, mss(sw_if_index, 0)).await?);
-        replies.push(later(vpp, unnumbered(0, sw_if_index, false)).await?);
-        replies.push(later(vpp, IpipDelTunnel { sw_if_index }).await?);
+        replies.push(send_pipelined(vpp, mss(sw_if_index, 0)).await?);
+        replies.push(send_pipelined(vpp, unnumbered(0, sw_if_index, false)).await?);
+        replies.push(send_pipelined(vpp, IpipDelTunnel { sw_if_index }).await?);
     }
-    Ok(all(replies))
+    Ok(join_replies(replies))
 }
 
 fn unnumbered(sw_if_index: u32, tunnel: u32, is_add: bool) -> SwInterfaceSetUnnumbered {
@@ -236,16 +240,21 @@ fn mss(sw_if_index: u32, ipv4_mss: u16) -> MssClampEnableDisable {
     }
 }
 
-async fn later<C: Call<Reply: Send> + 'static>(vpp: &Client, request: C) -> Result<Reply, Error> {
+async fn send_pipelined<C: Call<Reply: Send> + 'static>(
+    vpp: &Client,
+    request: C,
+) -> Result<Reply, Error> {
     let sent = vpp.send(request).await?;
-    Ok(Box::pin(async { sent.reply().await.map(|_| Made::Nothing) }))
+    Ok(Box::pin(async { sent.reply().await.map(|_| Created::Nothing) }))
 }
 
-fn all(replies: impl IntoIterator<Item = Reply, IntoIter: Send> + Send + 'static) -> Reply {
+fn join_replies(
+    replies: impl IntoIterator<Item = Reply, IntoIter: Send> + Send + 'static,
+) -> Reply {
     let replies = replies.into_iter();
     Box::pin(async {
         // Await every reply, and return the first error.
-        let mut done = Ok(Made::Nothing);
+        let mut done = Ok(Created::Nothing);
         for reply in replies {
             done = match (done, reply.await) {
                 (Ok(_), next) => next,

@@ -36,23 +36,23 @@ struct Vpp {
     client: Client,
     fake: Option<Fake>,
     _running: Option<RealVpp>,
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
 impl Vpp {
     async fn fake() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let fake = Fake::start(folder.path().join("api.sock")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let fake = Fake::start(dir.path().join("api.sock")).unwrap();
         let client = Client::connect(fake.path(), APIS).await.unwrap();
-        Self { client, fake: Some(fake), _running: None, _folder: folder }
+        Self { client, fake: Some(fake), _running: None, _dir: dir }
     }
 
     /// The VPP instance uses none of the host's network interfaces.
     async fn real(program: OsString) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let running = RealVpp::start(Command::new(program), folder.path());
-        let client = real::connect(folder.path(), APIS).await;
-        Self { client, fake: None, _running: Some(running), _folder: folder }
+        let dir = tempfile::tempdir().unwrap();
+        let running = RealVpp::start(Command::new(program), dir.path());
+        let client = real::connect(dir.path(), APIS).await;
+        Self { client, fake: None, _running: Some(running), _dir: dir }
     }
 
     /// Returns harmful requests that VPP accepts. Only the fake detects them.
@@ -94,7 +94,7 @@ async fn go_from_state_to_state(vpp: &Vpp, seed: u64) {
     let mut random = Random(seed);
     let foreign = foreign_parts(&vpp.dumps().await);
     for round in 0..ROUNDS {
-        let place = format!("seed {seed}, round {round}");
+        let case = format!("seed {seed}, round {round}");
         damage(&vpp.client, &mut random).await;
         let map = random.map();
         let earlier_mistakes = vpp.mistakes();
@@ -103,28 +103,28 @@ async fn go_from_state_to_state(vpp: &Vpp, seed: u64) {
         if random.below(2) == 0 {
             let (mut steps, mut indexes) = vpp.steps(&map).await;
             steps.truncate(random.below(steps.len() + 1));
-            let told = format!("{place}: {steps:#?}");
+            let context = format!("{case}: {steps:#?}");
             let done = run(&vpp.client, &mut indexes, steps).await;
-            done.unwrap_or_else(|error| panic!("{error}, {told}"));
+            done.unwrap_or_else(|error| panic!("{error}, {context}"));
         }
         let (steps, mut indexes) = vpp.steps(&map).await;
-        let told = format!("{place}: {steps:#?}");
+        let context = format!("{case}: {steps:#?}");
         let done = run(&vpp.client, &mut indexes, steps).await;
-        done.unwrap_or_else(|error| panic!("{error}, {told}"));
+        done.unwrap_or_else(|error| panic!("{error}, {context}"));
 
-        assert_eq!(vpp.steps(&map).await.0, [], "{told}");
-        assert_eq!(vpp.mistakes(), earlier_mistakes, "{told}");
-        assert_eq!(foreign_parts(&vpp.dumps().await), foreign, "{told}");
+        assert_eq!(vpp.steps(&map).await.0, [], "{context}");
+        assert_eq!(vpp.mistakes(), earlier_mistakes, "{context}");
+        assert_eq!(foreign_parts(&vpp.dumps().await), foreign, "{context}");
     }
 }
 
 #[tokio::test]
-async fn two_cvlans_cannot_have_one_site_and_work_all_the_same() {
+async fn shared_site_is_rejected_but_both_cvlans_work() {
     share_a_site(&Vpp::fake().await).await;
 }
 
 #[tokio::test]
-async fn two_cvlans_on_a_real_vpp_cannot_have_one_site_and_work_all_the_same() {
+async fn shared_site_on_real_vpp_is_rejected_but_both_cvlans_work() {
     let Some(program) = real::program("two tunnels to one address") else { return };
     share_a_site(&Vpp::real(program).await).await;
 }
@@ -153,7 +153,7 @@ async fn one_peers_change_among_a_thousand_takes_four_calls() {
 }
 
 #[tokio::test]
-async fn a_real_vpp_takes_a_thousand_peers() {
+async fn real_vpp_handles_a_thousand_peers() {
     let Some(program) = real::program("1,000 peers in VPP") else { return };
     change_one_among_a_thousand(&Vpp::real(program).await).await;
 }

@@ -18,7 +18,8 @@ use vpp_api_client::{Client, Prefix, interface, ip, wireguard};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let socket = args().nth(1).ok_or("missing argument: the API socket, for example /run/vpp/api.sock")?;
+    let socket =
+        args().nth(1).ok_or("missing argument: the API socket, for example /run/vpp/api.sock")?;
     let public_key = key(&args().nth(2).ok_or("missing argument: the peer's public key")?)?;
     let endpoint = args().nth(3).map(|address| address.parse()).transpose()?;
     let port = args().nth(4).map_or(Ok(51820), |port| port.parse())?;

@@ -18,7 +18,7 @@ use crate::define::{Api, Call, Definition, Dump, Event, Kind, Message, PageEnd, 
 use crate::error::{Error, Missing};
 use crate::events::Events;
 use crate::frame::{MAX_FRAME_BYTES, frame, read_frame};
-use crate::link::{Answer, Expected, Link, Unasked};
+use crate::link::{ExpectedReplies, Link, Response, UnsolicitedIds};
 use crate::messages;
 use crate::wire::{Malformed, Reader, Wire, get_text, put_text};
 
@@ -60,7 +60,7 @@ impl Client {
     /// not support fails with [`Error::Incompatible`].
     pub async fn connect(path: impl AsRef<Path>, apis: &[Api]) -> Result<Self, Error> {
         let path = path.as_ref();
-        let connected = timeout(CONNECT_TIMEOUT, introduce(path));
+        let connected = timeout(CONNECT_TIMEOUT, handshake(path));
         let (socket, index, ids) = connected
             .await
             .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
@@ -74,7 +74,7 @@ impl Client {
 
         let id = |message: Definition| ids.get(message.key).copied();
         let all = messages::ALL.iter().flat_map(Api::messages);
-        let unasked = Unasked {
+        let unasked = UnsolicitedIds {
             events: all
                 .filter(|each| each.kind == Kind::Event)
                 .filter_map(|each| id(*each))
@@ -102,11 +102,11 @@ impl Client {
     /// Sends a request without waiting for the reply. This pipelines requests of different types
     /// while preserving their order.
     pub async fn send<C: Call>(&self, request: C) -> Result<Sent<C>, Error> {
-        let expected = Expected { details: None, end: self.id(C::REPLY)? };
+        let expected = ExpectedReplies { details: None, end: self.id(C::REPLY)? };
         let (id, fields) = self.encode(&request)?;
         let frame = |context| self.frame(id, context, &fields);
-        let answer = self.shared.link.send(expected, frame).await?;
-        Ok(Sent { client: self.clone(), answer, _call: PhantomData })
+        let response = self.shared.link.send(expected, frame).await?;
+        Ok(Sent { client: self.clone(), response, _call: PhantomData })
     }
 
     /// Pipelines many requests, which is several times faster than awaiting each. Replies are in
@@ -132,8 +132,10 @@ impl Client {
     /// Lists objects.
     pub async fn dump<D: Dump>(&self, mut request: D) -> Result<Vec<D::Details>, Error> {
         let message = D::DEFINITION.name();
-        let expected =
-            Expected { details: Some(self.id(D::Details::DEFINITION)?), end: self.id(D::END)? };
+        let expected = ExpectedReplies {
+            details: Some(self.id(D::Details::DEFINITION)?),
+            end: self.id(D::END)?,
+        };
         // Most dumps have no end marker. VPP answers a ping only after all earlier requests, so its
         // reply marks the end.
         let ping = match D::END.key == ControlPing::REPLY.key {
@@ -149,7 +151,7 @@ impl Client {
                 frames.extend(ping.map(|id| self.frame(id, context, &[])).unwrap_or_default());
                 frames
             });
-            let mut frames = self.answer(sent.await?, message).await?;
+            let mut frames = self.respond(sent.await?, message).await?;
             let end = frames.pop().unwrap_or_default();
             for details in frames {
                 found.push(decode(&details, message)?);
@@ -187,13 +189,13 @@ impl Client {
         &self.shared.link
     }
 
-    async fn answer(
+    async fn respond(
         &self,
-        answer: oneshot::Receiver<Answer>,
+        response: oneshot::Receiver<Response>,
         message: &'static str,
     ) -> Result<Vec<Vec<u8>>, Error> {
-        let answer = answer.await.map_err(|_| self.shared.link.gone())?;
-        answer.map_err(|cause| Error::Malformed { message, cause })
+        let response = response.await.map_err(|_| self.shared.link.closed_error())?;
+        response.map_err(|cause| Error::Malformed { message, cause })
     }
 
     fn id(&self, message: Definition) -> Result<u16, Error> {
@@ -225,7 +227,7 @@ impl Client {
 /// An in-flight request. VPP executes it even if this value is dropped.
 pub struct Sent<C> {
     client: Client,
-    answer: oneshot::Receiver<Answer>,
+    response: oneshot::Receiver<Response>,
     _call: PhantomData<fn() -> C>,
 }
 
@@ -233,7 +235,7 @@ impl<C: Call> Sent<C> {
     /// Waits for the reply.
     pub async fn reply(self) -> Result<C::Reply, Error> {
         let message = C::DEFINITION.name();
-        let frames = self.client.answer(self.answer, message).await?;
+        let frames = self.client.respond(self.response, message).await?;
         let reply: C::Reply = decode(frames.first().map_or(&[], Vec::as_slice), message)?;
         match reply.retval() {
             0 => Ok(reply),
@@ -246,7 +248,7 @@ impl<C: Call> Sent<C> {
 pub(crate) fn decode<M: Wire>(frame: &[u8], message: &'static str) -> Result<M, Error> {
     let read = || {
         let mut reader = Reader::new(frame);
-        reader.take(6)?;
+        reader.take_bytes(6)?;
         let value = M::get(&mut reader)?;
         reader.end()?;
         Ok(value)
@@ -276,10 +278,10 @@ fn missing(message: &Definition, ids: &HashMap<String, u16>) -> Option<Missing> 
 
 /// Connects and sends the program's name. VPP replies with the client index and the ids of all
 /// messages.
-async fn introduce(path: &Path) -> io::Result<(UnixStream, u32, HashMap<String, u16>)> {
+async fn handshake(path: &Path) -> io::Result<(UnixStream, u32, HashMap<String, u16>)> {
     let mut socket = UnixStream::connect(path).await?;
     let mut name = Vec::new();
-    put_text(&program(), 64, "name", &mut name).map_err(io::Error::other)?;
+    put_text(&program_name(), 64, "name", &mut name).map_err(io::Error::other)?;
     let hello = frame(&[&SOCKCLNT_CREATE.to_be_bytes(), &[0; 4]], &name);
     tokio::io::AsyncWriteExt::write_all(&mut socket, &hello).await?;
     let reply = read_frame(&mut socket).await?;
@@ -291,7 +293,7 @@ async fn introduce(path: &Path) -> io::Result<(UnixStream, u32, HashMap<String, 
 fn read_table(reply: &[u8]) -> Result<(u32, HashMap<String, u16>), Malformed> {
     let mut reader = Reader::new(reply);
     // Message id, client index, context.
-    reader.take(10)?;
+    reader.take_bytes(10)?;
     let response = i32::get(&mut reader)?;
     if response != 0 {
         return Err(Malformed(format!("VPP rejected the client: {}", Code(response))));
@@ -307,7 +309,7 @@ fn read_table(reply: &[u8]) -> Result<(u32, HashMap<String, u16>), Malformed> {
 }
 
 /// Returns the program's name, for `show api clients`.
-fn program() -> String {
+fn program_name() -> String {
     let path = std::env::current_exe().unwrap_or_default();
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     name.chars().filter(char::is_ascii).take(63).collect()

@@ -19,7 +19,10 @@ pub enum Error {
     },
 
     /// This VPP lacks messages, or defines them with different fields. Nothing was sent.
-    #[error("this VPP is incompatible with this client, which was built for 24.10: {}", list(missing))]
+    #[error(
+        "this VPP is incompatible with this client, which was built for 24.10: {}",
+        list(missing)
+    )]
     Incompatible {
         /// All messages that differ.
         missing: Vec<Missing>,
@@ -36,9 +39,7 @@ pub enum Error {
     /// The connection was lost, and the request may or may not have been executed. VPP loses its
     /// configuration on a restart, so reconnect and configure it again.
     #[error("the connection to VPP was lost ({cause}); reconnect")]
-    Gone {
-        cause: Arc<str>,
-    },
+    Disconnected { cause: Arc<str> },
 
     /// VPP's reply does not match its definition.
     #[error("VPP's reply to {message} is malformed: {cause}")]
@@ -114,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_say_what_to_do() {
+    fn errors_include_a_remedy() {
         let missing = vec![
             Missing { wanted: "acl_del_ef34fea4", found: None },
             Missing { wanted: "show_version_51077d14", found: Some("show_version_1".to_owned()) },

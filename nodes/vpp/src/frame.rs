@@ -24,12 +24,13 @@ pub(crate) fn frame(head: &[&[u8]], fields: &[u8]) -> Vec<u8> {
 
 /// Reads the next message and returns it without the frame header.
 pub(crate) async fn read_frame(socket: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>> {
-    let mut before = [0; 16];
-    socket.read_exact(&mut before).await?;
-    let [_, _, _, _, _, _, _, _, a, b, c, d, ..] = before;
+    let mut header = [0; 16];
+    socket.read_exact(&mut header).await?;
+    let [_, _, _, _, _, _, _, _, a, b, c, d, ..] = header;
     let length = u32::from_be_bytes([a, b, c, d]) as usize;
     if !(MIN_FRAME_BYTES..=MAX_FRAME_BYTES).contains(&length) {
-        let text = format!("invalid message length of {length} bytes; the maximum is {MAX_FRAME_BYTES}");
+        let text =
+            format!("invalid message length of {length} bytes; the maximum is {MAX_FRAME_BYTES}");
         return Err(Error::new(ErrorKind::InvalidData, text));
     }
     let mut frame = vec![0; length];
@@ -52,7 +53,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_false_length_is_an_error() {
+    async fn invalid_length_is_an_error() {
         let sent = frame(&[&[0, 1]], &[2, 3, 4, 5]);
         assert_eq!(read_frame(&mut sent.as_slice()).await.unwrap(), [0, 1, 2, 3, 4, 5]);
         assert_eq!(head(&[0, 1, 0, 0, 0, 5]), (1, 5));

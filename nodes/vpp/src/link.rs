@@ -15,22 +15,22 @@ use crate::error::Error;
 use crate::frame::{frame, head, read_frame};
 
 /// Maximum number of requests in flight. Further ones wait.
-pub const MAX_REQUESTS_UNDER_WAY: usize = 4096;
+pub const MAX_REQUESTS_IN_FLIGHT: usize = 4096;
 
 /// Maximum size of one dump.
 pub const MAX_DUMP_BYTES: usize = 256 << 20;
 
 /// Extra queue capacity for keepalive replies, which do not count as requests.
-const KEEPALIVE_ANSWERS: usize = 16;
+const KEEPALIVE_REPLY_SLOTS: usize = 16;
 
 /// Queued requests are written in batches of about this size.
 const WRITE_BYTES: usize = 64 << 10;
 
 /// All messages in the response to one request, in order.
-pub(crate) type Answer = Result<Vec<Vec<u8>>, String>;
+pub(crate) type Response = Result<Vec<Vec<u8>>, String>;
 
 /// The IDs of the messages that VPP sends without a request.
-pub(crate) struct Unasked {
+pub(crate) struct UnsolicitedIds {
     pub events: HashSet<u16>,
     pub keepalive: u16,
     pub keepalive_reply: u16,
@@ -38,7 +38,7 @@ pub(crate) struct Unasked {
 
 /// The messages that make up the response to a request.
 #[derive(Clone, Copy)]
-pub(crate) struct Expected {
+pub(crate) struct ExpectedReplies {
     /// Any number of these,
     pub details: Option<u16>,
     /// then one of these.
@@ -47,26 +47,26 @@ pub(crate) struct Expected {
 
 pub(crate) struct Link {
     state: Mutex<State>,
-    room: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     queue: mpsc::Sender<Vec<u8>>,
     /// Why the connection ended.
-    gone: watch::Sender<Option<Arc<str>>>,
-    unasked: Unasked,
+    close_cause: watch::Sender<Option<Arc<str>>>,
+    unsolicited: UnsolicitedIds,
 }
 
 #[derive(Default)]
 struct State {
     last_context: u32,
-    waiting: HashMap<u32, Waiting>,
+    pending: HashMap<u32, PendingRequest>,
     subscribers: HashMap<u16, Vec<Subscriber>>,
 }
 
-struct Waiting {
-    expected: Expected,
+struct PendingRequest {
+    expected: ExpectedReplies,
     frames: Vec<Vec<u8>>,
     bytes: usize,
-    answer: oneshot::Sender<Answer>,
-    _room: OwnedSemaphorePermit,
+    response: oneshot::Sender<Response>,
+    _permit: OwnedSemaphorePermit,
 }
 
 struct Subscriber {
@@ -76,14 +76,14 @@ struct Subscriber {
 
 impl Link {
     /// Creates a link, and the queue to pass to [`Link::write`].
-    pub(crate) fn new(unasked: Unasked) -> (Arc<Self>, mpsc::Receiver<Vec<u8>>) {
-        let (queue, queued) = mpsc::channel(MAX_REQUESTS_UNDER_WAY + KEEPALIVE_ANSWERS);
+    pub(crate) fn new(unsolicited: UnsolicitedIds) -> (Arc<Self>, mpsc::Receiver<Vec<u8>>) {
+        let (queue, queued) = mpsc::channel(MAX_REQUESTS_IN_FLIGHT + KEEPALIVE_REPLY_SLOTS);
         let link = Self {
             state: Mutex::default(),
-            room: Arc::new(Semaphore::new(MAX_REQUESTS_UNDER_WAY)),
+            permits: Arc::new(Semaphore::new(MAX_REQUESTS_IN_FLIGHT)),
             queue,
-            gone: watch::Sender::new(None),
-            unasked,
+            close_cause: watch::Sender::new(None),
+            unsolicited,
         };
         (Arc::new(link), queued)
     }
@@ -92,21 +92,22 @@ impl Link {
     /// receiver gets the response.
     pub(crate) async fn send(
         &self,
-        expected: Expected,
+        expected: ExpectedReplies,
         frames: impl FnOnce(u32) -> Vec<u8>,
-    ) -> Result<oneshot::Receiver<Answer>, Error> {
-        let room = self.room.clone().acquire_owned().await.map_err(|_| self.gone())?;
+    ) -> Result<oneshot::Receiver<Response>, Error> {
+        let permit = self.permits.clone().acquire_owned().await.map_err(|_| self.closed_error())?;
         let mut state = self.state();
-        if self.gone.borrow().is_some() {
-            return Err(self.gone());
+        if self.close_cause.borrow().is_some() {
+            return Err(self.closed_error());
         }
         let context = state.next_context();
         // The queue is never full: its capacity exceeds the number of requests in flight.
-        self.queue.try_send(frames(context)).map_err(|_| self.gone())?;
-        let (answer, answered) = oneshot::channel();
-        let waiting = Waiting { expected, frames: Vec::new(), bytes: 0, answer, _room: room };
-        state.waiting.insert(context, waiting);
-        Ok(answered)
+        self.queue.try_send(frames(context)).map_err(|_| self.closed_error())?;
+        let (response, receiver) = oneshot::channel();
+        let pending =
+            PendingRequest { expected, frames: Vec::new(), bytes: 0, response, _permit: permit };
+        state.pending.insert(context, pending);
+        Ok(receiver)
     }
 
     /// Sends all further events of one kind to `events`.
@@ -117,25 +118,25 @@ impl Link {
         missed: Arc<AtomicU64>,
     ) -> Result<(), Error> {
         let mut state = self.state();
-        if self.gone.borrow().is_some() {
-            return Err(self.gone());
+        if self.close_cause.borrow().is_some() {
+            return Err(self.closed_error());
         }
         state.subscribers.entry(event).or_default().push(Subscriber { events, missed });
         Ok(())
     }
 
     /// The error of all requests once the connection has ended.
-    pub(crate) fn gone(&self) -> Error {
-        let cause = self.gone.borrow().clone().unwrap_or_else(|| "it was closed".into());
-        Error::Gone { cause }
+    pub(crate) fn closed_error(&self) -> Error {
+        let cause = self.close_cause.borrow().clone().unwrap_or_else(|| "it was closed".into());
+        Error::Disconnected { cause }
     }
 
     /// Waits until the connection has ended.
     pub(crate) async fn closed(&self) -> Error {
-        let mut gone = self.gone.subscribe();
+        let mut close_cause = self.close_cause.subscribe();
         // The sender lives as long as this link.
-        let _ = gone.wait_for(Option::is_some).await;
-        self.gone()
+        let _ = close_cause.wait_for(Option::is_some).await;
+        self.closed_error()
     }
 
     /// Writes queued requests until the connection ends.
@@ -173,28 +174,28 @@ impl Link {
 
     fn deliver(&self, frame: Vec<u8>) {
         let (id, context) = head(&frame);
-        if id == self.unasked.keepalive {
-            self.answer_keepalive(&frame);
-        } else if self.unasked.events.contains(&id) {
+        if id == self.unsolicited.keepalive {
+            self.reply_to_keepalive(&frame);
+        } else if self.unsolicited.events.contains(&id) {
             self.state().publish(id, &frame);
         } else {
-            self.state().answer(id, context, frame);
+            self.state().respond(id, context, frame);
         }
     }
 
     /// VPP may disconnect a client that does not reply. The context follows the client index.
-    fn answer_keepalive(&self, request: &[u8]) {
+    fn reply_to_keepalive(&self, request: &[u8]) {
         let context = request.get(6..10).unwrap_or_default();
-        let id = self.unasked.keepalive_reply.to_be_bytes();
+        let id = self.unsolicited.keepalive_reply.to_be_bytes();
         // If the queue is full, the queued requests already show that the client is alive.
         let _ = self.queue.try_send(frame(&[&id, context], &[0; 4]));
     }
 
     fn close(&self, cause: String) {
         let mut state = self.state();
-        self.gone.send_if_modified(|gone| {
-            let first = gone.is_none();
-            gone.get_or_insert(cause.into());
+        self.close_cause.send_if_modified(|close_cause| {
+            let first = close_cause.is_none();
+            close_cause.get_or_insert(cause.into());
             first
         });
         // Dropping the senders notifies all waiting requests and event streams.
@@ -211,7 +212,7 @@ impl State {
     fn next_context(&mut self) -> u32 {
         loop {
             self.last_context = self.last_context.wrapping_add(1);
-            if !self.waiting.contains_key(&self.last_context) {
+            if !self.pending.contains_key(&self.last_context) {
                 return self.last_context;
             }
         }
@@ -229,22 +230,22 @@ impl State {
         });
     }
 
-    fn answer(&mut self, id: u16, context: u32, frame: Vec<u8>) {
+    fn respond(&mut self, id: u16, context: u32, frame: Vec<u8>) {
         // A request that failed no longer waits, but its messages may still arrive.
-        let Some(mut waiting) = self.waiting.remove(&context) else { return };
-        waiting.bytes += frame.len();
-        waiting.frames.push(frame);
-        let answer = if id == waiting.expected.end {
-            Ok(waiting.frames)
-        } else if Some(id) != waiting.expected.details {
+        let Some(mut pending) = self.pending.remove(&context) else { return };
+        pending.bytes += frame.len();
+        pending.frames.push(frame);
+        let response = if id == pending.expected.end {
+            Ok(pending.frames)
+        } else if Some(id) != pending.expected.details {
             Err(format!("unexpected message {id}"))
-        } else if waiting.bytes > MAX_DUMP_BYTES {
+        } else if pending.bytes > MAX_DUMP_BYTES {
             Err(format!("it exceeds {MAX_DUMP_BYTES} bytes"))
         } else {
-            self.waiting.insert(context, waiting);
+            self.pending.insert(context, pending);
             return;
         };
         // The caller may have stopped waiting.
-        let _ = waiting.answer.send(answer);
+        let _ = pending.response.send(response);
     }
 }

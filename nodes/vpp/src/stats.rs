@@ -20,7 +20,7 @@ use rustix::net::{
 
 /// Maximum number of read attempts while VPP changes the segment, with a pause after each.
 const ATTEMPTS: u32 = 100;
-const PAUSE: Duration = Duration::from_micros(100);
+const RETRY_DELAY: Duration = Duration::from_micros(100);
 
 /// Timeout for receiving the segment's file descriptor.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,10 +46,7 @@ pub enum StatsError {
          have `statseg {{ default }}`?",
         path.display()
     )]
-    Unreachable {
-        path: PathBuf,
-        cause: io::Error,
-    },
+    Unreachable { path: PathBuf, cause: io::Error },
     /// The segment has an unsupported format version.
     #[error("VPP's stats segment has version {0}, but this client supports only version 2")]
     Version(u64),
@@ -142,14 +139,14 @@ impl StatsSegment {
     /// `/if/names` are per interface; `/net/route/to` is per route.
     pub fn read(&mut self, name: &str) -> Result<Option<Stat>, StatsError> {
         self.refresh()?;
-        let Some(place) = self.directory.get(name).copied() else { return Ok(None) };
-        self.consistent(|header| {
-            let entry = self.entry(header, place)?;
+        let Some(index) = self.directory.get(name).copied() else { return Ok(None) };
+        self.read_consistent(|header| {
+            let entry = self.entry(header, index)?;
             if entry.kind != LINK {
                 return self.stat(header, &entry);
             }
-            let (place, column) = (entry.value & 0xffff_ffff, entry.value >> 32);
-            let stat = self.stat(header, &self.entry(header, place)?)?;
+            let (index, column) = (entry.value & 0xffff_ffff, entry.value >> 32);
+            let stat = self.stat(header, &self.entry(header, index)?)?;
             Ok(stat.and_then(|stat| stat.column(column as usize)))
         })
     }
@@ -192,7 +189,7 @@ impl StatsSegment {
         if self.directory_epoch == Some(self.header()?.epoch) {
             return Ok(());
         }
-        let (epoch, directory) = self.consistent(|header| {
+        let (epoch, directory) = self.read_consistent(|header| {
             let entries = self.vector(header, header.directory, ENTRY_BYTES)?;
             let names = entries.chunks_exact(ENTRY_BYTES).map(|entry| Entry::read(entry).name);
             let directory = names.zip(0..).filter(|(name, _)| !name.is_empty()).collect();
@@ -203,7 +200,7 @@ impl StatsSegment {
     }
 
     /// Retries a read until it completes without a concurrent change.
-    fn consistent<T>(
+    fn read_consistent<T>(
         &self,
         read: impl Fn(&Header) -> Result<T, StatsError>,
     ) -> Result<T, StatsError> {
@@ -216,7 +213,7 @@ impl StatsSegment {
                     return result;
                 }
             }
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(RETRY_DELAY);
         }
         Err(StatsError::Busy)
     }
@@ -231,9 +228,9 @@ impl StatsSegment {
         }
     }
 
-    fn entry(&self, header: &Header, place: u64) -> Result<Entry, StatsError> {
+    fn entry(&self, header: &Header, index: u64) -> Result<Entry, StatsError> {
         let directory = header.directory.wrapping_sub(header.base);
-        let bytes = self.bytes(directory.wrapping_add(place * ENTRY_BYTES as u64), ENTRY_BYTES)?;
+        let bytes = self.bytes(directory.wrapping_add(index * ENTRY_BYTES as u64), ENTRY_BYTES)?;
         Ok(Entry::read(&bytes))
     }
 
@@ -254,7 +251,9 @@ impl StatsSegment {
         let size = rustix::fs::fstat(&self.memory).map_err(|error| malformed(error.to_string()))?;
         let end = start.checked_add(count as u64);
         if end.is_none_or(|end| end > size.st_size as u64) {
-            return Err(malformed(format!("{count} bytes at offset {start} are outside the segment")));
+            return Err(malformed(format!(
+                "{count} bytes at offset {start} are outside the segment"
+            )));
         }
         let mut bytes = vec![0; count];
         let mut read = 0;

@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_is_read_and_written() {
+    fn prefix_parses_and_formats() {
         for text in ["10.1.0.1/24", "0.0.0.0/0", "fd00::/64", "fd00::1/128"] {
             assert_eq!(text.parse::<Prefix>().unwrap().to_string(), text);
         }

@@ -45,7 +45,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Consumes the next `count` bytes.
-    pub fn take(&mut self, count: usize) -> Result<&'a [u8], Malformed> {
+    pub fn take_bytes(&mut self, count: usize) -> Result<&'a [u8], Malformed> {
         let Some((taken, rest)) = self.rest.split_at_checked(count) else {
             let short = count - self.rest.len();
             return Err(Malformed(format!("it is truncated by {short} bytes")));
@@ -56,7 +56,7 @@ impl<'a> Reader<'a> {
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
         let mut array = [0; N];
-        array.copy_from_slice(self.take(N)?);
+        array.copy_from_slice(self.take_bytes(N)?);
         Ok(array)
     }
 
@@ -221,8 +221,8 @@ pub(crate) fn put_list<Count: Wire + TryFrom<usize>>(
 ) -> Result<(), Invalid> {
     let items = list.items();
     let count = Count::try_from(items.len()).map_err(|_| {
-        let most = 256_u64.pow(size_of::<Count>() as u32) - 1;
-        Invalid(format!("`{name}` has {} items; the maximum is {most}", items.len()))
+        let max = 256_u64.pow(size_of::<Count>() as u32) - 1;
+        Invalid(format!("`{name}` has {} items; the maximum is {max}", items.len()))
     })?;
     count.put(to)?;
     items.iter().try_for_each(|item| item.put(to))
@@ -240,25 +240,28 @@ pub(crate) fn get_list<Count: Wire + Into<u32>, L: List>(
 /// Appends a string in a fixed-size field whose last byte is always zero.
 pub(crate) fn put_text(
     text: &str,
-    room: usize,
+    field_size: usize,
     name: &str,
     to: &mut Vec<u8>,
 ) -> Result<(), Invalid> {
-    if text.len() >= room {
-        let most = room - 1;
-        return Err(Invalid(format!("`{name}` is {} bytes long; the maximum is {most}", text.len())));
+    if text.len() >= field_size {
+        let max = field_size - 1;
+        return Err(Invalid(format!(
+            "`{name}` is {} bytes long; the maximum is {max}",
+            text.len()
+        )));
     }
     if text.contains('\0') {
         return Err(Invalid(format!("`{name}` contains a zero byte")));
     }
     to.extend(text.as_bytes());
-    to.resize(to.len() + room - text.len(), 0);
+    to.resize(to.len() + field_size - text.len(), 0);
     Ok(())
 }
 
 /// Decodes a string from a fixed-size field, up to the first zero byte.
-pub(crate) fn get_text(room: usize, from: &mut Reader<'_>) -> Result<String, Malformed> {
-    let bytes = from.take(room)?.split(|byte| *byte == 0).next().unwrap_or_default();
+pub(crate) fn get_text(field_size: usize, from: &mut Reader<'_>) -> Result<String, Malformed> {
+    let bytes = from.take_bytes(field_size)?.split(|byte| *byte == 0).next().unwrap_or_default();
     Ok(String::from_utf8_lossy(bytes).into_owned())
 }
 
@@ -274,7 +277,7 @@ pub(crate) fn put_long_text(text: &str, name: &str, to: &mut Vec<u8>) -> Result<
 /// Decodes a length-prefixed string.
 pub(crate) fn get_long_text(from: &mut Reader<'_>) -> Result<String, Malformed> {
     let length = u32::get(from)?;
-    Ok(String::from_utf8_lossy(from.take(length as usize)?).into_owned())
+    Ok(String::from_utf8_lossy(from.take_bytes(length as usize)?).into_owned())
 }
 
 #[cfg(test)]
@@ -282,7 +285,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_comes_back_from_its_bytes() {
+    fn values_round_trip() {
         fn check<T: Wire + PartialEq + std::fmt::Debug>(value: T, length: usize) {
             let mut bytes = Vec::new();
             value.put(&mut bytes).unwrap();
@@ -307,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_false_count_is_an_error_and_reserves_nothing() {
+    fn bogus_count_is_an_error_and_allocates_nothing() {
         let huge = u32::MAX.to_be_bytes();
         let error = get_list::<u32, Vec<u64>>(&mut Reader::new(&huge)).unwrap_err();
         assert_eq!(error.to_string(), "it ends 8 bytes too early");
@@ -315,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn text_keeps_its_room() {
+    fn fixed_size_text_fills_its_field() {
         let mut bytes = Vec::new();
         put_text("abc", 8, "tag", &mut bytes).unwrap();
         assert_eq!(bytes, b"abc\0\0\0\0\0");

@@ -3,7 +3,7 @@
 use crate::endpoint::Endpoint;
 use crate::status::{GatewayStatus, Status};
 use crate::vpp::Vpp;
-use cvlan_core::gateway::SILENCE_MS;
+use cvlan_core::gateway::FAILOVER_TIMEOUT_MS;
 use cvlan_link::controller::{ControllerClient, ControllerUrl};
 use cvlan_link::store::{Store, StoreError};
 use std::cell::{Cell, RefCell};
@@ -17,8 +17,8 @@ use uuid::Uuid;
 use x25519_dalek::StaticSecret;
 
 /// Interval between DNS lookups of the endpoint, and the retry interval after a failed one.
-const LOOKUP: Duration = Duration::from_secs(300);
-const LOOKUP_AGAIN: Duration = Duration::from_secs(10);
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(300);
+const LOOKUP_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Confined to one thread. No borrow is held across an await.
 pub(crate) struct Common {
@@ -30,7 +30,7 @@ pub(crate) struct Common {
     /// Where machines and devices reach its first gateway.
     pub endpoint: Endpoint,
     /// Its gateways serve DNS.
-    pub answers_names: Cell<bool>,
+    pub serves_dns: Cell<bool>,
     /// Its gateways connect sites.
     pub connects_sites: bool,
     /// The addresses of that endpoint.
@@ -47,10 +47,10 @@ pub(crate) struct Common {
     pub heartbeat_at: Cell<Instant>,
     /// Since startup, either a controller has reported the active vrouter of the shared gateways,
     /// or none was reachable.
-    pub may_play_shared: Cell<bool>,
+    pub may_activate_shared: Cell<bool>,
     /// Notified when the gateways have changed but no new gateway list has arrived, so its
     /// connection may be dead.
-    pub list_again: Notify,
+    pub refresh_list: Notify,
     /// When the last gateway list was received.
     pub list_at: Cell<Option<Instant>>,
     /// The vrouter's status, excluding its gateways.
@@ -66,18 +66,18 @@ impl Common {
     }
 
     /// Stores the controller URLs reported by a controller, ahead of those already known.
-    pub fn controllers_learn(&self, urls: &[String]) -> Result<(), StoreError> {
+    pub fn learn_controllers(&self, urls: &[String]) -> Result<(), StoreError> {
         let mut store = self.store.borrow_mut();
         let before = store.urls()?;
-        let rest = before.iter().filter(|known| !urls.contains(known));
+        let rest = before.iter().filter(|existing| !urls.contains(existing));
         let all: Vec<String> = urls.iter().chain(rest).cloned().collect();
-        if all == before { Ok(()) } else { store.urls_set(&all) }
+        if all == before { Ok(()) } else { store.set_urls(&all) }
     }
 
     /// Returns true if no controller has seen a heartbeat for so long that the gateways may have
     /// failed over.
-    pub fn is_cut_off(&self) -> bool {
-        self.heartbeat_at.get().elapsed() >= Duration::from_millis(SILENCE_MS)
+    pub fn is_partitioned(&self) -> bool {
+        self.heartbeat_at.get().elapsed() >= Duration::from_millis(FAILOVER_TIMEOUT_MS)
     }
 
     /// The full status, including the gateways.
@@ -97,16 +97,16 @@ impl Common {
                     // Name servers return records in varying order.
                     found.sort_unstable();
                     found.dedup();
-                    self.addresses.send_if_modified(|known| {
-                        let changed = *known != found;
-                        *known = found;
+                    self.addresses.send_if_modified(|existing| {
+                        let changed = *existing != found;
+                        *existing = found;
                         changed
                     });
-                    LOOKUP
+                    LOOKUP_INTERVAL
                 }
                 Err(error) => {
                     tracing::warn!("--endpoint {}: {error}", self.endpoint);
-                    LOOKUP_AGAIN
+                    LOOKUP_RETRY_INTERVAL
                 }
             };
             sleep(wait).await;

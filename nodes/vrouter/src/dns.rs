@@ -18,9 +18,9 @@ pub use resolvers::{Resolvers, Source};
 use cvlan_link::network_map::SharedMap;
 use cvlan_tunnel::{Outlet, Verdict};
 use datagram::Datagram;
-use reply::{Reply, failure, reply, shortened};
+use reply::{Reply, reply, servfail, truncate_to_fit};
 use std::sync::{Arc, Mutex, PoisonError};
-use tcp::Door;
+use tcp::ServerHandle;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
@@ -37,7 +37,7 @@ pub struct Dns {
     /// Paired with the runtime on which queries are processed, because packets arrive on threads
     /// without one.
     outlet: Arc<Mutex<Option<(Outlet, Handle)>>>,
-    door: Door,
+    tcp_server: ServerHandle,
 }
 
 impl Default for Dns {
@@ -50,8 +50,8 @@ impl Dns {
     /// Creates a server with no names.
     pub fn new(resolvers: Resolvers) -> Self {
         let queries = Arc::new(Semaphore::new(QUERIES_MAX));
-        let (map, outlet, door) = <_>::default();
-        Self { map, resolvers, queries, outlet, door }
+        let (map, outlet, tcp_server) = <_>::default();
+        Self { map, resolvers, queries, outlet, tcp_server }
     }
 
     /// The source of its answers about the CVLAN.
@@ -63,7 +63,7 @@ impl Dns {
     pub fn connect(&self, outlet: Outlet) {
         let outlet = Handle::try_current().ok().map(|runtime| (outlet, runtime));
         *self.outlet.lock().unwrap_or_else(PoisonError::into_inner) = outlet;
-        self.door.close();
+        self.tcp_server.close();
     }
 
     fn outlet(&self) -> Option<(Outlet, Handle)> {
@@ -72,47 +72,47 @@ impl Dns {
 
     /// Returns the verdict for a packet addressed to the gateway, or `None` if it is not a DNS
     /// query.
-    pub fn answer_packet(&self, packet: &[u8]) -> Option<Verdict> {
+    pub fn handle_packet(&self, packet: &[u8]) -> Option<Verdict> {
         if let Some((outlet, runtime)) = self.outlet().filter(|_| tcp::is_dns(packet)) {
             let _runtime = runtime.enter();
-            self.door.pass_packet(packet, self, outlet);
+            self.tcp_server.send_packet(packet, self, outlet);
             return Some(Verdict::Drop);
         }
-        let query = Datagram::to_dns(packet)?;
+        let query = Datagram::parse_query(packet)?;
         let answer = match reply(query.payload, &self.map) {
-            Reply::Now(answer) => query.answer(&answer),
-            Reply::Elsewhere => {
-                self.pass_on(packet);
+            Reply::Answer(answer) => query.reply_packet(&answer),
+            Reply::Forward => {
+                self.forward_upstream(packet);
                 None
             }
-            Reply::Nothing => None,
+            Reply::Ignore => None,
         };
-        Some(answer.map_or(Verdict::Drop, Verdict::Answer))
+        Some(answer.map_or(Verdict::Drop, Verdict::Reply))
     }
 
     /// Returns the untruncated answer to a message, or `None` if it is not a query.
     async fn answer(&self, message: &[u8]) -> Option<Vec<u8>> {
         match reply(message, &self.map) {
-            Reply::Now(answer) => Some(answer),
-            Reply::Elsewhere => {
+            Reply::Answer(answer) => Some(answer),
+            Reply::Forward => {
                 let _permit = self.queries.acquire().await.ok()?;
-                self.resolvers.ask(message, true).await.or_else(|| failure(message))
+                self.resolvers.resolve(message, true).await.or_else(|| servfail(message))
             }
-            Reply::Nothing => None,
+            Reply::Ignore => None,
         }
     }
 
-    fn pass_on(&self, packet: &[u8]) {
+    fn forward_upstream(&self, packet: &[u8]) {
         let permit = Arc::clone(&self.queries).try_acquire_owned();
         let (Some((outlet, runtime)), Ok(permit)) = (self.outlet(), permit) else { return };
         let (resolvers, packet) = (self.resolvers.clone(), packet.to_vec());
         runtime.spawn(async move {
-            let Some(query) = Datagram::to_dns(&packet) else { return };
-            let answer = match resolvers.ask(query.payload, false).await {
-                Some(answer) => shortened(query.payload, answer),
-                None => failure(query.payload),
+            let Some(query) = Datagram::parse_query(&packet) else { return };
+            let answer = match resolvers.resolve(query.payload, false).await {
+                Some(answer) => truncate_to_fit(query.payload, answer),
+                None => servfail(query.payload),
             };
-            if let Some(answer) = answer.and_then(|answer| query.answer(&answer)) {
+            if let Some(answer) = answer.and_then(|answer| query.reply_packet(&answer)) {
                 outlet.send(&answer);
             }
             drop(permit);

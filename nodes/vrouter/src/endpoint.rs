@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn endpoints_are_read_and_written_alike() {
+    fn endpoints_round_trip() {
         for (text, host) in [
             ("gw.example.net:51820", "gw.example.net"),
             ("192.0.2.1:1", "192.0.2.1"),

@@ -5,7 +5,7 @@
 //!  phone 10.9.0.3 ─► gateway: 10.9.0.3 uses the exit gw ─► gw ─► internet
 //! ```
 
-use cvlan_core::internet::beyond_internet;
+use cvlan_core::internet::non_internet_ranges;
 use cvlan_link::network_map::NetworkMap;
 use cvlan_tunnel::PublicKey;
 use ipnet::IpNet;
@@ -13,11 +13,11 @@ use std::net::IpAddr;
 use std::sync::LazyLock;
 
 /// Networks to which no exit node forwards packets.
-static BEYOND_INTERNET: LazyLock<Vec<IpNet>> = LazyLock::new(beyond_internet);
+static NON_INTERNET: LazyLock<Vec<IpNet>> = LazyLock::new(non_internet_ranges);
 
 /// Returns the exit node for a packet from this device to this address, if any.
 pub(crate) fn exit_for(map: &NetworkMap, from: IpAddr, to: IpAddr) -> Option<PublicKey> {
     let exit = map.exit_node_of(from)?;
     let has = |networks: &[IpNet]| networks.iter().any(|network| network.contains(&to));
-    (has(&exit.default_routes) && !has(&BEYOND_INTERNET)).then_some(exit.public_key)
+    (has(&exit.default_routes) && !has(&NON_INTERNET)).then_some(exit.public_key)
 }

@@ -22,10 +22,10 @@ use tokio::sync::oneshot;
 use tokio::time::{Interval, interval};
 
 /// Interval for polling the data plane's peer endpoints.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Retry delay after the data plane fails to configure, for example because its port is briefly in
 /// use.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Reported if devices use an exit node while VPP is the data plane.
 const EXITS_NEED_SOFTWARE: &str = "devices use an exit node, which requires the software data plane: start vrouterd without \
      --vpp; `cvlanctl node list -o wide` shows the exit nodes";
@@ -46,7 +46,7 @@ pub(crate) struct Feeder<'a, G> {
     /// The data plane cannot enforce the access rules.
     ignores_rules: bool,
     error: String,
-    look: Interval,
+    poll_timer: Interval,
 }
 
 /// Events other than changes of the store.
@@ -54,13 +54,13 @@ pub(crate) enum Event {
     /// The data plane has failed.
     Failed,
     /// Peers may have moved to another vrouter.
-    CallAgain,
+    Rehandshake,
     /// It is time to poll the peer endpoints.
-    Look,
+    Poll,
 }
 
 /// Runs the gateway until `stopped` resolves.
-pub(crate) async fn play(
+pub(crate) async fn run_gateway(
     gateway: Rc<Gateway>,
     plane: impl GatewayPlane,
     directory: PathBuf,
@@ -72,7 +72,7 @@ pub(crate) async fn play(
         never = gateway.run(&mut feeder) => match never {},
         _ = stopped => {}
     }
-    if let Err(error) = feeder.learn().await {
+    if let Err(error) = feeder.poll_data_plane().await {
         tracing::warn!(cvlan = %gateway.name(), "cannot store peer endpoints: {error}");
     }
     feeder.stop().await;
@@ -83,7 +83,7 @@ impl<G: GatewayPlane> DataPlane for Feeder<'_, G> {
     type Event = Event;
 
     fn is_wanted(&self) -> bool {
-        self.gateway.plays()
+        self.gateway.should_forward()
     }
 
     async fn configure(
@@ -91,31 +91,31 @@ impl<G: GatewayPlane> DataPlane for Feeder<'_, G> {
         position: &Position,
         peers: Vec<v1::Peer>,
     ) -> Result<(), FeedError> {
-        self.gateway.active_set(true);
+        self.gateway.set_active(true);
         if !self.is_up {
             // The previously active vrouter has reported its peers' endpoints.
             self.endpoints = self.gateway.store.borrow().endpoints()?;
         }
-        self.plane.external_networks_set(self.external_networks(position));
-        self.plane.place_set(self.gateway.place());
+        self.plane.set_external_networks(self.external_networks(position));
+        self.plane.set_location(self.gateway.location());
         // A gateway sees every router, so its peers alone decide which prefixes have one.
         let prefixes = networks::parse(position.own.as_ref().and_then(|own| own.prefixes.as_ref()));
-        self.plane.prefixes_set(
+        self.plane.set_prefixes(
             prefixes.into_iter().map(|prefix| (prefix, PrefixAction::Route)).collect(),
         );
         let diff = self.map.apply_full(position.own.as_ref(), &peers);
         self.access.invalidate(&diff);
         self.update_filter();
-        if self.exits_fail() {
+        if self.exits_unsupported() {
             tracing::warn!(cvlan = %self.gateway.name(), "{EXITS_NEED_SOFTWARE}");
         }
         let addresses = self.map.read().own_addresses();
         let config =
             Config { addresses, peers: diff.upserts().map(|peer| self.peer(peer)).collect() };
-        let done = self.plane.configure(&config).await;
-        self.checked(done)?;
+        let result = self.plane.configure(&config).await;
+        self.record_result(result)?;
         if !std::mem::replace(&mut self.is_up, true) {
-            self.plane.call(&self.known()).await;
+            self.plane.initiate_handshakes(&self.peers_with_endpoints()).await;
         }
         Ok(())
     }
@@ -129,14 +129,14 @@ impl<G: GatewayPlane> DataPlane for Feeder<'_, G> {
         self.update_filter();
         let upserts = diff.upserts().map(|peer| self.peer(peer)).collect();
         let patch = Patch { addresses: None, upserts, removed: diff.revoked_keys().collect() };
-        let done = self.plane.patch(&patch).await;
-        self.checked(done)
+        let result = self.plane.patch(&patch).await;
+        self.record_result(result)
     }
 
     async fn down(&mut self) -> Result<(), FeedError> {
-        self.gateway.active_set(self.gateway.plays());
+        self.gateway.set_active(self.gateway.should_forward());
         // The fault may no longer apply when this vrouter becomes active again.
-        self.gateway.fault_set(None);
+        self.gateway.set_fault(None);
         self.stop().await;
         Ok(())
     }
@@ -144,8 +144,8 @@ impl<G: GatewayPlane> DataPlane for Feeder<'_, G> {
     async fn event(&mut self) -> Event {
         tokio::select! {
             () = self.plane.failed() => Event::Failed,
-            () = self.gateway.call_again.notified() => Event::CallAgain,
-            _ = self.look.tick() => Event::Look,
+            () = self.gateway.rehandshake.notified() => Event::Rehandshake,
+            _ = self.poll_timer.tick() => Event::Poll,
         }
     }
 
@@ -156,22 +156,22 @@ impl<G: GatewayPlane> DataPlane for Feeder<'_, G> {
                 self.stop().await;
                 Err(FeedError::OutOfStep)
             }
-            Event::CallAgain => {
-                self.plane.call_again(&self.known()).await;
+            Event::Rehandshake => {
+                self.plane.reinitiate_handshakes(&self.peers_with_endpoints()).await;
                 Ok(())
             }
-            Event::Look => Ok(self.learn().await?),
+            Event::Poll => Ok(self.poll_data_plane().await?),
         }
     }
 
-    fn trouble_set(&mut self, trouble: &str) {
-        if self.error != trouble {
-            if !trouble.is_empty() {
-                tracing::error!(cvlan = %self.gateway.name(), "{trouble}");
+    fn set_error(&mut self, error: &str) {
+        if self.error != error {
+            if !error.is_empty() {
+                tracing::error!(cvlan = %self.gateway.name(), "{error}");
             }
-            self.error = trouble.to_owned();
+            self.error = error.to_owned();
             // Update the status immediately.
-            self.look.reset_immediately();
+            self.poll_timer.reset_immediately();
         }
     }
 }
@@ -192,33 +192,36 @@ impl<'a, G: GatewayPlane> Feeder<'a, G> {
             endpoints,
             ignores_rules: false,
             error: String::new(),
-            look: interval(LOOK),
+            poll_timer: interval(POLL_INTERVAL),
         }
     }
 
     /// Applies the current access rules to the packet filter.
     fn update_filter(&mut self) {
         let before = self.ignores_rules;
-        self.access.update_filter(|filter| self.ignores_rules = !self.plane.filter_set(filter));
+        self.access.update_filter(|filter| self.ignores_rules = !self.plane.set_filter(filter));
         if self.ignores_rules && !before {
             tracing::warn!(cvlan = %self.gateway.name(), "{RULES_NEED_SOFTWARE}");
         }
     }
 
     /// Records the result as the gateway's fault, which is reported to the controller.
-    fn checked(&self, done: Result<(), TunnelError>) -> Result<(), FeedError> {
-        self.gateway.fault_set(done.as_ref().err());
-        done.map_err(|error| FeedError::Failed { detail: error.to_string(), again: RETRY })
+    fn record_result(&self, result: Result<(), TunnelError>) -> Result<(), FeedError> {
+        self.gateway.set_fault(result.as_ref().err());
+        result.map_err(|error| FeedError::Failed {
+            detail: error.to_string(),
+            retry_after: RETRY_DELAY,
+        })
     }
 
     /// Returns the peers with a known endpoint.
-    fn known(&self) -> Vec<PublicKey> {
+    fn peers_with_endpoints(&self) -> Vec<PublicKey> {
         self.endpoints.keys().copied().collect()
     }
 
     /// Splits the networks that controllers list behind the gateway into sites and its own subnets.
     fn external_networks(&self, position: &Position) -> ExternalNetworks {
-        let sites = self.gateway.sites_wanted();
+        let sites = self.gateway.desired_sites();
         let is_site = |network: &IpNet| {
             let mut networks = sites.iter().map(|site| site.network.parse::<IpNet>());
             networks.any(|site| site.as_ref() == Ok(network))
@@ -231,7 +234,7 @@ impl<'a, G: GatewayPlane> Feeder<'a, G> {
     }
 
     /// Returns true if devices use an exit node but the data plane does not support that.
-    fn exits_fail(&self) -> bool {
+    fn exits_unsupported(&self) -> bool {
         !self.plane.supports_exit_nodes() && self.map.read().has_exit_users()
     }
 
@@ -251,10 +254,10 @@ impl<'a, G: GatewayPlane> Feeder<'a, G> {
     }
 
     /// Stores the current peer endpoints, and publishes the gateway's status.
-    pub async fn learn(&mut self) -> Result<(), StoreError> {
+    pub async fn poll_data_plane(&mut self) -> Result<(), StoreError> {
         self.update_filter();
         self.gateway.ignores_rules.set(self.is_up && self.ignores_rules);
-        self.plane.place_set(self.gateway.place());
+        self.plane.set_location(self.gateway.location());
         let peers = self.plane.stats().await;
         let connected = peers.iter().filter(|peer| peer.last_handshake.is_some());
         let moved: Vec<(PublicKey, SocketAddr)> = connected
@@ -262,26 +265,26 @@ impl<'a, G: GatewayPlane> Feeder<'a, G> {
             .filter_map(|peer| Some((peer.public_key, peer.endpoint?)))
             .filter(|(key, endpoint)| self.endpoints.get(key) != Some(endpoint))
             .collect();
-        let known =
+        let is_peer =
             |key: &PublicKey| peers.binary_search_by_key(key, |peer| peer.public_key).is_ok();
-        let gone = self.endpoints.keys().filter(|key| self.is_up && !known(key));
-        let gone: Vec<PublicKey> = gone.copied().collect();
-        if !moved.is_empty() || !gone.is_empty() {
-            self.gateway.store.borrow_mut().endpoints_change(&moved, &gone)?;
-            self.gateway.moved_add(&moved);
+        let removed = self.endpoints.keys().filter(|key| self.is_up && !is_peer(key));
+        let removed: Vec<PublicKey> = removed.copied().collect();
+        if !moved.is_empty() || !removed.is_empty() {
+            self.gateway.store.borrow_mut().update_endpoints(&moved, &removed)?;
+            self.gateway.queue_moved_endpoints(&moved);
             self.endpoints.extend(moved);
-            self.endpoints.retain(|key, _| !gone.contains(key));
+            self.endpoints.retain(|key, _| !removed.contains(key));
         }
         if self.is_up {
             let session = |key: &PublicKey| {
-                let place =
+                let index =
                     peers.binary_search_by_key(key, |peer: &PeerStats| peer.public_key).ok();
-                peers.get(place?)?.last_handshake
+                peers.get(index?)?.last_handshake
             };
             let age = |device: &MapPeer| (device.id, session(&device.public_key));
-            self.gateway.devices_found(self.map.read().devices().map(age));
+            self.gateway.update_devices(self.map.read().devices().map(age));
         }
-        self.gateway.sites_found(self.plane.sites_connected());
+        self.gateway.update_sites(self.plane.sites_connected());
         let report = self.plane.filter_report();
         let addresses = self.map.read().own_addresses();
         self.gateway.publish_status(GatewayStatus {
@@ -291,7 +294,7 @@ impl<'a, G: GatewayPlane> Feeder<'a, G> {
             rx_bytes: peers.iter().map(|peer| peer.rx_bytes).sum(),
             tx_bytes: peers.iter().map(|peer| peer.tx_bytes).sum(),
             error: match self.error.as_str() {
-                "" if self.exits_fail() => EXITS_NEED_SOFTWARE.to_owned(),
+                "" if self.exits_unsupported() => EXITS_NEED_SOFTWARE.to_owned(),
                 "" if self.ignores_rules => RULES_NEED_SOFTWARE.to_owned(),
                 error => error.to_owned(),
             },

@@ -26,9 +26,9 @@ use cvlan_link::controller::{ControllerError, ControllerUrl};
 use cvlan_link::enrol::discover;
 use cvlan_link::feed::{DataPlane, Queue, feed};
 use cvlan_link::store::{Store, StoreError};
-use cvlan_link::sync::{Effect, End, Follow, Host, Live, Sink, follow};
+use cvlan_link::sync::{Effect, End, Follow, Host, Sink, SyncStatus, follow};
 use cvlan_proto::v1::{self, Fault, GatewayKeyRequest, Health, VRouterGateway};
-use cvlan_tunnel::{HubPlace, TunnelError};
+use cvlan_tunnel::{HubEndpoints, TunnelError};
 use devices::Devices;
 use serde::Deserialize;
 use sites::Tunnels;
@@ -45,15 +45,15 @@ use uuid::Uuid;
 use x25519_dalek::{PublicKey, StaticSecret};
 
 /// Interval for reporting session and traffic counts to the controller.
-const HEALTH: Duration = Duration::from_secs(20);
+const HEALTH_INTERVAL: Duration = Duration::from_secs(20);
 
 /// Interval for reporting fault changes to the controller.
-const FAULTS: Duration = Duration::from_secs(1);
+const FAULT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum length of a `Fault`'s detail, in bytes.
 const DETAIL_MAX: usize = 300;
 
 /// Retry delay after a failure, such as of the local state.
-const AGAIN: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 pub(crate) struct Gateway {
     pub cvlan: Uuid,
@@ -63,7 +63,7 @@ pub(crate) struct Gateway {
     public_key: String,
     /// The gateway's entry in the controller's list.
     pub listed: RefCell<VRouterGateway>,
-    relisted: Notify,
+    entry_changed: Notify,
     /// Whether this is the gateway's active vrouter; `None` until that is known.
     is_active: Cell<Option<bool>>,
     role_changed: Notify,
@@ -77,16 +77,16 @@ pub(crate) struct Gateway {
     /// Peers whose new endpoints the other vrouter does not know yet.
     pub moved: RefCell<BTreeMap<WgKey, SocketAddr>>,
     pub common: Rc<Common>,
-    live: watch::Sender<Live>,
+    live: watch::Sender<SyncStatus>,
     pub store: RefCell<Store>,
     queue: Queue,
     /// Signalled when peers may have moved back to the other vrouter.
-    pub call_again: Notify,
+    pub rehandshake: Notify,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct KeyAnswer {
+struct KeyResponse {
     node_id: Uuid,
 }
 
@@ -121,7 +121,7 @@ impl Gateway {
             public_key: BASE64.encode(PublicKey::from(&key)),
             key,
             listed: RefCell::new(listed),
-            relisted: Notify::new(),
+            entry_changed: Notify::new(),
             is_active: Cell::default(),
             role_changed: Notify::new(),
             fault: RefCell::default(),
@@ -134,7 +134,7 @@ impl Gateway {
             live: watch::Sender::default(),
             store: RefCell::new(store),
             queue: Queue::default(),
-            call_again: Notify::new(),
+            rehandshake: Notify::new(),
         }
     }
 
@@ -148,31 +148,31 @@ impl Gateway {
 
     /// Applies an updated list entry, which may change names or the active vrouter. The node id is
     /// only set once a controller has accepted the key.
-    pub fn relist(&self, listed: VRouterGateway) -> Result<(), StoreError> {
+    pub fn update_entry(&self, listed: VRouterGateway) -> Result<(), StoreError> {
         let before = self.listed.borrow().clone();
         let (is_active, is_shared) = (listed.active, listed.shared);
         let has_other_sites = before.sites != listed.sites;
-        self.listed_set(VRouterGateway { node_id: before.node_id, ..listed })?;
+        self.set_listed(VRouterGateway { node_id: before.node_id, ..listed })?;
         if (before.active, before.shared) != (is_active, is_shared) {
             let role = if is_active { "is active for the gateway" } else { "is on standby" };
             tracing::info!(cvlan = %self.name(), "this vrouter {role}");
-            self.moved_all()?;
-            self.feed_all();
+            self.queue_all_endpoints()?;
+            self.reconfigure();
         } else if has_other_sites {
-            self.feed_all();
+            self.reconfigure();
         }
-        self.relisted.notify_one();
+        self.entry_changed.notify_one();
         Ok(())
     }
 
     /// Returns true if this vrouter should forward the gateway's packets.
-    pub fn plays(&self) -> bool {
+    pub fn should_forward(&self) -> bool {
         let listed = self.listed.borrow();
-        listed.active && (!listed.shared || self.common.may_play_shared.get())
+        listed.active && (!listed.shared || self.common.may_activate_shared.get())
     }
 
     /// Queues new peer endpoints for the other vrouter.
-    pub fn moved_add(&self, moved: &[(WgKey, SocketAddr)]) {
+    pub fn queue_moved_endpoints(&self, moved: &[(WgKey, SocketAddr)]) {
         let listed = self.listed.borrow();
         if listed.active && listed.shared {
             self.moved.borrow_mut().extend(moved.iter().copied());
@@ -180,21 +180,21 @@ impl Gateway {
     }
 
     /// Queues all endpoints for the other vrouter.
-    pub fn moved_all(&self) -> Result<(), StoreError> {
+    pub fn queue_all_endpoints(&self) -> Result<(), StoreError> {
         self.moved.borrow_mut().clear();
-        let known = self.store.borrow().endpoints()?;
-        self.moved_add(&known.into_iter().collect::<Vec<_>>());
+        let stored = self.store.borrow().endpoints()?;
+        self.queue_moved_endpoints(&stored.into_iter().collect::<Vec<_>>());
         Ok(())
     }
 
     /// Schedules a full reconfiguration of the data plane.
-    pub fn feed_all(&self) {
-        self.queue.all_again();
+    pub fn reconfigure(&self) {
+        self.queue.request_full_resync();
     }
 
-    fn listed_set(&self, listed: VRouterGateway) -> Result<(), StoreError> {
+    fn set_listed(&self, listed: VRouterGateway) -> Result<(), StoreError> {
         if *self.listed.borrow() != listed {
-            self.store.borrow_mut().gateway_set(&listed)?;
+            self.store.borrow_mut().set_gateway(&listed)?;
             self.listed.replace(listed);
         }
         Ok(())
@@ -210,7 +210,7 @@ impl Gateway {
     pub fn publish_status(&self, status: GatewayStatus) {
         let listed = GatewayStatus::of(&self.listed.borrow());
         let checkpoint = self.store.borrow().position().ok().and_then(|at| at.checkpoint);
-        let active = self.plays();
+        let active = self.should_forward();
         // A standby gateway's data plane is down, and so reports no faults itself.
         let fault = if active { self.key_fault() } else { self.fault() };
         let fault = fault.filter(|_| status.error.is_empty());
@@ -239,8 +239,8 @@ impl Gateway {
             let error = tokio::select! {
                 error = feed(&self.store, &self.queue, plane, &running_tx) => error,
                 error = self.follow(running) => error,
-                never = self.key_share() => match never {},
-                never = self.commands_run() => match never {},
+                never = self.share_key() => match never {},
+                never = self.run_role_commands() => match never {},
                 never = self.report_sites() => match never {},
                 never = self.report_devices() => match never {},
             };
@@ -249,8 +249,8 @@ impl Gateway {
                 error: error.to_string(),
                 ..GatewayStatus::default()
             });
-            self.queue.all_again();
-            sleep(AGAIN).await;
+            self.queue.request_full_resync();
+            sleep(RETRY_DELAY).await;
         }
     }
 
@@ -277,7 +277,7 @@ impl Gateway {
             health: health.subscribe(),
             live: self.live.clone(),
         };
-        let endpoints_keep = async {
+        let update_endpoints = async {
             while addresses.changed().await.is_ok() {
                 endpoints.send_replace(self.endpoints(&addresses.borrow_and_update()));
             }
@@ -285,7 +285,7 @@ impl Gateway {
         };
         let end = tokio::select! {
             end = follow(follow_with, self) => end,
-            never = endpoints_keep => match never {},
+            never = update_endpoints => match never {},
             never = self.update_health(&health) => match never {},
         };
         match end {
@@ -304,14 +304,14 @@ impl Gateway {
     }
 
     /// Returns the gateway's current addresses, and whether it may have lost its active role.
-    pub fn place(&self) -> HubPlace {
+    pub fn location(&self) -> HubEndpoints {
         let listed = self.listed.borrow();
         let addresses = self.common.addresses.borrow().clone();
-        HubPlace { addresses, is_doubtful: listed.shared && self.common.is_cut_off() }
+        HubEndpoints { addresses, maybe_superseded: listed.shared && self.common.is_partitioned() }
     }
 
     /// Sets or clears the data plane's fault.
-    pub fn fault_set(&self, error: Option<&TunnelError>) {
+    pub fn set_fault(&self, error: Option<&TunnelError>) {
         self.fault.replace(error.map(|error| {
             let is_port = matches!(error, TunnelError::Port { .. });
             let code = if is_port { PORT_TAKEN } else { TUNNEL_DOWN };
@@ -360,7 +360,7 @@ impl Gateway {
     }
 
     /// Records whether this vrouter forwards the gateway's packets.
-    pub fn active_set(&self, is_active: bool) {
+    pub fn set_active(&self, is_active: bool) {
         // After a start, a controller must first confirm that this vrouter is active.
         if !is_active && self.listed.borrow().active {
             return;
@@ -371,7 +371,7 @@ impl Gateway {
     }
 
     /// Runs the `--on-active` or `--on-standby` command whenever this vrouter's role changes.
-    async fn commands_run(&self) -> Infallible {
+    async fn run_role_commands(&self) -> Infallible {
         loop {
             self.role_changed.notified().await;
             let is_active = self.is_active.get() == Some(true);
@@ -381,46 +381,46 @@ impl Gateway {
             };
             let Some(command) = command else { continue };
             let listed = self.listed.borrow().clone();
-            let done = on_active::run(flag, command, &listed, self.port).await;
-            let error = done.err().unwrap_or_default();
+            let result = on_active::run(flag, command, &listed, self.port).await;
+            let error = result.err().unwrap_or_default();
             if !error.is_empty() {
                 tracing::error!(cvlan = %self.name(), "{error}");
             } else if is_active {
                 // The address has only now moved here, so initiate handshakes with the devices
                 // again.
-                self.call_again.notify_one();
+                self.rehandshake.notify_one();
             }
             self.on_active_error.replace(error);
         }
     }
 
     /// Shares the private key whenever the other vrouter needs it.
-    async fn key_share(&self) -> Infallible {
+    async fn share_key(&self) -> Infallible {
         loop {
             let to = self.listed.borrow().seal_to.clone();
             if !to.is_empty()
-                && let Err(error) = self.key_seal(&to).await
+                && let Err(error) = self.send_sealed_key(&to).await
             {
                 tracing::warn!(cvlan = %self.name(), "cannot share the key with the other vrouter: {error}");
-                sleep(AGAIN).await;
+                sleep(RETRY_DELAY).await;
                 continue;
             }
-            self.relisted.notified().await;
+            self.entry_changed.notified().await;
         }
     }
 
-    async fn key_seal(&self, to: &str) -> Result<(), String> {
+    async fn send_sealed_key(&self, to: &str) -> Result<(), String> {
         let request = shared_key::seal(&self.common.box_key, self.cvlan, &self.key, to)?;
         let body = serde_json::to_vec(&request).map_err(|error| error.to_string())?;
         let path = format!("/vrouter/gateways/{}/sealed-key", self.cvlan);
-        let mut failed = "no controller URL".to_owned();
+        let mut last_error = "no controller URL".to_owned();
         for url in self.common.urls().map_err(|error| error.to_string())? {
-            match self.common.controller.post::<KeyAnswer>(&url, &path, body.clone()).await {
+            match self.common.controller.post::<KeyResponse>(&url, &path, body.clone()).await {
                 Ok(_) => return Ok(()),
-                Err(error) => failed = error.to_string(),
+                Err(error) => last_error = error.to_string(),
             }
         }
-        Err(failed)
+        Err(last_error)
     }
 
     async fn update_health(&self, health: &watch::Sender<Health>) -> Infallible {
@@ -428,12 +428,12 @@ impl Gateway {
         let (mut before, mut total) = ([0; 2], [0; 2]);
         let (mut now, mut counted) = (Health::default(), None::<Instant>);
         loop {
-            let unruled =
+            let unenforced =
                 || rules_unenforced("its data plane is VPP; start vrouterd without --vpp");
-            let unruled = self.ignores_rules.get().then(unruled);
-            now.faults = self.fault().map(Fault::from).into_iter().chain(unruled).collect();
+            let unenforced = self.ignores_rules.get().then(unenforced);
+            now.faults = self.fault().map(Fault::from).into_iter().chain(unenforced).collect();
             let status = self.common.gateways.borrow().get(&self.cvlan).cloned();
-            if counted.is_none_or(|at| at.elapsed() >= HEALTH)
+            if counted.is_none_or(|at| at.elapsed() >= HEALTH_INTERVAL)
                 && let Some(status) = status
             {
                 let bytes = [status.rx_bytes, status.tx_bytes];
@@ -444,8 +444,8 @@ impl Gateway {
                 now.direct = u32::try_from(status.peers_connected).unwrap_or(u32::MAX);
                 counted = Some(Instant::now());
             }
-            health.send_if_modified(|known| std::mem::replace(known, now.clone()) != now);
-            sleep(FAULTS).await;
+            health.send_if_modified(|current| std::mem::replace(current, now.clone()) != now);
+            sleep(FAULT_POLL_INTERVAL).await;
         }
     }
 
@@ -458,11 +458,11 @@ impl Gateway {
         let urls = self.common.urls()?;
         let mut backoff = Backoff::new(urls.len());
         for url in urls.iter().cycle() {
-            match self.offer_key(url).await {
+            match self.register_key(url).await {
                 Ok(node) => {
                     let node_id = node.to_string();
                     let listed = VRouterGateway { node_id, ..self.listed.borrow().clone() };
-                    self.listed_set(listed)?;
+                    self.set_listed(listed)?;
                     return Ok(node);
                 }
                 Err(error) => {
@@ -472,15 +472,16 @@ impl Gateway {
                 }
             }
         }
-        Err(StoreError::Damaged("no controller URL"))
+        Err(StoreError::Corrupt("no controller URL"))
     }
 
-    async fn offer_key(&self, url: &ControllerUrl) -> Result<Uuid, ControllerError> {
-        let malformed = |what: &str| ControllerError::Answer(what.to_owned());
+    async fn register_key(&self, url: &ControllerUrl) -> Result<Uuid, ControllerError> {
+        let malformed = |what: &str| ControllerError::InvalidResponse(what.to_owned());
         let (controller, tenant) = (&self.common.controller, self.listed.borrow().tenant.clone());
         let discovered = discover(controller, url, &tenant).await?;
         let challenge = discovered.challenge_key();
-        let challenge = challenge.ok_or_else(|| malformed("the discovery response has no challenge key"))?;
+        let challenge =
+            challenge.ok_or_else(|| malformed("the discovery response has no challenge key"))?;
         let shared = self.key.diffie_hellman(&PublicKey::from(challenge)).to_bytes();
         let public = PublicKey::from(&self.key).to_bytes();
         let (vrouter, cvlan) = (VRouterId(self.common.id), CvlanId(self.cvlan));
@@ -490,7 +491,7 @@ impl Gateway {
         };
         let body = serde_json::to_vec(&request).map_err(|error| malformed(&error.to_string()))?;
         let path = format!("/vrouter/gateways/{}/key", self.cvlan);
-        Ok(controller.post::<KeyAnswer>(url, &path, body).await?.node_id)
+        Ok(controller.post::<KeyResponse>(url, &path, body).await?.node_id)
     }
 }
 
@@ -503,8 +504,8 @@ impl Sink for Gateway {
         Ok(self.store.borrow().position()?.own)
     }
 
-    fn learns(&self) -> bool {
-        self.store.borrow().learns()
+    fn needs_resync(&self) -> bool {
+        self.store.borrow().needs_resync()
     }
 
     fn peer(&self, id: &Uuid) -> Result<Option<v1::Peer>, StoreError> {
@@ -518,11 +519,11 @@ impl Sink for Gateway {
     }
 
     fn controllers(&self, urls: &[String]) -> Result<(), StoreError> {
-        self.common.controllers_learn(urls)
+        self.common.learn_controllers(urls)
     }
 
     fn authorities(&self, pins: &v1::CaPins) -> Result<(), StoreError> {
-        self.common.store.borrow_mut().authorities_learn(pins)
+        self.common.store.borrow_mut().update_authorities(pins)
     }
 
     /// A gateway is publicly reachable and needs no relay.
@@ -530,7 +531,7 @@ impl Sink for Gateway {
 
     fn wipe(&self) -> Result<(), StoreError> {
         self.store.borrow_mut().wipe()?;
-        self.queue.all_again();
+        self.queue.request_full_resync();
         Ok(())
     }
 }

@@ -22,10 +22,10 @@ use uuid::Uuid;
 use x25519_dalek::PublicKey;
 
 /// Long-poll duration in seconds, and the resulting request timeout.
-const WAIT_S: u64 = 55;
-const WITHIN: Duration = Duration::from_secs(WAIT_S + 20);
+const LONG_POLL_S: u64 = 55;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(LONG_POLL_S + 20);
 /// Minimum interval between the starts of two requests.
-const APART: Duration = Duration::from_secs(1);
+const POLL_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Maximum number of gateways per vrouter.
 const GATEWAYS_MAX: usize = 10_000;
 
@@ -33,7 +33,7 @@ const GATEWAYS_MAX: usize = 10_000;
 const REMOVED: &str = "vrouter_removed";
 
 /// Why polling ended.
-pub(crate) enum Ended {
+pub(crate) enum PollEnd {
     /// This vrouter was removed.
     Removed(String),
     /// The local state failed.
@@ -43,7 +43,7 @@ pub(crate) enum Ended {
 // Parsed leniently: a newer controller may send more fields.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Answer {
+struct GatewayListResponse {
     revision: String,
     #[serde(default)]
     items: Vec<Item>,
@@ -135,10 +135,13 @@ impl From<Site> for VRouterSite {
 }
 
 /// Applies each new list to `gateways`.
-pub(crate) async fn follow<P: VRouterPlane>(common: &Common, gateways: &mut Gateways<P>) -> Ended {
+pub(crate) async fn follow<P: VRouterPlane>(
+    common: &Common,
+    gateways: &mut Gateways<P>,
+) -> PollEnd {
     match run(common, gateways).await {
-        Ok(detail) => Ended::Removed(detail),
-        Err(error) => Ended::Store(error),
+        Ok(detail) => PollEnd::Removed(detail),
+        Err(error) => PollEnd::Store(error),
     }
 }
 
@@ -147,56 +150,61 @@ async fn run<P: VRouterPlane>(
     gateways: &mut Gateways<P>,
 ) -> Result<String, StoreError> {
     // What was last reported to this controller: whether gateways serve DNS.
-    let (mut known, mut at) = (None, 0);
+    let (mut reported_dns, mut url_index) = (None, 0);
     let mut backoff = Backoff::new(common.urls()?.len());
     // The first request does not wait, because the vrouter only activates gateways that a
     // controller has confirmed.
     let mut wait_s = 0;
     loop {
         let urls = common.urls()?;
-        let Some(url) = urls.get(at % urls.len().max(1)) else {
-            return Err(StoreError::Damaged("no controller URL"));
+        let Some(url) = urls.get(url_index % urls.len().max(1)) else {
+            return Err(StoreError::Corrupt("no controller URL"));
         };
-        let (began, revision) = (Instant::now(), common.store.borrow().gateways_revision()?);
-        let asked = async {
-            let answers_names = common.answers_names.get();
-            if known != Some(answers_names) {
-                introduce(common, url).await?;
-                known = Some(answers_names);
+        let (started, revision) = (Instant::now(), common.store.borrow().gateways_revision()?);
+        let poll_once = async {
+            let serves_dns = common.serves_dns.get();
+            if reported_dns != Some(serves_dns) {
+                report_about(common, url).await?;
+                reported_dns = Some(serves_dns);
                 backoff.reset(urls.len());
             }
             let path = format!("/vrouter/gateways?after={revision}&wait={wait_s}");
-            common.controller.get_slow::<Answer>(url, &path, WITHIN).await
+            common
+                .controller
+                .get_with_timeout::<GatewayListResponse>(url, &path, REQUEST_TIMEOUT)
+                .await
         };
-        let asked = tokio::select! {
-            asked = asked => asked,
-            () = common.list_again.notified() => {
+        let poll_once = tokio::select! {
+            asked = poll_once => asked,
+            () = common.refresh_list.notified() => {
                 // This controller may have died silently, or may be lagging.
-                (wait_s, at) = (0, at.wrapping_add(1));
+                (wait_s, url_index) = (0, url_index.wrapping_add(1));
                 continue;
             }
         };
-        match asked {
-            Ok(answer) => {
-                let items = answer.items.into_iter().take(GATEWAYS_MAX);
+        match poll_once {
+            Ok(response) => {
+                let items = response.items.into_iter().take(GATEWAYS_MAX);
                 let list = items.map(<(Uuid, VRouterGateway)>::from).collect();
-                let is_new = answer.revision != revision;
+                let is_new = response.revision != revision;
                 let applied = if is_new { gateways.apply_list(list).await } else { Ok(()) };
                 match applied {
                     // After a crash, unfinished changes are applied with the next response.
                     Ok(()) => {
                         if is_new {
-                            common.store.borrow_mut().gateways_revision_set(&answer.revision)?;
+                            common.store.borrow_mut().set_gateways_revision(&response.revision)?;
                         }
                         gateways.confirm_list();
                     }
                     Err(error) => {
-                        tracing::error!("cannot apply the controller's gateway configuration: {error}");
+                        tracing::error!(
+                            "cannot apply the controller's gateway configuration: {error}"
+                        );
                         sleep(Backoff::wait_long()).await;
                     }
                 }
-                if std::mem::replace(&mut wait_s, WAIT_S) > 0 {
-                    sleep_until(began + APART).await;
+                if std::mem::replace(&mut wait_s, LONG_POLL_S) > 0 {
+                    sleep_until(started + POLL_INTERVAL_MIN).await;
                 }
             }
             Err(ControllerError::Problem { code, detail, .. }) if code == REMOVED => {
@@ -205,7 +213,7 @@ async fn run<P: VRouterPlane>(
             Err(error) => {
                 tracing::warn!(%url, "cannot fetch the gateway list: {error}");
                 common.status.borrow_mut().disconnected(url, error.to_string());
-                (known, at, wait_s) = (None, at.wrapping_add(1), 0);
+                (reported_dns, url_index, wait_s) = (None, url_index.wrapping_add(1), 0);
                 sleep(backoff.wait()).await;
             }
         }
@@ -213,16 +221,16 @@ async fn run<P: VRouterPlane>(
 }
 
 /// Reports this vrouter's endpoint, version and capabilities.
-async fn introduce(common: &Common, url: &ControllerUrl) -> Result<(), ControllerError> {
+async fn report_about(common: &Common, url: &ControllerUrl) -> Result<(), ControllerError> {
     let request = VRouterAboutRequest {
         endpoint: common.endpoint.to_string(),
         version: version::get().to_owned(),
         box_key: BASE64.encode(PublicKey::from(&common.box_key)),
-        answers_names: common.answers_names.get(),
+        answers_names: common.serves_dns.get(),
         connects_sites: common.connects_sites,
     };
-    let body =
-        serde_json::to_vec(&request).map_err(|error| ControllerError::Answer(error.to_string()))?;
+    let body = serde_json::to_vec(&request)
+        .map_err(|error| ControllerError::InvalidResponse(error.to_string()))?;
     let about: About = common.controller.post(url, "/vrouter/about", body).await?;
     common.status.borrow_mut().connected(url, about.name);
     Ok(())

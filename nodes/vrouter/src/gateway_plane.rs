@@ -3,8 +3,8 @@
 use cvlan_link::network_map::SharedMap;
 use cvlan_proto::v1::VRouterSite;
 use cvlan_tunnel::{
-    Config, DropReason, Filter, FilterReport, HubPlace, Patch, PeerStats, PrefixTable, PublicKey,
-    TunnelError,
+    Config, DropReason, Filter, FilterReport, HubEndpoints, Patch, PeerStats, PrefixTable,
+    PublicKey, TunnelError,
 };
 use ipnet::IpNet;
 use std::cell::RefCell;
@@ -41,12 +41,12 @@ pub trait GatewayPlane {
 
     /// Sets the filter for packets between peers; `None` allows all. Returns false if the data
     /// plane cannot enforce it.
-    fn filter_set(&mut self, filter: Option<Arc<Filter>>) -> bool {
+    fn set_filter(&mut self, filter: Option<Arc<Filter>>) -> bool {
         filter.is_none_or(|filter| !filter.has_rules())
     }
 
     /// Sets all prefixes of the CVLAN. A prefix without a router is a reject route.
-    fn prefixes_set(&mut self, _prefixes: PrefixTable) {}
+    fn set_prefixes(&mut self, _prefixes: PrefixTable) {}
 
     /// Returns the filter's statistics.
     fn filter_report(&self) -> FilterReport {
@@ -61,10 +61,10 @@ pub trait GatewayPlane {
 
     /// Sets the networks to reach beyond the peers. They take effect at the next
     /// [`GatewayPlane::configure`].
-    fn external_networks_set(&mut self, _networks: ExternalNetworks) {}
+    fn set_external_networks(&mut self, _networks: ExternalNetworks) {}
 
     /// Updates the gateway's location. Called every few seconds.
-    fn place_set(&mut self, _place: HubPlace) {}
+    fn set_location(&mut self, _location: HubEndpoints) {}
 
     /// The ids of the sites whose tunnels are up.
     fn sites_connected(&self) -> BTreeSet<String> {
@@ -72,12 +72,12 @@ pub trait GatewayPlane {
     }
 
     /// Initiates handshakes with these peers, so that stale sessions are replaced immediately.
-    fn call(&self, peers: &[PublicKey]) -> impl Future<Output = ()>;
+    fn initiate_handshakes(&self, peers: &[PublicKey]) -> impl Future<Output = ()>;
 
     /// Initiates handshakes again on a running gateway, whose peers may have moved to another
     /// vrouter.
-    fn call_again(&self, peers: &[PublicKey]) -> impl Future<Output = ()> {
-        self.call(peers)
+    fn reinitiate_handshakes(&self, peers: &[PublicKey]) -> impl Future<Output = ()> {
+        self.initiate_handshakes(peers)
     }
 
     /// Returns peer statistics, ordered by key.
@@ -91,12 +91,12 @@ pub trait GatewayPlane {
 }
 
 /// Wraps a gateway's data plane, and caches its latest [`PeerStats`] for local tools.
-pub(crate) struct Watched<G> {
+pub(crate) struct StatsCache<G> {
     pub plane: G,
     pub stats: Rc<RefCell<Vec<PeerStats>>>,
 }
 
-impl<G: GatewayPlane> GatewayPlane for Watched<G> {
+impl<G: GatewayPlane> GatewayPlane for StatsCache<G> {
     async fn configure(&mut self, desired: &Config) -> Result<(), TunnelError> {
         self.plane.configure(desired).await
     }
@@ -113,12 +113,12 @@ impl<G: GatewayPlane> GatewayPlane for Watched<G> {
         self.plane.supports_exit_nodes()
     }
 
-    fn filter_set(&mut self, filter: Option<Arc<Filter>>) -> bool {
-        self.plane.filter_set(filter)
+    fn set_filter(&mut self, filter: Option<Arc<Filter>>) -> bool {
+        self.plane.set_filter(filter)
     }
 
-    fn prefixes_set(&mut self, prefixes: PrefixTable) {
-        self.plane.prefixes_set(prefixes);
+    fn set_prefixes(&mut self, prefixes: PrefixTable) {
+        self.plane.set_prefixes(prefixes);
     }
 
     fn filter_report(&self) -> FilterReport {
@@ -129,24 +129,24 @@ impl<G: GatewayPlane> GatewayPlane for Watched<G> {
         self.plane.drops()
     }
 
-    fn external_networks_set(&mut self, networks: ExternalNetworks) {
-        self.plane.external_networks_set(networks);
+    fn set_external_networks(&mut self, networks: ExternalNetworks) {
+        self.plane.set_external_networks(networks);
     }
 
-    fn place_set(&mut self, place: HubPlace) {
-        self.plane.place_set(place);
+    fn set_location(&mut self, location: HubEndpoints) {
+        self.plane.set_location(location);
     }
 
     fn sites_connected(&self) -> BTreeSet<String> {
         self.plane.sites_connected()
     }
 
-    async fn call(&self, peers: &[PublicKey]) {
-        self.plane.call(peers).await;
+    async fn initiate_handshakes(&self, peers: &[PublicKey]) {
+        self.plane.initiate_handshakes(peers).await;
     }
 
-    async fn call_again(&self, peers: &[PublicKey]) {
-        self.plane.call_again(peers).await;
+    async fn reinitiate_handshakes(&self, peers: &[PublicKey]) {
+        self.plane.reinitiate_handshakes(peers).await;
     }
 
     async fn stats(&mut self) -> Vec<PeerStats> {

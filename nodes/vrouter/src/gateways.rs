@@ -3,9 +3,9 @@
 
 use crate::common::Common;
 use crate::data_plane::VRouterPlane;
-use crate::feed::play;
+use crate::feed::run_gateway;
 use crate::gateway::Gateway;
-use crate::gateway_plane::Watched;
+use crate::gateway_plane::StatsCache;
 use crate::shared_key;
 use crate::status::GatewayStatus;
 use cvlan_dataplane::files::key_load;
@@ -24,14 +24,14 @@ use uuid::Uuid;
 use x25519_dalek::StaticSecret;
 
 /// Subdirectory of the state directory.
-const FOLDER: &str = "gateways";
+const GATEWAYS_DIR: &str = "gateways";
 
 /// All gateways. Confined to one thread.
 pub(crate) struct Gateways<P> {
-    folder: PathBuf,
+    dir: PathBuf,
     plane: P,
     common: Rc<Common>,
-    playing: BTreeMap<Uuid, Playing>,
+    hosted: BTreeMap<Uuid, GatewayTask>,
     running: RunningGateways,
 }
 
@@ -44,7 +44,7 @@ pub(crate) struct RunningGateway {
     pub stats: Rc<RefCell<Vec<PeerStats>>>,
 }
 
-struct Playing {
+struct GatewayTask {
     gateway: Rc<Gateway>,
     /// The gateway stops when this is dropped.
     stop: oneshot::Sender<()>,
@@ -55,11 +55,11 @@ impl<P: VRouterPlane> Gateways<P> {
     /// Starts the gateways found in the state directory. A gateway with corrupt state does not
     /// block the others.
     pub fn open(state_dir: &Path, plane: P, common: Rc<Common>) -> Result<Self, StoreError> {
-        let folder = state_dir.join(FOLDER);
-        let (playing, running) = Default::default();
-        let mut gateways = Self { folder, plane, common, playing, running };
-        for cvlan in folders(&gateways.folder)? {
-            let opened = Store::open_vrouter(&gateways.folder_of(cvlan))
+        let dir = state_dir.join(GATEWAYS_DIR);
+        let (hosted, running) = Default::default();
+        let mut gateways = Self { dir, plane, common, hosted, running };
+        for cvlan in list_cvlan_dirs(&gateways.dir)? {
+            let opened = Store::open_vrouter(&gateways.dir_of(cvlan))
                 .and_then(|store| Ok((store.gateway()?, store)));
             match opened {
                 Ok((Some(gateway), store)) => gateways.start(cvlan, gateway, store),
@@ -77,7 +77,7 @@ impl<P: VRouterPlane> Gateways<P> {
     }
 
     pub fn count(&self) -> usize {
-        self.playing.len()
+        self.hosted.len()
     }
 
     /// Starts and stops gateways to match the list, leaving unchanged ones undisturbed. An error
@@ -86,20 +86,20 @@ impl<P: VRouterPlane> Gateways<P> {
         &mut self,
         list: BTreeMap<Uuid, VRouterGateway>,
     ) -> Result<(), StoreError> {
-        for cvlan in folders(&self.folder)? {
+        for cvlan in list_cvlan_dirs(&self.dir)? {
             if !list.contains_key(&cvlan) {
-                self.end(cvlan).await;
-                folder_remove(&self.folder_of(cvlan))?;
+                self.stop_gateway(cvlan).await;
+                remove_dir(&self.dir_of(cvlan))?;
             }
         }
-        let mut done = Ok(());
+        let mut result = Ok(());
         for (cvlan, gateway) in list {
-            done = done.and(self.apply_gateway(cvlan, gateway).await);
+            result = result.and(self.apply_gateway(cvlan, gateway).await);
         }
-        if let (Ok(()), Some(vpp)) = (&done, self.plane.vpp()) {
-            vpp.settled();
+        if let (Ok(()), Some(vpp)) = (&result, self.plane.vpp()) {
+            vpp.mark_settled();
         }
-        done
+        result
     }
 
     async fn apply_gateway(
@@ -107,12 +107,12 @@ impl<P: VRouterPlane> Gateways<P> {
         cvlan: Uuid,
         mut gateway: VRouterGateway,
     ) -> Result<(), StoreError> {
-        let playing = self.playing.get(&cvlan);
-        if let Some(playing) = playing.filter(|playing| playing.gateway.is_listed_as(&gateway)) {
-            return playing.gateway.relist(gateway);
+        let hosted = self.hosted.get(&cvlan);
+        if let Some(hosted) = hosted.filter(|hosted| hosted.gateway.is_listed_as(&gateway)) {
+            return hosted.gateway.update_entry(gateway);
         }
-        self.end(cvlan).await;
-        let mut store = Store::open_vrouter(&self.folder_of(cvlan))?;
+        self.stop_gateway(cvlan).await;
+        let mut store = Store::open_vrouter(&self.dir_of(cvlan))?;
         match store.gateway()? {
             Some(before) if before.node_id != gateway.node_id => store.wipe()?,
             Some(_) => {}
@@ -121,7 +121,7 @@ impl<P: VRouterPlane> Gateways<P> {
             None if gateway.sealed_key.is_empty() => gateway.node_id.clear(),
             None => {}
         }
-        store.gateway_set(&gateway)?;
+        store.set_gateway(&gateway)?;
         self.start(cvlan, gateway, store);
         Ok(())
     }
@@ -130,21 +130,21 @@ impl<P: VRouterPlane> Gateways<P> {
     /// become active here.
     pub fn confirm_list(&self) {
         self.common.list_at.set(Some(Instant::now()));
-        play_shared_gateways(&self.common, &self.running);
+        activate_shared_gateways(&self.common, &self.running);
     }
 
     /// Stops all gateways. Their state is kept, and VPP keeps forwarding.
-    pub async fn end_all(&mut self) {
+    pub async fn stop_all(&mut self) {
         if let Some(vpp) = self.plane.vpp() {
-            vpp.leave();
+            vpp.detach();
         }
-        while let Some((_, playing)) = self.playing.pop_first() {
-            playing.end().await;
+        while let Some((_, hosted)) = self.hosted.pop_first() {
+            hosted.shut_down().await;
         }
     }
 
     /// Deletes all gateways, including their keys.
-    pub async fn forget(&mut self) -> Result<(), StoreError> {
+    pub async fn delete_all(&mut self) -> Result<(), StoreError> {
         self.apply_list(BTreeMap::new()).await
     }
 
@@ -161,13 +161,13 @@ impl<P: VRouterPlane> Gateways<P> {
         tracing::info!(cvlan = %gateway.cvlan, tenant = %gateway.tenant, port, "starting the gateway");
         let stats = Rc::default();
         let plane = self.plane.gateway(key.to_bytes(), port);
-        let plane = Watched { plane, stats: Rc::clone(&stats) };
+        let plane = StatsCache { plane, stats: Rc::clone(&stats) };
         let gateway = Rc::new(Gateway::new(cvlan, gateway, port, key, store, self.common.clone()));
         let (stop, stopped) = oneshot::channel();
-        let task = spawn_local(play(gateway.clone(), plane, self.folder_of(cvlan), stopped));
+        let task = spawn_local(run_gateway(gateway.clone(), plane, self.dir_of(cvlan), stopped));
         let listed = RunningGateway { gateway: Rc::downgrade(&gateway), stats };
         self.running.borrow_mut().insert(cvlan, listed);
-        self.playing.insert(cvlan, Playing { gateway, stop, task });
+        self.hosted.insert(cvlan, GatewayTask { gateway, stop, task });
     }
 
     /// The key comes from the other vrouter or is generated on first start. It is durable before it
@@ -186,32 +186,32 @@ impl<P: VRouterPlane> Gateways<P> {
                 gateway.number
             )
         })?;
-        let folder = self.folder_of(cvlan);
+        let dir = self.dir_of(cvlan);
         if !gateway.sealed_key.is_empty() {
             return Ok((port, shared_key::open(&self.common.box_key, cvlan, gateway)?));
         }
-        if !gateway.active && !folder.join("wg.key").exists() {
+        if !gateway.active && !dir.join("wg.key").exists() {
             return Err("waiting for the private key from the other vrouter".to_owned());
         }
-        Ok((port, key_load(&folder).map_err(|error| error.to_string())?))
+        Ok((port, key_load(&dir).map_err(|error| error.to_string())?))
     }
 
-    async fn end(&mut self, cvlan: Uuid) {
-        if let Some(playing) = self.playing.remove(&cvlan) {
+    async fn stop_gateway(&mut self, cvlan: Uuid) {
+        if let Some(hosted) = self.hosted.remove(&cvlan) {
             self.running.borrow_mut().remove(&cvlan);
-            playing.end().await;
+            hosted.shut_down().await;
         }
         self.common.gateways.borrow_mut().remove(&cvlan);
     }
 
-    fn folder_of(&self, cvlan: Uuid) -> PathBuf {
-        self.folder.join(cvlan.to_string())
+    fn dir_of(&self, cvlan: Uuid) -> PathBuf {
+        self.dir.join(cvlan.to_string())
     }
 }
 
-impl Playing {
+impl GatewayTask {
     /// Returns once its port is free and its directory is closed.
-    async fn end(self) {
+    async fn shut_down(self) {
         let Self { gateway, stop, task } = self;
         // The directory lock is released with the last reference.
         drop((gateway, stop));
@@ -222,29 +222,32 @@ impl Playing {
 }
 
 /// Lets the shared gateways that are marked active start forwarding.
-pub(crate) fn play_shared_gateways(common: &Common, running: &RunningGateways) {
-    if !common.may_play_shared.replace(true) {
+pub(crate) fn activate_shared_gateways(common: &Common, running: &RunningGateways) {
+    if !common.may_activate_shared.replace(true) {
         let running = running.borrow();
-        running.values().filter_map(|listed| listed.gateway.upgrade()).for_each(|g| g.feed_all());
+        running
+            .values()
+            .filter_map(|listed| listed.gateway.upgrade())
+            .for_each(|g| g.reconfigure());
     }
 }
 
 /// Lists the CVLANs that have a directory.
-fn folders(folder: &Path) -> Result<Vec<Uuid>, StoreError> {
-    let failed = |source| StoreError::Io { path: folder.display().to_string(), source };
-    let entries = match std::fs::read_dir(folder) {
+fn list_cvlan_dirs(dir: &Path) -> Result<Vec<Uuid>, StoreError> {
+    let io_error = |source| StoreError::Io { path: dir.display().to_string(), source };
+    let entries = match std::fs::read_dir(dir) {
         Ok(entries) => entries,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(failed(error)),
+        Err(error) => return Err(io_error(error)),
     };
     let mut found = Vec::new();
     for entry in entries {
-        found.extend(entry.map_err(failed)?.file_name().to_string_lossy().parse::<Uuid>().ok());
+        found.extend(entry.map_err(io_error)?.file_name().to_string_lossy().parse::<Uuid>().ok());
     }
     Ok(found)
 }
 
-fn folder_remove(folder: &Path) -> Result<(), StoreError> {
-    std::fs::remove_dir_all(folder)
-        .map_err(|source| StoreError::Io { path: folder.display().to_string(), source })
+fn remove_dir(dir: &Path) -> Result<(), StoreError> {
+    std::fs::remove_dir_all(dir)
+        .map_err(|source| StoreError::Io { path: dir.display().to_string(), source })
 }

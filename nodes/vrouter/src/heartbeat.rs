@@ -8,7 +8,7 @@
 
 use crate::common::{Common, reachable};
 use crate::gateway::Gateway;
-use crate::gateways::{RunningGateways, play_shared_gateways};
+use crate::gateways::{RunningGateways, activate_shared_gateways};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_core::state::WgKey;
@@ -24,25 +24,25 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
-const EVERY: Duration = Duration::from_secs(1);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before trying the next controller after a failure, and between the parts of a long report.
-const NEXT: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// A controller that takes longer is treated as down.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// If no controller is reachable for this long after startup, shared gateways resume their previous
 /// role.
-const ALONE: Duration = Duration::from_secs(5);
+const STANDALONE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A gateway list that is this much older than a change notification does not include the change.
-const LIST_OLD: Duration = Duration::from_secs(1);
+const LIST_STALE_AFTER: Duration = Duration::from_secs(1);
 /// The error code for a request body that the controller cannot parse.
-const UNKNOWN: &str = "body_invalid";
+const BODY_INVALID: &str = "body_invalid";
 /// Maximum number of endpoints in a request or a response.
 const ENDPOINTS_MAX: usize = 1_000;
 
 // Parsed leniently, because newer controllers may add fields. Large numbers are encoded as strings.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Answer {
+struct HeartbeatResponse {
     memory: String,
     at: String,
     endpoints: Vec<Endpoint>,
@@ -59,54 +59,61 @@ struct Endpoint {
 }
 
 /// Activates shared gateways without confirmation if no controller responds.
-pub(crate) async fn play_alone(common: &Common, running: &RunningGateways) -> Infallible {
-    sleep(ALONE).await;
-    if !common.may_play_shared.get() {
+pub(crate) async fn activate_without_controller(
+    common: &Common,
+    running: &RunningGateways,
+) -> Infallible {
+    sleep(STANDALONE_TIMEOUT).await;
+    if !common.may_activate_shared.get() {
         tracing::warn!("no controller is reachable; shared gateways resume their previous role");
-        play_shared_gateways(common, running);
+        activate_shared_gateways(common, running);
     }
     std::future::pending().await
 }
 
 /// Sends a heartbeat every second.
 pub(crate) async fn send_heartbeats(common: &Common, running: &RunningGateways) -> StoreError {
-    let (mut last, mut at) = (Answer::default(), 0_usize);
+    let (mut last, mut at) = (HeartbeatResponse::default(), 0_usize);
     // Older controllers reject unknown fields.
-    let mut says_failing = true;
+    let mut reports_failing = true;
     loop {
         let urls = match common.urls() {
             Ok(urls) => urls,
             Err(error) => return error,
         };
         let Some(url) = urls.get(at % urls.len().max(1)) else {
-            return StoreError::Damaged("no controller URL");
+            return StoreError::Corrupt("no controller URL");
         };
         let gateways: Vec<Rc<Gateway>> =
             running.borrow().values().filter_map(|listed| listed.gateway.upgrade()).collect();
         let moved = moved_peers(&gateways);
-        let failing = gateways.iter().filter(|gateway| says_failing && gateway.fault().is_some());
+        let failing =
+            gateways.iter().filter(|gateway| reports_failing && gateway.fault().is_some());
         let failing = failing.map(|gateway| gateway.cvlan.to_string()).collect();
-        let began = Instant::now();
-        let answer = timeout(ANSWER_MAX, ask(common, url, &last, (&moved, failing))).await;
-        match answer.unwrap_or(Err(ControllerError::Timeout)) {
-            Ok(answer) => {
-                common.heartbeat_at.set(began);
-                if let Err(error) = apply_answer(common, &gateways, &last, &answer, &moved) {
+        let started = Instant::now();
+        let response =
+            timeout(RESPONSE_TIMEOUT, send_heartbeat(common, url, &last, (&moved, failing))).await;
+        match response.unwrap_or(Err(ControllerError::Timeout)) {
+            Ok(response) => {
+                common.heartbeat_at.set(started);
+                if let Err(error) = apply_response(common, &gateways, &last, &response, &moved) {
                     return error;
                 }
                 // A new leader may run a newer version.
-                says_failing |= answer.memory != last.memory;
-                let has_more = [moved.len(), answer.endpoints.len()].contains(&ENDPOINTS_MAX);
-                last = answer;
-                sleep(if has_more { NEXT } else { EVERY }).await;
+                reports_failing |= response.memory != last.memory;
+                let has_more = [moved.len(), response.endpoints.len()].contains(&ENDPOINTS_MAX);
+                last = response;
+                sleep(if has_more { RETRY_DELAY } else { HEARTBEAT_INTERVAL }).await;
             }
-            Err(ControllerError::Problem { code, .. }) if code == UNKNOWN && says_failing => {
-                says_failing = false;
+            Err(ControllerError::Problem { code, .. })
+                if code == BODY_INVALID && reports_failing =>
+            {
+                reports_failing = false;
             }
             Err(error) => {
                 tracing::debug!(%url, "heartbeat failed: {error}");
                 at = at.wrapping_add(1);
-                sleep(NEXT).await;
+                sleep(RETRY_DELAY).await;
             }
         }
     }
@@ -124,12 +131,12 @@ fn moved_peers(gateways: &[Rc<Gateway>]) -> MovedPeers {
     all.take(ENDPOINTS_MAX).collect()
 }
 
-async fn ask(
+async fn send_heartbeat(
     common: &Common,
     url: &ControllerUrl,
-    last: &Answer,
+    last: &HeartbeatResponse,
     (moved, failing): (&MovedPeers, Vec<String>),
-) -> Result<Answer, ControllerError> {
+) -> Result<HeartbeatResponse, ControllerError> {
     let addresses = common.addresses.borrow().clone();
     let endpoints = moved.iter().map(|((cvlan, peer), at)| PeerEndpoint {
         cvlan_id: cvlan.to_string(),
@@ -143,16 +150,16 @@ async fn ask(
         endpoints: endpoints.collect(),
         failing,
     };
-    let body =
-        serde_json::to_vec(&request).map_err(|error| ControllerError::Answer(error.to_string()))?;
+    let body = serde_json::to_vec(&request)
+        .map_err(|error| ControllerError::InvalidResponse(error.to_string()))?;
     common.controller.post(url, "/vrouter/alive", body).await
 }
 
-fn apply_answer(
+fn apply_response(
     common: &Common,
     gateways: &[Rc<Gateway>],
-    last: &Answer,
-    answer: &Answer,
+    last: &HeartbeatResponse,
+    response: &HeartbeatResponse,
     reported: &MovedPeers,
 ) -> Result<(), StoreError> {
     for gateway in gateways {
@@ -160,22 +167,22 @@ fn apply_answer(
             .moved
             .borrow_mut()
             .retain(|peer, at| reported.get(&(gateway.cvlan, *peer)) != Some(at));
-        if answer.memory != last.memory {
+        if response.memory != last.memory {
             // A new leader has no endpoints yet.
-            gateway.moved_all()?;
+            gateway.queue_all_endpoints()?;
         }
-        let here = answer.endpoints.iter().filter(|told| told.cvlan_id == gateway.cvlan);
-        let here: Vec<(WgKey, SocketAddr)> = here.filter_map(Endpoint::read).collect();
-        if !here.is_empty() && !gateway.plays() {
-            gateway.store.borrow_mut().endpoints_change(&here, &[])?;
+        let endpoints = response.endpoints.iter().filter(|entry| entry.cvlan_id == gateway.cvlan);
+        let endpoints: Vec<(WgKey, SocketAddr)> = endpoints.filter_map(Endpoint::read).collect();
+        if !endpoints.is_empty() && !gateway.should_forward() {
+            gateway.store.borrow_mut().update_endpoints(&endpoints, &[])?;
         }
     }
-    if answer.memory == last.memory && answer.returns != last.returns {
-        gateways.iter().for_each(|gateway| gateway.call_again.notify_one());
+    if response.memory == last.memory && response.returns != last.returns {
+        gateways.iter().for_each(|gateway| gateway.rehandshake.notify_one());
     }
-    let is_old = common.list_at.get().is_none_or(|at| at.elapsed() > LIST_OLD);
-    if answer.gateways != last.gateways && !last.gateways.is_empty() && is_old {
-        common.list_again.notify_one();
+    let is_stale = common.list_at.get().is_none_or(|at| at.elapsed() > LIST_STALE_AFTER);
+    if response.gateways != last.gateways && !last.gateways.is_empty() && is_stale {
+        common.refresh_list.notify_one();
     }
     Ok(())
 }

@@ -15,7 +15,7 @@ const ENCAPSULATED_KEY_BYTES: usize = 32;
 /// Decryption failed, or a public key has low order.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the message was altered, or sealed for another recipient or purpose")]
-pub(crate) struct Unopened;
+pub(crate) struct HpkeError;
 
 /// Adapts a source of cryptographic randomness to the trait that `hpke` requires.
 struct Random<F>(F);
@@ -36,8 +36,8 @@ impl<F: FnMut(&mut [u8])> RngCore for Random<F> {
 
 impl<F: FnMut(&mut [u8])> CryptoRng for Random<F> {}
 
-fn decode_key<K: Deserializable>(bytes: &[u8]) -> Result<K, Unopened> {
-    K::from_bytes(bytes).map_err(|_| Unopened)
+fn decode_key<K: Deserializable>(bytes: &[u8]) -> Result<K, HpkeError> {
+    K::from_bytes(bytes).map_err(|_| HpkeError)
 }
 
 /// Seals a message. `info` names its purpose; `fill_random` supplies the ephemeral key.
@@ -47,7 +47,7 @@ pub(crate) fn seal(
     info: &[u8],
     aad: &[u8],
     message: &[u8],
-) -> Result<Vec<u8>, Unopened> {
+) -> Result<Vec<u8>, HpkeError> {
     let sender = (decode_key(own.as_bytes())?, decode_key(PublicKey::from(own).as_bytes())?);
     let sealed = hpke::single_shot_seal::<ChaCha20Poly1305, HkdfSha256, Kem, _>(
         &OpModeS::Auth(sender),
@@ -57,7 +57,7 @@ pub(crate) fn seal(
         aad,
         &mut Random(fill_random),
     );
-    let (encapsulated, ciphertext) = sealed.map_err(|_| Unopened)?;
+    let (encapsulated, ciphertext) = sealed.map_err(|_| HpkeError)?;
     Ok(encapsulated.to_bytes().into_iter().chain(ciphertext).collect())
 }
 
@@ -67,9 +67,9 @@ pub(crate) fn open(
     info: &[u8],
     aad: &[u8],
     sealed: &[u8],
-) -> Result<Vec<u8>, Unopened> {
+) -> Result<Vec<u8>, HpkeError> {
     let (encapsulated, ciphertext) =
-        sealed.split_at_checked(ENCAPSULATED_KEY_BYTES).ok_or(Unopened)?;
+        sealed.split_at_checked(ENCAPSULATED_KEY_BYTES).ok_or(HpkeError)?;
     let opened = hpke::single_shot_open::<ChaCha20Poly1305, HkdfSha256, Kem>(
         &OpModeR::Auth(decode_key(from.as_bytes())?),
         &decode_key(own.as_bytes())?,
@@ -78,7 +78,7 @@ pub(crate) fn open(
         ciphertext,
         aad,
     );
-    opened.map_err(|_| Unopened)
+    opened.map_err(|_| HpkeError)
 }
 
 #[cfg(test)]
@@ -98,7 +98,7 @@ mod tests {
 
     /// RFC 9180, appendix A.2.3.
     #[test]
-    fn the_rfc_has_the_same_message() {
+    fn matches_the_rfc_test_vector() {
         let ikm = hex("938d3daa5a8904540bc24f48ae90eed3f4f7f11839560597b55e7c9598c996c0");
         let random = |bytes: &mut [u8]| bytes.copy_from_slice(&ikm);
         let receiver = secret("3ca22a6d1cda1bb9480949ec5329d3bf0b080ca4c45879c95eddb55c70b80b82");
@@ -121,9 +121,9 @@ mod tests {
             ("altered", &from, info, &altered),
             ("cut off", &from, info, &sealed[..20]),
         ] {
-            assert_eq!(open((&receiver, from), info, aad, sealed), Err(Unopened), "{what}");
+            assert_eq!(open((&receiver, from), info, aad, sealed), Err(HpkeError), "{what}");
         }
         let invalid = PublicKey::from([0; 32]);
-        assert_eq!(seal((&sender, &invalid), random, info, aad, message), Err(Unopened));
+        assert_eq!(seal((&sender, &invalid), random, info, aad, message), Err(HpkeError));
     }
 }

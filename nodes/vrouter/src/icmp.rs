@@ -7,7 +7,7 @@ use etherparse::{Icmpv4Type, Icmpv6Type, NetSlice, PacketBuilder, SlicedPacket, 
 use std::net::IpAddr;
 
 /// Hop limit of the packets that a gateway originates.
-pub(crate) const HOPS: u8 = 64;
+pub(crate) const HOP_LIMIT: u8 = 64;
 /// Maximum bytes quoted in an error, so that it fits in 576 bytes for IPv4 (RFC 1812, section
 /// 4.3.2.3) and 1280 for IPv6 (RFC 4443, section 2.4).
 const QUOTE_IPV4_MAX: usize = 576 - 20 - 8;
@@ -29,61 +29,61 @@ pub enum Unreachable {
 }
 
 /// Builds an echo reply. Returns `None` if the packet is not a complete echo request.
-pub fn pong(packet: &[u8]) -> Option<Vec<u8>> {
+pub fn echo_reply(packet: &[u8]) -> Option<Vec<u8>> {
     let sliced = SlicedPacket::from_ip(packet).ok()?;
-    let mut answer = Vec::with_capacity(packet.len());
+    let mut reply = Vec::with_capacity(packet.len());
     let written = match (sliced.net?, sliced.transport?) {
         (NetSlice::Ipv4(ip), TransportSlice::Icmpv4(icmp)) => {
             let Icmpv4Type::EchoRequest(echo) = icmp.icmp_type() else { return None };
-            PacketBuilder::ipv4(ip.header().destination(), ip.header().source(), HOPS)
+            PacketBuilder::ipv4(ip.header().destination(), ip.header().source(), HOP_LIMIT)
                 .icmpv4_echo_reply(echo.id, echo.seq)
-                .write(&mut answer, icmp.payload())
+                .write(&mut reply, icmp.payload())
         }
         (NetSlice::Ipv6(ip), TransportSlice::Icmpv6(icmp)) => {
             let Icmpv6Type::EchoRequest(echo) = icmp.icmp_type() else { return None };
-            PacketBuilder::ipv6(ip.header().destination(), ip.header().source(), HOPS)
+            PacketBuilder::ipv6(ip.header().destination(), ip.header().source(), HOP_LIMIT)
                 .icmpv6_echo_reply(echo.id, echo.seq)
-                .write(&mut answer, icmp.payload())
+                .write(&mut reply, icmp.payload())
         }
         _ => return None,
     };
-    written.is_ok().then_some(answer)
+    written.is_ok().then_some(reply)
 }
 
 /// Builds a destination unreachable error. Returns `None` for ICMP errors and fragments, which must
 /// not trigger one (RFC 1122, section 3.2.2; RFC 4443, section 2.4).
-pub fn unreachable(packet: &[u8], from: IpAddr, why: Unreachable) -> Option<Vec<u8>> {
+pub fn unreachable(packet: &[u8], from: IpAddr, reason: Unreachable) -> Option<Vec<u8>> {
     let sliced = SlicedPacket::from_ip(packet).ok()?;
     if sliced.is_ip_payload_fragmented() || sliced.transport.as_ref().is_some_and(is_error) {
         return None;
     }
-    let mut answer = Vec::new();
+    let mut reply = Vec::new();
     let written = match (sliced.net?, from) {
         (NetSlice::Ipv4(ip), IpAddr::V4(from)) => {
-            let why = match why {
+            let reason = match reason {
                 Unreachable::Network => DestUnreachableHeader::Network,
                 Unreachable::Host => DestUnreachableHeader::Host,
                 Unreachable::Service => DestUnreachableHeader::Port,
                 Unreachable::Prohibited => DestUnreachableHeader::FilterProhibited,
             };
-            PacketBuilder::ipv4(from.octets(), ip.header().source(), HOPS)
-                .icmpv4(Icmpv4Type::DestinationUnreachable(why))
-                .write(&mut answer, quote(packet, QUOTE_IPV4_MAX))
+            PacketBuilder::ipv4(from.octets(), ip.header().source(), HOP_LIMIT)
+                .icmpv4(Icmpv4Type::DestinationUnreachable(reason))
+                .write(&mut reply, quote(packet, QUOTE_IPV4_MAX))
         }
         (NetSlice::Ipv6(ip), IpAddr::V6(from)) => {
-            let why = match why {
+            let reason = match reason {
                 Unreachable::Network => DestUnreachableCode::NoRoute,
                 Unreachable::Host => DestUnreachableCode::Address,
                 Unreachable::Service => DestUnreachableCode::Port,
                 Unreachable::Prohibited => DestUnreachableCode::Prohibited,
             };
-            PacketBuilder::ipv6(from.octets(), ip.header().source(), HOPS)
-                .icmpv6(Icmpv6Type::DestinationUnreachable(why))
-                .write(&mut answer, quote(packet, QUOTE_IPV6_MAX))
+            PacketBuilder::ipv6(from.octets(), ip.header().source(), HOP_LIMIT)
+                .icmpv6(Icmpv6Type::DestinationUnreachable(reason))
+                .write(&mut reply, quote(packet, QUOTE_IPV6_MAX))
         }
         _ => return None,
     };
-    written.is_ok().then_some(answer)
+    written.is_ok().then_some(reply)
 }
 
 /// Returns true if the packet is an ICMP or ICMPv6 error.

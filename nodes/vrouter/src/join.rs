@@ -3,12 +3,12 @@
 //! The certificate's key is durable before it is sent to a controller. Retrying recovers from a
 //! crash at any later point, because the same token and key identify the same vrouter.
 
-use cvlan_core::name::secret_pasted;
+use cvlan_core::name::clean_pasted_secret;
 use cvlan_core::version;
 use cvlan_core::vrouter::vrouter_token_parse;
 use cvlan_link::backoff::Backoff;
 use cvlan_link::controller::{ControllerClient, ControllerError, ControllerUrl};
-use cvlan_link::enrol::{EnrolError, certificate_check, csr_pem, device_key_new, trust_token};
+use cvlan_link::enrol::{EnrolError, check_certificate, csr_pem, generate_device_key, trust_token};
 use cvlan_link::store::{Enrolment, Identity, Store, StoreError};
 use cvlan_link::{URLS_MAX, tls};
 use cvlan_proto::v1;
@@ -19,7 +19,7 @@ use uuid::Uuid;
 // Parsed leniently, because newer controllers may add fields.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Answer {
+struct JoinResponse {
     vrouter_id: Uuid,
     #[serde(default)]
     name: String,
@@ -54,7 +54,7 @@ pub(crate) fn trust_new_token(
          token. To join as another vrouter, stop it and remove its state directory"
     );
     trust_token(store, &claims.ca_spki_sha256, &claims.urls)?;
-    store.token_set(id).map(|()| false)
+    store.set_token(id).map(|()| false)
 }
 
 /// Joins with a token, retrying until a controller accepts or rejects it.
@@ -63,9 +63,9 @@ pub(crate) async fn join(store: &mut Store, token: &str, endpoint: &str) -> Resu
     let claims = vrouter_token_parse(token).map_err(EnrolError::Token)?;
     let urls = claims.urls.iter().filter_map(|url| url.parse::<ControllerUrl>().ok());
     let urls: Vec<ControllerUrl> = urls.take(URLS_MAX).collect();
-    let enrolment = enrolment_begin(store, &claims)?;
+    let enrolment = begin_enrolment(store, &claims)?;
     let request = v1::VRouterJoinRequest {
-        token: secret_pasted(token),
+        token: clean_pasted_secret(token),
         csr: csr_pem(&enrolment.device_key)?,
         endpoint: endpoint.to_owned(),
         version: version::get().to_owned(),
@@ -76,11 +76,12 @@ pub(crate) async fn join(store: &mut Store, token: &str, endpoint: &str) -> Resu
     let controller = ControllerClient::new(&tls).map_err(|error| crypto(error.to_string()))?;
     let mut backoff = Backoff::new(urls.len());
     for url in urls.iter().cycle() {
-        let error = match controller.post::<Answer>(url, "/vrouter/join", body.clone()).await {
-            Ok(answer) => {
-                certificate_check(&answer.certificate, &enrolment.device_key)?;
-                tracing::info!(vrouter = %answer.name, "joined");
-                return Ok(store.enrolment_complete(&identity(enrolment, answer))?);
+        let error = match controller.post::<JoinResponse>(url, "/vrouter/join", body.clone()).await
+        {
+            Ok(response) => {
+                check_certificate(&response.certificate, &enrolment.device_key)?;
+                tracing::info!(vrouter = %response.name, "joined");
+                return Ok(store.complete_enrolment(&identity(enrolment, response))?);
             }
             Err(error) => error,
         };
@@ -94,40 +95,40 @@ pub(crate) async fn join(store: &mut Store, token: &str, endpoint: &str) -> Resu
     Err(EnrolError::NoUrl)
 }
 
-fn enrolment_begin(
+fn begin_enrolment(
     store: &mut Store,
     claims: &v1::VRouterTokenClaims,
 ) -> Result<Enrolment, EnrolError> {
     let token_id = Uuid::from_slice(&claims.vrouter_id).unwrap_or_default();
     let ca_pin = claims.ca_spki_sha256.as_slice().try_into().unwrap_or_default();
-    let begun = store.enrolment()?.filter(|begun| {
-        begun.token_id == token_id && begun.ca_pin == ca_pin && !begun.device_key.is_empty()
+    let pending = store.enrolment()?.filter(|pending| {
+        pending.token_id == token_id && pending.ca_pin == ca_pin && !pending.device_key.is_empty()
     });
-    let enrolment = match begun {
-        Some(begun) => begun,
+    let enrolment = match pending {
+        Some(pending) => pending,
         // A vrouter belongs to no tenant, and its token contains a secret instead of a machine's
         // nonce.
         None => Enrolment {
             token_id,
             tenant_slug: String::new(),
             ca_pin,
-            device_key: device_key_new()?,
+            device_key: generate_device_key()?,
             nonce: [0; 16],
         },
     };
-    store.enrolment_begin(&enrolment, &claims.urls)?;
+    store.begin_enrolment(&enrolment, &claims.urls)?;
     Ok(enrolment)
 }
 
-fn identity(enrolment: Enrolment, answer: Answer) -> Identity {
+fn identity(enrolment: Enrolment, response: JoinResponse) -> Identity {
     Identity {
-        node_id: answer.vrouter_id,
+        node_id: response.vrouter_id,
         // Each gateway has its own key.
         wg_key: [0; 32],
         ca_pin: enrolment.ca_pin,
         device_key: enrolment.device_key,
-        certificate: answer.certificate,
-        ca_chain: answer.ca_chain.concat(),
+        certificate: response.certificate,
+        ca_chain: response.ca_chain.concat(),
     }
 }
 
@@ -137,7 +138,7 @@ mod tests {
     use cvlan_core::vrouter::vrouter_token_make;
 
     #[test]
-    fn only_the_own_token_is_used_up() {
+    fn only_the_vrouters_own_token_is_consumed() {
         let directory = tempfile::tempdir().unwrap();
         let mut store = Store::open_vrouter(&directory.path().join("state")).unwrap();
         let claims = |id: u8| v1::VRouterTokenClaims {
@@ -146,7 +147,7 @@ mod tests {
             ca_spki_sha256: vec![8; 32],
             urls: vec!["https://192.0.2.1:8444".into()],
         };
-        enrolment_begin(&mut store, &claims(2)).unwrap();
+        begin_enrolment(&mut store, &claims(2)).unwrap();
         let own = Uuid::from_bytes([1; 16]);
         for (id, wanted) in [(1, true), (2, false)] {
             let token = vrouter_token_make(&claims(id));

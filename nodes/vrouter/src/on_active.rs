@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-const TIME_MAX: Duration = Duration::from_secs(30);
+const HOOK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs the hook of `flag` for a gateway that has changed its role.
 pub(crate) async fn run(
@@ -16,8 +16,8 @@ pub(crate) async fn run(
     gateway: &VRouterGateway,
     port: u16,
 ) -> Result<(), String> {
-    let done = run_within(TIME_MAX, command, gateway, port).await;
-    done.map_err(|why| format!("{flag} {command:?}: {why}"))
+    let result = run_within(HOOK_TIMEOUT, command, gateway, port).await;
+    result.map_err(|reason| format!("{flag} {command:?}: {reason}"))
 }
 
 async fn run_within(
@@ -33,22 +33,22 @@ async fn run_within(
     shell.env("CVLAN_GATEWAY_PORT", port.to_string());
     // Do not leak the join token to the hook.
     shell.env_remove("CVLAN_JOIN_TOKEN");
-    let why = match timeout(limit, shell.status()).await {
+    let reason = match timeout(limit, shell.status()).await {
         Ok(Ok(status)) if status.success() => return Ok(()),
         Ok(Ok(status)) => format!("failed with {status}"),
         Ok(Err(error)) => error.to_string(),
         Err(_) => format!("timed out after {} s and was killed", limit.as_secs()),
     };
-    Err(why)
+    Err(reason)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cvlan_testkit::PATIENCE;
+    use cvlan_testkit::TEST_TIMEOUT;
 
     #[tokio::test]
-    async fn the_command_knows_the_gateway_and_its_failure_is_explained() {
+    async fn hook_gets_gateway_variables_and_failures_are_reported() {
         let gateway = VRouterGateway {
             tenant: "acme".into(),
             cvlan: "office".into(),
@@ -57,14 +57,17 @@ mod tests {
         };
         let knows = r#"test "$CVLAN_GATEWAY $CVLAN_GATEWAY_NUMBER $CVLAN_GATEWAY_PORT" = "acme/office 3 7""#;
         for (command, limit, wanted) in [
-            (knows, PATIENCE, ""),
-            ("exit 3", PATIENCE, "exit status: 3"),
+            (knows, TEST_TIMEOUT, ""),
+            ("exit 3", TEST_TIMEOUT, "exit status: 3"),
             ("exec sleep 600", Duration::from_secs(1), "took longer than 1 s"),
-            ("/nowhere/command", PATIENCE, "exit status: 127"),
+            ("/nowhere/command", TEST_TIMEOUT, "exit status: 127"),
         ] {
-            let done = run_within(limit, command, &gateway, 7).await;
-            let said = done.err().unwrap_or_default();
-            assert!(said.contains(wanted) && said.is_empty() == wanted.is_empty(), "{said}");
+            let result = run_within(limit, command, &gateway, 7).await;
+            let message = result.err().unwrap_or_default();
+            assert!(
+                message.contains(wanted) && message.is_empty() == wanted.is_empty(),
+                "{message}"
+            );
         }
     }
 }

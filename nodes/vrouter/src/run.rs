@@ -2,7 +2,7 @@
 
 use crate::common::Common;
 use crate::data_plane::VRouterPlane;
-use crate::gateway_list::{self, Ended};
+use crate::gateway_list::{self, PollEnd};
 use crate::gateways::Gateways;
 use crate::heartbeat;
 use crate::join::{join, trust_new_token};
@@ -12,7 +12,7 @@ use crate::tools::Tools;
 use crate::vpp::Vpp;
 use anyhow::{Context, Result, bail};
 use cvlan_link::controller::ControllerClient;
-use cvlan_link::daemon::{ended, ready};
+use cvlan_link::daemon::{ready, shutdown_signal};
 use cvlan_link::enrol::{EnrolError, identity_tls};
 use cvlan_link::local;
 use cvlan_link::renew::renew_vrouter;
@@ -29,15 +29,15 @@ use tokio::time::{Instant, timeout};
 
 /// Maximum time that joining delays the readiness notification, so that an unreachable controller
 /// does not block the boot.
-const READY_MAX: Duration = Duration::from_secs(10);
+const READY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why the daemon exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
     /// Stopped on request.
-    Asked,
+    Requested,
     /// A controller rejected the join token.
-    Refused,
+    Rejected,
     /// This vrouter was removed.
     Removed,
 }
@@ -46,15 +46,17 @@ pub enum Exit {
 pub async fn run(settings: &Settings, plane: impl VRouterPlane) -> Result<Exit> {
     let mut store = Store::open_vrouter(&settings.state_dir)?;
     let listener = local::listen(&settings.socket).context("--socket")?;
-    let done = tokio::select! {
-        exit = joined(&mut store, settings) => exit,
-        () = ended() => Ok(Err(Exit::Asked)),
+    let result = tokio::select! {
+        exit = load_or_join(&mut store, settings) => exit,
+        () = shutdown_signal() => Ok(Err(Exit::Requested)),
     };
-    let exit = match done {
+    let exit = match result {
         Ok(Ok(identity)) => {
             // The gateways share single-threaded state. Their packets are forwarded on other
             // threads.
-            LocalSet::new().run_until(play(settings, store, &identity, &listener, plane)).await
+            LocalSet::new()
+                .run_until(run_gateways(settings, store, &identity, &listener, plane))
+                .await
         }
         Ok(Err(exit)) => Ok(exit),
         Err(error) => Err(error),
@@ -68,12 +70,14 @@ fn mark_token_used(settings: &Settings) {
     if cvlan_link::daemon::is_service()
         && let Err(error) = std::fs::write(settings.socket.with_file_name("token-used"), "")
     {
-        tracing::warn!("cannot remove the used join token from the settings: {error}; delete it there");
+        tracing::warn!(
+            "cannot remove the used join token from the settings: {error}; delete it there"
+        );
     }
 }
 
 /// Returns this vrouter's identity, joining first if necessary.
-async fn joined(store: &mut Store, settings: &Settings) -> Result<Result<Identity, Exit>> {
+async fn load_or_join(store: &mut Store, settings: &Settings) -> Result<Result<Identity, Exit>> {
     match (store.identity()?, &settings.join_token) {
         (Some(identity), token) => {
             if let Some(token) = token
@@ -87,20 +91,20 @@ async fn joined(store: &mut Store, settings: &Settings) -> Result<Result<Identit
             let endpoint = settings.endpoint.to_string();
             let joining = join(store, token, &endpoint);
             tokio::pin!(joining);
-            let done = match timeout(READY_MAX, &mut joining).await {
-                Ok(done) => done,
+            let result = match timeout(READY_TIMEOUT, &mut joining).await {
+                Ok(result) => result,
                 Err(_) => {
                     ready();
                     joining.await
                 }
             };
-            match done {
+            match result {
                 Ok(()) => mark_token_used(settings),
                 Err(
                     error @ (EnrolError::Refused { .. } | EnrolError::Token(_) | EnrolError::NoUrl),
                 ) => {
                     tracing::error!("{error}");
-                    return Ok(Err(Exit::Refused));
+                    return Ok(Err(Exit::Rejected));
                 }
                 Err(error @ (EnrolError::Store(_) | EnrolError::Crypto(_))) => {
                     return Err(error.into());
@@ -116,7 +120,7 @@ async fn joined(store: &mut Store, settings: &Settings) -> Result<Result<Identit
 }
 
 /// Runs all gateways.
-async fn play(
+async fn run_gateways(
     settings: &Settings,
     mut store: Store,
     identity: &Identity,
@@ -135,7 +139,7 @@ async fn play(
         store: RefCell::new(store),
         id: identity.node_id,
         endpoint: settings.endpoint.clone(),
-        answers_names: Cell::new(true),
+        serves_dns: Cell::new(true),
         connects_sites: plane.vpp().is_some(),
         addresses: watch::Sender::default(),
         box_key: box_key.into(),
@@ -144,14 +148,14 @@ async fn play(
         vpp: plane.vpp().cloned(),
         heartbeat_at: Cell::new(Instant::now()),
         // VPP has kept forwarding for them throughout.
-        may_play_shared: Cell::new(plane.vpp().is_some()),
-        list_again: Notify::new(),
+        may_activate_shared: Cell::new(plane.vpp().is_some()),
+        refresh_list: Notify::new(),
         list_at: Cell::default(),
         status: RefCell::new(status),
         gateways: RefCell::new(BTreeMap::new()),
     });
     let vpp = plane.vpp().cloned();
-    let names = vpp.as_ref().map(Vpp::answers_names);
+    let names = vpp.as_ref().map(Vpp::serves_dns);
     let mut gateways = Gateways::open(&settings.state_dir, plane, common.clone())?;
     let running = gateways.running();
     let tools = Tools { common: common.clone(), running: running.clone(), vpp };
@@ -159,39 +163,39 @@ async fn play(
     ready();
     let end = tokio::select! {
         end = gateway_list::follow(&common, &mut gateways) => end,
-        error = renew_vrouter(&common.controller, &common.store) => Ended::Store(error),
-        error = heartbeat::send_heartbeats(&common, &running) => Ended::Store(error),
-        never = heartbeat::play_alone(&common, &running) => match never {},
+        error = renew_vrouter(&common.controller, &common.store) => PollEnd::Store(error),
+        error = heartbeat::send_heartbeats(&common, &running) => PollEnd::Store(error),
+        never = heartbeat::activate_without_controller(&common, &running) => match never {},
         never = common.watch_endpoint_addresses() => match never {},
-        never = names_follow(&common, names) => match never {},
-        never = local::answer(listener, |request| tools.reply(request)) => match never {},
-        () = ended() => {
-            gateways.end_all().await;
+        never = watch_dns_health(&common, names) => match never {},
+        never = local::respond(listener, |request| tools.reply(request)) => match never {},
+        () = shutdown_signal() => {
+            gateways.stop_all().await;
             tracing::info!("ended");
-            return Ok(Exit::Asked);
+            return Ok(Exit::Requested);
         }
     };
     match end {
-        Ended::Store(error) => {
-            gateways.end_all().await;
+        PollEnd::Store(error) => {
+            gateways.stop_all().await;
             Err(error.into())
         }
-        Ended::Removed(detail) => {
+        PollEnd::Removed(detail) => {
             tracing::error!("{detail}");
-            gateways.forget().await?;
-            common.store.borrow_mut().forget()?;
-            common.store.borrow_mut().gateways_revision_set("")?;
+            gateways.delete_all().await?;
+            common.store.borrow_mut().delete_identity()?;
+            common.store.borrow_mut().set_gateways_revision("")?;
             Ok(Exit::Removed)
         }
     }
 }
 
 /// Reports to the controllers whether devices can resolve names.
-async fn names_follow(common: &Common, names: Option<watch::Receiver<bool>>) -> Infallible {
+async fn watch_dns_health(common: &Common, names: Option<watch::Receiver<bool>>) -> Infallible {
     if let Some(mut names) = names {
         while names.changed().await.is_ok() {
-            common.answers_names.set(*names.borrow_and_update());
-            common.list_again.notify_one();
+            common.serves_dns.set(*names.borrow_and_update());
+            common.refresh_list.notify_one();
         }
     }
     std::future::pending().await

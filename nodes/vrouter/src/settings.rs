@@ -9,7 +9,7 @@ use crate::dns::{Resolvers, Source};
 use crate::endpoint::Endpoint;
 use crate::vpp::VppSettings;
 use anyhow::{Context, Result, anyhow};
-use cvlan_link::settings::path_check;
+use cvlan_link::settings::check_path;
 use serde::Deserialize;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 /// Settings from one source; `None` means unset.
 #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
-pub struct Given {
+pub struct RawSettings {
     /// The token from `cvlanctl vrouter add NAME`; only needed once. The flag is visible in the
     /// process list, so prefer the variable or the file
     #[arg(long, env = "CVLAN_JOIN_TOKEN", value_name = "cvr_…", hide_env_values = true)]
@@ -77,16 +77,16 @@ pub struct Settings {
     pub vpp: Option<VppSettings>,
 }
 
-impl Given {
+impl RawSettings {
     /// Merges these settings with the file and the defaults, and validates them.
     pub fn settings(self, config: Option<&Path>) -> Result<Settings> {
-        let file = config.map(file_read).transpose()?.unwrap_or_default();
+        let file = config.map(read_config_file).transpose()?.unwrap_or_default();
         let endpoint = self.endpoint.or(file.endpoint).context(
             "--endpoint is required: the HOST:PORT at which machines and phones reach this \
              vrouter over UDP, such as gw.example.net:51820",
         )?;
         let endpoint: Endpoint = endpoint.parse()?;
-        let dns = self.dns.or(file.dns).as_deref().map(resolver_parse).transpose()?;
+        let dns = self.dns.or(file.dns).as_deref().map(parse_resolver).transpose()?;
         let address = self.vpp_address.or(file.vpp_address);
         let vpp = self.vpp.or(file.vpp);
         let vpp = vpp.map(|socket| VppSettings { socket, address, endpoint: endpoint.clone() });
@@ -95,7 +95,7 @@ impl Given {
         let vpp_socket = vpp.as_ref().map(|vpp| &vpp.socket);
         let files = [Some(("--socket", &socket)), vpp_socket.map(|path| ("--vpp", path))];
         for (flag, path) in files.into_iter().flatten().chain([("--state-dir", &state_dir)]) {
-            path_check(path, *path == state_dir)
+            check_path(path, *path == state_dir)
                 .map_err(|fault| anyhow!("{flag} {path:?}: {fault}"))?;
         }
         Ok(Settings {
@@ -119,7 +119,7 @@ impl Settings {
 }
 
 /// Parses an IP address with an optional port, which defaults to 53.
-fn resolver_parse(text: &str) -> Result<SocketAddr> {
+fn parse_resolver(text: &str) -> Result<SocketAddr> {
     let address =
         text.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, 53)).or_else(|_| text.parse());
     address.with_context(|| {
@@ -130,11 +130,11 @@ fn resolver_parse(text: &str) -> Result<SocketAddr> {
     })
 }
 
-fn file_read(path: &Path) -> Result<Given> {
+fn read_config_file(path: &Path) -> Result<RawSettings> {
     let read = || {
         let text = cvlan_link::text::decode(&std::fs::read(path)?);
         if text.trim().is_empty() {
-            return Ok(Given::default());
+            return Ok(RawSettings::default());
         }
         anyhow::Ok(serde_saphyr::from_str(&text)?)
     };
@@ -146,9 +146,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_resolver_has_an_address_and_maybe_a_port() {
+    fn resolver_is_an_address_with_optional_port() {
         let check = |text: &str, wanted: Option<&str>| {
-            let found = resolver_parse(text).map(|at| at.to_string()).ok();
+            let found = parse_resolver(text).map(|at| at.to_string()).ok();
             assert_eq!(found.as_deref(), wanted, "{text}");
         };
         check("192.0.2.53", Some("192.0.2.53:53"));
@@ -159,11 +159,11 @@ mod tests {
     }
 
     #[test]
-    fn flags_go_before_the_file_and_a_wrong_key_is_named() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("vrouter.yaml");
+    fn flags_override_the_file_and_unknown_keys_are_reported() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("vrouter.yaml");
         std::fs::write(&file, "endpoint: a.example:7\nstate-dir: /file\n").unwrap();
-        let flags = Given { state_dir: Some("/flag".into()), ..Given::default() };
+        let flags = RawSettings { state_dir: Some("/flag".into()), ..RawSettings::default() };
         let settings = flags.clone().settings(Some(&file)).unwrap();
         assert_eq!(settings.endpoint.to_string(), "a.example:7");
         assert_eq!(
@@ -173,7 +173,7 @@ mod tests {
         let error = flags.clone().settings(None).unwrap_err().to_string();
         assert!(error.contains("--endpoint is missing"), "{error}");
         std::fs::write(&file, "endpoint: a.example:7\nstate-dir: ~/vrouter\n").unwrap();
-        let error = Given::default().settings(Some(&file)).unwrap_err().to_string();
+        let error = RawSettings::default().settings(Some(&file)).unwrap_err().to_string();
         assert!(error.contains("--state-dir \"~/vrouter\": the path begins with ~"), "{error}");
         std::fs::write(&file, "endpiont: a.example:7\n").unwrap();
         let error = format!("{:#}", flags.settings(Some(&file)).unwrap_err());

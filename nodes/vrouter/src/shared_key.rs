@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_that_version_0_2_sealed_opens() {
+    fn key_sealed_by_version_0_2_can_be_opened() {
         let [one, two, key] = [1, 2, 3].map(|n| StaticSecret::from([n; 32]));
         let sealed = "rAGyIJ6GNU+4UyN7XeD0+rE8f8v0M6YcAZNpYX/s8Qs+1m36Ryk/7Y9/cFuZTAX55zHEu3bXWZpSyRT7\
                       h+hADRKWMstPjNW3pKZf5n9fCkQ=";

@@ -121,7 +121,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn people_and_scripts_read_the_same_list() {
+    fn table_and_json_show_the_same_list() {
         let mut list = List::new(&["cvlan", "rxBytes", "addresses", "up", "endpoint"]);
         list.push([json!("acme/office"), json!(7), json!(["a", "b"]), json!(true), Value::Null]);
         let text = list.to_string();

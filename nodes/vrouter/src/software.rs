@@ -5,7 +5,7 @@ use crate::gateway_plane::GatewayPlane;
 use crate::switch::CvlanSwitch;
 use cvlan_link::network_map::SharedMap;
 use cvlan_tunnel::{
-    Config, DropReason, Filter, FilterReport, Hub, HubPlace, Patch, PeerStats, PrefixTable,
+    Config, DropReason, Filter, FilterReport, Hub, HubEndpoints, Patch, PeerStats, PrefixTable,
     PublicKey, TunnelError,
 };
 use std::collections::BTreeMap;
@@ -50,13 +50,13 @@ impl GatewayPlane for SoftwareGateway {
         true
     }
 
-    fn filter_set(&mut self, filter: Option<Arc<Filter>>) -> bool {
-        self.switch.filter_set(filter);
+    fn set_filter(&mut self, filter: Option<Arc<Filter>>) -> bool {
+        self.switch.set_filter(filter);
         true
     }
 
-    fn prefixes_set(&mut self, prefixes: PrefixTable) {
-        self.switch.prefixes_set(prefixes.clone());
+    fn set_prefixes(&mut self, prefixes: PrefixTable) {
+        self.switch.set_prefixes(prefixes.clone());
         self.hub.prefixes_set(prefixes);
     }
 
@@ -72,16 +72,16 @@ impl GatewayPlane for SoftwareGateway {
         sums.into_iter().collect()
     }
 
-    fn place_set(&mut self, place: HubPlace) {
-        self.hub.place_set(place);
+    fn set_location(&mut self, index: HubEndpoints) {
+        self.hub.set_location(index);
     }
 
-    async fn call(&self, peers: &[PublicKey]) {
-        self.hub.call(peers).await;
+    async fn initiate_handshakes(&self, peers: &[PublicKey]) {
+        self.hub.initiate_handshakes(peers).await;
     }
 
-    async fn call_again(&self, peers: &[PublicKey]) {
-        self.hub.call_again(peers).await;
+    async fn reinitiate_handshakes(&self, peers: &[PublicKey]) {
+        self.hub.force_handshakes(peers).await;
     }
 
     async fn stats(&mut self) -> Vec<PeerStats> {

@@ -13,7 +13,7 @@ use std::path::Path;
 
 /// Sent over the local socket as JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Question {
+pub enum Query {
     /// Returns a [`Status`].
     Status,
     /// Returns a [`List`], as do the following queries.
@@ -143,7 +143,7 @@ impl fmt::Display for Status {
         }
         writeln!(f, "\n{}", table.trim_fmt())?;
         for gateway in &self.gateways {
-            for dropped in Dropped::lately(&gateway.dropped) {
+            for dropped in Dropped::recent(&gateway.dropped) {
                 writeln!(f, "dropped     in {}: {dropped}", gateway.cvlan)?;
             }
             if !gateway.drop_counters.is_empty() {
@@ -199,17 +199,17 @@ impl Status {
 }
 
 /// Fetches the status of the vrouter listening on `socket`.
-pub async fn ask(socket: &Path) -> Result<Status> {
-    question(socket, Question::Status).await
+pub async fn fetch_status(socket: &Path) -> Result<Status> {
+    query(socket, Query::Status).await
 }
 
 /// Fetches a list.
-pub async fn ask_list(socket: &Path, asked: Question) -> Result<List> {
-    question(socket, asked).await
+pub async fn fetch_list(socket: &Path, list_query: Query) -> Result<List> {
+    query(socket, list_query).await
 }
 
-async fn question<T: DeserializeOwned>(socket: &Path, question: Question) -> Result<T> {
-    Ok(Client::connect(socket).await?.ask(&question).await?)
+async fn query<T: DeserializeOwned>(socket: &Path, query: Query) -> Result<T> {
+    Ok(Client::connect(socket).await?.query(&query).await?)
 }
 
 #[cfg(test)]
@@ -217,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn people_read_what_to_do_next() {
+    fn status_output_names_the_next_step() {
         let mut status = Status { name: "edge1".into(), ..Status::default() };
         assert!(status.to_string().contains("cvlanctl gateway set --cvlan NAME edge1"));
         let gateway = |error: &str, node_id: &str, connected| GatewayStatus {
@@ -230,7 +230,7 @@ mod tests {
         };
         let failed = GatewayStatus { on_active_error: "exit 3".into(), ..gateway("", "n", true) };
         let standby = GatewayStatus { active: false, ..gateway("", "n", true) };
-        for (gateway, says) in [
+        for (gateway, expected) in [
             (gateway("port 1 is taken", "n", true), "port 1 is taken"),
             (gateway("", "", false), "waits for a controller"),
             (gateway("", "n", false), "runs without a controller"),
@@ -244,7 +244,7 @@ mod tests {
         ] {
             status.gateways = vec![gateway];
             let text = status.to_string();
-            assert!(text.contains(says) && text.contains("office"), "{text}");
+            assert!(text.contains(expected) && text.contains("office"), "{text}");
         }
         let (from, to, port) = ("10.0.0.2".into(), "10.0.0.3".into(), "tcp/22".into());
         let dropped = Dropped { from, to, port, rule: None, packets: 2, seconds: 3 };

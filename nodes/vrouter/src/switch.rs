@@ -8,8 +8,8 @@
 
 use crate::dns::{Dns, Resolvers};
 use crate::exits::exit_for;
-use crate::icmp::{Unreachable, is_icmp_error, pong, unreachable};
-use cvlan_core::address::names_ipv4;
+use crate::icmp::{Unreachable, echo_reply, is_icmp_error, unreachable};
+use cvlan_core::address::dns_ipv4;
 use cvlan_link::network_map::SharedMap;
 use cvlan_link::networks::is_internet;
 use cvlan_tunnel::{
@@ -22,15 +22,15 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
-/// Maximum number of ICMP errors per [`ERRORS_TIME`], across all peers of a CVLAN.
+/// Maximum number of ICMP errors per [`ERROR_WINDOW`], across all peers of a CVLAN.
 const ERRORS_MAX: u32 = 100;
-const ERRORS_TIME: Duration = Duration::from_secs(1);
+const ERROR_WINDOW: Duration = Duration::from_secs(1);
 
 /// The switch of one CVLAN. Clones share its table.
 #[derive(Clone, Default)]
 pub struct CvlanSwitch {
     table: Arc<RwLock<Table>>,
-    errors: Arc<Mutex<Errors>>,
+    errors: Arc<Mutex<ErrorRateLimiter>>,
     drops: Arc<DropCounters>,
     dns: Dns,
 }
@@ -51,7 +51,7 @@ struct Table {
 
 /// Rate limiter for ICMP errors.
 #[derive(Debug, Default)]
-struct Errors {
+struct ErrorRateLimiter {
     since: Option<Instant>,
     sent: u32,
 }
@@ -71,21 +71,21 @@ impl CvlanSwitch {
     pub fn configure(&self, config: &Config) {
         let mut table = Table { own: own(&config.addresses), ..Table::default() };
         config.peers.iter().for_each(|peer| table.upsert(peer));
-        let mut known = self.write();
-        table.filter = known.filter.take();
-        table.prefixes = std::mem::take(&mut known.prefixes);
-        *known = table;
+        let mut current = self.write();
+        table.filter = current.filter.take();
+        table.prefixes = std::mem::take(&mut current.prefixes);
+        *current = table;
     }
 
     /// Sets all prefixes of the CVLAN. Packets for a prefix without a router never fall back to a
     /// wider route or an exit node.
-    pub fn prefixes_set(&self, prefixes: PrefixTable) {
+    pub fn set_prefixes(&self, prefixes: PrefixTable) {
         self.write().prefixes = prefixes;
     }
 
     /// Sets the filter for packets between peers, effective from the next packet. `None` allows
     /// everything.
-    pub fn filter_set(&self, filter: Option<Arc<Filter>>) {
+    pub fn set_filter(&self, filter: Option<Arc<Filter>>) {
         self.write().filter = filter;
     }
 
@@ -118,17 +118,18 @@ impl CvlanSwitch {
         self.table.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn errors(&self) -> MutexGuard<'_, Errors> {
+    fn errors(&self) -> MutexGuard<'_, ErrorRateLimiter> {
         self.errors.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns true if the filter allows forwarding the packet to a peer.
-    fn lets(&self, table: &Table, packet: &[u8]) -> bool {
+    fn allows(&self, table: &Table, packet: &[u8]) -> bool {
         let Some(filter) = &table.filter else { return true };
-        let ends = source(packet).into_iter().chain(destination(packet));
+        let addresses = source(packet).into_iter().chain(destination(packet));
         // An internet host is attributed to the exit node of the device that it communicates with.
-        let exit =
-            |ip| ends.clone().find_map(|device| exit_for(&self.network_map().read(), device, ip));
+        let exit = |ip| {
+            addresses.clone().find_map(|device| exit_for(&self.network_map().read(), device, ip))
+        };
         // A router beyond an exit node may report an error from a private address.
         let hop = || {
             let device = destination(packet).filter(|_| is_icmp_error(packet))?;
@@ -138,17 +139,17 @@ impl CvlanSwitch {
             let owner = table.owners.get(&ip).copied();
             owner.or_else(|| table.router_of(ip)).or_else(|| exit(ip)).or_else(hop)
         };
-        filter.lets_through(packet, peer, uptime_ms())
+        filter.allows_forward(packet, peer, uptime_ms())
     }
 
     /// Drops the packet, and sends an ICMP unreachable error if the rate limit allows.
-    fn refuse(&self, table: &Table, packet: &[u8], why: Unreachable) -> Verdict {
-        let is_denied = matches!(why, Unreachable::Prohibited);
+    fn reject(&self, table: &Table, packet: &[u8], reason: Unreachable) -> Verdict {
+        let is_denied = matches!(reason, Unreachable::Prohibited);
         self.drops.add(if is_denied { DropReason::Filtered } else { DropReason::NoRoute }, 1);
         let is_ipv4 = destination(packet).is_some_and(|to| to.is_ipv4());
         let own = table.own.iter().find(|own| own.addr().is_ipv4() == is_ipv4);
-        match own.and_then(|own| unreachable(packet, own.addr(), why)) {
-            Some(error) if self.errors().allow_error(Instant::now()) => Verdict::Answer(error),
+        match own.and_then(|own| unreachable(packet, own.addr(), reason)) {
+            Some(error) if self.errors().allow_error(Instant::now()) => Verdict::Reply(error),
             Some(_) | None => Verdict::Drop,
         }
     }
@@ -157,7 +158,7 @@ impl CvlanSwitch {
 /// Returns the gateway's addresses, including the one on which it serves DNS.
 fn own(addresses: &[IpNet]) -> Vec<IpNet> {
     let names = addresses.iter().filter_map(|net| match net {
-        IpNet::V4(net) => IpNet::new(names_ipv4(*net).into(), net.prefix_len()).ok(),
+        IpNet::V4(net) => IpNet::new(dns_ipv4(*net).into(), net.prefix_len()).ok(),
         IpNet::V6(_) => None,
     });
     addresses.iter().copied().chain(names).collect()
@@ -167,42 +168,42 @@ impl Switch for CvlanSwitch {
     fn pass(&self, packet: &[u8]) -> Verdict {
         let Some(to) = destination(packet) else { return Verdict::Drop };
         let table = self.read();
-        let ruled = |verdict: Verdict| match self.lets(&table, packet) {
+        let filtered = |verdict: Verdict| match self.allows(&table, packet) {
             true => verdict,
-            false => self.refuse(&table, packet, Unreachable::Prohibited),
+            false => self.reject(&table, packet, Unreachable::Prohibited),
         };
         if table.owners.contains_key(&to) {
-            return ruled(Verdict::Forward);
+            return filtered(Verdict::Forward);
         }
         let is_own = table.own.iter().any(|own| own.addr() == to);
-        if is_own && let Some(pong) = pong(packet) {
-            return Verdict::Answer(pong);
+        if is_own && let Some(reply) = echo_reply(packet) {
+            return Verdict::Reply(reply);
         }
-        if is_own && let Some(verdict) = self.dns.answer_packet(packet) {
+        if is_own && let Some(verdict) = self.dns.handle_packet(packet) {
             return verdict;
         }
-        if table.is_for_many(to) {
+        if table.is_broadcast_or_multicast(to) {
             return Verdict::Drop;
         }
         if table.is_rejected(to) {
-            return self.refuse(&table, packet, Unreachable::Network);
+            return self.reject(&table, packet, Unreachable::Network);
         }
         if table.is_behind_peer(to) {
-            return ruled(Verdict::Forward);
+            return filtered(Verdict::Forward);
         }
-        let is_here = table.own.iter().any(|own| own.contains(&to));
+        let is_in_cvlan = table.own.iter().any(|own| own.contains(&to));
         let exit = source(packet)
-            .filter(|_| !is_here)
+            .filter(|_| !is_in_cvlan)
             .and_then(|from| exit_for(&self.network_map().read(), from, to));
         if let Some(exit) = exit {
-            return ruled(Verdict::ForwardTo(exit));
+            return filtered(Verdict::ForwardTo(exit));
         }
-        let why = match (is_own, is_here) {
+        let reason = match (is_own, is_in_cvlan) {
             (true, _) => Unreachable::Service,
             (false, true) => Unreachable::Host,
             (false, false) => Unreachable::Network,
         };
-        self.refuse(&table, packet, why)
+        self.reject(&table, packet, reason)
     }
 
     fn connect(&self, outlet: Outlet) {
@@ -249,16 +250,16 @@ impl Table {
 
     /// Returns the subnet router with the longest prefix match for this address.
     fn router_of(&self, ip: IpAddr) -> Option<PublicKey> {
-        let having = self.networks.iter().filter_map(|(key, networks)| {
-            let around = networks.iter().filter(|network| network.contains(&ip));
-            Some((around.map(IpNet::prefix_len).max()?, *key))
+        let candidates = self.networks.iter().filter_map(|(key, networks)| {
+            let covering = networks.iter().filter(|network| network.contains(&ip));
+            Some((covering.map(IpNet::prefix_len).max()?, *key))
         });
-        having.max().map(|(_, key)| key)
+        candidates.max().map(|(_, key)| key)
     }
 
     /// Returns true for broadcast and multicast addresses. Such packets are dropped without an ICMP
     /// error.
-    fn is_for_many(&self, to: IpAddr) -> bool {
+    fn is_broadcast_or_multicast(&self, to: IpAddr) -> bool {
         let is_broadcast = |own: &IpNet| own.addr().is_ipv4() && own.broadcast() == to;
         to.is_multicast()
             || to == IpAddr::V4(Ipv4Addr::BROADCAST)
@@ -267,10 +268,10 @@ impl Table {
     }
 }
 
-impl Errors {
+impl ErrorRateLimiter {
     /// Returns true if the rate limit allows another error.
     fn allow_error(&mut self, now: Instant) -> bool {
-        if self.since.is_none_or(|since| now.saturating_duration_since(since) >= ERRORS_TIME) {
+        if self.since.is_none_or(|since| now.saturating_duration_since(since) >= ERROR_WINDOW) {
             *self = Self { since: Some(now), sent: 0 };
         }
         self.sent += 1;

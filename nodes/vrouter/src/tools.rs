@@ -3,7 +3,7 @@
 use crate::common::Common;
 use crate::gateways::RunningGateways;
 use crate::show::{GatewayView, List, PeerView, RouteView};
-use crate::status::{Question, Show, Status};
+use crate::status::{Query, Show, Status};
 use crate::vpp::Vpp;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -36,21 +36,21 @@ struct Names {
 impl Tools {
     /// Handles a request from `vrouterctl`.
     pub async fn reply(&self, request: Request) -> Reply {
-        let Request::Ask(question) = request else { return Reply::unknown() };
-        let Ok(question) = serde_json::from_str(&question) else { return Reply::unknown() };
-        match self.answer(question).await {
-            Ok(json) => Reply::Answer(json),
+        let Request::Query(query) = request else { return Reply::unknown() };
+        let Ok(query) = serde_json::from_str(&query) else { return Reply::unknown() };
+        match self.handle_query(query).await {
+            Ok(json) => Reply::Response(json),
             Err(detail) => Reply::error("failed", detail),
         }
     }
 
     /// Returns the result as JSON, or an error message.
-    async fn answer(&self, question: Question) -> Result<String, String> {
-        match question {
-            Question::Status => json(&self.status()),
-            Question::Show(Show::Sync) => json(&self.sync()),
-            Question::Show(Show::Tunnels) => json(&self.tunnels()),
-            Question::Show(what) => {
+    async fn handle_query(&self, query: Query) -> Result<String, String> {
+        match query {
+            Query::Status => json(&self.status()),
+            Query::Show(Show::Sync) => json(&self.sync()),
+            Query::Show(Show::Tunnels) => json(&self.tunnels()),
+            Query::Show(what) => {
                 let names = self.names().map_err(|error| error.to_string())?;
                 let gateways = match &self.vpp {
                     Some(vpp) => vpp.read_gateways().await?,
@@ -58,8 +58,8 @@ impl Tools {
                 };
                 json(&names.list(what, &gateways))
             }
-            Question::Diff => json(&self.diff().await?),
-            Question::Resync => json(&self.resync().await?),
+            Query::Diff => json(&self.diff().await?),
+            Query::Resync => json(&self.resync().await?),
         }
     }
 
@@ -67,16 +67,16 @@ impl Tools {
         let mut status = self.common.status();
         status.data_plane = "software".to_owned();
         let Some(vpp) = &self.vpp else { return status };
-        let news = vpp.news();
-        status.data_plane = format!("VPP {}", news.version).trim_end().to_owned();
+        let vpp_status = vpp.status();
+        status.data_plane = format!("VPP {}", vpp_status.version).trim_end().to_owned();
         for gateway in &mut status.gateways {
-            let [rx, tx] = news.bytes.get(&gateway.port).copied().unwrap_or_default();
+            let [rx, tx] = vpp_status.bytes.get(&gateway.port).copied().unwrap_or_default();
             (gateway.rx_bytes, gateway.tx_bytes) = (rx, tx);
-            if let Some(refused) = news.refused.get(&gateway.port) {
-                gateway.error.clone_from(refused);
+            if let Some(rejection) = vpp_status.rejected.get(&gateway.port) {
+                gateway.error.clone_from(rejection);
             }
         }
-        status.data_plane_error = news.error;
+        status.data_plane_error = vpp_status.error;
         status
     }
 
@@ -94,7 +94,7 @@ impl Tools {
                 json!(error.map_or("as it should be", String::as_str)),
             ]);
         }
-        let compared = self.vpp.as_ref().and_then(|vpp| vpp.news().compared);
+        let compared = self.vpp.as_ref().and_then(|vpp| vpp.status().last_reconciled);
         if let Some((at, calls)) = compared {
             let ago = at.elapsed().as_secs();
             list.note = format!("VPP was last reconciled {ago} s ago, with {calls} API calls.");
@@ -105,7 +105,7 @@ impl Tools {
     /// Tunnels to sites.
     fn tunnels(&self) -> List {
         let mut list = List::new(&["cvlan", "site", "router", "network", "connected", "error"]);
-        let no_tunnel = self.vpp.as_ref().map(|vpp| vpp.news().no_tunnel).unwrap_or_default();
+        let no_tunnel = self.vpp.as_ref().map(|vpp| vpp.status().no_tunnel).unwrap_or_default();
         for listed in self.running.borrow().values() {
             let Some(gateway) = listed.gateway.upgrade() else { continue };
             for (site, is_connected) in gateway.sites() {
@@ -145,7 +145,8 @@ impl Tools {
         }
         list.note = match steps.len() {
             0 => "VPP matches the desired state.".to_owned(),
-            _ => "VPP differs from the desired state; `vrouterctl resync` applies these changes.".to_owned(),
+            _ => "VPP differs from the desired state; `vrouterctl resync` applies these changes."
+                .to_owned(),
         };
         Ok(list)
     }
@@ -156,7 +157,7 @@ impl Tools {
         let gateways = self.running.borrow().len();
         for listed in self.running.borrow().values() {
             if let Some(gateway) = listed.gateway.upgrade() {
-                gateway.feed_all();
+                gateway.reconfigure();
             }
         }
         let changes = match &self.vpp {
@@ -193,8 +194,8 @@ impl Tools {
             for peer in store.peers()? {
                 let public_key = key_of(&peer);
                 let networks: Vec<String> =
-                    networks::behind(&peer).iter().map(ToString::to_string).collect();
-                let found = stats.iter().find(|known| known.public_key == public_key);
+                    networks::routed_subnets(&peer).iter().map(ToString::to_string).collect();
+                let found = stats.iter().find(|stat| stat.public_key == public_key);
                 let addresses: Vec<String> = [peer.ipv4, peer.ipv6]
                     .into_iter()
                     .filter(|address| !address.is_empty())
@@ -297,7 +298,9 @@ impl Names {
             Step::RemoveRange { number, prefix } => {
                 (*number, "remove return route to", prefix.to_string())
             }
-            Step::AddRange { number, prefix } => (*number, "add return route to", prefix.to_string()),
+            Step::AddRange { number, prefix } => {
+                (*number, "add return route to", prefix.to_string())
+            }
             Step::RemoveSite { number, remote } => (*number, "remove site", remote.to_string()),
             Step::AddSite { number, remote, .. } => (*number, "add site", remote.to_string()),
             Step::RemoveAddress { number, prefix } => {

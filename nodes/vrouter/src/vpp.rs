@@ -51,25 +51,25 @@ pub struct VppSettings {
 pub struct Vpp {
     first_port: u16,
     requests: mpsc::UnboundedSender<Request>,
-    news: Arc<Mutex<News>>,
+    status: Arc<Mutex<VppStatus>>,
     /// `vrouterd` is shutting down, and VPP must keep forwarding.
-    is_leaving: Arc<AtomicBool>,
+    is_detached: Arc<AtomicBool>,
     /// Upstream resolvers for names outside the CVLANs.
     resolvers: Resolvers,
-    answers_names: watch::Sender<bool>,
+    serves_dns: watch::Sender<bool>,
 }
 
 /// The driver's latest view of VPP, for tools.
 #[derive(Clone, Debug, Default)]
-pub struct News {
+pub struct VppStatus {
     /// The version that VPP reports; empty until the first connection.
     pub version: String,
     /// Why VPP is out of sync; empty if it is in sync.
     pub error: String,
     /// When VPP was last reconciled with the desired state, and how many API calls that took.
-    pub compared: Option<(Instant, usize)>,
+    pub last_reconciled: Option<(Instant, usize)>,
     /// Errors of the gateways that VPP rejected, by UDP port.
-    pub refused: BTreeMap<u16, String>,
+    pub rejected: BTreeMap<u16, String>,
     /// Bytes from and to the peers of each gateway, by UDP port.
     pub bytes: BTreeMap<u16, [u64; 2]>,
     /// VPP's address on the uplink, once it is known.
@@ -84,56 +84,56 @@ impl Vpp {
     /// Connects in the background, retrying indefinitely. Requires a Tokio runtime.
     pub fn start(settings: VppSettings, resolvers: Resolvers) -> Self {
         let (requests, queue) = mpsc::unbounded_channel();
-        let (first_port, news) = (settings.endpoint.port, Arc::<Mutex<News>>::default());
-        tokio::spawn(Driver::new(settings, queue, news.clone()).run());
-        let (is_leaving, answers_names) = (Arc::default(), watch::Sender::new(true));
-        Self { first_port, requests, news, is_leaving, resolvers, answers_names }
+        let (first_port, status) = (settings.endpoint.port, Arc::<Mutex<VppStatus>>::default());
+        tokio::spawn(Driver::new(settings, queue, status.clone()).run());
+        let (is_detached, serves_dns) = (Arc::default(), watch::Sender::new(true));
+        Self { first_port, requests, status, is_detached, resolvers, serves_dns }
     }
 
     /// Signals that all listed gateways are present, so that leftovers of others can be removed
     /// from VPP.
-    pub fn settled(&self) {
+    pub fn mark_settled(&self) {
         self.send(Request::Settled);
     }
 
     /// Stops tearing gateways down, so that VPP keeps forwarding after `vrouterd` exits.
-    pub fn leave(&self) {
-        self.is_leaving.store(true, Ordering::Relaxed);
+    pub fn detach(&self) {
+        self.is_detached.store(true, Ordering::Relaxed);
     }
 
     /// False while a gateway cannot reach its DNS server, which is then not advertised to devices.
-    pub fn answers_names(&self) -> watch::Receiver<bool> {
-        self.answers_names.subscribe()
+    pub fn serves_dns(&self) -> watch::Receiver<bool> {
+        self.serves_dns.subscribe()
     }
 
     fn address(&self) -> Option<IpAddr> {
-        self.news.lock().unwrap_or_else(PoisonError::into_inner).address
+        self.status.lock().unwrap_or_else(PoisonError::into_inner).address
     }
 
-    pub fn news(&self) -> News {
-        self.news.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub fn status(&self) -> VppStatus {
+        self.status.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Returns why VPP is not forwarding for the gateway with this port, or `None` if it is.
     pub fn fault(&self, port: u16) -> Option<String> {
-        let news = self.news.lock().unwrap_or_else(PoisonError::into_inner);
-        let all = Some(&news.error).filter(|error| !error.is_empty());
-        all.or_else(|| news.refused.get(&port)).cloned()
+        let status = self.status.lock().unwrap_or_else(PoisonError::into_inner);
+        let global_error = Some(&status.error).filter(|error| !error.is_empty());
+        global_error.or_else(|| status.rejected.get(&port)).cloned()
     }
 
     /// Reads the gateways' state from VPP.
     pub async fn read_gateways(&self) -> Result<Vec<GatewayView>, String> {
-        self.ask(|answer| Request::ReadGateways { answer }).await
+        self.call_driver(|response| Request::ReadGateways { reply: response }).await
     }
 
     /// Returns the steps that would bring VPP to the desired state.
     pub async fn compare(&self) -> Result<Vec<Step>, String> {
-        self.ask(|answer| Request::Compare { answer }).await
+        self.call_driver(|response| Request::Compare { reply: response }).await
     }
 
     /// Brings VPP to the desired state. Returns the number of API calls.
     pub async fn resync(&self) -> Result<usize, String> {
-        self.ask(|answer| Request::Resync { answer }).await
+        self.call_driver(|response| Request::Resync { reply: response }).await
     }
 
     fn number(&self, listen_port: u16) -> Number {
@@ -145,13 +145,13 @@ impl Vpp {
         let _ = self.requests.send(request);
     }
 
-    async fn ask<T>(
+    async fn call_driver<T>(
         &self,
         request: impl FnOnce(oneshot::Sender<Result<T, String>>) -> Request,
     ) -> Result<T, String> {
-        let (answer, answered) = oneshot::channel();
-        self.send(request(answer));
-        answered.await.unwrap_or_else(|_| Err("the connection to VPP is closed".to_owned()))
+        let (response, response_rx) = oneshot::channel();
+        self.send(request(response));
+        response_rx.await.unwrap_or_else(|_| Err("the connection to VPP is closed".to_owned()))
     }
 }
 
@@ -173,37 +173,37 @@ impl VppGateway {
 
     /// Checks whether devices can resolve names.
     async fn check_names(&mut self) {
-        let answers = match self.names.check_connection(&self.vpp).await {
-            Ok(answers) => answers,
+        let is_serving = match self.names.check_connection(&self.vpp).await {
+            Ok(is_serving) => is_serving,
             Err(error) => return tracing::warn!("DNS for devices: {error}"),
         };
-        self.vpp.answers_names.send_if_modified(|known| {
-            let was = std::mem::replace(known, answers);
-            if was && !answers {
+        self.vpp.serves_dns.send_if_modified(|current| {
+            let was = std::mem::replace(current, is_serving);
+            if was && !is_serving {
                 tracing::warn!(
                     "devices cannot resolve names: VPP's uplink does not respond to vrouterd"
                 );
             }
-            was != answers
+            was != is_serving
         });
     }
 }
 
 impl GatewayPlane for VppGateway {
     async fn configure(&mut self, desired: &Config) -> Result<(), TunnelError> {
-        self.names.addresses_set(&desired.addresses);
+        self.names.set_addresses(&desired.addresses);
         let (number, config) = (self.number, desired.clone());
-        let done = self.vpp.ask(|done| Request::Configure { number, config, done }).await;
+        let done = self.vpp.call_driver(|done| Request::Configure { number, config, done }).await;
         self.is_up = done.is_ok();
         done.map_err(TunnelError::WireGuard)
     }
 
     async fn patch(&mut self, patch: &Patch) -> Result<(), TunnelError> {
         if let Some(addresses) = &patch.addresses {
-            self.names.addresses_set(addresses);
+            self.names.set_addresses(addresses);
         }
         let (number, patch) = (self.number, patch.clone());
-        let done = self.vpp.ask(|done| Request::Patch { number, patch, done }).await;
+        let done = self.vpp.call_driver(|done| Request::Patch { number, patch, done }).await;
         done.map_err(TunnelError::WireGuard)
     }
 
@@ -211,19 +211,19 @@ impl GatewayPlane for VppGateway {
         self.names.network_map()
     }
 
-    fn external_networks_set(&mut self, networks: ExternalNetworks) {
+    fn set_external_networks(&mut self, networks: ExternalNetworks) {
         self.vpp.send(Request::ExternalNetworks { number: self.number, networks });
     }
 
     fn sites_connected(&self) -> BTreeSet<String> {
-        self.vpp.news.lock().unwrap_or_else(PoisonError::into_inner).connected.clone()
+        self.vpp.status.lock().unwrap_or_else(PoisonError::into_inner).connected.clone()
     }
 
     /// VPP itself initiates a handshake with each new peer whose endpoint is known.
-    async fn call(&self, _: &[PublicKey]) {}
+    async fn initiate_handshakes(&self, _: &[PublicKey]) {}
 
-    async fn call_again(&self, _: &[PublicKey]) {
-        self.vpp.send(Request::Call { number: self.number });
+    async fn reinitiate_handshakes(&self, _: &[PublicKey]) {
+        self.vpp.send(Request::InitiateHandshakes { number: self.number });
     }
 
     async fn stats(&mut self) -> Vec<PeerStats> {
@@ -231,7 +231,10 @@ impl GatewayPlane for VppGateway {
             self.check_names().await;
         }
         let number = self.number;
-        self.vpp.ask(|answer| Request::Peers { number, answer }).await.unwrap_or_default()
+        self.vpp
+            .call_driver(|response| Request::Peers { number, reply: response })
+            .await
+            .unwrap_or_default()
     }
 
     /// The driver repairs VPP itself.
@@ -242,11 +245,11 @@ impl GatewayPlane for VppGateway {
     async fn down(&mut self) {
         self.is_up = false;
         self.names.down().await;
-        if self.vpp.is_leaving.load(Ordering::Relaxed) {
+        if self.vpp.is_detached.load(Ordering::Relaxed) {
             return;
         }
         let number = self.number;
         // If VPP does not respond now, the driver removes the gateway later.
-        let _ = self.vpp.ask(|done| Request::Remove { number, done }).await;
+        let _ = self.vpp.call_driver(|done| Request::Remove { number, done }).await;
     }
 }

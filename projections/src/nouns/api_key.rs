@@ -2,7 +2,7 @@
 //! Expiry is evaluated at the time given in the query.
 
 use crate::error::Error;
-use crate::table::{Cell, Kind, Reader, Table, search};
+use crate::table::{Cell, ColumnType, Reader, Table, search};
 use cvlan_core::State;
 use cvlan_core::api_key::ApiKey;
 use cvlan_core::id::{ApiKeyId, TenantId};
@@ -13,20 +13,20 @@ use std::sync::{Arc, OnceLock};
 pub(crate) static TABLE: Table = Table {
     name: "api_keys",
     columns: &[
-        ("id", Kind::Id),
-        ("tenant", Kind::Id),
-        ("name", Kind::Text),
-        ("role", Kind::Text),
-        ("expires_ms", Kind::Int),
+        ("id", ColumnType::Id),
+        ("tenant", ColumnType::Id),
+        ("name", ColumnType::Text),
+        ("role", ColumnType::Text),
+        ("expires_ms", ColumnType::Int),
         // 0 if never used.
-        ("used_ms", Kind::Int),
-        ("created_ms", Kind::Int),
-        ("revision", Kind::Int),
-        ("search", Kind::Text),
+        ("used_ms", ColumnType::Int),
+        ("created_ms", ColumnType::Int),
+        ("revision", ColumnType::Int),
+        ("search", ColumnType::Text),
     ],
     indexes: &[("api_keys_by_name", "(tenant, name, id)")],
-    once: false,
-    home: "tenant",
+    insert_only: false,
+    tenant_column: "tenant",
     sorts: &[
         ("name", "name"),
         ("role", "role"),
@@ -36,7 +36,7 @@ pub(crate) static TABLE: Table = Table {
     ],
     by_cvlan: false,
     status,
-    texts: OnceLock::new(),
+    statements: OnceLock::new(),
 };
 
 /// The same two statuses as in [`ApiKey::to_proto`].

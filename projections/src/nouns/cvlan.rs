@@ -1,7 +1,7 @@
 //! The `cvlans` table.
 
 use crate::error::Error;
-use crate::table::{Cell, Kind, Reader, Table, no_status, search};
+use crate::table::{Cell, ColumnType, Reader, Table, no_status, search};
 use cvlan_core::State;
 use cvlan_core::id::{CvlanId, TenantId};
 use cvlan_core::state::CvlanState;
@@ -11,20 +11,20 @@ use std::sync::{Arc, OnceLock};
 pub(crate) static TABLE: Table = Table {
     name: "cvlans",
     columns: &[
-        ("id", Kind::Id),
-        ("tenant", Kind::Id),
-        ("name", Kind::Text),
-        ("ipv4_cidr", Kind::Text),
-        ("ipv6_cidr", Kind::Text),
-        ("node_count", Kind::Int),
-        ("created_ms", Kind::Int),
-        ("updated_ms", Kind::Int),
-        ("revision", Kind::Int),
-        ("search", Kind::Text),
+        ("id", ColumnType::Id),
+        ("tenant", ColumnType::Id),
+        ("name", ColumnType::Text),
+        ("ipv4_cidr", ColumnType::Text),
+        ("ipv6_cidr", ColumnType::Text),
+        ("node_count", ColumnType::Int),
+        ("created_ms", ColumnType::Int),
+        ("updated_ms", ColumnType::Int),
+        ("revision", ColumnType::Int),
+        ("search", ColumnType::Text),
     ],
     indexes: &[("cvlans_by_name", "(tenant, name, id)")],
-    once: false,
-    home: "tenant",
+    insert_only: false,
+    tenant_column: "tenant",
     sorts: &[
         ("name", "name"),
         ("nodes", "node_count"),
@@ -33,7 +33,7 @@ pub(crate) static TABLE: Table = Table {
     ],
     by_cvlan: false,
     status: no_status,
-    texts: OnceLock::new(),
+    statements: OnceLock::new(),
 };
 
 pub(crate) fn row(state: &State, tenant: TenantId, id: CvlanId) -> Option<&Arc<CvlanState>> {

@@ -2,7 +2,7 @@
 //! without an event that touches them.
 
 use crate::error::Error;
-use crate::table::{Cell, Kind, Reader, Table, no_status, search};
+use crate::table::{Cell, ColumnType, Reader, Table, no_status, search};
 use cvlan_core::State;
 use cvlan_core::group::Group;
 use cvlan_core::id::{GroupId, TenantId};
@@ -12,22 +12,22 @@ use std::sync::{Arc, OnceLock};
 pub(crate) static TABLE: Table = Table {
     name: "groups",
     columns: &[
-        ("id", Kind::Id),
-        ("tenant", Kind::Id),
-        ("name", Kind::Text),
-        ("description", Kind::Text),
-        ("created_ms", Kind::Int),
-        ("updated_ms", Kind::Int),
-        ("revision", Kind::Int),
-        ("search", Kind::Text),
+        ("id", ColumnType::Id),
+        ("tenant", ColumnType::Id),
+        ("name", ColumnType::Text),
+        ("description", ColumnType::Text),
+        ("created_ms", ColumnType::Int),
+        ("updated_ms", ColumnType::Int),
+        ("revision", ColumnType::Int),
+        ("search", ColumnType::Text),
     ],
     indexes: &[("groups_by_name", "(tenant, name, id)")],
-    once: false,
-    home: "tenant",
+    insert_only: false,
+    tenant_column: "tenant",
     sorts: &[("name", "name"), ("created", "created_ms"), ("updated", "updated_ms")],
     by_cvlan: false,
     status: no_status,
-    texts: OnceLock::new(),
+    statements: OnceLock::new(),
 };
 
 pub(crate) fn row(state: &State, tenant: TenantId, id: GroupId) -> Option<&Arc<Group>> {

@@ -2,7 +2,7 @@
 //! sorted or filtered by them, and they are looked up in the state by ID.
 
 use crate::error::Error;
-use crate::table::{Cell, Kind, Reader, Table, json, search};
+use crate::table::{Cell, ColumnType, Reader, Table, json, search};
 use cvlan_core::State;
 use cvlan_core::id::{NodeId, TenantId};
 use cvlan_core::node::Node;
@@ -12,30 +12,30 @@ use std::sync::{Arc, OnceLock};
 pub(crate) static TABLE: Table = Table {
     name: "nodes",
     columns: &[
-        ("id", Kind::Id),
-        ("tenant", Kind::Id),
-        ("cvlan", Kind::Id),
-        ("name", Kind::Text),
-        ("wg_public_key", Kind::Bytes),
-        ("ipv4", Kind::Text),
-        ("ipv6", Kind::Text),
-        ("endpoints", Kind::Text),
-        ("tags", Kind::Text),
-        ("owner", Kind::IdOrNull),
-        ("status", Kind::Text),
-        ("hostname", Kind::Text),
-        ("os", Kind::Text),
-        ("agent_version", Kind::Text),
-        ("token", Kind::IdOrNull),
-        ("created_ms", Kind::Int),
-        ("updated_ms", Kind::Int),
-        ("revision", Kind::Int),
-        ("description", Kind::Text),
-        ("search", Kind::Text),
+        ("id", ColumnType::Id),
+        ("tenant", ColumnType::Id),
+        ("cvlan", ColumnType::Id),
+        ("name", ColumnType::Text),
+        ("wg_public_key", ColumnType::Bytes),
+        ("ipv4", ColumnType::Text),
+        ("ipv6", ColumnType::Text),
+        ("endpoints", ColumnType::Text),
+        ("tags", ColumnType::Text),
+        ("owner", ColumnType::IdOrNull),
+        ("status", ColumnType::Text),
+        ("hostname", ColumnType::Text),
+        ("os", ColumnType::Text),
+        ("agent_version", ColumnType::Text),
+        ("token", ColumnType::IdOrNull),
+        ("created_ms", ColumnType::Int),
+        ("updated_ms", ColumnType::Int),
+        ("revision", ColumnType::Int),
+        ("description", ColumnType::Text),
+        ("search", ColumnType::Text),
     ],
     indexes: &[("nodes_by_name", "(tenant, name, id)"), ("nodes_by_cvlan", "(cvlan, name, id)")],
-    once: false,
-    home: "tenant",
+    insert_only: false,
+    tenant_column: "tenant",
     sorts: &[
         ("name", "name"),
         ("created", "created_ms"),
@@ -44,7 +44,7 @@ pub(crate) static TABLE: Table = Table {
     ],
     by_cvlan: true,
     status,
-    texts: OnceLock::new(),
+    statements: OnceLock::new(),
 };
 
 fn status(word: &str) -> Option<&'static str> {

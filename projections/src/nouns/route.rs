@@ -3,7 +3,7 @@
 //! connections.
 
 use crate::error::Error;
-use crate::table::{Cell, Kind, Reader, Table, no_status, search};
+use crate::table::{Cell, ColumnType, Reader, Table, no_status, search};
 use cvlan_core::State;
 use cvlan_core::id::{RouteId, TenantId};
 use cvlan_core::route::Route;
@@ -14,31 +14,31 @@ pub(crate) static TABLE: Table = table("tenant");
 
 /// The same table, swept by machine: deleting a node deletes its routes without events of their
 /// own.
-pub(crate) static OF_MACHINE: Table = table("via");
+pub(crate) static BY_MACHINE: Table = table("via");
 
-const fn table(home: &'static str) -> Table {
+const fn table(tenant_column: &'static str) -> Table {
     Table {
         name: "routes",
         columns: &[
-            ("id", Kind::Id),
-            ("tenant", Kind::Id),
-            ("cvlan", Kind::Id),
-            ("prefix", Kind::Text),
-            ("via", Kind::Id),
-            ("masquerade", Kind::Int),
-            ("description", Kind::Text),
-            ("created_ms", Kind::Int),
-            ("updated_ms", Kind::Int),
-            ("revision", Kind::Int),
-            ("search", Kind::Text),
+            ("id", ColumnType::Id),
+            ("tenant", ColumnType::Id),
+            ("cvlan", ColumnType::Id),
+            ("prefix", ColumnType::Text),
+            ("via", ColumnType::Id),
+            ("masquerade", ColumnType::Int),
+            ("description", ColumnType::Text),
+            ("created_ms", ColumnType::Int),
+            ("updated_ms", ColumnType::Int),
+            ("revision", ColumnType::Int),
+            ("search", ColumnType::Text),
         ],
         indexes: &[("routes_by_prefix", "(tenant, prefix, id)"), ("routes_by_via", "(via)")],
-        once: false,
-        home,
+        insert_only: false,
+        tenant_column,
         sorts: &[("prefix", "prefix"), ("created", "created_ms"), ("updated", "updated_ms")],
         by_cvlan: true,
         status: no_status,
-        texts: OnceLock::new(),
+        statements: OnceLock::new(),
     }
 }
 

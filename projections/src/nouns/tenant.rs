@@ -1,7 +1,7 @@
 //! Table `tenants`.
 
 use crate::error::Error;
-use crate::table::{Cell, Kind, Reader, Table, json, no_status, search};
+use crate::table::{Cell, ColumnType, Reader, Table, json, no_status, search};
 use cvlan_core::State;
 use cvlan_core::id::TenantId;
 use cvlan_core::state::TenantState;
@@ -11,20 +11,20 @@ use std::sync::{Arc, OnceLock};
 pub(crate) static TABLE: Table = Table {
     name: "tenants",
     columns: &[
-        ("id", Kind::Id),
-        ("slug", Kind::Text),
-        ("name", Kind::Text),
-        ("signing_keys", Kind::Text),
-        ("created_ms", Kind::Int),
-        ("updated_ms", Kind::Int),
-        ("revision", Kind::Int),
-        ("cvlan_count", Kind::Int),
-        ("node_count", Kind::Int),
-        ("search", Kind::Text),
+        ("id", ColumnType::Id),
+        ("slug", ColumnType::Text),
+        ("name", ColumnType::Text),
+        ("signing_keys", ColumnType::Text),
+        ("created_ms", ColumnType::Int),
+        ("updated_ms", ColumnType::Int),
+        ("revision", ColumnType::Int),
+        ("cvlan_count", ColumnType::Int),
+        ("node_count", ColumnType::Int),
+        ("search", ColumnType::Text),
     ],
     indexes: &[("tenants_by_slug", "(slug, id)")],
-    once: false,
-    home: "id",
+    insert_only: false,
+    tenant_column: "id",
     sorts: &[
         ("slug", "slug"),
         ("name", "name"),
@@ -33,7 +33,7 @@ pub(crate) static TABLE: Table = Table {
     ],
     by_cvlan: false,
     status: no_status,
-    texts: OnceLock::new(),
+    statements: OnceLock::new(),
 };
 
 pub(crate) fn row(state: &State, id: TenantId) -> Option<&Arc<TenantState>> {

@@ -1,7 +1,7 @@
 //! Table `tokens`. A token's status depends on the time, so list queries include the current time.
 
 use crate::error::Error;
-use crate::table::{Cell, Kind, Reader, Table, json, search};
+use crate::table::{Cell, ColumnType, Reader, Table, json, search};
 use cvlan_core::State;
 use cvlan_core::id::{TenantId, TokenId};
 use cvlan_core::token::Token;
@@ -11,25 +11,25 @@ use std::sync::{Arc, OnceLock};
 pub(crate) static TABLE: Table = Table {
     name: "tokens",
     columns: &[
-        ("id", Kind::Id),
-        ("tenant", Kind::Id),
-        ("cvlan", Kind::Id),
-        ("tags", Kind::Text),
-        ("max_uses", Kind::Int),
-        ("uses", Kind::Int),
-        ("expires_ms", Kind::Int),
-        ("note", Kind::Text),
-        ("created_ms", Kind::Int),
-        ("revision", Kind::Int),
-        ("search", Kind::Text),
+        ("id", ColumnType::Id),
+        ("tenant", ColumnType::Id),
+        ("cvlan", ColumnType::Id),
+        ("tags", ColumnType::Text),
+        ("max_uses", ColumnType::Int),
+        ("uses", ColumnType::Int),
+        ("expires_ms", ColumnType::Int),
+        ("note", ColumnType::Text),
+        ("created_ms", ColumnType::Int),
+        ("revision", ColumnType::Int),
+        ("search", ColumnType::Text),
     ],
     indexes: &[("tokens_by_created", "(tenant, created_ms, id)")],
-    once: false,
-    home: "tenant",
+    insert_only: false,
+    tenant_column: "tenant",
     sorts: &[("created", "created_ms"), ("expires", "expires_ms"), ("note", "note")],
     by_cvlan: true,
     status,
-    texts: OnceLock::new(),
+    statements: OnceLock::new(),
 };
 
 /// The statuses of `TenantState::token_proto`. A row does not know whether its CVLAN exists, so the

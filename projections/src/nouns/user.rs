@@ -1,7 +1,7 @@
 //! Table `users`. It holds no password hashes. A nil tenant ID means a global user.
 
 use crate::error::Error;
-use crate::table::{Cell, Kind, Reader, Table, no_status, search};
+use crate::table::{Cell, ColumnType, Reader, Table, no_status, search};
 use cvlan_core::State;
 use cvlan_core::id::{TenantId, UserId};
 use cvlan_core::user::User;
@@ -11,18 +11,18 @@ use std::sync::{Arc, OnceLock};
 pub(crate) static TABLE: Table = Table {
     name: "users",
     columns: &[
-        ("id", Kind::Id),
-        ("tenant", Kind::Id),
-        ("name", Kind::Text),
-        ("role", Kind::Text),
-        ("created_ms", Kind::Int),
-        ("updated_ms", Kind::Int),
-        ("revision", Kind::Int),
-        ("search", Kind::Text),
+        ("id", ColumnType::Id),
+        ("tenant", ColumnType::Id),
+        ("name", ColumnType::Text),
+        ("role", ColumnType::Text),
+        ("created_ms", ColumnType::Int),
+        ("updated_ms", ColumnType::Int),
+        ("revision", ColumnType::Int),
+        ("search", ColumnType::Text),
     ],
     indexes: &[("users_by_name", "(tenant, name, id)")],
-    once: false,
-    home: "tenant",
+    insert_only: false,
+    tenant_column: "tenant",
     sorts: &[
         ("name", "name"),
         ("role", "role"),
@@ -31,7 +31,7 @@ pub(crate) static TABLE: Table = Table {
     ],
     by_cvlan: false,
     status: no_status,
-    texts: OnceLock::new(),
+    statements: OnceLock::new(),
 };
 
 /// The row of a user, if the user exists in this tenant.

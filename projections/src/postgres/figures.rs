@@ -3,13 +3,13 @@
 
 use super::testing::Database;
 use crate::testing::World;
-use crate::writer::{History, Past, Writer};
+use crate::writer::{History, HistoryReadError, Writer};
 use cvlan_core::cvlan::CvlanCommand;
 use cvlan_core::id::{Checkpoint, CvlanId, NodeId, Seq};
-use cvlan_core::machine::Machine;
+use cvlan_core::machine::StateMachine;
 use cvlan_core::node::{Device, NodeCommand};
 use cvlan_core::{Command, Rules, State};
-use cvlan_testkit::{PATIENCE, until_blocking};
+use cvlan_testkit::{TEST_TIMEOUT, until_blocking};
 use std::time::{Duration, Instant};
 use uuid::Uuid;
 
@@ -50,14 +50,14 @@ fn world(nodes: usize) -> World {
 }
 
 /// Returns true for a full benchmark run. Otherwise the benchmarks run only as smoke tests.
-fn whole() -> bool {
+fn is_full_run() -> bool {
     std::env::var_os("CVLAN_FIGURES").is_some()
 }
 
 fn log(world: &World) -> History {
     let events = world.events.clone();
     Box::new(move |from, limit| match from.0 {
-        0 => Err(Past::Gone(Seq(1))),
+        0 => Err(HistoryReadError::Trimmed(Seq(1))),
         _ => Ok(events.iter().skip(from.0 as usize - 1).take(limit).cloned().collect()),
     })
 }
@@ -66,26 +66,32 @@ fn log(world: &World) -> History {
 fn lag() {
     const RATE: usize = 5_000;
     let Some(database) = Database::new() else { return };
-    let world = world(RATE * if whole() { 10 } else { 1 });
+    let world = world(RATE * if is_full_run() { 10 } else { 1 });
     let (writer, status) =
         Writer::postgres(database.url(), log(&world), Box::new(|| true)).unwrap();
     let (mut state, epoch) = (State::default(), world.epoch);
     writer.push(state.clone(), Checkpoint { epoch, seq: Seq(0) }, Vec::new());
-    assert!(writer.wait(Checkpoint { epoch, seq: Seq(0) }, PATIENCE));
+    assert!(writer.wait(Checkpoint { epoch, seq: Seq(0) }, TEST_TIMEOUT));
     let started = Instant::now();
     let due = |seq: usize| started + Duration::from_secs_f64(seq as f64 / RATE as f64);
     let lags = std::thread::scope(|scope| {
         let reader = scope.spawn(|| {
             let (mut lags, mut seen) = (Vec::new(), 0);
             while seen < world.events.len() {
-                assert!(Instant::now() < due(world.events.len()) + PATIENCE, "{}", status.error());
+                assert!(
+                    Instant::now() < due(world.events.len()) + TEST_TIMEOUT,
+                    "{}",
+                    status.error()
+                );
                 // Real time: the benchmark's sampling interval. A pause only worsens the figure.
                 std::thread::sleep(Duration::from_millis(2));
-                let (now, there) = (Instant::now(), status.checkpoint().seq.0 as usize);
+                let (now, applied) = (Instant::now(), status.checkpoint().seq.0 as usize);
                 // Measure each event from when it was due, not from when it was pushed, so that a
                 // blocked push counts.
-                lags.extend((seen + 1..=there).map(|seq| now.saturating_duration_since(due(seq))));
-                seen = there;
+                lags.extend(
+                    (seen + 1..=applied).map(|seq| now.saturating_duration_since(due(seq))),
+                );
+                seen = applied;
             }
             lags
         });
@@ -100,31 +106,31 @@ fn lag() {
     });
     let mut lags: Vec<f64> = lags.into_iter().map(|lag| lag.as_secs_f64() * 1e3).collect();
     lags.sort_by(f64::total_cmp);
-    let at = |part: f64| lags[((lags.len() - 1) as f64 * part) as usize];
+    let percentile = |part: f64| lags[((lags.len() - 1) as f64 * part) as usize];
     println!(
         "CVLAN_BENCH name=postgres_lag value={:.1} unit=ms what=max rate={RATE} events={} p50={:.1} p99={:.1}",
-        at(1.0),
+        percentile(1.0),
         lags.len(),
-        at(0.5),
-        at(0.99)
+        percentile(0.5),
+        percentile(0.99)
     );
-    assert!(at(1.0) > 0.0);
+    assert!(percentile(1.0) > 0.0);
 }
 
 #[test]
 fn rebuild() {
     let Some(database) = Database::new() else { return };
-    let world = world(if whole() { 100_000 } else { 3_000 });
+    let world = world(if is_full_run() { 100_000 } else { 3_000 });
     let rows =
         world.state.tenants.values().map(|t| 1 + t.nodes.len() + t.cvlans.len()).sum::<usize>();
-    for what in ["empty", "unchanged"] {
+    for case in ["empty", "unchanged"] {
         // For the second run, give the view an unknown epoch and leave its rows unchanged.
-        if what == "unchanged" {
-            let asked = database.asked();
-            asked.execute("UPDATE cvlan.meta SET epoch = decode(repeat('01', 16), 'hex')");
+        if case == "unchanged" {
+            let client = database.client();
+            client.execute("UPDATE cvlan.meta SET epoch = decode(repeat('01', 16), 'hex')");
             let locks = "SELECT count(*) FROM pg_locks l JOIN pg_database d ON d.oid = l.database \
                          WHERE l.locktype = 'advisory' AND d.datname = current_database()";
-            until_blocking("the first writer's lock is free", || match asked.number(locks) {
+            until_blocking("the first writer's lock is free", || match client.number(locks) {
                 0 => Ok(()),
                 held => Err(format!("{held} locks")),
             });
@@ -133,10 +139,10 @@ fn rebuild() {
             Writer::postgres(database.url(), log(&world), Box::new(|| true)).unwrap();
         let started = Instant::now();
         writer.push(world.state.clone(), world.checkpoint(), Vec::new());
-        assert!(writer.wait(world.checkpoint(), PATIENCE), "{}", status.error());
+        assert!(writer.wait(world.checkpoint(), TEST_TIMEOUT), "{}", status.error());
         let seconds = started.elapsed().as_secs_f64();
         println!(
-            "CVLAN_BENCH name=postgres_rebuild value={:.0} unit=rows/s what={what} rows={rows} seconds={seconds:.2}",
+            "CVLAN_BENCH name=postgres_rebuild value={:.0} unit=rows/s what={case} rows={rows} seconds={seconds:.2}",
             rows as f64 / seconds
         );
     }

@@ -28,7 +28,7 @@ use crate::target::Target;
 use cvlan_core::State;
 use cvlan_core::id::{Checkpoint, Seq};
 use cvlan_proto::v1::Event;
-use session::{Session, Shell};
+use session::{QueryExecutor, Session};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::watch;
@@ -40,11 +40,11 @@ pub struct PostgresStatus {
     writer: AtomicBool,
     rebuilds: AtomicU64,
     failures: AtomicU64,
-    seen: Mutex<Seen>,
+    observed: Mutex<LastObserved>,
 }
 
 #[derive(Debug, Default)]
-struct Seen {
+struct LastObserved {
     checkpoint: Checkpoint,
     error: String,
 }
@@ -72,29 +72,29 @@ impl PostgresStatus {
 
     /// The view's checkpoint when this process last read it.
     pub fn checkpoint(&self) -> Checkpoint {
-        self.seen().checkpoint
+        self.observed().checkpoint
     }
 
     /// Why this member is not writing the view; empty if it is.
     pub fn error(&self) -> String {
-        self.seen().error.clone()
+        self.observed().error.clone()
     }
 
-    fn seen(&self) -> std::sync::MutexGuard<'_, Seen> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    fn observed(&self) -> std::sync::MutexGuard<'_, LastObserved> {
+        self.observed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn is_at(&self, checkpoint: Checkpoint) {
+    fn set_checkpoint(&self, checkpoint: Checkpoint) {
         self.up.store(true, Ordering::Relaxed);
-        self.seen().checkpoint = checkpoint;
+        self.observed().checkpoint = checkpoint;
     }
 
-    fn writes(&self) {
+    fn mark_writer(&self) {
         self.writer.store(true, Ordering::Relaxed);
-        self.seen().error.clear();
+        self.observed().error.clear();
     }
 
-    fn failed(&self, error: &Error) {
+    fn record_failure(&self, error: &Error) {
         self.writer.store(false, Ordering::Relaxed);
         if !matches!(error, Error::Standby) {
             self.failures.fetch_add(1, Ordering::Relaxed);
@@ -103,17 +103,17 @@ impl PostgresStatus {
         if matches!(error, Error::Postgres(_)) {
             self.up.store(false, Ordering::Relaxed);
         }
-        self.seen().error = error.to_string();
+        self.observed().error = error.to_string();
     }
 }
 
 /// The database that a [`Writer`](crate::Writer) keeps in sync with the log.
 pub(crate) struct Postgres {
     url: PostgresUrl,
-    leads: Box<dyn Fn() -> bool + Send>,
+    is_leader: Box<dyn Fn() -> bool + Send>,
     stop: watch::Receiver<bool>,
     status: Arc<PostgresStatus>,
-    shell: Option<Arc<Shell>>,
+    executor: Option<Arc<QueryExecutor>>,
     /// `None` after a failure: the database's state must be read again.
     session: Option<Session>,
 }
@@ -123,9 +123,13 @@ pub(crate) type Interrupt = Box<dyn Fn() + Send + Sync>;
 impl Postgres {
     /// Does not connect yet. After the returned interrupt is called, every call returns
     /// immediately.
-    pub(crate) fn new(url: PostgresUrl, leads: Box<dyn Fn() -> bool + Send>) -> (Self, Interrupt) {
+    pub(crate) fn new(
+        url: PostgresUrl,
+        is_leader: Box<dyn Fn() -> bool + Send>,
+    ) -> (Self, Interrupt) {
         let (stopper, stop) = watch::channel(false);
-        let new = Self { url, leads, stop, status: Arc::default(), shell: None, session: None };
+        let new =
+            Self { url, is_leader, stop, status: Arc::default(), executor: None, session: None };
         let interrupt = move || {
             stopper.send_replace(true);
         };
@@ -141,16 +145,19 @@ impl Postgres {
         let mut session = match self.session.take() {
             Some(session) => session,
             None => {
-                let shell = match &self.shell {
-                    Some(shell) => shell.clone(),
-                    None => self.shell.insert(Arc::new(Shell::new(self.stop.clone())?)).clone(),
+                let executor = match &self.executor {
+                    Some(executor) => executor.clone(),
+                    None => self
+                        .executor
+                        .insert(Arc::new(QueryExecutor::new(self.stop.clone())?))
+                        .clone(),
                 };
-                Session::connect(shell, &self.url)?
+                Session::connect(executor, &self.url)?
             }
         };
         if !session.is_writer() {
             if !session.lock()? {
-                self.status.is_at(session.there()?);
+                self.status.set_checkpoint(session.standby_checkpoint()?);
                 self.session = Some(session);
                 return Err(Error::Standby);
             }
@@ -163,27 +170,27 @@ impl Postgres {
 impl Target for Postgres {
     fn meta(&mut self) -> Result<(Checkpoint, Seq), Error> {
         let session = self.session()?;
-        let found = (session.at, session.audit_from);
-        self.status.is_at(found.0);
-        self.status.writes();
+        let found = (session.checkpoint, session.audit_from);
+        self.status.set_checkpoint(found.0);
+        self.status.mark_writer();
         Ok(found)
     }
 
     fn fold(&mut self, state: &State, events: &[&Event]) -> Result<Checkpoint, Error> {
         let to = self.session()?.fold(state, events)?;
-        self.status.is_at(to);
+        self.status.set_checkpoint(to);
         Ok(to)
     }
 
     fn rebuild(&mut self, state: &State, to: Checkpoint) -> Result<(), Error> {
-        let leads = (self.leads)();
+        let is_leader = (self.is_leader)();
         let session = self.session()?;
-        if session.is_foreign(to.epoch) && !leads {
+        if session.is_foreign(to.epoch) && !is_leader {
             return Err(Error::Foreign);
         }
         session.rebuild(state, to)?;
         self.status.rebuilds.fetch_add(1, Ordering::Relaxed);
-        self.status.is_at(to);
+        self.status.set_checkpoint(to);
         Ok(())
     }
 
@@ -192,29 +199,29 @@ impl Target for Postgres {
     }
 
     /// Also releases the lock by closing the connection, so that another member can take over.
-    fn failed(&mut self, error: &Error) {
+    fn record_failure(&mut self, error: &Error) {
         if !matches!(error, Error::Standby) {
             self.session = None;
         }
-        self.status.failed(error);
+        self.status.record_failure(error);
     }
 
     fn is_damaged(&self) -> bool {
         false
     }
 
-    fn is_astray(&mut self) -> bool {
+    fn has_diverged(&mut self) -> bool {
         let Some(session) = &mut self.session else { return true };
-        match session.look() {
-            Ok(there) => there != session.at,
+        match session.read_meta() {
+            Ok(current) => current != session.checkpoint,
             Err(error) => {
-                self.failed(&error);
+                self.record_failure(&error);
                 true
             }
         }
     }
 
-    fn is_own(&self) -> bool {
+    fn is_local(&self) -> bool {
         false
     }
 }

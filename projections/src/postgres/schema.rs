@@ -10,9 +10,9 @@
 //!
 //! These rules do not apply to the owner of the tables, who writes them. `pg_dump` needs that: it
 //! rejects tables of which it might not see all rows. Nor do they apply in a view, which reads as
-//! its owner unless it is created `WITH (security_invoker)`. [`open_views`] finds such views.
+//! its owner unless it is created `WITH (security_invoker)`. [`leaking_views`] finds such views.
 
-use super::session::{STATEMENT, Shell, WHOLE};
+use super::session::{QueryExecutor, REBUILD_TIMEOUT, STATEMENT_TIMEOUT};
 use crate::error::Error;
 use crate::meta;
 use crate::nouns::{self, TABLES};
@@ -36,18 +36,18 @@ const BASE: [&str; 5] = [
 pub(super) fn statements() -> Vec<String> {
     let mut all = nouns::create(Dialect::Postgres);
     all.push("GRANT SELECT ON meta TO cvlan_reader, cvlan_bi".to_owned());
-    all.extend(TABLES.iter().flat_map(|table| guard(table)));
+    all.extend(TABLES.iter().flat_map(|table| row_security(table)));
     all
 }
 
 /// The row-level security policies and grants of a table.
-fn guard(table: &Table) -> [String; 4] {
-    let (name, home) = (table.name, table.home);
+fn row_security(table: &Table) -> [String; 4] {
+    let (name, tenant_column) = (table.name, table.tenant_column);
     [
         format!("ALTER TABLE {name} ENABLE ROW LEVEL SECURITY"),
         // A sub-select is computed once a query, not once a row.
         format!(
-            "CREATE POLICY one_tenant ON {name} FOR SELECT TO cvlan_reader USING ({home} = (SELECT cvlan.tenant()))"
+            "CREATE POLICY one_tenant ON {name} FOR SELECT TO cvlan_reader USING ({tenant_column} = (SELECT cvlan.tenant()))"
         ),
         format!("CREATE POLICY all_tenants ON {name} FOR SELECT TO cvlan_bi USING (true)"),
         format!("GRANT SELECT ON {name} TO cvlan_reader, cvlan_bi"),
@@ -60,40 +60,40 @@ pub(super) fn version() -> i64 {
 }
 
 /// Recreates the schema, empty, at checkpoint 0 with no epoch. Runs in the caller's transaction.
-pub(super) fn create(conn: &mut PgConnection, shell: &Shell) -> Result<(), Error> {
+pub(super) fn create(conn: &mut PgConnection, executor: &QueryExecutor) -> Result<(), Error> {
     for role in ROLES {
         let exists = sqlx::query_scalar!(
             r#"SELECT EXISTS (SELECT 1 FROM pg_roles WHERE rolname = $1::text) AS "exists!""#,
             role
         );
-        if !shell.run(WHOLE, exists.fetch_one(&mut *conn))? {
-            let make = format!("CREATE ROLE {role} NOLOGIN");
+        if !executor.run(REBUILD_TIMEOUT, exists.fetch_one(&mut *conn))? {
+            let create_role = format!("CREATE ROLE {role} NOLOGIN");
             // Roles are global to the server, so a writer of another database may create them
             // concurrently.
-            let once = format!(
-                "DO $$ BEGIN {make}; EXCEPTION WHEN duplicate_object OR unique_violation THEN NULL; END $$"
+            let idempotent = format!(
+                "DO $$ BEGIN {create_role}; EXCEPTION WHEN duplicate_object OR unique_violation THEN NULL; END $$"
             );
-            shell.run(WHOLE, sqlx::raw_sql(AssertSqlSafe(once)).execute(&mut *conn)).map_err(
-                |e| {
+            executor
+                .run(REBUILD_TIMEOUT, sqlx::raw_sql(AssertSqlSafe(idempotent)).execute(&mut *conn))
+                .map_err(|e| {
                     Error::Postgres(format!(
                         "role {role} does not exist; as a user with the CREATEROLE privilege, \
-                         run: {make}; {e}"
+                         run: {create_role}; {e}"
                     ))
-                },
-            )?;
+                })?;
         }
     }
     for sql in BASE {
-        shell.run(WHOLE, sqlx::raw_sql(sql).execute(&mut *conn))?;
+        executor.run(REBUILD_TIMEOUT, sqlx::raw_sql(sql).execute(&mut *conn))?;
     }
     // Our tables of any version. If other objects depend on one, PostgreSQL refuses and names them.
     let old = sqlx::query_scalar!(
         r#"SELECT format('DROP TABLE %I.%I', schemaname, tablename) AS "statement!"
            FROM pg_tables WHERE schemaname = 'cvlan' AND tablename <> 'access'"#
     );
-    let old = shell.run(WHOLE, old.fetch_all(&mut *conn))?;
+    let old = executor.run(REBUILD_TIMEOUT, old.fetch_all(&mut *conn))?;
     for sql in old.into_iter().chain(statements()) {
-        shell.run(WHOLE, sqlx::raw_sql(AssertSqlSafe(sql)).execute(&mut *conn))?;
+        executor.run(REBUILD_TIMEOUT, sqlx::raw_sql(AssertSqlSafe(sql)).execute(&mut *conn))?;
     }
     let no_epoch = [0_u8; 16];
     let insert = sqlx::query!(
@@ -101,11 +101,14 @@ pub(super) fn create(conn: &mut PgConnection, shell: &Shell) -> Result<(), Error
         version(),
         no_epoch.as_slice()
     );
-    shell.run(WHOLE, insert.execute(&mut *conn)).map(drop)
+    executor.run(REBUILD_TIMEOUT, insert.execute(&mut *conn)).map(drop)
 }
 
 /// Finds views that expose all tenants' rows to a login that is restricted to one tenant.
-pub(super) fn open_views(conn: &mut PgConnection, shell: &Shell) -> Result<Vec<String>, Error> {
+pub(super) fn leaking_views(
+    conn: &mut PgConnection,
+    executor: &QueryExecutor,
+) -> Result<Vec<String>, Error> {
     let views = sqlx::query_scalar!(
         r#"SELECT DISTINCT v.oid::regclass::text AS "view!"
            FROM pg_class t JOIN pg_depend d ON d.refclassid = 'pg_class'::regclass AND d.refobjid = t.oid
@@ -118,5 +121,5 @@ pub(super) fn open_views(conn: &mut PgConnection, shell: &Shell) -> Result<Vec<S
                              WHERE option_name = 'security_invoker' AND option_value::boolean)
            ORDER BY 1"#
     );
-    shell.run(STATEMENT, views.fetch_all(conn))
+    executor.run(STATEMENT_TIMEOUT, views.fetch_all(conn))
 }

@@ -19,16 +19,16 @@ use std::time::Duration;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
-const CONNECT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a statement on the rows of one fold.
-pub(super) const STATEMENT: Duration = Duration::from_secs(60);
+pub(super) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a statement on all rows.
-pub(super) const WHOLE: Duration = Duration::from_secs(30 * 60);
+pub(super) const REBUILD_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// A writer reads `meta` every second. After this much silence, another writer takes its lock.
 const WRITER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The advisory lock key: "cvlan" and a number. Its holder is the writer.
-const LOCK: i64 = 0x63_76_6c_61_6e_01;
+const WRITER_LOCK_KEY: i64 = 0x63_76_6c_61_6e_01;
 /// Session settings that make the server drop a dead writer too. Settings that an older or
 /// different server rejects are skipped.
 const SETTINGS: [&str; 7] = [
@@ -42,12 +42,12 @@ const SETTINGS: [&str; 7] = [
 ];
 
 /// Runs a query on the calling thread until it completes, times out, or is cancelled.
-pub(super) struct Shell {
+pub(super) struct QueryExecutor {
     runtime: Runtime,
     stop: watch::Receiver<bool>,
 }
 
-impl Shell {
+impl QueryExecutor {
     pub(super) fn new(stop: watch::Receiver<bool>) -> Result<Self, Error> {
         Ok(Self {
             runtime: tokio::runtime::Builder::new_current_thread().enable_all().build()?,
@@ -57,7 +57,7 @@ impl Shell {
 
     pub(super) fn run<T>(
         &self,
-        limit: Duration,
+        timeout: Duration,
         work: impl Future<Output = sqlx::Result<T>>,
     ) -> Result<T, Error> {
         let mut stop = self.stop.clone();
@@ -65,9 +65,9 @@ impl Shell {
             tokio::select! {
                 biased;
                 Ok(_) = stop.wait_for(|stop| *stop) => Err(Error::Log("this member is shutting down".to_owned())),
-                done = tokio::time::timeout(limit, work) => match done {
-                    Ok(done) => done.map_err(|e| said(&e)),
-                    Err(_) => Err(Error::Postgres(format!("no response within {} s", limit.as_secs()))),
+                done = tokio::time::timeout(timeout, work) => match done {
+                    Ok(done) => done.map_err(|e| postgres_error(&e)),
+                    Err(_) => Err(Error::Postgres(format!("no response within {} s", timeout.as_secs()))),
                 },
             }
         })
@@ -75,7 +75,7 @@ impl Shell {
 }
 
 /// Formats the server's error on one line, with its detail and hint.
-fn said(error: &sqlx::Error) -> Error {
+fn postgres_error(error: &sqlx::Error) -> Error {
     let database = error.as_database_error().and_then(|e| e.try_downcast_ref::<PgDatabaseError>());
     let text = match database {
         Some(e) => {
@@ -93,9 +93,9 @@ fn said(error: &sqlx::Error) -> Error {
 
 /// Terminates the sessions that hold the lock and have been idle for `timeout`, and returns their
 /// number. The fence stops such a writer if it resumes.
-pub(super) fn end_silent_writers(
+pub(super) fn terminate_idle_writers(
     conn: &mut PgConnection,
-    shell: &Shell,
+    executor: &QueryExecutor,
     timeout: Duration,
 ) -> Result<usize, Error> {
     let end = sqlx::query_scalar!(
@@ -104,44 +104,44 @@ pub(super) fn end_silent_writers(
          WHERE l.locktype = 'advisory' AND l.granted AND l.database = a.datid
            AND l.classid = ($1::bigint >> 32)::oid AND l.objid = ($1 & 4294967295)::oid
            AND a.state <> 'active' AND a.state_change < clock_timestamp() - make_interval(secs => $2)",
-        LOCK,
+        WRITER_LOCK_KEY,
         timeout.as_secs_f64()
     );
-    Ok(shell.run(STATEMENT, end.fetch_all(conn))?.len())
+    Ok(executor.run(STATEMENT_TIMEOUT, end.fetch_all(conn))?.len())
 }
 
 /// The state of the schema in the database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Found {
+enum SchemaState {
     /// Not checked, because another member is the writer.
     Unknown,
     /// The tables do not exist.
-    Nothing,
+    Missing,
     /// Tables of another version.
-    Other,
-    /// Tables of this version, at [`Session::at`].
-    Ours,
+    OtherVersion,
+    /// Tables of this version, at [`Session::checkpoint`].
+    Current,
 }
 
 /// A connection, and the state of the view that it has read.
 pub(super) struct Session {
     // Dropped first: it belongs to the executor's runtime.
     conn: PgConnection,
-    shell: Arc<Shell>,
-    found: Found,
+    executor: Arc<QueryExecutor>,
+    schema_state: SchemaState,
     /// The checkpoint at which this writer left the view.
-    pub(super) at: Checkpoint,
+    pub(super) checkpoint: Checkpoint,
     /// The first event in the audit table.
     pub(super) audit_from: Seq,
 }
 
 impl Session {
-    pub(super) fn connect(shell: Arc<Shell>, url: &PostgresUrl) -> Result<Self, Error> {
+    pub(super) fn connect(executor: Arc<QueryExecutor>, url: &PostgresUrl) -> Result<Self, Error> {
         let options = url.options()?.application_name("cvlan");
-        let mut conn = shell.run(CONNECT, async move { options.connect().await })?;
+        let mut conn = executor.run(CONNECT_TIMEOUT, async move { options.connect().await })?;
         let encoding =
             sqlx::query_scalar!(r#"SELECT current_setting('server_encoding') AS "encoding!""#);
-        let encoding = shell.run(STATEMENT, encoding.fetch_one(&mut conn))?;
+        let encoding = executor.run(STATEMENT_TIMEOUT, encoding.fetch_one(&mut conn))?;
         // SQL_ASCII accepts any bytes.
         if !["UTF8", "SQL_ASCII"].contains(&encoding.as_str()) {
             let why = format!(
@@ -151,40 +151,43 @@ impl Session {
             return Err(Error::Postgres(why));
         }
         for setting in SETTINGS {
-            match shell.run(STATEMENT, sqlx::raw_sql(setting).execute(&mut conn)) {
+            match executor.run(STATEMENT_TIMEOUT, sqlx::raw_sql(setting).execute(&mut conn)) {
                 Ok(_) => {}
                 Err(error) => tracing::debug!(%error, setting, "cannot apply a session setting"),
             }
         }
         Ok(Self {
             conn,
-            shell,
-            found: Found::Unknown,
-            at: Checkpoint::default(),
+            executor,
+            schema_state: SchemaState::Unknown,
+            checkpoint: Checkpoint::default(),
             audit_from: Seq(1),
         })
     }
 
     pub(super) fn is_writer(&self) -> bool {
-        self.found != Found::Unknown
+        self.schema_state != SchemaState::Unknown
     }
 
     /// Returns true if the tables belong to another log, or have another schema version.
     pub(super) fn is_foreign(&self, epoch: Epoch) -> bool {
-        match self.found {
-            Found::Unknown | Found::Nothing => false,
-            Found::Other => true,
-            Found::Ours => self.at.epoch != epoch && self.at != Checkpoint::default(),
+        match self.schema_state {
+            SchemaState::Unknown | SchemaState::Missing => false,
+            SchemaState::OtherVersion => true,
+            SchemaState::Current => {
+                self.checkpoint.epoch != epoch && self.checkpoint != Checkpoint::default()
+            }
         }
     }
 
     /// Tries to take the lock. Returns false if another session holds it.
     pub(super) fn lock(&mut self) -> Result<bool, Error> {
-        let Self { conn, shell, .. } = self;
-        let lock = sqlx::query_scalar!(r#"SELECT pg_try_advisory_lock($1) AS "locked!""#, LOCK);
-        let locked = shell.run(STATEMENT, lock.fetch_one(&mut *conn))?;
+        let Self { conn, executor, .. } = self;
+        let lock =
+            sqlx::query_scalar!(r#"SELECT pg_try_advisory_lock($1) AS "locked!""#, WRITER_LOCK_KEY);
+        let locked = executor.run(STATEMENT_TIMEOUT, lock.fetch_one(&mut *conn))?;
         if !locked {
-            end_silent_writers(conn, shell, WRITER_TIMEOUT)?;
+            terminate_idle_writers(conn, executor, WRITER_TIMEOUT)?;
         }
         Ok(locked)
     }
@@ -196,42 +199,42 @@ impl Session {
     }
 
     /// The view's checkpoint, for a member that is not the writer.
-    pub(super) fn there(&mut self) -> Result<Checkpoint, Error> {
-        if self.has_meta()? { self.look() } else { Ok(Checkpoint::default()) }
+    pub(super) fn standby_checkpoint(&mut self) -> Result<Checkpoint, Error> {
+        if self.has_meta()? { self.read_meta() } else { Ok(Checkpoint::default()) }
     }
 
     fn has_meta(&mut self) -> Result<bool, Error> {
         let exists =
             sqlx::query_scalar!(r#"SELECT to_regclass('cvlan.meta') IS NOT NULL AS "exists!""#);
-        self.shell.run(STATEMENT, exists.fetch_one(&mut self.conn))
+        self.executor.run(STATEMENT_TIMEOUT, exists.fetch_one(&mut self.conn))
     }
 
     /// Checks that the tables exist and have this version, and reads their checkpoint.
     pub(super) fn prepare(&mut self) -> Result<(), Error> {
-        let there = self.has_meta()?;
-        let schema = match there {
+        let exists = self.has_meta()?;
+        let schema = match exists {
             true => {
                 let schema = sqlx::query_scalar!("SELECT schema FROM cvlan.meta WHERE one = 1");
-                self.shell.run(STATEMENT, schema.fetch_optional(&mut self.conn))?
+                self.executor.run(STATEMENT_TIMEOUT, schema.fetch_optional(&mut self.conn))?
             }
             false => None,
         };
-        self.found = match (there, schema == Some(schema::version())) {
-            (true, true) => Found::Ours,
-            (true, false) => Found::Other,
-            (false, _) => Found::Nothing,
+        self.schema_state = match (exists, schema == Some(schema::version())) {
+            (true, true) => SchemaState::Current,
+            (true, false) => SchemaState::OtherVersion,
+            (false, _) => SchemaState::Missing,
         };
-        if self.found == Found::Ours {
-            self.stages()?;
-            self.at = self.look()?;
-            self.open_views_tell();
+        if self.schema_state == SchemaState::Current {
+            self.create_staging_tables()?;
+            self.checkpoint = self.read_meta()?;
+            self.warn_about_leaking_views();
         }
         Ok(())
     }
 
     /// Warns about operator-defined views that expose more than intended.
-    fn open_views_tell(&mut self) {
-        match schema::open_views(&mut self.conn, &self.shell) {
+    fn warn_about_leaking_views(&mut self) {
+        match schema::leaking_views(&mut self.conn, &self.executor) {
             Ok(views) if views.is_empty() => {}
             Ok(views) => tracing::warn!(
                 "PostgreSQL: {} exposes all tenants to logins that are restricted to one; \
@@ -243,20 +246,21 @@ impl Session {
     }
 
     /// Reads `meta`, which also serves as this writer's heartbeat.
-    pub(super) fn look(&mut self) -> Result<Checkpoint, Error> {
+    pub(super) fn read_meta(&mut self) -> Result<Checkpoint, Error> {
         let read = sqlx::query!("SELECT epoch, seq, audit_from FROM cvlan.meta WHERE one = 1");
-        let row = self.shell.run(STATEMENT, read.fetch_one(&mut self.conn))?;
+        let row = self.executor.run(STATEMENT_TIMEOUT, read.fetch_one(&mut self.conn))?;
         let seq = |n: i64| Seq(u64::try_from(n).unwrap_or_default());
         self.audit_from = seq(row.audit_from);
         Ok(Checkpoint { epoch: Epoch(row.epoch.try_into().unwrap_or_default()), seq: seq(row.seq) })
     }
 
     pub(super) fn fold(&mut self, state: &State, events: &[&Event]) -> Result<Checkpoint, Error> {
-        let seq = events.last().map_or(self.at.seq, |e| Seq(e.seq));
-        let (was, to, audit_from) = (self.at, Checkpoint { seq, ..self.at }, self.audit_from);
+        let seq = events.last().map_or(self.checkpoint.seq, |e| Seq(e.seq));
+        let (previous, to, audit_from) =
+            (self.checkpoint, Checkpoint { seq, ..self.checkpoint }, self.audit_from);
         self.begin(to, audit_from)?;
-        let mut stage = Stage::new(&mut self.conn, &self.shell, STATEMENT);
-        fold::fold(&mut stage, was, state, events)?;
+        let mut stage = Stage::new(&mut self.conn, &self.executor, STATEMENT_TIMEOUT);
+        fold::fold(&mut stage, previous, state, events)?;
         stage.merge()?;
         self.commit(to, audit_from)?;
         Ok(to)
@@ -264,32 +268,32 @@ impl Session {
 
     pub(super) fn rebuild(&mut self, state: &State, to: Checkpoint) -> Result<(), Error> {
         let audit_from = Seq(to.seq.0 + 1);
-        if self.found == Found::Ours {
+        if self.schema_state == SchemaState::Current {
             self.begin(to, audit_from)?;
         } else {
             // Readers see either the old tables or the fully populated new ones.
             self.execute("BEGIN")?;
-            schema::create(&mut self.conn, &self.shell)?;
-            self.stages()?;
-            self.at = Checkpoint::default();
+            schema::create(&mut self.conn, &self.executor)?;
+            self.create_staging_tables()?;
+            self.checkpoint = Checkpoint::default();
             self.fence(to, audit_from)?;
         }
-        let mut stage = Stage::new(&mut self.conn, &self.shell, WHOLE);
+        let mut stage = Stage::new(&mut self.conn, &self.executor, REBUILD_TIMEOUT);
         nouns::all(&mut stage, state)?;
         stage.replace()?;
         self.commit(to, audit_from)?;
-        self.found = Found::Ours;
+        self.schema_state = SchemaState::Current;
         Ok(())
     }
 
     pub(super) fn backfill(&mut self, events: &[Event]) -> Result<(), Error> {
         let from = events.first().map_or(self.audit_from, |e| Seq(e.seq));
-        let (at, audit_from) = (self.at, self.audit_from);
-        self.begin(at, from)?;
-        let mut stage = Stage::new(&mut self.conn, &self.shell, STATEMENT);
+        let (checkpoint, audit_from) = (self.checkpoint, self.audit_from);
+        self.begin(checkpoint, from)?;
+        let mut stage = Stage::new(&mut self.conn, &self.executor, STATEMENT_TIMEOUT);
         fold::backfill(&mut stage, audit_from, events)?;
         stage.merge()?;
-        self.commit(at, from)
+        self.commit(checkpoint, from)
     }
 
     fn begin(&mut self, to: Checkpoint, audit_from: Seq) -> Result<(), Error> {
@@ -300,7 +304,7 @@ impl Session {
     /// Moves the checkpoint, unless another writer has moved it. The row lock blocks other writers
     /// until the transaction ends.
     fn fence(&mut self, to: Checkpoint, audit_from: Seq) -> Result<(), Error> {
-        let from = self.at;
+        let from = self.checkpoint;
         let moved = sqlx::query!(
             "UPDATE cvlan.meta SET epoch = $1, seq = $2, audit_from = $3 WHERE epoch = $4 AND seq = $5",
             to.epoch.0.as_slice(),
@@ -309,7 +313,7 @@ impl Session {
             from.epoch.0.as_slice(),
             int(from.seq.0)
         );
-        match self.shell.run(STATEMENT, moved.execute(&mut self.conn))?.rows_affected() {
+        match self.executor.run(STATEMENT_TIMEOUT, moved.execute(&mut self.conn))?.rows_affected() {
             1 => Ok(()),
             _ => Err(Error::Fenced),
         }
@@ -317,25 +321,25 @@ impl Session {
 
     fn commit(&mut self, to: Checkpoint, audit_from: Seq) -> Result<(), Error> {
         self.execute("COMMIT")?;
-        (self.at, self.audit_from) = (to, audit_from);
+        (self.checkpoint, self.audit_from) = (to, audit_from);
         Ok(())
     }
 
     /// Creates the staging tables that rows are copied into. They are private to this session, and
     /// are emptied at each commit.
-    fn stages(&mut self) -> Result<(), Error> {
+    fn create_staging_tables(&mut self) -> Result<(), Error> {
         TABLES.iter().try_for_each(|table| {
             let sql = format!(
                 "CREATE TEMPORARY TABLE stage_{0} (LIKE {0}) ON COMMIT DELETE ROWS",
                 table.name
             );
-            self.shell
-                .run(STATEMENT, sqlx::raw_sql(AssertSqlSafe(sql)).execute(&mut self.conn))
+            self.executor
+                .run(STATEMENT_TIMEOUT, sqlx::raw_sql(AssertSqlSafe(sql)).execute(&mut self.conn))
                 .map(drop)
         })
     }
 
     fn execute(&mut self, sql: &'static str) -> Result<(), Error> {
-        self.shell.run(STATEMENT, sqlx::raw_sql(sql).execute(&mut self.conn)).map(drop)
+        self.executor.run(STATEMENT_TIMEOUT, sqlx::raw_sql(sql).execute(&mut self.conn)).map(drop)
     }
 }

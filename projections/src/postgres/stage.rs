@@ -5,7 +5,7 @@
 //! the differences into the existing tables, so readers are not blocked, and dependent views and
 //! grants survive.
 
-use super::session::Shell;
+use super::session::QueryExecutor;
 use crate::error::Error;
 use crate::nouns::TABLES;
 use crate::table::{Cell, Table, Tables};
@@ -16,7 +16,7 @@ use std::time::Duration;
 use uuid::Uuid;
 
 /// Number of bytes that are buffered before they are sent.
-const CHUNK: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 /// The header of COPY's binary format (PostgreSQL 16): signature, flags, and length of the header
 /// extension.
 const HEADER: &[u8] = b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0";
@@ -26,8 +26,8 @@ const NULL: [u8; 4] = (-1i32).to_be_bytes();
 /// The rows of one transaction.
 pub(super) struct Stage<'s> {
     conn: &'s mut PgConnection,
-    shell: &'s Shell,
-    limit: Duration,
+    executor: &'s QueryExecutor,
+    timeout: Duration,
     /// Keyed by table name.
     staged: BTreeMap<&'static str, Staged>,
     sweeps: Vec<(&'static Table, Uuid)>,
@@ -36,30 +36,34 @@ pub(super) struct Stage<'s> {
 struct Staged {
     table: &'static Table,
     rows: Vec<u8>,
-    takes: Vec<Uuid>,
+    deletes: Vec<Uuid>,
     copied: bool,
 }
 
 impl<'s> Stage<'s> {
-    pub(super) fn new(conn: &'s mut PgConnection, shell: &'s Shell, limit: Duration) -> Self {
-        Self { conn, shell, limit, staged: BTreeMap::new(), sweeps: Vec::new() }
+    pub(super) fn new(
+        conn: &'s mut PgConnection,
+        executor: &'s QueryExecutor,
+        timeout: Duration,
+    ) -> Self {
+        Self { conn, executor, timeout, staged: BTreeMap::new(), sweeps: Vec::new() }
     }
 
     /// Applies the staged upserts and deletions to the tables.
     pub(super) fn merge(mut self) -> Result<(), Error> {
         for (table, tenant) in std::mem::take(&mut self.sweeps) {
             let sweep = sqlx::query(AssertSqlSafe(table.sql().sweep.as_str())).bind(tenant);
-            self.shell.run(self.limit, sweep.execute(&mut *self.conn))?;
+            self.executor.run(self.timeout, sweep.execute(&mut *self.conn))?;
         }
         for (_, mut staged) in std::mem::take(&mut self.staged) {
-            if !staged.takes.is_empty() {
-                let delete = sqlx::query(AssertSqlSafe(take(staged.table)))
-                    .bind(std::mem::take(&mut staged.takes));
-                self.shell.run(self.limit, delete.execute(&mut *self.conn))?;
+            if !staged.deletes.is_empty() {
+                let delete = sqlx::query(AssertSqlSafe(delete_sql(staged.table)))
+                    .bind(std::mem::take(&mut staged.deletes));
+                self.executor.run(self.timeout, delete.execute(&mut *self.conn))?;
             }
             self.copy(&mut staged)?;
             if staged.copied {
-                self.execute(upsert(staged.table))?;
+                self.execute(upsert_sql(staged.table))?;
             }
         }
         Ok(())
@@ -72,16 +76,16 @@ impl<'s> Stage<'s> {
             self.copy(staged)?;
         }
         for table in TABLES {
-            self.execute(leave(table))?;
+            self.execute(delete_unstaged_sql(table))?;
             if all.get(table.name).is_some_and(|staged| staged.copied) {
-                self.execute(upsert(table))?;
+                self.execute(upsert_sql(table))?;
             }
         }
         Ok(())
     }
 
     fn staged(&mut self, table: &'static Table) -> &mut Staged {
-        let new = || Staged { table, rows: Vec::new(), takes: Vec::new(), copied: false };
+        let new = || Staged { table, rows: Vec::new(), deletes: Vec::new(), copied: false };
         self.staged.entry(table.name).or_insert_with(new)
     }
 
@@ -97,14 +101,14 @@ impl<'s> Stage<'s> {
             copy.send(rows).await?;
             copy.finish().await
         };
-        self.shell.run(self.limit, send)?;
+        self.executor.run(self.timeout, send)?;
         staged.copied = true;
         Ok(())
     }
 
     fn execute(&mut self, sql: String) -> Result<(), Error> {
-        self.shell
-            .run(self.limit, sqlx::query(AssertSqlSafe(sql)).execute(&mut *self.conn))
+        self.executor
+            .run(self.timeout, sqlx::query(AssertSqlSafe(sql)).execute(&mut *self.conn))
             .map(drop)
     }
 }
@@ -116,7 +120,7 @@ impl Tables for Stage<'_> {
             staged.rows.extend(HEADER);
         }
         encode(&mut staged.rows, row);
-        if staged.rows.len() >= CHUNK
+        if staged.rows.len() >= CHUNK_BYTES
             && let Some(mut full) = self.staged.remove(table.name)
         {
             let copied = self.copy(&mut full);
@@ -126,8 +130,8 @@ impl Tables for Stage<'_> {
         Ok(())
     }
 
-    fn take(&mut self, table: &'static Table, id: Uuid) -> Result<(), Error> {
-        self.staged(table).takes.push(id);
+    fn delete(&mut self, table: &'static Table, id: Uuid) -> Result<(), Error> {
+        self.staged(table).deletes.push(id);
         Ok(())
     }
 
@@ -165,17 +169,17 @@ fn storable(text: &str) -> Cow<'_, str> {
 }
 
 pub(super) fn copy(table: &Table) -> String {
-    format!("COPY stage_{} ({}) FROM STDIN (FORMAT binary)", table.name, table.all())
+    format!("COPY stage_{} ({}) FROM STDIN (FORMAT binary)", table.name, table.column_list())
 }
 
 /// Unchanged rows are not rewritten, because that would create dead tuples.
-pub(super) fn upsert(table: &Table) -> String {
-    let (name, all, conflict) = (table.name, table.all(), table.conflict());
-    let changed = match table.once {
+pub(super) fn upsert_sql(table: &Table) -> String {
+    let (name, all, conflict) = (table.name, table.column_list(), table.conflict());
+    let changed = match table.insert_only {
         true => String::new(),
         false => {
             let row = |of: &str| {
-                table.others().map(|c| format!("{of}.{c}")).collect::<Vec<_>>().join(", ")
+                table.non_key_columns().map(|c| format!("{of}.{c}")).collect::<Vec<_>>().join(", ")
             };
             format!(" WHERE ({}) IS DISTINCT FROM ({})", row(name), row("excluded"))
         }
@@ -183,12 +187,12 @@ pub(super) fn upsert(table: &Table) -> String {
     format!("INSERT INTO {name} ({all}) SELECT {all} FROM stage_{name} {conflict}{changed}")
 }
 
-pub(super) fn take(table: &Table) -> String {
+pub(super) fn delete_sql(table: &Table) -> String {
     format!("DELETE FROM {} WHERE {} = ANY ($1)", table.name, table.key())
 }
 
 /// Deletes the rows that are not staged.
-pub(super) fn leave(table: &Table) -> String {
+pub(super) fn delete_unstaged_sql(table: &Table) -> String {
     let (name, key) = (table.name, table.key());
     format!(
         "DELETE FROM {name} t WHERE NOT EXISTS (SELECT 1 FROM stage_{name} s WHERE s.{key} = t.{key})"

@@ -6,18 +6,18 @@ mod server;
 
 pub(crate) use server::Server;
 
-use super::session::Shell;
+use super::session::QueryExecutor;
 use super::{Postgres, PostgresUrl};
 use crate::db::Views;
 use crate::error::Error;
-use crate::sql::{Ask, Sql};
+use crate::sql::{Sql, SqlReader};
 use crate::table::{Reader, Value};
 use crate::target::Target;
 use crate::testing::{Lists, World, rows};
 use cvlan_core::State;
 use cvlan_core::id::Checkpoint;
 use cvlan_proto::v1::Event;
-use cvlan_testkit::PATIENCE;
+use cvlan_testkit::TEST_TIMEOUT;
 use sqlx::postgres::PgRow;
 use sqlx::{
     AssertSqlSafe, Column, ConnectOptions, Executor, PgConnection, Row, SqlSafeStr, TypeInfo,
@@ -43,7 +43,7 @@ impl Database {
     pub(crate) fn on(server: Arc<Server>) -> Self {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let name = format!("test_{}", COUNT.fetch_add(1, Ordering::Relaxed));
-        Asked::connect(&server.url("postgres")).execute(&format!("CREATE DATABASE {name}"));
+        TestClient::connect(&server.url("postgres")).execute(&format!("CREATE DATABASE {name}"));
         Self { server, name }
     }
 
@@ -61,33 +61,33 @@ impl Database {
     }
 
     /// A client that connects as the superuser.
-    pub(crate) fn asked(&self) -> Asked {
-        self.asked_by("postgres")
+    pub(crate) fn client(&self) -> TestClient {
+        self.client_as("postgres")
     }
 
     /// A client that connects as `user`.
-    pub(crate) fn asked_by(&self, user: &str) -> Asked {
-        Asked::connect(&self.server.url_of(user, &self.name))
+    pub(crate) fn client_as(&self, user: &str) -> TestClient {
+        TestClient::connect(&self.server.url_of(user, &self.name))
     }
 
     /// Combines a client with the writer.
     pub(crate) fn view(self, target: Postgres) -> PostgresView {
-        let asked = self.asked();
-        asked.execute("SET search_path = cvlan");
-        PostgresView { target: RefCell::new(target), asked, _database: self }
+        let client = self.client();
+        client.execute("SET search_path = cvlan");
+        PostgresView { target: RefCell::new(target), client, _database: self }
     }
 
     /// Every row of every table.
     pub(crate) fn dump(&self) -> Vec<String> {
-        let asked = self.asked();
-        asked.execute("SET search_path = cvlan");
-        rows(&asked)
+        let client = self.client();
+        client.execute("SET search_path = cvlan");
+        rows(&client)
     }
 }
 
 /// A complete view of the world in each available kind of database.
-pub(crate) fn both(world: &World, folder: &Path) -> Vec<Box<dyn Lists>> {
-    let views = Views::open(folder.join("views.db")).unwrap();
+pub(crate) fn all_backends(world: &World, dir: &Path) -> Vec<Box<dyn Lists>> {
+    let views = Views::open(dir.join("views.db")).unwrap();
     views.rebuild(&world.state, world.checkpoint()).unwrap();
     views.audit_backfill(&world.events).unwrap();
     let mut all: Vec<Box<dyn Lists>> = vec![Box::new(views)];
@@ -101,20 +101,21 @@ pub(crate) fn both(world: &World, folder: &Path) -> Vec<Box<dyn Lists>> {
 }
 
 /// A test connection.
-pub(crate) struct Asked {
+pub(crate) struct TestClient {
     conn: RefCell<PgConnection>,
-    shell: Shell,
+    executor: QueryExecutor,
 }
 
-impl Asked {
+impl TestClient {
     fn connect(url: &str) -> Self {
         let stop = tokio::sync::watch::channel(false);
-        let shell = Shell::new(stop.1).unwrap();
+        let executor = QueryExecutor::new(stop.1).unwrap();
         std::mem::forget(stop.0);
         let options = url.parse::<PostgresUrl>().unwrap().options().unwrap();
-        let conn =
-            RefCell::new(shell.run(PATIENCE, async move { options.connect().await }).unwrap());
-        Self { conn, shell }
+        let conn = RefCell::new(
+            executor.run(TEST_TIMEOUT, async move { options.connect().await }).unwrap(),
+        );
+        Self { conn, executor }
     }
 
     pub(crate) fn execute(&self, sql: &str) {
@@ -123,8 +124,9 @@ impl Asked {
 
     pub(crate) fn try_execute(&self, sql: &str) -> Result<u64, Error> {
         let conn = &mut *self.conn.borrow_mut();
-        let done =
-            self.shell.run(PATIENCE, sqlx::raw_sql(AssertSqlSafe(sql.to_owned())).execute(conn))?;
+        let done = self
+            .executor
+            .run(TEST_TIMEOUT, sqlx::raw_sql(AssertSqlSafe(sql.to_owned())).execute(conn))?;
         Ok(done.rows_affected())
     }
 
@@ -137,29 +139,30 @@ impl Asked {
     /// Runs one of the product's queries on this connection.
     pub(super) fn call<T>(
         &self,
-        query: impl FnOnce(&mut PgConnection, &Shell) -> Result<T, Error>,
+        query: impl FnOnce(&mut PgConnection, &QueryExecutor) -> Result<T, Error>,
     ) -> T {
-        query(&mut self.conn.borrow_mut(), &self.shell).unwrap()
+        query(&mut self.conn.borrow_mut(), &self.executor).unwrap()
     }
 
     /// The types of a query's parameters and columns, as sqlx's macros store them.
     pub(crate) fn describe(&self, sql: &str) -> serde_json::Value {
         let conn = &mut *self.conn.borrow_mut();
         let describe = conn.describe(AssertSqlSafe(sql.to_owned()).into_sql_str());
-        let described = self.shell.run(PATIENCE, describe).unwrap_or_else(|e| panic!("{sql}: {e}"));
+        let described =
+            self.executor.run(TEST_TIMEOUT, describe).unwrap_or_else(|e| panic!("{sql}: {e}"));
         serde_json::to_value(described).unwrap()
     }
 
     pub(crate) fn number(&self, sql: &str) -> i64 {
         let conn = &mut *self.conn.borrow_mut();
-        self.shell
-            .run(PATIENCE, sqlx::query_scalar(AssertSqlSafe(sql.to_owned())).fetch_one(conn))
+        self.executor
+            .run(TEST_TIMEOUT, sqlx::query_scalar(AssertSqlSafe(sql.to_owned())).fetch_one(conn))
             .unwrap()
     }
 }
 
-impl Ask for Asked {
-    fn ask(
+impl SqlReader for TestClient {
+    fn for_each_row(
         &self,
         sql: &Sql,
         each: &mut dyn FnMut(&mut Reader<'_>) -> Result<bool, Error>,
@@ -173,7 +176,7 @@ impl Ask for Asked {
                 Value::Bytes(id) => query.bind(Uuid::from_slice(id).unwrap()),
             };
         }
-        for row in self.shell.run(PATIENCE, query.fetch_all(&mut *self.conn.borrow_mut()))? {
+        for row in self.executor.run(TEST_TIMEOUT, query.fetch_all(&mut *self.conn.borrow_mut()))? {
             let mut values = (0..row.columns().len()).map(|i| Ok(value(&row, i)));
             if !each(&mut Reader::new(&mut values))? {
                 break;
@@ -197,13 +200,13 @@ fn value(row: &PgRow, at: usize) -> Value {
 /// A view that serves list queries, like the one in SQLite.
 pub(crate) struct PostgresView {
     target: RefCell<Postgres>,
-    asked: Asked,
+    client: TestClient,
     _database: Database,
 }
 
 impl Lists for PostgresView {
-    fn open(&self, read: &mut dyn FnMut(&dyn Ask)) {
-        read(&self.asked);
+    fn open(&self, read: &mut dyn FnMut(&dyn SqlReader)) {
+        read(&self.client);
     }
 
     fn fold(&self, state: &State, events: &[&Event]) -> Result<Checkpoint, Error> {

@@ -5,17 +5,17 @@ use super::*;
 use crate::Views;
 use crate::nouns::TABLES;
 use crate::testing::{World, dump, statements};
-use crate::writer::{History, Past, Writer};
+use crate::writer::{History, HistoryReadError, Writer};
 use cvlan_core::id::{TenantId, TokenId};
 use cvlan_core::node::Enrolment;
-use cvlan_testkit::{PATIENCE, until_blocking};
+use cvlan_testkit::{TEST_TIMEOUT, until_blocking};
 use proptest::test_runner::{Config, TestRunner};
 use std::time::Duration;
 
 /// The expected rows of a view of the whole world.
-fn whole(world: &World) -> Vec<String> {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("whole.db");
+fn expected_rows(world: &World) -> Vec<String> {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("whole.db");
     let views = Views::open(&path).unwrap();
     views.rebuild(&world.state, world.checkpoint()).unwrap();
     views.audit_backfill(&world.events).unwrap();
@@ -40,14 +40,14 @@ fn take_over(target: &mut Postgres) -> Checkpoint {
     until_blocking("the writer's lock is free", || match target.meta() {
         Ok((at, _)) => Ok(at),
         Err(error) => {
-            target.failed(&error);
+            target.record_failure(&error);
             Err(error.to_string())
         }
     })
 }
 
 #[test]
-fn a_kept_view_is_a_rebuilt_one_and_the_same_as_in_sqlite() {
+fn incremental_view_equals_rebuilt_view_and_sqlite() {
     let Some(database) = Database::new() else { return };
     TestRunner::new(Config::with_cases(6))
         .run(&proptest::prelude::any::<(u64, u64)>(), |(seed, sizes)| {
@@ -66,7 +66,7 @@ fn a_kept_view_is_a_rebuilt_one_and_the_same_as_in_sqlite() {
             target.backfill(&world.events[middle..]).unwrap();
             target.backfill(&world.events[..middle]).unwrap();
             assert_eq!(database.dump(), kept);
-            assert_eq!(whole(&world), kept);
+            assert_eq!(expected_rows(&world), kept);
             Ok(())
         })
         .unwrap();
@@ -77,17 +77,19 @@ fn every_statement_prepares() {
     let Some(database) = Database::new() else { return };
     let mut target = database.target();
     target.rebuild(&State::default(), World::new(1, 0).checkpoint()).unwrap();
-    let asked = database.asked();
-    asked.execute("SET search_path = cvlan");
+    let client = database.client();
+    client.execute("SET search_path = cvlan");
     for table in TABLES {
-        asked.execute(&format!("CREATE TEMPORARY TABLE stage_{0} (LIKE {0})", table.name));
+        client.execute(&format!("CREATE TEMPORARY TABLE stage_{0} (LIKE {0})", table.name));
     }
-    let merges = TABLES.iter().flat_map(|t| [stage::upsert(t), stage::take(t), stage::leave(t)]);
+    let merges = TABLES
+        .iter()
+        .flat_map(|t| [stage::upsert_sql(t), stage::delete_sql(t), stage::delete_unstaged_sql(t)]);
     let lists = crate::list::tests::shapes().into_iter().chain(crate::audit::tests::shapes());
     let all: Vec<String> = statements().into_iter().chain(merges).chain(lists).collect();
     assert!(all.len() > 500, "{}", all.len());
     for sql in all {
-        asked.prepare(&sql).unwrap_or_else(|e| panic!("{sql}: {e}"));
+        client.prepare(&sql).unwrap_or_else(|e| panic!("{sql}: {e}"));
     }
 }
 
@@ -95,7 +97,7 @@ fn every_statement_prepares() {
 fn stored_queries_match_the_schema() {
     let Some(database) = Database::new() else { return };
     database.target().rebuild(&State::default(), World::new(1, 0).checkpoint()).unwrap();
-    let asked = database.asked();
+    let client = database.client();
     let files = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.sqlx")).unwrap();
     let mut count = 0;
     for file in files {
@@ -103,14 +105,14 @@ fn stored_queries_match_the_schema() {
         let stored: serde_json::Value = serde_json::from_slice(&stored).unwrap();
         let sql = stored["query"].as_str().unwrap();
         let remedy = "update the tables in deploy/sqlx.sh, and run `make sqlx`";
-        assert_eq!(asked.describe(sql), stored["describe"], "{sql}: {remedy}");
+        assert_eq!(client.describe(sql), stored["describe"], "{sql}: {remedy}");
         count += 1;
     }
     assert!(count >= 10, "only {count} queries are stored");
 }
 
 #[test]
-fn one_writes_and_another_stands_by_until_it_is_gone() {
+fn standby_takes_over_when_writer_disconnects() {
     let Some(database) = Database::new() else { return };
     let world = World::new(3, 120);
     let (mut one, mut other) = (database.target(), database.target());
@@ -119,7 +121,7 @@ fn one_writes_and_another_stands_by_until_it_is_gone() {
     for _ in 0..2 {
         let error = other.meta().unwrap_err();
         assert_eq!(error.code(), "view_standby");
-        other.failed(&error);
+        other.record_failure(&error);
     }
     // The standby knows the view's checkpoint.
     assert_eq!(other.status().checkpoint(), world.at(40).1);
@@ -131,7 +133,7 @@ fn one_writes_and_another_stands_by_until_it_is_gone() {
 }
 
 #[test]
-fn who_was_taken_for_lost_moves_nothing() {
+fn writer_that_lost_its_lock_is_fenced() {
     let Some(database) = Database::new() else { return };
     let world = World::new(4, 160);
     let mut lost = database.target();
@@ -145,7 +147,7 @@ fn who_was_taken_for_lost_moves_nothing() {
     let error =
         lost.fold(&world.at(50).0, &world.events[40..50].iter().collect::<Vec<_>>()).unwrap_err();
     assert_eq!(error.code(), "view_fenced");
-    lost.failed(&error);
+    lost.record_failure(&error);
     assert_eq!(database.dump(), before);
     assert_eq!(lost.meta().unwrap_err().code(), "view_standby");
 }
@@ -174,7 +176,7 @@ fn two_writers_at_the_same_row_do_not_both_move_it_at_scale() {
                         Ok(_) => won += 1,
                         Err(error) => {
                             assert_eq!(error.code(), "view_fenced", "{error}");
-                            target.failed(&error);
+                            target.record_failure(&error);
                         }
                     }
                 }
@@ -185,30 +187,31 @@ fn two_writers_at_the_same_row_do_not_both_move_it_at_scale() {
         racers.into_iter().map(|racer| racer.join().unwrap()).sum()
     });
     assert_eq!(won, world.events.len());
-    assert_eq!(database.dump(), whole(&world));
+    assert_eq!(database.dump(), expected_rows(&world));
 }
 
 #[test]
-fn a_silent_writer_is_put_aside() {
+fn idle_writer_is_terminated() {
     let Some(database) = Database::new() else { return };
     let world = World::new(6, 60);
     let mut silent = database.target();
     silent.rebuild(&world.state, world.checkpoint()).unwrap();
     let mut next = database.target();
     assert_eq!(next.meta().unwrap_err().code(), "view_standby");
-    let asked = database.asked();
-    let end = |conn: &mut _, shell: &_| session::end_silent_writers(conn, shell, Duration::ZERO);
-    until_blocking("the idle session is ended", || match asked.call(end) {
+    let client = database.client();
+    let end =
+        |conn: &mut _, shell: &_| session::terminate_idle_writers(conn, shell, Duration::ZERO);
+    until_blocking("the idle session is ended", || match client.call(end) {
         1 => Ok(()),
         sessions => Err(format!("{sessions} sessions")),
     });
     take_over(&mut next);
-    assert!(silent.is_astray());
+    assert!(silent.has_diverged());
     assert!(!silent.status().is_writer());
 }
 
 #[test]
-fn what_is_not_ours_is_replaced_by_who_leads_and_nothing_goes_back() {
+fn only_leader_replaces_foreign_tables_and_view_never_regresses() {
     let Some(database) = Database::new() else { return };
     let (old, new) = (World::new(7, 100), World::new(8, 100));
     let mut leader = database.target();
@@ -218,17 +221,17 @@ fn what_is_not_ours_is_replaced_by_who_leads_and_nothing_goes_back() {
     take_over(&mut follower);
     let error = follower.rebuild(&new.state, new.checkpoint()).unwrap_err();
     assert_eq!(error.code(), "view_foreign");
-    follower.failed(&error);
+    follower.record_failure(&error);
     let mut leader = database.target();
     take_over(&mut leader);
     leader.rebuild(&new.state, new.checkpoint()).unwrap();
     leader.backfill(&new.events).unwrap();
-    assert_eq!(database.dump(), whole(&new));
+    assert_eq!(database.dump(), expected_rows(&new));
 
     // Tables of another version, with a report that depends on them: the report survives, and the
     // error names it.
-    let asked = database.asked();
-    asked.execute(
+    let client = database.client();
+    client.execute(
         "UPDATE cvlan.meta SET schema = 1; CREATE VIEW report AS SELECT name FROM cvlan.nodes",
     );
     drop(leader);
@@ -236,25 +239,25 @@ fn what_is_not_ours_is_replaced_by_who_leads_and_nothing_goes_back() {
     take_over(&mut leader);
     let error = leader.rebuild(&new.state, new.checkpoint()).unwrap_err();
     assert!(error.to_string().contains("report"), "{error}");
-    leader.failed(&error);
-    asked.execute("DROP VIEW report");
+    leader.record_failure(&error);
+    client.execute("DROP VIEW report");
     take_over(&mut leader);
     leader.rebuild(&new.state, new.checkpoint()).unwrap();
     leader.backfill(&new.events).unwrap();
-    assert_eq!(database.dump(), whole(&new));
+    assert_eq!(database.dump(), expected_rows(&new));
 }
 
 #[test]
-fn readers_see_their_tenant_alone_and_write_nothing() {
+fn readers_see_only_their_tenant_and_cannot_write() {
     let Some(database) = Database::new() else { return };
     let world = World::new(9, 800);
     let mut target = database.target();
     target.rebuild(&world.state, world.checkpoint()).unwrap();
     target.backfill(&world.events).unwrap();
-    let admin = database.asked();
+    let admin = database.client();
     let password = database.server.password();
-    let mut homes = world.state.tenants.values().filter(|t| t.nodes.len() > 1);
-    let (a, b) = (homes.next().unwrap(), homes.next().unwrap());
+    let mut tenants = world.state.tenants.values().filter(|t| t.nodes.len() > 1);
+    let (a, b) = (tenants.next().unwrap(), tenants.next().unwrap());
     // Logins are global to the server, so the database's number keeps them unique per test.
     let (bound, free, bi) = ("rls_bound", "rls_free", "rls_bi");
     for (login, role) in [(bound, "cvlan_reader"), (free, "cvlan_reader"), (bi, "cvlan_bi")] {
@@ -263,16 +266,17 @@ fn readers_see_their_tenant_alone_and_write_nothing() {
     admin.execute(&format!("INSERT INTO cvlan.access VALUES ('{bound}', '{}')", a.record.id));
 
     let tables = ["tenants", "cvlans", "nodes", "tokens", "users", "api_keys", "audit"];
-    let count = |asked: &testing::Asked, table: &str| {
-        asked.number(&format!("SELECT count(*) FROM cvlan.{table}"))
+    let count = |client: &testing::TestClient, table: &str| {
+        client.number(&format!("SELECT count(*) FROM cvlan.{table}"))
     };
     let total = |table: &str| count(&admin, table);
-    let home = |table: &str| if table == "tenants" { "id" } else { "tenant" };
+    let tenant = |table: &str| if table == "tenants" { "id" } else { "tenant" };
     let of = |table: &str, id: TenantId| {
-        admin.number(&format!("SELECT count(*) FROM cvlan.{table} WHERE {} = '{id}'", home(table)))
+        admin
+            .number(&format!("SELECT count(*) FROM cvlan.{table} WHERE {} = '{id}'", tenant(table)))
     };
     let (bound, free, bi) =
-        (database.asked_by(bound), database.asked_by(free), database.asked_by(bi));
+        (database.client_as(bound), database.client_as(free), database.client_as(bi));
     for table in tables {
         assert!(total(table) > 0, "{table}");
         assert_eq!(count(&free, table), 0, "{table}: nothing without a tenant");
@@ -287,7 +291,7 @@ fn readers_see_their_tenant_alone_and_write_nothing() {
         assert_eq!(count(&bound, table), of(table, a.record.id), "{table}");
         assert_eq!(count(&free, table), of(table, b.record.id), "{table}");
     }
-    for asked in [&bound, &free, &bi] {
+    for client in [&bound, &free, &bi] {
         for table in tables.into_iter().chain(["meta", "access"]) {
             for sql in [
                 format!("DELETE FROM cvlan.{table}"),
@@ -296,15 +300,15 @@ fn readers_see_their_tenant_alone_and_write_nothing() {
                 format!("ALTER TABLE cvlan.{table} DISABLE ROW LEVEL SECURITY"),
                 format!("INSERT INTO cvlan.{table} SELECT * FROM cvlan.{table}"),
             ] {
-                let error = asked.try_execute(&sql).unwrap_err().to_string();
+                let error = client.try_execute(&sql).unwrap_err().to_string();
                 assert!(error.contains("42501"), "{sql}: {error}");
             }
         }
-        assert!(asked.try_execute("SELECT * FROM cvlan.access").is_err());
-        assert!(asked.try_execute("CREATE TABLE cvlan.mine (id int)").is_err());
-        assert_eq!(asked.number("SELECT seq FROM cvlan.meta"), world.events.len() as i64);
+        assert!(client.try_execute("SELECT * FROM cvlan.access").is_err());
+        assert!(client.try_execute("CREATE TABLE cvlan.mine (id int)").is_err());
+        assert_eq!(client.number("SELECT seq FROM cvlan.meta"), world.events.len() as i64);
     }
-    views_of_ones_own(&admin, &bound);
+    check_custom_views(&admin, &bound);
     // An invalid ID is an error, and does not match all rows.
     free.execute("SET cvlan.tenant = 'acme'");
     assert!(free.try_execute("SELECT count(*) FROM cvlan.nodes").is_err());
@@ -314,7 +318,7 @@ fn readers_see_their_tenant_alone_and_write_nothing() {
 }
 
 /// A view isolates tenants if it is created as the manual describes. Other views are detected.
-fn views_of_ones_own(admin: &testing::Asked, bound: &testing::Asked) {
+fn check_custom_views(admin: &testing::TestClient, bound: &testing::TestClient) {
     for (view, with) in [
         ("kept", "WITH (security_invoker = true)"),
         ("kept_too", "WITH (security_invoker)"),
@@ -326,21 +330,21 @@ fn views_of_ones_own(admin: &testing::Asked, bound: &testing::Asked) {
         ));
     }
     admin.execute("GRANT SELECT ON public.kept, public.kept_too, public.open TO cvlan_reader");
-    let nodes = |asked: &testing::Asked, from: &str| {
-        asked.number(&format!("SELECT sum(nodes)::bigint FROM public.{from}"))
+    let nodes = |client: &testing::TestClient, from: &str| {
+        client.number(&format!("SELECT sum(nodes)::bigint FROM public.{from}"))
     };
     let (all, own) = (nodes(admin, "kept"), bound.number("SELECT count(*) FROM cvlan.nodes"));
     assert!(own < all);
     assert_eq!((nodes(bound, "kept"), nodes(bound, "kept_too")), (own, own));
     assert_eq!(nodes(bound, "open"), all);
-    assert_eq!(admin.call(schema::open_views), ["open"]);
+    assert_eq!(admin.call(schema::leaking_views), ["open"]);
 }
 
 #[test]
-fn one_that_may_not_make_roles_writes_and_dumps_the_tables() {
+fn user_without_createrole_can_write_and_dump_tables() {
     let Some(server) = Server::start() else { return };
     let database = Database::on(Arc::new(server));
-    let admin = database.asked();
+    let admin = database.client();
     let password = database.server.password();
     admin.execute(&format!("CREATE ROLE plain LOGIN PASSWORD '{password}'"));
     admin.execute("DO $$ BEGIN EXECUTE format('GRANT CREATE ON DATABASE %I TO plain', current_database()); END $$");
@@ -349,18 +353,18 @@ fn one_that_may_not_make_roles_writes_and_dumps_the_tables() {
     let world = World::new(10, 100);
     let error = target.rebuild(&world.state, world.checkpoint()).unwrap_err();
     assert!(error.to_string().contains("CREATE ROLE cvlan_reader NOLOGIN"), "{error}");
-    target.failed(&error);
+    target.record_failure(&error);
     admin.execute("CREATE ROLE cvlan_reader NOLOGIN; CREATE ROLE cvlan_bi NOLOGIN");
     let (state, start) = world.at(0);
     take_over(&mut target);
     target.rebuild(&state, start).unwrap();
     fold_from(&mut target, &world, 0, || 7);
-    assert_eq!(database.dump(), whole(&world));
+    assert_eq!(database.dump(), expected_rows(&world));
     target.rebuild(&world.state, world.checkpoint()).unwrap();
     target.backfill(&world.events).unwrap();
-    assert_eq!(database.dump(), whole(&world));
+    assert_eq!(database.dump(), expected_rows(&world));
     // Read like pg_dump, which fails if rows might be hidden.
-    let dumps = database.asked_by("plain");
+    let dumps = database.client_as("plain");
     dumps.execute("SET row_security = off");
     for table in TABLES.iter().map(|table| table.name).chain(["meta", "access"]) {
         let count = format!("SELECT count(*) FROM cvlan.{table}");
@@ -372,7 +376,7 @@ fn one_that_may_not_make_roles_writes_and_dumps_the_tables() {
 fn hostile_values_do_not_stop_the_view() {
     let Some(database) = Database::new() else { return };
     let world = World::new(11, 200);
-    let (home, _) = world.state.tenants.iter().max_by_key(|(_, t)| t.nodes.len()).unwrap();
+    let (tenant_state, _) = world.state.tenants.iter().max_by_key(|(_, t)| t.nodes.len()).unwrap();
     let mut state = world.state.clone();
     let huge = "x".repeat(3 << 20);
     let texts = [
@@ -383,14 +387,14 @@ fn hostile_values_do_not_stop_the_view() {
         "",
         huge.as_str(),
     ];
-    let mut tenant = (*state.tenants[home]).clone();
+    let mut tenant = (*state.tenants[tenant_state]).clone();
     let ids: Vec<_> = tenant.nodes.keys().copied().take(texts.len()).collect();
     assert_eq!(ids.len(), texts.len());
     for (id, text) in ids.iter().zip(texts) {
         let mut node = (*tenant.nodes[id]).clone();
         let (token, [csr_key_hash, device_binding]) = (TokenId::default(), [[0; 32]; 2]);
         let [os, agent_version] = [const { "" }; 2].map(Box::from);
-        let said = Enrolment {
+        let enrolment = Enrolment {
             token,
             csr_key_hash,
             device_binding,
@@ -398,19 +402,19 @@ fn hostile_values_do_not_stop_the_view() {
             os,
             agent_version,
         };
-        node.enrolment = Some(Arc::new(said));
+        node.enrolment = Some(Arc::new(enrolment));
         tenant.nodes.insert(*id, Arc::new(node));
     }
-    state.tenants.insert(*home, Arc::new(tenant));
+    state.tenants.insert(*tenant_state, Arc::new(tenant));
     let mut target = database.target();
     target.rebuild(&state, world.checkpoint()).unwrap();
-    let asked = database.asked();
+    let client = database.client();
     for (id, text) in ids.iter().zip(texts) {
         let sql = format!(
             "SELECT count(*) FROM cvlan.nodes WHERE id = '{id}' AND md5(hostname) = md5($t${}$t$)",
             text.replace('\0', "\u{fffd}")
         );
-        assert_eq!(asked.number(&sql), 1, "{:.20}", text);
+        assert_eq!(client.number(&sql), 1, "{:.20}", text);
     }
 }
 
@@ -419,18 +423,23 @@ fn log(world: &World) -> History {
     let events = world.events.clone();
     Box::new(move |from, limit| {
         if from.0 < 1 {
-            return Err(Past::Gone(Seq(1)));
+            return Err(HistoryReadError::Trimmed(Seq(1)));
         }
         Ok(events.iter().skip(from.0 as usize - 1).take(limit.min(37)).cloned().collect())
     })
 }
 
 fn reaches(writer: &Writer, status: &PostgresStatus, to: Checkpoint) {
-    assert!(writer.wait(to, PATIENCE), "at {}, not {to}: {}", status.checkpoint(), status.error());
+    assert!(
+        writer.wait(to, TEST_TIMEOUT),
+        "at {}, not {to}: {}",
+        status.checkpoint(),
+        status.error()
+    );
 }
 
 #[test]
-fn a_kill_of_the_server_under_writes_loses_and_doubles_nothing() {
+fn server_kill_during_writes_loses_and_duplicates_nothing() {
     let Some(server) = Server::start() else { return };
     let server = Arc::new(server);
     let database = Database::on(server.clone());
@@ -456,7 +465,7 @@ fn a_kill_of_the_server_under_writes_loses_and_doubles_nothing() {
     }
     assert_eq!(kills, 4);
     reaches(&writer, &status, world.checkpoint());
-    let expected = whole(&world);
+    let expected = expected_rows(&world);
     until_blocking("the writer has completed the audit", || {
         let is_done = status.is_up() && status.is_writer() && database.dump() == expected;
         if is_done { Ok(()) } else { Err(status.error()) }
@@ -469,7 +478,7 @@ fn a_kill_of_the_server_under_writes_loses_and_doubles_nothing() {
 }
 
 #[test]
-fn a_blocked_statement_holds_up_neither_a_push_nor_the_stop() {
+fn blocked_statement_delays_neither_push_nor_stop() {
     let Some(database) = Database::new() else { return };
     let world = World::new(15, 50);
     let (writer, status) =
@@ -477,7 +486,7 @@ fn a_blocked_statement_holds_up_neither_a_push_nor_the_stop() {
     let (state, start) = world.at(0);
     writer.push(state, start, Vec::new());
     reaches(&writer, &status, start);
-    let (blocker, observer) = (database.asked(), database.asked());
+    let (blocker, observer) = (database.client(), database.client());
     blocker.execute("BEGIN; LOCK TABLE cvlan.audit");
     let (state, middle) = world.at(25);
     writer.push(state, middle, world.events[..25].to_vec());

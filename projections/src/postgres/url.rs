@@ -24,7 +24,7 @@ const PARAMETERS: [&str; 10] = [
 ];
 /// The parameters that are printed as given. The others appear before the `?`.
 const PRINTED: [&str; 5] = ["sslmode", "sslrootcert", "sslcert", "sslkey", "application_name"];
-const PORT: u16 = 5432;
+const DEFAULT_PORT: u16 = 5432;
 /// The characters that are percent-encoded in a name: all but the unreserved ones of RFC 3986 §2.3.
 const NAME: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 const PATH: &AsciiSet = &NAME.remove(b'/');
@@ -36,7 +36,7 @@ pub struct PostgresUrl(String);
 
 impl PostgresUrl {
     pub(crate) fn options(&self) -> Result<PgConnectOptions, Error> {
-        let text = user_moved(&self.0);
+        let text = move_user_to_query(&self.0);
         let options = PgConnectOptions::from_str(&text).map_err(|e| Error::Url(e.to_string()))?;
         Ok(options.disable_statement_logging())
     }
@@ -54,7 +54,7 @@ fn name(parameter: &str) -> &str {
 
 /// `postgres://ann@/net?host=/run/postgresql` is valid for libpq, which omits the host for a
 /// socket. The parser requires a host after a user, so the user is moved into a parameter.
-fn user_moved(text: &str) -> Cow<'_, str> {
+fn move_user_to_query(text: &str) -> Cow<'_, str> {
     let moved = || {
         let (scheme, rest) = text.split_once("://")?;
         let (authority, rest) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
@@ -101,14 +101,14 @@ impl fmt::Display for PostgresUrl {
         let encoded = |text| utf8_percent_encode(text, NAME);
         let (user, port) = (encoded(o.get_username()), o.get_port());
         let database = encoded(o.get_database().unwrap_or_default());
-        let socket = o.get_socket().map(|folder| folder.to_string_lossy());
+        let socket = o.get_socket().map(|dir| dir.to_string_lossy());
         let socket = socket.or_else(|| o.get_host().starts_with('/').then(|| o.get_host().into()));
         let mut parameters = Vec::new();
         match (socket, o.get_host()) {
-            (Some(folder), _) => {
+            (Some(dir), _) => {
                 write!(f, "postgres://{user}@/{database}")?;
-                parameters.push(format!("host={}", utf8_percent_encode(&folder, PATH)));
-                parameters.extend((port != PORT).then(|| format!("port={port}")));
+                parameters.push(format!("host={}", utf8_percent_encode(&dir, PATH)));
+                parameters.extend((port != DEFAULT_PORT).then(|| format!("port={port}")));
             }
             (None, host) if host.contains(':') && !host.starts_with('[') => {
                 write!(f, "postgres://{user}@[{host}]:{port}/{database}")?;
@@ -147,12 +147,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_printed_can_be_given_back() {
+    fn printed_url_round_trips() {
         let options = |url: &PostgresUrl| {
             let o = url.options().unwrap();
-            let place = (o.get_host().to_owned(), o.get_socket().cloned(), o.get_port());
+            let address = (o.get_host().to_owned(), o.get_socket().cloned(), o.get_port());
             let who = (o.get_username().to_owned(), o.get_database().map(str::to_owned));
-            (place, who, format!("{:?}", o.get_ssl_mode()))
+            (address, who, format!("{:?}", o.get_ssl_mode()))
         };
         for (given, printed) in [
             ("postgres://ann:s3cret@db.example/net", "postgres://ann@db.example:5432/net"),
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_url_is_said_without_its_text() {
+    fn invalid_url_error_omits_the_url() {
         for bad in [
             "",
             "mysql://ann:s3cret@db/net",

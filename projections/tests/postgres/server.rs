@@ -14,14 +14,14 @@ const NOBODY: [&str; 5] = ["setpriv", "--reuid=65534", "--regid=65534", "--clear
 
 /// A running or killed server.
 pub struct Server {
-    folder: tempfile::TempDir,
-    programs: PathBuf,
+    dir: tempfile::TempDir,
+    bin_dir: PathBuf,
     port: u16,
     child: Mutex<Option<Child>>,
 }
 
 /// Returns the directory of the binaries. Debian has one per version, and none is in `PATH`.
-fn programs() -> Option<PathBuf> {
+fn bin_dir() -> Option<PathBuf> {
     if let Some(chosen) = std::env::var_os("PG_BIN") {
         return Some(chosen.into());
     }
@@ -33,20 +33,20 @@ fn programs() -> Option<PathBuf> {
     let in_path = std::env::var_os("PATH").unwrap_or_default();
     (versions.into_iter().rev().map(|version| version.join("bin")))
         .chain(std::env::split_paths(&in_path))
-        .find(|folder| folder.join("postgres").exists() && folder.join("initdb").exists())
+        .find(|dir| dir.join("postgres").exists() && dir.join("initdb").exists())
 }
 
 impl Server {
     /// Reports a skipped test and returns `None` if PostgreSQL is not installed.
     pub fn start() -> Option<Self> {
-        let Some(programs) = programs() else {
+        let Some(bin_dir) = bin_dir() else {
             skip("PostgreSQL is missing: install it, or set PG_BIN to its programs");
             return None;
         };
-        let folder = tempfile::Builder::new().prefix("cvlan-pg-").tempdir().unwrap();
+        let dir = tempfile::Builder::new().prefix("cvlan-pg-").tempdir().unwrap();
         let [port] = free_ports();
-        let server = Self { folder, programs, port, child: Mutex::new(None) };
-        server.folder_make();
+        let server = Self { dir, bin_dir, port, child: Mutex::new(None) };
+        server.create_data_dir();
         std::fs::write(server.path("password"), PASSWORD).unwrap();
         let mut initdb = server.command("initdb");
         initdb.args([
@@ -158,22 +158,22 @@ impl Server {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join("own").join(name)
+        self.dir.path().join("own").join(name)
     }
 
     /// Creates the data directory and makes it accessible to the server's user.
-    fn folder_make(&self) {
+    fn create_data_dir(&self) {
         std::fs::create_dir(self.path("")).unwrap();
         if root() {
             use std::os::unix::fs::{PermissionsExt, chown};
             chown(self.path(""), Some(65534), Some(65534)).unwrap();
-            std::fs::set_permissions(self.folder.path(), std::fs::Permissions::from_mode(0o755))
+            std::fs::set_permissions(self.dir.path(), std::fs::Permissions::from_mode(0o755))
                 .unwrap();
         }
     }
 
     fn command(&self, program: &str) -> Command {
-        let path = self.programs.join(program);
+        let path = self.bin_dir.join(program);
         let mut command = match root() {
             true => Command::new(NOBODY[0]),
             false => Command::new(&path),

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 impl LogStore {
     /// The store that holds the log in a data directory; `None` if there is no log yet.
-    pub fn found(data: &Path) -> io::Result<Option<Self>> {
+    pub fn detect(data: &Path) -> io::Result<Option<Self>> {
         if data.join(SLED).is_dir() {
             return Ok(Some(Self::Sled));
         }
@@ -28,14 +28,14 @@ impl LogStore {
 
     /// Opens a data directory with the store that holds its log. If there is no log yet,
     /// `requested` selects the store.
-    pub fn open(asked: Option<Self>, data: &Path) -> Result<Arc<dyn Disk>, OpenError> {
-        let found = Self::found(data).map_err(OpenError::io("reading log/"))?;
-        if let (Some(found), Some(asked)) = (found, asked)
-            && found != asked
+    pub fn open(requested: Option<Self>, data: &Path) -> Result<Arc<dyn Disk>, OpenError> {
+        let found = Self::detect(data).map_err(OpenError::io("reading log/"))?;
+        if let (Some(found), Some(requested)) = (found, requested)
+            && found != requested
         {
-            return Err(OpenError::OtherStore { found, asked });
+            return Err(OpenError::OtherStore { found, requested });
         }
-        Ok(match found.or(asked).unwrap_or_default() {
+        Ok(match found.or(requested).unwrap_or_default() {
             Self::Wal => FileDisk::open(data)?,
             Self::Sled => SledDisk::open(data)?,
         })

@@ -1,6 +1,6 @@
 //! The real disk: a locked directory, with one thread per lane.
 
-use super::lanes::{Lanes, wrote};
+use super::lanes::{Lanes, record_written};
 use super::{Disk, File, Files, Freed, Job, Lane};
 use crate::error::OpenError;
 use rustix::fs::{FlockOperation, flock};
@@ -13,17 +13,17 @@ use std::time::Duration;
 
 /// Zeros are written and synced in chunks of this size, because the log's own syncs wait for all
 /// writes in flight.
-const ZEROS: usize = 1 << 20;
+const ZERO_CHUNK_BYTES: usize = 1 << 20;
 
 /// Minimum sleep of a yielding thread. The kernel adds about 50 µs.
-const PAUSE: Duration = Duration::from_micros(20);
+const YIELD_PAUSE: Duration = Duration::from_micros(20);
 
 /// A directory in the local file system. Dropping it finishes the queued jobs and releases the
 /// lock.
 pub struct FileDisk(Lanes);
 
 /// A directory that this process has locked.
-pub(super) struct Folder {
+pub(super) struct LockedDir {
     path: PathBuf,
     /// Held while the directory is in use. Closing it releases the lock.
     _lock: fs::File,
@@ -32,7 +32,7 @@ pub(super) struct Folder {
 impl FileDisk {
     /// Creates the directory if it is missing, locks it, and starts the threads.
     pub fn open(path: impl AsRef<Path>) -> Result<Arc<Self>, OpenError> {
-        Ok(Arc::new(Self(Lanes::start(Arc::new(Folder::lock(path.as_ref())?))?)))
+        Ok(Arc::new(Self(Lanes::start(Arc::new(LockedDir::lock(path.as_ref())?))?)))
     }
 }
 
@@ -46,7 +46,7 @@ impl Disk for FileDisk {
     }
 }
 
-impl Folder {
+impl LockedDir {
     /// Creates the directory if it is missing, and locks it.
     pub(super) fn lock(path: &Path) -> Result<Self, OpenError> {
         let what = |doing: &str| format!("{doing} {}", path.display());
@@ -56,7 +56,7 @@ impl Folder {
         let lock = lock.map_err(OpenError::io(what("locking")))?;
         flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(|error| {
             if error == rustix::io::Errno::WOULDBLOCK {
-                OpenError::Locked { folder: path.display().to_string() }
+                OpenError::Locked { dir: path.display().to_string() }
             } else {
                 OpenError::Io { what: what("locking"), source: error.into() }
             }
@@ -65,16 +65,16 @@ impl Folder {
     }
 }
 
-impl Files for Folder {
+impl Files for LockedDir {
     /// Sleeps instead of yielding. A waking thread can wait a whole scheduler slice (milliseconds)
     /// behind a busy one, whatever its nice value, and a thread that only yields often resumes
     /// immediately.
-    fn give_way(&self) {
-        std::thread::sleep(PAUSE);
+    fn yield_cpu(&self) {
+        std::thread::sleep(YIELD_PAUSE);
     }
 
-    fn list(&self, folder: &str) -> io::Result<Vec<String>> {
-        let entries = match fs::read_dir(self.path.join(folder)) {
+    fn list(&self, dir: &str) -> io::Result<Vec<String>> {
+        let entries = match fs::read_dir(self.path.join(dir)) {
             Ok(entries) => entries,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             Err(error) => return Err(error),
@@ -89,12 +89,12 @@ impl Files for Folder {
         Ok(names)
     }
 
-    fn make_folder(&self, folder: &str) -> io::Result<()> {
-        match fs::create_dir(self.path.join(folder)) {
+    fn create_dir(&self, dir: &str) -> io::Result<()> {
+        match fs::create_dir(self.path.join(dir)) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
             Ok(()) | Err(_) => {}
         }
-        self.sync_folder("")
+        self.sync_dir("")
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn File>> {
@@ -111,13 +111,14 @@ impl Files for Folder {
         let path = self.path.join(name);
         let file =
             fs::File::options().read(true).write(true).create(true).truncate(true).open(path)?;
-        let zeros = vec![0; ZEROS.min(len as usize)];
+        let zeros = vec![0; ZERO_CHUNK_BYTES.min(len as usize)];
         let mut at = 0;
         while at < len {
-            let piece = zeros.get(..(len - at).min(ZEROS as u64) as usize).unwrap_or_default();
-            file.write_all_at(piece, at)?;
+            let chunk =
+                zeros.get(..(len - at).min(ZERO_CHUNK_BYTES as u64) as usize).unwrap_or_default();
+            file.write_all_at(chunk, at)?;
             file.sync_data()?;
-            at += piece.len() as u64;
+            at += chunk.len() as u64;
         }
         Ok(Arc::new(DiskFile(file)))
     }
@@ -130,8 +131,8 @@ impl Files for Folder {
         fs::remove_file(self.path.join(name))
     }
 
-    fn sync_folder(&self, folder: &str) -> io::Result<()> {
-        fs::File::open(self.path.join(folder))?.sync_all()
+    fn sync_dir(&self, dir: &str) -> io::Result<()> {
+        fs::File::open(self.path.join(dir))?.sync_all()
     }
 }
 
@@ -147,7 +148,7 @@ impl File for DiskFile {
     }
 
     fn write_at(&self, at: u64, bytes: &[u8]) -> io::Result<()> {
-        wrote(bytes.len());
+        record_written(bytes.len());
         self.0.write_all_at(bytes, at)
     }
 

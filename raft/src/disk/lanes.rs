@@ -22,12 +22,12 @@ const WORK: &str = "log-work";
 /// How long the log thread spins (yielding the CPU) for the next job before it sleeps. For
 /// sequential callers, thread wake-ups cost more than the disk, and spinning halves that. The price
 /// is a busy core for this long after the last write.
-const IDLE_POLL: Duration = Duration::from_micros(500);
+const IDLE_SPIN: Duration = Duration::from_micros(500);
 
 /// No spinning after a job that wrote more than this many bytes. Such a job served many callers,
 /// which need the CPU along with the sequencer, and the kernel largely ignores a yield. No caller's
 /// latency then depends on one wake-up.
-const POLL_WRITTEN: usize = 4096;
+const SPIN_WRITTEN_MAX: usize = 4096;
 
 /// The lane threads. Dropping them finishes the queued jobs.
 pub(super) struct Lanes {
@@ -38,7 +38,7 @@ pub(super) struct Lanes {
 
 /// The files shared by the lanes. The last lane to exit closes them, and dropping `_closed` then
 /// signals that.
-struct Open {
+struct OpenFiles {
     files: Arc<dyn Files + Send + Sync>,
     _closed: Closed,
 }
@@ -58,7 +58,7 @@ impl Drop for Closed {
 #[derive(Default)]
 struct Queue {
     jobs: Mutex<(VecDeque<Job>, bool)>,
-    more: Condvar,
+    job_added: Condvar,
 }
 
 impl Lanes {
@@ -66,18 +66,18 @@ impl Lanes {
     pub(super) fn start(files: Arc<dyn Files + Send + Sync>) -> Result<Self, OpenError> {
         let queues: [Arc<Queue>; 3] = Default::default();
         let closing = Arc::new(Closing(Mutex::new(Some(Vec::new()))));
-        let open = Arc::new(Open { files, _closed: Closed(closing.clone()) });
+        let open = Arc::new(OpenFiles { files, _closed: Closed(closing.clone()) });
         let mut threads = Vec::new();
         let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
         for (queue, name) in queues.iter().zip(LANES) {
             let (queue, open) = (queue.clone(), open.clone());
             let nice = name == WORK;
-            let poll = if name == LANES[0] && cores > 1 { IDLE_POLL } else { Duration::ZERO };
+            let poll = if name == LANES[0] && cores > 1 { IDLE_SPIN } else { Duration::ZERO };
             let thread = std::thread::Builder::new().name(name.into()).spawn(move || {
                 if nice && let Err(error) = setpriority_process(None, WORK_NICE) {
                     tracing::debug!(%error, "cannot lower the priority; snapshots are taken at normal priority");
                 }
-                queue.work(&*open.files, poll);
+                queue.run_jobs(&*open.files, poll);
             });
             threads.push(thread.map_err(OpenError::io("starting a thread"))?);
         }
@@ -100,7 +100,7 @@ impl Lanes {
         }
         jobs.0.push_back(job);
         drop(jobs);
-        queue.more.notify_one();
+        queue.job_added.notify_one();
     }
 
     /// Stops the lanes once their queues are empty.
@@ -114,19 +114,19 @@ impl Lanes {
             }
         }
         drop(closing);
-        self.end();
+        self.stop();
     }
 
-    fn end(&self) {
+    fn stop(&self) {
         for queue in &self.queues {
             lock(&queue.jobs).1 = true;
-            queue.more.notify_one();
+            queue.job_added.notify_one();
         }
     }
 }
 
 /// Records that this thread's current job has written this many bytes.
-pub(super) fn wrote(bytes: usize) {
+pub(super) fn record_written(bytes: usize) {
     WRITTEN.set(WRITTEN.get().saturating_add(bytes));
 }
 
@@ -137,13 +137,13 @@ thread_local! {
 
 impl Queue {
     /// Runs jobs in order until the disk is closed. Spins for `poll` before it sleeps.
-    fn work(&self, files: &dyn Files, poll: Duration) {
+    fn run_jobs(&self, files: &dyn Files, poll: Duration) {
         loop {
-            let asleep =
-                Instant::now() + if WRITTEN.take() <= POLL_WRITTEN { poll } else { Duration::ZERO };
+            let sleep_at = Instant::now()
+                + if WRITTEN.take() <= SPIN_WRITTEN_MAX { poll } else { Duration::ZERO };
             let job = {
                 let mut jobs = lock(&self.jobs);
-                while jobs.0.is_empty() && !jobs.1 && Instant::now() < asleep {
+                while jobs.0.is_empty() && !jobs.1 && Instant::now() < sleep_at {
                     drop(jobs);
                     std::thread::yield_now();
                     jobs = lock(&self.jobs);
@@ -155,7 +155,7 @@ impl Queue {
                     if jobs.1 {
                         return;
                     }
-                    jobs = self.more.wait(jobs).unwrap_or_else(PoisonError::into_inner);
+                    jobs = self.job_added.wait(jobs).unwrap_or_else(PoisonError::into_inner);
                 }
             };
             job(files);
@@ -165,7 +165,7 @@ impl Queue {
 
 impl Drop for Lanes {
     fn drop(&mut self) {
-        self.end();
+        self.stop();
         // The last owner may be a job on one of these threads.
         let me = std::thread::current().id();
         for thread in self.threads.drain(..) {

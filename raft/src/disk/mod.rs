@@ -12,7 +12,7 @@
 //! segment selection are in [`crate::store`], independent of the implementation.
 //!
 //! An implementation guarantees that `sync` makes all earlier writes to that file durable, and that
-//! `sync_folder` makes earlier creations, renames and removals in that directory durable. Unsynced
+//! `sync_dir` makes earlier creations, renames and removals in that directory durable. Unsynced
 //! bytes have no guarantee: any subset of their sectors may survive a crash.
 
 mod choice;
@@ -37,7 +37,7 @@ pub(crate) const SLED: &str = "log/sled";
 
 /// Bytes that must stay free; a write that would leave less is rejected up front. Other programs
 /// need space too, and sled is unusable until reopened if it runs out mid-operation.
-const RESERVE: u64 = 16 << 20;
+const RESERVE_BYTES: u64 = 16 << 20;
 
 /// A job's queue. Jobs of one lane run sequentially; lanes run concurrently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -71,13 +71,13 @@ pub trait Disk: Send + Sync + 'static {
 /// A directory of files. Names are relative, with at most one subdirectory: `log/0000000001.seg`.
 pub trait Files {
     /// Long background jobs call this often to yield the CPU.
-    fn give_way(&self) {}
+    fn yield_cpu(&self) {}
 
     /// Lists a directory's names in order; empty if it does not exist.
-    fn list(&self, folder: &str) -> io::Result<Vec<String>>;
+    fn list(&self, dir: &str) -> io::Result<Vec<String>>;
 
     /// Durably creates a directory unless it exists.
-    fn make_folder(&self, folder: &str) -> io::Result<()>;
+    fn create_dir(&self, dir: &str) -> io::Result<()>;
 
     /// Opens a file for reading and writing.
     fn open(&self, name: &str) -> io::Result<Arc<dyn File>>;
@@ -92,7 +92,7 @@ pub trait Files {
     fn remove(&self, name: &str) -> io::Result<()>;
 
     /// Makes a directory's entries durable.
-    fn sync_folder(&self, folder: &str) -> io::Result<()>;
+    fn sync_dir(&self, dir: &str) -> io::Result<()>;
 }
 
 /// An open file. Its methods block and must be called only in jobs.
@@ -129,10 +129,10 @@ pub(crate) async fn on_disk<RT: AsyncRuntime, T: Send + 'static>(
     rx.await.map_err(|_| io::Error::other("the disk is closed"))
 }
 
-/// Returns an error if the file system of `folder` lacks space for this many more bytes.
-fn check_free_space(folder: &Path, bytes: u64) -> io::Result<()> {
-    let disk = statvfs(folder)?;
-    if disk.f_bavail.saturating_mul(disk.f_frsize) < bytes.saturating_add(RESERVE) {
+/// Returns an error if the file system of `dir` lacks space for this many more bytes.
+fn check_free_space(dir: &Path, bytes: u64) -> io::Result<()> {
+    let disk = statvfs(dir)?;
+    if disk.f_bavail.saturating_mul(disk.f_frsize) < bytes.saturating_add(RESERVE_BYTES) {
         return Err(io::ErrorKind::StorageFull.into());
     }
     Ok(())
@@ -140,7 +140,7 @@ fn check_free_space(folder: &Path, bytes: u64) -> io::Result<()> {
 
 /// Returns true for a transient error: a full disk or quota, or no free file descriptors (ENFILE,
 /// EMFILE on Linux). A log block that hit one is rewritten in full.
-pub(crate) fn no_room(error: &io::Error) -> bool {
+pub(crate) fn is_out_of_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
         || matches!(error.raw_os_error(), Some(23 | 24))
 }
@@ -150,13 +150,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_error_that_passes_once_there_is_room_is_known() {
+    fn all_transient_out_of_space_errors_are_recognised() {
         // ENFILE, EMFILE, ENOSPC, EDQUOT; EIO, EFBIG, EROFS.
         for (code, passes) in
             [(23, true), (24, true), (28, true), (122, true), (5, false), (27, false), (30, false)]
         {
-            assert_eq!(no_room(&io::Error::from_raw_os_error(code)), passes, "{code}");
+            assert_eq!(is_out_of_space(&io::Error::from_raw_os_error(code)), passes, "{code}");
         }
-        assert!(no_room(&io::ErrorKind::StorageFull.into()));
+        assert!(is_out_of_space(&io::ErrorKind::StorageFull.into()));
     }
 }

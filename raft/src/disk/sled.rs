@@ -18,9 +18,9 @@
 //! Values are small enough that a leaf stays far below sled's limit (128 KiB) for separate files in
 //! `blobs/`.
 
-use super::file::Folder;
-use super::lanes::{Lanes, wrote};
-use super::{Disk, File, Files, Freed, Job, Lane, LogStore, SLED, no_room};
+use super::file::LockedDir;
+use super::lanes::{Lanes, record_written};
+use super::{Disk, File, Files, Freed, Job, Lane, LogStore, SLED, is_out_of_space};
 use crate::error::OpenError;
 use crate::sync::lock;
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
@@ -41,15 +41,15 @@ const PAGE: usize = 1024;
 const LENGTH: u64 = u64::MAX;
 
 /// Page cache size in bytes. Frequently read entries are served from the log's own in-memory tail.
-const CACHE: u64 = 32 << 20;
+const CACHE_BYTES: u64 = 32 << 20;
 
 /// How long to wait for a closed database's threads to release its file lock, and the poll
 /// interval.
-const LET_GO: Duration = Duration::from_secs(5);
-const LOOK: Duration = Duration::from_millis(5);
+const LOCK_RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// sled's write amplification: it rewrites and copies whole leaves when one page changes.
-const GROWTH: u64 = 4;
+const WRITE_AMPLIFICATION: u64 = 4;
 
 /// A data directory whose log is in a sled database. Dropping it finishes the queued jobs and
 /// releases the directory.
@@ -64,7 +64,7 @@ struct Store {
     path: PathBuf,
     ids: Mutex<Ids>,
     /// Must be dropped last, because it holds the lock.
-    _folder: Arc<Folder>,
+    _dir: Arc<LockedDir>,
 }
 
 #[derive(Default)]
@@ -73,7 +73,7 @@ struct Ids {
     /// Open files, by id.
     open: BTreeMap<u64, Weak<Node>>,
     /// Unlinked files that are no longer open.
-    gone: Vec<u64>,
+    unlinked: Vec<u64>,
 }
 
 struct Node {
@@ -89,7 +89,7 @@ struct SledFiles {
     /// Set once a log has been created.
     store: OnceLock<Arc<Store>>,
     data: PathBuf,
-    folder: Arc<Folder>,
+    dir: Arc<LockedDir>,
 }
 
 struct SledFile(Arc<Node>);
@@ -113,22 +113,22 @@ impl Disk for SledDisk {
 
 impl SledFiles {
     fn open(data: &Path) -> Result<Self, OpenError> {
-        let folder = Arc::new(Folder::lock(data)?);
-        let found = LogStore::found(data).map_err(OpenError::io("reading log/"))?;
-        let files = Self { store: OnceLock::new(), data: data.to_path_buf(), folder };
+        let dir = Arc::new(LockedDir::lock(data)?);
+        let found = LogStore::detect(data).map_err(OpenError::io("reading log/"))?;
+        let files = Self { store: OnceLock::new(), data: data.to_path_buf(), dir };
         match found {
             Some(found @ LogStore::Wal) => {
-                Err(OpenError::OtherStore { found, asked: LogStore::Sled })
+                Err(OpenError::OtherStore { found, requested: LogStore::Sled })
             }
-            Some(LogStore::Sled) => files.begin().map_err(refused).map(|()| files),
+            Some(LogStore::Sled) => files.open_store().map_err(open_error).map(|()| files),
             None => Ok(files),
         }
     }
 
     /// Opens the database, creating it if needed.
-    fn begin(&self) -> io::Result<()> {
+    fn open_store(&self) -> io::Result<()> {
         if self.store.get().is_none() {
-            let store = Store::open(&self.data, self.folder.clone())?;
+            let store = Store::open(&self.data, self.dir.clone())?;
             let _ = self.store.set(Arc::new(store));
         }
         Ok(())
@@ -140,20 +140,20 @@ impl SledFiles {
     }
 
     /// Returns the plain directory for any name outside the log.
-    fn other_folder(&self, name: &str) -> Option<&Folder> {
-        (name != "log" && !name.starts_with("log/")).then_some(&self.folder)
+    fn other_dir(&self, name: &str) -> Option<&LockedDir> {
+        (name != "log" && !name.starts_with("log/")).then_some(&self.dir)
     }
 }
 
 impl Store {
-    fn open(data: &Path, folder: Arc<Folder>) -> io::Result<Self> {
+    fn open(data: &Path, dir: Arc<LockedDir>) -> io::Result<Self> {
         let path = data.join(SLED);
-        make_durably(data, &path)?;
+        create_dirs_durably(data, &path)?;
         let database = || -> sled::Result<_> {
-            let db = sled::Config::new().path(&path).cache_capacity(CACHE).open()?;
+            let db = sled::Config::new().path(&path).cache_capacity(CACHE_BYTES).open()?;
             Ok((db.open_tree("names")?, db.open_tree("pages")?, db))
         };
-        let end = Instant::now() + LET_GO;
+        let end = Instant::now() + LOCK_RELEASE_TIMEOUT;
         let opened = loop {
             // sled panics on invalid data.
             match catch_unwind(AssertUnwindSafe(database)) {
@@ -163,7 +163,7 @@ impl Store {
                     if error.to_string().contains("could not acquire lock")
                         && Instant::now() < end =>
                 {
-                    std::thread::sleep(LOOK);
+                    std::thread::sleep(LOCK_POLL_INTERVAL);
                 }
                 Ok(opened) => break opened,
                 Err(_) => {
@@ -172,12 +172,12 @@ impl Store {
             }
         };
         let (names, pages, db) = opened.map_err(|error| match error {
-            error @ sled::Error::Io(_) => lost(error),
+            error @ sled::Error::Io(_) => convert_error(error),
             error => damaged(error.to_string()),
         })?;
         let file = fs::File::options().read(true).write(true).open(path.join("db"))?;
-        settle(&path)?;
-        let store = Self { names, pages, db, file, path, ids: Mutex::default(), _folder: folder };
+        sync_all_files(&path)?;
+        let store = Self { names, pages, db, file, path, ids: Mutex::default(), _dir: dir };
         store.sweep()?;
         Ok(store)
     }
@@ -186,12 +186,12 @@ impl Store {
     fn sweep(&self) -> io::Result<()> {
         let mut named = BTreeSet::new();
         for entry in self.names.iter() {
-            named.insert(number(&entry.map_err(lost)?.1)?);
+            named.insert(number(&entry.map_err(convert_error)?.1)?);
         }
         let mut next = named.last().map_or(0, |last| last + 1);
         let mut from = 0;
         while let Some(entry) = self.pages.range(key(from, 0)..).next() {
-            let id = number(&entry.map_err(lost)?.0)?;
+            let id = number(&entry.map_err(convert_error)?.0)?;
             if !named.contains(&id) {
                 self.erase(id)?;
             }
@@ -204,32 +204,32 @@ impl Store {
 
     fn erase(&self, id: u64) -> io::Result<()> {
         for entry in self.pages.range(key(id, 0)..=key(id, LENGTH)) {
-            self.pages.remove(entry.map_err(lost)?.0).map_err(lost)?;
+            self.pages.remove(entry.map_err(convert_error)?.0).map_err(convert_error)?;
         }
         Ok(())
     }
 
     /// Erases unlinked files that have been closed.
-    fn collect(&self) -> io::Result<()> {
-        let gone = std::mem::take(&mut lock(&self.ids).gone);
-        gone.into_iter().try_for_each(|id| self.erase(id))
+    fn erase_unlinked(&self) -> io::Result<()> {
+        let unlinked = std::mem::take(&mut lock(&self.ids).unlinked);
+        unlinked.into_iter().try_for_each(|id| self.erase(id))
     }
 
     /// Handles a file that was unlinked.
-    fn unnamed(&self, id: &[u8]) -> io::Result<()> {
+    fn unlink(&self, id: &[u8]) -> io::Result<()> {
         let id = number(id)?;
         let open = {
             let mut ids = lock(&self.ids);
             let open = ids.open.get(&id).and_then(Weak::upgrade);
             if open.is_none() {
-                ids.gone.push(id);
+                ids.unlinked.push(id);
             }
             open
         };
         if let Some(node) = open {
             node.removed.store(true, SeqCst);
         }
-        self.collect()
+        self.erase_unlinked()
     }
 
     fn node(self: &Arc<Self>, id: u64, len: u64) -> Arc<Node> {
@@ -245,12 +245,12 @@ impl Store {
 
     /// Returns an error if writing `bytes` more would leave too little free space.
     fn check_free_space(&self, bytes: u64) -> io::Result<()> {
-        super::check_free_space(&self.path, bytes.saturating_mul(GROWTH))
+        super::check_free_space(&self.path, bytes.saturating_mul(WRITE_AMPLIFICATION))
     }
 
     /// Makes all writes to all files durable.
     fn sync(&self) -> io::Result<()> {
-        self.db.flush().map_err(lost)?;
+        self.db.flush().map_err(convert_error)?;
         self.file.sync_data()
     }
 
@@ -260,7 +260,7 @@ impl Store {
             Some(kept) if end > 0 => self.pages.insert(key(id, page), kept),
             Some(_) | None => self.pages.remove(key(id, page)),
         };
-        done.map(drop).map_err(lost)
+        done.map(drop).map_err(convert_error)
     }
 }
 
@@ -271,51 +271,52 @@ impl Drop for Node {
             ids.open.remove(&self.id);
         }
         if self.removed.load(SeqCst) {
-            ids.gone.push(self.id);
+            ids.unlinked.push(self.id);
         }
     }
 }
 
 impl Files for SledFiles {
-    fn give_way(&self) {
-        self.folder.give_way();
+    fn yield_cpu(&self) {
+        self.dir.yield_cpu();
     }
 
-    fn list(&self, folder: &str) -> io::Result<Vec<String>> {
-        if let Some(files) = self.other_folder(folder) {
-            return files.list(folder);
+    fn list(&self, dir: &str) -> io::Result<Vec<String>> {
+        if let Some(files) = self.other_dir(dir) {
+            return files.list(dir);
         }
         let Some(store) = self.store.get() else { return Ok(Vec::new()) };
-        let prefix = format!("{folder}/");
+        let prefix = format!("{dir}/");
         let mut names = Vec::new();
         for entry in store.names.scan_prefix(&prefix) {
-            let name = String::from_utf8_lossy(&entry.map_err(lost)?.0).into_owned();
+            let name = String::from_utf8_lossy(&entry.map_err(convert_error)?.0).into_owned();
             names.extend(name.strip_prefix(&prefix).map(str::to_owned));
         }
         Ok(names)
     }
 
-    fn make_folder(&self, folder: &str) -> io::Result<()> {
-        match self.other_folder(folder) {
-            Some(files) => files.make_folder(folder),
-            None => self.begin(),
+    fn create_dir(&self, dir: &str) -> io::Result<()> {
+        match self.other_dir(dir) {
+            Some(files) => files.create_dir(dir),
+            None => self.open_store(),
         }
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn File>> {
-        if let Some(files) = self.other_folder(name) {
+        if let Some(files) = self.other_dir(name) {
             return files.open(name);
         }
         let store = self.store()?;
-        let id = number(&store.names.get(name).map_err(lost)?.ok_or(io::ErrorKind::NotFound)?)?;
-        let len = store.pages.get(key(id, LENGTH)).map_err(lost)?;
+        let id =
+            number(&store.names.get(name).map_err(convert_error)?.ok_or(io::ErrorKind::NotFound)?)?;
+        let len = store.pages.get(key(id, LENGTH)).map_err(convert_error)?;
         let len = number(&len.ok_or_else(|| damaged(format!("{name} has no length")))?)?;
         Ok(Arc::new(SledFile(store.node(id, len))))
     }
 
     /// Zeros take no space, so this can only check that there is enough for the later writes.
     fn create(&self, name: &str, len: u64) -> io::Result<Arc<dyn File>> {
-        if let Some(files) = self.other_folder(name) {
+        if let Some(files) = self.other_dir(name) {
             return files.create(name, len);
         }
         let store = self.store()?;
@@ -325,41 +326,41 @@ impl Files for SledFiles {
             ids.next += 1;
             ids.next - 1
         };
-        store.pages.insert(key(id, LENGTH), &len.to_be_bytes()).map_err(lost)?;
-        if let Some(old) = store.names.insert(name, &id.to_be_bytes()).map_err(lost)? {
-            store.unnamed(&old)?;
+        store.pages.insert(key(id, LENGTH), &len.to_be_bytes()).map_err(convert_error)?;
+        if let Some(old) = store.names.insert(name, &id.to_be_bytes()).map_err(convert_error)? {
+            store.unlink(&old)?;
         }
         Ok(Arc::new(SledFile(store.node(id, len))))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        match (self.other_folder(from), self.other_folder(to)) {
+        match (self.other_dir(from), self.other_dir(to)) {
             (Some(files), Some(_)) => return files.rename(from, to),
             (None, None) => {}
             _ => return Err(io::ErrorKind::CrossesDevices.into()),
         }
         let names = &self.store()?.names;
-        let id = names.get(from).map_err(lost)?.ok_or(io::ErrorKind::NotFound)?;
-        let old = names.get(to).map_err(lost)?.filter(|old| *old != id);
+        let id = names.get(from).map_err(convert_error)?.ok_or(io::ErrorKind::NotFound)?;
+        let old = names.get(to).map_err(convert_error)?.filter(|old| *old != id);
         let mut both = sled::Batch::default();
         both.remove(from);
         both.insert(to, id);
-        names.apply_batch(both).map_err(lost)?;
-        old.map_or(Ok(()), |old| self.store()?.unnamed(&old))
+        names.apply_batch(both).map_err(convert_error)?;
+        old.map_or(Ok(()), |old| self.store()?.unlink(&old))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        if let Some(files) = self.other_folder(name) {
+        if let Some(files) = self.other_dir(name) {
             return files.remove(name);
         }
         let store = self.store()?;
-        let id = store.names.remove(name).map_err(lost)?.ok_or(io::ErrorKind::NotFound)?;
-        store.unnamed(&id)
+        let id = store.names.remove(name).map_err(convert_error)?.ok_or(io::ErrorKind::NotFound)?;
+        store.unlink(&id)
     }
 
-    fn sync_folder(&self, folder: &str) -> io::Result<()> {
-        match self.other_folder(folder) {
-            Some(files) => files.sync_folder(folder),
+    fn sync_dir(&self, dir: &str) -> io::Result<()> {
+        match self.other_dir(dir) {
+            Some(files) => files.sync_dir(dir),
             None => self.store()?.sync(),
         }
     }
@@ -383,8 +384,8 @@ impl File for SledFile {
         for entry in
             store.pages.range(key(*id, at / PAGE as u64)..=key(*id, (end - 1) / PAGE as u64))
         {
-            let (place, bytes) = entry.map_err(lost)?;
-            let start = number(place.get(8..).unwrap_or_default())? * PAGE as u64;
+            let (page_key, bytes) = entry.map_err(convert_error)?;
+            let start = number(page_key.get(8..).unwrap_or_default())? * PAGE as u64;
             // The requested part of the page.
             let skip = at.saturating_sub(start) as usize;
             let into = start.saturating_sub(at) as usize;
@@ -398,26 +399,26 @@ impl File for SledFile {
     fn write_at(&self, at: u64, bytes: &[u8]) -> io::Result<()> {
         let Node { id, len, store, .. } = &*self.0;
         store.check_free_space(bytes.len() as u64)?;
-        wrote(bytes.len());
+        record_written(bytes.len());
         let end = at.saturating_add(bytes.len() as u64);
         if end > len.load(SeqCst) {
-            store.pages.insert(key(*id, LENGTH), &end.to_be_bytes()).map_err(lost)?;
+            store.pages.insert(key(*id, LENGTH), &end.to_be_bytes()).map_err(convert_error)?;
             len.store(end, SeqCst);
         }
         let (mut page, mut skip) = (at / PAGE as u64, (at % PAGE as u64) as usize);
         let mut rest = bytes;
         while !rest.is_empty() {
-            let (piece, later) = rest.split_at(rest.len().min(PAGE - skip));
-            if piece.len() == PAGE {
-                store.put(*id, page, piece)?;
+            let (chunk, later) = rest.split_at(rest.len().min(PAGE - skip));
+            if chunk.len() == PAGE {
+                store.put(*id, page, chunk)?;
             } else {
                 let mut whole = [0; PAGE];
-                let old = store.pages.get(key(*id, page)).map_err(lost)?;
+                let old = store.pages.get(key(*id, page)).map_err(convert_error)?;
                 whole
                     .iter_mut()
                     .zip(old.iter().flat_map(|old| old.iter()))
                     .for_each(|(to, from)| *to = *from);
-                whole.iter_mut().skip(skip).zip(piece).for_each(|(to, from)| *to = *from);
+                whole.iter_mut().skip(skip).zip(chunk).for_each(|(to, from)| *to = *from);
                 store.put(*id, page, &whole)?;
             }
             (rest, page, skip) = (later, page + 1, 0);
@@ -446,9 +447,9 @@ fn damaged(detail: String) -> io::Error {
 }
 
 /// Converts a sled error. A full disk in the middle of sled's work is fatal, not transient.
-fn lost(error: sled::Error) -> io::Error {
+fn convert_error(error: sled::Error) -> io::Error {
     match error {
-        sled::Error::Io(error) if no_room(&error) => {
+        sled::Error::Io(error) if is_out_of_space(&error) => {
             io::Error::other("log/sled: the disk is full; free up space and restart")
         }
         sled::Error::Io(error) => error,
@@ -458,7 +459,7 @@ fn lost(error: sled::Error) -> io::Error {
 }
 
 /// Converts an error from opening an existing database.
-fn refused(error: io::Error) -> OpenError {
+fn open_error(error: io::Error) -> OpenError {
     match error.kind() {
         io::ErrorKind::InvalidData => {
             OpenError::Damaged { record: SLED.into(), detail: error.to_string() }
@@ -468,7 +469,7 @@ fn refused(error: io::Error) -> OpenError {
 }
 
 /// Durably creates log/ and the database directory, and marks the latter for synchronous writes.
-fn make_durably(data: &Path, path: &Path) -> io::Result<()> {
+fn create_dirs_durably(data: &Path, path: &Path) -> io::Result<()> {
     fs::create_dir_all(path)?;
     for made in [data.join("log"), data.to_path_buf()] {
         fs::File::open(made)?.sync_all()?;
@@ -492,7 +493,7 @@ fn write_through(path: &Path, mark: IFlags) -> io::Result<()> {
 
 /// Syncs all files of the database. sled never syncs its file `conf` and the directory entries, so
 /// every start does.
-fn settle(path: &Path) -> io::Result<()> {
+fn sync_all_files(path: &Path) -> io::Result<()> {
     for entry in fs::read_dir(path)? {
         let entry = entry?;
         if entry.file_type()?.is_file() {

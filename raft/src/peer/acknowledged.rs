@@ -28,22 +28,22 @@ struct Inner {
 
 impl Acknowledged {
     /// Records that the follower durably has every entry up to `last`.
-    pub(crate) fn note(&self, leader: LeaderId, last: Option<LogId>) {
-        let mut now = lock(&self.0);
-        if now.leader != Some(leader) {
-            *now = Inner { leader: Some(leader), ..Inner::default() };
+    pub(crate) fn record(&self, leader: LeaderId, last: Option<LogId>) {
+        let mut inner = lock(&self.0);
+        if inner.leader != Some(leader) {
+            *inner = Inner { leader: Some(leader), ..Inner::default() };
         }
-        if last >= now.last {
-            (now.last, now.regressed) = (last, false);
+        if last >= inner.last {
+            (inner.last, inner.regressed) = (last, false);
         }
     }
 
     /// Records that follower `member` lacks entry `id`. Returns true if it had acknowledged that
     /// entry to the same leader.
     pub(crate) fn is_lost(&self, member: u64, leader: LeaderId, id: LogId) -> bool {
-        let mut now = lock(&self.0);
-        let lost = now.leader == Some(leader) && now.last >= Some(id);
-        if lost && !std::mem::replace(&mut now.regressed, true) {
+        let mut inner = lock(&self.0);
+        let lost = inner.leader == Some(leader) && inner.last >= Some(id);
+        if lost && !std::mem::replace(&mut inner.regressed, true) {
             tracing::error!(
                 member,
                 entry = %id,
@@ -56,8 +56,8 @@ impl Acknowledged {
 
     /// The last entry that the follower acknowledged to this leader.
     pub(crate) fn last(&self, leader: LeaderId) -> Option<LogId> {
-        let now = lock(&self.0);
-        now.last.filter(|_| now.leader == Some(leader))
+        let inner = lock(&self.0);
+        inner.last.filter(|_| inner.leader == Some(leader))
     }
 
     /// Returns true if the follower has lost acknowledged entries.
@@ -81,12 +81,12 @@ mod tests {
     /// The follower acknowledges entry 9 to the leader of term 3, and then lacks `lacks`.
     fn check(term: u64, lacks: LogId, lost: bool) {
         let acknowledged = Acknowledged::default();
-        acknowledged.note(leader(3), Some(id(3, 9)));
+        acknowledged.record(leader(3), Some(id(3, 9)));
         assert_eq!(acknowledged.is_lost(2, leader(term), lacks), lost, "{lacks} in term {term}");
         assert_eq!(acknowledged.regressed(), lost);
-        acknowledged.note(leader(3), Some(id(2, 4)));
+        acknowledged.record(leader(3), Some(id(2, 4)));
         assert_eq!(acknowledged.regressed(), lost, "an older entry proves nothing");
-        acknowledged.note(leader(3), Some(id(3, 9)));
+        acknowledged.record(leader(3), Some(id(3, 9)));
         assert!(!acknowledged.regressed(), "it has all of it again");
     }
 
@@ -99,12 +99,12 @@ mod tests {
     }
 
     #[test]
-    fn another_term_begins_anew() {
+    fn new_term_resets_the_acknowledgements() {
         let acknowledged = Acknowledged::default();
-        acknowledged.note(leader(3), Some(id(3, 9)));
+        acknowledged.record(leader(3), Some(id(3, 9)));
         assert_eq!(acknowledged.last(leader(3)), Some(id(3, 9)));
         assert_eq!(acknowledged.last(leader(4)), None);
-        acknowledged.note(leader(4), Some(id(2, 5)));
+        acknowledged.record(leader(4), Some(id(2, 5)));
         assert_eq!(acknowledged.last(leader(4)), Some(id(2, 5)));
     }
 }

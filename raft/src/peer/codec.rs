@@ -15,7 +15,7 @@
 //! anything is allocated.
 
 use crate::error::MemberError;
-use crate::store::codec::{self as records, Id, Record, Roster, SnapshotHead, Voted};
+use crate::store::codec::{self as records, Id, Record, SnapshotHead, StoredMembers, StoredVote};
 use crate::types::Entry;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::de::DeserializeOwned;
@@ -26,7 +26,7 @@ pub const PROTOCOL: u8 = 1;
 
 /// The protocol extension level of this version, sent as the body of a hello; older versions send
 /// none. 1: parts, and [`Change::Promotable`].
-pub(crate) const ADDED: u8 = 1;
+pub(crate) const EXTENSION_LEVEL: u8 = 1;
 
 /// Maximum frame size in bytes. An entry is at most 8 MiB.
 pub const FRAME_MAX: usize = 16 << 20;
@@ -80,10 +80,10 @@ pub(crate) enum Message {
 
 /// The description of a snapshot in transit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Parcel {
+pub(crate) struct SnapshotManifest {
     pub(crate) last: Option<Id>,
     pub(crate) members_at: Option<Id>,
-    pub(crate) members: Roster,
+    pub(crate) members: StoredMembers,
     /// Size of the saved head in bytes.
     pub(crate) saved: u64,
     /// Size of the compressed head in bytes.
@@ -96,17 +96,17 @@ pub(crate) struct Parcel {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Request {
     /// Raft's AppendEntries; the entries follow.
-    Append { vote: Voted, prev: Option<Id>, commit: Option<Id> },
+    Append { vote: StoredVote, prev: Option<Id>, commit: Option<Id> },
     /// Raft's RequestVote, or a pre-vote.
-    Vote { pre: bool, vote: Voted, last: Option<Id>, transfer: bool },
+    Vote { pre: bool, vote: StoredVote, last: Option<Id>, transfer: bool },
     /// The leader transfers leadership to `to`.
-    Transfer { from: Voted, to: u64, last: Option<Id> },
+    Transfer { from: StoredVote, to: u64, last: Option<Id> },
     /// Announces a snapshot and asks how much of it the receiver has.
-    Snapshot(Box<Parcel>),
+    Snapshot(Box<SnapshotManifest>),
     /// A snapshot chunk at `offset`; the bytes follow.
     Chunk { digest: [u8; 32], offset: u64 },
     /// Installs the completely transferred snapshot.
-    Install { vote: Voted, digest: [u8; 32] },
+    Install { vote: StoredVote, digest: [u8; 32] },
     /// A forwarded command, which follows. `first` is the epoch, if the command bootstraps the log.
     Write { epoch: [u8; 16], first: Option<[u8; 16]> },
     /// Asks for the read index of a linearizable read.
@@ -130,12 +130,12 @@ pub(crate) enum Request {
     /// bytes follow.
     Part { of: u64, offset: u64 },
     /// An [`Request::Append`] whose entries, `length` bytes, were sent in parts.
-    AppendParts { vote: Voted, prev: Option<Id>, commit: Option<Id>, of: u64, length: u64 },
+    AppendParts { vote: StoredVote, prev: Option<Id>, commit: Option<Id>, of: u64, length: u64 },
 }
 
 impl Request {
     /// The expected maximum size of the response, for requests that read history or state.
-    pub(crate) fn answer_bytes(&self) -> usize {
+    pub(crate) fn response_bytes_max(&self) -> usize {
         match self {
             Self::Before { .. } | Self::Past { .. } | Self::Base { .. } | Self::State { .. } => {
                 FRAME_MAX / 2
@@ -174,9 +174,9 @@ pub(crate) enum Response {
     Appended,
     /// The log differs before these entries.
     Conflict,
-    HigherVote(Voted),
+    HigherVote(StoredVote),
     Vote {
-        vote: Voted,
+        vote: StoredVote,
         granted: bool,
         last: Option<Id>,
     },
@@ -188,7 +188,7 @@ pub(crate) enum Response {
         offset: u64,
     },
     Installed {
-        vote: Voted,
+        vote: StoredVote,
     },
     /// The command was executed, and its events follow. `seq` is its last event, or the head if it
     /// has none.
@@ -323,8 +323,8 @@ pub(crate) fn put_entries(entries: &[Entry]) -> Bytes {
         bytes.put_u32_le(0);
         records::encode_entry(entry, &mut bytes);
         let length = (bytes.len() - at - 4) as u32;
-        if let Some(place) = bytes.get_mut(at..at + 4) {
-            place.copy_from_slice(&length.to_le_bytes());
+        if let Some(prefix) = bytes.get_mut(at..at + 4) {
+            prefix.copy_from_slice(&length.to_le_bytes());
         }
     }
     bytes.into()
@@ -343,30 +343,33 @@ pub(crate) fn get_entries(body: Bytes) -> Result<Vec<Entry>, FrameError> {
         };
         records::entry(id, body, record.slice(1 + length..)).map_err(malformed)
     };
-    pieces(body)?.into_iter().map(entry).collect()
+    chunks(body)?.into_iter().map(entry).collect()
 }
 
 /// Encodes length-prefixed byte strings.
-pub(crate) fn put_pieces<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Bytes {
+pub(crate) fn put_chunks<'a>(chunks: impl Iterator<Item = &'a [u8]>) -> Bytes {
     let mut bytes = BytesMut::new();
-    for piece in pieces {
-        bytes.put_u32_le(piece.len() as u32);
-        bytes.extend_from_slice(piece);
+    for chunk in chunks {
+        bytes.put_u32_le(chunk.len() as u32);
+        bytes.extend_from_slice(chunk);
     }
     bytes.freeze()
 }
 
 /// Decodes length-prefixed byte strings.
-pub(crate) fn pieces(mut body: Bytes) -> Result<Vec<Bytes>, FrameError> {
-    let mut pieces = Vec::new();
+pub(crate) fn chunks(mut body: Bytes) -> Result<Vec<Bytes>, FrameError> {
+    let mut chunks = Vec::new();
     while body.has_remaining() {
         let length = body.try_get_u32_le().map_err(malformed)? as usize;
         if length > body.len() {
-            return Err(malformed(format!("length {length} exceeds the remaining {} bytes", body.len())));
+            return Err(malformed(format!(
+                "length {length} exceeds the remaining {} bytes",
+                body.len()
+            )));
         }
-        pieces.push(body.split_to(length));
+        chunks.push(body.split_to(length));
     }
-    Ok(pieces)
+    Ok(chunks)
 }
 
 #[cfg(test)]
@@ -378,13 +381,13 @@ mod tests {
         Id { term: 3, leader: 1, index }
     }
 
-    fn voted() -> Voted {
+    fn voted() -> StoredVote {
         (&crate::types::Vote { leader_id: LeaderId { term: 3, node_id: 2 }, committed: true })
             .into()
     }
 
     fn about() -> SnapshotHead {
-        let Parcel { last, members_at, members, .. } = parcel();
+        let SnapshotManifest { last, members_at, members, .. } = manifest();
         SnapshotHead {
             last,
             members_at,
@@ -396,9 +399,9 @@ mod tests {
         }
     }
 
-    fn parcel() -> Parcel {
+    fn manifest() -> SnapshotManifest {
         let members = (&openraft::Membership::new_with_defaults(vec![[1u64].into()], [])).into();
-        Parcel {
+        SnapshotManifest {
             last: Some(id(9)),
             members_at: None,
             members,
@@ -410,7 +413,7 @@ mod tests {
 
     fn samples() -> Vec<(Message, String)> {
         let request = |request| Message::Request(300, request);
-        let answer = |answer| Message::Response(1, answer);
+        let response = |response| Message::Response(1, response);
         let (d32, e16) = ("05".repeat(32), "07".repeat(16));
         let hello = Hello { epoch: [7; 16], from: 2, to: 1, cluster: "cvlan".into(), level: 1 };
         vec![
@@ -433,7 +436,7 @@ mod tests {
                 "0102fb2c01020302010201030104".into(),
             ),
             (
-                request(Request::Snapshot(Box::new(parcel()))),
+                request(Request::Snapshot(Box::new(manifest()))),
                 format!("0102fb2c010301030109000101010101096c6f63616c686f7374fb2c0104{d32}"),
             ),
             (
@@ -475,35 +478,40 @@ mod tests {
                 "0102fb2c011003020101030109 00 04fb2c01".into(),
             ),
             (Message::Part(300), "0104fb2c01".into()),
-            (answer(Response::Appended), "01030100".into()),
-            (answer(Response::Conflict), "01030101".into()),
-            (answer(Response::HigherVote(voted())), "01030102030201".into()),
+            (response(Response::Appended), "01030100".into()),
+            (response(Response::Conflict), "01030101".into()),
+            (response(Response::HigherVote(voted())), "01030102030201".into()),
             (
-                answer(Response::Vote { vote: voted(), granted: true, last: None }),
+                response(Response::Vote { vote: voted(), granted: true, last: None }),
                 "010301030302010100".into(),
             ),
-            (answer(Response::Transfer { accepted: true }), "0103010401".into()),
-            (answer(Response::Have { offset: 300 }), "01030105fb2c01".into()),
-            (answer(Response::Installed { vote: voted() }), "01030106030201".into()),
+            (response(Response::Transfer { accepted: true }), "0103010401".into()),
+            (response(Response::Have { offset: 300 }), "01030105fb2c01".into()),
+            (response(Response::Installed { vote: voted() }), "01030106030201".into()),
             (
-                answer(Response::Written { epoch: [7; 16], first_seq: 5, seq: 6, repeated: true }),
+                response(Response::Written {
+                    epoch: [7; 16],
+                    first_seq: 5,
+                    seq: 6,
+                    repeated: true,
+                }),
                 format!("01030107{e16}050601"),
             ),
-            (answer(Response::Refused), "01030108".into()),
-            (answer(Response::NotLeader { leader: Some(2) }), "010301090102".into()),
-            (answer(Response::Read { index: 9 }), "0103010a09".into()),
-            (answer(Response::Changed { leader: 2 }), "0103010b02".into()),
+            (response(Response::Refused), "01030108".into()),
+            (response(Response::NotLeader { leader: Some(2) }), "010301090102".into()),
+            (response(Response::Read { index: 9 }), "0103010a09".into()),
+            (response(Response::Changed { leader: 2 }), "0103010b02".into()),
             (
-                answer(Response::Failed(MemberError::Behind { id: 4, behind: 300 })),
+                response(Response::Failed(MemberError::Behind { id: 4, behind: 300 })),
                 "0103010c0204fb2c01".into(),
             ),
             (
-                answer(Response::Pong { wall_ms: 300, known: true, leads: false, term: 3 }),
+                response(Response::Pong { wall_ms: 300, known: true, leads: false, term: 3 }),
                 "0103010dfb2c01010003".into(),
             ),
-            (answer(Response::Unable("x".into())), "0103010e0178".into()),
+            (response(Response::Unable("x".into())), "0103010e0178".into()),
             (
-                answer(Response::Attested {
+                response(Response::Attested {
                     epoch: [7; 16],
                     seq: 9,
                     root: [5; 32],
@@ -512,16 +520,16 @@ mod tests {
                 format!("0103010f{e16}09{d32}{d32}"),
             ),
             (
-                answer(Response::Before { from: 4, size: 8, roots: vec![[5; 32]] }),
+                response(Response::Before { from: 4, size: 8, roots: vec![[5; 32]] }),
                 format!("01030110040801{d32}"),
             ),
-            (answer(Response::Nothing), "01030111".into()),
-            (answer(Response::Past), "01030112".into()),
+            (response(Response::Nothing), "01030111".into()),
+            (response(Response::Past), "01030112".into()),
             (
-                answer(Response::Base { about: Box::new(about()), packed: 300 }),
+                response(Response::Base { about: Box::new(about()), packed: 300 }),
                 format!("01030113 01030109000101010101096c6f63616c686f737404 020304 09{d32}fb2c01"),
             ),
-            (answer(Response::State), "01030114".into()),
+            (response(Response::State), "01030114".into()),
         ]
     }
 
@@ -559,14 +567,14 @@ mod tests {
             // verified here.
             assert!(cut == 10 || get_entries(bytes.slice(..cut)).is_err(), "cut at {cut}");
         }
-        let pieces = [&b"one"[..], b""];
-        let body = put_pieces(pieces.into_iter());
+        let chunks = [&b"one"[..], b""];
+        let body = put_chunks(chunks.into_iter());
         assert_eq!(hex::encode(&body), "030000006f6e6500000000");
-        assert_eq!(super::pieces(body).unwrap(), pieces);
+        assert_eq!(super::chunks(body).unwrap(), chunks);
     }
 
     #[test]
-    fn what_is_cut_too_long_or_of_another_protocol_is_an_error() {
+    fn truncated_oversized_or_foreign_frames_are_errors() {
         for (message, _) in samples() {
             let bytes = frame(&message, &[]);
             for cut in 0..bytes.len() {
@@ -578,9 +586,6 @@ mod tests {
         }
         assert_eq!(read(&Bytes::from_static(&[2, 0])), Err(FrameError::Protocol(2)));
         assert_eq!(read(&vec![1; FRAME_MAX + 1].into()), Err(FrameError::TooLong(FRAME_MAX + 1)));
-        assert!(
-            matches!(get::<u64>(&[1, 2]), Err(FrameError::Malformed(_))),
-            "trailing bytes"
-        );
+        assert!(matches!(get::<u64>(&[1, 2]), Err(FrameError::Malformed(_))), "trailing bytes");
     }
 }

@@ -13,7 +13,8 @@ use crate::clock::{Clock, ago_ms};
 use crate::peer::acknowledged::Acknowledged;
 use crate::peer::codec::{self, FRAME_MAX, FrameError, Hello, Message, Refusal, Request, Response};
 use crate::peer::limits::{
-    CLUSTER, DIAL_LIMIT, Known, OPEN_BYTES, PAUSE_MAX, PAUSE_MIN, SILENT_LIMIT, slow,
+    BACKOFF_MAX, BACKOFF_MIN, CLUSTER, Capabilities, DIAL_TIMEOUT, OPEN_BYTES, SILENCE_TIMEOUT,
+    transfer_time,
 };
 use crate::status::LostEvents;
 use crate::sync::lock;
@@ -61,21 +62,21 @@ pub(crate) enum CallError {
 struct Caller<RT: AsyncRuntime> {
     tx: Oneshot<RT, (Response, Bytes)>,
     /// Expected maximum size of its response.
-    due: usize,
+    expected_bytes: usize,
     parts: BytesMut,
 }
 
 /// The outstanding calls of a connection, by request id.
-struct Waiting<RT: AsyncRuntime> {
+struct Outstanding<RT: AsyncRuntime> {
     open: bool,
     next: u64,
     callers: BTreeMap<u64, Caller<RT>>,
     /// Ids and sizes of the requests that may still be in flight, in order, and their total size.
-    on_way: VecDeque<(u64, usize)>,
+    in_flight: VecDeque<(u64, usize)>,
     bytes: usize,
     /// Total expected size of all outstanding responses, and the bytes received so far.
-    due: usize,
-    joined: usize,
+    expected_bytes: usize,
+    buffered_bytes: usize,
     /// Local monotonic deadline for the first request sent since the last response on this
     /// connection.
     until_us: Option<u64>,
@@ -83,13 +84,13 @@ struct Waiting<RT: AsyncRuntime> {
 
 pub(crate) struct Conn<RT: AsyncRuntime> {
     tx: Tx<RT, Bytes>,
-    waiting: Arc<Mutex<Waiting<RT>>>,
+    waiting: Arc<Mutex<Outstanding<RT>>>,
     clock: Arc<dyn Clock>,
     to: u64,
     /// Both sides support the first protocol extension: parts and the `Promotable` query.
     parts: bool,
     /// Local monotonic time at which it was opened.
-    made_us: u64,
+    opened_us: u64,
     /// Dropping this stops the connection's reader.
     _end: Mutex<Oneshot<RT, ()>>,
 }
@@ -99,13 +100,13 @@ pub(crate) struct Pending<RT: AsyncRuntime> {
     conn: Arc<Conn<RT>>,
     id: u64,
     /// Extra time allowed for its response.
-    slow: Duration,
-    answer: OneshotReceiverOf<Cfg<RT>, (Response, Bytes)>,
+    extra_time: Duration,
+    response: OneshotReceiverOf<Cfg<RT>, (Response, Bytes)>,
 }
 
 impl<RT: AsyncRuntime> Drop for Pending<RT> {
     fn drop(&mut self) {
-        lock(&self.conn.waiting).take(self.id);
+        lock(&self.conn.waiting).remove_caller(self.id);
     }
 }
 
@@ -135,7 +136,7 @@ impl<RT: AsyncRuntime> Conn<RT> {
         body: &[u8],
         limit: Duration,
     ) -> Result<(Response, Bytes), CallError> {
-        self.send_within(request, body, limit).await?.answer(limit).await
+        self.send_within(request, body, limit).await?.wait_response(limit).await
     }
 
     /// Like [`Conn::send`], with a timeout of `limit` plus the transfer time of the data in flight.
@@ -145,7 +146,7 @@ impl<RT: AsyncRuntime> Conn<RT> {
         body: &[u8],
         limit: Duration,
     ) -> Result<Pending<RT>, CallError> {
-        let limit = limit + slow(lock(&self.waiting).bytes + body.len());
+        let limit = limit + transfer_time(lock(&self.waiting).bytes + body.len());
         Cfg::<RT>::timeout(limit, self.send(request, body))
             .await
             .map_err(|_| CallError::TimedOut)?
@@ -157,11 +158,14 @@ impl<RT: AsyncRuntime> Conn<RT> {
         request: Request,
         body: &[u8],
     ) -> Result<Pending<RT>, CallError> {
-        let (tx, answer) = Cfg::<RT>::oneshot();
-        let (id, slow) = {
+        let (tx, response) = Cfg::<RT>::oneshot();
+        let (id, extra_time) = {
             let mut waiting = lock(&self.waiting);
-            if waiting.open && self.silent(&mut waiting, body.len()) {
-                tracing::info!(member = self.to, "the cluster member is not responding; reconnecting");
+            if waiting.open && self.is_silent(&mut waiting, body.len()) {
+                tracing::info!(
+                    member = self.to,
+                    "the cluster member is not responding; reconnecting"
+                );
                 waiting.end();
             }
             if !waiting.open {
@@ -169,17 +173,17 @@ impl<RT: AsyncRuntime> Conn<RT> {
             }
             waiting.next += 1;
             let id = waiting.next;
-            let due = request.answer_bytes();
-            waiting.callers.insert(id, Caller { tx, due, parts: BytesMut::new() });
-            waiting.due += due;
-            (id, slow(waiting.bytes + body.len() + waiting.due))
+            let expected_bytes = request.response_bytes_max();
+            waiting.callers.insert(id, Caller { tx, expected_bytes, parts: BytesMut::new() });
+            waiting.expected_bytes += expected_bytes;
+            (id, transfer_time(waiting.bytes + body.len() + waiting.expected_bytes))
         };
-        let pending = Pending { conn: self.clone(), id, slow, answer };
+        let pending = Pending { conn: self.clone(), id, extra_time, response };
         let frame = codec::frame(&Message::Request(id, request), body);
         self.tx.send(frame).await.map_err(|_| CallError::Lost)?;
         // Only now, because a request that never entered the pipe is not in flight.
         let mut waiting = lock(&self.waiting);
-        waiting.on_way.push_back((id, body.len()));
+        waiting.in_flight.push_back((id, body.len()));
         waiting.bytes += body.len();
         drop(waiting);
         Ok(pending)
@@ -188,43 +192,52 @@ impl<RT: AsyncRuntime> Conn<RT> {
     /// Returns true if nothing has arrived on this connection for too long after a request. Pings
     /// and heartbeats are frequent, so checking on each send is enough. The first unanswered
     /// request fixes the deadline; later ones do not extend it.
-    fn silent(&self, waiting: &mut Waiting<RT>, bytes: usize) -> bool {
+    fn is_silent(&self, waiting: &mut Outstanding<RT>, bytes: usize) -> bool {
         let now_us = self.clock.monotonic_us();
-        let limit = SILENT_LIMIT + slow(waiting.bytes + bytes);
+        let limit = SILENCE_TIMEOUT + transfer_time(waiting.bytes + bytes);
         now_us > *waiting.until_us.get_or_insert(now_us + limit.as_micros() as u64)
     }
 }
 
-impl<RT: AsyncRuntime> Default for Waiting<RT> {
+impl<RT: AsyncRuntime> Default for Outstanding<RT> {
     fn default() -> Self {
-        let (callers, on_way) = (BTreeMap::new(), VecDeque::new());
-        Self { open: true, next: 0, callers, on_way, bytes: 0, due: 0, joined: 0, until_us: None }
+        let (callers, in_flight) = (BTreeMap::new(), VecDeque::new());
+        Self {
+            open: true,
+            next: 0,
+            callers,
+            in_flight,
+            bytes: 0,
+            expected_bytes: 0,
+            buffered_bytes: 0,
+            until_us: None,
+        }
     }
 }
 
-impl<RT: AsyncRuntime> Waiting<RT> {
+impl<RT: AsyncRuntime> Outstanding<RT> {
     /// Notifies every waiting caller of the loss.
     fn end(&mut self) {
         self.open = false;
         self.callers.clear();
-        (self.due, self.joined) = (0, 0);
+        (self.expected_bytes, self.buffered_bytes) = (0, 0);
     }
 
     /// Removes and returns the caller waiting for this response, if any.
-    fn take(&mut self, id: u64) -> Option<Caller<RT>> {
+    fn remove_caller(&mut self, id: u64) -> Option<Caller<RT>> {
         let caller = self.callers.remove(&id)?;
-        self.due -= caller.due;
-        self.joined -= caller.parts.len();
+        self.expected_bytes -= caller.expected_bytes;
+        self.buffered_bytes -= caller.parts.len();
         Some(caller)
     }
 
     /// Appends a part to a response body. A body is limited to the frame size, and all bodies
     /// together to one peer's limit.
-    fn join(&mut self, id: u64, part: &[u8]) -> Result<(), FrameError> {
+    fn append_part(&mut self, id: u64, part: &[u8]) -> Result<(), FrameError> {
         let Some(caller) = self.callers.get_mut(&id) else { return Ok(()) };
         let length = caller.parts.len() + part.len();
-        self.joined += part.len();
-        if length > FRAME_MAX || self.joined > OPEN_BYTES {
+        self.buffered_bytes += part.len();
+        if length > FRAME_MAX || self.buffered_bytes > OPEN_BYTES {
             return Err(FrameError::TooLong(length));
         }
         caller.parts.extend_from_slice(part);
@@ -232,12 +245,12 @@ impl<RT: AsyncRuntime> Waiting<RT> {
     }
 
     /// Records a response to this request, which implies that all earlier requests have arrived.
-    fn heard(&mut self, id: u64) -> Result<(), FrameError> {
+    fn record_response(&mut self, id: u64) -> Result<(), FrameError> {
         self.until_us = None;
         if id > self.next {
             return Err(FrameError::Unexpected("an unsolicited response"));
         }
-        while let Some((_, bytes)) = self.on_way.pop_front_if(|(sent, _)| *sent <= id) {
+        while let Some((_, bytes)) = self.in_flight.pop_front_if(|(sent, _)| *sent <= id) {
             self.bytes -= bytes;
         }
         Ok(())
@@ -246,9 +259,12 @@ impl<RT: AsyncRuntime> Waiting<RT> {
 
 impl<RT: AsyncRuntime> Pending<RT> {
     /// Waits for the response for `limit`, plus the transfer time of the data sent before it.
-    pub(crate) async fn answer(mut self, limit: Duration) -> Result<(Response, Bytes), CallError> {
-        match Cfg::<RT>::timeout(limit + self.slow, &mut self.answer).await {
-            Ok(answer) => answer.map_err(|_| CallError::Lost),
+    pub(crate) async fn wait_response(
+        mut self,
+        limit: Duration,
+    ) -> Result<(Response, Bytes), CallError> {
+        match Cfg::<RT>::timeout(limit + self.extra_time, &mut self.response).await {
+            Ok(wait_response) => wait_response.map_err(|_| CallError::Lost),
             Err(_) => Err(CallError::TimedOut),
         }
     }
@@ -256,39 +272,39 @@ impl<RT: AsyncRuntime> Pending<RT> {
 
 /// When a member was last seen, and its clock skew.
 #[derive(Default)]
-pub(crate) struct Heard {
+pub(crate) struct PeerActivity {
     /// Local monotonic time of the last message on either connection; 0 = never.
-    heard_us: AtomicU64,
+    last_seen_us: AtomicU64,
     /// The same, for the outgoing connection only.
-    answered_us: AtomicU64,
+    last_response_us: AtomicU64,
     skew_ms: Mutex<Option<i64>>,
     level: AtomicU32,
 }
 
-impl Heard {
+impl PeerActivity {
     /// Records a message from the member.
-    pub(crate) fn note(&self, clock: &dyn Clock) {
-        self.heard_us.store(clock.monotonic_us().max(1), Relaxed);
+    pub(crate) fn record_message(&self, clock: &dyn Clock) {
+        self.last_seen_us.store(clock.monotonic_us().max(1), Relaxed);
     }
 
     /// Records a response from the member.
-    pub(crate) fn answered(&self, clock: &dyn Clock) {
-        self.note(clock);
-        self.answered_us.store(clock.monotonic_us().max(1), Relaxed);
+    pub(crate) fn record_response(&self, clock: &dyn Clock) {
+        self.record_message(clock);
+        self.last_response_us.store(clock.monotonic_us().max(1), Relaxed);
     }
 
     /// Milliseconds since the last message.
     pub(crate) fn ago_ms(&self, clock: &dyn Clock) -> Option<u64> {
-        ago_ms(&self.heard_us, clock)
+        ago_ms(&self.last_seen_us, clock)
     }
 
     /// Milliseconds since the last response. A member that sends requests but cannot be reached is
     /// useless to a leader.
-    pub(crate) fn answered_ms(&self, clock: &dyn Clock) -> Option<u64> {
-        ago_ms(&self.answered_us, clock)
+    pub(crate) fn response_age_ms(&self, clock: &dyn Clock) -> Option<u64> {
+        ago_ms(&self.last_response_us, clock)
     }
 
-    pub(crate) fn skewed(&self, ms: i64) {
+    pub(crate) fn set_skew(&self, ms: i64) {
         *lock(&self.skew_ms) = Some(ms);
     }
 
@@ -297,7 +313,7 @@ impl Heard {
         self.level.load(Relaxed)
     }
 
-    pub(crate) fn knows(&self, level: u32) {
+    pub(crate) fn set_level(&self, level: u32) {
         self.level.store(level, Relaxed);
     }
 
@@ -325,13 +341,13 @@ enum State<RT: AsyncRuntime> {
 pub(crate) struct Link<RT: AsyncRuntime> {
     me: u64,
     pub(crate) to: u64,
-    known: Known,
+    capabilities: Capabilities,
     address: Mutex<String>,
     dial: Arc<dyn Dial<RT>>,
     clock: Arc<dyn Clock>,
     epoch: Arc<dyn Fn() -> Epoch + Send + Sync>,
     state: Mutex<State<RT>>,
-    pub(crate) heard: Arc<Heard>,
+    pub(crate) activity: Arc<PeerActivity>,
     pub(crate) acknowledged: Acknowledged,
     /// From the member's last ping response.
     pub(crate) lost_events: Mutex<Option<LostEvents>>,
@@ -339,29 +355,29 @@ pub(crate) struct Link<RT: AsyncRuntime> {
 
 impl<RT: AsyncRuntime> Link<RT> {
     pub(crate) fn new(
-        (me, to, known): (u64, u64, Known),
+        (me, to, capabilities): (u64, u64, Capabilities),
         dial: Arc<dyn Dial<RT>>,
         clock: Arc<dyn Clock>,
         epoch: Arc<dyn Fn() -> Epoch + Send + Sync>,
     ) -> Arc<Self> {
-        let state = Mutex::new(State::Down { until_us: 0, pause: PAUSE_MIN, why: String::new() });
+        let state = Mutex::new(State::Down { until_us: 0, pause: BACKOFF_MIN, why: String::new() });
         Arc::new(Self {
             me,
             to,
-            known,
+            capabilities,
             address: Mutex::default(),
             dial,
             clock,
             epoch,
             state,
-            heard: Arc::default(),
+            activity: Arc::default(),
             acknowledged: Acknowledged::default(),
             lost_events: Mutex::new(None),
         })
     }
 
     /// Sets the member's address, closing any connection to the old one.
-    pub(crate) fn moved(&self, address: &str) {
+    pub(crate) fn set_address(&self, address: &str) {
         let mut now = lock(&self.address);
         if *now == address || address.is_empty() {
             return;
@@ -370,18 +386,18 @@ impl<RT: AsyncRuntime> Link<RT> {
         *now = address.to_owned();
         drop(now);
         if !first {
-            self.give_up();
+            self.disconnect();
         }
     }
 
     /// Closes the connection; the next call opens a new one.
-    pub(crate) fn give_up(&self) {
+    pub(crate) fn disconnect(&self) {
         let mut state = lock(&self.state);
         if let State::Up { conn, .. } = &*state {
             lock(&conn.waiting).end();
         }
         if !matches!(*state, State::Dialing { .. }) {
-            *state = State::Down { until_us: 0, pause: PAUSE_MIN, why: String::new() };
+            *state = State::Down { until_us: 0, pause: BACKOFF_MIN, why: String::new() };
         }
     }
 
@@ -391,7 +407,7 @@ impl<RT: AsyncRuntime> Link<RT> {
         match &mut *state {
             State::Dialing { stale, .. } => *stale = true,
             State::Up { .. } | State::Down { .. } => {
-                *state = State::Down { until_us: 0, pause: PAUSE_MIN, why: String::new() };
+                *state = State::Down { until_us: 0, pause: BACKOFF_MIN, why: String::new() };
             }
         }
     }
@@ -405,8 +421,11 @@ impl<RT: AsyncRuntime> Link<RT> {
     ) -> Result<(Response, Bytes), CallError> {
         let from_us = self.clock.monotonic_us();
         let conn = self.connected(limit).await?;
-        let took = Duration::from_micros(self.clock.monotonic_us().saturating_sub(from_us));
-        conn.send_within(request, body, limit.saturating_sub(took)).await?.answer(limit).await
+        let elapsed = Duration::from_micros(self.clock.monotonic_us().saturating_sub(from_us));
+        conn.send_within(request, body, limit.saturating_sub(elapsed))
+            .await?
+            .wait_response(limit)
+            .await
     }
 
     /// Returns the connection, waiting at most `limit`.
@@ -424,7 +443,7 @@ impl<RT: AsyncRuntime> Link<RT> {
             if let State::Up { conn, pause } = &*state
                 && !lock(&conn.waiting).open
             {
-                *state = lost(conn.made_us, *pause, self.clock.monotonic_us());
+                *state = after_loss(conn.opened_us, *pause, self.clock.monotonic_us());
             }
             match &mut *state {
                 State::Up { conn, .. } => return Ok(conn.clone()),
@@ -462,7 +481,7 @@ impl<RT: AsyncRuntime> Link<RT> {
         let link = self.clone();
         let _task = Cfg::<RT>::spawn(async move {
             let address = lock(&link.address).clone();
-            let made = match Cfg::<RT>::timeout(DIAL_LIMIT, link.greet(&address)).await {
+            let made = match Cfg::<RT>::timeout(DIAL_TIMEOUT, link.handshake(&address)).await {
                 Ok(made) => made,
                 Err(_) => Err("timed out".into()),
             };
@@ -472,7 +491,7 @@ impl<RT: AsyncRuntime> Link<RT> {
     }
 
     fn dialed(self: &Arc<Self>, made: Result<(Pipe<RT>, bool), String>, address: &str) {
-        let moved = *lock(&self.address) != address;
+        let has_moved = *lock(&self.address) != address;
         let up = made.map(|(pipe, parts)| self.start(pipe, parts));
         let mut state = lock(&self.state);
         let (pause, before, waiting, stale) = match &mut *state {
@@ -482,21 +501,21 @@ impl<RT: AsyncRuntime> Link<RT> {
             State::Down { .. } | State::Up { .. } => return,
         };
         *state = match up {
-            Ok(_) if moved => {
-                State::Down { until_us: 0, pause: PAUSE_MIN, why: "its address has changed".into() }
-            }
-            Ok(_) if stale => State::Down {
+            Ok(_) if has_moved => State::Down {
                 until_us: 0,
-                pause: PAUSE_MIN,
-                why: "reconnecting".into(),
+                pause: BACKOFF_MIN,
+                why: "its address has changed".into(),
             },
+            Ok(_) if stale => {
+                State::Down { until_us: 0, pause: BACKOFF_MIN, why: "reconnecting".into() }
+            }
             Ok(conn) => State::Up { conn, pause },
             Err(why) => {
                 if why != before {
                     tracing::info!(member = self.to, address, why, "cluster member is unreachable");
                 }
                 let until_us = self.clock.monotonic_us() + pause.as_micros() as u64;
-                State::Down { until_us, pause: (pause * 2).min(PAUSE_MAX), why }
+                State::Down { until_us, pause: (pause * 2).min(BACKOFF_MAX), why }
             }
         };
         drop(state);
@@ -506,13 +525,13 @@ impl<RT: AsyncRuntime> Link<RT> {
     }
 
     /// Connects and exchanges hellos. The flag is true if both sides support parts.
-    async fn greet(&self, address: &str) -> Result<(Pipe<RT>, bool), String> {
+    async fn handshake(&self, address: &str) -> Result<(Pipe<RT>, bool), String> {
         if address.is_empty() {
             return Err("its address is unknown".into());
         }
         let mut pipe = self.dial.dial(self.to, address).await.map_err(|error| error.to_string())?;
         let epoch = (self.epoch)();
-        let Known { level, added } = self.known;
+        let Capabilities { level, extensions: added } = self.capabilities;
         let hello =
             Hello { epoch: epoch.0, from: self.me, to: self.to, cluster: CLUSTER.into(), level };
         let lost = || "the connection was lost".to_owned();
@@ -521,81 +540,83 @@ impl<RT: AsyncRuntime> Link<RT> {
         let (message, body) = codec::read(&first).map_err(|error| error.to_string())?;
         let theirs = match message {
             Message::Hello(theirs) => theirs,
-            Message::Refused(refusal) => return Err(format!("it rejected the connection: {refusal}")),
+            Message::Refused(refusal) => {
+                return Err(format!("it rejected the connection: {refusal}"));
+            }
             Message::Request(..) | Message::Response(..) | Message::Part(_) => {
                 return Err("it did not send a hello".into());
             }
         };
         check(&theirs, self.me, Some(self.to), epoch)
             .map_err(|refusal| format!("unexpected peer: {refusal}"))?;
-        self.heard.knows(theirs.level);
+        self.activity.set_level(theirs.level);
         let added = body.first().copied().unwrap_or_default();
-        Ok((pipe, self.known.added.min(added) > 0))
+        Ok((pipe, self.capabilities.extensions.min(added) > 0))
     }
 
     fn start(self: &Arc<Self>, pipe: Pipe<RT>, parts: bool) -> Arc<Conn<RT>> {
         let Pipe { tx, mut rx } = pipe;
-        let waiting = Arc::new(Mutex::new(Waiting::default()));
+        let waiting = Arc::new(Mutex::new(Outstanding::default()));
         let (end, mut ended) = Cfg::<RT>::oneshot::<()>();
-        self.heard.answered(&*self.clock);
-        let (theirs, heard, clock, to) =
-            (waiting.clone(), self.heard.clone(), self.clock.clone(), self.to);
+        self.activity.record_response(&*self.clock);
+        let (theirs, activity, clock, to) =
+            (waiting.clone(), self.activity.clone(), self.clock.clone(), self.to);
         let _task = Cfg::<RT>::spawn(async move {
             loop {
                 let frame = match Cfg::<RT>::select2(&mut ended, rx.recv()).await {
                     Select2::First(_) | Select2::Second(None) => break,
                     Select2::Second(Some(frame)) => frame,
                 };
-                heard.answered(&*clock);
-                if let Err(error) = answered(&theirs, &frame) {
+                activity.record_response(&*clock);
+                if let Err(error) = dispatch_response(&theirs, &frame) {
                     tracing::warn!(member = to, %error, "closing the connection");
                     break;
                 }
             }
             lock(&theirs).end();
         });
-        let (clock, made_us) = (self.clock.clone(), self.clock.monotonic_us());
-        Arc::new(Conn { tx, waiting, clock, to, parts, made_us, _end: Mutex::new(end) })
+        let (clock, opened_us) = (self.clock.clone(), self.clock.monotonic_us());
+        Arc::new(Conn { tx, waiting, clock, to, parts, opened_us, _end: Mutex::new(end) })
     }
 }
 
 /// The state after a lost connection. One that was closed right after opening counts as a failed
 /// attempt and increases the backoff.
-fn lost<RT: AsyncRuntime>(made_us: u64, pause: Duration, now_us: u64) -> State<RT> {
+fn after_loss<RT: AsyncRuntime>(opened_us: u64, pause: Duration, now_us: u64) -> State<RT> {
     let why = "the connection was lost".to_owned();
-    if now_us.saturating_sub(made_us) > PAUSE_MAX.as_micros() as u64 {
-        return State::Down { until_us: 0, pause: PAUSE_MIN, why };
+    if now_us.saturating_sub(opened_us) > BACKOFF_MAX.as_micros() as u64 {
+        return State::Down { until_us: 0, pause: BACKOFF_MIN, why };
     }
     State::Down {
-        until_us: made_us + pause.as_micros() as u64,
-        pause: (pause * 2).min(PAUSE_MAX),
+        until_us: opened_us + pause.as_micros() as u64,
+        pause: (pause * 2).min(BACKOFF_MAX),
         why,
     }
 }
 
 /// Delivers a response to its caller, or drops it if there is none.
-fn answered<RT: AsyncRuntime>(
-    waiting: &Mutex<Waiting<RT>>,
+fn dispatch_response<RT: AsyncRuntime>(
+    waiting: &Mutex<Outstanding<RT>>,
     frame: &Bytes,
 ) -> Result<(), FrameError> {
     let (message, body) = codec::read(frame)?;
     let mut waiting = lock(waiting);
     match message {
         Message::Part(id) => {
-            waiting.heard(id)?;
-            waiting.join(id, &body)
+            waiting.record_response(id)?;
+            waiting.append_part(id, &body)
         }
-        Message::Response(id, answer) => {
-            waiting.heard(id)?;
+        Message::Response(id, response) => {
+            waiting.record_response(id)?;
             let in_parts = waiting.callers.get(&id).is_some_and(|caller| !caller.parts.is_empty());
             if in_parts {
-                waiting.join(id, &body)?;
+                waiting.append_part(id, &body)?;
             }
-            let caller = waiting.take(id);
+            let caller = waiting.remove_caller(id);
             drop(waiting);
             if let Some(caller) = caller {
                 let body = if in_parts { caller.parts.freeze() } else { body };
-                let _ = caller.tx.send((answer, body));
+                let _ = caller.tx.send((response, body));
             }
             Ok(())
         }

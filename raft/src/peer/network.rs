@@ -3,13 +3,13 @@
 use crate::disk::Disk;
 use crate::peer::codec::{Request, Response, put_entries};
 use crate::peer::limits::{
-    APPEND_BYTES, APPEND_LIMIT, APPEND_WINDOW, PART_LATE_US, PARTS_MAX, PARTS_MIN,
+    APPEND_BYTES, APPEND_TIMEOUT, APPEND_WINDOW, PART_TARGET_DELAY_US, PARTS_MAX, PARTS_MIN,
 };
 use crate::peer::link::{CallError, Conn, Link, Pending};
 use crate::peer::peers::Peers;
 use crate::peer::snapshot_transfer;
 use crate::types::{Cfg, LeaderId, LogId, Snap, Vote};
-use cvlan_core::machine::Machine;
+use cvlan_core::machine::StateMachine;
 use futures_util::future::{Either, pending};
 use futures_util::stream::{FuturesOrdered, unfold};
 use futures_util::{Stream, StreamExt};
@@ -32,7 +32,7 @@ use std::sync::Arc;
 pub(crate) struct Network<M, RT: AsyncRuntime> {
     pub(crate) peers: Arc<Peers<RT>>,
     pub(crate) disk: Arc<dyn Disk>,
-    pub(crate) packed: Arc<snapshot_transfer::Packed>,
+    pub(crate) packed: Arc<snapshot_transfer::OutgoingSnapshot>,
     /// See [`crate::Limits`].
     pub(crate) part_bytes: usize,
     pub(crate) _machine: PhantomData<fn() -> M>,
@@ -42,32 +42,32 @@ pub(crate) struct Network<M, RT: AsyncRuntime> {
 pub(crate) struct Peer<M, RT: AsyncRuntime> {
     link: Arc<Link<RT>>,
     disk: Arc<dyn Disk>,
-    packed: Arc<snapshot_transfer::Packed>,
+    packed: Arc<snapshot_transfer::OutgoingSnapshot>,
     part_bytes: usize,
     _machine: PhantomData<fn() -> M>,
 }
 
-impl<M: Machine, RT: AsyncRuntime> RaftNetworkFactory<Cfg<RT>> for Network<M, RT> {
+impl<M: StateMachine, RT: AsyncRuntime> RaftNetworkFactory<Cfg<RT>> for Network<M, RT> {
     type Network = Peer<M, RT>;
 
     async fn new_client(&mut self, to: u64, node: &BasicNode) -> Self::Network {
         let link = self.peers.link(to);
-        link.moved(&node.addr);
+        link.set_address(&node.addr);
         let (disk, packed, part_bytes) = (self.disk.clone(), self.packed.clone(), self.part_bytes);
         Peer { link, disk, packed, part_bytes, _machine: PhantomData }
     }
 }
 
 /// openraft backs off if a member is unreachable, and retries immediately if a call was lost.
-fn failed<RT: AsyncRuntime>(error: CallError) -> RPCError<Cfg<RT>> {
+fn rpc_error<RT: AsyncRuntime>(error: CallError) -> RPCError<Cfg<RT>> {
     match error {
         CallError::Unreachable(why) => Unreachable::from_string(why).into(),
         CallError::Lost | CallError::TimedOut => NetworkError::from_string(error).into(),
     }
 }
 
-fn unable<RT: AsyncRuntime>(answer: &Response) -> RPCError<Cfg<RT>> {
-    NetworkError::from_string(format!("unexpected response {answer:?}")).into()
+fn unexpected_response<RT: AsyncRuntime>(response: &Response) -> RPCError<Cfg<RT>> {
+    NetworkError::from_string(format!("unexpected response {response:?}")).into()
 }
 
 type Appended<RT> = Result<StreamAppendResult<Cfg<RT>>, RPCError<Cfg<RT>>>;
@@ -75,19 +75,19 @@ type Sent<RT> = Pin<Box<dyn Future<Output = (usize, Appended<RT>)> + Send>>;
 type Sending<RT> = Pin<Box<dyn Future<Output = Result<(usize, Sent<RT>), CallError>> + Send>>;
 
 /// A stream of append requests in flight, in order.
-struct Appending<RT: AsyncRuntime, S> {
+struct AppendStream<RT: AsyncRuntime, S> {
     link: Arc<Link<RT>>,
     /// Opened for the first request: openraft backs off within its request stream, not before it
     /// asks for a new stream.
     conn: Option<Arc<Conn<RT>>>,
     input: S,
-    more: bool,
+    has_input: bool,
     part_bytes: usize,
     /// The request that is being sent. The next one is not polled until it is done.
     sending: Option<Sending<RT>>,
-    open: FuturesOrdered<Sent<RT>>,
+    in_flight: FuturesOrdered<Sent<RT>>,
     /// The last entry of each request, including the one that is being sent.
-    lasts: VecDeque<Option<LogId>>,
+    last_entries: VecDeque<Option<LogId>>,
     bytes: usize,
 }
 
@@ -98,55 +98,59 @@ enum Step<RT: AsyncRuntime> {
 }
 
 impl<RT: AsyncRuntime, S: Stream<Item = AppendEntriesRequest<Cfg<RT>>> + Send + Unpin>
-    Appending<RT, S>
+    AppendStream<RT, S>
 {
     /// Waits for the next response, and sends further requests in the meantime.
     async fn next(&mut self) -> Option<Appended<RT>> {
         loop {
-            if self.open.is_empty() && self.sending.is_none() && !self.more {
+            if self.in_flight.is_empty() && self.sending.is_none() && !self.has_input {
                 return None;
             }
-            let room = self.more && self.open.len() < APPEND_WINDOW && self.bytes < APPEND_BYTES;
-            let Self { input, open, sending, .. } = self;
-            let answered =
-                if open.is_empty() { Either::Left(pending()) } else { Either::Right(open.next()) };
+            let has_capacity =
+                self.has_input && self.in_flight.len() < APPEND_WINDOW && self.bytes < APPEND_BYTES;
+            let Self { input, in_flight, sending, .. } = self;
+            let next_response = if in_flight.is_empty() {
+                Either::Left(pending())
+            } else {
+                Either::Right(in_flight.next())
+            };
             let step = async {
                 match sending {
                     Some(sending) => Step::Sent(sending.await),
-                    None if room => Step::Next(input.next().await),
+                    None if has_capacity => Step::Next(input.next().await),
                     None => pending().await,
                 }
             };
-            match Cfg::<RT>::select2(answered, pin!(step)).await {
-                Select2::First(Some((bytes, answer))) => {
+            match Cfg::<RT>::select2(next_response, pin!(step)).await {
+                Select2::First(Some((bytes, response))) => {
                     self.bytes -= bytes;
-                    let last = self.lasts.pop_front();
+                    let last = self.last_entries.pop_front();
                     // openraft applies a response to every request with the same last entry,
                     // including requests sent later. A paused leader would then believe that it is
                     // still the leader, based on a response from before the pause.
-                    let repeats = last.is_some() && self.lasts.front() == last.as_ref();
-                    if !(repeats && matches!(answer, Ok(Ok(_)))) {
-                        return Some(answer);
+                    let repeats = last.is_some() && self.last_entries.front() == last.as_ref();
+                    if !(repeats && matches!(response, Ok(Ok(_)))) {
+                        return Some(response);
                     }
                 }
                 Select2::First(None) => {}
-                Select2::Second(Step::Next(None)) => self.more = false,
+                Select2::Second(Step::Next(None)) => self.has_input = false,
                 Select2::Second(Step::Next(Some(request))) => {
-                    self.lasts.push_back(last_entry(&request));
+                    self.last_entries.push_back(last_entry(&request));
                     match self.connection().await {
                         Ok(conn) => {
                             let sending = send(self.link.clone(), conn, request, self.part_bytes);
                             self.sending = Some(Box::pin(sending));
                         }
-                        Err(error) => return Some(Err(failed(error))),
+                        Err(error) => return Some(Err(rpc_error(error))),
                     }
                 }
                 Select2::Second(Step::Sent(Ok((bytes, sent)))) => {
                     self.sending = None;
                     self.bytes += bytes;
-                    self.open.push_back(sent);
+                    self.in_flight.push_back(sent);
                 }
-                Select2::Second(Step::Sent(Err(error))) => return Some(Err(failed(error))),
+                Select2::Second(Step::Sent(Err(error))) => return Some(Err(rpc_error(error))),
             }
         }
     }
@@ -155,7 +159,7 @@ impl<RT: AsyncRuntime, S: Stream<Item = AppendEntriesRequest<Cfg<RT>>> + Send + 
         if let Some(conn) = &self.conn {
             return Ok(conn.clone());
         }
-        let conn = self.link.connected(APPEND_LIMIT).await?;
+        let conn = self.link.connected(APPEND_TIMEOUT).await?;
         self.conn = Some(conn.clone());
         Ok(conn)
     }
@@ -178,61 +182,63 @@ async fn send<RT: AsyncRuntime>(
     let (vote, commit) = ((&request.vote).into(), request.leader_commit.as_ref().map(Into::into));
     let (before, bytes) = (prev.as_ref().map(Into::into), body.len());
     let sent = if bytes <= part_bytes || !conn.parts() {
-        conn.send_within(Request::Append { vote, prev: before, commit }, &body, APPEND_LIMIT)
+        conn.send_within(Request::Append { vote, prev: before, commit }, &body, APPEND_TIMEOUT)
             .await?
     } else {
-        let of = parts(&conn, &body, part_bytes).await?;
-        let request = Request::AppendParts { vote, prev: before, commit, of, length: bytes as u64 };
-        conn.send_within(request, &[], APPEND_LIMIT).await?
+        let body_id = send_parts(&conn, &body, part_bytes).await?;
+        let request =
+            Request::AppendParts { vote, prev: before, commit, of: body_id, length: bytes as u64 };
+        conn.send_within(request, &[], APPEND_TIMEOUT).await?
     };
-    let answer = async move {
-        let answer = match sent.answer(APPEND_LIMIT).await {
-            Ok((answer, _)) => appended(&link, leader, answer, prev, last),
-            Err(error) => Err(failed(error)),
+    let response = async move {
+        let response = match sent.wait_response(APPEND_TIMEOUT).await {
+            Ok((response, _)) => append_result(&link, leader, response, prev, last),
+            Err(error) => Err(rpc_error(error)),
         };
-        (bytes, answer)
+        (bytes, response)
     };
-    Ok((bytes, Box::pin(answer)))
+    Ok((bytes, Box::pin(response)))
 }
 
 /// Sends a body in parts with a small window, and returns its ID. Later frames arrive after the
 /// parts.
-async fn parts<RT: AsyncRuntime>(
+async fn send_parts<RT: AsyncRuntime>(
     conn: &Arc<Conn<RT>>,
     body: &[u8],
     part_bytes: usize,
 ) -> Result<u64, CallError> {
-    let (of, mut offset, mut window, mut quickest_us) = (conn.number(), 0, PARTS_MIN, u64::MAX);
-    let mut open: VecDeque<(u64, Pending<RT>)> = VecDeque::new();
+    let (body_id, mut offset, mut window, mut rtt_min_us) = (conn.number(), 0, PARTS_MIN, u64::MAX);
+    let mut in_flight: VecDeque<(u64, Pending<RT>)> = VecDeque::new();
     for part in body.chunks(part_bytes) {
-        while open.len() >= window {
-            let Some((sent_us, oldest)) = open.pop_front() else { break };
-            oldest.answer(APPEND_LIMIT).await?;
+        while in_flight.len() >= window {
+            let Some((sent_us, oldest)) = in_flight.pop_front() else { break };
+            oldest.wait_response(APPEND_TIMEOUT).await?;
             let took_us = conn.now_us().saturating_sub(sent_us);
-            quickest_us = quickest_us.min(took_us);
-            window = match took_us - quickest_us > PART_LATE_US {
+            rtt_min_us = rtt_min_us.min(took_us);
+            window = match took_us - rtt_min_us > PART_TARGET_DELAY_US {
                 true => (window / 2).max(PARTS_MIN),
                 false => (window + 1).min(PARTS_MAX),
             };
         }
         let sent_us = conn.now_us();
-        let sent = conn.send_within(Request::Part { of, offset }, part, APPEND_LIMIT).await?;
-        open.push_back((sent_us, sent));
+        let sent =
+            conn.send_within(Request::Part { of: body_id, offset }, part, APPEND_TIMEOUT).await?;
+        in_flight.push_back((sent_us, sent));
         offset += part.len() as u64;
     }
-    Ok(of)
+    Ok(body_id)
 }
 
-fn appended<RT: AsyncRuntime>(
+fn append_result<RT: AsyncRuntime>(
     link: &Link<RT>,
     leader: LeaderId,
-    answer: Response,
+    response: Response,
     prev: Option<LogId>,
     last: Option<LogId>,
 ) -> Appended<RT> {
-    match (answer, prev) {
+    match (response, prev) {
         (Response::Appended, _) => {
-            link.acknowledged.note(leader, last);
+            link.acknowledged.record(leader, last);
             Ok(Ok(last))
         }
         // openraft assumes that this never happens.
@@ -241,11 +247,11 @@ fn appended<RT: AsyncRuntime>(
         }
         (Response::Conflict, Some(prev)) => Ok(Err(StreamAppendError::Conflict(prev))),
         (Response::HigherVote(vote), _) => Ok(Err(StreamAppendError::HigherVote(vote.into()))),
-        (other, _) => Err(unable(&other)),
+        (other, _) => Err(unexpected_response(&other)),
     }
 }
 
-impl<M: Machine, RT: AsyncRuntime> RaftNetworkV2<Cfg<RT>> for Peer<M, RT> {
+impl<M: StateMachine, RT: AsyncRuntime> RaftNetworkV2<Cfg<RT>> for Peer<M, RT> {
     type SnapshotData = snapshot_transfer::Data<M>;
 
     async fn append_entries(
@@ -254,9 +260,9 @@ impl<M: Machine, RT: AsyncRuntime> RaftNetworkV2<Cfg<RT>> for Peer<M, RT> {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Cfg<RT>>, RPCError<Cfg<RT>>> {
         let once = futures_util::stream::iter([request]);
-        let answer = self.stream_append(once, option).await?.next().await;
+        let response = self.stream_append(once, option).await?.next().await;
         let lost = || RPCError::from(NetworkError::from_string("no response"));
-        Ok(answer.ok_or_else(lost)??.into())
+        Ok(response.ok_or_else(lost)??.into())
     }
 
     /// Pipelines requests over one connection: sends the leader's entries and yields the responses.
@@ -270,25 +276,25 @@ impl<M: Machine, RT: AsyncRuntime> RaftNetworkV2<Cfg<RT>> for Peer<M, RT> {
     {
         Box::pin(async move {
             let link = self.link.clone();
-            let (part_bytes, open) = (self.part_bytes, FuturesOrdered::new());
-            let appending = Appending {
+            let (part_bytes, in_flight) = (self.part_bytes, FuturesOrdered::new());
+            let appending = AppendStream {
                 link,
                 conn: None,
                 input,
-                more: true,
+                has_input: true,
                 part_bytes,
                 sending: None,
-                open,
-                lasts: VecDeque::new(),
+                in_flight,
+                last_entries: VecDeque::new(),
                 bytes: 0,
             };
-            let answers = unfold(Some(appending), |state| async move {
+            let responses = unfold(Some(appending), |state| async move {
                 let mut appending = state?;
-                let answer = appending.next().await?;
-                let goes_on = matches!(answer, Ok(Ok(_)));
-                Some((answer, goes_on.then_some(appending)))
+                let response = appending.next().await?;
+                let continues = matches!(response, Ok(Ok(_)));
+                Some((response, continues.then_some(appending)))
             });
-            Ok(Box::pin(answers) as BoxStream<'s, _>)
+            Ok(Box::pin(responses) as BoxStream<'s, _>)
         })
     }
 
@@ -297,7 +303,7 @@ impl<M: Machine, RT: AsyncRuntime> RaftNetworkV2<Cfg<RT>> for Peer<M, RT> {
         request: VoteRequest<Cfg<RT>>,
         option: RPCOption,
     ) -> Result<VoteResponse<Cfg<RT>>, RPCError<Cfg<RT>>> {
-        self.ask(false, request, option).await
+        self.request_vote(false, request, option).await
     }
 
     async fn pre_vote(
@@ -305,7 +311,7 @@ impl<M: Machine, RT: AsyncRuntime> RaftNetworkV2<Cfg<RT>> for Peer<M, RT> {
         request: VoteRequest<Cfg<RT>>,
         option: RPCOption,
     ) -> Result<VoteResponse<Cfg<RT>>, RPCError<Cfg<RT>>> {
-        self.ask(true, request, option).await
+        self.request_vote(true, request, option).await
     }
 
     async fn full_snapshot(
@@ -321,7 +327,7 @@ impl<M: Machine, RT: AsyncRuntime> RaftNetworkV2<Cfg<RT>> for Peer<M, RT> {
             Select2::First(closed) => Err(closed.into()),
             Select2::Second(Ok(vote)) => Ok(SnapshotResponse::new(vote)),
             Select2::Second(Err(snapshot_transfer::SendError::Call(error))) => {
-                Err(failed(error).into())
+                Err(rpc_error(error).into())
             }
             Select2::Second(Err(snapshot_transfer::SendError::Other(why))) => {
                 Err(NetworkError::from_string(why).into())
@@ -339,21 +345,21 @@ impl<M: Machine, RT: AsyncRuntime> RaftNetworkV2<Cfg<RT>> for Peer<M, RT> {
             to: *request.to_node_id(),
             last: request.last_log_id().map(Into::into),
         };
-        match self.link.call(message, &[], option.soft_ttl()).await.map_err(failed)? {
+        match self.link.call(message, &[], option.soft_ttl()).await.map_err(rpc_error)? {
             (Response::Transfer { accepted: true }, _) => Ok(Ok(())),
-            (other, _) => Err(unable(&other)),
+            (other, _) => Err(unexpected_response(&other)),
         }
     }
 }
 
-impl<M: Machine, RT: AsyncRuntime> Peer<M, RT> {
+impl<M: StateMachine, RT: AsyncRuntime> Peer<M, RT> {
     /// A peer on this link that never splits a body into parts.
     #[cfg(test)]
-    pub(crate) fn of(link: Arc<Link<RT>>, disk: Arc<dyn Disk>) -> Self {
+    pub(crate) fn with_link(link: Arc<Link<RT>>, disk: Arc<dyn Disk>) -> Self {
         Self { link, disk, packed: Arc::default(), part_bytes: usize::MAX, _machine: PhantomData }
     }
 
-    async fn ask(
+    async fn request_vote(
         &self,
         pre: bool,
         request: VoteRequest<Cfg<RT>>,
@@ -365,11 +371,11 @@ impl<M: Machine, RT: AsyncRuntime> Peer<M, RT> {
             last: request.last_log_id.as_ref().map(Into::into),
             transfer: request.leadership_transfer,
         };
-        match self.link.call(message, &[], option.soft_ttl()).await.map_err(failed)? {
+        match self.link.call(message, &[], option.soft_ttl()).await.map_err(rpc_error)? {
             (Response::Vote { vote, granted, last }, _) => {
                 Ok(VoteResponse::new(Vote::from(vote), last.map(Into::into), granted))
             }
-            (other, _) => Err(unable(&other)),
+            (other, _) => Err(unexpected_response(&other)),
         }
     }
 }

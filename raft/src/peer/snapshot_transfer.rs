@@ -6,21 +6,22 @@
 //! receiver:           how much is there? ◄───────────────────────────────────┘  │ in order     │ SHA-256, unpacked
 //!                     a parcel is known by its digest, over any connection      └─► memory ────┴─► openraft
 //! ```
-//! The receiver holds one transfer at a time, of at most [`PARCEL_MAX`] bytes. An interrupted
+//! The receiver holds one transfer at a time, of at most [`SNAPSHOT_COMPRESSED_MAX`] bytes. An interrupted
 //! transfer resumes where it stopped.
 
 use crate::disk::{Disk, Lane, on_disk};
 use crate::head::Head;
-use crate::peer::codec::{FrameError, Parcel, Request, Response};
+use crate::peer::codec::{FrameError, Request, Response, SnapshotManifest};
 use crate::peer::limits::{
-    CHUNK_BYTES, CHUNK_LIMIT, CHUNK_WINDOW, INSTALL_LIMIT, PARCEL_MAX, SAVED_MAX,
+    CHUNK_BYTES, CHUNK_TIMEOUT, CHUNK_WINDOW, INSTALL_TIMEOUT, SNAPSHOT_COMPRESSED_MAX,
+    SNAPSHOT_UNCOMPRESSED_MAX,
 };
 use crate::peer::link::{CallError, Link, Pending};
 use crate::store::snapshot::{self, Saved};
 use crate::sync::lock;
 use crate::types::{Membership, Snap, SnapshotMeta, Vote};
 use bytes::Bytes;
-use cvlan_core::machine::Machine;
+use cvlan_core::machine::StateMachine;
 use openraft::{AsyncRuntime, StoredMembership};
 use sha2::{Digest, Sha256};
 use std::collections::VecDeque;
@@ -28,11 +29,11 @@ use std::io;
 use std::sync::{Arc, Mutex, Weak};
 
 /// The snapshot data type for openraft.
-pub(crate) type Data<M> = Arc<Head<<M as Machine>::State>>;
+pub(crate) type Data<M> = Arc<Head<<M as StateMachine>::State>>;
 
 /// The compressed snapshot that is currently being sent.
 #[derive(Default)]
-pub(crate) struct Packed(Mutex<Weak<(Parcel, Vec<u8>)>>);
+pub(crate) struct OutgoingSnapshot(Mutex<Weak<(SnapshotManifest, Vec<u8>)>>);
 
 /// Why a snapshot was not installed.
 pub(crate) enum SendError {
@@ -46,14 +47,14 @@ impl From<CallError> for SendError {
     }
 }
 
-fn pack<M: Machine>(
+fn pack<M: StateMachine>(
     meta: &SnapshotMeta,
     head: &Head<M::State>,
-    give_way: &mut dyn FnMut(),
-) -> io::Result<(Parcel, Vec<u8>)> {
-    let Saved { length: saved, packed, .. } = snapshot::pack::<M>(head, give_way)?;
+    yield_cpu: &mut dyn FnMut(),
+) -> io::Result<(SnapshotManifest, Vec<u8>)> {
+    let Saved { length: saved, packed, .. } = snapshot::pack::<M>(head, yield_cpu)?;
     let membership = &meta.last_membership;
-    let parcel = Parcel {
+    let parcel = SnapshotManifest {
         last: meta.last_log_id.as_ref().map(Into::into),
         members_at: membership.log_id().as_ref().map(Into::into),
         members: membership.membership().into(),
@@ -65,58 +66,59 @@ fn pack<M: Machine>(
 }
 
 /// Sends a snapshot; returns the receiver's vote.
-pub(crate) async fn send<M: Machine, RT: AsyncRuntime>(
+pub(crate) async fn send<M: StateMachine, RT: AsyncRuntime>(
     link: &Arc<Link<RT>>,
     disk: &Arc<dyn Disk>,
-    packed: &Packed,
+    packed: &OutgoingSnapshot,
     vote: Vote,
     snapshot: Snap<Data<M>>,
 ) -> Result<Vote, SendError> {
     let last = snapshot.meta.last_log_id.as_ref().map(Into::into);
-    let there = lock(&packed.0).upgrade().filter(|there| there.0.last == last);
-    let parcel = match there {
-        Some(there) => there,
+    let existing = lock(&packed.0).upgrade().filter(|existing| existing.0.last == last);
+    let parcel = match existing {
+        Some(existing) => existing,
         None => {
             let Snap { meta, snapshot: head } = snapshot;
-            let made = on_disk::<RT, _>(disk, Lane::Work, move |files| {
-                pack::<M>(&meta, &head, &mut || files.give_way())
+            let compressed = on_disk::<RT, _>(disk, Lane::Work, move |files| {
+                pack::<M>(&meta, &head, &mut || files.yield_cpu())
             })
             .await;
-            let made =
-                made.and_then(|made| made).map_err(|error| SendError::Other(error.to_string()))?;
-            let made = Arc::new(made);
-            *lock(&packed.0) = Arc::downgrade(&made);
-            made
+            let compressed = compressed
+                .and_then(|compressed| compressed)
+                .map_err(|error| SendError::Other(error.to_string()))?;
+            let compressed = Arc::new(compressed);
+            *lock(&packed.0) = Arc::downgrade(&compressed);
+            compressed
         }
     };
-    let (about, bytes) = &*parcel;
-    let digest = about.digest;
-    let (answer, _) =
-        link.call(Request::Snapshot(Box::new(about.clone())), &[], CHUNK_LIMIT).await?;
-    let mut offset = have(answer, about.length)?;
-    let conn = link.connected(CHUNK_LIMIT).await?;
-    let mut open: VecDeque<Pending<RT>> = VecDeque::new();
+    let (metadata, bytes) = &*parcel;
+    let digest = metadata.digest;
+    let (response, _) =
+        link.call(Request::Snapshot(Box::new(metadata.clone())), &[], CHUNK_TIMEOUT).await?;
+    let mut offset = received_bytes(response, metadata.length)?;
+    let conn = link.connected(CHUNK_TIMEOUT).await?;
+    let mut in_flight: VecDeque<Pending<RT>> = VecDeque::new();
     loop {
-        let piece = bytes.get(offset..(offset + CHUNK_BYTES).min(bytes.len())).unwrap_or_default();
-        if piece.is_empty() || open.len() >= CHUNK_WINDOW {
-            let Some(oldest) = open.pop_front() else { break };
-            let (answer, _) = oldest.answer(CHUNK_LIMIT).await?;
-            have(answer, about.length)?;
+        let data = bytes.get(offset..(offset + CHUNK_BYTES).min(bytes.len())).unwrap_or_default();
+        if data.is_empty() || in_flight.len() >= CHUNK_WINDOW {
+            let Some(oldest) = in_flight.pop_front() else { break };
+            let (response, _) = oldest.wait_response(CHUNK_TIMEOUT).await?;
+            received_bytes(response, metadata.length)?;
             continue;
         }
         let chunk = Request::Chunk { digest, offset: offset as u64 };
-        open.push_back(conn.send_within(chunk, piece, CHUNK_LIMIT).await?);
-        offset += piece.len();
+        in_flight.push_back(conn.send_within(chunk, data, CHUNK_TIMEOUT).await?);
+        offset += data.len();
     }
     let install = Request::Install { vote: (&vote).into(), digest };
-    match link.call(install, &[], INSTALL_LIMIT).await? {
+    match link.call(install, &[], INSTALL_TIMEOUT).await? {
         (Response::Installed { vote }, _) => Ok(vote.into()),
         (other, _) => Err(SendError::Other(format!("unexpected response {other:?}"))),
     }
 }
 
-fn have(answer: Response, length: u64) -> Result<usize, SendError> {
-    match answer {
+fn received_bytes(response: Response, length: u64) -> Result<usize, SendError> {
+    match response {
         Response::Have { offset } if offset <= length => Ok(offset as usize),
         other => Err(SendError::Other(format!("unexpected response {other:?}"))),
     }
@@ -124,25 +126,25 @@ fn have(answer: Response, length: u64) -> Result<usize, SendError> {
 
 /// The snapshot that is being received.
 #[derive(Default)]
-pub(crate) struct Incoming(Mutex<Option<(Parcel, Vec<u8>)>>);
+pub(crate) struct IncomingSnapshot(Mutex<Option<(SnapshotManifest, Vec<u8>)>>);
 
-impl Incoming {
+impl IncomingSnapshot {
     /// Starts or resumes a transfer, and returns how many bytes have arrived. Any other transfer in
     /// progress is dropped.
-    pub(crate) fn begin(&self, parcel: Parcel) -> Response {
-        if parcel.length > PARCEL_MAX || parcel.saved > SAVED_MAX {
+    pub(crate) fn begin(&self, parcel: SnapshotManifest) -> Response {
+        if parcel.length > SNAPSHOT_COMPRESSED_MAX || parcel.saved > SNAPSHOT_UNCOMPRESSED_MAX {
             return Response::Unable(format!(
                 "snapshot too large: {} bytes, {} uncompressed",
                 parcel.length, parcel.saved
             ));
         }
-        let mut now = lock(&self.0);
-        match &*now {
-            Some((there, bytes)) if *there == parcel => {
+        let mut current = lock(&self.0);
+        match &*current {
+            Some((existing, bytes)) if *existing == parcel => {
                 Response::Have { offset: bytes.len() as u64 }
             }
             Some(_) | None => {
-                *now = Some((parcel, Vec::new()));
+                *current = Some((parcel, Vec::new()));
                 Response::Have { offset: 0 }
             }
         }
@@ -153,38 +155,38 @@ impl Incoming {
         &self,
         digest: &[u8; 32],
         offset: u64,
-        piece: &Bytes,
+        data: &Bytes,
     ) -> Result<Response, FrameError> {
-        if piece.len() > CHUNK_BYTES {
+        if data.len() > CHUNK_BYTES {
             return Err(FrameError::Unexpected("an oversized snapshot chunk"));
         }
-        let mut now = lock(&self.0);
-        let Some((parcel, bytes)) = now.as_mut().filter(|(parcel, _)| parcel.digest == *digest)
+        let mut current = lock(&self.0);
+        let Some((parcel, bytes)) = current.as_mut().filter(|(parcel, _)| parcel.digest == *digest)
         else {
             return Ok(Response::Unable("no transfer of this snapshot is in progress".into()));
         };
-        if offset != bytes.len() as u64 || offset + piece.len() as u64 > parcel.length {
+        if offset != bytes.len() as u64 || offset + data.len() as u64 > parcel.length {
             return Ok(Response::Unable(format!(
                 "received a chunk at offset {offset}, expected offset {}",
                 bytes.len()
             )));
         }
-        bytes.extend_from_slice(piece);
+        bytes.extend_from_slice(data);
         Ok(Response::Have { offset: bytes.len() as u64 })
     }
 
     /// Removes and returns the snapshot if it is complete.
-    pub(crate) fn take(&self, digest: &[u8; 32]) -> Option<(Parcel, Vec<u8>)> {
-        let whole = |(parcel, bytes): &mut (Parcel, Vec<u8>)| {
+    pub(crate) fn take_complete(&self, digest: &[u8; 32]) -> Option<(SnapshotManifest, Vec<u8>)> {
+        let is_complete = |(parcel, bytes): &mut (SnapshotManifest, Vec<u8>)| {
             parcel.digest == *digest && bytes.len() as u64 == parcel.length
         };
-        lock(&self.0).take_if(whole)
+        lock(&self.0).take_if(is_complete)
     }
 }
 
 /// Verifies and decodes a received snapshot.
-pub(crate) fn unpack<M: Machine>(
-    (parcel, bytes): (Parcel, Vec<u8>),
+pub(crate) fn unpack<M: StateMachine>(
+    (parcel, bytes): (SnapshotManifest, Vec<u8>),
 ) -> Result<Snap<Data<M>>, String> {
     if <[u8; 32]>::from(Sha256::digest(&bytes)) != parcel.digest {
         return Err("digest mismatch".into());
@@ -209,12 +211,12 @@ mod tests {
     use crate::counter::{Count, Counter};
     use crate::types::{LeaderId, LogId};
 
-    fn parcel(notes: u64) -> (Parcel, Vec<u8>) {
+    fn parcel(notes: u64) -> (SnapshotManifest, Vec<u8>) {
         let mut head =
-            Head { machine: Count { count: notes, sum: 7, history_from: 0 }, ..Head::default() };
+            Head { state: Count { count: notes, sum: 7, history_from: 0 }, ..Head::default() };
         for n in 0..notes {
-            head.sessions.note(
-                cvlan_core::machine::Once {
+            head.sessions.record(
+                cvlan_core::machine::DedupId {
                     session: n + 1,
                     n: n.wrapping_mul(0x9e37_79b9_7f4a_7c15),
                 },
@@ -230,23 +232,23 @@ mod tests {
         .unwrap()
     }
 
-    fn offset(answer: Response) -> u64 {
-        have(answer, u64::MAX).map_err(|_| ()).unwrap() as u64
+    fn offset(response: Response) -> u64 {
+        received_bytes(response, u64::MAX).map_err(|_| ()).unwrap() as u64
     }
 
     #[test]
-    fn a_parcel_goes_on_where_it_was_and_is_what_was_sent() {
-        let (about, bytes) = parcel(500);
-        let incoming = Incoming::default();
-        assert_eq!(offset(incoming.begin(about.clone())), 0);
+    fn interrupted_transfer_resumes_and_matches_original() {
+        let (metadata, bytes) = parcel(500);
+        let incoming = IncomingSnapshot::default();
+        assert_eq!(offset(incoming.begin(metadata.clone())), 0);
         let half = bytes.len() / 2;
         let first = Bytes::copy_from_slice(&bytes[..half]);
-        assert_eq!(offset(incoming.chunk(&about.digest, 0, &first).unwrap()), half as u64);
-        assert!(incoming.take(&about.digest).is_none(), "half of it is not all");
+        assert_eq!(offset(incoming.chunk(&metadata.digest, 0, &first).unwrap()), half as u64);
+        assert!(incoming.take_complete(&metadata.digest).is_none(), "half of it is not all");
         // The connection is lost, and the snapshot is announced again over a new one.
-        assert_eq!(offset(incoming.begin(about.clone())), half as u64);
+        assert_eq!(offset(incoming.begin(metadata.clone())), half as u64);
         assert!(
-            matches!(incoming.chunk(&about.digest, 0, &first), Ok(Response::Unable(_))),
+            matches!(incoming.chunk(&metadata.digest, 0, &first), Ok(Response::Unable(_))),
             "a piece that is there"
         );
         let rest = Bytes::copy_from_slice(&bytes[half..]);
@@ -255,32 +257,35 @@ mod tests {
             "of another one"
         );
         assert_eq!(
-            offset(incoming.chunk(&about.digest, half as u64, &rest).unwrap()),
+            offset(incoming.chunk(&metadata.digest, half as u64, &rest).unwrap()),
             bytes.len() as u64
         );
-        let snap = unpack::<Counter>(incoming.take(&about.digest).unwrap()).unwrap();
-        assert_eq!(snap.snapshot.machine, Count { count: 500, sum: 7, history_from: 0 });
+        let snap = unpack::<Counter>(incoming.take_complete(&metadata.digest).unwrap()).unwrap();
+        assert_eq!(snap.snapshot.state, Count { count: 500, sum: 7, history_from: 0 });
         assert_eq!(snap.meta.last_log_id.map(|id| id.index), Some(9));
-        assert!(incoming.take(&about.digest).is_none(), "it was taken");
+        assert!(incoming.take_complete(&metadata.digest).is_none(), "it was taken");
     }
 
     #[test]
-    fn what_is_damaged_too_long_or_of_another_length_is_not_taken() {
-        let (about, bytes) = parcel(3);
+    fn corrupt_oversized_or_wrong_length_snapshot_is_rejected() {
+        let (metadata, bytes) = parcel(3);
         let mut flipped = bytes.clone();
         flipped[5] ^= 1;
         assert_eq!(
-            unpack::<Counter>((about.clone(), flipped)).err().unwrap(),
+            unpack::<Counter>((metadata.clone(), flipped)).err().unwrap(),
             "digest mismatch"
         );
-        let incoming = Incoming::default();
-        let huge = Parcel { length: PARCEL_MAX + 1, ..about.clone() };
+        let incoming = IncomingSnapshot::default();
+        let huge = SnapshotManifest { length: SNAPSHOT_COMPRESSED_MAX + 1, ..metadata.clone() };
         assert!(matches!(incoming.begin(huge), Response::Unable(_)));
-        incoming.begin(about.clone());
+        incoming.begin(metadata.clone());
         let long = Bytes::from(vec![0; CHUNK_BYTES + 1]);
-        assert!(incoming.chunk(&about.digest, 0, &long).is_err());
+        assert!(incoming.chunk(&metadata.digest, 0, &long).is_err());
         let mut more = bytes;
         more.push(0);
-        assert!(matches!(incoming.chunk(&about.digest, 0, &more.into()), Ok(Response::Unable(_))));
+        assert!(matches!(
+            incoming.chunk(&metadata.digest, 0, &more.into()),
+            Ok(Response::Unable(_))
+        ));
     }
 }

@@ -5,13 +5,13 @@ use crate::options::Events;
 use crate::sessions::Outcome;
 use crate::types::Oneshot;
 use cvlan_core::id::{Checkpoint, Epoch, Seq};
-use cvlan_core::machine::Machine;
+use cvlan_core::machine::StateMachine;
 use openraft::AsyncRuntime;
 use openraft::async_runtime::OneshotSender;
 use std::ops::Range;
 
 /// The result of a command that was accepted.
-pub struct Answer<M: Machine> {
+pub struct CommandResponse<M: StateMachine> {
     /// The last event of the command. If the command changed nothing: the head that it was decided
     /// against.
     pub checkpoint: Checkpoint,
@@ -24,15 +24,15 @@ pub struct Answer<M: Machine> {
 }
 
 /// A completed command: its response, or the position in history of the original response.
-pub(crate) enum Completed<M: Machine> {
-    Answer(Answer<M>),
+pub(crate) enum Completed<M: StateMachine> {
+    CommandResponse(CommandResponse<M>),
     Repeated(Outcome),
 }
 
-pub(crate) type Reply<M> = Result<Completed<M>, WriteError<<M as Machine>::Rejection>>;
+pub(crate) type Reply<M> = Result<Completed<M>, WriteError<<M as StateMachine>::Rejection>>;
 
 /// A command whose caller waits for the reply.
-pub(crate) struct PendingCommand<M: Machine, RT: AsyncRuntime> {
+pub(crate) struct PendingCommand<M: StateMachine, RT: AsyncRuntime> {
     /// Boxed, because pending commands are moved several times.
     pub(crate) command: Box<M::Command>,
     /// The epoch that the log starts with. Only the log's first command has one.
@@ -43,13 +43,14 @@ pub(crate) struct PendingCommand<M: Machine, RT: AsyncRuntime> {
     /// The command was decided before, but its entry did not become part of the log.
     pub(crate) decided_before: bool,
     /// The command was sent to another leader, which may have executed it.
-    pub(crate) maybe_done: bool,
+    pub(crate) maybe_executed: bool,
 }
 
-impl<M: Machine, RT: AsyncRuntime> PendingCommand<M, RT> {
+impl<M: StateMachine, RT: AsyncRuntime> PendingCommand<M, RT> {
     /// Replies that no leader decided the command in time.
-    pub(crate) fn reply_late(self) {
-        let error = if self.maybe_done { WriteError::OutcomeUnknown } else { WriteError::NoLeader };
+    pub(crate) fn reply_timed_out(self) {
+        let error =
+            if self.maybe_executed { WriteError::OutcomeUnknown } else { WriteError::NoLeader };
         let _ = self.reply.send(Err(error));
     }
 
@@ -65,7 +66,7 @@ impl<M: Machine, RT: AsyncRuntime> PendingCommand<M, RT> {
 }
 
 /// The result of a command, valid once its entry is part of the log.
-pub(crate) enum Verdict<M: Machine> {
+pub(crate) enum Verdict<M: StateMachine> {
     /// The command produced these events of its entry.
     Events(Range<usize>),
     /// The command changes nothing.
@@ -73,7 +74,7 @@ pub(crate) enum Verdict<M: Machine> {
     /// The command was already executed.
     Repeated(Outcome),
     /// The command is rejected.
-    Refused(WriteError<M::Rejection>),
+    Rejected(WriteError<M::Rejection>),
 }
 
 /// Commands with their verdicts.
@@ -81,7 +82,7 @@ pub(crate) type DecidedCommands<M, RT> = Vec<(PendingCommand<M, RT>, Verdict<M>)
 
 /// Commands that produced no log entry. Their callers wait until this member has confirmed that it
 /// is still the leader.
-pub(crate) struct UnloggedCommands<M: Machine, RT: AsyncRuntime> {
+pub(crate) struct UnloggedCommands<M: StateMachine, RT: AsyncRuntime> {
     pub(super) generation: u64,
     /// Serial number of the newest entry that was in flight then; 0 if there was none.
     pub(super) after: u64,

@@ -23,13 +23,13 @@ mod entry;
 mod planted_heads;
 mod state;
 
-pub use command::Answer;
+pub use command::CommandResponse;
 pub(crate) use command::{
     Completed, DecidedCommands, PendingCommand, Reply, UnloggedCommands, Verdict,
 };
 pub(crate) use entry::{Decision, Draft, InFlight, PreparedEntry, Turn};
 
-use crate::clock::{Clock, OwnTime, VotersClock};
+use crate::clock::{Clock, LeaderTime, VotersClock};
 use crate::error::WriteError;
 use crate::fault_injection::FaultInjection;
 use crate::head::Head;
@@ -38,7 +38,7 @@ use crate::status::Stats;
 use crate::sync::lock;
 use crate::types::{Frame, Leader, Oneshot};
 use cvlan_core::id::{Checkpoint, Epoch, Seq};
-use cvlan_core::machine::Machine;
+use cvlan_core::machine::StateMachine;
 use entry::Stage;
 use futures_util::task::AtomicWaker;
 use openraft::AsyncRuntime;
@@ -50,7 +50,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll};
 
 /// The queue between callers, the sequencer, the proposer and the replica.
-pub(crate) struct Pipeline<M: Machine, RT: AsyncRuntime> {
+pub(crate) struct Pipeline<M: StateMachine, RT: AsyncRuntime> {
     state: Mutex<PipelineState<M, RT>>,
     sequencer_waker: AtomicWaker,
     proposer_waker: AtomicWaker,
@@ -62,9 +62,9 @@ pub(crate) struct Pipeline<M: Machine, RT: AsyncRuntime> {
 
 /// Maximum time in µs that a new leader waits for the clocks of a majority of voters. It has just
 /// reached them, and pings every second.
-const COMPARE_LIMIT_US: u64 = 1_500_000;
+const CLOCK_COMPARE_TIMEOUT_US: u64 = 1_500_000;
 
-impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
+impl<M: StateMachine, RT: AsyncRuntime> Pipeline<M, RT> {
     pub(crate) fn new(
         clock: Arc<VotersClock>,
         stats: Arc<Stats>,
@@ -98,9 +98,9 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
         if state.pending() >= self.limits.queue {
             return Err(WriteError::Busy);
         }
-        let (decided_before, maybe_done) = (false, false);
+        let (decided_before, maybe_executed) = (false, false);
         let pending =
-            PendingCommand { command, epoch, reply, since_us, decided_before, maybe_done };
+            PendingCommand { command, epoch, reply, since_us, decided_before, maybe_executed };
         state.queue.push_back(pending);
         self.wake(state);
         Ok(())
@@ -122,7 +122,7 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
     pub(crate) fn poll_forward(
         &self,
         context: &mut Context<'_>,
-        most: usize,
+        limit: usize,
     ) -> Poll<Option<Vec<PendingCommand<M, RT>>>> {
         self.forward_waker.register(context.waker());
         let mut state = lock(&self.state);
@@ -132,7 +132,7 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
         if !state.can_forward() {
             return Poll::Pending;
         }
-        let count = state.queue.len().min(most);
+        let count = state.queue.len().min(limit);
         state.handed_out += count;
         Poll::Ready(Some(state.queue.drain(..count).collect()))
     }
@@ -180,17 +180,18 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
             return Poll::Pending;
         }
         let (count, generation) = (state.turn_commands(&self.limits), state.generation);
-        let PipelineState { term, planted_heads, queue, .. } = &mut *state;
+        let PipelineState { term, injected_heads, queue, .. } = &mut *state;
         let Some(term) = term else { return Poll::Pending };
-        let waits_until_us = term.opened_us.saturating_add(COMPARE_LIMIT_US);
+        let waits_until_us = term.opened_us.saturating_add(CLOCK_COMPARE_TIMEOUT_US);
         if !self.clock.is_compared() && self.clock.monotonic_us() < waits_until_us {
             // The next tick wakes the sequencer.
             return Poll::Pending;
         }
         let Some(mut head) = term.head.take() else { return Poll::Pending };
-        planted_heads.turn_begins(&mut head);
-        let own_time = term.own_time.get_or_insert_with(|| OwnTime::anchored(&*self.clock));
-        let clock_ms = own_time.now_ms(&*self.clock);
+        injected_heads.turn_begins(&mut head);
+        let leader_time =
+            term.leader_time.get_or_insert_with(|| LeaderTime::anchored(&*self.clock));
+        let clock_ms = leader_time.now_ms(&*self.clock);
         let commands = queue.drain(..count).collect();
         Poll::Ready(Some(Turn { generation, head, clock_ms, commands }))
     }
@@ -210,7 +211,7 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
     ) -> Option<UnloggedCommands<M, RT>> {
         let Decision { draft, decided, rest } = decision;
         let mut state = lock(&self.state);
-        let PipelineState { generation: now, term: Some(term), planted_heads, .. } = &mut *state
+        let PipelineState { generation: now, term: Some(term), injected_heads, .. } = &mut *state
         else {
             self.retry_turn(state, decided, rest);
             return None;
@@ -224,13 +225,13 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
             term.head = Some(draft.head.clone());
             state.last_serial += 1;
             let (serial, proposed_us) = (state.last_serial, self.clock.monotonic_us());
-            let (refused, stage) = (false, Stage::Draft(draft));
+            let (rejected, stage) = (false, Stage::Draft(draft));
             state.in_flight.push_back(InFlight {
                 leader,
                 serial,
                 proposed_us,
                 decided,
-                refused,
+                rejected,
                 stage,
             });
             state.queue_first(rest);
@@ -238,11 +239,11 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
             self.proposer_waker.wake();
             return None;
         }
-        let right_head = planted_heads.right_head();
-        let misled = right_head.is_some();
+        let right_head = injected_heads.right_head();
+        let had_wrong_head = right_head.is_some();
         term.head = Some(right_head.unwrap_or(draft.head));
         state.queue_first(rest);
-        if misled {
+        if had_wrong_head {
             state.queue_first(decided.into_iter().map(|(pending, _)| pending).collect());
             self.wake(state);
             return None;
@@ -260,7 +261,7 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
         rest: VecDeque<PendingCommand<M, RT>>,
     ) {
         let commands = decided.into_iter().map(|(pending, _)| pending).chain(rest);
-        let stopped = state.take_back(commands.collect());
+        let stopped = state.requeue_void(commands.collect());
         self.wake(state);
         stopped.into_iter().for_each(PendingCommand::reply_stopped);
     }
@@ -304,8 +305,8 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
         if leader == Some(entry.leader) {
             return true;
         }
-        entry.refused = true;
-        state.drop_refused();
+        entry.rejected = true;
+        state.drop_rejected();
         if state.term.is_none() && state.in_flight.is_empty() {
             state.queue_retries();
         }
@@ -314,23 +315,23 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
     }
 
     /// `was_leader`: this member was still the leader after these commands were decided.
-    pub(crate) fn leadership_confirmed(&self, unlogged: UnloggedCommands<M, RT>, led: bool) {
+    pub(crate) fn leadership_confirmed(&self, unlogged: UnloggedCommands<M, RT>, was_leader: bool) {
         let UnloggedCommands { generation, after, decided } = unlogged;
         let mut state = lock(&self.state);
         state.handed_out -= decided.len();
-        if !led || state.draining || state.generation != generation || state.term.is_none() {
+        if !was_leader || state.draining || state.generation != generation || state.term.is_none() {
             let is_late = self.is_late();
             let commands = decided.into_iter().map(|(pending, _)| pending);
             let (late, again): (Vec<_>, _) = commands.partition(|pending| is_late(pending));
-            let stopped = state.take_back(again);
+            let stopped = state.requeue_void(again);
             self.wake(state);
-            late.into_iter().for_each(PendingCommand::reply_late);
+            late.into_iter().for_each(PendingCommand::reply_timed_out);
             stopped.into_iter().for_each(PendingCommand::reply_stopped);
         } else if let Some(entry) = state.in_flight.iter_mut().find(|entry| entry.serial == after) {
             entry.decided.extend(decided);
         } else {
             drop(state);
-            self.answer(decided, &Arc::default(), Seq(0), Epoch::default());
+            self.respond(decided, &Arc::default(), Seq(0), Epoch::default());
         }
     }
 
@@ -341,7 +342,7 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
     ) -> Option<(InFlight<M, RT>, PreparedEntry<M>)> {
         let mut state = lock(&self.state);
         // A rejected entry is not in the log, but entries that were proposed after it may be.
-        state.drop_refused();
+        state.drop_rejected();
         let Stage::Prepared(prepared) = &state.in_flight.front()?.stage else { return None };
         // Usually the frame is the very same memory. It is another copy if it was read from disk.
         let same = prepared.frame.0.as_ptr() == frame.0.as_ptr()
@@ -383,8 +384,9 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
         let commands =
             in_flight.into_iter().flat_map(|entry| entry.decided).map(|(pending, _)| pending);
         let (numbered, unknown): (Vec<_>, Vec<_>) =
-            commands.partition(|pending| M::once(&pending.command).is_some());
-        let again = |pending| PendingCommand { decided_before: true, maybe_done: true, ..pending };
+            commands.partition(|pending| M::dedup_id(&pending.command).is_some());
+        let again =
+            |pending| PendingCommand { decided_before: true, maybe_executed: true, ..pending };
         state.retries.extend(numbered.into_iter().map(again));
         state.queue_retries();
         self.wake(state);
@@ -396,9 +398,9 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
     pub(crate) fn open_term(&self, leader: Leader, mut head: Head<M::State>) {
         let mut state = lock(&self.state);
         state.close_term();
-        state.planted_heads.term_opened(&mut head);
+        state.injected_heads.term_opened(&mut head);
         let opened_us = self.clock.monotonic_us();
-        state.term = Some(OpenTerm { leader, head: Some(head), opened_us, own_time: None });
+        state.term = Some(OpenTerm { leader, head: Some(head), opened_us, leader_time: None });
         state.draining = !state.in_flight.is_empty();
         if !state.draining {
             state.queue_retries();
@@ -417,12 +419,12 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
 
     /// Raft rejected an entry. It was not appended if the term is the same; otherwise the log shows
     /// whether it was.
-    pub(crate) fn entry_refused(&self, serial: u64, leader: Leader, same_term: bool) {
+    pub(crate) fn entry_rejected(&self, serial: u64, leader: Leader, same_term: bool) {
         let mut state = lock(&self.state);
         if same_term {
             state.draining = true;
             if let Some(entry) = state.in_flight.iter_mut().find(|entry| entry.serial == serial) {
-                entry.refused = true;
+                entry.rejected = true;
             }
         } else if state.term.as_ref().is_some_and(|term| term.leader == leader) {
             state.close_term();
@@ -434,7 +436,7 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
     /// for the disk only.
     pub(crate) fn tick(&self, head: &Arc<Head<M::State>>, alone: bool) {
         let mut state = lock(&self.state);
-        state.drop_refused();
+        state.drop_rejected();
         if state.draining && state.in_flight.is_empty() && head.seq >= state.matched_seq {
             if let Some(term) = &mut state.term {
                 term.head = Some(Head::clone(head));
@@ -451,13 +453,13 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
         // The first entry in flight has not reached a quorum, so this member is the leader in name
         // only. The commands behind that entry were never proposed.
         let is_stuck = |front: &InFlight<M, RT>| {
-            now_us.saturating_sub(front.proposed_us) > limit_us + front.slow_us()
+            now_us.saturating_sub(front.proposed_us) > limit_us + front.extra_time_us()
         };
         let stuck = !alone && state.in_flight.front().is_some_and(is_stuck);
         let late = state.take_late(&is_late, stuck);
         let unknown = if alone { Vec::new() } else { state.take_overdue(now_us, limit_us) };
         self.wake(state);
-        late.into_iter().for_each(PendingCommand::reply_late);
+        late.into_iter().for_each(PendingCommand::reply_timed_out);
         unknown.into_iter().for_each(PendingCommand::reply_unknown);
     }
 
@@ -484,7 +486,7 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
     }
 
     /// Answers the commands of an entry that is part of the log.
-    pub(crate) fn answer(
+    pub(crate) fn respond(
         &self,
         decided: DecidedCommands<M, RT>,
         events: &Arc<Vec<M::Event>>,
@@ -496,7 +498,7 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
             let reply = match verdict {
                 // Another leader may still execute the command. Only events would prove that it
                 // did.
-                Verdict::Unchanged(_) | Verdict::Refused(_) if pending.maybe_done => {
+                Verdict::Unchanged(_) | Verdict::Rejected(_) if pending.maybe_executed => {
                     Err(WriteError::OutcomeUnknown)
                 }
                 Verdict::Events(range) => {
@@ -504,14 +506,24 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
                     let checkpoint = Checkpoint { epoch, seq: last };
                     let first_seq = Seq(first_seq.0 + range.start as u64);
                     let events = Events::new(events.clone(), range);
-                    Ok(Completed::Answer(Answer { checkpoint, first_seq, events, repeated: false }))
+                    Ok(Completed::CommandResponse(CommandResponse {
+                        checkpoint,
+                        first_seq,
+                        events,
+                        repeated: false,
+                    }))
                 }
                 Verdict::Unchanged(checkpoint) => {
                     let (first_seq, events) = (Seq(0), Events::of(Vec::new()));
-                    Ok(Completed::Answer(Answer { checkpoint, first_seq, events, repeated: false }))
+                    Ok(Completed::CommandResponse(CommandResponse {
+                        checkpoint,
+                        first_seq,
+                        events,
+                        repeated: false,
+                    }))
                 }
                 Verdict::Repeated(outcome) => Ok(Completed::Repeated(outcome)),
-                Verdict::Refused(error) => Err(error),
+                Verdict::Rejected(error) => Err(error),
             };
             // The caller may have stopped waiting.
             let _ = pending.reply.send(reply);

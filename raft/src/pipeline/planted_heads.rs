@@ -1,10 +1,10 @@
 //! Supplies the wrong heads for the injected bugs `no_fence`, `lost_head` and `forgotten_once`.
 //! Without these bugs it stores nothing and changes nothing.
 
-use crate::fault_injection::{FaultInjection, planted};
+use crate::fault_injection::{FaultInjection, is_injected};
 use crate::head::Head;
 
-pub(super) struct PlantedHeads<S> {
+pub(super) struct InjectedHeads<S> {
     faults: FaultInjection,
     /// The head of the last term that was closed.
     of_closed_term: Option<Head<S>>,
@@ -14,30 +14,30 @@ pub(super) struct PlantedHeads<S> {
     right_head: Option<Head<S>>,
 }
 
-impl<S> PlantedHeads<S> {
+impl<S> InjectedHeads<S> {
     pub(super) fn new(faults: FaultInjection) -> Self {
         Self { faults, of_closed_term: None, of_lost_entries: Vec::new(), right_head: None }
     }
 
     pub(super) fn term_closed(&mut self, head: Option<Head<S>>) {
-        if planted(self.faults.lost_head) {
+        if is_injected(self.faults.lost_head) {
             self.of_closed_term = head.or(self.of_closed_term.take());
         }
     }
 
     pub(super) fn term_opened(&mut self, head: &mut Head<S>) {
-        if planted(self.faults.lost_head)
+        if is_injected(self.faults.lost_head)
             && let Some(wrong) = self.of_closed_term.take()
         {
             *head = wrong;
         }
-        if planted(self.faults.forgotten_once) {
+        if is_injected(self.faults.forgotten_once) {
             head.sessions = Default::default();
         }
     }
 
     pub(super) fn entry_lost(&mut self, head: Head<S>) {
-        if planted(self.faults.no_fence) {
+        if is_injected(self.faults.no_fence) {
             self.of_lost_entries.push(head);
         }
     }
@@ -45,7 +45,7 @@ impl<S> PlantedHeads<S> {
     /// Called when a turn starts. Replaces its head with that of a lost entry with the same number,
     /// if there is one.
     pub(super) fn turn_begins(&mut self, head: &mut Head<S>) {
-        if !planted(self.faults.no_fence) {
+        if !is_injected(self.faults.no_fence) {
             return;
         }
         self.right_head = None;
@@ -57,6 +57,6 @@ impl<S> PlantedHeads<S> {
 
     /// The correct head, if a turn that ended without an entry had a wrong one.
     pub(super) fn right_head(&mut self) -> Option<Head<S>> {
-        if planted(self.faults.no_fence) { self.right_head.take() } else { None }
+        if is_injected(self.faults.no_fence) { self.right_head.take() } else { None }
     }
 }

@@ -1,37 +1,37 @@
 //! The state behind the pipeline's lock, and the rules by which commands move through it.
 
-use crate::clock::OwnTime;
+use crate::clock::LeaderTime;
 use crate::fault_injection::FaultInjection;
 use crate::head::Head;
 use crate::options::Limits;
 use crate::pipeline::command::{DecidedCommands, PendingCommand, Verdict};
 use crate::pipeline::entry::{InFlight, Stage};
-use crate::pipeline::planted_heads::PlantedHeads;
+use crate::pipeline::planted_heads::InjectedHeads;
 use crate::types::Leader;
 use cvlan_core::id::Seq;
-use cvlan_core::machine::Machine;
+use cvlan_core::machine::StateMachine;
 use openraft::AsyncRuntime;
 use std::collections::VecDeque;
 
 /// While an entry is in flight, the next one waits for about this many events. Small entries share
 /// a sync anyway, so many of them cost more than they gain.
-pub(super) const WORTH_AN_ENTRY: usize = 64;
+pub(super) const BATCH_EVENTS_MIN: usize = 64;
 
 /// Pending commands are spread over this many entries: one is decided, one is written, and the
 /// callers of the third get their responses and come back with new commands.
-const ENTRIES_SHARED: usize = 3;
+const PIPELINE_STAGES: usize = 3;
 
 /// A term in which this member is the leader and its first entry is applied.
-pub(super) struct OpenTerm<M: Machine> {
+pub(super) struct OpenTerm<M: StateMachine> {
     pub(super) leader: Leader,
     /// The head after every entry in flight; `None` while a turn has it.
     pub(super) head: Option<Head<M::State>>,
     pub(super) opened_us: u64,
     /// Set at the first turn.
-    pub(super) own_time: Option<OwnTime>,
+    pub(super) leader_time: Option<LeaderTime>,
 }
 
-pub(super) struct PipelineState<M: Machine, RT: AsyncRuntime> {
+pub(super) struct PipelineState<M: StateMachine, RT: AsyncRuntime> {
     pub(super) queue: VecDeque<PendingCommand<M, RT>>,
     /// Commands to decide once more. They go before `queue` as soon as nothing is in flight.
     pub(super) retries: Vec<PendingCommand<M, RT>>,
@@ -45,7 +45,7 @@ pub(super) struct PipelineState<M: Machine, RT: AsyncRuntime> {
     pub(super) last_serial: u64,
     /// The last event of the entry that was matched last; it is applied a moment later.
     pub(super) matched_seq: Seq,
-    pub(super) planted_heads: PlantedHeads<M::State>,
+    pub(super) injected_heads: InjectedHeads<M::State>,
     /// The leader, if it is another member.
     pub(super) other_leader: Option<u64>,
     /// Commands that are being forwarded, or wait for a confirmation. They may come back.
@@ -53,7 +53,7 @@ pub(super) struct PipelineState<M: Machine, RT: AsyncRuntime> {
     pub(super) stopped: bool,
 }
 
-impl<M: Machine, RT: AsyncRuntime> PipelineState<M, RT> {
+impl<M: StateMachine, RT: AsyncRuntime> PipelineState<M, RT> {
     pub(super) fn new(faults: FaultInjection) -> Self {
         Self {
             queue: VecDeque::new(),
@@ -64,7 +64,7 @@ impl<M: Machine, RT: AsyncRuntime> PipelineState<M, RT> {
             draining: false,
             last_serial: 0,
             matched_seq: Seq(0),
-            planted_heads: PlantedHeads::new(faults),
+            injected_heads: InjectedHeads::new(faults),
             other_leader: None,
             handed_out: 0,
             stopped: false,
@@ -82,19 +82,19 @@ impl<M: Machine, RT: AsyncRuntime> PipelineState<M, RT> {
             && self.term.as_ref().is_some_and(|term| term.head.is_some())
             && match self.in_flight.is_empty() {
                 true => !self.queue.is_empty(),
-                false => self.is_worth_an_entry(limits),
+                false => self.has_full_batch(limits),
             }
     }
 
     /// How many commands the next turn takes.
     pub(super) fn turn_commands(&self, limits: &Limits) -> usize {
         let in_flight: usize = self.in_flight.iter().map(|entry| entry.decided.len()).sum();
-        let share = ((self.queue.len() + in_flight) / ENTRIES_SHARED).max(WORTH_AN_ENTRY);
+        let share = ((self.queue.len() + in_flight) / PIPELINE_STAGES).max(BATCH_EVENTS_MIN);
         self.queue.len().min(limits.entry_commands).min(share)
     }
 
-    fn is_worth_an_entry(&self, limits: &Limits) -> bool {
-        let enough = WORTH_AN_ENTRY.min(limits.entry_commands);
+    fn has_full_batch(&self, limits: &Limits) -> bool {
+        let enough = BATCH_EVENTS_MIN.min(limits.entry_commands);
         let mut events = 0;
         self.queue.len() >= enough
             || self.queue.iter().any(|pending| {
@@ -111,14 +111,14 @@ impl<M: Machine, RT: AsyncRuntime> PipelineState<M, RT> {
 
     pub(super) fn close_term(&mut self) {
         let head = self.term.take().and_then(|term| term.head);
-        self.planted_heads.term_closed(head);
+        self.injected_heads.term_closed(head);
         self.generation += 1;
         self.draining = false;
     }
 
     /// Removes rejected entries from the front; their commands are decided again.
-    pub(super) fn drop_refused(&mut self) {
-        while self.in_flight.front().is_some_and(|front| front.refused) {
+    pub(super) fn drop_rejected(&mut self) {
+        while self.in_flight.front().is_some_and(|front| front.rejected) {
             self.drop_front();
         }
     }
@@ -127,7 +127,7 @@ impl<M: Machine, RT: AsyncRuntime> PipelineState<M, RT> {
     pub(super) fn drop_front(&mut self) {
         let Some(entry) = self.in_flight.pop_front() else { return };
         if let Stage::Prepared(prepared) = entry.stage {
-            self.planted_heads.entry_lost(prepared.head);
+            self.injected_heads.entry_lost(prepared.head);
         }
         self.retry(entry.decided.into_iter().map(|(pending, _)| pending));
     }
@@ -138,7 +138,7 @@ impl<M: Machine, RT: AsyncRuntime> PipelineState<M, RT> {
     }
 
     /// Requeues the commands of a void turn. Returns them instead if the member has stopped.
-    pub(super) fn take_back(
+    pub(super) fn requeue_void(
         &mut self,
         commands: Vec<PendingCommand<M, RT>>,
     ) -> Vec<PendingCommand<M, RT>> {
@@ -161,10 +161,10 @@ impl<M: Machine, RT: AsyncRuntime> PipelineState<M, RT> {
     ) -> Vec<PendingCommand<M, RT>> {
         let undecidable = self.term.is_none() || stuck;
         let mut late = Vec::new();
-        let gives_up = |pending: &PendingCommand<M, RT>| {
+        let is_timed_out = |pending: &PendingCommand<M, RT>| {
             (undecidable || pending.decided_before) && is_late(pending)
         };
-        while self.queue.front().is_some_and(gives_up) {
+        while self.queue.front().is_some_and(is_timed_out) {
             late.extend(self.queue.pop_front());
         }
         let (late_retries, retries): (Vec<_>, _) =
@@ -183,7 +183,7 @@ impl<M: Machine, RT: AsyncRuntime> PipelineState<M, RT> {
     ) -> Vec<PendingCommand<M, RT>> {
         let mut overdue: DecidedCommands<M, RT> = Vec::new();
         for entry in &mut self.in_flight {
-            limit_us += entry.slow_us();
+            limit_us += entry.extra_time_us();
             let is_late = |(pending, _): &(PendingCommand<M, RT>, Verdict<M>)| {
                 now_us.saturating_sub(pending.since_us.max(entry.proposed_us)) > limit_us
             };

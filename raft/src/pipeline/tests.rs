@@ -1,6 +1,6 @@
 //! Unit tests of the pipeline, with a manual clock.
 
-use super::state::WORTH_AN_ENTRY;
+use super::state::BATCH_EVENTS_MIN;
 use super::*;
 use crate::clock::SystemClock;
 use crate::counter::{Command, Counter};
@@ -14,9 +14,9 @@ use std::sync::atomic::AtomicU64;
 type Waiting = OneshotReceiverOf<Cfg<Rt>, Reply<Counter>>;
 
 #[derive(Default)]
-struct Hands(AtomicU64);
+struct ManualClock(AtomicU64);
 
-impl Clock for Hands {
+impl Clock for ManualClock {
     fn wall_ms(&self) -> u64 {
         SystemClock::default().wall_ms()
     }
@@ -27,7 +27,7 @@ impl Clock for Hands {
 
 struct Case {
     pipeline: Pipeline<Counter, Rt>,
-    hands: Arc<Hands>,
+    hands: Arc<ManualClock>,
     callers: Vec<Waiting>,
     tree: Mutex<(CompactRange, Hash)>,
 }
@@ -38,7 +38,7 @@ fn leader(term: u64) -> Leader {
 
 impl Case {
     fn new(entry_commands: usize) -> Self {
-        let hands = Arc::new(Hands::default());
+        let hands = Arc::new(ManualClock::default());
         let limits = Limits { in_flight: 2, entry_commands, ..Limits::default() };
         let clock = Arc::new(VotersClock::new(hands.clone()));
         clock.compare(Vec::new(), 1, true);
@@ -68,7 +68,7 @@ impl Case {
     }
 
     /// Runs a turn and puts its entry in flight. Returns the frame and the serial number.
-    fn fly(&self) -> (Frame, u64) {
+    fn launch_entry(&self) -> (Frame, u64) {
         self.proposed(self.turn().unwrap()).unwrap()
     }
 
@@ -94,7 +94,7 @@ impl Case {
 
     fn match_applied(&self, frame: &Frame) {
         let (flight, written) = self.pipeline.match_applied(frame).unwrap();
-        self.pipeline.answer(
+        self.pipeline.respond(
             flight.decided,
             &written.events,
             written.first_seq,
@@ -121,7 +121,7 @@ impl Case {
 
     fn answered(&mut self) -> Vec<Option<Result<u64, &'static str>>> {
         let word = |reply: Reply<Counter>| match reply {
-            Ok(Completed::Answer(answer)) => Ok(answer.checkpoint.seq.0),
+            Ok(Completed::CommandResponse(response)) => Ok(response.checkpoint.seq.0),
             Ok(Completed::Repeated(_)) => Err("before"),
             Err(error) => Err(error.code()),
         };
@@ -134,14 +134,14 @@ impl Case {
 }
 
 #[test]
-fn answers_come_when_the_entry_lands_and_no_more_than_so_many_are_in_flight() {
+fn responses_follow_apply_and_entries_in_flight_are_bounded() {
     let mut case = Case::new(2);
     case.push(1);
-    let (first, _) = case.fly();
+    let (first, _) = case.launch_entry();
     case.push(2);
     assert!(case.turn().is_none(), "too few to be worth an entry beside the one in flight");
     case.push(3);
-    let (second, _) = case.fly();
+    let (second, _) = case.launch_entry();
     case.push(4);
     case.push(5);
     assert!(case.turn().is_none(), "two are in flight");
@@ -156,7 +156,7 @@ fn answers_come_when_the_entry_lands_and_no_more_than_so_many_are_in_flight() {
 }
 
 #[test]
-fn many_commands_are_shared_out_among_three_entries() {
+fn large_backlog_is_split_across_three_entries() {
     let mut case = Case::new(512);
     (0..300).for_each(|_| case.push(1));
     let sizes: Vec<usize> = std::iter::from_fn(|| {
@@ -169,17 +169,17 @@ fn many_commands_are_shared_out_among_three_entries() {
     assert_eq!(case.pipeline.load(), (100, 2));
     // This few commands fit into one entry.
     let mut few = Case::new(512);
-    (0..WORTH_AN_ENTRY).for_each(|_| few.push(1));
-    assert_eq!(few.turn().unwrap().commands.len(), WORTH_AN_ENTRY);
+    (0..BATCH_EVENTS_MIN).for_each(|_| few.push(1));
+    assert_eq!(few.turn().unwrap().commands.len(), BATCH_EVENTS_MIN);
 }
 
 #[test]
-fn what_an_entry_of_a_later_term_has_overtaken_is_decided_again_first() {
+fn commands_superseded_by_later_term_are_retried_first() {
     let mut case = Case::new(1);
     case.push(1);
-    let _ = case.fly();
+    let _ = case.launch_entry();
     case.push(2);
-    let _ = case.fly();
+    let _ = case.launch_entry();
     case.push(3);
     case.pipeline.leader_changed(false, None, 9);
     assert!(case.turn().is_none(), "no term is open");
@@ -189,16 +189,16 @@ fn what_an_entry_of_a_later_term_has_overtaken_is_decided_again_first() {
 }
 
 #[test]
-fn what_was_skipped_or_refused_is_decided_again_in_order() {
+fn skipped_or_rejected_commands_are_retried_in_order() {
     for refused in [false, true] {
         let mut case = Case::new(1);
         case.push(1);
-        let (first, serial) = case.fly();
+        let (first, serial) = case.launch_entry();
         case.push(2);
-        let (second, _) = case.fly();
+        let (second, _) = case.launch_entry();
         case.push(3);
         if refused {
-            case.pipeline.entry_refused(serial, leader(1), true);
+            case.pipeline.entry_rejected(serial, leader(1), true);
             case.tick();
         } else {
             case.skip(&first);
@@ -212,7 +212,7 @@ fn what_was_skipped_or_refused_is_decided_again_in_order() {
 }
 
 #[test]
-fn a_turn_whose_term_was_closed_meanwhile_is_taken_again() {
+fn turn_is_retried_if_its_term_was_closed() {
     let mut case = Case::new(1);
     case.push(1);
     case.push(2);
@@ -225,10 +225,10 @@ fn a_turn_whose_term_was_closed_meanwhile_is_taken_again() {
 
 /// Decides the waiting commands without producing an entry.
 #[test]
-fn what_is_out_when_the_member_stops_is_answered() {
+fn outstanding_commands_are_answered_on_stop() {
     let mut case = Case::new(8);
     case.push(1);
-    let waiting = quiet(&case);
+    let waiting = decide_unlogged(&case);
     case.push(2);
     let launched = case.turn().unwrap();
     case.pipeline.stop();
@@ -244,7 +244,7 @@ fn what_is_out_when_the_member_stops_is_answered() {
     assert_eq!(case.answered(), [Some(Err("stopped"))]);
 }
 
-fn quiet(case: &Case) -> UnloggedCommands<Counter, Rt> {
+fn decide_unlogged(case: &Case) -> UnloggedCommands<Counter, Rt> {
     let turn = case.turn().unwrap();
     let nothing =
         |item| (item, Verdict::Unchanged(Checkpoint { epoch: Epoch::default(), seq: Seq(2) }));
@@ -262,18 +262,17 @@ fn quiet(case: &Case) -> UnloggedCommands<Counter, Rt> {
 }
 
 #[test]
-fn what_changes_nothing_is_answered_once_this_member_is_known_to_lead_and_what_it_was_decided_after_is_applied()
- {
+fn no_op_waits_for_leadership_confirmation_and_earlier_entries() {
     let mut case = Case::new(1);
     case.push(1);
-    let (first, _) = case.fly();
+    let (first, _) = case.launch_entry();
     case.push(2);
-    let waiting = quiet(&case);
+    let waiting = decide_unlogged(&case);
     assert_eq!(case.answered(), [None, None]);
     case.pipeline.leadership_confirmed(waiting, true);
     assert_eq!(case.answered(), [None, None], "what it was decided after is in flight");
     case.push(3);
-    let later = quiet(&case);
+    let later = decide_unlogged(&case);
     case.match_applied(&first);
     assert_eq!(case.answered(), [Some(Ok(2)), Some(Ok(2)), None]);
     case.callers.drain(..2);
@@ -282,11 +281,11 @@ fn what_changes_nothing_is_answered_once_this_member_is_known_to_lead_and_what_i
 }
 
 #[test]
-fn what_changes_nothing_is_decided_again_where_this_member_may_not_have_led() {
+fn no_op_is_retried_if_leadership_is_unconfirmed() {
     for led in [false, true] {
         let mut case = Case::new(1);
         case.push(1);
-        let waiting = quiet(&case);
+        let waiting = decide_unlogged(&case);
         if led {
             // It is the leader again, in another term, so the head of the decision is stale.
             case.open(2);
@@ -297,18 +296,18 @@ fn what_changes_nothing_is_decided_again_where_this_member_may_not_have_led() {
     }
 }
 
-fn to_forward(case: &Case, most: usize) -> Vec<PendingCommand<Counter, Rt>> {
-    match case.pipeline.poll_forward(&mut Context::from_waker(std::task::Waker::noop()), most) {
+fn to_forward(case: &Case, limit: usize) -> Vec<PendingCommand<Counter, Rt>> {
+    match case.pipeline.poll_forward(&mut Context::from_waker(std::task::Waker::noop()), limit) {
         Poll::Ready(items) => items.unwrap(),
         Poll::Pending => Vec::new(),
     }
 }
 
 #[test]
-fn what_waits_where_another_member_leads_is_forwarded_and_what_is_in_flight_only_once_it_is_lost() {
+fn queued_commands_are_forwarded_and_in_flight_ones_only_once_lost() {
     let mut case = Case::new(1);
     case.push(1);
-    let _ = case.fly();
+    let _ = case.launch_entry();
     case.push(2);
     case.push(3);
     assert!(to_forward(&case, 9).is_empty(), "this member leads");
@@ -323,10 +322,10 @@ fn what_waits_where_another_member_leads_is_forwarded_and_what_is_in_flight_only
 }
 
 #[test]
-fn an_entry_that_is_in_flight_for_too_long_leaves_its_callers_in_doubt() {
+fn overdue_entry_reports_unknown_outcome() {
     let mut case = Case::new(1);
     case.push(1);
-    let (first, _) = case.fly();
+    let (first, _) = case.launch_entry();
     let length = first.0.len() as u64;
     case.hands.0.store(2_000_000 + length, Relaxed);
     case.tick();
@@ -342,11 +341,11 @@ fn an_entry_that_is_in_flight_for_too_long_leaves_its_callers_in_doubt() {
 }
 
 #[test]
-fn what_waited_long_to_be_proposed_is_in_doubt_no_sooner_for_it() {
+fn time_before_proposal_does_not_count_towards_timeout() {
     let mut case = Case::new(1);
     case.push(1);
     case.hands.0.store(1_900_000, Relaxed);
-    let (first, _) = case.fly();
+    let (first, _) = case.launch_entry();
     case.hands.0.store(3_900_000 + first.0.len() as u64, Relaxed);
     case.tick();
     assert_eq!(case.answered(), [None]);
@@ -356,10 +355,10 @@ fn what_waited_long_to_be_proposed_is_in_doubt_no_sooner_for_it() {
 }
 
 #[test]
-fn what_waits_behind_an_entry_that_no_majority_has_is_answered() {
+fn commands_behind_entry_without_quorum_are_answered() {
     let mut case = Case::new(8);
     case.push(1);
-    let (first, _) = case.fly();
+    let (first, _) = case.launch_entry();
     case.push(2);
     case.hands.0.store(2_000_001 + first.0.len() as u64, Relaxed);
     case.push(3);
@@ -376,27 +375,27 @@ fn what_waits_behind_an_entry_that_no_majority_has_is_answered() {
 }
 
 #[test]
-fn one_that_is_applied_behind_one_that_was_refused_is_found() {
+fn entry_applied_after_rejected_entry_is_matched() {
     let mut case = Case::new(1);
     for by in 1..=3 {
         case.push(by);
     }
-    let ((_, serial), (second, _)) = (case.fly(), case.fly());
-    case.pipeline.entry_refused(serial, leader(1), true);
+    let ((_, serial), (second, _)) = (case.launch_entry(), case.launch_entry());
+    case.pipeline.entry_rejected(serial, leader(1), true);
     case.skip(&second);
     case.tick();
     assert_eq!(case.next(), Some(vec![1, 2, 3]));
 }
 
 #[test]
-fn where_a_snapshot_takes_the_place_of_entries_only_a_number_can_tell() {
+fn only_numbered_commands_are_retried_after_snapshot_install() {
     let mut case = Case::new(1);
     case.push(1);
-    let _ = case.fly();
+    let _ = case.launch_entry();
     let (tx, rx) = Cfg::<Rt>::oneshot();
     case.pipeline.push(Box::new(Command::add_once(2, 7, 1)), None, tx).unwrap();
     case.callers.push(rx);
-    let _ = case.fly();
+    let _ = case.launch_entry();
     case.pipeline.snapshot_installed();
     assert_eq!(case.answered(), [Some(Err("outcome_unknown")), None]);
     case.open(2);
@@ -404,7 +403,7 @@ fn where_a_snapshot_takes_the_place_of_entries_only_a_number_can_tell() {
 }
 
 #[test]
-fn without_a_leader_a_command_waits_so_long_and_a_stop_answers_all() {
+fn command_times_out_without_leader_and_stop_answers_all() {
     let mut case = Case::new(1);
     case.pipeline.leader_changed(false, None, 9);
     case.push(1);
@@ -422,7 +421,7 @@ fn without_a_leader_a_command_waits_so_long_and_a_stop_answers_all() {
 }
 
 #[test]
-fn what_is_decided_and_not_written_yet_is_never_proposed_once_its_term_is_over() {
+fn draft_is_never_proposed_after_its_term_ends() {
     for (over, taken) in [(false, false), (false, true), (true, false), (true, true)] {
         let mut case = Case::new(1);
         case.push(1);

@@ -46,9 +46,9 @@ impl Parts {
     }
 
     /// Removes and returns the body if it is complete.
-    pub(crate) fn take(&mut self, of: u64, length: u64) -> Option<Bytes> {
-        let whole = self.of == of && self.bytes.len() as u64 == length;
-        whole.then(|| std::mem::take(&mut self.bytes).freeze())
+    pub(crate) fn take_complete(&mut self, of: u64, length: u64) -> Option<Bytes> {
+        let complete = self.of == of && self.bytes.len() as u64 == length;
+        complete.then(|| std::mem::take(&mut self.bytes).freeze())
     }
 }
 
@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_is_what_was_sent_of_it_and_of_nothing_else() {
+    fn body_contains_only_its_own_parts() {
         let mut parts = Parts::default();
         assert_eq!(parts.push(7, 0, b"one"), have(3));
         // A new body, whose sender is unaware of the first, replaces it.
@@ -73,13 +73,16 @@ mod tests {
         assert!(matches!(parts.push(8, 4, b"more"), Ok(Response::Unable(_))), "one was lost");
         assert_eq!(parts.push(8, 3, b"three"), have(8));
         assert!(matches!(parts.push(8, 3, b"three"), Ok(Response::Unable(_))), "twice");
-        assert_eq!((parts.take(7, 8), parts.take(8, 7), parts.take(8, 9)), (None, None, None));
-        assert_eq!(parts.take(8, 8), Some(Bytes::from_static(b"twothree")));
-        assert_eq!((parts.take(8, 8), parts.len()), (None, 0), "it was taken");
+        assert_eq!(
+            (parts.take_complete(7, 8), parts.take_complete(8, 7), parts.take_complete(8, 9)),
+            (None, None, None)
+        );
+        assert_eq!(parts.take_complete(8, 8), Some(Bytes::from_static(b"twothree")));
+        assert_eq!((parts.take_complete(8, 8), parts.len()), (None, 0), "it was taken");
     }
 
     #[test]
-    fn a_body_is_no_longer_than_a_frame() {
+    fn body_is_limited_to_max_frame_size() {
         let mut parts = Parts::default();
         let half = vec![0; FRAME_MAX / 2];
         parts.push(1, 0, &half).unwrap();

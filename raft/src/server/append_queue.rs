@@ -7,7 +7,7 @@ use crate::peer::codec::Response;
 use crate::peer::limits::OPEN_REQUESTS;
 use crate::replica::Raft;
 use crate::types::{Cfg, LogId, Tx};
-use cvlan_core::machine::Machine;
+use cvlan_core::machine::StateMachine;
 use futures_util::stream::unfold;
 use futures_util::{Stream, StreamExt};
 use openraft::AsyncRuntime;
@@ -22,7 +22,7 @@ type Results<RT> =
     Pin<Box<dyn Stream<Item = Result<StreamAppendResult<Cfg<RT>>, Fatal<Cfg<RT>>>> + Send>>;
 
 /// A request that awaits its response.
-pub(crate) struct Due {
+pub(crate) struct PendingAppend {
     /// The request id on the connection.
     pub(crate) id: u64,
     /// Frame length in bytes.
@@ -35,62 +35,62 @@ pub(crate) struct Due {
 pub(crate) struct Appends<RT: AsyncRuntime> {
     feed: Tx<RT, AppendEntriesRequest<Cfg<RT>>>,
     results: Results<RT>,
-    due: VecDeque<Due>,
+    pending: VecDeque<PendingAppend>,
     /// A request was rejected. Later requests depend on it, so they are rejected too.
-    over: bool,
+    failed: bool,
     /// The last entry appended through this queue.
     appended: Option<LogId>,
 }
 
 impl<RT: AsyncRuntime> Appends<RT> {
-    pub(crate) fn new<M: Machine>(raft: &Raft<M, RT>) -> Self {
+    pub(crate) fn new<M: StateMachine>(raft: &Raft<M, RT>) -> Self {
         // The capacity equals the limit on open requests, so a send never blocks.
         let (feed, rx) = Cfg::<RT>::mpsc(OPEN_REQUESTS);
         let requests =
             unfold(rx, |mut rx| async move { rx.recv().await.map(|request| (request, rx)) });
         let results = Box::pin(raft.stream_append(requests));
-        Self { feed, results, due: VecDeque::new(), over: false, appended: None }
+        Self { feed, results, pending: VecDeque::new(), failed: false, appended: None }
     }
 
     /// Returns the number of pending requests.
     pub(crate) fn len(&self) -> usize {
-        self.due.len()
+        self.pending.len()
     }
 
     /// Returns true for a heartbeat whose previous entry is known to be in the local log. It needs
     /// no ordering and must not wait for the disk.
-    pub(crate) fn beats(&self, request: &AppendEntriesRequest<Cfg<RT>>) -> bool {
+    pub(crate) fn is_heartbeat(&self, request: &AppendEntriesRequest<Cfg<RT>>) -> bool {
         request.entries.is_empty() && request.prev_log_id <= self.appended
     }
 
-    pub(crate) async fn push<M: Machine>(
+    pub(crate) async fn push<M: StateMachine>(
         &mut self,
         raft: &Raft<M, RT>,
         (id, length): (u64, usize),
         request: AppendEntriesRequest<Cfg<RT>>,
     ) {
-        if self.over && self.due.is_empty() {
+        if self.failed && self.pending.is_empty() {
             let appended = self.appended;
             *self = Self { appended, ..Self::new(raft) };
         }
         let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-        if !self.over && self.feed.send(request).await.is_err() {
-            self.over = true;
+        if !self.failed && self.feed.send(request).await.is_err() {
+            self.failed = true;
         }
-        self.due.push_back(Due { id, length, last });
+        self.pending.push_back(PendingAppend { id, length, last });
     }
 
     /// Returns the next response, or stays pending if no request is open. Cancel safe.
-    pub(crate) async fn next(&mut self) -> (Due, Response) {
-        if self.due.is_empty() {
+    pub(crate) async fn next(&mut self) -> (PendingAppend, Response) {
+        if self.pending.is_empty() {
             return std::future::pending().await;
         }
-        let result = if self.over { None } else { self.results.next().await };
-        let Some(due) = self.due.pop_front() else { return std::future::pending().await };
-        let answer = match result {
-            Some(Ok(Ok(last))) if last == due.last => {
+        let result = if self.failed { None } else { self.results.next().await };
+        let Some(pending) = self.pending.pop_front() else { return std::future::pending().await };
+        let response = match result {
+            Some(Ok(Ok(last))) if last == pending.last => {
                 self.appended = self.appended.max(last);
-                return (due, Response::Appended);
+                return (pending, Response::Appended);
             }
             Some(Ok(Ok(_))) => Response::Unable("the entries were only partially appended".into()),
             Some(Ok(Err(StreamAppendError::Conflict(_)))) => Response::Conflict,
@@ -100,7 +100,7 @@ impl<RT: AsyncRuntime> Appends<RT> {
             Some(Err(fatal)) => Response::Unable(fatal.to_string()),
             None => Response::Unable("an earlier request was rejected".into()),
         };
-        self.over = true;
-        (due, answer)
+        self.failed = true;
+        (pending, response)
     }
 }

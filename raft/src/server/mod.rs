@@ -8,7 +8,7 @@
 //! The certificate identifies the requesting member and determines what it may request. Entries,
 //! votes and snapshots must come from the leader or a candidate, over a connection authenticated as
 //! a voter. Membership changes and checkpoints must come from a voter. The state machine authorizes
-//! commands ([`Machine::from_member`]).
+//! commands ([`StateMachine::check_forwarded`]).
 
 mod append_chunks;
 mod append_queue;
@@ -16,26 +16,28 @@ mod append_queue;
 use crate::attest::Attested;
 use crate::disk::{Lane, on_disk};
 use crate::error::WriteError;
-use crate::fault_injection::planted;
-use crate::forward::{owns, tell};
+use crate::fault_injection::is_injected;
+use crate::forward::{encode_response, owns};
 use crate::membership::{self, not_allowed};
 use crate::peer::codec::{
     self, Change, FrameError, Hello, Message, PROTOCOL, Refusal, Request, Response,
 };
-use crate::peer::limits::{CLUSTER, DIAL_LIMIT, IDLE_LIMIT, Known, OPEN_BYTES, OPEN_REQUESTS};
+use crate::peer::limits::{
+    CLUSTER, Capabilities, DIAL_TIMEOUT, IDLE_TIMEOUT, OPEN_BYTES, OPEN_REQUESTS,
+};
 use crate::peer::link::check;
 use crate::peer::snapshot_transfer;
 use crate::running_member::{RunningMember, TaskContext};
 use crate::server::append_chunks::Parts;
 use crate::server::append_queue::Appends;
-use crate::store::codec::{Id, Voted};
+use crate::store::codec::{Id, StoredVote};
 use crate::sync::lock;
 use crate::transport::Pipe;
 use crate::types::{Cfg, Entry, LogId, Tx, Vote};
 use crate::{attest, backfill, base_snapshot, fork};
 use bytes::Bytes;
 use cvlan_core::id::{Checkpoint, Epoch};
-use cvlan_core::machine::Machine;
+use cvlan_core::machine::StateMachine;
 use futures_util::StreamExt;
 use futures_util::future::{Either, pending};
 use futures_util::stream::FuturesUnordered;
@@ -49,11 +51,11 @@ use openraft::type_config::alias::MutexOf;
 use std::pin::Pin;
 use std::time::Duration;
 
-type Told = (Response, Bytes);
-type Doing<'m> = Pin<Box<dyn Future<Output = Told> + Send + 'm>>;
+type ResponseWithBody = (Response, Bytes);
+type ResponseFuture<'m> = Pin<Box<dyn Future<Output = ResponseWithBody> + Send + 'm>>;
 
 /// Delay before entries are rejected. It is shorter than the leader's timeout.
-const HELD_UP_REST: Duration = Duration::from_millis(500);
+const REJECT_DELAY: Duration = Duration::from_millis(500);
 
 /// Why a member neither votes nor accepts entries.
 const REGRESSED: &str = "this member lost entries that it had acknowledged";
@@ -63,15 +65,16 @@ const FORKED: &str = "the leader lacks entries that this member has committed";
 
 /// Serves one connection. `from` is the member named in the peer's certificate, if any. `votes` is
 /// true if the certificate allows it to vote.
-pub(crate) async fn serve<M: Machine, RT: AsyncRuntime>(
+pub(crate) async fn serve<M: StateMachine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     from: Option<u64>,
     votes: bool,
     mut pipe: Pipe<RT>,
 ) {
-    let greeted = Cfg::<RT>::timeout(DIAL_LIMIT, greet(member, from, &mut pipe)).await;
-    let (peer, parts) = match greeted {
-        Ok(Ok(greeted)) => greeted,
+    let handshake =
+        Cfg::<RT>::timeout(DIAL_TIMEOUT, exchange_hellos(member, from, &mut pipe)).await;
+    let (peer, parts) = match handshake {
+        Ok(Ok(handshake)) => handshake,
         Ok(Err(why)) => {
             tracing::warn!(member = from, why, "rejected a connection");
             return;
@@ -81,14 +84,14 @@ pub(crate) async fn serve<M: Machine, RT: AsyncRuntime>(
             return;
         }
     };
-    if let Err(error) = answer(member, (peer, votes, parts), pipe).await {
+    if let Err(error) = respond(member, (peer, votes, parts), pipe).await {
         tracing::warn!(member = peer, %error, code = error.code(), "closing the connection");
     }
 }
 
 /// Exchanges hellos. Returns the other member's id, and whether both sides support multipart
 /// messages.
-async fn greet<M: Machine, RT: AsyncRuntime>(
+async fn exchange_hellos<M: StateMachine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     from: Option<u64>,
     pipe: &mut Pipe<RT>,
@@ -96,7 +99,7 @@ async fn greet<M: Machine, RT: AsyncRuntime>(
     let me = member.shared.member;
     let first = pipe.rx.recv().await.ok_or("the connection was lost before the hello")?;
     let epoch = member.shared.head().epoch;
-    let Known { level, added } = Known::of::<M>(&member.shared.limits);
+    let Capabilities { level, extensions: added } = Capabilities::of::<M>(&member.shared.limits);
     let welcome = match codec::read(&first) {
         Ok((Message::Hello(hello), body)) => {
             let theirs = body.first().copied().unwrap_or_default();
@@ -119,14 +122,14 @@ async fn greet<M: Machine, RT: AsyncRuntime>(
     let body: &[u8] = if welcome.is_ok() { &[added] } else { &[] };
     let sent = pipe.tx.send(codec::frame(&message, body)).await;
     let (hello, theirs) = welcome.map_err(|refusal| refusal.to_string())?;
-    if let Some(link) = member.peers.known(hello.from) {
-        link.heard.knows(hello.level);
+    if let Some(link) = member.peers.existing_link(hello.from) {
+        link.activity.set_level(hello.level);
     }
     sent.map_err(|_| "the connection was lost after the hello")?;
     Ok((hello.from, added.min(theirs) > 0))
 }
 
-async fn answer<M: Machine, RT: AsyncRuntime>(
+async fn respond<M: StateMachine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     (peer, votes, in_parts): (u64, bool, bool),
     Pipe { tx, mut rx }: Pipe<RT>,
@@ -149,7 +152,7 @@ async fn answer<M: Machine, RT: AsyncRuntime>(
         let done =
             if open.is_empty() { Either::Left(pending()) } else { Either::Right(open.next()) };
         let next = Cfg::<RT>::select4(halt.changed(), done, frame, appends.next());
-        let frame = match Cfg::<RT>::timeout(IDLE_LIMIT, next).await {
+        let frame = match Cfg::<RT>::timeout(IDLE_TIMEOUT, next).await {
             Err(_) => return Err(FrameError::Unexpected("idle timeout")),
             Ok(Select4::First(_) | Select4::Third(None) | Select4::Second(Some((_, false)))) => {
                 return Ok(());
@@ -159,28 +162,33 @@ async fn answer<M: Machine, RT: AsyncRuntime>(
                 bytes -= length;
                 continue;
             }
-            Ok(Select4::Fourth((due, answer))) => {
-                let place = (due.id, due.length, part_bytes);
-                open.push(told::<RT>(tx.clone(), &turn, place, now(answer)));
+            Ok(Select4::Fourth((due, response))) => {
+                let request_info = (due.id, due.length, part_bytes);
+                open.push(send_response::<RT>(
+                    tx.clone(),
+                    &turn,
+                    request_info,
+                    ready_response(response),
+                ));
                 continue;
             }
             Ok(Select4::Third(Some(frame))) => frame,
         };
         let length = frame.len();
-        let (id, request, body) = request_of(&frame)?;
+        let (id, request, body) = decode_request(&frame)?;
         drop(frame);
         check_allowed(&request, votes, in_parts)?;
-        heard(member, peer, &request);
-        let length = length + request.answer_bytes();
-        let (request, body, joined) = join(&mut parts, request, body);
+        record_contact(member, peer, &request);
+        let length = length + request.response_bytes_max();
+        let (request, body, joined) = reassemble(&mut parts, request, body);
         let length = length + joined;
         bytes += length;
-        let doing = match request {
+        let response_future = match request {
             Request::Append { vote, prev, commit } => {
-                own(peer, &vote)?;
-                let request = append(member, (vote, prev, commit), body)?;
-                match append_at_once(member, &appends, request) {
-                    Ok(doing) => doing,
+                check_own_vote(peer, &vote)?;
+                let request = decode_append(member, (vote, prev, commit), body)?;
+                match try_append_immediately(member, &appends, request) {
+                    Ok(response_future) => response_future,
                     Err(request) => {
                         appends.push(&member.raft, (id, length), request).await;
                         continue;
@@ -188,16 +196,21 @@ async fn answer<M: Machine, RT: AsyncRuntime>(
                 }
             }
             Request::AppendParts { .. } if body.is_empty() => {
-                now(Response::Unable("some parts of the request are missing".into()))
+                ready_response(Response::Unable("some parts of the request are missing".into()))
             }
-            Request::Part { of, offset } => now(parts.push(of, offset, &body)?),
-            request => start(member, peer, request, body)?,
+            Request::Part { of, offset } => ready_response(parts.push(of, offset, &body)?),
+            request => start_request(member, peer, request, body)?,
         };
-        open.push(told::<RT>(tx.clone(), &turn, (id, length, part_bytes), doing));
+        open.push(send_response::<RT>(
+            tx.clone(),
+            &turn,
+            (id, length, part_bytes),
+            response_future,
+        ));
     }
 }
 
-fn request_of(frame: &Bytes) -> Result<(u64, Request, Bytes), FrameError> {
+fn decode_request(frame: &Bytes) -> Result<(u64, Request, Bytes), FrameError> {
     match codec::read(frame)? {
         (Message::Request(id, request), body) => Ok((id, request, body)),
         _ => Err(FrameError::Unexpected("a message that is not a request")),
@@ -205,22 +218,24 @@ fn request_of(frame: &Bytes) -> Result<(u64, Request, Bytes), FrameError> {
 }
 
 /// Marks the member as seen, and as the leader if it sent entries, a heartbeat or a snapshot.
-fn heard<M: Machine, RT: AsyncRuntime>(
+fn record_contact<M: StateMachine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     peer: u64,
     request: &Request,
 ) {
-    if let Some(link) = member.peers.known(peer) {
-        link.heard.note(&*member.shared.clock);
+    if let Some(link) = member.peers.existing_link(peer) {
+        link.activity.record_message(&*member.shared.clock);
     }
-    if is_rafts(request) && !matches!(request, Request::Vote { .. } | Request::Transfer { .. }) {
-        member.shared.led();
+    if is_raft_request(request)
+        && !matches!(request, Request::Vote { .. } | Request::Transfer { .. })
+    {
+        member.shared.record_leader_contact();
     }
 }
 
 /// Checks that the request is allowed on this connection.
 fn check_allowed(request: &Request, votes: bool, in_parts: bool) -> Result<(), FrameError> {
-    if !votes && is_rafts(request) {
+    if !votes && is_raft_request(request) {
         return Err(FrameError::Unexpected(
             "a Raft request on a connection that is not authenticated as a voter",
         ));
@@ -233,10 +248,10 @@ fn check_allowed(request: &Request, votes: bool, in_parts: bool) -> Result<(), F
 
 /// Reassembles a multipart append into one request, and returns it with the number of reassembled
 /// bytes. A request with missing parts is returned unchanged.
-fn join(parts: &mut Parts, request: Request, body: Bytes) -> (Request, Bytes, usize) {
+fn reassemble(parts: &mut Parts, request: Request, body: Bytes) -> (Request, Bytes, usize) {
     if let Request::AppendParts { vote, prev, commit, of, length } = request
         && body.is_empty()
-        && let Some(body) = parts.take(of, length)
+        && let Some(body) = parts.take_complete(of, length)
     {
         let joined = body.len();
         return (Request::Append { vote, prev, commit }, body, joined);
@@ -246,11 +261,11 @@ fn join(parts: &mut Parts, request: Request, body: Bytes) -> (Request, Bytes, us
 
 /// Handles append requests that need not wait for earlier ones: rejected entries and heartbeats.
 /// Any other request is returned as the error.
-fn append_at_once<'m, M: Machine, RT: AsyncRuntime>(
+fn try_append_immediately<'m, M: StateMachine, RT: AsyncRuntime>(
     member: &'m RunningMember<M, RT>,
     appends: &Appends<RT>,
     request: AppendEntriesRequest<Cfg<RT>>,
-) -> Result<Doing<'m>, AppendEntriesRequest<Cfg<RT>>> {
+) -> Result<ResponseFuture<'m>, AppendEntriesRequest<Cfg<RT>>> {
     let leader = request.vote.leader_id;
     let ids = request.prev_log_id.into_iter().chain(request.entries.iter().map(|e| e.log_id));
     if fork::contradicts(&member.shared, leader, ids) {
@@ -258,12 +273,14 @@ fn append_at_once<'m, M: Machine, RT: AsyncRuntime>(
     }
     // This includes heartbeats, for which Raft would truncate the log.
     if member.shared.forked() {
-        return Ok(unable::<RT>(FORKED));
+        return Ok(reject_delayed::<RT>(FORKED));
     }
     let refusal = refusal(member).filter(|_| !request.entries.is_empty());
     match refusal {
-        Some(why) => Ok(unable::<RT>(why)),
-        None if planted(member.shared.faults.wrong_quorum) || appends.beats(&request) => {
+        Some(why) => Ok(reject_delayed::<RT>(why)),
+        None if is_injected(member.shared.faults.wrong_quorum)
+            || appends.is_heartbeat(&request) =>
+        {
             Ok(append_now(member, request))
         }
         None => Err(request),
@@ -271,9 +288,11 @@ fn append_at_once<'m, M: Machine, RT: AsyncRuntime>(
 }
 
 /// Returns why this member currently rejects entries.
-fn refusal<M: Machine, RT: AsyncRuntime>(member: &RunningMember<M, RT>) -> Option<&'static str> {
+fn refusal<M: StateMachine, RT: AsyncRuntime>(
+    member: &RunningMember<M, RT>,
+) -> Option<&'static str> {
     // While Raft waits for the disk, it would buffer all incoming entries in memory.
-    match member.shared.wal.held_up() {
+    match member.shared.wal.is_blocked() {
         true => Some("the disk is not accepting writes"),
         false => member.shared.regressed().then_some(REGRESSED),
     }
@@ -282,13 +301,13 @@ fn refusal<M: Machine, RT: AsyncRuntime>(member: &RunningMember<M, RT>) -> Optio
 /// Sends a response. Large responses are sent in parts, one response at a time, because the
 /// receiver reassembles only one. Returns the request's length, and whether the connection is still
 /// open.
-async fn told<RT: AsyncRuntime>(
+async fn send_response<RT: AsyncRuntime>(
     tx: Tx<RT, Bytes>,
     turn: &MutexOf<Cfg<RT>, ()>,
     (id, length, part_bytes): (u64, usize, usize),
-    doing: Doing<'_>,
+    response_future: ResponseFuture<'_>,
 ) -> (usize, bool) {
-    let (answer, mut body) = doing.await;
+    let (response, mut body) = response_future.await;
     let _turn = if body.len() > part_bytes { Some(turn.lock().await) } else { None };
     while body.len() > part_bytes {
         let part = body.split_to(part_bytes);
@@ -296,32 +315,32 @@ async fn told<RT: AsyncRuntime>(
             return (length, false);
         }
     }
-    (length, tx.send(codec::frame(&Message::Response(id, answer), &body)).await.is_ok())
+    (length, tx.send(codec::frame(&Message::Response(id, response), &body)).await.is_ok())
 }
 
-fn now<'m>(answer: Response) -> Doing<'m> {
-    Box::pin(std::future::ready((answer, Bytes::new())))
+fn ready_response<'m>(response: Response) -> ResponseFuture<'m> {
+    Box::pin(std::future::ready((response, Bytes::new())))
 }
 
-fn later<'m>(answer: impl Future<Output = Response> + Send + 'm) -> Doing<'m> {
-    Box::pin(async move { (answer.await, Bytes::new()) })
+fn later<'m>(response: impl Future<Output = Response> + Send + 'm) -> ResponseFuture<'m> {
+    Box::pin(async move { (response.await, Bytes::new()) })
 }
 
 /// Rejects after a delay, because the leader would retry an immediate rejection immediately.
-fn unable<'m, RT: AsyncRuntime>(why: &'static str) -> Doing<'m> {
+fn reject_delayed<'m, RT: AsyncRuntime>(why: &'static str) -> ResponseFuture<'m> {
     later(async move {
-        Cfg::<RT>::sleep(HELD_UP_REST).await;
+        Cfg::<RT>::sleep(REJECT_DELAY).await;
         Response::Unable(why.into())
     })
 }
 
 /// Starts handling a request. Everything that depends on frame order happens here.
-fn start<M: Machine, RT: AsyncRuntime>(
+fn start_request<M: StateMachine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     peer: u64,
     request: Request,
     body: Bytes,
-) -> Result<Doing<'_>, FrameError> {
+) -> Result<ResponseFuture<'_>, FrameError> {
     if !body.is_empty()
         && !matches!(
             request,
@@ -330,25 +349,25 @@ fn start<M: Machine, RT: AsyncRuntime>(
     {
         return Err(FrameError::Unexpected("a body on a request that has none"));
     }
-    if member.shared.forked() && is_rafts(&request) {
-        return Ok(unable::<RT>(FORKED));
+    if member.shared.forked() && is_raft_request(&request) {
+        return Ok(reject_delayed::<RT>(FORKED));
     }
     // Heartbeats are still answered, because they show the leader which entries are missing.
-    if member.shared.regressed() && is_rafts(&request) {
-        return Ok(unable::<RT>(REGRESSED));
+    if member.shared.regressed() && is_raft_request(&request) {
+        return Ok(reject_delayed::<RT>(REGRESSED));
     }
     Ok(match request {
         Request::Append { .. } | Request::AppendParts { .. } | Request::Part { .. } => {
             return Err(FrameError::Unexpected("entries outside the append path"));
         }
         Request::Vote { pre, vote, last, transfer } => {
-            own(peer, &vote)?;
+            check_own_vote(peer, &vote)?;
             let mut request = VoteRequest::new(vote.into(), last.map(Into::into));
             request.leadership_transfer = transfer;
-            later(vote_of(member, pre, request))
+            later(handle_vote(member, pre, request))
         }
         Request::Transfer { from, to, last } => {
-            own(peer, &from)?;
+            check_own_vote(peer, &from)?;
             let request = TransferLeaderRequest::new(from.into(), to, last.map(Into::into));
             later(async move {
                 let accepted =
@@ -356,10 +375,12 @@ fn start<M: Machine, RT: AsyncRuntime>(
                 Response::Transfer { accepted }
             })
         }
-        Request::Snapshot(parcel) => now(member.incoming.begin(*parcel)),
-        Request::Chunk { digest, offset } => now(member.incoming.chunk(&digest, offset, &body)?),
+        Request::Snapshot(parcel) => ready_response(member.incoming.begin(*parcel)),
+        Request::Chunk { digest, offset } => {
+            ready_response(member.incoming.chunk(&digest, offset, &body)?)
+        }
         Request::Install { vote, digest } => {
-            own(peer, &vote)?;
+            check_own_vote(peer, &vote)?;
             later(install(member, vote.into(), digest))
         }
         Request::Write { epoch, first } => {
@@ -376,20 +397,24 @@ fn start<M: Machine, RT: AsyncRuntime>(
                 },
             }
         }),
-        Request::Change(change) => later(membership::asked(member, peer, change)),
+        Request::Change(change) => later(membership::handle_change(member, peer, change)),
         Request::Ping { .. } => Box::pin(std::future::ready(pong(member, peer))),
-        Request::Before { end, bytes } => later(backfill::before(&member.shared, end, bytes)),
-        Request::Past { from, end } => Box::pin(backfill::past(&member.shared, from, end)),
-        Request::Base { oldest, end } => later(base_snapshot::asked(&member.shared, oldest, end)),
+        Request::Before { end, bytes } => {
+            later(backfill::handle_before(&member.shared, end, bytes))
+        }
+        Request::Past { from, end } => Box::pin(backfill::handle_past(&member.shared, from, end)),
+        Request::Base { oldest, end } => {
+            later(base_snapshot::handle_base(&member.shared, oldest, end))
+        }
         Request::State { seq, offset } => {
-            Box::pin(base_snapshot::piece(&member.shared, seq, offset))
+            Box::pin(base_snapshot::chunk(&member.shared, seq, offset))
         }
     })
 }
 
 /// Returns true for Raft's own messages, which only voters send. The sender is not checked against
 /// the membership: a lagging member does not know the newest voters but must still follow them.
-fn is_rafts(request: &Request) -> bool {
+fn is_raft_request(request: &Request) -> bool {
     match request {
         Request::Append { .. }
         | Request::AppendParts { .. }
@@ -411,7 +436,7 @@ fn is_rafts(request: &Request) -> bool {
     }
 }
 
-/// Returns true for requests that were introduced with [`codec::ADDED`].
+/// Returns true for requests that were introduced with [`codec::EXTENSION_LEVEL`].
 fn is_added(request: &Request) -> bool {
     matches!(
         request,
@@ -423,16 +448,18 @@ fn is_added(request: &Request) -> bool {
 
 /// Checks that the vote is the sender's own. A member cannot lead or request votes on behalf of
 /// another.
-fn own(peer: u64, vote: &Voted) -> Result<(), FrameError> {
+fn check_own_vote(peer: u64, vote: &StoredVote) -> Result<(), FrameError> {
     match Vote::from(*vote).leader_id.node_id == peer {
         true => Ok(()),
-        false => Err(FrameError::Unexpected("a vote that belongs to a member other than the sender")),
+        false => {
+            Err(FrameError::Unexpected("a vote that belongs to a member other than the sender"))
+        }
     }
 }
 
 /// Checks that the entries are contiguous with each other and with `prev`, and that none is from a
 /// later leader than the sender. openraft assumes this.
-fn continues(vote: &Vote, prev: Option<LogId>, entries: &[Entry]) -> Result<(), FrameError> {
+fn check_contiguous(vote: &Vote, prev: Option<LogId>, entries: &[Entry]) -> Result<(), FrameError> {
     let mut before = prev;
     for entry in entries {
         let due = before.map_or(0, |id| id.index + 1);
@@ -448,20 +475,22 @@ fn continues(vote: &Vote, prev: Option<LogId>, entries: &[Entry]) -> Result<(), 
             Err(FrameError::Unexpected("entries from a later leader"))
         }
         Some(_) | None if vote.committed => Ok(()),
-        Some(_) | None => Err(FrameError::Unexpected("entries from a member that is not the leader")),
+        Some(_) | None => {
+            Err(FrameError::Unexpected("entries from a member that is not the leader"))
+        }
     }
 }
 
 /// Decodes and validates an append request.
-fn append<M: Machine, RT: AsyncRuntime>(
+fn decode_append<M: StateMachine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
-    (vote, prev, commit): (Voted, Option<Id>, Option<Id>),
+    (vote, prev, commit): (StoredVote, Option<Id>, Option<Id>),
     body: Bytes,
 ) -> Result<AppendEntriesRequest<Cfg<RT>>, FrameError> {
     let (vote, prev) = (Vote::from(vote), prev.map(LogId::from));
     let entries = codec::get_entries(body)?;
-    continues(&vote, prev, &entries)?;
-    member.shared.told(false);
+    check_contiguous(&vote, prev, &entries)?;
+    member.shared.set_removed_by_leader(false);
     member.shared.leader_committed(commit.map(|id| id.index));
     Ok(AppendEntriesRequest {
         vote,
@@ -472,14 +501,14 @@ fn append<M: Machine, RT: AsyncRuntime>(
 }
 
 /// Bypasses the append queue, for heartbeats that must not wait.
-fn append_now<M: Machine, RT: AsyncRuntime>(
+fn append_now<M: StateMachine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     request: AppendEntriesRequest<Cfg<RT>>,
-) -> Doing<'_> {
-    if planted(member.shared.faults.wrong_quorum) {
+) -> ResponseFuture<'_> {
+    if is_injected(member.shared.faults.wrong_quorum) {
         let raft = member.raft.clone();
         let _task = Cfg::<RT>::spawn(async move { raft.append_entries(request).await.is_ok() });
-        return now(Response::Appended);
+        return ready_response(Response::Appended);
     }
     later(async move {
         match member.raft.append_entries(request).await {
@@ -494,29 +523,29 @@ fn append_now<M: Machine, RT: AsyncRuntime>(
     })
 }
 
-async fn vote_of<M: Machine, RT: AsyncRuntime>(
+async fn handle_vote<M: StateMachine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     pre: bool,
     request: VoteRequest<Cfg<RT>>,
 ) -> Response {
-    let answer =
+    let response =
         if pre { member.raft.pre_vote(request).await } else { member.raft.vote(request).await };
-    match answer {
-        Ok(answer) => Response::Vote {
-            vote: (&answer.vote).into(),
-            granted: answer.vote_granted,
-            last: answer.last_log_id.as_ref().map(Id::from),
+    match response {
+        Ok(response) => Response::Vote {
+            vote: (&response.vote).into(),
+            granted: response.vote_granted,
+            last: response.last_log_id.as_ref().map(Id::from),
         },
         Err(error) => Response::Unable(error.to_string()),
     }
 }
 
-async fn install<M: Machine, RT: AsyncRuntime>(
+async fn install<M: StateMachine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     vote: Vote,
     digest: [u8; 32],
 ) -> Response {
-    let Some(parcel) = member.incoming.take(&digest) else {
+    let Some(parcel) = member.incoming.take_complete(&digest) else {
         return Response::Unable("the snapshot is incomplete".into());
     };
     let unpacked = on_disk::<RT, _>(&member.shared.disk, Lane::Work, move |_| {
@@ -544,57 +573,63 @@ async fn install<M: Machine, RT: AsyncRuntime>(
         return Response::Unable(FORKED.into());
     }
     match member.raft.install_full_snapshot(vote, snapshot).await {
-        Ok(answer) => Response::Installed { vote: (&answer.vote).into() },
+        Ok(response) => Response::Installed { vote: (&response.vote).into() },
         Err(error) => Response::Unable(error.to_string()),
     }
 }
 
-async fn write<M: Machine, RT: AsyncRuntime>(
+async fn write<M: StateMachine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     peer: u64,
     (epoch, first): (Epoch, Option<Epoch>),
     command: M::Command,
-) -> Told {
+) -> ResponseWithBody {
     let (none, own) = (Epoch::default(), member.shared.head().epoch);
     let leader = member.leader();
     if leader != Some(member.shared.member) || (epoch != own && epoch != none && own != none) {
         return (Response::NotLeader { leader }, Bytes::new());
     }
-    if let Err(what) = may_send(member, peer, &command) {
+    if let Err(what) = authorize_command(member, peer, &command) {
         not_allowed(member, peer, what);
-        return tell::<M>(Err(WriteError::NotAllowed { member: peer, command: what.to_owned() }));
+        return encode_response::<M>(Err(WriteError::NotAllowed {
+            member: peer,
+            command: what.to_owned(),
+        }));
     }
     match member.decide(Box::new(command), first).await {
         // The caller retries, on this member or on the next leader.
         Err(WriteError::Removed) => (Response::NotLeader { leader: None }, Bytes::new()),
-        result => tell::<M>(result),
+        result => encode_response::<M>(result),
     }
 }
 
 /// Checks whether a member may send this command. The error describes the forbidden command.
-fn may_send<M: Machine, RT: AsyncRuntime>(
+fn authorize_command<M: StateMachine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     peer: u64,
     command: &M::Command,
 ) -> Result<(), &'static str> {
-    let sender = membership::sender(member, peer).ok_or("any command: it is not a cluster member")?;
-    M::from_member(command, sender)?;
-    match M::once(command) {
-        Some(once) if !sender.votes && !owns(peer, once) => Err("a command in another member's session"),
+    let sender =
+        membership::sender(member, peer).ok_or("any command: it is not a cluster member")?;
+    M::check_forwarded(command, sender)?;
+    match M::dedup_id(command) {
+        Some(once) if !sender.is_voter && !owns(peer, once) => {
+            Err("a command in another member's session")
+        }
         Some(_) | None => Ok(()),
     }
 }
 
-async fn checkpoint<M: Machine, RT: AsyncRuntime>(
+async fn checkpoint<M: StateMachine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     peer: u64,
-) -> Told {
+) -> ResponseWithBody {
     let leader = member.leader();
     if leader != Some(member.shared.member) {
         return (Response::NotLeader { leader }, Bytes::new());
     }
     let attested = match membership::votes(member, peer) {
-        true => attest::lead(member).await,
+        true => attest::checkpoint_as_leader(member).await,
         false => {
             not_allowed(member, peer, "a checkpoint");
             Err(WriteError::NotAllowed { member: peer, command: "a checkpoint".to_owned() })
@@ -604,15 +639,18 @@ async fn checkpoint<M: Machine, RT: AsyncRuntime>(
         Ok(Attested { checkpoint: Checkpoint { epoch, seq }, root, digest }) => {
             (Response::Attested { epoch: epoch.0, seq: seq.0, root, digest }, Bytes::new())
         }
-        Err(error) => tell::<M>(Err(error)),
+        Err(error) => encode_response::<M>(Err(error)),
     }
 }
 
-fn pong<M: Machine, RT: AsyncRuntime>(member: &RunningMember<M, RT>, peer: u64) -> Told {
+fn pong<M: StateMachine, RT: AsyncRuntime>(
+    member: &RunningMember<M, RT>,
+    peer: u64,
+) -> ResponseWithBody {
     let metrics = member.raft.server_metrics();
     let metrics = metrics.borrow_watched();
     let leads = metrics.current_leader == Some(member.shared.member) && !member.shared.forked();
-    let link = member.peers.known(peer).filter(|_| leads);
+    let link = member.peers.existing_link(peer).filter(|_| leads);
     let mut body = Vec::new();
     if let Some(last) = link.and_then(|link| link.acknowledged.last(metrics.vote.leader_id)) {
         codec::put(&Id::from(&last), &mut body);

@@ -8,10 +8,10 @@ use crate::error::{MemberError, WriteError};
 use crate::member::Member;
 use crate::options::Options;
 use crate::peer::codec::{
-    self, ADDED, Change, FRAME_MAX, Hello, Message, PROTOCOL, Parcel, Refusal, Request, Response,
-    put_entries,
+    self, Change, EXTENSION_LEVEL, FRAME_MAX, Hello, Message, PROTOCOL, Refusal, Request, Response,
+    SnapshotManifest, put_entries,
 };
-use crate::peer::limits::{CHUNK_BYTES, CLUSTER, Known};
+use crate::peer::limits::{CHUNK_BYTES, CLUSTER, Capabilities};
 use crate::peer::link::{CallError, Dial, Link};
 use crate::peer::network::Peer;
 use crate::transport::{NoTransport, Pipe};
@@ -19,7 +19,7 @@ use crate::types::{Cfg, Entry, LeaderId, LogId, Payload, Vote};
 use bytes::Bytes;
 use cvlan_core::id::Epoch;
 use cvlan_core::machine::SystemFact;
-use cvlan_testkit::{PATIENCE, until_true};
+use cvlan_testkit::{TEST_TIMEOUT, until_true};
 use futures_util::StreamExt;
 use openraft::async_runtime::{MpscReceiver, MpscSender};
 use openraft::base::BoxFuture;
@@ -38,7 +38,7 @@ const EPOCH: Epoch = Epoch([7; 16]);
 
 /// Simulated time within which a frame is answered or a connection is closed. It is shorter than
 /// the protocol's timeouts, which would close the connection for another reason.
-const ANSWER_LIMIT: Duration = Duration::from_millis(500);
+const RESPONSE_LIMIT: Duration = Duration::from_millis(500);
 
 /// Tokio's clock, also readable from disk threads.
 struct TokioClock(Handle, Instant);
@@ -96,13 +96,13 @@ fn pipes() -> (Pipe<Rt>, Pipe<Rt>) {
 }
 
 async fn member() -> (TempDir, Member<Counter, Rt>) {
-    let folder = tempfile::tempdir().unwrap();
-    let disk = InstantDisk(Handle::current(), FileDisk::open(folder.path()).unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let disk = InstantDisk(Handle::current(), FileDisk::open(dir.path()).unwrap());
     let options = Options { clock: clock(), ..Options::single(Arc::new(disk)) };
     let member = Member::open(options, NoTransport).await.unwrap();
-    assert!(member.writable(PATIENCE).await);
+    assert!(member.writable(TEST_TIMEOUT).await);
     member.bootstrap(EPOCH, Command::add(1)).await.unwrap();
-    (folder, member)
+    (dir, member)
 }
 
 fn hello() -> Hello {
@@ -122,24 +122,24 @@ fn connect_as(member: &Member<Counter, Rt>, votes: bool) -> Pipe<Rt> {
 }
 
 async fn next(pipe: &mut Pipe<Rt>) -> Option<Message> {
-    let frame = tokio::time::timeout(ANSWER_LIMIT, pipe.rx.recv()).await.unwrap()?;
+    let frame = tokio::time::timeout(RESPONSE_LIMIT, pipe.rx.recv()).await.unwrap()?;
     Some(codec::read(&frame).unwrap().0)
 }
 
 async fn greeted(member: &Member<Counter, Rt>) -> Pipe<Rt> {
-    hello_said(connect(member)).await
+    send_hello(connect(member)).await
 }
 
-async fn hello_said(mut pipe: Pipe<Rt>) -> Pipe<Rt> {
-    pipe.tx.send(codec::frame(&Message::Hello(hello()), &[ADDED])).await.unwrap();
+async fn send_hello(mut pipe: Pipe<Rt>) -> Pipe<Rt> {
+    pipe.tx.send(codec::frame(&Message::Hello(hello()), &[EXTENSION_LEVEL])).await.unwrap();
     let theirs = Hello { from: 1, to: 9, ..hello() };
     assert_eq!(next(&mut pipe).await, Some(Message::Hello(theirs)));
     pipe
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_is_not_welcome_is_told_why() {
-    let (_folder, member) = member().await;
+async fn rejected_hello_receives_the_reason() {
+    let (_dir, member) = member().await;
     let refused =
         |hello: Hello, refusal: Refusal| (codec::frame(&Message::Hello(hello), &[]), refusal);
     let mut newer = codec::frame(&Message::Hello(hello()), &[]).to_vec();
@@ -167,8 +167,8 @@ async fn who_is_not_welcome_is_told_why() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_frame_that_may_not_come_closes_the_connection_and_nothing_else() {
-    let (_folder, member) = member().await;
+async fn invalid_frame_only_closes_the_connection() {
+    let (_dir, member) = member().await;
     let request = |request: Request, body: &[u8]| codec::frame(&Message::Request(1, request), body);
     let ping = request(Request::Ping { wall_ms: 300 }, &[]);
     let entry = |index| Entry {
@@ -223,13 +223,13 @@ async fn a_frame_that_may_not_come_closes_the_connection_and_nothing_else() {
     assert_eq!(next(&mut pipe).await, None);
     let mut pipe = greeted(&member).await;
     pipe.tx.send(ping).await.unwrap();
-    let answer = next(&mut pipe).await;
+    let response = next(&mut pipe).await;
     assert!(
         matches!(
-            answer,
+            response,
             Some(Message::Response(1, Response::Pong { known: false, leads: true, .. }))
         ),
-        "{answer:?}"
+        "{response:?}"
     );
     member.write(Command::add(1)).await.unwrap();
     member.shutdown().await;
@@ -237,13 +237,19 @@ async fn a_frame_that_may_not_come_closes_the_connection_and_nothing_else() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_that_proves_no_voter_says_nothing_of_rafts() {
-    let (_folder, member) = member().await;
+async fn non_voter_cannot_send_raft_requests() {
+    let (_dir, member) = member().await;
     let vote = (&Vote { leader_id: LeaderId { term: 99, node_id: 9 }, committed: true }).into();
     let log_id = LogId { leader_id: LeaderId { term: 99, node_id: 9 }, index: 50 };
     let members = (&openraft::Membership::new_with_defaults(vec![[9u64].into()], [])).into();
-    let parcel =
-        Parcel { last: None, members_at: None, members, saved: 1, length: 1, digest: [0; 32] };
+    let parcel = SnapshotManifest {
+        last: None,
+        members_at: None,
+        members,
+        saved: 1,
+        length: 1,
+        digest: [0; 32],
+    };
     let before = member.status();
     for request in [
         Request::Append { vote, prev: None, commit: None },
@@ -256,7 +262,7 @@ async fn one_that_proves_no_voter_says_nothing_of_rafts() {
         Request::Chunk { digest: [0; 32], offset: 0 },
         Request::Install { vote, digest: [0; 32] },
     ] {
-        let mut pipe = hello_said(connect_as(&member, false)).await;
+        let mut pipe = send_hello(connect_as(&member, false)).await;
         pipe.tx.send(codec::frame(&Message::Request(1, request.clone()), &[])).await.unwrap();
         assert_eq!(next(&mut pipe).await, None, "{request:?}");
     }
@@ -265,14 +271,14 @@ async fn one_that_proves_no_voter_says_nothing_of_rafts() {
         (after.term, after.leader, after.last_index),
         (before.term, Some(1), before.last_index)
     );
-    let mut pipe = hello_said(connect_as(&member, false)).await;
+    let mut pipe = send_hello(connect_as(&member, false)).await;
     assert!(matches!(
-        asked(&mut pipe, Request::Ping { wall_ms: 1 }, &[]).await.0,
+        send_request(&mut pipe, Request::Ping { wall_ms: 1 }, &[]).await.0,
         Response::Pong { .. }
     ));
     // The same request is accepted from a voter.
     let mut pipe = greeted(&member).await;
-    asked(
+    send_request(
         &mut pipe,
         Request::Vote { pre: false, vote, last: Some((&log_id).into()), transfer: true },
         &[],
@@ -284,8 +290,8 @@ async fn one_that_proves_no_voter_says_nothing_of_rafts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn entries_in_parts_are_taken_once_all_are_there() {
-    let (_folder, member) = member().await;
+async fn multipart_entries_are_accepted_once_complete() {
+    let (_dir, member) = member().await;
     let mut pipe = greeted(&member).await;
     let leader_id = LeaderId { term: 99, node_id: 9 };
     let vote = (&Vote { leader_id, committed: true }).into();
@@ -296,21 +302,21 @@ async fn entries_in_parts_are_taken_once_all_are_there() {
     let all = |of, length| Request::AppendParts { vote, prev, commit: None, of, length };
     let length = entries.len() as u64;
     assert_eq!(
-        asked(&mut pipe, Request::Part { of: 1, offset: 0 }, first).await.0,
+        send_request(&mut pipe, Request::Part { of: 1, offset: 0 }, first).await.0,
         Response::Have { offset: 5 }
     );
     for early in [all(1, length), all(1, 6), all(2, 5), Request::Part { of: 1, offset: 6 }] {
         let body: &[u8] = if let Request::Part { .. } = early { rest } else { &[] };
-        assert!(matches!(asked(&mut pipe, early, body).await.0, Response::Unable(_)));
+        assert!(matches!(send_request(&mut pipe, early, body).await.0, Response::Unable(_)));
     }
     assert_eq!(
-        asked(&mut pipe, Request::Part { of: 1, offset: 5 }, rest).await.0,
+        send_request(&mut pipe, Request::Part { of: 1, offset: 5 }, rest).await.0,
         Response::Have { offset: length }
     );
     // The entries are decoded, but their predecessor is not in the log.
-    assert_eq!(asked(&mut pipe, all(1, length), &[]).await.0, Response::Conflict);
+    assert_eq!(send_request(&mut pipe, all(1, length), &[]).await.0, Response::Conflict);
     assert!(
-        matches!(asked(&mut pipe, all(1, length), &[]).await.0, Response::Unable(_)),
+        matches!(send_request(&mut pipe, all(1, length), &[]).await.0, Response::Unable(_)),
         "they were taken"
     );
     // An older version does not announce multipart support, so it neither sends nor receives parts.
@@ -324,14 +330,14 @@ async fn entries_in_parts_are_taken_once_all_are_there() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_in_parts_is_put_together_and_is_no_longer_than_a_frame() {
+async fn multipart_response_is_reassembled_up_to_max_frame_size() {
     let (ours, theirs) = pipes();
     let (link, _) = link(vec![ours]);
     let call = |link: Arc<Link<Rt>>| {
-        tokio::spawn(async move { link.call(Request::ReadIndex, &[], PATIENCE).await })
+        tokio::spawn(async move { link.call(Request::ReadIndex, &[], TEST_TIMEOUT).await })
     };
     let first = call(link.clone());
-    let mut theirs = greets(theirs).await;
+    let mut theirs = accept_hello(theirs).await;
     assert!(matches!(next(&mut theirs).await, Some(Message::Request(1, _))));
     let second = call(link.clone());
     assert!(matches!(next(&mut theirs).await, Some(Message::Request(2, _))));
@@ -359,8 +365,8 @@ async fn an_answer_in_parts_is_put_together_and_is_no_longer_than_a_frame() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn long_answers_come_one_after_the_other() {
-    let (_folder, member) = member().await;
+async fn large_responses_are_not_interleaved() {
+    let (_dir, member) = member().await;
     let note = Bytes::from(vec![7; 3 << 20]);
     member.write(Command::Add { by: 1, times: 1, note, once: None }).await.unwrap();
     let mut pipe = greeted(&member).await;
@@ -393,8 +399,8 @@ async fn long_answers_come_one_after_the_other() {
 /// Requests with large responses are not accepted indefinitely if the peer does not read the
 /// responses.
 #[tokio::test(start_paused = true)]
-async fn who_asks_for_history_and_does_not_read_it_is_not_read_either() {
-    let (_folder, member) = member().await;
+async fn unread_history_responses_apply_backpressure() {
+    let (_dir, member) = member().await;
     let mut pipe = greeted(&member).await;
     let mut sent = 0;
     loop {
@@ -412,19 +418,19 @@ async fn who_asks_for_history_and_does_not_read_it_is_not_read_either() {
     }
 }
 
-async fn asked(pipe: &mut Pipe<Rt>, request: Request, body: &[u8]) -> (Response, Bytes) {
+async fn send_request(pipe: &mut Pipe<Rt>, request: Request, body: &[u8]) -> (Response, Bytes) {
     pipe.tx.send(codec::frame(&Message::Request(1, request), body)).await.unwrap();
-    let frame = tokio::time::timeout(ANSWER_LIMIT, pipe.rx.recv()).await.unwrap().unwrap();
-    let (Message::Response(1, answer), body) = codec::read(&frame).unwrap() else {
+    let frame = tokio::time::timeout(RESPONSE_LIMIT, pipe.rx.recv()).await.unwrap().unwrap();
+    let (Message::Response(1, response), body) = codec::read(&frame).unwrap() else {
         panic!("no answer")
     };
-    (answer, body)
+    (response, body)
 }
 
 async fn sent(pipe: &mut Pipe<Rt>, command: Command) -> Result<(), WriteError<Refused>> {
     let mut body = Vec::new();
     codec::put(&command, &mut body);
-    match asked(pipe, Request::Write { epoch: EPOCH.0, first: None }, &body).await {
+    match send_request(pipe, Request::Write { epoch: EPOCH.0, first: None }, &body).await {
         (Response::Written { .. }, _) => Ok(()),
         (Response::Refused, body) => Err(codec::get(&body).unwrap()),
         other => panic!("{other:?}"),
@@ -432,12 +438,15 @@ async fn sent(pipe: &mut Pipe<Rt>, command: Command) -> Result<(), WriteError<Re
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_member_may_not_ask_for_is_refused_and_changes_nothing() {
-    let (_folder, member) = member().await;
+async fn unauthorized_request_is_rejected_without_effect() {
+    let (_dir, member) = member().await;
     let mut pipe = greeted(&member).await;
     let not = |what: &str| Err(WriteError::NotAllowed { member: 9, command: what.into() });
     let numbered = |session| Command::add_once(1, session, 1);
-    assert_eq!(sent(&mut pipe, Command::add(1)).await, not("any command: it is not a cluster member"));
+    assert_eq!(
+        sent(&mut pipe, Command::add(1)).await,
+        not("any command: it is not a cluster member")
+    );
     member.learner_add(9, "nine:1".into()).await.unwrap();
     assert_eq!(sent(&mut pipe, Command::add(1)).await, Ok(()));
     let before = (member.head().seq, member.head().members.clone());
@@ -457,12 +466,12 @@ async fn what_a_member_may_not_ask_for_is_refused_and_changes_nothing() {
         Change::Transfer { to: Some(9) },
         learner,
     ] {
-        let (answer, _) = asked(&mut pipe, Request::Change(change), &[]).await;
-        assert_eq!(answer, Response::Failed(MemberError::NotAllowed(9)));
+        let (response, _) = send_request(&mut pipe, Request::Change(change), &[]).await;
+        assert_eq!(response, Response::Failed(MemberError::NotAllowed(9)));
     }
-    let (answer, body) = asked(&mut pipe, Request::Checkpoint, &[]).await;
+    let (response, body) = send_request(&mut pipe, Request::Checkpoint, &[]).await;
     assert_eq!(
-        (answer, codec::get(&body).unwrap()),
+        (response, codec::get(&body).unwrap()),
         (Response::Refused, not("a checkpoint").unwrap_err())
     );
     assert_eq!((member.head().seq, member.head().members.clone()), before);
@@ -472,9 +481,9 @@ async fn what_a_member_may_not_ask_for_is_refused_and_changes_nothing() {
 }
 
 /// Hands out one end of a connection. The test holds the other end.
-struct Hand(Mutex<Vec<Pipe<Rt>>>);
+struct StubDialer(Mutex<Vec<Pipe<Rt>>>);
 
-impl Dial<Rt> for Hand {
+impl Dial<Rt> for StubDialer {
     fn dial<'a>(&'a self, _to: u64, _address: &'a str) -> BoxFuture<'a, io::Result<Pipe<Rt>>> {
         let pipe = self.0.lock().unwrap().pop().ok_or(io::ErrorKind::ConnectionRefused);
         Box::pin(async move { Ok(pipe?) })
@@ -482,59 +491,59 @@ impl Dial<Rt> for Hand {
 }
 
 /// Answers the dialer's hello.
-async fn greets(mut theirs: Pipe<Rt>) -> Pipe<Rt> {
+async fn accept_hello(mut theirs: Pipe<Rt>) -> Pipe<Rt> {
     assert!(matches!(next(&mut theirs).await, Some(Message::Hello(_))));
     let welcome = Hello { from: 1, to: 9, ..hello() };
-    theirs.tx.send(codec::frame(&Message::Hello(welcome), &[ADDED])).await.unwrap();
+    theirs.tx.send(codec::frame(&Message::Hello(welcome), &[EXTENSION_LEVEL])).await.unwrap();
     theirs
 }
 
-fn link(pipes: Vec<Pipe<Rt>>) -> (Arc<Link<Rt>>, Arc<Hand>) {
-    let hand = Arc::new(Hand(Mutex::new(pipes)));
+fn link(pipes: Vec<Pipe<Rt>>) -> (Arc<Link<Rt>>, Arc<StubDialer>) {
+    let hand = Arc::new(StubDialer(Mutex::new(pipes)));
     let link = Link::<Rt>::new(
-        (9, 1, Known { level: 1, added: ADDED }),
+        (9, 1, Capabilities { level: 1, extensions: EXTENSION_LEVEL }),
         hand.clone(),
         clock(),
         Arc::new(|| EPOCH),
     );
-    link.moved("there");
+    link.set_address("there");
     (link, hand)
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_connection_that_is_renewed_still_brings_what_is_on_its_way() {
+async fn renewed_connection_delivers_in_flight_responses() {
     let ((first, theirs), (second, others)) = (pipes(), pipes());
     let (link, _) = link(vec![second, first]);
     let call = |link: Arc<Link<Rt>>| {
-        tokio::spawn(async move { link.call(Request::ReadIndex, &[], PATIENCE).await })
+        tokio::spawn(async move { link.call(Request::ReadIndex, &[], TEST_TIMEOUT).await })
     };
     let before = call(link.clone());
-    let mut theirs = greets(theirs).await;
+    let mut theirs = accept_hello(theirs).await;
     assert_eq!(next(&mut theirs).await, Some(Message::Request(1, Request::ReadIndex)));
     link.renew();
     let after = call(link.clone());
-    let mut others = greets(others).await;
+    let mut others = accept_hello(others).await;
     assert_eq!(next(&mut others).await, Some(Message::Request(1, Request::ReadIndex)));
     for (pipe, call) in [(&theirs, before), (&others, after)] {
         pipe.tx.send(codec::frame(&Message::Response(1, Response::Appended), &[])).await.unwrap();
-        assert_eq!(call.await.unwrap().map(|(answer, _)| answer), Ok(Response::Appended));
+        assert_eq!(call.await.unwrap().map(|(response, _)| response), Ok(Response::Appended));
     }
     assert_eq!(next(&mut theirs).await, None, "and is closed then");
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_takes_up_connections_and_closes_them_is_not_dialled_all_the_time() {
+async fn peer_that_accepts_and_closes_is_redialled_with_backoff() {
     let mut ends: Vec<_> = (0..1000).map(|_| pipes()).collect();
     let theirs: Vec<_> =
         ends.iter_mut().map(|(_, theirs)| std::mem::replace(theirs, pipes().0)).collect();
     let (link, hand) = link(ends.into_iter().map(|(ours, _)| ours).collect());
     let closes = tokio::spawn(async move {
         for pipe in theirs.into_iter().rev() {
-            drop(greets(pipe).await);
+            drop(accept_hello(pipe).await);
         }
     });
     for _ in 0..400 {
-        assert!(link.call(Request::ReadIndex, &[], PATIENCE).await.is_err());
+        assert!(link.call(Request::ReadIndex, &[], TEST_TIMEOUT).await.is_err());
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     let dialled = 1000 - hand.0.lock().unwrap().len();
@@ -543,22 +552,22 @@ async fn who_takes_up_connections_and_closes_them_is_not_dialled_all_the_time() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_waits_hears_of_a_lost_connection_and_of_nonsense() {
-    let answer = |id| codec::frame(&Message::Response(id, Response::Appended), &[]);
+async fn pending_calls_fail_on_lost_connection_or_invalid_frame() {
+    let response = |id| codec::frame(&Message::Response(id, Response::Appended), &[]);
     let cases: [(&str, Vec<Bytes>, Result<Response, CallError>); 4] = [
-        ("its answer", vec![answer(1)], Ok(Response::Appended)),
+        ("its answer", vec![response(1)], Ok(Response::Appended)),
         ("a loss", vec![], Err(CallError::Lost)),
         ("nonsense", vec![Bytes::from_static(b"nonsense")], Err(CallError::Lost)),
-        ("an answer to nothing", vec![answer(7)], Err(CallError::Lost)),
+        ("an answer to nothing", vec![response(7)], Err(CallError::Lost)),
     ];
     for (what, frames, expected) in cases {
         let (ours, theirs) = pipes();
         let (link, _) = link(vec![ours]);
         let call = {
             let link = link.clone();
-            tokio::spawn(async move { link.call(Request::ReadIndex, &[], PATIENCE).await })
+            tokio::spawn(async move { link.call(Request::ReadIndex, &[], TEST_TIMEOUT).await })
         };
-        let mut theirs = greets(theirs).await;
+        let mut theirs = accept_hello(theirs).await;
         assert_eq!(next(&mut theirs).await, Some(Message::Request(1, Request::ReadIndex)));
         for frame in frames {
             theirs.tx.send(frame).await.unwrap();
@@ -566,15 +575,15 @@ async fn whoever_waits_hears_of_a_lost_connection_and_of_nonsense() {
         if expected == Err(CallError::Lost) {
             drop(theirs);
         }
-        assert_eq!(call.await.unwrap().map(|(answer, _)| answer), expected, "{what}");
+        assert_eq!(call.await.unwrap().map(|(response, _)| response), expected, "{what}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_to_an_append_counts_for_no_later_one() {
+async fn append_response_does_not_acknowledge_later_append() {
     let (ours, theirs) = pipes();
     let (link, _) = link(vec![ours]);
-    let mut peer = Peer::<Counter, Rt>::of(link, Arc::new(Nowhere));
+    let mut peer = Peer::<Counter, Rt>::with_link(link, Arc::new(NullDisk));
     let vote = Vote { leader_id: LeaderId { term: 1, node_id: 9 }, committed: true };
     let entry = |index| Entry { log_id: log_id(1, index), payload: Payload::Blank };
     let request = |prev, entries| AppendEntriesRequest {
@@ -586,26 +595,26 @@ async fn an_answer_to_an_append_counts_for_no_later_one() {
     // The second request only carries the commit index.
     let requests = [request(4, vec![entry(5)]), request(5, vec![]), request(5, vec![entry(6)])];
     let input = futures_util::stream::iter(requests);
-    let option = RPCOption::new(PATIENCE);
+    let option = RPCOption::new(TEST_TIMEOUT);
     let sending = tokio::spawn(async move {
-        let answers = peer.stream_append(input, option).await.unwrap();
-        answers.map(|answer| answer.unwrap().unwrap()).collect::<Vec<_>>().await
+        let responses = peer.stream_append(input, option).await.unwrap();
+        responses.map(|response| response.unwrap().unwrap()).collect::<Vec<_>>().await
     });
-    let mut theirs = greets(theirs).await;
+    let mut theirs = accept_hello(theirs).await;
     for id in 1..=3 {
         assert!(matches!(next(&mut theirs).await, Some(Message::Request(n, _)) if n == id));
     }
     for id in 1..=3 {
-        let answer = codec::frame(&Message::Response(id, Response::Appended), &[]);
-        theirs.tx.send(answer).await.unwrap();
+        let response = codec::frame(&Message::Response(id, Response::Appended), &[]);
+        theirs.tx.send(response).await.unwrap();
     }
     assert_eq!(sending.await.unwrap(), [Some(log_id(1, 5)), Some(log_id(1, 6))]);
 }
 
 /// A disk that runs no jobs.
-struct Nowhere;
+struct NullDisk;
 
-impl Disk for Nowhere {
+impl Disk for NullDisk {
     fn run(&self, _: Lane, _: Job) {}
 }
 
@@ -614,11 +623,11 @@ fn log_id(term: u64, index: u64) -> LogId {
 }
 
 #[test]
-fn entries_must_follow_each_other_and_be_of_no_later_leader() {
+fn entries_must_be_contiguous_and_not_from_a_later_leader() {
     let check = |committed: bool, prev: Option<LogId>, ids: &[LogId]| {
         let vote = Vote { leader_id: LeaderId { term: 3, node_id: 1 }, committed };
         let entry = |id: &LogId| Entry { log_id: *id, payload: Payload::Blank };
-        super::continues(&vote, prev, &ids.iter().map(entry).collect::<Vec<_>>()).is_ok()
+        super::check_contiguous(&vote, prev, &ids.iter().map(entry).collect::<Vec<_>>()).is_ok()
     };
     assert!(check(true, None, &[]));
     assert!(check(true, None, &[log_id(1, 0), log_id(3, 1)]));

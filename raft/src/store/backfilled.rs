@@ -14,7 +14,7 @@ use crate::error::OpenError;
 use crate::store::catalog::Segment;
 use crate::store::codec::{self, Record};
 use crate::store::segment::{
-    BlockBuf, Cursor, Header, SEGMENT_HEADER, Step, segment_check, segment_header,
+    BlockBuf, Cursor, Header, SEGMENT_HEADER, Step, parse_segment_header, segment_header,
 };
 use crate::store::state::{Probe, WalSetup, WalState};
 use crate::store::wal::Wal;
@@ -24,14 +24,14 @@ use openraft::EntryPayload;
 use std::io;
 use std::sync::Arc;
 
-const FOLDER: &str = "past";
+const BACKFILL_DIR: &str = "past";
 /// Target size of a block. The index has a point for each block.
-const BLOCK: u64 = 64 << 10;
-const PIECE: usize = 1 << 20;
+const BLOCK_BYTES: u64 = 64 << 10;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// Name of the file whose first entry has this index.
-pub(crate) fn past_name(first: u64) -> String {
-    format!("{FOLDER}/{first:020}.seg")
+pub(crate) fn backfill_file_name(first: u64) -> String {
+    format!("{BACKFILL_DIR}/{first:020}.seg")
 }
 
 /// Opens the backfilled files that the log continues.
@@ -40,18 +40,18 @@ pub(crate) fn open(
     setup: &WalSetup,
     state: &mut WalState,
 ) -> Result<(), OpenError> {
-    let names = files.list(FOLDER).map_err(OpenError::io("reading past/"))?;
+    let names = files.list(BACKFILL_DIR).map_err(OpenError::io("reading past/"))?;
     let mut firsts: Vec<u64> =
         names.iter().filter_map(|name| name.strip_suffix(".seg")?.parse().ok()).collect();
     firsts.sort_unstable();
     let base = state.base();
-    let mut due = base;
+    let mut expected_index = base;
     for first in firsts.into_iter().rev().filter(|first| *first < base) {
-        let name = past_name(first);
+        let name = backfill_file_name(first);
         match files.open(&name).and_then(|file| scan(file, first, &setup.probe)) {
-            Ok((segment, end)) if end == due => {
+            Ok((segment, end)) if end == expected_index => {
                 state.backfilled.insert(first, segment);
-                due = first;
+                expected_index = first;
             }
             // Stale: a later snapshot has replaced the entries that followed it.
             Ok(_) if setup.member.is_some() => files.remove(&name).map_err(OpenError::io(name))?,
@@ -61,7 +61,7 @@ pub(crate) fn open(
                 return Err(OpenError::Damaged { record: name, detail: error.to_string() });
             }
             Err(error) => {
-                tracing::error!(file = name, %error, "history before entry {due} is incomplete");
+                tracing::error!(file = name, %error, "history before entry {expected_index} is incomplete");
                 break;
             }
         }
@@ -78,39 +78,43 @@ fn scan(file: Arc<dyn File>, first: u64, probe: &Probe) -> io::Result<(Segment, 
     let len = file.len()?;
     let mut header = [0; SEGMENT_HEADER as usize];
     file.read_at(0, &mut header)?;
-    if !matches!(segment_check(&header, first), Header::Good { .. }) {
+    if !matches!(parse_segment_header(&header, first), Header::Good { .. }) {
         return Err(invalid("invalid segment header"));
     }
     let mut segment = Segment::new(file.clone(), len, SEGMENT_HEADER);
-    let mut due = first;
-    let mut cursor = Cursor::new(&*file, first, SEGMENT_HEADER, len, PIECE);
+    let mut expected_index = first;
+    let mut cursor = Cursor::new(&*file, first, SEGMENT_HEADER, len, CHUNK_BYTES);
     loop {
         let block = match cursor.step()? {
             Step::Block(block) => block,
-            Step::End if cursor.at == len && due > first => break,
+            Step::End if cursor.at == len && expected_index > first => break,
             Step::End => return Err(invalid("the file is truncated")),
             Step::Bad(fault) => {
                 return Err(invalid(format!("at byte {}: {}", fault.at, fault.detail)));
             }
         };
-        let (at, begins, mut frame) = (block.at, due, None);
+        let (at, first_index, mut frame) = (block.at, expected_index, None);
         for (_, bytes) in block.records {
             let (record, rest) =
                 codec::decode(&bytes).map_err(|error| invalid(error.to_string()))?;
             match record {
-                Record::Entry(id, body) if id.index == due => {
+                Record::Entry(id, body) if id.index == expected_index => {
                     let entry =
                         codec::entry(id, body, rest).map_err(|error| invalid(error.to_string()))?;
                     frame = frame.or(first_frame(&entry));
                 }
-                _ => return Err(invalid(format!("entry {due} is missing or out of order"))),
+                _ => {
+                    return Err(invalid(format!(
+                        "entry {expected_index} is missing or out of order"
+                    )));
+                }
             }
-            due += 1;
+            expected_index += 1;
         }
         segment.end = cursor.at;
-        segment.point(begins, || frame.and_then(|frame| probe(&frame)), at);
+        segment.add_index_point(first_index, || frame.and_then(|frame| probe(&frame)), at);
     }
-    Ok((segment, due))
+    Ok((segment, expected_index))
 }
 
 fn first_frame(entry: &Entry) -> Option<Frame> {
@@ -126,46 +130,46 @@ impl Wal {
     pub(crate) fn prepend(&self, files: &dyn Files, entries: &[Entry]) -> io::Result<bool> {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return Ok(false) };
         let (first, end) = (first.log_id.index, last.log_id.index + 1);
-        let fits = |state: &WalState| state.oldest() == end;
-        let there: Vec<u64> = {
+        let is_adjacent = |state: &WalState| state.oldest() == end;
+        let existing: Vec<u64> = {
             let state = lock(&self.state);
-            if !fits(&state) {
+            if !is_adjacent(&state) {
                 return Ok(false);
             }
             state.backfilled.keys().copied().collect()
         };
-        files.make_folder(FOLDER)?;
+        files.create_dir(BACKFILL_DIR)?;
         // Files that an earlier backfill left behind. After a corrupt file this also removes older,
         // good files, before it is known that another member still has them.
-        for name in files.list(FOLDER)? {
-            let known = name.strip_suffix(".seg").and_then(|first| first.parse().ok());
-            if known.is_none_or(|first: u64| !there.contains(&first)) {
-                files.remove(&format!("{FOLDER}/{name}"))?;
+        for name in files.list(BACKFILL_DIR)? {
+            let first_index = name.strip_suffix(".seg").and_then(|first| first.parse().ok());
+            if first_index.is_none_or(|first: u64| !existing.contains(&first)) {
+                files.remove(&format!("{BACKFILL_DIR}/{name}"))?;
             }
         }
-        let beside = format!("{FOLDER}/new.tmp");
+        let temp_name = format!("{BACKFILL_DIR}/new.tmp");
         let written = || {
-            let file = self.write_past(files, &beside, first, entries)?;
-            files.rename(&beside, &past_name(first))?;
-            files.sync_folder(FOLDER)?;
+            let file = self.write_backfill_file(files, &temp_name, first, entries)?;
+            files.rename(&temp_name, &backfill_file_name(first))?;
+            files.sync_dir(BACKFILL_DIR)?;
             scan(file, first, self.probe())
         };
         let (segment, _) = match written() {
             Ok(written) => written,
             Err(error) => {
-                let _ = files.remove(&beside);
+                let _ = files.remove(&temp_name);
                 return Err(error);
             }
         };
         let mut state = lock(&self.state);
-        let fits = fits(&state);
-        if fits {
+        let is_adjacent = is_adjacent(&state);
+        if is_adjacent {
             state.backfilled.insert(first, segment);
         }
-        Ok(fits)
+        Ok(is_adjacent)
     }
 
-    fn write_past(
+    fn write_backfill_file(
         &self,
         files: &dyn Files,
         name: &str,
@@ -176,7 +180,7 @@ impl Wal {
         let (mut block, mut number) = (BlockBuf::default(), 0);
         for (nth, entry) in entries.iter().enumerate() {
             block.push(|out| codec::encode_entry(entry, out));
-            if block.len() >= BLOCK || nth + 1 == entries.len() {
+            if block.len() >= BLOCK_BYTES || nth + 1 == entries.len() {
                 number += 1;
                 bytes.extend_from_slice(block.seal(first, number));
                 block.clear();
@@ -185,10 +189,10 @@ impl Wal {
         let file = files.create(name, 0)?;
         // Write in chunks, because the log's own syncs wait behind them in the disk's queue.
         let mut at = 0;
-        for piece in bytes.chunks(PIECE / 2) {
-            file.write_at(at, piece)?;
+        for chunk in bytes.chunks(CHUNK_BYTES / 2) {
+            file.write_at(at, chunk)?;
             file.sync()?;
-            at += piece.len() as u64;
+            at += chunk.len() as u64;
         }
         Ok(file)
     }

@@ -8,7 +8,7 @@ use cvlan_core::id::Seq;
 use std::sync::Arc;
 
 /// Distance in bytes between the points of the sparse index.
-const POINT_EVERY: u64 = 64 << 10;
+const INDEX_INTERVAL_BYTES: u64 = 64 << 10;
 
 /// The newest vote and log positions.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -37,7 +37,7 @@ pub(crate) struct Segment {
     pub(crate) len: u64,
     /// The offset after the last written block.
     pub(crate) end: u64,
-    pub(crate) points: Vec<Point>,
+    pub(crate) points: Vec<IndexPoint>,
     /// The lowest entry index among its points.
     pub(crate) lowest: u64,
     /// The highest entry index in it, including truncated entries.
@@ -46,7 +46,7 @@ pub(crate) struct Segment {
 
 /// The offset of a block, with its first entry and first event (0 if it has none).
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Point {
+pub(crate) struct IndexPoint {
     pub(crate) index: u64,
     pub(crate) seq: Seq,
     pub(crate) time_ms: u64,
@@ -55,7 +55,7 @@ pub(crate) struct Point {
 
 /// A truncation: entries before this offset with an index above `after` are void.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Cut {
+pub(crate) struct Truncation {
     pub(crate) segment: u64,
     pub(crate) at: u64,
     pub(crate) after: Option<u64>,
@@ -68,17 +68,17 @@ impl Segment {
 
     /// Adds an index point for a block, if the last point is far enough away. Only then is `probe`
     /// called for its first event.
-    pub(crate) fn point(
+    pub(crate) fn add_index_point(
         &mut self,
         index: u64,
         probe: impl FnOnce() -> Option<(Seq, u64)>,
         at: u64,
     ) {
-        if self.points.last().is_some_and(|last| at - last.at < POINT_EVERY) {
+        if self.points.last().is_some_and(|last| at - last.at < INDEX_INTERVAL_BYTES) {
             return;
         }
         let (seq, time_ms) = probe().unwrap_or_default();
         self.lowest = if self.points.is_empty() { index } else { self.lowest.min(index) };
-        self.points.push(Point { index, seq, time_ms, at });
+        self.points.push(IndexPoint { index, seq, time_ms, at });
     }
 }

@@ -24,7 +24,7 @@ pub(crate) struct Id {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Voted {
+pub(crate) struct StoredVote {
     term: u64,
     candidate: u64,
     committed: bool,
@@ -35,12 +35,12 @@ pub(crate) struct Voted {
 pub(crate) enum Body {
     Blank,
     Frame,
-    Members(Roster),
+    Members(StoredMembers),
 }
 
 /// The stored form of the cluster membership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Roster {
+pub(crate) struct StoredMembers {
     voters: Vec<BTreeSet<u64>>,
     addresses: BTreeMap<u64, String>,
 }
@@ -50,15 +50,26 @@ pub(crate) struct Roster {
 pub(crate) enum Record {
     /// An entry of the Raft log.
     Entry(Id, Body),
-    Vote(Voted),
+    Vote(StoredVote),
     /// Entries after this one are void.
-    Truncate { after: Option<Id> },
+    Truncate {
+        after: Option<Id>,
+    },
     /// The purge marker: entries up to it are hidden from openraft, but kept as history.
-    Purge { upto: Id },
+    Purge {
+        upto: Id,
+    },
     /// The commit index. It is written with other records, never on its own.
-    Committed { upto: Id },
+    Committed {
+        upto: Id,
+    },
     /// The first record of each segment: the marks that result from the earlier segments.
-    Start { vote: Option<Voted>, purged: Option<Id>, committed: Option<Id>, last: Option<Id> },
+    Start {
+        vote: Option<StoredVote>,
+        purged: Option<Id>,
+        committed: Option<Id>,
+        last: Option<Id>,
+    },
     /// The member shut down cleanly, so nothing before this record may be treated as a torn tail.
     Closed,
 }
@@ -68,7 +79,7 @@ pub(crate) enum Record {
 pub(crate) struct SnapshotHead {
     pub(crate) last: Option<Id>,
     pub(crate) members_at: Option<Id>,
-    pub(crate) members: Roster,
+    pub(crate) members: StoredMembers,
     pub(crate) seq: u64,
     /// Entries up to `last` that were skipped.
     pub(crate) skipped: Vec<u64>,
@@ -169,7 +180,7 @@ impl From<Id> for LogId {
     }
 }
 
-impl From<&Vote> for Voted {
+impl From<&Vote> for StoredVote {
     fn from(vote: &Vote) -> Self {
         Self {
             term: vote.leader_id.term,
@@ -179,8 +190,8 @@ impl From<&Vote> for Voted {
     }
 }
 
-impl From<Voted> for Vote {
-    fn from(vote: Voted) -> Self {
+impl From<StoredVote> for Vote {
+    fn from(vote: StoredVote) -> Self {
         Vote {
             leader_id: LeaderId { term: vote.term, node_id: vote.candidate },
             committed: vote.committed,
@@ -188,7 +199,7 @@ impl From<Voted> for Vote {
     }
 }
 
-impl From<&Membership<u64, BasicNode>> for Roster {
+impl From<&Membership<u64, BasicNode>> for StoredMembers {
     fn from(membership: &Membership<u64, BasicNode>) -> Self {
         Self {
             voters: membership.get_joint_config().clone(),
@@ -197,9 +208,9 @@ impl From<&Membership<u64, BasicNode>> for Roster {
     }
 }
 
-impl TryFrom<Roster> for Membership<u64, BasicNode> {
+impl TryFrom<StoredMembers> for Membership<u64, BasicNode> {
     type Error = CodecError;
-    fn try_from(roster: Roster) -> Result<Self, CodecError> {
+    fn try_from(roster: StoredMembers) -> Result<Self, CodecError> {
         if roster.voters.is_empty() && roster.addresses.is_empty() {
             return Ok(Self::default());
         }
@@ -221,8 +232,8 @@ mod tests {
     }
 
     fn samples() -> Vec<(Record, &'static [u8], &'static str)> {
-        let vote = Voted { term: 300, candidate: 2, committed: true };
-        let roster = Roster {
+        let vote = StoredVote { term: 300, candidate: 2, committed: true };
+        let roster = StoredMembers {
             voters: vec![[1, 2].into(), [2, 3].into()],
             addresses: [(1, "a:1".into()), (2, "b:2".into()), (3, "c:3".into())].into(),
         };
@@ -270,7 +281,10 @@ mod tests {
         let head = SnapshotHead {
             last: Some(id(9)),
             members_at: Some(id(1)),
-            members: Roster { voters: vec![[1].into()], addresses: [(1, "a:1".into())].into() },
+            members: StoredMembers {
+                voters: vec![[1].into()],
+                addresses: [(1, "a:1".into())].into(),
+            },
             seq: 300,
             skipped: vec![4],
             length: 1000,
@@ -287,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_format_and_cut_bytes_are_errors() {
+    fn newer_format_and_truncated_bytes_are_errors() {
         assert_eq!(decode(&Bytes::from_static(&[2, 6])), Err(CodecError::Newer(2)));
         let whole = hex::decode("010501fb2c010201000103010501030106").unwrap();
         for cut in 0..whole.len() {
@@ -299,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_is_read_as_it_was_written() {
+    fn entry_round_trips() {
         let membership = Membership::new_with_defaults(vec![[1u64, 2].into()], [3]);
         for payload in [
             EntryPayload::Blank,

@@ -25,7 +25,7 @@ fn parse(name: &str) -> Option<LostEvents> {
 /// Creates the marker, durably.
 pub(crate) fn write(files: &dyn Files, lost: LostEvents) -> io::Result<()> {
     files.create(&path(lost), 0)?.sync()?;
-    files.sync_folder("log")
+    files.sync_dir("log")
 }
 
 /// Finds the marker in a listing of `log/`.
@@ -37,7 +37,7 @@ pub(crate) fn find(names: &[String]) -> Option<LostEvents> {
 pub(crate) fn remove(files: &dyn Files, names: &[String]) -> io::Result<()> {
     let Some(lost) = find(names) else { return Ok(()) };
     files.remove(&path(lost))?;
-    files.sync_folder("log")
+    files.sync_dir("log")
 }
 
 #[cfg(test)]

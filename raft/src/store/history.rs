@@ -5,8 +5,8 @@
 //! ```
 
 use crate::disk::{File, Files};
-use crate::store::backfilled::past_name;
-use crate::store::catalog::{Cut, Point, Segment};
+use crate::store::backfilled::backfill_file_name;
+use crate::store::catalog::{IndexPoint, Segment, Truncation};
 use crate::store::codec::{self, Record};
 use crate::store::segment::{Cursor, SEGMENT_HEADER, Step, segment_name};
 use crate::store::state::WalState;
@@ -19,10 +19,10 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-const PIECE: usize = 256 << 10;
+const READ_CHUNK_BYTES: usize = 256 << 10;
 
 /// A byte range of a segment.
-struct Leg {
+struct SegmentRange {
     /// The segment number; for a backfilled file, its first entry index.
     segment: u64,
     file: Arc<dyn File>,
@@ -30,20 +30,20 @@ struct Leg {
     end: u64,
     /// Entries below this index were replaced by a snapshot. `None` for a backfilled file, in which
     /// all entries are valid.
-    least: Option<u64>,
+    index_min: Option<u64>,
 }
 
 /// A plan to read entries: some from disk, the ones after them from memory.
-pub(crate) struct Plan {
-    legs: Vec<Leg>,
-    cuts: Vec<Cut>,
+pub(crate) struct ReadPlan {
+    spans: Vec<SegmentRange>,
+    cuts: Vec<Truncation>,
     disk: Range<u64>,
     memory: Vec<Entry>,
 }
 
 /// The key of a search in the sparse index.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Sought {
+pub(crate) enum SeekTarget {
     Seq(Seq),
     Time(u64),
 }
@@ -51,7 +51,7 @@ pub(crate) enum Sought {
 impl Wal {
     /// Plans a read of the entries in `range`, including purged ones. The range is clamped to the
     /// last entry.
-    pub(crate) fn plan(&self, range: Range<u64>) -> Plan {
+    pub(crate) fn plan(&self, range: Range<u64>) -> ReadPlan {
         let state = lock(&self.state);
         let end = range.end.min(index(&state.marks.last).map_or(0, |last| last + 1));
         let tail = &state.tail.entries;
@@ -63,12 +63,12 @@ impl Wal {
             Vec::new()
         };
         let disk = range.start..tail_from.max(range.start);
-        let (legs, cuts) = if disk.is_empty() {
+        let (spans, cuts) = if disk.is_empty() {
             Default::default()
         } else {
-            (state.legs(disk.start), state.cuts.clone())
+            (state.spans(disk.start), state.cuts.clone())
         };
-        Plan { legs, cuts, disk, memory }
+        ReadPlan { spans, cuts, disk, memory }
     }
 
     /// Calls `callback` with every entry of `range`, in order, until it returns false. Runs on the
@@ -76,21 +76,21 @@ impl Wal {
     pub(crate) fn visit(
         &self,
         range: Range<u64>,
-        each: &mut dyn FnMut(Entry) -> bool,
+        callback: &mut dyn FnMut(Entry) -> bool,
     ) -> io::Result<()> {
         let plan = self.plan(range);
-        let mut go_on = true;
+        let mut keep_going = true;
         if !plan.in_memory() {
             plan.visit(&mut |entry, _| {
-                go_on = each(entry);
-                go_on
+                keep_going = callback(entry);
+                keep_going
             })?;
         }
         for entry in plan.memory {
-            if !go_on {
+            if !keep_going {
                 break;
             }
-            go_on = each(entry);
+            keep_going = callback(entry);
         }
         Ok(())
     }
@@ -103,15 +103,15 @@ impl Wal {
     }
 
     /// The entry index at which to start scanning; the oldest entry if the target precedes it.
-    pub(crate) fn locate(&self, sought: Sought) -> u64 {
+    pub(crate) fn locate(&self, target: SeekTarget) -> u64 {
         let state = lock(&self.state);
-        let before = |point: &&Point| match sought {
-            Sought::Seq(seq) => point.seq.0 > 0 && point.seq <= seq,
-            Sought::Time(time_ms) => point.seq.0 > 0 && point.time_ms <= time_ms,
+        let precedes = |point: &&IndexPoint| match target {
+            SeekTarget::Seq(seq) => point.seq.0 > 0 && point.seq <= seq,
+            SeekTarget::Time(time_ms) => point.seq.0 > 0 && point.time_ms <= time_ms,
         };
         let last = |segments: &BTreeMap<u64, Segment>| {
             segments.values().rev().find_map(|segment| {
-                segment.points.iter().rev().find(before).map(|point| point.index)
+                segment.points.iter().rev().find(precedes).map(|point| point.index)
             })
         };
         let base = state.base();
@@ -122,24 +122,24 @@ impl Wal {
 
     /// The index that is about `bytes` of entries before entry `end`; `None` if there is no older
     /// entry.
-    pub(crate) fn before(&self, end: u64, bytes: u64) -> Option<u64> {
+    pub(crate) fn index_before(&self, end: u64, bytes: u64) -> Option<u64> {
         let state = lock(&self.state);
         let (base, oldest) = (state.base(), state.oldest());
-        let mut room = bytes;
+        let mut bytes_left = bytes;
         let mut found = oldest;
         let own = state.segments.values().rev().map(|segment| (segment, base));
-        'all: for (segment, least) in
+        'all: for (segment, index_min) in
             own.chain(state.backfilled.values().rev().map(|segment| (segment, 0)))
         {
             let mut upto = segment.end;
-            for point in segment.points.iter().rev().filter(|point| point.index >= least) {
+            for point in segment.points.iter().rev().filter(|point| point.index >= index_min) {
                 if point.index >= end {
                     upto = point.at;
                     continue;
                 }
-                room = room.saturating_sub(upto.saturating_sub(point.at));
+                bytes_left = bytes_left.saturating_sub(upto.saturating_sub(point.at));
                 upto = point.at;
-                if room == 0 {
+                if bytes_left == 0 {
                     found = point.index;
                     break 'all;
                 }
@@ -181,19 +181,19 @@ impl WalState {
 
     /// Clears the event numbers of index points that the truncations from position `first_new` on
     /// have voided. The same number now belongs to another event, which may be in an earlier entry.
-    pub(super) fn forget(&mut self, known: usize) {
-        for cut in self.cuts.iter().skip(known) {
+    pub(super) fn invalidate_points(&mut self, first_new: usize) {
+        for cut in self.cuts.iter().skip(first_new) {
             let segments = self.segments.range_mut(..=cut.segment).rev();
             for (number, segment) in
                 segments.take_while(|(_, s)| s.highest.is_none() || s.highest >= cut.after)
             {
-                let void = |point: &&mut Point| {
+                let is_void = |point: &&mut IndexPoint| {
                     (*number, point.at) < (cut.segment, cut.at) && Some(point.index) > cut.after
                 };
                 segment
                     .points
                     .iter_mut()
-                    .filter(void)
+                    .filter(is_void)
                     .for_each(|point| (point.seq, point.time_ms) = (Seq(0), 0));
             }
         }
@@ -201,21 +201,27 @@ impl WalState {
 
     /// The backfilled files and segments to read, starting at the last point at or below `from`;
     /// all of them if there is none.
-    fn legs(&self, from: u64) -> Vec<Leg> {
+    fn spans(&self, from: u64) -> Vec<SegmentRange> {
         let base = self.base();
-        let past = if from < base {
+        let backfilled = if from < base {
             self.backfilled.range(..=from).next_back().map_or(0, |(first, _)| *first)
         } else {
             base
         };
-        let past = self.backfilled.range(past..).map(|(first, file)| {
+        let backfilled = self.backfilled.range(backfilled..).map(|(first, file)| {
             let at = file
                 .points
                 .iter()
                 .rev()
                 .find(|point| point.index <= from)
                 .map_or(SEGMENT_HEADER, |point| point.at);
-            Leg { segment: *first, file: file.file.clone(), from: at, end: file.end, least: None }
+            SegmentRange {
+                segment: *first,
+                file: file.file.clone(),
+                from: at,
+                end: file.end,
+                index_min: None,
+            }
         });
         let from = if self.backfilled.is_empty() { from } else { from.max(base) };
         let start = self
@@ -227,18 +233,18 @@ impl WalState {
                 segment.points.iter().rev().find(|p| p.index <= from).map(|p| (*number, p.at))
             });
         let (first, at) = start.unwrap_or((0, SEGMENT_HEADER));
-        let own = self.segments.range(first..).map(|(number, segment)| Leg {
+        let own = self.segments.range(first..).map(|(number, segment)| SegmentRange {
             segment: *number,
             file: segment.file.clone(),
             from: if *number == first { at } else { SEGMENT_HEADER },
             end: segment.end,
-            least: Some(if self.backfilled.is_empty() { 0 } else { base }),
+            index_min: Some(if self.backfilled.is_empty() { 0 } else { base }),
         });
-        past.chain(own).collect()
+        backfilled.chain(own).collect()
     }
 }
 
-impl Plan {
+impl ReadPlan {
     /// Returns true if no disk read is needed.
     pub(crate) fn in_memory(&self) -> bool {
         self.disk.is_empty()
@@ -252,12 +258,12 @@ impl Plan {
     /// Reads entries until they reach `bytes`, but at least one. Runs on the disk's lane.
     pub(crate) fn read(mut self, _files: &dyn Files, bytes: usize) -> io::Result<Vec<Entry>> {
         let mut entries = Vec::new();
-        let mut room = bytes;
+        let mut bytes_left = bytes;
         let missing = self.disk.clone().count();
         self.visit(&mut |entry, size| {
             entries.push(entry);
-            room = room.saturating_sub(size);
-            room > 0
+            bytes_left = bytes_left.saturating_sub(size);
+            bytes_left > 0
         })?;
         if entries.len() == missing {
             entries.append(&mut self.memory);
@@ -266,65 +272,74 @@ impl Plan {
     }
 
     /// Calls `callback` with every entry of the on-disk part, in order, until it returns false.
-    pub(crate) fn visit(&self, each: &mut dyn FnMut(Entry, usize) -> bool) -> io::Result<()> {
-        let mut due = self.disk.start;
-        for leg in &self.legs {
-            let mut cursor = Cursor::new(&*leg.file, leg.segment, leg.from, leg.end, PIECE);
+    pub(crate) fn visit(&self, callback: &mut dyn FnMut(Entry, usize) -> bool) -> io::Result<()> {
+        let mut expected_index = self.disk.start;
+        for span in &self.spans {
+            let mut cursor =
+                Cursor::new(&*span.file, span.segment, span.from, span.end, READ_CHUNK_BYTES);
             loop {
                 let block = match cursor.step()? {
                     Step::Block(block) => block,
                     Step::End => break,
                     Step::Bad(fault) => {
-                        let place = format!("{} at byte {}", leg.name(), fault.at);
+                        let location = format!("{} at byte {}", span.name(), fault.at);
                         return Err(io::Error::new(
                             io::ErrorKind::InvalidData,
-                            format!("{place}: {}", fault.detail),
+                            format!("{location}: {}", fault.detail),
                         ));
                     }
                 };
                 for (at, bytes) in block.records {
-                    let place = || format!("{} at byte {at}", leg.name());
-                    let wrong = |detail: String| {
-                        io::Error::new(io::ErrorKind::InvalidData, format!("{}: {detail}", place()))
+                    let location = || format!("{} at byte {at}", span.name());
+                    let invalid = |detail: String| {
+                        io::Error::new(
+                            io::ErrorKind::InvalidData,
+                            format!("{}: {detail}", location()),
+                        )
                     };
                     let (record, rest) =
-                        codec::decode(&bytes).map_err(|error| wrong(error.to_string()))?;
+                        codec::decode(&bytes).map_err(|error| invalid(error.to_string()))?;
                     let Record::Entry(id, body) = record else { continue };
-                    if !self.disk.contains(&id.index) || self.void(leg, at, id.index) {
+                    if !self.disk.contains(&id.index) || self.is_void(span, at, id.index) {
                         continue;
                     }
-                    if id.index != due {
-                        return Err(wrong(format!("found entry {}, expected entry {due}", id.index)));
+                    if id.index != expected_index {
+                        return Err(invalid(format!(
+                            "found entry {}, expected entry {expected_index}",
+                            id.index
+                        )));
                     }
                     let entry =
-                        codec::entry(id, body, rest).map_err(|error| wrong(error.to_string()))?;
-                    due += 1;
-                    if !each(entry, bytes.len()) || due >= self.disk.end {
+                        codec::entry(id, body, rest).map_err(|error| invalid(error.to_string()))?;
+                    expected_index += 1;
+                    if !callback(entry, bytes.len()) || expected_index >= self.disk.end {
                         return Ok(());
                     }
                 }
             }
         }
-        if due < self.disk.end {
+        if expected_index < self.disk.end {
             return Err(io::Error::new(
                 io::ErrorKind::NotFound,
-                format!("entry {due} is not in the log"),
+                format!("entry {expected_index} is not in the log"),
             ));
         }
         Ok(())
     }
 
-    fn void(&self, leg: &Leg, at: u64, index: u64) -> bool {
-        let cut = |cut: &Cut| (cut.segment, cut.at) > (leg.segment, at) && Some(index) > cut.after;
-        leg.least.is_some_and(|least| index < least || self.cuts.iter().any(cut))
+    fn is_void(&self, span: &SegmentRange, at: u64, index: u64) -> bool {
+        let cut = |cut: &Truncation| {
+            (cut.segment, cut.at) > (span.segment, at) && Some(index) > cut.after
+        };
+        span.index_min.is_some_and(|index_min| index < index_min || self.cuts.iter().any(cut))
     }
 }
 
-impl Leg {
+impl SegmentRange {
     fn name(&self) -> String {
-        match self.least {
+        match self.index_min {
             Some(_) => segment_name(self.segment),
-            None => past_name(self.segment),
+            None => backfill_file_name(self.segment),
         }
     }
 }

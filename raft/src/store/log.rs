@@ -36,7 +36,7 @@ impl<RT: AsyncRuntime> Log<RT> {
     }
 
     /// Waits until a record is durable.
-    async fn durable(&self, push: impl FnOnce(OnDurable) -> io::Result<()>) -> io::Result<()> {
+    async fn wait_durable(&self, push: impl FnOnce(OnDurable) -> io::Result<()>) -> io::Result<()> {
         let (tx, rx) = Cfg::<RT>::oneshot();
         push(Box::new(move |result| {
             let _ = tx.send(result);
@@ -73,10 +73,10 @@ impl<RT: AsyncRuntime> RaftLogReader<Cfg<RT>> for Log<RT> {
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
         let mut entries = self.entries(start..end, REPLICATION_BYTES).await?;
-        let mut room = REPLICATION_BYTES;
+        let mut bytes_left = REPLICATION_BYTES;
         let fit = entries.iter().take_while(|entry| {
-            let fits = room > 0;
-            room = room.saturating_sub(crate::types::entry_bytes(entry));
+            let fits = bytes_left > 0;
+            bytes_left = bytes_left.saturating_sub(crate::types::entry_bytes(entry));
             fits
         });
         let fit = fit.count();
@@ -106,7 +106,7 @@ impl<RT: AsyncRuntime> RaftLogStorage<Cfg<RT>> for Log<RT> {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        self.durable(|done| self.0.vote(vote, done)).await
+        self.wait_durable(|done| self.0.vote(vote, done)).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
@@ -127,11 +127,11 @@ impl<RT: AsyncRuntime> RaftLogStorage<Cfg<RT>> for Log<RT> {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
-        self.durable(|done| self.0.truncate(last, done)).await
+        self.wait_durable(|done| self.0.truncate(last, done)).await
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
-        self.durable(|done| self.0.purge(upto, done)).await
+        self.wait_durable(|done| self.0.purge(upto, done)).await
     }
 }
 
@@ -144,7 +144,7 @@ mod tests {
     use crate::log_store::LogStore;
     use crate::member_state::{MemberState, StartState};
     use crate::options::Limits;
-    use crate::recovery::{From, recover};
+    use crate::recovery::{RecoveryParams, recover};
     use crate::replica::Replica;
     use crate::status::Stats;
     use openraft::StorageError;
@@ -154,26 +154,26 @@ mod tests {
 
     type Rt = TokioRuntime;
 
-    struct Folders(LogStore);
+    struct LogStoreBuilder(LogStore);
 
-    impl StoreBuilder<Cfg<Rt>, Log<Rt>, Replica<Counter, Rt>, TempDir> for Folders {
+    impl StoreBuilder<Cfg<Rt>, Log<Rt>, Replica<Counter, Rt>, TempDir> for LogStoreBuilder {
         async fn build(
             &self,
         ) -> Result<(TempDir, Log<Rt>, Replica<Counter, Rt>), StorageError<Cfg<Rt>>> {
-            let folder = tempfile::tempdir().unwrap();
-            let disk = LogStore::open(Some(self.0), folder.path()).unwrap();
+            let dir = tempfile::tempdir().unwrap();
+            let disk = LogStore::open(Some(self.0), dir.path()).unwrap();
             // Nothing is kept in memory that could be read from disk.
             let limits = Limits { segment_bytes: 4096, tail_bytes: 0, ..Limits::default() };
             let stats = Arc::new(Stats::default());
             let clock = Arc::new(SystemClock::default());
-            let from = From {
+            let from = RecoveryParams {
                 member: 0,
                 disk: disk.clone(),
                 clock: clock.clone(),
                 stats: stats.clone(),
                 limits: limits.clone(),
                 faults: FaultInjection::default(),
-                whole: false,
+                include_uncommitted: false,
             };
             let job = move |files: &dyn crate::disk::Files| recover::<Counter>(files, from);
             let recovered = on_disk::<Rt, _>(&disk, Lane::Log, job).await.unwrap().unwrap();
@@ -186,24 +186,26 @@ mod tests {
                 wal: wal.clone(),
                 stats,
                 observers: Vec::new(),
-                place: recovered.replay.place,
+                position: recovered.replay.position,
                 head: recovered.replay.head,
-                kept: recovered.kept,
-                grown: recovered.grown,
+                latest_snapshot: recovered.latest_snapshot,
+                growth: recovered.log_growth,
                 history_from: recovered.history_from,
                 faults: FaultInjection::default(),
             });
-            Ok((folder, Log(wal, PhantomData), Replica { shared }))
+            Ok((dir, Log(wal, PhantomData), Replica { shared }))
         }
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn openrafts_storage_suite_passes() {
         for store in [LogStore::Wal, LogStore::Sled] {
-            let folders = Folders(store);
-            Suite::<Cfg<Rt>, Log<Rt>, Replica<Counter, Rt>, Folders, TempDir>::test_all(folders)
-                .await
-                .unwrap();
+            let dirs = LogStoreBuilder(store);
+            Suite::<Cfg<Rt>, Log<Rt>, Replica<Counter, Rt>, LogStoreBuilder, TempDir>::test_all(
+                dirs,
+            )
+            .await
+            .unwrap();
         }
     }
 }

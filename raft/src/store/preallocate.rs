@@ -8,7 +8,7 @@ use std::io;
 use std::sync::Arc;
 
 /// A file of zeros, synced, under a temporary name.
-pub(super) struct Blank {
+pub(super) struct PreallocatedFile {
     name: String,
     file: Arc<dyn File>,
     pub(super) len: u64,
@@ -22,9 +22,9 @@ pub(super) fn start_block(marks: &Marks) -> BlockBuf {
 }
 
 /// Creates a file of zeros. If that fails, the file is removed to free its space.
-pub(super) fn create(files: &dyn Files, name: String, len: u64) -> io::Result<Blank> {
+pub(super) fn create(files: &dyn Files, name: String, len: u64) -> io::Result<PreallocatedFile> {
     match files.create(&name, len).and_then(|file| file.sync().map(|()| file)) {
-        Ok(file) => Ok(Blank { name, file, len }),
+        Ok(file) => Ok(PreallocatedFile { name, file, len }),
         Err(error) => {
             let _ = files.remove(&name);
             Err(error)
@@ -36,7 +36,7 @@ pub(super) fn create(files: &dyn Files, name: String, len: u64) -> io::Result<Bl
 /// segment is complete.
 pub(super) fn start_segment(
     files: &dyn Files,
-    Blank { name, file, len }: Blank,
+    PreallocatedFile { name, file, len }: PreallocatedFile,
     (number, block): (u64, u64),
     member: u64,
     marks: &Marks,
@@ -47,7 +47,7 @@ pub(super) fn start_segment(
     file.write_at(0, &bytes)?;
     file.sync()?;
     files.rename(&name, &segment::segment_name(number))?;
-    files.sync_folder("log")?;
+    files.sync_dir("log")?;
     Ok(Segment::new(file, len, bytes.len() as u64))
 }
 

@@ -76,12 +76,12 @@ impl BareLog {
     }
 
     /// Reads all entries, in order.
-    pub fn read(&self, mut each: impl FnMut(u64, Bytes) + Send + 'static) -> io::Result<()> {
+    pub fn read(&self, mut callback: impl FnMut(u64, Bytes) + Send + 'static) -> io::Result<()> {
         let wal = self.wal.clone();
         on_lane(&self.disk, move |_| {
             wal.visit(wal.oldest()..u64::MAX, &mut |entry| {
                 if let EntryPayload::Normal(frame) = entry.payload {
-                    each(entry.log_id.index, frame.0);
+                    callback(entry.log_id.index, frame.0);
                 }
                 true
             })
@@ -93,7 +93,7 @@ impl BareLog {
         let (tx, rx) = sync_channel(1);
         let done: OnDurable = Box::new(move |result| drop(tx.send(result)));
         self.wal.close(done);
-        rx.recv().map_err(|_| gone())??;
+        rx.recv().map_err(|_| disk_closed())??;
         let (tx, rx) = sync_channel(1);
         self.disk.run(
             Lane::Work,
@@ -101,7 +101,7 @@ impl BareLog {
                 let _ = tx.send(());
             }),
         );
-        rx.recv().map_err(|_| gone())
+        rx.recv().map_err(|_| disk_closed())
     }
 }
 
@@ -111,9 +111,9 @@ fn on_lane<T: Send + 'static>(
 ) -> io::Result<T> {
     let (tx, rx) = sync_channel(1);
     disk.run(Lane::Log, Box::new(move |files| drop(tx.send(job(files)))));
-    rx.recv().map_err(|_| gone())
+    rx.recv().map_err(|_| disk_closed())
 }
 
-fn gone() -> io::Error {
+fn disk_closed() -> io::Error {
     io::Error::other("the disk is closed")
 }

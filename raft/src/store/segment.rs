@@ -68,14 +68,14 @@ pub(crate) enum Header {
 
 /// Parses a segment's header. The checksum is verified first, so that a flipped bit is not mistaken
 /// for a newer version.
-pub(crate) fn segment_check(header: &[u8], number: u64) -> Header {
+pub(crate) fn parse_segment_header(header: &[u8], number: u64) -> Header {
     let mut from = Fields(header);
-    let fields = (from.take::<8>(), from.u32(), from.u64(), from.u64(), from.u32());
+    let fields = (from.read_array::<8>(), from.u32(), from.u64(), from.u64(), from.u32());
     let (Some(magic), Some(format), Some(found), Some(member), Some(crc)) = fields else {
         return Header::Bad;
     };
-    let whole = header.get(..28).is_some_and(|fields| crc32c::crc32c(fields) == crc);
-    if &magic != SEGMENT_MAGIC || !whole {
+    let has_valid_crc = header.get(..28).is_some_and(|fields| crc32c::crc32c(fields) == crc);
+    if &magic != SEGMENT_MAGIC || !has_valid_crc {
         return Header::Bad;
     }
     if format > SEGMENT_FORMAT {
@@ -194,15 +194,21 @@ pub(crate) struct Cursor<'f> {
     /// Where the next block may begin.
     pub(crate) at: u64,
     limit: u64,
-    piece: usize,
+    read_ahead: usize,
     chunk: Bytes,
     chunk_at: u64,
 }
 
 impl<'f> Cursor<'f> {
     /// From `at` up to `limit`, reading at least `read_ahead` bytes at once.
-    pub(crate) fn new(file: &'f dyn File, segment: u64, at: u64, limit: u64, piece: usize) -> Self {
-        Self { file, segment, at, limit, piece, chunk: Bytes::new(), chunk_at: 0 }
+    pub(crate) fn new(
+        file: &'f dyn File,
+        segment: u64,
+        at: u64,
+        limit: u64,
+        read_ahead: usize,
+    ) -> Self {
+        Self { file, segment, at, limit, read_ahead, chunk: Bytes::new(), chunk_at: 0 }
     }
 
     /// Reads the next block. The cursor does not advance at the end or at an invalid block.
@@ -233,9 +239,10 @@ impl<'f> Cursor<'f> {
             record_at = next;
         }
         if !rest.is_empty() {
-            return Ok(
-                self.bad(record_at, format!("block {number} has trailing bytes after its {count} records"))
-            );
+            return Ok(self.bad(
+                record_at,
+                format!("block {number} has trailing bytes after its {count} records"),
+            ));
         }
         self.at = (body_at + u64::from(body)).next_multiple_of(ALIGN as u64);
         Ok(Step::Block(Block { number, at, records }))
@@ -250,14 +257,14 @@ impl<'f> Cursor<'f> {
         if at + len as u64 > self.limit {
             return Ok(None);
         }
-        let held = at
+        let buffered = at
             .checked_sub(self.chunk_at)
             .map(|from| from as usize)
             .filter(|from| from + len <= self.chunk.len());
-        if let Some(from) = held {
+        if let Some(from) = buffered {
             return Ok(Some(self.chunk.slice(from..from + len)));
         }
-        let size = (self.piece.max(len) as u64).min(self.limit - at) as usize;
+        let size = (self.read_ahead.max(len) as u64).min(self.limit - at) as usize;
         let mut chunk = BytesMut::zeroed(size);
         self.file.read_at(at, &mut chunk)?;
         self.chunk = chunk.freeze();
@@ -274,14 +281,14 @@ pub(crate) fn later_block(
     limit: u64,
     after: u64,
 ) -> io::Result<Option<(u64, u64)>> {
-    const PIECE: u64 = 1 << 20;
+    const CHUNK_BYTES: u64 = 1 << 20;
     let mut at = from.next_multiple_of(ALIGN as u64);
     while at + (BLOCK_HEADER as u64) <= limit {
-        let mut piece = vec![0; (PIECE + BLOCK_HEADER as u64).min(limit - at) as usize];
-        file.read_at(at, &mut piece)?;
-        let searched = if is_zero(&piece) { 0 } else { piece.len() };
+        let mut chunk = vec![0; (CHUNK_BYTES + BLOCK_HEADER as u64).min(limit - at) as usize];
+        file.read_at(at, &mut chunk)?;
+        let searched = if is_zero(&chunk) { 0 } else { chunk.len() };
         for start in (0..searched).step_by(ALIGN) {
-            let Some(header) = piece.get(start..start + BLOCK_HEADER) else { break };
+            let Some(header) = chunk.get(start..start + BLOCK_HEADER) else { break };
             if header.starts_with(BLOCK_MAGIC)
                 && let Some((number, ..)) = block_header(header, segment)
                 && number > after
@@ -289,24 +296,24 @@ pub(crate) fn later_block(
                 return Ok(Some((at + start as u64, number)));
             }
         }
-        at += PIECE;
+        at += CHUNK_BYTES;
     }
     Ok(None)
 }
 
 /// The offset after the last non-zero byte from `from` on; `from` if there is none.
 pub(crate) fn content_end(file: &dyn File, from: u64, limit: u64) -> io::Result<u64> {
-    const PIECE: u64 = 1 << 20;
+    const CHUNK_BYTES: u64 = 1 << 20;
     let (mut at, mut end) = (from, from);
     while at < limit {
-        let mut piece = vec![0; PIECE.min(limit - at) as usize];
-        file.read_at(at, &mut piece)?;
-        if !is_zero(&piece)
-            && let Some(last) = piece.iter().rposition(|byte| *byte != 0)
+        let mut chunk = vec![0; CHUNK_BYTES.min(limit - at) as usize];
+        file.read_at(at, &mut chunk)?;
+        if !is_zero(&chunk)
+            && let Some(last) = chunk.iter().rposition(|byte| *byte != 0)
         {
             end = at + last as u64 + 1;
         }
-        at += piece.len() as u64;
+        at += chunk.len() as u64;
     }
     Ok(end)
 }
@@ -322,7 +329,7 @@ fn is_zero(bytes: &[u8]) -> bool {
 fn block_header(header: &[u8], segment: u64) -> Option<(u64, u32, u32)> {
     let fields = header.get(8..BLOCK_HEADER)?;
     let mut from = Fields(header);
-    let good = &from.take::<4>()? == BLOCK_MAGIC && from.u32()? == block_crc(segment, fields);
+    let good = &from.read_array::<4>()? == BLOCK_MAGIC && from.u32()? == block_crc(segment, fields);
     good.then_some(())?;
     Some((from.u64()?, from.u32()?, from.u32()?))
 }
@@ -342,16 +349,16 @@ fn take_record(rest: &mut Bytes) -> Option<Bytes> {
 struct Fields<'a>(&'a [u8]);
 
 impl Fields<'_> {
-    fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
+    fn read_array<const N: usize>(&mut self) -> Option<[u8; N]> {
         let (field, rest) = self.0.split_first_chunk::<N>()?;
         self.0 = rest;
         Some(*field)
     }
     fn u32(&mut self) -> Option<u32> {
-        self.take().map(u32::from_le_bytes)
+        self.read_array().map(u32::from_le_bytes)
     }
     fn u64(&mut self) -> Option<u64> {
-        self.take().map(u64::from_le_bytes)
+        self.read_array().map(u64::from_le_bytes)
     }
 }
 
@@ -405,8 +412,8 @@ mod tests {
         (memory, ends[0], ends[1])
     }
 
-    fn read(memory: &Memory, segment: u64, piece: usize) -> (Vec<u64>, Vec<Bytes>, String) {
-        let mut cursor = Cursor::new(memory, segment, SEGMENT_HEADER, 4096, piece);
+    fn read(memory: &Memory, segment: u64, read_ahead: usize) -> (Vec<u64>, Vec<Bytes>, String) {
+        let mut cursor = Cursor::new(memory, segment, SEGMENT_HEADER, 4096, read_ahead);
         let (mut numbers, mut records) = (Vec::new(), Vec::new());
         loop {
             match cursor.step().unwrap() {
@@ -423,10 +430,10 @@ mod tests {
     }
 
     #[test]
-    fn blocks_are_read_as_written_whatever_the_piece() {
+    fn blocks_round_trip_with_any_read_ahead() {
         let (memory, _, _) = two_blocks();
-        for piece in [1, 7, 64, 4096] {
-            let (numbers, records, fault) = read(&memory, 1, piece);
+        for read_ahead in [1, 7, 64, 4096] {
+            let (numbers, records, fault) = read(&memory, 1, read_ahead);
             assert_eq!((numbers, fault), (vec![5, 6], String::new()));
             assert_eq!(records, [&b"one"[..], b"two two", b"three"]);
         }
@@ -460,17 +467,17 @@ mod tests {
     #[test]
     fn a_segment_header_names_format_number_and_member() {
         let header = segment_header(7, 3);
-        assert_eq!(segment_check(&header, 7), Header::Good { member: 3 });
-        assert_eq!(segment_check(&header, 8), Header::Bad);
+        assert_eq!(parse_segment_header(&header, 7), Header::Good { member: 3 });
+        assert_eq!(parse_segment_header(&header, 8), Header::Bad);
         let mut newer = header;
         newer[8] = 2;
-        assert_eq!(segment_check(&newer, 7), Header::Bad, "a flipped bit");
+        assert_eq!(parse_segment_header(&newer, 7), Header::Bad, "a flipped bit");
         let crc = crc32c::crc32c(&newer[..28]);
         newer[28..32].copy_from_slice(&crc.to_le_bytes());
-        assert_eq!(segment_check(&newer, 7), Header::Newer(2));
+        assert_eq!(parse_segment_header(&newer, 7), Header::Newer(2));
         let mut bad = header;
         bad[13] ^= 1;
-        assert_eq!(segment_check(&bad, 7), Header::Bad);
+        assert_eq!(parse_segment_header(&bad, 7), Header::Bad);
     }
 
     #[test]

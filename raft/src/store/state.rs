@@ -1,9 +1,9 @@
 //! The log in memory: its files, its newest entries, the block that is being filled.
 
 use crate::fault_injection::FaultInjection;
-use crate::store::catalog::{Cut, Marks, Segment};
+use crate::store::catalog::{Marks, Segment, Truncation};
 use crate::store::codec::{self, Record};
-use crate::store::preallocate::Blank;
+use crate::store::preallocate::PreallocatedFile;
 use crate::store::segment::BlockBuf;
 use crate::types::{Entry, Frame, LogId, entry_bytes, index};
 use cvlan_core::id::Seq;
@@ -55,7 +55,7 @@ pub(crate) struct WalState {
     pub(crate) block: u64,
     pub(crate) marks: Marks,
     pub(crate) tail: Tail,
-    pub(crate) cuts: Vec<Cut>,
+    pub(crate) cuts: Vec<Truncation>,
     /// Last entry of each leader.
     pub(crate) leaders: Vec<LogId>,
     /// Entries below this index are not part of history: some are missing, or were never committed.
@@ -75,11 +75,11 @@ pub(crate) struct WalState {
     /// Last entry that is on disk.
     pub(super) durable: Option<u64>,
     /// A preallocated file that will become the next segment.
-    pub(super) ready: Option<Blank>,
+    pub(super) ready: Option<PreallocatedFile>,
     pub(super) preparing: bool,
     /// A counter for the names of preallocated files. Lanes run concurrently, so names must be
     /// unique.
-    pub(super) blanks: u64,
+    pub(super) preallocations: u64,
     pub(super) closed: Option<String>,
     /// The member is stopping, so writes to a full disk are not retried.
     pub(super) given_up: bool,
@@ -92,14 +92,14 @@ impl WalState {
 
     /// While the disk is `full`, a file is wanted at any fill level: only a successful
     /// preallocation shows that there is free space again.
-    pub(super) fn wants_blank(&self, full: bool) -> bool {
+    pub(super) fn needs_preallocation(&self, full: bool) -> bool {
         let idle = !self.preparing && self.ready.is_none() && self.closed.is_none();
         idle && (full || self.active().is_some_and(|(_, active)| active.end * 2 > active.len))
     }
 
-    pub(super) fn blank_name(&mut self) -> String {
-        self.blanks += 1;
-        format!("log/blank-{}.tmp", self.blanks)
+    pub(super) fn next_preallocation_name(&mut self) -> String {
+        self.preallocations += 1;
+        format!("log/blank-{}.tmp", self.preallocations)
     }
 
     pub(super) fn push(&mut self, record: &Record) -> u64 {
@@ -107,7 +107,7 @@ impl WalState {
     }
 
     pub(super) fn push_entry(&mut self, entry: Entry) -> io::Result<()> {
-        self.continues(&entry.log_id)?;
+        self.check_contiguous(&entry.log_id)?;
         self.filling.block.push(|out| codec::encode_entry(&entry, out));
         if self.filling.first.is_none() {
             self.filling.first = Some(entry.log_id.index);
@@ -122,7 +122,7 @@ impl WalState {
     }
 
     /// Checks that the entry leaves no gap in the log.
-    pub(crate) fn continues(&self, id: &LogId) -> io::Result<()> {
+    pub(crate) fn check_contiguous(&self, id: &LogId) -> io::Result<()> {
         match &self.marks.last {
             Some(last) if id.index != last.index + 1 => Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
@@ -134,14 +134,14 @@ impl WalState {
 
     /// Records an entry that is in the block being filled, or was read from a block.
     pub(crate) fn add_entry(&mut self, entry: Entry) {
-        self.led(entry.log_id);
+        self.record_leader_entry(entry.log_id);
         self.marks.last = Some(entry.log_id);
         self.tail.bytes += entry_bytes(&entry);
         self.tail.entries.push_back(entry);
     }
 
     /// Records the newest entry of its leader.
-    pub(super) fn led(&mut self, id: LogId) {
+    pub(super) fn record_leader_entry(&mut self, id: LogId) {
         match self.leaders.last_mut() {
             Some(last) if last.leader_id == id.leader_id => *last = id,
             Some(_) | None => self.leaders.push(id),
@@ -149,18 +149,18 @@ impl WalState {
     }
 
     /// Marks all entries as durable, because they were read from the disk.
-    pub(crate) fn all_durable(&mut self) {
+    pub(crate) fn mark_all_durable(&mut self) {
         self.durable = index(&self.marks.last);
     }
 
     pub(super) fn truncate(&mut self, last: Option<LogId>) {
         let at = self.push(&Record::Truncate { after: last.as_ref().map(Into::into) });
         self.filling.cuts.push((at, index(&last)));
-        self.void(last);
+        self.void_after(last);
     }
 
     /// Voids the entries above `last`.
-    pub(crate) fn void(&mut self, last: Option<LogId>) {
+    pub(crate) fn void_after(&mut self, last: Option<LogId>) {
         let after = index(&last);
         let beyond = |id: &LogId| Some(id.index) > after;
         while self.tail.entries.back().is_some_and(|entry| beyond(&entry.log_id)) {
@@ -170,7 +170,7 @@ impl WalState {
             self.leaders.pop();
         }
         if let Some(last) = last {
-            self.led(last);
+            self.record_leader_entry(last);
         }
         let purged = self.marks.purged;
         self.marks.last = if index(&purged) >= after { purged } else { last };
@@ -191,7 +191,7 @@ impl WalState {
     }
 
     /// Takes the batch of records that were added since the last write.
-    pub(super) fn take(&mut self) -> Batch {
+    pub(super) fn take_batch(&mut self) -> Batch {
         if self.marks.committed != self.written.committed
             && let Some(upto) = self.marks.committed
         {
@@ -204,7 +204,7 @@ impl WalState {
         batch
     }
 
-    pub(super) fn wrote(
+    pub(super) fn record_written(
         &mut self,
         batch: &mut Batch,
         (number, at, length): (u64, u64, u64),
@@ -212,8 +212,8 @@ impl WalState {
     ) {
         let frame = batch.frame.take();
         self.block += 1;
-        let known = self.cuts.len();
-        self.cuts.extend(batch.cuts.drain(..).map(|(offset, after)| Cut {
+        let first_new_cut = self.cuts.len();
+        self.cuts.extend(batch.cuts.drain(..).map(|(offset, after)| Truncation {
             segment: number,
             at: at + offset,
             after,
@@ -221,11 +221,15 @@ impl WalState {
         if let Some(segment) = self.segments.get_mut(&number) {
             segment.end = at + length;
             if let Some(first) = batch.first.take() {
-                segment.point(first, || frame.and_then(|frame| (setup.probe)(&frame)), at);
+                segment.add_index_point(
+                    first,
+                    || frame.and_then(|frame| (setup.probe)(&frame)),
+                    at,
+                );
                 segment.highest = segment.highest.max(index(&batch.marks.last));
             }
         }
-        self.forget(known);
+        self.invalidate_points(first_new_cut);
         if batch.truncations == self.truncations {
             self.durable = index(&batch.marks.last);
         }

@@ -9,7 +9,7 @@ use crate::clock::SystemClock;
 use crate::disk::{Disk, File, Files, Job, Lane};
 use crate::fault_injection::FaultInjection;
 use crate::status::Stats;
-use crate::store::history::Sought;
+use crate::store::history::SeekTarget;
 use crate::store::open;
 use crate::store::state::{OnDurable, WalSetup};
 use crate::store::wal::Wal;
@@ -46,7 +46,7 @@ struct Content {
 }
 
 #[derive(Default)]
-struct Room {
+struct DiskBudget {
     /// Calls until the crash.
     left: u64,
     /// Free space in bytes. A write that needs more finds the disk full.
@@ -60,15 +60,15 @@ struct Memory {
     names: Mutex<BTreeMap<String, Node>>,
     /// The directory entries that were synced.
     synced: Mutex<BTreeMap<String, Node>>,
-    room: Arc<Mutex<Room>>,
+    budget: Arc<Mutex<DiskBudget>>,
     jobs: Mutex<VecDeque<Job>>,
 }
 
-struct Handle(Node, Arc<Mutex<Room>>);
+struct Handle(Node, Arc<Mutex<DiskBudget>>);
 
-fn call(room: &Mutex<Room>) -> io::Result<()> {
-    let mut room = room.lock().unwrap();
-    room.left = room.left.checked_sub(1).ok_or(io::Error::other("crashed"))?;
+fn call(budget: &Mutex<DiskBudget>) -> io::Result<()> {
+    let mut budget = budget.lock().unwrap();
+    budget.left = budget.left.checked_sub(1).ok_or(io::Error::other("crashed"))?;
     Ok(())
 }
 
@@ -108,11 +108,11 @@ impl File for Handle {
 
 impl Memory {
     fn new(names: BTreeMap<String, Node>, left: u64) -> Arc<Self> {
-        let room = Arc::new(Mutex::new(Room { left, bytes: None }));
+        let budget = Arc::new(Mutex::new(DiskBudget { left, bytes: None }));
         Arc::new(Self {
             synced: Mutex::new(names.clone()),
             names: Mutex::new(names),
-            room,
+            budget,
             jobs: Mutex::default(),
         })
     }
@@ -158,49 +158,49 @@ impl Disk for Memory {
 }
 
 impl Files for Memory {
-    fn list(&self, folder: &str) -> io::Result<Vec<String>> {
-        call(&self.room)?;
-        let within = |name: &String| name.strip_prefix(folder)?.strip_prefix('/').map(String::from);
+    fn list(&self, dir: &str) -> io::Result<Vec<String>> {
+        call(&self.budget)?;
+        let within = |name: &String| name.strip_prefix(dir)?.strip_prefix('/').map(String::from);
         Ok(self.names.lock().unwrap().keys().filter_map(within).collect())
     }
-    fn make_folder(&self, _folder: &str) -> io::Result<()> {
-        call(&self.room)
+    fn create_dir(&self, _dir: &str) -> io::Result<()> {
+        call(&self.budget)
     }
     fn open(&self, name: &str) -> io::Result<Arc<dyn File>> {
-        call(&self.room)?;
+        call(&self.budget)?;
         let names = self.names.lock().unwrap();
         Ok(Arc::new(Handle(
             names.get(name).ok_or(io::ErrorKind::NotFound)?.clone(),
-            self.room.clone(),
+            self.budget.clone(),
         )))
     }
     fn create(&self, name: &str, len: u64) -> io::Result<Arc<dyn File>> {
-        call(&self.room)?;
-        if let Some(bytes) = &mut self.room.lock().unwrap().bytes {
+        call(&self.budget)?;
+        if let Some(bytes) = &mut self.budget.lock().unwrap().bytes {
             *bytes = bytes.checked_sub(len).ok_or(io::ErrorKind::StorageFull)?;
         }
         let node: Node =
             Arc::new(Mutex::new(Content { now: vec![0; len as usize], synced: Vec::new() }));
         self.names.lock().unwrap().insert(name.into(), node.clone());
-        Ok(Arc::new(Handle(node, self.room.clone())))
+        Ok(Arc::new(Handle(node, self.budget.clone())))
     }
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        call(&self.room)?;
+        call(&self.budget)?;
         let mut names = self.names.lock().unwrap();
         let node = names.remove(from).ok_or(io::ErrorKind::NotFound)?;
         names.insert(to.into(), node);
         Ok(())
     }
     fn remove(&self, name: &str) -> io::Result<()> {
-        call(&self.room)?;
+        call(&self.budget)?;
         self.names.lock().unwrap().remove(name).map(drop).ok_or(io::ErrorKind::NotFound.into())
     }
-    fn sync_folder(&self, folder: &str) -> io::Result<()> {
-        call(&self.room)?;
+    fn sync_dir(&self, dir: &str) -> io::Result<()> {
+        call(&self.budget)?;
         let names = self.names.lock().unwrap();
         let mut synced = self.synced.lock().unwrap();
-        synced.retain(|name, _| !name.starts_with(folder));
-        let within = names.iter().filter(|(name, _)| name.starts_with(folder));
+        synced.retain(|name, _| !name.starts_with(dir));
+        let within = names.iter().filter(|(name, _)| name.starts_with(dir));
         synced.extend(within.map(|(name, node)| (name.clone(), node.clone())));
         Ok(())
     }
@@ -253,7 +253,7 @@ fn id(term: u64, index: u64) -> LogId {
     LogId { leader_id: LeaderId { term, node_id: 1 }, index }
 }
 
-struct Life<'a> {
+struct Run<'a> {
     wal: Arc<Wal>,
     disk: Arc<Memory>,
     rng: &'a mut Rng,
@@ -263,7 +263,7 @@ struct Life<'a> {
     sizes: Sizes,
 }
 
-impl Life<'_> {
+impl Run<'_> {
     /// A callback that records that the log is durable at least up to its current state.
     fn done(&self) -> OnDurable {
         let (durable, now) = (self.durable.clone(), self.models.len() - 1);
@@ -368,7 +368,7 @@ fn run(seed: u64, faults: FaultInjection, sizes: Sizes) -> Result<(), String> {
                     return Err(format!("life {life}: opened as {found:?}, not {before:?}"));
                 }
                 let term = life * 1000;
-                let mut life = Life {
+                let mut life = Run {
                     wal,
                     disk: disk.clone(),
                     rng: &mut rng,
@@ -377,12 +377,12 @@ fn run(seed: u64, faults: FaultInjection, sizes: Sizes) -> Result<(), String> {
                     durable: durable.clone(),
                     sizes,
                 };
-                while life.disk.room.lock().unwrap().left > 0 && life.wal.closed().is_none() {
+                while life.disk.budget.lock().unwrap().left > 0 && life.wal.closed().is_none() {
                     life.step();
                 }
                 models = life.models;
             }
-            Err(error) if disk.room.lock().unwrap().left > 0 => {
+            Err(error) if disk.budget.lock().unwrap().left > 0 => {
                 return Err(format!("life {life}: {error}"));
             }
             Err(_) => {}
@@ -409,14 +409,14 @@ fn run(seed: u64, faults: FaultInjection, sizes: Sizes) -> Result<(), String> {
 
 /// The crash may also hit a read.
 fn holds_unless_crashed(wal: &Wal, disk: &Memory) -> Option<Model> {
-    let left = std::mem::replace(&mut disk.room.lock().unwrap().left, u64::MAX);
+    let left = std::mem::replace(&mut disk.budget.lock().unwrap().left, u64::MAX);
     let found = holds(wal);
-    disk.room.lock().unwrap().left = left;
+    disk.budget.lock().unwrap().left = left;
     Some(found)
 }
 
 #[test]
-fn whatever_was_reported_durable_is_there_after_a_crash_at_any_call_at_scale() {
+fn durable_records_survive_crash_at_any_call_at_scale() {
     let seeds = if std::env::var_os("CVLAN_SOAK").is_some() { 400 } else { 60 };
     for seed in 0..seeds {
         if let Err(lost) = run(seed, FaultInjection::default(), Sizes::Small) {
@@ -427,7 +427,7 @@ fn whatever_was_reported_durable_is_there_after_a_crash_at_any_call_at_scale() {
 
 /// Four power cuts per seed.
 #[test]
-fn the_power_goes_100_times_under_batches_from_1_byte_to_64_kib_and_nothing_acknowledged_is_lost() {
+fn acknowledged_batches_of_any_size_survive_100_power_cuts() {
     for seed in 1000..1025 {
         if let Err(lost) = run(seed, FaultInjection::default(), Sizes::Batches) {
             panic!("seed {seed}: {}", lost.chars().take(400).collect::<String>());
@@ -436,7 +436,7 @@ fn the_power_goes_100_times_under_batches_from_1_byte_to_64_kib_and_nothing_ackn
 }
 
 #[test]
-fn planted_bugs_are_found() {
+fn injected_bugs_are_detected() {
     let skip_fsync = FaultInjection { skip_fsync: true, ..FaultInjection::default() };
     let early_ack = FaultInjection { early_ack: true, ..FaultInjection::default() };
     for faults in [skip_fsync, early_ack] {
@@ -446,13 +446,13 @@ fn planted_bugs_are_found() {
 }
 
 #[test]
-fn a_full_disk_holds_writes_up_and_nothing_is_hurt() {
+fn full_disk_delays_writes_without_corruption() {
     let disk = Memory::new(BTreeMap::new(), u64::MAX);
-    disk.room.lock().unwrap().bytes = Some(3 * 4096);
+    disk.budget.lock().unwrap().bytes = Some(3 * 4096);
     let wal = open_log(&disk, FaultInjection::default()).unwrap();
     let done = Arc::new(AtomicUsize::new(0));
     let mut rng = Rng(1);
-    let mut life = Life {
+    let mut life = Run {
         wal: wal.clone(),
         disk: disk.clone(),
         rng: &mut rng,
@@ -481,7 +481,7 @@ fn a_full_disk_holds_writes_up_and_nothing_is_hurt() {
         while disk.pump() {}
     }
     assert_eq!(done.load(Relaxed), before);
-    disk.room.lock().unwrap().bytes = None;
+    disk.budget.lock().unwrap().bytes = None;
     for _ in 0..2 {
         wal.tick();
         while disk.pump() {}
@@ -494,7 +494,7 @@ fn a_full_disk_holds_writes_up_and_nothing_is_hurt() {
 
 /// Truncated entries had other events with the same numbers, so a lookup must not start there.
 #[test]
-fn an_event_is_not_looked_for_where_the_log_was_cut_off() {
+fn event_lookup_ignores_truncated_entries() {
     let event = |seq: u64, bytes: usize| {
         let frame = [&seq.to_le_bytes()[..], &vec![7; bytes]].concat();
         EntryPayload::Normal(Frame(frame.into()))
@@ -528,7 +528,7 @@ fn an_event_is_not_looked_for_where_the_log_was_cut_off() {
     append(2, 2, event(10, 10));
     let found = |wal: &Wal| {
         [1, 2, 3, 5, 9, 10]
-            .map(|seq| wal.locate(Sought::Seq(Seq(seq))) <= if seq < 10 { 1 } else { 2 })
+            .map(|seq| wal.locate(SeekTarget::Seq(Seq(seq))) <= if seq < 10 { 1 } else { 2 })
     };
     assert_eq!(found(&wal), [true; 6]);
     assert_eq!(found(&open_log(&disk)), [true; 6]);
@@ -536,7 +536,7 @@ fn an_event_is_not_looked_for_where_the_log_was_cut_off() {
 
 /// Files from before an installed snapshot are obsolete, and are removed once the purge is durable.
 #[test]
-fn what_a_snapshot_took_the_place_of_is_removed() {
+fn files_replaced_by_snapshot_are_removed() {
     let disk = Memory::new(BTreeMap::new(), u64::MAX);
     let wal = open_log(&disk, FaultInjection::default()).unwrap();
     let entry = |index: u64| Entry {
@@ -549,14 +549,14 @@ fn what_a_snapshot_took_the_place_of_is_removed() {
     };
     (0..20).for_each(append);
     let (_, before) = wal.size();
-    wal.bury(&*disk).unwrap();
+    wal.remove_superseded(&*disk).unwrap();
     assert_eq!(wal.size().1, before, "all of it is history");
     wal.purge(id(1, 99), Box::new(|_| {})).unwrap();
-    wal.bury(&*disk).unwrap();
+    wal.remove_superseded(&*disk).unwrap();
     assert_eq!(wal.size().1, before, "the disk does not know it yet");
     while disk.pump() {}
     (100..110).for_each(append);
-    wal.bury(&*disk).unwrap();
+    wal.remove_superseded(&*disk).unwrap();
     assert!(wal.size().1 < before, "{} files of {before}", wal.size().1);
     let names = disk.crash(&mut Rng(1));
     for wal in [wal, open_log(&Memory::new(names, u64::MAX), FaultInjection::default()).unwrap()] {

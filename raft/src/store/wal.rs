@@ -11,8 +11,8 @@
 //! kernel drops the pages after a failed fsync), and only a restart can determine them.
 
 use crate::clock::Clock;
-use crate::disk::{Disk, Files, Lane, no_room};
-use crate::fault_injection::planted;
+use crate::disk::{Disk, Files, Lane, is_out_of_space};
+use crate::fault_injection::is_injected;
 use crate::status::Stats;
 use crate::store::catalog::Marks;
 use crate::store::codec::Record;
@@ -27,7 +27,7 @@ use std::sync::{Arc, Mutex};
 
 /// A write that takes this many µs counts as stalled. Writes normally take milliseconds, and a
 /// stalled disk reports no error.
-const STALL_US: u64 = 5_000_000;
+const STALL_TIMEOUT_US: u64 = 5_000_000;
 
 pub(crate) struct Wal {
     disk: Arc<dyn Disk>,
@@ -40,7 +40,7 @@ pub(crate) struct Wal {
     /// Monotonic time at which the current block write started, or 0 if idle.
     writing_us: AtomicU64,
     /// A block is waiting for free space.
-    waits: AtomicBool,
+    waiting_for_space: AtomicBool,
 }
 
 impl Wal {
@@ -52,7 +52,7 @@ impl Wal {
         setup: WalSetup,
         state: WalState,
     ) -> Arc<Self> {
-        let (full, waits, writing_us) =
+        let (full, waiting_for_space, writing_us) =
             (AtomicBool::new(false), AtomicBool::new(false), AtomicU64::new(0));
         Arc::new(Self {
             disk,
@@ -62,7 +62,7 @@ impl Wal {
             state: Mutex::new(state),
             full,
             writing_us,
-            waits,
+            waiting_for_space,
         })
     }
 
@@ -97,7 +97,7 @@ impl Wal {
         for entry in entries {
             if let Err(error) = state.push_entry(entry) {
                 drop(state);
-                done(Err(copy(&error)));
+                done(Err(clone_error(&error)));
                 return Err(error);
             }
         }
@@ -127,7 +127,7 @@ impl Wal {
 
     /// Records that a snapshot replaces everything after `applied`, the last entry that this member
     /// applied itself.
-    pub(crate) fn superseded(&self, applied: Option<LogId>) {
+    pub(crate) fn mark_superseded(&self, applied: Option<LogId>) {
         lock(&self.state).applied = Some(applied);
     }
 
@@ -139,13 +139,13 @@ impl Wal {
         let (last, committed) = (state.marks.last, state.marks.committed);
         let past = last != Some(upto) && index(&last) <= Some(upto.index);
         let keep = state.applied.take().unwrap_or(committed);
-        if past && index(&last) > index(&keep) && !planted(self.setup.faults.kept_tail) {
+        if past && index(&last) > index(&keep) && !is_injected(self.setup.faults.kept_tail) {
             state.truncate(keep);
         }
         state.push(&Record::Purge { upto: (&upto).into() });
         let floor = state.floor;
         state.purge(upto);
-        if planted(self.setup.faults.kept_tail) {
+        if is_injected(self.setup.faults.kept_tail) {
             state.floor = floor;
         }
         self.send(state, done)
@@ -173,7 +173,7 @@ impl Wal {
     }
 
     /// Releases the log's files after [`Wal::close`]. No further reads or writes are possible.
-    pub(crate) fn let_go(&self) {
+    pub(crate) fn release_files(&self) {
         let mut state = lock(&self.state);
         let (segments, ready) = (std::mem::take(&mut state.segments), state.ready.take());
         let backfilled = std::mem::take(&mut state.backfilled);
@@ -186,13 +186,13 @@ impl Wal {
         let waiting = lock(&self.state).waiting.take();
         if let Some(batch) = waiting {
             let wal = self.clone();
-            self.disk.run(Lane::Log, Box::new(move |files| wal.move_block(files, batch)));
+            self.disk.run(Lane::Log, Box::new(move |files| wal.write_batch(files, batch)));
         }
         self.prepare();
     }
 
     /// Fails the block that is waiting for free space, so that Raft is unblocked and can stop.
-    pub(crate) fn give_up(&self) {
+    pub(crate) fn abort_waiting_write(&self) {
         let waiting = {
             let mut state = lock(&self.state);
             state.given_up = true;
@@ -211,13 +211,13 @@ impl Wal {
     /// Returns true while the write of the newest block neither completes nor fails.
     pub(crate) fn stalled(&self) -> bool {
         let since_us = self.writing_us.load(Relaxed);
-        since_us > 0 && self.clock.monotonic_us().saturating_sub(since_us) > STALL_US
+        since_us > 0 && self.clock.monotonic_us().saturating_sub(since_us) > STALL_TIMEOUT_US
     }
 
     /// Returns true while no write reaches the disk. Leaders should hold back their entries in the
     /// meantime.
-    pub(crate) fn held_up(&self) -> bool {
-        self.waits.load(Relaxed) || self.stalled()
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.waiting_for_space.load(Relaxed) || self.stalled()
     }
 
     /// Returns why the log is closed, if it is.
@@ -240,10 +240,10 @@ impl Wal {
         if let Some(why) = &state.closed {
             let error = io::Error::other(why.clone());
             drop(state);
-            done(Err(copy(&error)));
+            done(Err(clone_error(&error)));
             return Err(error);
         }
-        let early = if planted(self.setup.faults.early_ack) {
+        let early = if is_injected(self.setup.faults.early_ack) {
             Some(done)
         } else {
             state.filling.done.push(done);
@@ -263,19 +263,19 @@ impl Wal {
 
     /// Writes one block on the log's lane, and requeues itself if more is pending.
     fn flush(self: &Arc<Self>, files: &dyn Files) {
-        let batch = lock(&self.state).take();
-        self.move_block(files, batch);
+        let batch = lock(&self.state).take_batch();
+        self.write_batch(files, batch);
     }
 
-    fn move_block(self: &Arc<Self>, files: &dyn Files, mut batch: Batch) {
+    fn write_batch(self: &Arc<Self>, files: &dyn Files, mut batch: Batch) {
         self.writing_us.store(self.clock.monotonic_us().max(1), Relaxed);
         let written = self.write(files, &mut batch);
         self.writing_us.store(0, Relaxed);
         match written {
             Ok(written) => self.finish(batch, written),
-            Err(error) if no_room(&error) => {
+            Err(error) if is_out_of_space(&error) => {
                 self.full.store(true, Relaxed);
-                self.waits.store(true, Relaxed);
+                self.waiting_for_space.store(true, Relaxed);
                 let mut state = lock(&self.state);
                 if state.given_up {
                     drop(state);
@@ -307,7 +307,7 @@ impl Wal {
             (number, state.block + 1, active.file.clone(), active.end)
         };
         file.write_at(at, batch.block.seal(number, block))?;
-        if !planted(self.setup.faults.skip_fsync) {
+        if !is_injected(self.setup.faults.skip_fsync) {
             file.sync()?;
         }
         self.stats.sync_us.add(self.clock.monotonic_us().saturating_sub(started));
@@ -317,10 +317,10 @@ impl Wal {
 
     fn finish(self: &Arc<Self>, mut batch: Batch, (number, at, length): (u64, u64, u64)) {
         let done = std::mem::take(&mut batch.done);
-        self.waits.store(false, Relaxed);
+        self.waiting_for_space.store(false, Relaxed);
         let (more, wants_blank) = {
             let mut state = lock(&self.state);
-            state.wrote(&mut batch, (number, at, length), &self.setup);
+            state.record_written(&mut batch, (number, at, length), &self.setup);
             state.spare = batch;
             // The block that waited for space is written. Creating the next segment will show
             // whether more space is available.
@@ -328,7 +328,7 @@ impl Wal {
             let more = !state.filling.block.is_empty();
             state.in_flight = more;
             // On a full disk, the next tick retries.
-            (more, !self.full() && state.wants_blank(false))
+            (more, !self.full() && state.needs_preallocation(false))
         };
         for done in done {
             done(Ok(()));
@@ -349,7 +349,7 @@ impl Wal {
         batch.done.append(&mut state.filling.done);
         drop(state);
         for done in batch.done {
-            done(Err(copy(error)));
+            done(Err(clone_error(error)));
         }
     }
 
@@ -360,8 +360,10 @@ impl Wal {
             let number = state.active().map_or(0, |(number, _)| number) + 1;
             let needed = SEGMENT_HEADER + start_block(&state.written).len() + length;
             // A preallocated file that is too small is kept for the next rotation.
-            let ready =
-                state.ready.take_if(|ready| ready.len >= needed).ok_or_else(|| state.blank_name());
+            let ready = state
+                .ready
+                .take_if(|ready| ready.len >= needed)
+                .ok_or_else(|| state.next_preallocation_name());
             (number, state.block + 1, state.written.clone(), needed, ready)
         };
         let blank = match ready {
@@ -379,26 +381,26 @@ impl Wal {
     pub(crate) fn prepare(self: &Arc<Self>) {
         let name = {
             let mut state = lock(&self.state);
-            if !state.wants_blank(self.full()) {
+            if !state.needs_preallocation(self.full()) {
                 return;
             }
             state.preparing = true;
-            state.blank_name()
+            state.next_preallocation_name()
         };
         let wal = self.clone();
         self.disk.run(
             Lane::Work,
             Box::new(move |files| {
-                let made = create(files, name, wal.setup.segment_bytes);
+                let created = create(files, name, wal.setup.segment_bytes);
                 let mut state = lock(&wal.state);
                 state.preparing = false;
-                match made {
+                match created {
                     Ok(blank) => {
                         state.ready = Some(blank);
                         wal.full.store(state.waiting.is_some(), Relaxed);
                     }
                     Err(error) => {
-                        let full = no_room(&error);
+                        let full = is_out_of_space(&error);
                         // Log a full disk once.
                         if !wal.full.fetch_or(full, Relaxed) || !full {
                             tracing::warn!(%error, "failed to create the next segment");
@@ -411,6 +413,6 @@ impl Wal {
 }
 
 /// io::Error is not Clone.
-pub(crate) fn copy(error: &io::Error) -> io::Error {
+pub(crate) fn clone_error(error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), error.to_string())
 }

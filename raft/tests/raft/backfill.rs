@@ -2,7 +2,7 @@
 
 use crate::common::{Cluster, Counting, EPOCH};
 use cvlan_core::id::Seq;
-use cvlan_core::log::proof::included;
+use cvlan_core::log::proof::verify_inclusion;
 use cvlan_raft::Item;
 use cvlan_raft::counter::{Command, Counter};
 use cvlan_testkit::until_true;
@@ -18,7 +18,7 @@ async fn cluster() -> Cluster {
     .await
 }
 
-async fn fill(cluster: &Cluster, writes: u64) {
+async fn backfill(cluster: &Cluster, writes: u64) {
     let first = cluster.member(1);
     for n in 0..writes {
         let command =
@@ -31,21 +31,21 @@ async fn fill(cluster: &Cluster, writes: u64) {
     }
 }
 
-async fn purged(first: &Counting, above: u64) {
+async fn wait_for_purge(first: &Counting, above: u64) {
     until_true("the log is purged", || first.status().purged_index > above).await;
 }
 
-async fn whole(cluster: &Cluster, id: u64) {
+async fn wait_for_full_history(cluster: &Cluster, id: u64) {
     until_true("history is whole", || cluster.member(id).status().history_from == 1).await;
 }
 
-fn folder(cluster: &Cluster, id: u64) -> PathBuf {
+fn dir(cluster: &Cluster, id: u64) -> PathBuf {
     cluster.path(id).join("past")
 }
 
-fn files(folder: &Path) -> Vec<PathBuf> {
+fn files(dir: &Path) -> Vec<PathBuf> {
     let mut all: Vec<_> =
-        std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+        std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     all.sort();
     all
 }
@@ -80,7 +80,7 @@ async fn items(member: &Counting) -> Vec<String> {
 }
 
 /// Asserts that both members have the same history, and that both can prove it.
-async fn same(first: &Counting, second: &Counting) {
+async fn assert_same_history(first: &Counting, second: &Counting) {
     assert_eq!(frames(second).await, frames(first).await);
     assert_eq!(items(second).await, items(first).await);
     let size = second.head().seq;
@@ -91,7 +91,13 @@ async fn same(first: &Counting, second: &Counting) {
             first.prove(size, Some(Seq(event)), Some(Seq(1 + event / 2))).await.unwrap()
         );
         let inclusion = proof.inclusion.unwrap();
-        assert!(included(inclusion.leaf, event - 1, size.0, &second.head().root, &inclusion.path));
+        assert!(verify_inclusion(
+            inclusion.leaf,
+            event - 1,
+            size.0,
+            &second.head().root,
+            &inclusion.path
+        ));
     }
     let (ours, theirs) =
         (second.log_verify(None).await.unwrap(), first.log_verify(None).await.unwrap());
@@ -99,17 +105,17 @@ async fn same(first: &Counting, second: &Counting) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_came_by_a_snapshot_gets_what_came_before_and_keeps_it() {
+async fn member_that_joined_by_snapshot_backfills_and_keeps_history() {
     let cluster = cluster().await;
     let first = cluster.member(1);
-    fill(&cluster, 400).await;
-    purged(&first, 200).await;
+    backfill(&cluster, 400).await;
+    wait_for_purge(&first, 200).await;
     cluster.open(2, |_| {}).await;
     first.learner_add(2, Cluster::address(2)).await.unwrap();
     until_true("it has caught up", || cluster.member(2).head().seq == first.head().seq).await;
-    whole(&cluster, 2).await;
-    same(&first, &cluster.member(2)).await;
-    let there = files(&folder(&cluster, 2));
+    wait_for_full_history(&cluster, 2).await;
+    assert_same_history(&first, &cluster.member(2)).await;
+    let there = files(&dir(&cluster, 2));
     // 2.4 MB, in chunks of 96 KiB plus the earlier entries of their first block.
     assert!((5..=25).contains(&there.len()), "{there:?}");
     cluster.write(2, 5).await;
@@ -117,8 +123,8 @@ async fn a_member_that_came_by_a_snapshot_gets_what_came_before_and_keeps_it() {
     cluster.stop(2).await;
     cluster.open(2, |options| options.limits.backfill_ms = 0).await;
     assert_eq!(cluster.member(2).status().history_from, 1, "also after a restart, without asking");
-    cluster.same().await;
-    same(&first, &cluster.member(2)).await;
+    cluster.wait_for_same_state().await;
+    assert_same_history(&first, &cluster.member(2)).await;
 
     // A corrupt file truncates history at that point. It is reported, and fetched again with
     // everything before it.
@@ -138,17 +144,17 @@ async fn a_member_that_came_by_a_snapshot_gets_what_came_before_and_keeps_it() {
     );
     cluster.stop(2).await;
     cluster.start(2).await;
-    whole(&cluster, 2).await;
-    same(&first, &cluster.member(2)).await;
+    wait_for_full_history(&cluster, 2).await;
+    assert_same_history(&first, &cluster.member(2)).await;
     // Truncated or missing.
     cluster.stop(2).await;
-    let there = files(&folder(&cluster, 2));
+    let there = files(&dir(&cluster, 2));
     let newest = there.last().unwrap();
     std::fs::OpenOptions::new().write(true).open(newest).unwrap().set_len(len(newest) - 8).unwrap();
     std::fs::remove_file(&there[1]).unwrap();
     cluster.start(2).await;
-    whole(&cluster, 2).await;
-    same(&first, &cluster.member(2)).await;
+    wait_for_full_history(&cluster, 2).await;
+    assert_same_history(&first, &cluster.member(2)).await;
     drop(first);
 
     // The first member is lost, but its history survives.
@@ -162,34 +168,34 @@ async fn a_member_that_came_by_a_snapshot_gets_what_came_before_and_keeps_it() {
         cluster.member(3).head().seq == cluster.member(2).head().seq
     })
     .await;
-    whole(&cluster, 3).await;
-    same(&cluster.member(2), &cluster.member(3)).await;
+    wait_for_full_history(&cluster, 3).await;
+    assert_same_history(&cluster.member(2), &cluster.member(3)).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_second_snapshot_begins_it_anew() {
+async fn second_snapshot_restarts_backfill() {
     let cluster = cluster().await;
     let first = cluster.member(1);
-    fill(&cluster, 60).await;
-    purged(&first, 30).await;
+    backfill(&cluster, 60).await;
+    wait_for_purge(&first, 30).await;
     cluster.open(2, |_| {}).await;
     first.learner_add(2, Cluster::address(2)).await.unwrap();
     until_true("it has caught up", || cluster.member(2).head().seq == first.head().seq).await;
-    whole(&cluster, 2).await;
+    wait_for_full_history(&cluster, 2).await;
     assert_eq!(cluster.member(2).head().epoch, EPOCH);
     let old = cluster.member(2).head().seq;
     cluster.cut(2);
-    fill(&cluster, 120).await;
-    purged(&first, 100).await;
+    backfill(&cluster, 120).await;
+    wait_for_purge(&first, 100).await;
     cluster.heal();
     until_true("a snapshot came", || cluster.member(2).head().seq > old).await;
     until_true("it has caught up", || cluster.member(2).head().seq == first.head().seq).await;
-    whole(&cluster, 2).await;
-    same(&first, &cluster.member(2)).await;
+    wait_for_full_history(&cluster, 2).await;
+    assert_same_history(&first, &cluster.member(2)).await;
     let digest = first.head().digest::<Counter>();
     cluster.stop(2).await;
     cluster.open(2, |options| options.limits.backfill_ms = 0).await;
     assert_eq!(cluster.member(2).status().history_from, 1);
     assert_eq!(cluster.member(2).head().digest::<Counter>(), digest);
-    same(&first, &cluster.member(2)).await;
+    assert_same_history(&first, &cluster.member(2)).await;
 }

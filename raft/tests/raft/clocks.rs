@@ -2,14 +2,14 @@
 
 use crate::common::Cluster;
 use crate::runtime::TokioClock;
-use cvlan_core::machine::CLOCK_FAR_MS;
+use cvlan_core::machine::CLOCK_SKEW_MAX_MS;
 use cvlan_raft::Clock;
 use cvlan_testkit::until_true;
 
 const HOUR_MS: u64 = 3_600_000;
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_whose_clock_is_ahead_uses_the_others_time_and_hands_over() {
+async fn leader_with_fast_clock_uses_majority_time_and_steps_down() {
     let cluster = Cluster::with(3, |options| {
         if options.member == 2 {
             options.clock = TokioClock::ahead(HOUR_MS);
@@ -17,7 +17,8 @@ async fn a_leader_whose_clock_is_ahead_uses_the_others_time_and_hands_over() {
     })
     .await;
     let offset = || cluster.member(2).status().clock_offset_ms;
-    until_true("it knows that its clock is wrong", || offset().unsigned_abs() > CLOCK_FAR_MS).await;
+    until_true("it knows that its clock is wrong", || offset().unsigned_abs() > CLOCK_SKEW_MAX_MS)
+        .await;
     let before = cluster.leader().await;
     if before != 2 {
         cluster.member(before).transfer(Some(2)).await.unwrap();
@@ -32,12 +33,12 @@ async fn a_leader_whose_clock_is_ahead_uses_the_others_time_and_hands_over() {
     .await;
     cluster.write(2, 1).await;
     let (time_ms, now_ms) = (cluster.member(2).head().time_ms, TokioClock::exact().wall_ms());
-    assert!(time_ms < now_ms + CLOCK_FAR_MS, "{} ms ahead", time_ms.saturating_sub(now_ms));
+    assert!(time_ms < now_ms + CLOCK_SKEW_MAX_MS, "{} ms ahead", time_ms.saturating_sub(now_ms));
     assert_eq!(cluster.member(1).status().clock_offset_ms, 0);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_whole_cluster_that_starts_again_compares_its_clocks_first() {
+async fn restarted_cluster_compares_clocks_first() {
     let cluster = Cluster::with(3, |options| {
         if options.member == 2 {
             options.clock = TokioClock::ahead(HOUR_MS);
@@ -53,5 +54,5 @@ async fn a_whole_cluster_that_starts_again_compares_its_clocks_first() {
     cluster.leader().await;
     cluster.write(2, 1).await;
     let (time_ms, now_ms) = (cluster.member(2).head().time_ms, TokioClock::exact().wall_ms());
-    assert!(time_ms < now_ms + CLOCK_FAR_MS, "{} ms ahead", time_ms.saturating_sub(now_ms));
+    assert!(time_ms < now_ms + CLOCK_SKEW_MAX_MS, "{} ms ahead", time_ms.saturating_sub(now_ms));
 }

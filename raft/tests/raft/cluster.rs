@@ -16,17 +16,17 @@ async fn three_members_elect_and_write_from_anywhere_a_learner_too() {
     let mut sum = cluster.sum();
     for id in [1, 2, 3, 4] {
         for by in 1..=20 {
-            let answer = cluster.member(id).write(Command::add(by)).await.unwrap();
-            assert_eq!((answer.events.len(), answer.repeated), (1, false));
-            assert_eq!(answer.checkpoint.seq, answer.first_seq);
-            assert_eq!(answer.checkpoint.epoch, EPOCH);
+            let response = cluster.member(id).write(Command::add(by)).await.unwrap();
+            assert_eq!((response.events.len(), response.repeated), (1, false));
+            assert_eq!(response.checkpoint.seq, response.first_seq);
+            assert_eq!(response.checkpoint.epoch, EPOCH);
             sum += by;
         }
         // Read-your-writes holds on every member, on request.
         for reader in [1, 2, 3, 4] {
             cluster.member(reader).linearize().await.unwrap();
             assert_eq!(
-                cluster.member(reader).head().machine.sum,
+                cluster.member(reader).head().state.sum,
                 sum,
                 "written by {id}, read by {reader}"
             );
@@ -42,8 +42,8 @@ async fn three_members_elect_and_write_from_anywhere_a_learner_too() {
         Some(WriteError::Rejected(Refused))
     );
     let nothing = Command::Add { by: 1, times: 0, note: Default::default(), once: None };
-    let answer = cluster.member(other).write(nothing).await.unwrap();
-    assert_eq!((answer.events.len(), answer.first_seq), (0, Seq(0)));
+    let response = cluster.member(other).write(nothing).await.unwrap();
+    assert_eq!((response.events.len(), response.first_seq), (0, Seq(0)));
     // A follower may not forward every kind of command.
     let not_allowed =
         |command: &str| Some(WriteError::NotAllowed { member: 4, command: command.into() });
@@ -63,12 +63,13 @@ async fn three_members_elect_and_write_from_anywhere_a_learner_too() {
     let attested = cluster.member(other).checkpoint().await.unwrap();
     assert_eq!(attested.checkpoint.seq.0, seq.0 + 1);
     assert!(cluster.member(leader).status().not_allowed >= 4);
-    cluster.same().await;
+    cluster.wait_for_same_state().await;
     // Clocks are compared, and all members are in contact.
     until_true("every member hears every other", || {
         let all = cluster.ids().into_iter().flat_map(|id| cluster.member(id).status().peers);
-        all.into_iter()
-            .all(|peer| peer.heard_ms.is_some() && peer.skew_ms.is_some_and(|ms| ms.abs() < 5_000))
+        all.into_iter().all(|peer| {
+            peer.last_seen_ms.is_some() && peer.skew_ms.is_some_and(|ms| ms.abs() < 5_000)
+        })
     })
     .await;
     let status = cluster.member(leader).status();
@@ -79,7 +80,7 @@ async fn three_members_elect_and_write_from_anywhere_a_learner_too() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_is_lost_and_nothing_acknowledged_with_it() {
+async fn leader_loss_loses_no_acknowledged_write() {
     let cluster = Cluster::of(3).await;
     let leader = cluster.leader().await;
     let others: Vec<u64> = cluster.ids().into_iter().filter(|id| *id != leader).collect();
@@ -110,7 +111,7 @@ async fn a_leader_is_lost_and_nothing_acknowledged_with_it() {
         })
         .collect();
     let before = cluster.sum();
-    until_true("some are written", || cluster.member(others[0]).head().machine.sum > before + 100)
+    until_true("some are written", || cluster.member(others[0]).head().state.sum > before + 100)
         .await;
     cluster.kill(leader).await;
     let mut written = 0;
@@ -120,11 +121,11 @@ async fn a_leader_is_lost_and_nothing_acknowledged_with_it() {
     for id in &others {
         cluster.member(*id).linearize().await.unwrap();
         // Each is applied once, however often it was sent.
-        assert_eq!(cluster.member(*id).head().machine.sum, 1 + written);
+        assert_eq!(cluster.member(*id).head().state.sum, 1 + written);
     }
     cluster.start(leader).await;
-    cluster.same().await;
-    assert_eq!(cluster.member(leader).head().machine.sum, 1 + written);
+    cluster.wait_for_same_state().await;
+    assert_eq!(cluster.member(leader).head().state.sum, 1 + written);
 }
 
 #[tokio::test(start_paused = true)]
@@ -139,7 +140,7 @@ async fn a_follower_sends_an_unnumbered_command_once_although_its_leader_is_lost
             .map(|_| {
                 let writer = writer.clone();
                 tokio::spawn(async move {
-                    writer.write(Command::add(1)).await.map(|answer| answer.first_seq)
+                    writer.write(Command::add(1)).await.map(|response| response.first_seq)
                 })
             })
             .collect();
@@ -158,7 +159,7 @@ async fn a_follower_sends_an_unnumbered_command_once_although_its_leader_is_lost
         seqs.sort();
         seqs.dedup();
         assert_eq!(seqs.len() as u64, acknowledged, "no two have one number");
-        cluster.same().await;
+        cluster.wait_for_same_state().await;
         let sum = cluster.sum() - before;
         assert!(
             sum >= acknowledged && sum <= acknowledged + doubtful,
@@ -180,13 +181,13 @@ async fn a_deposed_leader_answers_nothing_from_its_old_head() {
         let old = old.clone();
         async move {
             (
-                old.write(nothing()).await.map(|answer| answer.checkpoint.seq),
+                old.write(nothing()).await.map(|response| response.checkpoint.seq),
                 old.write(Command::Refuse).await,
             )
         }
     });
-    let (answer, refused) = quiet.await.unwrap();
-    assert_eq!(answer, Err(WriteError::NoLeader));
+    let (response, refused) = quiet.await.unwrap();
+    assert_eq!(response, Err(WriteError::NoLeader));
     assert_eq!(refused.err(), Some(WriteError::NoLeader));
     assert_eq!(old.linearize().await, Err(MemberError::NoLeader));
     // Nor does it report a membership change as done: it does not know of a member that joined
@@ -205,7 +206,7 @@ async fn a_deposed_leader_answers_nothing_from_its_old_head() {
     // A write on the partitioned member fails or has an unknown outcome. After the partition heals,
     // a retry returns the true result.
     cluster.heal();
-    cluster.same().await;
+    cluster.wait_for_same_state().await;
     old.linearize().await.unwrap();
     assert_eq!(old.write(nothing()).await.unwrap().checkpoint, old.head().checkpoint());
 }
@@ -222,10 +223,8 @@ async fn a_learner_catches_up_by_the_log_and_is_promoted() {
     assert_eq!(first.promotable(2).await, Err(MemberError::Unknown(2)));
     first.learner_add(2, Cluster::address(2)).await.unwrap();
     first.learner_add(2, Cluster::address(2)).await.unwrap();
-    until_true("it has caught up", || {
-        cluster.member(2).head().machine.sum == first.head().machine.sum
-    })
-    .await;
+    until_true("it has caught up", || cluster.member(2).head().state.sum == first.head().state.sum)
+        .await;
     assert_eq!(
         cluster.member(2).history(Seq(1), 10).await.unwrap(),
         first.history(Seq(1), 10).await.unwrap()
@@ -253,7 +252,7 @@ async fn a_learner_catches_up_by_the_log_and_is_promoted() {
     until_true("it is lost", || {
         let leads = [1, 2].into_iter().find(|id| cluster.member(*id).status().writable);
         let peers = leads.map(|id| cluster.member(id).status().peers).unwrap_or_default();
-        peers.iter().any(|peer| peer.id == 3 && peer.answered_ms.is_none_or(|ms| ms > 2_500))
+        peers.iter().any(|peer| peer.id == 3 && peer.last_response_ms.is_none_or(|ms| ms > 2_500))
     })
     .await;
     for refused in at_both().await {
@@ -261,11 +260,11 @@ async fn a_learner_catches_up_by_the_log_and_is_promoted() {
     }
     assert_eq!(cluster.voters(1), [1, 2]);
     cluster.heal();
-    cluster.same().await;
+    cluster.wait_for_same_state().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_learner_catches_up_by_a_snapshot_and_says_from_when_it_can_read() {
+async fn learner_catches_up_by_snapshot_and_reports_history_start() {
     let cluster = Cluster::with(1, |options| {
         options.limits.purge_behind = 10;
         options.limits.backfill_ms = 0;
@@ -285,7 +284,7 @@ async fn a_learner_catches_up_by_a_snapshot_and_says_from_when_it_can_read() {
     cluster.open(2, |_| {}).await;
     first.learner_add(2, Cluster::address(2)).await.unwrap();
     let second = cluster.member(2);
-    until_true("it has caught up", || second.head().machine.sum == first.head().machine.sum).await;
+    until_true("it has caught up", || second.head().state.sum == first.head().state.sum).await;
     let from = second.status().history_from;
     assert!(from > 200, "{from}");
     assert_eq!(
@@ -316,7 +315,10 @@ async fn a_learner_catches_up_by_a_snapshot_and_says_from_when_it_can_read() {
     let proof = second.prove(size, event, Some(old)).await.unwrap();
     assert_eq!(proof, first.prove(size, event, Some(old)).await.unwrap());
     assert_eq!(second.prove(size, Some(Seq(3)), None).await.unwrap_err().code(), "history_gone");
-    assert_eq!(second.hide(old, vec![]).await.unwrap(), first.hide(old, vec![]).await.unwrap());
+    assert_eq!(
+        second.subtree_roots(old, vec![]).await.unwrap(),
+        first.subtree_roots(old, vec![]).await.unwrap()
+    );
     let digest = first.head().digest::<Counter>();
     drop(second);
     cluster.stop(2).await;
@@ -325,50 +327,50 @@ async fn a_learner_catches_up_by_a_snapshot_and_says_from_when_it_can_read() {
     assert_eq!(second.head().digest::<Counter>(), digest);
     assert_eq!(second.status().history_from, from, "also after a restart");
     cluster.write(2, 3).await;
-    cluster.same().await;
+    cluster.wait_for_same_state().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_are_removed_the_leader_too_and_notice() {
+async fn removed_members_and_leader_notice_their_removal() {
     let cluster = Cluster::of(3).await;
     cluster.join(4).await;
     let leader = cluster.leader().await;
-    let asked = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
-    cluster.member(asked).member_remove(4).await.unwrap();
-    cluster.member(asked).member_remove(4).await.unwrap();
+    let via = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
+    cluster.member(via).member_remove(4).await.unwrap();
+    cluster.member(via).member_remove(4).await.unwrap();
     until_true("the learner notices", || cluster.member(4).status().removed).await;
     assert_eq!(cluster.member(4).write(Command::add(1)).await.err(), Some(WriteError::Removed));
     // The leader itself.
-    cluster.member(asked).member_remove(leader).await.unwrap();
+    cluster.member(via).member_remove(leader).await.unwrap();
     until_true("the old leader notices", || cluster.member(leader).status().removed).await;
     assert_eq!(
         cluster.member(leader).write(Command::add(1)).await.err(),
         Some(WriteError::Removed)
     );
-    cluster.write(asked, 1).await;
+    cluster.write(via, 1).await;
     let third =
-        cluster.ids().into_iter().find(|id| *id != leader && *id != asked && *id != 4).unwrap();
-    assert_eq!(cluster.voters(asked), cluster.voters(third));
+        cluster.ids().into_iter().find(|id| *id != leader && *id != via && *id != 4).unwrap();
+    assert_eq!(cluster.voters(via), cluster.voters(third));
     // One of two members is down, so the other alone has no quorum. The last member cannot be
     // removed.
     cluster.kill(third).await;
     until_true("it is missed", || {
         cluster
-            .member(asked)
+            .member(via)
             .status()
             .peers
             .iter()
-            .all(|peer| peer.heard_ms.is_none_or(|ms| ms > 2_500))
+            .all(|peer| peer.last_seen_ms.is_none_or(|ms| ms > 2_500))
     })
     .await;
-    let lost = cluster.member(asked).member_remove(asked).await;
+    let lost = cluster.member(via).member_remove(via).await;
     assert!(matches!(lost, Err(MemberError::Quorum(_) | MemberError::NoLeader)), "{lost:?}");
     cluster.start(third).await;
-    cluster.write(asked, 1).await;
+    cluster.write(via, 1).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_that_was_removed_while_it_was_away_is_told() {
+async fn member_removed_while_offline_learns_of_it() {
     let cluster = Cluster::of(3).await;
     let leader = cluster.leader().await;
     let away = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
@@ -385,7 +387,7 @@ async fn one_that_was_removed_while_it_was_away_is_told() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_removal_that_is_not_committed_ends_nobody() {
+async fn uncommitted_removal_stops_no_member() {
     let cluster = Cluster::of(3).await;
     cluster.join(4).await;
     let leader = cluster.leader().await;
@@ -417,7 +419,7 @@ async fn a_removal_that_is_not_committed_ends_nobody() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_leadership_is_handed_over_on_request_and_at_a_stop() {
+async fn leadership_is_transferred_on_request_and_at_shutdown() {
     let cluster = Cluster::of(3).await;
     cluster.join(4).await;
     let leader = cluster.leader().await;
@@ -443,11 +445,11 @@ async fn the_leadership_is_handed_over_on_request_and_at_a_stop() {
     writer.await.unwrap();
     assert!(cluster.member(4).status().term > terms);
     cluster.start(next).await;
-    cluster.same().await;
+    cluster.wait_for_same_state().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_that_asks_but_cannot_be_asked_is_not_believed_in() {
+async fn member_with_only_outbound_connectivity_is_not_counted_as_alive() {
     let cluster = Cluster::of(3).await;
     let leader = cluster.leader().await;
     let others: Vec<u64> = cluster.ids().into_iter().filter(|id| *id != leader).collect();
@@ -457,18 +459,20 @@ async fn one_that_asks_but_cannot_be_asked_is_not_believed_in() {
     until_true("it asks and does not answer", || {
         let peers = lead.status().peers;
         let peer = peers.iter().find(|peer| peer.id == deaf).unwrap();
-        peer.answered_ms.is_none_or(|ms| ms > 2_500) && peer.heard_ms.is_some_and(|ms| ms <= 2_500)
+        peer.last_response_ms.is_none_or(|ms| ms > 2_500)
+            && peer.last_seen_ms.is_some_and(|ms| ms <= 2_500)
     })
     .await;
     // It also knows that it receives nothing, although the leader responds.
-    let told = cluster.member(deaf).status();
-    assert!(told.led_ms.is_none_or(|ms| ms > 2_000), "{told:?}");
+    let status = cluster.member(deaf).status();
+    assert!(status.leader_seen_ms.is_none_or(|ms| ms > 2_000), "{status:?}");
     assert!(
-        told.peers
+        status
+            .peers
             .iter()
-            .any(|peer| peer.id == leader && peer.answered_ms.is_some_and(|ms| ms <= 2_500))
+            .any(|peer| peer.id == leader && peer.last_response_ms.is_some_and(|ms| ms <= 2_500))
     );
-    assert!(cluster.member(other).status().led_ms.is_some_and(|ms| ms < 1_000));
+    assert!(cluster.member(other).status().leader_seen_ms.is_some_and(|ms| ms < 1_000));
     assert_eq!(cluster.leader().await, leader);
     assert!(
         matches!(lead.transfer(Some(deaf)).await, Err(MemberError::Behind { id, .. }) if id == deaf)
@@ -478,11 +482,11 @@ async fn one_that_asks_but_cannot_be_asked_is_not_believed_in() {
     cluster.write(leader, 1).await;
     assert_eq!(lead.transfer(None).await, Ok(other));
     cluster.heal();
-    cluster.same().await;
+    cluster.wait_for_same_state().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn where_the_one_that_is_to_lead_dies_of_it_another_one_leads() {
+async fn new_leader_is_elected_if_transfer_target_dies() {
     let cluster = Cluster::of(3).await;
     let leader = cluster.leader().await;
     let to = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
@@ -499,25 +503,25 @@ async fn where_the_one_that_is_to_lead_dies_of_it_another_one_leads() {
     cluster.heal();
     until_true("it answers again", || {
         let peers = cluster.member(leader).status().peers;
-        peers.iter().any(|peer| peer.id == to && peer.answered_ms.is_some_and(|ms| ms < 1_000))
+        peers.iter().any(|peer| peer.id == to && peer.last_response_ms.is_some_and(|ms| ms < 1_000))
     })
     .await;
     assert_eq!(cluster.leader().await, leader);
     let third = cluster.ids().into_iter().find(|id| *id != leader && *id != to).unwrap();
-    cluster.dies_of_transfer(to);
+    cluster.fail_on_transfer(to);
     assert_eq!(
         cluster.member(leader).transfer(Some(to)).await,
         Ok(third),
         "within the time of a transfer"
     );
     cluster.write(leader, 1).await;
-    assert!(cluster.cut_off(to), "it was asked");
+    assert!(cluster.is_partitioned(to), "it was asked");
     cluster.heal();
-    cluster.same().await;
+    cluster.wait_for_same_state().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_address_is_mended_and_a_member_that_moved_is_found_again() {
+async fn moved_member_is_reached_after_address_update() {
     let cluster = Cluster::with(1, |options| options.address = String::new()).await;
     let first = cluster.member(1);
     assert_eq!(first.learner_add(1, String::new()).await, Err(MemberError::Address));
@@ -530,11 +534,11 @@ async fn an_address_is_mended_and_a_member_that_moved_is_found_again() {
     until_true("it is found", || cluster.member(2).head().seq == first.head().seq).await;
     // The reverse direction works through the first member's corrected address.
     cluster.write(2, 4).await;
-    cluster.same().await;
+    cluster.wait_for_same_state().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_only_voter_leads_at_once_after_a_restart_and_one_of_three_does_not() {
+async fn only_a_sole_voter_is_leader_immediately_after_restart() {
     let cluster = Cluster::of(1).await;
     cluster.join(2).await;
     cluster.kill(1).await;
@@ -563,7 +567,7 @@ async fn the_only_voter_leads_at_once_after_a_restart_and_one_of_three_does_not(
 /// An entry of several MiB takes seconds on a slow link. It arrives, and no member starts an
 /// election in the meantime.
 #[tokio::test(start_paused = true)]
-async fn a_long_entry_passes_a_slow_link_and_heartbeats_pass_it() {
+async fn large_entry_crosses_slow_link_without_blocking_heartbeats() {
     let cluster = Cluster::with(3, |options| {
         options.timing = Timing::default();
         options.limits.part_bytes = Limits::default().part_bytes;
@@ -597,6 +601,6 @@ async fn a_long_entry_passes_a_slow_link_and_heartbeats_pass_it() {
         cluster.member(away).head().seq == cluster.member(leader).head().seq
     })
     .await;
-    cluster.same().await;
+    cluster.wait_for_same_state().await;
     assert_eq!(cluster.member(leader).status().term, term, "nobody wanted to lead");
 }

@@ -4,13 +4,13 @@
 use bincode::config::standard;
 use cvlan_core::generator::{Generator, KINDS};
 use cvlan_core::id::{Epoch, Seq};
-use cvlan_core::machine::{Context, Machine, Once, SystemFact};
+use cvlan_core::machine::{Context, DedupId, StateMachine, SystemFact};
 use cvlan_core::{CommandEnvelope, Rejection, Rules, State};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
 
-fn travel<T: Serialize + DeserializeOwned>(what: &T) -> T {
+fn round_trip<T: Serialize + DeserializeOwned>(what: &T) -> T {
     let bytes = bincode::serde::encode_to_vec(what, standard()).unwrap();
     let (read, length) = bincode::serde::decode_from_slice(&bytes, standard()).unwrap();
     assert_eq!(length, bytes.len());
@@ -18,7 +18,7 @@ fn travel<T: Serialize + DeserializeOwned>(what: &T) -> T {
 }
 
 #[test]
-fn every_command_and_every_refusal_arrives_as_it_was_sent() {
+fn every_command_and_rejection_round_trips() {
     let (mut kinds, mut refusals) = (BTreeSet::new(), 0);
     for seed in 0..20 {
         let mut grammar = Generator::new(seed);
@@ -26,7 +26,7 @@ fn every_command_and_every_refusal_arrives_as_it_was_sent() {
         let mut seq = 0;
         let mut next = grammar.bootstrap();
         for n in 1..=200 {
-            let mut command: CommandEnvelope = travel(&next);
+            let mut command: CommandEnvelope = round_trip(&next);
             assert_eq!(command, next);
             let context = Context {
                 epoch: Epoch([1; 16]),
@@ -34,7 +34,7 @@ fn every_command_and_every_refusal_arrives_as_it_was_sent() {
                 time_ms: 1_700_000_000_000 + seq,
                 clock_ms: 1_700_000_000_000 + seq,
                 level: 1,
-                known_level: 1,
+                supported_level: 1,
             };
             match Rules::decide(&state, &context, &command) {
                 Ok(events) => {
@@ -42,16 +42,16 @@ fn every_command_and_every_refusal_arrives_as_it_was_sent() {
                     events.iter().for_each(|event| Rules::apply(&mut state, event));
                 }
                 Err(rejection) => {
-                    let arrived: Rejection = travel(&rejection);
+                    let arrived: Rejection = round_trip(&rejection);
                     assert_eq!(arrived, rejection);
                     refusals += 1;
                 }
             }
-            let before = Rules::once(&command);
-            Rules::number(&mut command, Once { session: 9, n });
+            let before = Rules::dedup_id(&command);
+            Rules::set_dedup_id(&mut command, DedupId { session: 9, n });
             assert_eq!(
-                Rules::once(&command),
-                before.or(Some(Once { session: 9, n })),
+                Rules::dedup_id(&command),
+                before.or(Some(DedupId { session: 9, n })),
                 "a number is kept"
             );
             let (kind, following) = grammar.next(&state);
@@ -63,5 +63,5 @@ fn every_command_and_every_refusal_arrives_as_it_was_sent() {
     assert!(refusals > 50, "{refusals}");
     let fact = SystemFact::Checkpointed { seq: Seq(3), root: [1; 32], digest: [2; 32] };
     let command = Rules::system(fact, [4; 16]);
-    assert_eq!(travel(&command), command);
+    assert_eq!(round_trip(&command), command);
 }

@@ -8,7 +8,7 @@ use cvlan_core::id::Epoch;
 use cvlan_raft::counter::{Command, Counter};
 use cvlan_raft::types::{Cfg, Rx, Tx};
 use cvlan_raft::{Disk, Limits, Member, Options, Pipe, Timing, Transport, WriteError};
-use cvlan_testkit::{PATIENCE, until, until_true};
+use cvlan_testkit::{TEST_TIMEOUT, until, until_true};
 use openraft::AsyncRuntime;
 use openraft::async_runtime::{MpscReceiver, MpscSender};
 use openraft::type_config::TypeConfigExt;
@@ -46,7 +46,7 @@ struct Wires {
     /// The bandwidth of a connection in bytes per second, in each direction.
     rate: Option<u64>,
     /// The member that is partitioned by a leadership transfer request, which is itself lost.
-    dies_of_transfer: Option<u64>,
+    fail_on_transfer: Option<u64>,
 }
 
 /// Connects members by their addresses.
@@ -57,32 +57,32 @@ pub struct Net {
 }
 
 impl Net {
-    fn through(&self, to: u64) -> bool {
+    fn is_reachable(&self, to: u64) -> bool {
         let wires = self.wires.lock().unwrap();
         !wires.cut.contains(&self.me)
             && !wires.cut.contains(&to)
             && !wires.blocked.contains(&(self.me, to))
     }
 
-    fn dies_of(&self, frame: &Bytes, to: u64) {
+    fn partition_on_transfer(&self, frame: &Bytes, to: u64) {
         let mut wires = self.wires.lock().unwrap();
-        if wires.dies_of_transfer == Some(to) && is_transfer(frame) {
-            wires.dies_of_transfer = None;
+        if wires.fail_on_transfer == Some(to) && is_transfer(frame) {
+            wires.fail_on_transfer = None;
             wires.cut.insert(to);
         }
     }
 
     /// Forwards frames unless an end is partitioned. Then they are dropped silently, as on a real
     /// network.
-    async fn carry(self, to: u64, mut from: Rx<Rt, Bytes>, into: Tx<Rt, Bytes>) {
+    async fn forward(self, to: u64, mut from: Rx<Rt, Bytes>, into: Tx<Rt, Bytes>) {
         while let Some(frame) = from.recv().await {
-            self.dies_of(&frame, to);
+            self.partition_on_transfer(&frame, to);
             let rate = self.wires.lock().unwrap().rate;
             if let Some(rate) = rate {
                 tokio::time::sleep(Duration::from_micros(frame.len() as u64 * 1_000_000 / rate))
                     .await;
             }
-            if self.through(to) && into.send(frame).await.is_err() {
+            if self.is_reachable(to) && into.send(frame).await.is_err() {
                 return;
             }
         }
@@ -101,7 +101,7 @@ fn is_transfer(frame: &Bytes) -> bool {
 
 impl Transport<Rt> for Net {
     async fn connect(&self, to: u64, address: &str) -> io::Result<Pipe<Rt>> {
-        if !self.through(to) {
+        if !self.is_reachable(to) {
             std::future::pending::<()>().await;
         }
         let member = self.wires.lock().unwrap().members.get(&to).cloned();
@@ -109,8 +109,8 @@ impl Transport<Rt> for Net {
             .filter(|_| address == Cluster::address(to))
             .ok_or(io::ErrorKind::ConnectionRefused)?;
         let ((ours, near), (far, theirs)) = (pipes(), pipes());
-        Rt::spawn(self.clone().carry(to, near.rx, far.tx));
-        Rt::spawn(self.clone().carry(to, far.rx, near.tx));
+        Rt::spawn(self.clone().forward(to, near.rx, far.tx));
+        Rt::spawn(self.clone().forward(to, far.rx, near.tx));
         let me = self.me;
         member.process.spawn(async move { member.member.accept(Some(me), true, theirs).await });
         Ok(ours)
@@ -129,7 +129,7 @@ type Edit = Arc<dyn Fn(&mut Options<Counter>) + Send + Sync>;
 /// Members 1, 2, …, all reachable by their address.
 pub struct Cluster {
     wires: Arc<Mutex<Wires>>,
-    folders: Mutex<BTreeMap<u64, TempDir>>,
+    dirs: Mutex<BTreeMap<u64, TempDir>>,
     faults: Mutex<BTreeMap<u64, Arc<Faults>>>,
     edit: Edit,
 }
@@ -153,19 +153,19 @@ impl Cluster {
     ) -> Self {
         let cluster = Self {
             wires: Arc::default(),
-            folders: Mutex::default(),
+            dirs: Mutex::default(),
             faults: Mutex::default(),
             edit: Arc::new(edit),
         };
         cluster.open(1, |options| options.initialize = true).await;
-        assert!(cluster.member(1).writable(PATIENCE).await);
+        assert!(cluster.member(1).writable(TEST_TIMEOUT).await);
         cluster.member(1).bootstrap(EPOCH, Command::add(1)).await.unwrap();
         for id in 2..=voters {
             cluster.join(id).await;
             until_true("it may be promoted", || {
                 let peers = cluster.member(1).status().peers;
                 peers.iter().any(|peer| {
-                    peer.id == id && peer.answered_ms.is_some() && peer.behind == Some(0)
+                    peer.id == id && peer.last_response_ms.is_some() && peer.behind == Some(0)
                 })
             })
             .await;
@@ -200,7 +200,7 @@ impl Cluster {
 
     /// The options to open a member on its existing directory.
     pub async fn options(&self, id: u64) -> Options<Counter> {
-        self.folders.lock().unwrap().entry(id).or_insert_with(|| tempfile::tempdir().unwrap());
+        self.dirs.lock().unwrap().entry(id).or_insert_with(|| tempfile::tempdir().unwrap());
         let disk = TestDisk::open(&self.path(id)).await;
         self.faults.lock().unwrap().insert(id, disk.faults.clone());
         let mut options = single(disk);
@@ -226,7 +226,7 @@ impl Cluster {
 
     /// A member's data directory.
     pub fn path(&self, id: u64) -> std::path::PathBuf {
-        self.folders.lock().unwrap()[&id].path().to_owned()
+        self.dirs.lock().unwrap()[&id].path().to_owned()
     }
 
     /// Opens a member.
@@ -277,11 +277,11 @@ impl Cluster {
     }
 
     /// Partitions this member as soon as leadership is transferred to it.
-    pub fn dies_of_transfer(&self, id: u64) {
-        self.wires.lock().unwrap().dies_of_transfer = Some(id);
+    pub fn fail_on_transfer(&self, id: u64) {
+        self.wires.lock().unwrap().fail_on_transfer = Some(id);
     }
 
-    pub fn cut_off(&self, id: u64) -> bool {
+    pub fn is_partitioned(&self, id: u64) -> bool {
         self.wires.lock().unwrap().cut.contains(&id)
     }
 
@@ -321,11 +321,11 @@ impl Cluster {
 
     /// The sum in the leader's state.
     pub fn sum(&self) -> u64 {
-        self.ids().into_iter().map(|id| self.member(id).head().machine.sum).max().unwrap()
+        self.ids().into_iter().map(|id| self.member(id).head().state.sum).max().unwrap()
     }
 
     /// Waits until all members have the same state.
-    pub async fn same(&self) {
+    pub async fn wait_for_same_state(&self) {
         until_true("all members are the same", || {
             let heads: Vec<_> = self.ids().into_iter().map(|id| self.member(id).head()).collect();
             let leads = self.ids().into_iter().any(|id| self.member(id).status().writable);

@@ -7,12 +7,12 @@ use crate::runtime::Rt;
 use crate::runtime::TokioClock;
 use bytes::Bytes;
 use cvlan_core::id::{Epoch, Seq};
-use cvlan_core::machine::{Machine, SystemFact};
+use cvlan_core::machine::{StateMachine, SystemFact};
 use cvlan_raft::counter::{Command, Counter};
 use cvlan_raft::{
     Disk, FileDisk, Member, NoTransport, OpenError, Options, VerifyError, WriteError, verify_dir,
 };
-use cvlan_testkit::{PATIENCE, until, until_true};
+use cvlan_testkit::{TEST_TIMEOUT, until, until_true};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -26,18 +26,18 @@ async fn open_with(
     (options.limits.segment_bytes, options.limits.tail_bytes) = (16 << 10, 4 << 10);
     edit(&mut options);
     let member = Counting::open(options, NoTransport).await?;
-    assert!(member.writable(PATIENCE).await);
+    assert!(member.writable(TEST_TIMEOUT).await);
     Ok(member)
 }
 
-async fn open(folder: &Path) -> Result<Counting, OpenError> {
-    open_with(TestDisk::open(folder).await, |_| {}).await
+async fn open(dir: &Path) -> Result<Counting, OpenError> {
+    open_with(TestDisk::open(dir).await, |_| {}).await
 }
 
 /// A directory with `n` commands in it, and the digest of its head.
 async fn filled(n: u64) -> (tempfile::TempDir, [u8; 32]) {
-    let folder = tempfile::tempdir().unwrap();
-    let member = open(folder.path()).await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let member = open(dir.path()).await.unwrap();
     member.bootstrap(Epoch([7; 16]), Command::add(1)).await.unwrap();
     for by in 0..n {
         let note = Bytes::from(vec![by as u8; 200]);
@@ -45,12 +45,12 @@ async fn filled(n: u64) -> (tempfile::TempDir, [u8; 32]) {
     }
     let digest = member.head().digest::<Counter>();
     member.shutdown().await;
-    (folder, digest)
+    (dir, digest)
 }
 
-fn segments(folder: &Path) -> Vec<PathBuf> {
+fn segments(dir: &Path) -> Vec<PathBuf> {
     let mut names: Vec<PathBuf> =
-        std::fs::read_dir(folder.join("log")).unwrap().map(|e| e.unwrap().path()).collect();
+        std::fs::read_dir(dir.join("log")).unwrap().map(|e| e.unwrap().path()).collect();
     names.retain(|name| name.extension().is_some_and(|e| e == "seg"));
     names.sort();
     names
@@ -68,66 +68,66 @@ fn flip(path: &Path, at: usize) {
 }
 
 /// Opens the directory, and expects the error `code` with `words` in its message.
-async fn refuses(folder: &Path, code: &str, words: &str) {
-    let error = open(folder).await.err().expect("an error");
+async fn assert_open_fails(dir: &Path, code: &str, words: &str) {
+    let error = open(dir).await.err().expect("an error");
     assert_eq!(error.code(), code, "{error}");
     assert!(error.to_string().contains(words), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_folder_in_use_says_so() {
-    let folder = tempfile::tempdir().unwrap();
-    let held = FileDisk::open(folder.path()).unwrap();
-    let error = FileDisk::open(folder.path()).err().expect("an error");
+async fn locked_directory_is_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let held = FileDisk::open(dir.path()).unwrap();
+    let error = FileDisk::open(dir.path()).err().expect("an error");
     assert_eq!(error.code(), "data_folder_locked", "{error}");
     assert!(error.to_string().contains("is locked by another process"), "{error}");
     drop(held);
-    assert!(open(folder.path()).await.is_ok());
+    assert!(open(dir.path()).await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_members_or_a_newer_folder_is_refused() {
-    let (folder, _) = filled(3).await;
-    let other = open_with(TestDisk::open(folder.path()).await, |options| options.member = 2).await;
+async fn foreign_or_newer_directory_is_rejected() {
+    let (dir, _) = filled(3).await;
+    let other = open_with(TestDisk::open(dir.path()).await, |options| options.member = 2).await;
     assert_eq!(other.err().unwrap().code(), "data_folder_other_member");
-    let segment = &segments(folder.path())[0];
+    let segment = &segments(dir.path())[0];
     let whole = std::fs::read(segment).unwrap();
     let mut bytes = whole.clone();
     bytes[8] = 9;
     let crc = crc32c::crc32c(&bytes[..28]);
     bytes[28..32].copy_from_slice(&crc.to_le_bytes());
     std::fs::write(segment, &bytes).unwrap();
-    refuses(folder.path(), "data_folder_newer", "log/0000000001.seg has format 9").await;
+    assert_open_fails(dir.path(), "data_folder_newer", "log/0000000001.seg has format 9").await;
     std::fs::write(segment, &whole).unwrap();
 
-    std::fs::create_dir_all(folder.path().join("snapshots")).unwrap();
-    let snapshot = folder.path().join("snapshots/00000000000000000004.snap");
+    std::fs::create_dir_all(dir.path().join("snapshots")).unwrap();
+    let snapshot = dir.path().join("snapshots/00000000000000000004.snap");
     let mut bytes = b"CVLANSNP\x02\0\0\0\0\0\0\0".to_vec();
     bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
     std::fs::write(&snapshot, bytes).unwrap();
-    refuses(folder.path(), "data_folder_newer", "has format 2").await;
+    assert_open_fails(dir.path(), "data_folder_newer", "has format 2").await;
 }
 
 /// An empty state gets no snapshot: next to a log without a vote or an entry, it would imply that
 /// the log was lost.
 #[tokio::test(start_paused = true)]
-async fn a_new_member_asked_for_a_snapshot_opens_again() {
-    let folder = tempfile::tempdir().unwrap();
+async fn new_member_reopens_after_snapshot_request() {
+    let dir = tempfile::tempdir().unwrap();
     for _ in 0..2 {
-        let mut options = single(TestDisk::open(folder.path()).await);
+        let mut options = single(TestDisk::open(dir.path()).await);
         options.initialize = false;
         let member = Counting::open(options, NoTransport).await.unwrap();
         member.snapshot().await.unwrap();
         member.shutdown().await;
     }
-    let member = open(folder.path()).await.unwrap();
+    let member = open(dir.path()).await.unwrap();
     member.bootstrap(Epoch([7; 16]), Command::add(1)).await.unwrap();
     member.snapshot().await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_of_another_epoch_is_refused() {
-    let (folder, _) = filled(30).await;
+async fn snapshot_of_another_epoch_is_rejected() {
+    let (dir, _) = filled(30).await;
     let other = tempfile::tempdir().unwrap();
     let member = open(other.path()).await.unwrap();
     member.bootstrap(Epoch([8; 16]), Command::add(1)).await.unwrap();
@@ -135,17 +135,17 @@ async fn a_snapshot_of_another_epoch_is_refused() {
     member.shutdown().await;
     drop(member);
     let name = "snapshots/00000000000000000001.snap";
-    std::fs::create_dir_all(folder.path().join("snapshots")).unwrap();
-    std::fs::copy(other.path().join(name), folder.path().join(name)).unwrap();
-    refuses(folder.path(), "data_folder_other_epoch", &Epoch([8; 16]).to_string()).await;
-    std::fs::remove_file(folder.path().join(name)).unwrap();
-    assert!(open(folder.path()).await.is_ok());
+    std::fs::create_dir_all(dir.path().join("snapshots")).unwrap();
+    std::fs::copy(other.path().join(name), dir.path().join(name)).unwrap();
+    assert_open_fails(dir.path(), "data_folder_other_epoch", &Epoch([8; 16]).to_string()).await;
+    std::fs::remove_file(dir.path().join(name)).unwrap();
+    assert!(open(dir.path()).await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_torn_tail_is_cut_and_writing_goes_on() {
-    let (folder, digest) = filled(100).await;
-    let last = segments(folder.path()).pop().unwrap();
+async fn torn_tail_is_truncated_and_writes_continue() {
+    let (dir, digest) = filled(100).await;
+    let last = segments(dir.path()).pop().unwrap();
     let whole = std::fs::read(&last).unwrap();
     let whole_end = end(&whole);
     // Half of a block that was never completed: any part of an older one, or noise.
@@ -158,7 +158,7 @@ async fn a_torn_tail_is_cut_and_writing_goes_on() {
         let at = (whole_end + 8).next_multiple_of(8);
         bytes[at..at + torn.len()].copy_from_slice(&torn);
         std::fs::write(&last, &bytes).unwrap();
-        let member = open(folder.path()).await.unwrap_or_else(|error| panic!("{what}: {error}"));
+        let member = open(dir.path()).await.unwrap_or_else(|error| panic!("{what}: {error}"));
         assert_eq!(member.head().digest::<Counter>(), digest, "{what}");
         member.shutdown().await;
         drop(member);
@@ -168,19 +168,19 @@ async fn a_torn_tail_is_cut_and_writing_goes_on() {
     let mut bytes = whole.clone();
     bytes[whole_end - 1] ^= 1;
     std::fs::write(&last, &bytes).unwrap();
-    let member = open(folder.path()).await.unwrap();
+    let member = open(dir.path()).await.unwrap();
     assert_eq!(member.head().digest::<Counter>(), digest);
     member.write(Command::add(1)).await.unwrap();
     let digest = member.head().digest::<Counter>();
     member.shutdown().await;
     drop(member);
-    assert_eq!(open(folder.path()).await.unwrap().head().digest::<Counter>(), digest);
+    assert_eq!(open(dir.path()).await.unwrap().head().digest::<Counter>(), digest);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_flipped_bit_before_the_end_is_an_error_that_names_the_record() {
-    let (folder, _) = filled(150).await;
-    let segments = segments(folder.path());
+    let (dir, _) = filled(150).await;
+    let segments = segments(dir.path());
     assert!(segments.len() >= 3, "{segments:?}");
     for (nth, segment) in segments.iter().enumerate() {
         let content = end(&std::fs::read(segment).unwrap());
@@ -188,61 +188,61 @@ async fn a_flipped_bit_before_the_end_is_an_error_that_names_the_record() {
         // Header, first block, middle; in the last segment not the very last block.
         for at in [3, 70, 100, content / 2, content - 600] {
             flip(segment, at);
-            let error = open(folder.path())
+            let error = open(dir.path())
                 .await
                 .err()
                 .unwrap_or_else(|| panic!("{name} byte {at} was not noticed"));
             assert_eq!(error.code(), "data_folder_damaged", "{error}");
             assert!(error.to_string().contains(&name), "byte {at} of {name} ({nth}): {error}");
-            let closed = verify_dir::<Counter, Rt>(TestDisk::open(folder.path()).await).await;
+            let closed = verify_dir::<Counter, Rt>(TestDisk::open(dir.path()).await).await;
             assert!(closed.is_err(), "{name} byte {at}");
             flip(segment, at);
         }
     }
-    open(folder.path()).await.expect("each was put right again").shutdown().await;
+    open(dir.path()).await.expect("each was put right again").shutdown().await;
     std::fs::remove_file(&segments[1]).unwrap();
-    refuses(folder.path(), "data_folder_incomplete", "log/0000000002.seg is missing").await;
+    assert_open_fails(dir.path(), "data_folder_incomplete", "log/0000000002.seg is missing").await;
     std::fs::remove_file(&segments[0]).unwrap();
-    refuses(folder.path(), "data_folder_incomplete", "there is no snapshot").await;
+    assert_open_fails(dir.path(), "data_folder_incomplete", "there is no snapshot").await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn snapshots_without_their_log_are_refused_and_no_other_is_begun() {
-    let (folder, _) = filled(5).await;
-    let member = open(folder.path()).await.unwrap();
+async fn snapshots_without_log_are_rejected_and_no_new_log_starts() {
+    let (dir, _) = filled(5).await;
+    let member = open(dir.path()).await.unwrap();
     member.snapshot().await.unwrap();
     member.shutdown().await;
     drop(member);
-    std::fs::remove_dir_all(folder.path().join("log")).unwrap();
+    std::fs::remove_dir_all(dir.path().join("log")).unwrap();
     for _ in 0..2 {
-        refuses(folder.path(), "data_folder_log_gone", "this member's log is gone").await;
-        assert!(!folder.path().join("log").exists(), "nothing was begun");
+        assert_open_fails(dir.path(), "data_folder_log_gone", "this member's log is gone").await;
+        assert!(!dir.path().join("log").exists(), "nothing was begun");
     }
     // A log was created, but nothing was written to it.
     let other = tempfile::tempdir().unwrap();
     let options = Options { initialize: false, ..single(TestDisk::open(other.path()).await) };
     Counting::open(options, NoTransport).await.unwrap().shutdown().await;
-    std::fs::rename(other.path().join("log"), folder.path().join("log")).unwrap();
-    refuses(folder.path(), "data_folder_log_gone", "this member's log is gone").await;
-    std::fs::remove_dir_all(folder.path().join("snapshots")).unwrap();
-    assert!(open(folder.path()).await.is_ok(), "without any it is a new one");
+    std::fs::rename(other.path().join("log"), dir.path().join("log")).unwrap();
+    assert_open_fails(dir.path(), "data_folder_log_gone", "this member's log is gone").await;
+    std::fs::remove_dir_all(dir.path().join("snapshots")).unwrap();
+    assert!(open(dir.path()).await.is_ok(), "without any it is a new one");
 }
 
 #[tokio::test(start_paused = true)]
-async fn files_that_were_not_completed_are_swept_away() {
-    let (folder, digest) = filled(20).await;
-    std::fs::write(folder.path().join("log/next.tmp"), [1; 100]).unwrap();
-    std::fs::create_dir_all(folder.path().join("snapshots")).unwrap();
-    std::fs::write(folder.path().join("snapshots/making.tmp"), [1; 100]).unwrap();
-    std::fs::write(folder.path().join("snapshots/00000000000000000005.snap"), [1; 10]).unwrap();
-    let member = open(folder.path()).await.unwrap();
+async fn incomplete_files_are_removed() {
+    let (dir, digest) = filled(20).await;
+    std::fs::write(dir.path().join("log/next.tmp"), [1; 100]).unwrap();
+    std::fs::create_dir_all(dir.path().join("snapshots")).unwrap();
+    std::fs::write(dir.path().join("snapshots/making.tmp"), [1; 100]).unwrap();
+    std::fs::write(dir.path().join("snapshots/00000000000000000005.snap"), [1; 10]).unwrap();
+    let member = open(dir.path()).await.unwrap();
     assert_eq!(member.head().digest::<Counter>(), digest);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_disk_refuses_writes_stays_readable_and_goes_on_once_there_is_room() {
-    let folder = tempfile::tempdir().unwrap();
-    let disk = TestDisk::open(folder.path()).await;
+async fn full_disk_rejects_writes_stays_readable_and_recovers() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = TestDisk::open(dir.path()).await;
     let faults = disk.faults.clone();
     let member = open_with(disk.clone(), |_| {}).await.unwrap();
     member.bootstrap(Epoch([7; 16]), Command::add(1)).await.unwrap();
@@ -256,7 +256,7 @@ async fn a_full_disk_refuses_writes_stays_readable_and_goes_on_once_there_is_roo
         assert!(written < 10_000);
     };
     assert_eq!((&error, error.code()), (&WriteError::DiskFull, "disk_full"));
-    assert_eq!((member.head().machine.sum, member.status().disk_full), (written, true));
+    assert_eq!((member.head().state.sum, member.status().disk_full), (written, true));
     assert_eq!(member.snapshot().await.unwrap_err().code(), "snapshot_not_written");
     assert!(
         member.status().snapshot_error.is_some(),
@@ -271,16 +271,16 @@ async fn a_full_disk_refuses_writes_stays_readable_and_goes_on_once_there_is_roo
             .map_err(|error| error.to_string())
     })
     .await;
-    assert_eq!(member.head().machine.sum, written + 1);
+    assert_eq!(member.head().state.sum, written + 1);
     member.shutdown().await;
     drop((member, disk));
-    assert_eq!(open(folder.path()).await.unwrap().head().machine.sum, written + 1);
+    assert_eq!(open(dir.path()).await.unwrap().head().state.sum, written + 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_block_that_waited_for_room_is_read_back() {
-    let folder = tempfile::tempdir().unwrap();
-    let disk = TestDisk::open(folder.path()).await;
+async fn block_that_waited_for_free_space_is_read_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = TestDisk::open(dir.path()).await;
     disk.faults.copy_on_write.store(true, SeqCst);
     let member = Arc::new(open_with(disk.clone(), |_| {}).await.unwrap());
     member.bootstrap(Epoch([7; 16]), Command::add(1)).await.unwrap();
@@ -298,11 +298,11 @@ async fn a_block_that_waited_for_room_is_read_back() {
     }
     member.shutdown().await;
     drop((member, disk));
-    assert_eq!(open(folder.path()).await.unwrap().head().machine.sum, 9);
+    assert_eq!(open(dir.path()).await.unwrap().head().state.sum, 9);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_whose_disk_is_full_hands_over_and_writes_go_on() {
+async fn leader_with_full_disk_steps_down_and_writes_continue() {
     let cluster = Cluster::of(3).await;
     let before = cluster.leader().await;
     let other = before % 3 + 1;
@@ -342,12 +342,12 @@ async fn a_leader_whose_disk_is_full_hands_over_and_writes_go_on() {
     assert!((due..=due + unknown).contains(&cluster.sum()));
     faults.full.store(false, SeqCst);
     until_true("it goes on", || !cluster.member(before).status().disk_full).await;
-    cluster.same().await;
+    cluster.wait_for_same_state().await;
     assert!((due..=due + unknown).contains(&cluster.sum()));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_whose_log_has_no_room_left_can_be_stopped() {
+async fn member_with_full_disk_can_be_stopped() {
     let cluster = Cluster::of(3).await;
     let leader = cluster.leader().await;
     let (full, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
@@ -375,7 +375,7 @@ async fn a_member_whose_log_has_no_room_left_can_be_stopped() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_whose_disk_stalls_hands_over_and_follows_once_it_is_back() {
+async fn leader_with_stalled_disk_steps_down_and_later_follows() {
     let cluster = Cluster::of(3).await;
     let before = cluster.leader().await;
     let other = before % 3 + 1;
@@ -409,14 +409,14 @@ async fn a_leader_whose_disk_stalls_hands_over_and_follows_once_it_is_back() {
     })
     .await;
     cluster.member(before).write(Command::add(1)).await.unwrap();
-    cluster.same().await;
+    cluster.wait_for_same_state().await;
     assert!((written + 1..=written + 1 + unknown).contains(&cluster.sum()), "{written} {unknown}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_sync_stops_the_member_and_a_restart_goes_on() {
-    let folder = tempfile::tempdir().unwrap();
-    let disk = TestDisk::open(folder.path()).await;
+async fn failed_sync_stops_member_and_restart_recovers() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = TestDisk::open(dir.path()).await;
     let faults = disk.faults.clone();
     let member = open_with(disk.clone(), |_| {}).await.unwrap();
     member.bootstrap(Epoch([7; 16]), Command::add(1)).await.unwrap();
@@ -433,17 +433,17 @@ async fn a_failed_sync_stops_the_member_and_a_restart_goes_on() {
         status.fatal.as_ref().is_some_and(|why| why.contains("input/output error")),
         "{status:?}"
     );
-    assert_eq!(member.head().machine.sum, 1, "still readable");
+    assert_eq!(member.head().state.sum, 1, "still readable");
     member.shutdown().await;
     drop((member, disk));
-    let sum = open(folder.path()).await.unwrap().head().machine.sum;
+    let sum = open(dir.path()).await.unwrap().head().state.sum;
     assert!((1..=2).contains(&sum), "{sum}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replica_that_differs_from_what_was_attested_serves_no_more() {
-    let (folder, _) = filled(5).await;
-    let member = open(folder.path()).await.unwrap();
+async fn diverged_replica_stops_serving() {
+    let (dir, _) = filled(5).await;
+    let member = open(dir.path()).await.unwrap();
     let opened = member.write(Command::System(SystemFact::CheckpointOpened)).await.unwrap();
     let (seq, root) = (opened.checkpoint.seq, member.head().root);
     let digest = member.head().digest::<Counter>();
@@ -466,11 +466,11 @@ async fn a_replica_that_differs_from_what_was_attested_serves_no_more() {
 /// The counter of an older version, which does not know the events of a note of 13 bytes.
 struct Older;
 
-impl Machine for Older {
-    type State = <Counter as Machine>::State;
+impl StateMachine for Older {
+    type State = <Counter as StateMachine>::State;
     type Command = Command;
-    type Event = <Counter as Machine>::Event;
-    type Rejection = <Counter as Machine>::Rejection;
+    type Event = <Counter as StateMachine>::Event;
+    type Rejection = <Counter as StateMachine>::Rejection;
     type Key = ();
     fn decide(
         state: &Self::State,
@@ -503,15 +503,15 @@ impl Machine for Older {
     fn time_ms(event: &Self::Event) -> u64 {
         Counter::time_ms(event)
     }
-    fn once(command: &Command) -> Option<cvlan_core::machine::Once> {
-        Counter::once(command)
+    fn dedup_id(command: &Command) -> Option<cvlan_core::machine::DedupId> {
+        Counter::dedup_id(command)
     }
-    fn number(command: &mut Command, once: cvlan_core::machine::Once) {
-        Counter::number(command, once);
+    fn set_dedup_id(command: &mut Command, once: cvlan_core::machine::DedupId) {
+        Counter::set_dedup_id(command, once);
     }
 
-    fn event_once(event: &Self::Event) -> Option<cvlan_core::machine::Once> {
-        Counter::event_once(event)
+    fn event_dedup_id(event: &Self::Event) -> Option<cvlan_core::machine::DedupId> {
+        Counter::event_dedup_id(event)
     }
     fn system(fact: SystemFact, id: [u8; 16]) -> Command {
         Counter::system(fact, id)
@@ -532,8 +532,8 @@ impl Machine for Older {
 
 #[tokio::test(start_paused = true)]
 async fn an_event_of_an_unknown_kind_stops_the_member() {
-    let (folder, _) = filled(5).await;
-    let member = open(folder.path()).await.unwrap();
+    let (dir, _) = filled(5).await;
+    let member = open(dir.path()).await.unwrap();
     let note = Bytes::from(vec![0; 13]);
     member.write(Command::Add { by: 1, times: 1, note, once: None }).await.unwrap();
     member.write(Command::add(1)).await.unwrap();
@@ -541,12 +541,12 @@ async fn an_event_of_an_unknown_kind_stops_the_member() {
     drop(member);
     let options = Options {
         clock: TokioClock::exact(),
-        ..Options::<Older>::single(TestDisk::open(folder.path()).await)
+        ..Options::<Older>::single(TestDisk::open(dir.path()).await)
     };
     let error = Member::<Older, Rt>::open(options, NoTransport).await.err().unwrap();
     assert_eq!(error.code(), "data_folder_unreadable");
     assert!(error.to_string().contains("kind 13 is not known"), "{error}");
-    assert!(open(folder.path()).await.is_ok(), "the newer version goes on");
+    assert!(open(dir.path()).await.is_ok(), "the newer version goes on");
 }
 
 /// A member on this disk that retains history for half a second, with nothing trimmed yet.
@@ -560,7 +560,7 @@ async fn trimming(disk: Arc<dyn Disk>) -> Counting {
 }
 
 /// Writes until whole files of history are old enough to be trimmed.
-async fn aged(member: &Counting) {
+async fn age_history(member: &Counting) {
     for by in 0..80 {
         let note = Bytes::from(vec![by as u8; 1000]);
         member.write(Command::Add { by, times: 1, note, once: None }).await.unwrap();
@@ -569,7 +569,7 @@ async fn aged(member: &Counting) {
         }
     }
     write_until(member, "the log allows a trim", || {
-        member.head().machine.history_from > member.status().history_from
+        member.head().state.history_from > member.status().history_from
     })
     .await;
 }
@@ -589,9 +589,9 @@ async fn write_until(member: &Counting, what: &str, holds: impl Fn() -> bool) {
 }
 
 /// Asserts that all remaining history is readable and matches the log's root.
-async fn is_whole(member: &Counting) -> Seq {
+async fn assert_history_intact(member: &Counting) -> Seq {
     // Prevents a trim between two reads.
-    let _reading = member.history_reading(Seq(1));
+    let _reading = member.pin_history(Seq(1));
     let (from, head) = (Seq(member.status().history_from), member.head());
     let report = member.log_verify(Some(head.seq)).await.unwrap();
     assert!(report.from >= from && report.seq == head.seq, "{report:?}");
@@ -605,30 +605,30 @@ async fn is_whole(member: &Counting) -> Seq {
 }
 
 #[tokio::test(start_paused = true)]
-async fn history_stays_until_the_state_that_is_left_begins_with_can_be_written() {
-    for room in ["snapshots/", "tiles/", ""] {
-        let folder = tempfile::tempdir().unwrap();
-        let disk = TestDisk::open(folder.path()).await;
-        *disk.faults.full_prefix.lock().unwrap() = room;
+async fn history_is_kept_until_base_snapshot_can_be_written() {
+    for free_bytes in ["snapshots/", "tiles/", ""] {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = TestDisk::open(dir.path()).await;
+        *disk.faults.full_prefix.lock().unwrap() = free_bytes;
         let member = trimming(disk.clone()).await;
         member.bootstrap(Epoch([7; 16]), Command::add(1)).await.unwrap();
-        aged(&member).await;
+        age_history(&member).await;
         disk.faults.full.store(true, SeqCst);
         member.history_hold(Seq(u64::MAX));
         tokio::time::sleep(Duration::from_millis(300)).await;
-        assert_eq!(is_whole(&member).await, Seq(1), "no room in {room}");
+        assert_eq!(assert_history_intact(&member).await, Seq(1), "no room in {free_bytes}");
         disk.faults.full.store(false, SeqCst);
         until_true("history is trimmed", || member.status().history_from > 1).await;
         // The pending trim completes afterwards.
         tokio::time::sleep(Duration::from_millis(200)).await;
-        assert!(is_whole(&member).await > Seq(1));
+        assert!(assert_history_intact(&member).await > Seq(1));
         member.shutdown().await;
     }
 }
 
 /// Allows a trim, and holds this job at the gate. Returns false if the trim finished before that
 /// job.
-async fn held_up(member: &Counting, gate: &Gate, job: i64) -> bool {
+async fn hold_trim_at(member: &Counting, gate: &Gate, job: i64) -> bool {
     let from = member.status().history_from;
     gate.close_at(job);
     member.history_hold(Seq(u64::MAX));
@@ -647,28 +647,28 @@ async fn held_up(member: &Counting, gate: &Gate, job: i64) -> bool {
 /// removing files.
 #[tokio::test(start_paused = true)]
 async fn a_stop_in_the_middle_of_a_trim_loses_nothing() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let mut stopped = Vec::new();
     for job in 1.. {
-        let disk = TestDisk::open(folder.path()).await;
+        let disk = TestDisk::open(dir.path()).await;
         let faults = disk.faults.clone();
         let member = trimming(disk.clone()).await;
         if job == 1 {
             member.bootstrap(Epoch([7; 16]), Command::add(1)).await.unwrap();
         }
-        aged(&member).await;
-        let from = is_whole(&member).await;
-        let before = held_up(&member, &faults.gate, job).await;
-        let sum = member.head().machine.sum;
+        age_history(&member).await;
+        let from = assert_history_intact(&member).await;
+        let before = hold_trim_at(&member, &faults.gate, job).await;
+        let sum = member.head().state.sum;
         let stop = tokio::spawn(async move { member.shutdown().await });
         tokio::time::sleep(Duration::from_millis(30)).await;
         faults.gate.open();
         tokio::time::timeout(Duration::from_secs(10), stop).await.expect("it stops").unwrap();
         drop(disk);
 
-        let member = trimming(TestDisk::open(folder.path()).await).await;
-        assert!(is_whole(&member).await >= from, "job {job}");
-        assert_eq!(member.head().machine.sum, sum);
+        let member = trimming(TestDisk::open(dir.path()).await).await;
+        assert!(assert_history_intact(&member).await >= from, "job {job}");
+        assert_eq!(member.head().state.sum, sum);
         member.shutdown().await;
         if !before {
             break;
@@ -679,27 +679,27 @@ async fn a_stop_in_the_middle_of_a_trim_loses_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_somebody_reads_stays_until_they_are_through() {
-    let folder = tempfile::tempdir().unwrap();
-    let member = trimming(TestDisk::open(folder.path()).await).await;
+async fn history_is_kept_while_it_is_being_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = trimming(TestDisk::open(dir.path()).await).await;
     member.bootstrap(Epoch([7; 16]), Command::add(1)).await.unwrap();
-    aged(&member).await;
-    let (reading, other) = (member.history_reading(Seq(1)), member.history_reading(Seq(60)));
+    age_history(&member).await;
+    let (reading, other) = (member.pin_history(Seq(1)), member.pin_history(Seq(60)));
     member.history_hold(Seq(u64::MAX));
     let settled = || tokio::time::sleep(Duration::from_millis(300));
     let still = async |from: u64| {
         settled().await;
-        assert!(is_whole(&member).await <= Seq(from));
+        assert!(assert_history_intact(&member).await <= Seq(from));
     };
     let gone = async |from: u64| {
         write_until(&member, "history is trimmed", || member.status().history_from > from).await;
         settled().await;
-        is_whole(&member).await
+        assert_history_intact(&member).await
     };
     still(1).await;
     drop(other);
     still(1).await;
-    reading.at(Seq(40));
+    reading.advance(Seq(40));
     let from = gone(1).await;
     assert!(from < Seq(40), "what lies before it is read, too");
     still(39).await;
@@ -711,33 +711,33 @@ async fn what_somebody_reads_stays_until_they_are_through() {
 /// A read starts at each job of a trim in turn. It either fails because the history is gone, or all
 /// of it stays readable.
 #[tokio::test(start_paused = true)]
-async fn who_begins_to_read_in_the_middle_of_a_trim_is_told_or_has_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let disk = TestDisk::open(folder.path()).await;
+async fn read_during_trim_fails_cleanly_or_gets_all_history() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = TestDisk::open(dir.path()).await;
     let faults = disk.faults.clone();
     let member = trimming(disk).await;
     member.bootstrap(Epoch([7; 16]), Command::add(1)).await.unwrap();
-    let (mut had, mut told) = (0, 0);
+    let (mut succeeded, mut failed) = (0, 0);
     for job in 1..=12 {
-        aged(&member).await;
+        age_history(&member).await;
         let from = Seq(member.status().history_from);
-        held_up(&member, &faults.gate, job).await;
-        let reading = member.history_reading(from);
+        hold_trim_at(&member, &faults.gate, job).await;
+        let reading = member.pin_history(from);
         faults.gate.open();
         match member.history(from, 1).await {
             Ok(_) => {
-                had += 1;
+                succeeded += 1;
                 tokio::time::sleep(Duration::from_millis(100)).await;
-                assert_eq!(is_whole(&member).await, from, "job {job}");
+                assert_eq!(assert_history_intact(&member).await, from, "job {job}");
             }
             Err(error) => {
-                told += 1;
+                failed += 1;
                 assert_eq!(error.code(), "history_gone");
             }
         }
         member.history_hold(Seq(1));
         drop(reading);
     }
-    assert!(had >= 4, "{had} {told}");
+    assert!(succeeded >= 4, "{succeeded} {failed}");
     member.shutdown().await;
 }

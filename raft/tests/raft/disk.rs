@@ -4,7 +4,7 @@
 //! blocks the runtime until the job is done. The simulated clock thus stands still during real I/O.
 
 use cvlan_raft::{Disk, File, FileDisk, Files, Freed, Job, Lane, OpenError};
-use cvlan_testkit::{PATIENCE, until};
+use cvlan_testkit::{TEST_TIMEOUT, until};
 use std::io;
 use std::path::Path;
 use std::sync::atomic::Ordering::SeqCst;
@@ -132,7 +132,7 @@ impl Disk for TestDisk {
             let (real, ..) = tokio::try_join!(log, read, work).unwrap();
             let (closed, wait) = channel();
             real.close(Box::new(move || closed.send(()).unwrap()));
-            wait.recv_timeout(PATIENCE).expect("the real disk closes");
+            wait.recv_timeout(TEST_TIMEOUT).expect("the real disk closes");
             freed();
         });
     }
@@ -169,7 +169,7 @@ async fn run_lane(
         // Only the thread of `Read` neither spins after a job nor has a low priority.
         real.run(Lane::Read, Box::new(job));
         loop {
-            let report = reports.recv_timeout(PATIENCE).expect("the job ends");
+            let report = reports.recv_timeout(TEST_TIMEOUT).expect("the job ends");
             let Progress::Stalled(_resume) = report else { break };
             wait_while(&faults.stalled).await;
         }
@@ -195,12 +195,12 @@ impl FaultyFiles<'_> {
 }
 
 impl Files for FaultyFiles<'_> {
-    fn list(&self, folder: &str) -> io::Result<Vec<String>> {
-        self.inner.list(folder)
+    fn list(&self, dir: &str) -> io::Result<Vec<String>> {
+        self.inner.list(dir)
     }
 
-    fn make_folder(&self, folder: &str) -> io::Result<()> {
-        self.inner.make_folder(folder)
+    fn create_dir(&self, dir: &str) -> io::Result<()> {
+        self.inner.create_dir(dir)
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn File>> {
@@ -229,8 +229,8 @@ impl Files for FaultyFiles<'_> {
         self.inner.remove(name)
     }
 
-    fn sync_folder(&self, folder: &str) -> io::Result<()> {
-        self.inner.sync_folder(folder)
+    fn sync_dir(&self, dir: &str) -> io::Result<()> {
+        self.inner.sync_dir(dir)
     }
 }
 

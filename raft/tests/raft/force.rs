@@ -7,7 +7,7 @@ use cvlan_core::id::{Epoch, Seq};
 use cvlan_core::machine::SystemFact;
 use cvlan_raft::counter::{Command, Counter};
 use cvlan_raft::{WriteError, force_new_cluster, verify_dir};
-use cvlan_testkit::{PATIENCE, until_true};
+use cvlan_testkit::{TEST_TIMEOUT, until_true};
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
@@ -19,12 +19,12 @@ async fn force(cluster: &Cluster, id: u64, from: Option<Epoch>) -> cvlan_raft::F
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_one_goes_on_with_all_it_has_and_the_others_never_come_back() {
+async fn last_member_continues_with_its_log_and_others_cannot_rejoin() {
     let cluster = Cluster::of(3).await;
     for by in 1..=50 {
         cluster.write(1, by).await;
     }
-    cluster.same().await;
+    cluster.wait_for_same_state().await;
     let before = cluster.member(2).head();
     for id in [1, 2, 3] {
         cluster.stop(id).await;
@@ -43,10 +43,10 @@ async fn the_last_one_goes_on_with_all_it_has_and_the_others_never_come_back() {
 
     cluster.start(2).await;
     let alone: Counting = cluster.member(2);
-    assert!(alone.writable(PATIENCE).await);
+    assert!(alone.writable(TEST_TIMEOUT).await);
     let head = alone.head();
     assert_eq!((head.epoch, head.seq), (NEXT, Seq(before.seq.0 + 1)));
-    assert_eq!(head.machine.sum, before.machine.sum);
+    assert_eq!(head.state.sum, before.state.sum);
     cluster.write(2, 1_000).await;
     alone.checkpoint().await.unwrap();
 
@@ -65,7 +65,7 @@ async fn the_last_one_goes_on_with_all_it_has_and_the_others_never_come_back() {
 
     // The history is continuous across both epochs, also for members that join later.
     cluster.join(4).await;
-    cluster.same().await;
+    cluster.wait_for_same_state().await;
     let report = cluster.member(4).log_verify(None).await.unwrap();
     assert_eq!((report.epoch, report.seq), (NEXT, alone.head().seq));
     assert_eq!((report.root, report.skipped), (alone.head().root, 0));
@@ -75,15 +75,15 @@ async fn the_last_one_goes_on_with_all_it_has_and_the_others_never_come_back() {
     let offline = verify_dir::<Counter, Rt>(cluster.options(2).await.disk).await.unwrap();
     assert_eq!((offline.root, offline.digest), (report.root, report.digest));
     cluster.start(2).await;
-    assert!(cluster.member(2).writable(PATIENCE).await);
+    assert!(cluster.member(2).writable(TEST_TIMEOUT).await);
 }
 
 /// Whichever write it crashes at, either the old log is unchanged or the new one accepts writes.
 #[tokio::test(start_paused = true)]
-async fn one_that_dies_on_the_way_is_forced_again_or_goes_on() {
+async fn crash_while_forcing_can_be_retried_or_has_completed() {
     let cluster = Cluster::of(3).await;
     cluster.write(1, 7).await;
-    cluster.same().await;
+    cluster.wait_for_same_state().await;
     for id in [1, 2, 3] {
         cluster.stop(id).await;
     }
@@ -108,13 +108,13 @@ async fn one_that_dies_on_the_way_is_forced_again_or_goes_on() {
     }
     assert!(writes > 0);
     cluster.start(2).await;
-    assert!(cluster.member(2).writable(PATIENCE).await);
+    assert!(cluster.member(2).writable(TEST_TIMEOUT).await);
     cluster.write(2, 1).await;
-    assert_eq!(cluster.member(2).head().machine.sum, 9);
+    assert_eq!(cluster.member(2).head().state.sum, 9);
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_appended_and_not_known_to_be_committed_is_kept() {
+async fn uncommitted_entries_are_kept() {
     let cluster = Cluster::of(3).await;
     let leader = cluster.leader().await;
     for id in cluster.ids().into_iter().filter(|id| *id != leader) {
@@ -137,17 +137,17 @@ async fn what_was_appended_and_not_known_to_be_committed_is_kept() {
     assert!(found.done && found.seq >= before.seq, "{found:?}");
     cluster.start(leader).await;
     let member = cluster.member(leader);
-    assert!(member.writable(PATIENCE).await);
+    assert!(member.writable(TEST_TIMEOUT).await);
     assert_eq!(member.head().seq.0, found.seq.0 + 1);
     assert_eq!(
-        member.head().machine.sum,
-        before.machine.sum + if found.seq > before.seq { 777 } else { 0 }
+        member.head().state.sum,
+        before.state.sum + if found.seq > before.seq { 777 } else { 0 }
     );
 }
 
 /// The process exited after a snapshot had arrived, but before the log recorded it.
 #[tokio::test(start_paused = true)]
-async fn it_begins_behind_a_snapshot_that_is_ahead_of_the_log() {
+async fn new_epoch_starts_after_snapshot_that_is_ahead_of_log() {
     let cluster = Cluster::of(3).await;
     let leader = cluster.leader().await;
     let behind = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
@@ -170,19 +170,19 @@ async fn it_begins_behind_a_snapshot_that_is_ahead_of_the_log() {
     assert_eq!((found.seq, found.done), (before.seq, true));
     for by in [1_000, 2_000] {
         cluster.start(behind).await;
-        assert!(cluster.member(behind).writable(PATIENCE).await);
+        assert!(cluster.member(behind).writable(TEST_TIMEOUT).await);
         cluster.write(behind, by).await;
         assert_eq!(cluster.member(behind).head().epoch, NEXT);
         cluster.stop(behind).await;
     }
     cluster.start(behind).await;
     let head = cluster.member(behind).head();
-    assert_eq!((head.seq, head.machine.sum), (Seq(before.seq.0 + 3), before.machine.sum + 3_000));
+    assert_eq!((head.seq, head.state.sum), (Seq(before.seq.0 + 3), before.state.sum + 3_000));
     assert_eq!(head.members.voters, [[behind].into()]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_running_log_begins_an_epoch() {
+async fn running_log_cannot_start_an_epoch() {
     let cluster = Cluster::of(1).await;
     let fact = SystemFact::EpochBegun { previous: EPOCH, member: 1 };
     let refused = cluster.member(1).write(Command::System(fact)).await;
@@ -193,10 +193,10 @@ async fn no_running_log_begins_an_epoch() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_room_it_ends_with_an_error_and_changes_nothing() {
+async fn full_disk_fails_and_changes_nothing() {
     let cluster = Cluster::of(3).await;
     cluster.write(1, 7).await;
-    cluster.same().await;
+    cluster.wait_for_same_state().await;
     for id in [1, 2, 3] {
         cluster.stop(id).await;
     }

@@ -31,11 +31,11 @@ struct Case {
 /// Member 2 is down while 1 and 3 commit three events. Then 3 is rolled back, and continues with 2.
 async fn check(case: Case) -> Cluster {
     let cluster = Cluster::with(3, |options| options.limits.purge_behind = 1).await;
-    cluster.same().await;
+    cluster.wait_for_same_state().await;
     cluster.kill(2).await;
     // This entry makes 3 the only possible leader of the new history.
     cluster.write(1, 1).await;
-    cluster.same().await;
+    cluster.wait_for_same_state().await;
     let (disk, common) = (tempfile::tempdir().unwrap(), cluster.member(1).head().seq.0);
     cluster.kill(3).await;
     copy(&cluster.path(3), disk.path());
@@ -43,7 +43,7 @@ async fn check(case: Case) -> Cluster {
     if case.same_term {
         until_true("member 3 replies", || {
             let peers = cluster.member(1).status().peers;
-            peers.iter().any(|peer| peer.id == 3 && peer.answered_ms.is_some_and(|ms| ms < 50))
+            peers.iter().any(|peer| peer.id == 3 && peer.last_response_ms.is_some_and(|ms| ms < 50))
         })
         .await;
         assert_eq!(cluster.member(1).transfer(Some(3)).await, Ok(3));
@@ -51,7 +51,7 @@ async fn check(case: Case) -> Cluster {
     for _ in 0..3 {
         cluster.write(1, 100).await;
     }
-    cluster.same().await;
+    cluster.wait_for_same_state().await;
     let (before, term) = (cluster.member(1).head(), cluster.member(1).status().term);
     tokio::time::sleep(COMMIT_SYNC).await;
     match case.partitioned {
@@ -82,7 +82,7 @@ async fn check(case: Case) -> Cluster {
     let lost = LostEvents { first: common + 1, last: before.seq.0, exact: true };
     until_true("member 1 reports the loss", || witness.status().lost_events.is_some()).await;
     assert_eq!(witness.status().lost_events, Some(lost));
-    assert_eq!(liveness::why(&witness.status(), &before.members), Some(liveness::FORKED));
+    assert_eq!(liveness::stall_reason(&witness.status(), &before.members), Some(liveness::FORKED));
     assert_eq!(witness.linearize().await, Err(MemberError::NoLeader));
     until_true("the others know of it", || {
         let peers = cluster.member(2).status().peers;
@@ -127,9 +127,9 @@ async fn a_forced_cluster_recovers_the_lost_events() {
     drop(options);
     cluster.start(1).await;
     cluster.write(1, 1).await;
-    assert_eq!(cluster.member(1).head().machine.sum, 303);
+    assert_eq!(cluster.member(1).head().state.sum, 303);
     cluster.join(4).await;
-    cluster.same().await;
+    cluster.wait_for_same_state().await;
 }
 
 #[tokio::test(start_paused = true)]

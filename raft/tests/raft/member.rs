@@ -8,12 +8,12 @@ use crate::disk::{TestDisk, file_disk};
 use crate::runtime::Rt;
 use bytes::Bytes;
 use cvlan_core::id::Seq;
-use cvlan_core::machine::Once;
+use cvlan_core::machine::DedupId;
 use cvlan_raft::counter::{Body, Command, Count, Counter, Refused};
 use cvlan_raft::{
     Applied, Limits, LogStore, NoTransport, OpenError, Options, WriteError, verify_dir,
 };
-use cvlan_testkit::{PATIENCE, until_true};
+use cvlan_testkit::{TEST_TIMEOUT, until_true};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -25,16 +25,16 @@ fn small() -> Limits {
         tail_bytes: 16 << 10,
         snapshot_events: 500,
         checkpoint_ms: 0,
-        leader_wait_ms: PATIENCE.as_millis() as u64,
+        leader_wait_ms: TEST_TIMEOUT.as_millis() as u64,
         ..Limits::default()
     }
 }
 
 async fn open_with(
-    folder: &Path,
+    dir: &Path,
     edit: impl FnOnce(&mut Options<Counter>),
 ) -> Result<Counting, OpenError> {
-    let disk = file_disk(folder).await;
+    let disk = file_disk(dir).await;
     let mut options = match Handle::current().runtime_flavor() {
         RuntimeFlavor::MultiThread => Options::single(disk),
         _ => single(TestDisk::over(disk)),
@@ -42,16 +42,16 @@ async fn open_with(
     options.limits = small();
     edit(&mut options);
     let member = Counting::open(options, NoTransport).await?;
-    assert!(member.writable(PATIENCE).await, "{:?}", member.status());
+    assert!(member.writable(TEST_TIMEOUT).await, "{:?}", member.status());
     Ok(member)
 }
 
-async fn open(folder: &Path) -> Counting {
-    open_with(folder, |_| {}).await.unwrap()
+async fn open(dir: &Path) -> Counting {
+    open_with(dir, |_| {}).await.unwrap()
 }
 
-async fn fresh(folder: &Path) -> Counting {
-    let member = open(folder).await;
+async fn open_new(dir: &Path) -> Counting {
+    let member = open(dir).await;
     assert_eq!(member.write(Command::add(1)).await.err(), Some(WriteError::NotBootstrapped));
     member.bootstrap(EPOCH, Command::add(1)).await.unwrap();
     assert_eq!(
@@ -86,14 +86,14 @@ async fn add(member: &Counting, callers: u64, n: u64) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn concurrent_writers_share_syncs_and_everything_is_there_after_a_reopen() {
-    let folder = tempfile::tempdir().unwrap();
-    let member = fresh(folder.path()).await;
+async fn concurrent_writers_share_syncs_and_writes_survive_reopen() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = open_new(dir.path()).await;
     add(&member, 50, 40).await;
     let head = member.head();
     let status = member.status();
     assert_eq!(
-        (head.machine.clone(), head.seq),
+        (head.state.clone(), head.seq),
         (Count { count: 2001, sum: 2001, history_from: 0 }, Seq(2001))
     );
     assert!(status.entries < 1500, "2001 commands in {} entries", status.entries);
@@ -102,46 +102,46 @@ async fn concurrent_writers_share_syncs_and_everything_is_there_after_a_reopen()
     member.shutdown().await;
     drop(member);
 
-    let member = open(folder.path()).await;
+    let member = open(dir.path()).await;
     assert_eq!(member.head().digest::<Counter>(), digest);
     add(&member, 1, 10).await;
-    assert_eq!(member.head().machine.sum, 2011);
+    assert_eq!(member.head().state.sum, 2011);
     let report = member.log_verify(None).await.unwrap();
     assert_eq!((report.events, report.digest), (2011, member.head().digest::<Counter>()));
     member.shutdown().await;
     drop(member);
-    let closed = verify_dir::<Counter, Rt>(TestDisk::open(folder.path()).await).await.unwrap();
+    let closed = verify_dir::<Counter, Rt>(TestDisk::open(dir.path()).await).await.unwrap();
     assert_eq!(closed, report);
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_folder_is_free_once_a_member_has_stopped_whoever_has_a_handle() {
+async fn directory_is_unlocked_after_stop_despite_open_handles() {
     for store in [LogStore::Wal, LogStore::Sled] {
-        let folder = tempfile::tempdir().unwrap();
-        let disk = || LogStore::open(Some(store), folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let disk = || LogStore::open(Some(store), dir.path());
         let open = async |disk| Counting::open(single(TestDisk::over(disk)), NoTransport).await;
         let first_disk = disk().unwrap();
         let member = open(first_disk.clone()).await.unwrap();
-        assert!(member.writable(PATIENCE).await);
+        assert!(member.writable(TEST_TIMEOUT).await);
         member.bootstrap(EPOCH, Command::add(1)).await.unwrap();
         let handles = (member.clone(), disk().err().map(|error| error.code()));
         assert_eq!(handles.1, Some("data_folder_locked"), "{store}");
         member.shutdown().await;
         let again = open(disk().unwrap()).await.unwrap();
-        assert!(again.writable(PATIENCE).await);
+        assert!(again.writable(TEST_TIMEOUT).await);
         assert_eq!(member.write(Command::add(1)).await.err(), Some(WriteError::Stopped));
-        assert_eq!((member.head().machine.sum, again.head().machine.sum), (1, 1));
+        assert_eq!((member.head().state.sum, again.head().state.sum), (1, 1));
         again.shutdown().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_written_while_the_next_is_decided_is_what_everybody_folds() {
-    let folder = tempfile::tempdir().unwrap();
+async fn pipelined_entries_match_the_replayed_state() {
+    let dir = tempfile::tempdir().unwrap();
     let edit = |options: &mut Options<Counter>| {
         options.limits = Limits { entry_bytes: 2048, ..small() };
     };
-    let member = open_with(folder.path(), edit).await.unwrap();
+    let member = open_with(dir.path(), edit).await.unwrap();
     member.bootstrap(EPOCH, Command::add(1)).await.unwrap();
     let callers: Vec<_> = (1..=16u64)
         .map(|session| {
@@ -153,24 +153,24 @@ async fn what_is_written_while_the_next_is_decided_is_what_everybody_folds() {
                     }
                     let (times, note) =
                         (((session + n) % 5) as u32, Bytes::from(vec![session as u8; 40]));
-                    let once = Some(Once { session, n });
+                    let once = Some(DedupId { session, n });
                     let add = Command::Add { by: 1, times, note: note.clone(), once };
-                    let answer = member.write(add.clone()).await.unwrap();
-                    let numbers = (answer.first_seq.0..).take(answer.events.len());
+                    let response = member.write(add.clone()).await.unwrap();
+                    let numbers = (response.first_seq.0..).take(response.events.len());
                     assert!(
-                        answer.events.iter().map(|event| event.seq.0).eq(numbers),
+                        response.events.iter().map(|event| event.seq.0).eq(numbers),
                         "{:?}",
-                        answer.events
+                        response.events
                     );
-                    assert_eq!(answer.events.len(), times as usize);
+                    assert_eq!(response.events.len(), times as usize);
                     assert!(
-                        answer
+                        response
                             .events
                             .iter()
                             .all(|event| event.body == Body::Added { by: 1, note: note.clone() })
                     );
                     let again = member.write(add).await.unwrap();
-                    assert_eq!((again.first_seq, again.repeated), (answer.first_seq, times > 0));
+                    assert_eq!((again.first_seq, again.repeated), (response.first_seq, times > 0));
                     assert_eq!(
                         member.write(Command::Refuse).await.err(),
                         Some(WriteError::Rejected(Refused))
@@ -183,7 +183,7 @@ async fn what_is_written_while_the_next_is_decided_is_what_everybody_folds() {
         caller.await.unwrap();
     }
     let head = member.head();
-    assert_eq!(head.machine.count, 1 + 16 * 30 * 2);
+    assert_eq!(head.state.count, 1 + 16 * 30 * 2);
     let report = member.log_verify(Some(head.seq)).await.unwrap();
     assert_eq!(
         (report.seq, report.root, report.digest),
@@ -199,16 +199,16 @@ async fn what_is_written_while_the_next_is_decided_is_what_everybody_folds() {
 
 #[test]
 fn a_killed_member_has_lost_nothing() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let mut sum = 0;
     for life in 0..5 {
         let runtime = tokio::runtime::Runtime::new().unwrap();
         runtime.block_on(async {
             let member =
-                if life == 0 { fresh(folder.path()).await } else { open(folder.path()).await };
-            assert!(member.head().machine.sum >= sum, "life {life}");
+                if life == 0 { open_new(dir.path()).await } else { open(dir.path()).await };
+            assert!(member.head().state.sum >= sum, "life {life}");
             add(&member, 8, 20).await;
-            sum = member.head().machine.sum;
+            sum = member.head().state.sum;
         });
         // Every task is dropped at its current `await`.
         drop(runtime);
@@ -217,11 +217,15 @@ fn a_killed_member_has_lost_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_numbered_command_is_carried_out_once_also_across_a_reopen() {
-    let folder = tempfile::tempdir().unwrap();
-    let member = fresh(folder.path()).await;
-    let command =
-        Command::Add { by: 5, times: 3, note: Bytes::new(), once: Some(Once { session: 9, n: 1 }) };
+async fn numbered_command_is_executed_once_across_reopen() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = open_new(dir.path()).await;
+    let command = Command::Add {
+        by: 5,
+        times: 3,
+        note: Bytes::new(),
+        once: Some(DedupId { session: 9, n: 1 }),
+    };
     // Sent again while the first is still in flight.
     let (first, second) =
         tokio::join!(member.write(command.clone()), member.write(command.clone()));
@@ -231,13 +235,13 @@ async fn a_numbered_command_is_carried_out_once_also_across_a_reopen() {
     assert_eq!(first.events.len(), 3);
     member.shutdown().await;
     drop(member);
-    let member = open(folder.path()).await;
+    let member = open(dir.path()).await;
     let third = member.write(command.clone()).await.unwrap();
     assert_eq!(
         (third.repeated, third.checkpoint, &*third.events),
         (true, first.checkpoint, &*first.events)
     );
-    assert_eq!(member.head().machine.sum, 1 + 15);
+    assert_eq!(member.head().state.sum, 1 + 15);
     for n in 2..=1026 {
         member.write(Command::add_once(0, 9, n)).await.unwrap();
     }
@@ -246,13 +250,13 @@ async fn a_numbered_command_is_carried_out_once_also_across_a_reopen() {
 
 #[tokio::test(start_paused = true)]
 async fn rejections_and_commands_without_effect_append_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    let member = fresh(folder.path()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let member = open_new(dir.path()).await;
     let before = member.status().last_index;
     assert_eq!(member.write(Command::Refuse).await.err(), Some(WriteError::Rejected(Refused)));
     let nothing = Command::Add { by: 1, times: 0, note: Bytes::new(), once: None };
-    let answer = member.write(nothing).await.unwrap();
-    assert_eq!((answer.checkpoint, answer.events.len()), (member.head().checkpoint(), 0));
+    let response = member.write(nothing).await.unwrap();
+    assert_eq!((response.checkpoint, response.events.len()), (member.head().checkpoint(), 0));
     let huge = Command::Add { by: 1, times: 5, note: vec![0; 1 << 20].into(), once: None };
     let error = member.write(huge).await.err().unwrap();
     assert!(matches!(error, WriteError::TooLarge { .. }), "{error}");
@@ -263,8 +267,8 @@ async fn rejections_and_commands_without_effect_append_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn a_bad_newest_snapshot_means_an_older_one_and_a_longer_replay() {
-    let folder = tempfile::tempdir().unwrap();
-    let member = fresh(folder.path()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let member = open_new(dir.path()).await;
     let mut digests = Vec::new();
     for _ in 0..3 {
         add(&member, 20, 40).await;
@@ -274,14 +278,14 @@ async fn a_bad_newest_snapshot_means_an_older_one_and_a_longer_replay() {
     }
     member.shutdown().await;
     drop(member);
-    let mut snapshots: Vec<_> = std::fs::read_dir(folder.path().join("snapshots"))
+    let mut snapshots: Vec<_> = std::fs::read_dir(dir.path().join("snapshots"))
         .unwrap()
         .map(|entry| entry.unwrap().path())
         .collect();
     snapshots.sort();
     assert!(snapshots.len() >= 2 && snapshots.len() <= 3, "{snapshots:?}");
     while let Some(newest) = snapshots.pop() {
-        let member = open(folder.path()).await;
+        let member = open(dir.path()).await;
         assert_eq!(&member.head().digest::<Counter>(), digests.last().unwrap());
         member.shutdown().await;
         drop(member);
@@ -291,16 +295,16 @@ async fn a_bad_newest_snapshot_means_an_older_one_and_a_longer_replay() {
         std::fs::write(&newest, bytes).unwrap();
     }
     // Without any snapshot: the whole log.
-    let member = open(folder.path()).await;
+    let member = open(dir.path()).await;
     assert_eq!(&member.head().digest::<Counter>(), digests.last().unwrap());
 }
 
 #[tokio::test(start_paused = true)]
 async fn observers_see_every_entry_once_in_order_and_history_serves_the_same_bytes() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let seen: Arc<Mutex<Vec<(Seq, Bytes)>>> = Arc::default();
     let noting = seen.clone();
-    let member = open_with(folder.path(), |options| {
+    let member = open_with(dir.path(), |options| {
         options.observers.push(Arc::new(move |applied: &Applied<Counter>| {
             assert_eq!(applied.events.last().unwrap().seq, applied.head.seq);
             let pairs =
@@ -351,8 +355,8 @@ async fn observers_see_every_entry_once_in_order_and_history_serves_the_same_byt
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_checkpoint_is_attested_and_the_log_replays_to_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let member = fresh(folder.path()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let member = open_new(dir.path()).await;
     let writer = member.clone();
     let writing = tokio::spawn(async move { add(&writer, 20, 100).await });
     let mut attested = Vec::new();
@@ -378,15 +382,15 @@ async fn a_checkpoint_is_attested_and_the_log_replays_to_it() {
     assert_eq!(member.status().diverged, None);
     member.shutdown().await;
     drop(member);
-    let member = open(folder.path()).await;
+    let member = open(dir.path()).await;
     assert_eq!(member.log_verify(None).await.unwrap().checkpoints.len(), 3);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_purge_moves_a_marker_and_history_stays() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let edit = |options: &mut Options<Counter>| options.limits.purge_behind = 20;
-    let member = open_with(folder.path(), edit).await.unwrap();
+    let member = open_with(dir.path(), edit).await.unwrap();
     member.bootstrap(EPOCH, Command::add(1)).await.unwrap();
     add(&member, 1, 300).await;
     member.snapshot().await.unwrap();
@@ -400,32 +404,31 @@ async fn a_purge_moves_a_marker_and_history_stays() {
     assert_eq!((report.events, report.digest), (401, head.digest::<Counter>()));
     member.shutdown().await;
     drop(member);
-    let member = open_with(folder.path(), edit).await.unwrap();
+    let member = open_with(dir.path(), edit).await.unwrap();
     assert_eq!(member.head().digest::<Counter>(), head.digest::<Counter>());
     assert_eq!(member.history(Seq(1), 1000).await.unwrap(), history);
     add(&member, 1, 5).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_queue_is_busy_and_a_stopped_member_says_so() {
-    let folder = tempfile::tempdir().unwrap();
-    let member = open_with(folder.path(), |options| options.limits.queue = 4).await.unwrap();
+async fn full_queue_reports_busy_and_stopped_member_reports_stopped() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = open_with(dir.path(), |options| options.limits.queue = 4).await.unwrap();
     member.bootstrap(EPOCH, Command::add(1)).await.unwrap();
     let many: Vec<_> = (0..2000).map(|_| member.write(Command::add(1))).collect();
     let results = futures_util::future::join_all(many).await;
     let busy = results.iter().filter(|result| matches!(result, Err(WriteError::Busy))).count();
     let good = results.iter().filter(|result| result.is_ok()).count();
     assert!(busy > 0 && good > 0 && busy + good == 2000, "{busy} busy, {good} good");
-    assert_eq!(member.head().machine.sum, 1 + good as u64);
+    assert_eq!(member.head().state.sum, 1 + good as u64);
     member.shutdown().await;
     assert_eq!(member.write(Command::add(1)).await.err(), Some(WriteError::Stopped));
 }
 
 #[tokio::test(start_paused = true)]
-async fn checkpoints_follow_changes_by_themselves() {
-    let folder = tempfile::tempdir().unwrap();
-    let member =
-        open_with(folder.path(), |options| options.limits.checkpoint_ms = 20).await.unwrap();
+async fn checkpoints_follow_changes_automatically() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = open_with(dir.path(), |options| options.limits.checkpoint_ms = 20).await.unwrap();
     member.bootstrap(EPOCH, Command::add(1)).await.unwrap();
     let attested = async |seq: u64| {
         until_true("a checkpoint is attested", || member.head().seq.0 >= seq).await;

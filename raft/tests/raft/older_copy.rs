@@ -27,22 +27,22 @@ async fn a_voter_on_an_older_copy_does_not_count_and_does_not_vote() {
     let leader = cluster.leader().await;
     let (old, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     cluster.stop(old).await;
-    let (folder, kept) = (cluster.path(old), tempfile::tempdir().unwrap());
-    copy(&folder, kept.path());
+    let (dir, kept) = (cluster.path(old), tempfile::tempdir().unwrap());
+    copy(&dir, kept.path());
     cluster.start(old).await;
     for _ in 0..20 {
         cluster.write(leader, 1).await;
     }
-    cluster.same().await;
+    cluster.wait_for_same_state().await;
     until_true("all is acknowledged", || {
         cluster.member(leader).status().peers.iter().all(|peer| peer.behind == Some(0))
     })
     .await;
     cluster.stop(old).await;
     for name in ["log", "snapshots"] {
-        let _ = fs::remove_dir_all(folder.join(name));
+        let _ = fs::remove_dir_all(dir.join(name));
     }
-    copy(kept.path(), &folder);
+    copy(kept.path(), &dir);
     cluster.start(old).await;
 
     until_true("it knows", || cluster.member(old).status().regressed).await;
@@ -52,7 +52,7 @@ async fn a_voter_on_an_older_copy_does_not_count_and_does_not_vote() {
     })
     .await;
     cluster.write(leader, 1).await;
-    assert!(cluster.member(old).head().machine.sum < cluster.sum(), "it takes no entries");
+    assert!(cluster.member(old).head().state.sum < cluster.sum(), "it takes no entries");
     // The leader alone has no quorum, and the others never form one without it.
     cluster.kill(leader).await;
     tokio::time::sleep(Duration::from_secs(2)).await;
@@ -72,7 +72,7 @@ async fn a_voter_on_an_older_copy_does_not_count_and_does_not_vote() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_member_says_how_far_it_is_behind() {
+async fn new_member_reports_its_lag() {
     let cluster = Cluster::of(1).await;
     for _ in 0..300 {
         cluster.write(1, 1).await;

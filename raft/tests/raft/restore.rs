@@ -7,21 +7,23 @@ use bytes::Bytes;
 use cvlan_core::id::{Epoch, Seq};
 use cvlan_core::log::entry_decode;
 use cvlan_raft::counter::{Command, Counter};
-use cvlan_raft::{Base, Item, NoTransport, OpenError, Options, Restored, restore, verify_dir};
-use cvlan_testkit::{PATIENCE, until};
+use cvlan_raft::{
+    BaseSnapshot, Item, NoTransport, OpenError, Options, Restored, restore, verify_dir,
+};
+use cvlan_testkit::{TEST_TIMEOUT, until};
 use sha2::{Digest, Sha256};
 use std::io;
 use std::path::Path;
 
 const NEXT: Epoch = Epoch([9; 16]);
 
-async fn options(folder: &Path, member: u64) -> Options<Counter> {
-    Options { member, ..single(TestDisk::open(folder).await) }
+async fn options(dir: &Path, member: u64) -> Options<Counter> {
+    Options { member, ..single(TestDisk::open(dir).await) }
 }
 
-async fn open(folder: &Path, member: u64) -> Counting {
-    let log = Counting::open(options(folder, member).await, NoTransport).await.unwrap();
-    assert!(log.writable(PATIENCE).await);
+async fn open(dir: &Path, member: u64) -> Counting {
+    let log = Counting::open(options(dir, member).await, NoTransport).await.unwrap();
+    assert!(log.writable(TEST_TIMEOUT).await);
     log
 }
 
@@ -55,19 +57,19 @@ fn frames(all: &[Restored]) -> Vec<Bytes> {
     all.iter().filter_map(frame).collect()
 }
 
-async fn again(
-    folder: &Path,
+async fn restore_into(
+    dir: &Path,
     member: u64,
     all: &[Restored],
     fits: Result<(), String>,
 ) -> Result<cvlan_raft::Forced, OpenError> {
     let mut all = all.iter().cloned();
-    restore::<Counter, Rt>(&options(folder, member).await, None, || Ok(all.next()), |_| fits, NEXT)
+    restore::<Counter, Rt>(&options(dir, member).await, None, || Ok(all.next()), |_| fits, NEXT)
         .await
 }
 
 #[tokio::test(start_paused = true)]
-async fn history_comes_back_in_a_new_epoch() {
+async fn history_is_restored_in_a_new_epoch() {
     let (old, new) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let log = open(old.path(), 1).await;
     log.bootstrap(EPOCH, Command::add(1)).await.unwrap();
@@ -82,11 +84,11 @@ async fn history_comes_back_in_a_new_epoch() {
     assert!(all.iter().any(|item| matches!(item, Restored::Members(_))));
     log.shutdown().await;
 
-    let forced = again(new.path(), 6, &all, Ok(())).await.unwrap();
+    let forced = restore_into(new.path(), 6, &all, Ok(())).await.unwrap();
     assert_eq!((forced.epoch, forced.seq, forced.done), (EPOCH, head.seq, true));
     let log = open(new.path(), 6).await;
     let now = log.head();
-    assert_eq!((now.epoch, now.seq.0, now.machine.sum), (NEXT, head.seq.0 + 1, head.machine.sum));
+    assert_eq!((now.epoch, now.seq.0, now.state.sum), (NEXT, head.seq.0 + 1, head.state.sum));
     assert_eq!(now.members.voters.iter().flatten().copied().collect::<Vec<_>>(), [6]);
     let two_epochs = all_of(&log, 7).await;
     let now_frames = frames(&two_epochs);
@@ -117,9 +119,12 @@ async fn history_comes_back_in_a_new_epoch() {
     assert_eq!((report.epoch, report.events), (Epoch([11; 16]), head.seq.0 + 2));
 
     // A restore fails over an existing log, with a state that does not match, and on a read error.
-    assert!(matches!(again(new.path(), 6, &all, Ok(())).await, Err(OpenError::Incomplete(_))));
+    assert!(matches!(
+        restore_into(new.path(), 6, &all, Ok(())).await,
+        Err(OpenError::Incomplete(_))
+    ));
     let none = tempfile::tempdir().unwrap();
-    let refused = again(none.path(), 6, &all, Err("another cluster's".into())).await;
+    let refused = restore_into(none.path(), 6, &all, Err("another cluster's".into())).await;
     assert!(matches!(refused, Err(OpenError::Incomplete(why)) if why == "another cluster's"));
     let none = tempfile::tempdir().unwrap();
     let cut = || Err(io::Error::other("cut off"));
@@ -129,23 +134,23 @@ async fn history_comes_back_in_a_new_epoch() {
 }
 
 /// The same state except for its last byte: a state that the log never reached.
-fn forged(base: &Base) -> Base {
+fn forged(base: &BaseSnapshot) -> BaseSnapshot {
     let mut saved = zstd::bulk::decompress(&base.packed, base.length as usize).unwrap();
     let last = saved.len() - 17;
     saved[last] ^= 1;
     let digest = <[u8; 32]>::from(Sha256::digest(&saved));
-    Base { digest, packed: zstd::bulk::compress(&saved, 1).unwrap().into(), ..base.clone() }
+    BaseSnapshot { digest, packed: zstd::bulk::compress(&saved, 1).unwrap().into(), ..base.clone() }
 }
 
 #[tokio::test(start_paused = true)]
-async fn trimmed_history_comes_back_behind_the_state_before_it() {
+async fn trimmed_history_is_restored_after_its_base_snapshot() {
     let old = tempfile::tempdir().unwrap();
     let mut options_old = options(old.path(), 1).await;
     let limits = &mut options_old.limits;
     (limits.segment_bytes, limits.tail_bytes, limits.purge_behind) = (16 << 10, 4 << 10, 5);
     (limits.history_ms, limits.history_check_ms, limits.snapshot_events) = (300, 20, 20);
     let log = Counting::open(options_old, NoTransport).await.unwrap();
-    assert!(log.writable(PATIENCE).await);
+    assert!(log.writable(TEST_TIMEOUT).await);
     log.bootstrap(EPOCH, Command::add(1)).await.unwrap();
     until("history is trimmed", async || {
         let note = Bytes::from(vec![7; 1500]);
@@ -178,7 +183,7 @@ async fn trimmed_history_comes_back_behind_the_state_before_it() {
     log.shutdown().await;
     drop(log);
 
-    let back = async |base: &Base, all: &[Restored]| {
+    let back = async |base: &BaseSnapshot, all: &[Restored]| {
         let new = tempfile::tempdir().unwrap();
         let (mut items, base) = (all.iter().cloned(), Some(base.clone()));
         let next = || Ok(items.next());
@@ -193,7 +198,7 @@ async fn trimmed_history_comes_back_behind_the_state_before_it() {
     for _ in 0..2 {
         let log = open(new.path(), 6).await;
         let now = log.head();
-        assert_eq!((now.epoch, now.machine.sum), (NEXT, head.machine.sum));
+        assert_eq!((now.epoch, now.state.sum), (NEXT, head.state.sum));
         assert_eq!(log.status().history_from, base.seq.0 + 1);
         log.write(Command::add(0)).await.unwrap();
         let proof = log.prove(head.seq, Some(head.seq), Some(base.seq)).await.unwrap();
@@ -210,7 +215,7 @@ async fn trimmed_history_comes_back_behind_the_state_before_it() {
     let report = verify_dir::<Counter, Rt>(TestDisk::open(new.path()).await).await.unwrap();
     assert_eq!((report.epoch, report.from.0), (NEXT, base.seq.0 + 1));
 
-    let other = |change: &dyn Fn(&mut Base)| {
+    let other = |change: &dyn Fn(&mut BaseSnapshot)| {
         let mut base = base.clone();
         change(&mut base);
         base

@@ -3,16 +3,16 @@
 
 use crate::common::{Cluster, Counting};
 use cvlan_core::id::Seq;
-use cvlan_core::log::proof::{continued, included};
+use cvlan_core::log::proof::{check_continuation, verify_inclusion};
 use cvlan_raft::VerifyReport;
 use cvlan_raft::counter::{Command, Counter};
-use cvlan_testkit::{PATIENCE, until, until_true};
+use cvlan_testkit::{TEST_TIMEOUT, until, until_true};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-fn files(cluster: &Cluster, id: u64, folder: &str) -> BTreeSet<String> {
-    let Ok(all) = std::fs::read_dir(cluster.path(id).join(folder)) else { return BTreeSet::new() };
+fn files(cluster: &Cluster, id: u64, dir: &str) -> BTreeSet<String> {
+    let Ok(all) = std::fs::read_dir(cluster.path(id).join(dir)) else { return BTreeSet::new() };
     all.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
 }
 
@@ -37,7 +37,7 @@ async fn snapshots(cluster: &Cluster) {
 /// start of history moves, and the new base snapshot follows later.
 async fn replayed(member: &Counting) -> VerifyReport {
     // Time passes, and nothing more is trimmed in the meantime.
-    let _reading = member.history_reading(Seq(1));
+    let _reading = member.pin_history(Seq(1));
     until("a replay begins where history does", async || {
         let report = member.log_verify(None).await.unwrap();
         match member.status().history_from {
@@ -50,8 +50,8 @@ async fn replayed(member: &Counting) -> VerifyReport {
 
 /// Asserts that the remaining history is readable and provable, and that nothing before it is
 /// readable.
-async fn holds(member: &Counting) {
-    let _reading = member.history_reading(Seq(1));
+async fn assert_retained(member: &Counting) {
+    let _reading = member.pin_history(Seq(1));
     let (from, head) = (member.status().history_from, member.head());
     assert!(from > 1);
     assert_eq!(member.history(Seq(from - 1), 1).await.unwrap_err().code(), "history_gone");
@@ -69,13 +69,13 @@ async fn holds(member: &Counting) {
         let old = Seq(1 + event / 2);
         let proof = member.prove(head.seq, Some(Seq(event)), Some(old)).await.unwrap();
         let (is, was) = (proof.inclusion.unwrap(), proof.consistency.unwrap());
-        assert!(included(is.leaf, event - 1, head.seq.0, &head.root, &is.path));
-        assert!(continued(old.0, &was.root, head.seq.0, &head.root, &was.path));
+        assert!(verify_inclusion(is.leaf, event - 1, head.seq.0, &head.root, &is.path));
+        assert!(check_continuation(old.0, &was.root, head.seq.0, &head.root, &was.path));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn history_goes_where_the_log_says_so_and_stays_where_it_is_held() {
+async fn history_is_trimmed_as_logged_unless_it_is_held() {
     let cluster = Cluster::with(3, |options| {
         options.limits.purge_behind = 10;
         options.limits.history_ms = 1500;
@@ -89,10 +89,10 @@ async fn history_goes_where_the_log_says_so_and_stays_where_it_is_held() {
     snapshots(&cluster).await;
     tokio::time::sleep(Duration::from_millis(1600)).await;
     cluster.write(1, 1).await;
-    let let_go = || cluster.member(1).head().machine.history_from;
+    let let_go = || cluster.member(1).head().state.history_from;
     for id in [1, 2] {
         until_true("history is trimmed", || cluster.member(id).status().history_from > 60).await;
-        holds(&cluster.member(id)).await;
+        assert_retained(&cluster.member(id)).await;
     }
     let after = files(&cluster, 1, "log");
     assert!(after.first() > Some(&first), "{first:?} {after:?}");
@@ -101,10 +101,10 @@ async fn history_goes_where_the_log_says_so_and_stays_where_it_is_held() {
     assert!(cluster.member(1).status().history_from <= trimmed, "whole files alone go");
     until_true("it is held", || cluster.member(3).status().history_from > 1).await;
     assert!(cluster.member(3).status().history_from <= 40, "no more than is held");
-    holds(&cluster.member(3)).await;
+    assert_retained(&cluster.member(3)).await;
     cluster.member(3).history_hold(Seq(u64::MAX));
     until_true("it is not held any more", || cluster.member(3).status().history_from > 60).await;
-    cluster.same().await;
+    cluster.wait_for_same_state().await;
 
     // Each member reopens with its history. A new member gets only the retained history.
     for id in [3, 2, 1] {
@@ -114,15 +114,15 @@ async fn history_goes_where_the_log_says_so_and_stays_where_it_is_held() {
         let member = cluster.member(id);
         until_true("it is back", || cluster.member(id).status().leader.is_some()).await;
         assert!(member.status().history_from >= from, "{from}");
-        holds(&member).await;
+        assert_retained(&member).await;
     }
-    cluster.same().await;
+    cluster.wait_for_same_state().await;
     assert_eq!(let_go(), trimmed);
     cluster.join(4).await;
     assert!(cluster.member(4).status().history_from > 1);
     let least =
         cluster.ids().into_iter().map(|id| cluster.member(id).status().history_from).min().unwrap();
-    let trimmed = || cluster.member(4).head().machine.history_from;
+    let trimmed = || cluster.member(4).head().state.history_from;
     until_true("the fourth has what is kept", || {
         let from = cluster.member(4).status().history_from;
         from >= least && from <= trimmed().max(least)
@@ -135,17 +135,17 @@ async fn history_goes_where_the_log_says_so_and_stays_where_it_is_held() {
         let proof = member.prove(head.seq, Some(from), Some(Seq(from.0 + 3))).await.unwrap();
         assert_eq!((proof.root, proof.consistency.is_some()), (head.root, true));
         assert_eq!(
-            member.hide(Seq(from.0 - 1), vec![]).await.unwrap().len() as u32,
+            member.subtree_roots(Seq(from.0 - 1), vec![]).await.unwrap().len() as u32,
             (from.0 - 1).count_ones()
         );
         from
     };
     fill(&cluster, 20).await;
-    cluster.same().await;
+    cluster.wait_for_same_state().await;
     let fourth = late(4).await;
     // It fetches the base snapshot, and can be backed up like the others.
     cluster.member(1).checkpoint().await.unwrap();
-    cluster.same().await;
+    cluster.wait_for_same_state().await;
     let report = replayed(&cluster.member(4)).await;
     assert!(!report.checkpoints.is_empty());
     cluster.stop(4).await;
@@ -153,11 +153,11 @@ async fn history_goes_where_the_log_says_so_and_stays_where_it_is_held() {
     until_true("it is back", || cluster.member(4).status().leader.is_some()).await;
     assert!(late(4).await >= fourth, "also after a restart");
     fill(&cluster, 30).await;
-    cluster.same().await;
+    cluster.wait_for_same_state().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn snapshots_beside_the_first_trim_leave_what_history_begins_with() {
+async fn snapshots_during_first_trim_keep_the_base_snapshot() {
     let cluster = Cluster::with(1, |options| {
         options.limits.purge_behind = 10;
         options.limits.history_ms = 500;
@@ -168,7 +168,7 @@ async fn snapshots_beside_the_first_trim_leave_what_history_begins_with() {
     cluster.faults(1).work_ms.store(20, SeqCst);
     fill(&cluster, 60).await;
     // Take snapshots back to back, so that one is always queued behind the trim's disk job.
-    let end = tokio::time::Instant::now() + PATIENCE;
+    let end = tokio::time::Instant::now() + TEST_TIMEOUT;
     while member.status().history_from == 1 {
         assert!(tokio::time::Instant::now() < end, "history is not trimmed");
         fill(&cluster, 1).await;
@@ -183,7 +183,7 @@ async fn snapshots_beside_the_first_trim_leave_what_history_begins_with() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_level_rises_once_every_member_knows_it_and_an_older_version_stops_there() {
+async fn level_rises_once_all_support_it_and_older_version_stops() {
     let old: fn(&mut cvlan_raft::Options<Counter>) = |options| options.limits.level = Some(1);
     let new: fn(&mut cvlan_raft::Options<Counter>) = |options| options.limits.level = Some(2);
     let cluster = Cluster::with(3, old).await;
@@ -194,14 +194,14 @@ async fn the_level_rises_once_every_member_knows_it_and_an_older_version_stops_t
         cluster.stop(id).await;
         cluster.open(id, edit).await;
         cluster.write(cluster.leader().await, 1).await;
-        cluster.same().await;
+        cluster.wait_for_same_state().await;
         // The older version does not support the request, whichever version is the leader or sends
         // it.
         for member in cluster.ids() {
-            let asked =
+            let result =
                 tokio::time::timeout(Duration::from_secs(5), cluster.member(member).promotable(1))
                     .await;
-            assert_eq!(asked, Ok(Ok(())), "member {member}");
+            assert_eq!(result, Ok(Ok(())), "member {member}");
         }
         tokio::time::sleep(Duration::from_millis(2500)).await;
         assert_eq!(
@@ -217,7 +217,7 @@ async fn the_level_rises_once_every_member_knows_it_and_an_older_version_stops_t
     cluster.open(2, new).await;
     until_true("the level rises", || cluster.ids().into_iter().map(level).all(|level| level == 2))
         .await;
-    cluster.same().await;
+    cluster.wait_for_same_state().await;
 
     // A rollback is now impossible, and the error explains why.
     cluster.stop(3).await;

@@ -5,19 +5,19 @@ use crate::disk::TestDisk;
 use bytes::Bytes;
 use cvlan_core::id::Seq;
 use cvlan_core::log::merkle::{CompactRange, Hash, leaf_hash};
-use cvlan_core::log::proof::{continued, included};
+use cvlan_core::log::proof::{check_continuation, verify_inclusion};
 use cvlan_raft::NoTransport;
 use cvlan_raft::counter::Command;
-use cvlan_testkit::PATIENCE;
+use cvlan_testkit::TEST_TIMEOUT;
 use std::path::Path;
 
 /// Number of leaves in a full tile file.
-const FILE: u64 = 1 << 16;
+const LEAVES_PER_FILE: u64 = 1 << 16;
 
-async fn open(folder: &Path) -> Counting {
-    let options = single(TestDisk::open(folder).await);
+async fn open(dir: &Path) -> Counting {
+    let options = single(TestDisk::open(dir).await);
     let member = Counting::open(options, NoTransport).await.unwrap();
-    assert!(member.writable(PATIENCE).await);
+    assert!(member.writable(TEST_TIMEOUT).await);
     member
 }
 
@@ -26,7 +26,7 @@ async fn closed(member: Counting) {
 }
 
 /// The reference tree: each event's leaf, and the roots computed from the leaves alone.
-struct Truth {
+struct ReferenceTree {
     leaves: Vec<Hash>,
     /// The tree after every 256 leaves, starting with the empty tree.
     trees: Vec<CompactRange>,
@@ -34,7 +34,7 @@ struct Truth {
     upper: [Vec<Hash>; 2],
 }
 
-impl Truth {
+impl ReferenceTree {
     async fn of(member: &Counting) -> Self {
         let mut leaves = Vec::new();
         loop {
@@ -46,12 +46,12 @@ impl Truth {
         }
         let mut trees = vec![CompactRange::default()];
         for tile in leaves.chunks_exact(256) {
-            trees.push(grown(trees.last().unwrap().clone(), tile));
+            trees.push(extend_tree(trees.last().unwrap().clone(), tile));
         }
         let level_above = |hashes: &[Hash]| -> Vec<Hash> {
             hashes
                 .chunks_exact(256)
-                .map(|tile| grown(CompactRange::default(), tile).root())
+                .map(|tile| extend_tree(CompactRange::default(), tile).root())
                 .collect()
         };
         let first = level_above(&leaves);
@@ -62,59 +62,60 @@ impl Truth {
     /// Returns the root of the first `size` events.
     fn root(&self, size: u64) -> Hash {
         let (tiles, size) = (size as usize / 256, size as usize);
-        grown(self.trees[tiles].clone(), &self.leaves[tiles * 256..size]).root()
+        extend_tree(self.trees[tiles].clone(), &self.leaves[tiles * 256..size]).root()
     }
 }
 
-fn grown(mut tree: CompactRange, leaves: &[Hash]) -> CompactRange {
+fn extend_tree(mut tree: CompactRange, leaves: &[Hash]) -> CompactRange {
     leaves.iter().for_each(|leaf| tree.push_hash(*leaf));
     tree
 }
 
-async fn holds(member: &Counting, truth: &Truth) {
-    let Truth { leaves, upper, .. } = truth;
+async fn check_proofs(member: &Counting, reference: &ReferenceTree) {
+    let ReferenceTree { leaves, upper, .. } = reference;
     let last = leaves.len() as u64;
     for (size, event, old) in [
         (last, 1, 0),
         (last, last, last),
-        (last, FILE, FILE),
-        (last, FILE + 1, FILE - 1),
-        (last, 2 * FILE, 2 * FILE + 1),
-        (last - 1, 3, 2 * FILE),
-        (2 * FILE, 2 * FILE, FILE + 257),
-        (2 * FILE + 1, FILE + 256, 511),
-        (FILE - 1, 77, 76),
+        (last, LEAVES_PER_FILE, LEAVES_PER_FILE),
+        (last, LEAVES_PER_FILE + 1, LEAVES_PER_FILE - 1),
+        (last, 2 * LEAVES_PER_FILE, 2 * LEAVES_PER_FILE + 1),
+        (last - 1, 3, 2 * LEAVES_PER_FILE),
+        (2 * LEAVES_PER_FILE, 2 * LEAVES_PER_FILE, LEAVES_PER_FILE + 257),
+        (2 * LEAVES_PER_FILE + 1, LEAVES_PER_FILE + 256, 511),
+        (LEAVES_PER_FILE - 1, 77, 76),
         (300, 300, 255),
         (1, 1, 1),
     ] {
         let proof = member.prove(Seq(size), Some(Seq(event)), Some(Seq(old))).await.unwrap();
-        let root = truth.root(size);
+        let root = reference.root(size);
         assert_eq!(proof.root, root, "{size}");
         let inclusion = proof.inclusion.unwrap();
         assert_eq!(inclusion.leaf, leaves[event as usize - 1]);
         assert!(
-            included(inclusion.leaf, event - 1, size, &root, &inclusion.path),
+            verify_inclusion(inclusion.leaf, event - 1, size, &root, &inclusion.path),
             "{event} in {size}"
         );
         let consistency = proof.consistency.unwrap();
-        assert_eq!(consistency.root, truth.root(old));
+        assert_eq!(consistency.root, reference.root(old));
         assert!(
-            continued(old, &consistency.root, size, &root, &consistency.path),
+            check_continuation(old, &consistency.root, size, &root, &consistency.path),
             "{old} → {size}"
         );
     }
     for (to, since) in [
         (last, vec![]),
-        (last, vec![FILE + 3, 5]),
-        (2 * FILE, vec![FILE]),
+        (last, vec![LEAVES_PER_FILE + 3, 5]),
+        (2 * LEAVES_PER_FILE, vec![LEAVES_PER_FILE]),
         (1, vec![9]),
         (0, vec![]),
     ] {
         let mut tree = CompactRange::default();
-        let found = member.hide(Seq(to), since.iter().copied().map(Seq).collect()).await.unwrap();
+        let found =
+            member.subtree_roots(Seq(to), since.iter().copied().map(Seq).collect()).await.unwrap();
         for (level, root) in found {
             assert!(tree.push_subtree(level, root));
-            assert_eq!(tree.root(), truth.root(tree.size()), "none across a cut");
+            assert_eq!(tree.root(), reference.root(tree.size()), "none across a cut");
         }
         assert_eq!(tree.size(), to);
     }
@@ -164,7 +165,7 @@ async fn holds(member: &Counting, truth: &Truth) {
 }
 
 /// A named corruption of the first tile file.
-type Harm = (&'static str, fn(&Path));
+type Corruption = (&'static str, fn(&Path));
 
 fn edit(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
     let mut bytes = std::fs::read(path).unwrap();
@@ -173,7 +174,7 @@ fn edit(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn proofs_are_true_after_a_restart_and_without_a_readable_tile_file() {
+async fn proofs_are_valid_after_restart_with_unreadable_tile_file() {
     check(&[
         ("nothing", |_| {}),
         ("gone", |path| std::fs::remove_file(path).unwrap()),
@@ -184,21 +185,23 @@ async fn proofs_are_true_after_a_restart_and_without_a_readable_tile_file() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn proofs_are_true_although_a_hash_in_a_tile_file_is_wrong() {
+async fn proofs_are_valid_despite_wrong_hash_in_tile_file() {
     check(&[
         ("a leaf", |path| edit(path, |bytes| bytes[32 + 2 * 32] ^= 1)),
-        ("a root of 256", |path| edit(path, |bytes| bytes[32 + (FILE as usize + 5) * 32] ^= 1)),
+        ("a root of 256", |path| {
+            edit(path, |bytes| bytes[32 + (LEAVES_PER_FILE as usize + 5) * 32] ^= 1)
+        }),
         ("its root", |path| edit(path, |bytes| *bytes.last_mut().unwrap() ^= 1)),
     ])
     .await;
 }
 
 /// Fills two tile files, and rechecks all proofs after each corruption and a restart.
-async fn check(harms: &[Harm]) {
+async fn check(corruptions: &[Corruption]) {
     let dir = tempfile::tempdir().unwrap();
     let member = open(dir.path()).await;
     member.bootstrap(EPOCH, Command::add(1)).await.unwrap();
-    let few = Truth::of(&member).await;
+    let few = ReferenceTree::of(&member).await;
     assert_eq!(member.prove(Seq(1), Some(Seq(1)), None).await.unwrap().root, few.root(1));
     // Write in batches that do not end on a file boundary.
     let many = Command::Add { by: 1, times: 13_000, note: Bytes::new(), once: None };
@@ -211,9 +214,9 @@ async fn check(harms: &[Harm]) {
     }
     // An entry that starts after the last file and carries the preceding root.
     member.write(Command::add(1)).await.unwrap();
-    let truth = Truth::of(&member).await;
-    assert!(truth.leaves.len() as u64 > 2 * FILE);
-    holds(&member, &truth).await;
+    let reference = ReferenceTree::of(&member).await;
+    assert!(reference.leaves.len() as u64 > 2 * LEAVES_PER_FILE);
+    check_proofs(&member, &reference).await;
     // This saves each restart below from replaying all events.
     member.snapshot().await.unwrap();
     closed(member).await;
@@ -222,10 +225,10 @@ async fn check(harms: &[Harm]) {
     let file = |n: u64| tiles.join(format!("{n:010}.tile"));
     assert!(file(0).exists() && file(1).exists() && !file(2).exists());
     let whole = std::fs::read(file(0)).unwrap();
-    for (what, harm) in harms {
+    for (what, harm) in corruptions {
         harm(&file(0));
         let member = open(dir.path()).await;
-        holds(&member, &truth).await;
+        check_proofs(&member, &reference).await;
         closed(member).await;
         assert!(file(1).exists(), "{what}");
     }

@@ -13,13 +13,13 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 /// Maximum size of a response body, in bytes.
-const ANSWER_MAX: usize = 512 << 10;
+const RESPONSE_MAX: usize = 512 << 10;
 
 /// A TLS connector for servers whose certificate is issued by the CA in file `ca`. `identity` is
 /// the client certificate and key (PEM).
 pub fn connector(
     ca: &Path,
-    own: Option<(&Path, &Path)>,
+    identity: Option<(&Path, &Path)>,
     protocol: &[u8],
 ) -> anyhow::Result<TlsConnector> {
     let read = |path: &Path| {
@@ -31,7 +31,7 @@ pub fn connector(
     let config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots);
-    let mut config = match own {
+    let mut config = match identity {
         None => config.with_no_client_auth(),
         Some((certificate, key)) => {
             let key =
@@ -69,7 +69,7 @@ impl Target {
 
     /// Opens a connection. An error means that no request was sent.
     pub async fn connect(&self) -> anyhow::Result<Connection> {
-        Ok(Connection::over(tls_open(&self.tls, self.address).await?))
+        Ok(Connection::new(tls_open(&self.tls, self.address).await?))
     }
 }
 
@@ -80,14 +80,14 @@ pub struct Connection {
 }
 
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct Response {
     pub status: u16,
     /// Status line and headers.
     pub head: String,
     pub body: Vec<u8>,
 }
 
-impl Answer {
+impl Response {
     /// A header's value.
     pub fn header(&self, name: &str) -> Option<&str> {
         let mut fields = self.head.lines().filter_map(|line| line.split_once(':'));
@@ -105,46 +105,46 @@ impl Answer {
 
 impl Connection {
     /// Wraps an open stream.
-    pub fn over(stream: TlsStream<TcpStream>) -> Self {
-        Self { stream, buffer: vec![0; ANSWER_MAX] }
+    pub fn new(stream: TlsStream<TcpStream>) -> Self {
+        Self { stream, buffer: vec![0; RESPONSE_MAX] }
     }
 
     /// Sends one JSON request and reads the response. `headers` are complete lines. After an error
     /// the connection is unusable, and the request may or may not have been received.
-    pub async fn ask(
+    pub async fn request(
         &mut self,
         method: &str,
         path: &str,
         headers: &str,
         body: &[u8],
-    ) -> anyhow::Result<Answer> {
+    ) -> anyhow::Result<Response> {
         let head = format!(
             "{method} {path} HTTP/1.1\r\nHost: localhost\r\n{headers}Content-Type: application/json\r\nContent-Length: {}\r\n\r\n",
             body.len()
         );
         self.stream.write_all(&[head.as_bytes(), body].concat()).await?;
         self.stream.flush().await?;
-        let mut have = 0;
+        let mut filled = 0;
         loop {
             let free = self
                 .buffer
-                .get_mut(have..)
+                .get_mut(filled..)
                 .filter(|b| !b.is_empty())
                 .context("the response is too long")?;
             let n = self.stream.read(free).await?;
             if n == 0 {
                 bail!("the connection was closed");
             }
-            have += n;
-            let bytes = self.buffer.get(..have).unwrap_or_default();
+            filled += n;
+            let bytes = self.buffer.get(..filled).unwrap_or_default();
             let Some(end) = bytes.windows(4).position(|w| w == b"\r\n\r\n") else { continue };
             let head = std::str::from_utf8(bytes.get(..end).unwrap_or_default())?;
             let status = head.split(' ').nth(1).context("no status")?.parse()?;
-            let mut answer = Answer { status, head: head.to_owned(), body: Vec::new() };
-            let length: usize = answer.header("content-length").map_or(Ok(0), str::parse)?;
+            let mut response = Response { status, head: head.to_owned(), body: Vec::new() };
+            let length: usize = response.header("content-length").map_or(Ok(0), str::parse)?;
             let Some(body) = bytes.get(end + 4..end + 4 + length) else { continue };
-            answer.body = body.to_vec();
-            return Ok(answer);
+            response.body = body.to_vec();
+            return Ok(response);
         }
     }
 
@@ -155,12 +155,12 @@ impl Connection {
             format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}\r\n");
         self.stream.write_all(head.as_bytes()).await?;
         self.stream.flush().await?;
-        let mut answer = Vec::new();
-        self.stream.read_to_end(&mut answer).await?;
-        let line = answer.split(|&byte| byte == b'\r').next().unwrap_or_default();
+        let mut response = Vec::new();
+        self.stream.read_to_end(&mut response).await?;
+        let line = response.split(|&byte| byte == b'\r').next().unwrap_or_default();
         if !line.ends_with(b" 200 OK") {
             bail!("{path}: {}", String::from_utf8_lossy(line));
         }
-        Ok(answer.len())
+        Ok(response.len())
     }
 }

@@ -47,6 +47,6 @@ fn main() -> anyhow::Result<ExitCode> {
         Verb::Torture(options) => torture::main(&options),
         Verb::Cut(options) => torture::cut::main(&options),
         Verb::CutWriter(writer) => torture::cut::write(&writer),
-        Verb::Floor { folder } => bench::floor_serve(&folder).map(|()| ExitCode::SUCCESS),
+        Verb::Floor { folder: dir } => bench::floor_serve(&dir).map(|()| ExitCode::SUCCESS),
     }
 }

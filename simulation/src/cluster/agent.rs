@@ -8,7 +8,7 @@
 //! ```
 
 use super::Cluster;
-use super::machine::Up;
+use super::machine::RunningMember;
 use crate::runtime::{now_us, sleep_us};
 use cvlan_core::generator::Rng;
 use cvlan_core::id::{Checkpoint, CommandId, NodeId};
@@ -25,11 +25,11 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 /// Poll interval of an idle stream, µs.
-const LOOK_US: u64 = 40_000;
+const POLL_INTERVAL_US: u64 = 40_000;
 
 /// The map that an agent stores.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Local {
+pub(super) struct AgentMap {
     pub(super) node: NodeId,
     have: Option<Checkpoint>,
     own: Option<v1::Self_>,
@@ -46,10 +46,14 @@ enum End {
     Refused,
 }
 
-impl Local {
+impl AgentMap {
     /// Applies an effect and the label-only peer updates. Returns `None` if an updated peer is
     /// unknown.
-    fn take(&mut self, mut effect: Effect, relabelled: Vec<v1::RelabelledPeer>) -> Option<()> {
+    fn apply_effect(
+        &mut self,
+        mut effect: Effect,
+        relabelled: Vec<v1::RelabelledPeer>,
+    ) -> Option<()> {
         if let Effect::Patch { upserts, .. } = &mut effect {
             for v1::RelabelledPeer { node_id, labels } in relabelled {
                 let known = self.peers.get(&Uuid::from_slice(&node_id).ok()?.to_string())?;
@@ -77,13 +81,13 @@ impl Local {
 
 impl Cluster {
     /// Runs an agent until the faults have stopped, and returns its map.
-    pub(super) async fn agent(self: Arc<Self>, agent: u64) -> Option<Local> {
-        let mut local = Local::default();
-        let mut old = Local::default();
-        while !self.is_calm() && !self.over() {
+    pub(super) async fn agent(self: Arc<Self>, agent: u64) -> Option<AgentMap> {
+        let mut local = AgentMap::default();
+        let mut old = AgentMap::default();
+        while !self.is_calm() && !self.is_over() {
             sleep_us(self.draw(if self.one_in(3) { 15_000_000 } else { 500_000 })).await;
             if local.node.is_nil() {
-                local = Local { node: self.some_node()?, ..Local::default() };
+                local = AgentMap { node: self.some_node()?, ..AgentMap::default() };
                 old = local.clone();
             }
             // A machine restored from its backup, or cloned.
@@ -92,12 +96,12 @@ impl Cluster {
                 1 => old = local.clone(),
                 _ => {}
             }
-            let Some(up) = self.any() else { continue };
-            let patience_us = self.draw(8_000_000);
-            let end = self.stream(agent, &up, &mut local, patience_us).await;
-            self.count(|c| c.one("streams"));
+            let Some(up) = self.random_member() else { continue };
+            let duration_us = self.draw(8_000_000);
+            let end = self.stream(agent, &up, &mut local, duration_us).await;
+            self.count(|c| c.increment("streams"));
             if end == End::Refused && self.one_in(2) {
-                local = Local::default();
+                local = AgentMap::default();
             }
         }
         Some(local)
@@ -105,7 +109,7 @@ impl Cluster {
 
     fn some_node(&self) -> Option<NodeId> {
         let head = self.ledger.head()?;
-        let nodes: BTreeSet<NodeId> = head.machine.nodes().map(|node| node.id).collect();
+        let nodes: BTreeSet<NodeId> = head.state.nodes().map(|node| node.id).collect();
         nodes
             .iter()
             .nth(self.draw(nodes.len() as u64) as usize)
@@ -114,10 +118,16 @@ impl Cluster {
     }
 
     /// Runs one stream until it is cut, rejected, or idle after its minimum duration.
-    async fn stream(&self, agent: u64, up: &Up, local: &mut Local, patience_us: u64) -> End {
+    async fn stream(
+        &self,
+        agent: u64,
+        up: &RunningMember,
+        local: &mut AgentMap,
+        duration_us: u64,
+    ) -> End {
         let now_ms = || now_us() / 1000;
-        let until = now_us() + patience_us;
-        let _open = self.arrive(up, local.node);
+        let until = now_us() + duration_us;
+        let _open = self.open_stream(up, local.node);
         let mut server = Session::new(local.node, now_ms());
         let mut client = Client::new(local.have);
         let endpoints =
@@ -128,18 +138,18 @@ impl Cluster {
         }
         // An agent's own frames are always valid.
         let _ = server.handle(now_ms(), hello);
-        let (mut seen, mut still_us) = (0, 0);
-        while !self.over() {
+        let (mut seen, mut idle_us) = (0, 0);
+        while !self.is_over() {
             if up.process.is_dead() {
                 return End::Cut;
             }
-            let endpoints = server.endpoints_due(now_ms(), &up.member.head().machine);
+            let endpoints = server.endpoints_due(now_ms(), &up.member.head().state);
             if let Some(endpoints) = endpoints {
                 self.endpoints(up, local.node, endpoints).await;
             }
             let head = up.member.head();
-            let view = View { epoch: head.epoch, seq: head.seq, state: &head.machine };
-            let mut moved = false;
+            let view = View { epoch: head.epoch, seq: head.seq, state: &head.state };
+            let mut progressed = false;
             while let Some(output) = server.poll_shared(now_ms(), view, &up.peers) {
                 let frame = match output {
                     SharedOutput::Map(part) => {
@@ -152,8 +162,8 @@ impl Cluster {
                     SharedOutput::Other(Output::Send(frame)) => frame,
                     SharedOutput::Other(Output::Close(_)) => return End::Refused,
                 };
-                moved = true;
-                self.check_frame(local.node, &head.machine, &frame);
+                progressed = true;
+                self.check_frame(local.node, &head.state, &frame);
                 // The connection may end between two parts.
                 if self.one_in(40) {
                     return End::Cut;
@@ -161,26 +171,29 @@ impl Cluster {
                 match client.handle(frame) {
                     Ok(Some(effect)) => {
                         let relabelled = std::mem::take(&mut client.relabelled);
-                        if local.take(effect, relabelled).is_none() {
-                            let text = format!("agent {agent} on s{}: labels for an unknown peer", up.at);
-                            self.ledger.broken(text);
+                        if local.apply_effect(effect, relabelled).is_none() {
+                            let text =
+                                format!("agent {agent} on s{}: labels for an unknown peer", up.at);
+                            self.ledger.report_violation(text);
                         }
-                        self.count(|c| c.one("maps_and_deltas"));
+                        self.count(|c| c.increment("maps_and_deltas"));
                         let checkpoint =
                             local.have.map(|have| have.to_string()).unwrap_or_default();
                         let ack = SyncFrame { frame: Some(Frame::Ack(v1::Ack { checkpoint })) };
                         let _ = server.handle(now_ms(), ack);
                     }
                     Ok(None) => {}
-                    Err(error) => {
-                        self.ledger.broken(format!("agent {agent} on s{}: {error}", up.at))
-                    }
+                    Err(error) => self
+                        .ledger
+                        .report_violation(format!("agent {agent} on s{}: {error}", up.at)),
                 }
             }
-            still_us = if moved || head.seq.0 != seen { 0 } else { still_us + LOOK_US };
+            idle_us = if progressed || head.seq.0 != seen { 0 } else { idle_us + POLL_INTERVAL_US };
             if now_us() > until {
                 // Twice the interval over which changes are batched.
-                if still_us > 2 * LOOK_US && local.have.is_some_and(|have| have.seq <= head.seq) {
+                if idle_us > 2 * POLL_INTERVAL_US
+                    && local.have.is_some_and(|have| have.seq <= head.seq)
+                {
                     self.check_map(agent, up, local, &head);
                     return End::Quiet;
                 }
@@ -190,7 +203,7 @@ impl Cluster {
             }
             // A node that may no longer connect has no scope to be woken by, so always wake its
             // session to end it.
-            let wake = node_view(&head.machine, local.node).map_or(true, |here| {
+            let wake = node_view(&head.state, local.node).map_or(true, |here| {
                 let scope = (here.tenant.record.id, here.cvlan.record.id);
                 self.machines.get(up.at).is_some_and(|machine| machine.woken(scope) > seen)
             });
@@ -198,15 +211,15 @@ impl Cluster {
                 server.wake(now_ms(), 1);
             }
             seen = head.seq.0;
-            sleep_us(LOOK_US).await;
+            sleep_us(POLL_INTERVAL_US).await;
         }
         End::Cut
     }
 
     /// Submits an agent's endpoints as a command from that node.
-    async fn endpoints(&self, up: &Up, node: NodeId, endpoints: Vec<String>) {
+    async fn endpoints(&self, up: &RunningMember, node: NodeId, endpoints: Vec<String>) {
         let head = up.member.head();
-        let Ok(here) = node_view(&head.machine, node) else { return };
+        let Ok(here) = node_view(&head.state, node) else { return };
         let id = CommandId(Rng(self.draw(u64::MAX)).uuid());
         let meta = Meta { id, actor: Actor::Node(node, "agent".to_owned()), ..Meta::default() };
         let command = Command::Node(NodeCommand::Endpoints {
@@ -215,8 +228,8 @@ impl Cluster {
             endpoints,
         });
         // The agent reports its endpoints again when it reconnects.
-        if self.tell(up, CommandEnvelope { meta, command }).await {
-            self.count(|c| c.one("endpoints"));
+        if self.write_once(up, CommandEnvelope { meta, command }).await {
+            self.count(|c| c.increment("endpoints"));
         }
     }
 
@@ -229,11 +242,11 @@ impl Cluster {
             _ => return,
         };
         let Ok(here) = node_view(state, node) else {
-            return self
-                .ledger
-                .broken(format!("node {node} was sent a map although it may not connect"));
+            return self.ledger.report_violation(format!(
+                "node {node} was sent a map although it may not connect"
+            ));
         };
-        let stranger = peers.iter().find(|peer| {
+        let foreign_peer = peers.iter().find(|peer| {
             // A node that was deleted after the map was started is not a foreign peer.
             let id = NodeId::of(&peer.node_id);
             let other = state.node_find(id).filter(|(_, other)| other.status == Status::Active);
@@ -241,54 +254,60 @@ impl Cluster {
                 (tenant.record.id, other.cvlan) != (here.tenant.record.id, here.node.cvlan)
             })
         });
-        if let Some(stranger) = stranger {
-            self.ledger
-                .broken(format!("node {node} was sent peer {}, which is in another network", stranger.node_id));
+        if let Some(foreign_peer) = foreign_peer {
+            self.ledger.report_violation(format!(
+                "node {node} was sent peer {}, which is in another network",
+                foreign_peer.node_id
+            ));
         }
     }
 
     /// The agent's map must equal a fresh full map of the same state.
-    fn check_map(&self, agent: u64, up: &Up, local: &Local, head: &Head<State>) {
-        let Some(fresh) = self.fresh(local.node, head) else { return };
-        self.count(|c| c.one("maps_checked"));
-        if (&fresh.own, &fresh.peers) != (&local.own, &local.peers) {
-            self.ledger.broken(format!(
+    fn check_map(&self, agent: u64, up: &RunningMember, local: &AgentMap, head: &Head<State>) {
+        let Some(full_map) = self.full_map(local.node, head) else { return };
+        self.count(|c| c.increment("maps_checked"));
+        if (&full_map.own, &full_map.peers) != (&local.own, &local.peers) {
+            self.ledger.report_violation(format!(
                 "agent {agent} of node {} on s{} has {} peers at {:?}, a fresh map at event {} gives {}",
                 local.node,
                 up.at,
                 local.peers.len(),
                 local.have.map(|have| have.to_string()),
                 head.seq,
-                fresh.peers.len()
+                full_map.peers.len()
             ));
         }
     }
 
-    fn fresh(&self, node: NodeId, head: &Head<State>) -> Option<Local> {
-        let mut fresh = Local { node, ..Local::default() };
+    fn full_map(&self, node: NodeId, head: &Head<State>) -> Option<AgentMap> {
+        let mut full_map = AgentMap { node, ..AgentMap::default() };
         let (mut server, mut client) = (Session::new(node, 0), Client::new(None));
         server.handle(0, client.hello(Vec::new())).ok()?;
-        let view = View { epoch: head.epoch, seq: head.seq, state: &head.machine };
+        let view = View { epoch: head.epoch, seq: head.seq, state: &head.state };
         while let Some(output) = server.poll(0, view) {
             let Output::Send(frame) = output else { return None };
             match client.handle(frame) {
-                Ok(Some(effect)) => fresh.take(effect, Vec::new())?,
+                Ok(Some(effect)) => full_map.apply_effect(effect, Vec::new())?,
                 Ok(None) => {}
-                Err(error) => self.ledger.broken(format!("a fresh map of node {node}: {error}")),
+                Err(error) => {
+                    self.ledger.report_violation(format!("a fresh map of node {node}: {error}"))
+                }
             }
         }
-        Some(fresh)
+        Some(full_map)
     }
 
     /// Checks that every agent converges through any member from its current map.
-    pub(super) async fn agents_converge(&self, agents: Vec<Local>) -> Result<(), String> {
+    pub(super) async fn agents_converge(&self, agents: Vec<AgentMap>) -> Result<(), String> {
         for (agent, mut local) in (0..).zip(agents) {
             for _ in 0..20 {
-                let Some(up) = self.any() else { return Err("no member is up".into()) };
+                let Some(up) = self.random_member() else { return Err("no member is up".into()) };
                 match self.stream(agent, &up, &mut local, 200_000).await {
                     End::Cut => continue,
-                    End::Refused if node_view(&up.member.head().machine, local.node).is_ok() => {
-                        return Err(format!("agent {agent} was rejected although its node may connect"));
+                    End::Refused if node_view(&up.member.head().state, local.node).is_ok() => {
+                        return Err(format!(
+                            "agent {agent} was rejected although its node may connect"
+                        ));
                     }
                     End::Quiet | End::Refused => break,
                 }

@@ -1,40 +1,40 @@
 //! Clients that write and read through random members. A client retries a command with the same
 //! sequence number until its outcome is known.
 
-use super::machine::{Called, Up};
-use super::{CALL_LIMIT, Cluster, PROGRESS_MS, WRITE_LIMIT};
+use super::machine::{CallOutcome, RunningMember};
+use super::{CALL_TIMEOUT, Cluster, PROGRESS_MS, WRITE_TIMEOUT};
 use crate::lock;
 use crate::runtime::{now_us, sleep_us};
-use crate::trace::Sign;
+use crate::trace::MarkKind;
 use cvlan_core::access::Role;
 use cvlan_core::api_key::ApiKeyCommand;
 use cvlan_core::generator::Generator;
 use cvlan_core::member::MemberCommand;
 use cvlan_core::node::NodeCommand;
 use cvlan_core::{Actor, Command, CommandEnvelope, Rejection, Rules, State};
-use cvlan_raft::{Answer, WriteError};
+use cvlan_raft::{CommandResponse, WriteError};
 use futures_util::future::join;
 use std::sync::Arc;
 
-type Sent = Called<Result<Answer<Rules>, WriteError<Rejection>>>;
+type WriteAttempt = CallOutcome<Result<CommandResponse<Rules>, WriteError<Rejection>>>;
 
 /// The outcome of one write attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Told {
+enum AttemptOutcome {
     /// The command was applied.
-    Done,
+    Applied,
     /// The command was rejected or had no effect.
-    Nothing,
+    NoEffect,
     /// The command was definitely not applied.
-    Not,
+    NotApplied,
     /// The command may have been applied, or may still be.
-    Open,
+    Unknown,
 }
 
 /// Returns the superadmin as the actor of user commands, which a member may not forward as its own.
 /// Commands of members are retried until one reaches the leader.
-pub(super) fn person(state: &State, command: &CommandEnvelope) -> Option<Actor> {
-    let commands = match &command.command {
+pub(super) fn user_actor(state: &State, command: &CommandEnvelope) -> Option<Actor> {
+    let is_user_command = match &command.command {
         Command::Node(c) => !matches!(c, NodeCommand::Register(_) | NodeCommand::Endpoints { .. }),
         Command::Member(c) => {
             matches!(c, MemberCommand::Admit { .. } | MemberCommand::Remove { .. })
@@ -44,18 +44,18 @@ pub(super) fn person(state: &State, command: &CommandEnvelope) -> Option<Actor> 
         _ => true,
     };
     let root = || state.users.values().find(|user| user.role == Role::Superadmin);
-    root().filter(|_| commands).map(|user| Actor::User(user.id, user.name.to_string()))
+    root().filter(|_| is_user_command).map(|user| Actor::User(user.id, user.name.to_string()))
 }
 
 impl Cluster {
     /// Sends one command per ticket.
     pub(super) async fn client(self: Arc<Self>, session: u64) {
         let mut n = 0;
-        while self.ticket().await && !self.over() {
+        while self.ticket().await && !self.is_over() {
             n += 1;
             let highest = self.ledger.highest();
             if let Some(command) = self.next_command(session, n) {
-                self.outcome(&command, highest).await;
+                self.write_until_resolved(&command, highest).await;
             }
             // Either back to back or with a pause.
             if self.one_in(2) {
@@ -67,49 +67,56 @@ impl Cluster {
     /// Generates a command from the state of a random member, which may be stale.
     fn next_command(&self, session: u64, n: u64) -> Option<CommandEnvelope> {
         let head = self
-            .any()
+            .random_member()
             .map(|up| up.member.head())
             .filter(|head| head.seq.0 > 0)
             .or_else(|| self.ledger.head())?;
-        let (kind, mut command) = lock(&self.grammar).next(&head.machine);
-        if let Some(person) = person(&head.machine, &command) {
-            command.meta.actor = person;
+        let (kind, mut command) = lock(&self.grammar).next(&head.state);
+        if let Some(user_actor) = user_actor(&head.state, &command) {
+            command.meta.actor = user_actor;
         }
         self.trace.line(format_args!("client {session} sends {n}: {kind} {}", command.meta.id));
         Some(Generator::numbered(command, session, n))
     }
 
     /// Retries a command until its outcome is known. Returns false if the seed ended first.
-    pub(super) async fn outcome(&self, command: &CommandEnvelope, highest: u64) -> bool {
+    pub(super) async fn write_until_resolved(
+        &self,
+        command: &CommandEnvelope,
+        highest: u64,
+    ) -> bool {
         let (since, mut first) = (now_us(), true);
         // An attempt without a response may still be applied, so the rejection of another attempt
         // is not final.
-        let mut open = false;
-        while !self.over() {
-            if let Some(up) = self.any() {
+        let mut in_doubt = false;
+        while !self.is_over() {
+            if let Some(up) = self.random_member() {
                 if !std::mem::take(&mut first) {
-                    self.count(|c| c.one("retries"));
+                    self.count(|c| c.increment("retries"));
                 }
                 // Occasionally send it through two members concurrently.
-                let mut told = Vec::new();
-                match self.any().filter(|_| self.one_in(12)) {
+                let mut outcomes = Vec::new();
+                match self.random_member().filter(|_| self.one_in(12)) {
                     Some(other) => {
                         let (one, two) =
                             join(self.send(&up, command), self.send(&other, command)).await;
-                        told.push(self.answered(&up, command, one, highest, since));
-                        told.push(self.answered(&other, command, two, highest, since));
+                        outcomes.push(self.record_attempt(&up, command, one, highest, since));
+                        outcomes.push(self.record_attempt(&other, command, two, highest, since));
                     }
                     None => {
                         let sent = self.send(&up, command).await;
-                        told.push(self.answered(&up, command, sent, highest, since));
+                        outcomes.push(self.record_attempt(&up, command, sent, highest, since));
                     }
                 }
-                open |= told.contains(&Told::Open);
-                let (nothing, done) = (told.contains(&Told::Nothing), told.contains(&Told::Done));
-                if nothing && !open && !done {
-                    self.ledger.leaves_nothing(command);
+                in_doubt |= outcomes.contains(&AttemptOutcome::Unknown);
+                let (no_effect, done) = (
+                    outcomes.contains(&AttemptOutcome::NoEffect),
+                    outcomes.contains(&AttemptOutcome::Applied),
+                );
+                if no_effect && !in_doubt && !done {
+                    self.ledger.expect_no_effect(command);
                 }
-                if nothing || done {
+                if no_effect || done {
                     return true;
                 }
             }
@@ -118,69 +125,76 @@ impl Cluster {
         false
     }
 
-    async fn send(&self, up: &Up, command: &CommandEnvelope) -> Sent {
+    async fn send(&self, up: &RunningMember, command: &CommandEnvelope) -> WriteAttempt {
         let command = command.clone();
-        up.call(WRITE_LIMIT, |member| async move { member.write(command).await }).await
+        up.call(WRITE_TIMEOUT, |member| async move { member.write(command).await }).await
     }
 
-    fn answered(
+    fn record_attempt(
         &self,
-        up: &Up,
+        up: &RunningMember,
         command: &CommandEnvelope,
-        sent: Sent,
+        sent: WriteAttempt,
         highest: u64,
         since: u64,
-    ) -> Told {
+    ) -> AttemptOutcome {
         let id = command.meta.id;
         let result = match sent {
-            Called::Done(result) => result,
-            Called::Gone => return Told::Open,
-            Called::Late => {
-                self.ledger.broken(format!(
-                    "command {id} got no response from s{} for {WRITE_LIMIT:?}",
+            CallOutcome::Done(result) => result,
+            CallOutcome::Exited => return AttemptOutcome::Unknown,
+            CallOutcome::TimedOut => {
+                self.ledger.report_violation(format!(
+                    "command {id} got no response from s{} for {WRITE_TIMEOUT:?}",
                     up.at
                 ));
-                return Told::Open;
+                return AttemptOutcome::Unknown;
             }
         };
         match result {
-            Ok(answer) => {
+            Ok(response) => {
                 self.count(|c| {
-                    c.one("done");
-                    c.add("repeated", u64::from(answer.repeated));
-                    c.add("without_effect", u64::from(answer.events.is_empty()));
+                    c.increment("done");
+                    c.add("repeated", u64::from(response.repeated));
+                    c.add("without_effect", u64::from(response.events.is_empty()));
                 });
                 self.trace.mark(
                     Some(up.at),
-                    Sign::Answer(since),
-                    format_args!("write {}", answer.checkpoint.seq),
+                    MarkKind::Response(since),
+                    format_args!("write {}", response.checkpoint.seq),
                 );
-                self.ledger.done(command, &answer, highest);
-                if answer.events.is_empty() { Told::Nothing } else { Told::Done }
+                self.ledger.done(command, &response, highest);
+                if response.events.is_empty() {
+                    AttemptOutcome::NoEffect
+                } else {
+                    AttemptOutcome::Applied
+                }
             }
             Err(WriteError::Rejected(rejection)) => {
-                self.count(|c| c.one("refused"));
-                self.ledger.refused(command, rejection.code, highest);
-                Told::Nothing
+                self.count(|c| c.increment("refused"));
+                self.ledger.record_rejection(command, rejection.code, highest);
+                AttemptOutcome::NoEffect
             }
             Err(error) => {
                 self.trace.line(format_args!("s{} responds to {id} with {}", up.at, error.code()));
-                let (expected, told) = match &error {
-                    WriteError::NoLeader => ("no_leader", Told::Not),
-                    WriteError::Busy => ("busy", Told::Not),
-                    WriteError::DiskFull => ("full_answers", Told::Not),
-                    WriteError::Removed => ("removed_answers", Told::Not),
-                    WriteError::NotAllowed { .. } => ("not_allowed", Told::Not),
-                    WriteError::OutcomeUnknown => ("unknown", Told::Open),
-                    WriteError::Stopped => ("stopped", Told::Open),
-                    _ => ("", Told::Not),
+                let (expected, outcome) = match &error {
+                    WriteError::NoLeader => ("no_leader", AttemptOutcome::NotApplied),
+                    WriteError::Busy => ("busy", AttemptOutcome::NotApplied),
+                    WriteError::DiskFull => ("full_answers", AttemptOutcome::NotApplied),
+                    WriteError::Removed => ("removed_answers", AttemptOutcome::NotApplied),
+                    WriteError::NotAllowed { .. } => ("not_allowed", AttemptOutcome::NotApplied),
+                    WriteError::OutcomeUnknown => ("unknown", AttemptOutcome::Unknown),
+                    WriteError::Stopped => ("stopped", AttemptOutcome::Unknown),
+                    _ => ("", AttemptOutcome::NotApplied),
                 };
                 if expected.is_empty() {
-                    self.ledger.broken(format!("command {id} failed with unexpected error {}", error.code()));
+                    self.ledger.report_violation(format!(
+                        "command {id} failed with unexpected error {}",
+                        error.code()
+                    ));
                 } else {
-                    self.count(|c| c.one(expected));
+                    self.count(|c| c.increment(expected));
                 }
-                told
+                outcome
             }
         }
     }
@@ -191,31 +205,35 @@ impl Cluster {
         let Some(command) = self.next_command(session, 1) else {
             return Err("no member is up".into());
         };
-        let known = self.outcome(&command, highest).await;
+        let is_resolved = self.write_until_resolved(&command, highest).await;
         let took_ms = (now_us() - since) / 1000;
-        self.count(|c| c.most("slowest_probe_ms", took_ms));
-        if known && took_ms > PROGRESS_MS {
+        self.count(|c| c.record_max("slowest_probe_ms", took_ms));
+        if is_resolved && took_ms > PROGRESS_MS {
             return Err(format!("a write took {took_ms} ms although all faults were healed"));
         }
-        self.level_was_raised()
+        self.check_level_raised()
     }
 
     /// Checks that reads are linearizable: the state is no older than any response received before
     /// the read began.
     pub(super) async fn reader(self: Arc<Self>) {
-        while !self.is_calm() && !self.over() {
+        while !self.is_calm() && !self.is_over() {
             sleep_us(self.draw(2_000_000)).await;
             let (since, highest) = (now_us(), self.ledger.highest());
-            let Some(up) = self.any() else { continue };
+            let Some(up) = self.random_member() else { continue };
             let read = |member: cvlan_raft::Member<Rules, crate::runtime::NodeRt>| async move {
                 member.confirmed_head().await.map(|head| head.seq.0).map_err(|error| error.code())
             };
-            match up.call(CALL_LIMIT, read).await {
-                Called::Done(Ok(seq)) => {
-                    self.count(|c| c.one("reads"));
-                    self.trace.mark(Some(up.at), Sign::Answer(since), format_args!("read {seq}"));
+            match up.call(CALL_TIMEOUT, read).await {
+                CallOutcome::Done(Ok(seq)) => {
+                    self.count(|c| c.increment("reads"));
+                    self.trace.mark(
+                        Some(up.at),
+                        MarkKind::Response(since),
+                        format_args!("read {seq}"),
+                    );
                     if seq < highest {
-                        self.ledger.broken(format!(
+                        self.ledger.report_violation(format!(
                             "a linearizable read on s{} returned event {seq}, but event \
                              {highest} was known before the read began",
                             up.at
@@ -223,13 +241,15 @@ impl Cluster {
                     }
                     self.ledger.seen(seq);
                 }
-                Called::Done(Err(code)) => {
+                CallOutcome::Done(Err(code)) => {
                     self.trace.line(format_args!("s{} failed a linearizable read: {code}", up.at))
                 }
-                Called::Gone => {}
-                Called::Late => {
-                    self.ledger
-                        .broken(format!("a read on s{} got no response for {CALL_LIMIT:?}", up.at));
+                CallOutcome::Exited => {}
+                CallOutcome::TimedOut => {
+                    self.ledger.report_violation(format!(
+                        "a read on s{} got no response for {CALL_TIMEOUT:?}",
+                        up.at
+                    ));
                 }
             }
         }

@@ -7,8 +7,8 @@
 //! `takeover.rs` checks each failover, and `vrouter.rs` each list of gateways.
 
 use super::Cluster;
-use super::machine::Up;
-use super::schedule::{FORMED_MS, ROUND_MS, Way};
+use super::machine::RunningMember;
+use super::schedule::{Direction, FORMED_MS, ROUND_MS};
 use super::vrouter::Vrouter;
 use crate::lock;
 use crate::runtime::{NodeRt, now_us, sleep_us};
@@ -31,7 +31,7 @@ pub(super) const TENANT: &str = "edge";
 pub(super) const CVLANS: [&str; 2] = ["shared0", "shared1"];
 
 /// Interval of the check for two active vrouters of one gateway, µs.
-const LOOK_US: u64 = 200_000;
+const OVERLAP_POLL_US: u64 = 200_000;
 
 /// Maximum time that a gateway may have two active vrouters, ms. An isolated leader notices after 3
 /// s, and its vrouter learns 2.5 s later that a failover may have happened. By then the other
@@ -43,67 +43,68 @@ const OVERLAP_MS: u64 = 5_000;
 const FAULTS_MS: u64 = 34_000;
 
 /// How long the leader and a vrouter are isolated together, µs.
-const ALONE_US: u64 = 11_000_000;
+const ISOLATION_US: u64 = 11_000_000;
 
 /// Deadline for a gateway to have two vrouters once all faults are healed, ms.
 const READY_MS: u64 = 40_000;
 
 /// Time within which the leader has seen all vrouters, µs.
-const HEARD_US: u64 = 3_000_000;
+const DISCOVERY_US: u64 = 3_000_000;
 
 /// Deadline for failover from an unresponsive vrouter, ms. It usually takes 3 s, or twice that if
 /// the leader changes meanwhile.
-const TAKEOVER_MS: u64 = 10_000;
+const FAILOVER_MS: u64 = 10_000;
 
 impl Cluster {
     /// Starts the vrouters, if this seed has any.
-    pub(super) fn vrouters_start(self: &Arc<Self>) {
+    pub(super) fn start_vrouters(self: &Arc<Self>) {
         if !self.vrouters.present {
             return;
         }
-        self.vrouters.all.iter().for_each(|vrouter| self.vrouter_start(vrouter));
-        let _operator = NodeRt::spawn(self.clone().gateways_set());
+        self.vrouters.all.iter().for_each(|vrouter| self.start_vrouter(vrouter));
+        let _operator = NodeRt::spawn(self.clone().run_gateway_operator());
         let _faults = NodeRt::spawn(self.clone().vrouter_faults());
-        let _overlaps = NodeRt::spawn(self.clone().overlaps_watch());
+        let _overlaps = NodeRt::spawn(self.clone().watch_overlaps());
     }
 
-    async fn gateways_set(self: Arc<Self>) {
-        while !self.is_calm() && !self.over() {
+    async fn run_gateway_operator(self: Arc<Self>) {
+        while !self.is_calm() && !self.is_over() {
             sleep_us(500_000 + self.vrouters.draw_below(3_000_000)).await;
-            if let Some(up) = self.any() {
-                self.gateways_mend(&up).await;
+            if let Some(up) = self.random_member() {
+                self.reconcile_gateways(&up).await;
             }
         }
     }
 
     /// Performs the operator's next step. Returns true if nothing is left to do.
-    async fn gateways_mend(&self, up: &Up) -> bool {
-        let Some(command) = self.gateways_lack(&up.member.head().machine) else { return true };
-        self.write_as_person(up, command).await;
+    async fn reconcile_gateways(&self, up: &RunningMember) -> bool {
+        let Some(command) = self.next_gateway_command(&up.member.head().state) else { return true };
+        self.write_as_admin(up, command).await;
         false
     }
 
     /// Returns the next command towards the desired state: two CVLANs, each with a gateway on two
     /// vrouters.
-    fn gateways_lack(&self, state: &State) -> Option<Command> {
+    fn next_gateway_command(&self, state: &State) -> Option<Command> {
         let rng = &mut *lock(&self.vrouters.rng);
-        let known =
+        let registered =
             self.vrouters.all.iter().filter_map(|vrouter| state.vrouter_find(&vrouter.name));
-        let known: Vec<&Arc<VRouter>> = known.filter(|known| known.box_key.is_some()).collect();
-        if let Some(drains) = known.iter().find(|vrouter| vrouter.is_draining)
+        let registered: Vec<&Arc<VRouter>> =
+            registered.filter(|registered| registered.box_key.is_some()).collect();
+        if let Some(draining) = registered.iter().find(|vrouter| vrouter.is_draining)
             && (self.is_calm() || rng.one_in(4))
         {
-            let (id, is_draining) = (drains.id, false);
+            let (id, is_draining) = (draining.id, false);
             return Some(Command::Vrouter(VRouterCommand::Drain { id, is_draining }));
         }
-        let Some(home) = state.tenant_find(TENANT) else { return Some(tenant_create(rng)) };
-        let tenant = home.record.id;
+        let Some(tenant_state) = state.tenant_find(TENANT) else { return Some(tenant_create(rng)) };
+        let tenant = tenant_state.record.id;
         for name in CVLANS {
-            let Some(cvlan) = home.cvlan_find(name) else {
+            let Some(cvlan) = tenant_state.cvlan_find(name) else {
                 return Some(cvlan_create(tenant, name, rng));
             };
             let cvlan = cvlan.record.id;
-            let gateway = home.gateways.get(&cvlan);
+            let gateway = tenant_state.gateways.get(&cvlan);
             if gateway.is_some_and(|gateway| gateway.standby().is_some()) {
                 continue;
             }
@@ -111,8 +112,8 @@ impl Cluster {
             if gateway.is_some() && rng.one_in(8) {
                 return Some(Command::Gateway(GatewayCommand::Unset { tenant, cvlan }));
             }
-            let stays = gateway.and_then(|gateway| gateway.active());
-            if let Some(vrouters) = pair(&known, stays, rng) {
+            let active = gateway.and_then(|gateway| gateway.active());
+            if let Some(vrouters) = pick_pair(&registered, active, rng) {
                 let request = GatewaySetRequest { vrouters };
                 return Some(Command::Gateway(GatewayCommand::Set { tenant, cvlan, request }));
             }
@@ -127,13 +128,13 @@ impl Cluster {
             gateway.standby().is_some() && vrouters.all(|id| gateway.keys.contains_key(id))
         };
         let gateway = state.tenant_find(TENANT)?.gateways.values().find(is_ready)?;
-        let plays = |vrouter: &&Arc<Vrouter>| Some(vrouter.id()) == gateway.active();
-        Some((gateway.cvlan, self.vrouters.all.iter().find(plays)?.clone()))
+        let is_active = |vrouter: &&Arc<Vrouter>| Some(vrouter.id()) == gateway.active();
+        Some((gateway.cvlan, self.vrouters.all.iter().find(is_active)?.clone()))
     }
 
     /// Injects vrouter faults: restarts, pauses, partitions and failures to host a gateway.
     async fn vrouter_faults(self: Arc<Self>) {
-        while !self.is_calm() && !self.over() {
+        while !self.is_calm() && !self.is_over() {
             sleep_us(1_000_000 + self.vrouters.draw_below(4_000_000)).await;
             let in_round_ms = (now_us() / 1000).saturating_sub(FORMED_MS) % ROUND_MS;
             if in_round_ms < FAULTS_MS {
@@ -163,43 +164,44 @@ impl Cluster {
                 vrouter.fail(for_us);
                 "cannot host gateways"
             }
-            _ => return self.leader_alone().await,
+            _ => return self.isolate_leader_with_vrouter().await,
         };
-        self.count(|c| c.one("vrouter_faults"));
+        self.count(|c| c.increment("vrouter_faults"));
         self.trace.line(format_args!("{} {what} for {for_us} µs", vrouter.name));
     }
 
     /// Partitions the leader and an active vrouter from the other members. Those elect a new
     /// leader, and the gateway fails over.
-    async fn leader_alone(&self) {
-        let found = self.ledger.head().and_then(|head| self.gateway_ready(&head.machine));
+    async fn isolate_leader_with_vrouter(&self) {
+        let found = self.ledger.head().and_then(|head| self.gateway_ready(&head.state));
         let (Some((cvlan, vrouter)), Some(leader)) = (found, self.leader()) else { return };
-        self.count(|c| c.one("leaders_alone"));
+        self.count(|c| c.increment("leaders_alone"));
         let (at, name) = (leader.at, &vrouter.name);
-        self.trace.line(format_args!("s{at} is isolated with {name}, the active vrouter of {cvlan}"));
-        vrouter.cut_off_with(at, ALONE_US);
-        self.part(BTreeSet::from([at]), Way::Both, ALONE_US).await;
+        self.trace
+            .line(format_args!("s{at} is isolated with {name}, the active vrouter of {cvlan}"));
+        vrouter.cut_off_with(at, ISOLATION_US);
+        self.partition(BTreeSet::from([at]), Direction::Both, ISOLATION_US).await;
     }
 
     /// Checks that no gateway has two active vrouters for long.
-    async fn overlaps_watch(self: Arc<Self>) {
+    async fn watch_overlaps(self: Arc<Self>) {
         let mut since: BTreeMap<CvlanId, u64> = BTreeMap::new();
         while self.has_vrouters() {
-            sleep_us(LOOK_US).await;
-            let mut players: BTreeMap<CvlanId, Vec<&str>> = BTreeMap::new();
+            sleep_us(OVERLAP_POLL_US).await;
+            let mut hosts: BTreeMap<CvlanId, Vec<&str>> = BTreeMap::new();
             for vrouter in &self.vrouters.all {
-                for cvlan in vrouter.calls() {
-                    players.entry(cvlan).or_default().push(&vrouter.name);
+                for cvlan in vrouter.initiating_gateways() {
+                    hosts.entry(cvlan).or_default().push(&vrouter.name);
                 }
             }
-            players.retain(|_, names| names.len() > 1);
-            since.retain(|cvlan, _| players.contains_key(cvlan));
-            for (cvlan, names) in players {
+            hosts.retain(|_, names| names.len() > 1);
+            since.retain(|cvlan, _| hosts.contains_key(cvlan));
+            for (cvlan, names) in hosts {
                 let since_us = *since.entry(cvlan).or_insert_with(now_us);
                 let overlap_ms = (now_us() - since_us) / 1000;
-                self.count(|c| c.most("longest_overlap_ms", overlap_ms));
+                self.count(|c| c.record_max("longest_overlap_ms", overlap_ms));
                 if overlap_ms > OVERLAP_MS {
-                    self.ledger.broken(format!(
+                    self.ledger.report_violation(format!(
                         "{} have both been active for the gateway of CVLAN {cvlan} for \
                          {overlap_ms} ms",
                         names.join(" and ")
@@ -210,13 +212,13 @@ impl Cluster {
     }
 
     /// Waits until the latest state satisfies `is_true`. Returns false on timeout.
-    pub(super) async fn comes_true(
+    pub(super) async fn wait_for_state(
         &self,
         within_ms: u64,
         is_true: impl Fn(&State) -> bool,
     ) -> bool {
         let until = now_us() + within_ms * 1000;
-        while !self.ledger.head().is_some_and(|head| is_true(&head.machine)) {
+        while !self.ledger.head().is_some_and(|head| is_true(&head.state)) {
             if now_us() > until {
                 return false;
             }
@@ -227,7 +229,7 @@ impl Cluster {
 
     /// Checks failover: the active vrouter stops responding, another takes over, and the first
     /// becomes standby when it returns.
-    pub(super) async fn gateways_follow(&self) -> Result<(), String> {
+    pub(super) async fn check_gateway_failover(&self) -> Result<(), String> {
         if !self.vrouters.present {
             return Ok(());
         }
@@ -241,30 +243,30 @@ impl Cluster {
                 ));
             }
             sleep_us(200_000).await;
-            let Some(up) = self.any() else { continue };
-            let is_set = self.gateways_mend(&up).await;
-            let ready = self.ledger.head().and_then(|head| self.gateway_ready(&head.machine));
+            let Some(up) = self.random_member() else { continue };
+            let is_set = self.reconcile_gateways(&up).await;
+            let ready = self.ledger.head().and_then(|head| self.gateway_ready(&head.state));
             if let Some(ready) = ready.filter(|_| is_set) {
                 break ready;
             }
         };
-        sleep_us(HEARD_US).await;
+        sleep_us(DISCOVERY_US).await;
         let (name, id) = (&silent.name, silent.id());
         silent.pause(u64::MAX);
         let has_moved = |state: &State| {
-            let home = state.tenant_find(TENANT);
-            let gateway = home.and_then(|home| home.gateways.get(&cvlan));
+            let tenant = state.tenant_find(TENANT);
+            let gateway = tenant.and_then(|tenant| tenant.gateways.get(&cvlan));
             gateway.is_some_and(|gateway| gateway.active() != Some(id))
         };
-        if !self.comes_true(TAKEOVER_MS, has_moved).await {
+        if !self.wait_for_state(FAILOVER_MS, has_moved).await {
             return Err(format!(
-                "{name} was unresponsive for {TAKEOVER_MS} ms but is still the active vrouter of \
+                "{name} was unresponsive for {FAILOVER_MS} ms but is still the active vrouter of \
                  CVLAN {cvlan}"
             ));
         }
         silent.heal();
         let until = now_us() + OVERLAP_MS * 1000;
-        while silent.plays(cvlan) {
+        while silent.is_active(cvlan) {
             if now_us() > until {
                 return Err(format!(
                     "{name} returned {OVERLAP_MS} ms ago and still hosts the gateway of CVLAN \
@@ -273,18 +275,22 @@ impl Cluster {
             }
             sleep_us(50_000).await;
         }
-        self.count(|c| c.one("takeovers"));
+        self.count(|c| c.increment("takeovers"));
         Ok(())
     }
 }
 
-/// Picks the names of two vrouters. The first is `stays`, if given.
-fn pair(known: &[&Arc<VRouter>], stays: Option<VRouterId>, rng: &mut Rng) -> Option<Vec<String>> {
-    let first = match stays {
-        Some(id) => known.iter().find(|vrouter| vrouter.id == id)?,
-        None => rng.pick(known.iter())?,
+/// Picks the names of two vrouters. The first is `active`, if given.
+fn pick_pair(
+    registered: &[&Arc<VRouter>],
+    active: Option<VRouterId>,
+    rng: &mut Rng,
+) -> Option<Vec<String>> {
+    let first = match active {
+        Some(id) => registered.iter().find(|vrouter| vrouter.id == id)?,
+        None => rng.pick(registered.iter())?,
     };
-    let others: Vec<_> = known.iter().filter(|vrouter| vrouter.id != first.id).collect();
+    let others: Vec<_> = registered.iter().filter(|vrouter| vrouter.id != first.id).collect();
     let other = rng.pick(others.iter())?;
     Some([&first.name, &other.name].map(|name| name.to_string()).into())
 }

@@ -42,7 +42,7 @@ use cvlan_core::generator::{Generator, Rng};
 use cvlan_core::id::Epoch;
 use cvlan_raft::Limits;
 use futures_util::future::{Either, join_all, select};
-use machine::{Machine, Up};
+use machine::{Machine, RunningMember};
 use openraft::AsyncRuntime;
 use retention::Retention;
 use schedule::{FORMED_MS, Fault, HEALED_MS, ROUND_MS};
@@ -65,20 +65,20 @@ const CLIENTS: u64 = 12;
 const READERS: u64 = 3;
 
 /// Clients that reuse a few names for many resources.
-const NAMERS: u64 = 3;
+const NAMING_CLIENTS: u64 = 3;
 
 /// Agents that sync.
 const AGENTS: u64 = 6;
 
 /// Baseline command rate between faults, per second.
-const CALM_RATE: u64 = 1;
+const BASELINE_RATE: u64 = 1;
 
 /// Deadline for a call to a running member.
-const CALL_LIMIT: Duration = Duration::from_secs(15);
+const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Deadline for a write's response under any fault: it waits up to 2 s for a leader and 2 s for a
 /// quorum.
-const WRITE_LIMIT: Duration = Duration::from_secs(6);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Deadline for a write to succeed once all faults are healed, ms.
 const PROGRESS_MS: u64 = 10_000;
@@ -90,7 +90,8 @@ const EXTRA_S: u64 = 180;
 pub fn run(seed: u64, setup: &Setup) -> Report {
     let trace = Trace::new(setup.text);
     let cluster = Arc::new(Cluster::new(seed, setup, trace.clone()));
-    let (virtual_ms, panic) = crate::runner::stage(seed, setup, &trace, cluster.clone().play());
+    let (virtual_ms, panic) =
+        crate::runner::run_world(seed, setup, &trace, cluster.clone().simulate());
     let report = Report {
         seed,
         digest: trace.hash(),
@@ -105,7 +106,7 @@ pub fn run(seed: u64, setup: &Setup) -> Report {
     };
     cluster.dismantle();
     drop(cluster);
-    crate::runner::over(report, &trace)
+    crate::runner::check_freed(report, &trace)
 }
 
 pub(crate) struct Cluster {
@@ -131,12 +132,12 @@ pub(crate) struct Cluster {
     /// The agents' live sessions.
     sessions: presence::Sessions,
     /// Members whose removal was requested, and whether it is confirmed.
-    gone: Mutex<BTreeMap<u64, bool>>,
+    removals: Mutex<BTreeMap<u64, bool>>,
     /// A disk was lost and its member has not yet recovered.
     loss: AtomicBool,
     /// Fault injection has stopped.
     calm: AtomicBool,
-    over: AtomicBool,
+    is_over: AtomicBool,
 }
 
 /// Permits for sending commands.
@@ -170,7 +171,7 @@ impl Cluster {
         let machines: Vec<_> = (0..seats)
             .map(|at| Arc::new(Machine::new(at, rng.below(2_000) as i64 - 1_000)))
             .collect();
-        machines.iter().for_each(|machine| machine.now().older = versions.mixed);
+        machines.iter().for_each(|machine| machine.state().older = versions.mixed);
         Self {
             setup: setup.clone(),
             ledger: Arc::new(Ledger::new(trace.clone())),
@@ -191,10 +192,10 @@ impl Cluster {
             tickets: Mutex::default(),
             last_member: AtomicU64::new(FOUNDER),
             sessions: Arc::default(),
-            gone: Mutex::default(),
+            removals: Mutex::default(),
             loss: AtomicBool::new(false),
             calm: AtomicBool::new(false),
-            over: AtomicBool::new(false),
+            is_over: AtomicBool::new(false),
         }
     }
 
@@ -203,7 +204,7 @@ impl Cluster {
     fn dismantle(&self) {
         for machine in &self.machines {
             self.net.listen(machine.at, None);
-            machine.forget();
+            machine.release_handles();
         }
     }
 
@@ -219,8 +220,8 @@ impl Cluster {
         add(&mut lock(&self.counts));
     }
 
-    fn over(&self) -> bool {
-        self.over.load(Relaxed)
+    fn is_over(&self) -> bool {
+        self.is_over.load(Relaxed)
     }
 
     fn is_calm(&self) -> bool {
@@ -228,32 +229,33 @@ impl Cluster {
     }
 
     /// Returns a random open member.
-    fn any(&self) -> Option<Up> {
-        let up: Vec<Up> = self.machines.iter().filter_map(|machine| machine.up()).collect();
+    fn random_member(&self) -> Option<RunningMember> {
+        let up: Vec<RunningMember> =
+            self.machines.iter().filter_map(|machine| machine.up()).collect();
         let at = self.draw(up.len() as u64) as usize;
         up.into_iter().nth(at)
     }
 
     /// Runs the whole seed and returns the virtual time, ms.
-    async fn play(self: Arc<Self>) -> u64 {
+    async fn simulate(self: Arc<Self>) -> u64 {
         for machine in &self.machines {
             let _life = NodeRt::spawn(self.clone().run_machine(machine.clone()));
         }
-        let story = pin!(self.clone().story());
+        let scenario = pin!(self.clone().scenario());
         let limit = Duration::from_secs(self.setup.minutes * 60 + EXTRA_S);
         let broken = async {
             while self.ledger.violation().is_none() {
                 sleep_us(100_000).await;
             }
         };
-        match NodeRt::timeout(limit, select(story, pin!(broken))).await {
+        match NodeRt::timeout(limit, select(scenario, pin!(broken))).await {
             Ok(Either::Left((Err(violation), _))) => self.ledger.fail(violation),
             Ok(_) => {}
             Err(_) => self
                 .ledger
                 .fail(format!("stuck: {} commands have an outcome", self.ledger.answered())),
         }
-        self.over.store(true, Relaxed);
+        self.is_over.store(true, Relaxed);
         self.close_tickets();
         for machine in &self.machines {
             machine.kill(&self.net, true, 0);
@@ -261,22 +263,23 @@ impl Cluster {
         now_us() / 1000
     }
 
-    async fn story(self: Arc<Self>) -> Result<(), String> {
-        self.form().await?;
+    async fn scenario(self: Arc<Self>) -> Result<(), String> {
+        self.form_cluster().await?;
         let clients = (1..=CLIENTS).map(|session| NodeRt::spawn(self.clone().client(session)));
         let clients: Vec<_> = clients.collect();
         let readers: Vec<_> = (0..READERS).map(|_| NodeRt::spawn(self.clone().reader())).collect();
         let agents: Vec<_> = (0..AGENTS).map(|n| NodeRt::spawn(self.clone().agent(n))).collect();
-        let namers: Vec<_> = (0..NAMERS).map(|_| NodeRt::spawn(self.clone().namer())).collect();
-        let _chores = NodeRt::spawn(self.clone().chores());
+        let naming_clients: Vec<_> =
+            (0..NAMING_CLIENTS).map(|_| NodeRt::spawn(self.clone().naming_client())).collect();
+        let _jobs = NodeRt::spawn(self.clone().run_background_jobs());
         let _pace = NodeRt::spawn(self.clone().pace());
-        self.vrouters_start();
+        self.start_vrouters();
         if self.versions.mixed {
-            let _roll = NodeRt::spawn(self.clone().roll());
+            let _roll = NodeRt::spawn(self.clone().run_rolling_upgrade());
         }
-        let only = |place: &usize| self.setup.only.as_ref().is_none_or(|only| only.contains(place));
+        let only = |index: &usize| self.setup.only.as_ref().is_none_or(|only| only.contains(index));
         let faults = (0..self.faults.len()).filter(only);
-        let faults: Vec<_> = faults.map(|place| NodeRt::spawn(self.clone().fault(place))).collect();
+        let faults: Vec<_> = faults.map(|index| NodeRt::spawn(self.clone().fault(index))).collect();
         for round in 0..schedule::rounds(self.setup.minutes) {
             self.sleep_until(FORMED_MS + round * ROUND_MS + HEALED_MS).await;
             self.probe(1_000 + round).await?;
@@ -284,7 +287,7 @@ impl Cluster {
         self.sleep_until(FORMED_MS + schedule::rounds(self.setup.minutes) * ROUND_MS).await;
         join_all(faults).await;
         self.settle().await?;
-        self.level_settles().await?;
+        self.await_level_raised().await?;
         self.probe(2_000).await?;
         let given = lock(&self.tickets).given;
         self.give_tickets(self.setup.commands.saturating_sub(given));
@@ -292,10 +295,10 @@ impl Cluster {
         self.close_tickets();
         join_all(clients).await;
         join_all(readers).await;
-        join_all(namers).await;
+        join_all(naming_clients).await;
         let agents = join_all(agents).await;
-        self.gateways_follow().await?;
-        self.routes_follow().await?;
+        self.check_gateway_failover().await?;
+        self.check_route_failover().await?;
         self.vrouters.end();
         self.finish(agents.into_iter().flatten().collect()).await?;
         if self.setup.rollback { self.roll_back().await } else { Ok(()) }
@@ -307,8 +310,8 @@ impl Cluster {
 
     /// Issues tickets at a constant rate, regardless of faults.
     async fn pace(self: Arc<Self>) {
-        while !self.over() {
-            sleep_us(1_000_000 / CALM_RATE).await;
+        while !self.is_over() {
+            sleep_us(1_000_000 / BASELINE_RATE).await;
             self.give_tickets(1);
         }
     }

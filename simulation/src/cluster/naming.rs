@@ -7,9 +7,9 @@
 //! Many resources share a few names, so the names move often. The ledger checks that the modified
 //! resource had the name at some time between the request and the change.
 
-use super::client::person;
-use super::machine::{Called, Up};
-use super::{CALL_LIMIT, Cluster};
+use super::client::user_actor;
+use super::machine::{CallOutcome, RunningMember};
+use super::{CALL_TIMEOUT, Cluster};
 use crate::ledger::Lookup;
 use crate::runtime::sleep_us;
 use cvlan_core::cvlan::CvlanCommand;
@@ -24,39 +24,44 @@ const NAMES: u64 = 3;
 
 impl Cluster {
     /// Runs one such client until fault injection stops.
-    pub(super) async fn namer(self: Arc<Self>) {
-        while !self.is_calm() && !self.over() {
+    pub(super) async fn naming_client(self: Arc<Self>) {
+        while !self.is_calm() && !self.is_over() {
             sleep_us(self.draw(4_000_000)).await;
-            let Some(up) = self.any() else { continue };
-            let (name, since) = (self.some_name(), self.ledger.highest());
+            let Some(up) = self.random_member() else { continue };
+            let (name, since) = (self.random_name(), self.ledger.highest());
             let Some(head) = self.lookup_head(&up).await else { continue };
-            let Some(home) = head.machine.tenants.values().next() else { continue };
-            let tenant = home.record.id;
-            let cvlan = home.cvlan_find(&name).map(|cvlan| cvlan.record.id);
-            let command = Command::Cvlan(self.about(tenant, cvlan, &name));
+            let Some(tenant_state) = head.state.tenants.values().next() else { continue };
+            let tenant = tenant_state.record.id;
+            let cvlan = tenant_state.cvlan_find(&name).map(|cvlan| cvlan.record.id);
+            let command = Command::Cvlan(self.cvlan_command_for(tenant, cvlan, &name));
             let id = CommandId(Rng(self.draw(u64::MAX)).uuid());
             let mut command = CommandEnvelope { meta: Meta { id, ..Meta::default() }, command };
-            if let Some(person) = person(&head.machine, &command) {
-                command.meta.actor = person;
+            if let Some(actor) = user_actor(&head.state, &command) {
+                command.meta.actor = actor;
             }
-            if self.tell(&up, command).await
+            if self.write_once(&up, command).await
                 && let Some(cvlan) = cvlan
             {
-                self.count(|c| c.one("lookups"));
-                self.ledger.looked_up(Lookup { command: id, tenant, name, cvlan, since });
+                self.count(|c| c.increment("lookups"));
+                self.ledger.record_lookup(Lookup { command: id, tenant, name, cvlan, since });
             }
         }
     }
 
-    fn some_name(&self) -> String {
+    fn random_name(&self) -> String {
         format!("x{}", self.draw(NAMES))
     }
 
     /// Creates the CVLAN if it does not exist; otherwise renames or deletes it.
-    fn about(&self, tenant: TenantId, cvlan: Option<CvlanId>, name: &str) -> CvlanCommand {
+    fn cvlan_command_for(
+        &self,
+        tenant: TenantId,
+        cvlan: Option<CvlanId>,
+        name: &str,
+    ) -> CvlanCommand {
         match cvlan {
             Some(id) if self.one_in(3) => CvlanCommand::Delete { tenant, id },
-            Some(id) => CvlanCommand::Update { tenant, id, name: Some(self.some_name()) },
+            Some(id) => CvlanCommand::Update { tenant, id, name: Some(self.random_name()) },
             None => {
                 let mut rng = Rng(self.draw(u64::MAX));
                 CvlanCommand::Create {
@@ -72,14 +77,14 @@ impl Cluster {
     }
 
     /// Returns the state in which names are resolved, the same one that the API uses.
-    async fn lookup_head(&self, up: &Up) -> Option<Arc<Head<State>>> {
+    async fn lookup_head(&self, up: &RunningMember) -> Option<Arc<Head<State>>> {
         let stale = self.setup.stale_lookup;
-        let asked = up.call(CALL_LIMIT, move |member| async move {
+        let call = up.call(CALL_TIMEOUT, move |member| async move {
             if stale { Ok(member.head()) } else { member.confirmed_head().await }
         });
-        match asked.await {
-            Called::Done(head) => head.ok(),
-            Called::Gone | Called::Late => None,
+        match call.await {
+            CallOutcome::Done(head) => head.ok(),
+            CallOutcome::Exited | CallOutcome::TimedOut => None,
         }
     }
 }

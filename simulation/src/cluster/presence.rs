@@ -6,14 +6,16 @@
 //! The simulation knows the ground truth. The log must never end a live session. Once the cluster
 //! is quiet, a node is online exactly where it has a stream.
 
-use super::machine::{Called, Machine, Up};
-use super::{CALL_LIMIT, Cluster};
+use super::machine::{CallOutcome, Machine, RunningMember};
+use super::{CALL_TIMEOUT, Cluster};
 use crate::lock;
 use crate::runtime::{now_us, sleep_us};
 use cvlan_core::generator::Rng;
 use cvlan_core::id::{CommandId, MemberId, NodeId, TenantId};
 use cvlan_core::network_map::node_view;
-use cvlan_core::presence::{Open, PresenceCommand, Transition, due, transitions};
+use cvlan_core::presence::{
+    OpenStream, PresenceCommand, Transition, pending_transition, transitions,
+};
 use cvlan_core::{Command, CommandEnvelope, Meta, State};
 use cvlan_proto::v1::Event;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,26 +30,26 @@ pub(super) type Sessions = Arc<Mutex<BTreeSet<u64>>>;
 
 /// A node's session at one member.
 #[derive(Debug)]
-pub(super) struct Stay {
+pub(super) struct NodeSession {
     session: u64,
-    told: bool,
+    reported: bool,
     streams: u64,
 }
 
 /// The streams of one process.
 #[derive(Debug, Default)]
-pub(super) struct Stays {
-    open: BTreeMap<NodeId, Stay>,
+pub(super) struct NodeSessions {
+    open: BTreeMap<NodeId, NodeSession>,
     /// Nodes that disconnected; used only by the injected bug.
     left: BTreeSet<NodeId>,
 }
 
-impl Stays {
+impl NodeSessions {
     /// Ends all sessions, because the process has exited.
     pub(super) fn end(&mut self, sessions: &Sessions) {
         let mut sessions = lock(sessions);
-        for stay in std::mem::take(self).open.into_values() {
-            sessions.remove(&stay.session);
+        for node_session in std::mem::take(self).open.into_values() {
+            sessions.remove(&node_session.session);
         }
     }
 }
@@ -62,17 +64,20 @@ pub(super) struct Stream {
 
 impl Drop for Stream {
     fn drop(&mut self) {
-        let mut now = self.machine.now();
+        let mut now = self.machine.state();
         // If the process has exited, the session has already ended.
-        let Some(stay) =
-            now.stays.open.get_mut(&self.node).filter(|stay| stay.session == self.session)
+        let Some(node_session) = now
+            .node_sessions
+            .open
+            .get_mut(&self.node)
+            .filter(|node_session| node_session.session == self.session)
         else {
             return;
         };
-        stay.streams -= 1;
-        if stay.streams == 0 {
-            now.stays.open.remove(&self.node);
-            now.stays.left.insert(self.node);
+        node_session.streams -= 1;
+        if node_session.streams == 0 {
+            now.node_sessions.open.remove(&self.node);
+            now.node_sessions.left.insert(self.node);
             lock(&self.sessions).remove(&self.session);
         }
     }
@@ -92,38 +97,38 @@ pub(super) fn ended_early(sessions: &Sessions, event: &Event) -> Option<String> 
 impl Cluster {
     /// Opens a stream for this node. It shares the session of any stream that the node already has
     /// at this member.
-    pub(super) fn arrive(&self, up: &Up, node: NodeId) -> Option<Stream> {
+    pub(super) fn open_stream(&self, up: &RunningMember, node: NodeId) -> Option<Stream> {
         let machine = self.machines.get(up.at)?.clone();
-        let fresh = self.draw(u64::MAX);
+        let new_session = self.draw(u64::MAX);
         let session = {
-            let mut now = machine.now();
+            let mut now = machine.state();
             if up.process.is_dead() {
                 return None;
             }
-            let stay = now.stays.open.entry(node).or_insert(Stay {
-                session: fresh,
-                told: false,
+            let node_session = now.node_sessions.open.entry(node).or_insert(NodeSession {
+                session: new_session,
+                reported: false,
                 streams: 0,
             });
-            (stay.told, stay.streams) = (false, stay.streams + 1);
-            lock(&self.sessions).insert(stay.session);
-            stay.session
+            (node_session.reported, node_session.streams) = (false, node_session.streams + 1);
+            lock(&self.sessions).insert(node_session.session);
+            node_session.session
         };
         Some(Stream { machine, sessions: self.sessions.clone(), node, session })
     }
 
     /// Reports a member's streams for as long as its process lives.
-    pub(super) async fn presence(self: Arc<Self>, up: Up, member: MemberId) {
-        while !self.over() && !up.process.is_dead() {
+    pub(super) async fn presence(self: Arc<Self>, up: RunningMember, member: MemberId) {
+        while !self.is_over() && !up.process.is_dead() {
             sleep_us(100_000 + self.draw(300_000)).await;
             for report in self.presence_due(&up, member) {
                 let meta =
                     Meta { id: CommandId(Rng(self.draw(u64::MAX)).uuid()), ..Meta::default() };
                 // The member assigns the sequence number.
                 let command = CommandEnvelope { meta, command: Command::Presence(report.clone()) };
-                if self.tell(&up, command).await {
-                    self.count(|c| c.one("presence"));
-                    self.told(&up, &report);
+                if self.write_once(&up, command).await {
+                    self.count(|c| c.increment("presence"));
+                    self.mark_reported(&up, &report);
                 }
             }
         }
@@ -131,54 +136,61 @@ impl Cluster {
 
     /// Sends a command once and returns true if it was applied. If the response is lost, the next
     /// report covers it.
-    pub(super) async fn tell(&self, up: &Up, command: CommandEnvelope) -> bool {
+    pub(super) async fn write_once(&self, up: &RunningMember, command: CommandEnvelope) -> bool {
         let (highest, sent) = (self.ledger.highest(), command.clone());
-        let called = up.call(CALL_LIMIT, |member| async move { member.write(sent).await }).await;
-        let Called::Done(Ok(answer)) = called else { return false };
-        self.ledger.done(&command, &answer, highest);
+        let called = up.call(CALL_TIMEOUT, |member| async move { member.write(sent).await }).await;
+        let CallOutcome::Done(Ok(response)) = called else { return false };
+        self.ledger.done(&command, &response, highest);
         true
     }
 
-    fn told(&self, up: &Up, command: &PresenceCommand) {
+    fn mark_reported(&self, up: &RunningMember, command: &PresenceCommand) {
         let (Some(machine), PresenceCommand::Report { transitions, .. }) =
             (self.machines.get(up.at), command)
         else {
             return;
         };
-        let mut now = machine.now();
+        let mut now = machine.state();
         for t in transitions.iter().filter(|t| t.online) {
-            if let Some(stay) =
-                now.stays.open.get_mut(&t.node).filter(|stay| stay.session == t.session)
+            if let Some(node_session) = now
+                .node_sessions
+                .open
+                .get_mut(&t.node)
+                .filter(|node_session| node_session.session == t.session)
             {
-                stay.told = true;
+                node_session.reported = true;
             }
         }
     }
 
-    fn presence_due(&self, up: &Up, member: MemberId) -> Vec<PresenceCommand> {
+    fn presence_due(&self, up: &RunningMember, member: MemberId) -> Vec<PresenceCommand> {
         let head = up.member.head();
-        let (state, leads) = (&head.machine, up.member.leads());
+        let (state, is_leader) = (&head.state, up.member.is_leader());
         let mut commands = Vec::new();
-        if leads {
+        if is_leader {
             let seated = |id: &MemberId| {
-                self.machines.iter().any(|machine| machine.now().member == Some(id.0))
+                self.machines.iter().any(|machine| machine.state().member == Some(id.0))
             };
-            let gone = state.online_members().into_iter().filter(|id| !seated(id));
-            commands.extend(gone.map(|member| PresenceCommand::Expire { member }));
+            let departed = state.online_members().into_iter().filter(|id| !seated(id));
+            commands.extend(departed.map(|member| PresenceCommand::Expire { member }));
         }
         let Some(machine) = self.machines.get(up.at) else { return commands };
-        let mut now = machine.now();
+        let mut now = machine.state();
         let mut all: BTreeMap<TenantId, Vec<Transition>> = BTreeMap::new();
         let nodes: BTreeSet<NodeId> =
-            now.stays.open.keys().copied().chain(state.online_at(member)).collect();
+            now.node_sessions.open.keys().copied().chain(state.online_at(member)).collect();
         for node in nodes {
-            let stay = now.stays.open.get_mut(&node);
-            let open = stay.as_ref().map(|stay| Open { session: stay.session, told: stay.told });
-            match (due(state, member, node, open), stay) {
+            let node_session = now.node_sessions.open.get_mut(&node);
+            let open = node_session.as_ref().map(|node_session| OpenStream {
+                session: node_session.session,
+                is_reported: node_session.reported,
+            });
+            match (pending_transition(state, member, node, open), node_session) {
                 (Some((tenant, transition)), _) => all.entry(tenant).or_default().push(transition),
                 // A command with an unknown outcome may have been applied.
-                (None, Some(stay)) => {
-                    stay.told |= state.presence(node).is_some_and(|p| p.member == member)
+                (None, Some(node_session)) => {
+                    node_session.reported |=
+                        state.presence(node).is_some_and(|p| p.member == member)
                 }
                 (None, None) => {}
             }
@@ -186,79 +198,85 @@ impl Cluster {
         let report =
             |(tenant, transitions)| PresenceCommand::Report { tenant, member, transitions };
         commands.extend(all.into_iter().map(report));
-        let left = std::mem::take(&mut now.stays.left);
+        let left = std::mem::take(&mut now.node_sessions.left);
         if self.setup.two_sessions {
-            commands.extend(left.into_iter().filter_map(|node| planted(state, node)));
+            commands.extend(left.into_iter().filter_map(|node| injected_bug(state, node)));
         }
         commands
     }
 
     /// Waits until the log has the true presence of every node.
     pub(super) async fn presence_settles(&self) -> Result<(), String> {
-        let (within, still) = SETTLE_MS;
-        let (until, mut right_since) = (now_us() + within * 1000, None);
+        let (within, stable_ms) = SETTLE_MS;
+        let (until, mut correct_since) = (now_us() + within * 1000, None);
         loop {
-            match self.presence_wrong() {
+            match self.presence_mismatch() {
                 None => {
-                    let since = *right_since.get_or_insert_with(now_us);
-                    if now_us() >= since + still * 1000 {
+                    let since = *correct_since.get_or_insert_with(now_us);
+                    if now_us() >= since + stable_ms * 1000 {
                         return Ok(());
                     }
                 }
                 Some(wrong) if now_us() > until => return Err(wrong),
-                Some(_) => right_since = None,
+                Some(_) => correct_since = None,
             }
             sleep_us(50_000).await;
         }
     }
 
-    fn presence_wrong(&self) -> Option<String> {
+    fn presence_mismatch(&self) -> Option<String> {
         let head = self.ledger.head()?;
         let mut open: BTreeMap<NodeId, BTreeSet<u64>> = BTreeMap::new();
         for machine in &self.machines {
-            let now = machine.now();
-            for node in now.stays.open.keys() {
+            let now = machine.state();
+            for node in now.node_sessions.open.keys() {
                 open.entry(*node).or_default().extend(now.member);
             }
         }
-        let wrong = head.machine.nodes().map(|node| node.id).find(|node| {
-            let said = head.machine.presence(*node).filter(|p| p.online).map(|p| p.member.0);
+        let wrong = head.state.nodes().map(|node| node.id).find(|node| {
+            let logged = head.state.presence(*node).filter(|p| p.online).map(|p| p.member.0);
             let at = open.get(node);
-            said.map_or(at.is_some(), |member| !at.is_some_and(|at| at.contains(&member)))
+            logged.map_or(at.is_some(), |member| !at.is_some_and(|at| at.contains(&member)))
         })?;
         Some(format!(
             "at event {} node {wrong} is {:?} in the log but has streams at {:?}",
             head.seq,
-            head.machine.presence(wrong),
+            head.state.presence(wrong),
             open.get(&wrong)
         ))
     }
 
     /// Connects, moves and disconnects nodes, waiting each time for the log to reflect it.
-    pub(super) async fn presence_follows(&self, nodes: &BTreeSet<NodeId>) -> Result<(), String> {
-        let arrive = || {
-            let may = |node: &&NodeId| {
-                self.ledger.head().is_some_and(|head| node_view(&head.machine, **node).is_ok())
+    pub(super) async fn check_presence_tracking(
+        &self,
+        nodes: &BTreeSet<NodeId>,
+    ) -> Result<(), String> {
+        let open_stream = || {
+            let is_allowed = |node: &&NodeId| {
+                self.ledger.head().is_some_and(|head| node_view(&head.state, **node).is_ok())
             };
-            let all = nodes.iter().filter(may).filter_map(|node| self.arrive(&self.any()?, *node));
+            let all = nodes
+                .iter()
+                .filter(is_allowed)
+                .filter_map(|node| self.open_stream(&self.random_member()?, *node));
             all.collect::<Vec<Stream>>()
         };
-        let here = arrive();
-        self.count(|c| c.add("presence_checked", here.len() as u64));
+        let first_streams = open_stream();
+        self.count(|c| c.add("presence_checked", first_streams.len() as u64));
         self.presence_settles().await?;
-        let there = arrive();
+        let second_streams = open_stream();
         sleep_us(self.draw(1_000_000)).await;
-        drop(here);
+        drop(first_streams);
         self.presence_settles().await?;
-        drop(there);
+        drop(second_streams);
         self.presence_settles().await
     }
 }
 
 /// The injected bug: a node that leaves one member also loses its session at another.
-fn planted(state: &State, node: NodeId) -> Option<PresenceCommand> {
+fn injected_bug(state: &State, node: NodeId) -> Option<PresenceCommand> {
     let tenant = state.node_tenant(node)?;
-    let has = state.presence(node).filter(|p| p.online)?;
-    let transitions = vec![Transition { node, session: has.session, online: false }];
-    Some(PresenceCommand::Report { tenant, member: has.member, transitions })
+    let presence = state.presence(node).filter(|p| p.online)?;
+    let transitions = vec![Transition { node, session: presence.session, online: false }];
+    Some(PresenceCommand::Report { tenant, member: presence.member, transitions })
 }

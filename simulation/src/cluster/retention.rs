@@ -8,13 +8,13 @@
 //! Exported events outlive the process, as files do. A snapshot from another member also replaces
 //! history; the missing events are then backfilled from other members.
 
-use super::machine::{Called, Machine, Up};
-use super::{CALL_LIMIT, Cluster};
+use super::machine::{CallOutcome, Machine, RunningMember};
+use super::{CALL_TIMEOUT, Cluster};
 use crate::lock;
 use crate::runtime::{NodeRt, sleep_us};
 use cvlan_core::generator::Rng;
 use cvlan_core::id::Seq;
-use cvlan_core::machine::{Machine as _, SystemFact};
+use cvlan_core::machine::{StateMachine as _, SystemFact};
 use cvlan_core::{Rules, State};
 use cvlan_proto::v1::Event;
 use cvlan_raft::{HistoryError, Limits, Member, Status};
@@ -37,40 +37,40 @@ pub(super) struct History {
     from: u64,
     /// Events before this one are trimmed, according to any run of the member. Recovery may stop
     /// short of it.
-    let_go: u64,
+    trimmed_before: u64,
     /// Since the last observation, a snapshot has replaced everything before this event.
-    jumped: u64,
+    replaced_before: u64,
     /// History started late and was never complete again, so the tree of earlier events may be
     /// missing.
     late: bool,
     /// Exported up to this event.
-    written: u64,
+    exported: u64,
 }
 
 impl History {
     /// Records that an entry or a snapshot was applied.
     pub(super) fn applied(&mut self, state: &State) {
-        self.let_go = self.let_go.max(Rules::history_from(state).0);
+        self.trimmed_before = self.trimmed_before.max(Rules::history_from(state).0);
     }
 
     /// Records that a snapshot replaced everything up to this event.
-    pub(super) fn jumps(&mut self, seq: u64) {
-        self.jumped = self.jumped.max(seq + 1);
+    pub(super) fn record_snapshot(&mut self, seq: u64) {
+        self.replaced_before = self.replaced_before.max(seq + 1);
     }
 
-    /// Records where history now begins and returns how many events disappeared. Events from `free`
+    /// Records where history now begins and returns how many events disappeared. Events from `retain_from`
     /// on must still exist.
-    fn seen(&mut self, from: u64, free: u64) -> Result<u64, String> {
-        let (before, jumped) =
-            (std::mem::replace(&mut self.from, from), std::mem::take(&mut self.jumped));
-        self.late = from > 1 && (self.late || before == 0 || jumped > 0);
+    fn observe(&mut self, from: u64, retain_from: u64) -> Result<u64, String> {
+        let (before, replaced_before) =
+            (std::mem::replace(&mut self.from, from), std::mem::take(&mut self.replaced_before));
+        self.late = from > 1 && (self.late || before == 0 || replaced_before > 0);
         match before {
             0 => Ok(0),
-            _ if from <= before || from <= jumped => Ok(0),
-            _ if from <= free => Ok(from - before),
+            _ if from <= before || from <= replaced_before => Ok(0),
+            _ if from <= retain_from => Ok(from - before),
             _ => Err(format!(
                 "history began at event {before} and now begins at {from}, but events from \
-                 {free} on must be retained"
+                 {retain_from} on must be retained"
             )),
         }
     }
@@ -95,7 +95,7 @@ impl Retention {
 
     /// The first event that a machine's member must retain, even if the log has trimmed it.
     pub(super) fn holds(&self, machine: &Machine) -> Option<u64> {
-        (self.exporters >> machine.at & 1 == 1).then(|| machine.now().history.written + 1)
+        (self.exporters >> machine.at & 1 == 1).then(|| machine.state().history.exported + 1)
     }
 
     fn below(&self, n: u64) -> u64 {
@@ -104,14 +104,14 @@ impl Retention {
 }
 
 /// The first event that the log has not trimmed, according to a member's applied state.
-fn let_go(member: &Member<Rules, NodeRt>) -> u64 {
-    Rules::history_from(&member.head().machine).0
+fn trimmed_before(member: &Member<Rules, NodeRt>) -> u64 {
+    Rules::history_from(&member.head().state).0
 }
 
 impl Cluster {
     /// Checks where a member's history begins: only trimmed events that no export holds may
     /// disappear.
-    pub(super) fn history_seen(
+    pub(super) fn check_history_start(
         &self,
         machine: &Machine,
         member: &Member<Rules, NodeRt>,
@@ -119,35 +119,37 @@ impl Cluster {
         opened: bool,
     ) {
         let held = self.retention.holds(machine).unwrap_or(u64::MAX);
-        let seen = {
-            let mut now = machine.now();
+        let observed = {
+            let mut now = machine.state();
             // A snapshot installed just before the process exited.
             if let Some(seq) =
                 status.snapshot_seq.filter(|seq| opened && seq + 1 == status.history_from)
             {
-                now.history.jumps(seq);
+                now.history.record_snapshot(seq);
             }
-            now.history.applied(&member.head().machine);
-            let let_go = now.history.let_go;
+            now.history.applied(&member.head().state);
+            let trimmed_before = now.history.trimmed_before;
             now.history
-                .seen(status.history_from, let_go.min(held))
-                .map(|gone| (gone, held < let_go))
+                .observe(status.history_from, trimmed_before.min(held))
+                .map(|check_trimmed_read| (check_trimmed_read, held < trimmed_before))
         };
-        match seen {
-            Ok((gone, holds)) => self.count(|c| {
-                c.add("trims", u64::from(gone > 0));
-                c.add("events_gone", gone);
+        match observed {
+            Ok((check_trimmed_read, holds)) => self.count(|c| {
+                c.add("trims", u64::from(check_trimmed_read > 0));
+                c.add("events_gone", check_trimmed_read);
                 c.add("held", u64::from(holds));
             }),
-            Err(why) => self.ledger.broken(format!("s{} m{}: {why}", machine.at, status.member)),
+            Err(why) => {
+                self.ledger.report_violation(format!("s{} m{}: {why}", machine.at, status.member))
+            }
         }
     }
 
     /// Checks a member's claim that event `from` is trimmed.
-    pub(super) fn gone(&self, up: &Up, from: u64, first: Seq) {
+    pub(super) fn check_trimmed_read(&self, up: &RunningMember, from: u64, first: Seq) {
         let begins = up.member.status().history_from;
         if begins <= from {
-            self.ledger.broken(format!(
+            self.ledger.report_violation(format!(
                 "s{} has history from event {begins}, but a read of {from} reported {first} as \
                  the first",
                 up.at
@@ -156,70 +158,72 @@ impl Cluster {
     }
 
     /// The first event that a member must have, if any other member has it.
-    pub(super) fn history_due(&self, up: &Up) -> u64 {
+    pub(super) fn history_due(&self, up: &RunningMember) -> u64 {
         let held = self.machines.get(up.at).and_then(|machine| self.retention.holds(machine));
-        let_go(&up.member).min(held.unwrap_or(u64::MAX))
+        trimmed_before(&up.member).min(held.unwrap_or(u64::MAX))
     }
 
     /// Returns true if this machine may lack the tree over all events.
-    pub(super) fn tree_is_late(&self, up: &Up) -> bool {
-        self.machines.get(up.at).is_some_and(|machine| machine.now().history.late)
+    pub(super) fn tree_is_late(&self, up: &RunningMember) -> bool {
+        self.machines.get(up.at).is_some_and(|machine| machine.state().history.late)
     }
 
     /// Exports events before they are trimmed, as long as the process lives.
-    pub(super) async fn export(self: Arc<Self>, up: Up) {
+    pub(super) async fn export(self: Arc<Self>, up: RunningMember) {
         let Some(machine) = self.machines.get(up.at).cloned() else { return };
         loop {
             let stalls = self.retention.below(15) == 0 && !self.is_calm();
-            let rest_ms = if stalls {
+            let pause_ms = if stalls {
                 10_000 + self.retention.below(60_000)
             } else {
                 200 + self.retention.below(2_000)
             };
-            sleep_us(rest_ms * 1000).await;
-            if self.over() || up.process.is_dead() {
+            sleep_us(pause_ms * 1000).await;
+            if self.is_over() || up.process.is_dead() {
                 return;
             }
-            let from = machine.now().history.written + 1;
-            let (to, begins) = (let_go(&up.member) - 1, up.member.status().history_from);
+            let from = machine.state().history.exported + 1;
+            let (to, begins) = (trimmed_before(&up.member) - 1, up.member.status().history_from);
             if from > to {
                 continue;
             }
-            let written = if begins > from {
+            let exported = if begins > from {
                 // The missing events are being backfilled, or no member has them.
-                if !up.member.history_sought() {
+                if !up.member.has_no_older_history() {
                     continue;
                 }
-                self.count(|c| c.one("exports_lost"));
+                self.count(|c| c.increment("exports_lost"));
                 to.min(begins - 1)
             } else {
                 let limit = (to - from + 1).min(1 + self.retention.below(PAGE));
                 let read = move |member: Member<Rules, NodeRt>| async move {
                     member.history(Seq(from), limit as usize).await
                 };
-                match up.call(CALL_LIMIT, read).await {
-                    Called::Done(Ok(events)) => {
+                match up.call(CALL_TIMEOUT, read).await {
+                    CallOutcome::Done(Ok(events)) => {
                         self.ledger.read_back(&events);
                         self.count(|c| c.add("exported", events.len() as u64));
                         events.last().map_or(from - 1, |(last, _)| last.0)
                     }
-                    Called::Done(Err(HistoryError::Gone { first })) => {
-                        self.gone(&up, from, first);
+                    CallOutcome::Done(Err(HistoryError::Trimmed { first })) => {
+                        self.check_trimmed_read(&up, from, first);
                         continue;
                     }
-                    Called::Done(Err(_)) | Called::Gone | Called::Late => continue,
+                    CallOutcome::Done(Err(_)) | CallOutcome::Exited | CallOutcome::TimedOut => {
+                        continue;
+                    }
                 }
             };
             if !up.process.is_dead() {
-                machine.now().history.written = written;
-                up.member.history_hold(Seq(written + 1));
+                machine.state().history.exported = exported;
+                up.member.history_hold(Seq(exported + 1));
             }
         }
     }
 
     /// Checks that the log trims nothing within the retention period, and never trims the same
     /// range twice.
-    pub(super) fn kept_long_enough(&self, events: &[Event]) -> Result<(), String> {
+    pub(super) fn check_retention_period(&self, events: &[Event]) -> Result<(), String> {
         let (history_ms, mut before) = (self.limits.history_ms, 1);
         for event in events {
             let Some(SystemFact::HistoryTrimmed { first }) = Rules::event_fact(event) else {
@@ -235,7 +239,7 @@ impl Cluster {
                 ));
             }
             before = first.0;
-            self.count(|c| c.one("history_trimmed"));
+            self.count(|c| c.increment("history_trimmed"));
         }
         Ok(())
     }
@@ -246,25 +250,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn history_goes_where_it_may_and_where_a_snapshot_takes_its_place() {
+    fn history_disappears_only_if_trimmed_or_replaced_by_a_snapshot() {
         let mut history = History::default();
-        assert_eq!((history.seen(1, 1), history.late), (Ok(0), false));
+        assert_eq!((history.observe(1, 1), history.late), (Ok(0), false));
         assert_eq!(
-            (history.seen(40, 41), history.late),
+            (history.observe(40, 41), history.late),
             (Ok(39), false),
             "trimmed, and the tree of it is there"
         );
-        assert!(history.seen(42, 41).is_err());
-        history.jumps(99);
+        assert!(history.observe(42, 41).is_err());
+        history.record_snapshot(99);
         assert_eq!(
-            (history.seen(70, 41), history.late),
+            (history.observe(70, 41), history.late),
             (Ok(0), true),
             "already filled up again, a part of it"
         );
-        assert!(history.seen(71, 41).is_err(), "that was once");
-        assert_eq!((history.seen(41, 41), history.late), (Ok(0), true));
-        assert_eq!((history.seen(1, 41), history.late), (Ok(0), false), "whole again");
+        assert!(history.observe(71, 41).is_err(), "that was once");
+        assert_eq!((history.observe(41, 41), history.late), (Ok(0), true));
+        assert_eq!((history.observe(1, 41), history.late), (Ok(0), false), "whole again");
         let mut joined = History::default();
-        assert_eq!((joined.seen(500, 1), joined.late), (Ok(0), true));
+        assert_eq!((joined.observe(500, 1), joined.late), (Ok(0), true));
     }
 }

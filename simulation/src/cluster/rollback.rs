@@ -6,9 +6,9 @@
 //! The two writes are in different histories, so one is lost and the ledger's invariants end here.
 //! A member that has the lost write must stop, report it and keep it, also across a restart.
 
-use super::machine::{Called, Machine, Up};
+use super::machine::{CallOutcome, Machine, RunningMember};
 use super::retention::History;
-use super::{CALL_LIMIT, Cluster};
+use super::{CALL_TIMEOUT, Cluster};
 use crate::lock;
 use crate::runtime::{now_us, sleep_us};
 use bytes::Bytes;
@@ -37,9 +37,9 @@ impl Cluster {
     /// Injects the fault into a healthy cluster, and checks that no write is lost silently.
     pub(super) async fn roll_back(&self) -> Result<(), String> {
         self.ledger.close();
-        let members = self.machines.iter().filter(|machine| machine.now().member.is_some());
+        let members = self.machines.iter().filter(|machine| machine.state().member.is_some());
         let members: Vec<_> = members.cloned().collect();
-        let mut voters: Vec<_> = members.iter().filter(|m| m.now().voter).cloned().collect();
+        let mut voters: Vec<_> = members.iter().filter(|m| m.state().voter).cloned().collect();
         let (quorum, first) = (voters.len() / 2 + 1, self.draw(voters.len() as u64));
         voters.rotate_left(first as usize);
         // The absent voters and the copies together are a quorum.
@@ -54,7 +54,7 @@ impl Cluster {
         for (machine, mut medium) in copies {
             medium.power_cut(&mut Rng(self.draw(u64::MAX)));
             *lock(&machine.medium) = medium;
-            machine.now().history = History::default();
+            machine.state().history = History::default();
             power_on(&[machine]);
         }
         power_on(absent);
@@ -85,8 +85,8 @@ impl Cluster {
         let until_us = now_us() + STEP_TIMEOUT_US;
         while now_us() < until_us {
             if let Some(up) = self.leader().and_then(|machine| machine.up())
-                && let Called::Done(Ok(attested)) =
-                    up.call(CALL_LIMIT, |member| async move { member.checkpoint().await }).await
+                && let CallOutcome::Done(Ok(attested)) =
+                    up.call(CALL_TIMEOUT, |member| async move { member.checkpoint().await }).await
                 && let Some(event) = read_event(&up, attested.checkpoint.seq).await
             {
                 return Ok(Write { seq: attested.checkpoint.seq, event });
@@ -102,31 +102,31 @@ impl Cluster {
             self.write_checkpoint().await?;
         }
         for up in self.machines.iter().filter_map(|machine| machine.up()) {
-            up.call(CALL_LIMIT, |member| async move { member.snapshot().await.is_ok() }).await;
+            up.call(CALL_TIMEOUT, |member| async move { member.snapshot().await.is_ok() }).await;
         }
-        self.count(|c| c.one("rollback_snapshots"));
+        self.count(|c| c.increment("rollback_snapshots"));
         Ok(())
     }
 
     /// Each write is on all members that replicate, or a stopped member has it and reports it.
     async fn check_writes(&self, members: &[Arc<Machine>], writes: &[Write]) -> Result<(), String> {
         for Write { seq, event } in writes {
-            let (mut kept, mut missing, mut named) = (0, 0, 0);
+            let (mut kept, mut missing, mut reported) = (0, 0, 0);
             for machine in members {
                 let up = machine.up().ok_or_else(|| format!("s{} does not start", machine.at))?;
                 let has_event = read_event(&up, *seq).await.as_ref() == Some(event);
                 match up.member.status().lost_events {
                     Some(lost) if has_event && (lost.first..=lost.last).contains(&seq.0) => {
-                        named += 1;
+                        reported += 1;
                     }
                     Some(_) => {}
                     None if has_event => kept += 1,
                     None => missing += 1,
                 }
             }
-            if (kept > 0) == (named > 0) || (kept > 0 && missing > 0) {
+            if (kept > 0) == (reported > 0) || (kept > 0 && missing > 0) {
                 return Err(format!(
-                    "after a rollback, {kept} members have acknowledged event {seq}, {missing} lack it and {named} report it as lost"
+                    "after a rollback, {kept} members have acknowledged event {seq}, {missing} lack it and {reported} report it as lost"
                 ));
             }
         }
@@ -154,12 +154,12 @@ impl Cluster {
 }
 
 fn power_on(machines: &[Arc<Machine>]) {
-    machines.iter().for_each(|machine| machine.now().rests_until_us = now_us());
+    machines.iter().for_each(|machine| machine.state().down_until_us = now_us());
 }
 
-async fn read_event(up: &Up, seq: Seq) -> Option<Bytes> {
-    match up.call(CALL_LIMIT, move |member| async move { member.history(seq, 1).await }).await {
-        Called::Done(Ok(mut events)) => events.pop().map(|(_, event)| event),
-        Called::Done(Err(_)) | Called::Gone | Called::Late => None,
+async fn read_event(up: &RunningMember, seq: Seq) -> Option<Bytes> {
+    match up.call(CALL_TIMEOUT, move |member| async move { member.history(seq, 1).await }).await {
+        CallOutcome::Done(Ok(mut events)) => events.pop().map(|(_, event)| event),
+        CallOutcome::Done(Err(_)) | CallOutcome::Exited | CallOutcome::TimedOut => None,
     }
 }

@@ -12,7 +12,7 @@ use crate::runtime::{now_us, sleep_us};
 use cvlan_core::fault::{TUNNEL_DOWN, faults_due, new_fault};
 use cvlan_core::generator::Rng;
 use cvlan_core::id::{NodeId, RouteId, TokenId};
-use cvlan_core::node::{Machine, NodeCommand, Register};
+use cvlan_core::node::{MachineInfo, NodeCommand, Register};
 use cvlan_core::presence::PresenceCommand;
 use cvlan_core::route::RouteCommand;
 use cvlan_core::token::TokenCommand;
@@ -20,69 +20,75 @@ use cvlan_core::{Actor, Command, State};
 use cvlan_proto::v1::{Fault, PresenceFaultsChanged, RouteCreateRequest};
 
 /// The routed subnet. No simulated client uses it.
-const NETWORK: &str = "192.168.77.0/24";
+const SUBNET: &str = "192.168.77.0/24";
 
 /// Without faults, a command must be executed and a route must fail over within this time, in ms.
-const WITHIN_MS: u64 = 10_000;
+const TIMEOUT_MS: u64 = 10_000;
 
 /// A subnet router and its route.
 type Router = (NodeId, RouteId);
 
 impl Cluster {
     /// Checks that a route fails over when its router fails, and fails back when it recovers.
-    pub(super) async fn routes_follow(&self) -> Result<(), String> {
+    pub(super) async fn check_route_failover(&self) -> Result<(), String> {
         if !self.vrouters.present {
             return Ok(());
         }
-        let routers = self.routers_make().await?;
+        let routers = self.create_routers().await?;
         let [first, second] = &routers;
         let (one, _two) = (self.connect(first)?, self.connect(second)?);
-        self.goes_through(&routers, first, None, "both are connected").await?;
+        self.await_active_router(&routers, first, None, "both are connected").await?;
         drop(one);
-        self.goes_through(&routers, second, None, "the first router has disconnected").await?;
+        self.await_active_router(&routers, second, None, "the first router has disconnected")
+            .await?;
         let _one = self.connect(first)?;
-        self.goes_through(&routers, first, None, "the first router has reconnected").await?;
-        self.goes_through(&routers, second, Some(first), "the first router has a fault").await?;
-        self.goes_through(&routers, first, None, "the first router's fault has cleared").await?;
-        self.count(|c| c.one("routes_followed"));
+        self.await_active_router(&routers, first, None, "the first router has reconnected").await?;
+        self.await_active_router(&routers, second, Some(first), "the first router has a fault")
+            .await?;
+        self.await_active_router(&routers, first, None, "the first router's fault has cleared")
+            .await?;
+        self.count(|c| c.increment("routes_followed"));
         Ok(())
     }
 
     fn connect(&self, router: &Router) -> Result<Stream, String> {
-        let stream = self.any().and_then(|up| self.arrive(&up, router.0));
+        let stream = self.random_member().and_then(|up| self.open_stream(&up, router.0));
         stream.ok_or_else(|| "no member is up".to_owned())
     }
 
     /// Sends a command until its effect is in the state.
-    async fn make(
+    async fn write_until(
         &self,
         actor: Option<Actor>,
         command: Command,
-        is_made: impl Fn(&State) -> bool,
+        is_applied: impl Fn(&State) -> bool,
     ) -> Result<(), String> {
-        let until = now_us() + WITHIN_MS * 1000;
-        while !self.comes_true(100, &is_made).await {
+        let until = now_us() + TIMEOUT_MS * 1000;
+        while !self.wait_for_state(100, &is_applied).await {
             if now_us() > until {
-                return Err(format!("command not executed although all faults are healed: {command:?}"));
+                return Err(format!(
+                    "command not executed although all faults are healed: {command:?}"
+                ));
             }
-            let Some(up) = self.any() else { continue };
+            let Some(up) = self.random_member() else { continue };
             match &actor {
                 Some(actor) => self.write_as(&up, actor.clone(), command.clone()).await,
-                None => self.write_as_person(&up, command.clone()).await,
+                None => self.write_as_admin(&up, command.clone()).await,
             };
         }
         Ok(())
     }
 
     /// Creates two machines in one CVLAN, each with a route to the subnet.
-    async fn routers_make(&self) -> Result<[Router; 2], String> {
+    async fn create_routers(&self) -> Result<[Router; 2], String> {
         let mut rng = Rng(self.vrouters.draw_below(u64::MAX));
         let head = self.ledger.head().ok_or("no event is known")?;
-        let home = head.machine.tenant_find(TENANT).ok_or("the operator's tenant does not exist")?;
-        let cvlan = CVLANS.iter().find_map(|name| home.cvlan_find(name));
+        let tenant_state =
+            head.state.tenant_find(TENANT).ok_or("the operator's tenant does not exist")?;
+        let cvlan = CVLANS.iter().find_map(|name| tenant_state.cvlan_find(name));
         let cvlan = cvlan.ok_or("the operator's CVLANs do not exist")?.record.id;
-        let (tenant, token) = (home.record.id, TokenId(rng.uuid()));
-        let key = home.record.signing_keys.first().map(|key| key.id).unwrap_or_default();
+        let (tenant, token) = (tenant_state.record.id, TokenId(rng.uuid()));
+        let key = tenant_state.record.signing_keys.first().map(|key| key.id).unwrap_or_default();
         let create = TokenCommand::Create {
             tenant,
             cvlan,
@@ -94,12 +100,12 @@ impl Cluster {
             note: String::new(),
         };
         let has_token = |state: &State| {
-            state.tenants.get(&tenant).is_some_and(|home| home.tokens.contains_key(&token))
+            state.tenants.get(&tenant).is_some_and(|tenant| tenant.tokens.contains_key(&token))
         };
-        self.make(None, Command::Token(create), has_token).await?;
+        self.write_until(None, Command::Token(create), has_token).await?;
         let routers = [(); 2].map(|()| (NodeId(rng.uuid()), RouteId(rng.uuid())));
         for (node, route) in routers {
-            let machine = Machine { hostname: "router".to_owned(), ..Machine::default() };
+            let machine = MachineInfo { hostname: "router".to_owned(), ..MachineInfo::default() };
             let register = Register {
                 id: node,
                 tenant,
@@ -113,43 +119,43 @@ impl Cluster {
             };
             let register = Command::Node(NodeCommand::Register(Box::new(register)));
             let has_node = |state: &State| state.node_find(node).is_some();
-            self.make(Some(Actor::Token(token)), register, has_node).await?;
-            let (prefix, via) = (NETWORK.to_owned(), node.text());
+            self.write_until(Some(Actor::Token(token)), register, has_node).await?;
+            let (prefix, via) = (SUBNET.to_owned(), node.text());
             let request = RouteCreateRequest { prefix, via, ..RouteCreateRequest::default() };
             let create = Command::Route(RouteCommand::Create { tenant, id: route, request });
             let has_route = |state: &State| {
-                state.tenants.get(&tenant).is_some_and(|home| home.routes.contains_key(&route))
+                state.tenants.get(&tenant).is_some_and(|tenant| tenant.routes.contains_key(&route))
             };
-            self.make(None, create, has_route).await?;
+            self.write_until(None, create, has_route).await?;
         }
         Ok(routers)
     }
 
     /// Waits until `wanted` is the active router of the subnet. `faulty` reports a fault, and the
     /// other machines report none.
-    async fn goes_through(
+    async fn await_active_router(
         &self,
         routers: &[Router; 2],
         wanted: &Router,
         faulty: Option<&Router>,
         why: &str,
     ) -> Result<(), String> {
-        let until = now_us() + WITHIN_MS * 1000;
-        let is_there = |state: &State| {
-            let home = state.node_find(wanted.0).map(|(home, _)| home);
-            let route = home.and_then(|home| Some((home, home.routes.get(&wanted.1)?)));
-            route.is_some_and(|(home, route)| route.to_proto(home).state == "active")
+        let until = now_us() + TIMEOUT_MS * 1000;
+        let is_active = |state: &State| {
+            let tenant = state.node_find(wanted.0).map(|(tenant, _)| tenant);
+            let route = tenant.and_then(|tenant| Some((tenant, tenant.routes.get(&wanted.1)?)));
+            route.is_some_and(|(tenant, route)| route.to_proto(tenant).state == "active")
         };
-        while !self.ledger.head().is_some_and(|head| is_there(&head.machine)) {
+        while !self.ledger.head().is_some_and(|head| is_active(&head.state)) {
             if now_us() > until {
                 return Err(format!(
-                    "{why}, but after {WITHIN_MS} ms the active router of {NETWORK} is still not \
+                    "{why}, but after {TIMEOUT_MS} ms the active router of {SUBNET} is still not \
                      node {}",
                     wanted.0
                 ));
             }
             for router in routers {
-                self.faults_tell(router.0, faulty == Some(router)).await;
+                self.report_faults(router.0, faulty == Some(router)).await;
             }
             sleep_us(100_000).await;
         }
@@ -157,17 +163,17 @@ impl Cluster {
     }
 
     /// The member that a machine is connected to logs whether the machine has a fault.
-    async fn faults_tell(&self, node: NodeId, has_fault: bool) {
+    async fn report_faults(&self, node: NodeId, has_fault: bool) {
         let Some(head) = self.ledger.head().filter(|_| !self.setup.gateways.untold_fault) else {
             return;
         };
-        let Some(last) = head.machine.presence(node).filter(|last| last.online) else { return };
+        let Some(last) = head.state.presence(node).filter(|last| last.online) else { return };
         let member = Some(last.member.0);
-        let machine = self.machines.iter().find(|machine| machine.now().member == member);
+        let machine = self.machines.iter().find(|machine| machine.state().member == member);
         let Some(up) = machine.and_then(|machine| machine.up()) else { return };
         let fault = new_fault(TUNNEL_DOWN, "start cvland");
         let faults: Vec<Fault> = has_fault.then_some(fault).into_iter().collect();
-        let due = faults_due(&up.member.head().machine, last.member, node, &faults);
+        let due = faults_due(&up.member.head().state, last.member, node, &faults);
         let Some((tenant, changed)) = due else { return };
         let (member, nodes) = (last.member, PresenceFaultsChanged { nodes: vec![changed] });
         let command = Command::Presence(PresenceCommand::Faults { tenant, member, nodes });

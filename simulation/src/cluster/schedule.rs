@@ -26,7 +26,7 @@ const FAULTS: usize = 7;
 
 /// The target of a fault. It is drawn in advance and resolved when the fault starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Who {
+pub enum FaultTarget {
     /// The current leader.
     Leader,
     /// Any voter.
@@ -37,7 +37,7 @@ pub enum Who {
 
 /// The direction of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum Direction {
     Both,
     /// Frames from the victim are held back.
     Out,
@@ -47,52 +47,52 @@ pub enum Way {
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum What {
+pub enum FaultKind {
     /// The process crashes at its n-th disk call from then on.
-    CrashAtCall(Who, u64, bool),
+    CrashAtCall(FaultTarget, u64, bool),
     /// The process crashes, with or without a power loss.
-    Crash(Who, bool),
+    Crash(FaultTarget, bool),
     /// All machines lose power at once.
     Blackout,
     /// The process is frozen for a while, and does not notice.
-    Pause(Who),
+    Pause(FaultTarget),
     /// The member shuts down cleanly.
-    Stop(Who),
+    Stop(FaultTarget),
     /// The newest snapshot is corrupted while its member is down.
-    DamageSnapshot(Who),
+    DamageSnapshot(FaultTarget),
     /// The log of one member is corrupted while it is down.
-    DamageLog(Who),
+    DamageLog(FaultTarget),
     /// The disk of one member is lost.
-    Wipe(Who),
+    Wipe(FaultTarget),
     /// A voter leaves and rejoins as a new member.
-    Replace(Who),
+    Replace(FaultTarget),
     /// The disk has only this many bytes of free space.
-    Full(Who, u64),
+    Full(FaultTarget, u64),
     /// All disk calls are slow.
-    SlowDisk(Who),
+    SlowDisk(FaultTarget),
     /// The n-th disk call fails.
-    FailedCall(Who, u64),
+    FailedCall(FaultTarget, u64),
     /// One machine is partitioned from the others, in one direction or both.
-    Isolate(Who, Way),
+    Isolate(FaultTarget, Direction),
     /// A partition into two groups of machines, given by a bit mask.
-    Split(u64, Way),
+    Split(u64, Direction),
     /// The connections of one machine break.
-    Break(Who),
+    ResetConnections(FaultTarget),
     /// The connections of one machine drop every frame that it sends.
-    Swallow(Who),
+    DropFrames(FaultTarget),
     /// Frames of one machine are delayed by this many ms.
-    SlowNet(Who, u64),
+    SlowNet(FaultTarget, u64),
     /// The wall clock of one machine jumps by this many ms.
-    Clock(Who, i64),
+    Clock(FaultTarget, i64),
     /// Leadership is transferred to another voter.
     Transfer,
     /// A learner is added, or one leaves.
     Learner,
     /// A voter is partitioned for a long time while the others make progress, and then returns.
-    LeftBehind(Who),
+    LeftBehind(FaultTarget),
 }
 
-impl What {
+impl FaultKind {
     /// Returns true if a single-member cluster can recover from this fault.
     fn suits_one_member(self) -> bool {
         match self {
@@ -111,8 +111,8 @@ impl What {
             | Self::Replace(_)
             | Self::Isolate(..)
             | Self::Split(..)
-            | Self::Break(_)
-            | Self::Swallow(_)
+            | Self::ResetConnections(_)
+            | Self::DropFrames(_)
             | Self::SlowNet(..)
             | Self::Transfer
             | Self::Learner
@@ -127,13 +127,13 @@ pub struct Fault {
     /// The start time, in ms.
     pub at_ms: u64,
     /// The duration of the fault, or the machine's downtime, in ms.
-    pub for_ms: u64,
-    pub what: What,
+    pub duration_ms: u64,
+    pub kind: FaultKind,
 }
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:>7} ms, for {} ms: {:?}", self.at_ms, self.for_ms, self.what)
+        write!(f, "{:>7} ms, for {} ms: {:?}", self.at_ms, self.duration_ms, self.kind)
     }
 }
 
@@ -143,13 +143,15 @@ pub fn rounds(minutes: u64) -> u64 {
 }
 
 /// Draws the schedule for a run of `minutes`, for a cluster or for a single member.
-pub fn draw(mut rng: Rng, minutes: u64, alone: bool) -> Vec<Fault> {
+pub fn draw(mut rng: Rng, minutes: u64, single_member: bool) -> Vec<Fault> {
     let mut all = Vec::new();
-    let count = if alone { 2 * FAULTS } else { FAULTS };
+    let count = if single_member { 2 * FAULTS } else { FAULTS };
     for round in 0..rounds(minutes) {
         let drawn = std::iter::repeat_with(|| fault(&mut rng));
-        let mut faults: Vec<_> =
-            drawn.filter(|fault| !alone || fault.what.suits_one_member()).take(count).collect();
+        let mut faults: Vec<_> = drawn
+            .filter(|fault| !single_member || fault.kind.suits_one_member())
+            .take(count)
+            .collect();
         // Sometimes two faults overlap, or directly follow each other.
         for fault in &mut faults {
             fault.at_ms += FORMED_MS + round * ROUND_MS;
@@ -157,7 +159,7 @@ pub fn draw(mut rng: Rng, minutes: u64, alone: bool) -> Vec<Fault> {
         if let [first, second, ..] = faults.as_mut_slice()
             && rng.one_in(2)
         {
-            second.at_ms = first.at_ms + rng.below(first.for_ms + 200);
+            second.at_ms = first.at_ms + rng.below(first.duration_ms + 200);
         }
         faults.sort_by_key(|fault| fault.at_ms);
         all.extend(faults);
@@ -165,24 +167,24 @@ pub fn draw(mut rng: Rng, minutes: u64, alone: bool) -> Vec<Fault> {
     all
 }
 
-fn who(rng: &mut Rng) -> Who {
+fn draw_target(rng: &mut Rng) -> FaultTarget {
     match rng.below(5) {
-        0 | 1 => Who::Leader,
-        2 | 3 => Who::Voter(rng.next()),
-        _ => Who::Any(rng.next()),
+        0 | 1 => FaultTarget::Leader,
+        2 | 3 => FaultTarget::Voter(rng.next()),
+        _ => FaultTarget::Any(rng.next()),
     }
 }
 
-fn way(rng: &mut Rng) -> Way {
+fn draw_direction(rng: &mut Rng) -> Direction {
     match rng.below(4) {
-        0 => Way::Out,
-        1 => Way::In,
-        _ => Way::Both,
+        0 => Direction::Out,
+        1 => Direction::In,
+        _ => Direction::Both,
     }
 }
 
 /// Most faults are short: the first milliseconds after a fault matter most.
-fn length(rng: &mut Rng) -> u64 {
+fn draw_duration(rng: &mut Rng) -> u64 {
     match rng.below(4) {
         0 | 1 => 10 + rng.below(390),
         2 => 300 + rng.below(1_700),
@@ -191,35 +193,35 @@ fn length(rng: &mut Rng) -> u64 {
 }
 
 fn fault(rng: &mut Rng) -> Fault {
-    let (at_ms, mut for_ms) = (rng.below(FAULTS_MS), length(rng));
-    let whom = who(rng);
-    let what = match rng.below(43) {
-        0..=5 => What::CrashAtCall(whom, 1 + rng.below(60), rng.one_in(2)),
-        6..=9 => What::Crash(whom, !rng.one_in(3)),
-        10 | 11 => What::Blackout,
-        12 | 13 => What::Stop(whom),
-        14 => What::DamageSnapshot(whom),
-        15 => What::DamageLog(whom),
-        16 => What::Wipe(whom),
-        17 => What::Replace(whom),
-        18 | 19 => What::Full(whom, rng.below(20_000)),
-        20 => What::SlowDisk(whom),
-        21 => What::FailedCall(whom, 1 + rng.below(30)),
-        22..=26 => What::Isolate(whom, way(rng)),
-        27 | 28 => What::Split(rng.next(), way(rng)),
-        29 | 30 => What::Break(whom),
-        31 => What::Swallow(whom),
-        32 => What::SlowNet(whom, 1 + rng.below(400)),
-        33 => What::Clock(whom, rng.below(7_200_000) as i64 - 3_600_000),
-        34 | 35 => What::Transfer,
-        36 => What::Learner,
+    let (at_ms, mut duration_ms) = (rng.below(FAULTS_MS), draw_duration(rng));
+    let target = draw_target(rng);
+    let kind = match rng.below(43) {
+        0..=5 => FaultKind::CrashAtCall(target, 1 + rng.below(60), rng.one_in(2)),
+        6..=9 => FaultKind::Crash(target, !rng.one_in(3)),
+        10 | 11 => FaultKind::Blackout,
+        12 | 13 => FaultKind::Stop(target),
+        14 => FaultKind::DamageSnapshot(target),
+        15 => FaultKind::DamageLog(target),
+        16 => FaultKind::Wipe(target),
+        17 => FaultKind::Replace(target),
+        18 | 19 => FaultKind::Full(target, rng.below(20_000)),
+        20 => FaultKind::SlowDisk(target),
+        21 => FaultKind::FailedCall(target, 1 + rng.below(30)),
+        22..=26 => FaultKind::Isolate(target, draw_direction(rng)),
+        27 | 28 => FaultKind::Split(rng.next(), draw_direction(rng)),
+        29 | 30 => FaultKind::ResetConnections(target),
+        31 => FaultKind::DropFrames(target),
+        32 => FaultKind::SlowNet(target, 1 + rng.below(400)),
+        33 => FaultKind::Clock(target, rng.below(7_200_000) as i64 - 3_600_000),
+        34 | 35 => FaultKind::Transfer,
+        36 => FaultKind::Learner,
         37..=39 => {
-            for_ms = 3_000 + rng.below(5_000);
-            What::LeftBehind(whom)
+            duration_ms = 3_000 + rng.below(5_000);
+            FaultKind::LeftBehind(target)
         }
-        _ => What::Pause(whom),
+        _ => FaultKind::Pause(target),
     };
-    Fault { at_ms, for_ms, what }
+    Fault { at_ms, duration_ms, kind }
 }
 
 #[cfg(test)]
@@ -233,7 +235,7 @@ mod tests {
             assert!(faults.len() >= 50, "{}", faults.len());
             for fault in &faults {
                 let within = (fault.at_ms - FORMED_MS) % ROUND_MS;
-                assert!(within + fault.for_ms + 1_000 < HEALED_MS, "{fault}");
+                assert!(within + fault.duration_ms + 1_000 < HEALED_MS, "{fault}");
             }
             assert_eq!(faults, draw(Rng(seed), 10, false));
         }

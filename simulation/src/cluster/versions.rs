@@ -14,7 +14,7 @@ use crate::lock;
 use crate::runtime::{now_us, sleep_us};
 use crate::setup::Setup;
 use cvlan_core::generator::Rng;
-use cvlan_core::machine::Machine as _;
+use cvlan_core::machine::StateMachine as _;
 use cvlan_core::rules::{event_level_min, kind_of};
 use cvlan_core::{Rules, State};
 use cvlan_proto::v1::Event;
@@ -23,23 +23,23 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 /// The feature level that the older version supports.
-pub(super) const OLDER: u32 = 1;
+pub(super) const OLDER_LEVEL: u32 = 1;
 
 /// One start in this many switches to the other version.
-const OTHER: u64 = 6;
+const SWITCH_ONE_IN: u64 = 6;
 
 /// Once all members have the newer version, the level must rise within this time, in ms.
-const RISES_MS: u64 = 30_000;
+const RAISE_TIMEOUT_MS: u64 = 30_000;
 
 /// The time after which the leader must know that a member runs the older version, in µs.
-const HEARD_US: u64 = 30_000_000;
+const VERSION_KNOWN_US: u64 = 30_000_000;
 
 /// Which versions a seed has.
 pub(super) struct Versions {
     /// Members start with the older version.
     pub(super) mixed: bool,
     /// The start of the rolling upgrade, in ms.
-    roll_ms: u64,
+    rollout_ms: u64,
     pub(super) levels: Arc<Mutex<Levels>>,
     rng: Mutex<Rng>,
 }
@@ -53,25 +53,25 @@ pub(super) struct Levels {
     raised: bool,
     /// A member of the older version has refused to run before any event with a higher level was
     /// observed.
-    said: bool,
+    refused_early: bool,
 }
 
 impl Versions {
     /// One seed in three has both versions.
     pub(super) fn draw(mut rng: Rng, setup: &Setup) -> Self {
         let mixed = rng.one_in(3) && !setup.plain;
-        let roll_ms = FORMED_MS + rng.below(setup.minutes * 30_000);
-        Self { mixed, roll_ms, levels: Arc::default(), rng: Mutex::new(rng) }
+        let rollout_ms = FORMED_MS + rng.below(setup.minutes * 30_000);
+        Self { mixed, rollout_ms, levels: Arc::default(), rng: Mutex::new(rng) }
     }
 
     /// Records that a member's process has exited.
-    pub(super) fn ends(&self, member: u64) {
+    pub(super) fn record_exit(&self, member: u64) {
         lock(&self.levels).older.remove(&member);
     }
 
     /// Records that a member is at this level.
-    pub(super) fn seen(&self, level: u32) {
-        if level > OLDER {
+    pub(super) fn record_level(&self, level: u32) {
+        if level > OLDER_LEVEL {
             lock(&self.levels).raised = true;
         }
     }
@@ -88,15 +88,15 @@ pub(super) fn raised_early(
     head: &Head<State>,
     event: &Event,
 ) -> Option<String> {
-    let level = Rules::event_level(event).filter(|level| *level > OLDER)?;
+    let level = Rules::event_level(event).filter(|level| *level > OLDER_LEVEL)?;
     let mut levels = lock(levels);
     if std::mem::replace(&mut levels.raised, true) {
         return None;
     }
-    let long = |(member, since): &(&u64, &u64)| {
-        head.members.addresses.contains_key(member) && *since + HEARD_US < now_us()
+    let is_known_older = |(member, since): &(&u64, &u64)| {
+        head.members.addresses.contains_key(member) && *since + VERSION_KNOWN_US < now_us()
     };
-    let (member, _) = levels.older.iter().find(long)?;
+    let (member, _) = levels.older.iter().find(is_known_older)?;
     Some(format!(
         "event {} raises the level to {level}, but member {member} does not support it",
         event.seq
@@ -105,15 +105,15 @@ pub(super) fn raised_early(
 
 impl Cluster {
     /// Chooses the version with which a process starts.
-    pub(super) fn version_starts(&self, machine: &Machine, member: u64) {
+    pub(super) fn choose_version(&self, machine: &Machine, member: u64) {
         let versions = &self.versions;
         if !versions.mixed {
             return;
         }
         // The cluster is formed by the older version.
-        let other = versions.below(OTHER) == 0 && now_us() / 1000 > FORMED_MS;
-        let (rolled, mut levels) = (now_us() / 1000 >= versions.roll_ms, lock(&versions.levels));
-        let mut now = machine.now();
+        let other = versions.below(SWITCH_ONE_IN) == 0 && now_us() / 1000 > FORMED_MS;
+        let (rolled, mut levels) = (now_us() / 1000 >= versions.rollout_ms, lock(&versions.levels));
+        let mut now = machine.state();
         now.older = match now.older {
             _ if self.is_calm() => false,
             true => !(rolled || levels.raised || other),
@@ -133,33 +133,33 @@ impl Cluster {
     /// Returns true if a member was right to stop because of its version: it runs the older one,
     /// and the log is at a higher level.
     pub(super) fn older_refuses(&self, machine: &Machine, how: &'static str) -> bool {
-        let mut now = machine.now();
+        let mut now = machine.state();
         if !now.runs_older {
             return false;
         }
         let mut levels = lock(&self.versions.levels);
-        levels.said |= !levels.raised;
-        now.rests_until_us = now_us() + 200_000;
-        self.count(|c| c.one(how));
+        levels.refused_early |= !levels.raised;
+        now.down_until_us = now_us() + 200_000;
+        self.count(|c| c.increment(how));
         true
     }
 
     /// Checks that the level was raised if a member has stopped for that reason.
-    pub(super) fn level_was_raised(&self) -> Result<(), String> {
+    pub(super) fn check_level_raised(&self) -> Result<(), String> {
         let levels = lock(&self.versions.levels);
-        match levels.said && !levels.raised {
-            true => Err(
-                "a member of the older version stopped although the level was never raised"
-                    .into(),
-            ),
+        match levels.refused_early && !levels.raised {
+            true => {
+                Err("a member of the older version stopped although the level was never raised"
+                    .into())
+            }
             false => Ok(()),
         }
     }
 
     /// Upgrades one member after the other.
-    pub(super) async fn roll(self: Arc<Self>) {
-        self.sleep_until(self.versions.roll_ms).await;
-        while !self.is_calm() && !self.over() {
+    pub(super) async fn run_rolling_upgrade(self: Arc<Self>) {
+        self.sleep_until(self.versions.rollout_ms).await;
+        while !self.is_calm() && !self.is_over() {
             if let Some(machine) = self.older() {
                 self.upgrade(&machine).await;
             }
@@ -170,19 +170,19 @@ impl Cluster {
     fn older(&self) -> Option<Arc<Machine>> {
         self.machines
             .iter()
-            .find(|machine| machine.up().is_some() && machine.now().runs_older)
+            .find(|machine| machine.up().is_some() && machine.state().runs_older)
             .cloned()
     }
 
     async fn upgrade(&self, machine: &Machine) {
-        machine.now().older = false;
+        machine.state().older = false;
         self.stop(machine, false, 100 + self.versions.below(1_000)).await;
-        self.count(|c| c.one("upgrades"));
+        self.count(|c| c.increment("upgrades"));
     }
 
     /// Checks that the level rises once all faults are healed and all members have the newer
     /// version.
-    pub(super) async fn level_settles(&self) -> Result<(), String> {
+    pub(super) async fn await_level_raised(&self) -> Result<(), String> {
         if !self.versions.mixed {
             return Ok(());
         }
@@ -190,11 +190,11 @@ impl Cluster {
             self.upgrade(&machine).await;
             sleep_us(2_000_000).await;
         }
-        let until = now_us() + RISES_MS * 1000;
+        let until = now_us() + RAISE_TIMEOUT_MS * 1000;
         while !lock(&self.versions.levels).raised {
             if now_us() > until {
                 return Err(format!(
-                    "the level was not raised within {RISES_MS} ms although all faults are healed"
+                    "the level was not raised within {RAISE_TIMEOUT_MS} ms although all faults are healed"
                 ));
             }
             sleep_us(100_000).await;
@@ -203,7 +203,7 @@ impl Cluster {
     }
 
     /// Checks that no event precedes the level that introduced its noun, its kind or its fields.
-    pub(super) fn levels_in_order(
+    pub(super) fn check_level_order(
         &self,
         events: &[Event],
         head: &Head<State>,
@@ -212,17 +212,17 @@ impl Cluster {
         let level = last_level(events, is_mixed)?;
         let raised = events.iter().skip(1).filter(|event| Rules::event_level(event).is_some());
         let levels = events.iter().filter_map(|event| event.body.as_ref()).map(event_level_min);
-        let late = levels.filter(|level| is_mixed && *level > OLDER);
+        let late = levels.filter(|level| is_mixed && *level > OLDER_LEVEL);
         self.count(|c| {
             c.add("levels_raised", raised.count() as u64);
             c.add("late_events", late.count() as u64);
         });
         match (level, head.feature_level) {
             (Rules::LEVEL, Rules::LEVEL) => Ok(()),
-            (level, at) => {
-                Err(format!("the log is at level {level} according to its events, but at level {at} \
-                     according to its head"))
-            }
+            (level, at) => Err(format!(
+                "the log is at level {level} according to its events, but at level {at} \
+                     according to its head"
+            )),
         }
     }
 }
@@ -230,10 +230,10 @@ impl Cluster {
 /// The level of the log after these events. Rejects an event above the level at its time.
 /// `is_mixed`: the log must start at the older version's level.
 fn last_level(events: &[Event], is_mixed: bool) -> Result<u32, String> {
-    let mut level = OLDER;
+    let mut level = OLDER_LEVEL;
     for event in events {
         if let Some(raised) = Rules::event_level(event) {
-            let is_early = event.seq == 1 && is_mixed && raised > OLDER;
+            let is_early = event.seq == 1 && is_mixed && raised > OLDER_LEVEL;
             if raised < level || raised > Rules::LEVEL || is_early {
                 return Err(format!(
                     "event {} moves the level from {level} to {raised}",
@@ -242,11 +242,11 @@ fn last_level(events: &[Event], is_mixed: bool) -> Result<u32, String> {
             }
             level = raised;
         }
-        let due = event.body.as_ref().map_or(OLDER, event_level_min);
-        if due > level {
+        let required = event.body.as_ref().map_or(OLDER_LEVEL, event_level_min);
+        if required > level {
             let (noun, verb) = kind_of(event);
             return Err(format!(
-                "event {}, {noun} {verb}, requires level {due}, but the log is at level {level}",
+                "event {}, {noun} {verb}, requires level {required}, but the log is at level {level}",
                 event.seq
             ));
         }
@@ -278,7 +278,7 @@ mod tests {
             let level = event_level_min(event.body.as_ref().unwrap());
             let after = |level| last_level(&[raised(level), event.clone()], false);
             assert_eq!(after(level), Ok(level), "{event:?}");
-            if level > OLDER {
+            if level > OLDER_LEVEL {
                 assert!(after(level - 1).is_err(), "{event:?}");
                 late.insert(kind_of(&event).0);
             }

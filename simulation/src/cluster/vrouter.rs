@@ -10,14 +10,14 @@
 //! respond.
 
 use super::Cluster;
-use super::machine::{Called, Up};
-use super::vrouter_folder::Folder;
+use super::machine::{CallOutcome, RunningMember};
+use super::vrouter_folder::VrouterStore;
 use crate::lock;
 use crate::runtime::{NodeRt, now_us, sleep_us};
 use crate::setup::{GatewayFaults, Setup};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use cvlan_core::gateway::{GatewayCommand, SILENCE_MS, played};
+use cvlan_core::gateway::{FAILOVER_TIMEOUT_MS, GatewayCommand, hosted_gateways};
 use cvlan_core::generator::Rng;
 use cvlan_core::id::{CvlanId, NodeId, VRouterId};
 use cvlan_core::vrouter::VRouterCommand;
@@ -37,23 +37,23 @@ use std::time::Duration;
 const VROUTERS: u64 = 3;
 
 /// Interval between heartbeats, in µs.
-const SIGN_US: u64 = 1_000_000;
+const HEARTBEAT_INTERVAL_US: u64 = 1_000_000;
 
 /// Retry delays after a controller has rejected a request, and after one has not responded, in µs.
-const REFUSED_US: u64 = 200_000;
-const SILENT_US: u64 = 1_200_000;
+const REJECTED_DELAY_US: u64 = 200_000;
+const TIMEOUT_DELAY_US: u64 = 1_200_000;
 
 /// Interval between polls of the gateway list, in µs.
-const LIST_US: u64 = 100_000;
+const LIST_INTERVAL_US: u64 = 100_000;
 
 /// A controller that takes longer is treated as down.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Lifetime of a join token. It is long because clocks jump by hours.
-const TOKEN_MS: u64 = 3 * 86_400_000;
+const TOKEN_LIFETIME_MS: u64 = 3 * 86_400_000;
 
 /// Maximum number of recorded active vrouters.
-const PLAYERS_MAX: usize = 1_000;
+const ASSIGNMENTS_MAX: usize = 1_000;
 
 /// The vrouters of a seed.
 pub(super) struct Vrouters {
@@ -65,7 +65,7 @@ pub(super) struct Vrouters {
     /// All of them run with VPP.
     connects_sites: bool,
     /// The vrouter that was made active for a gateway, keyed by event and CVLAN.
-    players: Mutex<BTreeMap<(u64, CvlanId), VRouterId>>,
+    assignments: Mutex<BTreeMap<(u64, CvlanId), VRouterId>>,
     /// The vrouters have stopped.
     ended: AtomicBool,
 }
@@ -74,38 +74,38 @@ pub(super) struct Vrouter {
     /// Its name in the log.
     pub(super) name: String,
     address: String,
-    now: Mutex<Now>,
+    state: Mutex<VrouterState>,
 }
 
-struct Now {
-    folder: Folder,
-    life: Life,
+struct VrouterState {
+    store: VrouterStore,
+    process: ProcessState,
     /// The machine whose member it sends requests to.
-    asks: usize,
+    controller: usize,
     /// It is paused or down until this time, in µs.
     sleeps_until_us: u64,
     /// It cannot host any gateway until this time, in µs.
     fails_until_us: u64,
     /// A bit mask of the machines that it cannot reach, and until when, in µs.
-    cut: (u64, u64),
+    partition: (u64, u64),
 }
 
 /// The in-memory state of a vrouter's process.
 #[derive(Default)]
-struct Life {
+struct ProcessState {
     /// When the last acknowledged heartbeat was sent, in µs.
-    heard_us: u64,
-    answer: VRouterAliveResponse,
+    acked_us: u64,
+    response: VRouterAliveResponse,
     /// The event as of which the gateway list is current; 0 if there is no list yet.
-    listed: u64,
+    listed_seq: u64,
     /// A heartbeat response has indicated that the list has changed.
-    has_news: bool,
+    is_list_stale: bool,
     /// Its gateways, and whether it is their active vrouter.
     gateways: BTreeMap<CvlanId, bool>,
 }
 
 /// A gateway as it is listed for a vrouter, and whether that vrouter is active.
-type Listed = (CvlanId, VRouterGateway, bool);
+type ListedGateway = (CvlanId, VRouterGateway, bool);
 
 impl Vrouters {
     /// One seed in three has vrouters, and each seed with an injected bug that concerns them.
@@ -120,8 +120,8 @@ impl Vrouters {
         };
         let count = if present { VROUTERS } else { 0 };
         let all = (0..count).map(vrouter).collect();
-        let (players, ended) = Default::default();
-        Self { present, all, rng: Mutex::new(rng), connects_sites, players, ended }
+        let (assignments, ended) = Default::default();
+        Self { present, all, rng: Mutex::new(rng), connects_sites, assignments, ended }
     }
 
     /// A random number below `n`.
@@ -136,17 +136,17 @@ impl Vrouters {
 
     /// Records that the state after an event makes `vrouter` active for a gateway. Returns any
     /// other vrouter that the same state made active.
-    fn other_player(&self, seq: u64, cvlan: CvlanId, vrouter: VRouterId) -> Option<VRouterId> {
-        let mut players = lock(&self.players);
-        let first = *players.entry((seq, cvlan)).or_insert(vrouter);
-        if players.len() > PLAYERS_MAX {
-            players.pop_first();
+    fn other_active(&self, seq: u64, cvlan: CvlanId, vrouter: VRouterId) -> Option<VRouterId> {
+        let mut assignments = lock(&self.assignments);
+        let first = *assignments.entry((seq, cvlan)).or_insert(vrouter);
+        if assignments.len() > ASSIGNMENTS_MAX {
+            assignments.pop_first();
         }
         Some(first).filter(|first| *first != vrouter)
     }
 }
 
-impl Now {
+impl VrouterState {
     fn is_awake(&self) -> bool {
         now_us() >= self.sleeps_until_us
     }
@@ -158,120 +158,126 @@ impl Now {
 
 impl Vrouter {
     fn new(name: String, address: String, rng: &mut Rng) -> Self {
-        let now = Now {
-            folder: Folder::new(rng),
-            life: Life::default(),
-            asks: 0,
+        let state = VrouterState {
+            store: VrouterStore::new(rng),
+            process: ProcessState::default(),
+            controller: 0,
             sleeps_until_us: 0,
             fails_until_us: 0,
-            cut: (0, 0),
+            partition: (0, 0),
         };
-        Self { name, address, now: Mutex::new(now) }
+        Self { name, address, state: Mutex::new(state) }
     }
 
-    fn now(&self) -> MutexGuard<'_, Now> {
-        lock(&self.now)
+    fn state(&self) -> MutexGuard<'_, VrouterState> {
+        lock(&self.state)
     }
 
     pub(super) fn id(&self) -> VRouterId {
-        self.now().folder.id
+        self.state().store.id
     }
 
     /// Freezes its process for this long, without it noticing.
     pub(super) fn pause(&self, for_us: u64) {
-        self.now().sleeps_until_us = now_us().saturating_add(for_us);
+        self.state().sleeps_until_us = now_us().saturating_add(for_us);
     }
 
     /// Kills its process, and starts another one later.
     pub(super) fn restart(&self, after_us: u64) {
-        let mut now = self.now();
-        now.sleeps_until_us = now_us().saturating_add(after_us);
-        now.life = Life { heard_us: now.sleeps_until_us, ..Life::default() };
+        let mut state = self.state();
+        state.sleeps_until_us = now_us().saturating_add(after_us);
+        state.process = ProcessState { acked_us: state.sleeps_until_us, ..ProcessState::default() };
     }
 
     /// Another program holds its UDP ports for this long.
     pub(super) fn fail(&self, for_us: u64) {
-        self.now().fails_until_us = now_us() + for_us;
+        self.state().fails_until_us = now_us() + for_us;
     }
 
     /// Partitions it from these machines for this long.
     pub(super) fn cut_off(&self, machines: u64, for_us: u64) {
-        self.now().cut = (machines, now_us() + for_us);
+        self.state().partition = (machines, now_us() + for_us);
     }
 
     /// Partitions it from all machines except this one for this long.
     pub(super) fn cut_off_with(&self, machine: usize, for_us: u64) {
         self.cut_off(!(1 << machine), for_us);
-        self.now().asks = machine;
+        self.state().controller = machine;
     }
 
     /// Clears all its faults.
     pub(super) fn heal(&self) {
-        let mut now = self.now();
-        (now.sleeps_until_us, now.fails_until_us, now.cut) = (0, 0, (0, 0));
+        let mut state = self.state();
+        (state.sleeps_until_us, state.fails_until_us, state.partition) = (0, 0, (0, 0));
     }
 
     /// Returns true if its list makes it the active vrouter of this gateway.
-    pub(super) fn plays(&self, cvlan: CvlanId) -> bool {
-        self.now().life.gateways.get(&cvlan) == Some(&true)
+    pub(super) fn is_active(&self, cvlan: CvlanId) -> bool {
+        self.state().process.gateways.get(&cvlan) == Some(&true)
     }
 
     /// The gateways for which it initiates handshakes. A vrouter without contact to a controller
     /// only responds to peers, because another one may have taken over.
-    pub(super) fn calls(&self) -> Vec<CvlanId> {
-        let now = self.now();
-        let is_heard = now_us() < now.life.heard_us + SILENCE_MS * 1000;
-        if !is_heard || !now.is_awake() || now.fails() {
+    pub(super) fn initiating_gateways(&self) -> Vec<CvlanId> {
+        let state = self.state();
+        let has_contact = now_us() < state.process.acked_us + FAILOVER_TIMEOUT_MS * 1000;
+        if !has_contact || !state.is_awake() || state.fails() {
             return Vec::new();
         }
-        now.life.gateways.iter().filter(|(_, plays)| **plays).map(|(cvlan, _)| *cvlan).collect()
+        state
+            .process
+            .gateways
+            .iter()
+            .filter(|(_, is_active)| **is_active)
+            .map(|(cvlan, _)| *cvlan)
+            .collect()
     }
 
     /// The next heartbeat; `None` while it is paused or down.
-    fn sign(&self) -> Option<(VRouterId, VRouterAliveRequest)> {
-        let now = self.now();
-        let Life { answer, gateways, .. } = &now.life;
-        let failing = gateways.keys().filter(|_| now.fails()).map(|cvlan| cvlan.text());
+    fn heartbeat(&self) -> Option<(VRouterId, VRouterAliveRequest)> {
+        let state = self.state();
+        let ProcessState { response, gateways, .. } = &state.process;
+        let failing = gateways.keys().filter(|_| state.fails()).map(|cvlan| cvlan.text());
         let request = VRouterAliveRequest {
             addresses: vec![self.address.clone()],
-            memory: answer.memory.clone(),
-            after: answer.at,
+            memory: response.memory.clone(),
+            after: response.at,
             endpoints: Vec::new(),
             failing: failing.collect(),
         };
-        now.is_awake().then(|| (now.folder.id, request))
+        state.is_awake().then(|| (state.store.id, request))
     }
 
     /// Records the response to the heartbeat that was sent at `began_us`.
-    fn answered(&self, began_us: u64, answer: VRouterAliveResponse) {
-        let life = &mut self.now().life;
-        life.has_news |= answer.gateways != life.answer.gateways;
-        (life.heard_us, life.answer) = (began_us, answer);
+    fn record_response(&self, began_us: u64, response: VRouterAliveResponse) {
+        let process = &mut self.state().process;
+        process.is_list_stale |= response.gateways != process.response.gateways;
+        (process.acked_us, process.response) = (began_us, response);
     }
 
     /// Returns true if its next list must reflect all acknowledged writes.
     fn needs_newest(&self) -> bool {
-        let life = &self.now().life;
-        life.listed == 0 || life.has_news
+        let process = &self.state().process;
+        process.listed_seq == 0 || process.is_list_stale
     }
 
     /// Applies its gateway list as of an event. Returns the number of new private keys that came
     /// with it.
-    fn take_list(
+    fn apply_list(
         &self,
         (seq, is_newest): (u64, bool),
-        list: &[Listed],
+        list: &[ListedGateway],
         role_kept: bool,
     ) -> Result<u64, &'static str> {
-        let Now { folder, life, .. } = &mut *self.now();
-        let before = std::mem::take(&mut life.gateways);
-        life.listed = seq;
-        life.has_news &= !is_newest;
+        let VrouterState { store, process, .. } = &mut *self.state();
+        let before = std::mem::take(&mut process.gateways);
+        process.listed_seq = seq;
+        process.is_list_stale &= !is_newest;
         let mut opened = 0;
-        for (cvlan, listed, plays) in list {
+        for (cvlan, listed, is_active) in list {
             let is_kept = role_kept && before.get(cvlan) == Some(&true);
-            life.gateways.insert(*cvlan, *plays || is_kept);
-            opened += u64::from(folder.key_open(*cvlan, listed)?);
+            process.gateways.insert(*cvlan, *is_active || is_kept);
+            opened += u64::from(store.unseal_key(*cvlan, listed)?);
         }
         Ok(opened)
     }
@@ -280,62 +286,63 @@ impl Vrouter {
 impl Cluster {
     /// Returns true if this seed has vrouters and they are still running.
     pub(super) fn has_vrouters(&self) -> bool {
-        self.vrouters.present && !self.vrouters.ended.load(Relaxed) && !self.over()
+        self.vrouters.present && !self.vrouters.ended.load(Relaxed) && !self.is_over()
     }
 
     /// Starts the tasks of a vrouter.
-    pub(super) fn vrouter_start(self: &Arc<Self>, vrouter: &Arc<Vrouter>) {
-        let _signs = NodeRt::spawn(self.clone().vrouter_signs(vrouter.clone()));
-        let _lists = NodeRt::spawn(self.clone().vrouter_lists(vrouter.clone()));
-        let _joins = NodeRt::spawn(self.clone().vrouter_commands(vrouter.clone()));
+    pub(super) fn start_vrouter(self: &Arc<Self>, vrouter: &Arc<Vrouter>) {
+        let _heartbeats = NodeRt::spawn(self.clone().run_heartbeats(vrouter.clone()));
+        let _lists = NodeRt::spawn(self.clone().run_list_polling(vrouter.clone()));
+        let _joins = NodeRt::spawn(self.clone().run_vrouter_commands(vrouter.clone()));
     }
 
     /// The member that a vrouter uses, or else the delay in µs until it tries the next one.
-    fn asked_by(&self, vrouter: &Vrouter) -> Result<Up, u64> {
+    fn controller_of(&self, vrouter: &Vrouter) -> Result<RunningMember, u64> {
         let (at, (machines, until_us)) = {
-            let now = vrouter.now();
-            (now.asks, now.cut)
+            let state = vrouter.state();
+            (state.controller, state.partition)
         };
         let is_cut = now_us() < until_us && machines >> at & 1 == 1;
         let up = self.machines.get(at).and_then(|machine| machine.up());
         // A member that is not a voter cannot authenticate a vrouter.
-        let up = up.filter(|up| up.member.votes()).ok_or(REFUSED_US)?;
-        if is_cut || up.process.is_paused() { Err(SILENT_US) } else { Ok(up) }
+        let up = up.filter(|up| up.member.votes()).ok_or(REJECTED_DELAY_US)?;
+        if is_cut || up.process.is_paused() { Err(TIMEOUT_DELAY_US) } else { Ok(up) }
     }
 
-    fn ask_next(&self, vrouter: &Vrouter) {
-        let mut now = vrouter.now();
-        now.asks = (now.asks + 1) % self.machines.len().max(1);
+    fn switch_controller(&self, vrouter: &Vrouter) {
+        let mut state = vrouter.state();
+        state.controller = (state.controller + 1) % self.machines.len().max(1);
     }
 
     /// The newest state, read linearizably through the vrouter's member.
-    async fn newest(&self, up: &Up) -> Option<Arc<Head<State>>> {
-        let read = up.call(ANSWER_MAX, |member| async move { member.confirmed_head().await.ok() });
+    async fn newest(&self, up: &RunningMember) -> Option<Arc<Head<State>>> {
+        let read =
+            up.call(REQUEST_TIMEOUT, |member| async move { member.confirmed_head().await.ok() });
         // A call's timeout stops while the member's process is paused, but a vrouter's does not.
-        match NodeRt::timeout(ANSWER_MAX, read).await {
-            Ok(Called::Done(head)) => head,
-            Ok(Called::Gone | Called::Late) | Err(_) => None,
+        match NodeRt::timeout(REQUEST_TIMEOUT, read).await {
+            Ok(CallOutcome::Done(head)) => head,
+            Ok(CallOutcome::Exited | CallOutcome::TimedOut) | Err(_) => None,
         }
     }
 
-    async fn vrouter_signs(self: Arc<Self>, vrouter: Arc<Vrouter>) {
+    async fn run_heartbeats(self: Arc<Self>, vrouter: Arc<Vrouter>) {
         while self.has_vrouters() {
             let began_us = now_us();
             sleep_us(500 + self.vrouters.draw_below(3_000)).await;
-            let Some((id, request)) = vrouter.sign() else {
-                sleep_us(LIST_US).await;
+            let Some((id, request)) = vrouter.heartbeat() else {
+                sleep_us(LIST_INTERVAL_US).await;
                 continue;
             };
-            let asked = self.asked_by(&vrouter);
-            let heard =
-                asked.and_then(|up| self.vrouter_heard(&up, id, &request).ok_or(REFUSED_US));
-            let wait_us = match heard {
-                Ok(answer) => {
-                    vrouter.answered(began_us, answer);
-                    SIGN_US
+            let controller = self.controller_of(&vrouter);
+            let result = controller
+                .and_then(|up| self.forward_heartbeat(&up, id, &request).ok_or(REJECTED_DELAY_US));
+            let wait_us = match result {
+                Ok(response) => {
+                    vrouter.record_response(began_us, response);
+                    HEARTBEAT_INTERVAL_US
                 }
                 Err(wait_us) => {
-                    self.ask_next(&vrouter);
+                    self.switch_controller(&vrouter);
                     wait_us
                 }
             };
@@ -343,21 +350,21 @@ impl Cluster {
         }
     }
 
-    async fn vrouter_lists(self: Arc<Self>, vrouter: Arc<Vrouter>) {
+    async fn run_list_polling(self: Arc<Self>, vrouter: Arc<Vrouter>) {
         while self.has_vrouters() {
-            sleep_us(LIST_US).await;
-            if !vrouter.now().is_awake() {
+            sleep_us(LIST_INTERVAL_US).await;
+            if !vrouter.state().is_awake() {
                 continue;
             }
             let is_newest = vrouter.needs_newest();
-            let head = match self.asked_by(&vrouter) {
+            let head = match self.controller_of(&vrouter) {
                 Ok(up) if is_newest => self.newest(&up).await,
                 Ok(up) => Some(up.member.head()),
                 Err(_) => None,
             };
             match head {
                 Some(head) => self.list_gateways(&vrouter, &head, is_newest),
-                None => self.ask_next(&vrouter),
+                None => self.switch_controller(&vrouter),
             }
         }
     }
@@ -365,45 +372,47 @@ impl Cluster {
     /// A controller lists the gateways of a vrouter.
     fn list_gateways(&self, vrouter: &Vrouter, head: &Head<State>, is_newest: bool) {
         let (id, seq, faults) = (vrouter.id(), head.seq.0, self.setup.gateways);
-        let is_known = seq < vrouter.now().life.listed + u64::from(!is_newest);
-        if is_known || !vrouter.now().is_awake() {
+        let is_known = seq < vrouter.state().process.listed_seq + u64::from(!is_newest);
+        if is_known || !vrouter.state().is_awake() {
             return;
         }
-        let mut list: Vec<Listed> = Vec::new();
-        for (home, gateway) in played(&head.machine, id) {
-            let mut listed = gateway.to_vrouter(&head.machine, home, id);
+        let mut list: Vec<ListedGateway> = Vec::new();
+        for (tenant, gateway) in hosted_gateways(&head.state, id) {
+            let mut listed = gateway.to_vrouter(&head.state, tenant, id);
             if faults.wrong_sender {
                 listed.sealed_by.clone_from(&listed.wg_public_key);
             }
-            let (cvlan, plays) = (gateway.cvlan, listed.active || faults.two_active);
-            if plays && let Some(other) = self.vrouters.other_player(seq, cvlan, id) {
-                self.ledger.broken(format!(
+            let (cvlan, is_active) = (gateway.cvlan, listed.active || faults.two_active);
+            if is_active && let Some(other) = self.vrouters.other_active(seq, cvlan, id) {
+                self.ledger.report_violation(format!(
                     "after event {seq}, vrouters {other} and {id} are both active for the \
                      gateway of CVLAN {cvlan}"
                 ));
             }
-            list.push((cvlan, listed, plays));
+            list.push((cvlan, listed, is_active));
         }
-        match vrouter.take_list((seq, is_newest), &list, faults.role_kept) {
+        match vrouter.apply_list((seq, is_newest), &list, faults.role_kept) {
             Ok(opened) => self.count(|c| c.add("keys_opened", opened)),
-            Err(why) => self.ledger.broken(format!("vrouter {}: {why}", vrouter.name)),
+            Err(why) => self.ledger.report_violation(format!("vrouter {}: {why}", vrouter.name)),
         }
     }
 
     /// Joins a vrouter to the cluster, and sends the commands that its gateways need.
-    async fn vrouter_commands(self: Arc<Self>, vrouter: Arc<Vrouter>) {
+    async fn run_vrouter_commands(self: Arc<Self>, vrouter: Arc<Vrouter>) {
         while self.has_vrouters() {
             sleep_us(200_000 + self.vrouters.draw_below(600_000)).await;
-            let Some(up) = self.asked_by(&vrouter).ok().filter(|_| vrouter.now().is_awake()) else {
+            let Some(up) = self.controller_of(&vrouter).ok().filter(|_| vrouter.state().is_awake())
+            else {
                 continue;
             };
             let mut head = up.member.head();
-            if !head.machine.vrouters.contains_key(&vrouter.id()) {
+            if !head.state.vrouters.contains_key(&vrouter.id()) {
                 // The member may be behind.
                 let Some(newest) = self.newest(&up).await else { continue };
                 head = newest;
             }
-            let Some((by_itself, command)) = self.vrouter_needs(&vrouter, &head.machine) else {
+            let Some((by_itself, command)) = self.next_vrouter_command(&vrouter, &head.state)
+            else {
                 continue;
             };
             drop(head);
@@ -411,25 +420,25 @@ impl Cluster {
                 let actor = Actor::VRouter(vrouter.id(), vrouter.name.clone());
                 self.write_as(&up, actor, command).await;
             } else {
-                self.write_as_person(&up, command).await;
+                self.write_as_admin(&up, command).await;
             }
         }
     }
 
     /// The next command that a vrouter needs, and whether the vrouter sends it itself. Otherwise an
     /// administrator does.
-    fn vrouter_needs(&self, vrouter: &Vrouter, state: &State) -> Option<(bool, Command)> {
+    fn next_vrouter_command(&self, vrouter: &Vrouter, state: &State) -> Option<(bool, Command)> {
         let rng = &mut *lock(&self.vrouters.rng);
-        let folder = &mut vrouter.now().folder;
-        let (id, name) = (folder.id, vrouter.name.clone());
-        folder.is_known |= state.vrouters.contains_key(&id);
+        let store = &mut vrouter.state().store;
+        let (id, name) = (store.id, vrouter.name.clone());
+        store.is_known |= state.vrouters.contains_key(&id);
         let Some(known) = state.vrouter_find(&name) else {
-            if folder.is_known {
+            if store.is_known {
                 // It was removed, and joins as a new vrouter.
-                *folder = Folder::new(rng);
+                *store = VrouterStore::new(rng);
                 return None;
             }
-            let (secret_hash, life_ms) = (folder.secret_hash, TOKEN_MS);
+            let (secret_hash, life_ms) = (store.secret_hash, TOKEN_LIFETIME_MS);
             let admit = VRouterCommand::Admit { id, name, secret_hash, life_ms };
             return Some((false, Command::Vrouter(admit)));
         };
@@ -438,37 +447,41 @@ impl Cluster {
         }
         let (version, endpoint) = ("0.2.0".to_owned(), format!("{}:51820", vrouter.address));
         if known.joined.is_none() {
-            let (secret_hash, key_sha256) = (folder.secret_hash, folder.key_sha256);
+            let (secret_hash, key_sha256) = (store.secret_hash, store.key_sha256);
             let join = VRouterCommand::Join { id, secret_hash, key_sha256, endpoint, version };
             return Some((true, Command::Vrouter(join)));
         }
-        if known.box_key != Some(folder.box_key) {
+        if known.box_key != Some(store.box_key) {
             let request = VRouterAboutRequest {
                 endpoint,
                 version,
-                box_key: BASE64.encode(folder.box_key),
+                box_key: BASE64.encode(store.box_key),
                 answers_names: true,
                 connects_sites: self.vrouters.connects_sites,
             };
             return Some((true, Command::Vrouter(VRouterCommand::About { id, request })));
         }
-        let command = gateway_needs(folder, state, rng)?;
+        let command = next_gateway_command(store, state, rng)?;
         Some((true, Command::Gateway(command)))
     }
 }
 
 /// A command that one of a vrouter's gateways needs: its key, or the sealed key for the other
 /// vrouter.
-fn gateway_needs(folder: &mut Folder, state: &State, rng: &mut Rng) -> Option<GatewayCommand> {
-    let (vrouter, mut needed) = (folder.id, Vec::new());
-    for (home, gateway) in played(state, vrouter) {
+fn next_gateway_command(
+    store: &mut VrouterStore,
+    state: &State,
+    rng: &mut Rng,
+) -> Option<GatewayCommand> {
+    let (vrouter, mut needed) = (store.id, Vec::new());
+    for (tenant_state, gateway) in hosted_gateways(state, vrouter) {
         let (tenant, cvlan) = (gateway.tenant, gateway.cvlan);
-        let listed = gateway.to_vrouter(state, home, vrouter);
+        let listed = gateway.to_vrouter(state, tenant_state, vrouter);
         if listed.active && gateway.node.is_none() {
-            let (node, wg_key) = (NodeId(rng.uuid()), folder.key_make(cvlan, rng));
+            let (node, wg_key) = (NodeId(rng.uuid()), store.generate_key(cvlan, rng));
             needed.push(GatewayCommand::Key { tenant, cvlan, vrouter, node, wg_key });
         }
-        if let Some(sealed) = folder.key_seal(cvlan, &listed) {
+        if let Some(sealed) = store.seal_key(cvlan, &listed) {
             let (box_key, sealed_key) = (listed.seal_to, BASE64.encode(sealed));
             let request = GatewaySealedKeyRequest { box_key, sealed_key };
             needed.push(GatewayCommand::Seal { tenant, cvlan, vrouter, request });

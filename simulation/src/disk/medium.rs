@@ -24,14 +24,14 @@ pub type Inode = u64;
 #[derive(Clone, Default)]
 pub struct Medium {
     files: BTreeMap<Inode, Contents>,
-    folders: BTreeMap<String, Folder>,
+    dirs: BTreeMap<String, Dir>,
     next: Inode,
     /// Bytes that can still be allocated; `None` = unlimited.
-    room: Option<u64>,
+    free_bytes: Option<u64>,
     /// The file system is copy-on-write, so an overwrite also needs free space.
-    copies: bool,
+    copy_on_write: bool,
     /// A copy-on-write disk has rejected a write.
-    refused: bool,
+    rejected_write: bool,
 }
 
 #[derive(Clone, Default)]
@@ -48,14 +48,14 @@ enum Change {
 }
 
 #[derive(Clone, Default)]
-struct Folder {
+struct Dir {
     durable: BTreeMap<String, Inode>,
-    now: BTreeMap<String, Inode>,
-    pending: Vec<Entry>,
+    current: BTreeMap<String, Inode>,
+    pending: Vec<DirChange>,
 }
 
 #[derive(Clone)]
-enum Entry {
+enum DirChange {
     Link(String, Inode),
     Rename(String, String),
     Unlink(String),
@@ -63,14 +63,14 @@ enum Entry {
 
 /// Which unsynced changes survive a power cut, drawn for each file and directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Leaves {
+enum Survival {
     Nothing,
     All,
     First,
     Any,
 }
 
-impl Leaves {
+impl Survival {
     fn draw(rng: &mut Rng) -> Self {
         match rng.below(8) {
             0 | 1 => Self::Nothing,
@@ -91,44 +91,40 @@ fn split(name: &str) -> (&str, &str) {
 
 impl Medium {
     /// The names in a directory; empty if it does not exist.
-    pub fn list(&self, folder: &str) -> Vec<String> {
-        self.folders.get(folder).map(|f| f.now.keys().cloned().collect()).unwrap_or_default()
+    pub fn list(&self, dir: &str) -> Vec<String> {
+        self.dirs.get(dir).map(|f| f.current.keys().cloned().collect()).unwrap_or_default()
     }
 
     /// Creates a directory, durably.
-    pub fn make_folder(&mut self, folder: &str) {
-        self.folders.entry(folder.to_owned()).or_default();
+    pub fn make_dir(&mut self, dir: &str) {
+        self.dirs.entry(dir.to_owned()).or_default();
     }
 
     /// Finds a file.
     pub fn open(&self, name: &str) -> io::Result<Inode> {
-        let (folder, file) = split(name);
-        self.folders
-            .get(folder)
-            .and_then(|f| f.now.get(file))
-            .copied()
-            .ok_or_else(|| not_found(name))
+        let (dir, file) = split(name);
+        self.dirs.get(dir).and_then(|f| f.current.get(file)).copied().ok_or_else(|| not_found(name))
     }
 
     /// Creates a file of zeros, replacing any contents. Without enough free space the file exists,
     /// but is shorter.
     pub fn create(&mut self, name: &str, len: usize) -> io::Result<Inode> {
         let inode = self.open(name).or_else(|_| self.link(name))?;
-        let have = self.contents(inode)?.cache.len();
-        self.give_back(have);
+        let current_len = self.contents(inode)?.cache.len();
+        self.release(current_len);
         let granted = self.allocate(len);
         let contents = self.contents(inode)?;
         contents.set_len(0);
         contents.set_len(granted);
-        if granted < len { Err(full()) } else { Ok(inode) }
+        if granted < len { Err(disk_full()) } else { Ok(inode) }
     }
 
     fn link(&mut self, name: &str) -> io::Result<Inode> {
-        let (folder, file) = split(name);
+        let (dir, file) = split(name);
         let inode = self.next;
-        let folder = self.folder(folder)?;
-        folder.now.insert(file.to_owned(), inode);
-        folder.pending.push(Entry::Link(file.to_owned(), inode));
+        let dir = self.dir(dir)?;
+        dir.current.insert(file.to_owned(), inode);
+        dir.pending.push(DirChange::Link(file.to_owned(), inode));
         self.files.insert(inode, Contents::default());
         self.next += 1;
         Ok(inode)
@@ -137,8 +133,8 @@ impl Medium {
     /// Renames a file in its directory, and replaces a file that has that name.
     pub fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {
         let inode = self.open(from)?;
-        let ((folder, old), (other, new)) = (split(from), split(to));
-        if folder != other {
+        let ((dir, old), (other, new)) = (split(from), split(to));
+        if dir != other {
             return Err(io::Error::new(
                 io::ErrorKind::CrossesDevices,
                 "cannot rename across directories",
@@ -146,12 +142,12 @@ impl Medium {
         }
         if let Ok(replaced) = self.open(to) {
             let len = self.contents(replaced)?.cache.len();
-            self.give_back(len);
+            self.release(len);
         }
-        let folder = self.folder(folder)?;
-        folder.now.remove(old);
-        folder.now.insert(new.to_owned(), inode);
-        folder.pending.push(Entry::Rename(old.to_owned(), new.to_owned()));
+        let dir = self.dir(dir)?;
+        dir.current.remove(old);
+        dir.current.insert(new.to_owned(), inode);
+        dir.pending.push(DirChange::Rename(old.to_owned(), new.to_owned()));
         Ok(())
     }
 
@@ -159,27 +155,27 @@ impl Medium {
     pub fn remove(&mut self, name: &str) -> io::Result<()> {
         let inode = self.open(name)?;
         let len = self.contents(inode)?.cache.len();
-        self.give_back(len);
-        let (folder, file) = split(name);
-        let folder = self.folder(folder)?;
-        folder.now.remove(file);
-        folder.pending.push(Entry::Unlink(file.to_owned()));
+        self.release(len);
+        let (dir, file) = split(name);
+        let dir = self.dir(dir)?;
+        dir.current.remove(file);
+        dir.pending.push(DirChange::Unlink(file.to_owned()));
         Ok(())
     }
 
     /// Makes the first `count` pending entries durable.
-    pub fn sync_folder(&mut self, folder: &str, count: usize) -> io::Result<()> {
-        let folder = self.folder(folder)?;
-        let count = count.min(folder.pending.len());
-        for entry in folder.pending.drain(..count) {
-            entry.apply(&mut folder.durable);
+    pub fn sync_dir(&mut self, dir: &str, count: usize) -> io::Result<()> {
+        let dir = self.dir(dir)?;
+        let count = count.min(dir.pending.len());
+        for entry in dir.pending.drain(..count) {
+            entry.apply(&mut dir.durable);
         }
         Ok(())
     }
 
     /// The number of a directory's entries that are not durable.
-    pub fn pending_entries(&self, folder: &str) -> usize {
-        self.folders.get(folder).map_or(0, |f| f.pending.len())
+    pub fn pending_entries(&self, dir: &str) -> usize {
+        self.dirs.get(dir).map_or(0, |f| f.pending.len())
     }
 
     /// Length in bytes.
@@ -200,12 +196,16 @@ impl Medium {
 
     /// Writes into the cache. An extending or copy-on-write write is cut short when space runs out.
     pub fn write(&mut self, inode: Inode, at: usize, bytes: &[u8]) -> io::Result<()> {
-        let have = self.contents(inode)?.cache.len();
-        let new = if self.copies { bytes.len() } else { (at + bytes.len()).saturating_sub(have) };
+        let current_len = self.contents(inode)?.cache.len();
+        let new = if self.copy_on_write {
+            bytes.len()
+        } else {
+            (at + bytes.len()).saturating_sub(current_len)
+        };
         let fits = bytes.len() - (new - self.allocate(new)).min(bytes.len());
-        self.refused |= self.copies && fits < bytes.len();
+        self.rejected_write |= self.copy_on_write && fits < bytes.len();
         self.contents(inode)?.write(at, bytes.get(..fits).unwrap_or_default());
-        if fits < bytes.len() { Err(full()) } else { Ok(()) }
+        if fits < bytes.len() { Err(disk_full()) } else { Ok(()) }
     }
 
     /// Makes the first `count` pending changes of a file durable.
@@ -230,15 +230,15 @@ impl Medium {
     }
 
     /// Sets the free space. An odd number also makes the disk copy-on-write.
-    pub fn set_room(&mut self, room: Option<u64>) {
-        self.room = room;
-        self.copies = room.is_some_and(|room| room % 2 == 1);
+    pub fn set_free_bytes(&mut self, free_bytes: Option<u64>) {
+        self.free_bytes = free_bytes;
+        self.copy_on_write = free_bytes.is_some_and(|free_bytes| free_bytes % 2 == 1);
     }
 
     /// Returns true if a copy-on-write disk has rejected a write since the last call. A log that
     /// rewrites its newest block may then fail to open.
-    pub fn has_refused(&mut self) -> bool {
-        std::mem::take(&mut self.refused)
+    pub fn take_rejected_write(&mut self) -> bool {
+        std::mem::take(&mut self.rejected_write)
     }
 
     /// Cuts and restores the power. Returns the number of files and directories that had unsynced
@@ -247,25 +247,25 @@ impl Medium {
         let mut unsynced = 0;
         for contents in self.files.values_mut().filter(|f| !f.pending.is_empty()) {
             unsynced += 1;
-            match Leaves::draw(rng) {
-                Leaves::Nothing => {}
-                Leaves::All => contents.sync(usize::MAX),
-                Leaves::First => {
+            match Survival::draw(rng) {
+                Survival::Nothing => {}
+                Survival::All => contents.sync(usize::MAX),
+                Survival::First => {
                     contents.sync(rng.below(contents.pending.len() as u64 + 1) as usize)
                 }
-                Leaves::Any => contents.tear(rng),
+                Survival::Any => contents.tear(rng),
             }
         }
         for contents in self.files.values_mut() {
             contents.pending.clear();
             contents.cache.clone_from(&contents.durable);
         }
-        for folder in self.folders.values_mut() {
-            unsynced += usize::from(!folder.pending.is_empty());
-            folder.power_cut(rng);
+        for dir in self.dirs.values_mut() {
+            unsynced += usize::from(!dir.pending.is_empty());
+            dir.power_cut(rng);
         }
         let named: Vec<Inode> =
-            self.folders.values().flat_map(|f| f.now.values().copied()).collect();
+            self.dirs.values().flat_map(|f| f.current.values().copied()).collect();
         self.files.retain(|inode, _| named.contains(inode));
         unsynced
     }
@@ -308,28 +308,28 @@ impl Medium {
         self.files.get_mut(&inode).ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    fn folder(&mut self, folder: &str) -> io::Result<&mut Folder> {
-        if folder.is_empty() {
-            return Ok(self.folders.entry(String::new()).or_default());
+    fn dir(&mut self, dir: &str) -> io::Result<&mut Dir> {
+        if dir.is_empty() {
+            return Ok(self.dirs.entry(String::new()).or_default());
         }
-        self.folders.get_mut(folder).ok_or_else(|| not_found(folder))
+        self.dirs.get_mut(dir).ok_or_else(|| not_found(dir))
     }
 
     fn allocate(&mut self, bytes: usize) -> usize {
-        let Some(room) = &mut self.room else { return bytes };
-        let granted = (bytes as u64).min(*room);
-        *room -= granted;
+        let Some(free_bytes) = &mut self.free_bytes else { return bytes };
+        let granted = (bytes as u64).min(*free_bytes);
+        *free_bytes -= granted;
         granted as usize
     }
 
-    fn give_back(&mut self, bytes: usize) {
-        if let Some(room) = &mut self.room {
-            *room += bytes as u64;
+    fn release(&mut self, bytes: usize) {
+        if let Some(free_bytes) = &mut self.free_bytes {
+            *free_bytes += bytes as u64;
         }
     }
 }
 
-fn full() -> io::Error {
+fn disk_full() -> io::Error {
     io::Error::new(io::ErrorKind::StorageFull, "no space left on the simulated disk")
 }
 
@@ -341,8 +341,8 @@ impl Change {
                 if to.len() < at + bytes.len() {
                     to.resize(at + bytes.len(), 0);
                 }
-                if let Some(place) = to.get_mut(*at..at + bytes.len()) {
-                    place.copy_from_slice(bytes);
+                if let Some(target) = to.get_mut(*at..at + bytes.len()) {
+                    target.copy_from_slice(bytes);
                 }
             }
         }
@@ -358,10 +358,10 @@ impl Change {
             Self::Write { at, bytes } => {
                 let (from, to) = ((*at).max(start), (at + bytes.len()).min(start + sector.len()));
                 if from < to
-                    && let (Some(place), Some(bytes)) =
+                    && let (Some(target), Some(bytes)) =
                         (sector.get_mut(from - start..to - start), bytes.get(from - at..to - at))
                 {
-                    place.copy_from_slice(bytes);
+                    target.copy_from_slice(bytes);
                 }
             }
         }
@@ -418,7 +418,7 @@ impl Contents {
     }
 }
 
-impl Entry {
+impl DirChange {
     fn apply(&self, to: &mut BTreeMap<String, Inode>) {
         match self {
             Self::Link(name, inode) => drop(to.insert(name.clone(), *inode)),
@@ -432,23 +432,23 @@ impl Entry {
     }
 }
 
-impl Folder {
+impl Dir {
     fn power_cut(&mut self, rng: &mut Rng) {
         let pending = std::mem::take(&mut self.pending);
         let first = rng.below(pending.len() as u64 + 1) as usize;
-        let leaves = Leaves::draw(rng);
+        let survival = Survival::draw(rng);
         for (n, entry) in pending.into_iter().enumerate() {
-            let kept = match leaves {
-                Leaves::Nothing => false,
-                Leaves::All => true,
-                Leaves::First => n < first,
-                Leaves::Any => rng.one_in(2),
+            let kept = match survival {
+                Survival::Nothing => false,
+                Survival::All => true,
+                Survival::First => n < first,
+                Survival::Any => rng.one_in(2),
             };
             if kept {
                 entry.apply(&mut self.durable);
             }
         }
-        self.now.clone_from(&self.durable);
+        self.current.clone_from(&self.durable);
     }
 }
 
@@ -466,15 +466,15 @@ mod tests {
 
     fn with_file(name: &str, len: usize) -> (Medium, Inode) {
         let mut medium = Medium::default();
-        medium.make_folder("f");
+        medium.make_dir("f");
         let inode = medium.create(name, len).unwrap();
         medium.sync(inode, usize::MAX).unwrap();
-        medium.sync_folder("f", usize::MAX).unwrap();
+        medium.sync_dir("f", usize::MAX).unwrap();
         (medium, inode)
     }
 
     #[test]
-    fn what_was_synced_survives_every_power_cut() {
+    fn synced_data_survives_every_power_cut() {
         for seed in 0..200 {
             let (mut medium, inode) = with_file("f/a", 4096);
             medium.write(inode, 100, &[7; 2000]).unwrap();
@@ -488,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn sectors_that_were_not_synced_keep_any_version_and_nothing_else() {
+    fn unsynced_sectors_hold_one_of_their_written_versions() {
         let mut seen = BTreeSet::new();
         for seed in 0..2000 {
             let (mut medium, inode) = with_file("f/a", 3 * SECTOR);
@@ -504,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_were_not_synced_may_vanish_or_come_back() {
+    fn unsynced_entries_may_vanish_or_reappear() {
         let mut seen = BTreeSet::new();
         for seed in 0..300 {
             let (mut medium, _) = with_file("f/old", 1);
@@ -530,7 +530,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_sync_forgets_what_was_pending() {
+    fn failed_sync_discards_pending_changes() {
         let mut lost = 0;
         for seed in 0..100 {
             let (mut medium, inode) = with_file("f/a", SECTOR);
@@ -545,9 +545,9 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_grants_what_is_left() {
+    fn full_disk_allows_partial_write() {
         let (mut medium, inode) = with_file("f/a", 100);
-        medium.set_room(Some(50));
+        medium.set_free_bytes(Some(50));
         assert!(medium.write(inode, 0, &[1; 100]).is_ok(), "no new bytes");
         assert_eq!(medium.create("f/b", 80).unwrap_err().kind(), io::ErrorKind::StorageFull);
         assert_eq!(read(&mut medium, "f/b").unwrap().len(), 50);
@@ -558,14 +558,14 @@ mod tests {
         );
         assert_eq!(medium.len(inode).unwrap(), 150);
         // A copy-on-write file system also needs free space for an overwrite.
-        medium.set_room(Some(51));
+        medium.set_free_bytes(Some(51));
         medium.write(inode, 0, &[2; 50]).unwrap();
         assert_eq!(
             medium.write(inode, 0, &[3; 100]).unwrap_err().kind(),
             io::ErrorKind::StorageFull
         );
         assert_eq!(read(&mut medium, "f/a").unwrap()[..3], [3, 2, 2]);
-        medium.set_room(None);
+        medium.set_free_bytes(None);
         medium.create("f/b", 80).unwrap();
     }
 }

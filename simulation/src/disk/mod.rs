@@ -18,7 +18,7 @@ mod medium;
 pub use medium::{Inode, Medium, SECTOR};
 
 use crate::lock;
-use crate::runtime::{Inside, NodeRt, Process, sleep_us};
+use crate::runtime::{NodeRt, Process, ProcessScope, sleep_us};
 use crate::trace::Trace;
 use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, CoroutineResult, Yielder};
@@ -58,18 +58,18 @@ macro_rules! seats {
 seats!(L0 R0 W0, L1 R1 W1, L2 R2 W2, L3 R3 W3, L4 R4 W4, L5 R5 W5, L6 R6 W6, L7 R7 W7);
 
 /// Identifies a lane by the machine's seat.
-type Place = (usize, Lane);
+type LaneKey = (usize, Lane);
 
 thread_local! {
     /// The lane whose job runs now.
-    static ACTIVE: Cell<Option<Place>> = const { Cell::new(None) };
+    static ACTIVE: Cell<Option<LaneKey>> = const { Cell::new(None) };
     /// Jobs that are suspended between two calls.
-    static PARKED: RefCell<BTreeMap<Place, Running>> = const { RefCell::new(BTreeMap::new()) };
+    static PARKED: RefCell<BTreeMap<LaneKey, Running>> = const { RefCell::new(BTreeMap::new()) };
     /// A pool of reusable stacks.
     static STACKS: RefCell<Vec<DefaultStack>> = const { RefCell::new(Vec::new()) };
 }
 
-fn slot((seat, lane): Place) -> &'static ScopedKey<Handle> {
+fn slot((seat, lane): LaneKey) -> &'static ScopedKey<Handle> {
     let [log, read, work] = SLOTS.get(seat % SEATS).copied().unwrap_or([&L0, &R0, &W0]);
     match lane {
         Lane::Log => log,
@@ -107,7 +107,7 @@ struct State {
     faults: Faults,
     calls: u64,
     /// The number of removed log segments. Files in `past/` do not count.
-    gone: u64,
+    removed_segments: u64,
     failed: bool,
     on_end: Vec<Box<dyn FnOnce() + Send>>,
 }
@@ -120,7 +120,7 @@ struct Queue {
 
 /// Kinds of calls, which have different latencies.
 #[derive(Clone, Copy)]
-enum Class {
+enum CallKind {
     Read,
     Write,
     Entry,
@@ -143,7 +143,7 @@ impl SimDisk {
             rng,
             faults,
             calls: 0,
-            gone: 0,
+            removed_segments: 0,
             failed: false,
             on_end: Vec::new(),
         };
@@ -166,8 +166,8 @@ impl SimDisk {
     }
 
     /// The number of removed log segments.
-    pub fn gone(&self) -> u64 {
-        lock(&self.0.state).gone
+    pub fn removed_segments(&self) -> u64 {
+        lock(&self.0.state).removed_segments
     }
 
     /// Plans further faults. The closure receives the number of calls so far.
@@ -195,7 +195,7 @@ impl Disk for SimDisk {
         if !std::mem::replace(&mut queue.busy, true) {
             drop(state);
             // The disk belongs to the world: a killed process does not cancel the lanes' tasks.
-            let _world = Inside::of(None);
+            let _world = ProcessScope::enter(None);
             let _detached = NodeRt::spawn(self.0.clone().work(lane));
         }
     }
@@ -226,11 +226,11 @@ impl Shared {
 
     fn begin(self: &Arc<Self>, lane: Lane, job: Job) {
         let stack = STACKS.with_borrow_mut(Vec::pop).unwrap_or_default();
-        let (files, place) = (SimFiles(self.clone()), (self.seat, lane));
+        let (files, lane_key) = (SimFiles(self.clone()), (self.seat, lane));
         let job = Coroutine::with_stack(stack, move |handle: &Handle, ()| {
-            slot(place).set(handle, || job(&files))
+            slot(lane_key).set(handle, || job(&files))
         });
-        PARKED.with_borrow_mut(|parked| parked.insert(place, job));
+        PARKED.with_borrow_mut(|parked| parked.insert(lane_key, job));
     }
 
     /// Runs the lane's job up to its next call. Returns the call's latency, or `None` if the job
@@ -239,15 +239,15 @@ impl Shared {
         if lock(&self.state).dead {
             return None;
         }
-        let place = (self.seat, lane);
-        let mut job = PARKED.with_borrow_mut(|parked| parked.remove(&place))?;
-        ACTIVE.set(Some(place));
+        let lane_key = (self.seat, lane);
+        let mut job = PARKED.with_borrow_mut(|parked| parked.remove(&lane_key))?;
+        ACTIVE.set(Some(lane_key));
         // The panic hook has already seen a panic in a job, and failed the seed.
         let result = catch_unwind(AssertUnwindSafe(|| job.resume(())));
         ACTIVE.set(None);
         match result {
             Ok(CoroutineResult::Yield(Pause::Wait(us))) => {
-                PARKED.with_borrow_mut(|parked| parked.insert(place, job));
+                PARKED.with_borrow_mut(|parked| parked.insert(lane_key, job));
                 return Some(us);
             }
             Ok(CoroutineResult::Yield(Pause::Die)) => {
@@ -270,9 +270,9 @@ impl Shared {
             }
             (std::mem::take(&mut state.lanes), std::mem::take(&mut state.on_end))
         };
-        let mine = |(seat, _): &Place| *seat == self.seat;
-        let parked: Vec<_> =
-            PARKED.with_borrow_mut(|all| all.extract_if(.., |place, _| mine(place)).collect());
+        let mine = |(seat, _): &LaneKey| *seat == self.seat;
+        let parked: Vec<_> = PARKED
+            .with_borrow_mut(|all| all.extract_if(.., |lane_key, _| mine(lane_key)).collect());
         drop(parked);
         drop(queued);
         self.process.kill();
@@ -282,14 +282,14 @@ impl Shared {
     /// Performs one disk call of a job.
     fn call<T>(
         &self,
-        class: Class,
+        kind: CallKind,
         what: Arguments<'_>,
         effect: impl FnOnce(&mut Medium) -> io::Result<T>,
     ) -> io::Result<T> {
-        let Some(place) = ACTIVE.get() else {
+        let Some(lane_key) = ACTIVE.get() else {
             return Err(io::Error::other("disk call outside of a job"));
         };
-        let (call, dies, half, fails, us) = {
+        let (call, dies, has_effect, fails, us) = {
             let mut state = lock(&self.state);
             if state.dead {
                 return Err(io::Error::other("simulated power loss"));
@@ -298,16 +298,22 @@ impl Shared {
             let call = state.calls;
             let fails = state.faults.fail_at == Some(call);
             state.failed |= fails;
-            (call, state.faults.die_at == Some(call), state.rng.one_in(2), fails, state.cost(class))
+            (
+                call,
+                state.faults.die_at == Some(call),
+                state.rng.one_in(2),
+                fails,
+                state.latency_us(kind),
+            )
         };
-        let (seat, lane) = place;
+        let (seat, lane) = lane_key;
         if dies {
-            let done = if half { effect(&mut lock(&self.medium)).is_ok() } else { false };
+            let done = if has_effect { effect(&mut lock(&self.medium)).is_ok() } else { false };
             self.trace.line(format_args!("s{seat} {lane:?} #{call} {what}: dies, done: {done}"));
-            pause(place, Pause::Die);
+            pause(lane_key, Pause::Die);
             return Err(io::Error::other("simulated power loss"));
         }
-        pause(place, Pause::Wait(us));
+        pause(lane_key, Pause::Wait(us));
         if fails {
             self.trace.line(format_args!("s{seat} {lane:?} #{call} {what}: fails"));
             return Err(io::Error::other("the simulated disk failed"));
@@ -321,18 +327,18 @@ impl Shared {
     }
 }
 
-fn pause(place: Place, pause: Pause) {
-    slot(place).with(|handle| handle.suspend(pause));
+fn pause(lane_key: LaneKey, pause: Pause) {
+    slot(lane_key).with(|handle| handle.suspend(pause));
 }
 
 impl State {
     /// The latency of a call, in µs.
-    fn cost(&mut self, class: Class) -> u64 {
-        let usual = match class {
-            Class::Read => 3 + self.rng.below(40),
-            Class::Write => 5 + self.rng.below(60),
-            Class::Entry => 10 + self.rng.below(150),
-            Class::Sync => 80 + self.rng.below(800),
+    fn latency_us(&mut self, kind: CallKind) -> u64 {
+        let usual = match kind {
+            CallKind::Read => 3 + self.rng.below(40),
+            CallKind::Write => 5 + self.rng.below(60),
+            CallKind::Entry => 10 + self.rng.below(150),
+            CallKind::Sync => 80 + self.rng.below(800),
         };
         let slow = self.calls < self.faults.slow_until || self.rng.one_in(200);
         if slow { usual * (2 + self.rng.below(40)) } else { usual }
@@ -349,46 +355,50 @@ impl SimFiles {
 }
 
 impl Files for SimFiles {
-    fn list(&self, folder: &str) -> io::Result<Vec<String>> {
-        self.0.call(Class::Read, format_args!("list {folder}"), |medium| Ok(medium.list(folder)))
+    fn list(&self, dir: &str) -> io::Result<Vec<String>> {
+        self.0.call(CallKind::Read, format_args!("list {dir}"), |medium| Ok(medium.list(dir)))
     }
 
-    fn make_folder(&self, folder: &str) -> io::Result<()> {
-        self.0.call(Class::Sync, format_args!("create directory {folder}"), |medium| {
-            medium.make_folder(folder);
+    fn create_dir(&self, dir: &str) -> io::Result<()> {
+        self.0.call(CallKind::Sync, format_args!("create directory {dir}"), |medium| {
+            medium.make_dir(dir);
             Ok(())
         })
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn File>> {
-        let inode =
-            self.0.call(Class::Entry, format_args!("open {name}"), |medium| medium.open(name))?;
+        let inode = self
+            .0
+            .call(CallKind::Entry, format_args!("open {name}"), |medium| medium.open(name))?;
         Ok(self.file(name, inode))
     }
 
     fn create(&self, name: &str, len: u64) -> io::Result<Arc<dyn File>> {
         let what = format_args!("create {name} {len}");
-        let inode = self.0.call(Class::Entry, what, |medium| medium.create(name, len as usize))?;
+        let inode =
+            self.0.call(CallKind::Entry, what, |medium| medium.create(name, len as usize))?;
         Ok(self.file(name, inode))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.0.call(Class::Entry, format_args!("rename {from} {to}"), |medium| {
+        self.0.call(CallKind::Entry, format_args!("rename {from} {to}"), |medium| {
             medium.rename(from, to)
         })
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.0.call(Class::Entry, format_args!("remove {name}"), |medium| medium.remove(name))?;
-        lock(&self.0.state).gone += u64::from(name.starts_with("log/") && name.ends_with(".seg"));
+        self.0
+            .call(CallKind::Entry, format_args!("remove {name}"), |medium| medium.remove(name))?;
+        lock(&self.0.state).removed_segments +=
+            u64::from(name.starts_with("log/") && name.ends_with(".seg"));
         Ok(())
     }
 
-    fn sync_folder(&self, folder: &str) -> io::Result<()> {
+    fn sync_dir(&self, dir: &str) -> io::Result<()> {
         // A sync covers the changes that were pending when it began.
-        let count = lock(&self.0.medium).pending_entries(folder);
-        let what = format_args!("sync directory {folder} {count}");
-        self.0.call(Class::Sync, what, |medium| medium.sync_folder(folder, count))
+        let count = lock(&self.0.medium).pending_entries(dir);
+        let what = format_args!("sync directory {dir} {count}");
+        self.0.call(CallKind::Sync, what, |medium| medium.sync_dir(dir, count))
     }
 }
 
@@ -401,27 +411,27 @@ struct SimFile {
 impl SimFile {
     fn call<T>(
         &self,
-        class: Class,
+        kind: CallKind,
         what: impl Display,
         effect: impl FnOnce(&mut Medium) -> io::Result<T>,
     ) -> io::Result<T> {
-        self.shared.call(class, format_args!("{} {what}", self.name), effect)
+        self.shared.call(kind, format_args!("{} {what}", self.name), effect)
     }
 }
 
 impl File for SimFile {
     fn len(&self) -> io::Result<u64> {
-        self.call(Class::Read, "length", |medium| Ok(medium.len(self.inode)? as u64))
+        self.call(CallKind::Read, "length", |medium| Ok(medium.len(self.inode)? as u64))
     }
 
     fn read_at(&self, at: u64, buf: &mut [u8]) -> io::Result<()> {
         let what = format_args!("read {at} +{}", buf.len()).to_string();
-        self.call(Class::Read, what, |medium| medium.read(self.inode, at as usize, buf))
+        self.call(CallKind::Read, what, |medium| medium.read(self.inode, at as usize, buf))
     }
 
     fn write_at(&self, at: u64, bytes: &[u8]) -> io::Result<()> {
         let what = format!("write {at} +{} {:08x}", bytes.len(), crc32c::crc32c(bytes));
-        self.call(Class::Write, what, |medium| medium.write(self.inode, at as usize, bytes))
+        self.call(CallKind::Write, what, |medium| medium.write(self.inode, at as usize, bytes))
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -430,7 +440,7 @@ impl File for SimFile {
             let mut state = lock(&self.shared.state);
             (state.rng.next(), state.failed)
         };
-        let result = self.call(Class::Sync, format_args!("sync {count}"), |medium| {
+        let result = self.call(CallKind::Sync, format_args!("sync {count}"), |medium| {
             medium.sync(self.inode, count)
         });
         let failed_now = result.is_err() && !before && lock(&self.shared.state).failed;

@@ -34,8 +34,8 @@ pub fn run_seeds(range: RangeInclusive<u64>, setup: &Setup) -> Tally {
 }
 
 /// Checks that the seeds together reached each situation often enough.
-pub fn check_reach(sum: &Tally, due: &[(&str, u64)]) {
-    for (what, least) in due {
+pub fn check_coverage(sum: &Tally, expected: &[(&str, u64)]) {
+    for (what, least) in expected {
         let reached = sum.get(what);
         assert!(reached >= *least, "only {reached} × {what}; at least {least} were due");
     }

@@ -2,7 +2,7 @@
 
 use crate::fault::{NOT_PACKAGED, upgrade_failed};
 use crate::id::{MemberId, NodeId, RolloutId};
-use crate::machine::Machine as _;
+use crate::machine::StateMachine as _;
 use crate::node::NodeCommand;
 use crate::presence::{PresenceCommand, Transition as Session};
 use crate::rollout::*;

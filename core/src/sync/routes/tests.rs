@@ -10,7 +10,7 @@ use crate::nouns::policy::PolicyCommand;
 use crate::policy::draft::Draft;
 use crate::policy::testing::{names, request};
 use crate::route::RouteCommand;
-use crate::sync::{KNOWN, Output};
+use crate::sync::{Output, SUPPORTED_FEATURES};
 use crate::testing::{World, given, machine, node, node_create, tenant};
 use cvlan_proto::v1::{SyncFrame, sync_frame::Frame};
 use std::collections::BTreeMap;
@@ -134,7 +134,8 @@ fn prefixes_follow_every_change_of_routes_whatever_the_rules_hide() {
     let request = v1::RouteUpdateRequest { approved: Some(true), ..Default::default() };
     let approve = RouteCommand::Update { tenant: tenant(1), id: route_id(4), request };
     let mut w = world();
-    let mut agents = [false, true].map(|reconnects| Agent::new(GUEST, &KNOWN, reconnects));
+    let mut agents =
+        [false, true].map(|reconnects| Agent::new(GUEST, &SUPPORTED_FEATURES, reconnects));
     for (command, expected) in [
         (allow(&w, "node:hub"), ""),
         (add(1, wide, HUB), wide),
@@ -167,7 +168,7 @@ fn a_current_checkpoint_without_prefixes_gets_them() {
     let mut agent = Agent::new(HUB, &[GATEWAYS], true);
     agent.sync(&w);
     assert_eq!(agent.prefixes(), "");
-    agent.features = KNOWN.to_vec();
+    agent.features = SUPPORTED_FEATURES.to_vec();
     assert_eq!((agent.sync(&w), agent.prefixes().as_str()), (1, "192.168.5.0/24"));
     let standby = |agent: &Agent| joined(agent.own.as_ref().unwrap().networks_standby.as_ref());
     assert_eq!(standby(&agent), "192.168.5.0/24");

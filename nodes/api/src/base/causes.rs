@@ -4,15 +4,15 @@ use std::error::Error;
 
 /// Formats an error with its causes, omitting any cause that the text already contains.
 pub fn with_causes(error: &(dyn Error + 'static)) -> String {
-    let (mut said, mut at) = (error.to_string(), error.source());
-    while let Some(cause) = at {
+    let (mut message, mut source) = (error.to_string(), error.source());
+    while let Some(cause) = source {
         let text = cause.to_string();
-        if !said.contains(&text) {
-            said = format!("{said}: {text}");
+        if !message.contains(&text) {
+            message = format!("{message}: {text}");
         }
-        at = cause.source();
+        source = cause.source();
     }
-    said
+    message
 }
 
 /// Formats an HTTP request error without its URL, which may contain a password.

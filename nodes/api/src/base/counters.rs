@@ -2,7 +2,7 @@
 
 use cvlan_core::{Rejection, Rules};
 use cvlan_raft::status::Histogram;
-use cvlan_raft::{Answer, WriteError};
+use cvlan_raft::{CommandResponse, WriteError};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, PoisonError};
@@ -25,7 +25,7 @@ pub const OUTCOMES: [&str; 10] = [
 
 /// Requests that no API route handles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Other {
+pub enum NonApiRoute {
     /// GET /client/discover
     Discover,
     /// POST /client/register
@@ -51,18 +51,18 @@ pub enum Other {
 }
 
 /// The method and path of each kind.
-pub const OTHERS: [(Other, &str, &str); 11] = [
-    (Other::Discover, "GET", "/client/discover"),
-    (Other::Register, "POST", "/client/register"),
-    (Other::Renew, "POST", "/client/renew"),
-    (Other::Poll, "POST", "/client/poll"),
-    (Other::Sync, "GET", "/client/sync"),
-    (Other::Relay, "GET", "/client/relay"),
-    (Other::Online, "GET", "/client/online"),
-    (Other::Offers, "POST", "/client/offers"),
-    (Other::Vrouter, "", "/vrouter"),
-    (Other::Ui, "GET", "/"),
-    (Other::None, "", "none"),
+pub const NON_API_ROUTES: [(NonApiRoute, &str, &str); 11] = [
+    (NonApiRoute::Discover, "GET", "/client/discover"),
+    (NonApiRoute::Register, "POST", "/client/register"),
+    (NonApiRoute::Renew, "POST", "/client/renew"),
+    (NonApiRoute::Poll, "POST", "/client/poll"),
+    (NonApiRoute::Sync, "GET", "/client/sync"),
+    (NonApiRoute::Relay, "GET", "/client/relay"),
+    (NonApiRoute::Online, "GET", "/client/online"),
+    (NonApiRoute::Offers, "POST", "/client/offers"),
+    (NonApiRoute::Vrouter, "", "/vrouter"),
+    (NonApiRoute::Ui, "GET", "/"),
+    (NonApiRoute::None, "", "none"),
 ];
 
 /// The kinds of frames sent on a sync stream.
@@ -102,8 +102,8 @@ impl Requests {
 pub struct Metrics {
     /// Indexed by route number.
     pub routes: Vec<Requests>,
-    /// Indexed by [`OTHERS`].
-    pub others: [Requests; OTHERS.len()],
+    /// Indexed by [`NON_API_ROUTES`].
+    pub others: [Requests; NON_API_ROUTES.len()],
     /// Indexed by [`OUTCOMES`].
     pub writes: [AtomicU64; OUTCOMES.len()],
     /// Indexed by [`SENT`].
@@ -111,7 +111,7 @@ pub struct Metrics {
     /// Connections whose TLS handshake failed.
     pub handshakes_failed: AtomicU64,
     /// Connections that exceeded the per-node or per-address limit.
-    pub crowded: AtomicU64,
+    pub connections_over_limit: AtomicU64,
     /// Requests rejected by a rate limit.
     pub rate_limited: AtomicU64,
     /// Machines that are connected to this member's relay.
@@ -138,17 +138,17 @@ impl Metrics {
     }
 
     /// Counts a request outside the API's routes.
-    pub fn other(&self, other: Other, status: u16, micros: u64) {
-        let at = OTHERS.iter().position(|(o, ..)| *o == other);
-        if let Some(requests) = at.and_then(|at| self.others.get(at)) {
+    pub fn other(&self, other: NonApiRoute, status: u16, micros: u64) {
+        let index = NON_API_ROUTES.iter().position(|(o, ..)| *o == other);
+        if let Some(requests) = index.and_then(|index| self.others.get(index)) {
             requests.count(status, micros);
         }
     }
 
     /// Counts the outcome of a command.
-    pub fn write(&self, result: &Result<Answer<Rules>, WriteError<Rejection>>) {
+    pub fn write(&self, result: &Result<CommandResponse<Rules>, WriteError<Rejection>>) {
         let outcome = match result {
-            Ok(answer) if answer.events.is_empty() => "unchanged",
+            Ok(response) if response.events.is_empty() => "unchanged",
             Ok(_) => "applied",
             Err(WriteError::Rejected(_)) => "rejected",
             Err(WriteError::Busy) => "busy",
@@ -165,8 +165,8 @@ impl Metrics {
                 | WriteError::AlreadyBootstrapped,
             ) => "stopped",
         };
-        let at = OUTCOMES.iter().position(|o| *o == outcome);
-        if let Some(counter) = at.and_then(|at| self.writes.get(at)) {
+        let index = OUTCOMES.iter().position(|o| *o == outcome);
+        if let Some(counter) = index.and_then(|index| self.writes.get(index)) {
             counter.fetch_add(1, Relaxed);
         }
     }

@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 /// Minimum free bytes in the data directory: enough for the views' next page and a key file.
-const ROOM_MIN: u64 = 1 << 20;
+const FREE_BYTES_MIN: u64 = 1 << 20;
 
 /// The wording for a full disk in every response, so that one search finds them all.
 pub const DISK_FULL: &str = "the disk is full";
@@ -29,17 +29,17 @@ pub fn is_full(error: &(dyn Error + 'static)) -> bool {
 
 /// The space on a directory's file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Room {
+pub struct DiskSpace {
     /// Bytes that this process may still use.
     pub free: u64,
     /// Total size in bytes.
     pub size: u64,
 }
 
-impl Room {
+impl DiskSpace {
     /// Returns `None` if the file system cannot be queried.
-    pub fn of(folder: &Path) -> Option<Self> {
-        let found = rustix::fs::statvfs(folder).ok()?;
+    pub fn of(dir: &Path) -> Option<Self> {
+        let found = rustix::fs::statvfs(dir).ok()?;
         // A file system reserves its last blocks for root.
         let root = rustix::process::geteuid().is_root();
         let blocks = if root { found.f_bfree } else { found.f_bavail };
@@ -49,7 +49,7 @@ impl Room {
 
     /// Returns true if the log and the views can grow.
     pub fn is_enough(self) -> bool {
-        self.free >= ROOM_MIN
+        self.free >= FREE_BYTES_MIN
     }
 }
 
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_is_seen_through_every_error() {
+    fn full_disk_is_detected_in_any_error_chain() {
         for (kind, full) in [
             (ErrorKind::StorageFull, true),
             (ErrorKind::QuotaExceeded, true),
@@ -74,9 +74,9 @@ mod tests {
             assert_eq!(is_full(&Outer { source: kind.into() }), full);
         }
         assert!(is_full(&io::Error::other("view: database or disk is full")));
-        let room = Room::of(Path::new("/")).unwrap();
-        assert!(room.is_enough() && room.free <= room.size, "{room:?}");
-        assert!(!Room { free: ROOM_MIN - 1, ..room }.is_enough());
-        assert_eq!(Room::of(Path::new("/none/such")), None);
+        let space = DiskSpace::of(Path::new("/")).unwrap();
+        assert!(space.is_enough() && space.free <= space.size, "{space:?}");
+        assert!(!DiskSpace { free: FREE_BYTES_MIN - 1, ..space }.is_enough());
+        assert_eq!(DiskSpace::of(Path::new("/none/such")), None);
     }
 }

@@ -25,9 +25,9 @@ pub fn encode(label: &str, der: &[u8]) -> String {
 /// Parses all blocks of a file. An error describes the problem.
 pub fn decode(bytes: &[u8]) -> Result<Vec<Block>, String> {
     let text = normalized(&text(bytes));
-    let begun = text.matches("-----BEGIN ").count();
+    let begin_count = text.matches("-----BEGIN ").count();
     let blocks = pem::parse_many(&text).map_err(|e| e.to_string())?;
-    if blocks.len() < begun {
+    if blocks.len() < begin_count {
         return Err("a block has no END line: the file is truncated".to_owned());
     }
     let block = |block: Pem| Block {
@@ -73,7 +73,7 @@ mod tests {
     use crate::base::pem::*;
 
     #[test]
-    fn blocks_are_read_as_people_have_them() {
+    fn blocks_are_parsed_leniently() {
         let (a, b) = (encode("CERTIFICATE", &[1; 100]), encode("PRIVATE KEY", &[2; 3]));
         assert_eq!(a.lines().map(str::len).max(), Some(64));
         let both = format!("{a}{b}");

@@ -48,7 +48,7 @@ impl Problem {
     }
 
     /// 401.
-    pub fn unproven(code: &'static str, detail: impl Into<Cow<'static, str>>) -> Self {
+    pub fn unauthorized(code: &'static str, detail: impl Into<Cow<'static, str>>) -> Self {
         Self::new(StatusCode::UNAUTHORIZED, code, detail)
     }
 
@@ -58,10 +58,10 @@ impl Problem {
     }
 
     /// 405, with the methods that the path allows.
-    pub fn method_not_allowed(path: &str, takes: String) -> Self {
-        let detail = format!("{path} allows only {takes}");
+    pub fn method_not_allowed(path: &str, allowed: String) -> Self {
+        let detail = format!("{path} allows only {allowed}");
         Self::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", detail)
-            .with_header(header::ALLOW, takes)
+            .with_header(header::ALLOW, allowed)
     }
 
     pub fn with_header(mut self, name: HeaderName, value: impl Into<String>) -> Self {
@@ -74,7 +74,7 @@ impl Problem {
     }
 
     /// 429 or 503, with `Retry-After`.
-    pub fn later(
+    pub fn retry_later(
         status: StatusCode,
         code: &'static str,
         detail: impl Into<Cow<'static, str>>,
@@ -84,8 +84,8 @@ impl Problem {
     }
 
     /// 500. The cause is logged, and not sent to the caller.
-    pub fn internal(what: impl std::fmt::Display) -> Self {
-        tracing::error!("internal error: {what}");
+    pub fn internal(cause: impl std::fmt::Display) -> Self {
+        tracing::error!("internal error: {cause}");
         Self::new(
             StatusCode::INTERNAL_SERVER_ERROR,
             "internal",
@@ -138,7 +138,7 @@ impl From<Refusal> for Problem {
 impl From<WriteError<Rejection>> for Problem {
     fn from(e: WriteError<Rejection>) -> Self {
         let unavailable = |code, detail: &'static str| {
-            Self::later(StatusCode::SERVICE_UNAVAILABLE, code, detail, 1)
+            Self::retry_later(StatusCode::SERVICE_UNAVAILABLE, code, detail, 1)
         };
         match e {
             WriteError::Rejected(r) => r.into(),
@@ -154,8 +154,10 @@ impl From<WriteError<Rejection>> for Problem {
             WriteError::TooLarge { bytes, limit } => Self::new(
                 StatusCode::PAYLOAD_TOO_LARGE,
                 "too_large",
-                format!("this request produces {bytes} bytes of events, but the limit is {limit}; \
-                     split it"),
+                format!(
+                    "this request produces {bytes} bytes of events, but the limit is {limit}; \
+                     split it"
+                ),
             ),
             WriteError::DiskFull => unavailable(
                 "disk_full",
@@ -187,14 +189,15 @@ impl From<WriteError<Rejection>> for Problem {
 impl From<MemberError> for Problem {
     fn from(e: MemberError) -> Self {
         let unavailable = |code, detail: &'static str| {
-            Self::later(StatusCode::SERVICE_UNAVAILABLE, code, detail, 1)
+            Self::retry_later(StatusCode::SERVICE_UNAVAILABLE, code, detail, 1)
         };
         let (code, detail) =
             (e.code(), format!("{e}; `cvlanctl cluster status` lists the cluster members"));
         match e {
-            MemberError::NoLeader => {
-                unavailable(code, "the cluster currently has no leader; nothing was changed, try again")
-            }
+            MemberError::NoLeader => unavailable(
+                code,
+                "the cluster currently has no leader; nothing was changed, try again",
+            ),
             MemberError::Unknown(_) => Self::not_found("member_not_found", detail),
             MemberError::Behind { .. } | MemberError::NotVoter(_) | MemberError::Quorum(_) => {
                 Self::new(StatusCode::CONFLICT, code, detail)
@@ -207,10 +210,14 @@ impl From<MemberError> for Problem {
                 "outcome_unknown",
                 "the outcome of this change is unknown; check `cvlanctl cluster status`",
             ),
-            MemberError::Removed => unavailable(code, "this controller was removed from the cluster; use another cluster member"),
-            MemberError::NotAllowed(_) => {
-                unavailable(code, "this cluster member is not allowed to make this request; send it to a voter")
-            }
+            MemberError::Removed => unavailable(
+                code,
+                "this controller was removed from the cluster; use another cluster member",
+            ),
+            MemberError::NotAllowed(_) => unavailable(
+                code,
+                "this cluster member is not allowed to make this request; send it to a voter",
+            ),
             MemberError::Stopped => WriteError::<Rejection>::Stopped.into(),
         }
     }
@@ -219,11 +226,13 @@ impl From<MemberError> for Problem {
 impl From<HistoryError> for Problem {
     fn from(e: HistoryError) -> Self {
         match e {
-            HistoryError::Gone { first } => Self::new(
+            HistoryError::Trimmed { first } => Self::new(
                 StatusCode::GONE,
                 "history_gone",
-                format!("this controller's history starts at event {first}; request events from \
-                     there on"),
+                format!(
+                    "this controller's history starts at event {first}; request events from \
+                     there on"
+                ),
             ),
             HistoryError::Damaged(_) => Self::internal(e),
             HistoryError::Stopped => WriteError::<Rejection>::Stopped.into(),

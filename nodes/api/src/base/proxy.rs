@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_proxy_is_named_without_its_password() {
+    fn invalid_proxy_is_reported_without_its_password() {
         let variable =
             |name: &str| (name == "CVLAN_PROXY").then(|| "ftp://me:secret@proxy".to_owned());
         let error = read_proxies(variable).unwrap_err();

@@ -17,34 +17,34 @@ impl<K: Ord + Copy> Default for PerKeyLimit<K> {
 
 impl<K: Ord + Copy> PerKeyLimit<K> {
     /// Acquires a slot for this key until it is dropped. Returns `None` if the key is at its limit.
-    pub fn enter(&self, who: K, most: usize) -> Option<Slot<K>> {
-        self.enter_many(who, 1, most)
+    pub fn try_acquire(&self, key: K, limit: usize) -> Option<Slot<K>> {
+        self.try_acquire_many(key, 1, limit)
     }
 
-    fn enter_many(&self, who: K, places: usize, most: usize) -> Option<Slot<K>> {
-        let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let count = open.get(&who).copied().unwrap_or_default() + places;
-        (count <= most).then(|| {
-            open.insert(who, count);
-            Slot { each: self.0.clone(), who, places }
+    fn try_acquire_many(&self, key: K, slots: usize, limit: usize) -> Option<Slot<K>> {
+        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let count = counts.get(&key).copied().unwrap_or_default() + slots;
+        (count <= limit).then(|| {
+            counts.insert(key, count);
+            Slot { counts: self.0.clone(), key, slots }
         })
     }
 }
 
 /// Releases its slots when dropped.
 pub struct Slot<K: Ord + Copy> {
-    each: Arc<Mutex<BTreeMap<K, usize>>>,
-    who: K,
-    places: usize,
+    counts: Arc<Mutex<BTreeMap<K, usize>>>,
+    key: K,
+    slots: usize,
 }
 
 impl<K: Ord + Copy> Drop for Slot<K> {
     fn drop(&mut self) {
-        let mut open = self.each.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(count) = open.get_mut(&self.who) {
-            *count -= self.places;
+        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(count) = counts.get_mut(&self.key) {
+            *count -= self.slots;
             if *count == 0 {
-                open.remove(&self.who);
+                counts.remove(&self.key);
             }
         }
     }
@@ -53,79 +53,79 @@ impl<K: Ord + Copy> Drop for Slot<K> {
 /// A global pool of permits, of which each tenant may use only its share.
 pub struct Slots {
     all: Arc<Semaphore>,
-    homes: PerKeyLimit<TenantId>,
+    tenants: PerKeyLimit<TenantId>,
     share: usize,
 }
 
 /// Releases the permit when dropped.
-pub struct Turn {
+pub struct Permit {
     _all: OwnedSemaphorePermit,
-    _home: Slot<TenantId>,
+    _tenant: Slot<TenantId>,
 }
 
 impl Slots {
     /// Creates a pool with a total limit and a per-tenant limit.
-    pub fn new(most: usize, share: usize) -> Self {
-        Self { all: Arc::new(Semaphore::new(most)), homes: PerKeyLimit::default(), share }
+    pub fn new(limit: usize, share: usize) -> Self {
+        Self { all: Arc::new(Semaphore::new(limit)), tenants: PerKeyLimit::default(), share }
     }
 
     /// Acquires a permit for this tenant (nil for global callers). Returns `None` if none is
     /// available to it.
-    pub fn take(&self, home: TenantId) -> Option<Turn> {
-        self.take_many(home, 1)
+    pub fn try_acquire(&self, tenant: TenantId) -> Option<Permit> {
+        self.try_acquire_many(tenant, 1)
     }
 
     /// Acquires several permits as one, capped at the tenant's share.
-    pub fn take_many(&self, home: TenantId, turns: usize) -> Option<Turn> {
-        let turns = turns.clamp(1, self.share);
-        let _home = self.homes.enter_many(home, turns, self.share)?;
-        let all = self.all.clone().try_acquire_many_owned(u32::try_from(turns).ok()?);
-        Some(Turn { _all: all.ok()?, _home })
+    pub fn try_acquire_many(&self, tenant: TenantId, permits: usize) -> Option<Permit> {
+        let permits = permits.clamp(1, self.share);
+        let _tenant = self.tenants.try_acquire_many(tenant, permits, self.share)?;
+        let all = self.all.clone().try_acquire_many_owned(u32::try_from(permits).ok()?);
+        Some(Permit { _all: all.ok()?, _tenant })
     }
 }
 
 /// One queue per tenant. A tenant's requests wait only for each other, never for another tenant's.
 pub struct FairQueue {
-    homes: Mutex<BTreeMap<TenantId, Weak<Semaphore>>>,
+    tenants: Mutex<BTreeMap<TenantId, Weak<Semaphore>>>,
     share: usize,
 }
 
 impl FairQueue {
     /// `share` is the number of concurrent requests per tenant.
     pub fn new(share: usize) -> Self {
-        Self { homes: Mutex::default(), share }
+        Self { tenants: Mutex::default(), share }
     }
 
     /// Waits for a permit of this tenant, which is released when dropped.
-    pub async fn turn(&self, home: TenantId) -> Option<OwnedSemaphorePermit> {
-        let line = {
-            let mut homes = self.homes.lock().unwrap_or_else(PoisonError::into_inner);
-            homes.retain(|_, line| line.strong_count() > 0);
-            let line = homes.get(&home).and_then(Weak::upgrade);
-            let line = line.unwrap_or_else(|| Arc::new(Semaphore::new(self.share)));
-            homes.insert(home, Arc::downgrade(&line));
-            line
+    pub async fn acquire(&self, tenant: TenantId) -> Option<OwnedSemaphorePermit> {
+        let queue = {
+            let mut tenants = self.tenants.lock().unwrap_or_else(PoisonError::into_inner);
+            tenants.retain(|_, queue| queue.strong_count() > 0);
+            let queue = tenants.get(&tenant).and_then(Weak::upgrade);
+            let queue = queue.unwrap_or_else(|| Arc::new(Semaphore::new(self.share)));
+            tenants.insert(tenant, Arc::downgrade(&queue));
+            queue
         };
-        line.acquire_owned().await.ok()
+        queue.acquire_owned().await.ok()
     }
 }
 
 /// Maximum number of waiting long polls.
 pub const POLLS_MAX: usize = 16_384;
 /// Maximum number of full network maps and deltas built for polls concurrently.
-pub const POLL_ANSWERS_MAX: usize = 8;
+pub const POLL_RESPONSES_MAX: usize = 8;
 
 /// Concurrency limits for polling machines.
 pub struct Polls {
     /// A poll holds one of these while it waits.
     pub waiting: Semaphore,
     /// A poll holds one of these while its response is built.
-    pub answers: Semaphore,
+    pub responses: Semaphore,
 }
 
 impl Default for Polls {
     fn default() -> Self {
-        Self { waiting: Semaphore::new(POLLS_MAX), answers: Semaphore::new(POLL_ANSWERS_MAX) }
+        Self { waiting: Semaphore::new(POLLS_MAX), responses: Semaphore::new(POLL_RESPONSES_MAX) }
     }
 }
 
@@ -143,50 +143,52 @@ mod tests {
     use tokio::time::timeout;
 
     #[test]
-    fn one_home_does_not_take_all_turns() {
-        let turns = Slots::new(3, 2);
+    fn one_tenant_cannot_take_all_permits() {
+        let permits = Slots::new(3, 2);
         let (a, b) = (TenantId::default(), TenantId::of("00000000-0000-4000-8000-000000000001"));
         let mut held = Vec::new();
-        for (home, has) in [(a, true), (a, true), (a, false), (b, true), (b, false)] {
-            let turn = turns.take(home);
-            assert_eq!(turn.is_some(), has, "{home}, {} held", held.len());
-            held.extend(turn);
+        for (tenant, has) in [(a, true), (a, true), (a, false), (b, true), (b, false)] {
+            let acquire = permits.try_acquire(tenant);
+            assert_eq!(acquire.is_some(), has, "{tenant}, {} held", held.len());
+            held.extend(acquire);
         }
         held.clear();
-        assert!(turns.take(a).is_some() && turns.take(b).is_some());
+        assert!(permits.try_acquire(a).is_some() && permits.try_acquire(b).is_some());
         // A request for more than the tenant's share succeeds only when the tenant holds nothing
         // else.
-        let one = turns.take(a);
-        assert!(turns.take_many(a, 9).is_none());
+        let one = permits.try_acquire(a);
+        assert!(permits.try_acquire_many(a, 9).is_none());
         drop(one);
-        let all = turns.take_many(a, 9);
-        assert!(all.is_some() && turns.take(a).is_none() && turns.take(b).is_some());
+        let all = permits.try_acquire_many(a, 9);
+        assert!(
+            all.is_some() && permits.try_acquire(a).is_none() && permits.try_acquire(b).is_some()
+        );
         drop(all);
-        assert!(turns.take_many(a, 2).is_some());
+        assert!(permits.try_acquire_many(a, 2).is_some());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_home_waits_for_itself_alone() {
+    async fn tenant_waits_only_for_its_own_requests() {
         let lines = FairQueue::new(2);
         let (a, b) = (TenantId::default(), TenantId::of("00000000-0000-4000-8000-000000000001"));
         let soon = Duration::from_millis(20);
-        let (first, _second) = (lines.turn(a).await, lines.turn(a).await);
-        assert!(timeout(soon, lines.turn(a)).await.is_err());
-        assert!(timeout(soon, lines.turn(b)).await.is_ok());
+        let (first, _second) = (lines.acquire(a).await, lines.acquire(a).await);
+        assert!(timeout(soon, lines.acquire(a)).await.is_err());
+        assert!(timeout(soon, lines.acquire(b)).await.is_ok());
         drop(first);
-        assert!(timeout(soon, lines.turn(a)).await.is_ok());
-        assert_eq!(lines.homes.lock().unwrap().len(), 1);
+        assert!(timeout(soon, lines.acquire(a)).await.is_ok());
+        assert_eq!(lines.tenants.lock().unwrap().len(), 1);
     }
 
     #[test]
-    fn one_does_not_take_the_others_places() {
-        let each = PerKeyLimit::default();
-        let enter = |who| each.enter(who, 3);
-        let mut held: Vec<_> = (0..3).map(|_| enter(7).unwrap()).collect();
-        assert!(enter(7).is_none() && enter(8).is_some());
+    fn limits_are_independent_per_key() {
+        let counts = PerKeyLimit::default();
+        let try_acquire = |key| counts.try_acquire(key, 3);
+        let mut held: Vec<_> = (0..3).map(|_| try_acquire(7).unwrap()).collect();
+        assert!(try_acquire(7).is_none() && try_acquire(8).is_some());
         held.pop();
-        assert!(enter(7).is_some());
+        assert!(try_acquire(7).is_some());
         drop(held);
-        assert!(each.0.lock().unwrap().is_empty());
+        assert!(counts.0.lock().unwrap().is_empty());
     }
 }

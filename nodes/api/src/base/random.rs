@@ -14,7 +14,7 @@ pub fn bytes<const N: usize>() -> [u8; N] {
 }
 
 /// Number of ids whose random bytes are fetched at once, to avoid a system call per request.
-const DRAWN: usize = 64;
+const ID_BATCH: usize = 64;
 
 thread_local! {
     static IDS: RefCell<Vec<[u8; 16]>> = const { RefCell::new(Vec::new()) };
@@ -25,7 +25,7 @@ thread_local! {
 fn id_bytes() -> [u8; 16] {
     IDS.with_borrow_mut(|ids| {
         if ids.is_empty() {
-            ids.extend(bytes::<{ DRAWN * 16 }>().as_chunks().0);
+            ids.extend(bytes::<{ ID_BATCH * 16 }>().as_chunks().0);
         }
         ids.pop().unwrap_or_default()
     })

@@ -30,7 +30,7 @@ pub struct Limits {
     pub login: Limit,
     /// Unauthenticated requests on the admin listener, and requests that a cluster member without
     /// keys must authenticate through a voter: 50/s.
-    pub ask: Limit,
+    pub unauthenticated: Limit,
 }
 
 impl Default for Limits {
@@ -46,16 +46,22 @@ impl Default for Limits {
             register: Limit::new(n(10), n(50)),
             poll: Limit::new(n(50), n(250)),
             login: Limit::new(n(10), n(50)),
-            ask: Limit::new(n(50), n(250)),
+            unauthenticated: Limit::new(n(50), n(250)),
         }
     }
 }
 
 impl Limits {
     /// Disables all limits, for benchmarks from a single address.
-    pub fn none() -> Self {
+    pub fn unlimited() -> Self {
         let limit = || Limit { buckets: None };
-        Self { discover: limit(), register: limit(), poll: limit(), login: limit(), ask: limit() }
+        Self {
+            discover: limit(),
+            register: limit(),
+            poll: limit(),
+            login: limit(),
+            unauthenticated: limit(),
+        }
     }
 }
 
@@ -82,7 +88,7 @@ impl Limit {
             metrics.rate_limited.fetch_add(1, Relaxed);
             let wait = until.wait_time_from(DefaultClock::default().now());
             let detail = "too many requests from this address; wait and try again";
-            Problem::later(
+            Problem::retry_later(
                 StatusCode::TOO_MANY_REQUESTS,
                 "rate_limited",
                 detail,
@@ -97,7 +103,7 @@ mod tests {
     use crate::base::rate_limits::*;
 
     #[test]
-    fn a_burst_passes_and_then_it_is_429() {
+    fn requests_beyond_the_burst_get_429() {
         let (limits, metrics) = (Limits::default(), Metrics::default());
         let from = |s: &str| s.parse::<IpAddr>().unwrap();
         let started = std::time::Instant::now();
@@ -114,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ipv6_client_is_its_network() {
+    fn ipv6_clients_are_keyed_by_their_64_prefix() {
         let key = |s: &str| address_key(s.parse().unwrap());
         assert_eq!(key("2001:db8::1"), key("2001:db8::ffff:1"));
         assert_ne!(key("2001:db8::1"), key("2001:db8:0:1::1"));

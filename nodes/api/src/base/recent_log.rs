@@ -50,7 +50,7 @@ mod tests {
     use crate::base::recent_log::*;
 
     #[test]
-    fn the_newest_lines_are_kept_and_long_ones_cut() {
+    fn newest_lines_are_kept_and_long_ones_truncated() {
         for n in 0..LINES_MAX + 5 {
             RecentLog.write_all(format!("{n} \n").as_bytes()).unwrap();
         }

@@ -38,7 +38,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_that_mean_this_computer() {
+    fn local_urls_are_recognised() {
         for (url, local) in [
             ("https://127.0.0.1:8444", true),
             ("https://localhost:8444", true),

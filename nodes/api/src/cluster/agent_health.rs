@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 /// Minimum interval between changes of a node's faults in the log. Every fault is logged within 5
 /// s.
-const PAUSE: Duration = Duration::from_secs(3);
+const FAULT_COMMIT_INTERVAL: Duration = Duration::from_secs(3);
 /// The fault of a clone lasts this long after its last attempt. A clone retries within 10 s.
 const DUPLICATE_HOLD: Duration = Duration::from_secs(30);
 /// A clone is rejected without another probe for this long.
@@ -18,7 +18,7 @@ const PROOF_LIFETIME: Duration = Duration::from_secs(60);
 struct Duplicate {
     fault: Fault,
     proven_at: Instant,
-    refused_at: Instant,
+    rejected_at: Instant,
 }
 
 /// The latest report on a stream.
@@ -27,24 +27,24 @@ pub struct AgentHealth {
     /// The machine's paths to its peers.
     paths: Option<Box<Health>>,
     /// Faults for the features that its agent is too old to support.
-    of_agent: Vec<Fault>,
+    version_faults: Vec<Fault>,
     /// `None` until the agent has reported them.
     faults: Option<Vec<Fault>>,
     /// When a change of the faults was last committed to the log.
-    told: Option<Instant>,
+    committed: Option<Instant>,
     duplicate: Option<Box<Duplicate>>,
 }
 
 impl AgentHealth {
     /// Records the agent's features. An agent that cannot report faults is treated as having none.
-    pub fn features_set(&mut self, features: &[String]) {
-        self.of_agent = faults_of_agent(features);
+    pub fn set_features(&mut self, features: &[String]) {
+        self.version_faults = faults_of_agent(features);
         let reports = features.iter().any(|feature| feature == HEALTH);
         self.faults = self.faults.take().or_else(|| (!reports).then(Vec::new));
     }
 
     /// Records a health report.
-    pub fn hear(&mut self, mut health: Health) {
+    pub fn record_report(&mut self, mut health: Health) {
         let ipv6_off = health.ipv6_off.take().unwrap_or_default().then(ipv6_off);
         self.faults = Some(ipv6_off.into_iter().chain(health.faults.drain(..)).collect());
         self.paths = Some(Box::new(health));
@@ -58,40 +58,41 @@ impl AgentHealth {
     /// All current faults; `None` until they are known.
     pub fn faults(&self) -> Option<Vec<Fault>> {
         let reported = self.faults.as_ref()?;
-        let clone = self.duplicate.iter().filter(|it| it.refused_at.elapsed() < DUPLICATE_HOLD);
+        let clone = self.duplicate.iter().filter(|it| it.rejected_at.elapsed() < DUPLICATE_HOLD);
         let clone = clone.map(|duplicate| &duplicate.fault);
-        Some(clone.chain(reported).chain(&self.of_agent).cloned().collect())
+        Some(clone.chain(reported).chain(&self.version_faults).cloned().collect())
     }
 
     /// Records that a probe has found a clone.
     pub fn record_duplicate(&mut self, fault: Fault) {
         let now = Instant::now();
-        self.duplicate = Some(Box::new(Duplicate { fault, proven_at: now, refused_at: now }));
+        self.duplicate = Some(Box::new(Duplicate { fault, proven_at: now, rejected_at: now }));
     }
 
     /// Records another attempt of the clone. Returns false if no recent probe has found one.
     pub fn extend_duplicate(&mut self) -> bool {
         let recent = self.duplicate.as_mut().filter(|it| it.proven_at.elapsed() < PROOF_LIFETIME);
-        recent.map(|duplicate| duplicate.refused_at = Instant::now()).is_some()
+        recent.map(|duplicate| duplicate.rejected_at = Instant::now()).is_some()
     }
 
     /// Returns true if the agent is too old to support routes.
     pub fn is_old(&self) -> bool {
-        self.of_agent.iter().any(|fault| fault.code == AGENT_OLD)
+        self.version_faults.iter().any(|fault| fault.code == AGENT_OLD)
     }
 
     /// Returns true if the agent is too old to support access rules, or subnets in them.
     pub fn ignores_rules(&self) -> bool {
-        !self.of_agent.is_empty()
+        !self.version_faults.is_empty()
     }
 
     /// Records that a change was committed to the log.
-    pub fn told(&mut self) {
-        self.told = Some(Instant::now());
+    pub fn committed(&mut self) {
+        self.committed = Some(Instant::now());
     }
 
     /// Returns how long the next change must wait.
-    pub fn pause(&self) -> Duration {
-        self.told.map_or(Duration::ZERO, |at| PAUSE.saturating_sub(at.elapsed()))
+    pub fn commit_delay(&self) -> Duration {
+        self.committed
+            .map_or(Duration::ZERO, |at| FAULT_COMMIT_INTERVAL.saturating_sub(at.elapsed()))
     }
 }

@@ -14,11 +14,11 @@ use crate::cluster::agent_health::AgentHealth;
 use crate::cluster::agent_liveness::Liveness;
 use crate::cluster::vrouters::Vrouters;
 use cvlan_core::id::{CvlanId, MemberId, NodeId, TenantId};
-use cvlan_core::machine::Machine;
+use cvlan_core::machine::StateMachine;
 use cvlan_core::network_map::scopes;
 use cvlan_core::presence;
 use cvlan_core::rules::Key;
-use cvlan_core::sync::{ENDPOINTS_MS, SharedPeers};
+use cvlan_core::sync::{ENDPOINTS_INTERVAL_MS, SharedPeers};
 use cvlan_core::{Rules, State};
 use cvlan_proto::v1::{Event, Fault, Health, event::Body};
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -28,9 +28,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
 /// After this time, a node has detected a broken relay connection itself.
-const RELAY_LOST: Duration = Duration::from_secs(60);
+const RELAY_LOSS_TTL: Duration = Duration::from_secs(60);
 /// Relay loss numbers wrap around after this value.
-const RELAY_LOSSES: usize = 8;
+const RELAY_LOSS_NUMBERS: usize = 8;
 
 /// The tenant and CVLAN of a stream's node.
 pub type Scope = (TenantId, CvlanId);
@@ -51,7 +51,7 @@ pub struct Stream {
     /// The agent's acknowledgements.
     pub liveness: Arc<Liveness>,
     /// Its session has been committed to the log.
-    told: AtomicBool,
+    is_committed: AtomicBool,
     /// The health that the machine has reported.
     health: Mutex<AgentHealth>,
 }
@@ -89,10 +89,10 @@ struct Inner {
     /// When each node may next report its endpoints. Bounded by the nodes in the log.
     endpoints_after_ms: HashMap<NodeId, u64>,
     /// Sequence number of each node's latest endpoint report.
-    endpoints_said: HashMap<NodeId, u64>,
+    endpoint_reports: HashMap<NodeId, u64>,
     /// Nodes whose state in the log may differ from their state here. Bounded by the nodes in the
     /// log.
-    unsettled: HashSet<NodeId>,
+    dirty: HashSet<NodeId>,
     /// Nodes whose relay connection broke, with the time and a loss number starting at 1.
     relay_lost: HashMap<NodeId, (Instant, usize)>,
     relay_losses: usize,
@@ -103,13 +103,13 @@ pub struct Streams {
     inner: Mutex<Inner>,
     online: AtomicUsize,
     /// False until the first stream opens, so that lookups can be skipped.
-    ever: AtomicBool,
+    has_opened: AtomicBool,
     /// Number of nodes that have lost their relay.
     relays_lost: AtomicUsize,
     /// Random base of the session numbers.
     base: u64,
     /// Notified when a node becomes dirty.
-    pub unsettled: Notify,
+    pub dirty: Notify,
     /// Peer data shared between full network maps.
     pub peers: SharedPeers,
     /// Vrouter state, used while this controller is the leader.
@@ -121,10 +121,10 @@ impl Default for Streams {
         Self {
             inner: Mutex::default(),
             online: AtomicUsize::new(0),
-            ever: AtomicBool::new(false),
+            has_opened: AtomicBool::new(false),
             relays_lost: AtomicUsize::new(0),
             base: u64::from_be_bytes(crate::base::random::bytes()),
-            unsettled: Notify::new(),
+            dirty: Notify::new(),
             peers: SharedPeers::default(),
             vrouters: Vrouters::default(),
         }
@@ -137,32 +137,37 @@ impl Streams {
     }
 
     /// Registers a node's stream until the guard is dropped.
-    pub fn open(self: &Arc<Self>, tenant: TenantId, cvlan: CvlanId, node: NodeId) -> Open {
+    pub fn open(self: &Arc<Self>, tenant: TenantId, cvlan: CvlanId, node: NodeId) -> StreamGuard {
         self.open_as((tenant, cvlan), node, true)
     }
 
-    /// Like `open`. `speaks` is false for a standby vrouter, which only follows the gateway's node;
+    /// Like `open`. `represents_node` is false for a standby vrouter, which only follows the gateway's node;
     /// the active vrouter represents that node.
-    pub fn open_as(self: &Arc<Self>, scope: Scope, node: NodeId, speaks: bool) -> Open {
-        self.register(scope, node, speaks, AgentHealth::default(), Arc::default())
+    pub fn open_as(
+        self: &Arc<Self>,
+        scope: Scope,
+        node: NodeId,
+        represents_node: bool,
+    ) -> StreamGuard {
+        self.register(scope, node, represents_node, AgentHealth::default(), Arc::default())
     }
 
     /// Registers a stream again after it starts or stops representing its node.
-    pub fn open_again(self: &Arc<Self>, stream: &Stream, speaks: bool) -> Open {
+    pub fn reopen(self: &Arc<Self>, stream: &Stream, represents_node: bool) -> StreamGuard {
         // Clone first, so that this lock is released before the next one is taken.
         let health = stream.health().clone();
-        self.register(stream.scope, stream.node, speaks, health, stream.liveness.clone())
+        self.register(stream.scope, stream.node, represents_node, health, stream.liveness.clone())
     }
 
     fn register(
         self: &Arc<Self>,
         scope: Scope,
         node: NodeId,
-        speaks: bool,
+        represents_node: bool,
         health: AgentHealth,
         liveness: Arc<Liveness>,
-    ) -> Open {
-        self.ever.store(true, Relaxed);
+    ) -> StreamGuard {
+        self.has_opened.store(true, Relaxed);
         let mut inner = self.inner();
         inner.last += 1;
         let n = inner.last;
@@ -178,23 +183,23 @@ impl Streams {
             superseded: AtomicBool::new(false),
             displaced: AtomicBool::new(false),
             liveness,
-            told: AtomicBool::new(false),
+            is_committed: AtomicBool::new(false),
             health: Mutex::new(health),
         });
         inner.by_scope.entry(scope).or_default().insert(n, stream.clone());
-        if !speaks {
+        if !represents_node {
             drop(inner);
-            return Open { streams: self.clone(), stream };
+            return StreamGuard { streams: self.clone(), stream };
         }
         if let Some(older) = inner.by_node.insert(node, stream.clone()) {
             older.superseded.store(true, Relaxed);
             older.wake.notify_one();
         }
-        inner.unsettled.insert(node);
+        inner.dirty.insert(node);
         self.online.store(inner.by_node.len(), Relaxed);
         drop(inner);
-        self.unsettled.notify_one();
-        Open { streams: self.clone(), stream }
+        self.dirty.notify_one();
+        StreamGuard { streams: self.clone(), stream }
     }
 
     fn close(&self, stream: &Stream) {
@@ -207,18 +212,18 @@ impl Streams {
         }
         if inner.by_node.get(&stream.node).is_some_and(|s| s.n == stream.n) {
             inner.by_node.remove(&stream.node);
-            inner.endpoints_said.remove(&stream.node);
-            inner.unsettled.insert(stream.node);
+            inner.endpoint_reports.remove(&stream.node);
+            inner.dirty.insert(stream.node);
         }
         self.online.store(inner.by_node.len(), Relaxed);
         drop(inner);
-        self.unsettled.notify_one();
+        self.dirty.notify_one();
     }
 
     /// Wakes the streams in the scopes that these events touched. `state` is the state after them.
     /// No events means that a snapshot was installed, so anything may have changed.
-    pub fn applied(&self, state: &State, events: &[Event]) {
-        if !self.ever.load(Relaxed) {
+    pub fn on_applied(&self, state: &State, events: &[Event]) {
+        if !self.has_opened.load(Relaxed) {
             return;
         }
         if events.is_empty() {
@@ -230,16 +235,16 @@ impl Streams {
             return;
         }
         let touched: BTreeSet<Scope> = events.iter().flat_map(|e| scopes(state, e)).collect();
-        let told = events.iter().filter_map(presence::transitions).flatten();
-        let told: Vec<NodeId> = told.map(|t| NodeId::of(&t.node_id)).collect();
-        if touched.is_empty() && told.is_empty() {
+        let transitioned = events.iter().filter_map(presence::transitions).flatten();
+        let transitioned: Vec<NodeId> = transitioned.map(|t| NodeId::of(&t.node_id)).collect();
+        if touched.is_empty() && transitioned.is_empty() {
             return;
         }
         let mut inner = self.inner();
-        for node in told {
+        for node in transitioned {
             if inner.by_node.contains_key(&node) {
-                inner.unsettled.insert(node);
-                self.unsettled.notify_one();
+                inner.dirty.insert(node);
+                self.dirty.notify_one();
             }
         }
         // A route can make the rules depend on subnets.
@@ -260,8 +265,8 @@ impl Streams {
             }
         }
         if !old.is_empty() {
-            inner.unsettled.extend(old);
-            self.unsettled.notify_one();
+            inner.dirty.extend(old);
+            self.dirty.notify_one();
         }
         if !inner.endpoints_after_ms.is_empty() {
             for key in events.iter().flat_map(Rules::touched) {
@@ -279,30 +284,30 @@ impl Streams {
     pub fn endpoints_wait_ms(&self, node: NodeId, now_ms: u64) -> u64 {
         let after = self.inner().endpoints_after_ms.get(&node).copied();
         // A clock that jumped backwards must not block a node's reports.
-        after.unwrap_or_default().saturating_sub(now_ms).min(ENDPOINTS_MS)
+        after.unwrap_or_default().saturating_sub(now_ms).min(ENDPOINTS_INTERVAL_MS)
     }
 
     /// Records that this node's endpoints are being logged now.
-    pub fn endpoints_taken(&self, node: NodeId, now_ms: u64) {
-        self.inner().endpoints_after_ms.insert(node, now_ms + ENDPOINTS_MS);
+    pub fn record_endpoints_logged(&self, node: NodeId, now_ms: u64) {
+        self.inner().endpoints_after_ms.insert(node, now_ms + ENDPOINTS_INTERVAL_MS);
     }
 
     /// Records an endpoint report, and returns its sequence number. Returns 0 for a polling node,
     /// which repeats its report itself.
-    pub fn endpoints_said(&self, node: NodeId) -> u64 {
+    pub fn record_endpoint_report(&self, node: NodeId) -> u64 {
         let mut inner = self.inner();
         if !inner.by_node.contains_key(&node) {
             return 0;
         }
         inner.last += 1;
-        let said = inner.last;
-        inner.endpoints_said.insert(node, said);
-        said
+        let report = inner.last;
+        inner.endpoint_reports.insert(node, report);
+        report
     }
 
     /// Returns true if the node's stream is open and this is still its latest report.
-    pub fn endpoints_stand(&self, node: NodeId, said: u64) -> bool {
-        self.inner().endpoints_said.get(&node) == Some(&said)
+    pub fn is_latest_endpoint_report(&self, node: NodeId, report: u64) -> bool {
+        self.inner().endpoint_reports.get(&node) == Some(&report)
     }
 
     /// Returns the number of nodes with an open stream.
@@ -311,12 +316,15 @@ impl Streams {
     }
 
     /// Returns the session of the node's newest stream here, if one is open.
-    pub fn session(&self, node: NodeId) -> Option<presence::Open> {
+    pub fn session(&self, node: NodeId) -> Option<presence::OpenStream> {
         if self.online_count() == 0 {
             return None;
         }
         let stream = self.inner().by_node.get(&node)?.clone();
-        Some(presence::Open { session: stream.session, told: stream.told.load(Relaxed) })
+        Some(presence::OpenStream {
+            session: stream.session,
+            is_reported: stream.is_committed.load(Relaxed),
+        })
     }
 
     /// Returns the node's paths to its peers, if it is connected here and has reported them.
@@ -346,7 +354,7 @@ impl Streams {
     pub fn record_duplicate(&self, node: NodeId, fault: Fault) {
         if let Some(stream) = self.stream(node) {
             stream.health().record_duplicate(fault);
-            self.unsettled_put([node]);
+            self.mark_dirty([node]);
         }
     }
 
@@ -356,17 +364,17 @@ impl Streams {
     }
 
     /// Records the features that the agent on this stream supports.
-    pub fn features_set(&self, stream: &Stream, features: &[String]) {
-        stream.health().features_set(features);
-        self.unsettled_put([stream.node]);
+    pub fn set_features(&self, stream: &Stream, features: &[String]) {
+        stream.health().set_features(features);
+        self.mark_dirty([stream.node]);
     }
 
     /// Records a health report from the agent on this stream.
-    pub fn health_set(&self, stream: &Stream, health: Health) {
+    pub fn set_health(&self, stream: &Stream, health: Health) {
         let before = stream.health().faults();
-        stream.health().hear(health);
+        stream.health().record_report(health);
         if stream.health().faults() != before {
-            self.unsettled_put([stream.node]);
+            self.mark_dirty([stream.node]);
         }
     }
 
@@ -375,7 +383,7 @@ impl Streams {
     pub fn faults(&self, node: NodeId) -> Option<(Vec<Fault>, Duration)> {
         let stream = self.stream(node)?;
         let health = stream.health();
-        Some((health.faults()?, health.pause()))
+        Some((health.faults()?, health.commit_delay()))
     }
 
     /// Returns true if the node is connected here with an outdated agent.
@@ -391,9 +399,9 @@ impl Streams {
     }
 
     /// Records that a change of the node's faults was committed to the log.
-    pub fn faults_told(&self, node: NodeId) {
+    pub fn mark_faults_committed(&self, node: NodeId) {
         if let Some(stream) = self.stream(node) {
-            stream.health().told();
+            stream.health().committed();
         }
     }
 
@@ -408,8 +416,8 @@ impl Streams {
     /// notify it.
     pub fn relay_lost(&self, node: NodeId) {
         let mut inner = self.inner();
-        inner.relay_lost.retain(|_, (since, _)| since.elapsed() < RELAY_LOST);
-        inner.relay_losses = inner.relay_losses % RELAY_LOSSES + 1;
+        inner.relay_lost.retain(|_, (since, _)| since.elapsed() < RELAY_LOSS_TTL);
+        inner.relay_losses = inner.relay_losses % RELAY_LOSS_NUMBERS + 1;
         let number = inner.relay_losses;
         inner.relay_lost.insert(node, (Instant::now(), number));
         self.relays_lost.store(inner.relay_lost.len(), Relaxed);
@@ -419,7 +427,7 @@ impl Streams {
     }
 
     /// Records that the node is connected to a relay.
-    pub fn relay_found(&self, node: NodeId) {
+    pub fn clear_relay_loss(&self, node: NodeId) {
         if self.relays_lost.load(Relaxed) > 0 {
             let mut inner = self.inner();
             inner.relay_lost.remove(&node);
@@ -433,35 +441,35 @@ impl Streams {
             return None;
         }
         let lost = self.inner().relay_lost.get(&node).copied();
-        lost.filter(|(since, _)| since.elapsed() < RELAY_LOST).map(|(_, number)| number)
+        lost.filter(|(since, _)| since.elapsed() < RELAY_LOSS_TTL).map(|(_, number)| number)
     }
 
     /// Records that this session was committed to the log.
-    pub fn told(&self, node: NodeId, session: u64) {
+    pub fn mark_committed(&self, node: NodeId, session: u64) {
         if let Some(stream) =
             self.inner().by_node.get(&node).filter(|stream| stream.session == session)
         {
-            stream.told.store(true, Relaxed);
+            stream.is_committed.store(true, Relaxed);
         }
     }
 
-    /// Removes and returns up to `most` dirty nodes.
-    pub fn unsettled_take(&self, most: usize) -> Vec<NodeId> {
+    /// Removes and returns up to `limit` dirty nodes.
+    pub fn take_dirty(&self, limit: usize) -> Vec<NodeId> {
         let mut inner = self.inner();
-        let taken: Vec<NodeId> = inner.unsettled.iter().take(most).copied().collect();
+        let taken: Vec<NodeId> = inner.dirty.iter().take(limit).copied().collect();
         for node in &taken {
-            inner.unsettled.remove(node);
+            inner.dirty.remove(node);
         }
-        if !inner.unsettled.is_empty() {
-            self.unsettled.notify_one();
+        if !inner.dirty.is_empty() {
+            self.dirty.notify_one();
         }
         taken
     }
 
     /// Marks these nodes as needing reconciliation with the log.
-    pub fn unsettled_put(&self, nodes: impl IntoIterator<Item = NodeId>) {
-        self.inner().unsettled.extend(nodes);
-        self.unsettled.notify_one();
+    pub fn mark_dirty(&self, nodes: impl IntoIterator<Item = NodeId>) {
+        self.inner().dirty.extend(nodes);
+        self.dirty.notify_one();
     }
 
     /// Returns the nodes with an open stream.
@@ -471,19 +479,19 @@ impl Streams {
 }
 
 /// Keeps a stream registered.
-pub struct Open {
+pub struct StreamGuard {
     streams: Arc<Streams>,
     stream: Arc<Stream>,
 }
 
-impl std::ops::Deref for Open {
+impl std::ops::Deref for StreamGuard {
     type Target = Stream;
     fn deref(&self) -> &Stream {
         &self.stream
     }
 }
 
-impl Drop for Open {
+impl Drop for StreamGuard {
     fn drop(&mut self) {
         self.streams.close(&self.stream);
     }
@@ -495,38 +503,38 @@ mod tests {
     use uuid::Uuid;
 
     #[test]
-    fn a_second_stream_takes_the_place_of_the_first() {
+    fn second_stream_supersedes_the_first() {
         let streams = Arc::new(Streams::default());
         let (tenant, cvlan) = (TenantId(Uuid::from_u128(1)), CvlanId(Uuid::from_u128(2)));
         let node = NodeId(Uuid::from_u128(3));
         let first = streams.open(tenant, cvlan, node);
         let session = streams.session(node).unwrap().session;
-        streams.told(node, session);
-        assert!(streams.session(node).unwrap().told);
-        assert_eq!(streams.unsettled_take(9), [node]);
+        streams.mark_committed(node, session);
+        assert!(streams.session(node).unwrap().is_reported);
+        assert_eq!(streams.take_dirty(9), [node]);
         let second = streams.open(tenant, cvlan, node);
         assert!(first.is_superseded() && !second.is_superseded());
-        let stays = presence::Open { session, told: false };
-        assert_eq!((streams.session(node), streams.unsettled_take(9)), (Some(stays), vec![node]));
+        let stays = presence::OpenStream { session, is_reported: false };
+        assert_eq!((streams.session(node), streams.take_dirty(9)), (Some(stays), vec![node]));
         drop(first);
         assert_eq!(
-            (streams.session(node), streams.unsettled_take(9)),
+            (streams.session(node), streams.take_dirty(9)),
             (Some(stays), vec![]),
             "the second is there"
         );
         drop(second);
-        assert_eq!((streams.session(node), streams.unsettled_take(9)), (None, vec![node]));
+        assert_eq!((streams.session(node), streams.take_dirty(9)), (None, vec![node]));
         assert_eq!(streams.online_count(), 0);
         let third = streams.open(tenant, cvlan, node);
         assert_ne!(third.session, session, "it was away");
-        streams.told(node, session);
-        assert!(!streams.session(node).unwrap().told);
+        streams.mark_committed(node, session);
+        assert!(!streams.session(node).unwrap().is_reported);
         drop(third);
         assert!(streams.inner().by_scope.is_empty());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_that_lost_its_relay_is_told_until_it_is_back() {
+    async fn relay_loss_is_reported_until_the_node_reconnects() {
         let streams = Arc::new(Streams::default());
         let (tenant, cvlan) = (TenantId(Uuid::from_u128(1)), CvlanId(Uuid::from_u128(2)));
         let [node, other] = [3, 4].map(|n| NodeId(Uuid::from_u128(n)));
@@ -536,7 +544,7 @@ mod tests {
         woken.await.expect("its stream sleeps");
         let first = streams.relay_loss(node);
         assert!(first.is_some() && streams.relay_loss(other).is_none());
-        streams.relay_found(node);
+        streams.clear_relay_loss(node);
         assert_eq!(streams.relay_loss(node), None);
         streams.relay_lost(node);
         assert_ne!(streams.relay_loss(node), first, "it is told in the same words");
@@ -547,7 +555,7 @@ mod tests {
         let streams = Arc::new(Streams::default());
         let (tenant, cvlan) = (TenantId(Uuid::from_u128(1)), CvlanId(Uuid::from_u128(2)));
         let open = [3, 4].map(|n| streams.open(tenant, cvlan, NodeId(Uuid::from_u128(n))));
-        streams.applied(&State::default(), &[]);
+        streams.on_applied(&State::default(), &[]);
         for stream in &open {
             tokio::time::timeout(std::time::Duration::from_secs(1), stream.wake.notified())
                 .await
@@ -557,25 +565,29 @@ mod tests {
     }
 
     #[test]
-    fn a_node_says_where_it_is_at_most_every_ten_seconds() {
+    fn endpoints_are_logged_at_most_every_ten_seconds() {
         let streams = Streams::default();
         let (one, two) = (NodeId(Uuid::from_u128(1)), NodeId(Uuid::from_u128(2)));
         let wait = |node, ms| streams.endpoints_wait_ms(node, ms);
         assert_eq!(wait(one, 5), 0);
-        streams.endpoints_taken(one, 5);
-        assert_eq!((wait(one, 6), wait(two, 6)), (ENDPOINTS_MS - 1, 0));
-        assert_eq!((wait(one, 5 + ENDPOINTS_MS - 1), wait(one, 5 + ENDPOINTS_MS)), (1, 0));
+        streams.record_endpoints_logged(one, 5);
+        assert_eq!((wait(one, 6), wait(two, 6)), (ENDPOINTS_INTERVAL_MS - 1, 0));
+        assert_eq!(
+            (wait(one, 5 + ENDPOINTS_INTERVAL_MS - 1), wait(one, 5 + ENDPOINTS_INTERVAL_MS)),
+            (1, 0)
+        );
 
         let streams = Arc::new(streams);
-        let stand = |said: [u64; 2]| said.map(|said| streams.endpoints_stand(one, said));
-        let none = streams.endpoints_said(one);
-        assert_eq!(stand([none, 1]), [false, false], "it is not here");
+        let is_latest =
+            |report: [u64; 2]| report.map(|report| streams.is_latest_endpoint_report(one, report));
+        let none = streams.record_endpoint_report(one);
+        assert_eq!(is_latest([none, 1]), [false, false], "it is not here");
         let open = streams.open(TenantId(Uuid::from_u128(1)), CvlanId(Uuid::from_u128(2)), one);
-        let before = streams.endpoints_said(one);
-        assert_eq!(stand([none, before]), [false, true]);
-        let now = streams.endpoints_said(one);
-        assert_eq!(stand([before, now]), [false, true]);
+        let before = streams.record_endpoint_report(one);
+        assert_eq!(is_latest([none, before]), [false, true]);
+        let now = streams.record_endpoint_report(one);
+        assert_eq!(is_latest([before, now]), [false, true]);
         drop(open);
-        assert_eq!(stand([before, now]), [false, false]);
+        assert_eq!(is_latest([before, now]), [false, false]);
     }
 }

@@ -3,19 +3,19 @@
 
 use crate::base::clock::now_ms;
 use cvlan_core::id::Seq;
-use cvlan_core::log::backup::{BackupFault, BackupReport, Checker, FORMAT, MAGIC, Part, begins};
+use cvlan_core::log::backup::{BackupFault, BackupReport, Checker, FORMAT, MAGIC, Part, base_tree};
 use cvlan_core::log::note::Verifier;
 use cvlan_core::log::records::Splitter;
 use cvlan_core::rules::timestamp;
 use cvlan_proto::v1::{BackupEntry, BackupMembers, BackupRecord, LogBackup};
-use cvlan_raft::{Base, Members, Restored};
+use cvlan_raft::{BaseSnapshot, Members, Restored};
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 /// Read buffer size in bytes.
-const PIECE: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// The most recent completed backup.
 #[derive(Default)]
@@ -28,7 +28,7 @@ impl LastBackup {
     }
 
     /// Records that a backup up to this event was sent to a caller.
-    pub fn sent(&self, seq: u64) {
+    pub fn record_sent(&self, seq: u64) {
         self.set(LogBackup { seq, time: Some(timestamp(now_ms())), file: String::new() });
     }
 
@@ -39,7 +39,7 @@ impl LastBackup {
 }
 
 /// Converts a backup entry to the input for restoring a log.
-pub fn restored(BackupEntry { frame, members }: BackupEntry) -> Restored {
+pub fn to_restored(BackupEntry { frame, members }: BackupEntry) -> Restored {
     match members {
         None => Restored::Frame(frame),
         Some(BackupMembers { voters, addresses }) => {
@@ -54,10 +54,7 @@ pub fn restored(BackupEntry { frame, members }: BackupEntry) -> Restored {
 pub enum BackupError {
     /// An I/O error.
     #[error("{file}: {source}")]
-    Io {
-        file: String,
-        source: std::io::Error,
-    },
+    Io { file: String, source: std::io::Error },
     /// The content is invalid.
     #[error("{file}: {fault}")]
     Fault {
@@ -77,45 +74,45 @@ pub struct Reader {
     /// Present after the end of the file.
     report: Option<BackupReport>,
     /// A part that has been read but not consumed.
-    ahead: Option<Part>,
-    piece: Vec<u8>,
+    peeked: Option<Part>,
+    chunk: Vec<u8>,
 }
 
 impl Reader {
-    /// Opens a backup. `known` holds the voters' keys; if it is empty, signatures are not checked.
-    pub fn open(path: &Path, known: Vec<Verifier>) -> Result<Self, BackupError> {
+    /// Opens a backup. `voter_keys` holds the voters' keys; if it is empty, signatures are not checked.
+    pub fn open(path: &Path, voter_keys: Vec<Verifier>) -> Result<Self, BackupError> {
         let file = File::open(path)
             .map_err(|source| BackupError::Io { file: path.display().to_string(), source })?;
-        let (checker, records) = (Some(Checker::new(known)), Splitter::new(MAGIC, FORMAT));
+        let (checker, records) = (Some(Checker::new(voter_keys)), Splitter::new(MAGIC, FORMAT));
         Ok(Self {
             path: path.to_owned(),
             file,
             records,
             checker,
             report: None,
-            ahead: None,
-            piece: vec![0; PIECE],
+            peeked: None,
+            chunk: vec![0; CHUNK_BYTES],
         })
     }
 
     /// Returns the snapshot that the backup starts with, if any. Call before the first entry.
-    pub fn base(&mut self) -> Result<Option<Base>, BackupError> {
+    pub fn base(&mut self) -> Result<Option<BaseSnapshot>, BackupError> {
         let mut packed = Vec::new();
         loop {
             match self.part()? {
-                Some(Part::State(piece)) => packed.extend_from_slice(&piece),
+                Some(Part::State(chunk)) => packed.extend_from_slice(&chunk),
                 other => {
-                    self.ahead = other;
+                    self.peeked = other;
                     break;
                 }
             }
         }
         let report = self.report.as_ref().map(|report| &report.header);
         let header = report.or_else(|| self.checker.as_ref().and_then(Checker::header));
-        let said = header.and_then(|header| header.base.as_ref());
-        Ok(said.and_then(|base| {
-            let (tree, digest) = (begins(base)?, base.digest.as_ref().try_into().ok()?);
-            Some(Base {
+        let header_base = header.and_then(|header| header.base.as_ref());
+        Ok(header_base.and_then(|base| {
+            let (tree, digest) = (base_tree(base)?, base.digest.as_ref().try_into().ok()?);
+            Some(BaseSnapshot {
                 seq: Seq(base.seq),
                 tree,
                 digest,
@@ -137,23 +134,27 @@ impl Reader {
     }
 
     fn part(&mut self) -> Result<Option<Part>, BackupError> {
-        if let Some(part) = self.ahead.take() {
+        if let Some(part) = self.peeked.take() {
             return Ok(Some(part));
         }
         let file = self.path.display().to_string();
         let fault = |fault| BackupError::Fault { file: file.clone(), fault };
         while let Some(checker) = &mut self.checker {
-            match self.records.take::<BackupRecord>().map_err(|what| fault(checker.fault(what)))? {
+            match self
+                .records
+                .next_record::<BackupRecord>()
+                .map_err(|what| fault(checker.fault(what)))?
+            {
                 Some((record, _)) => {
                     if let Some(part) = checker.record(record).map_err(fault)? {
                         return Ok(Some(part));
                     }
                 }
                 None => {
-                    let read = self.file.read(&mut self.piece);
+                    let read = self.file.read(&mut self.chunk);
                     let length =
                         read.map_err(|source| BackupError::Io { file: file.clone(), source })?;
-                    self.records.push(self.piece.get(..length).unwrap_or_default());
+                    self.records.push(self.chunk.get(..length).unwrap_or_default());
                     if length == 0 {
                         if !self.records.is_empty() {
                             return Err(fault(
@@ -171,8 +172,8 @@ impl Reader {
 }
 
 /// Reads and verifies a whole backup.
-pub fn check(path: &Path, known: Vec<Verifier>) -> Result<BackupReport, BackupError> {
-    let mut reader = Reader::open(path, known)?;
+pub fn check(path: &Path, voter_keys: Vec<Verifier>) -> Result<BackupReport, BackupError> {
+    let mut reader = Reader::open(path, voter_keys)?;
     while reader.entry()?.is_some() {}
     reader.report.ok_or_else(|| BackupError::Fault {
         file: path.display().to_string(),

@@ -10,8 +10,8 @@
 use crate::Log;
 use crate::base::random::{bytes, uuid};
 use crate::security::auth::password;
-use crate::security::ca::{Ca, CaError, ca_make};
-use crate::security::cluster_keys::{ClusterKeyStore, Secrets, ca_keep, purpose};
+use crate::security::ca::{Ca, CaError, generate_ca};
+use crate::security::cluster_keys::{ClusterKeyStore, Secrets, purpose, store_ca};
 use crate::security::key_files::{BOOTSTRAP, FOUNDER, Identity, Keys, KeysError};
 use cvlan_core::id::{CommandId, Epoch, UserId};
 use cvlan_core::seal::{ClusterKey, SealError};
@@ -40,7 +40,7 @@ pub enum BootstrapError {
     Missing(&'static str),
     /// keys/ and log/ have different epochs.
     #[error("keys/ belongs to log {keys}, but the log here is {log}")]
-    OtherEpoch {
+    EpochMismatch {
         /// Epoch of keys/.
         keys: Epoch,
         /// Epoch of log/; all zero if it is empty.
@@ -58,13 +58,15 @@ impl BootstrapError {
     /// Returns the remedy.
     pub fn hint(&self) -> &'static str {
         match self {
-            Self::OtherEpoch { .. } => {
+            Self::EpochMismatch { .. } => {
                 "log/ and keys/ come from different controllers; restore a matching pair"
             }
             Self::Missing(_) => "restore it from the backup of keys/",
             Self::Keys(_) => "restore the file from the backup of keys/, or check its permissions",
             Self::Ca(_) => "restore ca.key from the backup of keys/",
-            Self::Write(_) | Self::Secret(_) => "start again; if the error persists, use an empty --data-dir",
+            Self::Write(_) | Self::Secret(_) => {
+                "start again; if the error persists, use an empty --data-dir"
+            }
         }
     }
 }
@@ -109,20 +111,20 @@ pub async fn bootstrap(
     let file: Option<BootstrapFile> = keys.json_read(BOOTSTRAP)?;
     let mut password = None;
     if log.is_bootstrapped() {
-        let theirs = match (keys.identity()?, &file) {
+        let keys_epoch = match (keys.identity()?, &file) {
             (Some(keys), _) => Some(keys.epoch),
             (None, Some(file)) => Some(epoch_of(file)?),
             (None, None) => None,
         };
-        if let Some(theirs) = theirs.filter(|theirs| *theirs != epoch) {
-            return Err(BootstrapError::OtherEpoch { keys: theirs, log: epoch });
+        if let Some(keys_epoch) = keys_epoch.filter(|keys_epoch| *keys_epoch != epoch) {
+            return Err(BootstrapError::EpochMismatch { keys: keys_epoch, log: epoch });
         }
         if let Some(file) = file {
-            forget_changed(log, keys, &file)?;
+            remove_if_password_changed(log, keys, &file)?;
         }
     } else {
-        if let Some(theirs) = keys.identity()? {
-            return Err(BootstrapError::OtherEpoch { keys: theirs.epoch, log: epoch });
+        if let Some(keys_epoch) = keys.identity()? {
+            return Err(BootstrapError::EpochMismatch { keys: keys_epoch.epoch, log: epoch });
         }
         let file = match file {
             Some(file) => file,
@@ -142,23 +144,23 @@ pub async fn bootstrap(
         keys.identity_write(&Identity { epoch: log.head().epoch, member, settled: true, left })?;
     }
     let (head, status) = (log.head(), log.status());
-    let system = &head.machine.system;
-    let kept = keys.ca_pem()?.map(|pem| Ca::from_pem(&pem)).transpose()?;
+    let system = &head.state.system;
+    let stored = keys.ca_pem()?.map(|pem| Ca::from_pem(&pem)).transpose()?;
     let is_restored = keys.restored_ms()?.is_some();
-    let is_behind = kept
-        .as_ref()
-        .is_some_and(|kept| kept.is_ahead(system) || is_restored && kept.shows_retirement(system));
+    let is_behind = stored.as_ref().is_some_and(|stored| {
+        stored.is_ahead(system) || is_restored && stored.shows_retirement(system)
+    });
     // The rest of the log will be replicated from the other cluster members.
-    let ca = Arc::new(kept.filter(|_| is_behind).map_or_else(|| Ca::of(system), Ok)?);
+    let ca = Arc::new(stored.filter(|_| is_behind).map_or_else(|| Ca::of(system), Ok)?);
     match (keys.cluster()?, keys.ca_key()?) {
         (Some(_), Some(_)) if is_behind => {
-            let secrets = Secrets::kept(keys, &ca);
+            let secrets = Secrets::load(keys, &ca);
             let secrets = secrets.map_err(|e| BootstrapError::Secret(e.to_string()))?;
             secrets.into_iter().for_each(|secrets| cluster_keys.set(secrets));
         }
         (Some(cluster), Some(ca_key)) => {
             let secrets = Secrets::of(system, cluster, &ca_key, ca.clone())?;
-            ca_keep(keys, &ca, Some(&secrets.signer))?;
+            store_ca(keys, &ca, Some(&secrets.signer))?;
             cluster_keys.set(secrets);
         }
         (cluster, _) if head.members.voters.iter().any(|set| set.contains(&status.member)) => {
@@ -168,15 +170,19 @@ pub async fn bootstrap(
                 "ca.key"
             }));
         }
-        (Some(_) | None, _) => ca_keep(keys, &ca, None)?,
+        (Some(_) | None, _) => store_ca(keys, &ca, None)?,
     }
     Ok(Ready { ca, password })
 }
 
 /// Deletes the plaintext initial password once it has been changed.
-pub fn forget_changed(log: &Log, keys: &Keys, file: &BootstrapFile) -> Result<(), KeysError> {
+pub fn remove_if_password_changed(
+    log: &Log,
+    keys: &Keys,
+    file: &BootstrapFile,
+) -> Result<(), KeysError> {
     let head = log.head();
-    let user = head.machine.users.get(&UserId::of(&file.admin_id));
+    let user = head.state.users.get(&UserId::of(&file.admin_id));
     if user.is_some_and(|u| *u.password_hash == *file.password_hash) {
         return Ok(());
     }
@@ -199,12 +205,12 @@ async fn prepare(keys: &Keys, now_ms: u64) -> Result<BootstrapFile, BootstrapErr
             key
         }
     };
-    let (ca_key, ca_certificate) = ca_make(now_ms)?;
+    let (ca_key, ca_certificate) = generate_ca(now_ms)?;
     keys.ca_key_write(&ca_key)?;
     let challenge = StaticSecret::from(bytes::<32>());
     let password = password::generate();
     let text = password.clone();
-    let hashed = tokio::task::spawn_blocking(move || password::hash_now(&text)).await;
+    let hashed = tokio::task::spawn_blocking(move || password::hash_blocking(&text)).await;
     let password_hash = hashed.map_err(|e| BootstrapError::Secret(e.to_string()))?;
     let password_hash = password_hash.map_err(|e| BootstrapError::Secret(e.detail.into_owned()))?;
     Ok(BootstrapFile {
@@ -230,7 +236,7 @@ async fn prepare(keys: &Keys, now_ms: u64) -> Result<BootstrapFile, BootstrapErr
 
 fn first_command(file: &BootstrapFile) -> Result<(Epoch, CommandEnvelope), BootstrapError> {
     let b = &file.bootstrapped;
-    let damaged = |what: &str| BootstrapError::Secret(format!("keys/bootstrap is corrupt: {what}"));
+    let corrupt = |what: &str| BootstrapError::Secret(format!("keys/bootstrap is corrupt: {what}"));
     let epoch = epoch_of(file)?;
     let command = Bootstrap {
         epoch,
@@ -239,9 +245,9 @@ fn first_command(file: &BootstrapFile) -> Result<(Epoch, CommandEnvelope), Boots
             .challenge_public_key
             .as_slice()
             .try_into()
-            .map_err(|_| damaged("challenge key"))?,
-        challenge_key: b.challenge_key.clone().ok_or_else(|| damaged("challenge key"))?,
-        jwt_key: b.jwt_key.clone().ok_or_else(|| damaged("JWT key"))?,
+            .map_err(|_| corrupt("challenge key"))?,
+        challenge_key: b.challenge_key.clone().ok_or_else(|| corrupt("challenge key"))?,
+        jwt_key: b.jwt_key.clone().ok_or_else(|| corrupt("JWT key"))?,
         admin_id: UserId::of(&file.admin_id),
         admin_name: file.user.clone(),
         admin_password_hash: file.password_hash.clone(),

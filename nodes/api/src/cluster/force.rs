@@ -4,7 +4,7 @@
 
 use crate::base::clock::now_ms;
 use crate::base::random::uuid;
-use crate::cluster::runtime::Opening;
+use crate::cluster::runtime::PreparedMember;
 use crate::cluster::runtime_error::open_hint;
 use crate::security::key_files::{Identity, KeysError};
 use cvlan_core::Rules;
@@ -16,9 +16,9 @@ use openraft_rt_tokio::TokioRuntime;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Force {
     /// Only explain the consequences.
-    Look,
+    DryRun,
     /// Form a new cluster, if the log has this epoch.
-    Leave(Epoch),
+    Apply(Epoch),
 }
 
 /// Why a new cluster was not forced.
@@ -26,13 +26,15 @@ pub enum Force {
 pub enum ForceError {
     /// The consequences, or the reason for the rejection.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
     /// There is no log to continue from.
     #[error("--force-new-cluster: this data directory has no cluster log yet")]
     NoLog,
     /// This member is a learner, so it lacks the cluster's keys.
-    #[error("--force-new-cluster: this member has never been a voter, and does not have the \
-         cluster's keys")]
+    #[error(
+        "--force-new-cluster: this member has never been a voter, and does not have the \
+         cluster's keys"
+    )]
     NoKeys,
     /// The log's directory cannot be opened.
     #[error(transparent)]
@@ -46,7 +48,7 @@ impl ForceError {
     /// Returns the remedy.
     pub fn hint(&self) -> &'static str {
         match self {
-            Self::Refused(_) => {
+            Self::Rejected(_) => {
                 "if a majority of the voters can still be started, start them instead, and no \
                  data is lost"
             }
@@ -61,22 +63,22 @@ impl ForceError {
 }
 
 /// Forces a new cluster. Must run before the log is opened.
-pub async fn force(asked: Force, opening: &Opening) -> Result<(), ForceError> {
-    let Opening { keys, raft, .. } = opening;
+pub async fn force(action: Force, opening: &PreparedMember) -> Result<(), ForceError> {
+    let PreparedMember { keys, raft, .. } = opening;
     let identity = opening.identity.filter(|identity| identity.settled);
     let identity = identity.ok_or(ForceError::NoLog)?;
     if opening.cluster_keys.get().is_none() {
         return Err(ForceError::NoKeys);
     }
-    let from = match asked {
-        Force::Look => None,
-        Force::Leave(epoch) => Some(epoch),
+    let from = match action {
+        Force::DryRun => None,
+        Force::Apply(epoch) => Some(epoch),
     };
     let to = Epoch(uuid().into_bytes());
     let found = force_new_cluster::<Rules, TokioRuntime>(raft, from, to).await?;
     let others = others(&found, raft.member);
-    let now = match asked {
-        Force::Leave(epoch) if identity.left == Some(epoch) && identity.epoch == found.epoch => {
+    let current_epoch = match action {
+        Force::Apply(epoch) if identity.left == Some(epoch) && identity.epoch == found.epoch => {
             tracing::warn!("--force-new-cluster={epoch} has already been applied; remove the flag");
             return Ok(());
         }
@@ -84,24 +86,26 @@ pub async fn force(asked: Force, opening: &Opening) -> Result<(), ForceError> {
             tracing::warn!(epoch = %found.epoch, "this is already the only cluster member; --force-new-cluster has no effect");
             found.epoch
         }
-        Force::Look => return Err(ForceError::Refused(meaning(&found, raft.member, &others))),
-        Force::Leave(_) if found.done => {
+        Force::DryRun => {
+            return Err(ForceError::Rejected(describe_consequences(&found, raft.member, &others)));
+        }
+        Force::Apply(_) if found.done => {
             let (seq, left) = (found.seq.0, found.epoch);
             tracing::warn!(member = raft.member, seq, %left, epoch = %to, "FORCED A NEW CLUSTER: this is now the only member; {others} cannot rejoin");
             to
         }
-        Force::Leave(epoch) if identity.epoch != epoch => {
-            return Err(ForceError::Refused(format!(
+        Force::Apply(epoch) if identity.epoch != epoch => {
+            return Err(ForceError::Rejected(format!(
                 "--force-new-cluster={epoch} is for another log; this log has epoch {}",
                 found.epoch
             )));
         }
         // An earlier run exited after changing the log, but before updating keys/.
-        Force::Leave(_) => found.epoch,
+        Force::Apply(_) => found.epoch,
     };
-    if identity.epoch != now {
+    if identity.epoch != current_epoch {
         keys.restored_write(now_ms())?;
-        keys.identity_write(&Identity { epoch: now, left: from, ..identity })?;
+        keys.identity_write(&Identity { epoch: current_epoch, left: from, ..identity })?;
     }
     Ok(())
 }
@@ -113,7 +117,7 @@ fn others(found: &Forced, member: u64) -> String {
     others.join(", ")
 }
 
-fn meaning(found: &Forced, member: u64, others: &str) -> String {
+fn describe_consequences(found: &Forced, member: u64, others: &str) -> String {
     format!(
         "--force-new-cluster permanently makes this member ({member}) the only member of a new \
          cluster. It has events up to {}. Events that only the others have ({others}) will be \

@@ -16,10 +16,12 @@ use crate::base::clock::now_ms;
 use crate::base::pem;
 use crate::base::problem::Problem;
 use crate::base::random::uuid;
-use crate::cluster::transport::{HANDSHAKE_TIME, tune};
+use crate::cluster::transport::{HANDSHAKE_TIMEOUT, configure_socket};
 use crate::security::ca::{ANY_MEMBER, Ca, Csr};
 use crate::security::cluster_keys::ClusterKeyStore;
-use crate::security::identity::{Fit, IdentityError, ca_kept, certificate_write, fits, own_key};
+use crate::security::identity::{
+    CertificateStatus, IdentityError, certificate_write, check_certificate, load_ca, own_key,
+};
 use crate::security::key_files::{Identity, Keys};
 use crate::security::pin::joiner_config;
 use cvlan_core::id::{CommandId, Epoch, MemberId};
@@ -44,15 +46,15 @@ use tokio_rustls::TlsConnector;
 /// Maximum size of a request or response, in bytes.
 pub const MESSAGE_MAX: usize = 64 << 10;
 /// Timeout for receiving the request.
-pub(crate) const QUESTION_TIME: Duration = Duration::from_secs(5);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the response, which requires a write and may wait for a leader.
-pub(super) const ANSWER_TIME: Duration = Duration::from_secs(30);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a joiner keeps retrying.
-const JOIN_TIME: Duration = Duration::from_secs(60);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay between two passes over the addresses.
-const REST: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Error codes that are transient.
-const LATER: [&str; 11] = [
+const TRANSIENT_CODES: [&str; 11] = [
     "no_leader",
     "keys_elsewhere",
     "busy",
@@ -77,10 +79,10 @@ pub enum JoinError {
     NoAddress,
     /// The data directory belongs to another member, or has its own log.
     #[error("{0}")]
-    Folder(String),
+    DataDir(String),
     /// The cluster rejected the request.
     #[error("the cluster rejected the join: {detail} ({code})")]
-    Refused {
+    Rejected {
         /// Stable, snake_case.
         code: String,
         /// What happened and what to do.
@@ -112,8 +114,8 @@ impl JoinError {
         match self {
             Self::Token(rejection) => rejection.code,
             Self::NoAddress => "join_without_address",
-            Self::Folder(_) => "folder_in_use",
-            Self::Refused { code, .. } => code,
+            Self::DataDir(_) => "folder_in_use",
+            Self::Rejected { code, .. } => code,
             Self::Unreachable(_) => "join_unreachable",
             Self::Identity(e) => e.code(),
         }
@@ -122,11 +124,11 @@ impl JoinError {
     /// Returns the remedy.
     pub fn hint(&self) -> &'static str {
         match self {
-            Self::Token(_) | Self::Refused { .. } => {
+            Self::Token(_) | Self::Rejected { .. } => {
                 "create a new token with `cvlanctl cluster add NAME`"
             }
             Self::NoAddress => "specify a cluster member with --join HOST:8445",
-            Self::Folder(_) => {
+            Self::DataDir(_) => {
                 "a new member needs an empty --data-dir; to start the existing member of this \
                  directory, omit the join token"
             }
@@ -143,7 +145,7 @@ impl JoinError {
 pub async fn join(
     keys: &Keys,
     token: &str,
-    through: &[String],
+    join_addresses: &[String],
     address: &str,
 ) -> Result<Identity, JoinError> {
     let claims = join_token_parse(token).map_err(JoinError::Token)?;
@@ -151,7 +153,7 @@ pub async fn join(
         if own.member == claims.member_id {
             return Ok(own);
         }
-        let pins = ca_kept(keys)?.map(|ca| ca.pins()).unwrap_or_default();
+        let pins = load_ca(keys)?.map(|ca| ca.pins()).unwrap_or_default();
         // A rebuild has given it a new member id in the same cluster, and the old token may still
         // be set.
         if own.member > claims.member_id && pins.iter().any(|pin| *pin == *claims.ca_spki_sha256) {
@@ -162,15 +164,18 @@ pub async fn join(
             );
             return Ok(own);
         }
-        return Err(JoinError::Folder(format!(
+        return Err(JoinError::DataDir(format!(
             "this data directory belongs to member {}, but the token is for member {}",
             own.member, claims.member_id
         )));
     }
     if (keys.cluster()?.is_some() || keys.ca_key()?.is_some()) && !keys.joining()? {
-        return Err(JoinError::Folder("this data directory has already started its own log".to_owned()));
+        return Err(JoinError::DataDir(
+            "this data directory has already started its own log".to_owned(),
+        ));
     }
-    let addresses = if through.is_empty() { claims.addresses.as_slice() } else { through };
+    let addresses =
+        if join_addresses.is_empty() { claims.addresses.as_slice() } else { join_addresses };
     if addresses.is_empty() {
         return Err(JoinError::NoAddress);
     }
@@ -188,69 +193,69 @@ pub async fn join(
     let pin = claims.ca_spki_sha256.as_slice().try_into();
     let pin = pin.map_err(|_| JoinError::Unreachable("the token contains no CA pin".to_owned()))?;
     let tls = joiner_config(pin).map_err(crate::security::ca::CaError::from)?;
-    let response = ask(tls, addresses, &request, JOIN_TIME).await?;
-    given(claims.member_id, &pin, &key, &response, now_ms())?.keep(keys)
+    let response = request_with_retry(tls, addresses, &request, JOIN_TIMEOUT).await?;
+    verify_response(claims.member_id, &pin, &key, &response, now_ms())?.persist(keys)
 }
 
 /// Tries each address in turn until one gives a final response. If none does, reports the last
 /// error of each.
-pub(super) async fn ask(
+pub(super) async fn request_with_retry(
     tls: Arc<ClientConfig>,
     addresses: &[String],
     request: &impl Message,
     time: Duration,
 ) -> Result<JoinResponse, JoinError> {
-    let (end, mut said) = (Instant::now() + time, BTreeMap::new());
-    while Instant::now() < end {
+    let (deadline, mut errors) = (Instant::now() + time, BTreeMap::new());
+    while Instant::now() < deadline {
         for address in addresses {
-            match ask_one(tls.clone(), address, request).await {
+            match request_once(tls.clone(), address, request).await {
                 Ok(response) if response.refused.is_empty() => return Ok(response),
                 Ok(JoinResponse { refused: code, detail, .. }) => {
-                    if !LATER.contains(&code.as_str()) {
-                        return Err(JoinError::Refused { code, detail });
+                    if !TRANSIENT_CODES.contains(&code.as_str()) {
+                        return Err(JoinError::Rejected { code, detail });
                     }
-                    note(&mut said, address, format!("{detail} ({code})"));
+                    record_error(&mut errors, address, format!("{detail} ({code})"));
                 }
-                Err(error) => note(&mut said, address, error.to_string()),
+                Err(error) => record_error(&mut errors, address, error.to_string()),
             }
         }
-        sleep(REST).await;
+        sleep(RETRY_DELAY).await;
     }
-    let said: Vec<String> =
-        said.into_iter().map(|(address, why)| format!("{address}: {why}")).collect();
-    Err(JoinError::Unreachable(said.join("; ")))
+    let errors: Vec<String> =
+        errors.into_iter().map(|(address, why)| format!("{address}: {why}")).collect();
+    Err(JoinError::Unreachable(errors.join("; ")))
 }
 
-fn note<'a>(said: &mut BTreeMap<&'a str, String>, address: &'a str, why: String) {
-    if said.get(address) != Some(&why) {
+fn record_error<'a>(errors: &mut BTreeMap<&'a str, String>, address: &'a str, why: String) {
+    if errors.get(address) != Some(&why) {
         // Controllers that start together may not all be up yet. The caller fails if none ever
         // responds.
         tracing::info!("{address}: {why}");
-        said.insert(address, why);
+        errors.insert(address, why);
     }
 }
 
-async fn ask_one(
+async fn request_once(
     tls: Arc<ClientConfig>,
     address: &str,
     request: &impl Message,
 ) -> io::Result<JoinResponse> {
     let connect = async {
         let tcp = TcpStream::connect(address).await?;
-        tune(&tcp)?;
+        configure_socket(&tcp)?;
         let name = ServerName::try_from(ANY_MEMBER).map_err(io::Error::other)?;
         TlsConnector::from(tls).connect(name, tcp).await
     };
-    let mut stream = timeout(HANDSHAKE_TIME, connect).await??;
+    let mut stream = timeout(HANDSHAKE_TIMEOUT, connect).await??;
     let exchange = async {
-        message_write(&mut stream, request).await?;
-        message_read(&mut stream, MESSAGE_MAX).await
+        write_message(&mut stream, request).await?;
+        read_message(&mut stream, MESSAGE_MAX).await
     };
-    timeout(ANSWER_TIME + QUESTION_TIME, exchange).await?
+    timeout(RESPONSE_TIMEOUT + REQUEST_TIMEOUT, exchange).await?
 }
 
 /// A verified join response.
-pub(super) struct Given<'a> {
+pub(super) struct VerifiedResponse<'a> {
     response: &'a JoinResponse,
     identity: Identity,
     ca: Ca,
@@ -258,40 +263,42 @@ pub(super) struct Given<'a> {
 
 /// Verifies the cluster's response for member `id` with this key. `pin` is the SHA-256 of the CA's
 /// SubjectPublicKeyInfo.
-pub(super) fn given<'a>(
+pub(super) fn verify_response<'a>(
     id: u64,
     pin: &[u8; 32],
     key: &KeyPair,
     response: &'a JoinResponse,
     now_ms: u64,
-) -> Result<Given<'a>, JoinError> {
-    let wrong = |what: &str| JoinError::Unreachable(format!("the response contains {what}"));
+) -> Result<VerifiedResponse<'a>, JoinError> {
+    let invalid = |what: &str| JoinError::Unreachable(format!("the response contains {what}"));
     let mut epoch = [0; 16];
-    hex::decode_to_slice(&response.epoch, &mut epoch).map_err(|_| wrong("no epoch"))?;
+    hex::decode_to_slice(&response.epoch, &mut epoch).map_err(|_| invalid("no epoch"))?;
     let ca = Ca::read(&response.ca_certificate)?;
     let ca = match response.former_ca_certificate.is_empty() {
         true => ca,
-        false => ca.after(&response.former_ca_certificate, &response.cross_certificate)?,
+        false => ca.with_former(&response.former_ca_certificate, &response.cross_certificate)?,
     };
     let pinned = ca.pins().contains(pin);
-    match fits(&ca, &response.certificate, id, key, now_ms) {
-        _ if !pinned => return Err(wrong("a different CA")),
-        Fit::Good(_) => {}
-        Fit::Other => return Err(wrong("a certificate for another member or from another CA")),
-        Fit::Early | Fit::Ended => {
-            return Err(wrong(
+    match check_certificate(&ca, &response.certificate, id, key, now_ms) {
+        _ if !pinned => return Err(invalid("a different CA")),
+        CertificateStatus::Valid(_) => {}
+        CertificateStatus::Mismatch => {
+            return Err(invalid("a certificate for another member or from another CA"));
+        }
+        CertificateStatus::NotYetValid | CertificateStatus::Expired => {
+            return Err(invalid(
                 "a certificate that is not currently valid by this machine's clock; compare the \
                  clocks",
             ));
         }
     }
     let identity = Identity { epoch: Epoch(epoch), member: id, settled: false, left: None };
-    Ok(Given { response, identity, ca })
+    Ok(VerifiedResponse { response, identity, ca })
 }
 
-impl Given<'_> {
+impl VerifiedResponse<'_> {
     /// Writes each file durably. The identity comes last.
-    pub(super) fn keep(self, keys: &Keys) -> Result<Identity, JoinError> {
+    pub(super) fn persist(self, keys: &Keys) -> Result<Identity, JoinError> {
         let members = self.response.members.iter().map(|peer| (peer.id, peer.address.clone()));
         keys.members_write(&members.collect())?;
         keys.ca_pem_write(&self.ca.files_pem())?;
@@ -309,24 +316,28 @@ pub async fn serve(
     source: IpAddr,
 ) -> io::Result<()> {
     let request: JoinRequest =
-        timeout(QUESTION_TIME, message_read(&mut stream, MESSAGE_MAX)).await??;
+        timeout(REQUEST_TIMEOUT, read_message(&mut stream, MESSAGE_MAX)).await??;
     let member = request.member_id;
-    let response = match timeout(ANSWER_TIME, admit(log, cluster_keys, request, source)).await {
+    let response = match timeout(RESPONSE_TIMEOUT, admit(log, cluster_keys, request, source)).await
+    {
         Ok(Ok(response)) => {
             tracing::info!(member, %source, "a cluster member joined through this controller");
             response
         }
-        Ok(Err(problem)) => refused(problem.code, &problem.detail),
-        Err(_) => refused("no_leader", "the cluster did not commit the join in time; try again"),
+        Ok(Err(problem)) => rejection_response(problem.code, &problem.detail),
+        Err(_) => rejection_response(
+            "no_leader",
+            "the cluster did not commit the join in time; try again",
+        ),
     };
     if !response.refused.is_empty() {
         tracing::warn!(member, %source, code = response.refused, "rejected a join request");
     }
-    timeout(QUESTION_TIME, message_write(&mut stream, &response)).await??;
+    timeout(REQUEST_TIMEOUT, write_message(&mut stream, &response)).await??;
     stream.shutdown().await
 }
 
-pub(super) fn refused(code: &str, detail: &str) -> JoinResponse {
+pub(super) fn rejection_response(code: &str, detail: &str) -> JoinResponse {
     JoinResponse { refused: code.to_owned(), detail: detail.to_owned(), ..JoinResponse::default() }
 }
 
@@ -337,7 +348,7 @@ async fn admit(
     source: IpAddr,
 ) -> Result<JoinResponse, Problem> {
     // Check this before the join is committed to the log.
-    cluster_keys.need_voting(log)?;
+    cluster_keys.require_voter(log)?;
     let csr = Csr::read(&pem::encode("CERTIFICATE REQUEST", &request.csr))?;
     let id = MemberId(request.member_id);
     let command = MemberCommand::Join {
@@ -348,21 +359,21 @@ async fn admit(
         version: request.version,
     };
     let meta = Meta { id: CommandId(uuid()), source: source.to_string(), ..Meta::default() };
-    let answer = log.write(CommandEnvelope { meta, command: Command::Member(command) }).await?;
+    let written = log.write(CommandEnvelope { meta, command: Command::Member(command) }).await?;
     Ok(JoinResponse {
-        epoch: answer.checkpoint.epoch.to_string(),
-        ..gives(log, cluster_keys, id, &csr)?
+        epoch: written.checkpoint.epoch.to_string(),
+        ..build_response(log, cluster_keys, id, &csr)?
     })
 }
 
 /// Builds the response with everything that member `id` needs.
-pub(super) fn gives(
+pub(super) fn build_response(
     log: &Log,
     cluster_keys: &ClusterKeyStore,
     id: MemberId,
     csr: &Csr,
 ) -> Result<JoinResponse, Problem> {
-    let secrets = cluster_keys.need()?;
+    let secrets = cluster_keys.require()?;
     let certificate =
         secrets.signer.member(id.0, csr.key(), now_ms()).map_err(Problem::internal)?;
     let head = log.head();
@@ -385,7 +396,7 @@ fn peers(members: &BTreeMap<u64, String>) -> Vec<JoinPeer> {
 }
 
 /// Reads a length-prefixed message of at most `max` bytes.
-pub(crate) async fn message_read<T: Message + Default>(
+pub(crate) async fn read_message<T: Message + Default>(
     io: &mut (impl AsyncRead + Unpin),
     max: usize,
 ) -> io::Result<T> {
@@ -401,7 +412,7 @@ pub(crate) async fn message_read<T: Message + Default>(
     T::decode(bytes.as_slice()).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
 }
 
-pub(crate) async fn message_write(
+pub(crate) async fn write_message(
     io: &mut (impl AsyncWrite + Unpin),
     message: &impl Message,
 ) -> io::Result<()> {
@@ -416,14 +427,14 @@ mod tests {
     use crate::cluster::join::*;
 
     #[tokio::test]
-    async fn a_message_is_bounded() {
+    async fn message_size_is_bounded() {
         let (mut a, mut b) = tokio::io::duplex(1 << 20);
         let request = JoinRequest { member_id: 5, secret: vec![1; 32], ..JoinRequest::default() };
-        message_write(&mut a, &request).await.unwrap();
-        assert_eq!(message_read::<JoinRequest>(&mut b, MESSAGE_MAX).await.unwrap(), request);
+        write_message(&mut a, &request).await.unwrap();
+        assert_eq!(read_message::<JoinRequest>(&mut b, MESSAGE_MAX).await.unwrap(), request);
         a.write_u32_le(MESSAGE_MAX as u32 + 1).await.unwrap();
-        assert!(message_read::<JoinRequest>(&mut b, MESSAGE_MAX).await.is_err());
+        assert!(read_message::<JoinRequest>(&mut b, MESSAGE_MAX).await.is_err());
         a.write_all(&[4, 0, 0, 0, 0xff, 0xff, 0xff, 0xff]).await.unwrap();
-        assert!(message_read::<JoinRequest>(&mut b, MESSAGE_MAX).await.is_err());
+        assert!(read_message::<JoinRequest>(&mut b, MESSAGE_MAX).await.is_err());
     }
 }

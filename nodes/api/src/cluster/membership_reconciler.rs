@@ -13,8 +13,8 @@
 
 use crate::Log;
 use crate::base::problem::Problem;
-use crate::cluster::transport::{HANDSHAKE_TIME, TlsTransport};
-use crate::cluster::voter_client::keys_hand_over;
+use crate::cluster::transport::{HANDSHAKE_TIMEOUT, TlsTransport};
+use crate::cluster::voter_client::hand_over_keys;
 use crate::security::ca::Host;
 use crate::security::cluster_keys::ClusterKeyStore;
 use crate::security::key_files::Keys;
@@ -29,17 +29,17 @@ use tokio::time::{Instant, sleep, timeout};
 /// Maximum number of voters.
 pub const VOTERS_MAX: usize = 5;
 /// A learner within this many entries of the leader has caught up.
-pub const CAUGHT_UP: u64 = 1_000;
+pub const LAG_MAX: u64 = 1_000;
 /// A learner that has not responded for this many milliseconds is not promoted.
-const ANSWERED_MS: u64 = 2_000;
+const LAST_SEEN_MAX_MS: u64 = 2_000;
 /// Interval between reconciliations.
-const TICK: Duration = Duration::from_millis(500);
+const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay after a failed step.
-const REST: Duration = Duration::from_secs(3);
+const RETRY_DELAY: Duration = Duration::from_secs(3);
 /// Announced addresses that were unreachable are retried after this time.
-const AGAIN: Duration = Duration::from_secs(10);
+const ADDRESS_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout of a step.
-const STEP_TIME: Duration = Duration::from_secs(10);
+const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The remedy for a member whose state has diverged.
 pub const DIVERGED: &str = "this member's state has diverged from the leader's; stop it, then run `cvlan-api rebuild` \
@@ -58,7 +58,7 @@ pub enum Step {
 
 /// A member of the Raft configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct InRaft {
+pub struct RaftMember {
     pub address: String,
     pub voter: bool,
     /// It is responsive and close to the leader, so it could be promoted.
@@ -66,11 +66,11 @@ pub struct InRaft {
 }
 
 /// Plans the next steps. `log` holds the log's members with their announced addresses, and `raft`
-/// holds Raft's members. `waits` is true for members whose last promotion failed.
+/// holds Raft's members. `has_failed` is true for members whose last promotion failed.
 pub fn steps(
     log: &BTreeMap<u64, String>,
-    raft: &BTreeMap<u64, InRaft>,
-    waits: impl Fn(u64) -> bool,
+    raft: &BTreeMap<u64, RaftMember>,
+    has_failed: impl Fn(u64) -> bool,
 ) -> Vec<Step> {
     let differs = |id: &u64, address: &String| raft.get(id).is_none_or(|m| m.address != *address);
     let added = log.iter().filter(|(id, address)| !address.is_empty() && differs(id, address));
@@ -83,12 +83,12 @@ pub fn steps(
         let ready = raft.iter().filter(|(_, m)| !m.voter && m.caught_up).map(|(id, _)| *id);
         // Members whose promotion failed are tried only if there are no others. They then go first,
         // because promoting only one of a pair is useless.
-        let (failed, mut chosen): (Vec<u64>, Vec<u64>) = ready.partition(|id| waits(*id));
+        let (failed, mut chosen): (Vec<u64>, Vec<u64>) = ready.partition(|id| has_failed(*id));
         let wanted = if voters % 2 == 1 { 2 } else { 1 };
         chosen.truncate(wanted);
-        let lacking = wanted - chosen.len();
-        if voters + wanted <= VOTERS_MAX && failed.len() >= lacking {
-            steps.extend(failed.iter().take(lacking).chain(&chosen).map(|id| Step::Promote(*id)));
+        let missing = wanted - chosen.len();
+        if voters + wanted <= VOTERS_MAX && failed.len() >= missing {
+            steps.extend(failed.iter().take(missing).chain(&chosen).map(|id| Step::Promote(*id)));
         }
     }
     steps
@@ -96,19 +96,19 @@ pub fn steps(
 
 /// Learners whose promotion failed, with the reason.
 #[derive(Default)]
-pub struct Waiting(Mutex<BTreeMap<u64, String>>);
+pub struct BlockedPromotions(Mutex<BTreeMap<u64, String>>);
 
-impl Waiting {
+impl BlockedPromotions {
     /// Returns why this member is not a voter; empty if no obstacle is known.
-    pub fn why(&self, id: u64) -> String {
+    pub fn reason(&self, id: u64) -> String {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&id).cloned().unwrap_or_default()
     }
 
     fn is_waiting(&self, id: u64) -> bool {
-        !self.why(id).is_empty()
+        !self.reason(id).is_empty()
     }
 
-    fn note(&self, id: u64, outcome: &Result<(), Problem>) {
+    fn record(&self, id: u64, outcome: &Result<(), Problem>) {
         let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match outcome {
             Ok(()) => waiting.remove(&id),
@@ -134,9 +134,9 @@ pub async fn promote(
         return Err(MemberError::Unknown(id).into());
     }
     if !members.voters.iter().any(|set| set.contains(&id)) {
-        let secrets = cluster_keys.need()?;
+        let secrets = cluster_keys.require()?;
         log.promotable(id).await?;
-        keys_hand_over(log, transport, &secrets, id).await?;
+        hand_over_keys(log, transport, &secrets, id).await?;
     }
     Ok(log.promote(id).await?)
 }
@@ -144,54 +144,63 @@ pub async fn promote(
 /// Announced addresses at which members are unreachable. Raft keeps the previous ones. Adopting
 /// unverified addresses could cut off one member after another, as after restarts with a missing
 /// flag.
-struct Untrue {
+struct UnreachableAddresses {
     addresses: BTreeMap<u64, String>,
     /// When the last of them was probed.
-    tried: Instant,
+    last_probed: Instant,
 }
 
-impl Untrue {
+impl UnreachableAddresses {
     fn none() -> Self {
-        Self { addresses: BTreeMap::new(), tried: Instant::now() }
+        Self { addresses: BTreeMap::new(), last_probed: Instant::now() }
     }
 
     /// Chooses between a member's announced address and the one in Raft.
     fn choose(&self, id: u64, announced: &str, raft: Option<&String>) -> String {
-        let untrue = self.addresses.get(&id).is_some_and(|untrue| untrue == announced);
-        raft.filter(|_| untrue).map_or(announced, String::as_str).to_owned()
+        let unreachable =
+            self.addresses.get(&id).is_some_and(|unreachable| unreachable == announced);
+        raft.filter(|_| unreachable).map_or(announced, String::as_str).to_owned()
     }
 
     /// Verifies that a member is reachable at a new address before Raft adopts it.
-    async fn moved(&mut self, id: u64, address: &str, log: &Log, transport: &TlsTransport) -> bool {
+    async fn verify_address(
+        &mut self,
+        id: u64,
+        address: &str,
+        log: &Log,
+        transport: &TlsTransport,
+    ) -> bool {
         let members = log.head().members.clone();
         let Some(before) = members.addresses.get(&id) else { return true };
         let others = members.addresses.iter().filter(|(other, _)| **other != id);
-        let why = if is_here(address) && others.into_iter().any(|(_, address)| !is_here(address)) {
+        let reason = if is_loopback(address)
+            && others.into_iter().any(|(_, address)| !is_loopback(address))
+        {
             "the address is reachable only from its own machine".to_owned()
         } else if id == log.status().member {
             return true;
         } else {
-            match timeout(HANDSHAKE_TIME, transport.ask(id, address)).await {
+            match timeout(HANDSHAKE_TIMEOUT, transport.connect_voter(id, address)).await {
                 Ok(Ok(_)) => return true,
                 Ok(Err(error)) => error.to_string(),
-                Err(late) => late.to_string(),
+                Err(elapsed) => elapsed.to_string(),
             }
         };
         tracing::warn!(
             member = id,
             address,
             before,
-            why,
+            reason,
             "a cluster member announces an address at which it is unreachable"
         );
         self.addresses.insert(id, address.to_owned());
-        self.tried = Instant::now();
+        self.last_probed = Instant::now();
         false
     }
 }
 
 /// Returns true if HOST:PORT is a loopback address.
-fn is_here(address: &str) -> bool {
+fn is_loopback(address: &str) -> bool {
     match address.rsplit_once(':').map(|(host, _)| Host::of(host)) {
         Some(Host::Address(ip)) => ip.is_loopback(),
         Some(Host::Name(name)) => name == "localhost",
@@ -210,55 +219,55 @@ pub struct Reconciler {
     /// The keys that are handed to new voters.
     pub cluster_keys: Arc<ClusterKeyStore>,
     /// Shared with the status API.
-    pub waiting: Arc<Waiting>,
+    pub waiting: Arc<BlockedPromotions>,
 }
 
 /// Runs the reconciler until it is dropped.
-pub async fn keep(keeper: Reconciler) {
-    let Reconciler { log, keys, transport, cluster_keys, waiting } = keeper;
-    let (mut kept, mut told) = (keys.members().unwrap_or_default(), false);
-    let mut untrue = Untrue::none();
+pub async fn run_reconciler(reconciler: Reconciler) {
+    let Reconciler { log, keys, transport, cluster_keys, waiting } = reconciler;
+    let (mut saved, mut is_reported) = (keys.members().unwrap_or_default(), false);
+    let mut unreachable = UnreachableAddresses::none();
     loop {
-        sleep(TICK).await;
-        transport.announced(announced(&log.head().machine).collect());
+        sleep(RECONCILE_INTERVAL).await;
+        transport.announced(announced(&log.head().state).collect());
         let now = &log.head().members.addresses;
-        if *now != kept && !now.is_empty() {
-            kept.clone_from(now);
+        if *now != saved && !now.is_empty() {
+            saved.clone_from(now);
             if let Err(error) = keys.members_write(now) {
                 tracing::warn!(%error, "cannot save the cluster members' addresses");
             }
         }
-        if let Some(seq) = log.status().diverged.filter(|_| !told) {
-            told = true;
+        if let Some(seq) = log.status().diverged.filter(|_| !is_reported) {
+            is_reported = true;
             tracing::error!(seq, "{DIVERGED}");
         }
-        if untrue.tried.elapsed() >= AGAIN {
-            untrue = Untrue::none();
+        if unreachable.last_probed.elapsed() >= ADDRESS_RETRY_INTERVAL {
+            unreachable = UnreachableAddresses::none();
         }
-        let steps = due(&log, &waiting, &untrue);
+        let steps = pending_steps(&log, &waiting, &unreachable);
         if steps.is_empty() {
             waiting.clear();
         }
         let mut failed = false;
         for step in steps {
             if let Step::Learner(id, address) = &step
-                && !untrue.moved(*id, address, &log, &transport).await
+                && !unreachable.verify_address(*id, address, &log, &transport).await
             {
                 continue;
             }
-            let take = async {
+            let apply_step = async {
                 match &step {
                     Step::Learner(id, address) => Ok(log.learner_add(*id, address.clone()).await?),
                     Step::Promote(id) => {
                         let outcome = promote(&log, &transport, &cluster_keys, *id).await;
-                        waiting.note(*id, &outcome);
+                        waiting.record(*id, &outcome);
                         outcome
                     }
                     Step::Remove(id) => Ok(log.member_remove(*id).await?),
                 }
             };
-            let done: Result<Result<(), Problem>, _> = timeout(STEP_TIME, take).await;
-            match &done {
+            let result: Result<Result<(), Problem>, _> = timeout(STEP_TIMEOUT, apply_step).await;
+            match &result {
                 Ok(Ok(())) => tracing::info!("membership: {step:?}"),
                 Ok(Err(problem)) => {
                     tracing::warn!(code = problem.code, detail = %problem.detail, "membership: {step:?} failed");
@@ -266,11 +275,11 @@ pub async fn keep(keeper: Reconciler) {
                 Err(_) => {
                     tracing::warn!("membership: {step:?} timed out");
                     if let Step::Promote(id) = &step {
-                        waiting.note(*id, &Err(late(*id)));
+                        waiting.record(*id, &Err(promotion_timeout(*id)));
                     }
                 }
             }
-            if !matches!(done, Ok(Ok(()))) {
+            if !matches!(result, Ok(Ok(()))) {
                 failed = true;
                 // Promoting only one of a pair is worse than none. Additions and removals are
                 // independent of each other.
@@ -280,23 +289,27 @@ pub async fn keep(keeper: Reconciler) {
             }
         }
         if failed {
-            sleep(REST).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 }
 
 /// The error for a promotion that timed out. Other learners are preferred next time.
-fn late(id: u64) -> Problem {
+fn promotion_timeout(id: u64) -> Problem {
     let detail = format!("member {id} did not accept the keys or the promotion in time");
-    Problem::later(StatusCode::SERVICE_UNAVAILABLE, "keys_not_handed_over", detail, 3)
+    Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, "keys_not_handed_over", detail, 3)
 }
 
 /// Returns the log's current members with their announced addresses.
 fn announced(state: &State) -> impl Iterator<Item = (u64, String)> {
-    state.members.values().filter(|m| m.is_in()).map(|m| (m.id.0, m.address().to_owned()))
+    state.members.values().filter(|m| m.has_joined()).map(|m| (m.id.0, m.address().to_owned()))
 }
 
-fn due(log: &Log, waiting: &Waiting, untrue: &Untrue) -> Vec<Step> {
+fn pending_steps(
+    log: &Log,
+    waiting: &BlockedPromotions,
+    unreachable: &UnreachableAddresses,
+) -> Vec<Step> {
     let status = log.status();
     let head = log.head();
     // During a joint consensus there are two sets of voters.
@@ -304,11 +317,13 @@ fn due(log: &Log, waiting: &Waiting, untrue: &Untrue) -> Vec<Step> {
     if !status.writable {
         return Vec::new();
     }
-    let wanted = announced(&head.machine)
-        .map(|(id, address)| (id, untrue.choose(id, &address, head.members.addresses.get(&id))))
+    let wanted = announced(&head.state)
+        .map(|(id, address)| {
+            (id, unreachable.choose(id, &address, head.members.addresses.get(&id)))
+        })
         .collect();
     let now = head.members.addresses.iter().map(|(id, address)| {
-        let member = InRaft {
+        let member = RaftMember {
             address: address.clone(),
             voter: voters.contains(id),
             caught_up: caught_up(&status, *id),
@@ -321,8 +336,8 @@ fn due(log: &Log, waiting: &Waiting, untrue: &Untrue) -> Vec<Step> {
 fn caught_up(status: &Status, id: u64) -> bool {
     let peer = status.peers.iter().find(|p| p.id == id);
     peer.is_some_and(|p| {
-        p.behind.is_some_and(|b| b <= CAUGHT_UP)
-            && p.answered_ms.is_some_and(|ms| ms <= ANSWERED_MS)
+        p.behind.is_some_and(|b| b <= LAG_MAX)
+            && p.last_response_ms.is_some_and(|ms| ms <= LAST_SEEN_MAX_MS)
     })
 }
 
@@ -332,38 +347,40 @@ mod tests {
 
     /// "1v" is a voter, "2l" a learner that has caught up, and "3s" a slow one. The suffix "=b"
     /// puts it at address b.
-    fn raft(text: &str) -> BTreeMap<u64, InRaft> {
+    fn raft(text: &str) -> BTreeMap<u64, RaftMember> {
         let member = |word: &str| {
             let (word, address) = word.split_once('=').unwrap_or((word, "a"));
             let (id, kind) = word.split_at(word.len() - 1);
             let member =
-                InRaft { address: address.into(), voter: kind == "v", caught_up: kind == "l" };
+                RaftMember { address: address.into(), voter: kind == "v", caught_up: kind == "l" };
             (id.parse().unwrap(), member)
         };
         text.split_whitespace().map(member).collect()
     }
 
     #[test]
-    fn an_address_that_is_not_true_does_not_count_and_another_one_does() {
-        let untrue =
-            Untrue { addresses: BTreeMap::from([(2, "b:1".to_owned())]), ..Untrue::none() };
+    fn unreachable_address_is_ignored_until_it_changes() {
+        let unreachable = UnreachableAddresses {
+            addresses: BTreeMap::from([(2, "b:1".to_owned())]),
+            ..UnreachableAddresses::none()
+        };
         let raft = "a:1".to_owned();
-        for (id, announced, raft, due) in [
+        for (id, announced, raft, pending_steps) in [
             (2, "b:1", Some(&raft), "a:1"),
             (2, "c:1", Some(&raft), "c:1"),
             (3, "b:1", Some(&raft), "b:1"),
             (2, "b:1", None, "b:1"),
         ] {
-            assert_eq!(untrue.choose(id, announced, raft), due, "{id} {announced}");
+            assert_eq!(unreachable.choose(id, announced, raft), pending_steps, "{id} {announced}");
         }
         let here =
             ["127.0.0.1:8445", "[::1]:8445", "localhost:1", "10.0.0.1:8445", "m1.example:8445"]
-                .map(is_here);
+                .map(is_loopback);
         assert_eq!(here, [true, true, true, false, false]);
     }
 
     #[test]
-    fn what_is_to_be_done() {
+    fn membership_steps_are_planned() {
         let learner = |id| Step::Learner(id, "a".into());
         for (log, in_raft, wanted) in [
             (vec![1], "1v", vec![]),

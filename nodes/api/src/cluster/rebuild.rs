@@ -20,14 +20,14 @@ use crate::base::pem;
 use crate::base::problem::Problem;
 use crate::base::random::{bytes, uuid};
 use crate::cluster::join::{
-    ANSWER_TIME, JoinError, MESSAGE_MAX, QUESTION_TIME, ask, given, gives, message_read,
-    message_write, refused,
+    JoinError, MESSAGE_MAX, REQUEST_TIMEOUT, RESPONSE_TIMEOUT, build_response, read_message,
+    rejection_response, request_with_retry, verify_response, write_message,
 };
 use crate::cluster::runtime_error::open_hint;
 use crate::cluster::transport::{REBUILD, client_config};
-use crate::security::ca::{CaError, Csr, Live, LiveCa, MemberPeer};
+use crate::security::ca::{CaError, Csr, LiveCa, LiveCertificate, MemberPeer};
 use crate::security::cluster_keys::{ClusterKeyStore, Secrets};
-use crate::security::identity::{IdentityError, ca_kept, certified, own_key};
+use crate::security::identity::{IdentityError, certified, load_ca, own_key};
 use crate::security::key_files::{Identity, Keys, KeysError};
 use cvlan_core::id::{CommandId, MemberId};
 use cvlan_core::member::{MemberCommand, Rebuild, address_check, rebuild as state_of, secret_hash};
@@ -46,18 +46,18 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
 /// How long the other members are retried, which allows for a leader election.
-const ASK_TIME: Duration = Duration::from_secs(20);
+const PEER_REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// A member that was last seen within this many milliseconds counts as running.
-const SILENT_MS: u64 = 2_500;
+const RUNNING_WITHIN_MS: u64 = 2_500;
 /// The files that a rebuild moves aside, in order. Without log/ the directory no longer belongs to
 /// a member.
-const ASIDE: [&str; 8] =
+const MOVED_FILES: [&str; 8] =
     ["snapshots", "tiles", "notes", "past", "views.db-wal", "views.db-shm", "views.db", "log"];
 /// Name of the state file in keys/.
 const FILE: &str = "rebuild";
 
 /// The options of a rebuild.
-pub struct Asked<'a> {
+pub struct RebuildOptions<'a> {
     /// The data directory.
     pub data: &'a Path,
     /// The HOST:PORT to advertise to other members; `None` keeps the current one.
@@ -73,7 +73,7 @@ pub struct Asked<'a> {
 pub enum RebuildError {
     /// A dry run, with a description of its effect.
     #[error("{0}")]
-    Look(String),
+    DryRun(String),
     /// The directory has no member identity.
     #[error("{0} is not a cluster member's data directory: there is nothing to rebuild")]
     NoMember(String),
@@ -85,7 +85,7 @@ pub enum RebuildError {
     Address(String),
     /// The cluster rejected the rebuild.
     #[error("the cluster rejected the rebuild: {detail} ({code})")]
-    Refused {
+    Rejected {
         /// Stable, snake_case.
         code: String,
         /// What happened and what to do.
@@ -125,11 +125,11 @@ impl RebuildError {
     /// Returns the stable error code; the cluster's own if it sent one.
     pub fn code(&self) -> &str {
         match self {
-            Self::Look(_) => "rebuild_not_confirmed",
+            Self::DryRun(_) => "rebuild_not_confirmed",
             Self::NoMember(_) => "folder_no_member",
             Self::NoAddress => "rebuild_without_address",
             Self::Address(_) => "address_invalid",
-            Self::Refused { code, .. } => code,
+            Self::Rejected { code, .. } => code,
             Self::Io { .. } | Self::Open(_) => "data_folder_io",
             Self::Identity(e) => e.code(),
             Self::Join(e) => e.code(),
@@ -139,13 +139,13 @@ impl RebuildError {
     /// Returns the remedy.
     pub fn hint(&self) -> &'static str {
         match self {
-            Self::Look(_) => "nothing was changed",
+            Self::DryRun(_) => "nothing was changed",
             Self::NoMember(_) => "specify the member's --data-dir",
             Self::NoAddress => {
                 "specify one with --from HOST:8445; if this is the only member, restore a backup instead"
             }
             Self::Address(_) => "specify a cluster member with --from HOST:8445",
-            Self::Refused { code, .. } => match code.as_str() {
+            Self::Rejected { code, .. } => match code.as_str() {
                 "quorum_would_be_lost" => {
                     "start the other members first: the voters must have a quorum without this one"
                 }
@@ -184,12 +184,12 @@ impl RebuildState {
     }
 
     /// Returns the state of an interrupted rebuild, or a new one.
-    fn resumed(keys: &Keys, member: u64) -> Result<Self, KeysError> {
-        let begun = keys.json_read::<Self>(FILE)?.filter(|begun| begun.from == member);
-        Ok(match begun {
+    fn load_or_new(keys: &Keys, member: u64) -> Result<Self, KeysError> {
+        let progress = keys.json_read::<Self>(FILE)?.filter(|progress| progress.from == member);
+        Ok(match progress {
             // Some files may already have been moved there.
-            Some(begun) if begun.to.is_some() => begun,
-            Some(begun) => Self { aside: Self::new(member).aside, ..begun },
+            Some(progress) if progress.to.is_some() => progress,
+            Some(progress) => Self { aside: Self::new(member).aside, ..progress },
             None => Self::new(member),
         })
     }
@@ -197,94 +197,107 @@ impl RebuildState {
 
 /// Returns true if the cluster has assigned a new id that this directory does not have yet. The
 /// member must not start then.
-pub fn half_done(keys: &Keys) -> Result<bool, KeysError> {
-    let to = keys.json_read::<RebuildState>(FILE)?.and_then(|begun| begun.to);
+pub fn is_unfinished(keys: &Keys) -> Result<bool, KeysError> {
+    let to = keys.json_read::<RebuildState>(FILE)?.and_then(|progress| progress.to);
     Ok(to.is_some() && to != keys.identity()?.map(|identity| identity.member))
 }
 
 /// Rebuilds the member, or describes the effect in a dry run. `report` is called for each step.
-pub async fn rebuild(asked: Asked<'_>, say: impl Fn(&str)) -> Result<(), RebuildError> {
-    let no_member = || RebuildError::NoMember(asked.data.display().to_string());
-    if !asked.data.join("keys").is_dir() {
+pub async fn rebuild(
+    options: RebuildOptions<'_>,
+    report: impl Fn(&str),
+) -> Result<(), RebuildError> {
+    let no_member = || RebuildError::NoMember(options.data.display().to_string());
+    if !options.data.join("keys").is_dir() {
         return Err(no_member());
     }
     // A second call in the same process finds it already installed, which is fine.
     let _ = crate::base::tls::crypto_provider().install_default();
-    let _lock = FileDisk::open(asked.data)?;
-    let keys = Keys::open(asked.data)?;
-    let (Some(identity), Some(ca)) = (keys.identity()?, ca_kept(&keys)?) else {
+    let _lock = FileDisk::open(options.data)?;
+    let keys = Keys::open(options.data)?;
+    let (Some(identity), Some(ca)) = (keys.identity()?, load_ca(&keys)?) else {
         return Err(no_member());
     };
-    if !identity.settled && !asked.data.join("log").exists() && !half_done(&keys)? {
+    if !identity.settled && !options.data.join("log").exists() && !is_unfinished(&keys)? {
         // The member has not started since the last rebuild.
-        return done(&keys, identity.member, &say);
+        return finish(&keys, identity.member, &report);
     }
-    let mut begun = RebuildState::resumed(&keys, identity.member)?;
-    let addresses = addresses(&asked, &keys, identity.member)?;
+    let mut progress = RebuildState::load_or_new(&keys, identity.member)?;
+    let addresses = addresses(&options, &keys, identity.member)?;
     let key = own_key(&keys)?;
     let csr = CertificateParams::default().serialize_request(&key).map_err(CaError::from)?;
-    let secrets = Secrets::kept(&keys, &ca)?;
+    let secrets = Secrets::load(&keys, &ca)?;
     let signer = secrets.as_ref().map(|secrets| &*secrets.signer);
-    let shown = match (certified(&keys, &ca, signer, identity.member, now_ms()), begun.to) {
+    let certificate = match (certified(&keys, &ca, signer, identity.member, now_ms()), progress.to)
+    {
         // Killed between writing the new certificate and the new id.
-        (Err(IdentityError::Ended), Some(to)) => certified(&keys, &ca, signer, to, now_ms()),
-        (shown, _) => shown,
+        (Err(IdentityError::Expired), Some(to)) => certified(&keys, &ca, signer, to, now_ms()),
+        (certificate, _) => certificate,
     };
-    let own = Live::new(shown?);
+    let own = LiveCertificate::new(certificate?);
     let tls = client_config(&LiveCa::new(ca.clone())?, own, REBUILD).map_err(CaError::from)?;
     let request = RebuildRequest {
         epoch: identity.epoch.to_string(),
-        secret: begun.secret.clone().into_bytes(),
+        secret: progress.secret.clone().into_bytes(),
         csr: csr.der().to_vec(),
-        address: asked.address.unwrap_or_default().to_owned(),
+        address: options.address.unwrap_or_default().to_owned(),
         version: version::get().to_owned(),
-        look: !asked.yes,
+        look: !options.yes,
     };
-    if asked.yes {
-        keys.json_write(FILE, &begun)?;
+    if options.yes {
+        keys.json_write(FILE, &progress)?;
     }
-    say(&format!("1/4 contacting {}", addresses.join(", ")));
-    let response = match ask(tls, &addresses, &request, ASK_TIME).await {
-        Err(JoinError::Refused { code, detail }) => {
-            return Err(RebuildError::Refused { code, detail });
+    report(&format!("1/4 contacting {}", addresses.join(", ")));
+    let response = match request_with_retry(tls, &addresses, &request, PEER_REQUEST_TIMEOUT).await {
+        Err(JoinError::Rejected { code, detail }) => {
+            return Err(RebuildError::Rejected { code, detail });
         }
-        answered => answered?,
+        result => result?,
     };
-    if !asked.yes {
-        return Err(RebuildError::Look(meaning(asked.data, &identity, &begun, &response)));
+    if !options.yes {
+        return Err(RebuildError::DryRun(describe_dry_run(
+            options.data,
+            &identity,
+            &progress,
+            &response,
+        )));
     }
-    let given = given(response.member_id, &ca.spki_sha256(), &key, &response, now_ms())?;
-    say(&format!(
+    let given = verify_response(response.member_id, &ca.spki_sha256(), &key, &response, now_ms())?;
+    report(&format!(
         "2/4 {} is now member {}; id {} is permanently removed",
         response.name, response.member_id, identity.member
     ));
-    begun.to = Some(response.member_id);
-    keys.json_write(FILE, &begun)?;
-    let aside = asked.data.join(&begun.aside);
-    let kept = set_aside(asked.data, &aside)?;
-    say(&format!(
-        "3/4 moved {kept} bytes to {}; delete that directory once this member is a voter again",
+    progress.to = Some(response.member_id);
+    keys.json_write(FILE, &progress)?;
+    let aside = options.data.join(&progress.aside);
+    let moved_bytes = set_aside(options.data, &aside)?;
+    report(&format!(
+        "3/4 moved {moved_bytes} bytes to {}; delete that directory once this member is a voter again",
         aside.display()
     ));
-    given.keep(&keys)?;
-    done(&keys, response.member_id, &say)
+    given.persist(&keys)?;
+    finish(&keys, response.member_id, &report)
 }
 
-fn done(keys: &Keys, member: u64, say: &impl Fn(&str)) -> Result<(), RebuildError> {
+fn finish(keys: &Keys, member: u64, report: &impl Fn(&str)) -> Result<(), RebuildError> {
     keys.remove(FILE)?;
-    say(&format!(
+    report(&format!(
         "4/4 member {member} is ready: start cvlan-api as usual; it catches up as a learner and \
          becomes a voter automatically (`cvlanctl cluster status`)"
     ));
     Ok(())
 }
 
-fn addresses(asked: &Asked<'_>, keys: &Keys, own: u64) -> Result<Vec<String>, RebuildError> {
-    for address in asked.from {
+fn addresses(
+    options: &RebuildOptions<'_>,
+    keys: &Keys,
+    own: u64,
+) -> Result<Vec<String>, RebuildError> {
+    for address in options.from {
         address_check(address).map_err(|r| RebuildError::Address(r.detail))?;
     }
-    if !asked.from.is_empty() {
-        return Ok(asked.from.to_vec());
+    if !options.from.is_empty() {
+        return Ok(options.from.to_vec());
     }
     let others =
         keys.members()?.into_iter().filter(|(id, address)| *id != own && !address.is_empty());
@@ -292,13 +305,13 @@ fn addresses(asked: &Asked<'_>, keys: &Keys, own: u64) -> Result<Vec<String>, Re
     if others.is_empty() { Err(RebuildError::NoAddress) } else { Ok(others) }
 }
 
-fn meaning(
+fn describe_dry_run(
     data: &Path,
     identity: &Identity,
-    begun: &RebuildState,
+    progress: &RebuildState,
     response: &JoinResponse,
 ) -> String {
-    let bytes: u64 = ASIDE.iter().map(|name| size(&data.join(name))).sum();
+    let bytes: u64 = MOVED_FILES.iter().map(|name| size(&data.join(name))).sum();
     if response.member_id != identity.member {
         return format!(
             "a rebuild is in progress: {} is now member {}; pass --yes to finish it",
@@ -310,31 +323,31 @@ fn meaning(
          and its name rejoins under a new id. The local data ({bytes} bytes: log, snapshots, \
          views) is moved to {}, and the new log needs as much free space again. Pass --yes to \
          proceed",
-        response.name, identity.epoch, identity.member, begun.aside
+        response.name, identity.epoch, identity.member, progress.aside
     )
 }
 
 /// Moves aside the files that a rebuild replaces, and returns their size. Files moved earlier stay
 /// there.
 fn set_aside(data: &Path, aside: &Path) -> Result<u64, RebuildError> {
-    let failed = |path: &Path| {
+    let io_error = |path: &Path| {
         let what = path.display().to_string();
         move |source| RebuildError::Io { what, source }
     };
-    fs::create_dir_all(aside).map_err(failed(aside))?;
-    for name in ASIDE {
+    fs::create_dir_all(aside).map_err(io_error(aside))?;
+    for name in MOVED_FILES {
         let from = data.join(name);
         match fs::rename(&from, aside.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(failed(&from)(error));
+                return Err(io_error(&from)(error));
             }
             Ok(()) | Err(_) => {}
         }
     }
-    for folder in [aside, data] {
-        fs::File::open(folder).and_then(|folder| folder.sync_all()).map_err(failed(folder))?;
+    for dir in [aside, data] {
+        fs::File::open(dir).and_then(|dir| dir.sync_all()).map_err(io_error(dir))?;
     }
-    Ok(ASIDE.iter().map(|name| size(&aside.join(name))).sum())
+    Ok(MOVED_FILES.iter().map(|name| size(&aside.join(name))).sum())
 }
 
 /// Returns the size of a file or directory tree in bytes; 0 if it does not exist.
@@ -355,24 +368,29 @@ pub async fn serve(
     source: IpAddr,
 ) -> io::Result<()> {
     let request: RebuildRequest =
-        timeout(QUESTION_TIME, message_read(&mut stream, MESSAGE_MAX)).await??;
-    let (member, look) = (peer.member, request.look);
-    let response = match timeout(ANSWER_TIME, anew(log, cluster_keys, &peer, request, source)).await
-    {
-        Ok(Ok(response)) => response,
-        Ok(Err(problem)) => refused(problem.code, &problem.detail),
-        Err(_) => refused("no_leader", "the cluster did not commit the change in time; try again"),
-    };
+        timeout(REQUEST_TIMEOUT, read_message(&mut stream, MESSAGE_MAX)).await??;
+    let (member, dry_run) = (peer.member, request.look);
+    let response =
+        match timeout(RESPONSE_TIMEOUT, rebuild_member(log, cluster_keys, &peer, request, source))
+            .await
+        {
+            Ok(Ok(response)) => response,
+            Ok(Err(problem)) => rejection_response(problem.code, &problem.detail),
+            Err(_) => rejection_response(
+                "no_leader",
+                "the cluster did not commit the change in time; try again",
+            ),
+        };
     if !response.refused.is_empty() {
         tracing::warn!(member, %source, code = response.refused, "rejected a rebuild request");
-    } else if !look {
+    } else if !dry_run {
         tracing::warn!(member, now = response.member_id, %source, "rebuilt a cluster member");
     }
-    timeout(QUESTION_TIME, message_write(&mut stream, &response)).await??;
+    timeout(REQUEST_TIMEOUT, write_message(&mut stream, &response)).await??;
     stream.shutdown().await
 }
 
-async fn anew(
+async fn rebuild_member(
     log: &Log,
     cluster_keys: &ClusterKeyStore,
     peer: &MemberPeer,
@@ -380,7 +398,7 @@ async fn anew(
     source: IpAddr,
 ) -> Result<JoinResponse, Problem> {
     // Check this before anything is removed.
-    cluster_keys.need_voting(log)?;
+    cluster_keys.require_voter(log)?;
     let csr = Csr::read(&pem::encode("CERTIFICATE REQUEST", &request.csr))?;
     if csr.key_sha256 != peer.key_sha256 {
         return Err(Problem::invalid(
@@ -403,8 +421,8 @@ async fn anew(
         );
         return Err(Problem::new(StatusCode::CONFLICT, "epoch_other", detail));
     }
-    if let Rebuild::Due(name) = state_of(&head.machine, id, &peer.key_sha256, &secret_hash)? {
-        silent(log, id)?;
+    if let Rebuild::Due(name) = state_of(&head.state, id, &peer.key_sha256, &secret_hash)? {
+        ensure_stopped(log, id)?;
         if request.look {
             return Ok(JoinResponse {
                 member_id: id.0,
@@ -422,19 +440,19 @@ async fn anew(
         log.linearize().await?;
     }
     let head = log.head();
-    match state_of(&head.machine, id, &peer.key_sha256, &secret_hash)? {
+    match state_of(&head.state, id, &peer.key_sha256, &secret_hash)? {
         // The new member has since started and voted, and the caller has none of that state.
-        Rebuild::Done(now) if head.members.voters.iter().any(|set| set.contains(&now.0)) => {
+        Rebuild::Done(new_id) if head.members.voters.iter().any(|set| set.contains(&new_id.0)) => {
             let detail = format!(
-                "this member was already rebuilt as member {now}, which is a voter: this data \
+                "this member was already rebuilt as member {new_id}, which is a voter: this data \
                  directory is an old copy"
             );
             Err(Problem::new(StatusCode::CONFLICT, "member_rebuilt", detail))
         }
-        Rebuild::Done(now) => {
+        Rebuild::Done(new_id) => {
             let name =
-                head.machine.members.get(&now).map(|m| m.name.to_string()).unwrap_or_default();
-            Ok(JoinResponse { name, ..gives(log, cluster_keys, now, &csr)? })
+                head.state.members.get(&new_id).map(|m| m.name.to_string()).unwrap_or_default();
+            Ok(JoinResponse { name, ..build_response(log, cluster_keys, new_id, &csr)? })
         }
         Rebuild::Due(_) => Err(MemberError::OutcomeUnknown.into()),
     }
@@ -442,13 +460,18 @@ async fn anew(
 
 /// Fails if the member is still running. Known limit: a voter that has just started has not seen
 /// any other member yet, and mistakes a running one for a stopped one.
-fn silent(log: &Log, id: MemberId) -> Result<(), Problem> {
+fn ensure_stopped(log: &Log, id: MemberId) -> Result<(), Problem> {
     let status = log.status();
     let peer = status.peers.iter().find(|p| p.id == id.0);
     let itself = status.member == id.0;
-    if itself || peer.and_then(|p| p.heard_ms).is_some_and(|ms| ms <= SILENT_MS) {
+    if itself || peer.and_then(|p| p.last_seen_ms).is_some_and(|ms| ms <= RUNNING_WITHIN_MS) {
         let detail = format!("member {id} is running, or was a moment ago; stop it first");
-        return Err(Problem::later(StatusCode::SERVICE_UNAVAILABLE, "member_alive", detail, 3));
+        return Err(Problem::retry_later(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "member_alive",
+            detail,
+            3,
+        ));
     }
     Ok(())
 }
@@ -459,12 +482,12 @@ mod tests {
     use cvlan_core::id::Epoch;
 
     #[test]
-    fn what_is_set_aside_is_all_there_also_after_a_loss_in_between() {
+    fn set_aside_is_complete_even_after_an_interruption() {
         let dir = tempfile::tempdir().unwrap();
         let (data, aside) = (dir.path(), dir.path().join("aside"));
-        for folder in ["log", "snapshots", "keys"] {
-            fs::create_dir(data.join(folder)).unwrap();
-            fs::write(data.join(folder).join("a"), folder).unwrap();
+        for dir in ["log", "snapshots", "keys"] {
+            fs::create_dir(data.join(dir)).unwrap();
+            fs::write(data.join(dir).join("a"), dir).unwrap();
         }
         fs::write(data.join("views.db"), "views").unwrap();
         // A rebuild that was interrupted after moving the views.
@@ -488,7 +511,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_starts_between_the_new_id_and_the_end() {
+    fn member_does_not_start_during_an_unfinished_rebuild() {
         let dir = tempfile::tempdir().unwrap();
         let keys = Keys::open(dir.path()).unwrap();
         let is = |member| {
@@ -500,19 +523,19 @@ mod tests {
             })
         };
         is(6).unwrap();
-        assert!(!half_done(&keys).unwrap());
-        let mut begun = RebuildState::new(6);
-        keys.json_write(FILE, &begun).unwrap();
-        assert!(!half_done(&keys).unwrap(), "the others may have said nothing, or no");
-        begun.to = Some(57);
-        keys.json_write(FILE, &begun).unwrap();
-        assert!(half_done(&keys).unwrap());
+        assert!(!is_unfinished(&keys).unwrap());
+        let mut progress = RebuildState::new(6);
+        keys.json_write(FILE, &progress).unwrap();
+        assert!(!is_unfinished(&keys).unwrap(), "the others may have said nothing, or no");
+        progress.to = Some(57);
+        keys.json_write(FILE, &progress).unwrap();
+        assert!(is_unfinished(&keys).unwrap());
         is(57).unwrap();
-        assert!(!half_done(&keys).unwrap(), "it only was not tidied up");
+        assert!(!is_unfinished(&keys).unwrap(), "it only was not tidied up");
         assert!(
-            begun.aside.starts_with("set-aside-20") && begun.aside.ends_with('Z'),
+            progress.aside.starts_with("set-aside-20") && progress.aside.ends_with('Z'),
             "{}",
-            begun.aside
+            progress.aside
         );
     }
 }

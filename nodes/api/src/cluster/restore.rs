@@ -9,15 +9,15 @@
 
 use crate::base::clock::now_ms;
 use crate::base::random::uuid;
-use crate::cluster::backup_file::{BackupError, Reader, check, restored as entry_restored};
+use crate::cluster::backup_file::{BackupError, Reader, check, to_restored as entry_restored};
 use crate::security::ca::MachineCas;
 use crate::security::cluster_keys::Secrets;
-use crate::security::identity::ca_kept;
+use crate::security::identity::load_ca;
 use crate::security::key_files::{Identity, Keys, KeysError};
 use cvlan_core::id::{Epoch, MemberId};
 use cvlan_core::log::backup::BackupReport;
 use cvlan_core::log::note::Verifier;
-use cvlan_core::rules::HEALTH_LEVEL;
+use cvlan_core::rules::LEVEL_7;
 use cvlan_core::{Rules, State};
 use cvlan_raft::{FileDisk, LogStore, OpenError, Options, restore};
 use openraft_rt_tokio::TokioRuntime;
@@ -25,7 +25,7 @@ use std::ffi::OsString;
 use std::path::Path;
 
 /// The staging directory.
-const RESTORING: &str = ".restoring";
+const STAGING_DIR: &str = ".restoring";
 /// The lock file of a data directory.
 const LOCK: &str = "lock";
 /// The entries that are moved into place before the keys, and are useless without them.
@@ -41,25 +41,22 @@ pub enum RestoreError {
     #[error(transparent)]
     Keys(#[from] KeysError),
     /// A required key file is missing.
-    #[error("{folder} lacks {what}: it must be a copy of a voter's keys/")]
-    Lacks {
+    #[error("{dir} lacks {what}: it must be a copy of a voter's keys/")]
+    MissingKeyFile {
         /// The given keys directory.
-        folder: String,
+        dir: String,
         /// The missing file.
         what: &'static str,
     },
     /// The keys belong to another log, or not to one of its members.
     #[error("{0}")]
-    OtherKeys(String),
+    KeyMismatch(String),
     /// The target directory is not empty.
     #[error("{0} is not empty: restore into an empty directory")]
     NotEmpty(String),
     /// An I/O error.
     #[error("{file}: {source}")]
-    Io {
-        file: String,
-        source: std::io::Error,
-    },
+    Io { file: String, source: std::io::Error },
     /// The log could not be created.
     #[error(transparent)]
     Log(#[from] OpenError),
@@ -82,121 +79,129 @@ fn io(path: &Path) -> impl Fn(std::io::Error) -> RestoreError {
 
 /// Restores a backup into a log of the given `store`. `verifiers` are the voters' keys that must
 /// have signed it; if empty, signatures are not checked.
-pub async fn restored(
+pub async fn restore_backup(
     from: &Path,
-    kept: &Path,
+    keys_dir: &Path,
     data: &Path,
     store: Option<LogStore>,
-    known: Vec<Verifier>,
+    verifiers: Vec<Verifier>,
 ) -> Result<Restored, RestoreError> {
-    let identity = identity(kept)?;
-    begun(data)?;
+    let identity = identity(keys_dir)?;
+    leftovers(data)?;
     // Verify before writing, so that a damaged backup changes nothing.
     let path = from.to_owned();
-    let checked = tokio::task::spawn_blocking(move || check(&path, known)).await;
+    let checked = tokio::task::spawn_blocking(move || check(&path, verifiers)).await;
     let backup = checked.map_err(|e| io(from)(std::io::Error::other(e)))??;
     let locked = FileDisk::open(data)?;
-    let beside = data.join(RESTORING);
+    let staging = data.join(STAGING_DIR);
     // Check again under the lock: another restore may have started meanwhile.
-    for name in begun(data)? {
-        removed(&data.join(name))?;
+    for name in leftovers(data)? {
+        remove_dir_if_exists(&data.join(name))?;
     }
-    removed(&beside)?;
-    let made = make((from, kept), &beside, store, identity.member, &backup).await;
-    let moved = made.and_then(|epoch| settle(&beside, data).map(|()| epoch));
+    remove_dir_if_exists(&staging)?;
+    let built = build_data_dir((from, keys_dir), &staging, store, identity.member, &backup).await;
+    let moved = built.and_then(|epoch| move_into_place(&staging, data).map(|()| epoch));
     if moved.is_err()
-        && let Ok(names) = begun(data)
+        && let Ok(names) = leftovers(data)
     {
-        names.iter().try_for_each(|name| removed(&data.join(name)))?;
+        names.iter().try_for_each(|name| remove_dir_if_exists(&data.join(name)))?;
     }
     // The staging directory has keys. It is removed last, because it marks the other entries as
     // leftovers.
-    removed(&beside)?;
+    remove_dir_if_exists(&staging)?;
     drop(locked);
     Ok(Restored { backup, member: identity.member, epoch: moved? })
 }
 
 /// Returns true if a restore into this directory was started but not finished. One that left only
 /// an empty staging directory counts as finished.
-pub fn half_done(data: &Path) -> Result<bool, RestoreError> {
-    let beside = data.join(RESTORING);
-    if names(&beside)?.iter().any(|name| name != LOCK)
-        || (beside.is_dir() && !data.join("keys").is_dir())
+pub fn is_unfinished(data: &Path) -> Result<bool, RestoreError> {
+    let staging = data.join(STAGING_DIR);
+    if list_dir(&staging)?.iter().any(|name| name != LOCK)
+        || (staging.is_dir() && !data.join("keys").is_dir())
     {
         return Ok(true);
     }
-    removed(&beside).map(|()| false)
+    remove_dir_if_exists(&staging).map(|()| false)
 }
 
 /// Lists a directory's entries; empty if it does not exist.
-fn names(folder: &Path) -> Result<Vec<OsString>, RestoreError> {
-    match std::fs::read_dir(folder) {
+fn list_dir(dir: &Path) -> Result<Vec<OsString>, RestoreError> {
+    match std::fs::read_dir(dir) {
         Ok(found) => found
             .map(|entry| Ok(entry?.file_name()))
             .collect::<std::io::Result<_>>()
-            .map_err(io(folder)),
+            .map_err(io(dir)),
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(e) => Err(io(folder)(e)),
+        Err(e) => Err(io(dir)(e)),
     }
 }
 
 /// Returns the entries that an interrupted restore has already moved into place. Fails if the
 /// directory contains anything else.
-fn begun(data: &Path) -> Result<Vec<OsString>, RestoreError> {
-    let there = names(data)?;
-    let again = there.iter().any(|name| name == RESTORING);
-    let moved = |name: &OsString| again && BEFORE_KEYS.iter().any(|moved| name == moved);
+fn leftovers(data: &Path) -> Result<Vec<OsString>, RestoreError> {
+    let entries = list_dir(data)?;
+    let has_staging = entries.iter().any(|name| name == STAGING_DIR);
+    let moved = |name: &OsString| has_staging && BEFORE_KEYS.iter().any(|moved| name == moved);
     // The root of a file system also has lost+found.
-    let own = |name: &OsString| name == RESTORING || name == LOCK || name == "lost+found";
-    match there.iter().all(|name| own(name) || moved(name)) {
-        true => Ok(there.into_iter().filter(moved).collect()),
+    let own = |name: &OsString| name == STAGING_DIR || name == LOCK || name == "lost+found";
+    match entries.iter().all(|name| own(name) || moved(name)) {
+        true => Ok(entries.into_iter().filter(moved).collect()),
         false => Err(RestoreError::NotEmpty(data.display().to_string())),
     }
 }
 
-fn removed(folder: &Path) -> Result<(), RestoreError> {
-    match std::fs::remove_dir_all(folder) {
-        Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(io(folder)(e)),
+fn remove_dir_if_exists(dir: &Path) -> Result<(), RestoreError> {
+    match std::fs::remove_dir_all(dir) {
+        Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(io(dir)(e)),
         Ok(()) | Err(_) => Ok(()),
     }
 }
 
 /// Builds a member's complete data directory. Known limit: the tests do not interrupt a restore at
 /// each write, as they do for a forced new cluster.
-async fn make(
-    (from, kept): (&Path, &Path),
-    folder: &Path,
+async fn build_data_dir(
+    (from, keys_dir): (&Path, &Path),
+    dir: &Path,
     store: Option<LogStore>,
     member: u64,
     backup: &BackupReport,
 ) -> Result<Epoch, RestoreError> {
-    std::fs::create_dir(folder).map_err(io(folder))?;
-    let keys = keys_copy(kept, folder)?;
-    let other = |e: &dyn std::fmt::Display| {
-        RestoreError::OtherKeys(format!("the keys do not match each other: {e}"))
+    std::fs::create_dir(dir).map_err(io(dir))?;
+    let keys = copy_keys(keys_dir, dir)?;
+    let mismatch = |e: &dyn std::fmt::Display| {
+        RestoreError::KeyMismatch(format!("the keys do not match each other: {e}"))
     };
-    let ca = ca_kept(&keys).map_err(|e| other(&e))?.ok_or_else(|| lacks(kept, "ca.pem"))?;
-    let secrets =
-        Secrets::kept(&keys, &ca).map_err(|e| other(&e))?.ok_or_else(|| lacks(kept, "cluster"))?;
+    let ca = load_ca(&keys)
+        .map_err(|e| mismatch(&e))?
+        .ok_or_else(|| missing_key_file(keys_dir, "ca.pem"))?;
+    let secrets = Secrets::load(&keys, &ca)
+        .map_err(|e| mismatch(&e))?
+        .ok_or_else(|| missing_key_file(keys_dir, "cluster"))?;
     let epoch = Epoch(uuid().into_bytes());
-    let mut options = Options::<Rules>::single(LogStore::open(store, folder)?);
+    let mut options = Options::<Rules>::single(LogStore::open(store, dir)?);
     options.member = member;
     let mut reader = Reader::open(from, Vec::new())?;
     let base = reader.base()?;
     let next = || Ok(reader.entry().map_err(std::io::Error::other)?.map(entry_restored));
-    let fits = |state: &State| {
+    let check_keys = |state: &State| {
         // The first start writes a newer CA into the log (service/restored_ca.rs).
         let is_later = ca.can_succeed(&state.system)
-            && secrets.open(state)
+            && secrets.can_open(state)
             && secrets.signer.ca().der() == ca.der()
-            && state.system.feature_level >= HEALTH_LEVEL;
+            && state.system.feature_level >= LEVEL_7;
         if state.system.ca_certificate != ca.der().to_vec() && !is_later {
-            return Err("these keys belong to a different cluster than the backup, or their certificate \
+            return Err(
+                "these keys belong to a different cluster than the backup, or their certificate \
                  authority does not match it; use the copy of keys/ from the time of the backup"
-                .to_owned());
+                    .to_owned(),
+            );
         }
-        if !secrets.open(state) {
-            return Err("these keys predate a rotation of the cluster key; use a newer copy of keys/".to_owned());
+        if !secrets.can_open(state) {
+            return Err(
+                "these keys predate a rotation of the cluster key; use a newer copy of keys/"
+                    .to_owned(),
+            );
         }
         match state.members.contains_key(&MemberId(member)) {
             true => Ok(()),
@@ -206,9 +211,10 @@ async fn make(
             )),
         }
     };
-    let forced = match restore::<Rules, TokioRuntime>(&options, base, next, fits, epoch).await {
-        Err(OpenError::Incomplete(why)) => return Err(RestoreError::OtherKeys(why)),
-        done => done?,
+    let forced = match restore::<Rules, TokioRuntime>(&options, base, next, check_keys, epoch).await
+    {
+        Err(OpenError::Incomplete(why)) => return Err(RestoreError::KeyMismatch(why)),
+        result => result?,
     };
     if (forced.done, forced.seq.0) != (true, backup.events) {
         let what = format!(
@@ -223,38 +229,37 @@ async fn make(
 }
 
 /// Moves everything into place, the keys last, because nothing starts without them.
-fn settle(beside: &Path, data: &Path) -> Result<(), RestoreError> {
+fn move_into_place(staging: &Path, data: &Path) -> Result<(), RestoreError> {
     // The data directory has its own lock file, which is held.
-    let mut names: Vec<_> = names(beside)?.into_iter().filter(|name| name != LOCK).collect();
+    let mut names: Vec<_> = list_dir(staging)?.into_iter().filter(|name| name != LOCK).collect();
     names.sort_by_key(|name| name == "keys");
-    let synced =
-        || std::fs::File::open(data).and_then(|folder| folder.sync_all()).map_err(io(data));
+    let synced = || std::fs::File::open(data).and_then(|dir| dir.sync_all()).map_err(io(data));
     for name in names {
         synced()?;
-        std::fs::rename(beside.join(&name), data.join(&name)).map_err(io(data))?;
+        std::fs::rename(staging.join(&name), data.join(&name)).map_err(io(data))?;
     }
     synced()
 }
 
-fn lacks(folder: &Path, what: &'static str) -> RestoreError {
-    RestoreError::Lacks { folder: folder.display().to_string(), what }
+fn missing_key_file(dir: &Path, what: &'static str) -> RestoreError {
+    RestoreError::MissingKeyFile { dir: dir.display().to_string(), what }
 }
 
 /// Reads the member identity from a copy of keys/.
-fn identity(folder: &Path) -> Result<Identity, RestoreError> {
-    Keys::of(folder).identity()?.ok_or_else(|| lacks(folder, "identity"))
+fn identity(dir: &Path) -> Result<Identity, RestoreError> {
+    Keys::of(dir).identity()?.ok_or_else(|| missing_key_file(dir, "identity"))
 }
 
 /// Copies the keys that a member cannot regenerate.
-fn keys_copy(folder: &Path, data: &Path) -> Result<Keys, RestoreError> {
-    let (from, to) = (Keys::of(folder), Keys::open(data)?);
-    to.cluster_write(&from.cluster()?.ok_or_else(|| lacks(folder, "cluster"))?)?;
-    to.ca_key_write(&from.ca_key()?.ok_or_else(|| lacks(folder, "ca.key"))?)?;
-    to.ca_pem_write(&from.ca_pem()?.ok_or_else(|| lacks(folder, "ca.pem"))?)?;
-    to.member_key_write(&from.member_key()?.ok_or_else(|| lacks(folder, "member.key"))?)?;
+fn copy_keys(dir: &Path, data: &Path) -> Result<Keys, RestoreError> {
+    let (from, to) = (Keys::of(dir), Keys::open(data)?);
+    to.cluster_write(&from.cluster()?.ok_or_else(|| missing_key_file(dir, "cluster"))?)?;
+    to.ca_key_write(&from.ca_key()?.ok_or_else(|| missing_key_file(dir, "ca.key"))?)?;
+    to.ca_pem_write(&from.ca_pem()?.ok_or_else(|| missing_key_file(dir, "ca.pem"))?)?;
+    to.member_key_write(&from.member_key()?.ok_or_else(|| missing_key_file(dir, "member.key"))?)?;
     if let Some(seed) = from.note_key()? {
         to.note_key_write(&seed)?;
     }
-    MachineCas::copy_outside(&from, &to)?;
+    MachineCas::copy_external(&from, &to)?;
     Ok(to)
 }

@@ -19,9 +19,9 @@ use crate::cluster::runtime_error::RuntimeError;
 use crate::cluster::transport::TlsTransport;
 use crate::cluster::tree_head_signer::TreeHeadSigner;
 use crate::cluster::views::ViewFeed;
-use crate::security::ca::{Ca, CaError, Live, LiveCa};
+use crate::security::ca::{Ca, CaError, LiveCa, LiveCertificate};
 use crate::security::cluster_keys::{ClusterKeyStore, Secrets};
-use crate::security::identity::{IdentityError, ca_kept, certified};
+use crate::security::identity::{IdentityError, certified, load_ca};
 use crate::security::key_files::{FOUNDER, Identity, Keys};
 use cvlan_core::Rules;
 use cvlan_core::id::MemberId;
@@ -36,13 +36,13 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 /// Time within which a sole voter must accept commands after recovery.
-pub const WRITABLE: Duration = Duration::from_secs(30);
+pub const WRITABLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for probing whether another controller is running.
-const OTHERS_TIME: Duration = Duration::from_secs(3);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time within which a new member must start receiving the log.
-pub const FIRST_STATE: Duration = Duration::from_secs(60);
+pub const FIRST_STATE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Polling interval for that wait.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The options for opening a member.
 pub struct RuntimeOptions<'a> {
@@ -70,7 +70,7 @@ pub struct PeerContext {
     /// The cluster's keys, if this member has them.
     pub cluster_keys: Arc<ClusterKeyStore>,
     /// The certificate that this member presents to others.
-    pub own: Arc<Live>,
+    pub own: Arc<LiveCertificate>,
     /// Signs the tree heads of this member's log.
     pub tree_head_signer: Arc<TreeHeadSigner>,
     /// Accepts connections from other members.
@@ -83,7 +83,7 @@ pub struct PeerContext {
 pub type ServePeers = Box<dyn FnOnce(PeerContext) -> JoinHandle<()> + Send>;
 
 /// A member whose keys are loaded, but whose log is not open yet.
-pub struct Opening {
+pub struct PreparedMember {
     /// DATA/keys.
     pub keys: Keys,
     /// The member id and epoch; `None` before a founder's first start.
@@ -95,16 +95,16 @@ pub struct Opening {
     data_dir: PathBuf,
     transport: TlsTransport,
     /// `None` before a founder's first start, which has no CA yet.
-    own: Option<Proof>,
+    own: Option<PeerCredentials>,
     views: Arc<ViewFeed>,
     streams: Arc<Streams>,
     applied: watch::Sender<u64>,
 }
 
 /// The credentials with which members authenticate each other.
-struct Proof {
+struct PeerCredentials {
     /// The certificate that this member presents.
-    own: Arc<Live>,
+    own: Arc<LiveCertificate>,
     /// The trusted CA.
     ca: Arc<LiveCa>,
 }
@@ -125,7 +125,7 @@ pub struct MemberRuntime {
     /// The transport to other members.
     pub transport: TlsTransport,
     /// The certificate that it presents to them.
-    pub own: Arc<Live>,
+    pub own: Arc<LiveCertificate>,
     /// The certificate authority that it trusts.
     pub ca: Arc<LiveCa>,
     /// The cluster's keys, if this member has them.
@@ -136,27 +136,29 @@ pub struct MemberRuntime {
     pub peers: Option<JoinHandle<()>>,
 }
 
-impl Opening {
+impl PreparedMember {
     /// Loads the keys of a directory that this process has locked, and joins the cluster if there
     /// is a join token.
     pub async fn prepare(
         options: RuntimeOptions<'_>,
         disk: Arc<dyn Disk>,
     ) -> Result<Self, RuntimeError> {
-        let RuntimeOptions { data_dir, address, join: through, .. } = options;
-        let (keys, identity) = identified(data_dir, options.join_token, through, &address).await?;
+        let RuntimeOptions { data_dir, address, join: join_addresses, .. } = options;
+        let (keys, identity) =
+            load_identity(data_dir, options.join_token, join_addresses, &address).await?;
         if identity.is_none() {
-            others_check(options.found_unless).await?;
+            ensure_no_other_controller(options.found_unless).await?;
         }
         let member = identity.map_or(FOUNDER, |i| i.member);
         let transport = TlsTransport::default();
-        transport.look_at(through);
+        transport.set_seed_addresses(join_addresses);
         // A founder's first start has no CA yet, and no other member to talk to.
-        let ca = if identity.is_some() { ca_kept(&keys)? } else { None };
-        let secrets = ca.as_ref().map(|ca| Secrets::kept(&keys, ca)).transpose()?.flatten();
+        let ca = if identity.is_some() { load_ca(&keys)? } else { None };
+        let secrets = ca.as_ref().map(|ca| Secrets::load(&keys, ca)).transpose()?.flatten();
         let cluster_keys = ClusterKeyStore::new(secrets);
-        let own =
-            ca.as_ref().map(|ca| shown(&keys, ca, &cluster_keys, member, &transport, &address));
+        let own = ca
+            .as_ref()
+            .map(|ca| install_credentials(&keys, ca, &cluster_keys, member, &transport, &address));
         let own = own.transpose()?;
 
         let view_path = data_dir.join("views.db");
@@ -166,7 +168,7 @@ impl Opening {
         let (to_views, to_streams, to_live) = (views.clone(), streams.clone(), applied.clone());
         let observer = move |a: &Applied<Rules>| {
             to_views.applied(a);
-            to_streams.applied(&a.head.machine, &a.events);
+            to_streams.on_applied(&a.head.state, &a.events);
             to_live.send_replace(a.head.seq.0);
         };
         let mut raft = cvlan_raft::Options::single(disk);
@@ -208,7 +210,7 @@ impl Opening {
             }
         };
         let mut serving = None;
-        let mut serve = |own: &Arc<Live>| {
+        let mut serve = |own: &Arc<LiveCertificate>| {
             let context = PeerContext {
                 log: log.clone(),
                 keys: keys.clone(),
@@ -222,25 +224,32 @@ impl Opening {
                 serving = Some(peers(context));
             }
         };
-        if let Some(proof) = &own {
-            serve(&proof.own);
+        if let Some(credentials) = &own {
+            serve(&credentials.own);
         }
         let finished = async {
             let ready = ready(&log, &keys, &cluster_keys, identity, &transport).await?;
-            let proof = match own {
-                Some(proof) => proof,
-                None => shown(&keys, &ready.ca, &cluster_keys, member, &transport, &address)?,
+            let credentials = match own {
+                Some(credentials) => credentials,
+                None => install_credentials(
+                    &keys,
+                    &ready.ca,
+                    &cluster_keys,
+                    member,
+                    &transport,
+                    &address,
+                )?,
             };
             // The log may have a different CA than the files.
-            proof.ca.set(ready.ca.clone()).map_err(IdentityError::from)?;
-            serve(&proof.own);
+            credentials.ca.set(ready.ca.clone()).map_err(IdentityError::from)?;
+            serve(&credentials.own);
             views.start(&log)?;
-            Ok::<_, RuntimeError>((ready, proof))
+            Ok::<_, RuntimeError>((ready, credentials))
         };
         let finished = finished.await;
         let (streams, applied, peers) = (self.streams, self.applied, serving);
         match finished {
-            Ok((ready, Proof { own, ca })) => {
+            Ok((ready, PeerCredentials { own, ca })) => {
                 applied.send_replace(log.head().seq.0);
                 Ok(MemberRuntime {
                     log,
@@ -285,25 +294,25 @@ pub async fn close(log: &Log, views: Arc<ViewFeed>, peers: Option<JoinHandle<()>
 }
 
 /// Returns this directory's keys and member identity, after joining the cluster if necessary.
-async fn identified(
+async fn load_identity(
     data_dir: &Path,
     join_token: Option<&str>,
-    through: &[String],
+    join_addresses: &[String],
     address: &str,
 ) -> Result<(Keys, Option<Identity>), RuntimeError> {
-    if restore::half_done(data_dir)? {
+    if restore::is_unfinished(data_dir)? {
         return Err(RuntimeError::Restoring);
     }
     let keys = Keys::open(data_dir)?;
-    if rebuild::half_done(&keys)? {
+    if rebuild::is_unfinished(&keys)? {
         return Err(RuntimeError::Rebuilding);
     }
     let identity = match join_token {
-        Some(token) => Some(join(&keys, token, through, address).await?),
+        Some(token) => Some(join(&keys, token, join_addresses, address).await?),
         None if keys.joining()? => return Err(RuntimeError::Joining),
         None => keys.identity()?,
     };
-    if identity.is_none() && !through.is_empty() {
+    if identity.is_none() && !join_addresses.is_empty() {
         return Err(RuntimeError::NoToken);
     }
     Ok((keys, identity))
@@ -311,37 +320,37 @@ async fn identified(
 
 /// Fails if a controller responds at one of these addresses. This member has then lost its
 /// directory, and must not found a new cluster.
-async fn others_check(addresses: &[String]) -> Result<(), RuntimeError> {
-    let looks = addresses.iter().map(|address| async move {
-        matches!(timeout(OTHERS_TIME, TcpStream::connect(address)).await, Ok(Ok(_)))
+async fn ensure_no_other_controller(addresses: &[String]) -> Result<(), RuntimeError> {
+    let probes = addresses.iter().map(|address| async move {
+        matches!(timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_)))
     });
-    let answers = join_all(looks).await;
-    match addresses.iter().zip(answers).find(|(_, answers)| *answers) {
-        Some((address, _)) => Err(RuntimeError::OthersThere(address.clone())),
+    let responded = join_all(probes).await;
+    match addresses.iter().zip(responded).find(|(_, responded)| *responded) {
+        Some((address, _)) => Err(RuntimeError::OtherControllerRunning(address.clone())),
         None => Ok(()),
     }
 }
 
 /// Loads this member's certificate and installs it in the transport, which can then connect to
 /// other members.
-fn shown(
+fn install_credentials(
     keys: &Keys,
     ca: &Arc<Ca>,
     cluster_keys: &ClusterKeyStore,
     member: u64,
     transport: &TlsTransport,
     address: &str,
-) -> Result<Proof, IdentityError> {
+) -> Result<PeerCredentials, IdentityError> {
     let secrets = cluster_keys.get();
     let signer = secrets.as_ref().map(|secrets| &*secrets.signer);
-    let own = Live::new(certified(keys, ca, signer, member, now_ms())?);
+    let own = LiveCertificate::new(certified(keys, ca, signer, member, now_ms())?);
     let ca = LiveCa::new(ca.clone())?;
     transport.set(&ca, own.clone(), address).map_err(CaError::from)?;
-    Ok(Proof { own, ca })
+    Ok(PeerCredentials { own, ca })
 }
 
 /// Returns true if this is the only member, so it commits immediately on its own.
-pub fn alone(log: &Log, member: u64) -> bool {
+pub fn is_sole_member(log: &Log, member: u64) -> bool {
     let members = &log.head().members;
     let voters = members.voters.iter().flatten();
     voters.chain(members.addresses.keys()).all(|id| *id == member)
@@ -357,28 +366,28 @@ async fn ready(
     let member = identity.map_or(FOUNDER, |i| i.member);
     if identity.is_some_and(|i| i.settled) && log.status().last_index == 0 && !log.is_bootstrapped()
     {
-        return Err(RuntimeError::Lost);
+        return Err(RuntimeError::LogLost);
     }
-    if alone(log, member) && (member == FOUNDER || log.is_bootstrapped()) {
-        if !log.writable(WRITABLE).await {
+    if is_sole_member(log, member) && (member == FOUNDER || log.is_bootstrapped()) {
+        if !log.writable(WRITABLE_TIMEOUT).await {
             return Err(RuntimeError::NotWritable);
         }
     } else {
-        let end = Instant::now() + FIRST_STATE;
+        let deadline = Instant::now() + FIRST_STATE_TIMEOUT;
         // The log may begin with an epoch that the cluster has left.
         let joined = identity.filter(|identity| !identity.settled).map(|identity| identity.epoch);
         while !log.is_bootstrapped() || joined.is_some_and(|epoch| log.head().epoch != epoch) {
             if transport.removed() || log.status().removed {
                 return Err(RuntimeError::Removed);
             }
-            if Instant::now() >= end {
+            if Instant::now() >= deadline {
                 return Err(RuntimeError::NoState);
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
     let head = log.head();
-    if member <= head.seq.0 && !head.machine.members.contains_key(&MemberId(member)) {
+    if member <= head.seq.0 && !head.state.members.contains_key(&MemberId(member)) {
         return Err(RuntimeError::Removed);
     }
     Ok(bootstrap::bootstrap(log, keys, cluster_keys, now_ms()).await?)

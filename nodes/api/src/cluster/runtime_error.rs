@@ -3,7 +3,7 @@
 use crate::cluster::bootstrap::BootstrapError;
 use crate::cluster::join::JoinError;
 use crate::cluster::restore::RestoreError;
-use crate::cluster::runtime::{FIRST_STATE, WRITABLE};
+use crate::cluster::runtime::{FIRST_STATE_TIMEOUT, WRITABLE_TIMEOUT};
 use crate::security::ca::CaError;
 use crate::security::identity::IdentityError;
 use crate::security::key_files::KeysError;
@@ -27,9 +27,11 @@ pub enum RuntimeError {
     NoToken,
     /// A new directory without --join-token, while a controller responds at a --found-unless
     /// address.
-    #[error("this data directory is empty, but a controller responds at {0}: {NO_NEW_CLUSTER} beside \
-         it")]
-    OthersThere(String),
+    #[error(
+        "this data directory is empty, but a controller responds at {0}: {NO_NEW_CLUSTER} beside \
+         it"
+    )]
+    OtherControllerRunning(String),
     /// A join was started in this directory but not finished.
     #[error("the data directory has an unfinished cluster join")]
     Joining,
@@ -37,9 +39,7 @@ pub enum RuntimeError {
     #[error("the data directory has an unfinished rebuild")]
     Rebuilding,
     /// A restore was started in this directory but not finished.
-    #[error(
-        "the data directory has an unfinished restore, so its data is incomplete"
-    )]
+    #[error("the data directory has an unfinished restore, so its data is incomplete")]
     Restoring,
     /// The directory could not be checked for an unfinished restore.
     #[error(transparent)]
@@ -48,11 +48,11 @@ pub enum RuntimeError {
     #[error(transparent)]
     Identity(#[from] IdentityError),
     /// No other member sent the log.
-    #[error("no member sent the log within {} s", FIRST_STATE.as_secs())]
+    #[error("no member sent the log within {} s", FIRST_STATE_TIMEOUT.as_secs())]
     NoState,
     /// The directory has a member's keys, but its log is missing.
     #[error("this member's log is missing; a member that has lost its votes must not vote again")]
-    Lost,
+    LogLost,
     /// It was removed from the cluster.
     #[error("this member was removed from the cluster")]
     Removed,
@@ -63,7 +63,7 @@ pub enum RuntimeError {
     #[error("{0}")]
     Setup(String),
     /// The log is open but accepts no commands.
-    #[error("the log still accepts no commands after {} s", WRITABLE.as_secs())]
+    #[error("the log still accepts no commands after {} s", WRITABLE_TIMEOUT.as_secs())]
     NotWritable,
 }
 
@@ -90,7 +90,7 @@ impl RuntimeError {
                 "run that command on a host where cvlanctl is logged in, and pass the token to \
                  this controller"
             }
-            Self::OthersThere(_) => {
+            Self::OtherControllerRunning(_) => {
                 "rejoin that cluster: run `cvlanctl cluster remove`, then `cluster add`, and start this controller with the token"
             }
             Self::Joining => {
@@ -107,7 +107,7 @@ impl RuntimeError {
                 "check that the other members are up, and that they can reach this member's \
                  --advertise-cluster address"
             }
-            Self::Lost => LOST,
+            Self::LogLost => LOG_LOST_HINT,
             Self::Removed => {
                 "its --data-dir can be deleted; to rejoin as a new member, use `cvlanctl cluster \
                  add` and an empty directory"
@@ -121,7 +121,7 @@ impl RuntimeError {
     }
 }
 
-const LOST: &str = "run `cvlan-api rebuild` with this --data-dir to re-create it from the other members; if \
+const LOG_LOST_HINT: &str = "run `cvlan-api rebuild` with this --data-dir to re-create it from the other members; if \
      there are none, restore a backup";
 
 /// Returns the remedy for a log that cannot be opened.
@@ -139,7 +139,7 @@ pub fn open_hint(error: &OpenError) -> &'static str {
         OpenError::WrongEpoch { .. } => {
             "log/ and snapshots/ come from different controllers; restore a matching pair"
         }
-        OpenError::Lost | OpenError::Regressed => LOST,
+        OpenError::Lost | OpenError::Regressed => LOG_LOST_HINT,
         OpenError::Forked(_) => {
             "`cvlan-api log events --from N` prints them; \"Lost events\" in docs/cluster.md shows how to recover them and rejoin"
         }

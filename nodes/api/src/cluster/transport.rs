@@ -11,12 +11,12 @@
 //!            accepting side: one byte, WELCOME or REMOVED, once it has looked at the certificate
 //!            then frames = u32 LE length ‖ bytes          length ≤ FRAME_MAX, else the connection ends
 //! ```
-//! Everything is bounded. Each direction queues at most [`FRAMES`] frames, plus the one being read
-//! or written. A connect must finish within [`HANDSHAKE_TIME`], and a write within [`WRITE_TIME`].
+//! Everything is bounded. Each direction queues at most [`QUEUED_FRAMES_MAX`] frames, plus the one being read
+//! or written. A connect must finish within [`HANDSHAKE_TIMEOUT`], and a write within [`WRITE_TIMEOUT`].
 //! TCP keepalives drop a dead peer after 15 s. Sessions are not resumed, so every connection
 //! presents its certificate.
 
-use crate::security::ca::{Live, LiveCa, MemberPeer, member_name, member_read};
+use crate::security::ca::{LiveCa, LiveCertificate, MemberPeer, member_name, member_read};
 use crate::security::pin::JOIN;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use cvlan_raft::types::Cfg;
@@ -51,34 +51,34 @@ pub const RELAY: &[u8] = b"cvlan-relay/1";
 pub use cvlan_raft::peer::codec::FRAME_MAX;
 
 /// Maximum number of queued frames in each direction of a connection.
-pub const FRAMES: usize = 16;
+pub const QUEUED_FRAMES_MAX: usize = 16;
 /// The acceptor's first byte if it admits the member.
 const WELCOME: u8 = 0;
 /// The acceptor's first byte if the connecting member was removed. Known limit: any member may send
 /// this byte, and the connecting member believes it.
 const REMOVED: u8 = 1;
 /// Timeout for establishing a connection, including TLS.
-pub const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for one write.
-pub const WRITE_TIME: Duration = Duration::from_secs(20);
+pub const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Frames are coalesced into writes of up to this many bytes. A longer frame is written on its own.
-const COALESCE: usize = 64 << 10;
+const COALESCE_BYTES: usize = 64 << 10;
 /// Frames up to this length are copied out of the read buffer.
-const COPIED: usize = 16 << 10;
+const COPY_BYTES_MAX: usize = 16 << 10;
 /// Size of one read, in bytes.
-const READ: usize = 64 << 10;
+const READ_BYTES: usize = 64 << 10;
 /// TCP keepalive: a dead peer is detected after 10 s of idle time plus one second per probe.
-const IDLE: Duration = Duration::from_secs(10);
-const PROBE: Duration = Duration::from_secs(1);
-const PROBES: u32 = 5;
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(10);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+const KEEPALIVE_PROBES: u32 = 5;
 
 /// The TLS configurations, with this member's certificate and trusted CA.
-struct Side {
+struct TlsConfigs {
     connector: TlsConnector,
     /// The connector for [`VOTER`].
-    asker: TlsConnector,
+    voter_connector: TlsConnector,
     /// The connector for [`RELAY`].
-    relayer: TlsConnector,
+    relay_connector: TlsConnector,
     acceptor: TlsAcceptor,
     /// This member's HOST:PORT; empty if it accepts no connections.
     address: String,
@@ -90,61 +90,65 @@ pub struct TlsTransport(Arc<Inner>);
 
 #[derive(Default)]
 struct Inner {
-    side: OnceLock<Side>,
+    tls: OnceLock<TlsConfigs>,
     removed: AtomicBool,
-    elsewhere: Mutex<Elsewhere>,
+    alternates: Mutex<AlternateAddresses>,
 }
 
 /// Alternative addresses of members, tried in turn with the one in the log. Members that move at
 /// the same time cannot update the log. The certificate identifies whichever member responds.
 #[derive(Default)]
-struct Elsewhere {
+struct AlternateAddresses {
     /// Given at startup; each may belong to any member.
     given: Vec<String>,
     /// Reported by the members themselves when they connected.
-    told: BTreeMap<u64, String>,
+    reported: BTreeMap<u64, String>,
     /// Announced in the log. Raft's membership follows later, and only with a quorum.
     announced: BTreeMap<u64, String>,
     /// The number of failed attempts, by member.
     failed: BTreeMap<u64, usize>,
     /// The last error at the address in the log, by member.
-    why: BTreeMap<u64, String>,
+    last_error: BTreeMap<u64, String>,
 }
 
-impl Elsewhere {
+impl AlternateAddresses {
     /// Returns the next address to try for `to`. The attempt counts as failed until
-    /// [`Elsewhere::reached`], because the caller may be cancelled.
+    /// [`AlternateAddresses::record_success`], because the caller may be cancelled.
     fn next(&mut self, to: u64, address: &str) -> String {
-        let mut places = vec![address];
+        let mut candidates = vec![address];
         // Skip given addresses that another member has reported as its own. The log's addresses may
         // be stale here.
-        let known = |place: &String| self.told.iter().any(|(id, at)| *id != to && at == place);
-        let given = self.given.iter().filter(|place| !known(place));
-        for place in self.told.get(&to).into_iter().chain(self.announced.get(&to)).chain(given) {
-            if !place.is_empty() && !places.contains(&place.as_str()) {
-                places.push(place);
+        let is_claimed =
+            |candidate: &String| self.reported.iter().any(|(id, at)| *id != to && at == candidate);
+        let given = self.given.iter().filter(|candidate| !is_claimed(candidate));
+        for candidate in
+            self.reported.get(&to).into_iter().chain(self.announced.get(&to)).chain(given)
+        {
+            if !candidate.is_empty() && !candidates.contains(&candidate.as_str()) {
+                candidates.push(candidate);
             }
         }
         let failed = self.failed.entry(to).or_default();
-        let place = places.get(*failed % places.len()).copied().unwrap_or(address).to_owned();
+        let candidate =
+            candidates.get(*failed % candidates.len()).copied().unwrap_or(address).to_owned();
         *failed += 1;
-        place
+        candidate
     }
 
     /// Records a failed attempt. It returns the error from the address in the log, so that the
     /// message stays the same and is logged once.
-    fn missed(&mut self, to: u64, elsewhere: bool, error: io::Error) -> io::Error {
-        if !elsewhere {
-            self.why.insert(to, error.to_string());
+    fn record_failure(&mut self, to: u64, is_alternate: bool, error: io::Error) -> io::Error {
+        if !is_alternate {
+            self.last_error.insert(to, error.to_string());
         }
-        match self.why.get(&to) {
-            Some(why) if elsewhere => io::Error::new(error.kind(), why.clone()),
+        match self.last_error.get(&to) {
+            Some(last_error) if is_alternate => io::Error::new(error.kind(), last_error.clone()),
             Some(_) | None => error,
         }
     }
 
     /// Records a success, so that the next connection uses the same address.
-    fn reached(&mut self, to: u64) {
+    fn record_success(&mut self, to: u64) {
         if let Some(failed) = self.failed.get_mut(&to) {
             *failed -= 1;
         }
@@ -160,7 +164,7 @@ pub enum Accepted {
     /// An authenticated current or recently removed member that lost its log.
     Rebuilder(MemberPeer, Box<server::TlsStream<TcpStream>>),
     /// An authenticated member with a request that needs a voter.
-    Asker(MemberPeer, Box<server::TlsStream<TcpStream>>),
+    VoterRequest(MemberPeer, Box<server::TlsStream<TcpStream>>),
     /// An authenticated member whose relay forwards packets to this one.
     Relay(MemberPeer, Box<server::TlsStream<TcpStream>>),
 }
@@ -173,7 +177,7 @@ fn denied(what: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Erro
 /// ALPN protocol.
 pub fn client_config(
     ca: &Arc<LiveCa>,
-    own: Arc<Live>,
+    own: Arc<LiveCertificate>,
     alpn: &[u8],
 ) -> Result<Arc<ClientConfig>, rustls::Error> {
     let provider = Arc::new(crate::base::tls::crypto_provider());
@@ -192,12 +196,12 @@ impl TlsTransport {
     pub fn set(
         &self,
         ca: &Arc<LiveCa>,
-        own: Arc<Live>,
+        own: Arc<LiveCertificate>,
         address: &str,
     ) -> Result<(), rustls::Error> {
         let client = client_config(ca, own.clone(), MEMBER)?;
-        let asker = client_config(ca, own.clone(), VOTER)?;
-        let relayer = client_config(ca, own.clone(), RELAY)?;
+        let voter_connector = client_config(ca, own.clone(), VOTER)?;
+        let relay_connector = client_config(ca, own.clone(), RELAY)?;
         let provider = Arc::new(crate::base::tls::crypto_provider());
         let builder =
             ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13])?;
@@ -205,29 +209,29 @@ impl TlsTransport {
         server.alpn_protocols = [MEMBER, JOIN, REBUILD, VOTER, RELAY].map(<[u8]>::to_vec).to_vec();
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
-        let side = Side {
+        let tls = TlsConfigs {
             connector: TlsConnector::from(client),
-            asker: TlsConnector::from(asker),
-            relayer: TlsConnector::from(relayer),
+            voter_connector: TlsConnector::from(voter_connector),
+            relay_connector: TlsConnector::from(relay_connector),
             acceptor: TlsAcceptor::from(Arc::new(server)),
             address: address.to_owned(),
         };
-        let _ = self.0.side.set(side);
+        let _ = self.0.tls.set(tls);
         Ok(())
     }
 
     /// Sets additional addresses at which members may be found.
-    pub fn look_at(&self, addresses: &[String]) {
-        self.elsewhere().given = addresses.to_vec();
+    pub fn set_seed_addresses(&self, addresses: &[String]) {
+        self.alternates().given = addresses.to_vec();
     }
 
     /// Sets the addresses that members have announced in the log.
     pub fn announced(&self, addresses: BTreeMap<u64, String>) {
-        self.elsewhere().announced = addresses;
+        self.alternates().announced = addresses;
     }
 
-    fn elsewhere(&self) -> MutexGuard<'_, Elsewhere> {
-        self.0.elsewhere.lock().unwrap_or_else(PoisonError::into_inner)
+    fn alternates(&self) -> MutexGuard<'_, AlternateAddresses> {
+        self.0.alternates.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns true once a member has reported that this one was removed from the cluster.
@@ -235,22 +239,22 @@ impl TlsTransport {
         self.0.removed.load(Relaxed)
     }
 
-    fn side(&self) -> io::Result<&Side> {
-        self.0.side.get().ok_or_else(|| {
+    fn tls(&self) -> io::Result<&TlsConfigs> {
+        self.0.tls.get().ok_or_else(|| {
             io::Error::new(io::ErrorKind::NotConnected, "this member has no certificate yet")
         })
     }
 
     /// Completes the TLS handshake and identifies the peer.
     pub async fn accept(&self, tcp: TcpStream) -> io::Result<Accepted> {
-        tune(&tcp)?;
-        let mut stream = timeout(HANDSHAKE_TIME, self.side()?.acceptor.accept(tcp)).await??;
+        configure_socket(&tcp)?;
+        let mut stream = timeout(HANDSHAKE_TIMEOUT, self.tls()?.acceptor.accept(tcp)).await??;
         let (_, session) = stream.get_ref();
-        let speaks = session.alpn_protocol().map(<[u8]>::to_vec).unwrap_or_default();
-        if speaks == JOIN {
+        let alpn = session.alpn_protocol().map(<[u8]>::to_vec).unwrap_or_default();
+        if alpn == JOIN {
             return Ok(Accepted::Joiner(Box::new(stream)));
         }
-        if ![MEMBER, REBUILD, VOTER, RELAY].contains(&speaks.as_slice()) {
+        if ![MEMBER, REBUILD, VOTER, RELAY].contains(&alpn.as_slice()) {
             return Err(denied(
                 "the peer negotiated none of cvlan-member/1, cvlan-join/1, cvlan-rebuild/1, \
                  cvlan-voter/1 and cvlan-relay/1",
@@ -258,50 +262,51 @@ impl TlsTransport {
         }
         let certificate = session.peer_certificates().and_then(|chain| chain.first());
         let peer = certificate.ok_or_else(|| denied("the peer presented no certificate"))?;
-        let peer = member_read(peer).ok_or_else(|| denied("the peer's certificate is not a cluster member's"))?;
-        if speaks == REBUILD {
+        let peer = member_read(peer)
+            .ok_or_else(|| denied("the peer's certificate is not a cluster member's"))?;
+        if alpn == REBUILD {
             return Ok(Accepted::Rebuilder(peer, Box::new(stream)));
         }
-        if speaks == VOTER {
-            return Ok(Accepted::Asker(peer, Box::new(stream)));
+        if alpn == VOTER {
+            return Ok(Accepted::VoterRequest(peer, Box::new(stream)));
         }
-        if speaks == RELAY {
+        if alpn == RELAY {
             return Ok(Accepted::Relay(peer, Box::new(stream)));
         }
-        let address = timeout(HANDSHAKE_TIME, address_read(&mut stream)).await??;
+        let address = timeout(HANDSHAKE_TIMEOUT, read_address(&mut stream)).await??;
         if !address.is_empty() {
-            self.elsewhere().told.insert(peer.member, address.clone());
+            self.alternates().reported.insert(peer.member, address.clone());
         }
         Ok(Accepted::Member(peer, address, Box::new(stream)))
     }
 
     /// Connects to a member for one voter request, and returns the identity in its certificate.
-    pub async fn ask(
+    pub async fn connect_voter(
         &self,
         to: u64,
         address: &str,
     ) -> io::Result<(MemberPeer, client::TlsStream<TcpStream>)> {
-        Self::proven(&self.side()?.asker, to, address).await
+        Self::connect_verified(&self.tls()?.voter_connector, to, address).await
     }
 
     /// Connects to the relay of a member.
     pub async fn relay(&self, to: u64, address: &str) -> io::Result<client::TlsStream<TcpStream>> {
-        let connected = Self::proven(&self.side()?.relayer, to, address);
-        let (_, stream) = timeout(HANDSHAKE_TIME, connected).await??;
+        let connected = Self::connect_verified(&self.tls()?.relay_connector, to, address);
+        let (_, stream) = timeout(HANDSHAKE_TIMEOUT, connected).await??;
         match stream.get_ref().1.alpn_protocol() {
             Some(RELAY) => Ok(stream),
             _ => Err(denied(format!("member {to} does not support cvlan-relay/1"))),
         }
     }
 
-    async fn proven(
+    async fn connect_verified(
         connector: &TlsConnector,
         to: u64,
         address: &str,
     ) -> io::Result<(MemberPeer, client::TlsStream<TcpStream>)> {
         let name = ServerName::try_from(member_name(to)).map_err(io::Error::other)?;
         let tcp = TcpStream::connect(address).await?;
-        tune(&tcp)?;
+        configure_socket(&tcp)?;
         let stream = connector.connect(name, tcp).await?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
         let peer = certificate.and_then(|der| member_read(der)).filter(|peer| peer.member == to);
@@ -312,14 +317,14 @@ impl TlsTransport {
     async fn dial(&self, to: u64, address: &str) -> io::Result<client::TlsStream<TcpStream>> {
         let name = ServerName::try_from(member_name(to)).map_err(io::Error::other)?;
         let tcp = TcpStream::connect(address).await?;
-        tune(&tcp)?;
-        let side = self.side()?;
-        let mut stream = side.connector.connect(name, tcp).await?;
+        configure_socket(&tcp)?;
+        let tls = self.tls()?;
+        let mut stream = tls.connector.connect(name, tcp).await?;
         if stream.get_ref().1.alpn_protocol() != Some(MEMBER) {
             return Err(denied(format!("member {to} does not support cvlan-member/1")));
         }
-        stream.write_u8(u8::try_from(side.address.len()).map_err(io::Error::other)?).await?;
-        stream.write_all(side.address.as_bytes()).await?;
+        stream.write_u8(u8::try_from(tls.address.len()).map_err(io::Error::other)?).await?;
+        stream.write_all(tls.address.as_bytes()).await?;
         stream.flush().await?;
         match stream.read_u8().await? {
             WELCOME => Ok(stream),
@@ -332,7 +337,7 @@ impl TlsTransport {
     }
 }
 
-async fn address_read(io: &mut (impl AsyncRead + Unpin)) -> io::Result<String> {
+async fn read_address(io: &mut (impl AsyncRead + Unpin)) -> io::Result<String> {
     let mut bytes = vec![0; io.read_u8().await?.into()];
     io.read_exact(&mut bytes).await?;
     String::from_utf8(bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
@@ -347,7 +352,7 @@ pub async fn welcome(
 }
 
 /// Notifies a member that it was removed.
-pub async fn dismiss(mut io: impl AsyncWrite + Unpin) -> io::Result<()> {
+pub async fn reject_removed(mut io: impl AsyncWrite + Unpin) -> io::Result<()> {
     greet(&mut io, REMOVED).await?;
     io.shutdown().await
 }
@@ -357,68 +362,84 @@ async fn greet(io: &mut (impl AsyncWrite + Unpin), byte: u8) -> io::Result<()> {
         io.write_u8(byte).await?;
         io.flush().await
     };
-    timeout(HANDSHAKE_TIME, write).await?
+    timeout(HANDSHAKE_TIMEOUT, write).await?
 }
 
 impl Transport<TokioRuntime> for TlsTransport {
     async fn connect(&self, to: u64, address: &str) -> io::Result<Pipe<TokioRuntime>> {
-        let place = self.elsewhere().next(to, address);
-        if place == address {
+        let candidate = self.alternates().next(to, address);
+        if candidate == address {
             // Set this in advance, because the caller may cancel the attempt.
-            self.elsewhere().why.entry(to).or_insert_with(|| "the connection timed out".to_owned());
+            self.alternates()
+                .last_error
+                .entry(to)
+                .or_insert_with(|| "the connection timed out".to_owned());
         }
-        let stream = match timeout(HANDSHAKE_TIME, self.dial(to, &place)).await {
+        let stream = match timeout(HANDSHAKE_TIMEOUT, self.dial(to, &candidate)).await {
             Ok(Ok(stream)) => stream,
-            Ok(Err(error)) => return Err(self.elsewhere().missed(to, place != address, error)),
-            Err(late) => return Err(self.elsewhere().missed(to, place != address, late.into())),
+            Ok(Err(error)) => {
+                return Err(self.alternates().record_failure(to, candidate != address, error));
+            }
+            Err(elapsed) => {
+                return Err(self.alternates().record_failure(
+                    to,
+                    candidate != address,
+                    elapsed.into(),
+                ));
+            }
         };
-        self.elsewhere().reached(to);
-        if place != address {
-            tracing::warn!(member = to, place, address, "reached the member at a different address than the log has");
+        self.alternates().record_success(to);
+        if candidate != address {
+            tracing::warn!(
+                member = to,
+                candidate,
+                address,
+                "reached the member at a different address than the log has"
+            );
         }
         Ok(pipe(stream))
     }
 }
 
 /// Disables Nagle's algorithm and enables TCP keepalives.
-pub(super) fn tune(tcp: &TcpStream) -> io::Result<()> {
+pub(super) fn configure_socket(tcp: &TcpStream) -> io::Result<()> {
     tcp.set_nodelay(true)?;
     rustix::net::sockopt::set_socket_keepalive(tcp, true)?;
-    rustix::net::sockopt::set_tcp_keepidle(tcp, IDLE)?;
-    rustix::net::sockopt::set_tcp_keepintvl(tcp, PROBE)?;
-    rustix::net::sockopt::set_tcp_keepcnt(tcp, PROBES)?;
+    rustix::net::sockopt::set_tcp_keepidle(tcp, KEEPALIVE_IDLE)?;
+    rustix::net::sockopt::set_tcp_keepintvl(tcp, KEEPALIVE_INTERVAL)?;
+    rustix::net::sockopt::set_tcp_keepcnt(tcp, KEEPALIVE_PROBES)?;
     Ok(())
 }
 
 /// Wraps a byte stream as a pipe of frames. It closes when either side drops it.
 pub fn pipe(io: impl AsyncRead + AsyncWrite + Send + 'static) -> Pipe<TokioRuntime> {
-    let (tx, out) = Cfg::<TokioRuntime>::mpsc(FRAMES);
-    let (back, rx) = Cfg::<TokioRuntime>::mpsc(FRAMES);
+    let (tx, out) = Cfg::<TokioRuntime>::mpsc(QUEUED_FRAMES_MAX);
+    let (back, rx) = Cfg::<TokioRuntime>::mpsc(QUEUED_FRAMES_MAX);
     let (read, write) = tokio::io::split(io);
     tokio::spawn(async move {
-        let ended = tokio::select! {
-            ended = frames_read(read, back) => ended,
-            ended = frames_write(write, out) => ended,
+        let result = tokio::select! {
+            result = read_frames(read, back) => result,
+            result = write_frames(write, out) => result,
         };
-        if let Err(error) = ended {
+        if let Err(error) = result {
             tracing::debug!(%error, "a member's connection ended");
         }
     });
     Pipe { tx, rx }
 }
 
-async fn frames_read(
+async fn read_frames(
     mut io: impl AsyncRead + Unpin,
     back: MpscSenderOf<Cfg<TokioRuntime>, Bytes>,
 ) -> io::Result<()> {
-    let mut buffer = BytesMut::with_capacity(READ);
+    let mut buffer = BytesMut::with_capacity(READ_BYTES);
     loop {
-        while let Some(frame) = frame_take(&mut buffer)? {
+        while let Some(frame) = take_frame(&mut buffer)? {
             if back.send(frame).await.is_err() {
                 return Ok(());
             }
         }
-        buffer.reserve(READ);
+        buffer.reserve(READ_BYTES);
         if io.read_buf(&mut buffer).await? == 0 {
             return if buffer.is_empty() {
                 Ok(())
@@ -430,7 +451,7 @@ async fn frames_read(
 }
 
 /// Takes a complete frame from the buffer, if there is one.
-fn frame_take(buffer: &mut BytesMut) -> io::Result<Option<Bytes>> {
+fn take_frame(buffer: &mut BytesMut) -> io::Result<Option<Bytes>> {
     let Some(head) = buffer.first_chunk::<4>() else { return Ok(None) };
     let length = u32::from_le_bytes(*head) as usize;
     if length > FRAME_MAX {
@@ -441,7 +462,7 @@ fn frame_take(buffer: &mut BytesMut) -> io::Result<Option<Bytes>> {
         return Ok(None);
     }
     buffer.advance(4);
-    if length > COPIED {
+    if length > COPY_BYTES_MAX {
         return Ok(Some(buffer.split_to(length).freeze()));
     }
     // Copy short frames: one that is retained, such as an entry in the log's tail, must not pin the
@@ -458,11 +479,11 @@ fn too_long(length: usize) -> io::Error {
     )
 }
 
-async fn frames_write(
+async fn write_frames(
     mut io: impl AsyncWrite + Unpin,
     mut out: MpscReceiverOf<Cfg<TokioRuntime>, Bytes>,
 ) -> io::Result<()> {
-    let mut buffer = BytesMut::with_capacity(COALESCE);
+    let mut buffer = BytesMut::with_capacity(COALESCE_BYTES);
     while let Some(first) = out.recv().await {
         let mut next = Some(first);
         // A frame that is too long to coalesce is written without copying.
@@ -472,11 +493,11 @@ async fn frames_write(
                 return Err(too_long(frame.len()));
             }
             buffer.put_u32_le(frame.len() as u32);
-            if frame.len() >= COALESCE {
+            if frame.len() >= COALESCE_BYTES {
                 long = Some(frame);
             } else {
                 buffer.put(frame);
-                next = if buffer.len() < COALESCE { out.try_recv().ok() } else { None };
+                next = if buffer.len() < COALESCE_BYTES { out.try_recv().ok() } else { None };
             }
         }
         let write = async {
@@ -486,18 +507,18 @@ async fn frames_write(
             }
             io.flush().await
         };
-        timeout(WRITE_TIME, write).await??;
+        timeout(WRITE_TIMEOUT, write).await??;
         buffer.clear();
     }
     // Close cleanly instead of with a reset. The peer may already be gone.
-    let _ = timeout(WRITE_TIME, io.shutdown()).await;
+    let _ = timeout(WRITE_TIMEOUT, io.shutdown()).await;
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use crate::cluster::transport::*;
-    use crate::security::ca::{Ca, Signer, ca_make};
+    use crate::security::ca::{Ca, Signer, generate_ca};
     use crate::security::pin::joiner_config;
     use rcgen::KeyPair;
     use tokio::io::DuplexStream;
@@ -515,7 +536,11 @@ mod tests {
         let (a, b) = tokio::io::duplex(1000);
         let (a, mut b) = (pipe(a), pipe(b));
         let frame = |n: usize| {
-            Bytes::from(vec![n as u8; [0, 1, 100, COALESCE - 1, COALESCE, 3 * COALESCE][n % 6]])
+            Bytes::from(vec![
+                n as u8;
+                [0, 1, 100, COALESCE_BYTES - 1, COALESCE_BYTES, 3 * COALESCE_BYTES]
+                    [n % 6]
+            ])
         };
         let send = async {
             for n in 0..200 {
@@ -544,25 +569,25 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_that_is_not_read_fills_its_bound_and_no_more() {
+    async fn unread_pipe_buffers_only_up_to_its_bound() {
         let (mut pipe, mut raw) = ends();
         let mut sent = 0;
-        let frame = [&(READ as u32).to_le_bytes()[..], &[7; READ]].concat();
+        let frame = [&(READ_BYTES as u32).to_le_bytes()[..], &[7; READ_BYTES]].concat();
         while timeout(Duration::from_millis(200), raw.write_all(&frame)).await.is_ok() {
             sent += 1;
-            assert!(sent < FRAMES + 64, "{sent} frames were taken and nobody reads");
+            assert!(sent < QUEUED_FRAMES_MAX + 64, "{sent} frames were taken and nobody reads");
         }
-        assert_eq!(pipe.rx.recv().await.unwrap().len(), READ);
+        assert_eq!(pipe.rx.recv().await.unwrap().len(), READ_BYTES);
     }
 
-    fn certified(ca: &Signer, id: u64) -> Arc<Live> {
+    fn certified(ca: &Signer, id: u64) -> Arc<LiveCertificate> {
         let key = KeyPair::generate().unwrap();
         let leaf = ca.member(id, &key, crate::base::clock::now_ms()).unwrap();
-        Live::new(ca.ca().chain(leaf, &key).unwrap())
+        LiveCertificate::new(ca.ca().chain(leaf, &key).unwrap())
     }
 
     fn ca() -> Signer {
-        let (key, der) = ca_make(NOW).unwrap();
+        let (key, der) = generate_ca(NOW).unwrap();
         Signer::open(&key, Arc::new(Ca::read(&der).unwrap())).unwrap()
     }
 
@@ -574,7 +599,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn members_prove_who_they_are_to_each_other() {
+    async fn members_authenticate_each_other() {
         let (ours, theirs) = (ca(), ca());
         let two = transport(&ours, 2);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -596,7 +621,7 @@ mod tests {
 
         let leave = async {
             let Ok(Accepted::Member(_, _, stream)) = accept().await else { panic!("not a member") };
-            dismiss(stream).await.unwrap();
+            reject_removed(stream).await.unwrap();
         };
         assert!(!one.removed());
         let (refused, ()) = tokio::join!(one.connect(2, &address), leave);
@@ -612,37 +637,42 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_looked_for_where_it_said_and_where_others_were_given() {
-        let mut elsewhere =
-            Elsewhere { given: vec!["c:1".into(), "a:1".into()], ..Elsewhere::default() };
-        elsewhere.told.insert(2, "b:1".into());
-        elsewhere.announced =
+    fn reported_and_seed_addresses_are_tried_in_turn() {
+        let mut alternates = AlternateAddresses {
+            given: vec!["c:1".into(), "a:1".into()],
+            ..AlternateAddresses::default()
+        };
+        alternates.reported.insert(2, "b:1".into());
+        alternates.announced =
             BTreeMap::from([(2, "b:1".into()), (3, "d:1".into()), (4, String::new())]);
-        let mut places = |to| (0..4).map(|_| elsewhere.next(to, "a:1")).collect::<Vec<_>>();
-        assert_eq!(places(2), ["a:1", "b:1", "c:1", "a:1"]);
-        assert_eq!(places(3), ["a:1", "d:1", "c:1", "a:1"]);
-        elsewhere.reached(2);
-        assert_eq!(elsewhere.next(2, "a:1"), "a:1", "where it was reached");
-        let mut elsewhere = Elsewhere::default();
-        assert_eq!([elsewhere.next(2, "a:1"), elsewhere.next(2, "a:1")], ["a:1", "a:1"]);
+        let mut candidates = |to| (0..4).map(|_| alternates.next(to, "a:1")).collect::<Vec<_>>();
+        assert_eq!(candidates(2), ["a:1", "b:1", "c:1", "a:1"]);
+        assert_eq!(candidates(3), ["a:1", "d:1", "c:1", "a:1"]);
+        alternates.record_success(2);
+        assert_eq!(alternates.next(2, "a:1"), "a:1", "where it was reached");
+        let mut alternates = AlternateAddresses::default();
+        assert_eq!([alternates.next(2, "a:1"), alternates.next(2, "a:1")], ["a:1", "a:1"]);
         // A given address belongs to another member.
-        elsewhere.given = vec!["b:1".into()];
-        elsewhere.announced = BTreeMap::from([(3, "b:1".into())]);
+        alternates.given = vec!["b:1".into()];
+        alternates.announced = BTreeMap::from([(3, "b:1".into())]);
         assert_eq!(
-            [elsewhere.next(2, "a:1"), elsewhere.next(2, "a:1")],
+            [alternates.next(2, "a:1"), alternates.next(2, "a:1")],
             ["a:1", "b:1"],
             "it was, by the log"
         );
-        elsewhere.told = BTreeMap::from([(3, "b:1".into())]);
-        assert_eq!([elsewhere.next(2, "a:1"), elsewhere.next(2, "a:1")], ["a:1", "a:1"]);
-        let mut said = |elsewhere_too, why: &str| {
-            elsewhere.missed(2, elsewhere_too, io::Error::other(why)).to_string()
+        alternates.reported = BTreeMap::from([(3, "b:1".into())]);
+        assert_eq!([alternates.next(2, "a:1"), alternates.next(2, "a:1")], ["a:1", "a:1"]);
+        let mut error_text = |is_alternate, why: &str| {
+            alternates.record_failure(2, is_alternate, io::Error::other(why)).to_string()
         };
-        assert_eq!([said(false, "refused"), said(true, "not its name")], ["refused", "refused"]);
+        assert_eq!(
+            [error_text(false, "refused"), error_text(true, "not its name")],
+            ["refused", "refused"]
+        );
     }
 
     #[tokio::test]
-    async fn a_joiner_shows_nothing_and_pins_the_ca() {
+    async fn joiner_presents_no_certificate_and_pins_the_ca() {
         let (ours, theirs) = (ca(), ca());
         let two = transport(&ours, 2);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

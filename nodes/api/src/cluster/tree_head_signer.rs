@@ -9,9 +9,9 @@
 
 use crate::Log;
 use crate::base::problem::Problem;
-use crate::base::quota::{Slots, Turn};
+use crate::base::quota::{Permit, Slots};
 use crate::base::random::bytes;
-use crate::cluster::voter_client::Voters;
+use crate::cluster::voter_client::VoterClient;
 use crate::security::key_files::{Keys, KeysError, file_write};
 use cvlan_core::State;
 use cvlan_core::id::{Epoch, MemberId, Seq, TenantId};
@@ -30,30 +30,30 @@ use tokio::time::{Instant, sleep};
 
 /// Maximum number of stored notes, for the newest checkpoints. Older ones can be regenerated while
 /// voters have the tree.
-const KEPT: usize = 1_024;
+const NOTES_MAX: usize = 1_024;
 /// Concurrency limits: proof requests in total and per tenant, and signature requests from other
 /// members.
-const ASKING: usize = 32;
-const ASKING_SHARE: usize = 8;
-const ANSWERING: usize = 16;
+const PROOF_REQUESTS_MAX: usize = 32;
+const PROOF_REQUESTS_PER_TENANT: usize = 8;
+const SIGN_REQUESTS_MAX: usize = 16;
 /// A voter does not sign unless it has applied the event within this time.
-const APPLY_TIME: Duration = Duration::from_secs(2);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Polling intervals for that wait, and for new checkpoints.
-const LOOK: Duration = Duration::from_millis(20);
-const TICK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Signs a member's tree heads and stores the signed notes.
 pub struct TreeHeadSigner {
     key: SigningKey,
     member: u64,
     log: Log,
-    folder: PathBuf,
-    asking: Slots,
-    answering: Semaphore,
+    dir: PathBuf,
+    proof_slots: Slots,
+    sign_permits: Semaphore,
 }
 
 /// A tree head with all signatures that could be collected.
-pub struct Signed {
+pub struct SignedTreeHead {
     /// The signed note.
     pub note: Note,
     /// The voters that signed.
@@ -76,8 +76,11 @@ impl TreeHeadSigner {
             }
         };
         let (key, member) = (SigningKey::from_bytes(&seed), log.status().member);
-        let (asking, answering) = (Slots::new(ASKING, ASKING_SHARE), Semaphore::new(ANSWERING));
-        Ok(Arc::new(Self { key, member, log, folder: data.join("notes"), asking, answering }))
+        let (proof_slots, sign_permits) = (
+            Slots::new(PROOF_REQUESTS_MAX, PROOF_REQUESTS_PER_TENANT),
+            Semaphore::new(SIGN_REQUESTS_MAX),
+        );
+        Ok(Arc::new(Self { key, member, log, dir: data.join("notes"), proof_slots, sign_permits }))
     }
 
     /// Returns the public key.
@@ -87,13 +90,19 @@ impl TreeHeadSigner {
 
     /// Returns the unsigned tree head at `size`, from this member's own log.
     async fn head(&self, size: Seq) -> Result<TreeHead, Problem> {
-        let end = Instant::now() + APPLY_TIME;
+        let deadline = Instant::now() + APPLY_TIMEOUT;
         while self.log.head().seq < size {
-            if Instant::now() >= end {
-                let detail = format!("event {size} has not been applied on this controller yet; try again");
-                return Err(Problem::later(StatusCode::SERVICE_UNAVAILABLE, "behind", detail, 1));
+            if Instant::now() >= deadline {
+                let detail =
+                    format!("event {size} has not been applied on this controller yet; try again");
+                return Err(Problem::retry_later(
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    "behind",
+                    detail,
+                    1,
+                ));
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         if self.log.status().diverged.is_some() {
             return Err(Problem::new(
@@ -117,60 +126,64 @@ impl TreeHeadSigner {
     }
 
     /// Handles another member's signature request.
-    pub async fn answer(&self, asked: &TreeHeadRequest) -> Result<Note, Problem> {
+    pub async fn handle_sign_request(&self, request: &TreeHeadRequest) -> Result<Note, Problem> {
         let epoch = self.log.head().epoch;
-        if !self.log.votes() || asked.epoch != epoch.to_string() {
+        if !self.log.votes() || request.epoch != epoch.to_string() {
             let detail = "this member is not a voter of that log, so its signature would not count";
             return Err(Problem::new(StatusCode::CONFLICT, "not_a_voter", detail));
         }
         let busy = || {
-            Problem::later(
+            Problem::retry_later(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "busy",
                 "too many concurrent signature requests",
                 1,
             )
         };
-        let _turn = self.answering.try_acquire().map_err(|_| busy())?;
-        self.sign(Seq(asked.size)).await
+        let _permit = self.sign_permits.try_acquire().map_err(|_| busy())?;
+        self.sign(Seq(request.size)).await
     }
 
     /// Acquires one of the slots for standalone proof requests. Operations with their own
     /// concurrency limit need none.
-    pub fn turn(&self, home: TenantId) -> Result<Turn, Problem> {
+    pub fn acquire_slot(&self, tenant: TenantId) -> Result<Permit, Problem> {
         let busy = || {
-            Problem::later(
+            Problem::retry_later(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "busy",
                 "too many concurrent proof requests; try again",
                 1,
             )
         };
-        self.asking.take(home).ok_or_else(busy)
+        self.proof_slots.try_acquire(tenant).ok_or_else(busy)
     }
 
     /// Returns the tree head at the locally applied `size`, with as many voters' signatures as can
     /// be collected.
-    pub async fn collect(&self, others: &Voters, size: Seq) -> Result<Signed, Problem> {
+    pub async fn collect(
+        &self,
+        others: &VoterClient,
+        size: Seq,
+    ) -> Result<SignedTreeHead, Problem> {
         let head = self.log.head();
-        let known = verifiers(&head);
-        if let Some(note) = self.kept(size).await {
-            let signed = signed(note, &known, &head);
+        let voter_keys = verifiers(&head);
+        if let Some(note) = self.stored_note(size).await {
+            let signed = signed(note, &voter_keys, &head);
             if signed.valid {
                 return Ok(signed);
             }
         }
         let mut note = self.sign(size).await?;
-        let asked = TreeHeadRequest { epoch: head.epoch.to_string(), size: size.0 };
-        if let Some(kept) = self.kept(size).await {
-            note.merge(&kept);
+        let request = TreeHeadRequest { epoch: head.epoch.to_string(), size: size.0 };
+        if let Some(stored_note) = self.stored_note(size).await {
+            note.merge(&stored_note);
         }
-        for (member, theirs) in others.tree_heads(asked).await {
+        for (member, theirs) in others.tree_heads(request).await {
             match theirs {
                 // Accept only that member's own signature, and ignore any others that it sends.
                 Ok(theirs) if theirs.text() == note.text() => {
-                    let key = key(&head.machine, head.epoch, member);
-                    match key.and_then(|key| theirs.only(&key)) {
+                    let key = key(&head.state, head.epoch, member);
+                    match key.and_then(|key| theirs.with_only_signer(&key)) {
                         Some(own) => note.merge(&own),
                         None => tracing::warn!(
                             member,
@@ -187,12 +200,14 @@ impl TreeHeadSigner {
                         "another voter's log has a different root: one of the two is wrong"
                     );
                 }
-                Err(why) => tracing::info!(member, %size, why, "the member did not sign the tree head"),
+                Err(why) => {
+                    tracing::info!(member, %size, why, "the member did not sign the tree head")
+                }
             }
         }
-        let signed = signed(note, &known, &head);
-        if signed.valid && head.machine.system.checkpoints.iter().any(|c| c.seq == size.0) {
-            self.keep(size, &signed.note).await;
+        let signed = signed(note, &voter_keys, &head);
+        if signed.valid && head.state.system.checkpoints.iter().any(|c| c.seq == size.0) {
+            self.store_note(size, &signed.note).await;
         }
         Ok(signed)
     }
@@ -202,23 +217,23 @@ impl TreeHeadSigner {
     }
 
     /// Returns the stored majority-signed note for this size, if any.
-    pub async fn kept(&self, size: Seq) -> Option<Note> {
-        let path = self.folder.join(Self::file(size));
+    pub async fn stored_note(&self, size: Seq) -> Option<Note> {
+        let path = self.dir.join(Self::file(size));
         let read = tokio::task::spawn_blocking(move || std::fs::read(path)).await;
         Note::parse(&read.ok()?.ok()?).ok()
     }
 
     /// Stores a note. A failure is harmless, because the note can be regenerated.
-    async fn keep(&self, size: Seq, note: &Note) {
-        let (folder, name, text) = (self.folder.clone(), Self::file(size), note.to_string());
+    async fn store_note(&self, size: Seq, note: &Note) {
+        let (dir, name, text) = (self.dir.clone(), Self::file(size), note.to_string());
         let write = move || -> std::io::Result<()> {
-            std::fs::create_dir_all(&folder)?;
-            file_write(&folder, &name, text.as_bytes(), 0o644)?;
-            let mut all: Vec<PathBuf> = std::fs::read_dir(&folder)?
+            std::fs::create_dir_all(&dir)?;
+            file_write(&dir, &name, text.as_bytes(), 0o644)?;
+            let mut all: Vec<PathBuf> = std::fs::read_dir(&dir)?
                 .map(|entry| Ok(entry?.path()))
                 .collect::<std::io::Result<_>>()?;
             all.sort();
-            let old = all.len().saturating_sub(KEPT);
+            let old = all.len().saturating_sub(NOTES_MAX);
             all.iter().take(old).try_for_each(std::fs::remove_file)
         };
         match tokio::task::spawn_blocking(write).await {
@@ -229,15 +244,15 @@ impl TreeHeadSigner {
 }
 
 /// Checks for a majority. A voter without a registered key counts as not having signed.
-fn signed(note: Note, known: &[Verifier], head: &Head<State>) -> Signed {
-    let names = note.signers(known).unwrap_or_default();
+fn signed(note: Note, voter_keys: &[Verifier], head: &Head<State>) -> SignedTreeHead {
+    let names = note.signers(voter_keys).unwrap_or_default();
     let signers: Vec<String> = names.iter().map(|v| v.name().to_owned()).collect();
     // During a membership change there are two voter sets, and each needs a majority.
     let signed = |id: &&u64| signers.contains(&signer(head.epoch, **id));
     let sets = &head.members.voters;
     let valid = !sets.is_empty()
         && sets.iter().all(|set| set.iter().filter(signed).count() * 2 > set.len());
-    Signed { valid, voters: voters(head).len(), note, signers }
+    SignedTreeHead { valid, voters: voters(head).len(), note, signers }
 }
 
 fn voters(head: &Head<State>) -> BTreeSet<u64> {
@@ -252,15 +267,15 @@ fn key(state: &State, epoch: Epoch, id: u64) -> Option<Verifier> {
 
 /// Returns the voters' verifiers.
 fn verifiers(head: &Head<State>) -> Vec<Verifier> {
-    voters(head).into_iter().filter_map(|id| key(&head.machine, head.epoch, id)).collect()
+    voters(head).into_iter().filter_map(|id| key(&head.state, head.epoch, id)).collect()
 }
 
 /// Lists all members' keys. Member names are included only if the caller may see the cluster.
-pub fn keys(head: &Head<State>, named: bool) -> LogKeyList {
+pub fn keys(head: &Head<State>, with_names: bool) -> LogKeyList {
     let voters = voters(head);
-    let items = head.machine.members.values().filter_map(|member| {
-        let verifier = key(&head.machine, head.epoch, member.id.0)?.to_string();
-        let member_name = if named { member.name.to_string() } else { String::new() };
+    let items = head.state.members.values().filter_map(|member| {
+        let verifier = key(&head.state, head.epoch, member.id.0)?.to_string();
+        let member_name = if with_names { member.name.to_string() } else { String::new() };
         let voter = voters.contains(&member.id.0);
         Some(LogKey { member_id: member.id.0, member_name, voter, verifier })
     });
@@ -269,13 +284,16 @@ pub fn keys(head: &Head<State>, named: bool) -> LogKeyList {
 
 /// On a voter, collects signatures for the newest attested checkpoint. This also keeps the tree up
 /// to date with the log.
-pub async fn keep(tree_head_signer: Arc<TreeHeadSigner>, others: Arc<Voters>) {
-    let mut done = 0;
+pub async fn run_checkpoint_signing(
+    tree_head_signer: Arc<TreeHeadSigner>,
+    others: Arc<VoterClient>,
+) {
+    let mut signed_up_to = 0;
     loop {
-        sleep(TICK).await;
+        sleep(CHECKPOINT_POLL_INTERVAL).await;
         let head = tree_head_signer.log.head();
-        let newest = head.machine.system.checkpoints.last().map_or(0, |c| c.seq);
-        if newest <= done || !tree_head_signer.log.votes() || head.seq.0 < newest {
+        let newest = head.state.system.checkpoints.last().map_or(0, |c| c.seq);
+        if newest <= signed_up_to || !tree_head_signer.log.votes() || head.seq.0 < newest {
             continue;
         }
         match tree_head_signer.collect(&others, Seq(newest)).await {
@@ -283,9 +301,9 @@ pub async fn keep(tree_head_signer: Arc<TreeHeadSigner>, others: Arc<Voters>) {
             Ok(signed) if !signed.valid => {
                 tracing::info!(newest, "no majority has signed this checkpoint yet")
             }
-            Ok(_) => done = newest,
+            Ok(_) => signed_up_to = newest,
             // The local tree starts after that checkpoint, so wait for the next one.
-            Err(problem) if problem.code == "history_gone" => done = newest,
+            Err(problem) if problem.code == "history_gone" => signed_up_to = newest,
             Err(problem) => {
                 tracing::warn!(newest, code = problem.code, detail = %problem.detail, "cannot sign a checkpoint");
             }

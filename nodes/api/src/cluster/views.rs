@@ -5,9 +5,11 @@ use crate::Log;
 use crate::base::problem::Problem;
 use crate::base::quota::FairQueue;
 use cvlan_core::id::{Checkpoint, Seq, TenantId};
-use cvlan_core::machine::Machine;
+use cvlan_core::machine::StateMachine;
 use cvlan_core::{Rules, State};
-use cvlan_projections::{Error, History, Past, PostgresStatus, PostgresUrl, Views, Writer};
+use cvlan_projections::{
+    Error, History, HistoryReadError, PostgresStatus, PostgresUrl, Views, Writer,
+};
 use cvlan_proto::v1::Event;
 use cvlan_raft::{Applied, Events, Head, HistoryError};
 use http::StatusCode;
@@ -18,21 +20,21 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// Maximum time that a reader waits for the view to catch up.
-pub const WAIT: Duration = Duration::from_secs(5);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum concurrent reads per tenant, out of the view's four. A search in a large tenant takes
 /// most of a second.
-const READS_SHARE: usize = 2;
+const READS_PER_TENANT: usize = 2;
 
 /// The views and their writer thread.
 pub struct ViewFeed {
     views: Arc<Views>,
-    lines: FairQueue,
+    read_queue: FairQueue,
     /// `None` before the start and after the stop.
     writer: Mutex<Option<Writer>>,
-    moved: watch::Sender<Checkpoint>,
+    position: watch::Sender<Checkpoint>,
     /// The log position at startup. A rebuilt view is ready once it has reached it.
-    begins: Mutex<Checkpoint>,
+    startup_checkpoint: Mutex<Checkpoint>,
     /// The optional PostgreSQL view. No request waits for it.
     postgres: Mutex<Option<Postgres>>,
 }
@@ -52,7 +54,7 @@ impl From<Error> for Problem {
             | Error::Fenced
             | Error::Standby
             | Error::Ahead { .. } => {
-                Problem::later(StatusCode::SERVICE_UNAVAILABLE, e.code(), e.to_string(), 1)
+                Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, e.code(), e.to_string(), 1)
             }
             Error::Cursor | Error::Sort { .. } | Error::Filter { .. } | Error::Search(_) => {
                 Problem::invalid(e.code(), e.to_string())
@@ -67,34 +69,34 @@ impl ViewFeed {
     /// Opens the database file. This blocks.
     pub fn open(path: &Path) -> Result<Arc<Self>, Error> {
         let views = Arc::new(Views::open(path)?);
-        let moved = watch::channel(views.checkpoint()?).0;
-        let (lines, writer, postgres) =
-            (FairQueue::new(READS_SHARE), Mutex::new(None), Mutex::new(None));
-        let begins = Mutex::default();
-        Ok(Arc::new(Self { views, lines, writer, moved, begins, postgres }))
+        let position = watch::channel(views.checkpoint()?).0;
+        let (read_queue, writer, postgres) =
+            (FairQueue::new(READS_PER_TENANT), Mutex::new(None), Mutex::new(None));
+        let startup_checkpoint = Mutex::default();
+        Ok(Arc::new(Self { views, read_queue, writer, position, startup_checkpoint, postgres }))
     }
 
     /// Starts following the log from the view's own checkpoint.
     pub fn start(self: &Arc<Self>, log: &Log) -> Result<(), Error> {
         let feed = self.clone();
         let advanced = move |checkpoint| {
-            feed.moved.send_replace(checkpoint);
+            feed.position.send_replace(checkpoint);
         };
-        *lock(&self.begins) = log.head().checkpoint();
+        *lock(&self.startup_checkpoint) = log.head().checkpoint();
         let writer = Writer::start(self.views.clone(), history(log), Box::new(advanced))?;
         *self.writer() = Some(writer);
-        newest(log, |head| self.push(head, NoEvents));
+        push_current_head(log, |head| self.push(head, NoEvents));
         Ok(())
     }
 
     /// Starts maintaining a PostgreSQL view, or standing by for the member that does. Does not
     /// block.
     pub fn start_postgres(&self, url: &PostgresUrl, log: &Log) -> Result<(), Error> {
-        let leads = log.clone();
+        let member = log.clone();
         let (writer, status) =
-            Writer::postgres(url.clone(), history(log), Box::new(move || leads.leads()))?;
+            Writer::postgres(url.clone(), history(log), Box::new(move || member.is_leader()))?;
         *lock(&self.postgres) = Some(Postgres { url: url.to_string(), writer, status });
-        newest(log, |head| self.push_postgres(head, NoEvents));
+        push_current_head(log, |head| self.push_postgres(head, NoEvents));
         Ok(())
     }
 
@@ -119,7 +121,7 @@ impl ViewFeed {
         events: impl std::ops::Deref<Target = [Event]> + Send + 'static,
     ) {
         if let Some(postgres) = lock(&self.postgres).as_ref() {
-            postgres.writer.push(head.machine.clone(), head.checkpoint(), events);
+            postgres.writer.push(head.state.clone(), head.checkpoint(), events);
         }
     }
 
@@ -129,7 +131,7 @@ impl ViewFeed {
         events: impl std::ops::Deref<Target = [Event]> + Send + 'static,
     ) {
         if let Some(writer) = self.writer().as_ref() {
-            writer.push(head.machine.clone(), head.checkpoint(), events);
+            writer.push(head.state.clone(), head.checkpoint(), events);
         }
     }
 
@@ -142,31 +144,33 @@ impl ViewFeed {
 
     /// Returns the view's checkpoint.
     pub fn checkpoint(&self) -> Checkpoint {
-        *self.moved.borrow()
+        *self.position.borrow()
     }
 
     /// Returns the checkpoint that the view must reach to be ready: the startup position, or the
     /// current head if the epoch has changed.
-    fn due(&self, log: &Log) -> Checkpoint {
-        let (begins, head) = (*lock(&self.begins), log.head().checkpoint());
-        if begins.epoch == head.epoch { begins } else { head }
+    fn ready_checkpoint(&self, log: &Log) -> Checkpoint {
+        let (startup_checkpoint, head) = (*lock(&self.startup_checkpoint), log.head().checkpoint());
+        if startup_checkpoint.epoch == head.epoch { startup_checkpoint } else { head }
     }
 
     /// Returns true once the view has applied everything that the log had at startup.
     pub fn is_built(&self, log: &Log) -> bool {
-        let (due, at) = (self.due(log), self.checkpoint());
-        at.epoch == due.epoch && (at.seq >= due.seq || *lock(&self.begins) != due)
+        let (ready_checkpoint, at) = (self.ready_checkpoint(log), self.checkpoint());
+        at.epoch == ready_checkpoint.epoch
+            && (at.seq >= ready_checkpoint.seq
+                || *lock(&self.startup_checkpoint) != ready_checkpoint)
     }
 
     /// Waits until the view has applied everything up to this checkpoint.
-    pub async fn reach(&self, wanted: Checkpoint) -> Result<(), Problem> {
-        let there = |at: &Checkpoint| at.epoch == wanted.epoch && at.seq >= wanted.seq;
-        if there(&self.moved.borrow()) {
+    pub async fn wait_for(&self, wanted: Checkpoint) -> Result<(), Problem> {
+        let is_reached = |at: &Checkpoint| at.epoch == wanted.epoch && at.seq >= wanted.seq;
+        if is_reached(&self.position.borrow()) {
             return Ok(());
         }
-        let mut moved = self.moved.subscribe();
+        let mut position = self.position.subscribe();
         if let Some(writer) = self.writer().as_ref() {
-            writer.want(wanted.seq);
+            writer.request_fold(wanted.seq);
         }
         let behind = || {
             let (wanted, at) = (wanted.seq, self.checkpoint().seq);
@@ -174,9 +178,9 @@ impl ViewFeed {
                 "this controller's view is at event {at}, but the log is at event {wanted}; try \
                  again, or use another controller"
             );
-            Problem::later(StatusCode::SERVICE_UNAVAILABLE, "view_behind", detail, 1)
+            Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, "view_behind", detail, 1)
         };
-        match timeout(WAIT, moved.wait_for(there)).await {
+        match timeout(WAIT_TIMEOUT, position.wait_for(is_reached)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) | Err(_) => Err(behind()),
         }
@@ -185,14 +189,16 @@ impl ViewFeed {
     /// Runs a read for this tenant on a blocking thread.
     pub async fn read<T: Send + 'static>(
         &self,
-        home: TenantId,
+        tenant: TenantId,
         read: impl FnOnce(&Views) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Problem> {
-        let turn = timeout(WAIT, self.lines.turn(home)).await.map_err(|_| Error::Busy)?;
+        let permit = timeout(WAIT_TIMEOUT, self.read_queue.acquire(tenant))
+            .await
+            .map_err(|_| Error::Busy)?;
         let views = self.views.clone();
         let read = move || {
             let found = read(&views);
-            drop(turn);
+            drop(permit);
             found
         };
         Ok(tokio::task::spawn_blocking(read).await.map_err(Problem::internal)??)
@@ -201,7 +207,7 @@ impl ViewFeed {
 
 /// Pushes the current head, because entries applied between recovery and the writer's start did not
 /// reach it through the observer.
-fn newest(log: &Log, push: impl Fn(&Head<State>)) {
+fn push_current_head(log: &Log, push: impl Fn(&Head<State>)) {
     loop {
         let head = log.head();
         push(&head);
@@ -216,14 +222,16 @@ fn history(log: &Log) -> History {
     let (past, runtime) = (log.clone(), tokio::runtime::Handle::current());
     Box::new(move |from: Seq, limit: usize| {
         let page = runtime.block_on(past.history(from, limit)).map_err(|e| match e {
-            HistoryError::Gone { first } => Past::Gone(first),
-            HistoryError::Damaged(_) | HistoryError::Stopped => Past::Unavailable(e.to_string()),
+            HistoryError::Trimmed { first } => HistoryReadError::Trimmed(first),
+            HistoryError::Damaged(_) | HistoryError::Stopped => {
+                HistoryReadError::Unavailable(e.to_string())
+            }
         })?;
         let decode = |(_, bytes): (Seq, bytes::Bytes)| Rules::decode(&bytes);
         page.into_iter()
             .map(decode)
             .collect::<Result<Vec<_>, _>>()
-            .map_err(|e| Past::Unavailable(e.to_string()))
+            .map_err(|e| HistoryReadError::Unavailable(e.to_string()))
     })
 }
 

@@ -2,7 +2,7 @@
 //! [`cvlan_core::vrouter_memory`].
 
 use cvlan_core::State;
-use cvlan_core::gateway::{Due, StandbyNews};
+use cvlan_core::gateway::{GatewayMove, StandbyChange};
 use cvlan_core::id::VRouterId;
 use cvlan_core::vrouter_memory::VRouterMemory;
 use cvlan_proto::v1::{VRouterAliveRequest, VRouterAliveResponse};
@@ -33,30 +33,35 @@ impl Vrouters {
     }
 
     /// Handles a vrouter's heartbeat, and returns the response.
-    pub fn hear(
+    pub fn handle_heartbeat(
         &self,
         state: &State,
         from: VRouterId,
-        said: &VRouterAliveRequest,
+        heartbeat: &VRouterAliveRequest,
         now: Instant,
     ) -> VRouterAliveResponse {
-        self.memory().hear(state, from, said, self.ms(now))
+        self.memory().handle_heartbeat(state, from, heartbeat, self.ms(now))
     }
 
     /// Returns the gateways that should fail over now, with the addresses of their next vrouter.
     /// Call it regularly, whether or not this member is the leader.
-    pub fn due(&self, state: &State, leads: bool, now: Instant) -> Vec<(Due, Vec<IpAddr>)> {
-        self.memory().due(state, leads, self.ms(now))
+    pub fn due_failovers(
+        &self,
+        state: &State,
+        is_leader: bool,
+        now: Instant,
+    ) -> Vec<(GatewayMove, Vec<IpAddr>)> {
+        self.memory().due(state, is_leader, self.ms(now))
     }
 
     /// Returns the standby changes to write to the log; empty unless this member is the leader.
-    pub fn standby_news(&self, state: &State, now: Instant) -> Vec<StandbyNews> {
-        self.memory().standby_news(state, self.ms(now))
+    pub fn standby_changes(&self, state: &State, now: Instant) -> Vec<StandbyChange> {
+        self.memory().standby_changes(state, self.ms(now))
     }
 
     /// Returns whether a vrouter is connected, and the milliseconds since it was last seen. `None`
     /// unless this member has been the leader for long enough.
-    pub fn seen(&self, vrouter: VRouterId, now: Instant) -> Option<(bool, Option<u64>)> {
-        self.memory().seen(vrouter, self.ms(now))
+    pub fn last_seen(&self, vrouter: VRouterId, now: Instant) -> Option<(bool, Option<u64>)> {
+        self.memory().last_seen(vrouter, self.ms(now))
     }
 }

@@ -1,7 +1,7 @@
 //! Reads request bodies with size limits, and streams buffered response bodies.
 
 use crate::base::problem::Problem;
-use crate::base::quota::Turn;
+use crate::base::quota::Permit;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use bytes::{Bytes, BytesMut};
@@ -27,88 +27,92 @@ pub const BODY_LARGE_MAX: usize = cvlan_core::policy::size::REQUEST_BYTES_MAX;
 const OBJECTS_MAX: usize = 100_000;
 /// Maximum body size for unauthenticated callers. It fits a registration with the longest token and
 /// CSR.
-pub const BODY_UNPROVEN_MAX: usize = 32 << 10;
+pub const BODY_UNAUTHENTICATED_MAX: usize = 32 << 10;
 /// Up to this much of an oversized body is read and discarded, so that its sender sees the
 /// response; then the connection is closed. Over HTTP/2 the rest stays unread, and the stream ends
 /// with NO_ERROR (RFC 9113, section 8.1). curl 7.88 reports that as an error while it is still
 /// sending.
 pub const DISCARD_MAX: usize = 8 << 20;
 /// Time allowed for draining the body of a request that was rejected before it was read.
-const UNREAD_TIME: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for reading a request body.
-pub const BODY_TIME: Duration = Duration::from_secs(30);
+pub const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// A longer response is streamed in chunks of this size.
-pub const PIECE: usize = 16 << 10;
+pub const CHUNK_BYTES: usize = 16 << 10;
 /// Time allowed for the client to read such a response.
-pub const READ_TIME: Duration = Duration::from_secs(300);
+pub const RESPONSE_READ_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The error that aborts a connection whose response is incomplete.
 #[derive(Debug, thiserror::Error)]
 #[error("the response was aborted before it was complete")]
-pub struct Broken;
+pub struct ResponseAborted;
 
 /// Streams a large response in chunks. It holds the permit until the last chunk is taken or the
 /// time is up.
-pub fn body_with_permit(answer: Bytes, turn: Turn, within: Duration) -> Body {
-    let rest = Arc::new(Mutex::new(Some((answer, turn))));
-    let (taken, (alive, gone)) = (rest.clone(), oneshot::channel::<()>());
+pub fn body_with_permit(response: Bytes, permit: Permit, within: Duration) -> Body {
+    let rest = Arc::new(Mutex::new(Some((response, permit))));
+    let (shared, (alive, dropped)) = (rest.clone(), oneshot::channel::<()>());
     tokio::spawn(async move {
-        if timeout(within, gone).await.is_err() {
+        if timeout(within, dropped).await.is_err() {
             drop(rest.lock().unwrap_or_else(PoisonError::into_inner).take());
         }
     });
     Body::from_stream(futures_util::stream::poll_fn(move |_| {
         let _until_dropped = &alive;
-        Poll::Ready(match &mut *taken.lock().unwrap_or_else(PoisonError::into_inner) {
-            None => Some(Err(Broken)),
+        Poll::Ready(match &mut *shared.lock().unwrap_or_else(PoisonError::into_inner) {
+            None => Some(Err(ResponseAborted)),
             Some((rest, _)) if rest.is_empty() => None,
-            Some((rest, _)) => Some(Ok(rest.split_to(rest.len().min(PIECE)))),
+            Some((rest, _)) => Some(Ok(rest.split_to(rest.len().min(CHUNK_BYTES)))),
         })
     }))
 }
 
 /// Reads a request's entire body, up to `max_bytes`.
-pub async fn body_read(body: Body, most: usize) -> Result<Bytes, Problem> {
-    let read = tokio::time::timeout(BODY_TIME, gather(body, most)).await;
+pub async fn read_body(body: Body, max_bytes: usize) -> Result<Bytes, Problem> {
+    let read = tokio::time::timeout(BODY_TIMEOUT, collect_body(body, max_bytes)).await;
     read.map_err(|_| {
-        Problem::new(StatusCode::REQUEST_TIMEOUT, "body_slow", "the request body was not received within 30 s")
+        Problem::new(
+            StatusCode::REQUEST_TIMEOUT,
+            "body_slow",
+            "the request body was not received within 30 s",
+        )
     })?
 }
 
-async fn gather(body: Body, most: usize) -> Result<Bytes, Problem> {
-    let cut = |_| Problem::invalid("body_invalid", "the request body was truncated");
+async fn collect_body(body: Body, max_bytes: usize) -> Result<Bytes, Problem> {
+    let truncated = |_| Problem::invalid("body_invalid", "the request body was truncated");
     // Most bodies arrive in one chunk, which is not copied.
-    let (mut whole, mut more, mut length) = (Bytes::new(), BytesMut::new(), 0);
-    let mut pieces = body.into_data_stream();
-    while let Some(piece) = pieces.next().await {
-        let piece = piece.map_err(cut)?;
-        length += piece.len();
+    let (mut first, mut more, mut length) = (Bytes::new(), BytesMut::new(), 0);
+    let mut chunks = body.into_data_stream();
+    while let Some(chunk) = chunks.next().await {
+        let chunk = chunk.map_err(truncated)?;
+        length += chunk.len();
         if length > DISCARD_MAX {
             break;
-        } else if length > most {
+        } else if length > max_bytes {
             // Keep reading and discard the rest, because a client that is still sending would not
             // see the response.
-            (whole, more) = (Bytes::new(), BytesMut::new());
-        } else if whole.is_empty() && more.is_empty() {
-            whole = piece;
+            (first, more) = (Bytes::new(), BytesMut::new());
+        } else if first.is_empty() && more.is_empty() {
+            first = chunk;
         } else {
             if more.is_empty() {
-                more.extend_from_slice(&std::mem::take(&mut whole));
+                more.extend_from_slice(&std::mem::take(&mut first));
             }
-            more.extend_from_slice(&piece);
+            more.extend_from_slice(&chunk);
         }
     }
-    if length > most {
-        let detail = format!("the request body exceeds the limit of {} KiB", most >> 10);
+    if length > max_bytes {
+        let detail = format!("the request body exceeds the limit of {} KiB", max_bytes >> 10);
         return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "body_too_large", detail));
     }
-    Ok(if more.is_empty() { whole } else { more.freeze() })
+    Ok(if more.is_empty() { first } else { more.freeze() })
 }
 
 /// A request body that hands back its unread remainder when it is dropped.
-pub struct Watched {
+pub struct TrackedBody {
     body: Option<Incoming>,
-    back: Option<oneshot::Sender<Incoming>>,
+    remainder_tx: Option<oneshot::Sender<Incoming>>,
 }
 
 /// The unread remainder of a request body. A client that is still sending may miss an early
@@ -116,11 +120,12 @@ pub struct Watched {
 pub struct Unread(Option<oneshot::Receiver<Incoming>>);
 
 /// Wraps a request, so that an unread body can be drained later.
-pub fn with_unread(request: Request<Incoming>) -> (Request<Watched>, Unread) {
+pub fn with_unread(request: Request<Incoming>) -> (Request<TrackedBody>, Unread) {
     // A client that waits for "100 Continue" has sent nothing of its body.
     let watch = !request.body().is_end_stream() && !request.headers().contains_key(header::EXPECT);
-    let (back, unread) = if watch { Some(oneshot::channel()).unzip() } else { (None, None) };
-    (request.map(|body| Watched { body: Some(body), back }), Unread(unread))
+    let (remainder_tx, unread) =
+        if watch { Some(oneshot::channel()).unzip() } else { (None, None) };
+    (request.map(|body| TrackedBody { body: Some(body), remainder_tx }), Unread(unread))
 }
 
 impl Unread {
@@ -133,19 +138,19 @@ impl Unread {
         let mut rest = Body::new(body).into_data_stream();
         let read = async {
             let mut length = 0;
-            while let Some(Ok(piece)) = rest.next().await {
-                length += piece.len();
+            while let Some(Ok(chunk)) = rest.next().await {
+                length += chunk.len();
                 if length > BODY_MAX {
                     return;
                 }
             }
         };
         // A slower client still gets its response.
-        let _ = timeout(UNREAD_TIME, read).await;
+        let _ = timeout(DRAIN_TIMEOUT, read).await;
     }
 }
 
-impl HttpBody for Watched {
+impl HttpBody for TrackedBody {
     type Data = Bytes;
     type Error = hyper::Error;
 
@@ -168,19 +173,19 @@ impl HttpBody for Watched {
     }
 }
 
-impl Drop for Watched {
+impl Drop for TrackedBody {
     fn drop(&mut self) {
-        if let Some((body, back)) = self.body.take().zip(self.back.take())
+        if let Some((body, remainder_tx)) = self.body.take().zip(self.remainder_tx.take())
             && !body.is_end_stream()
         {
             // The request may already be finished.
-            let _ = back.send(body);
+            let _ = remainder_tx.send(body);
         }
     }
 }
 
 /// Rejects a body that is not uncompressed JSON.
-pub fn json_expected(headers: &HeaderMap) -> Result<(), Problem> {
+pub fn require_json(headers: &HeaderMap) -> Result<(), Problem> {
     let text = |name| headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default().trim();
     let unsupported =
         |code, detail: &'static str| Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, code, detail);
@@ -191,7 +196,8 @@ pub fn json_expected(headers: &HeaderMap) -> Result<(), Problem> {
     }
     let coding = text(header::CONTENT_ENCODING);
     if !coding.is_empty() && !coding.eq_ignore_ascii_case(IDENTITY) {
-        let detail = "send the body without Content-Encoding: compressed requests are not supported";
+        let detail =
+            "send the body without Content-Encoding: compressed requests are not supported";
         let problem = unsupported("content_encoding", detail);
         return Err(problem.with_header(header::ACCEPT_ENCODING, IDENTITY));
     }
@@ -211,14 +217,11 @@ const JSON: &str = "application/json";
 const IDENTITY: &str = "identity";
 
 /// Parses JSON, rejecting unknown fields.
-pub fn json_read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
+pub fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
     serde_json::from_slice(body).map_err(|e| {
         // serde has no error kind for this.
         let cause = e.to_string().starts_with(UNKNOWN_FIELD).then_some(Unknown::Field);
-        Problem {
-            cause,
-            ..Problem::invalid("body_invalid", format!("invalid request body: {e}"))
-        }
+        Problem { cause, ..Problem::invalid("body_invalid", format!("invalid request body: {e}")) }
     })
 }
 
@@ -254,31 +257,35 @@ mod tests {
     use cvlan_core::id::TenantId;
     use cvlan_testkit::until_true;
 
-    /// Waits for the only slot. `READ_TIME` is longer than this wait, so it cannot be what frees it.
-    async fn free(turns: &Slots, what: &str) {
-        until_true(what, || turns.take(TenantId::default()).is_some()).await;
+    /// Waits for the only slot. `RESPONSE_READ_TIMEOUT` is longer than this wait, so it cannot be what frees it.
+    async fn wait_for_slot(slots: &Slots, what: &str) {
+        until_true(what, || slots.try_acquire(TenantId::default()).is_some()).await;
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_long_answer_has_its_turn_until_it_is_read_left_or_too_late() {
-        let (turns, answer) = (Slots::new(1, 1), Bytes::from(vec![7; 3 * PIECE + 5]));
+    async fn large_response_holds_its_slot_until_read_dropped_or_timed_out() {
+        let (slots, response) = (Slots::new(1, 1), Bytes::from(vec![7; 3 * CHUNK_BYTES + 5]));
         let body = |within| {
-            body_with_permit(answer.clone(), turns.take(TenantId::default()).unwrap(), within)
+            body_with_permit(
+                response.clone(),
+                slots.try_acquire(TenantId::default()).unwrap(),
+                within,
+            )
         };
-        let read = body(READ_TIME);
-        assert!(turns.take(TenantId::default()).is_none());
-        assert_eq!(to_bytes(read, usize::MAX).await.unwrap(), answer);
-        free(&turns, "read").await;
+        let read = body(RESPONSE_READ_TIMEOUT);
+        assert!(slots.try_acquire(TenantId::default()).is_none());
+        assert_eq!(to_bytes(read, usize::MAX).await.unwrap(), response);
+        wait_for_slot(&slots, "read").await;
 
-        let mut left = body(READ_TIME).into_data_stream();
-        assert_eq!(left.next().await.unwrap().unwrap().len(), PIECE);
-        assert!(turns.take(TenantId::default()).is_none());
+        let mut left = body(RESPONSE_READ_TIMEOUT).into_data_stream();
+        assert_eq!(left.next().await.unwrap().unwrap().len(), CHUNK_BYTES);
+        assert!(slots.try_acquire(TenantId::default()).is_none());
         drop(left);
-        free(&turns, "left").await;
+        wait_for_slot(&slots, "left").await;
 
         let mut unread = body(Duration::from_millis(20)).into_data_stream();
-        assert_eq!(unread.next().await.unwrap().unwrap().len(), PIECE);
-        free(&turns, "too late, with a reader that is still there").await;
+        assert_eq!(unread.next().await.unwrap().unwrap().len(), CHUNK_BYTES);
+        wait_for_slot(&slots, "too late, with a reader that is still there").await;
         assert!(unread.next().await.unwrap().is_err(), "and no shorter answer than there was");
     }
 }

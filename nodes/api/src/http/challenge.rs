@@ -4,8 +4,8 @@
 use crate::base::problem::Problem;
 use crate::base::urls::host_of;
 use crate::http::forward::Forward;
-use crate::http::server::{Client, Door, serve};
-use crate::security::acme::{AcmeAccount, PageCertificate};
+use crate::http::server::{Client, Listener, serve};
+use crate::security::acme::{AcmeAccount, WebCertificate};
 use crate::service::App;
 use axum::extract::State;
 use axum::response::{IntoResponse, Redirect, Response};
@@ -18,18 +18,18 @@ use tokio::time::sleep;
 
 pub const PATH: &str = "/.well-known/acme-challenge/";
 /// Maximum number of open connections.
-const CONNECTIONS: usize = 256;
+const CONNECTIONS_MAX: usize = 256;
 /// Maximum number of connections per address.
-const ADDRESS_SHARE: usize = 32;
+const CONNECTIONS_PER_ADDRESS: usize = 32;
 /// A connection is closed if its client reads nothing for this long.
-const TAKEN_WITHIN: Duration = Duration::from_secs(30);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Retry delay if the address is in use.
-const AGAIN: Duration = Duration::from_secs(10);
+const BIND_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Serves challenges as soon as the address can be bound. Runs until it is dropped.
-pub async fn keep(app: Arc<App>, page: Arc<PageCertificate>) {
-    let address = page.asked.listen;
-    let mut said = String::new();
+pub async fn serve_challenges(app: Arc<App>, page: Arc<WebCertificate>) {
+    let address = page.settings.listen;
+    let mut last_fault = String::new();
     let listener = loop {
         match TcpListener::bind(address).await {
             Ok(listener) => break listener,
@@ -39,28 +39,28 @@ pub async fn keep(app: Arc<App>, page: Arc<PageCertificate>) {
                      challenges. Free that port, or choose another one and forward port 80 of \
                      the domain to it"
                 );
-                if fault != said {
+                if fault != last_fault {
                     tracing::error!("{fault}");
                 }
-                said.clone_from(&fault);
-                page.note(|faults| faults.listener = Some(fault));
-                sleep(AGAIN).await;
+                last_fault.clone_from(&fault);
+                page.update_faults(|faults| faults.listener = Some(fault));
+                sleep(BIND_RETRY_DELAY).await;
             }
         }
     };
-    page.note(|faults| faults.listener = None);
-    let door = Door {
+    page.update_faults(|faults| faults.listener = None);
+    let config = Listener {
         listener,
         tls: None,
-        connections_max: CONNECTIONS,
-        taken_within: Some(TAKEN_WITHIN),
-        address_share: Some(ADDRESS_SHARE),
+        connections_max: CONNECTIONS_MAX,
+        tcp_user_timeout: Some(WRITE_TIMEOUT),
+        address_share: Some(CONNECTIONS_PER_ADDRESS),
         trusted_proxies: Default::default(),
         metrics: app.metrics.clone(),
     };
     let draining = app.lifecycle.draining.subscribe();
     let router = Router::new().fallback(request).with_state(app);
-    serve(door, router, draining).await;
+    serve(config, router, draining).await;
 }
 
 async fn request(
@@ -70,25 +70,29 @@ async fn request(
     uri: Uri,
 ) -> Response {
     if uri.path().starts_with(PATH) {
-        return answer(&app, &client, &method, &uri).await;
+        return challenge_response(&app, &client, &method, &uri).await;
     }
-    let names = app.security.page.as_ref().map(|page| page.asked.names.as_slice());
-    let is_page =
+    let names = app.security.web_cert.as_ref().map(|page| page.settings.names.as_slice());
+    let is_web_ui =
         |url: &&String| host_of(url).is_some_and(|host| names.unwrap_or_default().contains(&host));
-    match app.site.api_urls.iter().find(is_page) {
+    match app.site.api_urls.iter().find(is_web_ui) {
         Some(url) => {
             let rest = uri.path_and_query().map_or("/", |path| path.as_str());
             Redirect::temporary(&format!("{url}{rest}")).into_response()
         }
-        None => {
-            (StatusCode::NOT_FOUND, "the web UI is served over https on another port\n").into_response()
-        }
+        None => (StatusCode::NOT_FOUND, "the web UI is served over https on another port\n")
+            .into_response(),
     }
 }
 
 /// Responds to a challenge that any voter requested. A learner has no keys, so it forwards the
 /// request to a voter.
-pub async fn answer(app: &App, client: &Client, method: &Method, uri: &Uri) -> Response {
+pub async fn challenge_response(
+    app: &App,
+    client: &Client,
+    method: &Method,
+    uri: &Uri,
+) -> Response {
     if !matches!(*method, Method::GET | Method::HEAD) {
         return StatusCode::METHOD_NOT_ALLOWED.into_response();
     }
@@ -96,27 +100,28 @@ pub async fn answer(app: &App, client: &Client, method: &Method, uri: &Uri) -> R
         let detail = "unknown ACME challenge; add the domain to --acme-domain";
         Problem::not_found("challenge_not_found", detail).into_response()
     };
-    if app.security.page.is_none() {
+    if app.security.web_cert.is_none() {
         return unknown();
     }
     let token = uri.path().strip_prefix(PATH).unwrap_or_default();
     match app.security.cluster_keys.get() {
         Some(secrets) => {
-            let answer = AcmeAccount::of(&secrets.cluster).and_then(|own| own.answer(token));
-            answer.map_or_else(unknown, IntoResponse::into_response)
+            let challenge_response =
+                AcmeAccount::derive(&secrets.cluster).and_then(|own| own.key_authorization(token));
+            challenge_response.map_or_else(unknown, IntoResponse::into_response)
         }
         None => {
-            let question = Forward {
-                machines: false,
+            let forward = Forward {
+                is_agent_listener: false,
                 method: &Method::GET,
                 uri,
                 headers: &HeaderMap::new(),
                 body: Vec::new(),
                 client,
                 request_id: "",
-                again: true,
+                idempotent: true,
             };
-            question.send(app, false).await.unwrap_or_else(IntoResponse::into_response)
+            forward.send(app, false).await.unwrap_or_else(IntoResponse::into_response)
         }
     }
 }

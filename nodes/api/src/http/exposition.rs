@@ -1,10 +1,10 @@
 //! Renders a snapshot of the metrics as Prometheus text (exposition format 0.0.4).
 
 use crate::base::clock::now_ms;
-use crate::base::counters::{CLASSES, Metrics, OTHERS, OUTCOMES, Requests, SENT};
-use crate::base::disk::Room;
+use crate::base::counters::{CLASSES, Metrics, NON_API_ROUTES, OUTCOMES, Requests, SENT};
+use crate::base::disk::DiskSpace;
 use crate::http::admin::routes::ROUTES;
-use crate::http::gateway_metrics::{GatewayNumbers, SiteNumber, gateways, sites};
+use crate::http::gateway_metrics::{GatewayMetrics, SiteMetric, gateways, sites};
 use crate::http::health_metrics::{health, policy_tests};
 use crate::http::metric_table::header;
 use crate::security::ca::Validity;
@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, PoisonError};
 
 /// The metrics of one sink.
-struct SinkNumbers {
+struct SinkMetrics {
     /// Includes the sink's number, because two sinks may have the same name.
     labels: String,
     seq: u64,
@@ -37,16 +37,16 @@ pub struct Snapshot {
     view: Checkpoint,
     nodes_online: usize,
     disk_full: bool,
-    disk_room: Option<Room>,
+    disk_free: Option<DiskSpace>,
     backup_fails: bool,
     history_export_fails: bool,
     last_backup_ms: Option<u64>,
     backup_interval_s: Option<u64>,
     backup_age_s: u64,
     uptime_s: u64,
-    sinks: Vec<SinkNumbers>,
-    gateways: Vec<GatewayNumbers>,
-    sites: Vec<SiteNumber>,
+    sinks: Vec<SinkMetrics>,
+    gateways: Vec<GatewayMetrics>,
+    sites: Vec<SiteMetric>,
     postgres: Option<Arc<PostgresStatus>>,
     log_ahead_s: u64,
     certificates: Vec<(&'static str, Validity)>,
@@ -55,13 +55,13 @@ pub struct Snapshot {
 
 impl Snapshot {
     /// Takes a snapshot, with the latest results of the policy tests.
-    pub fn of(app: &App) -> Self {
+    pub fn capture(app: &App) -> Self {
         let sink = |sink: &Arc<crate::service::sinks::Sink>| {
             let name = sink.name().replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-            SinkNumbers {
+            SinkMetrics {
                 labels: format!("number=\"{}\",sink=\"{name}\"", sink.number()),
                 seq: sink.seq(),
-                failing: sink.why().is_some(),
+                failing: sink.last_error().is_some(),
                 skipped: sink.skipped(),
             }
         };
@@ -72,7 +72,7 @@ impl Snapshot {
             view: app.views.checkpoint(),
             nodes_online: app.streams.online_count(),
             disk_full: app.disk_full(),
-            disk_room: *app.lifecycle.disk_room.lock().unwrap_or_else(PoisonError::into_inner),
+            disk_free: *app.lifecycle.disk_space.lock().unwrap_or_else(PoisonError::into_inner),
             backup_fails: app.copies.backup_fails.load(Relaxed),
             history_export_fails: app.copies.history_export_fails.load(Relaxed),
             last_backup_ms: app
@@ -85,8 +85,8 @@ impl Snapshot {
                 / 1000,
             uptime_s: app.lifecycle.started.elapsed().as_secs(),
             sinks: app.copies.sinks.iter().map(sink).collect(),
-            gateways: GatewayNumbers::of(app),
-            sites: SiteNumber::of(app),
+            gateways: GatewayMetrics::collect(app),
+            sites: SiteMetric::collect(app),
             postgres: app.views.postgres().map(|(_, status)| status),
             log_ahead_s: warnings::log_ahead_ms(app) / 1000,
             certificates: warnings::certificates(app),
@@ -96,22 +96,22 @@ impl Snapshot {
 
     fn gauges(&self) -> Vec<(&'static str, u64)> {
         let (raft, head) = (&self.raft, &self.head);
-        let writable = liveness::decides(raft, &head.members);
+        let writable = liveness::is_effective_leader(raft, &head.members);
         let voters = head.members.voters.first().map_or(0, BTreeSet::len);
-        let one = |holds: bool| u64::from(holds);
+        let one = |value: bool| u64::from(value);
         vec![
             ("cvlan_applied_seq", head.seq.0),
             ("cvlan_view_lag_events", lag(self.view, head.checkpoint())),
-            ("cvlan_nodes", head.machine.node_count() as u64),
+            ("cvlan_nodes", head.state.node_count() as u64),
             ("cvlan_nodes_online", self.nodes_online as u64),
             ("cvlan_writable", one(writable)),
             ("cvlan_raft_term", raft.term),
             ("cvlan_raft_leader", raft.leader.unwrap_or_default()),
             ("cvlan_raft_committed_index", raft.committed_index),
             ("cvlan_raft_applied_index", raft.applied_index),
-            ("cvlan_members", head.machine.members.len() as u64),
+            ("cvlan_members", head.state.members.len() as u64),
             ("cvlan_voters", voters as u64),
-            ("cvlan_voters_silent", liveness::silent_voters(raft, &head.members) as u64),
+            ("cvlan_voters_silent", liveness::unresponsive_voters(raft, &head.members) as u64),
             ("cvlan_write_queue", raft.queue as u64),
             ("cvlan_entries_in_flight", raft.in_flight as u64),
             ("cvlan_diverged", one(raft.diverged.is_some())),
@@ -132,39 +132,39 @@ impl Snapshot {
 }
 
 /// Renders the snapshot as text.
-pub fn render(now: &Snapshot) -> String {
+pub fn render(snapshot: &Snapshot) -> String {
     let mut out = String::with_capacity(32 << 10);
-    for (name, value) in now.gauges() {
+    for (name, value) in snapshot.gauges() {
         gauge(&mut out, name, value);
     }
-    if let Some(age_ms) = now.raft.snapshot_age_ms {
+    if let Some(age_ms) = snapshot.raft.snapshot_age_ms {
         gauge(&mut out, "cvlan_snapshot_age_seconds", age_ms / 1000);
     }
-    if let Some(room) = now.disk_room {
-        gauge(&mut out, "cvlan_disk_free_bytes", room.free);
-        gauge(&mut out, "cvlan_disk_size_bytes", room.size);
+    if let Some(space) = snapshot.disk_free {
+        gauge(&mut out, "cvlan_disk_free_bytes", space.free);
+        gauge(&mut out, "cvlan_disk_size_bytes", space.size);
     }
-    if let Some(ms) = now.last_backup_ms {
+    if let Some(ms) = snapshot.last_backup_ms {
         gauge(&mut out, "cvlan_backup_timestamp_seconds", ms / 1000);
     }
-    if let Some(interval_s) = now.backup_interval_s {
+    if let Some(interval_s) = snapshot.backup_interval_s {
         gauge(&mut out, "cvlan_backup_interval_seconds", interval_s);
-        gauge(&mut out, "cvlan_backup_age_seconds", now.backup_age_s);
+        gauge(&mut out, "cvlan_backup_age_seconds", snapshot.backup_age_s);
     }
-    clock(&mut out, now.raft.clock_offset_ms);
-    certificates(&mut out, &now.certificates);
-    peers(&mut out, &now.raft.peers);
-    sinks(&mut out, &now.sinks);
-    health(&mut out, &now.head.machine);
-    policy_tests(&mut out, &now.failing_tests);
-    gateways(&mut out, &now.gateways);
-    sites(&mut out, &now.sites);
-    if let Some(status) = &now.postgres {
-        postgres(&mut out, status, now.head.checkpoint());
+    clock(&mut out, snapshot.raft.clock_offset_ms);
+    certificates(&mut out, &snapshot.certificates);
+    peers(&mut out, &snapshot.raft.peers);
+    sinks(&mut out, &snapshot.sinks);
+    health(&mut out, &snapshot.head.state);
+    policy_tests(&mut out, &snapshot.failing_tests);
+    gateways(&mut out, &snapshot.gateways);
+    sites(&mut out, &snapshot.sites);
+    if let Some(status) = &snapshot.postgres {
+        postgres(&mut out, status, snapshot.head.checkpoint());
     }
-    totals(&mut out, &now.metrics, now.raft.not_allowed);
-    requests(&mut out, &now.metrics);
-    let raft = &now.raft;
+    totals(&mut out, &snapshot.metrics, snapshot.raft.not_allowed);
+    requests(&mut out, &snapshot.metrics);
+    let raft = &snapshot.raft;
     for (name, counts, scale) in [
         ("cvlan_wal_sync_seconds", &raft.sync_us, MICROSECONDS),
         ("cvlan_commit_seconds", &raft.commit_us, MICROSECONDS),
@@ -192,7 +192,7 @@ fn totals(out: &mut String, metrics: &Metrics, not_allowed: u64) {
         ("cvlan_registrations_refused_total", refused.collect()),
         ("cvlan_members_not_allowed_total", one(not_allowed)),
         ("cvlan_tls_handshakes_failed_total", one(metrics.handshakes_failed.load(Relaxed))),
-        ("cvlan_connections_refused_total", one(metrics.crowded.load(Relaxed))),
+        ("cvlan_connections_refused_total", one(metrics.connections_over_limit.load(Relaxed))),
         ("cvlan_rate_limited_total", one(metrics.rate_limited.load(Relaxed))),
         ("cvlan_relay_bytes_total", one(metrics.relay_bytes.load(Relaxed))),
         ("cvlan_relay_dropped_total", one(metrics.relay_dropped.load(Relaxed))),
@@ -205,7 +205,7 @@ fn requests(out: &mut String, metrics: &Metrics) {
     let labels = |method: &str, path: &str| format!("method=\"{method}\",route=\"{path}\"");
     let routes = ROUTES.iter().zip(&metrics.routes);
     let routes = routes.map(|(r, counts)| (labels(r.method.as_str(), &r.full_path()), counts));
-    let others = OTHERS.iter().zip(&metrics.others);
+    let others = NON_API_ROUTES.iter().zip(&metrics.others);
     let others = others.map(|((_, method, path), counts)| (labels(method, path), counts));
     let all: Vec<(String, &Requests)> = routes.chain(others).collect();
     let by_class = all.iter().flat_map(|(labels, requests)| {
@@ -264,11 +264,11 @@ fn certificates(out: &mut String, certificates: &[(&'static str, Validity)]) {
 }
 
 /// Writes the metrics of the sinks that stream the audit log from this member.
-fn sinks(out: &mut String, sinks: &[SinkNumbers]) {
+fn sinks(out: &mut String, sinks: &[SinkMetrics]) {
     if sinks.is_empty() {
         return;
     }
-    let mut each = |name: &str, value: fn(&SinkNumbers) -> u64| {
+    let mut each = |name: &str, value: fn(&SinkMetrics) -> u64| {
         header(out, name);
         for sink in sinks {
             let _ = writeln!(out, "{name}{{{}}} {}", sink.labels, value(sink));
@@ -310,7 +310,9 @@ fn peers(out: &mut String, peers: &[PeerStatus]) {
         }
     };
     each("cvlan_peer_behind_entries", |p| p.behind.map(|n| i64::try_from(n).unwrap_or(i64::MAX)));
-    each("cvlan_peer_heard_ms", |p| p.answered_ms.map(|n| i64::try_from(n).unwrap_or(i64::MAX)));
+    each("cvlan_peer_heard_ms", |p| {
+        p.last_response_ms.map(|n| i64::try_from(n).unwrap_or(i64::MAX))
+    });
     each("cvlan_peer_skew_ms", |p| p.skew_ms);
 }
 

@@ -11,8 +11,8 @@ use crate::http::headers::{
     API_KEY, BASE, CHECKPOINT, FORWARDED, IDEMPOTENCY_KEY, REASON, REQUEST_ID,
 };
 use crate::http::server::Client;
-use crate::security::auth::jwt::{Claims, claims_likely};
-use crate::security::auth::session_over;
+use crate::security::auth::jwt::{Claims, plausible_claims};
+use crate::security::auth::session_ended;
 use crate::service::App;
 use axum::body::Body;
 use axum::response::Response;
@@ -24,7 +24,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use std::sync::Arc;
 
 /// The headers that are forwarded.
-const ALONG: [HeaderName; 11] = [
+const FORWARDED_HEADERS: [HeaderName; 11] = [
     header::AUTHORIZATION,
     API_KEY,
     header::CONTENT_TYPE,
@@ -41,7 +41,7 @@ const ALONG: [HeaderName; 11] = [
 /// A request to be executed by a voter.
 pub struct Forward<'a> {
     /// True if it arrived on the agent listener.
-    pub machines: bool,
+    pub is_agent_listener: bool,
     pub method: &'a Method,
     /// Path and query.
     pub uri: &'a Uri,
@@ -52,15 +52,16 @@ pub struct Forward<'a> {
     /// The request id that the listener assigned.
     pub request_id: &'a str,
     /// True if executing it twice is harmless.
-    pub again: bool,
+    pub idempotent: bool,
 }
 
 impl Forward<'_> {
     /// Forwards the request. If `applied` is set and a successful response has a checkpoint, waits
     /// until this member has applied it.
     pub async fn send(self, app: &App, applied: bool) -> Result<Response, Problem> {
-        let again = self.again;
-        let response = response(app.peers.voters.ask(self.question(), again).await?)?;
+        let idempotent = self.idempotent;
+        let response =
+            response(app.peers.voters.request_any(self.into_voter_request(), idempotent).await?)?;
         let at: Option<Checkpoint> = response
             .headers()
             .get(CHECKPOINT)
@@ -70,15 +71,15 @@ impl Forward<'_> {
             && response.status().is_success()
             && let Some(at) = at
         {
-            app.applied_here(at).await?;
+            app.wait_until_applied(at).await?;
         }
         Ok(response)
     }
 
     /// Builds the request to the voter.
-    pub fn question(self) -> Kind {
+    pub fn into_voter_request(self) -> Kind {
         let mut headers: Vec<ForwardedHeader> = Vec::new();
-        for name in &ALONG {
+        for name in &FORWARDED_HEADERS {
             let values = self.headers.get_all(name).iter();
             headers.extend(
                 values.map(|v| ForwardedHeader {
@@ -92,7 +93,7 @@ impl Forward<'_> {
             headers.push(ForwardedHeader { name: name.to_string(), value });
         }
         Kind::Request(ForwardedRequest {
-            machines: self.machines,
+            machines: self.is_agent_listener,
             method: self.method.to_string(),
             path: self.uri.path_and_query().map(|p| p.as_str()).unwrap_or_default().to_owned(),
             headers,
@@ -102,20 +103,20 @@ impl Forward<'_> {
     }
 }
 
-fn response(answer: VoterAnswer) -> Result<Response, Problem> {
-    let unread = || Problem::internal("a voter sent an invalid response");
-    let mut response = Response::new(Body::from(answer.body));
-    let status = u16::try_from(answer.status).ok().and_then(|s| StatusCode::from_u16(s).ok());
-    *response.status_mut() = status.ok_or_else(unread)?;
-    for ForwardedHeader { name, value } in &answer.headers {
-        let name = HeaderName::from_bytes(name.as_bytes()).map_err(|_| unread())?;
-        response.headers_mut().append(name, HeaderValue::from_bytes(value).map_err(|_| unread())?);
+fn response(reply: VoterAnswer) -> Result<Response, Problem> {
+    let invalid = || Problem::internal("a voter sent an invalid response");
+    let mut response = Response::new(Body::from(reply.body));
+    let status = u16::try_from(reply.status).ok().and_then(|s| StatusCode::from_u16(s).ok());
+    *response.status_mut() = status.ok_or_else(invalid)?;
+    for ForwardedHeader { name, value } in &reply.headers {
+        let name = HeaderName::from_bytes(name.as_bytes()).map_err(|_| invalid())?;
+        response.headers_mut().append(name, HeaderValue::from_bytes(value).map_err(|_| invalid())?);
     }
     Ok(response)
 }
 
 /// Has a voter validate this token, and caches the claims until the token expires.
-pub async fn vouched(
+pub async fn validate_via_voter(
     app: &App,
     client: &Client,
     headers: &HeaderMap,
@@ -124,31 +125,34 @@ pub async fn vouched(
 ) -> Result<Arc<Claims>, Problem> {
     // Do the cheap local checks before contacting a voter.
     let head = app.log.head();
-    let claims = claims_likely(&head.machine.system, token, now_ms() / 1000)?;
-    app.quotas.rate.ask.check(client.address, &app.metrics)?;
+    let claims = plausible_claims(&head.state.system, token, now_ms() / 1000)?;
+    app.quotas.rate.unauthenticated.check(client.address, &app.metrics)?;
     let uri: Uri = format!("{BASE}/me").parse().map_err(Problem::internal)?;
-    let mut only = HeaderMap::new();
-    if let Some(proof) = headers.get(header::AUTHORIZATION) {
-        only.insert(header::AUTHORIZATION, proof.clone());
+    let mut auth_headers = HeaderMap::new();
+    if let Some(authorization) = headers.get(header::AUTHORIZATION) {
+        auth_headers.insert(header::AUTHORIZATION, authorization.clone());
     }
     let me = Forward {
-        machines: false,
+        is_agent_listener: false,
         method: &Method::GET,
         uri: &uri,
-        headers: &only,
+        headers: &auth_headers,
         body: Vec::new(),
         client,
         request_id,
-        again: true,
+        idempotent: true,
     };
-    match response(app.peers.voters.vouch(me.question()).await?)?.status() {
-        StatusCode::OK => Ok(app.security.auth.vouched(&head.machine, token, claims)),
-        StatusCode::UNAUTHORIZED => Err(session_over()),
+    match response(app.peers.voters.validate_token(me.into_voter_request()).await?)?.status() {
+        StatusCode::OK => Ok(app.security.auth.cache_verified(&head.state, token, claims)),
+        StatusCode::UNAUTHORIZED => Err(session_ended()),
         status => {
-            let detail = format!(
-                "a voter could not validate this session ({status}); try again"
-            );
-            Err(Problem::later(StatusCode::SERVICE_UNAVAILABLE, "voter_unreachable", detail, 2))
+            let detail = format!("a voter could not validate this session ({status}); try again");
+            Err(Problem::retry_later(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "voter_unreachable",
+                detail,
+                2,
+            ))
         }
     }
 }

@@ -6,25 +6,25 @@ use crate::service::App;
 use std::fmt::Write;
 
 /// The metrics that a gateway has reported.
-pub struct GatewayNumbers {
+pub struct GatewayMetrics {
     labels: String,
     connected: u32,
     rx_bytes: u64,
     tx_bytes: u64,
 }
 
-impl GatewayNumbers {
+impl GatewayMetrics {
     /// Collects the current values. Only connected gateways have any.
-    pub fn of(app: &App) -> Vec<Self> {
+    pub fn collect(app: &App) -> Vec<Self> {
         let head = app.log.head();
-        let all = head.machine.tenants.values().flat_map(|home| home.gateways.values());
+        let all = head.state.tenants.values().flat_map(|tenant| tenant.gateways.values());
         let connected = all.filter_map(|gateway| {
             let health = app.streams.health_or_zeros(gateway.node?)?;
-            let shown = gateway.to_proto(&head.machine);
+            let proto = gateway.to_proto(&head.state);
             // Names need no escapes.
             let labels = format!(
                 "tenant=\"{}\",cvlan=\"{}\",vrouter=\"{}\"",
-                shown.tenant, shown.cvlan, shown.active
+                proto.tenant, proto.cvlan, proto.active
             );
             let (rx_bytes, tx_bytes) = (health.rx_bytes, health.tx_bytes);
             Some(Self { labels, connected: health.direct, rx_bytes, tx_bytes })
@@ -34,31 +34,31 @@ impl GatewayNumbers {
 }
 
 /// A site, and whether its tunnel is up.
-pub struct SiteNumber {
+pub struct SiteMetric {
     labels: String,
     is_connected: bool,
 }
 
-impl SiteNumber {
+impl SiteMetric {
     /// Collects the current values from the log, so they are the same on every controller.
-    pub fn of(app: &App) -> Vec<Self> {
+    pub fn collect(app: &App) -> Vec<Self> {
         let head = app.log.head();
-        let all = head.machine.tenants.values().flat_map(|home| home.sites.values());
+        let all = head.state.tenants.values().flat_map(|tenant| tenant.sites.values());
         let sites = all.map(|site| {
-            let shown = site.to_proto(&head.machine);
-            let tenant = head.machine.tenants.get(&site.tenant);
-            let tenant = tenant.map(|home| home.record.slug.to_string()).unwrap_or_default();
+            let proto = site.to_proto(&head.state);
+            let tenant = head.state.tenants.get(&site.tenant);
+            let tenant = tenant.map(|tenant| tenant.record.slug.to_string()).unwrap_or_default();
             // Names need no escapes.
             let labels =
-                format!("tenant=\"{tenant}\",cvlan=\"{}\",site=\"{}\"", shown.cvlan, shown.name);
-            Self { labels, is_connected: shown.state == "connected" }
+                format!("tenant=\"{tenant}\",cvlan=\"{}\",site=\"{}\"", proto.cvlan, proto.name);
+            Self { labels, is_connected: proto.state == "connected" }
         });
         sites.collect()
     }
 }
 
 /// Writes the site metrics.
-pub(super) fn sites(out: &mut String, sites: &[SiteNumber]) {
+pub(super) fn sites(out: &mut String, sites: &[SiteMetric]) {
     if !sites.is_empty() {
         header(out, "cvlan_site_connected");
     }
@@ -74,11 +74,11 @@ pub(super) fn sites(out: &mut String, sites: &[SiteNumber]) {
 }
 
 /// Writes the gateway metrics.
-pub(super) fn gateways(out: &mut String, gateways: &[GatewayNumbers]) {
+pub(super) fn gateways(out: &mut String, gateways: &[GatewayMetrics]) {
     if gateways.is_empty() {
         return;
     }
-    let mut each = |name: &str, value: fn(&GatewayNumbers) -> u64| {
+    let mut each = |name: &str, value: fn(&GatewayMetrics) -> u64| {
         header(out, name);
         for gateway in gateways {
             // Writing into a String cannot fail.

@@ -10,23 +10,25 @@ use std::fmt::Write;
 use std::sync::Arc;
 
 /// Returns true if the gateway has an active vrouter and forwards packets.
-fn is_up(home: &TenantState, gateway: &Gateway) -> bool {
-    let node = gateway.node.filter(|node| home.nodes.contains_key(node));
-    node.is_some_and(|node| home.fault_of(node).is_none())
+fn is_up(tenant: &TenantState, gateway: &Gateway) -> bool {
+    let node = gateway.node.filter(|node| tenant.nodes.contains_key(node));
+    node.is_some_and(|node| tenant.fault_of(node).is_none())
 }
 
 fn gateways(out: &mut String, state: &State) {
-    let all =
-        state.tenants.values().flat_map(|home| home.gateways.values().map(move |g| (home, g)));
+    let all = state
+        .tenants
+        .values()
+        .flat_map(|tenant| tenant.gateways.values().map(move |g| (tenant, g)));
     let mut all = all.peekable();
     if all.peek().is_some() {
         header(out, "cvlan_gateway_up");
     }
-    for (home, gateway) in all {
-        let Some(cvlan) = home.cvlans.get(&gateway.cvlan) else { continue };
+    for (tenant_state, gateway) in all {
+        let Some(cvlan) = tenant_state.cvlans.get(&gateway.cvlan) else { continue };
         // Names need no escapes.
-        let (tenant, cvlan) = (&home.record.slug, &cvlan.record.name);
-        let up = u8::from(is_up(home, gateway));
+        let (tenant, cvlan) = (&tenant_state.record.slug, &cvlan.record.name);
+        let up = u8::from(is_up(tenant_state, gateway));
         // Writing into a String cannot fail.
         let _ = writeln!(out, "cvlan_gateway_up{{tenant=\"{tenant}\",cvlan=\"{cvlan}\"}} {up}");
     }
@@ -58,13 +60,13 @@ pub(super) fn health(out: &mut String, state: &State) {
     }
     gateways(out, state);
     rollouts(out, state);
-    let mut tenants = state.tenants.values().filter(|home| !home.routes.is_empty()).peekable();
+    let mut tenants = state.tenants.values().filter(|tenant| !tenant.routes.is_empty()).peekable();
     if tenants.peek().is_some() {
         header(out, "cvlan_networks_unreachable");
     }
-    for home in tenants {
+    for tenant in tenants {
         // Names need no escapes.
-        let (tenant, count) = (&home.record.slug, home.networks_unreachable());
+        let (tenant, count) = (&tenant.record.slug, tenant.networks_unreachable());
         let _ = writeln!(out, "cvlan_networks_unreachable{{tenant=\"{tenant}\"}} {count}");
     }
 }

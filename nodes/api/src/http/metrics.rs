@@ -26,7 +26,7 @@ pub fn router(app: Arc<App>) -> Router {
 async fn metrics(State(app): State<Arc<App>>) -> impl IntoResponse {
     let kind = "text/plain; version=0.0.4; charset=utf-8";
     crate::service::policy_findings::refresh(&app.policy_findings, &app.log).await;
-    let text = tokio::task::spawn_blocking(move || render(&Snapshot::of(&app))).await;
+    let text = tokio::task::spawn_blocking(move || render(&Snapshot::capture(&app))).await;
     text.map(|text| ([(header::CONTENT_TYPE, kind)], text))
         .map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
 }
@@ -46,7 +46,7 @@ async fn ready(State(app): State<Arc<App>>) -> (StatusCode, String) {
 }
 
 /// Maximum number of committed but unapplied entries before this member reports that it is lagging.
-const BEHIND: u64 = 10_000;
+const LAG_MAX: u64 = 10_000;
 
 /// Returns the reason if this member is not ready.
 pub fn not_ready(app: &App) -> Option<String> {
@@ -64,9 +64,9 @@ pub fn not_ready(app: &App) -> Option<String> {
         Some(DIVERGED)
     } else if app.disk_full() {
         Some(DISK_FULL)
-    } else if let Some(why) = liveness::why(&raft, &app.log.head().members) {
+    } else if let Some(why) = liveness::stall_reason(&raft, &app.log.head().members) {
         Some(why)
-    } else if raft.behind > BEHIND {
+    } else if raft.behind > LAG_MAX {
         Some("this member is lagging behind the cluster")
     } else if !app.views.is_built(&app.log) {
         Some("the view is being built")

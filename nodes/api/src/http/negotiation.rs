@@ -24,7 +24,7 @@ fn weight(headers: &HeaderMap, header: &HeaderName, wanted: &str) -> f32 {
 }
 
 /// Returns true if the caller accepts gzip responses.
-pub fn takes_gzip(headers: &HeaderMap) -> bool {
+pub fn accepts_gzip(headers: &HeaderMap) -> bool {
     weight(headers, &header::ACCEPT_ENCODING, "gzip") > 0.0
 }
 
@@ -57,7 +57,7 @@ pub fn event_level_max(headers: &HeaderMap) -> u32 {
 }
 
 /// Makes new devices bypass the gateway by default, if the caller predates gateways.
-pub fn gateway_unknown<'d>(
+pub fn apply_legacy_device_defaults<'d>(
     headers: &HeaderMap,
     devices: impl IntoIterator<Item = &'d mut NodeCreateRequest>,
 ) {
@@ -106,22 +106,23 @@ impl Condition {
     /// versions of the API.
     pub fn read(headers: &HeaderMap, name: HeaderName) -> Result<Option<Self>, Problem> {
         let invalid = || {
-            let detail = format!("{name} must contain ETags returned by this API, such as \"42\", or *");
+            let detail =
+                format!("{name} must contain ETags returned by this API, such as \"42\", or *");
             Problem::invalid("if_match_invalid", detail)
         };
         let mut condition = Self { any: false, tags: Vec::new() };
         for line in headers.get_all(&name) {
             let mut rest = line.to_str().map_err(|_| invalid())?.trim();
             while !rest.is_empty() {
-                let (tag, behind) = tag_take(rest).ok_or_else(invalid)?;
+                let (tag, tail) = parse_tag(rest).ok_or_else(invalid)?;
                 match tag {
                     Some(tag) => condition.tags.push(tag),
                     None => condition.any = true,
                 }
-                let behind = behind.trim_start();
-                rest = match behind.strip_prefix(',') {
+                let tail = tail.trim_start();
+                rest = match tail.strip_prefix(',') {
                     Some(next) => next.trim_start_matches([',', ' ', '\t']),
-                    None if behind.is_empty() => behind,
+                    None if tail.is_empty() => tail,
                     None => return Err(invalid()),
                 };
             }
@@ -159,7 +160,7 @@ impl Condition {
 }
 
 /// Parses the first tag of a list (`None` for `*`), and returns it with the rest.
-fn tag_take(text: &str) -> Option<(Option<Tag>, &str)> {
+fn parse_tag(text: &str) -> Option<(Option<Tag>, &str)> {
     if let Some(rest) = text.strip_prefix('*') {
         return Some((None, rest));
     }
@@ -182,7 +183,7 @@ pub fn etag_of(headers: &HeaderMap) -> Option<&str> {
 }
 
 /// Returns the 412 problem, with the same code as the log's.
-pub fn changed() -> Problem {
+pub fn precondition_failed() -> Problem {
     let detail = "the resource's ETag does not meet the condition in If-Match or If-None-Match; read it \
          again";
     Problem::new(StatusCode::PRECONDITION_FAILED, "revision_mismatch", detail)
@@ -197,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn the_form_with_the_greatest_weight_is_chosen() {
+    fn media_type_with_the_highest_weight_is_chosen() {
         let offered = ["text/event-stream", "application/json"];
         for (lines, chosen) in [
             (&[][..], None),
@@ -226,7 +227,7 @@ mod tests {
         ] {
             let (cvlan, through_gateway) = (cvlan.to_owned(), asked);
             let mut device = NodeCreateRequest { cvlan, through_gateway, ..Default::default() };
-            gateway_unknown(&with(header::USER_AGENT, &[agent]), [&mut device]);
+            apply_legacy_device_defaults(&with(header::USER_AGENT, &[agent]), [&mut device]);
             assert_eq!(device.through_gateway, wanted, "{agent}, {}", device.cvlan);
         }
     }

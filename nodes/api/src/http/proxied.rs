@@ -30,9 +30,9 @@ const V2_MAX: usize = 4 << 10;
 /// The version 2 byte for the LOCAL command: the proxy's own connection, such as a health check.
 const V2_LOCAL: u8 = 0x20;
 /// Timeout for receiving the header.
-const HEADER_TIME: Duration = Duration::from_secs(5);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between checks whether enough bytes have arrived to recognise it.
-const LOOK: Duration = Duration::from_millis(5);
+const PEEK_INTERVAL: Duration = Duration::from_millis(5);
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
 /// Addresses that are trusted to report a client's address.
@@ -50,25 +50,29 @@ impl TrustedProxies {
     }
 
     /// Returns true if the address is a trusted proxy.
-    pub fn contain(&self, address: IpAddr) -> bool {
+    pub fn contains(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
         self.0.iter().any(|network| network.contains(&address))
     }
 
     /// Returns the client address of a new connection, from the PROXY header if the peer is
     /// trusted.
-    pub async fn connected(&self, tcp: &mut TcpStream, peer: SocketAddr) -> io::Result<IpAddr> {
+    pub async fn connection_client(
+        &self,
+        tcp: &mut TcpStream,
+        peer: SocketAddr,
+    ) -> io::Result<IpAddr> {
         let peer = peer.ip().to_canonical();
-        if !self.contain(peer) {
+        if !self.contains(peer) {
             return Ok(peer);
         }
-        let told = timeout(HEADER_TIME, header_take(tcp)).await??;
-        Ok(told.map_or(peer, |address| address.to_canonical()))
+        let reported = timeout(HEADER_TIMEOUT, read_header(tcp)).await??;
+        Ok(reported.map_or(peer, |address| address.to_canonical()))
     }
 
     /// Returns the client address of a request received from `peer`.
     pub fn client(&self, peer: IpAddr, headers: &HeaderMap) -> IpAddr {
-        if !self.contain(peer) {
+        if !self.contains(peer) {
             return peer;
         }
         let forwarded = hops(headers, header::FORWARDED, forwarded_for);
@@ -92,7 +96,7 @@ impl TrustedProxies {
             // For an obfuscated or invalid address, use the last known hop.
             let Some(hop) = hop else { return client };
             client = *hop;
-            if !self.contain(client) {
+            if !self.contains(client) {
                 return client;
             }
         }
@@ -108,7 +112,7 @@ fn hops(
 ) -> Option<Vec<Option<IpAddr>>> {
     let lines = headers.get_all(&name).iter().map(|line| line.to_str().unwrap_or_default());
     let all = lines.flat_map(|line| line.split(','));
-    let all = all.map(|hop| address(hop).and_then(address_read)).collect();
+    let all = all.map(|hop| address(hop).and_then(parse_address)).collect();
     headers.contains_key(&name).then_some(all)
 }
 
@@ -119,7 +123,7 @@ fn forwarded_for(element: &str) -> Option<&str> {
 }
 
 /// Parses an address as proxies write it, with optional quotes, brackets and port.
-fn address_read(text: &str) -> Option<IpAddr> {
+fn parse_address(text: &str) -> Option<IpAddr> {
     let text = text.trim().trim_matches('"');
     let address = text.parse().ok().or_else(|| text.parse().ok().map(|at: SocketAddr| at.ip()));
     let bare = || text.strip_prefix('[')?.strip_suffix(']')?.parse().ok();
@@ -128,7 +132,7 @@ fn address_read(text: &str) -> Option<IpAddr> {
 
 /// Consumes a PROXY protocol header. Returns `None` if there is none, or if the connection is the
 /// proxy's own.
-async fn header_take(tcp: &mut TcpStream) -> io::Result<Option<IpAddr>> {
+async fn read_header(tcp: &mut TcpStream) -> io::Result<Option<IpAddr>> {
     let mut begin = [0; V2.len()];
     loop {
         let seen = tcp.peek(&mut begin).await?;
@@ -136,30 +140,30 @@ async fn header_take(tcp: &mut TcpStream) -> io::Result<Option<IpAddr>> {
         if seen == 0 {
             return Ok(None);
         } else if begin.starts_with(V1) {
-            return v1_take(tcp).await;
+            return read_v1(tcp).await;
         } else if begin.starts_with(V2) {
-            return v2_take(tcp).await;
+            return read_v2(tcp).await;
         } else if !V1.starts_with(begin) && !V2.starts_with(begin) {
             return Ok(None);
         }
-        sleep(LOOK).await;
+        sleep(PEEK_INTERVAL).await;
     }
 }
 
-fn broken(what: impl std::fmt::Display) -> io::Error {
+fn invalid_header(what: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("PROXY protocol: {what}"))
 }
 
 /// `PROXY TCP4 192.0.2.1 198.51.100.1 56324 443`
-async fn v1_take(tcp: &mut TcpStream) -> io::Result<Option<IpAddr>> {
+async fn read_v1(tcp: &mut TcpStream) -> io::Result<Option<IpAddr>> {
     let mut line = Vec::with_capacity(V1_MAX);
     while !line.ends_with(b"\r\n") {
         if line.len() == V1_MAX {
-            return Err(broken("header too long"));
+            return Err(invalid_header("header too long"));
         }
         line.push(tcp.read_u8().await?);
     }
-    Ok(match v1::Header::try_from(line.as_slice()).map_err(broken)?.addresses {
+    Ok(match v1::Header::try_from(line.as_slice()).map_err(invalid_header)?.addresses {
         v1::Addresses::Tcp4(addresses) => Some(addresses.source_address.into()),
         v1::Addresses::Tcp6(addresses) => Some(addresses.source_address.into()),
         v1::Addresses::Unknown => None,
@@ -167,13 +171,13 @@ async fn v1_take(tcp: &mut TcpStream) -> io::Result<Option<IpAddr>> {
 }
 
 /// Version and command, family and transport, length (big-endian), then addresses and ports.
-async fn v2_take(tcp: &mut TcpStream) -> io::Result<Option<IpAddr>> {
+async fn read_v2(tcp: &mut TcpStream) -> io::Result<Option<IpAddr>> {
     let mut head = [0; V2.len() + 4];
     tcp.read_exact(&mut head).await?;
     let [.., command, _, high, low] = head;
     let length = usize::from(u16::from_be_bytes([high, low]));
     if length > V2_MAX {
-        return Err(broken("header too long"));
+        return Err(invalid_header("header too long"));
     }
     let mut rest = vec![0; length];
     tcp.read_exact(&mut rest).await?;
@@ -182,7 +186,7 @@ async fn v2_take(tcp: &mut TcpStream) -> io::Result<Option<IpAddr>> {
         return Ok(None);
     }
     let header = [head.as_slice(), &rest].concat();
-    Ok(match v2::Header::try_from(header.as_slice()).map_err(broken)?.addresses {
+    Ok(match v2::Header::try_from(header.as_slice()).map_err(invalid_header)?.addresses {
         v2::Addresses::IPv4(addresses) => Some(addresses.source_address.into()),
         v2::Addresses::IPv6(addresses) => Some(addresses.source_address.into()),
         v2::Addresses::Unix(_) | v2::Addresses::Unspecified => None,
@@ -201,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_is_told_by_trusted_proxies_alone() {
+    fn only_trusted_proxies_can_set_the_client_address() {
         let (x, f) = ("x-forwarded-for", "forwarded");
         for (peer, lines, client) in [
             ("10.0.0.1", vec![], "10.0.0.1"),
@@ -237,7 +241,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_proxy_protocol_is_read_and_what_follows_is_left() {
+    async fn proxy_header_is_consumed_and_the_payload_left_intact() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let v2 = |command: u8, family: u8, rest: &[u8]| {
@@ -271,7 +275,7 @@ mod tests {
             let (mut far, peer) = listener.accept().await.unwrap();
             near.write_all(&header).await.unwrap();
             near.write_all(b"OST /").await.unwrap();
-            let found = trusted().connected(&mut far, peer).await.ok();
+            let found = trusted().connection_client(&mut far, peer).await.ok();
             let wanted = client.map(|client| client.parse::<IpAddr>().unwrap());
             assert_eq!(found, wanted, "{}", String::from_utf8_lossy(&header));
             if found.is_some() {
@@ -284,7 +288,7 @@ mod tests {
         let mut near = TcpStream::connect(address).await.unwrap();
         let (mut far, peer) = listener.accept().await.unwrap();
         near.write_all(b"PROXY TCP4 203.0.113.9 10.0.0.1 1 2\r\n").await.unwrap();
-        let found = TrustedProxies::default().connected(&mut far, peer).await.unwrap();
+        let found = TrustedProxies::default().connection_client(&mut far, peer).await.unwrap();
         assert_eq!(found, peer.ip());
     }
 }

@@ -39,9 +39,9 @@ use tokio_rustls::TlsAcceptor;
 use uuid::Uuid;
 
 /// Timeout of a TLS handshake.
-pub const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for receiving a request head. An idle connection is closed after the same time.
-pub const HEADER_TIME: Duration = Duration::from_secs(60);
+pub const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of headers in a request.
 const HEADERS_MAX: usize = 64;
 /// Maximum size of a request head, and of the buffered part of its body.
@@ -49,7 +49,7 @@ const BUFFER_MAX: usize = 64 << 10;
 /// Maximum number of concurrent requests on one HTTP/2 connection.
 const STREAMS_MAX: u32 = 256;
 /// Delay after a failed accept, for example when file descriptors run out.
-const ACCEPT_REST: Duration = Duration::from_millis(50);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 /// Connection limit per node. An agent normally has one, plus one for other requests. An upgraded
 /// sync stream does not count.
 const NODE_SHARE: usize = 16;
@@ -67,7 +67,7 @@ pub struct Client {
 }
 
 /// The socket and settings of a listener.
-pub struct Door {
+pub struct Listener {
     /// Already bound.
     pub listener: TcpListener,
     /// `None` = plain HTTP.
@@ -78,7 +78,7 @@ pub struct Door {
     pub connections_max: usize,
     /// Disconnects a client that accepts no data for this long (`TCP_USER_TIMEOUT`, RFC 5482).
     /// `None` allows any delay, as for a user paging through an export.
-    pub taken_within: Option<Duration>,
+    pub tcp_user_timeout: Option<Duration>,
     /// Limit on connections per address (IPv6: per /64) that have not presented a node certificate;
     /// `None` means unlimited. Each node has its own [`NODE_SHARE`].
     pub address_share: Option<usize>,
@@ -89,19 +89,19 @@ pub struct Door {
 }
 
 /// Serves until draining starts, then until the open connections have finished.
-pub async fn serve(door: Door, router: Router, mut draining: watch::Receiver<bool>) {
-    let permits = Arc::new(Semaphore::new(door.connections_max));
+pub async fn serve(config: Listener, router: Router, mut draining: watch::Receiver<bool>) {
+    let permits = Arc::new(Semaphore::new(config.connections_max));
     let router = TowerToHyperService::new(router);
-    let shares = door.address_share.map(|most| Shares {
-        known: PerKeyLimit::default(),
+    let shares = config.address_share.map(|per_address| Shares {
+        identities: PerKeyLimit::default(),
         addresses: PerKeyLimit::default(),
-        most,
+        per_address,
     });
     let shared = Arc::new(Shared {
-        tls: door.tls.map(TlsAcceptor::from),
+        tls: config.tls.map(TlsAcceptor::from),
         shares,
-        trusted_proxies: door.trusted_proxies,
-        metrics: door.metrics,
+        trusted_proxies: config.trusted_proxies,
+        metrics: config.metrics,
         router,
     });
     // They are aborted together with this task.
@@ -109,7 +109,7 @@ pub async fn serve(door: Door, router: Router, mut draining: watch::Receiver<boo
     loop {
         let accepted = async {
             let permit = permits.clone().acquire_owned().await.ok()?;
-            Some((door.listener.accept().await, permit))
+            Some((config.listener.accept().await, permit))
         };
         let (accepted, permit) = tokio::select! {
             Some(accepted) = accepted => accepted,
@@ -118,7 +118,7 @@ pub async fn serve(door: Door, router: Router, mut draining: watch::Receiver<boo
         };
         match accepted {
             Ok((tcp, address)) => {
-                if let Some(limit) = door.taken_within {
+                if let Some(limit) = config.tcp_user_timeout {
                     // It fails only on a dead socket.
                     let _ =
                         rustix::net::sockopt::set_tcp_user_timeout(&tcp, limit.as_millis() as u32);
@@ -133,21 +133,21 @@ pub async fn serve(door: Door, router: Router, mut draining: watch::Receiver<boo
             }
             Err(error) => {
                 tracing::warn!(%error, "accept failed");
-                tokio::time::sleep(ACCEPT_REST).await;
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }
     }
-    drop(door.listener);
+    drop(config.listener);
     // The caller applies a timeout.
     while connections.join_next().await.is_some() {}
 }
 
 struct Shares {
     /// Nodes and vrouters, by the id in their certificates.
-    known: PerKeyLimit<Uuid>,
+    identities: PerKeyLimit<Uuid>,
     addresses: PerKeyLimit<IpAddr>,
     /// Limit per address.
-    most: usize,
+    per_address: usize,
 }
 
 struct Shared {
@@ -178,11 +178,11 @@ impl Service<Request<Incoming>> for Routed {
             false => Arc::new(Client { address, certificate: self.client.certificate.clone() }),
         };
         request.extensions_mut().insert(client);
-        let answer = self.router.call(request);
+        let response = self.router.call(request);
         Box::pin(async move {
-            let answer = answer.await;
+            let response = response.await;
             unread.discard().await;
-            answer
+            response
         })
     }
 }
@@ -196,31 +196,33 @@ async fn connection(
 ) {
     // Without it, small responses may wait for the peer's ACK. It fails only on a dead socket.
     let _ = tcp.set_nodelay(true);
-    let address = match shared.trusted_proxies.connected(&mut tcp, address).await {
+    let address = match shared.trusted_proxies.connection_client(&mut tcp, address).await {
         Ok(address) => address,
-        Err(error) => return tracing::debug!(%address, %error, "cannot read the PROXY protocol header"),
+        Err(error) => {
+            return tracing::debug!(%address, %error, "cannot read the PROXY protocol header");
+        }
     };
     let routed = |certificate| Routed {
         router: shared.router.clone(),
         trusted_proxies: shared.trusted_proxies.clone(),
         client: Arc::new(Client { address, certificate }),
     };
-    let crowded = |who: &dyn Display| {
-        shared.metrics.crowded.fetch_add(1, Relaxed);
-        tracing::debug!(%who, "too many connections");
+    let reject_over_limit = |client: &dyn Display| {
+        shared.metrics.connections_over_limit.fetch_add(1, Relaxed);
+        tracing::debug!(%client, "too many connections");
     };
-    let mut place = None;
+    let mut address_slot = None;
     // A proxy carries the connections of all its clients, so it is exempt.
     if let Some(shares) = &shared.shares
-        && !shared.trusted_proxies.contain(address)
+        && !shared.trusted_proxies.contains(address)
     {
-        place = shares.addresses.enter(address_key(address), shares.most);
-        if place.is_none() {
-            return crowded(&address);
+        address_slot = shares.addresses.try_acquire(address_key(address), shares.per_address);
+        if address_slot.is_none() {
+            return reject_over_limit(&address);
         }
     }
-    let Some(tls) = &shared.tls else { return http1_serve(routed(None), tcp, draining).await };
-    let stream = match tokio::time::timeout(HANDSHAKE_TIME, tls.accept(tcp)).await {
+    let Some(tls) = &shared.tls else { return serve_http1(routed(None), tcp, draining).await };
+    let stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(tcp)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => {
             shared.metrics.handshakes_failed.fetch_add(1, Relaxed);
@@ -234,13 +236,13 @@ async fn connection(
     let (_, session) = stream.get_ref();
     let certificate =
         session.peer_certificates().and_then(|c| c.first()).map(|c| c.clone().into_owned());
-    let known = certificate.as_ref().and_then(|der| own_share(der));
-    let _own = match (&shared.shares, known) {
+    let identity = certificate.as_ref().and_then(|der| identity_limit(der));
+    let _own = match (&shared.shares, identity) {
         (Some(shares), Some((id, share))) => {
-            drop(place.take());
-            let own = shares.known.enter(id, share);
+            drop(address_slot.take());
+            let own = shares.identities.try_acquire(id, share);
             if own.is_none() {
-                return crowded(&id);
+                return reject_over_limit(&id);
             }
             own
         }
@@ -248,25 +250,25 @@ async fn connection(
     };
     let http2 = session.alpn_protocol() == Some(b"h2");
     match http2 {
-        true => http2_serve(routed(certificate), stream, draining, HEADER_TIME).await,
-        false => http1_serve(routed(certificate), stream, draining).await,
+        true => serve_http2(routed(certificate), stream, draining, HEADER_TIMEOUT).await,
+        false => serve_http1(routed(certificate), stream, draining).await,
     }
 }
 
 /// Returns the id in a DER certificate, and that client's connection limit.
-fn own_share(der: &[u8]) -> Option<(Uuid, usize)> {
+fn identity_limit(der: &[u8]) -> Option<(Uuid, usize)> {
     let node = peer_read(der).map(|peer| (peer.node.0, NODE_SHARE));
     node.or_else(|| vrouter_read(der).map(|peer| (peer.vrouter.0, VROUTER_SHARE)))
 }
 
-async fn http1_serve(
+async fn serve_http1(
     routed: Routed,
     io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     mut draining: watch::Receiver<bool>,
 ) {
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEADER_TIME)
+        .header_read_timeout(HEADER_TIMEOUT)
         .max_headers(HEADERS_MAX)
         .max_buf_size(BUFFER_MAX)
         .serve_connection(TokioIo::new(io), routed)
@@ -283,70 +285,70 @@ async fn http1_serve(
 /// An executor that counts the requests of one HTTP/2 connection until their responses are written,
 /// to detect when it is idle.
 #[derive(Clone, Default)]
-struct Requests(Arc<Counts>);
+struct RequestExecutor(Arc<Counts>);
 
 #[derive(Default)]
 struct Counts {
-    begun: AtomicUsize,
-    ended: AtomicUsize,
+    started: AtomicUsize,
+    finished: AtomicUsize,
 }
 
 /// Counts a request as finished when dropped.
-struct Begun(Arc<Counts>);
+struct RequestGuard(Arc<Counts>);
 
-impl Drop for Begun {
+impl Drop for RequestGuard {
     fn drop(&mut self) {
-        self.0.ended.fetch_add(1, Relaxed);
+        self.0.finished.fetch_add(1, Relaxed);
     }
 }
 
-impl<F> Executor<F> for Requests
+impl<F> Executor<F> for RequestExecutor
 where
     F: Future + Send + 'static,
     F::Output: Send,
 {
     fn execute(&self, request: F) {
-        self.0.begun.fetch_add(1, Relaxed);
-        let begun = Begun(self.0.clone());
+        self.0.started.fetch_add(1, Relaxed);
+        let guard = RequestGuard(self.0.clone());
         tokio::spawn(async move {
             request.await;
-            drop(begun);
+            drop(guard);
         });
     }
 }
 
 /// Closes a connection that has been idle for the timeout. hyper alone would wait forever for the
 /// first bytes, and for requests as long as pings are answered.
-async fn http2_serve(
+async fn serve_http2(
     routed: Routed,
     io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     mut draining: watch::Receiver<bool>,
-    patience: Duration,
+    idle_timeout: Duration,
 ) {
-    let requests = Requests::default();
+    let requests = RequestExecutor::default();
     let connection = http2::Builder::new(requests.clone())
         .timer(TokioTimer::new())
-        .keep_alive_interval(HEADER_TIME)
+        .keep_alive_interval(HEADER_TIMEOUT)
         .max_concurrent_streams(STREAMS_MAX)
         .max_header_list_size(BUFFER_MAX as u32)
         .serve_connection(TokioIo::new(io), routed);
     let mut connection = std::pin::pin!(connection);
-    let (mut seen, mut told) = (0, false);
+    let (mut seen, mut is_shutting_down) = (0, false);
     loop {
         tokio::select! {
             _ = connection.as_mut() => return,
             () = drained(&mut draining) => break,
-            () = tokio::time::sleep(patience) => {}
+            () = tokio::time::sleep(idle_timeout) => {}
         }
-        let ended = requests.0.ended.load(Relaxed);
-        if ended != seen || ended != requests.0.begun.load(Relaxed) {
-            seen = ended;
-        } else if told || ended == 0 {
+        let finished = requests.0.finished.load(Relaxed);
+        if finished != seen || finished != requests.0.started.load(Relaxed) {
+            seen = finished;
+        } else if is_shutting_down || finished == 0 {
             return;
         } else {
             // A request already in flight still gets its response.
             connection.as_mut().graceful_shutdown();
-            told = true;
+            is_shutting_down = true;
         }
     }
     connection.as_mut().graceful_shutdown();
@@ -357,14 +359,14 @@ async fn http2_serve(
 mod tests {
     use crate::http::server::*;
     use axum::body::Body;
-    use cvlan_testkit::PATIENCE;
+    use cvlan_testkit::TEST_TIMEOUT;
     use futures_util::StreamExt;
     use hyper_util::rt::TokioExecutor;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::sync::oneshot;
 
     #[tokio::test]
-    async fn who_takes_nothing_of_its_answer_is_gone_after_a_while() {
+    async fn client_that_stops_reading_is_disconnected() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         // The stream ends only when the connection closes and drops it.
@@ -372,30 +374,30 @@ mod tests {
         let held = Arc::new(std::sync::Mutex::new(Some(held)));
         let endless = move || {
             let held = held.lock().unwrap().take();
-            let piece = move |_| {
+            let chunk = move |_| {
                 let _ = &held;
                 Ok::<_, Infallible>(vec![7; 64 << 10])
             };
-            std::future::ready(Body::from_stream(futures_util::stream::repeat(()).map(piece)))
+            std::future::ready(Body::from_stream(futures_util::stream::repeat(()).map(chunk)))
         };
         let router = Router::new().route("/", axum::routing::get(endless));
-        let taken_within = Some(Duration::from_secs(1));
+        let tcp_user_timeout = Some(Duration::from_secs(1));
         let metrics = Arc::new(Metrics::default());
-        let door = Door {
+        let listener = Listener {
             listener,
             tls: None,
             connections_max: 9,
-            taken_within,
+            tcp_user_timeout,
             address_share: None,
             trusted_proxies: TrustedProxies::default(),
             metrics,
         };
         let (_stop, draining) = watch::channel(false);
-        let serving = tokio::spawn(serve(door, router, draining));
+        let serving = tokio::spawn(serve(listener, router, draining));
         let mut client = TcpStream::connect(address).await.unwrap();
         client.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();
-        let ended = tokio::time::timeout(PATIENCE, gone).await;
-        assert!(ended.is_ok(), "the answer is still held");
+        let finished = tokio::time::timeout(TEST_TIMEOUT, gone).await;
+        assert!(finished.is_ok(), "the answer is still held");
         serving.abort();
     }
 
@@ -414,7 +416,7 @@ mod tests {
     const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
     #[tokio::test(start_paused = true)]
-    async fn an_http2_connection_without_requests_ends() {
+    async fn idle_http2_connection_is_closed() {
         let (_stop, draining) = watch::channel(false);
         for (what, greets, path) in [
             ("says nothing", false, None),
@@ -423,7 +425,7 @@ mod tests {
             ("waits for its answer", true, Some("/slow")),
         ] {
             let (near, far) = tokio::io::duplex(1 << 16);
-            let serving = tokio::spawn(http2_serve(routed(), far, draining.clone(), IDLE_TIMEOUT));
+            let serving = tokio::spawn(serve_http2(routed(), far, draining.clone(), IDLE_TIMEOUT));
             let mut silent = None;
             let mut asking = None;
             if greets {
@@ -440,14 +442,14 @@ mod tests {
             } else {
                 silent = Some(near);
             }
-            let ended = tokio::time::timeout(PATIENCE, serving).await;
-            assert!(ended.is_ok(), "{what}: the connection is still open");
+            let finished = tokio::time::timeout(TEST_TIMEOUT, serving).await;
+            assert!(finished.is_ok(), "{what}: the connection is still open");
             drop((silent, asking));
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_is_still_sending_sees_why_it_is_refused() {
+    async fn client_that_is_still_sending_receives_the_rejection() {
         let (mut client, far) = tokio::io::duplex(1 << 16);
         let http1 = hyper::server::conn::http1::Builder::new();
         tokio::spawn(http1.serve_connection(TokioIo::new(far), routed()));
@@ -463,22 +465,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_address_has_but_its_share() {
+    async fn connections_are_limited_per_address() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let metrics = Arc::new(Metrics::default());
-        let door = Door {
+        let listener = Listener {
             listener,
             tls: None,
             connections_max: 9,
-            taken_within: None,
+            tcp_user_timeout: None,
             address_share: Some(2),
             metrics: metrics.clone(),
             trusted_proxies: TrustedProxies::default(),
         };
         let (_stop, draining) = watch::channel(false);
         let router = Router::new().route("/", axum::routing::get(async || ()));
-        let serving = tokio::spawn(serve(door, router, draining));
+        let serving = tokio::spawn(serve(listener, router, draining));
         let ask = async |client: &mut TcpStream| {
             // A rejected client may not even get to write.
             let _ = client.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
@@ -490,7 +492,7 @@ mod tests {
             assert_eq!(ask(&mut client).await, answered, "connection {}", held.len() + 1);
             held.push(client);
         }
-        assert_eq!(metrics.crowded.load(Relaxed), 2);
+        assert_eq!(metrics.connections_over_limit.load(Relaxed), 2);
         serving.abort();
     }
 }

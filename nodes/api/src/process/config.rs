@@ -11,14 +11,14 @@ use crate::cluster::force::Force;
 use crate::http::install;
 use crate::http::proxied::TrustedProxies;
 pub use crate::process::config_error::ConfigError;
-use crate::process::outside_ca::{acme_read, step_ca_read};
+use crate::process::outside_ca::{parse_acme, parse_step_ca};
 use crate::security::acme::AcmeSettings;
 use crate::security::ca::{CertificateFiles, certificates_read, server_read};
 use crate::service::backup::Schedule;
 use crate::service::presence;
 use crate::service::sinks::{SINKS_MAX, Target};
 use crate::service::step_ca::StepCaSettings;
-use cvlan_core::name::path_fault;
+use cvlan_core::name::path_mistake;
 use cvlan_projections::PostgresUrl;
 use cvlan_raft::LogStore;
 use serde::de::value::SeqAccessDeserializer;
@@ -203,8 +203,8 @@ fn trimmed<T: FromStr>(text: &str) -> Result<T, T::Err> {
 
 /// Deserializes a YAML list. A single value needs no brackets.
 fn one_or_many<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<String>>, D::Error> {
-    struct Texts;
-    impl<'de> Visitor<'de> for Texts {
+    struct StringListVisitor;
+    impl<'de> Visitor<'de> for StringListVisitor {
         type Value = Option<Vec<String>>;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -223,12 +223,12 @@ fn one_or_many<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<String>>
             Vec::deserialize(SeqAccessDeserializer::new(items)).map(Some)
         }
     }
-    from.deserialize_any(Texts)
+    from.deserialize_any(StringListVisitor)
 }
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 /// How long after upgrading a single controller it can still be rolled back to the older version.
-const LEVEL_TRIAL_MS: u64 = 3600 * 1000;
+const ROLLBACK_WINDOW_MS: u64 = 3600 * 1000;
 /// Default interval between backups.
 const BACKUP_EVERY_S: u64 = 24 * 3600;
 /// Default number of backups to keep.
@@ -238,7 +238,7 @@ const BACKUP_KEEP: u64 = 7;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     /// The effective settings, without secrets.
-    pub shown: Settings,
+    pub redacted: Settings,
     /// Directory for the log, snapshots, views and keys.
     pub data_dir: PathBuf,
     /// Directory of the install files for new machines. It need not exist.
@@ -302,7 +302,7 @@ pub struct Options {
 
 impl Settings {
     /// Reads a YAML file. An unknown key is an error.
-    pub fn file_read(path: &Path) -> Result<Self, ConfigError> {
+    pub fn read_file(path: &Path) -> Result<Self, ConfigError> {
         let file = path.display().to_string();
         let text = std::fs::read_to_string(path)
             .map_err(|source| ConfigError::File { file: file.clone(), source })?;
@@ -346,10 +346,10 @@ impl Settings {
             Some(given).filter(|given| !given.is_empty())
         };
         let list = |given| split(given, ',');
-        let urls = |flag, given| list(given).map(|urls| urls_read(flag, urls)).transpose();
-        let (folder, file) = (PathKind::Folder, PathKind::File);
+        let urls = |flag, given| list(given).map(|urls| parse_urls(flag, urls)).transpose();
+        let (dir, file) = (PathKind::Dir, PathKind::File);
         let set = Self {
-            data_dir: path("--data-dir", self.data_dir, folder)?,
+            data_dir: path("--data-dir", self.data_dir, dir)?,
             tls_cert: path("--tls-cert", self.tls_cert, file)?,
             tls_key: path("--tls-key", self.tls_key, file)?,
             ca_export: path("--ca-export", self.ca_export, file)?,
@@ -360,8 +360,8 @@ impl Settings {
             step_ca: text(self.step_ca),
             step_ca_root: text(self.step_ca_root),
             step_ca_provisioner: text(self.step_ca_provisioner),
-            backup_dir: path("--backup-dir", self.backup_dir, folder)?,
-            history_export: path("--history-export", self.history_export, folder)?,
+            backup_dir: path("--backup-dir", self.backup_dir, dir)?,
+            history_export: path("--history-export", self.history_export, dir)?,
             join_token_file: path("--join-token-file", self.join_token_file, file)?,
             sink_ca: path("--sink-ca", self.sink_ca, file)?,
             sink_cert: path("--sink-cert", self.sink_cert, file)?,
@@ -399,19 +399,19 @@ impl Settings {
     /// Validates the settings and fills in the defaults.
     pub fn options(self) -> Result<Options, ConfigError> {
         let set = self.effective()?;
-        let whole = set.clone();
-        let (acme, step_ca) = (acme_read(&set)?, step_ca_read(&set)?);
+        let effective = set.clone();
+        let (acme, step_ca) = (parse_acme(&set)?, parse_step_ca(&set)?);
         let join = set.join.unwrap_or_default();
         for address in &join {
-            address_fits("--join", address)?;
+            check_address("--join", address)?;
         }
         if let Some(address) = &set.advertise_cluster {
-            address_fits("--advertise-cluster", address)?;
+            check_address("--advertise-cluster", address)?;
         }
         let backup = match (set.backup_dir, set.backup_every, set.backup_keep) {
-            (Some(folder), Some(every), Some(keep)) => {
+            (Some(dir), Some(every), Some(keep)) => {
                 let (every, keep) = (Duration::from_secs(every.get()), keep.get() as usize);
-                Some(Schedule { folder, every, keep })
+                Some(Schedule { dir, interval: every, retain: keep })
             }
             (None, None, None) => None,
             _ => return Err(ConfigError::NoBackupDir),
@@ -422,26 +422,26 @@ impl Settings {
         let days = set.history_days.unwrap_or_default();
         let log_limits = cvlan_raft::Limits {
             history_ms: u64::from(days) * DAY_MS,
-            level_trial_ms: LEVEL_TRIAL_MS,
+            level_hold_ms: ROLLBACK_WINDOW_MS,
             level: set.play_level,
             ..cvlan_raft::Limits::default()
         };
         let seconds = |given: Option<NonZeroU64>| given.map(|s| Duration::from_secs(s.get()));
-        let sinks = sinks_read(set.sink.unwrap_or_default(), set.sink_ca.is_some())?;
-        let views = views_read(set.views.as_deref())?;
-        let sinks_shown: Vec<_> = sinks.iter().map(Target::shown).collect();
-        let shown = Self {
+        let sinks = parse_sinks(set.sink.unwrap_or_default(), set.sink_ca.is_some())?;
+        let views = parse_views(set.views.as_deref())?;
+        let redacted_sinks: Vec<_> = sinks.iter().map(Target::redacted).collect();
+        let redacted = Self {
             // A secret, and consumed once the controller has joined.
             join_token: None,
             force_new_cluster: None,
-            sink: (!sinks.is_empty()).then_some(sinks_shown),
+            sink: (!sinks.is_empty()).then_some(redacted_sinks),
             views: Some(views.as_ref().map_or_else(|| "sqlite".to_owned(), ToString::to_string)),
-            ..whole
+            ..effective
         };
         Ok(Options {
-            shown,
+            redacted,
             data_dir: set.data_dir.unwrap_or_default(),
-            install_dir: install::folder_beside(&std::env::current_exe().unwrap_or_default()),
+            install_dir: install::install_dir(&std::env::current_exe().unwrap_or_default()),
             log_store: set.log_store,
             listen: listen(set.listen),
             certificate: pair(TLS_FILES, set.tls_cert, set.tls_key)?,
@@ -452,9 +452,9 @@ impl Settings {
             cluster_listen: listen(set.cluster_listen),
             advertise_cluster: set.advertise_cluster,
             join,
-            join_token: set.join_token.or_else(|| token_read(&set.join_token_file?)),
+            join_token: set.join_token.or_else(|| read_token(&set.join_token_file?)),
             found_unless: set.found_unless.unwrap_or_default(),
-            force: force_read(set.force_new_cluster.as_deref())?,
+            force: parse_force(set.force_new_cluster.as_deref())?,
             advertise_api: set.advertise_api.unwrap_or_default(),
             advertise_node: set.advertise_node.unwrap_or_default(),
             offloads_off: set.offloads_off.unwrap_or_default(),
@@ -466,7 +466,7 @@ impl Settings {
             history_export: set.history_export,
             log_limits,
             presence_expiry: seconds(set.presence_expiry).unwrap_or(presence::EXPIRY),
-            trusted_proxies: proxies_read(&set.trusted_proxies.unwrap_or_default())?,
+            trusted_proxies: parse_proxies(&set.trusted_proxies.unwrap_or_default())?,
             hsts_max_age: seconds(set.hsts_max_age),
             relay: set.relay != Some(Switch::Off),
             rate_limits: true,
@@ -480,22 +480,22 @@ impl Settings {
 }
 
 /// A missing file means that the token has not arrived yet, or is no longer needed.
-fn token_read(file: &Path) -> Option<String> {
+fn read_token(file: &Path) -> Option<String> {
     let text = std::fs::read_to_string(file).ok()?;
     Some(text.trim().to_owned()).filter(|token| !token.is_empty())
 }
 
 impl Options {
     /// Checks the files that the settings refer to, and returns warnings.
-    pub fn files_check(&self) -> Result<Vec<String>, ConfigError> {
+    pub fn check_files(&self) -> Result<Vec<String>, ConfigError> {
         let mut warnings = Vec::new();
         let certificates = [
             (TLS_FILES, &self.certificate, "cvlan-api cannot start without it"),
-            (SINK_FILES, &self.sink_certificate, NO_SINK),
+            (SINK_FILES, &self.sink_certificate, SINK_FILE_MISSING),
         ];
-        for ((flag, key_flag), files, without) in certificates {
+        for ((flag, key_flag), files, consequence) in certificates {
             let Some(files) = files else { continue };
-            let missing = missing([&files.certificate, &files.key], without);
+            let missing = missing([&files.certificate, &files.key], consequence);
             if !missing.is_empty() {
                 warnings.extend(missing);
                 continue;
@@ -511,12 +511,12 @@ impl Options {
             }
         }
         let acme_ca = self.acme.as_ref().and_then(|acme| acme.ca.as_ref());
-        for (flag, file, without) in [
-            ("--sink-ca", self.sink_ca.as_ref(), NO_SINK),
+        for (flag, file, consequence) in [
+            ("--sink-ca", self.sink_ca.as_ref(), SINK_FILE_MISSING),
             ("--acme-ca", acme_ca, "the ACME server cannot be verified without it"),
         ] {
             let Some(file) = file else { continue };
-            let missing = missing([file], without);
+            let missing = missing([file], consequence);
             if missing.is_empty() {
                 let flag = flag.to_owned();
                 certificates_read(file)
@@ -532,7 +532,7 @@ impl Options {
 const TLS_FILES: (&str, &str) = ("--tls-cert", "--tls-key");
 const SINK_FILES: (&str, &str) = ("--sink-cert", "--sink-key");
 /// The consequence of a missing sink TLS file.
-const NO_SINK: &str = "TLS sinks receive no events without it";
+const SINK_FILE_MISSING: &str = "TLS sinks receive no events without it";
 
 /// Pairs a certificate with its key. Either alone is an error.
 fn pair(
@@ -551,15 +551,15 @@ fn pair(
 
 /// Returns a warning for each missing file. It is not an error, because settings may be checked on
 /// a different host.
-fn missing<const N: usize>(files: [&PathBuf; N], without: &str) -> Vec<String> {
+fn missing<const N: usize>(files: [&PathBuf; N], consequence: &str) -> Vec<String> {
     let missing = files.into_iter().filter(|file| !file.exists());
-    missing.map(|file| format!("{}: file not found; {without}", file.display())).collect()
+    missing.map(|file| format!("{}: file not found; {consequence}", file.display())).collect()
 }
 
 /// The expected type of a path.
 #[derive(Clone, Copy)]
 enum PathKind {
-    Folder,
+    Dir,
     File,
 }
 
@@ -577,44 +577,49 @@ fn path(
     if bytes.iter().all(|b| *b == b' ') {
         return Ok(None);
     }
-    let meant = PathBuf::from(OsStr::from_bytes(bytes));
+    let trimmed_path = PathBuf::from(OsStr::from_bytes(bytes));
     // An older version may have created a directory whose name includes the line ending. Do not
     // silently abandon it.
-    let is_left = meant != given && given.exists();
-    let fault = path_fault(&if is_left { &given } else { &meant }.to_string_lossy());
+    let is_legacy = trimmed_path != given && given.exists();
+    let fault = path_mistake(&if is_legacy { &given } else { &trimmed_path }.to_string_lossy());
     // An existing path is accepted with any name, unless it has control characters.
-    let is_named = !is_left && !bytes.iter().any(u8::is_ascii_control) && meant.exists();
-    let fault = fault.filter(|_| !is_named).or_else(|| match kind {
-        PathKind::Folder if meant.is_file() => Some("the path is a file, but a directory is required"),
-        PathKind::File if meant.is_dir() => Some("the path is a directory, but a file is required"),
-        PathKind::Folder | PathKind::File => None,
+    let is_existing =
+        !is_legacy && !bytes.iter().any(u8::is_ascii_control) && trimmed_path.exists();
+    let fault = fault.filter(|_| !is_existing).or_else(|| match kind {
+        PathKind::Dir if trimmed_path.is_file() => {
+            Some("the path is a file, but a directory is required")
+        }
+        PathKind::File if trimmed_path.is_dir() => {
+            Some("the path is a directory, but a file is required")
+        }
+        PathKind::Dir | PathKind::File => None,
     });
     match fault {
         Some(fault) => Err(ConfigError::Path { flag, path: given, fault }),
-        None => Ok(Some(meant)),
+        None => Ok(Some(trimmed_path)),
     }
 }
 
-fn force_read(given: Option<&str>) -> Result<Option<Force>, ConfigError> {
+fn parse_force(given: Option<&str>) -> Result<Option<Force>, ConfigError> {
     match given {
         None => Ok(None),
-        Some("") => Ok(Some(Force::Look)),
+        Some("") => Ok(Some(Force::DryRun)),
         Some(text) => match text.parse() {
-            Ok(epoch) => Ok(Some(Force::Leave(epoch))),
+            Ok(epoch) => Ok(Some(Force::Apply(epoch))),
             Err(_) => Err(ConfigError::Epoch(text.to_owned())),
         },
     }
 }
 
-fn sinks_read(given: Vec<String>, has_ca: bool) -> Result<Vec<Target>, ConfigError> {
+fn parse_sinks(given: Vec<String>, has_ca: bool) -> Result<Vec<Target>, ConfigError> {
     let mut sinks: Vec<Target> = Vec::new();
     for text in &given {
         let sink = Target::parse(text)?;
         if sink.is_tls() && !has_ca {
-            return Err(ConfigError::NoSinkCa(sink.shown()));
+            return Err(ConfigError::NoSinkCa(sink.redacted()));
         }
         if let Some(other) = sinks.iter().find(|other| other.clashes(&sink)) {
-            return Err(ConfigError::SinksClash(other.shown(), sink.shown()));
+            return Err(ConfigError::SinksClash(other.redacted(), sink.redacted()));
         }
         sinks.push(sink);
     }
@@ -623,27 +628,27 @@ fn sinks_read(given: Vec<String>, has_ca: bool) -> Result<Vec<Target>, ConfigErr
 
 /// Parses `--views`. Every member has the SQLite view and serves lists from it; PostgreSQL is
 /// additional.
-fn views_read(given: Option<&str>) -> Result<Option<PostgresUrl>, ConfigError> {
+fn parse_views(given: Option<&str>) -> Result<Option<PostgresUrl>, ConfigError> {
     match given {
         None | Some("sqlite") => Ok(None),
         Some(url) => url.parse().map(Some).map_err(ConfigError::Views),
     }
 }
 
-fn proxies_read(given: &[String]) -> Result<TrustedProxies, ConfigError> {
+fn parse_proxies(given: &[String]) -> Result<TrustedProxies, ConfigError> {
     if given.len() > PROXIES_MAX {
         return Err(ConfigError::TooManyProxies(given.len()));
     }
     TrustedProxies::parse(given).map_err(ConfigError::Proxy)
 }
 
-fn address_fits(flag: &'static str, address: &str) -> Result<(), ConfigError> {
+fn check_address(flag: &'static str, address: &str) -> Result<(), ConfigError> {
     cvlan_core::member::address_check(address)
         .map_err(|r| ConfigError::Address { flag, detail: r.detail })
 }
 
 /// Validates and normalises controller URLs.
-pub fn urls_read(flag: &'static str, urls: Vec<String>) -> Result<Vec<String>, ConfigError> {
+pub fn parse_urls(flag: &'static str, urls: Vec<String>) -> Result<Vec<String>, ConfigError> {
     if urls.len() > URLS_MAX {
         return Err(ConfigError::TooManyUrls { flag, count: urls.len() });
     }
@@ -676,11 +681,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("cvlan.yaml");
         std::fs::write(&path, text).unwrap();
-        Settings::file_read(&path)
+        Settings::read_file(&path)
     }
 
     #[test]
-    fn the_stronger_wins_and_the_rest_is_default() {
+    fn higher_precedence_wins_and_defaults_fill_the_rest() {
         let yaml =
             file("data-dir: /srv/cvlan\nlisten: 127.0.0.1:1\nadvertise-node: [https://a:8444/]\n")
                 .unwrap();
@@ -717,12 +722,12 @@ mod tests {
     }
 
     #[test]
-    fn line_ends_of_other_systems_make_no_other_folder() {
-        let folder = |given: &str| {
+    fn windows_line_endings_do_not_change_the_directory() {
+        let dir = |given: &str| {
             Settings { data_dir: Some(given.into()), ..Settings::default() }.options()
         };
         for given in ["/srv/cvlan", "/srv/cvlan\r", "/srv/cvlan\r\n"] {
-            assert_eq!(folder(given).unwrap().data_dir, PathBuf::from("/srv/cvlan"), "{given:?}");
+            assert_eq!(dir(given).unwrap().data_dir, PathBuf::from("/srv/cvlan"), "{given:?}");
         }
         let every: [fn(PathBuf) -> Settings; 8] = [
             |path| Settings { data_dir: Some(path), ..Settings::default() },
@@ -743,7 +748,7 @@ mod tests {
             }
         }
         for left in ["~/cvlan", "$HOME/cvlan", "%h/cvlan"] {
-            let refused = folder(left).unwrap_err().to_string();
+            let refused = dir(left).unwrap_err().to_string();
             assert!(refused.starts_with(&format!("--data-dir {left:?}: the path ")), "{refused}");
         }
         // An existing directory keeps its name.
@@ -761,13 +766,13 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_is_no_file() {
+    fn directory_and_file_paths_are_not_interchangeable() {
         let there = tempfile::NamedTempFile::new().unwrap();
         let file = Some(there.path().to_owned());
         let refused = Settings { data_dir: file, ..Settings::default() }.options().unwrap_err();
         assert!(refused.to_string().contains("leads to a file; name a folder"), "{refused}");
-        let folder = there.path().parent().map(Path::to_owned);
-        let refused = Settings { sink_ca: folder, ..Settings::default() }.options().unwrap_err();
+        let dir = there.path().parent().map(Path::to_owned);
+        let refused = Settings { sink_ca: dir, ..Settings::default() }.options().unwrap_err();
         assert!(refused.to_string().contains("leads to a folder; name a file"), "{refused}");
     }
 
@@ -791,7 +796,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_go_is_said_on_one_line() {
+    fn invalid_settings_are_reported_on_one_line() {
         let sinks = |sinks: [&str; 2]| {
             Settings { sink: Some(sinks.map(str::to_owned).to_vec()), ..Settings::default() }
                 .options()
@@ -823,7 +828,7 @@ mod tests {
             (file("data_dir: x").err(), "data_dir"),
             (file("listen: nowhere").err(), "cvlan.yaml"),
             (file("- a").err(), "cvlan.yaml"),
-            (Settings::file_read("/none/such".as_ref()).err(), "/none/such"),
+            (Settings::read_file("/none/such".as_ref()).err(), "/none/such"),
             (url("http://a:1"), "https://HOST:PORT"),
             (url("https://"), "https://HOST:PORT"),
             (url("https://a/b"), "https://HOST:PORT"),

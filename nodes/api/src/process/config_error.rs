@@ -15,10 +15,7 @@ pub enum ConfigError {
     Epoch(String),
     /// The file cannot be read.
     #[error("{file}: {source}")]
-    File {
-        file: String,
-        source: std::io::Error,
-    },
+    File { file: String, source: std::io::Error },
     /// The settings file is invalid.
     #[error("{file}: {detail}")]
     Yaml {
@@ -28,22 +25,16 @@ pub enum ConfigError {
     },
     /// A URL that is not `https://HOST:PORT`.
     #[error("{flag} {url:?} is not a valid URL of the form https://HOST:PORT")]
-    Url {
-        flag: &'static str,
-        url: String,
-    },
+    Url { flag: &'static str, url: String },
     /// An invalid member address.
     #[error("{flag}: {detail}")]
-    Address {
-        flag: &'static str,
-        detail: String,
-    },
+    Address { flag: &'static str, detail: String },
     /// A certificate without its key, or vice versa.
     #[error("{0} and {1} must be set together")]
     HalfCertificate(&'static str, &'static str),
     /// An invalid setting for an external CA.
     #[error("{flag} {given:?}: {detail}")]
-    OutsideCa {
+    ExternalCa {
         flag: &'static str,
         given: String,
         /// The problem and its remedy.
@@ -51,7 +42,7 @@ pub enum ConfigError {
     },
     /// A setting requires another one, which is missing.
     #[error("{0} requires {1}")]
-    Needs(&'static str, &'static str),
+    Requires(&'static str, &'static str),
     /// Two certificates for browsers.
     #[error(
         "--tls-cert and --acme-domain both set the certificate for browsers; use only one of them"
@@ -64,7 +55,9 @@ pub enum ConfigError {
     #[error(transparent)]
     Sink(#[from] SinkError),
     /// The certificate authority of a sink is missing.
-    #[error("--sink {0} requires --sink-ca: a PEM file with the certificate authority of its server")]
+    #[error(
+        "--sink {0} requires --sink-ca: a PEM file with the certificate authority of its server"
+    )]
     NoSinkCa(String),
     /// Two sinks have the same destination.
     #[error(
@@ -80,11 +73,7 @@ pub enum ConfigError {
     Views(cvlan_projections::Error),
     /// An invalid path.
     #[error("{flag} {path:?}: {fault}")]
-    Path {
-        flag: &'static str,
-        path: PathBuf,
-        fault: &'static str,
-    },
+    Path { flag: &'static str, path: PathBuf, fault: &'static str },
     /// A value of `--trusted-proxies` is not a valid network.
     #[error("--trusted-proxies {0:?} is not a valid address or network, such as 10.0.0.0/8")]
     Proxy(String),
@@ -94,14 +83,8 @@ pub enum ConfigError {
     TooManyProxies(usize),
     /// A certificate or key file is unusable.
     #[error("{flag}: {source}")]
-    Certificate {
-        flag: String,
-        source: CertificateError,
-    },
+    Certificate { flag: String, source: CertificateError },
     /// More URLs than can be advertised.
     #[error("{flag} has {count} URLs, but the limit is {URLS_MAX}")]
-    TooManyUrls {
-        flag: &'static str,
-        count: usize,
-    },
+    TooManyUrls { flag: &'static str, count: usize },
 }

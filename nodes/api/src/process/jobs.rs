@@ -5,7 +5,7 @@ use crate::cluster::tree_head_signer;
 use crate::http::challenge;
 use crate::http::peer::certificates;
 use crate::process::config::Options;
-use crate::security::ca::Live;
+use crate::security::ca::LiveCertificate;
 use crate::service::{
     App, acme, api_key, archive, backup, ca, disk, partition, policy, presence, rollout, sinks,
     step_ca, takeover, token, warnings,
@@ -17,18 +17,18 @@ use tokio::task::JoinHandle;
 /// Certificates that are renewed while they are in use.
 pub struct Certificates {
     /// The certificate of this member's listeners.
-    pub server: Arc<Live>,
+    pub server: Arc<LiveCertificate>,
     /// The host names and addresses that it covers.
     pub names: Vec<String>,
     /// The certificate that this member presents to other members.
-    pub member: Arc<Live>,
+    pub member: Arc<LiveCertificate>,
     /// The certificate for browsers, if one is configured.
-    pub public: Option<Arc<Live>>,
+    pub public: Option<Arc<LiveCertificate>>,
 }
 
 /// Starts all jobs. Each runs until it is aborted.
-pub fn start(app: &Arc<App>, options: &Options, shown: Certificates) -> Vec<JoinHandle<()>> {
-    let Certificates { server, names, member, public } = shown;
+pub fn start(app: &Arc<App>, options: &Options, certs: Certificates) -> Vec<JoinHandle<()>> {
+    let Certificates { server, names, member, public } = certs;
     let reconciler = Reconciler {
         log: app.log.clone(),
         keys: app.security.keys.clone(),
@@ -38,17 +38,17 @@ pub fn start(app: &Arc<App>, options: &Options, shown: Certificates) -> Vec<Join
     };
     let signer = (app.peers.tree_head_signer.clone(), app.peers.voters.clone());
     let mut jobs = vec![
-        tokio::spawn(membership_reconciler::keep(reconciler)),
-        tokio::spawn(tree_head_signer::keep(signer.0, signer.1)),
+        tokio::spawn(membership_reconciler::run_reconciler(reconciler)),
+        tokio::spawn(tree_head_signer::run_checkpoint_signing(signer.0, signer.1)),
         tokio::spawn(certificates::renew(app.clone(), server, names, member)),
-        tokio::spawn(token::keep(app.clone())),
-        tokio::spawn(api_key::keep(app.clone())),
-        tokio::spawn(ca::keep(app.clone())),
-        tokio::spawn(step_ca::keep(app.clone())),
+        tokio::spawn(token::run_sweeper(app.clone())),
+        tokio::spawn(api_key::run_maintenance(app.clone())),
+        tokio::spawn(ca::run_retirement(app.clone())),
+        tokio::spawn(step_ca::run_refresh(app.clone())),
         tokio::spawn(presence::report(app.clone())),
         tokio::spawn(presence::expire(app.clone(), options.presence_expiry)),
-        tokio::spawn(takeover::keep(app.clone())),
-        tokio::spawn(policy::keep(app.clone())),
+        tokio::spawn(takeover::run_failover(app.clone())),
+        tokio::spawn(policy::run_expiry(app.clone())),
         tokio::spawn(rollout::run_rollouts(app.clone())),
         tokio::spawn(partition::watch(app.clone(), options.presence_expiry)),
         tokio::spawn(disk::watch(app.clone())),
@@ -59,19 +59,19 @@ pub fn start(app: &Arc<App>, options: &Options, shown: Certificates) -> Vec<Join
         let (data, tls) = (options.data_dir.clone(), sinks::TlsFiles { ca, certificate });
         jobs.push(tokio::spawn(sinks::feed(app.clone(), sink.clone(), data, tls)));
     }
-    if let Some(folder) = options.history_export.clone() {
+    if let Some(dir) = options.history_export.clone() {
         let every = Duration::from_millis(options.log_limits.history_check_ms);
-        jobs.push(tokio::spawn(archive::keep(app.clone(), folder, every)));
+        jobs.push(tokio::spawn(archive::run_archiver(app.clone(), dir, every)));
     }
     if let Some(schedule) = options.backup.clone() {
-        jobs.push(tokio::spawn(backup::keep(app.clone(), schedule)));
+        jobs.push(tokio::spawn(backup::run_schedule(app.clone(), schedule)));
     }
     if let Some((files, public)) = options.certificate.clone().zip(public) {
-        jobs.push(tokio::spawn(files.keep(public)));
+        jobs.push(tokio::spawn(files.run_reload(public)));
     }
-    if let Some(page) = &app.security.page {
-        jobs.push(tokio::spawn(challenge::keep(app.clone(), page.clone())));
-        jobs.push(tokio::spawn(acme::keep(app.clone(), page.clone())));
+    if let Some(page) = &app.security.web_cert {
+        jobs.push(tokio::spawn(challenge::serve_challenges(app.clone(), page.clone())));
+        jobs.push(tokio::spawn(acme::run_renewal(app.clone(), page.clone())));
     }
     jobs
 }

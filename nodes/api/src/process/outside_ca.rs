@@ -1,13 +1,13 @@
 //! Validates the settings for external certificate authorities.
 
-use crate::process::config::{Settings, URLS_MAX, urls_read};
+use crate::process::config::{Settings, URLS_MAX, parse_urls};
 use crate::process::config_error::ConfigError;
-use crate::security::acme::{AcmeSettings, FIRST_WAIT};
+use crate::security::acme::{AcmeSettings, INITIAL_RETRY_DELAY};
 use crate::service::step_ca::StepCaSettings;
 use std::net::Ipv6Addr;
 
 /// Parses the ACME settings. ACME is disabled unless a domain is set.
-pub fn acme_read(set: &Settings) -> Result<Option<AcmeSettings>, ConfigError> {
+pub fn parse_acme(set: &Settings) -> Result<Option<AcmeSettings>, ConfigError> {
     let Some(domains) = &set.acme_domain else {
         let others = [
             ("--acme-directory", set.acme_directory.is_some()),
@@ -15,26 +15,27 @@ pub fn acme_read(set: &Settings) -> Result<Option<AcmeSettings>, ConfigError> {
             ("--acme-ca", set.acme_ca.is_some()),
             ("--acme-listen", set.acme_listen.is_some()),
         ];
-        let alone = others.into_iter().find(|(_, is_set)| *is_set);
-        return alone.map_or(Ok(None), |(flag, _)| Err(ConfigError::Needs(flag, "--acme-domain")));
+        let orphan = others.into_iter().find(|(_, is_set)| *is_set);
+        return orphan
+            .map_or(Ok(None), |(flag, _)| Err(ConfigError::Requires(flag, "--acme-domain")));
     };
-    let wrong = |flag, given: &str, detail| ConfigError::OutsideCa {
+    let invalid = |flag, given: &str, detail| ConfigError::ExternalCa {
         flag,
         given: given.to_owned(),
         detail,
     };
     let Some(directory) = &set.acme_directory else {
-        return Err(ConfigError::Needs("--acme-domain", "--acme-directory"));
+        return Err(ConfigError::Requires("--acme-domain", "--acme-directory"));
     };
     if set.tls_cert.is_some() || set.tls_key.is_some() {
         return Err(ConfigError::TwoCertificates);
     }
     if domains.len() > URLS_MAX {
-        return Err(wrong("--acme-domain", &domains.join(","), "specify at most 16 names"));
+        return Err(invalid("--acme-domain", &domains.join(","), "specify at most 16 names"));
     }
     let name = |given: &String| match url::Host::parse(given.trim_end_matches('.')) {
         Ok(url::Host::Domain(name)) if !name.contains('*') => Ok(name),
-        _ => Err(wrong(
+        _ => Err(invalid(
             "--acme-domain",
             given,
             "expected a DNS name, such as vpn.example; addresses, ports and wildcards are not \
@@ -44,7 +45,7 @@ pub fn acme_read(set: &Settings) -> Result<Option<AcmeSettings>, ConfigError> {
     let is_https = |url: &url::Url| url.scheme() == "https" && url.has_host();
     let url = url::Url::parse(directory).ok().filter(is_https).ok_or_else(|| {
         let detail = "expected the ACME server's directory URL, starting with https://";
-        wrong("--acme-directory", directory, detail)
+        invalid("--acme-directory", directory, detail)
     })?;
     let contact = set.acme_contact.as_ref().map(|given| {
         let address = given.strip_prefix("mailto:").unwrap_or(given);
@@ -53,7 +54,7 @@ pub fn acme_read(set: &Settings) -> Result<Option<AcmeSettings>, ConfigError> {
         });
         match is_address {
             true => Ok(format!("mailto:{address}")),
-            false => Err(wrong("--acme-contact", given, "expected a single e-mail address")),
+            false => Err(invalid("--acme-contact", given, "expected a single e-mail address")),
         }
     });
     Ok(Some(AcmeSettings {
@@ -62,34 +63,34 @@ pub fn acme_read(set: &Settings) -> Result<Option<AcmeSettings>, ConfigError> {
         contact: contact.transpose()?,
         ca: set.acme_ca.clone(),
         listen: set.acme_listen.unwrap_or_else(|| (Ipv6Addr::UNSPECIFIED, 80).into()),
-        first_wait: FIRST_WAIT,
+        initial_retry_delay: INITIAL_RETRY_DELAY,
     }))
 }
 
 /// Parses the settings of the external CA for machines. Its root is pinned by fingerprint, because
 /// no system trust store has it.
-pub fn step_ca_read(set: &Settings) -> Result<Option<StepCaSettings>, ConfigError> {
+pub fn parse_step_ca(set: &Settings) -> Result<Option<StepCaSettings>, ConfigError> {
     let Settings { step_ca, step_ca_root, step_ca_provisioner, .. } = set;
     let (url, root, provisioner) = match (step_ca, step_ca_root, step_ca_provisioner) {
         (None, None, None) => return Ok(None),
         (Some(url), Some(root), Some(provisioner)) => (url, root, provisioner),
-        (Some(_), _, _) => return Err(ConfigError::Needs("--step-ca", "--step-ca-root")),
-        (None, Some(_), _) => return Err(ConfigError::Needs("--step-ca-root", "--step-ca")),
+        (Some(_), _, _) => return Err(ConfigError::Requires("--step-ca", "--step-ca-root")),
+        (None, Some(_), _) => return Err(ConfigError::Requires("--step-ca-root", "--step-ca")),
         (None, None, Some(_)) => {
-            return Err(ConfigError::Needs("--step-ca-provisioner", "--step-ca"));
+            return Err(ConfigError::Requires("--step-ca-provisioner", "--step-ca"));
         }
     };
-    let wrong = |flag, given: &str, detail| {
-        Err(ConfigError::OutsideCa { flag, given: given.to_owned(), detail })
+    let invalid = |flag, given: &str, detail| {
+        Err(ConfigError::ExternalCa { flag, given: given.to_owned(), detail })
     };
-    let Ok([url]) = <[String; 1]>::try_from(urls_read("--step-ca", vec![url.clone()])?) else {
-        return wrong("--step-ca", url, "expected https://HOST:PORT");
+    let Ok([url]) = <[String; 1]>::try_from(parse_urls("--step-ca", vec![url.clone()])?) else {
+        return invalid("--step-ca", url, "expected https://HOST:PORT");
     };
     let hex = root.strip_prefix("sha256:").unwrap_or(root).replace(':', "");
     let mut root_sha256 = [0; 32];
     if hex::decode_to_slice(hex, &mut root_sha256).is_err() {
         let detail = "expected the 64 hex digits that `step certificate fingerprint` prints";
-        return wrong("--step-ca-root", root, detail);
+        return invalid("--step-ca-root", root, detail);
     }
     Ok(Some(StepCaSettings { url, root_sha256, provisioner: provisioner.clone() }))
 }

@@ -4,7 +4,7 @@ use crate::base::urls::is_local;
 use std::net::SocketAddr;
 
 /// A listener and its advertised URLs.
-pub struct Reach<'a> {
+pub struct AdvertisedListener<'a> {
     /// The flag that sets its listen address.
     pub listen_flag: &'static str,
     /// The flag that sets its URLs.
@@ -17,9 +17,9 @@ pub struct Reach<'a> {
 
 /// Returns the settings needed for other hosts to reach these listeners; empty if they already can.
 /// A local proxy can reach a loopback listener.
-pub fn settings_missing(ports: &[Reach<'_>], has_proxy: bool) -> Vec<String> {
+pub fn missing_settings(ports: &[AdvertisedListener<'_>], has_proxy: bool) -> Vec<String> {
     let mut missing = Vec::new();
-    for Reach { listen_flag, advertise_flag, address, urls } in ports {
+    for AdvertisedListener { listen_flag, advertise_flag, address, urls } in ports {
         let port = address.port();
         if address.ip().is_loopback() && !has_proxy {
             missing.push(format!("{listen_flag} 0.0.0.0:{port}"));
@@ -36,7 +36,7 @@ mod tests {
     use crate::process::reach::*;
 
     #[test]
-    fn what_keeps_other_computers_out_is_named() {
+    fn settings_needed_for_remote_access_are_listed() {
         let (listen, advertise) = ("--listen 0.0.0.0:8443", "--advertise-api https://HOST:8443");
         for (address, url, has_proxy, missing) in [
             ("127.0.0.1:8443", "https://127.0.0.1:8443", false, vec![listen, advertise]),
@@ -46,13 +46,13 @@ mod tests {
             ("0.0.0.0:8443", "https://c.example:8443", false, vec![]),
             ("192.0.2.1:8443", "https://192.0.2.1:8443", false, vec![]),
         ] {
-            let port = Reach {
+            let port = AdvertisedListener {
                 listen_flag: "--listen",
                 advertise_flag: "--advertise-api",
                 address: address.parse().unwrap(),
                 urls: &[url.to_owned()],
             };
-            assert_eq!(settings_missing(&[port], has_proxy), missing, "{address} {url}");
+            assert_eq!(missing_settings(&[port], has_proxy), missing, "{address} {url}");
         }
     }
 }

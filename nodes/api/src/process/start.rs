@@ -14,7 +14,7 @@ pub use crate::process::start_error::StartError;
 
 use crate::base::clock::now_ms;
 use crate::base::counters::Metrics;
-use crate::base::disk::{Room, is_full};
+use crate::base::disk::{DiskSpace, is_full};
 use crate::base::problem::Problem;
 use crate::base::quota::{FairQueue, Slots};
 use crate::base::random::RequestIds;
@@ -22,25 +22,25 @@ use crate::base::rate_limits::Limits;
 use crate::base::urls::host_of;
 use crate::cluster::force::force;
 use crate::cluster::runtime::{
-    MemberRuntime, Opening, PeerContext, RuntimeOptions, ServePeers, alone, close,
+    MemberRuntime, PeerContext, PreparedMember, RuntimeOptions, ServePeers, close, is_sole_member,
 };
-use crate::cluster::voter_client::Voters;
+use crate::cluster::voter_client::VoterClient;
 use crate::http;
 use crate::http::admin::events::{AUDITS_SHARE, FOLLOWERS_MAX, FOLLOWERS_SHARE};
 use crate::http::admin::export::{BACKUPS_MAX, EXPORTS_MAX, EXPORTS_SHARE};
 use crate::http::admin::routes::ROUTES;
-use crate::http::admin::{ANSWERS_MAX, ANSWERS_SHARE};
+use crate::http::admin::{RESPONSES_MAX, RESPONSES_SHARE};
 use crate::http::agent::relay::{self, Relay};
-use crate::http::agent::stream::WRITE_TIME;
+use crate::http::agent::stream::WRITE_TIMEOUT;
 use crate::http::agent::stun;
 use crate::http::peer::PeerServer;
-use crate::http::peer::certificates::doors_certificate;
+use crate::http::peer::certificates::server_certificate;
 use crate::http::peer::voter_server::Routers;
-use crate::http::server::{Door, serve};
+use crate::http::server::{Listener, serve};
 use crate::process::jobs::{self, Certificates};
-use crate::security::acme::{PageCertificate, no_certificate};
+use crate::security::acme::{WebCertificate, no_certificate};
 use crate::security::auth::Auth;
-use crate::security::ca::{InUse, Live, MachineCas, Shown};
+use crate::security::ca::{CertificateResolver, InUse, LiveCertificate, MachineCas};
 use crate::security::identity::{IdentityError, ca_publish, key_sha256, own_key};
 use crate::security::tickets::Tickets;
 use crate::service::App;
@@ -67,30 +67,30 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 
 /// Maximum number of connections on the admin listener.
-const ADMIN_CONNECTIONS: usize = 10_000;
+const ADMIN_CONNECTIONS_MAX: usize = 10_000;
 /// Maximum number of connections on the agent listener.
-const AGENT_CONNECTIONS: usize = 120_000;
+const AGENT_CONNECTIONS_MAX: usize = 120_000;
 /// Maximum number of admin connections per address. A whole office may share one.
-const ADMIN_ADDRESS_SHARE: usize = 2_048;
+const ADMIN_CONNECTIONS_PER_ADDRESS: usize = 2_048;
 /// Maximum number of agent connections per address without a node certificate. Many machines may
 /// share one address.
-const AGENT_ADDRESS_SHARE: usize = 4_096;
+const AGENT_CONNECTIONS_PER_ADDRESS: usize = 4_096;
 /// Maximum number of connections on the metrics listener.
-const METRICS_CONNECTIONS: usize = 64;
+const METRICS_CONNECTIONS_MAX: usize = 64;
 /// The listen backlog, capped by the kernel (`net.core.somaxconn`). After a restart all machines
 /// reconnect at once.
-const LISTEN_QUEUE: u32 = 65_535;
+const LISTEN_BACKLOG: u32 = 65_535;
 /// Maximum number of concurrently waiting linearizable reads.
-const WAITERS: usize = 4_096;
+const READ_WAITERS_MAX: usize = 4_096;
 /// The part of the 10 s shutdown budget for transferring leadership.
-const HAND_OVER: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The part for draining open requests.
-const DRAIN: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Backoff range for announcing this member's addresses.
-const ANNOUNCE: std::ops::RangeInclusive<Duration> =
+const ANNOUNCE_BACKOFF: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(200)..=Duration::from_secs(30);
 /// Interval for checking whether the member has failed or was removed.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A running controller.
 pub struct Running {
@@ -116,7 +116,7 @@ struct Addresses {
 
 /// Why a running controller stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ended {
+pub enum StopReason {
     /// A fatal error, with its reason.
     Failed(String),
     /// It was removed from the cluster.
@@ -135,7 +135,7 @@ pub async fn start_with(
     announce: impl FnOnce(&Running),
 ) -> Result<Running, StartError> {
     let data = options.data_dir.clone();
-    match begin(options).await {
+    match start_inner(options).await {
         Ok(running) => {
             announce(&running);
             running.app.lifecycle.announced.store(true, Relaxed);
@@ -143,13 +143,13 @@ pub async fn start_with(
         }
         Err(error) => {
             let is_full = is_full(&error)
-                || (data.is_dir() && Room::of(&data).is_some_and(|room| !room.is_enough()));
+                || (data.is_dir() && DiskSpace::of(&data).is_some_and(|space| !space.is_enough()));
             Err(if is_full { error.on_full_disk(&data) } else { error })
         }
     }
 }
 
-async fn begin(options: Options) -> Result<Running, StartError> {
+async fn start_inner(options: Options) -> Result<Running, StartError> {
     // A second call in the same process finds it already installed, which is fine.
     let _ = crate::base::tls::crypto_provider().install_default();
     let public = match &options.certificate {
@@ -157,7 +157,7 @@ async fn begin(options: Options) -> Result<Running, StartError> {
         Some(files) => match files.read() {
             Ok(loaded) => {
                 loaded.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-                Some(Live::new(loaded.certified))
+                Some(LiveCertificate::new(loaded.certified))
             }
             // Machines depend on an existing controller, so start it even if the web UI's
             // certificate is unusable.
@@ -166,7 +166,9 @@ async fn begin(options: Options) -> Result<Running, StartError> {
                     "{error}; until this is fixed, the web UI uses a certificate from the \
                      cluster's CA"
                 );
-                Some(Live::new(no_certificate().map_err(|e| StartError::Setup(e.to_string()))?))
+                Some(LiveCertificate::new(
+                    no_certificate().map_err(|e| StartError::Setup(e.to_string()))?,
+                ))
             }
             Err(error) => return Err(error.into()),
         },
@@ -174,7 +176,7 @@ async fn begin(options: Options) -> Result<Running, StartError> {
     let disk = LogStore::open(options.log_store, &options.data_dir)?;
     let ports = [
         Port::bind("--listen", options.listen)?,
-        Port::bind("--node-listen", options.node_listen)?.with_short_segments(),
+        Port::bind("--node-listen", options.node_listen)?.with_clamped_mss(),
         Port::bind("--metrics-listen", options.metrics_listen)?,
     ];
     let cluster = Port::bind("--cluster-listen", options.cluster_listen)?;
@@ -214,16 +216,16 @@ pub async fn open(
         limits: &options.log_limits,
         exports_history: options.history_export.is_some(),
     };
-    let opening = Opening::prepare(member, disk).await?;
-    if let Some(asked) = options.force {
-        force(asked, &opening).await?;
+    let opening = PreparedMember::prepare(member, disk).await?;
+    if let Some(mode) = options.force {
+        force(mode, &opening).await?;
     }
     Ok(opening.open(peers).await?)
 }
 
 /// Maximum TCP segment size on agent connections, in bytes: the IPv6 minimum MTU of 1280 (RFC 8200,
 /// section 5), less 60 bytes of headers.
-const SEGMENT_MAX: u32 = 1_220;
+const TCP_MSS_MAX: u32 = 1_220;
 
 /// Opens a socket for `address`. `[::]` covers both families, and falls back to `0.0.0.0` on a
 /// kernel without IPv6.
@@ -267,16 +269,18 @@ impl Port {
 
     /// Clamps the MSS, so that machines behind an MTU black hole can connect. The limit applies in
     /// both directions.
-    fn with_short_segments(self) -> Self {
-        if let Err(error) = SockRef::from(&self.socket).set_tcp_mss(SEGMENT_MAX) {
-            tracing::warn!("cannot clamp the TCP MSS, so some machines may fail to connect: {error}");
+    fn with_clamped_mss(self) -> Self {
+        if let Err(error) = SockRef::from(&self.socket).set_tcp_mss(TCP_MSS_MAX) {
+            tracing::warn!(
+                "cannot clamp the TCP MSS, so some machines may fail to connect: {error}"
+            );
         }
         self
     }
 
     fn listen(self) -> Result<TcpListener, StartError> {
         let Self { flag, address, socket } = self;
-        socket.listen(LISTEN_QUEUE).map_err(|source| StartError::Bind { flag, address, source })
+        socket.listen(LISTEN_BACKLOG).map_err(|source| StartError::Bind { flag, address, source })
     }
 }
 
@@ -286,34 +290,34 @@ async fn assemble(
     member: MemberRuntime,
     [admin, agent, metrics]: [Port; 3],
     (cluster, address): (SocketAddr, String),
-    public: Option<Arc<Live>>,
+    public: Option<Arc<LiveCertificate>>,
     routers: &watch::Sender<Option<Routers>>,
 ) -> Result<Running, StartError> {
     let at =
         Addresses { admin: admin.address, agent: agent.address, metrics: metrics.address, cluster };
     let ca_pem = member.ready.ca.pem().to_owned();
-    ca_publish(&options.data_dir, options.shown.ca_export.as_deref(), &member.ready.ca)
+    ca_publish(&options.data_dir, options.redacted.ca_export.as_deref(), &member.ready.ca)
         .map_err(IdentityError::from)?;
     let (own, password) = (member.own.clone(), member.ready.password.clone());
     let app = Arc::new(application(options, member, at).await?);
     let mut jobs = Vec::new();
-    let here = Here {
+    let announcement = Announcement {
         key_sha256: key_sha256(&own_key(&app.security.keys)?),
         note_key: app.peers.tree_head_signer.public(),
         address,
     };
-    if alone(&app.log, app.member.0) {
-        here.say(&app).await?;
+    if is_sole_member(&app.log, app.member.0) {
+        announcement.announce(&app).await?;
         restored_ca::adopt(&app).await?;
     } else {
-        jobs.push(tokio::spawn(here.say_until_heard(app.clone())));
+        jobs.push(tokio::spawn(announcement.announce_with_retry(app.clone())));
     }
     if let Some(url) = &options.views {
         app.views.start_postgres(url, &app.log)?;
     }
     let names = names(&[&app.site.api_urls, &app.site.node_urls], &[at.admin, at.agent]);
-    let server = Live::new(doors_certificate(&app, &names).await?);
-    let public = public.or_else(|| Some(app.security.page.as_ref()?.live.clone()));
+    let server = LiveCertificate::new(server_certificate(&app, &names).await?);
+    let public = public.or_else(|| Some(app.security.web_cert.as_ref()?.live.clone()));
     let browsers = public.iter().map(|public| InUse::live("browsers", public));
     let mut in_use: Vec<InUse> = browsers.collect();
     in_use.extend([
@@ -324,8 +328,8 @@ async fn assemble(
     // This is the first and only call.
     let _ = app.security.certificates.set(in_use);
     let servers = serve_all(&app, options, [admin, agent, metrics], &server, &public, routers)?;
-    let shown = Certificates { server, names, member: own, public };
-    jobs.extend(jobs::start(&app, options, shown));
+    let certs = Certificates { server, names, member: own, public };
+    jobs.extend(jobs::start(&app, options, certs));
     Ok(Running { app, at, password, ca_pem, servers, peers: None, jobs })
 }
 
@@ -337,7 +341,8 @@ async fn application(
     let MemberRuntime { log, keys, ca, views, streams, applied, transport, .. } = member;
     let (cluster_keys, tree_head_signer) = (member.cluster_keys, member.tree_head_signer);
     let sinks = (1..).zip(options.sinks.iter().cloned());
-    let page = options.acme.clone().map(|asked| PageCertificate::open(asked, &keys)).transpose()?;
+    let page =
+        options.acme.clone().map(|settings| WebCertificate::open(settings, &keys)).transpose()?;
     Ok(App {
         member: MemberId(log.status().member),
         views,
@@ -355,50 +360,50 @@ async fn application(
             keys,
             cluster_keys,
             certificates: OnceLock::new(),
-            page: page.map(Arc::new),
+            web_cert: page.map(Arc::new),
         },
         peers: Peers {
-            voters: Arc::new(Voters::new(log.clone(), transport.clone())),
+            voters: Arc::new(VoterClient::new(log.clone(), transport.clone())),
             transport,
             tree_head_signer,
             waiting: Arc::default(),
         },
         quotas: Quotas {
-            rate: if options.rate_limits { Limits::default() } else { Limits::none() },
+            rate: if options.rate_limits { Limits::default() } else { Limits::unlimited() },
             followers: Slots::new(FOLLOWERS_MAX, FOLLOWERS_SHARE),
             audits: FairQueue::new(AUDITS_SHARE),
             node_columns: FairQueue::new(1),
-            node_columns_made: Arc::new(Semaphore::new(1)),
-            answers: Slots::new(ANSWERS_MAX, ANSWERS_SHARE),
+            node_columns_builds: Arc::new(Semaphore::new(1)),
+            responses: Slots::new(RESPONSES_MAX, RESPONSES_SHARE),
             exports: Slots::new(EXPORTS_MAX, EXPORTS_SHARE),
             backups: Slots::new(BACKUPS_MAX, BACKUPS_MAX),
             polls: Default::default(),
-            waiters: Semaphore::new(WAITERS),
+            waiters: Semaphore::new(READ_WAITERS_MAX),
             verifying: Semaphore::new(1),
         },
         lifecycle: Lifecycle {
             started: Instant::now(),
             announced: false.into(),
             draining: watch::channel(false).0,
-            cut_offs: watch::channel(0).0,
+            redirects: watch::channel(0).0,
             disk_full: false.into(),
-            disk_room: Default::default(),
+            disk_space: Default::default(),
         },
         copies: Copies {
             sinks: sinks.map(|(n, target)| Arc::new(Sink::new(n, target))).collect(),
             backups: Default::default(),
-            backup_interval_s: options.backup.as_ref().map(|backup| backup.every.as_secs()),
+            backup_interval_s: options.backup.as_ref().map(|backup| backup.interval.as_secs()),
             backup_current_ms: now_ms().into(),
             backup_fails: false.into(),
             history_export_fails: false.into(),
         },
         site: Site {
             data: options.data_dir.clone(),
-            ca_export: options.shown.ca_export.clone(),
+            ca_export: options.redacted.ca_export.clone(),
             install: options.install_dir.clone(),
             node_urls: advertised(&options.advertise_node, at.agent),
             api_urls: advertised(&options.advertise_api, at.admin),
-            settings: options.shown.yaml(),
+            settings: options.redacted.yaml(),
             offloads_off: options.offloads_off.clone(),
         },
         log,
@@ -410,15 +415,16 @@ fn serve_all(
     app: &Arc<App>,
     options: &Options,
     [admin, agent, metrics]: [Port; 3],
-    certificate: &Arc<Live>,
-    public: &Option<Arc<Live>>,
+    certificate: &Arc<LiveCertificate>,
+    public: &Option<Arc<LiveCertificate>>,
     routers: &watch::Sender<Option<Routers>>,
 ) -> Result<Vec<JoinHandle<()>>, StartError> {
     let admin_tls = match public.clone() {
         None => tls(app, certificate.clone(), false)?,
         Some(public) => {
-            let shown = Shown::new(&app.security.ca.now(), certificate.clone(), public)?;
-            tls(app, Arc::new(shown), false)?
+            let certs =
+                CertificateResolver::new(&app.security.ca.now(), certificate.clone(), public)?;
+            tls(app, Arc::new(certs), false)?
         }
     };
     let agent_tls = tls(app, certificate.clone(), true)?;
@@ -426,30 +432,36 @@ fn serve_all(
         .map_err(|e| StartError::Setup(e.to_string()))?;
     let relay = options.relay.then(|| Relay::new(app.metrics.clone(), app.streams.clone()));
     let agent_router = http::agent::router(app.clone(), relay.clone());
-    let door = |port: Port, tls, connections_max, taken_within, address_share| {
+    let listen = |port: Port, tls, connections_max, write_timeout, address_share| {
         let (trusted_proxies, metrics) = (options.trusted_proxies.clone(), app.metrics.clone());
         let listener = port.listen()?;
-        Ok::<_, StartError>(Door {
+        Ok::<_, StartError>(Listener {
             listener,
             tls,
             connections_max,
-            taken_within,
+            tcp_user_timeout: write_timeout,
             address_share,
             trusted_proxies,
             metrics,
         })
     };
-    let admin = door(admin, Some(admin_tls), ADMIN_CONNECTIONS, None, Some(ADMIN_ADDRESS_SHARE))?;
-    let share = Some(AGENT_ADDRESS_SHARE);
+    let admin = listen(
+        admin,
+        Some(admin_tls),
+        ADMIN_CONNECTIONS_MAX,
+        None,
+        Some(ADMIN_CONNECTIONS_PER_ADDRESS),
+    )?;
+    let share = Some(AGENT_CONNECTIONS_PER_ADDRESS);
     let agent_at = agent.address;
-    let agent = door(agent, Some(agent_tls), AGENT_CONNECTIONS, Some(WRITE_TIME), share)?;
-    let metrics = door(metrics, None, METRICS_CONNECTIONS, None, None)?;
+    let agent = listen(agent, Some(agent_tls), AGENT_CONNECTIONS_MAX, Some(WRITE_TIMEOUT), share)?;
+    let metrics = listen(metrics, None, METRICS_CONNECTIONS_MAX, None, None)?;
     routers.send_replace(Some(Routers {
         admin: admin_router.clone(),
         agent: agent_router.clone(),
         relay: relay.clone(),
         app: app.clone(),
-        page: app.security.page.clone(),
+        page: app.security.web_cert.clone(),
     }));
     let draining = || app.lifecycle.draining.subscribe();
     let mut serving = vec![
@@ -458,7 +470,7 @@ fn serve_all(
         tokio::spawn(serve(metrics, http::metrics::router(app.clone()), draining())),
     ];
     if let Some(relay) = relay {
-        serving.push(tokio::spawn(relay::follow(app.clone(), relay)));
+        serving.push(tokio::spawn(relay::run_maintenance(app.clone(), relay)));
         serving.push(tokio::spawn(stun::serve(app.clone(), agent_at)));
     }
     Ok(serving)
@@ -490,14 +502,14 @@ fn tls(
 }
 
 /// What a member announces about itself through the log.
-struct Here {
+struct Announcement {
     key_sha256: [u8; 32],
     note_key: [u8; 32],
     address: String,
 }
 
-impl Here {
-    async fn say(&self, app: &App) -> Result<(), Problem> {
+impl Announcement {
+    async fn announce(&self, app: &App) -> Result<(), Problem> {
         let id = app.member;
         let (node_urls, api_urls) = (app.site.node_urls.clone(), app.site.api_urls.clone());
         let advertise = SystemCommand::Advertise { member: id, node_urls, api_urls };
@@ -510,18 +522,18 @@ impl Here {
         Ok(())
     }
 
-    async fn say_until_heard(self, app: Arc<App>) {
-        let mut rest = *ANNOUNCE.start();
-        while let Err(problem) = self.say(&app).await {
+    async fn announce_with_retry(self, app: Arc<App>) {
+        let mut delay = *ANNOUNCE_BACKOFF.start();
+        while let Err(problem) = self.announce(&app).await {
             let (code, detail) = (problem.code, &problem.detail);
             // The first attempts fail in a normal start, until the leader has found this controller.
-            if rest < *ANNOUNCE.end() {
+            if delay < *ANNOUNCE_BACKOFF.end() {
                 tracing::info!(code, %detail, "waiting to announce this controller's addresses");
             } else {
                 tracing::warn!(code, %detail, "cannot announce this controller's addresses");
             }
-            tokio::time::sleep(rest).await;
-            rest = (rest * 2).min(*ANNOUNCE.end());
+            tokio::time::sleep(delay).await;
+            delay = (delay * 2).min(*ANNOUNCE_BACKOFF.end());
         }
     }
 }
@@ -561,10 +573,10 @@ fn names(urls: &[&[String]], listen: &[SocketAddr]) -> Vec<String> {
     names.sort();
     names.dedup();
     // A host name that is not a valid DNS name (RFC 1035) cannot be in a certificate.
-    let fits = |n: &String| {
+    let is_valid = |n: &String| {
         !n.is_empty() && n.bytes().all(|b| b.is_ascii_alphanumeric() || b".:-".contains(&b))
     };
-    names.retain(fits);
+    names.retain(is_valid);
     names
 }
 
@@ -610,15 +622,15 @@ impl Running {
 
     /// Waits until the member stops on its own, after a fatal error or its removal from the
     /// cluster.
-    pub async fn ended(&self) -> Ended {
+    pub async fn stopped(&self) -> StopReason {
         loop {
             if self.app.removed() {
-                return Ended::Removed;
+                return StopReason::Removed;
             }
             if let Some(why) = self.app.log.status().fatal {
-                return Ended::Failed(why);
+                return StopReason::Failed(why);
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -630,10 +642,10 @@ impl Running {
             let _ = job.await;
         }
         let log = &self.app.log;
-        if log.status().role == Role::Leader && !alone(log, self.app.member.0) {
+        if log.status().role == Role::Leader && !is_sole_member(log, self.app.member.0) {
             // Do this first, while requests are still accepted: they are then forwarded to the new
             // leader.
-            match tokio::time::timeout(HAND_OVER, log.transfer(None)).await {
+            match tokio::time::timeout(TRANSFER_TIMEOUT, log.transfer(None)).await {
                 Ok(Ok(leader)) => tracing::info!(leader, "transferred leadership"),
                 Ok(Err(error)) => tracing::warn!(%error, "cannot transfer leadership"),
                 Err(_) => tracing::warn!("leadership transfer timed out"),
@@ -642,7 +654,7 @@ impl Running {
         self.app.lifecycle.draining.send_replace(true);
         let mut servers = self.servers;
         let drained = join_all(servers.iter_mut());
-        if tokio::time::timeout(DRAIN, drained).await.is_err() {
+        if tokio::time::timeout(DRAIN_TIMEOUT, drained).await.is_err() {
             // Finished tasks must not be polled again.
             servers.retain(|server| !server.is_finished());
             servers.iter().for_each(JoinHandle::abort);

@@ -36,10 +36,10 @@ pub enum StartError {
     #[error("--tls-cert, --tls-key: {0}")]
     Certificate(#[from] CertificateError),
     /// The data directory's disk is full.
-    #[error("the disk is full: {folder}: {source}")]
+    #[error("the disk is full: {dir}: {source}")]
     DiskFull {
         /// The data directory.
-        folder: String,
+        dir: String,
         /// The resulting error.
         source: Box<StartError>,
     },
@@ -48,7 +48,7 @@ pub enum StartError {
     Setup(String),
     /// A startup command was rejected.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
 }
 
 impl From<OpenError> for StartError {
@@ -79,7 +79,7 @@ impl From<ServerCertificateError> for StartError {
     fn from(e: ServerCertificateError) -> Self {
         match e {
             ServerCertificateError::Identity(e) => e.into(),
-            ServerCertificateError::Refused(problem) => problem.into(),
+            ServerCertificateError::Rejected(problem) => problem.into(),
         }
     }
 }
@@ -92,7 +92,7 @@ impl From<cvlan_projections::Error> for StartError {
 
 impl From<Problem> for StartError {
     fn from(e: Problem) -> Self {
-        Self::Refused(e.detail.into_owned())
+        Self::Rejected(e.detail.into_owned())
     }
 }
 
@@ -101,9 +101,7 @@ impl StartError {
     pub fn on_full_disk(self, data: &Path) -> Self {
         match self {
             Self::Bind { .. } | Self::Certificate(_) => self,
-            source => {
-                Self::DiskFull { folder: data.display().to_string(), source: Box::new(source) }
-            }
+            source => Self::DiskFull { dir: data.display().to_string(), source: Box::new(source) },
         }
     }
 
@@ -126,7 +124,9 @@ impl StartError {
                 "supply the certificate with its chain and the matching key, both in PEM and readable by this user"
             }
             Self::DiskFull { .. } => "free some disk space and start it again; no data was lost",
-            Self::Setup(_) | Self::Refused(_) => "run with RUST_LOG=debug and check the log output",
+            Self::Setup(_) | Self::Rejected(_) => {
+                "run with RUST_LOG=debug and check the log output"
+            }
         }
     }
 }

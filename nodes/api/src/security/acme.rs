@@ -3,7 +3,7 @@
 //! Each voter derives the same account key from the cluster key. An HTTP-01 response consists of
 //! the challenge's token and that key's thumbprint, so any voter can respond for any other.
 
-use crate::security::ca::{CaError, Host, Live, server_read};
+use crate::security::ca::{CaError, Host, LiveCertificate, server_read};
 use crate::security::cluster_keys::purpose;
 use crate::security::key_files::{Keys, KeysError};
 use base64::Engine;
@@ -44,12 +44,12 @@ pub struct AcmeSettings {
     pub ca: Option<PathBuf>,
     /// The address on which challenges are served.
     pub listen: SocketAddr,
-    /// Retry delay after the first failure. Only tests use a value other than [`FIRST_WAIT`].
-    pub first_wait: Duration,
+    /// Retry delay after the first failure. Only tests use a value other than [`INITIAL_RETRY_DELAY`].
+    pub initial_retry_delay: Duration,
 }
 
 /// Retry delay after the first failure.
-pub const FIRST_WAIT: Duration = Duration::from_secs(60);
+pub const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The failures that prevent renewal.
 #[derive(Clone, Debug, Default)]
@@ -61,17 +61,17 @@ pub struct Faults {
 }
 
 /// The certificate that this controller presents to browsers.
-pub struct PageCertificate {
-    pub asked: AcmeSettings,
+pub struct WebCertificate {
+    pub settings: AcmeSettings,
     /// The current certificate. Until the ACME server has issued it, the chain is empty, and
     /// browsers get the cluster's own certificate.
-    pub live: Arc<Live>,
+    pub live: Arc<LiveCertificate>,
     faults: Mutex<Faults>,
     order: Mutex<OrderState>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct PageFile {
+struct CertificateFile {
     directory: String,
     key: String,
     certificate: String,
@@ -98,7 +98,7 @@ pub struct SharedCertificate {
     pub member: u64,
     /// The progress of its order.
     pub order: OrderState,
-    file: Option<PageFile>,
+    file: Option<CertificateFile>,
 }
 
 impl SharedCertificate {
@@ -126,38 +126,38 @@ pub fn no_certificate() -> Result<Arc<CertifiedKey>, CaError> {
     certified(&KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?, Vec::new())
 }
 
-impl PageCertificate {
+impl WebCertificate {
     /// Loads the certificate from keys/. If its names or ACME directory differ from the settings,
     /// the controller obtains a new one.
-    pub fn open(asked: AcmeSettings, keys: &Keys) -> Result<Self, CaError> {
-        let kept = keys.json_read::<PageFile>(FILE).unwrap_or_else(|error| {
+    pub fn open(settings: AcmeSettings, keys: &Keys) -> Result<Self, CaError> {
+        let stored = keys.json_read::<CertificateFile>(FILE).unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot load the web UI's certificate; requesting a new one");
             None
         });
         // A certificate from a staging directory is discarded when the operator switches to
         // production.
-        let kept = kept.filter(|file| file.directory == asked.directory);
-        let kept = kept.and_then(|file| {
+        let stored = stored.filter(|file| file.directory == settings.directory);
+        let stored = stored.and_then(|file| {
             let key = KeyPair::from_pem(&file.key).ok()?;
-            checked(&asked.names, &key, &file.certificate).ok()
+            validate_certificate(&settings.names, &key, &file.certificate).ok()
         });
-        let first = match kept {
-            Some(kept) => kept,
+        let first = match stored {
+            Some(stored) => stored,
             None => no_certificate()?,
         };
         Ok(Self {
-            asked,
-            live: Live::new(first),
+            settings,
+            live: LiveCertificate::new(first),
             faults: Mutex::default(),
             order: Mutex::default(),
         })
     }
 
     /// Validates an issued PEM certificate chain, saves it, and starts using it.
-    pub fn take_up(&self, keys: &Keys, key: &KeyPair, certificate: &str) -> Result<(), String> {
-        let next = checked(&self.asked.names, key, certificate)?;
-        let file = PageFile {
-            directory: self.asked.directory.clone(),
+    pub fn install(&self, keys: &Keys, key: &KeyPair, certificate: &str) -> Result<(), String> {
+        let next = validate_certificate(&self.settings.names, key, certificate)?;
+        let file = CertificateFile {
+            directory: self.settings.directory.clone(),
             key: key.serialize_pem(),
             certificate: certificate.to_owned(),
         };
@@ -178,9 +178,9 @@ impl PageCertificate {
     /// least 30%, because warnings begin at a quarter.
     pub fn due_in_ms(&self, now_ms: u64, suggested_ms: Option<u64>) -> u64 {
         self.validity_ms().map_or(0, |Range { start, end }| {
-            let life_ms = end.saturating_sub(start);
+            let lifetime_ms = end.saturating_sub(start);
             let due_ms =
-                suggested_ms.map_or(end - life_ms / 3, |ms| ms.min(end - life_ms / 10 * 3));
+                suggested_ms.map_or(end - lifetime_ms / 3, |ms| ms.min(end - lifetime_ms / 10 * 3));
             due_ms.saturating_sub(now_ms)
         })
     }
@@ -199,12 +199,12 @@ impl PageCertificate {
         directory: &str,
         names: &[String],
     ) -> Option<SharedCertificate> {
-        if directory != self.asked.directory || hosts(names) != hosts(&self.asked.names) {
+        if directory != self.settings.directory || hosts(names) != hosts(&self.settings.names) {
             return None;
         }
         // Read first: an order ends only after its certificate is in the file.
         let order = *self.order.lock().unwrap_or_else(PoisonError::into_inner);
-        let file = keys.json_read::<PageFile>(FILE).ok().flatten();
+        let file = keys.json_read::<CertificateFile>(FILE).ok().flatten();
         Some(SharedCertificate {
             member,
             order,
@@ -214,18 +214,18 @@ impl PageCertificate {
 
     /// Uses another voter's certificate if it is valid and newer. Returns true if it does.
     pub fn adopt(&self, keys: &Keys, shared: &SharedCertificate, now_ms: u64) -> bool {
-        let Some(PageFile { key, certificate, .. }) = &shared.file else { return false };
+        let Some(CertificateFile { key, certificate, .. }) = &shared.file else { return false };
         let leaf = CertificateDer::from_pem_slice(certificate.as_bytes()).ok();
         let is_newer = leaf.and_then(|leaf| server_read(&leaf)).is_some_and(|read| {
             now_ms < read.not_after_ms
                 && self.validity_ms().is_none_or(|own| own.start < read.not_before_ms)
         });
         is_newer
-            && KeyPair::from_pem(key).is_ok_and(|key| self.take_up(keys, &key, certificate).is_ok())
+            && KeyPair::from_pem(key).is_ok_and(|key| self.install(keys, &key, certificate).is_ok())
     }
 
     /// Records or clears a failure.
-    pub fn note(&self, change: impl FnOnce(&mut Faults)) {
+    pub fn update_faults(&self, change: impl FnOnce(&mut Faults)) {
         change(&mut self.faults.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
@@ -240,7 +240,11 @@ impl PageCertificate {
 }
 
 /// Parses an issued PEM certificate, and checks that it matches this key and these names.
-fn checked(names: &[String], key: &KeyPair, pem: &str) -> Result<Arc<CertifiedKey>, String> {
+fn validate_certificate(
+    names: &[String],
+    key: &KeyPair,
+    pem: &str,
+) -> Result<Arc<CertifiedKey>, String> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     let chain = chain.map_err(|e| format!("cannot parse the issued certificate: {e}"))?;
     let read = chain.first().and_then(|leaf| server_read(leaf));
@@ -248,9 +252,9 @@ fn checked(names: &[String], key: &KeyPair, pem: &str) -> Result<Arc<CertifiedKe
     if !hosts(&read.names).is_superset(&hosts(names)) {
         return Err(format!("the issued certificate only covers {}", read.names.join(", ")));
     }
-    let made = certified(key, chain).map_err(|e| e.to_string())?;
-    made.keys_match().map_err(|_| "the issued certificate is for a different key")?;
-    Ok(made)
+    let certified_key = certified(key, chain).map_err(|e| e.to_string())?;
+    certified_key.keys_match().map_err(|_| "the issued certificate is for a different key")?;
+    Ok(certified_key)
 }
 
 /// The account at the ACME server.
@@ -263,7 +267,7 @@ pub struct AcmeAccount {
 
 impl AcmeAccount {
     /// Derives the account from the cluster key.
-    pub fn of(cluster: &ClusterKey) -> Option<Self> {
+    pub fn derive(cluster: &ClusterKey) -> Option<Self> {
         // About one in 2^32 values is not a valid private key.
         let secret = (0u8..=u8::MAX).find_map(|attempt| {
             SecretKey::from_slice(&cluster.mac(purpose::ACME_ACCOUNT, &[&[attempt]])).ok()
@@ -278,7 +282,7 @@ impl AcmeAccount {
     }
 
     /// Returns the key authorization (RFC 8555, section 8.1); `None` if the token is invalid.
-    pub fn answer(&self, token: &str) -> Option<String> {
+    pub fn key_authorization(&self, token: &str) -> Option<String> {
         let is_plain = |b: u8| b.is_ascii_alphanumeric() || b == b'-' || b == b'_';
         let is_token = (1..=TOKEN_MAX).contains(&token.len()) && token.bytes().all(is_plain);
         is_token.then(|| format!("{token}.{}", self.thumbprint))
@@ -290,71 +294,75 @@ mod tests {
     use crate::security::acme::*;
     use rcgen::CertificateParams;
 
-    fn asked(names: &[&str], directory: &str) -> AcmeSettings {
+    fn settings(names: &[&str], directory: &str) -> AcmeSettings {
         AcmeSettings {
             names: names.iter().map(|name| (*name).to_owned()).collect(),
             directory: directory.to_owned(),
             contact: None,
             ca: None,
             listen: ([127, 0, 0, 1], 0).into(),
-            first_wait: FIRST_WAIT,
+            initial_retry_delay: INITIAL_RETRY_DELAY,
         }
     }
 
     #[test]
-    fn voters_have_the_same_account_and_it_answers_tokens_alone() {
+    fn voters_share_an_account_that_responds_only_to_valid_tokens() {
         let key = |byte| ClusterKey::new("k", [byte; 32]);
-        let (one, same) = (AcmeAccount::of(&key(1)).unwrap(), AcmeAccount::of(&key(1)).unwrap());
-        assert_eq!(one.answer("a-_9"), same.answer("a-_9"));
-        assert_ne!(one.answer("a"), AcmeAccount::of(&key(2)).unwrap().answer("a"));
+        let (one, same) =
+            (AcmeAccount::derive(&key(1)).unwrap(), AcmeAccount::derive(&key(1)).unwrap());
+        assert_eq!(one.key_authorization("a-_9"), same.key_authorization("a-_9"));
+        assert_ne!(
+            one.key_authorization("a"),
+            AcmeAccount::derive(&key(2)).unwrap().key_authorization("a")
+        );
         // instant-acme signs with it, and computes the same thumbprint.
         instant_acme::Key::from_pkcs8_der(one.key.clone_key()).unwrap();
         for bad in ["", "a.b", "a/b", "<b>", "a\r\nb", &"a".repeat(TOKEN_MAX + 1)] {
-            assert_eq!(one.answer(bad), None, "{bad:?}");
+            assert_eq!(one.key_authorization(bad), None, "{bad:?}");
         }
     }
 
     #[test]
     fn a_certificate_is_kept_for_its_names_and_its_directory() {
-        let folder = tempfile::tempdir().unwrap();
-        let keys = Keys::open(folder.path()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let keys = Keys::open(dir.path()).unwrap();
         let open = |names: &[&str], directory: &str| {
-            PageCertificate::open(asked(names, directory), &keys).unwrap()
+            WebCertificate::open(settings(names, directory), &keys).unwrap()
         };
         let page = open(&["page.example"], "https://ca.example/directory");
         assert_eq!((page.due_in_ms(0, None), page.live.now().cert.len()), (0, 0));
 
         let pair = KeyPair::generate().unwrap();
-        let made = |name: &str, key: &KeyPair| {
+        let certified_key = |name: &str, key: &KeyPair| {
             CertificateParams::new(vec![name.to_owned()]).unwrap().self_signed(key).unwrap().pem()
         };
         let refused = |pem: &str, cause: &str| {
-            let error = page.take_up(&keys, &pair, pem).unwrap_err();
+            let error = page.install(&keys, &pair, pem).unwrap_err();
             assert!(error.contains(cause), "{error}");
         };
         refused("", "no names");
-        refused(&made("other.example", &pair), "for other.example only");
-        refused(&made("page.example", &KeyPair::generate().unwrap()), "another key");
-        page.take_up(&keys, &pair, &made("page.example", &pair)).unwrap();
+        refused(&certified_key("other.example", &pair), "for other.example only");
+        refused(&certified_key("page.example", &KeyPair::generate().unwrap()), "another key");
+        page.install(&keys, &pair, &certified_key("page.example", &pair)).unwrap();
 
-        let kept = |page: PageCertificate| page.live.now().cert.len();
-        assert_eq!(kept(open(&["PAGE.example."], "https://ca.example/directory")), 1);
-        assert_eq!(kept(open(&["page.example"], "https://other.example/directory")), 0);
-        assert_eq!(kept(open(&["page.example", "b.example"], "https://ca.example/directory")), 0);
-        std::fs::write(folder.path().join("keys").join(FILE), "{").unwrap();
-        assert_eq!(kept(open(&["page.example"], "https://ca.example/directory")), 0);
+        let stored = |page: WebCertificate| page.live.now().cert.len();
+        assert_eq!(stored(open(&["PAGE.example."], "https://ca.example/directory")), 1);
+        assert_eq!(stored(open(&["page.example"], "https://other.example/directory")), 0);
+        assert_eq!(stored(open(&["page.example", "b.example"], "https://ca.example/directory")), 0);
+        std::fs::write(dir.path().join("keys").join(FILE), "{").unwrap();
+        assert_eq!(stored(open(&["page.example"], "https://ca.example/directory")), 0);
     }
 
     #[test]
     fn a_certificate_is_renewed_when_a_third_of_its_life_is_left() {
-        let folder = tempfile::tempdir().unwrap();
-        let keys = Keys::open(folder.path()).unwrap();
-        let page = PageCertificate::open(asked(&["a.example"], "https://ca"), &keys).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let keys = Keys::open(dir.path()).unwrap();
+        let page = WebCertificate::open(settings(&["a.example"], "https://ca"), &keys).unwrap();
         let pair = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(vec!["a.example".to_owned()]).unwrap();
         params.not_before = rcgen::date_time_ymd(2026, 1, 1);
         params.not_after = rcgen::date_time_ymd(2026, 4, 1);
-        page.take_up(&keys, &pair, &params.self_signed(&pair).unwrap().pem()).unwrap();
+        page.install(&keys, &pair, &params.self_signed(&pair).unwrap().pem()).unwrap();
         let (day_ms, from_ms) = (86_400_000, 1_767_225_600_000);
         for (day, due_in_days) in [(0, 60), (59, 1), (60, 0), (100, 0)] {
             assert_eq!(page.due_in_ms(from_ms + day * day_ms, None), due_in_days * day_ms, "{day}");
@@ -368,18 +376,18 @@ mod tests {
     #[test]
     fn a_voter_adopts_only_a_newer_certificate_of_the_same_settings() {
         let voter = |month: u8| {
-            let folder = tempfile::tempdir().unwrap();
-            let keys = Keys::open(folder.path()).unwrap();
-            let page = PageCertificate::open(asked(&["a.example"], "https://ca"), &keys).unwrap();
+            let dir = tempfile::tempdir().unwrap();
+            let keys = Keys::open(dir.path()).unwrap();
+            let page = WebCertificate::open(settings(&["a.example"], "https://ca"), &keys).unwrap();
             let pair = KeyPair::generate().unwrap();
             let mut params = CertificateParams::new(vec!["a.example".to_owned()]).unwrap();
             params.not_before = rcgen::date_time_ymd(2026, month, 1);
             params.not_after = rcgen::date_time_ymd(2026, month + 3, 1);
-            page.take_up(&keys, &pair, &params.self_signed(&pair).unwrap().pem()).unwrap();
-            (page, keys, folder)
+            page.install(&keys, &pair, &params.self_signed(&pair).unwrap().pem()).unwrap();
+            (page, keys, dir)
         };
         let (old, new) = (voter(1), voter(2));
-        let share = |(page, keys, _): &(PageCertificate, Keys, _), directory: &str, name: &str| {
+        let share = |(page, keys, _): &(WebCertificate, Keys, _), directory: &str, name: &str| {
             page.share(keys, 1, directory, &[name.to_owned()])
         };
         assert!(share(&new, "https://other", "a.example").is_none());

@@ -50,12 +50,12 @@ pub struct Secrets {
 
 impl Secrets {
     /// Loads the secrets from keys/; `None` if either is missing.
-    pub fn kept(keys: &Keys, ca: &Arc<Ca>) -> Result<Option<Self>, IdentityError> {
+    pub fn load(keys: &Keys, ca: &Arc<Ca>) -> Result<Option<Self>, IdentityError> {
         let (Some(cluster), Some(key)) = (keys.cluster()?, keys.ca_key()?) else { return Ok(None) };
         let signer = match (Signer::open(&key, ca.clone()), ca.former()) {
             // The process exited between writing the two files, so the key belongs to the former
             // CA, which is still trusted.
-            (Err(CaError::OtherKey), Some((root, _))) => {
+            (Err(CaError::KeyMismatch), Some((root, _))) => {
                 Signer::open(&key, Arc::new(Ca::read(root)?))
             }
             (signer, _) => signer,
@@ -88,7 +88,7 @@ impl Secrets {
     }
 
     /// Returns true if these keys can open the log's sealed secrets.
-    pub fn open(&self, state: &State) -> bool {
+    pub fn can_open(&self, state: &State) -> bool {
         self.cluster.open(purpose::CHALLENGE, &state.system.challenge_key).is_ok()
     }
 
@@ -101,7 +101,7 @@ impl Secrets {
 
 /// Stores the CA for the next start, which needs it before the log is available. The certificate is
 /// written first, because it also validates the former CA's key.
-pub fn ca_keep(keys: &Keys, ca: &Ca, signer: Option<&Signer>) -> Result<(), KeysError> {
+pub fn store_ca(keys: &Keys, ca: &Ca, signer: Option<&Signer>) -> Result<(), KeysError> {
     let pem = ca.files_pem();
     if keys.ca_pem()?.as_deref() != Some(pem.as_str()) {
         keys.ca_pem_write(&pem)?;
@@ -114,14 +114,14 @@ pub fn ca_keep(keys: &Keys, ca: &Ca, signer: Option<&Signer>) -> Result<(), Keys
 }
 
 /// Parses the cluster key sent by another voter; `None` if its length is wrong.
-pub fn cluster_key_of(given: &ClusterKeys) -> Option<ClusterKey> {
-    Some(ClusterKey::new(given.id.clone(), given.key.as_slice().try_into().ok()?))
+pub fn cluster_key_of(received: &ClusterKeys) -> Option<ClusterKey> {
+    Some(ClusterKey::new(received.id.clone(), received.key.as_slice().try_into().ok()?))
 }
 
 /// Holds the cluster keys in this process.
 #[derive(Default)]
 pub struct ClusterKeyStore {
-    here: RwLock<Option<Arc<Secrets>>>,
+    current: RwLock<Option<Arc<Secrets>>>,
     /// Serialises key updates.
     receiving: Mutex<()>,
     /// A key generated here to replace the cluster key. It does not seal anything yet.
@@ -131,28 +131,28 @@ pub struct ClusterKeyStore {
 /// The 503 response for a cluster member without the cluster keys.
 pub fn keys_missing() -> Problem {
     let detail = "this controller is not a voter and has no cluster keys; send the request to a voter (`cvlanctl cluster status` lists them)";
-    Problem::later(StatusCode::SERVICE_UNAVAILABLE, "keys_elsewhere", detail, 1)
+    Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, "keys_elsewhere", detail, 1)
 }
 
 impl ClusterKeyStore {
     pub fn new(secrets: Option<Secrets>) -> Arc<Self> {
-        Arc::new(Self { here: RwLock::new(secrets.map(Arc::new)), ..Self::default() })
+        Arc::new(Self { current: RwLock::new(secrets.map(Arc::new)), ..Self::default() })
     }
 
     /// Returns the keys, if this cluster member has them.
     pub fn get(&self) -> Option<Arc<Secrets>> {
-        self.here.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Returns the keys for a request to the leader, which accepts it only from a voter. Fails with
     /// 503 `keys_elsewhere` if this member has no keys or is not a voter. A rebuilt member still
     /// has its keys.
-    pub fn need_voting(&self, log: &Log) -> Result<Arc<Secrets>, Problem> {
+    pub fn require_voter(&self, log: &Log) -> Result<Arc<Secrets>, Problem> {
         self.get().filter(|_| log.votes()).ok_or_else(keys_missing)
     }
 
     /// Returns the keys, or 503 `keys_elsewhere` if this cluster member has none.
-    pub fn need(&self) -> Result<Arc<Secrets>, Problem> {
+    pub fn require(&self) -> Result<Arc<Secrets>, Problem> {
         self.get().ok_or_else(keys_missing)
     }
 
@@ -165,7 +165,7 @@ impl ClusterKeyStore {
 
     /// Replaces the CA signer. The cluster key is unchanged.
     pub fn signer_set(&self, signer: Arc<Signer>) {
-        let _turn = self.receiving.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.receiving.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(secrets) = self.get() {
             self.set(Secrets { cluster: secrets.cluster.clone(), signer });
         }
@@ -173,9 +173,9 @@ impl ClusterKeyStore {
 
     /// Durably stores an additional cluster key, which may soon seal the log's secrets. Blocks on
     /// disk I/O.
-    pub fn other_keep(&self, keys: &Keys, other: ClusterKey) -> Result<(), Problem> {
-        let _turn = self.receiving.lock().unwrap_or_else(PoisonError::into_inner);
-        let secrets = self.need()?;
+    pub fn store_additional_key(&self, keys: &Keys, other: ClusterKey) -> Result<(), Problem> {
+        let _guard = self.receiving.lock().unwrap_or_else(PoisonError::into_inner);
+        let secrets = self.require()?;
         if secrets.cluster.id != other.id {
             self.cluster_set(keys, &secrets, secrets.cluster.with_other(other))?;
         }
@@ -185,7 +185,7 @@ impl ClusterKeyStore {
     /// Durably switches to the cluster key that the log names. Returns false if that key is missing
     /// here. Blocks on disk I/O.
     pub fn cluster_follow(&self, keys: &Keys, system: &SystemState) -> Result<bool, Problem> {
-        let _turn = self.receiving.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.receiving.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(secrets) = self.get().filter(|secrets| !secrets.seals_for(system)) else {
             return Ok(true);
         };
@@ -210,7 +210,7 @@ impl ClusterKeyStore {
     }
 
     pub fn set(&self, secrets: Secrets) {
-        *self.here.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(secrets));
+        *self.current.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(secrets));
     }
 
     /// Durably stores received keys if they belong to this log, and returns the keys now in use.
@@ -220,43 +220,43 @@ impl ClusterKeyStore {
         &self,
         keys: &Keys,
         state: &State,
-        given: &ClusterKeys,
+        received: &ClusterKeys,
     ) -> Result<Arc<Secrets>, Problem> {
-        let wrong = |what: &str| {
+        let invalid = |what: &str| {
             Problem::invalid("keys_invalid", format!("the keys do not belong to this log: {what}"))
         };
         let cluster =
-            cluster_key_of(given).ok_or_else(|| wrong("the cluster key is not 32 bytes"))?;
+            cluster_key_of(received).ok_or_else(|| invalid("the cluster key is not 32 bytes"))?;
         let opened = cluster.open(purpose::CHALLENGE, &state.system.challenge_key);
-        opened.map_err(|e| wrong(&e.to_string()))?;
+        opened.map_err(|e| invalid(&e.to_string()))?;
         let ca = Arc::new(Ca::of(&state.system).map_err(Problem::internal)?);
-        let secrets = Secrets::of(&state.system, cluster, &given.ca_key, ca);
-        let secrets = secrets.map_err(|e| wrong(&e.to_string()))?;
-        let _turn = self.receiving.lock().unwrap_or_else(PoisonError::into_inner);
+        let secrets = Secrets::of(&state.system, cluster, &received.ca_key, ca);
+        let secrets = secrets.map_err(|e| invalid(&e.to_string()))?;
+        let _guard = self.receiving.lock().unwrap_or_else(PoisonError::into_inner);
         if self.get().is_none() {
             let Secrets { cluster, signer } = &secrets;
-            ca_keep(keys, signer.ca(), Some(signer)).map_err(Problem::internal)?;
+            store_ca(keys, signer.ca(), Some(signer)).map_err(Problem::internal)?;
             keys.cluster_write(cluster).map_err(Problem::internal)?;
             self.set(secrets);
             tracing::info!("received the cluster keys; this controller is about to become a voter");
         }
-        self.need()
+        self.require()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::security::ca::ca_make;
+    use crate::security::ca::generate_ca;
     use crate::security::cluster_keys::*;
     use cvlan_core::system::SystemState;
 
     const NOW: u64 = 1_700_000_000_000;
 
     #[test]
-    fn only_the_logs_own_keys_are_kept() {
+    fn only_keys_that_match_the_log_are_stored() {
         let dir = tempfile::tempdir().unwrap();
         let keys = Keys::open(dir.path()).unwrap();
-        let (ca_key, ca_certificate) = ca_make(NOW).unwrap();
+        let (ca_key, ca_certificate) = generate_ca(NOW).unwrap();
         let cluster = ClusterKey::new("k", [1; 32]);
         let challenge_key = cluster.seal(purpose::CHALLENGE, [2; 24], &[3; 32]).unwrap();
         let system = SystemState {
@@ -271,7 +271,7 @@ mod tests {
             ("short", ClusterKeys { key: vec![1; 31], ..good.clone() }),
             ("another key", ClusterKeys { key: vec![2; 32], ..good.clone() }),
             ("another name", ClusterKeys { id: "l".into(), ..good.clone() }),
-            ("another CA", ClusterKeys { ca_key: ca_make(NOW).unwrap().0, ..good.clone() }),
+            ("another CA", ClusterKeys { ca_key: generate_ca(NOW).unwrap().0, ..good.clone() }),
             ("no CA", ClusterKeys { ca_key: String::new(), ..good.clone() }),
         ] {
             assert_eq!(
@@ -285,15 +285,15 @@ mod tests {
                     && keys.ca_key().unwrap().is_none()
             );
         }
-        assert_eq!(cluster_keys.need().err().unwrap().code, "keys_elsewhere");
+        assert_eq!(cluster_keys.require().err().unwrap().code, "keys_elsewhere");
         cluster_keys.receive(&keys, &state, &good).unwrap();
         let ca = Arc::new(Ca::read(&ca_certificate).unwrap());
-        for kept in
-            [cluster_keys.need().unwrap(), Arc::new(Secrets::kept(&keys, &ca).unwrap().unwrap())]
+        for load in
+            [cluster_keys.require().unwrap(), Arc::new(Secrets::load(&keys, &ca).unwrap().unwrap())]
         {
             assert_eq!(
-                kept.to_proto(),
-                ClusterKeys { ca_key: kept.signer.key_pem(), ..good.clone() }
+                load.to_proto(),
+                ClusterKeys { ca_key: load.signer.key_pem(), ..good.clone() }
             );
         }
         cluster_keys.receive(&keys, &state, &good).unwrap();

@@ -5,7 +5,7 @@
 //! that present such a certificate.
 
 use crate::base::pem;
-use crate::security::ca::{Ca, CaError, MEMBER_MS, MemberPeer, Signer, member_read};
+use crate::security::ca::{Ca, CaError, MEMBER_LIFETIME_MS, MemberPeer, Signer, member_read};
 use crate::security::key_files::{Keys, KeysError, file_write};
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PublicKeyData};
 use rustls::pki_types::CertificateDer;
@@ -27,7 +27,7 @@ pub enum IdentityError {
     #[error(
         "this cluster member's certificate is missing or expired, and only a voter can sign a new one"
     )]
-    Ended,
+    Expired,
 }
 
 impl IdentityError {
@@ -36,13 +36,13 @@ impl IdentityError {
         match self {
             Self::Keys(_) => "keys_unusable",
             Self::Ca(_) => "ca_broken",
-            Self::Ended => "certificate_ended",
+            Self::Expired => "certificate_ended",
         }
     }
 
     pub fn hint(&self) -> &'static str {
         match self {
-            Self::Ended => {
+            Self::Expired => {
                 "the controller was offline for too long; `cvlanctl cluster remove` and `add` \
                  it, then join with an empty --data-dir"
             }
@@ -55,7 +55,7 @@ impl IdentityError {
 
 /// Loads the trusted CA from keys/; `None` before the first start of a version that supports
 /// clustering.
-pub fn ca_kept(keys: &Keys) -> Result<Option<Arc<Ca>>, IdentityError> {
+pub fn load_ca(keys: &Keys) -> Result<Option<Arc<Ca>>, IdentityError> {
     let Some(pem) = keys.ca_pem()? else { return Ok(None) };
     Ok(Some(Arc::new(Ca::from_pem(&pem).map_err(|e| keys.damaged_ca(e))?)))
 }
@@ -78,7 +78,7 @@ pub fn ca_publish(data: &Path, export: Option<&Path>, ca: &Ca) -> Result<(), Key
 
 /// Writes a world-readable file. A file with the right content is not rewritten, so the controller starts on a full disk.
 fn write_public(file: &Path, text: &str) -> std::io::Result<()> {
-    if !std::fs::read(file).is_ok_and(|there| there == text.as_bytes()) {
+    if !std::fs::read(file).is_ok_and(|existing| existing == text.as_bytes()) {
         let file = std::path::absolute(file)?;
         let name = file.file_name().unwrap_or_default().to_string_lossy();
         file_write(file.parent().unwrap_or(&file), &name, text.as_bytes(), 0o644)?;
@@ -110,68 +110,76 @@ pub fn certificate_write(keys: &Keys, der: &[u8]) -> Result<(), IdentityError> {
 
 /// The result of checking a certificate against this cluster member's identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fit {
+pub enum CertificateStatus {
     /// Matches and is currently valid.
-    Good(MemberPeer),
+    Valid(MemberPeer),
     /// Matches but is not yet valid by the local clock.
-    Early,
+    NotYetValid,
     /// Matches but has expired.
-    Ended,
+    Expired,
     /// Belongs to another CA, cluster member or key.
-    Other,
+    Mismatch,
 }
 
 /// Checks that this CA signed the certificate for this cluster member and key, and that it is
 /// currently valid.
-pub fn fits(ca: &Ca, der: &[u8], member: u64, key: &KeyPair, now_ms: u64) -> Fit {
+pub fn check_certificate(
+    ca: &Ca,
+    der: &[u8],
+    member: u64,
+    key: &KeyPair,
+    now_ms: u64,
+) -> CertificateStatus {
     let own = member_read(der)
         .filter(|p| ca.signed(der) && p.member == member && p.key_sha256 == key_sha256(key));
     match own {
-        None => Fit::Other,
-        Some(p) if now_ms < p.not_before_ms => Fit::Early,
-        Some(p) if now_ms >= p.not_after_ms => Fit::Ended,
-        Some(p) => Fit::Good(p),
+        None => CertificateStatus::Mismatch,
+        Some(p) if now_ms < p.not_before_ms => CertificateStatus::NotYetValid,
+        Some(p) if now_ms >= p.not_after_ms => CertificateStatus::Expired,
+        Some(p) => CertificateStatus::Valid(p),
     }
 }
 
 /// Loads the cluster member's certificate from keys/, if it matches and is currently valid.
-fn kept(
+fn stored(
     keys: &Keys,
     ca: &Ca,
     member: u64,
     key: &KeyPair,
     now_ms: u64,
-) -> Result<Option<Kept>, IdentityError> {
+) -> Result<Option<StoredCertificate>, IdentityError> {
     let der =
         keys.member_pem()?.and_then(|pem| CertificateDer::from_pem_slice(pem.as_bytes()).ok());
-    Ok(der.and_then(|der| match fits(ca, &der, member, key, now_ms) {
-        Fit::Good(p) => {
-            let fresh = now_ms + MEMBER_MS / 3 < p.not_after_ms && ca.signs(&der);
-            Some(Kept { der, fresh, votes: p.votes })
+    Ok(der.and_then(|der| match check_certificate(ca, &der, member, key, now_ms) {
+        CertificateStatus::Valid(p) => {
+            let is_current = now_ms + MEMBER_LIFETIME_MS / 3 < p.not_after_ms && ca.signs(&der);
+            Some(StoredCertificate { der, is_current, votes: p.votes })
         }
-        Fit::Early | Fit::Ended | Fit::Other => None,
+        CertificateStatus::NotYetValid
+        | CertificateStatus::Expired
+        | CertificateStatus::Mismatch => None,
     }))
 }
 
-struct Kept {
+struct StoredCertificate {
     der: CertificateDer<'static>,
     /// False in the last third of its lifetime, or after a CA rotation.
-    fresh: bool,
+    is_current: bool,
     /// The certificate marks a voter.
     votes: bool,
 }
 
 /// Returns true if the certificate needs renewal. `signs` means that this cluster member has the CA
 /// key, so it needs a voter's certificate.
-pub fn due(
+pub fn is_renewal_due(
     keys: &Keys,
     ca: &Ca,
     signs: bool,
     member: u64,
     now_ms: u64,
 ) -> Result<bool, IdentityError> {
-    let kept = kept(keys, ca, member, &own_key(keys)?, now_ms)?;
-    Ok(!kept.is_some_and(|kept| kept.fresh && (kept.votes || !signs)))
+    let stored = stored(keys, ca, member, &own_key(keys)?, now_ms)?;
+    Ok(!stored.is_some_and(|stored| stored.is_current && (stored.votes || !signs)))
 }
 
 /// Returns the cluster member's certificate with its key and chain. With the CA key, issues a new
@@ -185,33 +193,33 @@ pub fn certified(
     now_ms: u64,
 ) -> Result<Arc<CertifiedKey>, IdentityError> {
     let key = own_key(keys)?;
-    let kept = kept(keys, ca, member, &key, now_ms)?;
-    let leaf = match (kept, signer) {
-        (Some(kept), None) => kept.der,
-        (Some(kept), Some(_)) if kept.fresh && kept.votes => kept.der,
+    let stored = stored(keys, ca, member, &key, now_ms)?;
+    let leaf = match (stored, signer) {
+        (Some(stored), None) => stored.der,
+        (Some(stored), Some(_)) if stored.is_current && stored.votes => stored.der,
         (_, Some(signer)) => {
-            let made = signer.voter(member, &key, now_ms)?;
-            certificate_write(keys, &made)?;
-            made
+            let issued = signer.voter(member, &key, now_ms)?;
+            certificate_write(keys, &issued)?;
+            issued
         }
-        (None, None) => return Err(IdentityError::Ended),
+        (None, None) => return Err(IdentityError::Expired),
     };
     Ok(ca.chain(leaf, &key)?)
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::security::ca::ca_make;
+    use crate::security::ca::generate_ca;
     use crate::security::identity::*;
 
     const NOW: u64 = 1_700_000_000_000;
 
     #[test]
-    fn a_certificate_is_kept_until_two_thirds_of_its_life_and_while_it_fits() {
+    fn certificate_is_renewed_at_two_thirds_of_its_life_or_on_mismatch() {
         let dir = tempfile::tempdir().unwrap();
         let keys = Keys::open(dir.path()).unwrap();
         let ca = |()| {
-            let (key, der) = ca_make(NOW).unwrap();
+            let (key, der) = generate_ca(NOW).unwrap();
             Signer::open(&key, Arc::new(Ca::read(&der).unwrap())).unwrap()
         };
         let (ours, theirs) = (ca(()), ca(()));
@@ -221,13 +229,15 @@ mod tests {
         let follows = |now| certified(&keys, ours.ca(), None, 3, now);
         assert_eq!(follows(NOW).unwrap_err().code(), "certificate_ended");
         let first = leaf(&ours, 3, NOW);
-        assert_eq!(leaf(&ours, 3, NOW + MEMBER_MS / 2), first);
+        assert_eq!(leaf(&ours, 3, NOW + MEMBER_LIFETIME_MS / 2), first);
         // Without the CA key, the certificate is used as long as it is valid.
-        assert!(!due(&keys, ours.ca(), true, 3, NOW + MEMBER_MS / 2).unwrap());
-        assert!(due(&keys, ours.ca(), true, 3, NOW + MEMBER_MS * 2 / 3).unwrap());
-        assert_eq!(follows(NOW + MEMBER_MS - 1).unwrap().cert[0], first);
-        assert_eq!(follows(NOW + MEMBER_MS).unwrap_err().code(), "certificate_ended");
-        let second = leaf(&ours, 3, NOW + MEMBER_MS * 2 / 3);
+        assert!(!is_renewal_due(&keys, ours.ca(), true, 3, NOW + MEMBER_LIFETIME_MS / 2).unwrap());
+        assert!(
+            is_renewal_due(&keys, ours.ca(), true, 3, NOW + MEMBER_LIFETIME_MS * 2 / 3).unwrap()
+        );
+        assert_eq!(follows(NOW + MEMBER_LIFETIME_MS - 1).unwrap().cert[0], first);
+        assert_eq!(follows(NOW + MEMBER_LIFETIME_MS).unwrap_err().code(), "certificate_ended");
+        let second = leaf(&ours, 3, NOW + MEMBER_LIFETIME_MS * 2 / 3);
         assert_ne!(second, first);
         let id = member_read(&second).unwrap();
         assert_eq!(
@@ -235,26 +245,36 @@ mod tests {
             (3, member_read(&first).unwrap().key_sha256),
             "the key stays"
         );
-        let now = NOW + MEMBER_MS * 2 / 3;
+        let now = NOW + MEMBER_LIFETIME_MS * 2 / 3;
         assert_ne!(leaf(&ours, 4, now), second, "another member's");
         assert_ne!(leaf(&theirs, 4, now), leaf(&ours, 4, now), "another CA's");
         let key = own_key(&keys).unwrap();
-        let fit = |member, now| fits(ours.ca(), &second, member, &key, now);
-        assert_eq!(fit(3, now), Fit::Good(id));
+        let fit = |member, now| check_certificate(ours.ca(), &second, member, &key, now);
+        assert_eq!(fit(3, now), CertificateStatus::Valid(id));
         // A certificate that a voter signed for it as a learner is not a voter's certificate.
         assert!(id.votes);
         certificate_write(&keys, &ours.member(3, &key, now).unwrap()).unwrap();
         assert!(!member_read(&follows(now).unwrap().cert[0]).unwrap().votes);
-        let due = |signs| due(&keys, ours.ca(), signs, 3, now).unwrap();
-        assert!(due(true) && !due(false));
+        let is_renewal_due = |signs| is_renewal_due(&keys, ours.ca(), signs, 3, now).unwrap();
+        assert!(is_renewal_due(true) && !is_renewal_due(false));
         assert!(member_read(&leaf(&ours, 3, now)).unwrap().votes);
         // A certificate from a host whose clock is ahead.
         assert_eq!(
-            (fit(3, NOW), fit(3, now + MEMBER_MS), fit(4, now)),
-            (Fit::Early, Fit::Ended, Fit::Other)
+            (fit(3, NOW), fit(3, now + MEMBER_LIFETIME_MS), fit(4, now)),
+            (
+                CertificateStatus::NotYetValid,
+                CertificateStatus::Expired,
+                CertificateStatus::Mismatch
+            )
         );
-        assert_eq!(fits(theirs.ca(), &second, 3, &key, now), Fit::Other);
-        assert_eq!(fits(ours.ca(), &second, 3, &KeyPair::generate().unwrap(), now), Fit::Other);
+        assert_eq!(
+            check_certificate(theirs.ca(), &second, 3, &key, now),
+            CertificateStatus::Mismatch
+        );
+        assert_eq!(
+            check_certificate(ours.ca(), &second, 3, &KeyPair::generate().unwrap(), now),
+            CertificateStatus::Mismatch
+        );
         keys.member_pem_write("nonsense").unwrap();
         assert_eq!(member_read(&leaf(&ours, 4, now)).unwrap().member, 4);
         keys.member_key_write("nonsense").unwrap();

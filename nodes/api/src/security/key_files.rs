@@ -30,8 +30,8 @@ const IDENTITY: &str = "identity";
 const RESTORED: &str = "restored";
 const MEMBER_KEY: &str = "member.key";
 const MEMBER_PEM: &str = "member.pem";
-const DOORS_KEY: &str = "doors.key";
-const DOORS_PEM: &str = "doors.pem";
+const LISTENERS_KEY: &str = "doors.key";
+const LISTENERS_PEM: &str = "doors.pem";
 const MEMBERS: &str = "members";
 const NOTE_KEY: &str = "note.key";
 /// ID of the cluster member that bootstraps a log.
@@ -43,22 +43,16 @@ pub const BOOTSTRAP: &str = "bootstrap";
 #[derive(Debug, thiserror::Error)]
 pub enum KeysError {
     #[error("{file}: {source}")]
-    Io {
-        file: String,
-        source: io::Error,
-    },
+    Io { file: String, source: io::Error },
     /// The file's content is invalid.
     #[error("{file} is damaged: {detail}")]
-    Damaged {
-        file: String,
-        detail: String,
-    },
+    Damaged { file: String, detail: String },
 }
 
 /// Handle to the keys directory.
 #[derive(Clone, Debug)]
 pub struct Keys {
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -118,19 +112,19 @@ pub struct Identity {
 impl Keys {
     /// Creates the directory if it does not exist.
     pub fn open(data: &Path) -> Result<Self, KeysError> {
-        let folder = data.join("keys");
-        let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder);
-        made.map_err(|source| KeysError::Io { file: folder.display().to_string(), source })?;
-        Ok(Self { folder })
+        let dir = data.join("keys");
+        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir);
+        created.map_err(|source| KeysError::Io { file: dir.display().to_string(), source })?;
+        Ok(Self { dir })
     }
 
     /// Uses an existing keys directory at another path, without modifying it.
-    pub fn of(folder: &Path) -> Self {
-        Self { folder: folder.to_owned() }
+    pub fn of(dir: &Path) -> Self {
+        Self { dir: dir.to_owned() }
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.join(name)
+        self.dir.join(name)
     }
 
     fn io(&self, name: &str) -> impl Fn(io::Error) -> KeysError {
@@ -155,7 +149,7 @@ impl Keys {
 
     /// Writes atomically: temporary file, fsync, rename, fsync of the directory.
     fn write(&self, name: &str, text: &str) -> Result<(), KeysError> {
-        file_write(&self.folder, name, text.as_bytes(), 0o600).map_err(self.io(name))
+        file_write(&self.dir, name, text.as_bytes(), 0o600).map_err(self.io(name))
     }
 
     pub fn json_read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, KeysError> {
@@ -244,21 +238,21 @@ impl Keys {
     }
 
     /// The listeners' key and certificate, PEM, if stored.
-    pub fn doors(&self) -> Result<Option<(String, String)>, KeysError> {
-        Ok(self.read(DOORS_KEY)?.zip(self.read(DOORS_PEM)?))
+    pub fn listeners(&self) -> Result<Option<(String, String)>, KeysError> {
+        Ok(self.read(LISTENERS_KEY)?.zip(self.read(LISTENERS_PEM)?))
     }
 
     /// Stores the listeners' key (PEM) and certificate (DER).
-    pub fn doors_write(&self, key: &str, certificate: &[u8]) -> Result<(), KeysError> {
-        self.write(DOORS_KEY, key)?;
-        self.write(DOORS_PEM, &crate::base::pem::encode("CERTIFICATE", certificate))
+    pub fn listeners_write(&self, key: &str, certificate: &[u8]) -> Result<(), KeysError> {
+        self.write(LISTENERS_KEY, key)?;
+        self.write(LISTENERS_PEM, &crate::base::pem::encode("CERTIFICATE", certificate))
     }
 
     /// Returns true if a join was started but not finished. This directory must then not bootstrap
     /// a new log.
     pub fn joining(&self) -> Result<bool, KeysError> {
-        let begun = self.member_key()?.is_some();
-        Ok(begun && self.identity()?.is_none() && self.read(BOOTSTRAP)?.is_none())
+        let started = self.member_key()?.is_some();
+        Ok(started && self.identity()?.is_none() && self.read(BOOTSTRAP)?.is_none())
     }
 
     /// This member's identity; `None` until it has joined, or until the first entry of its own log
@@ -298,17 +292,21 @@ impl Keys {
 }
 
 /// Writes a file atomically and durably.
-pub fn file_write(folder: &Path, name: &str, bytes: &[u8], mode: u32) -> io::Result<()> {
+pub fn file_write(dir: &Path, name: &str, bytes: &[u8], mode: u32) -> io::Result<()> {
     // Two writers of one file would share the temporary file, and one could rename it while the other has truncated it.
     static WRITER: Mutex<()> = Mutex::new(());
     let _writer = WRITER.lock().unwrap_or_else(PoisonError::into_inner);
-    let beside = folder.join(format!(".{name}.new"));
-    let mut file =
-        fs::OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&beside)?;
+    let temp_path = dir.join(format!(".{name}.new"));
+    let mut file = fs::OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(mode)
+        .open(&temp_path)?;
     file.write_all(bytes)?;
     file.sync_all()?;
-    fs::rename(&beside, folder.join(name))?;
-    fs::File::open(folder)?.sync_all()
+    fs::rename(&temp_path, dir.join(name))?;
+    fs::File::open(dir)?.sync_all()
 }
 
 #[cfg(test)]
@@ -333,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_and_private() {
+    fn key_files_round_trip_and_are_private() {
         let dir = tempfile::tempdir().unwrap();
         let keys = Keys::open(dir.path()).unwrap();
         assert!(keys.cluster().unwrap().is_none() && keys.identity().unwrap().is_none());
@@ -363,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn a_join_that_was_begun_is_noticed() {
+    fn unfinished_join_is_detected() {
         let dir = tempfile::tempdir().unwrap();
         let keys = Keys::open(dir.path()).unwrap();
         assert!(!keys.joining().unwrap());
@@ -380,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_is_named() {
+    fn error_names_the_damaged_file() {
         let dir = tempfile::tempdir().unwrap();
         let keys = Keys::open(dir.path()).unwrap();
         keys.write(CLUSTER, "{\"id\":\"k\"").unwrap();

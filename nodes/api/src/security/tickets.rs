@@ -100,7 +100,7 @@ mod tests {
     use crate::security::tickets::*;
 
     #[test]
-    fn a_ticket_opens_at_every_voter_for_its_port_and_its_time() {
+    fn ticket_is_valid_on_every_voter_for_its_port_and_period() {
         let tickets = |port| Tickets::new(Arc::default(), port).unwrap();
         let key = |byte| ClusterKey::new("k", [byte; 32]);
         let (now, period_ms) = (1_700_000_000_000, u64::from(PERIOD_S) * 1000);

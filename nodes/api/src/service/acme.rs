@@ -10,7 +10,7 @@
 
 use crate::base::clock::{now_ms, rfc3339};
 use crate::base::random::bytes;
-use crate::security::acme::{AcmeAccount, OrderState, PageCertificate, SharedCertificate};
+use crate::security::acme::{AcmeAccount, OrderState, SharedCertificate, WebCertificate};
 use crate::service::App;
 use crate::service::acme_client::{ARI_INTERVAL, AcmeClient};
 use cvlan_proto::v1::WebCertificateRequest;
@@ -22,9 +22,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// Maximum delay between attempts.
-const WAIT_MAX: Duration = Duration::from_secs(6 * 3600);
+const BACKOFF_MAX: Duration = Duration::from_secs(6 * 3600);
 /// Backoff multiplier after a failure. Let's Encrypt allows five failures an hour.
-const WAIT_GROWS: u32 = 4;
+const BACKOFF_FACTOR: u32 = 4;
 /// Interval for rechecking the certificate's age, because clocks get adjusted and hosts suspend.
 const AGE_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// Interval at which a non-voting controller checks whether it has become a voter.
@@ -39,19 +39,19 @@ const DEFER_MAX: Duration = Duration::from_secs(600);
 const ARI_INTERVAL_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// Renews the certificate until the task is dropped.
-pub async fn keep(app: Arc<App>, page: Arc<PageCertificate>) {
+pub async fn run_renewal(app: Arc<App>, web_cert: Arc<WebCertificate>) {
     let mut renewal = Renewal {
         app: &app,
-        page: &page,
+        web_cert: &web_cert,
         advice: None,
         due_since: None,
         next_order: Instant::now(),
-        backoff: page.asked.first_wait,
+        backoff: web_cert.settings.initial_retry_delay,
     };
     loop {
         // Learners have no keys. They serve the cluster's own certificate.
-        let secrets = app.security.cluster_keys.need_voting(&app.log).ok();
-        let wait = match secrets.and_then(|secrets| AcmeAccount::of(&secrets.cluster)) {
+        let secrets = app.security.cluster_keys.require_voter(&app.log).ok();
+        let wait = match secrets.and_then(|secrets| AcmeAccount::derive(&secrets.cluster)) {
             Some(account) => renewal.step(&account).await,
             None => VOTER_CHECK_INTERVAL,
         };
@@ -61,8 +61,8 @@ pub async fn keep(app: Arc<App>, page: Arc<PageCertificate>) {
 
 struct Renewal<'a> {
     app: &'a App,
-    page: &'a PageCertificate,
-    advice: Option<Advice>,
+    web_cert: &'a WebCertificate,
+    advice: Option<RenewalAdvice>,
     due_since: Option<Instant>,
     /// Earliest time at which this voter may place an order.
     next_order: Instant,
@@ -72,7 +72,7 @@ struct Renewal<'a> {
 }
 
 /// The server's renewal information for one certificate.
-struct Advice {
+struct RenewalAdvice {
     certificate: CertificateIdentifier<'static>,
     window: Option<Range<u64>>,
     /// A random time in the window.
@@ -85,26 +85,26 @@ impl Renewal<'_> {
     async fn step(&mut self, account: &AcmeAccount) -> Duration {
         self.poll_advice(account).await;
         let suggested_ms = self.advice.as_ref().and_then(|advice| advice.renew_at_ms);
-        let due_in = Duration::from_millis(self.page.due_in_ms(now_ms(), suggested_ms));
+        let due_in = Duration::from_millis(self.web_cert.due_in_ms(now_ms(), suggested_ms));
         if !due_in.is_zero() {
-            (self.due_since, self.backoff) = (None, self.page.asked.first_wait);
+            (self.due_since, self.backoff) = (None, self.web_cert.settings.initial_retry_delay);
             self.clear_failure();
             let poll_in = self.advice.as_ref().map(|advice| advice.next_poll - Instant::now());
             return due_in.min(poll_in.unwrap_or(due_in)).min(AGE_CHECK_INTERVAL);
         }
         let due_for = self.due_since.get_or_insert_with(Instant::now).elapsed();
-        let peers = self.ask_voters().await;
+        let peers = self.query_voters().await;
         let keys = &self.app.security.keys;
-        if let Some(peer) = peers.iter().find(|peer| self.page.adopt(keys, peer, now_ms())) {
-            let names = self.page.asked.names.join(", ");
+        if let Some(peer) = peers.iter().find(|peer| self.web_cert.adopt(keys, peer, now_ms())) {
+            let names = self.web_cert.settings.names.join(", ");
             tracing::info!(
-                from_member = peer.member,
+                check_forwarded = peer.member,
                 "serving a new web UI certificate for {names}"
             );
             return Duration::ZERO;
         }
         let poll_interval = (due_for / 4).clamp(PEER_POLL_MIN, PEER_POLL_MAX);
-        if peers.iter().any(|peer| goes_first(peer, self.app.member.0, due_for, now_ms())) {
+        if peers.iter().any(|peer| should_defer_to(peer, self.app.member.0, due_for, now_ms())) {
             return poll_interval;
         }
         let order_in = self.next_order - Instant::now();
@@ -116,9 +116,9 @@ impl Renewal<'_> {
 
     /// The ARI identifier of the certificate in use; `None` if there is none, or it has expired.
     fn certificate(&self) -> Option<CertificateIdentifier<'static>> {
-        self.page.validity_ms().filter(|validity| now_ms() < validity.end)?;
-        let shown = self.page.live.now();
-        CertificateIdentifier::try_from(shown.cert.first()?)
+        self.web_cert.validity_ms().filter(|validity| now_ms() < validity.end)?;
+        let current = self.web_cert.live.now();
+        CertificateIdentifier::try_from(current.cert.first()?)
             .ok()
             .map(CertificateIdentifier::into_owned)
     }
@@ -127,7 +127,7 @@ impl Renewal<'_> {
         let before = self.advice.take();
         let Some(certificate) = self.certificate() else { return };
         let advice = self.advice.insert(
-            before.filter(|advice| advice.certificate == certificate).unwrap_or(Advice {
+            before.filter(|advice| advice.certificate == certificate).unwrap_or(RenewalAdvice {
                 certificate,
                 window: None,
                 renew_at_ms: None,
@@ -137,7 +137,7 @@ impl Renewal<'_> {
         if Instant::now() < advice.next_poll {
             return;
         }
-        let client = AcmeClient::new(&self.page.asked, account);
+        let client = AcmeClient::new(&self.web_cert.settings, account);
         match client.renewal_window(&advice.certificate).await {
             Ok(window) if advice.window.as_ref() == Some(&window) => {}
             Ok(window) => {
@@ -151,16 +151,17 @@ impl Renewal<'_> {
             0 => ARI_INTERVAL,
             at_ms => Duration::from_millis(at_ms.saturating_sub(now_ms())),
         };
-        advice.next_poll =
-            Instant::now() + interval.min(ARI_INTERVAL_MAX).max(self.page.asked.first_wait);
+        advice.next_poll = Instant::now()
+            + interval.min(ARI_INTERVAL_MAX).max(self.web_cert.settings.initial_retry_delay);
     }
 
     /// The responses of voters with the same ACME settings. Voters of earlier versions reject the
     /// request.
-    async fn ask_voters(&self) -> Vec<SharedCertificate> {
-        let (directory, names) = (self.page.asked.directory.clone(), self.page.asked.names.clone());
+    async fn query_voters(&self) -> Vec<SharedCertificate> {
+        let (directory, names) =
+            (self.web_cert.settings.directory.clone(), self.web_cert.settings.names.clone());
         let request = Kind::WebCertificate(WebCertificateRequest { directory, names });
-        let responses = self.app.peers.voters.ask_each(request).await;
+        let responses = self.app.peers.voters.request_all(request).await;
         responses
             .iter()
             .filter_map(|response| serde_json::from_slice(&response.body).ok())
@@ -168,12 +169,12 @@ impl Renewal<'_> {
     }
 
     async fn order(&mut self, account: &AcmeAccount) {
-        let (page, client) = (self.page, AcmeClient::new(&self.page.asked, account));
-        let (names, directory) = (page.asked.names.join(", "), &page.asked.directory);
-        page.set_order(OrderState { is_running: true, ..OrderState::default() });
+        let (web_cert, client) = (self.web_cert, AcmeClient::new(&self.web_cert.settings, account));
+        let (names, directory) = (web_cert.settings.names.join(", "), &web_cert.settings.directory);
+        web_cert.set_order(OrderState { is_running: true, ..OrderState::default() });
         let issued = client.order(self.certificate()).await;
         let mut wait = self.backoff;
-        match issued.and_then(|(key, pem)| page.take_up(&self.app.security.keys, &key, &pem)) {
+        match issued.and_then(|(key, pem)| web_cert.install(&self.app.security.keys, &key, &pem)) {
             Ok(()) => {
                 self.clear_failure();
                 tracing::info!(directory, "serving a new web UI certificate for {names}");
@@ -187,22 +188,22 @@ impl Renewal<'_> {
                      attempt is at {next}"
                 );
                 tracing::error!("{fault}");
-                page.note(|faults| faults.order = Some(fault));
-                page.set_order(OrderState { is_running: false, has_failed: true, retry_at_ms });
+                web_cert.update_faults(|faults| faults.order = Some(fault));
+                web_cert.set_order(OrderState { is_running: false, has_failed: true, retry_at_ms });
             }
         }
         self.next_order = Instant::now() + wait;
-        self.backoff = (self.backoff * WAIT_GROWS).min(WAIT_MAX);
+        self.backoff = (self.backoff * BACKOFF_FACTOR).min(BACKOFF_MAX);
     }
 
     fn clear_failure(&self) {
-        self.page.note(|faults| faults.order = None);
-        self.page.set_order(OrderState::default());
+        self.web_cert.update_faults(|faults| faults.order = None);
+        self.web_cert.set_order(OrderState::default());
     }
 }
 
 /// Returns true if voter `own`, whose renewal has been due for `due_for`, must defer to `peer`.
-fn goes_first(peer: &SharedCertificate, own: u64, due_for: Duration, now_ms: u64) -> bool {
+fn should_defer_to(peer: &SharedCertificate, own: u64, due_for: Duration, now_ms: u64) -> bool {
     let is_next = peer.member < own && !peer.order.has_failed && due_for < DEFER_MAX;
     peer.order.is_running || now_ms < peer.order.retry_at_ms || is_next
 }
@@ -225,7 +226,7 @@ mod tests {
             ("a rate limit that has ended", 3, failed(1_000), Duration::ZERO, false),
         ] {
             let peer = SharedCertificate::new(member, order);
-            assert_eq!(goes_first(&peer, 2, due_for, 1_000), waits, "{what}");
+            assert_eq!(should_defer_to(&peer, 2, due_for, 1_000), waits, "{what}");
         }
     }
 }

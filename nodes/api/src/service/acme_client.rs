@@ -22,11 +22,11 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, SystemTime};
 
 /// Timeout of a single request to the ACME server.
-const ANSWER_TIME: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout of name validation, and separately of certificate issuance.
-const ORDER_TIME: Duration = Duration::from_secs(90);
+const ORDER_TIMEOUT: Duration = Duration::from_secs(90);
 /// Maximum response size in bytes.
-const ANSWER_MAX: usize = 1 << 20;
+const RESPONSE_MAX: usize = 1 << 20;
 /// The longest `Retry-After` that is honoured. No rate limit of Let's Encrypt lasts longer.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Interval between requests for renewal information, unless the server specifies another (RFC
@@ -35,14 +35,14 @@ pub(super) const ARI_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 
 /// One order, or one request for renewal information.
 pub(super) struct AcmeClient<'a> {
-    asked: &'a AcmeSettings,
+    settings: &'a AcmeSettings,
     account: &'a AcmeAccount,
     retry_at_ms: Arc<AtomicU64>,
 }
 
 impl<'a> AcmeClient<'a> {
-    pub(super) fn new(asked: &'a AcmeSettings, account: &'a AcmeAccount) -> Self {
-        Self { asked, account, retry_at_ms: Arc::default() }
+    pub(super) fn new(settings: &'a AcmeSettings, account: &'a AcmeAccount) -> Self {
+        Self { settings, account, retry_at_ms: Arc::default() }
     }
 
     /// The end of the last response's `Retry-After`, milliseconds since 1970; 0 if it had none.
@@ -51,12 +51,12 @@ impl<'a> AcmeClient<'a> {
     }
 
     async fn connect(&self) -> Result<Account, String> {
-        let explained = |error: Error| explain(&error, self.asked);
-        let http = Https::open(self.asked, self.retry_at_ms.clone())?;
+        let explained = |error: Error| explain(&error, self.settings);
+        let http = Https::open(self.settings, self.retry_at_ms.clone())?;
         let key = Key::from_pkcs8_der(self.account.key.clone_key()).map_err(explained)?;
         let key = (key, PrivateKeyDer::Pkcs8(self.account.key.clone_key()));
         let builder = Account::builder_with_http(Box::new(http));
-        let created = builder.create_from_key(key, self.asked.directory.clone()).await;
+        let created = builder.create_from_key(key, self.settings.directory.clone()).await;
         Ok(created.map_err(explained)?.0)
     }
 
@@ -66,7 +66,7 @@ impl<'a> AcmeClient<'a> {
         certificate: &CertificateIdentifier<'_>,
     ) -> Result<Range<u64>, String> {
         let info = self.connect().await?.renewal_info(certificate).await;
-        let window = info.map_err(|error| explain(&error, self.asked))?.0.suggested_window;
+        let window = info.map_err(|error| explain(&error, self.settings))?.0.suggested_window;
         let [start, end] = [window.start, window.end].map(|time| {
             u64::try_from(time.unix_timestamp()).unwrap_or_default().saturating_mul(1000)
         });
@@ -78,23 +78,23 @@ impl<'a> AcmeClient<'a> {
         &self,
         replaces: Option<CertificateIdentifier<'_>>,
     ) -> Result<(KeyPair, String), String> {
-        let explained = |error: Error| explain(&error, self.asked);
+        let explained = |error: Error| explain(&error, self.settings);
         let account = self.connect().await?;
-        if let Some(contact) = &self.asked.contact {
+        if let Some(contact) = &self.settings.contact {
             account.update_contacts(&[contact]).await.map_err(explained)?;
         }
         let mut order = self.new_order(&account, replaces).await.map_err(explained)?;
         if order.state().status == OrderStatus::Pending {
-            names_prove(&mut order).await.map_err(explained)?;
+            validate_names(&mut order).await.map_err(explained)?;
         }
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|e| e.to_string())?;
         let mut params =
-            CertificateParams::new(self.asked.names.clone()).map_err(|e| e.to_string())?;
+            CertificateParams::new(self.settings.names.clone()).map_err(|e| e.to_string())?;
         params.distinguished_name = DistinguishedName::new();
         let csr = params.serialize_request(&key).map_err(|e| e.to_string())?;
         order.finalize_csr(csr.der()).await.map_err(explained)?;
-        let patience = RetryPolicy::new().timeout(ORDER_TIME);
-        let certificate = order.poll_certificate(&patience).await.map_err(explained)?;
+        let retry_policy = RetryPolicy::new().timeout(ORDER_TIMEOUT);
+        let certificate = order.poll_certificate(&retry_policy).await.map_err(explained)?;
         Ok((key, certificate))
     }
 
@@ -103,7 +103,7 @@ impl<'a> AcmeClient<'a> {
         account: &Account,
         replaces: Option<CertificateIdentifier<'_>>,
     ) -> Result<Order, Error> {
-        let names: Vec<_> = self.asked.names.iter().cloned().map(Identifier::Dns).collect();
+        let names: Vec<_> = self.settings.names.iter().cloned().map(Identifier::Dns).collect();
         if let Some(replaces) = replaces {
             match account.new_order(&NewOrder::new(&names).replaces(replaces)).await {
                 // The server may lack ARI, or the certificate may already be replaced or belong to
@@ -123,7 +123,7 @@ fn is_rate_limit(error: &Error) -> bool {
 }
 
 /// Has the ACME server validate all names.
-async fn names_prove(order: &mut Order) -> Result<(), Error> {
+async fn validate_names(order: &mut Order) -> Result<(), Error> {
     let mut names = order.authorizations();
     while let Some(name) = names.next().await {
         let mut name = name?;
@@ -132,7 +132,7 @@ async fn names_prove(order: &mut Order) -> Result<(), Error> {
             challenge.ok_or(Error::Unsupported("HTTP-01"))?.set_ready().await?;
         }
     }
-    let status = order.poll_ready(&RetryPolicy::new().timeout(ORDER_TIME)).await;
+    let status = order.poll_ready(&RetryPolicy::new().timeout(ORDER_TIMEOUT)).await;
     if matches!(status, Ok(OrderStatus::Ready)) {
         return Ok(());
     }
@@ -149,8 +149,8 @@ async fn names_prove(order: &mut Order) -> Result<(), Error> {
 }
 
 /// The cause and the remedy of a failure, on one line.
-fn explain(error: &Error, asked: &AcmeSettings) -> String {
-    let names = asked.names.join(", ");
+fn explain(error: &Error, settings: &AcmeSettings) -> String {
+    let names = settings.names.join(", ");
     let (cause, remedy) = match error {
         Error::Api(problem) => {
             let kind = problem.r#type.as_deref().unwrap_or_default();
@@ -159,8 +159,8 @@ fn explain(error: &Error, asked: &AcmeSettings) -> String {
                 "connection" | "dns" | "unauthorized" | "incorrectResponse" | "tls" => format!(
                     "http://{}/ must be reachable from the ACME server and forward to the \
                      controllers' --acme-listen ({})",
-                    asked.names.first().map_or("", String::as_str),
-                    asked.listen
+                    settings.names.first().map_or("", String::as_str),
+                    settings.listen
                 ),
                 "rejectedIdentifier" | "caa" => {
                     format!("check --acme-domain, and the CAA records of {names}")
@@ -212,9 +212,9 @@ struct Https {
 }
 
 impl Https {
-    fn open(asked: &AcmeSettings, retry_at_ms: Arc<AtomicU64>) -> Result<Self, String> {
-        let mut builder = proxy::client_builder()?.https_only(true).timeout(ANSWER_TIME);
-        if let Some(file) = &asked.ca {
+    fn open(settings: &AcmeSettings, retry_at_ms: Arc<AtomicU64>) -> Result<Self, String> {
+        let mut builder = proxy::client_builder()?.https_only(true).timeout(REQUEST_TIMEOUT);
+        if let Some(file) = &settings.ca {
             let trusted = certificates_read(file).map_err(|e| format!("--acme-ca: {e}"))?;
             let trusted = trusted.iter().map(|der| Certificate::from_der(der));
             let trusted: Vec<_> = trusted.collect::<Result<_, _>>().map_err(|e| e.to_string())?;
@@ -236,15 +236,15 @@ impl HttpClient for Https {
             let is_get = request.method() == http::Method::GET;
             let request = request.map(Body::wrap);
             let request = reqwest::Request::try_from(request).map_err(failed)?;
-            let mut answer = client.execute(request).await.map_err(failed)?;
+            let mut response = client.execute(request).await.map_err(failed)?;
             let mut body = Vec::new();
-            while let Some(piece) = answer.chunk().await.map_err(failed)? {
-                body.extend_from_slice(&piece);
-                if body.len() > ANSWER_MAX {
+            while let Some(chunk) = response.chunk().await.map_err(failed)? {
+                body.extend_from_slice(&chunk);
+                if body.len() > RESPONSE_MAX {
                     return Err(Error::Str("a response of at most 1 MiB"));
                 }
             }
-            let (mut parts, _) = http::Response::from(answer).into_parts();
+            let (mut parts, _) = http::Response::from(response).into_parts();
             let header = parts.headers.remove(RETRY_AFTER);
             let delay =
                 header.and_then(|value| parse_retry_after(value.to_str().ok()?, SystemTime::now()));
@@ -261,18 +261,18 @@ impl HttpClient for Https {
 
 #[cfg(test)]
 mod tests {
-    use crate::security::acme::FIRST_WAIT;
+    use crate::security::acme::INITIAL_RETRY_DELAY;
     use crate::service::acme_client::*;
 
     #[test]
     fn a_failure_names_its_cause_and_its_remedy() {
-        let asked = AcmeSettings {
+        let settings = AcmeSettings {
             names: vec!["vpn.example".to_owned()],
             directory: "https://ca.example/directory".to_owned(),
             contact: None,
             ca: None,
             listen: ([0, 0, 0, 0], 80).into(),
-            first_wait: FIRST_WAIT,
+            initial_retry_delay: INITIAL_RETRY_DELAY,
         };
         let refusal = |kind: &str| {
             let kind = format!("urn:ietf:params:acme:error:{kind}");
@@ -287,11 +287,11 @@ mod tests {
             (refusal("rateLimited"), "wait"),
             (refusal("serverInternal"), "the log of the ACME server"),
         ] {
-            let said = explain(&error, &asked);
-            assert!(said.starts_with("no way; ") && said.contains(remedy), "{said}");
+            let message = explain(&error, &settings);
+            assert!(message.starts_with("no way; ") && message.contains(remedy), "{message}");
         }
         let broken = serde_json::from_str::<u8>("<html>").unwrap_err();
-        assert!(explain(&Error::Json(broken), &asked).contains("check --acme-directory"));
+        assert!(explain(&Error::Json(broken), &settings).contains("check --acme-directory"));
     }
 
     #[test]

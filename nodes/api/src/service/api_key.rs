@@ -7,13 +7,13 @@
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::{bytes, uuid_sorted};
-use crate::service::list::Wanted;
+use crate::service::list::ListRequest;
 use crate::service::{App, Caller, Output};
 use cvlan_core::api_key::{
-    ApiKey, ApiKeyCommand, REPORTED_MAX, api_key_make, api_key_unknown, secret_hash,
+    ApiKey, ApiKeyCommand, REPORTED_MAX, api_key_encode, api_key_unknown, secret_hash,
 };
 use cvlan_core::id::{ApiKeyId, TenantId};
-use cvlan_core::rules::{HEALTH_LEVEL, timestamp};
+use cvlan_core::rules::{LEVEL_7, timestamp};
 use cvlan_core::{Command, Meta, State};
 use cvlan_proto::v1;
 use cvlan_raft::Head;
@@ -22,38 +22,38 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Default key lifetime in seconds: 90 days.
-const LIFE_S: u64 = 90 * 24 * 3600;
+const DEFAULT_LIFETIME_S: u64 = 90 * 24 * 3600;
 /// How long an expired key stays listed, in ms: 30 days.
-const KEPT_MS: u64 = 30 * 24 * 3_600_000;
+const RETENTION_MS: u64 = 30 * 24 * 3_600_000;
 /// Interval for recording key use in the log and sweeping long-expired keys.
-const EVERY: Duration = Duration::from_secs(60);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of keys deleted per sweep.
-const SWEPT_MAX: usize = 1_000;
+const SWEEP_BATCH_MAX: usize = 1_000;
 
 /// Lists a page of a tenant's keys; a nil tenant selects the cluster's keys.
 pub async fn list(
     app: &App,
     tenant: TenantId,
-    wanted: &Wanted,
+    list_params: &ListRequest,
 ) -> Result<Output<v1::ApiKeyList>, Problem> {
-    let query = wanted.query(None)?;
-    let mut page = app.page(wanted, move |views| views.api_keys(tenant, &query)).await?;
+    let query = list_params.query(None)?;
+    let mut page = app.page(list_params, move |views| views.api_keys(tenant, &query)).await?;
     let head = app.log.head();
     for item in &mut page.body.items {
-        if let Some(key) = head.machine.api_keys.get(ApiKeyId::of(&item.id)) {
-            *item = shown(app, &head.machine, key);
+        if let Some(key) = head.state.api_keys.get(ApiKeyId::of(&item.id)) {
+            *item = key_to_proto(app, &head.state, key);
         }
     }
     Ok(page.map(|p| v1::ApiKeyList { items: p.items, next_cursor: p.next_cursor }))
 }
 
 /// Converts a key to its API form, adding its creator and any use not yet recorded in the log.
-fn shown(app: &App, state: &State, key: &ApiKey) -> v1::ApiKey {
+fn key_to_proto(app: &App, state: &State, key: &ApiKey) -> v1::ApiKey {
     let used_ms = key.used_ms.max(app.security.auth.api_key_uses.last_ms(key.id));
-    let created_by = (!key.maker.is_nil()).then(|| v1::Maker {
-        id: key.maker.text(),
-        name: key.maker_name.to_string(),
-        deleted: !state.users.contains_key(&key.maker),
+    let created_by = (!key.creator.is_nil()).then(|| v1::Maker {
+        id: key.creator.text(),
+        name: key.creator_name.to_string(),
+        deleted: !state.users.contains_key(&key.creator),
         kind: "user".to_owned(),
     });
     let last_used_at = (used_ms > 0).then(|| timestamp(used_ms));
@@ -71,8 +71,8 @@ pub fn get(
     tenant: TenantId,
     name: &str,
 ) -> Result<Output<v1::ApiKey>, Problem> {
-    let key = find(&head.machine, tenant, name)?;
-    Ok(Output::read(head, shown(app, &head.machine, key)).revision(key.revision.0))
+    let key = find(&head.state, tenant, name)?;
+    Ok(Output::read(head, key_to_proto(app, &head.state, key)).revision(key.revision.0))
 }
 
 /// Creates a key and returns it with its secret.
@@ -82,9 +82,9 @@ pub async fn create(
     tenant: TenantId,
     body: v1::ApiKeyCreateRequest,
 ) -> Result<Output<v1::ApiKeyCreateResponse>, Problem> {
-    app.level_needed(HEALTH_LEVEL)?;
+    app.require_level(LEVEL_7)?;
     let v1::ApiKeyCreateRequest { name, role, expires_in_seconds } = body;
-    let life_s = if expires_in_seconds == 0 { LIFE_S } else { expires_in_seconds };
+    let lifetime_s = if expires_in_seconds == 0 { DEFAULT_LIFETIME_S } else { expires_in_seconds };
     let (id, secret) = (ApiKeyId(uuid_sorted(now_ms())), bytes::<32>());
     let command = ApiKeyCommand::Create {
         tenant,
@@ -92,17 +92,17 @@ pub async fn create(
         name,
         role,
         secret_hash: secret_hash(&secret),
-        life_ms: life_s.saturating_mul(1000),
+        life_ms: lifetime_s.saturating_mul(1000),
     };
-    let answer = app.write(caller, Command::ApiKey(command)).await?;
+    let response = app.write(caller, Command::ApiKey(command)).await?;
     let head = app.log.head();
-    let key = head.machine.api_keys.get(id).ok_or_else(api_key_unknown)?;
+    let key = head.state.api_keys.get(id).ok_or_else(api_key_unknown)?;
     let body = v1::ApiKeyCreateResponse {
-        api_key: Some(shown(app, &head.machine, key)),
-        secret: api_key_make(&secret),
+        api_key: Some(key_to_proto(app, &head.state, key)),
+        secret: api_key_encode(&secret),
         shown_once: false,
     };
-    Ok(app.written(&answer, body).revision(key.revision.0))
+    Ok(app.written(&response, body).revision(key.revision.0))
 }
 
 /// Revokes a key; every cluster member rejects it from now on.
@@ -113,18 +113,18 @@ pub async fn delete(
     tenant: TenantId,
     name: &str,
 ) -> Result<Output<()>, Problem> {
-    let id = find(&head.machine, tenant, name)?.id;
-    let answer = app.write(caller, Command::ApiKey(ApiKeyCommand::Delete { tenant, id })).await?;
-    Ok(app.written(&answer, ()))
+    let id = find(&head.state, tenant, name)?.id;
+    let response = app.write(caller, Command::ApiKey(ApiKeyCommand::Delete { tenant, id })).await?;
+    Ok(app.written(&response, ()))
 }
 
 /// Records in the log which keys were used on this member. Returns the number of events written.
 pub async fn report_uses(app: &App) -> Result<usize, Problem> {
     let head = app.log.head();
-    if head.feature_level < HEALTH_LEVEL {
+    if head.feature_level < LEVEL_7 {
         return Ok(0);
     }
-    let (due, mut events) = (app.security.auth.api_key_uses.due(&head.machine), 0);
+    let (due, mut events) = (app.security.auth.api_key_uses.due(&head.state), 0);
     for ids in due.chunks(REPORTED_MAX) {
         let report = ApiKeyCommand::ReportUse { member: app.member, ids: ids.to_vec() };
         events += app.command(Meta::default(), Command::ApiKey(report)).await?.events.len();
@@ -134,28 +134,34 @@ pub async fn report_uses(app: &App) -> Result<usize, Problem> {
 
 /// Deletes keys that expired long before `now_ms`. Returns their number.
 pub async fn sweep(app: &App, now_ms: u64) -> Result<usize, Problem> {
-    let state = app.log.head().machine.clone();
-    let is_over = |key: &ApiKey| key.expires_ms.saturating_add(KEPT_MS) < now_ms;
-    let over: Vec<_> =
-        state.api_keys.values().filter(|key| is_over(key)).take(SWEPT_MAX).cloned().collect();
-    for key in &over {
+    let state = app.log.head().state.clone();
+    let is_past_retention = |key: &ApiKey| key.expires_ms.saturating_add(RETENTION_MS) < now_ms;
+    let expired: Vec<_> = state
+        .api_keys
+        .values()
+        .filter(|key| is_past_retention(key))
+        .take(SWEEP_BATCH_MAX)
+        .cloned()
+        .collect();
+    for key in &expired {
         let delete = ApiKeyCommand::Delete { tenant: key.tenant, id: key.id };
-        let meta = Meta { reason: "it expired more than 30 days ago".to_owned(), ..Meta::default() };
+        let meta =
+            Meta { reason: "it expired more than 30 days ago".to_owned(), ..Meta::default() };
         match app.command(meta, Command::ApiKey(delete)).await {
             // Already deleted concurrently.
             Err(problem) if problem.status == StatusCode::NOT_FOUND => {}
             done => drop(done?),
         }
     }
-    Ok(over.len())
+    Ok(expired.len())
 }
 
 /// Records key use and, on the leader, deletes old keys. Runs until dropped.
-pub async fn keep(app: Arc<App>) {
+pub async fn run_maintenance(app: Arc<App>) {
     loop {
-        tokio::time::sleep(EVERY).await;
+        tokio::time::sleep(MAINTENANCE_INTERVAL).await;
         let mut done = report_uses(&app).await;
-        if app.log.leads() {
+        if app.log.is_leader() {
             // Use the earlier of log time and the clock, as either may be ahead.
             let now_ms = app.log.head().time_ms.min(now_ms());
             done = done.and(sweep(&app, now_ms).await);

@@ -12,8 +12,8 @@ use cvlan_core::Rules;
 use cvlan_core::id::Seq;
 use cvlan_core::log::export::{Checker, Exporter, FORMAT, MAGIC, record};
 use cvlan_core::log::merkle::leaf_hash;
-use cvlan_core::log::records::{Splitter, record_write};
-use cvlan_core::machine::Machine;
+use cvlan_core::log::records::{Splitter, write_record};
+use cvlan_core::machine::StateMachine;
 use cvlan_proto::v1::export_record::Kind;
 use cvlan_proto::v1::{ExportEvent, ExportHeader, ExportRecord};
 use std::fs::File;
@@ -27,42 +27,42 @@ use tokio::time::sleep;
 /// Number of events per read.
 const PAGE: usize = 1024;
 /// Number of bytes per read.
-const PIECE: usize = 1 << 20;
+const CHUNK_SIZE: usize = 1 << 20;
 /// File extension of an archive.
-const ENDING: &str = "cvexport";
+const EXTENSION: &str = "cvexport";
 /// Suffix of an incomplete file.
-const PART: &str = ".part";
+const PARTIAL_SUFFIX: &str = ".part";
 
 /// Archives history that is due for pruning, for as long as the controller runs.
-pub async fn keep(app: Arc<App>, folder: PathBuf, every: Duration) {
-    let mut said = String::new();
+pub async fn run_archiver(app: Arc<App>, dir: PathBuf, interval: Duration) {
+    let mut last_error = String::new();
     loop {
-        let written = once(&app, &folder).await;
+        let written = archive_once(&app, &dir).await;
         app.copies.history_export_fails.store(written.is_err(), Relaxed);
         match written {
-            Ok(()) => said.clear(),
+            Ok(()) => last_error.clear(),
             Err(why) => {
-                if said != why {
+                if last_error != why {
                     tracing::error!(
                         why,
                         "failed to archive history before pruning; keeping it and retrying"
                     );
                 }
-                said = why;
+                last_error = why;
             }
         }
-        sleep(every).await;
+        sleep(interval).await;
     }
 }
 
 /// Archives the history that is due for pruning and not yet archived, then releases it.
-async fn once(app: &App, folder: &Path) -> Result<(), String> {
+async fn archive_once(app: &App, dir: &Path) -> Result<(), String> {
     let head = app.log.head();
-    let first = Rules::history_from(&head.machine);
-    let (there, prefix) = (folder.to_owned(), prefix(app));
+    let first = Rules::history_from(&head.state);
+    let (archive_dir, prefix) = (dir.to_owned(), prefix(app));
     let done = blocking(move || {
-        std::fs::create_dir_all(&there)?;
-        reached(&there, &prefix)
+        std::fs::create_dir_all(&archive_dir)?;
+        last_archived_seq(&archive_dir, &prefix)
     })
     .await?;
     let mut from = Seq(done + 1);
@@ -71,23 +71,23 @@ async fn once(app: &App, folder: &Path) -> Result<(), String> {
     if from >= first {
         return Ok(());
     }
-    let begins = Seq(app.log.status().history_from);
-    if begins > from {
-        if !app.log.history_sought() {
+    let first_available = Seq(app.log.status().history_from);
+    if first_available > from {
+        if !app.log.has_no_older_history() {
             return Err(format!(
                 "events {from} to {} are being fetched from other members",
-                begins.0 - 1
+                first_available.0 - 1
             ));
         }
         tracing::error!(
             from = from.0,
-            to = begins.0 - 1,
+            to = first_available.0 - 1,
             "these events no longer exist on any cluster member and were not archived"
         );
-        from = begins;
+        from = first_available;
     }
     if from < first {
-        write(app, folder, from, Seq(first.0 - 1)).await?;
+        write(app, dir, from, Seq(first.0 - 1)).await?;
         tracing::info!(
             from = from.0,
             to = first.0 - 1,
@@ -108,26 +108,26 @@ fn prefix(app: &App) -> String {
 }
 
 /// Returns the last archived event, and removes incomplete files.
-fn reached(folder: &Path, prefix: &str) -> io::Result<u64> {
+fn last_archived_seq(dir: &Path, prefix: &str) -> io::Result<u64> {
     let mut last = 0;
-    for entry in std::fs::read_dir(folder)? {
+    for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
         let name = entry.file_name();
         let Some(name) = name.to_str() else { continue };
-        if name.starts_with(&format!(".{prefix}")) && name.ends_with(PART) {
+        if name.starts_with(&format!(".{prefix}")) && name.ends_with(PARTIAL_SUFFIX) {
             std::fs::remove_file(entry.path())?;
         }
         let range =
-            name.strip_prefix(prefix).and_then(|name| name.strip_suffix(&format!(".{ENDING}")));
+            name.strip_prefix(prefix).and_then(|name| name.strip_suffix(&format!(".{EXTENSION}")));
         let end = range.and_then(|range| range.split_once('-')?.1.parse::<u64>().ok());
         last = last.max(end.unwrap_or_default());
     }
     Ok(last)
 }
 
-async fn write(app: &App, folder: &Path, from: Seq, to: Seq) -> Result<(), String> {
-    let name = format!("{}{:012}-{:012}.{ENDING}", prefix(app), from.0, to.0);
-    let (path, beside) = (folder.join(&name), folder.join(format!(".{name}{PART}")));
+async fn write(app: &App, dir: &Path, from: Seq, to: Seq) -> Result<(), String> {
+    let name = format!("{}{:012}-{:012}.{EXTENSION}", prefix(app), from.0, to.0);
+    let (path, temp_path) = (dir.join(&name), dir.join(format!(".{name}{PARTIAL_SUFFIX}")));
     let signed = app
         .peers
         .tree_head_signer
@@ -137,14 +137,15 @@ async fn write(app: &App, folder: &Path, from: Seq, to: Seq) -> Result<(), Strin
     if !signed.valid {
         return Err("too few voters were reachable to sign it".to_owned());
     }
-    let hidden = app.log.hide(Seq(from.0 - 1), Vec::new()).await.map_err(|e| e.to_string())?;
+    let hidden =
+        app.log.subtree_roots(Seq(from.0 - 1), Vec::new()).await.map_err(|e| e.to_string())?;
     let (epoch, note) = (app.log.head().epoch.to_string(), signed.note.to_string());
     let header =
         ExportHeader { epoch, tenant_id: String::new(), from_seq: from.0, to_seq: to.0, note };
     let mut exporter = Exporter::new(Vec::new());
     let mut records = vec![record(Kind::Header(header))];
     records.extend(hidden.into_iter().map(|(level, root)| exporter.hide_subtree(level, root)));
-    let part = beside.clone();
+    let part = temp_path.clone();
     let mut file = blocking(move || {
         let mut file = File::create(&part)?;
         file.write_all(&[MAGIC.as_slice(), &[FORMAT]].concat())?;
@@ -169,12 +170,12 @@ async fn write(app: &App, folder: &Path, from: Seq, to: Seq) -> Result<(), Strin
     }
     exporter.end(&mut records);
     let file = append(file, &mut records).await?;
-    let folder = folder.to_owned();
+    let dir = dir.to_owned();
     blocking(move || {
         file.sync_all()?;
-        checked(&beside, from, to).map_err(io::Error::other)?;
-        std::fs::rename(&beside, &path)?;
-        File::open(&folder)?.sync_all()
+        verify_archive(&temp_path, from, to).map_err(io::Error::other)?;
+        std::fs::rename(&temp_path, &path)?;
+        File::open(&dir)?.sync_all()
     })
     .await
 }
@@ -182,7 +183,7 @@ async fn write(app: &App, folder: &Path, from: Seq, to: Seq) -> Result<(), Strin
 /// Syncs each chunk, because one large sync would stall the log's own syncs.
 async fn append(mut file: File, records: &mut Vec<ExportRecord>) -> Result<File, String> {
     let mut bytes = Vec::new();
-    records.drain(..).for_each(|record| record_write(&record, &mut bytes));
+    records.drain(..).for_each(|record| write_record(&record, &mut bytes));
     blocking(move || {
         file.write_all(&bytes)?;
         file.sync_data()?;
@@ -192,18 +193,18 @@ async fn append(mut file: File, records: &mut Vec<ExportRecord>) -> Result<File,
 }
 
 /// Reads the file back and verifies that it is valid and covers events `from` to `to`.
-fn checked(path: &Path, from: Seq, to: Seq) -> Result<(), String> {
+fn verify_archive(path: &Path, from: Seq, to: Seq) -> Result<(), String> {
     let (mut splitter, mut checker) =
         (Splitter::new(MAGIC, FORMAT), Checker::new(Vec::new(), Vec::new(), from));
     let mut file = File::open(path).map_err(|e| e.to_string())?;
-    let mut piece = vec![0; PIECE];
+    let mut chunk = vec![0; CHUNK_SIZE];
     loop {
-        let length = file.read(&mut piece).map_err(|e| e.to_string())?;
+        let length = file.read(&mut chunk).map_err(|e| e.to_string())?;
         if length == 0 {
             break;
         }
-        splitter.push(piece.get(..length).unwrap_or_default());
-        while let Some((record, _)) = splitter.take::<ExportRecord>()? {
+        splitter.push(chunk.get(..length).unwrap_or_default());
+        while let Some((record, _)) = splitter.next_record::<ExportRecord>()? {
             checker.record(record).map_err(|fault| fault.to_string())?;
         }
     }

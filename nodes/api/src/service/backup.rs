@@ -10,19 +10,19 @@ use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::cluster::backup_file::check;
 use crate::service::App;
-use crate::service::proof::beyond;
+use crate::service::proof::seq_out_of_range;
 use bytes::Bytes;
 use cvlan_core::id::{Checkpoint, Seq};
 use cvlan_core::log::backup::{FORMAT, MAGIC, end, record};
 use cvlan_core::log::entry_decode;
-use cvlan_core::log::records::record_write;
+use cvlan_core::log::records::write_record;
 use cvlan_core::rules::timestamp;
 use cvlan_core::version;
 use cvlan_proto::v1::backup_record::Kind;
 use cvlan_proto::v1::{
     BackupBase, BackupEntry, BackupHeader, BackupMembers, BackupState, BackupVoters, LogBackup,
 };
-use cvlan_raft::{Base, HistoryError, Item, Members, Reading};
+use cvlan_raft::{BaseSnapshot, HistoryError, HistoryPin, Item, Members};
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -34,21 +34,21 @@ use tokio::time::sleep;
 /// Number of entries per read.
 const PAGE: usize = 1024;
 /// Maximum number of snapshot bytes per record.
-const STATE: usize = 256 << 10;
+const STATE_CHUNK_SIZE: usize = 256 << 10;
 /// File extension of a backup.
-const ENDING: &str = "cvbackup";
+const EXTENSION: &str = "cvbackup";
 /// Suffix of an incomplete file.
-const PART: &str = ".part";
+const PARTIAL_SUFFIX: &str = ".part";
 /// Delay before retrying a failed backup.
-const AGAIN: Duration = Duration::from_secs(300);
+const RETRY_DELAY: Duration = Duration::from_secs(300);
 
 /// Settings for a member's scheduled backups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Schedule {
-    pub folder: PathBuf,
-    pub every: Duration,
+    pub dir: PathBuf,
+    pub interval: Duration,
     /// Number of backups to retain.
-    pub keep: usize,
+    pub retain: usize,
 }
 
 /// Streams log entries as backup records.
@@ -62,7 +62,7 @@ pub struct Backup {
     to: u64,
     entries: u64,
     /// Prevents pruning of the entries that are still to be sent.
-    reading: Reading,
+    reading: HistoryPin,
     /// True if a majority of the voters signed it.
     pub signed: bool,
 }
@@ -71,25 +71,22 @@ impl Backup {
     /// Starts a backup up to `to`, the last event of an entry. To resume an interrupted backup,
     /// `from` is the first event of the next entry.
     pub async fn begin(app: Arc<App>, from: u64, to: Option<u64>) -> Result<Self, Problem> {
-        let reading = app.log.history_reading(Seq(if from == 1 {
-            app.log.status().history_from
-        } else {
-            from
-        }));
+        let reading =
+            app.log.pin_history(Seq(if from == 1 { app.log.status().history_from } else { from }));
         let base = if from == 1 { app.log.backup_base().await? } else { None };
         let mut head = app.log.head();
         let upto = to;
         let to = to.unwrap_or(head.seq.0);
         if to == 0 || to > head.seq.0 {
-            return Err(beyond("to", to, head.seq));
+            return Err(seq_out_of_range("to", to, head.seq));
         }
         if from == 0 || from > to {
-            return Err(beyond("from", from, Seq(to)));
+            return Err(seq_out_of_range("from", from, Seq(to)));
         }
         let next = base.as_ref().map_or(from, |base| base.seq.0 + 1);
-        reading.at(Seq(next));
+        reading.advance(Seq(next));
         if next > to + 1 {
-            return Err(HistoryError::Gone { first: Seq(next) }.into());
+            return Err(HistoryError::Trimmed { first: Seq(next) }.into());
         }
         let mut to = to;
         if let Some(base) = &base {
@@ -101,7 +98,7 @@ impl Backup {
                 return Err(Problem::invalid("seq_within", detail));
             }
             // At least one checkpoint must follow the snapshot to attest to the state.
-            if head.machine.system.checkpoints.last().is_none_or(|last| last.seq <= base.seq.0) {
+            if head.state.system.checkpoints.last().is_none_or(|last| last.seq <= base.seq.0) {
                 app.log.checkpoint().await?;
                 app.log.linearize().await?;
                 head = app.log.head();
@@ -120,11 +117,11 @@ impl Backup {
             member_id: app.member.0,
             version: version::get().to_owned(),
             time_ms: head.time_ms,
-            base: base.as_ref().map(base_said),
+            base: base.as_ref().map(base_to_proto),
         };
         let state = base.map(|base| base.packed).unwrap_or_default();
         let mut begin = [MAGIC.as_slice(), &[FORMAT]].concat();
-        record_write(&record(Kind::Header(header)), &mut begin);
+        write_record(&record(Kind::Header(header)), &mut begin);
         Ok(Self { app, begin: Some(begin), state, next, to, entries: 0, reading, signed: valid })
     }
 
@@ -134,14 +131,14 @@ impl Backup {
     }
 
     /// Returns the next chunk, or `None` after the last.
-    pub async fn piece(&mut self) -> Result<Option<Bytes>, Problem> {
+    pub async fn chunk(&mut self) -> Result<Option<Bytes>, Problem> {
         if let Some(begin) = self.begin.take() {
             return Ok(Some(begin.into()));
         }
         let mut out = Vec::new();
         if !self.state.is_empty() {
-            let piece = self.state.split_to(STATE.min(self.state.len()));
-            record_write(&record(Kind::State(BackupState { piece })), &mut out);
+            let chunk = self.state.split_to(STATE_CHUNK_SIZE.min(self.state.len()));
+            write_record(&record(Kind::State(BackupState { piece: chunk })), &mut out);
             return Ok(Some(out.into()));
         }
         if self.next > self.to + 1 {
@@ -149,15 +146,15 @@ impl Backup {
         }
         if self.next == self.to + 1 {
             // A client that resumes an interrupted backup counts the entries itself.
-            record_write(&end(self.entries, self.to), &mut out);
+            write_record(&end(self.entries, self.to), &mut out);
             self.next += 1;
             return Ok(Some(out.into()));
         }
-        self.reading.at(Seq(self.next));
+        self.reading.advance(Seq(self.next));
         for item in self.app.log.backup_from(Seq(self.next), PAGE).await? {
             let entry = match item {
                 Item::Members(members) => {
-                    record_write(&record(Kind::Entry(members_entry(members))), &mut out);
+                    write_record(&record(Kind::Entry(members_entry(members))), &mut out);
                     continue;
                 }
                 Item::Frame(entry) => entry,
@@ -168,7 +165,7 @@ impl Backup {
             }
             let events = entry_decode(&entry.frame).map_err(Problem::internal)?.events.len() as u64;
             (self.next, self.entries) = (self.next + events, self.entries + 1);
-            record_write(
+            write_record(
                 &record(Kind::Entry(BackupEntry { frame: entry.frame, members: None })),
                 &mut out,
             );
@@ -189,7 +186,7 @@ impl Backup {
     }
 }
 
-fn base_said(base: &Base) -> BackupBase {
+fn base_to_proto(base: &BaseSnapshot) -> BackupBase {
     BackupBase {
         seq: base.seq.0,
         roots: base.tree.roots().iter().map(|root| Bytes::copy_from_slice(root)).collect(),
@@ -207,19 +204,19 @@ fn members_entry(Members { voters, addresses }: Members) -> BackupEntry {
 }
 
 /// Runs scheduled backups for as long as the controller runs.
-pub async fn keep(app: Arc<App>, schedule: Schedule) {
-    let (mut last, mut wait) = (None, first(&app, &schedule).await);
+pub async fn run_schedule(app: Arc<App>, schedule: Schedule) {
+    let (mut last, mut wait) = (None, initial_delay(&app, &schedule).await);
     loop {
         sleep(wait).await;
-        wait = schedule.every;
+        wait = schedule.interval;
         let (began_ms, head) = (now_ms(), app.log.head().checkpoint());
         if last == Some(head) {
             app.copies.backup_current_ms.store(began_ms, Relaxed);
             continue;
         }
-        let made = once(&app, &schedule).await;
-        app.copies.backup_fails.store(made.is_err(), Relaxed);
-        match made {
+        let result = backup_once(&app, &schedule).await;
+        app.copies.backup_fails.store(result.is_err(), Relaxed);
+        match result {
             Ok((path, seq)) => {
                 let head = Checkpoint { seq: Seq(seq), ..head };
                 app.copies.backups.set(LogBackup {
@@ -232,8 +229,8 @@ pub async fn keep(app: Arc<App>, schedule: Schedule) {
                 last = Some(head);
             }
             Err(why) => {
-                tracing::error!(folder = %schedule.folder.display(), why, "backup failed");
-                wait = wait.min(AGAIN);
+                tracing::error!(folder = %schedule.dir.display(), why, "backup failed");
+                wait = wait.min(RETRY_DELAY);
             }
         }
     }
@@ -241,17 +238,17 @@ pub async fn keep(app: Arc<App>, schedule: Schedule) {
 
 /// The part of a file name, after the last event's timestamp, that identifies this member and
 /// epoch.
-fn ours(app: &App) -> String {
+fn name_tag(app: &App) -> String {
     let epoch = app.log.head().epoch.to_string();
     format!("-{}-m{}-", epoch.get(..8).unwrap_or_default(), app.member)
 }
 
 /// Returns the delay until the first backup. A restarted member resumes the schedule from its
 /// latest backup.
-async fn first(app: &App, schedule: &Schedule) -> Duration {
-    let (folder, ours) = (schedule.folder.clone(), ours(app));
+async fn initial_delay(app: &App, schedule: &Schedule) -> Duration {
+    let (dir, name_tag) = (schedule.dir.clone(), name_tag(app));
     let newest = move || {
-        let Some(path) = made(&folder, &ours)?.pop() else { return Ok(None) };
+        let Some(path) = list_backups(&dir, &name_tag)?.pop() else { return Ok(None) };
         let at = std::fs::metadata(&path)?.modified()?;
         Ok(Some((file_name(&path), at)))
     };
@@ -260,12 +257,12 @@ async fn first(app: &App, schedule: &Schedule) -> Duration {
     let time_ms = at.duration_since(UNIX_EPOCH).map_or(0, |age| age.as_millis() as u64);
     app.copies.backups.set(LogBackup { seq, time: Some(timestamp(time_ms)), file });
     app.copies.backup_current_ms.store(time_ms, Relaxed);
-    at.elapsed().map_or(Duration::ZERO, |age| schedule.every.saturating_sub(age))
+    at.elapsed().map_or(Duration::ZERO, |age| schedule.interval.saturating_sub(age))
 }
 
 /// Parses a backup's last event from its file name.
 fn last_event(name: &str) -> u64 {
-    let name = name.strip_suffix(ENDING).and_then(|name| name.strip_suffix('.'));
+    let name = name.strip_suffix(EXTENSION).and_then(|name| name.strip_suffix('.'));
     let last = name.and_then(|name| name.rsplit('-').next());
     last.and_then(|seq| seq.parse().ok()).unwrap_or_default()
 }
@@ -275,31 +272,34 @@ fn file_name(path: &Path) -> String {
 }
 
 /// Writes and verifies one backup, then removes those beyond the retention count.
-async fn once(app: &Arc<App>, schedule: &Schedule) -> Result<(PathBuf, u64), String> {
-    let told = |problem: Problem| problem.detail.into_owned();
-    let mut backup = Backup::begin(app.clone(), 1, None).await.map_err(told)?;
+async fn backup_once(app: &Arc<App>, schedule: &Schedule) -> Result<(PathBuf, u64), String> {
+    let problem_detail = |problem: Problem| problem.detail.into_owned();
+    let mut backup = Backup::begin(app.clone(), 1, None).await.map_err(problem_detail)?;
     if !backup.signed {
         return Err("too few voters were reachable to sign it".to_owned());
     }
-    let (folder, keep, ours) = (schedule.folder.clone(), schedule.keep, ours(app));
+    let (dir, retain, name_tag) = (schedule.dir.clone(), schedule.retain, name_tag(app));
     // Names sort chronologically, unless the log's time was repaired.
-    let name = format!("{:015}{ours}{:012}.{ENDING}", app.log.head().time_ms, backup.to);
-    let (path, beside) = (folder.join(&name), folder.join(format!(".{name}{PART}")));
-    let (part, due, mine) =
-        (beside.clone(), app.log.status().log_bytes + backup.state.len() as u64, ours.clone());
-    let mut file = blocking(move || begun(&folder, &part, due, &mine)).await?;
+    let name = format!("{:015}{name_tag}{:012}.{EXTENSION}", app.log.head().time_ms, backup.to);
+    let (path, temp_path) = (dir.join(&name), dir.join(format!(".{name}{PARTIAL_SUFFIX}")));
+    let (part, needed_bytes, own_tag) = (
+        temp_path.clone(),
+        app.log.status().log_bytes + backup.state.len() as u64,
+        name_tag.clone(),
+    );
+    let mut file = blocking(move || create_partial(&dir, &part, needed_bytes, &own_tag)).await?;
     let written = async {
-        while let Some(piece) = backup.piece().await.map_err(told)? {
+        while let Some(chunk) = backup.chunk().await.map_err(problem_detail)? {
             // Sync each chunk, because one large sync would stall the log's own syncs.
-            file = blocking(move || piece_write(file, &piece)).await?;
+            file = blocking(move || write_chunk(file, &chunk)).await?;
         }
-        let (from, to, folder) = (beside.clone(), path.clone(), schedule.folder.clone());
+        let (from, to, dir) = (temp_path.clone(), path.clone(), schedule.dir.clone());
         blocking(move || {
             file.sync_all()?;
             check(&from, Vec::new()).map_err(io::Error::other)?;
             std::fs::rename(&from, &to)?;
-            File::open(&folder)?.sync_all()?;
-            if let Err(error) = thin(&folder, &ours, keep, &to) {
+            File::open(&dir)?.sync_all()?;
+            if let Err(error) = prune_backups(&dir, &name_tag, retain, &to) {
                 tracing::warn!(%error, "failed to remove old backups");
             }
             Ok(())
@@ -308,47 +308,48 @@ async fn once(app: &Arc<App>, schedule: &Schedule) -> Result<(PathBuf, u64), Str
     };
     let written = written.await;
     if written.is_err() {
-        let _ = blocking(move || std::fs::remove_file(beside)).await;
+        let _ = blocking(move || std::fs::remove_file(temp_path)).await;
     }
     written.map(|()| (path, backup.to))
 }
 
 /// Creates the partial file if there is enough free space for the whole backup. Removes partial
 /// files left by a crash.
-fn begun(folder: &Path, part: &Path, due: u64, ours: &str) -> io::Result<File> {
-    std::fs::create_dir_all(folder)?;
-    for entry in std::fs::read_dir(folder)? {
+fn create_partial(dir: &Path, part: &Path, needed_bytes: u64, name_tag: &str) -> io::Result<File> {
+    std::fs::create_dir_all(dir)?;
+    for entry in std::fs::read_dir(dir)? {
         let name = entry?.file_name().into_string().unwrap_or_default();
-        if name.starts_with('.') && name.contains(ours) && name.ends_with(PART) {
-            std::fs::remove_file(folder.join(name))?;
+        if name.starts_with('.') && name.contains(name_tag) && name.ends_with(PARTIAL_SUFFIX) {
+            std::fs::remove_file(dir.join(name))?;
         }
     }
-    let room = rustix::fs::statvfs(folder)?;
-    let free = room.f_bavail.saturating_mul(room.f_frsize);
-    if free < due {
-        let text = format!("{} has {free} bytes free, but the log needs {due}", folder.display());
+    let stats = rustix::fs::statvfs(dir)?;
+    let free = stats.f_bavail.saturating_mul(stats.f_frsize);
+    if free < needed_bytes {
+        let text =
+            format!("{} has {free} bytes free, but the log needs {needed_bytes}", dir.display());
         return Err(io::Error::new(io::ErrorKind::StorageFull, text));
     }
     File::create(part)
 }
 
-fn piece_write(mut file: File, piece: &[u8]) -> io::Result<File> {
-    file.write_all(piece)?;
+fn write_chunk(mut file: File, chunk: &[u8]) -> io::Result<File> {
+    file.write_all(chunk)?;
     file.sync_data()?;
     Ok(file)
 }
 
 /// Lists the backups of this member and epoch, oldest first.
-fn made(folder: &Path, ours: &str) -> io::Result<Vec<PathBuf>> {
+fn list_backups(dir: &Path, name_tag: &str) -> io::Result<Vec<PathBuf>> {
     let mut all = Vec::new();
-    for entry in std::fs::read_dir(folder)? {
+    for entry in std::fs::read_dir(dir)? {
         let name = entry?.file_name().into_string().unwrap_or_default();
-        let is = |rest: &str| rest.starts_with(ours) && rest.ends_with(ENDING);
+        let is = |rest: &str| rest.starts_with(name_tag) && rest.ends_with(EXTENSION);
         if name
             .split_at_checked(15)
             .is_some_and(|(time, rest)| time.bytes().all(|b| b.is_ascii_digit()) && is(rest))
         {
-            all.push(folder.join(name));
+            all.push(dir.join(name));
         }
     }
     // Sort by the last event, which ends the name, because the log's time may have been set back.
@@ -357,9 +358,9 @@ fn made(folder: &Path, ours: &str) -> io::Result<Vec<PathBuf>> {
 }
 
 /// Removes the oldest backups, but never the one just written.
-fn thin(folder: &Path, ours: &str, keep: usize, newest: &Path) -> io::Result<()> {
-    let all = made(folder, ours)?;
-    let old = all.iter().take(all.len().saturating_sub(keep)).filter(|path| *path != newest);
+fn prune_backups(dir: &Path, name_tag: &str, retain: usize, newest: &Path) -> io::Result<()> {
+    let all = list_backups(dir, name_tag)?;
+    let old = all.iter().take(all.len().saturating_sub(retain)).filter(|path| *path != newest);
     old.map(std::fs::remove_file).try_for_each(|removed| match removed {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
         Ok(()) | Err(_) => Ok(()),

@@ -14,27 +14,27 @@ use crate::service::step_ca::Issued;
 use crate::service::{App, Caller, Output, token};
 use cvlan_core::ca::{CaLearner, CaReplacement, KEY_PURPOSE};
 use cvlan_core::member::MemberCommand;
-use cvlan_core::rules::{HEALTH_LEVEL, timestamp};
+use cvlan_core::rules::{LEVEL_7, timestamp};
 use cvlan_core::system::SystemCommand;
 use cvlan_core::vrouter::VRouterCommand;
 use cvlan_core::{Command, Meta, Rules, State};
 use cvlan_proto::v1::{self, CaPins, CaRecord, CaReplaced};
-use cvlan_raft::{Answer, Head};
+use cvlan_raft::{CommandResponse, Head};
 use http::StatusCode;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
 /// Maximum number of machines, vrouters and controllers listed in a response.
-const NAMED_MAX: usize = 100;
+const LISTED_MAX: usize = 100;
 /// Interval for checking whether a year has passed since the former CA signed its last certificate.
-const LOOK: Duration = Duration::from_secs(3600);
+const RETIRE_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Returns the trusted CAs, and the machines, vrouters and controllers that still depend on the
 /// former CA.
 pub fn status(app: &App, head: &Head<State>) -> Output<v1::CaStatus> {
-    let ca = &head.machine.system.ca;
-    let (count, waiting) = head.machine.ca_waiting(head.time_ms, NAMED_MAX);
+    let ca = &head.state.system.ca;
+    let (count, waiting) = head.state.ca_waiting(head.time_ms, LISTED_MAX);
     let body = v1::CaStatus {
         fingerprint: match ca.fingerprint.is_empty() {
             true => app.security.ca.now().fingerprint(),
@@ -56,8 +56,8 @@ pub(super) fn record(certificate: &[u8]) -> Result<CaRecord, Problem> {
 
 /// Generates a new CA, which signs from now on.
 pub async fn replace(app: &App, caller: &Caller) -> Result<Output<()>, Problem> {
-    app.level_needed(HEALTH_LEVEL)?;
-    let secrets = app.security.cluster_keys.need()?;
+    app.require_level(LEVEL_7)?;
+    let secrets = app.security.cluster_keys.require()?;
     let new = secrets.signer.successor(now_ms()).map_err(Problem::internal)?;
     let key = secrets.cluster.seal(KEY_PURPOSE, bytes(), new.key_pem.as_bytes());
     let event = CaReplaced {
@@ -67,8 +67,8 @@ pub async fn replace(app: &App, caller: &Caller) -> Result<Output<()>, Problem> 
         key: Some(key.map_err(Problem::internal)?),
     };
     let command = SystemCommand::CaReplace(Box::new(CaReplacement { event }));
-    let answer = app.write(caller, Command::System(command)).await?;
-    Ok(app.written(&answer, ()))
+    let response = app.write(caller, Command::System(command)).await?;
+    Ok(app.written(&response, ()))
 }
 
 /// Stops trusting the former CA and deletes the tokens that pin it.
@@ -77,9 +77,9 @@ pub async fn retire(
     caller: &Caller,
     body: v1::CaRetireRequest,
 ) -> Result<Output<()>, Problem> {
-    app.level_needed(HEALTH_LEVEL)?;
-    let answer = retire_former(app, App::meta(caller)?, body.force).await?;
-    Ok(app.written(&answer, ()))
+    app.require_level(LEVEL_7)?;
+    let response = retire_former(app, App::meta(caller)?, body.force).await?;
+    Ok(app.written(&response, ()))
 }
 
 /// [`retire`] for any actor.
@@ -87,9 +87,9 @@ pub(super) async fn retire_former(
     app: &App,
     meta: Meta,
     force: bool,
-) -> Result<Answer<Rules>, Problem> {
-    let replaced_ms = app.log.head().machine.system.ca.former.as_ref().map(|ca| ca.replaced_ms);
-    let answer =
+) -> Result<CommandResponse<Rules>, Problem> {
+    let replaced_ms = app.log.head().state.system.ca.former.as_ref().map(|ca| ca.replaced_ms);
+    let response =
         app.command(meta.clone(), Command::System(SystemCommand::CaRetire { force })).await?;
     // The authority is retired in any case, and no machine can join with these tokens.
     if let Some(replaced_ms) = replaced_ms
@@ -100,7 +100,7 @@ pub(super) async fn retire_former(
             problem.detail
         );
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// Deletes the unused tokens of machines, vrouters and controllers that pin the retired authority.
@@ -113,14 +113,14 @@ async fn revoke_tokens(app: &App, retirement: Meta, replaced_ms: u64) -> Result<
         reason: "its token pins the former certificate authority, which is retired".to_owned(),
         ..Meta::default()
     };
-    let (state, mut removals) = (app.log.head().machine.clone(), Vec::new());
+    let (state, mut removals) = (app.log.head().state.clone(), Vec::new());
     for vrouter in state.vrouters.values() {
         if vrouter.joined.is_none() && vrouter.admission.admitted_ms <= replaced_ms {
             let command = Command::Vrouter(VRouterCommand::Remove { id: vrouter.id });
             removals.push((command, vrouter.revision));
         }
     }
-    for member in state.members.values().filter(|member| !member.is_in()) {
+    for member in state.members.values().filter(|member| !member.has_joined()) {
         if member.admission.as_ref().is_some_and(|admission| admission.admitted_ms <= replaced_ms) {
             let command = Command::Member(MemberCommand::Remove { id: member.id });
             removals.push((command, member.revision));
@@ -135,16 +135,16 @@ async fn revoke_tokens(app: &App, retirement: Meta, replaced_ms: u64) -> Result<
     result
 }
 
-/// The response to a renewal. Call [`learned`] first: it brings the log up to date if the sender names another authority.
+/// The response to a renewal. Call [`record_trust_on_renewal`] first: it brings the log up to date if the sender names another authority.
 ///
 /// An authority that the log lacks was lost by a restore. The response retires it, because no administrator could.
-pub fn renewed(
+pub fn renew_response(
     app: &App,
     secrets: &Secrets,
     body: &v1::RenewRequest,
     issued: Issued,
 ) -> v1::RenewResponse {
-    let mut ca = app.log.head().machine.system.ca.pins();
+    let mut ca = app.log.head().state.system.ca.pins();
     if let Some(named) = &body.ca_fingerprint {
         let own = secrets.signer.ca().fingerprint();
         let pins =
@@ -157,7 +157,7 @@ pub fn renewed(
 }
 
 /// Records that the sender trusts the new CA, if its renewal request says so.
-pub async fn learned(
+pub async fn record_trust_on_renewal(
     app: &App,
     secrets: &Secrets,
     learner: CaLearner,
@@ -165,34 +165,34 @@ pub async fn learned(
 ) -> Result<(), Problem> {
     let Some(named) = &body.ca_fingerprint else { return Ok(()) };
     if *named == secrets.signer.ca().fingerprint() {
-        return note(app, learner).await;
+        return record_trust(app, learner).await;
     }
     // The sender may have learned of the new CA from a member that is ahead of this one.
     app.linearize().await?;
-    if *named != app.log.head().machine.system.ca.fingerprint {
+    if *named != app.log.head().state.system.ca.fingerprint {
         return Ok(());
     }
     let detail = "this controller is still loading the new certificate authority; try again";
-    Err(Problem::later(StatusCode::SERVICE_UNAVAILABLE, "ca_not_ready", detail, 1))
+    Err(Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, "ca_not_ready", detail, 1))
 }
 
-/// Like [`learned`], for a machine or vrouter that joined with a token. The token pins the CA by
+/// Like [`record_trust_on_renewal`], for a machine or vrouter that joined with a token. The token pins the CA by
 /// the SHA-256 of its SubjectPublicKeyInfo.
-pub async fn joined(
+pub async fn record_trust_on_join(
     app: &App,
     secrets: &Secrets,
     learner: CaLearner,
     pin: &[u8],
 ) -> Result<(), Problem> {
     match secrets.signer.ca().spki_sha256() == *pin {
-        true => note(app, learner).await,
+        true => record_trust(app, learner).await,
         false => Ok(()),
     }
 }
 
 /// Records in the log that `learner` no longer needs the former CA.
-pub async fn note(app: &App, learner: CaLearner) -> Result<(), Problem> {
-    if app.log.head().machine.system.ca.former.is_none() {
+pub async fn record_trust(app: &App, learner: CaLearner) -> Result<(), Problem> {
+    if app.log.head().state.system.ca.former.is_none() {
         return Ok(());
     }
     let command = Command::System(SystemCommand::CaLearn { learner });
@@ -200,10 +200,10 @@ pub async fn note(app: &App, learner: CaLearner) -> Result<(), Problem> {
 }
 
 /// Retires the former authority once its last certificate has expired and no program needs it. Runs until it is dropped.
-pub async fn keep(app: Arc<App>) {
+pub async fn run_retirement(app: Arc<App>) {
     loop {
         let head = app.log.head();
-        if app.log.leads() && head.machine.ca_has_ended(head.time_ms) {
+        if app.log.is_leader() && head.state.former_ca_has_expired(head.time_ms) {
             let command = Command::System(SystemCommand::CaRetire { force: false });
             match app.command(Meta::default(), command).await {
                 Ok(_) => tracing::info!("retired the former certificate authority"),
@@ -212,6 +212,6 @@ pub async fn keep(app: Arc<App>) {
                 }
             }
         }
-        sleep(LOOK).await;
+        sleep(RETIRE_CHECK_INTERVAL).await;
     }
 }

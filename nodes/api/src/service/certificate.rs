@@ -10,7 +10,7 @@
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
-use crate::security::ca::{Csr, NODE_MS, key_sha256_of, peer_read};
+use crate::security::ca::{Csr, NODE_LIFETIME_MS, key_sha256_of, peer_read};
 use crate::service::restored_ca::may_have_lost_issuer;
 use crate::service::step_ca::{Holder, issue};
 use crate::service::{App, ca};
@@ -25,58 +25,58 @@ use rustls::pki_types::pem::PemObject;
 pub const GRACE_MS: u64 = 7 * 24 * 3_600_000;
 
 fn invalid(why: &str) -> Problem {
-    let again = "delete the node, remove the machine's state directory (/var/lib/cvlan), and register \
+    let remedy = "delete the node, remove the machine's state directory (/var/lib/cvlan), and register \
          with a new token";
-    Problem::unproven(
+    Problem::unauthorized(
         "certificate_invalid",
-        format!("the certificate {why}; to reconnect, {again}"),
+        format!("the certificate {why}; to reconnect, {remedy}"),
     )
 }
 
 /// Returns the node that holds this DER certificate, if it may connect. The caller has already
 /// verified the issuer. `grace_ms` is the tolerated time since expiry.
-pub async fn holder(app: &App, der: &[u8], grace_ms: u64) -> Result<NodeView, Problem> {
+pub async fn certificate_holder(app: &App, der: &[u8], grace_ms: u64) -> Result<NodeView, Problem> {
     let peer = peer_read(der).ok_or_else(|| invalid("is not a node certificate"))?;
     let now = now_ms();
     if now < peer.not_before_ms {
         let why = "the certificate is not yet valid; check the clocks of this controller and of the one that issued it";
-        return Err(Problem::unproven("certificate_invalid", why));
+        return Err(Problem::unauthorized("certificate_invalid", why));
     }
     if now >= peer.not_after_ms.saturating_add(grace_ms) {
         return Err(invalid("has expired"));
     }
-    let here = match node_view(&app.log.head().machine, peer.node) {
-        Ok(here) => here,
+    let view = match node_view(&app.log.head().state, peer.node) {
+        Ok(view) => view,
         // This error makes a machine drop its peers, so never return it based on possibly stale
         // state.
         Err(_) => {
             app.linearize().await?;
-            node_view(&app.log.head().machine, peer.node)?
+            node_view(&app.log.head().state, peer.node)?
         }
     };
-    if peer.not_before_ms < here.node.certs_valid_from_ms {
+    if peer.not_before_ms < view.node.certs_valid_from_ms {
         return Err(invalid("was revoked"));
     }
-    let registered = here.node.enrolment.as_ref().map(|enrolment| enrolment.csr_key_hash);
+    let registered = view.node.enrolment.as_ref().map(|enrolment| enrolment.csr_key_hash);
     if (registered.is_none() || registered != key_sha256_of(der))
         && app.security.machine_cas.needs_registered_key(der)
     {
         return Err(invalid("does not match the key that this machine registered with"));
     }
-    Ok(here)
+    Ok(view)
 }
 
 /// Returns true if a restore may have lost the issuer of this certificate, and the CSR proves the node's registered key.
 fn is_from_before_restore(app: &App, der: &[u8], csr: &str) -> bool {
     let head = app.log.head();
-    let Some((_, node)) = peer_read(der).and_then(|peer| head.machine.node_find(peer.node)) else {
+    let Some((_, node)) = peer_read(der).and_then(|peer| head.state.node_find(peer.node)) else {
         return false;
     };
-    let presence = head.machine.presence(node.id);
+    let presence = head.state.presence(node.id);
     let offline_since_ms =
         presence.map_or(Some(node.created_ms), |last| (!last.online).then_some(last.since_ms));
     let registered = node.enrolment.as_ref().map(|enrolment| enrolment.csr_key_hash);
-    may_have_lost_issuer(app, NODE_MS + GRACE_MS, offline_since_ms)
+    may_have_lost_issuer(app, NODE_LIFETIME_MS + GRACE_MS, offline_since_ms)
         && Csr::read(csr).is_ok_and(|csr| Some(csr.key_sha256) == registered)
 }
 
@@ -85,20 +85,22 @@ fn is_from_before_restore(app: &App, der: &[u8], csr: &str) -> bool {
 /// add a linearizable read here. Otherwise a partitioned voter could sign a certificate that starts
 /// after the revocation.
 pub async fn renew(app: &App, body: &v1::RenewRequest) -> Result<v1::RenewResponse, Problem> {
-    let secrets = app.security.cluster_keys.need()?;
+    let secrets = app.security.cluster_keys.require()?;
     let der = CertificateDer::from_pem_slice(body.certificate.as_bytes()).ok().filter(|der| {
         app.security.machine_cas.ever_signed(der) || is_from_before_restore(app, der, &body.csr)
     });
     let der = der.ok_or_else(|| invalid("was not issued by this cluster"))?;
-    let node = holder(app, &der, GRACE_MS).await?.node;
+    let node = certificate_holder(app, &der, GRACE_MS).await?.node;
     let csr = Csr::read(&body.csr)?;
-    let enrolment = node.enrolment.as_ref().filter(|e| e.csr_key_hash == csr.key_sha256).ok_or_else(|| {
-        let detail = "the certificate request does not match the key that this machine registered with";
-        Problem::unproven("csr_other_key", detail)
-    })?;
+    let enrolment =
+        node.enrolment.as_ref().filter(|e| e.csr_key_hash == csr.key_sha256).ok_or_else(|| {
+            let detail =
+                "the certificate request does not match the key that this machine registered with";
+            Problem::unauthorized("csr_other_key", detail)
+        })?;
     let (binding, from_ms) = (&enrolment.device_binding, node.certs_valid_from_ms);
     let issued = issue(app, &secrets, Holder::Node { id: node.id, binding, from_ms }, &csr).await?;
     tracing::info!(node = %node.id, "renewed a certificate");
-    ca::learned(app, &secrets, CaLearner::Node(node.id), body).await?;
-    Ok(ca::renewed(app, &secrets, body, issued))
+    ca::record_trust_on_renewal(app, &secrets, CaLearner::Node(node.id), body).await?;
+    Ok(ca::renew_response(app, &secrets, body, issued))
 }

@@ -1,7 +1,7 @@
 //! One end of a chain: a machine, or external addresses with the route or exit node that forwards
 //! to them.
 
-use crate::service::chain_link::{Found, broken, ok, unknown};
+use crate::service::chain_link::{LinkStatus, broken, ok, unknown};
 use crate::service::policy::View;
 use cvlan_core::id::{CvlanId, NodeId};
 use cvlan_core::node::Node;
@@ -23,7 +23,7 @@ pub(super) struct End<'s> {
     /// One of the addresses behind a subnet router.
     pub address: Option<IpAddr>,
     /// The link between the node and the external addresses. `None` for a machine.
-    pub network: Option<Found>,
+    pub network: Option<LinkStatus>,
 }
 
 impl<'s> End<'s> {
@@ -31,7 +31,7 @@ impl<'s> End<'s> {
         Self { node: Some(node), address: None, network: None }
     }
 
-    fn uncarried(network: Found) -> Self {
+    fn unreachable(network: LinkStatus) -> Self {
         Self { node: None, address: None, network: Some(network) }
     }
 }
@@ -65,7 +65,7 @@ impl Addresses<'_> {
     }
 
     fn topology(&self, view: &View) -> Topology {
-        self.cvlan.map(|cvlan| Topology::of(&view.home, cvlan)).unwrap_or_default()
+        self.cvlan.map(|cvlan| Topology::of(&view.tenant, cvlan)).unwrap_or_default()
     }
 
     fn has_internet(&self) -> bool {
@@ -94,7 +94,7 @@ impl Addresses<'_> {
         other: Option<&Node>,
         is_source: bool,
     ) -> Option<End<'s>> {
-        let home = &*view.home;
+        let tenant = &*view.tenant;
         let prefixes = topology.prefixes.keys().filter(|_| !self.has_internet());
         let samples = prefixes.flat_map(|prefix| self.samples(view, prefix));
         let matches: BTreeMap<IpNet, (IpAddr, NodeId)> = samples
@@ -105,19 +105,19 @@ impl Addresses<'_> {
             .collect();
         let count = matches.len();
         let ends = matches.into_iter().filter_map(|(prefix, (address, router))| {
-            let router = &**home.nodes.get(&router)?;
+            let router = &**tenant.nodes.get(&router)?;
             let (route, _) =
-                home.routes_via(router.id).find(|(route, _)| route.prefix == prefix)?;
+                tenant.routes_via(router.id).find(|(route, _)| route.prefix == prefix)?;
             let name = match count {
                 1 => self.name.to_owned(),
                 _ => format!("part of {}", self.name),
             };
-            let network = route_link(home, &name, (router, route), is_source);
+            let network = route_link(tenant, &name, (router, route), is_source);
             Some(End { node: Some(router), address: Some(address), network: Some(network) })
         });
         ends.min_by_key(|end| {
             let is_local = end.node.zip(other).is_some_and(|(router, other)| router.id == other.id);
-            (is_local, !end.network.as_ref().is_some_and(Found::is_broken))
+            (is_local, !end.network.as_ref().is_some_and(LinkStatus::is_broken))
         })
     }
 
@@ -129,15 +129,15 @@ impl Addresses<'_> {
         sender: Option<&Node>,
         open_exits: &[NodeId],
     ) -> Option<End<'s>> {
-        let (home, name, sender) = (&*view.home, self.name, sender?);
+        let (tenant, name, sender) = (&*view.tenant, self.name, sender?);
         let is_all = self.selector.0.iter().all(|term| view.policy.prefixes(term).is_empty());
         let is_public = |default: &IpNet| {
             is_all || self.samples(view, default).into_iter().any(|at| topology.is_internet(at))
         };
         let exits = topology.exits.iter().filter(|(all, id)| *id != sender.id && is_public(all));
         let exits = exits.filter_map(|(default, id)| {
-            let (route, _) = home.routes_via(*id).find(|(route, _)| route.prefix == *default)?;
-            Some((&**home.nodes.get(id)?, route.to_proto(home).fault))
+            let (route, _) = tenant.routes_via(*id).find(|(route, _)| route.prefix == *default)?;
+            Some((&**tenant.nodes.get(id)?, route.to_proto(tenant).fault))
         });
         let chosen = sender.details.exit();
         let (exit, fault) = exits.min_by_key(|(exit, fault)| {
@@ -146,7 +146,7 @@ impl Addresses<'_> {
         let (from, via) = (&sender.name, &exit.name);
         if sender.enrolment.is_none() && chosen != Some(exit.id) {
             let text = format!("{from} has no exit node that forwards to {name}");
-            return Some(End::uncarried(match sender.reached {
+            return Some(End::unreachable(match sender.reached {
                 Reached::AsGateway => broken(text, "use the site's own internet connection"),
                 _ => {
                     broken(text, format!("choose one: `cvlanctl node update {from} --exit {via}`"))
@@ -171,12 +171,12 @@ impl Addresses<'_> {
     }
 
     fn unrouted<'s>(&self, view: &'s View) -> End<'s> {
-        let (home, name) = (&*view.home, self.name);
+        let (tenant, name) = (&*view.tenant, self.name);
         let routes =
-            home.routes.values().filter(|route| self.cvlan.is_none_or(|id| id == route.cvlan));
-        let mut offers = routes.filter(|route| route.waits && route.is_network());
+            tenant.routes.values().filter(|route| self.cvlan.is_none_or(|id| id == route.cvlan));
+        let mut offers = routes.filter(|route| route.awaits_approval && route.is_network());
         let offer = offers.find(|route| !self.samples(view, &route.prefix).is_empty());
-        End::uncarried(match offer.map(|route| route.to_proto(home)) {
+        End::unreachable(match offer.map(|route| route.to_proto(tenant)) {
             Some(offer) => broken(
                 format!("the route to {} via {} is not approved", offer.prefix, offer.via),
                 format!(
@@ -198,14 +198,14 @@ impl Addresses<'_> {
 
 /// The link between a subnet router and the addresses called `name`.
 fn route_link(
-    home: &TenantState,
+    tenant: &TenantState,
     name: &str,
     (router, route): (&Node, &Route),
     is_source: bool,
-) -> Found {
-    let (via, shown) = (&router.name, route.to_proto(home));
-    let prefix = &shown.prefix;
-    if let Some(fault) = shown.fault {
+) -> LinkStatus {
+    let (via, route_info) = (&router.name, route.to_proto(tenant));
+    let prefix = &route_info.prefix;
+    if let Some(fault) = route_info.fault {
         let text = format!("{via} cannot reach {prefix}: {}", fault.code.replace('_', " "));
         return broken(text, fault.detail);
     }
@@ -215,13 +215,13 @@ fn route_link(
             format!("enable it: `cvlanctl node enable {via}`"),
         );
     }
-    if let Some(site) = home.sites.values().find(|it| it.route == route.id && !it.is_connected) {
+    if let Some(site) = tenant.sites.values().find(|it| it.route == route.id && !it.is_connected) {
         return broken(
             format!("{name} is at the site {}, whose IPsec tunnel is down", site.name),
             format!("start the tunnel on the site's router, {}", site.remote),
         );
     }
-    if is_source && !shown.inbound {
+    if is_source && !route_info.inbound {
         return broken(
             format!("{name} is behind {via}, whose route to {prefix} allows only replies"),
             format!(

@@ -7,25 +7,25 @@ const BROKEN: &str = "broken";
 const UNKNOWN: &str = "unknown";
 
 /// The status of a link, without its kind.
-pub(super) struct Found {
+pub(super) struct LinkStatus {
     state: &'static str,
     text: String,
     remedy: String,
 }
 
-pub(super) fn ok(text: impl Into<String>) -> Found {
-    Found { state: OK, text: text.into(), remedy: String::new() }
+pub(super) fn ok(text: impl Into<String>) -> LinkStatus {
+    LinkStatus { state: OK, text: text.into(), remedy: String::new() }
 }
 
-pub(super) fn unknown(text: impl Into<String>) -> Found {
-    Found { state: UNKNOWN, text: text.into(), remedy: String::new() }
+pub(super) fn unknown(text: impl Into<String>) -> LinkStatus {
+    LinkStatus { state: UNKNOWN, text: text.into(), remedy: String::new() }
 }
 
-pub(super) fn broken(text: impl Into<String>, remedy: impl Into<String>) -> Found {
-    Found { state: BROKEN, text: text.into(), remedy: remedy.into() }
+pub(super) fn broken(text: impl Into<String>, remedy: impl Into<String>) -> LinkStatus {
+    LinkStatus { state: BROKEN, text: text.into(), remedy: remedy.into() }
 }
 
-impl Found {
+impl LinkStatus {
     pub fn is_broken(&self) -> bool {
         self.state == BROKEN
     }

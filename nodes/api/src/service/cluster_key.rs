@@ -12,7 +12,7 @@ use crate::service::{App, Caller, Output};
 use cvlan_core::ca::KEY_PURPOSE;
 use cvlan_core::cluster_key::{KeyReplacement, SecretOf};
 use cvlan_core::id::MemberId;
-use cvlan_core::rules::HEALTH_LEVEL;
+use cvlan_core::rules::LEVEL_7;
 use cvlan_core::seal::{ClusterKey, SealError};
 use cvlan_core::system::SystemCommand;
 use cvlan_core::{Command, State};
@@ -21,55 +21,55 @@ use http::StatusCode;
 
 /// Generates a new cluster key and reseals all of the log's secrets under it.
 pub async fn replace(app: &App, caller: &Caller) -> Result<Output<()>, Problem> {
-    app.level_needed(HEALTH_LEVEL)?;
+    app.require_level(LEVEL_7)?;
     app.linearize().await?;
     let new = app.security.cluster_keys.next();
     let (cluster_keys, keys) = (app.security.cluster_keys.clone(), app.security.keys.clone());
     let own = new.clone();
-    let kept = tokio::task::spawn_blocking(move || cluster_keys.other_keep(&keys, own));
-    kept.await.map_err(Problem::internal)??;
-    hand_round(app, &new).await?;
+    let stored = tokio::task::spawn_blocking(move || cluster_keys.store_additional_key(&keys, own));
+    stored.await.map_err(Problem::internal)??;
+    distribute_key(app, &new).await?;
 
-    let former = app.security.cluster_keys.need_voting(&app.log)?;
-    let event = sealed_anew(&app.log.head().machine, &former.cluster, &new);
+    let former = app.security.cluster_keys.require_voter(&app.log)?;
+    let event = reseal_secrets(&app.log.head().state, &former.cluster, &new);
     let event = event.map_err(Problem::internal)?;
     let command = SystemCommand::KeyReplace(Box::new(KeyReplacement { event }));
-    let answer = app.write(caller, Command::System(command)).await?;
+    let response = app.write(caller, Command::System(command)).await?;
     // Another cluster member may have become a voter meanwhile.
-    if let Err(problem) = hand_round(app, &new).await {
+    if let Err(problem) = distribute_key(app, &new).await {
         tracing::warn!(detail = %problem.detail, "the cluster key was replaced");
     }
-    Ok(app.written(&answer, ()))
+    Ok(app.written(&response, ()))
 }
 
 /// Sends the key to all other voters.
-async fn hand_round(app: &App, new: &ClusterKey) -> Result<(), Problem> {
+async fn distribute_key(app: &App, new: &ClusterKey) -> Result<(), Problem> {
     app.peers.voters.next_key(new).await.map_err(|(id, why)| {
         let head = app.log.head();
-        let name = head.machine.members.get(&MemberId(id)).map(|member| member.name.to_string());
+        let name = head.state.members.get(&MemberId(id)).map(|member| member.name.to_string());
         let detail = format!(
             "controller {} is a voter and has not accepted the new cluster key: {why}; start it \
              or remove it from the cluster, then try again",
             name.unwrap_or_else(|| id.to_string())
         );
-        Problem::later(StatusCode::SERVICE_UNAVAILABLE, "voter_needed", detail, 2)
+        Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, "voter_needed", detail, 2)
     })
 }
 
 /// Reseals all secrets in the state under the new key. User sessions get a new JWT key.
-fn sealed_anew(
+fn reseal_secrets(
     state: &State,
     former: &ClusterKey,
     new: &ClusterKey,
 ) -> Result<ClusterKeyReplaced, SealError> {
-    let again =
+    let reseal =
         |purpose: &str, sealed: &Sealed| new.seal(purpose, bytes(), &former.open(purpose, sealed)?);
     let secret = |(of, tenant, id, sealed): (SecretOf, _, uuid::Uuid, &Sealed)| {
         let purpose = match of {
             SecretOf::SigningKey => purpose::SIGNING_SEED,
             SecretOf::Site => purpose::SITE_SECRET,
         };
-        let secret = Some(again(purpose, sealed)?);
+        let secret = Some(reseal(purpose, sealed)?);
         Ok(TenantSecret {
             tenant_id: cvlan_core::id::TenantId::text(&tenant),
             id: id.to_string(),
@@ -80,12 +80,12 @@ fn sealed_anew(
     let has_ca_key = !system.ca.fingerprint.is_empty();
     Ok(ClusterKeyReplaced {
         former_key_id: system.challenge_key.key_id.clone(),
-        challenge_key: Some(again(purpose::CHALLENGE, &system.challenge_key)?),
+        challenge_key: Some(reseal(purpose::CHALLENGE, &system.challenge_key)?),
         jwt_key: Some(JwtKey {
             kid: hex::encode(bytes::<4>()),
             secret: Some(new.seal(purpose::JWT, bytes(), &bytes::<32>())?),
         }),
-        ca_key: has_ca_key.then(|| again(KEY_PURPOSE, &system.ca.key)).transpose()?,
+        ca_key: has_ca_key.then(|| reseal(KEY_PURPOSE, &system.ca.key)).transpose()?,
         secrets: state.tenant_secrets().map(secret).collect::<Result<_, SealError>>()?,
     })
 }

@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 type Listed = Result<Output<v1::ConsequenceList>, Problem>;
 
 fn empty(head: &Head<State>) -> Consequences<'_> {
-    Consequences::new(&head.machine, present_ms(head.time_ms, now_ms()))
+    Consequences::new(&head.state, present_ms(head.time_ms, now_ms()))
 }
 
 fn list(
@@ -35,7 +35,7 @@ fn list(
 /// The consequences of deleting or disabling nodes.
 pub fn of_nodes(
     head: &Head<State>,
-    home: &TenantState,
+    tenant: &TenantState,
     body: v1::NodeConsequencesRequest,
 ) -> Listed {
     let count = body.nodes.len();
@@ -43,42 +43,42 @@ pub fn of_nodes(
         let detail = format!("{count} nodes given; a request accepts 1 to {NODES_CHANGED_MAX}");
         return Err(Problem::invalid("nodes_count", detail));
     }
-    let ids = body.nodes.iter().map(|name| node::find(home, name).map(|node| node.id));
+    let ids = body.nodes.iter().map(|name| node::find(tenant, name).map(|node| node.id));
     let ids = ids.collect::<Result<BTreeSet<_>, _>>()?;
     Ok(list(head, |found| match body.disable {
-        true => found.disable_nodes(home, &ids),
-        false => found.delete_nodes(home, &ids),
+        true => found.disable_nodes(tenant, &ids),
+        false => found.delete_nodes(tenant, &ids),
     }))
 }
 
 /// The consequences of deleting a CVLAN with all its nodes.
-pub fn of_cvlan(head: &Head<State>, home: &TenantState, name: &str) -> Listed {
-    let cvlan = &cvlan::find(home, name)?.record;
-    Ok(list(head, |found| found.delete_cvlan(home, cvlan)))
+pub fn of_cvlan(head: &Head<State>, tenant: &TenantState, name: &str) -> Listed {
+    let cvlan = &cvlan::find(tenant, name)?.record;
+    Ok(list(head, |found| found.delete_cvlan(tenant, cvlan)))
 }
 
-pub fn of_gateway(head: &Head<State>, home: &TenantState, name: &str) -> Listed {
-    let cvlan = &cvlan::find(home, name)?.record;
-    let gateway = home.gateways.get(&cvlan.id).ok_or_else(|| no_gateway(&cvlan.name))?;
-    Ok(list(head, |found| found.delete_gateway(home, gateway)))
+pub fn of_gateway(head: &Head<State>, tenant: &TenantState, name: &str) -> Listed {
+    let cvlan = &cvlan::find(tenant, name)?.record;
+    let gateway = tenant.gateways.get(&cvlan.id).ok_or_else(|| no_gateway(&cvlan.name))?;
+    Ok(list(head, |found| found.delete_gateway(tenant, gateway)))
 }
 
-pub fn of_group(head: &Head<State>, home: &TenantState, name: &str) -> Listed {
-    let id = group::find(home, name)?.id;
-    Ok(list(head, |found| found.delete_group(home, id)))
+pub fn of_group(head: &Head<State>, tenant: &TenantState, name: &str) -> Listed {
+    let id = group::find(tenant, name)?.id;
+    Ok(list(head, |found| found.delete_group(tenant, id)))
 }
 
-pub fn of_route(head: &Head<State>, home: &TenantState, name: &str) -> Listed {
-    let route = route::find(home, name)?;
-    Ok(list(head, |found| found.delete_route(home, route)))
+pub fn of_route(head: &Head<State>, tenant: &TenantState, name: &str) -> Listed {
+    let route = route::find(tenant, name)?;
+    Ok(list(head, |found| found.delete_route(tenant, route)))
 }
 
-pub fn of_tenant(head: &Head<State>, home: &TenantState) -> Output<v1::ConsequenceList> {
-    list(head, |found| found.delete_tenant(home))
+pub fn of_tenant(head: &Head<State>, tenant: &TenantState) -> Output<v1::ConsequenceList> {
+    list(head, |found| found.delete_tenant(tenant))
 }
 
 pub fn of_vrouter(head: &Head<State>, name: &str) -> Listed {
-    let id = head.machine.vrouter_find(name).ok_or_else(vrouter_unknown)?.id;
+    let id = head.state.vrouter_find(name).ok_or_else(vrouter_unknown)?.id;
     Ok(list(head, |found| found.delete_vrouter(id)))
 }
 
@@ -92,14 +92,14 @@ pub async fn of_user(
     name: &str,
 ) -> Listed {
     let mut found = empty(head);
-    let creator = match user::find(&head.machine, tenant, name) {
+    let creator = match user::find(&head.state, tenant, name) {
         Ok(user) => {
             found.delete_user(user);
             Some(Key::User(tenant, user.id))
         }
         Err(_) => lineage::recorded(app, Key::User(tenant, UserId::of(name))).await?,
     };
-    lineage::list(app, caller, head, creator.ok_or_else(user::unknown)?, found).await
+    lineage::list(app, caller, head, creator.ok_or_else(user::user_not_found)?, found).await
 }
 
 /// The consequences of deleting an API key, which may already be deleted. A nil tenant means a
@@ -111,7 +111,7 @@ pub async fn of_api_key(
     tenant: TenantId,
     name: &str,
 ) -> Listed {
-    let creator = match head.machine.api_keys.find(tenant, name) {
+    let creator = match head.state.api_keys.find(tenant, name) {
         Some(key) => Some(Key::ApiKey(tenant, key.id)),
         None => lineage::recorded(app, Key::ApiKey(tenant, ApiKeyId::of(name))).await?,
     };

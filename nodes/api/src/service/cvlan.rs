@@ -3,7 +3,7 @@
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::{bytes, uuid_sorted};
-use crate::service::list::Wanted;
+use crate::service::list::ListRequest;
 use crate::service::{App, Caller, Output};
 use cvlan_core::cvlan::{CvlanCommand, cvlan_unknown};
 use cvlan_core::id::{CvlanId, TenantId};
@@ -15,35 +15,35 @@ use cvlan_raft::Head;
 /// Lists one page of the tenant's CVLANs.
 pub async fn list(
     app: &App,
-    home: &TenantState,
-    wanted: &Wanted,
+    tenant: &TenantState,
+    request: &ListRequest,
 ) -> Result<Output<v1::CvlanList>, Problem> {
-    let (tenant, query) = (home.record.id, wanted.query(Some(home))?);
-    let page = app.page(wanted, move |v| v.cvlans(tenant, &query)).await?;
+    let (tenant, query) = (tenant.record.id, request.query(Some(tenant))?);
+    let page = app.page(request, move |v| v.cvlans(tenant, &query)).await?;
     Ok(page.map(|p| v1::CvlanList { items: p.items, next_cursor: p.next_cursor }))
 }
 
-pub(super) fn find<'a>(home: &'a TenantState, name: &str) -> Result<&'a CvlanState, Problem> {
-    Ok(home.cvlan_find(name).ok_or_else(cvlan_unknown)?)
+pub(super) fn find<'a>(tenant: &'a TenantState, name: &str) -> Result<&'a CvlanState, Problem> {
+    Ok(tenant.cvlan_find(name).ok_or_else(cvlan_unknown)?)
 }
 
 /// Gets a CVLAN by id or exact name.
 pub fn get(
     head: &Head<State>,
-    home: &TenantState,
+    tenant: &TenantState,
     name: &str,
 ) -> Result<Output<v1::Cvlan>, Problem> {
-    let cvlan = find(home, name)?;
+    let cvlan = find(tenant, name)?;
     Ok(Output::read(head, cvlan.to_proto()).revision(cvlan.record.revision.0))
 }
 
 pub async fn create(
     app: &App,
     caller: &Caller,
-    home: &TenantState,
+    tenant: &TenantState,
     body: v1::CvlanCreateRequest,
 ) -> Result<Output<v1::Cvlan>, Problem> {
-    let (tenant, id) = (home.record.id, CvlanId(uuid_sorted(now_ms())));
+    let (tenant, id) = (tenant.record.id, CvlanId(uuid_sorted(now_ms())));
     let v1::CvlanCreateRequest { name, ipv4_cidr, ipv6_cidr } = body;
     let command = CvlanCommand::Create {
         tenant,
@@ -60,11 +60,11 @@ pub async fn create(
 pub async fn update(
     app: &App,
     caller: &Caller,
-    home: &TenantState,
+    tenant: &TenantState,
     name: &str,
     body: v1::CvlanUpdateRequest,
 ) -> Result<Output<v1::Cvlan>, Problem> {
-    let (tenant, id) = (home.record.id, find(home, name)?.record.id);
+    let (tenant, id) = (tenant.record.id, find(tenant, name)?.record.id);
     read_after_write(app, caller, tenant, id, CvlanCommand::Update { tenant, id, name: body.name })
         .await
 }
@@ -73,12 +73,12 @@ pub async fn update(
 pub async fn delete(
     app: &App,
     caller: &Caller,
-    home: &TenantState,
+    tenant: &TenantState,
     name: &str,
 ) -> Result<Output<()>, Problem> {
-    let (tenant, id) = (home.record.id, find(home, name)?.record.id);
-    let answer = app.write(caller, Command::Cvlan(CvlanCommand::Delete { tenant, id })).await?;
-    Ok(app.written(&answer, ()))
+    let (tenant, id) = (tenant.record.id, find(tenant, name)?.record.id);
+    let response = app.write(caller, Command::Cvlan(CvlanCommand::Delete { tenant, id })).await?;
+    Ok(app.written(&response, ()))
 }
 
 async fn read_after_write(
@@ -88,13 +88,13 @@ async fn read_after_write(
     id: CvlanId,
     command: CvlanCommand,
 ) -> Result<Output<v1::Cvlan>, Problem> {
-    let answer = app.write(caller, Command::Cvlan(command)).await?;
+    let response = app.write(caller, Command::Cvlan(command)).await?;
     let head = app.log.head();
     let cvlan = head
-        .machine
+        .state
         .tenants
         .get(&tenant)
         .and_then(|t| t.cvlans.get(&id))
         .ok_or_else(cvlan_unknown)?;
-    Ok(app.written(&answer, cvlan.to_proto()).revision(cvlan.record.revision.0))
+    Ok(app.written(&response, cvlan.to_proto()).revision(cvlan.record.revision.0))
 }

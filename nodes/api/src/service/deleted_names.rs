@@ -24,18 +24,18 @@ pub async fn list(
     app: &App,
     caller: &Caller,
     head: &Head<State>,
-    home: &TenantState,
+    tenant: &TenantState,
 ) -> Result<Output<v1::DeletedNameList>, Problem> {
-    let (state, policy) = (&head.machine, home.policy());
+    let (state, policy) = (&head.state, tenant.policy());
     let shows_users =
-        permit(state, &caller.actor(), Permission::PeopleRead, home.record.id).is_ok();
+        permit(state, &caller.actor(), Permission::UsersRead, tenant.record.id).is_ok();
     let mut deleted = BTreeMap::new();
     let rules = policy.rules.values().map(|rule| &rule.pairs);
     for pairs in rules.chain(policy.tests.iter().map(|test| &test.pairs)) {
         for term in pairs.terms() {
             let id = match term {
-                Term::Node(id) if !home.nodes.contains_key(id) => id.0,
-                Term::Cvlan(id) if !home.cvlans.contains_key(id) => id.0,
+                Term::Node(id) if !tenant.nodes.contains_key(id) => id.0,
+                Term::Cvlan(id) if !tenant.cvlans.contains_key(id) => id.0,
                 Term::User(id) if shows_users && !state.users.contains_key(id) => id.0,
                 _ => continue,
             };
@@ -54,9 +54,9 @@ pub async fn list(
 
 async fn last_name(app: &App, caller: &Caller, id: Uuid) -> Result<Option<String>, Problem> {
     let namings =
-        app.read_view(caller.session.home(), move |views| views.namings(id, Seq(u64::MAX)));
+        app.read_view(caller.session.tenant(), move |views| views.name_events(id, Seq(u64::MAX)));
     for seq in namings.await? {
-        if let Some((_, name)) = app.kept_event(seq).await?.as_ref().and_then(name_in) {
+        if let Some((_, name)) = app.retained_event(seq).await?.as_ref().and_then(name_in) {
             return Ok(Some(name.to_owned()));
         }
     }

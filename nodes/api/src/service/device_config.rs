@@ -26,7 +26,7 @@ pub fn render(
 ) -> Result<Output<v1::DeviceFile>, Problem> {
     let options =
         FileOptions { no_dns: params.flag("noDns")?, ipv4_only: params.flag("ipv4Only")? };
-    let source = FileSource::of(&head.machine, tenant, node::find(tenant, name)?)?;
+    let source = FileSource::of(&head.state, tenant, node::find(tenant, name)?)?;
     Ok(Output::read(head, source.render(options)))
 }
 
@@ -35,36 +35,37 @@ pub fn render(
 pub async fn issue(
     app: &App,
     caller: &Caller,
-    home: &TenantState,
+    tenant: &TenantState,
     name: &str,
     request: v1::NodeConfigRequest,
 ) -> Result<Output<v1::Node>, Problem> {
-    app.level_needed(LEVEL_8)?;
-    let (tenant, id) = (home.record.id, node::find(home, name)?.id);
+    app.require_level(LEVEL_8)?;
+    let (tenant, id) = (tenant.record.id, node::find(tenant, name)?.id);
     let wg_key = request.wg_public_key.as_deref().map(node::wg_key).transpose()?;
     let config = {
         // A member that lags would record an older file than the client renders.
         let head = app.newest_head().await?;
-        let (home, device) = head.machine.node_find(id).ok_or_else(node_unknown)?;
-        Configs::new(&head.machine, home).wanted(device, request.no_dns, request.ipv4_only)?
+        let (tenant, device) = head.state.node_find(id).ok_or_else(node_unknown)?;
+        Configs::new(&head.state, tenant).desired(device, request.no_dns, request.ipv4_only)?
     };
     let command = NodeCommand::IssueConfig(Box::new(IssueConfig { tenant, id, config, wg_key }));
-    let answer = app.write(caller, Command::Node(command)).await?;
+    let response = app.write(caller, Command::Node(command)).await?;
     let head = app.log.head();
-    let (_, device) = head.machine.node_find(id).ok_or_else(node_unknown)?;
-    Ok(app.written(&answer, node::proto(app, device)).revision(device.revision.0))
+    let (_, device) = head.state.node_find(id).ok_or_else(node_unknown)?;
+    Ok(app.written(&response, node::proto(app, device)).revision(device.revision.0))
 }
 
 /// The active devices of a CVLAN whose file is outdated or not on record.
 pub fn summary(
     head: &Head<State>,
-    home: &TenantState,
+    tenant: &TenantState,
     cvlan: &str,
 ) -> Result<Output<v1::DeviceConfigSummary>, Problem> {
-    let cvlan = home.cvlan_find(cvlan).ok_or_else(cvlan_unknown)?.record.id;
-    let mut configs = Configs::new(&head.machine, home);
+    let cvlan = tenant.cvlan_find(cvlan).ok_or_else(cvlan_unknown)?.record.id;
+    let mut configs = Configs::new(&head.state, tenant);
     let mut summary = v1::DeviceConfigSummary::default();
-    for node in home.nodes.values().filter(|it| it.cvlan == cvlan && it.status == Status::Active) {
+    for node in tenant.nodes.values().filter(|it| it.cvlan == cvlan && it.status == Status::Active)
+    {
         let (count, names) = match configs.state_of(node) {
             Some(ConfigState::Outdated(_)) => (&mut summary.outdated_count, &mut summary.outdated),
             Some(ConfigState::Unknown) => (&mut summary.unknown_count, &mut summary.unknown),
@@ -89,7 +90,7 @@ pub(super) struct Finding {
 /// Checks the file of `device` for a connection with `peer`, or with an `address` behind that peer.
 pub(super) fn check_connection(
     state: &State,
-    home: &TenantState,
+    tenant: &TenantState,
     device: &Node,
     (peer, address): (&Node, Option<IpAddr>),
 ) -> Option<Finding> {
@@ -99,7 +100,7 @@ pub(super) fn check_connection(
          If {name} already has a current file, record that with `cvlanctl node config {name} --mark-current`"
     );
     let is_direct = device.reached == Reached::Directly;
-    let found = Configs::new(state, home).state_of(device)?;
+    let found = Configs::new(state, tenant).state_of(device)?;
     let ConfigState::Outdated(changes) = &found else {
         let matters = found == ConfigState::Unknown && (!is_direct || address.is_some());
         let text =
@@ -108,16 +109,18 @@ pub(super) fn check_connection(
     };
     let issued = device.details.config();
     // A handshake with the gateway proves that the file has its key and a working endpoint.
-    let is_online = state.device_presence(home, device).online;
+    let is_online = state.device_presence(tenant, device).online;
     let stops_tunnel = |change: &Change| match change {
         Change::Key => true,
         Change::Gateway | Change::GatewayKey | Change::GatewayEndpoint => !is_online,
         Change::Routes | Change::Exit | Change::Dns | Change::Peers | Change::Interface => false,
     };
     let next_hop = match peer.reached {
-        Reached::ThroughGateway => {
-            home.gateways.get(&peer.cvlan).and_then(|it| home.nodes.get(&it.node?)).map(|it| &**it)
-        }
+        Reached::ThroughGateway => tenant
+            .gateways
+            .get(&peer.cvlan)
+            .and_then(|it| tenant.nodes.get(&it.node?))
+            .map(|it| &**it),
         Reached::Directly | Reached::AsGateway => Some(peer),
     };
     let is_newer =

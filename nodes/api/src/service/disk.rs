@@ -2,7 +2,7 @@
 //! of space, lists, probes, metrics and the process log all report it.
 
 use crate::base::blocking::blocking;
-use crate::base::disk::{DISK_FULL, Room, is_full};
+use crate::base::disk::{DISK_FULL, DiskSpace, is_full};
 use crate::base::problem::Problem;
 use crate::service::App;
 use http::StatusCode;
@@ -13,9 +13,9 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 use tokio::time::sleep;
 
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Size of the probe write, in bytes. An exceeded quota is detectable only by writing.
-const PROBE: usize = 64 << 10;
+const PROBE_BYTES: usize = 64 << 10;
 /// The probe file, which is removed immediately.
 const PROBE_FILE: &str = ".room";
 
@@ -34,7 +34,7 @@ impl App {
             "{DISK_FULL}: this controller's lists are stale until its data directory has free \
              space"
         );
-        Problem::later(StatusCode::SERVICE_UNAVAILABLE, "disk_full", detail, 5)
+        Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, "disk_full", detail, 5)
     }
 }
 
@@ -42,35 +42,35 @@ impl App {
 pub async fn watch(app: Arc<App>) {
     loop {
         let behind = app.views.checkpoint() != app.log.head().checkpoint();
-        let folder = app.site.data.clone();
+        let dir = app.site.data.clone();
         let found = blocking(move || {
-            let room = Room::of(&folder);
+            let space = DiskSpace::of(&dir);
             // If free space cannot be queried, a probe write reveals the cause.
-            let has_room = room.is_none_or(Room::is_enough);
-            Ok((room, !has_room || (behind && !takes_more(&folder))))
+            let has_space = space.is_none_or(DiskSpace::is_enough);
+            Ok((space, !has_space || (behind && !accepts_writes(&dir))))
         });
-        if let Ok((room, full)) = found.await {
-            note(&app, room, full);
+        if let Ok((space, full)) = found.await {
+            record_space(&app, space, full);
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-fn note(app: &App, room: Option<Room>, full: bool) {
-    *app.lifecycle.disk_room.lock().unwrap_or_else(PoisonError::into_inner) = room;
+fn record_space(app: &App, space: Option<DiskSpace>, full: bool) {
+    *app.lifecycle.disk_space.lock().unwrap_or_else(PoisonError::into_inner) = space;
     if app.lifecycle.disk_full.swap(full, Relaxed) != full {
-        let folder = app.site.data.display();
+        let dir = app.site.data.display();
         match full {
-            true => tracing::error!(%folder, "{DISK_FULL}: free up space in the data directory"),
-            false => tracing::info!(%folder, "the disk has free space again"),
+            true => tracing::error!(%dir, "{DISK_FULL}: free up space in the data directory"),
+            false => tracing::info!(%dir, "the disk has free space again"),
         }
     }
 }
 
 /// Probes with a small write after another write has failed. Returns false if the disk is full.
-fn takes_more(folder: &Path) -> bool {
-    let path = folder.join(PROBE_FILE);
-    let written = std::fs::write(&path, vec![0; PROBE]);
+fn accepts_writes(dir: &Path) -> bool {
+    let path = dir.join(PROBE_FILE);
+    let written = std::fs::write(&path, vec![0; PROBE_BYTES]);
     let _ = std::fs::remove_file(&path);
     !written.is_err_and(|error: io::Error| is_full(&error))
 }

@@ -75,14 +75,14 @@ pub enum Holder {
 pub fn is_contested(app: &App, node: NodeId) -> bool {
     let head = app.log.head();
     app.streams.liveness(node).is_some_and(|holder| holder.can_probe())
-        || other_member(app, &head.machine, node).is_some()
-        || has_fault(&head.machine, node)
+        || other_member(app, &head.state, node).is_some()
+        || has_fault(&head.state, node)
 }
 
 /// Decides whether the newcomer may sync. Without proof it is admitted, unless it was rejected
 /// before.
 pub async fn decide(app: &App, newcomer: &Newcomer) -> Admission {
-    let was_refused = !newcomer.has_map && has_fault(&app.log.head().machine, newcomer.node);
+    let was_refused = !newcomer.has_map && has_fault(&app.log.head().state, newcomer.node);
     let mut holder = probe(app, newcomer, Duration::ZERO).await;
     if was_refused && holder == Holder::Absent {
         sleep(TAKEOVER_DELAY).await;
@@ -116,21 +116,21 @@ async fn probe(app: &App, newcomer: &Newcomer, waited: Duration) -> Holder {
         age_ms: (newcomer.age + waited).as_millis() as u64 + 1,
         has_map: newcomer.has_map,
     };
-    let Some(member) = other_member(app, &app.log.head().machine, newcomer.node) else {
+    let Some(member) = other_member(app, &app.log.head().state, newcomer.node) else {
         return probe_here(app, &request).await;
     };
     request.age_ms += TRANSIT_MARGIN.as_millis() as u64;
-    let asked = app.peers.voters.ask_member(member, Kind::IdentityProbe(request));
-    let body = timeout(REMOTE_TIMEOUT, asked).await.ok().flatten().map(|reply| reply.body);
-    let known = [Holder::Absent, Holder::Recent, Holder::Distinct];
-    let found = known.into_iter().find(|holder| body.as_deref() == Some(&[*holder as u8][..]));
+    let request_sent = app.peers.voters.request_member(member, Kind::IdentityProbe(request));
+    let body = timeout(REMOTE_TIMEOUT, request_sent).await.ok().flatten().map(|reply| reply.body);
+    let candidates = [Holder::Absent, Holder::Recent, Holder::Distinct];
+    let found = candidates.into_iter().find(|holder| body.as_deref() == Some(&[*holder as u8][..]));
     found.unwrap_or(Holder::Unknown)
 }
 
 /// Probes the node's stream at this member. If the newcomer is a clone, that stream gets the fault.
 pub async fn probe_here(app: &App, request: &IdentityProbe) -> Holder {
     let node = NodeId::of(&request.node_id);
-    let tenant = app.log.head().machine.node_tenant(node);
+    let tenant = app.log.head().state.node_tenant(node);
     let Some((holder, tenant)) = app.streams.liveness(node).zip(tenant) else {
         return Holder::Absent;
     };

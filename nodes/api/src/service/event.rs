@@ -2,16 +2,16 @@
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
-use crate::cluster::views::WAIT;
+use crate::cluster::views::WAIT_TIMEOUT;
 use crate::security::auth::Session;
 use crate::service::list::Params;
 use crate::service::{App, Caller, Output};
 use cvlan_core::Rules;
 use cvlan_core::access::{Permission, allowed};
 use cvlan_core::id::{Checkpoint, MemberId, Seq, TenantId};
-use cvlan_core::machine::{Machine, present_ms};
+use cvlan_core::machine::{StateMachine, present_ms};
 use cvlan_core::presence::transitions;
-use cvlan_core::redact::show;
+use cvlan_core::redact::prepare_for_output;
 use cvlan_core::rules::{NOUNS, tenant_of};
 use cvlan_projections::AuditQuery;
 use cvlan_proto::v1::Event;
@@ -69,13 +69,13 @@ impl EventQuery {
         }
         let id = params.get("id").map(|id| {
             let number = || id.parse().map(MemberId::uuid);
-            let wrong = |_| {
+            let invalid = |_| {
                 Problem::invalid(
                     "query_invalid",
                     format!("id = {id:?} is neither a UUID nor a cluster member id"),
                 )
             };
-            Uuid::parse_str(id).or_else(|_| number()).map_err(wrong)
+            Uuid::parse_str(id).or_else(|_| number()).map_err(invalid)
         });
         Ok(Self {
             from: Seq(params.number("from", 1)?.max(1)),
@@ -104,22 +104,22 @@ impl EventQuery {
 
 /// Returns true if a caller of this tenant (nil = global) may see the event. The audit permission
 /// was already checked.
-pub fn visible(home: TenantId, event: &Event) -> bool {
-    home.is_nil() || tenant_of(event) == home
+pub fn is_visible(tenant: TenantId, event: &Event) -> bool {
+    tenant.is_nil() || tenant_of(event) == tenant
 }
 
 /// Returns true if the session may still read the audit log.
-pub fn audits(app: &App, session: &Session) -> bool {
-    may(app, session, Permission::AuditRead)
+pub fn may_audit(app: &App, session: &Session) -> bool {
+    has_permission(app, session, Permission::AuditRead)
 }
 
 /// Returns true if the session still has the permission in its own tenant. A role change ends a
 /// session.
-pub fn may(app: &App, session: &Session, permission: Permission) -> bool {
-    let (head, home) = (app.log.head(), session.home());
+pub fn has_permission(app: &App, session: &Session, permission: Permission) -> bool {
+    let (head, tenant) = (app.log.head(), session.tenant());
     let present_ms = present_ms(head.time_ms, now_ms());
-    app.security.auth.still_good(&head.machine, session, present_ms)
-        && allowed(session.principal.role(), home, permission, home)
+    app.security.auth.is_still_valid(&head.state, session, present_ms)
+        && allowed(session.principal.role(), tenant, permission, tenant)
 }
 
 /// Returns a page of the events that the caller may audit. Requests of one tenant are serialised,
@@ -130,33 +130,35 @@ pub async fn page(
     query: &EventQuery,
 ) -> Result<Output<EventPage>, Problem> {
     if query.filtered() {
-        app.views.reach(app.log.head().checkpoint()).await?;
+        app.views.wait_for(app.log.head().checkpoint()).await?;
     }
-    let turn = timeout(WAIT, app.quotas.audits.turn(caller.session.home())).await;
-    let _turn = turn.map_err(|_| cvlan_projections::Error::Busy)?;
+    let permit = timeout(WAIT_TIMEOUT, app.quotas.audits.acquire(caller.session.tenant())).await;
+    let _permit = permit.map_err(|_| cvlan_projections::Error::Busy)?;
     let head = app.log.head();
     let (mut page, at) = match query.filtered() {
         true => filtered(app, caller, query).await?,
-        false => (scanned(app, caller.session.home(), query, head.seq).await?, head.checkpoint()),
+        false => {
+            (scan_log(app, caller.session.tenant(), query, head.seq).await?, head.checkpoint())
+        }
     };
     for event in &mut page.items {
-        show(event);
+        prepare_for_output(event);
     }
     Ok(Output { at, ..Output::read(&head, page) })
 }
 
 /// Scans the log from `query.from`.
-pub async fn scanned(
+pub async fn scan_log(
     app: &App,
-    home: TenantId,
+    tenant: TenantId,
     query: &EventQuery,
     head: Seq,
 ) -> Result<EventPage, Problem> {
     let end = query.to.min(head);
     let mut page = EventPage { complete_from: 1, ..EventPage::default() };
-    let (mut at, mut looked, mut bytes_left) = (query.from.0, 0, PAGE_BYTES);
+    let (mut at, mut scanned_count, mut bytes_left) = (query.from.0, 0, PAGE_BYTES);
     let is_full = |page: &EventPage, left| page.items.len() == query.limit || left == 0;
-    while at <= end.0 && !is_full(&page, bytes_left) && looked < SCAN_MAX {
+    while at <= end.0 && !is_full(&page, bytes_left) && scanned_count < SCAN_MAX {
         let read = app.log.history(Seq(at), BATCH.min((end.0 - at + 1) as usize)).await?;
         if read.is_empty() {
             break;
@@ -166,9 +168,9 @@ pub async fn scanned(
                 break;
             }
             at = seq.0 + 1;
-            looked += 1;
+            scanned_count += 1;
             let event = Rules::decode(&bytes).map_err(Problem::internal)?;
-            if visible(home, &event) && query.wants(&event) {
+            if is_visible(tenant, &event) && query.wants(&event) {
                 page.items.push(event);
                 bytes_left = bytes_left.saturating_sub(bytes.len());
             }
@@ -185,20 +187,22 @@ async fn filtered(
     caller: &Caller,
     query: &EventQuery,
 ) -> Result<(EventPage, Checkpoint), Problem> {
-    let home = caller.session.home();
-    let kept = Seq(app.log.status().history_from);
-    let asked = AuditQuery {
-        tenant: (!home.is_nil()).then_some(home),
+    let tenant = caller.session.tenant();
+    let retained_from = Seq(app.log.status().history_from);
+    let audit_query = AuditQuery {
+        tenant: (!tenant.is_nil()).then_some(tenant),
         noun: query.noun.clone(),
         id: query.id,
         actor: None,
-        from: query.from.max(kept),
+        from: query.from.max(retained_from),
         oldest_first: true,
         limit: query.limit,
     };
-    let found = app.views.read(home, move |v| v.audit(&asked)).await?;
-    let mut page =
-        EventPage { complete_from: found.complete_from.max(kept).0, ..EventPage::default() };
+    let found = app.views.read(tenant, move |v| v.audit(&audit_query)).await?;
+    let mut page = EventPage {
+        complete_from: found.complete_from.max(retained_from).0,
+        ..EventPage::default()
+    };
     // Reading a batch from disk costs about the same as reading one event.
     let (mut read, mut bytes_left) = (Vec::new(), PAGE_BYTES);
     for seq in found.seqs {
@@ -208,7 +212,7 @@ async fn filtered(
         if read.last().is_none_or(|(last, _)| *last < seq) {
             read = match app.log.history(seq, BATCH).await {
                 // Trimmed meanwhile.
-                Err(HistoryError::Gone { first }) => {
+                Err(HistoryError::Trimmed { first }) => {
                     page.complete_from = page.complete_from.max(first.0);
                     continue;
                 }
@@ -218,7 +222,7 @@ async fn filtered(
         let Some((_, bytes)) = read.iter().find(|(at, _)| *at == seq) else { continue };
         let event = Rules::decode(bytes).map_err(Problem::internal)?;
         // The view selected the event, but this access check is authoritative.
-        if visible(home, &event) {
+        if is_visible(tenant, &event) {
             page.items.push(event);
             bytes_left = bytes_left.saturating_sub(bytes.len());
         }

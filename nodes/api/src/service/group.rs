@@ -3,7 +3,7 @@
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
-use crate::service::list::Wanted;
+use crate::service::list::ListRequest;
 use crate::service::{App, Caller, Output, node, policy_test, user};
 use cvlan_core::access::{Permission, permit};
 use cvlan_core::group::{Group, GroupCommand, group_unknown, resolve};
@@ -18,13 +18,13 @@ use cvlan_raft::Head;
 /// leave without an event.
 pub async fn list(
     app: &App,
-    home: &TenantState,
-    wanted: &Wanted,
+    tenant: &TenantState,
+    request: &ListRequest,
 ) -> Result<Output<v1::GroupList>, Problem> {
-    let (tenant, query) = (home.record.id, wanted.query(None)?);
-    let mut page = app.page(wanted, move |views| views.groups(tenant, &query)).await?;
+    let (tenant, query) = (tenant.record.id, request.query(None)?);
+    let mut page = app.page(request, move |views| views.groups(tenant, &query)).await?;
     let head = app.log.head();
-    let groups = head.machine.tenants.get(&tenant).map(|home| &home.groups);
+    let groups = head.state.tenants.get(&tenant).map(|tenant| &tenant.groups);
     for item in &mut page.body.items {
         if let Some(group) = groups.and_then(|groups| groups.get(&GroupId::of(&item.id))) {
             (item.nodes, item.users) = (group.nodes.len() as u32, group.users.len() as u32);
@@ -33,28 +33,28 @@ pub async fn list(
     Ok(page.map(|p| v1::GroupList { items: p.items, next_cursor: p.next_cursor }))
 }
 
-pub(super) fn find<'a>(home: &'a TenantState, name: &str) -> Result<&'a Group, Problem> {
-    Ok(home.group_find(name).ok_or_else(group_unknown)?)
+pub(super) fn find<'a>(tenant: &'a TenantState, name: &str) -> Result<&'a Group, Problem> {
+    Ok(tenant.group_find(name).ok_or_else(group_unknown)?)
 }
 
 /// Gets a group by id or exact name.
 pub fn get(
     head: &Head<State>,
-    home: &TenantState,
+    tenant: &TenantState,
     name: &str,
 ) -> Result<Output<v1::Group>, Problem> {
-    let group = find(home, name)?;
+    let group = find(tenant, name)?;
     Ok(Output::read(head, group.to_proto()).revision(group.revision.0))
 }
 
 /// The groups that contain a node, directly or through its owner, sorted by name.
 pub fn of_node(
     head: &Head<State>,
-    home: &TenantState,
+    tenant: &TenantState,
     name: &str,
 ) -> Result<Output<v1::GroupList>, Problem> {
-    let node = node::find(home, name)?;
-    let groups = home.groups.values().filter(|group| group.contains(node));
+    let node = node::find(tenant, name)?;
+    let groups = tenant.groups.values().filter(|group| group.contains(node));
     let mut items: Vec<_> = groups.map(|group| group.to_proto()).collect();
     items.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(Output::read(head, v1::GroupList { items, next_cursor: String::new() }))
@@ -64,11 +64,11 @@ pub fn of_node(
 pub fn members(
     caller: &Caller,
     head: &Head<State>,
-    home: &TenantState,
+    tenant: &TenantState,
     name: &str,
 ) -> Result<Output<v1::GroupMemberList>, Problem> {
-    let mut items = find(home, name)?.members(&head.machine);
-    if people_check(caller, head, home.record.id).is_err() {
+    let mut items = find(tenant, name)?.members(&head.state);
+    if check_users_read(caller, head, tenant.record.id).is_err() {
         items.retain(|member| member.kind == "node");
     }
     Ok(Output::read(head, v1::GroupMemberList { items }))
@@ -79,12 +79,12 @@ pub async fn create(
     app: &App,
     caller: &Caller,
     head: &Head<State>,
-    home: &TenantState,
+    tenant_state: &TenantState,
     mut request: v1::GroupCreateRequest,
 ) -> Result<Output<v1::Group>, Problem> {
-    app.level_needed(DETAILS_LEVEL)?;
-    let (tenant, id) = (home.record.id, GroupId(uuid_sorted(now_ms())));
-    resolve_nodes(home, &mut request.nodes)?;
+    app.require_level(DETAILS_LEVEL)?;
+    let (tenant, id) = (tenant_state.record.id, GroupId(uuid_sorted(now_ms())));
+    resolve_nodes(tenant_state, &mut request.nodes)?;
     resolve_users(caller, head, tenant, &mut request.users)?;
     read_after_write(app, caller, tenant, id, GroupCommand::Create { tenant, id, request }).await
 }
@@ -94,14 +94,14 @@ pub async fn update(
     app: &App,
     caller: &Caller,
     head: &Head<State>,
-    home: &TenantState,
+    tenant_state: &TenantState,
     name: &str,
     mut request: v1::GroupUpdateRequest,
 ) -> Result<Output<v1::Group>, Problem> {
-    app.level_needed(DETAILS_LEVEL)?;
-    let (tenant, id) = (home.record.id, find(home, name)?.id);
+    app.require_level(DETAILS_LEVEL)?;
+    let (tenant, id) = (tenant_state.record.id, find(tenant_state, name)?.id);
     for nodes in [&mut request.add_nodes, &mut request.remove_nodes] {
-        resolve_nodes(home, nodes)?;
+        resolve_nodes(tenant_state, nodes)?;
     }
     for users in [&mut request.add_users, &mut request.remove_users] {
         resolve_users(caller, head, tenant, users)?;
@@ -109,13 +109,17 @@ pub async fn update(
     read_after_write(app, caller, tenant, id, GroupCommand::Update { tenant, id, request }).await
 }
 
-fn resolve_nodes(home: &TenantState, texts: &mut [String]) -> Result<(), Problem> {
-    resolve(texts, |text| Ok::<_, Problem>(node::find(home, text)?.id))
+fn resolve_nodes(tenant: &TenantState, texts: &mut [String]) -> Result<(), Problem> {
+    resolve(texts, |text| Ok::<_, Problem>(node::find(tenant, text)?.id))
 }
 
 /// Fails if the caller may not see the tenant's users.
-fn people_check(caller: &Caller, head: &Head<State>, tenant: TenantId) -> Result<(), Rejection> {
-    permit(&head.machine, &caller.actor(), Permission::PeopleRead, tenant)
+fn check_users_read(
+    caller: &Caller,
+    head: &Head<State>,
+    tenant: TenantId,
+) -> Result<(), Rejection> {
+    permit(&head.state, &caller.actor(), Permission::UsersRead, tenant)
 }
 
 fn resolve_users(
@@ -125,22 +129,22 @@ fn resolve_users(
     texts: &mut [String],
 ) -> Result<(), Problem> {
     if !texts.is_empty() {
-        people_check(caller, head, tenant)?;
+        check_users_read(caller, head, tenant)?;
     }
-    resolve(texts, |text| Ok::<_, Problem>(user::find(&head.machine, tenant, text)?.id))
+    resolve(texts, |text| Ok::<_, Problem>(user::find(&head.state, tenant, text)?.id))
 }
 
 /// Deletes a group, but not its members.
 pub async fn delete(
     app: &App,
     caller: &Caller,
-    home: &TenantState,
+    tenant: &TenantState,
     name: &str,
 ) -> Result<Output<()>, Problem> {
-    app.level_needed(DETAILS_LEVEL)?;
-    let (tenant, id) = (home.record.id, find(home, name)?.id);
-    let answer = app.write(caller, Command::Group(GroupCommand::Delete { tenant, id })).await?;
-    Ok(app.written(&answer, ()))
+    app.require_level(DETAILS_LEVEL)?;
+    let (tenant, id) = (tenant.record.id, find(tenant, name)?.id);
+    let response = app.write(caller, Command::Group(GroupCommand::Delete { tenant, id })).await?;
+    Ok(app.written(&response, ()))
 }
 
 async fn read_after_write(
@@ -150,9 +154,9 @@ async fn read_after_write(
     id: GroupId,
     command: GroupCommand,
 ) -> Result<Output<v1::Group>, Problem> {
-    let answer = policy_test::write(app, caller, tenant, Command::Group(command)).await?;
+    let response = policy_test::write(app, caller, tenant, Command::Group(command)).await?;
     let head = app.log.head();
-    let home = head.machine.tenants.get(&tenant);
-    let group = home.and_then(|home| home.groups.get(&id)).ok_or_else(group_unknown)?;
-    Ok(app.written(&answer, group.to_proto()).revision(group.revision.0))
+    let tenant = head.state.tenants.get(&tenant);
+    let group = tenant.and_then(|tenant| tenant.groups.get(&id)).ok_or_else(group_unknown)?;
+    Ok(app.written(&response, group.to_proto()).revision(group.revision.0))
 }

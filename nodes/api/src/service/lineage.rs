@@ -13,7 +13,7 @@ use cvlan_core::State;
 use cvlan_core::access::Role;
 use cvlan_core::consequence::Consequences;
 use cvlan_core::id::{ApiKeyId, Key, MemberId, NodeId, SiteId, TokenId, UserId, VRouterId};
-use cvlan_projections::{AuditQuery, Error, Grant, Making, Views};
+use cvlan_projections::{AuditQuery, Creation, Error, Grant, Views};
 use cvlan_proto::v1;
 use cvlan_raft::Head;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -54,12 +54,12 @@ pub(super) async fn list(
     creator: Key,
     mut found: Consequences<'_>,
 ) -> Result<Output<v1::ConsequenceList>, Problem> {
-    let (state, own_id) = (head.machine.clone(), caller.actor().uuid());
+    let (state, own_id) = (head.state.clone(), caller.actor().uuid());
     let read = move |views: &Views| walk(views, &state, creator.uuid(), own_id);
-    let lineage = app.read_view(caller.session.home(), read).await?;
-    let (mut makers, mut tokens) = (maker::Makers::new(app), BTreeMap::new());
+    let lineage = app.read_view(caller.session.tenant(), read).await?;
+    let (mut creator_names, mut tokens) = (maker::CreatorResolver::new(app), BTreeMap::new());
     let creations = lineage.grants.iter().filter(|(grant, _)| grant.verb == "created");
-    let created: BTreeSet<Uuid> = creations.map(|(grant, _)| grant.making.id).collect();
+    let created: BTreeSet<Uuid> = creations.map(|(grant, _)| grant.creation.id).collect();
     for (grant, through_user) in &lineage.grants {
         let Some(key) = key_of(grant) else { continue };
         if let Key::Token(_, id) = key {
@@ -76,16 +76,16 @@ pub(super) async fn list(
         };
         let Some(mut item) = found.access(key) else { continue };
         if matches!(effect, "password_set" | "role_set")
-            || is_spared(&head.machine, creator.uuid(), own_id, key.uuid())
+            || is_spared(&head.state, creator.uuid(), own_id, key.uuid())
         {
             (item.remedy, item.path) = Default::default();
         }
-        let created_by = Some(makers.resolve(&grant.making).await?);
+        let created_by = Some(creator_names.resolve(&grant.creation).await?);
         found.add(effect, v1::Consequence { created_by, through_user: *through_user, ..item });
     }
     let tenants: BTreeSet<_> = lineage.grants.iter().map(|(grant, _)| grant.tenant).collect();
-    let homes = tenants.iter().filter_map(|tenant| head.machine.tenants.get(tenant));
-    for node in homes.flat_map(|home| home.nodes.values()) {
+    let tenants = tenants.iter().filter_map(|tenant| head.state.tenants.get(tenant));
+    for node in tenants.flat_map(|tenant| tenant.nodes.values()) {
         if let Some(through_user) = node.enrolment.as_ref().and_then(|e| tokens.get(&e.token))
             && let Some(item) = found.access(Key::Node(node.tenant, node.id))
         {
@@ -96,7 +96,7 @@ pub(super) async fn list(
     let mut body = v1::ConsequenceList { incomplete, is_caller, ..found.finish() };
     // A caller revokes before its own deletion, and that deletion is rejected for the last
     // superadmin.
-    if is_caller && is_last_superadmin(&head.machine, own_id) {
+    if is_caller && is_last_superadmin(&head.state, own_id) {
         for item in &mut body.items {
             item.remedy.clear();
             item.path.clear();
@@ -122,7 +122,7 @@ fn is_last_superadmin(state: &State, id: Uuid) -> bool {
 
 /// Breadth first, so that the limit cuts off the most distant grants.
 fn walk(views: &Views, state: &State, first: Uuid, caller: Uuid) -> Result<Lineage, Error> {
-    let mut known_keys = api_keys_by_maker(state);
+    let mut known_keys = api_keys_by_creator(state);
     let (mut grants, mut creators) = (Vec::new(), BTreeSet::from([first]));
     let mut queue = VecDeque::from([(first, false)]);
     while let Some((actor, through_user)) = queue.pop_front() {
@@ -130,29 +130,29 @@ fn walk(views: &Views, state: &State, first: Uuid, caller: Uuid) -> Result<Linea
         found.extend(known_keys.remove(&actor).unwrap_or_default());
         for grant in found {
             if grant.verb == "created" && ["user", "api_key"].contains(&grant.noun.as_str()) {
-                if !creators.insert(grant.making.id) {
+                if !creators.insert(grant.creation.id) {
                     continue;
                 }
                 // An account that is spared keeps everything that it created.
-                if !is_spared(state, first, caller, grant.making.id) {
-                    queue.push_back((grant.making.id, through_user || grant.noun == "user"));
+                if !is_spared(state, first, caller, grant.creation.id) {
+                    queue.push_back((grant.creation.id, through_user || grant.noun == "user"));
                 }
             }
             grants.push((grant, through_user));
         }
     }
-    let begins_later = views.audit_from()?.0 > 1 && views.makings(&[first])?.is_empty();
+    let begins_later = views.audit_from()?.0 > 1 && views.creations(&[first])?.is_empty();
     Ok(Lineage { incomplete: begins_later || grants.len() >= GRANTS_MAX, grants, creators })
 }
 
 /// The state records an API key's creator even after the event was trimmed from the log.
-fn api_keys_by_maker(state: &State) -> BTreeMap<Uuid, Vec<Grant>> {
+fn api_keys_by_creator(state: &State) -> BTreeMap<Uuid, Vec<Grant>> {
     let mut found: BTreeMap<Uuid, Vec<Grant>> = BTreeMap::new();
     for key in state.api_keys.values() {
-        let making = Making { id: key.id.0, seq: key.revision, actor: key.maker.0 };
+        let making = Creation { id: key.id.0, seq: key.revision, actor: key.creator.0 };
         let (noun, verb) = ("api_key".to_owned(), "created".to_owned());
-        found.entry(key.maker.0).or_default().push(Grant {
-            making,
+        found.entry(key.creator.0).or_default().push(Grant {
+            creation: making,
             tenant: key.tenant,
             noun,
             verb,
@@ -162,7 +162,7 @@ fn api_keys_by_maker(state: &State) -> BTreeMap<Uuid, Vec<Grant>> {
 }
 
 fn key_of(grant: &Grant) -> Option<Key> {
-    let (tenant, id) = (grant.tenant, grant.making.id);
+    let (tenant, id) = (grant.tenant, grant.creation.id);
     Some(match grant.noun.as_str() {
         "user" => Key::User(tenant, UserId(id)),
         "api_key" => Key::ApiKey(tenant, ApiKeyId(id)),

@@ -6,7 +6,7 @@ use crate::base::problem::Problem;
 use crate::service::{App, Output};
 use cvlan_core::Rules;
 use cvlan_core::id::{Seq, TenantId};
-use cvlan_core::machine::Machine;
+use cvlan_core::machine::StateMachine;
 use cvlan_core::state::TenantState;
 use cvlan_projections::{LIMIT_DEFAULT, LIMIT_MAX, Page, Query, Views};
 use cvlan_proto::v1::Event;
@@ -53,21 +53,21 @@ impl Params {
 
 /// A request for a list.
 #[derive(Clone, Debug)]
-pub struct Wanted {
+pub struct ListRequest {
     /// Recognised parameters only.
     pub params: Params,
     /// The caller's tenant; nil = global.
-    pub home: TenantId,
+    pub tenant: TenantId,
 }
 
-impl Wanted {
+impl ListRequest {
     /// Converts the request to a view query, resolving `cvlan` in the tenant.
-    pub fn query(&self, home: Option<&TenantState>) -> Result<Query, Problem> {
+    pub fn query(&self, tenant: Option<&TenantState>) -> Result<Query, Problem> {
         let text = |name: &str| self.params.get(name).unwrap_or_default().to_owned();
-        let cvlan = match (self.params.get("cvlan"), home) {
-            (Some(name), Some(home)) => {
-                Some(home.cvlan_find(name).ok_or_else(cvlan_core::cvlan::cvlan_unknown)?.record.id)
-            }
+        let cvlan = match (self.params.get("cvlan"), tenant) {
+            (Some(name), Some(tenant)) => Some(
+                tenant.cvlan_find(name).ok_or_else(cvlan_core::cvlan::cvlan_unknown)?.record.id,
+            ),
             _ => None,
         };
         Ok(Query {
@@ -87,20 +87,20 @@ impl App {
     /// the caller's tenant.
     pub async fn read_view<T: Send + 'static>(
         &self,
-        home: TenantId,
+        tenant: TenantId,
         read: impl FnOnce(&Views) -> Result<T, cvlan_projections::Error> + Send + 'static,
     ) -> Result<T, Problem> {
         let found = async {
-            self.views.reach(self.log.head().checkpoint()).await?;
-            self.views.read(home, read).await
+            self.views.wait_for(self.log.head().checkpoint()).await?;
+            self.views.read(tenant, read).await
         };
         found.await.map_err(|problem| self.with_disk_full(problem))
     }
 
     /// The event that a row of the audit view refers to; `None` if it was trimmed from the log.
-    pub async fn kept_event(&self, seq: Seq) -> Result<Option<Event>, Problem> {
+    pub async fn retained_event(&self, seq: Seq) -> Result<Option<Event>, Problem> {
         let page = match self.log.history(seq, 1).await {
-            Err(HistoryError::Gone { .. }) => return Ok(None),
+            Err(HistoryError::Trimmed { .. }) => return Ok(None),
             page => page?,
         };
         page.first().map(|(_, bytes)| Rules::decode(bytes)).transpose().map_err(Problem::internal)
@@ -110,10 +110,10 @@ impl App {
     /// controller's acknowledged writes and the caller's checkpoint.
     pub async fn page<T: Send + 'static>(
         &self,
-        wanted: &Wanted,
+        request: &ListRequest,
         read: impl FnOnce(&Views) -> Result<Page<T>, cvlan_projections::Error> + Send + 'static,
     ) -> Result<Output<Page<T>>, Problem> {
-        let page = self.read_view(wanted.home, read).await?;
+        let page = self.read_view(request.tenant, read).await?;
         let (at, total) = (page.checkpoint, Some(page.total));
         Ok(Output { body: page, at, time_ms: self.log.head().time_ms, revision: None, total })
     }

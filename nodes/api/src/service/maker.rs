@@ -4,11 +4,11 @@
 //! its actor.
 
 use crate::base::problem::Problem;
-use crate::cluster::views::WAIT;
+use crate::cluster::views::WAIT_TIMEOUT;
 use crate::service::App;
 use cvlan_core::id::{ApiKeyId, Seq, TenantId, UserId};
 use cvlan_core::{Actor, State};
-use cvlan_projections::{Making, Views};
+use cvlan_projections::{Creation, Views};
 use cvlan_proto::v1;
 use http::StatusCode;
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ use uuid::Uuid;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Converts an actor to a creator; `None` unless it is a user or an API key.
-pub fn by(actor: &Actor) -> Option<v1::Maker> {
+pub fn from_actor(actor: &Actor) -> Option<v1::Maker> {
     match actor {
         Actor::User(..) | Actor::ApiKey(..) => {
             let v1::Actor { kind, id, name } = actor.to_proto();
@@ -33,26 +33,26 @@ pub fn by(actor: &Actor) -> Option<v1::Maker> {
 /// the caller's tenant.
 pub async fn of(
     app: &App,
-    home: TenantId,
+    tenant: TenantId,
     ids: impl Iterator<Item = Uuid>,
 ) -> Result<BTreeMap<Uuid, v1::Maker>, Problem> {
     let (ids, mut found): (Vec<Uuid>, _) = (ids.collect(), BTreeMap::new());
     if ids.is_empty() {
         return Ok(found);
     }
-    let mut makers = Makers::new(app);
-    for making in makings(app, home, ids).await? {
-        found.insert(making.id, makers.resolve(&making).await?);
+    let mut creators = CreatorResolver::new(app);
+    for creation in creation_events(app, tenant, ids).await? {
+        found.insert(creation.id, creators.resolve(&creation).await?);
     }
     Ok(found)
 }
 
 /// The creator of one resource, or `None` if the view fails. Clients read a resource before they
 /// revoke it, so that read must not depend on the view.
-pub async fn of_one(app: &App, home: TenantId, id: Option<Uuid>) -> Option<v1::Maker> {
+pub async fn of_one(app: &App, tenant: TenantId, id: Option<Uuid>) -> Option<v1::Maker> {
     let id = id?;
-    match of(app, home, std::iter::once(id)).await {
-        Ok(mut makers) => makers.remove(&id),
+    match of(app, tenant, std::iter::once(id)).await {
+        Ok(mut creators) => creators.remove(&id),
         Err(problem) => {
             tracing::warn!("cannot show the creator of {id}: {}", problem.detail);
             None
@@ -61,61 +61,70 @@ pub async fn of_one(app: &App, home: TenantId, id: Option<Uuid>) -> Option<v1::M
 }
 
 /// A rebuilt audit view grows backwards. Waits for it while the log has older events than the view.
-async fn makings(app: &App, home: TenantId, ids: Vec<Uuid>) -> Result<Vec<Making>, Problem> {
-    let deadline = Instant::now() + WAIT;
+async fn creation_events(
+    app: &App,
+    tenant: TenantId,
+    ids: Vec<Uuid>,
+) -> Result<Vec<Creation>, Problem> {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let wanted = ids.clone();
-        let read = move |views: &Views| Ok((views.audit_from()?, views.makings(&wanted)?));
-        let (first, found) = app.read_view(home, read).await?;
+        let read = move |views: &Views| Ok((views.audit_from()?, views.creations(&wanted)?));
+        let (first, found) = app.read_view(tenant, read).await?;
         if found.len() == ids.len()
             || first.0 <= 1
-            || app.kept_event(Seq(first.0 - 1)).await?.is_none()
+            || app.retained_event(Seq(first.0 - 1)).await?.is_none()
         {
             return Ok(found);
         }
         if Instant::now() > deadline {
             let detail = "this controller is rebuilding its audit view; try again, or use another controller";
-            return Err(Problem::later(StatusCode::SERVICE_UNAVAILABLE, "view_behind", detail, 1));
+            return Err(Problem::retry_later(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "view_behind",
+                detail,
+                1,
+            ));
         }
         sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Finds the names of actors. A deleted actor costs one read of the log.
-pub(super) struct Makers<'a> {
+pub(super) struct CreatorResolver<'a> {
     app: &'a App,
-    known: BTreeMap<Uuid, v1::Maker>,
+    cached: BTreeMap<Uuid, v1::Maker>,
 }
 
-impl<'a> Makers<'a> {
+impl<'a> CreatorResolver<'a> {
     pub(super) fn new(app: &'a App) -> Self {
-        Self { app, known: BTreeMap::new() }
+        Self { app, cached: BTreeMap::new() }
     }
 
-    pub(super) async fn resolve(&mut self, making: &Making) -> Result<v1::Maker, Problem> {
-        let known = self.known.get(&making.actor).cloned();
-        let found = known.or_else(|| there(&self.app.log.head().machine, making));
-        let maker = match found {
-            Some(maker) => maker,
-            None => gone(self.app, making).await?,
+    pub(super) async fn resolve(&mut self, creation: &Creation) -> Result<v1::Maker, Problem> {
+        let cached = self.cached.get(&creation.actor).cloned();
+        let found = cached.or_else(|| existing_creator(&self.app.log.head().state, creation));
+        let creator = match found {
+            Some(creator) => creator,
+            None => deleted_creator(self.app, creation).await?,
         };
-        self.known.insert(making.actor, maker.clone());
-        Ok(maker)
+        self.cached.insert(creation.actor, creator.clone());
+        Ok(creator)
     }
 }
 
 /// Looks up a creator that still exists in the state.
-fn there(state: &State, making: &Making) -> Option<v1::Maker> {
-    let (user, key) = (UserId(making.actor), ApiKeyId(making.actor));
+fn existing_creator(state: &State, creation: &Creation) -> Option<v1::Maker> {
+    let (user, key) = (UserId(creation.actor), ApiKeyId(creation.actor));
     let user = state.users.get(&user).map(|user| Actor::User(user.id, user.name.to_string()));
     let key = || state.api_keys.get(key).map(|key| Actor::ApiKey(key.id, key.name.to_string()));
-    by(&user.or_else(key)?)
+    from_actor(&user.or_else(key)?)
 }
 
 /// Looks up a deleted creator in the event. The name is empty if the event was trimmed from the
 /// log.
-async fn gone(app: &App, making: &Making) -> Result<v1::Maker, Problem> {
-    let event = app.kept_event(making.seq).await?;
+async fn deleted_creator(app: &App, creation: &Creation) -> Result<v1::Maker, Problem> {
+    let event = app.retained_event(creation.seq).await?;
     let v1::Actor { kind, name, .. } = event.and_then(|event| event.actor).unwrap_or_default();
-    Ok(v1::Maker { id: making.actor.to_string(), name, deleted: true, kind })
+    Ok(v1::Maker { id: creation.actor.to_string(), name, deleted: true, kind })
 }

@@ -77,11 +77,11 @@ use crate::service::policy_findings::FindingsCache;
 use crate::service::refusals::Refusals;
 use cvlan_core::id::{Checkpoint, CommandId, MemberId, Seq};
 use cvlan_core::idempotency::Idempotency;
-use cvlan_core::machine::{Context, Machine};
+use cvlan_core::machine::{Context, StateMachine};
 use cvlan_core::name::text_check;
 use cvlan_core::rejection::{Kind, level_needed};
 use cvlan_core::{Actor, Command, CommandEnvelope, Meta, Rejection, Rules, State};
-use cvlan_raft::{Answer, Head, WriteError};
+use cvlan_raft::{CommandResponse, Head, WriteError};
 use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -176,17 +176,21 @@ impl App {
     /// Returns true if this cluster member is a voter and has the cluster keys, so it handles every
     /// request itself.
     pub fn is_keyed_voter(&self) -> bool {
-        self.security.cluster_keys.need_voting(&self.log).is_ok()
+        self.security.cluster_keys.require_voter(&self.log).is_ok()
     }
 
     /// Rejects a feature until all cluster members support it, so that none receives a command that
     /// it cannot read.
-    pub fn level_needed(&self, level: u32) -> Result<(), Problem> {
+    pub fn require_level(&self, level: u32) -> Result<(), Problem> {
         Ok(level_needed(self.log.head().feature_level, level)?)
     }
 
     /// Executes a caller's command.
-    pub async fn write(&self, caller: &Caller, command: Command) -> Result<Answer<Rules>, Problem> {
+    pub async fn write(
+        &self,
+        caller: &Caller,
+        command: Command,
+    ) -> Result<CommandResponse<Rules>, Problem> {
         self.command(Self::meta(caller)?, command).await
     }
 
@@ -197,7 +201,7 @@ impl App {
         caller: &Caller,
         command: Command,
     ) -> Result<State, Problem> {
-        Ok(Self::dry_run_head(head, caller, command)?.machine)
+        Ok(Self::dry_run_head(head, caller, command)?.state)
     }
 
     /// Like [`App::dry_run`], but returns a head on which the next dry run can build.
@@ -212,12 +216,12 @@ impl App {
             time_ms: now_ms().max(head.time_ms),
             clock_ms: now_ms(),
             level: head.feature_level,
-            known_level: Rules::LEVEL,
+            supported_level: Rules::LEVEL,
         };
         let command = CommandEnvelope { meta: Self::meta(caller)?, command };
         let mut after = head.clone();
-        let events = Rules::decide(&after.machine, &context, &command)?;
-        events.iter().for_each(|event| Rules::apply(&mut after.machine, event));
+        let events = Rules::decide(&after.state, &context, &command)?;
+        events.iter().for_each(|event| Rules::apply(&mut after.state, event));
         after.seq = Seq(head.seq.0 + events.len() as u64);
         Ok(after)
     }
@@ -237,22 +241,27 @@ impl App {
 
     /// Assigns the command a random id and executes it through the leader. On return, the local
     /// state includes it.
-    pub async fn command(&self, meta: Meta, command: Command) -> Result<Answer<Rules>, Problem> {
+    pub async fn command(
+        &self,
+        meta: Meta,
+        command: Command,
+    ) -> Result<CommandResponse<Rules>, Problem> {
         let command = CommandEnvelope { meta: Meta { id: CommandId(uuid()), ..meta }, command };
         let result = self.log.write(command).await;
         self.metrics.write(&result);
         if let Err(WriteError::Rejected(Rejection { kind: Kind::Repeated(seq), .. })) = &result {
             // The listener replays the earlier response from the local state.
-            self.applied_here(Checkpoint { epoch: self.log.head().epoch, seq: *seq }).await?;
+            self.wait_until_applied(Checkpoint { epoch: self.log.head().epoch, seq: *seq }).await?;
         }
-        let answer = result?;
-        self.applied_here(answer.checkpoint).await?;
-        Ok(answer)
+        let response = result?;
+        self.wait_until_applied(response.checkpoint).await?;
+        Ok(response)
     }
 
     /// Builds the response to a write, with the resource in its new state.
-    pub fn written<T>(&self, answer: &Answer<Rules>, body: T) -> Output<T> {
-        let time_ms = answer.events.last().map_or_else(|| self.log.head().time_ms, Rules::time_ms);
-        Output { body, at: answer.checkpoint, time_ms, revision: None, total: None }
+    pub fn written<T>(&self, response: &CommandResponse<Rules>, body: T) -> Output<T> {
+        let time_ms =
+            response.events.last().map_or_else(|| self.log.head().time_ms, Rules::time_ms);
+        Output { body, at: response.checkpoint, time_ms, revision: None, total: None }
     }
 }

@@ -3,7 +3,7 @@
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
-use crate::service::list::Wanted;
+use crate::service::list::ListRequest;
 use crate::service::{App, Caller, Output, policy_test};
 use cvlan_core::device_config::{ConfigState, Configs};
 use cvlan_core::id::{NodeId, TenantId};
@@ -22,45 +22,45 @@ use cvlan_raft::Head;
 /// Lists a page of the tenant's nodes.
 pub async fn list(
     app: &App,
-    home: &TenantState,
-    wanted: &Wanted,
+    tenant: &TenantState,
+    wanted: &ListRequest,
 ) -> Result<Output<v1::NodeList>, Problem> {
-    let (tenant, query) = (home.record.id, wanted.query(Some(home))?);
+    let (tenant, query) = (tenant.record.id, wanted.query(Some(tenant))?);
     let mut page = app.page(wanted, move |v| v.nodes(tenant, &query)).await?;
     let head = app.log.head();
-    let home = head.machine.tenants.get(&tenant);
-    let mut configs = home.map(|home| Configs::new(&head.machine, home));
+    let tenant = head.state.tenants.get(&tenant);
+    let mut configs = tenant.map(|tenant| Configs::new(&head.state, tenant));
     for item in &mut page.body.items {
-        let node = home.and_then(|home| home.nodes.get(&NodeId::of(&item.id)));
+        let node = tenant.and_then(|tenant| tenant.nodes.get(&NodeId::of(&item.id)));
         let reached = node.map(|node| node.reached);
         item.through_gateway = reached == Some(Reached::ThroughGateway);
         item.gateway = reached == Some(Reached::AsGateway);
         item.exit_id = node.and_then(|n| n.details.exit()).map(|id| id.text()).unwrap_or_default();
         let upgrade = node.and_then(|node| node.details.upgrade());
         item.upgrade_to = upgrade.map(|wanted| wanted.version.to_string()).unwrap_or_default();
-        complete(app, &head.machine, configs.as_mut().zip(node.map(|node| &**node)), item);
+        complete(app, &head.state, configs.as_mut().zip(node.map(|node| &**node)), item);
     }
     Ok(page.map(|p| v1::NodeList { items: p.items, next_cursor: p.next_cursor }))
 }
 
 /// Adds the node's presence, faults and exit node name from this member's latest state.
-fn beside(app: &App, state: &State, node: &mut v1::Node) {
+fn add_live_state(app: &App, state: &State, node: &mut v1::Node) {
     let id = NodeId::of(&node.id);
     let last = state.presence(id);
-    let seen = app.streams.session(id).map(|_| now_ms()).or(last.map(|p| p.since_ms));
+    let last_seen_ms = app.streams.session(id).map(|_| now_ms()).or(last.map(|p| p.since_ms));
     node.online = last.is_some_and(|p| p.online);
-    node.last_seen_at = seen.map(timestamp);
+    node.last_seen_at = last_seen_ms.map(timestamp);
     node.presence_known = !node.token_id.is_empty() || node.gateway;
     node.health = app.streams.health(id);
-    let home = state.node_tenant(id).and_then(|tenant| state.tenants.get(&tenant));
-    let device = home.filter(|_| !node.presence_known).and_then(|home| home.nodes.get(&id));
-    if let Some((home, device)) = home.zip(device) {
-        let presence = state.device_presence(home, device);
+    let tenant = state.node_tenant(id).and_then(|tenant| state.tenants.get(&tenant));
+    let device = tenant.filter(|_| !node.presence_known).and_then(|tenant| tenant.nodes.get(&id));
+    if let Some((tenant, device)) = tenant.zip(device) {
+        let presence = state.device_presence(tenant, device);
         (node.presence_known, node.online) = (presence.is_known, presence.online);
-        node.last_seen_at = presence.heard_ms.map(timestamp);
+        node.last_seen_at = presence.last_seen_ms.map(timestamp);
     }
-    node.faults = home.map(|home| home.faults_shown(id)).unwrap_or_default();
-    let exit = home.and_then(|home| home.nodes.get(&NodeId::of(&node.exit_id)));
+    node.faults = tenant.map(|tenant| tenant.visible_faults(id)).unwrap_or_default();
+    let exit = tenant.and_then(|tenant| tenant.nodes.get(&NodeId::of(&node.exit_id)));
     node.exit = exit.map(|exit| exit.name.to_string()).unwrap_or_default();
 }
 
@@ -71,7 +71,7 @@ pub(super) fn complete(
     record: Option<(&mut Configs<'_>, &Node)>,
     shown: &mut v1::Node,
 ) {
-    beside(app, state, shown);
+    add_live_state(app, state, shown);
     let mut is_depended_on = false;
     if let Some((configs, node)) = record {
         if let Some(config) = configs.state_of(node) {
@@ -89,23 +89,23 @@ pub(super) fn complete(
 pub fn proto(app: &App, node: &Node) -> v1::Node {
     let mut proto = node.to_proto();
     let head = app.log.head();
-    let tenant = head.machine.tenants.get(&node.tenant);
-    let mut configs = tenant.map(|tenant| Configs::new(&head.machine, tenant));
+    let tenant = head.state.tenants.get(&node.tenant);
+    let mut configs = tenant.map(|tenant| Configs::new(&head.state, tenant));
     if configs.is_none() && node.is_device() {
         // A replayed response can outlive its tenant.
         ConfigState::Unknown.code().clone_into(&mut proto.config_state);
     }
-    complete(app, &head.machine, configs.as_mut().map(|configs| (configs, node)), &mut proto);
+    complete(app, &head.state, configs.as_mut().map(|configs| (configs, node)), &mut proto);
     proto
 }
 
 /// Finds a node by ID, by a name that is unique among the tenant's CVLANs, or by DNS name such as
 /// `db.office.internal`.
-pub(super) fn find<'a>(home: &'a TenantState, name: &str) -> Result<&'a Node, Problem> {
+pub(super) fn find<'a>(tenant: &'a TenantState, name: &str) -> Result<&'a Node, Problem> {
     if name.contains('.') {
-        return Ok(home.node_in_dns(name).ok_or_else(node_unknown)?);
+        return Ok(tenant.node_in_dns(name).ok_or_else(node_unknown)?);
     }
-    let found = home.node_find(name).map_err(|_| {
+    let found = tenant.node_find(name).map_err(|_| {
         let detail = format!(
             "several CVLANs of this tenant have a node {name:?}; qualify it with its CVLAN, as \
              in {name}.office, or use its id"
@@ -119,10 +119,10 @@ pub(super) fn find<'a>(home: &'a TenantState, name: &str) -> Result<&'a Node, Pr
 pub fn get(
     app: &App,
     head: &Head<State>,
-    home: &TenantState,
+    tenant: &TenantState,
     name: &str,
 ) -> Result<Output<v1::Node>, Problem> {
-    let node = find(home, name)?;
+    let node = find(tenant, name)?;
     Ok(Output::read(head, proto(app, node)).revision(node.revision.0))
 }
 
@@ -135,12 +135,13 @@ pub fn wg_key(text: &str) -> Result<WgKey, Problem> {
 pub async fn create(
     app: &App,
     caller: &Caller,
-    home: &TenantState,
+    tenant_state: &TenantState,
     body: v1::NodeCreateRequest,
 ) -> Result<Output<v1::Node>, Problem> {
     let item = new_node(body);
-    let (tenant, id, level) = (home.record.id, item.id, app.log.head().feature_level);
-    after(app, caller, tenant, id, NodeCommand::add(home, level, vec![item])?).await
+    let (tenant, id, level) = (tenant_state.record.id, item.id, app.log.head().feature_level);
+    write_and_read(app, caller, tenant, id, NodeCommand::add(tenant_state, level, vec![item])?)
+        .await
 }
 
 fn new_node(request: v1::NodeCreateRequest) -> NewNode {
@@ -152,23 +153,23 @@ fn new_node(request: v1::NodeCreateRequest) -> NewNode {
 pub async fn bulk(
     app: &App,
     caller: &Caller,
-    home: &TenantState,
+    tenant: &TenantState,
     body: v1::NodeBulkRequest,
 ) -> Result<Output<v1::NodeBulkResponse>, Problem> {
     let items = body.items.into_iter().map(new_node).collect();
     if body.dry_run {
-        return bulk_dry_run(app, caller, home, items, body.in_batches == Some(true)).await;
+        return bulk_dry_run(app, caller, tenant, items, body.in_batches == Some(true)).await;
     }
-    let command = Command::Node(NodeCommand::add(home, app.log.head().feature_level, items)?);
-    let answer = policy_test::write(app, caller, home.record.id, command).await?;
-    Ok(app.written(&answer, made(&answer.events)))
+    let command = Command::Node(NodeCommand::add(tenant, app.log.head().feature_level, items)?);
+    let response = policy_test::write(app, caller, tenant.record.id, command).await?;
+    Ok(app.written(&response, created_nodes(&response.events)))
 }
 
 /// Runs every check of [`bulk`]. With `in_batches`, the items represent consecutive requests.
 async fn bulk_dry_run(
     app: &App,
     caller: &Caller,
-    home: &TenantState,
+    tenant: &TenantState,
     items: Vec<NewNode>,
     in_batches: bool,
 ) -> Result<Output<v1::NodeBulkResponse>, Problem> {
@@ -186,12 +187,12 @@ async fn bulk_dry_run(
     let before = app.newest_head().await?;
     let mut after = (*before).clone();
     for (index, batch) in batches.into_iter().enumerate() {
-        let command = Command::Node(NodeCommand::add(home, after.feature_level, batch)?);
+        let command = Command::Node(NodeCommand::add(tenant, after.feature_level, batch)?);
         after = App::dry_run_head(&after, &caller, command)
             .map_err(|problem| renumber(problem, index * DEVICES_MAX, count))?;
         tokio::task::yield_now().await;
     }
-    policy_test::check_dry_run(before.clone(), after.machine, home.record.id).await?;
+    policy_test::check_dry_run(before.clone(), after.state, tenant.record.id).await?;
     Ok(Output::read(&before, v1::NodeBulkResponse::default()))
 }
 
@@ -207,7 +208,7 @@ fn renumber(problem: Problem, offset: usize, count: usize) -> Problem {
 }
 
 /// Returns the nodes that these events created, as of their creation.
-pub fn made(events: &[v1::Event]) -> v1::NodeBulkResponse {
+pub fn created_nodes(events: &[v1::Event]) -> v1::NodeBulkResponse {
     let config_state = || ConfigState::Unknown.code().to_owned();
     let items = events.iter().filter_map(created_by);
     let items = items.map(|node| {
@@ -222,28 +223,28 @@ pub fn made(events: &[v1::Event]) -> v1::NodeBulkResponse {
 pub async fn update(
     app: &App,
     caller: &Caller,
-    home: &TenantState,
+    tenant: &TenantState,
     name: &str,
     body: v1::NodeUpdateRequest,
 ) -> Result<Output<v1::Node>, Problem> {
-    let (tenant, id) = (home.record.id, find(home, name)?.id);
+    let (tenant, id) = (tenant.record.id, find(tenant, name)?.id);
     let level = app.log.head().feature_level;
-    after(app, caller, tenant, id, NodeCommand::change(tenant, level, id, body)?).await
+    write_and_read(app, caller, tenant, id, NodeCommand::change(tenant, level, id, body)?).await
 }
 
 /// Applies the same change to many nodes atomically.
 pub async fn bulk_change(
     app: &App,
     caller: &Caller,
-    home: &TenantState,
+    tenant: &TenantState,
     mut request: v1::NodeBulkChangeRequest,
 ) -> Result<Output<()>, Problem> {
     check_bulk_change(app.log.head().feature_level, &request)?;
-    let ids = find_ids(home, &std::mem::take(&mut request.nodes))?;
-    let tenant = home.record.id;
+    let ids = find_ids(tenant, &std::mem::take(&mut request.nodes))?;
+    let tenant = tenant.record.id;
     let command = Command::Node(NodeCommand::BulkChange { tenant, ids, request });
-    let answer = policy_test::write(app, caller, tenant, command).await?;
-    Ok(app.written(&answer, ()))
+    let response = policy_test::write(app, caller, tenant, command).await?;
+    Ok(app.written(&response, ()))
 }
 
 /// Resolves names or ids. An error names the entry that failed.
@@ -261,63 +262,65 @@ pub(super) fn find_ids(tenant: &TenantState, names: &[String]) -> Result<Vec<Nod
 pub async fn tags(
     app: &App,
     caller: &Caller,
-    home: &TenantState,
+    tenant: &TenantState,
     name: &str,
     body: v1::NodeTagsRequest,
 ) -> Result<Output<v1::Node>, Problem> {
-    app.level_needed(EDITS_LEVEL)?;
-    let (tenant, id) = (home.record.id, find(home, name)?.id);
-    after(app, caller, tenant, id, NodeCommand::Tags { tenant, id, tags: body.tags }).await
+    app.require_level(EDITS_LEVEL)?;
+    let (tenant, id) = (tenant.record.id, find(tenant, name)?.id);
+    write_and_read(app, caller, tenant, id, NodeCommand::Tags { tenant, id, tags: body.tags }).await
 }
 
 /// Sets the endpoints of a plain device.
 pub async fn endpoints(
     app: &App,
     caller: &Caller,
-    home: &TenantState,
+    tenant: &TenantState,
     name: &str,
     body: v1::NodeEndpointsRequest,
 ) -> Result<Output<v1::Node>, Problem> {
     // The event predates this feature level, but forwarding a user's command to another member does
     // not.
-    app.level_needed(EDITS_LEVEL)?;
-    let (tenant, id) = (home.record.id, find(home, name)?.id);
-    after(app, caller, tenant, id, NodeCommand::Endpoints { tenant, id, endpoints: body.endpoints })
-        .await
+    app.require_level(EDITS_LEVEL)?;
+    let (tenant, id) = (tenant.record.id, find(tenant, name)?.id);
+    write_and_read(
+        app,
+        caller,
+        tenant,
+        id,
+        NodeCommand::Endpoints { tenant, id, endpoints: body.endpoints },
+    )
+    .await
 }
 
 /// Deletes a node: its stream closes, its peers drop it, and its address is not reused immediately.
 pub async fn delete(
     app: &App,
     caller: &Caller,
-    home: &TenantState,
+    tenant_state: &TenantState,
     name: &str,
 ) -> Result<Output<()>, Problem> {
-    let (tenant, id) = (home.record.id, find(home, name)?.id);
+    let (tenant, id) = (tenant_state.record.id, find(tenant_state, name)?.id);
     let command = Command::Node(NodeCommand::Delete { tenant, id });
     // A router's routes are deleted with it, and a less specific route may then match their
     // traffic.
-    let answer = match home.routes.values().any(|route| route.via == id) {
+    let response = match tenant_state.routes.values().any(|route| route.via == id) {
         true => policy_test::write(app, caller, tenant, command).await?,
         false => app.write(caller, command).await?,
     };
-    Ok(app.written(&answer, ()))
+    Ok(app.written(&response, ()))
 }
 
-async fn after(
+async fn write_and_read(
     app: &App,
     caller: &Caller,
     tenant: TenantId,
     id: NodeId,
     command: NodeCommand,
 ) -> Result<Output<v1::Node>, Problem> {
-    let answer = policy_test::write(app, caller, tenant, Command::Node(command)).await?;
+    let response = policy_test::write(app, caller, tenant, Command::Node(command)).await?;
     let head = app.log.head();
-    let node = head
-        .machine
-        .tenants
-        .get(&tenant)
-        .and_then(|t| t.nodes.get(&id))
-        .ok_or_else(node_unknown)?;
-    Ok(app.written(&answer, proto(app, node)).revision(node.revision.0))
+    let node =
+        head.state.tenants.get(&tenant).and_then(|t| t.nodes.get(&id)).ok_or_else(node_unknown)?;
+    Ok(app.written(&response, proto(app, node)).revision(node.revision.0))
 }

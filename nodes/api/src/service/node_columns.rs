@@ -17,36 +17,36 @@ pub const COLUMNS_MAX: usize = 100_000;
 
 /// The oldest nodes of this tenant, up to [`COLUMNS_MAX`].
 pub fn node_columns(app: &App, state: &State, tenant: TenantId) -> v1::NodeColumns {
-    let Some(home) = state.tenants.get(&tenant) else { return v1::NodeColumns::default() };
+    let Some(tenant) = state.tenants.get(&tenant) else { return v1::NodeColumns::default() };
     let mut columns = Columns::default();
-    let mut configs = Configs::new(state, home);
-    for node in home.nodes.values().take(COLUMNS_MAX) {
-        columns.add(app, state, home, node, configs.state_of(node));
+    let mut configs = Configs::new(state, tenant);
+    for node in tenant.nodes.values().take(COLUMNS_MAX) {
+        columns.add(app, state, tenant, node, configs.state_of(node));
     }
-    columns.end()
+    columns.finish()
 }
 
 #[derive(Default)]
 struct Columns {
-    answer: v1::NodeColumns,
+    response: v1::NodeColumns,
     has_ipv6: bool,
-    ipv4: Last,
-    revision: Last,
-    cvlan_ids: Shared,
-    tags: Shared,
-    endpoints: Shared,
-    owner_ids: Shared,
-    hostnames: Shared,
-    os: Shared,
-    agent_versions: Shared,
-    token_ids: Shared,
-    descriptions: Shared,
-    exit_ids: Shared,
-    upgrades_to: Shared,
-    statuses: Shared,
-    configs: Shared,
-    states: Shared,
-    attentions: Shared,
+    ipv4: DeltaEncoder,
+    revision: DeltaEncoder,
+    cvlan_ids: DictionaryColumn,
+    tags: DictionaryColumn,
+    endpoints: DictionaryColumn,
+    owner_ids: DictionaryColumn,
+    hostnames: DictionaryColumn,
+    os: DictionaryColumn,
+    agent_versions: DictionaryColumn,
+    token_ids: DictionaryColumn,
+    descriptions: DictionaryColumn,
+    exit_ids: DictionaryColumn,
+    upgrades_to: DictionaryColumn,
+    statuses: DictionaryColumn,
+    configs: DictionaryColumn,
+    states: DictionaryColumn,
+    attentions: DictionaryColumn,
 }
 
 impl Columns {
@@ -54,41 +54,41 @@ impl Columns {
         &mut self,
         app: &App,
         state: &State,
-        home: &TenantState,
+        tenant: &TenantState,
         node: &Node,
         config: Option<ConfigState>,
     ) {
-        let answer = &mut self.answer;
-        answer.ids.push(node.id.text());
-        answer.names.push(node.name.to_string());
-        answer.ipv4_steps.push(self.ipv4.step(u32::from(node.ipv4).into()));
-        answer.ipv6.push(node.ipv6.map(ipv6_text).unwrap_or_default());
+        let response = &mut self.response;
+        response.ids.push(node.id.text());
+        response.names.push(node.name.to_string());
+        response.ipv4_steps.push(self.ipv4.step(u32::from(node.ipv4).into()));
+        response.ipv6.push(node.ipv6.map(ipv6_text).unwrap_or_default());
         self.has_ipv6 |= node.ipv6.is_some();
-        answer.revision_steps.push(self.revision.step(node.revision.0));
-        answer.created_s.push(seconds(node.created_ms));
+        response.revision_steps.push(self.revision.step(node.revision.0));
+        response.created_s.push(seconds(node.created_ms));
         let (is_known, online, seen_ms) = match node.is_device() {
             true => {
-                let presence = state.device_presence(home, node);
-                (presence.is_known, presence.online, presence.heard_ms)
+                let presence = state.device_presence(tenant, node);
+                (presence.is_known, presence.online, presence.last_seen_ms)
             }
             false => {
-                let last = home.presence.get(&node.id);
+                let last = tenant.presence.get(&node.id);
                 (true, last.is_some_and(|last| last.online), last.map(|last| last.since_ms))
             }
         };
-        answer.last_seen_s.push(seen_ms.filter(|_| !online).map_or(0, seconds));
-        answer.online.push(yes(online));
-        answer.presence_known.push(yes(is_known));
-        answer.through_gateway.push(yes(node.reached == Reached::ThroughGateway));
-        answer.gateway.push(yes(node.reached == Reached::AsGateway));
-        let faults = home.faults_shown(node.id);
+        response.last_seen_s.push(seen_ms.filter(|_| !online).map_or(0, seconds));
+        response.online.push(flag(online));
+        response.presence_known.push(flag(is_known));
+        response.through_gateway.push(flag(node.reached == Reached::ThroughGateway));
+        response.gateway.push(flag(node.reached == Reached::AsGateway));
+        let faults = tenant.visible_faults(node.id);
         let health = online.then(|| app.streams.health(node.id)).flatten();
         let facts = NodeFacts {
             is_disabled: node.status == Status::Disabled,
             is_online: online,
             is_presence_known: is_known,
             is_config_outdated: matches!(config, Some(ConfigState::Outdated(_))),
-            is_depended_on: is_known && !online && home.is_depended_on(node.id),
+            is_depended_on: is_known && !online && tenant.is_depended_on(node.id),
             faults: &faults,
             health: health.as_ref(),
         };
@@ -96,7 +96,7 @@ impl Columns {
         self.states.add(state_code);
         self.attentions.add(attention);
         if !faults.is_empty() {
-            answer.faults.push(v1::NodeFaults {
+            response.faults.push(v1::NodeFaults {
                 node_id: node.id.text(),
                 faults,
                 peer_changed: None,
@@ -104,7 +104,7 @@ impl Columns {
         }
         if let Some(health) = health {
             let (node_id, health) = (node.id.text(), Some(health));
-            answer.health.push(v1::NodeHealth { node_id, health });
+            response.health.push(v1::NodeHealth { node_id, health });
         }
 
         let [hostname, os, agent_version] = node.about();
@@ -134,28 +134,28 @@ impl Columns {
         }
     }
 
-    fn end(self) -> v1::NodeColumns {
-        let mut answer = self.answer;
+    fn finish(self) -> v1::NodeColumns {
+        let mut response = self.response;
         if !self.has_ipv6 {
-            answer.ipv6 = Vec::new();
+            response.ipv6 = Vec::new();
         }
         v1::NodeColumns {
-            cvlan_ids: self.cvlan_ids.end(),
-            tags: self.tags.end(),
-            endpoints: self.endpoints.end(),
-            owner_ids: self.owner_ids.end(),
-            hostnames: self.hostnames.end(),
-            os: self.os.end(),
-            agent_versions: self.agent_versions.end(),
-            token_ids: self.token_ids.end(),
-            descriptions: self.descriptions.end(),
-            exit_ids: self.exit_ids.end(),
-            upgrades_to: self.upgrades_to.end(),
-            statuses: self.statuses.end(),
-            configs: self.configs.end(),
-            states: self.states.end(),
-            attentions: self.attentions.end(),
-            ..answer
+            cvlan_ids: self.cvlan_ids.finish(),
+            tags: self.tags.finish(),
+            endpoints: self.endpoints.finish(),
+            owner_ids: self.owner_ids.finish(),
+            hostnames: self.hostnames.finish(),
+            os: self.os.finish(),
+            agent_versions: self.agent_versions.finish(),
+            token_ids: self.token_ids.finish(),
+            descriptions: self.descriptions.finish(),
+            exit_ids: self.exit_ids.finish(),
+            upgrades_to: self.upgrades_to.finish(),
+            statuses: self.statuses.finish(),
+            configs: self.configs.finish(),
+            states: self.states.finish(),
+            attentions: self.attentions.finish(),
+            ..response
         }
     }
 }
@@ -164,15 +164,15 @@ fn seconds(ms: u64) -> u32 {
     u32::try_from(ms / 1000).unwrap_or(u32::MAX)
 }
 
-const fn yes(is_so: bool) -> char {
-    if is_so { '1' } else { '0' }
+const fn flag(is_set: bool) -> char {
+    if is_set { '1' } else { '0' }
 }
 
 /// Delta-encodes a column. Differences between adjacent values are small and often equal.
 #[derive(Default)]
-struct Last(u64);
+struct DeltaEncoder(u64);
 
-impl Last {
+impl DeltaEncoder {
     fn step(&mut self, value: u64) -> i64 {
         let step = value.wrapping_sub(self.0).cast_signed();
         self.0 = value;
@@ -182,30 +182,30 @@ impl Last {
 
 /// A dictionary-encoded string column: each distinct string is sent once.
 #[derive(Default)]
-struct Shared {
+struct DictionaryColumn {
     column: v1::SharedTexts,
-    known: HashMap<String, u32>,
+    indices: HashMap<String, u32>,
 }
 
-impl Shared {
+impl DictionaryColumn {
     fn add(&mut self, text: &str) {
-        let Self { column: v1::SharedTexts { texts, places }, known } = self;
+        let Self { column: v1::SharedTexts { texts, places }, indices } = self;
         // Most nodes have the same value as the previous one.
         let last = places.last().copied();
         let is_last = last.and_then(|at| texts.get(at as usize)).is_some_and(|last| last == text);
-        let place = match last.filter(|_| is_last).or_else(|| known.get(text).copied()) {
-            Some(place) => place,
+        let index = match last.filter(|_| is_last).or_else(|| indices.get(text).copied()) {
+            Some(index) => index,
             None => {
                 let next = texts.len() as u32;
                 texts.push(text.to_owned());
-                known.insert(text.to_owned(), next);
+                indices.insert(text.to_owned(), next);
                 next
             }
         };
-        places.push(place);
+        places.push(index);
     }
 
-    fn end(self) -> Option<v1::SharedTexts> {
+    fn finish(self) -> Option<v1::SharedTexts> {
         let mut column = self.column;
         if column.texts.len() == 1 || column.texts.len() == column.places.len() {
             column.places = Vec::new();
@@ -226,9 +226,9 @@ mod tests {
             (&["a", "b", "a"], &["a", "b"], &[0, 1, 0]),
             (&[], &[], &[]),
         ] {
-            let mut shared = Shared::default();
+            let mut shared = DictionaryColumn::default();
             column.iter().for_each(|text| shared.add(text));
-            let sent = shared.end().unwrap();
+            let sent = shared.finish().unwrap();
             assert_eq!(
                 (&*sent.texts, &*sent.places),
                 (&*texts.iter().map(|t| t.to_string()).collect::<Vec<_>>(), places),

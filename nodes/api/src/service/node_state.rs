@@ -3,8 +3,8 @@
 use crate::service::{App, node};
 use cvlan_core::device_config::Configs;
 use cvlan_core::id::{Key, NodeId, TenantId};
-use cvlan_core::machine::Machine as _;
-use cvlan_core::presence::{devices, faulty, transitions};
+use cvlan_core::machine::StateMachine as _;
+use cvlan_core::presence::{devices, fault_changes, transitions};
 use cvlan_core::rules::tenant_of;
 use cvlan_core::state::TenantState;
 use cvlan_core::{Rules, State};
@@ -26,7 +26,7 @@ pub fn updates(app: &App, head: &Head<State>, events: &[Event]) -> Vec<v1::NodeS
         if let Some(transitions) = transitions(event) {
             let ids = transitions.iter().map(|it| &it.node_id);
             let ids = ids.chain(devices(event).iter().map(|it| &it.node_id));
-            let ids = ids.chain(faulty(event).iter().map(|it| &it.node_id));
+            let ids = ids.chain(fault_changes(event).iter().map(|it| &it.node_id));
             affected.nodes.extend(ids.map(|id| NodeId::of(id)));
             continue;
         }
@@ -39,14 +39,14 @@ pub fn updates(app: &App, head: &Head<State>, events: &[Event]) -> Vec<v1::NodeS
     }
     let mut updates = Vec::new();
     for (id, Affected { mut nodes, has_config_change }) in tenants {
-        let Some(tenant) = head.machine.tenants.get(&id) else { continue };
+        let Some(tenant) = head.state.tenants.get(&id) else { continue };
         if has_config_change || nodes.iter().any(|id| tenant.routes_via(*id).next().is_some()) {
             nodes.extend(offline_forwarders(tenant));
         }
-        let mut configs = Configs::new(&head.machine, tenant);
+        let mut configs = Configs::new(&head.state, tenant);
         for node in nodes.iter().filter_map(|id| tenant.nodes.get(id)) {
             let mut shown = node.to_proto();
-            node::complete(app, &head.machine, Some((&mut configs, node)), &mut shown);
+            node::complete(app, &head.state, Some((&mut configs, node)), &mut shown);
             let v1::Node { id: node_id, state, attention, .. } = shown;
             updates.push(v1::NodeStateUpdate { node_id, state, attention, seq: head.seq.0 });
         }

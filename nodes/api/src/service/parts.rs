@@ -1,14 +1,14 @@
 //! The components of a controller, grouped by purpose.
 
-use crate::base::disk::Room;
+use crate::base::disk::DiskSpace;
 use crate::base::quota::{FairQueue, Polls, Slots};
 use crate::base::rate_limits::Limits;
 use crate::cluster::backup_file::LastBackup;
-use crate::cluster::membership_reconciler::Waiting;
+use crate::cluster::membership_reconciler::BlockedPromotions;
 use crate::cluster::transport::TlsTransport;
 use crate::cluster::tree_head_signer::TreeHeadSigner;
-use crate::cluster::voter_client::Voters;
-use crate::security::acme::PageCertificate;
+use crate::cluster::voter_client::VoterClient;
+use crate::security::acme::WebCertificate;
 use crate::security::auth::Auth;
 use crate::security::ca::{InUse, LiveCa, MachineCas};
 use crate::security::cluster_keys::ClusterKeyStore;
@@ -37,18 +37,18 @@ pub struct Security {
     /// The certificates that this member presents; set before its listeners open.
     pub certificates: OnceLock<Vec<InUse>>,
     /// The web UI's certificate, if it is from an ACME server.
-    pub page: Option<Arc<PageCertificate>>,
+    pub web_cert: Option<Arc<WebCertificate>>,
 }
 
 /// Communication with the other cluster members.
 pub struct Peers {
     pub transport: TlsTransport,
     /// Forwards requests to a voter if they need keys that this member lacks.
-    pub voters: Arc<Voters>,
+    pub voters: Arc<VoterClient>,
     /// Signs tree heads of the log, with the other voters.
     pub tree_head_signer: Arc<TreeHeadSigner>,
     /// Learners that are eligible to vote but not yet promoted, with the reason.
-    pub waiting: Arc<Waiting>,
+    pub waiting: Arc<BlockedPromotions>,
 }
 
 /// Concurrency and rate limits for each kind of request.
@@ -62,9 +62,9 @@ pub struct Quotas {
     /// Readers of the full node list.
     pub node_columns: FairQueue,
     /// Full node lists being built concurrently, across all tenants.
-    pub node_columns_made: Arc<Semaphore>,
+    pub node_columns_builds: Arc<Semaphore>,
     /// Large responses waiting to be read by their clients.
-    pub answers: Slots,
+    pub responses: Slots,
     pub exports: Slots,
     /// Backup downloads. Separate, so that exports cannot starve them.
     pub backups: Slots,
@@ -85,11 +85,11 @@ pub struct Lifecycle {
     /// True once shutdown has begun; streams then close.
     pub draining: watch::Sender<bool>,
     /// Number of times that machines were redirected because the log had stalled.
-    pub cut_offs: watch::Sender<u64>,
+    pub redirects: watch::Sender<u64>,
     /// True if the data directory's disk was full at the last check.
     pub disk_full: AtomicBool,
     /// Space on the data directory's file system at the last check.
-    pub disk_room: Mutex<Option<Room>>,
+    pub disk_space: Mutex<Option<DiskSpace>>,
 }
 
 /// Copies of the log that leave this member: event sinks, backups and history exports.

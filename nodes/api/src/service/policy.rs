@@ -10,12 +10,12 @@ use cvlan_core::access::{Permission, permit, tenant_unknown};
 use cvlan_core::id::TenantId;
 use cvlan_core::machine::present_ms;
 use cvlan_core::policy::budget::check_budget;
-use cvlan_core::policy::check::{Moment, check_change};
+use cvlan_core::policy::check::{PolicySnapshot, check_change};
 use cvlan_core::policy::draft::Draft;
 use cvlan_core::policy::names::Names;
 use cvlan_core::policy::replace::Replacement;
 use cvlan_core::policy::{EDITED, Policy, PolicyCommand};
-use cvlan_core::rules::{HEALTH_LEVEL, timestamp};
+use cvlan_core::rules::{LEVEL_7, timestamp};
 use cvlan_core::state::TenantState;
 use cvlan_core::{Actor, Command, Meta, Rejection, State};
 use cvlan_proto::v1;
@@ -27,14 +27,14 @@ use tokio::task::spawn_blocking;
 pub use super::policy_query::{explain, preview, report, who};
 
 /// Interval at which the leader checks for expired rules.
-const ENDS_EVERY: Duration = Duration::from_secs(1);
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum time that a change may await confirmation.
-const TRIAL_MAX_S: u64 = 24 * 60 * 60;
+const CONFIRM_WINDOW_MAX_S: u64 = 24 * 60 * 60;
 
 /// A snapshot of a tenant, and what the caller may see of it.
 pub(super) struct View {
     head: Arc<Head<State>>,
-    pub(super) home: Arc<TenantState>,
+    pub(super) tenant: Arc<TenantState>,
     pub(super) policy: Arc<Policy>,
     pub(super) now_ms: u64,
     shows_users: bool,
@@ -46,16 +46,16 @@ impl View {
         head: Arc<Head<State>>,
         tenant: TenantId,
     ) -> Result<Self, Problem> {
-        let home = head.machine.tenants.get(&tenant).ok_or_else(tenant_unknown)?.clone();
-        let (policy, now_ms) = (home.policy(), present_ms(head.time_ms, now_ms()));
-        let shows_users = shows_users(&head.machine, tenant, &caller.actor());
-        Ok(Self { head, home, policy, now_ms, shows_users })
+        let tenant_state = head.state.tenants.get(&tenant).ok_or_else(tenant_unknown)?.clone();
+        let (policy, now_ms) = (tenant_state.policy(), present_ms(head.time_ms, now_ms()));
+        let shows_users = shows_users(&head.state, tenant, &caller.actor());
+        Ok(Self { head, tenant: tenant_state, policy, now_ms, shows_users })
     }
 
     pub(super) fn names(&self) -> Names<'_> {
         Names {
-            state: &self.head.machine,
-            home: &self.home,
+            state: &self.head.state,
+            tenant: &self.tenant,
             policy: &self.policy,
             shows_users: self.shows_users,
         }
@@ -67,12 +67,12 @@ impl View {
         request: &'r v1::PolicySetRequest,
         after: &'r Policy,
     ) -> Replacement<'r> {
-        let (tenant, now_ms) = (self.home.record.id, self.now_ms);
+        let (tenant, now_ms) = (self.tenant.record.id, self.now_ms);
         Replacement { tenant, request, before: &self.policy, after, now_ms }
     }
 
     /// Computes an expensive response on a blocking thread.
-    pub(super) async fn answer<T: Send + 'static>(
+    pub(super) async fn compute<T: Send + 'static>(
         self,
         find: impl FnOnce(&Self) -> Result<T, Rejection> + Send + 'static,
     ) -> Result<Output<T>, Problem> {
@@ -95,31 +95,36 @@ where
     Q: FnOnce(&Caller, &Arc<Head<State>>, &TenantState, &Params) -> Result<T, Problem>,
     Q: Send + 'static,
 {
-    let home = head.machine.tenants.get(&tenant).ok_or_else(tenant_unknown)?.clone();
+    let tenant = head.state.tenants.get(&tenant).ok_or_else(tenant_unknown)?.clone();
     let (caller, head, params) = (caller.clone(), head.clone(), params.clone());
-    let result = spawn_blocking(move || query(&caller, &head, &home, &params));
+    let result = spawn_blocking(move || query(&caller, &head, &tenant, &params));
     result.await.map_err(Problem::internal)?
 }
 
 fn shows_users(state: &State, tenant: TenantId, actor: &Actor) -> bool {
-    permit(state, actor, Permission::PeopleRead, tenant).is_ok()
+    permit(state, actor, Permission::UsersRead, tenant).is_ok()
 }
 
 /// Builds the policy response to a change, resolving names from `state`. Runs the policy tests.
-pub fn shown(state: &State, home: &TenantState, policy: &Policy, actor: &Actor) -> v1::Policy {
-    let shows_users = shows_users(state, home.record.id, actor);
-    changed_policy(&Names { state, home, policy, shows_users }, now_ms())
+pub fn policy_response(
+    state: &State,
+    tenant: &TenantState,
+    policy: &Policy,
+    actor: &Actor,
+) -> v1::Policy {
+    let shows_users = shows_users(state, tenant.record.id, actor);
+    changed_policy(&Names { state, tenant, policy, shows_users }, now_ms())
 }
 
-/// [`shown`] for the policy that `state` has, on a blocking thread.
-pub(super) async fn shown_off_thread(
+/// [`policy_response`] for the policy that `state` has, on a blocking thread.
+pub(super) async fn policy_response_off_thread(
     state: State,
     tenant: TenantId,
     caller: &Caller,
 ) -> Result<v1::Policy, Problem> {
-    let home = state.tenants.get(&tenant).ok_or_else(tenant_unknown)?.clone();
+    let tenant = state.tenants.get(&tenant).ok_or_else(tenant_unknown)?.clone();
     let actor = caller.actor();
-    let body = spawn_blocking(move || shown(&state, &home, &home.policy(), &actor));
+    let body = spawn_blocking(move || policy_response(&state, &tenant, &tenant.policy(), &actor));
     body.await.map_err(Problem::internal)
 }
 
@@ -132,9 +137,9 @@ pub async fn get(
 ) -> Result<Output<v1::Policy>, Problem> {
     let (view, cache) = (View::new(caller, head.clone(), tenant)?, app.policy_findings.clone());
     let revision = view.policy.revision.0;
-    let found = view.answer(move |view| {
+    let found = view.compute(move |view| {
         let mut body = view.names().policy_proto();
-        cache.get(&view.home, view.now_ms).add_to(&mut body);
+        cache.get(&view.tenant, view.now_ms).add_to(&mut body);
         Ok(body)
     });
     Ok(found.await?.revision(revision))
@@ -167,8 +172,10 @@ impl PolicyRequest {
 
 /// The deadline for confirming a change, milliseconds since 1970; `None` for 0 seconds.
 pub(super) fn confirm_by_ms(seconds: u64, now_ms: u64) -> Result<Option<u64>, Rejection> {
-    if seconds > TRIAL_MAX_S {
-        let detail = format!("confirmWithinSeconds is {seconds}; the maximum is {TRIAL_MAX_S} (one day)");
+    if seconds > CONFIRM_WINDOW_MAX_S {
+        let detail = format!(
+            "confirmWithinSeconds is {seconds}; the maximum is {CONFIRM_WINDOW_MAX_S} (one day)"
+        );
         return Err(Rejection::invalid("policy_invalid", detail));
     }
     Ok((seconds > 0).then(|| now_ms + seconds * 1000))
@@ -181,9 +188,9 @@ pub async fn confirm(
     tenant: TenantId,
     request: v1::PolicyConfirmRequest,
 ) -> Result<Output<v1::Policy>, Problem> {
-    app.level_needed(HEALTH_LEVEL)?;
+    app.require_level(LEVEL_7)?;
     let command = PolicyCommand::Confirm { tenant, take_back: request.take_back };
-    written(app, caller, tenant, command).await
+    write_command(app, caller, tenant, command).await
 }
 
 /// Changes rules, services or tests. All tests must pass afterwards.
@@ -193,17 +200,17 @@ pub async fn change(
     tenant: TenantId,
     request: PolicyRequest,
 ) -> Result<Output<v1::Policy>, Problem> {
-    app.level_needed(HEALTH_LEVEL)?;
+    app.require_level(LEVEL_7)?;
     let (request, mut runs) = (Arc::new(request), 1);
     loop {
-        match changed(app, caller, tenant, request.clone()).await {
+        match try_change(app, caller, tenant, request.clone()).await {
             Err(problem) if problem.code == EDITED && runs < RUNS_MAX => runs += 1,
             done => return done,
         }
     }
 }
 
-async fn changed(
+async fn try_change(
     app: &App,
     caller: &Caller,
     tenant: TenantId,
@@ -211,7 +218,7 @@ async fn changed(
 ) -> Result<Output<v1::Policy>, Problem> {
     let view = View::new(caller, app.newest_head().await?, tenant)?;
     let tested = view.head.seq;
-    let drafted = view.answer(move |view| {
+    let drafted = view.compute(move |view| {
         let mut change = request.draft(view)?.change(&view.policy);
         let mut warnings = Vec::new();
         if let PolicyRequest::Whole(request) = &*request {
@@ -222,8 +229,8 @@ async fn changed(
         }
         if let Some(change) = &mut change {
             change.confirm_by = request.confirm_by_ms(view.now_ms)?.map(timestamp);
-            let before = Moment { home: &view.home, policy: &view.policy };
-            let after = Moment { policy: &view.policy.with(change), ..before };
+            let before = PolicySnapshot { tenant: &view.tenant, policy: &view.policy };
+            let after = PolicySnapshot { policy: &view.policy.with(change), ..before };
             check_budget(before, after, view.now_ms)?;
             check_change(before, after, view.now_ms)?;
         }
@@ -232,33 +239,34 @@ async fn changed(
     // A no-op gets the same response as any other change, but writes no event.
     let (change, warnings) = drafted.await?.body;
     let mut output =
-        written(app, caller, tenant, PolicyCommand::Change { tenant, tested, change }).await?;
+        write_command(app, caller, tenant, PolicyCommand::Change { tenant, tested, change })
+            .await?;
     output.body.warnings.extend(warnings);
     Ok(output)
 }
 
 /// Writes a command and responds with the resulting policy.
-async fn written(
+async fn write_command(
     app: &App,
     caller: &Caller,
     tenant: TenantId,
     command: PolicyCommand,
 ) -> Result<Output<v1::Policy>, Problem> {
-    let answer = app.write(caller, Command::Policy(command)).await?;
-    let body = shown_off_thread(app.log.head().machine.clone(), tenant, caller).await?;
+    let response = app.write(caller, Command::Policy(command)).await?;
+    let body = policy_response_off_thread(app.log.head().state.clone(), tenant, caller).await?;
     let revision = body.revision;
-    Ok(app.written(&answer, body).revision(revision))
+    Ok(app.written(&response, body).revision(revision))
 }
 
 /// On the leader, removes expired rules and rolls back changes that were not confirmed in time.
 /// Runs until dropped.
-pub async fn keep(app: Arc<App>) {
+pub async fn run_expiry(app: Arc<App>) {
     loop {
-        tokio::time::sleep(ENDS_EVERY).await;
-        if !app.log.leads() {
+        tokio::time::sleep(EXPIRY_CHECK_INTERVAL).await;
+        if !app.log.is_leader() {
             continue;
         }
-        for tenant in with_ended_rules(&app.log.head()) {
+        for tenant in tenants_with_expired_rules(&app.log.head()) {
             let meta = Meta { reason: "it expired".to_owned(), ..Meta::default() };
             let expire = Command::Policy(PolicyCommand::Expire { tenant });
             if let Err(problem) = app.command(meta, expire).await {
@@ -269,11 +277,11 @@ pub async fn keep(app: Arc<App>) {
     }
 }
 
-fn with_ended_rules(head: &Head<State>) -> Vec<TenantId> {
+fn tenants_with_expired_rules(head: &Head<State>) -> Vec<TenantId> {
     let now_ms = present_ms(head.time_ms, now_ms());
-    let ends = |home: &&Arc<TenantState>| {
-        let next = home.policy.as_ref().and_then(|policy| policy.next_due_ms());
+    let is_due = |tenant: &&Arc<TenantState>| {
+        let next = tenant.policy.as_ref().and_then(|policy| policy.next_due_ms());
         next.is_some_and(|end_ms| end_ms <= now_ms)
     };
-    head.machine.tenants.values().filter(ends).map(|home| home.record.id).collect()
+    head.state.tenants.values().filter(is_due).map(|tenant| tenant.record.id).collect()
 }

@@ -70,10 +70,10 @@ pub(super) fn report_warnings(names: &Names<'_>, report: &Report) -> Vec<String>
 
 /// Builds the policy response to a change, including its findings and unmatched selectors.
 pub(super) fn changed_policy(names: &Names<'_>, now_ms: u64) -> v1::Policy {
-    let (mut body, report) = (names.policy_proto(), check(names.home, names.policy, now_ms));
-    let routers_named = routers_named(names.home, names.policy, now_ms);
+    let (mut body, report) = (names.policy_proto(), check(names.tenant, names.policy, now_ms));
+    let routers_named = routers_named(names.tenant, names.policy, now_ms);
     let warnings = report_warnings(names, &report);
-    Findings { failing: report.broken, routers_named }.add_to(&mut body);
+    Findings { failing: report.failing, routers_named }.add_to(&mut body);
     body.warnings.extend(warnings);
     body
 }
@@ -112,7 +112,7 @@ impl<S: Clone> Entry<S> {
     ) -> Arc<Findings> {
         let _computing = lock(&self.computing);
         let last = lock(&self.last).clone();
-        if let Some((_, findings)) = last.filter(|(known, _)| is_same(known, state)) {
+        if let Some((_, findings)) = last.filter(|(cached, _)| is_same(cached, state)) {
             return findings;
         }
         let findings = Arc::new(compute());
@@ -135,24 +135,24 @@ fn has_same_inputs(one: &TenantState, other: &TenantState) -> bool {
         && one.routes.ptr_eq(&other.routes)
 }
 
-fn has_tests(home: &TenantState) -> bool {
-    home.policy.as_ref().is_some_and(|policy| !policy.tests.is_empty())
+fn has_tests(tenant: &TenantState) -> bool {
+    tenant.policy.as_ref().is_some_and(|policy| !policy.tests.is_empty())
 }
 
 impl FindingsCache {
     /// A tenant's findings. A cache miss runs the tests, and so blocks.
-    pub(super) fn get(&self, home: &Arc<TenantState>, now_ms: u64) -> Arc<Findings> {
-        if home.policy.is_none() || !has_tests(home) && home.routes.is_empty() {
+    pub(super) fn get(&self, tenant: &Arc<TenantState>, now_ms: u64) -> Arc<Findings> {
+        if tenant.policy.is_none() || !has_tests(tenant) && tenant.routes.is_empty() {
             return Arc::default();
         }
-        let entry = lock(&self.entries).entry(home.record.id).or_default().clone();
+        let entry = lock(&self.entries).entry(tenant.record.id).or_default().clone();
         entry.get(
-            home,
+            tenant,
             |one, other| has_same_inputs(one, other),
             || {
-                let policy = home.policy();
-                let failing = has_tests(home).then(|| check(home, &policy, now_ms).broken);
-                let routers_named = routers_named(home, &policy, now_ms);
+                let policy = tenant.policy();
+                let failing = has_tests(tenant).then(|| check(tenant, &policy, now_ms).failing);
+                let routers_named = routers_named(tenant, &policy, now_ms);
                 Findings { failing: failing.unwrap_or_default(), routers_named }
             },
         )
@@ -161,9 +161,9 @@ impl FindingsCache {
     /// The slug of each tenant whose tests have run, and the number that failed in the last run. It does not block.
     pub fn failing_tests(&self, head: &Head<State>) -> Vec<(Arc<str>, usize)> {
         let entries = lock(&self.entries);
-        let tested = head.machine.tenants.values().filter(|home| has_tests(home));
-        let count = |home: &Arc<TenantState>| {
-            Some((home.record.slug.clone(), entries.get(&home.record.id)?.last_failing()?))
+        let tested = head.state.tenants.values().filter(|tenant| has_tests(tenant));
+        let count = |tenant: &Arc<TenantState>| {
+            Some((tenant.record.slug.clone(), entries.get(&tenant.record.id)?.last_failing()?))
         };
         tested.filter_map(count).collect()
     }
@@ -176,10 +176,10 @@ pub async fn refresh(cache: &Arc<FindingsCache>, log: &Log) {
         let refreshing = cache.refreshing.clone().lock_owned().await;
         let head = log.head();
         let run = spawn_blocking(move || {
-            let (tenants, now_ms) = (&head.machine.tenants, present_ms(head.time_ms, now_ms()));
+            let (tenants, now_ms) = (&head.state.tenants, present_ms(head.time_ms, now_ms()));
             lock(&cache.entries).retain(|id, _| tenants.contains_key(id));
-            for home in tenants.values().filter(|home| has_tests(home)) {
-                cache.get(home, now_ms);
+            for tenant in tenants.values().filter(|tenant| has_tests(tenant)) {
+                cache.get(tenant, now_ms);
             }
             drop(refreshing);
         });
@@ -216,7 +216,7 @@ mod tests {
     use std::sync::mpsc::channel;
 
     #[test]
-    fn a_run_of_the_tests_is_shared_and_blocks_no_reader_of_the_last_result() {
+    fn test_run_is_shared_and_does_not_block_cached_reads() {
         let (old, new, entry) = (1, 2, Entry::<u8>::default());
         entry.get(&old, u8::eq, Findings::default);
         let ((start, started), (finish, finished)) = (channel(), channel());

@@ -18,7 +18,8 @@ use cvlan_core::policy::names::Names;
 use cvlan_core::policy::port::Ports;
 use cvlan_core::policy::preview::{Difference, Machines, Preview, preview as compare};
 use cvlan_core::policy::reach::{
-    Coverage, Direction, Endpoint, External, ExternalExplanation, Open, explain_external, reach,
+    Coverage, Direction, Endpoint, External, ExternalExplanation, OpenPorts, explain_external,
+    reach,
 };
 use cvlan_core::policy::rule::has_external;
 use cvlan_core::policy::selector::{End, Selector, Term};
@@ -48,7 +49,7 @@ pub(super) fn optional_list(texts: Vec<String>) -> Option<StringList> {
 }
 
 /// One end of a connection, as specified in a request.
-pub(super) enum Named {
+pub(super) enum QueryEndpoint {
     Machine(Arc<Node>),
     External {
         /// The text from the request.
@@ -59,12 +60,12 @@ pub(super) enum Named {
     },
 }
 
-impl Named {
+impl QueryEndpoint {
     /// Reads a node's name or id, an address, a prefix, `subnet:NAME`, `subnet:CIDR` or `internet`.
     pub(super) fn parse(view: &View, text: Option<&str>, is_source: bool) -> Result<Self, Problem> {
-        let (home, text) = (&view.home, text.unwrap_or_default());
+        let (tenant, text) = (&view.tenant, text.unwrap_or_default());
         let address: Option<IpAddr> = text.parse().ok();
-        if let Some(machine) = address.and_then(|address| machine_at(home, address)) {
+        if let Some(machine) = address.and_then(|address| machine_at(tenant, address)) {
             return Ok(Self::Machine(machine.clone()));
         }
         let invalid = |detail: String| Problem::invalid("query_invalid", detail);
@@ -72,14 +73,15 @@ impl Named {
             Selector(vec![Term::Prefix(prefix.map_err(invalid)?)])
         } else if text.split('+').any(|term| term.starts_with("subnet:") || term == "internet")
             // A node may be named `internet`.
-            && matches!(home.node_find(text), Ok(None))
+            && matches!(tenant.node_find(text), Ok(None))
         {
             view.names().selector(text).map_err(invalid)?
-        } else if view.policy.subnets.contains_key(text) && matches!(home.node_find(text), Ok(None))
+        } else if view.policy.subnets.contains_key(text)
+            && matches!(tenant.node_find(text), Ok(None))
         {
             Selector(vec![Term::Subnet(text.into())])
         } else {
-            return Ok(Self::Machine(Arc::new(node::find(home, text)?.clone())));
+            return Ok(Self::Machine(Arc::new(node::find(tenant, text)?.clone())));
         };
         for term in &selector.0 {
             match term {
@@ -116,20 +118,20 @@ impl Named {
     }
 
     fn to_proto(&self, view: &View, coverage: &Coverage, is_destination: bool) -> v1::PolicyNode {
-        let (home, names) = (&view.home, view.names());
+        let (tenant, names) = (&view.tenant, view.names());
         match self {
-            Self::Machine(node) => node_proto(home, node),
+            Self::Machine(node) => node_proto(tenant, node),
             Self::External { text, selector, address } => {
-                let carrier = coverage.via.first().and_then(|id| home.nodes.get(id));
+                let carrier = coverage.via.first().and_then(|id| tenant.nodes.get(id));
                 // Released clients read the router of a single destination from `id` and `name`.
                 let is_single = is_destination && address.is_some() && coverage.via.len() == 1;
                 let router = carrier.filter(|_| is_single);
                 v1::PolicyNode {
                     id: router.map(|node| node.id.text()).unwrap_or_default(),
                     name: router.map_or_else(|| text.clone(), |node| node.name.to_string()),
-                    cvlan: carrier.map(|node| cvlan_name(home, node.cvlan)).unwrap_or_default(),
+                    cvlan: carrier.map(|node| cvlan_name(tenant, node.cvlan)).unwrap_or_default(),
                     external: Some(selector.text(|term| names.text(term))),
-                    via: optional_list(node_names(home, coverage.via.iter())),
+                    via: optional_list(node_names(tenant, coverage.via.iter())),
                 }
             }
         }
@@ -139,7 +141,7 @@ impl Named {
     /// route.
     fn coverage_warnings(
         &self,
-        home: &TenantState,
+        tenant: &TenantState,
         coverage: &Coverage,
         (is_source, cvlan): (bool, Option<CvlanId>),
     ) -> Result<Vec<String>, Problem> {
@@ -147,19 +149,20 @@ impl Named {
         let carrier = if is_source { "inbound route" } else { "route or exit node" };
         if !coverage.via.is_empty() {
             let gaps = coverage.gaps.iter().take(RANGES_SHOWN_MAX);
-            let warning = |gap| format!("no {carrier} covers {gap}, so it is excluded from the result");
+            let warning =
+                |gap| format!("no {carrier} covers {gap}, so it is excluded from the result");
             return Ok(gaps.map(warning).collect());
         }
-        let uncarried =
+        let unrouted =
             format!("no {carrier} covers {text}; `cvlanctl route list` shows the routes");
-        let Some(address) = address else { return Ok(vec![uncarried]) };
-        let mut cvlans = home.cvlans.keys().filter(|id| cvlan.is_none_or(|cvlan| cvlan == **id));
-        let route = cvlans.find_map(|cvlan| home.route_over(*cvlan, *address));
-        match route.and_then(|route| home.nodes.get(&route.via)) {
+        let Some(address) = address else { return Ok(vec![unrouted]) };
+        let mut cvlans = tenant.cvlans.keys().filter(|id| cvlan.is_none_or(|cvlan| cvlan == **id));
+        let route = cvlans.find_map(|cvlan| tenant.route_for_address(*cvlan, *address));
+        match route.and_then(|route| tenant.nodes.get(&route.via)) {
             Some(router) if router.status != Status::Active => Ok(vec![disabled_warning(router)]),
-            Some(_) => Ok(vec![uncarried]),
+            Some(_) => Ok(vec![unrouted]),
             None => {
-                let detail = format!("{address} is not a machine, and {uncarried}");
+                let detail = format!("{address} is not a machine, and {unrouted}");
                 Err(Problem::new(StatusCode::NOT_FOUND, "node_not_found", detail))
             }
         }
@@ -167,32 +170,32 @@ impl Named {
 }
 
 /// The machine with this CVLAN address.
-fn machine_at(home: &TenantState, address: IpAddr) -> Option<&Arc<Node>> {
-    let mut cvlans = home.cvlans.values().map(|cvlan| &cvlan.record);
+fn machine_at(tenant: &TenantState, address: IpAddr) -> Option<&Arc<Node>> {
+    let mut cvlans = tenant.cvlans.values().map(|cvlan| &cvlan.record);
     let is_in_cvlan = cvlans.any(|cvlan| match address {
         IpAddr::V4(address) => cvlan.ipv4.contains(&address),
         IpAddr::V6(address) => cvlan.ipv6.is_some_and(|range| range.contains(&address)),
     });
     let has =
         |node: &&Arc<Node>| address == node.ipv4 || node.ipv6.is_some_and(|own| address == own);
-    if is_in_cvlan { home.nodes.values().find(has) } else { None }
+    if is_in_cvlan { tenant.nodes.values().find(has) } else { None }
 }
 
-fn cvlan_name(home: &TenantState, id: CvlanId) -> String {
-    home.cvlans.get(&id).map(|cvlan| cvlan.record.name.to_string()).unwrap_or_default()
+fn cvlan_name(tenant: &TenantState, id: CvlanId) -> String {
+    tenant.cvlans.get(&id).map(|cvlan| cvlan.record.name.to_string()).unwrap_or_default()
 }
 
 /// Sorted.
-fn node_names<'n>(home: &TenantState, ids: impl Iterator<Item = &'n NodeId>) -> Vec<String> {
+fn node_names<'n>(tenant: &TenantState, ids: impl Iterator<Item = &'n NodeId>) -> Vec<String> {
     let mut names: Vec<String> =
-        ids.filter_map(|id| home.nodes.get(id)).map(|node| node.name.to_string()).collect();
+        ids.filter_map(|id| tenant.nodes.get(id)).map(|node| node.name.to_string()).collect();
     names.sort_unstable();
     names
 }
 
-fn node_proto(home: &TenantState, node: &Node) -> v1::PolicyNode {
+fn node_proto(tenant: &TenantState, node: &Node) -> v1::PolicyNode {
     let (id, name) = (node.id.text(), node.name.to_string());
-    v1::PolicyNode { id, name, cvlan: cvlan_name(home, node.cvlan), ..Default::default() }
+    v1::PolicyNode { id, name, cvlan: cvlan_name(tenant, node.cvlan), ..Default::default() }
 }
 
 fn disabled_warning(node: &Node) -> String {
@@ -200,7 +203,7 @@ fn disabled_warning(node: &Node) -> String {
 }
 
 /// The ports that a query requests; all ports by default.
-pub(super) fn asked_ports(policy: &Policy, params: &Params) -> Result<Ports, Problem> {
+pub(super) fn requested_ports(policy: &Policy, params: &Params) -> Result<Ports, Problem> {
     let Some(text) = params.get("port").filter(|text| !text.is_empty()) else {
         return Ok(Ports::all());
     };
@@ -212,14 +215,14 @@ pub(super) fn asked_ports(policy: &Policy, params: &Params) -> Result<Ports, Pro
 
 /// Warnings about nodes on the path that do not enforce rules. A gateway enforces them for its devices.
 fn unenforced(view: &View, machines: &[&Node], carriers: &[&Coverage]) -> Vec<String> {
-    let (state, home) = (view.names().state, &view.home);
+    let (state, tenant) = (view.names().state, &view.tenant);
     let has_device = machines.iter().any(|node| node.reached == Reached::ThroughGateway);
     let cvlan = machines.last().map(|node| node.cvlan);
     let is_between = |id: NodeId| {
-        let gateway = home.nodes.get(&id).filter(|node| node.reached == Reached::AsGateway);
+        let gateway = tenant.nodes.get(&id).filter(|node| node.reached == Reached::AsGateway);
         has_device && gateway.is_some_and(|gateway| Some(gateway.cvlan) == cvlan)
     };
-    enforcement::warnings(state, home, &view.policy, |id| {
+    enforcement::warnings(state, tenant, &view.policy, |id| {
         let is_carrier = carriers.iter().any(|coverage| coverage.via.contains(&id));
         is_carrier || machines.iter().any(|node| node.id == id) || is_between(id)
     })
@@ -229,14 +232,16 @@ fn unenforced(view: &View, machines: &[&Node], carriers: &[&Coverage]) -> Vec<St
 pub fn explain(
     caller: &Caller,
     head: &Arc<Head<State>>,
-    home: &TenantState,
+    tenant: &TenantState,
     params: &Params,
 ) -> Result<Output<v1::PolicyExplanation>, Problem> {
-    let view = View::new(caller, head.clone(), home.record.id)?;
-    let from = Named::parse(&view, params.get("from"), true)?;
-    let to = Named::parse(&view, params.get("to"), false)?;
+    let view = View::new(caller, head.clone(), tenant.record.id)?;
+    let from = QueryEndpoint::parse(&view, params.get("from"), true)?;
+    let to = QueryEndpoint::parse(&view, params.get("to"), false)?;
     let body = match (&from, &to) {
-        (Named::Machine(from), Named::Machine(to)) => explain_machines(&view, from, to, params)?,
+        (QueryEndpoint::Machine(from), QueryEndpoint::Machine(to)) => {
+            explain_machines(&view, from, to, params)?
+        }
         _ => explain_addresses(&view, &from, &to, params)?,
     };
     Ok(Output::read(head, body))
@@ -249,11 +254,12 @@ fn explain_machines(
     params: &Params,
 ) -> Result<v1::PolicyExplanation, Problem> {
     if from.id == to.id {
-        let detail = format!("{} reaches itself without the tunnel; specify two different nodes", to.name);
+        let detail =
+            format!("{} reaches itself without the tunnel; specify two different nodes", to.name);
         return Err(Problem::invalid("node_same", detail));
     }
-    let (home, asked) = (&view.home, asked_ports(&view.policy, params)?);
-    let [one, other] = [from, to].map(|node| Subject::new(home, node));
+    let (tenant, requested) = (&view.tenant, requested_ports(&view.policy, params)?);
+    let [one, other] = [from, to].map(|node| Subject::new(tenant, node));
     let mut found = explain_pair(&view.policy, &one, &other, view.now_ms);
     let mut warnings = unenforced(view, &[from, to], &[]);
     if from.cvlan != to.cvlan {
@@ -269,12 +275,16 @@ fn explain_machines(
     }
     let names = view.names();
     Ok(v1::PolicyExplanation {
-        from: Some(node_proto(home, from)),
-        to: Some(node_proto(home, to)),
-        asked: asked.to_string(),
-        verdict: Verdict::of(&asked, &found.open).as_str().to_owned(),
+        from: Some(node_proto(tenant, from)),
+        to: Some(node_proto(tenant, to)),
+        asked: requested.to_string(),
+        verdict: Verdict::of(&requested, &found.open).as_str().to_owned(),
         open: found.open.to_string(),
-        rules: found.deciding(&asked).into_iter().map(|rule| match_proto(&names, rule)).collect(),
+        rules: found
+            .deciding(&requested)
+            .into_iter()
+            .map(|rule| match_proto(&names, rule))
+            .collect(),
         enforced: true,
         warnings,
     })
@@ -282,35 +292,37 @@ fn explain_machines(
 
 fn explain_addresses(
     view: &View,
-    from: &Named,
-    to: &Named,
+    from: &QueryEndpoint,
+    to: &QueryEndpoint,
     params: &Params,
 ) -> Result<v1::PolicyExplanation, Problem> {
-    let (home, asked) = (&view.home, asked_ports(&view.policy, params)?);
+    let (tenant, requested) = (&view.tenant, requested_ports(&view.policy, params)?);
     let ends = (from.endpoint(), to.endpoint());
     let ExternalExplanation { open, mut rules, parts, coverage: [source, destination] } =
-        explain_external(home, &view.policy, ends, &asked, view.now_ms);
+        explain_external(tenant, &view.policy, ends, &requested, view.now_ms);
     let machines: Vec<&Node> = ends.0.node().into_iter().chain(ends.1.node()).collect();
     let cvlan = machines.first().map(|node| node.cvlan);
     let mut warnings = unenforced(view, &machines, &[&source, &destination]);
-    warnings.extend(from.coverage_warnings(home, &source, (true, cvlan))?);
-    warnings.extend(to.coverage_warnings(home, &destination, (false, cvlan))?);
-    let is_carried =
+    warnings.extend(from.coverage_warnings(tenant, &source, (true, cvlan))?);
+    warnings.extend(to.coverage_warnings(tenant, &destination, (false, cvlan))?);
+    let is_routed =
         |end: Endpoint<'_>, coverage: &Coverage| end.node().is_some() || !coverage.via.is_empty();
-    if open.is_none() && is_carried(ends.0, &source) && is_carried(ends.1, &destination) {
+    if open.is_none() && is_routed(ends.0, &source) && is_routed(ends.1, &destination) {
         let (from, to) = (from.name(), to.name());
         let detail = match machines.is_empty() {
             true => {
-                format!("there is no tunnel between {from} and {to}: they are behind the same \
-                     router, or share no CVLAN")
+                format!(
+                    "there is no tunnel between {from} and {to}: they are behind the same \
+                     router, or share no CVLAN"
+                )
             }
             false => format!("{from} reaches {to} without the tunnel"),
         };
         return Err(Problem::invalid("node_same", detail));
     }
-    if let Named::External { address: Some(address), .. } = to
+    if let QueryEndpoint::External { address: Some(address), .. } = to
         && view.policy.routers == Routers::IncludeSubnets
-        && let [router] = node_names(home, destination.via.iter()).as_slice()
+        && let [router] = node_names(tenant, destination.via.iter()).as_slice()
     {
         warnings.push(format!("{address} is behind {router}, so the rules for that machine apply"));
     }
@@ -322,9 +334,9 @@ fn explain_addresses(
         (rules, open) = Default::default();
         warnings.push(disabled_warning(node));
     }
-    if is_uneven(&open, &asked) {
+    if is_uneven(&open, &requested) {
         warnings.extend(parts.iter().take(RANGES_SHOWN_MAX).map(|part| {
-            let via = node_names(home, part.via.iter()).join(", ");
+            let via = node_names(tenant, part.via.iter()).join(", ");
             format!("open for {} (via {via}): {}", part.addresses, part.open.some)
         }));
     }
@@ -332,8 +344,8 @@ fn explain_addresses(
     Ok(v1::PolicyExplanation {
         from: Some(from.to_proto(view, &source, false)),
         to: Some(to.to_proto(view, &destination, true)),
-        asked: asked.to_string(),
-        verdict: open.verdict(&asked).as_str().to_owned(),
+        asked: requested.to_string(),
+        verdict: open.verdict(&requested).as_str().to_owned(),
         open: open.some.to_string(),
         rules: rules.iter().map(|rule| match_proto(&names, rule)).collect(),
         enforced: true,
@@ -343,8 +355,8 @@ fn explain_addresses(
 
 /// Returns true if a requested port is open for only some addresses, or through only some exit
 /// nodes.
-fn is_uneven(open: &Open, asked: &Ports) -> bool {
-    open.some.without(&open.all).overlaps(asked)
+fn is_uneven(open: &OpenPorts, requested: &Ports) -> bool {
+    open.some.without(&open.all).overlaps(requested)
 }
 
 fn match_proto(names: &Names<'_>, found: &Match<'_>) -> v1::PolicyMatch {
@@ -368,28 +380,28 @@ fn end_text(names: &Names<'_>, has: &Selector, end: &End) -> String {
 }
 
 /// Parses the page cursor: the name and ID of the previous page's last machine.
-fn cursor_read(params: &Params) -> Result<Option<(String, NodeId)>, Problem> {
+fn parse_cursor(params: &Params) -> Result<Option<(String, NodeId)>, Problem> {
     let Some(text) = params.get("cursor").filter(|text| !text.is_empty()) else { return Ok(None) };
     let parts = text.split_once('.');
-    let place = parts.and_then(|(name, id)| Some((name.to_owned(), id.parse().ok()?)));
+    let position = parts.and_then(|(name, id)| Some((name.to_owned(), id.parse().ok()?)));
     let detail = "the cursor is not valid for this list; start again without a cursor";
-    place.map(Some).ok_or_else(|| Problem::invalid("cursor_invalid", detail))
+    position.map(Some).ok_or_else(|| Problem::invalid("cursor_invalid", detail))
 }
 
-fn reach_proto(node: v1::PolicyNode, open: &Open, asked: &Ports) -> v1::PolicyReach {
-    let partly = is_uneven(open, asked).then_some(true);
+fn reach_proto(node: v1::PolicyNode, open: &OpenPorts, requested: &Ports) -> v1::PolicyReach {
+    let partly = is_uneven(open, requested).then_some(true);
     v1::PolicyReach { node: Some(node), open: open.some.to_string(), partly }
 }
 
-fn external_proto(home: &TenantState, external: &External) -> v1::PolicyNode {
+fn external_proto(tenant: &TenantState, external: &External) -> v1::PolicyNode {
     let addresses = &external.addresses;
     let kind = if addresses.is_internet() { "" } else { "subnet:" };
     v1::PolicyNode {
         id: String::new(),
         name: format!("{kind}{addresses}"),
-        cvlan: cvlan_name(home, external.cvlan),
+        cvlan: cvlan_name(tenant, external.cvlan),
         external: Some(addresses.selector()),
-        via: optional_list(node_names(home, external.via.iter())),
+        via: optional_list(node_names(tenant, external.via.iter())),
     }
 }
 
@@ -397,7 +409,7 @@ fn external_proto(home: &TenantState, external: &External) -> v1::PolicyNode {
 pub async fn who(
     caller: &Caller,
     head: &Arc<Head<State>>,
-    home: &TenantState,
+    tenant: &TenantState,
     params: &Params,
 ) -> Result<Output<v1::PolicyReachList>, Problem> {
     let (direction, name) = match (params.get("from"), params.get("to")) {
@@ -409,11 +421,12 @@ pub async fn who(
         (Some(name), None) => (Direction::From, Some(name)),
         (None, name) => (Direction::To, name),
     };
-    let view = View::new(caller, head.clone(), home.record.id)?;
-    let subject = Named::parse(&view, name, direction == Direction::From)?;
-    let page = (params.limit()?, cursor_read(params)?);
-    let asked = asked_ports(&view.policy, params)?;
-    let found = view.answer(move |view| Ok(reach_page(view, &subject, direction, &asked, page)));
+    let view = View::new(caller, head.clone(), tenant.record.id)?;
+    let subject = QueryEndpoint::parse(&view, name, direction == Direction::From)?;
+    let page = (params.limit()?, parse_cursor(params)?);
+    let requested = requested_ports(&view.policy, params)?;
+    let found =
+        view.compute(move |view| Ok(reach_page(view, &subject, direction, &requested, page)));
     let found = found.await?;
     let (total, list) = found.body?;
     Ok(Output { total: Some(total), ..Output::read(head, list) })
@@ -422,21 +435,21 @@ pub async fn who(
 /// One page, and the number of machines on all pages.
 fn reach_page(
     view: &View,
-    subject: &Named,
+    subject: &QueryEndpoint,
     direction: Direction,
-    asked: &Ports,
+    requested: &Ports,
     (limit, cursor): (usize, Option<(String, NodeId)>),
 ) -> Result<(u64, v1::PolicyReachList), Problem> {
-    let (home, endpoint) = (&view.home, subject.endpoint());
-    let mut found = reach(home, &view.policy, endpoint, direction, view.now_ms);
+    let (tenant, endpoint) = (&view.tenant, subject.endpoint());
+    let mut found = reach(tenant, &view.policy, endpoint, direction, view.now_ms);
     let is_source = direction == Direction::From;
-    let mut warnings = subject.coverage_warnings(home, &found.coverage, (is_source, None))?;
+    let mut warnings = subject.coverage_warnings(tenant, &found.coverage, (is_source, None))?;
     // Rules do not connect CVLANs, nor disabled nodes.
     let is_enabled = endpoint.node().is_none_or(|node| node.status == Status::Active);
     let is_peer = |other: &Node| {
         other.status == Status::Active && endpoint.node().is_none_or(|n| n.cvlan == other.cvlan)
     };
-    let is_open = |open: &Open| is_enabled && open.some.overlaps(asked);
+    let is_open = |open: &OpenPorts| is_enabled && open.some.overlaps(requested);
     found.machines.retain(|(other, open)| is_peer(other) && is_open(open));
     found.external.retain(|external| cursor.is_none() && is_open(&external.open));
     let total = found.machines.len() as u64;
@@ -445,18 +458,20 @@ fn reach_page(
     }
     let page = found.machines.iter().take(limit);
     let items: Vec<_> =
-        page.map(|(other, open)| reach_proto(node_proto(home, other), open, asked)).collect();
+        page.map(|(other, open)| reach_proto(node_proto(tenant, other), open, requested)).collect();
     let last = items.last().and_then(|item| item.node.as_ref());
     let last = last.filter(|_| found.machines.len() > limit);
     let next_cursor = last.map(|node| format!("{}.{}", node.name, node.id)).unwrap_or_default();
     if found.external.len() > EXTERNAL_MAX {
         let count = found.external.len();
-        warnings.push(format!("{EXTERNAL_MAX} of {count} address ranges are listed; specify a port to narrow the \
-             result"));
+        warnings.push(format!(
+            "{EXTERNAL_MAX} of {count} address ranges are listed; specify a port to narrow the \
+             result"
+        ));
     }
     let external = found.external.iter().take(EXTERNAL_MAX);
     let external: Vec<_> =
-        external.map(|it| reach_proto(external_proto(home, it), &it.open, asked)).collect();
+        external.map(|it| reach_proto(external_proto(tenant, it), &it.open, requested)).collect();
     let external = (!external.is_empty()).then_some(v1::PolicyExternalReach { items: external });
     warnings.extend(view.names().unenforced());
     let warnings = optional_list(warnings);
@@ -465,11 +480,11 @@ fn reach_page(
 
 /// The results of a policy's tests, and warnings about selectors that match nothing.
 fn test_results(names: &Names<'_>, now_ms: u64) -> (Vec<v1::PolicyTestResult>, Vec<String>) {
-    let (policy, report) = (names.policy, check(names.home, names.policy, now_ms));
+    let (policy, report) = (names.policy, check(names.tenant, names.policy, now_ms));
     let tests = policy.tests.iter().enumerate().map(|(at, test)| v1::PolicyTestResult {
         test: Some(test.to_proto(|term| names.text(term))),
-        holds: !report.broken.contains_key(&at),
-        detail: report.broken.get(&at).cloned().unwrap_or_default(),
+        holds: !report.failing.contains_key(&at),
+        detail: report.failing.get(&at).cloned().unwrap_or_default(),
     });
     let rules = report.idle_rules.iter().map(|rule| format!("rule {}", rule.name));
     let idle = rules.chain(report.idle_tests.iter().map(|at| format!("test {}", at + 1)));
@@ -485,7 +500,7 @@ pub async fn report(
     tenant: TenantId,
 ) -> Result<Output<v1::PolicyCheck>, Problem> {
     let view = View::new(caller, head.clone(), tenant)?;
-    let checked = view.answer(|view| {
+    let checked = view.compute(|view| {
         let (tests, mut warnings) = test_results(&view.names(), view.now_ms);
         warnings.extend(view.names().unenforced());
         Ok(v1::PolicyCheck { tests, warnings, enforced: true })
@@ -502,15 +517,15 @@ pub async fn preview(
 ) -> Result<Output<v1::PolicyPreview>, Problem> {
     let view = View::new(caller, head.clone(), tenant)?;
     let level = head.feature_level;
-    let found = view.answer(move |view| {
+    let found = view.compute(move |view| {
         let draft = Draft::of(&view.names(), &request, view.now_ms)?;
         let change = draft.change(&view.policy).unwrap_or_default();
         if has_external(&change) {
             level_needed(level, LEVEL_8)?;
         }
         let after = view.policy.with(&change);
-        check_preview_budget(&view.home, (&*view.policy, &after), view.now_ms)?;
-        let found = compare(&view.home, &view.policy, &after, view.now_ms);
+        check_preview_budget(&view.tenant, (&*view.policy, &after), view.now_ms)?;
+        let found = compare(&view.tenant, &view.policy, &after, view.now_ms);
         let warnings = view.replacement(&request, &after).preview_warnings();
         Ok(preview_proto(view, &after, &found, warnings))
     });

@@ -2,13 +2,13 @@
 //! existing access.
 
 use crate::base::problem::Problem;
-use crate::service::policy::{View, confirm_by_ms, shown_off_thread};
+use crate::service::policy::{View, confirm_by_ms, policy_response_off_thread};
 use crate::service::policy_query::preview_proto;
 use crate::service::policy_test::RUNS_MAX;
 use crate::service::{App, Caller, Output};
 use cvlan_core::id::TenantId;
 use cvlan_core::policy::budget::check_budget;
-use cvlan_core::policy::check::{Moment, check_change};
+use cvlan_core::policy::check::{PolicySnapshot, check_change};
 use cvlan_core::policy::preview::preview_with;
 use cvlan_core::policy::separate::{Separation, separate_routers};
 use cvlan_core::policy::{EDITED, Failover, PolicyCommand};
@@ -29,7 +29,7 @@ pub async fn separate(
     tenant: TenantId,
     request: v1::PolicySeparateRoutersRequest,
 ) -> Result<Output<v1::PolicySeparation>, Problem> {
-    app.level_needed(LEVEL_8)?;
+    app.require_level(LEVEL_8)?;
     let mut runs = 1;
     loop {
         match attempt(app, caller, tenant, &request).await {
@@ -47,21 +47,21 @@ async fn attempt(
 ) -> Result<Output<v1::PolicySeparation>, Problem> {
     let (head, seconds) = (app.newest_head().await?, request.confirm_within_seconds);
     let view = View::new(caller, head.clone(), tenant)?;
-    let (change, body) = view.answer(move |view| plan(view, seconds)).await?.body;
+    let (change, body) = view.compute(move |view| plan(view, seconds)).await?.body;
     let command = Command::Policy(PolicyCommand::Change { tenant, tested: head.seq, change });
     if request.dry_run {
         let state = app.dry_run(&head, caller, command)?;
-        let policy = shown_off_thread(state, tenant, caller).await?;
+        let policy = policy_response_off_thread(state, tenant, caller).await?;
         return Ok(Output::read(&head, v1::PolicySeparation { policy: Some(policy), ..body }));
     }
     if !request.force {
         check_lossless(body.preview.as_ref().map_or(&[][..], |preview| &preview.losses))?;
     }
-    let answer = app.write(caller, command).await?;
-    let policy = shown_off_thread(app.log.head().machine.clone(), tenant, caller).await?;
+    let response = app.write(caller, command).await?;
+    let policy = policy_response_off_thread(app.log.head().state.clone(), tenant, caller).await?;
     let revision = policy.revision;
     let body = v1::PolicySeparation { policy: Some(policy), ..body };
-    Ok(app.written(&answer, body).revision(revision))
+    Ok(app.written(&response, body).revision(revision))
 }
 
 /// Rejects a switch that would remove access.
@@ -94,26 +94,28 @@ fn plan(
     view: &View,
     confirm_within_s: u64,
 ) -> Result<(v1::PolicyChanged, v1::PolicySeparation), Rejection> {
-    let (home, now_ms) = (&view.home, view.now_ms);
+    let (tenant, now_ms) = (&view.tenant, view.now_ms);
     let confirm_by = confirm_by_ms(confirm_within_s, now_ms)?.map(timestamp);
     let Separation { change, changed_rules, inexact } =
-        separate_routers(home, &view.policy, now_ms)?;
+        separate_routers(tenant, &view.policy, now_ms)?;
     let change =
         change.map(|change| v1::PolicyChanged { confirm_by, ..change }).unwrap_or_default();
     let after = view.policy.with(&change);
-    let before = Moment { home, policy: &view.policy };
-    check_budget(before, Moment { home, policy: &after }, now_ms)?;
-    check_change(before, Moment { home, policy: &after }, now_ms)?;
+    let before = PolicySnapshot { tenant, policy: &view.policy };
+    check_budget(before, PolicySnapshot { tenant, policy: &after }, now_ms)?;
+    check_change(before, PolicySnapshot { tenant, policy: &after }, now_ms)?;
 
-    let found = preview_with(home, (&*view.policy, &after), Failover::Included, now_ms);
+    let found = preview_with(tenant, (&*view.policy, &after), Failover::Included, now_ms);
     let inexact = inexact.iter().filter(|_| !found.losses.is_empty()).take(INEXACT_SHOWN_MAX);
     let warnings = inexact.map(|(rule, prefix)| {
         let nodes = match prefix.prefix_len() {
             0 => "the exit nodes".to_owned(),
             _ => format!("the routers of {prefix}"),
         };
-        format!("rule {rule} matches only some of {nodes}; separate cannot express that, so the \
-             stricter result applies")
+        format!(
+            "rule {rule} matches only some of {nodes}; separate cannot express that, so the \
+             stricter result applies"
+        )
     });
     let preview = Some(preview_proto(view, &after, &found, warnings.collect()));
     let changed_rules = changed_rules.iter().map(|name| name.to_string()).collect();

@@ -8,10 +8,10 @@ use cvlan_core::access::tenant_unknown;
 use cvlan_core::id::TenantId;
 use cvlan_core::machine::present_ms;
 use cvlan_core::policy::budget::check_budget;
-use cvlan_core::policy::check::{Moment, check_change};
+use cvlan_core::policy::check::{PolicySnapshot, check_change};
 use cvlan_core::policy::{EDITED, PolicyCommand};
 use cvlan_core::{Command, Rejection, Rules, State};
-use cvlan_raft::{Answer, Head};
+use cvlan_raft::{CommandResponse, Head};
 use tokio::task::spawn_blocking;
 
 /// Maximum number of test runs for one request while rules, groups and tags are edited
@@ -25,15 +25,15 @@ pub async fn write(
     caller: &Caller,
     tenant: TenantId,
     command: Command,
-) -> Result<Answer<Rules>, Problem> {
+) -> Result<CommandResponse<Rules>, Problem> {
     let mut runs = 1;
     let is_checked = |state: &State| {
-        let policy = state.tenants.get(&tenant).and_then(|home| home.policy.as_ref());
+        let policy = state.tenants.get(&tenant).and_then(|tenant| tenant.policy.as_ref());
         has_tests(state, tenant)
             || matches!(command, Command::Route(_) | Command::Site(_))
-                && policy.is_some_and(|policy| policy.names_addresses())
+                && policy.is_some_and(|policy| policy.uses_addresses())
     };
-    while is_checked(&app.log.head().machine) {
+    while is_checked(&app.log.head().state) {
         match tested(app, caller, tenant, &command).await {
             Err(problem) if problem.code == EDITED && runs < RUNS_MAX => runs += 1,
             done => return done,
@@ -43,9 +43,9 @@ pub async fn write(
 }
 
 fn has_tests(state: &State, tenant: TenantId) -> bool {
-    state.tenants.get(&tenant).is_some_and(|home| {
-        let policy = home.policy();
-        let rollback = policy.trial.as_ref().map(|trial| &trial.before);
+    state.tenants.get(&tenant).is_some_and(|tenant| {
+        let policy = tenant.policy();
+        let rollback = policy.pending.as_ref().map(|pending| &pending.before);
         !policy.tests.is_empty() || rollback.is_some_and(|policy| !policy.tests.is_empty())
     })
 }
@@ -57,7 +57,7 @@ pub async fn check_dry_run(
     after: State,
     tenant: TenantId,
 ) -> Result<(), Problem> {
-    if has_tests(&before.machine, tenant) {
+    if has_tests(&before.state, tenant) {
         spawn_blocking(move || check(&before, &after, tenant))
             .await
             .map_err(Problem::internal)??;
@@ -70,7 +70,7 @@ async fn tested(
     caller: &Caller,
     tenant: TenantId,
     command: &Command,
-) -> Result<Answer<Rules>, Problem> {
+) -> Result<CommandResponse<Rules>, Problem> {
     let head = app.newest_head().await?;
     let tested = head.seq;
     let Ok(after) = app.dry_run(&head, caller, command.clone()) else {
@@ -84,23 +84,25 @@ async fn tested(
 
 fn check(before: &Head<State>, after: &State, tenant: TenantId) -> Result<(), Rejection> {
     let now_ms = present_ms(before.time_ms, now_ms());
-    let [before, after] = [&before.machine, after].map(|state| state.tenants.get(&tenant));
+    let [before, after] = [&before.state, after].map(|state| state.tenants.get(&tenant));
     let (before, after) = before.zip(after).ok_or_else(tenant_unknown)?;
     let policies = (before.policy(), after.policy());
-    let moment = Moment { home: before, policy: &policies.0 };
-    let changed = Moment { home: after, policy: &policies.1 };
+    let moment = PolicySnapshot { tenant: before, policy: &policies.0 };
+    let changed = PolicySnapshot { tenant: after, policy: &policies.1 };
     check_budget(moment, changed, now_ms)?;
     check_change(moment, changed, now_ms)?;
     // A rollback is never rejected, so the policy that it restores has to pass its own tests at all
     // times.
-    let Some(policy) = policies.0.trial.as_ref().map(|trial| &trial.before) else { return Ok(()) };
-    let [before, after] = [before, after].map(|home| Moment { home, policy });
-    check_change(before, after, now_ms).map_err(|refusal| {
+    let Some(policy) = policies.0.pending.as_ref().map(|pending| &pending.before) else {
+        return Ok(());
+    };
+    let [before, after] = [before, after].map(|tenant| PolicySnapshot { tenant, policy });
+    check_change(before, after, now_ms).map_err(|rejection| {
         let detail = format!(
             "a change to the access rules is awaiting confirmation, so confirm it first; if it \
-             were rolled back, {refusal}"
+             were rolled back, {rejection}"
         );
         // The test belongs to the earlier policy, not to the request.
-        Rejection { detail, location: None, ..refusal }
+        Rejection { detail, location: None, ..rejection }
     })
 }

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  stream opens, ends ────────┐
-//!  the log tells of a node ───┼─► unsettled ─► gathered ─► core's `due`, against the state ─► a command a tenant
+//!  the log tells of a node ───┼─► unsettled ─► gathered ─► core's `pending_transition`, against the state ─► a command a tenant
 //!  a look at all, every 30 s ─┘       ▲                                                         │
 //!                                     └──────────── failed, or its outcome unknown ◄────────────┘
 //!  who leads: sessions of a member that is silent for 60 s, or none any more ─► Expire
@@ -16,8 +16,8 @@ use crate::service::App;
 use crate::service::duplicate_identity::other_member;
 use cvlan_core::fault::{FAULTY_NODES_MAX, IPV6_OFF, faults_due};
 use cvlan_core::id::{MemberId, NodeId, TenantId};
-use cvlan_core::presence::{PresenceCommand, TRANSITIONS_MAX, Transition, due};
-use cvlan_core::rules::{HEALTH_LEVEL, LEVEL_8};
+use cvlan_core::presence::{PresenceCommand, TRANSITIONS_MAX, Transition, pending_transition};
+use cvlan_core::rules::{LEVEL_7, LEVEL_8};
 use cvlan_core::{Command, Meta, State};
 use cvlan_proto::v1;
 use cvlan_raft::{Head, Status};
@@ -30,48 +30,48 @@ use tokio::time::{Instant, sleep, timeout};
 /// A member's machines count as offline after it has been silent for this long.
 pub const EXPIRY: Duration = Duration::from_secs(60);
 /// Minimum time for batching changes. Under load, the delay is as long as the previous batch took.
-const GATHER: Duration = Duration::from_millis(250);
+const BATCH_DELAY: Duration = Duration::from_millis(250);
 /// Maximum batching delay, and maximum backoff after a failure.
-const GATHER_MAX: Duration = Duration::from_secs(10);
+const BATCH_DELAY_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of nodes per round.
-const ROUND: usize = 8 * TRANSITIONS_MAX;
+const ROUND_NODES_MAX: usize = 8 * TRANSITIONS_MAX;
 /// Maximum number of commands in flight. They share log entries and syncs.
-const REPORTS: usize = 64;
+const IN_FLIGHT_MAX: usize = 64;
 /// Interval for reconciling all streams and sessions of this member.
-const SWEEP: Duration = Duration::from_secs(30);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// Interval for checking the other members.
-const TICK: Duration = Duration::from_secs(1);
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reconciles the log with this member's streams. Runs until dropped.
 pub async fn report(app: Arc<App>) {
-    let (mut swept, mut rest): (Option<Instant>, Duration) = (None, GATHER);
+    let (mut swept, mut delay): (Option<Instant>, Duration) = (None, BATCH_DELAY);
     loop {
-        if swept.is_none_or(|at| at.elapsed() >= SWEEP) {
+        if swept.is_none_or(|at| at.elapsed() >= SWEEP_INTERVAL) {
             // Sessions of an earlier run of this member have no stream.
             let head = app.log.head();
-            app.streams.unsettled_put(
-                app.streams.nodes().into_iter().chain(head.machine.online_at(app.member)),
+            app.streams.mark_dirty(
+                app.streams.nodes().into_iter().chain(head.state.online_at(app.member)),
             );
             swept = Some(Instant::now());
         }
         // A timeout triggers the next sweep.
-        let _ = timeout(SWEEP, app.streams.unsettled.notified()).await;
-        sleep(rest).await;
-        let nodes = app.streams.unsettled_take(ROUND);
+        let _ = timeout(SWEEP_INTERVAL, app.streams.dirty.notified()).await;
+        sleep(delay).await;
+        let nodes = app.streams.take_dirty(ROUND_NODES_MAX);
         let started = Instant::now();
-        let left = settle(&app, &nodes).await;
-        rest = match left.is_empty() {
-            true => started.elapsed().clamp(GATHER, GATHER_MAX),
-            false => (rest * 2).min(GATHER_MAX),
+        let pending = reconcile(&app, &nodes).await;
+        delay = match pending.is_empty() {
+            true => started.elapsed().clamp(BATCH_DELAY, BATCH_DELAY_MAX),
+            false => (delay * 2).min(BATCH_DELAY_MAX),
         };
-        if !left.is_empty() {
-            app.streams.unsettled_put(left);
+        if !pending.is_empty() {
+            app.streams.mark_dirty(pending);
         }
     }
 }
 
 /// Reports pending changes of these nodes. Returns the nodes whose report may have failed.
-async fn settle(app: &App, nodes: &[NodeId]) -> Vec<NodeId> {
+async fn reconcile(app: &App, nodes: &[NodeId]) -> Vec<NodeId> {
     let head = app.log.head();
     let mut all: BTreeMap<TenantId, Vec<Transition>> = BTreeMap::new();
     let mut faulty: BTreeMap<TenantId, Vec<v1::NodeFaults>> = BTreeMap::new();
@@ -80,27 +80,31 @@ async fn settle(app: &App, nodes: &[NodeId]) -> Vec<NodeId> {
             faulty.entry(tenant).or_default().push(changed);
         }
         let open = app.streams.session(*node);
-        match due(&head.machine, app.member, *node, open) {
+        match pending_transition(&head.state, app.member, *node, open) {
             Some((tenant, transition)) => all.entry(tenant).or_default().push(transition),
-            None if open.is_some() && other_member(app, &head.machine, *node).is_some() => {
+            None if open.is_some() && other_member(app, &head.state, *node).is_some() => {
                 app.streams.displace(*node);
             }
-            None => told(app, &head.machine, *node),
+            None => mark_reported(app, &head.state, *node),
         }
     }
     drop(head);
     let mut reports = Vec::with_capacity(all.len());
     for (tenant, all) in all {
-        reports.extend(all.chunks(TRANSITIONS_MAX).map(|some| tell(app, tenant, some.to_vec())));
+        reports.extend(
+            all.chunks(TRANSITIONS_MAX)
+                .map(|batch| report_transitions(app, tenant, batch.to_vec())),
+        );
     }
-    let mut left: Vec<NodeId> = stream::iter(reports).buffer_unordered(REPORTS).concat().await;
+    let mut pending: Vec<NodeId> =
+        stream::iter(reports).buffer_unordered(IN_FLIGHT_MAX).concat().await;
     let mut reports = Vec::with_capacity(faulty.len());
     for (tenant, all) in faulty {
-        let some = all.chunks(FAULTY_NODES_MAX);
-        reports.extend(some.map(|some| tell_faults(app, tenant, some.to_vec())));
+        let batch = all.chunks(FAULTY_NODES_MAX);
+        reports.extend(batch.map(|batch| report_faults(app, tenant, batch.to_vec())));
     }
-    left.extend(stream::iter(reports).buffer_unordered(REPORTS).concat().await);
-    left
+    pending.extend(stream::iter(reports).buffer_unordered(IN_FLIGHT_MAX).concat().await);
+    pending
 }
 
 /// Returns the fault changes to record for a node now. A node whose faults flap is delayed.
@@ -109,83 +113,86 @@ fn faults_changed(
     head: &Head<State>,
     node: NodeId,
 ) -> Option<(TenantId, v1::NodeFaults)> {
-    if head.feature_level < HEALTH_LEVEL {
+    if head.feature_level < LEVEL_7 {
         return None;
     }
-    let (mut said, pause) = app.streams.faults(node)?;
+    let (mut faults, pause) = app.streams.faults(node)?;
     // At a lower level the event could not notify the node's peers.
-    said.retain(|fault| fault.code != IPV6_OFF || head.feature_level >= LEVEL_8);
-    let changed = faults_due(&head.machine, app.member, node, &said)?;
+    faults.retain(|fault| fault.code != IPV6_OFF || head.feature_level >= LEVEL_8);
+    let changed = faults_due(&head.state, app.member, node, &faults)?;
     if pause.is_zero() {
         return Some(changed);
     }
     let streams = app.streams.clone();
     tokio::spawn(async move {
         sleep(pause).await;
-        streams.unsettled_put([node]);
+        streams.mark_dirty([node]);
     });
     None
 }
 
 /// Reports faults in one command. Returns its nodes if it may have failed.
-async fn tell_faults(app: &App, tenant: TenantId, nodes: Vec<v1::NodeFaults>) -> Vec<NodeId> {
-    let told: Vec<NodeId> = nodes.iter().map(|node| NodeId::of(&node.node_id)).collect();
+async fn report_faults(app: &App, tenant: TenantId, nodes: Vec<v1::NodeFaults>) -> Vec<NodeId> {
+    let node_ids: Vec<NodeId> = nodes.iter().map(|node| NodeId::of(&node.node_id)).collect();
     let nodes = v1::PresenceFaultsChanged { nodes };
     let report = PresenceCommand::Faults { tenant, member: app.member, nodes };
     match app.command(Meta::default(), Command::Presence(report)).await {
         Ok(_) => {
-            told.iter().for_each(|node| app.streams.faults_told(*node));
+            node_ids.iter().for_each(|node| app.streams.mark_faults_committed(*node));
             Vec::new()
         }
         Err(problem) => {
             tracing::debug!(code = problem.code, detail = %problem.detail, "failed to report faults; will retry");
-            told
+            node_ids
         }
     }
 }
 
 /// Reports transitions in one command. Returns its nodes if it may have failed.
-async fn tell(app: &App, tenant: TenantId, some: Vec<Transition>) -> Vec<NodeId> {
-    let report = PresenceCommand::Report { tenant, member: app.member, transitions: some.clone() };
+async fn report_transitions(app: &App, tenant: TenantId, batch: Vec<Transition>) -> Vec<NodeId> {
+    let report = PresenceCommand::Report { tenant, member: app.member, transitions: batch.clone() };
     match app.command(Meta::default(), Command::Presence(report)).await {
         Ok(_) => {
-            some.iter().filter(|t| t.online).for_each(|t| app.streams.told(t.node, t.session));
+            batch
+                .iter()
+                .filter(|t| t.online)
+                .for_each(|t| app.streams.mark_committed(t.node, t.session));
             Vec::new()
         }
         Err(problem) => {
             tracing::debug!(code = problem.code, detail = %problem.detail, "failed to report presence; will retry");
-            some.iter().map(|t| t.node).collect()
+            batch.iter().map(|t| t.node).collect()
         }
     }
 }
 
 /// Marks a session as reported if the log has it: a command with an unknown outcome may have been
 /// applied.
-fn told(app: &App, state: &State, node: NodeId) {
-    if let Some(has) = state.presence(node).filter(|p| p.online && p.member == app.member) {
-        app.streams.told(node, has.session);
+fn mark_reported(app: &App, state: &State, node: NodeId) {
+    if let Some(presence) = state.presence(node).filter(|p| p.online && p.member == app.member) {
+        app.streams.mark_committed(node, presence.session);
     }
 }
 
 /// On the leader, expires the sessions of silent or removed members. Runs until dropped.
 pub async fn expire(app: Arc<App>, expiry: Duration) {
-    let mut leads: Option<Instant> = None;
+    let mut leader_since: Option<Instant> = None;
     loop {
-        sleep(TICK).await;
+        sleep(EXPIRY_CHECK_INTERVAL).await;
         let status = app.log.status();
         if !status.writable {
-            leads = None;
+            leader_since = None;
             continue;
         }
-        let since = leads.get_or_insert_with(Instant::now).elapsed();
-        let members = app.log.head().machine.online_members();
+        let since = leader_since.get_or_insert_with(Instant::now).elapsed();
+        let members = app.log.head().state.online_members();
         for member in members.into_iter().filter(|id| *id != app.member) {
             let silent = silence(&status, member, since);
-            if silent < expiry && app.log.head().machine.members.contains_key(&member) {
+            if silent < expiry && app.log.head().state.members.contains_key(&member) {
                 continue;
             }
             tracing::info!(%member, ?silent, "marking the member's machines offline");
-            if let Err(problem) = ended(&app, member).await {
+            if let Err(problem) = expire_sessions(&app, member).await {
                 tracing::warn!(%member, code = problem.code, "failed to mark the member's machines offline");
             }
         }
@@ -193,18 +200,18 @@ pub async fn expire(app: Arc<App>, expiry: Duration) {
 }
 
 /// Time since the member was last seen, capped at the time since this member became the leader.
-fn silence(status: &Status, member: MemberId, leads: Duration) -> Duration {
-    let heard_ms = status.peers.iter().find(|p| p.id == member.0).and_then(|p| p.heard_ms);
-    heard_ms.map_or(leads, |ms| leads.min(Duration::from_millis(ms)))
+fn silence(status: &Status, member: MemberId, leader_for: Duration) -> Duration {
+    let last_seen_ms = status.peers.iter().find(|p| p.id == member.0).and_then(|p| p.last_seen_ms);
+    last_seen_ms.map_or(leader_for, |ms| leader_for.min(Duration::from_millis(ms)))
 }
 
-async fn ended(app: &App, member: MemberId) -> Result<(), Problem> {
+async fn expire_sessions(app: &App, member: MemberId) -> Result<(), Problem> {
     // Each command expires a bounded batch; stop when one expires nothing.
     loop {
-        let answer = app
+        let response = app
             .command(Meta::default(), Command::Presence(PresenceCommand::Expire { member }))
             .await?;
-        if answer.events.is_empty() {
+        if response.events.is_empty() {
             return Ok(());
         }
     }

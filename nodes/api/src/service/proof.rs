@@ -13,11 +13,13 @@ use cvlan_proto::v1;
 use cvlan_raft::Head;
 
 /// The error for a sequence number that is out of range.
-pub fn beyond(name: &str, asked: u64, head: Seq) -> Problem {
+pub fn seq_out_of_range(name: &str, requested: u64, head: Seq) -> Problem {
     Problem::invalid(
         "seq_beyond",
-        format!("{name} = {asked} is out of range; it must be between 1 and {head}, this member's \
-             last event"),
+        format!(
+            "{name} = {requested} is out of range; it must be between 1 and {head}, this member's \
+             last event"
+        ),
     )
 }
 
@@ -31,15 +33,15 @@ pub async fn proof(
 ) -> Result<Output<v1::LogProof>, Problem> {
     let size = params.number("size", head.seq.0)?;
     if size == 0 || size > head.seq.0 {
-        return Err(beyond("size", size, head.seq));
+        return Err(seq_out_of_range("size", size, head.seq));
     }
     let within =
         |name: &'static str| match params.get(name).map(|_| params.number(name, 0)).transpose()? {
-            Some(seq) if seq == 0 || seq > size => Err(beyond(name, seq, Seq(size))),
+            Some(seq) if seq == 0 || seq > size => Err(seq_out_of_range(name, seq, Seq(size))),
             seq => Ok(seq.map(Seq)),
         };
     let (event, old) = (within("seq")?, within("since")?);
-    let _turn = app.peers.tree_head_signer.turn(caller.session.home())?;
+    let _permit = app.peers.tree_head_signer.acquire_slot(caller.session.tenant())?;
     let signed = app.peers.tree_head_signer.collect(&app.peers.voters, Seq(size)).await?;
     let proof = app.log.prove(Seq(size), event, old).await?;
     let hexes = |path: Vec<Hash>| path.iter().map(hex::encode).collect();
@@ -77,8 +79,8 @@ pub async fn tile(
         );
         Problem::not_found("tile_not_found", detail)
     };
-    let (level, (index, width)) = level_read(level).zip(tile_read(tile)).ok_or_else(unknown)?;
-    let _turn = app.peers.tree_head_signer.turn(caller.session.home())?;
+    let (level, (index, width)) = parse_level(level).zip(parse_tile(tile)).ok_or_else(unknown)?;
+    let _permit = app.peers.tree_head_signer.acquire_slot(caller.session.tenant())?;
     let hashes = match app.log.tile(level, index, width).await? {
         Some(hashes) => hashes,
         // The client's tree head may have come from a member that is ahead of this one.
@@ -91,25 +93,25 @@ pub async fn tile(
 }
 
 /// Parses a level, rejecting leading zeros.
-fn level_read(text: &str) -> Option<u32> {
-    let plain =
+fn parse_level(text: &str) -> Option<u32> {
+    let is_canonical =
         text == "0" || text.bytes().next().is_some_and(|first| (b'1'..=b'9').contains(&first));
-    text.parse().ok().filter(|level| plain && *level < 8)
+    text.parse().ok().filter(|level| is_canonical && *level < 8)
 }
 
 /// Parses `x001/x234/567`, with `.p/W` for a partial tile, into the tile's index and width.
-fn tile_read(text: &str) -> Option<(u64, u32)> {
+fn parse_tile(text: &str) -> Option<(u64, u32)> {
     let (number, width) = match text.split_once(".p/") {
-        Some((number, width)) => (number, width_read(width)?),
+        Some((number, width)) => (number, parse_width(width)?),
         None => (text, 256),
     };
     let (mut index, mut parts) = (0u64, number.split('/').peekable());
     let mut first = true;
     while let Some(part) = parts.next() {
         let digits = if parts.peek().is_some() { part.strip_prefix('x')? } else { part };
-        let good = digits.len() == 3 && digits.bytes().all(|digit| digit.is_ascii_digit());
+        let is_valid = digits.len() == 3 && digits.bytes().all(|digit| digit.is_ascii_digit());
         // Only the canonical form of a number is accepted.
-        if !good || (first && parts.peek().is_some() && digits == "000") {
+        if !is_valid || (first && parts.peek().is_some() && digits == "000") {
             return None;
         }
         index = index.checked_mul(1000)?.checked_add(digits.parse().ok()?)?;
@@ -118,9 +120,9 @@ fn tile_read(text: &str) -> Option<(u64, u32)> {
     Some((index, width))
 }
 
-fn width_read(text: &str) -> Option<u32> {
-    let plain = text.bytes().next().is_some_and(|first| (b'1'..=b'9').contains(&first));
-    text.parse().ok().filter(|width| plain && *width < 256)
+fn parse_width(text: &str) -> Option<u32> {
+    let is_canonical = text.bytes().next().is_some_and(|first| (b'1'..=b'9').contains(&first));
+    text.parse().ok().filter(|width| is_canonical && *width < 256)
 }
 
 #[cfg(test)]
@@ -128,7 +130,7 @@ mod tests {
     use crate::service::proof::*;
 
     #[test]
-    fn tiles_are_named_in_one_way() {
+    fn only_canonical_tile_paths_are_accepted() {
         for (name, is) in [
             ("000", Some((0, 256))),
             ("067", Some((67, 256))),
@@ -149,10 +151,10 @@ mod tests {
             ("x999/x999/x999/x999/x999/x999/x999/999", None),
             ("entries/000", None),
         ] {
-            assert_eq!(tile_read(name), is, "{name}");
+            assert_eq!(parse_tile(name), is, "{name}");
         }
         assert_eq!(
-            ["0", "7", "8", "00", "+1", "", "x"].map(level_read),
+            ["0", "7", "8", "00", "+1", "", "x"].map(parse_level),
             [Some(0), Some(7), None, None, None, None, None]
         );
     }

@@ -9,7 +9,7 @@
 
 use crate::base::problem::Problem;
 use crate::base::random::bytes;
-use crate::cluster::views::WAIT;
+use crate::cluster::views::WAIT_TIMEOUT;
 use crate::service::App;
 use cvlan_core::State;
 use cvlan_core::id::Checkpoint;
@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// Installing a snapshot sends no notification, so also poll at this interval.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The minimum consistency that a read requires.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -31,8 +31,8 @@ pub struct Freshness {
     pub linearizable: bool,
 }
 
-fn later(code: &'static str, detail: String) -> Problem {
-    Problem::later(StatusCode::SERVICE_UNAVAILABLE, code, detail, 1)
+fn retry_later(code: &'static str, detail: String) -> Problem {
+    Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, code, detail, 1)
 }
 
 impl App {
@@ -41,28 +41,28 @@ impl App {
         self.peers.transport.removed() || self.log.status().removed
     }
 
-    fn is_applied(&self, wanted: Checkpoint) -> bool {
+    fn is_applied(&self, required: Checkpoint) -> bool {
         let head = self.log.head();
-        head.epoch == wanted.epoch && head.seq >= wanted.seq
+        head.epoch == required.epoch && head.seq >= required.seq
     }
 
     /// Waits until this member has applied the checkpoint from a write's response.
-    pub async fn applied_here(&self, wanted: Checkpoint) -> Result<(), Problem> {
-        if self.is_applied(wanted) {
+    pub async fn wait_until_applied(&self, required: Checkpoint) -> Result<(), Problem> {
+        if self.is_applied(required) {
             return Ok(());
         }
         let mut applied = self.applied.subscribe();
         let reached = async {
-            while !self.is_applied(wanted) {
+            while !self.is_applied(required) {
                 tokio::select! {
                     _ = applied.changed() => {}
-                    () = sleep(LOOK) => {}
+                    () = sleep(POLL_INTERVAL) => {}
                 }
             }
         };
-        timeout(WAIT, reached).await.map_err(|_| {
-            let seq = wanted.seq;
-            later(
+        timeout(WAIT_TIMEOUT, reached).await.map_err(|_| {
+            let seq = required.seq;
+            retry_later(
                 "view_behind",
                 format!(
                     "the write succeeded as event {seq}, but this member has not applied it yet; \
@@ -78,7 +78,7 @@ impl App {
     pub async fn newest_head(&self) -> Result<Arc<Head<State>>, Problem> {
         let head = self.log.head();
         let mut voters = head.members.voters.iter().flatten();
-        if !self.log.leads() || voters.any(|id| *id != self.member.0) {
+        if !self.log.is_leader() || voters.any(|id| *id != self.member.0) {
             self.linearize().await?;
         }
         Ok(self.log.head())
@@ -86,9 +86,9 @@ impl App {
 
     /// Returns a head that meets the requested consistency. Lists also wait until their view has
     /// caught up.
-    pub async fn head_at_least(&self, wanted: Freshness) -> Result<Arc<Head<State>>, Problem> {
+    pub async fn head_at_least(&self, required: Freshness) -> Result<Arc<Head<State>>, Problem> {
         let head = self.log.head();
-        if let Some(at_least) = wanted.at_least
+        if let Some(at_least) = required.at_least
             && at_least.epoch != head.epoch
         {
             let detail = format!(
@@ -97,13 +97,13 @@ impl App {
             );
             return Err(Problem::new(StatusCode::PRECONDITION_FAILED, "epoch_other", detail));
         }
-        let behind = wanted.at_least.is_some_and(|c| c.seq > head.seq);
-        if !behind && !wanted.linearizable {
+        let behind = required.at_least.is_some_and(|c| c.seq > head.seq);
+        if !behind && !required.linearizable {
             return Ok(head);
         }
         self.linearize().await?;
         let head = self.log.head();
-        if let Some(beyond) = wanted.at_least.filter(|c| c.seq > head.seq) {
+        if let Some(beyond) = required.at_least.filter(|c| c.seq > head.seq) {
             let detail =
                 format!("event {} does not exist yet; the log is at {}", beyond.seq, head.seq);
             return Err(Problem::invalid("checkpoint_beyond", detail));
@@ -113,19 +113,22 @@ impl App {
 
     /// Waits until this member's state includes everything acknowledged before the call.
     pub async fn linearize(&self) -> Result<(), Problem> {
-        let turn = self.quotas.waiters.try_acquire();
-        let _turn = turn.map_err(|_| {
-            later("busy", "too many reads are waiting for the latest state; try again".to_owned())
+        let permit = self.quotas.waiters.try_acquire();
+        let _permit = permit.map_err(|_| {
+            retry_later(
+                "busy",
+                "too many reads are waiting for the latest state; try again".to_owned(),
+            )
         })?;
         let slow = || {
-            later(
+            retry_later(
                 "member_behind",
                 "this member did not catch up with the leader in time, and nothing was changed; \
                  try again"
                     .to_owned(),
             )
         };
-        match timeout(WAIT, self.log.linearize()).await {
+        match timeout(WAIT_TIMEOUT, self.log.linearize()).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(MemberError::TimedOut | MemberError::OutcomeUnknown)) | Err(_) => Err(slow()),
             Ok(Err(error)) => Err(error.into()),
@@ -135,7 +138,7 @@ impl App {
     /// Returns the agent listener URLs of the other members, or all URLs if there are none. The
     /// order is rotated randomly to spread the machines.
     pub fn node_urls_elsewhere(&self) -> Vec<String> {
-        let all = self.log.head().machine.node_urls();
+        let all = self.log.head().state.node_urls();
         let mut others: Vec<String> =
             all.iter().filter(|url| !self.site.node_urls.contains(url)).cloned().collect();
         if others.is_empty() {

@@ -13,11 +13,11 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
 
 /// Maximum number of rejections retained across all tenants.
-pub const KEPT_MAX: usize = 4_096;
+pub const ENTRIES_MAX: usize = 4_096;
 /// Maximum number of rejections retained per tenant.
-pub const KEPT_SHARE: usize = 128;
+pub const ENTRIES_PER_TENANT_MAX: usize = 128;
 /// Maximum length, in characters, of each field that a machine reports about itself.
-const SAID_MAX: usize = 128;
+const FIELD_CHARS_MAX: usize = 128;
 
 /// The latest rejections, oldest first.
 #[derive(Default)]
@@ -27,31 +27,31 @@ impl Refusals {
     /// Records a rejection. At a limit, evicts the tenant's oldest entry or else the oldest
     /// overall.
     pub fn add(&self, tenant: TenantId, mut refusal: v1::Refusal) {
-        for said in [&mut refusal.hostname, &mut refusal.os, &mut refusal.agent_version] {
-            *said = said.chars().filter(|c| !c.is_control()).take(SAID_MAX).collect();
+        for field in [&mut refusal.hostname, &mut refusal.os, &mut refusal.agent_version] {
+            *field = field.chars().filter(|c| !c.is_control()).take(FIELD_CHARS_MAX).collect();
         }
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let own = kept.iter().filter(|(of, _)| *of == tenant).count();
-        if own >= KEPT_SHARE
-            && let Some(oldest) = kept.iter().position(|(of, _)| *of == tenant)
+        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let own = entries.iter().filter(|(of, _)| *of == tenant).count();
+        if own >= ENTRIES_PER_TENANT_MAX
+            && let Some(oldest) = entries.iter().position(|(of, _)| *of == tenant)
         {
-            kept.remove(oldest);
-        } else if kept.len() >= KEPT_MAX {
-            kept.pop_front();
+            entries.remove(oldest);
+        } else if entries.len() >= ENTRIES_MAX {
+            entries.pop_front();
         }
-        kept.push_back((tenant, refusal));
+        entries.push_back((tenant, refusal));
     }
 
     /// The latest rejections across all tenants, newest first.
     pub fn newest(&self, limit: usize) -> Vec<v1::Refusal> {
-        let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        kept.iter().rev().take(limit).map(|(_, refusal)| refusal.clone()).collect()
+        let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        entries.iter().rev().take(limit).map(|(_, refusal)| refusal.clone()).collect()
     }
 
     /// A tenant's rejections, newest first.
     pub fn of(&self, tenant: TenantId, limit: usize) -> Vec<v1::Refusal> {
-        let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let own = kept.iter().rev().filter(|(of, _)| *of == tenant);
+        let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let own = entries.iter().rev().filter(|(of, _)| *of == tenant);
         own.take(limit).map(|(_, refusal)| refusal.clone()).collect()
     }
 }
@@ -60,10 +60,10 @@ impl Refusals {
 pub fn list(
     app: &App,
     head: &Head<State>,
-    home: &TenantState,
+    tenant: &TenantState,
     limit: usize,
 ) -> Output<v1::RefusalList> {
-    Output::read(head, v1::RefusalList { items: app.refusals.of(home.record.id, limit) })
+    Output::read(head, v1::RefusalList { items: app.refusals.of(tenant.record.id, limit) })
 }
 
 #[cfg(test)]
@@ -72,7 +72,7 @@ mod tests {
     use uuid::Uuid;
 
     #[test]
-    fn a_tenant_keeps_its_newest_and_takes_no_others_place() {
+    fn tenant_evicts_only_its_own_oldest_entries() {
         let refusals = Refusals::default();
         let tenant = |n| TenantId(Uuid::from_u128(n));
         let refusal = |code: usize| v1::Refusal {
@@ -81,7 +81,7 @@ mod tests {
             ..v1::Refusal::default()
         };
         refusals.add(tenant(1), refusal(0));
-        for n in 1..KEPT_SHARE + 10 {
+        for n in 1..ENTRIES_PER_TENANT_MAX + 10 {
             refusals.add(tenant(2), refusal(n));
         }
         let codes =
@@ -89,15 +89,15 @@ mod tests {
         assert_eq!(codes(tenant(1), 9), ["0"]);
         assert_eq!(
             codes(tenant(2), 2),
-            [(KEPT_SHARE + 9).to_string(), (KEPT_SHARE + 8).to_string()]
+            [(ENTRIES_PER_TENANT_MAX + 9).to_string(), (ENTRIES_PER_TENANT_MAX + 8).to_string()]
         );
-        assert_eq!(codes(tenant(2), usize::MAX).len(), KEPT_SHARE);
-        let said = refusals.of(tenant(1), 1).remove(0).hostname;
-        assert!(said.len() == SAID_MAX && !said.contains('\u{1b}'), "{said:?}");
-        for n in 0..KEPT_MAX as u128 {
+        assert_eq!(codes(tenant(2), usize::MAX).len(), ENTRIES_PER_TENANT_MAX);
+        let field = refusals.of(tenant(1), 1).remove(0).hostname;
+        assert!(field.len() == FIELD_CHARS_MAX && !field.contains('\u{1b}'), "{field:?}");
+        for n in 0..ENTRIES_MAX as u128 {
             refusals.add(tenant(n + 10), refusal(0));
         }
         assert!(codes(tenant(1), 9).is_empty());
-        assert_eq!(refusals.0.lock().unwrap().len(), KEPT_MAX);
+        assert_eq!(refusals.0.lock().unwrap().len(), ENTRIES_MAX);
     }
 }

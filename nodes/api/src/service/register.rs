@@ -21,11 +21,11 @@ use cvlan_core::ca::CaLearner;
 use cvlan_core::change_index::FIRST_ROW;
 use cvlan_core::id::NodeId;
 use cvlan_core::network_map::{NodeView, node_view};
-use cvlan_core::node::{Machine, NodeCommand, Register};
+use cvlan_core::node::{MachineInfo, NodeCommand, Register};
 use cvlan_core::rejection::Rejection;
 use cvlan_core::rules::timestamp;
 use cvlan_core::state::WgKey;
-use cvlan_core::token::{ParsedToken, proof_check, token_parse, token_verify};
+use cvlan_core::token::{ParsedToken, token_parse, token_verify, verify_proof};
 use cvlan_core::{Actor, Command, Meta, State};
 use cvlan_proto::{Message, v1};
 use cvlan_raft::Head;
@@ -39,26 +39,26 @@ use x25519_dalek::{PublicKey, StaticSecret};
 pub fn discover(app: &App) -> v1::DiscoverResponse {
     let head = app.log.head();
     v1::DiscoverResponse {
-        controllers: head.machine.node_urls(),
+        controllers: head.state.node_urls(),
         ca_fingerprint: app.security.ca.now().fingerprint(),
-        ca: head.machine.system.ca.pins(),
-        challenge_key: BASE64.encode(head.machine.system.challenge_public_key),
+        ca: head.state.system.ca.pins(),
+        challenge_key: BASE64.encode(head.state.system.challenge_public_key),
     }
 }
 
 /// Returns the head if `check` passes. A rejected machine does not retry, so a failure is rechecked
 /// after a linearizable read.
-async fn current(
+async fn checked_head(
     app: &App,
     check: impl Fn(&State) -> Result<(), Rejection>,
 ) -> Result<Arc<Head<State>>, Problem> {
     let head = app.log.head();
-    if check(&head.machine).is_ok() {
+    if check(&head.state).is_ok() {
         return Ok(head);
     }
     app.linearize().await?;
     let head = app.log.head();
-    check(&head.machine)?;
+    check(&head.state)?;
     Ok(head)
 }
 
@@ -80,16 +80,21 @@ pub async fn register(
         ..v1::Refusal::default()
     };
     let token = token_parse(&body.token);
-    let registered = let_in(app, body, (source, request_id), gateways).await;
+    let registered = enroll(app, body, (source, request_id), gateways).await;
     if let Err(problem) = &registered
         && problem.status.is_client_error()
     {
-        refused(app, machine, token.ok(), problem);
+        record_rejection(app, machine, token.ok(), problem);
     }
     registered
 }
 
-fn refused(app: &App, machine: v1::Refusal, token: Option<ParsedToken>, problem: &Problem) {
+fn record_rejection(
+    app: &App,
+    machine: v1::Refusal,
+    token: Option<ParsedToken>,
+    problem: &Problem,
+) {
     let (code, detail) = (problem.code, &problem.detail);
     app.metrics.registration_refused(code);
     // The host name is untrusted, so it is logged with control characters escaped.
@@ -97,7 +102,7 @@ fn refused(app: &App, machine: v1::Refusal, token: Option<ParsedToken>, problem:
     tracing::warn!(source, ?hostname, code, %detail, "rejected a machine's registration");
     // An expired token has already passed signature verification.
     let signed = |token: &ParsedToken| {
-        code == "token_expired" || token_verify(&app.log.head().machine, token, now_ms()).is_ok()
+        code == "token_expired" || token_verify(&app.log.head().state, token, now_ms()).is_ok()
     };
     if let Some(token) = token.filter(signed) {
         let refusal = v1::Refusal {
@@ -111,22 +116,22 @@ fn refused(app: &App, machine: v1::Refusal, token: Option<ParsedToken>, problem:
     }
 }
 
-async fn let_in(
+async fn enroll(
     app: &App,
     body: v1::RegisterRequest,
     (source, request_id): (IpAddr, String),
     gateways: bool,
 ) -> Result<v1::RegisterResponse, Problem> {
-    let secrets = app.security.cluster_keys.need()?;
+    let secrets = app.security.cluster_keys.require()?;
     let token = token_parse(&body.token)?;
-    current(app, |state| token_verify(state, &token, now_ms())).await?;
+    checked_head(app, |state| token_verify(state, &token, now_ms())).await?;
     let csr = Csr::read(&body.csr)?;
     let wg_key = wg_key(&body.wg_public_key)?;
     let (nonce, pin) = (nonce(&body.nonce)?, token.claims.ca_spki_sha256.clone());
     let binding: [u8; 32] =
         Sha256::new().chain_update(mac(&body.mac)?).chain_update(nonce).finalize().into();
-    let challenge = challenge(&app.log.head().machine, &secrets)?;
-    holds_key(&challenge, &token, &wg_key, &csr, &nonce, &body.proof)?;
+    let challenge = challenge(&app.log.head().state, &secrets)?;
+    verify_key_proof(&challenge, &token, &wg_key, &csr, &nonce, &body.proof)?;
 
     let command = NodeCommand::Register(Box::new(Register {
         id: NodeId(uuid_sorted(now_ms())),
@@ -137,7 +142,7 @@ async fn let_in(
         csr_key_hash: csr.key_sha256,
         nonce,
         device_binding: binding,
-        machine: Machine {
+        machine: MachineInfo {
             hostname: body.hostname,
             os: body.os,
             agent_version: body.agent_version,
@@ -154,20 +159,20 @@ async fn let_in(
 
     let head = app.log.head();
     let deleted = || Problem::from(cvlan_core::network_map::Refusal::Deleted);
-    let id = head.machine.node_by_key(&wg_key).map(|(_, n)| n.id).ok_or_else(deleted)?;
-    let here = node_view(&head.machine, id)?;
-    ca::joined(app, &secrets, CaLearner::Node(id), &pin).await?;
-    let from_ms = here.node.certs_valid_from_ms;
+    let id = head.state.node_by_key(&wg_key).map(|(_, n)| n.id).ok_or_else(deleted)?;
+    let view = node_view(&head.state, id)?;
+    ca::record_trust_on_join(app, &secrets, CaLearner::Node(id), &pin).await?;
+    let from_ms = view.node.certs_valid_from_ms;
     let issued =
         issue(app, &secrets, Holder::Node { id, binding: &binding, from_ms }, &csr).await?;
     // Access rules arrive over the sync stream, for agents that support them.
-    let short = here.cvlan.names.len() <= FIRST_MAP_PEERS && here.tenant.rules().is_none();
-    let map = if short { first_map(&head, &here, gateways) } else { None };
+    let is_small = view.cvlan.names.len() <= FIRST_MAP_PEERS && view.tenant.rules().is_none();
+    let map = if is_small { first_map(&head, &view, gateways) } else { None };
     Ok(v1::RegisterResponse {
         node_id: id.to_string(),
         certificate: issued.certificate,
         ca_chain: issued.chain,
-        addresses: here.own(false).addresses,
+        addresses: view.self_entry(false).addresses,
         // Without a map there is no base for a delta.
         checkpoint: map.as_ref().map(|m| m.checkpoint.clone()).unwrap_or_default(),
         map,
@@ -176,13 +181,16 @@ async fn let_in(
 
 fn nonce(text: &str) -> Result<[u8; 16], Problem> {
     let nonce = BASE64.decode(text).ok().and_then(|n| n.try_into().ok());
-    nonce.ok_or_else(|| Problem::invalid("nonce_invalid", "the nonce must be 16 random bytes in base64"))
+    nonce.ok_or_else(|| {
+        Problem::invalid("nonce_invalid", "the nonce must be 16 random bytes in base64")
+    })
 }
 
 /// Parses a MAC address of the form aa:bb:cc:dd:ee:ff.
 fn mac(text: &str) -> Result<[u8; 6], Problem> {
-    let invalid =
-        || Problem::invalid("mac_invalid", "the hardware address must have the form aa:bb:cc:dd:ee:ff");
+    let invalid = || {
+        Problem::invalid("mac_invalid", "the hardware address must have the form aa:bb:cc:dd:ee:ff")
+    };
     let mut mac = [0; 6];
     let mut parts = text.split(':');
     for byte in &mut mac {
@@ -206,7 +214,7 @@ pub(super) fn challenge(state: &State, secrets: &Secrets) -> Result<StaticSecret
     Ok(StaticSecret::from(key))
 }
 
-fn holds_key(
+fn verify_key_proof(
     challenge: &StaticSecret,
     token: &ParsedToken,
     wg_key: &WgKey,
@@ -218,8 +226,8 @@ fn holds_key(
     let proof = BASE64.decode(proof).unwrap_or_default();
     // A low-order key yields the same shared secret for everyone (RFC 7748 §6.1), so it proves
     // nothing.
-    let holds = shared.was_contributory()
-        && proof_check(
+    let is_valid = shared.was_contributory()
+        && verify_proof(
             &proof,
             shared.as_bytes(),
             token.tenant(),
@@ -228,10 +236,10 @@ fn holds_key(
             &csr.sha256,
             nonce,
         );
-    if holds {
+    if is_valid {
         return Ok(());
     }
-    Err(Problem::unproven(
+    Err(Problem::unauthorized(
         "proof_invalid",
         "the proof that this machine holds its WireGuard key is missing or invalid; fetch the \
          challenge key from discover again",
@@ -245,18 +253,18 @@ const FIRST_MAP_BYTES: usize = 256 << 10;
 const FIRST_MAP_PEERS: usize = 200;
 
 /// Returns the full network map if it is small enough.
-fn first_map(head: &Head<State>, here: &NodeView, gateways: bool) -> Option<v1::Map> {
+fn first_map(head: &Head<State>, view: &NodeView, gateways: bool) -> Option<v1::Map> {
     let mut map = v1::Map {
         checkpoint: head.checkpoint().to_string(),
-        self_: Some(here.own(gateways)),
+        self_: Some(view.self_entry(gateways)),
         ..v1::Map::default()
     };
     let (mut bytes, mut next) = (0, Some(FIRST_ROW));
     while let Some(row) = next {
-        let (nodes, rest) = here.peers_from(row);
+        let (nodes, rest) = view.peers_from(row);
         for node in nodes {
             // Only gateways use the exit nodes of devices, and no gateway registers.
-            let peer = here.peer(&node, gateways, false);
+            let peer = view.peer(&node, gateways, false);
             bytes += peer.encoded_len() + 4;
             if bytes > FIRST_MAP_BYTES {
                 return None;

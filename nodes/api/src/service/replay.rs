@@ -13,7 +13,7 @@ use crate::base::problem::Problem;
 use crate::service::{App, Output};
 use cvlan_core::id::{Checkpoint, Seq};
 use cvlan_core::idempotency::Idempotency;
-use cvlan_core::machine::{Machine, SystemFact};
+use cvlan_core::machine::{StateMachine, SystemFact};
 use cvlan_core::rules::{Key, tenant_of};
 use cvlan_core::{Actor, Rules, State};
 use cvlan_projections::AuditQuery;
@@ -33,7 +33,7 @@ const ATTESTATION_EVENTS_MAX: u64 = 100_000;
 const ATTESTATION_TIMEOUT_MS: u64 = 70_000;
 
 /// The outcome of an earlier request.
-pub struct Past {
+pub struct PastOutcome {
     /// The request's last event.
     pub at: Checkpoint,
     /// That event's time, milliseconds since 1970.
@@ -46,7 +46,7 @@ pub struct Past {
     pub head: Arc<Head<State>>,
 }
 
-impl Past {
+impl PastOutcome {
     /// Builds the original response.
     pub fn output<T>(&self, body: T) -> Output<T> {
         Output { body, at: self.at, time_ms: self.time_ms, revision: None, total: None }
@@ -54,7 +54,7 @@ impl Past {
 }
 
 /// The error for a request that succeeded but whose result can no longer be rebuilt.
-pub fn gone(first: Seq) -> Problem {
+pub fn response_unavailable(first: Seq) -> Problem {
     let detail = format!(
         "this request was already executed as event {first}, but this controller no longer has \
          its result; check the current state"
@@ -67,32 +67,35 @@ pub fn gone(first: Seq) -> Problem {
 pub fn find(
     head: &Head<State>,
     actor: &Actor,
-    given: &Idempotency,
+    idempotency: &Idempotency,
     now_ms: u64,
 ) -> Result<Option<Seq>, Problem> {
-    Ok(head.machine.used_keys.seen(actor, given, now_ms)?)
+    Ok(head.state.used_keys.find_earlier_use(actor, idempotency, now_ms)?)
 }
 
 /// Rebuilds the outcome of the request that starts at event `first`.
-pub async fn past(app: &App, first: Seq) -> Result<Past, Problem> {
+pub async fn past_outcome(app: &App, first: Seq) -> Result<PastOutcome, Problem> {
     let head = app.log.head();
-    let events = command(app, first).await?;
+    let events = command_events(app, first).await?;
     let (Some(event), Some(last)) = (events.first(), events.last()) else {
-        return Err(gone(first));
+        return Err(response_unavailable(first));
     };
-    let key = Rules::touched(event).first().copied().ok_or_else(|| gone(first))?;
+    let key = Rules::touched(event).first().copied().ok_or_else(|| response_unavailable(first))?;
     let seq = Seq(last.seq);
     let at = Checkpoint { epoch: head.epoch, seq };
-    let unchanged = head.machine.revision(&key).is_some_and(|revision| revision <= seq);
-    let state =
-        if unchanged { head.machine.clone() } else { folded(app, event, &key, at, first).await? };
-    Ok(Past { at, time_ms: Rules::time_ms(last), key, state, head })
+    let unchanged = head.state.revision(&key).is_some_and(|revision| revision <= seq);
+    let state = if unchanged {
+        head.state.clone()
+    } else {
+        fold_state(app, event, &key, at, first).await?
+    };
+    Ok(PastOutcome { at, time_ms: Rules::time_ms(last), key, state, head })
 }
 
 /// Returns all events of the request that starts at event `first`.
 pub async fn all(app: &App, first: Seq) -> Result<Output<Vec<Event>>, Problem> {
-    let (epoch, events) = (app.log.head().epoch, command(app, first).await?);
-    let last = events.last().ok_or_else(|| gone(first))?;
+    let (epoch, events) = (app.log.head().epoch, command_events(app, first).await?);
+    let last = events.last().ok_or_else(|| response_unavailable(first))?;
     let (at, time_ms) = (Checkpoint { epoch, seq: Seq(last.seq) }, Rules::time_ms(last));
     Ok(Output { body: events, at, time_ms, revision: None, total: None })
 }
@@ -102,7 +105,7 @@ pub async fn checkpoint(app: &App, opened: Seq) -> Result<Output<v1::CheckpointR
     let (mut from, mut opened_ms) = (opened, None);
     while from.0 - opened.0 < ATTESTATION_EVENTS_MAX {
         let page = match app.log.history(from, BATCH).await {
-            Err(HistoryError::Gone { .. }) => return Err(gone(opened)),
+            Err(HistoryError::Trimmed { .. }) => return Err(response_unavailable(opened)),
             page => page?,
         };
         if page.is_empty() {
@@ -124,19 +127,19 @@ pub async fn checkpoint(app: &App, opened: Seq) -> Result<Output<v1::CheckpointR
         }
     }
     if opened_ms.is_some_and(|opened_ms| opened_ms + ATTESTATION_TIMEOUT_MS < now_ms()) {
-        return Err(gone(opened));
+        return Err(response_unavailable(opened));
     }
     let detail =
         "the checkpoint is not attested yet; repeat the request with the same Idempotency-Key";
-    Err(Problem::later(StatusCode::SERVICE_UNAVAILABLE, "outcome_unknown", detail, 1))
+    Err(Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, "outcome_unknown", detail, 1))
 }
 
 /// Reads the events of one command.
-async fn command(app: &App, first: Seq) -> Result<Vec<Event>, Problem> {
+async fn command_events(app: &App, first: Seq) -> Result<Vec<Event>, Problem> {
     let (mut from, mut found): (Seq, Vec<Event>) = (first, Vec::new());
     loop {
         let page = match app.log.history(from, BATCH).await {
-            Err(HistoryError::Gone { .. }) => return Err(gone(first)),
+            Err(HistoryError::Trimmed { .. }) => return Err(response_unavailable(first)),
             page => page?,
         };
         for (seq, bytes) in &page {
@@ -154,18 +157,18 @@ async fn command(app: &App, first: Seq) -> Result<Vec<Event>, Problem> {
 }
 
 /// Rebuilds a state with the resource and its parents by folding their events up to `at`.
-async fn folded(
+async fn fold_state(
     app: &App,
     event: &Event,
     key: &Key,
     at: Checkpoint,
     first: Seq,
 ) -> Result<State, Problem> {
-    app.views.reach(at).await?;
-    let mut events = of_thing(app, key, at.seq, first).await?;
+    app.views.wait_for(at).await?;
+    let mut events = resource_events(app, key, at.seq, first).await?;
     let tenant = tenant_of(event);
     if !tenant.is_nil() && !matches!(key, Key::Tenant(_) | Key::User(..) | Key::ApiKey(..)) {
-        events.extend(of_thing(app, &Key::Tenant(tenant), at.seq, first).await?);
+        events.extend(resource_events(app, &Key::Tenant(tenant), at.seq, first).await?);
     }
     let cvlan = events.iter().find_map(|(_, event)| match &event.body {
         Some(Body::Node(n)) => match &n.kind {
@@ -175,7 +178,7 @@ async fn folded(
         _ => None,
     });
     if let (Key::Node(..), Some(Ok(cvlan))) = (key, cvlan) {
-        events.extend(of_thing(app, &Key::Cvlan(tenant, cvlan), at.seq, first).await?);
+        events.extend(resource_events(app, &Key::Cvlan(tenant, cvlan), at.seq, first).await?);
     }
     events.sort_by_key(|(seq, _)| *seq);
     let mut state = State::default();
@@ -184,7 +187,7 @@ async fn folded(
 }
 
 /// Returns the events about one resource, up to `last`, oldest first.
-async fn of_thing(
+async fn resource_events(
     app: &App,
     key: &Key,
     last: Seq,
@@ -205,14 +208,14 @@ async fn of_thing(
         let page = app.views.read(key.tenant(), move |v| v.audit(&query)).await?;
         seqs.extend(page.seqs.iter().copied().filter(|seq| *seq <= last));
         if seqs.len() > FOLD_MAX {
-            return Err(gone(first));
+            return Err(response_unavailable(first));
         }
         from = page.next;
     }
     let mut events = Vec::with_capacity(seqs.len());
     for seq in seqs {
         let page = match app.log.history(seq, 1).await {
-            Err(HistoryError::Gone { .. }) => return Err(gone(first)),
+            Err(HistoryError::Trimmed { .. }) => return Err(response_unavailable(first)),
             page => page?,
         };
         for (seq, bytes) in page {

@@ -41,7 +41,7 @@ pub async fn adopt(app: &App) -> Result<(), Problem> {
     if app.security.machine_cas.restored_ms().is_none() {
         return Ok(());
     }
-    let (own, system) = (app.security.ca.now(), || app.log.head().machine.system.clone());
+    let (own, system) = (app.security.ca.now(), || app.log.head().state.system.clone());
     if own.can_succeed(&system()) {
         // The rotation needed the retirement of any earlier CA.
         if system().ca.former.is_some() {
@@ -61,7 +61,7 @@ pub async fn adopt(app: &App) -> Result<(), Problem> {
 
 async fn replace(app: &App, own: &Ca) -> Result<(), Problem> {
     let (secrets, system) =
-        (app.security.cluster_keys.need()?, app.log.head().machine.system.clone());
+        (app.security.cluster_keys.require()?, app.log.head().state.system.clone());
     // The restored keys may also have a newer cluster key than the log.
     let of_log = secrets.cluster.sealing_with(&system.challenge_key.key_id);
     let cluster = of_log.as_ref().unwrap_or(&secrets.cluster);

@@ -26,7 +26,7 @@ pub fn list(
 ) -> Result<Output<v1::RolloutList>, Problem> {
     let q = params.get("q").unwrap_or_default();
     let mut items: Vec<_> = (tenant.rollouts.iter().rev())
-        .map(|rollout| rollout.summary(&head.machine, tenant.record.id))
+        .map(|rollout| rollout.summary(&head.state, tenant.record.id))
         .filter(|item| [&item.id, &item.version, &item.state].iter().any(|text| text.contains(q)))
         .collect();
     let total = Some(items.len() as u64);
@@ -41,7 +41,7 @@ pub fn get(
     id: &str,
 ) -> Result<Output<v1::Rollout>, Problem> {
     let rollout = tenant.rollout(RolloutId::of(id)).ok_or_else(rollout_unknown)?;
-    Ok(Output::read(head, rollout.to_proto(&head.machine, tenant)).revision(rollout.revision.0))
+    Ok(Output::read(head, rollout.to_proto(&head.state, tenant)).revision(rollout.revision.0))
 }
 
 pub async fn create(
@@ -50,7 +50,7 @@ pub async fn create(
     tenant: &TenantState,
     mut request: v1::RolloutCreateRequest,
 ) -> Result<Output<v1::Rollout>, Problem> {
-    app.level_needed(LEVEL_8)?;
+    app.require_level(LEVEL_8)?;
     check_node_count(request.nodes.len())?;
     let nodes = node::find_ids(tenant, &std::mem::take(&mut request.nodes))?;
     request.version = packaged_version(app, &request.version).await?;
@@ -64,7 +64,7 @@ pub async fn cancel(
     tenant: &TenantState,
     id: &str,
 ) -> Result<Output<v1::Rollout>, Problem> {
-    app.level_needed(LEVEL_8)?;
+    app.require_level(LEVEL_8)?;
     let (tenant, id) = (tenant.record.id, RolloutId::of(id));
     write(app, caller, tenant, id, RolloutCommand::Cancel { tenant, id }).await
 }
@@ -76,11 +76,11 @@ async fn write(
     id: RolloutId,
     command: RolloutCommand,
 ) -> Result<Output<v1::Rollout>, Problem> {
-    let answer = app.write(caller, Command::Rollout(command)).await?;
+    let response = app.write(caller, Command::Rollout(command)).await?;
     let head = app.log.head();
-    let tenant = head.machine.tenants.get(&tenant).ok_or_else(rollout_unknown)?;
+    let tenant = head.state.tenants.get(&tenant).ok_or_else(rollout_unknown)?;
     let rollout = tenant.rollout(id).ok_or_else(rollout_unknown)?;
-    Ok(app.written(&answer, rollout.to_proto(&head.machine, tenant)).revision(rollout.revision.0))
+    Ok(app.written(&response, rollout.to_proto(&head.state, tenant)).revision(rollout.revision.0))
 }
 
 /// Machines download their package from a controller, so its version is the only possible target.
@@ -105,7 +105,7 @@ pub async fn run_rollouts(app: Arc<App>) {
     let mut leadership: Option<(u64, Instant)> = None;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        if !app.log.leads() {
+        if !app.log.is_leader() {
             leadership = None;
             continue;
         }
@@ -125,7 +125,7 @@ pub async fn run_rollouts(app: Arc<App>) {
 
 fn due_rollouts(head: &Head<State>, leading_ms: u64) -> Vec<(TenantId, RolloutId)> {
     let now_ms = present_ms(head.time_ms, now_ms());
-    (head.machine.tenants.values())
+    (head.state.tenants.values())
         .filter(|tenant| tenant.plan_rollout(now_ms, leading_ms) != Plan::Wait)
         .filter_map(|tenant| Some((tenant.record.id, tenant.running_rollout()?.id)))
         .collect()

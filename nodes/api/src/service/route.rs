@@ -3,7 +3,7 @@
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
-use crate::service::list::Wanted;
+use crate::service::list::ListRequest;
 use crate::service::{App, Caller, Output, node, policy_test};
 use cvlan_core::fault::{RULES_UNENFORCED, SUBNETS_UNSUPPORTED};
 use cvlan_core::id::{NodeId, RouteId, TenantId};
@@ -13,28 +13,28 @@ use cvlan_core::rules::GATEWAYS_LEVEL;
 use cvlan_core::state::TenantState;
 use cvlan_core::{Actor, Command, Meta, Rules, State};
 use cvlan_proto::v1;
-use cvlan_raft::{Answer, Head};
+use cvlan_raft::{CommandResponse, Head};
 use std::net::IpAddr;
 use std::time::Duration;
 use tokio::time::timeout;
 
 /// The cluster member that a machine is connected to rechecks it within this interval.
-const CHECK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Lists one page of the tenant's routes. Fields derived from other resources are not in the view
 /// and come from the state.
 pub async fn list(
     app: &App,
-    home: &TenantState,
-    wanted: &Wanted,
+    tenant: &TenantState,
+    request: &ListRequest,
 ) -> Result<Output<v1::RouteList>, Problem> {
-    let (tenant, query) = (home.record.id, wanted.query(Some(home))?);
-    let mut page = app.page(wanted, move |views| views.routes(tenant, &query)).await?;
+    let (tenant, query) = (tenant.record.id, request.query(Some(tenant))?);
+    let mut page = app.page(request, move |views| views.routes(tenant, &query)).await?;
     let head = app.log.head();
-    if let Some(home) = head.machine.tenants.get(&tenant) {
+    if let Some(tenant) = head.state.tenants.get(&tenant) {
         for item in &mut page.body.items {
-            if let Some(route) = home.routes.get(&RouteId::of(&item.id)) {
-                let now = route.to_proto(home);
+            if let Some(route) = tenant.routes.get(&RouteId::of(&item.id)) {
+                let now = route.to_proto(tenant);
                 (item.cvlan, item.via) = (now.cvlan, now.via);
                 (item.state, item.fault) = (now.state, now.fault);
                 item.inbound = now.inbound;
@@ -44,10 +44,11 @@ pub async fn list(
     Ok(page.map(|p| v1::RouteList { items: p.items, next_cursor: p.next_cursor }))
 }
 
-pub(super) fn find<'a>(home: &'a TenantState, name: &str) -> Result<&'a Route, Problem> {
-    let found = home.route_find(name).map_err(|_| {
-        let detail =
-            format!("several machines in this tenant have a route to {name}; specify the route by id");
+pub(super) fn find<'a>(tenant: &'a TenantState, name: &str) -> Result<&'a Route, Problem> {
+    let found = tenant.route_find(name).map_err(|_| {
+        let detail = format!(
+            "several machines in this tenant have a route to {name}; specify the route by id"
+        );
         Problem::new(http::StatusCode::CONFLICT, "name_ambiguous", detail)
     })?;
     Ok(found.ok_or_else(route_unknown)?)
@@ -56,63 +57,63 @@ pub(super) fn find<'a>(home: &'a TenantState, name: &str) -> Result<&'a Route, P
 /// Gets a route by id, or by a prefix that is unique in the tenant.
 pub fn get(
     head: &Head<State>,
-    home: &TenantState,
+    tenant: &TenantState,
     name: &str,
 ) -> Result<Output<v1::Route>, Problem> {
-    let route = find(home, name)?;
-    Ok(Output::read(head, route.to_proto(home)).revision(route.revision.0))
+    let route = find(tenant, name)?;
+    Ok(Output::read(head, route.to_proto(tenant)).revision(route.revision.0))
 }
 
 pub async fn create(
     app: &App,
     caller: &Caller,
-    home: &TenantState,
+    tenant_state: &TenantState,
     mut request: v1::RouteCreateRequest,
 ) -> Result<Output<v1::Route>, Problem> {
-    app.level_needed(GATEWAYS_LEVEL)?;
-    request.via = node::find(home, &request.via)?.id.text();
-    let (tenant, id) = (home.record.id, RouteId(uuid_sorted(now_ms())));
-    let is_new = !home.needs_routes(NodeId::of(&request.via));
+    app.require_level(GATEWAYS_LEVEL)?;
+    request.via = node::find(tenant_state, &request.via)?.id.text();
+    let (tenant, id) = (tenant_state.record.id, RouteId(uuid_sorted(now_ms())));
+    let is_new = !tenant_state.needs_routes(NodeId::of(&request.via));
     let via = Some(NodeId::of(&request.via)).filter(|_| is_new);
     let command = RouteCommand::Create { tenant, id, request };
-    let answer = policy_test::write(app, caller, tenant, Command::Route(command)).await?;
+    let response = policy_test::write(app, caller, tenant, Command::Route(command)).await?;
     if let Some(via) = via {
-        agent_checked(app, via).await;
+        await_agent_check(app, via).await;
     }
-    shown(app, &answer, tenant, id)
+    write_response(app, &response, tenant, id)
 }
 
 /// Waits briefly for an "agent too old for routes" fault, which the response must include. The
 /// machine's controller reports it only once a route uses the machine.
-async fn agent_checked(app: &App, via: NodeId) {
+async fn await_agent_check(app: &App, via: NodeId) {
     let mut applied = app.applied.subscribe();
     let waits = || {
         let head = app.log.head();
-        let last = head.machine.presence(via).filter(|last| last.online);
+        let last = head.state.presence(via).filter(|last| last.online);
         let is_elsewhere = last.is_some_and(|last| last.member != app.member);
-        let is_well = head.machine.node_find(via).is_some_and(|(home, _)| {
+        let is_healthy = head.state.node_find(via).is_some_and(|(tenant, _)| {
             let harmless = [RULES_UNENFORCED, SUBNETS_UNSUPPORTED];
-            home.faults(via).iter().all(|fault| harmless.contains(&&*fault.code))
+            tenant.faults(via).iter().all(|fault| harmless.contains(&&*fault.code))
         });
-        (is_elsewhere || app.streams.is_old(via)) && is_well
+        (is_elsewhere || app.streams.is_old(via)) && is_healthy
     };
     let checked = async { while waits() && applied.changed().await.is_ok() {} };
     // A timeout means that no fault was reported.
-    let _ = timeout(CHECK, checked).await;
+    let _ = timeout(CHECK_INTERVAL, checked).await;
 }
 
 /// Changes a route's subnet router, description or NAT setting.
 pub async fn update(
     app: &App,
     caller: &Caller,
-    home: &TenantState,
+    tenant_state: &TenantState,
     name: &str,
     mut request: v1::RouteUpdateRequest,
 ) -> Result<Output<v1::Route>, Problem> {
-    app.level_needed(GATEWAYS_LEVEL)?;
-    let (tenant, id) = (home.record.id, find(home, name)?.id);
+    app.require_level(GATEWAYS_LEVEL)?;
+    let (tenant, id) = (tenant_state.record.id, find(tenant_state, name)?.id);
     if let Some(via) = &mut request.via {
-        *via = node::find(home, via)?.id.text();
+        *via = node::find(tenant_state, via)?.id.text();
     }
     read_after_write(app, caller, tenant, id, RouteCommand::Update { tenant, id, request }).await
 }
@@ -120,19 +121,19 @@ pub async fn update(
 pub async fn delete(
     app: &App,
     caller: &Caller,
-    home: &TenantState,
+    tenant: &TenantState,
     name: &str,
 ) -> Result<Output<()>, Problem> {
-    app.level_needed(GATEWAYS_LEVEL)?;
-    let (tenant, id) = (home.record.id, find(home, name)?.id);
-    let answer = policy_test::write(
+    app.require_level(GATEWAYS_LEVEL)?;
+    let (tenant, id) = (tenant.record.id, find(tenant, name)?.id);
+    let response = policy_test::write(
         app,
         caller,
         tenant,
         Command::Route(RouteCommand::Delete { tenant, id }),
     )
     .await?;
-    Ok(app.written(&answer, ()))
+    Ok(app.written(&response, ()))
 }
 
 /// Records the full set of subnets that a machine advertises. Idempotent.
@@ -142,7 +143,7 @@ pub async fn offer(
     source: IpAddr,
     offers: v1::RouteOffers,
 ) -> Result<v1::RouteOffers, Problem> {
-    app.level_needed(GATEWAYS_LEVEL)?;
+    app.require_level(GATEWAYS_LEVEL)?;
     let NodeView { tenant, node, .. } = machine;
     let new = |prefix: &String| (RouteId(uuid_sorted(now_ms())), prefix.clone());
     let command = RouteCommand::Offer {
@@ -163,18 +164,18 @@ async fn read_after_write(
     id: RouteId,
     command: RouteCommand,
 ) -> Result<Output<v1::Route>, Problem> {
-    let answer = policy_test::write(app, caller, tenant, Command::Route(command)).await?;
-    shown(app, &answer, tenant, id)
+    let response = policy_test::write(app, caller, tenant, Command::Route(command)).await?;
+    write_response(app, &response, tenant, id)
 }
 
-fn shown(
+fn write_response(
     app: &App,
-    answer: &Answer<Rules>,
+    response: &CommandResponse<Rules>,
     tenant: TenantId,
     id: RouteId,
 ) -> Result<Output<v1::Route>, Problem> {
     let head = app.log.head();
-    let home = head.machine.tenants.get(&tenant).ok_or_else(route_unknown)?;
-    let route = home.routes.get(&id).ok_or_else(route_unknown)?;
-    Ok(app.written(answer, route.to_proto(home)).revision(route.revision.0))
+    let tenant = head.state.tenants.get(&tenant).ok_or_else(route_unknown)?;
+    let route = tenant.routes.get(&id).ok_or_else(route_unknown)?;
+    Ok(app.written(response, route.to_proto(tenant)).revision(route.revision.0))
 }

@@ -49,8 +49,7 @@ impl Describer {
     pub async fn describe(&mut self, app: &App, event: &Event) -> Sentence {
         let head = app.log.head();
         while let Some(id) = self.names.missing(event) {
-            let mut learn =
-                |head: &Head<State>| self.names.learn_unchanged(&head.machine, event, id);
+            let mut learn = |head: &Head<State>| self.names.learn_unchanged(&head.state, event, id);
             if self.earlier.as_deref().is_some_and(&mut learn) || learn(&head) {
                 continue;
             }
@@ -60,7 +59,7 @@ impl Describer {
                 tracing::debug!(code = problem.code, "cannot look up a name for an event");
                 self.reads_left = 0;
             }
-            let fallback = (!matches!(found, Ok(true))).then_some(&head.machine);
+            let fallback = (!matches!(found, Ok(true))).then_some(&head.state);
             self.names.give_up(fallback, event, id);
         }
         self.names.describe(event)
@@ -71,13 +70,13 @@ impl Describer {
         if !self.spend_read() {
             return Ok(false);
         }
-        let seqs = app.read_view(self.reader, move |views| views.namings(id, before)).await?;
+        let seqs = app.read_view(self.reader, move |views| views.name_events(id, before)).await?;
         let (mut events, mut is_found) = (Vec::new(), false);
         for seq in seqs {
             if is_found || !self.spend_read() {
                 break;
             }
-            let Some(event) = app.kept_event(seq).await? else { break };
+            let Some(event) = app.retained_event(seq).await? else { break };
             is_found = Names::default().learn(&event) == Some(id);
             events.push(event);
         }

@@ -4,7 +4,7 @@ use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::{bytes, uuid_sorted};
 use crate::security::cluster_keys::purpose;
-use crate::service::gateway::played_here;
+use crate::service::gateway::hosted_gateway;
 use crate::service::list::Params;
 use crate::service::{App, Caller, Output, policy_test, vrouter};
 use cvlan_core::cvlan::cvlan_unknown;
@@ -21,11 +21,11 @@ use std::net::IpAddr;
 /// Lists a tenant's sites, sorted by name.
 pub fn list(
     head: &Head<State>,
-    home: &TenantState,
+    tenant: &TenantState,
     params: &Params,
 ) -> Result<Output<v1::SiteList>, Problem> {
     let q = params.get("q").unwrap_or_default();
-    let mut items: Vec<_> = home.sites.values().map(|site| site.to_proto(&head.machine)).collect();
+    let mut items: Vec<_> = tenant.sites.values().map(|site| site.to_proto(&head.state)).collect();
     items.retain(|site| {
         [&site.name, &site.network, &site.remote].iter().any(|text| text.contains(q))
     });
@@ -38,65 +38,65 @@ pub fn list(
 /// Gets a site by id or name.
 pub fn get(
     head: &Head<State>,
-    home: &TenantState,
+    tenant: &TenantState,
     name: &str,
 ) -> Result<Output<v1::Site>, Problem> {
-    let site = home.site_find(name).ok_or_else(site_unknown)?;
-    Ok(Output::read(head, site.to_proto(&head.machine)).revision(site.revision.0))
+    let site = tenant.site_find(name).ok_or_else(site_unknown)?;
+    Ok(Output::read(head, site.to_proto(&head.state)).revision(site.revision.0))
 }
 
 pub async fn create(
     app: &App,
     caller: &Caller,
-    home: &TenantState,
+    tenant: &TenantState,
     mut request: v1::SiteCreateRequest,
 ) -> Result<Output<v1::Site>, Problem> {
-    app.level_needed(GATEWAYS_LEVEL)?;
+    app.require_level(GATEWAYS_LEVEL)?;
     let secret = std::mem::take(&mut request.secret);
     secret_check(&secret)?;
-    let cluster = &app.security.cluster_keys.need()?.cluster;
+    let cluster = &app.security.cluster_keys.require()?.cluster;
     let secret = cluster.seal(purpose::SITE_SECRET, bytes(), secret.as_bytes());
     let secret = secret.map_err(Problem::internal)?;
-    request.cvlan = home.cvlan_find(&request.cvlan).ok_or_else(cvlan_unknown)?.record.id.text();
-    let (tenant, id) = (home.record.id, SiteId(uuid_sorted(now_ms())));
+    request.cvlan = tenant.cvlan_find(&request.cvlan).ok_or_else(cvlan_unknown)?.record.id.text();
+    let (tenant, id) = (tenant.record.id, SiteId(uuid_sorted(now_ms())));
     let route = RouteId(uuid_sorted(now_ms()));
     let command = SiteCommand::Create { tenant, id, route, request, secret };
-    let answer = policy_test::write(app, caller, tenant, Command::Site(command)).await?;
+    let response = policy_test::write(app, caller, tenant, Command::Site(command)).await?;
     let head = app.log.head();
-    let home = head.machine.tenants.get(&tenant);
-    let site = home.and_then(|home| home.sites.get(&id)).ok_or_else(site_unknown)?;
-    Ok(app.written(&answer, site.to_proto(&head.machine)).revision(site.revision.0))
+    let tenant = head.state.tenants.get(&tenant);
+    let site = tenant.and_then(|tenant| tenant.sites.get(&id)).ok_or_else(site_unknown)?;
+    Ok(app.written(&response, site.to_proto(&head.state)).revision(site.revision.0))
 }
 
 pub async fn delete(
     app: &App,
     caller: &Caller,
-    home: &TenantState,
+    tenant: &TenantState,
     name: &str,
 ) -> Result<Output<()>, Problem> {
-    app.level_needed(GATEWAYS_LEVEL)?;
-    let (tenant, id) = (home.record.id, home.site_find(name).ok_or_else(site_unknown)?.id);
-    let answer =
+    app.require_level(GATEWAYS_LEVEL)?;
+    let (tenant, id) = (tenant.record.id, tenant.site_find(name).ok_or_else(site_unknown)?.id);
+    let response =
         policy_test::write(app, caller, tenant, Command::Site(SiteCommand::Delete { tenant, id }))
             .await?;
-    Ok(app.written(&answer, ()))
+    Ok(app.written(&response, ()))
 }
 
 /// Returns a gateway's sites as sent to its vrouter. Requires the cluster keys, to open the
 /// pre-shared keys.
-pub fn told(
+pub fn vrouter_sites(
     app: &App,
     state: &State,
-    home: &TenantState,
+    tenant: &TenantState,
     cvlan: CvlanId,
 ) -> Result<Vec<v1::VRouterSite>, Problem> {
-    let here = home.sites.values().filter(|site| site.cvlan == cvlan);
-    let told = here.map(|site| {
-        let cluster = &app.security.cluster_keys.need()?.cluster;
+    let sites = tenant.sites.values().filter(|site| site.cvlan == cvlan);
+    let vrouter_sites = sites.map(|site| {
+        let cluster = &app.security.cluster_keys.require()?.cluster;
         let secret = cluster.open(purpose::SITE_SECRET, &site.secret).map_err(Problem::internal)?;
         Ok(site.to_vrouter(state, String::from_utf8_lossy(&secret).into_owned()))
     });
-    told.collect()
+    vrouter_sites.collect()
 }
 
 /// Records which of a gateway's sites its vrouter reports as connected, and returns the resulting
@@ -106,19 +106,20 @@ pub async fn connected(
     id: VRouterId,
     cvlan: &str,
     (source, request_id): (IpAddr, String),
-    said: v1::SitesConnected,
+    request: v1::SitesConnected,
 ) -> Result<v1::SitesConnected, Problem> {
     let cvlan = CvlanId::of(cvlan);
     let before = app.newest_head().await?;
-    let tenant = played_here(&before.machine, id, cvlan)?.tenant;
-    let home = before.machine.tenants.get(&tenant);
-    let mut connected: BTreeSet<_> = said.site_ids.iter().map(|id| SiteId::of(id)).collect();
+    let tenant = hosted_gateway(&before.state, id, cvlan)?.tenant;
+    let tenant_state = before.state.tenants.get(&tenant);
+    let mut connected: BTreeSet<_> = request.site_ids.iter().map(|id| SiteId::of(id)).collect();
     // Keep unknown ids out of the log.
-    connected.retain(|id| home.is_some_and(|home| home.sites.contains_key(id)));
+    connected.retain(|id| tenant_state.is_some_and(|tenant| tenant.sites.contains_key(id)));
     let report = SiteCommand::Report { tenant, cvlan, vrouter: id, connected };
     vrouter::command(app, id, source, request_id, Command::Site(report)).await?;
     let head = app.log.head();
-    let sites = head.machine.tenants.get(&tenant).into_iter().flat_map(|home| home.sites.values());
+    let sites =
+        head.state.tenants.get(&tenant).into_iter().flat_map(|tenant| tenant.sites.values());
     let connected = sites.filter(|site| site.cvlan == cvlan && site.is_connected);
     Ok(v1::SitesConnected { site_ids: connected.map(|site| site.id.text()).collect() })
 }

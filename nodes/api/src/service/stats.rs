@@ -4,7 +4,7 @@
 use crate::base::problem::Problem;
 use crate::service::{App, Output};
 use cvlan_core::id::Seq;
-use cvlan_core::machine::Machine as _;
+use cvlan_core::machine::StateMachine as _;
 use cvlan_core::rules::timestamp;
 use cvlan_core::{Rules, State};
 use cvlan_proto::v1::{LogSink, LogSnapshot, LogStats};
@@ -17,7 +17,7 @@ pub async fn stats(app: &App, head: &Head<State>) -> Result<Output<LogStats>, Pr
     let raft = app.log.status();
     // The first event may be trimmed before it is read.
     let first = match app.log.history(Seq(raft.history_from), 1).await {
-        Err(HistoryError::Gone { first }) => app.log.history(first, 1).await?,
+        Err(HistoryError::Trimmed { first }) => app.log.history(first, 1).await?,
         read => read?,
     };
     let first_time = match first.first() {
@@ -28,7 +28,7 @@ pub async fn stats(app: &App, head: &Head<State>) -> Result<Output<LogStats>, Pr
     };
     let data = app.site.data.clone();
     let on_disk =
-        move || Ok::<_, io::Error>((snapshots(&data)?, segments(&data)?, LogStore::found(&data)?));
+        move || Ok::<_, io::Error>((snapshots(&data)?, segments(&data)?, LogStore::detect(&data)?));
     let on_disk = tokio::task::spawn_blocking(on_disk).await.map_err(Problem::internal)?;
     let (snapshots, of_database, store) = on_disk.map_err(Problem::internal)?;
     let (log_bytes, segments) = match store {
@@ -40,7 +40,7 @@ pub async fn stats(app: &App, head: &Head<State>) -> Result<Output<LogStats>, Pr
         sink: sink.name().to_owned(),
         seq: sink.seq(),
         skipped: sink.skipped(),
-        problem: sink.why().unwrap_or_default(),
+        problem: sink.last_error().unwrap_or_default(),
     });
     let body = LogStats {
         member_id: raft.member,
@@ -89,8 +89,8 @@ pub fn segments(data: &Path) -> io::Result<(u64, u64)> {
 }
 
 /// Lists a directory's files; empty if it does not exist.
-fn files(folder: &Path) -> io::Result<Vec<(String, std::fs::Metadata)>> {
-    let found = match std::fs::read_dir(folder) {
+fn files(dir: &Path) -> io::Result<Vec<(String, std::fs::Metadata)>> {
+    let found = match std::fs::read_dir(dir) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         found => found?,
     };

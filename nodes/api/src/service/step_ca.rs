@@ -12,7 +12,7 @@ use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::proxy;
 use crate::base::random::bytes;
-use crate::security::ca::{Csr, VROUTER_MS, key_sha256_of, peer_read, vrouter_read};
+use crate::security::ca::{Csr, VROUTER_LIFETIME_MS, key_sha256_of, peer_read, vrouter_read};
 use crate::security::cluster_keys::Secrets;
 use crate::security::identity::own_key;
 use crate::service::App;
@@ -34,16 +34,16 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 /// Timeout for a request to step-ca.
-const ANSWER_TIME: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum response size in bytes.
-const ANSWER_MAX: usize = 256 << 10;
+const RESPONSE_MAX: usize = 256 << 10;
 /// Lifetime of a one-time token, in seconds.
-const TOKEN_S: u64 = 300;
+const TOKEN_LIFETIME_S: u64 = 300;
 /// Tolerated clock skew, in seconds.
 const SKEW_S: u64 = 30;
 /// Interval between fetches of step-ca's CAs, and the retry interval after a failure.
-const LOOK: Duration = Duration::from_secs(3600);
-const AGAIN: Duration = Duration::from_secs(10);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(3600);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval between checks of a provisioner that signs SSH certificates, or whose check failed.
 const SSH_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of pages, of 100 provisioners each, that are searched.
@@ -64,7 +64,7 @@ pub struct StepCaSettings {
 
 /// The step-ca that signs for machines and gateways.
 pub struct StepCa {
-    asked: StepCaSettings,
+    settings: StepCaSettings,
     /// A client that trusts only the root, once the root has been fetched.
     client: Mutex<Option<Client>>,
     fault: Mutex<Option<String>>,
@@ -102,7 +102,7 @@ impl Holder<'_> {
         }
     }
 
-    fn is_in(&self, der: &[u8]) -> bool {
+    fn is_subject_of(&self, der: &[u8]) -> bool {
         match self {
             Self::Node { id, from_ms, .. } => peer_read(der)
                 .is_some_and(|peer| peer.node == *id && peer.not_before_ms >= *from_ms),
@@ -130,39 +130,39 @@ pub async fn issue(
         return Ok(Issued { certificate, chain: signer.ca().chain_pem() });
     };
     let signed = step_ca.sign(app, holder, csr).await;
-    step_ca.note(signed.as_ref().err());
+    step_ca.record_fault(signed.as_ref().err());
     signed.map_err(|_| {
         let detail = "this network's certificate authority cannot sign certificates right now; run \
              `cvlanctl status` for the cause";
-        Problem::later(StatusCode::SERVICE_UNAVAILABLE, "step_ca_fails", detail, RETRY_S)
+        Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, "step_ca_fails", detail, RETRY_S)
     })
 }
 
 /// Refreshes step-ca's CAs until the future is dropped.
-pub async fn keep(app: Arc<App>) {
+pub async fn run_refresh(app: Arc<App>) {
     let Some(step_ca) = &app.security.step_ca else { return };
-    let mut was_away = false;
+    let mut was_unreachable = false;
     loop {
-        let learned = step_ca.learn(&app).await;
+        let fetched = step_ca.fetch_cas(&app).await;
         // A successful fetch does not clear a fault from the last signing attempt.
-        if learned.is_err() || was_away {
-            step_ca.note(learned.as_ref().err());
+        if fetched.is_err() || was_unreachable {
+            step_ca.record_fault(fetched.as_ref().err());
         }
-        was_away = learned.is_err();
-        let wait = match &learned {
-            Ok(client) if step_ca.check_ssh(client).await => LOOK,
+        was_unreachable = fetched.is_err();
+        let wait = match &fetched {
+            Ok(client) if step_ca.check_ssh(client).await => REFRESH_INTERVAL,
             Ok(_) => SSH_CHECK_INTERVAL,
-            Err(_) => AGAIN,
+            Err(_) => RETRY_INTERVAL,
         };
         sleep(wait).await;
     }
 }
 
 impl StepCa {
-    /// Sends no request before the first certificate or [`keep`].
-    pub fn new(asked: StepCaSettings) -> Self {
+    /// Sends no request before the first certificate or [`run_refresh`].
+    pub fn new(settings: StepCaSettings) -> Self {
         Self {
-            asked,
+            settings,
             client: Mutex::default(),
             fault: Mutex::default(),
             ssh_warning: Mutex::default(),
@@ -181,12 +181,12 @@ impl StepCa {
     ///
     /// The provisioner trusts every certificate of the cluster's CA, and its template restricts only X.509 requests.
     async fn check_ssh(&self, client: &Client) -> bool {
-        let StepCaSettings { url, provisioner, .. } = &self.asked;
+        let StepCaSettings { url, provisioner, .. } = &self.settings;
         let finding = match self.find_provisioner(client).await {
             Ok(found) => match found.map(|found| found.claims.and_then(|claims| claims.ssh)) {
                 Some(Some(true)) => Some("has SSH signing enabled"),
                 // The provisioner inherits a default that step-ca does not publish.
-                Some(None) if answer(client.get(format!("{url}/ssh/roots"))).await.is_ok() => {
+                Some(None) if response(client.get(format!("{url}/ssh/roots"))).await.is_ok() => {
                     Some("does not disable SSH signing")
                 }
                 Some(_) => None,
@@ -203,20 +203,21 @@ impl StepCa {
                  certificates for any user; run `step ca provisioner update {provisioner} --ssh=false`, and reload step-ca"
             )
         });
-        let mut known = self.ssh_warning.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(new) = warning.as_ref().filter(|_| *known != warning) {
+        let mut current = self.ssh_warning.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(new) = warning.as_ref().filter(|_| *current != warning) {
             tracing::warn!("{new}");
         }
-        *known = warning;
-        known.is_none()
+        *current = warning;
+        current.is_none()
     }
 
     async fn find_provisioner(&self, client: &Client) -> Result<Option<Provisioner>, String> {
-        let StepCaSettings { url, provisioner: name, .. } = &self.asked;
+        let StepCaSettings { url, provisioner: name, .. } = &self.settings;
         let mut cursor = String::new();
         for _ in 0..PROVISIONER_PAGES_MAX {
             let page =
-                answer(client.get(format!("{url}/provisioners?limit=100&cursor={cursor}"))).await?;
+                response(client.get(format!("{url}/provisioners?limit=100&cursor={cursor}")))
+                    .await?;
             let is_ours =
                 |one: &Provisioner| one.name == *name && one.kind.eq_ignore_ascii_case("X5C");
             let found = page.provisioners.into_iter().find(is_ours);
@@ -228,77 +229,79 @@ impl StepCa {
         Ok(None)
     }
 
-    fn note(&self, failed: Option<&String>) {
-        let said = failed.map(|cause| {
+    fn record_fault(&self, failed: Option<&String>) {
+        let message = failed.map(|cause| {
             format!(
                 "step-ca at {} cannot sign certificates for machines and gateways: {cause}",
-                self.asked.url
+                self.settings.url
             )
         });
         let mut fault = self.fault.lock().unwrap_or_else(PoisonError::into_inner);
-        match &said {
-            Some(said) if *fault != Some(said.clone()) => tracing::error!("{said}"),
-            None if fault.is_some() => tracing::info!("step-ca at {} is signing certificates again", self.asked.url),
+        match &message {
+            Some(message) if *fault != Some(message.clone()) => tracing::error!("{message}"),
+            None if fault.is_some() => {
+                tracing::info!("step-ca at {} is signing certificates again", self.settings.url)
+            }
             _ => {}
         }
-        *fault = said;
+        *fault = message;
     }
 
     /// Fetches the root and intermediate CAs and trusts them for machine certificates.
-    async fn learn(&self, app: &App) -> Result<Client, String> {
-        let StepCaSettings { url, root_sha256, .. } = &self.asked;
+    async fn fetch_cas(&self, app: &App) -> Result<Client, String> {
+        let StepCaSettings { url, root_sha256, .. } = &self.settings;
         // The root is authenticated by its fingerprint, not by TLS.
-        let anyone = proxy::client_builder()?.timeout(ANSWER_TIME);
-        let anyone =
-            anyone.tls_danger_accept_invalid_certs(true).build().map_err(request_causes)?;
-        let named = format!("{url}/root/{}", hex::encode(root_sha256));
-        let answer = answer(anyone.get(named)).await?;
-        let root = der(&answer.ca)?;
+        let unverified = proxy::client_builder()?.timeout(REQUEST_TIMEOUT);
+        let unverified =
+            unverified.tls_danger_accept_invalid_certs(true).build().map_err(request_causes)?;
+        let root_url = format!("{url}/root/{}", hex::encode(root_sha256));
+        let response = response(unverified.get(root_url)).await?;
+        let root = der(&response.ca)?;
         if <[u8; 32]>::from(Sha256::digest(&root)) != *root_sha256 {
             return Err("its root certificate does not match --step-ca-root; check both".to_owned());
         }
         let trusted = Certificate::from_der(&root).map_err(request_causes)?;
-        let client = proxy::client_builder()?.timeout(ANSWER_TIME).tls_certs_only([trusted]);
+        let client = proxy::client_builder()?.timeout(REQUEST_TIMEOUT).tls_certs_only([trusted]);
         let client = client.build().map_err(request_causes)?;
-        let answer = self::answer(client.get(format!("{url}/intermediates"))).await?;
-        let found = answer.crts.iter().map(|pem| Ok(der(pem)?.to_vec()));
+        let response = self::response(client.get(format!("{url}/intermediates"))).await?;
+        let found = response.crts.iter().map(|pem| Ok(der(pem)?.to_vec()));
         let found = found.collect::<Result<Vec<_>, String>>()?;
         app.security
             .machine_cas
-            .learn(&app.security.keys, &root, &found)
+            .trust_external(&app.security.keys, &root, &found)
             .map_err(|e| e.to_string())?;
         *self.client.lock().unwrap_or_else(PoisonError::into_inner) = Some(client.clone());
         Ok(client)
     }
 
     async fn sign(&self, app: &App, holder: Holder<'_>, csr: &Csr) -> Result<Issued, String> {
-        let known = self.client.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let client = match known {
+        let current = self.client.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let client = match current {
             Some(client) => client,
-            None => self.learn(app).await?,
+            None => self.fetch_cas(app).await?,
         };
         // Without `notAfter`, the provisioner decides the lifetime of a machine's certificate.
         let end = match holder {
             Holder::Node { .. } => String::new(),
-            Holder::VRouter(_) => format!("{}s", VROUTER_MS / 1000),
+            Holder::VRouter(_) => format!("{}s", VROUTER_LIFETIME_MS / 1000),
         };
         let body = json!({"csr": csr.pem, "ott": self.token(app, holder, csr)?, "notAfter": end});
-        let answer =
-            answer(client.post(format!("{}/1.0/sign", self.asked.url)).json(&body)).await?;
-        let leaf = der(&answer.crt)?;
-        if !holder.is_in(&leaf) || key_sha256_of(&leaf) != Some(csr.key_sha256) {
+        let response =
+            response(client.post(format!("{}/1.0/sign", self.settings.url)).json(&body)).await?;
+        let leaf = der(&response.crt)?;
+        if !holder.is_subject_of(&leaf) || key_sha256_of(&leaf) != Some(csr.key_sha256) {
             return Err(format!(
                 "the issued certificate does not identify the machine; the provisioner {:?} \
                  needs the template in docs/certificates.md",
-                self.asked.provisioner
+                self.settings.provisioner
             ));
         }
-        if !app.security.machine_cas.is_outside(&leaf) {
+        if !app.security.machine_cas.is_external(&leaf) {
             // step-ca has changed its intermediate CA since the last fetch.
-            self.learn(app).await?;
+            self.fetch_cas(app).await?;
         }
-        let chain = answer.cert_chain.into_iter().skip(1).collect();
-        Ok(Issued { certificate: answer.crt, chain })
+        let chain = response.cert_chain.into_iter().skip(1).collect();
+        Ok(Issued { certificate: response.crt, chain })
     }
 
     /// The one-time token for this request, signed with the certificate of this voter.
@@ -309,25 +312,25 @@ impl StepCa {
         let own = CertificateDer::from_pem_slice(own.as_bytes()).map_err(|e| e.to_string())?;
         // This also works during a CA rotation: the chain then leads to the former CA, which
         // step-ca trusts.
-        let shown = app.security.ca.now().chain(own, &key).map_err(|e| e.to_string())?;
-        token(&self.asked, holder, csr, &shown.cert, &key)
+        let chain = app.security.ca.now().chain(own, &key).map_err(|e| e.to_string())?;
+        token(&self.settings, holder, csr, &chain.cert, &key)
     }
 }
 
 /// Builds a one-time token for the X5C provisioner. `key` belongs to the first certificate of the
 /// chain.
 pub fn token(
-    asked: &StepCaSettings,
+    settings: &StepCaSettings,
     holder: Holder<'_>,
     csr: &Csr,
-    shown: &[CertificateDer<'_>],
+    chain: &[CertificateDer<'_>],
     key: &KeyPair,
 ) -> Result<String, String> {
-    let StepCaSettings { url, provisioner, .. } = asked;
-    let shown: Vec<_> = shown.iter().map(|der| STANDARD.encode(der)).collect();
+    let StepCaSettings { url, provisioner, .. } = settings;
+    let chain: Vec<_> = chain.iter().map(|der| STANDARD.encode(der)).collect();
     let (uri, now_s) = (holder.uri(), now_ms() / 1000);
     let (_, id) = uri.split_once(':').unwrap_or_default();
-    let header = json!({"alg": "ES256", "typ": "JWT", "x5c": shown});
+    let header = json!({"alg": "ES256", "typ": "JWT", "x5c": chain});
     let claims = json!({
         "iss": provisioner,
         "aud": format!("{url}/1.0/sign#x5c/{provisioner}"),
@@ -338,7 +341,7 @@ pub fn token(
         "uri": uri,
         "iat": now_s,
         "nbf": now_s - SKEW_S,
-        "exp": now_s + TOKEN_S,
+        "exp": now_s + TOKEN_LIFETIME_S,
         "jti": hex::encode(bytes::<16>()),
     });
     let part = |json: Value| URL_SAFE_NO_PAD.encode(json.to_string());
@@ -353,7 +356,7 @@ pub fn token(
 /// The union of step-ca's response fields. Certificates are PEM.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Answer {
+struct Response {
     ca: String,
     crt: String,
     crts: Vec<String>,
@@ -381,21 +384,21 @@ struct Claims {
 
 /// Sends a request to step-ca and parses the JSON response. An error includes the cause and the
 /// remedy.
-async fn answer(request: RequestBuilder) -> Result<Answer, String> {
+async fn response(request: RequestBuilder) -> Result<Response, String> {
     let remedy = format!(
         "check --step-ca, and whether this controller can connect to it{}",
         proxy::remedy()
     );
-    let away = |error| format!("{}; {remedy}", request_causes(error));
-    let mut answer = request.send().await.map_err(away)?;
-    let (status, mut body) = (answer.status(), Vec::new());
-    while let Some(piece) = answer.chunk().await.map_err(away)? {
-        body.extend_from_slice(&piece);
-        if body.len() > ANSWER_MAX {
+    let connection_error = |error| format!("{}; {remedy}", request_causes(error));
+    let mut response = request.send().await.map_err(connection_error)?;
+    let (status, mut body) = (response.status(), Vec::new());
+    while let Some(chunk) = response.chunk().await.map_err(connection_error)? {
+        body.extend_from_slice(&chunk);
+        if body.len() > RESPONSE_MAX {
             return Err(format!("its response is too long; {remedy}"));
         }
     }
-    let read = serde_json::from_slice::<Answer>(&body).unwrap_or_default();
+    let read = serde_json::from_slice::<Response>(&body).unwrap_or_default();
     match status.is_success() {
         true => Ok(read),
         false => {

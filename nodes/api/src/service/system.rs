@@ -21,15 +21,15 @@ pub async fn status(
 ) -> Result<Output<v1::ClusterStatus>, Problem> {
     let failing_tests =
         super::policy_findings::cluster_warnings(&app.policy_findings, &app.log, head).await;
-    let (state, raft) = (&head.machine, app.log.status());
+    let (state, raft) = (&head.state, app.log.status());
     let tenants = state.tenants.values();
     let (cvlans, tokens) =
-        tenants.fold((0, 0), |(c, t), home| (c + home.cvlans.len(), t + home.tokens.len()));
+        tenants.fold((0, 0), |(c, t), tenant| (c + tenant.cvlans.len(), t + tenant.tokens.len()));
     let last = state.system.checkpoints.last();
     // Raft keeps reporting the leader role until it learns of a newer term.
-    let in_name_alone =
-        raft.role == Role::Leader && liveness::not_led(&raft, &head.members).is_some();
-    let role = if in_name_alone { Role::Candidate } else { raft.role };
+    let is_stale_leader =
+        raft.role == Role::Leader && liveness::leaderless_reason(&raft, &head.members).is_some();
+    let role = if is_stale_leader { Role::Candidate } else { raft.role };
     let body = v1::ClusterStatus {
         version: version::get().to_owned(),
         epoch: head.epoch.to_string(),
@@ -69,12 +69,12 @@ pub async fn status(
 
 /// Lists the latest completed checkpoints, newest first, with their locally stored signed notes.
 pub async fn checkpoints(app: &App, head: &Head<State>) -> Output<v1::CheckpointList> {
-    let mut items: Vec<_> = head.machine.system.checkpoints.iter().rev().cloned().collect();
+    let mut items: Vec<_> = head.state.system.checkpoints.iter().rev().cloned().collect();
     for item in &mut items {
-        let kept = app.peers.tree_head_signer.kept(Seq(item.seq)).await;
+        let stored = app.peers.tree_head_signer.stored_note(Seq(item.seq)).await;
         // A note from another epoch has a different origin.
         let text = format!("{}\n{}\n", origin(head.epoch), item.seq);
-        item.note = kept
+        item.note = stored
             .filter(|n| n.text().starts_with(&text))
             .map(|note| note.to_string())
             .unwrap_or_default();
@@ -89,7 +89,7 @@ pub async fn checkpoint(
     app: &App,
     caller: &Caller,
 ) -> Result<Output<v1::CheckpointRecord>, Problem> {
-    let attested = if app.log.leads() {
+    let attested = if app.log.is_leader() {
         let open = Command::System(SystemCommand::Fact(SystemFact::CheckpointOpened));
         let opened = app.write(caller, open).await?;
         app.log.attest(opened.checkpoint).await?
@@ -110,9 +110,9 @@ pub async fn verify(app: &App) -> Result<Output<v1::LogVerification>, Problem> {
     let busy = |_| {
         let detail = "this controller is already verifying its log, which needs a second copy of the \
              state; try again later";
-        Problem::later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 5)
+        Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 5)
     };
-    let _turn = app.quotas.verifying.try_acquire().map_err(busy)?;
+    let _permit = app.quotas.verifying.try_acquire().map_err(busy)?;
     let (started, head) = (Instant::now(), app.log.head());
     let report = match app.log.log_verify(Some(head.seq)).await {
         Ok(report) => report,

@@ -4,7 +4,7 @@ use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::{bytes, uuid, uuid_sorted};
 use crate::security::cluster_keys::purpose;
-use crate::service::list::Wanted;
+use crate::service::list::ListRequest;
 use crate::service::{App, Caller, Output};
 use cvlan_core::access::tenant_unknown;
 use cvlan_core::id::{KeyId, TenantId};
@@ -18,17 +18,17 @@ use cvlan_raft::Head;
 pub async fn list(
     app: &App,
     caller: &Caller,
-    wanted: &Wanted,
+    list_params: &ListRequest,
 ) -> Result<Output<v1::TenantList>, Problem> {
-    let query = wanted.query(None)?;
-    let home = caller.session.home();
-    let only = (!home.is_nil()).then_some(home);
-    let page = app.page(wanted, move |v| v.tenants(only, &query)).await?;
+    let query = list_params.query(None)?;
+    let tenant = caller.session.tenant();
+    let only = (!tenant.is_nil()).then_some(tenant);
+    let page = app.page(list_params, move |v| v.tenants(only, &query)).await?;
     Ok(page.map(|p| v1::TenantList { items: p.items, next_cursor: p.next_cursor }))
 }
 
-pub fn get(head: &Head<State>, home: &TenantState) -> Output<v1::Tenant> {
-    Output::read(head, home.to_proto()).revision(home.record.revision.0)
+pub fn get(head: &Head<State>, tenant: &TenantState) -> Output<v1::Tenant> {
+    Output::read(head, tenant.to_proto()).revision(tenant.record.revision.0)
 }
 
 /// Creates a tenant with a server-held signing key.
@@ -45,7 +45,7 @@ pub async fn create(
         seed: Some(
             app.security
                 .cluster_keys
-                .need()?
+                .require()?
                 .cluster
                 .seal(purpose::SIGNING_SEED, bytes(), &seed)
                 .map_err(Problem::internal)?,
@@ -59,18 +59,22 @@ pub async fn create(
 pub async fn update(
     app: &App,
     caller: &Caller,
-    home: &TenantState,
+    tenant: &TenantState,
     body: v1::TenantUpdateRequest,
 ) -> Result<Output<v1::Tenant>, Problem> {
-    let id = home.record.id;
+    let id = tenant.record.id;
     read_after_write(app, caller, id, TenantCommand::Update { id, name: body.name }).await
 }
 
 /// Deletes a tenant. Rejected while it has CVLANs or users.
-pub async fn delete(app: &App, caller: &Caller, home: &TenantState) -> Result<Output<()>, Problem> {
-    let answer =
-        app.write(caller, Command::Tenant(TenantCommand::Delete { id: home.record.id })).await?;
-    Ok(app.written(&answer, ()))
+pub async fn delete(
+    app: &App,
+    caller: &Caller,
+    tenant: &TenantState,
+) -> Result<Output<()>, Problem> {
+    let response =
+        app.write(caller, Command::Tenant(TenantCommand::Delete { id: tenant.record.id })).await?;
+    Ok(app.written(&response, ()))
 }
 
 async fn read_after_write(
@@ -79,8 +83,8 @@ async fn read_after_write(
     id: TenantId,
     command: TenantCommand,
 ) -> Result<Output<v1::Tenant>, Problem> {
-    let answer = app.write(caller, Command::Tenant(command)).await?;
+    let response = app.write(caller, Command::Tenant(command)).await?;
     let head = app.log.head();
-    let home = head.machine.tenants.get(&id).ok_or_else(tenant_unknown)?;
-    Ok(app.written(&answer, home.to_proto()).revision(home.record.revision.0))
+    let tenant = head.state.tenants.get(&id).ok_or_else(tenant_unknown)?;
+    Ok(app.written(&response, tenant.to_proto()).revision(tenant.record.revision.0))
 }

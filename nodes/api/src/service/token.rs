@@ -5,11 +5,11 @@ use crate::base::problem::Problem;
 use crate::base::random::uuid;
 use crate::base::urls::is_local;
 use crate::security::cluster_keys::purpose;
-use crate::service::list::Wanted;
+use crate::service::list::ListRequest;
 use crate::service::{App, Caller, Output, maker};
 use cvlan_core::cvlan::cvlan_unknown;
 use cvlan_core::id::TokenId;
-use cvlan_core::install_line::{SCRIPT, install_line};
+use cvlan_core::install_line::{SCRIPT, install_command};
 use cvlan_core::state::TenantState;
 use cvlan_core::token::{Token, TokenCommand, token_sign, token_unknown};
 use cvlan_core::{Command, Meta, State};
@@ -20,36 +20,36 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long an expired token stays listed, in ms: 30 days.
-const KEPT_MS: u64 = 30 * 24 * 3_600_000;
+const RETENTION_MS: u64 = 30 * 24 * 3_600_000;
 /// Interval between sweeps of old tokens, and the maximum number deleted per batch.
-const SWEEP_EVERY: Duration = Duration::from_secs(3600);
-const SWEPT_MAX: usize = 1_000;
+const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
+const SWEEP_BATCH_MAX: usize = 1_000;
 
 /// Lists a page of the tenant's tokens.
 pub async fn list(
     app: &App,
-    home: &TenantState,
-    wanted: &Wanted,
+    tenant: &TenantState,
+    list_params: &ListRequest,
 ) -> Result<Output<v1::TokenList>, Problem> {
-    let (tenant, query) = (home.record.id, wanted.query(Some(home))?);
-    let mut page = app.page(wanted, move |v| v.tokens(tenant, &query)).await?;
+    let (tenant, query) = (tenant.record.id, list_params.query(Some(tenant))?);
+    let mut page = app.page(list_params, move |v| v.tokens(tenant, &query)).await?;
     let ids = page.body.items.iter().map(|token| TokenId::of(&token.id).0);
-    let makers = maker::of(app, wanted.home, ids).await?;
+    let creators = maker::of(app, list_params.tenant, ids).await?;
     let head = app.log.head();
-    let home = head.machine.tenants.get(&tenant);
+    let tenant = head.state.tenants.get(&tenant);
     for token in &mut page.body.items {
-        if let Some(home) = home
-            && let Some(known) = home.tokens.get(&TokenId::of(&token.id))
+        if let Some(tenant) = tenant
+            && let Some(current) = tenant.tokens.get(&TokenId::of(&token.id))
         {
-            *token = home.token_proto(known, now_ms());
+            *token = tenant.token_proto(current, now_ms());
         }
-        token.created_by = makers.get(&TokenId::of(&token.id).0).cloned();
+        token.created_by = creators.get(&TokenId::of(&token.id).0).cloned();
     }
     Ok(page.map(|p| v1::TokenList { items: p.items, next_cursor: p.next_cursor }))
 }
 
-fn find<'a>(home: &'a TenantState, id: &str) -> Result<&'a Token, Problem> {
-    let found = id.parse().ok().and_then(|id: TokenId| home.tokens.get(&id));
+fn find<'a>(tenant: &'a TenantState, id: &str) -> Result<&'a Token, Problem> {
+    let found = id.parse().ok().and_then(|id: TokenId| tenant.tokens.get(&id));
     Ok(found.ok_or_else(token_unknown)?)
 }
 
@@ -57,12 +57,12 @@ fn find<'a>(home: &'a TenantState, id: &str) -> Result<&'a Token, Problem> {
 pub async fn get(
     app: &App,
     head: &Head<State>,
-    home: &TenantState,
+    tenant: &TenantState,
     id: &str,
 ) -> Result<Output<v1::Token>, Problem> {
-    let token = find(home, id)?;
-    let created_by = maker::of_one(app, home.record.id, Some(token.id.0)).await;
-    let body = v1::Token { created_by, ..home.token_proto(token, now_ms()) };
+    let token = find(tenant, id)?;
+    let created_by = maker::of_one(app, tenant.record.id, Some(token.id.0)).await;
+    let body = v1::Token { created_by, ..tenant.token_proto(token, now_ms()) };
     Ok(Output::read(head, body).revision(token.revision.0))
 }
 
@@ -70,28 +70,30 @@ pub async fn get(
 pub async fn create(
     app: &App,
     caller: &Caller,
-    home: &TenantState,
+    tenant_state: &TenantState,
     body: v1::TokenCreateRequest,
 ) -> Result<Output<v1::TokenCreateResponse>, Problem> {
     let v1::TokenCreateRequest { cvlan, max_uses, expires_in_seconds, mut tags, note } = body;
     if expires_in_seconds == 0 {
-        let detail = "every token must expire; set expiresInSeconds to between 60 and 31622400 (one year)";
+        let detail =
+            "every token must expire; set expiresInSeconds to between 60 and 31622400 (one year)";
         return Err(Problem::invalid("expiry_invalid", detail));
     }
-    let cvlan = home.cvlan_find(&cvlan).ok_or_else(cvlan_unknown)?.record.id;
-    let server_key = home.record.signing_keys.iter().find_map(|k| Some((k.id, k.seed.as_ref()?)));
-    let (key, sealed) = server_key
-        .ok_or_else(|| Problem::internal("the tenant has no server-held signing key"))?;
+    let cvlan = tenant_state.cvlan_find(&cvlan).ok_or_else(cvlan_unknown)?.record.id;
+    let server_key =
+        tenant_state.record.signing_keys.iter().find_map(|k| Some((k.id, k.seed.as_ref()?)));
+    let (key, sealed) =
+        server_key.ok_or_else(|| Problem::internal("the tenant has no server-held signing key"))?;
     let seed = app
         .security
         .cluster_keys
-        .need()?
+        .require()?
         .cluster
         .open(purpose::SIGNING_SEED, sealed)
         .map_err(Problem::internal)?;
     let seed = seed.try_into().map_err(|_| Problem::internal("a signing seed is not 32 bytes"))?;
 
-    let (tenant, id) = (home.record.id, TokenId(uuid()));
+    let (tenant, id) = (tenant_state.record.id, TokenId(uuid()));
     let max_uses = if max_uses == 0 { 1 } else { max_uses };
     tags.sort();
     tags.dedup();
@@ -105,16 +107,16 @@ pub async fn create(
         life_ms: expires_in_seconds.saturating_mul(1000),
         note,
     };
-    let answer = app.write(caller, Command::Token(command)).await?;
+    let response = app.write(caller, Command::Token(command)).await?;
 
     let head = app.log.head();
     let token = head
-        .machine
+        .state
         .tenants
         .get(&tenant)
         .and_then(|t| t.tokens.get(&id))
         .ok_or_else(token_unknown)?;
-    let urls = head.machine.node_urls();
+    let urls = head.state.node_urls();
     let claims = TokenClaims {
         token_id: id.0.as_bytes().to_vec(),
         tenant_id: tenant.0.as_bytes().to_vec(),
@@ -125,47 +127,47 @@ pub async fn create(
         tags,
         urls: urls.clone(),
         ca_spki_sha256: app.security.ca.now().spki_sha256().to_vec(),
-        tenant_slug: home.record.slug.to_string(),
+        tenant_slug: tenant_state.record.slug.to_string(),
     };
-    let created_by = maker::by(&caller.actor());
+    let created_by = maker::from_actor(&caller.actor());
     let secret = token_sign(&claims, &seed);
     let body = v1::TokenCreateResponse {
         token: Some(v1::Token { created_by, ..token.to_proto(now_ms()) }),
-        install_line: line(app, &secret, &urls).await,
+        install_line: command_for_install(app, &secret, &urls).await,
         secret,
         warnings: warnings(&urls),
         shown_once: false,
     };
-    Ok(app.written(&answer, body).revision(token.revision.0))
+    Ok(app.written(&response, body).revision(token.revision.0))
 }
 
 /// Builds the install command for this token. Empty if this controller has no packages to serve.
-async fn line(app: &App, secret: &str, urls: &[String]) -> String {
+async fn command_for_install(app: &App, secret: &str, urls: &[String]) -> String {
     let name = SCRIPT.rsplit('/').next().unwrap_or_default();
     let script = tokio::fs::read_to_string(app.site.install.join(name)).await.ok();
-    let line =
-        script.filter(|_| !urls.is_empty()).map(|script| install_line(&script, secret, urls));
-    line.unwrap_or_default()
+    let command_for_install =
+        script.filter(|_| !urls.is_empty()).map(|script| install_command(&script, secret, urls));
+    command_for_install.unwrap_or_default()
 }
 
 /// Revokes a token. Nodes that enrolled with it are not affected.
 pub async fn delete(
     app: &App,
     caller: &Caller,
-    home: &TenantState,
+    tenant: &TenantState,
     id: &str,
 ) -> Result<Output<()>, Problem> {
-    let (tenant, id) = (home.record.id, find(home, id)?.id);
-    let answer = app.write(caller, Command::Token(TokenCommand::Delete { tenant, id })).await?;
-    Ok(app.written(&answer, ()))
+    let (tenant, id) = (tenant.record.id, find(tenant, id)?.id);
+    let response = app.write(caller, Command::Token(TokenCommand::Delete { tenant, id })).await?;
+    Ok(app.written(&response, ()))
 }
 
 /// Deletes tokens that expired long before `now_ms`, with their records of the machines that they
 /// enrolled. Returns their number.
 pub async fn sweep(app: &App, now_ms: u64) -> Result<usize, Problem> {
-    let is_over = |token: &Token| token.expires_ms.saturating_add(KEPT_MS) < now_ms;
+    let is_past_retention = |token: &Token| token.expires_ms.saturating_add(RETENTION_MS) < now_ms;
     let meta = Meta { reason: "it expired more than 30 days ago".to_owned(), ..Meta::default() };
-    delete_where(app, is_over, SWEPT_MAX, &meta).await
+    delete_where(app, is_past_retention, SWEEP_BATCH_MAX, &meta).await
 }
 
 /// Deletes the active tokens created up to `replaced_ms`, because they pin a retired CA.
@@ -180,15 +182,15 @@ pub async fn delete_of_former_ca(app: &App, replaced_ms: u64, meta: &Meta) -> Re
 /// Deletes a limited number of matching tokens across all tenants. Returns their number.
 async fn delete_where(
     app: &App,
-    is_meant: impl Fn(&Token) -> bool,
-    most: usize,
+    predicate: impl Fn(&Token) -> bool,
+    limit: usize,
     meta: &Meta,
 ) -> Result<usize, Problem> {
-    let state = app.log.head().machine.clone();
-    let tokens = state.tenants.values().flat_map(|home| home.tokens.values());
-    let meant = tokens.filter(|token| is_meant(token)).take(most);
+    let state = app.log.head().state.clone();
+    let tokens = state.tenants.values().flat_map(|tenant| tenant.tokens.values());
+    let matching = tokens.filter(|token| predicate(token)).take(limit);
     let deletes: Vec<_> =
-        meant.map(|token| TokenCommand::Delete { tenant: token.tenant, id: token.id }).collect();
+        matching.map(|token| TokenCommand::Delete { tenant: token.tenant, id: token.id }).collect();
     let count = deletes.len();
     for delete in deletes {
         match app.command(meta.clone(), Command::Token(delete)).await {
@@ -201,14 +203,14 @@ async fn delete_where(
 }
 
 /// Periodically sweeps old tokens while this member is the leader. Runs until dropped.
-pub async fn keep(app: Arc<App>) {
+pub async fn run_sweeper(app: Arc<App>) {
     loop {
-        tokio::time::sleep(SWEEP_EVERY).await;
-        while app.log.leads() {
+        tokio::time::sleep(SWEEP_INTERVAL).await;
+        while app.log.is_leader() {
             // Use the earlier of log time and the clock, so that neither a clock jump nor a former
             // leader's fast clock deletes tokens early.
             match sweep(&app, app.log.head().time_ms.min(now_ms())).await {
-                Ok(SWEPT_MAX) => {}
+                Ok(SWEEP_BATCH_MAX) => {}
                 Ok(_) => break,
                 Err(problem) => {
                     tracing::info!(code = problem.code, detail = %problem.detail, "failed to delete old tokens");

@@ -3,15 +3,15 @@
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
-use crate::cluster::bootstrap::forget_changed;
+use crate::cluster::bootstrap::remove_if_password_changed;
 use crate::security::auth::Principal;
-use crate::security::auth::jwt::REFRESH_S;
+use crate::security::auth::jwt::REFRESH_LIFETIME_S;
 use crate::security::key_files::BOOTSTRAP;
-use crate::service::list::Wanted;
+use crate::service::list::ListRequest;
 use crate::service::{App, Caller, Output};
 use cvlan_core::id::{SessionId, TenantId, UserId};
 use cvlan_core::rules::{EDITS_LEVEL, SESSIONS_LEVEL};
-use cvlan_core::user::{ENDED_MS, PASSWORD_MAX, User, UserCommand, password_check};
+use cvlan_core::user::{PASSWORD_MAX, REVOCATION_RETENTION_MS, User, UserCommand, password_check};
 use cvlan_core::{Command, Rejection, State};
 use cvlan_proto::v1;
 use cvlan_raft::Head;
@@ -21,18 +21,15 @@ use std::sync::Arc;
 pub async fn list(
     app: &App,
     tenant: TenantId,
-    wanted: &Wanted,
+    list_params: &ListRequest,
 ) -> Result<Output<v1::UserList>, Problem> {
-    let query = wanted.query(None)?;
-    let page = app.page(wanted, move |v| v.users(tenant, &query)).await?;
+    let query = list_params.query(None)?;
+    let page = app.page(list_params, move |v| v.users(tenant, &query)).await?;
     Ok(page.map(|p| v1::UserList { items: p.items, next_cursor: p.next_cursor }))
 }
 
-pub(super) fn unknown() -> Rejection {
-    Rejection::not_found(
-        "user_not_found",
-        "user not found; `cvlanctl user list` shows the users",
-    )
+pub(super) fn user_not_found() -> Rejection {
+    Rejection::not_found("user_not_found", "user not found; `cvlanctl user list` shows the users")
 }
 
 pub(super) fn find<'a>(
@@ -45,12 +42,12 @@ pub(super) fn find<'a>(
         .ok()
         .and_then(|id: UserId| state.users.get(&id))
         .filter(|u| u.tenant == tenant);
-    Ok(by_id.or_else(|| state.user_find(tenant, name)).ok_or_else(unknown)?)
+    Ok(by_id.or_else(|| state.user_find(tenant, name)).ok_or_else(user_not_found)?)
 }
 
 /// Gets a user by ID or login name.
 pub fn get(head: &Head<State>, tenant: TenantId, name: &str) -> Result<Output<v1::User>, Problem> {
-    let user = find(&head.machine, tenant, name)?;
+    let user = find(&head.state, tenant, name)?;
     Ok(Output::read(head, user.to_proto()).revision(user.revision.0))
 }
 
@@ -65,10 +62,10 @@ pub async fn create(
     let id = UserId(uuid_sorted(now_ms()));
     let command =
         UserCommand::Create { tenant, id, name: body.name, role: body.role, password_hash };
-    let answer = app.write(caller, Command::User(command)).await?;
+    let response = app.write(caller, Command::User(command)).await?;
     let head = app.log.head();
-    let user = head.machine.users.get(&id).ok_or_else(unknown)?;
-    Ok(app.written(&answer, user.to_proto()).revision(user.revision.0))
+    let user = head.state.users.get(&id).ok_or_else(user_not_found)?;
+    Ok(app.written(&response, user.to_proto()).revision(user.revision.0))
 }
 
 /// Changes a user's role and revokes all their sessions.
@@ -80,13 +77,13 @@ pub async fn update(
     name: &str,
     body: v1::UserUpdateRequest,
 ) -> Result<Output<v1::User>, Problem> {
-    let id = find(&head.machine, tenant, name)?.id;
+    let id = find(&head.state, tenant, name)?.id;
     let Some(role) = body.role else { return get(head, tenant, name) };
-    app.level_needed(EDITS_LEVEL)?;
-    let answer = app.write(caller, Command::User(UserCommand::Role { tenant, id, role })).await?;
+    app.require_level(EDITS_LEVEL)?;
+    let response = app.write(caller, Command::User(UserCommand::Role { tenant, id, role })).await?;
     let head = app.log.head();
-    let user = head.machine.users.get(&id).ok_or_else(unknown)?;
-    Ok(app.written(&answer, user.to_proto()).revision(user.revision.0))
+    let user = head.state.users.get(&id).ok_or_else(user_not_found)?;
+    Ok(app.written(&response, user.to_proto()).revision(user.revision.0))
 }
 
 /// Deletes a user and revokes all their sessions.
@@ -97,9 +94,9 @@ pub async fn delete(
     tenant: TenantId,
     name: &str,
 ) -> Result<Output<()>, Problem> {
-    let id = find(&head.machine, tenant, name)?.id;
-    let answer = app.write(caller, Command::User(UserCommand::Delete { tenant, id })).await?;
-    Ok(app.written(&answer, ()))
+    let id = find(&head.state, tenant, name)?.id;
+    let response = app.write(caller, Command::User(UserCommand::Delete { tenant, id })).await?;
+    Ok(app.written(&response, ()))
 }
 
 /// Returns the caller. An API key is represented as a user.
@@ -112,7 +109,7 @@ pub fn me(head: &Head<State>, caller: &Caller) -> Output<v1::User> {
 }
 
 // A revoked session must expire before the state drops its revocation.
-const _: () = assert!(ENDED_MS > REFRESH_S * 1000);
+const _: () = assert!(REVOCATION_RETENTION_MS > REFRESH_LIFETIME_S * 1000);
 
 /// Ends the session on every cluster member. If the feature level lacks this event, only this
 /// member ends it.
@@ -122,8 +119,9 @@ pub async fn logout(app: &App, caller: &Caller) -> Result<Output<()>, Problem> {
         return Ok(Output::read(&head, ()));
     }
     let (id, session) = (caller.session.user()?.id, SessionId::of(&caller.session.sid));
-    let answer = app.write(caller, Command::User(UserCommand::EndSession { id, session })).await?;
-    Ok(app.written(&answer, ()))
+    let response =
+        app.write(caller, Command::User(UserCommand::EndSession { id, session })).await?;
+    Ok(app.written(&response, ()))
 }
 
 /// Changes the caller's password and revokes all their sessions, including this one.
@@ -141,7 +139,7 @@ pub async fn password(
     }
     // Replace only the password that was just verified.
     let caller = Caller { if_revision: Some(user.revision.0), ..caller.clone() };
-    password_set(app, &caller, user.id, body.new_password).await
+    set_password(app, &caller, user.id, body.new_password).await
 }
 
 /// Resets a user's password, revokes all their sessions, and clears any login lockout.
@@ -153,10 +151,10 @@ pub async fn reset(
     name: &str,
     body: v1::PasswordResetRequest,
 ) -> Result<Output<()>, Problem> {
-    password_set(app, caller, find(&head.machine, tenant, name)?.id, body.password).await
+    set_password(app, caller, find(&head.state, tenant, name)?.id, body.password).await
 }
 
-async fn password_set(
+async fn set_password(
     app: &App,
     caller: &Caller,
     id: UserId,
@@ -164,10 +162,11 @@ async fn password_set(
 ) -> Result<Output<()>, Problem> {
     password_check(&password)?;
     let password_hash = app.security.auth.passwords.hash(password).await?;
-    let answer =
+    let response =
         app.write(caller, Command::User(UserCommand::Password { id, password_hash })).await?;
     if let Some(file) = app.security.keys.json_read(BOOTSTRAP).map_err(Problem::internal)? {
-        forget_changed(&app.log, &app.security.keys, &file).map_err(Problem::internal)?;
+        remove_if_password_changed(&app.log, &app.security.keys, &file)
+            .map_err(Problem::internal)?;
     }
-    Ok(app.written(&answer, ()))
+    Ok(app.written(&response, ()))
 }

@@ -8,7 +8,7 @@
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::{bytes, uuid_sorted};
-use crate::security::ca::{Csr, VROUTER_MS, key_sha256_of, vrouter_read};
+use crate::security::ca::{Csr, VROUTER_LIFETIME_MS, key_sha256_of, vrouter_read};
 use crate::service::ca;
 use crate::service::certificate::GRACE_MS;
 use crate::service::list::Params;
@@ -33,7 +33,7 @@ use std::time::Instant;
 use uuid::Uuid;
 
 /// Default lifetime of a join token in seconds.
-const LIFE_S: u64 = 3600;
+const DEFAULT_LIFETIME_S: u64 = 3600;
 
 /// Lists all vrouters by name. There are few, so the list is not paginated.
 pub async fn list(
@@ -41,18 +41,18 @@ pub async fn list(
     head: &Head<State>,
     params: &Params,
 ) -> Result<Output<v1::VRouterList>, Problem> {
-    let (state, q) = (&head.machine, params.get("q").unwrap_or_default());
+    let (state, q) = (&head.state, params.get("q").unwrap_or_default());
     let found =
         state.vrouters.values().filter(|v| v.name.contains(q) || v.id.text().starts_with(q));
-    let mut items: Vec<_> = found.map(|vrouter| shown(app, state, vrouter)).collect();
+    let mut items: Vec<_> = found.map(|vrouter| vrouter_info(app, state, vrouter)).collect();
     items.sort_by(|a, b| a.name.cmp(&b.name));
     let total = items.len() as u64;
     items.truncate(params.limit()?);
     let waiting = items.iter().filter(|vrouter| vrouter.joined_at.is_none());
     let ids = waiting.map(|vrouter| VRouterId::of(&vrouter.id).0);
-    let makers = maker::of(app, TenantId::default(), ids).await?;
+    let creators = maker::of(app, TenantId::default(), ids).await?;
     for vrouter in &mut items {
-        vrouter.created_by = makers.get(&VRouterId::of(&vrouter.id).0).cloned();
+        vrouter.created_by = creators.get(&VRouterId::of(&vrouter.id).0).cloned();
     }
     Ok(Output { total: Some(total), ..Output::read(head, v1::VRouterList { items }) })
 }
@@ -63,28 +63,28 @@ pub async fn get(
     head: &Head<State>,
     name: &str,
 ) -> Result<Output<v1::VRouter>, Problem> {
-    let vrouter = head.machine.vrouter_find(name).ok_or_else(vrouter_unknown)?;
+    let vrouter = head.state.vrouter_find(name).ok_or_else(vrouter_unknown)?;
     let waiting = vrouter.joined.is_none().then_some(vrouter.id.0);
     let created_by = maker::of_one(app, TenantId::default(), waiting).await;
-    let body = v1::VRouter { created_by, ..shown(app, &head.machine, vrouter) };
+    let body = v1::VRouter { created_by, ..vrouter_info(app, &head.state, vrouter) };
     Ok(Output::read(head, body).revision(vrouter.revision.0))
 }
 
 /// Converts a vrouter to its API form, with its presence. The leader uses heartbeats; other members
 /// use the log.
-fn shown(app: &App, state: &State, vrouter: &VRouter) -> v1::VRouter {
-    let mut shown = state.vrouter_proto(vrouter);
+fn vrouter_info(app: &App, state: &State, vrouter: &VRouter) -> v1::VRouter {
+    let mut vrouter_info = state.vrouter_proto(vrouter);
     let present_ms = present_ms(app.log.head().time_ms, now_ms());
     if vrouter.joined.is_none() && vrouter.admission.expires_ms <= present_ms {
-        "expired".clone_into(&mut shown.state);
+        "expired".clone_into(&mut vrouter_info.state);
     }
-    let seen = app.streams.vrouters.seen(vrouter.id, Instant::now());
+    let seen = app.streams.vrouters.last_seen(vrouter.id, Instant::now());
     if let Some((is_online, silence_ms)) = seen.filter(|_| vrouter.joined.is_some()) {
-        let heard = silence_ms.map(|ms| timestamp(now_ms().saturating_sub(ms)));
-        shown.online = Some(is_online);
-        shown.last_seen_at = heard.or(shown.last_seen_at).filter(|_| !is_online);
+        let last_seen = silence_ms.map(|ms| timestamp(now_ms().saturating_sub(ms)));
+        vrouter_info.online = Some(is_online);
+        vrouter_info.last_seen_at = last_seen.or(vrouter_info.last_seen_at).filter(|_| !is_online);
     }
-    shown
+    vrouter_info
 }
 
 /// Admits a new vrouter. This is the only response that contains its join token.
@@ -93,31 +93,32 @@ pub async fn add(
     caller: &Caller,
     body: v1::VRouterAddRequest,
 ) -> Result<Output<v1::VRouterAddResponse>, Problem> {
-    app.level_needed(GATEWAYS_LEVEL)?;
+    app.require_level(GATEWAYS_LEVEL)?;
     let (id, secret) = (VRouterId(uuid_sorted(now_ms())), bytes::<32>());
-    let life_s = if body.expires_in_seconds == 0 { LIFE_S } else { body.expires_in_seconds };
+    let lifetime_s =
+        if body.expires_in_seconds == 0 { DEFAULT_LIFETIME_S } else { body.expires_in_seconds };
     let command = VRouterCommand::Admit {
         id,
         name: body.name,
         secret_hash: secret_hash(&secret),
-        life_ms: life_s.saturating_mul(1000),
+        life_ms: lifetime_s.saturating_mul(1000),
     };
-    let answer = app.write(caller, Command::Vrouter(command)).await?;
+    let response = app.write(caller, Command::Vrouter(command)).await?;
     let head = app.log.head();
     let claims = v1::VRouterTokenClaims {
         vrouter_id: id.0.as_bytes().to_vec(),
         secret: secret.to_vec(),
         ca_spki_sha256: app.security.ca.now().spki_sha256().to_vec(),
-        urls: head.machine.node_urls(),
+        urls: head.state.node_urls(),
     };
-    let vrouter = head.machine.vrouters.get(&id).ok_or_else(vrouter_unknown)?;
-    let created_by = maker::by(&caller.actor());
+    let vrouter = head.state.vrouters.get(&id).ok_or_else(vrouter_unknown)?;
+    let created_by = maker::from_actor(&caller.actor());
     let body = v1::VRouterAddResponse {
-        vrouter: Some(v1::VRouter { created_by, ..head.machine.vrouter_proto(vrouter) }),
+        vrouter: Some(v1::VRouter { created_by, ..head.state.vrouter_proto(vrouter) }),
         join_token: vrouter_token_make(&claims),
         shown_once: false,
     };
-    Ok(app.written(&answer, body).revision(vrouter.revision.0))
+    Ok(app.written(&response, body).revision(vrouter.revision.0))
 }
 
 /// Starts or stops draining a vrouter.
@@ -128,15 +129,15 @@ pub async fn update(
     name: &str,
     request: v1::VRouterUpdateRequest,
 ) -> Result<Output<v1::VRouter>, Problem> {
-    app.level_needed(GATEWAYS_LEVEL)?;
-    let vrouter = head.machine.vrouter_find(name).ok_or_else(vrouter_unknown)?;
+    app.require_level(GATEWAYS_LEVEL)?;
+    let vrouter = head.state.vrouter_find(name).ok_or_else(vrouter_unknown)?;
     let (id, is_draining) = (vrouter.id, request.draining.unwrap_or(vrouter.is_draining));
     let command = Command::Vrouter(VRouterCommand::Drain { id, is_draining });
-    let answer = app.write(caller, command).await?;
+    let response = app.write(caller, command).await?;
     let head = app.log.head();
-    let vrouter = head.machine.vrouters.get(&id).ok_or_else(vrouter_unknown)?;
-    let body = head.machine.vrouter_proto(vrouter);
-    Ok(app.written(&answer, body).revision(vrouter.revision.0))
+    let vrouter = head.state.vrouters.get(&id).ok_or_else(vrouter_unknown)?;
+    let body = head.state.vrouter_proto(vrouter);
+    Ok(app.written(&response, body).revision(vrouter.revision.0))
 }
 
 /// Removes a vrouter, and every gateway that no other vrouter can host.
@@ -146,10 +147,10 @@ pub async fn remove(
     head: &Head<State>,
     name: &str,
 ) -> Result<Output<()>, Problem> {
-    app.level_needed(GATEWAYS_LEVEL)?;
-    let id = head.machine.vrouter_find(name).ok_or_else(vrouter_unknown)?.id;
-    let answer = app.write(caller, Command::Vrouter(VRouterCommand::Remove { id })).await?;
-    Ok(app.written(&answer, ()))
+    app.require_level(GATEWAYS_LEVEL)?;
+    let id = head.state.vrouter_find(name).ok_or_else(vrouter_unknown)?.id;
+    let response = app.write(caller, Command::Vrouter(VRouterCommand::Remove { id })).await?;
+    Ok(app.written(&response, ()))
 }
 
 fn meta(vrouter: VRouterId, state: &State, source: IpAddr, request_id: String) -> Meta {
@@ -170,8 +171,8 @@ pub async fn command(
     request_id: String,
     command: Command,
 ) -> Result<(), Problem> {
-    app.level_needed(GATEWAYS_LEVEL)?;
-    let meta = meta(vrouter, &app.log.head().machine, source, request_id);
+    app.require_level(GATEWAYS_LEVEL)?;
+    let meta = meta(vrouter, &app.log.head().state, source, request_id);
     app.command(meta, command).await.map(drop)
 }
 
@@ -182,7 +183,7 @@ pub async fn join(
     source: IpAddr,
     request_id: String,
 ) -> Result<v1::VRouterJoinResponse, Problem> {
-    let secrets = app.security.cluster_keys.need()?;
+    let secrets = app.security.cluster_keys.require()?;
     let (claims, csr) = (vrouter_token_parse(&body.token)?, Csr::read(&body.csr)?);
     let id = VRouterId(Uuid::from_slice(&claims.vrouter_id).unwrap_or_default());
     let joins = VRouterCommand::Join {
@@ -193,9 +194,9 @@ pub async fn join(
         version: body.version,
     };
     command(app, id, source, request_id, Command::Vrouter(joins)).await?;
-    ca::joined(app, &secrets, CaLearner::VRouter(id), &claims.ca_spki_sha256).await?;
+    ca::record_trust_on_join(app, &secrets, CaLearner::VRouter(id), &claims.ca_spki_sha256).await?;
     let head = app.log.head();
-    let vrouter = head.machine.vrouters.get(&id).ok_or_else(vrouter_unknown)?;
+    let vrouter = head.state.vrouters.get(&id).ok_or_else(vrouter_unknown)?;
     let issued = issue(app, &secrets, Holder::VRouter(id), &csr).await?;
     tracing::info!(vrouter = %vrouter.name, "a vrouter has joined");
     Ok(v1::VRouterJoinResponse {
@@ -211,25 +212,30 @@ fn invalid(why: &str) -> Problem {
         "the certificate {why}; to reconnect, remove the vrouter's state directory and join with \
          a new token (`cvlanctl vrouter add`)"
     );
-    Problem::unproven("certificate_invalid", detail)
+    Problem::unauthorized("certificate_invalid", detail)
 }
 
 /// Returns the vrouter that holds this DER certificate. The caller has already verified the issuer.
 /// `grace_ms` is the tolerated time since expiry.
-pub async fn holder(app: &App, der: &[u8], grace_ms: u64) -> Result<Arc<VRouter>, Problem> {
+pub async fn authenticate_vrouter(
+    app: &App,
+    der: &[u8],
+    grace_ms: u64,
+) -> Result<Arc<VRouter>, Problem> {
     let peer = vrouter_read(der).ok_or_else(|| invalid("is not a vrouter certificate"))?;
     if now_ms() >= peer.not_after_ms.saturating_add(grace_ms) {
         return Err(invalid("has expired"));
     }
     let found = |state: &State| state.vrouters.get(&peer.vrouter).cloned();
-    let vrouter = match found(&app.log.head().machine) {
+    let vrouter = match found(&app.log.head().state) {
         Some(vrouter) => vrouter,
         None => {
             // This error stops a vrouter, so never return it based on possibly stale state.
             app.linearize().await?;
-            found(&app.log.head().machine).ok_or_else(|| {
-                let detail = "this vrouter was removed; run `cvlanctl vrouter add` to let it join again";
-                Problem::unproven("vrouter_removed", detail)
+            found(&app.log.head().state).ok_or_else(|| {
+                let detail =
+                    "this vrouter was removed; run `cvlanctl vrouter add` to let it join again";
+                Problem::unauthorized("vrouter_removed", detail)
             })?
         }
     };
@@ -245,31 +251,30 @@ pub async fn holder(app: &App, der: &[u8], grace_ms: u64) -> Result<Arc<VRouter>
 /// Returns true if a restore may have lost the issuer of this certificate, and the CSR proves the vrouter's key.
 fn is_from_before_restore(app: &App, der: &[u8], csr: &str) -> bool {
     let head = app.log.head();
-    let found = vrouter_read(der).and_then(|peer| head.machine.vrouters.get(&peer.vrouter));
+    let found = vrouter_read(der).and_then(|peer| head.state.vrouters.get(&peer.vrouter));
     let Some(vrouter) = found else { return false };
-    let last_seen = head.machine.vrouter_proto(vrouter).last_seen_at;
+    let last_seen = head.state.vrouter_proto(vrouter).last_seen_at;
     let registered = vrouter.joined.as_ref().map(|joined| joined.key_sha256);
-    may_have_lost_issuer(app, VROUTER_MS + GRACE_MS, last_seen.as_ref().map(timestamp_ms))
+    may_have_lost_issuer(app, VROUTER_LIFETIME_MS + GRACE_MS, last_seen.as_ref().map(timestamp_ms))
         && Csr::read(csr).is_ok_and(|csr| Some(csr.key_sha256) == registered)
 }
 
 /// Renews a vrouter's certificate. The CSR authenticates the vrouter, because it is signed by the
 /// key recorded in the log.
 pub async fn renew(app: &App, body: &v1::RenewRequest) -> Result<v1::RenewResponse, Problem> {
-    let secrets = app.security.cluster_keys.need()?;
+    let secrets = app.security.cluster_keys.require()?;
     let der = CertificateDer::from_pem_slice(body.certificate.as_bytes());
     let der = der.ok().filter(|der| {
         app.security.machine_cas.ever_signed(der) || is_from_before_restore(app, der, &body.csr)
     });
     let der = der.ok_or_else(|| invalid("was not issued by this cluster"))?;
-    let vrouter = holder(app, &der, GRACE_MS).await?;
+    let vrouter = authenticate_vrouter(app, &der, GRACE_MS).await?;
     let csr = Csr::read(&body.csr)?;
     if vrouter.joined.as_ref().is_none_or(|joined| joined.key_sha256 != csr.key_sha256) {
-        let detail =
-            "the certificate request does not match the key that this vrouter joined with";
-        return Err(Problem::unproven("csr_other_key", detail));
+        let detail = "the certificate request does not match the key that this vrouter joined with";
+        return Err(Problem::unauthorized("csr_other_key", detail));
     }
     let issued = issue(app, &secrets, Holder::VRouter(vrouter.id), &csr).await?;
-    ca::learned(app, &secrets, CaLearner::VRouter(vrouter.id), body).await?;
-    Ok(ca::renewed(app, &secrets, body, issued))
+    ca::record_trust_on_renewal(app, &secrets, CaLearner::VRouter(vrouter.id), body).await?;
+    Ok(ca::renew_response(app, &secrets, body, issued))
 }

@@ -1,8 +1,8 @@
 //! Tests the authorisation of every entry of ROUTES: without a session, from another tenant, and
 //! with every role.
 
-use crate::common::{Answer, Controller, Machine, PASSWORD, Session, send, wg_key};
-use cvlan_api::http::admin::routes::{Access, ROUTES, Route, Whose};
+use crate::common::{Controller, Machine, PASSWORD, Response, Session, send, wg_key};
+use cvlan_api::http::admin::routes::{Access, PermissionScope, ROUTES, Route};
 use cvlan_api::service::api_key::report_uses;
 use cvlan_core::access::{Role, allowed};
 use cvlan_core::id::TenantId;
@@ -23,19 +23,20 @@ fn path(route: &Route, tenant: &str) -> String {
     path
 }
 
-fn nonsense(route: &Route, request: reqwest::RequestBuilder) -> reqwest::RequestBuilder {
+fn with_invalid_input(route: &Route, request: reqwest::RequestBuilder) -> reqwest::RequestBuilder {
     match route.request {
         "" => request,
         _ => request.json(&json!({"no such field": 1})),
     }
 }
 
-async fn try_as(session: &Session<'_>, route: &Route, tenant: &str) -> Answer {
-    send(nonsense(route, session.request(route.method.clone(), &path(route, tenant)))).await
+async fn try_as(session: &Session<'_>, route: &Route, tenant: &str) -> Response {
+    send(with_invalid_input(route, session.request(route.method.clone(), &path(route, tenant))))
+        .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_route_needs_what_its_line_says() {
+async fn every_route_requires_its_declared_permission() {
     check_every_route(false).await;
 }
 
@@ -50,8 +51,8 @@ async fn check_every_route(with_api_keys: bool) {
     admin.acme().await;
     admin.post("/tenants", json!({"slug": "other"})).await.expect(201);
     let head = controller.running.app().log.head();
-    let (acme, other) = (head.machine.slugs["acme"], head.machine.slugs["other"]);
-    let mut people = vec![(Role::Superadmin, TenantId::default(), admin.clone())];
+    let (acme, other) = (head.state.slugs["acme"], head.state.slugs["other"]);
+    let mut sessions = vec![(Role::Superadmin, TenantId::default(), admin.clone())];
     for (role, tenant, slug) in [
         (Role::Tenantadmin, acme, "acme"),
         (Role::Member, acme, "acme"),
@@ -63,14 +64,14 @@ async fn check_every_route(with_api_keys: bool) {
         if with_api_keys {
             let key = admin.api_key(slug, role.as_str(), role.as_str()).await;
             key.get("/me").await.expect(200);
-            people.push((role, tenant, key));
+            sessions.push((role, tenant, key));
             continue;
         }
         let users =
             if slug.is_empty() { "/users".to_owned() } else { format!("/tenants/{slug}/users") };
         let body = json!({"name": role.as_str(), "role": role.as_str(), "password": PASSWORD});
         admin.post(&users, body).await.expect(201);
-        people.push((role, tenant, controller.session(slug, role.as_str(), PASSWORD).await));
+        sessions.push((role, tenant, controller.session(slug, role.as_str(), PASSWORD).await));
     }
     // The first use of a key is an event, which a timer would otherwise write during the test.
     report_uses(controller.running.app()).await.unwrap();
@@ -79,21 +80,21 @@ async fn check_every_route(with_api_keys: bool) {
         let what = format!("{} {}", route.method, route.path);
         let bare =
             controller.request(route.method.clone(), &format!("/api/v1{}", path(route, "acme")));
-        let answer = send(nonsense(route, bare)).await;
+        let response = send(with_invalid_input(route, bare)).await;
         match route.access {
-            Access::Public => assert_eq!(answer.code(), "body_invalid", "{what}"),
-            Access::Session | Access::May(..) => {
+            Access::Public => assert_eq!(response.code(), "body_invalid", "{what}"),
+            Access::Session | Access::Requires(..) => {
                 assert_eq!(
-                    (answer.status, answer.code().as_str()),
+                    (response.status, response.code().as_str()),
                     (401, "session_missing"),
                     "{what}"
                 );
-                assert_eq!(answer.header("www-authenticate"), "Bearer");
+                assert_eq!(response.header("www-authenticate"), "Bearer");
             }
         }
-        let Access::May(permission, whose) = route.access else { continue };
-        for (role, home, session) in &people {
-            let what = format!("{what} as {} of {home}", role.as_str());
+        let Access::Requires(permission, whose) = route.access else { continue };
+        for (role, tenant_state, session) in &sessions {
+            let what = format!("{what} as {} of {tenant_state}", role.as_str());
             // Skip the routes for which an empty POST would write to the log.
             if ["/log/checkpoint", "/cluster/ca", "/cluster/key"].contains(&route.path)
                 && route.method == "POST"
@@ -101,37 +102,42 @@ async fn check_every_route(with_api_keys: bool) {
             {
                 continue;
             }
-            let answer = try_as(session, route, "acme").await;
+            let response = try_as(session, route, "acme").await;
             let tenant = match whose {
-                Whose::Tenant => acme,
-                Whose::Cluster => TenantId::default(),
-                Whose::Own => *home,
+                PermissionScope::Tenant => acme,
+                PermissionScope::Cluster => TenantId::default(),
+                PermissionScope::Own => *tenant_state,
             };
             let is_refused_key =
                 with_api_keys && *role != Role::Superadmin && is_for_users_only(route);
-            if allowed(*role, *home, permission, tenant) && !is_refused_key {
+            if allowed(*role, *tenant_state, permission, tenant) && !is_refused_key {
                 // Authorisation passed, so only the invalid request itself can fail.
-                let stopped = match answer.status {
+                let stopped = match response.status {
                     200 => route.request.is_empty(),
-                    400 => answer.code() == "body_invalid" && !route.request.is_empty(),
-                    404 => answer.code() != "tenant_not_found",
-                    409 => ["tenant_not_empty", "log_time_right"].contains(&answer.code().as_str()),
+                    400 => response.code() == "body_invalid" && !route.request.is_empty(),
+                    404 => response.code() != "tenant_not_found",
+                    409 => {
+                        ["tenant_not_empty", "log_time_right"].contains(&response.code().as_str())
+                    }
                     _ => false,
                 };
-                assert!(stopped, "{what}: {} {}", answer.status, answer.text);
-            } else if whose == Whose::Tenant && !home.is_nil() && *home != acme {
+                assert!(stopped, "{what}: {} {}", response.status, response.text);
+            } else if whose == PermissionScope::Tenant
+                && !tenant_state.is_nil()
+                && *tenant_state != acme
+            {
                 assert_eq!(
-                    (answer.status, answer.code().as_str()),
+                    (response.status, response.code().as_str()),
                     (404, "tenant_not_found"),
                     "{what}"
                 );
                 let none = try_as(session, route, "no-such-tenant").await;
                 assert_eq!(
-                    answer.text, none.text,
+                    response.text, none.text,
                     "{what}: another tenant is as one that is not there"
                 );
             } else {
-                assert_eq!(answer.status, 403, "{what}: {}", answer.text);
+                assert_eq!(response.status, 403, "{what}: {}", response.text);
             }
         }
     }
@@ -262,7 +268,7 @@ fn sample(method: &Method, path: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_write_leaves_the_event_that_its_line_says() {
+async fn every_write_emits_its_declared_event() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -313,8 +319,13 @@ async fn every_write_leaves_the_event_that_its_line_says() {
         let request = session
             .request(route.method.clone(), &path)
             .header("cvlan-reason", "because%20of%20%C3%A4");
-        let answer = send(if body.is_null() { request } else { request.json(&body) }).await;
-        assert!((200..300).contains(&answer.status), "{what}: {} {}", answer.status, answer.text);
+        let response = send(if body.is_null() { request } else { request.json(&body) }).await;
+        assert!(
+            (200..300).contains(&response.status),
+            "{what}: {} {}",
+            response.status,
+            response.text
+        );
         let event =
             admin.get(&format!("/log/events?from={}&limit=1", before + 1)).await.expect(200).json();
         let (noun, kind) = route.audit.split_once('.').unwrap();
@@ -336,7 +347,7 @@ fn camel(name: &str) -> String {
 }
 
 #[test]
-fn every_line_is_whole() {
+fn every_route_entry_is_complete() {
     let mut seen = BTreeSet::new();
     let declared = |name: &str| {
         let name = [&[0x0a, name.len() as u8], name.as_bytes()].concat();
@@ -346,10 +357,14 @@ fn every_line_is_whole() {
         let what = format!("{} {}", route.method, route.path);
         assert!(seen.insert(what.clone()), "{what} twice");
         assert!(route.request.is_empty() || declared(route.request), "{what}: {}", route.request);
-        assert!(route.answer.is_empty() || declared(route.answer), "{what}: {}", route.answer);
+        assert!(
+            route.response.is_empty() || declared(route.response),
+            "{what}: {}",
+            route.response
+        );
         assert_eq!(
             route.path.contains("{t}"),
-            matches!(route.access, Access::May(_, Whose::Tenant)),
+            matches!(route.access, Access::Requires(_, PermissionScope::Tenant)),
             "{what}"
         );
         // Voters and leadership are Raft state, not events in the log.

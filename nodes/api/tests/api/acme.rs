@@ -3,7 +3,7 @@
 use crate::common::{Controller, Session, options};
 use cvlan_api::process::start::Options;
 use cvlan_api::security::acme::AcmeSettings;
-use cvlan_testkit::{StepCa, free_ports, http_client, page_certificate, until};
+use cvlan_testkit::{StepCa, free_ports, http_client, until, web_certificate};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
@@ -18,12 +18,12 @@ fn acme(ca: &StepCa, dir: &Path) -> Option<AcmeSettings> {
         contact: Some("mailto:page@cvlan.example".to_owned()),
         ca: Some(file),
         listen: ([127, 0, 0, 1], ca.challenge_port).into(),
-        first_wait: Duration::from_millis(100),
+        initial_retry_delay: Duration::from_millis(100),
     })
 }
 
-async fn shown(controller: &Controller, ca_pem: &str) -> Result<Vec<u8>, String> {
-    page_certificate(controller.running.rest_address().port(), ca_pem).await
+async fn served_certificate(controller: &Controller, ca_pem: &str) -> Result<Vec<u8>, String> {
+    web_certificate(controller.running.rest_address().port(), ca_pem).await
 }
 
 async fn warnings(admin: &Session<'_>) -> Vec<String> {
@@ -32,7 +32,7 @@ async fn warnings(admin: &Session<'_>) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn browsers_are_shown_a_certificate_that_is_got_kept_and_renewed() {
+async fn browser_certificate_is_obtained_stored_and_renewed() {
     let dir = tempfile::tempdir().unwrap();
     let provisioners = |life: &str| {
         let claims = json!({"minTLSCertDuration": "1s", "defaultTLSCertDuration": life});
@@ -46,18 +46,21 @@ async fn browsers_are_shown_a_certificate_that_is_got_kept_and_renewed() {
     // certificate.
     let controller = Controller::with(with).await;
     let admin = controller.admin().await;
-    let look = async || {
-        let said = warnings(&admin).await;
-        let names_it = said.iter().any(|said| {
-            said.contains("no certificate for localhost") && said.contains("check --acme-directory")
+    let check = async || {
+        let reported = warnings(&admin).await;
+        let names_it = reported.iter().any(|reported| {
+            reported.contains("no certificate for localhost")
+                && reported.contains("check --acme-directory")
         });
-        if names_it { Ok(()) } else { Err(format!("{said:?}")) }
+        if names_it { Ok(()) } else { Err(format!("{reported:?}")) }
     };
-    until("the failure is said", look).await;
-    shown(&controller, controller.running.ca_pem()).await.expect("the cluster's own certificate");
+    until("the failure is said", check).await;
+    served_certificate(&controller, controller.running.ca_pem())
+        .await
+        .expect("the cluster's own certificate");
 
     ca.start().await;
-    let is_shown = async || shown(&controller, &ca.root_pem).await;
+    let is_shown = async || served_certificate(&controller, &ca.root_pem).await;
     let first = until("the certificate is there", is_shown).await;
     let is_clear = async || warnings(&admin).await.pop().map_or(Ok(()), Err);
     until("the warning is gone", is_clear).await;
@@ -68,16 +71,16 @@ async fn browsers_are_shown_a_certificate_that_is_got_kept_and_renewed() {
     // A restart does not order a new certificate.
     ca.stop();
     let controller = controller.restart_with(with).await;
-    assert_eq!(shown(&controller, &ca.root_pem).await.unwrap(), first);
+    assert_eq!(served_certificate(&controller, &ca.root_pem).await.unwrap(), first);
 
     // A certificate that is valid for a few seconds is renewed while the controller runs.
-    ca.provisioners_set(provisioners("3s"));
+    ca.set_provisioners(provisioners("3s"));
     ca.start().await;
     std::fs::remove_file(controller.dir.path().join("keys/page")).unwrap();
     let controller = controller.restart_with(with).await;
-    let is_shown = async || shown(&controller, &ca.root_pem).await;
+    let is_shown = async || served_certificate(&controller, &ca.root_pem).await;
     let short = until("a short one is there", is_shown).await;
-    let is_renewed = async || match shown(&controller, &ca.root_pem).await? {
+    let is_renewed = async || match served_certificate(&controller, &ca.root_pem).await? {
         same if same == short => Err("the same".to_owned()),
         _ => Ok(()),
     };
@@ -85,7 +88,7 @@ async fn browsers_are_shown_a_certificate_that_is_got_kept_and_renewed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn port_80_answers_challenges_and_sends_browsers_to_the_page() {
+async fn port_80_serves_challenges_and_redirects_to_the_web_ui() {
     let [port] = free_ports();
     let settings = AcmeSettings {
         names: vec!["vpn.example".to_owned()],
@@ -94,7 +97,7 @@ async fn port_80_answers_challenges_and_sends_browsers_to_the_page() {
         contact: None,
         ca: None,
         listen: ([127, 0, 0, 1], port).into(),
-        first_wait: Duration::from_secs(3600),
+        initial_retry_delay: Duration::from_secs(3600),
     };
     let page = vec!["https://10.0.0.1:8443".to_owned(), "https://vpn.example:8443".to_owned()];
     let with = |data: &Path| Options {
@@ -105,25 +108,26 @@ async fn port_80_answers_challenges_and_sends_browsers_to_the_page() {
     let taken = std::net::TcpListener::bind(("127.0.0.1", port)).unwrap();
     let controller = Controller::with(with).await;
     let admin = controller.admin().await;
-    let look = async || {
-        let said = warnings(&admin).await;
-        let is_said = said.iter().any(|said| said.starts_with("--acme-listen 127.0.0.1"));
-        if is_said { Ok(()) } else { Err(format!("{said:?}")) }
+    let check = async || {
+        let reported = warnings(&admin).await;
+        let is_reported =
+            reported.iter().any(|reported| reported.starts_with("--acme-listen 127.0.0.1"));
+        if is_reported { Ok(()) } else { Err(format!("{reported:?}")) }
     };
-    until("the port that is in use is said", look).await;
+    until("the port that is in use is said", check).await;
     drop(taken);
 
     let policy = reqwest::redirect::Policy::none();
     let client = reqwest::Client::builder().redirect(policy).no_proxy().build().unwrap();
     let ask = async |path: &str| {
-        let answer = client.get(format!("http://127.0.0.1:{port}{path}")).send().await;
-        let answer = answer.map_err(|e| e.to_string())?;
-        let to = answer.headers().get("location").map(|to| to.to_str().unwrap().to_owned());
-        Ok::<_, String>((answer.status().as_u16(), to, answer.text().await.unwrap()))
+        let response = client.get(format!("http://127.0.0.1:{port}{path}")).send().await;
+        let response = response.map_err(|e| e.to_string())?;
+        let to = response.headers().get("location").map(|to| to.to_str().unwrap().to_owned());
+        Ok::<_, String>((response.status().as_u16(), to, response.text().await.unwrap()))
     };
     let challenge = "/.well-known/acme-challenge/a-token_1";
-    let answer = until("the port is taken up", async || ask(challenge).await).await;
-    let (status, _, text) = answer;
+    let response = until("the port is taken up", async || ask(challenge).await).await;
+    let (status, _, text) = response;
     assert!(status == 200 && text.starts_with("a-token_1."), "{status}: {text}");
     // A proxy may forward port 80 to the web UI's port.
     let same = controller.request(reqwest::Method::GET, challenge).send().await.unwrap();
@@ -134,11 +138,11 @@ async fn port_80_answers_challenges_and_sends_browsers_to_the_page() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_controller_without_the_settings_answers_no_challenge() {
+async fn controller_without_acme_settings_serves_no_challenge() {
     let controller = Controller::new().await;
     let path = "/.well-known/acme-challenge/a";
-    let answer = controller.request(reqwest::Method::GET, path).send().await.unwrap();
-    assert_eq!(answer.status(), 404);
-    let problem: Value = answer.json().await.unwrap();
+    let response = controller.request(reqwest::Method::GET, path).send().await.unwrap();
+    assert_eq!(response.status(), 404);
+    let problem: Value = response.json().await.unwrap();
     assert_eq!(problem["code"], "challenge_not_found");
 }

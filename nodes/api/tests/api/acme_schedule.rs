@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use cvlan_api::process::start::Options;
 use cvlan_api::security::acme::AcmeSettings;
-use cvlan_testkit::{install_tls_provider, page_certificate, until};
+use cvlan_testkit::{install_tls_provider, until, web_certificate};
 use hyper::{Request, Response, body::Incoming};
 use hyper_util::rt::TokioIo;
 use instant_acme::CertificateIdentifier;
@@ -154,7 +154,7 @@ impl Server {
                 contact: None,
                 ca: Some(ca),
                 listen: ([127, 0, 0, 1], 0).into(),
-                first_wait: Duration::from_millis(1),
+                initial_retry_delay: Duration::from_millis(1),
             };
             Options { acme: Some(acme), ..options(data) }
         })
@@ -184,7 +184,7 @@ async fn renewal_information_replaces_a_young_certificate() {
         let controller = server.controller().await;
         let check = async || {
             let port = controller.running.rest_address().port();
-            let shown = page_certificate(port, &server.ca.pem()).await?;
+            let shown = web_certificate(port, &server.ca.pem()).await?;
             let is_second =
                 server.issued.lock().unwrap().get(1).is_some_and(|one| **one.der() == *shown);
             if is_second { Ok(()) } else { Err("the first certificate".to_owned()) }

@@ -3,7 +3,7 @@
 
 use crate::common::{Controller, Session, send};
 use cvlan_api::service::api_key::{report_uses, sweep};
-use cvlan_testkit::PATIENCE;
+use cvlan_testkit::TEST_TIMEOUT;
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -13,7 +13,7 @@ async fn event(admin: &Session<'_>, seq: u64) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_script_works_with_its_key_and_the_log_names_it() {
+async fn api_key_authenticates_a_script_and_is_named_in_the_log() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -63,7 +63,7 @@ async fn a_script_works_with_its_key_and_the_log_names_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_key_that_is_deleted_lets_no_request_in_and_ends_what_it_reads() {
+async fn deleted_key_is_rejected_and_its_streams_are_closed() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -80,7 +80,8 @@ async fn a_key_that_is_deleted_lets_no_request_in_and_ends_what_it_reads() {
     audit.get("/me").await.problem(401, "api_key_invalid");
     audit.get("/tenants/acme/cvlans").await.problem(401, "api_key_invalid");
     admin.post("/tenants/acme/cvlans", json!({"name": "too-late"})).await.expect(201);
-    let read = tokio::time::timeout(PATIENCE, live.text()).await.expect("the stream ends").unwrap();
+    let read =
+        tokio::time::timeout(TEST_TIMEOUT, live.text()).await.expect("the stream ends").unwrap();
     assert!(!read.contains("too-late"), "an event after the deletion: {read}");
 
     // A malformed key gets its own error: it was probably not copied completely.
@@ -94,7 +95,7 @@ async fn a_key_that_is_deleted_lets_no_request_in_and_ends_what_it_reads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_tell_their_last_use_and_end_by_themselves() {
+async fn keys_report_their_last_use_and_expire() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -125,7 +126,7 @@ async fn keys_tell_their_last_use_and_end_by_themselves() {
     short.get("/me").await.problem(401, "api_key_expired");
 
     // An expired key stays visible for 30 days.
-    let ended_ms = app.log.head().machine.api_keys.values().map(|key| key.expires_ms).min();
+    let ended_ms = app.log.head().state.api_keys.values().map(|key| key.expires_ms).min();
     let last_ms = ended_ms.unwrap() + 30 * 24 * 3_600_000;
     assert_eq!(sweep(app, last_ms).await.unwrap(), 0);
     assert_eq!(sweep(app, last_ms + 1).await.unwrap(), 1);

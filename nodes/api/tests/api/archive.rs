@@ -2,11 +2,11 @@
 //! what is missing.
 
 use crate::common::{Controller, Session, options, send};
-use cvlan_api::cluster::restore::restored;
+use cvlan_api::cluster::restore::restore_backup;
 use cvlan_api::process::start::{Options, Running, start};
 use cvlan_core::id::Seq;
 use cvlan_core::log::export::{Checker, FORMAT, MAGIC};
-use cvlan_core::log::records::{Splitter, record_write};
+use cvlan_core::log::records::{Splitter, write_record};
 use cvlan_core::log::{backup, entry_decode};
 use cvlan_proto::v1::backup_record::Kind;
 use cvlan_proto::v1::{BackupRecord, ExportRecord};
@@ -28,16 +28,16 @@ pub fn trimming(data: &Path, export: Option<&Path>) -> Options {
 }
 
 /// The files of the directory, sorted by name.
-fn files(folder: &Path) -> Vec<PathBuf> {
+fn files(dir: &Path) -> Vec<PathBuf> {
     let mut all: Vec<_> =
-        std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+        std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     all.retain(|path| path.extension().is_some_and(|ending| ending == "cvexport"));
     all.sort();
     all
 }
 
 /// The first and last event in an export file.
-fn shown(path: &Path) -> (u64, u64) {
+fn event_range(path: &Path) -> (u64, u64) {
     let range = path
         .file_stem()
         .unwrap()
@@ -50,7 +50,7 @@ fn shown(path: &Path) -> (u64, u64) {
     let (mut splitter, mut checker) =
         (Splitter::new(MAGIC, FORMAT), Checker::new(Vec::new(), Vec::new(), Seq(from)));
     splitter.push(&std::fs::read(path).unwrap());
-    while let Some((record, _)) = splitter.take::<ExportRecord>().unwrap() {
+    while let Some((record, _)) = splitter.next_record::<ExportRecord>().unwrap() {
         checker.record(record).unwrap();
     }
     let report = checker.finish().unwrap();
@@ -68,7 +68,7 @@ async fn rename(admin: &Session<'_>) {
 }
 
 /// Writes until the start of history is past `above`.
-pub async fn trimmed(admin: &Session<'_>, above: u64) {
+pub async fn write_until_trimmed(admin: &Session<'_>, above: u64) {
     until("history is trimmed", async || {
         rename(admin).await;
         let first = first(admin.controller);
@@ -118,18 +118,18 @@ async fn system_events(admin: &Session<'_>) -> Vec<serde_json::Value> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_goes_was_written_before_and_what_is_left_says_from_when() {
+async fn history_is_exported_before_trimming_and_reports_its_start() {
     let archive = tempfile::tempdir().unwrap();
     let controller = Controller::with(|data| trimming(data, Some(archive.path()))).await;
     let admin = filled(&controller).await;
-    trimmed(&admin, 50).await;
+    write_until_trimmed(&admin, 50).await;
     let controller = stop_trimming(controller, Some(archive.path())).await;
     let (admin, kept) = (controller.admin().await, first(&controller));
     assert!(kept > 50, "{kept}");
     rename(&admin).await;
     let mut due = 1;
     for path in files(archive.path()) {
-        let (from, to) = shown(&path);
+        let (from, to) = event_range(&path);
         assert_eq!(from, due, "{}", path.display());
         due = to + 1;
     }
@@ -159,9 +159,9 @@ async fn what_goes_was_written_before_and_what_is_left_says_from_when() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_be_written_does_not_go() {
-    let folder = tempfile::tempdir().unwrap();
-    let blocked = folder.path().join("a file");
+async fn history_is_not_trimmed_if_the_export_fails() {
+    let dir = tempfile::tempdir().unwrap();
+    let blocked = dir.path().join("a file");
     std::fs::write(&blocked, "in its place").unwrap();
     let controller = Controller::with(|data| trimming(data, Some(&blocked))).await;
     let admin = filled(&controller).await;
@@ -178,14 +178,14 @@ async fn what_cannot_be_written_does_not_go() {
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert_eq!(first(&controller), 1, "all of it is held");
     std::fs::remove_file(&blocked).unwrap();
-    trimmed(&admin, 1).await;
+    write_until_trimmed(&admin, 1).await;
     assert!(!files(&blocked).is_empty());
 }
 
 fn records(bytes: &[u8]) -> Vec<BackupRecord> {
     let (mut splitter, mut all) = (Splitter::new(backup::MAGIC, backup::FORMAT), Vec::new());
     splitter.push(bytes);
-    while let Some((record, _)) = splitter.take().unwrap() {
+    while let Some((record, _)) = splitter.next_record().unwrap() {
         all.push(record);
     }
     assert!(splitter.is_empty());
@@ -193,10 +193,10 @@ fn records(bytes: &[u8]) -> Vec<BackupRecord> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_of_trimmed_history_begins_with_the_state_before_it_and_comes_back() {
+async fn backup_of_trimmed_history_starts_with_a_state_and_restores() {
     let controller = Controller::with(|data| trimming(data, None)).await;
     let admin = filled(&controller).await;
-    trimmed(&admin, 50).await;
+    write_until_trimmed(&admin, 50).await;
     let controller = stop_trimming(controller, None).await;
     let admin = controller.admin().await;
     let verified = admin.post("/log/verify", json!({})).await.expect(200).json();
@@ -208,10 +208,10 @@ async fn a_backup_of_trimmed_history_begins_with_the_state_before_it_and_comes_b
     );
 
     let fetch = async |query: &str| {
-        let answer =
+        let response =
             admin.request(Method::GET, &format!("/cluster/backup{query}")).send().await.unwrap();
-        assert_eq!(answer.status(), 200, "{query}");
-        answer.bytes().await.unwrap()
+        assert_eq!(response.status(), 200, "{query}");
+        response.bytes().await.unwrap()
     };
     let whole = fetch("").await;
     let all = records(&whole);
@@ -239,28 +239,28 @@ async fn a_backup_of_trimmed_history_begins_with_the_state_before_it_and_comes_b
     let gone = admin.request(Method::GET, &format!("/cluster/backup?from=2&to={}", header.to_seq));
     send(gone).await.problem(410, "history_gone");
 
-    let folder = tempfile::tempdir().unwrap();
-    let [file, keys, data] = ["it.cvbackup", "keys", "data"].map(|name| folder.path().join(name));
+    let dir = tempfile::tempdir().unwrap();
+    let [file, keys, data] = ["it.cvbackup", "keys", "data"].map(|name| dir.path().join(name));
     std::fs::write(&file, &whole).unwrap();
     let kept = controller.dir.path().join("keys");
     assert!(Command::new("cp").arg("-r").args([&kept, &keys]).status().unwrap().success());
     let slugs = |running: &Running| {
         let head = running.app().log.head();
-        head.machine.tenants.values().map(|tenant| tenant.record.slug.clone()).collect::<Vec<_>>()
+        head.state.tenants.values().map(|tenant| tenant.record.slug.clone()).collect::<Vec<_>>()
     };
     let before = slugs(&controller.running);
     assert_eq!(before.len(), 120);
     controller.running.stop().await;
-    let back = restored(&file, &keys, &data, None, Vec::new()).await.unwrap();
+    let back = restore_backup(&file, &keys, &data, None, Vec::new()).await.unwrap();
     assert_eq!((back.backup.from, back.backup.events), (Seq(from), header.to_seq));
     let tool = |verb: &str| {
-        let said = Command::new(env!("CARGO_BIN_EXE_cvlan-api"))
+        let output = Command::new(env!("CARGO_BIN_EXE_cvlan-api"))
             .args(["log", verb, "--data-dir"])
             .arg(&data)
             .output();
-        let said = said.unwrap();
-        assert!(said.status.success(), "{}", String::from_utf8_lossy(&said.stderr));
-        String::from_utf8(said.stdout).unwrap()
+        let output = output.unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).unwrap()
     };
     assert!(tool("verify").contains(&format!("replayed    from event {from} on")));
     assert!(tool("stats").contains("kept by"));
@@ -283,10 +283,10 @@ async fn a_backup_of_trimmed_history_begins_with_the_state_before_it_and_comes_b
     bytes[last] ^= 1;
     state.piece = bytes.into();
     let mut bytes = [backup::MAGIC.as_slice(), &[backup::FORMAT]].concat();
-    forged.iter().for_each(|record| record_write(record, &mut bytes));
+    forged.iter().for_each(|record| write_record(record, &mut bytes));
     std::fs::write(&file, bytes).unwrap();
-    let none = folder.path().join("none");
-    let refused = restored(&file, &keys, &none, None, Vec::new()).await.err().unwrap();
+    let none = dir.path().join("none");
+    let refused = restore_backup(&file, &keys, &none, None, Vec::new()).await.err().unwrap();
     assert!(refused.to_string().contains("the state after event"), "{refused}");
     assert!(std::fs::read_dir(&none).unwrap().all(|entry| entry.unwrap().file_name() == "lock"));
 }

@@ -1,7 +1,9 @@
 //! Tests invalid input on each listener: the documented error is returned, nothing is appended and
 //! nothing is lost.
 
-use crate::common::{Answer, Controller, Machine, PASSWORD, Session, random, tls_connect, wg_key};
+use crate::common::{
+    Controller, Machine, PASSWORD, Response, Session, random, tls_connect, wg_key,
+};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD as BASE64, URL_SAFE_NO_PAD as BASE64URL};
 use cvlan_api::security::cluster_keys::purpose;
@@ -16,9 +18,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Asserts that nothing was appended to the log.
-struct Unmoved<'a>(&'a Controller, u64);
+struct UnchangedLog<'a>(&'a Controller, u64);
 
-impl<'a> Unmoved<'a> {
+impl<'a> UnchangedLog<'a> {
     fn new(controller: &'a Controller) -> Self {
         Self(controller, controller.seq())
     }
@@ -29,7 +31,12 @@ impl<'a> Unmoved<'a> {
     }
 }
 
-async fn bad_token(controller: &Controller, machine: &Machine, token: &str, text: &str) -> Answer {
+async fn bad_token(
+    controller: &Controller,
+    machine: &Machine,
+    token: &str,
+    text: &str,
+) -> Response {
     let mut body = machine.request(controller, token).await;
     body["token"] = text.into();
     controller.register(&body).await
@@ -60,7 +67,7 @@ async fn tokens() {
     let claims = token_parse(&good).unwrap().claims;
     let stranger = token_sign(&claims, &random::<32>());
     let head = controller.running.app().log.head();
-    let other = head.machine.tenant_find("other").unwrap().record.clone();
+    let other = head.state.tenant_find("other").unwrap().record.clone();
     let app = controller.running.app();
     let seed = app
         .security
@@ -85,7 +92,7 @@ async fn tokens() {
     let flipped = format!("cvj_{}", BASE64URL.encode(&flipped));
 
     let machine = Machine::new("m");
-    let unmoved = Unmoved::new(&controller);
+    let unmoved = UnchangedLog::new(&controller);
     for (what, text, status, code) in [
         ("used up", once.as_str(), 409, "token_used_up"),
         ("signed by nobody's key", &stranger, 401, "token_invalid"),
@@ -103,12 +110,12 @@ async fn tokens() {
         // The proof covers tenant, token id, keys and nonce, so it must be generated for the real
         // token.
         let like = if text.len() > 100 && token_parse(text).is_ok() { text } else { &good };
-        let answer = bad_token(&controller, &machine, like, text).await;
+        let response = bad_token(&controller, &machine, like, text).await;
         assert_eq!(
-            (answer.status, answer.code().as_str()),
+            (response.status, response.code().as_str()),
             (status, code),
             "{what}: {}",
-            answer.text
+            response.text
         );
         unmoved.check(what);
     }
@@ -116,11 +123,11 @@ async fn tokens() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_expired_token_and_expiry_itself() {
+async fn token_expires_and_is_then_rejected() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
-    let unmoved = Unmoved::new(&controller);
+    let unmoved = UnchangedLog::new(&controller);
     for seconds in ["0", "1", "59", "31622401", "99999999999", "18446744073709551615"] {
         let body = json!({"cvlan": "prod", "expiresInSeconds": seconds});
         admin.post("/tenants/acme/tokens", body).await.problem(400, "expiry_invalid");
@@ -153,7 +160,7 @@ async fn an_expired_token_and_expiry_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_machine_has_but_its_share_of_the_connections() {
+async fn connections_are_limited_per_machine() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -173,7 +180,7 @@ async fn a_machine_has_but_its_share_of_the_connections() {
     let sync = async || a.sync(&controller, &certificate).await;
     assert!(sync().await.is_err(), "one too many");
     assert!(b.sync(&controller, &other.certificate).await.is_ok());
-    assert!(controller.running.app().metrics.crowded.load(Relaxed) > 0);
+    assert!(controller.running.app().metrics.connections_over_limit.load(Relaxed) > 0);
     held.pop();
     until("the slot is free again", sync).await;
 }
@@ -209,7 +216,7 @@ async fn registrations() {
     // A known machine's key with a valid proof but a different CSR is not the same machine.
     let twin = Machine { wg: known.wg.clone(), ..Machine::new("twin") };
     let replayed = Machine { nonce: known.nonce, ..Machine::new("replay") };
-    let unmoved = Unmoved::new(&controller);
+    let unmoved = UnchangedLog::new(&controller);
     for (what, body, status, code) in [
         ("no CSR", with(&good, "csr", ""), 400, "csr_invalid"),
         (
@@ -288,32 +295,39 @@ async fn registrations() {
         ("a replayed nonce", replayed.request(&controller, &token).await, 409, "nonce_replayed"),
         ("no JSON object", json!([1]), 400, "body_invalid"),
     ] {
-        let answer = controller.register(&body).await;
+        let response = controller.register(&body).await;
         assert_eq!(
-            (answer.status, answer.code().as_str()),
+            (response.status, response.code().as_str()),
             (status, code),
             "{what}: {}",
-            answer.text
+            response.text
         );
         unmoved.check(what);
     }
-    let raw = |text: String| controller.node_door(Method::POST, "/client/register", text);
+    let raw =
+        |text: String| controller.send_to_agent_listener(Method::POST, "/client/register", text);
     raw("{\"token\": \"".to_owned() + &"x".repeat(2 << 20) + "\"}")
         .await
         .problem(413, "body_too_large");
     raw("{".to_owned()).await.problem(400, "body_invalid");
     controller
-        .node_door(Method::GET, "/client/register", "")
+        .send_to_agent_listener(Method::GET, "/client/register", "")
         .await
         .problem(405, "method_not_allowed");
-    controller.node_door(Method::GET, "/client/discover", "").await.problem(400, "query_invalid");
+    controller
+        .send_to_agent_listener(Method::GET, "/client/discover", "")
+        .await
+        .problem(400, "query_invalid");
     // The response must not reveal whether a tenant exists.
     let discover = async |tenant: &str| {
         let path = format!("/client/discover?tenant={tenant}");
-        controller.node_door(Method::GET, &path, "").await.expect(200).text
+        controller.send_to_agent_listener(Method::GET, &path, "").await.expect(200).text
     };
     assert_eq!(discover("none").await, discover("acme").await);
-    controller.node_door(Method::GET, "/elsewhere", "").await.problem(404, "route_not_found");
+    controller
+        .send_to_agent_listener(Method::GET, "/elsewhere", "")
+        .await
+        .problem(404, "route_not_found");
     unmoved.check("the door's own refusals");
     machine.register(&controller, &token).await;
 }
@@ -331,15 +345,15 @@ async fn ranges() {
         |i: usize| json!({"cvlan": "tiny", "name": format!("n{i}"), "wgPublicKey": wg_key()});
     let mut fitted = 0;
     let full = loop {
-        let answer = admin.post("/tenants/acme/nodes", node(fitted)).await;
-        if answer.status != 201 {
-            break answer;
+        let response = admin.post("/tenants/acme/nodes", node(fitted)).await;
+        if response.status != 201 {
+            break response;
         }
         fitted += 1;
     };
     full.problem(409, "addresses_exhausted");
     assert!((2..=6).contains(&fitted), "{fitted}");
-    let unmoved = Unmoved::new(&controller);
+    let unmoved = UnchangedLog::new(&controller);
     for (what, v4, v6, status, code) in [
         ("overlapping", "10.64.0.0/16", "", 409, "cidr_overlap"),
         ("inside another", "10.64.0.128/25", "", 409, "cidr_overlap"),
@@ -351,12 +365,12 @@ async fn ranges() {
         ("IPv6 not a network address", "10.1.0.0/24", "fd00::1/64", 400, "cidr_not_network"),
     ] {
         let body = json!({"name": "x", "ipv4Cidr": v4, "ipv6Cidr": v6});
-        let answer = admin.post("/tenants/acme/cvlans", body).await;
+        let response = admin.post("/tenants/acme/cvlans", body).await;
         assert_eq!(
-            (answer.status, answer.code().as_str()),
+            (response.status, response.code().as_str()),
             (status, code),
             "{what}: {}",
-            answer.text
+            response.text
         );
         unmoved.check(what);
     }
@@ -365,7 +379,7 @@ async fn ranges() {
     for (name, v4) in [("a", "10.0.0.0/8"), ("b", "172.16.0.0/12"), ("c", "192.168.0.0/16")] {
         admin.post("/tenants/full/cvlans", json!({"name": name, "ipv4Cidr": v4})).await.expect(201);
     }
-    let unmoved = Unmoved::new(&controller);
+    let unmoved = UnchangedLog::new(&controller);
     admin.post("/tenants/full/cvlans", json!({"name": "d"})).await.problem(409, "ranges_exhausted");
     unmoved.check("no range left");
 }
@@ -373,15 +387,15 @@ async fn ranges() {
 #[tokio::test(flavor = "multi_thread")]
 async fn logins() {
     let controller = Controller::new().await;
-    let unmoved = Unmoved::new(&controller);
+    let unmoved = UnchangedLog::new(&controller);
     // Unknown user, unknown tenant and wrong password get the same error and cost the same: one
     // hash.
     let mut texts = BTreeSet::new();
     for i in 0..4 {
         for (tenant, name) in [("", "admin"), ("", &*format!("nobody{i}")), ("nowhere", "admin")] {
             let before = controller.running.app().security.auth.passwords.hashed();
-            let answer = controller.login(tenant, name, "not this one at all").await;
-            texts.insert(answer.problem(401, "login_failed").text);
+            let response = controller.login(tenant, name, "not this one at all").await;
+            texts.insert(response.problem(401, "login_failed").text);
             assert_eq!(
                 controller.running.app().security.auth.passwords.hashed(),
                 before + 1,
@@ -413,10 +427,10 @@ async fn logins() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tenant_spelled_in_another_way_gives_no_more_guesses() {
+async fn respelling_the_tenant_does_not_bypass_the_lockout() {
     let controller = Controller::new().await;
     controller.admin().await.acme().await;
-    let known = controller.running.app().log.head().machine.slugs["acme"].0;
+    let known = controller.running.app().log.head().state.slugs["acme"].0;
     let unknown = uuid::Uuid::from_bytes(random::<16>());
     let spelled =
         |id: uuid::Uuid| [id.to_string(), id.to_string().to_uppercase(), id.simple().to_string()];
@@ -432,9 +446,9 @@ async fn a_tenant_spelled_in_another_way_gives_no_more_guesses() {
                 .problem(401, "login_failed");
         }
         for tenant in [&first, &plain, &upper, &simple] {
-            let answer = controller.login(tenant, "ann", "not this one at all").await;
+            let response = controller.login(tenant, "ann", "not this one at all").await;
             assert_eq!(
-                (answer.status, answer.code().as_str()),
+                (response.status, response.code().as_str()),
                 (429, "login_locked"),
                 "{what}: {tenant}"
             );
@@ -453,7 +467,7 @@ async fn sessions() {
     let ann = controller.session("acme", "ann", crate::common::PASSWORD).await;
     ann.get("/me").await.expect(200);
 
-    let unmoved = Unmoved::new(&controller);
+    let unmoved = UnchangedLog::new(&controller);
     let with = |token: &str| Session {
         controller: &controller,
         token: token.to_owned(),
@@ -482,7 +496,7 @@ async fn sessions() {
     ann.get("/me").await.problem(401, "session_invalid");
     refresh(&ann.refresh).await.problem(401, "session_invalid");
     with(renewed["accessToken"].as_str().unwrap()).get("/me").await.problem(401, "session_invalid");
-    let unmoved = Unmoved::new(&controller);
+    let unmoved = UnchangedLog::new(&controller);
 
     // A password change ends every session and invalidates the old password.
     let (one, two) = (
@@ -532,29 +546,29 @@ async fn sessions() {
 }
 
 /// A token's expiry, in Unix seconds.
-fn ends(token: &str) -> u64 {
+fn expiry(token: &str) -> u64 {
     let claims = BASE64URL.decode(token.split('.').nth(1).unwrap()).unwrap();
     serde_json::from_slice::<Value>(&claims).unwrap()["exp"].as_u64().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_session_ends_a_week_after_its_login_however_often_it_is_prolonged() {
+async fn session_expires_a_week_after_login_despite_refreshes() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     let body = json!({"refreshToken": admin.refresh});
     let refresh_ends = until("a later second has begun", async || {
         let request = controller.request(Method::POST, "/api/v1/auth/refresh").json(&body);
         let renewed = crate::common::send(request).await.expect(200).json();
-        let token = |name: &str| ends(renewed[name].as_str().unwrap());
-        let is_later = token("accessToken") > ends(&admin.token);
+        let token = |name: &str| expiry(renewed[name].as_str().unwrap());
+        let is_later = token("accessToken") > expiry(&admin.token);
         if is_later { Ok(token("refreshToken")) } else { Err("the same second".to_owned()) }
     })
     .await;
-    assert_eq!(refresh_ends, ends(&admin.refresh));
+    assert_eq!(refresh_ends, expiry(&admin.refresh));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_password_ends_sessions_though_the_logs_time_stands_still() {
+async fn password_change_ends_sessions_while_log_time_is_frozen() {
     let controller = Controller::new().await;
     controller.admin().await.acme().await;
     // Until then, every event gets the timestamp of the last one.
@@ -565,7 +579,7 @@ async fn a_new_password_ends_sessions_though_the_logs_time_stands_still() {
             .await
             .expect(204);
         let head = controller.running.app().log.head();
-        head.machine.users.values().next().unwrap().sessions_valid_from_ms
+        head.state.users.values().next().unwrap().sessions_valid_from_ms
     };
     let first = set(&controller.admin().await, &controller.password, "another long password").await;
     let session = controller.session("", "admin", "another long password").await;
@@ -584,7 +598,7 @@ async fn a_new_password_ends_sessions_though_the_logs_time_stands_still() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_role_counts_at_once_for_who_is_logged_in() {
+async fn role_change_applies_immediately_to_open_sessions() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -606,12 +620,12 @@ async fn another_role_counts_at_once_for_who_is_logged_in() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_of_a_version_that_knew_no_revision_counts_until_a_new_password() {
+async fn legacy_token_without_revision_is_valid_until_a_password_change() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     let app = controller.running.app();
     let head = app.log.head();
-    let key = &head.machine.system.jwt_keys[0];
+    let key = &head.state.system.jwt_keys[0];
     let secret = app
         .security
         .cluster_keys
@@ -646,11 +660,11 @@ async fn certificates() {
     let token = admin.token(5).await;
     let machine = Machine::new("m");
     let given = machine.register(&controller, &token).await;
-    let unmoved = Unmoved::new(&controller);
+    let unmoved = UnchangedLog::new(&controller);
 
     // Signed by another CA, for the same node.
     let now = cvlan_api::base::clock::now_ms();
-    let (key, der) = cvlan_api::security::ca::ca_make(now).unwrap();
+    let (key, der) = cvlan_api::security::ca::generate_ca(now).unwrap();
     let ca = std::sync::Arc::new(cvlan_api::security::ca::Ca::read(&der).unwrap());
     let other = cvlan_api::security::ca::Signer::open(&key, ca).unwrap();
     let ours = controller.running.app().security.cluster_keys.get().unwrap();
@@ -663,13 +677,13 @@ async fn certificates() {
     // Signed by our CA, but expired.
     let old = ours
         .signer
-        .node(node, &csr, &[0; 32], now - 2 * cvlan_api::security::ca::NODE_MS, 0)
+        .node(node, &csr, &[0; 32], now - 2 * cvlan_api::security::ca::NODE_LIFETIME_MS, 0)
         .unwrap();
     let refused = machine.sync(&controller, &old).await.err().unwrap();
     assert!(!refused.contains("HTTP/1.1"), "a TLS alert: {refused}");
     // Signed by our CA, for a nonexistent node.
-    let nobody = cvlan_core::id::NodeId::of("00000000-0000-4000-8000-000000000001");
-    let ghost = ours.signer.node(nobody, &csr, &[0; 32], now, 0).unwrap();
+    let unknown_node = cvlan_core::id::NodeId::of("00000000-0000-4000-8000-000000000001");
+    let ghost = ours.signer.node(unknown_node, &csr, &[0; 32], now, 0).unwrap();
     let refused = machine.sync(&controller, &ghost).await.err().unwrap();
     assert!(refused.starts_with("HTTP/1.1 401") && refused.contains("node_deleted"), "{refused}");
     // No certificate.
@@ -681,7 +695,7 @@ async fn certificates() {
     );
     // An invalid frame closes the stream.
     let mut stream = machine.sync(&controller, &given.certificate).await.unwrap();
-    stream.say(cvlan_proto::v1::sync_frame::Frame::Bye(Default::default())).await;
+    stream.send(cvlan_proto::v1::sync_frame::Frame::Bye(Default::default())).await;
     assert!(stream.next().await.is_none());
     unmoved.check("certificates");
     let mut stream = machine.sync(&controller, &given.certificate).await.unwrap();
@@ -690,11 +704,11 @@ async fn certificates() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_asked_of_the_record() {
+async fn invalid_log_queries_are_rejected() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
-    let unmoved = Unmoved::new(&controller);
+    let unmoved = UnchangedLog::new(&controller);
     let beyond = controller.seq() + 1;
     let many = (1..70).map(|n| n.to_string()).collect::<Vec<_>>().join(",");
     for (path, code) in [
@@ -722,8 +736,13 @@ async fn what_is_asked_of_the_record() {
         ("/log/stats?from=1".to_owned(), "query_invalid"),
         ("/log/stats?consistency=maybe".to_owned(), "query_invalid"),
     ] {
-        let said = admin.get(&path).await;
-        assert_eq!((said.status, said.code().as_str()), (400, code), "{path}: {}", said.text);
+        let response = admin.get(&path).await;
+        assert_eq!(
+            (response.status, response.code().as_str()),
+            (400, code),
+            "{path}: {}",
+            response.text
+        );
     }
     admin.get("/log/export?tenant=nobody").await.problem(404, "tenant_not_found");
     admin.get("/log/tile/0/000.p/1").await.expect(200);

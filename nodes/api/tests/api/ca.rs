@@ -33,11 +33,15 @@ async fn active_tokens(admin: &Session<'_>) -> Vec<u64> {
 async fn renew(controller: &Controller, machine: &Machine, certificate: &str, ca: &Value) -> Value {
     let mut body = machine.renewal(certificate);
     body["caFingerprint"] = ca.clone();
-    controller.node_door(Method::POST, "/client/renew", body.to_string()).await.expect(200).json()
+    controller
+        .send_to_agent_listener(Method::POST, "/client/renew", body.to_string())
+        .await
+        .expect(200)
+        .json()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_former_authority_stays_until_nobody_needs_it() {
+async fn previous_ca_is_kept_until_it_is_unused() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -59,7 +63,7 @@ async fn the_former_authority_stays_until_nobody_needs_it() {
     let shown = || controller.running.app().security.certificates.get().unwrap().len();
     assert!(shown() > 0);
     let learned = || {
-        let ca = controller.running.app().log.head().machine.system.ca.clone();
+        let ca = controller.running.app().log.head().state.system.ca.clone();
         ca.learned.len() == 1
     };
     until_true("the controller signs with the new one", learned).await;
@@ -96,7 +100,8 @@ async fn the_former_authority_stays_until_nobody_needs_it() {
     refused.problem(409, "ca_needed");
     let mut body = json!({"certificate": vrouter.certificate, "csr": csr(&vrouter.key)});
     body["caFingerprint"] = second["fingerprint"].clone();
-    let renewal = controller.node_door(Method::POST, "/vrouter/renew", body.to_string()).await;
+    let renewal =
+        controller.send_to_agent_listener(Method::POST, "/vrouter/renew", body.to_string()).await;
     renewal.expect(200);
     assert_eq!(waiting(&admin).await, ["b"]);
 
@@ -147,7 +152,8 @@ async fn an_unknown_issuer_needs_a_recent_restore_and_the_registered_key() {
             ] {
                 let certificate = params.self_signed(certified).unwrap().pem();
                 let body = json!({"certificate": certificate, "csr": csr(requester)});
-                let response = controller.node_door(Method::POST, path, body.to_string()).await;
+                let response =
+                    controller.send_to_agent_listener(Method::POST, path, body.to_string()).await;
                 assert_eq!(response.status, status, "{path}, {restored_ms:?}: {}", response.text);
             }
         }
@@ -159,7 +165,7 @@ fn csr(key: &rcgen::KeyPair) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_controller_that_died_between_two_files_starts_with_either_key() {
+async fn controller_that_crashed_between_two_files_starts_with_either_key() {
     let controller = Controller::new().await;
     let keys = controller.dir.path().join("keys");
     let read = |name: &str| std::fs::read_to_string(keys.join(name)).unwrap();

@@ -30,7 +30,7 @@ async fn the_chain_follows_the_longest_match_and_names_the_narrowest_rule() {
         let machine = Machine::new(name);
         let given = machine.register(&controller, &token).await;
         let mut stream = machine.sync(&controller, &given.certificate).await.unwrap();
-        stream.hello_knowing("", &["gateways", "policy"]).await;
+        stream.hello_with_features("", &["gateways", "policy"]).await;
         until_true("it is online", || controller.online(&given.node_id)).await;
         streams.push(stream);
     }

@@ -3,12 +3,12 @@
 use crate::common::{Controller, Machine, Session, options, random};
 use cvlan_api::cluster::runtime_error::RuntimeError;
 use cvlan_api::process::start::{Options, Running, StartError, start};
-use cvlan_api::security::ca::{ANY_MEMBER, Ca, Signer, ca_make, member_name, member_read};
+use cvlan_api::security::ca::{ANY_MEMBER, Ca, Signer, generate_ca, member_name, member_read};
 use cvlan_api::security::identity::key_sha256;
 use cvlan_api::security::pin::joiner_config;
 use cvlan_core::id::{CommandId, MemberId, TenantId, UserId};
 use cvlan_core::machine::SystemFact;
-use cvlan_core::member::{MemberCommand, join_token_make, join_token_parse};
+use cvlan_core::member::{MemberCommand, join_token_encode, join_token_parse};
 use cvlan_core::presence::PresenceCommand;
 use cvlan_core::system::SystemCommand;
 use cvlan_core::user::UserCommand;
@@ -16,7 +16,7 @@ use cvlan_core::{Actor, Command, CommandEnvelope, Meta};
 use cvlan_proto::v1::voter_question::Kind;
 use cvlan_proto::v1::{CertificateRequest, JoinTokenClaims};
 use cvlan_raft::{FileDisk, MemberError, WriteError};
-use cvlan_testkit::{PATIENCE, until_true};
+use cvlan_testkit::{TEST_TIMEOUT, until_true};
 use rcgen::{CertificateParams, KeyPair};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
@@ -49,7 +49,7 @@ async fn refused(dir: &Path, token: &str) -> String {
 fn changed(token: &str, change: impl FnOnce(&mut JoinTokenClaims)) -> String {
     let mut claims = join_token_parse(token).unwrap();
     change(&mut claims);
-    join_token_make(&claims)
+    join_token_encode(&claims)
 }
 
 /// Starts the first controller, with a peer listener whose address it advertises.
@@ -58,7 +58,7 @@ async fn founder() -> Controller {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_controller_that_lost_its_folder_starts_no_second_cluster_beside_the_others() {
+async fn controller_that_lost_its_data_does_not_start_a_second_cluster() {
     let other = founder().await;
     let there = other.running.cluster_address().to_string();
     let dir = tempfile::tempdir().unwrap();
@@ -77,13 +77,13 @@ async fn a_controller_that_lost_its_folder_starts_no_second_cluster_beside_the_o
 
 /// Within one process, the directory is unlocked only once the last connection has released the
 /// log.
-async fn stopped(running: Running, folder: &Path) {
-    tokio::time::timeout(PATIENCE, running.stop()).await.unwrap();
-    until_true("the folder is free", || FileDisk::open(folder).is_ok()).await;
+async fn stopped(running: Running, dir: &Path) {
+    tokio::time::timeout(TEST_TIMEOUT, running.stop()).await.unwrap();
+    until_true("the folder is free", || FileDisk::open(dir).is_ok()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_lets_one_key_in_and_nothing_else_does() {
+async fn join_token_admits_exactly_one_key() {
     let founder = founder().await;
     let admin = founder.admin().await;
     let token = admit(&admin, "m2").await;
@@ -124,11 +124,10 @@ async fn a_token_lets_one_key_in_and_nothing_else_does() {
     assert_eq!(third.app().member, member);
     let address = third.cluster_address().to_string();
     let head = || founder.running.app().log.head();
-    until_true("it said where it is", || head().machine.members[&member].address() == address)
-        .await;
+    until_true("it said where it is", || head().state.members[&member].address() == address).await;
     until_true("Raft goes there", || head().members.addresses[&member.0] == address).await;
     until_true("and what it serves", || {
-        head().machine.members[&member].api_urls == third.app().site.api_urls.as_slice().into()
+        head().state.members[&member].api_urls == third.app().site.api_urls.as_slice().into()
     })
     .await;
 
@@ -142,9 +141,12 @@ async fn a_token_lets_one_key_in_and_nothing_else_does() {
     let ask = async |key: &KeyPair, names: &[&str]| {
         let csr = CertificateParams::default().serialize_request(key).unwrap().der().to_vec();
         let names = names.iter().map(|name| (*name).to_owned()).collect();
-        let asked =
-            app.peers.voters.ask(Kind::Certificate(CertificateRequest { csr, names }), true).await;
-        asked.map(|answer| answer.certificate).map_err(|problem| problem.detail.into_owned())
+        let request = app
+            .peers
+            .voters
+            .request_any(Kind::Certificate(CertificateRequest { csr, names }), true)
+            .await;
+        request.map(|response| response.certificate).map_err(|problem| problem.detail.into_owned())
     };
     let made = ask(&own, &[]).await.unwrap();
     let peer = member_read(&made).unwrap();
@@ -165,22 +167,22 @@ async fn a_token_lets_one_key_in_and_nothing_else_does() {
         (&own, &["m1.member.cvlan.internal"], "names_refused"),
         (&own, &["box.example", "member.cvlan.internal"], "names_refused"),
     ] {
-        let said = ask(key, names).await.unwrap_err();
-        assert!(said.contains(code), "{said}");
+        let result = ask(key, names).await.unwrap_err();
+        assert!(result.contains(code), "{result}");
     }
     // Nor does any member accept keys from it.
     let given = Kind::Keys(founder.running.app().security.cluster_keys.get().unwrap().to_proto());
-    let said = app.peers.voters.ask(given, true).await.unwrap_err();
+    let result = app.peers.voters.request_any(given, true).await.unwrap_err();
     assert!(
-        said.code == "voter_unreachable" && said.detail.contains("not_a_voter"),
+        result.code == "voter_unreachable" && result.detail.contains("not_a_voter"),
         "{}",
-        said.detail
+        result.detail
     );
 
     // Commands that its own listeners cannot have authenticated are rejected, whichever peer RPC
     // carries them.
-    let root = head().machine.users.values().next().cloned().unwrap();
-    let person = Actor::User(root.id, root.name.to_string());
+    let root = head().state.users.values().next().cloned().unwrap();
+    let user = Actor::User(root.id, root.name.to_string());
     let (seq, members) = (founder.seq(), head().members.clone());
     let mallory = || {
         Command::User(UserCommand::Create {
@@ -208,9 +210,9 @@ async fn a_token_lets_one_key_in_and_nothing_else_does() {
     };
     for (actor, command, name) in [
         (Actor::System, mallory(), "user.create"),
-        (person.clone(), mallory(), "user.create"),
-        (person.clone(), Command::User(password), "user.password"),
-        (person, Command::Member(admit), "member.admit"),
+        (user.clone(), mallory(), "user.create"),
+        (user.clone(), Command::User(password), "user.password"),
+        (user, Command::Member(admit), "member.admit"),
         (Actor::System, advertise(MemberId(1)), "system.advertise"),
         (Actor::System, Command::Presence(report), "presence.report"),
         (
@@ -240,8 +242,8 @@ async fn a_token_lets_one_key_in_and_nothing_else_does() {
     assert!(counted.contains("\ncvlan_members_not_allowed_total 12\n"), "{counted}");
     // Its reports about itself are accepted.
     let meta = Meta { id: CommandId(uuid::Uuid::new_v4()), ..Meta::default() };
-    let said = app.log.write(CommandEnvelope { meta, command: advertise(member) }).await.unwrap();
-    assert_eq!(said.events.len(), 1);
+    let result = app.log.write(CommandEnvelope { meta, command: advertise(member) }).await.unwrap();
+    assert_eq!(result.events.len(), 1);
 
     // A second key is too late for the token, and this directory cannot become another member's.
     let seq = founder.seq();
@@ -252,17 +254,17 @@ async fn a_token_lets_one_key_in_and_nothing_else_does() {
     assert_eq!(founder.seq(), seq, "nothing was appended");
 }
 
-struct Shown<'a> {
+struct ClientIdentity<'a> {
     certificate: Option<CertificateDer<'static>>,
     key: Option<&'a KeyPair>,
 }
 
 /// Connects with this certificate, claiming to be a cluster member. Returns the first byte, or the
 /// reason why none arrived.
-async fn greeted(
-    door: std::net::SocketAddr,
+async fn try_handshake(
+    listener: std::net::SocketAddr,
     ca: &CertificateDer<'static>,
-    shown: Shown<'_>,
+    shown: ClientIdentity<'_>,
     alpn: &[u8],
 ) -> Result<u8, String> {
     let mut roots = RootCertStore::empty();
@@ -278,17 +280,17 @@ async fn greeted(
         _ => builder.with_no_client_auth(),
     };
     config.alpn_protocols = vec![alpn.to_vec()];
-    let tcp = TcpStream::connect(door).await.unwrap();
+    let tcp = TcpStream::connect(listener).await.unwrap();
     let name = ServerName::try_from(member_name(1)).unwrap();
     let mut stream =
         TlsConnector::from(Arc::new(config)).connect(name, tcp).await.map_err(|e| e.to_string())?;
     // It advertises no reachable address.
     stream.write_u8(0).await.map_err(|e| e.to_string())?;
-    tokio::time::timeout(PATIENCE, stream.read_u8()).await.unwrap().map_err(|e| e.to_string())
+    tokio::time::timeout(TEST_TIMEOUT, stream.read_u8()).await.unwrap().map_err(|e| e.to_string())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_other_certificate_opens_the_members_door_nor_a_members_another() {
+async fn member_certificates_are_required_and_valid_only_on_the_peer_listener() {
     let founder = founder().await;
     let admin = founder.admin().await;
     admin.acme().await;
@@ -303,20 +305,22 @@ async fn no_other_certificate_opens_the_members_door_nor_a_members_another() {
     let signer =
         |key: &str, der: &[u8]| Signer::open(key, Arc::new(Ca::read(der).unwrap())).unwrap();
     let own_ca = signer(&read("ca.key"), &ca);
-    let (foreign_key, foreign_der) = ca_make(1_700_000_000_000).unwrap();
+    let (foreign_key, foreign_der) = generate_ca(1_700_000_000_000).unwrap();
     let foreign_ca = signer(&foreign_key, &foreign_der);
     let now = cvlan_api::base::clock::now_ms();
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let founders_key = KeyPair::from_pem(&read("member.key")).unwrap();
     let seq = founder.seq();
-    let door = founder.running.cluster_address();
+    let listener = founder.running.cluster_address();
     const MEMBER: &[u8] = b"cvlan-member/1";
     let check = async |what: &str,
                        certificate: Option<CertificateDer<'static>>,
                        key: &KeyPair,
                        alpn: &[u8],
                        wanted: Option<u8>| {
-        let got = greeted(door, &ca, Shown { certificate, key: Some(key) }, alpn).await;
+        let got =
+            try_handshake(listener, &ca, ClientIdentity { certificate, key: Some(key) }, alpn)
+                .await;
         assert_eq!(got.as_ref().ok(), wanted.as_ref(), "{what}: {got:?}");
     };
     let member = |ca: &Signer, id: u64, key: &KeyPair| Some(ca.member(id, key, now).unwrap());
@@ -355,16 +359,16 @@ async fn no_other_certificate_opens_the_members_door_nor_a_members_another() {
         base64::engine::general_purpose::STANDARD.encode(member(&own_ca, 1, &founders_key).unwrap())
     });
     let tls = crate::common::tls_connect(&founder, Some((&pem, &founders_key))).await.unwrap();
-    let answer = crate::common::Sync::upgrade(tls).await.err().unwrap();
+    let response = crate::common::Sync::upgrade(tls).await.err().unwrap();
     assert!(
-        answer.starts_with("HTTP/1.1 401") && answer.contains("certificate_invalid"),
-        "{answer}"
+        response.starts_with("HTTP/1.1 401") && response.contains("certificate_invalid"),
+        "{response}"
     );
     assert_eq!(founder.seq(), seq, "nothing was appended");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_joiner_that_talks_nonsense_is_dropped() {
+async fn joiner_that_sends_garbage_is_disconnected() {
     let founder = founder().await;
     let seq = founder.seq();
     let pin = cvlan_api::security::pin::spki_sha256(
@@ -381,10 +385,10 @@ async fn a_joiner_that_talks_nonsense_is_dropped() {
         let connector = TlsConnector::from(joiner_config(pin.unwrap()).unwrap());
         let mut stream = connector.connect(name, tcp).await.unwrap();
         stream.write_all(nonsense).await.unwrap();
-        let mut said = Vec::new();
+        let mut result = Vec::new();
         // The connection is closed or rejected; no key is ever sent.
-        let _ = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut said)).await.unwrap();
-        assert!(!String::from_utf8_lossy(&said).contains("PRIVATE KEY"), "{said:?}");
+        let _ = tokio::time::timeout(TEST_TIMEOUT, stream.read_to_end(&mut result)).await.unwrap();
+        assert!(!String::from_utf8_lossy(&result).contains("PRIVATE KEY"), "{result:?}");
     }
     assert_eq!(founder.seq(), seq, "nothing was appended");
 }

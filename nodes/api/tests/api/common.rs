@@ -4,12 +4,12 @@ use cvlan_api::http::exposition::{Snapshot, render};
 use cvlan_api::process::config::Settings;
 use cvlan_api::process::start::{Options, Running, start};
 use cvlan_core::id::{NodeId, Seq};
-use cvlan_core::machine::Machine as _;
+use cvlan_core::machine::StateMachine as _;
 use cvlan_core::presence::transitions;
 use cvlan_core::tenant::TenantCommand;
 use cvlan_core::{Command, CommandEnvelope, Meta, Rules};
 use cvlan_raft::{Clock, FileDisk, NoTransport, SystemClock};
-use cvlan_testkit::PATIENCE;
+use cvlan_testkit::TEST_TIMEOUT;
 use futures_util::FutureExt as _;
 use reqwest::{Client, Method};
 use serde_json::{Value, json};
@@ -46,9 +46,9 @@ pub fn options(dir: &Path) -> Options {
 }
 
 /// A wall clock that runs ahead by a fixed offset.
-struct Ahead(SystemClock, u64);
+struct OffsetClock(SystemClock, u64);
 
-impl Clock for Ahead {
+impl Clock for OffsetClock {
     fn wall_ms(&self) -> u64 {
         self.0.wall_ms() + self.1
     }
@@ -67,13 +67,13 @@ pub struct Controller {
 
 /// A fully read response.
 #[derive(Debug)]
-pub struct Answer {
+pub struct Response {
     pub status: u16,
     pub headers: reqwest::header::HeaderMap,
     pub text: String,
 }
 
-impl Answer {
+impl Response {
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.text).unwrap_or_else(|e| panic!("{e}: {}", self.text))
     }
@@ -132,7 +132,7 @@ impl Controller {
     }
 
     /// Starts on an existing data directory.
-    pub async fn on(data: &Path, password: &str) -> Self {
+    pub async fn start_on(data: &Path, password: &str) -> Self {
         let running = start(options(data)).await.unwrap();
         let http = http_client(running.ca_pem());
         Self { running, dir: tempfile::tempdir().unwrap(), password: password.to_owned(), http }
@@ -159,10 +159,10 @@ impl Controller {
         let Self { running, dir, password, http } = self;
         running.stop().await;
         let mut ahead = cvlan_raft::Options::single(FileDisk::open(dir.path()).unwrap());
-        ahead.clock = Arc::new(Ahead(SystemClock::default(), later_ms));
+        ahead.clock = Arc::new(OffsetClock(SystemClock::default(), later_ms));
         let log = cvlan_api::Log::open(ahead, NoTransport).await.unwrap();
-        assert!(log.writable(PATIENCE).await);
-        let tenant = log.head().machine.slugs["acme"];
+        assert!(log.writable(TEST_TIMEOUT).await);
+        let tenant = log.head().state.slugs["acme"];
         let command = TenantCommand::Update { id: tenant, name: Some("later".into()) };
         log.write(CommandEnvelope { meta: Meta::default(), command: Command::Tenant(command) })
             .await
@@ -175,7 +175,7 @@ impl Controller {
 
     /// The Prometheus metrics, as text.
     pub fn metrics(&self) -> String {
-        render(&Snapshot::of(self.running.app()))
+        render(&Snapshot::capture(self.running.app()))
     }
 
     pub fn seq(&self) -> u64 {
@@ -197,7 +197,7 @@ impl Controller {
     /// Returns true if the log shows this node as connected.
     pub fn online(&self, node: &str) -> bool {
         let head = self.running.app().log.head();
-        head.machine.presence(NodeId::of(node)).is_some_and(|p| p.online)
+        head.state.presence(NodeId::of(node)).is_some_and(|p| p.online)
     }
 
     pub fn url(&self, path: &str) -> String {
@@ -208,14 +208,14 @@ impl Controller {
         self.http.request(method, self.url(path))
     }
 
-    pub async fn login(&self, tenant: &str, name: &str, password: &str) -> Answer {
+    pub async fn login(&self, tenant: &str, name: &str, password: &str) -> Response {
         let body = json!({"name": name, "password": password, "tenant": tenant});
         send(self.request(Method::POST, "/api/v1/auth/login").json(&body)).await
     }
 
     pub async fn session(&self, tenant: &str, name: &str, password: &str) -> Session<'_> {
-        let answer = self.login(tenant, name, password).await.expect(200).json();
-        let text = |key: &str| answer[key].as_str().unwrap().to_owned();
+        let response = self.login(tenant, name, password).await.expect(200).json();
+        let text = |key: &str| response[key].as_str().unwrap().to_owned();
         Session { controller: self, token: text("accessToken"), refresh: text("refreshToken") }
     }
 
@@ -224,26 +224,26 @@ impl Controller {
     }
 
     /// Sends bytes to the agent listener.
-    pub async fn node_door(
+    pub async fn send_to_agent_listener(
         &self,
         method: Method,
         path: &str,
         body: impl Into<reqwest::Body>,
-    ) -> Answer {
+    ) -> Response {
         let url = format!("https://{}{path}", self.running.node_address());
         send(self.http.request(method, url).header("content-type", "application/json").body(body))
             .await
     }
 
-    pub async fn register(&self, body: &Value) -> Answer {
-        self.node_door(Method::POST, "/client/register", body.to_string()).await
+    pub async fn register(&self, body: &Value) -> Response {
+        self.send_to_agent_listener(Method::POST, "/client/register", body.to_string()).await
     }
 }
 
-pub async fn send(request: reqwest::RequestBuilder) -> Answer {
+pub async fn send(request: reqwest::RequestBuilder) -> Response {
     let response = request.send().await.unwrap();
     let (status, headers) = (response.status().as_u16(), response.headers().clone());
-    Answer { status, headers, text: response.text().await.unwrap() }
+    Response { status, headers, text: response.text().await.unwrap() }
 }
 
 #[derive(Clone)]
@@ -259,24 +259,24 @@ impl Session<'_> {
     }
 
     /// A read that sees at least the current contents of the log.
-    pub async fn get(&self, path: &str) -> Answer {
+    pub async fn get(&self, path: &str) -> Response {
         let now = self.controller.running.app().log.head().checkpoint();
         send(self.request(Method::GET, path).header("cvlan-checkpoint", now.to_string())).await
     }
 
-    pub async fn post(&self, path: &str, body: Value) -> Answer {
+    pub async fn post(&self, path: &str, body: Value) -> Response {
         send(self.request(Method::POST, path).json(&body)).await
     }
 
-    pub async fn patch(&self, path: &str, body: Value) -> Answer {
+    pub async fn patch(&self, path: &str, body: Value) -> Response {
         send(self.request(Method::PATCH, path).json(&body)).await
     }
 
-    pub async fn put(&self, path: &str, body: Value) -> Answer {
+    pub async fn put(&self, path: &str, body: Value) -> Response {
         send(self.request(Method::PUT, path).json(&body)).await
     }
 
-    pub async fn delete(&self, path: &str) -> Answer {
+    pub async fn delete(&self, path: &str) -> Response {
         send(self.request(Method::DELETE, path)).await
     }
 
@@ -298,9 +298,9 @@ impl Session<'_> {
     /// Creates an API key for this tenant (empty for a cluster-wide key) and returns a session that
     /// uses it.
     pub async fn api_key(&self, tenant: &str, name: &str, role: &str) -> Self {
-        let home = if tenant.is_empty() { String::new() } else { format!("/tenants/{tenant}") };
+        let tenant = if tenant.is_empty() { String::new() } else { format!("/tenants/{tenant}") };
         let body = json!({"name": name, "role": role});
-        let made = self.post(&format!("{home}/api-keys"), body).await.expect(201).json();
+        let made = self.post(&format!("{tenant}/api-keys"), body).await.expect(201).json();
         let token = made["secret"].as_str().unwrap().to_owned();
         Self { controller: self.controller, token, refresh: String::new() }
     }
@@ -308,8 +308,8 @@ impl Session<'_> {
     /// Creates a registration token for `acme/prod`.
     pub async fn token(&self, max_uses: u32) -> String {
         let body = json!({"cvlan": "prod", "expiresInSeconds": "3600", "maxUses": max_uses});
-        let answer = self.post("/tenants/acme/tokens", body).await.expect(201).json();
-        answer["secret"].as_str().unwrap().to_owned()
+        let response = self.post("/tenants/acme/tokens", body).await.expect(201).json();
+        response["secret"].as_str().unwrap().to_owned()
     }
 }
 

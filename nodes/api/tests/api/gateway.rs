@@ -6,7 +6,7 @@ use crate::common::{
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_proto::v1::{self, sync_frame::Frame};
-use cvlan_testkit::{ask_as, until, until_true, vrouter_joins};
+use cvlan_testkit::{request_as, until, until_true, vrouter_join_body};
 use rcgen::KeyPair;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -21,7 +21,7 @@ async fn peers(
     mut stream: Sync,
     features: &[&str],
 ) -> BTreeMap<String, (Option<Vec<String>>, Option<bool>)> {
-    stream.hello_knowing("", features).await;
+    stream.hello_with_features("", features).await;
     let mut map = stream.next().await;
     // Relays come first.
     while let Some(Frame::Relays(_)) = map {
@@ -34,7 +34,7 @@ async fn peers(
 
 async fn list(vrouter: &VRouter, controller: &Controller, query: &str) -> Value {
     let head = format!("GET /vrouter/gateways{query} HTTP/1.1");
-    let (status, list) = vrouter.ask(controller, &head, "").await;
+    let (status, list) = vrouter.request(controller, &head, "").await;
     assert_eq!(status, 200, "{list}");
     list
 }
@@ -90,27 +90,27 @@ async fn a_phone_goes_through_the_gateway() {
     assert_eq!((known["phone"].1, known["old"].1), (Some(true), None));
     let unknown = peers(open().await.unwrap(), &["relay"]).await;
     assert!(
-        unknown.len() == 3 && unknown.values().all(|told| *told == (None, None)),
+        unknown.len() == 3 && unknown.values().all(|configured| *configured == (None, None)),
         "{unknown:?}"
     );
     // A polling agent rejects unknown fields.
     let poll = async |features: &str| {
         let head = format!("POST /client/poll HTTP/1.1\r\ncvlan-features: {features}");
         let identity = (given.certificate.as_str(), &machine.key);
-        ask_as(&controller, identity, &head, r#"{"checkpoint": ""}"#).await.1.to_string()
+        request_as(&controller, identity, &head, r#"{"checkpoint": ""}"#).await.1.to_string()
     };
     assert!(!poll("relay").await.contains("behindGateway"));
     assert!(poll("relay, gateways").await.contains("behindGateway"));
 
     // The vrouter may act as that node, and as no other.
     let mut stream = vrouter.sync(&controller, node).await.unwrap();
-    stream.hello_knowing("", &["gateways"]).await;
+    stream.hello_with_features("", &["gateways"]).await;
     let map = stream.map().await;
     assert_eq!(map.self_.unwrap().addresses[0], "10.64.0.1/24");
     assert_eq!(map.peers.len(), 3);
     let health = v1::Health { direct: 2, rx_bytes: 300, tx_bytes: 40, ..v1::Health::default() };
     stream
-        .say(Frame::Heartbeat(v1::Heartbeat {
+        .send(Frame::Heartbeat(v1::Heartbeat {
             checkpoint: map.checkpoint,
             health: Some(health),
             ..Default::default()
@@ -175,7 +175,7 @@ async fn a_phone_goes_through_the_gateway() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_phone_is_connected_if_its_gateway_says_so() {
+async fn phone_is_online_if_its_gateway_reports_it() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -199,32 +199,32 @@ async fn a_phone_is_connected_if_its_gateway_says_so() {
         .await;
     };
     let head = format!("POST /vrouter/gateways/{cvlan}/devices HTTP/1.1");
-    let says = async |online: bool| {
-        let said = json!({"devices": [{"nodeId": phone["id"], "online": online}]}).to_string();
-        let (status, answer) = edge.ask(&controller, &head, &said).await;
-        assert_eq!((status, &answer["nodeId"]), (200, &gateway["nodeId"]), "{answer}");
+    let report_online = async |online: bool| {
+        let report = json!({"devices": [{"nodeId": phone["id"], "online": online}]}).to_string();
+        let (status, response) = edge.request(&controller, &head, &report).await;
+        assert_eq!((status, &response["nodeId"]), (200, &gateway["nodeId"]), "{response}");
     };
     // An earlier vrouterd keeps its stream open and does not report devices.
     let mut stream = edge.sync(&controller, gateway["nodeId"].as_str().unwrap()).await.unwrap();
-    stream.hello_knowing("", &["gateways"]).await;
+    stream.hello_with_features("", &["gateways"]).await;
     presence((false, false, false)).await;
-    says(true).await;
+    report_online(true).await;
     presence((true, true, true)).await;
     let chain = "/tenants/acme/chain?from=phone&to=gateway";
     assert!(admin.get(chain).await.text.contains("phone is connected to the gateway"));
-    says(false).await;
+    report_online(false).await;
     presence((true, false, true)).await;
     assert!(admin.get(chain).await.text.contains("phone is not connected to the gateway"));
     drop(stream);
     presence((false, false, true)).await;
 
     let many = json!({"devices": vec![json!({}); 1_001]}).to_string();
-    let (status, refused) = edge.ask(&controller, &head, &many).await;
+    let (status, refused) = edge.request(&controller, &head, &many).await;
     assert_eq!((status, refused["code"].as_str()), (400, Some("too_many_devices")));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_vrouter_hears_of_its_gateways_until_it_is_removed() {
+async fn vrouter_receives_its_gateways_until_it_is_removed() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -235,12 +235,13 @@ async fn a_vrouter_hears_of_its_gateways_until_it_is_removed() {
     admin.put(GATEWAY, json!({"vrouters": ["edge1"]})).await.problem(409, "vrouter_not_joined");
     let token = made["joinToken"].as_str().unwrap();
     let vrouter = VRouter::join(&controller, token, "gw.example.net:51820").await;
-    let late = vrouter_joins(
+    let late = vrouter_join_body(
         &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
         token,
         "gw.example.net:51820",
     );
-    let late = controller.node_door(Method::POST, "/vrouter/join", late.to_string()).await;
+    let late =
+        controller.send_to_agent_listener(Method::POST, "/vrouter/join", late.to_string()).await;
     late.problem(409, "vrouter_other_key");
     admin.put(GATEWAY, json!({"vrouters": ["a", "b", "c"]})).await.problem(400, "vrouters_count");
 
@@ -249,9 +250,9 @@ async fn a_vrouter_hears_of_its_gateways_until_it_is_removed() {
     let query = |list: &Value, wait: u64| {
         format!("?after={}&wait={wait}", list["revision"].as_str().unwrap())
     };
-    let asked = Instant::now();
+    let requested_at = Instant::now();
     assert_eq!(list(&vrouter, &controller, &query(&first, 1)).await, first, "nothing new");
-    assert!(asked.elapsed() >= Duration::from_secs(1));
+    assert!(requested_at.elapsed() >= Duration::from_secs(1));
 
     let idle = IdleStream::open(&admin).await;
     let waiting = query(&first, 55);
@@ -274,36 +275,41 @@ async fn a_vrouter_hears_of_its_gateways_until_it_is_removed() {
     assert_eq!(list(&vrouter, &controller, &query(&second, 5)).await["items"][1]["number"], 1);
 
     let about = json!({"endpoint": "198.51.100.1:7000", "version": "2"}).to_string();
-    let (status, about) = vrouter.ask(&controller, "POST /vrouter/about HTTP/1.1", &about).await;
+    let (status, about) =
+        vrouter.request(&controller, "POST /vrouter/about HTTP/1.1", &about).await;
     assert_eq!((status, &about["gateways"]), (200, &json!(2)), "{about}");
     let renewal = {
-        let csr = vrouter_joins(&vrouter.key, "", "")["csr"].clone();
+        let csr = vrouter_join_body(&vrouter.key, "", "")["csr"].clone();
         json!({"certificate": vrouter.certificate, "csr": csr}).to_string()
     };
-    controller.node_door(Method::POST, "/vrouter/renew", renewal.clone()).await.expect(200);
+    controller
+        .send_to_agent_listener(Method::POST, "/vrouter/renew", renewal.clone())
+        .await
+        .expect(200);
 
-    let played = admin.get("/vrouters/edge1/gateways").await.expect(200).json();
-    assert_eq!(played["items"].as_array().unwrap().len(), 2);
+    let hosted = admin.get("/vrouters/edge1/gateways").await.expect(200).json();
+    assert_eq!(hosted["items"].as_array().unwrap().len(), 2);
     admin.delete("/vrouters/edge1").await.expect(204);
     admin.get(GATEWAY).await.problem(404, "gateway_not_found");
-    let (status, refused) = vrouter.ask(&controller, "GET /vrouter/gateways HTTP/1.1", "").await;
+    let (status, refused) =
+        vrouter.request(&controller, "GET /vrouter/gateways HTTP/1.1", "").await;
     assert_eq!((status, refused["code"].as_str()), (401, Some("vrouter_removed")));
     controller
-        .node_door(Method::POST, "/vrouter/renew", renewal)
+        .send_to_agent_listener(Method::POST, "/vrouter/renew", renewal)
         .await
         .problem(401, "vrouter_removed");
 }
 
 /// Sends a heartbeat and returns the response.
-async fn alive(vrouter: &VRouter, controller: &Controller, said: Value) -> Value {
+async fn send_heartbeat(vrouter: &VRouter, controller: &Controller, report: Value) -> Value {
     let head = "POST /vrouter/alive HTTP/1.1";
-    let (status, answer) = vrouter.ask(controller, head, &said.to_string()).await;
-    assert_eq!(status, 200, "{answer}");
-    answer
+    let (status, response) = vrouter.request(controller, head, &report.to_string()).await;
+    assert_eq!(status, 200, "{response}");
+    response
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_second_vrouter_takes_over() {
+async fn standby_vrouter_takes_over() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -312,7 +318,8 @@ async fn the_second_vrouter_takes_over() {
     let box_key = |n: u8| BASE64.encode(PublicKey::from(&StaticSecret::from([n; 32])));
     for (n, vrouter) in (1..).zip(&vrouters) {
         let about = json!({"version": "1", "boxKey": box_key(n)}).to_string();
-        let (status, _) = vrouter.ask(&controller, "POST /vrouter/about HTTP/1.1", &about).await;
+        let (status, _) =
+            vrouter.request(&controller, "POST /vrouter/about HTTP/1.1", &about).await;
         assert_eq!(status, 200);
     }
     admin.put(GATEWAY, json!({"vrouters": ["edge1", "edge2"]})).await.expect(200);
@@ -327,9 +334,9 @@ async fn the_second_vrouter_takes_over() {
     let sealed = BASE64.encode([7; 80]);
     let seal = json!({"boxKey": listed["sealTo"], "sealedKey": sealed}).to_string();
     let head = format!("POST /vrouter/gateways/{cvlan}/sealed-key HTTP/1.1");
-    let (status, answer) = two.ask(&controller, &head, &seal).await;
-    assert_eq!((status, &answer["code"]), (404, &json!("gateway_not_found")));
-    assert_eq!(one.ask(&controller, &head, &seal).await, (200, keyed.clone()));
+    let (status, response) = two.request(&controller, &head, &seal).await;
+    assert_eq!((status, &response["code"]), (404, &json!("gateway_not_found")));
+    assert_eq!(one.request(&controller, &head, &seal).await, (200, keyed.clone()));
     let listed = list(two, &controller, "").await["items"][0].clone();
     assert_eq!(
         (&listed["sealedKey"], &listed["sealedBy"], &listed["active"], &listed["shared"]),
@@ -344,31 +351,32 @@ async fn the_second_vrouter_takes_over() {
     let mut streams = Vec::new();
     for vrouter in &vrouters {
         let mut stream = vrouter.sync(&controller, node).await.unwrap();
-        stream.hello_knowing("", &["gateways"]).await;
+        stream.hello_with_features("", &["gateways"]).await;
         assert_eq!(stream.map().await.self_.unwrap().node_id, node);
         streams.push(stream);
     }
 
     // The active vrouter reports a peer's endpoint.
-    let place = json!({"cvlanId": cvlan, "wgPublicKey": box_key(9), "endpoint": "192.0.2.50:1"});
-    let said = json!({"endpoints": [place]});
+    let peer_endpoint =
+        json!({"cvlanId": cvlan, "wgPublicKey": box_key(9), "endpoint": "192.0.2.50:1"});
+    let report = json!({"endpoints": [peer_endpoint]});
     // Otherwise the gateway would fail over as soon as the standby vrouter reports.
-    alive(one, &controller, json!({})).await;
-    let first = alive(two, &controller, json!({"endpoints": [place]})).await;
+    send_heartbeat(one, &controller, json!({})).await;
+    let first = send_heartbeat(two, &controller, json!({"endpoints": [peer_endpoint]})).await;
     assert_eq!(first["endpoints"], json!([]), "a standby vrouter is not believed");
     let silent = Instant::now();
-    alive(one, &controller, said).await;
-    let second = alive(two, &controller, json!({})).await;
-    assert_eq!(second["endpoints"], json!([place]));
+    send_heartbeat(one, &controller, report).await;
+    let second = send_heartbeat(two, &controller, json!({})).await;
+    assert_eq!(second["endpoints"], json!([peer_endpoint]));
     let known = json!({"memory": second["memory"], "after": second["at"]});
-    assert_eq!(alive(two, &controller, known).await["endpoints"], json!([]));
+    assert_eq!(send_heartbeat(two, &controller, known).await["endpoints"], json!([]));
 
     // It stops sending heartbeats.
     let active = async || admin.get(GATEWAY).await.expect(200).json()["active"].clone();
     let moves_to = async |wanted: &str, reports: &[(&VRouter, Value)]| {
         until(&format!("{wanted} is active"), async || {
             for (vrouter, report) in reports {
-                alive(vrouter, &controller, report.clone()).await;
+                send_heartbeat(vrouter, &controller, report.clone()).await;
             }
             let active = active().await;
             if active == wanted { Ok(()) } else { Err(active.to_string()) }
@@ -387,7 +395,7 @@ async fn the_second_vrouter_takes_over() {
     let back = Instant::now();
     until("the leader has checked all gateways, as it does once a second", async || {
         for (vrouter, report) in &both {
-            alive(vrouter, &controller, report.clone()).await;
+            send_heartbeat(vrouter, &controller, report.clone()).await;
         }
         assert_eq!(active().await, "edge2");
         if back.elapsed() > Duration::from_millis(1200) { Ok(()) } else { Err("not yet".into()) }
@@ -420,7 +428,7 @@ async fn the_clone_of_a_vrouter_is_refused_for_its_gateway() {
     let mut checkpoint = original.map().await.checkpoint;
     let acknowledge = async {
         loop {
-            original.say(Frame::Ack(v1::Ack { checkpoint })).await;
+            original.send(Frame::Ack(v1::Ack { checkpoint })).await;
             checkpoint = match original.next().await {
                 Some(Frame::Delta(delta)) => delta.checkpoint,
                 Some(Frame::Heartbeat(heartbeat)) => heartbeat.checkpoint,

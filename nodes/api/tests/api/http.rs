@@ -1,12 +1,12 @@
 //! Tests HTTP conformance: RFC 9110 for methods, headers and status codes, RFC 9457 for errors, and
 //! clients behind a proxy.
 
-use crate::common::{Answer, Controller, Machine, Session, options, send};
+use crate::common::{Controller, Machine, Response, Session, options, send};
 use crate::rest::{assert_a_write_wakes, keep_alives};
 use cvlan_api::http::admin::routes::ROUTES;
 use cvlan_api::http::proxied::TrustedProxies;
 use cvlan_api::process::start::Options;
-use cvlan_testkit::{PATIENCE, until};
+use cvlan_testkit::{TEST_TIMEOUT, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -33,8 +33,8 @@ async fn every_route_names_its_methods() {
         if due.contains("GET") {
             due.insert("HEAD".to_owned());
         }
-        let allowed = |answer: &Answer| -> BTreeSet<String> {
-            answer.header("allow").split(", ").map(str::to_owned).collect()
+        let allowed = |response: &Response| -> BTreeSet<String> {
+            response.header("allow").split(", ").map(str::to_owned).collect()
         };
         let ask = async |method: &[u8]| {
             let method = Method::from_bytes(method).unwrap();
@@ -43,31 +43,31 @@ async fn every_route_names_its_methods() {
         let options = ask(b"OPTIONS").await.expect(204);
         assert_eq!(allowed(&options), due, "OPTIONS {route}");
         for method in ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "PROPFIND"] {
-            let answer = ask(method.as_bytes()).await;
-            assert_eq!(answer.status == 405, !due.contains(method), "{method} {route}");
-            if answer.status == 405 {
-                assert_eq!(allowed(&answer), due, "{method} {route}");
+            let response = ask(method.as_bytes()).await;
+            assert_eq!(response.status == 405, !due.contains(method), "{method} {route}");
+            if response.status == 405 {
+                assert_eq!(allowed(&response), due, "{method} {route}");
             }
             // RFC 9110, section 11.6.1.
-            let challenged = !answer.header("www-authenticate").is_empty();
-            assert_eq!(answer.status == 401, challenged, "{method} {route}");
+            let challenged = !response.header("www-authenticate").is_empty();
+            assert_eq!(response.status == 401, challenged, "{method} {route}");
         }
     }
 }
 
 /// One request and its expected response.
-struct Line<'a> {
+struct Case<'a> {
     method: Method,
     path: &'a str,
     headers: Vec<(&'a str, &'a str)>,
     body: &'a str,
     status: u16,
     /// Header name and expected prefix; an empty prefix means that the header is absent.
-    answers: Vec<(&'a str, &'a str)>,
+    responses: Vec<(&'a str, &'a str)>,
 }
 
-async fn check(session: &Session<'_>, line: Line<'_>) {
-    let Line { method, path, headers, body, status, answers } = line;
+async fn check(session: &Session<'_>, case: Case<'_>) {
+    let Case { method, path, headers, body, status, responses } = case;
     let what = format!("{method} {path} {headers:?}");
     let mut request = session.controller.request(method, path);
     if !headers.iter().any(|(name, _)| *name == "authorization") {
@@ -79,10 +79,10 @@ async fn check(session: &Session<'_>, line: Line<'_>) {
     if !body.is_empty() {
         request = request.body(body.to_owned());
     }
-    let answer = send(request).await;
-    assert_eq!(answer.status, status, "{what}: {}", answer.text);
-    for (name, begin) in answers {
-        let value = answer.header(name);
+    let response = send(request).await;
+    assert_eq!(response.status, status, "{what}: {}", response.text);
+    for (name, begin) in responses {
+        let value = response.header(name);
         assert!(
             value.starts_with(begin) && value.is_empty() == begin.is_empty(),
             "{what}: {name}: {value}"
@@ -103,13 +103,13 @@ async fn methods_and_headers_are_those_of_rfc_9110() {
     let weak = format!("W/{etag}");
     let lower = format!("bearer {}", admin.token);
     let basic = "Basic YTpi";
-    let line = |method: &Method, path, headers, body, status, answers| Line {
+    let line = |method: &Method, path, headers, body, status, responses| Case {
         method: method.clone(),
         path,
         headers,
         body,
         status,
-        answers,
+        responses,
     };
     for line in [
         line(&get, tenant, vec![("authorization", lower.as_str())], "", 200, vec![]),
@@ -216,7 +216,9 @@ async fn methods_and_headers_are_those_of_rfc_9110() {
     ] {
         check(&admin, line).await;
     }
-    let node = async |method: Method, path: &str| controller.node_door(method, path, "").await;
+    let node = async |method: Method, path: &str| {
+        controller.send_to_agent_listener(method, path, "").await
+    };
     assert_eq!(node(Method::HEAD, "/client/discover?tenant=acme").await.status, 200);
     assert_eq!(
         node(Method::OPTIONS, "/client/register").await.expect(204).header("allow"),
@@ -239,8 +241,9 @@ async fn events(
         assert_eq!(response.status(), 200);
         let mut text = String::new();
         while text.matches("event: event\n").count() < count || !text.ends_with("\n\n") {
-            let piece = tokio::time::timeout(PATIENCE, response.chunk()).await.expect("an event");
-            text.push_str(std::str::from_utf8(&piece.unwrap().expect("still open")).unwrap());
+            let chunk =
+                tokio::time::timeout(TEST_TIMEOUT, response.chunk()).await.expect("an event");
+            text.push_str(std::str::from_utf8(&chunk.unwrap().expect("still open")).unwrap());
         }
         // Every stream starts with one keep-alive.
         if keep_alives(&text) == 1 { Ok((response, text)) } else { Err(text) }
@@ -254,7 +257,7 @@ async fn events(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stream_of_events_goes_on_where_it_ended() {
+async fn event_stream_resumes_where_it_stopped() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -280,7 +283,7 @@ async fn a_stream_of_events_goes_on_where_it_ended() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_proxy_does_not_lock_everybody_out() {
+async fn lockout_behind_a_proxy_does_not_affect_other_clients() {
     let trusted = || TrustedProxies::parse(&["127.0.0.0/8".to_owned()]).unwrap();
     for proxied in [true, false] {
         let trusted_proxies = if proxied { trusted() } else { TrustedProxies::default() };
@@ -304,7 +307,7 @@ async fn a_proxy_does_not_lock_everybody_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_refused_machine_leaves_a_trace() {
+async fn rejected_machine_is_recorded() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -328,7 +331,7 @@ async fn a_refused_machine_leaves_a_trace() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_checkpoint_is_somebodys() {
+async fn checkpoint_records_its_actor() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     let from = controller.seq() + 1;

@@ -1,6 +1,6 @@
 //! Tests `Idempotency-Key`: a repeated request is applied once and gets the same response.
 
-use crate::common::{Answer, Controller, Session, send, wg_key};
+use crate::common::{Controller, Response, Session, send, wg_key};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -12,7 +12,7 @@ async fn keyed(
     path: &str,
     key: &str,
     body: Option<&Value>,
-) -> Answer {
+) -> Response {
     let mut request = session.request(method, path).header("idempotency-key", key.as_bytes());
     if let Some(body) = body {
         request = request.json(body);
@@ -20,12 +20,12 @@ async fn keyed(
     send(request).await
 }
 
-async fn post(session: &Session<'_>, path: &str, key: &str, body: &Value) -> Answer {
+async fn post(session: &Session<'_>, path: &str, key: &str, body: &Value) -> Response {
     keyed(session, Method::POST, path, key, Some(body)).await
 }
 
 #[track_caller]
-fn same(first: &Answer, again: &Answer) {
+fn assert_same_response(first: &Response, again: &Response) {
     assert_eq!((again.status, &again.text), (first.status, &first.text));
     for name in ["etag", "cvlan-checkpoint", "cvlan-time", "location", "content-type"] {
         assert_eq!(again.header(name), first.header(name), "{name}");
@@ -37,19 +37,19 @@ fn same(first: &Answer, again: &Answer) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_sent_again_has_one_effect_and_the_same_answer() {
+async fn repeated_request_is_applied_once_with_the_same_response() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     let tenant = json!({"slug": "acme", "name": "Acme"});
     let made = post(&admin, "/tenants", "t", &tenant).await.expect(201);
-    same(&made, &post(&admin, "/tenants", "t", &tenant).await);
+    assert_same_response(&made, &post(&admin, "/tenants", "t", &tenant).await);
     admin.post("/tenants/acme/cvlans", json!({"name": "prod"})).await.expect(201);
 
     let path = "/tenants/acme/nodes";
     let node = json!({"cvlan": "prod", "name": "a", "wgPublicKey": wg_key()});
     let created = post(&admin, path, "k-1", &node).await.expect(201);
     let seq = controller.seq();
-    same(&created, &post(&admin, path, "k-1", &node).await);
+    assert_same_response(&created, &post(&admin, path, "k-1", &node).await);
 
     // A different body, route, or spelling of the route.
     let other = json!({"cvlan": "prod", "name": "b", "wgPublicKey": wg_key()});
@@ -64,17 +64,20 @@ async fn a_request_sent_again_has_one_effect_and_the_same_answer() {
     let renamed = keyed(&admin, Method::PATCH, "/tenants/acme/nodes/a", "k-2", Some(&rename))
         .await
         .expect(200);
-    same(
+    assert_same_response(
         &renamed,
         &keyed(&admin, Method::PATCH, "/tenants/acme/nodes/a", "k-2", Some(&rename)).await,
     );
     admin.patch("/tenants/acme/nodes/z", json!({"status": "disabled"})).await.expect(200);
     let deleted =
         keyed(&admin, Method::DELETE, "/tenants/acme/nodes/z", "k-3", None).await.expect(204);
-    same(&deleted, &keyed(&admin, Method::DELETE, "/tenants/acme/nodes/z", "k-3", None).await);
+    assert_same_response(
+        &deleted,
+        &keyed(&admin, Method::DELETE, "/tenants/acme/nodes/z", "k-3", None).await,
+    );
     // Responses show the resources as they were at the time.
-    same(&created, &post(&admin, path, "k-1", &node).await);
-    same(
+    assert_same_response(&created, &post(&admin, path, "k-1", &node).await);
+    assert_same_response(
         &renamed,
         &keyed(&admin, Method::PATCH, "/tenants/acme/nodes/a", "k-2", Some(&rename)).await,
     );
@@ -86,21 +89,21 @@ async fn a_request_sent_again_has_one_effect_and_the_same_answer() {
     assert_eq!(bulk.json()["items"].as_array().unwrap().len(), 3);
     for name in ["q", "p", "r"] {
         admin.delete(&format!("/tenants/acme/nodes/{name}")).await.expect(204);
-        same(&bulk, &post(&admin, "/tenants/acme/nodes:bulk", "k-5", &many).await);
+        assert_same_response(&bulk, &post(&admin, "/tenants/acme/nodes:bulk", "k-5", &many).await);
     }
 
     // The tenant is deleted too.
     admin.delete("/tenants/acme/cvlans/prod").await.expect(204);
     let gone = keyed(&admin, Method::DELETE, "/tenants/acme", "k-4", None).await.expect(204);
-    same(&gone, &keyed(&admin, Method::DELETE, "/tenants/acme", "k-4", None).await);
-    same(&created, &post(&admin, path, "k-1", &node).await);
+    assert_same_response(&gone, &keyed(&admin, Method::DELETE, "/tenants/acme", "k-4", None).await);
+    assert_same_response(&created, &post(&admin, path, "k-1", &node).await);
 
     // The key survives a restart and expires by log time.
     admin.post("/tenants", json!({"slug": "acme"})).await.expect(201);
     drop(admin);
     let controller = controller.restart().await;
     let admin = controller.admin().await;
-    same(&created, &post(&admin, path, "k-1", &node).await);
+    assert_same_response(&created, &post(&admin, path, "k-1", &node).await);
     drop(admin);
     let controller = controller.restart_later(DAY_MS + 60_000).await;
     let admin = controller.admin().await;
@@ -115,7 +118,7 @@ async fn a_repeated_change_of_the_cluster_succeeds() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     let replace = async || keyed(&admin, Method::POST, "/cluster/ca", "k", None).await;
-    same(&replace().await.expect(204), &replace().await);
+    assert_same_response(&replace().await.expect(204), &replace().await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -156,7 +159,7 @@ async fn a_secret_is_shown_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_are_their_actors_own_and_what_was_refused_is_not_remembered() {
+async fn keys_are_per_actor_and_rejections_are_not_stored() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     for slug in ["acme", "beta"] {
@@ -192,19 +195,19 @@ async fn keys_are_their_actors_own_and_what_was_refused_is_not_remembered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_at_once_have_one_effect() {
+async fn concurrent_duplicates_are_applied_once() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
     let seq = controller.seq();
     let body = json!({"cvlan": "prod", "name": "a", "wgPublicKey": wg_key()});
     let all = (0..16).map(|_| post(&admin, "/tenants/acme/nodes", "k", &body));
-    let answers = futures_util::future::join_all(all).await;
+    let responses = futures_util::future::join_all(all).await;
     let fresh: Vec<_> =
-        answers.iter().filter(|a| a.header("idempotency-replayed").is_empty()).collect();
+        responses.iter().filter(|a| a.header("idempotency-replayed").is_empty()).collect();
     assert_eq!((fresh.len(), controller.seq()), (1, seq + 1));
-    for answer in answers.iter().filter(|a| !a.header("idempotency-replayed").is_empty()) {
-        same(fresh[0], answer);
+    for response in responses.iter().filter(|a| !a.header("idempotency-replayed").is_empty()) {
+        assert_same_response(fresh[0], response);
     }
 }
 
@@ -217,6 +220,6 @@ async fn a_repeated_checkpoint_returns_the_first_one() {
     admin.acme().await;
     assert_ne!(checkpoint("second").await.expect(200).text, first.text);
     let seq = controller.seq();
-    same(&first, &checkpoint("first").await);
+    assert_same_response(&first, &checkpoint("first").await);
     assert_eq!(controller.seq(), seq);
 }

@@ -12,9 +12,9 @@ const COLUMNS: &str = "/tenants/acme/nodes:columns";
 
 /// The n-th value of a dictionary-encoded column.
 fn shared(column: &Value, n: usize) -> &str {
-    let place = column["places"][n].as_u64().unwrap_or(n as u64) as usize;
+    let index = column["places"][n].as_u64().unwrap_or(n as u64) as usize;
     let texts = column["texts"].as_array().unwrap();
-    texts.get(place).or(texts.first()).unwrap().as_str().unwrap()
+    texts.get(index).or(texts.first()).unwrap().as_str().unwrap()
 }
 
 /// The n-th value of a delta-encoded column.
@@ -24,7 +24,7 @@ fn sum(column: &Value, n: usize) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_columns_say_what_the_list_says() {
+async fn columns_match_the_list() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -33,9 +33,9 @@ async fn the_columns_say_what_the_list_says() {
         admin.post(NODES, body).await.expect(201);
     }
     admin.patch(&format!("{NODES}/db"), json!({"status": "disabled"})).await.expect(200);
-    let answer = admin.get(COLUMNS).await.expect(200);
-    assert_eq!(answer.header("x-total-count"), "3");
-    let columns = answer.json();
+    let response = admin.get(COLUMNS).await.expect(200);
+    assert_eq!(response.header("x-total-count"), "3");
+    let columns = response.json();
     let listed = admin.get(NODES).await.expect(200).json();
     for item in listed["items"].as_array().unwrap() {
         let ids = columns["ids"].as_array().unwrap();
@@ -60,7 +60,7 @@ async fn the_columns_say_what_the_list_says() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_nodes_are_changed_or_none() {
+async fn bulk_change_is_atomic() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;

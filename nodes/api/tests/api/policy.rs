@@ -37,7 +37,7 @@ fn closed() -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rules_have_todays_names_and_the_log_has_ids() {
+async fn rules_show_current_names_and_the_log_stores_ids() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     devices(&admin, &["ci", "db"]).await;
@@ -76,36 +76,36 @@ async fn rules_have_todays_names_and_the_log_has_ids() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rules_on_trial_are_taken_back_after_a_restart_too() {
+async fn unconfirmed_rules_are_rolled_back_after_a_restart() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
-    let on_trial = |names: &[&str], seconds: u64| {
+    let unconfirmed = |names: &[&str], seconds: u64| {
         let mut request = rules(names);
         request["confirmWithinSeconds"] = seconds.to_string().into();
         request
     };
     let confirm = format!("{POLICY}/confirm");
     admin.post(&confirm, json!({})).await.problem(409, "policy_not_on_trial");
-    admin.put(POLICY, on_trial(&["a"], 86_401)).await.problem(400, "policy_invalid");
-    let tried = admin.put(POLICY, on_trial(&["a"], 300)).await.expect(200).json();
+    admin.put(POLICY, unconfirmed(&["a"], 86_401)).await.problem(400, "policy_invalid");
+    let tried = admin.put(POLICY, unconfirmed(&["a"], 300)).await.expect(200).json();
     assert!(tried["confirmBy"].is_string(), "{tried}");
     let kept = admin.post(&confirm, json!({})).await.expect(200).json();
     assert!(kept["confirmBy"].is_null() && kept["rules"][0]["name"] == "a", "{kept}");
 
-    admin.put(POLICY, on_trial(&["b"], 300)).await.expect(200);
+    admin.put(POLICY, unconfirmed(&["b"], 300)).await.expect(200);
     let controller = controller.restart_later(301_000).await;
     let admin = controller.admin().await;
-    let look = async || match admin.get(POLICY).await.json() {
+    let check = async || match admin.get(POLICY).await.json() {
         policy if policy["rules"][0]["name"] == "a" => Ok(()),
         policy => Err(policy.to_string()),
     };
-    until("rolled back to the previous rules", look).await;
+    until("rolled back to the previous rules", check).await;
     let events = admin.get("/log/events?noun=policy").await.expect(200).text;
     let last: Value = serde_json::from_str(events.lines().last().unwrap()).unwrap();
     assert_eq!(last["policy"]["changed"]["trialEnd"], "taken_back");
 
-    admin.put(POLICY, on_trial(&["c"], 300)).await.expect(200);
+    admin.put(POLICY, unconfirmed(&["c"], 300)).await.expect(200);
     let back = admin.post(&confirm, json!({"takeBack": true})).await.expect(200).json();
     assert_eq!(back["rules"][0]["name"], "a");
 }
@@ -149,7 +149,7 @@ async fn the_chain_between_two_machines_breaks_where_packets_stop() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn questions_are_answered_from_the_rules() {
+async fn queries_are_evaluated_against_the_rules() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     devices(&admin, &["ci", "db", "web"]).await;
@@ -172,13 +172,13 @@ async fn questions_are_answered_from_the_rules() {
         let names: Vec<_> = rules.map(|rule| rule["name"].as_str().unwrap().to_owned()).collect();
         (found["verdict"].as_str().unwrap().to_owned(), names.join(" "))
     };
-    let told = |verdict: &str, rules: &str| (verdict.to_owned(), rules.to_owned());
-    assert_eq!(verdict("ci", "tcp%2F5432").await, told("allow", "within-cvlan"));
+    let expected = |verdict: &str, rules: &str| (verdict.to_owned(), rules.to_owned());
+    assert_eq!(verdict("ci", "tcp%2F5432").await, expected("allow", "within-cvlan"));
 
     admin.put(POLICY, closed()).await.expect(200);
-    assert_eq!(verdict("ci", "postgres").await, told("deny", "db"));
-    assert_eq!(verdict("ci", "").await, told("partly", "within-cvlan db"));
-    assert_eq!(verdict("web", "postgres").await, told("allow", "within-cvlan"));
+    assert_eq!(verdict("ci", "postgres").await, expected("deny", "db"));
+    assert_eq!(verdict("ci", "").await, expected("partly", "within-cvlan db"));
+    assert_eq!(verdict("web", "postgres").await, expected("allow", "within-cvlan"));
     let names = |list: &Value| -> Vec<String> {
         let items = list["items"].as_array().unwrap().iter();
         items.map(|item| item["node"]["name"].as_str().unwrap().to_owned()).collect()
@@ -203,14 +203,17 @@ async fn questions_are_answered_from_the_rules() {
 }
 
 /// The names of the peers and of the access rules.
-fn told(own: Option<&v1::Self_>, peers: &[v1::Peer]) -> (Vec<String>, Option<Vec<String>>) {
+fn peer_and_rule_names(
+    own: Option<&v1::Self_>,
+    peers: &[v1::Peer],
+) -> (Vec<String>, Option<Vec<String>>) {
     let access = own.and_then(|own| own.access.as_ref());
     let rules = access.map(|access| access.rules.iter().map(|rule| rule.name.clone()).collect());
     (peers.iter().map(|peer| peer.name.clone()).collect(), rules)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_machine_is_told_of_its_rules_and_of_those_that_they_connect_it_with() {
+async fn machine_receives_its_rules_and_the_peers_that_they_allow() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -222,14 +225,14 @@ async fn a_machine_is_told_of_its_rules_and_of_those_that_they_connect_it_with()
     }
     let open = async |n: usize, features: &[&str]| {
         let mut stream = machines[n].sync(&controller, &given[n].certificate).await.unwrap();
-        stream.hello_knowing("", features).await;
+        stream.hello_with_features("", features).await;
         let map = stream.map().await;
         until_true("it is online", || controller.online(&given[n].node_id)).await;
         (stream, map)
     };
     let texts = |names: &[&str]| names.iter().map(|&name| name.to_owned()).collect::<Vec<_>>();
     let (mut ci, map) = open(0, &["gateways", "policy"]).await;
-    assert_eq!(told(map.self_.as_ref(), &map.peers), (texts(&["db", "web"]), None));
+    assert_eq!(peer_and_rule_names(map.self_.as_ref(), &map.peers), (texts(&["db", "web"]), None));
     assert!(map.peers.iter().all(|peer| peer.labels.is_none()), "as to every version");
     // Its agent does not support rules.
     let (mut db, _) = open(1, &["gateways"]).await;
@@ -241,17 +244,17 @@ async fn a_machine_is_told_of_its_rules_and_of_those_that_they_connect_it_with()
     admin.put(POLICY, json!({"rules": [rule("web", "tcp/22")]})).await.expect(200);
     let map = ci.map().await;
     let only_web = (texts(&["web"]), Some(texts(&["to-web"])));
-    assert_eq!(told(map.self_.as_ref(), &map.peers), only_web);
+    assert_eq!(peer_and_rule_names(map.self_.as_ref(), &map.peers), only_web);
     let map = db.map().await;
-    assert_eq!(told(map.self_.as_ref(), &map.peers), (vec![], None));
+    assert_eq!(peer_and_rule_names(map.self_.as_ref(), &map.peers), (vec![], None));
 
     // Adding or removing a rule needs only a delta.
     admin.patch(POLICY, json!({"setRules": [rule("db", "tcp/5432")]})).await.expect(200);
     let delta = ci.delta().await;
     let both = (texts(&["db"]), Some(texts(&["to-web", "to-db"])));
-    assert_eq!(told(delta.self_.as_ref(), &delta.upserts), both);
+    assert_eq!(peer_and_rule_names(delta.self_.as_ref(), &delta.upserts), both);
     let delta = db.delta().await;
-    assert_eq!(told(delta.self_.as_ref(), &delta.upserts), (texts(&["ci"]), None));
+    assert_eq!(peer_and_rule_names(delta.self_.as_ref(), &delta.upserts), (texts(&["ci"]), None));
     admin.patch(POLICY, json!({"removeRules": ["to-db"]})).await.expect(200);
     assert_eq!(ci.delta().await.removed, [given[1].node_id.as_str()]);
     assert_eq!(db.delta().await.removed, [given[0].node_id.as_str()]);
@@ -271,7 +274,7 @@ async fn a_machine_is_told_of_its_rules_and_of_those_that_they_connect_it_with()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tests_hold_after_each_edit_of_a_person() {
+async fn policy_tests_must_pass_after_every_user_edit() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     devices(&admin, &["ci", "db", "web"]).await;
@@ -327,7 +330,7 @@ async fn tests_hold_after_each_edit_of_a_person() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rule_with_an_end_ends_by_itself() {
+async fn rule_with_an_expiry_is_removed_automatically() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -341,7 +344,7 @@ async fn a_rule_with_an_end_ends_by_itself() {
     admin.patch(POLICY, json!({"setRules": [rule], "expiresInSeconds": "1"})).await.expect(200);
     until_true("the rule ends", || {
         let head = controller.running.app().log.head();
-        head.machine.tenants.values().all(|home| home.policy().rules.len() == 2)
+        head.state.tenants.values().all(|tenant| tenant.policy().rules.len() == 2)
     })
     .await;
     let events = admin.get("/log/events?noun=policy").await.expect(200).text;

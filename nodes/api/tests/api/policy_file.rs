@@ -113,7 +113,7 @@ async fn a_policy_above_the_usual_body_limit_is_previewed_applied_and_restored()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_earlier_cvlanctl_gets_no_field_that_it_refuses_and_keeps_the_subnets() {
+async fn earlier_cvlanctl_gets_no_unknown_field_and_keeps_the_subnets() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;

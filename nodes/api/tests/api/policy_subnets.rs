@@ -24,7 +24,7 @@ fn allow(name: &str, port: &str, to: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn queries_take_addresses_subnets_and_the_internet() {
+async fn queries_accept_addresses_subnets_and_the_internet() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     office(&controller, &admin).await;

@@ -1,7 +1,7 @@
 //! Tests the real binary: its startup errors, and durability across kill -9.
 
 use crate::common::{http_client, send, wg_key};
-use cvlan_testkit::{LISTEN_FLAGS, PATIENCE, free_ports, start, until_blocking, until_true};
+use cvlan_testkit::{LISTEN_FLAGS, TEST_TIMEOUT, free_ports, start, until_blocking, until_true};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -51,10 +51,10 @@ impl Process {
 
 /// Asserts exit code 1 and returns the single line on stderr.
 fn refused(command: Command) -> String {
-    ended(command, 1)
+    expect_exit(command, 1)
 }
 
-fn ended(mut command: Command, code: i32) -> String {
+fn expect_exit(mut command: Command, code: i32) -> String {
     let output = command.output().unwrap();
     assert_eq!(output.status.code(), Some(code), "{}", String::from_utf8_lossy(&output.stderr));
     let text = String::from_utf8(output.stderr).unwrap();
@@ -76,15 +76,15 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn what_cannot_start_says_why_on_one_line() {
+fn startup_failure_is_reported_on_one_line() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("cvlan-data");
     let ports = free_ports();
     let running = Process::start(dir.path(), ports);
     let text = running.lines.join("\n");
-    let folder = format!("data folder    {}", data.canonicalize().unwrap().display());
+    let directory = format!("data folder    {}", data.canonicalize().unwrap().display());
     for part in [
-        &*folder,
+        &*directory,
         "a NEW cluster",
         "UI and API     https://127.0.0.1:",
         "superadmin     admin  ",
@@ -122,7 +122,7 @@ fn what_cannot_start_says_why_on_one_line() {
     let again = Process::start(dir.path(), ports);
     let text = again.lines.join("\n");
     assert!(text.contains("UI and API") && !text.contains("superadmin"), "{text}");
-    assert!(text.contains(&folder) && !text.contains("NEW"), "{text}");
+    assert!(text.contains(&directory) && !text.contains("NEW"), "{text}");
     again.kill();
 }
 
@@ -196,7 +196,7 @@ fn a_directory_with_parts_of_two_controllers_is_refused_on_one_line() {
 
 /// A torn, unacknowledged write is discarded after a crash; everything else survives.
 #[test]
-fn a_half_written_end_is_cut_and_nothing_is_lost() {
+fn torn_write_is_truncated_and_nothing_is_lost() {
     let dir = tempfile::tempdir().unwrap();
     let ports = free_ports();
     Process::start(dir.path(), ports).kill();
@@ -224,25 +224,25 @@ fn a_half_written_end_is_cut_and_nothing_is_lost() {
 
 /// A first start that exited before its first entry is repeated with the password that was printed.
 #[test]
-fn a_service_manager_hears_of_the_start_once_the_password_is_printed() {
+fn service_manager_is_notified_after_the_password_is_printed() {
     let dir = tempfile::tempdir().unwrap();
     let (socket, printed) = (dir.path().join("notify"), dir.path().join("journal"));
     let manager = std::os::unix::net::UnixDatagram::bind(&socket).unwrap();
-    manager.set_read_timeout(Some(PATIENCE)).unwrap();
+    manager.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
     let mut command = binary(dir.path());
     with_ports(&mut command, free_ports());
     command.env("NOTIFY_SOCKET", &socket).stdout(std::fs::File::create(&printed).unwrap());
     let _controller = cvlan_testkit::Process::start(&mut command).unwrap();
-    let mut said = [0; 16];
+    let mut output = [0; 16];
     // A pause of the process interrupts a receive that has a timeout.
     let length =
-        until_blocking("it notifies", || manager.recv(&mut said).map_err(|e| e.to_string()));
-    assert_eq!(&said[..length], b"READY=1");
+        until_blocking("it notifies", || manager.recv(&mut output).map_err(|e| e.to_string()));
+    assert_eq!(&output[..length], b"READY=1");
     assert!(std::fs::read_to_string(printed).unwrap().contains("superadmin"));
 }
 
 #[test]
-fn a_first_start_that_was_cut_off_is_repeated() {
+fn interrupted_first_start_is_repeated() {
     let dir = tempfile::tempdir().unwrap();
     Process::start(dir.path(), free_ports()).kill();
     let keys = dir.path().join("cvlan-data/keys");
@@ -266,7 +266,7 @@ fn snapshot(data: &Path) {
     runtime.block_on(async {
         let options = cvlan_raft::Options::single(cvlan_raft::LogStore::open(None, data).unwrap());
         let log = cvlan_api::Log::open(options, cvlan_raft::NoTransport).await.unwrap();
-        assert!(log.writable(PATIENCE).await);
+        assert!(log.writable(TEST_TIMEOUT).await);
         log.snapshot().await.unwrap();
         log.shutdown().await;
     });
@@ -359,7 +359,7 @@ fn settings_are_checked() {
     ]);
     check.args(["--sink", "https://u:hidden@X.example:443/in"]);
     // Errors that a service manager does not retry.
-    let text = ended(check, 2);
+    let text = expect_exit(check, 2);
     assert!(text.contains("come to the same place") && !text.contains("hidden"), "{text}");
     // Files with Windows line endings, and empty variables.
     let mut check = binary(dir.path());
@@ -386,10 +386,10 @@ fn settings_are_checked() {
         let mut check = binary(dir.path());
         check.args(["config", "check", cert, "none.pem", key, "none.key"]);
         // The file may exist on the host that the settings are for.
-        let said = check.output().unwrap();
-        let warned = String::from_utf8(said.stderr).unwrap();
+        let output = check.output().unwrap();
+        let warned = String::from_utf8(output.stderr).unwrap();
         assert!(
-            said.status.success() && warned.contains("none.pem: there is no such file"),
+            output.status.success() && warned.contains("none.pem: there is no such file"),
             "{warned}"
         );
         std::fs::write(dir.path().join("empty.pem"), "").unwrap();
@@ -400,7 +400,7 @@ fn settings_are_checked() {
     std::fs::write(dir.path().join("c.yaml"), "lissten: 127.0.0.1:7\n").unwrap();
     let mut check = binary(dir.path());
     check.args(["config", "check", "--config", "c.yaml"]);
-    assert!(ended(check, 2).contains("lissten"));
+    assert!(expect_exit(check, 2).contains("lissten"));
     let mut check = binary(dir.path());
     check.args(["config", "check", "--config", "no.yaml"]);
     let text = refused(check);
@@ -420,9 +420,9 @@ impl Api {
         let http = http_client(&std::fs::read_to_string(dir.join("cvlan-data/ca.pem")).unwrap());
         let base = format!("https://127.0.0.1:{port}/api/v1");
         let body = json!({"name": "admin", "password": password});
-        let answer =
+        let response =
             send(http.post(format!("{base}/auth/login")).json(&body)).await.expect(200).json();
-        Self { http, base, token: answer["accessToken"].as_str().unwrap().to_owned() }
+        Self { http, base, token: response["accessToken"].as_str().unwrap().to_owned() }
     }
 
     async fn post(&self, path: &str, body: Value) -> reqwest::Result<u16> {
@@ -480,7 +480,7 @@ fn root_runs_offline_commands_as_the_owner_of_the_data() {
 
 /// A log keeps its original storage engine regardless of later flags, and all tools detect it.
 #[test]
-fn a_log_on_sled_is_found_by_everything_that_opens_it() {
+fn every_tool_detects_a_log_on_sled() {
     let dir = tempfile::tempdir().unwrap();
     let ports = free_ports();
     let data = dir.path().join("cvlan-data");
@@ -533,8 +533,8 @@ fn a_log_on_sled_is_found_by_everything_that_opens_it() {
     // A missing database counts as a missing log.
     let hurt = tempfile::tempdir().unwrap();
     copy(&data, &hurt.path().join("cvlan-data"));
-    for folder in ["log", "snapshots"] {
-        std::fs::remove_dir_all(hurt.path().join("cvlan-data").join(folder)).unwrap();
+    for dir in ["log", "snapshots"] {
+        std::fs::remove_dir_all(hurt.path().join("cvlan-data").join(dir)).unwrap();
     }
     check_refused(hurt.path(), "this member's log is gone");
     let mut bad = binary(dir.path());
@@ -550,14 +550,14 @@ fn password(dir: &Path) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_controller_starts_again_without_the_certificate_of_its_page() {
+async fn controller_restarts_without_its_web_ui_certificate() {
     let (dir, ports) = (tempfile::tempdir().unwrap(), free_ports());
     Process::start(dir.path(), ports).kill();
     let lost = ["--tls-cert", "none.pem", "--tls-key", "none.key"];
     let _process = Process::start_with(dir.path(), ports, &lost);
     let api = Api::login(dir.path(), ports[0], &password(dir.path())).await;
-    let asked = api.http.get(format!("{}/cluster", api.base)).bearer_auth(&api.token);
-    let status = send(asked).await.expect(200).json();
+    let requested = api.http.get(format!("{}/cluster", api.base)).bearer_auth(&api.token);
+    let status = send(requested).await.expect(200).json();
     assert!(status["warnings"].to_string().contains("--tls-cert"), "{status}");
 }
 
@@ -577,7 +577,7 @@ async fn killed_under_load(store: &str) {
         .unwrap();
 
     let mut acknowledged = BTreeSet::new();
-    let mut asked = BTreeSet::new();
+    let mut requested = BTreeSet::new();
     for round in 0..rounds {
         let stop = Arc::new(AtomicBool::new(false));
         let answered = Arc::new(AtomicUsize::new(0));
@@ -615,14 +615,14 @@ async fn killed_under_load(store: &str) {
         for writer in writers {
             let (done, tried) = writer.await.unwrap();
             acknowledged.extend(done);
-            asked.extend(tried);
+            requested.extend(tried);
         }
         process = Process::start_with(dir.path(), ports, &["--log-store", store]);
         api = Api::login(dir.path(), ports[0], &password).await;
     }
     let there = api.names().await;
     let lost: Vec<_> = acknowledged.difference(&there).collect();
-    let invented: Vec<_> = there.difference(&asked).collect();
+    let invented: Vec<_> = there.difference(&requested).collect();
     assert!(lost.is_empty() && invented.is_empty(), "lost {lost:?}, invented {invented:?}");
     assert!(acknowledged.len() > 20 * rounds, "it was under load: {}", acknowledged.len());
     let verified = send(api.http.post(format!("{}/log/verify", api.base)).bearer_auth(&api.token))

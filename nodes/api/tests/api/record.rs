@@ -19,11 +19,11 @@ use std::process::Command;
 use std::time::Duration;
 
 /// Returns the received bytes of a backup, and whether its body was complete.
-async fn read(mut answer: reqwest::Response) -> (Vec<u8>, bool) {
+async fn read(mut response: reqwest::Response) -> (Vec<u8>, bool) {
     let mut bytes = Vec::new();
     loop {
-        match answer.chunk().await {
-            Ok(Some(piece)) => bytes.extend_from_slice(&piece),
+        match response.chunk().await {
+            Ok(Some(chunk)) => bytes.extend_from_slice(&chunk),
             Ok(None) => return (bytes, true),
             Err(_) => return (bytes, false),
         }
@@ -31,17 +31,17 @@ async fn read(mut answer: reqwest::Response) -> (Vec<u8>, bool) {
 }
 
 /// Counts the events of a backup; the error explains why it is incomplete.
-fn checked(bytes: &[u8]) -> Result<u64, String> {
+fn verify_backup(bytes: &[u8]) -> Result<u64, String> {
     let (mut records, mut checker) = (Splitter::new(MAGIC, FORMAT), Checker::new(Vec::new()));
     records.push(bytes);
-    while let Some((record, _)) = records.take::<BackupRecord>()? {
+    while let Some((record, _)) = records.next_record::<BackupRecord>()? {
         checker.record(record).map_err(|e| e.to_string())?;
     }
     checker.finish().map(|report| report.events).map_err(|e| e.to_string())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_breaks_where_its_caller_may_not_have_it_any_more() {
+async fn backup_is_aborted_when_the_caller_loses_permission() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -59,26 +59,26 @@ async fn a_backup_breaks_where_its_caller_may_not_have_it_any_more() {
         let items: Vec<_> = (0..400).map(node).collect();
         admin.post("/tenants/acme/nodes:bulk", json!({"items": items})).await.expect(201);
     }
-    for way in ["deleted", "logged out"] {
-        let name = way.replace(' ', "-");
+    for method in ["deleted", "logged out"] {
+        let name = method.replace(' ', "-");
         admin
             .post("/users", json!({"name": name, "role": "superadmin", "password": PASSWORD}))
             .await
             .expect(201);
         let chief = controller.session("", &name, PASSWORD).await;
-        let mut answer = chief.request(Method::GET, "/cluster/backup").send().await.unwrap();
-        assert_eq!(answer.status(), 200);
-        let begin = answer.chunk().await.unwrap().unwrap();
-        match way {
+        let mut response = chief.request(Method::GET, "/cluster/backup").send().await.unwrap();
+        assert_eq!(response.status(), 200);
+        let begin = response.chunk().await.unwrap().unwrap();
+        match method {
             "deleted" => admin.delete(&format!("/users/{name}")).await.expect(204),
             _ => {
                 chief.post("/auth/logout", json!({"refreshToken": chief.refresh})).await.expect(204)
             }
         };
-        let (rest, ended) = read(answer).await;
+        let (rest, ended) = read(response).await;
         let bytes = [&begin[..], &rest].concat();
-        assert!(!ended, "{way}: {} bytes came as if they were all", bytes.len());
-        assert!(checked(&bytes).is_err(), "{way}");
+        assert!(!ended, "{method}: {} bytes came as if they were all", bytes.len());
+        assert!(verify_backup(&bytes).is_err(), "{method}");
         chief.get("/cluster/backup").await.problem(401, "session_invalid");
     }
     let stats = admin.get("/log/stats").await.expect(200).json();
@@ -86,7 +86,7 @@ async fn a_backup_breaks_where_its_caller_may_not_have_it_any_more() {
     let (bytes, ended) =
         read(admin.request(Method::GET, "/cluster/backup").send().await.unwrap()).await;
     assert!(ended);
-    assert_eq!(checked(&bytes), Ok(controller.seq()));
+    assert_eq!(verify_backup(&bytes), Ok(controller.seq()));
     let stats = admin.get("/log/stats").await.expect(200).json();
     assert_eq!(stats["lastBackup"]["seq"], controller.seq().to_string(), "{stats}");
     // A complete export also ends cleanly.
@@ -108,7 +108,7 @@ async fn a_backup_breaks_where_its_caller_may_not_have_it_any_more() {
 /// on failure.
 fn offline(data: &Path, words: &[&str]) -> Result<String, String> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_cvlan-api"));
-    let said = command
+    let output = command
         .env_clear()
         .env("RUST_LOG", "error")
         .arg("log")
@@ -116,23 +116,23 @@ fn offline(data: &Path, words: &[&str]) -> Result<String, String> {
         .arg("--data-dir")
         .arg(data)
         .output();
-    let said = said.unwrap();
-    match said.status.success() {
-        true => Ok(String::from_utf8(said.stdout).unwrap()),
-        false => Err(String::from_utf8(said.stderr).unwrap()),
+    let output = output.unwrap();
+    match output.status.success() {
+        true => Ok(String::from_utf8(output.stdout).unwrap()),
+        false => Err(String::from_utf8(output.stderr).unwrap()),
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_log_in_numbers_is_the_same_of_one_that_runs_and_of_its_folder() {
+async fn log_stats_are_the_same_online_and_offline() {
     let dir = tempfile::tempdir().unwrap();
     let sink = format!("file:{}", dir.path().join("events.ndjson").display());
     let with = |data: &Path| Options {
         sinks: vec![Target::parse(&sink).unwrap()],
         backup: Some(Schedule {
-            folder: dir.path().join("backups"),
-            every: Duration::from_secs(3600),
-            keep: 2,
+            dir: dir.path().join("backups"),
+            interval: Duration::from_secs(3600),
+            retain: 2,
         }),
         ..options(data)
     };
@@ -175,7 +175,7 @@ async fn the_log_in_numbers_is_the_same_of_one_that_runs_and_of_its_folder() {
 
     let Controller { running, dir: data, .. } = controller;
     running.stop().await;
-    let said = offline(data.path(), &["stats"]).unwrap();
+    let output = offline(data.path(), &["stats"]).unwrap();
     for line in [
         format!("events      {last}\n"),
         format!("entries     {entries}\n"),
@@ -184,7 +184,7 @@ async fn the_log_in_numbers_is_the_same_of_one_that_runs_and_of_its_folder() {
         format!("snapshot    event {last}, "),
         format!("sink        {sink} has {last}\n"),
     ] {
-        assert!(said.contains(&line), "{line}: {said}");
+        assert!(output.contains(&line), "{line}: {output}");
     }
     // It knows about the earlier backup.
     let running = start(with(data.path())).await.unwrap();
@@ -201,7 +201,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_folder_that_was_cut_or_rewritten_is_told_from_what_was_kept() {
+async fn saved_notes_expose_a_truncated_or_rewritten_log() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -220,7 +220,7 @@ async fn a_folder_that_was_cut_or_rewritten_is_told_from_what_was_kept() {
 
     // Continue from there twice, with diverging histories.
     for (data, tenants, noted) in [(data.path(), 5, true), (forked.as_path(), 9, false)] {
-        let controller = Controller::on(data, &password).await;
+        let controller = Controller::start_on(data, &password).await;
         let admin = controller.admin().await;
         for n in 0..tenants {
             admin.post("/tenants", json!({"slug": format!("t{tenants}-{n}")})).await.expect(201);
@@ -241,19 +241,21 @@ async fn a_folder_that_was_cut_or_rewritten_is_told_from_what_was_kept() {
         let words: Vec<_> = std::iter::once("verify".to_owned()).chain(words).collect();
         offline(data, &words.iter().map(String::as_str).collect::<Vec<_>>())
     };
-    let said = verify(data.path(), "--keys @keys --held @early --held @late").unwrap();
+    let output = verify(data.path(), "--keys @keys --held @early --held @late").unwrap();
     assert!(
-        said.starts_with("ok ")
-            && said.contains("signed by   cvlan/")
-            && said.contains("continues   event"),
-        "{said}"
+        output.starts_with("ok ")
+            && output.contains("signed by   cvlan/")
+            && output.contains("continues   event"),
+        "{output}"
     );
     assert!(verify(&cut, "--held @early").is_ok() && verify(&forked, "--held @early").is_ok());
     let refused = |data: &Path, words: &str, why: &str| {
-        let said = verify(data, words).unwrap_err();
+        let output = verify(data, words).unwrap_err();
         assert!(
-            said.contains(why) && said.contains("(hint: ") && said.trim_end().lines().count() == 1,
-            "{why}: {said}"
+            output.contains(why)
+                && output.contains("(hint: ")
+                && output.trim_end().lines().count() == 1,
+            "{why}: {output}"
         );
     };
     refused(&cut, "--held @late", "its end was cut off");
@@ -273,7 +275,7 @@ async fn a_folder_that_was_cut_or_rewritten_is_told_from_what_was_kept() {
         ("--held @nowhere", "No such file"),
         ("--keys @none", "verifier key"),
     ] {
-        let said = verify(data.path(), words).unwrap_err();
-        assert!(said.contains(why), "{why}: {said}");
+        let output = verify(data.path(), words).unwrap_err();
+        assert!(output.contains(why), "{why}: {output}");
     }
 }

@@ -3,9 +3,9 @@
 use crate::common::{Controller, Machine, Sync, options, random, tls_connect};
 use bytes::{Bytes, BytesMut};
 use cvlan_core::id::NodeId;
-use cvlan_core::relay::{DEAD_MS, Frame, PACKET_MAX, PATH, PROTOCOL, proof_make};
+use cvlan_core::relay::{Frame, IDLE_TIMEOUT_MS, PACKET_MAX, PATH, PROTOCOL, compute_proof};
 use cvlan_core::stun;
-use cvlan_testkit::{PATIENCE, until, until_true};
+use cvlan_testkit::{TEST_TIMEOUT, until, until_true};
 use serde_json::json;
 use std::sync::atomic::Ordering::Relaxed;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -14,12 +14,12 @@ use tokio::time::timeout;
 use tokio_rustls::client::TlsStream;
 use x25519_dalek::{PublicKey, StaticSecret};
 
-struct Relayed {
+struct RelayClient {
     io: TlsStream<TcpStream>,
     buffer: BytesMut,
 }
 
-impl Relayed {
+impl RelayClient {
     async fn connect(controller: &Controller) -> Result<Self, String> {
         let io = tls_connect(controller, None).await?;
         let (io, buffer) = Sync::upgrade_to(io, PATH, PROTOCOL).await?;
@@ -30,18 +30,18 @@ impl Relayed {
     async fn prove(&mut self, node: &str, key: &StaticSecret) -> bool {
         let Some(Frame::Challenge(challenge)) = self.next().await else { panic!("no challenge") };
         let (node, shared) = (NodeId::of(node), key.diffie_hellman(&PublicKey::from(challenge)));
-        let mac = proof_make(shared.as_bytes(), node, &challenge);
-        self.say(Frame::Proof { node, mac }).await;
+        let mac = compute_proof(shared.as_bytes(), node, &challenge);
+        self.send(Frame::Proof { node, mac }).await;
         self.next().await == Some(Frame::Welcome)
     }
 
-    async fn enter(controller: &Controller, node: &str, machine: &Machine) -> Self {
+    async fn connect_as(controller: &Controller, node: &str, machine: &Machine) -> Self {
         let mut client = Self::connect(controller).await.unwrap();
         assert!(client.prove(node, &machine.wg).await);
         client
     }
 
-    async fn say(&mut self, frame: Frame) {
+    async fn send(&mut self, frame: Frame) {
         let mut out = BytesMut::new();
         frame.encode(&mut out);
         self.io.write_all(&out).await.unwrap();
@@ -60,7 +60,7 @@ impl Relayed {
                 }
             }
         };
-        timeout(PATIENCE, next).await.expect("neither a frame nor an end")
+        timeout(TEST_TIMEOUT, next).await.expect("neither a frame nor an end")
     }
 }
 
@@ -69,7 +69,7 @@ fn key(machine: &Machine) -> [u8; 32] {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn packets_go_between_machines_of_one_network_and_to_nobody_else() {
+async fn packets_are_relayed_only_within_one_network() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -79,28 +79,28 @@ async fn packets_go_between_machines_of_one_network_and_to_nobody_else() {
         a.register(&controller, &token).await.node_id,
         b.register(&controller, &token).await.node_id,
     );
-    let refused = Relayed::connect(&controller).await.unwrap().prove(&node_a, &b.wg).await;
+    let refused = RelayClient::connect(&controller).await.unwrap().prove(&node_a, &b.wg).await;
     assert!(!refused, "another machine's key");
     let stranger = StaticSecret::from(random::<32>());
-    let unknown = Relayed::connect(&controller).await.unwrap().prove("", &stranger).await;
+    let unknown = RelayClient::connect(&controller).await.unwrap().prove("", &stranger).await;
     assert!(!unknown, "no node");
 
-    let mut at_a = Relayed::enter(&controller, &node_a, &a).await;
+    let mut at_a = RelayClient::connect_as(&controller, &node_a, &a).await;
     let packet = Bytes::from(random::<PACKET_MAX>().to_vec());
-    at_a.say(Frame::Send { to: key(&b), packet: packet.clone() }).await;
-    assert_eq!(at_a.next().await, Some(Frame::Gone(key(&b))));
-    let mut at_b = Relayed::enter(&controller, &node_b, &b).await;
-    let here = Frame::Got { from: key(&b), packet: Bytes::new() };
+    at_a.send(Frame::Send { to: key(&b), packet: packet.clone() }).await;
+    assert_eq!(at_a.next().await, Some(Frame::PeerGone(key(&b))));
+    let mut at_b = RelayClient::connect_as(&controller, &node_b, &b).await;
+    let here = Frame::Recv { from: key(&b), packet: Bytes::new() };
     assert_eq!(at_a.next().await, Some(here), "it had a packet for b");
-    at_a.say(Frame::Alive).await;
-    at_a.say(Frame::Send { to: key(&b), packet: packet.clone() }).await;
-    assert_eq!(at_b.next().await, Some(Frame::Got { from: key(&a), packet: packet.clone() }));
+    at_a.send(Frame::KeepAlive).await;
+    at_a.send(Frame::Send { to: key(&b), packet: packet.clone() }).await;
+    assert_eq!(at_b.next().await, Some(Frame::Recv { from: key(&a), packet: packet.clone() }));
 
     // A newer connection replaces the previous one.
-    let mut newer = Relayed::enter(&controller, &node_b, &b).await;
+    let mut newer = RelayClient::connect_as(&controller, &node_b, &b).await;
     assert_eq!(at_b.next().await, None);
-    at_a.say(Frame::Send { to: key(&b), packet: packet.clone() }).await;
-    assert_eq!(newer.next().await, Some(Frame::Got { from: key(&a), packet: packet.clone() }));
+    at_a.send(Frame::Send { to: key(&b), packet: packet.clone() }).await;
+    assert_eq!(newer.next().await, Some(Frame::Recv { from: key(&a), packet: packet.clone() }));
 
     let metrics = controller.running.app().metrics.clone();
     assert_eq!(metrics.relay_clients.load(Relaxed), 2);
@@ -109,7 +109,7 @@ async fn packets_go_between_machines_of_one_network_and_to_nobody_else() {
 
     // A client that does not read loses packets and does not block the others.
     for _ in 0..4_000 {
-        at_a.say(Frame::Send { to: key(&b), packet: packet.clone() }).await;
+        at_a.send(Frame::Send { to: key(&b), packet: packet.clone() }).await;
         if metrics.relay_dropped.load(Relaxed) > 0 {
             break;
         }
@@ -119,26 +119,28 @@ async fn packets_go_between_machines_of_one_network_and_to_nobody_else() {
     // A deleted or disabled node is disconnected immediately and cannot reconnect.
     admin.delete("/tenants/acme/nodes/a").await.expect(204);
     let ended = async { while at_a.next().await.is_some() {} };
-    const { assert!(DEAD_MS > 2 * PATIENCE.as_millis() as u64, "no idle timeout can end it") };
-    timeout(PATIENCE, ended).await.expect("a deleted node stays");
-    assert!(!Relayed::connect(&controller).await.unwrap().prove(&node_a, &a.wg).await);
+    const {
+        assert!(IDLE_TIMEOUT_MS > 2 * TEST_TIMEOUT.as_millis() as u64, "no idle timeout can end it")
+    };
+    timeout(TEST_TIMEOUT, ended).await.expect("a deleted node stays");
+    assert!(!RelayClient::connect(&controller).await.unwrap().prove(&node_a, &a.wg).await);
     admin.patch("/tenants/acme/nodes/b", json!({"status": "disabled"})).await.expect(200);
     until_true("both are out", || metrics.relay_clients.load(Relaxed) == 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_controller_need_not_relay() {
+async fn relay_can_be_disabled() {
     let controller = Controller::with(|dir| cvlan_api::process::config::Options {
         relay: false,
         ..options(dir)
     })
     .await;
-    let refused = Relayed::connect(&controller).await.err().unwrap();
+    let refused = RelayClient::connect(&controller).await.err().unwrap();
     assert!(refused.starts_with("HTTP/1.1 404"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_machine_is_told_its_address_and_other_packets_get_no_answer() {
+async fn stun_returns_the_address_and_ignores_other_packets() {
     let controller = Controller::new().await;
     let machine = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     machine.connect(controller.running.node_address()).await.unwrap();
@@ -147,15 +149,19 @@ async fn a_machine_is_told_its_address_and_other_packets_get_no_answer() {
     let mut short = stun::request([8; 12]);
     short.truncate(20);
     short[2..4].fill(0);
-    let mut answer = [0; 1500];
+    let mut response = [0; 1500];
     // The port may open a moment after the controller is ready.
     let length = until("a STUN response arrives", async || {
         for packet in [&[][..], &short, &[0xff; 44], &[0; 1400], &request] {
             let _ = machine.send(packet).await;
         }
-        machine.try_recv(&mut answer).map_err(|error| error.to_string())
+        machine.try_recv(&mut response).map_err(|error| error.to_string())
     })
     .await;
     let seen = machine.local_addr().unwrap();
-    assert_eq!(stun::answer_read(&answer[..length]), Some(([7; 12], seen)), "the first answer");
+    assert_eq!(
+        stun::parse_response(&response[..length]),
+        Some(([7; 12], seen)),
+        "the first answer"
+    );
 }

@@ -5,7 +5,7 @@ use cvlan_api::http::admin::events::FOLLOWERS_SHARE;
 use cvlan_api::http::admin::export::EXPORTS_SHARE;
 use cvlan_api::process::start::Options;
 use cvlan_core::id::TenantId;
-use cvlan_testkit::{PATIENCE, until, until_true};
+use cvlan_testkit::{TEST_TIMEOUT, until, until_true};
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -18,7 +18,7 @@ async fn nodes(admin: &Session<'_>, count: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn requests_that_do_not_fit() {
+async fn invalid_requests_are_rejected() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -38,8 +38,8 @@ async fn requests_that_do_not_fit() {
     send(json().body("{\"slug\":7}")).await.problem(400, "body_invalid");
     send(json().body("x".repeat((1 << 20) + 1))).await.problem(413, "body_too_large");
     // A body without a length is counted as it is read.
-    let pieces = (0..40).map(|_| Ok::<_, std::io::Error>(vec![b' '; 64 << 10]));
-    let stream = reqwest::Body::wrap_stream(futures_util::stream::iter(pieces));
+    let chunks = (0..40).map(|_| Ok::<_, std::io::Error>(vec![b' '; 64 << 10]));
+    let stream = reqwest::Body::wrap_stream(futures_util::stream::iter(chunks));
     send(json().body(stream)).await.problem(413, "body_too_large");
     // Unauthenticated callers have a lower body limit.
     for path in ["login", "refresh", "logout"] {
@@ -72,22 +72,22 @@ async fn requests_that_do_not_fit() {
         .await
         .problem(400, "if_match_invalid");
     assert_eq!(controller.seq(), seq);
-    let answer =
+    let response =
         send(admin.request(Method::GET, "/me").header("x-request-id", "my-own.id_1")).await;
-    assert_eq!(answer.header("x-request-id"), "my-own.id_1");
-    let answer = send(admin.request(Method::GET, "/me").header("x-request-id", "not one!")).await;
-    assert_ne!(answer.header("x-request-id"), "not one!");
+    assert_eq!(response.header("x-request-id"), "my-own.id_1");
+    let response = send(admin.request(Method::GET, "/me").header("x-request-id", "not one!")).await;
+    assert_ne!(response.header("x-request-id"), "not one!");
     for name in ["cvlan-checkpoint", "cvlan-time", "etag", "x-request-id"] {
-        assert!(!answer.header(name).is_empty(), "{name}");
+        assert!(!response.header(name).is_empty(), "{name}");
     }
     assert_eq!(
-        (answer.header("cache-control"), answer.header("x-content-type-options")),
+        (response.header("cache-control"), response.header("x-content-type-options")),
         ("no-store", "nosniff")
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_change_of_something_that_changed_is_refused() {
+async fn update_with_a_stale_revision_is_rejected() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -143,7 +143,7 @@ async fn a_reader_sees_what_it_wrote() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lists_have_what_was_acknowledged_or_say_that_they_are_behind() {
+async fn lists_include_acknowledged_writes_or_report_lag() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -225,7 +225,7 @@ async fn lists() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tenants_people_see_their_tenant_alone() {
+async fn tenant_users_see_only_their_tenant() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -269,7 +269,7 @@ async fn a_tenants_people_see_their_tenant_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_secret_leaves_by_events() {
+async fn events_contain_no_secrets() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -280,7 +280,7 @@ async fn no_secret_leaves_by_events() {
         send(admin.request(Method::GET, "/log/events").header("accept", "application/json")).await;
     assert_eq!(list.json()["items"].as_array().unwrap().len(), page.lines().count());
     let head = controller.running.app().log.head();
-    let state = &head.machine;
+    let state = &head.state;
     let mut secrets = vec!["$argon2id".to_owned(), controller.password.clone()];
     let seeds = state.tenants.values().filter_map(|t| t.record.signing_keys[0].seed.clone());
     let jwt = state.system.jwt_keys.iter().filter_map(|k| k.secret.clone());
@@ -306,7 +306,7 @@ async fn a_members_history() {
     let (name, secret_hash) = ("m2".to_owned(), [0xab; 32]);
     let admit = Command::Member(MemberCommand::Admit { name, secret_hash, life_ms: 60_000 });
     app.command(Default::default(), admit).await.unwrap();
-    let id = app.log.head().machine.member_find("m2").unwrap().id;
+    let id = app.log.head().state.member_find("m2").unwrap().id;
     let remove = Command::Member(MemberCommand::Remove { id });
     app.command(Default::default(), remove).await.unwrap();
     let fresh = admin.get("/me").await.header("cvlan-checkpoint").to_owned();
@@ -358,7 +358,7 @@ async fn messages(
             text.clear();
             return found;
         }
-        let chunk = tokio::time::timeout(PATIENCE, response.chunk()).await.expect("a message");
+        let chunk = tokio::time::timeout(TEST_TIMEOUT, response.chunk()).await.expect("a message");
         text.push_str(std::str::from_utf8(&chunk.unwrap().expect("still open")).unwrap());
     }
 }
@@ -381,7 +381,7 @@ pub async fn assert_a_write_wakes(admin: &Session<'_>, response: &mut reqwest::R
                 text.push_str(std::str::from_utf8(&chunk).unwrap());
             }
         };
-        tokio::time::timeout(PATIENCE, read).await.expect("the event");
+        tokio::time::timeout(TEST_TIMEOUT, read).await.expect("the event");
         if keep_alives(&text) == 0 {
             return;
         }
@@ -500,7 +500,7 @@ async fn events_live() {
         api_urls: vec![],
     };
     app.command(Default::default(), cvlan_core::Command::System(command)).await.unwrap();
-    let rest = tokio::time::timeout(PATIENCE, async {
+    let rest = tokio::time::timeout(TEST_TIMEOUT, async {
         while let Some(chunk) = response.chunk().await.unwrap() {
             text.push_str(std::str::from_utf8(&chunk).unwrap());
         }
@@ -510,7 +510,7 @@ async fn events_live() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_log_proves_itself() {
+async fn log_proofs_verify() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -538,7 +538,7 @@ async fn the_log_proves_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_nodes_come_in_one_request_all_or_none() {
+async fn bulk_node_creation_is_atomic() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -587,7 +587,7 @@ async fn nodes_more(admin: &Session<'_>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn probes_metrics_and_page() {
+async fn probes_metrics_and_web_ui() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -619,7 +619,10 @@ async fn probes_metrics_and_page() {
         assert!(value.parse::<f64>().is_ok(), "{line}");
     }
     let page = send(controller.request(Method::GET, "/")).await.expect(200);
-    assert_eq!(page.header("content-security-policy"), cvlan_api::http::admin::ui::POLICY);
+    assert_eq!(
+        page.header("content-security-policy"),
+        cvlan_api::http::admin::ui::CONTENT_SECURITY_POLICY
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -638,19 +641,19 @@ async fn too_many_requests() {
     }
     // Slow requests would never empty the bucket, which refills in real time.
     let app = running.app();
-    let answer = until("a request is limited", async || {
+    let response = until("a request is limited", async || {
         while app.quotas.rate.register.check([127, 0, 0, 1].into(), &app.metrics).is_ok() {}
-        let answer = register().await;
-        if answer.status == 400 { Err(answer.text) } else { Ok(answer) }
+        let response = register().await;
+        if response.status == 400 { Err(response.text) } else { Ok(response) }
     })
     .await;
-    let answer = answer.problem(429, "rate_limited");
-    assert!(answer.header("retry-after").parse::<u64>().unwrap() >= 1);
+    let response = response.problem(429, "rate_limited");
+    assert!(response.header("retry-after").parse::<u64>().unwrap() >= 1);
     running.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_has_proven_nothing_is_limited_before_its_body_is_read() {
+async fn unauthenticated_caller_is_rate_limited_before_its_body_is_read() {
     let limited = |data: &std::path::Path| Options { rate_limits: true, ..options(data) };
     let controller = Controller::with(limited).await;
     let post = || {
@@ -662,7 +665,9 @@ async fn who_has_proven_nothing_is_limited_before_its_body_is_read() {
     let busy = tokio::spawn(async move {
         let mut pace = tokio::time::interval(Duration::from_millis(1));
         loop {
-            while app.quotas.rate.ask.check([127, 0, 0, 1].into(), &app.metrics).is_ok() {}
+            while app.quotas.rate.unauthenticated.check([127, 0, 0, 1].into(), &app.metrics).is_ok()
+            {
+            }
             pace.tick().await;
         }
     });
@@ -678,7 +683,7 @@ async fn who_has_proven_nothing_is_limited_before_its_body_is_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_tenant_does_not_take_everybodys_turns() {
+async fn one_tenant_cannot_take_all_request_slots() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -686,38 +691,38 @@ async fn one_tenant_does_not_take_everybodys_turns() {
     admin.post("/tenants/acme/users", user).await.expect(201);
     let ann = controller.session("acme", "ann", PASSWORD).await;
     let app = controller.running.app();
-    let acme = app.log.head().machine.slugs["acme"];
-    let asked = async |who: &Session<'_>, path| {
+    let acme = app.log.head().state.slugs["acme"];
+    let fetch = async |who: &Session<'_>, path| {
         who.request(Method::GET, path).send().await.unwrap().status().as_u16()
     };
     for (turns, share, path) in [
         (&app.quotas.exports, EXPORTS_SHARE, "/log/export"),
         (&app.quotas.followers, FOLLOWERS_SHARE, "/log/events?follow=true"),
     ] {
-        let mut held: Vec<_> = (1..share).map(|_| turns.take(acme).unwrap()).collect();
-        assert_eq!(asked(&ann, path).await, 200, "{path}: her last one");
+        let mut held: Vec<_> = (1..share).map(|_| turns.try_acquire(acme).unwrap()).collect();
+        assert_eq!(fetch(&ann, path).await, 200, "{path}: her last one");
         until_true("her slot is free again", || {
-            held.extend(turns.take(acme));
+            held.extend(turns.try_acquire(acme));
             held.len() == share
         })
         .await;
         ann.get(path).await.problem(503, "busy");
-        assert_eq!(asked(&admin, path).await, 200, "{path}: another home's");
+        assert_eq!(fetch(&admin, path).await, 200, "{path}: another home's");
         // A slot is reserved for a backup, regardless of other load. The previous request releases
         // its slot slightly later.
         let mut others = (1..).map(|n| TenantId(uuid::Uuid::from_u128(n)));
         until("all slots are taken", async || {
-            held.extend(others.by_ref().map_while(|other| turns.take(other)));
-            let status = asked(&admin, path).await;
+            held.extend(others.by_ref().map_while(|other| turns.try_acquire(other)));
+            let status = fetch(&admin, path).await;
             if status == 503 { Ok(()) } else { Err(format!("{path}: {status}")) }
         })
         .await;
-        assert_eq!(asked(&admin, "/cluster/backup").await, 200);
+        assert_eq!(fetch(&admin, "/cluster/backup").await, 200);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tokens_are_deleted_a_month_after_their_end() {
+async fn tokens_are_deleted_a_month_after_expiry() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;

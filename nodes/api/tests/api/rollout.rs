@@ -65,7 +65,7 @@ async fn a_rollout_advances_is_idempotent_and_stays_in_its_tenant() {
     // The agent's own report of its version would be rate-limited for ten seconds.
     let app = controller.running.app();
     let about = NodeCommand::About {
-        tenant: app.log.head().machine.slugs["acme"],
+        tenant: app.log.head().state.slugs["acme"],
         id: NodeId::of(canary.as_str().unwrap()),
         about: v1::NodeAbout { agent_version: "2".into(), ..Default::default() },
     };

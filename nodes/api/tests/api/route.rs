@@ -3,7 +3,7 @@
 
 use crate::common::{Controller, IdleStream, Machine, Session, Sync, send};
 use cvlan_proto::v1::{self, sync_frame::Frame};
-use cvlan_testkit::{ask_as, until, until_true};
+use cvlan_testkit::{request_as, until, until_true};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -18,7 +18,7 @@ async fn networks(stream: &mut Sync) -> Vec<(String, Vec<String>)> {
     changed
 }
 
-fn is(name: &str, networks: &[&str]) -> (String, Vec<String>) {
+fn entry(name: &str, networks: &[&str]) -> (String, Vec<String>) {
     (name.to_owned(), networks.iter().map(|&network| network.to_owned()).collect())
 }
 
@@ -29,7 +29,7 @@ async fn states(admin: &Session<'_>, query: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_network_is_reached_through_the_first_machine_that_is_online() {
+async fn subnet_is_routed_through_the_first_online_router() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -41,7 +41,7 @@ async fn a_network_is_reached_through_the_first_machine_that_is_online() {
     }
     let open = async |n: usize| {
         let mut stream = machines[n].sync(&controller, &given[n].certificate).await.unwrap();
-        stream.hello_knowing("", &["gateways"]).await;
+        stream.hello_with_features("", &["gateways"]).await;
         let own = stream.map().await.self_.unwrap();
         until_true("it is online", || controller.online(&given[n].node_id)).await;
         (stream, own)
@@ -54,7 +54,7 @@ async fn a_network_is_reached_through_the_first_machine_that_is_online() {
     let made = admin.post(ROUTES, route).await.expect(201).json();
     assert_eq!((&made["state"], &made["masquerade"]), (&json!("active"), &json!(true)));
     assert_eq!((&made["via"], &made["cvlan"]), (&json!("nas"), &json!("prod")));
-    assert_eq!(networks(&mut web).await, [is("nas", &[LAN])]);
+    assert_eq!(networks(&mut web).await, [entry("nas", &[LAN])]);
     let own = nas.delta().await.self_.unwrap();
     assert_eq!((own.networks.map(Vec::from), own.networks_plain), (Some(vec![LAN.into()]), None));
 
@@ -63,13 +63,17 @@ async fn a_network_is_reached_through_the_first_machine_that_is_online() {
     assert_eq!(states(&admin, "&cvlan=prod&q=office").await, json!([["nas", "active"]]));
     let several = format!("{ROUTES}/{}", LAN.replace('/', "%2F"));
     admin.get(&several).await.problem(409, "name_ambiguous");
-    let asked = "/tenants/acme/chain?from=web.prod.internal&to=192.168.1.20";
-    let chain = admin.get(asked).await.expect(200).json();
-    let way = chain["links"].as_array().unwrap().iter().find(|link| link["kind"] == "network");
-    assert_eq!(way.unwrap()["text"], format!("192.168.1.20 is behind nas, by the route to {LAN}"));
+    let query = "/tenants/acme/chain?from=web.prod.internal&to=192.168.1.20";
+    let chain = admin.get(query).await.expect(200).json();
+    let route_link =
+        chain["links"].as_array().unwrap().iter().find(|link| link["kind"] == "network");
+    assert_eq!(
+        route_link.unwrap()["text"],
+        format!("192.168.1.20 is behind nas, by the route to {LAN}")
+    );
     assert!(chain["summary"].as_str().unwrap().ends_with("keeps web from 192.168.1.20"), "{chain}");
-    let asked = "/tenants/acme/policy/explain?from=web&to=192.168.1.20";
-    let found = admin.get(asked).await.expect(200).json();
+    let query = "/tenants/acme/policy/explain?from=web&to=192.168.1.20";
+    let found = admin.get(query).await.expect(200).json();
     assert_eq!(
         found["warnings"],
         json!(["192.168.1.20 is behind nas, and rules for that machine count"])
@@ -79,17 +83,17 @@ async fn a_network_is_reached_through_the_first_machine_that_is_online() {
 
     // nas disconnects and reconnects.
     drop(nas);
-    assert_eq!(networks(&mut web).await, [is("nas", &[]), is("nas-2", &[LAN])]);
+    assert_eq!(networks(&mut web).await, [entry("nas", &[]), entry("nas-2", &[LAN])]);
     assert_eq!(states(&admin, "").await, json!([["nas", "standby"], ["nas-2", "active"]]));
     let (nas, _) = open(0).await;
-    assert_eq!(networks(&mut web).await, [is("nas", &[LAN]), is("nas-2", &[])]);
+    assert_eq!(networks(&mut web).await, [entry("nas", &[LAN]), entry("nas-2", &[])]);
     drop((nas, backup));
 
     // An agent of the released version rejects unknown fields.
     let poll = async |features: &str| {
         let head = format!("POST /client/poll HTTP/1.1\r\ncvlan-features: {features}");
         let identity = (given[0].certificate.as_str(), &machines[0].key);
-        ask_as(&controller, identity, &head, r#"{"checkpoint": ""}"#).await.1
+        request_as(&controller, identity, &head, r#"{"checkpoint": ""}"#).await.1
     };
     let (old, new) = (poll("relay").await.to_string(), poll("gateways").await);
     assert!(!old.contains("routes") && !old.contains("networks"), "{old}");
@@ -115,7 +119,7 @@ async fn a_machine_that_cannot_forward_packets_is_not_the_router() {
     }
     let open = async |n: usize, features: &[&str]| {
         let mut stream = machines[n].sync(&controller, &given[n].certificate).await.unwrap();
-        stream.hello_knowing("", features).await;
+        stream.hello_with_features("", features).await;
         stream.map().await;
         until_true("it is online", || controller.online(&given[n].node_id)).await;
         stream
@@ -126,18 +130,18 @@ async fn a_machine_that_cannot_forward_packets_is_not_the_router() {
     for via in ["nas", "nas-2"] {
         admin.post(ROUTES, json!({"prefix": LAN, "via": via})).await.expect(201);
     }
-    assert_eq!(networks(&mut web).await, [is("nas", &[LAN])]);
+    assert_eq!(networks(&mut web).await, [entry("nas", &[LAN])]);
 
     let detail = "cvland does not run; start it";
     let fault = cvlan_core::fault::new_fault("tunnel_down", detail);
-    let say = async |stream: &mut Sync, faults: Vec<v1::Fault>| {
+    let report_faults = async |stream: &mut Sync, faults: Vec<v1::Fault>| {
         let health = Some(v1::Health { faults, ..v1::Health::default() });
         let checkpoint = given[0].checkpoint.clone();
         let beat = v1::Heartbeat { checkpoint, health, ..v1::Heartbeat::default() };
-        stream.say(Frame::Heartbeat(beat)).await;
+        stream.send(Frame::Heartbeat(beat)).await;
     };
-    say(&mut nas, vec![fault]).await;
-    assert_eq!(networks(&mut web).await, [is("nas", &[]), is("nas-2", &[LAN])]);
+    report_faults(&mut nas, vec![fault]).await;
+    assert_eq!(networks(&mut web).await, [entry("nas", &[]), entry("nas-2", &[LAN])]);
     assert_eq!(states(&admin, "").await, json!([["nas", "standby"], ["nas-2", "active"]]));
     let node = admin.get("/tenants/acme/nodes/nas").await.expect(200).json();
     assert_eq!((&node["online"], &node["faults"][0]["detail"]), (&json!(true), &json!(detail)));
@@ -152,8 +156,8 @@ async fn a_machine_that_cannot_forward_packets_is_not_the_router() {
     ] {
         assert!(metrics.contains(line), "{line}{metrics}");
     }
-    say(&mut nas, Vec::new()).await;
-    assert_eq!(networks(&mut web).await, [is("nas", &[LAN]), is("nas-2", &[])]);
+    report_faults(&mut nas, Vec::new()).await;
+    assert_eq!(networks(&mut web).await, [entry("nas", &[LAN]), entry("nas-2", &[])]);
 
     // Its heartbeat is due before the presence sweep, which would also report the fault.
     let idle = IdleStream::open(&admin).await;
@@ -211,7 +215,7 @@ async fn writes_are_repeated_and_checked_as_for_any_noun() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_machine_offers_a_network_and_a_person_approves_it() {
+async fn advertised_subnet_is_approved_by_an_administrator() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -220,7 +224,7 @@ async fn a_machine_offers_a_network_and_a_person_approves_it() {
     let offer = async |prefixes: Value| {
         let identity = (given.certificate.as_str(), &machine.key);
         let body = json!({ "prefixes": prefixes }).to_string();
-        ask_as(&controller, identity, "POST /client/offers HTTP/1.1", &body).await
+        request_as(&controller, identity, "POST /client/offers HTTP/1.1", &body).await
     };
     assert_eq!(offer(json!([LAN])).await, (200, json!({"prefixes": [LAN]})));
     assert_eq!(states(&admin, "").await, json!([["nas", "offered"]]));
@@ -236,6 +240,7 @@ async fn a_machine_offers_a_network_and_a_person_approves_it() {
     };
     approve(false).await.problem(400, "approval_invalid");
     assert_eq!(approve(true).await.expect(200).json()["state"], "offline");
-    let without_certificate = controller.node_door(Method::POST, "/client/offers", "{}").await;
+    let without_certificate =
+        controller.send_to_agent_listener(Method::POST, "/client/offers", "{}").await;
     without_certificate.problem(401, "certificate_missing");
 }

@@ -1,6 +1,6 @@
 //! Tests event sinks: delivery is complete, ordered and at least once, whatever the receiver does.
 
-use crate::archive::{filled, trimmed, trimming};
+use crate::archive::{filled, trimming, write_until_trimmed};
 use crate::common::{Controller, Session, options};
 use cvlan_api::http::exposition::{Snapshot, render};
 use cvlan_api::process::start::Options;
@@ -35,7 +35,7 @@ fn seqs(text: &str) -> Vec<u64> {
 }
 
 /// Returns true if every event appears at least once, and none before its predecessor.
-fn whole(found: &[u64], last: u64) -> bool {
+fn is_complete(found: &[u64], last: u64) -> bool {
     let mut due = 1;
     for seq in found {
         // A read during a file rotation may show a gap, which must close.
@@ -70,7 +70,7 @@ async fn a_file_has_everything_over_restarts_and_rotations() {
         older.chain(std::fs::read_to_string(&path).ok()).collect::<String>()
     };
     let last = controller.seq();
-    until_true("all is in the file", || whole(&seqs(&read()), last)).await;
+    until_true("all is in the file", || is_complete(&seqs(&read()), last)).await;
     assert!(path.with_added_extension("1").exists(), "it was rotated");
     assert!(!read().contains("$argon2"));
     let metrics = metrics(&controller);
@@ -85,26 +85,26 @@ async fn a_file_has_everything_over_restarts_and_rotations() {
     let before = seqs(&read()).len();
     let running = cvlan_api::process::start::start(with(data.path())).await.unwrap();
     let last = running.app().log.head().seq.0;
-    until_true("all is in the file", || whole(&seqs(&read()), last)).await;
+    until_true("all is in the file", || is_complete(&seqs(&read()), last)).await;
     assert!(seqs(&read()).len() <= before + (last as usize - before) + 1, "sent again");
     running.stop().await;
 }
 
-/// Responds to POSTs with each of `answers` in turn, then with 200. Stores the bodies that it
+/// Responds to POSTs with each of `responses` in turn, then with 200. Stores the bodies that it
 /// accepted.
-async fn collector(mut answers: Vec<&'static str>) -> (SocketAddr, Arc<Mutex<String>>) {
+async fn collector(mut responses: Vec<&'static str>) -> (SocketAddr, Arc<Mutex<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (at, got) = (listener.local_addr().unwrap(), Arc::new(Mutex::new(String::new())));
     let kept = got.clone();
-    answers.reverse();
+    responses.reverse();
     tokio::spawn(async move {
         loop {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut bytes = Vec::new();
-            let whole = loop {
-                let mut piece = [0; 65536];
-                let length = stream.read(&mut piece).await.unwrap_or(0);
-                bytes.extend_from_slice(&piece[..length]);
+            let is_complete = loop {
+                let mut chunk = [0; 65536];
+                let length = stream.read(&mut chunk).await.unwrap_or(0);
+                bytes.extend_from_slice(&chunk[..length]);
                 let text = String::from_utf8_lossy(&bytes).into_owned();
                 if let Some((head, body)) = text.split_once("\r\n\r\n") {
                     let length = head.lines().find_map(|l| {
@@ -119,14 +119,14 @@ async fn collector(mut answers: Vec<&'static str>) -> (SocketAddr, Arc<Mutex<Str
                     break None;
                 }
             };
-            let answer = answers.pop().unwrap_or("HTTP/1.1 200 OK");
+            let response = responses.pop().unwrap_or("HTTP/1.1 200 OK");
             // An empty response closes the connection.
-            if answer.starts_with("HTTP/1.1 2") {
-                kept.lock().unwrap().push_str(&whole.unwrap_or_default());
+            if response.starts_with("HTTP/1.1 2") {
+                kept.lock().unwrap().push_str(&is_complete.unwrap_or_default());
             }
             let _ = stream
                 .write_all(
-                    format!("{answer}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n")
+                    format!("{response}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n")
                         .as_bytes(),
                 )
                 .await;
@@ -136,7 +136,7 @@ async fn collector(mut answers: Vec<&'static str>) -> (SocketAddr, Arc<Mutex<Str
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_collector_that_fails_gets_it_again() {
+async fn delivery_to_a_failing_collector_is_retried() {
     let (at, got) = collector(vec![
         "HTTP/1.1 503 Busy",
         "HTTP/1.1 201 Created",
@@ -151,14 +151,14 @@ async fn a_collector_that_fails_gets_it_again() {
     admin.acme().await;
     tokens(&admin, 5).await;
     let last = controller.seq();
-    until_true("all has arrived", || whole(&seqs(&got.lock().unwrap()), last)).await;
+    until_true("all has arrived", || is_complete(&seqs(&got.lock().unwrap()), last)).await;
     until_true("it does not fail any more", || {
-        controller.running.app().copies.sinks[0].why().is_none()
+        controller.running.app().copies.sinks[0].last_error().is_none()
     })
     .await;
     admin.post("/tenants", json!({"slug": "other"})).await.expect(201);
     let last = controller.seq();
-    until_true("what comes later too", || whole(&seqs(&got.lock().unwrap()), last)).await;
+    until_true("what comes later too", || is_complete(&seqs(&got.lock().unwrap()), last)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -172,12 +172,12 @@ async fn a_file_that_logrotate_moves_is_followed() {
     admin.acme().await;
     let (first, read) =
         (controller.seq(), |path: &Path| seqs(&std::fs::read_to_string(path).unwrap_or_default()));
-    until_true("all is in the file", || whole(&read(&path), first)).await;
+    until_true("all is in the file", || is_complete(&read(&path), first)).await;
     std::fs::rename(&path, &moved).unwrap();
     tokens(&admin, 3).await;
     let last = controller.seq();
     until_true("the rest is in one of that name", || {
-        whole(&[read(&moved), read(&path)].concat(), last)
+        is_complete(&[read(&moved), read(&path)].concat(), last)
     })
     .await;
     assert_eq!((read(&moved).last(), read(&path).first()), (Some(&first), Some(&(first + 1))));
@@ -214,7 +214,7 @@ async fn syslog(tls: Option<TlsAcceptor>) -> (SocketAddr, Arc<Mutex<Vec<u8>>>, A
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (at, got, hang_up) =
         (listener.local_addr().unwrap(), Arc::new(Mutex::new(Vec::new())), Arc::new(Notify::new()));
-    let (kept, told) = (got.clone(), hang_up.clone());
+    let (buffer, hang_up_signal) = (got.clone(), hang_up.clone());
     tokio::spawn(async move {
         loop {
             let (stream, _) = listener.accept().await.unwrap();
@@ -225,14 +225,14 @@ async fn syslog(tls: Option<TlsAcceptor>) -> (SocketAddr, Arc<Mutex<Vec<u8>>>, A
                     Err(_) => continue,
                 },
             };
-            let mut piece = [0; 65536];
+            let mut chunk = [0; 65536];
             loop {
                 tokio::select! {
-                    read = stream.read(&mut piece) => match read {
-                        Ok(length @ 1..) => kept.lock().unwrap().extend_from_slice(&piece[..length]),
+                    read = stream.read(&mut chunk) => match read {
+                        Ok(length @ 1..) => buffer.lock().unwrap().extend_from_slice(&chunk[..length]),
                         Ok(0) | Err(_) => break,
                     },
-                    () = told.notified() => break,
+                    () = hang_up_signal.notified() => break,
                 }
             }
         }
@@ -262,15 +262,16 @@ fn received(got: &Mutex<Vec<u8>>) -> Vec<u64> {
 async fn streams(controller: &Controller, got: &Mutex<Vec<u8>>, hang_up: &Notify) {
     // The hang-up comes first: after five quiet seconds the controller would confirm the events.
     let (first, sink) = (controller.seq(), &controller.running.app().copies.sinks[0]);
-    until_true("all came", || whole(&received(got), first)).await;
+    until_true("all came", || is_complete(&received(got), first)).await;
     hang_up.notify_one();
-    until_true("it is known", || sink.why().is_some_and(|why| why.contains("hung up"))).await;
+    until_true("it is known", || sink.last_error().is_some_and(|why| why.contains("hung up")))
+        .await;
     assert_eq!(sink.seq(), 0, "nothing of that connection counts");
     controller.admin().await.acme().await;
     let (last, epoch) = (controller.seq(), controller.running.app().log.head().epoch);
     until_true("all came again over another one", || {
         let seqs = received(got);
-        whole(&seqs, last) && seqs.len() as u64 == first + last
+        is_complete(&seqs, last) && seqs.len() as u64 == first + last
     })
     .await;
     for message in messages(&got.lock().unwrap()) {
@@ -279,7 +280,7 @@ async fn streams(controller: &Controller, got: &Mutex<Vec<u8>>, hang_up: &Notify
         assert!(message.starts_with("<110>1 20") && message.contains(&log), "{message}");
     }
     until_true("all is confirmed", || sink.seq() >= last).await;
-    assert_eq!(sink.why(), None);
+    assert_eq!(sink.last_error(), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -342,14 +343,14 @@ async fn syslog_over_tls_needs_certificates_on_both_sides() {
             ..options(data)
         }
     };
-    for (ca, shown, said) in [
+    for (ca, shown, output) in [
         (&stranger, Some(&sender), "certificate"),
         (&collector, None, "--sink-cert"),
         (&collector, Some(&stranger), "alert"),
     ] {
         let controller = Controller::with(with(ca, shown)).await;
         let sink = &controller.running.app().copies.sinks[0];
-        until_true(said, || sink.why().is_some_and(|why| why.contains(said))).await;
+        until_true(output, || sink.last_error().is_some_and(|why| why.contains(output))).await;
         assert!(got.lock().unwrap().is_empty(), "nothing is told to a stranger");
         assert_eq!(sink.seq(), 0, "what was sent before the refusal does not count");
         controller.running.stop().await;
@@ -359,11 +360,11 @@ async fn syslog_over_tls_needs_certificates_on_both_sides() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_gone_before_a_sink_had_it_is_counted() {
+async fn events_trimmed_before_delivery_are_counted() {
     let (data, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let controller = Controller::with(|_| trimming(data.path(), None)).await;
     let admin = filled(&controller).await;
-    trimmed(&admin, 50).await;
+    write_until_trimmed(&admin, 50).await;
     controller.running.stop().await;
 
     let path = dir.path().join("events.ndjson");
@@ -380,6 +381,6 @@ async fn what_is_gone_before_a_sink_had_it_is_counted() {
         path.display(),
         first - 1
     );
-    assert!(render(&Snapshot::of(app)).contains(&line), "{line}");
+    assert!(render(&Snapshot::capture(app)).contains(&line), "{line}");
     running.stop().await;
 }

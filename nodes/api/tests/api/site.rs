@@ -23,7 +23,7 @@ pub async fn gateway(admin: &Session<'_>, vrouter: &str, cvlan: &str) -> (VRoute
     let controller = admin.controller;
     let edge = admin.vrouter(vrouter).await;
     let about = r#"{"version": "1", "connectsSites": true}"#;
-    assert_eq!(edge.ask(controller, "POST /vrouter/about HTTP/1.1", about).await.0, 200);
+    assert_eq!(edge.request(controller, "POST /vrouter/about HTTP/1.1", about).await.0, 200);
     let made = admin.post("/tenants/acme/cvlans", json!({ "name": cvlan })).await.expect(201);
     let id = made.json()["id"].as_str().unwrap().to_owned();
     let path = format!("/tenants/acme/cvlans/{cvlan}/gateway");
@@ -34,7 +34,7 @@ pub async fn gateway(admin: &Session<'_>, vrouter: &str, cvlan: &str) -> (VRoute
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_vrouter_is_told_the_secret_and_tells_what_is_connected() {
+async fn vrouter_receives_the_secret_and_reports_connected_sites() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -49,21 +49,21 @@ async fn a_vrouter_is_told_the_secret_and_tells_what_is_connected() {
     }
 
     let list = async || {
-        let (status, list) = edge.ask(&controller, "GET /vrouter/gateways HTTP/1.1", "").await;
+        let (status, list) = edge.request(&controller, "GET /vrouter/gateways HTTP/1.1", "").await;
         assert_eq!(status, 200, "{list}");
         list
     };
-    let told = list().await["items"][0]["sites"][0].clone();
+    let received = list().await["items"][0]["sites"][0].clone();
     assert_eq!(
-        (&told["secret"], &told["remote"], &told["network"]),
+        (&received["secret"], &received["remote"], &received["network"]),
         (&json!("0123456789abcdef"), &json!("203.0.113.9"), &json!("10.77.0.0/24"))
     );
     let metric = r#"cvlan_site_connected{tenant="acme",cvlan="office",site="berlin"} 0"#;
     assert!(controller.metrics().contains(metric), "{}", controller.metrics());
     let head = format!("POST /vrouter/gateways/{cvlan}/sites HTTP/1.1");
-    let said = json!({"siteIds": [site["id"]]});
-    assert_eq!(edge.ask(&controller, &head, &said.to_string()).await, (200, said));
-    let again = edge.ask(&controller, &head, "{}").await;
+    let report = json!({"siteIds": [site["id"]]});
+    assert_eq!(edge.request(&controller, &head, &report.to_string()).await, (200, report));
+    let again = edge.request(&controller, &head, "{}").await;
     assert_eq!(again, (200, json!({"siteIds": [site["id"]]})), "it has just connected");
 
     // No response contains the secret. Other tenants do not see the site.
@@ -98,7 +98,7 @@ async fn a_site_that_cannot_work_is_refused() {
     let request = || admin.request(reqwest::Method::POST, SITES).header("idempotency-key", "k1");
     let first = send(request().json(&berlin("office"))).await.expect(201).json();
     assert_eq!(send(request().json(&berlin("office"))).await.expect(201).json(), first);
-    edge.ask(&controller, "POST /vrouter/about HTTP/1.1", r#"{"version": "1"}"#).await;
+    edge.request(&controller, "POST /vrouter/about HTTP/1.1", r#"{"version": "1"}"#).await;
     let mut other = with("name", "paris");
     other["remote"] = "203.0.113.8".into();
     admin.post(SITES, other).await.problem(409, "vrouter_without_vpp");

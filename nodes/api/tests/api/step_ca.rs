@@ -84,7 +84,7 @@ async fn a_provisioner_that_may_sign_for_ssh_is_a_warning() {
         // These fill the first page of step-ca's list.
         let others = (0..100).map(|n| json!({"type": "ACME", "name": format!("other{n}")}));
         ca.stop();
-        ca.provisioners_set(others.chain([ours]).collect());
+        ca.set_provisioners(others.chain([ours]).collect());
         ca.start().await;
         controller = controller.restart_with(with).await;
         let admin = controller.admin().await;
@@ -99,7 +99,7 @@ async fn a_provisioner_that_may_sign_for_ssh_is_a_warning() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn machines_and_gateways_have_certificates_of_step_ca() {
+async fn step_ca_issues_machine_and_gateway_certificates() {
     let dir = tempfile::tempdir().unwrap();
     let Some(mut ca) = StepCa::new(dir.path(), json!([])) else { return };
     let settings = settings(&ca);
@@ -114,7 +114,7 @@ async fn machines_and_gateways_have_certificates_of_step_ca() {
     let of_old = old.register(&controller, &tokens).await;
     let early = admin.vrouter("early").await;
     assert_eq!(issued(&of_old.certificate).0, "CVLAN CA");
-    ca.provisioners_set(provisioners(controller.running.ca_pem()));
+    ca.set_provisioners(provisioners(controller.running.ca_pem()));
     drop(admin);
 
     // While step-ca is down, existing machines keep working, new ones must wait, and the operator
@@ -126,15 +126,17 @@ async fn machines_and_gateways_have_certificates_of_step_ca() {
     let refused = controller.register(&body).await;
     assert!(refused.header("retry-after").parse::<u32>().unwrap() > 0);
     refused.problem(503, "step_ca_fails");
-    let said = warnings(&controller).await;
-    assert!(said.len() == 1 && said[0].contains("check --step-ca"), "{said:?}");
+    let reported = warnings(&controller).await;
+    assert!(reported.len() == 1 && reported[0].contains("check --step-ca"), "{reported:?}");
 
     // The same request again.
     ca.start().await;
-    let answer = controller.register(&body).await.expect(200).json();
-    let text = |answer: &Value, key: &str| answer[key].as_str().unwrap().to_owned();
-    let (of_new, chain): (String, Vec<String>) =
-        (text(&answer, "certificate"), serde_json::from_value(answer["caChain"].clone()).unwrap());
+    let response = controller.register(&body).await.expect(200).json();
+    let text = |response: &Value, key: &str| response[key].as_str().unwrap().to_owned();
+    let (of_new, chain): (String, Vec<String>) = (
+        text(&response, "certificate"),
+        serde_json::from_value(response["caChain"].clone()).unwrap(),
+    );
     let (issuer, hours) = issued(&of_new);
     assert_eq!(issuer, OUTSIDE, "{}", ca.log());
     assert!((2100..=2160).contains(&hours), "as long as the voter's certificate: {hours}");
@@ -154,7 +156,7 @@ async fn machines_and_gateways_have_certificates_of_step_ca() {
 
     // A certificate that names a machine proves nothing without that machine's key.
     let stranger = Machine::new("stranger");
-    let forged = ca.sign(&format!("node:{}", text(&answer, "nodeId")), &stranger.key);
+    let forged = ca.sign(&format!("node:{}", text(&response, "nodeId")), &stranger.key);
     let tls = tls_connect(&controller, Some((&forged, &stranger.key))).await;
     assert!(tls.is_ok(), "TLS alone cannot tell");
     let refused = stranger.sync(&controller, &forged).await.err().unwrap();
@@ -169,8 +171,8 @@ async fn machines_and_gateways_have_certificates_of_step_ca() {
         let ask = http_client(&ca.root_pem).request(Method::POST, format!("{}/1.0/sign", ca.url()));
         let count = || ca.log().matches("only voters of CVLAN may ask").count();
         let before = count();
-        let answer = ask.json(&json!({"csr": csr.pem, "ott": ott})).send().await.unwrap();
-        assert!(!answer.status().is_success());
+        let response = ask.json(&json!({"csr": csr.pem, "ott": ott})).send().await.unwrap();
+        assert!(!response.status().is_success());
         let is_logged = async || if count() > before { Ok(()) } else { Err(ca.log()) };
         until("the template refuses", is_logged).await;
     };

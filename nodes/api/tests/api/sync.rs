@@ -7,7 +7,7 @@ use cvlan_api::http::agent::poll::WAIT_MAX_S;
 use cvlan_api::security::ca::Csr;
 use cvlan_core::id::{NodeId, TenantId};
 use cvlan_proto::v1::{self, sync_frame::Frame};
-use cvlan_testkit::{AgentListener, PATIENCE, until, until_true};
+use cvlan_testkit::{AgentListener, TEST_TIMEOUT, until, until_true};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -47,7 +47,7 @@ async fn a_machine_follows_its_network() {
     // A machine's endpoints become a separate event, and a delta for its peers.
     let mut other = b.sync(&controller, &second.certificate).await.unwrap();
     other.hello(&second.checkpoint).await;
-    other.say(Frame::Endpoints(v1::Endpoints { endpoints: vec!["198.51.100.7:1".into()] })).await;
+    other.send(Frame::Endpoints(v1::Endpoints { endpoints: vec!["198.51.100.7:1".into()] })).await;
     let delta = stream.delta().await;
     assert_eq!(delta.upserts[0].endpoints, ["198.51.100.7:1"]);
     let events =
@@ -86,7 +86,7 @@ async fn a_machine_follows_its_network() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stream_goes_on_by_delta_after_a_restart() {
+async fn stream_resumes_with_a_delta_after_a_restart() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -127,7 +127,7 @@ async fn a_stream_goes_on_by_delta_after_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_registration_that_was_cut_off_is_repeated() {
+async fn interrupted_registration_can_be_retried() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -144,7 +144,7 @@ async fn a_registration_that_was_cut_off_is_repeated() {
     tokio::io::AsyncWriteExt::write_all(&mut io, (head + &body).as_bytes()).await.unwrap();
     tokio::io::AsyncWriteExt::flush(&mut io).await.unwrap();
     until_true("the node is in the log", || {
-        controller.running.app().log.head().machine.node_count() == 1
+        controller.running.app().log.head().state.node_count() == 1
     })
     .await;
     drop(io);
@@ -158,9 +158,9 @@ async fn a_registration_that_was_cut_off_is_repeated() {
     assert_eq!(again.node_id, third.node_id, "with any nonce");
     assert_eq!(controller.seq(), seq, "nothing new in the log");
     let head = controller.running.app().log.head();
-    let home = head.machine.tenant_find("acme").unwrap();
+    let tenant = head.state.tenant_find("acme").unwrap();
     assert_eq!(
-        (home.nodes.len(), home.tokens.values().map(|t| t.uses).sum::<u32>()),
+        (tenant.nodes.len(), tenant.tokens.values().map(|t| t.uses).sum::<u32>()),
         (1, 1),
         "not counted again"
     );
@@ -168,7 +168,7 @@ async fn a_registration_that_was_cut_off_is_repeated() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_certificate_is_renewed_for_the_key_that_it_was_for() {
+async fn certificate_is_renewed_for_the_same_key() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -177,12 +177,12 @@ async fn a_certificate_is_renewed_for_the_key_that_it_was_for() {
     let (first, other) =
         (a.register(&controller, &token).await, b.register(&controller, &token).await);
     let renew = async |body: Value| {
-        controller.node_door(Method::POST, "/client/renew", body.to_string()).await
+        controller.send_to_agent_listener(Method::POST, "/client/renew", body.to_string()).await
     };
 
     // Issues a one-year certificate dated this many days ago.
     let of_before = |days: u64| {
-        let secrets = controller.running.app().security.cluster_keys.need().unwrap();
+        let secrets = controller.running.app().security.cluster_keys.require().unwrap();
         let csr = Csr::read(a.renewal("")["csr"].as_str().unwrap()).unwrap();
         let made_ms = now_ms() - days * 24 * 3_600_000;
         secrets.signer.node(first.node_id.parse().unwrap(), &csr, &[0; 32], made_ms, 0).unwrap()
@@ -224,7 +224,7 @@ async fn a_certificate_is_renewed_for_the_key_that_it_was_for() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn presence_is_in_the_log_and_is_no_configuration() {
+async fn presence_is_logged_but_is_not_configuration() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -290,7 +290,7 @@ async fn presence_is_in_the_log_and_is_no_configuration() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_says_where_it_is_at_most_every_ten_seconds_however_often_it_connects() {
+async fn endpoint_updates_are_limited_to_one_per_ten_seconds() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -299,23 +299,25 @@ async fn a_node_says_where_it_is_at_most_every_ten_seconds_however_often_it_conn
     let given = a.register(&controller, &token).await;
     let endpoints = || {
         let head = controller.running.app().log.head();
-        head.machine.node_find(NodeId::of(&given.node_id)).unwrap().1.endpoints.to_vec()
+        head.state.node_find(NodeId::of(&given.node_id)).unwrap().1.endpoints.to_vec()
     };
-    let say = async |endpoint: &str| {
+    let report_endpoint = async |endpoint: &str| {
         let mut stream = a.sync(&controller, &given.certificate).await.unwrap();
         let (checkpoint, endpoints) = (given.checkpoint.clone(), vec![endpoint.to_owned()]);
-        stream.say(Frame::Hello(v1::Hello { checkpoint, endpoints, ..v1::Hello::default() })).await;
+        stream
+            .send(Frame::Hello(v1::Hello { checkpoint, endpoints, ..v1::Hello::default() }))
+            .await;
         stream
     };
-    let first = say("198.51.100.1:1").await;
+    let first = report_endpoint("198.51.100.1:1").await;
     until_true("the first is taken", || endpoints() == ["198.51.100.1:1"]).await;
     let taken = controller.changes().await;
     drop(first);
     // Two more streams in a row: the latest endpoints win once the interval has passed.
     for endpoint in ["198.51.100.2:1", "198.51.100.3:1"] {
-        drop(say(endpoint).await);
+        drop(report_endpoint(endpoint).await);
     }
-    let _last = say("198.51.100.4:1").await;
+    let _last = report_endpoint("198.51.100.4:1").await;
     until_true("newer endpoints are taken", || endpoints() != ["198.51.100.1:1"]).await;
     assert_eq!(
         (endpoints(), controller.changes().await),
@@ -328,7 +330,7 @@ fn seq_of(checkpoint: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_machine_says_how_it_is_and_asks_which_peers_are_online() {
+async fn machine_reports_its_status_and_queries_online_peers() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -354,7 +356,7 @@ async fn a_machine_says_how_it_is_and_asks_which_peers_are_online() {
         agent_version: "7".into(),
         ..v1::Hello::default()
     };
-    stream.say(Frame::Hello(hello)).await;
+    stream.send(Frame::Hello(hello)).await;
     let health = v1::Health {
         direct: 1,
         unreached: vec!["c\u{202e}".into(); 99],
@@ -363,7 +365,7 @@ async fn a_machine_says_how_it_is_and_asks_which_peers_are_online() {
     };
     let checkpoint = given[0].checkpoint.clone();
     let beat = v1::Heartbeat { checkpoint, health: Some(health), ..v1::Heartbeat::default() };
-    stream.say(Frame::Heartbeat(beat)).await;
+    stream.send(Frame::Heartbeat(beat)).await;
     let shown = until("the node shows its report", async || {
         let shown = node().await;
         let is_shown =
@@ -389,9 +391,9 @@ async fn a_machine_says_how_it_is_and_asks_which_peers_are_online() {
     );
     let expected = json!({"nodeIds": [given[1].node_id], "faults": []});
     until("b is reported as online", async || {
-        let (status, answer) = request(&controller, a, &given[0].certificate, &ask).await;
-        assert_eq!(status, 200, "{answer}");
-        if answer == expected { Ok(()) } else { Err(answer.to_string()) }
+        let (status, response) = request(&controller, a, &given[0].certificate, &ask).await;
+        assert_eq!(status, 200, "{response}");
+        if response == expected { Ok(()) } else { Err(response.to_string()) }
     })
     .await;
 }
@@ -422,7 +424,7 @@ async fn request(
     let mut tls = tls_connect(controller, Some((certificate, &machine.key))).await.unwrap();
     tls.write_all(ask.as_bytes()).await.unwrap();
     let mut text = String::new();
-    let read = tokio::time::timeout(PATIENCE, tls.read_to_string(&mut text));
+    let read = tokio::time::timeout(TEST_TIMEOUT, tls.read_to_string(&mut text));
     // The server may close without a TLS close_notify.
     let _ = read.await.expect("a response");
     let (head, body) = text.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no answer: {text:?}"));
@@ -433,7 +435,7 @@ async fn request(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_poll_gives_what_the_stream_gives() {
+async fn poll_returns_the_same_data_as_the_stream() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -482,12 +484,12 @@ async fn a_poll_gives_what_the_stream_gives() {
     };
     let ((status, delta), second) = tokio::join!(ask(&now, WAIT_MAX_S), register);
     assert_eq!((status, &delta["delta"]["upserts"][0]["name"]), (200, &json!("b")));
-    let said = json!({"checkpoint": now, "endpoints": ["198.51.100.9:1"], "wait": 0});
-    let (status, _) = poll(&controller, &a, &first.certificate, &said).await;
+    let report = json!({"checkpoint": now, "endpoints": ["198.51.100.9:1"], "wait": 0});
+    let (status, _) = poll(&controller, &a, &first.certificate, &report).await;
     assert_eq!(status, 200);
     let endpoints = || {
         let head = controller.running.app().log.head();
-        head.machine.node_find(NodeId::of(&first.node_id)).unwrap().1.endpoints.to_vec()
+        head.state.node_find(NodeId::of(&first.node_id)).unwrap().1.endpoints.to_vec()
     };
     until_true("its endpoints are known", || endpoints() == ["198.51.100.9:1"]).await;
     let by_stream = {
@@ -519,11 +521,11 @@ async fn a_poll_gives_what_the_stream_gives() {
     let (status, refused) = poll(&controller, &a, &first.certificate, &json!({"waits": 1})).await;
     assert_eq!((status, &refused["code"]), (400, &json!("body_invalid")));
     controller
-        .node_door(reqwest::Method::POST, "/client/poll", "{}")
+        .send_to_agent_listener(reqwest::Method::POST, "/client/poll", "{}")
         .await
         .problem(401, "certificate_missing");
     controller
-        .node_door(reqwest::Method::GET, "/client/poll", "")
+        .send_to_agent_listener(reqwest::Method::GET, "/client/poll", "")
         .await
         .problem(405, "method_not_allowed");
 
@@ -543,7 +545,7 @@ async fn a_poll_gives_what_the_stream_gives() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_poll_that_waits_is_sent_elsewhere_from_a_controller_that_is_cut_off_or_stops() {
+async fn long_poll_is_redirected_by_an_isolated_or_stopping_controller() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -551,21 +553,21 @@ async fn a_poll_that_waits_is_sent_elsewhere_from_a_controller_that_is_cut_off_o
     let a = Machine::new("a");
     let given = a.register(&controller, &token).await;
     let app = controller.running.app();
-    let cut_off = || app.lifecycle.cut_offs.send_modify(|times| *times += 1);
+    let cut_off = || app.lifecycle.redirects.send_modify(|times| *times += 1);
     let stops = || {
         app.lifecycle.draining.send_replace(true);
     };
     let happens: [(&str, &dyn Fn()); 2] = [("cut off", &cut_off), ("stops", &stops)];
     for (what, happen) in happens {
-        until_true("nobody waits", || app.lifecycle.cut_offs.receiver_count() == 0).await;
+        until_true("nobody waits", || app.lifecycle.redirects.receiver_count() == 0).await;
         let happens = async {
-            until_true("a waits", || app.lifecycle.cut_offs.receiver_count() == 1).await;
+            until_true("a waits", || app.lifecycle.redirects.receiver_count() == 1).await;
             happen();
         };
         let body = json!({"checkpoint": given.checkpoint, "wait": WAIT_MAX_S});
-        let ((status, answer), ()) =
+        let ((status, response), ()) =
             tokio::join!(poll(&controller, &a, &given.certificate, &body), happens);
-        assert_eq!((status, &answer["checkpoint"]), (200, &json!(given.checkpoint)), "{what}");
-        assert_eq!(answer["redirect"]["urls"], json!(["https://127.0.0.1:8444"]), "{what}");
+        assert_eq!((status, &response["checkpoint"]), (200, &json!(given.checkpoint)), "{what}");
+        assert_eq!(response["redirect"]["urls"], json!(["https://127.0.0.1:8444"]), "{what}");
     }
 }

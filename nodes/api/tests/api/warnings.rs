@@ -35,7 +35,7 @@ fn left_ms(time: &Value) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_log_that_is_ahead_of_the_clock_says_so_and_is_repaired() {
+async fn log_ahead_of_the_clock_is_reported_and_repaired() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -46,8 +46,11 @@ async fn a_log_that_is_ahead_of_the_clock_says_so_and_is_repaired() {
 
     let controller = controller.restart_later(YEAR_MS).await;
     let admin = controller.admin().await;
-    let said = warnings(&admin).await;
-    assert!(said.len() == 1 && said[0].contains("cvlanctl log repair-time"), "{said:?}");
+    let reported = warnings(&admin).await;
+    assert!(
+        reported.len() == 1 && reported[0].contains("cvlanctl log repair-time"),
+        "{reported:?}"
+    );
     let ahead = |controller: &Controller| {
         let metrics = controller.metrics();
         let line = metrics.lines().find_map(|line| line.strip_prefix("cvlan_log_ahead_seconds "));
@@ -75,9 +78,9 @@ async fn a_log_that_is_ahead_of_the_clock_says_so_and_is_repaired() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_certificate_for_browsers_that_ends_is_told_of() {
-    let folder = tempfile::tempdir().unwrap();
-    let (certificate, key) = (folder.path().join("page.pem"), folder.path().join("page.key"));
+async fn expiring_browser_certificate_raises_a_warning() {
+    let dir = tempfile::tempdir().unwrap();
+    let (certificate, key) = (dir.path().join("page.pem"), dir.path().join("page.key"));
     let pair = KeyPair::generate().unwrap();
     let mut params = CertificateParams::new(vec!["c.example".to_owned()]).unwrap();
     (params.not_before, params.not_after) = (date_time_ymd(2020, 1, 1), date_time_ymd(2020, 4, 1));
@@ -87,10 +90,10 @@ async fn a_certificate_for_browsers_that_ends_is_told_of() {
     let with = |dir: &std::path::Path| Options { certificate: Some(files.clone()), ..options(dir) };
     let controller = Controller::with(with).await;
     let admin = controller.admin().await;
-    let said = warnings(&admin).await;
+    let reported = warnings(&admin).await;
     assert!(
-        said.len() == 1 && said[0].contains("for browsers has ended on 2020-04-01"),
-        "{said:?}"
+        reported.len() == 1 && reported[0].contains("for browsers has ended on 2020-04-01"),
+        "{reported:?}"
     );
     let metrics = controller.metrics();
     for line in [
@@ -107,8 +110,8 @@ async fn a_certificate_for_browsers_that_ends_is_told_of() {
 async fn a_disk_and_a_backup_that_fails_are_in_the_metrics() {
     let file = tempfile::NamedTempFile::new().unwrap();
     // A directory cannot be created inside a file.
-    let folder = file.path().join("backups");
-    let backup = Schedule { folder, every: std::time::Duration::from_secs(3600), keep: 2 };
+    let dir = file.path().join("backups");
+    let backup = Schedule { dir, interval: std::time::Duration::from_secs(3600), retain: 2 };
     let with = |dir: &std::path::Path| Options { backup: Some(backup.clone()), ..options(dir) };
     let controller = Controller::with(with).await;
     let has = |line: &str| controller.metrics().contains(line);
@@ -120,9 +123,9 @@ async fn a_disk_and_a_backup_that_fails_are_in_the_metrics() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_age_of_a_backup_survives_a_restart() {
     const HOUR_S: u64 = 3600;
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let every = std::time::Duration::from_secs(24 * HOUR_S);
-    let backup = Schedule { folder: folder.path().to_owned(), every, keep: 2 };
+    let backup = Schedule { dir: dir.path().to_owned(), interval: every, retain: 2 };
     let with = |dir: &std::path::Path| Options { backup: Some(backup.clone()), ..options(dir) };
     let gauge = |controller: &Controller, name: &str| {
         let metrics = controller.metrics();
@@ -137,7 +140,7 @@ async fn the_age_of_a_backup_survives_a_restart() {
     };
     assert_eq!(age_h(&controller), Some(0));
 
-    let file = std::fs::read_dir(folder.path()).unwrap().next().unwrap().unwrap().path();
+    let file = std::fs::read_dir(dir.path()).unwrap().next().unwrap().unwrap().path();
     let earlier = std::time::SystemTime::now() - every / 2;
     std::fs::File::open(file).unwrap().set_modified(earlier).unwrap();
     let controller = controller.restart_with(with).await;

@@ -2,11 +2,11 @@
 //! challenges.
 
 use crate::common::Cluster;
-use cvlan_testkit::{StepCa, page_certificate, until};
+use cvlan_testkit::{StepCa, until, web_certificate};
 use serde_json::json;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_controller_answers_the_acme_server_for_all() {
+async fn one_controller_serves_acme_challenges_for_all() {
     let dir = tempfile::tempdir().unwrap();
     let Some(mut ca) = StepCa::new(dir.path(), json!([{"type": "ACME", "name": "acme"}])) else {
         return;
@@ -26,8 +26,8 @@ async fn one_controller_answers_the_acme_server_for_all() {
     let cluster = Cluster::three_with(&flags).await;
     let mut seen = Vec::new();
     for member in &cluster.members {
-        let look = async || page_certificate(member.ports[0], &ca.root_pem).await;
-        seen.push(until("browsers trust the page", look).await);
+        let check = async || web_certificate(member.ports[0], &ca.root_pem).await;
+        seen.push(until("browsers trust the page", check).await);
     }
     seen.dedup();
     assert_eq!(seen.len(), 1, "one order serves all voters");

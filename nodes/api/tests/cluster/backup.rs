@@ -1,7 +1,7 @@
 //! Tests disaster recovery: one member is restored from a backup and a copy of its keys, and
 //! machines reconnect to it.
 
-use crate::common::{Cluster, Member, free_ports, keys_copy, roles, voters};
+use crate::common::{Cluster, Member, copy_keys, free_ports, roles, voters};
 use crate::life::node;
 use crate::presence::agents;
 use cvlan_api::cluster::backup_file::check;
@@ -13,13 +13,13 @@ use std::process::Command;
 /// Downloads a backup from a running member.
 pub async fn backup(cluster: &Cluster, at: usize, file: &Path) {
     let url = format!("https://127.0.0.1:{}/api/v1/cluster/backup", cluster.members[at].ports[0]);
-    let answer = cluster.http.get(url).bearer_auth(&cluster.token).send().await.unwrap();
-    assert_eq!(answer.status(), 200);
-    std::fs::write(file, answer.bytes().await.unwrap()).unwrap();
+    let response = cluster.http.get(url).bearer_auth(&cluster.token).send().await.unwrap();
+    assert_eq!(response.status(), 200);
+    std::fs::write(file, response.bytes().await.unwrap()).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lost_cluster_comes_back_and_machines_find_it() {
+async fn lost_cluster_is_restored_and_machines_reconnect() {
     let mut cluster = Cluster::three().await;
     let [agent] = agents(&mut cluster, ["laptop"]).await;
     drop(agent.connect(&cluster, 0).await);
@@ -29,9 +29,9 @@ async fn a_lost_cluster_comes_back_and_machines_find_it() {
     // Its digest includes the membership.
     cluster.post(0, "/log/checkpoint", json!({})).await.expect(200);
     cluster.get(1, "/tenants/acme/nodes/n9").await.expect(200);
-    let (file, safe) = (cluster.folder("cvlan.cvbackup"), cluster.folder("safe"));
+    let (file, safe) = (cluster.dir("cvlan.cvbackup"), cluster.dir("safe"));
     backup(&cluster, 1, &file).await;
-    keys_copy(&cluster.members[2].dir, &safe);
+    copy_keys(&cluster.members[2].dir, &safe);
     let lost = cluster.post(0, "/tenants/acme/nodes", node(99)).await.expect(201);
     let token = json!({"cvlan": "prod", "expiresInSeconds": "3600", "maxUses": 1});
     let token = cluster.post(0, "/tenants/acme/tokens", token).await.expect(201).body;
@@ -45,7 +45,7 @@ async fn a_lost_cluster_comes_back_and_machines_find_it() {
         std::fs::remove_dir_all(&member.dir).unwrap();
     }
 
-    let (back, made) = (cluster.folder("back"), cluster.folder("made"));
+    let (back, made) = (cluster.dir("back"), cluster.dir("made"));
     let mut command = Command::new(env!("CARGO_BIN_EXE_cvlan-api"));
     let args = [("--from", &file), ("--keys", &safe), ("--data-dir", &back)];
     let done = command
@@ -57,8 +57,8 @@ async fn a_lost_cluster_comes_back_and_machines_find_it() {
     assert!(done.status.success(), "{text}{}", String::from_utf8_lossy(&done.stderr));
     assert!(text.contains("alone, in epoch"), "{text}");
     // From now on it takes its own backups.
-    let folder = made.display().to_string();
-    let flags = ["--backup-dir", &folder, "--backup-every", "1", "--backup-keep", "2"];
+    let dir = made.display().to_string();
+    let flags = ["--backup-dir", &dir, "--backup-every", "1", "--backup-keep", "2"];
     cluster.members[2] = Member::start_with(back, free_ports(), None, &flags);
     cluster.seen.clear();
     let alone =
@@ -92,7 +92,7 @@ async fn a_lost_cluster_comes_back_and_machines_find_it() {
 
     for name in ["m4", "m5"] {
         let token = cluster.admit(2, name).await;
-        let member = Member::start(cluster.folder(name), free_ports(), Some(&token));
+        let member = Member::start(cluster.dir(name), free_ports(), Some(&token));
         cluster.members.push(member);
     }
     cluster.until_at(2..3, "three vote", |c| voters(c) == 3).await;

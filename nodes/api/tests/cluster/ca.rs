@@ -9,14 +9,14 @@ use serde_json::{Value, json};
 impl Cluster {
     /// Waits until the member at `at` reports that exactly these still depend on the previous CA.
     async fn until_waiting(&self, at: usize, wanted: &[&str]) -> Value {
-        let look = async || {
-            let answer = self.ask(at, Method::GET, "/cluster/ca", None).await;
-            let body = answer.map_err(|e| e.to_string())?.body;
+        let check = async || {
+            let response = self.send_request(at, Method::GET, "/cluster/ca", None).await;
+            let body = response.map_err(|e| e.to_string())?.body;
             let names = body["waiting"].as_array().into_iter().flatten();
             let names: Vec<_> = names.filter_map(|item| item["name"].as_str()).collect();
             if names == wanted { Ok(body.clone()) } else { Err(body.to_string()) }
         };
-        until(&format!("{wanted:?} need the former one"), look).await
+        until(&format!("{wanted:?} need the former one"), check).await
     }
 }
 
@@ -35,7 +35,7 @@ async fn a_controller_that_was_down_follows_the_new_authority() {
     cluster.until_waiting(1, &["m3", "web"]).await;
     cluster.post(1, "/cluster/ca/retire", json!({})).await.problem(409, "ca_needed");
     cluster.members[0].kill();
-    cluster.members[2].again();
+    cluster.members[2].start_again();
     let status = cluster.until_waiting(2, &["web"]).await;
     // From here on, clients trust the new CA.
     cluster.http = http_client(&cluster.members[2].ca_pem());
@@ -54,7 +54,7 @@ async fn a_controller_that_was_down_follows_the_new_authority() {
             }
         }
     }
-    cluster.members[0].again();
+    cluster.members[0].start_again();
     cluster.until_waiting(0, &[]).await;
 }
 
@@ -70,7 +70,7 @@ async fn controllers_join_and_restart_after_the_authority_is_replaced() {
     cluster.http = http_client(&cluster.members[2].ca_pem());
 
     // A controller joins with a token that pins the previous CA.
-    let m4 = Member::start(cluster.folder("m4"), free_ports(), Some(&early));
+    let m4 = Member::start(cluster.dir("m4"), free_ports(), Some(&early));
     cluster.members.push(m4);
     cluster.until_waiting(3, &[]).await;
     cluster.post(3, "/cluster/ca/retire", json!({})).await.expect(204);
@@ -78,16 +78,16 @@ async fn controllers_join_and_restart_after_the_authority_is_replaced() {
     // Afterwards they restart one at a time and reconnect.
     for at in 0..4 {
         cluster.members[at].kill();
-        cluster.members[at].again();
+        cluster.members[at].start_again();
         let all_there = |c: &Value| {
-            let heard = c["items"].as_array().into_iter().flatten();
+            let members = c["items"].as_array().into_iter().flatten();
             let near = |m: &Value| m["heardMs"].as_str().and_then(|ms| ms.parse().ok());
-            voters(c) == 3 && heard.clone().all(|m| near(m).is_some_and(|ms: u64| ms < 3_000))
+            voters(c) == 3 && members.clone().all(|m| near(m).is_some_and(|ms: u64| ms < 3_000))
         };
         cluster.until_at(at..at + 1, "it hears all others", all_there).await;
     }
     let late = cluster.admit(0, "m5").await;
-    let m5 = Member::start(cluster.folder("m5"), free_ports(), Some(&late));
+    let m5 = Member::start(cluster.dir("m5"), free_ports(), Some(&late));
     cluster.members.push(m5);
     cluster.until("five vote", |c| voters(c) == 5).await;
 }

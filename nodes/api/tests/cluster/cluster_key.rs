@@ -11,8 +11,8 @@ impl Cluster {
     /// Logs in again, because the previous session has ended.
     async fn log_in_again(&mut self, at: usize, password: &str) {
         let body = json!({"name": "admin", "password": password});
-        let answer = self.login(at, &body).await.expect(200).body;
-        self.token = answer["accessToken"].as_str().unwrap().to_owned();
+        let response = self.login(at, &body).await.expect(200).body;
+        self.token = response["accessToken"].as_str().unwrap().to_owned();
     }
 
     /// The names of the cluster keys in this member's directory, with the active key first.
@@ -45,19 +45,19 @@ async fn all_voters_seal_with_a_new_cluster_key() {
     }
     assert_eq!(cluster.key_names(1).len(), 2, "all attempts are with one key");
     cluster.get(1, "/tenants/acme").await.expect(200);
-    cluster.members[2].again();
+    cluster.members[2].start_again();
     cluster.until("all vote", |c| crate::common::voters(c) == 3).await;
 
     let mut may_be_done = false;
     let replaced = async || {
-        let answer = cluster.ask(1, Method::POST, "/cluster/key", None).await;
-        let answer = answer.map_err(|e| e.to_string())?;
+        let response = cluster.send_request(1, Method::POST, "/cluster/key", None).await;
+        let response = response.map_err(|e| e.to_string())?;
         // The new key ends this session, so a repeated request cannot get the lost response.
-        if answer.status == 204 || (answer.status == 401 && may_be_done) {
+        if response.status == 204 || (response.status == 401 && may_be_done) {
             return Ok(());
         }
-        may_be_done |= is_transient(answer.status, &answer.body);
-        Err(answer.body.to_string())
+        may_be_done |= is_transient(response.status, &response.body);
+        Err(response.body.to_string())
     };
     until("the cluster key is replaced", replaced).await;
     assert_eq!(cluster.get(1, "/tenants/acme").await.status, 401, "all sessions have ended");
@@ -73,7 +73,7 @@ async fn all_voters_seal_with_a_new_cluster_key() {
     // tokens.
     for at in 0..3 {
         cluster.members[at].kill();
-        cluster.members[at].again();
+        cluster.members[at].start_again();
         cluster.log_in_again(at, &password).await;
         let made = cluster.post(at, "/tenants/acme/tokens", wanted.clone()).await.expect(201).body;
         for (name, token) in [("early", &*early), ("late", made["secret"].as_str().unwrap())] {

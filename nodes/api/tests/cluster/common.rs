@@ -23,7 +23,7 @@ pub struct Cluster {
 
 /// A fully read response.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct Response {
     pub status: u16,
     pub checkpoint: String,
     pub location: String,
@@ -35,7 +35,7 @@ pub struct Answer {
 }
 
 /// Sends a request exactly once, for tests that expect the cluster to be unavailable.
-pub async fn send_once(request: RequestBuilder) -> reqwest::Result<Answer> {
+pub async fn send_once(request: RequestBuilder) -> reqwest::Result<Response> {
     let response = request.send().await?;
     let header = |name: &str| {
         response.headers().get(name).map_or("", |value| value.to_str().unwrap()).to_owned()
@@ -44,19 +44,19 @@ pub async fn send_once(request: RequestBuilder) -> reqwest::Result<Answer> {
     let replayed = header("idempotency-replayed") == "true";
     let status = response.status().as_u16();
     let body = serde_json::from_str(&response.text().await?).unwrap_or_default();
-    Ok(Answer { status, checkpoint, location, replayed, attempts: 1, body })
+    Ok(Response { status, checkpoint, location, replayed, attempts: 1, body })
 }
 
 /// Retries a request for as long as an election prevents its final response. A write must be
 /// idempotent, or have an idempotency key.
-pub async fn send(request: RequestBuilder) -> Answer {
+pub async fn send(request: RequestBuilder) -> Response {
     let mut attempts = 0;
     let attempt = || {
         attempts += 1;
-        Answer::settled(request.try_clone().unwrap())
+        Response::try_send(request.try_clone().unwrap())
     };
-    let answer = until(&format!("a final response to {request:?}"), attempt).await;
-    Answer { attempts, ..answer }
+    let response = until(&format!("a final response to {request:?}"), attempt).await;
+    Response { attempts, ..response }
 }
 
 pub fn with_idempotency_key(request: RequestBuilder) -> RequestBuilder {
@@ -71,12 +71,12 @@ pub async fn metric(http: &Client, port: u16, name: &str) -> u64 {
     value.unwrap_or_else(|| panic!("no {name}: {text}")).parse().unwrap()
 }
 
-impl Answer {
+impl Response {
     /// One attempt. An `Err` means that the request has to be sent again.
-    pub async fn settled(request: RequestBuilder) -> Result<Self, String> {
-        let answer = send_once(request).await.map_err(|error| format!("{error:?}"))?;
-        let is_final = !is_transient(answer.status, &answer.body);
-        if is_final { Ok(answer) } else { Err(answer.body.to_string()) }
+    pub async fn try_send(request: RequestBuilder) -> Result<Self, String> {
+        let response = send_once(request).await.map_err(|error| format!("{error:?}"))?;
+        let is_final = !is_transient(response.status, &response.body);
+        if is_final { Ok(response) } else { Err(response.body.to_string()) }
     }
 
     /// Returns true if no earlier request had this idempotency key.
@@ -104,7 +104,7 @@ impl Answer {
 
 impl Cluster {
     /// Bootstraps a single-member cluster and logs in as its superadmin.
-    pub async fn founded(flags: &[&str]) -> Self {
+    pub async fn bootstrap(flags: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let founder = Member::start_with(dir.path().join("founder"), free_ports(), None, flags);
         let password = announced(&founder.lines, "superadmin     admin").unwrap();
@@ -117,12 +117,12 @@ impl Cluster {
             _dir: dir,
         };
         let body = json!({"name": "admin", "password": password});
-        let answer = cluster.login(0, &body).await.expect(200);
-        cluster.token = answer.body["accessToken"].as_str().unwrap().to_owned();
+        let response = cluster.login(0, &body).await.expect(200);
+        cluster.token = response.body["accessToken"].as_str().unwrap().to_owned();
         cluster
     }
 
-    pub fn folder(&self, name: &str) -> PathBuf {
+    pub fn dir(&self, name: &str) -> PathBuf {
         self._dir.path().join(name)
     }
 
@@ -139,11 +139,10 @@ impl Cluster {
 
     /// Like `three`, with extra flags for each controller.
     pub async fn three_with(flags: &[&str]) -> Self {
-        let mut cluster = Self::founded(flags).await;
+        let mut cluster = Self::bootstrap(flags).await;
         for name in ["m2", "m3"] {
             let token = cluster.admit(0, name).await;
-            let member =
-                Member::start_with(cluster.folder(name), free_ports(), Some(&token), flags);
+            let member = Member::start_with(cluster.dir(name), free_ports(), Some(&token), flags);
             cluster.members.push(member);
         }
         cluster.until("three vote", |c| voters(c) == 3).await;
@@ -162,38 +161,40 @@ impl Cluster {
         what: &str,
         holds: impl Fn(&Value) -> bool,
     ) -> Value {
-        let look = async || {
+        let check = async || {
             let mut last = Value::Null;
-            for at in at.clone().filter(|at| self.members[*at].runs()) {
-                let Ok(answer) = self.ask(at, Method::GET, "/cluster/members", None).await else {
+            for at in at.clone().filter(|at| self.members[*at].is_running()) {
+                let Ok(response) =
+                    self.send_request(at, Method::GET, "/cluster/members", None).await
+                else {
                     continue;
                 };
-                if answer.status == 200 && holds(&answer.body) {
-                    return Ok(answer.body);
+                if response.status == 200 && holds(&response.body) {
+                    return Ok(response.body);
                 }
-                last = answer.body;
+                last = response.body;
             }
             Err(last.to_string())
         };
-        until(what, look).await
+        until(what, check).await
     }
 
     /// Waits until every running member reports these nodes as online and those as offline.
     pub async fn until_online(&self, online: &[&str], offline: &[&str]) {
-        for at in (0..self.members.len()).filter(|at| self.members[*at].runs()) {
+        for at in (0..self.members.len()).filter(|at| self.members[*at].is_running()) {
             for (name, wanted) in
                 online.iter().map(|n| (n, true)).chain(offline.iter().map(|n| (n, false)))
             {
                 let path = format!("/tenants/acme/nodes/{name}");
-                let look = async || {
-                    let answer = self.get(at, &path).await.expect(200);
-                    if answer.body["online"] == wanted {
+                let check = async || {
+                    let response = self.get(at, &path).await.expect(200);
+                    if response.body["online"] == wanted {
                         Ok(())
                     } else {
-                        Err(answer.body.to_string())
+                        Err(response.body.to_string())
                     }
                 };
-                until(&format!("member {at} says online: {wanted}"), look).await;
+                until(&format!("member {at} says online: {wanted}"), check).await;
             }
         }
     }
@@ -208,12 +209,12 @@ impl Cluster {
     /// Makes this cluster member the leader, by a request to the one at `at`.
     pub async fn transfer_leader(&mut self, at: usize, to: &str) {
         let transfer = async || {
-            let answer = self.post(at, "/cluster/transfer-leader", json!({ "to": to })).await;
+            let response = self.post(at, "/cluster/transfer-leader", json!({ "to": to })).await;
             // An election can make the target seem behind, or overtake the transfer.
-            if answer.body["code"] == "member_behind" {
-                return Err(answer.body.to_string());
+            if response.body["code"] == "member_behind" {
+                return Err(response.body.to_string());
             }
-            let leader = answer.expect(200).body;
+            let leader = response.expect(200).body;
             assert_eq!(leader["role"], "leader");
             let list = self.get(at, "/cluster/members?consistency=linearizable").await.expect(200);
             let leads = roles(&list.body).contains(&(to.into(), "leader".into()));
@@ -225,10 +226,10 @@ impl Cluster {
     /// Removes a cluster member while all voters run. After a pause they briefly seem unresponsive.
     pub async fn remove(&mut self, at: usize, name: &str) {
         let remove = async || {
-            let answer = self.delete(at, &format!("/cluster/members/{name}")).await;
-            match answer.body["code"].as_str() {
-                Some("quorum_would_be_lost" | "member_behind") => Err(answer.body.to_string()),
-                _ => Ok(answer),
+            let response = self.delete(at, &format!("/cluster/members/{name}")).await;
+            match response.body["code"].as_str() {
+                Some("quorum_would_be_lost" | "member_behind") => Err(response.body.to_string()),
+                _ => Ok(response),
             }
         };
         until(&format!("{name} is removed"), remove).await.expect(204);
@@ -270,64 +271,64 @@ impl Cluster {
     }
 
     /// Sends one request, exactly once.
-    pub async fn ask(
+    pub async fn send_request(
         &self,
         at: usize,
         method: Method,
         path: &str,
         body: Option<Value>,
-    ) -> reqwest::Result<Answer> {
+    ) -> reqwest::Result<Response> {
         let request = self.request(at, method, path);
         send_once(if let Some(body) = body { request.json(&body) } else { request }).await
     }
 
-    pub async fn login(&self, at: usize, body: &Value) -> Answer {
+    pub async fn login(&self, at: usize, body: &Value) -> Response {
         send(self.http.post(self.url(at, "/auth/login")).json(body)).await
     }
 
     /// POST with this idempotency key.
-    pub async fn keyed(&self, at: usize, path: &str, key: &str, body: &Value) -> Answer {
+    pub async fn keyed(&self, at: usize, path: &str, key: &str, body: &Value) -> Response {
         send(self.request(at, Method::POST, path).header("idempotency-key", key).json(body)).await
     }
 
     /// A write that is retried across elections. Later reads wait for its checkpoint.
-    pub async fn write(&mut self, at: usize, method: Method, path: &str, body: Value) -> Answer {
+    pub async fn write(&mut self, at: usize, method: Method, path: &str, body: Value) -> Response {
         let mut request = self.request(at, method, path);
         // The response to a checkpoint cannot be replayed, and a second checkpoint is harmless.
         if path != "/log/checkpoint" {
             request = with_idempotency_key(request);
         }
-        let answer = send(if body.is_null() { request } else { request.json(&body) }).await;
-        if !answer.checkpoint.is_empty() {
-            self.seen.clone_from(&answer.checkpoint);
+        let response = send(if body.is_null() { request } else { request.json(&body) }).await;
+        if !response.checkpoint.is_empty() {
+            self.seen.clone_from(&response.checkpoint);
         }
-        answer
+        response
     }
 
-    pub async fn post(&mut self, at: usize, path: &str, body: Value) -> Answer {
+    pub async fn post(&mut self, at: usize, path: &str, body: Value) -> Response {
         let create = async || {
-            let answer = self.write(at, Method::POST, path, body.clone()).await;
-            if answer.body["shownOnce"] != true {
-                return Ok(answer);
+            let response = self.write(at, Method::POST, path, body.clone()).await;
+            if response.body["shownOnce"] != true {
+                return Ok(response);
             }
             // Only the lost response had the secret, so the token or key is replaced.
-            self.delete(at, answer.location.strip_prefix("/api/v1").unwrap()).await.expect(204);
+            self.delete(at, response.location.strip_prefix("/api/v1").unwrap()).await.expect(204);
             Err("the secret was lost".to_owned())
         };
         until(path, create).await
     }
 
-    pub async fn delete(&mut self, at: usize, path: &str) -> Answer {
+    pub async fn delete(&mut self, at: usize, path: &str) -> Response {
         self.write(at, Method::DELETE, path, Value::Null).await
     }
 
     /// A read that sees all earlier writes.
-    pub async fn get(&self, at: usize, path: &str) -> Answer {
+    pub async fn get(&self, at: usize, path: &str) -> Response {
         self.get_at_least(at, path, &self.seen).await
     }
 
     /// A read that sees this checkpoint, unless it is empty.
-    pub async fn get_at_least(&self, at: usize, path: &str, checkpoint: &str) -> Answer {
+    pub async fn get_at_least(&self, at: usize, path: &str, checkpoint: &str) -> Response {
         let mut request = self.request(at, Method::GET, path);
         if !checkpoint.is_empty() {
             request = request.header("cvlan-checkpoint", checkpoint);
@@ -338,7 +339,7 @@ impl Cluster {
 
 /// Copies the keys of a running member as an operator would. Retries if a file is replaced during
 /// the copy.
-pub fn keys_copy(dir: &Path, to: &Path) {
+pub fn copy_keys(dir: &Path, to: &Path) {
     until_blocking("the keys are copied", || {
         let status = Command::new("cp").arg("-rT").arg(dir.join("keys")).arg(to).status().unwrap();
         if status.success() { Ok(()) } else { Err(status.to_string()) }

@@ -12,7 +12,7 @@ const WG_KEYS: [&str; 2] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deposed_leader_takes_no_old_name_for_another_thing() {
+async fn deposed_leader_does_not_resolve_names_in_stale_state() {
     let mut cluster = Cluster::three().await;
     cluster.post(0, "/tenants", json!({"slug": "acme"})).await.expect(201);
     cluster.post(0, "/tenants/acme/cvlans", json!({"name": "prod"})).await.expect(201);
@@ -46,7 +46,8 @@ async fn a_deposed_leader_takes_no_old_name_for_another_thing() {
     let leader = cluster.leader().await;
     let others = (0..3).filter(|at| *at != leader);
     others.clone().for_each(|at| cluster.members[at].pause());
-    let unknown = cluster.ask(leader, Method::DELETE, "/tenants/acme/nodes/none", None).await;
+    let unknown =
+        cluster.send_request(leader, Method::DELETE, "/tenants/acme/nodes/none", None).await;
     others.for_each(|at| cluster.members[at].signal(Signal::CONT));
     let unknown = unknown.unwrap();
     assert_eq!((unknown.status, unknown.body["code"].as_str()), (503, Some("no_leader")));

@@ -17,7 +17,7 @@ async fn follow(stream: &mut Sync, until_map: bool) -> Option<Frame> {
             Frame::Heartbeat(heartbeat) => heartbeat.checkpoint.clone(),
             _ => return Some(frame),
         };
-        stream.say(Frame::Ack(v1::Ack { checkpoint })).await;
+        stream.send(Frame::Ack(v1::Ack { checkpoint })).await;
         if until_map && matches!(frame, Frame::Map(_)) {
             return Some(frame);
         }
@@ -35,7 +35,7 @@ async fn connect(
     let checkpoint = format!("{}.1", "ab".repeat(16));
     until("the controller decides", async || {
         let mut stream = agent.open(cluster, at).await;
-        stream.hello_knowing(&checkpoint, features).await;
+        stream.hello_with_features(&checkpoint, features).await;
         match follow(&mut stream, true).await {
             Some(Frame::Map(_)) => Ok(Ok(stream)),
             Some(Frame::Bye(bye)) => Ok(Err(bye)),

@@ -18,7 +18,7 @@ pub fn password(cluster: &Cluster) -> String {
 }
 
 /// Returns status, problem code, Retry-After and body.
-async fn ask(
+async fn send_request(
     cluster: &Cluster,
     at: usize,
     path: &str,
@@ -40,8 +40,8 @@ async fn ask(
 }
 
 async fn login(cluster: &Cluster, at: usize, body: Value) -> (u16, Value) {
-    let answer = cluster.login(at, &body).await;
-    (answer.status, answer.body)
+    let response = cluster.login(at, &body).await;
+    (response.status, response.body)
 }
 
 fn text(body: &Value, key: &str) -> String {
@@ -49,40 +49,40 @@ fn text(body: &Value, key: &str) -> String {
 }
 
 /// Collects every file under a directory.
-fn files(folder: &Path, into: &mut Vec<std::path::PathBuf>) {
-    for entry in std::fs::read_dir(folder).unwrap() {
+fn files(dir: &Path, into: &mut Vec<std::path::PathBuf>) {
+    for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() { files(&path, into) } else { into.push(path) }
     }
 }
 
 /// Asserts that no file in the directory contains the cluster's keys in plaintext.
-fn has_none(founder: &Path, folder: &Path) {
+fn assert_no_cluster_keys(founder: &Path, dir: &Path) {
     let read = |name: &str| std::fs::read_to_string(founder.join("keys").join(name)).unwrap();
     let cluster: Value = serde_json::from_str(&read("cluster")).unwrap();
     let secrets = [read("ca.key").lines().nth(1).unwrap().to_owned(), text(&cluster, "key")];
     let mut all = Vec::new();
-    files(folder, &mut all);
+    files(dir, &mut all);
     assert!(all.iter().any(|path| path.ends_with("keys/member.key")));
     for path in all {
         let bytes = std::fs::read(&path).unwrap_or_default();
         let content = String::from_utf8_lossy(&bytes);
         assert!(!secrets.iter().any(|secret| content.contains(secret)), "{}", path.display());
     }
-    assert!(KEYS.iter().all(|name| !folder.join("keys").join(name).exists()));
+    assert!(KEYS.iter().all(|name| !dir.join("keys").join(name).exists()));
 }
 
 /// Starts one voter and one learner: two voters would tolerate no more failures than one.
 async fn two() -> Cluster {
-    let mut cluster = Cluster::founded(&[]).await;
+    let mut cluster = Cluster::bootstrap(&[]).await;
     let token = cluster.admit(0, "m2").await;
-    let m2 = Member::start(cluster.folder("m2"), free_ports(), Some(&token));
+    let m2 = Member::start(cluster.dir("m2"), free_ports(), Some(&token));
     cluster.members.push(m2);
     cluster
 }
 
 /// Logs in and creates a tenant, CVLAN, registration token and machine, all through one member.
-async fn everything(cluster: &mut Cluster, at: usize, admin: &Value, slug: &str) {
+async fn check_full_workflow(cluster: &mut Cluster, at: usize, admin: &Value, slug: &str) {
     let (status, session) = login(cluster, at, admin.clone()).await;
     assert_eq!(status, 200, "{session}");
     cluster.token = text(&session, "accessToken");
@@ -103,11 +103,11 @@ async fn everything(cluster: &mut Cluster, at: usize, admin: &Value, slug: &str)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_that_follows_has_no_keys_and_answers_everything() {
+async fn learner_has_no_keys_and_serves_every_request() {
     let mut cluster = two().await;
-    let (founder, folder) = (cluster.members[0].dir.clone(), cluster.members[1].dir.clone());
+    let (founder, dir) = (cluster.members[0].dir.clone(), cluster.members[1].dir.clone());
     let admin = json!({"name": "admin", "password": password(&cluster)});
-    everything(&mut cluster, 1, &admin, "acme").await;
+    check_full_workflow(&mut cluster, 1, &admin, "acme").await;
     assert_eq!(
         login(&cluster, 1, json!({"name": "admin", "password": "wrong-password"})).await.0,
         401
@@ -129,57 +129,61 @@ async fn one_that_follows_has_no_keys_and_answers_everything() {
 
     // Permissions are the same as on any other member.
     cluster.post(1, "/tenants", json!({"slug": "other"})).await.expect(201);
-    let people = json!({"name": "vera", "role": "readonly", "password": "a-long-password"});
-    cluster.post(1, "/tenants/acme/users", people).await.expect(201);
+    let user = json!({"name": "vera", "role": "readonly", "password": "a-long-password"});
+    cluster.post(1, "/tenants/acme/users", user).await.expect(201);
     let vera = json!({"tenant": "acme", "name": "vera", "password": "a-long-password"});
     let vera = text(&login(&cluster, 1, vera).await.1, "accessToken");
     for at in [0, 1] {
         let cvlans = |tenant: &str| format!("/tenants/{tenant}/cvlans");
-        assert_eq!(ask(&cluster, at, &cvlans("acme"), &vera, None).await.0, 200);
+        assert_eq!(send_request(&cluster, at, &cvlans("acme"), &vera, None).await.0, 200);
         let (forbidden, code, ..) =
-            ask(&cluster, at, &cvlans("acme"), &vera, Some(cvlan("x"))).await;
+            send_request(&cluster, at, &cvlans("acme"), &vera, Some(cvlan("x"))).await;
         assert_eq!((forbidden, code.as_str()), (403, "forbidden"), "through {at}");
-        let (hidden, ..) = ask(&cluster, at, &cvlans("other"), &vera, Some(cvlan("x"))).await;
+        let (hidden, ..) =
+            send_request(&cluster, at, &cvlans("other"), &vera, Some(cvlan("x"))).await;
         assert_eq!(hidden, 404, "through {at}");
         assert_eq!(
-            ask(&cluster, at, &cvlans("acme"), "", Some(cvlan("x"))).await.1,
+            send_request(&cluster, at, &cvlans("acme"), "", Some(cvlan("x"))).await.1,
             "session_missing"
         );
         assert_eq!(
-            ask(&cluster, at, &cvlans("acme"), "a.b.c", Some(cvlan("x"))).await.1,
+            send_request(&cluster, at, &cvlans("acme"), "a.b.c", Some(cvlan("x"))).await.1,
             "session_invalid"
         );
         let forged = format!("{}x", vera.rsplit_once('.').unwrap().0) + ".AAAA";
-        assert_eq!(ask(&cluster, at, &cvlans("acme"), &forged, None).await.1, "session_invalid");
+        assert_eq!(
+            send_request(&cluster, at, &cvlans("acme"), &forged, None).await.1,
+            "session_invalid"
+        );
     }
 
     // A session ended here is invalid on all members and cannot be refreshed.
     let session = login(&cluster, 1, admin.clone()).await.1;
     let (access, refresh) =
         (text(&session, "accessToken"), json!({"refreshToken": text(&session, "refreshToken")}));
-    let newer = ask(&cluster, 1, "/auth/refresh", "", Some(refresh.clone())).await;
+    let newer = send_request(&cluster, 1, "/auth/refresh", "", Some(refresh.clone())).await;
     assert_eq!(
-        (newer.0, ask(&cluster, 1, "/me", &access, None).await.0),
+        (newer.0, send_request(&cluster, 1, "/me", &access, None).await.0),
         (200, 200),
         "{}",
         newer.3
     );
-    assert_eq!(ask(&cluster, 1, "/auth/logout", "", Some(refresh.clone())).await.0, 204);
+    assert_eq!(send_request(&cluster, 1, "/auth/logout", "", Some(refresh.clone())).await.0, 204);
     for at in [0, 1] {
         assert_eq!(
-            ask(&cluster, at, "/me", &access, None).await.1,
+            send_request(&cluster, at, "/me", &access, None).await.1,
             "session_invalid",
             "through {at}"
         );
         assert_eq!(
-            ask(&cluster, at, "/auth/refresh", "", Some(refresh.clone())).await.1,
+            send_request(&cluster, at, "/auth/refresh", "", Some(refresh.clone())).await.1,
             "session_invalid"
         );
     }
-    assert_eq!(ask(&cluster, 0, "/auth/logout", "", Some(refresh)).await.0, 204, "again");
+    assert_eq!(send_request(&cluster, 0, "/auth/logout", "", Some(refresh)).await.0, 204, "again");
 
     // It serves backups like the others, because a backup does not contain the keys that it lacks.
-    let file = cluster.folder("of-a-learner.cvbackup");
+    let file = cluster.dir("of-a-learner.cvbackup");
     crate::backup::backup(&cluster, 1, &file).await;
     let report = cvlan_api::cluster::backup_file::check(&file, Vec::new()).unwrap();
     let (epoch, seq) = cluster.seen.split_once('.').unwrap();
@@ -191,46 +195,49 @@ async fn one_that_follows_has_no_keys_and_answers_everything() {
     // Without a voter, previously seen requests are served and others report what is missing, also
     // after a restart.
     let unseen = text(&login(&cluster, 0, admin.clone()).await.1, "accessToken");
-    has_none(&founder, &folder);
+    assert_no_cluster_keys(&founder, &dir);
     cluster.members[0].kill();
     let seen = cluster.token.clone();
-    assert_eq!(ask(&cluster, 1, "/tenants/acme/nodes", &seen, None).await.0, 200);
+    assert_eq!(send_request(&cluster, 1, "/tenants/acme/nodes", &seen, None).await.0, 200);
     for (path, token, body) in [
         ("/tenants/acme/nodes", &unseen, None),
         ("/tenants/acme/cvlans", &seen, Some(cvlan("late"))),
         ("/auth/login", &String::new(), Some(admin.clone())),
     ] {
-        let (status, code, after, body) = ask(&cluster, 1, path, token, body).await;
+        let (status, code, after, body) = send_request(&cluster, 1, path, token, body).await;
         assert_eq!((status, code.as_str()), (503, "voter_unreachable"), "{path}: {body}");
         assert!(after >= 1, "{path}");
     }
-    let door = format!("https://{}/client/register", cluster.members[1].node_address());
+    let listener = format!("https://{}/client/register", cluster.members[1].node_address());
     let http = cvlan_testkit::http_client(&cluster.members[1].ca_pem());
-    let refused = http.post(door).json(&json!({})).send().await.unwrap();
+    let refused = http.post(listener).json(&json!({})).send().await.unwrap();
     assert_eq!(refused.status(), 503);
     assert!(refused.headers().contains_key("retry-after"));
     cluster.members[1].kill();
     // On its own, it could not unseal any of the log's secrets.
-    let mut alone = Member::command(&folder, cluster.members[1].ports, None);
+    let mut alone = Member::command(&dir, cluster.members[1].ports, None);
     let out = alone.arg("--force-new-cluster").stderr(Stdio::piped()).output().unwrap();
-    let said = String::from_utf8_lossy(&out.stderr);
-    assert!(!out.status.success() && said.contains("does not have the cluster's keys"), "{said}");
-    cluster.members[1].again();
-    assert_eq!(ask(&cluster, 1, "/me", &unseen, None).await.1, "voter_unreachable");
-    cluster.members[0].again();
+    let stderr = String::from_utf8_lossy(&out.stderr);
+    assert!(
+        !out.status.success() && stderr.contains("does not have the cluster's keys"),
+        "{stderr}"
+    );
+    cluster.members[1].start_again();
+    assert_eq!(send_request(&cluster, 1, "/me", &unseen, None).await.1, "voter_unreachable");
+    cluster.members[0].start_again();
     until("the voter vouches for the session", async || {
-        let (status, code, ..) = ask(&cluster, 1, "/me", &unseen, None).await;
+        let (status, code, ..) = send_request(&cluster, 1, "/me", &unseen, None).await;
         if status == 200 { Ok(()) } else { Err(code) }
     })
     .await;
 
     // Once it is a voter, it has the keys and depends on no other member.
     let token = cluster.admit(1, "m3").await;
-    let m3 = Member::start(cluster.folder("m3"), free_ports(), Some(&token));
+    let m3 = Member::start(cluster.dir("m3"), free_ports(), Some(&token));
     cluster.members.push(m3);
     cluster.until("three vote", |c| voters(c) == 3).await;
     for name in KEYS {
-        let mode = std::fs::metadata(folder.join("keys").join(name)).unwrap().permissions().mode();
+        let mode = std::fs::metadata(dir.join("keys").join(name)).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600, "{name}");
     }
     cluster.members[0].kill();
@@ -239,12 +246,12 @@ async fn one_that_follows_has_no_keys_and_answers_everything() {
             crate::common::roles(c)[1..].iter().any(|(_, r)| r == "leader")
         })
         .await;
-    everything(&mut cluster, 1, &admin, "after").await;
-    everything(&mut cluster, 2, &admin, "last").await;
+    check_full_workflow(&mut cluster, 1, &admin, "after").await;
+    check_full_workflow(&mut cluster, 2, &admin, "last").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_votes_before_it_has_the_keys() {
+async fn learner_is_not_promoted_before_it_has_the_keys() {
     let mut cluster = two().await;
     // Block the path to which the file would be written.
     let blocked = cluster.members[1].dir.join("keys/.cluster.new");
@@ -256,17 +263,17 @@ async fn nobody_votes_before_it_has_the_keys() {
         })
         .await;
     let promote = async || {
-        let answer = cluster.post(1, "/cluster/members/m2/promote", json!({})).await;
+        let response = cluster.post(1, "/cluster/members/m2/promote", json!({})).await;
         // After a pause the learner briefly seems unresponsive.
-        if answer.body["code"] == "member_behind" {
-            Err(answer.body.to_string())
+        if response.body["code"] == "member_behind" {
+            Err(response.body.to_string())
         } else {
-            Ok(answer)
+            Ok(response)
         }
     };
     until("m2 has caught up", promote).await.problem(503, "keys_not_handed_over");
     let token = cluster.admit(0, "m3").await;
-    let m3 = Member::start(cluster.folder("m3"), free_ports(), Some(&token));
+    let m3 = Member::start(cluster.dir("m3"), free_ports(), Some(&token));
     cluster.members.push(m3);
     let waits = |c: &Value| c["items"][1]["waits"].as_str().is_some_and(|why| why.contains("keys"));
     let list = cluster.until_at(0..1, "it says why", waits).await;

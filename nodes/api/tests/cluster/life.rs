@@ -3,7 +3,7 @@
 use crate::common::{Cluster, Member, free_ports, metric, roles, send, voters};
 use crate::rebuild::refused as told;
 use crate::writer::{FAST, Writer};
-use cvlan_testkit::{PATIENCE, until, until_true, wg_key_of};
+use cvlan_testkit::{TEST_TIMEOUT, until, until_true, wg_key_of};
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::io::ErrorKind;
@@ -27,7 +27,7 @@ pub fn node(n: u64) -> serde_json::Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_member_takes_writes_and_the_leader_may_be_lost() {
+async fn every_member_accepts_writes_and_leader_loss_is_tolerated() {
     let mut cluster = Cluster::three().await;
     prod(&mut cluster).await;
 
@@ -92,7 +92,7 @@ async fn every_member_takes_writes_and_the_leader_may_be_lost() {
     }
 
     // It restarts without flags as the same member and catches up.
-    cluster.members[leader].again();
+    cluster.members[leader].start_again();
     cluster.get_at_least(leader, path, "").await.expect(200);
     cluster.until("three vote again", |c| voters(c) == 3).await;
     cluster.until_logs_are_equal().await;
@@ -100,7 +100,7 @@ async fn every_member_takes_writes_and_the_leader_may_be_lost() {
 
 /// On SIGTERM the leader transfers leadership, and no request through the other members fails.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_is_stopped_hands_over() {
+async fn stopping_leader_transfers_leadership() {
     let mut cluster = Cluster::three().await;
     prod(&mut cluster).await;
     let leader = cluster.leader().await;
@@ -113,7 +113,7 @@ async fn a_leader_that_is_stopped_hands_over() {
     }
     writers.iter().for_each(Writer::expect_handover);
     cluster.members[leader].terminate();
-    assert!(cluster.members[leader].ended().await.success());
+    assert!(cluster.members[leader].wait_for_exit().await.success());
     for writer in writers {
         writer.wait_for_writes(10).await;
         writer.stop().await;
@@ -126,7 +126,7 @@ fn silence_of_m3(list: &Value) -> Option<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_is_removed_for_good() {
+async fn member_removal_is_permanent() {
     let mut cluster = Cluster::three().await;
     prod(&mut cluster).await;
     cluster.delete(0, "/cluster/members/nobody").await.problem(404, "member_not_found");
@@ -141,7 +141,7 @@ async fn a_member_is_removed_for_good() {
         3,
         "nothing was changed"
     );
-    cluster.members[2].again();
+    cluster.members[2].start_again();
 
     // A removal rejected for another reason changes nothing either.
     let request = cluster.request(0, Method::DELETE, "/cluster/members/m3");
@@ -150,7 +150,7 @@ async fn a_member_is_removed_for_good() {
 
     // The leader can be removed; it reports that and exits.
     cluster.remove(1, "founder").await;
-    assert!(cluster.members[0].ended().await.success());
+    assert!(cluster.members[0].wait_for_exit().await.success());
     cluster
         .until("two are left", |c| {
             roles(c).len() == 2 && roles(c).iter().any(|(_, r)| r == "leader")
@@ -164,12 +164,12 @@ async fn a_member_is_removed_for_good() {
         .stderr(std::process::Stdio::piped())
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&again.stderr).into_owned();
-    assert!(again.status.success() && said.contains("removed from the cluster"), "{said}");
+    let stderr = String::from_utf8_lossy(&again.stderr).into_owned();
+    assert!(again.status.success() && stderr.contains("removed from the cluster"), "{stderr}");
 
     // A new member replaces it, added through any member.
     let token = cluster.admit(2, "m4").await;
-    let m4 = Member::start(cluster.folder("m4"), free_ports(), Some(&token));
+    let m4 = Member::start(cluster.dir("m4"), free_ports(), Some(&token));
     cluster.members.push(m4);
     cluster.until("three vote", |c| voters(c) == 3).await;
     cluster.post(3, "/tenants/acme/nodes", node(3)).await.expect(201);
@@ -189,14 +189,14 @@ async fn remove_m2_through_itself(leader: &str) {
     let mut cluster = Cluster::three().await;
     cluster.transfer_leader(0, leader).await;
     cluster.remove(1, "m2").await;
-    assert!(cluster.members[1].ended().await.success());
+    assert!(cluster.members[1].wait_for_exit().await.success());
     cluster.until("two are left", |c| roles(c).len() == 2 && voters(c) == 2).await;
     cluster.post(0, "/tenants", json!({"slug": "acme"})).await.expect(201);
     cluster.post(2, "/tenants", json!({"slug": "beta"})).await.expect(201);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_that_is_cut_off_is_not_ready_and_says_no_to_no_machine() {
+async fn isolated_member_is_not_ready_and_rejects_no_machine() {
     let mut cluster = Cluster::three().await;
     let discovered = |cluster: &Cluster, at: usize| {
         let url = format!(
@@ -219,9 +219,9 @@ async fn one_that_is_cut_off_is_not_ready_and_says_no_to_no_machine() {
     // Discovery returns all known controllers.
     assert_eq!(discovered(&cluster, follower).await, 200);
     cluster.members[follower].kill();
-    cluster.members[follower].again();
+    cluster.members[follower].start_again();
     cluster.until_readiness(follower, 503, "no leader").await;
-    cluster.members[leader].again();
+    cluster.members[leader].start_again();
     cluster.until_readiness(leader, 200, "ready").await;
     cluster.until_readiness(follower, 200, "ready").await;
 
@@ -234,16 +234,20 @@ async fn one_that_is_cut_off_is_not_ready_and_says_no_to_no_machine() {
         metric(&cluster.http, cluster.members[now].ports[2], "cvlan_voters_silent").await,
         2
     );
-    let late =
-        cluster.ask(now, Method::POST, "/tenants", Some(json!({"slug": "acme"}))).await.unwrap();
+    let late = cluster
+        .send_request(now, Method::POST, "/tenants", Some(json!({"slug": "acme"})))
+        .await
+        .unwrap();
     assert_eq!(late.status, 503, "{}", late.body);
-    let later =
-        cluster.ask(now, Method::POST, "/tenants", Some(json!({"slug": "beta"}))).await.unwrap();
+    let later = cluster
+        .send_request(now, Method::POST, "/tenants", Some(json!({"slug": "beta"})))
+        .await
+        .unwrap();
     later.problem(503, "no_leader");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_majority_is_lost_for_good_and_one_goes_on_alone() {
+async fn single_member_recovers_from_permanent_quorum_loss() {
     let mut cluster = Cluster::three().await;
     prod(&mut cluster).await;
     for n in 0..5 {
@@ -293,7 +297,7 @@ async fn a_majority_is_lost_for_good_and_one_goes_on_alone() {
     assert!(audit.status == 200, "{}", audit.body);
 
     // A former member is rejected, and its messages have no effect.
-    cluster.members[0].again();
+    cluster.members[0].start_again();
     let page = cluster.get(1, "/cluster/members").await;
     assert_eq!(roles(&page.body).len(), 1);
     cluster.members[0].kill();
@@ -305,7 +309,7 @@ async fn a_majority_is_lost_for_good_and_one_goes_on_alone() {
 
     for name in ["m4", "m5"] {
         let token = cluster.admit(1, name).await;
-        let member = Member::start(cluster.folder(name), free_ports(), Some(&token));
+        let member = Member::start(cluster.dir(name), free_ports(), Some(&token));
         cluster.members.push(member);
     }
     cluster.until_at(1..2, "three vote", |c| voters(c) == 3).await;
@@ -322,36 +326,39 @@ async fn a_majority_is_lost_for_good_and_one_goes_on_alone() {
 /// record with a TLS alert. A rejected or expired connection gets no response.
 async fn is_in_handshake(stream: &mut TcpStream) -> bool {
     const ALERT: u8 = 21;
-    let answer = async {
+    let response = async {
         stream.write_all(&[0xff; 5]).await?;
         stream.read_u8().await
     };
-    matches!(tokio::time::timeout(PATIENCE, answer).await.expect("an answer or the end"), Ok(ALERT))
+    matches!(
+        tokio::time::timeout(TEST_TIMEOUT, response).await.expect("an answer or the end"),
+        Ok(ALERT)
+    )
 }
 
 /// The handshake timeout also closes silent connections, but the oldest first. An attempt counts
 /// only if the oldest one is still open at its end.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_fills_the_members_door_from_one_address_keeps_no_member_out() {
-    const ENTERING_EACH: usize = 128;
+async fn peer_listener_flood_from_one_address_blocks_no_member() {
+    const HANDSHAKES_PER_ADDRESS: usize = 128;
     const EXCESS: usize = 32;
-    let cluster = Cluster::founded(&[]).await;
-    let door = SocketAddr::from(([127, 0, 0, 1], cluster.members[0].ports[3]));
+    let cluster = Cluster::bootstrap(&[]).await;
+    let listener = SocketAddr::from(([127, 0, 0, 1], cluster.members[0].ports[3]));
     let connect = async |host: u8| {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(SocketAddr::from(([127, 0, 0, host], 0))).unwrap();
-        socket.connect(door).await.unwrap()
+        socket.connect(listener).await.unwrap()
     };
     let attempt = async || {
         let mut oldest = connect(9).await;
         let mut silent = Vec::new();
-        for _ in 1..ENTERING_EACH + EXCESS {
+        for _ in 1..HANDSHAKES_PER_ADDRESS + EXCESS {
             silent.push(connect(9).await);
         }
         until_true("the excess connections are closed", || {
             silent
                 .retain(|s| s.try_read(&mut [0]).is_err_and(|e| e.kind() == ErrorKind::WouldBlock));
-            silent.len() < ENTERING_EACH
+            silent.len() < HANDSHAKES_PER_ADDRESS
         })
         .await;
         let same_enters = is_in_handshake(&mut connect(9).await).await;
@@ -361,7 +368,7 @@ async fn who_fills_the_members_door_from_one_address_keeps_no_member_out() {
             held += usize::from(is_in_handshake(stream).await);
         }
         match (held, same_enters, other_enters) {
-            (ENTERING_EACH, false, true) => Ok(()),
+            (HANDSHAKES_PER_ADDRESS, false, true) => Ok(()),
             _ => Err(format!("{held} held, same address: {same_enters}, other: {other_enters}")),
         }
     };
@@ -370,7 +377,7 @@ async fn who_fills_the_members_door_from_one_address_keeps_no_member_out() {
 
 /// One member starts with a wrong address flag; then all members change address at once.
 #[tokio::test(flavor = "multi_thread")]
-async fn members_that_are_not_where_the_log_says_are_found() {
+async fn members_are_found_after_their_addresses_change() {
     let mut cluster = Cluster::three().await;
     let wrong = format!("127.0.0.1:{}", free_ports::<1>()[0]);
     cluster.members[1].restart(&["--advertise-cluster", &wrong]).await;
@@ -382,20 +389,21 @@ async fn members_that_are_not_where_the_log_says_are_found() {
     // The others still know its address: it forms a quorum with one of them.
     cluster.members[2].kill();
     cluster.post(0, "/tenants", json!({"slug": "beta"})).await.expect(201);
-    cluster.members[2].again();
+    cluster.members[2].start_again();
 
     for member in &mut cluster.members {
         member.terminate();
-        member.ended().await;
+        member.wait_for_exit().await;
         [member.ports[3]] = free_ports();
     }
     // No member is at its recorded address. The first member's new address is passed to the others.
     let founder = format!("127.0.0.1:{}", cluster.members[0].ports[3]);
     // That alone does not admit a controller that is not yet a member.
-    let doors = ["--listen", "--node-listen", "--metrics-listen", "--cluster-listen"];
-    let mut args: Vec<&str> = doors.iter().flat_map(|door| [*door, "127.0.0.1:0"]).collect();
+    let listeners = ["--listen", "--node-listen", "--metrics-listen", "--cluster-listen"];
+    let mut args: Vec<&str> =
+        listeners.iter().flat_map(|listener| [*listener, "127.0.0.1:0"]).collect();
     args.extend(["--join", &founder]);
-    told(&cluster.folder("new"), &args, &["--join needs --join-token", "cvlanctl cluster add"]);
+    told(&cluster.dir("new"), &args, &["--join needs --join-token", "cvlanctl cluster add"]);
     for (member, flags) in
         cluster.members.iter_mut().zip([&[][..], &["--join", &founder], &["--join", &founder]])
     {

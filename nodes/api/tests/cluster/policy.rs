@@ -8,17 +8,17 @@ use serde_json::{Value, json};
 
 const POLICY: &str = "/tenants/acme/policy";
 /// Long enough for a new leader to be elected.
-const TRIAL_S: &str = "6";
+const CONFIRM_WITHIN_S: &str = "6";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_leader_takes_rules_on_trial_back() {
+async fn new_leader_rolls_back_unconfirmed_rules() {
     let mut cluster = Cluster::three().await;
     prod(&mut cluster).await;
     let rule = json!({"name": "ssh", "allow": ["tcp/22"], "from": ["any"], "to": ["any"]});
-    let trial = json!({"rules": [rule], "confirmWithinSeconds": TRIAL_S});
+    let unconfirmed = json!({"rules": [rule], "confirmWithinSeconds": CONFIRM_WITHIN_S});
     let leader = cluster.leader().await;
     let other = (leader + 1) % 3;
-    let tried = cluster.write(other, Method::PUT, POLICY, trial).await.expect(200);
+    let tried = cluster.write(other, Method::PUT, POLICY, unconfirmed).await.expect(200);
     assert!(tried.body["confirmBy"].is_string(), "{}", tried.body);
     cluster.members[leader].kill();
 
@@ -28,11 +28,11 @@ async fn another_leader_takes_rules_on_trial_back() {
     };
     assert_eq!(names(&tried.body), ["ssh"]);
     for at in [other, (leader + 2) % 3] {
-        let look = async || {
+        let check = async || {
             let policy = cluster.get(at, POLICY).await.expect(200).body;
             let is_back = names(&policy) == ["within-cvlan"] && policy["confirmBy"].is_null();
             if is_back { Ok(()) } else { Err(policy.to_string()) }
         };
-        until("rolled back to the previous rules", look).await;
+        until("rolled back to the previous rules", check).await;
     }
 }

@@ -7,7 +7,7 @@ mod server;
 
 use crate::common::Cluster;
 use crate::life::{node, prod};
-use cvlan_testkit::{PATIENCE, until};
+use cvlan_testkit::{TEST_TIMEOUT, until};
 use reqwest::Method;
 use serde_json::Value;
 use server::Server;
@@ -17,19 +17,19 @@ use std::collections::BTreeSet;
 /// The view's status as reported by each running member.
 async fn views(cluster: &Cluster) -> Vec<(usize, Value)> {
     let mut all = Vec::new();
-    for at in (0..cluster.members.len()).filter(|at| cluster.members[*at].runs()) {
+    for at in (0..cluster.members.len()).filter(|at| cluster.members[*at].is_running()) {
         // A member that has just started may not be ready yet.
-        if let Ok(answer) = cluster.ask(at, Method::GET, "/cluster", None).await
-            && answer.status == 200
+        if let Ok(response) = cluster.send_request(at, Method::GET, "/cluster", None).await
+            && response.status == 200
         {
-            all.push((at, answer.body["postgres"].clone()));
+            all.push((at, response.body["postgres"].clone()));
         }
     }
     all
 }
 
 /// Waits until one member is the view's writer and has caught up. Returns its index.
-async fn written(cluster: &Cluster) -> usize {
+async fn wait_for_view_writer(cluster: &Cluster) -> usize {
     let seen: u64 = cluster.seen.split_once('.').unwrap().1.parse().unwrap();
     until("one member has written the view", async || {
         let all = views(cluster).await;
@@ -46,21 +46,21 @@ async fn written(cluster: &Cluster) -> usize {
 }
 
 /// Asserts that every node in PostgreSQL matches the API, and that every event has one audit row.
-async fn same(cluster: &Cluster, server: &Server) {
+async fn assert_view_matches(cluster: &Cluster, server: &Server) {
     let mut db = PgConnection::connect(&server.url("postgres")).await.unwrap();
     let rows = "SELECT id::text, name, ipv4, revision::text FROM cvlan.nodes";
     let rows = sqlx::query(rows).fetch_all(&mut db).await.unwrap();
     let found: BTreeSet<Vec<String>> =
         rows.iter().map(|row| (0..4).map(|i| row.get(i)).collect()).collect();
     assert_eq!(found.len(), rows.len(), "a row is doubled");
-    let at = (0..cluster.members.len()).find(|at| cluster.members[*at].runs()).unwrap();
+    let at = (0..cluster.members.len()).find(|at| cluster.members[*at].is_running()).unwrap();
     let list = cluster.get(at, "/tenants/acme/nodes?limit=1000").await.expect(200).body;
     let text = |item: &Value, name: &str| item[name].as_str().unwrap().to_owned();
     let items = list["items"].as_array().unwrap().iter();
-    let told = items
+    let reported = items
         .map(|i| ["id", "name", "ipv4", "revision"].map(|name| text(i, name)).to_vec())
         .collect();
-    assert_eq!(found, told);
+    assert_eq!(found, reported);
 
     until("the audit is complete", async || {
         let meta =
@@ -76,15 +76,15 @@ async fn same(cluster: &Cluster, server: &Server) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn its_death_and_its_writers_death_lose_and_double_nothing() {
+async fn postgres_or_writer_crash_loses_and_duplicates_nothing() {
     let Some(server) = Server::start() else { return };
     let mut cluster = Cluster::three_with(&["--views", &server.url("postgres")]).await;
     prod(&mut cluster).await;
     for n in 0..10 {
         cluster.post(n as usize % 3, "/tenants/acme/nodes", node(n)).await.expect(201);
     }
-    written(&cluster).await;
-    same(&cluster, &server).await;
+    wait_for_view_writer(&cluster).await;
+    assert_view_matches(&cluster, &server).await;
 
     // While PostgreSQL is down, writes, lists and readiness still work, and the members report it
     // as unavailable.
@@ -98,7 +98,7 @@ async fn its_death_and_its_writers_death_lose_and_double_nothing() {
             assert!(list.body["items"].as_array().is_some_and(|items| !items.is_empty()));
         }
     };
-    tokio::time::timeout(PATIENCE, rounds).await.expect("requests wait for PostgreSQL");
+    tokio::time::timeout(TEST_TIMEOUT, rounds).await.expect("requests wait for PostgreSQL");
     until("all members report that PostgreSQL is down", async || {
         let all = views(&cluster).await;
         if all.iter().any(|(_, view)| view["up"] == true) {
@@ -126,8 +126,8 @@ async fn its_death_and_its_writers_death_lose_and_double_nothing() {
         );
     }
     server.up();
-    let writer = written(&cluster).await;
-    same(&cluster, &server).await;
+    let writer = wait_for_view_writer(&cluster).await;
+    assert_view_matches(&cluster, &server).await;
 
     // If the writer dies, another member takes over, and the first becomes standby when it returns.
     cluster.members[writer].kill();
@@ -135,11 +135,11 @@ async fn its_death_and_its_writers_death_lose_and_double_nothing() {
     for n in 40..60 {
         cluster.post(survivor, "/tenants/acme/nodes", node(n)).await.expect(201);
     }
-    let next = written(&cluster).await;
+    let next = wait_for_view_writer(&cluster).await;
     assert_ne!(next, writer);
-    same(&cluster, &server).await;
-    cluster.members[writer].again();
+    assert_view_matches(&cluster, &server).await;
+    cluster.members[writer].start_again();
     cluster.post(survivor, "/tenants/acme/nodes", node(60)).await.expect(201);
-    written(&cluster).await;
-    same(&cluster, &server).await;
+    wait_for_view_writer(&cluster).await;
+    assert_view_matches(&cluster, &server).await;
 }

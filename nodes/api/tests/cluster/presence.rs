@@ -140,11 +140,11 @@ async fn only_the_agents_of_a_killed_member_go_offline() {
                 cluster.members[lost].signal(Signal::KILL);
             })
             .await;
-        cluster.members[lost].ended().await;
+        cluster.members[lost].wait_for_exit().await;
         cluster.until_online(&["moves"], &["stays"]).await;
 
         // It restarts as the same member.
-        cluster.members[lost].again();
+        cluster.members[lost].start_again();
         let both = cluster.until_online(&["stays", "moves"], &[]);
         stays.connected_during(Listener::of(&cluster, lost), both).await;
     };
@@ -162,19 +162,19 @@ async fn a_restart_and_a_removal_end_sessions_at_once() {
 
     // It ends its previous sessions itself, an hour before the others would expire them.
     cluster.members[killed].kill();
-    cluster.members[killed].again();
+    cluster.members[killed].start_again();
     cluster.until_online(&["two"], &["one"]).await;
     let _back = one.connect(&cluster, killed).await;
     cluster.until_online(&["one", "two"], &[]).await;
 
     let name = ["founder", "m2", "m3"][removed];
     cluster.remove(leader, name).await;
-    assert!(cluster.members[removed].ended().await.success());
+    assert!(cluster.members[removed].wait_for_exit().await.success());
     cluster.until_online(&["one"], &["two"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_with_a_member_that_is_cut_off_is_sent_elsewhere_once() {
+async fn agent_of_an_isolated_member_is_redirected_once() {
     let mut cluster = Cluster::three_with(&["--presence-expiry", "2"]).await;
     let [stays] = agents(&mut cluster, ["stays"]).await;
     let leader = cluster.leader().await;

@@ -26,7 +26,7 @@ async fn signed_by(cluster: &Cluster, at: usize, query: &str, count: usize) -> V
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_majority_signs_and_each_only_what_its_own_log_says() {
+async fn quorum_signs_and_each_voter_signs_only_its_own_log() {
     let mut cluster = Cluster::three().await;
     prod(&mut cluster).await;
     for n in 0..40 {
@@ -55,7 +55,7 @@ async fn a_majority_signs_and_each_only_what_its_own_log_says() {
         {"proof": signed_by(&cluster, 0, "?size=17&seq=17&since=16", 3).await},
         {"proof": signed_by(&cluster, 0, "?size=1&seq=1", 3).await},
     ]);
-    go_says(
+    verify_with_go(
         &json!({"keys": keys["items"], "cases": cases, "size": size.to_string(), "tiles": tiles(&cluster, size).await}),
     );
     let checkpoint = raw(&cluster, 2, "checkpoint").await.unwrap();
@@ -92,10 +92,10 @@ async fn a_majority_signs_and_each_only_what_its_own_log_says() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_that_does_not_vote_asks_those_who_do() {
-    let mut cluster = Cluster::founded(&[]).await;
+async fn learner_gets_signatures_from_the_voters() {
+    let mut cluster = Cluster::bootstrap(&[]).await;
     let token = cluster.admit(0, "m2").await;
-    cluster.members.push(Member::start(cluster.folder("m2"), free_ports(), Some(&token)));
+    cluster.members.push(Member::start(cluster.dir("m2"), free_ports(), Some(&token)));
     prod(&mut cluster).await;
     let proof = proof(&cluster, 1, "?seq=3").await;
     let signer = proof["signers"][0].as_str().unwrap().to_owned();
@@ -117,7 +117,7 @@ async fn one_that_does_not_vote_asks_those_who_do() {
     let text = export.bearer_auth(&cluster.token).send().await.unwrap().text().await.unwrap();
     assert!(text.lines().next().unwrap().contains(&format!("— {signer} ")), "{text}");
     assert!(text.lines().last().unwrap().contains("\"end\""));
-    let none = cluster.ask(1, Method::GET, "/log/proof?size=0", None).await.unwrap();
+    let none = cluster.send_request(1, Method::GET, "/log/proof?size=0", None).await.unwrap();
     none.problem(400, "seq_beyond");
 }
 
@@ -126,9 +126,9 @@ async fn raw(cluster: &Cluster, at: usize, path: &str) -> Result<Vec<u8>, u16> {
     let url = format!("https://127.0.0.1:{}/api/v1/log/{path}", cluster.members[at].ports[0]);
     let request =
         cluster.http.get(url).bearer_auth(&cluster.token).header("cvlan-checkpoint", &cluster.seen);
-    let answer = request.send().await.unwrap();
-    match answer.status().as_u16() {
-        200 => Ok(answer.bytes().await.unwrap().to_vec()),
+    let response = request.send().await.unwrap();
+    match response.status().as_u16() {
+        200 => Ok(response.bytes().await.unwrap().to_vec()),
         status => Err(status),
     }
 }
@@ -151,8 +151,8 @@ async fn tiles(cluster: &Cluster, size: u64) -> Value {
 }
 
 /// Verifies every note, inclusion proof and consistency proof with `golang.org/x/mod`.
-fn go_says(given: &Value) {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/go");
+fn verify_with_go(given: &Value) {
+    let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/go");
     let go = std::env::var("GO_BIN").unwrap_or_else(|_| "go".to_owned());
     if Command::new(&go)
         .arg("version")
@@ -166,7 +166,7 @@ fn go_says(given: &Value) {
     }
     let run = Command::new(go)
         .args(["run", "."])
-        .current_dir(folder)
+        .current_dir(dir)
         .env("GOFLAGS", "-mod=readonly")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -174,11 +174,11 @@ fn go_says(given: &Value) {
         .spawn();
     let mut run = run.unwrap();
     run.stdin.take().unwrap().write_all(given.to_string().as_bytes()).unwrap();
-    let said = run.wait_with_output().unwrap();
+    let output = run.wait_with_output().unwrap();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    assert!(said.status.success(), "{}{}", text(&said.stdout), text(&said.stderr));
+    assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
     assert_eq!(
-        text(&said.stdout).lines().last(),
+        text(&output.stdout).lines().last(),
         Some(
             "ok: 5 notes, 5 inclusions, 4 consistencies, 16 from 3 tiles; 17 altered ones refused"
         )

@@ -1,6 +1,6 @@
 //! Tests `rebuild`, which restores a member's corrupt or lost log from the other members.
 
-use crate::common::{Cluster, Member, free_ports, keys_copy, roles, voters};
+use crate::common::{Cluster, Member, copy_keys, free_ports, roles, voters};
 use crate::life::{node, prod};
 use crate::writer::{SLOW, Writer};
 use serde_json::{Value, json};
@@ -20,16 +20,16 @@ fn text(out: &Output) -> String {
 }
 
 #[track_caller]
-pub fn refused(dir: &Path, args: &[&str], says: &[&str]) -> String {
+pub fn refused(dir: &Path, args: &[&str], expected: &[&str]) -> String {
     let out = command(dir, args).output().unwrap();
-    let said = text(&out);
-    assert!(!out.status.success(), "{said}");
-    says.iter().for_each(|what| assert!(said.contains(what), "{what}: {said}"));
-    said
+    let output = text(&out);
+    assert!(!out.status.success(), "{output}");
+    expected.iter().for_each(|what| assert!(output.contains(what), "{what}: {output}"));
+    output
 }
 
 #[track_caller]
-fn done(dir: &Path, args: &[&str]) -> String {
+fn run_ok(dir: &Path, args: &[&str]) -> String {
     let out = command(dir, args).output().unwrap();
     assert!(out.status.success(), "{}", text(&out));
     text(&out)
@@ -62,9 +62,9 @@ fn flip(dir: &Path, what: &[u8]) {
 
 /// Creates a directory with only a copy of keys/.
 fn keys_copied(cluster: &Cluster, dir: &Path) -> PathBuf {
-    let copy = cluster.folder("copy");
+    let copy = cluster.dir("copy");
     std::fs::create_dir(&copy).unwrap();
-    keys_copy(dir, &copy.join("keys"));
+    copy_keys(dir, &copy.join("keys"));
     copy
 }
 
@@ -81,12 +81,12 @@ fn id_of(list: &serde_json::Value, name: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_member_is_rebuilt_and_writes_go_on() {
-    let mut cluster = Cluster::founded(&[]).await;
+async fn damaged_member_is_rebuilt_while_writes_continue() {
+    let mut cluster = Cluster::bootstrap(&[]).await;
     let mut token = String::new();
     for name in ["m2", "m3"] {
         token = cluster.admit(0, name).await;
-        let member = Member::start(cluster.folder(name), free_ports(), Some(&token));
+        let member = Member::start(cluster.dir(name), free_ports(), Some(&token));
         cluster.members.push(member);
     }
     cluster.until("three vote", |c| voters(c) == 3).await;
@@ -108,25 +108,27 @@ async fn a_damaged_member_is_rebuilt_and_writes_go_on() {
     // The error names the corrupt record and the remedy.
     flip(&dir, b"n7");
     let out = Member::command(&dir, ports, None).stderr(Stdio::piped()).output().unwrap();
-    let said = text(&out);
+    let output = text(&out);
     assert!(
-        !out.status.success() && said.contains("damaged: ") && said.contains("`cvlan-api rebuild`"),
-        "{said}"
+        !out.status.success()
+            && output.contains("damaged: ")
+            && output.contains("`cvlan-api rebuild`"),
+        "{output}"
     );
     refused(&dir, &["log", "verify"], &["damaged: ", "`cvlan-api rebuild`"]);
     let meant = refused(&dir, &["rebuild"], &["m3", "To go on: --yes", "nothing was changed"]);
     assert!(meant.contains(&format!("member {} is removed", id_of(&before, "m3"))), "{meant}");
     assert!(dir.join("log").is_dir());
 
-    let said = done(&dir, &["rebuild", "--yes"]);
-    assert!(said.contains("4/4"), "{said}");
+    let output = run_ok(&dir, &["rebuild", "--yes"]);
+    assert!(output.contains("4/4"), "{output}");
     assert!(!dir.join("log").exists());
     let aside = std::fs::read_dir(&dir).unwrap().map(|f| f.unwrap().path());
     let aside = aside.into_iter().find(|f| f.to_string_lossy().contains("set-aside-")).unwrap();
     assert!(aside.join("log").is_dir() && aside.join("views.db").is_file());
     // The rebuild is idempotent, and a copy of the former member is rejected.
     let now = members(&cluster).await;
-    done(&dir, &["rebuild", "--yes"]);
+    run_ok(&dir, &["rebuild", "--yes"]);
     assert_eq!(id_of(&members(&cluster).await, "m3"), id_of(&now, "m3"));
     refused(&copy, &["rebuild", "--yes"], &["member_rebuilt", "an old copy"]);
 
@@ -149,8 +151,8 @@ async fn a_damaged_member_is_rebuilt_and_writes_go_on() {
     cluster.members[0].kill();
     cluster.post(2, "/tenants/acme/nodes", node(501)).await.expect(201);
     cluster.members[2].terminate();
-    assert!(cluster.members[2].ended().await.success());
-    assert!(done(&dir, &["log", "verify"]).contains("ok "));
+    assert!(cluster.members[2].wait_for_exit().await.success());
+    assert!(run_ok(&dir, &["log", "verify"]).contains("ok "));
 }
 
 /// Rebuilds the first member after the loss of its log, killing the command at every step.
@@ -172,8 +174,8 @@ async fn a_rebuild_that_is_killed_is_finished_by_the_next() {
     let copy = keys_copied(&cluster, &dir);
     killed_at(&dir, "2/4");
     killed_at(&dir, "3/4");
-    done(&dir, &["rebuild", "--yes"]);
-    cluster.members[0].again();
+    run_ok(&dir, &["rebuild", "--yes"]);
+    cluster.members[0].start_again();
     // It starts from an older state, in which it was a voter under its former id, so query the
     // others.
     let after =
@@ -187,7 +189,7 @@ async fn a_rebuild_that_is_killed_is_finished_by_the_next() {
 
     // A deliberately removed member cannot rejoin through a rebuild.
     cluster.remove(0, "m2").await;
-    assert!(cluster.members[1].ended().await.success());
+    assert!(cluster.members[1].wait_for_exit().await.success());
     refused(&cluster.members[1].dir, &["rebuild", "--yes"], &["member_gone", "cluster add"]);
 }
 
@@ -197,7 +199,7 @@ async fn a_rebuild_that_is_killed_is_finished_by_the_next() {
 async fn a_rebuild_that_is_killed_between_certificate_and_id_is_finished() {
     let mut cluster = Cluster::three().await;
     let token = cluster.admit(0, "m4").await;
-    let m4 = Member::start(cluster.folder("m4"), free_ports(), Some(&token));
+    let m4 = Member::start(cluster.dir("m4"), free_ports(), Some(&token));
     cluster.members.push(m4);
     cluster.until("it follows", |c| roles(c).contains(&("m4".into(), "learner".into()))).await;
     let dir = cluster.members[3].dir.clone();
@@ -210,25 +212,25 @@ async fn a_rebuild_that_is_killed_between_certificate_and_id_is_finished() {
     let identity = kept("identity");
     killed_at(&dir, "1/4");
     let mut begun = kept("rebuild");
-    done(&dir, &["rebuild", "--yes"]);
+    run_ok(&dir, &["rebuild", "--yes"]);
     begun["to"] = kept("identity")["member"].clone();
     assert_ne!(begun["to"], begun["from"]);
     for (name, then) in [("identity", identity), ("rebuild", begun)] {
         std::fs::write(dir.join("keys").join(name), then.to_string()).unwrap();
     }
-    assert!(done(&dir, &["rebuild", "--yes"]).contains("4/4"));
-    cluster.members[3].again();
+    assert!(run_ok(&dir, &["rebuild", "--yes"]).contains("4/4"));
+    cluster.members[3].start_again();
     cluster
         .until("it follows again", |c| roles(c).contains(&("m4".into(), "learner".into())))
         .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_is_rebuilt_from_nothing() {
+async fn rebuild_fails_without_a_source() {
     let empty = tempfile::tempdir().unwrap();
     refused(empty.path(), &["rebuild"], &["no member's folder"]);
     assert_eq!(std::fs::read_dir(empty.path()).unwrap().count(), 0, "nothing is made there");
-    let (mut alone, other) = (Cluster::founded(&[]).await, Cluster::founded(&[]).await);
+    let (mut alone, other) = (Cluster::bootstrap(&[]).await, Cluster::bootstrap(&[]).await);
     alone.until("it leads", |c| roles(c).iter().any(|(_, r)| r == "leader")).await;
     alone.members[0].kill();
     let dir = alone.members[0].dir.clone();
@@ -245,36 +247,36 @@ async fn nobody_is_rebuilt_from_nothing() {
     );
     assert!(dir.join("log").is_dir());
     // The member is unchanged.
-    alone.members[0].again();
+    alone.members[0].start_again();
     alone.post(0, "/tenants", json!({"slug": "acme"})).await.expect(201);
 }
 
 /// The only voter restarts from a disk snapshot. Its learner has the write that the snapshot lacks.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_with_lost_events_reports_them_and_rejoins() {
-    let mut cluster = Cluster::founded(&[]).await;
+    let mut cluster = Cluster::bootstrap(&[]).await;
     let token = cluster.admit(0, "m2").await;
-    cluster.members.push(Member::start(cluster.folder("m2"), free_ports(), Some(&token)));
-    let (voter, snapshot) = (cluster.members[0].dir.clone(), cluster.folder("snapshot"));
+    cluster.members.push(Member::start(cluster.dir("m2"), free_ports(), Some(&token)));
+    let (voter, snapshot) = (cluster.members[0].dir.clone(), cluster.dir("snapshot"));
     cluster.members[0].kill();
     assert!(Command::new("cp").arg("-a").args([&voter, &snapshot]).status().unwrap().success());
-    cluster.members[0].again();
+    cluster.members[0].start_again();
     prod(&mut cluster).await;
     let written = cluster.post(0, "/tenants/acme/nodes", node(7)).await.expect(201).checkpoint;
     cluster.get_at_least(1, "/tenants/acme/nodes/n7", &written).await.expect(200);
     cluster.members[1].terminate();
-    assert!(cluster.members[1].ended().await.success());
+    assert!(cluster.members[1].wait_for_exit().await.success());
     cluster.members[0].kill();
     std::fs::remove_dir_all(&voter).unwrap();
     std::fs::rename(&snapshot, &voter).unwrap();
-    cluster.members[0].again();
+    cluster.members[0].start_again();
     cluster.seen.clear();
     for n in 0..10 {
         let tenant = json!({"slug": format!("tenant-{n}")});
         cluster.post(0, "/tenants", tenant).await.expect(201);
     }
 
-    cluster.members[1].again();
+    cluster.members[1].start_again();
     let lost = "acknowledged events";
     cluster.until_readiness(1, 503, lost).await;
     cluster.until_at(0..1, "the leader shows it", |list| list.to_string().contains(lost)).await;
@@ -284,11 +286,11 @@ async fn a_member_with_lost_events_reports_them_and_rejoins() {
     let error = text(&out);
     assert!(error.contains(lost) && error.contains("`cvlan-api log events"), "{error}");
     let (_, seq) = written.rsplit_once('.').unwrap();
-    let events = done(&dir, &["log", "events", "--from", seq]);
+    let events = run_ok(&dir, &["log", "events", "--from", seq]);
     assert!(events.lines().next().unwrap().contains("\"n7\""), "{events}");
-    assert!(!done(&dir, &["log", "events"]).contains("$argon2"));
+    assert!(!run_ok(&dir, &["log", "events"]).contains("$argon2"));
 
-    done(&dir, &["rebuild", "--yes"]);
-    cluster.members[1].again();
+    run_ok(&dir, &["rebuild", "--yes"]);
+    cluster.members[1].start_again();
     cluster.until_readiness(1, 200, "ready").await;
 }

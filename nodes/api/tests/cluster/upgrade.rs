@@ -5,7 +5,7 @@ use crate::common::{Cluster, Member, metric};
 use crate::life::{node, prod};
 use crate::writer::{SLOW, Writer};
 use cvlan_core::Rules;
-use cvlan_core::machine::Machine as _;
+use cvlan_core::machine::StateMachine as _;
 use cvlan_testkit::until;
 use serde_json::json;
 use std::time::Duration;
@@ -42,8 +42,8 @@ async fn roll(cluster: &mut Cluster, writer: &Writer, at: usize, flags: &[&str])
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_single_controller_can_be_put_back_until_something_new_is_used() {
-    let mut cluster = Cluster::founded(&OLD).await;
+async fn single_controller_can_roll_back_until_a_new_feature_is_used() {
+    let mut cluster = Cluster::bootstrap(&OLD).await;
     cluster.post(0, "/tenants", json!({"slug": "acme"})).await.expect(201);
     let prod = json!({"name": "prod", "ipv4Cidr": "10.0.0.0/12"});
     cluster.post(0, "/tenants/acme/cvlans", prod).await.expect(201);
@@ -58,7 +58,7 @@ async fn a_single_controller_can_be_put_back_until_something_new_is_used() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_are_upgraded_and_put_back_while_no_write_fails() {
+async fn rolling_upgrade_and_rollback_fail_no_write() {
     let mut cluster = Cluster::three_with(&OLD).await;
     prod(&mut cluster).await;
     assert_eq!(levels(&cluster).await, [1, 1, 1]);
@@ -96,15 +96,15 @@ async fn members_are_upgraded_and_put_back_while_no_write_fails() {
 
     // Rollback is now impossible: an older version reports that and changes nothing.
     cluster.members[third].terminate();
-    assert!(cluster.members[third].ended().await.success());
+    assert!(cluster.members[third].wait_for_exit().await.success());
     let (dir, at) = (cluster.members[third].dir.clone(), cluster.members[third].ports);
     let output = Member::command(&dir, at, None)
         .args(OLD)
         .stderr(std::process::Stdio::piped())
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(!output.status.success() && said.contains("newer"), "{said}");
-    cluster.members[third].again();
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(!output.status.success() && stderr.contains("newer"), "{stderr}");
+    cluster.members[third].start_again();
     cluster.post(third, "/tenants/acme/nodes", node(1_000_000)).await.expect(201);
 }

@@ -1,6 +1,6 @@
 //! A client that writes continuously while a test stops, rebuilds or upgrades controllers.
 
-use crate::common::{Answer, Cluster, metric, send_once, with_idempotency_key};
+use crate::common::{Cluster, Response, metric, send_once, with_idempotency_key};
 use crate::life::node;
 use cvlan_testkit::{is_transient, until};
 use reqwest::Client;
@@ -92,7 +92,7 @@ async fn write(
         let request = with_idempotency_key(http.post(url).bearer_auth(&token).json(&node(n)));
         let first = send_once(request.try_clone().unwrap()).await.unwrap();
         if is_transient(first.status, &first.body) {
-            let repeat = move || Answer::settled(request.try_clone().unwrap());
+            let repeat = move || Response::try_send(request.try_clone().unwrap());
             until("the repeated write succeeds", repeat).await.expect(201);
             let term = term(&http, &ports).await;
             let expected = std::mem::replace(&mut progress.lock().unwrap().expected_term, term);

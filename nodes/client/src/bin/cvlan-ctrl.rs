@@ -136,7 +136,7 @@ enum Output {
 pub(crate) fn main() -> ExitCode {
     version::set(VERSION);
     let cli: Cli = cvlan_link::settings::parse();
-    daemon::log_start();
+    daemon::init_logging();
     daemon::run(&mut Builder::new_current_thread(), execute(cli))
 }
 
@@ -152,11 +152,12 @@ async fn execute(cli: Cli) -> Result<ExitCode> {
             };
             // A broken pipe is not an error.
             let _ = std::io::stdout().write_all(text.as_bytes());
-            let fails = (args.check && !status.is_well()) || (args.ready && !status.is_ready());
+            let fails = (args.check && !status.is_healthy()) || (args.ready && !status.is_ready());
             Ok(if fails { ExitCode::FAILURE } else { ExitCode::SUCCESS })
         }
         Some(Command::RemoveNames) => {
-            ctrl::remove_names(&cli.run.state_dir).context("cannot remove the names from /etc/hosts")?;
+            ctrl::remove_names(&cli.run.state_dir)
+                .context("cannot remove the names from /etc/hosts")?;
             Ok(ExitCode::SUCCESS)
         }
         None => {
@@ -166,8 +167,8 @@ async fn execute(cli: Cli) -> Result<ExitCode> {
             }
             address_book::open(&cli.run.state_dir);
             Ok(match ctrl::run(&settings(cli.run)).await? {
-                Exit::Asked => ExitCode::SUCCESS,
-                Exit::Refused => ExitCode::from(REFUSED),
+                Exit::Shutdown => ExitCode::SUCCESS,
+                Exit::Rejected => ExitCode::from(REFUSED),
                 Exit::Deleted => ExitCode::from(DELETED),
             })
         }
@@ -175,13 +176,13 @@ async fn execute(cli: Cli) -> Result<ExitCode> {
 }
 
 fn settings(run: Run) -> Settings {
-    let beside = || run.cvland_socket.with_file_name("ctrl.sock");
+    let default_socket = || run.cvland_socket.with_file_name("ctrl.sock");
     Settings {
         token: run.token,
         token_file: run.token_file,
         remove_token_file: run.remove_token_file,
         state_dir: run.state_dir,
-        ctrl_socket: run.ctrl_socket.unwrap_or_else(beside),
+        ctrl_socket: run.ctrl_socket.unwrap_or_else(default_socket),
         cvland_socket: run.cvland_socket,
         hostname: run.hostname,
         endpoints: run.endpoint.into_iter().flat_map(|list| list.0).collect(),

@@ -15,8 +15,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    let called = std::env::args_os().next().unwrap_or_default();
-    match Path::new(&called).file_stem().and_then(|name| name.to_str()) {
+    let argv0 = std::env::args_os().next().unwrap_or_default();
+    match Path::new(&argv0).file_stem().and_then(|name| name.to_str()) {
         Some("cvland") => cvland::main(),
         Some("cvlan-ctrl") => cvlan_ctrl::main(),
         Some("cvlancli") => cvlancli::main(),

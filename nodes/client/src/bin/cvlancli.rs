@@ -108,7 +108,7 @@ side has finished sending.")]
         /// Name or address of the machine
         host: String,
         /// TCP port
-        #[arg(value_parser = port_parse)]
+        #[arg(value_parser = parse_port)]
         port: u16,
     },
     /// Check the local network conditions: NAT, UDP connectivity and relay latency
@@ -173,7 +173,7 @@ To join a CVLAN again, start cvlan-ctrl with a new token.")]
     },
 }
 
-fn port_parse(text: &str) -> Result<u16, &'static str> {
+fn parse_port(text: &str) -> Result<u16, &'static str> {
     text.parse().ok().filter(|port| *port != 0).ok_or("a port must be a number from 1 to 65535")
 }
 
@@ -187,19 +187,19 @@ pub(crate) fn main() -> ExitCode {
     }
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return failed(&error.into()),
+        Err(error) => return report_error(&error.into()),
     };
-    let done = runtime.block_on(run(cli));
+    let result = runtime.block_on(run(cli));
     // Otherwise exiting would wait for a pending DNS lookup.
     runtime.shutdown_background();
-    match done {
+    match result {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
-        Err(error) => failed(&error),
+        Err(error) => report_error(&error),
     }
 }
 
-fn failed(error: &anyhow::Error) -> ExitCode {
+fn report_error(error: &anyhow::Error) -> ExitCode {
     let _ = writeln!(std::io::stderr(), "{}", with_causes(&**error));
     ExitCode::FAILURE
 }
@@ -211,7 +211,7 @@ async fn run(cli: Cli) -> Result<bool> {
         Command::Status { verbose, check, ready } => {
             let found = daemon.status().await?;
             status::show(&found, verbose, output)?;
-            return Ok((!check || found.is_well()) && (!ready || found.is_ready()));
+            return Ok((!check || found.is_healthy()) && (!ready || found.is_ready()));
         }
         Command::Peers { name } => peers::show(&daemon.status().await?, name.as_deref(), output)?,
         Command::Ping { name, count } => return ping::run(&daemon, &name, count, output).await,
@@ -223,30 +223,30 @@ async fn run(cli: Cli) -> Result<bool> {
         Command::Update { package, .. } => return update::run(&daemon, package.as_deref()).await,
         Command::Leave { yes } => return leave(&daemon, yes).await,
         Command::Debug => debug::show(&daemon).await?,
-        Command::SupportBundle { to } => debug::pack(&daemon, to.as_deref()).await?,
+        Command::SupportBundle { to } => debug::write_bundle(&daemon, to.as_deref()).await?,
     }
     Ok(true)
 }
 
 async fn leave(daemon: &DaemonLocation, yes: bool) -> Result<bool> {
     let status = daemon.status().await?;
-    let who = format!("{} in {} of {}", status.name, status.cvlan, status.tenant);
-    if !yes && !asked(&format!("Remove this machine ({who}) from its CVLAN?"))? {
+    let identity = format!("{} in {} of {}", status.name, status.cvlan, status.tenant);
+    if !yes && !confirm(&format!("Remove this machine ({identity}) from its CVLAN?"))? {
         return Ok(false);
     }
     if !ctrl::leave(daemon).await? {
         bail!("this machine is not in a CVLAN");
     }
-    let say = format!(
+    let message = format!(
         "This machine has left the CVLAN. Its node is still on the controller; to delete it, \
          run: cvlanctl node delete {}\n",
         status.name
     );
-    let _ = std::io::stderr().write_all(say.as_bytes());
+    let _ = std::io::stderr().write_all(message.as_bytes());
     Ok(true)
 }
 
-fn asked(question: &str) -> Result<bool> {
+fn confirm(question: &str) -> Result<bool> {
     if !std::io::stdin().is_terminal() {
         bail!("cannot ask for confirmation without a terminal; add --yes");
     }

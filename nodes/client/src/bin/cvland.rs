@@ -56,7 +56,7 @@ Exit: 0 stopped on request, 1 failed, 2 usage."
 )]
 struct Args {
     /// Name of the TUN device.
-    #[arg(long, env = "CVLAN_IFNAME", default_value = "cvlan0", value_parser = ifname_parse)]
+    #[arg(long, env = "CVLAN_IFNAME", default_value = "cvlan0", value_parser = parse_ifname)]
     ifname: String,
     /// Socket that cvlan-ctrl connects to; only this user and root may connect.
     #[arg(long, env = "CVLAN_CVLAND_SOCKET", default_value = "/run/cvlan/cvland.sock")]
@@ -73,7 +73,7 @@ struct Args {
     mtu: u16,
     /// Comma-separated offloads to disable: udp-send, udp-receive, tun-tcp, tun-udp. Some kernels
     /// and drivers corrupt offloaded packets; disabling offloads makes the tunnel slower
-    #[arg(long, env = "CVLAN_OFFLOADS_OFF", value_name = "NAMES", default_value = "", hide_default_value = true, value_parser = offloads_parse)]
+    #[arg(long, env = "CVLAN_OFFLOADS_OFF", value_name = "NAMES", default_value = "", hide_default_value = true, value_parser = parse_offloads)]
     offloads_off: Offloads,
     /// Run in userspace mode, unprivileged and without a TUN device. Local programs reach the CVLAN
     /// through the proxy at --proxy-listen, and peers reach the ports given with --publish. The
@@ -105,16 +105,16 @@ struct Args {
     proxy: Option<String>,
 }
 
-fn ifname_parse(name: &str) -> Result<String> {
-    let fits = (1..=15).contains(&name.len())
+fn parse_ifname(name: &str) -> Result<String> {
+    let is_valid = (1..=15).contains(&name.len())
         && name.bytes().all(|b| b.is_ascii_graphic() && b != b'/' && b != b':');
-    if !fits || name == "." || name == ".." {
+    if !is_valid || name == "." || name == ".." {
         bail!("must be 1 to 15 letters, digits, - and _");
     }
     Ok(name.to_owned())
 }
 
-fn offloads_parse(names: &str) -> Result<Offloads> {
+fn parse_offloads(names: &str) -> Result<Offloads> {
     let names = names.split(',').map(str::trim).filter(|name| !name.is_empty());
     Offloads::without(names).map_err(|name| {
         anyhow::anyhow!("unknown offload {name:?}; choose from {}", Offloads::NAMES.join(", "))
@@ -124,7 +124,7 @@ fn offloads_parse(names: &str) -> Result<Offloads> {
 pub(crate) fn main() -> ExitCode {
     version::set(VERSION);
     let args: Args = cvlan_link::settings::parse();
-    daemon::log_start();
+    daemon::init_logging();
     if let Err(error) = proxy::set(args.proxy.as_deref()) {
         tracing::error!("{error}");
         return ExitCode::from(USAGE);
@@ -142,11 +142,11 @@ async fn run(args: &Args) -> Result<ExitCode> {
     }
     // Read before this process writes to the state directory.
     let run_mark = RunMark::read(&args.state_dir);
-    let _lock = store::folder_lock(&args.state_dir).context("--state-dir")?;
+    let _lock = store::lock_dir(&args.state_dir).context("--state-dir")?;
     address_book::open(&args.state_dir);
     let mut port = None;
     let published = || args.publish.iter().flat_map(|list| list.0.clone()).collect();
-    let userspace = args.userspace.then(|| Stack::publishing(published()));
+    let userspace = args.userspace.then(|| Stack::with_published_ports(published()));
     let ifname = if args.userspace { NO_DEVICE } else { &args.ifname };
     let mut cvland = Daemon::new(&args.state_dir, ifname, args.listen_port, |device| {
         let device = Device { mtu, offloads: args.offloads_off, ..device };
@@ -162,7 +162,7 @@ async fn run(args: &Args) -> Result<ExitCode> {
     }
     let forwarder: Pin<Box<dyn Future<Output = ()> + Send>> = match userspace {
         Some((stack, publisher)) => {
-            proxy_start(&mut cvland, args.proxy_listen, published(), stack, publisher).await?;
+            start_proxy(&mut cvland, args.proxy_listen, published(), stack, publisher).await?;
             Box::pin(cvland.forwarding_refusal().run())
         }
         None => Box::pin(cvland.forwarder().run()),
@@ -176,28 +176,28 @@ async fn run(args: &Args) -> Result<ExitCode> {
     );
     daemon::ready();
     let forwarder = tokio::spawn(forwarder);
-    let mut is_network_gone = false;
-    let ended = async {
+    let mut is_network_lost = false;
+    let shutdown = async {
         tokio::select! {
-            () = daemon::ended() => serve::Ending::Stop,
-            () = daemon::restarted() => serve::Ending::Restart,
+            () = daemon::shutdown_signal() => serve::Shutdown::Stop,
+            () = daemon::restart_signal() => serve::Shutdown::Restart,
             () = container_network_gone() => {
-                is_network_gone = true;
-                serve::Ending::Stop
+                is_network_lost = true;
+                serve::Shutdown::Stop
             }
         }
     };
-    serve::serve(cvland, listener, ifname, run_mark, ended).await;
+    serve::serve(cvland, listener, ifname, run_mark, shutdown).await;
     // The forwarder removes its nft rules on shutdown.
     let _ = forwarder.await;
     let _ = std::fs::remove_file(&args.socket);
-    anyhow::ensure!(!is_network_gone, "{NETWORK_GONE}");
+    anyhow::ensure!(!is_network_lost, "{NETWORK_GONE}");
     tracing::info!("ended");
     Ok(ExitCode::SUCCESS)
 }
 
 /// Starts the proxy for local programs, and forwards the published ports for peers.
-async fn proxy_start(
+async fn start_proxy(
     cvland: &mut Daemon<WireGuard>,
     listen: SocketAddr,
     published: Vec<Publish>,
@@ -213,7 +213,7 @@ async fn proxy_start(
     let proxy = Proxy::listen(listen, dialer).await?;
     let address = proxy.address()?;
     tracing::info!(%address, "SOCKS5 and HTTP proxy listening");
-    cvland.proxy_set(address, stack.clone());
+    cvland.set_proxy(address, stack.clone());
     tokio::spawn(stack.run());
     tokio::spawn(publisher.run());
     tokio::spawn(proxy.run());

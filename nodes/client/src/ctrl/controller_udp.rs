@@ -1,7 +1,7 @@
 //! Sends STUN requests to controllers. A controller also serves STUN on its port over UDP, unless a
 //! firewall drops it.
 
-use cvlan_core::stun::{Transaction, answer_read, request};
+use cvlan_core::stun::{TransactionId, parse_response, request};
 use cvlan_link::controller::{ControllerClient, ControllerUrl};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -9,17 +9,17 @@ use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
 /// Timeout for a STUN response.
-const ANSWER_MAX: Duration = Duration::from_millis(600);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(600);
 /// Number of attempts per controller, since UDP is lossy.
-pub(crate) const TRIES: usize = 3;
+pub(crate) const ATTEMPTS: usize = 3;
 
 /// Returns true if the controller responds at one of its addresses.
-pub(super) async fn answers(controller: &ControllerClient, url: &ControllerUrl) -> bool {
+pub(super) async fn is_reachable(controller: &ControllerClient, url: &ControllerUrl) -> bool {
     let Ok(socket) = socket().await else { return false };
     let addresses = controller.addresses(url).await;
-    for _ in 0..TRIES {
+    for _ in 0..ATTEMPTS {
         for address in addresses.iter().take(2) {
-            if ask(&socket, *address).await.is_some() {
+            if binding_request(&socket, *address).await.is_some() {
                 return true;
             }
         }
@@ -37,8 +37,11 @@ pub(crate) async fn socket() -> std::io::Result<UdpSocket> {
 }
 
 /// Sends a binding request, and returns this socket's reflexive address.
-pub(crate) async fn ask(socket: &UdpSocket, controller: SocketAddr) -> Option<SocketAddr> {
-    let mut transaction = Transaction::default();
+pub(crate) async fn binding_request(
+    socket: &UdpSocket,
+    controller: SocketAddr,
+) -> Option<SocketAddr> {
+    let mut transaction = TransactionId::default();
     getrandom::fill(&mut transaction).ok()?;
     let is_ipv6 = socket.local_addr().ok()?.is_ipv6();
     let to = match controller.ip() {
@@ -46,15 +49,17 @@ pub(crate) async fn ask(socket: &UdpSocket, controller: SocketAddr) -> Option<So
         _ => controller,
     };
     socket.send_to(&request(transaction), to).await.ok()?;
-    let answer = async {
+    let response = async {
         let mut packet = [0; 256];
         loop {
             let (length, _) = socket.recv_from(&mut packet).await.ok()?;
-            match answer_read(packet.get(..length)?) {
-                Some((answered, seen)) if answered == transaction => return Some(seen),
+            match parse_response(packet.get(..length)?) {
+                Some((response_id, reflexive)) if response_id == transaction => {
+                    return Some(reflexive);
+                }
                 _ => {}
             }
         }
     };
-    timeout(ANSWER_MAX, answer).await.ok().flatten()
+    timeout(RESPONSE_TIMEOUT, response).await.ok().flatten()
 }

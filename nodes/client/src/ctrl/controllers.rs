@@ -13,11 +13,11 @@ use tokio::net::lookup_host;
 use tokio::time::{sleep, timeout};
 
 /// Timeout for resolving one name.
-const LOOKUP_MAX: Duration = Duration::from_secs(5);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between resolutions.
-const AGAIN: Duration = Duration::from_secs(300);
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(300);
 /// Delay before resolving again after the controller connection changes.
-const AGAIN_SOON: Duration = Duration::from_secs(3);
+const RESOLVE_DELAY_AFTER_CHANGE: Duration = Duration::from_secs(3);
 
 /// Resolves the addresses periodically. Returns only if the local state cannot be read.
 pub(crate) async fn watch(shared: &Shared) -> StoreError {
@@ -29,10 +29,10 @@ pub(crate) async fn watch(shared: &Shared) -> StoreError {
         };
         let (mut addresses, connected) = (BTreeSet::new(), live.borrow().connected);
         for url in urls.iter().filter_map(|url| url.parse::<ControllerUrl>().ok()) {
-            addresses.extend(look_up(url.host(), connected).await);
+            addresses.extend(resolve(url.host(), connected).await);
         }
-        if let Some(proxy) = proxy::own() {
-            addresses.extend(look_up(proxy.host(), connected).await);
+        if let Some(proxy) = proxy::process_proxy() {
+            addresses.extend(resolve(proxy.host(), connected).await);
         }
         let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         // If resolution fails, keep the previous addresses.
@@ -41,20 +41,20 @@ pub(crate) async fn watch(shared: &Shared) -> StoreError {
             shared.settings_changed.notify_one();
         }
         tokio::select! {
-            () = sleep(AGAIN) => {}
-            _ = live.changed() => sleep(AGAIN_SOON).await,
+            () = sleep(RESOLVE_INTERVAL) => {}
+            _ = live.changed() => sleep(RESOLVE_DELAY_AFTER_CHANGE).await,
         }
     }
 }
 
 /// Resolves a host. Adds its cached addresses if resolution fails or the controller is
 /// disconnected.
-async fn look_up(host: (&str, u16), connected: bool) -> Vec<IpAddr> {
-    let found = timeout(LOOKUP_MAX, lookup_host(host)).await;
+async fn resolve(host: (&str, u16), connected: bool) -> Vec<IpAddr> {
+    let found = timeout(LOOKUP_TIMEOUT, lookup_host(host)).await;
     let found = found.ok().and_then(Result::ok).into_iter().flatten();
     let mut found: Vec<IpAddr> = found.map(|at| at.ip()).collect();
     if found.is_empty() || !connected {
-        found.extend(address_book::own().addresses(host.0));
+        found.extend(address_book::global().addresses(host.0));
     }
     found
 }

@@ -1,10 +1,10 @@
 //! Selects and monitors the exit node through which this machine sends its internet traffic.
 
 use super::status::{AWAY, DaemonLocation, Status, UNREACHED};
-use super::{Question, Shared};
+use super::{CtrlRequest, Shared};
 use anyhow::Context;
 use cvlan_link::local::{Reply, Warning};
-use cvlan_link::networks::internet_behind;
+use cvlan_link::networks::default_routes;
 use cvlan_link::store::{Exit, StoreError};
 use cvlan_proto::v1;
 use uuid::Uuid;
@@ -14,23 +14,23 @@ use uuid::Uuid;
 pub(super) const OFFLINE: &str = "exit_offline";
 
 /// Saves the selected exit node, and notifies the data daemon.
-pub(super) fn choose(shared: &Shared, node: Option<Uuid>) -> Result<Reply, StoreError> {
+pub(super) fn select_exit(shared: &Shared, node: Option<Uuid>) -> Result<Reply, StoreError> {
     let mut store = shared.store.borrow_mut();
     let peers = store.peers()?;
     let exit = match node.map(|node| find(&peers, node)).transpose() {
         Ok(exit) => exit,
-        Err(refused) => return Ok(refused),
+        Err(rejection) => return Ok(rejection),
     };
-    store.exit_set(exit.as_ref())?;
+    store.set_exit(exit.as_ref())?;
     tracing::info!(exit = exit.map_or("none".to_owned(), |exit| exit.name), "exit node selected");
     shared.settings_changed.notify_one();
-    Ok(Reply::answer(&()))
+    Ok(Reply::json_response(&()))
 }
 
 fn find(peers: &[v1::Peer], node_id: Uuid) -> Result<Exit, Reply> {
     let peer = peers.iter().find(|peer| Uuid::parse_str(&peer.node_id) == Ok(node_id));
     let name = peer.map(|peer| peer.name.clone()).unwrap_or_default();
-    if peer.is_some_and(|peer| !internet_behind(peer).is_empty()) {
+    if peer.is_some_and(|peer| !default_routes(peer).is_empty()) {
         return Ok(Exit { node_id, name });
     }
     let detail = format!(
@@ -41,20 +41,20 @@ fn find(peers: &[v1::Peer], node_id: Uuid) -> Result<Exit, Reply> {
 }
 
 /// Asks the local control daemon to use an exit node, or none.
-pub async fn exit_choose(daemon: &DaemonLocation, node: Option<Uuid>) -> anyhow::Result<()> {
-    let done = daemon.ask::<()>(Question::Exit(node)).await?;
+pub async fn request_exit_node(daemon: &DaemonLocation, node: Option<Uuid>) -> anyhow::Result<()> {
+    let done = daemon.request::<()>(CtrlRequest::Exit(node)).await?;
     done.context("cvlan-ctrl is not responding: start it, then try again")
 }
 
 /// The remedy for an exit node that does not work.
-const OTHERWISE: &str =
+const EXIT_REMEDY: &str =
     "select another exit node (`cvlancli exit` lists them), or disable it with `cvlancli exit off`";
 
 /// Returns a warning if internet traffic cannot pass through the selected exit node.
-pub(super) fn trouble(status: &Status) -> Option<Warning> {
+pub(super) fn exit_warning(status: &Status) -> Option<Warning> {
     let exit = status.exit.as_deref()?;
     let blocked =
-        |why: &str| format!("internet traffic is blocked: exit node {exit} {why}; {OTHERWISE}");
+        |why: &str| format!("internet traffic is blocked: exit node {exit} {why}; {EXIT_REMEDY}");
     let peer = status.peers.iter().find(|peer| peer.name == exit);
     let (code, detail) = match (status.data_plane.as_deref(), peer) {
         (None | Some(""), _) => {
@@ -74,7 +74,7 @@ pub(super) fn trouble(status: &Status) -> Option<Warning> {
         (_, Some(_)) if status.exit_offline => {
             let detail = format!(
                 "exit node {exit} appears to be offline; if so, internet traffic is blocked \
-                 until it returns: {OTHERWISE}"
+                 until it returns: {EXIT_REMEDY}"
             );
             (OFFLINE, detail)
         }
@@ -89,7 +89,7 @@ mod tests {
     use crate::ctrl::status::PeerStatus;
 
     #[test]
-    fn an_exit_is_a_machine_that_is_allowed_to_be_one() {
+    fn only_an_approved_exit_node_can_be_selected() {
         let peer = |n: u8, name: &str, routes: &str| v1::Peer {
             node_id: Uuid::from_bytes([n; 16]).to_string(),
             name: name.into(),
@@ -99,8 +99,8 @@ mod tests {
         let peers = [peer(1, "nas", "192.168.1.0/24"), peer(2, "gw", "::/0")];
         assert_eq!(find(&peers, Uuid::from_bytes([2; 16])).unwrap().name, "gw");
         for n in [1, 3] {
-            let refused = find(&peers, Uuid::from_bytes([n; 16])).unwrap_err();
-            assert!(format!("{refused:?}").contains("node_no_exit"), "{refused:?}");
+            let rejection = find(&peers, Uuid::from_bytes([n; 16])).unwrap_err();
+            assert!(format!("{rejection:?}").contains("node_no_exit"), "{rejection:?}");
         }
     }
 
@@ -137,7 +137,7 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                trouble(&status).map(|warning| warning.code).as_deref(),
+                exit_warning(&status).map(|warning| warning.code).as_deref(),
                 expected,
                 "{status:?}"
             );

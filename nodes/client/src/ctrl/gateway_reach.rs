@@ -18,10 +18,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Time after which controllers have detected any offline gateway.
-const OFF_KNOWN_MS: u64 = 35_000;
+const OFFLINE_DETECTION_MS: u64 = 35_000;
 /// Intervals between controller queries while the gateway is unresponsive: initially, and later.
-const AGAIN: Duration = Duration::from_secs(5);
-const AGAIN_LATER: Duration = Duration::from_secs(20);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL_SLOW: Duration = Duration::from_secs(20);
 
 /// The known state of the path to the gateway.
 #[derive(Default)]
@@ -30,7 +30,7 @@ pub(super) struct GatewayReach {
     /// responded.
     udp: Option<(String, bool)>,
     /// When the unresponsive gateway was last checked, and the result.
-    asked: Option<Instant>,
+    checked_at: Option<Instant>,
     pub fault: Option<v1::Fault>,
 }
 
@@ -45,36 +45,42 @@ impl GatewayReach {
     ) -> Option<v1::Fault> {
         let live = shared.live.borrow().clone();
         let url: ControllerUrl = live.url.parse().ok()?;
-        let Some(gateway) = silent(status) else {
-            (self.asked, self.fault) = (None, None);
-            let is_asked = self.udp.as_ref().is_some_and(|(known, _)| *known == live.url);
-            if live.connected && !status.gateway.is_empty() && !is_asked {
-                let answers = controller_udp::answers(controller, &url).await;
-                self.udp = Some((live.url, answers));
+        let Some(gateway) = unresponsive_gateway(status) else {
+            (self.checked_at, self.fault) = (None, None);
+            let is_probed =
+                self.udp.as_ref().is_some_and(|(probed_url, _)| *probed_url == live.url);
+            if live.connected && !status.gateway.is_empty() && !is_probed {
+                let responds = controller_udp::is_reachable(controller, &url).await;
+                self.udp = Some((live.url, responds));
             }
             return None;
         };
-        let is_new = gateway.path_for_ms < OFF_KNOWN_MS;
-        let again = if is_new && self.fault.is_none() { AGAIN } else { AGAIN_LATER };
-        if self.asked.is_some_and(|asked| asked.elapsed() < again) {
+        let is_new = gateway.path_for_ms < OFFLINE_DETECTION_MS;
+        let interval =
+            if is_new && self.fault.is_none() { CHECK_INTERVAL } else { CHECK_INTERVAL_SLOW };
+        if self.checked_at.is_some_and(|checked_at| checked_at.elapsed() < interval) {
             return self.fault.clone();
         }
-        let has_answered = self.udp.as_ref().is_some_and(|(known, is)| *known == live.url && *is);
-        let is_proven = !is_new || has_answered && !controller_udp::answers(controller, &url).await;
+        let has_responded =
+            self.udp.as_ref().is_some_and(|(probed_url, is)| *probed_url == live.url && *is);
+        let is_proven =
+            !is_new || has_responded && !controller_udp::is_reachable(controller, &url).await;
         self.fault = match is_proven {
-            true => online::ask(controller, &url, [gateway.node_id.as_str()].into_iter())
-                .await
-                .filter(|online| online.is_well(&gateway.node_id))
-                .map(|_| gateway_unreached(&remedy(gateway))),
+            true => {
+                online::query_presence(controller, &url, [gateway.node_id.as_str()].into_iter())
+                    .await
+                    .filter(|online| online.is_healthy(&gateway.node_id))
+                    .map(|_| gateway_unreached(&remedy(gateway)))
+            }
             false => None,
         };
-        self.asked = Some(Instant::now());
+        self.checked_at = Some(Instant::now());
         self.fault.clone()
     }
 }
 
 /// Returns the gateway if it is unresponsive.
-fn silent(status: &Status) -> Option<&PeerState> {
+fn unresponsive_gateway(status: &Status) -> Option<&PeerState> {
     let gateway = status.peers.iter().find(|peer| peer.node_id == status.gateway)?;
     [AWAY, UNREACHED].contains(&gateway.path.as_str()).then_some(gateway)
 }
@@ -92,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_gateway_that_does_not_answer_is_named_with_its_endpoint() {
+    fn unresponsive_gateway_is_reported_with_its_endpoint() {
         let peer = |node_id: &str, path: &str| PeerState {
             node_id: node_id.into(),
             path: path.into(),
@@ -107,7 +113,7 @@ mod tests {
         ] {
             let peers = vec![peer("db", AWAY), peer("gw", path)];
             let status = Status { gateway: gateway.into(), peers, ..Status::default() };
-            assert_eq!(silent(&status).is_some(), is_silent, "{gateway} {path}");
+            assert_eq!(unresponsive_gateway(&status).is_some(), is_silent, "{gateway} {path}");
         }
         assert!(
             remedy(&peer("gw", AWAY)).ends_with("let UDP to 192.0.2.7:51820 out of its network")

@@ -1,8 +1,8 @@
 //! Removes this machine from its CVLAN, with or without a running control daemon.
 
-use super::Question;
+use super::CtrlRequest;
 use super::cvland_client::identify;
-use super::names::{HostsFile, Names, written_remove};
+use super::names::{HostsFile, HostsUpdater, remove_written_blocks};
 use super::run::down;
 use super::status::DaemonLocation;
 use anyhow::Context;
@@ -12,20 +12,20 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// Maximum time to wait for the daemon to exit.
-const END_MAX: Duration = Duration::from_secs(10);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns false if the machine is not enrolled.
 pub async fn leave(daemon: &DaemonLocation) -> anyhow::Result<bool> {
     let socket = daemon.ctrl_socket()?;
-    if let Some(left) = daemon.ask::<bool>(Question::Leave).await? {
-        let until = Instant::now() + END_MAX;
+    if let Some(left) = daemon.request::<bool>(CtrlRequest::Leave).await? {
+        let deadline = Instant::now() + EXIT_TIMEOUT;
         while left && Client::connect(&socket).await.is_ok() {
-            anyhow::ensure!(Instant::now() < until, "cvlan-ctrl did not exit; check its log");
+            anyhow::ensure!(Instant::now() < deadline, "cvlan-ctrl did not exit; check its log");
             sleep(Duration::from_millis(50)).await;
         }
         return Ok(left);
     }
-    if Store::open_to_read(&daemon.state_dir)?.is_none() {
+    if Store::open_read_only(&daemon.state_dir)?.is_none() {
         return Ok(false);
     }
     // This fails while an unresponsive daemon is still running.
@@ -37,8 +37,8 @@ pub async fn leave(daemon: &DaemonLocation) -> anyhow::Result<bool> {
     let cvland = daemon.cvland_socket()?;
     let (_, info) = identify(&cvland).await.context("start cvland, then try again")?;
     store.leave()?;
-    written_remove(&mut store)?;
+    remove_written_blocks(&mut store)?;
     // Also remove the hosts block of an older version, which did not record where it wrote.
-    down(&cvland, &Names::new(&HostsFile::System, &info)).await;
+    down(&cvland, &HostsUpdater::new(&HostsFile::System, &info)).await;
     Ok(true)
 }

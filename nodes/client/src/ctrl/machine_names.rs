@@ -19,21 +19,22 @@ pub(crate) fn name_lines(own: &v1::Self_, peers: &[v1::Peer], others: &[u8]) -> 
         return Vec::new();
     }
     let own_addresses = own.addresses.iter().filter_map(|text| text.split('/').next());
-    let here = own_addresses.map(|address| (own.name.as_str(), address));
-    let there = peers.iter().take(MACHINES_MAX).flat_map(|peer| {
+    let own_entries = own_addresses.map(|address| (own.name.as_str(), address));
+    let peer_entries = peers.iter().take(MACHINES_MAX).flat_map(|peer| {
         [&peer.ipv4, &peer.ipv6].map(|address| (peer.name.as_str(), address.as_str()))
     });
     let mut machines = BTreeMap::<&str, BTreeSet<IpAddr>>::new();
-    for (name, address) in here.chain(there).filter(|(name, _)| is_name(name)) {
+    for (name, address) in own_entries.chain(peer_entries).filter(|(name, _)| is_name(name)) {
         if let Ok(address) = address.parse() {
             machines.entry(name).or_default().insert(address);
         }
     }
     let short = format!(".{}.{DOMAIN}", own.cvlan);
     let long = format!(".{}.{}.{DOMAIN}", own.cvlan, own.tenant);
-    let taken = Taken::read(others, &short);
+    let foreign = ForeignNames::read(others, &short);
     let of_machine = |(name, addresses): (&str, BTreeSet<IpAddr>)| {
-        let domain = if taken.has(&format!("{name}{short}"), &addresses) { &long } else { &short };
+        let domain =
+            if foreign.conflicts(&format!("{name}{short}"), &addresses) { &long } else { &short };
         let lines = addresses.into_iter().map(|address| format!("{address} {name}{domain}"));
         lines.collect::<Vec<_>>()
     };
@@ -42,27 +43,27 @@ pub(crate) fn name_lines(own: &v1::Self_, peers: &[v1::Peer], others: &[u8]) -> 
 
 /// Names in a domain that other writers already use.
 #[derive(Default)]
-struct Taken {
+struct ForeignNames {
     /// Another CVLAN uses this domain.
     all: bool,
     /// Names are lower case; `None` is an unparsable address.
     names: BTreeMap<String, Vec<Option<IpAddr>>>,
 }
 
-impl Taken {
+impl ForeignNames {
     fn read(others: &[u8], domain: &str) -> Self {
-        let mut taken = Self::default();
+        let mut foreign = Self::default();
         for entry in entries(others).filter(|entry| entry.name.ends_with(domain)) {
-            taken.all |= entry.in_block;
-            taken.names.entry(entry.name).or_default().push(entry.address);
+            foreign.all |= entry.in_block;
+            foreign.names.entry(entry.name).or_default().push(entry.address);
         }
-        taken
+        foreign
     }
 
     /// Returns true if the name would not resolve to exactly this machine's addresses.
-    fn has(&self, name: &str, addresses: &BTreeSet<IpAddr>) -> bool {
+    fn conflicts(&self, name: &str, addresses: &BTreeSet<IpAddr>) -> bool {
         let is_other = |at: &Option<IpAddr>| at.is_none_or(|at| !addresses.contains(&at));
-        self.all || self.names.get(name).is_some_and(|known| known.iter().any(is_other))
+        self.all || self.names.get(name).is_some_and(|existing| existing.iter().any(is_other))
     }
 }
 

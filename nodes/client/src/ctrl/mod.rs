@@ -27,9 +27,9 @@ pub(crate) mod upgrade;
 
 use cvlan_core::id::Checkpoint;
 use cvlan_link::feed::Queue;
-use cvlan_link::local::{self, StatusQuestion, Warning};
+use cvlan_link::local::{self, StatusQuery, Warning};
 use cvlan_link::store::{Store, StoreError};
-use cvlan_link::sync::{Effect, Live, Sink};
+use cvlan_link::sync::{Effect, Sink, SyncStatus};
 use cvlan_proto::v1::{self, Fault};
 use serde::{Deserialize, Serialize};
 use std::cell::{Cell, RefCell};
@@ -39,17 +39,17 @@ use tokio::time::{Instant, timeout};
 use upgrade::UpgradeRequest;
 use uuid::Uuid;
 
-pub use exit::exit_choose;
+pub use exit::request_exit_node;
 pub use leave::leave;
 pub use names::{HostsFile, remove_names};
 pub use run::{Exit, Settings, run};
 
 /// Timeout for a daemon's response.
-const ANSWER_MAX: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A JSON request from a local tool to the control daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Question {
+pub enum CtrlRequest {
     /// Returns the [`status::Status`].
     Status,
     /// Returns the startup settings as name-value pairs.
@@ -64,7 +64,7 @@ pub enum Question {
 pub(crate) struct Shared {
     store: RefCell<Store>,
     queue: Queue,
-    live: watch::Receiver<Live>,
+    live: watch::Receiver<SyncStatus>,
     /// The agent listeners that act as relays, as last sent by a controller.
     relays: RefCell<v1::Relays>,
     /// Addresses of the controllers.
@@ -72,17 +72,17 @@ pub(crate) struct Shared {
     /// Signalled when the relays, controllers, certificate authorities or exit node change.
     settings_changed: Notify,
     /// Sends status requests to the data daemon.
-    cvland: mpsc::Sender<cvland_client::Asked>,
+    cvland: mpsc::Sender<cvland_client::StatusRequest>,
     /// Why the data daemon is not running the desired configuration, and since when.
-    cvland_trouble: RefCell<Option<(Fault, Instant)>>,
+    cvland_fault: RefCell<Option<(Fault, Instant)>>,
     /// Signalled when this machine or a peer changes or is removed.
-    altered: watch::Sender<()>,
+    map_changed: watch::Sender<()>,
     /// IPv6 is disabled on the tunnel interface.
     is_ipv6_off: Cell<bool>,
     /// Why the hosts file cannot be updated.
-    names_trouble: RefCell<Option<Warning>>,
+    hosts_warning: RefCell<Option<Warning>>,
     /// Why the advertised routes could not be reported to a controller.
-    offers_trouble: RefCell<Option<Warning>>,
+    offers_warning: RefCell<Option<Warning>>,
     /// The desired version, as set by an administrator.
     upgrade: UpgradeRequest,
     /// Signalled when the machine must leave its CVLAN.
@@ -91,13 +91,13 @@ pub(crate) struct Shared {
 
 impl Shared {
     /// Returns the data daemon's status, or `None` if it does not respond.
-    async fn cvland_status(&self, question: StatusQuestion) -> Option<local::Status> {
-        let (asked, status) = oneshot::channel();
+    async fn cvland_status(&self, question: StatusQuery) -> Option<local::Status> {
+        let (reply_tx, status) = oneshot::channel();
         let ask = async {
-            self.cvland.send((question, asked)).await.ok()?;
+            self.cvland.send((question, reply_tx)).await.ok()?;
             status.await.ok()
         };
-        timeout(ANSWER_MAX, ask).await.ok().flatten()
+        timeout(RESPONSE_TIMEOUT, ask).await.ok().flatten()
     }
 }
 
@@ -110,8 +110,8 @@ impl Sink for Shared {
         Ok(self.store.borrow().position()?.own)
     }
 
-    fn learns(&self) -> bool {
-        self.store.borrow().learns()
+    fn needs_resync(&self) -> bool {
+        self.store.borrow().needs_resync()
     }
 
     fn peer(&self, id: &Uuid) -> Result<Option<v1::Peer>, StoreError> {
@@ -121,7 +121,7 @@ impl Sink for Shared {
     fn apply_effect(&self, effect: Effect) -> Result<(), StoreError> {
         self.store.borrow_mut().apply_effect(&effect)?;
         if !matches!(effect, Effect::Advance(_)) {
-            self.altered.send_replace(());
+            self.map_changed.send_replace(());
         }
         self.queue.add(effect);
         Ok(())
@@ -130,16 +130,16 @@ impl Sink for Shared {
     fn controllers(&self, urls: &[String]) -> Result<(), StoreError> {
         let mut store = self.store.borrow_mut();
         let mut all = urls.to_vec();
-        for known in store.urls()? {
-            if !all.contains(&known) {
-                all.push(known);
+        for stored in store.urls()? {
+            if !all.contains(&stored) {
+                all.push(stored);
             }
         }
-        store.urls_set(&all)
+        store.set_urls(&all)
     }
 
     fn authorities(&self, pins: &v1::CaPins) -> Result<(), StoreError> {
-        self.store.borrow_mut().authorities_learn(pins)
+        self.store.borrow_mut().update_authorities(pins)
     }
 
     fn relays(&self, relays: v1::Relays) {
@@ -149,14 +149,14 @@ impl Sink for Shared {
         }
     }
 
-    fn upgrade(&self, wanted: Option<v1::Upgrade>) {
-        self.upgrade.update(wanted);
+    fn upgrade(&self, desired: Option<v1::Upgrade>) {
+        self.upgrade.update(desired);
     }
 
     fn wipe(&self) -> Result<(), StoreError> {
         self.store.borrow_mut().wipe()?;
-        self.altered.send_replace(());
-        self.queue.all_again();
+        self.map_changed.send_replace(());
+        self.queue.request_full_resync();
         Ok(())
     }
 }

@@ -6,11 +6,11 @@ use super::cvland_client::CvlandInfo;
 use super::machine_names::{MACHINES_MAX, name_lines};
 use cvlan_link::daemon;
 use cvlan_link::local::Warning;
-use cvlan_link::settings::path_check;
+use cvlan_link::settings::check_path;
 use cvlan_link::store::{HostsBlock, Store, StoreError};
 use cvlan_proto::v1;
 use cvlan_system::interfaces::interface_exists;
-use cvlan_system::name_table::{FileWatch, NameBlock, NameTable, file_of_system};
+use cvlan_system::name_table::{FileWatch, NameBlock, NameTable, system_hosts_file};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -18,13 +18,13 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// Changes are batched for this long, because each write replaces the whole block.
-const GATHER: Duration = Duration::from_millis(500);
+const DEBOUNCE: Duration = Duration::from_millis(500);
 /// Time for another program to finish writing the file.
-const WRITTEN: Duration = Duration::from_millis(10);
+const WRITE_SETTLE_DELAY: Duration = Duration::from_millis(10);
 /// Interval for checking whether the file was replaced, in case the system sends no notification.
-const LOOK: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// Interval for checking whether the tunnel is up.
-const LOOK_SOON: Duration = Duration::from_secs(1);
+const TUNNEL_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Where names are written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -45,30 +45,30 @@ impl FromStr for HostsFile {
         if text == "none" {
             return Ok(Self::None);
         }
-        path_check(text.as_ref(), false)?;
+        check_path(text.as_ref(), false)?;
         Ok(Self::At(text.into()))
     }
 }
 
 /// Manages this daemon's block in the hosts file.
-pub(crate) struct Names {
+pub(crate) struct HostsUpdater {
     setting: HostsFile,
     /// The block as recorded in the local state.
     block: HostsBlock,
 }
 
 /// The outcome of an attempt to write.
-enum Written {
+enum WriteOutcome {
     Done,
     /// The tunnel is down or in another namespace, so the names would be unreachable.
-    Waits,
+    TunnelDown,
 }
 
-impl Names {
+impl HostsUpdater {
     pub fn new(setting: &HostsFile, cvland: &CvlandInfo) -> Self {
         let path = match setting {
             HostsFile::At(path) => path.clone(),
-            HostsFile::System | HostsFile::None => file_of_system(),
+            HostsFile::System | HostsFile::None => system_hosts_file(),
         };
         let block = HostsBlock { path, device: cvland.ifname.clone() };
         Self { setting: setting.clone(), block }
@@ -80,10 +80,10 @@ impl Names {
     }
 
     /// Removes blocks that this machine wrote with earlier settings.
-    fn others_remove(&self, store: &mut Store) -> Result<(), StoreError> {
+    fn remove_stale_blocks(&self, store: &mut Store) -> Result<(), StoreError> {
         for block in store.hosts_blocks()? {
             if block != self.block && remove(&block) {
-                store.hosts_block_remove(&block)?;
+                store.remove_hosts_block(&block)?;
             }
         }
         Ok(())
@@ -92,10 +92,10 @@ impl Names {
     /// Rewrites the names whenever they change, and reports failures as warnings. Returns an error
     /// only if a restart would help.
     pub async fn update_hosts_file(&self, shared: &Shared) -> StoreError {
-        if let Err(error) = self.others_remove(&mut shared.store.borrow_mut()) {
+        if let Err(error) = self.remove_stale_blocks(&mut shared.store.borrow_mut()) {
             return error;
         }
-        let mut altered = shared.altered.subscribe();
+        let mut map_changed = shared.map_changed.subscribe();
         let mut worked = false;
         let mut replaced = None::<Instant>;
         let mut rechecks = false;
@@ -103,14 +103,14 @@ impl Names {
             let is_recheck = std::mem::take(&mut rechecks);
             let during_write = FileWatch::new(&self.block.path);
             let written = self.write(shared);
-            let is_done = matches!(written, Ok(Ok(Written::Done)));
-            let look = match written {
-                Ok(Ok(Written::Done)) => {
-                    shared.names_trouble.replace(None);
+            let is_done = matches!(written, Ok(Ok(WriteOutcome::Done)));
+            let poll_interval = match written {
+                Ok(Ok(WriteOutcome::Done)) => {
+                    shared.hosts_warning.replace(None);
                     worked = true;
-                    LOOK
+                    POLL_INTERVAL
                 }
-                Ok(Ok(Written::Waits)) => LOOK_SOON,
+                Ok(Ok(WriteOutcome::TunnelDown)) => TUNNEL_POLL_INTERVAL,
                 // A service can only write the file that existed at its start. A replacement is
                 // read-only until the service manager restarts the daemon.
                 Ok(Err(source))
@@ -122,8 +122,8 @@ impl Names {
                     return StoreError::Io { path, source };
                 }
                 Ok(Err(error)) => {
-                    self.trouble(shared, &error);
-                    LOOK
+                    self.report_error(shared, &error);
+                    POLL_INTERVAL
                 }
                 Err(error) => return error,
             };
@@ -131,56 +131,57 @@ impl Names {
             let file = FileWatch::new(&self.block.path);
             tokio::select! {
                 biased;
-                () = sleep(look) => {}
+                () = sleep(poll_interval) => {}
                 // Kubernetes rewrites the hosts file before it starts each container of the pod,
                 // whose program needs the names immediately.
                 () = file.changed() => {
-                    let is_again = replaced.is_some_and(|at| at.elapsed() < LOOK_SOON);
-                    sleep(if is_again { GATHER } else { WRITTEN }).await;
+                    let is_repeated = replaced.is_some_and(|at| at.elapsed() < TUNNEL_POLL_INTERVAL);
+                    sleep(if is_repeated { DEBOUNCE } else { WRITE_SETTLE_DELAY }).await;
                     replaced = Some(Instant::now());
                 }
                 // Another program may have written the file before `file` began to watch it. Usually
                 // the change was this daemon's own, and the next pass finds nothing to write.
                 () = during_write.changed(), if is_done => {
-                    sleep(if is_recheck { GATHER } else { WRITTEN }).await;
+                    sleep(if is_recheck { DEBOUNCE } else { WRITE_SETTLE_DELAY }).await;
                     rechecks = true;
                 }
-                _ = altered.changed() => sleep(GATHER).await,
+                _ = map_changed.changed() => sleep(DEBOUNCE).await,
             }
         }
     }
 
-    fn write(&self, shared: &Shared) -> Result<io::Result<Written>, StoreError> {
+    fn write(&self, shared: &Shared) -> Result<io::Result<WriteOutcome>, StoreError> {
         let mut store = shared.store.borrow_mut();
         let own = store.position()?.own.filter(|_| self.setting != HostsFile::None);
         let table = table(&self.block);
-        let Some(mut own) = own else { return Ok(table.remove().map(|()| Written::Done)) };
+        let Some(mut own) = own else { return Ok(table.remove().map(|()| WriteOutcome::Done)) };
         if shared.is_ipv6_off.get() {
             own.addresses.retain(|address| !address.contains(':'));
         }
         if self.setting == HostsFile::System && !interface_exists(&self.block.device) {
-            return Ok(Ok(Written::Waits));
+            return Ok(Ok(WriteOutcome::TunnelDown));
         }
-        store.hosts_block_add(&self.block)?;
+        store.add_hosts_block(&self.block)?;
         let peers = store.peers()?;
         // Older versions did not record where they wrote.
         let is_old = |device: &str, lines: &[u8]| {
             self.setting == HostsFile::System
                 && !interface_exists(device)
-                && names_machine(lines, &own)
+                && contains_own_address(lines, &own)
         };
         let lines = |others: &[u8]| name_lines(&own, &peers, others);
-        let written = table.set_alone(lines, is_old);
+        let written = table.set_exclusive(lines, is_old);
         Ok(written.and_then(|()| match peers.len() {
-            ..=MACHINES_MAX => Ok(Written::Done),
+            ..=MACHINES_MAX => Ok(WriteOutcome::Done),
             more => {
-                let most = format!("it lists only {MACHINES_MAX} of the CVLAN's {more} machines");
-                Err(io::Error::new(io::ErrorKind::QuotaExceeded, most))
+                let message =
+                    format!("it lists only {MACHINES_MAX} of the CVLAN's {more} machines");
+                Err(io::Error::new(io::ErrorKind::QuotaExceeded, message))
             }
         }))
     }
 
-    fn trouble(&self, shared: &Shared, error: &io::Error) {
+    fn report_error(&self, shared: &Shared, error: &io::Error) {
         let file = self.block.path.display();
         let advice = match error.kind() {
             io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {
@@ -193,18 +194,18 @@ impl Names {
              with --hosts-file none"
         );
         let warning = Warning { code: "names_missing".to_owned(), detail, ..Warning::default() };
-        let known = shared.names_trouble.replace(Some(warning.clone()));
-        if known.as_ref() != Some(&warning) {
+        let previous = shared.hosts_warning.replace(Some(warning.clone()));
+        if previous.as_ref() != Some(&warning) {
             tracing::warn!("{}", warning.detail);
         }
     }
 }
 
 /// Removes all names that this machine has written.
-pub(crate) fn written_remove(store: &mut Store) -> Result<(), StoreError> {
+pub(crate) fn remove_written_blocks(store: &mut Store) -> Result<(), StoreError> {
     for block in store.hosts_blocks()? {
         if remove(&block) {
-            store.hosts_block_remove(&block)?;
+            store.remove_hosts_block(&block)?;
         }
     }
     Ok(())
@@ -213,7 +214,7 @@ pub(crate) fn written_remove(store: &mut Store) -> Result<(), StoreError> {
 /// Removes all blocks from /etc/hosts, and this machine's blocks from other files, before the package is removed.
 pub fn remove_names(state_dir: &Path) -> io::Result<()> {
     // A damaged state must not prevent cleaning /etc/hosts.
-    let store = Store::open_to_read(state_dir).ok().flatten();
+    let store = Store::open_read_only(state_dir).ok().flatten();
     for block in store.and_then(|store| store.hosts_blocks().ok()).unwrap_or_default() {
         remove(&block);
     }
@@ -234,7 +235,7 @@ fn remove(block: &HostsBlock) -> bool {
 }
 
 /// Returns true if the hosts file lines contain an address of this machine.
-fn names_machine(lines: &[u8], own: &v1::Self_) -> bool {
+fn contains_own_address(lines: &[u8], own: &v1::Self_) -> bool {
     let text = String::from_utf8_lossy(lines);
     let mut addresses = text.lines().filter_map(|line| line.split_whitespace().next());
     let is_own =

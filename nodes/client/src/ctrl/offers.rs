@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 /// Retry delay after a rejection. A controller accepts one change of the offers every 10 s.
-const AGAIN: Duration = Duration::from_secs(12);
+const RETRY_DELAY: Duration = Duration::from_secs(12);
 
 /// Reports the offers once; the controllers persist them. Returns only if the store fails.
 pub(crate) async fn report_offers(
@@ -36,18 +36,18 @@ async fn run(
     let kept: Vec<IpNet> = before.iter().filter(|net| offers.contains(net)).copied().collect();
     // Withdraw in a separate request, so that it takes effect even if a new offer is rejected.
     if kept.len() < before.len() {
-        report_until_known(shared, controller, &kept).await;
-        shared.store.borrow_mut().offers_set(&kept)?;
+        report_with_retry(shared, controller, &kept).await;
+        shared.store.borrow_mut().set_offers(&kept)?;
     }
     if !offers.is_empty() {
         // Save first: a controller may accept the offers even if its response is lost.
-        shared.store.borrow_mut().offers_set(offers)?;
-        report_until_known(shared, controller, offers).await;
+        shared.store.borrow_mut().set_offers(offers)?;
+        report_with_retry(shared, controller, offers).await;
     }
     std::future::pending().await
 }
 
-async fn report_until_known(shared: &Shared, controller: &ControllerClient, offers: &[IpNet]) {
+async fn report_with_retry(shared: &Shared, controller: &ControllerClient, offers: &[IpNet]) {
     let (mut live, prefixes) = (shared.live.clone(), offers.iter().map(ToString::to_string));
     let offers = RouteOffers { prefixes: prefixes.collect() };
     let body = serde_json::to_vec(&offers).unwrap_or_default();
@@ -60,7 +60,7 @@ async fn report_until_known(shared: &Shared, controller: &ControllerClient, offe
         };
         match reported {
             Ok(_) => {
-                shared.offers_trouble.replace(None);
+                shared.offers_warning.replace(None);
                 tracing::info!(
                     offers = offers.prefixes.join(", "),
                     "reported advertised routes to the controller"
@@ -68,13 +68,12 @@ async fn report_until_known(shared: &Shared, controller: &ControllerClient, offe
                 return;
             }
             Err(error) => {
-                let detail =
-                    format!("cannot report this machine's advertised routes: {error}");
+                let detail = format!("cannot report this machine's advertised routes: {error}");
                 tracing::warn!("{detail}");
                 let code = "offers_refused".to_owned();
-                shared.offers_trouble.replace(Some(Warning { code, detail, ..Warning::default() }));
+                shared.offers_warning.replace(Some(Warning { code, detail, ..Warning::default() }));
             }
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_DELAY).await;
     }
 }

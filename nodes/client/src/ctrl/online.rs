@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// Timeout for the controller's response.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 // Parsed leniently: a newer controller may send more fields.
 #[derive(Default, Deserialize)]
@@ -38,7 +38,7 @@ struct Fault {
 
 impl Online {
     /// Returns true if the node is connected and forwards traffic.
-    pub fn is_well(&self, node_id: &str) -> bool {
+    pub fn is_healthy(&self, node_id: &str) -> bool {
         let is_down = |node: &NodeFaults| {
             node.node_id == node_id
                 && node
@@ -49,27 +49,27 @@ impl Online {
         self.node_ids.iter().any(|id| id == node_id) && !self.faults.iter().any(is_down)
     }
 
-    fn add(self, status: &mut Status, asked: &BTreeSet<String>) {
+    fn add(self, status: &mut Status, queried: &BTreeSet<String>) {
         let online: BTreeSet<String> = self.node_ids.into_iter().collect();
         // An offline machine's faults may be stale.
         for NodeFaults { node_id, faults } in &self.faults {
             for fault in faults.iter().filter(|_| online.contains(node_id)) {
-                status.fault_add(node_id, &fault.detail, &fault.networks);
+                status.add_peer_fault(node_id, &fault.detail, &fault.networks);
             }
         }
-        status.online_add(asked, &online);
+        status.add_presence(queried, &online);
     }
 }
 
 /// Returns `None` if the controller does not respond or does not support the request.
-pub(super) async fn ask(
+pub(super) async fn query_presence(
     controller: &ControllerClient,
     url: &ControllerUrl,
     nodes: impl Iterator<Item = &str>,
 ) -> Option<Online> {
     let nodes: Vec<String> = nodes.map(|node| format!("node={node}")).collect();
     let path = format!("/client/online?{}", nodes.join("&"));
-    match timeout(ANSWER_MAX, controller.get::<Online>(url, &path)).await {
+    match timeout(RESPONSE_TIMEOUT, controller.get::<Online>(url, &path)).await {
         Ok(Ok(online)) => return Some(online),
         Ok(Err(error)) => tracing::debug!(%url, "cannot query peer presence: {error}"),
         Err(_) => tracing::debug!(%url, "cannot query peer presence: timed out"),
@@ -79,13 +79,15 @@ pub(super) async fn ask(
 
 /// Queries peer presence and adds it to the status.
 pub(crate) async fn add(status: &mut Status, controller: &ControllerClient) {
-    let asked: BTreeSet<String> = status.uncertain().take(ONLINE_MAX).map(str::to_owned).collect();
+    let queried: BTreeSet<String> =
+        status.peers_to_query().take(ONLINE_MAX).map(str::to_owned).collect();
     let Ok(url) = status.controller.parse() else { return };
-    if asked.is_empty() || !status.connected {
+    if queried.is_empty() || !status.connected {
         return;
     }
-    if let Some(online) = ask(controller, &url, asked.iter().map(String::as_str)).await {
-        online.add(status, &asked);
+    if let Some(online) = query_presence(controller, &url, queried.iter().map(String::as_str)).await
+    {
+        online.add(status, &queried);
     }
 }
 
@@ -95,7 +97,7 @@ mod tests {
     use crate::ctrl::status::{PeerStatus, UNREACHED};
 
     #[test]
-    fn an_exit_with_a_fault_is_named_with_its_own_words() {
+    fn exit_node_fault_is_shown_with_its_reported_detail() {
         let peer = |name: &str, path: &str, internet: &[&str]| PeerStatus {
             node_id: name.into(),
             name: name.into(),
@@ -114,9 +116,9 @@ mod tests {
             ],
             ..Status::default()
         };
-        assert_eq!(status.uncertain().collect::<Vec<_>>(), ["gw", "old", "db"]);
-        let asked: BTreeSet<String> = status.uncertain().map(str::to_owned).collect();
-        for (answer, warning, db) in [
+        assert_eq!(status.peers_to_query().collect::<Vec<_>>(), ["gw", "old", "db"]);
+        let queried: BTreeSet<String> = status.peers_to_query().map(str::to_owned).collect();
+        for (response, warning, db) in [
             (r#"{"nodeIds": ["gw", "db"], "somethingNew": 1}"#, "", "does not answer: "),
             (
                 r#"{"nodeIds": ["gw", "db"], "faults": [
@@ -133,14 +135,14 @@ mod tests {
             ),
         ] {
             let mut status = status.clone();
-            serde_json::from_str::<Online>(answer).unwrap().add(&mut status, &asked);
+            serde_json::from_str::<Online>(response).unwrap().add(&mut status, &queried);
             // A fault of another machine.
             assert_eq!(status.peers[2].fault, "");
             assert!(status.peers[0].reason.contains(db), "{:?}", status.peers[0]);
             assert_eq!(status.peers[0].path == UNREACHED, db != "may be off");
-            status.exit_check();
+            status.check_exit_node();
             let codes: Vec<&str> = status.warnings.iter().map(|w| w.code.as_str()).collect();
-            assert_eq!(codes.concat(), warning, "{answer}");
+            assert_eq!(codes.concat(), warning, "{response}");
         }
     }
 }

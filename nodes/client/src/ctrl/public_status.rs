@@ -3,7 +3,7 @@
 //! The daemon writes the status as JSON and closes the connection. It reads nothing there, so a user cannot change
 //! anything. Root's tools use the control socket, and never wait for these clients.
 
-use super::{ANSWER_MAX, Question};
+use super::{CtrlRequest, RESPONSE_TIMEOUT};
 use anyhow::Context;
 use cvlan_link::local::{self, Client, FRAME_MAX, LocalError};
 use serde::de::DeserializeOwned;
@@ -61,8 +61,9 @@ pub(super) async fn serve(ctrl_socket: &Path) -> Infallible {
 }
 
 async fn collect(ctrl_socket: &Path) -> Option<Vec<u8>> {
-    let ask = async { Client::connect(ctrl_socket).await?.ask::<Value>(&Question::Status).await };
-    serde_json::to_vec(&timeout(ANSWER_MAX, ask).await.ok()?.ok()?).ok()
+    let ask =
+        async { Client::connect(ctrl_socket).await?.query::<Value>(&CtrlRequest::Status).await };
+    serde_json::to_vec(&timeout(RESPONSE_TIMEOUT, ask).await.ok()?.ok()?).ok()
 }
 
 /// Reads the status as a user who may not use the control socket.

@@ -1,28 +1,28 @@
 //! The control daemon's lifecycle: startup, enrolment, sync and shutdown.
 
 use super::cvland_client::{CvlandClient, CvlandInfo, connect, watch_signing_authority};
-use super::names::{HostsFile, Names};
+use super::names::{HostsFile, HostsUpdater};
 use super::status::{self, Status};
 use super::{
-    Question, Shared, controllers, exit, health, offers, online, public_status, token_file,
+    CtrlRequest, Shared, controllers, exit, health, offers, online, public_status, token_file,
 };
 use crate::ctrl::upgrade::UpgradeRequest;
 use anyhow::{Context, Result, bail};
-use cvlan_core::name::{TEXT_MAX, secret_pasted, text_shown};
+use cvlan_core::name::{TEXT_MAX, clean_pasted_secret, sanitize_text};
 use cvlan_link::controller::ControllerClient;
 use cvlan_link::daemon;
-use cvlan_link::enrol::{self, About, EnrolError, Prover};
+use cvlan_link::enrol::{self, EnrolError, MachineInfo, Prover};
 use cvlan_link::feed::{Queue, feed};
 use cvlan_link::local::{
-    self, Challenge, Client, LocalError, Proof, Reply, Request, StatusQuestion, Warning,
+    self, Challenge, Client, LocalError, Proof, Reply, Request, StatusQuery, Warning,
 };
 use cvlan_link::proxy;
 use cvlan_link::renew::renew;
 use cvlan_link::store::{Store, StoreError, has_left_message};
-use cvlan_link::sync::{End, Follow, Host, Live, follow};
+use cvlan_link::sync::{End, Follow, Host, SyncStatus, follow};
 use cvlan_proto::v1;
 use cvlan_system::interfaces::{ENDPOINTS_MAX, Interfaces, is_ipv6_off};
-use cvlan_system::name_table::file_of_system;
+use cvlan_system::name_table::system_hosts_file;
 use cvlan_system::network_watch::{NETWORK_GONE, NetworkWatch, Watch, container_network_gone};
 use ipnet::IpNet;
 use std::cell::{Cell, RefCell};
@@ -35,17 +35,18 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::timeout;
 
 /// Timeout for the data daemon to bring the tunnel down.
-const DOWN_MAX: Duration = Duration::from_secs(5);
+const DOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum time that the service manager is kept waiting for enrolment.
-const READY_MAX: Duration = Duration::from_secs(10);
+const READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// On a normal start, the data daemon responds within this time.
-const CVLAND_LATE: Duration = Duration::from_secs(1);
-const CVLAND_AWAITED: &str = "cvlan-ctrl is waiting for cvland, which is not responding; check its log";
+const CVLAND_STARTUP_GRACE: Duration = Duration::from_secs(1);
+const WAITING_FOR_CVLAND: &str =
+    "cvlan-ctrl is waiting for cvland, which is not responding; check its log";
 const DELETED_REMEDY: &str = "to enrol again, run a new install command (`cvlanctl token create --install`), or start \
      cvlan-ctrl with a new token";
 /// A stream that stays open for this long proves that the controller knows the node.
-const KNOWN_AFTER: Duration = Duration::from_secs(10);
+const STREAM_STABLE_AFTER: Duration = Duration::from_secs(10);
 
 /// The control daemon's startup settings.
 #[derive(Clone, Debug)]
@@ -74,13 +75,13 @@ pub struct Settings {
 
 impl Settings {
     /// Returns the settings as name-value pairs, without secrets.
-    fn shown(&self) -> Vec<(String, String)> {
+    fn to_pairs(&self) -> Vec<(String, String)> {
         let path = |path: &Path| path.display().to_string();
         let endpoints: Vec<String> = self.endpoints.iter().map(ToString::to_string).collect();
         let offers: Vec<String> = self.offers.iter().map(ToString::to_string).collect();
         let hosts_file = match &self.hosts_file {
             HostsFile::At(file) => path(file),
-            HostsFile::System => path(&file_of_system()),
+            HostsFile::System => path(&system_hosts_file()),
             HostsFile::None => "none".to_owned(),
         };
         let all = [
@@ -91,7 +92,7 @@ impl Settings {
             ("endpoint", endpoints.join(",")),
             ("hosts-file", hosts_file),
             ("offer-route", offers.join(",")),
-            ("proxy", proxy::own().map_or("none".to_owned(), ToString::to_string)),
+            ("proxy", proxy::process_proxy().map_or("none".to_owned(), ToString::to_string)),
         ];
         all.map(|(name, value)| (name.to_owned(), value)).into()
     }
@@ -101,9 +102,9 @@ impl Settings {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
     /// A shutdown was requested.
-    Asked,
+    Shutdown,
     /// A controller rejected the enrolment.
-    Refused,
+    Rejected,
     /// The node was deleted, or the machine left its CVLAN.
     Deleted,
 }
@@ -119,7 +120,7 @@ enum FollowEnd {
 /// Runs until shutdown is requested, enrolment is rejected, or the node is deleted.
 pub async fn run(settings: &Settings) -> Result<Exit> {
     let mut store = Store::open(&settings.state_dir)?;
-    let token = match token_read(settings) {
+    let token = match read_token(settings) {
         // An empty file is left over from a removed token.
         Ok(Some(token)) if token.is_empty() && store.identity()?.is_some() => None,
         Ok(token) => token,
@@ -128,17 +129,17 @@ pub async fn run(settings: &Settings) -> Result<Exit> {
         Err(error) => return Err(error),
     };
     match (&token, store.identity()?) {
-        (Some(token), Some(_)) => enrol::controllers_take(&mut store, token)?,
+        (Some(token), Some(_)) => enrol::adopt_token_controllers(&mut store, token)?,
         (token, None) if store.has_left()? && !is_new(&store, token.as_deref())? => {
             discard_used_token(&store, settings, token.as_deref())?;
             tracing::error!("{}", has_left_message());
             return Ok(Exit::Deleted);
         }
         (Some(token), None) => {
-            if let Err(error) = enrol::token_check(token) {
-                store.refusal_set(Some(&error.to_string()))?;
+            if let Err(error) = enrol::check_token(token) {
+                store.set_refusal(Some(&error.to_string()))?;
                 tracing::error!("{error}");
-                return Ok(Exit::Refused);
+                return Ok(Exit::Rejected);
             }
         }
         (None, Some(_)) => {}
@@ -147,19 +148,19 @@ pub async fn run(settings: &Settings) -> Result<Exit> {
              with `cvlanctl token create`)"
         ),
     }
-    store.daemon_started(&std::path::absolute(&settings.ctrl_socket)?.to_string_lossy())?;
+    store.record_daemon_start(&std::path::absolute(&settings.ctrl_socket)?.to_string_lossy())?;
     let listener = local::listen(&settings.ctrl_socket).context("ctrl socket")?;
     let enrolled = Notify::new();
-    let ended = tokio::select! {
-        exit = work(store, token, settings, &listener, &enrolled) => exit,
-        () = daemon::ended() => Ok(Exit::Asked),
+    let result = tokio::select! {
+        exit = enrol_and_sync(store, token, settings, &listener, &enrolled) => exit,
+        () = daemon::shutdown_signal() => Ok(Exit::Shutdown),
         () = container_network_gone() => Err(anyhow::Error::msg(NETWORK_GONE)),
-        never = ready(&enrolled) => match never {},
+        never = notify_ready(&enrolled) => match never {},
         never = public_status::serve(&settings.ctrl_socket) => match never {},
     };
     let _ = std::fs::remove_file(public_status::socket_path(&settings.ctrl_socket));
     let _ = std::fs::remove_file(&settings.ctrl_socket);
-    ended
+    result
 }
 
 fn is_new(store: &Store, token: Option<&str>) -> Result<bool, StoreError> {
@@ -168,15 +169,15 @@ fn is_new(store: &Store, token: Option<&str>) -> Result<bool, StoreError> {
 
 /// Notifies the service manager of readiness once the machine is enrolled. The timeout keeps an
 /// unreachable controller from delaying boot.
-async fn ready(enrolled: &Notify) -> Infallible {
-    let _ = timeout(READY_MAX, enrolled.notified()).await;
+async fn notify_ready(enrolled: &Notify) -> Infallible {
+    let _ = timeout(READY_TIMEOUT, enrolled.notified()).await;
     daemon::ready();
     std::future::pending().await
 }
 
-fn token_read(settings: &Settings) -> Result<Option<String>> {
+fn read_token(settings: &Settings) -> Result<Option<String>> {
     match (&settings.token, &settings.token_file) {
-        (Some(token), _) => Ok(Some(secret_pasted(token))),
+        (Some(token), _) => Ok(Some(clean_pasted_secret(token))),
         (None, Some(path)) => token_file::read(path).map(Some),
         (None, None) => Ok(None),
     }
@@ -190,7 +191,7 @@ fn discard_used_token(
     token: Option<&str>,
 ) -> Result<(), StoreError> {
     if let (Some(path), Some(token)) = (&settings.token_file, token)
-        && enrol::token_check(token).is_ok()
+        && enrol::check_token(token).is_ok()
         && enrol::new_token(store, token)?.is_none()
     {
         token_file::discard(path, token, settings.remove_token_file);
@@ -200,7 +201,7 @@ fn discard_used_token(
 
 /// Enrols if necessary, then follows the sync stream. A deleted node enrols again if the machine
 /// was started with a token it has not used.
-async fn work(
+async fn enrol_and_sync(
     mut store: Store,
     token: Option<String>,
     settings: &Settings,
@@ -220,7 +221,7 @@ async fn work(
         // The unit deletes an emptied token file as soon as the daemon is ready.
         discard_used_token(&store, settings, token.as_deref())?;
         enrolled.notify_one();
-        let followed = follow_until_gone(store, settings, listener, token.as_deref());
+        let followed = sync_until_removed(store, settings, listener, token.as_deref());
         let FollowEnd::Deleted = followed.await? else {
             tracing::info!("this machine has left its CVLAN");
             return Ok(Exit::Deleted);
@@ -229,11 +230,11 @@ async fn work(
         if new_token(&store)?.is_none() {
             tracing::error!("this node was deleted; {DELETED_REMEDY}");
             // Saved for status queries after the daemon has exited.
-            store.refusal_set(Some(DELETED_REMEDY))?;
+            store.set_refusal(Some(DELETED_REMEDY))?;
             return Ok(Exit::Deleted);
         }
         tracing::warn!("this node was deleted; enrolling again with the new token");
-        store.forget()?;
+        store.delete_identity()?;
     }
 }
 
@@ -245,7 +246,7 @@ async fn register(
     settings: &Settings,
     listener: &UnixListener,
 ) -> Result<Option<Exit>> {
-    let (live_tx, live) = watch::channel(Live::default());
+    let (live_tx, live) = watch::channel(SyncStatus::default());
     let enrolled = async {
         let (_, info) = connect(&settings.cvland_socket).await;
         let about = about(settings, &info)?;
@@ -254,57 +255,61 @@ async fn register(
     };
     let enrolled = tokio::select! {
         enrolled = enrolled => enrolled?,
-        never = local::answer(listener, |request| {
-            answer(request, settings, || registering(&live.borrow()), None)
+        never = local::respond(listener, |request| {
+            handle_request(request, settings, || registering(&live.borrow()), None)
         }) => match never {},
     };
     match enrolled {
         Ok(()) => {
-            store.refusal_set(None)?;
+            store.set_refusal(None)?;
             Ok(None)
         }
         Err(error @ (EnrolError::Refused { .. } | EnrolError::Token(_) | EnrolError::NoUrl)) => {
             tracing::error!("{error}");
-            store.refusal_set(Some(&error.to_string()))?;
-            Ok(Some(Exit::Refused))
+            store.set_refusal(Some(&error.to_string()))?;
+            Ok(Some(Exit::Rejected))
         }
         Err(error @ (EnrolError::Store(_) | EnrolError::Crypto(_))) => Err(error.into()),
     }
 }
 
-fn registering(live: &Live) -> Result<Status> {
+fn registering(live: &SyncStatus) -> Result<Status> {
     let mut status = Status::default();
-    status.live_add(live);
+    status.add_live_state(live);
     Ok(status)
 }
 
 /// Serves local tools while waiting for the data daemon.
-async fn answer_without_cvland(
+async fn serve_without_cvland(
     store: &Store,
     settings: &Settings,
     listener: &UnixListener,
 ) -> Infallible {
     // On a normal start, requests wait and then get a complete response.
-    tokio::time::sleep(CVLAND_LATE).await;
+    tokio::time::sleep(CVLAND_STARTUP_GRACE).await;
     let status = || -> Result<Status> {
-        Ok(Status { running: true, error: CVLAND_AWAITED.to_owned(), ..status::of_store(store)? })
+        Ok(Status {
+            running: true,
+            error: WAITING_FOR_CVLAND.to_owned(),
+            ..status::from_store(store)?
+        })
     };
     let reply = |request: Request| async move {
-        let is_question = |text: &str| {
-            matches!(serde_json::from_str(text), Ok(Question::Status | Question::Settings))
+        let is_read_only = |text: &str| {
+            matches!(serde_json::from_str(text), Ok(CtrlRequest::Status | CtrlRequest::Settings))
         };
         match &request {
-            Request::Ask(text) if is_question(text) => {
-                answer(request, settings, status, None).await
+            Request::Query(text) if is_read_only(text) => {
+                handle_request(request, settings, status, None).await
             }
-            _ => Reply::error("cvland_awaited", CVLAND_AWAITED),
+            _ => Reply::error("cvland_awaited", WAITING_FOR_CVLAND),
         }
     };
-    local::answer(listener, reply).await
+    local::respond(listener, reply).await
 }
 
 /// Follows the sync stream until the machine is no longer in a CVLAN.
-async fn follow_until_gone(
+async fn sync_until_removed(
     store: Store,
     settings: &Settings,
     listener: &UnixListener,
@@ -313,13 +318,13 @@ async fn follow_until_gone(
     let socket = settings.cvland_socket.as_path();
     let info = tokio::select! {
         (_, info) = connect(socket) => info,
-        never = answer_without_cvland(&store, settings, listener) => match never {},
+        never = serve_without_cvland(&store, settings, listener) => match never {},
     };
-    let names = Names::new(&settings.hosts_file, &info);
+    let names = HostsUpdater::new(&settings.hosts_file, &info);
     let identity = store.identity()?.context("enrolled, but the identity is missing")?;
-    let (live_tx, live) = watch::channel(Live::default());
+    let (live_tx, live) = watch::channel(SyncStatus::default());
     let (running_tx, running) = watch::channel(None);
-    let (endpoints_tx, endpoints) = watch::channel(endpoints_read(settings, &info));
+    let (endpoints_tx, endpoints) = watch::channel(read_endpoints(settings, &info));
     // Set from the first report on, so that a restart does not briefly restore the IPv6 address.
     let ipv6_off = is_ipv6_off(&info.ifname).then_some(true);
     let (info_tx, infos) = watch::channel(info);
@@ -336,7 +341,7 @@ async fn follow_until_gone(
         health,
         live: live_tx,
     };
-    let (cvland_asked, asked) = mpsc::channel(1);
+    let (status_tx, status_rx) = mpsc::channel(1);
     let shared = Shared {
         store: RefCell::new(store),
         queue: Queue::default(),
@@ -344,12 +349,12 @@ async fn follow_until_gone(
         relays: RefCell::default(),
         controllers: RefCell::default(),
         settings_changed: Notify::new(),
-        cvland: cvland_asked,
-        cvland_trouble: RefCell::default(),
-        altered: watch::Sender::new(()),
+        cvland: status_tx,
+        cvland_fault: RefCell::default(),
+        map_changed: watch::Sender::new(()),
         is_ipv6_off: Cell::new(ipv6_off.is_some()),
-        names_trouble: RefCell::default(),
-        offers_trouble: RefCell::default(),
+        hosts_warning: RefCell::default(),
+        offers_warning: RefCell::default(),
         upgrade: UpgradeRequest::new(&settings.state_dir),
         leaving: Notify::new(),
     };
@@ -358,18 +363,18 @@ async fn follow_until_gone(
         socket,
         identity: &identity,
         infos: &info_tx,
-        asked,
+        status_requests: status_rx,
         client: None,
-        runs: None,
+        applied_checkpoint: None,
         is_port_taken: false,
-        has_other_key: false,
+        has_key_mismatch: false,
     };
     let sources = StatusSources { controller: &controller, shared: &shared };
     let status = || -> Result<Status> {
-        let mut status = status::of_store(&shared.store.borrow())?;
-        status.live_add(&shared.live.borrow());
-        status.warnings.extend(shared.names_trouble.borrow().clone());
-        status.warnings.extend(shared.offers_trouble.borrow().clone());
+        let mut status = status::from_store(&shared.store.borrow())?;
+        status.add_live_state(&shared.live.borrow());
+        status.warnings.extend(shared.hosts_warning.borrow().clone());
+        status.warnings.extend(shared.offers_warning.borrow().clone());
         Ok(status)
     };
     let end = tokio::select! {
@@ -377,14 +382,14 @@ async fn follow_until_gone(
         error = feed(&shared.store, &shared.queue, &mut cvland, &running_tx) => End::Store(error),
         error = renew(&controller, &shared.store) => End::Store(error),
         error = watch_signing_authority(&shared) => End::Store(error),
-        error = remember_token(&shared, settings, token) => End::Store(error),
+        error = mark_token_used(&shared, settings, token) => End::Store(error),
         error = controllers::watch(&shared) => End::Store(error),
         error = names.update_hosts_file(&shared) => End::Store(error),
         error = offers::report_offers(&shared, &controller, &settings.offers) => End::Store(error),
         error = health::watch(&shared, &controller, &health_tx) => End::Store(error),
-        never = endpoints_watch(settings, &endpoints_tx, infos) => match never {},
-        never = local::answer(listener, |request| {
-            answer(request, settings, status, Some(sources))
+        never = watch_endpoints(settings, &endpoints_tx, infos) => match never {},
+        never = local::respond(listener, |request| {
+            handle_request(request, settings, status, Some(sources))
         }) => match never {},
         () = shared.leaving.notified() => {
             shared.store.borrow_mut().leave()?;
@@ -402,17 +407,17 @@ async fn follow_until_gone(
 }
 
 /// Removes the hosts entries and brings the tunnel down.
-pub(crate) async fn down(socket: &Path, names: &Names) {
+pub(crate) async fn down(socket: &Path, names: &HostsUpdater) {
     names.remove();
     let down = async { Client::connect(socket).await?.call(Request::Down(())).await };
-    if let Err(error) = timeout(DOWN_MAX, down).await.unwrap_or(Err(LocalError::Timeout)) {
+    if let Err(error) = timeout(DOWN_TIMEOUT, down).await.unwrap_or(Err(LocalError::Timeout)) {
         tracing::warn!("cannot ask cvland to bring the tunnel down: {error}");
     }
 }
 
 /// Marks a new token as used once its controllers accept the node. After that, the token cannot
 /// undo a deletion.
-async fn remember_token(shared: &Shared, settings: &Settings, token: Option<&str>) -> StoreError {
+async fn mark_token_used(shared: &Shared, settings: &Settings, token: Option<&str>) -> StoreError {
     let new = token.map(|token| enrol::new_token(&shared.store.borrow(), token));
     let id = match new {
         Some(Ok(Some(id))) => id,
@@ -424,13 +429,13 @@ async fn remember_token(shared: &Shared, settings: &Settings, token: Option<&str
         let _ = live.wait_for(|live| live.connected).await;
         let left = live.wait_for(|live| !live.connected);
         // A lagging controller may briefly accept a deleted node.
-        if timeout(KNOWN_AFTER, left).await.is_err() {
+        if timeout(STREAM_STABLE_AFTER, left).await.is_err() {
             break;
         }
     }
-    let known = shared.store.borrow_mut().token_set(id);
+    let saved = shared.store.borrow_mut().set_token(id);
     let discarded =
-        known.and_then(|()| discard_used_token(&shared.store.borrow(), settings, token));
+        saved.and_then(|()| discard_used_token(&shared.store.borrow(), settings, token));
     match discarded {
         Ok(()) => std::future::pending().await,
         Err(error) => error,
@@ -453,10 +458,10 @@ impl Prover for KeyHolder<'_> {
     }
 }
 
-fn about(settings: &Settings, cvland: &CvlandInfo) -> Result<About> {
+fn about(settings: &Settings, cvland: &CvlandInfo) -> Result<MachineInfo> {
     let Host { name: hostname, os } = host(settings);
-    let endpoints = endpoints_read(settings, cvland);
-    Ok(About { hostname, os, mac: Interfaces::read()?.mac(), endpoints })
+    let endpoints = read_endpoints(settings, cvland);
+    Ok(MachineInfo { hostname, os, mac: Interfaces::read()?.mac(), endpoints })
 }
 
 fn host(settings: &Settings) -> Host {
@@ -465,13 +470,13 @@ fn host(settings: &Settings) -> Host {
     let name = settings.hostname.clone().unwrap_or_else(own);
     let (sysname, release) =
         (system.sysname().to_string_lossy(), system.release().to_string_lossy());
-    let name = text_shown(&name).chars().take(TEXT_MAX / 4).collect();
+    let name = sanitize_text(&name).chars().take(TEXT_MAX / 4).collect();
     Host { name, os: format!("{sysname} {release}") }
 }
 
 /// Collects the endpoints, configured ones first: interfaces show neither forwarded ports nor a
 /// cloud's public address.
-fn endpoints_read(settings: &Settings, cvland: &CvlandInfo) -> Vec<String> {
+fn read_endpoints(settings: &Settings, cvland: &CvlandInfo) -> Vec<String> {
     let interfaces = Interfaces::read()
         .inspect_err(|error| tracing::warn!("cannot read the interfaces: {error}"));
     let found = interfaces.unwrap_or_default().endpoints(&cvland.ifname, cvland.listen_port);
@@ -480,7 +485,7 @@ fn endpoints_read(settings: &Settings, cvland: &CvlandInfo) -> Vec<String> {
 }
 
 /// Publishes this machine's endpoints whenever they change.
-async fn endpoints_watch(
+async fn watch_endpoints(
     settings: &Settings,
     endpoints: &watch::Sender<Vec<String>>,
     mut infos: watch::Receiver<CvlandInfo>,
@@ -491,10 +496,10 @@ async fn endpoints_watch(
             () = watch.changed() => {}
             Ok(()) = infos.changed() => {}
         }
-        let now = endpoints_read(settings, &infos.borrow_and_update());
-        endpoints.send_if_modified(|known| {
-            let changed = *known != now;
-            *known = now;
+        let now = read_endpoints(settings, &infos.borrow_and_update());
+        endpoints.send_if_modified(|current| {
+            let changed = *current != now;
+            *current = now;
             changed
         });
     }
@@ -508,51 +513,50 @@ struct StatusSources<'a> {
 }
 
 /// Handles a request from a local tool.
-async fn answer(
+async fn handle_request(
     request: Request,
     settings: &Settings,
     status: impl Fn() -> Result<Status>,
     sources: Option<StatusSources<'_>>,
 ) -> Reply {
-    let Request::Ask(question) = request else { return Reply::unknown() };
+    let Request::Query(question) = request else { return Reply::unknown() };
     match serde_json::from_str(&question) {
-        Ok(Question::Status) => match status_now(status, sources).await {
-            Ok(status) => Reply::answer(&status),
+        Ok(CtrlRequest::Status) => match collect_status(status, sources).await {
+            Ok(status) => Reply::json_response(&status),
             Err(error) => Reply::error("status_unknown", error),
         },
-        Ok(Question::Settings) => Reply::answer(&settings.shown()),
-        Ok(Question::Leave) => {
+        Ok(CtrlRequest::Settings) => Reply::json_response(&settings.to_pairs()),
+        Ok(CtrlRequest::Leave) => {
             // The response is written before this thread does anything else.
             if let Some(StatusSources { shared, .. }) = sources {
                 shared.leaving.notify_one();
             }
-            Reply::answer(&sources.is_some())
+            Reply::json_response(&sources.is_some())
         }
-        Ok(Question::Exit(node)) => match sources {
-            Some(StatusSources { shared, .. }) => {
-                exit::choose(shared, node).unwrap_or_else(|error| Reply::error(error.code(), error))
-            }
+        Ok(CtrlRequest::Exit(node)) => match sources {
+            Some(StatusSources { shared, .. }) => exit::select_exit(shared, node)
+                .unwrap_or_else(|error| Reply::error(error.code(), error)),
             None => Reply::error("not_enrolled", "this machine is not enrolled yet"),
         },
         Err(_) => Reply::unknown(),
     }
 }
 
-async fn status_now(
+async fn collect_status(
     status: impl Fn() -> Result<Status>,
     sources: Option<StatusSources<'_>>,
 ) -> Result<Status> {
     let mut status = status()?;
     if let Some(StatusSources { shared, controller }) = sources {
-        status.data_plane_add(shared.cvland_status(StatusQuestion::default()).await);
-        let trouble = shared.cvland_trouble.borrow().clone();
-        status.warnings.extend(trouble.map(|(fault, _)| Warning {
+        status.add_data_plane(shared.cvland_status(StatusQuery::default()).await);
+        let cvland_fault = shared.cvland_fault.borrow().clone();
+        status.warnings.extend(cvland_fault.map(|(fault, _)| Warning {
             code: fault.code,
             detail: fault.detail,
             ..Warning::default()
         }));
         online::add(&mut status, controller).await;
-        status.exit_check();
+        status.check_exit_node();
     }
     Ok(status)
 }

@@ -1,15 +1,15 @@
 //! The status of a running or stopped control daemon. The JSON form is stable.
 
-use super::{ANSWER_MAX, Question, exit, public_status};
+use super::{CtrlRequest, RESPONSE_TIMEOUT, exit, public_status};
 use anyhow::{anyhow, bail};
 use cvlan_core::fault::{Severity, severity_of};
 use cvlan_link::local::{
-    self, CLOCK_LATE, Client, ConnectionCounts, DIRECT, DropCounter, Dropped, LocalError,
+    self, CLOCK_BEHIND, Client, ConnectionCounts, DIRECT, DropCounter, Dropped, LocalError,
     PeerState, RELAYED, RuleCount, Warning,
 };
-use cvlan_link::networks::{behind, internet_behind, rejected};
+use cvlan_link::networks::{default_routes, rejected, routed_subnets};
 use cvlan_link::store::{Store, StoreError};
-use cvlan_link::sync::Live;
+use cvlan_link::sync::SyncStatus;
 use cvlan_link::tls;
 use cvlan_proto::Timestamp;
 use serde::de::DeserializeOwned;
@@ -32,7 +32,7 @@ pub(crate) const DELETED: &str = "deleted";
 const BLOCKED_SHOWN_MAX: usize = 8;
 
 /// Time that a peer may take to respond after startup.
-const NEW_MS: u64 = 5_000;
+const FIRST_RESPONSE_GRACE_MS: u64 = 5_000;
 /// The default file name of the data daemon's socket.
 const CVLAND_SOCKET: &str = "cvland.sock";
 /// The state directory and the control socket of the service.
@@ -162,13 +162,13 @@ pub struct PeerStatus {
 
 impl PeerStatus {
     /// Returns true if the relayed peer has been idle for so long that its session expired.
-    fn rests(&self) -> bool {
+    fn is_idle(&self) -> bool {
         self.path == RELAYED && self.handshake_age_ms.is_none()
     }
 }
 
 /// Builds the status from the store. A running daemon fills in the rest.
-pub fn of_store(store: &Store) -> Result<Status, StoreError> {
+pub fn from_store(store: &Store) -> Result<Status, StoreError> {
     let (position, daemon) = (store.position()?, store.daemon()?);
     let is_in_network = position.own.is_some();
     let own = position.own.unwrap_or_default();
@@ -178,9 +178,9 @@ pub fn of_store(store: &Store) -> Result<Status, StoreError> {
         let now = peers.iter().find(|peer| peer.node_id == id).map(|peer| peer.name.clone());
         now.unwrap_or(exit.name)
     });
-    let blocked = rejected(&own, &peers.iter().flat_map(behind).collect());
+    let blocked = rejected(&own, &peers.iter().flat_map(routed_subnets).collect());
     let peers = peers.into_iter().map(|peer| PeerStatus {
-        internet: internet_behind(&peer).iter().map(ToString::to_string).collect(),
+        internet: default_routes(&peer).iter().map(ToString::to_string).collect(),
         path: if peer.behind_gateway() { GATEWAY } else { "" }.to_owned(),
         node_id: peer.node_id,
         name: peer.name,
@@ -192,7 +192,7 @@ pub fn of_store(store: &Store) -> Result<Status, StoreError> {
     let identity = store.identity()?;
     let refusal = if is_in_network { None } else { store.refusal()? };
     let is_deleted = identity.is_some() && refusal.is_some();
-    let life = identity.as_ref().and_then(|identity| tls::life(&identity.certificate));
+    let life = identity.as_ref().and_then(|identity| tls::validity_period(&identity.certificate));
     let until =
         life.and_then(|life| serde_json::to_value(Timestamp { seconds: life.end, nanos: 0 }).ok());
     Ok(Status {
@@ -228,17 +228,18 @@ pub fn of_store(store: &Store) -> Result<Status, StoreError> {
 impl Status {
     /// Returns true if sync works and traffic passes to every online peer, the exit node, and the
     /// subnets behind this machine.
-    pub fn is_well(&self) -> bool {
+    pub fn is_healthy(&self) -> bool {
         self.connected
-            && exit::trouble(self).is_none_or(|trouble| trouble.code == exit::OFFLINE)
-            && self.data_plane.as_ref().is_some_and(|runs| !runs.is_empty())
+            && exit::exit_warning(self).is_none_or(|warning| warning.code == exit::OFFLINE)
+            && self.data_plane.as_ref().is_some_and(|checkpoint| !checkpoint.is_empty())
             && self.peers.iter().all(|peer| peer.path != UNREACHED)
             && self.warnings.iter().all(|warning| warning.networks.is_empty())
     }
 
     /// Returns true if this machine's tunnel is up. The state of controllers and peers does not matter.
     pub fn is_ready(&self) -> bool {
-        !self.addresses.is_empty() && self.data_plane.as_ref().is_some_and(|runs| !runs.is_empty())
+        !self.addresses.is_empty()
+            && self.data_plane.as_ref().is_some_and(|checkpoint| !checkpoint.is_empty())
     }
 
     /// The blocked routes on one line; `None` if there are none.
@@ -255,7 +256,7 @@ impl Status {
     }
 
     /// Adds the state of the sync stream.
-    pub fn live_add(&mut self, live: &Live) {
+    pub fn add_live_state(&mut self, live: &SyncStatus) {
         self.running = true;
         self.connected = live.connected;
         self.controller = live.url.clone();
@@ -268,23 +269,24 @@ impl Status {
 
     /// Adds a warning if the exit node does not work. Call it last, because it depends on the peer
     /// paths.
-    pub fn exit_check(&mut self) {
-        self.warnings.extend(exit::trouble(self));
+    pub fn check_exit_node(&mut self) {
+        self.warnings.extend(exit::exit_warning(self));
     }
 
     /// Returns the peers whose presence only a controller knows: unresponsive or idle ones. Exit
     /// nodes come first: the tunnel takes a minute to notice that one is offline, and never notices
     /// that it has lost internet access.
-    pub fn uncertain(&self) -> impl Iterator<Item = &str> {
+    pub fn peers_to_query(&self) -> impl Iterator<Item = &str> {
         let is_exit = move |peer: &&PeerStatus| self.is_exit(peer) || !peer.internet.is_empty();
-        let is_silent = |peer: &&PeerStatus| peer.path == AWAY || peer.rests();
-        let silent = self.peers.iter().filter(move |peer| !is_exit(peer)).filter(is_silent);
-        self.peers.iter().filter(is_exit).chain(silent).map(|peer| peer.node_id.as_str())
+        let is_unresponsive = |peer: &&PeerStatus| peer.path == AWAY || peer.is_idle();
+        let unresponsive =
+            self.peers.iter().filter(move |peer| !is_exit(peer)).filter(is_unresponsive);
+        self.peers.iter().filter(is_exit).chain(unresponsive).map(|peer| peer.node_id.as_str())
     }
 
     /// Adds a fault that a peer reports, if it affects all traffic or the peer's role as an exit
     /// node.
-    pub fn fault_add(&mut self, node_id: &str, detail: &str, networks: &[String]) {
+    pub fn add_peer_fault(&mut self, node_id: &str, detail: &str, networks: &[String]) {
         let severity = severity_of(networks);
         for peer in self.peers.iter_mut().filter(|peer| peer.node_id == node_id) {
             let concerns_all = severity == Severity::Critical;
@@ -296,22 +298,22 @@ impl Status {
     }
 
     /// Adds the controller's presence data for the peers in `queried`.
-    pub fn online_add(&mut self, asked: &BTreeSet<String>, online: &BTreeSet<String>) {
-        for peer in self.peers.iter_mut().filter(|peer| asked.contains(&peer.node_id)) {
+    pub fn add_presence(&mut self, queried: &BTreeSet<String>, online: &BTreeSet<String>) {
+        for peer in self.peers.iter_mut().filter(|peer| queried.contains(&peer.node_id)) {
             match (peer.path.as_str(), online.contains(&peer.node_id)) {
                 (AWAY, true) => peer.path = UNREACHED.to_owned(),
-                (RELAYED, false) if peer.rests() => peer.path = AWAY.to_owned(),
+                (RELAYED, false) if peer.is_idle() => peer.path = AWAY.to_owned(),
                 _ => {}
             }
         }
-        let is_offline = |id: &String| asked.contains(id) && !online.contains(id);
+        let is_offline = |id: &String| queried.contains(id) && !online.contains(id);
         self.exit_offline =
             self.peers.iter().any(|peer| self.is_exit(peer) && is_offline(&peer.node_id));
-        self.reasons_add();
+        self.add_unreachable_reasons();
     }
 
     /// Adds the data daemon's status; `None` if it did not respond.
-    pub fn data_plane_add(&mut self, plane: Option<local::Status>) {
+    pub fn add_data_plane(&mut self, plane: Option<local::Status>) {
         let Some(plane) = plane else { return };
         (self.data_plane, self.relay) = (Some(plane.checkpoint), plane.relay);
         (self.dropped, self.rules, self.proxy) = (plane.dropped, plane.rules, plane.proxy);
@@ -327,7 +329,7 @@ impl Status {
             }
         }
         self.warnings.extend(plane.warnings);
-        self.reasons_add();
+        self.add_unreachable_reasons();
     }
 
     /// Returns the name of the machine with this address, or the address itself if it is unknown.
@@ -341,14 +343,14 @@ impl Status {
     }
 
     /// Sets the reason for each unreachable peer.
-    fn reasons_add(&mut self) {
+    fn add_unreachable_reasons(&mut self) {
         let relay = !self.relay.is_empty();
-        let is_clock_late = self.warnings.iter().any(|warning| warning.code == CLOCK_LATE);
+        let is_clock_behind = self.warnings.iter().any(|warning| warning.code == CLOCK_BEHIND);
         for peer in &mut self.peers {
             let has = |address: &String| peer.ipv4 == *address || peer.ipv6 == *address;
-            let taken =
+            let conflict =
                 self.warnings.iter().find(|warning| warning.unreached.as_ref().is_some_and(has));
-            if let Some(warning) = taken {
+            if let Some(warning) = conflict {
                 // Packets for this address are routed elsewhere, regardless of the path.
                 if peer.ipv4.is_empty() || peer.ipv6.is_empty() {
                     peer.path = UNREACHED.to_owned();
@@ -356,7 +358,7 @@ impl Status {
                 peer.reason = warning.detail.clone();
                 continue;
             }
-            let place = match (peer.endpoints.is_empty(), relay) {
+            let attempts = match (peer.endpoints.is_empty(), relay) {
                 (false, true) => "tried its endpoints and the relay",
                 (false, false) => "tried its endpoints, and this machine has no relay",
                 (true, true) => "tried the relay, and it has no known endpoints",
@@ -366,12 +368,12 @@ impl Status {
                 UNREACHED if !peer.fault.is_empty() => {
                     format!("online, but not responding; it reports: {}", peer.fault)
                 }
-                UNREACHED if is_clock_late => {
+                UNREACHED if is_clock_behind => {
                     "online, but it rejects this machine, whose clock is behind".to_owned()
                 }
-                UNREACHED => format!("online, but not responding: {place}"),
-                AWAY if peer.path_for_ms < NEW_MS => "no response yet".to_owned(),
-                AWAY => format!("not responding, possibly offline: {place}"),
+                UNREACHED => format!("online, but not responding: {attempts}"),
+                AWAY if peer.path_for_ms < FIRST_RESPONSE_GRACE_MS => "no response yet".to_owned(),
+                AWAY => format!("not responding, possibly offline: {attempts}"),
                 _ => String::new(),
             };
         }
@@ -393,7 +395,7 @@ impl DaemonLocation {
         if let Some(socket) = &self.socket {
             return Ok(socket.clone());
         }
-        let store = match Store::open_to_read(&self.state_dir) {
+        let store = match Store::open_read_only(&self.state_dir) {
             Err(error) if is_denied(&error) && self.state_dir == Path::new(SERVICE_STATE_DIR) => {
                 return Ok(SERVICE_SOCKET.into());
             }
@@ -410,12 +412,15 @@ impl DaemonLocation {
 
     /// Sends a request. Returns `None` if the daemon does not respond, and an error if it rejects
     /// the request or has an incompatible version.
-    pub async fn ask<T: DeserializeOwned>(&self, question: Question) -> anyhow::Result<Option<T>> {
+    pub async fn request<T: DeserializeOwned>(
+        &self,
+        question: CtrlRequest,
+    ) -> anyhow::Result<Option<T>> {
         let socket = self.ctrl_socket()?;
-        let ask = async { Client::connect(&socket).await?.ask(&question).await };
-        match timeout(ANSWER_MAX, ask).await {
-            Ok(Ok(answer)) => Ok(Some(answer)),
-            Ok(Err(LocalError::Refused { detail, .. })) => Err(anyhow!(detail)),
+        let request = async { Client::connect(&socket).await?.query(&question).await };
+        match timeout(RESPONSE_TIMEOUT, request).await {
+            Ok(Ok(response)) => Ok(Some(response)),
+            Ok(Err(LocalError::Rejected { detail, .. })) => Err(anyhow!(detail)),
             Ok(Err(error @ (LocalError::Format(_) | LocalError::Closed))) => {
                 Err(anyhow!("cvlan-ctrl: {error}"))
             }
@@ -430,33 +435,33 @@ impl DaemonLocation {
 
     /// Queries the daemon, or reads its store if it does not respond.
     pub async fn status(&self) -> anyhow::Result<Status> {
-        let asked = self.ask::<Status>(Question::Status).await;
-        if let Ok(Some(status)) = asked {
+        let result = self.request::<Status>(CtrlRequest::Status).await;
+        if let Ok(Some(status)) = result {
             return Ok(status);
         }
-        let store = match Store::open_to_read(&self.state_dir) {
+        let store = match Store::open_read_only(&self.state_dir) {
             Err(error) if is_denied(&error) => match self.ctrl_socket() {
                 Ok(socket) => return public_status::read(&socket).await,
                 Err(_) => bail!(
                     "{error}; specify the daemon with --ctrl-socket, or run the command with sudo"
                 ),
             },
-            Ok(None) if asked.as_ref().is_err_and(|error| error.is::<NotPermitted>()) => {
+            Ok(None) if result.as_ref().is_err_and(|error| error.is::<NotPermitted>()) => {
                 return public_status::read(&self.ctrl_socket()?).await;
             }
             store => store?,
         };
         let Some(store) = store else { return Ok(Status::default()) };
-        let mut status = of_store(&store)?;
-        if let Err(error) = asked {
+        let mut status = from_store(&store)?;
+        if let Err(error) = result {
             let (code, detail) = ("ctrl_refuses".to_owned(), error.to_string());
             status.warnings.push(Warning { code, detail, ..Warning::default() });
         }
         // Traffic continues without the control daemon.
         let cvland = self.cvland_socket()?;
         let plane = async { Client::connect(&cvland).await?.status().await };
-        status.data_plane_add(timeout(ANSWER_MAX, plane).await.ok().and_then(Result::ok));
-        status.exit_check();
+        status.add_data_plane(timeout(RESPONSE_TIMEOUT, plane).await.ok().and_then(Result::ok));
+        status.check_exit_node();
         Ok(status)
     }
 }
@@ -517,11 +522,10 @@ impl fmt::Display for Status {
         writeln!(f, "controller   {stream}")?;
         writeln!(f, "certificate  valid until {}", self.certificate_until)?;
         writeln!(f, "checkpoint   {}", self.checkpoint)?;
-        let runs = self
-            .data_plane
-            .as_deref()
-            .map(|runs| if runs.is_empty() { "not configured: check the cvland log" } else { runs });
-        writeln!(f, "data plane   {}", runs.unwrap_or("not responding"))?;
+        let checkpoint = self.data_plane.as_deref().map(|checkpoint| {
+            if checkpoint.is_empty() { "not configured: check the cvland log" } else { checkpoint }
+        });
+        writeln!(f, "data plane   {}", checkpoint.unwrap_or("not responding"))?;
         let relay = if self.relay.is_empty() { "not connected" } else { &self.relay };
         writeln!(f, "relay        {relay}")?;
         if !self.proxy.is_empty() {
@@ -579,8 +583,8 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_is_online_and_does_not_answer_has_a_reason() {
-        let late = Warning { code: CLOCK_LATE.into(), ..Warning::default() };
+    fn unresponsive_online_peer_has_a_reason() {
+        let late = Warning { code: CLOCK_BEHIND.into(), ..Warning::default() };
         for (warnings, fault, reason) in [
             (vec![], "", "does not answer: "),
             (vec![late.clone()], "", "whose clock is late"),
@@ -589,15 +593,15 @@ mod tests {
             let db =
                 PeerStatus { node_id: "db".into(), path: AWAY.into(), ..PeerStatus::default() };
             let mut status = Status { peers: vec![db], warnings, ..Status::default() };
-            status.fault_add("db", fault, &[]);
+            status.add_peer_fault("db", fault, &[]);
             let db = BTreeSet::from(["db".to_owned()]);
-            status.online_add(&db, &db);
+            status.add_presence(&db, &db);
             assert!(status.peers[0].reason.contains(reason), "{:?}", status.peers);
         }
     }
 
     #[test]
-    fn readiness_depends_on_the_own_tunnel_alone() {
+    fn readiness_depends_only_on_the_local_tunnel() {
         let broken = PeerStatus { path: UNREACHED.into(), ..PeerStatus::default() };
         let up = Status {
             addresses: vec!["10.0.0.2/24".into()],
@@ -617,7 +621,7 @@ mod tests {
     }
 
     #[test]
-    fn peers_stand_in_columns_whatever_their_names_are() {
+    fn peer_columns_align_for_any_name() {
         let short = PeerStatus { name: "web".into(), ..PeerStatus::default() };
         let long = PeerStatus {
             name: "x".repeat(63),

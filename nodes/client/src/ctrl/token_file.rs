@@ -3,7 +3,7 @@
 //! A multi-use token left on disk would let a stolen machine enrol again as a new node.
 
 use anyhow::{Context, Result};
-use cvlan_core::name::secret_pasted;
+use cvlan_core::name::clean_pasted_secret;
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
@@ -28,7 +28,7 @@ pub(super) fn read(path: &Path) -> Result<String> {
     };
     let read = file.and_then(|file| file.take(FILE_MAX).read_to_end(&mut bytes));
     read.with_context(|| format!("token file {}", path.display()))?;
-    Ok(secret_pasted(&cvlan_link::text::decode(&bytes)))
+    Ok(clean_pasted_secret(&cvlan_link::text::decode(&bytes)))
 }
 
 /// Removes the file if it still contains the used `token`. Other machines may share a file that is not the
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn the_target_of_a_link_is_never_changed() {
+    fn symlink_target_is_never_modified() {
         let directory = tempfile::tempdir().unwrap();
         let [shared, link] = ["shared", "token"].map(|name| directory.path().join(name));
         fs::write(&shared, "cvj_used").unwrap();

@@ -44,7 +44,7 @@ pub(crate) struct Patch {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Routes {
     /// Subnets routed through other machines, with at most one router each.
-    pub behind: Vec<Behind>,
+    pub behind: Vec<RemoteSubnet>,
     /// Subnets for which this machine is the router.
     pub forwarded: Vec<Forwarded>,
     /// The exit node that this machine uses.
@@ -72,7 +72,7 @@ pub(crate) struct Exit {
 
 /// A subnet routed through another machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Behind {
+pub(crate) struct RemoteSubnet {
     pub network: IpNet,
     /// The subnet router.
     pub router: Uuid,

@@ -74,7 +74,7 @@ mod tests {
     }
 
     /// Returns the last byte of each key and address.
-    fn shown(peers: &[Peer]) -> Vec<(u8, Vec<u8>)> {
+    fn summarize(peers: &[Peer]) -> Vec<(u8, Vec<u8>)> {
         let last = |address: &IpAddr| match address {
             IpAddr::V4(ip) => ip.octets()[3],
             IpAddr::V6(ip) => ip.octets()[15],
@@ -87,13 +87,13 @@ mod tests {
         let map = SharedMap::default();
         let all = [peer(5), phone(7), gateway(), phone(8)];
         map.apply_full(None, &all);
-        assert_eq!(shown(&tunnel_peers(&map.read())), [(1, vec![1, 7, 8]), (5, vec![5])]);
+        assert_eq!(summarize(&tunnel_peers(&map.read())), [(1, vec![1, 7, 8]), (5, vec![5])]);
 
         let id = |n| Uuid::from_bytes([n; 16]);
         let check = |upserts: &[v1::Peer], gone: &[u8], wanted: &[(u8, Vec<u8>)], out: &[u8]| {
             let removed: Vec<_> = gone.iter().copied().map(id).collect();
             let diff = map.apply_delta(None, upserts, &removed);
-            assert_eq!(shown(&tunnel_upserts(&map.read(), &diff)), wanted);
+            assert_eq!(summarize(&tunnel_upserts(&map.read(), &diff)), wanted);
             assert_eq!(tunnel_removals(&diff), out.iter().copied().map(id).collect::<Vec<_>>());
         };
         check(&[peer(6)], &[], &[(6, vec![6])], &[]);

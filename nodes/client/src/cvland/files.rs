@@ -6,7 +6,7 @@ use super::config::{Config, Peer, Routes};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_dataplane::access::AccessTable;
-use cvlan_dataplane::files::{FileError, folder_sync, read, replace};
+use cvlan_dataplane::files::{FileError, dir_sync, read, replace};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::fs;
@@ -58,8 +58,8 @@ struct SavedPeer {
 }
 
 impl ConfigFile {
-    pub fn new(folder: &Path) -> Self {
-        Self { path: folder.join(CONFIG) }
+    pub fn new(dir: &Path) -> Self {
+        Self { path: dir.join(CONFIG) }
     }
 
     pub fn load(&self) -> Result<Option<SavedState>, FileError> {
@@ -84,8 +84,8 @@ impl ConfigFile {
     }
 
     /// Does nothing if there is no configuration.
-    pub fn save(&self, kept: &SavedState) -> Result<(), FileError> {
-        let Some(config) = &kept.config else { return Ok(()) };
+    pub fn save(&self, state: &SavedState) -> Result<(), FileError> {
+        let Some(config) = &state.config else { return Ok(()) };
         let peers = config.peers.iter().map(|peer| SavedPeer {
             node_id: peer.node_id,
             public_key: BASE64.encode(peer.public_key),
@@ -93,8 +93,8 @@ impl ConfigFile {
             endpoints: peer.endpoints.clone(),
         });
         let (checkpoint, addresses) = (config.checkpoint.clone(), config.addresses.clone());
-        let (controllers, routes) = (kept.controllers.clone(), kept.routes.clone());
-        let (peers, access) = (peers.collect(), BASE64.encode(&kept.access));
+        let (controllers, routes) = (state.controllers.clone(), state.routes.clone());
+        let (peers, access) = (peers.collect(), BASE64.encode(&state.access));
         let saved = SavedConfig { checkpoint, addresses, peers, controllers, routes, access };
         let text = serde_json::to_vec(&saved).map_err(|error| FileError::Config {
             path: self.path.display().to_string(),
@@ -121,7 +121,7 @@ impl ConfigFile {
 
     pub fn remove(&self) -> Result<(), FileError> {
         match fs::remove_file(&self.path) {
-            Ok(()) => folder_sync(&self.path),
+            Ok(()) => dir_sync(&self.path),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(error) => Err(error),
         }
@@ -132,12 +132,12 @@ impl ConfigFile {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cvland::config::{Behind, Exit, Forwarded};
+    use crate::cvland::config::{Exit, Forwarded, RemoteSubnet};
 
     #[test]
-    fn a_configuration_comes_back_and_a_damaged_one_is_named() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = ConfigFile::new(folder.path());
+    fn config_round_trips_and_corruption_is_reported() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = ConfigFile::new(dir.path());
         assert_eq!(file.load().unwrap(), None);
         let peer = Peer {
             node_id: Uuid::from_bytes([7; 16]),
@@ -150,7 +150,7 @@ mod tests {
         let controllers = vec!["10.0.0.250".parse().unwrap()];
         let network = "192.168.1.0/24".parse().unwrap();
         let forwarded = vec![Forwarded { network, masquerade: true, inbound: true }];
-        let behind = vec![Behind { network, router: Uuid::from_bytes([7; 16]) }];
+        let behind = vec![RemoteSubnet { network, router: Uuid::from_bytes([7; 16]) }];
         let internet = vec!["0.0.0.0/0".parse().unwrap()];
         let exit = Some(Exit { router: Uuid::from_bytes([7; 16]), internet });
         let [rejected, standby, excluded] = ["10.1.0.0/16", "10.2.0.0/16", "192.168.1.0/25"]
@@ -158,9 +158,9 @@ mod tests {
         let routes = Routes { behind, forwarded, exit, rejected, standby, excluded };
         // A field of a network map.
         let access = vec![10, 1, b'a'];
-        let kept = SavedState { config: Some(config), controllers, routes, access };
-        file.save(&kept).unwrap();
-        assert_eq!(file.load().unwrap(), Some(kept));
+        let state = SavedState { config: Some(config), controllers, routes, access };
+        file.save(&state).unwrap();
+        assert_eq!(file.load().unwrap(), Some(state));
         let text = fs::read_to_string(&file.path).unwrap();
         fs::write(&file.path, text.replacen('{', r#"{"later": 1,"#, 1)).unwrap();
         assert!(file.load().unwrap().is_some());

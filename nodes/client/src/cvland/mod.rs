@@ -47,7 +47,7 @@ use relay::Relays;
 use routes::{ByRouter, by_router, prefix_table};
 
 /// Delay before retrying a tunnel that failed to come up.
-const RETRY: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Maximum number of controller addresses.
 const CONTROLLERS_MAX: usize = 256;
@@ -58,16 +58,16 @@ pub struct Daemon<T> {
     ifname: String,
     listen_port: u16,
     config_file: ConfigFile,
-    config: Option<Running>,
+    config: Option<RunningConfig>,
     /// Since when the file's peer endpoints and checkpoint have been stale.
     unsaved: Option<Instant>,
     /// The file lacks more than endpoints: a save failed, or the access rules have changed.
-    behind: bool,
+    needs_save: bool,
     up: bool,
     /// A full configuration has been received since startup.
     was_configured: bool,
     /// The tunnel failed to come up, and is not retried before this time.
-    again: Option<Instant>,
+    retry_at: Option<Instant>,
     /// Configuration for the relay connection.
     relays: watch::Sender<Option<Relays>>,
     /// The connected relay; empty if there is none.
@@ -81,7 +81,7 @@ pub struct Daemon<T> {
     /// The subnets that the [`Forwarder`] must forward to.
     forwarding: watch::Sender<Forwarding>,
     /// Warnings from the [`Forwarder`].
-    troubles: watch::Receiver<Vec<Warning>>,
+    forwarding_warnings: watch::Receiver<Vec<Warning>>,
     /// Lets a status request wait until the [`Forwarder`] has refreshed its warnings.
     counters: Option<CounterRequests>,
     /// The host's network, not including the controllers' addresses.
@@ -93,7 +93,7 @@ pub struct Daemon<T> {
     tunnel: T,
 }
 
-struct Running {
+struct RunningConfig {
     checkpoint: String,
     addresses: Vec<IpNet>,
     peers: BTreeMap<Uuid, Peer>,
@@ -145,12 +145,12 @@ impl<T: Tunnel> Daemon<T> {
             ifname: ifname.to_owned(),
             listen_port,
             config_file,
-            config: config.map(Running::from),
+            config: config.map(RunningConfig::from),
             unsaved: None,
-            behind: false,
+            needs_save: false,
             up: false,
             was_configured: false,
-            again: None,
+            retry_at: None,
             relays: watch::channel(None).0,
             relay: watch::channel(String::new()).1,
             routes,
@@ -158,7 +158,7 @@ impl<T: Tunnel> Daemon<T> {
             access,
             connections,
             forwarding: watch::Sender::default(),
-            troubles: watch::channel(Vec::new()).1,
+            forwarding_warnings: watch::channel(Vec::new()).1,
             counters: None,
             host_network: HostNetwork::default(),
             controllers,
@@ -178,22 +178,22 @@ impl<T: Tunnel> Daemon<T> {
     /// Returns the task that forwards packets to this machine's subnets. It exits after the daemon
     /// is dropped.
     pub fn forwarder(&mut self) -> Forwarder {
-        let (troubles_tx, troubles) = watch::channel(Vec::new());
-        self.troubles = troubles;
+        let (warnings_tx, forwarding_warnings) = watch::channel(Vec::new());
+        self.forwarding_warnings = forwarding_warnings;
         // Must come first: without subnets, the forwarder would remove the previous process's
         // rules.
         self.update_forwarding();
-        let wanted = self.forwarding.subscribe();
-        let forwarder = Forwarder::new(&self.ifname, self.listen_port, wanted, troubles_tx);
+        let desired = self.forwarding.subscribe();
+        let forwarder = Forwarder::new(&self.ifname, self.listen_port, desired, warnings_tx);
         self.counters = Some(forwarder.counter_requests());
         forwarder
     }
 
     /// Returns the forwarder's replacement for userspace mode, which forwards nothing.
     pub fn forwarding_refusal(&mut self) -> ForwardingRefusal {
-        let (troubles_tx, troubles) = watch::channel(Vec::new());
-        self.troubles = troubles;
-        ForwardingRefusal::new(self.forwarding.subscribe(), troubles_tx)
+        let (warnings_tx, forwarding_warnings) = watch::channel(Vec::new());
+        self.forwarding_warnings = forwarding_warnings;
+        ForwardingRefusal::new(self.forwarding.subscribe(), warnings_tx)
     }
 
     /// The resolver of the proxy. It follows the network map.
@@ -202,7 +202,7 @@ impl<T: Tunnel> Daemon<T> {
     }
 
     /// Programs of this machine reach the CVLAN by a proxy at `address`.
-    pub fn proxy_set(&mut self, address: SocketAddr, stack: Arc<Stack>) {
+    pub fn set_proxy(&mut self, address: SocketAddr, stack: Arc<Stack>) {
         (self.proxy, self.stack) = (Some(address), Some(stack));
     }
 
@@ -210,26 +210,30 @@ impl<T: Tunnel> Daemon<T> {
     /// endpoints, durable.
     pub async fn handle(&mut self, request: Request, now: Instant) -> Reply {
         match request {
-            Request::Status(question) => Reply::Status(Box::new(self.status(question).await)),
+            Request::Status(query) => Reply::Status(Box::new(self.status(query).await)),
             Request::Prove(challenge) => self.prove(&challenge),
-            Request::Configure(config) => done(self.run(*config, now).await),
-            Request::Down(()) => done(self.down().await),
-            Request::Ask(_) => Reply::unknown(),
+            Request::Configure(config) => to_reply(self.apply_config(*config, now).await),
+            Request::Down(()) => to_reply(self.down().await),
+            Request::Query(_) => Reply::unknown(),
         }
     }
 
     /// Applies a full configuration, or a delta to the running one.
-    async fn run(&mut self, config: local::Config, now: Instant) -> Result<(), Refusal> {
+    async fn apply_config(
+        &mut self,
+        config: local::Config,
+        now: Instant,
+    ) -> Result<(), ConfigError> {
         let local::Config { base, checkpoint, own, peers, removed, exit, relays, controllers } =
             config;
         // The first configuration after startup must be a full one, because the saved state lacks
         // some peer data.
-        if base.as_ref().is_some_and(|base| !self.was_configured || !self.runs(base)) {
-            return Err(Refusal::OutOfStep);
+        if base.as_ref().is_some_and(|base| !self.was_configured || !self.is_running(base)) {
+            return Err(ConfigError::OutOfSync);
         }
-        let known = self.controllers_set(&controllers);
+        let known = self.set_controllers(&controllers);
         if let Some(relays) = relays {
-            self.relays_set(&relays);
+            self.set_relays(&relays);
         }
         let exit = exit.and_then(|exit| exit.parse().ok());
         let removed: Vec<Uuid> = removed.iter().filter_map(|id| id.parse().ok()).collect();
@@ -237,14 +241,14 @@ impl<T: Tunnel> Daemon<T> {
             Some(_) => self.map.apply_delta(own.as_ref(), &peers, &removed),
             None => self.map.apply_full(own.as_ref(), &peers),
         };
-        self.behind |= self.access.invalidate(&diff);
+        self.needs_save |= self.access.invalidate(&diff);
         self.update_filter();
         let routes = networks::routes(&self.map.read(), exit);
         self.update_stack(&diff, &routes);
         let addresses = self.map.read().own_addresses();
         if base.is_none() {
             // The full configuration below repairs any failure here.
-            let _ = self.routes_set(routes, now).await;
+            let _ = self.set_routes(routes, now).await;
             let peers = devices::tunnel_peers(&self.map.read());
             self.configure(Config { checkpoint, addresses, peers }, now).await?;
         } else {
@@ -253,7 +257,7 @@ impl<T: Tunnel> Daemon<T> {
             let is_new = |new: &Vec<IpNet>| self.config.iter().any(|known| known.addresses != *new);
             let addresses = Some(addresses).filter(is_new);
             self.patch(Patch { checkpoint, addresses, upserts, removed }, now).await?;
-            self.routes_set(routes, now).await?;
+            self.set_routes(routes, now).await?;
         }
         Ok(known?)
     }
@@ -272,11 +276,11 @@ impl<T: Tunnel> Daemon<T> {
         self.access.update_filter(|filter| self.tunnel.filter_set(filter))
     }
 
-    fn runs(&self, checkpoint: &str) -> bool {
+    fn is_running(&self, checkpoint: &str) -> bool {
         self.up && self.config.as_ref().is_some_and(|config| config.checkpoint == checkpoint)
     }
 
-    fn relays_set(&mut self, relays: &local::Relays) {
+    fn set_relays(&mut self, relays: &local::Relays) {
         // A newer controller may name offloads that this version does not support.
         let names = relays.offloads_off.iter().map(String::as_str);
         let known = names.filter(|name| tunnel::Offloads::NAMES.contains(name));
@@ -298,7 +302,7 @@ impl<T: Tunnel> Daemon<T> {
 
     /// Updates the host's network. Call it before the first tick, because it determines which
     /// endpoint of a peer is tried first.
-    pub fn host_network_set(&mut self, host_network: HostNetwork) {
+    pub fn set_host_network(&mut self, host_network: HostNetwork) {
         self.host_network = host_network;
         match cvlan_system::interfaces::host_addresses() {
             Ok(addresses) => self.access.set_host_addresses(addresses),
@@ -316,7 +320,7 @@ impl<T: Tunnel> Daemon<T> {
     }
 
     /// An empty list keeps the previous addresses.
-    fn controllers_set(&mut self, addresses: &[String]) -> Result<(), FileError> {
+    fn set_controllers(&mut self, addresses: &[String]) -> Result<(), FileError> {
         let addresses = addresses.iter().filter_map(|address| address.parse().ok());
         let addresses: Vec<IpAddr> = addresses.take(CONTROLLERS_MAX).collect();
         if !addresses.is_empty() && addresses != self.controllers {
@@ -329,7 +333,7 @@ impl<T: Tunnel> Daemon<T> {
 
     /// Call before the first tick. Cleans up the rules of a killed process if there is no
     /// configuration, since no tunnel would come up to do so.
-    pub async fn begin(&mut self) {
+    pub async fn clean_up_stale_rules(&mut self) {
         if self.config.is_none() {
             self.tunnel.down().await;
         }
@@ -338,35 +342,35 @@ impl<T: Tunnel> Daemon<T> {
     /// Runs the tunnel's periodic work. Returns the delay until the next call.
     pub async fn tick(&mut self, now: Instant) -> Duration {
         self.update_forwarding();
-        self.save_old_endpoints(now);
-        let again = self
-            .again
+        self.save_endpoints_if_due(now);
+        let backoff = self
+            .retry_at
             .filter(|_| !self.up)
             .map_or(Duration::ZERO, |at| at.saturating_duration_since(now));
-        if !again.is_zero() {
-            return again;
+        if !backoff.is_zero() {
+            return backoff;
         }
         if let (false, Some(config)) = (self.up, &self.config) {
-            let wanted = tunnel_config(&self.key, config, &self.routes);
-            match self.tunnel.configure(&wanted, now).await {
+            let desired = tunnel_config(&self.key, config, &self.routes);
+            match self.tunnel.configure(&desired, now).await {
                 Ok(()) => {
                     self.up = true;
                     tracing::info!(checkpoint = %config.checkpoint, peers = config.peers.len(), "up");
                 }
                 Err(error) => {
-                    tracing::error!("{error}; retrying in {} s", RETRY.as_secs());
-                    self.again = Some(now + RETRY);
-                    return RETRY;
+                    tracing::error!("{error}; retrying in {} s", RETRY_INTERVAL.as_secs());
+                    self.retry_at = Some(now + RETRY_INTERVAL);
+                    return RETRY_INTERVAL;
                 }
             }
         }
-        let rule_ends = self.update_filter();
-        self.tunnel.tick(now).await.min(rule_ends)
+        let until_rule_expiry = self.update_filter();
+        self.tunnel.tick(now).await.min(until_rule_expiry)
     }
 
     /// Handles a resume from suspend.
     pub fn slept(&mut self) {
-        self.tunnel.slept();
+        self.tunnel.resume_from_sleep();
     }
 
     /// Handles a forward jump of the system clock.
@@ -376,7 +380,7 @@ impl<T: Tunnel> Daemon<T> {
 
     /// Takes the tunnel down, keeping the saved state for the next start.
     pub async fn stop(&mut self) {
-        self.stop_prepare().await;
+        self.prepare_stop().await;
         self.tunnel.down().await;
         match self.config {
             Some(_) => self.connections.save(),
@@ -386,12 +390,12 @@ impl<T: Tunnel> Daemon<T> {
 
     /// Stops for a restart, without letting internet traffic bypass the exit node in the meantime.
     pub async fn hand_over(&mut self) {
-        self.stop_prepare().await;
+        self.prepare_stop().await;
         self.tunnel.hand_over().await;
         self.connections.save();
     }
 
-    async fn stop_prepare(&mut self) {
+    async fn prepare_stop(&mut self) {
         self.remember_endpoints().await;
         self.save_endpoints(Instant::now());
         self.up = false;
@@ -401,33 +405,33 @@ impl<T: Tunnel> Daemon<T> {
         PublicKey::from(&self.key).to_bytes()
     }
 
-    async fn configure(&mut self, config: Config, now: Instant) -> Result<(), Refusal> {
-        let mut config = Running::from(config);
+    async fn configure(&mut self, config: Config, now: Instant) -> Result<(), ConfigError> {
+        let mut config = RunningConfig::from(config);
         if !std::mem::replace(&mut self.was_configured, true) {
             self.restore_endpoints(&mut config);
         }
-        let is_of_endpoints =
-            self.config.as_ref().is_some_and(|before| before.same_but_endpoints(&config));
-        let wanted = tunnel_config(&self.key, &config, &self.routes);
+        let is_endpoints_only =
+            self.config.as_ref().is_some_and(|before| before.eq_ignoring_endpoints(&config));
+        let desired = tunnel_config(&self.key, &config, &self.routes);
         tracing::info!(checkpoint = %config.checkpoint, peers = config.peers.len(), "configured");
         (self.config, self.up) = (Some(config), false);
-        let saved = self.save_change(is_of_endpoints, now);
-        self.tunnel.configure(&wanted, now).await?;
+        let saved = self.save_change(is_endpoints_only, now);
+        self.tunnel.configure(&desired, now).await?;
         self.up = true;
         Ok(saved?)
     }
 
-    async fn patch(&mut self, patch: Patch, now: Instant) -> Result<(), Refusal> {
+    async fn patch(&mut self, patch: Patch, now: Instant) -> Result<(), ConfigError> {
         let (own, networks) = (self.public_key(), by_router(&self.routes));
-        let Some(config) = &mut self.config else { return Err(Refusal::OutOfStep) };
+        let Some(config) = &mut self.config else { return Err(ConfigError::OutOfSync) };
         let mut change =
             tunnel::Patch { addresses: patch.addresses.clone(), ..tunnel::Patch::default() };
-        let known = |peer: &Peer| {
+        let is_unchanged = |peer: &Peer| {
             config.peers.get(&peer.node_id).is_some_and(|before| is_same_peer(before, peer))
         };
-        let is_of_endpoints = patch.addresses.is_none()
+        let is_endpoints_only = patch.addresses.is_none()
             && patch.removed.is_empty()
-            && patch.upserts.iter().all(known);
+            && patch.upserts.iter().all(is_unchanged);
         for id in &patch.removed {
             change.removed.extend(config.peers.remove(id).map(|peer| peer.public_key));
         }
@@ -452,13 +456,13 @@ impl<T: Tunnel> Daemon<T> {
         // From here on, an error leaves the tunnel marked down and not at this checkpoint. A full
         // configuration repairs that.
         self.up = false;
-        let saved = self.save_change(is_of_endpoints, now);
+        let saved = self.save_change(is_endpoints_only, now);
         self.tunnel.patch(&change, now).await?;
         self.up = true;
         Ok(saved?)
     }
 
-    async fn down(&mut self) -> Result<(), Refusal> {
+    async fn down(&mut self) -> Result<(), ConfigError> {
         if self.config.is_some() {
             tracing::info!("down");
         }
@@ -467,7 +471,7 @@ impl<T: Tunnel> Daemon<T> {
         self.tunnel.prefixes_set(prefix_table(&self.routes));
         self.update_host_network();
         let removed = self.config_file.remove();
-        (self.config, self.unsaved, self.behind) = (None, None, false);
+        (self.config, self.unsaved, self.needs_save) = (None, None, false);
         self.stop().await;
         // Clear the rules only after the tunnel is down; otherwise packets would pass unfiltered.
         let diff = self.map.apply_full(None, &[]);
@@ -478,7 +482,7 @@ impl<T: Tunnel> Daemon<T> {
     }
 }
 
-impl From<Config> for Running {
+impl From<Config> for RunningConfig {
     fn from(config: Config) -> Self {
         let Config { checkpoint, addresses, peers } = config;
         Self {
@@ -489,8 +493,8 @@ impl From<Config> for Running {
     }
 }
 
-impl Running {
-    fn same_but_endpoints(&self, other: &Self) -> bool {
+impl RunningConfig {
+    fn eq_ignoring_endpoints(&self, other: &Self) -> bool {
         let same = |(a, b): (&Peer, &Peer)| a.node_id == b.node_id && is_same_peer(a, b);
         self.addresses == other.addresses
             && self.peers.len() == other.peers.len()
@@ -508,7 +512,7 @@ impl Running {
 
 /// Excludes a peer with our own key, which would be a tunnel to ourselves. If two peers share a
 /// key, the later one wins.
-fn tunnel_config(key: &StaticSecret, config: &Running, routes: &Routes) -> tunnel::Config {
+fn tunnel_config(key: &StaticSecret, config: &RunningConfig, routes: &Routes) -> tunnel::Config {
     let (own, networks) = (PublicKey::from(key).to_bytes(), by_router(routes));
     let peers = config.peers.values().map(|peer| tunnel_peer(peer, &networks));
     let peers = peers.filter(|peer| peer.public_key != own);
@@ -525,29 +529,29 @@ fn tunnel_peer(peer: &Peer, networks: &ByRouter) -> tunnel::Peer {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum Refusal {
+enum ConfigError {
     #[error(transparent)]
     File(#[from] FileError),
     #[error(transparent)]
     Tunnel(#[from] TunnelError),
     #[error("this delta does not match the running configuration; send the full configuration")]
-    OutOfStep,
+    OutOfSync,
 }
 
-impl Refusal {
+impl ConfigError {
     fn code(&self) -> &'static str {
         match self {
-            Refusal::File(error) => error.code(),
-            Refusal::Tunnel(error) => error.code(),
-            Refusal::OutOfStep => "out_of_step",
+            ConfigError::File(error) => error.code(),
+            ConfigError::Tunnel(error) => error.code(),
+            ConfigError::OutOfSync => "out_of_step",
         }
     }
 }
 
-fn done(result: Result<(), Refusal>) -> Reply {
+fn to_reply(result: Result<(), ConfigError>) -> Reply {
     match result {
         Ok(()) => Reply::Done(()),
-        Err(refusal) => Reply::error(refusal.code(), refusal),
+        Err(error) => Reply::error(error.code(), error),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Tracks which subnets are routed through which machine.
 
-use super::config::{Behind, Exit, Forwarded, Routes};
+use super::config::{Exit, Forwarded, RemoteSubnet, Routes};
 use cvlan_link::network_map::NetworkMap;
 use cvlan_link::networks::{is_internet, parse, rejected};
 use cvlan_proto::v1;
@@ -23,7 +23,7 @@ pub(super) fn routes(map: &NetworkMap, chosen: Option<Uuid>) -> Routes {
             routers.entry(*network).or_insert(router.id);
         }
     }
-    let behind = routers.into_iter().map(|(network, router)| Behind { network, router });
+    let behind = routers.into_iter().map(|(network, router)| RemoteSubnet { network, router });
     // The selection persists if the machine stops being an exit node, so that traffic is never
     // rerouted without the user's decision.
     let internet = |id| map.peer(&id).map(|peer| peer.default_routes.clone()).unwrap_or_default();
@@ -38,11 +38,15 @@ pub(super) fn routes(map: &NetworkMap, chosen: Option<Uuid>) -> Routes {
 }
 
 fn forwarded(own: &v1::Self_) -> Vec<Forwarded> {
-    let open = parse(own.networks_inbound.as_ref());
+    let inbound_networks = parse(own.networks_inbound.as_ref());
     let mut all = Vec::new();
     for (list, masquerade) in [(&own.networks, true), (&own.networks_plain, false)] {
         for network in parse(list.as_ref()) {
-            all.push(Forwarded { network, masquerade, inbound: open.contains(&network) });
+            all.push(Forwarded {
+                network,
+                masquerade,
+                inbound: inbound_networks.contains(&network),
+            });
         }
     }
     all
@@ -73,7 +77,7 @@ mod tests {
 
     /// Lists the subnets with the last byte of their routers. This machine's subnets come last,
     /// without a router.
-    fn shown(networks: &SharedMap) -> String {
+    fn summarize(networks: &SharedMap) -> String {
         let routes = routes(&networks.read(), None);
         let behind =
             routes.behind.iter().map(|b| format!("{}={}", b.network, b.router.as_bytes()[0]));
@@ -85,14 +89,14 @@ mod tests {
     }
 
     #[test]
-    fn networks_move_from_router_to_router() {
+    fn subnets_move_between_routers() {
         let (networks, id) = (SharedMap::default(), |n| Uuid::from_bytes([n; 16]));
         networks.apply_full(None, &[peer(1, "10.1.0.0/24 10.2.0.0/24"), peer(2, "")]);
-        assert_eq!(shown(&networks), "10.1.0.0/24=1, 10.2.0.0/24=1");
+        assert_eq!(summarize(&networks), "10.1.0.0/24=1, 10.2.0.0/24=1");
         networks.apply_delta(None, &[peer(1, "10.2.0.0/24"), peer(2, "10.1.0.0/24")], &[]);
-        assert_eq!(shown(&networks), "10.1.0.0/24=2, 10.2.0.0/24=1");
+        assert_eq!(summarize(&networks), "10.1.0.0/24=2, 10.2.0.0/24=1");
         networks.apply_delta(None, &[], &[id(1)]);
-        assert_eq!(shown(&networks), "10.1.0.0/24=2");
+        assert_eq!(summarize(&networks), "10.1.0.0/24=2");
         let own = v1::Self_ {
             networks: list("10.1.0.0/24"),
             networks_plain: list("10.3.0.0/24"),
@@ -100,9 +104,9 @@ mod tests {
             ..v1::Self_::default()
         };
         networks.apply_delta(Some(&own), &[], &[]);
-        assert_eq!(shown(&networks), "10.1.0.0/24, 10.3.0.0/24 plain inbound");
+        assert_eq!(summarize(&networks), "10.1.0.0/24, 10.3.0.0/24 plain inbound");
         networks.apply_delta(Some(&v1::Self_::default()), &[], &[]);
-        assert_eq!(shown(&networks), "10.1.0.0/24=2");
+        assert_eq!(summarize(&networks), "10.1.0.0/24=2");
     }
 
     #[test]
@@ -126,13 +130,13 @@ mod tests {
     }
 
     #[test]
-    fn an_exit_is_used_where_it_is_chosen() {
+    fn exit_node_is_used_only_if_selected() {
         let (networks, id) = (SharedMap::default(), |n| Uuid::from_bytes([n; 16]));
         // This machine is an exit node, but still reaches subnets through other routers.
         let own = v1::Self_ { networks: list("0.0.0.0/0"), ..v1::Self_::default() };
         networks
             .apply_full(Some(&own), &[peer(1, "0.0.0.0/0 10.1.0.0/24"), peer(2, "0.0.0.0/0 ::/0")]);
-        assert_eq!(shown(&networks), "10.1.0.0/24=1, 0.0.0.0/0");
+        assert_eq!(summarize(&networks), "10.1.0.0/24=1, 0.0.0.0/0");
         assert_eq!(routes(&networks.read(), None).exit, None);
         let internet = |networks: &SharedMap, n| {
             let exit = routes(&networks.read(), Some(id(n))).exit.unwrap();

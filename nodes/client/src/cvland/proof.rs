@@ -3,7 +3,7 @@
 
 use super::Daemon;
 use cvlan_core::id::{TenantId, TokenId};
-use cvlan_core::token::proof_make;
+use cvlan_core::token::compute_proof;
 use cvlan_link::local::{Challenge, Proof, Reply};
 use cvlan_tunnel::Tunnel;
 use uuid::Uuid;
@@ -19,7 +19,10 @@ impl<T: Tunnel> Daemon<T> {
             csr_sha256.as_slice().try_into(),
             nonce.as_slice().try_into(),
         ) else {
-            return Reply::error("challenge_invalid", "a field of the challenge has the wrong length");
+            return Reply::error(
+                "challenge_invalid",
+                "a field of the challenge has the wrong length",
+            );
         };
         let shared = self.key.diffie_hellman(&PublicKey::from(key));
         if !shared.was_contributory() {
@@ -27,7 +30,7 @@ impl<T: Tunnel> Daemon<T> {
             return Reply::error("challenge_invalid", detail);
         }
         let public_key = self.public_key();
-        let proof = proof_make(shared.as_bytes(), tenant, token, &public_key, csr, nonce);
+        let proof = compute_proof(shared.as_bytes(), tenant, token, &public_key, csr, nonce);
         Reply::Proof(Proof { public_key: public_key.to_vec(), proof: proof.to_vec() })
     }
 }

@@ -11,8 +11,8 @@
 
 use bytes::{Bytes, BytesMut};
 use cvlan_core::id::NodeId;
-use cvlan_core::relay::{ALIVE_MS, Frame, PACKET_MAX, PATH, PROTOCOL, proof_make};
-use cvlan_link::controller::{ControllerClient, ControllerUrl, Ends, Stream};
+use cvlan_core::relay::{Frame, KEEPALIVE_INTERVAL_MS, PACKET_MAX, PATH, PROTOCOL, compute_proof};
+use cvlan_link::controller::{ConnectionAddrs, ControllerClient, ControllerUrl, Stream};
 use cvlan_link::tls;
 use cvlan_system::interfaces::Interfaces;
 use cvlan_system::network_watch::{NetworkWatch, Watch};
@@ -27,19 +27,19 @@ use uuid::Uuid;
 use x25519_dalek::{PublicKey, StaticSecret};
 
 /// Timeout for the relay's side of the handshake.
-const WELCOME_MAX: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for writing a batch.
-const WRITE_MAX: Duration = Duration::from_secs(10);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Initial reconnect delay, before jitter. It stays short at first, because a restarting relay is
-/// back within seconds and peers are waiting. After [`RESTART_MAX`] without a relay, the delay
+/// back within seconds and peers are waiting. After [`RESTART_GRACE`] without a relay, the delay
 /// doubles with each attempt.
-const WAIT_FIRST: Duration = Duration::from_millis(500);
-const WAIT_MOST: Duration = Duration::from_secs(5);
-const RESTART_MAX: Duration = Duration::from_secs(10);
+const BACKOFF_INITIAL: Duration = Duration::from_millis(500);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
+const RESTART_GRACE: Duration = Duration::from_secs(10);
 /// Interval between attempts to fail back to an earlier relay.
-const BETTER: Duration = Duration::from_secs(30);
+const FAILBACK_INTERVAL: Duration = Duration::from_secs(30);
 /// Size of a write batch and of the read buffer, in bytes.
-const BATCH: usize = 32 << 10;
+const BATCH_BYTES: usize = 32 << 10;
 
 /// The relays that carry packets while a peer has no direct path.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,29 +66,29 @@ pub struct Connector {
 
 struct Connection {
     /// Index of its URL in the relay list.
-    at: usize,
+    index: usize,
     stream: Stream,
-    ends: Ends,
+    ends: ConnectionAddrs,
     buffer: BytesMut,
 }
 
 /// Why a connection ended.
-enum Ended {
+enum Disconnect {
     /// The connection broke, or the relay asked to reconnect after a delay.
     Broken { why: String, after: Duration },
     /// An earlier relay is reachable again.
-    Better(Connection),
+    FailBack(Connection),
     /// The relay list changed.
-    OtherRelays,
+    RelaysChanged,
 }
 
 impl Connector {
     /// Keeps a connection open for as long as any relay is configured.
     pub async fn run(mut self) -> Infallible {
-        let (mut wait, mut lost) = (WAIT_FIRST, Instant::now());
+        let (mut wait, mut disconnected_at) = (BACKOFF_INITIAL, Instant::now());
         loop {
-            let known = self.relays.borrow_and_update().clone();
-            let Some(relays) = known else {
+            let current = self.relays.borrow_and_update().clone();
+            let Some(relays) = current else {
                 if self.relays.changed().await.is_err() {
                     return std::future::pending().await;
                 }
@@ -99,52 +99,52 @@ impl Connector {
                 let _ = self.relays.changed().await;
                 continue;
             };
-            let mut next = dialler.first(dialler.urls.len()).await;
+            let mut next = dialler.connect_first(dialler.urls.len()).await;
             while let Some(connection) = next.take() {
-                let ended = self.carry(connection, &dialler).await;
-                (wait, lost) = (WAIT_FIRST, Instant::now());
-                match ended {
-                    Ended::Better(connection) => next = Some(connection),
-                    Ended::OtherRelays => {}
-                    Ended::Broken { why, after } => {
+                let disconnect = self.forward(connection, &dialler).await;
+                (wait, disconnected_at) = (BACKOFF_INITIAL, Instant::now());
+                match disconnect {
+                    Disconnect::FailBack(connection) => next = Some(connection),
+                    Disconnect::RelaysChanged => {}
+                    Disconnect::Broken { why, after } => {
                         tracing::info!("relay: {why}");
                         sleep(after).await;
                     }
                 }
             }
             tokio::select! {
-                () = sleep(spread(wait)) => wait = wait_after(wait, lost.elapsed()),
+                () = sleep(jitter(wait)) => wait = next_backoff(wait, disconnected_at.elapsed()),
                 _ = self.relays.changed() => {}
             }
         }
     }
 
     /// Forwards packets until the connection ends.
-    async fn carry(&mut self, connection: Connection, dialler: &Dialler) -> Ended {
-        let Connection { at, stream, ends, buffer } = connection;
-        let url = dialler.urls.get(at).map(ToString::to_string).unwrap_or_default();
+    async fn forward(&mut self, connection: Connection, dialler: &Dialler) -> Disconnect {
+        let Connection { index, stream, ends, buffer } = connection;
+        let url = dialler.urls.get(index).map(ToString::to_string).unwrap_or_default();
         tracing::info!(%url, "relay: connected");
         self.connected.send_replace(url);
         self.port.connected_set(true);
         let (reader, writer) = tokio::io::split(stream);
         let (inbox, outgoing) = self.port.split();
         inbox.servers_set(ends.controller.as_slice());
-        let ended = tokio::select! {
-            ended = read(reader, buffer, inbox) => ended,
-            why = write(writer, outgoing) => Ended::Broken { why, after: Duration::ZERO },
-            better = dialler.better(at) => Ended::Better(better),
-            () = moved(ends.own) => {
+        let disconnect = tokio::select! {
+            disconnect = read(reader, buffer, inbox) => disconnect,
+            why = write(writer, outgoing) => Disconnect::Broken { why, after: Duration::ZERO },
+            fail_back = dialler.fail_back(index) => Disconnect::FailBack(fail_back),
+            () = address_lost(ends.own) => {
                 let why = "this machine moved to another network".to_owned();
-                Ended::Broken { why, after: Duration::ZERO }
+                Disconnect::Broken { why, after: Duration::ZERO }
             }
             never = update_stun_servers(inbox, dialler, ends.controller) => match never {},
-            _ = self.relays.changed() => Ended::OtherRelays,
+            _ = self.relays.changed() => Disconnect::RelaysChanged,
         };
-        if !matches!(ended, Ended::Better(_)) {
+        if !matches!(disconnect, Disconnect::FailBack(_)) {
             self.port.connected_set(false);
             self.connected.send_replace(String::new());
         }
-        ended
+        disconnect
     }
 }
 
@@ -169,9 +169,9 @@ impl Dialler {
     }
 
     /// Connects to the first of the first `count` relays that admits this machine.
-    async fn first(&self, count: usize) -> Option<Connection> {
-        for (at, url) in self.urls.iter().enumerate().take(count) {
-            match self.connect(at, url).await {
+    async fn connect_first(&self, count: usize) -> Option<Connection> {
+        for (index, url) in self.urls.iter().enumerate().take(count) {
+            match self.connect(index, url).await {
                 Ok(connection) => return Some(connection),
                 Err(why) => tracing::debug!(%url, "relay: {why}"),
             }
@@ -180,33 +180,33 @@ impl Dialler {
     }
 
     /// Returns a connection once a relay before index `index` is reachable again.
-    async fn better(&self, at: usize) -> Connection {
+    async fn fail_back(&self, index: usize) -> Connection {
         loop {
-            sleep(spread(BETTER)).await;
-            if let Some(connection) = self.first(at).await {
+            sleep(jitter(FAILBACK_INTERVAL)).await;
+            if let Some(connection) = self.connect_first(index).await {
                 return connection;
             }
         }
     }
 
-    async fn connect(&self, at: usize, url: &ControllerUrl) -> Result<Connection, String> {
+    async fn connect(&self, index: usize, url: &ControllerUrl) -> Result<Connection, String> {
         let upgraded = self.client.upgrade_at(url, PATH, PROTOCOL).await;
         let (stream, ends) = upgraded.map_err(|error| error.to_string())?;
-        let mut connection = Connection { at, stream, ends, buffer: BytesMut::new() };
-        let welcomed = timeout(WELCOME_MAX, self.prove(&mut connection)).await;
+        let mut connection = Connection { index, stream, ends, buffer: BytesMut::new() };
+        let welcomed = timeout(HANDSHAKE_TIMEOUT, self.prove(&mut connection)).await;
         welcomed.map_err(|_| "the handshake timed out".to_owned())??;
         Ok(connection)
     }
 
     async fn prove(&self, connection: &mut Connection) -> Result<(), String> {
-        let Frame::Challenge(challenge) = next(connection).await? else {
+        let Frame::Challenge(challenge) = read_frame(connection).await? else {
             return Err("it did not start with a challenge".to_owned());
         };
         let shared = self.key.diffie_hellman(&PublicKey::from(challenge));
         if !shared.was_contributory() {
             return Err("its challenge is not a valid X25519 key".to_owned());
         }
-        let mac = proof_make(shared.as_bytes(), self.node, &challenge);
+        let mac = compute_proof(shared.as_bytes(), self.node, &challenge);
         let mut proof = BytesMut::new();
         Frame::Proof { node: self.node, mac }.encode(&mut proof);
         let written = async {
@@ -214,7 +214,7 @@ impl Dialler {
             connection.stream.flush().await
         };
         written.await.map_err(|error| error.to_string())?;
-        match next(connection).await {
+        match read_frame(connection).await {
             Ok(Frame::Welcome) => Ok(()),
             Ok(_) => Err("unexpected response to the proof".to_owned()),
             // The relay gives no reason to an unauthenticated machine.
@@ -223,7 +223,7 @@ impl Dialler {
     }
 }
 
-async fn next(connection: &mut Connection) -> Result<Frame, String> {
+async fn read_frame(connection: &mut Connection) -> Result<Frame, String> {
     loop {
         if let Some(frame) = Frame::decode(&mut connection.buffer).map_err(|e| e.to_string())? {
             return Ok(frame);
@@ -236,28 +236,35 @@ async fn next(connection: &mut Connection) -> Result<Frame, String> {
     }
 }
 
-async fn read(mut reader: ReadHalf<Stream>, mut buffer: BytesMut, inbox: &RelayInbox) -> Ended {
-    let broken = |why: String| Ended::Broken { why, after: Duration::ZERO };
+async fn read(
+    mut reader: ReadHalf<Stream>,
+    mut buffer: BytesMut,
+    inbox: &RelayInbox,
+) -> Disconnect {
+    let broken = |why: String| Disconnect::Broken { why, after: Duration::ZERO };
     loop {
         loop {
             match Frame::decode(&mut buffer) {
                 // An empty packet means that a previously absent peer has connected to the relay.
-                Ok(Some(Frame::Got { from, packet })) if packet.is_empty() => {
+                Ok(Some(Frame::Recv { from, packet })) if packet.is_empty() => {
                     inbox.mark_present(&from)
                 }
-                Ok(Some(Frame::Got { from, packet })) => inbox.receive_packet(from, packet),
-                Ok(Some(Frame::Gone(key))) => inbox.mark_absent(&key),
-                Ok(Some(Frame::Leaving(after_ms))) => {
-                    let after = Duration::from_millis(after_ms.into()).min(WAIT_MOST);
-                    return Ended::Broken { why: "the relay is shutting down".to_owned(), after };
+                Ok(Some(Frame::Recv { from, packet })) => inbox.receive_packet(from, packet),
+                Ok(Some(Frame::PeerGone(key))) => inbox.mark_absent(&key),
+                Ok(Some(Frame::ShuttingDown(after_ms))) => {
+                    let after = Duration::from_millis(after_ms.into()).min(BACKOFF_MAX);
+                    return Disconnect::Broken {
+                        why: "the relay is shutting down".to_owned(),
+                        after,
+                    };
                 }
-                Ok(Some(Frame::Alive)) => {}
+                Ok(Some(Frame::KeepAlive)) => {}
                 Ok(Some(_)) => return broken("received an unexpected frame".to_owned()),
                 Ok(None) => break,
                 Err(error) => return broken(error.to_string()),
             }
         }
-        buffer.reserve(BATCH);
+        buffer.reserve(BATCH_BYTES);
         match reader.read_buf(&mut buffer).await {
             Ok(0) => return broken("it closed the connection".to_owned()),
             Ok(_) => {}
@@ -271,18 +278,18 @@ async fn write(
     mut writer: WriteHalf<Stream>,
     outgoing: &mut mpsc::Receiver<(WgKey, Bytes)>,
 ) -> String {
-    let mut out = BytesMut::with_capacity(BATCH);
+    let mut out = BytesMut::with_capacity(BATCH_BYTES);
     loop {
         let mut next = tokio::select! {
             Some(packet) = outgoing.recv() => Some(packet),
-            () = sleep(Duration::from_millis(ALIVE_MS)) => {
-                Frame::Alive.encode(&mut out);
+            () = sleep(Duration::from_millis(KEEPALIVE_INTERVAL_MS)) => {
+                Frame::KeepAlive.encode(&mut out);
                 None
             }
         };
         while let Some((to, packet)) = next.take() {
             Frame::Send { to, packet }.encode(&mut out);
-            if out.len() + PACKET_MAX < BATCH {
+            if out.len() + PACKET_MAX < BATCH_BYTES {
                 next = outgoing.try_recv().ok();
             }
         }
@@ -290,7 +297,7 @@ async fn write(
             writer.write_all(&out).await?;
             writer.flush().await
         };
-        match timeout(WRITE_MAX, written).await {
+        match timeout(WRITE_TIMEOUT, written).await {
             Ok(Ok(())) => out.clear(),
             Ok(Err(error)) => return error.to_string(),
             Err(_) => return "write timed out".to_owned(),
@@ -300,8 +307,8 @@ async fn write(
 
 /// Returns once this machine loses the connection's source address, after which the connection
 /// would silently drop everything. Other networks, such as those of containers, may come and go.
-async fn moved(own: Option<IpAddr>) {
-    let has = |ip: IpAddr| Interfaces::read().is_ok_and(|interfaces| interfaces.has(ip));
+async fn address_lost(own: Option<IpAddr>) {
+    let has = |ip: IpAddr| Interfaces::read().is_ok_and(|interfaces| interfaces.has_address(ip));
     // A local controller is reached over loopback, which no network change removes.
     let Some(own) = own.filter(|own| has(*own)) else { return std::future::pending().await };
     let mut watch = Watch::new();
@@ -320,13 +327,13 @@ async fn update_stun_servers(
     dialler: &Dialler,
     connected: Option<SocketAddr>,
 ) -> Infallible {
-    let mut known: Vec<SocketAddr> = connected.into_iter().collect();
+    let mut candidates: Vec<SocketAddr> = connected.into_iter().collect();
     for url in &dialler.urls {
-        known.extend(dialler.client.addresses(url).await);
+        candidates.extend(dialler.client.addresses(url).await);
     }
     let (mut current, mut watch) = (Vec::from_iter(connected), Watch::with_routes());
     loop {
-        let servers = one_of_each_family(&known, has_way);
+        let servers = one_of_each_family(&candidates, has_route);
         if servers != current {
             inbox.servers_set(&servers);
             current = servers;
@@ -337,34 +344,36 @@ async fn update_stun_servers(
 
 /// Returns the first address of each family to which this machine has a route.
 fn one_of_each_family(
-    known: &[SocketAddr],
-    has_way: impl Fn(SocketAddr) -> bool,
+    candidates: &[SocketAddr],
+    has_route: impl Fn(SocketAddr) -> bool,
 ) -> Vec<SocketAddr> {
     let mut servers: Vec<SocketAddr> = Vec::new();
-    for at in known {
-        if !servers.iter().any(|server| server.is_ipv4() == at.is_ipv4()) && has_way(*at) {
-            servers.push(*at);
+    for address in candidates {
+        if !servers.iter().any(|server| server.is_ipv4() == address.is_ipv4())
+            && has_route(*address)
+        {
+            servers.push(*address);
         }
     }
     servers
 }
 
 /// Returns true if the kernel has a route to this address. No packet is sent.
-fn has_way(to: SocketAddr) -> bool {
+fn has_route(to: SocketAddr) -> bool {
     let any: IpAddr =
         if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     UdpSocket::bind((any, 0)).and_then(|socket| socket.connect(to)).is_ok()
 }
 
 /// Returns the next reconnect delay, given how long no relay has been connected.
-fn wait_after(wait: Duration, away: Duration) -> Duration {
-    if away < RESTART_MAX { WAIT_FIRST } else { (wait * 2).min(WAIT_MOST) }
+fn next_backoff(wait: Duration, downtime: Duration) -> Duration {
+    if downtime < RESTART_GRACE { BACKOFF_INITIAL } else { (wait * 2).min(BACKOFF_MAX) }
 }
 
 /// Returns a random 50 to 100% of the delay, so that machines do not all reconnect at once.
-fn spread(wait: Duration) -> Duration {
-    let drawn = f64::from(getrandom::u32().unwrap_or_default()) / f64::from(u32::MAX);
-    wait.mul_f64(0.5 + drawn / 2.0)
+fn jitter(wait: Duration) -> Duration {
+    let random = f64::from(getrandom::u32().unwrap_or_default()) / f64::from(u32::MAX);
+    wait.mul_f64(0.5 + random / 2.0)
 }
 
 #[cfg(test)]
@@ -372,11 +381,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_server_of_each_family_is_asked_where_there_is_a_way_to_it() {
+    fn one_routable_stun_server_per_family_is_selected() {
         let list = |text: &str| -> Vec<SocketAddr> {
-            text.split_whitespace().map(|at| at.parse().unwrap()).collect()
+            text.split_whitespace().map(|index| index.parse().unwrap()).collect()
         };
-        for (known, ways, expected) in [
+        for (candidates, routable, expected) in [
             ("", "", ""),
             ("192.0.2.1:1 192.0.2.2:1", "192.0.2.1:1 192.0.2.2:1", "192.0.2.1:1"),
             (
@@ -386,23 +395,26 @@ mod tests {
             ),
             ("192.0.2.1:1 [2001:db8::1]:1", "192.0.2.1:1", "192.0.2.1:1"),
         ] {
-            let ways = list(ways);
-            let servers = one_of_each_family(&list(known), |at| ways.contains(&at));
-            assert_eq!(servers, list(expected), "{known}");
+            let routable = list(routable);
+            let servers = one_of_each_family(&list(candidates), |index| routable.contains(&index));
+            assert_eq!(servers, list(expected), "{candidates}");
         }
-        assert!(has_way("127.0.0.1:9".parse().unwrap()));
+        assert!(has_route("127.0.0.1:9".parse().unwrap()));
     }
 
     #[test]
-    fn a_relay_that_restarts_is_found_within_half_a_second_and_a_dead_one_is_left_in_peace() {
-        let (mut wait, mut away, mut tries) = (WAIT_FIRST, Duration::ZERO, 0);
-        while away < Duration::from_secs(3600) {
+    fn reconnect_is_fast_after_a_restart_and_backs_off_for_a_dead_relay() {
+        let (mut wait, mut downtime, mut tries) = (BACKOFF_INITIAL, Duration::ZERO, 0);
+        while downtime < Duration::from_secs(3600) {
             let half_a_second = Duration::from_millis(500);
-            assert!(away >= RESTART_MAX || spread(wait) <= half_a_second, "{wait:?} at {away:?}");
-            (away, tries) = (away + wait, tries + 1);
-            wait = wait_after(wait, away);
+            assert!(
+                downtime >= RESTART_GRACE || jitter(wait) <= half_a_second,
+                "{wait:?} at {downtime:?}"
+            );
+            (downtime, tries) = (downtime + wait, tries + 1);
+            wait = next_backoff(wait, downtime);
         }
-        assert_eq!(wait, WAIT_MOST);
+        assert_eq!(wait, BACKOFF_MAX);
         assert!(tries < 750, "{tries}");
     }
 }

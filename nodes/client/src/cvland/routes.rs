@@ -3,7 +3,7 @@
 
 use super::config::Routes;
 use super::forward::Forwarding;
-use super::{Daemon, Refusal, Running, tunnel_peer};
+use super::{ConfigError, Daemon, RunningConfig, tunnel_peer};
 use cvlan_link::networks::is_internet;
 use cvlan_tunnel::{self as tunnel, PrefixAction, PrefixTable, Tunnel};
 use ipnet::IpNet;
@@ -36,7 +36,11 @@ pub(super) fn prefix_table(routes: &Routes) -> PrefixTable {
 }
 
 impl<T: Tunnel> Daemon<T> {
-    pub(super) async fn routes_set(&mut self, routes: Routes, now: Instant) -> Result<(), Refusal> {
+    pub(super) async fn set_routes(
+        &mut self,
+        routes: Routes,
+        now: Instant,
+    ) -> Result<(), ConfigError> {
         if routes == self.routes {
             return Ok(());
         }
@@ -69,31 +73,34 @@ impl<T: Tunnel> Daemon<T> {
     }
 
     /// Returns the local addresses of peers that are inside subnets forwarded without masquerading.
-    fn members(&self, config: &Running) -> BTreeSet<IpAddr> {
-        let plain = self.routes.forwarded.iter().filter(|forwarded| !forwarded.masquerade);
-        let plain = plain.map(|forwarded| &forwarded.network);
-        let plain: Vec<&IpNet> = plain.filter(|network| !is_internet(network)).collect();
-        if plain.is_empty() {
+    fn peers_in_subnets(&self, config: &RunningConfig) -> BTreeSet<IpAddr> {
+        let unmasqueraded = self.routes.forwarded.iter().filter(|forwarded| !forwarded.masquerade);
+        let unmasqueraded = unmasqueraded.map(|forwarded| &forwarded.network);
+        let unmasqueraded: Vec<&IpNet> =
+            unmasqueraded.filter(|network| !is_internet(network)).collect();
+        if unmasqueraded.is_empty() {
             return BTreeSet::new();
         }
         let endpoints = config.peers.values().flat_map(|peer| &peer.endpoints);
         let addresses = endpoints.map(|endpoint| endpoint.ip());
-        addresses.filter(|address| plain.iter().any(|network| network.contains(address))).collect()
+        addresses
+            .filter(|address| unmasqueraded.iter().any(|network| network.contains(address)))
+            .collect()
     }
 
     /// Publishes the desired forwarding configuration.
     pub(super) fn update_forwarding(&self) {
-        let wanted = self.config.as_ref().map(|config| Forwarding {
+        let desired = self.config.as_ref().map(|config| Forwarding {
             addresses: config.addresses.clone(),
             networks: self.routes.forwarded.clone(),
             excluded: self.routes.excluded.clone(),
             tunnels: self.host_network.tunnels.iter().map(IpNet::trunc).collect(),
-            members: self.members(config),
+            members: self.peers_in_subnets(config),
         });
-        let wanted = wanted.unwrap_or_default();
-        self.forwarding.send_if_modified(|known| {
-            let changed = *known != wanted;
-            *known = wanted;
+        let desired = desired.unwrap_or_default();
+        self.forwarding.send_if_modified(|current| {
+            let changed = *current != desired;
+            *current = desired;
             changed
         });
     }

@@ -4,7 +4,7 @@
 
 use cvlan_dataplane::files::KEY;
 use cvlan_link::https::utc;
-use cvlan_link::local::{AWAY, CLOCK_LATE, PeerState, UNREACHED, Warning};
+use cvlan_link::local::{AWAY, CLOCK_BEHIND, PeerState, UNREACHED, Warning};
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -35,7 +35,10 @@ impl RunMark {
             return;
         }
         if let Err(error) = self.write(now) {
-            tracing::debug!("cannot update the modification time of {}: {error}", self.file.display());
+            tracing::debug!(
+                "cannot update the modification time of {}: {error}",
+                self.file.display()
+            );
         }
         self.marked = Some(now);
     }
@@ -46,22 +49,26 @@ impl RunMark {
 
     /// Returns a warning if the clock is behind the last run, as on a machine without an RTC
     /// battery. Peers then reject its handshakes as replays.
-    pub(super) fn clock_late(&self, now: SystemTime, peers: &[PeerState]) -> Option<Warning> {
+    pub(super) fn clock_behind_warning(
+        &self,
+        now: SystemTime,
+        peers: &[PeerState],
+    ) -> Option<Warning> {
         let last_run = self.last_run.filter(|last_run| *last_run > now)?;
         if !peers.iter().any(|peer| [AWAY, UNREACHED].contains(&&*peer.path)) {
             return None;
         }
-        let shown = |time: SystemTime| {
+        let format_time = |time: SystemTime| {
             utc(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs())
         };
         let detail = format!(
             "this machine's clock shows {}, but cvland already ran at {}: peers reject its \
              handshakes until the clock passes that time. Set the clock; `timedatectl` shows \
              whether it is synchronised",
-            shown(now),
-            shown(last_run)
+            format_time(now),
+            format_time(last_run)
         );
-        Some(Warning { code: CLOCK_LATE.to_owned(), detail, ..Warning::default() })
+        Some(Warning { code: CLOCK_BEHIND.to_owned(), detail, ..Warning::default() })
     }
 }
 
@@ -74,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_of_the_past_is_named_where_it_keeps_peers_away() {
+    fn clock_that_is_behind_is_reported_if_peers_are_unreachable() {
         let peer = |path: &str| PeerState { path: path.into(), ..PeerState::default() };
         for (last_run, now, path, late) in [
             (None, at(60), AWAY, false),
@@ -84,19 +91,20 @@ mod tests {
             (Some(at(86_400)), at(60), "direct", false),
         ] {
             let mark = RunMark { file: PathBuf::new(), last_run, marked: None };
-            let warning = mark.clock_late(now, &[peer("direct"), peer(path)]);
+            let warning = mark.clock_behind_warning(now, &[peer("direct"), peer(path)]);
             assert_eq!(warning.is_some(), late, "{last_run:?} {path}");
-            let says = |warning: &Warning| warning.detail.contains("says 1970-01-01T00:01:00Z");
-            assert!(warning.iter().all(says), "{warning:?}");
+            let mentions_time =
+                |warning: &Warning| warning.detail.contains("says 1970-01-01T00:01:00Z");
+            assert!(warning.iter().all(mentions_time), "{warning:?}");
         }
     }
 
     #[test]
-    fn the_time_of_a_long_run_is_known_after_it_and_never_goes_back() {
-        let folder = tempfile::tempdir().unwrap();
-        assert_eq!(RunMark::read(folder.path()).last_run, None);
-        std::fs::write(folder.path().join(KEY), "").unwrap();
-        let began = RunMark::read(folder.path()).last_run.unwrap();
+    fn mark_survives_a_restart_and_never_moves_backwards() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(RunMark::read(dir.path()).last_run, None);
+        std::fs::write(dir.path().join(KEY), "").unwrap();
+        let began = RunMark::read(dir.path()).last_run.unwrap();
         let day = Duration::from_secs(86_400);
         for (now, marked) in [
             (began + AGE_MAX / 2, began),
@@ -104,8 +112,8 @@ mod tests {
             // The next start, with a clock that is behind.
             (began + day, began + 30 * day),
         ] {
-            RunMark::read(folder.path()).update(now);
-            assert_eq!(RunMark::read(folder.path()).last_run, Some(marked));
+            RunMark::read(dir.path()).update(now);
+            assert_eq!(RunMark::read(dir.path()).last_run, Some(marked));
         }
     }
 }

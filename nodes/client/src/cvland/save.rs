@@ -1,7 +1,7 @@
 //! Decides when the daemon saves its configuration, and persists peer endpoints.
 
 use super::files::SavedState;
-use super::{Daemon, Running};
+use super::{Daemon, RunningConfig};
 use cvlan_dataplane::files::FileError;
 use cvlan_tunnel::Tunnel;
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ pub(super) const ENDPOINTS_AGE_MAX: Duration = Duration::from_secs(10 * 60);
 
 impl<T: Tunnel> Daemon<T> {
     /// Saves peer endpoints if they have been unsaved for too long.
-    pub(super) fn save_old_endpoints(&mut self, now: Instant) {
+    pub(super) fn save_endpoints_if_due(&mut self, now: Instant) {
         let is_old = |since| now.saturating_duration_since(since) >= ENDPOINTS_AGE_MAX;
         if self.unsaved.is_some_and(is_old) {
             self.save_endpoints(now);
@@ -33,10 +33,10 @@ impl<T: Tunnel> Daemon<T> {
     /// fails: a full disk must not let a deleted peer keep its access.
     pub(super) fn save_change(
         &mut self,
-        is_of_endpoints: bool,
+        endpoints_only: bool,
         now: Instant,
     ) -> Result<(), FileError> {
-        if is_of_endpoints && !self.behind {
+        if endpoints_only && !self.needs_save {
             self.unsaved.get_or_insert(now);
             return Ok(());
         }
@@ -45,11 +45,11 @@ impl<T: Tunnel> Daemon<T> {
 
     pub(super) fn save(&mut self) -> Result<(), FileError> {
         let Some(config) = &self.config else { return Ok(()) };
-        self.behind = true;
+        self.needs_save = true;
         let (controllers, routes) = (self.controllers.clone(), self.routes.clone());
         let (config, access) = (Some(config.to_config()), self.access.to_bytes());
         self.config_file.save(&SavedState { config, controllers, routes, access })?;
-        (self.unsaved, self.behind) = (None, false);
+        (self.unsaved, self.needs_save) = (None, false);
         Ok(())
     }
 
@@ -57,7 +57,7 @@ impl<T: Tunnel> Daemon<T> {
     /// machine knows it, and needs it to reconnect after a restart.
     pub(super) async fn remember_endpoints(&mut self) {
         let Some(config) = &mut self.config else { return };
-        let heard: BTreeMap<_, _> = self
+        let last_seen: BTreeMap<_, _> = self
             .tunnel
             .stats()
             .await
@@ -65,24 +65,25 @@ impl<T: Tunnel> Daemon<T> {
             .filter_map(|s| Some((s.public_key, s.last_handshake.and(s.endpoint)?)))
             .collect();
         for peer in config.peers.values_mut() {
-            if let Some(at) = heard.get(&peer.public_key)
-                && !peer.endpoints.contains(at)
+            if let Some(endpoint) = last_seen.get(&peer.public_key)
+                && !peer.endpoints.contains(endpoint)
             {
-                peer.endpoints.insert(0, *at);
+                peer.endpoints.insert(0, *endpoint);
                 self.unsaved.get_or_insert_with(Instant::now);
             }
         }
     }
 
     /// The controller's first map after a restart lacks those endpoints, so put them first again.
-    pub(super) fn restore_endpoints(&self, config: &mut Running) {
+    pub(super) fn restore_endpoints(&self, config: &mut RunningConfig) {
         for peer in config.peers.values_mut() {
             let before = self.config.as_ref().and_then(|config| config.peers.get(&peer.node_id));
-            let heard = before
+            let last_seen = before
                 .filter(|before| before.public_key == peer.public_key)
                 .and_then(|b| b.endpoints.first());
-            if let Some(at) = heard.filter(|at| !peer.endpoints.contains(at)) {
-                peer.endpoints.insert(0, *at);
+            if let Some(endpoint) = last_seen.filter(|endpoint| !peer.endpoints.contains(endpoint))
+            {
+                peer.endpoints.insert(0, *endpoint);
             }
         }
     }

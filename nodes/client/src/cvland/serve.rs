@@ -19,15 +19,15 @@ const CONNECTIONS_MAX: usize = 8;
 
 /// A wall clock that gained this much since the sessions began has been stepped. A smaller gain is
 /// harmless: a reboot takes longer, so later handshakes still have newer timestamps.
-const JUMP: Duration = Duration::from_secs(5);
+const CLOCK_JUMP_MIN: Duration = Duration::from_secs(5);
 /// A tick that is this late means that the machine was suspended or the process was stopped.
-const SLEPT: Duration = Duration::from_secs(20);
+const SUSPEND_THRESHOLD: Duration = Duration::from_secs(20);
 
-type Ask = (Request, oneshot::Sender<Reply>);
+type PendingRequest = (Request, oneshot::Sender<Reply>);
 
 /// Why the daemon exits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ending {
+pub enum Shutdown {
     /// The machine disconnects from its CVLAN.
     Stop,
     /// Another process takes over.
@@ -41,64 +41,65 @@ pub async fn serve<T: Tunnel>(
     listener: UnixListener,
     ifname: &str,
     mut run_mark: RunMark,
-    ended: impl Future<Output = Ending>,
+    shutdown: impl Future<Output = Shutdown>,
 ) {
     let counters = daemon.counters.clone();
-    let (asks_tx, mut asks) = mpsc::channel::<Ask>(CONNECTIONS_MAX);
-    let free = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let (requests_tx, mut requests) = mpsc::channel::<PendingRequest>(CONNECTIONS_MAX);
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut watch = Watch::with_routes();
-    let mut clock = Clock::read();
+    let mut clock = ClockOffset::read();
     // Before any request, so that the tunnel knows the host's networks.
-    daemon.host_network_set(read_host_network(ifname));
-    daemon.begin().await;
+    daemon.set_host_network(read_host_network(ifname));
+    daemon.clean_up_stale_rules().await;
     let after = daemon.tick(std::time::Instant::now()).await;
-    let (mut due, mut awake_until) = (Instant::now() + after, since_boot() + after + SLEPT);
-    tokio::pin!(ended);
-    let ending = loop {
+    let (mut due, mut awake_until) =
+        (Instant::now() + after, since_boot() + after + SUSPEND_THRESHOLD);
+    tokio::pin!(shutdown);
+    let reason = loop {
         tokio::select! {
-            ending = &mut ended => break ending,
+            reason = &mut ended => break reason,
             accepted = listener.accept() => match accepted {
-                Ok((stream, _)) => connection_start(stream, &free, &asks_tx, &counters),
+                Ok((stream, _)) => spawn_connection(stream, &permits, &requests_tx, &counters),
                 Err(error) => {
                     // Most likely out of file descriptors, which is transient.
                     tracing::warn!("accept: {error}");
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
             },
-            Some((request, answer)) = asks.recv() => {
+            Some((request, reply_tx)) = requests.recv() => {
                 let mut reply = daemon.handle(request, std::time::Instant::now()).await;
                 if let Reply::Status(status) = &mut reply {
-                    let late = run_mark.clock_late(SystemTime::now(), &status.peers);
-                    status.warnings.extend(late);
+                    let clock_warning = run_mark.clock_behind_warning(SystemTime::now(), &status.peers);
+                    status.warnings.extend(clock_warning);
                 }
                 // The client may be gone; the request has taken effect anyway.
-                let _ = answer.send(reply);
+                let _ = reply_tx.send(reply);
                 due = Instant::now();
             }
             () = watch.changed() => {
-                daemon.host_network_set(read_host_network(ifname));
+                daemon.set_host_network(read_host_network(ifname));
                 due = Instant::now();
             }
             () = sleep_until(due) => {
-                if let Some(gained) = clock.gained(Clock::read()) {
-                    tracing::info!("the clock jumped forward by {} s; restarting sessions", gained.as_secs());
+                if let Some(forward_jump) = clock.forward_jump(ClockOffset::read()) {
+                    tracing::info!("the clock jumped forward by {} s; restarting sessions", forward_jump.as_secs());
                     daemon.clock_jumped().await;
                 }
-                let begun = since_boot();
-                if begun > awake_until {
+                let tick_start = since_boot();
+                if tick_start > awake_until {
                     tracing::info!("resumed from suspend; probing peers");
                     daemon.slept();
                 }
                 run_mark.update(SystemTime::now());
                 let after = daemon.tick(std::time::Instant::now()).await;
                 // The machine may also be suspended during the tick.
-                (due, awake_until) = (Instant::now() + after, begun + after + SLEPT);
+                (due, awake_until) = (Instant::now() + after, tick_start + after + SUSPEND_THRESHOLD);
             }
         }
     };
-    match ending {
-        Ending::Stop => daemon.stop().await,
-        Ending::Restart => daemon.hand_over().await,
+    match reason {
+        Shutdown::Stop => daemon.stop().await,
+        Shutdown::Restart => daemon.hand_over().await,
     }
 }
 
@@ -110,23 +111,23 @@ fn since_boot() -> Duration {
 /// Offset of the wall clock from the boot clock, in milliseconds. Handshake timestamps are the wall
 /// clock at session start plus elapsed boot time.
 #[derive(Clone, Copy)]
-struct Clock(i64);
+struct ClockOffset(i64);
 
-impl Clock {
+impl ClockOffset {
     fn read() -> Self {
         let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         // Without a boot clock, no jump is ever detected.
-        let steady = clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(wall, Duration::from);
-        Self(wall.as_millis() as i64 - steady.as_millis() as i64)
+        let boot_time = clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(wall, Duration::from);
+        Self(wall.as_millis() as i64 - boot_time.as_millis() as i64)
     }
 
     /// Returns the size of a forward jump since the last detected jump or backward step.
-    fn gained(&mut self, now: Self) -> Option<Duration> {
-        let gained = Duration::from_millis((now.0 - self.0).max(0).unsigned_abs());
-        if now.0 < self.0 || gained >= JUMP {
+    fn forward_jump(&mut self, now: Self) -> Option<Duration> {
+        let forward_jump = Duration::from_millis((now.0 - self.0).max(0).unsigned_abs());
+        if now.0 < self.0 || forward_jump >= CLOCK_JUMP_MIN {
             *self = now;
         }
-        (gained >= JUMP).then_some(gained)
+        (forward_jump >= CLOCK_JUMP_MIN).then_some(forward_jump)
     }
 }
 
@@ -143,25 +144,25 @@ fn read_host_network(ifname: &str) -> HostNetwork {
     }
 }
 
-fn connection_start(
+fn spawn_connection(
     stream: UnixStream,
-    free: &Arc<Semaphore>,
-    asks: &mpsc::Sender<Ask>,
+    permits: &Arc<Semaphore>,
+    requests: &mpsc::Sender<PendingRequest>,
     counters: &Option<CounterRequests>,
 ) {
-    if !local::allowed(&stream) {
+    if !local::is_authorized(&stream) {
         tracing::warn!("rejected a local connection from another user");
         return;
     }
-    let Ok(permit) = free.clone().try_acquire_owned() else {
+    let Ok(permit) = permits.clone().try_acquire_owned() else {
         tracing::warn!("rejected a local connection: the limit of {CONNECTIONS_MAX} is reached");
         return;
     };
-    let (asks, counters) = (asks.clone(), counters.clone());
+    let (requests, counters) = (requests.clone(), counters.clone());
     tokio::spawn(async move {
         // No idle timeout: the control daemon is silent while nothing changes.
         let served = local::serve(stream, Duration::MAX, |request| {
-            ask(request, asks.clone(), counters.clone())
+            dispatch_request(request, requests.clone(), counters.clone())
         });
         if let Err(error) = served.await {
             tracing::warn!("local connection: {error}");
@@ -170,19 +171,19 @@ fn connection_start(
     });
 }
 
-async fn ask(
+async fn dispatch_request(
     request: Request,
-    asks: mpsc::Sender<Ask>,
+    requests: mpsc::Sender<PendingRequest>,
     counters: Option<CounterRequests>,
 ) -> Reply {
     // cvlan-ctrl polls without peers every second. All other status requests come from users and
     // need current counters.
-    let is_for_people = matches!(&request, Request::Status(question) if !question.without_peers);
-    if let Some(counters) = counters.filter(|_| is_for_people) {
+    let needs_counters = matches!(&request, Request::Status(question) if !question.without_peers);
+    if let Some(counters) = counters.filter(|_| needs_counters) {
         counters.wait_for_reading().await;
     }
-    let (answer, reply) = oneshot::channel();
-    let _ = asks.send((request, answer)).await;
+    let (reply_tx, reply) = oneshot::channel();
+    let _ = requests.send((request, reply_tx)).await;
     reply.await.unwrap_or_else(|_| Reply::error("ending", "cvland is shutting down"))
 }
 
@@ -191,8 +192,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_is_put_ahead_is_told_from_time_that_passes() {
-        let mut clock = Clock(0);
+    fn clock_jump_is_distinguished_from_elapsed_time() {
+        let mut clock = ClockOffset(0);
         for (ahead_ms, gained_s) in [
             (0, None),
             (4_000, None),
@@ -204,9 +205,12 @@ mod tests {
             (5_000, Some(3_605)),
             (86_405_000, Some(86_400)),
         ] {
-            let gained = clock.gained(Clock(ahead_ms));
-            assert_eq!(gained, gained_s.map(Duration::from_secs), "{ahead_ms}");
+            let forward_jump = clock.forward_jump(ClockOffset(ahead_ms));
+            assert_eq!(forward_jump, gained_s.map(Duration::from_secs), "{ahead_ms}");
         }
-        assert!(clock.gained(Clock::read()).is_some() && clock.gained(Clock::read()).is_none());
+        assert!(
+            clock.forward_jump(ClockOffset::read()).is_some()
+                && clock.forward_jump(ClockOffset::read()).is_none()
+        );
     }
 }

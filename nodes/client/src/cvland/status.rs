@@ -5,7 +5,7 @@ use super::config::Peer;
 use cvlan_core::fault::IPV6_OFF;
 use cvlan_dataplane::report::{connection_counts, drop_counters, dropped, rule_count};
 use cvlan_link::local::{
-    AWAY, DIRECT, PeerState, RELAYED, Status, StatusQuestion, UNREACHED, Warning,
+    AWAY, DIRECT, PeerState, RELAYED, Status, StatusQuery, UNREACHED, Warning,
 };
 use cvlan_system::interfaces::is_ipv6_off;
 use cvlan_tunnel::{self as tunnel, Conflict, Tunnel};
@@ -16,8 +16,9 @@ use std::time::Duration;
 use uuid::Uuid;
 
 impl<T: Tunnel> Daemon<T> {
-    pub(super) async fn status(&self, question: StatusQuestion) -> Status {
-        let (conflicts, troubles) = (self.tunnel.conflicts(), self.troubles.borrow().clone());
+    pub(super) async fn status(&self, question: StatusQuery) -> Status {
+        let (conflicts, faults) =
+            (self.tunnel.conflicts(), self.forwarding_warnings.borrow().clone());
         let (checkpoint, peers) = match question.without_peers {
             true => (String::new(), self.gateway_state().await.into_iter().collect()),
             false => self.running().await.unwrap_or_default(),
@@ -36,14 +37,14 @@ impl<T: Tunnel> Daemon<T> {
             warnings: conflicts
                 .iter()
                 .map(warning)
-                .chain(troubles)
+                .chain(faults)
                 .chain(self.ipv6_off())
-                .chain(self.stack.as_ref().and_then(|stack| stack.exhaustion()))
+                .chain(self.stack.as_ref().and_then(|stack| stack.exhaustion_warning()))
                 .collect(),
             dropped: filter.dropped.iter().map(dropped).collect(),
             rules: filter.rules.iter().map(rule_count).collect(),
             connections: (!question.without_peers).then(|| connection_counts(&filter)),
-            keeps_rules: true,
+            enforces_rules: true,
             drop_counters: match question.without_peers {
                 true => Vec::new(),
                 false => drop_counters(&self.tunnel.drops()),

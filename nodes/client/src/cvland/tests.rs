@@ -18,7 +18,7 @@ use std::time::SystemTime;
 struct Fake {
     runs: Arc<Mutex<Option<tunnel::Config>>>,
     fails: Arc<Mutex<bool>>,
-    heard: Arc<Mutex<Vec<tunnel::PeerStats>>>,
+    peer_stats: Arc<Mutex<Vec<tunnel::PeerStats>>>,
     host_network: Arc<Mutex<HostNetwork>>,
     filter: Arc<Mutex<Option<Arc<tunnel::Filter>>>>,
 }
@@ -63,7 +63,7 @@ impl Tunnel for Fake {
     async fn restart(&mut self) {}
 
     async fn stats(&self) -> Vec<tunnel::PeerStats> {
-        self.heard.lock().unwrap().clone()
+        self.peer_stats.lock().unwrap().clone()
     }
 
     async fn peer_stats(&self, key: &tunnel::PublicKey) -> Option<tunnel::PeerStats> {
@@ -96,14 +96,14 @@ fn peer(n: u8, key: u8, ip: &str) -> v1::Peer {
     v1::Peer { node_id, wg_public_key, ipv4: ip.into(), ..v1::Peer::default() }
 }
 
-fn whole(checkpoint: &str, peers: Vec<v1::Peer>) -> local::Config {
+fn full_config(checkpoint: &str, peers: Vec<v1::Peer>) -> local::Config {
     let own = v1::Self_ { addresses: vec!["10.0.0.2/24".into()], ..v1::Self_::default() };
     let checkpoint = checkpoint.into();
     local::Config { checkpoint, own: Some(own), peers, ..local::Config::default() }
 }
 
 fn config(checkpoint: &str, peers: Vec<v1::Peer>) -> Request {
-    Request::Configure(Box::new(whole(checkpoint, peers)))
+    Request::Configure(Box::new(full_config(checkpoint, peers)))
 }
 
 fn patch(base: &str, to: &str, peers: Vec<v1::Peer>, removed: &[u8]) -> Request {
@@ -120,12 +120,12 @@ fn code(reply: &Reply) -> &str {
     match reply {
         Reply::Done(()) => "done",
         Reply::Error(refusal) => &refusal.code,
-        Reply::Status(_) | Reply::Proof(_) | Reply::Answer(_) => "other",
+        Reply::Status(_) | Reply::Proof(_) | Reply::Response(_) => "other",
     }
 }
 
-fn daemon(folder: &Path, fake: &Fake) -> Daemon<Fake> {
-    Daemon::new(folder, "cvlan0", 51820, |_| fake.clone()).unwrap()
+fn daemon(dir: &Path, fake: &Fake) -> Daemon<Fake> {
+    Daemon::new(dir, "cvlan0", 51820, |_| fake.clone()).unwrap()
 }
 
 fn run<O>(future: impl Future<Output = O>) -> O {
@@ -133,10 +133,10 @@ fn run<O>(future: impl Future<Output = O>) -> O {
 }
 
 #[test]
-fn configurations_and_patches_are_run_kept_and_come_back_after_a_restart() {
-    let folder = tempfile::tempdir().unwrap();
+fn configs_and_patches_are_applied_saved_and_restored_on_restart() {
+    let dir = tempfile::tempdir().unwrap();
     let fake = Fake::default();
-    let mut daemon = daemon(folder.path(), &fake);
+    let mut daemon = daemon(dir.path(), &fake);
     let steps: Vec<(Request, &str, Vec<u8>)> = vec![
         (patch("a.1", "a.2", vec![], &[]), "out_of_step", vec![]),
         (
@@ -164,7 +164,7 @@ fn configurations_and_patches_are_run_kept_and_come_back_after_a_restart() {
         // kill -9: no orderly shutdown, then a new process.
         drop(daemon);
         let fake = Fake::default();
-        let mut daemon = self::daemon(folder.path(), &fake);
+        let mut daemon = self::daemon(dir.path(), &fake);
         assert_eq!(daemon.public_key(), key);
         daemon.tick(Instant::now()).await;
         assert_eq!(fake.peers().iter().map(|(key, _)| *key).collect::<Vec<_>>(), [22, 14]);
@@ -174,28 +174,31 @@ fn configurations_and_patches_are_run_kept_and_come_back_after_a_restart() {
         assert_eq!(code(&daemon.handle(Request::Down(()), Instant::now()).await), "done");
         drop(daemon);
         let fake = Fake::default();
-        self::daemon(folder.path(), &fake).tick(Instant::now()).await;
+        self::daemon(dir.path(), &fake).tick(Instant::now()).await;
         assert!(fake.runs.lock().unwrap().is_none(), "down is kept too");
     });
 }
 
 #[test]
-fn a_tunnel_that_fails_is_tried_again_and_takes_no_patch_before() {
-    let folder = tempfile::tempdir().unwrap();
+fn failed_tunnel_is_retried_and_rejects_patches_until_then() {
+    let dir = tempfile::tempdir().unwrap();
     let (fake, now) = (Fake::default(), Instant::now());
-    let mut daemon = daemon(folder.path(), &fake);
+    let mut daemon = daemon(dir.path(), &fake);
     run(async {
         *fake.fails.lock().unwrap() = true;
         let reply = daemon.handle(config("a.1", vec![peer(1, 11, "10.0.0.3")]), now).await;
         assert_eq!(code(&reply), "tunnel_down");
-        assert_eq!(daemon.tick(now).await, RETRY);
+        assert_eq!(daemon.tick(now).await, RETRY_INTERVAL);
         assert_eq!(
             code(&daemon.handle(patch("a.1", "a.2", vec![], &[]), now).await),
             "out_of_step"
         );
         *fake.fails.lock().unwrap() = false;
-        assert!(daemon.tick(now).await <= RETRY && fake.peers().is_empty(), "not before its time");
-        daemon.tick(now + RETRY).await;
+        assert!(
+            daemon.tick(now).await <= RETRY_INTERVAL && fake.peers().is_empty(),
+            "not before its time"
+        );
+        daemon.tick(now + RETRY_INTERVAL).await;
         assert_eq!(fake.peers().len(), 1);
         assert_eq!(code(&daemon.handle(patch("a.1", "a.2", vec![], &[1]), now).await), "done");
         assert!(fake.peers().is_empty());
@@ -203,12 +206,12 @@ fn a_tunnel_that_fails_is_tried_again_and_takes_no_patch_before() {
 }
 
 #[test]
-fn where_peers_are_is_saved_now_and_then_and_all_else_at_once() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("config.json");
+fn endpoints_are_saved_lazily_and_other_changes_at_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("config.json");
     let text = || std::fs::read_to_string(&path).unwrap();
     let (fake, now) = (Fake::default(), Instant::now());
-    let mut daemon = daemon(folder.path(), &fake);
+    let mut daemon = daemon(dir.path(), &fake);
     let at = |port: u16| v1::Peer {
         endpoints: vec![format!("192.0.2.1:{port}")],
         ..peer(1, 11, "10.0.0.3")
@@ -234,15 +237,15 @@ fn where_peers_are_is_saved_now_and_then_and_all_else_at_once() {
     });
     // An unreadable file must not keep the tunnel down.
     std::fs::write(&path, "{").unwrap();
-    assert!(self::daemon(folder.path(), &fake).config.is_none());
-    assert!(folder.path().join("config.damaged").exists() && !path.exists());
+    assert!(self::daemon(dir.path(), &fake).config.is_none());
+    assert!(dir.path().join("config.damaged").exists() && !path.exists());
 }
 
 #[test]
-fn the_own_key_is_no_peer_and_the_proof_is_what_the_controller_checks() {
-    let folder = tempfile::tempdir().unwrap();
+fn own_key_is_not_a_peer_and_the_proof_verifies() {
+    let dir = tempfile::tempdir().unwrap();
     let fake = Fake::default();
-    let mut daemon = daemon(folder.path(), &fake);
+    let mut daemon = daemon(dir.path(), &fake);
     run(async {
         let mut own = peer(1, 11, "10.0.0.3");
         own.wg_public_key = daemon.public_key().to_vec();
@@ -267,7 +270,7 @@ fn the_own_key_is_no_peer_and_the_proof_is_what_the_controller_checks() {
         };
         let public_key = <[u8; 32]>::try_from(public_key).unwrap();
         let shared = server.diffie_hellman(&PublicKey::from(public_key)).to_bytes();
-        assert!(cvlan_core::token::proof_check(
+        assert!(cvlan_core::token::verify_proof(
             &<[u8; 32]>::try_from(proof).unwrap(),
             &shared,
             TenantId(Uuid::from_bytes([1; 16])),
@@ -285,14 +288,14 @@ fn the_own_key_is_no_peer_and_the_proof_is_what_the_controller_checks() {
 }
 
 #[test]
-fn a_peer_that_is_deleted_goes_though_nothing_can_be_saved() {
-    let folder = tempfile::tempdir().unwrap();
+fn deleted_peer_is_removed_even_if_saving_fails() {
+    let dir = tempfile::tempdir().unwrap();
     let fake = Fake::default();
-    let mut daemon = daemon(folder.path(), &fake);
+    let mut daemon = daemon(dir.path(), &fake);
     run(async {
         let both = vec![peer(1, 11, "10.0.0.3"), peer(2, 12, "10.0.0.4")];
         assert_eq!(code(&daemon.handle(config("a.1", both.clone()), Instant::now()).await), "done");
-        let blocked = folder.path().join("config.new");
+        let blocked = dir.path().join("config.new");
         std::fs::create_dir(&blocked).unwrap();
         for (request, left) in [
             (patch("a.1", "a.2", vec![], &[1]), vec![12]),
@@ -306,16 +309,16 @@ fn a_peer_that_is_deleted_goes_though_nothing_can_be_saved() {
         let again = config("a.4", vec![peer(1, 11, "10.0.0.3")]);
         assert_eq!(code(&daemon.handle(again, Instant::now()).await), "done");
     });
-    let kept = ConfigFile::new(folder.path()).load().unwrap().unwrap();
+    let kept = ConfigFile::new(dir.path()).load().unwrap().unwrap();
     assert_eq!(kept.config.unwrap().peers.len(), 1);
 }
 
 #[test]
-fn where_a_peer_was_heard_from_is_known_after_a_restart() {
-    let folder = tempfile::tempdir().unwrap();
+fn last_seen_endpoint_survives_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
     let fake = Fake::default();
-    let mut daemon = daemon(folder.path(), &fake);
-    let heard = |key: u8, at: &str, last_handshake| tunnel::PeerStats {
+    let mut daemon = daemon(dir.path(), &fake);
+    let seen_at = |key: u8, at: &str, last_handshake| tunnel::PeerStats {
         public_key: [key; 32],
         endpoint: Some(at.parse().unwrap()),
         last_handshake,
@@ -328,20 +331,22 @@ fn where_a_peer_was_heard_from_is_known_after_a_restart() {
         let peers = vec![peer(1, 11, "10.0.0.3"), peer(2, 12, "10.0.0.4")];
         daemon.handle(config("a.1", peers), Instant::now()).await;
         // The second peer never responded at that endpoint.
-        *fake.heard.lock().unwrap() =
-            vec![heard(11, "192.0.2.7:4000", Some(Duration::ZERO)), heard(12, "192.0.2.8:1", None)];
+        *fake.peer_stats.lock().unwrap() = vec![
+            seen_at(11, "192.0.2.7:4000", Some(Duration::ZERO)),
+            seen_at(12, "192.0.2.8:1", None),
+        ];
         daemon.stop().await;
     });
-    let saved = ConfigFile::new(folder.path()).load().unwrap().unwrap().config.unwrap();
-    let places: Vec<_> = saved.peers.iter().map(|peer| peer.endpoints.clone()).collect();
-    assert_eq!(places, [vec!["192.0.2.7:4000".parse().unwrap()], vec![]]);
+    let saved = ConfigFile::new(dir.path()).load().unwrap().unwrap().config.unwrap();
+    let endpoints: Vec<_> = saved.peers.iter().map(|peer| peer.endpoints.clone()).collect();
+    assert_eq!(endpoints, [vec!["192.0.2.7:4000".parse().unwrap()], vec![]]);
 }
 
 #[test]
-fn networks_are_those_of_their_router_and_known_after_a_restart() {
-    let folder = tempfile::tempdir().unwrap();
+fn subnets_belong_to_their_router_and_survive_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
     let fake = Fake::default();
-    let mut daemon = daemon(folder.path(), &fake);
+    let mut daemon = daemon(dir.path(), &fake);
     let networks = |fake: &Fake| {
         let runs = fake.runs.lock().unwrap();
         let peers = runs.iter().flat_map(|config| &config.peers);
@@ -355,7 +360,7 @@ fn networks_are_those_of_their_router_and_known_after_a_restart() {
         routes: list("192.168.1.0/24"),
         ..peer(n, key, &format!("10.0.0.{n}"))
     };
-    let mut first = whole("a.1", vec![router(3, 11), peer(4, 12, "10.0.0.4")]);
+    let mut first = full_config("a.1", vec![router(3, 11), peer(4, 12, "10.0.0.4")]);
     first.own.as_mut().unwrap().networks_plain = list("10.3.0.0/16");
     let endpoints = ["192.0.2.1:1", "10.3.0.9:1"].map(str::to_owned).into();
     let member = v1::Peer { endpoints, ..peer(3, 11, "10.0.0.3") };
@@ -370,7 +375,7 @@ fn networks_are_those_of_their_router_and_known_after_a_restart() {
         }
         drop(daemon);
         let fake = Fake::default();
-        let mut daemon = self::daemon(folder.path(), &fake);
+        let mut daemon = self::daemon(dir.path(), &fake);
         daemon.tick(Instant::now()).await;
         assert_eq!(networks(&fake), [(22, "192.168.1.0/24".to_owned())]);
         let forwarding = daemon.forwarding.borrow().clone();
@@ -388,15 +393,15 @@ fn networks_are_those_of_their_router_and_known_after_a_restart() {
 }
 
 #[test]
-fn where_the_controllers_are_is_known_after_a_restart() {
-    let folder = tempfile::tempdir().unwrap();
+fn controller_addresses_survive_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
     let fake = Fake::default();
-    let mut daemon = daemon(folder.path(), &fake);
+    let mut daemon = daemon(dir.path(), &fake);
     let controllers: Vec<IpAddr> = vec!["10.0.0.250".parse().unwrap()];
     let router: IpAddr = "192.0.2.1".parse().unwrap();
     run(async {
         let first =
-            local::Config { controllers: vec!["10.0.0.250".into()], ..whole("a.1", vec![]) };
+            local::Config { controllers: vec!["10.0.0.250".into()], ..full_config("a.1", vec![]) };
         // If no addresses are sent, the saved one applies.
         for request in [Request::Configure(Box::new(first)), patch("a.1", "a.2", vec![], &[])] {
             assert_eq!(code(&daemon.handle(request, Instant::now()).await), "done");
@@ -404,22 +409,22 @@ fn where_the_controllers_are_is_known_after_a_restart() {
     });
     drop(daemon);
     let host_network = HostNetwork { required: vec![router], ..HostNetwork::default() };
-    self::daemon(folder.path(), &fake).host_network_set(host_network);
+    self::daemon(dir.path(), &fake).set_host_network(host_network);
     assert_eq!(fake.host_network.lock().unwrap().required, [vec![router], controllers].concat());
 }
 
 #[test]
-fn access_rules_are_in_force_before_a_controller_says_them_again() {
-    let folder = tempfile::tempdir().unwrap();
+fn saved_access_rules_are_enforced_before_the_first_sync() {
+    let dir = tempfile::tempdir().unwrap();
     let fake = Fake::default();
-    let mut daemon = daemon(folder.path(), &fake);
+    let mut daemon = daemon(dir.path(), &fake);
     // The first packet of a connection to this port of the peer.
     let passes = |fake: &Fake, port: u8| {
         let mut packet = vec![0; 40];
         (packet[0], packet[3], packet[9], packet[23], packet[33]) = (0x45, 40, 6, port, 2);
         packet[12..20].copy_from_slice(&[10, 0, 0, 2, 10, 0, 0, 3]);
         let filter = fake.filter.lock().unwrap();
-        filter.as_ref().is_none_or(|filter| filter.lets_out(&packet, &[11; 32], 1))
+        filter.as_ref().is_none_or(|filter| filter.allows_outbound(&packet, &[11; 32], 1))
     };
     let own = |until_ms: u64| {
         let end = |label: Vec<u8>| {
@@ -434,7 +439,7 @@ fn access_rules_are_in_force_before_a_controller_says_them_again() {
             ..v1::AccessRule::default()
         };
         let access = Some(v1::AccessRules { rules: vec![ssh], ..v1::AccessRules::default() });
-        Some(v1::Self_ { access, ..whole("", vec![]).own.unwrap() })
+        Some(v1::Self_ { access, ..full_config("", vec![]).own.unwrap() })
     };
     let change = |base: &str, to: &str, own: Option<v1::Self_>, peers: Vec<v1::Peer>| {
         let (base, checkpoint) = (Some(base.to_owned()), to.to_owned());
@@ -453,10 +458,10 @@ fn access_rules_are_in_force_before_a_controller_says_them_again() {
         }
         drop(daemon);
         let fake = Fake::default();
-        let mut daemon = self::daemon(folder.path(), &fake);
+        let mut daemon = self::daemon(dir.path(), &fake);
         assert!(passes(&fake, 22) && !passes(&fake, 80), "before the tunnel is up");
         daemon.tick(Instant::now()).await;
-        let all = whole("a.4", db(Some(vec![7; 8])));
+        let all = full_config("a.4", db(Some(vec![7; 8])));
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
         let all = local::Config { own: own(now.as_millis() as u64 + 300), ..all };
         let request = Request::Configure(Box::new(all));
@@ -476,8 +481,8 @@ fn access_rules_are_in_force_before_a_controller_says_them_again() {
 #[test]
 fn the_connection_table_survives_one_orderly_stop() {
     use std::os::unix::fs::PermissionsExt;
-    let (folder, fake) = (tempfile::tempdir().unwrap(), Fake::default());
-    let path = folder.path().join(connections::CONNECTIONS);
+    let (dir, fake) = (tempfile::tempdir().unwrap(), Fake::default());
+    let path = dir.path().join(connections::CONNECTIONS);
     let filter = || fake.filter.lock().unwrap().clone().unwrap();
     let tracked = || filter().report(tunnel::uptime_ms()).tracked;
     let mut syn = vec![0; 40];
@@ -486,10 +491,10 @@ fn the_connection_table_survives_one_orderly_stop() {
         for (ending, survivors) in
             [("stop", 1), ("restart", 1), ("crash", 0), ("damage", 0), ("leave", 0)]
         {
-            let mut first = daemon(folder.path(), &fake);
+            let mut first = daemon(dir.path(), &fake);
             assert_eq!(tracked(), 0, "before the {ending}");
             assert_eq!(code(&first.handle(config("a.1", vec![]), Instant::now()).await), "done");
-            assert!(filter().lets_out(&syn, &[11; 32], tunnel::uptime_ms()));
+            assert!(filter().allows_outbound(&syn, &[11; 32], tunnel::uptime_ms()));
             match ending {
                 "stop" => first.stop().await,
                 "restart" => first.hand_over().await,
@@ -508,7 +513,7 @@ fn the_connection_table_survives_one_orderly_stop() {
             }
             drop(first);
             assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-            drop(daemon(folder.path(), &fake));
+            drop(daemon(dir.path(), &fake));
             assert_eq!(tracked(), survivors, "after the {ending}");
         }
     });
@@ -516,19 +521,19 @@ fn the_connection_table_survives_one_orderly_stop() {
 
 #[test]
 fn a_start_without_a_table_takes_open_connections_from_the_kernel() {
-    let (folder, fake) = (tempfile::tempdir().unwrap(), Fake::default());
+    let (dir, fake) = (tempfile::tempdir().unwrap(), Fake::default());
     let listener = std::net::TcpListener::bind("127.0.0.77:0").unwrap();
     let _client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let _server = listener.accept().unwrap();
     let own = v1::Self_ { addresses: vec!["127.0.0.77/32".into()], ..v1::Self_::default() };
-    let config = local::Config { own: Some(own), ..whole("a.1", vec![]) };
+    let config = local::Config { own: Some(own), ..full_config("a.1", vec![]) };
     let request = Request::Configure(Box::new(config));
-    assert_eq!(code(&run(daemon(folder.path(), &fake).handle(request, Instant::now()))), "done");
+    assert_eq!(code(&run(daemon(dir.path(), &fake).handle(request, Instant::now()))), "done");
     let tracked_at_start = || {
-        drop(daemon(folder.path(), &fake));
+        drop(daemon(dir.path(), &fake));
         fake.filter.lock().unwrap().as_ref().unwrap().report(tunnel::uptime_ms()).tracked
     };
     assert_eq!(tracked_at_start(), 1, "after a crash");
-    std::fs::remove_file(folder.path().join(connections::CONNECTIONS)).unwrap();
+    std::fs::remove_file(dir.path().join(connections::CONNECTIONS)).unwrap();
     assert_eq!(tracked_at_start(), 1, "after an upgrade");
 }

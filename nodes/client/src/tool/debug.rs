@@ -2,11 +2,11 @@
 //! The output has names and addresses, but no keys or tokens.
 
 use super::print;
-use crate::ctrl::Question;
+use crate::ctrl::CtrlRequest;
 use crate::ctrl::status::DaemonLocation;
 use anyhow::Context;
 use cvlan_link::local::DropCounter;
-use cvlan_link::support_bundle::{CONTENT, SupportBundle, without_secrets};
+use cvlan_link::support_bundle::{PRIVACY_NOTICE, SupportBundle, without_secrets};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -39,15 +39,15 @@ pub async fn show(daemon: &DaemonLocation) -> anyhow::Result<()> {
 }
 
 /// Writes the diagnostics to a new archive, and prints its path.
-pub async fn pack(daemon: &DaemonLocation, to: Option<&Path>) -> anyhow::Result<()> {
+pub async fn write_bundle(daemon: &DaemonLocation, to: Option<&Path>) -> anyhow::Result<()> {
     let about = format!("cvlancli {}", cvlan_core::version::get());
     let mut bundle = SupportBundle::new(&about);
     for (name, text) in sections(daemon).await? {
         bundle.add(&format!("{name}.txt"), &text);
     }
-    let named = to.unwrap_or(Path::new("the current directory")).display().to_string();
-    let path = bundle.write(to).context(named)?;
-    eprintln!("{CONTENT}");
+    let destination = to.unwrap_or(Path::new("the current directory")).display().to_string();
+    let path = bundle.write(to).context(destination)?;
+    eprintln!("{PRIVACY_NOTICE}");
     print(&format!("{}\n", path.display()));
     Ok(())
 }
@@ -65,7 +65,8 @@ async fn sections(daemon: &DaemonLocation) -> anyhow::Result<Vec<(&'static str, 
         ("paths", status.to_string()),
         ("drop-counters", status.drop_counters.iter().map(counter_line).collect()),
     ];
-    if let Ok(Some(settings)) = daemon.ask::<Vec<(String, String)>>(Question::Settings).await {
+    if let Ok(Some(settings)) = daemon.request::<Vec<(String, String)>>(CtrlRequest::Settings).await
+    {
         let lines = settings.iter().map(|(name, value)| format!("{name} = {value}\n"));
         all.push(("settings", lines.collect()));
     }

@@ -1,7 +1,7 @@
 //! `cvlancli exit`: lists and selects exit nodes.
 
 use super::{Format, peers, print, print_json, table};
-use crate::ctrl::exit_choose;
+use crate::ctrl::request_exit_node;
 use crate::ctrl::status::{DaemonLocation, Status};
 use anyhow::Context;
 use serde::Serialize;
@@ -13,7 +13,7 @@ const OFF: &str = "off";
 
 /// An available exit node.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-struct Exit<'a> {
+struct ExitNode<'a> {
     name: &'a str,
     /// Its default routes: 0.0.0.0/0, ::/0.
     internet: &'a [String],
@@ -30,13 +30,14 @@ pub async fn run(
     format: Format,
 ) -> anyhow::Result<()> {
     if name == Some(OFF) {
-        return exit_choose(daemon, None).await;
+        return request_exit_node(daemon, None).await;
     }
     let status = daemon.status().await?;
     let Some(name) = name else { return show(&status, format) };
     let peer = peers::find(&status, name)?;
-    let node = Uuid::parse_str(&peer.node_id).context("the status has no valid id for that machine")?;
-    exit_choose(daemon, Some(node)).await
+    let node =
+        Uuid::parse_str(&peer.node_id).context("the status has no valid id for that machine")?;
+    request_exit_node(daemon, Some(node)).await
 }
 
 fn show(status: &Status, format: Format) -> anyhow::Result<()> {
@@ -45,10 +46,10 @@ fn show(status: &Status, format: Format) -> anyhow::Result<()> {
         return print_json(&exits);
     }
     if exits.is_empty() {
-        let say = "No exit node is available to this machine. An administrator can make gw an exit \
+        let hint = "No exit node is available to this machine. An administrator can make gw an exit \
              node and allow its use:\n  cvlanctl route add 0.0.0.0/0 --via gw\n  cvlanctl policy \
              allow any internet all\n";
-        let _ = std::io::stderr().write_all(say.as_bytes());
+        let _ = std::io::stderr().write_all(hint.as_bytes());
     } else {
         print(&text(&exits));
     }
@@ -58,9 +59,9 @@ fn show(status: &Status, format: Format) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn exits(status: &Status) -> Vec<Exit<'_>> {
+fn exits(status: &Status) -> Vec<ExitNode<'_>> {
     let exits = status.peers.iter().filter(|peer| !peer.internet.is_empty());
-    let exits = exits.map(|peer| Exit {
+    let exits = exits.map(|peer| ExitNode {
         name: &peer.name,
         internet: &peer.internet,
         path: &peer.path,
@@ -70,7 +71,7 @@ fn exits(status: &Status) -> Vec<Exit<'_>> {
     exits.collect()
 }
 
-fn text(exits: &[Exit<'_>]) -> String {
+fn text(exits: &[ExitNode<'_>]) -> String {
     let head = ["NAME", "INTERNET", "PATH", "USED", "PROBLEM"];
     let mut rows = vec![head.map(str::to_owned).to_vec()];
     for exit in exits {
@@ -89,7 +90,7 @@ mod tests {
     use crate::ctrl::status::PeerStatus;
 
     #[test]
-    fn exits_are_listed_with_the_one_that_is_used() {
+    fn exit_node_list_marks_the_selected_one() {
         let peer = |name: &str, internet: &[&str]| PeerStatus {
             name: name.into(),
             internet: internet.iter().map(|net| (*net).to_owned()).collect(),

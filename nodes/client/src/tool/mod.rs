@@ -32,7 +32,7 @@ pub(crate) fn table(rows: &[Vec<String>]) -> String {
 }
 
 /// Formats a duration in its largest unit.
-pub(crate) fn span(ms: u64) -> String {
+pub(crate) fn format_duration(ms: u64) -> String {
     match ms / 1_000 {
         s @ ..120 => format!("{s} s"),
         s @ 120..7_200 => format!("{} min", s / 60),
@@ -42,7 +42,7 @@ pub(crate) fn span(ms: u64) -> String {
 }
 
 /// Formats a byte count in its largest unit.
-pub(crate) fn bytes(count: u64) -> String {
+pub(crate) fn format_bytes(count: u64) -> String {
     match count {
         ..10_000 => format!("{count} B"),
         10_000..10_000_000 => format!("{} kB", count / 1_000),
@@ -64,9 +64,9 @@ mod tests {
 
     #[test]
     fn times_and_bytes_have_one_unit() {
-        let spans = [0, 119_999, 120_000, 7_200_000, 172_800_000].map(span);
+        let spans = [0, 119_999, 120_000, 7_200_000, 172_800_000].map(format_duration);
         assert_eq!(spans, ["0 s", "119 s", "2 min", "2 h", "2 days"]);
-        let counts = [9_999, 10_000, 12_345_678, 10_000_000_000].map(bytes);
+        let counts = [9_999, 10_000, 12_345_678, 10_000_000_000].map(format_bytes);
         assert_eq!(counts, ["9999 B", "10 kB", "12 MB", "10 GB"]);
     }
 }

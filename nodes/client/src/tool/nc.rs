@@ -1,9 +1,9 @@
 //! `cvlancli nc`: connects stdin and stdout to a TCP port in the CVLAN.
 
 use super::peers;
-use crate::ctrl::status::{DaemonLocation, Status, of_store};
+use crate::ctrl::status::{DaemonLocation, Status, from_store};
 use anyhow::{Context, Result, bail};
-use cvlan_link::local::{Client, Reply, Request, StatusQuestion};
+use cvlan_link::local::{Client, Reply, Request, StatusQuery};
 use cvlan_link::store::Store;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
@@ -14,15 +14,15 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// Timeout for asking cvland for its proxy address.
-const ANSWER_MAX: Duration = Duration::from_secs(3);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Connect timeout per address. The proxy's own timeout is shorter.
-const CONNECT_MAX: Duration = Duration::from_secs(25);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(25);
 const BUFFER_BYTES: usize = 1 << 16;
 
 /// Copies bytes in both directions until the remote side closes.
 pub async fn run(daemon: &DaemonLocation, host: &str, port: u16) -> Result<()> {
-    let (status, proxy) = match Store::open_to_read(&daemon.state_dir) {
-        Ok(store) => (store.and_then(|store| of_store(&store).ok()), proxy(daemon).await),
+    let (status, proxy) = match Store::open_read_only(&daemon.state_dir) {
+        Ok(store) => (store.and_then(|store| from_store(&store).ok()), proxy(daemon).await),
         // Other users may read neither the state nor cvland's socket.
         Err(_) => {
             let status = daemon.status().await.ok();
@@ -30,13 +30,13 @@ pub async fn run(daemon: &DaemonLocation, host: &str, port: u16) -> Result<()> {
             (status, proxy)
         }
     };
-    let known = status.and_then(|status| machine(&status, host));
-    let (host, addresses) = known.unwrap_or_else(|| (host.to_owned(), Vec::new()));
+    let resolved = status.and_then(|status| machine(&status, host));
+    let (host, addresses) = resolved.unwrap_or_else(|| (host.to_owned(), Vec::new()));
     let stream = match proxy {
-        Some(proxy) => connect_by(proxy, &host, port),
+        Some(proxy) => connect_via_socks(proxy, &host, port),
         None => connect(&host, &addresses, port),
     };
-    carry(stream.with_context(|| format!("{host}, port {port}"))?)
+    relay_stdio(stream.with_context(|| format!("{host}, port {port}"))?)
 }
 
 /// Returns the full name and the addresses of a machine of the CVLAN.
@@ -49,41 +49,41 @@ fn machine(status: &Status, name: &str) -> Option<(String, Vec<IpAddr>)> {
 /// Returns the address of cvland's proxy, if it runs in userspace mode.
 async fn proxy(daemon: &DaemonLocation) -> Option<SocketAddr> {
     let socket = daemon.cvland_socket().ok()?;
-    let question = Request::Status(StatusQuestion { without_peers: true });
-    let asked = async { Client::connect(&socket).await?.call(question).await };
-    match timeout(ANSWER_MAX, asked).await {
+    let question = Request::Status(StatusQuery { without_peers: true });
+    let request = async { Client::connect(&socket).await?.call(question).await };
+    match timeout(STATUS_TIMEOUT, request).await {
         Ok(Ok(Reply::Status(status))) => status.proxy.parse().ok(),
         _ => None,
     }
 }
 
-fn connect(host: &str, known: &[IpAddr], port: u16) -> Result<TcpStream> {
-    let known = known.iter().map(|address| SocketAddr::new(*address, port));
-    let mut addresses: Vec<SocketAddr> = known.collect();
+fn connect(host: &str, resolved: &[IpAddr], port: u16) -> Result<TcpStream> {
+    let resolved = resolved.iter().map(|address| SocketAddr::new(*address, port));
+    let mut addresses: Vec<SocketAddr> = resolved.collect();
     if addresses.is_empty() {
         addresses = (host, port).to_socket_addrs()?.collect();
     }
-    let mut failed = io::Error::from(ErrorKind::HostUnreachable);
+    let mut last_error = io::Error::from(ErrorKind::HostUnreachable);
     for address in addresses {
-        match TcpStream::connect_timeout(&address, CONNECT_MAX) {
+        match TcpStream::connect_timeout(&address, CONNECT_TIMEOUT) {
             Ok(stream) => return Ok(stream),
-            Err(error) => failed = error,
+            Err(error) => last_error = error,
         }
     }
-    Err(failed.into())
+    Err(last_error.into())
 }
 
 /// Connects through SOCKS5 (RFC 1928). The proxy resolves the name.
-fn connect_by(proxy: SocketAddr, host: &str, port: u16) -> Result<TcpStream> {
-    let mut stream = TcpStream::connect_timeout(&proxy, CONNECT_MAX)
+fn connect_via_socks(proxy: SocketAddr, host: &str, port: u16) -> Result<TcpStream> {
+    let mut stream = TcpStream::connect_timeout(&proxy, CONNECT_TIMEOUT)
         .with_context(|| format!("cvland's proxy at {proxy}"))?;
-    stream.set_read_timeout(Some(CONNECT_MAX))?;
+    stream.set_read_timeout(Some(CONNECT_TIMEOUT))?;
     let length = u8::try_from(host.len()).context("the name is too long")?;
     let request = [&[5, 1, 0, 5, 1, 0, 3, length], host.as_bytes(), &port.to_be_bytes()].concat();
     stream.write_all(&request)?;
-    let mut answer = [0; 12];
-    stream.read_exact(&mut answer).context("cvland's proxy is not responding")?;
-    let [_, _, _, code, ..] = answer;
+    let mut response = [0; 12];
+    stream.read_exact(&mut response).context("cvland's proxy is not responding")?;
+    let [_, _, _, code, ..] = response;
     match code {
         0 => {}
         3 => bail!("network unreachable"),
@@ -95,7 +95,7 @@ fn connect_by(proxy: SocketAddr, host: &str, port: u16) -> Result<TcpStream> {
     Ok(stream)
 }
 
-fn carry(stream: TcpStream) -> Result<()> {
+fn relay_stdio(stream: TcpStream) -> Result<()> {
     // Interactive use, such as ssh, needs each byte immediately.
     stream.set_nodelay(true)?;
     let input = stream.try_clone()?;

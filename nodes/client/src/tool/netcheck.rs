@@ -6,8 +6,8 @@
 //! ```
 
 use super::{Format, print, print_json, table};
-use crate::ctrl::Question;
-use crate::ctrl::controller_udp::{self, TRIES};
+use crate::ctrl::CtrlRequest;
+use crate::ctrl::controller_udp::{self, ATTEMPTS};
 use crate::ctrl::status::DaemonLocation;
 use cvlan_link::controller::ControllerUrl;
 use cvlan_link::store::Store;
@@ -18,7 +18,7 @@ use tokio::net::{TcpStream, UdpSocket, lookup_host};
 use tokio::time::timeout;
 
 /// Timeout for each lookup and connection attempt.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of the checks.
 #[derive(Debug, Default, Serialize)]
@@ -49,7 +49,7 @@ struct Relay {
 /// Probes all known controllers, and prints the result.
 pub async fn run(daemon: &DaemonLocation, format: Format) -> anyhow::Result<()> {
     let proxy = proxy_of(daemon).await?;
-    let store = Store::open_to_read(&daemon.state_dir)?;
+    let store = Store::open_read_only(&daemon.state_dir)?;
     let urls = store.as_ref().map(Store::urls).transpose()?.unwrap_or_default();
     anyhow::ensure!(!urls.is_empty(), "no controller is known: this machine is not enrolled");
     let in_use = daemon.status().await?.relay;
@@ -57,13 +57,13 @@ pub async fn run(daemon: &DaemonLocation, format: Format) -> anyhow::Result<()> 
     let mut relays = Vec::new();
     for url in urls {
         let mut relay = Relay { in_use: url == in_use, ..Relay::default() };
-        if let Some(address) = look_up(&url).await {
-            relay.ask(&socket, address).await;
+        if let Some(address) = resolve(&url).await {
+            relay.probe(&socket, address).await;
         }
         relays.push(Relay { url, ..relay });
     }
     let seen: Vec<SocketAddr> = relays.iter().filter_map(|relay| relay.seen).collect();
-    let report = Report { nat: nat(&seen, is_own), proxy, relays };
+    let report = Report { nat: classify_nat(&seen, is_own), proxy, relays };
     match format {
         Format::Json => print_json(&report),
         Format::Table => {
@@ -74,14 +74,14 @@ pub async fn run(daemon: &DaemonLocation, format: Format) -> anyhow::Result<()> 
 }
 
 async fn proxy_of(daemon: &DaemonLocation) -> anyhow::Result<String> {
-    let settings = daemon.ask::<Vec<(String, String)>>(Question::Settings).await?;
+    let settings = daemon.request::<Vec<(String, String)>>(CtrlRequest::Settings).await?;
     let proxy = settings.into_iter().flatten().find(|(name, _)| name == "proxy");
     Ok(proxy.map_or("none".to_owned(), |(_, proxy)| proxy))
 }
 
-async fn look_up(url: &str) -> Option<SocketAddr> {
+async fn resolve(url: &str) -> Option<SocketAddr> {
     let url: ControllerUrl = url.parse().ok()?;
-    timeout(ANSWER_MAX, lookup_host(url.host())).await.ok()?.ok()?.next()
+    timeout(PROBE_TIMEOUT, lookup_host(url.host())).await.ok()?.ok()?.next()
 }
 
 /// Returns true if the address is local, that is, a socket can bind to it.
@@ -90,7 +90,7 @@ fn is_own(address: IpAddr) -> bool {
 }
 
 /// Classifies the NAT from the addresses that different controllers observed for one socket.
-fn nat(seen: &[SocketAddr], is_own: impl Fn(IpAddr) -> bool) -> &'static str {
+fn classify_nat(seen: &[SocketAddr], is_own: impl Fn(IpAddr) -> bool) -> &'static str {
     let [first, others @ ..] = seen else {
         return "unknown: no controller responds over UDP, so packets go through a relay";
     };
@@ -98,11 +98,12 @@ fn nat(seen: &[SocketAddr], is_own: impl Fn(IpAddr) -> bool) -> &'static str {
         return "none: peers see this machine's own address";
     }
     // Compare within one family: IPv4 and IPv6 addresses always differ.
-    let mut alike = others.iter().filter(|other| other.is_ipv4() == first.is_ipv4()).peekable();
-    if alike.peek().is_none() {
+    let mut same_family =
+        others.iter().filter(|other| other.is_ipv4() == first.is_ipv4()).peekable();
+    if same_family.peek().is_none() {
         return "yes; detecting its type requires two responding controllers";
     }
-    if alike.all(|other| other == first) {
+    if same_family.all(|other| other == first) {
         "yes, with the same port for all destinations: direct paths are likely"
     } else {
         "yes, with a different port for each destination: direct paths only to machines without \
@@ -111,14 +112,14 @@ fn nat(seen: &[SocketAddr], is_own: impl Fn(IpAddr) -> bool) -> &'static str {
 }
 
 impl Relay {
-    async fn ask(&mut self, socket: &UdpSocket, address: SocketAddr) {
-        let began = Instant::now();
-        let connected = timeout(ANSWER_MAX, TcpStream::connect(address)).await;
-        self.tcp_ms = matches!(connected, Ok(Ok(_))).then(|| ms(began));
-        let began = Instant::now();
-        for _ in 0..TRIES {
-            if let Some(seen) = controller_udp::ask(socket, address).await {
-                (self.udp_ms, self.seen) = (Some(ms(began)), Some(seen));
+    async fn probe(&mut self, socket: &UdpSocket, address: SocketAddr) {
+        let started = Instant::now();
+        let connected = timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await;
+        self.tcp_ms = matches!(connected, Ok(Ok(_))).then(|| ms(started));
+        let started = Instant::now();
+        for _ in 0..ATTEMPTS {
+            if let Some(seen) = controller_udp::binding_request(socket, address).await {
+                (self.udp_ms, self.seen) = (Some(ms(started)), Some(seen));
                 return;
             }
         }
@@ -142,7 +143,9 @@ impl Report {
         }
         let proxy = match self.proxy.as_str() {
             "none" => String::new(),
-            proxy => format!("Proxy: {proxy}; the table shows direct connections, without the proxy\n"),
+            proxy => {
+                format!("Proxy: {proxy}; the table shows direct connections, without the proxy\n")
+            }
         };
         format!("NAT: {}\n{proxy}\n{}", self.nat, table(&rows))
     }
@@ -153,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kind_of_nat_shows_in_what_controllers_see() {
+    fn nat_type_is_derived_from_observed_addresses() {
         for (seen, own, expected) in [
             ("", "", "unknown"),
             ("10.0.0.2:5", "10.0.0.2", "none"),
@@ -163,7 +166,7 @@ mod tests {
             ("192.0.2.1:5 192.0.2.1:6", "10.0.0.2", "yes, with another port"),
         ] {
             let list: Vec<_> = seen.split_whitespace().map(|at| at.parse().unwrap()).collect();
-            let found = nat(&list, |ip| ip.to_string() == own);
+            let found = classify_nat(&list, |ip| ip.to_string() == own);
             assert!(found.starts_with(expected), "{seen}: {found}");
         }
     }

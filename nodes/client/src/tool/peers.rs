@@ -1,6 +1,6 @@
 //! `cvlancli peers`: lists each peer with its path, or the reason why it is unreachable.
 
-use super::{Format, bytes, print, print_json, span, table};
+use super::{Format, format_bytes, format_duration, print, print_json, table};
 use crate::ctrl::status::{GATEWAY, PeerStatus, Status};
 use std::net::IpAddr;
 
@@ -23,11 +23,11 @@ pub fn show(status: &Status, name: Option<&str>, format: Format) -> anyhow::Resu
 pub(crate) fn find<'a>(status: &'a Status, name: &str) -> anyhow::Result<&'a PeerStatus> {
     let short = name.strip_suffix(&format!(".{}.internal", status.cvlan)).unwrap_or(name);
     let address = name.parse::<IpAddr>().map(|address| address.to_string()).unwrap_or_default();
-    let is_it = |peer: &&PeerStatus| {
+    let is_match = |peer: &&PeerStatus| {
         let at = !address.is_empty() && (peer.ipv4 == address || peer.ipv6 == address);
         at || peer.name == short || peer.node_id == name
     };
-    status.peers.iter().find(is_it).ok_or_else(|| {
+    status.peers.iter().find(is_match).ok_or_else(|| {
         anyhow::anyhow!(
             "peer {name:?} not found in this CVLAN; `cvlancli peers` lists the visible peers, \
              and access rules hide the others"
@@ -40,19 +40,19 @@ fn text(peers: &[&PeerStatus]) -> String {
     let mut rows = vec![head.map(str::to_owned).to_vec()];
     for peer in peers {
         let address = if peer.ipv4.is_empty() { &peer.ipv6 } else { &peer.ipv4 };
-        let known = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
+        let or_dash = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
         rows.push(vec![
             peer.name.clone(),
             address.clone(),
-            known(&peer.path),
+            or_dash(&peer.path),
             if ["", GATEWAY].contains(&&*peer.path) {
                 "-".to_owned()
             } else {
-                span(peer.path_for_ms)
+                format_duration(peer.path_for_ms)
             },
-            known(peer.endpoint.as_deref().unwrap_or_default()),
-            bytes(peer.rx_bytes),
-            bytes(peer.tx_bytes),
+            or_dash(peer.endpoint.as_deref().unwrap_or_default()),
+            format_bytes(peer.rx_bytes),
+            format_bytes(peer.tx_bytes),
             peer.reason.clone(),
         ]);
     }
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_has_many_names() {
+    fn peer_is_found_by_name_address_or_id() {
         let peer = PeerStatus {
             node_id: "id".into(),
             name: "db".into(),

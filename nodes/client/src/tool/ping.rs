@@ -15,15 +15,15 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
 /// Reply timeout, and also the interval between pings.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Number of random payload bytes that identify a ping's reply.
 const TOKEN_BYTES: usize = 16;
 /// Size of the ICMP header.
-const HEAD_BYTES: usize = 8;
+const ICMP_HEADER_BYTES: usize = 8;
 
 /// The result of one ping.
 #[derive(Debug, Serialize)]
-struct Answer {
+struct PingResult {
     address: IpAddr,
     /// `None` if there was no reply.
     ms: Option<f64>,
@@ -49,24 +49,24 @@ pub async fn run(
         );
     }
     let address = address_of(peers::find(&status, name)?)?;
-    let mut answers = Vec::new();
+    let mut results = Vec::new();
     for n in 0..count {
         if n > 0 {
-            sleep(ANSWER_MAX).await;
+            sleep(REPLY_TIMEOUT).await;
         }
-        let took = ping(address)?;
+        let rtt = ping(address)?;
         // Read the status after the reply: the first packet may have changed the path.
         let status = daemon.status().await?;
-        let answer = Answer::new(&status, peers::find(&status, name)?, address, took);
+        let result = PingResult::new(&status, peers::find(&status, name)?, address, rtt);
         if format == Format::Table {
-            print(&format!("{}\n", answer.text(name)));
+            print(&format!("{}\n", result.text(name)));
         }
-        answers.push(answer);
+        results.push(result);
     }
     if format == Format::Json {
-        print_json(&answers)?;
+        print_json(&results)?;
     }
-    Ok(answers.last().is_some_and(|answer| answer.ms.is_some()))
+    Ok(results.last().is_some_and(|result| result.ms.is_some()))
 }
 
 fn address_of(peer: &PeerStatus) -> anyhow::Result<IpAddr> {
@@ -74,31 +74,31 @@ fn address_of(peer: &PeerStatus) -> anyhow::Result<IpAddr> {
     address.ok_or_else(|| anyhow::anyhow!("{} has no address", peer.name))
 }
 
-impl Answer {
-    fn new(status: &Status, peer: &PeerStatus, address: IpAddr, took: Option<Duration>) -> Self {
+impl PingResult {
+    fn new(status: &Status, peer: &PeerStatus, address: IpAddr, rtt: Option<Duration>) -> Self {
         let relayed = peer.path == "relayed";
         let via =
             if relayed { status.relay.clone() } else { peer.endpoint.clone().unwrap_or_default() };
-        let ms = took.map(|took| (took.as_secs_f64() * 10_000.0).round() / 10.0);
+        let ms = rtt.map(|rtt| (rtt.as_secs_f64() * 10_000.0).round() / 10.0);
         Self { address, ms, path: peer.path.clone(), via, reason: peer.reason.clone() }
     }
 
     fn text(&self, name: &str) -> String {
         let Self { address, ms, path, via, reason } = self;
-        let way = match path.as_str() {
+        let path_text = match path.as_str() {
             "direct" => format!("directly, at {via}"),
             "relayed" => format!("through relay {via}, which cannot read the packets"),
             GATEWAY => "through the gateway".to_owned(),
             _ => reason.clone(),
         };
         match ms {
-            Some(ms) => format!("{name} ({address}) replied in {ms} ms {way}"),
-            None if way.is_empty() => format!("{name} ({address}) did not reply"),
+            Some(ms) => format!("{name} ({address}) replied in {ms} ms {path_text}"),
+            None if path_text.is_empty() => format!("{name} ({address}) did not reply"),
             None if ["direct", "relayed", GATEWAY].contains(&path.as_str()) => format!(
-                "{name} ({address}) did not reply; packets go {way}. A firewall on that machine \
+                "{name} ({address}) did not reply; packets go {path_text}. A firewall on that machine \
                  or an access rule may be dropping them; `cvlanctl why` names the rule"
             ),
-            None => format!("{name} ({address}) did not reply: {way}"),
+            None => format!("{name} ({address}) did not reply: {path_text}"),
         }
     }
 }
@@ -106,18 +106,19 @@ impl Answer {
 /// Returns the round-trip time, or `None` on timeout.
 fn ping(to: IpAddr) -> anyhow::Result<Option<Duration>> {
     let mut token = [0; TOKEN_BYTES];
-    getrandom::fill(&mut token).map_err(|error| anyhow::anyhow!("cannot get random bytes: {error}"))?;
+    getrandom::fill(&mut token)
+        .map_err(|error| anyhow::anyhow!("cannot get random bytes: {error}"))?;
     let socket = open(to)?;
-    set_socket_timeout(&socket, Timeout::Recv, Some(ANSWER_MAX))?;
+    set_socket_timeout(&socket, Timeout::Recv, Some(REPLY_TIMEOUT))?;
     connect(&socket, &SocketAddr::new(to, 0))?;
     let sent = Instant::now();
     if let Err(error) = send(&socket, &request(to, &token), SendFlags::empty()) {
         return Err(anyhow::anyhow!("cannot send to {to}: {}", io::Error::from(error)));
     }
     let mut packet = [0; 1_500];
-    while sent.elapsed() < ANSWER_MAX {
+    while sent.elapsed() < REPLY_TIMEOUT {
         match recv(&socket, &mut packet[..], RecvFlags::empty()) {
-            Ok((length, _)) if is_answer(packet.get(..length).unwrap_or_default(), &token) => {
+            Ok((length, _)) if is_echo_reply(packet.get(..length).unwrap_or_default(), &token) => {
                 return Ok(Some(sent.elapsed()));
             }
             Ok(_) => {}
@@ -138,7 +139,10 @@ fn open(to: IpAddr) -> anyhow::Result<OwnedFd> {
     };
     let open = |kind| socket_with(family, kind, SocketFlags::CLOEXEC, Some(protocol));
     open(SocketType::RAW).or_else(|_| open(SocketType::DGRAM)).map_err(|error| {
-        anyhow::anyhow!("ping requires root or CAP_NET_RAW on this system: {}", io::Error::from(error))
+        anyhow::anyhow!(
+            "ping requires root or CAP_NET_RAW on this system: {}",
+            io::Error::from(error)
+        )
     })
 }
 
@@ -160,9 +164,9 @@ fn request(to: IpAddr, token: &[u8; TOKEN_BYTES]) -> Vec<u8> {
 
 /// Returns true if the packet is the echo reply. A raw socket also delivers the IPv4 header, and
 /// the request itself if the machine pings itself.
-fn is_answer(packet: &[u8], token: &[u8]) -> bool {
+fn is_echo_reply(packet: &[u8], token: &[u8]) -> bool {
     let Some(data) = packet.len().checked_sub(token.len()) else { return false };
-    let head = data.checked_sub(HEAD_BYTES).and_then(|at| packet.get(at));
+    let head = data.checked_sub(ICMP_HEADER_BYTES).and_then(|at| packet.get(at));
     matches!(head, Some(0 | 129)) && packet.get(data..) == Some(token)
 }
 
@@ -171,57 +175,57 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_is_told_from_other_packets() {
+    fn echo_reply_is_distinguished_from_other_packets() {
         let token = [7; TOKEN_BYTES];
         let request = request("10.0.0.1".parse().unwrap(), &token);
         // RFC 1071: with its checksum, a message sums to all ones.
         let pairs = request.as_chunks::<2>().0;
         let sum: u32 = pairs.iter().map(|pair| u32::from(u16::from_be_bytes(*pair))).sum();
         assert_eq!((sum & 0xffff) + (sum >> 16), 0xffff);
-        let answer = |kind: u8| [&[kind][..], &request[1..]].concat();
-        let with_header = [&[0x45; 20][..], &answer(0)].concat();
+        let result = |kind: u8| [&[kind][..], &request[1..]].concat();
+        let with_header = [&[0x45; 20][..], &result(0)].concat();
         for (packet, expected) in [
-            (answer(0), true),
-            (answer(129), true),
+            (result(0), true),
+            (result(129), true),
             (with_header, true),
             (request.clone(), false),
-            ([&answer(0)[..23], &[8]].concat(), false),
+            ([&result(0)[..23], &[8]].concat(), false),
             (vec![], false),
         ] {
-            assert_eq!(is_answer(&packet, &token), expected, "{packet:?}");
+            assert_eq!(is_echo_reply(&packet, &token), expected, "{packet:?}");
         }
     }
 
     #[test]
-    fn the_way_is_said() {
-        let answer = |ms, path: &str, via: &str, reason: &str| Answer {
+    fn output_names_the_path() {
+        let result = |ms, path: &str, via: &str, reason: &str| PingResult {
             address: "10.0.0.3".parse().unwrap(),
             ms,
             path: path.into(),
             via: via.into(),
             reason: reason.into(),
         };
-        for (answer, text) in [
+        for (result, text) in [
             (
-                answer(Some(1.5), "direct", "192.0.2.1:1", ""),
+                result(Some(1.5), "direct", "192.0.2.1:1", ""),
                 "db (10.0.0.3) answers after 1.5 ms directly, at 192.0.2.1:1",
             ),
             (
-                answer(Some(30.0), "relayed", "https://c:1", ""),
+                result(Some(30.0), "relayed", "https://c:1", ""),
                 "db (10.0.0.3) answers after 30 ms through the relay https://c:1, which cannot read the packets",
             ),
             (
-                answer(None, "direct", "192.0.2.1:1", ""),
+                result(None, "direct", "192.0.2.1:1", ""),
                 "db (10.0.0.3) does not answer; packets go directly, at 192.0.2.1:1. An access rule may keep them \
                  out, which `cvlanctl why` names, or a firewall there",
             ),
             (
-                answer(None, "away", "", "it may be off"),
+                result(None, "away", "", "it may be off"),
                 "db (10.0.0.3) does not answer: it may be off",
             ),
-            (answer(None, "", "", ""), "db (10.0.0.3) does not answer"),
+            (result(None, "", "", ""), "db (10.0.0.3) does not answer"),
         ] {
-            assert_eq!(answer.text("db"), text);
+            assert_eq!(result.text("db"), text);
         }
     }
 }

@@ -59,7 +59,7 @@ mod tests {
         "LjmT6Ltw2iYm5C53y5zmCGOV28Tyin7iw2z4r9Z6h/Y6xH3WGoVCJMRzV1Iuas8VJiLw7Qkcm1ObN2mPnrXQDA==";
 
     #[test]
-    fn what_openssl_signs_is_accepted_and_nothing_else() {
+    fn only_a_valid_openssl_signature_is_accepted() {
         let key = ReleaseKey::parse(PEM).unwrap();
         let signature = STANDARD.decode(SIGNATURE).unwrap();
         key.check(b"package", &signature).unwrap();

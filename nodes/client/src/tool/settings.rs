@@ -1,7 +1,7 @@
 //! `cvlancli config`: shows the daemons' settings.
 
 use super::{Format, print, print_json, table};
-use crate::ctrl::Question;
+use crate::ctrl::CtrlRequest;
 use crate::ctrl::status::DaemonLocation;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 /// Prints the settings of both daemons, and the controllers that the machine knows.
 pub async fn show(daemon: &DaemonLocation, format: Format) -> anyhow::Result<()> {
     let mut all = Vec::new();
-    match daemon.ask::<Vec<(String, String)>>(Question::Settings).await? {
+    match daemon.request::<Vec<(String, String)>>(CtrlRequest::Settings).await? {
         Some(settings) => all.extend(settings),
         None => eprintln!("cvlan-ctrl is not responding; its settings are not shown"),
     }
@@ -25,7 +25,7 @@ pub async fn show(daemon: &DaemonLocation, format: Format) -> anyhow::Result<()>
         }
         Err(error) => eprintln!("cvland: {error}; its settings are not shown"),
     }
-    if let Some(store) = Store::open_to_read(&daemon.state_dir)? {
+    if let Some(store) = Store::open_read_only(&daemon.state_dir)? {
         all.push(("controllers".to_owned(), store.urls()?.join(",")));
     }
     match format {

@@ -76,7 +76,7 @@ fn text(status: &Status, verbose: bool) -> String {
     for peer in status.peers.iter().filter(|peer| peer.path == UNREACHED) {
         line("not reached", &format!("{}: {}", peer.name, peer.reason));
     }
-    for dropped in Dropped::lately(&status.dropped) {
+    for dropped in Dropped::recent(&status.dropped) {
         let [from, to] = [&dropped.from, &dropped.to].map(|ip| status.name_of(ip).to_owned());
         line("dropped", &Dropped { from, to, ..dropped.clone() }.to_string());
     }
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn trouble_is_in_the_summary() {
+    fn summary_includes_problems() {
         let peer = |name: &str, path: &str| PeerStatus {
             name: name.into(),
             path: path.into(),

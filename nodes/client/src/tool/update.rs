@@ -14,7 +14,7 @@ use crate::update::{
     PackageFormat, RECORD,
 };
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use cvlan_link::https::{HttpsClient, HttpsOptions, body_read};
+use cvlan_link::https::{HttpsClient, HttpsOptions, read_body};
 use cvlan_link::proxy::{self, Proxy};
 use cvlan_link::store::Store;
 use cvlan_link::tls;
@@ -137,12 +137,13 @@ fn check_format(file: &Path, format: PackageFormat) -> Result<()> {
 
 /// Downloads the package from the first controller that responds and has this version.
 async fn download(daemon: &DaemonLocation, version: Option<&str>) -> Result<PathBuf> {
-    let store = Store::open_to_read(&daemon.state_dir)?.context("this machine is not enrolled")?;
+    let store =
+        Store::open_read_only(&daemon.state_dir)?.context("this machine is not enrolled")?;
     ensure!(store.identity()?.is_some(), "this machine is not enrolled");
     let name =
         format!("cvlan.{}.{}", std::env::consts::ARCH, PackageFormat::installed().extension());
     let options = HttpsOptions {
-        connect_max: RESPONSE_TIMEOUT,
+        connect_timeout: RESPONSE_TIMEOUT,
         idle_connections_max: 0,
         user_agent: "cvlancli",
     };
@@ -175,9 +176,9 @@ fn daemon_proxy() -> Option<Proxy> {
         let query = ["show", "--property=MainPID", "--value", "cvlan-ctrl"];
         let output = Command::new("systemctl").args(query).output().ok()?.stdout;
         let id: u32 = String::from_utf8(output).ok()?.trim().parse().ok()?;
-        Proxy::of_process(&fs::read(format!("/proc/{id}/environ")).ok()?).ok()
+        Proxy::from_environ(&fs::read(format!("/proc/{id}/environ")).ok()?).ok()
     };
-    of_service().unwrap_or_else(|| proxy::own().cloned())
+    of_service().unwrap_or_else(|| proxy::process_proxy().cloned())
 }
 
 /// Fails unless the controller's package has this version and a valid signature of `key`.
@@ -211,7 +212,7 @@ async fn fetch_file(
     let response =
         https.send(request, RESPONSE_TIMEOUT).await.map_err(|error| anyhow!("{url}: {error}"))?;
     ensure!(response.status().is_success(), "{url} has no file {name} ({})", response.status());
-    Ok(body_read(response, bytes_max).await?)
+    Ok(read_body(response, bytes_max).await?)
 }
 
 #[cfg(test)]

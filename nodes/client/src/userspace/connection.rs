@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 const COPY_BYTES: usize = 1 << 16;
 
 /// Timeout for opening a connection, across all addresses of a name.
-pub(super) const DIAL_MAX: Duration = Duration::from_secs(20);
+pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A TCP connection of the kernel or of the userspace stack.
 pub(super) trait Connection: AsyncRead + AsyncWrite + Send + Unpin {
@@ -51,10 +51,11 @@ pub(super) async fn join(a: &mut impl Connection, mut b: Box<dyn Connection>) ->
     let aborted = b.abort_signal().unwrap_or_default();
     let mut buffer = mapped_buffer(2 * COPY_BYTES);
     let copied = {
-        let (there, back) = buffer.split_at_mut(COPY_BYTES);
+        let (a_to_b, b_to_a) = buffer.split_at_mut(COPY_BYTES);
         let ((a_read, a_write), (b_read, b_write)) = (split(&mut *a), split(&mut b));
-        let both =
-            async { tokio::try_join!(copy(a_read, b_write, there), copy(b_read, a_write, back)) };
+        let both = async {
+            tokio::try_join!(copy(a_read, b_write, a_to_b), copy(b_read, a_write, b_to_a))
+        };
         tokio::select! {
             copied = both => copied.map(drop),
             () = aborted.notified() => Err(io::ErrorKind::ConnectionAborted.into()),

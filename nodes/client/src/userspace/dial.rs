@@ -1,7 +1,7 @@
 //! Opens connections for the proxy: through the tunnel for the CVLAN, through the kernel for
 //! everything else.
 
-use super::connection::{Connection, DIAL_MAX};
+use super::connection::{Connection, DIAL_TIMEOUT};
 use super::machine_names::MachineNames;
 use super::publish::Publish;
 use super::stack::Stack;
@@ -36,21 +36,24 @@ impl Dialer {
 
     /// Connects to the first address of `host` that responds. On failure, returns the last error.
     pub(super) async fn dial(&self, host: &str, port: u16) -> io::Result<Box<dyn Connection>> {
-        let began = Instant::now();
-        let silent = || io::Error::new(ErrorKind::TimedOut, format!("connection to {host}:{port} timed out"));
-        let found = timeout(DIAL_MAX, self.addresses(host)).await.map_err(|_| silent())??;
-        let mut failed = io::Error::new(ErrorKind::HostUnreachable, "the name has no address");
+        let started = Instant::now();
+        let timed_out = || {
+            io::Error::new(ErrorKind::TimedOut, format!("connection to {host}:{port} timed out"))
+        };
+        let found =
+            timeout(DIAL_TIMEOUT, self.addresses(host)).await.map_err(|_| timed_out())??;
+        let mut last_error = io::Error::new(ErrorKind::HostUnreachable, "the name has no address");
         for (n, address) in found.iter().enumerate() {
             // Split the remaining time, so that an unresponsive address leaves some for the others.
             let left = (found.len() - n) as u32;
-            let share = DIAL_MAX.saturating_sub(began.elapsed()) / left;
+            let share = DIAL_TIMEOUT.saturating_sub(started.elapsed()) / left;
             let connected = timeout(share, self.connect(SocketAddr::new(*address, port))).await;
-            match connected.unwrap_or_else(|_| Err(silent())) {
+            match connected.unwrap_or_else(|_| Err(timed_out())) {
                 Ok(connection) => return Ok(connection),
-                Err(error) => failed = error,
+                Err(error) => last_error = error,
             }
         }
-        Err(failed)
+        Err(last_error)
     }
 
     async fn addresses(&self, host: &str) -> io::Result<Vec<IpAddr>> {
@@ -67,8 +70,8 @@ impl Dialer {
     }
 
     async fn connect(&self, to: SocketAddr) -> io::Result<Box<dyn Connection>> {
-        let is_here = to.ip().is_loopback() || to.ip().is_unspecified();
-        let target = match is_here {
+        let is_local = to.ip().is_loopback() || to.ip().is_unspecified();
+        let target = match is_local {
             true => RouteTarget::Outside,
             false => self.stack.target(to.ip()).await?,
         };
@@ -84,7 +87,7 @@ impl Dialer {
                 connection.set_nodelay(true)?;
                 Ok(Box::new(connection))
             }
-            RouteTarget::Nowhere => Err(io::Error::new(
+            RouteTarget::Unreachable => Err(io::Error::new(
                 ErrorKind::NetworkUnreachable,
                 "the selected exit node has no route to this address: see `cvlancli exit`",
             )),

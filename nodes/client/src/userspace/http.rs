@@ -26,7 +26,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 /// Timeout for reading a request head, and for the idle time between requests.
-const HEAD_MAX: Duration = Duration::from_secs(60);
+const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the rest of a request is read after the last response (RFC 9112, 9.6).
 const LINGER: Duration = Duration::from_secs(5);
 /// Only a TCP keepalive distinguishes a client that has disconnected from one that has half-closed.
@@ -68,7 +68,7 @@ pub(super) async fn serve(stream: TcpStream, from: Client) -> io::Result<()> {
         Ok::<_, Infallible>(response)
     });
     let mut server = server::Builder::new();
-    server.timer(TokioTimer::new()).header_read_timeout(HEAD_MAX);
+    server.timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT);
     server.half_close(true).preserve_header_case(true).max_headers(FIELDS_MAX);
     let served = tokio::select! {
         served = server.serve_connection(TokioIo::new(stream), service).with_upgrades() => served,
@@ -155,8 +155,8 @@ fn target(method: &Method, uri: &Uri) -> Result<Target, String> {
 /// Decrements `Max-Forwards`. Returns true if the request is for the proxy itself (RFC 9110,
 /// 7.6.2).
 fn is_last_hop(request: &mut Request<Incoming>) -> bool {
-    let counts = [Method::OPTIONS, Method::TRACE].contains(request.method());
-    let Some(value) = request.headers_mut().get_mut(MAX_FORWARDS).filter(|_| counts) else {
+    let applies = [Method::OPTIONS, Method::TRACE].contains(request.method());
+    let Some(value) = request.headers_mut().get_mut(MAX_FORWARDS).filter(|_| applies) else {
         return false;
     };
     let hops = value.to_str().ok().and_then(|hops| hops.parse::<u64>().ok());
@@ -179,7 +179,8 @@ async fn connect(
         let joined = async {
             let upgraded = hyper::upgrade::on(request).await.map_err(io::Error::other)?;
             let parts = upgraded.downcast::<TokioIo<TcpStream>>();
-            let parts = parts.map_err(|_| io::Error::other("unexpected connection type after upgrade"))?;
+            let parts =
+                parts.map_err(|_| io::Error::other("unexpected connection type after upgrade"))?;
             // The client may have sent more than the request.
             target.write_all(&parts.read_buf).await?;
             join(&mut parts.io.into_inner(), target).await
@@ -198,14 +199,14 @@ async fn forward(
     from: &Client,
 ) -> io::Result<Response<Body>> {
     let client_version = std::mem::replace(request.version_mut(), Version::HTTP_11);
-    let takes_trailers = elements(request.headers(), TE).any(|coding| coding == "trailers");
+    let accepts_trailers = elements(request.headers(), TE).any(|coding| coding == "trailers");
     let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
     let origin_form = format!("{}{query}", request.uri().path());
     *request.uri_mut() = origin_form.parse().map_err(io::Error::other)?;
     let headers = request.headers_mut();
     adapt_headers(headers, client_version);
     headers.insert(HOST, target.authority.parse().map_err(io::Error::other)?);
-    if takes_trailers {
+    if accepts_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
         headers.insert(CONNECTION, HeaderValue::from_static("te"));
     }

@@ -19,20 +19,30 @@ use tokio::sync::Notify;
 const GSO_PACKET_BYTES: usize = 65_535;
 
 /// The local and remote address of a connection.
-pub(super) type Ends = (SocketAddr, SocketAddr);
+pub(super) type FlowKey = (SocketAddr, SocketAddr);
 
 /// A sink for IP packets: the tunnel, or a simulated link.
 pub(super) trait PacketSink: Send {
     /// See [`PacketPort::send`].
-    fn send_packet(&mut self, length: usize, each: Option<u16>, write: &mut dyn FnMut(&mut [u8]));
+    fn send_packet(
+        &mut self,
+        length: usize,
+        segment_size: Option<u16>,
+        write: &mut dyn FnMut(&mut [u8]),
+    );
 
     /// See [`PacketPort::flush`].
     fn flush_packets(&mut self) {}
 }
 
 impl PacketSink for PacketPort {
-    fn send_packet(&mut self, length: usize, each: Option<u16>, write: &mut dyn FnMut(&mut [u8])) {
-        self.send(length, each, write);
+    fn send_packet(
+        &mut self,
+        length: usize,
+        segment_size: Option<u16>,
+        write: &mut dyn FnMut(&mut [u8]),
+    ) {
+        self.send(length, segment_size, write);
     }
 
     fn flush_packets(&mut self) {
@@ -78,7 +88,7 @@ impl Flow {
 pub(super) struct Egress {
     /// `None` before the tunnel is up.
     pub sink: Option<Box<dyn PacketSink>>,
-    pub flows: BTreeMap<Ends, Flow>,
+    pub flows: BTreeMap<FlowKey, Flow>,
     /// smoltcp writes its packets here.
     scratch: Vec<u8>,
 }
@@ -102,11 +112,11 @@ impl Egress {
             sender.run_timers(now);
             while let Some((tcp, payload)) = sender.next_segment(now) {
                 let segment = Segment { from, to, tcp };
-                let each =
+                let segment_size =
                     u16::try_from(sender.mss()).ok().filter(|_| payload.len() > sender.mss());
                 let mut write =
                     |packet: &mut [u8]| sender.read(payload.start, segment.emit(packet));
-                sink.send_packet(segment.packet_len() + payload.len(), each, &mut write);
+                sink.send_packet(segment.packet_len() + payload.len(), segment_size, &mut write);
             }
             due = sender.due().into_iter().chain(due).min();
         }
@@ -136,27 +146,27 @@ pub(super) struct Link<'a> {
     pub egress: &'a mut Egress,
 }
 
-pub(super) struct Received<'a>(&'a [u8]);
+pub(super) struct LinkRxToken<'a>(&'a [u8]);
 
-pub(super) struct ToSend<'a>(&'a mut Egress, Time);
+pub(super) struct LinkTxToken<'a>(&'a mut Egress, Time);
 
 impl Device for Link<'_> {
     type RxToken<'a>
-        = Received<'a>
+        = LinkRxToken<'a>
     where
         Self: 'a;
     type TxToken<'a>
-        = ToSend<'a>
+        = LinkTxToken<'a>
     where
         Self: 'a;
 
-    fn receive(&mut self, now: Time) -> Option<(Received<'_>, ToSend<'_>)> {
+    fn receive(&mut self, now: Time) -> Option<(LinkRxToken<'_>, LinkTxToken<'_>)> {
         let received = self.received.take()?;
-        Some((Received(received), ToSend(self.egress, now)))
+        Some((LinkRxToken(received), LinkTxToken(self.egress, now)))
     }
 
-    fn transmit(&mut self, now: Time) -> Option<ToSend<'_>> {
-        Some(ToSend(self.egress, now))
+    fn transmit(&mut self, now: Time) -> Option<LinkTxToken<'_>> {
+        Some(LinkTxToken(self.egress, now))
     }
 
     fn capabilities(&self) -> DeviceCapabilities {
@@ -174,13 +184,13 @@ impl Device for Link<'_> {
     }
 }
 
-impl RxToken for Received<'_> {
+impl RxToken for LinkRxToken<'_> {
     fn consume<R, F: FnOnce(&[u8]) -> R>(self, read: F) -> R {
         read(self.0)
     }
 }
 
-impl TxToken for ToSend<'_> {
+impl TxToken for LinkTxToken<'_> {
     fn consume<R, F: FnOnce(&mut [u8]) -> R>(self, length: usize, write: F) -> R {
         let Self(egress, now) = self;
         let mut scratch = std::mem::take(&mut egress.scratch);

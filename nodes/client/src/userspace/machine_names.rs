@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// Maximum time that a lookup waits for `cvlan-ctrl`, which may start later.
-const KNOWN_MAX: Duration = Duration::from_secs(10);
+const READY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The current names, shared between clones.
 #[derive(Clone, Default)]
@@ -27,8 +27,8 @@ impl MachineNames {
             |zone: &str| zone.strip_suffix(DOMAIN).is_some_and(|rest| rest.ends_with('.'));
         let (machine, zone) = host.split_once('.').filter(|(_, zone)| is_internal(zone))?;
         let mut map = self.0.subscribe();
-        let known = map.wait_for(|map| map.own().is_some_and(|own| !own.name.is_empty()));
-        let map = timeout(KNOWN_MAX, known).await.ok()?.ok()?;
+        let ready = map.wait_for(|map| map.own().is_some_and(|own| !own.name.is_empty()));
+        let map = timeout(READY_TIMEOUT, ready).await.ok()?.ok()?;
         map.resolve_name(machine).filter(|_| map.zones().iter().any(|own| own == zone))
     }
 }

@@ -21,7 +21,7 @@ pub(super) enum Owner {
 #[derive(Default)]
 pub(super) struct Owners {
     /// False while the tunnel runs its saved configuration.
-    is_known: bool,
+    is_synced: bool,
     /// All subnets routed through peers.
     networks: Vec<IpNet>,
 }
@@ -35,7 +35,7 @@ impl Owners {
         networks: Vec<IpNet>,
         in_use: &[IpAddr],
     ) -> Vec<IpAddr> {
-        let was_known = std::mem::replace(&mut self.is_known, true);
+        let was_synced = std::mem::replace(&mut self.is_synced, true);
         let old_networks = std::mem::replace(&mut self.networks, networks);
         let upserted: BTreeSet<Uuid> = diff.upserts().map(|peer| peer.id).collect();
         let mut old_peers = BTreeMap::new();
@@ -45,7 +45,7 @@ impl Owners {
         let is_lost = |address: &IpAddr| {
             let peer = map.peer_at(*address);
             let after = owner(*address, peer, &self.networks);
-            if !was_known {
+            if !was_synced {
                 return after.is_none();
             }
             let untouched = peer.filter(|peer| !upserted.contains(&peer.id));
@@ -85,7 +85,7 @@ mod tests {
             ["10.0.0.1", "10.0.0.2", "10.0.0.9", "192.168.1.5"].map(|ip| ip.parse().unwrap());
         let (mut owners, lan) = (Owners::default(), "192.168.1.0/24");
         let map = SharedMap::default();
-        for (is_whole, upserts, removed, networks, lost) in [
+        for (is_full, upserts, removed, networks, lost) in [
             // 10.0.0.9 was deleted while the tunnel ran its saved configuration.
             (true, vec![peer(1, 1, 1), peer(2, 2, 2)], vec![], lan, "10.0.0.9"),
             (false, vec![peer(1, 1, 1)], vec![], "192.168.0.0/16", ""),
@@ -98,7 +98,7 @@ mod tests {
         ] {
             let removed: Vec<Uuid> = removed.into_iter().map(Uuid::from_u128).collect();
             let networks = vec![networks.parse().unwrap()];
-            let diff = match is_whole {
+            let diff = match is_full {
                 true => map.apply_full(None, &upserts),
                 false => map.apply_delta(None, &upserts, &removed),
             };

@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 /// Maximum number of concurrent clients. Further clients wait for a free slot.
 const CLIENTS_MAX: usize = CONNECTIONS_MAX;
 /// Time allowed for a client to send its request.
-const REQUEST_MAX: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct Proxy {
     listener: TcpListener,
@@ -44,10 +44,10 @@ impl Proxy {
 
     /// Serves clients forever.
     pub async fn run(self) -> Infallible {
-        let free = Arc::new(Semaphore::new(CLIENTS_MAX));
+        let permits = Arc::new(Semaphore::new(CLIENTS_MAX));
         loop {
-            self.dialer.stack.set_proxy_full(free.available_permits() == 0);
-            let Ok(permit) = free.clone().acquire_owned().await else {
+            self.dialer.stack.set_proxy_full(permits.available_permits() == 0);
+            let Ok(permit) = permits.clone().acquire_owned().await else {
                 return std::future::pending().await;
             };
             self.dialer.stack.set_proxy_full(false);
@@ -69,10 +69,10 @@ impl Proxy {
 async fn serve(mut stream: TcpStream, client: Client) {
     let _ = stream.set_nodelay(true);
     let mut first = [0];
-    let peeked = timeout(REQUEST_MAX, stream.peek(&mut first)).await;
+    let peeked = timeout(REQUEST_TIMEOUT, stream.peek(&mut first)).await;
     match (peeked, first) {
         (Ok(Ok(1)), [socks::VERSION]) => {
-            if let Err(error) = socks_serve(&mut stream, client).await {
+            if let Err(error) = serve_socks(&mut stream, client).await {
                 tracing::debug!("SOCKS proxy client error: {error}");
             }
         }
@@ -86,11 +86,11 @@ async fn serve(mut stream: TcpStream, client: Client) {
     }
 }
 
-async fn socks_serve(stream: &mut TcpStream, client: Client) -> io::Result<()> {
-    let request = timeout(REQUEST_MAX, socks::request_read(stream));
+async fn serve_socks(stream: &mut TcpStream, client: Client) -> io::Result<()> {
+    let request = timeout(REQUEST_TIMEOUT, socks::read_request(stream));
     let (host, port) = request.await.map_err(io::Error::from)??;
     let target = client.dialer.dial(&host, port).await;
-    socks::outcome_write(stream, target.as_ref().err().map(io::Error::kind)).await?;
+    socks::write_connect_reply(stream, target.as_ref().err().map(io::Error::kind)).await?;
     let target =
         target.map_err(|error| io::Error::new(error.kind(), format!("{host}: {error}")))?;
     join(stream, target).await

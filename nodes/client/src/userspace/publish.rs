@@ -1,7 +1,7 @@
 //! Published ports: forwards connections from the CVLAN to local services.
 
-use super::connection::{DIAL_MAX, join};
-use super::socket_table::Arrival;
+use super::connection::{DIAL_TIMEOUT, join};
+use super::socket_table::InboundConnection;
 use super::stack::Stack;
 use super::stream;
 use std::collections::BTreeSet;
@@ -52,7 +52,7 @@ impl fmt::Display for Publish {
 impl Publish {
     pub(super) async fn connect(&self) -> io::Result<TcpStream> {
         let connect = TcpStream::connect((self.host.as_str(), self.service_port));
-        let connection = timeout(DIAL_MAX, connect).await.map_err(io::Error::from)??;
+        let connection = timeout(DIAL_TIMEOUT, connect).await.map_err(io::Error::from)??;
         connection.set_nodelay(true)?;
         Ok(connection)
     }
@@ -62,13 +62,13 @@ impl Publish {
 pub struct Publisher {
     stack: Arc<Stack>,
     published: Vec<Publish>,
-    arrivals: mpsc::Receiver<Arrival>,
+    arrivals: mpsc::Receiver<InboundConnection>,
 }
 
 impl Stack {
     /// Creates a stack that accepts connections on these ports. If a port is listed twice, the
     /// first service wins.
-    pub fn publishing(published: Vec<Publish>) -> (Arc<Self>, Publisher) {
+    pub fn with_published_ports(published: Vec<Publish>) -> (Arc<Self>, Publisher) {
         let ports: BTreeSet<u16> = published.iter().map(|own| own.port).collect();
         let (stack, arrivals) = Self::new(ports);
         (stack.clone(), Publisher { stack, published, arrivals })
@@ -78,7 +78,7 @@ impl Stack {
 impl Publisher {
     /// Forwards connections forever.
     pub async fn run(mut self) -> Infallible {
-        while let Some(Arrival { port, from, socket }) = self.arrivals.recv().await {
+        while let Some(InboundConnection { port, from, socket }) = self.arrivals.recv().await {
             let connection = stream::TcpStream::new(&self.stack, socket);
             let Some(publish) = self.published.iter().find(|own| own.port == port).cloned() else {
                 continue;
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_published_port_names_its_service() {
+    fn publish_option_is_parsed() {
         for (text, expected) in [
             ("8080", Some((8080, "127.0.0.1", 8080))),
             ("80:3000", Some((80, "127.0.0.1", 3000))),

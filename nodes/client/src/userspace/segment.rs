@@ -53,8 +53,8 @@ impl<'a> Segment<'a> {
         packet.get_mut(length..).unwrap_or_default()
     }
 
-    fn ip_header(&self, further: usize) -> IpRepr {
+    fn ip_header(&self, extra_len: usize) -> IpRepr {
         let (from, to) = (self.from.ip().into(), self.to.ip().into());
-        IpRepr::new(from, to, IpProtocol::Tcp, self.tcp.buffer_len() + further, HOP_LIMIT)
+        IpRepr::new(from, to, IpProtocol::Tcp, self.tcp.buffer_len() + extra_len, HOP_LIMIT)
     }
 }

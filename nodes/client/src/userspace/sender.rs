@@ -35,20 +35,20 @@ const DELAYED_ACK: Span = Span::from_millis(50);
 const DUP_THRESH: u32 = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum SegmentState {
     InFlight,
     Lost,
     Delivered,
 }
 
 /// A segment that has not been cumulatively acknowledged.
-struct Sent {
+struct SentSegment {
     range: Range<i64>,
     at: Time,
     /// Increases with each transmission.
     order: u64,
     is_retransmitted: bool,
-    fate: Fate,
+    state: SegmentState,
 }
 
 pub(super) struct Sender {
@@ -67,14 +67,14 @@ pub(super) struct Sender {
     /// The newest acknowledgement and window that smoltcp has sent.
     header: Option<TcpRepr<'static>>,
     /// The peer has not been sent `header`.
-    owes_ack: bool,
-    owes_keepalive: bool,
+    ack_pending: bool,
+    keepalive_pending: bool,
     is_window_closed: bool,
     /// When the SYN was sent, until it is acknowledged. The flag is false once it has been
     /// retransmitted.
     syn: Option<(Time, bool)>,
     /// Covers `una..nxt`.
-    sent: VecDeque<Sent>,
+    sent: VecDeque<SentSegment>,
     /// Segments of `sent` that are in flight.
     pipe: usize,
     order: u64,
@@ -110,8 +110,8 @@ impl Sender {
             end: 0,
             has_fin: false,
             header: None,
-            owes_ack: false,
-            owes_keepalive: false,
+            ack_pending: false,
+            keepalive_pending: false,
             is_window_closed: false,
             syn: None,
             sent: VecDeque::new(),
@@ -157,16 +157,16 @@ impl Sender {
         let start = self.position(tcp.seq_number);
         let end = start + tcp.segment_len() as i64;
         // smoltcp's next sequence number is `end`, but the peer expects `nxt`.
-        let is_own = (self.una..=self.end).contains(&start);
-        let seq = if is_own { self.seq_at(self.nxt) } else { tcp.seq_number };
+        let is_in_buffer = (self.una..=self.end).contains(&start);
+        let seq = if is_in_buffer { self.seq_at(self.nxt) } else { tcp.seq_number };
         if tcp.control == TcpControl::Rst {
             return Some(seq);
         }
         let header = bare_ack(tcp);
         let advertised = |header: TcpRepr<'_>| (header.ack_number, header.window_len);
-        self.owes_ack |= self.header.replace(header).map(advertised) != Some(advertised(header));
+        self.ack_pending |= self.header.replace(header).map(advertised) != Some(advertised(header));
         if start == end {
-            self.owes_ack = false;
+            self.ack_pending = false;
             return Some(seq);
         }
         if self.is_window_closed && start == self.end && tcp.payload.len() == 1 {
@@ -174,32 +174,34 @@ impl Sender {
             return Some(tcp.seq_number);
         }
         // Either a keepalive, or smoltcp has missed an ACK.
-        self.owes_keepalive |= end <= self.una;
+        self.keepalive_pending |= end <= self.una;
         if start <= self.end && end > self.end {
             let new = tcp.payload.get((self.end - start) as usize..).unwrap_or_default();
-            let taken = self.buffer.enqueue_slice(new);
-            self.has_fin = tcp.control == TcpControl::Fin && taken == new.len();
-            self.end += taken as i64 + i64::from(self.has_fin);
+            let enqueued = self.buffer.enqueue_slice(new);
+            self.has_fin = tcp.control == TcpControl::Fin && enqueued == new.len();
+            self.end += enqueued as i64 + i64::from(self.has_fin);
         }
         None
     }
 
     /// Requests an ACK from the peer.
     pub fn send_keepalive(&mut self) {
-        self.owes_keepalive = true;
+        self.keepalive_pending = true;
     }
 
     /// The last ACK for the peer, once it has been sent.
     pub fn last_ack(&self) -> Option<TcpRepr<'static>> {
-        let header = self.header.filter(|_| !self.owes_ack)?;
+        let header = self.header.filter(|_| !self.ack_pending)?;
         Some(TcpRepr { seq_number: self.seq_at(self.nxt), ..header })
     }
 
     /// Processes a segment from the peer.
     pub fn observe(&mut self, now: Time, tcp: &TcpRepr<'_>) {
         if tcp.control == TcpControl::Syn && self.end == 0 {
-            let named = tcp.max_seg_size.filter(|mss| *mss > 0).map_or(MSS_DEFAULT, usize::from);
-            (self.mss, self.has_sack) = (named.clamp(MSS_MIN, self.mss_max), tcp.sack_permitted);
+            let advertised_mss =
+                tcp.max_seg_size.filter(|mss| *mss > 0).map_or(MSS_DEFAULT, usize::from);
+            (self.mss, self.has_sack) =
+                (advertised_mss.clamp(MSS_MIN, self.mss_max), tcp.sack_permitted);
         }
         let Some(ack) = tcp.ack_number.map(|ack| self.position(ack)) else { return };
         if self.nxt == self.end && (1..=2).contains(&(ack - self.end)) {
@@ -239,9 +241,9 @@ impl Sender {
         let first = self.sent.partition_point(|sent| sent.range.start < range.start);
         let covered = self.sent.range_mut(first..).take_while(|sent| sent.range.end <= range.end);
         let (mut count, mut sample) = (0, None);
-        for sent in covered.filter(|sent| sent.fate != Fate::Delivered) {
-            self.pipe -= usize::from(sent.fate == Fate::InFlight);
-            sent.fate = Fate::Delivered;
+        for sent in covered.filter(|sent| sent.state != SegmentState::Delivered) {
+            self.pipe -= usize::from(sent.state == SegmentState::InFlight);
+            sent.state = SegmentState::Delivered;
             count += 1;
             let rtt = now - sent.at;
             sample = (!sent.is_retransmitted).then_some(rtt);
@@ -275,9 +277,9 @@ impl Sender {
         for index in 0..self.sent.len() {
             // First transmissions are in order, so all remaining segments were sent after the
             // newest delivered one.
-            let is_candidate = |sent: &&Sent| sent.order <= newest || sent.is_retransmitted;
+            let is_candidate = |sent: &&SentSegment| sent.order <= newest || sent.is_retransmitted;
             let Some(sent) = self.sent.get(index).filter(is_candidate) else { break };
-            if sent.fate != Fate::InFlight || sent.order > newest {
+            if sent.state != SegmentState::InFlight || sent.order > newest {
                 continue;
             }
             let due = sent.at + wait;
@@ -290,10 +292,12 @@ impl Sender {
     }
 
     fn mark_lost(&mut self, index: usize) {
-        let Some(sent) = self.sent.get_mut(index).filter(|sent| sent.fate == Fate::InFlight) else {
+        let Some(sent) =
+            self.sent.get_mut(index).filter(|sent| sent.state == SegmentState::InFlight)
+        else {
             return;
         };
-        sent.fate = Fate::Lost;
+        sent.state = SegmentState::Lost;
         self.pipe -= 1;
         if self.una >= self.recovery_end {
             self.cubic.on_loss();
@@ -326,8 +330,10 @@ impl Sender {
         (self.timer_from, self.may_exceed) = (now, true);
         if !std::mem::replace(&mut self.has_probed, true) {
             // The ACK of the probe shows which segments are missing. The window is unchanged.
-            if let Some(last) = self.sent.iter_mut().rfind(|sent| sent.fate == Fate::InFlight) {
-                last.fate = Fate::Lost;
+            if let Some(last) =
+                self.sent.iter_mut().rfind(|sent| sent.state == SegmentState::InFlight)
+            {
+                last.state = SegmentState::Lost;
                 self.pipe -= 1;
             }
             return;
@@ -337,10 +343,11 @@ impl Sender {
         }
         self.cubic.on_timeout();
         // The peer may discard data that it has selectively acknowledged (RFC 2018, 8).
-        let has_reneged = self.sent.front().is_some_and(|sent| sent.fate == Fate::Delivered);
+        let has_reneged =
+            self.sent.front().is_some_and(|sent| sent.state == SegmentState::Delivered);
         let missing =
-            self.sent.iter_mut().filter(|sent| has_reneged || sent.fate == Fate::InFlight);
-        missing.for_each(|sent| sent.fate = Fate::Lost);
+            self.sent.iter_mut().filter(|sent| has_reneged || sent.state == SegmentState::InFlight);
+        missing.for_each(|sent| sent.state = SegmentState::Lost);
         (self.pipe, self.recovery_end, self.is_fast_recovery) = (0, self.nxt, false);
         self.backoff = self.backoff.saturating_add(1);
     }
@@ -350,13 +357,13 @@ impl Sender {
         let header = self.header?;
         let range = match self.next_retransmission(now).or_else(|| self.next_new_data(now)) {
             Some(range) => range,
-            None if self.owes_ack => self.nxt..self.nxt,
-            None if std::mem::take(&mut self.owes_keepalive) => {
+            None if self.ack_pending => self.nxt..self.nxt,
+            None if std::mem::take(&mut self.keepalive_pending) => {
                 return Some((TcpRepr { seq_number: self.seq_at(self.una - 1), ..header }, 0..0));
             }
             None => return None,
         };
-        self.owes_ack = false;
+        self.ack_pending = false;
         let control = match !range.is_empty() && range.end == self.end {
             true if self.has_fin => TcpControl::Fin,
             true => TcpControl::Psh,
@@ -377,10 +384,10 @@ impl Sender {
         if !may_send || self.pipe == self.sent.len() {
             return None;
         }
-        let sent = self.sent.iter_mut().find(|sent| sent.fate == Fate::Lost)?;
+        let sent = self.sent.iter_mut().find(|sent| sent.state == SegmentState::Lost)?;
         self.order += 1;
         self.pipe += 1;
-        (sent.fate, sent.is_retransmitted) = (Fate::InFlight, true);
+        (sent.state, sent.is_retransmitted) = (SegmentState::InFlight, true);
         (sent.at, sent.order) = (now, self.order);
         Some(sent.range.clone())
     }
@@ -404,8 +411,14 @@ impl Sender {
             self.nxt = range.end;
             self.order += 1;
             self.pipe += 1;
-            let (order, fate) = (self.order, Fate::InFlight);
-            self.sent.push_back(Sent { range, at: now, order, is_retransmitted: false, fate });
+            let (order, state) = (self.order, SegmentState::InFlight);
+            self.sent.push_back(SentSegment {
+                range,
+                at: now,
+                order,
+                is_retransmitted: false,
+                state,
+            });
         }
         (start < self.nxt).then_some(start..self.nxt)
     }

@@ -1,6 +1,6 @@
 //! The TCP connections of this machine in the CVLAN. The caller supplies the time and the packets.
 
-use super::link::{Egress, Ends, Flow, Link, PacketSink};
+use super::link::{Egress, Flow, FlowKey, Link, PacketSink};
 use super::owners::Owners;
 use super::pages::mapped_buffer;
 use super::segment::Segment;
@@ -23,14 +23,14 @@ pub(super) const CONNECTIONS_MAX: usize = 1_024;
 /// Buffer sizes by the number of existing connections, as (limit, bytes).
 const BUFFERS: [(usize, usize); 3] = [(32, 1 << 20), (256, 1 << 18), (CONNECTIONS_MAX, 1 << 16)];
 /// Maximum number of inbound connections waiting for a task.
-const ARRIVALS_MAX: usize = 256;
+const ACCEPT_BACKLOG: usize = 256;
 /// The ephemeral port range. Access rules treat these as client ports.
-const CLIENT_PORTS: std::ops::RangeInclusive<u16> = 32_768..=65_535;
+const EPHEMERAL_PORTS: std::ops::RangeInclusive<u16> = 32_768..=65_535;
 /// An idle peer gets keepalives, and times out after the same time as on Linux by default.
 const KEEPALIVE_INTERVAL: Span = Span::from_secs(30 * 60);
-const SILENCE_MAX: Span = Span::from_secs(2 * 60 * 60 + 11 * 60);
+const IDLE_TIMEOUT: Span = Span::from_secs(2 * 60 * 60 + 11 * 60);
 /// Idle timeout after the application has closed the connection.
-const CLOSING_MAX: Span = Span::from_secs(60);
+const CLOSING_TIMEOUT: Span = Span::from_secs(60);
 /// How long a retransmitted FIN is acknowledged, and for how many connections.
 const TIME_WAIT: Span = Span::from_secs(10);
 const TIME_WAIT_MAX: usize = 1_024;
@@ -49,7 +49,7 @@ pub(super) struct SocketRef {
 }
 
 /// An inbound connection from a peer to a published port.
-pub(super) struct Arrival {
+pub(super) struct InboundConnection {
     pub port: u16,
     pub from: IpAddr,
     pub socket: SocketRef,
@@ -63,7 +63,7 @@ pub(super) struct SocketTable {
     egress: Egress,
     owners: Owners,
     published: BTreeSet<u16>,
-    arrivals: mpsc::Sender<Arrival>,
+    accept_queue: mpsc::Sender<InboundConnection>,
     /// Half-closed sockets whose application is still reading.
     reading: Vec<SocketHandle>,
     /// Unread bytes of closed connections, which smoltcp would discard.
@@ -72,7 +72,7 @@ pub(super) struct SocketTable {
     /// peer.
     closing: Vec<(SocketHandle, Option<Time>)>,
     /// Connections in TIME-WAIT, oldest first: their expiry and their last ACK. They have no socket and no buffers.
-    time_wait: VecDeque<(Time, Ends, TcpRepr<'static>)>,
+    time_wait: VecDeque<(Time, FlowKey, TcpRepr<'static>)>,
     /// When the sweep for dead connections started, and when it sends the next keepalives.
     sweep: Option<(Time, Time)>,
     /// When the table is polled next.
@@ -82,13 +82,13 @@ pub(super) struct SocketTable {
 impl SocketTable {
     /// Creates a table that listens on the `published` ports. The receiver yields inbound
     /// connections.
-    pub fn new(published: BTreeSet<u16>) -> (Self, mpsc::Receiver<Arrival>) {
+    pub fn new(published: BTreeSet<u16>) -> (Self, mpsc::Receiver<InboundConnection>) {
         let mut config = Config::new(HardwareAddress::Ip);
         config.random_seed = getrandom::u64().unwrap_or_default();
         let mut egress = Egress::default();
         let mut link = Link { received: None, egress: &mut egress };
         let interface = Interface::new(config, &mut link, Time::ZERO);
-        let (arrivals, receiver) = mpsc::channel(ARRIVALS_MAX);
+        let (accept_queue, receiver) = mpsc::channel(ACCEPT_BACKLOG);
         let table = Self {
             interface,
             sockets: SocketSet::new(Vec::new()),
@@ -96,7 +96,7 @@ impl SocketTable {
             egress,
             owners: Owners::default(),
             published,
-            arrivals,
+            accept_queue,
             reading: Vec::new(),
             unread: BTreeMap::new(),
             closing: Vec::new(),
@@ -137,14 +137,16 @@ impl SocketTable {
             io::Error::new(io::ErrorKind::NetworkUnreachable, detail)
         })?;
         let mut socket = self.new_socket().ok_or_else(|| {
-            let detail = format!("the limit of {CONNECTIONS_MAX} open connections has been reached; close some");
+            let detail = format!(
+                "the limit of {CONNECTIONS_MAX} open connections has been reached; close some"
+            );
             io::Error::new(io::ErrorKind::QuotaExceeded, detail)
         })?;
         // A flow label or scope would make the address differ from the one in packets.
         let to = SocketAddr::new(to.ip(), to.port());
         // Use random ports. Reusing the ports from before a restart would collide with connections
         // that peers still have open.
-        let random = || getrandom::u32().unwrap_or_default() as u16 | CLIENT_PORTS.start();
+        let random = || getrandom::u32().unwrap_or_default() as u16 | EPHEMERAL_PORTS.start();
         let from = std::iter::repeat_with(random).map(|port| SocketAddr::new(own, port));
         let from = from.take(CONNECTIONS_MAX).find(|from| !self.has_connection((*from, to)));
         let from = from.ok_or(io::ErrorKind::AddrInUse)?;
@@ -162,11 +164,11 @@ impl SocketTable {
         // Applications coalesce small writes themselves if they need to.
         socket.set_nagle_enabled(false);
         socket.set_keep_alive(Some(KEEPALIVE_INTERVAL));
-        socket.set_timeout(Some(SILENCE_MAX));
+        socket.set_timeout(Some(IDLE_TIMEOUT));
         Some(socket)
     }
 
-    fn add(&mut self, socket: Socket<'static>, ends: Ends, now: Time) -> SocketRef {
+    fn add(&mut self, socket: Socket<'static>, ends: FlowKey, now: Time) -> SocketRef {
         let headers = if ends.0.is_ipv4() { 40 } else { 60 };
         let sender = Sender::new(socket.send_capacity(), usize::from(MTU_MIN) - headers);
         let (handle, aborted) = (self.sockets.add(socket), Arc::<Notify>::default());
@@ -177,7 +179,7 @@ impl SocketTable {
         SocketRef { handle, aborted }
     }
 
-    fn has_connection(&self, ends: Ends) -> bool {
+    fn has_connection(&self, ends: FlowKey) -> bool {
         let socket =
             self.egress.flows.get(&ends).map(|flow| self.sockets.get::<Socket>(flow.handle));
         socket.is_some_and(|socket| socket.remote_endpoint().is_some())
@@ -185,10 +187,10 @@ impl SocketTable {
 
     /// Processes a packet from a peer.
     pub fn receive(&mut self, packet: &[u8], now: Time) {
-        let (mut arrival, mut handle) = (None, None);
+        let (mut inbound, mut handle) = (None, None);
         if let Some(Segment { from, to, tcp }) = Segment::parse(packet) {
             if tcp.control == TcpControl::Syn && tcp.ack_number.is_none() {
-                arrival = self.listen((to, from), now);
+                inbound = self.listen((to, from), now);
             }
             if let Some(flow) = self.egress.flows.get_mut(&(to, from)) {
                 handle = Some(flow.handle);
@@ -206,10 +208,10 @@ impl SocketTable {
         {
             socket.abort();
         }
-        if let Some(arrival) = arrival {
-            let handle = arrival.socket.handle;
+        if let Some(inbound) = inbound {
+            let handle = inbound.socket.handle;
             let is_open = self.socket(handle).state() == State::SynReceived;
-            if !is_open || self.arrivals.try_send(arrival).is_err() {
+            if !is_open || self.accept_queue.try_send(inbound).is_err() {
                 self.socket(handle).abort();
                 self.closing.push((handle, None));
             }
@@ -217,15 +219,15 @@ impl SocketTable {
     }
 
     /// Returns false unless the connection is in TIME-WAIT.
-    fn repeat_last_ack(&mut self, ends: Ends) -> bool {
-        let found = self.time_wait.iter().rfind(|(_, known, _)| *known == ends);
+    fn repeat_last_ack(&mut self, ends: FlowKey) -> bool {
+        let found = self.time_wait.iter().rfind(|(_, key, _)| *key == ends);
         let Some(&(_, (from, to), tcp)) = found else { return false };
         self.egress.send_segment(&Segment { from, to, tcp });
         true
     }
 
     /// Adds a socket for a SYN to a published port.
-    fn listen(&mut self, (own, peer): Ends, now: Time) -> Option<Arrival> {
+    fn listen(&mut self, (own, peer): FlowKey, now: Time) -> Option<InboundConnection> {
         if !self.published.contains(&own.port()) || self.has_connection((own, peer)) {
             return None;
         }
@@ -233,7 +235,7 @@ impl SocketTable {
         // The local service decides whether there is a connection.
         socket.pause_synack(true);
         socket.listen(own).ok()?;
-        Some(Arrival {
+        Some(InboundConnection {
             port: own.port(),
             from: peer.ip(),
             socket: self.add(socket, (own, peer), now),
@@ -264,7 +266,7 @@ impl SocketTable {
     }
 
     /// Releases a connection that the application has dropped.
-    pub fn leave(&mut self, handle: SocketHandle) {
+    pub fn release(&mut self, handle: SocketHandle) {
         self.reading.retain(|reading| *reading != handle);
         let is_read = self.unread.remove(&handle).is_none_or(|unread| unread.is_empty());
         let socket = self.socket(handle);
@@ -275,7 +277,7 @@ impl SocketTable {
             socket.close();
         }
         socket.set_keep_alive(None);
-        socket.set_timeout(Some(CLOSING_MAX));
+        socket.set_timeout(Some(CLOSING_TIMEOUT));
         self.closing.push((handle, None));
     }
 
@@ -303,13 +305,13 @@ impl SocketTable {
     /// Removes the sockets that have sent their last segment.
     fn remove_closed(&mut self, now: Time) {
         let Self { sockets, count, egress, closing, time_wait, .. } = self;
-        closing.retain_mut(|(handle, waits_since)| {
+        closing.retain_mut(|(handle, waiting_since)| {
             let socket = sockets.get_mut::<Socket>(*handle);
             if socket.can_recv() && socket.state() != State::Closed {
                 socket.abort();
                 return true;
             }
-            let is_over = match socket.state() {
+            let is_finished = match socket.state() {
                 // The remote endpoint is cleared once the reset has been sent.
                 State::Closed if socket.remote_endpoint().is_none() => true,
                 State::TimeWait => {
@@ -320,16 +322,16 @@ impl SocketTable {
                     last.is_some()
                 }
                 State::Closed | State::FinWait2 => {
-                    now - *waits_since.get_or_insert(now) >= CLOSING_MAX
+                    now - *waiting_since.get_or_insert(now) >= CLOSING_TIMEOUT
                 }
                 _ => false,
             };
-            if is_over {
+            if is_finished {
                 sockets.remove(*handle);
                 egress.flows.retain(|_, flow| flow.handle != *handle);
                 *count -= 1;
             }
-            !is_over
+            !is_finished
         });
         let expired = time_wait.partition_point(|(expiry, ..)| *expiry <= now);
         time_wait.drain(..expired.max(time_wait.len().saturating_sub(TIME_WAIT_MAX)));
@@ -338,19 +340,19 @@ impl SocketTable {
     /// While the table is full, aborts the connections whose peers do not reply to keepalives.
     fn sweep_if_full(&mut self, now: Time) {
         let first = self.is_full().then_some((now, now));
-        let Some((began, _)) = self.sweep.or(first).filter(|(_, next)| *next <= now) else {
+        let Some((started, _)) = self.sweep.or(first).filter(|(_, next)| *next <= now) else {
             return;
         };
-        if now - began < SWEEP_TIMEOUT {
-            let silent = self.egress.flows.values_mut().filter(|flow| flow.last_seen <= began);
+        if now - started < SWEEP_TIMEOUT {
+            let silent = self.egress.flows.values_mut().filter(|flow| flow.last_seen <= started);
             silent.for_each(|flow| flow.sender.send_keepalive());
-            self.sweep = Some((began, now + SWEEP_INTERVAL));
+            self.sweep = Some((started, now + SWEEP_INTERVAL));
             return;
         }
         self.sweep = None;
         // A gracefully closed connection is kept until its application has read all data.
         self.abort_if(|_, flow, socket| {
-            flow.last_seen <= began && (socket.is_active() || flow.is_reset)
+            flow.last_seen <= started && (socket.is_active() || flow.is_reset)
         });
     }
 
@@ -363,11 +365,13 @@ impl SocketTable {
     }
 
     /// Aborts the connections whose local address is not among the remaining ones.
-    pub fn lose_addresses(&mut self, left: &[IpNet]) {
-        self.abort_if(|(own, _), _, _| !left.iter().any(|left| left.addr() == own.ip()));
+    pub fn abort_removed_addresses(&mut self, remaining: &[IpNet]) {
+        self.abort_if(|(own, _), _, _| {
+            !remaining.iter().any(|remaining| remaining.addr() == own.ip())
+        });
     }
 
-    fn abort_if(&mut self, is_dead: impl Fn(&Ends, &Flow, &Socket<'static>) -> bool) {
+    fn abort_if(&mut self, is_dead: impl Fn(&FlowKey, &Flow, &Socket<'static>) -> bool) {
         for (ends, flow) in &self.egress.flows {
             let socket = self.sockets.get_mut::<Socket>(flow.handle);
             if is_dead(ends, flow, socket) {

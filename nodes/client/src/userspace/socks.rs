@@ -8,61 +8,63 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 pub(super) const VERSION: u8 = 5;
 const CONNECT: u8 = 1;
 /// Authentication methods.
-const NO_PROOF: u8 = 0;
-const NO_WAY: u8 = 0xff;
+const NO_AUTH: u8 = 0;
+const NO_ACCEPTABLE_METHODS: u8 = 0xff;
 /// Address types.
 const IPV4: u8 = 1;
-const NAME: u8 = 3;
+const DOMAIN_NAME: u8 = 3;
 const IPV6: u8 = 4;
 
 /// Reply codes.
-const DONE: u8 = 0;
-const FAILED: u8 = 1;
+const SUCCEEDED: u8 = 0;
+const GENERAL_FAILURE: u8 = 1;
 const NETWORK_UNREACHABLE: u8 = 3;
 const HOST_UNREACHABLE: u8 = 4;
-const REFUSED: u8 = 5;
-const COMMAND_UNKNOWN: u8 = 7;
-const ADDRESS_UNKNOWN: u8 = 8;
+const CONNECTION_REFUSED: u8 = 5;
+const COMMAND_NOT_SUPPORTED: u8 = 7;
+const ADDRESS_TYPE_NOT_SUPPORTED: u8 = 8;
 
 /// Negotiates the method and reads the request's host and port. Unsupported requests get an error
 /// reply.
-pub(super) async fn request_read(
+pub(super) async fn read_request(
     client: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> io::Result<(String, u16)> {
     let [version, count] = read(client).await?;
-    let mut ways = vec![0; usize::from(count)];
-    client.read_exact(&mut ways).await?;
-    if version != VERSION || !ways.contains(&NO_PROOF) {
-        client.write_all(&[VERSION, NO_WAY]).await?;
+    let mut methods = vec![0; usize::from(count)];
+    client.read_exact(&mut methods).await?;
+    if version != VERSION || !methods.contains(&NO_AUTH) {
+        client.write_all(&[VERSION, NO_ACCEPTABLE_METHODS]).await?;
         let detail = "the client requires authentication, which this proxy does not support";
         return Err(io::Error::new(ErrorKind::PermissionDenied, detail));
     }
-    client.write_all(&[VERSION, NO_PROOF]).await?;
+    client.write_all(&[VERSION, NO_AUTH]).await?;
     let [_, command, _, kind] = read(client).await?;
     let host = match kind {
         IPV4 => IpAddr::from(Ipv4Addr::from(read::<4>(client).await?)).to_string(),
         IPV6 => IpAddr::from(Ipv6Addr::from(read::<16>(client).await?)).to_string(),
-        NAME => {
+        DOMAIN_NAME => {
             let [length] = read(client).await?;
             let mut name = vec![0; usize::from(length)];
             client.read_exact(&mut name).await?;
             String::from_utf8(name).map_err(|_| ErrorKind::InvalidData)?
         }
-        _ => return refuse(client, ADDRESS_UNKNOWN, "unknown SOCKS5 address type").await,
+        _ => {
+            return reject(client, ADDRESS_TYPE_NOT_SUPPORTED, "unknown SOCKS5 address type").await;
+        }
     };
     let port = u16::from_be_bytes(read(client).await?);
     match command {
         CONNECT => Ok((host, port)),
-        _ => refuse(client, COMMAND_UNKNOWN, "this proxy supports only TCP CONNECT").await,
+        _ => reject(client, COMMAND_NOT_SUPPORTED, "this proxy supports only TCP CONNECT").await,
     }
 }
 
-async fn refuse<T>(
+async fn reject<T>(
     client: &mut (impl AsyncWrite + Unpin),
     code: u8,
     detail: &str,
 ) -> io::Result<T> {
-    answer(client, code).await?;
+    write_reply(client, code).await?;
     Err(io::Error::new(ErrorKind::Unsupported, detail))
 }
 
@@ -73,22 +75,22 @@ async fn read<const N: usize>(client: &mut (impl AsyncRead + Unpin)) -> io::Resu
 }
 
 /// Sends the reply to CONNECT: success, or the code for `error`.
-pub(super) async fn outcome_write(
+pub(super) async fn write_connect_reply(
     client: &mut (impl AsyncWrite + Unpin),
     error: Option<ErrorKind>,
 ) -> io::Result<()> {
     let code = match error {
-        None => DONE,
-        Some(ErrorKind::ConnectionRefused) => REFUSED,
+        None => SUCCEEDED,
+        Some(ErrorKind::ConnectionRefused) => CONNECTION_REFUSED,
         Some(ErrorKind::NetworkUnreachable) => NETWORK_UNREACHABLE,
         Some(ErrorKind::HostUnreachable | ErrorKind::TimedOut) => HOST_UNREACHABLE,
-        Some(_) => FAILED,
+        Some(_) => GENERAL_FAILURE,
     };
-    answer(client, code).await
+    write_reply(client, code).await
 }
 
 /// The bound address is left as zero, because no client needs it.
-async fn answer(client: &mut (impl AsyncWrite + Unpin), code: u8) -> io::Result<()> {
+async fn write_reply(client: &mut (impl AsyncWrite + Unpin), code: u8) -> io::Result<()> {
     client.write_all(&[VERSION, code, 0, IPV4, 0, 0, 0, 0, 0, 0]).await
 }
 
@@ -97,20 +99,20 @@ mod tests {
     use super::*;
 
     /// Sends `sent` in one packet, then checks the reply and the parsed target.
-    async fn check(sent: &[u8], answer: &[u8], expected: Option<(&str, u16)>) {
+    async fn check(sent: &[u8], reply: &[u8], expected: Option<(&str, u16)>) {
         let (mut client, mut proxy) = tokio::io::duplex(1_024);
         client.write_all(sent).await.unwrap();
         client.shutdown().await.unwrap();
-        let found = request_read(&mut proxy).await.ok();
+        let found = read_request(&mut proxy).await.ok();
         drop(proxy);
-        let mut heard = Vec::new();
-        client.read_to_end(&mut heard).await.unwrap();
+        let mut received = Vec::new();
+        client.read_to_end(&mut received).await.unwrap();
         let found = found.as_ref().map(|(host, port)| (host.as_str(), *port));
-        assert_eq!((heard.as_slice(), found), (answer, expected), "{sent:?}");
+        assert_eq!((received.as_slice(), found), (reply, expected), "{sent:?}");
     }
 
     #[tokio::test]
-    async fn all_kinds_of_addresses_are_read() {
+    async fn all_address_types_are_parsed() {
         let with = |request: &[u8]| [&[5, 1, 0], request].concat();
         let ipv4 = with(&[5, 1, 0, 1, 10, 0, 0, 3, 0, 80]);
         check(&ipv4, &[5, 0], Some(("10.0.0.3", 80))).await;
@@ -123,7 +125,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_it_lacks_is_refused_by_its_code() {
+    async fn unsupported_requests_get_the_matching_reply_code() {
         check(&[5, 1, 2], &[5, 0xff], None).await;
         let refused = |code: u8| [5, 0, 5, code, 0, 1, 0, 0, 0, 0, 0, 0];
         // UDP ASSOCIATE.

@@ -3,7 +3,7 @@
 //! It has no thread. Every caller that supplies packets or bytes polls the table, and
 //! [`Stack::run`] polls it for timers.
 
-use super::socket_table::{Arrival, CONNECTIONS_MAX, SocketTable};
+use super::socket_table::{CONNECTIONS_MAX, InboundConnection, SocketTable};
 use cvlan_core::fault::CONNECTIONS_EXHAUSTED;
 use cvlan_link::local::Warning;
 use cvlan_link::network_map::{MapDiff, NetworkMap};
@@ -22,14 +22,14 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::timeout;
 
 /// Minimum timer interval.
-const REST_MIN: Span = Span::from_millis(2);
+const TIMER_MIN: Span = Span::from_millis(2);
 /// Maximum wait for the machine to join its CVLAN, since an application may start before the
 /// tunnel.
-const JOINED_MAX: Duration = Duration::from_secs(10);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The TCP/IP stack of this machine in the CVLAN.
 pub struct Stack {
-    began: Instant,
+    started: Instant,
     connections: Mutex<SocketTable>,
     /// Error replies to packets that the tunnel rejected. They are queued because they arrive while
     /// the connections lock is held.
@@ -50,24 +50,24 @@ struct Routes {
 impl Stack {
     /// Creates a stack that listens on the `published` ports. The receiver yields inbound
     /// connections.
-    pub(super) fn new(published: BTreeSet<u16>) -> (Arc<Self>, mpsc::Receiver<Arrival>) {
-        let (table, arrivals) = SocketTable::new(published);
+    pub(super) fn new(published: BTreeSet<u16>) -> (Arc<Self>, mpsc::Receiver<InboundConnection>) {
+        let (table, accept_queue) = SocketTable::new(published);
         let stack = Self {
-            began: Instant::now(),
+            started: Instant::now(),
             connections: Mutex::new(table),
             refused: Mutex::default(),
             routes: watch::Sender::default(),
             due_earlier: Notify::new(),
             is_proxy_full: AtomicBool::new(false),
         };
-        (Arc::new(stack), arrivals)
+        (Arc::new(stack), accept_queue)
     }
 
     /// Returns the route for `address`, waiting first if the machine has not joined its CVLAN yet.
     pub(super) async fn target(&self, address: IpAddr) -> io::Result<RouteTarget> {
         let mut routes = self.routes.subscribe();
         let joined = routes.wait_for(|routes| !routes.plan.addresses.is_empty());
-        match timeout(JOINED_MAX, joined).await {
+        match timeout(JOIN_TIMEOUT, joined).await {
             Ok(Ok(routes)) => Ok(routes.plan.target(address, &routes.networks)),
             _ => Err(io::Error::new(
                 io::ErrorKind::NetworkUnreachable,
@@ -86,7 +86,7 @@ impl Stack {
     pub(crate) fn update_peers(&self, map: &NetworkMap, diff: &MapDiff, networks: Vec<IpNet>) {
         let mut connections = self.lock();
         connections.update_peers(map, diff, networks);
-        self.work(&mut connections);
+        self.flush(&mut connections);
     }
 
     pub(super) fn set_proxy_full(&self, is_full: bool) {
@@ -94,7 +94,7 @@ impl Stack {
     }
 
     /// Returns a warning if the connection limit has been reached.
-    pub(crate) fn exhaustion(&self) -> Option<Warning> {
+    pub(crate) fn exhaustion_warning(&self) -> Option<Warning> {
         let connections = self.lock();
         let cause = if connections.is_full() {
             format!("most are with {}", connections.busiest_peer()?.0)
@@ -115,12 +115,12 @@ impl Stack {
     }
 
     pub(super) fn now(&self) -> Time {
-        Time::from_micros(self.began.elapsed().as_micros() as i64)
+        Time::from_micros(self.started.elapsed().as_micros() as i64)
     }
 
     /// Sends pending segments, and wakes the timer task if the next deadline is now earlier.
-    pub(super) fn work(&self, connections: &mut SocketTable) {
-        let next = self.work_until(connections);
+    pub(super) fn flush(&self, connections: &mut SocketTable) {
+        let next = self.poll_until_idle(connections);
         if next < connections.due {
             connections.due = next;
             self.due_earlier.notify_one();
@@ -128,16 +128,16 @@ impl Stack {
     }
 
     /// Polls until idle. Returns the next deadline.
-    fn work_until(&self, connections: &mut SocketTable) -> Time {
+    fn poll_until_idle(&self, connections: &mut SocketTable) -> Time {
         let now = self.now();
         loop {
             let due = connections.poll(now);
             let refused =
                 std::mem::take(&mut *self.refused.lock().unwrap_or_else(PoisonError::into_inner));
             if refused.is_empty() {
-                return due.max(now + REST_MIN);
+                return due.max(now + TIMER_MIN);
             }
-            refused.iter().for_each(|answer| connections.receive(answer, now));
+            refused.iter().for_each(|response| connections.receive(response, now));
         }
     }
 
@@ -146,11 +146,11 @@ impl Stack {
         loop {
             let due = {
                 let mut connections = self.lock();
-                connections.due = self.work_until(&mut connections);
+                connections.due = self.poll_until_idle(&mut connections);
                 connections.due
             };
-            let rest = Duration::from(due - self.now().min(due));
-            let _ = timeout(rest, self.due_earlier.notified()).await;
+            let delay = Duration::from(due - self.now().min(due));
+            let _ = timeout(delay, self.due_earlier.notified()).await;
         }
     }
 }
@@ -159,22 +159,22 @@ impl UserStack for Stack {
     fn receive(&self, packets: &[&[u8]]) {
         let (mut connections, now) = (self.lock(), self.now());
         packets.iter().for_each(|packet| connections.receive(packet, now));
-        self.work(&mut connections);
+        self.flush(&mut connections);
     }
 
-    fn refused(&self, answer: Vec<u8>) {
-        self.refused.lock().unwrap_or_else(PoisonError::into_inner).push(answer);
+    fn receive_error_reply(&self, response: Vec<u8>) {
+        self.refused.lock().unwrap_or_else(PoisonError::into_inner).push(response);
     }
 
     fn connect(&self, port: PacketPort) {
         self.lock().set_sink(Box::new(port));
     }
 
-    fn routing_set(&self, plan: RoutingPlan, networks: &[IpNet]) {
+    fn set_routing(&self, plan: RoutingPlan, networks: &[IpNet]) {
         let mut connections = self.lock();
-        connections.lose_addresses(&plan.addresses);
+        connections.abort_removed_addresses(&plan.addresses);
         // Send the resets while the machine still has the old addresses.
-        self.work(&mut connections);
+        self.flush(&mut connections);
         connections.set_addresses(&plan.addresses);
         drop(connections);
         self.routes.send_replace(Routes { plan, networks: networks.to_vec() });

@@ -29,10 +29,10 @@ impl TcpStream {
         let stream = {
             let mut connections = stack.lock();
             let socket = connections.open(to, stack.now())?;
-            stack.work(&mut connections);
+            stack.flush(&mut connections);
             Self::new(stack, socket)
         };
-        stream.opened().await?;
+        stream.wait_established().await?;
         Ok(stream)
     }
 
@@ -47,12 +47,12 @@ impl TcpStream {
         {
             let mut connections = self.stack.lock();
             connections.socket(self.handle).pause_synack(false);
-            self.stack.work(&mut connections);
+            self.stack.flush(&mut connections);
         }
-        self.opened().await
+        self.wait_established().await
     }
 
-    async fn opened(&self) -> io::Result<()> {
+    async fn wait_established(&self) -> io::Result<()> {
         poll_fn(|context| {
             let mut connections = self.stack.lock();
             let socket = connections.socket(self.handle);
@@ -74,15 +74,15 @@ impl TcpStream {
     pub fn reset(&self) {
         let mut connections = self.stack.lock();
         connections.socket(self.handle).abort();
-        self.stack.work(&mut connections);
+        self.stack.flush(&mut connections);
     }
 }
 
 impl Drop for TcpStream {
     fn drop(&mut self) {
         let mut connections = self.stack.lock();
-        connections.leave(self.handle);
-        self.stack.work(&mut connections);
+        connections.release(self.handle);
+        self.stack.flush(&mut connections);
     }
 }
 
@@ -110,7 +110,7 @@ impl AsyncRead for TcpStream {
                 self.unannounced += read;
                 if self.unannounced >= socket.recv_capacity() / 4 || !socket.can_recv() {
                     self.unannounced = 0;
-                    stack.work(&mut connections);
+                    stack.flush(&mut connections);
                 }
                 Poll::Ready(Ok(()))
             }
@@ -134,7 +134,7 @@ impl AsyncWrite for TcpStream {
                 Poll::Pending
             }
             Ok(sent) => {
-                self.stack.work(&mut connections);
+                self.stack.flush(&mut connections);
                 Poll::Ready(Ok(sent))
             }
             Err(_) => Poll::Ready(Err(io::ErrorKind::ConnectionReset.into())),
@@ -149,7 +149,7 @@ impl AsyncWrite for TcpStream {
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut connections = self.stack.lock();
         connections.shut_down(self.handle);
-        self.stack.work(&mut connections);
+        self.stack.flush(&mut connections);
         Poll::Ready(Ok(()))
     }
 }

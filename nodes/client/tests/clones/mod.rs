@@ -6,18 +6,18 @@ use cvlan_testkit::until_blocking;
 use std::process::Stdio;
 
 #[test]
-fn a_clone_takes_its_tunnel_down_and_the_original_is_reached() {
+fn clone_takes_its_tunnel_down_and_original_stays_reachable() {
     let Some(net) = net() else { return };
     let [web, db, twin] = ["web", "db", "twin"].map(|name| Netns::new(name).unwrap());
     for (netns, host) in [(&web, 50), (&db, 60), (&twin, 70)] {
         wire(&net, netns, &format!("192.0.2.{host}/24"));
     }
-    let folder = tempfile::tempdir().unwrap();
-    let (controller, token) = Controller::new(&net, folder.path(), 8444);
+    let dir = tempfile::tempdir().unwrap();
+    let (controller, token) = Controller::new(&net, dir.path(), 8444);
     let (_web, original) = (Machine::start(&web, "web", &token), Machine::start(&db, "db", &token));
     controller.wait_for_nodes(2);
     let address = controller.address("db");
-    web.reaches(&address);
+    web.wait_until_reachable(&address);
 
     // The daemons pause for the copy, as for the snapshot of a VM.
     let signal = |name: &str| {
@@ -25,8 +25,8 @@ fn a_clone_takes_its_tunnel_down_and_the_original_is_reached() {
         all.for_each(|process| assert!(tool("kill", &[name, &process])));
     };
     let mut clone =
-        Machine { netns: &twin, folder: tempfile::tempdir().unwrap(), daemons: Vec::new() };
-    let [from, to] = [&original, &clone].map(|it| it.folder.path().to_str().unwrap().to_owned());
+        Machine { netns: &twin, dir: tempfile::tempdir().unwrap(), daemons: Vec::new() };
+    let [from, to] = [&original, &clone].map(|it| it.dir.path().to_str().unwrap().to_owned());
     signal("-STOP");
     let is_copied = tool("cp", &["-a", &format!("{from}/ctrl"), &format!("{from}/cvland"), &to]);
     signal("-CONT");
@@ -36,12 +36,12 @@ fn a_clone_takes_its_tunnel_down_and_the_original_is_reached() {
     clone.daemons.push(Running(cvland.stdin(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()));
     let has_tunnel = |netns: &Netns| tool("ip", &["-n", &netns.0, "link", "show", "cvlan0"]);
     wait_for("the clone runs the saved configuration", || has_tunnel(&twin));
-    clone.ctrl_start("twin", &token, &[]);
+    clone.start_ctrl("twin", &token, &[]);
 
     until_blocking("the list shows the fault", || {
         let list = controller.ctl("-t acme node list");
         if list.contains("online, duplicate identity") { Ok(()) } else { Err(list) }
     });
     wait_for("only one of them has a tunnel", || has_tunnel(&db) != has_tunnel(&twin));
-    web.reaches(&address);
+    web.wait_until_reachable(&address);
 }

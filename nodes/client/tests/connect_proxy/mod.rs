@@ -13,22 +13,22 @@ use std::thread;
 
 /// Serves until the test ends. `credentials` is the expected value after `Basic `.
 pub fn serve(netns: &Netns, port: u16, credentials: &'static str) {
-    let place = Path::new("/run/netns").join(&netns.0);
+    let netns_path = Path::new("/run/netns").join(&netns.0);
     let (ready, started) = channel();
     thread::spawn(move || {
-        let netns = File::open(place).unwrap();
+        let netns = File::open(netns_path).unwrap();
         // Threads that this one starts inherit the namespace.
         move_into_link_name_space(netns.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
         let listener = TcpListener::bind(("0.0.0.0", port)).unwrap();
         ready.send(()).unwrap();
         for client in listener.incoming() {
-            thread::spawn(move || carry(client.unwrap(), credentials));
+            thread::spawn(move || proxy_connection(client.unwrap(), credentials));
         }
     });
     started.recv().unwrap();
 }
 
-fn carry(mut client: TcpStream, credentials: &str) -> Option<()> {
+fn proxy_connection(mut client: TcpStream, credentials: &str) -> Option<()> {
     let (mut head, mut byte) = (Vec::new(), [0]);
     while !head.ends_with(b"\r\n\r\n") && head.len() < 4_096 {
         client.read_exact(&mut byte).ok()?;

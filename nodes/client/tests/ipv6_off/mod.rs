@@ -16,13 +16,13 @@ fn a_name_has_an_ipv6_address_only_while_its_machine_has_ipv6() {
         assert!(db.command("sysctl").arg("-qw").args(settings).status().unwrap().success());
     };
     switch_off(1);
-    let folder = tempfile::tempdir().unwrap();
-    let (controller, _) = Controller::new(&net, folder.path(), 8444);
+    let dir = tempfile::tempdir().unwrap();
+    let (controller, _) = Controller::new(&net, dir.path(), 8444);
     controller.ctl("-t acme cvlan create lab --ipv4 10.30.0.0/24 --ipv6 fd30::/64");
     let token =
         controller.ctl("-t acme token create --cvlan lab --expires 24h --max-uses 2 -o name");
     let machines = [(&web, "web"), (&db, "db")].map(|(netns, name)| {
-        let hosts = folder.path().join(name);
+        let hosts = dir.path().join(name);
         std::fs::write(&hosts, "").unwrap();
         let variables = [("CVLAN_HOSTS_FILE", hosts.to_str().unwrap())];
         (Machine::start_with(netns, name, &token, &variables), hosts.clone())

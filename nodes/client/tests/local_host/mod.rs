@@ -5,39 +5,39 @@ use super::*;
 #[test]
 fn the_token_file_stays_until_its_token_is_used() {
     run(async {
-        let folder = tempfile::tempdir().unwrap();
-        let (controller, mut streams) = Controller::new(&[Answer::Refuse]);
-        let (port, door) = controller.open(0).await;
-        let mut requests = plane(folder.path().join("cvland.sock"));
+        let dir = tempfile::tempdir().unwrap();
+        let (controller, mut streams) = Controller::new(&[RegisterReply::Refuse]);
+        let (port, listener) = controller.open(0).await;
+        let mut requests = fake_data_daemon(dir.path().join("cvland.sock"));
         let urls = vec![format!("https://127.0.0.1:{port}")];
         let (first, second) = (controller.token_of(2, urls.clone()), controller.token_of(7, urls));
-        let file = folder.path().join("token");
+        let file = dir.path().join("token");
         let start = |token: &str| {
             std::fs::write(&file, token).unwrap();
-            let mut command = Agent::command(folder.path(), None, &[]);
+            let mut command = Agent::command(dir.path(), None, &[]);
             command.arg("--remove-token-file").arg("--token-file").arg(&file);
             Agent(command.spawn().unwrap())
         };
-        assert_eq!(start(&first).ends().await, Some(3));
+        assert_eq!(start(&first).exit_code().await, Some(3));
         assert!(file.exists(), "the registration was refused");
         // The registration; then a file that an earlier version has left.
         for _ in 0..2 {
             let agent = start(&first);
-            let mut stream = opened(&mut streams).await;
+            let mut stream = next_stream(&mut streams).await;
             stream.hello().await;
             assert!(!file.exists());
             drop((agent, stream));
         }
         // A deleted node needs its new token for one more registration.
         let _agent = start(&second);
-        let mut stream = opened(&mut streams).await;
+        let mut stream = next_stream(&mut streams).await;
         assert!(file.exists());
         stream.hello().await;
         stream.send(Frame::Bye(v1::Bye { code: "node_deleted".into(), detail: "".into() })).await;
-        while asked(&mut requests).await != Request::Down(()) {}
-        opened(&mut streams).await.hello().await;
+        while next_request(&mut requests).await != Request::Down(()) {}
+        next_stream(&mut streams).await.hello().await;
         assert!(!file.exists());
-        door.abort();
+        listener.abort();
     });
 }
 
@@ -48,30 +48,30 @@ fn another_user_reads_the_status_without_secrets_and_changes_nothing() {
         return cvlan_testkit::skip("only root can run cvlancli as another user");
     }
     run(async {
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::set_permissions(folder.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
         // The build directory may be inaccessible to other users.
-        let program = folder.path().join("cvlancli");
+        let program = dir.path().join("cvlancli");
         let install = ["-m", "755", env!("CARGO_BIN_EXE_cvlancli")];
         assert!(Command::new("install").args(install).arg(&program).status().unwrap().success());
         let as_nobody = async |args: &[&str]| {
             let mut command = tokio::process::Command::new(&program);
             command.uid(65_534).gid(65_534).args(args);
-            command.arg("--state-dir").arg(folder.path().join("state"));
-            command.arg("--ctrl-socket").arg(folder.path().join("ctrl.sock"));
+            command.arg("--state-dir").arg(dir.path().join("state"));
+            command.arg("--ctrl-socket").arg(dir.path().join("ctrl.sock"));
             let output = command.output().await.unwrap();
             let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
             (output.status.success(), text)
         };
         let (controller, mut streams) = Controller::new(&[]);
-        let (port, door) = controller.open(0).await;
-        let _requests = plane(folder.path().join("cvland.sock"));
+        let (port, listener) = controller.open(0).await;
+        let _requests = fake_data_daemon(dir.path().join("cvland.sock"));
         let token = controller.token(port);
         let proxy = [("CVLAN_PROXY", "http://ann:hush-4711@proxy.test:3128")];
-        let agent = Agent::start_with(folder.path(), Some(&token), &proxy);
-        let mut stream = opened(&mut streams).await;
+        let agent = Agent::start_with(dir.path(), Some(&token), &proxy);
+        let mut stream = next_stream(&mut streams).await;
         stream.hello().await;
-        named(folder.path(), &["n1.prod.internal"], &[]).await;
+        until_hosts_file_has(dir.path(), &["n1.prod.internal"], &[]).await;
 
         for args in [&["status", "-o", "json"][..], &["peers"], &["debug"]] {
             let (is_done, text) = as_nobody(args).await;
@@ -82,11 +82,11 @@ fn another_user_reads_the_status_without_secrets_and_changes_nothing() {
             let (is_done, text) = as_nobody(args).await;
             assert!(!is_done && text.contains("put sudo before"), "{args:?}: {text}");
         }
-        let shown = status(folder.path()).await;
+        let shown = status(dir.path()).await;
         assert!(shown.running && shown.name == "m1", "{shown:?}");
         drop(agent);
         let (is_done, text) = as_nobody(&["status"]).await;
         assert!(!is_done && text.contains("cvlan-ctrl does not answer"), "{text}");
-        door.abort();
+        listener.abort();
     });
 }

@@ -3,7 +3,7 @@
 // Three test programs share this module, and each uses a part of it.
 #![allow(dead_code)]
 
-use cvlan_testkit::{PATIENCE, until_blocking};
+use cvlan_testkit::{TEST_TIMEOUT, until_blocking};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -39,11 +39,11 @@ pub struct Netns(pub String);
 impl Netns {
     /// Returns `None` if namespaces cannot be created.
     pub fn new(name: &str) -> Option<Self> {
-        static MADE: AtomicU32 = AtomicU32::new(0);
+        static COUNTER: AtomicU32 = AtomicU32::new(0);
         // All processes share these names, and a killed test leaves its namespaces behind.
         let (process, second) = (std::process::id(), UNIX_EPOCH.elapsed().unwrap().as_secs());
         let name =
-            format!("cvt{process}-{second:x}-{}{name}", MADE.fetch_add(1, Ordering::Relaxed));
+            format!("cvt{process}-{second:x}-{}{name}", COUNTER.fetch_add(1, Ordering::Relaxed));
         tool("ip", &["netns", "add", &name]).then(|| {
             let netns = Self(name);
             ip(&format!("-n {netns} link set lo up", netns = netns.0));
@@ -56,10 +56,10 @@ impl Netns {
 
     /// Creates a file that programs in the namespace see in /etc instead of the host's.
     pub fn etc(&self, name: &str, text: &str) -> PathBuf {
-        let folder = Path::new("/etc/netns").join(&self.0);
-        std::fs::create_dir_all(&folder).unwrap();
-        std::fs::write(folder.join(name), text).unwrap();
-        folder.join(name)
+        let dir = Path::new("/etc/netns").join(&self.0);
+        std::fs::create_dir_all(&dir).unwrap();
+        std::fs::write(dir.join(name), text).unwrap();
+        dir.join(name)
     }
 
     pub fn command(&self, program: &str) -> Command {
@@ -79,7 +79,7 @@ impl Netns {
 
     /// Sends one ping and waits for its reply or for an ICMP error.
     pub fn first_ping_succeeds(&self, to: &str) -> bool {
-        self.ping_once(to, &PATIENCE.as_secs().to_string())
+        self.ping_once(to, &TEST_TIMEOUT.as_secs().to_string())
     }
 
     fn ping_once(&self, to: &str, seconds: &str) -> bool {
@@ -89,7 +89,7 @@ impl Netns {
 
     /// Pings until `to` replies.
     #[track_caller]
-    pub fn reaches(&self, to: &str) {
+    pub fn wait_until_reachable(&self, to: &str) {
         wait_for(&format!("{to} replies to {}", self.0), || self.pings(to));
     }
 

@@ -3,7 +3,7 @@
 
 use crate::namespaces::{Netns, Pings, ip};
 use crate::{Controller, Machine, filter, net, router, wire};
-use cvlan_testkit::{PATIENCE, until_blocking};
+use cvlan_testkit::{TEST_TIMEOUT, until_blocking};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::fs::File;
 use std::io::{Read, Write};
@@ -12,7 +12,7 @@ use std::os::fd::AsFd;
 use std::path::Path;
 
 /// Bytes that a connection carries in each direction.
-const LOAD: usize = 2_000_000;
+const TRANSFER_BYTES: usize = 2_000_000;
 
 fn reaches(machine: &Machine, peer: &str) {
     until_blocking(&format!("{peer} is reached"), || match machine.status(peer) {
@@ -23,7 +23,7 @@ fn reaches(machine: &Machine, peer: &str) {
 
 /// No packet waits for the direct path, and none is lost when it takes over.
 #[test]
-fn routers_of_different_kinds() {
+fn machines_connect_through_different_nat_types() {
     let Some(net) = net() else { return };
     let (_port_router, port) = router(&net, 1, "").unwrap();
     let (_symmetric_router, symmetric) = router(&net, 2, "fully-random").unwrap();
@@ -55,8 +55,8 @@ fn routers_of_different_kinds() {
          }\n",
     );
 
-    let folder = tempfile::tempdir().unwrap();
-    let (controller, token) = Controller::new(&net, folder.path(), 8444);
+    let dir = tempfile::tempdir().unwrap();
+    let (controller, token) = Controller::new(&net, dir.path(), 8444);
     let start = |netns, name| (netns, name, Machine::start(netns, name, &token));
     let port = start(&port, "port");
     let symmetric = start(&symmetric, "symmetric");
@@ -69,8 +69,8 @@ fn routers_of_different_kinds() {
         let pings = Pings::start(from.0, &controller.address(to.1));
         // For as long as both run path discovery.
         pings.assert_no_loss(150);
-        from.2.path_is(to.1, path);
-        to.2.path_is(from.1, path);
+        from.2.wait_for_path(to.1, path);
+        to.2.wait_for_path(from.1, path);
         pings.assert_no_loss(5);
     };
     std::thread::scope(|scope| {
@@ -87,7 +87,7 @@ fn routers_of_different_kinds() {
 /// ```
 /// No router reports that a packet exceeds its MTU.
 #[test]
-fn long_packets_pass_a_link_for_short_ones() {
+fn large_packets_pass_a_low_mtu_link() {
     let Some(net) = net() else { return };
     let (outer, inner) = router(&net, 1, "").unwrap();
     let (a, b) = (Netns::new("a").unwrap(), Netns::new("b").unwrap());
@@ -114,8 +114,8 @@ fn long_packets_pass_a_link_for_short_ones() {
         );
     }
 
-    let folder = tempfile::tempdir().unwrap();
-    let (controller, token) = Controller::new(&net, folder.path(), 8444);
+    let dir = tempfile::tempdir().unwrap();
+    let (controller, token) = Controller::new(&net, dir.path(), 8444);
     // A filter here would mistake a GSO batch for a single large datagram.
     let singly = [("CVLAN_OFFLOADS_OFF", "udp-send")];
     let machine = Machine::start_with(&a, "a", &token, &singly);
@@ -124,19 +124,24 @@ fn long_packets_pass_a_link_for_short_ones() {
     let address = controller.address("b");
     reaches(&machine, "b");
     let pings = Pings::start(&a, &address);
-    machine.path_is("b", "direct");
+    machine.wait_for_path("b", "direct");
     pings.assert_no_loss(5);
     drop(pings);
-    loads(&a, &b, &address);
+    transfer_bulk(&a, &b, &address);
     // A packet of the tunnel's MTU passes. For a larger one, the sender gets an error.
-    let patience = PATIENCE.as_secs().to_string();
+    let timeout_s = TEST_TIMEOUT.as_secs().to_string();
     for (size, passes) in [("1392", true), ("1393", false)] {
         // After a local error, ping still waits for a reply.
-        let wait = if passes { patience.as_str() } else { "0.1" };
+        let wait = if passes { timeout_s.as_str() } else { "0.1" };
         let ping = ["-n", "-c", "1", "-W", wait, "-M", "do", "-s", size, &address];
         let output = a.command("ping").args(ping).output().unwrap();
-        let told = String::from_utf8_lossy(&output.stderr).contains("message too long, mtu=1420");
-        assert_eq!((output.status.success(), told), (passes, !passes), "{size}: {output:?}");
+        let has_mtu_error =
+            String::from_utf8_lossy(&output.stderr).contains("message too long, mtu=1420");
+        assert_eq!(
+            (output.status.success(), has_mtu_error),
+            (passes, !passes),
+            "{size}: {output:?}"
+        );
     }
 
     // Some networks do not even fragment large datagrams.
@@ -146,8 +151,8 @@ fn long_packets_pass_a_link_for_short_ones() {
            chain forward { type filter hook forward priority 1; udp length > 1380 drop; }
          }\n",
     );
-    loads(&a, &b, &address);
-    machine.path_is("b", "direct");
+    transfer_bulk(&a, &b, &address);
+    machine.wait_for_path("b", "direct");
 
     filter(
         &outer,
@@ -155,22 +160,22 @@ fn long_packets_pass_a_link_for_short_ones() {
            chain forward { type filter hook forward priority 1; meta l4proto udp drop; }
          }\n",
     );
-    a.reaches(&address);
-    machine.path_is("b", "relayed");
-    loads(&a, &b, &address);
+    a.wait_until_reachable(&address);
+    machine.wait_for_path("b", "relayed");
+    transfer_bulk(&a, &b, &address);
 }
 
 /// Transfers bulk data over a TCP connection in both directions.
-fn loads(from: &Netns, to: &Netns, address: &str) {
+fn transfer_bulk(from: &Netns, to: &Netns, address: &str) {
     let enter = |netns: &Netns| {
         let netns = File::open(Path::new("/run/netns").join(&netns.0)).unwrap();
         move_into_link_name_space(netns.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
     };
     let carry = |mut stream: TcpStream, first: bool| {
         for timeout in [TcpStream::set_read_timeout, TcpStream::set_write_timeout] {
-            timeout(&stream, Some(PATIENCE)).unwrap();
+            timeout(&stream, Some(TEST_TIMEOUT)).unwrap();
         }
-        let mut buffer = vec![7; LOAD];
+        let mut buffer = vec![7; TRANSFER_BYTES];
         for writes in [first, !first] {
             let done =
                 if writes { stream.write_all(&buffer) } else { stream.read_exact(&mut buffer) };
@@ -189,7 +194,7 @@ fn loads(from: &Netns, to: &Netns, address: &str) {
         started.recv().unwrap();
         scope.spawn(move || {
             enter(from);
-            carry(TcpStream::connect_timeout(&address, PATIENCE).unwrap(), true);
+            carry(TcpStream::connect_timeout(&address, TEST_TIMEOUT).unwrap(), true);
         });
     });
 }

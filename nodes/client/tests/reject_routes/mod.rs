@@ -7,7 +7,7 @@
 use crate::namespaces::{Netns, ip, tool, wait_for};
 use crate::{Lan, connected, device, list, routed, set, web_page};
 use cvlan_link::local::Config;
-use cvlan_testkit::{PATIENCE, skip};
+use cvlan_testkit::{TEST_TIMEOUT, skip};
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpStream};
 
@@ -19,20 +19,20 @@ fn with_prefixes(mut config: Config) -> Config {
     config
 }
 
-fn is_refused(netns: &Netns, address: &str) -> bool {
+fn is_rejected(netns: &Netns, address: &str) -> bool {
     let server = SocketAddr::new(address.parse().unwrap(), 80);
-    let result = web_page::run(netns, move || TcpStream::connect_timeout(&server, PATIENCE));
+    let result = web_page::run(netns, move || TcpStream::connect_timeout(&server, TEST_TIMEOUT));
     result.join().unwrap().is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
 }
 
-fn shown(netns: &Netns, args: &str) -> String {
+fn ip_output(netns: &Netns, args: &str) -> String {
     let output = netns.command("ip").args(args.split(' ')).output().unwrap();
     String::from_utf8(output.stdout).unwrap()
 }
 
 /// The device that a query of `ip route get` finds; empty if it is rejected.
 fn device_for(netns: &Netns, query: &str) -> String {
-    let text = shown(netns, &format!("route get {query}"));
+    let text = ip_output(netns, &format!("route get {query}"));
     text.split_whitespace().skip_while(|word| *word != "dev").nth(1).unwrap_or_default().to_owned()
 }
 
@@ -56,23 +56,23 @@ fn a_hidden_prefix_takes_no_other_route_even_across_a_crash() {
     let peer_b = b.peer(daemon_b.public_key(), &["192.0.2.2:51820"]);
     let sender = routed(&a, &peer_b, (&[WIDE], &[]), false);
     let router = routed(&b, &peer_a, (&[], &[WIDE]), false);
-    daemon_a.done(sender.clone());
-    daemon_b.done(router.clone());
-    a.netns.reaches("192.168.7.9");
+    daemon_a.apply_config(sender.clone());
+    daemon_b.apply_config(router.clone());
+    a.netns.wait_until_reachable("192.168.7.9");
 
     // Only the router knows the longer prefix, as with an older sender.
-    daemon_b.done(with_prefixes(router.clone()));
+    daemon_b.apply_config(with_prefixes(router.clone()));
     wait_for("the router excludes the prefix", || !a.netns.pings("192.168.7.9"));
-    a.netns.reaches("192.168.8.9");
-    daemon_b.done(router);
-    a.netns.reaches("192.168.7.9");
+    a.netns.wait_until_reachable("192.168.8.9");
+    daemon_b.apply_config(router);
+    a.netns.wait_until_reachable("192.168.7.9");
 
     // Only the sender knows it, as with an older router.
-    daemon_a.done(with_prefixes(sender));
+    daemon_a.apply_config(with_prefixes(sender));
     let check_rejected = || {
-        a.netns.reaches("192.168.8.9");
-        assert!(is_refused(&a.netns, "192.168.7.9") && is_refused(&a.netns, "fd07::9"));
-        let wait = PATIENCE.as_secs().to_string();
+        a.netns.wait_until_reachable("192.168.8.9");
+        assert!(is_rejected(&a.netns, "192.168.7.9") && is_rejected(&a.netns, "fd07::9"));
+        let wait = TEST_TIMEOUT.as_secs().to_string();
         let ping = a.netns.command("ping").args(["-nc1", "-W", &wait, "192.168.7.9"]).output();
         assert!(String::from_utf8(ping.unwrap().stdout).unwrap().contains("+1 errors"));
     };
@@ -92,10 +92,10 @@ fn a_hidden_prefix_takes_no_other_route_even_across_a_crash() {
     ));
     let daemon_a = a.start();
     check_rejected();
-    assert!(!shown(&a.netns, "rule").contains("10.77.0.99"));
+    assert!(!ip_output(&a.netns, "rule").contains("10.77.0.99"));
 
     // All routes are removed. Only packets from the CVLAN addresses still enter the tunnel.
-    daemon_a.done(routed(&a, &peer_b, (&[], &[]), false));
+    daemon_a.apply_config(routed(&a, &peer_b, (&[], &[]), false));
     for route in ["172.17.0.2/32 dev veth", "172.18.1.0/24 via 172.17.0.2 dev veth onlink"] {
         ip(&format!("-n {} route add {route}", a.netns.0));
     }
@@ -115,11 +115,11 @@ fn a_hidden_prefix_takes_no_other_route_even_across_a_crash() {
         wait_for(query, || device_for(&a.netns, query) == expected);
     }
 
-    daemon_a.done(with_prefixes(routed(&a, &peer_b, (&[], &[]), false)));
+    daemon_a.apply_config(with_prefixes(routed(&a, &peer_b, (&[], &[]), false)));
     assert_eq!(device(&a.netns, "192.168.7.9"), "cvlan0");
     assert_eq!(daemon_a.terminate(), Some(0));
     for args in ["rule", "-6 rule", "route show table all", "-6 route show table all"] {
-        let left = shown(&a.netns, args);
+        let left = ip_output(&a.netns, args);
         assert!(!left.contains("51820") && !left.contains("5181:"), "{left}");
     }
 }

@@ -8,7 +8,7 @@
 //! The printer knows nothing of the CVLAN.
 
 use crate::namespaces::{Netns, ip, wait_for};
-use crate::rules::{connected, echo_serve, echoes, is_echo_closed, wait_for_reset};
+use crate::rules::{connect, echoes, is_echo_closed, serve_echo, wait_for_reset};
 use crate::{Controller, Machine, net, web_page, wire};
 use cvlan_testkit::until_blocking;
 
@@ -18,7 +18,7 @@ const PRINTER: &str = "192.168.7.9";
 const SCANNER: &str = "192.168.7.10";
 
 /// Connects a machine to the LAN's bridge.
-fn lan_join(lan: &Netns, machine: &Netns, n: u8) {
+fn join_lan(lan: &Netns, machine: &Netns, n: u8) {
     ip(&format!("-n {} link add lan type veth peer name to{n} netns {}", machine.0, lan.0));
     ip(&format!("-n {} link set to{n} master br0 up", lan.0));
     ip(&format!("-n {} addr add 192.168.7.{n}/24 dev lan", machine.0));
@@ -32,7 +32,7 @@ fn has_rules(machine: &Netns) -> bool {
 
 /// The laptop reaches the printer's echo port, and no other port, host or address of the active router.
 fn check_only_printing(laptop: &Netns, router: [&str; 2]) {
-    let mut stream = until_blocking("the printer accepts", || connected(laptop, PRINTER));
+    let mut stream = until_blocking("the printer accepts", || connect(laptop, PRINTER));
     echoes(&mut stream).unwrap();
     assert!(!web_page::accepts(laptop, PRINTER), "another port is open");
     for address in router.into_iter().chain([SCANNER]) {
@@ -41,7 +41,7 @@ fn check_only_printing(laptop: &Netns, router: [&str; 2]) {
 }
 
 #[test]
-fn a_lan_is_reached_through_its_router_then_another_one_then_not_at_all() {
+fn lan_is_reached_through_router_then_standby_then_not_at_all() {
     let Some(net) = net() else { return };
     let [laptop, nas, spare, printer] =
         ["laptop", "nas", "spare", "printer"].map(|name| Netns::new(name).unwrap());
@@ -53,16 +53,16 @@ fn a_lan_is_reached_through_its_router_then_another_one_then_not_at_all() {
     ip(&format!("-n {} link add br0 type bridge", printer.0));
     ip(&format!("-n {} addr add {PRINTER}/24 dev br0", printer.0));
     ip(&format!("-n {} link set br0 up", printer.0));
-    lan_join(&printer, &nas, 1);
-    lan_join(&printer, &spare, 2);
+    join_lan(&printer, &nas, 1);
+    join_lan(&printer, &spare, 2);
     web_page::serve(&printer);
     ip(&format!("-n {} addr add {SCANNER}/24 dev br0", printer.0));
-    [&printer, &nas, &spare].into_iter().for_each(echo_serve);
+    [&printer, &nas, &spare].into_iter().for_each(serve_echo);
     // The destination of packets that bypass the tunnel.
     ip(&format!("-n {} route add default via 192.0.2.1", laptop.0));
 
-    let folder = tempfile::tempdir().unwrap();
-    let (mut controller, token) = Controller::new(&net, folder.path(), 8444);
+    let dir = tempfile::tempdir().unwrap();
+    let (mut controller, token) = Controller::new(&net, dir.path(), 8444);
     let machine = |netns, name| Machine::start(netns, name, &token);
     let mut client = machine(&laptop, "laptop");
     let router = machine(&nas, "nas");
@@ -71,8 +71,8 @@ fn a_lan_is_reached_through_its_router_then_another_one_then_not_at_all() {
     assert!(!laptop.pings(PRINTER));
 
     controller.ctl(&format!("-t acme route add {LAN} --via nas"));
-    laptop.reaches(PRINTER);
-    assert!(web_page::comes(&laptop, PRINTER));
+    laptop.wait_until_reachable(PRINTER);
+    assert!(web_page::downloads(&laptop, PRINTER));
     assert!(has_rules(&nas) && !has_rules(&spare));
 
     controller.ctl(&format!("-t acme route add {LAN} --via spare"));
@@ -81,7 +81,7 @@ fn a_lan_is_reached_through_its_router_then_another_one_then_not_at_all() {
     // A rule for one host holds after a failover, and after both ends restart without a controller.
     let [nas_address, spare_address] = ["nas", "spare"].map(|name| controller.address(name));
     for address in [SCANNER, &nas_address, "192.168.7.1"] {
-        until_blocking("the echo port is open", || connected(&laptop, address));
+        until_blocking("the echo port is open", || connect(&laptop, address));
     }
     controller
         .ctl(&format!("-t acme policy allow node:laptop subnet:{PRINTER} tcp/7 --name print"));
@@ -92,23 +92,23 @@ fn a_lan_is_reached_through_its_router_then_another_one_then_not_at_all() {
     });
     check_only_printing(&laptop, [&nas_address, "192.168.7.1"]);
     drop(router);
-    laptop.reaches(PRINTER);
+    laptop.wait_until_reachable(PRINTER);
     check_only_printing(&laptop, [&spare_address, "192.168.7.2"]);
     controller.process = None;
     client.restart("laptop", &token);
     standby.restart("spare", &token);
-    laptop.reaches(PRINTER);
+    laptop.wait_until_reachable(PRINTER);
     check_only_printing(&laptop, [&spare_address, "192.168.7.2"]);
     controller.start();
     controller.ctl("-t acme policy allow any same-cvlan all --name within-cvlan");
     controller.ctl("-t acme policy delete print --yes");
-    laptop.reaches(SCANNER);
-    assert!(web_page::comes(&laptop, PRINTER));
+    laptop.wait_until_reachable(SCANNER);
+    assert!(web_page::downloads(&laptop, PRINTER));
     assert!(has_rules(&spare));
 
     // Packets of a connection that a rule or a route's removal has closed do not leak to another
     // network.
-    let mut stream = connected(&laptop, PRINTER).unwrap();
+    let mut stream = connect(&laptop, PRINTER).unwrap();
     echoes(&mut stream).unwrap();
     controller.ctl("-t acme policy deny node:laptop node:nas,node:spare all --name shut");
     wait_for_reset(stream);
@@ -116,10 +116,10 @@ fn a_lan_is_reached_through_its_router_then_another_one_then_not_at_all() {
     controller.ctl("-t acme policy deny node:nas,node:spare node:laptop all --name hide");
     let blocked = format!("blocked      {LAN}: access rules");
     wait_for("status names the prefix", || client.cli(&["status"]).contains(&blocked));
-    assert!(connected(&laptop, PRINTER).unwrap_err().contains("refused"));
+    assert!(connect(&laptop, PRINTER).unwrap_err().contains("refused"));
     controller.ctl("-t acme policy delete hide --yes");
     controller.ctl("-t acme policy delete shut --yes");
-    let mut stream = until_blocking("the network is reached again", || connected(&laptop, PRINTER));
+    let mut stream = until_blocking("the network is reached again", || connect(&laptop, PRINTER));
     echoes(&mut stream).unwrap();
     for via in ["nas", "spare"] {
         controller.ctl(&format!("-t acme route delete {LAN} --via {via} --yes"));
@@ -135,7 +135,7 @@ fn a_lan_is_reached_through_its_router_then_another_one_then_not_at_all() {
 ///                      └─ the old way: 203.0.113.9, without one
 /// ```
 #[test]
-fn a_machine_offers_routes_and_another_one_goes_through_it_to_the_internet() {
+fn machine_advertises_routes_and_serves_as_exit_node() {
     const SERVER: &str = "203.0.113.9";
     let Some(net) = net() else { return };
     let [laptop, gw, internet] = ["laptop", "gw", "internet"].map(|name| Netns::new(name).unwrap());
@@ -144,7 +144,7 @@ fn a_machine_offers_routes_and_another_one_goes_through_it_to_the_internet() {
     ip(&format!("-n {} link add br0 type bridge", internet.0));
     ip(&format!("-n {} addr add {PRINTER}/24 dev br0", internet.0));
     ip(&format!("-n {} link set br0 up", internet.0));
-    lan_join(&internet, &gw, 1);
+    join_lan(&internet, &gw, 1);
     for netns in [&internet, &net] {
         ip(&format!("-n {} addr add {SERVER}/32 dev br0", netns.0));
     }
@@ -152,8 +152,8 @@ fn a_machine_offers_routes_and_another_one_goes_through_it_to_the_internet() {
     ip(&format!("-n {} route add default via {PRINTER}", gw.0));
     web_page::serve(&internet);
 
-    let folder = tempfile::tempdir().unwrap();
-    let (controller, token) = Controller::new(&net, folder.path(), 8444);
+    let dir = tempfile::tempdir().unwrap();
+    let (controller, token) = Controller::new(&net, dir.path(), 8444);
     let machine = Machine::start(&laptop, "laptop", &token);
     let offers = [("CVLAN_OFFER_ROUTE", "192.168.7.0/24,0.0.0.0/0")];
     let mut router = Machine::start_with(&gw, "gw", &token, &offers);
@@ -161,7 +161,7 @@ fn a_machine_offers_routes_and_another_one_goes_through_it_to_the_internet() {
     wait_for("gw offers two routes", || offered() == 2);
     assert!(!has_rules(&gw) && !laptop.pings(PRINTER));
     controller.ctl(&format!("-t acme route approve {LAN} --via gw"));
-    laptop.reaches(PRINTER);
+    laptop.wait_until_reachable(PRINTER);
     assert!(machine.cli(&["exit", "gw"]).contains("gw is no exit"));
     controller.ctl("-t acme route approve 0.0.0.0/0 --via gw");
     wait_for("gw is an exit", || machine.cli(&["exit"]).starts_with("NAME"));
@@ -172,18 +172,18 @@ fn a_machine_offers_routes_and_another_one_goes_through_it_to_the_internet() {
 
     assert_eq!(machine.cli(&["exit", "gw"]), "");
     wait_for("the web server accepts", || web_page::accepts(&laptop, SERVER));
-    assert!(web_page::comes(&laptop, SERVER));
-    let says = |what: &str| machine.cli(&["status"]).contains(what);
-    wait_for("status names the exit", || says("internet     through gw"));
+    assert!(web_page::downloads(&laptop, SERVER));
+    let status_contains = |what: &str| machine.cli(&["status"]).contains(what);
+    wait_for("status names the exit", || status_contains("internet     through gw"));
 
     // gw restarts, and no longer advertises any route.
     router.daemons.pop();
-    router.ctrl_start("gw", &token, &[]);
+    router.start_ctrl("gw", &token, &[]);
     wait_for("its routes end", || !controller.ctl("-t acme route list").contains("gw"));
-    wait_for("the laptop's traffic is blocked", || says("internet traffic is blocked"));
+    wait_for("the laptop's traffic is blocked", || status_contains("internet traffic is blocked"));
     // The status comes from cvlan-ctrl, which may not have configured cvland yet.
     wait_for("no ping has a reply", || !laptop.pings(SERVER) && !laptop.pings(PRINTER));
     assert_eq!(machine.cli(&["exit", "off"]), "");
-    laptop.reaches(SERVER);
+    laptop.wait_until_reachable(SERVER);
     assert!(!web_page::accepts(&laptop, SERVER));
 }

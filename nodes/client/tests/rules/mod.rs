@@ -8,7 +8,7 @@
 
 use crate::namespaces::Netns;
 use crate::{Controller, Machine, net, web_page, wire};
-use cvlan_testkit::{PATIENCE, until_blocking};
+use cvlan_testkit::{TEST_TIMEOUT, until_blocking};
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc::channel;
@@ -18,7 +18,7 @@ use std::time::Duration;
 /// The port of the echo server.
 const ECHO: u16 = 7;
 
-pub fn echo_serve(netns: &Netns) {
+pub fn serve_echo(netns: &Netns) {
     let (ready, started) = channel();
     web_page::run(netns, move || {
         let listener = TcpListener::bind(("0.0.0.0", ECHO)).unwrap();
@@ -31,11 +31,11 @@ pub fn echo_serve(netns: &Netns) {
     started.recv().unwrap();
 }
 
-pub fn connected(netns: &Netns, address: &str) -> Result<TcpStream, String> {
+pub fn connect(netns: &Netns, address: &str) -> Result<TcpStream, String> {
     let server = SocketAddr::new(address.parse().unwrap(), ECHO);
-    let stream = web_page::run(netns, move || TcpStream::connect_timeout(&server, PATIENCE));
+    let stream = web_page::run(netns, move || TcpStream::connect_timeout(&server, TEST_TIMEOUT));
     let stream = stream.join().unwrap().map_err(|error| error.to_string())?;
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
     Ok(stream)
 }
 
@@ -67,16 +67,16 @@ fn a_rule_closes_a_port_also_for_an_open_connection() {
     wire(&net, &laptop, "192.0.2.50/24");
     wire(&net, &db, "192.0.2.60/24");
     web_page::serve(&db);
-    echo_serve(&db);
+    serve_echo(&db);
 
-    let folder = tempfile::tempdir().unwrap();
-    let (controller, token) = Controller::new(&net, folder.path(), 8444);
+    let dir = tempfile::tempdir().unwrap();
+    let (controller, token) = Controller::new(&net, dir.path(), 8444);
     let machine = Machine::start(&laptop, "laptop", &token);
     let _db = Machine::start(&db, "db", &token);
     controller.wait_for_nodes(2);
     let address = controller.address("db");
-    laptop.reaches(&address);
-    let mut stream = connected(&laptop, &address).unwrap();
+    laptop.wait_until_reachable(&address);
+    let mut stream = connect(&laptop, &address).unwrap();
     echoes(&mut stream).unwrap();
 
     controller.ctl(&format!("-t acme policy deny any node:db tcp/{ECHO} --name no-echo"));
@@ -86,13 +86,13 @@ fn a_rule_closes_a_port_also_for_an_open_connection() {
     };
     // db may have the rule first. The laptop reports only the packets that it dropped itself.
     until_blocking("the status names the rule", || {
-        assert!(connected(&laptop, &address).is_err(), "the port is open");
+        assert!(connect(&laptop, &address).is_err(), "the port is open");
         let status = machine.cli(&["status"]);
         if status.lines().any(names_it) { Ok(()) } else { Err(status) }
     });
     assert!(laptop.first_ping_succeeds(&address), "ICMP is closed");
-    assert!(web_page::comes(&laptop, &address), "another port is closed");
+    assert!(web_page::downloads(&laptop, &address), "another port is closed");
 
     controller.ctl("-t acme policy delete no-echo --yes");
-    until_blocking("the port is open again", || connected(&laptop, &address));
+    until_blocking("the port is open again", || connect(&laptop, &address));
 }

@@ -7,7 +7,7 @@
 
 use crate::namespaces::{Netns, tool, wait_for};
 use crate::{Controller, Machine, Running, net, program, web_page, wire};
-use cvlan_testkit::{PATIENCE, skip, until_blocking};
+use cvlan_testkit::{TEST_TIMEOUT, skip, until_blocking};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -29,21 +29,21 @@ const COUNT: u16 = 9;
 const CLOSED: u16 = 10;
 
 /// Serves both families at `port` of the namespace until the test ends.
-fn serve(netns: &Netns, port: u16, answer: fn(TcpStream) -> io::Result<()>) {
+fn serve(netns: &Netns, port: u16, handler: fn(TcpStream) -> io::Result<()>) {
     let (ready, started) = channel();
     web_page::run(netns, move || {
         let listener = TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).unwrap();
         ready.send(()).unwrap();
         for client in listener.incoming() {
-            thread::spawn(move || answer(client.unwrap()));
+            thread::spawn(move || handler(client.unwrap()));
         }
     });
     started.recv().unwrap();
 }
 
 fn page(mut client: TcpStream) -> io::Result<()> {
-    let asked = client.read(&mut [0; 1_024])?;
-    if asked > 0 {
+    let request_len = client.read(&mut [0; 1_024])?;
+    if request_len > 0 {
         write!(client, "HTTP/1.0 200 OK\r\nContent-Length: {PAGE}\r\n\r\n{}", "x".repeat(PAGE))?;
     }
     Ok(())
@@ -54,65 +54,65 @@ fn echo(mut client: TcpStream) -> io::Result<()> {
 }
 
 fn count(mut client: TcpStream) -> io::Result<()> {
-    let heard = io::copy(&mut client, &mut io::sink())?;
-    write!(client, "{heard}")
+    let received = io::copy(&mut client, &mut io::sink())?;
+    write!(client, "{received}")
 }
 
 /// Starts the daemons of a machine as an unprivileged user.
 fn start<'a>(netns: &'a Netns, name: &str, token: &str) -> Machine<'a> {
-    let folder = tempfile::tempdir().unwrap();
-    chown(folder.path(), Some(USER), Some(USER)).unwrap();
-    fs::create_dir(folder.path().join("bin")).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    chown(dir.path(), Some(USER), Some(USER)).unwrap();
+    fs::create_dir(dir.path().join("bin")).unwrap();
     for name in ["cvland", "cvlan-ctrl"] {
         // The user may be unable to read the directory in which they were built.
-        let (from, to) = (program(name), folder.path().join("bin").join(name));
+        let (from, to) = (program(name), dir.path().join("bin").join(name));
         fs::hard_link(&from, &to).or_else(|_| fs::copy(&from, &to).map(drop)).unwrap();
     }
-    let mut machine = Machine { netns, folder, daemons: Vec::new() };
-    cvland_start(&mut machine);
-    let folder = machine.folder.path().to_owned();
+    let mut machine = Machine { netns, dir, daemons: Vec::new() };
+    start_cvland(&mut machine);
+    let dir = machine.dir.path().to_owned();
     let ctrl = ["--token", token, "--hostname", name];
-    machine.daemons.push(daemon_start(&machine, "cvlan-ctrl", "ctrl.log", |command| {
-        command.args(ctrl).arg("--state-dir").arg(folder.join("ctrl"));
-        command.arg("--cvland-socket").arg(folder.join("cvland.sock"));
+    machine.daemons.push(start_daemon(&machine, "cvlan-ctrl", "ctrl.log", |command| {
+        command.args(ctrl).arg("--state-dir").arg(dir.join("ctrl"));
+        command.arg("--cvland-socket").arg(dir.join("cvland.sock"));
     }));
     machine
 }
 
-fn daemon_start(
+fn start_daemon(
     machine: &Machine<'_>,
     name: &str,
     log: &str,
     arguments: impl FnOnce(&mut std::process::Command),
 ) -> Running {
-    let folder = machine.folder.path();
+    let dir = machine.dir.path();
     let mut command = machine.netns.command("setpriv");
     let user = USER.to_string();
     command.args(["--reuid", &user, "--regid", &user, "--clear-groups", "--no-new-privs"]);
-    command.args(["--bounding-set=-all", "--inh-caps=-all"]).arg(folder.join("bin").join(name));
+    command.args(["--bounding-set=-all", "--inh-caps=-all"]).arg(dir.join("bin").join(name));
     arguments(&mut command);
-    let log = File::options().create(true).append(true).open(folder.join(log)).unwrap();
+    let log = File::options().create(true).append(true).open(dir.join(log)).unwrap();
     Running(command.stdin(Stdio::null()).stderr(log).spawn().unwrap())
 }
 
 /// Starts the machine's data daemon.
-fn cvland_start(machine: &mut Machine<'_>) {
-    let folder = machine.folder.path().to_owned();
-    let cvland = daemon_start(machine, "cvland", "cvland.log", |command| {
-        command.arg("--userspace").arg("--socket").arg(folder.join("cvland.sock"));
-        command.arg("--state-dir").arg(folder.join("cvland"));
+fn start_cvland(machine: &mut Machine<'_>) {
+    let dir = machine.dir.path().to_owned();
+    let cvland = start_daemon(machine, "cvland", "cvland.log", |command| {
+        command.arg("--userspace").arg("--socket").arg(dir.join("cvland.sock"));
+        command.arg("--state-dir").arg(dir.join("cvland"));
         command.args(["--publish", &format!("{WEB}:3000,{COUNT}:127.0.0.1:{COUNT},{CLOSED}")]);
     });
     machine.daemons.insert(0, cvland);
-    wait_for("cvland listens", || UnixStream::connect(folder.join("cvland.sock")).is_ok());
+    wait_for("cvland listens", || UnixStream::connect(dir.join("cvland.sock")).is_ok());
 }
 
 /// Runs curl with these proxy options. Returns the length of the page, or the error.
-fn curl(netns: &Netns, way: &[&str], url: &str) -> String {
+fn curl(netns: &Netns, proxy_args: &[&str], url: &str) -> String {
     let mut curl = netns.command("curl");
-    curl.args(["--max-time", &PATIENCE.as_secs().to_string()]);
+    curl.args(["--max-time", &TEST_TIMEOUT.as_secs().to_string()]);
     curl.args(["-sS", "-o", "/dev/null", "-w", "%{size_download}\n"]);
-    let output = curl.args(way).arg(url).output().unwrap();
+    let output = curl.args(proxy_args).arg(url).output().unwrap();
     // Parallel transfers also print their progress there.
     let errors = if output.status.success() { Vec::new() } else { output.stderr };
     String::from_utf8([output.stdout, errors].concat()).unwrap()
@@ -122,12 +122,12 @@ const SOCKS: [&str; 2] = ["--proxy", "socks5h://127.0.0.1:1080"];
 const CONNECT: [&str; 3] = ["--proxytunnel", "--proxy", "http://127.0.0.1:1080"];
 const FORWARD: [&str; 2] = ["--proxy", "http://127.0.0.1:1080"];
 
-fn comes(netns: &Netns, way: &[&str], url: &str) {
-    assert_eq!(curl(netns, way, url), format!("{PAGE}\n"), "{way:?} {url}");
+fn wait_for_page(netns: &Netns, proxy_args: &[&str], url: &str) {
+    assert_eq!(curl(netns, proxy_args, url), format!("{PAGE}\n"), "{proxy_args:?} {url}");
 }
 
 /// Waits until the machine has the other one as a peer.
-fn joined(machine: &Machine<'_>) {
+fn wait_for_peer(machine: &Machine<'_>) {
     until_blocking("the page comes", || {
         let page = curl(machine.netns, &SOCKS, "http://db.lab.internal/");
         if page == format!("{PAGE}\n") { Ok(()) } else { Err(page) }
@@ -138,13 +138,13 @@ fn joined(machine: &Machine<'_>) {
 fn nc(machine: &Machine<'_>, host: &str, port: u16) -> Child {
     let mut command = machine.netns.command(env!("CARGO_BIN_EXE_cvlancli"));
     command.args(["nc", host, &port.to_string(), "--state-dir"]);
-    command.arg(machine.folder.path().join("ctrl"));
+    command.arg(machine.dir.path().join("ctrl"));
     let pipes = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     pipes.spawn().unwrap()
 }
 
 /// Sends these bytes, and returns the reply and any errors.
-fn nc_answer(machine: &Machine<'_>, host: &str, port: u16, bytes: &[u8]) -> String {
+fn nc_response(machine: &Machine<'_>, host: &str, port: u16, bytes: &[u8]) -> String {
     let mut nc = nc(machine, host, port);
     let (mut input, bytes) = (nc.stdin.take().unwrap(), bytes.to_vec());
     // It may exit before it has read all input.
@@ -169,14 +169,14 @@ fn check(test: impl FnOnce(&Controller<'_>, &mut Machine<'_>, &Machine<'_>)) {
     wire(&net, &ci, "192.0.2.50/24");
     wire(&net, &db, "192.0.2.60/24");
     serve(&net, WEB, page);
-    for (port, answer) in [(WEB, page as fn(_) -> _), (ECHO, echo), (COUNT, count)] {
-        serve(&db, port, answer);
+    for (port, handler) in [(WEB, page as fn(_) -> _), (ECHO, echo), (COUNT, count)] {
+        serve(&db, port, handler);
     }
     serve(&ci, 3_000, page);
     serve(&ci, COUNT, count);
 
-    let folder = tempfile::tempdir().unwrap();
-    let (controller, _) = Controller::new(&net, folder.path(), 8444);
+    let dir = tempfile::tempdir().unwrap();
+    let (controller, _) = Controller::new(&net, dir.path(), 8444);
     controller.ctl("-t acme cvlan create lab --ipv4 10.30.0.0/24 --ipv6 fd30::/64");
     let token = "-t acme token create --cvlan lab --expires 24h --max-uses 9 -o name";
     let token = controller.ctl(token);
@@ -187,7 +187,7 @@ fn check(test: impl FnOnce(&Controller<'_>, &mut Machine<'_>, &Machine<'_>)) {
 }
 
 #[test]
-fn a_machine_without_rights_reaches_its_cvlan_and_is_reached() {
+fn unprivileged_machine_reaches_its_cvlan_and_is_reachable() {
     check(|controller, ci, db| {
         let status = fs::read_to_string(format!("/proc/{}/status", ci.daemons[0].0.id())).unwrap();
         assert!(status.contains("CapEff:\t0000000000000000"), "{status}");
@@ -195,23 +195,23 @@ fn a_machine_without_rights_reaches_its_cvlan_and_is_reached() {
         let [db6, ci6] = ["db", "ci"].map(|node| address_ipv6(controller, node));
 
         // Into the CVLAN: by name and by address of both families, through every kind of proxy.
-        joined(ci);
-        for way in [&SOCKS[..], &CONNECT, &FORWARD] {
-            comes(ci.netns, way, "http://DB.lab.acme.internal/");
-            comes(ci.netns, way, &format!("http://{db4}/"));
-            comes(ci.netns, way, &format!("http://[{db6}]/"));
+        wait_for_peer(ci);
+        for proxy_args in [&SOCKS[..], &CONNECT, &FORWARD] {
+            wait_for_page(ci.netns, proxy_args, "http://DB.lab.acme.internal/");
+            wait_for_page(ci.netns, proxy_args, &format!("http://{db4}/"));
+            wait_for_page(ci.netns, proxy_args, &format!("http://[{db6}]/"));
             // Outside of the CVLAN, and on the machine itself.
-            comes(ci.netns, way, "http://192.0.2.1/");
-            comes(ci.netns, way, &format!("http://{ci4}/"));
+            wait_for_page(ci.netns, proxy_args, "http://192.0.2.1/");
+            wait_for_page(ci.netns, proxy_args, &format!("http://{ci4}/"));
         }
         let refused = curl(ci.netns, &SOCKS, &format!("http://{db4}:{CLOSED}/"));
         assert!(refused.contains("(5)"), "{refused}");
 
         // From the CVLAN into the unprivileged machine.
-        db.netns.reaches(&ci4);
-        db.netns.reaches(&ci6);
-        comes(db.netns, &[], &format!("http://{ci4}/"));
-        comes(db.netns, &[], &format!("http://[{ci6}]/"));
+        db.netns.wait_until_reachable(&ci4);
+        db.netns.wait_until_reachable(&ci6);
+        wait_for_page(db.netns, &[], &format!("http://{ci4}/"));
+        wait_for_page(db.netns, &[], &format!("http://[{ci6}]/"));
         for port in [CLOSED, ECHO] {
             // One port has no service, and the other is not published.
             let refused = curl(db.netns, &[], &format!("http://{ci4}:{port}/"));
@@ -221,10 +221,10 @@ fn a_machine_without_rights_reaches_its_cvlan_and_is_reached() {
         // One side half-closes the connection, and the other one then responds.
         let many = "x".repeat(3_000_000);
         for (machine, host) in [(&*ci, "db"), (&*ci, "db.lab.internal"), (db, "ci"), (db, &ci4)] {
-            assert_eq!(nc_answer(machine, host, COUNT, many.as_bytes()), "3000000", "{host}");
+            assert_eq!(nc_response(machine, host, COUNT, many.as_bytes()), "3000000", "{host}");
         }
-        assert_eq!(nc_answer(ci, "db", ECHO, many.as_bytes()), many);
-        let refused = nc_answer(ci, "db", CLOSED, b"");
+        assert_eq!(nc_response(ci, "db", ECHO, many.as_bytes()), many);
+        let refused = nc_response(ci, "db", CLOSED, b"");
         assert!(refused.contains("connection refused"), "{refused}");
 
         // A rule closes a port on both machines.
@@ -234,19 +234,19 @@ fn a_machine_without_rights_reaches_its_cvlan_and_is_reached() {
         }
         for (machine, host) in [(&*ci, "db"), (db, "ci")] {
             until_blocking("the rule counts", || {
-                let answer = nc_answer(machine, host, COUNT, b"x");
-                if answer.to_lowercase().contains("refused") { Ok(()) } else { Err(answer) }
+                let handler = nc_response(machine, host, COUNT, b"x");
+                if handler.to_lowercase().contains("refused") { Ok(()) } else { Err(handler) }
             });
         }
-        comes(ci.netns, &SOCKS, "http://db.lab.internal/");
-        comes(db.netns, &[], &format!("http://{ci4}/"));
+        wait_for_page(ci.netns, &SOCKS, "http://db.lab.internal/");
+        wait_for_page(db.netns, &[], &format!("http://{ci4}/"));
     });
 }
 
 #[test]
 fn many_connections_share_the_tunnel_and_a_restart_ends_them() {
     check(|controller, ci, _db| {
-        joined(ci);
+        wait_for_peer(ci);
         let all = ["-Z", "--parallel-max", "200", "--parallel-immediate"];
         let pages = curl(ci.netns, &[&SOCKS[..], &all].concat(), "http://db.lab.internal/[1-200]");
         assert_eq!(pages, format!("{PAGE}\n").repeat(200));
@@ -260,10 +260,10 @@ fn many_connections_share_the_tunnel_and_a_restart_ends_them() {
             let _ = ci.daemons.remove(0).0.wait();
             // It notices the close, although it sends nothing.
             open.wait().unwrap();
-            cvland_start(ci);
+            start_cvland(ci);
             // A program need not wait until the machine is back.
-            comes(ci.netns, &SOCKS, "http://db.lab.internal/");
-            comes(ci.netns, &SOCKS, &format!("http://{}/", controller.address("db")));
+            wait_for_page(ci.netns, &SOCKS, "http://db.lab.internal/");
+            wait_for_page(ci.netns, &SOCKS, &format!("http://{}/", controller.address("db")));
         }
     });
 }
@@ -274,7 +274,7 @@ fn a_full_table_is_a_fault_and_connections_end_with_their_peer() {
         // This process has both ends of the connections.
         let limit = getrlimit(Resource::Nofile);
         setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
-        joined(ci);
+        wait_for_peer(ci);
         let address: IpAddr = controller.address("ci").parse().unwrap();
         let (opened, pool) = channel();
         web_page::run(db.netns, move || {

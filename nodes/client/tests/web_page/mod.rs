@@ -1,7 +1,7 @@
 //! A web server with a large page in one namespace, and a client in another.
 
 use crate::namespaces::Netns;
-use cvlan_testkit::PATIENCE;
+use cvlan_testkit::TEST_TIMEOUT;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::fs::File;
 use std::io::{Read, Write};
@@ -13,16 +13,16 @@ use std::thread;
 use std::time::Duration;
 
 /// The size of the page, which takes many packets.
-const PAGE: usize = 300_000;
+const PAGE_BYTES: usize = 300_000;
 
 /// Runs `task` on a new thread in the namespace. Threads that it starts inherit the namespace.
 pub fn run<O: Send + 'static>(
     netns: &Netns,
     task: impl FnOnce() -> O + Send + 'static,
 ) -> thread::JoinHandle<O> {
-    let place = Path::new("/run/netns").join(&netns.0);
+    let netns_path = Path::new("/run/netns").join(&netns.0);
     thread::spawn(move || {
-        let netns = File::open(place).unwrap();
+        let netns = File::open(netns_path).unwrap();
         move_into_link_name_space(netns.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
         task()
     })
@@ -35,18 +35,18 @@ pub fn serve(netns: &Netns) {
         let listener = TcpListener::bind(("0.0.0.0", 80)).unwrap();
         ready.send(()).unwrap();
         for client in listener.incoming() {
-            thread::spawn(move || answer(client.unwrap()));
+            thread::spawn(move || respond(client.unwrap()));
         }
     });
     started.recv().unwrap();
 }
 
-fn answer(mut client: TcpStream) -> Option<()> {
-    let asked = client.read(&mut [0; 1_024]).ok()?;
-    if asked == 0 {
+fn respond(mut client: TcpStream) -> Option<()> {
+    let request_len = client.read(&mut [0; 1_024]).ok()?;
+    if request_len == 0 {
         return None;
     }
-    write!(client, "HTTP/1.0 200 OK\r\n\r\n{}", "x".repeat(PAGE)).ok()
+    write!(client, "HTTP/1.0 200 OK\r\n\r\n{}", "x".repeat(PAGE_BYTES)).ok()
 }
 
 /// Tries briefly to connect. Assert only that it fails: a busy machine may accept later.
@@ -58,16 +58,16 @@ pub fn accepts(netns: &Netns, address: &str) -> bool {
 }
 
 /// Returns true if the whole page can be downloaded from this address.
-pub fn comes(netns: &Netns, address: &str) -> bool {
+pub fn downloads(netns: &Netns, address: &str) -> bool {
     let server = SocketAddr::new(address.parse().unwrap(), 80);
-    let answer = run(netns, move || {
-        let mut stream = TcpStream::connect_timeout(&server, PATIENCE).ok()?;
-        stream.set_read_timeout(Some(PATIENCE)).ok()?;
+    let response = run(netns, move || {
+        let mut stream = TcpStream::connect_timeout(&server, TEST_TIMEOUT).ok()?;
+        stream.set_read_timeout(Some(TEST_TIMEOUT)).ok()?;
         write!(stream, "GET / HTTP/1.0\r\n\r\n").ok()?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).ok()?;
-        Some(answer)
+        let mut response = String::new();
+        stream.read_to_string(&mut response).ok()?;
+        Some(response)
     });
-    let answer = answer.join().unwrap().unwrap_or_default();
-    answer.starts_with("HTTP/1.0 200") && answer.len() > PAGE
+    let response = response.join().unwrap().unwrap_or_default();
+    response.starts_with("HTTP/1.0 200") && response.len() > PAGE_BYTES
 }

@@ -14,19 +14,19 @@ pub const UNREACHED: &str = "unreached";
 /// Path of a peer that does not respond and may be offline.
 pub const AWAY: &str = "away";
 
-/// Maximum age and number of the entries that [`Dropped::lately`] returns.
-const DROPPED_S: u64 = 60 * 60;
-const DROPPED_MAX: usize = 5;
+/// Maximum age and number of the entries that [`Dropped::recent`] returns.
+const RECENT_DROPS_S: u64 = 60 * 60;
+const RECENT_DROPS_MAX: usize = 5;
 
 /// Warning code: this machine's clock is behind, so peers reject its handshakes.
-pub const CLOCK_LATE: &str = "clock_late";
+pub const CLOCK_BEHIND: &str = "clock_late";
 
 /// A request to a daemon.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Request {
     /// Get the daemon's identity and status. Returns [`Reply::Status`].
     #[prost(message, tag = "1")]
-    Status(StatusQuestion),
+    Status(StatusQuery),
     /// Prove possession of the WireGuard key. Returns [`Reply::Proof`].
     #[prost(message, tag = "2")]
     Prove(Challenge),
@@ -37,9 +37,9 @@ pub enum Request {
     /// Take the tunnel down and delete the configuration. Returns [`Reply::Done`].
     #[prost(message, tag = "4")]
     Down(()),
-    /// A tool's query, as JSON. Returns [`Reply::Answer`].
+    /// A tool's query, as JSON. Returns [`Reply::Response`].
     #[prost(string, tag = "5")]
-    Ask(String),
+    Query(String),
 }
 
 /// A daemon's reply.
@@ -50,35 +50,34 @@ pub enum Reply {
     Done(()),
     /// The request failed.
     #[prost(message, tag = "2")]
-    Error(Refusal),
+    Error(ErrorReply),
     /// Reply to [`Request::Status`].
     #[prost(message, boxed, tag = "3")]
     Status(Box<Status>),
     /// Reply to [`Request::Prove`].
     #[prost(message, tag = "4")]
     Proof(Proof),
-    /// Reply to [`Request::Ask`], as JSON.
+    /// Reply to [`Request::Query`], as JSON.
     #[prost(string, tag = "5")]
-    Answer(String),
+    Response(String),
 }
 
 impl Reply {
     pub fn error(code: &str, detail: impl ToString) -> Self {
-        Self::Error(Refusal { code: code.to_owned(), detail: detail.to_string() })
+        Self::Error(ErrorReply { code: code.to_owned(), detail: detail.to_string() })
     }
 
     /// Builds the reply to a tool's query.
-    pub fn answer(answer: &impl Serialize) -> Self {
-        match serde_json::to_string(answer) {
-            Ok(json) => Self::Answer(json),
+    pub fn json_response(json_response: &impl Serialize) -> Self {
+        match serde_json::to_string(json_response) {
+            Ok(json) => Self::Response(json),
             Err(error) => Self::error("answer_malformed", error),
         }
     }
 
     /// Builds the reply to an unsupported request.
     pub fn unknown() -> Self {
-        let detail =
-            "this daemon does not support the request; if it is still running an older version, \
+        let detail = "this daemon does not support the request; if it is still running an older version, \
              restart it";
         Self::error("request_unknown", detail)
     }
@@ -100,7 +99,7 @@ pub(super) struct ReplyFrame {
 
 /// The error of a failed request.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Refusal {
+pub struct ErrorReply {
     /// Stable, snake_case.
     #[prost(string, tag = "1")]
     pub code: String,
@@ -111,13 +110,13 @@ pub struct Refusal {
 
 /// Options of a [`Status`] request.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct StatusQuestion {
+pub struct StatusQuery {
     /// Omit all peers except the gateway, since there may be thousands.
     #[prost(bool, tag = "1")]
     pub without_peers: bool,
 }
 
-/// The input of a proof; see `cvlan_core::token::proof_make`.
+/// The input of a proof; see `cvlan_core::token::compute_proof`.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Challenge {
     /// X25519 public key from the controller's discovery.
@@ -227,7 +226,7 @@ pub struct Status {
     pub rules: Vec<RuleCount>,
     /// Access rules are enforced. Older daemons do not support them.
     #[prost(bool, tag = "10")]
-    pub keeps_rules: bool,
+    pub enforces_rules: bool,
     /// Id of the CVLAN's gateway peer; empty if there is none. Older daemons omit it with the
     /// peers.
     #[prost(string, tag = "11")]
@@ -326,8 +325,8 @@ pub struct Dropped {
 
 impl Dropped {
     /// Returns the entries for a summary: the latest ones from the last hour.
-    pub fn lately(all: &[Self]) -> impl Iterator<Item = &Self> {
-        all.iter().filter(|dropped| dropped.seconds < DROPPED_S).take(DROPPED_MAX)
+    pub fn recent(all: &[Self]) -> impl Iterator<Item = &Self> {
+        all.iter().filter(|dropped| dropped.seconds < RECENT_DROPS_S).take(RECENT_DROPS_MAX)
     }
 }
 

@@ -13,7 +13,7 @@ mod socket;
 use prost::Message;
 
 pub use messages::*;
-pub use socket::{Client, allowed, answer, listen, serve};
+pub use socket::{Client, is_authorized, listen, respond, serve};
 
 /// First byte of every frame.
 pub const FORMAT: u8 = 2;
@@ -43,7 +43,7 @@ pub enum LocalError {
     },
     /// Another daemon is already listening on the socket.
     #[error("{0} is in use by another daemon")]
-    Taken(String),
+    InUse(String),
     /// A frame over [`FRAME_MAX`].
     #[error("a frame of {0} bytes is too long")]
     TooLong(usize),
@@ -67,7 +67,7 @@ pub enum LocalError {
     Timeout,
     /// The daemon rejected the request.
     #[error("{detail}")]
-    Refused {
+    Rejected {
         /// Stable, snake_case.
         code: String,
         /// What happened and what to do.
@@ -82,13 +82,13 @@ impl LocalError {
             LocalError::Io(_) => "ipc_io",
             LocalError::Listen { .. } => "ipc_listen",
             LocalError::Unreachable { .. } => "ipc_unreachable",
-            LocalError::Taken(_) => "ipc_taken",
+            LocalError::InUse(_) => "ipc_taken",
             LocalError::TooLong(_) => "ipc_too_long",
             LocalError::Format(_) => "ipc_format",
             LocalError::Closed => "ipc_closed",
             LocalError::Malformed(_) => "ipc_malformed",
             LocalError::Timeout => "ipc_timeout",
-            LocalError::Refused { code, .. } => code,
+            LocalError::Rejected { code, .. } => code,
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::messages::{ReplyFrame, RequestFrame};
 use super::{
-    FRAME_MAX, LocalError, Refusal, Reply, Request, Status, StatusQuestion, decode, encode,
+    ErrorReply, FRAME_MAX, LocalError, Reply, Request, Status, StatusQuery, decode, encode,
 };
 use prost::Message;
 use serde::Serialize;
@@ -18,30 +18,30 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{sleep, timeout};
 
 /// Timeout of a call, sized for a full configuration of a large network on a slow machine.
-const CALL_MAX: Duration = Duration::from_secs(30);
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time allowed for a tool to send its request, and to read the reply.
-const QUESTION_MAX: Duration = Duration::from_secs(5);
+const TOOL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Listens at `path` with mode 0600, creating its directory with mode 0755 if needed. A stale
 /// socket is replaced; a live one is not.
 pub fn listen(path: &Path) -> Result<UnixListener, LocalError> {
-    if let Some(folder) = path.parent().filter(|folder| !folder.as_os_str().is_empty()) {
-        let made = DirBuilder::new().recursive(true).mode(0o755).create(folder);
-        made.map_err(|error| unusable(path, &error))?;
+    if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
+        let created = DirBuilder::new().recursive(true).mode(0o755).create(dir);
+        created.map_err(|error| listen_error(path, &error))?;
     }
     match std::os::unix::net::UnixStream::connect(path) {
-        Ok(_) => return Err(LocalError::Taken(path.display().to_string())),
+        Ok(_) => return Err(LocalError::InUse(path.display().to_string())),
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
-            fs::remove_file(path).map_err(|error| unusable(path, &error))?;
+            fs::remove_file(path).map_err(|error| listen_error(path, &error))?;
         }
         Err(_) => {}
     }
-    let listener = UnixListener::bind(path).map_err(|error| unusable(path, &error))?;
+    let listener = UnixListener::bind(path).map_err(|error| listen_error(path, &error))?;
     fs::set_permissions(path, Permissions::from_mode(0o600))?;
     Ok(listener)
 }
 
-fn unusable(path: &Path, error: &io::Error) -> LocalError {
+fn listen_error(path: &Path, error: &io::Error) -> LocalError {
     let what = match error.kind() {
         io::ErrorKind::PermissionDenied => {
             "permission denied; run the program as root, or choose a socket path in a directory that you own"
@@ -56,7 +56,7 @@ fn unusable(path: &Path, error: &io::Error) -> LocalError {
 }
 
 /// Returns true if the peer is this user or root (SO_PEERCRED).
-pub fn allowed(stream: &UnixStream) -> bool {
+pub fn is_authorized(stream: &UnixStream) -> bool {
     let own = rustix::process::geteuid().as_raw();
     stream.peer_cred().is_ok_and(|peer| peer.uid() == own || peer.uid() == 0)
 }
@@ -90,19 +90,19 @@ async fn write(stream: &mut UnixStream, message: &impl Message) -> Result<(), Lo
 /// client stalls for longer than the timeout.
 pub async fn serve<F: Future<Output = Reply>>(
     mut stream: UnixStream,
-    patience: Duration,
-    mut answer: impl FnMut(Request) -> F,
+    idle_timeout: Duration,
+    mut respond: impl FnMut(Request) -> F,
 ) -> Result<(), LocalError> {
-    while let Ok(read) = timeout(patience, read::<RequestFrame>(&mut stream)).await {
+    while let Ok(read) = timeout(idle_timeout, read::<RequestFrame>(&mut stream)).await {
         let (reply, failed) = match read {
             Ok(None) => break,
-            Ok(Some(RequestFrame { request: Some(request) })) => (answer(request).await, None),
+            Ok(Some(RequestFrame { request: Some(request) })) => (respond(request).await, None),
             Ok(Some(RequestFrame { request: None })) => (Reply::unknown(), None),
             // The reply's format byte tells the client about a version mismatch.
             Err(error) => (Reply::error(error.code(), &error), Some(error)),
         };
         let frame = ReplyFrame { reply: Some(reply) };
-        match (timeout(patience, write(&mut stream, &frame)).await, failed) {
+        match (timeout(idle_timeout, write(&mut stream, &frame)).await, failed) {
             (_, Some(error)) => return Err(error),
             (Ok(written), None) => written?,
             (Err(_), None) => break,
@@ -112,14 +112,14 @@ pub async fn serve<F: Future<Output = Reply>>(
 }
 
 /// Serves tools forever, one at a time.
-pub async fn answer<F: Future<Output = Reply>>(
+pub async fn respond<F: Future<Output = Reply>>(
     listener: &UnixListener,
-    mut answer: impl FnMut(Request) -> F,
+    mut respond: impl FnMut(Request) -> F,
 ) -> Infallible {
     loop {
         match listener.accept().await {
-            Ok((stream, _)) if allowed(&stream) => {
-                if let Err(error) = serve(stream, QUESTION_MAX, &mut answer).await {
+            Ok((stream, _)) if is_authorized(&stream) => {
+                if let Err(error) = serve(stream, TOOL_TIMEOUT, &mut respond).await {
                     tracing::warn!("local client error: {error}");
                 }
             }
@@ -147,16 +147,16 @@ impl Client {
         Ok(Self { stream })
     }
 
-    /// Sends a request and waits for the reply. An error reply becomes [`LocalError::Refused`].
+    /// Sends a request and waits for the reply. An error reply becomes [`LocalError::Rejected`].
     /// After any other error, the connection is unusable.
     pub async fn call(&mut self, request: Request) -> Result<Reply, LocalError> {
         let call = async {
             write(&mut self.stream, &RequestFrame { request: Some(request) }).await?;
             read::<ReplyFrame>(&mut self.stream).await
         };
-        match timeout(CALL_MAX, call).await.unwrap_or(Err(LocalError::Timeout))? {
-            Some(ReplyFrame { reply: Some(Reply::Error(Refusal { code, detail })) }) => {
-                Err(LocalError::Refused { code, detail })
+        match timeout(CALL_TIMEOUT, call).await.unwrap_or(Err(LocalError::Timeout))? {
+            Some(ReplyFrame { reply: Some(Reply::Error(ErrorReply { code, detail })) }) => {
+                Err(LocalError::Rejected { code, detail })
             }
             Some(ReplyFrame { reply: Some(reply) }) => Ok(reply),
             Some(ReplyFrame { reply: None }) => Err(LocalError::Malformed("no reply".to_owned())),
@@ -166,22 +166,24 @@ impl Client {
 
     /// Fetches the data daemon's identity and status.
     pub async fn status(&mut self) -> Result<Status, LocalError> {
-        match self.call(Request::Status(StatusQuestion::default())).await? {
+        match self.call(Request::Status(StatusQuery::default())).await? {
             Reply::Status(status) => Ok(*status),
             other => Err(LocalError::Malformed(format!("expected a status, got {other:?}"))),
         }
     }
 
     /// Sends a tool's query.
-    pub async fn ask<T: DeserializeOwned>(
+    pub async fn query<T: DeserializeOwned>(
         &mut self,
-        question: &impl Serialize,
+        request: &impl Serialize,
     ) -> Result<T, LocalError> {
         let malformed = |error: serde_json::Error| LocalError::Malformed(error.to_string());
-        let question = serde_json::to_string(question).map_err(malformed)?;
-        match self.call(Request::Ask(question)).await? {
-            Reply::Answer(json) => serde_json::from_str(&json).map_err(malformed),
-            other => Err(LocalError::Malformed(format!("expected a query response, got {other:?}"))),
+        let request = serde_json::to_string(request).map_err(malformed)?;
+        match self.call(Request::Query(request)).await? {
+            Reply::Response(json) => serde_json::from_str(&json).map_err(malformed),
+            other => {
+                Err(LocalError::Malformed(format!("expected a query response, got {other:?}")))
+            }
         }
     }
 
@@ -207,32 +209,32 @@ mod tests {
     }
 
     #[test]
-    fn questions_are_answered_in_order_and_refusals_are_errors() {
+    fn requests_are_served_in_order_and_rejections_are_errors() {
         run(async {
-            let folder = tempfile::tempdir().unwrap();
-            let path = folder.path().join("run").join("x.sock");
+            let dir = tempfile::tempdir().unwrap();
+            let path = dir.path().join("run").join("x.sock");
             let listener = listen(&path).unwrap();
             assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
             assert_eq!(listen(&path).unwrap_err().code(), "ipc_taken");
-            let long = listen(&folder.path().join("x".repeat(120))).unwrap_err().to_string();
+            let long = listen(&dir.path().join("x".repeat(120))).unwrap_err().to_string();
             assert!(long.ends_with("choose one of 107 bytes at most"), "{long}");
-            let answers = answer(&listener, |request| async move {
+            let responses = respond(&listener, |request| async move {
                 match request {
-                    Request::Ask(question) => Reply::Answer(question),
+                    Request::Query(request) => Reply::Response(request),
                     Request::Configure(config) => Reply::error("out_of_step", config.checkpoint),
                     _ => Reply::Done(()),
                 }
             });
             let asks = async {
                 let mut client = Client::connect(&path).await.unwrap();
-                assert_eq!(client.ask::<Vec<u8>>(&[7, 8]).await.unwrap(), [7, 8]);
+                assert_eq!(client.query::<Vec<u8>>(&[7, 8]).await.unwrap(), [7, 8]);
                 let config = Config { checkpoint: "a.1".into(), ..Config::default() };
                 let refused = client.call(Request::Configure(Box::new(config))).await.unwrap_err();
                 assert_eq!((refused.code(), refused.to_string().as_str()), ("out_of_step", "a.1"));
                 assert_eq!(client.call(Request::Down(())).await.unwrap(), Reply::Done(()));
             };
             tokio::select! {
-                never = answers => match never {},
+                never = responses => match never {},
                 () = asks => {}
             }
             drop(listener);
@@ -243,16 +245,16 @@ mod tests {
     }
 
     #[test]
-    fn both_sides_say_that_the_other_one_is_of_another_version() {
+    fn both_sides_report_a_version_mismatch() {
         run(async {
             // A format 1 client checks the fifth byte of the reply.
             let (ours, mut theirs) = UnixStream::pair().unwrap();
             theirs.write_all(&[2, 0, 0, 0, 1, 0]).await.unwrap();
-            let served = serve(ours, QUESTION_MAX, |_| async { Reply::Done(()) }).await;
+            let served = serve(ours, TOOL_TIMEOUT, |_| async { Reply::Done(()) }).await;
             assert_eq!(served.unwrap_err().code(), "ipc_format");
-            let mut answer = [0; 5];
-            theirs.read_exact(&mut answer).await.unwrap();
-            assert_eq!(answer[4], FORMAT);
+            let mut respond = [0; 5];
+            theirs.read_exact(&mut respond).await.unwrap();
+            assert_eq!(respond[4], FORMAT);
 
             // A format 1 daemon closes the connection.
             let (ours, theirs) = UnixStream::pair().unwrap();
@@ -264,14 +266,14 @@ mod tests {
                 theirs
             };
             let mut client = Client { stream: ours };
-            let (asked, _theirs) = tokio::join!(client.status(), daemon);
-            let asked = asked.unwrap_err();
-            assert!(asked.to_string().contains("restart all CVLAN programs"), "{asked}");
+            let (result, _theirs) = tokio::join!(client.status(), daemon);
+            let result = result.unwrap_err();
+            assert!(result.to_string().contains("restart all CVLAN programs"), "{result}");
         });
     }
 
     #[test]
-    fn a_request_of_a_later_version_is_refused_and_its_new_fields_are_skipped() {
+    fn unknown_request_is_rejected_and_unknown_fields_are_skipped() {
         run(async {
             let (ours, mut theirs) = UnixStream::pair().unwrap();
             // Request 100, then Down with an unknown field.
@@ -292,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn an_oversized_or_cut_frame_is_an_error_at_once() {
+    fn oversized_or_truncated_frame_fails_immediately() {
         let check = |bytes: &'static [u8], expected: &'static str| {
             run(async move {
                 let (mut ours, mut theirs) = UnixStream::pair().unwrap();

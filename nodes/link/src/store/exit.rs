@@ -39,7 +39,7 @@ impl Store {
     }
 
     /// Sets or clears the exit node.
-    pub fn exit_set(&mut self, exit: Option<&Exit>) -> Result<(), StoreError> {
+    pub fn set_exit(&mut self, exit: Option<&Exit>) -> Result<(), StoreError> {
         self.change(|tx| match exit {
             Some(Exit { node_id, name }) => {
                 let set = "INSERT OR REPLACE INTO exit (one, node_id, name) VALUES (1, ?, ?)";
@@ -55,19 +55,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_choice_lasts_until_it_is_taken_back_or_the_machine_leaves() {
-        let folder = tempfile::tempdir().unwrap();
+    fn selection_persists_until_cleared_or_the_machine_leaves() {
+        let dir = tempfile::tempdir().unwrap();
         let exit = Exit { node_id: Uuid::from_bytes([7; 16]), name: "gw".into() };
-        let mut store = Store::open(folder.path()).unwrap();
+        let mut store = Store::open(dir.path()).unwrap();
         assert_eq!(store.exit().unwrap(), None);
-        store.exit_set(Some(&exit)).unwrap();
+        store.set_exit(Some(&exit)).unwrap();
         drop(store);
-        let mut store = Store::open(folder.path()).unwrap();
-        let reader = Store::open_to_read(folder.path()).unwrap().unwrap();
+        let mut store = Store::open(dir.path()).unwrap();
+        let reader = Store::open_read_only(dir.path()).unwrap().unwrap();
         assert_eq!(reader.exit().unwrap().as_ref(), Some(&exit));
-        store.exit_set(None).unwrap();
+        store.set_exit(None).unwrap();
         assert_eq!(reader.exit().unwrap(), None);
-        store.exit_set(Some(&exit)).unwrap();
+        store.set_exit(Some(&exit)).unwrap();
         store.leave().unwrap();
         assert_eq!(store.exit().unwrap(), None);
         // A database of an older version, before its daemon is upgraded.

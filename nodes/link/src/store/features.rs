@@ -4,30 +4,30 @@
 
 use super::{Store, StoreError};
 use cvlan_core::id::Checkpoint;
-use cvlan_core::sync::KNOWN;
+use cvlan_core::sync::SUPPORTED_FEATURES;
 use rusqlite::{Connection, OptionalExtension, Transaction};
 
 /// Returns true if another version synced the peers. An older version leaves this table unchanged.
-pub(super) fn learns(sql: &Connection) -> Result<bool, StoreError> {
+pub(super) fn needs_resync(sql: &Connection) -> Result<bool, StoreError> {
     sql.execute_batch("CREATE TABLE IF NOT EXISTS knows (features TEXT NOT NULL) STRICT")?;
     let read = sql.query_row("SELECT features FROM knows", [], |row| row.get::<_, String>(0));
     let at = sql.query_row("SELECT checkpoint FROM position", [], |row| row.get::<_, String>(0))?;
-    Ok(read.optional()? != Some(known(&at)))
+    Ok(read.optional()? != Some(feature_stamp(&at)))
 }
 
 /// Records that this version is fully synced up to this checkpoint.
-pub(super) fn learned(tx: &Transaction<'_>, at: &Checkpoint) -> rusqlite::Result<()> {
+pub(super) fn mark_synced(tx: &Transaction<'_>, at: &Checkpoint) -> rusqlite::Result<()> {
     tx.execute("DELETE FROM knows", [])?;
-    tx.execute("INSERT INTO knows VALUES (?)", [known(&at.to_string())]).map(drop)
+    tx.execute("INSERT INTO knows VALUES (?)", [feature_stamp(&at.to_string())]).map(drop)
 }
 
-fn known(checkpoint: &str) -> String {
-    format!("{} {checkpoint}", KNOWN.join(","))
+fn feature_stamp(checkpoint: &str) -> String {
+    format!("{} {checkpoint}", SUPPORTED_FEATURES.join(","))
 }
 
 impl Store {
     /// Returns true until a controller has fully synced this version of the agent.
-    pub fn learns(&self) -> bool {
+    pub fn needs_resync(&self) -> bool {
         self.learns
     }
 }
@@ -39,26 +39,29 @@ mod tests {
     use crate::sync::Effect;
 
     #[test]
-    fn an_upgraded_agent_learns_until_a_controller_has_answered() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut store = Store::open(folder.path()).unwrap();
-        assert!(store.learns());
+    fn upgraded_agent_needs_a_resync_until_a_controller_responds() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = Store::open(dir.path()).unwrap();
+        assert!(store.needs_resync());
         store.apply_effect(&Effect::Advance(cp(5))).unwrap();
-        assert!(!store.learns());
+        assert!(!store.needs_resync());
         drop(store);
-        let store = Store::open(folder.path()).unwrap();
-        assert!(!store.learns());
+        let store = Store::open(dir.path()).unwrap();
+        assert!(!store.needs_resync());
         store.sql.execute("UPDATE knows SET features = 'relay'", []).unwrap();
         drop(store);
-        let mut store = Store::open(folder.path()).unwrap();
-        assert_eq!((store.learns(), store.position().unwrap().checkpoint), (true, Some(cp(5))));
+        let mut store = Store::open(dir.path()).unwrap();
+        assert_eq!(
+            (store.needs_resync(), store.position().unwrap().checkpoint),
+            (true, Some(cp(5)))
+        );
         store.apply_effect(&Effect::Redirect { urls: Vec::new(), after_ms: 0 }).unwrap();
-        assert!(store.learns());
+        assert!(store.needs_resync());
         store.apply_effect(&Effect::Advance(cp(6))).unwrap();
-        assert!(!store.learns());
+        assert!(!store.needs_resync());
         // The machine is downgraded to a version that does not know the table, and upgraded again.
         store.sql.execute("UPDATE position SET checkpoint = ?", [cp(7).to_string()]).unwrap();
         drop(store);
-        assert!(Store::open(folder.path()).unwrap().learns());
+        assert!(Store::open(dir.path()).unwrap().needs_resync());
     }
 }

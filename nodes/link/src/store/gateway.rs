@@ -34,8 +34,8 @@ type Key = [u8; 32];
 
 impl Store {
     /// Opens the state directory of a vrouter or of one of its gateways.
-    pub fn open_vrouter(folder: &Path) -> Result<Self, StoreError> {
-        let store = Self::open(folder)?;
+    pub fn open_vrouter(dir: &Path) -> Result<Self, StoreError> {
+        let store = Self::open(dir)?;
         store.sql.execute_batch(SCHEMA)?;
         Ok(store)
     }
@@ -47,7 +47,7 @@ impl Store {
     }
 
     /// Records the revision of an applied gateway list.
-    pub fn gateways_revision_set(&mut self, revision: &str) -> Result<(), StoreError> {
+    pub fn set_gateways_revision(&mut self, revision: &str) -> Result<(), StoreError> {
         self.sql
             .execute("INSERT OR REPLACE INTO gateways (one, revision) VALUES (1, ?)", [revision])?;
         self.authorities_changed.send_replace(());
@@ -57,8 +57,8 @@ impl Store {
     /// Returns the X25519 private key that decrypts gateway keys from other vrouters. It is
     /// generated on first use.
     pub fn box_key(&mut self) -> Result<Key, StoreError> {
-        let known = self.sql.query_row("SELECT secret FROM box_key", [], |row| row.get(0));
-        if let Some(key) = known.optional()? {
+        let stored = self.sql.query_row("SELECT secret FROM box_key", [], |row| row.get(0));
+        if let Some(key) = stored.optional()? {
             return Ok(key);
         }
         let mut key = Key::default();
@@ -75,11 +75,11 @@ impl Store {
         let row =
             self.sql.query_row("SELECT body FROM gateway", [], |row| row.get::<_, Vec<u8>>(0));
         let gateway = row.optional()?.map(|body| VRouterGateway::decode(body.as_slice()));
-        gateway.transpose().map_err(|_| StoreError::Damaged("gateway"))
+        gateway.transpose().map_err(|_| StoreError::Corrupt("gateway"))
     }
 
     /// Stores the gateway's list entry.
-    pub fn gateway_set(&mut self, gateway: &VRouterGateway) -> Result<(), StoreError> {
+    pub fn set_gateway(&mut self, gateway: &VRouterGateway) -> Result<(), StoreError> {
         let body = gateway.encode_to_vec();
         self.sql.execute("INSERT OR REPLACE INTO gateway (one, body) VALUES (1, ?)", [body])?;
         Ok(())
@@ -92,20 +92,20 @@ impl Store {
         let mut endpoints = BTreeMap::new();
         for row in rows {
             let (key, address): (_, String) = row?;
-            endpoints.insert(key, address.parse().map_err(|_| StoreError::Damaged("endpoint"))?);
+            endpoints.insert(key, address.parse().map_err(|_| StoreError::Corrupt("endpoint"))?);
         }
         Ok(endpoints)
     }
 
     /// Stores changed endpoints, and deletes those of removed peers.
-    pub fn endpoints_change(
+    pub fn update_endpoints(
         &mut self,
         moved: &[(Key, SocketAddr)],
-        gone: &[Key],
+        removed: &[Key],
     ) -> Result<(), StoreError> {
         self.change(|tx| {
             let mut delete = tx.prepare_cached("DELETE FROM endpoint WHERE wg_key = ?")?;
-            for key in gone {
+            for key in removed {
                 delete.execute([key])?;
             }
             let insert = "INSERT OR REPLACE INTO endpoint (wg_key, address) VALUES (?, ?)";
@@ -123,24 +123,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_gateway_and_its_peers_endpoints_come_back() {
-        let folder = tempfile::tempdir().unwrap();
+    fn gateway_and_peer_endpoints_are_persisted() {
+        let dir = tempfile::tempdir().unwrap();
         let gateway = VRouterGateway { cvlan: "office".into(), number: 3, ..Default::default() };
         let at = |port| SocketAddr::from(([192, 0, 2, 1], port));
-        let mut store = Store::open_vrouter(folder.path()).unwrap();
+        let mut store = Store::open_vrouter(dir.path()).unwrap();
         assert_eq!(
             (store.gateway().unwrap(), store.gateways_revision().unwrap()),
             (None, "".into())
         );
-        store.gateway_set(&VRouterGateway::default()).unwrap();
-        store.gateway_set(&gateway).unwrap();
-        store.gateways_revision_set("7").unwrap();
+        store.set_gateway(&VRouterGateway::default()).unwrap();
+        store.set_gateway(&gateway).unwrap();
+        store.set_gateways_revision("7").unwrap();
         let box_key = store.box_key().unwrap();
-        store.endpoints_change(&[([1; 32], at(1)), ([2; 32], at(2))], &[]).unwrap();
-        store.endpoints_change(&[([1; 32], at(9))], &[[2; 32]]).unwrap();
+        store.update_endpoints(&[([1; 32], at(1)), ([2; 32], at(2))], &[]).unwrap();
+        store.update_endpoints(&[([1; 32], at(9))], &[[2; 32]]).unwrap();
         drop(store);
 
-        let mut store = Store::open_vrouter(folder.path()).unwrap();
+        let mut store = Store::open_vrouter(dir.path()).unwrap();
         assert_eq!(store.gateway().unwrap(), Some(gateway));
         assert_eq!(store.box_key().unwrap(), box_key);
         assert_eq!(store.gateways_revision().unwrap(), "7");

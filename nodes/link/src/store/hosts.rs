@@ -41,19 +41,19 @@ impl Store {
     }
 
     /// Records a block. Call this before writing to it.
-    pub fn hosts_block_add(&mut self, block: &HostsBlock) -> Result<(), StoreError> {
+    pub fn add_hosts_block(&mut self, block: &HostsBlock) -> Result<(), StoreError> {
         if self.hosts_blocks()?.contains(block) {
             return Ok(());
         }
-        self.hosts_block_change("INSERT INTO hosts (path, device) VALUES (?, ?)", block)
+        self.change_hosts_block("INSERT INTO hosts (path, device) VALUES (?, ?)", block)
     }
 
     /// Deletes the record of a removed block.
-    pub fn hosts_block_remove(&mut self, block: &HostsBlock) -> Result<(), StoreError> {
-        self.hosts_block_change("DELETE FROM hosts WHERE path = ? AND device = ?", block)
+    pub fn remove_hosts_block(&mut self, block: &HostsBlock) -> Result<(), StoreError> {
+        self.change_hosts_block("DELETE FROM hosts WHERE path = ? AND device = ?", block)
     }
 
-    fn hosts_block_change(&mut self, change: &str, block: &HostsBlock) -> Result<(), StoreError> {
+    fn change_hosts_block(&mut self, change: &str, block: &HostsBlock) -> Result<(), StoreError> {
         let path = block.path.as_os_str().as_bytes();
         self.change(|tx| tx.execute(change, (path, &block.device)).map(drop))
     }
@@ -64,21 +64,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blocks_are_known_until_they_are_removed() {
-        let folder = tempfile::tempdir().unwrap();
+    fn blocks_are_recorded_until_removed() {
+        let dir = tempfile::tempdir().unwrap();
         let path = OsStr::from_bytes(b"/etc/h\xf6sts");
         let [old, new] = ["cvlan0", "cvlan1"]
             .map(|device| HostsBlock { path: path.into(), device: device.into() });
-        let mut store = Store::open(folder.path()).unwrap();
+        let mut store = Store::open(dir.path()).unwrap();
         for block in [&old, &new, &old] {
-            store.hosts_block_add(block).unwrap();
+            store.add_hosts_block(block).unwrap();
         }
         // A machine removes its names only after it has left.
         store.leave().unwrap();
         drop(store);
-        let mut store = Store::open(folder.path()).unwrap();
+        let mut store = Store::open(dir.path()).unwrap();
         assert_eq!(store.hosts_blocks().unwrap(), [old.clone(), new.clone()]);
-        store.hosts_block_remove(&old).unwrap();
+        store.remove_hosts_block(&old).unwrap();
         assert_eq!(store.hosts_blocks().unwrap(), [new]);
     }
 }

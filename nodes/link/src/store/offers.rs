@@ -18,12 +18,12 @@ impl Store {
     pub fn offers(&self) -> Result<Vec<IpNet>, StoreError> {
         let mut query = self.sql.prepare("SELECT prefix FROM offer ORDER BY prefix")?;
         let prefixes = query.query_map([], |row| row.get::<_, String>(0))?;
-        let prefixes = prefixes.map(|text| text?.parse().map_err(|_| StoreError::Damaged("offer")));
+        let prefixes = prefixes.map(|text| text?.parse().map_err(|_| StoreError::Corrupt("offer")));
         prefixes.collect()
     }
 
     /// Replaces the stored offers.
-    pub fn offers_set(&mut self, offers: &[IpNet]) -> Result<(), StoreError> {
+    pub fn set_offers(&mut self, offers: &[IpNet]) -> Result<(), StoreError> {
         self.change(|tx| {
             tx.execute("DELETE FROM offer", [])?;
             let mut insert = tx.prepare("INSERT OR IGNORE INTO offer VALUES (?)")?;
@@ -37,13 +37,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn offers_are_known_after_a_restart() {
-        let folder = tempfile::tempdir().unwrap();
+    fn offers_survive_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
         let offers = ["10.1.0.0/16", "fd01::/64"].map(|text| text.parse().unwrap());
-        Store::open(folder.path()).unwrap().offers_set(&offers).unwrap();
-        let mut store = Store::open(folder.path()).unwrap();
+        Store::open(dir.path()).unwrap().set_offers(&offers).unwrap();
+        let mut store = Store::open(dir.path()).unwrap();
         assert_eq!(store.offers().unwrap(), offers);
-        store.forget().unwrap();
+        store.delete_identity().unwrap();
         assert_eq!(store.offers().unwrap(), []);
     }
 }

@@ -21,7 +21,7 @@ impl Store {
     }
 
     /// Records why enrolment was rejected, or that the node was deleted. The next map clears it.
-    pub fn refusal_set(&mut self, detail: Option<&str>) -> Result<(), StoreError> {
+    pub fn set_refusal(&mut self, detail: Option<&str>) -> Result<(), StoreError> {
         self.change(|tx| {
             tx.execute("DELETE FROM refusal", [])?;
             match detail {
@@ -39,15 +39,15 @@ mod tests {
     use crate::sync::Effect;
 
     #[test]
-    fn a_refusal_is_known_until_the_machine_joins() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut store = Store::open(folder.path()).unwrap();
-        let reader = Store::open_to_read(folder.path()).unwrap().unwrap();
+    fn rejection_is_stored_until_the_machine_enrols() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = Store::open(dir.path()).unwrap();
+        let reader = Store::open_read_only(dir.path()).unwrap().unwrap();
         for detail in [None, Some("the token is used up"), Some("it is over"), None] {
-            store.refusal_set(detail).unwrap();
+            store.set_refusal(detail).unwrap();
             assert_eq!(reader.refusal().unwrap().as_deref(), detail);
         }
-        store.refusal_set(Some("this node was deleted")).unwrap();
+        store.set_refusal(Some("this node was deleted")).unwrap();
         store.apply_effect(&Effect::Advance(cp(4))).unwrap();
         assert!(reader.refusal().unwrap().is_some());
         store

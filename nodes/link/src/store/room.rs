@@ -14,12 +14,12 @@ use rusqlite::{Connection, ErrorCode, Transaction};
 use std::time::{Duration, Instant};
 
 /// Interval between attempts to write back to disk.
-const AGAIN: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The stale on-disk database, while the current state is in memory.
-pub(super) struct Behind {
+pub(super) struct StaleDisk {
     disk: Connection,
-    tried: Instant,
+    last_attempt: Instant,
 }
 
 impl Store {
@@ -29,19 +29,23 @@ impl Store {
         change: impl Fn(&Transaction<'_>) -> rusqlite::Result<()>,
     ) -> Result<(), StoreError> {
         match transact(&mut self.sql, &change) {
-            Err(error) if self.behind.is_none() && has_no_room(&error) => {
+            Err(error) if self.behind.is_none() && is_disk_full(&error) => {
                 tracing::error!(
                     "state.db: {error}; keeping changes in memory until the disk is writable"
                 );
-                let memory = copied(&self.sql)?;
+                let memory = copy_to_memory(&self.sql)?;
                 let disk = std::mem::replace(&mut self.sql, memory);
-                self.behind = Some(Behind { disk, tried: Instant::now() });
+                self.behind = Some(StaleDisk { disk, last_attempt: Instant::now() });
                 Ok(transact(&mut self.sql, &change)?)
             }
             Err(error) => Err(error.into()),
             Ok(()) => {
-                if self.behind.as_ref().is_some_and(|behind| behind.tried.elapsed() >= AGAIN) {
-                    self.catch_up();
+                if self
+                    .behind
+                    .as_ref()
+                    .is_some_and(|behind| behind.last_attempt.elapsed() >= RETRY_INTERVAL)
+                {
+                    self.write_back();
                 }
                 Ok(())
             }
@@ -50,12 +54,12 @@ impl Store {
 
     /// Returns the on-disk database, for a change that must be durable.
     pub(super) fn on_disk(&mut self) -> Result<&mut Connection, StoreError> {
-        self.catch_up();
-        if self.behind.is_none() { Ok(&mut self.sql) } else { Err(StoreError::NoRoom) }
+        self.write_back();
+        if self.behind.is_none() { Ok(&mut self.sql) } else { Err(StoreError::DiskFull) }
     }
 
     /// Copies the state back to disk, if there is enough free space.
-    fn catch_up(&mut self) {
+    fn write_back(&mut self) {
         let Some(mut behind) = self.behind.take() else { return };
         match copy(&self.sql, &mut behind.disk) {
             Ok(()) => {
@@ -64,7 +68,7 @@ impl Store {
             }
             Err(error) => {
                 tracing::debug!("state.db: the disk is still not writable: {error}");
-                self.behind = Some(Behind { tried: Instant::now(), ..behind });
+                self.behind = Some(StaleDisk { last_attempt: Instant::now(), ..behind });
             }
         }
     }
@@ -79,13 +83,13 @@ fn transact(
     tx.commit()
 }
 
-fn has_no_room(error: &rusqlite::Error) -> bool {
+fn is_disk_full(error: &rusqlite::Error) -> bool {
     // An exceeded quota is reported as a failed write.
     let codes = [ErrorCode::DiskFull, ErrorCode::SystemIoFailure];
     error.sqlite_error_code().is_some_and(|code| codes.contains(&code))
 }
 
-fn copied(from: &Connection) -> rusqlite::Result<Connection> {
+fn copy_to_memory(from: &Connection) -> rusqlite::Result<Connection> {
     let mut memory = Connection::open_in_memory()?;
     copy(from, &mut memory)?;
     Ok(memory)
@@ -110,16 +114,16 @@ mod tests {
     use uuid::Uuid;
 
     #[test]
-    fn a_full_disk_holds_up_no_deletion() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut store = Store::open(folder.path()).unwrap();
+    fn full_disk_does_not_block_a_deletion() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = Store::open(dir.path()).unwrap();
         let peers = (1..=9).map(|n| peer(n, "p")).collect();
         store.apply_effect(&Effect::Replace { checkpoint: cp(5), own: own("me"), peers }).unwrap();
         let pages = |sql: &Connection| -> i64 {
             sql.pragma_query_value(None, "page_count", |row| row.get(0)).unwrap()
         };
-        let room = pages(&store.sql);
-        store.sql.pragma_update(None, "max_page_count", room).unwrap();
+        let page_limit = pages(&store.sql);
+        store.sql.pragma_update(None, "max_page_count", page_limit).unwrap();
         let change = |seq, name: &str| Effect::Patch {
             checkpoint: cp(seq),
             own: None,
@@ -131,18 +135,18 @@ mod tests {
         store.apply_effect(&change(7, &long)).unwrap();
         assert_eq!((names(&store).len(), store.position().unwrap().checkpoint), (7, Some(cp(7))));
         // A change that must be durable is rejected.
-        assert_eq!(store.forget().err().unwrap().code(), "state_no_room");
-        let reader = Store::open_to_read(folder.path()).unwrap().unwrap();
+        assert_eq!(store.delete_identity().err().unwrap().code(), "state_no_room");
+        let reader = Store::open_read_only(dir.path()).unwrap().unwrap();
         assert_eq!((names(&reader).len(), reader.position().unwrap().checkpoint), (9, Some(cp(5))));
 
         let disk = &store.behind.as_ref().unwrap().disk;
         disk.pragma_update(None, "max_page_count", 1_000_000).unwrap();
-        store.urls_set(&[]).unwrap();
+        store.set_urls(&[]).unwrap();
         assert_eq!(reader.position().unwrap().checkpoint, Some(cp(5)), "it is not tried each time");
         store.on_disk().unwrap();
         assert_eq!((names(&reader).len(), reader.position().unwrap().checkpoint), (7, Some(cp(7))));
         store.apply_effect(&change(8, "short")).unwrap();
         drop(store);
-        assert_eq!(names(&Store::open(folder.path()).unwrap()).len(), 6);
+        assert_eq!(names(&Store::open(dir.path()).unwrap()).len(), 6);
     }
 }

@@ -8,7 +8,7 @@ use cvlan_proto::v1::SyncFrame;
 /// Maximum size of the length varint: 1 MiB needs 21 bits.
 const LENGTH_BYTES_MAX: usize = 3;
 /// A buffer that a large frame has grown beyond this size is freed.
-const KEEP_BYTES: usize = 64 << 10;
+const RETAINED_BYTES_MAX: usize = 64 << 10;
 
 /// An invalid frame.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -43,39 +43,39 @@ pub fn encode(frame: &SyncFrame) -> Result<Vec<u8>, CodecError> {
 #[derive(Debug, Default)]
 pub struct Decoder {
     buffer: Vec<u8>,
-    taken: usize,
+    consumed: usize,
 }
 
 impl Decoder {
     /// Appends received bytes.
     pub fn push(&mut self, bytes: &[u8]) {
-        if self.taken == self.buffer.len() {
+        if self.consumed == self.buffer.len() {
             self.buffer.clear();
-            self.taken = 0;
-            if self.buffer.capacity() > KEEP_BYTES {
+            self.consumed = 0;
+            if self.buffer.capacity() > RETAINED_BYTES_MAX {
                 self.buffer = Vec::new();
             }
-        } else if self.taken > KEEP_BYTES {
-            self.buffer.drain(..self.taken);
-            self.taken = 0;
+        } else if self.consumed > RETAINED_BYTES_MAX {
+            self.buffer.drain(..self.consumed);
+            self.consumed = 0;
         }
         self.buffer.extend_from_slice(bytes);
     }
 
     /// Returns the next complete frame. After an error the stream is unusable.
     pub fn next_frame(&mut self) -> Result<Option<SyncFrame>, CodecError> {
-        let rest = self.buffer.get(self.taken..).unwrap_or_default();
-        let Some((length, head)) = length_read(rest)? else { return Ok(None) };
+        let rest = self.buffer.get(self.consumed..).unwrap_or_default();
+        let Some((length, head)) = read_length(rest)? else { return Ok(None) };
         let Some(body) = rest.get(head..head + length) else { return Ok(None) };
         let frame =
             SyncFrame::decode(body).map_err(|error| CodecError::Malformed(error.to_string()))?;
-        self.taken += head + length;
+        self.consumed += head + length;
         Ok(Some(frame))
     }
 }
 
 /// Returns a varint and its encoded size, or `None` if it is incomplete.
-fn length_read(bytes: &[u8]) -> Result<Option<(usize, usize)>, CodecError> {
+fn read_length(bytes: &[u8]) -> Result<Option<(usize, usize)>, CodecError> {
     let mut length = 0usize;
     for (at, byte) in bytes.iter().enumerate() {
         if at == LENGTH_BYTES_MAX {
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_come_back_however_the_bytes_are_cut() {
+    fn frames_round_trip_for_any_split() {
         let frames: Vec<SyncFrame> = [0, 1, 100, 200, 20_000, 900_000, 3]
             .into_iter()
             .map(|length| heartbeat("x".repeat(length)))
@@ -123,7 +123,7 @@ mod tests {
             assert_eq!(got, frames, "cut {cut}");
             decoder.push(&[]);
             assert!(
-                decoder.buffer.capacity() <= KEEP_BYTES.max(2 * cut),
+                decoder.buffer.capacity() <= RETAINED_BYTES_MAX.max(2 * cut),
                 "cut {cut} keeps {}",
                 decoder.buffer.capacity()
             );
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_frame_is_an_error() {
+    fn invalid_frame_is_an_error() {
         let check = |bytes: &[u8], code: Option<&str>| {
             let mut decoder = Decoder::default();
             decoder.push(bytes);

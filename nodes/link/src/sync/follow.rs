@@ -12,7 +12,7 @@
 //! change.
 
 use super::codec::{self, Decoder};
-use super::poll::is_in_between;
+use super::poll::is_middlebox_error;
 use super::session::{Effect, Session};
 use crate::URLS_MAX;
 use crate::backoff::Backoff;
@@ -22,7 +22,7 @@ use cvlan_core::ca::{self, pins_checksum};
 use cvlan_core::fault::{DUPLICATE_IDENTITY, DUPLICATES, HEALTH};
 use cvlan_core::id::Checkpoint;
 use cvlan_core::member::urls_checksum;
-use cvlan_core::sync::{DEAD_MS, HEARTBEAT_MS, LEARNS, prefixes_feature};
+use cvlan_core::sync::{DEAD_TIMEOUT_MS, HEARTBEAT_MS, LEARNS, prefixes_feature};
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
 use serde::Deserialize;
 use std::cell::{Cell, RefCell};
@@ -35,32 +35,34 @@ use uuid::Uuid;
 const PATH: &str = "/client/sync";
 const PROTOCOL: &str = "cvlan-sync/1";
 /// Timeout for writing a frame.
-const WRITE_MAX: Duration = Duration::from_secs(10);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum delay that a redirect may request.
-const REDIRECT_MAX: Duration = Duration::from_secs(60);
+const REDIRECT_DELAY_MAX: Duration = Duration::from_secs(60);
 const READ_BYTES: usize = 16 << 10;
-const PACE: Pace =
-    Pace { heartbeat: Duration::from_millis(HEARTBEAT_MS), dead: Duration::from_millis(DEAD_MS) };
+const TIMING: Timing = Timing {
+    heartbeat: Duration::from_millis(HEARTBEAT_MS),
+    dead: Duration::from_millis(DEAD_TIMEOUT_MS),
+};
 
 /// Maximum number of times the delay doubles, up to five minutes, if another machine has this
 /// identity or the controller does not know the node.
-const RESTED_MAX: u32 = 5;
+const DOUBLINGS_MAX: u32 = 5;
 /// A stream that lasts this long resets that backoff.
-const RESTED_LONG: Duration = Duration::from_secs(15 * 60);
+const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(15 * 60);
 
 /// Interval between controller discoveries. The last quarter is jittered, so that a fleet does not
 /// ask at once.
-const DISCOVER: Duration = Duration::from_secs(24 * 3600);
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// All machines learn of a controller change within one heartbeat. They spread their discovery
 /// requests over this period.
-const DISCOVER_SOON: Duration = Duration::from_secs(20);
+const DISCOVERY_SPREAD: Duration = Duration::from_secs(20);
 
 /// The destination of sync effects. Applied effects are durable.
 pub trait Sink {
     /// Returns the checkpoint up to which it is synced.
     fn checkpoint(&self) -> Result<Option<Checkpoint>, StoreError>;
     /// Returns true while the stored data comes from an older version of this agent.
-    fn learns(&self) -> bool;
+    fn needs_resync(&self) -> bool;
     /// The stored description of this machine; `None` before the first map.
     fn own(&self) -> Result<Option<v1::Self_>, StoreError>;
     /// Returns a stored peer.
@@ -75,14 +77,14 @@ pub trait Sink {
     /// disable.
     fn relays(&self, relays: v1::Relays);
     /// Receives the desired version from each heartbeat. Gateways are upgraded manually.
-    fn upgrade(&self, _wanted: Option<v1::Upgrade>) {}
+    fn upgrade(&self, _desired: Option<v1::Upgrade>) {}
     /// Clears the peers and the checkpoint, because the node is disabled or deleted.
     fn wipe(&self) -> Result<(), StoreError>;
 }
 
 /// The state of the sync stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Live {
+pub struct SyncStatus {
     /// A stream is open.
     pub connected: bool,
     /// The current controller, or the last one tried.
@@ -108,7 +110,7 @@ pub struct Follow {
     /// This machine's current health report.
     pub health: watch::Receiver<v1::Health>,
     /// Publishes the state of the stream.
-    pub live: watch::Sender<Live>,
+    pub live: watch::Sender<SyncStatus>,
 }
 
 /// A machine's host name and operating system.
@@ -132,7 +134,7 @@ pub enum End {
 
 /// The heartbeat interval, and the receive timeout after which a stream is dead.
 #[derive(Clone, Copy)]
-struct Pace {
+struct Timing {
     heartbeat: Duration,
     dead: Duration,
 }
@@ -147,7 +149,7 @@ struct Discovered {
 
 /// Why a stream, or polling, ended.
 #[derive(Debug)]
-pub(super) enum Ended {
+pub(super) enum StreamEnd {
     Bye {
         code: String,
         detail: String,
@@ -158,10 +160,10 @@ pub(super) enum Ended {
     },
     Broken {
         error: String,
-        heard: bool,
+        received: bool,
     },
     /// The polling period is over; retry the stream.
-    Again,
+    RetryStream,
 }
 
 /// Syncs into `sink` until the node is deleted or the local state fails.
@@ -175,35 +177,35 @@ pub async fn follow(mut follow: Follow, sink: &impl Sink) -> End {
 impl Follow {
     async fn run(&mut self, sink: &impl Sink) -> Result<End, StoreError> {
         let mut backoff = Backoff::new(self.urls.len());
-        let (mut at, mut rested) = (0, 0);
+        let (mut at, mut doublings) = (0, 0);
         loop {
             let Some(url) = self.urls.get(at % self.urls.len().max(1)).cloned() else {
-                return Err(StoreError::Damaged("no controller URL"));
+                return Err(StoreError::Corrupt("no controller URL"));
             };
             let since = Instant::now();
             let ended = self.stream(&url, sink).await?;
-            if since.elapsed() >= RESTED_LONG {
-                rested = 0;
+            if since.elapsed() >= BACKOFF_RESET_AFTER {
+                doublings = 0;
             }
             let (error, wait) = match ended {
-                Ended::Again => continue,
-                Ended::Redirect { urls, after } => {
+                StreamEnd::RetryStream => continue,
+                StreamEnd::Redirect { urls, after } => {
                     let rest = std::mem::take(&mut self.urls)
                         .into_iter()
                         .filter(|url| !urls.contains(url));
                     self.urls = urls.iter().cloned().chain(rest).take(URLS_MAX).collect();
                     at = 0;
                     backoff = Backoff::new(self.urls.len());
-                    self.live_set(&url, false, None);
+                    self.set_status(&url, false, None);
                     sleep(after.max(backoff.wait())).await;
                     continue;
                 }
-                Ended::Bye { code, detail } if code == DELETED => {
+                StreamEnd::Bye { code, detail } if code == DELETED => {
                     sink.wipe()?;
-                    self.live_set(&url, false, Some(detail.clone()));
+                    self.set_status(&url, false, Some(detail.clone()));
                     return Ok(End::Deleted(detail));
                 }
-                Ended::Bye { code, detail } => {
+                StreamEnd::Bye { code, detail } => {
                     if code == DISABLED || code == DUPLICATE_IDENTITY {
                         sink.wipe()?;
                     }
@@ -213,49 +215,55 @@ impl Follow {
                     let rest = code == SUPERSEDED || code == UNKNOWN;
                     // Another controller may be in the epoch that this machine knows.
                     at = at.wrapping_add(usize::from(code == UNKNOWN));
-                    let again = if rest { 1 << rested } else { 1 };
-                    rested = RESTED_MAX.min(rested + u32::from(rest));
-                    (format!("{detail} ({code})"), Backoff::wait_long() * again)
+                    let multiplier = if rest { 1 << doublings } else { 1 };
+                    doublings = DOUBLINGS_MAX.min(doublings + u32::from(rest));
+                    (format!("{detail} ({code})"), Backoff::wait_long() * multiplier)
                 }
-                Ended::Broken { error, heard } => {
-                    if heard {
+                StreamEnd::Broken { error, received } => {
+                    if received {
                         // It may have reported other controllers.
                         backoff.reset(self.urls.len());
                         at = self.urls.iter().position(|known| *known == url).unwrap_or_default();
                     }
                     at = at.wrapping_add(1);
-                    (error, if heard { Backoff::wait_spread() } else { backoff.wait() })
+                    (error, if received { Backoff::wait_spread() } else { backoff.wait() })
                 }
             };
             tracing::warn!(%url, "sync: {error}");
-            self.live_set(&url, false, Some(error));
+            self.set_status(&url, false, Some(error));
             sleep(wait).await;
         }
     }
 
-    pub(super) fn live_set(&self, url: &ControllerUrl, connected: bool, error: Option<String>) {
-        self.live.send_replace(Live { connected, url: url.to_string(), error });
+    pub(super) fn set_status(&self, url: &ControllerUrl, connected: bool, error: Option<String>) {
+        self.live.send_replace(SyncStatus { connected, url: url.to_string(), error });
     }
 
-    async fn stream(&mut self, url: &ControllerUrl, sink: &impl Sink) -> Result<Ended, StoreError> {
+    async fn stream(
+        &mut self,
+        url: &ControllerUrl,
+        sink: &impl Sink,
+    ) -> Result<StreamEnd, StoreError> {
         let (controller, tenant, learned) =
-            (self.controller.clone(), self.tenant.clone(), Learned::default());
-        let stream = match controller.upgrade(url, &asked(PATH, sink.checkpoint()?), PROTOCOL).await
+            (self.controller.clone(), self.tenant.clone(), Discovery::default());
+        let stream = match controller
+            .upgrade(url, &path_with_epoch(PATH, sink.checkpoint()?), PROTOCOL)
+            .await
         {
             Ok(stream) => stream,
             Err(error) => {
                 if let Some((code, detail)) = error.refusal() {
-                    return Ok(Ended::Bye { code, detail });
+                    return Ok(StreamEnd::Bye { code, detail });
                 }
-                if !is_in_between(&error) {
-                    return Ok(Ended::Broken { error: error.to_string(), heard: false });
+                if !is_middlebox_error(&error) {
+                    return Ok(StreamEnd::Broken { error: error.to_string(), received: false });
                 }
                 tracing::info!(%url, "sync: upgrade failed, falling back to polling: {error}");
                 let ended = tokio::select! {
-                    ended = self.polls(url, sink) => ended,
+                    ended = self.poll_loop(url, sink) => ended,
                     failed = discover((&controller, &tenant), url, sink, &learned) => Err(failed),
                 };
-                self.urls_take(url, learned.urls.into_inner());
+                self.reorder_urls(url, learned.urls.into_inner());
                 return ended;
             }
         };
@@ -265,28 +273,28 @@ impl Follow {
         let mut hello = session.hello(endpoints);
         if let Some(Frame::Hello(hello)) = &mut hello.frame {
             (hello.hostname, hello.os) = (self.about.name.clone(), self.about.os.clone());
-            hello.features.extend(sink.learns().then(|| LEARNS.to_owned()));
+            hello.features.extend(sink.needs_resync().then(|| LEARNS.to_owned()));
             hello.features.extend(prefixes_feature(sink.own()?.as_ref()));
             // Polls do not report these features.
             hello.features.extend([HEALTH, ca::FEATURE, DUPLICATES].map(str::to_owned));
         }
         if let Err(error) = wire.send(hello).await {
-            return Ok(Ended::Broken { error, heard: false });
+            return Ok(StreamEnd::Broken { error, received: false });
         }
         tracing::info!(%url, "sync: connected");
-        self.live_set(url, true, None);
+        self.set_status(url, true, None);
         let ended = tokio::select! {
-            ended = self.frames(session, wire, sink, PACE, &learned) => ended,
+            ended = self.frames(session, wire, sink, TIMING, &learned) => ended,
             failed = discover((&controller, &tenant), url, sink, &learned) => Err(failed),
         };
-        self.urls_take(url, learned.urls.into_inner());
+        self.reorder_urls(url, learned.urls.into_inner());
         ended
     }
 
     /// Orders the controllers: the current one, then the discovered ones, then the previously known
     /// ones. The discovered ones are shuffled, so that machines do not all fail over to the same
     /// member.
-    fn urls_take(&mut self, used: &ControllerUrl, mut learned: Vec<ControllerUrl>) {
+    fn reorder_urls(&mut self, used: &ControllerUrl, mut learned: Vec<ControllerUrl>) {
         if learned.is_empty() {
             return;
         }
@@ -307,10 +315,10 @@ impl Follow {
         mut session: Session,
         mut wire: Wire<impl AsyncRead + AsyncWrite + Unpin>,
         sink: &impl Sink,
-        pace: Pace,
-        learned: &Learned,
-    ) -> Result<Ended, StoreError> {
-        let (mut heard, mut heard_at, mut said_at) = (false, Instant::now(), Instant::now());
+        timing: Timing,
+        learned: &Discovery,
+    ) -> Result<StreamEnd, StoreError> {
+        let (mut received, mut received_at, mut sent_at) = (false, Instant::now(), Instant::now());
         let mut acked = None;
         self.running.mark_changed();
         // Send the health even if nothing is wrong: the controller may hold stale faults.
@@ -319,10 +327,10 @@ impl Follow {
             let sent = tokio::select! {
                 read = wire.read() => {
                     if let Err(error) = read {
-                        return Ok(Ended::Broken { error, heard });
+                        return Ok(StreamEnd::Broken { error, received });
                     }
-                    heard_at = Instant::now();
-                    if let Some(ended) = frames_take(&mut session, &mut wire.decoder, &mut heard, sink)? {
+                    received_at = Instant::now();
+                    if let Some(ended) = handle_frames(&mut session, &mut wire.decoder, &mut received, sink)? {
                         return Ok(ended);
                     }
                     learned.compare(session.controllers.take());
@@ -347,14 +355,14 @@ impl Follow {
                     let health = Some(self.health.borrow_and_update().clone());
                     wire.send(heartbeat(sink.checkpoint()?, health)).await
                 }
-                () = sleep_until(said_at + pace.heartbeat) => {
+                () = sleep_until(sent_at + timing.heartbeat) => {
                     wire.send(heartbeat(sink.checkpoint()?, None)).await
                 }
-                () = sleep_until(heard_at + pace.dead) => Err("heartbeat timed out".to_owned()),
+                () = sleep_until(received_at + timing.dead) => Err("heartbeat timed out".to_owned()),
             };
-            said_at = Instant::now();
+            sent_at = Instant::now();
             if let Err(error) = sent {
-                return Ok(Ended::Broken { error, heard });
+                return Ok(StreamEnd::Broken { error, received });
             }
         }
     }
@@ -368,33 +376,33 @@ fn heartbeat(have: Option<Checkpoint>, health: Option<v1::Health>) -> SyncFrame 
 
 /// Appends this machine's epoch, so that a controller in another epoch does not report the node as
 /// deleted.
-pub(super) fn asked(path: &str, have: Option<Checkpoint>) -> String {
+pub(super) fn path_with_epoch(path: &str, have: Option<Checkpoint>) -> String {
     have.map_or_else(|| path.to_owned(), |have| format!("{path}?epoch={}", have.epoch))
 }
 
 /// Returns a random fraction of a duration.
-fn drawn(most: Duration) -> Duration {
-    most.mul_f64(f64::from(getrandom::u32().unwrap_or_default()) / f64::from(u32::MAX))
+fn random_fraction_of(max: Duration) -> Duration {
+    max.mul_f64(f64::from(getrandom::u32().unwrap_or_default()) / f64::from(u32::MAX))
 }
 
 /// The controllers discovered on this connection.
 #[derive(Default)]
-struct Learned {
+struct Discovery {
     urls: RefCell<Vec<ControllerUrl>>,
     /// Their checksum; `None` before the first response.
-    sum: Cell<Option<u32>>,
+    checksum: Cell<Option<u32>>,
     /// Signalled when the set of controllers has changed.
-    others: Notify,
+    changed: Notify,
 }
 
-impl Learned {
+impl Discovery {
     /// Compares with the checksum in a heartbeat. Older controllers send none.
-    fn compare(&self, said: Option<u32>) {
-        let said = said.filter(|sum| *sum != 0);
+    fn compare(&self, reported: Option<u32>) {
+        let reported = reported.filter(|checksum| *checksum != 0);
         // Trigger discovery only once, regardless of its result.
-        if said.is_some() && self.sum.get().is_some_and(|known| Some(known) != said) {
-            self.sum.set(said);
-            self.others.notify_one();
+        if reported.is_some() && self.checksum.get().is_some_and(|known| Some(known) != reported) {
+            self.checksum.set(reported);
+            self.changed.notify_one();
         }
     }
 }
@@ -405,7 +413,7 @@ async fn discover(
     (controller, tenant): (&ControllerClient, &str),
     url: &ControllerUrl,
     sink: &impl Sink,
-    learned: &Learned,
+    learned: &Discovery,
 ) -> StoreError {
     let path = format!("/client/discover?tenant={tenant}");
     loop {
@@ -424,69 +432,68 @@ async fn discover(
                 {
                     return error;
                 }
-                let sum = urls_checksum(&found.controllers) ^ pins_checksum(found.ca.as_ref());
-                learned.sum.set(Some(sum));
+                let checksum = urls_checksum(&found.controllers) ^ pins_checksum(found.ca.as_ref());
+                learned.checksum.set(Some(checksum));
                 *learned.urls.borrow_mut() = urls;
             }
             Err(error) => tracing::debug!(%url, "discover: {error}"),
         }
         tokio::select! {
-            () = sleep(DISCOVER - drawn(DISCOVER / 4)) => {}
-            () = learned.others.notified() => sleep(drawn(DISCOVER_SOON)).await,
+            () = sleep(DISCOVERY_INTERVAL - random_fraction_of(DISCOVERY_INTERVAL / 4)) => {}
+            () = learned.changed.notified() => sleep(random_fraction_of(DISCOVERY_SPREAD)).await,
         }
     }
 }
 
-fn frames_take(
+fn handle_frames(
     session: &mut Session,
     decoder: &mut Decoder,
-    heard: &mut bool,
+    received: &mut bool,
     sink: &impl Sink,
-) -> Result<Option<Ended>, StoreError> {
+) -> Result<Option<StreamEnd>, StoreError> {
     loop {
         let frame = match decoder.next_frame() {
             Ok(Some(frame)) => frame,
             Ok(None) => return Ok(None),
             Err(error) => {
-                return Ok(Some(Ended::Broken { error: error.to_string(), heard: false }));
+                return Ok(Some(StreamEnd::Broken { error: error.to_string(), received: false }));
             }
         };
-        if let Some(ended) = frame_take(session, frame, sink)? {
+        if let Some(ended) = handle_frame(session, frame, sink)? {
             return Ok(Some(ended));
         }
-        *heard = true;
+        *received = true;
     }
 }
 
 /// Handles one frame, from the stream or from a poll.
-pub(super) fn frame_take(
+pub(super) fn handle_frame(
     session: &mut Session,
     frame: SyncFrame,
     sink: &impl Sink,
-) -> Result<Option<Ended>, StoreError> {
+) -> Result<Option<StreamEnd>, StoreError> {
     let handled = session.handle(frame);
     if let Some(relays) = session.relays.take() {
         sink.relays(relays);
     }
-    if let Some(wanted) = session.upgrade.take() {
-        sink.upgrade(wanted);
+    if let Some(desired) = session.upgrade.take() {
+        sink.upgrade(desired);
     }
     match handled {
         Ok(None) => {}
-        Ok(Some(Effect::Bye { code, detail })) => return Ok(Some(Ended::Bye { code, detail })),
+        Ok(Some(Effect::Bye { code, detail })) => return Ok(Some(StreamEnd::Bye { code, detail })),
         Ok(Some(Effect::Redirect { urls, after_ms })) => {
             let urls = urls.iter().filter_map(|url| url.parse().ok()).take(URLS_MAX).collect();
-            let after = Duration::from_millis(after_ms.into()).min(REDIRECT_MAX);
-            return Ok(Some(Ended::Redirect { urls, after }));
+            let after = Duration::from_millis(after_ms.into()).min(REDIRECT_DELAY_MAX);
+            return Ok(Some(StreamEnd::Redirect { urls, after }));
         }
         Ok(Some(Effect::Patch { checkpoint, own, mut upserts, removed })) => {
             for relabelled in std::mem::take(&mut session.relabelled) {
                 let id = Uuid::from_slice(&relabelled.node_id).unwrap_or_default();
                 let Some(peer) = sink.peer(&id)? else {
                     // The next stream delivers the complete peer.
-                    let error =
-                        format!("the controller sent labels for unknown peer {id}");
-                    return Ok(Some(Ended::Broken { error, heard: true }));
+                    let error = format!("the controller sent labels for unknown peer {id}");
+                    return Ok(Some(StreamEnd::Broken { error, received: true }));
                 };
                 let labels = Some(relabelled.labels).filter(|labels| !labels.is_empty());
                 upserts.push(v1::Peer { labels, ..peer });
@@ -498,7 +505,9 @@ pub(super) fn frame_take(
         }
         // This does not count as received, so a controller that keeps violating the protocol is
         // retried with growing backoff.
-        Err(error) => return Ok(Some(Ended::Broken { error: error.to_string(), heard: false })),
+        Err(error) => {
+            return Ok(Some(StreamEnd::Broken { error: error.to_string(), received: false }));
+        }
     }
     Ok(None)
 }
@@ -532,7 +541,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Wire<T> {
             self.stream.write_all(&bytes).await?;
             self.stream.flush().await
         };
-        match timeout(WRITE_MAX, write).await {
+        match timeout(WRITE_TIMEOUT, write).await {
             Ok(written) => written.map_err(|error| error.to_string()),
             Err(_) => Err("write to the controller timed out".to_owned()),
         }
@@ -546,8 +555,8 @@ mod tests {
     use tokio::io::DuplexStream;
 
     const EPOCH: &str = "000102030405060708090a0b0c0d0e0f";
-    const QUICK: Pace =
-        Pace { heartbeat: Duration::from_millis(100), dead: Duration::from_millis(450) };
+    const FAST_TIMING: Timing =
+        Timing { heartbeat: Duration::from_millis(100), dead: Duration::from_millis(450) };
 
     fn cp(seq: u64) -> Checkpoint {
         format!("{EPOCH}.{seq}").parse().unwrap()
@@ -569,7 +578,7 @@ mod tests {
             Ok(None)
         }
 
-        fn learns(&self) -> bool {
+        fn needs_resync(&self) -> bool {
             false
         }
 
@@ -623,7 +632,7 @@ mod tests {
         let (health, health_rx) = watch::channel(v1::Health::default());
         let controller =
             ControllerClient::new(&tls::client_config([0; 32], None).unwrap()).unwrap();
-        let live = watch::channel(Live::default()).0;
+        let live = watch::channel(SyncStatus::default()).0;
         let follow = Follow {
             controller,
             urls: vec![],
@@ -646,14 +655,14 @@ mod tests {
     fn check<F: Future<Output = ()>>(
         have: Option<u64>,
         controller: impl FnOnce(Wire<DuplexStream>, Ends) -> F,
-    ) -> (Ended, Fake) {
+    ) -> (StreamEnd, Fake) {
         paused_runtime().block_on(async {
             let (ours, theirs) = tokio::io::duplex(1 << 20);
             let (mut follow, ends) = follow_new();
             let fake = Fake { have: RefCell::new(have.map(cp)), ..Fake::default() };
             let session = Session::new(have.map(cp));
-            let learned = Learned::default();
-            let frames = follow.frames(session, Wire::new(ours), &fake, QUICK, &learned);
+            let learned = Discovery::default();
+            let frames = follow.frames(session, Wire::new(ours), &fake, FAST_TIMING, &learned);
             let (ended, ()) = tokio::join!(frames, controller(Wire::new(theirs), ends));
             (ended.unwrap(), fake)
         })
@@ -692,30 +701,30 @@ mod tests {
         let mut seconds = std::collections::BTreeSet::new();
         for _ in 0..64 {
             follow.urls = urls(&["old", "a"]);
-            follow.urls_take(&urls(&["a"])[0], urls(&["b", "a", "c"]));
-            let [first, others @ .., last] = follow.urls.as_mut_slice() else { panic!() };
+            follow.reorder_urls(&urls(&["a"])[0], urls(&["b", "a", "c"]));
+            let [first, changed @ .., last] = follow.urls.as_mut_slice() else { panic!() };
             assert_eq!(
                 (first.to_string(), last.to_string()),
                 ("https://a:1".into(), "https://old:1".into())
             );
-            seconds.insert(others[0].to_string());
-            others.sort_by_key(ToString::to_string);
-            assert_eq!(others, urls(&["b", "c"]));
+            seconds.insert(changed[0].to_string());
+            changed.sort_by_key(ToString::to_string);
+            assert_eq!(changed, urls(&["b", "c"]));
         }
         assert_eq!(seconds.len(), 2, "machines go on to different ones");
         follow.urls = urls(&["a", "b", "c", "old"]);
-        follow.urls_take(&urls(&["b"])[0], Vec::new());
+        follow.reorder_urls(&urls(&["b"])[0], Vec::new());
         assert_eq!(follow.urls, urls(&["a", "b", "c", "old"]), "nothing was learned");
         let many: Vec<_> = (0..40).map(|n| format!("https://c{n}:1").parse().unwrap()).collect();
-        follow.urls_take(&urls(&["a"])[0], many);
+        follow.reorder_urls(&urls(&["a"])[0], many);
         assert_eq!(follow.urls.len(), URLS_MAX);
     }
 
     #[test]
-    fn a_peer_gets_other_labels_and_keeps_the_rest() {
+    fn relabelled_peer_keeps_its_other_fields() {
         let (fake, mut session, id) = (Fake::default(), Session::new(None), Uuid::from_u128(2));
         let mut take =
-            |frame| frame_take(&mut session, SyncFrame { frame: Some(frame) }, &fake).unwrap();
+            |frame| handle_frame(&mut session, SyncFrame { frame: Some(frame) }, &fake).unwrap();
         let (checkpoint, wg_public_key) = (cp(5).to_string(), vec![2; 32]);
         let (node_id, name) = (id.to_string(), "db".to_owned());
         let peer = v1::Peer { node_id, name, wg_public_key, ..v1::Peer::default() };
@@ -734,12 +743,12 @@ mod tests {
         }
         // The next stream resumes from before the invalid change.
         let ended = take(relabel(8, Uuid::from_u128(3), vec![]));
-        assert!(matches!(ended, Some(Ended::Broken { heard: true, .. })), "{ended:?}");
+        assert!(matches!(ended, Some(StreamEnd::Broken { received: true, .. })), "{ended:?}");
         assert_eq!(*fake.have.borrow(), Some(cp(7)));
     }
 
     #[test]
-    fn it_speaks_in_silence_and_gives_up_on_it() {
+    fn idle_stream_sends_heartbeats_and_times_out() {
         let (ended, _) = check(Some(7), |mut wire, _ends| async move {
             let started = Instant::now();
             for _ in 0..3 {
@@ -748,13 +757,13 @@ mod tests {
             }
             // Keeps reading, but sends nothing.
             while wire.read().await.is_ok() {}
-            assert_eq!(started.elapsed(), QUICK.dead);
+            assert_eq!(started.elapsed(), FAST_TIMING.dead);
         });
-        assert!(matches!(ended, Ended::Broken { heard: false, .. }), "{ended:?}");
+        assert!(matches!(ended, StreamEnd::Broken { received: false, .. }), "{ended:?}");
     }
 
     #[test]
-    fn what_runs_is_acknowledged_once_and_new_endpoints_are_said() {
+    fn applied_checkpoint_is_acked_once_and_new_endpoints_are_sent() {
         let (ended, fake) = check(None, |mut wire, ends| async move {
             let relays = v1::Relays { urls: vec!["https://a:1".into()], ..v1::Relays::default() };
             wire.send(SyncFrame { frame: Some(Frame::Relays(relays)) }).await.unwrap();
@@ -772,12 +781,12 @@ mod tests {
             let Frame::Heartbeat(beat) = next(&mut wire).await else { panic!() };
             assert_eq!((beat.checkpoint, beat.health), (cp(5).to_string(), Some(health)));
         });
-        assert!(matches!(ended, Ended::Broken { heard: true, .. }), "{ended:?}");
+        assert!(matches!(ended, StreamEnd::Broken { received: true, .. }), "{ended:?}");
         assert_eq!((fake.taken.borrow().len(), &fake.relays.borrow()[0][..]), (1, "https://a:1"));
     }
 
     #[test]
-    fn what_breaks_the_rules_ends_the_stream_and_keeps_what_there_is() {
+    fn protocol_violation_ends_the_stream_and_keeps_the_state() {
         let bye = Frame::Bye(v1::Bye { code: "superseded".into(), detail: String::new() });
         let urls = vec!["https://a:1".into(), "nonsense".into()];
         let redirect = Frame::Redirect(v1::Redirect { urls, after_ms: u32::MAX });
@@ -792,39 +801,47 @@ mod tests {
             assert_eq!(*fake.have.borrow(), Some(cp(7)));
             ended
         };
-        assert!(matches!(ends(None, &[0xff, 0xff, 0xff]), Ended::Broken { heard: false, .. }));
-        assert!(matches!(ends(None, &[1, 0x0a]), Ended::Broken { heard: false, .. }));
-        assert!(matches!(ends(Some(map(6)), &[]), Ended::Broken { heard: false, .. }));
-        assert!(matches!(ends(Some(SyncFrame { frame: Some(bye) }), &[]), Ended::Bye { .. }));
-        let Ended::Redirect { urls, after } = ends(Some(SyncFrame { frame: Some(redirect) }), &[])
+        assert!(matches!(
+            ends(None, &[0xff, 0xff, 0xff]),
+            StreamEnd::Broken { received: false, .. }
+        ));
+        assert!(matches!(ends(None, &[1, 0x0a]), StreamEnd::Broken { received: false, .. }));
+        assert!(matches!(ends(Some(map(6)), &[]), StreamEnd::Broken { received: false, .. }));
+        assert!(matches!(ends(Some(SyncFrame { frame: Some(bye) }), &[]), StreamEnd::Bye { .. }));
+        let StreamEnd::Redirect { urls, after } =
+            ends(Some(SyncFrame { frame: Some(redirect) }), &[])
         else {
             panic!()
         };
-        assert_eq!((urls.len(), after), (1, REDIRECT_MAX));
+        assert_eq!((urls.len(), after), (1, REDIRECT_DELAY_MAX));
     }
 
     #[test]
-    fn another_checksum_of_the_controllers_has_them_asked_for() {
+    fn changed_controller_checksum_triggers_discovery() {
         paused_runtime().block_on(async {
             let (ours, theirs) = tokio::io::duplex(1 << 20);
             let ((mut follow, _ends), fake, learned) =
-                (follow_new(), Fake::default(), Learned::default());
-            learned.sum.set(Some(7));
-            let told = async {
+                (follow_new(), Fake::default(), Discovery::default());
+            learned.checksum.set(Some(7));
+            let send_checksums = async {
                 let mut wire = Wire::new(theirs);
-                for (controllers, asked) in [(7, false), (0, false), (8, true), (8, false)] {
+                for (controllers, path_with_epoch) in
+                    [(7, false), (0, false), (8, true), (8, false)]
+                {
                     let checkpoint = cp(1).to_string();
                     let beat =
                         v1::Heartbeat { checkpoint, controllers, ..v1::Heartbeat::default() };
                     wire.send(SyncFrame { frame: Some(Frame::Heartbeat(beat)) }).await.unwrap();
-                    let heard = timeout(Duration::from_millis(50), learned.others.notified()).await;
-                    assert_eq!(heard.is_ok(), asked, "{controllers}");
+                    let received =
+                        timeout(Duration::from_millis(50), learned.changed.notified()).await;
+                    assert_eq!(received.is_ok(), path_with_epoch, "{controllers}");
                 }
             };
-            let frames = follow.frames(Session::new(None), Wire::new(ours), &fake, PACE, &learned);
+            let frames =
+                follow.frames(Session::new(None), Wire::new(ours), &fake, TIMING, &learned);
             tokio::select! {
                 _ = frames => panic!("it ended"),
-                () = told => {}
+                () = send_checksums => {}
             }
         });
     }

@@ -11,5 +11,5 @@ pub mod follow;
 mod poll;
 pub mod session;
 
-pub use follow::{End, Follow, Host, Live, Sink, follow};
+pub use follow::{End, Follow, Host, Sink, SyncStatus, follow};
 pub use session::{Effect, Session, SessionError};

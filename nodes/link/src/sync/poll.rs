@@ -3,10 +3,10 @@
 //!
 //! ```text
 //!  upgrade not taken ─► POST poll {checkpoint, endpoints, wait} ─► answer ─► the same Session and Sink ─► again …
-//!                                                                     └ after [`AGAIN`]: is there an upgrade now?
+//!                                                                     └ after [`STREAM_RETRY_INTERVAL`]: is there an upgrade now?
 //! ```
 
-use super::follow::{Ended, Follow, Sink, asked, frame_take};
+use super::follow::{Follow, Sink, StreamEnd, handle_frame, path_with_epoch};
 use super::session::Session;
 use crate::controller::{ControllerClient, ControllerError, ControllerUrl};
 use crate::store::StoreError;
@@ -23,20 +23,20 @@ use tokio::time::{Instant, sleep_until, timeout};
 const PATH: &str = "/client/poll";
 /// Long-poll duration in seconds. It is below the controller's own limit and the usual one-minute
 /// proxy timeout.
-const WAIT_S: u32 = 50;
-/// Time allowed for the response in addition to [`WAIT_S`].
-const MARGIN: Duration = Duration::from_secs(20);
+const LONG_POLL_S: u32 = 50;
+/// Time allowed for the response in addition to [`LONG_POLL_S`].
+const RESPONSE_MARGIN: Duration = Duration::from_secs(20);
 /// Maximum response size: a map with the maximum number of peers.
 const BODY_MAX: usize = 64 << 20;
 /// Minimum interval between the starts of two requests.
-const APART: Duration = Duration::from_secs(1);
+const POLL_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// The stream is retried after polling for this long.
-const AGAIN: Duration = Duration::from_secs(600);
+const STREAM_RETRY_INTERVAL: Duration = Duration::from_secs(600);
 
 // Parsed leniently: a newer controller may send more fields.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Answer {
+struct PollResult {
     checkpoint: String,
     map: Option<Value>,
     delta: Option<Value>,
@@ -52,7 +52,7 @@ struct Relays {
     offloads_off: Vec<String>,
 }
 
-impl Answer {
+impl PollResult {
     /// Converts the response to the equivalent stream frame.
     fn frame(self) -> Result<SyncFrame, serde_json::Error> {
         let Self { checkpoint, map, delta, redirect, relays: _, upgrade } = self;
@@ -71,9 +71,9 @@ impl Answer {
 
 /// Returns true if a failed upgrade is not the controller's verdict on this node: a middlebox
 /// responded, or stripped the upgrade header.
-pub(super) fn is_in_between(error: &ControllerError) -> bool {
+pub(super) fn is_middlebox_error(error: &ControllerError) -> bool {
     match error {
-        ControllerError::Answer(_) => true,
+        ControllerError::InvalidResponse(_) => true,
         ControllerError::Problem { status, code, .. } => {
             code == "unexplained" || matches!(status, 400 | 426)
         }
@@ -86,80 +86,80 @@ pub(super) fn is_in_between(error: &ControllerError) -> bool {
 }
 
 impl Follow {
-    /// Polls this controller until it is time to fail over, or for [`AGAIN`].
-    pub(super) async fn polls(
+    /// Polls this controller until it is time to fail over, or for [`STREAM_RETRY_INTERVAL`].
+    pub(super) async fn poll_loop(
         &mut self,
         url: &ControllerUrl,
         sink: &impl Sink,
-    ) -> Result<Ended, StoreError> {
-        let (mut heard, until) = (false, Instant::now() + AGAIN);
+    ) -> Result<StreamEnd, StoreError> {
+        let (mut received, until) = (false, Instant::now() + STREAM_RETRY_INTERVAL);
         loop {
-            let began = Instant::now();
+            let started = Instant::now();
             // Applied changes are durable before the next request acknowledges them.
-            let have = sink.checkpoint()?.filter(|_| !sink.learns());
+            let have = sink.checkpoint()?.filter(|_| !sink.needs_resync());
             let mut session = Session::new(have);
             let endpoints = self.endpoints.borrow_and_update().clone();
             let Some(Frame::Hello(mut hello)) = session.hello(endpoints).frame else {
-                return Ok(broken("no hello".to_owned(), heard));
+                return Ok(broken("no hello".to_owned(), received));
             };
             hello.features.extend(prefixes_feature(sink.own()?.as_ref()));
             let features = hello.features.join(",");
-            let (controller, request) = (self.controller.clone(), question(hello));
+            let (controller, request) = (self.controller.clone(), poll_request(hello));
             let health = self.health.borrow_and_update().clone();
-            let answer = tokio::select! {
-                answer = ask(&controller, url, request, &health, features) => answer,
+            let response = tokio::select! {
+                response = send_poll(&controller, url, request, &health, features) => response,
                 // Otherwise the value would stay locked during the wait.
                 true = async { self.health.wait_for(|now| (&now.faults, now.ipv6_off) != (&health.faults, health.ipv6_off)).await.is_ok() } => {
-                    sleep_until(began + APART).await;
+                    sleep_until(started + POLL_INTERVAL_MIN).await;
                     continue;
                 }
                 // Report the change immediately, by replacing this request with a new one.
                 Ok(()) = self.endpoints.changed() => {
-                    sleep_until(began + APART).await;
+                    sleep_until(started + POLL_INTERVAL_MIN).await;
                     continue;
                 }
             };
-            let frame = match answer {
-                Ok(mut answer) => {
-                    if let Some(Relays { urls, offloads_off }) = answer.relays.take() {
+            let frame = match response {
+                Ok(mut response) => {
+                    if let Some(Relays { urls, offloads_off }) = response.relays.take() {
                         sink.relays(v1::Relays { urls, offloads_off });
                     }
-                    answer.frame().map_err(|error| error.to_string())
+                    response.frame().map_err(|error| error.to_string())
                 }
                 Err(error) => match error.refusal() {
-                    Some((code, detail)) => return Ok(Ended::Bye { code, detail }),
+                    Some((code, detail)) => return Ok(StreamEnd::Bye { code, detail }),
                     None => Err(error.to_string()),
                 },
             };
             let frame = match frame {
                 Ok(frame) => frame,
-                Err(error) => return Ok(broken(error, heard)),
+                Err(error) => return Ok(broken(error, received)),
             };
-            if !std::mem::replace(&mut heard, true) {
+            if !std::mem::replace(&mut received, true) {
                 tracing::info!(%url, "sync: connected (polling)");
-                self.live_set(url, true, None);
+                self.set_status(url, true, None);
             }
-            if let Some(ended) = frame_take(&mut session, frame, sink)? {
+            if let Some(ended) = handle_frame(&mut session, frame, sink)? {
                 return Ok(ended);
             }
             if Instant::now() >= until {
-                return Ok(Ended::Again);
+                return Ok(StreamEnd::RetryStream);
             }
-            sleep_until(began + APART).await;
+            sleep_until(started + POLL_INTERVAL_MIN).await;
         }
     }
 }
 
-fn broken(error: String, heard: bool) -> Ended {
-    Ended::Broken { error, heard }
+fn broken(error: String, received: bool) -> StreamEnd {
+    StreamEnd::Broken { error, received }
 }
 
-fn question(hello: v1::Hello) -> v1::PollRequest {
-    v1::PollRequest { checkpoint: hello.checkpoint, endpoints: hello.endpoints, wait: WAIT_S }
+fn poll_request(hello: v1::Hello) -> v1::PollRequest {
+    v1::PollRequest { checkpoint: hello.checkpoint, endpoints: hello.endpoints, wait: LONG_POLL_S }
 }
 
 /// Encodes the health for a header, because older controllers reject unknown fields in the body.
-fn reported(health: &v1::Health) -> String {
+fn encode_health(health: &v1::Health) -> String {
     let (faults, direct, relayed) = (health.faults.clone(), health.direct, health.relayed);
     let (rx_bytes, tx_bytes, ipv6_off) = (health.rx_bytes, health.tx_bytes, health.ipv6_off);
     let short = v1::Health {
@@ -174,19 +174,19 @@ fn reported(health: &v1::Health) -> String {
     BASE64.encode(short.encode_to_vec())
 }
 
-async fn ask(
+async fn send_poll(
     controller: &ControllerClient,
     url: &ControllerUrl,
     request: v1::PollRequest,
     health: &v1::Health,
     features: String,
-) -> Result<Answer, ControllerError> {
-    let body =
-        serde_json::to_vec(&request).map_err(|error| ControllerError::Answer(error.to_string()))?;
-    let within = Duration::from_secs(WAIT_S.into()) + MARGIN;
-    let path = asked(PATH, request.checkpoint.parse().ok());
-    let headers = vec![(HEALTH_HEADER, reported(health)), (FEATURES, features)];
-    timeout(within, controller.post_slow(url, &path, (body, headers), within, BODY_MAX))
+) -> Result<PollResult, ControllerError> {
+    let body = serde_json::to_vec(&request)
+        .map_err(|error| ControllerError::InvalidResponse(error.to_string()))?;
+    let within = Duration::from_secs(LONG_POLL_S.into()) + RESPONSE_MARGIN;
+    let path = path_with_epoch(PATH, request.checkpoint.parse().ok());
+    let headers = vec![(HEALTH_HEADER, encode_health(health)), (FEATURES, features)];
+    timeout(within, controller.post_with_limits(url, &path, (body, headers), within, BODY_MAX))
         .await
         .map_err(|_| ControllerError::Timeout)?
 }
@@ -196,10 +196,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_is_one_frame_of_the_stream() {
+    fn poll_response_maps_to_one_stream_frame() {
         let check = |json: &str, frame: Option<Frame>| {
-            let answer: Answer = serde_json::from_str(json).unwrap();
-            assert_eq!(answer.frame().ok().and_then(|f| f.frame), frame, "{json}");
+            let response: PollResult = serde_json::from_str(json).unwrap();
+            assert_eq!(response.frame().ok().and_then(|f| f.frame), frame, "{json}");
         };
         let beat = Frame::Heartbeat(v1::Heartbeat { checkpoint: "c".into(), ..Default::default() });
         check(r#"{"checkpoint":"c","keepalive":true,"map":null,"somethingNew":1}"#, Some(beat));
@@ -217,14 +217,14 @@ mod tests {
     }
 
     #[test]
-    fn whose_word_a_refused_upgrade_is() {
+    fn middlebox_errors_are_distinguished_from_controller_errors() {
         let problem = |status, code: &str| ControllerError::Problem {
             status,
             code: code.into(),
             detail: "d".into(),
         };
         for (error, expected) in [
-            (ControllerError::Answer("no upgrade".into()), true),
+            (ControllerError::InvalidResponse("no upgrade".into()), true),
             (problem(426, "upgrade_required"), true),
             (problem(400, "bad_request"), true),
             (problem(502, "unexplained"), true),
@@ -234,7 +234,7 @@ mod tests {
             (problem(503, "view_behind"), false),
             (ControllerError::Timeout, false),
         ] {
-            assert_eq!(is_in_between(&error), expected, "{error}");
+            assert_eq!(is_middlebox_error(&error), expected, "{error}");
         }
     }
 }

@@ -13,8 +13,8 @@
 
 use crate::PEERS_MAX;
 use cvlan_core::id::Checkpoint;
-use cvlan_core::policy::access::own_joined;
-use cvlan_core::sync::KNOWN;
+use cvlan_core::policy::access::merge_self_entries;
+use cvlan_core::sync::SUPPORTED_FEATURES;
 use cvlan_core::version;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
 use uuid::Uuid;
@@ -67,7 +67,7 @@ pub enum SessionError {
     CheckpointMalformed(String),
     /// The checkpoint is older than the agent's.
     #[error("the controller's checkpoint regressed to {got} from {have}")]
-    WentBack {
+    Regressed {
         /// The agent's checkpoint.
         have: Checkpoint,
         /// The received checkpoint.
@@ -92,7 +92,7 @@ impl SessionError {
     pub fn code(&self) -> &'static str {
         match self {
             SessionError::CheckpointMalformed(_) => "checkpoint_malformed",
-            SessionError::WentBack { .. } => "checkpoint_went_back",
+            SessionError::Regressed { .. } => "checkpoint_went_back",
             SessionError::NoBase(_) => "delta_without_base",
             SessionError::PartsMixed => "parts_mixed",
             SessionError::TooManyPeers => "too_many_peers",
@@ -138,7 +138,7 @@ impl Session {
             checkpoint,
             agent_version: version::get().to_owned(),
             endpoints,
-            features: KNOWN.map(str::to_owned).to_vec(),
+            features: SUPPORTED_FEATURES.map(str::to_owned).to_vec(),
             ..v1::Hello::default()
         };
         SyncFrame { frame: Some(Frame::Hello(hello)) }
@@ -149,7 +149,7 @@ impl Session {
         match frame.frame {
             Some(Frame::Map(map)) => {
                 let checkpoint = parse(&map.checkpoint)?;
-                self.forward(checkpoint)?;
+                self.check_monotonic(checkpoint)?;
                 let part = Parts {
                     checkpoint,
                     full: true,
@@ -158,14 +158,14 @@ impl Session {
                     removed: Vec::new(),
                     relabelled: Vec::new(),
                 };
-                self.gather(part, map.more)
+                self.add_part(part, map.more)
             }
             Some(Frame::Delta(delta)) => {
                 let checkpoint = parse(&delta.checkpoint)?;
                 if self.have.is_none_or(|have| have.epoch != checkpoint.epoch) {
                     return Err(SessionError::NoBase(checkpoint));
                 }
-                self.forward(checkpoint)?;
+                self.check_monotonic(checkpoint)?;
                 let removed =
                     delta.removed.iter().filter_map(|id| Uuid::parse_str(id).ok()).collect();
                 let part = Parts {
@@ -176,7 +176,7 @@ impl Session {
                     removed,
                     relabelled: delta.relabelled.unwrap_or_default().peers,
                 };
-                self.gather(part, delta.more)
+                self.add_part(part, delta.more)
             }
             Some(Frame::Heartbeat(heartbeat)) => {
                 self.controllers = Some(heartbeat.controllers);
@@ -209,23 +209,23 @@ impl Session {
         }
     }
 
-    fn forward(&self, got: Checkpoint) -> Result<(), SessionError> {
+    fn check_monotonic(&self, got: Checkpoint) -> Result<(), SessionError> {
         match self.have {
             Some(have) if have.epoch == got.epoch && got.seq < have.seq => {
-                Err(SessionError::WentBack { have, got })
+                Err(SessionError::Regressed { have, got })
             }
             Some(_) | None => Ok(()),
         }
     }
 
-    fn gather(&mut self, mut part: Parts, more: bool) -> Result<Option<Effect>, SessionError> {
-        part.peers.retain(peer_fits);
+    fn add_part(&mut self, mut part: Parts, more: bool) -> Result<Option<Effect>, SessionError> {
+        part.peers.retain(is_valid_peer);
         let parts = match self.parts.take() {
             Some(mut parts) => {
                 if parts.checkpoint != part.checkpoint || parts.full != part.full {
                     return Err(SessionError::PartsMixed);
                 }
-                parts.own = own_joined(parts.own, part.own);
+                parts.own = merge_self_entries(parts.own, part.own);
                 parts.peers.append(&mut part.peers);
                 parts.removed.append(&mut part.removed);
                 parts.relabelled.append(&mut part.relabelled);
@@ -256,12 +256,12 @@ fn parse(text: &str) -> Result<Checkpoint, SessionError> {
     text.parse().map_err(|_| SessionError::CheckpointMalformed(text.chars().take(64).collect()))
 }
 
-fn peer_fits(peer: &v1::Peer) -> bool {
-    let fits = Uuid::parse_str(&peer.node_id).is_ok() && peer.wg_public_key.len() == 32;
-    if !fits {
+fn is_valid_peer(peer: &v1::Peer) -> bool {
+    let is_valid = Uuid::parse_str(&peer.node_id).is_ok() && peer.wg_public_key.len() == 32;
+    if !is_valid {
         tracing::warn!(node = %peer.node_id, "skipping an invalid peer");
     }
-    fits
+    is_valid
 }
 
 #[cfg(test)]
@@ -466,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn peers_are_bounded_and_nonsense_is_left_out() {
+    fn peers_are_bounded_and_invalid_ones_are_skipped() {
         let mut nonsense = peer(1);
         nonsense.wg_public_key.pop();
         let mut nameless = peer(2);

@@ -44,15 +44,15 @@ fn subscribe(path: &Path) -> io::Result<AsyncFd<OwnedFd>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cvlan_testkit::PATIENCE;
+    use cvlan_testkit::TEST_TIMEOUT;
     use std::fs;
     use std::time::Duration;
     use tokio::time::timeout;
 
     #[tokio::test]
     async fn a_change_is_seen_whether_the_file_is_written_replaced_or_removed() {
-        let folder = tempfile::tempdir().unwrap();
-        let (path, other) = (folder.path().join("hosts"), folder.path().join("other"));
+        let dir = tempfile::tempdir().unwrap();
+        let (path, other) = (dir.path().join("hosts"), dir.path().join("other"));
         fs::write(&path, "one").unwrap();
         fs::write(&other, "two").unwrap();
         let changes: [&dyn Fn() -> io::Result<()>; 3] =
@@ -65,7 +65,7 @@ mod tests {
             let early = timeout(Duration::from_millis(20), watch.changed()).await;
             assert!(early.is_err(), "{at}: nothing has changed yet");
             change().unwrap();
-            timeout(PATIENCE, watch.changed()).await.expect("a change");
+            timeout(TEST_TIMEOUT, watch.changed()).await.expect("a change");
         }
         let missing = FileWatch::new(&path);
         assert!(timeout(Duration::from_millis(20), missing.changed()).await.is_err());

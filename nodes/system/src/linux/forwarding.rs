@@ -15,25 +15,27 @@ pub fn is_forwarding(ipv6: bool) -> bool {
 
 /// Returns true if IPv4 packets received on this interface are forwarded.
 pub fn is_forwarding_from(interface: &str) -> bool {
-    is_on(&switch(interface))
+    is_on(&sysctl_path(interface))
 }
 
 /// Enables or disables IPv4 forwarding on this interface. An error names the sysctl.
 pub fn forwarding_set(interface: &str, on: bool) -> io::Result<()> {
-    set(&switch(interface), on)
+    set(&sysctl_path(interface), on)
 }
 
-fn switch(interface: &str) -> PathBuf {
+fn sysctl_path(interface: &str) -> PathBuf {
     format!("/proc/sys/net/ipv4/conf/{interface}/forwarding").into()
 }
 
-fn is_on(switch: &Path) -> bool {
-    fs::read_to_string(switch).is_ok_and(|text| text.trim() != "0")
+fn is_on(sysctl_path: &Path) -> bool {
+    fs::read_to_string(sysctl_path).is_ok_and(|text| text.trim() != "0")
 }
 
-fn set(switch: &Path, on: bool) -> io::Result<()> {
-    let written = fs::write(switch, if on { "1" } else { "0" });
-    written.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", switch.display())))
+fn set(sysctl_path: &Path, on: bool) -> io::Result<()> {
+    let written = fs::write(sysctl_path, if on { "1" } else { "0" });
+    written.map_err(|error| {
+        io::Error::new(error.kind(), format!("{}: {error}", sysctl_path.display()))
+    })
 }
 
 #[cfg(test)]
@@ -41,9 +43,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_switch_that_is_missing_is_off_and_is_named() {
-        let folder = tempfile::tempdir().unwrap();
-        let (there, gone) = (folder.path().join("eth0"), folder.path().join("gone0/forwarding"));
+    fn missing_sysctl_is_off_and_named_in_the_error() {
+        let dir = tempfile::tempdir().unwrap();
+        let (there, gone) = (dir.path().join("eth0"), dir.path().join("gone0/forwarding"));
         for on in [true, false] {
             set(&there, on).unwrap();
             assert_eq!(is_on(&there), on);

@@ -28,12 +28,12 @@ const END: &str = "# END ";
 
 /// The hosts file that programs on this machine use. A named network namespace has its own
 /// (ip-netns(8)).
-pub fn file_of_system() -> PathBuf {
+pub fn system_hosts_file() -> PathBuf {
     let id = |path: &Path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
     let own = id(Path::new("/proc/self/ns/net"));
     let named = fs::read_dir("/run/netns").into_iter().flatten().flatten().take(NAMESPACES_MAX);
-    let mut here = named.filter(|entry| own.is_some() && id(&entry.path()) == own);
-    match here.next() {
+    let mut matching = named.filter(|entry| own.is_some() && id(&entry.path()) == own);
+    match matching.next() {
         Some(namespace) => Path::new("/etc/netns").join(namespace.file_name()).join("hosts"),
         None => PathBuf::from("/etc/hosts"),
     }
@@ -64,7 +64,7 @@ pub struct NameBlock {
 }
 
 impl NameTable for NameBlock {
-    fn set_alone(
+    fn set_exclusive(
         &self,
         lines: impl Fn(&[u8]) -> Vec<String>,
         is_old: impl Fn(&str, &[u8]) -> bool,
@@ -77,17 +77,17 @@ impl NameTable for NameBlock {
         let text = String::from_utf8_lossy(&others).into_owned();
         for device in text.lines().filter_map(device_of) {
             let block = Self::new(PathBuf::new(), device);
-            if is_old(device, block.inside(&others)) {
+            if is_old(device, block.block_text(&others)) {
                 others = block.without(&others);
             }
         }
-        write_over(&file, &old, &self.with(&others, &lines(&others)))
+        overwrite(&file, &old, &self.with(&others, &lines(&others)))
     }
 
     fn remove(&self) -> io::Result<()> {
         // Open read-only first: write access is needed only if there is a block.
-        let there = self.open(false)?.map(|mut file| read(&mut file)).transpose()?;
-        match there.is_some_and(|text| self.without(&text) != text) {
+        let existing = self.open(false)?.map(|mut file| read(&mut file)).transpose()?;
+        match existing.is_some_and(|text| self.without(&text) != text) {
             true => self.set(|_| Vec::new()),
             false => Ok(()),
         }
@@ -111,13 +111,15 @@ impl NameBlock {
 
     /// Replaces the block with the result of `lines`, which receives the rest of the file.
     fn set(&self, lines: impl Fn(&[u8]) -> Vec<String>) -> io::Result<()> {
-        self.set_alone(lines, |_, _| false)
+        self.set_exclusive(lines, |_, _| false)
     }
 
     /// Returns `None` if the file is missing and `write` is false.
     fn open(&self, write: bool) -> io::Result<Option<File>> {
         match OpenOptions::new().read(true).write(write).open(&self.path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound && write => self.make().map(Some),
+            Err(error) if error.kind() == io::ErrorKind::NotFound && write => {
+                self.create_file().map(Some)
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             file => file.map(Some),
         }
@@ -125,9 +127,9 @@ impl NameBlock {
 
     /// Creates a namespace's hosts file as a copy of the system's, which the namespace has used so
     /// far.
-    fn make(&self) -> io::Result<File> {
-        if let Some(folder) = self.path.parent() {
-            fs::create_dir_all(folder)?;
+    fn create_file(&self) -> io::Result<File> {
+        if let Some(dir) = self.path.parent() {
+            fs::create_dir_all(dir)?;
         }
         let system = fs::read("/etc/hosts").unwrap_or_default();
         let file = OpenOptions::new().read(true).write(true).create_new(true).open(&self.path)?;
@@ -152,7 +154,7 @@ impl NameBlock {
 
     /// The line indexes of the two markers. The END marker is missing if a crash interrupted a
     /// write. A crash while shrinking leaves several, and the last one counts.
-    fn marks(&self, lines: &[&[u8]]) -> Option<(usize, Option<usize>)> {
+    fn marker_lines(&self, lines: &[&[u8]]) -> Option<(usize, Option<usize>)> {
         let ([before, after], device) = (BEGIN, &self.device);
         let (begin, end) = (format!("{before}{device}{after}"), format!("{END}{device}"));
         let is = |line: &&[u8], mark: &str| line.trim_ascii_end() == mark.as_bytes();
@@ -162,9 +164,9 @@ impl NameBlock {
     }
 
     /// The block's text, from the BEGIN marker on.
-    fn inside<'a>(&self, text: &'a [u8]) -> &'a [u8] {
+    fn block_text<'a>(&self, text: &'a [u8]) -> &'a [u8] {
         let lines = lines_of(text);
-        let Some((begin, end)) = self.marks(&lines) else { return &[] };
+        let Some((begin, end)) = self.marker_lines(&lines) else { return &[] };
         let length = |lines: Option<&[&[u8]]>| lines.into_iter().flatten().map(|l| l.len()).sum();
         let from: usize = length(lines.get(..begin));
         let to: usize = end.map_or(text.len(), |end| length(lines.get(..end)));
@@ -174,7 +176,7 @@ impl NameBlock {
     /// Returns the text without this block.
     fn without(&self, text: &[u8]) -> Vec<u8> {
         let lines = lines_of(text);
-        let Some((begin, end)) = self.marks(&lines) else { return text.to_owned() };
+        let Some((begin, end)) = self.marker_lines(&lines) else { return text.to_owned() };
         let following = lines.get(begin + 1..).unwrap_or_default();
         let last = end.unwrap_or_else(|| begin + self.count_unterminated(following));
         let others = lines.iter().enumerate().filter(|(at, _)| !(begin..=last).contains(at));
@@ -226,7 +228,7 @@ fn read(file: &mut File) -> io::Result<Vec<u8>> {
 
 /// Writes from the first difference and truncates last, so content before the block is never
 /// touched.
-fn write_over(file: &File, old: &[u8], new: &[u8]) -> io::Result<()> {
+fn overwrite(file: &File, old: &[u8], new: &[u8]) -> io::Result<()> {
     let same = old.iter().zip(new).take_while(|(old, new)| old == new).count();
     if same == old.len() && same == new.len() {
         return Ok(());
@@ -243,7 +245,7 @@ mod tests {
     const SYSTEM: &str = "127.0.0.1 localhost\n# a note\n::1 localhost";
 
     #[test]
-    fn names_are_read_with_their_addresses_and_whether_a_cvlan_has_them() {
+    fn entries_have_their_address_and_block_membership() {
         let mut text = NameBlock::new(PathBuf::new(), "cvlan1")
             .with(SYSTEM.as_bytes(), &["10.9.0.1 mail.office.internal".to_owned()]);
         text.extend(b"10.1.1.5 DB db.example # B\xfcro\nnonsense x\n");
@@ -265,9 +267,9 @@ mod tests {
     }
 
     #[test]
-    fn only_the_block_changes_whatever_was_cut_off_before() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("hosts");
+    fn only_the_block_changes_even_after_a_torn_write() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("hosts");
         let block = |device| NameBlock::new(path.clone(), device);
         let text = || fs::read_to_string(&path).unwrap();
         let some =
@@ -308,9 +310,9 @@ mod tests {
     }
 
     #[test]
-    fn a_block_without_its_end_mark_takes_no_other_line_along() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("hosts");
+    fn unterminated_block_removes_no_other_line() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("hosts");
         NameBlock::remove_all(&path).unwrap();
         assert!(!path.exists());
         let begin = |device: &str| format!("{}{device}{}\n", BEGIN[0], BEGIN[1]);
@@ -337,9 +339,9 @@ mod tests {
     }
 
     #[test]
-    fn a_block_is_known_whatever_stands_around_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("hosts");
+    fn block_is_recognised_in_any_surrounding_text() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("hosts");
         let block = |device| NameBlock::new(path.clone(), device);
         let names = |_: &[u8]| vec!["10.20.0.3 db.office.internal".to_owned()];
         // Latin-1, and an editor with CRLF line endings.
@@ -361,19 +363,19 @@ mod tests {
             assert_eq!(lines_of(lines).len(), 2, "{device}");
             device == "old0"
         };
-        block("cvlan0").set_alone(names, is_old).unwrap();
+        block("cvlan0").set_exclusive(names, is_old).unwrap();
         let text = String::from_utf8_lossy(&fs::read(&path).unwrap()).into_owned();
         assert_eq!(text.lines().filter_map(device_of).collect::<Vec<_>>(), ["cvlan1", "cvlan0"]);
     }
 
     #[test]
-    fn a_namespace_without_a_file_gets_one_with_what_the_system_has() {
-        let folder = tempfile::tempdir().unwrap();
-        let block = NameBlock::new(folder.path().join("netns/hosts"), "cvlan0");
+    fn namespace_without_a_hosts_file_gets_a_copy_of_the_systems() {
+        let dir = tempfile::tempdir().unwrap();
+        let block = NameBlock::new(dir.path().join("netns/hosts"), "cvlan0");
         block.remove().unwrap();
-        assert!(!folder.path().join("netns").exists());
+        assert!(!dir.path().join("netns").exists());
         block.set(|others| vec![format!("10.0.0.1 of-{}-lines", lines_of(others).len())]).unwrap();
-        let made = fs::read_to_string(folder.path().join("netns/hosts")).unwrap();
+        let made = fs::read_to_string(dir.path().join("netns/hosts")).unwrap();
         let system = fs::read_to_string("/etc/hosts").unwrap_or_default();
         assert!(made.starts_with(system.trim_end()) && made.contains("# END cvlan0"), "{made}");
     }

@@ -18,17 +18,18 @@ const ADDRESSES_MAX: usize = 1_024;
 const PORTS_MAX: usize = 1_024;
 /// Flags of IPv6 addresses that are not advertised: temporary, DAD-failed and deprecated (`IFA_F_*`
 /// in linux/if_addr.h).
-const IPV6_PASSING: u8 = 0x01 | 0x08 | 0x20;
+const IPV6_TRANSIENT_FLAGS: u8 = 0x01 | 0x08 | 0x20;
 /// Interface types (`ARPHRD_*` in linux/if_arp.h) of tunnels: IPv4, IPv6, SIT and GRE in IP, and
 /// those without a link layer, such as WireGuard and TUN devices.
 const TUNNEL_TYPES: [u32; 6] = [768, 769, 776, 778, 823, 65_534];
 /// `IFF_BROADCAST` and `IFF_NOARP`: a broadcast network without address resolution.
-const MUTE: u32 = 0x02 | 0x80;
+const BROADCAST_NOARP: u32 = 0x02 | 0x80;
 
 /// Reads a snapshot of the interfaces.
 pub fn interfaces_read() -> io::Result<Interfaces> {
     let routers = needs::routers();
-    let passing = passing_read(&fs::read_to_string("/proc/net/if_inet6").unwrap_or_default());
+    let transient =
+        parse_transient_addresses(&fs::read_to_string("/proc/net/if_inet6").unwrap_or_default());
     let (mut addresses, mut macs) = (Vec::new(), Vec::new());
     let mut kinds = BTreeMap::new();
     for iface in getifaddrs::getifaddrs()?.take(ADDRESSES_MAX) {
@@ -50,8 +51,8 @@ pub fn interfaces_read() -> io::Result<Interfaces> {
         };
         let net = mask.and_then(|mask| IpNet::with_netmask(address, mask).ok());
         if let Some(net) = net.filter(|_| iface.flags.contains(InterfaceFlags::UP)) {
-            let passing = passing.contains(&address);
-            addresses.push(InterfaceAddress { interface, kind, net, passing });
+            let transient = transient.contains(&address);
+            addresses.push(InterfaceAddress { interface, kind, net, transient });
         }
     }
     macs.sort_by_key(|(other, _)| *other);
@@ -79,7 +80,7 @@ pub fn interface_exists(name: &str) -> bool {
 /// Returns true if IPv6 is disabled on this interface or in the whole kernel.
 pub fn is_ipv6_off(interface: &str) -> bool {
     match fs::read_to_string(format!("/proc/sys/net/ipv6/conf/{interface}/disable_ipv6")) {
-        Ok(switch) => switch.trim() != "0",
+        Ok(value) => value.trim() != "0",
         Err(_) => fs::exists(format!("/proc/sys/net/ipv4/conf/{interface}")).unwrap_or_default(),
     }
 }
@@ -101,21 +102,21 @@ pub fn packets_of(interface: &str) -> u64 {
 
 /// Parses the transient IPv6 addresses from lines of address, index, prefix length, scope, flags
 /// and name.
-fn passing_read(text: &str) -> BTreeSet<IpAddr> {
+fn parse_transient_addresses(text: &str) -> BTreeSet<IpAddr> {
     let lines = text.lines().filter_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let flags = u8::from_str_radix(fields.get(4)?, 16).ok()?;
         let address = u128::from_str_radix(fields.first()?, 16).ok()?;
-        (flags & IPV6_PASSING != 0).then(|| Ipv6Addr::from(address).into())
+        (flags & IPV6_TRANSIENT_FLAGS != 0).then(|| Ipv6Addr::from(address).into())
     });
     lines.collect()
 }
 
 /// Classifies an interface by its sysfs directory. `uplink` is true if a router is reached through
 /// it.
-fn kind_read(folder: &Path, uplink: bool) -> InterfaceKind {
+fn kind_read(dir: &Path, uplink: bool) -> InterfaceKind {
     let number = |file: &str| {
-        let text = fs::read_to_string(folder.join(file)).unwrap_or_default();
+        let text = fs::read_to_string(dir.join(file)).unwrap_or_default();
         let digits = text.trim();
         match digits.strip_prefix("0x") {
             Some(hex) => u32::from_str_radix(hex, 16).unwrap_or_default(),
@@ -123,26 +124,27 @@ fn kind_read(folder: &Path, uplink: bool) -> InterfaceKind {
         }
     };
     // A modem has no link layer either.
-    if folder.join("device").exists() {
+    if dir.join("device").exists() {
         return InterfaceKind::Network;
     }
-    let event = fs::read_to_string(folder.join("uevent")).unwrap_or_default();
+    let event = fs::read_to_string(dir.join("uevent")).unwrap_or_default();
     let is_overlay = |line: &str| matches!(line, "DEVTYPE=vxlan" | "DEVTYPE=geneve");
-    if folder.join("tun_flags").exists()
+    if dir.join("tun_flags").exists()
         || TUNNEL_TYPES.contains(&number("type"))
         || event.lines().any(is_overlay)
     {
         return InterfaceKind::Tunnel;
     }
-    let lonely = folder.join("bridge").exists() && !has_card(folder);
-    let is_host = !uplink && (lonely || number("flags") & MUTE == MUTE);
+    let is_isolated_bridge = dir.join("bridge").exists() && !has_physical_port(dir);
+    let is_host =
+        !uplink && (is_isolated_bridge || number("flags") & BROADCAST_NOARP == BROADCAST_NOARP);
     if is_host { InterfaceKind::Host } else { InterfaceKind::Network }
 }
 
 /// Returns true if a port of the bridge is a network card or is stacked on another interface.
-fn has_card(bridge: &Path) -> bool {
-    let names = |folder: &Path| {
-        let entries = fs::read_dir(folder).into_iter().flatten().flatten().take(PORTS_MAX);
+fn has_physical_port(bridge: &Path) -> bool {
+    let names = |dir: &Path| {
+        let entries = fs::read_dir(dir).into_iter().flatten().flatten().take(PORTS_MAX);
         entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect::<Vec<_>>()
     };
     names(&bridge.join("brif")).iter().any(|port| {
@@ -158,7 +160,7 @@ mod tests {
     /// Interfaces as sysfs shows them: files with their content. A path that ends with `/` is a
     /// directory.
     #[test]
-    fn interfaces_are_told_apart() {
+    fn interfaces_are_classified() {
         let sysfs = tempfile::tempdir().unwrap();
         for (name, files) in [
             ("eth0", "type=1 flags=0x1003 device/"),
@@ -204,12 +206,12 @@ mod tests {
     }
 
     #[test]
-    fn passing_addresses_are_known_by_their_flags() {
+    fn transient_addresses_are_recognised_by_their_flags() {
         let line = |last: u8, flags: &str| format!("fd01{last:028x} 02 40 00 {flags}     eth0\n");
         let text = [line(1, "80"), line(2, "01"), line(3, "20"), line(4, "40"), line(5, "88")];
-        let passing = passing_read(&(text.concat() + "nonsense\n"));
+        let transient = parse_transient_addresses(&(text.concat() + "nonsense\n"));
         let expected = ["fd01::2", "fd01::3", "fd01::5"].map(|ip| ip.parse::<IpAddr>().unwrap());
-        assert_eq!(passing, BTreeSet::from(expected));
+        assert_eq!(transient, BTreeSet::from(expected));
     }
 
     #[test]

@@ -21,7 +21,7 @@ mod watch;
 
 pub use file_watch::FileWatch;
 pub use forwarding::{forwarding_set, is_forwarding, is_forwarding_from};
-pub use hosts::{NameBlock, entries, file_of_system};
+pub use hosts::{NameBlock, entries, system_hosts_file};
 pub use interfaces::{
     has_carrier, host_addresses, interface_exists, interfaces_read, is_ipv6_off, packets_of,
 };

@@ -12,8 +12,8 @@ const SERVERS_MAX: usize = 16;
 /// Maximum size of a resolv.conf that is read.
 const FILE_MAX: u64 = 64 << 10;
 /// Route flags: via a router (`RTF_GATEWAY`), and reject (`RTF_REJECT`).
-const GATEWAY: u32 = 0x2;
-const REJECT: u32 = 0x200;
+const RTF_GATEWAY: u32 = 0x2;
+const RTF_REJECT: u32 = 0x200;
 
 /// Files that list name servers. If the first names a local stub resolver, the others list its
 /// upstream servers.
@@ -52,7 +52,7 @@ fn default_ipv4(line: &str) -> Option<&str> {
     let fields: Vec<&str> = line.split_whitespace().take(8).collect();
     let [interface, _, _, flags, _, _, _, mask] = fields[..] else { return None };
     let number = |text| u32::from_str_radix(text, 16).ok();
-    let is_open = number(flags)? & REJECT == 0;
+    let is_open = number(flags)? & RTF_REJECT == 0;
     (is_open && u32::from_be(number(mask)?).leading_ones() <= 1).then_some(interface)
 }
 
@@ -61,7 +61,7 @@ fn default_ipv6(line: &str) -> Option<&str> {
     let fields: Vec<&str> = line.split_whitespace().collect();
     let [_, length, _, _, _, _, _, _, flags, interface] = fields[..] else { return None };
     let number = |text| u32::from_str_radix(text, 16).ok();
-    (number(flags)? & REJECT == 0 && number(length)? <= 1).then_some(interface)
+    (number(flags)? & RTF_REJECT == 0 && number(length)? <= 1).then_some(interface)
 }
 
 /// The name servers of this machine's networks.
@@ -74,9 +74,9 @@ pub fn name_servers() -> Vec<IpAddr> {
             continue;
         }
         let found = servers_read(&text);
-        let elsewhere = !found.is_empty() && found.iter().all(|server| !server.is_loopback());
+        let is_remote = !found.is_empty() && found.iter().all(|server| !server.is_loopback());
         servers.extend(found.into_iter().filter(|server| !server.is_loopback()));
-        if elsewhere {
+        if is_remote {
             break;
         }
     }
@@ -101,7 +101,7 @@ fn router_ipv4(line: &str) -> Option<(String, IpAddr)> {
     let [interface, _, gateway, flags] = fields[..] else { return None };
     let number = |text| u32::from_str_radix(text, 16).ok();
     let address = Ipv4Addr::from(number(gateway)?.to_ne_bytes());
-    (number(flags)? & GATEWAY != 0).then(|| (interface.to_owned(), address.into()))
+    (number(flags)? & RTF_GATEWAY != 0).then(|| (interface.to_owned(), address.into()))
 }
 
 /// Fields: destination and source with their prefix lengths, gateway, metric, use, flags,
@@ -110,7 +110,7 @@ fn router_ipv6(line: &str) -> Option<(String, IpAddr)> {
     let fields: Vec<&str> = line.split_whitespace().collect();
     let [_, _, _, _, gateway, _, _, _, flags, interface] = fields[..] else { return None };
     let address = Ipv6Addr::from(u128::from_str_radix(gateway, 16).ok()?);
-    let through = u32::from_str_radix(flags, 16).ok()? & GATEWAY != 0;
+    let through = u32::from_str_radix(flags, 16).ok()? & RTF_GATEWAY != 0;
     through.then(|| (interface.to_owned(), address.into()))
 }
 
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn default_routes_lead_out_unless_they_refuse() {
+    fn default_routes_count_unless_they_reject() {
         for (line, interface) in [
             ("eth0\t00000000\t0114000A\t0003\t0\t0\t100\t00000000\t0\t0\t0", Some("eth0")),
             ("ppp0\t00000000\t00000000\t0001\t0\t0\t0\t00000080\t0\t0\t0", Some("ppp0")),

@@ -48,7 +48,7 @@ pub(crate) struct KernelRoute {
 pub(crate) enum RouteKind {
     To(RouteTarget),
     /// A local route: the address belongs to this machine.
-    Here,
+    Local,
 }
 
 /// A policy routing rule, which selects a table before the main one.
@@ -65,7 +65,7 @@ pub(crate) struct Rule {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RuleSelector {
     /// Packets received on this device.
-    From(String),
+    InputInterface(String),
     /// All packets without this firewall mark.
     Unmarked(u32),
     /// Packets with this source address.
@@ -74,9 +74,9 @@ pub(crate) enum RuleSelector {
     MarkedSource(IpAddr, u32),
     /// Unmarked UDP packets from this port. The kernel's reverse-path check looks up the return
     /// route in this form.
-    Back(u16),
+    ReversePath(u16),
     /// The same, excluding forwarded packets.
-    LocalBack(u16),
+    LocalReversePath(u16),
 }
 
 /// The interface through which packets with this source and mark leave.
@@ -100,7 +100,7 @@ impl Netlink {
     }
 
     /// Brings a device up.
-    pub fn up(&self, device: u32) -> io::Result<()> {
+    pub fn set_link_up(&self, device: u32) -> io::Result<()> {
         let mut message = LinkMessage::default();
         message.header.index = device;
         (message.header.flags, message.header.change_mask) = (LinkFlags::Up, LinkFlags::Up);
@@ -110,29 +110,33 @@ impl Netlink {
     /// Adds an address without a prefix route. Succeeds if it already exists.
     pub fn address_add(&self, device: u32, address: &IpNet) -> io::Result<()> {
         let message = Message::NewAddress(address_message(device, address));
-        allow(self.change(message, NLM_F_CREATE | NLM_F_EXCL), io::ErrorKind::AlreadyExists)
+        ignore_error(self.change(message, NLM_F_CREATE | NLM_F_EXCL), io::ErrorKind::AlreadyExists)
     }
 
     /// Removes an address. Succeeds if it does not exist.
     pub fn address_remove(&self, device: u32, address: &IpNet) -> io::Result<()> {
         let message = Message::DelAddress(address_message(device, address));
-        allow(self.change(message, 0), io::ErrorKind::AddrNotAvailable)
+        ignore_error(self.change(message, 0), io::ErrorKind::AddrNotAvailable)
     }
 
     /// Names of the other interfaces whose network contains this address.
-    pub fn interfaces_around(&self, address: IpAddr, device: u32) -> io::Result<BTreeSet<String>> {
+    pub fn interfaces_containing(
+        &self,
+        address: IpAddr,
+        device: u32,
+    ) -> io::Result<BTreeSet<String>> {
         let mut message = AddressMessage::default();
         message.header.family = family(address.is_ipv6());
-        let answers = self.dump(Message::GetAddress(message))?;
-        let any = socket(rustix::net::AddressFamily::INET, SocketType::DGRAM, None)?;
-        let around = answers.iter().filter_map(|answer| match answer {
+        let read_replies = self.dump(Message::GetAddress(message))?;
+        let query_socket = socket(rustix::net::AddressFamily::INET, SocketType::DGRAM, None)?;
+        let names = read_replies.iter().filter_map(|response| match response {
             Message::NewAddress(found) if found.header.index != device => {
                 let network = network_read(found).filter(|network| network.contains(&address));
-                network.and_then(|_| index_to_name(&any, found.header.index).ok())
+                network.and_then(|_| index_to_name(&query_socket, found.header.index).ok())
             }
             _ => None,
         });
-        Ok(around.collect())
+        Ok(names.collect())
     }
 
     /// Adds a route. Succeeds if it already exists.
@@ -145,7 +149,7 @@ impl Netlink {
         let mut message = route_message(device, route);
         message.attributes.extend(source.map(|ip| RouteAttribute::PrefSource(ip.into())));
         let added = self.change(Message::NewRoute(message), NLM_F_CREATE | NLM_F_EXCL);
-        allow(added, io::ErrorKind::AlreadyExists)
+        ignore_error(added, io::ErrorKind::AlreadyExists)
     }
 
     /// Removes a route. Succeeds if it does not exist.
@@ -166,12 +170,12 @@ impl Netlink {
         let mut message = RouteMessage::default();
         message.header.address_family = family(ipv6);
         message.attributes.push(RouteAttribute::Table(table));
-        let answers = match self.dump(Message::GetRoute(message)) {
+        let read_replies = match self.dump(Message::GetRoute(message)) {
             // No table yet.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
-            answers => answers?,
+            read_replies => read_replies?,
         };
-        let routes = answers.iter().filter_map(|answer| match answer {
+        let routes = read_replies.iter().filter_map(|response| match response {
             Message::NewRoute(route) => route_read(route, table),
             _ => None,
         });
@@ -189,8 +193,8 @@ impl Netlink {
             RouteAttribute::Mark(mark),
         ];
         self.send(Message::GetRoute(message), NLM_F_ACK)?;
-        let answers = self.answers()?;
-        let routes = answers.iter().filter_map(|answer| match answer {
+        let read_replies = self.read_replies()?;
+        let routes = read_replies.iter().filter_map(|response| match response {
             Message::NewRoute(route) => Some(&route.attributes),
             _ => None,
         });
@@ -208,8 +212,8 @@ impl Netlink {
         message.attributes =
             vec![RouteAttribute::Destination(to.into()), RouteAttribute::Mark(mark)];
         self.send(Message::GetRoute(message), NLM_F_ACK)?;
-        let answers = self.answers()?;
-        let routes = answers.iter().filter_map(|answer| match answer {
+        let read_replies = self.read_replies()?;
+        let routes = read_replies.iter().filter_map(|response| match response {
             Message::NewRoute(route) => Some(&route.attributes),
             _ => None,
         });
@@ -247,8 +251,8 @@ impl Netlink {
     pub fn rule_sources(&self, table: u32, ipv6: bool) -> io::Result<Vec<IpAddr>> {
         let mut message = RuleMessage::default();
         message.header.family = family(ipv6);
-        let answers = self.dump(Message::GetRule(message))?;
-        let rules = answers.iter().filter_map(|answer| match answer {
+        let read_replies = self.dump(Message::GetRule(message))?;
+        let rules = read_replies.iter().filter_map(|response| match response {
             Message::NewRule(rule) if rule.header.family == family(ipv6) => Some(&rule.attributes),
             _ => None,
         });
@@ -272,30 +276,30 @@ impl Netlink {
 
     fn change(&self, message: Message, flags: u16) -> io::Result<()> {
         self.send(message, NLM_F_ACK | flags)?;
-        self.answers().map(drop)
+        self.read_replies().map(drop)
     }
 
     fn dump(&self, message: Message) -> io::Result<Vec<Message>> {
         self.send(message, NLM_F_DUMP)?;
-        self.answers()
+        self.read_replies()
     }
 
     /// Reads all responses to one request.
-    fn answers(&self) -> io::Result<Vec<Message>> {
-        let mut answers = Vec::new();
+    fn read_replies(&self) -> io::Result<Vec<Message>> {
+        let mut read_replies = Vec::new();
         loop {
             let (bytes, _) = self.0.recv_from_full()?;
             let mut rest = &bytes[..];
             while let Some(length) = rest.first_chunk().map(|head| u32::from_ne_bytes(*head)) {
                 match NetlinkMessage::<Message>::deserialize(rest).map(|message| message.payload) {
-                    Ok(NetlinkPayload::InnerMessage(answer)) => answers.push(answer),
-                    Ok(NetlinkPayload::Done(done)) if done.code == 0 => return Ok(answers),
+                    Ok(NetlinkPayload::InnerMessage(response)) => read_replies.push(response),
+                    Ok(NetlinkPayload::Done(done)) if done.code == 0 => return Ok(read_replies),
                     Ok(NetlinkPayload::Done(done)) => {
                         return Err(io::Error::from_raw_os_error(done.code.saturating_abs()));
                     }
                     Ok(NetlinkPayload::Error(error)) => match error.code {
                         Some(_) => return Err(error.to_io()),
-                        None => return Ok(answers),
+                        None => return Ok(read_replies),
                     },
                     // No further message follows.
                     Err(error) if is_last(rest) => return Err(io::Error::other(error.to_string())),
@@ -316,7 +320,7 @@ fn is_last(message: &[u8]) -> bool {
 }
 
 /// Treats an error of this kind as success.
-fn allow(result: io::Result<()>, kind: io::ErrorKind) -> io::Result<()> {
+fn ignore_error(result: io::Result<()>, kind: io::ErrorKind) -> io::Result<()> {
     has_changed(result, kind).map(drop)
 }
 
@@ -360,14 +364,14 @@ fn route_message(device: u32, route: &KernelRoute) -> RouteMessage {
     (header.kind, header.scope) = match kind {
         RouteKind::To(RouteTarget::Tunnel) => (RouteType::Unicast, RouteScope::Link),
         RouteKind::To(RouteTarget::Outside) => (RouteType::Throw, RouteScope::Universe),
-        RouteKind::To(RouteTarget::Nowhere) => (RouteType::Unreachable, RouteScope::Universe),
-        RouteKind::Here => (RouteType::Local, RouteScope::Host),
+        RouteKind::To(RouteTarget::Unreachable) => (RouteType::Unreachable, RouteScope::Universe),
+        RouteKind::Local => (RouteType::Local, RouteScope::Host),
     };
     message.attributes = vec![
         RouteAttribute::Table(*table),
         RouteAttribute::Destination(RouteAddress::from(range.network())),
     ];
-    if matches!(kind, RouteKind::To(RouteTarget::Tunnel) | RouteKind::Here) {
+    if matches!(kind, RouteKind::To(RouteTarget::Tunnel) | RouteKind::Local) {
         message.attributes.push(RouteAttribute::Oif(device));
     }
     if ipv6 && *table == MAIN {
@@ -393,7 +397,7 @@ fn route_read(route: &RouteMessage, wanted: u32) -> Option<(IpNet, RouteTarget)>
     }
     let target = match route.header.kind {
         RouteType::Throw => RouteTarget::Outside,
-        RouteType::Unreachable => RouteTarget::Nowhere,
+        RouteType::Unreachable => RouteTarget::Unreachable,
         RouteType::Unicast => RouteTarget::Tunnel,
         _ => return None,
     };
@@ -410,7 +414,7 @@ fn rule_message(rule: &Rule, ipv6: bool) -> RuleMessage {
         RuleAttribute::Protocol(RouteProtocol::Kernel),
     ];
     match &rule.selector {
-        RuleSelector::From(device) => {
+        RuleSelector::InputInterface(device) => {
             message.attributes.push(RuleAttribute::Iifname(device.clone()))
         }
         RuleSelector::Source(address) => {
@@ -428,8 +432,8 @@ fn rule_message(rule: &Rule, ipv6: bool) -> RuleMessage {
             message.attributes.push(RuleAttribute::FwMark(*mark));
             message.attributes.push(RuleAttribute::FwMask(u32::MAX));
         }
-        RuleSelector::Back(port) | RuleSelector::LocalBack(port) => {
-            if matches!(rule.selector, RuleSelector::LocalBack(_)) {
+        RuleSelector::ReversePath(port) | RuleSelector::LocalReversePath(port) => {
+            if matches!(rule.selector, RuleSelector::LocalReversePath(_)) {
                 message.attributes.push(RuleAttribute::Iifname("lo".to_owned()));
             }
             message.attributes.push(RuleAttribute::FwMark(0));

@@ -1,7 +1,7 @@
 //! Programs the kernel's packet filter through `nft`. Debian and Fedora ship it, Alpine packages
 //! it, and it reads the familiar syntax of `nft list ruleset`.
 
-use crate::packet_filter::{Attempt, Families, Obstacle, PacketFilter};
+use crate::packet_filter::{Attempt, BlockingRules, Families, PacketFilter};
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -13,9 +13,9 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 /// Timeout for `nft`. The kernel may have to load modules first.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+const NFT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Directories searched for `nft` in addition to PATH.
-const FOLDERS: &str = "/usr/sbin:/sbin";
+const SEARCH_DIRS: &str = "/usr/sbin:/sbin";
 
 /// Why the rules could not be applied or read.
 #[derive(Debug, thiserror::Error)]
@@ -68,9 +68,9 @@ impl PacketFilter for FilterTable {
         Ok(without_counts(&text))
     }
 
-    async fn rules_of_others(&self) -> Result<String, FilterError> {
+    async fn foreign_rules(&self) -> Result<String, FilterError> {
         let text = run(&["-s", "list", "ruleset"], "").await?;
-        Ok(of_others(&text, &self.0))
+        Ok(without_own_table(&text, &self.0))
     }
 
     async fn names(&self, set: &str) -> Result<Vec<String>, FilterError> {
@@ -91,7 +91,7 @@ impl PacketFilter for FilterTable {
         Ok(elements.filter_map(|element| attempt(&element, remembered)).collect())
     }
 
-    async fn obstacle(&self, ifname: &str, families: Families) -> Option<Obstacle> {
+    async fn find_blocking_rules(&self, ifname: &str, families: Families) -> Option<BlockingRules> {
         for chain in chains().await.unwrap_or_default() {
             if !chain.drops_forwarded(families) {
                 continue;
@@ -101,7 +101,7 @@ impl PacketFilter for FilterTable {
             // Rules that mention the device are the administrator's explicit choice.
             if !text.contains(&format!("\"{ifname}\"")) {
                 let advice = chain.advice(&text, ifname);
-                return Some(Obstacle { families: chain.families(), advice });
+                return Some(BlockingRules { families: chain.families(), advice });
             }
         }
         None
@@ -180,7 +180,7 @@ struct Item {
 }
 
 /// Removes `cvland`'s table from the ruleset text.
-fn of_others(rules: &str, table: &str) -> String {
+fn without_own_table(rules: &str, table: &str) -> String {
     let own = format!("table inet {table} {{");
     let mut is_own = false;
     let others = rules.lines().filter(|line| {
@@ -225,36 +225,40 @@ async fn run(args: &[&str], input: &str) -> Result<String, FilterError> {
     let mut child = Command::new("nft")
         .args(args)
         .env_clear()
-        .env("PATH", format!("{path}:{FOLDERS}"))
+        .env("PATH", format!("{path}:{SEARCH_DIRS}"))
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()?;
-    let answer = async {
+    let finished = async {
         if let Some(mut stdin) = child.stdin.take() {
             // If `nft` exits early, its stderr gives the reason.
             let _ = stdin.write_all(input.as_bytes()).await;
         }
         child.wait_with_output().await
     };
-    let output = timeout(ANSWER_MAX, answer)
+    let output = timeout(NFT_TIMEOUT, finished)
         .await
         .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "timed out")))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    Err(refused(&String::from_utf8_lossy(&output.stderr)))
+    Err(parse_error(&String::from_utf8_lossy(&output.stderr)))
 }
 
 /// Parses `nft`'s stderr. The first line has the script position, followed by the error.
-fn refused(text: &str) -> FilterError {
+fn parse_error(text: &str) -> FilterError {
     if text.contains("Operation not permitted") {
         return FilterError::Forbidden;
     }
     let line = text.lines().next().unwrap_or_default();
     let why = line.rsplit_once("Error: ").map_or(line, |(_, why)| why);
-    FilterError::Failed(if why.is_empty() { "failed without an error message".to_owned() } else { why.to_owned() })
+    FilterError::Failed(if why.is_empty() {
+        "failed without an error message".to_owned()
+    } else {
+        why.to_owned()
+    })
 }
 
 #[cfg(test)]
@@ -262,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_say_what_to_do() {
+    fn errors_include_a_remedy() {
         for (text, expected) in [
             ("Operation not permitted (you must be root)", "run it as root"),
             ("netlink: Error: cache initialization failed: Operation not permitted", "as root"),
@@ -272,14 +276,14 @@ mod tests {
             ),
             ("", "nft: it failed"),
         ] {
-            assert!(refused(text).to_string().contains(expected), "{}", refused(text));
+            assert!(parse_error(text).to_string().contains(expected), "{}", parse_error(text));
         }
         let missing = FilterError::from(io::Error::from(io::ErrorKind::NotFound));
         assert!(missing.to_string().contains("install the package nftables"));
     }
 
     #[test]
-    fn a_table_reads_alike_whatever_packets_have_added() {
+    fn table_text_is_independent_of_dynamic_elements() {
         let text = |count: &str| format!("\tset pings_ip {{\n\t\tsize 512{count}\n\t}}");
         assert_eq!(without_counts(&text("\t# count 7")), text(""));
     }
@@ -291,14 +295,14 @@ mod tests {
                 "table ip filter {{\n{other}\n}}\ntable inet cvlan-1 {{\n{mine}\n}}\ntable ip nat {{\n}}"
             )
         };
-        let text = |mine, other| of_others(&rules(mine, other), "cvlan-1");
+        let text = |mine, other| without_own_table(&rules(mine, other), "cvlan-1");
         assert_eq!(text("a", "drop"), text("b", "drop"));
         assert_ne!(text("a", "drop"), text("a", "accept"));
         assert!(text("a", "drop").contains("table ip nat"));
     }
 
     #[test]
-    fn a_chain_is_an_obstacle_to_the_packets_of_its_family() {
+    fn chain_blocks_only_packets_of_its_family() {
         for (family, hook, policy, expected) in [
             ("ip", "forward", "drop", [true, false]),
             ("ip6", "forward", "drop", [false, true]),

@@ -21,7 +21,7 @@
 
 use super::netlink::{KernelRoute, LOCAL, MAIN, Netlink, RouteKind, Rule, RuleSelector};
 use super::source_rules;
-use super::switches::{Switches, switch};
+use super::switches::{Sysctls, sysctl_path};
 use crate::routing::{AddressRefused, RouteTarget, Routing, RoutingPlan};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use rustix::io::Errno;
@@ -53,38 +53,41 @@ pub struct DeviceRouting {
     plan: RoutingPlan,
     /// False if IPv6 is disabled on the system.
     ipv6: bool,
-    switches: Switches,
+    sysctls: Sysctls,
     /// Errors that have already been logged.
-    said: BTreeSet<&'static str>,
+    logged: BTreeSet<&'static str>,
 }
 
 impl Routing for DeviceRouting {
     fn open(ifname: &str, device: u32, port: u16) -> io::Result<Self> {
         let (netlink, ifname) = (Netlink::open()?, ifname.to_owned());
-        let (plan, switches, said) = Default::default();
-        Ok(Self { netlink, ifname, device, port, plan, ipv6: true, switches, said })
+        let (plan, sysctls, logged) = Default::default();
+        Ok(Self { netlink, ifname, device, port, plan, ipv6: true, sysctls, logged })
     }
 
     fn set(&mut self, plan: RoutingPlan) -> Result<(), AddressRefused> {
         let before = std::mem::replace(&mut self.plan, plan);
-        let result = self.netlink.up(self.device);
-        self.note("cannot bring it up", result);
+        let result = self.netlink.set_link_up(self.device);
+        self.log_once("cannot bring it up", result);
         self.addresses_set(&before)?;
         let result = self.sources_set();
-        self.note("packets of connections whose route was removed may leak", result);
+        self.log_once("packets of connections whose route was removed may leak", result);
         // Update the highest-priority table first, so that peer traffic never leaks in between.
         let result = self.routes_set(false).and_then(|()| self.routes_set(true));
-        self.note("CVLAN traffic may be misrouted", result);
+        self.log_once("CVLAN traffic may be misrouted", result);
         let result = self.endpoint_rule_set();
-        self.note("peers inside a routed subnet may fail the reverse-path check", result);
+        self.log_once("peers inside a routed subnet may fail the reverse-path check", result);
         let result = self.internet_set();
-        self.note("internet traffic may bypass the exit node", result);
+        self.log_once("internet traffic may bypass the exit node", result);
         let result = self.ranges_set(&before);
-        self.note("cannot add its route", result);
+        self.log_once("cannot add its route", result);
         let result = self.yielded_set(&before);
-        self.note("an address that the machine needs on another network is delivered locally", result);
-        let result = self.switches_set();
-        self.note("other hosts with the same address may be unreachable", result);
+        self.log_once(
+            "an address that the machine needs on another network is delivered locally",
+            result,
+        );
+        let result = self.set_sysctls();
+        self.log_once("other hosts with the same address may be unreachable", result);
         Ok(())
     }
 }
@@ -98,14 +101,14 @@ impl DeviceRouting {
             source,
         };
         // An address that is no longer yielded is removed and added again.
-        let anew = |address: &IpNet| {
+        let needs_readd = |address: &IpNet| {
             before.yielded.contains(&address.addr()) && !self.plan.yielded.contains(&address.addr())
         };
         let remove = |address: &IpNet| {
             let removed = self.netlink.address_remove(self.device, address);
             removed.map_err(|error| refused(address, error))
         };
-        for address in before.addresses.iter().filter(|address| anew(address)) {
+        for address in before.addresses.iter().filter(|address| needs_readd(address)) {
             remove(address)?;
         }
         for address in &self.plan.addresses {
@@ -122,8 +125,9 @@ impl DeviceRouting {
             }
         }
         // Remove old addresses last, so that connections survive a change of prefix length.
-        let gone = before.addresses.iter().filter(|address| !self.plan.addresses.contains(address));
-        gone.filter(|address| !anew(address)).try_for_each(remove)?;
+        let stale =
+            before.addresses.iter().filter(|address| !self.plan.addresses.contains(address));
+        stale.filter(|address| !needs_readd(address)).try_for_each(remove)?;
         self.ipv6 = ipv6;
         Ok(())
     }
@@ -150,7 +154,7 @@ impl DeviceRouting {
                 // The kernel removes the halves with the device, and keeps the default route.
                 let all =
                     if ipv6 { Ipv6Net::default().into() } else { IpNet::V4(Ipv4Net::default()) };
-                routes.insert(all, RouteTarget::Nowhere);
+                routes.insert(all, RouteTarget::Unreachable);
                 routes.extend(
                     all.subnets(1).into_iter().flatten().map(|half| (half, RouteTarget::Tunnel)),
                 );
@@ -172,9 +176,9 @@ impl DeviceRouting {
     fn internet_set(&self) -> io::Result<()> {
         let (table, has_exit) =
             (TABLE_INTERNET + u32::from(self.port), !self.plan.internet.is_empty());
-        let wanted = if has_exit { &self.plan.internet } else { &self.plan.fallback };
+        let desired = if has_exit { &self.plan.internet } else { &self.plan.fallback };
         for_families(|ipv6| {
-            let routes = self.table_set(table, wanted, ipv6);
+            let routes = self.table_set(table, desired, ipv6);
             if has_exit {
                 for rule in exit_rules(&self.ifname, self.port) {
                     self.netlink.rule_add(&rule, ipv6)?;
@@ -183,7 +187,7 @@ impl DeviceRouting {
                 exit_rules_remove(&self.netlink, &self.ifname, self.port, ipv6)?;
             }
             // Even if the device accepts no route, so that packets are rejected.
-            match wanted.is_empty() {
+            match desired.is_empty() {
                 true => self.netlink.rule_remove(&internet_rule(self.port), ipv6)?,
                 false => self.netlink.rule_add(&internet_rule(self.port), ipv6)?,
             }
@@ -195,29 +199,29 @@ impl DeviceRouting {
     fn table_set(
         &self,
         table: u32,
-        wanted: &BTreeMap<IpNet, RouteTarget>,
+        desired: &BTreeMap<IpNet, RouteTarget>,
         ipv6: bool,
     ) -> io::Result<bool> {
-        let wanted = wanted.iter().filter(|(range, _)| range.addr().is_ipv6() == ipv6);
-        let wanted: BTreeMap<&IpNet, RouteTarget> =
-            wanted.map(|(to, target)| (to, *target)).collect();
-        let there = self.netlink.routes(table, ipv6)?;
+        let desired = desired.iter().filter(|(range, _)| range.addr().is_ipv6() == ipv6);
+        let desired: BTreeMap<&IpNet, RouteTarget> =
+            desired.map(|(to, target)| (to, *target)).collect();
+        let existing = self.netlink.routes(table, ipv6)?;
         let route = |range: &IpNet, target| {
             let kind = RouteKind::To(target);
             KernelRoute { table, range: *range, kind }
         };
-        for (range, target) in &wanted {
-            match there.get(range) {
-                Some(known) if known == target => continue,
-                Some(known) => self.netlink.route_remove(self.device, &route(range, *known))?,
+        for (range, target) in &desired {
+            match existing.get(range) {
+                Some(current) if current == target => continue,
+                Some(current) => self.netlink.route_remove(self.device, &route(range, *current))?,
                 None => {}
             }
             self.netlink.route_add(self.device, &route(range, *target), None)?;
         }
-        for (range, target) in there.iter().filter(|(range, _)| !wanted.contains_key(range)) {
+        for (range, target) in existing.iter().filter(|(range, _)| !desired.contains_key(range)) {
             self.netlink.route_remove(self.device, &route(range, *target))?;
         }
-        Ok(!wanted.is_empty() || !there.is_empty())
+        Ok(!desired.is_empty() || !existing.is_empty())
     }
 
     /// Updates the main table, which users and other programs inspect.
@@ -231,24 +235,24 @@ impl DeviceRouting {
             let source = source.map(IpNet::addr).filter(|source| source.is_ipv4());
             self.netlink.route_add(self.device, &route(range), source)?;
         }
-        let gone = before.ranges.iter().filter(|range| !self.plan.ranges.contains(range));
-        gone.map(route).try_for_each(|route| self.netlink.route_remove(self.device, &route))
+        let stale = before.ranges.iter().filter(|range| !self.plan.ranges.contains(range));
+        stale.map(route).try_for_each(|route| self.netlink.route_remove(self.device, &route))
     }
 
     fn yielded_set(&self, before: &RoutingPlan) -> io::Result<()> {
         let inside = TABLE_INSIDE + u32::from(self.port);
-        let here = |table, address: IpAddr| {
-            let (range, kind) = (IpNet::from(address), RouteKind::Here);
+        let local_route = |table, address: IpAddr| {
+            let (range, kind) = (IpNet::from(address), RouteKind::Local);
             KernelRoute { table, range, kind }
         };
         for address in &self.plan.yielded {
-            self.netlink.route_add(self.device, &here(inside, *address), None)?;
+            self.netlink.route_add(self.device, &local_route(inside, *address), None)?;
             self.netlink.rule_add(&self.rule_inside(), address.is_ipv6())?;
-            self.netlink.route_remove(self.device, &here(LOCAL, *address))?;
+            self.netlink.route_remove(self.device, &local_route(LOCAL, *address))?;
         }
         for address in before.yielded.iter().filter(|ip| !self.plan.yielded.contains(ip)) {
             self.netlink.rule_remove(&self.rule_inside(), address.is_ipv6())?;
-            self.netlink.route_remove(self.device, &here(inside, *address))?;
+            self.netlink.route_remove(self.device, &local_route(inside, *address))?;
         }
         Ok(())
     }
@@ -261,31 +265,31 @@ impl DeviceRouting {
 
     fn rule_inside(&self) -> Rule {
         let table = TABLE_INSIDE + u32::from(self.port);
-        let selector = RuleSelector::From(self.ifname.clone());
+        let selector = RuleSelector::InputInterface(self.ifname.clone());
         Rule { table, priority: PRIORITY_INSIDE, selector, suppress_length: None }
     }
 
     /// If the CVLAN's range overlaps a local network, a host there may have this machine's address.
-    fn switches_set(&mut self) -> io::Result<()> {
-        let mut wanted = BTreeSet::new();
-        let apart =
+    fn set_sysctls(&mut self) -> io::Result<()> {
+        let mut desired = BTreeSet::new();
+        let is_overlapping =
             |own: &&IpNet| !self.plan.ranges.iter().any(|range| range.contains(&own.addr()));
-        for own in self.plan.addresses.iter().filter(apart).map(IpNet::addr) {
+        for own in self.plan.addresses.iter().filter(is_overlapping).map(IpNet::addr) {
             // The kernel does not answer ARP for a yielded IPv4 address.
             if own.is_ipv6() == self.plan.yielded.contains(&own) {
-                let around = self.netlink.interfaces_around(own, self.device)?;
-                wanted.extend(around.iter().map(|interface| switch(interface, own)));
+                let interfaces = self.netlink.interfaces_containing(own, self.device)?;
+                desired.extend(interfaces.iter().map(|interface| sysctl_path(interface, own)));
             }
         }
-        self.switches.set(wanted);
+        self.sysctls.set(desired);
         Ok(())
     }
 
     /// Logs an error once until it clears, because the next attempt follows within seconds.
-    fn note(&mut self, what: &'static str, result: io::Result<()>) {
+    fn log_once(&mut self, what: &'static str, result: io::Result<()>) {
         match result {
-            Ok(()) => _ = self.said.remove(what),
-            Err(error) if self.said.insert(what) => {
+            Ok(()) => _ = self.logged.remove(what),
+            Err(error) if self.logged.insert(what) => {
                 tracing::error!("device {}: {what}: {error}", self.ifname)
             }
             Err(_) => {}
@@ -296,26 +300,26 @@ impl DeviceRouting {
 /// The machine's local networks take precedence over the exit node, including those only in the
 /// main table.
 fn exit_rules(ifname: &str, port: u16) -> [Rule; 3] {
-    let [back, near, _] = PRIORITIES_INTERNET;
+    let [reverse_path, local_networks, _] = PRIORITIES_INTERNET;
     let rule = |priority, selector| Rule { table: MAIN, priority, selector, suppress_length: None };
     [
-        rule(back, RuleSelector::Back(port)),
-        rule(back, RuleSelector::From(ifname.to_owned())),
-        Rule { suppress_length: Some(0), ..rule(near, RuleSelector::Unmarked(MARK)) },
+        rule(reverse_path, RuleSelector::ReversePath(port)),
+        rule(reverse_path, RuleSelector::InputInterface(ifname.to_owned())),
+        Rule { suppress_length: Some(0), ..rule(local_networks, RuleSelector::Unmarked(MARK)) },
     ]
 }
 
 fn exit_rules_remove(netlink: &Netlink, ifname: &str, port: u16, ipv6: bool) -> io::Result<()> {
-    let [back, from_device, near] = exit_rules(ifname, port);
+    let [reverse_path, from_device, local_networks] = exit_rules(ifname, port);
     // All tunnels of a host share the last rule. A tunnel that used no exit node leaves it alone.
-    if netlink.rule_delete(&back, ipv6)? {
-        netlink.rule_remove(&near, ipv6)?;
+    if netlink.rule_delete(&reverse_path, ipv6)? {
+        netlink.rule_remove(&local_networks, ipv6)?;
     }
     netlink.rule_remove(&from_device, ipv6)
 }
 
 fn endpoint_rule(port: u16) -> Rule {
-    let selector = RuleSelector::LocalBack(port);
+    let selector = RuleSelector::LocalReversePath(port);
     Rule { table: MAIN, priority: PRIORITY_INSIDE, selector, suppress_length: None }
 }
 

@@ -14,10 +14,10 @@ const ON: &str = "1";
 
 /// The sysctls that this process has enabled.
 #[derive(Default)]
-pub(crate) struct Switches(BTreeSet<PathBuf>);
+pub(crate) struct Sysctls(BTreeSet<PathBuf>);
 
 /// The sysctl that stops an interface from using an address that another host may share.
-pub(crate) fn switch(interface: &str, address: IpAddr) -> PathBuf {
+pub(crate) fn sysctl_path(interface: &str, address: IpAddr) -> PathBuf {
     match address {
         IpAddr::V4(_) => format!("/proc/sys/net/ipv4/conf/{interface}/arp_ignore"),
         IpAddr::V6(_) => format!("/proc/sys/net/ipv6/conf/{interface}/use_oif_addrs_only"),
@@ -25,24 +25,24 @@ pub(crate) fn switch(interface: &str, address: IpAddr) -> PathBuf {
     .into()
 }
 
-impl Switches {
+impl Sysctls {
     /// Enables exactly these sysctls, and restores those that are no longer needed.
-    pub fn set(&mut self, wanted: BTreeSet<PathBuf>) {
-        let read = |switch: &PathBuf| std::fs::read_to_string(switch).unwrap_or_default();
-        for switch in self.0.difference(&wanted) {
+    pub fn set(&mut self, desired: BTreeSet<PathBuf>) {
+        let read = |sysctl_path: &PathBuf| std::fs::read_to_string(sysctl_path).unwrap_or_default();
+        for sysctl_path in self.0.difference(&desired) {
             // Unless an administrator has changed it, or the interface is gone.
-            if read(switch).trim() == ON {
-                let _ = std::fs::write(switch, OFF);
+            if read(sysctl_path).trim() == ON {
+                let _ = std::fs::write(sysctl_path, OFF);
             }
         }
         let mut on = BTreeSet::new();
-        for switch in wanted {
-            if self.0.contains(&switch) {
-                on.insert(switch);
-            } else if read(&switch).trim() == OFF {
-                match std::fs::write(&switch, ON) {
-                    Ok(()) => _ = on.insert(switch),
-                    Err(error) => tracing::warn!("{}: {error}", switch.display()),
+        for sysctl_path in desired {
+            if self.0.contains(&sysctl_path) {
+                on.insert(sysctl_path);
+            } else if read(&sysctl_path).trim() == OFF {
+                match std::fs::write(&sysctl_path, ON) {
+                    Ok(()) => _ = on.insert(sysctl_path),
+                    Err(error) => tracing::warn!("{}: {error}", sysctl_path.display()),
                 }
             }
         }
@@ -50,7 +50,7 @@ impl Switches {
     }
 }
 
-impl Drop for Switches {
+impl Drop for Sysctls {
     fn drop(&mut self) {
         self.set(BTreeSet::new());
     }
@@ -61,14 +61,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_was_switched_on_is_switched_off_again() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = |name: &str| folder.path().join(name);
+    fn only_sysctls_enabled_here_are_disabled_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = |name: &str| dir.path().join(name);
         let texts = || ["a", "b", "c"].map(|name| std::fs::read_to_string(file(name)).unwrap());
         for (name, text) in [("a", "0\n"), ("b", "0\n"), ("c", "1\n")] {
             std::fs::write(file(name), text).unwrap();
         }
-        let mut switches = Switches::default();
+        let mut switches = Sysctls::default();
         switches.set(["a", "b", "c", "gone"].map(file).into());
         assert_eq!(texts(), ["1", "1", "1\n"]);
         std::fs::write(file("b"), "2").unwrap();

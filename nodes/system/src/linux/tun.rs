@@ -23,7 +23,7 @@ impl TunDevice for Tun {
     }
 
     /// After removal, the descriptor is bound to no device.
-    fn is_gone(&self) -> bool {
+    fn is_removed(&self) -> bool {
         self.0.name().is_err()
     }
 }

@@ -10,10 +10,10 @@ use tokio::io::unix::AsyncFd;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 /// Debounce time, because an interface that comes up causes several messages.
-const SETTLE: Duration = Duration::from_millis(300);
+const DEBOUNCE: Duration = Duration::from_millis(300);
 /// Fallback poll interval. Name servers change without a kernel notification, and some systems have
 /// no netlink.
-const POLL: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// Multicast groups of rtnetlink(7): links, IPv4 and IPv6 addresses.
 const ADDRESSES: u32 = 0x1 | 0x10 | 0x100;
 /// Multicast groups for routes and rules.
@@ -30,9 +30,10 @@ pub struct Watch {
 
 impl Watch {
     fn of(groups: u32) -> Self {
-        let socket = subscribe(groups)
-            .inspect_err(|error| tracing::debug!(%error, "rtnetlink is unavailable; falling back to polling"));
-        Self { socket: socket.ok(), due: Instant::now() + POLL, changed: false }
+        let socket = subscribe(groups).inspect_err(
+            |error| tracing::debug!(%error, "rtnetlink is unavailable; falling back to polling"),
+        );
+        Self { socket: socket.ok(), due: Instant::now() + POLL_INTERVAL, changed: false }
     }
 }
 
@@ -48,13 +49,13 @@ impl NetworkWatch for Watch {
     async fn changed(&mut self) {
         if let (Some(socket), false) = (&self.socket, self.changed) {
             match timeout_at(self.due, drain(socket)).await {
-                Ok(Ok(())) => (self.due, self.changed) = (Instant::now() + SETTLE, true),
+                Ok(Ok(())) => (self.due, self.changed) = (Instant::now() + DEBOUNCE, true),
                 Ok(Err(_)) => self.socket = None,
                 Err(_) => {}
             }
         }
         sleep_until(self.due).await;
-        (self.due, self.changed) = (Instant::now() + POLL, false);
+        (self.due, self.changed) = (Instant::now() + POLL_INTERVAL, false);
     }
 }
 
@@ -91,10 +92,10 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn without_a_message_it_looks_now_and_then() {
+    async fn polls_periodically_without_messages() {
         let soon = Instant::now() + Duration::from_millis(10);
         let mut watch = Watch { socket: None, due: soon, changed: false };
         watch.changed().await;
-        assert!(watch.due >= soon + POLL && !watch.changed);
+        assert!(watch.due >= soon + POLL_INTERVAL && !watch.changed);
     }
 }

@@ -3,13 +3,13 @@
 
 use super::flow::{Entry, Side};
 use crate::packet::{Content, Segment};
-use cvlan_core::policy::access::{Access, Judgement, Sides};
+use cvlan_core::policy::access::{Access, Evaluation, Sides};
 use cvlan_core::policy::port::Port;
 
 /// The first ephemeral port of most systems. It only chooses the port in a drop report, never the verdict.
 const EPHEMERAL_PORT_MIN: u16 = 32_768;
 /// Passes a packet without naming a rule.
-const PASS: Judgement = Judgement::Open(usize::MAX);
+const PASS: Evaluation = Evaluation::Open(usize::MAX);
 
 /// The rules from the sender of a packet to its receiver.
 #[derive(Clone, Copy)]
@@ -29,28 +29,28 @@ impl Pair<'_> {
         }
     }
 
-    fn judge(self, port: Port) -> Judgement {
+    fn evaluate(self, port: Port) -> Evaluation {
         match self {
             Self::Unrestricted => PASS,
-            Self::Unknown => Judgement::Closed,
-            Self::Known(access, from, to) => access.judge(from, to, port),
+            Self::Unknown => Evaluation::Closed,
+            Self::Known(access, from, to) => access.evaluate(from, to, port),
         }
     }
 
     /// A ping passes if any port is open. Only a rule that denies all ports denies it.
-    fn judge_ping(self) -> Judgement {
+    fn evaluate_ping(self) -> Evaluation {
         match self {
-            Self::Known(access, from, to) => {
-                access.opens(from, to).map_or_else(|| self.judge(Port::Other), Judgement::Open)
-            }
-            other => other.judge(Port::Other),
+            Self::Known(access, from, to) => access
+                .allowing_rule(from, to)
+                .map_or_else(|| self.evaluate(Port::Other), Evaluation::Open),
+            other => other.evaluate(Port::Other),
         }
     }
 }
 
 /// The verdict on a packet, and its effect on the table.
 pub(super) struct Decision {
-    pub judgement: Judgement,
+    pub verdict: Evaluation,
     /// The responder's port, for drop reports.
     pub port: Port,
     /// The packet starts a connection, a flow or a ping.
@@ -61,17 +61,17 @@ pub(super) struct Decision {
 
 impl Decision {
     /// A verdict that leaves the table as it is.
-    pub fn stateless(judgement: Judgement, port: Port) -> Self {
-        Self { judgement, port, opens: false, entry: None }
+    pub fn stateless(verdict: Evaluation, port: Port) -> Self {
+        Self { verdict, port, opens: false, entry: None }
     }
 
     pub fn passes(&self) -> bool {
-        is_open(self.judgement)
+        is_open(self.verdict)
     }
 }
 
-fn is_open(judgement: Judgement) -> bool {
-    matches!(judgement, Judgement::Open(_))
+fn is_open(verdict: Evaluation) -> bool {
+    matches!(verdict, Evaluation::Open(_))
 }
 
 /// `entry` is the live entry of the packet's flow, and `sender` the packet's side in it.
@@ -87,34 +87,34 @@ pub(super) fn decide(
             tracked_segment(rules, (from, to), segment, sender, entry)
         }
         (Content::Tcp { from, to, segment }, _) => {
-            let (judgement, port) = pick_up(rules, (from, to), segment);
+            let (verdict, port) = pick_up(rules, (from, to), segment);
             let new = (segment != Segment::Reset).then(|| Entry::new(sender, Entry::PICKED_UP));
             let entry = entry.or(new).map(|entry| entry.after_segment(sender, segment));
-            Decision { judgement, port: Port::Tcp(port), opens: false, entry }
+            Decision { verdict, port: Port::Tcp(port), opens: false, entry }
         }
         (Content::Udp { from, to }, _) => {
             let mut decision = datagram(rules, (Port::Udp(from), Port::Udp(to)), sender, entry);
             let is_late_reply = !decision.passes()
                 && entry.is_none()
                 && guess_service(from, to) == Some(from)
-                && is_open(rules.reversed().judge(Port::Udp(from)));
+                && is_open(rules.reversed().evaluate(Port::Udp(from)));
             if is_late_reply {
                 decision.port = Port::Udp(from);
             }
             decision
         }
         (Content::Other(_), _) => datagram(rules, (Port::Other, Port::Other), sender, entry),
-        (Content::Ping { is_answer: false, .. }, _) => {
+        (Content::Ping { is_reply: false, .. }, _) => {
             let entry = Some(Entry::new(sender, 0));
-            Decision { judgement: rules.judge_ping(), port: Port::Other, opens: true, entry }
+            Decision { verdict: rules.evaluate_ping(), port: Port::Other, opens: true, entry }
         }
         // Replies and later fragments do not refresh the entry, or their sender could keep it forever.
         (Content::Ping { .. }, Some(_)) => {
-            Decision::stateless(rules.reversed().judge_ping(), Port::Other)
+            Decision::stateless(rules.reversed().evaluate_ping(), Port::Other)
         }
         (Content::Fragment { .. }, Some(_)) => Decision::stateless(PASS, Port::Other),
         (Content::Ping { .. } | Content::Fragment { .. }, None) | (Content::Error, _) => {
-            Decision::stateless(Judgement::Closed, Port::Other)
+            Decision::stateless(Evaluation::Closed, Port::Other)
         }
     }
 }
@@ -130,7 +130,7 @@ fn syn(rules: Pair, port: u16, sender: Side, entry: Option<Entry>) -> Decision {
         Some(entry) => entry.after_segment(sender, Segment::Syn),
     };
     let port = Port::Tcp(port);
-    Decision { judgement: rules.judge(port), port, opens: true, entry: Some(entry) }
+    Decision { verdict: rules.evaluate(port), port, opens: true, entry: Some(entry) }
 }
 
 fn tracked_segment(
@@ -140,8 +140,8 @@ fn tracked_segment(
     sender: Side,
     mut entry: Entry,
 ) -> Decision {
-    let answers_syn = matches!(segment, Segment::SynAck | Segment::Reset);
-    if answers_syn && sender == entry.origin && entry.has(Entry::REVERSE_SYN) {
+    let responses_syn = matches!(segment, Segment::SynAck | Segment::Reset);
+    if responses_syn && sender == entry.origin && entry.has(Entry::REVERSE_SYN) {
         entry = Entry::new(sender.opposite(), entry.flags & Entry::CONFIRMED);
     }
     let (rules, port) = match sender == entry.origin {
@@ -149,23 +149,25 @@ fn tracked_segment(
         false => (rules.reversed(), Port::Tcp(from)),
     };
     let entry = Some(entry.after_segment(sender, segment));
-    Decision { judgement: rules.judge(port), port, opens: false, entry }
+    Decision { verdict: rules.evaluate(port), port, opens: false, entry }
 }
 
 /// Either end may be the initiator, so one direction must be allowed and neither may be denied. This also holds for a
 /// SYN+ACK: an initiator could send one to pose as the responder.
-fn pick_up(rules: Pair, (from, to): (u16, u16), segment: Segment) -> (Judgement, u16) {
-    let (forward, reverse) = (rules.judge(Port::Tcp(to)), rules.reversed().judge(Port::Tcp(from)));
+fn pick_up(rules: Pair, (from, to): (u16, u16), segment: Segment) -> (Evaluation, u16) {
+    let (forward, reverse) =
+        (rules.evaluate(Port::Tcp(to)), rules.reversed().evaluate(Port::Tcp(from)));
     let guess = if segment == Segment::SynAck { Some(from) } else { guess_service(from, to) };
     match (forward, reverse) {
-        (Judgement::Denied(_), Judgement::Denied(_)) | (Judgement::Closed, Judgement::Closed) => {
+        (Evaluation::Denied(_), Evaluation::Denied(_))
+        | (Evaluation::Closed, Evaluation::Closed) => {
             let port = guess.unwrap_or(from.min(to));
             (if port == to { forward } else { reverse }, port)
         }
-        (Judgement::Denied(_), _) => (forward, guess.unwrap_or(to)),
-        (_, Judgement::Denied(_)) => (reverse, guess.unwrap_or(from)),
-        (Judgement::Open(_), _) => (forward, to),
-        (Judgement::Closed, _) => (reverse, from),
+        (Evaluation::Denied(_), _) => (forward, guess.unwrap_or(to)),
+        (_, Evaluation::Denied(_)) => (reverse, guess.unwrap_or(from)),
+        (Evaluation::Open(_), _) => (forward, to),
+        (Evaluation::Closed, _) => (reverse, from),
     }
 }
 
@@ -182,31 +184,31 @@ pub(super) fn ambiguous_flow(rules: Pair, content: Content, sender: Side) -> Opt
         Content::Other(_) => (Port::Other, Port::Other),
         _ => return None,
     };
-    let is_ambiguous = is_open(rules.judge(to)) && is_open(rules.reversed().judge(from));
+    let is_ambiguous = is_open(rules.evaluate(to)) && is_open(rules.reversed().evaluate(from));
     is_ambiguous.then(|| Entry::new(sender, Entry::PICKED_UP))
 }
 
 /// UDP and protocols without ports: the sender of the first allowed packet is the initiator.
 fn datagram(rules: Pair, (from, to): (Port, Port), sender: Side, entry: Option<Entry>) -> Decision {
     if entry.is_some_and(|entry| entry.has(Entry::PICKED_UP)) {
-        let (judgement, port) = match (rules.judge(to), rules.reversed().judge(from)) {
-            (forward @ Judgement::Denied(_), _) | (forward, Judgement::Closed) => (forward, to),
+        let (verdict, port) = match (rules.evaluate(to), rules.reversed().evaluate(from)) {
+            (forward @ Evaluation::Denied(_), _) | (forward, Evaluation::Closed) => (forward, to),
             (_, reverse) => (reverse, from),
         };
-        return Decision { judgement, port, opens: false, entry };
+        return Decision { verdict, port, opens: false, entry };
     }
     if entry.is_none_or(|entry| entry.origin == sender) {
         let (opens, entry) = (entry.is_none(), Some(Entry::new(sender, 0)));
-        return Decision { judgement: rules.judge(to), port: to, opens, entry };
+        return Decision { verdict: rules.evaluate(to), port: to, opens, entry };
     }
-    let judgement = rules.reversed().judge(from);
-    if !is_open(judgement) {
+    let verdict = rules.reversed().evaluate(from);
+    if !is_open(verdict) {
         // The responder may be allowed to send by itself. It takes the flow over only after the entry has expired,
         // or a reply in flight would undo a deny.
-        let own = rules.judge(to);
+        let own = rules.evaluate(to);
         if is_open(own) {
             return Decision::stateless(own, to);
         }
     }
-    Decision { judgement, port: from, opens: false, entry }
+    Decision { verdict, port: from, opens: false, entry }
 }

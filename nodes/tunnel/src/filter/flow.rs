@@ -60,8 +60,8 @@ impl Key {
         let (kind, from, to) = match content {
             Content::Tcp { from, to, .. } => (Kind::Tcp, from, to),
             Content::Udp { from, to } => (Kind::Udp, from, to),
-            Content::Ping { id, is_answer: false } => (Kind::Echo, id, 0),
-            Content::Ping { id, is_answer: true } => (Kind::Echo, 0, id),
+            Content::Ping { id, is_reply: false } => (Kind::Echo, id, 0),
+            Content::Ping { id, is_reply: true } => (Kind::Echo, 0, id),
             Content::Other(protocol) => (Kind::Other(protocol), 0, 0),
             Content::Fragment { protocol, id } => {
                 (Kind::Fragments(protocol), (id >> 16) as u16, id as u16)
@@ -70,7 +70,7 @@ impl Key {
         };
         let (from, to) = ((source, from), (target, to));
         let is_first = match content {
-            Content::Ping { is_answer, .. } => !is_answer,
+            Content::Ping { is_reply: is_response, .. } => !is_response,
             Content::Fragment { .. } => true,
             _ => from <= to,
         };

@@ -46,15 +46,15 @@ impl Hosts {
             class
         };
         let own = own.map(|own| (own.clone(), access.sides(&class(own))));
-        let (mut known, mut classes) = (BTreeMap::<Class, usize>::new(), Vec::new());
+        let (mut class_indexes, mut classes) = (BTreeMap::<Class, usize>::new(), Vec::new());
         let (mut addresses, mut keys) = (FastMap::default(), FastMap::default());
         for member in members {
-            let at = *known.entry(class(member)).or_insert_with_key(|class| {
+            let index = *class_indexes.entry(class(member)).or_insert_with_key(|class| {
                 classes.push(access.sides(class));
                 classes.len() - 1
             });
-            addresses.extend(member.addresses.iter().map(|address| (*address, at)));
-            keys.insert(member.public_key, (member.node, at));
+            addresses.extend(member.addresses.iter().map(|address| (*address, index)));
+            keys.insert(member.public_key, (member.node, index));
         }
         Self { own, classes, addresses, keys, externals }
     }
@@ -73,13 +73,13 @@ impl Hosts {
 
     /// An address on the other side: a machine, or a host behind `peer`.
     pub fn remote(&self, ip: IpAddr, peer: Option<&PublicKey>) -> Option<&Sides> {
-        if let Some(at) = self.addresses.get(&ip) {
-            return self.classes.get(*at);
+        if let Some(index) = self.addresses.get(&ip) {
+            return self.classes.get(*index);
         }
-        let (router, at) = self.keys.get(peer?)?;
+        let (router, index) = self.keys.get(peer?)?;
         match &self.externals {
             Some(externals) => externals.remote(ip, *router),
-            None => self.classes.get(*at),
+            None => self.classes.get(*index),
         }
     }
 

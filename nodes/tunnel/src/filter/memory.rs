@@ -161,10 +161,10 @@ impl FilterMemory {
             port: *port,
             rule: rule.clone(),
             packets: drops.packets,
-            quiet_ms: now_ms.saturating_sub(drops.last_ms),
+            idle_ms: now_ms.saturating_sub(drops.last_ms),
         });
         let mut dropped: Vec<Dropped> = dropped.collect();
-        dropped.sort_by_key(|dropped| dropped.quiet_ms);
+        dropped.sort_by_key(|dropped| dropped.idle_ms);
         dropped
     }
 }

@@ -22,13 +22,13 @@ mod table;
 
 use crate::PublicKey;
 use crate::packet::{Content, addresses, content, later_fragments, quoted};
-use cvlan_core::policy::access::{Access, Judgement};
+use cvlan_core::policy::access::{Access, Evaluation};
 use decision::{Decision, Pair, ambiguous_flow, decide};
 use flow::{Entry, Key, PeerTag, Side};
 use foldhash::fast::RandomState;
 use hosts::Hosts;
 use memory::Count;
-use passed::{CacheKey, PassedFlows};
+use passed::{CacheKey, VerdictCache};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -50,7 +50,7 @@ pub struct Filter {
     hosts: Hosts,
     /// Indexed by the rule's position.
     counts: Vec<Arc<Count>>,
-    passed: PassedFlows,
+    verdict_cache: VerdictCache,
     memory: Arc<FilterMemory>,
 }
 
@@ -65,7 +65,7 @@ pub struct Dropped {
     pub rule: Option<Arc<str>>,
     pub packets: u64,
     /// Time since the last of these drops.
-    pub quiet_ms: u64,
+    pub idle_ms: u64,
 }
 
 /// The hit counters of a rule.
@@ -141,7 +141,14 @@ impl Filter {
     ) -> Self {
         let hosts = Hosts::new(&access, own, members);
         let counts = memory.counts_of(&access);
-        Self { access, has_rules: true, hosts, counts, passed: PassedFlows::default(), memory }
+        Self {
+            access,
+            has_rules: true,
+            hosts,
+            counts,
+            verdict_cache: VerdictCache::default(),
+            memory,
+        }
     }
 
     /// Passes every packet and tracks its flow, so that the first rule finds the initiator of each open connection.
@@ -155,29 +162,29 @@ impl Filter {
     }
 
     /// Returns true if a packet of this machine may go to the peer.
-    pub fn lets_out(&self, packet: &[u8], peer: &PublicKey, now_ms: u64) -> bool {
-        self.lets(packet, Path::Out(Some(peer)), now_ms)
+    pub fn allows_outbound(&self, packet: &[u8], peer: &PublicKey, now_ms: u64) -> bool {
+        self.allows(packet, Path::Out(Some(peer)), now_ms)
     }
 
     /// Returns true if a packet from the peer may come in. `None`: no peer has its source address.
-    pub fn lets_in(&self, packet: &[u8], peer: Option<&PublicKey>, now_ms: u64) -> bool {
-        self.lets(packet, Path::In(peer), now_ms)
+    pub fn allows_inbound(&self, packet: &[u8], peer: Option<&PublicKey>, now_ms: u64) -> bool {
+        self.allows(packet, Path::In(peer), now_ms)
     }
 
     /// Returns true if a gateway may forward the packet. `peer` finds the peer that has an address,
     /// or routes it.
-    pub fn lets_through(
+    pub fn allows_forward(
         &self,
         packet: &[u8],
         peer: impl Fn(IpAddr) -> Option<PublicKey>,
         now_ms: u64,
     ) -> bool {
-        self.lets(packet, Path::Through(&peer), now_ms)
+        self.allows(packet, Path::Through(&peer), now_ms)
     }
 
     #[inline(always)]
-    fn lets(&self, packet: &[u8], path: Path, now_ms: u64) -> bool {
-        path.cache_key(packet, now_ms).is_some_and(|key| self.passed.contains(&key))
+    fn allows(&self, packet: &[u8], path: Path, now_ms: u64) -> bool {
+        path.cache_key(packet, now_ms).is_some_and(|key| self.verdict_cache.contains(&key))
             || self.evaluate(packet, path, now_ms)
             || !self.has_rules
     }
@@ -203,8 +210,8 @@ impl Filter {
                 decide(rules, content, sender, table.get(&key, now).or_else(assumed))
             }
             None => {
-                let judgement = self.judge_error(packet, path, |key| table.get(key, now));
-                Decision::stateless(judgement.unwrap_or(Judgement::Closed), Port::Other)
+                let verdict = self.evaluate_icmp_error(packet, path, |key| table.get(key, now));
+                Decision::stateless(verdict.unwrap_or(Evaluation::Closed), Port::Other)
             }
         };
         if decision.passes() {
@@ -216,24 +223,24 @@ impl Filter {
         }
         drop(table);
 
-        let rule = match decision.judgement {
-            Judgement::Open(at) => {
+        let rule = match decision.verdict {
+            Evaluation::Open(at) => {
                 if let Some(count) = self.counts.get(at).filter(|_| decision.opens) {
                     count.opened.fetch_add(1, Relaxed);
                 }
                 if let Some(key) = path.cache_key(packet, now_ms) {
-                    self.passed.insert(&key);
+                    self.verdict_cache.insert(&key);
                 }
                 return true;
             }
             _ if !self.has_rules => return false,
-            Judgement::Denied(at) => {
+            Evaluation::Denied(at) => {
                 if let Some(count) = self.counts.get(at) {
                     count.dropped.fetch_add(1, Relaxed);
                 }
                 self.access.rules().nth(at).map(|(_, name)| name.clone())
             }
-            Judgement::Closed => None,
+            Evaluation::Closed => None,
         };
         if let (Content::Fragment { .. }, Some((key, _))) = (content, flow) {
             self.memory.record_dropped_fragment(key, now_ms);
@@ -257,12 +264,12 @@ impl Filter {
 
     /// The verdict on the packet that an ICMP error quotes; `None` if the error fails the checks of RFC 5927. Any router
     /// on the path may send an error, so its source address needs no rule.
-    fn judge_error(
+    fn evaluate_icmp_error(
         &self,
         packet: &[u8],
         path: Path,
         entry: impl FnOnce(&Key) -> Option<Entry>,
-    ) -> Option<Judgement> {
+    ) -> Option<Evaluation> {
         let ((reporter, receiver, _), (source, target, content)) =
             (addresses(packet)?, quoted(packet)?);
         let (key, sender) = Key::of(source, target, content)?;
@@ -270,7 +277,7 @@ impl Filter {
         let is_on_path =
             receiver == source && entry.peer(sender.opposite()) == path.sender(reporter);
         let rules = self.pair(path.reversed(), source, target);
-        is_on_path.then(|| decide(rules, content, sender, Some(entry)).judgement)
+        is_on_path.then(|| decide(rules, content, sender, Some(entry)).verdict)
     }
 
     /// The counters and recent drops.

@@ -18,7 +18,7 @@ const WAYS: usize = 4;
 
 /// The verdict cache of one filter.
 #[derive(Default)]
-pub(super) struct PassedFlows {
+pub(super) struct VerdictCache {
     slots: OnceLock<Box<[Slot]>>,
     hasher: RandomState,
 }
@@ -55,7 +55,7 @@ impl CacheKey {
     }
 }
 
-impl PassedFlows {
+impl VerdictCache {
     #[inline(always)]
     fn index(&self, key: &CacheKey) -> usize {
         let [a, b, c, d] = key.addresses;
@@ -88,7 +88,7 @@ impl Slot {
     #[inline(always)]
     fn holds(&self, key: &CacheKey) -> bool {
         let version = self.version.load(Acquire);
-        let differs = |known: &AtomicU64, word: u64| known.load(Relaxed) ^ word;
+        let differs = |stored: &AtomicU64, word: u64| stored.load(Relaxed) ^ word;
         let ([a, b, c, d], [w, x, y, z]) = (&self.addresses, key.addresses);
         let difference = differs(&self.second, key.second)
             | differs(&self.header, key.header)
@@ -111,8 +111,8 @@ impl Slot {
         self.second.store(key.second, Relaxed);
         self.header.store(key.header, Relaxed);
         self.peer.store(key.peer, Relaxed);
-        for (known, word) in self.addresses.iter().zip(key.addresses) {
-            known.store(word, Relaxed);
+        for (stored, word) in self.addresses.iter().zip(key.addresses) {
+            stored.store(word, Relaxed);
         }
         self.version.store(version + 2, Release);
     }
@@ -126,7 +126,7 @@ mod tests {
     fn keys_with_the_same_hash_stay_apart() {
         let key = |addresses| CacheKey { second: 1, header: 7, peer: 9, addresses };
         let (passed, other) = (key([1 << 16, 0, 0, 0]), key([0, 1, 0, 0]));
-        let cache = PassedFlows::default();
+        let cache = VerdictCache::default();
         assert_eq!(cache.index(&passed), cache.index(&other));
         cache.insert(&passed);
         assert!(cache.contains(&passed) && !cache.contains(&other));

@@ -6,7 +6,7 @@ use cvlan_core::cvlan::CvlanCommand;
 use cvlan_core::generator::{Generator, Rng};
 use cvlan_core::group::GroupCommand;
 use cvlan_core::id::{CvlanId, Epoch, GroupId, KeyId, NodeId, Seq, TenantId};
-use cvlan_core::machine::{Context, Machine};
+use cvlan_core::machine::{Context, StateMachine};
 use cvlan_core::network_map::POLICY;
 use cvlan_core::node::{Device, NodeCommand};
 use cvlan_core::policy::PolicyCommand;
@@ -92,8 +92,8 @@ pub(super) fn filter(rules: &[v1::AccessRule], memory: &Arc<FilterMemory>) -> Fi
 pub(super) fn passes(filter: &Filter, packet: &[u8], now_ms: u64) -> bool {
     let key = |at: usize| [packet[at]; 32];
     match packet[12..16] == ME {
-        true => filter.lets_out(packet, &key(19), now_ms),
-        false => filter.lets_in(packet, Some(&key(15)), now_ms),
+        true => filter.allows_outbound(packet, &key(19), now_ms),
+        false => filter.allows_inbound(packet, Some(&key(15)), now_ms),
     }
 }
 
@@ -146,35 +146,35 @@ fn packets_pass_by_the_direction_of_their_connection() {
 }
 
 #[test]
-fn a_new_rule_counts_for_the_next_packet_of_an_open_connection() {
+fn new_rule_applies_to_next_packet_of_open_connection() {
     let memory = Arc::default();
     let (open, closed) = (rule(1, "allow all", ME, CI), rule(2, "deny all", ME, CI));
-    let (question, answer) = (udp((ME, 9), (CI, 53)), udp((CI, 53), (ME, 9)));
+    let (question, response) = (udp((ME, 9), (CI, 53)), udp((CI, 53), (ME, 9)));
     let data = [tcp((ME, 9), (CI, 22), ACK), tcp((CI, 22), (ME, 9), ACK)];
     let before = filter(std::slice::from_ref(&open), &memory);
     assert!(data.iter().all(|packet| passes(&before, packet, 1)));
-    assert!(passes(&before, &question, 1) && passes(&before, &answer, 1));
+    assert!(passes(&before, &question, 1) && passes(&before, &response, 1));
     let after = filter(&[open.clone(), closed], &memory);
     assert!(!data.iter().any(|packet| passes(&after, packet, 2)));
-    assert!(!passes(&after, &question, 2) && !passes(&after, &answer, 2));
+    assert!(!passes(&after, &question, 2) && !passes(&after, &response, 2));
     // Tracked connections survive the change.
     let again = filter(&[open], &memory);
-    assert!(data.iter().all(|packet| passes(&again, packet, 3)) && passes(&again, &answer, 3));
+    assert!(data.iter().all(|packet| passes(&again, packet, 3)) && passes(&again, &response, 3));
     assert_eq!(again.report(3).rules[0].opened, 1);
 }
 
 #[test]
-fn a_closed_direction_ends_only_what_began_in_it() {
+fn closing_a_direction_ends_only_flows_initiated_in_it() {
     let [memory, restarted]: [Arc<FilterMemory>; 2] = Default::default();
     let both = [rule(1, "allow all", ME, CI), rule(2, "allow all", CI, ME)];
     let (mine, theirs) = (((ME, 40_000), (CI, 22)), ((CI, 40_000), (ME, 22)));
-    let (asked, served) = (((ME, 123), (CI, 123)), ((CI, 9), (ME, 53)));
+    let (outbound, inbound) = (((ME, 123), (CI, 123)), ((CI, 9), (ME, 53)));
     let before = filter(&both, &memory);
     for (from, to) in [mine, theirs] {
         assert!(passes(&before, &tcp(from, to, SYN), 1));
         assert!(passes(&before, &tcp(to, from, SYN | ACK), 1));
     }
-    for (from, to) in [asked, served] {
+    for (from, to) in [outbound, inbound] {
         assert!(passes(&before, &udp(from, to), 1) && passes(&before, &udp(to, from), 1));
     }
 
@@ -188,38 +188,40 @@ fn a_closed_direction_ends_only_what_began_in_it() {
         assert!(passes(filter, &tcp(theirs.1, theirs.0, ACK), 2), "{what}");
     }
     assert!(
-        !passes(&after, &udp(asked.0, asked.1), 2) && passes(&after, &udp(served.1, served.0), 2)
+        !passes(&after, &udp(outbound.0, outbound.1), 2)
+            && passes(&after, &udp(inbound.1, inbound.0), 2)
     );
     // The other end can start a new flow on the same ports after three idle minutes.
     assert!(
-        passes(&after, &udp(asked.1, asked.0), 2) && !passes(&after, &udp(asked.0, asked.1), 2)
+        passes(&after, &udp(outbound.1, outbound.0), 2)
+            && !passes(&after, &udp(outbound.0, outbound.1), 2)
     );
-    assert!(passes(&after, &udp(asked.1, asked.0), 200_000));
-    assert!(passes(&after, &udp(asked.0, asked.1), 200_000));
+    assert!(passes(&after, &udp(outbound.1, outbound.0), 200_000));
+    assert!(passes(&after, &udp(outbound.0, outbound.1), 200_000));
 }
 
 #[test]
-fn an_answer_passes_for_three_minutes_after_its_question() {
+fn reply_passes_for_three_minutes_after_request() {
     let filter = filter(&[rule(1, "allow udp/53", ME, CI)], &Arc::default());
-    let (question, answer) = (udp((ME, 9), (CI, 53)), udp((CI, 53), (ME, 9)));
+    let (question, response) = (udp((ME, 9), (CI, 53)), udp((CI, 53), (ME, 9)));
     for (at_s, packet, expected) in [
-        (0, &answer, false),
+        (0, &response, false),
         (1, &question, true),
         (1, &udp((CI, 53), (ME, 10)), false),
         (1, &udp((DB, 53), (ME, 9)), false),
-        (180, &answer, true),
+        (180, &response, true),
         // A reply also counts as activity.
-        (359, &answer, true),
-        (539, &answer, false),
+        (359, &response, true),
+        (539, &response, false),
         (600, &question, true),
-        (601, &answer, true),
+        (601, &response, true),
     ] {
         assert_eq!(passes(&filter, packet, at_s * 1_000), expected, "after {at_s} s");
     }
 }
 
 #[test]
-fn what_is_remembered_has_a_bound() {
+fn filter_state_is_bounded() {
     let filter = filter(&[rule(1, "allow udp", ME, CI)], &Arc::default());
     for port in 1..=u16::MAX {
         let now_ms = u64::from(port) * 10;
@@ -232,7 +234,7 @@ fn what_is_remembered_has_a_bound() {
 }
 
 #[test]
-fn a_gateway_judges_between_others() {
+fn gateway_filters_forwarded_packets() {
     let rules = [rule(1, "allow tcp/22", CI, DB)];
     let members = [CI, DB].map(member);
     let filter = Filter::new(Access::read(&rules, 0), None, &members, Arc::default());
@@ -246,7 +248,7 @@ fn a_gateway_judges_between_others() {
         (tcp((CI, 9), (behind_db, 23), SYN), false),
         (tcp((CI, 9), (ME, 22), SYN), false),
     ] {
-        assert_eq!(filter.lets_through(&packet, peer, 1), expected, "{packet:?}");
+        assert_eq!(filter.allows_forward(&packet, peer, 1), expected, "{packet:?}");
     }
 }
 
@@ -311,7 +313,7 @@ impl Tenant {
             time_ms,
             clock_ms: time_ms,
             level,
-            known_level: level,
+            supported_level: level,
         };
         let events = Rules::decide(&self.state, &context, &command).unwrap();
         self.seq += events.len() as u64;
@@ -409,27 +411,28 @@ fn filters_at_both_ends_agree_with_the_explanations_at_scale() {
             let [a, b] = [machine(from), machine(to)].map(|node| Subject::new(home, node));
             let explanation = explain(&policy, &a, &b, 0);
             let denies = explanation.rules.iter().filter(|found| found.rule.effect == Effect::Deny);
-            let is_denied = |port| denies.clone().any(|found| found.ports.has(Port::Tcp(port)));
+            let is_denied =
+                |port| denies.clone().any(|found| found.ports.contains(Port::Tcp(port)));
             let there = &explanation.open;
             let back = explain(&policy, &b, &a, 0).open;
             let ends = [from, to].map(|n| machine(n).ipv4.octets());
             let mut check = |what: &str, packet: Vec<u8>, expected: bool| {
                 // No machine has this key: a peer that is missing from the network map is unknown.
-                let passes = filters[from].lets_out(&packet, &[1; 32], 1)
-                    && filters[to].lets_in(&packet, None, 1);
+                let passes = filters[from].allows_outbound(&packet, &[1; 32], 1)
+                    && filters[to].allows_inbound(&packet, None, 1);
                 let what = format!("seed {seed}: {what} from {from} to {to}");
                 assert_eq!(passes, expected, "{what}: {there}, back {back}: {policy:?}");
                 *(if passes { &mut passed } else { &mut dropped }) += 1;
             };
             for port in [19, 22, 31] {
                 let (source, target) = ((ends[0], 23), (ends[1], port));
-                let is_open = there.has(Port::Tcp(port));
+                let is_open = there.contains(Port::Tcp(port));
                 check("SYN", tcp(source, target, SYN), is_open);
-                let is_open = is_open || back.has(Port::Tcp(23)) && !is_denied(port);
+                let is_open = is_open || back.contains(Port::Tcp(23)) && !is_denied(port);
                 check("data", tcp(source, target, ACK), is_open);
             }
             let question = udp((ends[0], 1_000 + seed), (ends[1], 53));
-            check("UDP", question, there.has(Port::Udp(53)));
+            check("UDP", question, there.contains(Port::Udp(53)));
             check("a ping", icmp(ends[0], ends[1], 8, &[]), !there.is_empty());
         }
     }

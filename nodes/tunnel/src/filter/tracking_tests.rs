@@ -28,7 +28,7 @@ fn connect(filter: &Filter, from: End, to: End, now_ms: u64) {
 }
 
 /// Whether data passes from `a` to `b`, and from `b` to `a`.
-fn carries(filter: &Filter, a: End, b: End, now_ms: u64) -> [bool; 2] {
+fn passes_data(filter: &Filter, a: End, b: End, now_ms: u64) -> [bool; 2] {
     [tcp(a, b, ACK), tcp(b, a, ACK)].map(|packet| passes(filter, &packet, now_ms))
 }
 
@@ -64,8 +64,8 @@ fn the_first_deny_ends_connections_by_their_initiator_whatever_the_ports() {
         connect(&before, outbound.0, outbound.1, 1);
         let after = deny_inbound(&memory);
         for now_ms in [2, 7 * DAY_MS] {
-            assert_eq!(carries(&after, inbound.0, inbound.1, now_ms), [false; 2], "{source}");
-            assert_eq!(carries(&after, outbound.0, outbound.1, now_ms), [true; 2], "{source}");
+            assert_eq!(passes_data(&after, inbound.0, inbound.1, now_ms), [false; 2], "{source}");
+            assert_eq!(passes_data(&after, outbound.0, outbound.1, now_ms), [true; 2], "{source}");
         }
         let dropped = after.report(7 * DAY_MS).dropped;
         assert!(dropped.iter().all(|dropped| dropped.port == Port::Tcp(target)), "{dropped:?}");
@@ -92,7 +92,7 @@ fn a_denied_initiator_cannot_become_the_responder() {
             ("the handshake swaps the roles", tcp(client, server, SYN | ACK), true),
         ],
     );
-    assert_eq!(carries(&after, client, server, DAY_MS), [true; 2]);
+    assert_eq!(passes_data(&after, client, server, DAY_MS), [true; 2]);
     assert_eq!(after.report(DAY_MS).tracked, 1);
 }
 
@@ -123,10 +123,10 @@ fn a_picked_up_connection_has_no_initiator() {
     let allowed = filter(&[rule(1, "allow all", ME, CI)], &memory);
     assert!(passes(&allowed, &tcp(server, client, RST), 1));
     assert_eq!(allowed.report(1).tracked, 0, "a reset starts no entry");
-    assert_eq!(carries(&allowed, server, client, 1), [true; 2]);
-    assert_eq!(carries(&allowed, client, (DB, 22), 1), [false; 2]);
+    assert_eq!(passes_data(&allowed, server, client, 1), [true; 2]);
+    assert_eq!(passes_data(&allowed, client, (DB, 22), 1), [false; 2]);
     let denied = deny_inbound(&memory);
-    assert_eq!(carries(&denied, client, server, 2), [false; 2]);
+    assert_eq!(passes_data(&denied, client, server, 2), [false; 2]);
     connect(&denied, client, server, 3);
 }
 
@@ -166,7 +166,7 @@ fn a_connection_survives_a_reset_that_its_receiver_ignores() {
     connect(&filter, client, server, 1);
     assert!(passes(&filter, &tcp(server, client, RST), 2));
     for now_ms in [2_000, DAY_MS] {
-        assert_eq!(carries(&filter, client, server, now_ms), [true; 2], "at {now_ms} ms");
+        assert_eq!(passes_data(&filter, client, server, now_ms), [true; 2], "at {now_ms} ms");
     }
 }
 
@@ -287,8 +287,8 @@ fn ipv6_is_tracked_behind_extension_headers() {
         ("its echo reply", packet(CI, ME, 58, &[&[129, 0, 0, 0, 0, 5, 0, 1]]), true),
     ] {
         let passes = match packet[23] == ME[3] {
-            true => filter.lets_out(&packet, &ci.public_key, 1),
-            false => filter.lets_in(&packet, Some(&ci.public_key), 1),
+            true => filter.allows_outbound(&packet, &ci.public_key, 1),
+            false => filter.allows_inbound(&packet, Some(&ci.public_key), 1),
         };
         assert_eq!(passes, expected, "{what}");
     }
@@ -303,20 +303,26 @@ fn errors_come_from_the_peer_of_a_flow_also_after_a_failover() {
     let [active, standby] = [CI, DB].map(|router| member(router).public_key);
     let data = tcp(client, server, ACK);
     let error = |from, to| icmp(from, to, 3, &data[..28]);
-    assert!(!printing.lets_in(&error(CI, ME), Some(&active), 1), "no flow");
-    assert!(printing.lets_out(&tcp(client, server, SYN), &active, 1));
+    assert!(!printing.allows_inbound(&error(CI, ME), Some(&active), 1), "no flow");
+    assert!(printing.allows_outbound(&tcp(client, server, SYN), &active, 1));
     for (router, key, other) in [(CI, &active, &standby), (DB, &standby, &active)] {
-        assert!(printing.lets_out(&data, key, 1));
+        assert!(printing.allows_outbound(&data, key, 1));
         for from in [router, PRINTER, [192, 168, 1, 1]] {
-            assert!(printing.lets_in(&error(from, ME), Some(key), 1), "from {from:?}");
-            assert!(!printing.lets_in(&error(from, ME), Some(other), 1), "another peer");
+            assert!(printing.allows_inbound(&error(from, ME), Some(key), 1), "from {from:?}");
+            assert!(!printing.allows_inbound(&error(from, ME), Some(other), 1), "another peer");
         }
-        assert!(!printing.lets_in(&error(router, [10, 0, 0, 9]), Some(key), 1), "another receiver");
+        assert!(
+            !printing.allows_inbound(&error(router, [10, 0, 0, 9]), Some(key), 1),
+            "another receiver"
+        );
         let own = icmp(ME, PRINTER, 3, &tcp(server, client, ACK));
-        assert!(printing.lets_out(&own, key, 1), "an error of this machine");
-        assert!(!printing.lets_in(&own, Some(key), 1), "the same from the peer");
+        assert!(printing.allows_outbound(&own, key, 1), "an error of this machine");
+        assert!(!printing.allows_inbound(&own, Some(key), 1), "the same from the peer");
     }
-    assert!(!filter(&[], &memory).lets_in(&error(DB, ME), Some(&standby), 1), "a closed flow");
+    assert!(
+        !filter(&[], &memory).allows_inbound(&error(DB, ME), Some(&standby), 1),
+        "a closed flow"
+    );
 }
 
 #[test]
@@ -331,10 +337,10 @@ fn a_gateway_drops_errors_of_a_third_device() {
     };
     for to in [CI, PRINTER] {
         let video = udp((ME, 4_000), (to, 5_000));
-        assert!(filter.lets_through(&video, peer, 1));
+        assert!(filter.allows_forward(&video, peer, 1));
         for (from, expected) in [(DB, false), (CI, true), (to, true)] {
             let error = icmp(from, ME, 3, &video);
-            assert_eq!(filter.lets_through(&error, peer, 1), expected, "{from:?} about {to:?}");
+            assert_eq!(filter.allows_forward(&error, peer, 1), expected, "{from:?} about {to:?}");
         }
     }
 }
@@ -362,7 +368,7 @@ fn a_scan_evicts_only_its_own_entries_and_nothing_is_dropped_without_rules() {
     let report = open.report(2);
     assert!(report.tracked <= 64 && report.dropped.is_empty(), "{report:?}");
     assert_eq!(report.tracked + report.evicted, 1_001);
-    assert_eq!(carries(&deny_inbound(&memory), (ME, 40_000), (CI, 22), 3), [true; 2]);
+    assert_eq!(passes_data(&deny_inbound(&memory), (ME, 40_000), (CI, 22), 3), [true; 2]);
     assert!(passes(&filter(&[rule(1, "allow udp", ME, DB)], &memory), &udp((DB, 53), (ME, 9)), 3));
 }
 
@@ -419,8 +425,8 @@ fn a_saved_table_keeps_initiators_and_ages() {
     assert_eq!(load(&bytes, SAVED_MS).unwrap().save_table(1, SAVED_MS).unwrap(), bytes);
     for (down_ms, is_recent) in [(1_000, true), (10 * MINUTE_MS, false)] {
         let after = deny_inbound(&load(&bytes, SAVED_MS + down_ms).unwrap());
-        assert_eq!(carries(&after, outbound.0, outbound.1, 1), [true; 2]);
-        assert_eq!(carries(&after, inbound.0, inbound.1, 1), [false; 2]);
+        assert_eq!(passes_data(&after, outbound.0, outbound.1, 1), [true; 2]);
+        assert_eq!(passes_data(&after, inbound.0, inbound.1, 1), [false; 2]);
         check(
             &after,
             1,

@@ -65,7 +65,7 @@ impl Session {
 
     /// A session with fixed keys, which decrypts its own messages.
     #[cfg(any(test, feature = "fuzz"))]
-    pub fn looped() -> Result<Self, DropReason> {
+    pub fn loopback() -> Result<Self, DropReason> {
         let keys = TransportKeys { sending: [1; 32].into(), receiving: [1; 32].into() };
         Self::new(Role::Initiator, 7, 7, &keys, 1)
     }
@@ -94,9 +94,9 @@ impl Session {
         let [e, f, g, h] = self.remote_index.to_le_bytes();
         let [i, j, k, l, m, n, o, p] = counter.to_le_bytes();
         *header = [a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p];
-        let made =
+        let sealed_tag =
             self.sending_key.seal_in_place_separate_tag(nonce(counter), Aad::empty(), plaintext);
-        tag.copy_from_slice(made.map_err(|_| DropReason::Internal)?.as_ref());
+        tag.copy_from_slice(sealed_tag.map_err(|_| DropReason::Internal)?.as_ref());
         Ok(())
     }
 
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn a_message_opens_once_and_only_unaltered() {
-        let session = Session::looped().unwrap();
+        let session = Session::loopback().unwrap();
         let message = sealed(&session, b"text");
         assert_eq!((message.len(), &message[..4]), (HEADER_BYTES + 4 + TAG_BYTES, &TRANSPORT[..]));
         for at in [8, HEADER_BYTES, message.len() - 1] {
@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn a_counter_never_wraps() {
-        let session = Session::looped().unwrap();
+        let session = Session::loopback().unwrap();
         session.sending_counter.store(REJECT_AFTER_MESSAGES - 3, Relaxed);
         assert_eq!(session.reserve_counters(2), Some(REJECT_AFTER_MESSAGES - 3));
         assert!(!session.is_expired(1));

@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timestamps_are_coarse_and_grow_while_the_clock_goes_back() {
+    fn timestamps_are_coarse_and_increase_when_clock_steps_back() {
         let mut clock = Tai64nClock::default();
         let times = [(9, 123_456_789), (9, 123_456_790), (3, 0), (9, 999_999_999), (4, 0), (11, 5)];
         let read =

@@ -192,7 +192,7 @@ fn initiations_follow_rekey_timeout_unless_a_path_is_searched() {
 }
 
 #[test]
-fn a_second_request_leaves_the_response_its_time() {
+fn second_request_still_waits_for_response() {
     let [mut a, mut b] = pair();
     a.initiate(1);
     a.initiate(5);
@@ -225,7 +225,7 @@ fn a_path_check_recovers_from_a_lost_response_within_a_second() {
 }
 
 #[test]
-fn no_rekey_starts_while_the_peers_awaits_its_confirmation() {
+fn no_rekey_starts_while_peer_rekey_awaits_confirmation() {
     let [mut a, mut b] = connected();
     b.initiate(120_001);
     pass(&mut b, &mut a, 120_001).unwrap();
@@ -235,7 +235,7 @@ fn no_rekey_starts_while_the_peers_awaits_its_confirmation() {
 }
 
 #[test]
-fn an_attempt_outlasts_a_spell_without_an_endpoint() {
+fn attempt_survives_period_without_endpoint() {
     let [mut a, _] = pair();
     a.initiate(1);
     a.outbox.clear();

@@ -4,11 +4,11 @@ use super::*;
 
 /// ICMP types (RFC 792) and ICMPv6 types (RFC 4443). ICMPv6 types below the echo request are
 /// errors.
-const PONG: u8 = 0;
-const PING: u8 = 8;
-const ERRORS: [u8; 4] = [3, 4, 11, 12];
-const PING_IPV6: u8 = 128;
-const PONG_IPV6: u8 = 129;
+const ECHO_REPLY: u8 = 0;
+const ECHO_REQUEST: u8 = 8;
+const ICMP_ERRORS: [u8; 4] = [3, 4, 11, 12];
+const ECHO_REQUEST_IPV6: u8 = 128;
+const ECHO_REPLY_IPV6: u8 = 129;
 
 /// IPv6 extension headers that may precede the transport header (RFC 8200, section 4), including
 /// the IPsec authentication header.
@@ -37,7 +37,7 @@ pub(crate) enum Content {
     /// Source and destination port.
     Udp { from: u16, to: u16 },
     /// An echo request or reply, with its identifier.
-    Ping { id: u16, is_answer: bool },
+    Ping { id: u16, is_reply: bool },
     /// An ICMP error, which quotes the offending packet.
     Error,
     /// A fragment other than the first. `protocol` is 0 for IPv6, where it does not identify the datagram.
@@ -75,7 +75,7 @@ struct Headers {
     is_ipv4: bool,
     protocol: u8,
     /// Where the payload starts.
-    at: usize,
+    payload_offset: usize,
     /// The fragment offset, in units of 8 bytes.
     offset: u16,
     /// For any fragment: the content of its datagram's later fragments.
@@ -88,16 +88,22 @@ fn headers(packet: &[u8]) -> Option<Headers> {
         let (id, field) = (u32::from(u16_at(packet, 4)?), u16_at(packet, 6)?);
         let fragment =
             (field & IPV4_FRAGMENT_BITS != 0).then_some(Content::Fragment { protocol, id });
-        let headers = Headers { is_ipv4: true, protocol, at, offset: field & 0x1fff, fragment };
+        let headers = Headers {
+            is_ipv4: true,
+            protocol,
+            payload_offset: at,
+            offset: field & 0x1fff,
+            fragment,
+        };
         return (at >= IPV4_BYTES).then_some(headers);
     }
     let protocol = *packet.get(6)?;
     let mut headers =
-        Headers { is_ipv4: false, protocol, at: IPV6_BYTES, offset: 0, fragment: None };
+        Headers { is_ipv4: false, protocol, payload_offset: IPV6_BYTES, offset: 0, fragment: None };
     for _ in 0..HEADERS_MAX {
-        let at = headers.at;
+        let at = headers.payload_offset;
         let length = |units: usize| Some((usize::from(*packet.get(at + 1)?) + 1) * units);
-        headers.at += match headers.protocol {
+        headers.payload_offset += match headers.protocol {
             HOP_OPTIONS | ROUTING | OPTIONS => length(8)?,
             AUTHENTICATION => length(4)? + 4,
             // A fragment inside a fragment could hide the ports.
@@ -125,23 +131,25 @@ impl Headers {
         if self.offset > 0 {
             return self.fragment;
         }
-        let own = packet.get(self.at..)?;
-        let ping = |is_answer| Some(Content::Ping { id: u16_at(own, 4)?, is_answer });
+        let payload = packet.get(self.payload_offset..)?;
+        let ping = |is_reply| Some(Content::Ping { id: u16_at(payload, 4)?, is_reply });
         match (self.protocol, self.is_ipv4) {
             (PROTOCOL_TCP, _) => {
-                Some(Content::Tcp { from: u16_at(own, 0)?, to: u16_at(own, 2)?, segment })
+                Some(Content::Tcp { from: u16_at(payload, 0)?, to: u16_at(payload, 2)?, segment })
             }
-            (PROTOCOL_UDP, _) => Some(Content::Udp { from: u16_at(own, 0)?, to: u16_at(own, 2)? }),
-            (PROTOCOL_ICMP, true) => match *own.first()? {
-                PING => ping(false),
-                PONG => ping(true),
-                kind if ERRORS.contains(&kind) => Some(Content::Error),
+            (PROTOCOL_UDP, _) => {
+                Some(Content::Udp { from: u16_at(payload, 0)?, to: u16_at(payload, 2)? })
+            }
+            (PROTOCOL_ICMP, true) => match *payload.first()? {
+                ECHO_REQUEST => ping(false),
+                ECHO_REPLY => ping(true),
+                kind if ICMP_ERRORS.contains(&kind) => Some(Content::Error),
                 _ => Some(Content::Other(PROTOCOL_ICMP)),
             },
-            (PROTOCOL_ICMPV6, false) => match *own.first()? {
-                ..PING_IPV6 => Some(Content::Error),
-                PING_IPV6 => ping(false),
-                PONG_IPV6 => ping(true),
+            (PROTOCOL_ICMPV6, false) => match *payload.first()? {
+                ..ECHO_REQUEST_IPV6 => Some(Content::Error),
+                ECHO_REQUEST_IPV6 => ping(false),
+                ECHO_REPLY_IPV6 => ping(true),
                 _ => Some(Content::Other(PROTOCOL_ICMPV6)),
             },
             (protocol, _) => Some(Content::Other(protocol)),
@@ -151,18 +159,20 @@ impl Headers {
 
 /// Returns the transport protocol, the offset of its header, and the fragment offset in units of 8
 /// bytes.
-pub(super) fn carried(packet: &[u8]) -> Option<(u8, usize, u16)> {
-    headers(packet).map(|headers| (headers.protocol, headers.at, headers.offset))
+pub(super) fn transport_header(packet: &[u8]) -> Option<(u8, usize, u16)> {
+    headers(packet).map(|headers| (headers.protocol, headers.payload_offset, headers.offset))
 }
 
 /// Returns `None` if a header that the rules need is truncated or hidden.
 pub(crate) fn content(packet: &[u8]) -> Option<Content> {
     let headers = headers(packet)?;
     let flags = match (headers.protocol, headers.offset) {
-        (PROTOCOL_TCP, 0) => *packet.get(headers.at..headers.at + TCP_BYTES)?.get(13)?,
+        (PROTOCOL_TCP, 0) => {
+            *packet.get(headers.payload_offset..headers.payload_offset + TCP_BYTES)?.get(13)?
+        }
         // This fragment would overwrite the TCP flags (RFC 3128).
         (PROTOCOL_TCP, 1) => return None,
-        (PROTOCOL_UDP, 0) if packet.len() < headers.at + UDP_BYTES => return None,
+        (PROTOCOL_UDP, 0) if packet.len() < headers.payload_offset + UDP_BYTES => return None,
         _ => 0,
     };
     headers.content(packet, Segment::of(flags))
@@ -178,25 +188,25 @@ pub(crate) fn later_fragments(packet: &[u8]) -> Option<Content> {
 #[inline(always)]
 pub(crate) fn flow(packet: &[u8]) -> Option<([u64; 4], u64)> {
     let word = |at: usize| Some(u64::from_ne_bytes(*packet.get(at..)?.first_chunk()?));
-    let (addresses, protocol, own, version) = match *packet.first()? {
+    let (addresses, protocol, payload, version) = match *packet.first()? {
         0x45 => {
-            let own = packet.get(IPV4_BYTES..)?;
+            let payload = packet.get(IPV4_BYTES..)?;
             if u16_at(packet, 6)? & IPV4_FRAGMENT_BITS != 0 {
                 return None;
             }
-            ([word(12)?, 0, 0, 0], *packet.get(9)?, own, 0)
+            ([word(12)?, 0, 0, 0], *packet.get(9)?, payload, 0)
         }
         0x60..=0x6f => {
-            let own = packet.get(IPV6_BYTES..)?;
-            ([word(8)?, word(16)?, word(24)?, word(32)?], *packet.get(6)?, own, 1 << 40)
+            let payload = packet.get(IPV6_BYTES..)?;
+            ([word(8)?, word(16)?, word(24)?, word(32)?], *packet.get(6)?, payload, 1 << 40)
         }
         _ => return None,
     };
     let ports = if protocol == PROTOCOL_TCP {
-        let header: &[u8; TCP_BYTES] = own.first_chunk()?;
+        let header: &[u8; TCP_BYTES] = payload.first_chunk()?;
         u32_at(header, 0).filter(|_| header[13] & (SYN | FIN | RESET) == 0)?
     } else if protocol == PROTOCOL_UDP {
-        u32_at(own.get(..UDP_BYTES)?, 0)?
+        u32_at(payload.get(..UDP_BYTES)?, 0)?
     } else if PORTLESS.contains(&protocol) {
         0
     } else {
@@ -207,7 +217,7 @@ pub(crate) fn flow(packet: &[u8]) -> Option<([u64; 4], u64)> {
 
 /// The packet that an ICMP error quotes: its source, destination and content. The quote may end before the TCP flags.
 pub(crate) fn quoted(packet: &[u8]) -> Option<(IpAddr, IpAddr, Content)> {
-    let quote = packet.get(headers(packet)?.at + ICMP_BYTES..)?;
+    let quote = packet.get(headers(packet)?.payload_offset + ICMP_BYTES..)?;
     let (source, target, _) = addresses(quote)?;
     Some((source, target, headers(quote)?.content(quote, Segment::Ack)?))
 }
@@ -218,29 +228,29 @@ mod tests {
 
     /// An IPv4 or IPv6 packet with these extension headers, the last of which names the next
     /// protocol.
-    fn packet(is_ipv6: bool, protocol: u8, between: &[u8], own: &[u8]) -> Vec<u8> {
+    fn packet(is_ipv6: bool, protocol: u8, extensions: &[u8], payload: &[u8]) -> Vec<u8> {
         let mut packet = vec![0; if is_ipv6 { IPV6_BYTES } else { IPV4_BYTES }];
         packet[0] = if is_ipv6 { 0x60 } else { 0x45 };
         packet[if is_ipv6 { 6 } else { 9 }] = protocol;
-        [&packet[..], between, own].concat()
+        [&packet[..], extensions, payload].concat()
     }
 
     fn tcp(flags: u8) -> Vec<u8> {
-        let mut own = vec![0; TCP_BYTES];
-        (own[1], own[3], own[12], own[13]) = (7, 22, 0x50, flags);
-        own
+        let mut payload = vec![0; TCP_BYTES];
+        (payload[1], payload[3], payload[12], payload[13]) = (7, 22, 0x50, flags);
+        payload
     }
 
     #[test]
-    fn contents() {
+    fn packet_content_is_parsed() {
         let (syn, udp) = (tcp(SYN), [0, 7, 0, 53, 0, 8, 0, 0]);
         let segment = |segment| Some(Content::Tcp { from: 7, to: 22, segment });
         let later = |protocol, id| Some(Content::Fragment { protocol, id });
-        let ping = |is_answer| Some(Content::Ping { id: 5, is_answer });
+        let ping = |is_reply| Some(Content::Ping { id: 5, is_reply });
         let options = [PROTOCOL_TCP, 0, 0, 0, 0, 0, 0, 0];
         let fragment = |units: u8| [PROTOCOL_TCP, 0, 0, (units << 3) | 1, 0, 0, 0, 9];
         let nested = [[FRAGMENT, 0, 0, 1, 0, 0, 0, 8], fragment(0)].concat();
-        for (what, is_ipv6, protocol, between, own, wanted) in [
+        for (what, is_ipv6, protocol, extensions, payload, wanted) in [
             ("a connection begins", false, PROTOCOL_TCP, &[][..], &syn[..], segment(Segment::Syn)),
             ("it goes on", false, PROTOCOL_TCP, &[], &tcp(SYN | ACK), segment(Segment::SynAck)),
             ("it ends", false, PROTOCOL_TCP, &[], &tcp(FIN | ACK), segment(Segment::Fin)),
@@ -261,13 +271,13 @@ mod tests {
             ("a query", false, PROTOCOL_ICMP, &[], &[13, 0], Some(Content::Other(1))),
             ("GRE", false, 47, &[], &[], Some(Content::Other(47))),
         ] {
-            assert_eq!(content(&packet(is_ipv6, protocol, between, own)), wanted, "{what}");
+            assert_eq!(content(&packet(is_ipv6, protocol, extensions, payload)), wanted, "{what}");
         }
-        let mut piece = packet(false, PROTOCOL_TCP, &[], &syn);
+        let mut fragment = packet(false, PROTOCOL_TCP, &[], &syn);
         for (offset, wanted) in [(0, segment(Segment::Syn)), (1, None), (2, later(PROTOCOL_TCP, 0))]
         {
-            piece[7] = offset;
-            assert_eq!(content(&piece), wanted, "offset {offset}");
+            fragment[7] = offset;
+            assert_eq!(content(&fragment), wanted, "offset {offset}");
         }
     }
 

@@ -14,10 +14,10 @@ mod refusal;
 mod run;
 
 pub(crate) use content::{Content, Segment, content, flow, later_fragments, quoted};
-pub(crate) use frame::{Frame, header_write};
+pub(crate) use frame::{GsoPacket, write_vnet_header};
 pub(crate) use mss::clamp_mss;
-pub(crate) use refusal::{refusal, rejection, too_long};
-pub(crate) use run::{Merges, PACKETS_MAX, Run};
+pub(crate) use refusal::{deny_reply, reject_route_reply, too_big_reply};
+pub(crate) use run::{GroBatch, GroProtocols, PACKETS_MAX};
 
 use ipnet::{Ipv4Net, Ipv6Net};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -27,12 +27,12 @@ use tun_rs::checksum_no_fold;
 pub(crate) const VNET_BYTES: usize = 10;
 /// The virtio-net flag for a partial checksum, and the GSO types (linux/virtio_net.h).
 const NEEDS_CHECKSUM: u8 = 1;
-const SINGLE: u8 = 0;
-const TCP_IPV4: u8 = 1;
-const TCP_IPV6: u8 = 4;
-const UDP: u8 = 5;
+const GSO_NONE: u8 = 0;
+const GSO_TCPV4: u8 = 1;
+const GSO_TCPV6: u8 = 4;
+const GSO_UDP_L4: u8 = 5;
 /// Set in addition to the GSO type if packets carry ECN marks.
-const ECN: u8 = 0x80;
+const GSO_ECN: u8 = 0x80;
 
 const PROTOCOL_ICMP: u8 = 1;
 const PROTOCOL_TCP: u8 = 6;
@@ -86,13 +86,13 @@ fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
     bytes.get(at..)?.first_chunk().map(|value| u32::from_be_bytes(*value))
 }
 
-fn u16_set(bytes: &mut [u8], at: usize, value: u16) -> Option<()> {
+fn set_u16(bytes: &mut [u8], at: usize, value: u16) -> Option<()> {
     *bytes.get_mut(at..)?.first_chunk_mut()? = value.to_be_bytes();
     Some(())
 }
 
 /// Folds a sum into the Internet checksum (RFC 1071), without inverting it.
-fn folded(mut sum: u64) -> u16 {
+fn fold_checksum(mut sum: u64) -> u16 {
     while sum >> 16 != 0 {
         sum = (sum & 0xffff) + (sum >> 16);
     }
@@ -106,17 +106,17 @@ fn pseudo_sum(ip: &[u8], protocol: u8, length: usize) -> Option<u64> {
 }
 
 /// Writes the total length into the IP header, and for IPv4 also the identification and checksum.
-fn ip_length_set(ip: &mut [u8], length: usize, identification: Option<u16>) -> Option<()> {
+fn set_ip_length(ip: &mut [u8], length: usize, identification: Option<u16>) -> Option<()> {
     if ip.first()? >> 4 == 6 {
-        return u16_set(ip, 4, u16::try_from(length.checked_sub(IPV6_BYTES)?).ok()?);
+        return set_u16(ip, 4, u16::try_from(length.checked_sub(IPV6_BYTES)?).ok()?);
     }
-    u16_set(ip, 2, u16::try_from(length).ok()?)?;
+    set_u16(ip, 2, u16::try_from(length).ok()?)?;
     if let Some(identification) = identification {
-        u16_set(ip, 4, identification)?;
+        set_u16(ip, 4, identification)?;
     }
-    u16_set(ip, 10, 0)?;
-    let sum = folded(checksum_no_fold(ip, 0));
-    u16_set(ip, 10, !sum)
+    set_u16(ip, 10, 0)?;
+    let sum = fold_checksum(checksum_no_fold(ip, 0));
+    set_u16(ip, 10, !sum)
 }
 
 #[cfg(test)]
@@ -124,16 +124,16 @@ mod tests {
     use super::*;
 
     /// Sets the checksums of a packet without options.
-    fn checksums_set(packet: &mut [u8]) -> Option<()> {
+    fn set_checksums(packet: &mut [u8]) -> Option<()> {
         let length = packet.len();
-        ip_length_set(packet.get_mut(..IPV4_BYTES)?, length, None)?;
+        set_ip_length(packet.get_mut(..IPV4_BYTES)?, length, None)?;
         let transport = if packet.first()? >> 4 == 4 { IPV4_BYTES } else { IPV6_BYTES };
         let protocol = *packet.get(if transport == IPV4_BYTES { 9 } else { 6 })?;
         let at = if protocol == PROTOCOL_TCP { CHECKSUM_TCP } else { CHECKSUM_UDP };
         let (ip, own) = packet.split_at_mut_checked(transport)?;
-        u16_set(own, at, 0)?;
+        set_u16(own, at, 0)?;
         let sum = checksum_no_fold(own, pseudo_sum(ip, protocol, own.len())?);
-        u16_set(own, at, !folded(sum))
+        set_u16(own, at, !fold_checksum(sum))
     }
 
     /// A peer may send anything, and so may the kernel.
@@ -150,9 +150,9 @@ mod tests {
             let size = IPV4_BYTES + random(80);
             let first = [0x45, 0x60, 0x46][random(3)];
             let protocol = [PROTOCOL_TCP, PROTOCOL_UDP][random(2)];
-            let merges = Merges { tcp: random(9) > 0, udp: random(9) > 0 };
+            let merges = GroProtocols { tcp: random(9) > 0, udp: random(9) > 0 };
             buffer.fill(0);
-            let mut run = Run::default();
+            let mut run = GroBatch::default();
             for n in 0..4 {
                 let packet = &mut buffer[n * size..][..size];
                 packet[0] = first;
@@ -164,7 +164,7 @@ mod tests {
                     packet[random(size)] = random(256) as u8;
                 }
                 if random(4) > 0 {
-                    let _ = checksums_set(packet);
+                    let _ = set_checksums(packet);
                 }
                 while !run.add(&buffer, n * size..(n + 1) * size, merges) {
                     merged += usize::from(run.finish(&mut buffer).is_some_and(|head| head[1] != 0));
@@ -175,10 +175,10 @@ mod tests {
             run.finish(&mut buffer);
             let mut frame: Vec<u8> = (0..random(200)).map(|_| random(256) as u8).collect();
             if random(2) == 0 && frame.len() > VNET_BYTES {
-                let kind = [SINGLE, TCP_IPV4, TCP_IPV6, UDP][random(4)];
+                let kind = [GSO_NONE, GSO_TCPV4, GSO_TCPV6, GSO_UDP_L4][random(4)];
                 frame[..VNET_BYTES].copy_from_slice(&[1, kind, 0, 0, 9, 0, 20, 0, 6, 0]);
             }
-            if let Some(frame) = Frame::new(&mut frame) {
+            if let Some(frame) = GsoPacket::new(&mut frame) {
                 for n in 0..frame.count() {
                     let _ = frame.write(n, &mut vec![0; frame.length(n)]);
                 }
@@ -190,7 +190,7 @@ mod tests {
 
     /// The userspace network stack leaves TCP checksums to the tunnel.
     #[test]
-    fn packets_of_this_process_get_their_checksums() {
+    fn userspace_packets_get_checksums() {
         for (is_ipv4, each) in [(true, None), (true, Some(400)), (false, None), (false, Some(400))]
         {
             let transport = if is_ipv4 { IPV4_BYTES } else { IPV6_BYTES };
@@ -199,30 +199,34 @@ mod tests {
             packet[if is_ipv4 { 9 } else { 6 }] = PROTOCOL_TCP;
             packet[transport + 12] = 0x50;
             let mut frame = [&[9; VNET_BYTES], &packet[..]].concat();
-            header_write(&mut frame, each).unwrap();
-            let frame = Frame::new(&mut frame).unwrap();
+            write_vnet_header(&mut frame, each).unwrap();
+            let frame = GsoPacket::new(&mut frame).unwrap();
             assert_eq!(frame.count(), if each.is_some() { 3 } else { 1 });
             for n in 0..frame.count() {
                 let mut written = vec![0; frame.length(n)];
                 frame.write(n, &mut written).unwrap();
                 let (ip, own) = written.split_at(transport);
                 let sum = pseudo_sum(ip, PROTOCOL_TCP, own.len()).unwrap();
-                assert_eq!(folded(checksum_no_fold(own, sum)), u16::MAX, "{is_ipv4} {each:?} {n}");
+                assert_eq!(
+                    fold_checksum(checksum_no_fold(own, sum)),
+                    u16::MAX,
+                    "{is_ipv4} {each:?} {n}"
+                );
             }
         }
     }
 
     /// A GSO packet from the kernel is unchanged after segmentation and coalescing.
     #[test]
-    fn cut_and_merged_is_the_same() {
+    fn segmenting_and_coalescing_round_trips() {
         for (is_ipv6, is_tcp, each) in
             [(false, true, 1_380), (true, true, 1_340), (false, false, 1_200), (true, false, 1_000)]
         {
             let what = format!("IPv6 {is_ipv6}, TCP {is_tcp}");
             let transport = if is_ipv6 { IPV6_BYTES } else { IPV4_BYTES };
             let payload = transport + if is_tcp { TCP_BYTES } else { UDP_BYTES };
-            let kind =
-                [[UDP, UDP], [TCP_IPV4, TCP_IPV6]][usize::from(is_tcp)][usize::from(is_ipv6)];
+            let kind = [[GSO_UDP_L4, GSO_UDP_L4], [GSO_TCPV4, GSO_TCPV6]][usize::from(is_tcp)]
+                [usize::from(is_ipv6)];
             let mut frame = vec![0_u8; VNET_BYTES + payload + 9 * each + 77];
             (frame[0], frame[1]) = (NEEDS_CHECKSUM, kind);
             let checksum = if is_tcp { CHECKSUM_TCP } else { CHECKSUM_UDP };
@@ -241,20 +245,20 @@ mod tests {
             }
             let text = packet[payload..].to_vec();
 
-            let cut = Frame::new(&mut frame).unwrap();
+            let cut = GsoPacket::new(&mut frame).unwrap();
             assert_eq!(cut.count(), 10, "{what}");
-            let (mut buffer, mut places) = (Vec::new(), Vec::new());
+            let (mut buffer, mut ranges) = (Vec::new(), Vec::new());
             for n in 0..cut.count() {
                 let at = buffer.len();
                 buffer.resize(at + cut.length(n), 0);
                 cut.write(n, &mut buffer[at..]).unwrap();
-                places.push(at..buffer.len());
+                ranges.push(at..buffer.len());
             }
             let before = buffer.clone();
-            let mut run = Run::default();
-            let all = Merges { tcp: true, udp: true };
-            for place in places.clone() {
-                assert!(run.add(&buffer, place, all), "{what}");
+            let mut run = GroBatch::default();
+            let all = GroProtocols { tcp: true, udp: true };
+            for offset in ranges.clone() {
+                assert!(run.add(&buffer, offset, all), "{what}");
             }
             let head = run.finish(&mut buffer).unwrap();
             assert_eq!((head[0], head[1]), (NEEDS_CHECKSUM, kind), "{what}");
@@ -262,35 +266,35 @@ mod tests {
             assert_eq!(whole[payload..], text, "{what}");
             // If the kernel rejects the GRO packet, the packets are written one by one.
             let single = run.split(&mut buffer);
-            assert_eq!((single, buffer == before), (places, true), "{what}");
+            assert_eq!((single, buffer == before), (ranges, true), "{what}");
 
-            let mut run = Run::default();
-            let first = 0..cut_length(&before);
-            assert!(run.add(&before, first.clone(), Merges::default()));
-            assert!(!run.add(&before, first.end..2 * first.end, Merges::default()), "{what}");
+            let mut run = GroBatch::default();
+            let first = 0..segment_length(&before);
+            assert!(run.add(&before, first.clone(), GroProtocols::default()));
+            assert!(!run.add(&before, first.end..2 * first.end, GroProtocols::default()), "{what}");
         }
     }
 
-    fn cut_length(buffer: &[u8]) -> usize {
+    fn segment_length(buffer: &[u8]) -> usize {
         addresses(buffer).unwrap().2
     }
 
     #[test]
-    fn a_damaged_packet_is_not_merged() {
+    fn corrupt_packet_is_not_merged() {
         let mut packet = vec![0_u8; 100];
         (packet[0], packet[9], packet[32], packet[33]) = (0x45, PROTOCOL_TCP, 0x50, ACK);
-        ip_length_set(&mut packet[..IPV4_BYTES], 100, None).unwrap();
+        set_ip_length(&mut packet[..IPV4_BYTES], 100, None).unwrap();
         let sum = pseudo_sum(&packet, PROTOCOL_TCP, 80).unwrap();
-        let checksum = !folded(checksum_no_fold(&packet[IPV4_BYTES..], sum));
-        u16_set(&mut packet, IPV4_BYTES + CHECKSUM_TCP, checksum).unwrap();
+        let checksum = !fold_checksum(checksum_no_fold(&packet[IPV4_BYTES..], sum));
+        set_u16(&mut packet, IPV4_BYTES + CHECKSUM_TCP, checksum).unwrap();
         let mut next = packet.clone();
         next[27] = 60;
-        u16_set(&mut next, IPV4_BYTES + CHECKSUM_TCP, checksum - 60).unwrap();
-        let all = Merges { tcp: true, udp: true };
+        set_u16(&mut next, IPV4_BYTES + CHECKSUM_TCP, checksum - 60).unwrap();
+        let all = GroProtocols { tcp: true, udp: true };
         for damage in [None, Some(12), Some(50)] {
             let mut buffer = [packet.clone(), next.clone()].concat();
             damage.into_iter().for_each(|at: usize| buffer[100 + at] ^= 1);
-            let mut run = Run::default();
+            let mut run = GroBatch::default();
             assert!(run.add(&buffer, 0..100, all));
             assert_eq!(run.add(&buffer, 100..200, all), damage.is_none(), "{damage:?}");
         }

@@ -1,6 +1,6 @@
 //! TCP MSS clamping (RFC 9293, 3.7.1), for paths with a low MTU.
 
-use super::content::carried;
+use super::content::transport_header;
 use super::*;
 
 const OPTION_END: u8 = 0;
@@ -12,7 +12,7 @@ const OPTIONS_SIGNATURE: [u8; 2] = [19, 29];
 /// Lowers the MSS option of a SYN or SYN-ACK so that the segments fit `mtu`. It leaves all other packets alone.
 /// The packet needs a finished checksum, which is updated incrementally (RFC 1624): a wrong one stays wrong.
 pub(crate) fn clamp_mss(packet: &mut [u8], mtu: u16) -> Option<()> {
-    let (PROTOCOL_TCP, transport, 0) = carried(packet)? else { return None };
+    let (PROTOCOL_TCP, transport, 0) = transport_header(packet)? else { return None };
     let ip_bytes = if packet.first()? >> 4 == 4 { IPV4_BYTES } else { IPV6_BYTES };
     let limit = mtu.checked_sub((ip_bytes + TCP_BYTES) as u16)?;
     let tcp = packet.get_mut(transport..)?;
@@ -29,11 +29,11 @@ pub(crate) fn clamp_mss(packet: &mut [u8], mtu: u16) -> Option<()> {
     let at = at + 2;
     let mss = u16_at(options, at).filter(|mss| *mss > limit).map(|_| limit)?;
     // Summing all options avoids a special case for a value at an odd offset.
-    let before = folded(checksum_no_fold(options, 0));
-    u16_set(options, at, mss)?;
-    let after = folded(checksum_no_fold(options, 0));
+    let before = fold_checksum(checksum_no_fold(options, 0));
+    set_u16(options, at, mss)?;
+    let after = fold_checksum(checksum_no_fold(options, 0));
     let sum = [!u16_at(tcp, CHECKSUM_TCP)?, !before, after].map(u64::from).iter().sum();
-    u16_set(tcp, CHECKSUM_TCP, !folded(sum))
+    set_u16(tcp, CHECKSUM_TCP, !fold_checksum(sum))
 }
 
 /// Returns true if these TCP options sign the segment, which any change would then invalidate.
@@ -70,9 +70,9 @@ mod tests {
         packet[transport + 13] = flags;
         let length = packet.len();
         let (ip, tcp) = packet.split_at_mut(transport);
-        ip_length_set(ip, length, None).unwrap();
+        set_ip_length(ip, length, None).unwrap();
         let sum = checksum_no_fold(tcp, pseudo_sum(ip, PROTOCOL_TCP, tcp.len()).unwrap());
-        u16_set(tcp, CHECKSUM_TCP, !folded(sum)).unwrap();
+        set_u16(tcp, CHECKSUM_TCP, !fold_checksum(sum)).unwrap();
         packet
     }
 
@@ -100,24 +100,28 @@ mod tests {
         for (is_ipv4, transport) in [(true, IPV4_BYTES), (false, IPV6_BYTES)] {
             let whole = packet(is_ipv4, ACK | PUSH, &[], &payload);
             let mut bytes = [&[0; VNET_BYTES][..], &whole].concat();
-            let mut frame = Frame::new(&mut bytes).unwrap();
-            assert!(frame.fit(1_280));
+            let mut frame = GsoPacket::new(&mut bytes).unwrap();
+            assert!(frame.fit_to_mtu(1_280));
             let mut joined = Vec::new();
             for n in 0..frame.count() {
                 let mut part = vec![0; frame.length(n)];
                 frame.write(n, &mut part).unwrap();
                 let (ip, tcp) = part.split_at(transport);
                 let sum = checksum_no_fold(tcp, pseudo_sum(ip, PROTOCOL_TCP, tcp.len()).unwrap());
-                assert!(part.len() <= 1_280 && folded(sum) == u16::MAX, "{is_ipv4} {n}");
+                assert!(part.len() <= 1_280 && fold_checksum(sum) == u16::MAX, "{is_ipv4} {n}");
                 assert_eq!(u32_at(tcp, 4), Some(joined.len() as u32));
                 joined.extend_from_slice(&tcp[TCP_BYTES..]);
             }
             assert_eq!(joined, payload);
             // Splitting computes new checksums, which would hide the corruption.
             bytes[VNET_BYTES + 100] ^= 1;
-            assert!(!Frame::new(&mut bytes).unwrap().fit(1_280));
+            assert!(!GsoPacket::new(&mut bytes).unwrap().fit_to_mtu(1_280));
             let signed = packet(is_ipv4, ACK, &[29, 4, 1, 1], &payload);
-            assert!(!Frame::new(&mut [&[0; VNET_BYTES][..], &signed].concat()).unwrap().fit(1_280));
+            assert!(
+                !GsoPacket::new(&mut [&[0; VNET_BYTES][..], &signed].concat())
+                    .unwrap()
+                    .fit_to_mtu(1_280)
+            );
         }
     }
 }

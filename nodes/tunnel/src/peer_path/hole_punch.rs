@@ -18,16 +18,16 @@ pub(super) const ROUND_MS: [u64; 8] = [0, 100, 300, 600, 1_000, 1_500, 2_000, 2_
 /// Intervals between the starts of consecutive rounds. The last one repeats.
 const PAUSES_S: [u64; 4] = [35, 120, 600, 1_800];
 /// An invitation that comes so soon after this machine's own has crossed it.
-const CROSSING: Duration = Duration::from_secs(1);
+const CROSSING_WINDOW: Duration = Duration::from_secs(1);
 /// The peer that sends data first also invites first. The other side invites after this delay,
 /// unless it was invited.
-pub(super) const INVITE_WAIT: Duration = Duration::from_secs(1);
+pub(super) const INVITE_DELAY: Duration = Duration::from_secs(1);
 /// Minimum interval between responses to the invitations of one peer.
-const ANSWERS_APART: Duration = Duration::from_millis(500);
+const RESPONSE_INTERVAL_MIN: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Round {
-    pub began: Instant,
+    pub started: Instant,
     /// Index of the next entry in [`ROUND_MS`].
     pub step: usize,
 }
@@ -36,12 +36,12 @@ pub(super) struct Round {
 #[derive(Clone, Debug)]
 pub(super) enum PendingMessage {
     Invite,
-    Answer(HolePunch),
+    Response(HolePunch),
 }
 
 impl Round {
     pub fn due(&self) -> Instant {
-        self.began + Duration::from_millis(ROUND_MS.get(self.step).copied().unwrap_or_default())
+        self.started + Duration::from_millis(ROUND_MS.get(self.step).copied().unwrap_or_default())
     }
 }
 
@@ -62,33 +62,35 @@ impl PeerPath {
     pub fn receive_relayed_message(&mut self, message: Message, now: Instant) {
         self.mark_present();
         match message {
-            Message::Invite(theirs) => {
-                let crossed = self.invited.is_some_and(|(_, at)| within(now, at, CROSSING));
-                let often = self.answered.is_some_and(|at| within(now, at, ANSWERS_APART));
-                if !(often || crossed && self.invites_first) {
-                    (self.invited, self.answered) = (None, Some(now));
-                    self.pending = Some((PendingMessage::Answer(theirs), now));
-                    self.next_round = self.next_round.map(|_| now + INVITE_WAIT);
+            Message::Invite(remote) => {
+                let crossed = self.invited.is_some_and(|(_, at)| within(now, at, CROSSING_WINDOW));
+                let is_rate_limited = self
+                    .last_invite_response
+                    .is_some_and(|at| within(now, at, RESPONSE_INTERVAL_MIN));
+                if !(is_rate_limited || crossed && self.invites_first) {
+                    (self.invited, self.last_invite_response) = (None, Some(now));
+                    self.pending = Some((PendingMessage::Response(remote), now));
+                    self.next_round = self.next_round.map(|_| now + INVITE_DELAY);
                 }
             }
-            Message::Answer(theirs) => {
-                if self.invited.take_if(|(id, _)| *id == theirs.id).is_some() {
-                    self.begin_round(theirs.seen, now);
+            Message::InviteReply(remote) => {
+                if self.invited.take_if(|(id, _)| *id == remote.id).is_some() {
+                    self.begin_round(remote.public_addresses, now);
                 }
             }
             // These arrive over UDP.
-            Message::Ping(_) | Message::LongPing(_) | Message::Pong { .. } => {}
+            Message::Ping(_) | Message::MtuProbe(_) | Message::Pong { .. } => {}
         }
     }
 
     /// Starts pinging at the same moment as the peer.
-    pub(super) fn begin_round(&mut self, seen: Vec<SocketAddr>, began: Instant) {
-        self.seen = seen;
-        self.seen.retain(|at| {
+    pub(super) fn begin_round(&mut self, public_endpoints: Vec<SocketAddr>, started: Instant) {
+        self.public_endpoints = public_endpoints;
+        self.public_endpoints.retain(|at| {
             let ip = at.ip();
             at.port() != 0 && !ip.is_loopback() && !ip.is_multicast() && !ip.is_unspecified()
         });
-        self.round = Some(Round { began, step: 0 });
+        self.round = Some(Round { started, step: 0 });
     }
 
     /// Starts a locally initiated round, if one is due.
@@ -98,16 +100,16 @@ impl PeerPath {
         }
         self.next_round = None;
         if self.is_used(now) {
-            self.next_round_set(now);
-            self.seen.clear();
-            self.round = Some(Round { began: now, step: 0 });
+            self.schedule_next_round(now);
+            self.public_endpoints.clear();
+            self.round = Some(Round { started: now, step: 0 });
             self.pending = Some((PendingMessage::Invite, now));
         }
     }
 
-    fn next_round_set(&mut self, began: Instant) {
+    fn schedule_next_round(&mut self, started: Instant) {
         let pause = PAUSES_S.get(self.rounds).or(PAUSES_S.last()).copied().unwrap_or_default();
-        self.next_round = Some(began + Duration::from_secs(pause));
+        self.next_round = Some(started + Duration::from_secs(pause));
         self.rounds += 1;
     }
 
@@ -119,7 +121,7 @@ impl PeerPath {
         if round.step >= ROUND_MS.len() {
             self.round = None;
         }
-        for at in [&self.endpoints[..], &self.seen].concat() {
+        for at in [&self.endpoints[..], &self.public_endpoints].concat() {
             self.ping(at, context);
         }
     }
@@ -134,35 +136,48 @@ impl PeerPath {
         }
         match context.public_address.step(now) {
             LookupStep::Known => {}
-            LookupStep::Wait(again) => {
-                self.pending = Some((message, again));
+            LookupStep::Wait(retry_at) => {
+                self.pending = Some((message, retry_at));
                 return;
             }
-            LookupStep::Ask(questions, again) => {
-                context.out.extend(questions);
-                self.pending = Some((message, again));
+            LookupStep::Query(requests, retry_at) => {
+                context.out.extend(requests);
+                self.pending = Some((message, retry_at));
                 return;
             }
         }
         let round_trip = context.public_address.round_trip();
         let relay_ms = u16::try_from(round_trip.as_millis()).unwrap_or(u16::MAX);
-        let (seen, to) = (context.public_address.seen(), MessageTarget::Relay(self.key));
+        let (public_endpoints, to) =
+            (context.public_address.endpoints(), MessageTarget::Relay(self.key));
         match message {
             PendingMessage::Invite => {
                 let id = next_id(context);
                 self.invited = Some((id, now));
-                self.send_message(Message::Invite(HolePunch { id, relay_ms, seen }), to, context);
+                self.send_message(
+                    Message::Invite(HolePunch { id, relay_ms, public_addresses: public_endpoints }),
+                    to,
+                    context,
+                );
             }
-            PendingMessage::Answer(theirs) => {
-                let id = theirs.id;
-                self.send_message(Message::Answer(HolePunch { id, relay_ms, seen }), to, context);
+            PendingMessage::Response(remote) => {
+                let id = remote.id;
+                self.send_message(
+                    Message::InviteReply(HolePunch {
+                        id,
+                        relay_ms,
+                        public_addresses: public_endpoints,
+                    }),
+                    to,
+                    context,
+                );
                 // The peer starts when it receives the response.
-                let way_ms = (u64::from(theirs.relay_ms) + u64::from(relay_ms)) / 2;
-                let begin = now + Duration::from_millis(way_ms);
-                self.begin_round(theirs.seen, begin);
+                let one_way_ms = (u64::from(remote.relay_ms) + u64::from(relay_ms)) / 2;
+                let begin = now + Duration::from_millis(one_way_ms);
+                self.begin_round(remote.public_addresses, begin);
                 if self.next_round.is_some() {
                     // The peer invites first again.
-                    self.next_round_set(begin + INVITE_WAIT);
+                    self.schedule_next_round(begin + INVITE_DELAY);
                 }
             }
         }

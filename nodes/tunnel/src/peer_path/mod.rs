@@ -19,29 +19,29 @@ mod hole_punch;
 
 use crate::PublicKey;
 use crate::datagram::{DatagramKind, MessageTarget, OutgoingMessage, SendVia};
-use crate::direct_path::{ANSWER_LEAST, DirectPath, PathNeed, QUIET, within};
+use crate::direct_path::{DirectPath, PONG_TIMEOUT_MIN, PROBE_DELAY, PathAction, within};
 use crate::message::{Message, OwnKey, PeerKeys};
-use crate::path_width::PathWidth;
+use crate::path_width::PathMtu;
 use crate::public_address::PublicAddress;
-use hole_punch::{INVITE_WAIT, PendingMessage, Round};
+use hole_punch::{INVITE_DELAY, PendingMessage, Round};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 /// A peer is idle after this long without data.
-const IDLE: Duration = Duration::from_secs(45);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(45);
 /// The path roams to a peer's new address once the current one has been silent for this long.
-const FOLLOW: Duration = Duration::from_millis(250);
+const ROAM_DELAY: Duration = Duration::from_millis(250);
 /// Another path takes over after this many consecutive pongs that were clearly faster.
-const FASTER: u32 = 3;
+const FASTER_PONGS_TO_SWITCH: u32 = 3;
 /// A network that passes pings but drops WireGuard is retried after this time.
-const BLOCKED: Duration = Duration::from_secs(600);
+const BLOCKED_RETRY_INTERVAL: Duration = Duration::from_secs(600);
 /// Maximum number of outstanding pings per peer.
 const PINGS_MAX: usize = 128;
 /// Minimum interval between pings to one address.
-const APART: Duration = Duration::from_millis(50);
+const PING_INTERVAL_MIN: Duration = Duration::from_millis(50);
 /// Packets are still relayed for this long after a peer has left the relay, because it may be
 /// changing networks.
-const GONE_GRACE: Duration = Duration::from_secs(10);
+const RELAY_ABSENCE_GRACE: Duration = Duration::from_secs(10);
 
 /// Whether a peer is connected to the relay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,18 +49,18 @@ enum Presence {
     #[default]
     Unknown,
     /// Packets from the peer have arrived through the relay.
-    Here,
+    Present,
     /// The peer has been disconnected from the relay since this time.
-    Gone(Instant),
+    Absent(Instant),
 }
 
 /// An alternative endpoint that has answered a ping.
 #[derive(Clone, Copy, Debug)]
-struct Rival {
-    at: SocketAddr,
+struct AlternatePath {
+    endpoint: SocketAddr,
     round_trip: Duration,
-    heard: Instant,
-    faster: u32,
+    last_received: Instant,
+    faster_count: u32,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -68,7 +68,7 @@ struct Ping {
     id: u64,
     to: SocketAddr,
     sent: Instant,
-    is_long: bool,
+    is_mtu_probe: bool,
 }
 
 /// State that the paths to all peers share, borrowed by one of them for a step.
@@ -92,22 +92,22 @@ pub(crate) struct PeerPath {
     keys: Option<PeerKeys>,
     /// The addresses of the peer's interfaces, and its public endpoints.
     endpoints: Vec<SocketAddr>,
-    seen: Vec<SocketAddr>,
+    public_endpoints: Vec<SocketAddr>,
     probed: Option<SocketAddr>,
     presence: Presence,
     /// The peer has used the relay or answered a ping, so its version supports path discovery.
-    capable: bool,
+    supports_discovery: bool,
     /// When data was last exchanged.
-    used: Option<Instant>,
+    last_data: Option<Instant>,
     /// Since when the relay has accepted packets for the peer without an error.
-    relayed: Option<Instant>,
+    relayed_since: Option<Instant>,
     /// Since when packets that expect a reply have gone unanswered.
-    unanswered: Option<Instant>,
+    unanswered_since: Option<Instant>,
     direct: Option<DirectPath>,
     /// The MTU state of the direct path.
-    width: PathWidth,
-    rival: Option<Rival>,
-    blocked: Option<Instant>,
+    mtu: PathMtu,
+    alternate: Option<AlternatePath>,
+    blocked_since: Option<Instant>,
     round: Option<Round>,
     /// When the next round begins, and how many there have been.
     next_round: Option<Instant>,
@@ -116,7 +116,7 @@ pub(crate) struct PeerPath {
     pending: Option<(PendingMessage, Instant)>,
     /// This machine's outstanding invitation, and when it last responded to one.
     invited: Option<(u64, Instant)>,
-    answered: Option<Instant>,
+    last_invite_response: Option<Instant>,
     pings: Vec<Ping>,
     /// The path is in the set that is stepped.
     pub is_active: bool,
@@ -130,23 +130,23 @@ impl PeerPath {
             has_relay,
             keys: None,
             endpoints: Vec::new(),
-            seen: Vec::new(),
+            public_endpoints: Vec::new(),
             probed: None,
             presence: Presence::Unknown,
-            capable: false,
-            used: None,
-            relayed: None,
-            unanswered: None,
+            supports_discovery: false,
+            last_data: None,
+            relayed_since: None,
+            unanswered_since: None,
             direct: None,
-            width: PathWidth::default(),
-            rival: None,
-            blocked: None,
+            mtu: PathMtu::default(),
+            alternate: None,
+            blocked_since: None,
             round: None,
             next_round: None,
             rounds: 0,
             pending: None,
             invited: None,
-            answered: None,
+            last_invite_response: None,
             pings: Vec::new(),
             is_active: false,
         }
@@ -161,7 +161,7 @@ impl PeerPath {
     pub fn probe(&mut self, at: SocketAddr, now: Instant) {
         if self.direct_address() != Some(at) && self.probed.replace(at) != Some(at) {
             if let Some(direct) = &mut self.direct {
-                direct.doubt(now);
+                direct.mark_suspect(now);
             }
             self.begin_round(vec![at], now);
         }
@@ -169,49 +169,51 @@ impl PeerPath {
 
     /// The address of the direct path.
     pub fn direct_address(&self) -> Option<SocketAddr> {
-        self.direct.as_ref().map(|direct| direct.at)
+        self.direct.as_ref().map(|direct| direct.endpoint)
     }
 
     /// Returns true if the direct path is an MTU black hole.
-    pub fn is_narrow(&self) -> bool {
-        self.width.is_narrow
+    pub fn is_black_hole(&self) -> bool {
+        self.mtu.is_black_hole
     }
 
     /// Since when the relay has accepted packets for the peer.
     pub fn relayed_since(&self) -> Option<Instant> {
-        self.relayed
+        self.relayed_since
     }
 
     /// Returns true unless a packet has gone unanswered for `limit`.
-    pub fn answers(&self, limit: Duration, now: Instant) -> bool {
-        self.unanswered.is_none_or(|since| within(now, since, limit))
+    pub fn is_responsive(&self, limit: Duration, now: Instant) -> bool {
+        self.unanswered_since.is_none_or(|since| within(now, since, limit))
     }
 
     /// Returns true if packets have a path. `relay` means that a relay is connected, or will
     /// reconnect soon.
-    pub fn carries(&self, relay: bool, now: Instant) -> bool {
+    pub fn has_path(&self, relay: bool, now: Instant) -> bool {
         self.direct.is_some() || relay && self.is_at_relay(now)
     }
 
     fn is_at_relay(&self, now: Instant) -> bool {
         match self.presence {
-            Presence::Unknown | Presence::Here => true,
-            Presence::Gone(since) => self.capable && within(now, since, GONE_GRACE),
+            Presence::Unknown | Presence::Present => true,
+            Presence::Absent(since) => {
+                self.supports_discovery && within(now, since, RELAY_ABSENCE_GRACE)
+            }
         }
     }
 
     fn is_used(&self, now: Instant) -> bool {
-        self.used.is_some_and(|at| within(now, at, IDLE))
+        self.last_data.is_some_and(|at| within(now, at, IDLE_TIMEOUT))
     }
 
     /// Updates the addresses of the peer's interfaces.
-    pub fn endpoints_set(&mut self, endpoints: Vec<SocketAddr>, now: Instant) {
+    pub fn set_endpoints(&mut self, endpoints: Vec<SocketAddr>, now: Instant) {
         if self.endpoints == endpoints {
             return;
         }
-        (self.endpoints, self.blocked) = (endpoints, None);
+        (self.endpoints, self.blocked_since) = (endpoints, None);
         if self.is_used(now) {
-            self.round = Some(Round { began: now, step: 0 });
+            self.round = Some(Round { started: now, step: 0 });
             if !self.has_working_direct() {
                 self.schedule_rounds(now, Duration::ZERO);
             }
@@ -219,10 +221,10 @@ impl PeerPath {
     }
 
     /// Records that the relay has connected or disconnected.
-    pub fn relay_set(&mut self, connected: bool, now: Instant) {
+    pub fn set_relay_connected(&mut self, connected: bool, now: Instant) {
         self.has_relay = connected;
         if connected {
-            (self.presence, self.relayed) = Default::default();
+            (self.presence, self.relayed_since) = Default::default();
         }
         if self.is_used(now) && !self.has_working_direct() {
             self.schedule_rounds(now, Duration::ZERO);
@@ -230,81 +232,90 @@ impl PeerPath {
     }
 
     fn has_working_direct(&self) -> bool {
-        self.direct.as_ref().is_some_and(|direct| !direct.doubted)
+        self.direct.as_ref().is_some_and(|direct| !direct.suspect)
     }
 
     /// Handles a change of this machine's networks: paths may be broken, and peers do not know its
     /// new address.
     pub fn host_network_changed(&mut self, now: Instant) {
-        let used = self.is_used(now);
-        self.blocked = None;
+        let last_data = self.is_used(now);
+        self.blocked_since = None;
         if let Some(direct) = &mut self.direct {
-            if used { direct.doubt(now) } else { direct.doubt_later() }
+            if last_data { direct.mark_suspect(now) } else { direct.mark_suspect_idle() }
         }
-        if used {
-            self.schedule_rounds(now, ANSWER_LEAST);
+        if last_data {
+            self.schedule_rounds(now, PONG_TIMEOUT_MIN);
         }
     }
 
     /// Records that the peer is not connected to the relay.
     pub fn mark_absent(&mut self, now: Instant) {
-        self.relayed = None;
-        if !matches!(self.presence, Presence::Gone(_)) {
-            self.presence = Presence::Gone(now);
+        self.relayed_since = None;
+        if !matches!(self.presence, Presence::Absent(_)) {
+            self.presence = Presence::Absent(now);
         }
     }
 
     /// Records that the peer is connected to the relay.
     pub fn mark_present(&mut self) {
-        (self.presence, self.capable) = (Presence::Here, true);
+        (self.presence, self.supports_discovery) = (Presence::Present, true);
     }
 
     /// Selects the path for a packet.
     pub fn send_via(&mut self, kind: DatagramKind, now: Instant) -> SendVia {
         if kind != DatagramKind::Keepalive {
-            self.unanswered.get_or_insert(now);
+            self.unanswered_since.get_or_insert(now);
         }
         if kind == DatagramKind::Data {
             if !self.is_used(now) {
                 // Probe the previous path first: it may still work.
-                let known = self.direct.is_some();
-                self.schedule_rounds(now, if known { ANSWER_LEAST } else { Duration::ZERO });
+                let has_direct = self.direct.is_some();
+                self.schedule_rounds(
+                    now,
+                    if has_direct { PONG_TIMEOUT_MIN } else { Duration::ZERO },
+                );
             }
-            self.used = Some(now);
+            self.last_data = Some(now);
         }
         let relay = self.has_relay && self.is_at_relay(now);
         let Some(direct) = &mut self.direct else {
             if relay {
-                self.relayed.get_or_insert(now);
+                self.relayed_since.get_or_insert(now);
                 return SendVia::Relay;
             }
             return SendVia::Nowhere;
         };
-        let doubtful = direct.is_doubtful(now);
+        let is_suspect = direct.is_suspect(now);
         if kind == DatagramKind::Keepalive {
-            return SendVia::Direct(direct.at);
+            return SendVia::Direct(direct.endpoint);
         }
         direct.record_sent(now);
-        if doubtful && relay { SendVia::Both(direct.at) } else { SendVia::Direct(direct.at) }
+        if is_suspect && relay {
+            SendVia::Both(direct.endpoint)
+        } else {
+            SendVia::Direct(direct.endpoint)
+        }
     }
 
     /// Records a packet from the peer on any path.
-    pub fn record_answer(&mut self) {
-        self.unanswered = None;
+    pub fn record_response(&mut self) {
+        self.unanswered_since = None;
     }
 
     /// Records a packet that the peer sent directly from `from`.
     pub fn record_direct_packet(&mut self, from: SocketAddr, now: Instant) {
-        self.unanswered = None;
+        self.unanswered_since = None;
         let Some(direct) = &mut self.direct else { return };
-        if direct.at != from {
+        if direct.endpoint != from {
             // The peer may have roamed: its new address has answered, and the current path has been
             // silent since.
-            let moved = |rival: &Rival| {
-                rival.at == from && rival.heard > direct.heard && !within(now, direct.heard, FOLLOW)
+            let moved = |alternate: &AlternatePath| {
+                alternate.endpoint == from
+                    && alternate.last_received > direct.last_received
+                    && !within(now, direct.last_received, ROAM_DELAY)
             };
-            let Some(rival) = self.rival.filter(moved) else { return };
-            self.direct_set(from, rival.round_trip, now);
+            let Some(alternate) = self.alternate.filter(moved) else { return };
+            self.set_direct(from, alternate.round_trip, now);
         }
         if let Some(direct) = &mut self.direct {
             direct.record_packet(now);
@@ -315,18 +326,19 @@ impl PeerPath {
     /// Records a packet that the peer sent through the relay.
     pub fn record_relayed_packet(&mut self, kind: DatagramKind, now: Instant) {
         self.mark_present();
-        self.unanswered = None;
+        self.unanswered_since = None;
         if kind != DatagramKind::Data {
             return;
         }
         if !self.is_used(now) {
-            self.used = Some(now);
-            self.schedule_rounds(now, INVITE_WAIT);
+            self.last_data = Some(now);
+            self.schedule_rounds(now, INVITE_DELAY);
         }
         // The peer uses the relay, so it suspects the direct path.
-        let silent = self.direct.as_mut().filter(|direct| !within(now, direct.heard, QUIET));
+        let silent =
+            self.direct.as_mut().filter(|direct| !within(now, direct.last_received, PROBE_DELAY));
         if let Some(direct) = silent {
-            direct.doubt(now);
+            direct.mark_suspect(now);
         }
     }
 
@@ -340,86 +352,96 @@ impl PeerPath {
     ) {
         let now = context.now;
         match message {
-            Message::Ping(id) | Message::LongPing(id) => {
-                self.capable = true;
-                let pong = Message::Pong { id, packets, reads_long: true };
+            Message::Ping(id) | Message::MtuProbe(id) => {
+                self.supports_discovery = true;
+                let pong = Message::Pong { id, packets, supports_mtu_probe: true };
                 self.send_message(pong, MessageTarget::Address(from), context);
-                if let Some(direct) = self.direct.as_mut().filter(|direct| direct.at == from) {
+                if let Some(direct) = self.direct.as_mut().filter(|direct| direct.endpoint == from)
+                {
                     direct.record_ping(now);
                 }
                 // A ping from a new address may be the first sign that the peer has left the
                 // previous one.
-                let other = self.direct.as_mut().filter(|direct| direct.at != from);
-                if let Some(direct) = other.filter(|direct| !within(now, direct.heard, QUIET)) {
-                    direct.doubt(now);
+                let other = self.direct.as_mut().filter(|direct| direct.endpoint != from);
+                if let Some(direct) =
+                    other.filter(|direct| !within(now, direct.last_received, PROBE_DELAY))
+                {
+                    direct.mark_suspect(now);
                 }
-                let is_good = |direct: &DirectPath| direct.at == from && !direct.doubted;
+                let is_good = |direct: &DirectPath| direct.endpoint == from && !direct.suspect;
                 if !self.direct.as_ref().is_some_and(is_good) {
                     self.ping(from, context);
                 }
             }
-            Message::Pong { id, packets, reads_long } => {
-                let asked = self.pings.iter().position(|ping| ping.id == id && ping.to == from);
-                let Some(ping) = asked.map(|at| self.pings.swap_remove(at)) else { return };
-                if !ping.is_long {
+            Message::Pong { id, packets, supports_mtu_probe: supports_mtu_probes } => {
+                let ping_index =
+                    self.pings.iter().position(|ping| ping.id == id && ping.to == from);
+                let Some(ping) = ping_index.map(|at| self.pings.swap_remove(at)) else { return };
+                if !ping.is_mtu_probe {
                     let round_trip = now.saturating_duration_since(ping.sent);
                     self.record_pong(from, round_trip, packets, now);
                 }
                 if self.direct_address() == Some(from) {
-                    match ping.is_long {
-                        true => self.width.answered(now),
-                        false if reads_long && self.is_used(now) => self.width.begin(now),
+                    match ping.is_mtu_probe {
+                        true => self.mtu.record_reply(now),
+                        false if supports_mtu_probes && self.is_used(now) => self.mtu.start(now),
                         false => {}
                     }
                 }
             }
             // These arrive through the relay.
-            Message::Invite(_) | Message::Answer(_) => {}
+            Message::Invite(_) | Message::InviteReply(_) => {}
         }
     }
 
     /// Records a pong from `at`.
     fn record_pong(&mut self, at: SocketAddr, round_trip: Duration, packets: u32, now: Instant) {
-        self.capable = true;
-        if self.blocked.is_some_and(|since| within(now, since, BLOCKED)) {
+        self.supports_discovery = true;
+        if self.blocked_since.is_some_and(|since| within(now, since, BLOCKED_RETRY_INTERVAL)) {
             return;
         }
         match &mut self.direct {
-            Some(direct) if direct.at == at => {
+            Some(direct) if direct.endpoint == at => {
                 if !direct.record_pong(round_trip, packets, now) {
                     tracing::info!(%at, "this path passes pings but drops WireGuard packets");
-                    (self.direct, self.round, self.blocked) = (None, None, Some(now));
-                    self.width = PathWidth::default();
-                    self.schedule_rounds(now, BLOCKED);
+                    (self.direct, self.round, self.blocked_since) = (None, None, Some(now));
+                    self.mtu = PathMtu::default();
+                    self.schedule_rounds(now, BLOCKED_RETRY_INTERVAL);
                     return;
                 }
             }
-            Some(direct) if !direct.doubted => {
+            Some(direct) if !direct.suspect => {
                 // Hysteresis: two similar paths must not flap.
                 let faster = round_trip + Duration::from_millis(5) < direct.round_trip.mul_f64(0.8);
-                let before = self.rival.filter(|rival| rival.at == at && faster);
-                let count = before.map_or(0, |rival| rival.faster) + u32::from(faster);
-                self.rival = Some(Rival { at, round_trip, heard: now, faster: count });
-                if count < FASTER {
+                let before = self.alternate.filter(|alternate| alternate.endpoint == at && faster);
+                let count =
+                    before.map_or(0, |alternate| alternate.faster_count) + u32::from(faster);
+                self.alternate = Some(AlternatePath {
+                    endpoint: at,
+                    round_trip,
+                    last_received: now,
+                    faster_count: count,
+                });
+                if count < FASTER_PONGS_TO_SWITCH {
                     return;
                 }
-                self.direct_set(at, round_trip, now);
+                self.set_direct(at, round_trip, now);
             }
-            Some(_) | None => self.direct_set(at, round_trip, now),
+            Some(_) | None => self.set_direct(at, round_trip, now),
         }
         self.end_rounds();
     }
 
-    fn direct_set(&mut self, at: SocketAddr, round_trip: Duration, now: Instant) {
+    fn set_direct(&mut self, at: SocketAddr, round_trip: Duration, now: Instant) {
         tracing::debug!(%at, ?round_trip, "direct path established");
         self.direct = Some(DirectPath::new(at, round_trip, now));
-        self.width = PathWidth::default();
+        self.mtu = PathMtu::default();
     }
 
     /// Runs the actions that are due, and returns the next deadline.
     pub fn step(&mut self, context: &mut StepContext) -> Option<Instant> {
         self.check_direct(context);
-        self.check_width(context);
+        self.check_mtu(context);
         self.begin_due_round(context.now);
         self.send_pending(context);
         self.ping_candidates(context);
@@ -431,17 +453,18 @@ impl PeerPath {
         let direct = self.direct.as_ref().map(DirectPath::due);
         let round = self.round.map(|round| round.due());
         let pending = self.pending.as_ref().map(|(_, at)| *at);
-        [direct, self.width.due(), round, pending, self.next_round].into_iter().flatten().min()
+        [direct, self.mtu.due(), round, pending, self.next_round].into_iter().flatten().min()
     }
 
     /// Sends an MTU probe if one is due. A small ping beside it shows whether the path works at
     /// all.
-    fn check_width(&mut self, context: &mut StepContext) {
+    fn check_mtu(&mut self, context: &mut StepContext) {
         let now = context.now;
         let (path, is_used) = (self.direct.as_ref(), self.is_used(now));
-        let heard = path.filter(|direct| is_used && !direct.doubted).map(|direct| direct.heard);
+        let last_received =
+            path.filter(|direct| is_used && !direct.suspect).map(|direct| direct.last_received);
         let round_trip = path.map(|direct| direct.round_trip).unwrap_or_default();
-        if self.width.step(heard, round_trip, now)
+        if self.mtu.step(last_received, round_trip, now)
             && let Some(at) = self.direct_address()
         {
             self.ping(at, context);
@@ -454,25 +477,32 @@ impl PeerPath {
         let now = context.now;
         let Some(direct) = &mut self.direct else { return };
         let at = match direct.step(now) {
-            PathNeed::Nothing => return,
-            PathNeed::Ping => {
-                self.width.doubt(now);
-                direct.at
+            PathAction::Nothing => return,
+            PathAction::Ping => {
+                self.mtu.mark_suspect(now);
+                direct.endpoint
             }
-            need => {
+            action => {
                 // Another address may have answered since.
-                let rival = self.rival.take().filter(|rival| rival.heard > direct.heard);
-                let at = rival.map_or(direct.at, |rival| rival.at);
-                if let Some(rival) = rival {
-                    self.width = PathWidth::default();
-                    *direct = DirectPath::new(rival.at, rival.round_trip, rival.heard);
-                    direct.doubt(now);
+                let alternate = self
+                    .alternate
+                    .take()
+                    .filter(|alternate| alternate.last_received > direct.last_received);
+                let at = alternate.map_or(direct.endpoint, |alternate| alternate.endpoint);
+                if let Some(alternate) = alternate {
+                    self.mtu = PathMtu::default();
+                    *direct = DirectPath::new(
+                        alternate.endpoint,
+                        alternate.round_trip,
+                        alternate.last_received,
+                    );
+                    direct.mark_suspect(now);
                     // Accounts for the ping below.
                     direct.step(now);
-                } else if need == PathNeed::End {
+                } else if action == PathAction::Lost {
                     tracing::debug!(%at, "direct path lost");
                     *context.has_lost_path = true;
-                    (self.direct, self.width) = Default::default();
+                    (self.direct, self.mtu) = Default::default();
                 }
                 if self.next_round.is_none() {
                     self.schedule_rounds(now, Duration::ZERO);
@@ -487,19 +517,20 @@ impl PeerPath {
 
     fn ping(&mut self, at: SocketAddr, context: &mut StepContext) {
         let now = context.now;
-        if self.pings.iter().any(|ping| ping.to == at && within(now, ping.sent, APART)) {
+        if self.pings.iter().any(|ping| ping.to == at && within(now, ping.sent, PING_INTERVAL_MIN))
+        {
             return;
         }
         self.ping_with(at, false, context);
     }
 
-    fn ping_with(&mut self, at: SocketAddr, is_long: bool, context: &mut StepContext) {
+    fn ping_with(&mut self, at: SocketAddr, is_mtu_probe: bool, context: &mut StepContext) {
         if self.pings.len() >= PINGS_MAX {
             self.pings.remove(0);
         }
         let id = next_id(context);
-        self.pings.push(Ping { id, to: at, sent: context.now, is_long });
-        let message = if is_long { Message::LongPing(id) } else { Message::Ping(id) };
+        self.pings.push(Ping { id, to: at, sent: context.now, is_mtu_probe });
+        let message = if is_mtu_probe { Message::MtuProbe(id) } else { Message::Ping(id) };
         self.send_message(message, MessageTarget::Address(at), context);
     }
 

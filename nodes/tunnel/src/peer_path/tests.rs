@@ -9,14 +9,14 @@ use Router::{
 
 /// The exchange after the first packet: public address lookup, invitation, public address lookup,
 /// response.
-const MET: Duration = Duration::from_millis(240);
+const RENDEZVOUS_TIME: Duration = Duration::from_millis(240);
 
 fn at(text: &str) -> SocketAddr {
     text.parse().unwrap()
 }
 
 #[test]
-fn all_pairs_of_routers_connect_and_most_of_them_directly() {
+fn all_nat_pairs_connect_and_most_connect_directly() {
     const KINDS: [Router; 7] =
         [Public, Firewall, FullCone, AddressRestricted, PortRestricted, Symmetric, NoUdp];
     let mut direct = 0;
@@ -29,7 +29,7 @@ fn all_pairs_of_routers_connect_and_most_of_them_directly() {
             for pair in [[a, b], [b, a]] {
                 let mut lab = Lab::new(pair);
                 assert_eq!(lab.run(MS), [SendVia::Relay; 2], "the first packet waits for nothing");
-                lab.run(MET + ONE_WAY * 4);
+                lab.run(RENDEZVOUS_TIME + ONE_WAY * 4);
                 assert_eq!(lab.is_direct(), !relayed, "{pair:?}");
                 lab.run(5 * S);
                 assert_eq!((lab.is_direct(), lab.lost()), (!relayed, 0), "{pair:?}");
@@ -45,7 +45,7 @@ fn both_machines_ping_at_the_same_moments_and_are_silent_between_rounds() {
     lab.run(170 * S);
     let rounds = [0, 35_000, 155_000].map(|began| {
         // The public address that the relay reports is cached for 25 s.
-        ROUND_MS.map(|ms| began + MET.as_millis() as u64 + ms)
+        ROUND_MS.map(|ms| began + RENDEZVOUS_TIME.as_millis() as u64 + ms)
     });
     for n in [0, 1] {
         let public = |at: &SocketAddr| at.to_string().starts_with("192.0.2.");
@@ -58,15 +58,15 @@ fn both_machines_ping_at_the_same_moments_and_are_silent_between_rounds() {
 }
 
 #[test]
-fn routers_that_take_early_pings_as_their_own_are_met_too() {
+fn nats_that_remap_on_early_pings_are_traversed() {
     let mut lab = Lab::new([PortRestricted; 2]);
-    lab.machines.iter_mut().for_each(|machine| machine.open = true);
+    lab.machines.iter_mut().for_each(|machine| machine.tracks_unsolicited = true);
     lab.run(S);
     assert!(lab.is_direct());
 }
 
 #[test]
-fn of_two_invitations_that_cross_one_counts() {
+fn one_of_two_crossing_invitations_wins() {
     let mut lab = Lab::new([PortRestricted; 2]);
     let now = lab.now;
     lab.machines[1].paths.send_via(&key(0), DatagramKind::Data, now);
@@ -77,24 +77,24 @@ fn of_two_invitations_that_cross_one_counts() {
 }
 
 #[test]
-fn a_lost_path_is_left_within_a_second_and_found_again() {
+fn lost_path_is_abandoned_within_a_second_and_rediscovered() {
     for (interval, lost_most) in [(100 * MS, 9), (S, 1)] {
         let mut lab = Lab::new([PortRestricted; 2]);
         lab.interval = Some(interval);
         lab.run(3_050 * MS);
         assert!(lab.is_direct());
-        lab.cut = true;
+        lab.drops_direct = true;
         lab.run(5 * S);
         assert_eq!(lab.send_via(0), SendVia::Relay);
         assert!((1..=lost_most).contains(&lab.lost()), "{interval:?}: {}", lab.lost());
-        lab.cut = false;
+        lab.drops_direct = false;
         lab.run(40 * S);
         assert!(lab.is_direct() && lab.lost() <= lost_most);
     }
 }
 
 #[test]
-fn a_machine_that_changes_networks_is_met_again() {
+fn machine_that_changes_networks_reconnects() {
     for [mover, other] in [
         [PortRestricted, PortRestricted],
         [PortRestricted, Public],
@@ -111,7 +111,7 @@ fn a_machine_that_changes_networks_is_met_again() {
             lab.run(700 * MS);
             lab.run(2 * S);
             assert!(lab.is_direct(), "{mover:?} {other:?}");
-            let seen = lab.machines[1 - n].paths.direct_of(&key(n)).unwrap();
+            let seen = lab.machines[1 - n].paths.direct_endpoint(&key(n)).unwrap();
             assert_eq!(seen.ip().to_string(), "198.51.100.9", "{mover:?} {other:?}");
             assert!(lab.lost() <= 9, "{mover:?} {other:?}: {}", lab.lost());
         }
@@ -135,27 +135,28 @@ fn a_clearly_faster_path_takes_over() {
 }
 
 #[test]
-fn a_path_that_loses_long_datagrams_is_narrow_until_it_takes_them() {
+fn mtu_black_hole_is_detected_and_cleared() {
     let mut lab = Lab::new([PortRestricted; 2]);
-    let is_narrow = |lab: &Lab| [0, 1].map(|n| lab.machines[n].paths.is_narrow(&key(1 - n)));
+    let is_black_hole =
+        |lab: &Lab| [0, 1].map(|n| lab.machines[n].paths.is_black_hole(&key(1 - n)));
     lab.run(5 * S);
-    assert_eq!(is_narrow(&lab), [false; 2]);
-    lab.longest = 1_400;
+    assert_eq!(is_black_hole(&lab), [false; 2]);
+    lab.path_mtu = 1_400;
     lab.run(65 * S);
-    assert!(is_narrow(&lab) == [true; 2] && lab.is_direct());
-    lab.longest = usize::MAX;
+    assert!(is_black_hole(&lab) == [true; 2] && lab.is_direct());
+    lab.path_mtu = usize::MAX;
     lab.run(65 * S);
-    assert_eq!(is_narrow(&lab), [false; 2]);
+    assert_eq!(is_black_hole(&lab), [false; 2]);
     // An idle path is not probed.
     lab.interval = None;
-    lab.run(IDLE + 65 * S);
+    lab.run(IDLE_TIMEOUT + 65 * S);
     let before = lab.messages.len();
     lab.run(600 * S);
     assert!(lab.messages.len() <= before + 4 * 34, "{}", lab.messages.len() - before);
 }
 
 #[test]
-fn a_network_that_drops_wireguard_and_lets_pings_through_costs_no_packet() {
+fn no_packet_is_lost_if_network_passes_pings_but_drops_wireguard() {
     let mut lab = Lab::new([PortRestricted; 2]);
     lab.drops_wireguard = true;
     lab.run(10 * S);
@@ -166,12 +167,12 @@ fn a_network_that_drops_wireguard_and_lets_pings_through_costs_no_packet() {
 }
 
 #[test]
-fn an_idle_peer_costs_the_relay_nothing_and_its_next_packet_is_not_lost() {
+fn idle_peer_causes_no_relay_traffic_and_loses_no_packet() {
     for pair in [[PortRestricted; 2], [Symmetric; 2], [Public; 2]] {
         let mut lab = Lab::new(pair);
         lab.run(5 * S);
         lab.interval = None;
-        lab.run(IDLE + S);
+        lab.run(IDLE_TIMEOUT + S);
         let (direct, before) = (lab.is_direct(), lab.messages.len());
         lab.run(3_600 * S);
         let messages = &lab.messages[before..];

@@ -11,7 +11,7 @@ pub(super) const BYTES_MAX: usize = 65_487;
 pub(crate) struct Batch {
     bytes: Vec<u8>,
     end: usize,
-    each: usize,
+    segment_size: usize,
     count: usize,
     /// The last datagram was shorter, so no more can follow.
     is_closed: bool,
@@ -20,18 +20,18 @@ pub(crate) struct Batch {
 
 impl Default for Batch {
     fn default() -> Self {
-        let (end, each, count, is_closed, peer) = Default::default();
-        Self { bytes: vec![0; BYTES_MAX], end, each, count, is_closed, peer }
+        let (end, segment_size, count, is_closed, peer) = Default::default();
+        Self { bytes: vec![0; BYTES_MAX], end, segment_size, count, is_closed, peer }
     }
 }
 
 impl Batch {
     /// Returns true if a datagram of this length can join the batch.
     pub fn fits(&self, peer: &PeerState, length: usize) -> bool {
-        self.peer.as_ref().is_none_or(|known| {
-            known.id == peer.id
+        self.peer.as_ref().is_none_or(|current| {
+            current.id == peer.id
                 && !self.is_closed
-                && length <= self.each
+                && length <= self.segment_size
                 && self.count < DATAGRAMS_MAX
                 && self.end + length <= BYTES_MAX
         })
@@ -39,18 +39,18 @@ impl Batch {
 
     /// Reserves space for a datagram that fits; `None` if it exceeds the maximum datagram size.
     pub fn add(&mut self, peer: &Arc<PeerState>, length: usize) -> Option<&mut [u8]> {
-        let room = self.bytes.get_mut(self.end..self.end + length)?;
+        let slot = self.bytes.get_mut(self.end..self.end + length)?;
         if self.peer.is_none() {
-            (self.peer, self.each) = (Some(peer.clone()), length);
+            (self.peer, self.segment_size) = (Some(peer.clone()), length);
         }
-        self.is_closed = length < self.each;
+        self.is_closed = length < self.segment_size;
         self.end += length;
         self.count += 1;
-        Some(room)
+        Some(slot)
     }
 
     /// Removes the last datagram.
-    pub fn take_back(&mut self, length: usize) {
+    pub fn remove_last(&mut self, length: usize) {
         self.end = self.end.saturating_sub(length);
         self.count = self.count.saturating_sub(1);
         self.is_closed = false;
@@ -64,6 +64,6 @@ impl Batch {
         let peer = self.peer.take()?;
         let end = std::mem::take(&mut self.end);
         (self.count, self.is_closed) = (0, false);
-        Some((peer, self.bytes.get(..end)?, self.each))
+        Some((peer, self.bytes.get(..end)?, self.segment_size))
     }
 }

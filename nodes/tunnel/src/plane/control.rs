@@ -10,7 +10,7 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::time::SystemTime;
 
 /// How often the timers run.
-const TICK: Duration = Duration::from_millis(250);
+const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of requested handshakes that start in one tick. Each costs 0.2 ms.
 const INITIATIONS_MAX: usize = 64;
 
@@ -21,7 +21,7 @@ pub(crate) enum Command {
     /// See [`Plane::initiate`].
     Initiate(Vec<PeerId>),
     /// See [`Plane::greet`].
-    Greet(Vec<PeerId>),
+    SendKeepalive(Vec<PeerId>),
     /// This peer has staged packets: they need a handshake, or its session is ready for them.
     Staged(PeerId),
     Message(Vec<u8>, DatagramSource),
@@ -47,7 +47,7 @@ impl Plane {
             requested: VecDeque::new(),
             batch: Batch::default(),
         };
-        let (mut tick, mut paths_due) = (clock() + TICK, None::<Instant>);
+        let (mut tick, mut paths_due) = (clock() + TICK_INTERVAL, None::<Instant>);
         loop {
             let due = paths_due.map_or(tick, |at| at.min(tick));
             match commands.recv_timeout(due.saturating_duration_since(clock())) {
@@ -59,7 +59,7 @@ impl Plane {
             let now = clock();
             if tick <= now {
                 control.tick();
-                tick = now + TICK;
+                tick = now + TICK_INTERVAL;
             }
             if let Some(transport) = &self.transport
                 && paths_due.is_some_and(|at| at <= now)
@@ -97,7 +97,7 @@ impl Control<'_> {
                 self.requested.extend(ids);
                 self.initiate_requested();
             }
-            Command::Greet(ids) => {
+            Command::SendKeepalive(ids) => {
                 ids.into_iter()
                     .filter_map(|id| self.peer(id))
                     .for_each(|peer| self.send_keepalive(&peer));
@@ -210,7 +210,7 @@ impl Control<'_> {
             PeerEvent::Authenticated => {
                 peer.clear_initiation();
                 if let Some(source) = source {
-                    self.plane.follow_peer(peer, source, 1);
+                    self.plane.roam_peer(peer, source, 1);
                 }
             }
             PeerEvent::Initiation(message) => {
@@ -252,7 +252,7 @@ impl Control<'_> {
     /// Returns false if the message is held back: the peer may have moved to another vrouter of this gateway.
     fn send(&self, peer: &PeerState, message: &[u8]) -> bool {
         if let Destination::Address(at) = peer.destination()
-            && self.plane.socket.called.calls().holds_back(message, at)
+            && self.plane.socket.called.table().suppresses(message, at)
         {
             return false;
         }

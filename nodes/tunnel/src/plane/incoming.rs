@@ -8,7 +8,7 @@ use crate::MTU_MIN;
 use crate::bounds::InBounds;
 use crate::noise::{HEADER_BYTES, Session, TAG_BYTES, transport_receiver};
 use crate::packet::{
-    Content, PACKETS_MAX, Run, VNET_BYTES, addresses, clamp_mss, content, later_fragments,
+    Content, GroBatch, PACKETS_MAX, VNET_BYTES, addresses, clamp_mss, content, later_fragments,
 };
 use std::io::IoSlice;
 use std::net::IpAddr;
@@ -16,16 +16,16 @@ use std::ops::Range;
 
 /// The TUN device's errors after its removal (EBADFD), and for a GRO packet that it rejects
 /// (EINVAL).
-const DEVICE_GONE: i32 = 77;
-const PIECE_REFUSED: i32 = 22;
+const EBADFD: i32 = 77;
+const EINVAL: i32 = 22;
 /// Maximum number of relayed datagrams decrypted in one batch.
-const TOGETHER_MAX: usize = 64;
+const RELAY_BATCH_MAX: usize = 64;
 
 /// A packet decrypted in place.
-struct Opened {
+struct Decrypted {
     packet: Range<usize>,
     /// The plaintext, including padding.
-    text: Range<usize>,
+    plaintext: Range<usize>,
 }
 
 /// Consecutive datagrams of one session from one source.
@@ -45,10 +45,10 @@ type Connection = (IpAddr, IpAddr, Content);
 
 impl Plane {
     pub(super) fn incoming(&self) {
-        let (mut inbox, mut run) = (Inbox::default(), Run::default());
+        let (mut inbox, mut gro_batch) = (Inbox::default(), GroBatch::default());
         loop {
             match self.socket.receive(&mut inbox, &self.stop) {
-                Ok(true) => self.deliver_packets(&mut inbox, &mut run),
+                Ok(true) => self.deliver_packets(&mut inbox, &mut gro_batch),
                 Ok(false) => return,
                 Err(error) => return self.fail("cannot read from the UDP socket", &error),
             }
@@ -57,22 +57,26 @@ impl Plane {
 
     /// Receives relayed packets until the sender of `queue` is dropped.
     pub(super) fn relayed(&self, queue: &Receiver<(PublicKey, Bytes)>) {
-        let (mut inbox, mut run) = (Inbox::default(), Run::default());
+        let (mut inbox, mut gro_batch) = (Inbox::default(), GroBatch::default());
         while let Ok(first) = queue.recv() {
             inbox.bytes.clear();
             inbox.arrivals.clear();
-            let more = std::iter::from_fn(|| queue.try_recv().ok()).take(TOGETHER_MAX);
+            let more = std::iter::from_fn(|| queue.try_recv().ok()).take(RELAY_BATCH_MAX);
             for (key, packet) in std::iter::once(first).chain(more) {
                 if self.is_path_message(&packet, &key) {
                     continue;
                 }
                 let start = inbox.bytes.len();
                 inbox.bytes.extend_from_slice(&packet);
-                let place = start..inbox.bytes.len();
-                let each = packet.len().max(1);
-                inbox.arrivals.push(Arrival { from: DatagramSource::Relay(key), place, each });
+                let range = start..inbox.bytes.len();
+                let segment_size = packet.len().max(1);
+                inbox.arrivals.push(Arrival {
+                    from: DatagramSource::Relay(key),
+                    range,
+                    segment_size,
+                });
             }
-            self.deliver_packets(&mut inbox, &mut run);
+            self.deliver_packets(&mut inbox, &mut gro_batch);
         }
     }
 
@@ -82,57 +86,62 @@ impl Plane {
     }
 
     /// Decrypts the received datagrams and delivers them.
-    fn deliver_packets(&self, inbox: &mut Inbox, run: &mut Run) {
-        let opened = self.open(inbox);
+    fn deliver_packets(&self, inbox: &mut Inbox, gro_batch: &mut GroBatch) {
+        let decrypted = self.open(inbox);
         match &self.output {
             Output::Device(device) => {
                 let (filter, now_ms) = (self.peers().filter.clone(), self.now_ms());
-                for Opened { packet, .. } in opened {
+                for Decrypted { packet, .. } in decrypted {
                     // A packet that joins a GRO batch shares the filter verdict of the batch's
                     // first packet.
-                    if !run.is_empty() && run.add(&inbox.bytes, packet.clone(), self.merges()) {
+                    if !gro_batch.is_empty()
+                        && gro_batch.add(&inbox.bytes, packet.clone(), self.merges())
+                    {
                         continue;
                     }
-                    self.write(device, &mut inbox.bytes, run);
+                    self.write(device, &mut inbox.bytes, gro_batch);
                     let bytes = inbox.bytes.in_bounds(packet.clone());
-                    if filter.as_ref().is_none_or(|filter| self.lets_in(filter, bytes, now_ms)) {
-                        run.add(&inbox.bytes, packet, self.merges());
+                    if filter
+                        .as_ref()
+                        .is_none_or(|filter| self.allows_inbound(filter, bytes, now_ms))
+                    {
+                        gro_batch.add(&inbox.bytes, packet, self.merges());
                     }
                 }
-                self.write(device, &mut inbox.bytes, run);
+                self.write(device, &mut inbox.bytes, gro_batch);
             }
             Output::Stack(stack) => {
                 let (filter, now_ms) = (self.peers().filter.clone(), self.now_ms());
-                let packets = opened.iter().filter_map(|it| inbox.bytes.get(it.packet.clone()));
+                let packets = decrypted.iter().filter_map(|it| inbox.bytes.get(it.packet.clone()));
                 let may_pass = |packet: &&[u8]| {
-                    filter.as_ref().is_none_or(|filter| self.lets_in(filter, packet, now_ms))
+                    filter.as_ref().is_none_or(|filter| self.allows_inbound(filter, packet, now_ms))
                 };
                 let packets: Vec<&[u8]> = packets.filter(may_pass).collect();
                 if !packets.is_empty() {
                     stack.receive(&packets);
                 }
             }
-            Output::Switch(pass) => self.forward(pass, &mut inbox.bytes, &opened),
+            Output::Switch(pass) => self.forward(pass, &mut inbox.bytes, &decrypted),
         }
     }
 
-    fn lets_in(&self, filter: &Filter, packet: &[u8], now_ms: u64) -> bool {
+    fn allows_inbound(&self, filter: &Filter, packet: &[u8], now_ms: u64) -> bool {
         let table = self.peers();
         let key = addresses(packet).and_then(|(source, ..)| Some(&table.by_address(source)?.key));
-        let is_allowed = filter.lets_in(packet, key, now_ms);
+        let is_allowed = filter.allows_inbound(packet, key, now_ms);
         if !is_allowed {
             self.drops.add(DropReason::Filtered, 1);
         }
         is_allowed
     }
 
-    fn open(&self, inbox: &mut Inbox) -> Vec<Opened> {
-        let (mut opened, mut series, now_ms) = (Vec::new(), None::<Series>, self.now_ms());
-        for Arrival { from, place, each } in &inbox.arrivals {
-            let mut next = place.start;
-            while next < place.end {
+    fn open(&self, inbox: &mut Inbox) -> Vec<Decrypted> {
+        let (mut decrypted, mut series, now_ms) = (Vec::new(), None::<Series>, self.now_ms());
+        for Arrival { from, range, segment_size } in &inbox.arrivals {
+            let mut next = range.start;
+            while next < range.end {
                 let start = next;
-                next = (next + each).min(place.end);
+                next = (next + segment_size).min(range.end);
                 let Some(datagram) = inbox.bytes.get_mut(start..next) else { break };
                 let Some(index) = transport_receiver(datagram) else {
                     self.message_add(datagram, *from);
@@ -149,15 +158,18 @@ impl Plane {
                 match current.and_then(|series| self.open_one(datagram, series)) {
                     Ok(0) => {}
                     Ok(length) => {
-                        let text = start + HEADER_BYTES..next - TAG_BYTES;
-                        opened.push(Opened { packet: text.start..text.start + length, text });
+                        let plaintext = start + HEADER_BYTES..next - TAG_BYTES;
+                        decrypted.push(Decrypted {
+                            packet: plaintext.start..plaintext.start + length,
+                            plaintext,
+                        });
                     }
                     Err(reason) => self.drops.add(reason, 1),
                 }
             }
         }
         self.series_end(series, now_ms);
-        opened
+        decrypted
     }
 
     /// Decrypts a transport message. Returns the inner packet's length without padding, which is 0 for a keepalive.
@@ -175,13 +187,13 @@ impl Plane {
         // The length has to cover the header that the addresses came from.
         let packet = plaintext.get_mut(..length).filter(|packet| addresses(packet).is_some());
         let packet = packet.ok_or(DropReason::InvalidPacket)?;
-        if series.source.is_none_or(|(known, _)| known != source) {
+        if series.source.is_none_or(|(cached, _)| cached != source) {
             series.source = Some((source, self.peers().is_source_of(source, &series.peer)));
         }
         if series.source != Some((source, true)) {
             return Err(DropReason::SourceNotAllowed);
         }
-        if series.peer.is_narrow.load(Relaxed) {
+        if series.peer.is_black_hole.load(Relaxed) {
             clamp_mss(packet, MTU_MIN);
         }
         Ok(length)
@@ -203,14 +215,14 @@ impl Plane {
         let Some(series) = series.filter(|series| series.datagrams > 0) else { return };
         let Series { session, peer, from, bytes, datagrams, has_data, .. } = series;
         peer.received_bytes.fetch_add(bytes as u64, Relaxed);
-        self.follow_peer(&peer, from, datagrams);
+        self.roam_peer(&peer, from, datagrams);
         if peer.channel.record_received(&session, has_data, now_ms) && peer.has_staged() {
             let _ = self.commands.send(Command::Staged(peer.id));
         }
     }
 
     /// Roaming: directs replies to the source of this peer's datagrams.
-    pub(super) fn follow_peer(&self, peer: &PeerState, from: DatagramSource, datagrams: u32) {
+    pub(super) fn roam_peer(&self, peer: &PeerState, from: DatagramSource, datagrams: u32) {
         let is_routed = |at| {
             let transport = self.transport.as_ref();
             transport.is_some_and(|it| it.record_direct_packets(&peer.key, at, datagrams))
@@ -223,24 +235,22 @@ impl Plane {
     }
 
     /// Writes a GRO batch to the TUN device and clears it.
-    fn write(&self, device: &SyncDevice, buffer: &mut [u8], run: &mut Run) {
-        let Some(header) = run.finish(buffer) else { return };
+    fn write(&self, device: &SyncDevice, buffer: &mut [u8], gro_batch: &mut GroBatch) {
+        let Some(header) = gro_batch.finish(buffer) else { return };
         let mut slices = [IoSlice::new(&[]); PACKETS_MAX + 1];
         let mut count = 0;
         for (slice, part) in
-            slices.iter_mut().zip(std::iter::once(&header[..]).chain(run.parts(buffer)))
+            slices.iter_mut().zip(std::iter::once(&header[..]).chain(gro_batch.parts(buffer)))
         {
             *slice = IoSlice::new(part);
             count += 1;
         }
         let written = device.send_vectored(slices.in_bounds(..count));
         match written.map_err(|error| (error.raw_os_error(), error)) {
-            Err((Some(DEVICE_GONE), error)) => {
-                self.fail("cannot write to the TUN device", &error)
-            }
+            Err((Some(EBADFD), error)) => self.fail("cannot write to the TUN device", &error),
             // Some kernels reject GRO packets although they advertise support.
-            Err((Some(PIECE_REFUSED), error)) if count > 2 => {
-                let (what, merges) = match run.is_tcp() {
+            Err((Some(EINVAL), error)) if count > 2 => {
+                let (what, merges) = match gro_batch.is_tcp() {
                     true => ("TCP", &self.merges_tcp),
                     false => ("UDP", &self.merges_udp),
                 };
@@ -249,7 +259,7 @@ impl Plane {
                      from now on: {error}"
                 );
                 merges.store(false, Relaxed);
-                for packet in run.split(buffer) {
+                for packet in gro_batch.split(buffer) {
                     let packet = buffer.in_bounds(packet);
                     let parts = [IoSlice::new(&[0; VNET_BYTES]), IoSlice::new(packet)];
                     if device.send_vectored(&parts).is_err() {
@@ -258,31 +268,31 @@ impl Plane {
                 }
             }
             // The device is down, or its queue is full.
-            Err(_) => self.drops.add(DropReason::SendFailed, run.split(buffer).len()),
+            Err(_) => self.drops.add(DropReason::SendFailed, gro_batch.split(buffer).len()),
             Ok(_) => {}
         }
-        run.clear();
+        gro_batch.clear();
     }
 
     /// Asks the hub's switch for a verdict, re-encrypts the packets in place and forwards them.
     /// Packets that arrived in one batch leave in one batch.
-    fn forward(&self, pass: &dyn Fn(&[u8]) -> Verdict, buffer: &mut [u8], opened: &[Opened]) {
+    fn forward(&self, pass: &dyn Fn(&[u8]) -> Verdict, buffer: &mut [u8], decrypted: &[Decrypted]) {
         let now_ms = self.now_ms();
-        let mut known: Option<(Option<Connection>, Arc<PeerState>)> = None;
-        let mut ready: Option<(Arc<PeerState>, Range<usize>, usize)> = None;
-        for Opened { packet, text } in opened {
+        let mut cached: Option<(Option<Connection>, Arc<PeerState>)> = None;
+        let mut pending: Option<(Arc<PeerState>, Range<usize>, usize)> = None;
+        for Decrypted { packet, plaintext } in decrypted {
             let bytes = buffer.in_bounds(packet.clone());
             let Some((source, to, _)) = addresses(bytes) else { continue };
             // Reuse the switch's verdict for further packets of a connection. The filter must see
             // each error and first fragment.
             let is_repeatable =
                 |content: &Content| *content != Content::Error && later_fragments(bytes).is_none();
-            let about = content(bytes).filter(is_repeatable);
-            let series = about.map(|content| (source, to, content));
-            if series.is_none() || known.as_ref().is_none_or(|(known, _)| *known != series) {
-                known = self.peer_of(pass, bytes, to).map(|peer| (series, peer));
+            let flow_content = content(bytes).filter(is_repeatable);
+            let series = flow_content.map(|content| (source, to, content));
+            if series.is_none() || cached.as_ref().is_none_or(|(cached, _)| *cached != series) {
+                cached = self.next_hop(pass, bytes, to).map(|peer| (series, peer));
             }
-            let Some((_, peer)) = &known else { continue };
+            let Some((_, peer)) = &cached else { continue };
             let session = peer.channel.current(now_ms);
             let reserved =
                 session.and_then(|session| Some((session.reserve_counters(1)?, session)));
@@ -290,30 +300,30 @@ impl Plane {
                 self.inject(bytes, Some(peer));
                 continue;
             };
-            let place = text.start - HEADER_BYTES..text.end + TAG_BYTES;
-            let Some(datagram) = buffer.get_mut(place.clone()) else { continue };
+            let range = plaintext.start - HEADER_BYTES..plaintext.end + TAG_BYTES;
+            let Some(datagram) = buffer.get_mut(range.clone()) else { continue };
             if let Err(reason) = session.seal(counter, datagram) {
                 self.drops.add(reason, 1);
                 continue;
             }
-            let length = place.len();
-            if let Some((of, datagrams, each)) = &mut ready
+            let length = range.len();
+            if let Some((of, datagrams, segment_size)) = &mut pending
                 && of.id == peer.id
-                && datagrams.end == place.start
-                && datagrams.len() % *each == 0
-                && length <= *each
+                && datagrams.end == range.start
+                && datagrams.len() % *segment_size == 0
+                && length <= *segment_size
                 && datagrams.len() + length <= BYTES_MAX
             {
-                datagrams.end = place.end;
+                datagrams.end = range.end;
                 continue;
             }
-            self.ready_send(ready.replace((peer.clone(), place, length)), buffer, now_ms);
+            self.send_pending(pending.replace((peer.clone(), range, length)), buffer, now_ms);
         }
-        self.ready_send(ready, buffer, now_ms);
+        self.send_pending(pending, buffer, now_ms);
     }
 
     /// The peer to forward a packet to, if any.
-    fn peer_of(
+    fn next_hop(
         &self,
         pass: &dyn Fn(&[u8]) -> Verdict,
         packet: &[u8],
@@ -322,8 +332,8 @@ impl Plane {
         let peer = match pass(packet) {
             Verdict::Forward => self.peers().by_address(to).cloned().ok_or(DropReason::NoRoute),
             Verdict::ForwardTo(key) => self.peer(&key).ok_or(DropReason::NoRoute),
-            Verdict::Answer(answer) => {
-                self.inject(&answer, None);
+            Verdict::Reply(response) => {
+                self.inject(&response, None);
                 return None;
             }
             // The switch counts its own drops.
@@ -332,15 +342,15 @@ impl Plane {
         peer.inspect_err(|reason| self.drops.add(*reason, 1)).ok()
     }
 
-    fn ready_send(
+    fn send_pending(
         &self,
-        ready: Option<(Arc<PeerState>, Range<usize>, usize)>,
+        pending: Option<(Arc<PeerState>, Range<usize>, usize)>,
         buffer: &[u8],
         now_ms: u64,
     ) {
-        let Some((peer, datagrams, each)) = ready else { return };
+        let Some((peer, datagrams, segment_size)) = pending else { return };
         let datagrams = buffer.in_bounds(datagrams);
-        self.send(&peer, datagrams, each, DatagramKind::Data);
+        self.send(&peer, datagrams, segment_size, DatagramKind::Data);
         peer.record_sent(datagrams.len(), true, now_ms);
     }
 }

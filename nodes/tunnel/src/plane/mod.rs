@@ -33,7 +33,7 @@ use crate::clock::{clock, epoch};
 use crate::datagram::{DatagramKind, DatagramSource, Destination, SendVia};
 use crate::drops::DropCounters;
 use crate::noise::{HANDSHAKE_QUEUE_MAX, Handshakes, PeerId};
-use crate::packet::Merges;
+use crate::packet::GroProtocols;
 use crate::peer_transport::PeerTransport;
 use crate::{
     DropReason, Filter, FilterReport, Offloads, PeerStats, PrefixTable, PublicKey, Reach,
@@ -43,7 +43,7 @@ use bytes::Bytes;
 use control::Command;
 use ipnet::IpNet;
 use peers::PeerTable;
-use socket::{Arrival, is_segments_refused};
+use socket::{Arrival, is_gso_error};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
@@ -53,8 +53,8 @@ use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tun_rs::SyncDevice;
-use uapi::Tools;
-use wait::Stop;
+use uapi::UapiListener;
+use wait::StopSignal;
 
 /// Maximum number of relayed packets queued for decryption; more are dropped.
 const RELAYED_MAX: usize = 512;
@@ -67,7 +67,7 @@ pub enum Verdict {
     /// Forward to this peer, regardless of the destination.
     ForwardTo(PublicKey),
     /// Send this reply instead.
-    Answer(Vec<u8>),
+    Reply(Vec<u8>),
     Drop,
 }
 
@@ -85,7 +85,7 @@ pub(crate) type Pass = Box<dyn Fn(&[u8]) -> Verdict + Send + Sync>;
 
 /// The state shared by the threads.
 pub(crate) struct Plane {
-    began: Instant,
+    started_at: Instant,
     /// The tunnel's MTU.
     mtu: usize,
     peers: RwLock<PeerTable>,
@@ -97,7 +97,7 @@ pub(crate) struct Plane {
     commands: Sender<Command>,
     messages: AtomicUsize,
     relayed: Mutex<Option<SyncSender<(PublicKey, Bytes)>>>,
-    stop: Stop,
+    stop: StopSignal,
     is_failed: watch::Sender<bool>,
     sends_segments: AtomicBool,
     merges_tcp: AtomicBool,
@@ -120,9 +120,9 @@ pub(crate) struct PeerView {
     /// When the oldest unanswered data was sent.
     pub unanswered_at: Option<Instant>,
     /// When the oldest unanswered initiation was sent.
-    pub called_at: Option<Instant>,
+    pub initiated_at: Option<Instant>,
     pub initiations: u64,
-    pub is_kept_open: bool,
+    pub has_keepalive: bool,
     pub received_bytes: u64,
     pub sent_bytes: u64,
 }
@@ -166,7 +166,7 @@ impl Plane {
         let (commands, received) = channel();
         let (relayed, from_relay) = sync_channel(RELAYED_MAX);
         let plane = Arc::new(Plane {
-            began: epoch(),
+            started_at: epoch(),
             mtu: usize::from(mtu),
             peers: RwLock::default(),
             socket,
@@ -176,7 +176,7 @@ impl Plane {
             commands,
             messages: AtomicUsize::new(0),
             relayed: Mutex::new(transport.is_some().then_some(relayed)),
-            stop: Stop::new().map_err(failed)?,
+            stop: StopSignal::new().map_err(failed)?,
             is_failed: watch::Sender::new(false),
             sends_segments: AtomicBool::default(),
             merges_tcp: AtomicBool::default(),
@@ -201,15 +201,15 @@ impl Plane {
         if transport.is_some() {
             spawn("relayed", Box::new(move |plane| plane.relayed(&from_relay)))?;
         }
-        if let Some(tools) = Tools::listen(&name) {
-            spawn("tools", Box::new(move |plane| plane.tools(&tools)))?;
+        if let Some(tools) = UapiListener::listen(&name) {
+            spawn("tools", Box::new(move |plane| plane.uapi(&tools)))?;
         }
         Ok(running)
     }
 
     /// The same as [`crate::uptime_ms`], so that the connection table outlives a data plane.
     fn now_ms(&self) -> u64 {
-        clock().saturating_duration_since(self.began).as_millis() as u64 + 1
+        clock().saturating_duration_since(self.started_at).as_millis() as u64 + 1
     }
 
     fn peers(&self) -> RwLockReadGuard<'_, PeerTable> {
@@ -237,14 +237,14 @@ impl Plane {
 
     /// Sets the active GSO and GRO offloads.
     pub fn offloads_set(&self, offloads: Offloads) {
-        self.socket.joined_set(offloads.udp_receive);
+        self.socket.set_gro(offloads.udp_receive);
         self.sends_segments.store(offloads.udp_send, Relaxed);
-        let takes_udp = match &self.output {
+        let supports_udp_gso = match &self.output {
             Output::Device(device) => device.udp_gso(),
             Output::Stack(_) | Output::Switch(_) => false,
         };
         self.merges_tcp.store(offloads.tun_tcp, Relaxed);
-        self.merges_udp.store(offloads.tun_udp && takes_udp, Relaxed);
+        self.merges_udp.store(offloads.tun_udp && supports_udp_gso, Relaxed);
     }
 
     /// Sets the packet filter, starting with the next packet.
@@ -261,8 +261,8 @@ impl Plane {
         filter.map(|filter| filter.report(self.now_ms())).unwrap_or_default()
     }
 
-    fn merges(&self) -> Merges {
-        Merges { tcp: self.merges_tcp.load(Relaxed), udp: self.merges_udp.load(Relaxed) }
+    fn merges(&self) -> GroProtocols {
+        GroProtocols { tcp: self.merges_tcp.load(Relaxed), udp: self.merges_udp.load(Relaxed) }
     }
 
     /// Removes peers with their sessions, and adds peers or updates their addresses. Returns the
@@ -298,10 +298,10 @@ impl Plane {
     }
 
     /// Sends each of these peers a keepalive, from which it learns this machine's endpoint.
-    pub fn greet(&self, keys: impl Iterator<Item = PublicKey>) {
+    pub fn send_keepalives(&self, keys: impl Iterator<Item = PublicKey>) {
         let table = self.peers();
         let ids = keys.filter_map(|key| Some(table.by_key(&key)?.id)).collect();
-        let _ = self.commands.send(Command::Greet(ids));
+        let _ = self.commands.send(Command::SendKeepalive(ids));
     }
 
     /// Wakes the control thread because a deadline of `peer_paths.rs` has moved earlier.
@@ -336,7 +336,7 @@ impl Plane {
     }
 
     fn view_of(&self, peer: &PeerState, now_ms: u64) -> PeerView {
-        let at = |ms| self.began + Duration::from_millis(ms);
+        let at = |ms| self.started_at + Duration::from_millis(ms);
         // The session of a peer that stays silent is kept, but proves no path.
         let session = peer.channel.current(now_ms).filter(|_| !peer.channel.has_timed_out());
         PeerView {
@@ -344,9 +344,9 @@ impl Plane {
             destination: peer.destination(),
             session_at: session.map(|session| at(session.created_ms)),
             unanswered_at: peer.channel.unanswered_ms().map(at),
-            called_at: peer.initiated_ms().map(at),
+            initiated_at: peer.initiated_ms().map(at),
             initiations: peer.initiations.load(Relaxed),
-            is_kept_open: peer.keepalive_ms.load(Relaxed) != 0,
+            has_keepalive: peer.keepalive_ms.load(Relaxed) != 0,
             received_bytes: peer.received_bytes.load(Relaxed),
             sent_bytes: peer.sent_bytes.load(Relaxed),
         }
@@ -362,49 +362,50 @@ impl Plane {
     }
 
     /// Sends equal-sized datagrams to a peer over its current path. The last may be shorter.
-    fn send(&self, peer: &PeerState, datagrams: &[u8], each: usize, kind: DatagramKind) {
+    fn send(&self, peer: &PeerState, datagrams: &[u8], segment_size: usize, kind: DatagramKind) {
         let via = match peer.destination() {
             Destination::Nowhere => SendVia::Nowhere,
             Destination::Address(at) => SendVia::Direct(at),
             Destination::Routed => {
                 let routed = |transport: &Arc<PeerTransport>| transport.send_via(&peer.key, kind);
                 let routed = self.transport.as_ref().map(routed);
-                let (via, is_narrow) = routed.unwrap_or((SendVia::Nowhere, false));
-                peer.is_narrow.store(is_narrow, Relaxed);
+                let (via, is_black_hole) = routed.unwrap_or((SendVia::Nowhere, false));
+                peer.is_black_hole.store(is_black_hole, Relaxed);
                 via
             }
         };
         if via == SendVia::Nowhere {
-            self.drops.add(DropReason::NoEndpoint, datagrams.len().div_ceil(each.max(1)));
+            self.drops.add(DropReason::NoEndpoint, datagrams.len().div_ceil(segment_size.max(1)));
         }
         if let (SendVia::Relay | SendVia::Both(_), Some(transport)) = (via, &self.transport) {
-            for datagram in datagrams.chunks(each.max(1)) {
+            for datagram in datagrams.chunks(segment_size.max(1)) {
                 transport.send_to_relay(peer.key, datagram);
             }
         }
         if let SendVia::Direct(at) | SendVia::Both(at) = via {
-            self.send_to(peer, at, datagrams, each);
+            self.send_to(peer, at, datagrams, segment_size);
         }
     }
 
-    fn send_to(&self, peer: &PeerState, at: SocketAddr, datagrams: &[u8], each: usize) {
-        let is_one = datagrams.len() <= each;
-        if is_one || self.sends_segments.load(Relaxed) && !peer.is_single.load(Relaxed) {
-            match self.socket.send(at, datagrams, each) {
-                Err(error) if !is_one && is_segments_refused(&error) => {
+    fn send_to(&self, peer: &PeerState, at: SocketAddr, datagrams: &[u8], segment_size: usize) {
+        let is_one = datagrams.len() <= segment_size;
+        if is_one || self.sends_segments.load(Relaxed) && !peer.is_gso_disabled.load(Relaxed) {
+            match self.socket.send(at, datagrams, segment_size) {
+                Err(error) if !is_one && is_gso_error(&error) => {
                     tracing::debug!(%at, "UDP GSO failed; sending single datagrams from now on: {error}");
-                    peer.is_single.store(true, Relaxed);
+                    peer.is_gso_disabled.store(true, Relaxed);
                 }
                 Err(_) => {
-                    return self
-                        .drops
-                        .add(DropReason::SendFailed, datagrams.len().div_ceil(each.max(1)));
+                    return self.drops.add(
+                        DropReason::SendFailed,
+                        datagrams.len().div_ceil(segment_size.max(1)),
+                    );
                 }
                 Ok(()) => return,
             }
         }
-        for datagram in datagrams.chunks(each.max(1)) {
-            if self.socket.send(at, datagram, each).is_err() {
+        for datagram in datagrams.chunks(segment_size.max(1)) {
+            if self.socket.send(at, datagram, segment_size).is_err() {
                 self.drops.add(DropReason::SendFailed, 1);
             }
         }
@@ -415,7 +416,7 @@ impl RunningPlane {
     /// Returns once the threads have exited, so that the port and the device are free.
     pub async fn stop(mut self) {
         let threads = std::mem::take(&mut self.threads);
-        self.plane.end();
+        self.plane.shut_down();
         let all = tokio::task::spawn_blocking(move || {
             threads.into_iter().for_each(|thread| _ = thread.join());
         });
@@ -425,13 +426,13 @@ impl RunningPlane {
 
 impl Drop for RunningPlane {
     fn drop(&mut self) {
-        self.plane.end();
+        self.plane.shut_down();
     }
 }
 
 impl Plane {
-    fn end(&self) {
-        self.stop.now();
+    fn shut_down(&self) {
+        self.stop.signal();
         *self.relayed.lock().unwrap_or_else(PoisonError::into_inner) = None;
         let _ = self.commands.send(Command::Stop);
     }

@@ -2,12 +2,14 @@
 
 use super::batch::Batch;
 use super::peers::PeerState;
-use super::wait::{Waited, wait};
+use super::wait::{WaitResult, wait};
 use super::*;
 use crate::MTU_MIN;
 use crate::bounds::InBounds;
 use crate::noise::{HEADER_BYTES, Session, TAG_BYTES};
-use crate::packet::{Frame, VNET_BYTES, addresses, refusal, rejection, too_long};
+use crate::packet::{
+    GsoPacket, VNET_BYTES, addresses, deny_reply, reject_route_reply, too_big_reply,
+};
 use rustix::event::PollFlags;
 use std::io::{ErrorKind, IoSlice};
 
@@ -31,7 +33,7 @@ impl Plane {
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
                     self.flush(&mut batch);
-                    if wait(device, PollFlags::IN, Some(&self.stop), None) == Waited::Stopped {
+                    if wait(device, PollFlags::IN, Some(&self.stop), None) == WaitResult::Stopped {
                         return;
                     }
                 }
@@ -53,51 +55,53 @@ impl Plane {
             if to.is_multicast() {
                 return;
             }
-            let (is_gone, filter) = (table.is_gone(to), table.filter.clone());
+            let (was_removed, filter) = (table.is_removed_address(to), table.filter.clone());
             let is_rejected = table.is_rejected(to);
             drop(table);
             // The filter does not know the peer either, and records the drop.
-            let lets = |filter: Arc<Filter>| filter.lets_out(packet, &[0; 32], self.now_ms());
+            let allows =
+                |filter: Arc<Filter>| filter.allows_outbound(packet, &[0; 32], self.now_ms());
             let filter = filter.filter(|filter| filter.has_rules());
             if is_rejected {
-                let _ = filter.is_some_and(lets);
-                self.answer(rejection(packet));
-            } else if is_gone && !filter.is_some_and(lets) {
-                self.answer(refusal(packet));
+                let _ = filter.is_some_and(allows);
+                self.reply(reject_route_reply(packet));
+            } else if was_removed && !filter.is_some_and(allows) {
+                self.reply(deny_reply(packet));
             }
             return self.drops.add(DropReason::NoRoute, 1);
         };
-        let lets = |filter: &Arc<Filter>| filter.lets_out(packet, &peer.key, self.now_ms());
-        let may_leave = table.filter.as_ref().is_none_or(lets);
+        let allows =
+            |filter: &Arc<Filter>| filter.allows_outbound(packet, &peer.key, self.now_ms());
+        let is_allowed = table.filter.as_ref().is_none_or(allows);
         drop(table);
-        match may_leave {
+        match is_allowed {
             true => self.seal_for(&peer, frame, batch),
-            false => self.refuse(packet),
+            false => self.reject(packet),
         }
     }
 
     /// Drops a packet that the access rules deny, and notifies its sender.
-    fn refuse(&self, packet: &[u8]) {
+    fn reject(&self, packet: &[u8]) {
         self.drops.add(DropReason::Filtered, 1);
-        self.answer(refusal(packet));
+        self.reply(deny_reply(packet));
     }
 
     /// Tells the sender of an oversized packet the path MTU.
-    fn shorten(&self, frame: &Frame) -> Option<()> {
+    fn send_too_big(&self, frame: &GsoPacket) -> Option<()> {
         let mut packet = vec![0; frame.length(0)];
         frame.write(0, &mut packet)?;
-        self.answer(too_long(&packet, MTU_MIN));
+        self.reply(too_big_reply(&packet, MTU_MIN));
         Some(())
     }
 
-    fn answer(&self, answer: Option<Vec<u8>>) {
-        match (&self.output, answer) {
-            (Output::Device(device), Some(answer)) => {
+    fn reply(&self, reply: Option<Vec<u8>>) {
+        match (&self.output, reply) {
+            (Output::Device(device), Some(reply)) => {
                 // A device with a full queue drops it, like any other packet.
-                let parts = [IoSlice::new(&[0; VNET_BYTES]), IoSlice::new(&answer)];
+                let parts = [IoSlice::new(&[0; VNET_BYTES]), IoSlice::new(&reply)];
                 let _ = device.send_vectored(&parts);
             }
-            (Output::Stack(stack), Some(answer)) => stack.refused(answer),
+            (Output::Stack(stack), Some(reply)) => stack.receive_error_reply(reply),
             _ => {}
         }
     }
@@ -112,11 +116,11 @@ impl Plane {
             }
             return;
         };
-        let Some(mut frame) = Frame::new(frame) else {
+        let Some(mut frame) = GsoPacket::new(frame) else {
             return self.drops.add(DropReason::InvalidPacket, 1);
         };
-        if peer.is_narrow.load(Relaxed) && !frame.fit(MTU_MIN) {
-            self.shorten(&frame);
+        if peer.is_black_hole.load(Relaxed) && !frame.fit_to_mtu(MTU_MIN) {
+            self.send_too_big(&frame);
             return self.drops.add(DropReason::TooBig, frame.count());
         }
         let count = frame.count();
@@ -125,15 +129,15 @@ impl Plane {
         };
         for n in 0..count {
             let length = frame.length(n);
-            let room = HEADER_BYTES + self.padded(length) + TAG_BYTES;
-            if !batch.fits(peer, room) {
+            let size = HEADER_BYTES + self.padded(length) + TAG_BYTES;
+            if !batch.fits(peer, size) {
                 self.flush(batch);
             }
-            let Some(datagram) = batch.add(peer, room) else {
+            let Some(datagram) = batch.add(peer, size) else {
                 return self.drops.add(DropReason::InvalidPacket, count - n);
             };
             if self.seal_one(&session, first + n as u64, &frame, n, datagram).is_none() {
-                batch.take_back(room);
+                batch.remove_last(size);
                 self.drops.add(DropReason::InvalidPacket, 1);
             }
         }
@@ -143,7 +147,7 @@ impl Plane {
         &self,
         session: &Session,
         counter: u64,
-        frame: &Frame,
+        frame: &GsoPacket,
         n: usize,
         datagram: &mut [u8],
     ) -> Option<()> {
@@ -161,8 +165,8 @@ impl Plane {
 
     /// Sends the batched datagrams.
     pub(super) fn flush(&self, batch: &mut Batch) {
-        if let Some((peer, datagrams, each)) = batch.take_datagrams() {
-            self.send(&peer, datagrams, each, DatagramKind::Data);
+        if let Some((peer, datagrams, segment_size)) = batch.take_datagrams() {
+            self.send(&peer, datagrams, segment_size, DatagramKind::Data);
             peer.record_sent(datagrams.len(), true, self.now_ms());
         }
     }
@@ -170,8 +174,8 @@ impl Plane {
     /// Sends a locally generated packet to the peer that owns its destination, or to `peer`.
     pub fn inject(&self, packet: &[u8], peer: Option<&Arc<PeerState>>) {
         let mut frame = vec![0; VNET_BYTES + packet.len()];
-        if let Some(room) = frame.get_mut(VNET_BYTES..) {
-            room.copy_from_slice(packet);
+        if let Some(payload) = frame.get_mut(VNET_BYTES..) {
+            payload.copy_from_slice(packet);
         }
         let mut batch = Batch::default();
         match peer {

@@ -17,7 +17,7 @@ const STAGED_MAX: usize = 128;
 const STAGED_BYTES_MAX: usize = 256 << 10;
 
 /// Maximum number of removed peers' addresses that the table keeps.
-const GONE_MAX: usize = 4_096;
+const REMOVED_ADDRESSES_MAX: usize = 4_096;
 
 #[derive(Default)]
 pub(crate) struct PeerState {
@@ -37,9 +37,9 @@ pub(crate) struct PeerState {
     pub is_searched: AtomicBool,
     /// The path does not support UDP GSO, for example because datagrams exceed the first link's
     /// MTU.
-    pub is_single: AtomicBool,
+    pub is_gso_disabled: AtomicBool,
     /// The path is an MTU black hole.
-    pub is_narrow: AtomicBool,
+    pub is_black_hole: AtomicBool,
 }
 
 impl PeerState {
@@ -50,8 +50,8 @@ impl PeerState {
     pub fn destination_set(&self, destination: Destination) {
         if self.destination() != destination {
             *self.destination.write().unwrap_or_else(PoisonError::into_inner) = destination;
-            self.is_single.store(false, Relaxed);
-            self.is_narrow.store(false, Relaxed);
+            self.is_gso_disabled.store(false, Relaxed);
+            self.is_black_hole.store(false, Relaxed);
         }
     }
 
@@ -131,7 +131,7 @@ pub(crate) struct PeerTable {
     networks: Vec<(u8, ByAddress)>,
     last_id: PeerId,
     /// Addresses of removed peers.
-    gone: BTreeSet<IpAddr>,
+    removed_addresses: BTreeSet<IpAddr>,
     /// All prefixes of the CVLAN, including those without a peer.
     pub prefixes: PrefixTable,
     /// The packet filter; `None` allows everything.
@@ -153,8 +153,8 @@ impl PeerTable {
 
     /// A peer's AllowedIPs.
     pub fn allowed(&self, key: &PublicKey) -> &[IpNet] {
-        let known = self.ids.get(key).and_then(|id| self.allowed.get(id));
-        known.map(Vec::as_slice).unwrap_or_default()
+        let existing = self.ids.get(key).and_then(|id| self.allowed.get(id));
+        existing.map(Vec::as_slice).unwrap_or_default()
     }
 
     /// The peer that packets for this address go to.
@@ -182,9 +182,9 @@ impl PeerTable {
 
     /// Returns true if the address matches only this peer's 0.0.0.0/0 or ::/0.
     fn is_exit(&self, id: PeerId, ip: IpAddr) -> bool {
-        let mut having =
+        let mut matching =
             self.allowed.get(&id).into_iter().flatten().filter(|net| net.contains(&ip));
-        having.next().is_some_and(|net| net.prefix_len() == 0) && having.next().is_none()
+        matching.next().is_some_and(|net| net.prefix_len() == 0) && matching.next().is_none()
     }
 
     pub fn by_index(&self, index: u32) -> Option<&Arc<PeerState>> {
@@ -201,21 +201,21 @@ impl PeerTable {
 
     /// Adds a peer or updates its addresses. Returns the peer, and whether it is new.
     pub fn upsert(&mut self, key: PublicKey, allowed: Vec<IpNet>) -> (Arc<PeerState>, bool) {
-        let known = self.by_key(&key).cloned();
-        let peer = known.clone().unwrap_or_else(|| {
+        let existing = self.by_key(&key).cloned();
+        let peer = existing.clone().unwrap_or_else(|| {
             self.last_id += 1;
             Arc::new(PeerState { id: self.last_id, key, ..PeerState::default() })
         });
         self.addresses_remove(peer.id);
         for net in &allowed {
             let (ip, prefix) = (net.network(), net.prefix_len());
-            self.gone.remove(&ip);
+            self.removed_addresses.remove(&ip);
             if prefix == net.max_prefix_len() {
                 self.hosts.insert(ip, peer.clone());
                 continue;
             }
-            let at = self.networks.partition_point(|(known, _)| *known > prefix);
-            if self.networks.get(at).is_none_or(|(known, _)| *known != prefix) {
+            let at = self.networks.partition_point(|(existing, _)| *existing > prefix);
+            if self.networks.get(at).is_none_or(|(existing, _)| *existing != prefix) {
                 self.networks.insert(at, (prefix, ByAddress::default()));
             }
             if let Some((_, nets)) = self.networks.get_mut(at) {
@@ -225,13 +225,13 @@ impl PeerTable {
         self.allowed.insert(peer.id, allowed);
         self.ids.insert(key, peer.id);
         self.peers.insert(peer.id, peer.clone());
-        (peer, known.is_none())
+        (peer, existing.is_none())
     }
 
     /// Returns true for a removed peer's address, unless another peer has it now. Packets for it
     /// can be rejected at once.
-    pub fn is_gone(&self, ip: IpAddr) -> bool {
-        self.gone.contains(&ip) && self.by_address(ip).is_none()
+    pub fn is_removed_address(&self, ip: IpAddr) -> bool {
+        self.removed_addresses.contains(&ip) && self.by_address(ip).is_none()
     }
 
     /// Returns true if an address without a peer has no route either. A routed prefix lacks its peer only during a change.
@@ -256,10 +256,10 @@ impl PeerTable {
     fn addresses_remove(&mut self, id: PeerId) {
         for net in self.allowed.remove(&id).unwrap_or_default() {
             if net.prefix_len() == net.max_prefix_len() {
-                self.gone.insert(net.addr());
+                self.removed_addresses.insert(net.addr());
             }
             let (ip, prefix) = (net.network(), net.prefix_len());
-            let of_net = self.networks.iter_mut().find(|(known, _)| *known == prefix);
+            let of_net = self.networks.iter_mut().find(|(existing, _)| *existing == prefix);
             let by = match prefix == net.max_prefix_len() {
                 true => Some(&mut self.hosts),
                 false => of_net.map(|(_, nets)| nets),
@@ -271,8 +271,8 @@ impl PeerTable {
             }
         }
         self.networks.retain(|(_, nets)| !nets.is_empty());
-        while self.gone.len() > GONE_MAX {
-            self.gone.pop_first();
+        while self.removed_addresses.len() > REMOVED_ADDRESSES_MAX {
+            self.removed_addresses.pop_first();
         }
     }
 }
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn the_closest_network_counts_and_an_address_has_one_owner() {
+    fn longest_prefix_wins_and_an_address_has_one_owner() {
         let mut table = PeerTable::default();
         table.upsert([1; 32], nets(&["10.0.0.1/32", "fd00::1/128", "192.168.0.0/16"]));
         table.upsert([2; 32], nets(&["10.0.0.2/32", "192.168.7.0/24", "0.0.0.0/0"]));
@@ -313,13 +313,13 @@ mod tests {
     #[test]
     fn addresses_of_removed_peers_are_gone_until_a_peer_has_them_again() {
         let mut table = PeerTable::default();
-        let [known, never] = ["10.0.0.1", "10.0.0.2"].map(|ip| ip.parse().unwrap());
+        let [existing, never] = ["10.0.0.1", "10.0.0.2"].map(|ip| ip.parse().unwrap());
         table.upsert([1; 32], nets(&["10.0.0.1/32"]));
-        assert!(!table.is_gone(known));
+        assert!(!table.is_removed_address(existing));
         table.remove(&[1; 32]);
-        assert!(table.is_gone(known) && !table.is_gone(never));
+        assert!(table.is_removed_address(existing) && !table.is_removed_address(never));
         table.upsert([2; 32], nets(&["10.0.0.1/32"]));
-        assert!(!table.is_gone(known), "another machine has it now");
+        assert!(!table.is_removed_address(existing), "another machine has it now");
     }
 
     #[test]
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn each_exit_sends_what_comes_from_the_internet() {
+    fn any_exit_node_may_send_from_internet_addresses() {
         let mut table = PeerTable::default();
         let [a, b, c] = [
             ([1; 32], nets(&["10.0.0.1/32", "0.0.0.0/0"])),

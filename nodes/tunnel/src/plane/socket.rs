@@ -1,9 +1,9 @@
 //! The UDP socket, with batched I/O in both directions on all local addresses. Replies leave from
 //! the address that the peer sent to (`called_address.rs`).
 
-use super::wait::{Stop, Waited, wait};
+use super::wait::{StopSignal, WaitResult, wait};
 use crate::bounds::InBounds;
-use crate::called_address::CalledAddresses;
+use crate::called_address::SourceAddresses;
 use crate::datagram::DatagramSource;
 use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::{Ipv6DontFrag, UdpGroSegment};
@@ -25,23 +25,23 @@ const READ_BYTES: usize = 1 << 16;
 /// Size of the send and receive buffers, as in wireguard-go.
 const BUFFER_BYTES: usize = 7 << 20;
 /// How long to wait for a full send buffer before dropping, as a congested link would.
-const FULL_MOST: Duration = Duration::from_millis(100);
+const SEND_TIMEOUT: Duration = Duration::from_millis(100);
 /// EIO, EINVAL and EMSGSIZE: the errors with which the kernel and drivers reject GSO on a path.
-const SEGMENTS_REFUSED: [i32; 3] = [5, 22, 90];
+const GSO_ERRORS: [i32; 3] = [5, 22, 90];
 
 pub(crate) struct Socket {
     socket: UdpSocket,
     state: UdpSocketState,
     is_ipv6: bool,
     mark: Option<u32>,
-    pub called: CalledAddresses,
+    pub called: SourceAddresses,
 }
 
 /// Coalesced datagrams from one sender. All except the last have the size of the first.
 pub(crate) struct Arrival {
     pub from: DatagramSource,
-    pub place: Range<usize>,
-    pub each: usize,
+    pub range: Range<usize>,
+    pub segment_size: usize,
 }
 
 /// A receive buffer and the positions of its datagrams.
@@ -53,7 +53,7 @@ pub(crate) struct Inbox {
 
 impl Socket {
     /// Binds for both families if the kernel has IPv6. Marked packets bypass the tunnel's routes.
-    pub fn bind(port: u16, mark: Option<u32>, called: CalledAddresses) -> io::Result<Self> {
+    pub fn bind(port: u16, mark: Option<u32>, called: SourceAddresses) -> io::Result<Self> {
         let open = |domain, at: SocketAddr| -> io::Result<UdpSocket> {
             let socket = socket2::Socket::new(domain, Type::DGRAM, None)?;
             if at.is_ipv6() {
@@ -94,21 +94,21 @@ impl Socket {
     }
 
     /// Enables or disables UDP GRO.
-    pub fn joined_set(&self, is_joined: bool) {
-        if let Err(error) = setsockopt(&self.socket, UdpGroSegment, &is_joined) {
+    pub fn set_gro(&self, is_enabled: bool) {
+        if let Err(error) = setsockopt(&self.socket, UdpGroSegment, &is_enabled) {
             tracing::debug!("cannot set UDP GRO: {error}");
         }
     }
 
     /// Sends equal-sized datagrams; the last may be shorter.
-    pub fn send(&self, to: SocketAddr, bytes: &[u8], each: usize) -> io::Result<()> {
-        let source = self.called.calls().source(bytes, to, self.mark);
+    pub fn send(&self, to: SocketAddr, bytes: &[u8], segment_size: usize) -> io::Result<()> {
+        let source = self.called.table().source(bytes, to, self.mark);
         let destination = match to {
             SocketAddr::V4(at) if self.is_ipv6 => (at.ip().to_ipv6_mapped(), at.port()).into(),
             at => at,
         };
         // A single datagram needs no GSO, which some paths do not support.
-        let segment_size = (bytes.len() > each).then_some(each);
+        let segment_size = (bytes.len() > segment_size).then_some(segment_size);
         let mut transmit =
             Transmit { destination, ecn: None, contents: bytes, segment_size, src_ip: source };
         match self.transmit(&transmit) {
@@ -116,7 +116,7 @@ impl Socket {
             Err(error) if source.is_some() && error.kind() != ErrorKind::WouldBlock => {
                 transmit.src_ip = None;
                 self.transmit(&transmit)?;
-                self.called.calls().forget_address(bytes, to);
+                self.called.table().forget_address(bytes, to);
                 Ok(())
             }
             sent => sent,
@@ -127,7 +127,7 @@ impl Socket {
         let send = || self.state.try_send(UdpSockRef::from(&self.socket), transmit);
         match send() {
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                wait(&self.socket, PollFlags::OUT, None, Some(FULL_MOST));
+                wait(&self.socket, PollFlags::OUT, None, Some(SEND_TIMEOUT));
                 send()
             }
             sent => sent,
@@ -135,7 +135,7 @@ impl Socket {
     }
 
     /// Waits for datagrams. Returns false once `stop` is signalled.
-    pub fn receive(&self, inbox: &mut Inbox, stop: &Stop) -> io::Result<bool> {
+    pub fn receive(&self, inbox: &mut Inbox, stop: &StopSignal) -> io::Result<bool> {
         inbox.arrivals.clear();
         if inbox.bytes.len() < BATCH_SIZE * READ_BYTES {
             // A fresh zeroed allocation leaves unused pages untouched.
@@ -150,38 +150,42 @@ impl Socket {
                 Ok(count) => break count,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    if wait(&self.socket, PollFlags::IN, Some(stop), None) == Waited::Stopped {
+                    if wait(&self.socket, PollFlags::IN, Some(stop), None) == WaitResult::Stopped {
                         return Ok(false);
                     }
                 }
                 Err(error) => return Err(error),
             }
         };
-        let mut calls = self.called.calls();
+        let mut calls = self.called.table();
         for (n, read) in found.iter().take(count).enumerate() {
             let from = SocketAddr::new(read.addr.ip().to_canonical(), read.addr.port());
             let start = n * READ_BYTES;
-            let place = start..start + read.len.min(READ_BYTES);
-            let packet = inbox.bytes.in_bounds(place.clone());
+            let range = start..start + read.len.min(READ_BYTES);
+            let packet = inbox.bytes.in_bounds(range.clone());
             if let (Some(to), Some(interface)) = (read.dst_ip, read.interface_index) {
                 calls.add(from, packet, to.to_canonical(), interface);
             }
-            let each = read.stride.max(1);
-            inbox.arrivals.push(Arrival { from: DatagramSource::Address(from), place, each });
+            let segment_size = read.stride.max(1);
+            inbox.arrivals.push(Arrival {
+                from: DatagramSource::Address(from),
+                range,
+                segment_size,
+            });
         }
         Ok(true)
     }
 }
 
 /// Returns true if the error suggests that the path accepts single datagrams but not GSO.
-pub(crate) fn is_segments_refused(error: &io::Error) -> bool {
-    error.raw_os_error().is_some_and(|code| SEGMENTS_REFUSED.contains(&code))
+pub(crate) fn is_gso_error(error: &io::Error) -> bool {
+    error.raw_os_error().is_some_and(|code| GSO_ERRORS.contains(&code))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::called_address::HubPlace;
+    use crate::called_address::HubEndpoints;
     use std::net::IpAddr;
 
     /// A peer that accepts replies only from this address, as one behind NAT does.
@@ -189,26 +193,26 @@ mod tests {
         let any: IpAddr =
             if called.is_ipv4() { [127, 0, 0, 1].into() } else { Ipv6Addr::LOCALHOST.into() };
         let peer = UdpSocket::bind((any, 0)).unwrap();
-        peer.set_read_timeout(Some(cvlan_testkit::PATIENCE)).unwrap();
+        peer.set_read_timeout(Some(cvlan_testkit::TEST_TIMEOUT)).unwrap();
         peer.connect(called).unwrap();
         peer
     }
 
     fn byte(peer: &UdpSocket) -> u8 {
-        let mut answer = [0; 8];
-        peer.recv(&mut answer).unwrap();
-        answer[0]
+        let mut response = [0; 8];
+        peer.recv(&mut response).unwrap();
+        response[0]
     }
 
     #[test]
-    fn answers_leave_from_the_address_that_was_called() {
-        let socket = Socket::bind(0, None, CalledAddresses::default()).unwrap();
+    fn replies_leave_from_the_address_that_the_peer_sent_to() {
+        let socket = Socket::bind(0, None, SourceAddresses::default()).unwrap();
         let called = ["127.0.0.1", "127.0.0.2", "127.0.0.3", "::1"];
         let called = called.iter().filter(|ip| socket.is_ipv6 || !ip.contains(':'));
         let peers: Vec<UdpSocket> =
             called.map(|ip| peer(SocketAddr::new(ip.parse().unwrap(), socket.port()))).collect();
         assert!(peers.iter().all(|peer| peer.send(&[4]).is_ok()));
-        let (mut inbox, stop, mut callers) = (Inbox::default(), Stop::new().unwrap(), vec![]);
+        let (mut inbox, stop, mut callers) = (Inbox::default(), StopSignal::new().unwrap(), vec![]);
         while callers.len() < peers.len() {
             assert!(socket.receive(&mut inbox, &stop).unwrap());
             callers.extend(inbox.arrivals.iter().map(|arrival| arrival.from));
@@ -218,23 +222,23 @@ mod tests {
             socket.send(at, &[4], 1).unwrap();
         }
         assert!(peers.iter().all(|peer| byte(peer) == 4));
-        stop.now();
+        stop.signal();
         assert!(!socket.receive(&mut inbox, &stop).unwrap());
     }
 
     #[test]
-    fn datagrams_leave_and_come_together() {
-        let [a, b] = [(); 2].map(|()| Socket::bind(0, None, CalledAddresses::default()).unwrap());
+    fn datagrams_are_sent_and_received_in_batches() {
+        let [a, b] = [(); 2].map(|()| Socket::bind(0, None, SourceAddresses::default()).unwrap());
         let to = SocketAddr::from(([127, 0, 0, 1], b.port()));
         let bytes: Vec<u8> = (0..2_500).map(|n| (n / 1_000) as u8).collect();
         a.send(to, &bytes, 1_000).unwrap();
-        let (mut inbox, stop, mut lengths) = (Inbox::default(), Stop::new().unwrap(), vec![]);
+        let (mut inbox, stop, mut lengths) = (Inbox::default(), StopSignal::new().unwrap(), vec![]);
         while lengths.len() < 3 {
             assert!(b.receive(&mut inbox, &stop).unwrap());
             for arrival in &inbox.arrivals {
-                let came = &inbox.bytes[arrival.place.clone()];
+                let came = &inbox.bytes[arrival.range.clone()];
                 lengths.extend(
-                    came.chunks(arrival.each).map(|datagram| (datagram[0], datagram.len())),
+                    came.chunks(arrival.segment_size).map(|datagram| (datagram[0], datagram.len())),
                 );
             }
         }
@@ -242,12 +246,14 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_has_left_the_machine_holds_nothing_up() {
-        let socket = Socket::bind(0, None, CalledAddresses::default()).unwrap();
+    fn removed_source_address_does_not_block_sending() {
+        let socket = Socket::bind(0, None, SourceAddresses::default()).unwrap();
         let peer = peer(SocketAddr::from(([127, 0, 0, 1], socket.port())));
         let (to, gone) = (peer.local_addr().unwrap(), IpAddr::from([192, 0, 2, 1]));
-        socket.called.calls().add(to, &[4], gone, 1);
-        socket.called.place_set(&HubPlace { addresses: vec![gone], ..HubPlace::default() });
+        socket.called.table().add(to, &[4], gone, 1);
+        socket
+            .called
+            .set_hub_endpoints(&HubEndpoints { addresses: vec![gone], ..HubEndpoints::default() });
         for _ in 0..2 {
             socket.send(to, &[4], 1).unwrap();
             assert_eq!(byte(&peer), 4);

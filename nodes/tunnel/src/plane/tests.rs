@@ -1,12 +1,12 @@
 //! Tests of a running data plane, with the other side of the tunnel simulated over UDP.
 
 use super::*;
-use crate::called_address::CalledAddresses;
+use crate::called_address::SourceAddresses;
 use crate::message::{Message, OwnKey};
 use crate::noise::Incoming;
 use crate::noise::kit::{Side, address, key, sealed};
 use cvlan_core::policy::access::Access;
-use cvlan_testkit::{PATIENCE, until_blocking};
+use cvlan_testkit::{TEST_TIMEOUT, until_blocking};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::UdpSocket;
 
@@ -16,11 +16,11 @@ fn packet(from: u8, to: u8, length: u8) -> [u8; 20] {
 }
 
 #[test]
-fn every_discarded_datagram_is_counted_under_its_reason() {
+fn every_dropped_datagram_is_counted_under_its_reason() {
     let running = Plane::start(Start {
         private_key: [2; 32],
         mtu: 1_420,
-        socket: Socket::bind(0, None, CalledAddresses::default()).unwrap(),
+        socket: Socket::bind(0, None, SourceAddresses::default()).unwrap(),
         output: Output::Switch(Box::new(|_| Verdict::Forward)),
         transport: None,
         offloads: Offloads::default(),
@@ -31,7 +31,7 @@ fn every_discarded_datagram_is_counted_under_its_reason() {
     plane.patch(&[], [(key(1), vec!["10.0.0.1/32".parse().unwrap()])].into_iter());
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     socket.connect(("127.0.0.1", plane.socket.port())).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
 
     let (mut side, mut response) = (Side::new(1, key(2)), [0; 92]);
     side.initiate(1);
@@ -95,7 +95,7 @@ fn every_discarded_datagram_is_counted_under_its_reason() {
             &|| {
                 let mut long = [&packet(2, 1, 0)[..], &[0; 1_380]].concat();
                 long[2..4].copy_from_slice(&1_400_u16.to_be_bytes());
-                peer.is_narrow.store(true, Relaxed);
+                peer.is_black_hole.store(true, Relaxed);
                 plane.inject(&long, None);
             },
             DropReason::TooBig,

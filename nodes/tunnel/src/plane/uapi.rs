@@ -1,7 +1,7 @@
 //! Serves `wg show` like wireguard-go (<https://www.wireguard.com/xplatform/>). Only `get` is
 //! supported, because controllers configure the peers. The private key is never returned.
 
-use super::wait::{Waited, wait};
+use super::wait::{WaitResult, wait};
 use super::*;
 use rustix::event::PollFlags;
 use std::fmt::Write as _;
@@ -12,27 +12,27 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 
 /// The directory in which `wg` looks for sockets.
-const FOLDER: &str = "/var/run/wireguard";
+const SOCKET_DIR: &str = "/var/run/wireguard";
 /// Timeout for reading a request and for writing the response.
-const QUESTION_MOST: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of connections that wait to be accepted.
 const BACKLOG: i32 = 128;
 /// EOPNOTSUPP.
 const NOT_SUPPORTED: i32 = 95;
 
 /// The UAPI socket. Dropping it removes its file.
-pub(super) struct Tools {
+pub(super) struct UapiListener {
     listener: UnixListener,
     path: PathBuf,
 }
 
-impl Tools {
+impl UapiListener {
     /// `name` is the interface name that `wg show` lists. Returns `None` if another process owns
     /// the socket, or if this one may not create it.
     pub fn listen(name: &str) -> Option<Self> {
-        let path = Path::new(FOLDER).join(format!("{name}.sock"));
+        let path = Path::new(SOCKET_DIR).join(format!("{name}.sock"));
         let bind = || -> io::Result<UnixListener> {
-            fs::DirBuilder::new().recursive(true).mode(0o755).create(FOLDER)?;
+            fs::DirBuilder::new().recursive(true).mode(0o755).create(SOCKET_DIR)?;
             if UnixStream::connect(&path).is_ok() {
                 return Err(io::ErrorKind::AddrInUse.into());
             }
@@ -63,37 +63,37 @@ fn bind_private(path: &Path) -> io::Result<UnixListener> {
     Ok(socket.into())
 }
 
-impl Drop for Tools {
+impl Drop for UapiListener {
     fn drop(&mut self) {
         let _ = fs::remove_file(&self.path);
     }
 }
 
 impl Plane {
-    pub(super) fn tools(&self, tools: &Tools) {
-        while wait(&tools.listener, PollFlags::IN, Some(&self.stop), None) == Waited::Ready {
-            if let Ok((client, _)) = tools.listener.accept()
-                && let Err(error) = self.tool_answer(&client)
+    pub(super) fn uapi(&self, uapi: &UapiListener) {
+        while wait(&uapi.listener, PollFlags::IN, Some(&self.stop), None) == WaitResult::Ready {
+            if let Ok((client, _)) = uapi.listener.accept()
+                && let Err(error) = self.handle_uapi_request(&client)
             {
                 tracing::debug!("wg: {error}");
             }
         }
     }
 
-    fn tool_answer(&self, mut client: &UnixStream) -> io::Result<()> {
+    fn handle_uapi_request(&self, mut client: &UnixStream) -> io::Result<()> {
         client.set_nonblocking(false)?;
-        client.set_read_timeout(Some(QUESTION_MOST))?;
-        client.set_write_timeout(Some(QUESTION_MOST))?;
-        let mut question = String::new();
-        BufReader::new(client).read_line(&mut question)?;
-        let answer = match question.trim_end() {
-            "get=1" => format!("{}errno=0\n\n", self.described()),
+        client.set_read_timeout(Some(REQUEST_TIMEOUT))?;
+        client.set_write_timeout(Some(REQUEST_TIMEOUT))?;
+        let mut request = String::new();
+        BufReader::new(client).read_line(&mut request)?;
+        let response = match request.trim_end() {
+            "get=1" => format!("{}errno=0\n\n", self.uapi_state()),
             _ => format!("errno={NOT_SUPPORTED}\n\n"),
         };
-        client.write_all(answer.as_bytes())
+        client.write_all(response.as_bytes())
     }
 
-    fn described(&self) -> String {
+    fn uapi_state(&self) -> String {
         let mut text = format!("listen_port={}\n", self.socket.port());
         let (now, table) = (clock(), self.peers());
         for view in self.views_of(&table) {
@@ -102,7 +102,7 @@ impl Plane {
             let endpoint = match view.destination {
                 Destination::Address(at) => Some(at),
                 Destination::Routed => {
-                    self.transport.as_ref().and_then(|it| it.paths().direct_of(&view.key))
+                    self.transport.as_ref().and_then(|it| it.paths().direct_endpoint(&view.key))
                 }
                 Destination::Nowhere => None,
             };
@@ -115,7 +115,7 @@ impl Plane {
             }
             let (sent, received) = (view.sent_bytes, view.received_bytes);
             let _ = writeln!(text, "tx_bytes={sent}\nrx_bytes={received}");
-            if view.is_kept_open {
+            if view.has_keepalive {
                 let _ = writeln!(text, "persistent_keepalive_interval={}", crate::KEEPALIVE_S);
             }
             for net in table.allowed(&view.key) {
@@ -135,14 +135,14 @@ fn unix_seconds(age: Duration) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::called_address::CalledAddresses;
+    use crate::called_address::SourceAddresses;
     use cvlan_testkit::{skip, until_blocking};
     use std::process::Command;
 
     /// Two peered data planes, each with the key `[n; 32]` and the address 10.0.0.n.
     fn pair(name: &str) -> [RunningPlane; 2] {
         let start = |n: u8| {
-            let socket = Socket::bind(0, None, CalledAddresses::default()).unwrap();
+            let socket = Socket::bind(0, None, SourceAddresses::default()).unwrap();
             let name = format!("{name}{n}");
             let output = Output::Switch(Box::new(|_| Verdict::Drop));
             let (transport, offloads, mtu) = (None, Offloads::default(), 1_420);
@@ -177,29 +177,29 @@ mod tests {
     fn wg_show_lists_the_peers() {
         let name = format!("cvt{}-", std::process::id());
         let [a, _b] = pair(&name);
-        let path = Path::new(FOLDER).join(format!("{name}1.sock"));
+        let path = Path::new(SOCKET_DIR).join(format!("{name}1.sock"));
         if !path.exists() {
-            return skip(&format!("wg show: this process may not write to {FOLDER}"));
+            return skip(&format!("wg show: this process may not write to {SOCKET_DIR}"));
         }
         let keys: Vec<PublicKey> = a.plane.views().iter().map(|view| view.key).collect();
         a.plane.initiate(keys.into_iter());
-        let ask = |question: &str| {
+        let ask = |request: &str| {
             let mut socket = UnixStream::connect(&path).unwrap();
-            socket.write_all(question.as_bytes()).unwrap();
+            socket.write_all(request.as_bytes()).unwrap();
             io::read_to_string(socket).unwrap()
         };
-        let described = until_blocking("the peers have a session", || {
-            let described = ask("get=1\n\n");
-            if described.contains("last_handshake_time_sec") {
-                Ok(described)
+        let uapi_state = until_blocking("the peers have a session", || {
+            let uapi_state = ask("get=1\n\n");
+            if uapi_state.contains("last_handshake_time_sec") {
+                Ok(uapi_state)
             } else {
-                Err(described)
+                Err(uapi_state)
             }
         });
         assert!(
-            described.contains("allowed_ip=10.0.0.2/32\n") && described.ends_with("errno=0\n\n")
+            uapi_state.contains("allowed_ip=10.0.0.2/32\n") && uapi_state.ends_with("errno=0\n\n")
         );
-        assert!(!described.contains("private_key"), "{described}");
+        assert!(!uapi_state.contains("private_key"), "{uapi_state}");
         assert_eq!(ask("set=1\n\n"), "errno=95\n\n");
         match Command::new("wg").args(["show", &format!("{name}1"), "allowed-ips"]).output() {
             Ok(shown) => assert!(String::from_utf8_lossy(&shown.stdout).contains("10.0.0.2/32")),

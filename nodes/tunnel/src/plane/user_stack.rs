@@ -4,7 +4,7 @@
 use super::batch::Batch;
 use super::*;
 use crate::bounds::InBounds;
-use crate::packet::{VNET_BYTES, header_write};
+use crate::packet::{VNET_BYTES, write_vnet_header};
 use cvlan_system::routing::RoutingPlan;
 use std::sync::Weak;
 
@@ -15,7 +15,7 @@ pub trait UserStack: Send + Sync + 'static {
 
     /// Receives the error reply to a dropped outbound packet. [`PacketPort::send`] calls this, so
     /// it must not block on the stack.
-    fn refused(&self, answer: Vec<u8>);
+    fn receive_error_reply(&self, reply: Vec<u8>);
 
     /// Called when the tunnel is up. Packets are sent through this port until another one replaces
     /// it.
@@ -23,7 +23,7 @@ pub trait UserStack: Send + Sync + 'static {
 
     /// Sets the machine's CVLAN addresses and the routes into the tunnel. Connections on a removed
     /// address are closed. `networks` are the machine's local networks.
-    fn routing_set(&self, plan: RoutingPlan, networks: &[IpNet]);
+    fn set_routing(&self, plan: RoutingPlan, networks: &[IpNet]);
 }
 
 /// Injects this machine's packets into the tunnel. Packets for one peer are batched.
@@ -44,7 +44,7 @@ impl PacketPort {
     pub fn send<R>(
         &mut self,
         length: usize,
-        each: Option<u16>,
+        segment_size: Option<u16>,
         write: impl FnOnce(&mut [u8]) -> R,
     ) -> R {
         let end = VNET_BYTES + length;
@@ -53,7 +53,9 @@ impl PacketPort {
         }
         let frame = self.frame.in_bounds_mut(..end);
         let written = write(frame.in_bounds_mut(VNET_BYTES..));
-        if let (Some(()), Some(plane)) = (header_write(frame, each), self.plane.upgrade()) {
+        if let (Some(()), Some(plane)) =
+            (write_vnet_header(frame, segment_size), self.plane.upgrade())
+        {
             plane.seal(frame, &mut self.batch);
         }
         written

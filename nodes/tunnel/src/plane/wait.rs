@@ -7,22 +7,22 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 
 /// A signal that stops waiting threads.
-pub(crate) struct Stop(OwnedFd);
+pub(crate) struct StopSignal(OwnedFd);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Waited {
+pub(crate) enum WaitResult {
     /// The file is ready, or the timeout has expired.
     Ready,
     Stopped,
 }
 
-impl Stop {
+impl StopSignal {
     pub fn new() -> io::Result<Self> {
         Ok(Self(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?))
     }
 
     /// Stops the threads that are waiting now, and all that wait later.
-    pub fn now(&self) {
+    pub fn signal(&self) {
         // This fails only after 2^64 calls.
         let _ = rustix::io::write(&self.0, &1_u64.to_ne_bytes());
     }
@@ -32,25 +32,25 @@ impl Stop {
 pub(crate) fn wait(
     file: impl AsFd,
     flags: PollFlags,
-    stop: Option<&Stop>,
-    most: Option<Duration>,
-) -> Waited {
-    let most = most.and_then(|most| Timespec::try_from(most).ok());
-    let own = PollFd::new(&file, flags);
+    stop: Option<&StopSignal>,
+    timeout: Option<Duration>,
+) -> WaitResult {
+    let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
+    let file_fd = PollFd::new(&file, flags);
     let Some(stop) = stop else {
-        let _ = poll(&mut [own], most.as_ref());
-        return Waited::Ready;
+        let _ = poll(&mut [file_fd], timeout.as_ref());
+        return WaitResult::Ready;
     };
-    let mut files = [own, PollFd::new(&stop.0, PollFlags::IN)];
+    let mut files = [file_fd, PollFd::new(&stop.0, PollFlags::IN)];
     loop {
-        match poll(&mut files, most.as_ref()) {
+        match poll(&mut files, timeout.as_ref()) {
             Err(Errno::INTR) => {}
             // The next read reports the error.
-            Err(_) => return Waited::Ready,
+            Err(_) => return WaitResult::Ready,
             Ok(_) => {
                 let [_, stopped] = &files;
                 let is_stopped = !stopped.revents().is_empty();
-                return if is_stopped { Waited::Stopped } else { Waited::Ready };
+                return if is_stopped { WaitResult::Stopped } else { WaitResult::Ready };
             }
         }
     }

@@ -11,9 +11,9 @@ use crate::wire::{Invalid, Malformed, Reader, Wire};
 const PAGE: usize = 2;
 
 /// Messages to the client: the id, and the fields after the context.
-pub(super) type Answers = Vec<(u16, Vec<u8>)>;
+pub(super) type Replies = Vec<(u16, Vec<u8>)>;
 
-type Handler = Box<dyn Fn(&mut Model, &[u8]) -> Result<Answers, String> + Send + Sync>;
+type Handler = Box<dyn Fn(&mut Model, &[u8]) -> Result<Replies, String> + Send + Sync>;
 
 /// All messages that the fake supports, with ids like those that VPP assigns.
 #[derive(Default)]
@@ -46,10 +46,10 @@ impl Handlers {
         self.id(E::DEFINITION);
     }
 
-    pub(super) fn call<C: Call + 'static>(&mut self, answer: fn(&mut Model, C) -> C::Reply) {
+    pub(super) fn call<C: Call + 'static>(&mut self, handler_fn: fn(&mut Model, C) -> C::Reply) {
         let reply = self.id(C::REPLY);
         self.handle(C::DEFINITION, move |model, request| {
-            Ok(vec![(reply, bytes(&answer(model, request))?)])
+            Ok(vec![(reply, bytes(&handler_fn(model, request))?)])
         });
     }
 
@@ -83,7 +83,7 @@ impl Handlers {
             let start = cursor(&request).unwrap_or(0) as usize;
             let items = list(model, request);
             let page = items.iter().skip(start).take(PAGE);
-            let mut answers = page
+            let mut replies = page
                 .map(|item| Ok((details, bytes(item)?)))
                 .collect::<Result<Vec<_>, Invalid>>()?;
             let next = start + PAGE;
@@ -92,15 +92,15 @@ impl Handlers {
                 (false, true) => PageEnd { retval: Code::EAGAIN.0, cursor: next as u32 },
                 (false, false) => PageEnd { retval: 0, cursor: items.len() as u32 },
             };
-            answers.push((end, bytes(&last)?));
-            Ok(answers)
+            replies.push((end, bytes(&last)?));
+            Ok(replies)
         });
     }
 
     pub(super) fn handle<M: Wire>(
         &mut self,
         message: Definition,
-        answer: impl Fn(&mut Model, M) -> Result<Answers, Invalid> + Send + Sync + 'static,
+        handler_fn: impl Fn(&mut Model, M) -> Result<Replies, Invalid> + Send + Sync + 'static,
     ) {
         let id = self.id(message);
         let handler: Handler = Box::new(move |model, fields| {
@@ -111,18 +111,18 @@ impl Handlers {
                 Ok(request)
             };
             let request = read().map_err(|Malformed(cause)| format!("{}: {cause}", message.key))?;
-            answer(model, request).map_err(|Invalid(cause)| format!("{}: {cause}", message.key))
+            handler_fn(model, request).map_err(|Invalid(cause)| format!("{}: {cause}", message.key))
         });
         self.handlers.insert(id, handler);
     }
 
     /// Returns the replies to a request, or why it is invalid.
-    pub(super) fn answer(
+    pub(super) fn respond(
         &self,
         model: &mut Model,
         id: u16,
         fields: &[u8],
-    ) -> Result<Answers, String> {
+    ) -> Result<Replies, String> {
         let handler = self.handlers.get(&id).ok_or_else(|| format!("{id} is not a request id"))?;
         handler(model, fields)
     }

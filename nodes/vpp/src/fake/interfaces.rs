@@ -22,7 +22,7 @@ pub(super) fn register(handlers: &mut Handlers) {
         let is_up = request.flags.contains(IfStatusFlags::ADMIN_UP);
         let was_up = std::mem::replace(&mut model.interface(request.sw_if_index)?.up, is_up);
         if is_up != was_up {
-            model.call_peers(request.sw_if_index, is_up);
+            model.initiate_handshakes(request.sw_if_index, is_up);
         }
         model.interface_changed(request.sw_if_index, false);
         Ok(())
@@ -74,9 +74,9 @@ pub(super) fn register(handlers: &mut Handlers) {
         Ok(())
     });
     handlers.call::<CreateLoopbackInstance>(|model, request| {
-        let made = create_loopback(model, request.is_specified.then_some(request.user_instance));
-        let retval = retval(&made);
-        CreateLoopbackInstanceReply { retval, sw_if_index: made.unwrap_or(u32::MAX) }
+        let created = create_loopback(model, request.is_specified.then_some(request.user_instance));
+        let retval = retval(&created);
+        CreateLoopbackInstanceReply { retval, sw_if_index: created.unwrap_or(u32::MAX) }
     });
     handlers.act::<DeleteLoopback>(|model, request| {
         let interface = model.interface(request.sw_if_index)?;
@@ -165,8 +165,8 @@ fn add_del_address(model: &mut Model, request: SwInterfaceAddDelAddress) -> Resu
         return Ok(());
     }
     if !request.is_add {
-        let place = interface.addresses.iter().position(|each| *each == prefix);
-        interface.addresses.remove(place.ok_or(Code::ADDRESS_NOT_FOUND_FOR_INTERFACE)?);
+        let position = interface.addresses.iter().position(|each| *each == prefix);
+        interface.addresses.remove(position.ok_or(Code::ADDRESS_NOT_FOUND_FOR_INTERFACE)?);
         return Ok(());
     }
     let table = interface.table(prefix.address.is_ipv6());
@@ -202,12 +202,12 @@ pub(super) fn contains(network: Prefix, address: IpAddr) -> bool {
 }
 
 fn create_loopback(model: &mut Model, instance: Option<u32>) -> Result<u32, Code> {
-    let taken = |number: u32| {
+    let is_taken = |number: u32| {
         let name = format!("loop{number}");
         model.interfaces.iter().any(|(_, interface)| interface.name == name)
     };
-    let instance = instance.unwrap_or_else(|| (0..).find(|number| !taken(*number)).unwrap_or(0));
-    if taken(instance) {
+    let instance = instance.unwrap_or_else(|| (0..).find(|number| !is_taken(*number)).unwrap_or(0));
+    if is_taken(instance) {
         return Err(Code::INVALID_REGISTRATION);
     }
     Ok(model.add_interface(Interface::new(format!("loop{instance}"), InterfaceKind::Loopback)))

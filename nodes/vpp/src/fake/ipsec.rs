@@ -20,8 +20,8 @@ use crate::ipip::{
 
 pub(super) fn register(handlers: &mut Handlers) {
     handlers.call::<IpipAddTunnel>(|model, request| {
-        let made = add_tunnel(model, request.tunnel);
-        IpipAddTunnelReply { retval: retval(&made), sw_if_index: made.unwrap_or(u32::MAX) }
+        let created = add_tunnel(model, request.tunnel);
+        IpipAddTunnelReply { retval: retval(&created), sw_if_index: created.unwrap_or(u32::MAX) }
     });
     handlers.act::<IpipDelTunnel>(|model, request| {
         let interface = model.interface(request.sw_if_index)?;
@@ -46,10 +46,10 @@ pub(super) fn register(handlers: &mut Handlers) {
         tunnels.map(|tunnel| IpipTunnelDetails { tunnel }).collect()
     });
     handlers.act::<Ikev2ProfileAddDel>(|model, request| {
-        let place = model.profiles.iter().position(|profile| profile.name == request.name);
-        match (place, request.is_add) {
+        let position = model.profiles.iter().position(|profile| profile.name == request.name);
+        match (position, request.is_add) {
             (None, true) => model.profiles.push(new_profile(request.name)),
-            (Some(place), false) => drop(model.profiles.remove(place)),
+            (Some(position), false) => drop(model.profiles.remove(position)),
             (Some(_), true) | (None, false) => return Err(Code::UNSPECIFIED),
         }
         Ok(())

@@ -37,7 +37,7 @@ pub(super) struct Model {
     /// Hosts on the operator's networks whose MAC addresses are known.
     pub neighbours: BTreeSet<IpAddr>,
     /// Peers whose handshake initiation was lost because their MAC address was unresolved.
-    pub unheard: BTreeSet<u32>,
+    pub lost_initiations: BTreeSet<u32>,
 }
 
 /// Whether the table is for IPv6, and its number.
@@ -120,7 +120,7 @@ impl Default for Model {
             events: Vec::new(),
             mistakes: Vec::new(),
             neighbours: BTreeSet::new(),
-            unheard: BTreeSet::new(),
+            lost_initiations: BTreeSet::new(),
         };
         for is_ip6 in [false, true] {
             model.tables.insert((is_ip6, 0), Table::new(is_ip6, 0, ""));
@@ -145,13 +145,13 @@ impl Model {
     /// Deletes an interface and its addresses. Routes through it remain.
     pub(super) fn delete_interface(&mut self, index: u32) {
         let Some(interface) = self.interfaces.remove(index) else { return };
-        let leads_here =
+        let uses_interface =
             |route: &Route| route.paths.iter().any(|path| path.sw_if_index == Some(index));
-        let lost = self.tables.values().flat_map(|table| table.routes.values());
-        let lost = lost.filter(|route| leads_here(route)).count();
-        if lost > 0 {
+        let dangling = self.tables.values().flat_map(|table| table.routes.values());
+        let dangling = dangling.filter(|route| uses_interface(route)).count();
+        if dangling > 0 {
             self.mistakes
-                .push(format!("{} was deleted while {lost} routes used it", interface.name));
+                .push(format!("{} was deleted while {dangling} routes used it", interface.name));
         }
         if self.clamps.contains_key(&index) {
             let name = &interface.name;
@@ -167,11 +167,11 @@ impl Model {
     pub(super) fn interface_changed(&mut self, sw_if_index: u32, deleted: bool) {
         let flags = self.interfaces.get(sw_if_index).map(Interface::flags).unwrap_or_default();
         for (client, pid) in self.interface_events.clone() {
-            self.tell(client, &SwInterfaceEvent { pid, sw_if_index, flags, deleted });
+            self.queue_event(client, &SwInterfaceEvent { pid, sw_if_index, flags, deleted });
         }
     }
 
-    pub(super) fn tell<E: Event>(&mut self, client: u32, event: &E) {
+    pub(super) fn queue_event<E: Event>(&mut self, client: u32, event: &E) {
         // The fake's own events fit their fields.
         self.events.push((client, E::DEFINITION.key, bytes(event).unwrap_or_default()));
     }

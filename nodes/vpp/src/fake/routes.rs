@@ -14,11 +14,12 @@ use crate::ip::{
 use crate::types::Prefix;
 
 /// VPP's ID of the source for routes that are added through the API.
-const API: u8 = 8;
+const SOURCE_API: u8 = 8;
 
 /// The FIB sources that the fake needs: priority, ID and name.
 pub(super) fn sources() -> Vec<FibSource> {
-    let known = [(0, 1, "special"), (3, 4, "interface"), (0x80, API, "API"), (0x81, 9, "CLI")];
+    let known =
+        [(0, 1, "special"), (3, 4, "interface"), (0x80, SOURCE_API, "API"), (0x81, 9, "CLI")];
     let source =
         |(priority, id, name): (u8, u8, &str)| FibSource { priority, id, name: name.to_owned() };
     known.map(source).into()
@@ -39,7 +40,7 @@ pub(super) fn register(handlers: &mut Handlers) {
         let routes = &mut table(model, &request.table)?.routes;
         routes
             .values_mut()
-            .filter(|route| route.source == API)
+            .filter(|route| route.source == SOURCE_API)
             .for_each(|route| route.stale = true);
         Ok(())
     });
@@ -48,7 +49,7 @@ pub(super) fn register(handlers: &mut Handlers) {
         Ok(())
     });
     handlers.call::<IpRouteAddDel>(|model, request| {
-        let route = IpRouteV2 { route: request.route, src: API };
+        let route = IpRouteV2 { route: request.route, src: SOURCE_API };
         let result = add_del_route(model, request.is_add, request.is_multipath, route);
         IpRouteAddDelReply { retval: retval(&result), stats_index: result.unwrap_or(0) }
     });
@@ -146,16 +147,17 @@ fn add_del_route(
     if paths.is_empty() && (is_add || is_multipath) {
         return Err(Code::NO_PATHS_IN_ROUTE);
     }
-    let rank = model.sources.iter().find(|source| source.id == src).map(|source| source.priority);
-    let place = (route.prefix, rank.ok_or(Code::INVALID_VALUE)?);
+    let priority =
+        model.sources.iter().find(|source| source.id == src).map(|source| source.priority);
+    let route_key = (route.prefix, priority.ok_or(Code::INVALID_VALUE)?);
     let next_index = model.last_stats_index + 1;
     let routes = &mut model.tables.get_mut(&key).ok_or(Code::NO_SUCH_FIB)?.routes;
-    let old = routes.remove(&place);
+    let old = routes.remove(&route_key);
     let mut all = match &old {
         Some(old) if is_multipath => old.paths.clone(),
         _ => Vec::new(),
     };
-    all.retain(|path| !paths.iter().any(|other| same_way(path, other)));
+    all.retain(|path| !paths.iter().any(|other| is_same_next_hop(path, other)));
     if is_add {
         all.extend(paths);
     }
@@ -163,7 +165,7 @@ fn add_del_route(
         return Ok(0);
     }
     let stats_index = old.map_or(next_index, |old| old.stats_index);
-    routes.insert(place, Route { source: src, paths: all, stats_index, stale: false });
+    routes.insert(route_key, Route { source: src, paths: all, stats_index, stale: false });
     model.last_stats_index = model.last_stats_index.max(stats_index);
     Ok(stats_index)
 }
@@ -183,9 +185,9 @@ fn check_path(model: &Model, path: FibPath) -> Result<FibPath, Code> {
     }
 }
 
-fn same_way(one: &FibPath, other: &FibPath) -> bool {
-    let way = |path: &FibPath| (path.sw_if_index, path.table_id, path.r#type, path.nh);
-    way(one) == way(other)
+fn is_same_next_hop(one: &FibPath, other: &FibPath) -> bool {
+    let hop = |path: &FibPath| (path.sw_if_index, path.table_id, path.r#type, path.nh);
+    hop(one) == hop(other)
 }
 
 /// The routes of a table: those that clients added and, if no source is given, VPP's own.
@@ -193,7 +195,7 @@ fn list(model: &Model, wanted: &IpTable, source: u8) -> Vec<IpRouteV2> {
     let key = (wanted.is_ip6, wanted.table_id);
     let Some(table) = model.tables.get(&key) else { return Vec::new() };
     let mut best: BTreeMap<Prefix, Route> = BTreeMap::new();
-    for (prefix, route) in own_routes(model, key) {
+    for (prefix, route) in builtin_routes(model, key) {
         best.entry(prefix).or_insert(route);
     }
     for ((prefix, _), route) in &table.routes {
@@ -217,15 +219,15 @@ fn list(model: &Model, wanted: &IpTable, source: u8) -> Vec<IpRouteV2> {
 }
 
 /// The routes that VPP adds itself: some to every table, others for the addresses of interfaces.
-fn own_routes(model: &Model, key: TableKey) -> Vec<(Prefix, Route)> {
+fn builtin_routes(model: &Model, key: TableKey) -> Vec<(Prefix, Route)> {
     let route = |source, paths| Route { source, paths, stats_index: 0, stale: false };
     let drop = FibPath { r#type: FibPathType::Drop, weight: 1, ..FibPath::default() };
-    let everywhere: &[&str] = match key.0 {
+    let builtin: &[&str] = match key.0 {
         false => &["0.0.0.0/0", "0.0.0.0/32", "224.0.0.0/4", "240.0.0.0/4", "255.255.255.255/32"],
         true => &["::/0", "fe80::/10"],
     };
-    let everywhere = everywhere.iter().filter_map(|prefix| prefix.parse().ok());
-    let mut routes: Vec<_> = everywhere.map(|prefix| (prefix, route(1, vec![drop]))).collect();
+    let builtin = builtin.iter().filter_map(|prefix| prefix.parse().ok());
+    let mut routes: Vec<_> = builtin.map(|prefix| (prefix, route(1, vec![drop]))).collect();
     for (index, interface) in model.interfaces.iter().filter(|(_, each)| each.table(key.0) == key) {
         let family = interface.addresses.iter().filter(|each| each.address.is_ipv6() == key.0);
         for prefix in family {

@@ -37,11 +37,11 @@ entry! { @message Reply SockclntDeleteReply sockclnt_delete_reply "8f38b1ee" }
 /// A running fake. Dropping it closes all connections, like a VPP that exits.
 pub struct Fake {
     path: PathBuf,
-    world: Arc<World>,
+    shared: Arc<Shared>,
     _listening: JoinSet<()>,
 }
 
-struct World {
+struct Shared {
     handlers: Handlers,
     state: Mutex<State>,
 }
@@ -65,14 +65,14 @@ impl Fake {
     }
 
     /// Like [`start`](Self::start), but without the named messages.
-    pub fn start_without(path: impl Into<PathBuf>, lacking: &[&str]) -> io::Result<Self> {
+    pub fn start_without(path: impl Into<PathBuf>, omitted: &[&str]) -> io::Result<Self> {
         let path = path.into();
         let listener = UnixListener::bind(&path)?;
-        let world = Arc::new(World { handlers: handlers(), state: Mutex::default() });
-        let lacking: Arc<[String]> = lacking.iter().map(|name| (*name).to_owned()).collect();
+        let shared = Arc::new(Shared { handlers: handlers(), state: Mutex::default() });
+        let omitted: Arc<[String]> = omitted.iter().map(|name| (*name).to_owned()).collect();
         let mut listening = JoinSet::new();
-        listening.spawn(listen(listener, world.clone(), lacking));
-        Ok(Self { path, world, _listening: listening })
+        listening.spawn(listen(listener, shared.clone(), omitted));
+        Ok(Self { path, shared, _listening: listening })
     }
 
     /// The API socket.
@@ -82,37 +82,37 @@ impl Fake {
 
     /// Requests so far that were accepted, but would harm a real VPP or its traffic.
     pub fn mistakes(&self) -> Vec<String> {
-        self.world.state().model.all_mistakes()
+        self.shared.state().model.all_mistakes()
     }
 
     /// The names of the requests received since the last call.
     pub fn take_requests(&self) -> Vec<String> {
-        std::mem::take(&mut self.world.state().requests)
+        std::mem::take(&mut self.shared.state().requests)
     }
 
     /// Establishes a session for a WireGuard peer whose packets come from `endpoint`.
     pub fn connect_peer(&self, public_key: [u8; 32], endpoint: SocketAddr) {
-        let mut state = self.world.state();
+        let mut state = self.shared.state();
         let peer = state.model.peers.iter().find(|(_, peer)| peer.public_key == public_key);
         let Some(index) = peer.map(|(index, _)| index) else { return };
         if let Some(peer) = state.model.peers.get_mut(index) {
             (peer.endpoint, peer.port) = (Some(endpoint.ip()), endpoint.port());
         }
         state.model.set_peer_flags(index, WireguardPeerFlags::ESTABLISHED);
-        self.world.send_events(&mut state);
+        self.shared.send_events(&mut state);
     }
 
     /// Changes the state of a WireGuard peer, as packets would.
     pub fn set_peer_flags(&self, peer_index: u32, flags: WireguardPeerFlags) {
-        let mut state = self.world.state();
+        let mut state = self.shared.state();
         state.model.set_peer_flags(peer_index, flags);
-        self.world.send_events(&mut state);
+        self.shared.send_events(&mut state);
     }
 
     /// Sends a keepalive request to every client.
     pub fn send_keepalives(&self) {
-        let id = self.world.id::<MemclntKeepalive>();
-        for (client, queue) in &self.world.state().clients {
+        let id = self.shared.id::<MemclntKeepalive>();
+        for (client, queue) in &self.shared.state().clients {
             let client = client.to_be_bytes();
             // A disconnected client needs none.
             let _ = queue.send(frame(&[&id, &client, &client], &[]));
@@ -121,22 +121,22 @@ impl Fake {
 
     /// Ignores all requests from now on, like a hung VPP.
     pub fn fall_silent(&self) {
-        self.world.state().is_silent = true;
+        self.shared.state().is_silent = true;
     }
 
     /// Truncates every later response by `by` bytes.
-    pub fn shorten_answers(&self, by: usize) {
-        self.world.state().missing_bytes = by;
+    pub fn shorten_responses(&self, by: usize) {
+        self.shared.state().missing_bytes = by;
     }
 
     /// The number of keepalives that clients have answered.
     pub fn keepalives_answered(&self) -> usize {
-        self.world.state().keepalives_answered
+        self.shared.state().keepalives_answered
     }
 
     /// Sends arbitrary bytes to all clients.
     pub fn send_raw(&self, bytes: &[u8]) {
-        for queue in self.world.state().clients.values() {
+        for queue in self.shared.state().clients.values() {
             // The client may have disconnected.
             let _ = queue.send(bytes.to_vec());
         }
@@ -178,19 +178,19 @@ fn handlers() -> Handlers {
     handlers
 }
 
-async fn listen(listener: UnixListener, world: Arc<World>, lacking: Arc<[String]>) {
+async fn listen(listener: UnixListener, shared: Arc<Shared>, omitted: Arc<[String]>) {
     // Dropped with this task, so that all connections end with it.
     let mut clients = JoinSet::new();
     while let Ok((socket, _)) = listener.accept().await {
-        clients.spawn(serve(socket, world.clone(), lacking.clone()));
+        clients.spawn(serve(socket, shared.clone(), omitted.clone()));
     }
 }
 
-async fn serve(socket: UnixStream, world: Arc<World>, lacking: Arc<[String]>) {
+async fn serve(socket: UnixStream, shared: Arc<Shared>, omitted: Arc<[String]>) {
     let (reading, writing) = socket.into_split();
     let (queue, queued) = mpsc::unbounded_channel();
     let client = {
-        let mut state = world.state();
+        let mut state = shared.state();
         state.last_client += 1;
         let client = state.last_client;
         state.clients.insert(client, queue.clone());
@@ -198,9 +198,9 @@ async fn serve(socket: UnixStream, world: Arc<World>, lacking: Arc<[String]>) {
     };
     tokio::select! {
         () = write(writing, queued) => {}
-        () = read(reading, &world, client, &queue, &lacking) => {}
+        () = read(reading, &shared, client, &queue, &omitted) => {}
     }
-    world.state().clients.remove(&client);
+    shared.state().clients.remove(&client);
 }
 
 async fn write(mut socket: OwnedWriteHalf, mut queued: mpsc::UnboundedReceiver<Vec<u8>>) {
@@ -213,30 +213,30 @@ async fn write(mut socket: OwnedWriteHalf, mut queued: mpsc::UnboundedReceiver<V
 
 async fn read(
     mut socket: OwnedReadHalf,
-    world: &World,
+    shared: &Shared,
     client: u32,
     queue: &mpsc::UnboundedSender<Vec<u8>>,
-    lacking: &[String],
+    omitted: &[String],
 ) {
     while let Ok(request) = read_frame(&mut socket).await {
         let (id, context) = head(&request);
         if id == SOCKCLNT_CREATE {
             // This request has no client index: its context comes first.
-            let _ = queue.send(world.introduce(client, context, lacking));
-        } else if id.to_be_bytes() == world.reply_id::<MemclntKeepalive>() {
-            world.state().keepalives_answered += 1;
+            let _ = queue.send(shared.registration_reply(client, context, omitted));
+        } else if id.to_be_bytes() == shared.reply_id::<MemclntKeepalive>() {
+            shared.state().keepalives_answered += 1;
         } else if let Some((context, fields)) =
             request.get(6..).and_then(|rest| rest.split_at_checked(4))
         {
-            let mut state = world.state();
+            let mut state = shared.state();
             if state.is_silent {
                 continue;
             }
             state.model.client = client;
-            state.requests.extend(world.handlers.name(id));
-            match world.handlers.answer(&mut state.model, id, fields) {
-                Ok(answers) => {
-                    for (id, mut fields) in answers {
+            state.requests.extend(shared.handlers.name(id));
+            match shared.handlers.respond(&mut state.model, id, fields) {
+                Ok(responses) => {
+                    for (id, mut fields) in responses {
                         fields.truncate(fields.len().saturating_sub(state.missing_bytes));
                         // The client may have disconnected.
                         let _ = queue.send(frame(&[&id.to_be_bytes(), context], &fields));
@@ -245,12 +245,12 @@ async fn read(
                 // VPP ignores such a request, but a test should fail.
                 Err(cause) => state.model.mistakes.push(cause),
             }
-            world.send_events(&mut state);
+            shared.send_events(&mut state);
         }
     }
 }
 
-impl World {
+impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -264,16 +264,16 @@ impl World {
     }
 
     /// Builds the registration reply: the client index and the message table.
-    fn introduce(&self, client: u32, context: u32, lacking: &[String]) -> Vec<u8> {
+    fn registration_reply(&self, client: u32, context: u32, omitted: &[String]) -> Vec<u8> {
         let name = |key: &str| key.rsplit_once('_').map(|(name, _)| name.to_owned());
-        let known = self.handlers.table();
-        let known: Vec<_> = known
-            .filter(|(key, _)| name(key).is_none_or(|name| !lacking.contains(&name)))
+        let messages = self.handlers.table();
+        let messages: Vec<_> = messages
+            .filter(|(key, _)| name(key).is_none_or(|name| !omitted.contains(&name)))
             .collect();
         let mut fields = bytes(&0_i32).unwrap_or_default();
         fields.extend(client.to_be_bytes());
-        fields.extend((known.len() as u16).to_be_bytes());
-        for (key, id) in known {
+        fields.extend((messages.len() as u16).to_be_bytes());
+        for (key, id) in messages {
             fields.extend(id.to_be_bytes());
             fields.extend(key.as_bytes());
             fields.resize(fields.len() + 64 - key.len(), 0);

@@ -56,8 +56,8 @@ impl FakeStats {
     }
 
     /// Overwrites a number in the segment, to test how readers handle corruption.
-    pub fn write(&self, place: u64, number: u64) -> io::Result<()> {
-        self.memory.write_all_at(&number.to_ne_bytes(), place)
+    pub fn write(&self, offset: u64, number: u64) -> io::Result<()> {
+        self.memory.write_all_at(&number.to_ne_bytes(), offset)
     }
 }
 

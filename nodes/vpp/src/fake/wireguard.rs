@@ -23,9 +23,9 @@ pub(super) fn register(handlers: &mut Handlers) {
     // The fake has no packets, so the setting changes nothing.
     handlers.act::<WgSetAsyncMode>(|_, _| Ok(()));
     handlers.call::<WireguardInterfaceCreate>(|model, request| {
-        let made = create(model, request);
-        let retval = retval(&made);
-        WireguardInterfaceCreateReply { retval, sw_if_index: made.unwrap_or(u32::MAX) }
+        let created = create(model, request);
+        let retval = retval(&created);
+        WireguardInterfaceCreateReply { retval, sw_if_index: created.unwrap_or(u32::MAX) }
     });
     handlers.act::<WireguardInterfaceDelete>(|model, request| delete(model, request.sw_if_index));
     handlers.dump::<WireguardInterfaceDump>(|model, request| {
@@ -138,14 +138,14 @@ fn add_peer(model: &mut Model, peer: WireguardPeer) -> Result<u32, Code> {
 fn remove_peer(model: &mut Model, index: u32) -> Result<(), Code> {
     let peer = model.peers.remove(index).ok_or(Code::NO_SUCH_ENTRY)?;
     model.peer_events.remove(&index);
-    model.unheard.remove(&index);
+    model.lost_initiations.remove(&index);
     let routes = model.tables.values().flat_map(|table| table.routes.values());
     let to_peer = |next_hop| peer.allowed_ips.iter().any(|allowed| contains(*allowed, next_hop));
     let mut paths = routes.flat_map(|route| &route.paths);
-    let left = paths.any(|path| {
+    let has_dangling_route = paths.any(|path| {
         path.sw_if_index == Some(peer.sw_if_index) && path.next_hop().is_some_and(to_peer)
     });
-    if left {
+    if has_dangling_route {
         model.mistakes.push(format!("peer {index} was removed before the route to it"));
     }
     Ok(())
@@ -154,32 +154,34 @@ fn remove_peer(model: &mut Model, index: u32) -> Result<(), Code> {
 impl Model {
     /// A WireGuard interface initiates handshakes as soon as it is up, and retries only after 5 s.
     /// VPP drops packets to a neighbour whose MAC address is unresolved, and starts resolving it.
-    pub(super) fn call_peers(&mut self, sw_if_index: u32, is_up: bool) {
+    pub(super) fn initiate_handshakes(&mut self, sw_if_index: u32, is_up: bool) {
         let Some(interface) = self.interfaces.get(sw_if_index) else { return };
         let InterfaceKind::Wireguard(wireguard) = &interface.kind else { return };
         let others = self.interfaces.iter().filter(|(index, _)| *index != sw_if_index);
         let networks: Vec<Prefix> = others.flat_map(|(_, other)| other.addresses.clone()).collect();
-        let is_here = |source| networks.iter().any(|prefix| prefix.address == source);
-        if is_up && wireguard.src_ip.is_some_and(|source| !is_here(source)) {
+        let is_local = |source| networks.iter().any(|prefix| prefix.address == source);
+        if is_up && wireguard.src_ip.is_some_and(|source| !is_local(source)) {
             self.mistakes.push(format!("{} went up before VPP had its address", interface.name));
         }
         let peers = self.peers.iter().filter(|(_, peer)| peer.sw_if_index == sw_if_index);
         for (index, peer) in peers {
-            self.unheard.remove(&index);
+            self.lost_initiations.remove(&index);
             let Some(endpoint) = peer.endpoint.filter(|_| is_up) else { continue };
             let is_neighbour = networks.iter().any(|network| contains(*network, endpoint));
             if is_neighbour && self.neighbours.insert(endpoint) {
-                self.unheard.insert(index);
+                self.lost_initiations.insert(index);
             }
         }
     }
 
     pub(super) fn all_mistakes(&self) -> Vec<String> {
-        let unheard = self.unheard.iter().map(|index| {
-            format!("the handshake with peer {index} began before its MAC address was resolved, and \
-                 stalls for 5 s")
+        let stalled = self.lost_initiations.iter().map(|index| {
+            format!(
+                "the handshake with peer {index} began before its MAC address was resolved, and \
+                 stalls for 5 s"
+            )
         });
-        self.mistakes.iter().cloned().chain(unheard).collect()
+        self.mistakes.iter().cloned().chain(stalled).collect()
     }
 
     /// Changes a peer's state and sends the events.
@@ -189,7 +191,7 @@ impl Model {
         }
         for (client, _) in self.peer_events.get(&peer_index).cloned().unwrap_or_default() {
             // VPP does not return the `pid` with which the client subscribed.
-            self.tell(client, &WireguardPeerEvent { pid: 0, peer_index, flags });
+            self.queue_event(client, &WireguardPeerEvent { pid: 0, peer_index, flags });
         }
     }
 }

@@ -172,8 +172,9 @@ impl Wire for IpRouteV2 {
     fn layout(path: &str, to: &mut Layout) {
         let count = join(path, "n_paths");
         IpRoute::layout(path, to);
-        let place = to.iter().position(|(field, _)| *field == count).map_or(0, |place| place + 1);
-        to.insert(place, (join(path, "src"), "u8".to_owned()));
+        let position =
+            to.iter().position(|(field, _)| *field == count).map_or(0, |position| position + 1);
+        to.insert(position, (join(path, "src"), "u8".to_owned()));
     }
 }
 

@@ -28,12 +28,12 @@ pub struct RealVpp {
 
 impl RealVpp {
     /// Starts VPP with `command`, keeping its sockets and logs in the given directory.
-    pub fn start(mut command: Command, folder: &Path) -> Self {
+    pub fn start(mut command: Command, dir: &Path) -> Self {
         static STARTED: AtomicU32 = AtomicU32::new(0);
         let number = STARTED.fetch_add(1, Ordering::Relaxed);
         let prefix = format!("cvlan-test-{}-{number}", std::process::id());
-        std::fs::create_dir_all(folder).unwrap();
-        let at = |name: &str| folder.join(name).display().to_string();
+        std::fs::create_dir_all(dir).unwrap();
+        let at = |name: &str| dir.join(name).display().to_string();
         let settings = format!(
             "unix {{ nodaemon nobanner log {} cli-listen {} runtime-dir {}
                      poll-sleep-usec 100 }}
@@ -46,7 +46,7 @@ impl RealVpp {
              plugins {{ plugin dpdk_plugin.so {{ disable }} }}",
             at("vpp.log"),
             at("cli.sock"),
-            folder.display(),
+            dir.display(),
             at("api.sock"),
             at("stats.sock"),
         );
@@ -69,8 +69,8 @@ impl Drop for RealVpp {
 }
 
 /// Connects to the VPP in this directory, which may still be starting.
-pub async fn connect(folder: &Path, apis: &[Api]) -> Client {
-    until("VPP listens", async || match Client::connect(folder.join("api.sock"), apis).await {
+pub async fn connect(dir: &Path, apis: &[Api]) -> Client {
+    until("VPP listens", async || match Client::connect(dir.join("api.sock"), apis).await {
         Err(error @ Error::Unreachable { .. }) => Err(error.to_string()),
         connected => Ok(connected.unwrap()),
     })

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cvlan_testkit::{PATIENCE, until_true};
+use cvlan_testkit::{TEST_TIMEOUT, until_true};
 use tokio::time::timeout;
 use vpp_api_client::control::{ControlPing, ShowVersion};
 use vpp_api_client::fake::Fake;
@@ -21,7 +21,7 @@ use vpp_api_client::{Client, Code, Error, Prefix, Secret, ikev2, interface, wire
 use crate::common::{self, pair};
 
 #[tokio::test]
-async fn a_client_asks_and_lists() {
+async fn client_calls_and_dumps() {
     let common::Pair { vpp, fake: _fake, .. } = pair().await;
     assert_eq!(vpp.call(ShowVersion {}).await.unwrap().version, "24.10-fake");
     let interfaces = vpp.dump(SwInterfaceDump::default()).await.unwrap();
@@ -30,7 +30,7 @@ async fn a_client_asks_and_lists() {
 }
 
 #[tokio::test]
-async fn a_thousand_requests_are_under_way_at_once() {
+async fn thousand_requests_are_pipelined() {
     let common::Pair { vpp, fake, .. } = pair().await;
     let wireguard = WireguardInterface { port: 51820, ..WireguardInterface::default() };
     let create = WireguardInterfaceCreate { interface: wireguard, generate_key: true };
@@ -72,7 +72,7 @@ async fn a_thousand_requests_are_under_way_at_once() {
 }
 
 #[tokio::test]
-async fn a_refusal_has_its_name() {
+async fn rejection_includes_the_error_name() {
     let common::Pair { vpp, fake: _fake, .. } = pair().await;
     let error = vpp.call(DeleteLoopback { sw_if_index: 9 }).await.unwrap_err();
     assert_eq!(error.to_string(), "VPP refused delete_loopback: INVALID_SW_IF_INDEX (-2)");
@@ -89,9 +89,9 @@ async fn a_refusal_has_its_name() {
 }
 
 #[tokio::test]
-async fn all_messages_that_differ_are_found_at_once() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("api.sock");
+async fn all_incompatible_messages_are_reported_together() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("api.sock");
     let lacking = ["wireguard_peer_add", "ikev2_sa_dump"];
     let fake = Fake::start_without(&path, &lacking).unwrap();
     let connected = Client::connect(fake.path(), &[wireguard::API, ikev2::API]).await;
@@ -108,9 +108,9 @@ async fn all_messages_that_differ_are_found_at_once() {
 }
 
 #[tokio::test]
-async fn a_missing_vpp_is_named() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("api.sock");
+async fn missing_vpp_is_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("api.sock");
     let connected = Client::connect(&path, &[]).await;
     let Err(error @ Error::Unreachable { .. }) = connected else { panic!("it connected") };
     let text = error.to_string();
@@ -118,7 +118,7 @@ async fn a_missing_vpp_is_named() {
 }
 
 #[tokio::test]
-async fn every_waiting_request_hears_of_vpps_end() {
+async fn pending_requests_fail_when_vpp_exits() {
     let common::Pair { vpp, fake, .. } = pair().await;
     fake.fall_silent();
     let waiting: Vec<_> = (0..10)
@@ -137,21 +137,21 @@ async fn every_waiting_request_hears_of_vpps_end() {
 
     drop(fake);
     for waiting in waiting {
-        let ended = timeout(PATIENCE, waiting).await.unwrap().unwrap();
-        assert!(matches!(ended, Err(Error::Gone { .. })), "{ended:?}");
+        let ended = timeout(TEST_TIMEOUT, waiting).await.unwrap().unwrap();
+        assert!(matches!(ended, Err(Error::Disconnected { .. })), "{ended:?}");
     }
-    assert!(matches!(dump.await.unwrap(), Err(Error::Gone { .. })));
+    assert!(matches!(dump.await.unwrap(), Err(Error::Disconnected { .. })));
     assert!(events.next().await.is_none());
-    assert!(matches!(vpp.closed().await, Error::Gone { .. }));
-    assert!(matches!(vpp.call(ControlPing {}).await, Err(Error::Gone { .. })));
+    assert!(matches!(vpp.closed().await, Error::Disconnected { .. }));
+    assert!(matches!(vpp.call(ControlPing {}).await, Err(Error::Disconnected { .. })));
 }
 
 #[tokio::test]
-async fn nonsense_from_the_socket_ends_the_connection() {
+async fn malformed_data_closes_the_connection() {
     for nonsense in [&[0xff; 16][..], &[0; 16], b"HTTP/1.1 400 Bad Request\r\n\r\n"] {
         let common::Pair { vpp, fake, .. } = pair().await;
         fake.send_raw(nonsense);
-        let error = timeout(PATIENCE, vpp.closed()).await.unwrap();
+        let error = timeout(TEST_TIMEOUT, vpp.closed()).await.unwrap();
         assert!(error.to_string().contains("bytes; 16777216 is the limit"), "{error}");
     }
     // A message that belongs to no request is ignored.
@@ -161,16 +161,16 @@ async fn nonsense_from_the_socket_ends_the_connection() {
 }
 
 #[tokio::test]
-async fn an_answer_of_the_wrong_length_is_an_error() {
+async fn reply_of_wrong_length_is_an_error() {
     let common::Pair { vpp, fake, .. } = pair().await;
-    fake.shorten_answers(3);
+    fake.shorten_responses(3);
     let error = vpp.call(ShowVersion {}).await.unwrap_err();
     let text = "VPP's answer to show_version is malformed: it ends 3 bytes too early";
     assert_eq!(error.to_string(), text);
     let dump = vpp.dump(SwInterfaceDump::default()).await;
     assert!(matches!(dump, Err(Error::Malformed { .. })), "{dump:?}");
     // Only the request failed, not the connection.
-    fake.shorten_answers(0);
+    fake.shorten_responses(0);
     vpp.call(ShowVersion {}).await.unwrap();
 }
 
@@ -189,7 +189,7 @@ async fn a_value_that_does_not_fit_is_not_sent() {
 }
 
 #[tokio::test]
-async fn events_come_as_a_stream() {
+async fn events_are_streamed() {
     let common::Pair { vpp, fake, .. } = pair().await;
     let mut interfaces = vpp.events::<SwInterfaceEvent>().unwrap();
     vpp.call(WantInterfaceEvents { enable_disable: 1, pid: 5 }).await.unwrap();
@@ -199,7 +199,7 @@ async fn events_come_as_a_stream() {
     vpp.call(DeleteLoopback { sw_if_index: made }).await.unwrap();
     let mut seen = Vec::new();
     for _ in 0..3 {
-        let event = timeout(PATIENCE, interfaces.next()).await.unwrap().unwrap().unwrap();
+        let event = timeout(TEST_TIMEOUT, interfaces.next()).await.unwrap().unwrap().unwrap();
         assert_eq!((event.pid, event.sw_if_index), (5, made));
         seen.push((event.flags.contains(IfStatusFlags::ADMIN_UP), event.deleted));
     }
@@ -214,7 +214,7 @@ async fn events_come_as_a_stream() {
     let mut peers = vpp.events::<WireguardPeerEvent>().unwrap();
     vpp.call(WantWireguardPeerEvents { enable_disable: 1, ..Default::default() }).await.unwrap();
     fake.set_peer_flags(peer_index, WireguardPeerFlags::ESTABLISHED);
-    let event = timeout(PATIENCE, peers.next()).await.unwrap().unwrap().unwrap();
+    let event = timeout(TEST_TIMEOUT, peers.next()).await.unwrap().unwrap().unwrap();
     assert_eq!((event.peer_index, event.flags), (peer_index, WireguardPeerFlags::ESTABLISHED));
 }
 
@@ -244,7 +244,7 @@ async fn keepalives_are_answered() {
 }
 
 #[tokio::test]
-async fn a_list_in_pages_comes_whole() {
+async fn paginated_dump_is_complete() {
     let common::Pair { vpp, fake: _fake, .. } = pair().await;
     assert_eq!(vpp.dump(MssClampGet::default()).await.unwrap(), []);
     for count in 1..=5 {

@@ -13,15 +13,15 @@ use vpp_api_client::{interface, ip, wireguard};
 pub struct Pair {
     pub fake: Fake,
     pub vpp: Client,
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
 pub async fn pair() -> Pair {
-    let folder = tempfile::tempdir().unwrap();
-    let fake = Fake::start(folder.path().join("api.sock")).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let fake = Fake::start(dir.path().join("api.sock")).unwrap();
     let apis = [interface::API, ip::API, wireguard::API];
     let vpp = Client::connect(fake.path(), &apis).await.unwrap();
-    Pair { fake, vpp, _folder: folder }
+    Pair { fake, vpp, _dir: dir }
 }
 
 /// Returns an environment variable that a test needs, or reports the skip in uncaptured output.

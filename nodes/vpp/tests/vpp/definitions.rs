@@ -12,17 +12,16 @@ use vpp_api_client::{ALL, Definition, Kind, Layout};
 use crate::common;
 
 #[test]
-fn every_definition_is_vpps_own() {
-    let Some(folder) = common::variable("VPP_API_JSON", "a folder with VPP's *.api.json files")
-    else {
+fn every_definition_matches_vpp() {
+    let Some(dir) = common::variable("VPP_API_JSON", "a folder with VPP's *.api.json files") else {
         return;
     };
-    let vpp = Vpp::read(folder.as_ref());
+    let vpp = Vpp::read(dir.as_ref());
     let mut wrong = Vec::new();
     let mut checked = HashSet::new();
     for entry in ALL.iter().flat_map(|api| api.entries) {
         wrong.extend(entry.iter().filter_map(|message| vpp.check(message)));
-        wrong.extend(vpp.check_answers(entry));
+        wrong.extend(vpp.check_replies(entry));
         checked.extend(entry.iter().map(|message| message.key));
     }
     assert!(wrong.is_empty(), "{} wrong definitions:\n{}", wrong.len(), wrong.join("\n"));
@@ -31,7 +30,7 @@ fn every_definition_is_vpps_own() {
 
 /// VPP may send anything, and a program must survive it.
 #[test]
-fn bytes_of_any_kind_are_a_message_or_an_error() {
+fn arbitrary_bytes_decode_or_return_an_error() {
     // A small deterministic random number generator.
     let mut state = 1_u64;
     let mut random = || {
@@ -74,9 +73,9 @@ struct Vpp {
 }
 
 impl Vpp {
-    fn read(folder: &std::path::Path) -> Self {
+    fn read(dir: &std::path::Path) -> Self {
         let mut vpp = Self::default();
-        for file in std::fs::read_dir(folder).expect("VPP_API_JSON is a folder") {
+        for file in std::fs::read_dir(dir).expect("VPP_API_JSON is a folder") {
             let path = file.unwrap().path();
             if !path.to_string_lossy().ends_with(".api.json") {
                 continue;
@@ -132,11 +131,11 @@ impl Vpp {
     }
 
     /// Checks that VPP replies to a request with the messages that the crate expects.
-    fn check_answers(&self, entry: &[Definition]) -> Option<String> {
-        let [request, answer, ..] = entry else { return None };
+    fn check_replies(&self, entry: &[Definition]) -> Option<String> {
+        let [request, response, ..] = entry else { return None };
         let service = &self.services[request.name()];
         let theirs = service.get("stream_msg").unwrap_or(&service["reply"]);
-        (theirs != answer.name()).then(|| format!("{}: {theirs} answers it", request.key))
+        (theirs != response.name()).then(|| format!("{}: {theirs} answers it", request.key))
     }
 
     /// Appends a field, expanding a structure into its fields.

@@ -23,17 +23,17 @@ fn stats() -> Vec<(&'static str, Stat)> {
 }
 
 fn served(clients: usize) -> (TempDir, std::sync::Arc<FakeStats>) {
-    let folder = tempfile::tempdir().unwrap();
-    let fake = FakeStats::start(folder.path().join("stats.sock"), &stats()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let fake = FakeStats::start(dir.path().join("stats.sock"), &stats()).unwrap();
     let fake = std::sync::Arc::new(fake);
     let serving = fake.clone();
     thread::spawn(move || (0..clients).for_each(|_| serving.serve().unwrap()));
-    (folder, fake)
+    (dir, fake)
 }
 
 #[test]
 fn every_kind_of_counter_is_read() {
-    let (_folder, fake) = served(1);
+    let (_dir, fake) = served(1);
     let mut segment = StatsSegment::connect(fake.path()).unwrap();
     for (name, stat) in stats() {
         assert_eq!(segment.read(name).unwrap(), Some(stat), "{name}");
@@ -43,8 +43,8 @@ fn every_kind_of_counter_is_read() {
 }
 
 #[test]
-fn a_memory_that_contradicts_itself_is_an_error() {
-    let (_folder, fake) = served(2);
+fn inconsistent_segment_is_an_error() {
+    let (_dir, fake) = served(2);
     let mut segment = StatsSegment::connect(fake.path()).unwrap();
     // A change is in progress and never completes.
     fake.write(24, 1).unwrap();
@@ -64,9 +64,9 @@ fn a_memory_that_contradicts_itself_is_an_error() {
 }
 
 #[test]
-fn vpps_own_reader_sees_the_same() {
+fn python_reader_returns_the_same_values() {
     let Some(python) = common::python_with_papi() else { return };
-    let (_folder, fake) = served(1);
+    let (_dir, fake) = served(1);
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/vpp/scenario/stats.py");
     let output = Command::new(python).arg(script).arg(fake.path()).output().unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);

@@ -7,7 +7,7 @@ use cvlan_core::rejection::with_causes;
 use cvlan_core::version;
 use cvlan_link::output::{Format, print, print_json};
 use cvlan_vrouter::settings::SOCKET;
-use cvlan_vrouter::status::{self, Question, Show};
+use cvlan_vrouter::status::{self, Query, Show};
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -73,24 +73,24 @@ fn main() -> ExitCode {
 
 fn execute(cli: &Cli) -> Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let question = match cli.command {
+    let query = match cli.command {
         Command::Status => {
-            let status = runtime.block_on(status::ask(&cli.socket))?;
+            let status = runtime.block_on(status::fetch_status(&cli.socket))?;
             match cli.output {
                 Format::Table => print(&status.to_string()),
                 Format::Json => print_json(&status)?,
             }
             return Ok(ExitCode::SUCCESS);
         }
-        Command::Show { what } => Question::Show(what),
-        Command::Diff => Question::Diff,
-        Command::Resync => Question::Resync,
+        Command::Show { what } => Query::Show(what),
+        Command::Diff => Query::Diff,
+        Command::Resync => Query::Resync,
     };
-    let list = runtime.block_on(status::ask_list(&cli.socket, question))?;
+    let list = runtime.block_on(status::fetch_list(&cli.socket, query))?;
     match cli.output {
         Format::Table => print(&list.to_string()),
         Format::Json => print_json(&list.objects())?,
     }
-    let differs = question == Question::Diff && !list.rows.is_empty();
+    let differs = query == Query::Diff && !list.rows.is_empty();
     Ok(if differs { ExitCode::from(DIFFERS) } else { ExitCode::SUCCESS })
 }

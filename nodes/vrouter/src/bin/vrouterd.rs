@@ -4,7 +4,7 @@ use anyhow::Result;
 use clap::Parser;
 use cvlan_core::version;
 use cvlan_link::daemon;
-use cvlan_vrouter::settings::Given;
+use cvlan_vrouter::settings::RawSettings;
 use cvlan_vrouter::software::Software;
 use cvlan_vrouter::vpp::Vpp;
 use cvlan_vrouter::{Exit, run};
@@ -59,13 +59,13 @@ struct Cli {
     #[arg(long, env = "CVLAN_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
-    given: Given,
+    given: RawSettings,
 }
 
 fn main() -> ExitCode {
     version::set(VERSION);
     let cli: Cli = cvlan_link::settings::parse();
-    daemon::log_start();
+    daemon::init_logging();
     daemon::run(&mut Builder::new_multi_thread(), execute(cli))
 }
 
@@ -76,8 +76,8 @@ async fn execute(cli: Cli) -> Result<ExitCode> {
         None => run(&settings, Software { resolvers: settings.resolvers() }).await,
     };
     Ok(match exit? {
-        Exit::Asked => ExitCode::SUCCESS,
-        Exit::Refused => ExitCode::from(REFUSED),
+        Exit::Requested => ExitCode::SUCCESS,
+        Exit::Rejected => ExitCode::from(REFUSED),
         Exit::Removed => ExitCode::from(REMOVED),
     })
 }

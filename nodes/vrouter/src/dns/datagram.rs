@@ -1,6 +1,6 @@
 //! Extracts DNS queries from IP packets, and wraps answers in them.
 
-use crate::icmp::HOPS;
+use crate::icmp::HOP_LIMIT;
 use etherparse::{NetSlice, PacketBuilder, SlicedPacket, TransportSlice};
 
 const PORT: u16 = 53;
@@ -15,7 +15,7 @@ pub(super) struct Datagram<'a> {
 
 impl<'a> Datagram<'a> {
     /// Returns `None` unless the packet is an unfragmented UDP datagram for port 53.
-    pub fn to_dns(packet: &'a [u8]) -> Option<Self> {
+    pub fn parse_query(packet: &'a [u8]) -> Option<Self> {
         let sliced = SlicedPacket::from_ip(packet).ok()?;
         if sliced.is_ip_payload_fragmented() {
             return None;
@@ -26,17 +26,17 @@ impl<'a> Datagram<'a> {
     }
 
     /// Builds the packet that returns this message to the device.
-    pub fn answer(&self, message: &[u8]) -> Option<Vec<u8>> {
+    pub fn reply_packet(&self, message: &[u8]) -> Option<Vec<u8>> {
         let mut packet = Vec::new();
         let written = match &self.net {
             NetSlice::Ipv4(ip) => {
                 let (from, to) = (ip.header().destination(), ip.header().source());
-                let builder = PacketBuilder::ipv4(from, to, HOPS);
+                let builder = PacketBuilder::ipv4(from, to, HOP_LIMIT);
                 builder.udp(PORT, self.port).write(&mut packet, message)
             }
             NetSlice::Ipv6(ip) => {
                 let (from, to) = (ip.header().destination(), ip.header().source());
-                let builder = PacketBuilder::ipv6(from, to, HOPS);
+                let builder = PacketBuilder::ipv6(from, to, HOP_LIMIT);
                 builder.udp(PORT, self.port).write(&mut packet, message)
             }
             NetSlice::Arp(_) => return None,

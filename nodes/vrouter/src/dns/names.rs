@@ -2,68 +2,68 @@
 //! `MACHINE.CVLAN.internal` and `MACHINE.CVLAN.TENANT.internal`. It also serves reverse lookups,
 //! because no other server knows private addresses (RFC 6303).
 
-use cvlan_core::address::names_ipv4;
+use cvlan_core::address::dns_ipv4;
 use cvlan_link::network_map::NetworkMap;
 use ipnet::IpNet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// The result of a lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum Lookup {
     /// The name belongs to another domain.
-    Elsewhere,
+    OtherDomain,
     /// The name is in this CVLAN's domain, but no such machine exists.
-    Unknown,
+    NxDomain,
     /// The addresses of a machine. The domain itself has none.
-    Here(Vec<IpAddr>),
+    Addresses(Vec<IpAddr>),
     /// The name of the machine with the queried address.
-    Named(String),
+    Ptr(String),
 }
 
 /// Looks up a name, which must be in lower case and have no trailing dot.
-pub(super) fn find(map: &NetworkMap, name: &str) -> Found {
-    if let Some(network) = reverse(name) {
+pub(super) fn find(map: &NetworkMap, name: &str) -> Lookup {
+    if let Some(network) = parse_reverse_name(name) {
         return find_reverse(map, network);
     }
-    let mut found = Found::Elsewhere;
+    let mut found = Lookup::OtherDomain;
     for zone in map.zones() {
         let Some(rest) = name.strip_suffix(zone.as_str()) else { continue };
         if rest.is_empty() {
-            return Found::Here(Vec::new());
+            return Lookup::Addresses(Vec::new());
         }
         let Some(machine) = rest.strip_suffix('.') else { continue };
         if let Some(addresses) = map.resolve_name(machine) {
-            return Found::Here(addresses);
+            return Lookup::Addresses(addresses);
         }
-        found = Found::Unknown;
+        found = Lookup::NxDomain;
     }
     found
 }
 
 /// A partial reverse name is an empty non-terminal.
-fn find_reverse(map: &NetworkMap, network: IpNet) -> Found {
+fn find_reverse(map: &NetworkMap, network: IpNet) -> Lookup {
     let ranges = map.own_addresses();
     if !ranges.iter().any(|range| range.contains(&network)) {
-        return Found::Elsewhere;
+        return Lookup::OtherDomain;
     }
     if network.prefix_len() < network.max_prefix_len() {
-        return Found::Here(Vec::new());
+        return Lookup::Addresses(Vec::new());
     }
     // Devices look up the name of their DNS server.
     let is_server = |range: &&IpNet| match range {
-        IpNet::V4(range) => network.addr() == names_ipv4(*range),
+        IpNet::V4(range) => network.addr() == dns_ipv4(*range),
         IpNet::V6(_) => false,
     };
     let address = ranges.iter().find(is_server).unwrap_or(&network).addr();
     match map.resolve_address(address).zip(map.zones().first()) {
-        Some((name, zone)) => Found::Named(format!("{name}.{zone}")),
-        None => Found::Unknown,
+        Some((name, zone)) => Lookup::Ptr(format!("{name}.{zone}")),
+        None => Lookup::NxDomain,
     }
 }
 
 /// Parses a reverse lookup name into the network it denotes (RFC 1035, section 3.5; RFC 3596,
 /// section 2.5).
-fn reverse(name: &str) -> Option<IpNet> {
+fn parse_reverse_name(name: &str) -> Option<IpNet> {
     let (labels, radix, bits, count) = match name.strip_suffix(".in-addr.arpa") {
         Some(labels) => (labels, 10, 8, 4),
         None => (name.strip_suffix(".ip6.arpa")?, 16, 4, 32),
@@ -107,16 +107,16 @@ mod tests {
 
     fn check(names: &SharedMap, name: &str, wanted: Option<&[&str]>) {
         let wanted = match wanted {
-            Some(all) => Found::Here(all.iter().map(|ip| ip.parse().unwrap()).collect()),
-            None => Found::Unknown,
+            Some(all) => Lookup::Addresses(all.iter().map(|ip| ip.parse().unwrap()).collect()),
+            None => Lookup::NxDomain,
         };
         assert_eq!(find(&names.read(), name), wanted, "{name}");
     }
 
     #[test]
-    fn names_are_those_of_the_hosts_file() {
+    fn names_match_the_hosts_file() {
         let names = SharedMap::default();
-        assert_eq!(find(&names.read(), "db.office.internal"), Found::Elsewhere);
+        assert_eq!(find(&names.read(), "db.office.internal"), Lookup::OtherDomain);
         names.apply_full(Some(&own("office")), &[peer(2, "db", "10.9.0.2")]);
         check(&names, "db.office.internal", Some(&["10.9.0.2"]));
         check(&names, "db.office.acme.internal", Some(&["10.9.0.2"]));
@@ -125,37 +125,37 @@ mod tests {
         check(&names, "web.office.internal", None);
         check(&names, "a.db.office.internal", None);
         for name in ["db.backoffice.internal", "db.lab.internal", "internal", "example.com", ""] {
-            assert_eq!(find(&names.read(), name), Found::Elsewhere, "{name}");
+            assert_eq!(find(&names.read(), name), Lookup::OtherDomain, "{name}");
         }
     }
 
     #[test]
-    fn addresses_lead_back_to_names() {
+    fn reverse_lookups_return_names() {
         let names = SharedMap::default();
         names.apply_full(
             Some(&own("office")),
             &[v1::Peer { ipv6: "fd09::2".into(), ..peer(2, "db", "10.9.0.2") }],
         );
         let nibbles = |last: char| format!("{last}{}.9.0.d.f.ip6.arpa", ".0".repeat(27));
-        let named = |name: &str| Found::Named(format!("{name}.office.internal"));
+        let named = |name: &str| Lookup::Ptr(format!("{name}.office.internal"));
         for (name, wanted) in [
             ("2.0.9.10.in-addr.arpa", named("db")),
             ("1.0.9.10.in-addr.arpa", named("gateway")),
             ("254.0.9.10.in-addr.arpa", named("gateway")),
             (&nibbles('2'), named("db")),
-            ("3.0.9.10.in-addr.arpa", Found::Unknown),
-            (&nibbles('3'), Found::Unknown),
-            ("0.9.10.in-addr.arpa", Found::Here(Vec::new())),
-            ("9.10.in-addr.arpa", Found::Elsewhere),
-            ("2.1.9.10.in-addr.arpa", Found::Elsewhere),
-            ("256.0.9.10.in-addr.arpa", Found::Elsewhere),
-            ("1.2.0.9.10.in-addr.arpa", Found::Elsewhere),
-            ("in-addr.arpa", Found::Elsewhere),
+            ("3.0.9.10.in-addr.arpa", Lookup::NxDomain),
+            (&nibbles('3'), Lookup::NxDomain),
+            ("0.9.10.in-addr.arpa", Lookup::Addresses(Vec::new())),
+            ("9.10.in-addr.arpa", Lookup::OtherDomain),
+            ("2.1.9.10.in-addr.arpa", Lookup::OtherDomain),
+            ("256.0.9.10.in-addr.arpa", Lookup::OtherDomain),
+            ("1.2.0.9.10.in-addr.arpa", Lookup::OtherDomain),
+            ("in-addr.arpa", Lookup::OtherDomain),
         ] {
             assert_eq!(find(&names.read(), name), wanted, "{name}");
         }
         names.apply_delta(None, &[peer(2, "web", "10.9.0.3")], &[]);
-        assert_eq!(find(&names.read(), "2.0.9.10.in-addr.arpa"), Found::Unknown);
+        assert_eq!(find(&names.read(), "2.0.9.10.in-addr.arpa"), Lookup::NxDomain);
         assert_eq!(find(&names.read(), "3.0.9.10.in-addr.arpa"), named("web"));
     }
 
@@ -173,7 +173,7 @@ mod tests {
         names.apply_delta(Some(&own("lab")), &[], &[Uuid::from_u128(2)]);
         check(&names, "db.lab.internal", Some(&["10.9.0.3"]));
         check(&names, "old.lab.internal", None);
-        assert_eq!(find(&names.read(), "db.office.internal"), Found::Elsewhere);
+        assert_eq!(find(&names.read(), "db.office.internal"), Lookup::OtherDomain);
     }
 
     #[test]

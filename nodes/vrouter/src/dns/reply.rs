@@ -1,6 +1,6 @@
 //! Builds a gateway's replies to DNS messages. No I/O.
 
-use super::names::{Found, find};
+use super::names::{Lookup, find};
 use cvlan_link::network_map::SharedMap;
 use cvlan_tunnel::MTU;
 use domain::base::iana::{Class, Opcode, OptRcode, Rcode, Rtype};
@@ -20,7 +20,7 @@ type Buffer = Array<MESSAGE_MAX>;
 
 /// The records of an answer.
 enum AnswerData {
-    Nothing,
+    Empty,
     Addresses(Vec<IpAddr>),
     Name(Box<Name<Array<255>>>),
 }
@@ -29,82 +29,82 @@ enum AnswerData {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Reply {
     /// Send this answer.
-    Now(Vec<u8>),
+    Answer(Vec<u8>),
     /// Forward the query to an upstream resolver.
-    Elsewhere,
+    Forward,
     /// Send nothing: the message is not a query.
-    Nothing,
+    Ignore,
 }
 
 /// Answers queries about the names of a CVLAN.
 pub(super) fn reply(message: &[u8], map: &SharedMap) -> Reply {
-    let Ok(query) = Message::from_slice(message) else { return Reply::Nothing };
+    let Ok(query) = Message::from_slice(message) else { return Reply::Ignore };
     if query.header().qr() {
-        return Reply::Nothing;
+        return Reply::Ignore;
     }
     if query.header().opcode() != Opcode::QUERY {
-        return now(answer(query, Rcode::NOTIMP, &AnswerData::Nothing));
+        return local_reply(answer(query, Rcode::NOTIMP, &AnswerData::Empty));
     }
-    let has_many = query.additional().is_ok_and(|records| {
+    let has_multiple_opt = query.additional().is_ok_and(|records| {
         records.flatten().filter(|record| record.rtype() == Rtype::OPT).count() > 1
     });
-    let Some(question) = query.sole_question().ok().filter(|_| !has_many) else {
-        return now(answer(query, Rcode::FORMERR, &AnswerData::Nothing));
+    let Some(question) = query.sole_question().ok().filter(|_| !has_multiple_opt) else {
+        return local_reply(answer(query, Rcode::FORMERR, &AnswerData::Empty));
     };
     if query.opt().is_some_and(|opt| opt.version() > 0) {
-        return now(answer(query, OptRcode::BADVERS, &AnswerData::Nothing));
+        return local_reply(answer(query, OptRcode::BADVERS, &AnswerData::Empty));
     }
     if question.qclass() != Class::IN {
-        return Reply::Elsewhere;
+        return Reply::Forward;
     }
     let found = find(&map.read(), &question.qname().to_string().to_ascii_lowercase());
     match found {
-        Found::Elsewhere => Reply::Elsewhere,
-        Found::Unknown => now(answer(query, Rcode::NXDOMAIN, &AnswerData::Nothing)),
-        Found::Named(name) => {
+        Lookup::OtherDomain => Reply::Forward,
+        Lookup::NxDomain => local_reply(answer(query, Rcode::NXDOMAIN, &AnswerData::Empty)),
+        Lookup::Ptr(name) => {
             let name =
                 name.parse().ok().filter(|_| [Rtype::PTR, Rtype::ANY].contains(&question.qtype()));
-            now(answer(
+            local_reply(answer(
                 query,
                 Rcode::NOERROR,
-                &name.map_or(AnswerData::Nothing, |name| AnswerData::Name(Box::new(name))),
+                &name.map_or(AnswerData::Empty, |name| AnswerData::Name(Box::new(name))),
             ))
         }
-        Found::Here(addresses) => {
-            let is_asked = |ip: &IpAddr| match question.qtype() {
+        Lookup::Addresses(addresses) => {
+            let matches_qtype = |ip: &IpAddr| match question.qtype() {
                 Rtype::A => ip.is_ipv4(),
                 Rtype::AAAA => ip.is_ipv6(),
                 Rtype::ANY => true,
                 _ => false,
             };
-            let asked = addresses.into_iter().filter(is_asked).collect();
-            now(answer(query, Rcode::NOERROR, &AnswerData::Addresses(asked)))
+            let matching = addresses.into_iter().filter(matches_qtype).collect();
+            local_reply(answer(query, Rcode::NOERROR, &AnswerData::Addresses(matching)))
         }
     }
 }
 
 /// Builds a SERVFAIL answer, for when no resolver responded.
-pub(super) fn failure(query: &[u8]) -> Option<Vec<u8>> {
-    answer(Message::from_slice(query).ok()?, Rcode::SERVFAIL, &AnswerData::Nothing)
+pub(super) fn servfail(query: &[u8]) -> Option<Vec<u8>> {
+    answer(Message::from_slice(query).ok()?, Rcode::SERVFAIL, &AnswerData::Empty)
 }
 
 /// Returns a resolver's answer, or an empty one with TC set if it does not fit into a packet.
-pub(super) fn shortened(query: &[u8], full: Vec<u8>) -> Option<Vec<u8>> {
+pub(super) fn truncate_to_fit(query: &[u8], full: Vec<u8>) -> Option<Vec<u8>> {
     if full.len() <= MESSAGE_MAX {
         return Some(full);
     }
     let rcode = Message::from_slice(&full).ok()?.header().rcode();
     let query = Message::from_slice(query).ok()?;
-    let mut short = begin(query, rcode)?;
+    let mut short = start_answer(query, rcode)?;
     short.header_mut().set_tc(true);
-    end(short, query, rcode.into())
+    finish_answer(short, query, rcode.into())
 }
 
-fn now(answer: Option<Vec<u8>>) -> Reply {
-    answer.map_or(Reply::Nothing, Reply::Now)
+fn local_reply(answer: Option<Vec<u8>>) -> Reply {
+    answer.map_or(Reply::Ignore, Reply::Answer)
 }
 
-fn begin(query: &Message<[u8]>, rcode: Rcode) -> Option<AnswerBuilder<Buffer>> {
+fn start_answer(query: &Message<[u8]>, rcode: Rcode) -> Option<AnswerBuilder<Buffer>> {
     let message = MessageBuilder::from_target(Buffer::new()).ok()?;
     let mut answer = message.start_answer(query, rcode).ok()?;
     answer.header_mut().set_ra(true);
@@ -114,10 +114,10 @@ fn begin(query: &Message<[u8]>, rcode: Rcode) -> Option<AnswerBuilder<Buffer>> {
 /// Builds an answer. Returns `None` if it does not fit into a packet.
 fn answer(query: &Message<[u8]>, rcode: impl Into<OptRcode>, data: &AnswerData) -> Option<Vec<u8>> {
     let rcode = rcode.into();
-    let mut answer = begin(query, rcode.rcode())?;
+    let mut answer = start_answer(query, rcode.rcode())?;
     if let Ok(question) = query.sole_question() {
         match data {
-            AnswerData::Nothing => {}
+            AnswerData::Empty => {}
             AnswerData::Name(name) => {
                 answer.push((question.qname(), TTL_S, Ptr::new(&**name))).ok()?
             }
@@ -132,18 +132,22 @@ fn answer(query: &Message<[u8]>, rcode: impl Into<OptRcode>, data: &AnswerData) 
             }
         }
     }
-    end(answer, query, rcode)
+    finish_answer(answer, query, rcode)
 }
 
 /// Finishes an answer. It has EDNS only if the query had (RFC 6891, section 6.1.1).
-fn end(answer: AnswerBuilder<Buffer>, query: &Message<[u8]>, rcode: OptRcode) -> Option<Vec<u8>> {
+fn finish_answer(
+    answer: AnswerBuilder<Buffer>,
+    query: &Message<[u8]>,
+    rcode: OptRcode,
+) -> Option<Vec<u8>> {
     let mut rest = answer.additional();
-    if let Some(asked) = query.opt() {
-        let is_secure = asked.dnssec_ok();
+    if let Some(query_opt) = query.opt() {
+        let dnssec_ok = query_opt.dnssec_ok();
         rest.opt(|opt| {
             opt.set_udp_payload_size(MESSAGE_MAX as u16);
             opt.set_rcode(rcode);
-            opt.set_dnssec_ok(is_secure);
+            opt.set_dnssec_ok(dnssec_ok);
             Ok(())
         })
         .ok()?;

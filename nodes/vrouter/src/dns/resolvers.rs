@@ -12,13 +12,13 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
 /// The host's resolver configuration (resolv.conf(5)).
-const FILE: &str = "/etc/resolv.conf";
+const RESOLV_CONF: &str = "/etc/resolv.conf";
 /// The file is re-read before a query if the cached copy is older than this.
-const AGE_MAX: Duration = Duration::from_secs(1);
+const CACHE_LIFETIME: Duration = Duration::from_secs(1);
 /// Maximum number of resolvers tried per query, as in the system's resolver.
 const RESOLVERS_MAX: usize = 3;
 /// Timeout before the next resolver is tried.
-const WAIT: Duration = Duration::from_secs(2);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 const PORT: u16 = 53;
 /// Maximum size of a UDP answer.
 const ANSWER_MAX: usize = 65_535;
@@ -36,35 +36,37 @@ pub enum Source {
 #[derive(Clone, Debug)]
 pub struct Resolvers {
     source: Source,
-    read: Arc<Mutex<Option<Read>>>,
+    cache: Arc<Mutex<Option<CachedResolvers>>>,
 }
 
 /// The cached contents of the file.
 #[derive(Clone, Debug)]
-struct Read {
+struct CachedResolvers {
     at: Instant,
     resolvers: Vec<SocketAddr>,
 }
 
 impl Default for Resolvers {
     fn default() -> Self {
-        Self::new(Source::File(FILE.into()))
+        Self::new(Source::File(RESOLV_CONF.into()))
     }
 }
 
 impl Resolvers {
     pub fn new(source: Source) -> Self {
-        Self { source, read: Arc::default() }
+        Self { source, cache: Arc::default() }
     }
 
     /// Returns the first answer from a resolver. If `tcp_fallback` is set, a truncated answer is
     /// retried over TCP.
-    pub async fn ask(&self, query: &[u8], whole: bool) -> Option<Vec<u8>> {
+    pub async fn resolve(&self, query: &[u8], tcp_fallback: bool) -> Option<Vec<u8>> {
         for resolver in self.list() {
-            match timeout(WAIT, ask(resolver, query, whole)).await {
+            match timeout(QUERY_TIMEOUT, resolve(resolver, query, tcp_fallback)).await {
                 Ok(Ok(answer)) => return Some(answer),
                 Ok(Err(error)) => tracing::debug!(%resolver, "upstream DNS query failed: {error}"),
-                Err(_) => tracing::debug!(%resolver, "upstream DNS query timed out after {WAIT:?}"),
+                Err(_) => {
+                    tracing::debug!(%resolver, "upstream DNS query timed out after {QUERY_TIMEOUT:?}")
+                }
             }
         }
         None
@@ -75,18 +77,18 @@ impl Resolvers {
             Source::At(resolver) => return vec![*resolver],
             Source::File(file) => file,
         };
-        let mut read = self.read.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(read) = read.as_ref().filter(|read| read.at.elapsed() < AGE_MAX) {
-            return read.resolvers.clone();
+        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(cache) = cache.as_ref().filter(|cache| cache.at.elapsed() < CACHE_LIFETIME) {
+            return cache.resolvers.clone();
         }
-        let resolvers = named(&std::fs::read_to_string(file).unwrap_or_default());
-        *read = Some(Read { at: Instant::now(), resolvers: resolvers.clone() });
+        let resolvers = parse_resolv_conf(&std::fs::read_to_string(file).unwrap_or_default());
+        *cache = Some(CachedResolvers { at: Instant::now(), resolvers: resolvers.clone() });
         resolvers
     }
 }
 
 /// Parses the resolvers in a resolv.conf(5). If it lists none, localhost is used.
-fn named(text: &str) -> Vec<SocketAddr> {
+fn parse_resolv_conf(text: &str) -> Vec<SocketAddr> {
     let address = |line: &str| {
         let mut words = line.split_whitespace();
         let is_resolver = words.next() == Some("nameserver");
@@ -97,14 +99,14 @@ fn named(text: &str) -> Vec<SocketAddr> {
     found.into_iter().map(|ip| SocketAddr::new(ip, PORT)).collect()
 }
 
-async fn ask(resolver: SocketAddr, query: &[u8], whole: bool) -> io::Result<Vec<u8>> {
-    let answer = ask_by_udp(resolver, query).await?;
-    let is_cut = Message::from_slice(&answer).is_ok_and(|answer| answer.header().tc());
-    if whole && is_cut { ask_by_tcp(resolver, query).await } else { Ok(answer) }
+async fn resolve(resolver: SocketAddr, query: &[u8], tcp_fallback: bool) -> io::Result<Vec<u8>> {
+    let answer = query_udp(resolver, query).await?;
+    let is_truncated = Message::from_slice(&answer).is_ok_and(|answer| answer.header().tc());
+    if tcp_fallback && is_truncated { query_tcp(resolver, query).await } else { Ok(answer) }
 }
 
 /// Each query uses its own socket with a random port, connected to this resolver.
-async fn ask_by_udp(resolver: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
+async fn query_udp(resolver: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let any: IpAddr = match resolver {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
@@ -122,7 +124,7 @@ async fn ask_by_udp(resolver: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     }
 }
 
-async fn ask_by_tcp(resolver: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
+async fn query_tcp(resolver: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(resolver).await?;
     stream.write_all(&framed(query).unwrap_or_default()).await?;
     let mut answer = vec![0; stream.read_u16().await?.into()];
@@ -143,14 +145,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn resolvers_are_those_of_the_file_at_this_moment() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("resolv.conf");
+    fn resolvers_follow_changes_of_the_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("resolv.conf");
         let resolvers = Resolvers::new(Source::File(file.clone()));
         let check = |text: &str, wanted: &[&str]| {
             std::fs::write(&file, text).unwrap();
             // Simulate an expired cache.
-            resolvers.read.lock().unwrap().take();
+            resolvers.cache.lock().unwrap().take();
             let found: Vec<String> = resolvers.list().iter().map(SocketAddr::to_string).collect();
             assert_eq!(found, wanted, "{text}");
         };

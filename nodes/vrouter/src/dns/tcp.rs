@@ -28,25 +28,25 @@ const PACKETS_MAX: usize = 256;
 /// Maximum query size. Typical queries have about 50 bytes.
 const QUERY_MAX: usize = 4_096;
 /// Size of a connection's send buffer, in bytes.
-const BUFFER: usize = 16_384;
+const SEND_BUFFER_BYTES: usize = 16_384;
 /// A connection is closed after being idle for this long. The server stops after its last
 /// connection.
-const IDLE: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns true if the packet is a TCP segment for the DNS port.
 pub(super) fn is_dns(packet: &[u8]) -> bool {
     let Ok(sliced) = SlicedPacket::from_ip(packet) else { return false };
-    let is_whole = !sliced.is_ip_payload_fragmented();
-    matches!(sliced.transport, Some(TransportSlice::Tcp(tcp)) if is_whole && tcp.destination_port() == PORT)
+    let is_unfragmented = !sliced.is_ip_payload_fragmented();
+    matches!(sliced.transport, Some(TransportSlice::Tcp(tcp)) if is_unfragmented && tcp.destination_port() == PORT)
 }
 
 /// A handle to a gateway's server, if it is running. Clones share it.
 #[derive(Clone, Default)]
-pub(super) struct Door(Arc<Mutex<Option<Sender<Vec<u8>>>>>);
+pub(super) struct ServerHandle(Arc<Mutex<Option<Sender<Vec<u8>>>>>);
 
-impl Door {
+impl ServerHandle {
     /// Queues a packet, starting the server if necessary. Requires a Tokio runtime.
-    pub fn pass_packet(&self, packet: &[u8], dns: &Dns, outlet: Outlet) {
+    pub fn send_packet(&self, packet: &[u8], dns: &Dns, outlet: Outlet) {
         let mut running = self.lock();
         // Replace a server that has failed.
         running.take_if(|packets| packets.is_closed());
@@ -64,7 +64,7 @@ impl Door {
     }
 
     /// Returns true if the server may stop: no packet is queued, and none can arrive.
-    fn leave(&self, packets: &Receiver<Vec<u8>>) -> bool {
+    fn try_stop(&self, packets: &Receiver<Vec<u8>>) -> bool {
         let mut running = self.lock();
         packets.is_empty() && running.take().is_some()
     }
@@ -83,7 +83,7 @@ struct Server {
     sockets: SocketSet<'static>,
     connections: Vec<Connection>,
     /// Signalled when an answer is ready.
-    answered: Arc<Notify>,
+    answer_ready: Arc<Notify>,
 }
 
 impl Server {
@@ -98,26 +98,27 @@ impl Server {
         interface.update_ip_addrs(|own| own.extend(anywhere.map(|ip| IpCidr::new(ip, 0))));
         let mut sockets = SocketSet::new(Vec::new());
         let mut connection = || {
-            let buffers = [QUERY_MAX, BUFFER].map(|size| SocketBuffer::new(vec![0; size]));
+            let buffers =
+                [QUERY_MAX, SEND_BUFFER_BYTES].map(|size| SocketBuffer::new(vec![0; size]));
             let [received, sent] = buffers;
             Connection::new(sockets.add(Socket::new(received, sent)))
         };
         let connections = (0..CONNECTIONS_MAX).map(|_| connection()).collect();
-        let (started, answered) = (Instant::now(), Arc::default());
-        Self { dns, started, link, interface, sockets, connections, answered }
+        let (started, answer_ready) = (Instant::now(), Arc::default());
+        Self { dns, started, link, interface, sockets, connections, answer_ready }
     }
 
     async fn run(mut self, mut packets: Receiver<Vec<u8>>) {
         loop {
-            let wait = self.work();
+            let wait = self.poll();
             tokio::select! {
                 packet = packets.recv() => match packet {
                     Some(packet) => self.link.received.push_back(packet),
                     None => return,
                 },
-                () = self.answered.notified() => {}
+                () = self.answer_ready.notified() => {}
                 () = tokio::time::sleep(wait) => {
-                    if self.is_idle() && self.dns.door.leave(&packets) {
+                    if self.is_idle() && self.dns.tcp_server.try_stop(&packets) {
                         return;
                     }
                 }
@@ -126,17 +127,19 @@ impl Server {
     }
 
     /// Processes all pending work, and returns the delay until the next poll.
-    fn work(&mut self) -> Duration {
+    fn poll(&mut self) -> Duration {
         let now = Time::from_micros(self.started.elapsed().as_micros() as i64);
         self.interface.poll(now, &mut self.link, &mut self.sockets);
         for connection in &mut self.connections {
             let socket = self.sockets.get_mut::<Socket>(connection.handle);
-            if connection.work(socket, &self.dns, &self.answered).is_err() {
+            if connection.poll(socket, &self.dns, &self.answer_ready).is_err() {
                 socket.abort();
             }
         }
         self.interface.poll(now, &mut self.link, &mut self.sockets);
-        self.interface.poll_delay(now, &self.sockets).map_or(IDLE, |wait| IDLE.min(wait.into()))
+        self.interface
+            .poll_delay(now, &self.sockets)
+            .map_or(IDLE_TIMEOUT, |wait| IDLE_TIMEOUT.min(wait.into()))
     }
 
     fn is_idle(&self) -> bool {
@@ -149,10 +152,10 @@ impl Server {
 struct Connection {
     handle: SocketHandle,
     /// When it last sent or received data.
-    active: Instant,
+    last_active: Instant,
     received: Vec<u8>,
     /// The answer to the query in progress.
-    asked: Option<oneshot::Receiver<Option<Vec<u8>>>>,
+    pending: Option<oneshot::Receiver<Option<Vec<u8>>>>,
     answer: Vec<u8>,
 }
 
@@ -174,35 +177,35 @@ impl From<SendError> for Broken {
 impl Connection {
     fn new(handle: SocketHandle) -> Self {
         let (received, answer) = (Vec::new(), Vec::new());
-        Self { handle, active: Instant::now(), received, asked: None, answer }
+        Self { handle, last_active: Instant::now(), received, pending: None, answer }
     }
 
-    fn work(
+    fn poll(
         &mut self,
         socket: &mut Socket<'_>,
         dns: &Dns,
-        answered: &Arc<Notify>,
+        answer_ready: &Arc<Notify>,
     ) -> Result<(), Broken> {
         if !socket.is_open() {
             *self = Self::new(self.handle);
             return socket.listen(PORT).map_err(|_| Broken);
         }
         if matches!(socket.state(), State::Listen | State::SynReceived) {
-            self.active = Instant::now();
+            self.last_active = Instant::now();
             return Ok(());
         }
-        if self.active.elapsed() >= IDLE {
+        if self.last_active.elapsed() >= IDLE_TIMEOUT {
             return Err(Broken);
         }
         while socket.can_recv() && self.received.len() < QUERY_MAX {
             self.received.extend(socket.recv(|bytes| (bytes.len(), bytes.to_vec()))?);
-            self.active = Instant::now();
+            self.last_active = Instant::now();
         }
-        if let Some(asked) = &mut self.asked {
-            match asked.try_recv() {
+        if let Some(pending) = &mut self.pending {
+            match pending.try_recv() {
                 Ok(answer) => {
                     self.answer = framed(&answer.ok_or(Broken)?).ok_or(Broken)?;
-                    self.asked = None;
+                    self.pending = None;
                 }
                 Err(oneshot::error::TryRecvError::Empty) => {}
                 Err(oneshot::error::TryRecvError::Closed) => return Err(Broken),
@@ -211,18 +214,18 @@ impl Connection {
         if !self.answer.is_empty() && socket.can_send() {
             let sent = socket.send_slice(&self.answer)?;
             self.answer.drain(..sent);
-            self.active = Instant::now();
+            self.last_active = Instant::now();
         }
-        if self.asked.is_none() && self.answer.is_empty() {
+        if self.pending.is_none() && self.answer.is_empty() {
             match self.query()? {
                 Some(query) => {
                     let (sender, receiver) = oneshot::channel();
-                    let (dns, answered) = (dns.clone(), Arc::clone(answered));
+                    let (dns, answer_ready) = (dns.clone(), Arc::clone(answer_ready));
                     tokio::spawn(async move {
                         let _ = sender.send(dns.answer(&query).await);
-                        answered.notify_one();
+                        answer_ready.notify_one();
                     });
-                    self.asked = Some(receiver);
+                    self.pending = Some(receiver);
                 }
                 None if socket.state() == State::CloseWait => socket.close(),
                 None => {}
@@ -326,9 +329,9 @@ mod tests {
         deliver(&mut sockets);
 
         // An activity time in the future keeps the idle timer from firing.
-        let active = Instant::now() + Duration::from_secs(86_400);
-        let mut connection = Connection { active, ..Connection::new(server) };
-        let worked = connection.work(sockets.get_mut(server), &Dns::default(), &Arc::default());
+        let last_active = Instant::now() + Duration::from_secs(86_400);
+        let mut connection = Connection { last_active, ..Connection::new(server) };
+        let worked = connection.poll(sockets.get_mut(server), &Dns::default(), &Arc::default());
         assert_eq!(connection.received, prefix);
         worked.is_err()
     }

@@ -14,39 +14,39 @@ use uuid::Uuid;
 
 /// A device without a session for this long counts as offline. This keeps a phone that wakes up
 /// occasionally from being reported each time.
-const GONE: Duration = Duration::from_secs(300);
+const OFFLINE_AFTER: Duration = Duration::from_secs(300);
 /// Changes are batched for this long.
-const GATHER: Duration = Duration::from_secs(10);
+const BATCH_INTERVAL: Duration = Duration::from_secs(10);
 /// Delay between the parts of a long report.
-const NEXT: Duration = Duration::from_millis(200);
+const NEXT_PART_DELAY: Duration = Duration::from_millis(200);
 /// Interval for reporting all devices again, in case a controller has lost its data.
-const REPEAT: Duration = Duration::from_secs(3_600);
+const FULL_REPORT_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Retry delay for an older controller that does not support device reports. It may be upgraded.
-const REFUSED: Duration = Duration::from_secs(600);
+const UNSUPPORTED_RETRY_DELAY: Duration = Duration::from_secs(600);
 /// Lifetime of a session after its handshake. If VPP renews a session, only the age of the first is
 /// known.
-const SESSION: Duration = Duration::from_secs(180);
+const SESSION_LIFETIME: Duration = Duration::from_secs(180);
 /// Maximum number of devices per report.
 const DEVICES_MAX: usize = 1_000;
 
 /// The presence of one gateway's devices, by node.
 #[derive(Default)]
 pub(super) struct Devices {
-    heard: RefCell<Heard>,
+    presence: RefCell<Presence>,
     changed: Notify,
 }
 
 #[derive(Default)]
-struct Heard {
+struct Presence {
     /// When this vrouter started tracking them.
     since: Option<Instant>,
     /// When each device was last seen, and whether it has a session.
     last: BTreeMap<Uuid, (Instant, bool)>,
     /// The state last reported; `None` until a controller has accepted a report.
-    told: Option<(Instant, BTreeMap<Uuid, bool>)>,
+    reported: Option<(Instant, BTreeMap<Uuid, bool>)>,
 }
 
-impl Heard {
+impl Presence {
     /// Records the result of a poll: each device with the age of its session.
     fn note_sessions(
         &mut self,
@@ -58,56 +58,64 @@ impl Heard {
         for (id, age) in devices {
             let before = self.last.get(&id).map_or(since, |(at, _)| *at);
             let at = match age {
-                Some(age) if age <= SESSION => now.checked_sub(age).unwrap_or(now).max(before),
+                Some(age) if age <= SESSION_LIFETIME => {
+                    now.checked_sub(age).unwrap_or(now).max(before)
+                }
                 Some(_) => now,
                 None => before,
             };
             last.insert(id, (at, age.is_some()));
         }
         self.last = last;
-        if self.told.as_ref().is_some_and(|(at, _)| now.duration_since(*at) >= REPEAT) {
-            self.told = None;
+        if self
+            .reported
+            .as_ref()
+            .is_some_and(|(at, _)| now.duration_since(*at) >= FULL_REPORT_INTERVAL)
+        {
+            self.reported = None;
         }
     }
 
     /// Returns the unreported changes, up to the size of one report.
-    fn news(&self, now: Instant) -> Vec<DeviceNews> {
-        let told = |id: &Uuid| self.told.as_ref().and_then(|(_, told)| told.get(id)).copied();
+    fn changes(&self, now: Instant) -> Vec<DeviceNews> {
+        let reported =
+            |id: &Uuid| self.reported.as_ref().and_then(|(_, reported)| reported.get(id)).copied();
         let changed = self.last.iter().filter_map(|(id, (at, has_session))| {
-            let silent = now.duration_since(*at);
+            let idle = now.duration_since(*at);
             // The device may still have a session with the previously active vrouter.
             let online = match has_session {
-                false if silent < GONE => return None,
+                false if idle < OFFLINE_AFTER => return None,
                 has_session => *has_session,
             };
-            let silent_s = u32::try_from(silent.as_secs()).unwrap_or(u32::MAX);
-            let news = || DeviceNews { node_id: id.to_string(), online, silent_s };
-            (told(id) != Some(online)).then(news)
+            let silent_s = u32::try_from(idle.as_secs()).unwrap_or(u32::MAX);
+            let changes = || DeviceNews { node_id: id.to_string(), online, silent_s };
+            (reported(id) != Some(online)).then(changes)
         });
         changed.take(DEVICES_MAX).collect()
     }
 
     /// Marks these changes as accepted by a controller.
-    fn taken(&mut self, now: Instant, news: &[DeviceNews]) {
-        let (_, told) = self.told.get_or_insert_with(|| (now, BTreeMap::new()));
-        told.extend(news.iter().filter_map(|it| Some((it.node_id.parse().ok()?, it.online))));
-        told.retain(|id, _| self.last.contains_key(id));
+    fn mark_reported(&mut self, now: Instant, changes: &[DeviceNews]) {
+        let (_, reported) = self.reported.get_or_insert_with(|| (now, BTreeMap::new()));
+        reported
+            .extend(changes.iter().filter_map(|it| Some((it.node_id.parse().ok()?, it.online))));
+        reported.retain(|id, _| self.last.contains_key(id));
     }
 }
 
 impl Gateway {
     /// Records the result of a poll: each device with the age of its session.
-    pub fn devices_found(&self, devices: impl Iterator<Item = (Uuid, Option<Duration>)>) {
-        let mut heard = self.devices.heard.borrow_mut();
-        if !self.plays() {
-            *heard = Heard::default();
+    pub fn update_devices(&self, devices: impl Iterator<Item = (Uuid, Option<Duration>)>) {
+        let mut presence = self.devices.presence.borrow_mut();
+        if !self.should_forward() {
+            *presence = Presence::default();
             return;
         }
         let now = Instant::now();
-        heard.note_sessions(now, devices);
+        presence.note_sessions(now, devices);
         // Until the vrouter has reported its version, a controller may assume an older one.
         let is_listed = self.common.list_at.get().is_some();
-        if is_listed && (heard.told.is_none() || !heard.news(now).is_empty()) {
+        if is_listed && (presence.reported.is_none() || !presence.changes(now).is_empty()) {
             self.devices.changed.notify_one();
         }
     }
@@ -116,18 +124,18 @@ impl Gateway {
     pub async fn report_devices(&self) -> Infallible {
         loop {
             self.devices.changed.notified().await;
-            if !self.plays() {
+            if !self.should_forward() {
                 continue;
             }
-            let devices = self.devices.heard.borrow().news(Instant::now());
+            let devices = self.devices.presence.borrow().changes(Instant::now());
             let pause = match self.send_devices(&devices).await {
                 Ok(()) => {
-                    self.devices.heard.borrow_mut().taken(Instant::now(), &devices);
-                    if devices.len() == DEVICES_MAX { NEXT } else { GATHER }
+                    self.devices.presence.borrow_mut().mark_reported(Instant::now(), &devices);
+                    if devices.len() == DEVICES_MAX { NEXT_PART_DELAY } else { BATCH_INTERVAL }
                 }
                 Err((error, is_final)) => {
                     tracing::debug!(cvlan = %self.name(), "cannot report devices; will retry: {error}");
-                    if is_final { REFUSED } else { GATHER }
+                    if is_final { UNSUPPORTED_RETRY_DELAY } else { BATCH_INTERVAL }
                 }
             };
             sleep(pause).await;
@@ -140,14 +148,14 @@ impl Gateway {
         let request = DevicesHeardRequest { devices: devices.to_vec() };
         let body = serde_json::to_vec(&request).map_err(|error| (error.to_string(), true))?;
         let path = format!("/vrouter/gateways/{}/devices", self.cvlan);
-        let mut failed = ("no controller URL".to_owned(), false);
+        let mut last_error = ("no controller URL".to_owned(), false);
         for url in self.common.urls().map_err(|error| (error.to_string(), false))? {
             match self.common.controller.post::<IgnoredAny>(&url, &path, body.clone()).await {
                 Ok(_) => return Ok(()),
-                Err(error) => failed = (error.to_string(), error.is_final()),
+                Err(error) => last_error = (error.to_string(), error.is_final()),
             }
         }
-        Err(failed)
+        Err(last_error)
     }
 }
 
@@ -158,19 +166,19 @@ mod tests {
     #[test]
     fn only_changes_are_reported() {
         let (start, [phone, tablet]) = (Instant::now(), [1, 2].map(Uuid::from_u128));
-        let mut heard = Heard::default();
+        let mut presence = Presence::default();
         // At this second: the session ages of both devices, and the expected report.
         let mut at = |second: u64, ages: [Option<u64>; 2], wanted: &[(Uuid, bool, u32)]| {
             let now = start + Duration::from_secs(second);
             let ages = ages.map(|age| age.map(Duration::from_secs));
-            heard.note_sessions(now, [phone, tablet].into_iter().zip(ages));
-            let news = heard.news(now);
-            let found: Vec<_> = news
+            presence.note_sessions(now, [phone, tablet].into_iter().zip(ages));
+            let changes = presence.changes(now);
+            let found: Vec<_> = changes
                 .iter()
                 .map(|it| (it.node_id.parse().unwrap(), it.online, it.silent_s))
                 .collect();
             assert_eq!(found, wanted, "at second {second}");
-            heard.taken(now, &news);
+            presence.mark_reported(now, &changes);
         };
         at(0, [None, None], &[]);
         at(10, [Some(2), None], &[(phone, true, 2)]);

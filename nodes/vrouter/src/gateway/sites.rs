@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 /// Minimum interval between reports. A controller accepts one change per tunnel in this time.
-const AGAIN: Duration = Duration::from_secs(10);
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The tunnel state of one gateway, by site id.
 #[derive(Default)]
@@ -25,33 +25,33 @@ pub(super) struct Tunnels {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct SitesAnswer {
+struct SitesResponse {
     #[serde(default)]
     site_ids: BTreeSet<String>,
 }
 
 impl Gateway {
     /// Returns the sites that the controller lists for this gateway.
-    pub fn sites_wanted(&self) -> Vec<VRouterSite> {
+    pub fn desired_sites(&self) -> Vec<VRouterSite> {
         self.listed.borrow().sites.clone()
     }
 
     /// Returns each site and whether it is connected.
     pub fn sites(&self) -> Vec<(VRouterSite, bool)> {
         let connected = self.tunnels.connected.borrow();
-        let sites = self.sites_wanted().into_iter();
+        let sites = self.desired_sites().into_iter();
         sites.map(|site| (site.clone(), connected.contains(&site.site_id))).collect()
     }
 
     /// Records the connected sites from a poll. The set may include sites of other gateways.
-    pub fn sites_found(&self, connected: BTreeSet<String>) {
+    pub fn update_sites(&self, connected: BTreeSet<String>) {
         let listed = self.listed.borrow();
         let own = listed.sites.iter().map(|site| &site.site_id);
         let connected: BTreeSet<String> =
             own.filter(|id| connected.contains(*id)).cloned().collect();
-        let is_known = self.tunnels.reported.borrow().as_ref() == Some(&connected);
+        let is_reported = self.tunnels.reported.borrow().as_ref() == Some(&connected);
         self.tunnels.connected.replace(connected);
-        if !is_known && !listed.sites.is_empty() {
+        if !is_reported && !listed.sites.is_empty() {
             self.tunnels.changed.notify_one();
         }
     }
@@ -61,38 +61,38 @@ impl Gateway {
         loop {
             self.tunnels.changed.notified().await;
             // The other vrouter reports its own tunnels.
-            if !self.plays() {
+            if !self.should_forward() {
                 continue;
             }
             let connected = self.tunnels.connected.borrow().clone();
             match self.send_sites(&connected).await {
-                Ok(known) => drop(self.tunnels.reported.replace(Some(known))),
+                Ok(confirmed) => drop(self.tunnels.reported.replace(Some(confirmed))),
                 Err(error) => {
                     tracing::warn!(cvlan = %self.name(), "cannot report site status: {error}")
                 }
             }
-            sleep(AGAIN).await;
+            sleep(REPORT_INTERVAL).await;
         }
     }
 
     async fn send_sites(&self, connected: &BTreeSet<String>) -> Result<BTreeSet<String>, String> {
         let request = SitesConnected { site_ids: connected.iter().cloned().collect() };
         let body = serde_json::to_vec(&request).map_err(|error| error.to_string())?;
-        let mut failed = "no controller URL".to_owned();
+        let mut last_error = "no controller URL".to_owned();
         for url in self.common.urls().map_err(|error| error.to_string())? {
             match self.send_sites_to(&url, body.clone()).await {
-                Ok(answer) => return Ok(answer.site_ids),
-                Err(error) => failed = error.to_string(),
+                Ok(response) => return Ok(response.site_ids),
+                Err(error) => last_error = error.to_string(),
             }
         }
-        Err(failed)
+        Err(last_error)
     }
 
     async fn send_sites_to(
         &self,
         url: &ControllerUrl,
         body: Vec<u8>,
-    ) -> Result<SitesAnswer, ControllerError> {
+    ) -> Result<SitesResponse, ControllerError> {
         let path = format!("/vrouter/gateways/{}/sites", self.cvlan);
         self.common.controller.post(url, &path, body).await
     }

@@ -7,8 +7,8 @@
 //! ```
 
 use super::uplink;
-use super::wanted::{Endpoints, Gateway, Wanted, Wish};
-use super::{News, VppSettings};
+use super::wanted::{DesiredState, Endpoints, Gateway, Target};
+use super::{VppSettings, VppStatus};
 use crate::gateway_plane::ExternalNetworks;
 use crate::show::GatewayView;
 use cvlan_tunnel::{Config, Patch, PeerStats, PublicKey, TunnelError};
@@ -23,49 +23,49 @@ use vpp_api_client::control::ShowVersion;
 use vpp_api_client::{Client, Counter, Error, StatsSegment};
 
 /// Delay between connection attempts.
-const RECONNECT: Duration = Duration::from_millis(20);
+const RECONNECT_DELAY: Duration = Duration::from_millis(20);
 /// Retry delay if VPP responded but is unusable, or rejected a request.
-const RETRY: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Delay of the first check after connecting. It is short because VPP's operator may still be
 /// configuring it.
-const FIRST_CHECK: Duration = Duration::from_secs(10);
-const CHECK: Duration = Duration::from_secs(300);
+const FIRST_CHECK_DELAY: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_secs(300);
 /// Timeout for one plan. 10,000 peers take 2 s.
-const ANSWER_MAX: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-type Done<T> = oneshot::Sender<Result<T, String>>;
+type Responder<T> = oneshot::Sender<Result<T, String>>;
 
 /// A request from a gateway or a local tool.
 pub(super) enum Request {
     Expect { number: Number, private_key: [u8; 32], listen_port: u16 },
     Settled,
     ExternalNetworks { number: Number, networks: ExternalNetworks },
-    Configure { number: Number, config: Config, done: Done<()> },
-    Patch { number: Number, patch: Patch, done: Done<()> },
-    Remove { number: Number, done: Done<()> },
-    Call { number: Number },
-    Peers { number: Number, answer: Done<Vec<PeerStats>> },
-    ReadGateways { answer: Done<Vec<GatewayView>> },
-    Compare { answer: Done<Vec<Step>> },
-    Resync { answer: Done<usize> },
+    Configure { number: Number, config: Config, done: Responder<()> },
+    Patch { number: Number, patch: Patch, done: Responder<()> },
+    Remove { number: Number, done: Responder<()> },
+    InitiateHandshakes { number: Number },
+    Peers { number: Number, reply: Responder<Vec<PeerStats>> },
+    ReadGateways { reply: Responder<Vec<GatewayView>> },
+    Compare { reply: Responder<Vec<Step>> },
+    Resync { reply: Responder<usize> },
 }
 
 /// Why VPP is not in the desired state.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Trouble {
+pub(super) enum DriverError {
     #[error("{0}")]
     Vpp(#[from] Error),
     #[error("{0}")]
     Uplink(String),
-    #[error("VPP has not responded for {} s", ANSWER_MAX.as_secs())]
-    Stuck,
+    #[error("VPP has not responded for {} s", RESPONSE_TIMEOUT.as_secs())]
+    Timeout,
 }
 
 pub(super) struct Driver {
     pub settings: VppSettings,
     requests: mpsc::UnboundedReceiver<Request>,
-    news: Arc<Mutex<News>>,
-    pub wanted: Wanted,
+    status: Arc<Mutex<VppStatus>>,
+    pub desired: DesiredState,
     /// VPP's address on the uplink.
     source: Option<IpAddr>,
     /// The last known peer endpoints. They survive a restart of VPP.
@@ -91,20 +91,20 @@ impl Driver {
     pub fn new(
         settings: VppSettings,
         requests: mpsc::UnboundedReceiver<Request>,
-        news: Arc<Mutex<News>>,
+        status: Arc<Mutex<VppStatus>>,
     ) -> Self {
-        let (wanted, source, endpoints, sessions) = Default::default();
-        Self { settings, requests, news, wanted, source, endpoints, sessions }
+        let (desired, source, endpoints, sessions) = Default::default();
+        Self { settings, requests, status, desired, source, endpoints, sessions }
     }
 
     /// Runs until all request senders are dropped.
     pub async fn run(mut self) {
         while let Some(connection) = self.connect().await {
-            let Some(ended) = self.serve(connection).await else { return };
+            let Some(cause) = self.serve(connection).await else { return };
             self.sessions.clear();
             // The site tunnels went down with VPP.
-            self.news(|news| news.connected.clear());
-            self.fail(&ended);
+            self.status(|status| status.connected.clear());
+            self.record_error(&cause);
         }
     }
 
@@ -117,23 +117,23 @@ impl Driver {
             let attempt = async move {
                 sleep(wait).await;
                 let vpp = Client::connect(&socket, APIS).await?;
-                let version = in_time(vpp.call(ShowVersion {})).await?.version;
+                let version = with_timeout(vpp.call(ShowVersion {})).await?.version;
                 if let Some(address) = address {
-                    in_time(uplink::wait(&vpp, address)).await?;
+                    with_timeout(uplink::wait(&vpp, address)).await?;
                 }
-                Ok::<_, Trouble>((vpp, version))
+                Ok::<_, DriverError>((vpp, version))
             };
             tokio::pin!(attempt);
             let connected = loop {
                 tokio::select! {
                     connected = &mut attempt => break connected,
-                    request = self.requests.recv() => self.refuse(request?),
+                    request = self.requests.recv() => self.handle_disconnected(request?),
                 }
             };
             match connected {
                 Ok((vpp, version)) => {
                     tracing::info!("connected to VPP {version}");
-                    self.news(|news| news.version = version);
+                    self.status(|status| status.version = version);
                     let (state, indexes, to_routes) = Default::default();
                     let (stats, peers_read) = (None, None);
                     let is_new = true;
@@ -150,71 +150,75 @@ impl Driver {
                 Err(error) => {
                     let is_absent = matches!(
                         error,
-                        Trouble::Vpp(Error::Unreachable { .. } | Error::Gone { .. })
+                        DriverError::Vpp(Error::Unreachable { .. } | Error::Disconnected { .. })
                     );
-                    wait = if is_absent { RECONNECT } else { RETRY };
-                    self.fail(&error);
+                    wait = if is_absent { RECONNECT_DELAY } else { RETRY_DELAY };
+                    self.record_error(&error);
                 }
             }
         }
     }
 
     /// Returns why the connection ended, or `None` if all request senders are dropped.
-    async fn serve(&mut self, mut connection: Connection) -> Option<Trouble> {
+    async fn serve(&mut self, mut connection: Connection) -> Option<DriverError> {
         let vpp = connection.vpp.clone();
         let mut check_at = Instant::now();
-        let mut next_check = FIRST_CHECK;
+        let mut next_check = FIRST_CHECK_DELAY;
         loop {
             let done = tokio::select! {
                 biased;
                 error = vpp.closed() => return Some(error.into()),
-                () = until(check_at) => {
+                () = wait_until(check_at) => {
                     let done = self.sync(&mut connection).await;
-                    let is_right = done.is_ok() && self.news(|news| news.refused.is_empty());
-                    let wait = if is_right { std::mem::replace(&mut next_check, CHECK) } else { RETRY };
+                    let is_in_sync = done.is_ok() && self.status(|status| status.rejected.is_empty());
+                    let wait = if is_in_sync { std::mem::replace(&mut next_check, CHECK_INTERVAL) } else { RETRY_DELAY };
                     check_at = Instant::now() + wait;
                     done.map(drop)
                 }
-                request = self.requests.recv() => self.answer(&mut connection, request?).await,
+                request = self.requests.recv() => self.handle_request(&mut connection, request?).await,
             };
             match done {
                 Ok(()) => {}
-                Err(ended @ (Trouble::Stuck | Trouble::Vpp(Error::Gone { .. }))) => {
-                    return Some(ended);
+                Err(
+                    cause @ (DriverError::Timeout | DriverError::Vpp(Error::Disconnected { .. })),
+                ) => {
+                    return Some(cause);
                 }
                 Err(error) => {
-                    self.fail(&error);
-                    check_at = check_at.min(Instant::now() + RETRY);
+                    self.record_error(&error);
+                    check_at = check_at.min(Instant::now() + RETRY_DELAY);
                 }
             }
         }
     }
 
     /// Converges VPP to the desired state from any state. Returns the number of API calls.
-    async fn sync(&mut self, connection: &mut Connection) -> Result<usize, Trouble> {
+    async fn sync(&mut self, connection: &mut Connection) -> Result<usize, DriverError> {
         self.open_counters(connection).await;
         let is_check = !std::mem::replace(&mut connection.is_new, false);
         let source = self.read(connection, is_check).await?;
-        self.endpoints_forget();
-        let wanted = self.wanted.state(&connection.state, source, &self.endpoints);
-        let steps = plan(&wanted, &connection.state);
+        self.prune_endpoints();
+        let desired = self.desired.state(&connection.state, source, &self.endpoints);
+        let steps = plan(&desired, &connection.state);
         let calls = steps.len();
-        match in_time(run(&connection.vpp, &mut connection.indexes, steps)).await {
+        match with_timeout(run(&connection.vpp, &mut connection.indexes, steps)).await {
             Ok(()) => {
-                connection.state = wanted;
-                self.news(|news| news.refused.clear());
+                connection.state = desired;
+                self.status(|status| status.rejected.clear());
                 if calls > 0 {
-                    tracing::info!("VPP differed from the gateways' desired state: {calls} API calls");
+                    tracing::info!(
+                        "VPP differed from the gateways' desired state: {calls} API calls"
+                    );
                 }
             }
-            Err(Trouble::Vpp(Error::Refused { .. } | Error::Invalid { .. })) => {
-                self.sync_each(connection, wanted.keys().copied()).await?;
+            Err(DriverError::Vpp(Error::Refused { .. } | Error::Invalid { .. })) => {
+                self.sync_each(connection, desired.keys().copied()).await?;
             }
             Err(error) => return Err(error),
         }
-        self.news(|news| {
-            news.error.clear();
-            news.compared = Some((std::time::Instant::now(), calls));
+        self.status(|status| {
+            status.error.clear();
+            status.last_reconciled = Some((std::time::Instant::now(), calls));
         });
         Ok(calls)
     }
@@ -223,15 +227,15 @@ impl Driver {
     async fn sync_each(
         &mut self,
         connection: &mut Connection,
-        wanted: impl Iterator<Item = Number>,
-    ) -> Result<(), Trouble> {
+        desired: impl Iterator<Item = Number>,
+    ) -> Result<(), DriverError> {
         self.read(connection, false).await?;
-        let before = self.news(|news| news.refused.clone());
-        let numbers: BTreeSet<Number> = connection.state.keys().copied().chain(wanted).collect();
+        let before = self.status(|status| status.rejected.clone());
+        let numbers: BTreeSet<Number> = connection.state.keys().copied().chain(desired).collect();
         for number in numbers {
-            self.change(connection, number).await?;
+            self.sync_gateway(connection, number).await?;
         }
-        for (port, error) in self.news(|news| news.refused.clone()) {
+        for (port, error) in self.status(|status| status.rejected.clone()) {
             if before.get(&port) != Some(&error) {
                 tracing::error!(port, "{error}");
             }
@@ -241,25 +245,29 @@ impl Driver {
 
     /// Converges one gateway with the minimum of API calls. A rejection by VPP is recorded in the
     /// shared status.
-    async fn change(&mut self, connection: &mut Connection, number: Number) -> Result<(), Trouble> {
+    async fn sync_gateway(
+        &mut self,
+        connection: &mut Connection,
+        number: Number,
+    ) -> Result<(), DriverError> {
         let source = match self.source {
             Some(source) => source,
             None => self.read(connection, false).await?,
         };
-        let wanted = self.wanted.parts(number, &connection.state, source, &self.endpoints);
+        let desired = self.desired.parts(number, &connection.state, source, &self.endpoints);
         let found = connection.state.remove(&number);
         let only = |parts: &Option<_>| parts.clone().map(|parts| (number, parts)).into_iter();
-        let steps = plan(&only(&wanted).collect(), &only(&found).collect());
-        let done = in_time(run(&connection.vpp, &mut connection.indexes, steps)).await;
+        let steps = plan(&only(&desired).collect(), &only(&found).collect());
+        let done = with_timeout(run(&connection.vpp, &mut connection.indexes, steps)).await;
         let port = self.port(number);
         match done {
             Ok(()) => {
-                connection.state.extend(only(&wanted));
-                self.news(|news| news.refused.remove(&port));
+                connection.state.extend(only(&desired));
+                self.status(|status| status.rejected.remove(&port));
                 Ok(())
             }
-            Err(Trouble::Vpp(error @ (Error::Refused { .. } | Error::Invalid { .. }))) => {
-                self.news(|news| news.refused.insert(port, error.to_string()));
+            Err(DriverError::Vpp(error @ (Error::Refused { .. } | Error::Invalid { .. }))) => {
+                self.status(|status| status.rejected.insert(port, error.to_string()));
                 self.read(connection, false).await.map(drop)
             }
             Err(error) => Err(error),
@@ -267,14 +275,18 @@ impl Driver {
     }
 
     /// Toggles the interface, because VPP initiates handshakes with its peers when it comes up.
-    async fn call(&self, connection: &mut Connection, number: Number) -> Result<(), Trouble> {
+    async fn initiate_handshakes(
+        &self,
+        connection: &mut Connection,
+        number: Number,
+    ) -> Result<(), DriverError> {
         let parts = connection.state.get(&number);
         let Some(parts) = parts.filter(|parts| parts.interface.is_some()) else { return Ok(()) };
         let endpoints = parts.peers.keys().filter_map(|key| self.endpoints.get(key));
         let hosts = endpoints.map(SocketAddr::ip).collect();
         let off = Step::SetUp { number, is_up: false, hosts: BTreeSet::new() };
         let steps = vec![off, Step::SetUp { number, is_up: true, hosts }];
-        in_time(run(&connection.vpp, &mut connection.indexes, steps)).await
+        with_timeout(run(&connection.vpp, &mut connection.indexes, steps)).await
     }
 
     /// Reads VPP's entire state, and returns the uplink address. A periodic check selects the
@@ -283,9 +295,9 @@ impl Driver {
         &mut self,
         connection: &mut Connection,
         is_check: bool,
-    ) -> Result<IpAddr, Trouble> {
+    ) -> Result<IpAddr, DriverError> {
         let vpp = &connection.vpp;
-        let dumps = in_time(Dumps::read(vpp)).await?;
+        let dumps = with_timeout(Dumps::read(vpp)).await?;
         let refused = std::mem::take(&mut connection.indexes.refused);
         (connection.state, connection.indexes) = actual(&dumps);
         connection.indexes.refused = refused;
@@ -293,31 +305,33 @@ impl Driver {
         let source = match known {
             Some(source) => source,
             None => {
-                let addresses = in_time(uplink::addresses(vpp, &dumps)).await?;
+                let addresses = with_timeout(uplink::addresses(vpp, &dumps)).await?;
                 let chosen = uplink::choose(&self.settings, &addresses).await;
-                chosen.or_else(|error| self.source.ok_or(Trouble::Uplink(error)))?
+                chosen.or_else(|error| self.source.ok_or(DriverError::Uplink(error)))?
             }
         };
         self.source = Some(source);
-        self.news(|news| news.address = Some(source));
+        self.status(|status| status.address = Some(source));
         Ok(source)
     }
 
-    async fn answer(
+    async fn handle_request(
         &mut self,
         connection: &mut Connection,
         request: Request,
-    ) -> Result<(), Trouble> {
-        match self.want(request) {
+    ) -> Result<(), DriverError> {
+        match self.update_desired(request) {
             RemainingWork::Nothing => Ok(()),
             RemainingWork::Change(number, done) => {
-                let changed = self.change(connection, number).await;
+                let changed = self.sync_gateway(connection, number).await;
                 let port = self.port(number);
-                let refused = self.news(|news| news.refused.get(&port).cloned());
-                send_answer(done, &changed, |()| refused.map_or(Ok(()), Err));
+                let refused = self.status(|status| status.rejected.get(&port).cloned());
+                send_response(done, &changed, |()| refused.map_or(Ok(()), Err));
                 changed
             }
-            RemainingWork::Call(number) => self.call(connection, number).await,
+            RemainingWork::InitiateHandshakes(number) => {
+                self.initiate_handshakes(connection, number).await
+            }
             RemainingWork::Peers(number, done) => {
                 let read = self.read_peers(connection).await;
                 // Even after an error, the last known endpoints are available.
@@ -327,36 +341,36 @@ impl Driver {
             RemainingWork::ReadGateways(done) => {
                 let read = self.read(connection, false).await.map(drop);
                 let read = read.and(self.read_peers(connection).await);
-                send_answer(done, &read, |()| Ok(self.views(connection)));
+                send_response(done, &read, |()| Ok(self.views(connection)));
                 read
             }
             RemainingWork::Compare(done) => {
                 let read = self.read(connection, false).await;
                 let steps = |source: &IpAddr| {
-                    let wanted = self.wanted.state(&connection.state, *source, &self.endpoints);
-                    Ok(plan(&wanted, &connection.state))
+                    let desired = self.desired.state(&connection.state, *source, &self.endpoints);
+                    Ok(plan(&desired, &connection.state))
                 };
-                send_answer(done, &read, steps);
+                send_response(done, &read, steps);
                 read.map(drop)
             }
             RemainingWork::Resync(done) => {
                 let calls = self.sync(connection).await;
-                let refused = self.news(|news| news.refused.values().next().cloned());
-                send_answer(done, &calls, |calls| refused.map_or(Ok(*calls), Err));
+                let refused = self.status(|status| status.rejected.values().next().cloned());
+                send_response(done, &calls, |calls| refused.map_or(Ok(*calls), Err));
                 calls.map(drop)
             }
         }
     }
 
     /// Handles a request while disconnected.
-    fn refuse(&mut self, request: Request) {
-        let error = self.news(|news| match news.error.is_empty() {
+    fn handle_disconnected(&mut self, request: Request) {
+        let error = self.status(|status| match status.error.is_empty() {
             true => "not yet connected to VPP".to_owned(),
-            false => news.error.clone(),
+            false => status.error.clone(),
         });
         // The caller may have stopped waiting.
-        let _ = match self.want(request) {
-            RemainingWork::Nothing | RemainingWork::Call(_) => true,
+        let _ = match self.update_desired(request) {
+            RemainingWork::Nothing | RemainingWork::InitiateHandshakes(_) => true,
             RemainingWork::Change(_, done) => done.send(Err(error)).is_ok(),
             RemainingWork::Peers(number, done) => done.send(Ok(self.peers(number, None))).is_ok(),
             RemainingWork::ReadGateways(done) => done.send(Err(error)).is_ok(),
@@ -366,11 +380,11 @@ impl Driver {
     }
 
     /// Updates the desired state from a request, and returns the remaining work.
-    fn want(&mut self, request: Request) -> RemainingWork {
-        let gateways = &mut self.wanted.gateways;
-        let mut wish = |number, wish| {
+    fn update_desired(&mut self, request: Request) -> RemainingWork {
+        let gateways = &mut self.desired.gateways;
+        let mut target = |number, target| {
             if let Some(gateway) = gateways.get_mut(&number) {
-                gateway.wish = wish;
+                gateway.target = target;
             }
         };
         match request {
@@ -378,9 +392,9 @@ impl Driver {
                 // A new gateway must not inherit the VPP objects of a removed one with the same
                 // number.
                 let is_successor = gateways.contains_key(&number);
-                let wish = if is_successor { Wish::Nothing } else { Wish::Same };
+                let target = if is_successor { Target::Absent } else { Target::Unchanged };
                 let external = ExternalNetworks::default();
-                gateways.insert(number, Gateway { private_key, listen_port, wish, external });
+                gateways.insert(number, Gateway { private_key, listen_port, target, external });
                 RemainingWork::Nothing
             }
             Request::ExternalNetworks { number, networks } => {
@@ -390,11 +404,11 @@ impl Driver {
                 RemainingWork::Nothing
             }
             Request::Settled => {
-                self.wanted.is_settled = true;
+                self.desired.is_settled = true;
                 RemainingWork::Resync(oneshot::channel().0)
             }
             Request::Configure { number, config, done } => {
-                wish(number, Wish::All(config));
+                target(number, Target::Configured(config));
                 RemainingWork::Change(number, done)
             }
             Request::Patch { number, patch, done } => {
@@ -407,29 +421,29 @@ impl Driver {
                 }
             }
             Request::Remove { number, done } => {
-                wish(number, Wish::Nothing);
+                target(number, Target::Absent);
                 RemainingWork::Change(number, done)
             }
-            Request::Call { number } => RemainingWork::Call(number),
-            Request::Peers { number, answer } => RemainingWork::Peers(number, answer),
-            Request::ReadGateways { answer } => RemainingWork::ReadGateways(answer),
-            Request::Compare { answer } => RemainingWork::Compare(answer),
-            Request::Resync { answer } => RemainingWork::Resync(answer),
+            Request::InitiateHandshakes { number } => RemainingWork::InitiateHandshakes(number),
+            Request::Peers { number, reply } => RemainingWork::Peers(number, reply),
+            Request::ReadGateways { reply } => RemainingWork::ReadGateways(reply),
+            Request::Compare { reply } => RemainingWork::Compare(reply),
+            Request::Resync { reply } => RemainingWork::Resync(reply),
         }
     }
 
     pub fn port(&self, number: Number) -> u16 {
-        self.wanted.gateways.get(&number).map_or(0, |gateway| gateway.listen_port)
+        self.desired.gateways.get(&number).map_or(0, |gateway| gateway.listen_port)
     }
 
-    pub fn news<T>(&self, change: impl FnOnce(&mut News) -> T) -> T {
-        change(&mut self.news.lock().unwrap_or_else(PoisonError::into_inner))
+    pub fn status<T>(&self, change: impl FnOnce(&mut VppStatus) -> T) -> T {
+        change(&mut self.status.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Records an error, and logs it unless it is a repeat.
-    fn fail(&self, trouble: &Trouble) {
-        let text = trouble.to_string();
-        if self.news(|news| std::mem::replace(&mut news.error, text.clone()) != text) {
+    fn record_error(&self, error: &DriverError) {
+        let text = error.to_string();
+        if self.status(|status| std::mem::replace(&mut status.error, text.clone()) != text) {
             tracing::error!("{text}");
         }
     }
@@ -438,32 +452,34 @@ impl Driver {
 /// The part of a request that needs VPP.
 enum RemainingWork {
     Nothing,
-    Change(Number, Done<()>),
-    Call(Number),
-    Peers(Number, Done<Vec<PeerStats>>),
-    ReadGateways(Done<Vec<GatewayView>>),
-    Compare(Done<Vec<Step>>),
-    Resync(Done<usize>),
+    Change(Number, Responder<()>),
+    InitiateHandshakes(Number),
+    Peers(Number, Responder<Vec<PeerStats>>),
+    ReadGateways(Responder<Vec<GatewayView>>),
+    Compare(Responder<Vec<Step>>),
+    Resync(Responder<usize>),
 }
 
-fn send_answer<T, A>(
-    done: Done<A>,
-    result: &Result<T, Trouble>,
-    answer: impl FnOnce(&T) -> Result<A, String>,
+fn send_response<T, A>(
+    done: Responder<A>,
+    result: &Result<T, DriverError>,
+    respond: impl FnOnce(&T) -> Result<A, String>,
 ) {
     // The caller may have stopped waiting.
-    let _ = done.send(result.as_ref().map_err(ToString::to_string).and_then(answer));
+    let _ = done.send(result.as_ref().map_err(ToString::to_string).and_then(respond));
 }
 
 /// Returns immediately if the deadline has passed. A timer can be a millisecond late, which would
 /// let a request run before VPP's state is first read.
-async fn until(at: Instant) {
+async fn wait_until(at: Instant) {
     if Instant::now() < at {
         sleep_until(at).await;
     }
 }
 
 /// Fails if VPP does not respond in time.
-pub(super) async fn in_time<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, Trouble> {
-    Ok(timeout(ANSWER_MAX, call).await.map_err(|_| Trouble::Stuck)??)
+pub(super) async fn with_timeout<T>(
+    call: impl Future<Output = Result<T, Error>>,
+) -> Result<T, DriverError> {
+    Ok(timeout(RESPONSE_TIMEOUT, call).await.map_err(|_| DriverError::Timeout)??)
 }

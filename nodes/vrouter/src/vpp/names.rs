@@ -10,7 +10,7 @@
 use super::Vpp;
 use crate::dns::Resolvers;
 use crate::switch::CvlanSwitch;
-use cvlan_core::address::names_ipv4;
+use cvlan_core::address::dns_ipv4;
 use cvlan_link::network_map::SharedMap;
 use cvlan_tunnel::{Config, Hub, Patch, Peer, PublicKey, TunnelError};
 use hkdf::Hkdf;
@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use x25519_dalek::StaticSecret;
 
 /// Time that VPP may take to complete the first handshake.
-const ANSWER_MAX: Duration = Duration::from_secs(15);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The peer that answers one gateway's DNS queries.
 pub(super) struct NameServer {
@@ -32,7 +32,7 @@ pub(super) struct NameServer {
     gateway: PublicKey,
     port: u16,
     /// The endpoint and time of the last handshake initiation.
-    called: Option<(SocketAddr, Instant)>,
+    initiated: Option<(SocketAddr, Instant)>,
 }
 
 /// Derives the private key of a gateway's name server. It is stable, so that VPP keeps the peer
@@ -47,7 +47,7 @@ pub(super) fn key(gateway: &[u8; 32]) -> StaticSecret {
 /// Returns the DNS address of a gateway with these addresses.
 pub(super) fn address(own: &[IpNet]) -> Option<IpNet> {
     own.iter().find_map(|net| match net {
-        IpNet::V4(net) => IpNet::new(names_ipv4(*net).into(), net.prefix_len()).ok(),
+        IpNet::V4(net) => IpNet::new(dns_ipv4(*net).into(), net.prefix_len()).ok(),
         IpNet::V6(_) => None,
     })
 }
@@ -60,7 +60,7 @@ impl NameServer {
         let gateway = x25519_dalek::PublicKey::from(&StaticSecret::from(*private_key)).to_bytes();
         // Any free port works, because this side initiates.
         let hub = Hub::new(own, 0, switch.clone());
-        Self { hub, switch, gateway, port, called: None }
+        Self { hub, switch, gateway, port, initiated: None }
     }
 
     /// The source of its answers.
@@ -69,7 +69,7 @@ impl NameServer {
     }
 
     /// Sets the gateway's addresses.
-    pub fn addresses_set(&self, own: &[IpNet]) {
+    pub fn set_addresses(&self, own: &[IpNet]) {
         let addresses = address(own).into_iter().collect();
         self.switch.configure(&Config { addresses, peers: Vec::new() });
     }
@@ -80,20 +80,20 @@ impl NameServer {
         let Some(at) = vpp.address().map(|ip| SocketAddr::new(ip, self.port)) else {
             return Ok(true);
         };
-        if self.called.is_none_or(|(called, _)| called != at) {
+        if self.initiated.is_none_or(|(initiated, _)| initiated != at) {
             let any = IpNet::new(IpAddr::from([0; 4]), 0).into_iter().collect();
             let (addresses, endpoints) = (Vec::new(), vec![at]);
             let peer = Peer { public_key: self.gateway, addresses, networks: any, endpoints };
             self.hub.configure(&Config::default()).await?;
             self.hub.patch(&Patch { upserts: vec![peer], ..Patch::default() }).await?;
-            self.hub.call(&[self.gateway]).await;
-            self.called = Some((at, Instant::now()));
+            self.hub.initiate_handshakes(&[self.gateway]).await;
+            self.initiated = Some((at, Instant::now()));
         }
         let is_connected = self.hub.stats().await.iter().any(|peer| peer.last_handshake.is_some());
-        let is_new = self.called.is_none_or(|(_, since)| since.elapsed() < ANSWER_MAX);
+        let is_new = self.initiated.is_none_or(|(_, since)| since.elapsed() < HANDSHAKE_TIMEOUT);
         if !is_connected && !is_new {
             // WireGuard stops retrying after a while.
-            self.hub.call(&[self.gateway]).await;
+            self.hub.initiate_handshakes(&[self.gateway]).await;
         }
         Ok(is_connected || is_new)
     }
@@ -101,6 +101,6 @@ impl NameServer {
     /// Stops the server.
     pub async fn down(&mut self) {
         self.hub.down().await;
-        self.called = None;
+        self.initiated = None;
     }
 }

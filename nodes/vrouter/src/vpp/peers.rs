@@ -1,8 +1,8 @@
 //! Reads peer statistics from VPP, which reports each peer's session state and endpoint, and byte
 //! counters for interfaces and routes.
 
-use super::driver::{Connection, Driver, Trouble, in_time};
-use super::wanted::{Gateway, Wish};
+use super::driver::{Connection, Driver, DriverError, with_timeout};
+use super::wanted::{Gateway, Target};
 use crate::show::{GatewayView, PeerView, RouteView};
 use cvlan_tunnel::{PeerStats, PublicKey, Reach};
 use cvlan_vpp_plan::{FIRST_NUMBER, NextHop, Number, Parts};
@@ -15,15 +15,18 @@ use vpp_api_client::wireguard::{WireguardPeerFlags, WireguardPeersDump};
 use vpp_api_client::{Code, Counter, Prefix, Stat, StatsSegment};
 
 /// How long VPP's peer list is cached, because each gateway polls separately.
-const PEERS_AGE: Duration = Duration::from_secs(1);
+const PEERS_CACHE_LIFETIME: Duration = Duration::from_secs(1);
 
 impl Driver {
     /// Reads the peers' endpoints and the traffic counters.
-    pub(super) async fn read_peers(&mut self, connection: &mut Connection) -> Result<(), Trouble> {
-        if connection.peers_read.is_some_and(|read| read.elapsed() < PEERS_AGE) {
+    pub(super) async fn read_peers(
+        &mut self,
+        connection: &mut Connection,
+    ) -> Result<(), DriverError> {
+        if connection.peers_read.is_some_and(|read| read.elapsed() < PEERS_CACHE_LIFETIME) {
             return Ok(());
         }
-        let found = in_time(connection.vpp.dump(WireguardPeersDump::default())).await?;
+        let found = with_timeout(connection.vpp.dump(WireguardPeersDump::default())).await?;
         let now = Instant::now();
         connection.peers_read = Some(now);
         let mut sessions = BTreeMap::new();
@@ -44,28 +47,28 @@ impl Driver {
     }
 
     /// Reads the state of the site tunnels. VPP keeps a tunnel admin-up while its keys are valid.
-    async fn read_tunnels(&self, connection: &Connection) -> Result<(), Trouble> {
+    async fn read_tunnels(&self, connection: &Connection) -> Result<(), DriverError> {
         let tunnels = &connection.indexes.tunnels;
         let mut up = BTreeSet::new();
         if !tunnels.is_empty() {
-            let interfaces = in_time(connection.vpp.dump(SwInterfaceDump::default())).await?;
+            let interfaces = with_timeout(connection.vpp.dump(SwInterfaceDump::default())).await?;
             let interfaces = interfaces.iter();
             let is_up = |found: &&SwInterfaceDetails| found.flags.contains(IfStatusFlags::ADMIN_UP);
             up.extend(interfaces.filter(is_up).map(|found| found.sw_if_index));
         }
         let (mut connected, mut no_tunnel) = (BTreeSet::new(), BTreeMap::new());
-        for (number, gateway) in &self.wanted.gateways {
+        for (number, gateway) in &self.desired.gateways {
             for site in &gateway.external.sites {
                 let Ok(remote) = site.remote.parse::<Ipv4Addr>() else { continue };
-                let (place, id) = ((*number, remote), site.site_id.clone());
-                if tunnels.get(&place).is_some_and(|(_, index)| up.contains(index)) {
+                let (site_key, id) = ((*number, remote), site.site_id.clone());
+                if tunnels.get(&site_key).is_some_and(|(_, index)| up.contains(index)) {
                     connected.insert(id);
-                } else if let Some(code) = connection.indexes.refused.get(&place) {
-                    no_tunnel.insert(id, refusal(*code));
+                } else if let Some(code) = connection.indexes.refused.get(&site_key) {
+                    no_tunnel.insert(id, rejection_reason(*code));
                 }
             }
         }
-        self.news(|news| (news.connected, news.no_tunnel) = (connected, no_tunnel));
+        self.status(|news| (news.connected, news.no_tunnel) = (connected, no_tunnel));
         Ok(())
     }
 
@@ -77,7 +80,7 @@ impl Driver {
         let socket = self.settings.socket.with_file_name("stats.sock");
         // VPP may take a moment to hand the memory over.
         let opened = tokio::task::spawn_blocking(|| StatsSegment::connect(socket)).await;
-        let failed = match opened {
+        let reason = match opened {
             Ok(Ok(stats)) => {
                 connection.stats = Some(stats);
                 return;
@@ -87,7 +90,7 @@ impl Driver {
         };
         // Logged once per connection.
         if connection.is_new {
-            tracing::warn!("traffic counters are unavailable: {failed}");
+            tracing::warn!("traffic counters are unavailable: {reason}");
         }
     }
 
@@ -108,20 +111,21 @@ impl Driver {
             (self.port(*number), [&rx, &tx].map(|counters| bytes_of(counters, *index)))
         });
         let bytes = bytes.collect();
-        self.news(|news| news.bytes = bytes);
+        self.status(|news| news.bytes = bytes);
     }
 
     /// Returns one gateway's peers as last read, ordered by key. VPP does not count received bytes
     /// per peer.
     pub(super) fn peers(&self, number: Number, connection: Option<&Connection>) -> Vec<PeerStats> {
-        let Some(Gateway { wish: Wish::All(config), .. }) = self.wanted.gateways.get(&number)
+        let Some(Gateway { target: Target::Configured(config), .. }) =
+            self.desired.gateways.get(&number)
         else {
             return Vec::new();
         };
         let sent = |address: &IpAddr| {
             let connection = connection?;
-            let place = connection.indexes.routes.get(&(number, Prefix::host(*address)))?;
-            Some(bytes_of(&connection.to_routes, *place))
+            let counter_index = connection.indexes.routes.get(&(number, Prefix::host(*address)))?;
+            Some(bytes_of(&connection.to_routes, *counter_index))
         };
         let mut peers: Vec<PeerStats> = config
             .peers
@@ -144,25 +148,25 @@ impl Driver {
     }
 
     /// Drops the endpoints of peers that no gateway has any more.
-    pub(super) fn endpoints_forget(&mut self) {
-        let gateways = self.wanted.gateways.values();
-        let configs = gateways.filter_map(|gateway| match &gateway.wish {
-            Wish::All(config) => Some(config),
-            Wish::Same | Wish::Nothing => None,
+    pub(super) fn prune_endpoints(&mut self) {
+        let gateways = self.desired.gateways.values();
+        let configs = gateways.filter_map(|gateway| match &gateway.target {
+            Target::Configured(config) => Some(config),
+            Target::Unchanged | Target::Absent => None,
         });
         let peers = configs.flat_map(|config| &config.peers);
-        let names = self.wanted.gateways.values().map(Gateway::names_key);
+        let names = self.desired.gateways.values().map(Gateway::name_server_key);
         let known: BTreeSet<PublicKey> = peers.map(|peer| peer.public_key).chain(names).collect();
         self.endpoints.retain(|key, _| known.contains(key));
     }
 
     /// Returns all gateways as they exist in VPP.
     pub(super) fn views(&self, connection: &Connection) -> Vec<GatewayView> {
-        let bytes = self.news(|news| news.bytes.clone());
+        let bytes = self.status(|news| news.bytes.clone());
         let gateways = connection.state.iter();
         let views = gateways.map(|(number, parts)| {
             let mut view = view(*number, parts);
-            if let Some(names) = self.wanted.gateways.get(number).map(Gateway::names_key) {
+            if let Some(names) = self.desired.gateways.get(number).map(Gateway::name_server_key) {
                 view.peers.retain(|peer| peer.public_key != names);
                 view.routes.retain(|route| route.public_key != Some(names));
             }
@@ -178,7 +182,7 @@ impl Driver {
 }
 
 /// Returns a human-readable reason for VPP's error code.
-fn refusal(code: Code) -> String {
+fn rejection_reason(code: Code) -> String {
     match code {
         Code::IF_ALREADY_EXISTS => {
             "another CVLAN on this vrouter has a site with the same router".to_owned()

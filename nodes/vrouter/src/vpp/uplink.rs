@@ -10,23 +10,23 @@ use vpp_api_client::ip::IpAddressDump;
 use vpp_api_client::{Client, Error};
 
 /// Timeout for resolving the endpoint.
-const LOOKUP_MAX: Duration = Duration::from_secs(2);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum time for VPP's operator to set up the uplink after a restart. VPP itself waits 2 s
 /// before it runs the commands in its `startup.conf`.
-const SETUP_MAX: Duration = Duration::from_secs(10);
-const SETUP_LOOK: Duration = Duration::from_millis(20);
+const SETUP_TIMEOUT: Duration = Duration::from_secs(10);
+const SETUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Waits until VPP has this address. Without it, VPP's handshakes would fail and only be retried
 /// after 5 s.
 pub(super) async fn wait(vpp: &Client, address: IpAddr) -> Result<(), Error> {
     let started = Instant::now();
     while !addresses(vpp, &Dumps::read(vpp).await?).await?.contains(&address) {
-        if started.elapsed() > SETUP_MAX {
+        if started.elapsed() > SETUP_TIMEOUT {
             // The operator may have given it another address.
             return Ok(());
         }
-        sleep(SETUP_LOOK).await;
+        sleep(SETUP_POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -66,7 +66,7 @@ pub(super) async fn choose(settings: &VppSettings, found: &[IpAddr]) -> Result<I
     }
     let endpoint = &settings.endpoint;
     let lookup = tokio::net::lookup_host((endpoint.host.as_str(), endpoint.port));
-    let public: Vec<IpAddr> = match timeout(LOOKUP_MAX, lookup).await {
+    let public: Vec<IpAddr> = match timeout(LOOKUP_TIMEOUT, lookup).await {
         Ok(Ok(public)) => public.map(|at| at.ip()).collect(),
         Ok(Err(_)) | Err(_) => Vec::new(),
     };
@@ -98,7 +98,7 @@ mod tests {
             let found: Vec<IpAddr> = found.iter().map(|text| text.parse().unwrap()).collect();
             match (choose(&settings, &found).await, expected) {
                 (Ok(chosen), Ok(expected)) => assert_eq!(chosen.to_string(), expected),
-                (Err(error), Err(says)) => assert!(error.contains(says), "{error}"),
+                (Err(error), Err(expected)) => assert!(error.contains(expected), "{error}"),
                 (chosen, _) => panic!("{found:?}: {chosen:?}"),
             }
         };

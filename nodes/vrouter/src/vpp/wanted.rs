@@ -16,7 +16,7 @@ const TCP_HEADERS: u16 = 40;
 
 /// The desired state of all gateways.
 #[derive(Default)]
-pub(super) struct Wanted {
+pub(super) struct DesiredState {
     pub gateways: BTreeMap<Number, Gateway>,
     /// The list is complete, so any other gateway in VPP must be removed.
     pub is_settled: bool,
@@ -26,30 +26,30 @@ pub(super) struct Wanted {
 pub(super) struct Gateway {
     pub private_key: [u8; 32],
     pub listen_port: u16,
-    pub wish: Wish,
+    pub target: Target,
     /// Takes effect with the next configuration.
     pub external: ExternalNetworks,
 }
 
 /// What VPP should contain for a gateway.
 #[derive(Default)]
-pub(super) enum Wish {
+pub(super) enum Target {
     /// Keep whatever VPP has, because `vrouterd` has just started.
     #[default]
-    Same,
-    Nothing,
-    All(Config),
+    Unchanged,
+    Absent,
+    Configured(Config),
 }
 
 /// The last seen endpoint of each peer.
 pub(super) type Endpoints = BTreeMap<PublicKey, SocketAddr>;
 
-impl Wanted {
+impl DesiredState {
     /// Returns the desired state of everything that `vrouterd` owns in VPP. `actual` is the current
     /// state.
     pub fn state(&self, actual: &State, source: IpAddr, endpoints: &Endpoints) -> State {
-        let known = actual.keys().chain(self.gateways.keys()).copied().collect::<BTreeSet<_>>();
-        let parts = known
+        let numbers = actual.keys().chain(self.gateways.keys()).copied().collect::<BTreeSet<_>>();
+        let parts = numbers
             .into_iter()
             .filter_map(|number| Some((number, self.parts(number, actual, source, endpoints)?)));
         parts.collect()
@@ -74,15 +74,15 @@ impl Wanted {
         endpoints: &Endpoints,
     ) -> Option<Parts> {
         let gateway = self.gateways.get(&number);
-        match gateway.map(|gateway| (gateway, &gateway.wish)) {
-            Some((gateway, Wish::All(config))) => {
+        match gateway.map(|gateway| (gateway, &gateway.target)) {
+            Some((gateway, Target::Configured(config))) => {
                 let ranges = self.ranges(number).into_iter().map(prefix).collect();
                 let cvlan = gateway.cvlan(config, source, endpoints, ranges);
                 desired(&BTreeMap::from([(number, cvlan)])).remove(&number)
             }
-            Some((_, Wish::Nothing)) => None,
+            Some((_, Target::Absent)) => None,
             None if self.is_settled => None,
-            Some((_, Wish::Same)) | None => actual.get(&number).cloned(),
+            Some((_, Target::Unchanged)) | None => actual.get(&number).cloned(),
         }
     }
 }
@@ -90,11 +90,11 @@ impl Wanted {
 impl Gateway {
     /// Returns its CVLAN's ranges, if VPP's own networks need a return route to them.
     fn ranges(&self) -> Vec<IpNet> {
-        match &self.wish {
-            Wish::All(config) if !self.external.networks.is_empty() => {
+        match &self.target {
+            Target::Configured(config) if !self.external.networks.is_empty() => {
                 config.addresses.iter().map(IpNet::trunc).collect()
             }
-            Wish::All(_) | Wish::Same | Wish::Nothing => Vec::new(),
+            Target::Configured(_) | Target::Unchanged | Target::Absent => Vec::new(),
         }
     }
 
@@ -107,7 +107,7 @@ impl Gateway {
     ) -> Cvlan {
         let private = x25519_dalek::StaticSecret::from(self.private_key);
         let names = names::address(&config.addresses).map(|at| Peer {
-            public_key: self.names_key(),
+            public_key: self.name_server_key(),
             addresses: vec![at.addr()],
             networks: Vec::new(),
             endpoints: Vec::new(),
@@ -134,13 +134,13 @@ impl Gateway {
     }
 
     /// Returns the key of the peer that answers DNS queries. Controllers do not know this peer.
-    pub fn names_key(&self) -> PublicKey {
+    pub fn name_server_key(&self) -> PublicKey {
         x25519_dalek::PublicKey::from(&names::key(&self.private_key)).to_bytes()
     }
 
     /// Patches the configuration. Returns false if there is none.
     pub fn patch(&mut self, patch: Patch) -> bool {
-        let Wish::All(config) = &mut self.wish else { return false };
+        let Target::Configured(config) = &mut self.target else { return false };
         if let Some(addresses) = patch.addresses {
             config.addresses = addresses;
         }

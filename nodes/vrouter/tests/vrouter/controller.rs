@@ -7,7 +7,7 @@ use cvlan_core::vrouter::{key_proof_check, vrouter_token_make};
 use cvlan_link::sync::codec::{self, Decoder};
 use cvlan_link::tls::spki_sha256;
 use cvlan_proto::v1::{self, SyncFrame, VRouterTokenClaims, sync_frame::Frame};
-use cvlan_testkit::PATIENCE;
+use cvlan_testkit::TEST_TIMEOUT;
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper::{Request, upgrade::Upgraded};
@@ -58,9 +58,9 @@ pub fn gateway(node_id: &str) -> Value {
     })
 }
 
-fn answer(status: u16, body: &Value) -> Response {
-    let answer = hyper::Response::builder().status(status);
-    answer
+fn respond(status: u16, body: &Value) -> Response {
+    let response = hyper::Response::builder().status(status);
+    response
         .header("content-type", "application/json")
         .body(Full::new(body.to_string().into()))
         .unwrap()
@@ -125,7 +125,7 @@ impl Controller {
                     let Ok(tls) = acceptor.accept(tcp).await else { return };
                     let proven = tls.get_ref().1.peer_certificates().is_some();
                     let service = hyper::service::service_fn(|request| {
-                        controller.clone().answer(request, proven)
+                        controller.clone().respond(request, proven)
                     });
                     let connection = hyper::server::conn::http1::Builder::new()
                         .serve_connection(TokioIo::new(tls), service);
@@ -136,7 +136,7 @@ impl Controller {
         (port, task)
     }
 
-    async fn answer(
+    async fn respond(
         self: Arc<Self>,
         request: Request<Incoming>,
         proven: bool,
@@ -153,7 +153,7 @@ impl Controller {
             "/vrouter/about" => {
                 let about: v1::VRouterAboutRequest = serde_json::from_slice(&body).unwrap();
                 assert!(about.endpoint.starts_with("127.0.0.1:"), "{about:?}");
-                answer(200, &json!({"name": "edge1", "state": "joined"}))
+                respond(200, &json!({"name": "edge1", "state": "joined"}))
             }
             "/vrouter/gateways" => {
                 let after = query.strip_prefix("after=").unwrap().split('&').next().unwrap();
@@ -161,23 +161,23 @@ impl Controller {
                 let other = list.wait_for(|(revision, _)| revision.to_string() != after);
                 let _ = timeout(Duration::from_secs(2), other).await;
                 let (revision, items) = self.list.borrow().clone();
-                answer(200, &json!({"revision": revision.to_string(), "items": items}))
+                respond(200, &json!({"revision": revision.to_string(), "items": items}))
             }
             "/vrouter/alive" => {
-                let said: Value = serde_json::from_slice(&body).unwrap();
-                self.fails.send_replace(said["failing"][0] == CVLAN.to_string());
-                answer(200, &json!({"memory": "m", "at": "0", "gateways": "1", "returns": "0"}))
+                let heartbeat: Value = serde_json::from_slice(&body).unwrap();
+                self.fails.send_replace(heartbeat["failing"][0] == CVLAN.to_string());
+                respond(200, &json!({"memory": "m", "at": "0", "gateways": "1", "returns": "0"}))
             }
             "/client/discover" => {
                 let key = BASE64.encode(PublicKey::from(&self.challenge).as_bytes());
-                answer(200, &json!({"controllers": [], "challengeKey": key}))
+                respond(200, &json!({"controllers": [], "challengeKey": key}))
             }
             path if path == format!("/vrouter/gateways/{CVLAN}/key") => {
                 self.key(&serde_json::from_slice(&body).unwrap())
             }
             path if path == format!("/vrouter/gateways/{CVLAN}/devices") => {
                 let _: v1::DevicesHeardRequest = serde_json::from_slice(&body).unwrap();
-                answer(200, &json!({"nodeId": NODE}))
+                respond(200, &json!({"nodeId": NODE}))
             }
             path => panic!("{path}"),
         })
@@ -190,7 +190,7 @@ impl Controller {
         let (id, chain) = (VROUTER, [&self.ca_pem]);
         let body =
             json!({"vrouterId": id, "name": "edge1", "certificate": certificate, "caChain": chain});
-        answer(200, &body)
+        respond(200, &body)
     }
 
     fn key(&self, body: &v1::GatewayKeyRequest) -> Response {
@@ -201,7 +201,7 @@ impl Controller {
         assert!(key_proof_check(&decode(&body.proof), &shared, vrouter, cvlan, &key));
         *self.wg_key.lock().unwrap() = Some(key);
         self.list.send_modify(|list| *list = (list.0 + 1, vec![gateway(&NODE.to_string())]));
-        answer(200, &json!({"nodeId": NODE}))
+        respond(200, &json!({"nodeId": NODE}))
     }
 
     fn sync(&self, request: Request<Incoming>) -> Response {
@@ -236,7 +236,7 @@ impl Stream {
                 return frame.frame.unwrap();
             }
             let length =
-                timeout(PATIENCE, self.io.read(&mut buffer)).await.expect("a frame").unwrap();
+                timeout(TEST_TIMEOUT, self.io.read(&mut buffer)).await.expect("a frame").unwrap();
             assert!(length > 0, "the gateway closed the stream");
             self.decoder.push(&buffer[..length]);
         }

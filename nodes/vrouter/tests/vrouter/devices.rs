@@ -1,6 +1,6 @@
 //! Plain WireGuard devices, like phones: real sessions over loopback, without a TUN device.
 
-use cvlan_testkit::{PATIENCE, until};
+use cvlan_testkit::{TEST_TIMEOUT, until};
 use etherparse::{Icmpv4Type, PacketBuilder, SlicedPacket, TransportSlice};
 use gotatun::device::{Device as GotaTun, DeviceBuilder, Peer as WgPeer};
 use gotatun::noise::TimerParams;
@@ -22,7 +22,7 @@ pub const GATEWAY: &str = "10.9.0.1";
 pub const LAN: &str = "192.168.9.0/24";
 /// A range that represents the internet (RFC 5737).
 pub const INTERNET: &str = "203.0.113.0/24";
-/// The ICMP identifier of the pings of [`Device::answered`].
+/// The ICMP identifier of the pings of [`Device::ping_until_reply`].
 const PROBE_ID: u16 = 2;
 
 pub struct Inbox(mpsc::Sender<Vec<u8>>);
@@ -98,7 +98,7 @@ impl Device {
     /// The next packet that arrives, without late replies to probes.
     pub async fn next(&mut self) -> Vec<u8> {
         loop {
-            let packet = timeout(PATIENCE, self.inbox.recv()).await.expect("a packet").unwrap();
+            let packet = timeout(TEST_TIMEOUT, self.inbox.recv()).await.expect("a packet").unwrap();
             if probe_number(&packet).is_none() {
                 return packet;
             }
@@ -111,7 +111,7 @@ impl Device {
     }
 
     /// Pings this IPv4 address until it replies.
-    pub async fn answered(&mut self, to: &str) {
+    pub async fn ping_until_reply(&mut self, to: &str) {
         let IpAddr::V4(from) = self.address else { panic!("{}", self.address) };
         let (to, first) = (to.parse::<Ipv4Addr>().unwrap(), self.probes + 1);
         until(&format!("{to} replies to {from}"), async || {

@@ -3,7 +3,7 @@
 use crate::devices::{Device, GATEWAY, free_port, loopback, public};
 use cvlan_link::network_map::SharedMap;
 use cvlan_proto::v1;
-use cvlan_testkit::{PATIENCE, until};
+use cvlan_testkit::{TEST_TIMEOUT, until};
 use cvlan_tunnel::{Config, Hub, Peer, Switch, Verdict};
 use cvlan_vrouter::data_plane::VRouterPlane;
 use cvlan_vrouter::dns::{Resolvers, Source};
@@ -91,7 +91,7 @@ fn message(packet: &[u8]) -> &Message<[u8]> {
 }
 
 /// All addresses in an answer.
-fn found(message: &Message<[u8]>) -> Vec<IpAddr> {
+fn answer_addresses(message: &Message<[u8]>) -> Vec<IpAddr> {
     let records = || message.answer().unwrap();
     let ipv4 = records().limit_to::<A>().map(|record| record.unwrap().data().addr().into());
     let ipv6 = records().limit_to::<Aaaa>().map(|record| record.unwrap().data().addr().into());
@@ -106,21 +106,25 @@ fn switch() -> CvlanSwitch {
 }
 
 /// Sends a query, and returns the packet with the answer.
-fn asked(switch: &CvlanSwitch, sent: &[u8]) -> Vec<u8> {
+fn resolve(switch: &CvlanSwitch, sent: &[u8]) -> Vec<u8> {
     match switch.pass(&packet("10.9.0.9".parse().unwrap(), GATEWAY, sent)) {
-        Verdict::Answer(answer) => answer,
+        Verdict::Reply(answer) => answer,
         other => panic!("expected a query response, got {other:?}"),
     }
 }
 
 #[test]
-fn a_gateway_knows_the_names_of_its_cvlan() {
+fn gateway_resolves_the_names_of_its_cvlan() {
     let switch = switch();
     let check = |name: &str, rtype: Rtype, rcode: Rcode, wanted: &[&str]| {
-        let packet = asked(&switch, &query(7, name, rtype));
+        let packet = resolve(&switch, &query(7, name, rtype));
         let answer = message(&packet);
         let wanted: Vec<IpAddr> = wanted.iter().map(|ip| ip.parse().unwrap()).collect();
-        assert_eq!((answer.header().rcode(), found(answer)), (rcode, wanted), "{name} {rtype}");
+        assert_eq!(
+            (answer.header().rcode(), answer_addresses(answer)),
+            (rcode, wanted),
+            "{name} {rtype}"
+        );
         assert_eq!((answer.header().id(), answer.header().qr()), (7, true));
     };
     check("db.office.internal", Rtype::A, Rcode::NOERROR, &["10.9.0.2"]);
@@ -131,8 +135,8 @@ fn a_gateway_knows_the_names_of_its_cvlan() {
     check("web.office.internal", Rtype::A, Rcode::NXDOMAIN, &[]);
     let sent =
         packet("fd09::9".parse().unwrap(), "fd09::1", &query(7, "db.office.internal", Rtype::A));
-    let Verdict::Answer(answer) = switch.pass(&sent) else { panic!("no answer by IPv6") };
-    assert_eq!(found(message(&answer)), ["10.9.0.2".parse::<IpAddr>().unwrap()]);
+    let Verdict::Reply(answer) = switch.pass(&sent) else { panic!("no answer by IPv6") };
+    assert_eq!(answer_addresses(message(&answer)), ["10.9.0.2".parse::<IpAddr>().unwrap()]);
 }
 
 #[test]
@@ -142,13 +146,13 @@ fn a_query_with_edns_gets_an_answer_with_edns() {
     let mut sent = sent.additional();
     sent.opt(|_| Ok(())).unwrap();
     let switch = switch();
-    assert!(message(&asked(&switch, &sent.finish())).opt().is_some());
+    assert!(message(&resolve(&switch, &sent.finish())).opt().is_some());
     let bare = query(1, "db.office.internal", Rtype::A);
-    assert!(message(&asked(&switch, &bare)).opt().is_none());
+    assert!(message(&resolve(&switch, &bare)).opt().is_none());
 }
 
 #[test]
-fn edns_of_another_version_is_refused_and_so_are_two_records_of_it() {
+fn unknown_edns_version_and_duplicate_opt_records_are_rejected() {
     let switch = switch();
     let check = |version: u8, records: usize, wanted: OptRcode| {
         let mut sent = builder().question();
@@ -162,7 +166,7 @@ fn edns_of_another_version_is_refused_and_so_are_two_records_of_it() {
             })
             .unwrap();
         }
-        let answer = asked(&switch, &sent.finish());
+        let answer = resolve(&switch, &sent.finish());
         let answer = message(&answer);
         let opt = answer.opt().unwrap();
         assert_eq!((opt.rcode(answer.header()), opt.version()), (wanted, 0));
@@ -173,10 +177,10 @@ fn edns_of_another_version_is_refused_and_so_are_two_records_of_it() {
 }
 
 #[test]
-fn a_gateway_knows_which_machine_has_an_address() {
+fn gateway_answers_reverse_lookups() {
     let switch = switch();
     let check = |name: &str, rtype: Rtype, rcode: Rcode, wanted: &[&str]| {
-        let packet = asked(&switch, &query(7, name, rtype));
+        let packet = resolve(&switch, &query(7, name, rtype));
         let answer = message(&packet);
         let names = answer.answer().unwrap().limit_to::<Ptr<_>>();
         let names: Vec<String> = names.map(|it| it.unwrap().data().to_string()).collect();
@@ -191,14 +195,14 @@ fn a_gateway_knows_which_machine_has_an_address() {
 }
 
 #[test]
-fn broken_messages_are_refused_or_dropped() {
+fn malformed_messages_are_rejected_or_dropped() {
     let switch = switch();
     let whole = query(7, "db.office.internal", Rtype::A);
     for length in 0..whole.len() {
         let sent = packet("10.9.0.9".parse().unwrap(), GATEWAY, &whole[..length]);
         match switch.pass(&sent) {
             Verdict::Drop => assert!(length < 12, "{length} bytes have a whole header"),
-            Verdict::Answer(answer) => {
+            Verdict::Reply(answer) => {
                 assert_eq!(message(&answer).header().rcode(), Rcode::FORMERR, "{length}");
             }
             Verdict::Forward | Verdict::ForwardTo(_) => panic!("{length}"),
@@ -209,7 +213,7 @@ fn broken_messages_are_refused_or_dropped() {
         change(Header::for_message_slice_mut(&mut message));
         message
     };
-    let notify = asked(&switch, &changed(&|header| header.set_opcode(Opcode::NOTIFY)));
+    let notify = resolve(&switch, &changed(&|header| header.set_opcode(Opcode::NOTIFY)));
     assert_eq!(message(&notify).header().rcode(), Rcode::NOTIMP);
     // Two servers that answered each other's responses would loop forever.
     let answer =
@@ -218,7 +222,7 @@ fn broken_messages_are_refused_or_dropped() {
 }
 
 /// A gateway whose resolver is a socket of the test, and a device behind it.
-async fn stage() -> (impl GatewayPlane, Device, UdpSocket) {
+async fn set_up() -> (impl GatewayPlane, Device, UdpSocket) {
     let resolver = UdpSocket::bind((std::net::Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let resolvers = Resolvers::new(Source::At(resolver.local_addr().unwrap()));
     let (key, port) = ([1; 32], free_port());
@@ -232,7 +236,7 @@ async fn stage() -> (impl GatewayPlane, Device, UdpSocket) {
     hub.configure(&Config { addresses: addresses(), peers: vec![peer] }).await.unwrap();
     fill(hub.network_map());
     let mut device = Device::new([2; 32], "10.9.0.9", public(key), loopback(port)).await;
-    device.answered(GATEWAY).await;
+    device.ping_until_reply(GATEWAY).await;
     (hub, device, resolver)
 }
 
@@ -241,32 +245,33 @@ fn hold_clock() -> mpsc::Sender<()> {
     tokio::time::pause();
     // A paused clock does not advance by itself while a blocking task runs.
     let (hold, held) = mpsc::channel();
-    tokio::task::spawn_blocking(move || held.recv_timeout(PATIENCE));
+    tokio::task::spawn_blocking(move || held.recv_timeout(TEST_TIMEOUT));
     hold
 }
 
 /// The next query that reaches the resolver.
 async fn received(resolver: &UdpSocket) -> (Vec<u8>, SocketAddr) {
     let mut buffer = [0; 1500];
-    let (length, from) = timeout(PATIENCE, resolver.recv_from(&mut buffer)).await.unwrap().unwrap();
+    let (length, from) =
+        timeout(TEST_TIMEOUT, resolver.recv_from(&mut buffer)).await.unwrap().unwrap();
     (buffer[..length].to_vec(), from)
 }
 
 #[tokio::test]
-async fn other_names_are_passed_on_to_a_resolver() {
-    let (_hub, mut device, resolver) = stage().await;
+async fn other_names_are_forwarded_to_upstream_resolver() {
+    let (_hub, mut device, resolver) = set_up().await;
     let ask = |id: u16| packet(device.address, GATEWAY, &query(id, "www.example.com", Rtype::A));
     let (first, second, third) = (ask(1), ask(2), ask(3));
     let _hold = hold_clock();
 
     device.send(first).await;
-    let (asked, from) = received(&resolver).await;
+    let (forwarded, from) = received(&resolver).await;
     let name: Name = "www.example.com".parse().unwrap();
-    assert_eq!(Message::from_slice(&asked).unwrap().sole_question().unwrap().qname(), &name);
+    assert_eq!(Message::from_slice(&forwarded).unwrap().sole_question().unwrap().qname(), &name);
     // A response to another query is ignored.
-    let mut other = asked.clone();
+    let mut other = forwarded.clone();
     Header::for_message_slice_mut(&mut other).set_id(99);
-    for (query, last) in [(&other, 8), (&asked, 7)] {
+    for (query, last) in [(&other, 8), (&forwarded, 7)] {
         let query = Message::from_slice(query).unwrap();
         let mut answer = builder().start_answer(query, Rcode::NOERROR).unwrap();
         answer.push((&name, 60, A::from_octets(192, 0, 2, last))).unwrap();
@@ -274,12 +279,12 @@ async fn other_names_are_passed_on_to_a_resolver() {
         resolver.send_to(&answer.finish(), from).await.unwrap();
     }
     let wanted: [IpAddr; 2] = ["192.0.2.7", "2001:db8::7"].map(|ip| ip.parse().unwrap());
-    assert_eq!(found(message(&device.next().await)), wanted);
+    assert_eq!(answer_addresses(message(&device.next().await)), wanted);
 
     // An answer that does not fit into a packet is marked as truncated.
     device.send(second).await;
-    let (asked, from) = received(&resolver).await;
-    let query = Message::from_slice(&asked).unwrap();
+    let (forwarded, from) = received(&resolver).await;
+    let query = Message::from_slice(&forwarded).unwrap();
     let mut answer = builder().start_answer(query, Rcode::NOERROR).unwrap();
     for last in 0..60 {
         answer.push((&name, 60, A::from_octets(192, 0, 2, last))).unwrap();
@@ -297,7 +302,7 @@ async fn other_names_are_passed_on_to_a_resolver() {
 }
 
 #[tokio::test]
-async fn few_queries_wait_for_a_resolver_at_a_time() {
+async fn pending_upstream_queries_are_bounded() {
     let resolver = UdpSocket::bind(loopback(0)).await.unwrap();
     let switch = CvlanSwitch::new(Resolvers::new(Source::At(resolver.local_addr().unwrap())));
     let config = Config { addresses: addresses(), peers: Vec::new() };

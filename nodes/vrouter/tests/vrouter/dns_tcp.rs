@@ -3,7 +3,7 @@
 use crate::dns::{builder, query};
 use crate::namespaces::Netns;
 use crate::probe::inside;
-use cvlan_testkit::PATIENCE;
+use cvlan_testkit::TEST_TIMEOUT;
 use domain::base::Message;
 use domain::base::iana::{Rcode, Rtype};
 use domain::rdata::A;
@@ -70,7 +70,7 @@ pub fn check(phone: &Netns, gateway: &str) {
 
     // One connection accepts several queries, and is closed by an oversized one.
     let mut stream = inside(phone, || TcpStream::connect((gateway, 53)).unwrap());
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
     for name in ["late.office.internal", "gateway.office.internal"] {
         write(&mut stream, &query(7, name, Rtype::A));
         let answer = read(&mut stream);

@@ -18,7 +18,7 @@ use crate::probe::transfer;
 use crate::vpp::{vrouterctl, vrouterctl_json};
 use crate::{dns_tcp, real, real_vpp};
 use cvlan_link::store::Store;
-use cvlan_testkit::{PATIENCE, skip, until_blocking};
+use cvlan_testkit::{TEST_TIMEOUT, skip, until_blocking};
 use std::ffi::OsString;
 use std::fs::File;
 use std::net::Ipv4Addr;
@@ -47,12 +47,12 @@ pub fn program(name: &str) -> PathBuf {
     Path::new(env!("CARGO_BIN_EXE_vrouterd")).with_file_name(name)
 }
 
-/// Waits until the gateways of the vrouter in `folder` have saved the endpoints of `count` peers.
-pub fn wait_for_endpoints(folder: &Path, count: usize) {
+/// Waits until the gateways of the vrouter in `dir` have saved the endpoints of `count` peers.
+pub fn wait_for_endpoints(dir: &Path, count: usize) {
     until_blocking(&format!("{count} endpoints are saved"), || {
         let mut saved = Vec::new();
-        for gateway in std::fs::read_dir(folder.join("gateway/gateways")).unwrap() {
-            let store = Store::open_to_read(&gateway.unwrap().path()).unwrap().unwrap();
+        for gateway in std::fs::read_dir(dir.join("gateway/gateways")).unwrap() {
+            let store = Store::open_read_only(&gateway.unwrap().path()).unwrap().unwrap();
             saved.extend(store.endpoints().unwrap().into_values());
         }
         if saved.len() == count { Ok(()) } else { Err(format!("{saved:?}")) }
@@ -91,21 +91,21 @@ pub fn host(net: &Netns, n: u8) -> Netns {
 
 pub struct Controller<'a> {
     net: &'a Netns,
-    folder: &'a Path,
+    dir: &'a Path,
     _process: Running,
 }
 
 impl<'a> Controller<'a> {
-    pub fn start(net: &'a Netns, folder: &'a Path) -> Self {
-        let file = |name: &str| File::create(folder.join(name)).unwrap();
+    pub fn start(net: &'a Netns, dir: &'a Path) -> Self {
+        let file = |name: &str| File::create(dir.join(name)).unwrap();
         let mut command = net.command(program("cvlan-api").to_str().unwrap());
-        command.arg("--data-dir").arg(folder.join("data"));
+        command.arg("--data-dir").arg(dir.join("data"));
         command.args(["--listen", "127.0.0.1:8443", "--node-listen", "0.0.0.0:8444"]);
         command.args(["--advertise-node", "https://192.0.2.1:8444"]);
         command.stdin(Stdio::null()).stdout(file("api.out")).stderr(file("api.log"));
-        let controller = Self { net, folder, _process: Running(command.spawn().unwrap()) };
+        let controller = Self { net, dir, _process: Running(command.spawn().unwrap()) };
         let (pin, password) = until_blocking("the first password", || {
-            let text = std::fs::read_to_string(folder.join("api.out")).unwrap();
+            let text = std::fs::read_to_string(dir.join("api.out")).unwrap();
             let parse = || {
                 let pin =
                     text.split_whitespace().find(|word| word.starts_with("sha256:"))?.to_owned();
@@ -114,18 +114,18 @@ impl<'a> Controller<'a> {
             };
             parse().ok_or_else(|| text.clone())
         });
-        std::fs::write(folder.join("password"), password).unwrap();
+        std::fs::write(dir.join("password"), password).unwrap();
         let mut login = net.command(program("cvlanctl").to_str().unwrap());
-        login.env("CVLAN_CONTEXT_DIR", folder).args(["login", "https://127.0.0.1:8443"]);
+        login.env("CVLAN_CONTEXT_DIR", dir).args(["login", "https://127.0.0.1:8443"]);
         login.args(["--ca-pin", &pin, "--name", "admin", "--password-stdin"]);
-        login.stdin(File::open(folder.join("password")).unwrap());
+        login.stdin(File::open(dir.join("password")).unwrap());
         assert!(login.output().unwrap().status.success());
         controller
     }
 
     pub fn ctl(&self, args: &str) -> String {
         let mut command = self.net.command(program("cvlanctl").to_str().unwrap());
-        command.env("CVLAN_CONTEXT_DIR", self.folder).args(args.split_whitespace());
+        command.env("CVLAN_CONTEXT_DIR", self.dir).args(args.split_whitespace());
         let output = command.output().unwrap();
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "cvlanctl {args}: {error}");
@@ -133,34 +133,34 @@ impl<'a> Controller<'a> {
     }
 }
 
-fn gateway(netns: &Netns, folder: &Path, args: &[&str]) -> Running {
-    gateway_at("192.0.2.10:51820", netns, folder, args)
+fn gateway(netns: &Netns, dir: &Path, args: &[&str]) -> Running {
+    gateway_at("192.0.2.10:51820", netns, dir, args)
 }
 
-pub fn gateway_at(endpoint: &str, netns: &Netns, folder: &Path, args: &[&str]) -> Running {
+pub fn gateway_at(endpoint: &str, netns: &Netns, dir: &Path, args: &[&str]) -> Running {
     let mut command = netns.command(env!("CARGO_BIN_EXE_vrouterd"));
     command.args(["--endpoint", endpoint]).stdin(Stdio::null());
-    command.arg("--state-dir").arg(folder.join("gateway"));
-    command.arg("--socket").arg(folder.join("socket"));
+    command.arg("--state-dir").arg(dir.join("gateway"));
+    command.arg("--socket").arg(dir.join("socket"));
     command.args(args);
     Running(command.spawn().unwrap())
 }
 
 /// The daemons of a machine called `late`.
-pub fn machine(netns: &Netns, folder: &Path, token: &str) -> [Running; 2] {
-    machine_named("late", netns, folder, token)
+pub fn machine(netns: &Netns, dir: &Path, token: &str) -> [Running; 2] {
+    machine_named("late", netns, dir, token)
 }
 
-pub fn machine_named(name: &str, netns: &Netns, folder: &Path, token: &str) -> [Running; 2] {
-    let socket = folder.join("cvland.sock");
-    let log = |name: &str| File::create(folder.join(name)).unwrap();
+pub fn machine_named(name: &str, netns: &Netns, dir: &Path, token: &str) -> [Running; 2] {
+    let socket = dir.join("cvland.sock");
+    let log = |name: &str| File::create(dir.join(name)).unwrap();
     let mut cvland = netns.command(program("cvland").to_str().unwrap());
-    cvland.arg("--socket").arg(&socket).arg("--state-dir").arg(folder.join("cvland"));
+    cvland.arg("--socket").arg(&socket).arg("--state-dir").arg(dir.join("cvland"));
     let cvland = Running(cvland.stdin(Stdio::null()).stderr(log("cvland.log")).spawn().unwrap());
     wait_for("cvland listens", || UnixStream::connect(&socket).is_ok());
     let mut ctrl = netns.command(program("cvlan-ctrl").to_str().unwrap());
     ctrl.args(["--token", token, "--hostname", name, "--hosts-file", "none"]);
-    ctrl.arg("--state-dir").arg(folder.join("ctrl")).arg("--cvland-socket").arg(&socket);
+    ctrl.arg("--state-dir").arg(dir.join("ctrl")).arg("--cvland-socket").arg(&socket);
     let ctrl = Running(ctrl.stdin(Stdio::null()).stderr(log("ctrl.log")).spawn().unwrap());
     [cvland, ctrl]
 }
@@ -185,10 +185,10 @@ impl Drop for Phone {
 }
 
 impl Phone {
-    pub fn start(netns: &Netns, folder: &Path, name: &str, settings: &str) -> Self {
+    pub fn start(netns: &Netns, dir: &Path, name: &str, settings: &str) -> Self {
         // Its socket has this name, in a directory that the whole host shares.
-        static MADE: AtomicU32 = AtomicU32::new(0);
-        let device = format!("w{}-{}", std::process::id(), MADE.fetch_add(1, Ordering::Relaxed));
+        static COUNTER: AtomicU32 = AtomicU32::new(0);
+        let device = format!("w{}-{}", std::process::id(), COUNTER.fetch_add(1, Ordering::Relaxed));
         let mut wireguard = netns.command("wireguard-go");
         let quiet = wireguard.args(["-f", &device]).stdin(Stdio::null()).stdout(Stdio::null());
         let wireguard = Running(quiet.spawn().unwrap());
@@ -197,7 +197,7 @@ impl Phone {
         // `wg` accepts everything except wg-quick's own settings.
         let is_quick = |line: &&str| line.starts_with("Address") || line.starts_with("DNS");
         let bare: Vec<&str> = settings.lines().filter(|line| !is_quick(line)).collect();
-        let file = folder.join(name);
+        let file = dir.join(name);
         std::fs::write(&file, bare.join("\n") + "\n").unwrap();
         let set = netns.command("wg").args(["setconf", &device]).arg(&file).output().unwrap();
         assert!(set.status.success(), "{}: {settings}", String::from_utf8_lossy(&set.stderr));
@@ -233,38 +233,37 @@ fn dns(settings: &str) -> Option<(&str, &str)> {
 
 #[test]
 fn phones_reach_each_other_and_machines_through_the_gateway() {
-    play(None);
+    run_scenario(None);
 }
 
 #[test]
 fn phones_reach_each_other_and_machines_through_vpp() {
     if let Some(program) = real::program("packets through VPP") {
-        play(Some(program));
+        run_scenario(Some(program));
     }
 }
 
 /// Tests the whole lifecycle of a gateway, on the software data plane or with this VPP.
-fn play(vpp: Option<OsString>) {
+fn run_scenario(vpp: Option<OsString>) {
     let Some(net) = net() else { return };
     let edge = if vpp.is_some() { 11 } else { 10 };
     let [edge, one, other, late, third, far] = [edge, 20, 30, 40, 50, 60].map(|n| host(&net, n));
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
-    let vpp_folder = folder.join("vpp");
-    let vpp_start =
-        |program: &OsString| real_vpp::start(program, &edge, &vpp_folder, "192.0.2.10/24");
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let vpp_dir = dir.join("vpp");
+    let vpp_start = |program: &OsString| real_vpp::start(program, &edge, &vpp_dir, "192.0.2.10/24");
     let running = vpp.as_ref().map(|program| {
         real_vpp::connect(&edge, &net);
         vpp_start(program)
     });
-    let foreign = vpp.as_ref().map(|_| real_vpp::foreign(&vpp_folder));
-    let socket = real_vpp::socket(&vpp_folder);
+    let foreign = vpp.as_ref().map(|_| real_vpp::foreign(&vpp_dir));
+    let socket = real_vpp::socket(&vpp_dir);
     dns_tcp::resolver(&net, Ipv4Addr::new(192, 0, 2, 1));
     let mut plane = vec!["--dns", "192.0.2.1"];
     if vpp.is_some() {
         plane.extend(["--vpp", socket.to_str().unwrap()]);
     }
-    let controller = Controller::start(&net, folder);
+    let controller = Controller::start(&net, dir);
     let ranges = "--ipv4 10.20.0.0/24 --ipv6 fd20::/64";
     for tenant in ["acme", "globex"] {
         controller.ctl(&format!("tenant create {tenant}"));
@@ -274,7 +273,7 @@ fn play(vpp: Option<OsString>) {
     // The vrouter joins, and hosts the CVLAN's gateway.
     let printed = controller.ctl("vrouter add edge1 -o name");
     let token = printed.split_whitespace().find(|word| word.starts_with("cvr_")).unwrap();
-    let vrouterd = gateway(&edge, folder, &[&plane[..], &["--join-token", token]].concat());
+    let vrouterd = gateway(&edge, dir, &[&plane[..], &["--join-token", token]].concat());
     wait_for("the gateway has joined", || {
         controller.ctl("vrouter get edge1 -o json").contains("\"joined\"")
     });
@@ -291,7 +290,7 @@ fn play(vpp: Option<OsString>) {
         let settings = controller.ctl(&format!("-t {tenant} node create {name} --cvlan office"));
         assert_eq!(settings.matches("[Peer]").count(), 1, "the gateway alone: {settings}");
         assert_eq!(dns(&settings), Some(("10.20.0.254", "office.internal")), "{settings}");
-        Phone::start(netns, folder, name, &settings)
+        Phone::start(netns, dir, name, &settings)
     };
     let phone = |netns: &Netns, name: &str| phone_of("acme", netns, name);
     let a = phone(&one, "a");
@@ -308,8 +307,8 @@ fn play(vpp: Option<OsString>) {
     one.reaches("fd20::1");
     one.reaches(&b.ipv6);
     // The largest packet of a CVLAN.
-    let patience = PATIENCE.as_secs().to_string();
-    let largest = ["-n", "-c", "1", "-W", &patience, "-M", "do", "-s", "1392", &b.address];
+    let timeout_s = TEST_TIMEOUT.as_secs().to_string();
+    let largest = ["-n", "-c", "1", "-W", &timeout_s, "-M", "do", "-s", "1392", &b.address];
     assert!(one.command("ping").args(largest).output().unwrap().status.success());
 
     // Another tenant's phone has the same range, and the address of the first phone.
@@ -321,7 +320,7 @@ fn play(vpp: Option<OsString>) {
 
     // A machine that joins afterwards: no phone gets another file.
     let token = "-t acme token create --cvlan office --expires 24h --max-uses 1 -o name";
-    let _machine = machine(&late, folder, &controller.ctl(token));
+    let _machine = machine(&late, dir, &controller.ctl(token));
     wait_for("the machine has joined", || {
         controller.ctl("-t acme node list -o name").contains("late")
     });
@@ -354,7 +353,7 @@ fn play(vpp: Option<OsString>) {
 
     // Tools see all of it, on both data planes.
     let connected = || {
-        let stats = vrouterctl_json(folder, "show stats");
+        let stats = vrouterctl_json(dir, "show stats");
         let of =
             |tenant: &str| stats.as_array()?.iter().find(|row| row["cvlan"] == tenant).cloned();
         let (acme, globex) = (of("acme/office")?, of("globex/office")?);
@@ -365,12 +364,12 @@ fn play(vpp: Option<OsString>) {
         Some(all && counts(&acme) && counts(&globex))
     };
     wait_for("all peers are connected, and their traffic is counted", || connected() == Some(true));
-    assert_eq!(vrouterctl_json(folder, "show routes").as_array().unwrap().len(), 11);
-    let (code, text) = vrouterctl(folder, "diff");
+    assert_eq!(vrouterctl_json(dir, "show routes").as_array().unwrap().len(), 11);
+    let (code, text) = vrouterctl(dir, "diff");
     assert_eq!(code, 0, "{text}");
 
     // After a kill it recovers from its own state, which has the phones' endpoints.
-    wait_for_endpoints(folder, 5);
+    wait_for_endpoints(dir, 5);
     // Otherwise they would reconnect by themselves after 15 s.
     for netns in [&one, &other, &third, &late] {
         netns.block_handshake_initiations();
@@ -378,14 +377,14 @@ fn play(vpp: Option<OsString>) {
     drop(controller);
     let pings = vpp.as_ref().map(|_| Pings::start(&one, &b.address));
     drop(vrouterd);
-    let _vrouterd = gateway(&edge, folder, &plane);
+    let _vrouterd = gateway(&edge, dir, &plane);
     one.reaches(&b.address);
 
     if let (Some(program), Some(pings)) = (&vpp, pings) {
         // VPP keeps forwarding in the meantime.
         pings.assert_no_loss(150);
         drop(pings);
-        assert_eq!(Some(real_vpp::foreign(&vpp_folder)), foreign);
+        assert_eq!(Some(real_vpp::foreign(&vpp_dir)), foreign);
 
         // VPP is killed, and comes back empty.
         drop(running);

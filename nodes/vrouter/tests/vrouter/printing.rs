@@ -51,19 +51,19 @@ fn a_phone_reaches_one_host_of_a_subnet_after_a_failover_and_a_restart() {
     let _listeners = [(&lan, IPP), (&lan, HTTP), (&nas, IPP), (&spare, IPP)]
         .map(|(netns, port)| inside(netns, || TcpListener::bind(("0.0.0.0", port)).unwrap()));
 
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
-    let controller = Controller::start(&net, folder);
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let controller = Controller::start(&net, dir);
     controller.ctl("tenant create acme");
     controller.ctl("-t acme cvlan create office --ipv4 10.20.0.0/24");
     let printed = controller.ctl("vrouter add edge1 -o name");
     let join = printed.split_whitespace().find(|word| word.starts_with("cvr_")).unwrap();
-    let vrouterd = gateway_at("192.0.2.10:51820", &edge, folder, &["--join-token", join]);
+    let vrouterd = gateway_at("192.0.2.10:51820", &edge, dir, &["--join-token", join]);
     let token =
         controller.ctl("-t acme token create --cvlan office --expires 24h --max-uses 2 -o name");
     let start = |name: &str, netns: &Netns| {
-        std::fs::create_dir_all(folder.join(name)).unwrap();
-        machine_named(name, netns, &folder.join(name), &token)
+        std::fs::create_dir_all(dir.join(name)).unwrap();
+        machine_named(name, netns, &dir.join(name), &token)
     };
     let (active, standby) = (start("nas", &nas), start("spare", &spare));
     wait_for("the vrouter has joined", || {
@@ -89,7 +89,7 @@ fn a_phone_reaches_one_host_of_a_subnet_after_a_failover_and_a_restart() {
         field(&format!("-t acme node get {name} -o json"), "ipv4").unwrap()
     });
     let settings = controller.ctl("-t acme node create phone --cvlan office");
-    let _phone = Phone::start(&phone, folder, "phone", &settings);
+    let _phone = Phone::start(&phone, dir, "phone", &settings);
     let (first, second) = ([&*nas_address, "192.168.7.1"], [&*spare_address, "192.168.7.2"]);
     for (address, port) in others(first).into_iter().chain([(second[0], IPP)]) {
         wait_for("everything is open", || accepts(&phone, address, port));
@@ -105,9 +105,9 @@ fn a_phone_reaches_one_host_of_a_subnet_after_a_failover_and_a_restart() {
     drop(active);
     check_only_printing(&phone, second);
 
-    wait_for_endpoints(folder, 3);
+    wait_for_endpoints(dir, 3);
     drop((controller, vrouterd, standby));
-    let _vrouterd = gateway_at("192.0.2.10:51820", &edge, folder, &[]);
+    let _vrouterd = gateway_at("192.0.2.10:51820", &edge, dir, &[]);
     let _standby = start("spare", &spare);
     check_only_printing(&phone, second);
 }

@@ -1,7 +1,7 @@
 //! Traffic between network namespaces.
 
 use crate::namespaces::Netns;
-use cvlan_testkit::PATIENCE;
+use cvlan_testkit::TEST_TIMEOUT;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::fs::File;
 use std::io::{Read, Write};
@@ -25,13 +25,13 @@ pub fn transfer(from: &Netns, to: &Netns, address: &str) -> u32 {
     let address: IpAddr = address.parse().unwrap();
     let listener = inside(to, || TcpListener::bind((address, 0)).unwrap());
     let address: SocketAddr = listener.local_addr().unwrap();
-    let sent: Vec<u8> = (0..1 << 20).map(|place: u32| (place / 7) as u8).collect();
-    let mut client = inside(from, || TcpStream::connect_timeout(&address, PATIENCE)).unwrap();
+    let sent: Vec<u8> = (0..1 << 20).map(|index: u32| (index / 7) as u8).collect();
+    let mut client = inside(from, || TcpStream::connect_timeout(&address, TEST_TIMEOUT)).unwrap();
     let (mut server, _) = listener.accept().unwrap();
     let segment = segment_size(from, address);
     for stream in [&client, &server] {
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        stream.set_write_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
+        stream.set_write_timeout(Some(TEST_TIMEOUT)).unwrap();
     }
     thread::scope(|scope| {
         scope.spawn(|| {

@@ -5,8 +5,8 @@ use crate::controller::{Controller, NODE, gateway};
 use crate::devices::{Device, GATEWAY, free_port, loopback, public};
 use crate::vpp::{vrouterctl, vrouterctl_json};
 use cvlan_proto::v1::{self, sync_frame::Frame};
-use cvlan_testkit::{PATIENCE, until};
-use cvlan_vrouter::icmp::pong;
+use cvlan_testkit::{TEST_TIMEOUT, until};
+use cvlan_vrouter::icmp::echo_reply;
 use cvlan_vrouter::status::{self, GatewayStatus, Status};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -35,7 +35,7 @@ pub fn uses_exit(n: u8, exit: u8) -> v1::Peer {
 }
 
 /// A subnet router for these networks.
-pub fn leads_to(n: u8, networks: &[&str]) -> v1::Peer {
+pub fn subnet_router(n: u8, networks: &[&str]) -> v1::Peer {
     let networks: Vec<String> = networks.iter().map(|network| (*network).to_owned()).collect();
     v1::Peer { routes: Some(networks.into()), ..peer(n) }
 }
@@ -44,10 +44,10 @@ pub fn leads_to(n: u8, networks: &[&str]) -> v1::Peer {
 pub struct Vrouterd(Child);
 
 impl Vrouterd {
-    pub fn command(folder: &Path, port: u16) -> Command {
+    pub fn command(dir: &Path, port: u16) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_vrouterd"));
-        command.arg("--state-dir").arg(folder.join("state"));
-        command.arg("--socket").arg(folder.join("socket"));
+        command.arg("--state-dir").arg(dir.join("state"));
+        command.arg("--socket").arg(dir.join("socket"));
         command.arg("--endpoint").arg(format!("127.0.0.1:{port}")).stdin(Stdio::null());
         command
     }
@@ -61,7 +61,7 @@ impl Vrouterd {
         assert!(kill.success());
     }
 
-    pub async fn ended(&mut self) -> Option<i32> {
+    pub async fn exit_code(&mut self) -> Option<i32> {
         let check = async || self.0.try_wait().unwrap().ok_or_else(|| "it runs".to_owned());
         until("vrouterd ends", check).await.code()
     }
@@ -75,10 +75,12 @@ impl Drop for Vrouterd {
 }
 
 /// Waits until its status is as `wanted`.
-pub async fn status_is(folder: &Path, wanted: impl Fn(&Status) -> bool) -> Status {
-    until("the status of vrouterd", async || match status::ask(&folder.join("socket")).await {
-        Ok(status) if wanted(&status) => Ok(status),
-        status => Err(format!("{status:?}")),
+pub async fn wait_for_status(dir: &Path, wanted: impl Fn(&Status) -> bool) -> Status {
+    until("the status of vrouterd", async || {
+        match status::fetch_status(&dir.join("socket")).await {
+            Ok(status) if wanted(&status) => Ok(status),
+            status => Err(format!("{status:?}")),
+        }
     })
     .await
 }
@@ -87,24 +89,23 @@ async fn reaches(from: &mut Device, to: &mut Device) {
     let packet = from.ping(&to.address.to_string(), 1);
     from.send(packet.clone()).await;
     assert_eq!(to.next().await, packet);
-    to.send(pong(&packet).unwrap()).await;
-    assert_eq!(from.next().await, pong(&packet).unwrap());
+    to.send(echo_reply(&packet).unwrap()).await;
+    assert_eq!(from.next().await, echo_reply(&packet).unwrap());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_vrouter_joins_plays_a_gateway_and_comes_back_alone() {
-    let (folder, port) = (tempfile::tempdir().unwrap(), free_port());
-    let folder = folder.path();
+async fn vrouter_joins_hosts_gateway_and_recovers_without_controller() {
+    let (dir, port) = (tempfile::tempdir().unwrap(), free_port());
+    let dir = dir.path();
     let (controller, mut streams) = Controller::new();
-    let (controller_port, door) = controller.open().await;
+    let (controller_port, listener) = controller.open().await;
     let token = controller.token(controller_port);
-    let mut vrouterd =
-        Vrouterd::start(Vrouterd::command(folder, port).args(["--join-token", &token]));
-    status_is(folder, |status| status.connected && status.name == "edge1").await;
+    let mut vrouterd = Vrouterd::start(Vrouterd::command(dir, port).args(["--join-token", &token]));
+    wait_for_status(dir, |status| status.connected && status.name == "edge1").await;
 
     // It becomes the gateway of a CVLAN: it generates a key, and syncs as that node.
     controller.list.send_modify(|list| *list = (list.0 + 1, vec![gateway("")]));
-    let mut stream = timeout(PATIENCE, streams.recv()).await.expect("a stream").unwrap();
+    let mut stream = timeout(TEST_TIMEOUT, streams.recv()).await.expect("a stream").unwrap();
     let hello = stream.hello().await;
     assert_eq!(hello.checkpoint, "");
     assert!(hello.endpoints.is_empty(), "loopback is told to nobody");
@@ -125,8 +126,8 @@ async fn a_vrouter_joins_plays_a_gateway_and_comes_back_alone() {
     let key = controller.wg_key.lock().unwrap().unwrap();
     let mut a = Device::new([2; 32], "10.9.0.2", key, loopback(port)).await;
     let mut b = Device::new([3; 32], "10.9.0.3", key, loopback(port)).await;
-    a.answered(GATEWAY).await;
-    b.answered(GATEWAY).await;
+    a.ping_until_reply(GATEWAY).await;
+    b.ping_until_reply(GATEWAY).await;
     reaches(&mut a, &mut b).await;
 
     // A new machine, without any change for the others.
@@ -135,79 +136,80 @@ async fn a_vrouter_joins_plays_a_gateway_and_comes_back_alone() {
     stream.send(Frame::Delta(delta)).await;
     stream.acked(&at(11)).await;
     let mut c = Device::new([4; 32], "10.9.0.4", key, loopback(port)).await;
-    c.answered(GATEWAY).await;
+    c.ping_until_reply(GATEWAY).await;
     reaches(&mut a, &mut c).await;
     let known = |status: &Status| status.gateways.first().is_some_and(|g| g.peers_connected == 3);
-    let shown = status_is(folder, known).await;
+    let shown = wait_for_status(dir, known).await;
     let gateway = &shown.gateways[0];
     assert_eq!((gateway.port, gateway.connected, gateway.error.as_str()), (port, true, ""));
     assert_eq!((&gateway.checkpoint, &gateway.node_id), (&at(11), &NODE.to_string()));
 
-    let peers = vrouterctl_json(folder, "show peers");
+    let peers = vrouterctl_json(dir, "show peers");
     assert_eq!(peers[0]["peer"], "n2");
     assert_eq!(peers[0]["cvlan"], "acme/office");
     assert!(peers[0]["endpoint"].as_str().unwrap().starts_with("127.0.0.1:"), "{peers}");
-    let (code, text) = vrouterctl(folder, "diff");
+    let (code, text) = vrouterctl(dir, "diff");
     assert!(code == 0 && text.contains("software"), "{code}: {text}");
-    assert_eq!(vrouterctl_json(folder, "resync")[0]["gateways"], 1);
+    assert_eq!(vrouterctl_json(dir, "resync")[0]["gateways"], 1);
     reaches(&mut a, &mut b).await;
 
     // After a kill, with no controller reachable, it initiates handshakes with the devices at their
     // saved endpoints.
-    door.abort();
-    let _ = door.await;
+    listener.abort();
+    let _ = listener.await;
     drop(stream);
     vrouterd.signal("-KILL");
-    vrouterd.ended().await;
-    let mut vrouterd = Vrouterd::start(&mut Vrouterd::command(folder, port));
-    a.answered(GATEWAY).await;
-    b.answered(GATEWAY).await;
+    vrouterd.exit_code().await;
+    let mut vrouterd = Vrouterd::start(&mut Vrouterd::command(dir, port));
+    a.ping_until_reply(GATEWAY).await;
+    b.ping_until_reply(GATEWAY).await;
     reaches(&mut a, &mut b).await;
 
     // On a clean shutdown it releases its port.
     vrouterd.signal("-TERM");
-    assert_eq!(vrouterd.ended().await, Some(0));
+    assert_eq!(vrouterd.exit_code().await, Some(0));
     std::net::UdpSocket::bind(("0.0.0.0", port)).unwrap();
 
     // The next process has the connection table, with the last ping between the devices.
-    let _vrouterd = Vrouterd::start(&mut Vrouterd::command(folder, port));
-    status_is(folder, |status| status.gateways.iter().any(|g| g.connections.tracked == 1)).await;
+    let _vrouterd = Vrouterd::start(&mut Vrouterd::command(dir, port));
+    wait_for_status(dir, |status| status.gateways.iter().any(|g| g.connections.tracked == 1)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_vrouter_that_stands_by_says_why_it_could_not_take_over() {
-    let (folder, port) = (tempfile::tempdir().unwrap(), free_port());
-    let folder = folder.path();
+async fn standby_vrouter_reports_why_it_could_not_take_over() {
+    let (dir, port) = (tempfile::tempdir().unwrap(), free_port());
+    let dir = dir.path();
     let held = std::net::UdpSocket::bind(("0.0.0.0", port)).unwrap();
     let (controller, mut streams) = Controller::new();
-    let (controller_port, _door) = controller.open().await;
+    let (controller_port, _listener) = controller.open().await;
     let token = controller.token(controller_port);
-    let _vrouterd = Vrouterd::start(Vrouterd::command(folder, port).args(["--join-token", &token]));
+    let _vrouterd = Vrouterd::start(Vrouterd::command(dir, port).args(["--join-token", &token]));
     controller.list.send_modify(|list| *list = (list.0 + 1, vec![gateway("")]));
-    let _stream = timeout(PATIENCE, streams.recv()).await.expect("a stream").unwrap();
+    let _stream = timeout(TEST_TIMEOUT, streams.recv()).await.expect("a stream").unwrap();
 
     let mut standby = gateway(&NODE.to_string());
     standby["active"] = false.into();
     standby["shared"] = true.into();
     controller.list.send_modify(|list| *list = (list.0 + 1, vec![standby]));
     let taken = format!("UDP port {port}");
-    let is_told = |gateway: &GatewayStatus| !gateway.active && gateway.error.contains(&taken);
-    let status = status_is(folder, |status| status.gateways.iter().any(is_told)).await.to_string();
+    let reports_error = |gateway: &GatewayStatus| !gateway.active && gateway.error.contains(&taken);
+    let status =
+        wait_for_status(dir, |status| status.gateways.iter().any(reports_error)).await.to_string();
     assert!(status.contains("could not take over") && status.contains("ss -ulpn"), "{status}");
     drop(held);
     let is_well = |gateway: &GatewayStatus| !gateway.active && gateway.error.is_empty();
-    status_is(folder, |status| status.gateways.iter().any(is_well)).await;
+    wait_for_status(dir, |status| status.gateways.iter().any(is_well)).await;
 }
 
 #[tokio::test]
-async fn bad_settings_are_named() {
-    let folder = tempfile::tempdir().unwrap();
-    let check = |args: &[&str], code: i32, says: &str| {
-        let mut command = Vrouterd::command(folder.path(), 51820);
+async fn invalid_settings_are_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let check = |args: &[&str], code: i32, expected: &str| {
+        let mut command = Vrouterd::command(dir.path(), 51820);
         let output = command.args(args).output().unwrap();
         let text = String::from_utf8_lossy(&output.stderr).into_owned();
         assert_eq!(output.status.code(), Some(code), "{args:?}: {text}");
-        assert!(text.contains(says), "{args:?}: {text}");
+        assert!(text.contains(expected), "{args:?}: {text}");
     };
     check(&[], 1, "cvlanctl vrouter add");
     check(&["--join-token", "cvj_x"], 3, "not a vrouter's join token");

@@ -16,8 +16,8 @@ const DEVICE: &str = "up0";
 
 /// Connects the namespace with the bridge `br0` of `net`, exclusively for VPP.
 pub fn connect(netns: &Netns, net: &Netns) {
-    static MADE: AtomicU32 = AtomicU32::new(0);
-    let far = format!("tovpp{}", MADE.fetch_add(1, Ordering::Relaxed));
+    static COUNTER: AtomicU32 = AtomicU32::new(0);
+    let far = format!("tovpp{}", COUNTER.fetch_add(1, Ordering::Relaxed));
     let (netns, net) = (&netns.0, &net.0);
     ip(&format!("-n {netns} link add {DEVICE} type veth peer name {far} netns {net}"));
     ip(&format!("-n {net} link set {far} master br0 up"));
@@ -26,43 +26,43 @@ pub fn connect(netns: &Netns, net: &Netns) {
 
 /// Starts it with its sockets and log in `dir`, and sets up the uplink with this address. VPP runs
 /// the commands of a `startup.conf` 2 s later, which would be too late here.
-pub fn start(program: &OsString, netns: &Netns, folder: &Path, address: &str) -> RealVpp {
-    let running = RealVpp::start(netns.command(program.to_str().unwrap()), folder);
+pub fn start(program: &OsString, netns: &Netns, dir: &Path, address: &str) -> RealVpp {
+    let running = RealVpp::start(netns.command(program.to_str().unwrap()), dir);
     let host = address.split('/').next().unwrap();
-    interface(folder, DEVICE, address);
-    commands(folder, &["ip table add 5"]);
-    commands(folder, &[&format!("wireguard create listen-port 9 src {host} generate-key")]);
+    interface(dir, DEVICE, address);
+    commands(dir, &["ip table add 5"]);
+    commands(dir, &[&format!("wireguard create listen-port 9 src {host} generate-key")]);
     running
 }
 
 /// Gives VPP a device of its namespace, with this address.
-pub fn interface(folder: &Path, device: &str, address: &str) {
+pub fn interface(dir: &Path, device: &str, address: &str) {
     let made = format!("create host-interface name {device}");
     let address = format!("set interface ip address host-{device} {address}");
-    commands(folder, &[&made, &address, &format!("set interface state host-{device} up")]);
+    commands(dir, &[&made, &address, &format!("set interface state host-{device} up")]);
 }
 
-fn commands(folder: &Path, commands: &[&str]) {
-    with_vpp(folder, async |vpp| {
+fn commands(dir: &Path, commands: &[&str]) {
+    with_vpp(dir, async |vpp| {
         for cmd in commands {
             let cmd = (*cmd).to_owned();
-            let said = vpp.call(CliInband { cmd: cmd.clone() }).await.unwrap().reply;
-            println!("{cmd}: {said}");
+            let output = vpp.call(CliInband { cmd: cmd.clone() }).await.unwrap().reply;
+            println!("{cmd}: {output}");
         }
     });
 }
 
 /// The operator's own objects in VPP, as text.
-pub fn foreign(folder: &Path) -> String {
-    with_vpp(folder, async |vpp| foreign_parts(&Dumps::read(&vpp).await.unwrap()))
+pub fn foreign(dir: &Path) -> String {
+    with_vpp(dir, async |vpp| foreign_parts(&Dumps::read(&vpp).await.unwrap()))
 }
 
-fn with_vpp<T>(folder: &Path, work: impl AsyncFnOnce(Client) -> T) -> T {
+fn with_vpp<T>(dir: &Path, work: impl AsyncFnOnce(Client) -> T) -> T {
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime.block_on(async { work(real::connect(folder, APIS).await).await })
+    runtime.block_on(async { work(real::connect(dir, APIS).await).await })
 }
 
 /// The API socket of a VPP in this directory.
-pub fn socket(folder: &Path) -> PathBuf {
-    folder.join("api.sock")
+pub fn socket(dir: &Path) -> PathBuf {
+    dir.join("api.sock")
 }

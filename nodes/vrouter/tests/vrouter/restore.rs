@@ -1,11 +1,11 @@
 //! A real controller is restored from a backup that lacks a later change. A real machine and a real vrouter follow it.
 
 use crate::devices::free_port;
-use crate::process::{Vrouterd, status_is};
+use crate::process::{Vrouterd, wait_for_status};
 use cvlan_client::ctrl::status::DaemonLocation;
-use cvlan_link::enrol::{csr_pem, device_key_new};
+use cvlan_link::enrol::{csr_pem, generate_device_key};
 use cvlan_link::store::{Identity, Store};
-use cvlan_link::tls::pin_text;
+use cvlan_link::tls::format_pin;
 use cvlan_testkit::{
     AgentListener as _, Member, Process, announced, free_ports, http_client, is_transient, program,
     until, until_true,
@@ -58,7 +58,7 @@ impl Network {
         network.post("/tenants", json!({"slug": "acme"})).await;
         network.post("/tenants/acme/cvlans", json!({"name": "office"})).await;
         network.start_daemons("edge").await;
-        status_is(network.dir.path(), |status| status.connected).await;
+        wait_for_status(network.dir.path(), |status| status.connected).await;
         network.set_gateway().await;
         network.until_healthy().await;
         network
@@ -131,17 +131,17 @@ impl Network {
         let is_running = |status: &cvlan_vrouter::status::Status| {
             status.gateways.iter().any(|one| one.connected)
         };
-        status_is(self.dir.path(), is_running).await;
+        wait_for_status(self.dir.path(), is_running).await;
     }
 
     async fn replace_gateway_key(&self) {
         self.call(Method::DELETE, GATEWAY, Value::Null).await;
-        status_is(self.dir.path(), |status| status.gateways.is_empty()).await;
+        wait_for_status(self.dir.path(), |status| status.gateways.is_empty()).await;
         self.set_gateway().await;
     }
 
     fn store(&self, agent: &str) -> Store {
-        Store::open_to_read(&self.path(agent)).unwrap().unwrap()
+        Store::open_read_only(&self.path(agent)).unwrap().unwrap()
     }
 
     fn identities(&self) -> [Identity; 2] {
@@ -151,7 +151,7 @@ impl Network {
     /// The CAs that the machine trusts, and those of the vrouter.
     fn trusted(&self) -> [Vec<String>; 2] {
         AGENTS.map(|(agent, _)| {
-            self.store(agent).authorities().unwrap().iter().map(pin_text).collect()
+            self.store(agent).authorities().unwrap().iter().map(format_pin).collect()
         })
     }
 
@@ -175,9 +175,9 @@ impl Network {
             let ca = self.get("/cluster/ca").await;
             let is_settled = |agent: &(&str, &str)| {
                 let store = self.store(agent.0);
-                let signs = store.authority().unwrap().map(|pin| pin_text(&pin));
+                let signs = store.active_authority().unwrap().map(|pin| format_pin(&pin));
                 signs.as_deref() == ca["fingerprint"].as_str()
-                    && store.authority_untold().unwrap().is_none()
+                    && store.unreported_authority().unwrap().is_none()
             };
             let is_done = ca["waitingCount"] == 0 && AGENTS.iter().all(is_settled);
             if is_done { Ok(()) } else { Err(format!("{ca}: {:?}", self.trusted())) }
@@ -188,7 +188,7 @@ impl Network {
     /// Agents learn the controllers' addresses and CAs when they connect, and otherwise only from a heartbeat.
     async fn reconnect(&mut self) {
         self.controller.kill();
-        self.controller.again();
+        self.controller.start_again();
         self.until_healthy().await;
     }
 
@@ -247,7 +247,7 @@ impl Network {
         let output = restore.arg("--data-dir").arg(self.path("data")).output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         self.controller.ports = ports;
-        self.controller.again();
+        self.controller.start_again();
         self.log_in().await;
     }
 
@@ -291,7 +291,7 @@ async fn check(earlier: &[Change], changes: &[Change], keys: Keys) {
             status => Err(status.to_string()),
         };
         until("the machine refuses the retired CA", check).await;
-        status_is(network.dir.path(), |status| is_refusal(&status.error)).await;
+        wait_for_status(network.dir.path(), |status| is_refusal(&status.error)).await;
         assert_eq!(network.trusted(), later_ca);
         // Only new tokens from an administrator restore that CA.
         network.start_daemons("spare").await;
@@ -324,7 +324,7 @@ async fn check(earlier: &[Change], changes: &[Change], keys: Keys) {
         let (status, body) = network.renew(path, &identity.certificate, &identity.device_key).await;
         assert_eq!(status, 200, "{path}: {body}");
         let (status, body) =
-            network.renew(path, &identity.certificate, &device_key_new().unwrap()).await;
+            network.renew(path, &identity.certificate, &generate_device_key().unwrap()).await;
         assert_eq!(status, 401, "{path} with another key: {body}");
     }
 }

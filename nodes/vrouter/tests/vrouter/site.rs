@@ -14,7 +14,7 @@ use crate::phones::{Controller, Phone, Running, gateway_at, host, machine, net};
 use crate::probe::transfer;
 use crate::vpp::vrouterctl_json;
 use crate::{real, real_vpp};
-use cvlan_testkit::{PATIENCE, skip};
+use cvlan_testkit::{TEST_TIMEOUT, skip};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -24,14 +24,14 @@ const CHARON: &str = "/usr/lib/ipsec/charon";
 /// strongSwan on a site's router. It uses userspace IPsec, because the kernel here has none.
 struct Router<'a> {
     netns: &'a Netns,
-    folder: PathBuf,
+    dir: PathBuf,
     _charon: Running,
 }
 
 impl<'a> Router<'a> {
-    fn start(netns: &'a Netns, folder: PathBuf) -> Self {
-        std::fs::create_dir_all(&folder).unwrap();
-        let at = |name: &str| folder.join(name).display().to_string();
+    fn start(netns: &'a Netns, dir: PathBuf) -> Self {
+        std::fs::create_dir_all(&dir).unwrap();
+        let at = |name: &str| dir.join(name).display().to_string();
         let plugins = "openssl random nonce aes sha1 sha2 hmac kdf gcm socket-default kernel-libipsec \
                        kernel-netlink vici updown";
         let settings = format!(
@@ -53,20 +53,20 @@ impl<'a> Router<'a> {
         let output = File::create(at("out")).unwrap();
         charon.stdout(output.try_clone().unwrap()).stderr(output);
         let charon = Running(charon.spawn().unwrap());
-        wait_for("strongSwan listens", || folder.join("vici").exists());
-        Self { netns, folder, _charon: charon }
+        wait_for("strongSwan listens", || dir.join("vici").exists());
+        Self { netns, dir, _charon: charon }
     }
 
     fn ctl(&self, args: &[&str]) {
-        let uri = format!("unix://{}", self.folder.join("vici").display());
+        let uri = format!("unix://{}", self.dir.join("vici").display());
         let done = self.netns.command("swanctl").args(args).args(["--uri", &uri]).output().unwrap();
-        let said = String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into_owned();
-        let log = || std::fs::read_to_string(self.folder.join("log")).unwrap_or_default();
-        assert!(done.status.success(), "swanctl {args:?}: {said}\n{}", log());
+        let output = String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into_owned();
+        let log = || std::fs::read_to_string(self.dir.join("log")).unwrap_or_default();
+        assert!(done.status.success(), "swanctl {args:?}: {output}\n{}", log());
     }
 
     fn load(&self, settings: &str) {
-        let file = self.folder.join("swanctl.conf");
+        let file = self.dir.join("swanctl.conf");
         std::fs::write(&file, settings).unwrap();
         self.ctl(&["--load-all", "--file", file.to_str().unwrap()]);
     }
@@ -79,7 +79,7 @@ fn state(controller: &Controller<'_>) -> String {
 }
 
 #[test]
-fn a_site_and_a_cvlan_reach_each_other_also_while_keys_are_renewed() {
+fn site_and_cvlan_reach_each_other_during_rekeying() {
     let Some(program) = real::program("tunnels to sites") else { return };
     if !Path::new(CHARON).exists()
         || !tool("swanctl", &["--help"])
@@ -89,20 +89,20 @@ fn a_site_and_a_cvlan_reach_each_other_also_while_keys_are_renewed() {
     }
     let Some(net) = net() else { return };
     let [edge, phone, far, late] = [11, 20, 70, 40].map(|n| host(&net, n));
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
-    let vpp_folder = folder.join("vpp");
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let vpp_dir = dir.join("vpp");
     real_vpp::connect(&edge, &net);
-    let vpp = real_vpp::start(&program, &edge, &vpp_folder, "192.0.2.10/24");
-    let foreign = real_vpp::foreign(&vpp_folder);
-    let socket = real_vpp::socket(&vpp_folder);
-    let controller = Controller::start(&net, folder);
+    let vpp = real_vpp::start(&program, &edge, &vpp_dir, "192.0.2.10/24");
+    let foreign = real_vpp::foreign(&vpp_dir);
+    let socket = real_vpp::socket(&vpp_dir);
+    let controller = Controller::start(&net, dir);
     controller.ctl("tenant create acme");
     controller.ctl("-t acme cvlan create office --ipv4 10.20.0.0/24");
     let printed = controller.ctl("vrouter add edge1 -o name");
     let token = printed.split_whitespace().find(|word| word.starts_with("cvr_")).unwrap();
     let args = ["--vpp", socket.to_str().unwrap(), "--join-token", token];
-    let _vrouterd = gateway_at("192.0.2.10:51820", &edge, folder, &args);
+    let _vrouterd = gateway_at("192.0.2.10:51820", &edge, dir, &args);
     wait_for("the gateway has joined", || {
         controller.ctl("vrouter get edge1 -o json").contains("\"connectsSites\": true")
     });
@@ -113,24 +113,24 @@ fn a_site_and_a_cvlan_reach_each_other_also_while_keys_are_renewed() {
         gateway["wgPublicKey"].as_str().is_some_and(|key| !key.is_empty())
     });
     let token = "-t acme token create --cvlan office --expires 24h --max-uses 1 -o name";
-    let _machine = machine(&late, folder, &controller.ctl(token));
+    let _machine = machine(&late, dir, &controller.ctl(token));
 
     let settings =
         controller.ctl("-t acme site add berlin --remote 192.0.2.70 --network 10.77.0.0/24");
     ip(&format!("-n {} addr add 10.77.0.1/24 dev lo", far.0));
-    let router = Router::start(&far, folder.join("strongswan"));
+    let router = Router::start(&far, dir.join("strongswan"));
     router.load(&settings);
     wait_for("the site is connected", || state(&controller) == "connected");
-    let tunnels = vrouterctl_json(folder, "show tunnels");
+    let tunnels = vrouterctl_json(dir, "show tunnels");
     assert_eq!(tunnels[0]["connected"], true, "{tunnels}");
 
     // A new phone's file names the site's network, and machines learn of it by themselves.
     let settings = controller.ctl("-t acme node create phone --cvlan office");
-    let a = Phone::start(&phone, folder, "phone", &settings);
+    let a = Phone::start(&phone, dir, "phone", &settings);
     phone.reaches("10.77.0.1");
     late.reaches("10.77.0.1");
-    let patience = PATIENCE.as_secs().to_string();
-    let from_site = ["-n", "-c", "3", "-i", "0.2", "-W", &patience, "-I", "10.77.0.1", &a.address];
+    let timeout_s = TEST_TIMEOUT.as_secs().to_string();
+    let from_site = ["-n", "-c", "3", "-i", "0.2", "-W", &timeout_s, "-I", "10.77.0.1", &a.address];
     assert!(far.command("ping").args(from_site).output().unwrap().status.success());
 
     let pings = Pings::start(&phone, "10.77.0.1");
@@ -139,11 +139,11 @@ fn a_site_and_a_cvlan_reach_each_other_also_while_keys_are_renewed() {
         pings.assert_no_loss(100);
     }
     drop(pings);
-    assert_eq!(real_vpp::foreign(&vpp_folder), foreign);
+    assert_eq!(real_vpp::foreign(&vpp_dir), foreign);
 
     // VPP comes back empty. The router notices that by itself.
     drop(vpp);
-    let _vpp = real_vpp::start(&program, &edge, &vpp_folder, "192.0.2.10/24");
+    let _vpp = real_vpp::start(&program, &edge, &vpp_dir, "192.0.2.10/24");
     phone.reaches("10.77.0.1");
 
     // A network attached to VPP, which routes the CVLAN's range to VPP like everything else.
@@ -156,8 +156,8 @@ fn a_site_and_a_cvlan_reach_each_other_also_while_keys_are_renewed() {
     // VPP receives packets unmodified, and the kernel would offload checksums to a NIC that does
     // not exist.
     assert!(lan.command("ethtool").args(["-K", "lan0", "tx", "off"]).status().unwrap().success());
-    real_vpp::interface(&vpp_folder, "lan0", "172.30.1.1/24");
-    let foreign = real_vpp::foreign(&vpp_folder);
+    real_vpp::interface(&vpp_dir, "lan0", "172.30.1.1/24");
+    let foreign = real_vpp::foreign(&vpp_dir);
     controller.ctl("-t acme route add 172.30.1.0/24 --via gateway");
     late.reaches("172.30.1.10");
     let node = controller.ctl("-t acme node get late -o json");
@@ -168,9 +168,9 @@ fn a_site_and_a_cvlan_reach_each_other_also_while_keys_are_renewed() {
 
     controller.ctl("-t acme site delete berlin --yes");
     wait_for("the tunnel is gone", || {
-        let tunnels = vrouterctl_json(folder, "show tunnels");
+        let tunnels = vrouterctl_json(dir, "show tunnels");
         tunnels.as_array().unwrap().is_empty()
     });
     assert!(!phone.pings("10.77.0.1"));
-    assert_eq!(real_vpp::foreign(&vpp_folder), foreign);
+    assert_eq!(real_vpp::foreign(&vpp_dir), foreign);
 }

@@ -1,7 +1,7 @@
 //! Tests the forwarding decisions of a CVLAN's switch.
 
 use crate::devices::{self, destination, public};
-use crate::process::{self, leads_to, uses_exit};
+use crate::process::{self, subnet_router, uses_exit};
 use cvlan_dataplane::access::AccessTable;
 use cvlan_proto::v1;
 use cvlan_tunnel::{Config, Patch, Peer, PrefixAction, Switch, Verdict};
@@ -57,15 +57,15 @@ fn udp(from: &str, to: &str) -> Vec<u8> {
     packet
 }
 
-fn answer(switch: &CvlanSwitch, packet: &[u8]) -> Vec<u8> {
+fn reply_to(switch: &CvlanSwitch, packet: &[u8]) -> Vec<u8> {
     match switch.pass(packet) {
-        Verdict::Answer(answer) => answer,
+        Verdict::Reply(reply_to) => reply_to,
         other => panic!("expected a query response, got {other:?}"),
     }
 }
 
 #[test]
-fn packets_go_where_their_destination_is() {
+fn packets_are_forwarded_to_their_destination() {
     let switch = switch();
     let check = |packet: Vec<u8>, verdict: Verdict| {
         assert_eq!(switch.pass(&packet), verdict, "{packet:?}");
@@ -86,7 +86,7 @@ fn packets_go_where_their_destination_is() {
 fn the_gateway_answers_pings() {
     let switch = switch();
     for (from, to) in [("10.9.0.2", "10.9.0.1"), ("fd09::2", "fd09::1")] {
-        let pong = answer(&switch, &ping(from, to));
+        let pong = reply_to(&switch, &ping(from, to));
         assert_eq!(destination(&pong), from.parse::<IpAddr>().unwrap());
         let sliced = SlicedPacket::from_ip(&pong).unwrap();
         let (echo, payload, sum, expected) = match sliced.transport.unwrap() {
@@ -109,12 +109,12 @@ fn the_gateway_answers_pings() {
 }
 
 #[test]
-fn senders_hear_that_an_address_is_unused() {
+fn sender_gets_icmp_error_for_unused_address() {
     use DestUnreachableCode as V6;
     use DestUnreachableHeader as V4;
     let switch = switch();
     for (to, why) in [("10.9.0.77", V4::Host), ("8.8.8.8", V4::Network), ("10.9.0.1", V4::Port)] {
-        let error = answer(&switch, &udp("10.9.0.2", to));
+        let error = reply_to(&switch, &udp("10.9.0.2", to));
         assert_eq!((destination(&error), error.len()), ([10, 9, 0, 2].into(), 576));
         let Some(TransportSlice::Icmpv4(icmp)) = SlicedPacket::from_ip(&error).unwrap().transport
         else {
@@ -125,7 +125,7 @@ fn senders_hear_that_an_address_is_unused() {
         assert_eq!(switch.pass(&ping_error(&error, to)), Verdict::Drop, "no error about one");
     }
     for (to, why) in [("fd09::77", V6::Address), ("2001:db8::1", V6::NoRoute)] {
-        let error = answer(&switch, &udp("fd09::2", to));
+        let error = reply_to(&switch, &udp("fd09::2", to));
         let Some(TransportSlice::Icmpv6(icmp)) = SlicedPacket::from_ip(&error).unwrap().transport
         else {
             panic!("{to}")
@@ -144,11 +144,11 @@ fn ping_error(error: &[u8], to: &str) -> Vec<u8> {
 }
 
 #[test]
-fn errors_are_bounded() {
+fn icmp_errors_are_rate_limited() {
     let (switch, packet) = (switch(), udp("10.9.0.2", "10.9.0.77"));
     let started = std::time::Instant::now();
     let verdicts = (0..500).map(|_| switch.pass(&packet));
-    let sent = verdicts.filter(|verdict| matches!(verdict, Verdict::Answer(_))).count();
+    let sent = verdicts.filter(|verdict| matches!(verdict, Verdict::Reply(_))).count();
     // At most 100 per started second.
     let seconds = started.elapsed().as_secs() as usize + 1;
     assert!((100..=100 * seconds).contains(&sent), "{sent} in {seconds} s");
@@ -171,11 +171,11 @@ fn changes_move_addresses_between_peers() {
     assert!(!forwards("10.9.0.5") && forwards("10.9.0.2"));
     let addresses = Some(vec!["10.9.0.8/24".parse().unwrap()]);
     switch.patch(&Patch { addresses, ..Patch::default() });
-    assert!(matches!(switch.pass(&ping("10.9.0.2", "10.9.0.8")), Verdict::Answer(_)));
+    assert!(matches!(switch.pass(&ping("10.9.0.2", "10.9.0.8")), Verdict::Reply(_)));
 }
 
 #[test]
-fn a_network_is_behind_the_peer_that_is_its_router() {
+fn subnet_is_routed_to_its_router() {
     let switch = switch();
     let forwards = |to: &str| switch.pass(&ping("10.9.0.2", to)) == Verdict::Forward;
     let router = |key: u8, address: &str, networks: &[&str]| Peer {
@@ -199,7 +199,7 @@ fn a_network_is_behind_the_peer_that_is_its_router() {
 }
 
 #[test]
-fn packets_for_the_internet_go_to_the_exit_of_the_device() {
+fn internet_packets_go_to_the_exit_node_of_the_device() {
     let switch = switch();
     let check = |from: &str, to: &str, exit: Option<u8>| {
         let wanted = exit.map(|key| Verdict::ForwardTo(public([key; 32])));
@@ -211,9 +211,10 @@ fn packets_for_the_internet_go_to_the_exit_of_the_device() {
     let networks = vec!["0.0.0.0/0".parse().unwrap()];
     let upserts = vec![Peer { networks, ..peer(3, &["10.9.0.3"]) }];
     switch.patch(&Patch { upserts, ..Patch::default() });
-    assert!(matches!(switch.pass(&udp("10.9.0.2", "8.8.8.8")), Verdict::Answer(_)));
+    assert!(matches!(switch.pass(&udp("10.9.0.2", "8.8.8.8")), Verdict::Reply(_)));
 
-    let exits = [leads_to(3, &["0.0.0.0/0", "::/0"]), leads_to(4, &["0.0.0.0/0", "10.0.0.0/8"])];
+    let exits =
+        [subnet_router(3, &["0.0.0.0/0", "::/0"]), subnet_router(4, &["0.0.0.0/0", "10.0.0.0/8"])];
     let phone = |exit| v1::Peer { ipv6: "fd09::2".into(), ..uses_exit(2, exit) };
     switch.network_map().apply_full(None, &[&exits[..], &[phone(3)]].concat());
     for to in ["8.8.8.8", "203.0.113.9"] {
@@ -241,26 +242,26 @@ fn a_prefix_without_a_router_goes_neither_to_a_wider_route_nor_to_an_exit() {
     let networks = vec!["192.168.0.0/16".parse().unwrap()];
     let upserts = vec![Peer { networks, ..peer(3, &["10.9.0.3"]) }];
     switch.patch(&Patch { upserts, ..Patch::default() });
-    switch.network_map().apply_full(None, &[leads_to(3, &["0.0.0.0/0"]), uses_exit(2, 3)]);
+    switch.network_map().apply_full(None, &[subnet_router(3, &["0.0.0.0/0"]), uses_exit(2, 3)]);
     let prefixes = ["192.168.0.0/16", "192.168.5.0/24", "203.0.113.0/24"];
-    switch.prefixes_set(
+    switch.set_prefixes(
         prefixes.iter().map(|it| (it.parse().unwrap(), PrefixAction::Route)).collect(),
     );
     let pass = |to: &str| switch.pass(&udp("10.9.0.2", to));
     assert_eq!(pass("192.168.1.9"), Verdict::Forward);
     assert_eq!(pass("198.51.100.9"), Verdict::ForwardTo(public([3; 32])));
     for to in ["192.168.5.9", "203.0.113.9"] {
-        assert!(matches!(pass(to), Verdict::Answer(_)), "{to}");
+        assert!(matches!(pass(to), Verdict::Reply(_)), "{to}");
     }
 }
 
 #[test]
-fn access_rules_hold_back_packets_between_peers() {
+fn access_rules_drop_packets_between_peers() {
     let switch = switch();
     let networks = vec!["192.168.1.0/24".parse().unwrap()];
     let router = Peer { public_key: public([3; 32]), networks, ..peer(3, &["10.9.0.3"]) };
     switch.patch(&Patch { upserts: vec![router], ..Patch::default() });
-    switch.network_map().apply_full(None, &[leads_to(3, &["0.0.0.0/0"]), uses_exit(2, 3)]);
+    switch.network_map().apply_full(None, &[subnet_router(3, &["0.0.0.0/0"]), uses_exit(2, 3)]);
     let end = |label: &[u8]| {
         Some(v1::AccessEnd { any_of: vec![label.to_vec()], ..v1::AccessEnd::default() })
     };
@@ -273,11 +274,11 @@ fn access_rules_hold_back_packets_between_peers() {
     };
     let access = Some(v1::AccessRules { rules: vec![rule], ..v1::AccessRules::default() });
     let own = v1::Self_ { access, ..v1::Self_::default() };
-    let logs = v1::Peer { labels: Some(vec![3; 8]), ..leads_to(3, &["0.0.0.0/0"]) };
+    let logs = v1::Peer { labels: Some(vec![3; 8]), ..subnet_router(3, &["0.0.0.0/0"]) };
     let map = switch.network_map();
     let mut table = AccessTable::of_gateway(map.clone());
     table.invalidate(&map.apply_delta(Some(&own), &[logs], &[]));
-    table.update_filter(|filter| switch.filter_set(filter));
+    table.update_filter(|filter| switch.set_filter(filter));
 
     let exit = || Verdict::ForwardTo(public([3; 32]));
     for (to, verdict) in
@@ -285,7 +286,7 @@ fn access_rules_hold_back_packets_between_peers() {
     {
         assert_eq!(switch.pass(&udp("10.9.0.2", to)), verdict, "{to}");
     }
-    let error = answer(&switch, &udp("10.9.0.3", "10.9.0.2"));
+    let error = reply_to(&switch, &udp("10.9.0.3", "10.9.0.2"));
     let Some(TransportSlice::Icmpv4(icmp)) = SlicedPacket::from_ip(&error).unwrap().transport
     else {
         panic!()
@@ -305,14 +306,14 @@ fn access_rules_hold_back_packets_between_peers() {
         assert_eq!(switch.pass(&error), expected, "about {quoted}");
     }
     // The gateway itself replies to all machines.
-    answer(&switch, &ping("10.9.0.3", "10.9.0.1"));
+    reply_to(&switch, &ping("10.9.0.3", "10.9.0.1"));
     table.invalidate(&map.apply_delta(Some(&v1::Self_::default()), &[], &[]));
-    table.update_filter(|filter| switch.filter_set(filter));
+    table.update_filter(|filter| switch.set_filter(filter));
     assert_eq!(switch.pass(&udp("10.9.0.3", "10.9.0.2")), Verdict::Forward);
 }
 
 #[test]
-fn two_cvlans_of_one_range_know_nothing_of_each_other() {
+fn two_cvlans_with_the_same_range_are_isolated() {
     let (one, other) = (switch(), CvlanSwitch::default());
     other.configure(&Config {
         addresses: vec!["10.9.0.1/24".parse().unwrap()],

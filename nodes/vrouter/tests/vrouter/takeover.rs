@@ -11,7 +11,7 @@ use crate::namespaces::wait_for;
 use crate::phones::{
     Controller, Phone, Running, gateway_at, host, machine, net, wait_for_endpoints,
 };
-use crate::process::status_is;
+use crate::process::wait_for_status;
 use crate::{real, real_vpp};
 use cvlan_testkit::until_blocking;
 use std::ffi::OsString;
@@ -19,36 +19,36 @@ use std::path::Path;
 
 #[test]
 fn the_second_vrouter_takes_over() {
-    play(None);
+    run_scenario(None);
 }
 
 #[test]
 fn the_second_vpp_takes_over() {
     if let Some(program) = real::program("the takeover of a gateway on VPP") {
-        play(Some(program));
+        run_scenario(Some(program));
     }
 }
 
 /// Both vrouters use the software data plane, or each has this VPP next to it. VPP then has the
 /// address that would be the vrouter's.
-fn play(vpp: Option<OsString>) {
+fn run_scenario(vpp: Option<OsString>) {
     let Some(net) = net() else { return };
     let edges = if vpp.is_some() { [12, 13] } else { [10, 11] };
     let [edge1, edge2] = edges.map(|n| host(&net, n));
     let [one, other, late] = [20, 30, 40].map(|n| host(&net, n));
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
-    let controller = Controller::start(&net, folder);
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let controller = Controller::start(&net, dir);
     controller.ctl("tenant create acme");
     controller.ctl("-t acme cvlan create office --ipv4 10.20.0.0/24");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
 
-    let folders = ["edge1", "edge2"].map(|name| folder.join(name));
+    let dirs = ["edge1", "edge2"].map(|name| dir.join(name));
     let hosts = [("192.0.2.10:51820", &edge1), ("192.0.2.11:51820", &edge2)];
     let vpp_start = |n: usize| {
         let (endpoint, netns) = hosts[n];
         let address = endpoint.replace(":51820", "/24");
-        vpp.as_ref().map(|program| real_vpp::start(program, netns, &folders[n], &address))
+        vpp.as_ref().map(|program| real_vpp::start(program, netns, &dirs[n], &address))
     };
     if vpp.is_some() {
         hosts.iter().for_each(|(_, netns)| real_vpp::connect(netns, &net));
@@ -56,19 +56,19 @@ fn play(vpp: Option<OsString>) {
     let (vpp1, _vpp2) = (vpp_start(0), vpp_start(1));
     let start = |n: usize, args: &[&str]| -> Running {
         let (endpoint, netns) = hosts[n];
-        std::fs::create_dir_all(&folders[n]).unwrap();
-        let socket = real_vpp::socket(&folders[n]);
+        std::fs::create_dir_all(&dirs[n]).unwrap();
+        let socket = real_vpp::socket(&dirs[n]);
         let plane = ["--vpp", socket.to_str().unwrap()];
         let args = [args, if vpp.is_some() { &plane } else { &[] }].concat();
         let commands = ["active", "standby"].map(|role| {
-            let file = folders[n].join(role);
+            let file = dirs[n].join(role);
             format!("echo $CVLAN_GATEWAY $CVLAN_GATEWAY_NUMBER >>{}", file.to_str().unwrap())
         });
         let [active, standby] = &commands;
         let args = [&args[..], &["--on-active", active, "--on-standby", standby]].concat();
-        gateway_at(endpoint, netns, &folders[n], &args)
+        gateway_at(endpoint, netns, &dirs[n], &args)
     };
-    let said = |n: usize, role: &str| std::fs::read_to_string(folders[n].join(role));
+    let read_role = |n: usize, role: &str| std::fs::read_to_string(dirs[n].join(role));
     let join = |n: usize| {
         let printed = controller.ctl(&format!("vrouter add edge{} -o name", n + 1));
         start(n, &["--join-token", printed.trim()])
@@ -83,24 +83,24 @@ fn play(vpp: Option<OsString>) {
     };
     controller.ctl("-t acme gateway set --cvlan office edge1 edge2");
     wait_for("the second vrouter has the key", || gateway()["standbyReady"] == true);
-    let plays = |n: usize, active: bool| {
+    let has_role = |n: usize, active: bool| {
         let is_so = |gateway: &cvlan_vrouter::status::GatewayStatus| {
             gateway.active == active && gateway.connected && gateway.error.is_empty()
         };
-        let folder: &Path = &folders[n];
-        runtime.block_on(status_is(folder, |status| status.gateways.iter().any(is_so)));
+        let dir: &Path = &dirs[n];
+        runtime.block_on(wait_for_status(dir, |status| status.gateways.iter().any(is_so)));
     };
-    plays(0, true);
-    plays(1, false);
+    has_role(0, true);
+    has_role(1, false);
 
     let phone = |netns, name: &str| {
         let settings = controller.ctl(&format!("-t acme node create {name} --cvlan office"));
         assert!(settings.contains("Endpoint = 192.0.2.10:51820"), "{settings}");
-        Phone::start(netns, folder, name, &settings)
+        Phone::start(netns, dir, name, &settings)
     };
     let (a, b) = (phone(&one, "a"), phone(&other, "b"));
     let token = "-t acme token create --cvlan office --expires 24h --max-uses 1 -o name";
-    let _machine = machine(&late, folder, &controller.ctl(token));
+    let _machine = machine(&late, dir, &controller.ctl(token));
     let all_reach = || {
         for (from, to) in [(&one, &b), (&other, &a), (&late, &a)] {
             from.reaches(&to.address);
@@ -109,13 +109,13 @@ fn play(vpp: Option<OsString>) {
     all_reach();
     let lines_are = |n: usize, role: &str, count: usize| {
         until_blocking(&format!("edge{} has run --on-{role} {count} times", n + 1), || {
-            let lines = said(n, role).unwrap_or_default();
+            let lines = read_role(n, role).unwrap_or_default();
             if lines == "acme/office 0\n".repeat(count) { Ok(()) } else { Err(lines) }
         });
     };
     lines_are(0, "active", 1);
-    assert!(said(1, "active").is_err());
-    wait_for_endpoints(&folders[1], 3);
+    assert!(read_role(1, "active").is_err());
+    wait_for_endpoints(&dirs[1], 3);
     // From here on only a vrouter can initiate a session. By itself a phone would do so after 15 s.
     for netns in [&one, &other, &late] {
         netns.block_handshake_initiations();
@@ -128,16 +128,16 @@ fn play(vpp: Option<OsString>) {
 
     // The first vrouter returns as the standby.
     let _vpp1 = vpp_start(0);
-    assert!(said(0, "standby").is_err());
+    assert!(read_role(0, "standby").is_err());
     let first = start(0, &[]);
-    plays(0, false);
+    has_role(0, false);
     lines_are(0, "standby", 1);
     all_reach();
     assert_eq!(gateway()["active"], "edge2");
 
     controller.ctl("vrouter drain edge2");
     wait_for("the gateway has moved back", || gateway()["active"] == "edge1");
-    plays(1, false);
+    has_role(1, false);
     lines_are(0, "active", 2);
     all_reach();
 
@@ -149,7 +149,7 @@ fn play(vpp: Option<OsString>) {
     lines_are(1, "active", 2);
     all_reach();
     first.signal("-CONT");
-    plays(0, false);
+    has_role(0, false);
     lines_are(0, "standby", 2);
     all_reach();
     assert_eq!(gateway()["active"], "edge2");

@@ -3,9 +3,9 @@
 
 use crate::controller::{Controller, NODE, Stream, gateway};
 use crate::devices::{GATEWAY, free_port, public};
-use crate::process::{Vrouterd, at, peer, status_is};
+use crate::process::{Vrouterd, at, peer, wait_for_status};
 use cvlan_proto::v1::{self, sync_frame::Frame};
-use cvlan_testkit::{PATIENCE, until, until_true};
+use cvlan_testkit::{TEST_TIMEOUT, until, until_true};
 use cvlan_vpp_plan::{APIS, Dumps, NextHop, Parts, State, actual};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -37,8 +37,8 @@ struct Vpp {
 
 impl Vpp {
     /// With the operator's uplink, table and tunnel.
-    async fn start(folder: &Path) -> Self {
-        Self::set_up(Fake::start(folder.join("api.sock")).unwrap()).await
+    async fn start(dir: &Path) -> Self {
+        Self::set_up(Fake::start(dir.join("api.sock")).unwrap()).await
     }
 
     async fn set_up(fake: Fake) -> Self {
@@ -82,7 +82,7 @@ impl Vpp {
     }
 
     /// Waits until the first gateway is as `wanted`.
-    async fn gateway_is(&self, wanted: impl Fn(&Parts) -> bool) -> Parts {
+    async fn wait_for_gateway(&self, wanted: impl Fn(&Parts) -> bool) -> Parts {
         until("the gateway in VPP", async || match self.state().await.remove(&0) {
             Some(parts) if wanted(&parts) => Ok(parts),
             parts => Err(format!("{parts:#?}")),
@@ -123,33 +123,33 @@ pub fn foreign_parts(dumps: &Dumps) -> String {
 }
 
 /// The exit code and output of `vrouterctl`.
-pub fn vrouterctl(folder: &Path, args: &str) -> (i32, String) {
+pub fn vrouterctl(dir: &Path, args: &str) -> (i32, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_vrouterctl"));
-    command.arg("--socket").arg(folder.join("socket")).args(args.split_whitespace());
+    command.arg("--socket").arg(dir.join("socket")).args(args.split_whitespace());
     let output = command.stdin(Stdio::null()).output().unwrap();
     let text = [output.stdout, output.stderr].concat();
     (output.status.code().unwrap(), String::from_utf8(text).unwrap())
 }
 
 /// The same, as JSON.
-pub fn vrouterctl_json(folder: &Path, args: &str) -> serde_json::Value {
-    let (code, text) = vrouterctl(folder, &format!("{args} -o json"));
+pub fn vrouterctl_json(dir: &Path, args: &str) -> serde_json::Value {
+    let (code, text) = vrouterctl(dir, &format!("{args} -o json"));
     assert_eq!(code, 0, "{args}: {text}");
     serde_json::from_str(&text).unwrap()
 }
 
 /// `vrouterd` has joined, and has a gateway with these peers.
 async fn gateway_with(
-    folder: &Path,
+    dir: &Path,
     port: u16,
     peers: Vec<v1::Peer>,
 ) -> (Vrouterd, std::sync::Arc<Controller>, Stream, tokio::task::JoinHandle<()>) {
     let (controller, mut streams) = Controller::new();
-    let (controller_port, door) = controller.open().await;
+    let (controller_port, listener) = controller.open().await;
     let token = controller.token(controller_port);
-    let vrouterd = Vrouterd::start(command(folder, port).args(["--join-token", &token]));
+    let vrouterd = Vrouterd::start(command(dir, port).args(["--join-token", &token]));
     controller.list.send_modify(|list| *list = (list.0 + 1, vec![gateway("")]));
-    let mut stream = timeout(PATIENCE, streams.recv()).await.expect("a stream").unwrap();
+    let mut stream = timeout(TEST_TIMEOUT, streams.recv()).await.expect("a stream").unwrap();
     stream.hello().await;
     let own = v1::Self_ {
         node_id: NODE.to_string(),
@@ -158,12 +158,12 @@ async fn gateway_with(
     };
     let map = v1::Map { checkpoint: at(10), self_: Some(own), peers, more: false };
     stream.send(Frame::Map(map)).await;
-    (vrouterd, controller, stream, door)
+    (vrouterd, controller, stream, listener)
 }
 
-fn command(folder: &Path, port: u16) -> Command {
-    let mut command = Vrouterd::command(folder, port);
-    command.arg("--vpp").arg(folder.join("api.sock"));
+fn command(dir: &Path, port: u16) -> Command {
+    let mut command = Vrouterd::command(dir, port);
+    command.arg("--vpp").arg(dir.join("api.sock"));
     command
 }
 
@@ -175,14 +175,14 @@ async fn change(stream: &mut Stream, seq: u64, upserts: Vec<v1::Peer>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn vpp_has_what_its_gateways_need_also_after_restarts() {
-    let (folder, port) = (tempfile::tempdir().unwrap(), free_port());
-    let folder = folder.path();
-    let vpp = Vpp::start(folder).await;
+    let (dir, port) = (tempfile::tempdir().unwrap(), free_port());
+    let dir = dir.path();
+    let vpp = Vpp::start(dir).await;
     let foreign = vpp.foreign().await;
     let peers = (2..202).map(peer).collect();
-    let (mut vrouterd, controller, mut stream, door) = gateway_with(folder, port, peers).await;
+    let (mut vrouterd, controller, mut stream, listener) = gateway_with(dir, port, peers).await;
     stream.acked(&at(10)).await;
-    let parts = vpp.gateway_is(|parts| parts.peers.len() == 200 + NAMES).await;
+    let parts = vpp.wait_for_gateway(|parts| parts.peers.len() == 200 + NAMES).await;
     let interface = parts.interface.unwrap();
     let key = controller.wg_key.lock().unwrap().unwrap();
     assert_eq!((interface.identity.public_key, interface.identity.port), (key, port));
@@ -200,7 +200,7 @@ async fn vpp_has_what_its_gateways_need_also_after_restarts() {
     let calls =
         ["ip_route_add_del", "wireguard_peer_remove", "wireguard_peer_add", "ip_route_add_del"];
     assert_eq!(vpp.changes(), calls);
-    let parts = vpp.gateway_is(|parts| parts.peers.len() == 201 + NAMES).await;
+    let parts = vpp.wait_for_gateway(|parts| parts.peers.len() == 201 + NAMES).await;
     let prefix: Prefix = "10.9.0.203/32".parse().unwrap();
     assert_eq!(parts.routes.get(&prefix), Some(&Some(NextHop::Peer(prefix.address))));
 
@@ -208,70 +208,70 @@ async fn vpp_has_what_its_gateways_need_also_after_restarts() {
     // handshake with the phone.
     let phone: SocketAddr = "127.0.0.7:4500".parse().unwrap();
     vpp.fake.connect_peer(public([9; 32]), phone);
-    status_is(folder, |status| status.gateways.iter().any(|found| found.peers_connected == 1))
+    wait_for_status(dir, |status| status.gateways.iter().any(|found| found.peers_connected == 1))
         .await;
     let before = vpp.state().await;
     assert_eq!((vpp.foreign().await, vpp.fake.mistakes()), (foreign, Vec::new()));
     drop(vpp);
-    status_is(folder, |status| status.data_plane_error.contains("VPP")).await;
+    wait_for_status(dir, |status| status.data_plane_error.contains("VPP")).await;
     // VPP runs for some time before it has its uplink. vrouterd polls for it, instead of failing and
     // trying again seconds later.
-    let (fake, mut polls) = (Fake::start(folder.join("api.sock")).unwrap(), 0);
+    let (fake, mut polls) = (Fake::start(dir.join("api.sock")).unwrap(), 0);
     until_true("vrouterd polls for the uplink", || {
         polls += fake.take_requests().iter().filter(|name| *name == "sw_interface_dump").count();
         polls >= 3
     })
     .await;
-    let error = status_is(folder, |_| true).await.data_plane_error;
+    let error = wait_for_status(dir, |_| true).await.data_plane_error;
     assert!(!error.contains("set up its uplink"), "{error}");
     let vpp = Vpp::set_up(fake).await;
-    let parts = vpp.gateway_is(|parts| parts.routes.len() == 201 + NAMES).await;
+    let parts = vpp.wait_for_gateway(|parts| parts.routes.len() == 201 + NAMES).await;
     assert_eq!(parts.peers[&public([9; 32])].endpoint, Some(phone));
     assert_eq!(vpp.state().await, before);
-    status_is(folder, |status| status.data_plane_error.is_empty()).await;
+    wait_for_status(dir, |status| status.data_plane_error.is_empty()).await;
 
     // vrouterd is killed or stopped, and restarts without a controller. VPP is left unchanged.
-    door.abort();
-    let _ = door.await;
+    listener.abort();
+    let _ = listener.await;
     drop(stream);
     vpp.changes();
     let foreign = vpp.foreign().await;
     for signal in ["-KILL", "-TERM"] {
         vrouterd.signal(signal);
-        vrouterd.ended().await;
+        vrouterd.exit_code().await;
         assert_eq!(vpp.state().await, before, "{signal}");
-        vrouterd = Vrouterd::start(&mut command(folder, port));
+        vrouterd = Vrouterd::start(&mut command(dir, port));
         let runs = |status: &cvlan_vrouter::status::Status| {
             status.gateways.iter().any(|found| found.peers == 201 && found.checkpoint == at(12))
         };
-        status_is(folder, runs).await;
-        assert_eq!(vrouterctl(folder, "diff").0, 0);
+        wait_for_status(dir, runs).await;
+        assert_eq!(vrouterctl(dir, "diff").0, 0);
     }
     assert_eq!(vpp.changes(), Vec::<String>::new());
     assert_eq!((vpp.foreign().await, vpp.fake.mistakes()), (foreign, Vec::new()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tools_show_vpp_and_put_it_right() {
-    let (folder, port) = (tempfile::tempdir().unwrap(), free_port());
-    let folder = folder.path();
-    let vpp = Vpp::start(folder).await;
+async fn tools_show_and_reconcile_vpp_state() {
+    let (dir, port) = (tempfile::tempdir().unwrap(), free_port());
+    let dir = dir.path();
+    let vpp = Vpp::start(dir).await;
     let peers = vec![peer(2), peer(3)];
-    let (_vrouterd, controller, mut stream, _door) = gateway_with(folder, port, peers).await;
+    let (_vrouterd, controller, mut stream, _listener) = gateway_with(dir, port, peers).await;
     stream.acked(&at(10)).await;
     vpp.fake.connect_peer(public([2; 32]), "198.51.100.7:4500".parse().unwrap());
 
-    status_is(folder, |status| status.gateways.iter().any(|found| found.peers == 2)).await;
-    let interfaces = vrouterctl_json(folder, "show interfaces");
+    wait_for_status(dir, |status| status.gateways.iter().any(|found| found.peers == 2)).await;
+    let interfaces = vrouterctl_json(dir, "show interfaces");
     assert_eq!(interfaces[0]["cvlan"], "acme/office");
     assert_eq!(interfaces[0]["interface"], "wg1000");
     assert_eq!(interfaces[0]["port"], port);
     assert_eq!(interfaces[0]["up"], true);
-    let routes = vrouterctl_json(folder, "show routes");
+    let routes = vrouterctl_json(dir, "show routes");
     assert_eq!(routes[1]["prefix"], "10.9.0.3/32");
     assert_eq!(routes[1]["peer"], "n3");
     until("the peer's endpoint is shown", async || {
-        let (_, peers) = vrouterctl(folder, "show peers");
+        let (_, peers) = vrouterctl(dir, "show peers");
         if peers.contains("n2") && peers.contains("198.51.100.7:4500") {
             Ok(())
         } else {
@@ -280,9 +280,9 @@ async fn tools_show_vpp_and_put_it_right() {
     })
     .await;
     for what in ["stats", "sync"] {
-        assert_eq!(vrouterctl_json(folder, &format!("show {what}")).as_array().unwrap().len(), 1);
+        assert_eq!(vrouterctl_json(dir, &format!("show {what}")).as_array().unwrap().len(), 1);
     }
-    assert_eq!(vrouterctl(folder, "diff"), (0, "VPP is as the gateways need it.\n".to_owned()));
+    assert_eq!(vrouterctl(dir, "diff"), (0, "VPP is as the gateways need it.\n".to_owned()));
 
     // An operator removes a peer. The periodic check of vrouterd may add it again before `diff` runs.
     let (code, text) = until("the peer is missing during `diff`", async || {
@@ -292,13 +292,13 @@ async fn tools_show_vpp_and_put_it_right() {
         };
         let peer_index = find().await.unwrap();
         vpp.operator.call(WireguardPeerRemove { peer_index }).await.unwrap();
-        let diff = vrouterctl(folder, "diff");
+        let diff = vrouterctl(dir, "diff");
         if find().await.is_none() { Ok(diff) } else { Err("it is back".to_owned()) }
     })
     .await;
     assert!(code == 3 && text.contains("add peer") && text.contains("n3"), "{code}: {text}");
-    assert_eq!(vrouterctl(folder, "resync").0, 0);
-    assert_eq!(vrouterctl(folder, "diff").0, 0);
+    assert_eq!(vrouterctl(dir, "resync").0, 0);
+    assert_eq!(vrouterctl(dir, "diff").0, 0);
     assert_eq!(vpp.state().await[&0].peers.len(), 2 + NAMES);
 
     // The gateway is removed, and all its objects with it.
@@ -311,33 +311,33 @@ async fn tools_show_vpp_and_put_it_right() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn trouble_with_vpp_is_named_and_passes() {
-    let (folder, port) = (tempfile::tempdir().unwrap(), free_port());
-    let folder = folder.path();
-    let (_vrouterd, controller, mut stream, _door) =
-        gateway_with(folder, port, vec![peer(2)]).await;
+async fn vpp_errors_are_reported_and_clear() {
+    let (dir, port) = (tempfile::tempdir().unwrap(), free_port());
+    let dir = dir.path();
+    let (_vrouterd, controller, mut stream, _listener) =
+        gateway_with(dir, port, vec![peer(2)]).await;
     let fails = async |wanted: bool| {
         let mut fails = controller.fails.subscribe();
-        timeout(PATIENCE, fails.wait_for(|fails| *fails == wanted)).await.unwrap().unwrap();
+        timeout(TEST_TIMEOUT, fails.wait_for(|fails| *fails == wanted)).await.unwrap().unwrap();
     };
-    let says = async |text: &str| {
-        status_is(folder, |status| {
+    let wait_for_error = async |text: &str| {
+        wait_for_status(dir, |status| {
             let gateways = status.gateways.iter().map(|gateway| &gateway.error);
             gateways.chain([&status.data_plane_error]).any(|error| error.contains(text))
         })
         .await
     };
-    says("cannot reach VPP").await;
+    wait_for_error("cannot reach VPP").await;
     fails(true).await;
-    assert_eq!(vrouterctl(folder, "diff").0, 1);
+    assert_eq!(vrouterctl(dir, "diff").0, 1);
 
-    let other = Fake::start_without(folder.join("api.sock"), &["wireguard_peer_add"]).unwrap();
-    says("does not fit this client").await;
+    let other = Fake::start_without(dir.join("api.sock"), &["wireguard_peer_add"]).unwrap();
+    wait_for_error("does not fit this client").await;
     drop(other);
 
-    let vpp = Vpp::start(folder).await;
+    let vpp = Vpp::start(dir).await;
     stream.acked(&at(10)).await;
-    status_is(folder, |status| status.data_plane_error.is_empty()).await;
+    wait_for_status(dir, |status| status.data_plane_error.is_empty()).await;
     fails(false).await;
 
     // The operator has the same peer in another tunnel. VPP rejects the duplicate.
@@ -346,10 +346,10 @@ async fn trouble_with_vpp_is_named_and_passes() {
     let index = vpp.add_peer(tunnel.sw_if_index.unwrap(), public([50; 32])).await;
     let delta = v1::Delta { checkpoint: at(11), upserts: vec![peer(50)], ..v1::Delta::default() };
     stream.send(Frame::Delta(delta)).await;
-    says("VPP refused wireguard_peer_add").await;
+    wait_for_error("VPP refused wireguard_peer_add").await;
     vpp.operator.call(WireguardPeerRemove { peer_index: index }).await.unwrap();
     stream.acked(&at(11)).await;
-    status_is(folder, |status| {
+    wait_for_status(dir, |status| {
         let gateway = &status.gateways[0];
         status.data_plane_error.is_empty() && gateway.error.is_empty() && gateway.peers == 2
     })
@@ -364,5 +364,5 @@ async fn trouble_with_vpp_is_named_and_passes() {
     });
     let delta = v1::Delta { checkpoint: at(12), self_, ..v1::Delta::default() };
     stream.send(Frame::Delta(delta)).await;
-    says("whatever the access rules say").await;
+    wait_for_error("whatever the access rules say").await;
 }

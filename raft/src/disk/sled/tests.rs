@@ -25,9 +25,9 @@ impl Rng {
     }
 }
 
-fn files(folder: &Path) -> SledFiles {
-    let files = SledFiles::open(folder).unwrap();
-    files.make_folder("log").unwrap();
+fn files(dir: &Path) -> SledFiles {
+    let files = SledFiles::open(dir).unwrap();
+    files.create_dir("log").unwrap();
     files
 }
 
@@ -45,21 +45,21 @@ fn check(files: &SledFiles, model: &BTreeMap<String, Vec<u8>>, rng: &mut Rng) {
             continue;
         }
         let from = rng.below(bytes.len() as u64);
-        let mut piece = vec![1; rng.below(bytes.len() as u64 - from + 1) as usize];
-        file.read_at(from, &mut piece).unwrap();
-        assert_eq!(piece, bytes[from as usize..][..piece.len()], "{name} from {from}");
+        let mut chunk = vec![1; rng.below(bytes.len() as u64 - from + 1) as usize];
+        file.read_at(from, &mut chunk).unwrap();
+        assert_eq!(chunk, bytes[from as usize..][..chunk.len()], "{name} from {from}");
         let beyond = file.read_at(from, &mut vec![0; bytes.len() - from as usize + 1]).unwrap_err();
         assert_eq!(beyond.kind(), io::ErrorKind::UnexpectedEof);
     }
 }
 
 #[test]
-fn files_are_what_was_written_also_after_another_start() {
+fn files_keep_their_contents_across_restarts() {
     for seed in 0..20 {
-        let (folder, mut rng) = (tempfile::tempdir().unwrap(), Rng(seed));
+        let (dir, mut rng) = (tempfile::tempdir().unwrap(), Rng(seed));
         let mut model: BTreeMap<String, Vec<u8>> = BTreeMap::new();
         for _start in 0..3 {
-            let files = files(folder.path());
+            let files = files(dir.path());
             check(&files, &model, &mut rng);
             for _ in 0..60 {
                 let name = format!("log/{}", rng.below(4));
@@ -80,7 +80,7 @@ fn files_are_what_was_written_also_after_another_start() {
                     2 => {
                         assert_eq!(files.remove(&name).is_ok(), model.remove(&name).is_some());
                     }
-                    3 => files.sync_folder("log").unwrap(),
+                    3 => files.sync_dir("log").unwrap(),
                     _ => {
                         let Some(bytes) = model.get_mut(&name) else {
                             assert_eq!(
@@ -115,9 +115,9 @@ fn files_are_what_was_written_also_after_another_start() {
 }
 
 #[test]
-fn a_file_that_is_open_stays_readable_without_its_name() {
-    let folder = tempfile::tempdir().unwrap();
-    let files = files(folder.path());
+fn open_file_stays_readable_after_unlink() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = files(dir.path());
     let (kept, replaced) = (files.create("log/a", 10).unwrap(), files.create("log/b", 10).unwrap());
     kept.write_at(0, b"kept").unwrap();
     replaced.write_at(0, b"replaced").unwrap();
@@ -129,24 +129,24 @@ fn a_file_that_is_open_stays_readable_without_its_name() {
     kept.read_at(0, &mut found).unwrap();
     assert_eq!(&found, b"kept\0\0\0\0");
     drop((kept, replaced));
-    files.store().unwrap().collect().unwrap();
+    files.store().unwrap().erase_unlinked().unwrap();
     assert_eq!(files.store().unwrap().pages.len(), 0);
 }
 
 #[test]
-fn another_folder_is_in_files_and_the_log_is_not() {
-    let folder = tempfile::tempdir().unwrap();
-    let files = files(folder.path());
-    files.make_folder("snapshots").unwrap();
+fn only_the_log_directory_is_in_the_database() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = files(dir.path());
+    files.create_dir("snapshots").unwrap();
     files.create("snapshots/a", 3).unwrap().write_at(0, b"abc").unwrap();
     files.create("log/a", 3).unwrap();
-    assert_eq!(fs::read(folder.path().join("snapshots/a")).unwrap(), b"abc");
-    assert!(!folder.path().join("log/a").exists());
+    assert_eq!(fs::read(dir.path().join("snapshots/a")).unwrap(), b"abc");
+    assert!(!dir.path().join("log/a").exists());
     assert_eq!(
         files.rename("log/a", "snapshots/b").unwrap_err().kind(),
         io::ErrorKind::CrossesDevices
     );
-    let blobs = fs::read_dir(folder.path().join("log/sled/blobs")).unwrap().count();
+    let blobs = fs::read_dir(dir.path().join("log/sled/blobs")).unwrap().count();
     assert_eq!(blobs, 0, "what lies there, no sync of ours reaches");
 }
 
@@ -157,12 +157,12 @@ fn segments_of(segment_bytes: u64) -> Limits {
 
 /// A killed process leaves behind what it had handed to the kernel.
 #[test]
-fn what_was_acknowledged_is_there_whenever_the_process_ends() {
-    let (mut folder, mut rng, mut acknowledged) = (tempfile::tempdir().unwrap(), Rng(7), 0);
+fn acknowledged_writes_survive_a_kill_at_any_point() {
+    let (mut dir, mut rng, mut acknowledged) = (tempfile::tempdir().unwrap(), Rng(7), 0);
     let entry = |n: u64| Bytes::from(Rng(n).bytes(1 + (n * 7919) % 3000));
     for _life in 0..6 {
         let log = BareLog::open(
-            SledDisk::open(folder.path()).unwrap(),
+            SledDisk::open(dir.path()).unwrap(),
             &segments_of(8 << 20),
             FaultInjection::default(),
         )
@@ -177,8 +177,8 @@ fn what_was_acknowledged_is_there_whenever_the_process_ends() {
             acknowledged = to;
         }
         let left = tempfile::tempdir().unwrap();
-        copy(folder.path(), left.path());
-        folder = left;
+        copy(dir.path(), left.path());
+        dir = left;
     }
 }
 
@@ -196,27 +196,27 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn a_folder_has_one_store() {
+fn a_directory_has_one_store() {
     let (wal, sled) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     // The previous disk releases the directory once its threads have exited.
-    let open = |asked, folder: &Path| {
-        until_blocking("the directory is unlocked", || match LogStore::open(asked, folder) {
+    let open = |asked, dir: &Path| {
+        until_blocking("the directory is unlocked", || match LogStore::open(asked, dir) {
             Err(error @ OpenError::Locked { .. }) => Err(error.to_string()),
             opened => Ok(opened.err().map(|error| error.code())),
         })
     };
-    for (folder, store, other) in
+    for (dir, store, other) in
         [(&wal, LogStore::Wal, LogStore::Sled), (&sled, LogStore::Sled, LogStore::Wal)]
     {
-        let disk = LogStore::open(Some(store), folder.path()).unwrap();
-        assert_eq!(LogStore::found(folder.path()).unwrap(), None, "nothing was begun");
+        let disk = LogStore::open(Some(store), dir.path()).unwrap();
+        assert_eq!(LogStore::detect(dir.path()).unwrap(), None, "nothing was begun");
         BareLog::open(disk, &Limits::default(), FaultInjection::default())
             .unwrap()
             .close()
             .unwrap();
-        assert_eq!(LogStore::found(folder.path()).unwrap(), Some(store));
-        assert_eq!(open(Some(other), folder.path()), Some("data_folder_other_store"));
-        assert_eq!((open(None, folder.path()), open(Some(store), folder.path())), (None, None));
+        assert_eq!(LogStore::detect(dir.path()).unwrap(), Some(store));
+        assert_eq!(open(Some(other), dir.path()), Some("data_folder_other_store"));
+        assert_eq!((open(None, dir.path()), open(Some(store), dir.path())), (None, None));
     }
     // Opening it without naming the store does not yield an empty log either.
     let disk = until_blocking("the directory is unlocked", || {
@@ -232,11 +232,11 @@ fn a_folder_has_one_store() {
 }
 
 #[test]
-fn a_database_that_was_damaged_is_refused_or_ends_early_and_gives_nothing_wrong() {
+fn damaged_database_is_rejected_or_truncated_but_never_wrong() {
     let limits = segments_of(256 << 10);
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let log =
-        BareLog::open(SledDisk::open(folder.path()).unwrap(), &limits, FaultInjection::default())
+        BareLog::open(SledDisk::open(dir.path()).unwrap(), &limits, FaultInjection::default())
             .unwrap();
     let (tx, rx) = sync_channel(1);
     log.append((0..200).map(|n| Bytes::from(Rng(n).bytes(300))), move |result| {
@@ -247,7 +247,7 @@ fn a_database_that_was_damaged_is_refused_or_ends_early_and_gives_nothing_wrong(
     log.close().unwrap();
     for seed in 0..40 {
         let hurt = tempfile::tempdir().unwrap();
-        copy(folder.path(), hurt.path());
+        copy(dir.path(), hurt.path());
         let db = hurt.path().join("log/sled/db");
         let mut bytes = fs::read(&db).unwrap();
         let at = Rng(seed).below(bytes.len() as u64) as usize;

@@ -8,8 +8,8 @@
 //! namespaces are anonymous: each is held by a child that exits with this process, and disappears
 //! with its last process.
 
-use super::https::IDLE;
-use super::process::{Controller, START, post};
+use super::https::IDLE_TIME;
+use super::process::{Controller, START_TIMEOUT, post};
 use super::{Bench, Sample, Skipped, on_one_thread};
 use anyhow::{Context, anyhow, bail};
 use cvlan_proto::v1;
@@ -32,29 +32,31 @@ pub(super) const ADDRESSES: [&str; 2] = ["198.18.0.1", "198.18.0.2"];
 /// `rss_agent`: the combined memory of one machine's cvland and cvlan-ctrl, averaged over two
 /// machines. Shared pages count once.
 pub fn rss_agent(bench: &Bench) -> anyhow::Result<Sample> {
-    let (folder, [a, b]) = (bench.folder()?, wired()?);
-    let controller = a.inside(|| Controller::start(folder.path(), ADDRESSES[0]))?;
-    let token = a.inside(|| token(&controller, 2))?;
+    let (dir, [a, b]) = (bench.dir()?, veth_pair()?);
+    let controller = a.run_inside(|| Controller::start(dir.path(), ADDRESSES[0]))?;
+    let token = a.run_inside(|| token(&controller, 2))?;
     let machines = [Machine::start(bench, &a, &token)?, Machine::start(bench, &b, &token)?];
-    let meets = |machine: &Machine| {
+    let wait_for_peer = |machine: &Machine| {
         machine.until("the machine knows its peer", |s| s.pointer("/peers/0/ipv4").is_some())
     };
-    let other = meets(&machines[0])?;
-    meets(&machines[1])?;
+    let other = wait_for_peer(&machines[0])?;
+    wait_for_peer(&machines[1])?;
     // Send a first packet to establish a session.
-    let other =
-        other.pointer("/peers/0/ipv4").and_then(Value::as_str).context("the peer has no address")?;
-    a.inside(|| Ok(UdpSocket::bind("0.0.0.0:0")?.send_to(b"hello", (other, 9))?))?;
+    let other = other
+        .pointer("/peers/0/ipv4")
+        .and_then(Value::as_str)
+        .context("the peer has no address")?;
+    a.run_inside(|| Ok(UdpSocket::bind("0.0.0.0:0")?.send_to(b"hello", (other, 9))?))?;
     for machine in &machines {
         machine.until("the machine has a session", |s| {
             s.pointer("/peers/0/handshake_age_ms").is_some_and(Value::is_u64)
         })?;
     }
-    std::thread::sleep(IDLE);
+    std::thread::sleep(IDLE_TIME);
     let (mut cvland, mut ctrl) = (0.0, 0.0);
     for machine in &machines {
-        cvland += machine.cvland.memory_share_mib()? / machines.len() as f64;
-        ctrl += machine.ctrl.memory_share_mib()? / machines.len() as f64;
+        cvland += machine.cvland.pss_mib()? / machines.len() as f64;
+        ctrl += machine.ctrl.pss_mib()? / machines.len() as f64;
     }
     let keys = vec![("cvland", format!("{cvland:.2}")), ("ctrl", format!("{ctrl:.2}"))];
     Ok(Sample::new(cvland + ctrl, keys))
@@ -64,11 +66,11 @@ pub fn rss_agent(bench: &Bench) -> anyhow::Result<Sample> {
 pub(super) fn token(controller: &Controller, machines: usize) -> anyhow::Result<String> {
     on_one_thread(async {
         let target = controller.target()?;
-        let bearer = controller.found(&target).await?;
+        let bearer = controller.bootstrap(&target).await?;
         let wanted = format!(r#"{{"cvlan":"net","expiresInSeconds":"3600","maxUses":{machines}}}"#);
-        let made = post(&target, "/tenants/acme/tokens", &bearer, &wanted).await?;
-        let made: v1::TokenCreateResponse = serde_json::from_slice(&made)?;
-        Ok(made.secret)
+        let created = post(&target, "/tenants/acme/tokens", &bearer, &wanted).await?;
+        let created: v1::TokenCreateResponse = serde_json::from_slice(&created)?;
+        Ok(created.secret)
     })
 }
 
@@ -81,16 +83,15 @@ pub(super) struct Namespace {
 
 impl Namespace {
     pub(super) fn new() -> anyhow::Result<Self> {
-        let refused = |why: String| {
-            Skipped(format!("{why}; creating network namespaces requires root"))
-        };
+        let refused =
+            |why: String| Skipped(format!("{why}; creating network namespaces requires root"));
         let mut command = Command::new("unshare");
         command.args(["--net", "sh", "-c", "echo here && exec cat"]);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut holder =
             Process(command.spawn().map_err(|error| refused(format!("unshare: {error}")))?);
-        let mut said = [0; 5];
-        let read = holder.0.stdout.as_mut().map(|out| out.read_exact(&mut said));
+        let mut output = [0; 5];
+        let read = holder.0.stdout.as_mut().map(|out| out.read_exact(&mut output));
         if !matches!(read, Some(Ok(()))) {
             let mut why = String::new();
             // The child has exited or is exiting, so its stderr can be read to the end.
@@ -103,21 +104,21 @@ impl Namespace {
 
     /// Runs `work` on a new thread in this namespace. Its sockets and child processes inherit the
     /// namespace.
-    pub(super) fn inside<T: Send>(
+    pub(super) fn run_inside<T: Send>(
         &self,
         work: impl FnOnce() -> anyhow::Result<T> + Send,
     ) -> anyhow::Result<T> {
-        let there = || {
+        let run = || {
             move_into_link_name_space(self.link.as_fd(), Some(LinkNameSpaceType::Network))
                 .map_err(|error| Skipped(format!("entering a network namespace: {error}")))?;
             work()
         };
-        std::thread::scope(|scope| scope.spawn(there).join())
+        std::thread::scope(|scope| scope.spawn(run).join())
             .map_err(|_| anyhow!("a thread panicked"))?
     }
 
     pub(super) fn ip(&self, arguments: &str) -> anyhow::Result<()> {
-        let output = self.inside(|| Ok(Command::new("ip").args(arguments.split(' ')).output()));
+        let output = self.run_inside(|| Ok(Command::new("ip").args(arguments.split(' ')).output()));
         let output = output?.map_err(|error| Skipped(format!("ip: {error}")))?;
         if !output.status.success() {
             bail!("ip {arguments}: {}", String::from_utf8_lossy(&output.stderr).trim());
@@ -127,7 +128,7 @@ impl Namespace {
 }
 
 /// Creates two namespaces connected by a veth pair.
-pub(super) fn wired() -> anyhow::Result<[Namespace; 2]> {
+pub(super) fn veth_pair() -> anyhow::Result<[Namespace; 2]> {
     if let Err(error) = File::options().read(true).write(true).open("/dev/net/tun") {
         return Err(Skipped(format!("/dev/net/tun: {error}; TUN devices are required")).into());
     }
@@ -146,7 +147,7 @@ pub(super) fn wired() -> anyhow::Result<[Namespace; 2]> {
 pub(super) struct Machine {
     pub(super) cvland: Process,
     ctrl: Process,
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl Machine {
@@ -161,8 +162,8 @@ impl Machine {
         token: &str,
         options: &[&str],
     ) -> anyhow::Result<Self> {
-        let folder = bench.folder()?;
-        let file = |name: &str| folder.path().join(name);
+        let dir = bench.dir()?;
+        let file = |name: &str| dir.path().join(name);
         // As in an installation, both binaries are one file. Each machine has its own copy.
         std::fs::create_dir(file("bin"))?;
         std::fs::copy(program("cvlan-machine")?, file(CVLAND))?;
@@ -170,19 +171,19 @@ impl Machine {
         let mut cvland = Command::new(file(CVLAND));
         cvland.env("CVLAN_LOG", "error").arg("--socket").arg(file("cvland.sock"));
         cvland.arg("--state-dir").arg(file("cvland")).args(options);
-        let mut ctrl = Self::ctrl(folder.path(), &[]);
+        let mut ctrl = Self::ctrl(dir.path(), &[]);
         ctrl.arg("--cvland-socket").arg(file("cvland.sock")).args(["--token", token]);
-        let cvland = at.inside(|| Process::start(&mut cvland))?;
-        let ctrl = at.inside(|| Process::start(&mut ctrl))?;
-        Ok(Self { cvland, ctrl, folder })
+        let cvland = at.run_inside(|| Process::start(&mut cvland))?;
+        let ctrl = at.run_inside(|| Process::start(&mut ctrl))?;
+        Ok(Self { cvland, ctrl, dir })
     }
 
-    fn ctrl(folder: &Path, verb: &[&str]) -> Command {
-        let mut command = Command::new(folder.join(CTRL));
+    fn ctrl(dir: &Path, verb: &[&str]) -> Command {
+        let mut command = Command::new(dir.join(CTRL));
         // An anonymous namespace would share the host's /etc/hosts.
         command.env("CVLAN_LOG", "error").env("CVLAN_HOSTS_FILE", "none").args(verb);
-        command.arg("--state-dir").arg(folder.join("ctrl"));
-        command.arg("--ctrl-socket").arg(folder.join("ctrl.sock"));
+        command.arg("--state-dir").arg(dir.join("ctrl"));
+        command.arg("--ctrl-socket").arg(dir.join("ctrl.sock"));
         command
     }
 
@@ -192,14 +193,18 @@ impl Machine {
         what: &str,
         holds: impl Fn(&Value) -> bool,
     ) -> anyhow::Result<Value> {
-        let look = async || {
-            let mut status = Self::ctrl(self.folder.path(), &["status", "-o", "json"]);
+        let check = async || {
+            let mut status = Self::ctrl(self.dir.path(), &["status", "-o", "json"]);
             let output = status.output().map_err(|error| error.to_string())?;
-            let said: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+            let reported: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
             let error = String::from_utf8_lossy(&output.stderr);
-            if holds(&said) { Ok(said) } else { Err(format!("{said} {}", error.trim())) }
+            if holds(&reported) {
+                Ok(reported)
+            } else {
+                Err(format!("{reported} {}", error.trim()))
+            }
         };
-        on_one_thread(poll(what, START, look))
+        on_one_thread(poll(what, START_TIMEOUT, check))
     }
 }
 
@@ -209,20 +214,20 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn two_namespaces_see_each_other_and_nothing_else() {
-        let [a, b] = match wired() {
+    fn two_namespaces_reach_only_each_other() {
+        let [a, b] = match veth_pair() {
             Err(error) if error.is::<Skipped>() => return eprintln!("SKIPPED: {error:#}"),
             result => result.unwrap(),
         };
-        let here = a.inside(|| Ok(UdpSocket::bind((ADDRESSES[0], 0))?)).unwrap();
+        let here = a.run_inside(|| Ok(UdpSocket::bind((ADDRESSES[0], 0))?)).unwrap();
         here.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
         let to = here.local_addr().unwrap();
         assert!(UdpSocket::bind(to).is_err(), "not an address of this machine");
-        b.inside(|| Ok(UdpSocket::bind((ADDRESSES[1], 0))?.send_to(b"hello", to)?)).unwrap();
-        let mut said = [0; 8];
-        let (n, from) = here.recv_from(&mut said).unwrap();
+        b.run_inside(|| Ok(UdpSocket::bind((ADDRESSES[1], 0))?.send_to(b"hello", to)?)).unwrap();
+        let mut buffer = [0; 8];
+        let (n, from) = here.recv_from(&mut buffer).unwrap();
         assert_eq!(
-            (&said[..n], from.ip().to_string().as_str()),
+            (&buffer[..n], from.ip().to_string().as_str()),
             (b"hello".as_slice(), ADDRESSES[1])
         );
     }

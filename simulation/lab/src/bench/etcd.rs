@@ -2,8 +2,8 @@
 //! TLS, and each is synced, as is etcd's default. Binaries are found through `ETCD_BIN`
 //! (colon-separated paths) and PATH.
 
-use super::load::{Ask, Layout, Took, closed, open};
-use super::process::START;
+use super::load::{Latencies, Layout, Workload, run_closed_loop, run_open_loop};
+use super::process::START_TIMEOUT;
 use super::wire::Target;
 use super::{Bench, Skipped, on_one_thread, on_tokio};
 use anyhow::Context;
@@ -19,11 +19,11 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 /// A measurement that only finds the highest rate is shorter by this factor.
-pub(super) const HALF: u32 = 2;
+pub(super) const PEAK_RUN_DIVISOR: u32 = 2;
 
 /// Connections, and concurrent puts per connection, for 200 callers. etcd is fastest with this
 /// layout.
-const MANY: Layout = Layout { connections: 20, each: 10 };
+const BEST_LAYOUT: Layout = Layout { connections: 20, in_flight: 10 };
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
@@ -78,7 +78,7 @@ pub(super) struct Best {
 /// An etcd cluster under load, addressed through its leader.
 pub(super) struct Etcd {
     _processes: Vec<Process>,
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
     target: Target,
     version: String,
     next: AtomicU64,
@@ -110,21 +110,21 @@ impl Etcd {
     }
 
     fn start(bench: &Bench, program: &Path, members: usize) -> anyhow::Result<Self> {
-        let folder = bench.folder()?;
-        let files = Files::make(folder.path())?;
-        let mut places = Vec::new();
+        let dir = bench.dir()?;
+        let files = Files::generate(dir.path())?;
+        let mut nodes = Vec::new();
         for n in 1..=members {
-            places.push((format!("m{n}"), free_ports::<2>()));
+            nodes.push((format!("m{n}"), free_ports::<2>()));
         }
-        let peers: Vec<_> = places
+        let peers: Vec<_> = nodes
             .iter()
             .map(|(name, [_, peer])| format!("{name}=https://127.0.0.1:{peer}"))
             .collect();
         let mut processes = Vec::new();
-        for (name, [client, peer]) in &places {
+        for (name, [client, peer]) in &nodes {
             let [client, peer] = [client, peer].map(|port| format!("https://127.0.0.1:{port}"));
             let mut command = Command::new(program);
-            command.args(["--name", name, "--data-dir"]).arg(folder.path().join(name));
+            command.args(["--name", name, "--data-dir"]).arg(dir.path().join(name));
             command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
             command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
             command.args([
@@ -141,22 +141,19 @@ impl Etcd {
             ] {
                 command.arg(format!("--{flag}")).arg(file).arg(format!("--peer-{flag}")).arg(file);
             }
-            let said = std::fs::File::create(folder.path().join(format!("{name}.log")))?;
-            processes.push(Process::start(command.stdout(Stdio::null()).stderr(said))?);
+            let log_file = std::fs::File::create(dir.path().join(format!("{name}.log")))?;
+            processes.push(Process::start(command.stdout(Stdio::null()).stderr(log_file))?);
         }
-        let ports: Vec<_> = places.iter().map(|(_, [client, _])| *client).collect();
+        let ports: Vec<_> = nodes.iter().map(|(_, [client, _])| *client).collect();
         let (target, version) = on_tokio(leader(&ports, &files))?;
-        Ok(Self {
-            _processes: processes,
-            _folder: folder,
-            target,
-            version,
-            next: AtomicU64::new(1),
-        })
+        Ok(Self { _processes: processes, _dir: dir, target, version, next: AtomicU64::new(1) })
     }
 
-    fn ask<T>(&self, load: impl AsyncFnOnce(&Ask<'_>) -> anyhow::Result<T>) -> anyhow::Result<T> {
-        let ask = Ask {
+    fn ask<T>(
+        &self,
+        load: impl AsyncFnOnce(&Workload<'_>) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let ask = Workload {
             target: &self.target,
             path: PUT,
             headers: &HEADERS,
@@ -167,13 +164,13 @@ impl Etcd {
     }
 
     /// Sends puts from callers in a closed loop.
-    pub(super) fn closed(&self, callers: usize, length: Duration) -> anyhow::Result<Took> {
-        let layout = if callers == MANY.connections * MANY.each {
-            MANY
+    pub(super) fn closed(&self, callers: usize, length: Duration) -> anyhow::Result<Latencies> {
+        let layout = if callers == BEST_LAYOUT.connections * BEST_LAYOUT.in_flight {
+            BEST_LAYOUT
         } else {
-            Layout { connections: callers, each: 1 }
+            Layout { connections: callers, in_flight: 1 }
         };
-        self.ask(async |ask| closed(ask, layout, length).await)
+        self.ask(async |request| run_closed_loop(request, layout, length).await)
     }
 
     /// Sends puts at a constant rate.
@@ -182,8 +179,8 @@ impl Etcd {
         connections: usize,
         per_second: f64,
         length: Duration,
-    ) -> anyhow::Result<Took> {
-        self.ask(async |ask| open(ask, connections, per_second, length).await)
+    ) -> anyhow::Result<Latencies> {
+        self.ask(async |request| run_open_loop(request, connections, per_second, length).await)
     }
 }
 
@@ -196,9 +193,7 @@ fn programs() -> anyhow::Result<BTreeSet<PathBuf>> {
     let found: Vec<_> = std::env::split_paths(&named)
         .filter(|path| !path.as_os_str().is_empty())
         .chain(
-            std::env::split_paths(&path)
-                .map(|folder| folder.join("etcd"))
-                .filter(|path| path.is_file()),
+            std::env::split_paths(&path).map(|dir| dir.join("etcd")).filter(|path| path.is_file()),
         )
         .collect();
     if found.is_empty() {
@@ -215,15 +210,15 @@ fn programs() -> anyhow::Result<BTreeSet<PathBuf>> {
 
 /// Returns the leader's client endpoint and version.
 async fn leader(ports: &[u16], files: &Files) -> anyhow::Result<(Target, String)> {
-    let look = async || {
+    let check = async || {
         let mut last = "no member".to_owned();
         for port in ports {
-            let asked = async {
+            let attempt = async {
                 let target = Target::etcd(*port, &files.ca, (&files.certificate, &files.key))?;
                 let status = target.once("POST", STATUS, &HEADERS, &[]).await?;
                 anyhow::Ok((target, StatusResponse::decode(&*status)?))
             };
-            match asked.await {
+            match attempt.await {
                 Ok((target, status))
                     if status.leader != 0
                         && status.header.as_ref().is_some_and(|h| h.member_id == status.leader) =>
@@ -236,7 +231,7 @@ async fn leader(ports: &[u16], files: &Files) -> anyhow::Result<(Target, String)
         }
         Err(last)
     };
-    poll("a leader is elected", START, look).await
+    poll("a leader is elected", START_TIMEOUT, check).await
 }
 
 /// TLS files. One certificate is used for servers, peers and clients.
@@ -247,7 +242,7 @@ struct Files {
 }
 
 impl Files {
-    fn make(folder: &Path) -> anyhow::Result<Self> {
+    fn generate(dir: &Path) -> anyhow::Result<Self> {
         let mut ca = CertificateParams::new(Vec::new())?;
         ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let ca = CertifiedIssuer::self_signed(ca, KeyPair::generate()?)?;
@@ -262,10 +257,9 @@ impl Files {
             ("leaf.key", key.serialize_pem()),
         ];
         for (name, text) in texts {
-            std::fs::write(folder.join(name), text)?;
+            std::fs::write(dir.join(name), text)?;
         }
-        let [ca, certificate, key] =
-            ["ca.pem", "leaf.pem", "leaf.key"].map(|name| folder.join(name));
+        let [ca, certificate, key] = ["ca.pem", "leaf.pem", "leaf.key"].map(|name| dir.join(name));
         Ok(Self { ca, certificate, key })
     }
 }

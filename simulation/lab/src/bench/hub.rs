@@ -9,7 +9,7 @@
 //! network.
 
 use super::agents::Namespace;
-use super::process::{Controller, START, headers, post};
+use super::process::{Controller, START_TIMEOUT, headers, post};
 use super::wire::Target;
 use super::{Bench, Sample, Skipped, on_one_thread};
 use anyhow::{Context, ensure};
@@ -30,27 +30,27 @@ const BUFFER: usize = 256 << 10;
 
 /// `hub`: Mbit/s.
 pub(super) fn hub(bench: &Bench) -> anyhow::Result<Sample> {
-    let (folder, hub) = (bench.folder()?, Arc::new(Namespace::new()?));
+    let (dir, hub) = (bench.dir()?, Arc::new(Namespace::new()?));
     for command in ["link set lo up", "link add br0 type bridge", "link set br0 up"] {
         hub.ip(command)?;
     }
     hub.ip(&format!("address add {HUB}/24 dev br0"))?;
-    let controller = hub.inside(|| Controller::start(folder.path(), HUB))?;
-    let keys = [key_new()?, key_new()?];
-    let network = hub.inside(|| Network::found(&controller, folder.path(), &keys))?;
+    let controller = hub.run_inside(|| Controller::start(dir.path(), HUB))?;
+    let keys = [generate_key()?, generate_key()?];
+    let network = hub.run_inside(|| Network::bootstrap(&controller, dir.path(), &keys))?;
     let phones = [
-        Phone::start(&hub, folder.path(), 2, &keys[0], &network.addresses[0])?,
-        Phone::start(&hub, folder.path(), 3, &keys[1], &network.addresses[1])?,
+        Phone::start(&hub, dir.path(), 2, &keys[0], &network.addresses[0])?,
+        Phone::start(&hub, dir.path(), 3, &keys[1], &network.addresses[1])?,
     ];
     let measure = |hub_key: &str| {
-        phones.iter().try_for_each(|phone| phone.hub_set(hub_key))?;
+        phones.iter().try_for_each(|phone| phone.set_hub(hub_key))?;
         let [from, to] = &phones;
         transfer([&from.device.at, &to.device.at], &to.address, bench.length())
     };
     let own = measure(&network.gateway_key)?;
     drop(network.vrouterd);
 
-    let (key, other) = (key_new()?, WireGuard::start(hub.clone(), folder.path(), 1)?);
+    let (key, other) = (generate_key()?, WireGuard::start(hub.clone(), dir.path(), 1)?);
     let peer = |phone: &Phone| {
         format!("[Peer]\nPublicKey = {}\nAllowedIPs = {}/32\n", phone.key.public, phone.address)
     };
@@ -58,8 +58,8 @@ pub(super) fn hub(bench: &Bench) -> anyhow::Result<Sample> {
     other.set(&key, &format!("ListenPort = {PORT}\n{peers}"))?;
     hub.ip(&format!("address add 10.0.0.1/8 dev {}", other.name))?;
     // This sysctl applies to the network namespace of the writing thread.
-    hub.inside(|| Ok(std::fs::write("/proc/sys/net/ipv4/ip_forward", "1")?))?;
-    Ok(Sample::new(own, Vec::new()).beside("wireguard-go", measure(&key.public)?))
+    hub.run_inside(|| Ok(std::fs::write("/proc/sys/net/ipv4/ip_forward", "1")?))?;
+    Ok(Sample::new(own, Vec::new()).with_peer("wireguard-go", measure(&key.public)?))
 }
 
 /// A WireGuard key pair.
@@ -69,16 +69,16 @@ pub(super) struct Key {
     pub(super) public: String,
 }
 
-pub(super) fn key_new() -> anyhow::Result<Key> {
-    let absent = |error| Skipped(format!("wg: {error}; wireguard-tools is required"));
-    let private = Command::new("wg").arg("genkey").output().map_err(absent)?;
+pub(super) fn generate_key() -> anyhow::Result<Key> {
+    let not_installed = |error| Skipped(format!("wg: {error}; wireguard-tools is required"));
+    let private = Command::new("wg").arg("genkey").output().map_err(not_installed)?;
     let mut public = Command::new("wg");
     let mut public = public
         .arg("pubkey")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
-        .map_err(absent)?;
+        .map_err(not_installed)?;
     public.stdin.take().context("no stdin")?.write_all(&private.stdout)?;
     let public = public.wait_with_output()?;
     let text = |bytes| anyhow::Ok(String::from_utf8(bytes)?.trim().to_owned());
@@ -93,32 +93,32 @@ struct Network {
 }
 
 impl Network {
-    fn found(controller: &Controller, folder: &Path, keys: &[Key; 2]) -> anyhow::Result<Self> {
+    fn bootstrap(controller: &Controller, dir: &Path, keys: &[Key; 2]) -> anyhow::Result<Self> {
         on_one_thread(async {
             let target = controller.target()?;
-            let bearer = controller.found(&target).await?;
-            let made = post(&target, "/vrouters", &bearer, r#"{"name":"edge"}"#).await?;
-            let made: Value = serde_json::from_slice(&made)?;
-            let token = made.get("joinToken").and_then(Value::as_str).context("no token")?;
+            let bearer = controller.bootstrap(&target).await?;
+            let created = post(&target, "/vrouters", &bearer, r#"{"name":"edge"}"#).await?;
+            let created: Value = serde_json::from_slice(&created)?;
+            let token = created.get("joinToken").and_then(Value::as_str).context("no token")?;
             let mut vrouterd = Command::new(program("vrouterd")?);
             vrouterd.env("CVLAN_LOG", "error").env("CVLAN_JOIN_TOKEN", token);
             vrouterd.args(["--endpoint", &format!("{HUB}:{PORT}")]);
-            vrouterd.arg("--state-dir").arg(folder.join("vrouter"));
-            vrouterd.arg("--socket").arg(folder.join("vrouterd.sock"));
+            vrouterd.arg("--state-dir").arg(dir.join("vrouter"));
+            vrouterd.arg("--socket").arg(dir.join("vrouterd.sock"));
             let vrouterd = Process::start(&mut vrouterd)?;
-            reads(&target, &bearer, "/vrouters/edge", "endpoint").await?;
+            poll_field(&target, &bearer, "/vrouters/edge", "endpoint").await?;
             let gateway = "/tenants/acme/cvlans/net/gateway";
             let path = format!("/api/v1{gateway}");
             target.once("PUT", &path, &headers(&bearer), br#"{"vrouters":["edge"]}"#).await?;
-            let gateway_key = reads(&target, &bearer, gateway, "wgPublicKey").await?;
+            let gateway_key = poll_field(&target, &bearer, gateway, "wgPublicKey").await?;
             let mut addresses = [String::new(), String::new()];
             for (n, (key, own)) in keys.iter().zip(&mut addresses).enumerate() {
                 let phone =
                     json!({"cvlan": "net", "name": format!("p{n}"), "wgPublicKey": key.public});
-                let made =
+                let created =
                     post(&target, "/tenants/acme/nodes", &bearer, &phone.to_string()).await?;
-                let made: Value = serde_json::from_slice(&made)?;
-                let address = made.get("ipv4").and_then(Value::as_str).context("no address")?;
+                let created: Value = serde_json::from_slice(&created)?;
+                let address = created.get("ipv4").and_then(Value::as_str).context("no address")?;
                 *own = address.to_owned();
             }
             Ok(Self { vrouterd, gateway_key, addresses })
@@ -127,16 +127,21 @@ impl Network {
 }
 
 /// Polls a resource until `field` is non-empty, and returns its value.
-async fn reads(target: &Target, bearer: &str, path: &str, field: &str) -> anyhow::Result<String> {
+async fn poll_field(
+    target: &Target,
+    bearer: &str,
+    path: &str,
+    field: &str,
+) -> anyhow::Result<String> {
     let path = format!("/api/v1{path}");
-    let look = async || {
-        let answer = target.once("GET", &path, &headers(bearer), b"").await;
-        let answer = answer.map_err(|error| format!("{error:#}"))?;
-        let answer: Value = serde_json::from_slice(&answer).unwrap_or_default();
-        let found = answer.get(field).and_then(Value::as_str).filter(|text| !text.is_empty());
-        found.map(str::to_owned).ok_or_else(|| answer.to_string())
+    let check = async || {
+        let response = target.once("GET", &path, &headers(bearer), b"").await;
+        let response = response.map_err(|error| format!("{error:#}"))?;
+        let response: Value = serde_json::from_slice(&response).unwrap_or_default();
+        let found = response.get(field).and_then(Value::as_str).filter(|text| !text.is_empty());
+        found.map(str::to_owned).ok_or_else(|| response.to_string())
     };
-    poll(&format!("{field} of {path}"), START, look).await
+    poll(&format!("{field} of {path}"), START_TIMEOUT, check).await
 }
 
 /// wireguard-go with its interface in a namespace. Set `WIREGUARD_GO` to override the build on
@@ -149,21 +154,21 @@ pub(super) struct WireGuard {
 }
 
 impl WireGuard {
-    pub(super) fn start(at: Arc<Namespace>, folder: &Path, n: u8) -> anyhow::Result<Self> {
+    pub(super) fn start(at: Arc<Namespace>, dir: &Path, n: u8) -> anyhow::Result<Self> {
         // The control socket is named after the interface, in a directory shared by the whole host.
         let name = format!("wb{}-{n}", std::process::id());
         let program = std::env::var_os("WIREGUARD_GO").filter(|program| !program.is_empty());
         let mut command = Command::new(program.unwrap_or_else(|| "wireguard-go".into()));
         command.args(["-f", &name]).stdout(Stdio::null()).stderr(Stdio::null());
-        let process = at.inside(|| Process::start(&mut command));
+        let process = at.run_inside(|| Process::start(&mut command));
         let process =
             process.map_err(|error| Skipped(format!("{error:#}; wireguard-go is required")))?;
-        let device = Self { at, name, settings: folder.join(n.to_string()), process };
-        let look = async || {
+        let device = Self { at, name, settings: dir.join(n.to_string()), process };
+        let check = async || {
             let up = format!("link set {} mtu 1420 up", device.name);
             device.at.ip(&up).map_err(|error| format!("{error:#}"))
         };
-        on_one_thread(poll("wireguard-go creates its interface", START, look))?;
+        on_one_thread(poll("wireguard-go creates its interface", START_TIMEOUT, check))?;
         Ok(device)
     }
 
@@ -173,7 +178,7 @@ impl WireGuard {
         std::fs::write(&self.settings, settings)?;
         let mut command = Command::new("wg");
         command.args(["setconf", &self.name]).arg(&self.settings);
-        let done = self.at.inside(|| Ok(command.output()?))?;
+        let done = self.at.run_inside(|| Ok(command.output()?))?;
         ensure!(done.status.success(), "wg: {}", String::from_utf8_lossy(&done.stderr).trim());
         Ok(())
     }
@@ -193,25 +198,19 @@ struct Phone {
 }
 
 impl Phone {
-    fn start(
-        hub: &Namespace,
-        folder: &Path,
-        n: u8,
-        key: &Key,
-        address: &str,
-    ) -> anyhow::Result<Self> {
+    fn start(hub: &Namespace, dir: &Path, n: u8, key: &Key, address: &str) -> anyhow::Result<Self> {
         let at = Arc::new(Namespace::new()?);
-        let far = hub.holder.0.id();
-        at.ip(&format!("link add up0 type veth peer name to{n} netns {far}"))?;
+        let hub_pid = hub.holder.0.id();
+        at.ip(&format!("link add up0 type veth peer name to{n} netns {hub_pid}"))?;
         hub.ip(&format!("link set to{n} master br0 up"))?;
         at.ip(&format!("address add 198.18.0.{n}/24 dev up0"))?;
         at.ip("link set up0 up")?;
-        let device = WireGuard::start(at, folder, n)?;
+        let device = WireGuard::start(at, dir, n)?;
         device.at.ip(&format!("address add {address}/8 dev {}", device.name))?;
         Ok(Self { device, key: key.clone(), address: address.to_owned() })
     }
 
-    fn hub_set(&self, key: &str) -> anyhow::Result<()> {
+    fn set_hub(&self, key: &str) -> anyhow::Result<()> {
         let peer = format!("PublicKey = {key}\nAllowedIPs = {RANGE}\nEndpoint = {HUB}:{PORT}\n");
         // The other phone cannot connect until the hub has learned this phone's endpoint.
         self.device.set(&self.key, &format!("[Peer]\n{peer}PersistentKeepalive = 1\n"))
@@ -224,15 +223,15 @@ pub(super) fn transfer(
     address: &str,
     length: Duration,
 ) -> anyhow::Result<f64> {
-    let listener = to.inside(|| Ok(TcpListener::bind((address, 0))?))?;
+    let listener = to.run_inside(|| Ok(TcpListener::bind((address, 0))?))?;
     let at = listener.local_addr()?;
-    let client = from.inside(|| Ok(TcpStream::connect_timeout(&at, START)?))?;
+    let client = from.run_inside(|| Ok(TcpStream::connect_timeout(&at, START_TIMEOUT)?))?;
     let (server, _) = listener.accept()?;
-    sent(client, server, length)
+    measure_throughput(client, server, length)
 }
 
 /// Sends from `client` to `server` for `length`. Returns Mbit/s.
-pub(super) fn sent(
+pub(super) fn measure_throughput(
     mut client: TcpStream,
     mut server: TcpStream,
     length: Duration,

@@ -1,8 +1,8 @@
 //! The load generator, closed-loop or at a constant rate. It runs on one thread and treats every
-//! server alike; only the [`Ask`] differs.
+//! server alike; only the [`Workload`] differs.
 
 use super::Sample;
-use super::wire::{Target, Wire};
+use super::wire::{LoadConnection, Target};
 use anyhow::Context;
 use futures_util::future::{join, try_join_all};
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 const WARM_UP: Duration = Duration::from_millis(500);
 
 /// The requests of a load and their target server.
-pub(super) struct Ask<'a> {
+pub(super) struct Workload<'a> {
     pub(super) target: &'a Target,
     pub(super) path: &'a str,
     pub(super) headers: &'a [(&'a str, &'a str)],
@@ -23,13 +23,13 @@ pub(super) struct Ask<'a> {
     pub(super) next: &'a AtomicU64,
 }
 
-impl Ask<'_> {
-    async fn connect(&self) -> anyhow::Result<Wire> {
+impl Workload<'_> {
+    async fn connect(&self) -> anyhow::Result<LoadConnection> {
         self.target.connect("POST", self.path, self.headers).await
     }
 
-    fn send(&self, wire: &mut Wire) -> u32 {
-        wire.ask(&(self.body)(self.next.fetch_add(1, Relaxed)))
+    fn send(&self, wire: &mut LoadConnection) -> u32 {
+        wire.queue_request(&(self.body)(self.next.fetch_add(1, Relaxed)))
     }
 }
 
@@ -37,17 +37,17 @@ impl Ask<'_> {
 #[derive(Clone, Copy)]
 pub(super) struct Layout {
     pub(super) connections: usize,
-    pub(super) each: usize,
+    pub(super) in_flight: usize,
 }
 
 /// The latencies measured during a load.
-pub(super) struct Took {
+pub(super) struct Latencies {
     /// Latency of each operation in microseconds, sorted.
     micros: Vec<u64>,
     seconds: f64,
 }
 
-impl Took {
+impl Latencies {
     /// Fails if no operation was acknowledged.
     pub(super) fn new(mut micros: Vec<u64>, time: Duration) -> anyhow::Result<Self> {
         micros.sort_unstable();
@@ -79,32 +79,33 @@ impl Took {
 
 /// Closed loop: each caller sends its next request as soon as it has a response. Counts the
 /// requests acknowledged after the warm-up.
-pub(super) async fn closed(
-    ask: &Ask<'_>,
+pub(super) async fn run_closed_loop(
+    workload: &Workload<'_>,
     layout: Layout,
     length: Duration,
-) -> anyhow::Result<Took> {
+) -> anyhow::Result<Latencies> {
     let (counting, stop) = (AtomicBool::new(false), AtomicBool::new(false));
     let connection = async || -> anyhow::Result<Vec<u64>> {
-        let (mut wire, mut begun, mut answered) =
-            (ask.connect().await?, BTreeMap::new(), Vec::new());
+        let (mut wire, mut pending, mut completed) =
+            (workload.connect().await?, BTreeMap::new(), Vec::new());
         let mut micros = Vec::new();
-        for _ in 0..layout.each {
-            begun.insert(ask.send(&mut wire), (Instant::now(), false));
+        for _ in 0..layout.in_flight {
+            pending.insert(workload.send(&mut wire), (Instant::now(), false));
         }
-        while !begun.is_empty() {
-            wire.answered(&mut answered).await?;
-            for id in answered.drain(..) {
+        while !pending.is_empty() {
+            wire.await_responses(&mut completed).await?;
+            for id in completed.drain(..) {
                 let now = Instant::now();
-                let (begin, counted) =
-                    begun.remove(&id).context("received a response without a matching request")?;
+                let (begin, counted) = pending
+                    .remove(&id)
+                    .context("received a response without a matching request")?;
                 if stop.load(Relaxed) {
                     continue;
                 }
                 if counted {
                     micros.push(now.duration_since(begin).as_micros() as u64);
                 }
-                begun.insert(ask.send(&mut wire), (now, counting.load(Relaxed)));
+                pending.insert(workload.send(&mut wire), (now, counting.load(Relaxed)));
             }
         }
         Ok(micros)
@@ -119,27 +120,27 @@ pub(super) async fn closed(
     };
     let (time, micros) =
         join(clock, try_join_all((0..layout.connections).map(|_| connection()))).await;
-    Took::new(micros?.into_iter().flatten().collect(), time)
+    Latencies::new(micros?.into_iter().flatten().collect(), time)
 }
 
 /// Open loop: sends requests at a constant rate, regardless of responses. If a request has to wait
 /// for its connection, its latency counts from when it was due.
-pub(super) async fn open(
-    ask: &Ask<'_>,
+pub(super) async fn run_open_loop(
+    workload: &Workload<'_>,
     connections: usize,
     per_second: f64,
     length: Duration,
-) -> anyhow::Result<Took> {
-    let gap = Duration::from_secs_f64(connections as f64 / per_second);
+) -> anyhow::Result<Latencies> {
+    let interval = Duration::from_secs_f64(connections as f64 / per_second);
     let mut wires = Vec::new();
     for _ in 0..connections {
-        wires.push(ask.connect().await?);
+        wires.push(workload.connect().await?);
     }
     let start = Instant::now() + Duration::from_millis(100);
     let (count_from, end) = (start + WARM_UP, start + WARM_UP + length);
-    let connection = async |(mut wire, phase): (Wire, f64)| -> anyhow::Result<Vec<u64>> {
-        let (mut due, mut micros, mut answered) =
-            (start + gap.mul_f64(phase), Vec::new(), Vec::new());
+    let connection = async |(mut wire, phase): (LoadConnection, f64)| -> anyhow::Result<Vec<u64>> {
+        let (mut due, mut micros, mut completed) =
+            (start + interval.mul_f64(phase), Vec::new(), Vec::new());
         while due < end {
             let begin = if Instant::now() < due {
                 tokio::time::sleep_until(due.into()).await;
@@ -148,18 +149,18 @@ pub(super) async fn open(
             } else {
                 due
             };
-            ask.send(&mut wire);
-            wire.answered(&mut answered).await?;
-            answered.clear();
+            workload.send(&mut wire);
+            wire.await_responses(&mut completed).await?;
+            completed.clear();
             if due >= count_from {
                 micros.push(begin.elapsed().as_micros() as u64);
             }
-            due += gap;
+            due += interval;
         }
         Ok(micros)
     };
     let phased =
         wires.into_iter().enumerate().map(|(i, wire)| (wire, i as f64 / connections as f64));
     let micros = try_join_all(phased.map(connection)).await?;
-    Took::new(micros.into_iter().flatten().collect(), length)
+    Latencies::new(micros.into_iter().flatten().collect(), length)
 }

@@ -8,7 +8,7 @@
 //! ```
 //! The machines share the CPUs with the controller and use about as much CPU time.
 
-use super::https::IDLE;
+use super::https::IDLE_TIME;
 use super::process::{Controller, headers, post};
 use super::{Bench, Sample, on_tokio};
 use crate::https::{Connection, connector};
@@ -33,9 +33,9 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 /// Number of concurrent registrations.
-const AT_ONCE: usize = 64;
+const CONCURRENT_REGISTRATIONS: usize = 64;
 /// Deadline for all machines to connect or to receive a change.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Names of the devices created before and after the crash, and of an access rule.
 const CHANGES: [&str; 3] = ["change-before", "change-after", "change-of-rules"];
 /// The default rule of every tenant, plus one that names a tag. Without the latter, machines would
@@ -44,39 +44,39 @@ const RULES: &str = r#"{"rules":[
     {"name":"within-cvlan","allow":["all"],"from":["any"],"to":["same-cvlan"]},
     {"name":"db","allow":["tcp/5432"],"from":["any"],"to":["tag:db"]}]}"#;
 /// Maximum random delay before an agent first reconnects after its stream broke.
-const SPREAD: Duration = Duration::from_millis(1_500);
+const RECONNECT_JITTER: Duration = Duration::from_millis(1_500);
 /// Initial and maximum backoff of later attempts; it doubles each time.
-const AGAIN: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(10));
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(10));
 
 /// `machines_{COUNT}`: registrations per second.
 pub(super) fn machines<const COUNT: usize>(bench: &Bench) -> anyhow::Result<Sample> {
-    let folder = bench.folder()?;
-    let mut controller = Controller::start(folder.path(), "127.0.0.1")?;
+    let dir = bench.dir()?;
+    let mut controller = Controller::start(dir.path(), "127.0.0.1")?;
     on_tokio(async {
-        let crowd = Crowd::gather(&controller, COUNT, None).await?;
-        let change = crowd.device_create(&controller, 0).await?;
+        let connected = ConnectedFleet::connect(&controller, COUNT, None).await?;
+        let change = connected.create_device(&controller, 0).await?;
 
         let crashed = Instant::now();
-        tokio::task::block_in_place(|| controller.crash_and_start())?;
+        tokio::task::block_in_place(|| controller.crash_and_restart())?;
         let ready = async || controller.ready().then_some(()).ok_or_else(|| "not yet".to_owned());
-        poll("the controller is ready", PATIENCE, ready).await?;
+        poll("the controller is ready", TIMEOUT, ready).await?;
         let ready = crashed.elapsed();
-        let fleet = &crowd.fleet;
-        fleet.all(&fleet.opened, 2 * COUNT).await?;
-        let back = crashed.elapsed();
+        let fleet = &connected.fleet;
+        fleet.wait_for_count(&fleet.opened, 2 * COUNT).await?;
+        let reconnected = crashed.elapsed();
         let resumed = fleet.resumed.load(Relaxed) * 100 / COUNT;
-        crowd.device_create(&controller, 1).await?;
+        connected.create_device(&controller, 1).await?;
 
         let keys = vec![
             ("machines", COUNT.to_string()),
-            ("cpu_ms", format!("{:.2}", crowd.cpu.as_secs_f64() * 1000.0 / COUNT as f64)),
+            ("cpu_ms", format!("{:.2}", connected.cpu.as_secs_f64() * 1000.0 / COUNT as f64)),
             ("change_ms", change.as_millis().to_string()),
             ("ready_s", format!("{:.2}", ready.as_secs_f64())),
-            ("back_s", format!("{:.2}", back.as_secs_f64())),
-            ("kib", format!("{:.1}", crowd.kib)),
+            ("back_s", format!("{:.2}", reconnected.as_secs_f64())),
+            ("kib", format!("{:.1}", connected.kib)),
             ("resumed_percent", resumed.to_string()),
         ];
-        Ok(Sample::new(COUNT as f64 / crowd.registered.as_secs_f64(), keys))
+        Ok(Sample::new(COUNT as f64 / connected.registered.as_secs_f64(), keys))
     })
 }
 
@@ -84,15 +84,15 @@ pub(super) fn machines<const COUNT: usize>(bench: &Bench) -> anyhow::Result<Samp
 /// `cpu_ms`: CPU time of the controller alone, which shares the cores with the machines.
 /// `tag_bytes`: bytes sent to each machine when one node's tags change.
 pub(super) fn rules<const COUNT: usize>(bench: &Bench) -> anyhow::Result<Sample> {
-    let folder = bench.folder()?;
-    let controller = Controller::start(folder.path(), "127.0.0.1")?;
+    let dir = bench.dir()?;
+    let controller = Controller::start(dir.path(), "127.0.0.1")?;
     on_tokio(async {
-        let crowd = Crowd::gather(&controller, COUNT, Some(RULES)).await?;
-        let (fleet, target) = (&crowd.fleet, controller.target()?);
-        crowd.device_create(&controller, 0).await?;
+        let connected = ConnectedFleet::connect(&controller, COUNT, Some(RULES)).await?;
+        let (fleet, target) = (&connected.fleet, controller.target()?);
+        connected.create_device(&controller, 0).await?;
         let patch = async |path: &str, body: String| {
             let path = format!("/api/v1/tenants/acme/{path}");
-            target.once("PATCH", &path, &headers(&crowd.bearer), body.as_bytes()).await
+            target.once("PATCH", &path, &headers(&connected.bearer), body.as_bytes()).await
         };
 
         let [device, _, name] = CHANGES;
@@ -101,24 +101,24 @@ pub(super) fn rules<const COUNT: usize>(bench: &Bench) -> anyhow::Result<Sample>
         );
         let (cpu, started) = (controller.process.cpu()?, Instant::now());
         patch("policy", rule).await?;
-        fleet.all(&fleet.heard[2], COUNT).await?;
-        let (took, cpu) = (started.elapsed(), controller.process.cpu()? - cpu);
+        fleet.wait_for_count(&fleet.received[2], COUNT).await?;
+        let (elapsed, cpu) = (started.elapsed(), controller.process.cpu()? - cpu);
 
         let (before, labelled) = (fleet.bytes.load(Relaxed), fleet.labelled.load(Relaxed));
         patch(&format!("nodes/{device}"), r#"{"tags":["db"]}"#.to_owned()).await?;
-        fleet.all(&fleet.labelled, labelled + COUNT).await?;
+        fleet.wait_for_count(&fleet.labelled, labelled + COUNT).await?;
         let bytes = (fleet.bytes.load(Relaxed) - before) / COUNT;
         let keys = vec![
             ("machines", COUNT.to_string()),
             ("cpu_ms", cpu.as_millis().to_string()),
             ("tag_bytes", bytes.to_string()),
         ];
-        Ok(Sample::new(took.as_secs_f64() * 1000.0, keys))
+        Ok(Sample::new(elapsed.as_secs_f64() * 1000.0, keys))
     })
 }
 
 /// Machines connected to their sync streams, and the cost of connecting them.
-struct Crowd {
+struct ConnectedFleet {
     fleet: Arc<Fleet>,
     bearer: String,
     registered: Duration,
@@ -128,9 +128,9 @@ struct Crowd {
     kib: f64,
 }
 
-impl Crowd {
+impl ConnectedFleet {
     /// `rules`: the tenant's access rules, in the API's format.
-    async fn gather(
+    async fn connect(
         controller: &Controller,
         count: usize,
         rules: Option<&str>,
@@ -143,25 +143,26 @@ impl Crowd {
             opened: AtomicUsize::new(0),
             resumed: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
-            heard: Default::default(),
+            received: Default::default(),
             label: Sha256::digest("tag:db").into(),
             labelled: AtomicUsize::new(0),
         });
         let target = controller.target()?;
-        let bearer = controller.found(&target).await?;
+        let bearer = controller.bootstrap(&target).await?;
         if let Some(rules) = rules {
             let path = "/api/v1/tenants/acme/policy";
             target.once("PUT", path, &headers(&bearer), rules.as_bytes()).await?;
         }
-        let wanted = format!(r#"{{"cvlan":"net","expiresInSeconds":"3600","maxUses":{count}}}"#);
-        let token = post(&target, "/tenants/acme/tokens", &bearer, &wanted).await?;
+        let token_request =
+            format!(r#"{{"cvlan":"net","expiresInSeconds":"3600","maxUses":{count}}}"#);
+        let token = post(&target, "/tenants/acme/tokens", &bearer, &token_request).await?;
         let token: v1::TokenCreateResponse = serde_json::from_slice(&token)?;
 
         let requests = fleet.requests(&token.secret, count).await?;
         let (cpu, started) = (controller.process.cpu()?, Instant::now());
-        let members: Vec<Member> = stream::iter(requests)
+        let members: Vec<EnrolledMachine> = stream::iter(requests)
             .map(|request| fleet.register(request))
-            .buffer_unordered(AT_ONCE)
+            .buffer_unordered(CONCURRENT_REGISTRATIONS)
             .try_collect()
             .await?;
         let (registered, cpu) = (started.elapsed(), controller.process.cpu()? - cpu);
@@ -172,24 +173,27 @@ impl Crowd {
         let checkpoint: Arc<str> = status.checkpoint.into();
         let empty = controller.process.resident_mib()?;
         for member in members {
-            tokio::spawn(fleet.clone().live(member, checkpoint.clone()));
+            tokio::spawn(fleet.clone().run_agent(member, checkpoint.clone()));
         }
-        fleet.all(&fleet.opened, count).await?;
-        tokio::time::sleep(IDLE).await;
+        fleet.wait_for_count(&fleet.opened, count).await?;
+        tokio::time::sleep(IDLE_TIME).await;
         let kib = (controller.process.resident_mib()? - empty) * 1024.0 / count as f64;
         Ok(Self { fleet, bearer, registered, cpu, kib })
     }
 
     /// Creates a device with the `nth` name of [`CHANGES`] and returns the time until all machines
     /// have received it.
-    async fn device_create(&self, controller: &Controller, nth: usize) -> anyhow::Result<Duration> {
-        let (name, heard) = CHANGES.get(nth).zip(self.fleet.heard.get(nth)).context("change index out of range")?;
+    async fn create_device(&self, controller: &Controller, nth: usize) -> anyhow::Result<Duration> {
+        let (name, received) = CHANGES
+            .get(nth)
+            .zip(self.fleet.received.get(nth))
+            .context("change index out of range")?;
         let (target, key) = (controller.target()?, cvlan_testkit::wg_key());
         let count = self.fleet.opened.load(Relaxed) / (nth + 1);
         let body = format!(r#"{{"cvlan":"net","name":"{name}","wgPublicKey":"{key}"}}"#);
         let started = Instant::now();
         post(&target, "/tenants/acme/nodes", &self.bearer, &body).await?;
-        self.fleet.all(heard, count).await?;
+        self.fleet.wait_for_count(received, count).await?;
         Ok(started.elapsed())
     }
 }
@@ -209,7 +213,7 @@ struct Fleet {
     /// Total bytes sent to all machines.
     bytes: AtomicUsize,
     /// Number of machines that received each of [`CHANGES`].
-    heard: [AtomicUsize; CHANGES.len()],
+    received: [AtomicUsize; CHANGES.len()],
     /// The hash whose prefix is the label of the tag `db`; `labelled` counts how often machines
     /// received it.
     label: [u8; 32],
@@ -232,7 +236,7 @@ struct Registered {
 }
 
 /// A machine with a certificate.
-struct Member {
+struct EnrolledMachine {
     tls: TlsConnector,
     from: Ipv4Addr,
 }
@@ -242,7 +246,7 @@ impl Fleet {
         let tenant = token_parse(token).map_err(|error| anyhow!("{error}"))?.claims.tenant_slug;
         let from = Ipv4Addr::LOCALHOST;
         let path = format!("/client/discover?tenant={tenant}");
-        let discovered = self.ask(from, "GET", &path, b"").await?;
+        let discovered = self.send_request(from, "GET", &path, b"").await?;
         let discovered: v1::DiscoverResponse = serde_json::from_slice(&discovered)?;
         let requests = (0..count).map(|n| {
             let machine = Machine::new(&format!("machine-{n}"));
@@ -254,15 +258,15 @@ impl Fleet {
         Ok(requests.collect())
     }
 
-    async fn ask(
+    async fn send_request(
         &self,
         from: Ipv4Addr,
         method: &str,
         path: &str,
         body: &[u8],
     ) -> anyhow::Result<Vec<u8>> {
-        let mut connection = Connection::over(self.connect(from, &self.tls).await?);
-        connection.ask(method, path, "", body).await?.success()
+        let mut connection = Connection::new(self.connect(from, &self.tls).await?);
+        connection.request(method, path, "", body).await?.success()
     }
 
     async fn connect(
@@ -277,10 +281,10 @@ impl Fleet {
         Ok(tls.connect(ServerName::try_from("localhost")?, tcp).await?)
     }
 
-    async fn register(&self, request: Request) -> anyhow::Result<Member> {
+    async fn register(&self, request: Request) -> anyhow::Result<EnrolledMachine> {
         let Request { machine, from, body } = request;
-        let answer = self.ask(from, "POST", "/client/register", &body).await?;
-        let answer: Registered = serde_json::from_slice(&answer)?;
+        let response = self.send_request(from, "POST", "/client/register", &body).await?;
+        let response: Registered = serde_json::from_slice(&response)?;
         let key = PrivateKeyDer::try_from(machine.key.serialize_der())
             .map_err(|error| anyhow!("{error}"))?;
         let mut roots = rustls::RootCertStore::empty();
@@ -289,25 +293,25 @@ impl Fleet {
         let config = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots);
-        let chain = vec![CertificateDer::from_pem_slice(answer.certificate.as_bytes())?];
+        let chain = vec![CertificateDer::from_pem_slice(response.certificate.as_bytes())?];
         let tls = TlsConnector::from(Arc::new(config.with_client_auth_cert(chain, key)?));
-        Ok(Member { tls, from })
+        Ok(EnrolledMachine { tls, from })
     }
 
     /// Follows the sync stream like an agent, and reconnects when it closes.
-    async fn live(self: Arc<Self>, member: Member, checkpoint: Arc<str>) {
-        let mut wait = AGAIN.0;
+    async fn run_agent(self: Arc<Self>, member: EnrolledMachine, checkpoint: Arc<str>) {
+        let mut wait = BACKOFF.0;
         loop {
             match self.open(&member, &checkpoint).await {
                 Ok(stream) => {
                     self.opened.fetch_add(1, Relaxed);
                     self.listen(stream).await;
-                    wait = AGAIN.0;
-                    tokio::time::sleep(SPREAD.mul_f64(drawn())).await;
+                    wait = BACKOFF.0;
+                    tokio::time::sleep(RECONNECT_JITTER.mul_f64(random_fraction())).await;
                 }
                 Err(_) => {
-                    tokio::time::sleep(wait.mul_f64(0.5 + drawn() / 2.0)).await;
-                    wait = (wait * 2).min(AGAIN.1);
+                    tokio::time::sleep(wait.mul_f64(0.5 + random_fraction() / 2.0)).await;
+                    wait = (wait * 2).min(BACKOFF.1);
                 }
             }
         }
@@ -315,7 +319,7 @@ impl Fleet {
 
     async fn open(
         &self,
-        member: &Member,
+        member: &EnrolledMachine,
         checkpoint: &str,
     ) -> anyhow::Result<TlsStream<TcpStream>> {
         let tls = self.connect(member.from, &member.tls).await?;
@@ -332,33 +336,35 @@ impl Fleet {
 
     /// Reads until the stream closes.
     async fn listen(&self, mut stream: TlsStream<TcpStream>) {
-        let (mut buffer, mut have) = ([0; 2048], 0);
+        let (mut buffer, mut filled) = ([0; 2048], 0);
         loop {
-            let read = stream.read(buffer.get_mut(have..).unwrap_or_default()).await;
+            let read = stream.read(buffer.get_mut(filled..).unwrap_or_default()).await;
             let Ok(n @ 1..) = read else { return };
-            have += n;
+            filled += n;
             self.bytes.fetch_add(n, Relaxed);
-            let bytes = buffer.get(..have).unwrap_or_default();
+            let bytes = buffer.get(..filled).unwrap_or_default();
             let name = |name: &str| bytes.windows(name.len()).any(|part| part == name.as_bytes());
             let (label, _) = self.label.split_at(8);
             let mut named = bytes.windows(label.len()).any(|part| part == label);
             self.labelled.fetch_add(usize::from(named), Relaxed);
-            for (_, heard) in CHANGES.iter().zip(&self.heard).filter(|(change, _)| name(change)) {
-                heard.fetch_add(1, Relaxed);
+            for (_, received) in
+                CHANGES.iter().zip(&self.received).filter(|(change, _)| name(change))
+            {
+                received.fetch_add(1, Relaxed);
                 named = true;
             }
             // A name may be split across two reads.
-            let keep = if named { 0 } else { have.min(32) };
-            buffer.copy_within(have - keep..have, 0);
-            have = keep;
+            let carry_over = if named { 0 } else { filled.min(32) };
+            buffer.copy_within(filled - carry_over..filled, 0);
+            filled = carry_over;
         }
     }
 
-    async fn all(&self, counter: &AtomicUsize, count: usize) -> anyhow::Result<()> {
-        let end = Instant::now() + PATIENCE;
+    async fn wait_for_count(&self, counter: &AtomicUsize, count: usize) -> anyhow::Result<()> {
+        let end = Instant::now() + TIMEOUT;
         while counter.load(Relaxed) < count {
             let so_far = counter.load(Relaxed);
-            ensure!(Instant::now() < end, "{so_far} of {count} within {PATIENCE:?}");
+            ensure!(Instant::now() < end, "{so_far} of {count} within {TIMEOUT:?}");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         Ok(())
@@ -366,6 +372,6 @@ impl Fleet {
 }
 
 /// Returns a random number between 0 and 1.
-fn drawn() -> f64 {
+fn random_fraction() -> f64 {
     f64::from(u32::from_le_bytes(cvlan_testkit::random())) / f64::from(u32::MAX)
 }

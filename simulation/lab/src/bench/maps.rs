@@ -22,10 +22,10 @@ const STREAMS: usize = 200;
 /// peer. Excludes TLS and the network.
 pub(super) fn first_map(bench: &Bench) -> anyhow::Result<Sample> {
     on_tokio(async {
-        let folder = bench.folder()?;
-        let member = open::<Rules>(folder.path(), false).await?;
+        let dir = bench.dir()?;
+        let member = open::<Rules>(dir.path(), false).await?;
         member.writable(Duration::from_secs(10)).await;
-        let fleet = Fleet::found(&member).await?;
+        let fleet = Fleet::bootstrap(&member).await?;
         let mut took = Vec::new();
         for machines in MACHINES {
             fill(&member, &fleet, machines).await?;
@@ -47,8 +47,8 @@ pub(super) fn first_map(bench: &Bench) -> anyhow::Result<Sample> {
 
 /// Returns the number of machines, and the time to build one map while others are being built.
 fn map_time(head: &Head<cvlan_core::State>) -> anyhow::Result<(usize, Duration)> {
-    let nodes: Vec<NodeId> = head.machine.nodes().map(|node| node.id).collect();
-    let view = View { epoch: head.epoch, seq: head.seq, state: &head.machine };
+    let nodes: Vec<NodeId> = head.state.nodes().map(|node| node.id).collect();
+    let view = View { epoch: head.epoch, seq: head.seq, state: &head.state };
     let peers = SharedPeers::default();
     let started = Instant::now();
     let mut sessions = Vec::new();

@@ -78,7 +78,7 @@ impl Sample {
         Self { value, keys, label: None, peer: None }
     }
 
-    fn beside(mut self, name: &str, value: f64) -> Self {
+    fn with_peer(mut self, name: &str, value: f64) -> Self {
         self.peer = Some((name.to_owned(), value));
         self
     }
@@ -95,7 +95,7 @@ pub struct Figure {
     /// peer.
     pub floor: Option<&'static str>,
     /// Requires other programs, next to this executable or on PATH.
-    pub programs: bool,
+    pub needs_programs: bool,
     /// Measures one round.
     pub round: Round,
 }
@@ -103,14 +103,14 @@ pub struct Figure {
 type Round = fn(&Bench) -> anyhow::Result<Sample>;
 type Name = Option<&'static str>;
 
-const fn here(
+const fn in_process(
     name: &'static str,
     unit: &'static str,
     peer: Name,
     floor: Name,
     round: Round,
 ) -> Figure {
-    Figure { name, unit, peer, floor, programs: false, round }
+    Figure { name, unit, peer, floor, needs_programs: false, round }
 }
 
 const fn beside(
@@ -120,24 +120,24 @@ const fn beside(
     floor: Name,
     round: Round,
 ) -> Figure {
-    Figure { name, unit, peer, floor, programs: true, round }
+    Figure { name, unit, peer, floor, needs_programs: true, round }
 }
 
 /// All benchmarks, in the order in which a round runs them.
 pub const FIGURES: &[Figure] = &[
-    here("floor_disk", "writes/s", None, None, write::floor_disk),
-    here("floor_log", "writes/s", None, Some("floor_disk"), write::floor_log::<1>),
-    here("floor_log_m3", "writes/s", None, Some("floor_disk"), write::floor_log::<3>),
-    here("seq_write_m1", "writes/s", None, Some("floor_log"), write::seq_write::<1>),
-    here("seq_write_m3", "writes/s", None, Some("floor_log_m3"), write::seq_write::<3>),
-    here("store_wal_b1", "writes/s", None, None, store::wal::<1>),
-    here("store_sled_b1", "writes/s", Some("store_wal_b1"), None, store::sled::<1>),
-    here("store_wal_b16", "writes/s", None, None, store::wal::<16>),
-    here("store_sled_b16", "writes/s", Some("store_wal_b16"), None, store::sled::<16>),
-    here("store_wal_b256", "writes/s", None, None, store::wal::<256>),
-    here("store_sled_b256", "writes/s", Some("store_wal_b256"), None, store::sled::<256>),
-    here("bulk_m1", "events/s", None, None, write::bulk::<1>),
-    here("bulk_m3", "events/s", None, None, write::bulk::<3>),
+    in_process("floor_disk", "writes/s", None, None, write::floor_disk),
+    in_process("floor_log", "writes/s", None, Some("floor_disk"), write::floor_log::<1>),
+    in_process("floor_log_m3", "writes/s", None, Some("floor_disk"), write::floor_log::<3>),
+    in_process("seq_write_m1", "writes/s", None, Some("floor_log"), write::seq_write::<1>),
+    in_process("seq_write_m3", "writes/s", None, Some("floor_log_m3"), write::seq_write::<3>),
+    in_process("store_wal_b1", "writes/s", None, None, store::wal::<1>),
+    in_process("store_sled_b1", "writes/s", Some("store_wal_b1"), None, store::sled::<1>),
+    in_process("store_wal_b16", "writes/s", None, None, store::wal::<16>),
+    in_process("store_sled_b16", "writes/s", Some("store_wal_b16"), None, store::sled::<16>),
+    in_process("store_wal_b256", "writes/s", None, None, store::wal::<256>),
+    in_process("store_sled_b256", "writes/s", Some("store_wal_b256"), None, store::sled::<256>),
+    in_process("bulk_m1", "events/s", None, None, write::bulk::<1>),
+    in_process("bulk_m3", "events/s", None, None, write::bulk::<3>),
     beside("floor_http", "requests/s", None, None, https::floor),
     beside(
         "https_write_m1_c1",
@@ -189,24 +189,24 @@ pub const FIGURES: &[Figure] = &[
     beside("etcd_write_m3_c200", "writes/s", None, None, https::etcd::<3, 200>),
     beside("https_latency_m1_c1", "us", None, None, https::latency),
     beside("https_p99_open_m1", "us", None, None, https::p99_open),
-    here("first_map", "ns/peer", None, None, maps::first_map),
+    in_process("first_map", "ns/peer", None, None, maps::first_map),
     beside("machines_2000", "registrations/s", None, None, machines::machines::<2_000>),
     beside("machines_10000", "registrations/s", None, None, machines::machines::<10_000>),
-    here("snapshot_p99", "us", None, None, ready::snapshot_p99),
-    here("backup_p99", "us", None, None, ready::backup_p99),
+    in_process("snapshot_p99", "us", None, None, ready::snapshot_p99),
+    in_process("backup_p99", "us", None, None, ready::backup_p99),
     beside("start_ready", "s", None, None, ready::start_ready),
     beside("restore", "s", None, None, ready::restore),
-    here("replay_apply", "events/s", None, None, replay::apply),
-    here("replay_scan", "events/s", None, None, replay::scan),
-    here("export_verify", "events/s", None, None, record::verify),
-    here("export_tampers_noticed", "tampers", None, None, record::tampers),
-    here("disk_per_event", "bytes/byte", None, None, replay::disk_per_event),
-    here("disk_per_event_single", "bytes/byte", None, None, replay::disk_per_event_single),
+    in_process("replay_apply", "events/s", None, None, replay::apply),
+    in_process("replay_scan", "events/s", None, None, replay::scan),
+    in_process("export_verify", "events/s", None, None, record::verify),
+    in_process("export_tampers_noticed", "tampers", None, None, record::tampers),
+    in_process("disk_per_event", "bytes/byte", None, None, replay::disk_per_event),
+    in_process("disk_per_event_single", "bytes/byte", None, None, replay::disk_per_event_single),
     beside("policy_explain", "us", None, None, policy::explain),
     beside("page_p99", "us", None, None, page::p99),
     beside("policy_streams", "ms", None, None, machines::rules::<10_000>),
-    here("filter_packet", "ns", Some("tailscale_tcp"), None, policy::filter),
-    here("filter_packet_udp", "ns", Some("tailscale_udp"), None, policy::filter_udp),
+    in_process("filter_packet", "ns", Some("tailscale_tcp"), None, policy::filter),
+    in_process("filter_packet_udp", "ns", Some("tailscale_udp"), None, policy::filter_udp),
     beside("tailscale_tcp", "ns", None, None, tailscale::tcp),
     beside("tailscale_udp", "ns", None, None, tailscale::udp),
     beside("rss_controller", "MiB", None, None, https::rss_controller),
@@ -214,8 +214,8 @@ pub const FIGURES: &[Figure] = &[
     beside("pairs", "ms", None, None, pairs::pairs),
     beside("hub", "Mbit/s", None, None, hub::hub),
     beside("tunnel", "Mbit/s", None, None, tunnel::one_stream),
-    beside("tunnel_singly", "Mbit/s", None, None, tunnel::singly),
-    beside("tunnel_narrow", "Mbit/s", None, None, tunnel::narrow),
+    beside("tunnel_singly", "Mbit/s", None, None, tunnel::without_gso),
+    beside("tunnel_narrow", "Mbit/s", None, None, tunnel::low_mtu),
     beside("tunnel_small", "packets/s", None, None, tunnel::small),
     beside("tunnel_rules", "%", None, None, tunnel::rules),
     beside("userspace", "Mbit/s", None, None, userspace::one_stream),
@@ -238,16 +238,16 @@ impl std::fmt::Display for Skipped {
 pub struct Bench {
     options: Options,
     long_log: OnceLock<replay::LongLog>,
-    grown: OnceLock<ready::Grown>,
+    large_state: OnceLock<ready::LargeState>,
 }
 
 impl Bench {
     fn new(options: &Options) -> Self {
-        Self { options: options.clone(), long_log: OnceLock::new(), grown: OnceLock::new() }
+        Self { options: options.clone(), long_log: OnceLock::new(), large_state: OnceLock::new() }
     }
 
     /// Creates a temporary directory that is removed on drop.
-    pub fn folder(&self) -> anyhow::Result<tempfile::TempDir> {
+    pub fn dir(&self) -> anyhow::Result<tempfile::TempDir> {
         let made = tempfile::Builder::new().prefix(".cvlan-bench-").tempdir_in(&self.options.dir);
         made.with_context(|| format!("creating a directory in {}", self.options.dir.display()))
     }
@@ -267,12 +267,12 @@ impl Bench {
 
     /// The log to replay, created on first use.
     fn long_log(&self) -> anyhow::Result<&replay::LongLog> {
-        once(&self.long_log, || replay::LongLog::make(self))
+        once(&self.long_log, || replay::LongLog::create(self))
     }
 
     /// The controller with a large state, created on first use.
-    fn grown(&self) -> anyhow::Result<&ready::Grown> {
-        once(&self.grown, || ready::Grown::make(self))
+    fn large_state(&self) -> anyhow::Result<&ready::LargeState> {
+        once(&self.large_state, || ready::LargeState::create(self))
     }
 }
 
@@ -285,8 +285,8 @@ fn once<T>(cell: &OnceLock<T>, make: impl FnOnce() -> anyhow::Result<T>) -> anyh
 }
 
 /// Runs a client on the current thread, so that a response wakes it without a thread switch.
-fn on_one_thread<T>(asks: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(asks)
+fn on_one_thread<T>(client: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(client)
 }
 
 /// Runs `figure` on the same kind of runtime as a controller uses.
@@ -302,14 +302,14 @@ pub fn main(options: &Options) -> anyhow::Result<()> {
         let names: Vec<_> = FIGURES.iter().map(|figure| figure.name).collect();
         bail!("unknown benchmark {unknown}; available: {}", names.join(", "));
     }
-    let chosen: Vec<_> = FIGURES
+    let selected: Vec<_> = FIGURES
         .iter()
         .filter(|f| options.only.is_empty() || options.only.iter().any(|n| n == f.name))
         .collect();
     let bench = Bench::new(options);
-    let mut samples: Vec<Vec<Sample>> = chosen.iter().map(|_| Vec::new()).collect();
+    let mut samples: Vec<Vec<Sample>> = selected.iter().map(|_| Vec::new()).collect();
     for round in 1..=options.rounds.max(1) {
-        for (figure, samples) in chosen.iter().zip(&mut samples) {
+        for (figure, samples) in selected.iter().zip(&mut samples) {
             let sample = match (figure.round)(&bench) {
                 Err(error) if error.is::<Skipped>() => {
                     eprintln!("round {round}: {:<19} SKIPPED: {error:#}", figure.name);
@@ -321,7 +321,7 @@ pub fn main(options: &Options) -> anyhow::Result<()> {
             samples.push(sample);
         }
     }
-    let medians: Vec<(&Figure, Sample)> = chosen
+    let medians: Vec<(&Figure, Sample)> = selected
         .iter()
         .zip(samples)
         .filter_map(|(figure, samples)| Some((*figure, median(samples)?)))
@@ -330,7 +330,7 @@ pub fn main(options: &Options) -> anyhow::Result<()> {
         let of = |name: Option<&str>| {
             medians.iter().find(|(other, _)| Some(other.name) == name).map(|(_, s)| s)
         };
-        println!("{}", line(figure, sample, of(figure.peer), of(figure.floor)));
+        println!("{}", format_line(figure, sample, of(figure.peer), of(figure.floor)));
     }
     Ok(())
 }
@@ -342,14 +342,19 @@ fn median(mut samples: Vec<Sample>) -> Option<Sample> {
     samples.into_iter().nth(middle)
 }
 
-fn line(figure: &Figure, sample: &Sample, peer: Option<&Sample>, floor: Option<&Sample>) -> String {
-    let mut line =
+fn format_line(
+    figure: &Figure,
+    sample: &Sample,
+    peer: Option<&Sample>,
+    floor: Option<&Sample>,
+) -> String {
+    let mut format_line =
         format!("CVLAN_BENCH name={} value={:.2} unit={}", figure.name, sample.value, figure.unit);
     for (key, value) in &sample.keys {
-        line.push_str(&format!(" {key}={value}"));
+        format_line.push_str(&format!(" {key}={value}"));
     }
     if let Some(label) = &sample.label {
-        line.push_str(&format!(" label={label}"));
+        format_line.push_str(&format!(" label={label}"));
     }
     let named = |sample: &Sample, name: Option<&'static str>| {
         (sample.label.clone().unwrap_or_else(|| name.unwrap_or_default().to_owned()), sample.value)
@@ -361,27 +366,27 @@ fn line(figure: &Figure, sample: &Sample, peer: Option<&Sample>, floor: Option<&
             None => (floor, None),
         };
     if let Some((name, value)) = peer {
-        line.push_str(&format!(
+        format_line.push_str(&format!(
             " peer={name} peer_value={value:.2} ratio={:.3}",
             sample.value / value
         ));
     }
     if let Some((name, value)) = floor {
-        line.push_str(&format!(
+        format_line.push_str(&format!(
             " floor={name} floor_value={value:.2} floor_ratio={:.3}",
             sample.value / value
         ));
     }
-    line
+    format_line
 }
 
 /// Total size of the files under a directory, in bytes.
-fn folder_bytes(path: &Path) -> std::io::Result<u64> {
+fn dir_bytes(path: &Path) -> std::io::Result<u64> {
     let mut bytes = 0;
     for entry in std::fs::read_dir(path)? {
         let entry = entry?;
         let meta = entry.metadata()?;
-        bytes += if meta.is_dir() { folder_bytes(&entry.path())? } else { meta.len() };
+        bytes += if meta.is_dir() { dir_bytes(&entry.path())? } else { meta.len() };
     }
     Ok(bytes)
 }
@@ -405,11 +410,11 @@ mod tests {
         };
         let bench = Bench::new(&options);
         // The others need external programs; `make bench` builds ours.
-        for figure in FIGURES.iter().filter(|f| !f.programs && is_chosen(f.name)) {
+        for figure in FIGURES.iter().filter(|f| !f.needs_programs && is_chosen(f.name)) {
             let sample = (figure.round)(&bench).unwrap();
             assert!(sample.value > 0.0, "{}", figure.name);
             let floor = Sample::new(2.0, Vec::new());
-            let line = line(
+            let line = format_line(
                 figure,
                 &Sample { peer: None, ..sample },
                 Some(&Sample { label: Some("peer".into()), ..floor.clone() }),
@@ -424,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn the_median_is_the_middle_one_or_the_lower_of_two() {
+    fn median_of_an_even_count_is_the_lower_middle() {
         let of =
             |values: &[f64]| median(values.iter().map(|v| Sample::new(*v, Vec::new())).collect());
         assert_eq!(of(&[3.0, 1.0, 2.0]).unwrap().value, 2.0);

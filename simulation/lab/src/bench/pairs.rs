@@ -31,7 +31,7 @@ use tokio::time::{Instant, sleep_until};
 use tun_rs::{AsyncDevice, DeviceBuilder};
 
 /// One-way delay between any two hosts.
-const ONE_WAY: Duration = Duration::from_millis(30);
+const ONE_WAY_DELAY: Duration = Duration::from_millis(30);
 /// A ping with a lower RTT took the direct path in both directions.
 const DIRECT_MS: f64 = 75.0;
 /// Maximum number of packets in flight; further packets are dropped.
@@ -39,10 +39,10 @@ const PACKETS_MAX: usize = 65_536;
 /// The controller's host number in 192.0.2.0/24.
 const CONTROLLER: u8 = 1;
 /// Pings during path discovery and during a path failure: count, and interval in seconds.
-const SEARCHING: (usize, f64) = (30, 0.1);
-const BREAKING: (usize, f64) = (8, 1.0);
+const DISCOVERY_PINGS: (usize, f64) = (30, 0.1);
+const FAILURE_PINGS: (usize, f64) = (8, 1.0);
 /// Time from the first of those pings until the direct paths are cut.
-const BREAK: Duration = Duration::from_millis(2_500);
+const CUT_DELAY: Duration = Duration::from_millis(2_500);
 
 /// The kind of NAT or firewall between a machine and the internet.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -119,19 +119,20 @@ impl Router {
 /// `pairs`: median RTT of the first ping, in ms.
 pub(super) fn pairs(bench: &Bench) -> anyhow::Result<Sample> {
     for (tool, version) in [("nft", "--version"), ("ping", "-V")] {
-        let there = Command::new(tool).arg(version).output();
-        there.map_err(|error| Skipped(format!("{tool}: {error}")))?;
+        let probe = Command::new(tool).arg(version).output();
+        probe.map_err(|error| Skipped(format!("{tool}: {error}")))?;
     }
-    let (internet, centre, folder) = (Internet::new()?, Namespace::new()?, bench.folder()?);
+    let (internet, centre, dir) = (Internet::new()?, Namespace::new()?, bench.dir()?);
     internet.connect(&centre, CONTROLLER)?;
     let host = address(CONTROLLER).to_string();
-    let controller = centre.inside(|| Controller::start(folder.path(), &host))?;
-    let token = centre.inside(|| token(&controller, 2 * ROUTERS.len()))?;
+    let controller = centre.run_inside(|| Controller::start(dir.path(), &host))?;
+    let token = centre.run_inside(|| token(&controller, 2 * ROUTERS.len()))?;
     let routers = ROUTERS.into_iter().chain(ROUTERS).zip(CONTROLLER + 1..);
-    let sides = routers.map(|(router, place)| Side::new(bench, &internet, router, place, &token));
+    let sides = routers
+        .map(|(router, host_number)| Side::new(bench, &internet, router, host_number, &token));
     let mut sides: Vec<Side> = sides.collect::<anyhow::Result<_>>()?;
     let others = sides.len() - 1;
-    sides.iter_mut().try_for_each(|side| side.meet(others))?;
+    sides.iter_mut().try_for_each(|side| side.wait_for_peers(others))?;
     let (left, right) = sides.split_at(ROUTERS.len());
 
     let (mut found, mut direct) = (Vec::new(), Vec::new());
@@ -140,21 +141,21 @@ pub(super) fn pairs(bench: &Bench) -> anyhow::Result<Sample> {
     for distance in 0..=ROUTERS.len() / 2 {
         let right = right.iter().cycle().skip(distance);
         let step: Vec<(&Side, &Side)> = left.iter().zip(right).collect();
-        let pinged = ping_all(&step, SEARCHING, || {})?;
-        let both = step.into_iter().zip(&pinged);
-        direct.extend(both.filter_map(|(pair, pinged)| pinged.direct_ms.map(|_| pair)));
-        found.extend(pinged);
+        let stats = ping_all(&step, DISCOVERY_PINGS, || {})?;
+        let both = step.into_iter().zip(&stats);
+        direct.extend(both.filter_map(|(pair, stats)| stats.direct_ms.map(|_| pair)));
+        found.extend(stats);
     }
-    let broken = ping_all(&direct, BREAKING, || {
-        std::thread::sleep(BREAK);
+    let broken = ping_all(&direct, FAILURE_PINGS, || {
+        std::thread::sleep(CUT_DELAY);
         internet.cut.store(true, Relaxed);
     })?;
 
-    let first = middle(found.iter().filter_map(|pinged| pinged.first_ms));
-    let direct_ms = middle(found.iter().filter_map(|pinged| pinged.direct_ms));
-    let connected = found.iter().filter(|pinged| pinged.lost < SEARCHING.0).count();
-    let lost: usize = found.iter().map(|pinged| pinged.lost).sum();
-    let lost_at_break = broken.iter().map(|pinged| pinged.lost).max().unwrap_or_default();
+    let first = median(found.iter().filter_map(|stats| stats.first_ms));
+    let direct_ms = median(found.iter().filter_map(|stats| stats.direct_ms));
+    let connected = found.iter().filter(|stats| stats.lost < DISCOVERY_PINGS.0).count();
+    let lost: usize = found.iter().map(|stats| stats.lost).sum();
+    let lost_at_break = broken.iter().map(|stats| stats.lost).max().unwrap_or_default();
     let keys = vec![
         ("pairs", found.len().to_string()),
         ("connected", connected.to_string()),
@@ -166,7 +167,7 @@ pub(super) fn pairs(bench: &Bench) -> anyhow::Result<Sample> {
     Ok(Sample::new(first.context("no first ping was answered")?, keys))
 }
 
-fn middle(values: impl Iterator<Item = f64>) -> Option<f64> {
+fn median(values: impl Iterator<Item = f64>) -> Option<f64> {
     let mut values: Vec<f64> = values.collect();
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied()
@@ -175,7 +176,7 @@ fn middle(values: impl Iterator<Item = f64>) -> Option<f64> {
 /// A machine and its router, if it has one.
 struct Side {
     machine: Machine,
-    home: Namespace,
+    lan: Namespace,
     _router: Option<Namespace>,
     /// The machine's overlay address.
     address: String,
@@ -186,22 +187,22 @@ impl Side {
         bench: &Bench,
         internet: &Internet,
         router: Router,
-        place: u8,
+        host_number: u8,
         token: &str,
     ) -> anyhow::Result<Self> {
         let outside = Namespace::new()?;
-        internet.connect(&outside, place)?;
-        filter(&outside, &router.rules())?;
-        let (home, router) = match router {
+        internet.connect(&outside, host_number)?;
+        load_nft_rules(&outside, &router.rules())?;
+        let (lan, router) = match router {
             Router::None | Router::Firewall => (outside, None),
-            _ => (home(&outside)?, Some(outside)),
+            _ => (lan(&outside)?, Some(outside)),
         };
-        let machine = Machine::start(bench, &home, token)?;
-        Ok(Self { machine, home, _router: router, address: String::new() })
+        let machine = Machine::start(bench, &lan, token)?;
+        Ok(Self { machine, lan, _router: router, address: String::new() })
     }
 
     /// Waits until the machine reaches `others` peers, directly or relayed.
-    fn meet(&mut self, others: usize) -> anyhow::Result<()> {
+    fn wait_for_peers(&mut self, others: usize) -> anyhow::Result<()> {
         let reached = |peer: &&Value| {
             let path = peer.get("path").and_then(Value::as_str);
             matches!(path, Some("direct" | "relayed"))
@@ -211,28 +212,29 @@ impl Side {
             peers.is_some_and(|peers| peers.iter().filter(reached).count() == others)
         })?;
         let own = status.pointer("/addresses/0").and_then(Value::as_str);
-        let own = own.and_then(|own| own.split('/').next()).context("the machine has no address")?;
+        let own =
+            own.and_then(|own| own.split('/').next()).context("the machine has no address")?;
         self.address = own.to_owned();
         Ok(())
     }
 }
 
 /// Creates a LAN behind a router.
-fn home(router: &Namespace) -> anyhow::Result<Namespace> {
-    let home = Namespace::new()?;
-    router.ip(&format!("link add lan type veth peer name lan netns {}", home.holder.0.id()))?;
-    for (namespace, own) in [(router, "192.168.0.1/24"), (&home, "192.168.0.2/24")] {
+fn lan(router: &Namespace) -> anyhow::Result<Namespace> {
+    let lan = Namespace::new()?;
+    router.ip(&format!("link add lan type veth peer name lan netns {}", lan.holder.0.id()))?;
+    for (namespace, own) in [(router, "192.168.0.1/24"), (&lan, "192.168.0.2/24")] {
         namespace.ip(&format!("address add {own} dev lan"))?;
         namespace.ip("link set lan up")?;
     }
-    home.ip("link set lo up")?;
-    home.ip("route add default via 192.168.0.1")?;
-    router.inside(|| Ok(std::fs::write("/proc/sys/net/ipv4/ip_forward", "1")?))?;
-    Ok(home)
+    lan.ip("link set lo up")?;
+    lan.ip("route add default via 192.168.0.1")?;
+    router.run_inside(|| Ok(std::fs::write("/proc/sys/net/ipv4/ip_forward", "1")?))?;
+    Ok(lan)
 }
 
-fn filter(at: &Namespace, rules: &str) -> anyhow::Result<()> {
-    at.inside(|| {
+fn load_nft_rules(at: &Namespace, rules: &str) -> anyhow::Result<()> {
+    at.run_inside(|| {
         let mut nft = Command::new("nft").args(["-f", "-"]).stdin(Stdio::piped()).spawn()?;
         nft.stdin.take().context("no stdin")?.write_all(rules.as_bytes())?;
         if !nft.wait()?.success() {
@@ -243,7 +245,7 @@ fn filter(at: &Namespace, rules: &str) -> anyhow::Result<()> {
 }
 
 /// The result of a series of pings.
-struct Pinged {
+struct PingStats {
     first_ms: Option<f64>,
     /// Time from the first reply to the first reply over a direct path.
     direct_ms: Option<f64>,
@@ -255,11 +257,11 @@ fn ping_all(
     pairs: &[(&Side, &Side)],
     series: (usize, f64),
     meanwhile: impl FnOnce(),
-) -> anyhow::Result<Vec<Pinged>> {
+) -> anyhow::Result<Vec<PingStats>> {
     scope(|scope| {
         let start = pairs.iter().map(|(from, to)| {
-            let (home, to) = (&from.home, to.address.as_str());
-            scope.spawn(move || ping(home, to, series))
+            let (lan, to) = (&from.lan, to.address.as_str());
+            scope.spawn(move || ping(lan, to, series))
         });
         let pings: Vec<_> = start.collect();
         meanwhile();
@@ -270,34 +272,34 @@ fn ping_all(
     })
 }
 
-fn ping(from: &Namespace, to: &str, (count, pause_s): (usize, f64)) -> anyhow::Result<Pinged> {
-    let output = from.inside(|| {
+fn ping(from: &Namespace, to: &str, (count, pause_s): (usize, f64)) -> anyhow::Result<PingStats> {
+    let output = from.run_inside(|| {
         let mut ping = Command::new("ping");
         ping.args(["-n", "-D", "-W", "1", "-c", &count.to_string(), "-i", &pause_s.to_string()]);
         Ok(ping.arg(to).output()?)
     })?;
     // [1692000000.123456] 64 bytes from 10.0.0.3: icmp_seq=1 ttl=64 time=120 ms
     let output = String::from_utf8_lossy(&output.stdout);
-    let answer = |line: &str| -> Option<(usize, f64, f64)> {
+    let parse_reply = |line: &str| -> Option<(usize, f64, f64)> {
         let number = |after: &str| {
             let (_, rest) = line.split_once(after)?;
             rest.split([' ', ']']).next()?.parse::<f64>().ok()
         };
         Some((number("icmp_seq=")? as usize, number("[")?, number("time=")?))
     };
-    let answers: BTreeMap<usize, (f64, f64)> =
-        output.lines().filter_map(answer).map(|(n, at_s, ms)| (n, (at_s, ms))).collect();
-    let first = answers.values().next();
-    let direct = answers.values().find(|(_, ms)| *ms < DIRECT_MS);
-    Ok(Pinged {
-        first_ms: answers.get(&1).map(|(_, ms)| *ms),
+    let replies: BTreeMap<usize, (f64, f64)> =
+        output.lines().filter_map(parse_reply).map(|(n, at_s, ms)| (n, (at_s, ms))).collect();
+    let first = replies.values().next();
+    let direct = replies.values().find(|(_, ms)| *ms < DIRECT_MS);
+    Ok(PingStats {
+        first_ms: replies.get(&1).map(|(_, ms)| *ms),
         direct_ms: first.zip(direct).map(|((first, _), (direct, _))| (direct - first) * 1000.0),
-        lost: count - answers.len(),
+        lost: count - replies.len(),
     })
 }
 
-fn address(place: u8) -> Ipv4Addr {
-    Ipv4Addr::new(192, 0, 2, place)
+fn address(host_number: u8) -> Ipv4Addr {
+    Ipv4Addr::new(192, 0, 2, host_number)
 }
 
 struct Packet {
@@ -306,21 +308,21 @@ struct Packet {
     bytes: Vec<u8>,
 }
 
-type Ends = Mutex<BTreeMap<u8, Arc<AsyncDevice>>>;
+type Devices = Mutex<BTreeMap<u8, Arc<AsyncDevice>>>;
 
 /// Forwards packets with a delay between the namespaces' `wan` devices, because the kernel may lack
 /// netem.
 struct Internet {
     /// Dropping the runtime stops all forwarding.
     runtime: Runtime,
-    ends: Arc<Ends>,
+    devices: Arc<Devices>,
     packets: mpsc::Sender<Packet>,
     /// If set, UDP between machines is dropped.
     cut: Arc<AtomicBool>,
 }
 
-fn lock(ends: &Ends) -> MutexGuard<'_, BTreeMap<u8, Arc<AsyncDevice>>> {
-    ends.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(devices: &Devices) -> MutexGuard<'_, BTreeMap<u8, Arc<AsyncDevice>>> {
+    devices.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Internet {
@@ -328,30 +330,30 @@ impl Internet {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         let (packets, mut arriving) = mpsc::channel::<Packet>(PACKETS_MAX);
-        let ends = Arc::new(Ends::default());
-        let known = ends.clone();
+        let devices = Arc::new(Devices::default());
+        let shared_devices = devices.clone();
         runtime.spawn(async move {
             while let Some(Packet { due, to, bytes }) = arriving.recv().await {
                 sleep_until(due).await;
-                let end = lock(&known).get(&to).cloned();
+                let end = lock(&shared_devices).get(&to).cloned();
                 // A full device queue drops the packet, as a congested link would.
                 let _ = end.map(|end| end.try_send(&bytes));
             }
         });
-        Ok(Self { runtime, ends, packets, cut: Arc::default() })
+        Ok(Self { runtime, devices, packets, cut: Arc::default() })
     }
 
-    /// Attaches a namespace with the address of host number `place`.
-    fn connect(&self, at: &Namespace, place: u8) -> anyhow::Result<()> {
+    /// Attaches a namespace with the address of host number `host_number`.
+    fn connect(&self, at: &Namespace, host_number: u8) -> anyhow::Result<()> {
         at.ip("link set lo up")?;
-        let device = at.inside(|| {
+        let device = at.run_inside(|| {
             let _runtime = self.runtime.enter();
             let device = DeviceBuilder::new().name("wan").mtu(1500);
-            let device = device.ipv4(address(place), 24, None).build_async();
+            let device = device.ipv4(address(host_number), 24, None).build_async();
             Ok(device.map_err(|error| Skipped(format!("creating a TUN device: {error}")))?)
         })?;
         let device = Arc::new(device);
-        lock(&self.ends).insert(place, device.clone());
+        lock(&self.devices).insert(host_number, device.clone());
         let (packets, cut) = (self.packets.clone(), self.cut.clone());
         self.runtime.spawn(async move {
             let mut buffer = [0; 2048];
@@ -363,11 +365,15 @@ impl Internet {
                 else {
                     continue;
                 };
-                let between = place != CONTROLLER && *to != CONTROLLER;
+                let between = host_number != CONTROLLER && *to != CONTROLLER;
                 if *protocol == 17 && between && cut.load(Relaxed) {
                     continue;
                 }
-                let _ = packets.try_send(Packet { due: Instant::now() + ONE_WAY, to: *to, bytes });
+                let _ = packets.try_send(Packet {
+                    due: Instant::now() + ONE_WAY_DELAY,
+                    to: *to,
+                    bytes,
+                });
             }
         });
         Ok(())

@@ -24,18 +24,18 @@ const RULES: u32 = 1_000;
 /// Number of subnets behind the filtering subnet router.
 const SUBNETS: u32 = 1_000;
 /// Nodes per bulk request.
-const AT_ONCE: u32 = 200;
+const BATCH_SIZE: u32 = 200;
 /// Explain queries per round.
-const QUESTIONS: usize = 200;
+const QUERIES: usize = 200;
 const PREVIEWS: usize = 20;
 /// Rules that a preview changes.
 const CHANGED: u32 = 10;
 /// Packets per round.
 const PACKETS: u32 = 5_000_000;
 /// Packets per millisecond of the filter's clock: 4 Gbit/s of full-size packets.
-const A_MS: u32 = 350;
+const PACKETS_PER_MS: u32 = 350;
 /// Number of concurrently active peers.
-const BUSY: u32 = 64;
+const ACTIVE_PEERS: u32 = 64;
 
 fn rule(n: u32, first_port: u32) -> Value {
     let (group, tag) = (n % GROUPS, n % TAGS);
@@ -52,17 +52,17 @@ fn rules(changed: u32) -> String {
 /// `policy_explain`: median latency in microseconds, with one caller, of a query whether one
 /// machine may reach another. `preview_ms`: latency of previewing the effect of ten changed rules.
 pub(super) fn explain(bench: &Bench) -> anyhow::Result<Sample> {
-    let cluster = Cluster::of(bench, 1)?;
+    let cluster = Cluster::start(bench, 1)?;
     on_tokio(async {
         let controller = cluster.first()?;
         let target = controller.target()?;
-        let bearer = controller.found(&target).await?;
-        for first in (0..MACHINES).step_by(AT_ONCE as usize) {
+        let bearer = controller.bootstrap(&target).await?;
+        for first in (0..MACHINES).step_by(BATCH_SIZE as usize) {
             let node = |n: u32| {
                 let (name, tags) = (format!("n{n}"), [format!("t{}", n % TAGS)]);
                 json!({"cvlan": "net", "name": name, "wgPublicKey": cvlan_testkit::wg_key(), "tags": tags})
             };
-            let items: Vec<Value> = (first..first + AT_ONCE).map(node).collect();
+            let items: Vec<Value> = (first..first + BATCH_SIZE).map(node).collect();
             let body = json!({ "items": items }).to_string();
             post(&target, "/tenants/acme/nodes:bulk", &bearer, &body).await?;
         }
@@ -74,8 +74,8 @@ pub(super) fn explain(bench: &Bench) -> anyhow::Result<Sample> {
         let policy = "/api/v1/tenants/acme/policy";
         target.once("PUT", policy, &headers(&bearer), rules(0).as_bytes()).await?;
 
-        let question = format!("{policy}/explain?from=n0&to=n50&port=tcp%2F1000");
-        let explained = median(&target, &bearer, ("GET", &question), "", QUESTIONS).await?;
+        let query = format!("{policy}/explain?from=n0&to=n50&port=tcp%2F1000");
+        let explained = median(&target, &bearer, ("GET", &query), "", QUERIES).await?;
         let preview = format!("{policy}/preview");
         let preview =
             median(&target, &bearer, ("POST", &preview), &rules(CHANGED), PREVIEWS).await?;
@@ -97,15 +97,15 @@ async fn median(
     count: usize,
 ) -> anyhow::Result<Duration> {
     let mut wire = target.connect(method, path, &headers(bearer)).await?;
-    let mut took = Vec::with_capacity(count);
+    let mut latencies = Vec::with_capacity(count);
     for _ in 0..count {
         let started = Instant::now();
-        wire.ask(body.as_bytes());
-        black_box(wire.answered(&mut Vec::new()).await?);
-        took.push(started.elapsed());
+        wire.queue_request(body.as_bytes());
+        black_box(wire.await_responses(&mut Vec::new()).await?);
+        latencies.push(started.elapsed());
     }
-    took.sort_unstable();
-    Ok(took.get(count / 2).copied().unwrap_or_default())
+    latencies.sort_unstable();
+    Ok(latencies.get(count / 2).copied().unwrap_or_default())
 }
 
 /// An 8-byte label, like those that a controller derives for each tag and group.
@@ -134,15 +134,15 @@ fn member(n: u32) -> FilterMember {
     }
 }
 
-/// Builds a packet without payload; `own` holds the first bytes after the IP header.
-fn packet(from: u32, protocol: u8, own: [u8; 14]) -> Vec<u8> {
+/// Builds a packet without payload; `transport_header` holds the first bytes after the IP header.
+fn packet(from: u32, protocol: u8, transport_header: [u8; 14]) -> Vec<u8> {
     let mut packet = vec![0; 40];
     let parts: [(usize, &[u8]); 5] = [
         (0, &[0x45, 0, 0, 40]),
         (8, &[64, protocol]),
         (12, &address(from).octets()),
         (16, &subnet(from % SUBNETS).octets()),
-        (20, &own),
+        (20, &transport_header),
     ];
     for (at, bytes) in parts {
         packet.iter_mut().skip(at).zip(bytes).for_each(|(to, byte)| *to = *byte);
@@ -158,18 +158,18 @@ const PORTS: [u8; 4] = [0xc0, 0, 0, 22];
 pub(super) fn filter(_: &Bench) -> anyhow::Result<Sample> {
     let [a, b, c, d] = PORTS;
     let tcp = |flags: u8| [a, b, c, d, 0, 0, 0, 0, 0, 0, 0, 0, 0x50, flags];
-    judge(6, tcp(0x02), tcp(0x10))
+    measure_filter(6, tcp(0x02), tcp(0x10))
 }
 
 /// `filter_packet_udp`: the same for a UDP flow.
 pub(super) fn filter_udp(_: &Bench) -> anyhow::Result<Sample> {
     let [a, b, c, d] = PORTS;
     let udp = [a, b, c, d, 0, 20, 0, 0, 0, 0, 0, 0, 0, 0];
-    judge(17, udp, udp)
+    measure_filter(17, udp, udp)
 }
 
-/// Measures the time to filter one packet of a flow that an earlier packet, `opens`, established.
-fn judge(protocol: u8, opens: [u8; 14], data: [u8; 14]) -> anyhow::Result<Sample> {
+/// Measures the time to filter one packet of a flow that an earlier packet, `first_header`, established.
+fn measure_filter(protocol: u8, first_header: [u8; 14], data: [u8; 14]) -> anyhow::Result<Sample> {
     let end =
         |label: Vec<u8>| Some(v1::AccessEnd { any_of: vec![label], ..v1::AccessEnd::default() });
     let rule = |n: u32| v1::AccessRule {
@@ -200,12 +200,12 @@ fn judge(protocol: u8, opens: [u8; 14], data: [u8; 14]) -> anyhow::Result<Sample
     let filter = Filter::new(access, Some(&member(0)), &members, memory);
 
     // All of these peers have the second tag.
-    let peers: Vec<u32> = (0..BUSY).map(|n| n * TAGS + 1).collect();
-    let lets = |peer: u32| {
-        let packet = packet(peer, protocol, opens);
-        filter.lets_in(&packet, Some(&member(peer).public_key), 1)
+    let peers: Vec<u32> = (0..ACTIVE_PEERS).map(|n| n * TAGS + 1).collect();
+    let is_allowed = |peer: u32| {
+        let packet = packet(peer, protocol, first_header);
+        filter.allows_inbound(&packet, Some(&member(peer).public_key), 1)
     };
-    ensure!(peers.iter().all(|peer| lets(*peer)), "the rules deny the flow");
+    ensure!(peers.iter().all(|peer| is_allowed(*peer)), "the rules deny the flow");
     let packets: Vec<_> = peers
         .iter()
         .map(|peer| (packet(*peer, protocol, data), member(*peer).public_key))
@@ -213,10 +213,14 @@ fn judge(protocol: u8, opens: [u8; 14], data: [u8; 14]) -> anyhow::Result<Sample
     let started = Instant::now();
     let mut passed = 0;
     for (n, (packet, key)) in (0..PACKETS).zip(packets.iter().cycle()) {
-        passed += u32::from(filter.lets_in(black_box(packet), Some(key), u64::from(n / A_MS)));
+        passed += u32::from(filter.allows_inbound(
+            black_box(packet),
+            Some(key),
+            u64::from(n / PACKETS_PER_MS),
+        ));
     }
-    let took = started.elapsed();
+    let elapsed = started.elapsed();
     ensure!(passed == PACKETS, "{} packets were dropped", PACKETS - passed);
     let keys = vec![("rules", RULES.to_string()), ("subnets", SUBNETS.to_string())];
-    Ok(Sample::new(took.as_nanos() as f64 / f64::from(PACKETS), keys))
+    Ok(Sample::new(elapsed.as_nanos() as f64 / f64::from(PACKETS), keys))
 }

@@ -14,21 +14,21 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Deadline for a process to start.
-pub(super) const START: Duration = Duration::from_secs(20);
+pub(super) const START_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Polls `look` until it returns a value.
+/// Polls `check` until it returns a value.
 pub(super) fn wait<T>(
     what: &str,
     limit: Duration,
-    mut look: impl FnMut() -> Option<T>,
+    mut check: impl FnMut() -> Option<T>,
 ) -> anyhow::Result<T> {
-    let look = async || look().ok_or_else(|| "not yet".to_owned());
-    on_one_thread(poll(what, limit, look))
+    let check = async || check().ok_or_else(|| "not yet".to_owned());
+    on_one_thread(poll(what, limit, check))
 }
 
 /// Waits until a file ends with a newline, and returns its contents.
 pub(super) fn wait_for(path: &Path) -> anyhow::Result<String> {
-    wait(&path.display().to_string(), START, || {
+    wait(&path.display().to_string(), START_TIMEOUT, || {
         std::fs::read_to_string(path).ok().filter(|text| text.ends_with('\n'))
     })
 }
@@ -38,33 +38,33 @@ pub(super) struct Controller {
     pub(super) process: Process,
     ports: [u16; 4],
     password: Option<String>,
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 impl Controller {
     /// Bootstraps a cluster in an empty directory, or resumes the existing one. `node_listen` is
     /// the host that agents connect to.
-    pub(super) fn start(folder: &Path, node_listen: &str) -> anyhow::Result<Self> {
-        Self::with(folder, node_listen, &[])
+    pub(super) fn start(dir: &Path, node_listen: &str) -> anyhow::Result<Self> {
+        Self::start_with_env(dir, node_listen, &[])
     }
 
     /// Like `start`, with extra flags given as environment variables.
-    pub(super) fn with(
-        folder: &Path,
+    pub(super) fn start_with_env(
+        dir: &Path,
         node_listen: &str,
         flags: &[(&str, &OsStr)],
     ) -> anyhow::Result<Self> {
-        Self::on(free_ports(), folder, node_listen, flags)
+        Self::start_on_ports(free_ports(), dir, node_listen, flags)
     }
 
-    fn on(
+    fn start_on_ports(
         ports: [u16; 4],
-        folder: &Path,
+        dir: &Path,
         node_listen: &str,
         flags: &[(&str, &OsStr)],
     ) -> anyhow::Result<Self> {
-        std::fs::create_dir_all(folder)?;
-        let mut command = command(&Self::data(folder))?;
+        std::fs::create_dir_all(dir)?;
+        let mut command = command(&Self::data(dir))?;
         for (flag, port) in LISTEN_FLAGS.iter().zip(ports) {
             let host = if *flag == "--node-listen" { node_listen } else { "127.0.0.1" };
             command.arg(flag).arg(format!("{host}:{port}"));
@@ -72,14 +72,14 @@ impl Controller {
         command.env("RUST_LOG", "error").envs(flags.iter().copied());
         let (process, lines) = start(&mut command)?;
         let password = announced(&lines, "superadmin     admin");
-        Ok(Self { process, ports, password, folder: folder.to_owned() })
+        Ok(Self { process, ports, password, dir: dir.to_owned() })
     }
 
     /// Kills the controller and restarts it on the same ports.
-    pub(super) fn crash_and_start(&mut self) -> anyhow::Result<()> {
+    pub(super) fn crash_and_restart(&mut self) -> anyhow::Result<()> {
         self.process.signal(Signal::KILL)?;
         self.process.0.wait()?;
-        self.process = Self::on(self.ports, &self.folder, "127.0.0.1", &[])?.process;
+        self.process = Self::start_on_ports(self.ports, &self.dir, "127.0.0.1", &[])?.process;
         Ok(())
     }
 
@@ -91,12 +91,12 @@ impl Controller {
 
     /// Path of the CA certificate, in PEM.
     pub(super) fn ca(&self) -> PathBuf {
-        Self::data(&self.folder).join("ca.pem")
+        Self::data(&self.dir).join("ca.pem")
     }
 
-    /// The data directory of a controller in `folder`.
-    pub(super) fn data(folder: &Path) -> PathBuf {
-        folder.join("data")
+    /// The data directory of a controller in `dir`.
+    pub(super) fn data(dir: &Path) -> PathBuf {
+        dir.join("data")
     }
 
     /// The controller's REST API.
@@ -107,13 +107,13 @@ impl Controller {
 
     /// Returns true if /readyz returns 200.
     pub(super) fn ready(&self) -> bool {
-        self.plain("/readyz").is_some_and(|answer| answer.starts_with("HTTP/1.1 200"))
+        self.get_plain("/readyz").is_some_and(|response| response.starts_with("HTTP/1.1 200"))
     }
 
     /// Reads a gauge from /metrics.
     pub(super) fn metric(&self, name: &str) -> Option<f64> {
-        let answer = self.plain("/metrics")?;
-        answer
+        let response = self.get_plain("/metrics")?;
+        response
             .lines()
             .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?
             .trim()
@@ -121,17 +121,17 @@ impl Controller {
             .ok()
     }
 
-    fn plain(&self, path: &str) -> Option<String> {
+    fn get_plain(&self, path: &str) -> Option<String> {
         let [_, _, metrics, _] = self.ports;
-        let mut answer = String::new();
+        let mut response = String::new();
         let mut tcp = TcpStream::connect(("127.0.0.1", metrics)).ok()?;
         tcp.write_all(
             format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
                 .as_bytes(),
         )
         .ok()?;
-        tcp.read_to_string(&mut answer).ok()?;
-        Some(answer)
+        tcp.read_to_string(&mut response).ok()?;
+        Some(response)
     }
 
     /// Shuts the controller down gracefully.
@@ -145,14 +145,14 @@ impl Controller {
     pub(super) async fn login(&self, target: &Target) -> anyhow::Result<String> {
         let password = self.password.clone().context("no password was printed")?;
         let login = v1::LoginRequest { name: "admin".into(), password, ..Default::default() };
-        let answer = post(target, "/auth/login", "none", &serde_json::to_string(&login)?).await?;
-        let session: v1::LoginResponse = serde_json::from_slice(&answer)?;
+        let response = post(target, "/auth/login", "none", &serde_json::to_string(&login)?).await?;
+        let session: v1::LoginResponse = serde_json::from_slice(&response)?;
         Ok(format!("Bearer {}", session.access_token))
     }
 
     /// Logs in and creates tenant `acme` with CVLAN `net`. Returns the `Authorization` header
     /// value.
-    pub(super) async fn found(&self, target: &Target) -> anyhow::Result<String> {
+    pub(super) async fn bootstrap(&self, target: &Target) -> anyhow::Result<String> {
         let bearer = self.login(target).await?;
         post(target, "/tenants", &bearer, r#"{"slug":"acme"}"#).await?;
         post(target, "/tenants/acme/cvlans", &bearer, r#"{"name":"net","ipv4Cidr":"10.0.0.0/8"}"#)
@@ -178,15 +178,15 @@ pub(super) fn headers(bearer: &str) -> [(&str, &str); 1] {
 /// A cluster of voters. The first one bootstrapped the cluster and is its leader.
 pub(super) struct Cluster {
     members: Vec<Controller>,
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
 impl Cluster {
     /// Starts a cluster with this number of voters.
-    pub(super) fn of(bench: &Bench, voters: usize) -> anyhow::Result<Self> {
-        let folder = bench.folder()?;
-        let founder = Controller::start(&folder.path().join("1"), "127.0.0.1")?;
-        let mut cluster = Self { members: vec![founder], _folder: folder };
+    pub(super) fn start(bench: &Bench, voters: usize) -> anyhow::Result<Self> {
+        let dir = bench.dir()?;
+        let founder = Controller::start(&dir.path().join("1"), "127.0.0.1")?;
+        let mut cluster = Self { members: vec![founder], _dir: dir };
         if voters > 1 {
             on_tokio(cluster.grow(voters))?;
         }
@@ -197,23 +197,25 @@ impl Cluster {
         let target = self.first()?.target()?;
         let bearer = self.first()?.login(&target).await?;
         for n in 2..=voters {
-            let made = post(&target, "/cluster/members", &bearer, &format!(r#"{{"name":"m{n}"}}"#))
-                .await?;
-            let made: v1::MemberAddResponse = serde_json::from_slice(&made)?;
-            let folder = self._folder.path().join(n.to_string());
-            let token = [("CVLAN_JOIN_TOKEN", OsStr::new(&made.join_token))];
-            self.members.push(Controller::with(&folder, "127.0.0.1", &token)?);
+            let created =
+                post(&target, "/cluster/members", &bearer, &format!(r#"{{"name":"m{n}"}}"#))
+                    .await?;
+            let created: v1::MemberAddResponse = serde_json::from_slice(&created)?;
+            let dir = self._dir.path().join(n.to_string());
+            let token = [("CVLAN_JOIN_TOKEN", OsStr::new(&created.join_token))];
+            self.members.push(Controller::start_with_env(&dir, "127.0.0.1", &token)?);
         }
-        let vote = async || {
+        let all_are_voters = async || {
             let list = target.once("GET", "/api/v1/cluster/members", &headers(&bearer), b"").await;
             let list = list.map_err(|error| format!("{error:#}"))?;
             let list: serde_json::Value = serde_json::from_slice(&list).unwrap_or_default();
             let members = list.get("items").and_then(|items| items.as_array());
-            let is = |member: &&serde_json::Value| member.get("voter").is_some_and(|v| v == true);
-            let count = members.map_or(0, |members| members.iter().filter(is).count());
+            let is_voter =
+                |member: &&serde_json::Value| member.get("voter").is_some_and(|v| v == true);
+            let count = members.map_or(0, |members| members.iter().filter(is_voter).count());
             if count == voters { Ok(()) } else { Err(list.to_string()) }
         };
-        poll("all cluster members are voters", START, vote).await
+        poll("all cluster members are voters", START_TIMEOUT, all_are_voters).await
     }
 
     /// The bootstrap member, which accepts the writes.

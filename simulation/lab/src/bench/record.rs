@@ -11,7 +11,7 @@ use cvlan_core::generator::Rng;
 use cvlan_core::id::{Epoch, Seq};
 use cvlan_core::log::export::{Checker, Exporter, FORMAT, MAGIC, origin, record, signer};
 use cvlan_core::log::note::{Note, TreeHead, Verifier};
-use cvlan_core::log::records::{Splitter, record_write};
+use cvlan_core::log::records::{Splitter, write_record};
 use cvlan_core::log::{CompactRange, leaf_hash};
 use cvlan_proto::v1::export_record::Kind;
 use cvlan_proto::v1::{ExportEvent, ExportHeader, ExportRecord};
@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 
 /// Size of the chunks that are verified, as if read from a file.
-const PIECE: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 /// Number of events in the export that is tampered with.
 const EVENTS: u64 = 100_000;
 /// Tampering attempts per round. Three rounds make a thousand.
@@ -37,22 +37,22 @@ fn voters(epoch: Epoch) -> Vec<Verifier> {
 }
 
 /// An export of a log's first events, signed by two of three voters, with its tree head.
-struct Made {
+struct SignedExport {
     records: Vec<ExportRecord>,
     head: TreeHead,
     half: TreeHead,
     epoch: Epoch,
 }
 
-fn note(head: &TreeHead, epoch: Epoch, who: &[u64]) -> String {
+fn note(head: &TreeHead, epoch: Epoch, signers: &[u64]) -> String {
     let mut note = Note::new(head.text());
-    who.iter().for_each(|n| note.sign(&signer(epoch, *n), &key(*n)));
+    signers.iter().for_each(|n| note.sign(&signer(epoch, *n), &key(*n)));
     note.to_string()
 }
 
-fn make(log: &LongLog, to: u64) -> anyhow::Result<Made> {
+fn build_export(log: &LongLog, to: u64) -> anyhow::Result<SignedExport> {
     on_tokio(async {
-        let member = open::<Rules>(log.folder.path(), false).await?;
+        let member = open::<Rules>(log.dir.path(), false).await?;
         let epoch = member.head().epoch;
         let (mut tree, mut exporter, mut records) =
             (CompactRange::default(), Exporter::new(Vec::new()), Vec::new());
@@ -86,7 +86,7 @@ fn make(log: &LongLog, to: u64) -> anyhow::Result<Made> {
             ..ExportHeader::default()
         };
         records.insert(0, record(Kind::Header(header)));
-        Ok(Made { records, head, half, epoch })
+        Ok(SignedExport { records, head, half, epoch })
     })
 }
 
@@ -94,21 +94,23 @@ fn make(log: &LongLog, to: u64) -> anyhow::Result<Made> {
 /// checkpoint, the root and the signatures.
 pub(super) fn verify(bench: &Bench) -> anyhow::Result<Sample> {
     let log = bench.long_log()?;
-    let made = make(log, log.events)?;
+    let export = build_export(log, log.events)?;
     let mut bytes = [MAGIC.as_slice(), &[FORMAT]].concat();
-    made.records.iter().for_each(|record| record_write(record, &mut bytes));
+    export.records.iter().for_each(|record| write_record(record, &mut bytes));
     let started = Instant::now();
-    let (mut records, mut checker) =
-        (Splitter::new(MAGIC, FORMAT), Checker::new(voters(made.epoch), vec![made.half], Seq(1)));
-    for piece in bytes.chunks(PIECE) {
-        records.push(piece);
-        while let Some((record, _)) = records.take().map_err(|why| anyhow!(why))? {
+    let (mut records, mut checker) = (
+        Splitter::new(MAGIC, FORMAT),
+        Checker::new(voters(export.epoch), vec![export.half], Seq(1)),
+    );
+    for chunk in bytes.chunks(CHUNK_BYTES) {
+        records.push(chunk);
+        while let Some((record, _)) = records.next_record().map_err(|why| anyhow!(why))? {
             checker.record(record)?;
         }
     }
     let report = checker.finish()?;
     let seconds = started.elapsed().as_secs_f64();
-    ensure!(report.events == log.events && report.root == made.head.root, "{report:?}");
+    ensure!(report.events == log.events && report.root == export.head.root, "{report:?}");
     let mut keys = log.keys();
     keys.push(("mb_per_s", format!("{:.1}", bytes.len() as f64 / 1e6 / seconds)));
     Ok(Sample::new(log.events as f64 / seconds, keys))
@@ -118,28 +120,28 @@ pub(super) fn verify(bench: &Bench) -> anyhow::Result<Sample> {
 /// is disguised as well as one of the three voter keys allows.
 pub(super) fn tampers(bench: &Bench) -> anyhow::Result<Sample> {
     static ROUNDS: AtomicU64 = AtomicU64::new(0);
-    let made = make(bench.long_log()?, EVENTS.min(bench.events()))?;
+    let export = build_export(bench.long_log()?, EVENTS.min(bench.events()))?;
     let mut rng = Rng(ROUNDS.fetch_add(1, Relaxed));
     let check = |records: &[ExportRecord]| -> anyhow::Result<()> {
-        let mut checker = Checker::new(voters(made.epoch), vec![made.half.clone()], Seq(1));
+        let mut checker = Checker::new(voters(export.epoch), vec![export.half.clone()], Seq(1));
         records.iter().try_for_each(|record| checker.record(record.clone()))?;
         checker.finish()?;
         Ok(())
     };
-    check(&made.records)?;
-    let mut noticed = 0;
+    check(&export.records)?;
+    let mut detected = 0;
     for _ in 0..TAMPERS {
-        noticed += u64::from(check(&tampered(&made, &mut rng)?).is_err());
+        detected += u64::from(check(&tampered(&export, &mut rng)?).is_err());
     }
-    ensure!(noticed == TAMPERS, "{} tampered exports were not detected", TAMPERS - noticed);
+    ensure!(detected == TAMPERS, "{} tampered exports were not detected", TAMPERS - detected);
     Ok(Sample::new(
-        noticed as f64,
-        vec![("tampers", TAMPERS.to_string()), ("events", made.head.size.to_string())],
+        detected as f64,
+        vec![("tampers", TAMPERS.to_string()), ("events", export.head.size.to_string())],
     ))
 }
 
-fn tampered(made: &Made, rng: &mut Rng) -> anyhow::Result<Vec<ExportRecord>> {
-    let mut records = made.records.clone();
+fn tampered(export: &SignedExport, rng: &mut Rng) -> anyhow::Result<Vec<ExportRecord>> {
+    let mut records = export.records.clone();
     // Between the header and the end.
     let inner = records.len() as u64 - 2;
     let at = (1 + rng.below(inner)) as usize;
@@ -168,7 +170,7 @@ fn tampered(made: &Made, rng: &mut Rng) -> anyhow::Result<Vec<ExportRecord>> {
         4 => {
             // Truncate before the trusted tree head, with a matching header and end record, signed
             // by one voter.
-            let size = rng.below(made.half.size).max(1);
+            let size = rng.below(export.half.size).max(1);
             let mut tree = CompactRange::default();
             records.truncate(size as usize + 1);
             for record in &records {
@@ -176,18 +178,18 @@ fn tampered(made: &Made, rng: &mut Rng) -> anyhow::Result<Vec<ExportRecord>> {
                     tree.push(&event.event);
                 }
             }
-            let head = TreeHead { origin: origin(made.epoch), size, root: tree.root() };
+            let head = TreeHead { origin: origin(export.epoch), size, root: tree.root() };
             if let Some(ExportRecord { kind: Some(Kind::Header(header)) }) = records.first_mut() {
-                (header.to_seq, header.note) = (size, note(&head, made.epoch, &[3]));
+                (header.to_seq, header.note) = (size, note(&head, export.epoch, &[3]));
             }
             records.push(record(Kind::End(cvlan_proto::v1::ExportEnd { events: size, hidden: 0 })));
         }
         _ => {
             // The right root or a wrong one, signed by one of the three voters.
-            let root = if rng.one_in(2) { made.head.root } else { rng.bytes() };
-            let head = TreeHead { root, ..made.head.clone() };
+            let root = if rng.one_in(2) { export.head.root } else { rng.bytes() };
+            let head = TreeHead { root, ..export.head.clone() };
             if let Some(ExportRecord { kind: Some(Kind::Header(header)) }) = records.first_mut() {
-                header.note = note(&head, made.epoch, &[3]);
+                header.note = note(&head, export.epoch, &[3]);
             }
         }
     }

@@ -1,8 +1,8 @@
 //! Benchmarks on a long log: recovery from its first event, the verifying scan, and its size on
 //! disk.
 
-use super::write::{Fleet, Real, lot, open};
-use super::{Bench, Sample, folder_bytes, on_tokio};
+use super::write::{Fleet, RealMember, open, write_batch};
+use super::{Bench, Sample, dir_bytes, on_tokio};
 use anyhow::{anyhow, ensure};
 use cvlan_core::Rules;
 use cvlan_core::id::Seq;
@@ -16,30 +16,30 @@ use tempfile::TempDir;
 const CALLERS: usize = 32;
 
 /// Number of events that a single caller writes one by one.
-const SINGLE: u64 = 5_000;
+const SINGLE_WRITES: u64 = 5_000;
 
 /// Number of entries per page of a scan.
-const PAGE: usize = 256;
+const PAGE_ENTRIES: usize = 256;
 
 /// A log of bulk writes without a snapshot, closed cleanly.
 pub(super) struct LongLog {
-    pub(super) folder: TempDir,
+    pub(super) dir: TempDir,
     pub(super) events: u64,
     entries: u64,
     root: [u8; 32],
 }
 
 impl LongLog {
-    pub(super) fn make(bench: &Bench) -> anyhow::Result<Self> {
+    pub(super) fn create(bench: &Bench) -> anyhow::Result<Self> {
         on_tokio(async {
-            let folder = bench.folder()?;
-            let member = open::<Rules>(folder.path(), false).await?;
+            let dir = bench.dir()?;
+            let member = open::<Rules>(dir.path(), false).await?;
             member.writable(Duration::from_secs(10)).await;
-            let fleet = Fleet::found(&member).await?;
+            let fleet = Fleet::bootstrap(&member).await?;
             fill(&member, &fleet, bench.events()).await?;
             let (head, entries) = (member.head(), member.status().entries);
             member.shutdown().await;
-            let log = Self { folder, events: head.seq.0, entries, root: head.root };
+            let log = Self { dir, events: head.seq.0, entries, root: head.root };
             ensure!(
                 log.per_entry() >= 16.0,
                 "{} events in {entries} entries: too few events per entry for the replay benchmark",
@@ -63,7 +63,7 @@ impl LongLog {
 
 /// Writes in bulk until the log has this many events.
 pub(super) async fn fill(
-    member: &Real<Rules>,
+    member: &RealMember<Rules>,
     fleet: &Arc<Fleet>,
     events: u64,
 ) -> anyhow::Result<()> {
@@ -72,7 +72,7 @@ pub(super) async fn fill(
             let (member, fleet) = (member.clone(), fleet.clone());
             tokio::spawn(async move {
                 while member.head().seq.0 < events {
-                    lot(&member, &fleet).await?;
+                    write_batch(&member, &fleet).await?;
                 }
                 anyhow::Ok(())
             })
@@ -90,7 +90,7 @@ pub(super) fn apply(bench: &Bench) -> anyhow::Result<Sample> {
     let log = bench.long_log()?;
     on_tokio(async {
         let started = Instant::now();
-        let member = open::<Rules>(log.folder.path(), false).await?;
+        let member = open::<Rules>(log.dir.path(), false).await?;
         let seconds = started.elapsed().as_secs_f64();
         let applied = member.head();
         member.shutdown().await;
@@ -109,7 +109,7 @@ pub(super) fn apply(bench: &Bench) -> anyhow::Result<Sample> {
 pub(super) fn scan(bench: &Bench) -> anyhow::Result<Sample> {
     let log = bench.long_log()?;
     on_tokio(async {
-        let member = open::<Rules>(log.folder.path(), false).await?;
+        let member = open::<Rules>(log.dir.path(), false).await?;
         let started = Instant::now();
         let (tree, bytes) = scan_all(&member, log.events).await?;
         let seconds = started.elapsed().as_secs_f64();
@@ -121,12 +121,12 @@ pub(super) fn scan(bench: &Bench) -> anyhow::Result<Sample> {
     })
 }
 
-async fn scan_all(member: &Real<Rules>, events: u64) -> anyhow::Result<(CompactRange, u64)> {
+async fn scan_all(member: &RealMember<Rules>, events: u64) -> anyhow::Result<(CompactRange, u64)> {
     let (mut tree, mut bytes) = (CompactRange::default(), 0);
     while tree.size() < events {
-        let due = tree.size() + 1;
-        let page = member.entries_from(Seq(due), PAGE).await?;
-        ensure!(!page.is_empty(), "no entry holds event {due}");
+        let next_seq = tree.size() + 1;
+        let page = member.entries_from(Seq(next_seq), PAGE_ENTRIES).await?;
+        ensure!(!page.is_empty(), "no entry holds event {next_seq}");
         for entry in page {
             let decoded = entry_decode(&entry.frame)
                 .map_err(|error| anyhow!("event {}: {error}", entry.first_seq))?;
@@ -154,18 +154,18 @@ async fn scan_all(member: &Real<Rules>, events: u64) -> anyhow::Result<(CompactR
 /// reported in a separate key.
 pub(super) fn disk_per_event(bench: &Bench) -> anyhow::Result<Sample> {
     let log = bench.long_log()?;
-    on_tokio(on_disk(log.folder.path(), log.events, log.keys()))
+    on_tokio(on_disk(log.dir.path(), log.events, log.keys()))
 }
 
 /// Disk usage with one caller that waits for each write, so that every event has its own entry and
 /// block.
 pub(super) fn disk_per_event_single(bench: &Bench) -> anyhow::Result<Sample> {
     on_tokio(async {
-        let folder = bench.folder()?;
-        let member = open::<Rules>(folder.path(), false).await?;
+        let dir = bench.dir()?;
+        let member = open::<Rules>(dir.path(), false).await?;
         member.writable(Duration::from_secs(10)).await;
-        let fleet = Fleet::found(&member).await?;
-        for _ in 0..SINGLE.min(bench.events()) {
+        let fleet = Fleet::bootstrap(&member).await?;
+        for _ in 0..SINGLE_WRITES.min(bench.events()) {
             member.write(fleet.command()).await.map_err(|error| anyhow!("{error}"))?;
         }
         let (events, entries) = (member.head().seq.0, member.status().entries);
@@ -176,7 +176,7 @@ pub(super) fn disk_per_event_single(bench: &Bench) -> anyhow::Result<Sample> {
             "{events} events in {entries} entries: expected one event per entry"
         );
         on_disk(
-            folder.path(),
+            dir.path(),
             events,
             vec![("events", events.to_string()), ("entries", entries.to_string())],
         )
@@ -185,19 +185,19 @@ pub(super) fn disk_per_event_single(bench: &Bench) -> anyhow::Result<Sample> {
 }
 
 async fn on_disk(
-    folder: &Path,
+    dir: &Path,
     events: u64,
     mut keys: Vec<(&'static str, String)>,
 ) -> anyhow::Result<Sample> {
-    let member = open::<Rules>(folder, false).await?;
+    let member = open::<Rules>(dir, false).await?;
     let (_, encoded) = scan_all(&member, events).await?;
     member.shutdown().await;
     let mut written = 0;
-    for entry in std::fs::read_dir(folder.join("log"))? {
+    for entry in std::fs::read_dir(dir.join("log"))? {
         let bytes = std::fs::read(entry?.path())?;
         written += bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last as u64 + 1);
     }
-    let allocated = folder_bytes(folder)?;
+    let allocated = dir_bytes(dir)?;
     keys.extend([
         ("bytes_per_event", format!("{:.0}", encoded as f64 / events as f64)),
         ("allocated", format!("{:.3}", allocated as f64 / encoded as f64)),

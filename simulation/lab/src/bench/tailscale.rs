@@ -20,15 +20,16 @@ pub(super) fn udp(bench: &Bench) -> anyhow::Result<Sample> {
 }
 
 fn measure(bench: &Bench, name: &str) -> anyhow::Result<Sample> {
-    let folder = bench.folder()?;
-    std::fs::write(folder.path().join("go.mod"), MODULE)?;
+    let dir = bench.dir()?;
+    std::fs::write(dir.path().join("go.mod"), MODULE)?;
     let mut go = Command::new("go");
-    go.current_dir(folder.path()).args(["test", "-mod=mod", "-run", "^$", "-bench"]);
+    go.current_dir(dir.path()).args(["test", "-mod=mod", "-run", "^$", "-bench"]);
     go.arg(format!("FilterMatch/^{name}$")).arg(PACKAGE);
-    let done = go.output().map_err(|error| Skipped(format!("go: {error}; this benchmark requires Go")))?;
-    let text = String::from_utf8_lossy(&done.stdout);
-    if !done.status.success() {
-        let why = format!("{text}{}", String::from_utf8_lossy(&done.stderr));
+    let output =
+        go.output().map_err(|error| Skipped(format!("go: {error}; this benchmark requires Go")))?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    if !output.status.success() {
+        let why = format!("{text}{}", String::from_utf8_lossy(&output.stderr));
         return Err(Skipped(format!("go test {PACKAGE}: {}", why.trim())).into());
     }
     let value = nanoseconds(&text).with_context(|| format!("no result in: {text}"))?;

@@ -6,9 +6,9 @@
 //!               198.18.0.1 ───────────────────── veth ───────────────────── 198.18.0.2
 //! ```
 
-use super::agents::{ADDRESSES, Machine, Namespace, token, wired};
-use super::hub::{WireGuard, key_new, transfer};
-use super::process::{Controller, START, headers};
+use super::agents::{ADDRESSES, Machine, Namespace, token, veth_pair};
+use super::hub::{WireGuard, generate_key, transfer};
+use super::process::{Controller, START_TIMEOUT, headers};
 use super::{Bench, Sample, Skipped, on_one_thread};
 use anyhow::{Context, ensure};
 use cvlan_testkit::{Process, poll};
@@ -21,9 +21,9 @@ use std::time::{Duration, Instant};
 
 const PORT: u16 = 51_999;
 /// Addresses in wireguard-go's tunnel.
-const INSIDE: [&str; 2] = ["198.19.0.1", "198.19.0.2"];
+const TUNNEL_ADDRESSES: [&str; 2] = ["198.19.0.1", "198.19.0.2"];
 /// Size of a small packet, as in a voice call.
-const SMALL: usize = 200;
+const SMALL_PACKET_BYTES: usize = 200;
 /// Number of measurements with access rules, and also without.
 const TURNS: u32 = 4;
 /// Number of access rules. The last one allows the measured traffic.
@@ -35,15 +35,15 @@ pub(super) fn one_stream(bench: &Bench) -> anyhow::Result<Sample> {
 }
 
 /// `tunnel_singly`: UDP segmentation offload is off, so each datagram is sent individually.
-pub(super) fn singly(bench: &Bench) -> anyhow::Result<Sample> {
+pub(super) fn without_gso(bench: &Bench) -> anyhow::Result<Sample> {
     let off = ["ethtool", "-K", "up0", "tx-udp-segmentation", "off"];
     Pair::new(bench, &off)?.compare(|ends, to| transfer(ends, to, bench.length()))
 }
 
 /// `tunnel_narrow`: the link MTU is 1,280 bytes, and the tunnel's packets have up to 1,420.
-pub(super) fn narrow(bench: &Bench) -> anyhow::Result<Sample> {
-    let narrow = ["ip", "link", "set", "up0", "mtu", "1280"];
-    Pair::new(bench, &narrow)?.compare(|ends, to| transfer(ends, to, bench.length()))
+pub(super) fn low_mtu(bench: &Bench) -> anyhow::Result<Sample> {
+    let low_mtu = ["ip", "link", "set", "up0", "mtu", "1280"];
+    Pair::new(bench, &low_mtu)?.compare(|ends, to| transfer(ends, to, bench.length()))
 }
 
 /// `tunnel_small`: the rate of received UDP packets.
@@ -75,28 +75,29 @@ struct Machines {
     /// The second machine's address in the CVLAN.
     to: String,
     controller: Controller,
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl Machines {
     /// `link` is a command to run on both ends of the link.
     fn new(bench: &Bench, link: &[&str]) -> anyhow::Result<Self> {
-        let (folder, ends) = (bench.folder()?, wired()?.map(Arc::new));
+        let (dir, ends) = (bench.dir()?, veth_pair()?.map(Arc::new));
         if let Some((program, arguments)) = link.split_first() {
             for end in &ends {
                 let mut command = Command::new(program);
                 command.args(arguments);
-                let done = end.inside(|| Ok(command.output()))?;
-                let done = done.map_err(|error| Skipped(format!("{program}: {error}")))?;
-                ensure!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+                let output = end.run_inside(|| Ok(command.output()))?;
+                let output = output.map_err(|error| Skipped(format!("{program}: {error}")))?;
+                ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
             }
         }
         let [a, b] = &ends;
-        let controller = a.inside(|| Controller::start(folder.path(), ADDRESSES[0]))?;
-        let token = a.inside(|| token(&controller, 2))?;
+        let controller = a.run_inside(|| Controller::start(dir.path(), ADDRESSES[0]))?;
+        let token = a.run_inside(|| token(&controller, 2))?;
         let machines = [Machine::start(bench, a, &token)?, Machine::start(bench, b, &token)?];
-        let other = machines[0]
-            .until("the peer in its network map", |status| status.pointer("/peers/0/ipv4").is_some())?;
+        let other = machines[0].until("the peer in its network map", |status| {
+            status.pointer("/peers/0/ipv4").is_some()
+        })?;
         let to = other.pointer("/peers/0/ipv4").and_then(Value::as_str).context("no address")?;
         let to = to.to_owned();
         // An invitation to a machine that has no relay yet is lost, and the next one follows only
@@ -107,11 +108,11 @@ impl Machines {
             })?;
         }
         // The first packet makes the pair connect.
-        a.inside(|| Ok(UdpSocket::bind("0.0.0.0:0")?.send_to(b"hello", (&*to, 9))?))?;
+        a.run_inside(|| Ok(UdpSocket::bind("0.0.0.0:0")?.send_to(b"hello", (&*to, 9))?))?;
         machines[0].until("a direct path", |status| {
             status.pointer("/peers/0/path").and_then(Value::as_str) == Some("direct")
         })?;
-        Ok(Self { ends, machines, to, controller, folder })
+        Ok(Self { ends, machines, to, controller, dir })
     }
 
     /// Gives the tenant access rules of its own, and waits until both machines have them.
@@ -123,7 +124,7 @@ impl Machines {
         let all = json!({"name": "all", "allow": ["all"], "from": ["any"], "to": ["any"]});
         let rules: Vec<Value> = (0..RULES).map(rule).chain([all]).collect();
         let body = json!({ "rules": rules }).to_string();
-        self.ends[0].inside(|| {
+        self.ends[0].run_inside(|| {
             on_one_thread(async {
                 let target = self.controller.target()?;
                 let bearer = self.controller.login(&target).await?;
@@ -148,17 +149,17 @@ impl Pair {
     /// `link` is a command to run on both ends of the link.
     fn new(bench: &Bench, link: &[&str]) -> anyhow::Result<Self> {
         let own = Machines::new(bench, link)?;
-        let ([a, b], folder) = (&own.ends, own.folder.path());
-        let keys = [key_new()?, key_new()?];
-        let others =
-            [WireGuard::start(a.clone(), folder, 1)?, WireGuard::start(b.clone(), folder, 2)?];
-        for [here, there] in [[0, 1], [1, 0]] {
+        let ([a, b], dir) = (&own.ends, own.dir.path());
+        let keys = [generate_key()?, generate_key()?];
+        let others = [WireGuard::start(a.clone(), dir, 1)?, WireGuard::start(b.clone(), dir, 2)?];
+        for [local, remote] in [[0, 1], [1, 0]] {
             let end = |n: usize| {
-                let (key, inside, outside) = (keys.get(n)?, INSIDE.get(n)?, ADDRESSES.get(n)?);
+                let (key, inside, outside) =
+                    (keys.get(n)?, TUNNEL_ADDRESSES.get(n)?, ADDRESSES.get(n)?);
                 Some((others.get(n)?, own.ends.get(n)?, key, inside, outside))
             };
             let ((device, at, key, address, _), (.., other_key, inside, outside)) =
-                end(here).zip(end(there)).context("expected two ends")?;
+                end(local).zip(end(remote)).context("expected two ends")?;
             device.set(
                 key,
                 &format!(
@@ -182,7 +183,7 @@ impl Pair {
         let costs = |to: &str, programs: [&Process; 2]| -> anyhow::Result<(f64, f64)> {
             let used =
                 || -> anyhow::Result<Duration> { Ok(programs[0].cpu()? + programs[1].cpu()?) };
-            on_one_thread(poll("a connection", START, async || {
+            on_one_thread(poll("a connection", START_TIMEOUT, async || {
                 transfer(ends, to, Duration::ZERO).map_err(|error| format!("{error:#}"))
             }))?;
             let before = used()?;
@@ -191,21 +192,24 @@ impl Pair {
         };
         let machines = self.own.machines.each_ref().map(|machine| &machine.cvland);
         let (own, own_cost) = costs(&self.own.to, machines)?;
-        let (other, other_cost) = costs(INSIDE[1], self.others.each_ref().map(|it| &it.process))?;
+        let (other, other_cost) =
+            costs(TUNNEL_ADDRESSES[1], self.others.each_ref().map(|it| &it.process))?;
         let keys = vec![("cpu", format!("{:.3}", own_cost / other_cost))];
-        Ok(Sample::new(own, keys).beside("wireguard-go", other))
+        Ok(Sample::new(own, keys).with_peer("wireguard-go", other))
     }
 }
 
 /// One end sends small UDP packets as fast as it can. Returns how many arrive per second.
 fn flood([from, to]: [&Namespace; 2], address: &str, length: Duration) -> anyhow::Result<f64> {
-    let server = to.inside(|| Ok(UdpSocket::bind((address, 0))?))?;
+    let server = to.run_inside(|| Ok(UdpSocket::bind((address, 0))?))?;
     server.set_read_timeout(Some(Duration::from_millis(300)))?;
-    let (at, client) = (server.local_addr()?, from.inside(|| Ok(UdpSocket::bind("0.0.0.0:0")?))?);
+    let (at, client) =
+        (server.local_addr()?, from.run_inside(|| Ok(UdpSocket::bind("0.0.0.0:0")?))?);
     client.connect(at)?;
     std::thread::scope(|scope| {
         let received = scope.spawn(move || -> anyhow::Result<f64> {
-            let (mut buffer, mut count, mut last) = ([0; SMALL], 0_u64, None::<Instant>);
+            let (mut buffer, mut count, mut last) =
+                ([0; SMALL_PACKET_BYTES], 0_u64, None::<Instant>);
             let mut first = None::<Instant>;
             loop {
                 match server.recv(&mut buffer) {
@@ -225,7 +229,7 @@ fn flood([from, to]: [&Namespace; 2], address: &str, length: Duration) -> anyhow
         let started = Instant::now();
         while started.elapsed() < length {
             // A full queue is part of what is measured.
-            let _ = client.send(&[7; SMALL]);
+            let _ = client.send(&[7; SMALL_PACKET_BYTES]);
         }
         received.join().map_err(|_| anyhow::anyhow!("a thread panicked"))?
     })

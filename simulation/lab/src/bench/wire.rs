@@ -12,7 +12,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 /// Size of the buffer for responses.
-const ANSWER_MAX: usize = 256 << 10;
+const RESPONSE_MAX: usize = 256 << 10;
 
 /// A server.
 pub(super) enum Target {
@@ -40,11 +40,11 @@ impl Target {
         method: &str,
         path: &str,
         headers: &[(&str, &str)],
-    ) -> anyhow::Result<Wire> {
+    ) -> anyhow::Result<LoadConnection> {
         Ok(match self {
             Self::Http1(target) => {
                 let line = |(name, value): &(&str, &str)| format!("{name}: {value}\r\n");
-                Wire::One(Http1 {
+                LoadConnection::Http1(Http1 {
                     connection: target.connect().await?,
                     method: method.to_owned(),
                     path: path.to_owned(),
@@ -54,8 +54,8 @@ impl Target {
             }
             Self::Grpc(address, tls) => {
                 let stream = tls_open(tls, *address).await?;
-                let io = Io { stream, out: Vec::new(), buffer: vec![0; ANSWER_MAX], have: 0 };
-                Wire::Two(Http2::new(io, method, path, headers))
+                let io = Io { stream, out: Vec::new(), buffer: vec![0; RESPONSE_MAX], filled: 0 };
+                LoadConnection::Http2(Http2::new(io, method, path, headers))
             }
         })
     }
@@ -69,8 +69,8 @@ impl Target {
         body: &[u8],
     ) -> anyhow::Result<Vec<u8>> {
         let mut wire = self.connect(method, path, headers).await?;
-        wire.ask(body);
-        wire.answered(&mut Vec::new()).await
+        wire.queue_request(body);
+        wire.await_responses(&mut Vec::new()).await
     }
 
     /// Sends one GET to a controller on a new connection. The response may have any length.
@@ -90,30 +90,30 @@ fn loopback(port: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
 }
 
-pub(super) enum Wire {
-    One(Http1),
-    Two(Http2),
+pub(super) enum LoadConnection {
+    Http1(Http1),
+    Http2(Http2),
 }
 
-impl Wire {
-    /// Queues a request for the next [`Wire::answered`], and returns its ID on this connection.
+impl LoadConnection {
+    /// Queues a request for the next [`LoadConnection::await_responses`], and returns its ID on this connection.
     /// HTTP/1.1 allows one at a time.
-    pub(super) fn ask(&mut self, body: &[u8]) -> u32 {
+    pub(super) fn queue_request(&mut self, body: &[u8]) -> u32 {
         match self {
-            Self::One(wire) => {
+            Self::Http1(wire) => {
                 wire.body = body.to_vec();
                 0
             }
-            Self::Two(wire) => wire.ask(body),
+            Self::Http2(wire) => wire.queue_request(body),
         }
     }
 
     /// Sends the queued requests and waits for at least one response. Adds the completed IDs to
     /// `ids`, and returns the last body. Anything but success is an error.
-    pub(super) async fn answered(&mut self, ids: &mut Vec<u32>) -> anyhow::Result<Vec<u8>> {
+    pub(super) async fn await_responses(&mut self, ids: &mut Vec<u32>) -> anyhow::Result<Vec<u8>> {
         match self {
-            Self::One(wire) => wire.answered(ids).await,
-            Self::Two(wire) => wire.answered(ids).await,
+            Self::Http1(wire) => wire.await_responses(ids).await,
+            Self::Http2(wire) => wire.await_responses(ids).await,
         }
     }
 }
@@ -123,7 +123,7 @@ struct Io {
     stream: TlsStream<TcpStream>,
     out: Vec<u8>,
     buffer: Vec<u8>,
-    have: usize,
+    filled: usize,
 }
 
 impl Io {
@@ -136,25 +136,25 @@ impl Io {
         Ok(())
     }
 
-    async fn more(&mut self) -> anyhow::Result<()> {
+    async fn fill(&mut self) -> anyhow::Result<()> {
         let free = self
             .buffer
-            .get_mut(self.have..)
+            .get_mut(self.filled..)
             .filter(|b| !b.is_empty())
             .context("the response is too long")?;
         let n = self.stream.read(free).await?;
         ensure!(n > 0, "the connection was closed");
-        self.have += n;
+        self.filled += n;
         Ok(())
     }
 
     fn bytes(&self) -> &[u8] {
-        self.buffer.get(..self.have).unwrap_or_default()
+        self.buffer.get(..self.filled).unwrap_or_default()
     }
 
-    fn taken(&mut self, n: usize) {
-        self.buffer.copy_within(n..self.have, 0);
-        self.have -= n;
+    fn consume(&mut self, n: usize) {
+        self.buffer.copy_within(n..self.filled, 0);
+        self.filled -= n;
     }
 }
 
@@ -168,11 +168,11 @@ pub(super) struct Http1 {
 }
 
 impl Http1 {
-    async fn answered(&mut self, ids: &mut Vec<u32>) -> anyhow::Result<Vec<u8>> {
+    async fn await_responses(&mut self, ids: &mut Vec<u32>) -> anyhow::Result<Vec<u8>> {
         let Self { connection, method, path, headers, body } = self;
-        let answer = connection.ask(method, path, headers, body).await?;
+        let response = connection.request(method, path, headers, body).await?;
         ids.push(0);
-        answer.success()
+        response.success()
     }
 }
 
@@ -186,7 +186,7 @@ pub(super) struct Http2 {
     /// The connection's flow control window.
     window: i64,
     /// The received parts of each response.
-    answers: std::collections::BTreeMap<u32, Vec<u8>>,
+    responses: std::collections::BTreeMap<u32, Vec<u8>>,
 }
 
 const DATA: u8 = 0;
@@ -201,7 +201,7 @@ const ACK: u8 = 1;
 const END_HEADERS: u8 = 4;
 const FRAME_HEAD: usize = 9;
 /// Number of entries in HPACK's static table. The dynamic table starts after them.
-const STATIC: usize = 61;
+const STATIC_TABLE_LEN: usize = 61;
 
 impl Http2 {
     fn new(mut io: Io, method: &str, path: &str, headers: &[(&str, &str)]) -> Self {
@@ -226,12 +226,12 @@ impl Http2 {
                 integer(first, 0, 7, text.len());
                 first.extend_from_slice(text.as_bytes());
             }
-            integer(others, 0x80, 7, STATIC + all.len() - i);
+            integer(others, 0x80, 7, STATIC_TABLE_LEN + all.len() - i);
         }
-        Self { io, blocks, next: 1, window: 65_535, answers: Default::default() }
+        Self { io, blocks, next: 1, window: 65_535, responses: Default::default() }
     }
 
-    fn ask(&mut self, body: &[u8]) -> u32 {
+    fn queue_request(&mut self, body: &[u8]) -> u32 {
         let id = self.next;
         self.next += 2;
         let [first, others] = &self.blocks;
@@ -244,28 +244,29 @@ impl Http2 {
             &[&[0], &(body.len() as u32).to_be_bytes(), body],
         );
         self.window -= body.len() as i64 + 5;
-        self.answers.insert(id, Vec::new());
+        self.responses.insert(id, Vec::new());
         id
     }
 
-    async fn answered(&mut self, ids: &mut Vec<u32>) -> anyhow::Result<Vec<u8>> {
+    async fn await_responses(&mut self, ids: &mut Vec<u32>) -> anyhow::Result<Vec<u8>> {
         ensure!(self.window >= 0, "the server's window is too small for this load");
         let mut last = None;
         while last.is_none() {
             self.io.flush().await?;
-            self.io.more().await?;
+            self.io.fill().await?;
             while let Some((kind, flags, id, payload)) = self.frame()? {
                 if kind == DATA {
-                    self.answers
+                    self.responses
                         .get_mut(&id)
                         .context("data for an unknown request")?
                         .extend_from_slice(&payload);
                 }
                 if matches!(kind, DATA | HEADERS) && flags & END_STREAM != 0 {
-                    let answer = self.answers.remove(&id).context("end of an unknown request")?;
+                    let response =
+                        self.responses.remove(&id).context("end of an unknown request")?;
                     // An error has no message, and is reported only in the trailers.
                     last = Some(
-                        answer
+                        response
                             .get(5..)
                             .filter(|message| !message.is_empty())
                             .context("refused")?
@@ -288,7 +289,7 @@ impl Http2 {
             let [l0, l1, l2, kind, flags, s0, s1, s2, s3] = *head;
             let length = u32::from_be_bytes([0, l0, l1, l2]) as usize;
             let Some(payload) = rest.get(..length).map(<[u8]>::to_vec) else { return Ok(None) };
-            self.io.taken(FRAME_HEAD + length);
+            self.io.consume(FRAME_HEAD + length);
             let id = u32::from_be_bytes([s0, s1, s2, s3]);
             match kind {
                 SETTINGS if flags & ACK == 0 => frame(&mut self.io.out, SETTINGS, ACK, 0, &[]),
@@ -300,7 +301,9 @@ impl Http2 {
                         .context("a window update of invalid length")?;
                     self.window += i64::from(u32::from_be_bytes(by));
                 }
-                RST_STREAM | GOAWAY => bail!("the server closed the stream or the connection: {payload:x?}"),
+                RST_STREAM | GOAWAY => {
+                    bail!("the server closed the stream or the connection: {payload:x?}")
+                }
                 DATA | HEADERS => return Ok(Some((kind, flags, id, payload))),
                 _ => {}
             }
@@ -321,12 +324,12 @@ fn frame(out: &mut Vec<u8>, kind: u8, flags: u8, id: u32, parts: &[&[u8]]) {
 
 /// Encodes an integer with a prefix of `bits` bits (RFC 7541 §5.1).
 fn integer(out: &mut Vec<u8>, pattern: u8, bits: u32, value: usize) {
-    let most = (1usize << bits) - 1;
-    if value < most {
+    let prefix_max = (1usize << bits) - 1;
+    if value < prefix_max {
         return out.push(pattern | value as u8);
     }
-    out.push(pattern | most as u8);
-    let mut rest = value - most;
+    out.push(pattern | prefix_max as u8);
+    let mut rest = value - prefix_max;
     while rest >= 128 {
         out.push((rest % 128) as u8 | 128);
         rest /= 128;
@@ -339,7 +342,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_as_the_rfc_has_them() {
+    fn integers_match_rfc_examples() {
         // RFC 7541 C.1.1, C.1.2, C.1.3.
         for (bits, value, want) in
             [(5, 10, vec![10]), (5, 1337, vec![31, 154, 10]), (8, 42, vec![42])]

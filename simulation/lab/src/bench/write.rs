@@ -2,14 +2,14 @@
 //! group commits. All use the same callers and payload size.
 
 use super::cluster::Cluster;
-use super::load::Took;
+use super::load::Latencies;
 use super::{Bench, Sample, on_tokio};
 use anyhow::anyhow;
 use bytes::Bytes;
 use cvlan_core::cvlan::CvlanCommand;
 use cvlan_core::generator::{Generator, Rng};
 use cvlan_core::id::{CvlanId, Epoch, KeyId, NodeId, TenantId};
-use cvlan_core::machine::Machine;
+use cvlan_core::machine::StateMachine;
 use cvlan_core::node::{Device, NodeCommand, TENANT_NODES_MAX};
 use cvlan_core::tenant::{SigningKey, TenantCommand};
 use cvlan_core::{Actor, Command, CommandEnvelope, Meta, Rules};
@@ -34,17 +34,20 @@ const BULK_CALLERS: usize = 64;
 
 const WARM_UP: Duration = Duration::from_millis(300);
 /// A disk that completes no operation within this time is not measured.
-const SLOWEST: Duration = Duration::from_secs(30);
+const FIRST_OPERATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Timeout for a member to become the leader.
-pub(super) const START: Duration = Duration::from_secs(10);
+pub(super) const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A member on real files.
-pub(super) type Real<M> = Member<M, TokioRuntime>;
+pub(super) type RealMember<M> = Member<M, TokioRuntime>;
 
 /// Opens a member in `path`, without snapshots if `snapshots` is false.
-pub(super) async fn open<M: Machine>(path: &Path, snapshots: bool) -> anyhow::Result<Real<M>> {
-    let end = Instant::now() + START;
+pub(super) async fn open<M: StateMachine>(
+    path: &Path,
+    snapshots: bool,
+) -> anyhow::Result<RealMember<M>> {
+    let end = Instant::now() + START_TIMEOUT;
     let disk = loop {
         match FileDisk::open(path) {
             // The previous owner's threads are still exiting.
@@ -76,14 +79,17 @@ pub(super) struct Fleet {
 
 impl Fleet {
     /// Bootstraps an empty log, and creates the tenant and its CVLANs.
-    pub(super) async fn found(member: &Real<Rules>) -> anyhow::Result<Arc<Self>> {
-        let founded = member.bootstrap(Epoch(Rng(1).bytes()), Generator::new(1).bootstrap()).await;
-        founded.map_err(|error| anyhow!("{error}"))?;
-        Self::settle(member, u64::MAX).await
+    pub(super) async fn bootstrap(member: &RealMember<Rules>) -> anyhow::Result<Arc<Self>> {
+        let result = member.bootstrap(Epoch(Rng(1).bytes()), Generator::new(1).bootstrap()).await;
+        result.map_err(|error| anyhow!("{error}"))?;
+        Self::create_tenant(member, u64::MAX).await
     }
 
     /// Creates the tenant and its CVLANs.
-    pub(super) async fn settle(member: &Real<Rules>, nodes: u64) -> anyhow::Result<Arc<Self>> {
+    pub(super) async fn create_tenant(
+        member: &RealMember<Rules>,
+        nodes: u64,
+    ) -> anyhow::Result<Arc<Self>> {
         let mut rng = Rng(2);
         let nodes = nodes.min(TENANT_NODES_MAX as u64);
         let tenant = TenantId(rng.uuid());
@@ -91,18 +97,18 @@ impl Fleet {
             (0..nodes.div_ceil(CVLAN_NODES)).map(|_| CvlanId(rng.uuid())).collect();
         let seed = Sealed { key_id: "k1".into(), nonce: vec![3; 24], ciphertext: vec![4; 48] };
         let key = SigningKey { id: KeyId(rng.uuid()), public_key: rng.bytes(), seed: Some(seed) };
-        let founded = Command::Tenant(TenantCommand::Create {
+        let first_command = Command::Tenant(TenantCommand::Create {
             id: tenant,
             slug: "acme".into(),
             name: String::new(),
             key,
         });
-        let made = cvlans.iter().zip(0..).map(|(id, n)| {
+        let cvlan_commands = cvlans.iter().zip(0..).map(|(id, n)| {
             let (name, ipv4) = (format!("net-{n}"), format!("10.{}.0.0/12", n * 16));
             let (ipv6, global_id) = ("auto".into(), rng.bytes());
             Command::Cvlan(CvlanCommand::Create { tenant, id: *id, name, ipv4, ipv6, global_id })
         });
-        for command in std::iter::once(founded).chain(made) {
+        for command in std::iter::once(first_command).chain(cvlan_commands) {
             member
                 .write(CommandEnvelope { meta: Meta::default(), command })
                 .await
@@ -121,14 +127,14 @@ impl Fleet {
             let Device { id, endpoints, .. } = self.device(number);
             NodeCommand::Endpoints { tenant: self.tenant, id, endpoints }
         };
-        meant(number, command)
+        envelope(number, command)
     }
 
     /// Creates `nodes` nodes in one command.
     fn bulk(&self, nodes: u64) -> CommandEnvelope {
         let first = self.next.fetch_add(nodes, Relaxed);
         let devices = (first..first + nodes).map(|number| self.device(number)).collect();
-        meant(first, NodeCommand::Create { tenant: self.tenant, devices })
+        envelope(first, NodeCommand::Create { tenant: self.tenant, devices })
     }
 
     fn device(&self, number: u64) -> Device {
@@ -153,12 +159,12 @@ impl Fleet {
 fn random<const N: usize>(rng: &mut Rng) -> [u8; N] {
     let mut bytes = [0; N];
     for word in bytes.chunks_mut(8) {
-        word.iter_mut().zip(rng.next().to_le_bytes()).for_each(|(room, byte)| *room = byte);
+        word.iter_mut().zip(rng.next().to_le_bytes()).for_each(|(slot, byte)| *slot = byte);
     }
     bytes
 }
 
-fn meant(number: u64, command: NodeCommand) -> CommandEnvelope {
+fn envelope(number: u64, command: NodeCommand) -> CommandEnvelope {
     let id = cvlan_core::id::CommandId(uuid::Uuid::from_bytes(random(&mut Rng(!number))));
     CommandEnvelope {
         meta: Meta { id, actor: Actor::System, ..Meta::default() },
@@ -168,7 +174,11 @@ fn meant(number: u64, command: NodeCommand) -> CommandEnvelope {
 
 /// Every caller runs operations back to back. After a warm-up, counts those that complete within
 /// `length`.
-async fn closed_loop<F, R>(callers: usize, length: Duration, operation: F) -> anyhow::Result<Took>
+async fn closed_loop<F, R>(
+    callers: usize,
+    length: Duration,
+    operation: F,
+) -> anyhow::Result<Latencies>
 where
     F: Fn() -> R + Send + Sync + 'static,
     R: Future<Output = anyhow::Result<()>> + Send,
@@ -206,7 +216,7 @@ where
     counting.store(true, Relaxed);
     tokio::time::sleep(length).await;
     // A slow disk gets more time: a rate needs at least one operation.
-    while !counted.load(Relaxed) && started.elapsed() < SLOWEST {
+    while !counted.load(Relaxed) && started.elapsed() < FIRST_OPERATION_TIMEOUT {
         tokio::time::sleep(length).await;
     }
     stop.store(true, Relaxed);
@@ -215,14 +225,14 @@ where
     for task in tasks {
         took_us.append(&mut task.await??);
     }
-    Took::new(took_us, time)
+    Latencies::new(took_us, time)
 }
 
 /// `seq_write_m{voters}`: `NodeCommand::Create` from all callers through the rules and the log.
 pub(super) fn seq_write<const VOTERS: u64>(bench: &Bench) -> anyhow::Result<Sample> {
     on_tokio(async {
-        let folder = bench.folder()?;
-        let (cluster, fleet) = Cluster::<Rules>::open(folder.path(), VOTERS, Fleet::found).await?;
+        let dir = bench.dir()?;
+        let (cluster, fleet) = Cluster::<Rules>::open(dir.path(), VOTERS, Fleet::bootstrap).await?;
         let (writer, before) = (cluster.first.clone(), cluster.first.head().seq.0);
         let took = closed_loop(bench.callers(), bench.length(), move || {
             let (writer, command) = (writer.clone(), fleet.command());
@@ -244,8 +254,8 @@ pub(super) fn seq_write<const VOTERS: u64>(bench: &Bench) -> anyhow::Result<Samp
 /// `bulk_m{voters}`: commands of many nodes each, from a few callers.
 pub(super) fn bulk<const VOTERS: u64>(bench: &Bench) -> anyhow::Result<Sample> {
     on_tokio(async {
-        let folder = bench.folder()?;
-        let (cluster, fleet) = Cluster::<Rules>::open(folder.path(), VOTERS, Fleet::found).await?;
+        let dir = bench.dir()?;
+        let (cluster, fleet) = Cluster::<Rules>::open(dir.path(), VOTERS, Fleet::bootstrap).await?;
         let writer = cluster.first.clone();
         let took = closed_loop(BULK_CALLERS, bench.length(), move || {
             let (writer, command) = (writer.clone(), fleet.bulk(BULK));
@@ -261,7 +271,7 @@ pub(super) fn bulk<const VOTERS: u64>(bench: &Bench) -> anyhow::Result<Sample> {
 }
 
 /// Writes [`BULK`] commands concurrently.
-pub(super) async fn lot(member: &Real<Rules>, fleet: &Fleet) -> anyhow::Result<()> {
+pub(super) async fn write_batch(member: &RealMember<Rules>, fleet: &Fleet) -> anyhow::Result<()> {
     for result in join_all((0..BULK).map(|_| member.write(fleet.command()))).await {
         result.map_err(|error| anyhow!("{error}"))?;
     }
@@ -278,10 +288,10 @@ const COUNTER_BYTES: usize = 49;
 /// `floor_log`, `floor_log_m3`: a counter on the same log.
 pub(super) fn floor_log<const VOTERS: u64>(bench: &Bench) -> anyhow::Result<Sample> {
     on_tokio(async {
-        let folder = bench.folder()?;
-        let (cluster, ()) = Cluster::<Counter>::open(folder.path(), VOTERS, async |member| {
-            let founded = member.bootstrap(Epoch([1; 16]), counter::Command::add(1)).await;
-            founded.map(|_| ()).map_err(|error| anyhow!("{error}"))
+        let dir = bench.dir()?;
+        let (cluster, ()) = Cluster::<Counter>::open(dir.path(), VOTERS, async |member| {
+            let result = member.bootstrap(Epoch([1; 16]), counter::Command::add(1)).await;
+            result.map(|_| ()).map_err(|error| anyhow!("{error}"))
         })
         .await?;
         let (writer, note) =
@@ -300,14 +310,14 @@ pub(super) fn floor_log<const VOTERS: u64>(bench: &Bench) -> anyhow::Result<Samp
 /// Bare group commits: one thread, one write and one sync for whatever has arrived.
 pub(super) fn floor_disk(bench: &Bench) -> anyhow::Result<Sample> {
     on_tokio(async {
-        let folder = bench.folder()?;
+        let dir = bench.dir()?;
         let file = File::options()
             .read(true)
             .write(true)
             .create_new(true)
-            .open(folder.path().join("segment"))?;
+            .open(dir.path().join("segment"))?;
         // Zero the file before timing starts, because the log's segments are preallocated too.
-        file.write_all_at(&vec![0; SEGMENT], 0)?;
+        file.write_all_at(&vec![0; SEGMENT_BYTES], 0)?;
         file.sync_all()?;
         let (tx, rx) = mpsc::channel::<oneshot::Sender<()>>(4096);
         let writer = std::thread::spawn(move || group_commits(&file, rx));
@@ -329,14 +339,14 @@ pub(super) fn floor_disk(bench: &Bench) -> anyhow::Result<Sample> {
 }
 
 /// Length of the file that the bare group commits go to.
-const SEGMENT: usize = 64 << 20;
+const SEGMENT_BYTES: usize = 64 << 20;
 
 /// Writes to the segment, and wraps around at its end.
 fn group_commits(file: &File, mut rx: mpsc::Receiver<oneshot::Sender<()>>) -> std::io::Result<()> {
     let (mut waiting, mut at) = (Vec::new(), 0);
     while rx.blocking_recv_many(&mut waiting, 4096) > 0 {
         let bytes = vec![7; waiting.len() * EVENT_BYTES];
-        if at + bytes.len() > SEGMENT {
+        if at + bytes.len() > SEGMENT_BYTES {
             at = 0;
         }
         file.write_all_at(&bytes, at as u64)?;

@@ -4,7 +4,7 @@ use super::load::{Outcome, Write};
 use crate::lock;
 use anyhow::{Context, ensure};
 use cvlan_core::Rules;
-use cvlan_core::machine::Machine;
+use cvlan_core::machine::StateMachine;
 use cvlan_raft::{LogStore, VerifyReport, read_dir};
 use openraft_rt_tokio::TokioRuntime;
 use sha2::{Digest, Sha256};
@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 /// The sequence numbers of each write's events, keyed by caller and request number.
-pub type Found = HashMap<(u32, u32), Vec<u64>>;
+pub type WriteSeqs = HashMap<(u32, u32), Vec<u64>>;
 
 /// A member's log.
 #[derive(Default)]
@@ -21,11 +21,11 @@ pub struct Log {
     /// SHA-256 of every event, by seq - 1.
     pub leaves: Vec<[u8; 32]>,
     /// The writes of this run.
-    pub found: Found,
+    pub found: WriteSeqs,
 }
 
 /// Parses a request ID of [`super::load`], such as `tw12-34`.
-fn request(id: &str) -> Option<(u32, u32)> {
+fn parse_request_id(id: &str) -> Option<(u32, u32)> {
     let (caller, n) = id.strip_prefix("tw")?.split_once('-')?;
     Some((caller.parse().ok()?, n.parse().ok()?))
 }
@@ -34,14 +34,16 @@ fn request(id: &str) -> Option<(u32, u32)> {
 pub async fn read(data: &Path) -> anyhow::Result<(Log, VerifyReport)> {
     let log = Arc::new(Mutex::new(Log::default()));
     let (to, disk) = (log.clone(), LogStore::open(None, data)?);
-    let each = move |seq: cvlan_core::id::Seq, bytes: &bytes::Bytes| {
+    let on_event = move |seq: cvlan_core::id::Seq, bytes: &bytes::Bytes| {
         let mut log = lock(&to);
         log.leaves.push(Sha256::digest(bytes).into());
-        if let Some(ours) = Rules::decode(bytes).ok().and_then(|event| request(&event.request_id)) {
+        if let Some(ours) =
+            Rules::decode(bytes).ok().and_then(|event| parse_request_id(&event.request_id))
+        {
             log.found.entry(ours).or_default().push(seq.0);
         }
     };
-    let report = read_dir::<Rules, TokioRuntime>(disk, |_| {}, each)
+    let report = read_dir::<Rules, TokioRuntime>(disk, |_| {}, on_event)
         .await
         .with_context(|| data.display().to_string())?;
     ensure!(report.from.0 == 1, "{}: history starts at event {}", data.display(), report.from);
@@ -51,53 +53,57 @@ pub async fn read(data: &Path) -> anyhow::Result<(Log, VerifyReport)> {
 
 /// Checks that two logs have the same history: the same bytes in their common prefix, and the same
 /// attested checkpoints.
-pub fn same(a: (&str, &Log, &VerifyReport), b: (&str, &Log, &VerifyReport)) -> Vec<String> {
-    let mut wrong = Vec::new();
+pub fn compare_logs(a: (&str, &Log, &VerifyReport), b: (&str, &Log, &VerifyReport)) -> Vec<String> {
+    let mut violations = Vec::new();
     if a.2.epoch != b.2.epoch {
-        wrong.push(format!("{} has epoch {}, but {} has epoch {}", a.0, a.2.epoch, b.0, b.2.epoch));
+        violations
+            .push(format!("{} has epoch {}, but {} has epoch {}", a.0, a.2.epoch, b.0, b.2.epoch));
     }
     if let Some(at) = a.1.leaves.iter().zip(&b.1.leaves).position(|(a, b)| a != b) {
-        wrong.push(format!("event {} differs between {} and {}", at + 1, a.0, b.0));
+        violations.push(format!("event {} differs between {} and {}", at + 1, a.0, b.0));
     }
     if let Some((a_at, b_at)) = a.2.checkpoints.iter().zip(&b.2.checkpoints).find(|(a, b)| a != b) {
-        wrong.push(format!("{} attests {a_at:?}, {} attests {b_at:?}", a.0, b.0));
+        violations.push(format!("{} attests {a_at:?}, {} attests {b_at:?}", a.0, b.0));
     }
     if a.1.leaves.len() == b.1.leaves.len() && (a.2.root, a.2.digest) != (b.2.root, b.2.digest) {
-        wrong.push(format!("{} and {} have the same events but a different root or digest", a.0, b.0));
+        violations.push(format!(
+            "{} and {} have the same events but a different root or digest",
+            a.0, b.0
+        ));
     }
-    wrong
+    violations
 }
 
 /// Compares the responses that callers got with the log.
-pub fn proved(writes: &[Write], found: &Found) -> Vec<String> {
-    let mut wrong = Vec::new();
-    let mut asked: HashMap<(u32, u32), &Write> = HashMap::with_capacity(writes.len());
+pub fn check_writes(writes: &[Write], found: &WriteSeqs) -> Vec<String> {
+    let mut violations = Vec::new();
+    let mut sent: HashMap<(u32, u32), &Write> = HashMap::with_capacity(writes.len());
     for write in writes {
-        asked.insert((write.caller, write.n), write);
+        sent.insert((write.caller, write.n), write);
         let seqs = found.get(&(write.caller, write.n)).map(Vec::as_slice).unwrap_or_default();
-        let fits = match write.outcome {
+        let is_consistent = match write.outcome {
             Outcome::Acked(Some(seq)) => seqs == [seq],
             Outcome::Acked(None) => seqs.len() == 1,
             Outcome::Unknown => seqs.len() <= 1,
             Outcome::Refused | Outcome::Taken => seqs.is_empty(),
         };
-        if !fits {
-            wrong.push(format!("{write:?} is in the log as {seqs:?}"));
+        if !is_consistent {
+            violations.push(format!("{write:?} is in the log as {seqs:?}"));
         }
     }
-    wrong.extend(found.iter().filter(|(id, _)| !asked.contains_key(id)).map(|(id, seqs)| {
+    violations.extend(found.iter().filter(|(id, _)| !sent.contains_key(id)).map(|(id, seqs)| {
         format!("write {} of caller {} was never sent, but is in the log as {seqs:?}", id.1, id.0)
     }));
-    wrong.extend(in_order(&asked, found));
-    wrong.extend(one_winner(writes, found));
-    wrong
+    violations.extend(check_order(&sent, found));
+    violations.extend(check_one_winner(writes, found));
+    violations
 }
 
 /// A write that was acknowledged before another one was sent has the smaller event number.
-fn in_order(asked: &HashMap<(u32, u32), &Write>, found: &Found) -> Option<String> {
+fn check_order(sent: &HashMap<(u32, u32), &Write>, found: &WriteSeqs) -> Option<String> {
     let by_seq: BTreeMap<u64, &Write> = found
         .iter()
-        .flat_map(|(id, seqs)| seqs.iter().filter_map(|seq| Some((*seq, *asked.get(id)?))))
+        .flat_map(|(id, seqs)| seqs.iter().filter_map(|seq| Some((*seq, *sent.get(id)?))))
         .collect();
     let mut latest: Option<(u64, &Write)> = None;
     for (seq, write) in by_seq {
@@ -118,7 +124,7 @@ fn in_order(asked: &HashMap<(u32, u32), &Write>, found: &Found) -> Option<String
 
 /// Only one of the competing writes gets a name, and a name is reported as taken only after the
 /// winner was sent.
-fn one_winner(writes: &[Write], found: &Found) -> Vec<String> {
+fn check_one_winner(writes: &[Write], found: &WriteSeqs) -> Vec<String> {
     let mut winners: BTreeMap<u64, Vec<&Write>> = BTreeMap::new();
     for write in writes.iter().filter(|write| found.contains_key(&(write.caller, write.n))) {
         if let Some(name) = write.rival {
@@ -126,16 +132,17 @@ fn one_winner(writes: &[Write], found: &Found) -> Vec<String> {
         }
     }
     let many = winners.iter().filter(|(_, winners)| winners.len() > 1);
-    let mut wrong: Vec<String> =
-        many.map(|(name, winners)| format!("rival-{name} has several winners: {winners:?}")).collect();
+    let mut violations: Vec<String> = many
+        .map(|(name, winners)| format!("rival-{name} has several winners: {winners:?}"))
+        .collect();
     for write in writes.iter().filter(|write| write.outcome == Outcome::Taken) {
         let winner =
             write.rival.and_then(|name| winners.get(&name)).and_then(|winners| winners.first());
         if winner.is_none_or(|winner| winner.sent_us >= write.done_us) {
-            wrong.push(format!("{write:?}: but no other write had taken the name"));
+            violations.push(format!("{write:?}: but no other write had taken the name"));
         }
     }
-    wrong
+    violations
 }
 
 #[cfg(test)]
@@ -146,19 +153,19 @@ mod tests {
         Write { caller: 1, n, rival: None, sent_us, done_us, outcome }
     }
 
-    fn found(seqs: &[(u32, &[u64])]) -> Found {
+    fn found(seqs: &[(u32, &[u64])]) -> WriteSeqs {
         seqs.iter().map(|(n, seqs)| ((1, *n), seqs.to_vec())).collect()
     }
 
     #[test]
-    fn what_was_acknowledged_is_there_once_and_what_was_refused_is_not() {
+    fn acknowledged_writes_appear_once_and_rejected_ones_never() {
         let writes = [
             write(1, 0, 10, Outcome::Acked(Some(5))),
             write(2, 11, 20, Outcome::Refused),
             write(3, 21, 30, Outcome::Unknown),
             write(4, 31, 40, Outcome::Acked(None)),
         ];
-        for (seqs, wrong) in [
+        for (seqs, violations) in [
             (&[(1, &[5][..]), (4, &[7])][..], 0),
             (&[(1, &[5][..]), (3, &[6]), (4, &[7])][..], 0),
             // Lost, duplicated, at another position, rejected but applied, applied twice, and never
@@ -170,8 +177,8 @@ mod tests {
             (&[(1, &[5][..]), (3, &[6, 7]), (4, &[8])][..], 1),
             (&[(1, &[5][..]), (4, &[7]), (9, &[8])][..], 1),
         ] {
-            let said = proved(&writes, &found(seqs));
-            assert_eq!(said.len(), wrong, "{seqs:?}: {said:?}");
+            let messages = check_writes(&writes, &found(seqs));
+            assert_eq!(messages.len(), violations, "{seqs:?}: {messages:?}");
         }
     }
 
@@ -180,7 +187,7 @@ mod tests {
         let acked = |seq| Outcome::Acked(Some(seq));
         let order = |second: Write, seqs: [u64; 2]| {
             let writes = [write(1, 0, 10, acked(seqs[0])), second];
-            proved(&writes, &found(&[(1, &[seqs[0]]), (2, &[seqs[1]])])).len()
+            check_writes(&writes, &found(&[(1, &[seqs[0]]), (2, &[seqs[1]])])).len()
         };
         assert_eq!(order(write(2, 11, 20, acked(2)), [1, 2]), 0);
         assert_eq!(order(write(2, 11, 20, acked(1)), [2, 1]), 1);
@@ -196,11 +203,15 @@ mod tests {
             ..write(n, sent_us, done_us, outcome)
         };
         let writes = [rival(1, 0, 10, Outcome::Acked(Some(5))), rival(2, 3, 12, Outcome::Taken)];
-        assert_eq!(proved(&writes, &found(&[(1, &[5])])), Vec::<String>::new());
-        assert_eq!(proved(&writes[1..], &found(&[])).len(), 1, "taken by nobody");
+        assert_eq!(check_writes(&writes, &found(&[(1, &[5])])), Vec::<String>::new());
+        assert_eq!(check_writes(&writes[1..], &found(&[])).len(), 1, "taken by nobody");
         let both = [writes[0], rival(2, 3, 12, Outcome::Acked(Some(6)))];
-        assert_eq!(proved(&both, &found(&[(1, &[5]), (2, &[6])])).len(), 1, "two have it");
+        assert_eq!(check_writes(&both, &found(&[(1, &[5]), (2, &[6])])).len(), 1, "two have it");
         let late = [rival(1, 20, 30, Outcome::Acked(Some(5))), writes[1]];
-        assert_eq!(proved(&late, &found(&[(1, &[5])])).len(), 1, "taken before anybody asked");
+        assert_eq!(
+            check_writes(&late, &found(&[(1, &[5])])).len(),
+            1,
+            "taken before anybody asked"
+        );
     }
 }

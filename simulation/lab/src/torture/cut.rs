@@ -37,17 +37,17 @@ const SIDE_BYTES: u64 = 512 << 20;
 /// The log is started over if its disk is fuller than this percentage.
 const FULL_PERCENT: u64 = 40;
 /// Timeout for a writer to open its log.
-const PATIENCE: Duration = Duration::from_secs(30);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Range of the delay between the writer's start and the cut, in ms.
 const WRITES_MS: (u64, u64) = (10, 250);
 /// Maximum size of a batch. The minimum is 1 byte.
-const BATCH: usize = 64 << 10;
+const BATCH_BYTES_MAX: usize = 64 << 10;
 /// Maximum number of entries in a batch.
-const ENTRIES: u64 = 8;
+const BATCH_ENTRIES_MAX: u64 = 8;
 /// Maximum number of batches in flight.
-const FLIGHT: u64 = 4;
+const IN_FLIGHT_MAX: u64 = 4;
 /// Small, so that segments rotate often.
-const SEGMENT: u64 = 2 << 20;
+const SEGMENT_BYTES: u64 = 2 << 20;
 
 /// Options of the power-loss test.
 #[derive(clap::Args, Clone, Debug)]
@@ -95,14 +95,14 @@ pub struct Writer {
 /// Runs the power-loss test in its own mount namespace.
 pub fn main(options: &Options) -> anyhow::Result<ExitCode> {
     match &options.inside {
-        Some(work) => inside(options, work),
-        None => outside(options),
+        Some(work) => run_in_namespace(options, work),
+        None => spawn_in_namespace(options),
     }
 }
 
 /// Re-executes this program in a private mount namespace, whose mounts disappear with its last
 /// process.
-fn outside(options: &Options) -> anyhow::Result<ExitCode> {
+fn spawn_in_namespace(options: &Options) -> anyhow::Result<ExitCode> {
     if let Some(skipped) = as_root("mounts file systems")? {
         return Ok(skipped);
     }
@@ -146,7 +146,7 @@ fn outside(options: &Options) -> anyhow::Result<ExitCode> {
         .map_or(ExitCode::FAILURE, ExitCode::from))
 }
 
-fn inside(options: &Options, work: &Path) -> anyhow::Result<ExitCode> {
+fn run_in_namespace(options: &Options, work: &Path) -> anyhow::Result<ExitCode> {
     let stop = Arc::new(AtomicBool::new(false));
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
@@ -155,8 +155,8 @@ fn inside(options: &Options, work: &Path) -> anyhow::Result<ExitCode> {
         let _ = tokio::signal::ctrl_c().await;
         stopped.store(true, SeqCst);
     });
-    let mut bed = match Bed::make(work) {
-        Ok(bed) => bed,
+    let mut disk = match TestDisk::create(work) {
+        Ok(disk) => disk,
         Err(error) => {
             eprintln!("SKIPPED: cannot mount a file system from a file: {error:#}");
             return Ok(ExitCode::from(SKIPPED));
@@ -167,27 +167,32 @@ fn inside(options: &Options, work: &Path) -> anyhow::Result<ExitCode> {
         if options.store.is_some_and(|only| only != store) {
             continue;
         }
-        let mut cuts =
-            Cuts { store, options, rng: Rng(options.seed), stop: &stop, told: Told::default() };
-        let told = cuts.all(&mut bed).with_context(|| store.to_string())?;
+        let mut cuts = Cuts {
+            store,
+            options,
+            rng: Rng(options.seed),
+            stop: &stop,
+            stats: CutStats::default(),
+        };
+        let stats = cuts.run_all(&mut disk).with_context(|| store.to_string())?;
         if stop.load(SeqCst) {
             return Ok(ExitCode::from(130));
         }
         println!(
             "CVLAN_BENCH name=power_cuts value={} unit=cuts store={store} lost={} acknowledged={} mb={:.1} unacknowledged_kept={}",
-            told.cuts,
-            told.lost,
-            told.entries,
-            told.bytes as f64 / 1e6,
-            told.more
+            stats.cuts,
+            stats.lost,
+            stats.entries,
+            stats.bytes as f64 / 1e6,
+            stats.kept_unacknowledged
         );
-        failed |= (told.lost > 0) != options.faults;
+        failed |= (stats.lost > 0) != options.faults;
     }
     Ok(if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
 /// A disk whose image can be copied atomically.
-struct Bed {
+struct TestDisk {
     work: PathBuf,
     /// Which of the two file systems holds the image.
     side: usize,
@@ -195,26 +200,26 @@ struct Bed {
 
 const SIDES: [&str; 2] = ["a", "b"];
 
-impl Bed {
-    fn make(work: &Path) -> anyhow::Result<Self> {
-        let bed = Self { work: work.to_owned(), side: 0 };
+impl TestDisk {
+    fn create(work: &Path) -> anyhow::Result<Self> {
+        let disk = Self { work: work.to_owned(), side: 0 };
         for side in SIDES {
-            let image = bed.text(&format!("{side}.img"));
+            let image = disk.path_string(&format!("{side}.img"));
             File::create_new(&image)?.set_len(SIDE_BYTES)?;
             ext4(&image, &["-O", "^has_journal"])?;
-            fs::create_dir(bed.work.join(side))?;
-            run("mount", &["-o", "loop,noatime", &image, &bed.text(side)])?;
+            fs::create_dir(disk.work.join(side))?;
+            run("mount", &["-o", "loop,noatime", &image, &disk.path_string(side)])?;
         }
-        fs::create_dir(bed.work.join("disk"))?;
-        Ok(bed)
+        fs::create_dir(disk.work.join("disk"))?;
+        Ok(disk)
     }
 
-    fn text(&self, name: &str) -> String {
+    fn path_string(&self, name: &str) -> String {
         self.work.join(name).display().to_string()
     }
 
     fn image(&self, side: usize) -> String {
-        self.text(&format!("{}/disk.img", SIDES.get(side % 2).copied().unwrap_or_default()))
+        self.path_string(&format!("{}/disk.img", SIDES.get(side % 2).copied().unwrap_or_default()))
     }
 
     fn data(&self) -> PathBuf {
@@ -222,28 +227,28 @@ impl Bed {
     }
 
     /// Creates an empty disk.
-    fn fresh(&mut self) -> anyhow::Result<()> {
+    fn format(&mut self) -> anyhow::Result<()> {
         let image = self.image(self.side);
         File::create(&image)?.set_len(DISK_BYTES)?;
         ext4(&image, &[])
     }
 
     fn mount(&self) -> anyhow::Result<()> {
-        run("mount", &["-o", "loop", &self.image(self.side), &self.text("disk")]).map(drop)
+        run("mount", &["-o", "loop", &self.image(self.side), &self.path_string("disk")]).map(drop)
     }
 
     fn umount(&self) -> anyhow::Result<()> {
-        run("umount", &[&self.text("disk")]).map(drop)
+        run("umount", &[&self.path_string("disk")]).map(drop)
     }
 
     fn nearly_full(&self) -> anyhow::Result<bool> {
-        let disk = rustix::fs::statvfs(self.work.join("disk"))?;
-        Ok(disk.f_bavail * 100 < disk.f_blocks * (100 - FULL_PERCENT))
+        let stats = rustix::fs::statvfs(self.work.join("disk"))?;
+        Ok(stats.f_bavail * 100 < stats.f_blocks * (100 - FULL_PERCENT))
     }
 
     /// Copies the disk image to the other file system, atomically.
     fn copy(&self) -> anyhow::Result<()> {
-        let side = self.text(SIDES.get(self.side % 2).copied().unwrap_or_default());
+        let side = self.path_string(SIDES.get(self.side % 2).copied().unwrap_or_default());
         let _thawed = Frozen::new(side)?;
         run("cp", &["--sparse=always", &self.image(self.side), &self.image(self.side + 1)])
             .map(drop)
@@ -274,7 +279,7 @@ impl Drop for Frozen {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Told {
+struct CutStats {
     cuts: u64,
     /// Cuts that lost acknowledged entries.
     lost: u64,
@@ -282,7 +287,7 @@ struct Told {
     entries: u64,
     bytes: u64,
     /// Cuts after which unacknowledged entries had survived.
-    more: u64,
+    kept_unacknowledged: u64,
 }
 
 struct Cuts<'a> {
@@ -290,100 +295,100 @@ struct Cuts<'a> {
     options: &'a Options,
     rng: Rng,
     stop: &'a AtomicBool,
-    told: Told,
+    stats: CutStats,
 }
 
 /// The state that a writer has reported.
 #[derive(Clone, Debug, Default)]
-struct Said {
+struct WriterReport {
     opened: Option<u64>,
     acked: u64,
     bytes: u64,
-    wrong: Option<String>,
-    ended: bool,
+    failure: Option<String>,
+    exited: bool,
 }
 
 impl Cuts<'_> {
-    fn all(&mut self, bed: &mut Bed) -> anyhow::Result<Told> {
+    fn run_all(&mut self, disk: &mut TestDisk) -> anyhow::Result<CutStats> {
         let begun = Instant::now();
         // The number of entries that must exist.
-        let mut due = 0;
-        bed.fresh()?;
-        while self.told.cuts < self.options.times && !self.stop.load(SeqCst) {
-            bed.mount()?;
-            let ends = self.life(bed, due);
-            bed.umount()?;
-            due = match ends? {
-                Some(due) => {
-                    bed.side += 1;
-                    due
+        let mut expected = 0;
+        disk.format()?;
+        while self.stats.cuts < self.options.times && !self.stop.load(SeqCst) {
+            disk.mount()?;
+            let ends = self.run_writer(disk, expected);
+            disk.umount()?;
+            expected = match ends? {
+                Some(expected) => {
+                    disk.side += 1;
+                    expected
                 }
                 None => {
-                    bed.fresh()?;
+                    disk.format()?;
                     0
                 }
             };
         }
-        bed.mount()?;
-        let said = self.look(bed, due);
-        bed.umount()?;
-        said?;
+        disk.mount()?;
+        let report = self.verify_last(disk, expected);
+        disk.umount()?;
+        report?;
         eprintln!(
             "{}: {} cuts in {:.1} s, {} entries ({:.1} MB) acknowledged, {} cuts lost data, {} \
              cuts kept unacknowledged entries",
             self.store,
-            self.told.cuts,
+            self.stats.cuts,
             begun.elapsed().as_secs_f64(),
-            self.told.entries,
-            self.told.bytes as f64 / 1e6,
-            self.told.lost,
-            self.told.more
+            self.stats.entries,
+            self.stats.bytes as f64 / 1e6,
+            self.stats.lost,
+            self.stats.kept_unacknowledged
         );
-        Ok(self.told)
+        Ok(self.stats)
     }
 
     /// Runs one writer up to the cut. Returns the number of entries that must survive; `None` if
     /// the log must be started over.
-    fn life(&mut self, bed: &Bed, due: u64) -> anyhow::Result<Option<u64>> {
-        if bed.nearly_full()? {
+    fn run_writer(&mut self, disk: &TestDisk, expected: u64) -> anyhow::Result<Option<u64>> {
+        if disk.nearly_full()? {
             return Ok(None);
         }
-        let mut writer = Process::start(self, bed, false)?;
-        let opened = match writer.opened(due) {
+        let mut writer = Process::start(self, disk, false)?;
+        let opened = match writer.opened(expected) {
             Ok(opened) => opened,
             Err(error) => {
-                self.lost(&error);
+                self.record_loss(&error);
                 return Ok(None);
             }
         };
-        self.told.more += u64::from(opened > due);
+        self.stats.kept_unacknowledged += u64::from(opened > expected);
         std::thread::sleep(Duration::from_millis(
             WRITES_MS.0 + self.rng.below(WRITES_MS.1 - WRITES_MS.0),
         ));
         // Before the copy begins.
-        let said = writer.said();
-        bed.copy()?;
-        self.told.cuts += 1;
-        let now = writer.said();
-        ensure!(!now.ended, "the writer exited: {}", now.wrong.unwrap_or_default());
-        self.told.entries += said.acked.saturating_sub(opened);
-        self.told.bytes += said.bytes;
-        Ok(Some(said.acked.max(opened)))
+        let report = writer.report();
+        disk.copy()?;
+        self.stats.cuts += 1;
+        let now = writer.report();
+        ensure!(!now.exited, "the writer exited: {}", now.failure.unwrap_or_default());
+        self.stats.entries += report.acked.saturating_sub(opened);
+        self.stats.bytes += report.bytes;
+        Ok(Some(report.acked.max(opened)))
     }
 
     /// Verifies the log after the last cut.
-    fn look(&mut self, bed: &Bed, due: u64) -> anyhow::Result<()> {
-        let mut writer = Process::start(self, bed, true)?;
-        if let Err(error) = writer.opened(due) {
-            self.lost(&error);
+    fn verify_last(&mut self, disk: &TestDisk, expected: u64) -> anyhow::Result<()> {
+        let mut writer = Process::start(self, disk, true)?;
+        if let Err(error) = writer.opened(expected) {
+            self.record_loss(&error);
         }
         Ok(())
     }
 
-    fn lost(&mut self, error: &anyhow::Error) {
-        self.told.lost += 1;
+    fn record_loss(&mut self, error: &anyhow::Error) {
+        self.stats.lost += 1;
         if !self.options.faults {
-            eprintln!("VIOLATION: {}, after cut {}: {error:#}", self.store, self.told.cuts);
+            eprintln!("VIOLATION: {}, after cut {}: {error:#}", self.store, self.stats.cuts);
         }
     }
 }
@@ -391,11 +396,11 @@ impl Cuts<'_> {
 /// A writer process. Dropping it kills the process.
 struct Process {
     child: Child,
-    said: Arc<(Mutex<Said>, Condvar)>,
+    report: Arc<(Mutex<WriterReport>, Condvar)>,
 }
 
 impl Process {
-    fn start(cuts: &mut Cuts<'_>, bed: &Bed, look: bool) -> anyhow::Result<Self> {
+    fn start(cuts: &mut Cuts<'_>, disk: &TestDisk, verify_only: bool) -> anyhow::Result<Self> {
         let mut command = Command::new(std::env::current_exe()?);
         command.args([
             "cut-writer",
@@ -404,40 +409,44 @@ impl Process {
             "--seed",
             &cuts.rng.next().to_string(),
         ]);
-        command.arg("--data").arg(bed.data());
-        command.args(cuts.options.faults.then_some("--faults")).args(look.then_some("--look"));
+        command.arg("--data").arg(disk.data());
+        command
+            .args(cuts.options.faults.then_some("--faults"))
+            .args(verify_only.then_some("--look"));
         let mut child =
             command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().context("the writer")?;
         let out = child.stdout.take().context("the writer has no stdout")?;
-        let said = Arc::<(Mutex<Said>, Condvar)>::default();
-        let heard = said.clone();
+        let report = Arc::<(Mutex<WriterReport>, Condvar)>::default();
+        let shared = report.clone();
         std::thread::spawn(move || {
             for line in BufReader::new(out).lines().map_while(Result::ok) {
-                let mut said = heard.0.lock().unwrap_or_else(PoisonError::into_inner);
-                said.hear(&line);
-                heard.1.notify_all();
+                let mut report = shared.0.lock().unwrap_or_else(PoisonError::into_inner);
+                report.parse_line(&line);
+                shared.1.notify_all();
             }
-            heard.0.lock().unwrap_or_else(PoisonError::into_inner).ended = true;
-            heard.1.notify_all();
+            shared.0.lock().unwrap_or_else(PoisonError::into_inner).exited = true;
+            shared.1.notify_all();
         });
-        Ok(Self { child, said })
+        Ok(Self { child, report })
     }
 
-    fn said(&self) -> Said {
-        self.said.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    fn report(&self) -> WriterReport {
+        self.report.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Waits until the writer has opened and verified its log. Fails if it has fewer than
     /// `expected` entries.
-    fn opened(&mut self, due: u64) -> anyhow::Result<u64> {
-        let said = self.said.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let waits = |said: &mut Said| said.opened.is_none() && said.wrong.is_none() && !said.ended;
-        let waited = self.said.1.wait_timeout_while(said, PATIENCE, waits);
-        let (said, _) = waited.unwrap_or_else(PoisonError::into_inner);
-        match (&said.wrong, said.opened) {
-            (Some(wrong), _) => Err(anyhow!("{wrong}")),
-            (None, Some(opened)) if opened < due => {
-                bail!("only {opened} of {due} acknowledged entries survived")
+    fn opened(&mut self, expected: u64) -> anyhow::Result<u64> {
+        let report = self.report.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_pending = |report: &mut WriterReport| {
+            report.opened.is_none() && report.failure.is_none() && !report.exited
+        };
+        let waited = self.report.1.wait_timeout_while(report, OPEN_TIMEOUT, is_pending);
+        let (report, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        match (&report.failure, report.opened) {
+            (Some(failure), _) => Err(anyhow!("{failure}")),
+            (None, Some(opened)) if opened < expected => {
+                bail!("only {opened} of {expected} acknowledged entries survived")
             }
             (None, Some(opened)) => Ok(opened),
             (None, None) => bail!("the writer did not open its log"),
@@ -452,8 +461,8 @@ impl Drop for Process {
     }
 }
 
-impl Said {
-    fn hear(&mut self, line: &str) {
+impl WriterReport {
+    fn parse_line(&mut self, line: &str) {
         let mut words = line.splitn(3, ' ');
         let (what, number) = (words.next(), words.next().and_then(|word| word.parse().ok()));
         match (what, number) {
@@ -462,14 +471,14 @@ impl Said {
                 self.acked = count;
                 self.bytes = words.next().and_then(|word| word.parse().ok()).unwrap_or(self.bytes);
             }
-            _ => self.wrong = Some(line.to_owned()),
+            _ => self.failure = Some(line.to_owned()),
         }
     }
 }
 
 /// Opens the log, checks all of it, and writes until it is killed.
 pub fn write(writer: &Writer) -> anyhow::Result<ExitCode> {
-    match written(writer) {
+    match run_writer_loop(writer) {
         Ok(()) => Ok(ExitCode::SUCCESS),
         Err(error) => {
             println!("wrong: {error:#}");
@@ -478,67 +487,70 @@ pub fn write(writer: &Writer) -> anyhow::Result<ExitCode> {
     }
 }
 
-fn written(writer: &Writer) -> anyhow::Result<()> {
+fn run_writer_loop(writer: &Writer) -> anyhow::Result<()> {
     let faults = FaultInjection { skip_fsync: writer.faults, ..FaultInjection::default() };
-    let limits = Limits { segment_bytes: SEGMENT, ..Limits::default() };
+    let limits = Limits { segment_bytes: SEGMENT_BYTES, ..Limits::default() };
     let log = BareLog::open(LogStore::open(Some(writer.store), &writer.data)?, &limits, faults)?;
-    let wrong = Arc::new(Mutex::new((0, None)));
-    let found = wrong.clone();
+    let failure = Arc::new(Mutex::new((0, None)));
+    let found = failure.clone();
     log.read(move |n, bytes| {
         let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
         if found.1.is_none() && (n != found.0 || bytes != entry(n)) {
-            found.1 = Some(format!("found entry {n} instead of entry {}, or its contents are wrong", found.0));
+            found.1 = Some(format!(
+                "found entry {n} instead of entry {}, or its contents are wrong",
+                found.0
+            ));
         }
         found.0 = n + 1;
     })?;
-    let (read, wrong) = wrong.lock().unwrap_or_else(PoisonError::into_inner).clone();
-    if let Some(wrong) = wrong {
-        bail!("{wrong}");
+    let (read, failure) = failure.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    if let Some(failure) = failure {
+        bail!("{failure}");
     }
     ensure!(read == log.count(), "only {read} of {} entries can be read", log.count());
-    say(&format!("opened {read}"))?;
+    print_line(&format!("opened {read}"))?;
     if writer.look {
         return Ok(());
     }
     let mut rng = Rng(writer.seed);
-    let flight = Arc::<(Mutex<u64>, Condvar)>::default();
+    let in_flight = Arc::<(Mutex<u64>, Condvar)>::default();
     let mut bytes = 0;
     loop {
-        let (batch, most) = (batch(&mut rng, log.count()), 1 + rng.below(FLIGHT));
+        let (batch, limit) = (batch(&mut rng, log.count()), 1 + rng.below(IN_FLIGHT_MAX));
         {
-            let on_way = flight.0.lock().unwrap_or_else(PoisonError::into_inner);
-            let waited = flight.1.wait_while(on_way, |on_way| *on_way >= most);
+            let count = in_flight.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let waited = in_flight.1.wait_while(count, |count| *count >= limit);
             *waited.unwrap_or_else(PoisonError::into_inner) += 1;
         }
         bytes += batch.iter().map(Bytes::len).sum::<usize>();
-        let (landed, to) = (flight.clone(), log.count() + batch.len() as u64);
+        let (completion, to) = (in_flight.clone(), log.count() + batch.len() as u64);
         log.append(batch, move |result| {
-            let told = match result {
-                Ok(()) => say(&format!("acked {to} {bytes}")),
-                Err(error) => say(&format!("wrong: {error}")),
+            let printed = match result {
+                Ok(()) => print_line(&format!("acked {to} {bytes}")),
+                Err(error) => print_line(&format!("wrong: {error}")),
             };
-            if told.is_err() {
+            if printed.is_err() {
                 std::process::exit(1);
             }
-            *landed.0.lock().unwrap_or_else(PoisonError::into_inner) -= 1;
-            landed.1.notify_all();
+            *completion.0.lock().unwrap_or_else(PoisonError::into_inner) -= 1;
+            completion.1.notify_all();
         })?;
     }
 }
 
-fn say(line: &str) -> std::io::Result<()> {
+fn print_line(line: &str) -> std::io::Result<()> {
     let mut out = std::io::stdout().lock();
     writeln!(out, "{line}")?;
     out.flush()
 }
 
-/// Entries from `from` on: at least one, and otherwise at most [`BATCH`] bytes in total.
+/// Entries from `from` on: at least one, and otherwise at most [`BATCH_BYTES_MAX`] bytes in total.
 fn batch(rng: &mut Rng, from: u64) -> Vec<Bytes> {
     let (mut batch, mut bytes) = (Vec::new(), 0);
-    for n in from..from + 1 + rng.below(ENTRIES) {
+    for n in from..from + 1 + rng.below(BATCH_ENTRIES_MAX) {
         let entry = entry(n);
         bytes += entry.len();
-        if bytes > BATCH && !batch.is_empty() {
+        if bytes > BATCH_BYTES_MAX && !batch.is_empty() {
             break;
         }
         batch.push(entry);
@@ -564,13 +576,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn batches_have_1_byte_to_64_kib_and_entries_are_told_apart() {
+    fn batches_have_1_byte_to_64_kib_and_entries_are_distinct() {
         let mut rng = Rng(1);
         let lens: Vec<usize> =
             (0..4000).map(|n| batch(&mut rng, n).iter().map(Bytes::len).sum()).collect();
-        assert!(lens.iter().all(|len| (1..=BATCH).contains(len)));
+        assert!(lens.iter().all(|len| (1..=BATCH_BYTES_MAX).contains(len)));
         assert!(
-            lens.contains(&1) && lens.iter().any(|len| *len > BATCH * 9 / 10),
+            lens.contains(&1) && lens.iter().any(|len| *len > BATCH_BYTES_MAX * 9 / 10),
             "{:?}",
             lens.iter().max()
         );
@@ -579,16 +591,16 @@ mod tests {
     }
 
     #[test]
-    fn what_a_writer_says_is_heard() {
-        let mut said = Said::default();
+    fn writer_output_is_parsed() {
+        let mut report = WriterReport::default();
         for line in ["opened 5", "acked 9 1000", "acked 12 1500"] {
-            said.hear(line);
+            report.parse_line(line);
         }
         assert_eq!(
-            (said.opened, said.acked, said.bytes, said.wrong.take()),
+            (report.opened, report.acked, report.bytes, report.failure.take()),
             (Some(5), 12, 1500, None)
         );
-        said.hear("wrong: log/0000000001.seg is damaged");
-        assert_eq!(said.wrong.as_deref(), Some("wrong: log/0000000001.seg is damaged"));
+        report.parse_line("wrong: log/0000000001.seg is damaged");
+        assert_eq!(report.failure.as_deref(), Some("wrong: log/0000000001.seg is damaged"));
     }
 }

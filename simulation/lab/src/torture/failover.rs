@@ -13,13 +13,13 @@ use tokio::time::sleep;
 /// Number of connections to each of the other members.
 const CONNECTIONS: usize = 24;
 /// Interval between new requests to each of them.
-const EVERY: Duration = Duration::from_millis(5);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(5);
 /// The tenant of these writes.
 pub const TENANT: &str = "failover";
 
 /// Writes through all members but one, until it is stopped.
 pub struct Probe {
-    seen: Arc<Mutex<Vec<Write>>>,
+    writes: Arc<Mutex<Vec<Write>>>,
     stop: Arc<AtomicBool>,
     tasks: Vec<JoinHandle<()>>,
 }
@@ -27,18 +27,18 @@ pub struct Probe {
 impl Probe {
     /// Starts writing through all members except `victim`.
     pub async fn start(load: &Arc<Load>, victim: usize) -> Self {
-        let probe = Self { seen: Arc::default(), stop: Arc::default(), tasks: Vec::new() };
+        let probe = Self { writes: Arc::default(), stop: Arc::default(), tasks: Vec::new() };
         let mut tasks = Vec::new();
-        for door in (0..MEMBERS).filter(|door| *door != victim) {
+        for member in (0..MEMBERS).filter(|member| *member != victim) {
             let mut idle = Vec::new();
             for _ in 0..CONNECTIONS {
-                let mut caller = load.caller(door);
-                if load.connected(&mut caller).await {
+                let mut caller = load.caller(member);
+                if load.ensure_connected(&mut caller).await {
                     idle.push(caller);
                 }
             }
-            let (load, seen, stop) = (load.clone(), probe.seen.clone(), probe.stop.clone());
-            tasks.push(tokio::spawn(ask(load, Arc::new(Mutex::new(idle)), seen, stop)));
+            let (load, writes, stop) = (load.clone(), probe.writes.clone(), probe.stop.clone());
+            tasks.push(tokio::spawn(send_requests(load, Arc::new(Mutex::new(idle)), writes, stop)));
         }
         Self { tasks, ..probe }
     }
@@ -50,14 +50,14 @@ impl Probe {
             // Its panic was printed.
             let _ = task.await;
         }
-        let mut seen = lock(&self.seen).clone();
-        seen.sort_by_key(|write| write.done_us);
-        seen
+        let mut writes = lock(&self.writes).clone();
+        writes.sort_by_key(|write| write.done_us);
+        writes
     }
 
     /// Returns true if a write sent at or after `since_us` was acknowledged.
     pub fn acked_since(&self, since_us: u64) -> bool {
-        lock(&self.seen).iter().any(|write| write.sent_us >= since_us && acked(write))
+        lock(&self.writes).iter().any(|write| write.sent_us >= since_us && acked(write))
     }
 }
 
@@ -65,27 +65,27 @@ fn acked(write: &Write) -> bool {
     matches!(write.outcome, Outcome::Acked(_))
 }
 
-async fn ask(
+async fn send_requests(
     load: Arc<Load>,
     idle: Arc<Mutex<Vec<Caller>>>,
-    seen: Arc<Mutex<Vec<Write>>>,
+    writes: Arc<Mutex<Vec<Write>>>,
     stop: Arc<AtomicBool>,
 ) {
-    let mut open = Vec::new();
+    let mut tasks = Vec::new();
     while !stop.load(SeqCst) {
-        sleep(EVERY).await;
+        sleep(REQUEST_INTERVAL).await;
         let Some(mut caller) = lock(&idle).pop() else { continue };
-        let (load, idle, seen) = (load.clone(), idle.clone(), seen.clone());
-        open.push(tokio::spawn(async move {
-            let write = load.create_to_stay(&mut caller, TENANT, false).await;
-            lock(&seen).push(write);
-            if load.connected(&mut caller).await {
+        let (load, idle, writes) = (load.clone(), idle.clone(), writes.clone());
+        tasks.push(tokio::spawn(async move {
+            let write = load.create_permanent(&mut caller, TENANT, false).await;
+            lock(&writes).push(write);
+            if load.ensure_connected(&mut caller).await {
                 lock(&idle).push(caller);
             }
         }));
-        open.retain(|task| !task.is_finished());
+        tasks.retain(|task| !task.is_finished());
     }
-    for task in open {
+    for task in tasks {
         // Its panic was printed.
         let _ = task.await;
     }
@@ -93,7 +93,7 @@ async fn ask(
 
 /// The stall that writers through the other members observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Seen {
+pub struct FailoverStall {
     /// From the fault to the first acknowledged write that was sent after it, µs.
     pub next_us: u64,
     /// The longest time between two acknowledged writes, µs.
@@ -108,7 +108,7 @@ pub struct Seen {
 
 /// `writes` are ordered by completion time. The fault began at `at_us` and had taken full effect by
 /// `since_us`.
-pub fn seen(writes: &[Write], at_us: u64, since_us: u64) -> Seen {
+pub fn measure_stall(writes: &[Write], at_us: u64, since_us: u64) -> FailoverStall {
     let after: Vec<&Write> = writes.iter().filter(|write| write.done_us >= at_us).collect();
     let acked: Vec<&&Write> = after.iter().filter(|write| acked(write)).collect();
     let next = acked.iter().find(|write| write.sent_us >= since_us);
@@ -118,7 +118,7 @@ pub fn seen(writes: &[Write], at_us: u64, since_us: u64) -> Seen {
         gap_us = gap_us.max(write.done_us.saturating_sub(last_us));
         last_us = write.done_us;
     }
-    Seen {
+    FailoverStall {
         next_us: next.map_or(u64::MAX, |write| write.done_us - at_us),
         gap_us,
         slowest_us: acked
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_counts_is_sent_after_the_fault_and_acknowledged() {
+    fn only_acknowledged_writes_sent_after_the_fault_count() {
         let write = |sent_us, done_us, outcome| Write {
             caller: 1,
             n: 1,
@@ -155,12 +155,12 @@ mod tests {
             write(390, 450, ok),
         ];
         assert_eq!(
-            seen(&writes, 100, 100),
-            Seen { next_us: 300, gap_us: 290, slowest_us: 299, failed: 2, writes: 5 }
+            measure_stall(&writes, 100, 100),
+            FailoverStall { next_us: 300, gap_us: 290, slowest_us: 299, failed: 2, writes: 5 }
         );
         assert_eq!(
-            seen(&writes[..2], 100, 102),
-            Seen { next_us: u64::MAX, gap_us: 10, slowest_us: 15, failed: 0, writes: 1 }
+            measure_stall(&writes[..2], 100, 102),
+            FailoverStall { next_us: u64::MAX, gap_us: 10, slowest_us: 15, failed: 0, writes: 1 }
         );
     }
 }

@@ -9,7 +9,7 @@
 //! A write is identified in the log by its request id: `tw` + caller + `-` + number.
 
 use super::net::{MEMBERS, Net};
-use crate::https::{Answer, Connection, Target};
+use crate::https::{Connection, Response, Target};
 use crate::lock;
 use anyhow::{Context, bail};
 use base64::Engine as _;
@@ -23,41 +23,41 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 /// Response timeout, after which the outcome is unknown.
-const ANSWER: Duration = Duration::from_secs(10);
-const CONNECT: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Minimum and maximum delay between two writes of one caller, ms.
 const PACE_MS: (u64, u64) = (4, 20);
 /// Delay after a write that was not acknowledged.
-const REST: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Session renewal interval. An access token is valid for 15 minutes.
-const RENEW: Duration = Duration::from_secs(300);
+const RENEW_INTERVAL: Duration = Duration::from_secs(300);
 /// Number of tags on a large node.
 const TAGS: usize = 32;
 /// The tenant in which callers compete for names.
 const SHARED: &str = "shared";
 
 /// The three admin listeners and a login session.
-pub struct Doors {
+pub struct Listeners {
     targets: Vec<Target>,
     bearer: Mutex<String>,
     refresh: Mutex<String>,
 }
 
-impl Doors {
+impl Listeners {
     /// Logs in through the first listener.
     pub async fn open(ca: &Path, password: &str) -> anyhow::Result<Self> {
         let targets = (0..MEMBERS)
             .map(|at| Target::new(Net::address(at, 8443), ca))
             .collect::<anyhow::Result<_>>()?;
-        let doors = Self { targets, bearer: Mutex::default(), refresh: Mutex::default() };
+        let listeners = Self { targets, bearer: Mutex::default(), refresh: Mutex::default() };
         let body = json!({"name": "admin", "password": password}).to_string();
-        doors.session(&doors.ask(0, "POST", "/auth/login", &body).await?.success()?)?;
-        Ok(doors)
+        listeners.session(&listeners.request(0, "POST", "/auth/login", &body).await?.success()?)?;
+        Ok(listeners)
     }
 
-    fn session(&self, answer: &[u8]) -> anyhow::Result<()> {
-        let answer: Value = serde_json::from_slice(answer)?;
-        let text = |key: &str| answer.get(key).and_then(Value::as_str).map(str::to_owned);
+    fn session(&self, response: &[u8]) -> anyhow::Result<()> {
+        let response: Value = serde_json::from_slice(response)?;
+        let text = |key: &str| response.get(key).and_then(Value::as_str).map(str::to_owned);
         *lock(&self.refresh) = text("refreshToken").context("no refreshToken")?;
         let token = text("accessToken").context("no accessToken")?;
         *lock(&self.bearer) = format!("Authorization: Bearer {token}\r\n");
@@ -65,34 +65,38 @@ impl Doors {
     }
 
     /// Sends one request on a new connection.
-    pub async fn ask(
+    pub async fn request(
         &self,
         at: usize,
         method: &str,
         path: &str,
         body: &str,
-    ) -> anyhow::Result<Answer> {
+    ) -> anyhow::Result<Response> {
         let (target, bearer) =
             (self.targets.get(at).context("no such listener")?, lock(&self.bearer).clone());
         let path = format!("/api/v1{path}");
-        let asked =
-            async { target.connect().await?.ask(method, &path, &bearer, body.as_bytes()).await };
-        timeout(ANSWER, asked).await.context("timed out waiting for a response")?
+        let pending = async {
+            target.connect().await?.request(method, &path, &bearer, body.as_bytes()).await
+        };
+        timeout(RESPONSE_TIMEOUT, pending).await.context("timed out waiting for a response")?
     }
 
     /// Returns the member list as the leader sees it. Fails if there is no leader.
     pub async fn members(&self, at: usize) -> anyhow::Result<Value> {
-        let asked = self.ask(at, "GET", "/cluster/members?consistency=linearizable", "");
-        let answer = timeout(CONNECT, asked).await.context("timed out waiting for a response")??;
-        Ok(serde_json::from_slice(&answer.success()?)?)
+        let pending = self.request(at, "GET", "/cluster/members?consistency=linearizable", "");
+        let response = timeout(CONNECT_TIMEOUT, pending)
+            .await
+            .context("timed out waiting for a response")??;
+        Ok(serde_json::from_slice(&response.success()?)?)
     }
 
     async fn renew(&self) -> anyhow::Result<()> {
         let body = json!({"refreshToken": *lock(&self.refresh)}).to_string();
         let mut last = None;
         for at in 0..MEMBERS {
-            match self.ask(at, "POST", "/auth/refresh", &body).await.and_then(Answer::success) {
-                Ok(answer) => return self.session(&answer),
+            match self.request(at, "POST", "/auth/refresh", &body).await.and_then(Response::success)
+            {
+                Ok(response) => return self.session(&response),
                 Err(error) => last = Some(error),
             }
         }
@@ -133,7 +137,7 @@ pub struct Write {
 pub struct Caller {
     id: u32,
     n: u32,
-    door: usize,
+    listener: usize,
     connection: Option<Connection>,
 }
 
@@ -147,7 +151,7 @@ struct Command {
 
 /// The callers' writes and reads, and their responses.
 pub struct Load {
-    pub doors: Arc<Doors>,
+    pub listeners: Arc<Listeners>,
     begin: Instant,
     callers: AtomicU32,
     ledger: Mutex<Vec<Write>>,
@@ -160,7 +164,7 @@ pub struct Load {
     last_us: AtomicU64,
     longest_us: AtomicU64,
     /// Tenants and names of nodes that are never deleted.
-    stays: Mutex<Vec<(String, String)>>,
+    permanent_nodes: Mutex<Vec<(String, String)>>,
     rival: AtomicU64,
     /// One bit per listener that returned `disk_full`.
     full: AtomicU32,
@@ -187,9 +191,9 @@ fn node(name: &str, caller: u32, n: u32, large: bool) -> String {
 
 impl Load {
     /// Creates a load without writers.
-    pub fn new(doors: Doors) -> Arc<Self> {
+    pub fn new(listeners: Listeners) -> Arc<Self> {
         Arc::new(Self {
-            doors: Arc::new(doors),
+            listeners: Arc::new(listeners),
             begin: Instant::now(),
             callers: AtomicU32::new(1),
             ledger: Mutex::default(),
@@ -199,7 +203,7 @@ impl Load {
             acks_by: Default::default(),
             last_us: AtomicU64::new(0),
             longest_us: AtomicU64::new(0),
-            stays: Mutex::default(),
+            permanent_nodes: Mutex::default(),
             rival: AtomicU64::new(1),
             full: AtomicU32::new(0),
             reads: AtomicU64::new(0),
@@ -209,12 +213,15 @@ impl Load {
 
     /// Creates a tenant with a CVLAN.
     pub async fn tenant(&self, name: &str) -> anyhow::Result<()> {
-        self.doors
-            .ask(0, "POST", "/tenants", &json!({"slug": name}).to_string())
+        self.listeners
+            .request(0, "POST", "/tenants", &json!({"slug": name}).to_string())
             .await?
             .success()?;
         let net = json!({"name": "net", "ipv4Cidr": "10.0.0.0/8"}).to_string();
-        self.doors.ask(0, "POST", &format!("/tenants/{name}/cvlans"), &net).await?.success()?;
+        self.listeners
+            .request(0, "POST", &format!("/tenants/{name}/cvlans"), &net)
+            .await?
+            .success()?;
         Ok(())
     }
 
@@ -235,9 +242,13 @@ impl Load {
                 Rng(seed ^ writer as u64),
             )));
         }
-        for door in 0..MEMBERS {
-            tasks.push(tokio::spawn(self.clone().rival(door, Rng(seed ^ (door as u64) << 32))));
-            tasks.push(tokio::spawn(self.clone().reader(door, Rng(seed ^ (door as u64) << 40))));
+        for listener in 0..MEMBERS {
+            tasks.push(tokio::spawn(
+                self.clone().rival(listener, Rng(seed ^ (listener as u64) << 32)),
+            ));
+            tasks.push(tokio::spawn(
+                self.clone().reader(listener, Rng(seed ^ (listener as u64) << 40)),
+            ));
         }
         tasks.push(tokio::spawn(self.clone().renewer()));
         Ok(tasks)
@@ -267,7 +278,7 @@ impl Load {
         lock(&self.violations).clone()
     }
 
-    fn violated(&self, what: String) {
+    fn record_violation(&self, what: String) {
         eprintln!("VIOLATION: {what}");
         lock(&self.violations).push(what);
     }
@@ -278,17 +289,17 @@ impl Load {
     }
 
     /// Returns the number of writes acknowledged through one listener.
-    pub fn acks_by(&self, door: usize) -> u64 {
-        self.acks_by.get(door).map_or(0, |acks| acks.load(SeqCst))
+    pub fn acks_by(&self, listener: usize) -> u64 {
+        self.acks_by.get(listener).map_or(0, |acks| acks.load(SeqCst))
     }
 
     /// Returns true if the listener returned `disk_full` since the previous call.
-    pub fn full(&self, door: usize) -> bool {
-        self.full.fetch_and(!(1 << door), SeqCst) & (1 << door) != 0
+    pub fn full(&self, listener: usize) -> bool {
+        self.full.fetch_and(!(1 << listener), SeqCst) & (1 << listener) != 0
     }
 
     /// Restarts the measurement of write pauses.
-    pub fn pause_begin(&self) {
+    pub fn reset_pause(&self) {
         self.last_us.store(self.now_us(), SeqCst);
         self.longest_us.store(0, SeqCst);
     }
@@ -299,27 +310,27 @@ impl Load {
         Duration::from_micros(self.longest_us.load(SeqCst).max(open))
     }
 
-    fn acked(&self, door: usize, seq: Option<u64>) {
+    fn acked(&self, listener: usize, seq: Option<u64>) {
         let now_us = self.now_us();
         let last_us = self.last_us.swap(now_us, SeqCst);
         self.longest_us.fetch_max(now_us.saturating_sub(last_us), SeqCst);
         self.acked_seq.fetch_max(seq.unwrap_or(0), SeqCst);
         self.acks.fetch_add(1, SeqCst);
-        if let Some(acks) = self.acks_by.get(door) {
+        if let Some(acks) = self.acks_by.get(listener) {
             acks.fetch_add(1, SeqCst);
         }
     }
 
     /// Creates a caller for a listener.
-    pub fn caller(&self, door: usize) -> Caller {
-        Caller { id: self.callers.fetch_add(1, SeqCst), n: 0, door, connection: None }
+    pub fn caller(&self, listener: usize) -> Caller {
+        Caller { id: self.callers.fetch_add(1, SeqCst), n: 0, listener, connection: None }
     }
 
     /// Connects if not connected. Returns false if the connection fails.
-    pub async fn connected(&self, caller: &mut Caller) -> bool {
+    pub async fn ensure_connected(&self, caller: &mut Caller) -> bool {
         if caller.connection.is_none()
-            && let Some(target) = self.doors.targets.get(caller.door)
-            && let Ok(Ok(connection)) = timeout(CONNECT, target.connect()).await
+            && let Some(target) = self.listeners.targets.get(caller.listener)
+            && let Ok(Ok(connection)) = timeout(CONNECT_TIMEOUT, target.connect()).await
         {
             caller.connection = Some(connection);
         }
@@ -327,10 +338,10 @@ impl Load {
     }
 
     /// Creates a node that is never deleted, named after the caller and its number.
-    pub async fn create_to_stay(&self, caller: &mut Caller, tenant: &str, large: bool) -> Write {
+    pub async fn create_permanent(&self, caller: &mut Caller, tenant: &str, large: bool) -> Write {
         let write = self.create(caller, tenant, large).await;
         if let Outcome::Acked(_) = write.outcome {
-            self.stays(tenant, name_of(write.caller, write.n));
+            self.permanent_nodes(tenant, name_of(write.caller, write.n));
         }
         write
     }
@@ -350,7 +361,7 @@ impl Load {
     async fn write(&self, caller: &mut Caller, command: Command) -> Write {
         caller.n += 1;
         let sent_us = self.now_us();
-        let note = |outcome| Write {
+        let record = |outcome| Write {
             caller: caller.id,
             n: caller.n,
             rival: command.rival,
@@ -358,41 +369,52 @@ impl Load {
             done_us: self.now_us(),
             outcome,
         };
-        let Some(mut connection) = caller.connection.take() else { return note(Outcome::Refused) };
-        let headers =
-            format!("{}X-Request-Id: tw{}-{}\r\n", lock(&self.doors.bearer), caller.id, caller.n);
+        let Some(mut connection) = caller.connection.take() else {
+            return record(Outcome::Refused);
+        };
+        let headers = format!(
+            "{}X-Request-Id: tw{}-{}\r\n",
+            lock(&self.listeners.bearer),
+            caller.id,
+            caller.n
+        );
         let path = format!("/api/v1{}", command.path);
-        let asked = timeout(
-            ANSWER,
-            connection.ask(command.method, &path, &headers, command.body.as_bytes()),
+        let pending = timeout(
+            RESPONSE_TIMEOUT,
+            connection.request(command.method, &path, &headers, command.body.as_bytes()),
         )
         .await;
-        let write = note(match &asked {
-            Ok(Ok(answer)) => self.told(caller.door, answer, &command),
+        let write = record(match &pending {
+            Ok(Ok(response)) => self.classify(caller.listener, response, &command),
             Ok(Err(_)) | Err(_) => Outcome::Unknown,
         });
-        if let Ok(Ok(answer)) = asked
-            && answer.header("connection").is_none_or(|value| !value.eq_ignore_ascii_case("close"))
+        if let Ok(Ok(response)) = pending
+            && response
+                .header("connection")
+                .is_none_or(|value| !value.eq_ignore_ascii_case("close"))
         {
             caller.connection = Some(connection);
         }
         if let Outcome::Acked(seq) = write.outcome {
-            self.acked(caller.door, seq);
+            self.acked(caller.listener, seq);
         }
         lock(&self.ledger).push(write);
         write
     }
 
-    fn told(&self, door: usize, answer: &Answer, command: &Command) -> Outcome {
-        let body: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+    fn classify(&self, listener: usize, response: &Response, command: &Command) -> Outcome {
+        let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         let code = body.get("code").and_then(Value::as_str).unwrap_or_default();
-        match (answer.status, code) {
+        match (response.status, code) {
             (200..300, _) => {
-                let seq = answer
+                let seq = response
                     .header("cvlan-checkpoint")
                     .and_then(|c| c.split_once('.')?.1.parse().ok());
                 if seq.is_none() {
-                    self.violated(format!("an acknowledgement has no checkpoint: {}", answer.head));
+                    self.record_violation(format!(
+                        "an acknowledgement has no checkpoint: {}",
+                        response.head
+                    ));
                 }
                 Outcome::Acked(seq)
             }
@@ -400,7 +422,7 @@ impl Load {
             (503, "view_behind") => Outcome::Acked(None),
             (503, "outcome_unknown" | "stopping") => Outcome::Unknown,
             (503, "disk_full") => {
-                self.full.fetch_or(1 << door, SeqCst);
+                self.full.fetch_or(1 << listener, SeqCst);
                 Outcome::Refused
             }
             (
@@ -411,7 +433,7 @@ impl Load {
             // A lagging member does not know the node or the tenant yet.
             (404, _) => Outcome::Refused,
             (status, _) => {
-                self.violated(format!(
+                self.record_violation(format!(
                     "{} {} {}: {status} {body}",
                     command.method, command.path, command.body
                 ));
@@ -425,16 +447,16 @@ impl Load {
             Some(Outcome::Acked(_) | Outcome::Taken) => {
                 sleep(Duration::from_millis(PACE_MS.0 + rng.below(PACE_MS.1 - PACE_MS.0))).await;
             }
-            _ => sleep(REST).await,
+            _ => sleep(RETRY_DELAY).await,
         }
     }
 
     /// Creates nodes; every fourth is deleted later.
-    async fn writer(self: Arc<Self>, tenant: String, door: usize, mut rng: Rng) {
-        let mut caller = self.caller(door);
-        let mut doomed: Option<String> = None;
+    async fn writer(self: Arc<Self>, tenant: String, listener: usize, mut rng: Rng) {
+        let mut caller = self.caller(listener);
+        let mut to_delete: Option<String> = None;
         while !self.stopped() {
-            if !self.connected(&mut caller).await {
+            if !self.ensure_connected(&mut caller).await {
                 self.pace(&mut rng, None).await;
                 continue;
             }
@@ -442,39 +464,39 @@ impl Load {
                 0 => {
                     let write = self.create(&mut caller, &tenant, true).await;
                     if let Outcome::Acked(_) = write.outcome {
-                        doomed = Some(name_of(caller.id, write.n));
+                        to_delete = Some(name_of(caller.id, write.n));
                     }
                     write
                 }
-                3 if doomed.is_some() => {
+                3 if to_delete.is_some() => {
                     let path =
-                        format!("/tenants/{tenant}/nodes/{}", doomed.take().unwrap_or_default());
+                        format!("/tenants/{tenant}/nodes/{}", to_delete.take().unwrap_or_default());
                     self.write(
                         &mut caller,
                         Command { method: "DELETE", path, body: String::new(), rival: None },
                     )
                     .await
                 }
-                _ => self.create_to_stay(&mut caller, &tenant, true).await,
+                _ => self.create_permanent(&mut caller, &tenant, true).await,
             };
             self.pace(&mut rng, Some(&write)).await;
         }
     }
 
     /// Records a permanent node. Readers query only the newest few.
-    fn stays(&self, tenant: &str, name: String) {
-        let mut stays = lock(&self.stays);
-        if stays.len() >= 64 {
-            stays.remove(0);
+    fn permanent_nodes(&self, tenant: &str, name: String) {
+        let mut permanent_nodes = lock(&self.permanent_nodes);
+        if permanent_nodes.len() >= 64 {
+            permanent_nodes.remove(0);
         }
-        stays.push((tenant.to_owned(), name));
+        permanent_nodes.push((tenant.to_owned(), name));
     }
 
     /// Competes with the other rivals for the same names.
-    async fn rival(self: Arc<Self>, door: usize, mut rng: Rng) {
-        let mut caller = self.caller(door);
+    async fn rival(self: Arc<Self>, listener: usize, mut rng: Rng) {
+        let mut caller = self.caller(listener);
         while !self.stopped() {
-            if !self.connected(&mut caller).await {
+            if !self.ensure_connected(&mut caller).await {
                 self.pace(&mut rng, None).await;
                 continue;
             }
@@ -492,42 +514,43 @@ impl Load {
     }
 
     /// Checks that each read reflects every write acknowledged before it was sent.
-    async fn reader(self: Arc<Self>, door: usize, mut rng: Rng) {
+    async fn reader(self: Arc<Self>, listener: usize, mut rng: Rng) {
         let mut connection: Option<Connection> = None;
         while !self.stopped() {
             sleep(Duration::from_millis(PACE_MS.0 + rng.below(PACE_MS.1))).await;
             // Pick first: then the picked node was acknowledged before `at_least`.
-            let picked = rng.pick(lock(&self.stays).iter()).cloned();
+            let picked = rng.pick(lock(&self.permanent_nodes).iter()).cloned();
             let at_least = self.acked_seq.load(SeqCst);
-            let (Some((tenant, name)), Some(target)) = (picked, self.doors.targets.get(door))
+            let (Some((tenant, name)), Some(target)) =
+                (picked, self.listeners.targets.get(listener))
             else {
                 continue;
             };
             let path = format!("/api/v1/tenants/{tenant}/nodes/{name}?consistency=linearizable");
-            let asked = async {
+            let pending = async {
                 let mut open = match connection.take() {
                     Some(open) => open,
                     None => target.connect().await?,
                 };
-                let bearer = lock(&self.doors.bearer).clone();
-                let answer = open.ask("GET", &path, &bearer, b"").await?;
+                let bearer = lock(&self.listeners.bearer).clone();
+                let response = open.request("GET", &path, &bearer, b"").await?;
                 connection = Some(open);
-                anyhow::Ok(answer)
+                anyhow::Ok(response)
             };
-            let Ok(Ok(answer)) = timeout(ANSWER, asked).await else { continue };
-            let seen = answer
+            let Ok(Ok(response)) = timeout(RESPONSE_TIMEOUT, pending).await else { continue };
+            let seen = response
                 .header("cvlan-checkpoint")
                 .and_then(|c| c.split_once('.')?.1.parse::<u64>().ok());
-            match answer.status {
+            match response.status {
                 200 if seen.is_some_and(|seen| seen >= at_least) => {
                     self.reads.fetch_add(1, SeqCst);
                 }
-                503 => sleep(REST).await,
-                status => self.violated(format!(
+                503 => sleep(RETRY_DELAY).await,
+                status => self.record_violation(format!(
                     "a linearizable read of {tenant}/{name} through listener {} returned \
                      {status} at event {seen:?}, but event {at_least} was acknowledged before \
                      the request",
-                    door + 1
+                    listener + 1
                 )),
             }
         }
@@ -536,8 +559,8 @@ impl Load {
     async fn renewer(self: Arc<Self>) {
         let mut renewed = Instant::now();
         while !self.stopped() {
-            sleep(REST * 10).await;
-            if renewed.elapsed() > RENEW && self.doors.renew().await.is_ok() {
+            sleep(RETRY_DELAY * 10).await;
+            if renewed.elapsed() > RENEW_INTERVAL && self.listeners.renew().await.is_ok() {
                 renewed = Instant::now();
             }
         }
@@ -546,12 +569,15 @@ impl Load {
     /// Waits until new writes have succeeded through every listener.
     pub async fn progress(&self, limit: Duration) -> anyhow::Result<()> {
         let end = Instant::now() + limit;
-        for door in 0..MEMBERS {
+        for listener in 0..MEMBERS {
             // Writes that were already in flight may be counted.
-            let wanted = self.acks_by(door) + 5;
-            while self.acks_by(door) < wanted {
+            let wanted = self.acks_by(listener) + 5;
+            while self.acks_by(listener) < wanted {
                 if Instant::now() > end {
-                    bail!("no write was acknowledged through listener {} within {limit:?}", door + 1);
+                    bail!(
+                        "no write was acknowledged through listener {} within {limit:?}",
+                        listener + 1
+                    );
                 }
                 sleep(Duration::from_millis(5)).await;
             }

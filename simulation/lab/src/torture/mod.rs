@@ -19,7 +19,7 @@ pub mod net;
 pub mod slow;
 
 use anyhow::{Context, bail};
-use failover::{Seen, TENANT};
+use failover::{FailoverStall, TENANT};
 use faults::Torture;
 use load::{Load, Outcome};
 use members::Members;
@@ -34,7 +34,7 @@ use tokio::signal::unix::{SignalKind, signal};
 /// Exit code if this host lacks a required privilege or tool.
 const SKIPPED: u8 = 77;
 /// Grace period for an interrupted run to exit.
-const END: Duration = Duration::from_secs(10);
+const EXIT_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Options of the torture test.
 #[derive(clap::Args, Clone, Debug)]
@@ -100,14 +100,14 @@ async fn outside(options: &Options) -> anyhow::Result<ExitCode> {
     }
     let id = format!("cvt{}", std::process::id());
     let net = Net::named(&id);
-    if let Err(error) = net.allowed() {
+    if let Err(error) = net.check_permitted() {
         eprintln!(
             "SKIPPED: the torture test creates network namespaces, which is not permitted on \
              this host: {error:#}"
         );
         return Ok(ExitCode::from(SKIPPED));
     }
-    let result = match net.make() {
+    let result = match net.create() {
         Ok(()) => in_hub(options, &program, &id, &net).await,
         Err(error) => Err(error),
     };
@@ -144,7 +144,7 @@ async fn in_hub(
             _ = interrupt.recv() => {}
             _ = terminate.recv() => {}
         }
-        end.get_or_insert(Instant::now() + END);
+        end.get_or_insert(Instant::now() + EXIT_GRACE_PERIOD);
         kill_process(pid, Signal::INT)?;
     };
     if status.success() {
@@ -178,7 +178,7 @@ async fn inside(options: &Options, net: Net, work: &Path) -> anyhow::Result<Exit
 async fn torture(options: &Options, net: Net, work: &Path) -> anyhow::Result<()> {
     let begin = Instant::now();
     let mut members = Members::new(net.clone(), work, options.failover.is_none())?;
-    let load = Load::new(members.found().await?);
+    let load = Load::new(members.bootstrap().await?);
     load.tenant(TENANT).await?;
     eprintln!(
         "three controllers are voters after {:.1} s; seed {}",
@@ -191,11 +191,11 @@ async fn torture(options: &Options, net: Net, work: &Path) -> anyhow::Result<()>
     match options.failover {
         Some(times) => failovers(&mut torture, times).await?,
         None => {
-            torture.calm().await?;
+            torture.wait_until_healthy().await?;
             let end = Instant::now() + Duration::from_secs(options.seconds);
             while Instant::now() < end {
                 let fault = torture.draw();
-                torture.play(fault).await?;
+                torture.inject(fault).await?;
             }
         }
     }
@@ -203,7 +203,7 @@ async fn torture(options: &Options, net: Net, work: &Path) -> anyhow::Result<()>
     for task in tasks {
         task.await?;
     }
-    proof(&mut torture).await?;
+    verify_logs(&mut torture).await?;
     figures(&torture);
     Ok(())
 }
@@ -211,13 +211,13 @@ async fn torture(options: &Options, net: Net, work: &Path) -> anyhow::Result<()>
 /// Alternates kill -9 and SIGTERM of the leader.
 async fn failovers(torture: &mut Torture, times: usize) -> anyhow::Result<()> {
     for n in 1..=times {
-        torture.calm().await?;
-        let at = torture.members.leader(&torture.load.doors).await?;
-        let seen = torture.leader_killed(at).await?;
+        torture.wait_until_healthy().await?;
+        let at = torture.members.leader(&torture.load.listeners).await?;
+        let seen = torture.kill_leader(at).await?;
         eprintln!("{n:>3} kill -9  next write after {:>4} ms", seen.next_us / 1000);
-        torture.calm().await?;
-        let at = torture.members.leader(&torture.load.doors).await?;
-        let seen = torture.leader_stopped(at).await?;
+        torture.wait_until_healthy().await?;
+        let at = torture.members.leader(&torture.load.listeners).await?;
+        let seen = torture.stop_leader(at).await?;
         eprintln!(
             "{n:>3} SIGTERM  longest pause {:>4} ms, slowest write {:>4} ms, {} of {} failed",
             seen.gap_us / 1000,
@@ -226,28 +226,31 @@ async fn failovers(torture: &mut Torture, times: usize) -> anyhow::Result<()> {
             seen.writes
         );
     }
-    torture.calm().await
+    torture.wait_until_healthy().await
 }
 
 /// Stops all members and verifies their logs.
-async fn proof(torture: &mut Torture) -> anyhow::Result<()> {
+async fn verify_logs(torture: &mut Torture) -> anyhow::Result<()> {
     let Torture { members, load, .. } = torture;
     for at in 0..MEMBERS {
         members.ready(at).await?;
         // After a linearizable read the member has applied everything.
-        load.doors.ask(at, "GET", "/cluster?consistency=linearizable", "").await?.success()?;
+        load.listeners
+            .request(at, "GET", "/cluster?consistency=linearizable", "")
+            .await?
+            .success()?;
     }
-    load.doors.ask(0, "POST", "/log/checkpoint", "").await?.success()?;
+    load.listeners.request(0, "POST", "/log/checkpoint", "").await?.success()?;
     for at in 0..MEMBERS {
         members.terminate(at)?;
-        members.ended(at).await?;
+        members.wait_for_exit(at).await?;
     }
     let writes = load.writes();
     let last = writes
         .iter()
         .filter_map(|w| if let Outcome::Acked(seq) = w.outcome { seq } else { None })
         .max();
-    let mut wrong = load.violations();
+    let mut violations = load.violations();
     let mut first = None;
     for at in 0..MEMBERS {
         let name = members.name(at).to_owned();
@@ -259,22 +262,27 @@ async fn proof(torture: &mut Torture) -> anyhow::Result<()> {
             hex::encode(report.root)
         );
         if (log.leaves.len() as u64) < last.unwrap_or(0) {
-            wrong.push(format!(
+            violations.push(format!(
                 "{name} has {} events, but {last:?} were acknowledged",
                 log.leaves.len()
             ));
         }
-        wrong.extend(
-            check::proved(&writes, &log.found).into_iter().map(|what| format!("{name}: {what}")),
+        violations.extend(
+            check::check_writes(&writes, &log.found)
+                .into_iter()
+                .map(|what| format!("{name}: {what}")),
         );
         match &first {
             None => first = Some((name, log, report)),
-            Some((other, theirs, said)) => {
-                wrong.extend(check::same((other, theirs, said), (&name, &log, &report)));
+            Some((other, theirs, their_report)) => {
+                violations.extend(check::compare_logs(
+                    (other, theirs, their_report),
+                    (&name, &log, &report),
+                ));
             }
         }
     }
-    if wrong.is_empty() {
+    if violations.is_empty() {
         let count = |of: &dyn Fn(Outcome) -> bool| writes.iter().filter(|w| of(w.outcome)).count();
         eprintln!(
             "verified: {} writes acknowledged, each in all three logs once and in order; {} \
@@ -287,12 +295,12 @@ async fn proof(torture: &mut Torture) -> anyhow::Result<()> {
         );
         return Ok(());
     }
-    wrong.iter().take(20).for_each(|what| eprintln!("VIOLATION: {what}"));
-    bail!("{} violations", wrong.len())
+    violations.iter().take(20).for_each(|what| eprintln!("VIOLATION: {what}"));
+    bail!("{} violations", violations.len())
 }
 
 /// Returns the median and maximum in ms, or `None` if empty.
-fn spread(seen: &[Seen], of: fn(&Seen) -> u64) -> Option<(f64, f64)> {
+fn median_and_max(seen: &[FailoverStall], of: fn(&FailoverStall) -> u64) -> Option<(f64, f64)> {
     let mut values: Vec<u64> = seen.iter().map(of).collect();
     values.sort_unstable();
     let middle = values.get(values.len().checked_sub(1)? / 2)?;
@@ -309,13 +317,13 @@ fn figures(torture: &Torture) {
             torture.faults
         );
     }
-    if let Some((median, max)) = spread(kills, |seen| seen.next_us) {
+    if let Some((median, max)) = median_and_max(kills, |seen| seen.next_us) {
         println!(
             "CVLAN_BENCH name=failover_ms value={median:.1} unit=ms max={max:.1} times={}",
             kills.len()
         );
     }
-    if let Some((median, max)) = spread(terms, |seen| seen.gap_us) {
+    if let Some((median, max)) = median_and_max(terms, |seen| seen.gap_us) {
         let (failed, writes) =
             terms.iter().fold((0, 0), |(f, w), seen| (f + seen.failed, w + seen.writes));
         println!(

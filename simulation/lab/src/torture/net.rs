@@ -53,7 +53,7 @@ fn nft(namespace: &str, rules: &str) -> anyhow::Result<()> {
 
 /// The direction of a partition, as seen from the member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum Direction {
     Both,
     /// Packets from the member are lost.
     Out,
@@ -79,7 +79,7 @@ impl Net {
     }
 
     /// Returns the namespace of member `at` (zero-based).
-    pub fn of(&self, at: usize) -> String {
+    pub fn namespace(&self, at: usize) -> String {
         format!("{}-m{}", self.id, at + 1)
     }
 
@@ -89,17 +89,17 @@ impl Net {
     }
 
     fn all(&self) -> Vec<String> {
-        (0..MEMBERS).map(|at| self.of(at)).chain([self.hub()]).collect()
+        (0..MEMBERS).map(|at| self.namespace(at)).chain([self.hub()]).collect()
     }
 
     /// Fails if creating a namespace is not permitted.
-    pub fn allowed(&self) -> anyhow::Result<()> {
+    pub fn check_permitted(&self) -> anyhow::Result<()> {
         run("ip", &["netns", "add", &self.hub()])?;
         run("ip", &["netns", "delete", &self.hub()]).map(drop)
     }
 
     /// Creates the namespaces, the bridge and the links.
-    pub fn make(&self) -> anyhow::Result<()> {
+    pub fn create(&self) -> anyhow::Result<()> {
         for ns in self.all() {
             run("ip", &["netns", "add", &ns])?;
             run("ip", &["-n", &ns, "link", "set", "lo", "up"])?;
@@ -109,7 +109,8 @@ impl Net {
         run("ip", &["-n", &hub, "address", "add", &format!("{HUB}/24"), "dev", "hub"])?;
         run("ip", &["-n", &hub, "link", "set", "hub", "up"])?;
         for at in 0..MEMBERS {
-            let (ns, end, ip) = (self.of(at), format!("m{}", at + 1), Self::address(at, 0).ip());
+            let (ns, end, ip) =
+                (self.namespace(at), format!("m{}", at + 1), Self::address(at, 0).ip());
             run(
                 "ip",
                 &[
@@ -145,37 +146,38 @@ impl Net {
         &self,
         at: usize,
         other: Option<usize>,
-        way: Way,
+        direction: Direction,
         percent: u32,
     ) -> anyhow::Result<()> {
-        let some = if percent < 100 {
+        let sampling = if percent < 100 {
             format!("numgen random mod 100 < {percent} ")
         } else {
             String::new()
         };
         let mut rules = "table inet cut {\n".to_owned();
-        for (chain, address, lost) in
-            [("output", "daddr", way != Way::In), ("input", "saddr", way != Way::Out)]
-        {
+        for (chain, address, lost) in [
+            ("output", "daddr", direction != Direction::In),
+            ("input", "saddr", direction != Direction::Out),
+        ] {
             writeln!(rules, "chain {chain} {{ type filter hook {chain} priority 0;")?;
             let with = other
                 .map(|other| format!("ip {address} {} ", Self::address(other, 0).ip()))
                 .unwrap_or_default();
             for port in ["dport", "sport"].iter().filter(|_| lost) {
-                writeln!(rules, "{with}tcp {port} {CLUSTER_PORT} {some}drop")?;
+                writeln!(rules, "{with}tcp {port} {CLUSTER_PORT} {sampling}drop")?;
             }
             rules.push_str("}\n");
         }
         rules.push_str("}\n");
-        nft(&self.of(at), &rules)
+        nft(&self.namespace(at), &rules)
     }
 
     /// Redirects connections between members through the hub. Each route is source member,
     /// destination member and hub port. Direct traffic is reset, which breaks open connections.
-    pub fn redirect(&self, ways: &[(usize, usize, u16)]) -> anyhow::Result<()> {
+    pub fn redirect(&self, routes: &[(usize, usize, u16)]) -> anyhow::Result<()> {
         for at in 0..MEMBERS {
             let (mut send, mut refuse) = (String::new(), String::new());
-            for (_, to, port) in ways.iter().filter(|(from, ..)| *from == at) {
+            for (_, to, port) in routes.iter().filter(|(from, ..)| *from == at) {
                 let ip = Self::address(*to, 0).ip();
                 writeln!(send, "ip daddr {ip} tcp dport {CLUSTER_PORT} dnat to {HUB}:{port}")?;
                 for end in ["dport", "sport"] {
@@ -189,7 +191,7 @@ impl Net {
                 "table ip slow {{\nchain send {{ type nat hook output priority -100;\n{send}}}\nchain refuse {{ type filter \
                  hook output priority 0;\n{refuse}}}\n}}\n"
             );
-            nft(&self.of(at), &rules)?;
+            nft(&self.namespace(at), &rules)?;
         }
         Ok(())
     }
@@ -197,7 +199,7 @@ impl Net {
     /// Removes all partitions and redirects.
     pub fn heal(&self) -> anyhow::Result<()> {
         for at in 0..MEMBERS {
-            run("ip", &["netns", "exec", &self.of(at), "nft", "flush", "ruleset"])?;
+            run("ip", &["netns", "exec", &self.namespace(at), "nft", "flush", "ruleset"])?;
         }
         Ok(())
     }

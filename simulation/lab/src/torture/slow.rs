@@ -7,7 +7,7 @@
 //! TCP preserves order within a connection. Each pair has one connection in each direction, and
 //! messages on different connections may be reordered.
 
-use super::net::{CLUSTER_PORT, HUB, MEMBERS, Net, Way};
+use super::net::{CLUSTER_PORT, Direction, HUB, MEMBERS, Net};
 use cvlan_core::generator::Rng;
 use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::Arc;
@@ -21,75 +21,78 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// Minimum and maximum delay of a chunk, ms.
-const TAKES_MS: (u64, u64) = (20, 200);
+const DELAY_MS: (u64, u64) = (20, 200);
 /// Maximum size of a chunk in bytes.
-const PIECE: usize = 16 << 10;
+const CHUNK_BYTES: usize = 16 << 10;
 /// Maximum number of chunks in flight per direction.
-const PIECES: usize = 256;
+const MAX_CHUNKS: usize = 256;
 /// Timeout for connecting to the destination member.
-const CONNECT: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Delay after a failed accept.
-const REST: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Which traffic is delayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Late {
+pub enum DelayScope {
     /// All traffic between members.
     All,
     /// One member's traffic, in the direction as seen from that member.
-    Of(usize, Way),
+    Of(usize, Direction),
 }
 
-impl Late {
-    fn holds(self, from: usize, to: usize) -> bool {
+impl DelayScope {
+    fn applies(self, from: usize, to: usize) -> bool {
         match self {
             Self::All => true,
-            Self::Of(at, way) => (at == from && way != Way::In) || (at == to && way != Way::Out),
+            Self::Of(at, direction) => {
+                (at == from && direction != Direction::In)
+                    || (at == to && direction != Direction::Out)
+            }
         }
     }
 }
 
 /// Counters of the relays.
 #[derive(Debug, Default)]
-struct Carried {
+struct RelayCounters {
     connections: AtomicU64,
-    late: AtomicU64,
+    delayed: AtomicU64,
 }
 
 /// A relay for each ordered pair of members. Dropping it closes all connections.
-pub struct Slow {
-    ways: Vec<(usize, usize, u16)>,
-    carried: Arc<Carried>,
+pub struct DelayRelays {
+    routes: Vec<(usize, usize, u16)>,
+    counters: Arc<RelayCounters>,
     _relays: JoinSet<()>,
 }
 
-impl Slow {
+impl DelayRelays {
     /// Listens in the hub. No connection is redirected yet.
-    pub async fn start(late: Late, mut rng: Rng) -> std::io::Result<Self> {
-        let (mut ways, mut relays, carried) =
-            (Vec::new(), JoinSet::new(), Arc::<Carried>::default());
+    pub async fn start(delayed: DelayScope, mut rng: Rng) -> std::io::Result<Self> {
+        let (mut routes, mut relays, counters) =
+            (Vec::new(), JoinSet::new(), Arc::<RelayCounters>::default());
         let pairs = (0..MEMBERS).flat_map(|from| (0..MEMBERS).map(move |to| (from, to)));
         for (from, to) in pairs.filter(|(from, to)| from != to) {
             let listener = TcpListener::bind(SocketAddrV4::new(HUB, 0)).await?;
-            ways.push((from, to, listener.local_addr()?.port()));
+            routes.push((from, to, listener.local_addr()?.port()));
             let relay = Relay {
                 to: Net::address(to, CLUSTER_PORT),
-                late: [late.holds(from, to), late.holds(to, from)],
-                carried: carried.clone(),
+                delayed: [delayed.applies(from, to), delayed.applies(to, from)],
+                counters: counters.clone(),
             };
             relays.spawn(relay.serve(listener, Rng(rng.next())));
         }
-        Ok(Self { ways, carried, _relays: relays })
+        Ok(Self { routes, counters, _relays: relays })
     }
 
     /// Returns each route's source member, destination member and relay port in the hub.
-    pub fn ways(&self) -> &[(usize, usize, u16)] {
-        &self.ways
+    pub fn routes(&self) -> &[(usize, usize, u16)] {
+        &self.routes
     }
 
     /// Returns the number of connections and of delayed bytes so far.
-    pub fn carried(&self) -> (u64, u64) {
-        (self.carried.connections.load(Relaxed), self.carried.late.load(Relaxed))
+    pub fn counters(&self) -> (u64, u64) {
+        (self.counters.connections.load(Relaxed), self.counters.delayed.load(Relaxed))
     }
 }
 
@@ -98,8 +101,8 @@ impl Slow {
 struct Relay {
     to: SocketAddr,
     /// Whether each direction of a connection is delayed.
-    late: [bool; 2],
-    carried: Arc<Carried>,
+    delayed: [bool; 2],
+    counters: Arc<RelayCounters>,
 }
 
 impl Relay {
@@ -110,57 +113,59 @@ impl Relay {
                 Ok((near, _)) => drop(
                     open.spawn(self.clone().connection(near, [Rng(rng.next()), Rng(rng.next())])),
                 ),
-                Err(_) => sleep(REST).await,
+                Err(_) => sleep(ACCEPT_RETRY_DELAY).await,
             }
             while open.try_join_next().is_some() {}
         }
     }
 
-    async fn connection(self, near: TcpStream, [there, back]: [Rng; 2]) {
+    async fn connection(self, near: TcpStream, [outbound, inbound]: [Rng; 2]) {
         // No member is listening. Closing the connection signals that to the caller.
-        let Ok(Ok(far)) = timeout(CONNECT, TcpStream::connect(self.to)).await else { return };
+        let Ok(Ok(far)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(self.to)).await else {
+            return;
+        };
         if near.set_nodelay(true).and(far.set_nodelay(true)).is_err() {
             return;
         }
-        self.carried.connections.fetch_add(1, Relaxed);
+        self.counters.connections.fetch_add(1, Relaxed);
         let ((near_in, near_out), (far_in, far_out)) = (near.into_split(), far.into_split());
-        let [late_there, late_back] = self.late;
+        let [delay_outbound, delay_inbound] = self.delayed;
         tokio::join!(
-            carry(near_in, far_out, late_there.then_some(there), &self.carried.late),
-            carry(far_in, near_out, late_back.then_some(back), &self.carried.late)
+            forward(near_in, far_out, delay_outbound.then_some(outbound), &self.counters.delayed),
+            forward(far_in, near_out, delay_inbound.then_some(inbound), &self.counters.delayed)
         );
     }
 }
 
 /// Forwards one direction until it closes, in order, optionally delaying each chunk by a random
 /// time.
-async fn carry(
+async fn forward(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
-    mut late: Option<Rng>,
+    mut delayed: Option<Rng>,
     bytes: &AtomicU64,
 ) {
-    let (tx, mut rx) = mpsc::channel::<(Instant, Vec<u8>)>(PIECES);
-    let is_late = late.is_some();
+    let (tx, mut rx) = mpsc::channel::<(Instant, Vec<u8>)>(MAX_CHUNKS);
+    let is_delayed = delayed.is_some();
     let read = async move {
-        let (mut piece, mut last) = (vec![0; PIECE], Instant::now());
-        while let Ok(n @ 1..) = from.read(&mut piece).await {
-            let takes =
-                late.as_mut().map_or(0, |rng| TAKES_MS.0 + rng.below(TAKES_MS.1 - TAKES_MS.0));
-            last = last.max(Instant::now() + Duration::from_millis(takes));
-            if tx.send((last, piece.iter().take(n).copied().collect())).await.is_err() {
+        let (mut chunk, mut last) = (vec![0; CHUNK_BYTES], Instant::now());
+        while let Ok(n @ 1..) = from.read(&mut chunk).await {
+            let delay_ms =
+                delayed.as_mut().map_or(0, |rng| DELAY_MS.0 + rng.below(DELAY_MS.1 - DELAY_MS.0));
+            last = last.max(Instant::now() + Duration::from_millis(delay_ms));
+            if tx.send((last, chunk.iter().take(n).copied().collect())).await.is_err() {
                 return;
             }
         }
     };
     let write = async {
-        while let Some((due, piece)) = rx.recv().await {
+        while let Some((due, chunk)) = rx.recv().await {
             sleep_until(due).await;
-            if to.write_all(&piece).await.is_err() {
+            if to.write_all(&chunk).await.is_err() {
                 return;
             }
-            if is_late {
-                bytes.fetch_add(piece.len() as u64, Relaxed);
+            if is_delayed {
+                bytes.fetch_add(chunk.len() as u64, Relaxed);
             }
         }
         // An already closed end needs no shutdown.
@@ -178,27 +183,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_late_is_what_the_fault_says() {
+    fn delay_applies_to_the_selected_traffic() {
         let pairs = [(0, 1), (1, 0), (1, 2)];
-        let holds = |late: Late| pairs.map(|(from, to)| late.holds(from, to));
-        assert_eq!(holds(Late::All), [true, true, true]);
-        assert_eq!(holds(Late::Of(0, Way::Both)), [true, true, false]);
-        assert_eq!(holds(Late::Of(0, Way::Out)), [true, false, false]);
-        assert_eq!(holds(Late::Of(0, Way::In)), [false, true, false]);
+        let applies = |delayed: DelayScope| pairs.map(|(from, to)| delayed.applies(from, to));
+        assert_eq!(applies(DelayScope::All), [true, true, true]);
+        assert_eq!(applies(DelayScope::Of(0, Direction::Both)), [true, true, false]);
+        assert_eq!(applies(DelayScope::Of(0, Direction::Out)), [true, false, false]);
+        assert_eq!(applies(DelayScope::Of(0, Direction::In)), [false, true, false]);
     }
 
     #[tokio::test]
-    async fn bytes_come_in_order_late_one_way_and_at_once_the_other() {
+    async fn bytes_stay_ordered_and_are_delayed_in_one_direction() {
         let behind = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let door = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let here = door.local_addr().unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let here = listener.local_addr().unwrap();
         let relay = Relay {
             to: behind.local_addr().unwrap(),
-            late: [true, false],
-            carried: Arc::default(),
+            delayed: [true, false],
+            counters: Arc::default(),
         };
-        let carried = relay.carried.clone();
-        let serving = tokio::spawn(relay.serve(door, Rng(7)));
+        let counters = relay.counters.clone();
+        let serving = tokio::spawn(relay.serve(listener, Rng(7)));
         let mut near = TcpStream::connect(here).await.unwrap();
         let (mut far, _) = behind.accept().await.unwrap();
         let sent: Vec<u8> = (0..100_000u32).map(|n| n as u8).collect();
@@ -208,13 +213,16 @@ mod tests {
         let mut got = Vec::new();
         far.read_to_end(&mut got).await.unwrap();
         assert!(got == sent, "{} bytes of {}", got.len(), sent.len());
-        assert!(began.elapsed() >= Duration::from_millis(TAKES_MS.0));
+        assert!(began.elapsed() >= Duration::from_millis(DELAY_MS.0));
         far.write_all(b"answer").await.unwrap();
         drop(far);
-        let mut answer = Vec::new();
-        near.read_to_end(&mut answer).await.unwrap();
-        assert_eq!(answer, b"answer");
-        assert_eq!((carried.connections.load(Relaxed), carried.late.load(Relaxed)), (1, 100_000));
+        let mut response = Vec::new();
+        near.read_to_end(&mut response).await.unwrap();
+        assert_eq!(response, b"answer");
+        assert_eq!(
+            (counters.connections.load(Relaxed), counters.delayed.load(Relaxed)),
+            (1, 100_000)
+        );
         serving.abort();
     }
 }

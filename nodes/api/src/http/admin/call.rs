@@ -2,12 +2,12 @@
 
 use crate::base::problem::Problem;
 use crate::base::rate_limits::Limit;
-use crate::http::body::json_read;
+use crate::http::body::parse_json;
 use crate::http::forward::Forward;
 use crate::http::headers::{BASE, FORWARDED};
 use crate::http::server::Client;
 use crate::security::auth::Session;
-use crate::service::list::{Params, Wanted};
+use crate::service::list::{ListRequest, Params};
 use crate::service::{App, Caller};
 use axum::extract::RawPathParams;
 use bytes::Bytes;
@@ -47,7 +47,7 @@ pub struct Call {
     /// The state against which the listener checked the request.
     pub head: Arc<Head<State>>,
     pub(super) caller: Option<Caller>,
-    pub(super) home: Option<Arc<TenantState>>,
+    pub(super) tenant: Option<Arc<TenantState>>,
     pub(super) params: PathParams,
     /// Query parameters; only those that the route declares.
     pub query: Params,
@@ -63,12 +63,12 @@ pub struct Call {
 
 impl Call {
     /// Builds a plain read of the same resource by the same caller.
-    pub(super) fn again(&self) -> Self {
+    pub(super) fn as_read(&self) -> Self {
         Self {
             app: self.app.clone(),
             head: self.head.clone(),
             caller: self.caller.clone(),
-            home: self.home.clone(),
+            tenant: self.tenant.clone(),
             params: self.params.clone(),
             query: Params::default(),
             body: Bytes::new(),
@@ -98,8 +98,8 @@ impl Call {
     }
 
     /// The tenant in the path.
-    pub fn home(&self) -> Result<&TenantState, Problem> {
-        Ok(self.home.as_deref().ok_or_else(tenant_unknown)?)
+    pub fn tenant(&self) -> Result<&TenantState, Problem> {
+        Ok(self.tenant.as_deref().ok_or_else(tenant_unknown)?)
     }
 
     /// Returns the value of a path placeholder.
@@ -109,36 +109,37 @@ impl Call {
 
     /// Parses the body as JSON.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, Problem> {
-        json_read(&self.body)
+        parse_json(&self.body)
     }
 
     /// Returns the parameters of a list request.
-    pub fn wanted(&self) -> Wanted {
-        let home = self.caller.as_ref().map_or(TenantId::default(), |caller| caller.session.home());
-        Wanted { params: self.query.clone(), home }
+    pub fn list_query(&self) -> ListRequest {
+        let tenant =
+            self.caller.as_ref().map_or(TenantId::default(), |caller| caller.session.tenant());
+        ListRequest { params: self.query.clone(), tenant }
     }
 
     /// Sends a GET below [`BASE`] to all other voters as the same caller, and returns their
     /// responses. A forwarded request is not fanned out again.
-    pub async fn ask_others(&self, path: &str) -> Result<Vec<VoterAnswer>, Problem> {
+    pub async fn query_other_voters(&self, path: &str) -> Result<Vec<VoterAnswer>, Problem> {
         if self.headers.contains_key(FORWARDED) {
             return Ok(Vec::new());
         }
-        let question = Forward {
-            machines: false,
+        let forward = Forward {
+            is_agent_listener: false,
             method: &Method::GET,
             uri: &format!("{BASE}{path}").parse::<Uri>().map_err(Problem::internal)?,
             headers: &self.headers,
             body: Vec::new(),
             client: &Client { address: self.source, certificate: None },
             request_id: &self.request_id,
-            again: true,
+            idempotent: true,
         };
-        Ok(self.app.peers.voters.ask_each(question.question()).await)
+        Ok(self.app.peers.voters.request_all(forward.into_voter_request()).await)
     }
 
     /// Returns 429 if this address exceeds the rate limit.
-    pub fn limited(&self, limit: &Limit) -> Result<(), Problem> {
+    pub fn check_rate_limit(&self, limit: &Limit) -> Result<(), Problem> {
         limit.check(self.source, &self.app.metrics)
     }
 }

@@ -4,7 +4,7 @@
 use crate::base::problem::Problem;
 use crate::http::admin::call::Call;
 use crate::http::admin::reply;
-use crate::http::negotiation::takes_gzip;
+use crate::http::negotiation::accepts_gzip;
 use crate::http::streamed;
 use crate::service::Output;
 use crate::service::node_columns::node_columns;
@@ -18,27 +18,27 @@ use std::io::{self, BufWriter, Write};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 /// GET /tenants/{t}/nodes:columns.
-pub async fn answer(c: &Call) -> Result<Response, Problem> {
-    let (app, home) = (c.app.clone(), c.home()?);
-    let (tenant, total) = (home.record.id, home.nodes.len() as u64);
-    let line = app.quotas.node_columns.turn(c.caller()?.session.home()).await;
-    let turn = app.quotas.node_columns_made.clone().acquire_owned().await;
-    let (head, is_packed) = (c.head.clone(), takes_gzip(&c.headers));
+pub async fn handle_node_columns(c: &Call) -> Result<Response, Problem> {
+    let (app, tenant) = (c.app.clone(), c.tenant()?);
+    let (tenant, total) = (tenant.record.id, tenant.nodes.len() as u64);
+    let tenant_permit = app.quotas.node_columns.acquire(c.caller()?.session.tenant()).await;
+    let permit = app.quotas.node_columns_builds.clone().acquire_owned().await;
+    let (head, is_gzip) = (c.head.clone(), accepts_gzip(&c.headers));
     // The queue holds at most one list, so a slow reader does not block other lists from being
     // built.
-    let (queue, mut made) = unbounded_channel();
+    let (queue, mut chunks) = unbounded_channel();
     let writing = tokio::task::spawn_blocking(move || {
-        let _turns = (line, turn);
-        write(&node_columns(&app, &head.machine, tenant), Queue(queue), is_packed)
+        let _permits = (tenant_permit, permit);
+        write(&node_columns(&app, &head.state, tenant), Queue(queue), is_gzip)
     });
-    let (pieces, body) = streamed::whole(None);
+    let (sender, body) = streamed::finite(None);
     tokio::spawn(async move {
-        while let Some(piece) = made.recv().await {
-            pieces.send(piece).await?;
+        while let Some(chunk) = chunks.recv().await {
+            sender.send(chunk).await?;
         }
         // Without the end marker, the reader detects that the list is truncated.
         match writing.await {
-            Ok(Ok(())) => pieces.end().await,
+            Ok(Ok(())) => sender.end().await,
             Ok(Err(_)) | Err(_) => Ok(()),
         }
     });
@@ -47,7 +47,7 @@ pub async fn answer(c: &Call) -> Result<Response, Problem> {
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     headers.insert(header::VARY, HeaderValue::from_static("accept-encoding"));
-    if is_packed {
+    if is_gzip {
         headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     }
     Ok(response)
@@ -56,15 +56,15 @@ pub async fn answer(c: &Call) -> Result<Response, Problem> {
 /// The lowest level that uses dynamic Huffman codes, which halves the size of ids.
 const LEVEL: Compression = Compression::new(2);
 /// Bytes of JSON compressed or sent at a time.
-const PIECE: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
-fn write(list: &NodeColumns, queue: Queue, is_packed: bool) -> io::Result<()> {
-    if is_packed {
-        let mut json = BufWriter::with_capacity(PIECE, GzEncoder::new(queue, LEVEL));
+fn write(list: &NodeColumns, queue: Queue, is_gzip: bool) -> io::Result<()> {
+    if is_gzip {
+        let mut json = BufWriter::with_capacity(CHUNK_BYTES, GzEncoder::new(queue, LEVEL));
         serde_json::to_writer(&mut json, list)?;
         json.into_inner()?.finish()?;
     } else {
-        let mut json = BufWriter::with_capacity(PIECE, queue);
+        let mut json = BufWriter::with_capacity(CHUNK_BYTES, queue);
         serde_json::to_writer(&mut json, list)?;
         json.flush()?;
     }
@@ -75,9 +75,9 @@ fn write(list: &NodeColumns, queue: Queue, is_packed: bool) -> io::Result<()> {
 struct Queue(UnboundedSender<Bytes>);
 
 impl Write for Queue {
-    fn write(&mut self, piece: &[u8]) -> io::Result<usize> {
-        let sent = self.0.send(Bytes::copy_from_slice(piece));
-        sent.map(|()| piece.len()).map_err(|_| io::ErrorKind::BrokenPipe.into())
+    fn write(&mut self, chunk: &[u8]) -> io::Result<usize> {
+        let sent = self.0.send(Bytes::copy_from_slice(chunk));
+        sent.map(|()| chunk.len()).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -22,9 +22,9 @@ use crate::http::admin::reply;
 use crate::http::drained;
 use crate::http::headers::{COMPLETE_FROM, NEXT};
 use crate::http::negotiation::preferred;
-use crate::http::streamed::{self, Pieces};
+use crate::http::streamed::{self, BodySender};
 use crate::security::auth::Session;
-use crate::service::event::{ALL, EventQuery, audits, page, scanned};
+use crate::service::event::{ALL, EventQuery, may_audit, page, scan_log};
 use crate::service::sentence::{Describer, ShownEvent};
 use crate::service::{App, Output, node_state};
 use axum::body::Body;
@@ -32,8 +32,8 @@ use axum::response::Response;
 use bytes::Bytes;
 use cvlan_core::State;
 use cvlan_core::id::{NodeId, Seq, TenantId};
-use cvlan_core::presence::{devices, faulty, transitions};
-use cvlan_core::redact::show;
+use cvlan_core::presence::{devices, fault_changes, transitions};
+use cvlan_core::redact::prepare_for_output;
 use cvlan_core::rules::timestamp_ms;
 use cvlan_proto::Timestamp;
 use cvlan_proto::v1::{self, Event};
@@ -79,42 +79,42 @@ async fn shown(app: &App, describer: Option<&mut Describer>, event: Event) -> Sh
 }
 
 /// GET /log/events.
-pub async fn answer(c: Call) -> Result<Response, Problem> {
+pub async fn handle_events(c: Call) -> Result<Response, Problem> {
     let mut query = EventQuery::read(&c.query)?;
-    let form = preferred(&c.headers, &[STREAM, JSON, LINES]);
+    let media_type = preferred(&c.headers, &[STREAM, JSON, LINES]);
     let follow = match c.query.get("follow") {
-        None => form == Some(STREAM),
+        None => media_type == Some(STREAM),
         Some(_) => c.query.flag("follow")?,
     };
-    let reader = c.caller()?.session.home();
+    let reader = c.caller()?.session.tenant();
     let mut describer = c.query.flag("display")?.then(|| Describer::new(reader));
-    let since = c.query.get("since").map(time_read).transpose()?;
+    let since = c.query.get("since").map(parse_since).transpose()?;
     if let Some(since_ms) = since {
         let before = c.app.log.seq_at_time(since_ms).await;
         let before = before.or_else(|error| {
-            if let HistoryError::Gone { .. } = error { Ok(Seq(0)) } else { Err(error) }
+            if let HistoryError::Trimmed { .. } = error { Ok(Seq(0)) } else { Err(error) }
         })?;
         query.from = query.from.max(Seq((before.0 + 1).max(c.app.log.status().history_from)));
     }
-    let named = c.query.get("from").is_some();
+    let has_from = c.query.get("from").is_some();
     if follow {
         let last = last_event_id(&c)?;
         if let Some(last) = last {
             // If the history starts later, resume at its start.
             query.from = Seq((last.0 + 1).max(c.app.log.status().history_from));
         }
-        return live(&c, query, named || since.is_some() || last.is_some(), describer);
+        return stream_events(&c, query, has_from || since.is_some() || last.is_some(), describer);
     }
     // Without an explicit `from`, start at the oldest retained event.
-    let begins = if named { 1 } else { c.app.log.status().history_from };
-    query.from = query.from.max(Seq(begins));
+    let first_seq = if has_from { 1 } else { c.app.log.status().history_from };
+    query.from = query.from.max(Seq(first_seq));
     let mut found = page(&c.app, c.caller()?, &query).await?;
-    let (next, complete_from) = (found.body.next, found.body.complete_from.max(begins));
+    let (next, complete_from) = (found.body.next, found.body.complete_from.max(first_seq));
     let mut items = Vec::with_capacity(found.body.items.len());
     for event in std::mem::take(&mut found.body.items) {
         items.push(shown(&c.app, describer.as_mut(), event).await);
     }
-    let mut response = if form == Some(JSON) {
+    let mut response = if media_type == Some(JSON) {
         reply::ok(found.map(|_| ShownList { items, next_seq: next.to_string() }))?
     } else {
         let mut lines = Vec::with_capacity(items.len() * 512);
@@ -154,46 +154,47 @@ fn last_event_id(c: &Call) -> Result<Option<Seq>, Problem> {
 
 /// Parses a time into Unix milliseconds, minus one so that events at exactly that time are
 /// included.
-fn time_read(text: &str) -> Result<u64, Problem> {
+fn parse_since(text: &str) -> Result<u64, Problem> {
     let time: Result<Timestamp, _> = serde_json::from_value(text.into());
-    let wrong = |_| {
+    let invalid = |_| {
         Problem::invalid(
             "query_invalid",
             format!("since = {text:?} is not a valid time, such as 2026-12-20T10:00:00Z"),
         )
     };
-    Ok(timestamp_ms(&time.map_err(wrong)?).saturating_sub(1))
+    Ok(timestamp_ms(&time.map_err(invalid)?).saturating_sub(1))
 }
 
 /// Starts a live stream at the query's start if the caller gave one, or else at the next event.
-fn live(
+fn stream_events(
     c: &Call,
     query: EventQuery,
-    begun: bool,
+    has_start: bool,
     describer: Option<Describer>,
 ) -> Result<Response, Problem> {
     let caller = c.caller()?;
-    let from = if begun { query.from } else { Seq(c.head.seq.0 + 1) };
+    let from = if has_start { query.from } else { Seq(c.head.seq.0 + 1) };
     if query.id.is_some() || !query.noun.is_empty() {
         return Err(Problem::invalid(
             "query_invalid",
             "noun and id cannot be combined with follow",
         ));
     }
-    let turn = c.app.quotas.followers.take(caller.session.home()).ok_or_else(|| {
-        let detail =
-            format!("too many event followers on this controller (at most {FOLLOWERS_SHARE} per \
-                 tenant and {FOLLOWERS_MAX} in total); try again");
-        Problem::later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 5)
+    let permit = c.app.quotas.followers.try_acquire(caller.session.tenant()).ok_or_else(|| {
+        let detail = format!(
+            "too many event followers on this controller (at most {FOLLOWERS_SHARE} per \
+                 tenant and {FOLLOWERS_MAX} in total); try again"
+        );
+        Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 5)
     })?;
-    let (pieces, body) = streamed::stream(turn);
+    let (sender, body) = streamed::stream(permit);
     let follower = Follower {
         app: c.app.clone(),
         session: caller.session.clone(),
         next: from,
-        told: Seq(from.0.saturating_sub(1)),
+        last_sent: Seq(from.0.saturating_sub(1)),
         to: query.to,
-        pieces,
+        sender,
         describer,
     };
     tokio::spawn(async move {
@@ -214,17 +215,17 @@ struct Follower {
     session: Session,
     next: Seq,
     /// The last id sent to the reader.
-    told: Seq,
+    last_sent: Seq,
     to: Seq,
-    pieces: Pieces,
+    sender: BodySender,
     /// Present if the reader asked for sentences and node states.
     describer: Option<Describer>,
 }
 
 impl Follower {
-    async fn run(mut self) -> Pieces {
+    async fn run(mut self) -> BodySender {
         self.follow().await;
-        self.pieces
+        self.sender
     }
 
     /// Runs until the reader disconnects, its session expires, the last requested event is sent, or
@@ -232,26 +233,28 @@ impl Follower {
     async fn follow(&mut self) {
         let mut applied = self.app.applied.subscribe();
         let mut draining = self.app.lifecycle.draining.subscribe();
-        let left = self.session.expires_s.saturating_sub(crate::base::clock::now_ms() / 1000);
-        let end = Instant::now() + Duration::from_secs(left);
+        let remaining_s =
+            self.session.expires_s.saturating_sub(crate::base::clock::now_ms() / 1000);
+        let end = Instant::now() + Duration::from_secs(remaining_s);
         // Sent immediately, so that the reader knows it is connected.
-        let mut piece = String::from(":\n\n");
+        let mut chunk = String::from(":\n\n");
         loop {
             // A stalled reader must not hold its permit long after its session has expired.
-            if !piece.is_empty() {
-                let sent = self.pieces.send(Bytes::from(std::mem::take(&mut piece))).await;
+            if !chunk.is_empty() {
+                let sent = self.sender.send(Bytes::from(std::mem::take(&mut chunk))).await;
                 if sent.is_err() {
                     return;
                 }
             }
             applied.mark_unchanged();
             let seen = *applied.borrow_and_update();
-            if !audits(&self.app, &self.session) || self.next > self.to || Instant::now() >= end {
+            if !may_audit(&self.app, &self.session) || self.next > self.to || Instant::now() >= end
+            {
                 return;
             }
             if self.next.0 <= seen {
                 match self.events().await {
-                    Ok(events) => piece = events,
+                    Ok(events) => chunk = events,
                     Err(problem) => {
                         return tracing::warn!(
                             code = problem.code,
@@ -263,10 +266,10 @@ impl Follower {
             }
             tokio::select! {
                 changed = applied.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(KEEP_ALIVE) => piece.push_str(":\n\n"),
+                () = tokio::time::sleep(KEEP_ALIVE) => chunk.push_str(":\n\n"),
                 () = tokio::time::sleep_until(end) => return,
                 () = drained(&mut draining) => return,
-                () = self.pieces.gone() => return,
+                () = self.sender.disconnected() => return,
             }
         }
     }
@@ -277,28 +280,28 @@ impl Follower {
         let query = EventQuery { from, to, limit: BATCH, noun: ALL.to_owned(), id: None };
         let state = self.app.log.head();
         let head = state.seq;
-        let page = scanned(&self.app, self.session.home(), &query, head).await?;
+        let page = scan_log(&self.app, self.session.tenant(), &query, head).await?;
         let next = if page.next > 0 { page.next } else { to.min(head).0 + 1 };
         self.next = Seq(next.max(from.0));
-        let mut piece = String::with_capacity(page.items.len() * 512);
+        let mut chunk = String::with_capacity(page.items.len() * 512);
         let states = match self.describer {
             Some(_) => node_state::updates(&self.app, &state, &page.items),
             None => Vec::new(),
         };
         for mut event in page.items {
-            if presence(&self.app.log.head().machine, &event, &mut piece)? {
+            if write_presence(&self.app.log.head().state, &event, &mut chunk)? {
                 continue;
             }
-            self.told = Seq(event.seq);
-            show(&mut event);
+            self.last_sent = Seq(event.seq);
+            prepare_for_output(&mut event);
             let event = shown(&self.app, self.describer.as_mut(), event).await;
             let data = serde_json::to_string(&event).map_err(Problem::internal)?;
             // Writing into a String cannot fail.
-            let _ = write!(piece, "id: {}\nevent: event\ndata: {data}\n\n", self.told);
+            let _ = write!(chunk, "id: {}\nevent: event\ndata: {data}\n\n", self.last_sent);
         }
         for update in states {
             let data = serde_json::to_string(&update).map_err(Problem::internal)?;
-            let _ = write!(piece, "event: state\ndata: {data}\n\n");
+            let _ = write!(chunk, "event: state\ndata: {data}\n\n");
         }
         if let Some(describer) = &mut self.describer {
             describer.next_page((self.next > head).then_some(state));
@@ -306,45 +309,46 @@ impl Follower {
         // An id without data is not an event, but the reader still records it. After a reconnect,
         // it then skips the events that it has seen or may not see.
         let seen = self.next.0.saturating_sub(1);
-        let unsaid = seen.saturating_sub(self.told.0);
-        if unsaid > 0 && (!piece.is_empty() || unsaid >= BATCH as u64) {
-            self.told = Seq(seen);
-            let _ = write!(piece, "id: {seen}\n\n");
+        let skipped = seen.saturating_sub(self.last_sent.0);
+        if skipped > 0 && (!chunk.is_empty() || skipped >= BATCH as u64) {
+            self.last_sent = Seq(seen);
+            let _ = write!(chunk, "id: {seen}\n\n");
         }
-        Ok(piece)
+        Ok(chunk)
     }
 }
 
 /// Writes presence events, one per node. Returns false if the event is of another kind. `state` is
 /// at least as new as the event.
-fn presence(state: &State, event: &Event, piece: &mut String) -> Result<bool, Problem> {
+fn write_presence(state: &State, event: &Event, chunk: &mut String) -> Result<bool, Problem> {
     let Some(transitions) = transitions(event) else { return Ok(false) };
     for v1::PresenceTransition { node_id, online, .. } in transitions {
         let _ = write!(
-            piece,
+            chunk,
             "event: presence\ndata: {{\"nodeId\":\"{node_id}\",\"online\":{online}}}\n\n"
         );
     }
     for v1::DeviceHeard { node_id, online, .. } in devices(event) {
         let _ = write!(
-            piece,
+            chunk,
             "event: presence\ndata: {{\"nodeId\":\"{node_id}\",\"online\":{online}}}\n\n"
         );
     }
     // This makes the web UI reload the devices behind these gateways.
     for node_id in state.gateways_reporting(event) {
         let _ = write!(
-            piece,
+            chunk,
             "event: presence\ndata: {{\"nodeId\":\"{node_id}\",\"online\":true}}\n\n"
         );
     }
-    let home = state.tenants.get(&TenantId::of(&event.tenant_id));
-    for v1::NodeFaults { node_id, .. } in faulty(event) {
-        let faults = home.map(|home| home.faults_shown(NodeId::of(node_id))).unwrap_or_default();
+    let tenant = state.tenants.get(&TenantId::of(&event.tenant_id));
+    for v1::NodeFaults { node_id, .. } in fault_changes(event) {
+        let faults =
+            tenant.map(|tenant| tenant.visible_faults(NodeId::of(node_id))).unwrap_or_default();
         let faults = serde_json::to_string(&faults).map_err(Problem::internal)?;
         // The log records fault changes only for connected nodes.
         let _ = write!(
-            piece,
+            chunk,
             "event: presence\ndata: {{\"nodeId\":\"{node_id}\",\"online\":true,\"faults\":{faults}}}\n\n"
         );
     }

@@ -11,14 +11,14 @@
 use crate::base::problem::Problem;
 use crate::http::admin::call::Call;
 use crate::http::admin::reply;
-use crate::http::body::PIECE;
+use crate::http::body::CHUNK_BYTES;
 use crate::http::headers::UNSIGNED;
 use crate::http::negotiation::event_level_max;
-use crate::http::streamed::{self, Pieces};
+use crate::http::streamed::{self, BodySender};
 use crate::security::auth::Session;
 use crate::service::backup::Backup;
-use crate::service::event::{may, visible};
-use crate::service::proof::beyond;
+use crate::service::event::{has_permission, is_visible};
+use crate::service::proof::seq_out_of_range;
 use crate::service::{App, Output};
 use axum::response::Response;
 use bytes::Bytes;
@@ -28,14 +28,14 @@ use cvlan_core::id::{Seq, TenantId};
 use cvlan_core::log::export::{Exporter, FORMAT, MAGIC, record};
 use cvlan_core::log::merkle::{CompactRange, Hash, leaf_hash};
 use cvlan_core::log::note::TreeHead;
-use cvlan_core::log::records::record_write;
-use cvlan_core::machine::Machine;
+use cvlan_core::log::records::write_record;
+use cvlan_core::machine::StateMachine;
 use cvlan_core::redact::redact;
 use cvlan_core::rules::{event_level_min, tenant_of};
 use cvlan_proto::Message;
 use cvlan_proto::v1::export_record::Kind;
 use cvlan_proto::v1::{ExportEvent, ExportHeader, ExportRecord};
-use cvlan_raft::Reading;
+use cvlan_raft::HistoryPin;
 use http::{HeaderValue, StatusCode, header};
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -55,54 +55,57 @@ const RECORDS: usize = 64;
 const SINCE_MAX: usize = 64;
 
 #[derive(Clone, Copy, PartialEq)]
-enum Form {
+enum ExportFormat {
     Ndjson,
     Binary,
 }
 
 /// GET /log/export.
-pub async fn answer(c: Call) -> Result<Response, Problem> {
+pub async fn handle_export(c: Call) -> Result<Response, Problem> {
     let (app, head, session) = (c.app.clone(), c.head.clone(), c.caller()?.session.clone());
     let form = match c.query.get("form") {
-        None | Some("ndjson") => Form::Ndjson,
-        Some("binary") => Form::Binary,
+        None | Some("ndjson") => ExportFormat::Ndjson,
+        Some("binary") => ExportFormat::Binary,
         Some(_) => return Err(Problem::invalid("query_invalid", "form must be ndjson or binary")),
     };
     let from = c.query.number("from", 1)?;
     let to = c.query.number("to", head.seq.0)?;
     if to == 0 || to > head.seq.0 {
-        return Err(beyond("to", to, head.seq));
+        return Err(seq_out_of_range("to", to, head.seq));
     }
     if from == 0 || from > to {
-        return Err(beyond("from", from, Seq(to)));
+        return Err(seq_out_of_range("from", from, Seq(to)));
     }
     let since = since(c.query.get("since").unwrap_or_default())?;
-    let home = session.home();
+    let tenant_state = session.tenant();
     let tenant = match c.query.get("tenant").filter(|name| !name.is_empty()) {
         Some(name) => {
-            head.machine.tenant_find(name).map(|t| t.record.id).ok_or_else(tenant_unknown)?
+            head.state.tenant_find(name).map(|t| t.record.id).ok_or_else(tenant_unknown)?
         }
-        None => home,
+        None => tenant_state,
     };
-    if !home.is_nil() && tenant != home {
+    if !tenant_state.is_nil() && tenant != tenant_state {
         return Err(tenant_unknown().into());
     }
-    let turn = app.quotas.exports.take(home).ok_or_else(|| {
-        busy(format!("too many concurrent exports on this controller (at most {EXPORTS_SHARE} per tenant \
-             and {EXPORTS_MAX} in total); try again"))
+    let permit = app.quotas.exports.try_acquire(tenant_state).ok_or_else(|| {
+        busy(format!(
+            "too many concurrent exports on this controller (at most {EXPORTS_SHARE} per tenant \
+             and {EXPORTS_MAX} in total); try again"
+        ))
     })?;
     // A tenant's caller must not pin the shared history.
-    let reading = home.is_nil().then(|| app.log.history_reading(Seq(from)));
+    let reading = tenant_state.is_nil().then(|| app.log.pin_history(Seq(from)));
     // Check before the first byte, so that compacted history yields a proper error response.
     app.log.history(Seq(from), 1).await?;
     let signed = app.peers.tree_head_signer.collect(&app.peers.voters, Seq(to)).await?;
     let root = TreeHead::parse(signed.note.text()).map_err(Problem::internal)?.root;
-    let hidden = app.log.hide(Seq(from - 1), since.iter().copied().map(Seq).collect()).await?;
+    let hidden =
+        app.log.subtree_roots(Seq(from - 1), since.iter().copied().map(Seq).collect()).await?;
     let tenant_id = if tenant.is_nil() { String::new() } else { tenant.to_string() };
     let note = signed.note.to_string();
     let header =
         ExportHeader { epoch: head.epoch.to_string(), tenant_id, from_seq: from, to_seq: to, note };
-    let (pieces, body) = streamed::whole(Some(turn));
+    let (sender, body) = streamed::finite(Some(permit));
     let writer = Writer {
         app,
         session,
@@ -115,7 +118,7 @@ pub async fn answer(c: Call) -> Result<Response, Problem> {
         root,
         tree: CompactRange::default(),
         reading,
-        pieces,
+        sender,
     };
     tokio::spawn(async move {
         if let Err(why) = writer.run(header, hidden).await {
@@ -124,11 +127,11 @@ pub async fn answer(c: Call) -> Result<Response, Problem> {
     });
     let mut response = reply::bare(StatusCode::OK, &Output::read(&head, ()), body)?;
     let kind = match form {
-        Form::Ndjson => "application/x-ndjson",
-        Form::Binary => "application/vnd.cvlan.export",
+        ExportFormat::Ndjson => "application/x-ndjson",
+        ExportFormat::Binary => "application/vnd.cvlan.export",
     };
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
-    Ok(if signed.valid { response } else { unsigned(response) })
+    Ok(if signed.valid { response } else { mark_unsigned(response) })
 }
 
 /// GET /cluster/backup: all retained history, including its hashes but no plaintext secrets.
@@ -137,23 +140,25 @@ pub async fn backup(c: Call) -> Result<Response, Problem> {
     let from = c.query.number("from", 1)?;
     let to = c.query.get("to").map(|_| c.query.number("to", 0)).transpose()?;
     let (session, draining) = (c.caller()?.session.clone(), app.lifecycle.draining.subscribe());
-    let turn = app.quotas.backups.take(session.home());
-    let turn = turn.ok_or_else(|| {
-        busy(format!("{BACKUPS_MAX} backups are already being downloaded from this controller; try again"))
+    let permit = app.quotas.backups.try_acquire(session.tenant());
+    let permit = permit.ok_or_else(|| {
+        busy(format!(
+            "{BACKUPS_MAX} backups are already being downloaded from this controller; try again"
+        ))
     })?;
     let mut backup = Backup::begin(app.clone(), from, to).await?;
     let signed = backup.signed;
-    let (pieces, body) = streamed::whole(Some(turn));
+    let (sender, body) = streamed::finite(Some(permit));
     tokio::spawn(async move {
         loop {
             // A backup contains all tenants' data, so stop as soon as the caller loses the
             // permission.
-            if let Some(why) = over(&app, &session, &draining, Permission::ClusterWrite) {
+            if let Some(why) = abort_reason(&app, &session, &draining, Permission::ClusterWrite) {
                 break tracing::warn!(why, "aborted a backup");
             }
-            match backup.piece().await {
-                Ok(Some(piece)) => {
-                    if let Err(why) = pieces.send(piece).await {
+            match backup.chunk().await {
+                Ok(Some(chunk)) => {
+                    if let Err(why) = sender.send(chunk).await {
                         break tracing::warn!(%why, "aborted a backup");
                     }
                 }
@@ -161,13 +166,13 @@ pub async fn backup(c: Call) -> Result<Response, Problem> {
                     let to = backup.to();
                     // Release the history; the data in the response queue does not need it.
                     drop(backup);
-                    if let Err(why) = pieces.taken().await {
+                    if let Err(why) = sender.consumed().await {
                         break tracing::warn!(%why, "aborted a backup");
                     }
                     // Record it before the reader sees the end, so that a subsequent query reports
                     // this backup.
-                    app.copies.backups.sent(to);
-                    let _ = pieces.end().await;
+                    app.copies.backups.record_sent(to);
+                    let _ = sender.end().await;
                     break;
                 }
                 Err(problem) => {
@@ -180,21 +185,21 @@ pub async fn backup(c: Call) -> Result<Response, Problem> {
     response
         .headers_mut()
         .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/vnd.cvlan.backup"));
-    Ok(if signed { response } else { unsigned(response) })
+    Ok(if signed { response } else { mark_unsigned(response) })
 }
 
 /// Marks the response as signed by less than a majority of the voters.
-pub fn unsigned(mut response: Response) -> Response {
+pub fn mark_unsigned(mut response: Response) -> Response {
     response.headers_mut().insert(UNSIGNED, HeaderValue::from_static("true"));
     response
 }
 
 fn busy(detail: String) -> Problem {
-    Problem::later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 5)
+    Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 5)
 }
 
 /// Returns the reason to abort a running download, if there is one.
-fn over(
+fn abort_reason(
     app: &App,
     session: &Session,
     draining: &watch::Receiver<bool>,
@@ -203,11 +208,11 @@ fn over(
     if *draining.borrow() {
         return Some("the controller is shutting down");
     }
-    (!may(app, session, permission)).then_some("the caller no longer has permission")
+    (!has_permission(app, session, permission)).then_some("the caller no longer has permission")
 }
 
 fn since(text: &str) -> Result<Vec<u64>, Problem> {
-    let wrong = || {
+    let invalid = || {
         Problem::invalid(
             "query_invalid",
             format!("since must be a list of up to {SINCE_MAX} event numbers, such as 100,2000"),
@@ -215,14 +220,14 @@ fn since(text: &str) -> Result<Vec<u64>, Problem> {
     };
     let sizes: Result<Vec<u64>, _> =
         text.split(',').filter(|part| !part.is_empty()).map(str::parse).collect();
-    sizes.ok().filter(|sizes| sizes.len() <= SINCE_MAX).ok_or_else(wrong)
+    sizes.ok().filter(|sizes| sizes.len() <= SINCE_MAX).ok_or_else(invalid)
 }
 
 struct Writer {
     app: Arc<App>,
     session: Session,
     tenant: TenantId,
-    form: Form,
+    form: ExportFormat,
     /// Events of a higher feature level are included only as bytes.
     level_max: u32,
     since: Vec<u64>,
@@ -230,8 +235,8 @@ struct Writer {
     to: u64,
     root: Hash,
     tree: CompactRange,
-    reading: Option<Reading>,
-    pieces: Pieces,
+    reading: Option<HistoryPin>,
+    sender: BodySender,
 }
 
 impl Writer {
@@ -242,7 +247,7 @@ impl Writer {
             self.tree.push_subtree(level, root);
             records.push(exporter.hide_subtree(level, root));
         }
-        let begin = if self.form == Form::Binary {
+        let begin = if self.form == ExportFormat::Binary {
             [MAGIC.as_slice(), &[FORMAT]].concat()
         } else {
             Vec::new()
@@ -250,11 +255,13 @@ impl Writer {
         self.send(begin, &mut records).await?;
         let draining = self.app.lifecycle.draining.subscribe();
         while self.next <= self.to {
-            if let Some(why) = over(&self.app, &self.session, &draining, Permission::AuditRead) {
+            if let Some(why) =
+                abort_reason(&self.app, &self.session, &draining, Permission::AuditRead)
+            {
                 return Err(why.to_owned());
             }
             if let Some(reading) = &self.reading {
-                reading.at(Seq(self.next));
+                reading.advance(Seq(self.next));
             }
             let page = self
                 .app
@@ -277,10 +284,10 @@ impl Writer {
         }
         exporter.end(&mut records);
         self.send(Vec::new(), &mut records).await?;
-        let Self { reading, pieces, .. } = self;
+        let Self { reading, sender, .. } = self;
         // Release the history; the data in the response queue does not need it.
         drop(reading);
-        pieces.end().await.map_err(|why| why.to_string())
+        sender.end().await.map_err(|why| why.to_string())
     }
 
     fn event(
@@ -295,7 +302,7 @@ impl Writer {
         self.next = seq.0 + 1;
         let event = Rules::decode(&bytes).map_err(|e| e.to_string())?;
         let wanted = self.tenant.is_nil() || tenant_of(&event) == self.tenant;
-        if !wanted || !visible(self.session.home(), &event) {
+        if !wanted || !is_visible(self.session.tenant(), &event) {
             exporter.hide(seq, leaf, records);
             return Ok(());
         }
@@ -303,7 +310,7 @@ impl Writer {
         let redacted = redact(&mut shown);
         let event = if redacted { shown.encode_to_vec().into() } else { bytes };
         let level = shown.body.as_ref().map_or(0, event_level_min);
-        let is_readable = self.form == Form::Ndjson && level <= self.level_max;
+        let is_readable = self.form == ExportFormat::Ndjson && level <= self.level_max;
         let decoded = is_readable.then_some(shown);
         let leaf = Bytes::copy_from_slice(&leaf);
         exporter.show(ExportEvent { event, leaf, redacted, decoded }, records);
@@ -313,17 +320,17 @@ impl Writer {
     async fn send(&self, mut out: Vec<u8>, records: &mut Vec<ExportRecord>) -> Result<(), String> {
         for record in records.drain(..) {
             match self.form {
-                Form::Binary => record_write(&record, &mut out),
-                Form::Ndjson => {
+                ExportFormat::Binary => write_record(&record, &mut out),
+                ExportFormat::Ndjson => {
                     serde_json::to_writer(&mut out, &record).map_err(|e| e.to_string())?;
                     out.push(b'\n');
                 }
             }
-            if out.len() >= PIECE {
-                let piece = std::mem::take(&mut out).into();
-                self.pieces.send(piece).await.map_err(|why| why.to_string())?;
+            if out.len() >= CHUNK_BYTES {
+                let chunk = std::mem::take(&mut out).into();
+                self.sender.send(chunk).await.map_err(|why| why.to_string())?;
             }
         }
-        self.pieces.send(out.into()).await.map_err(|why| why.to_string())
+        self.sender.send(out.into()).await.map_err(|why| why.to_string())
     }
 }

@@ -1,29 +1,31 @@
-//! The stages of handling a request, in order; see [`Asked::handle`].
+//! The stages of handling a request, in order; see [`RoutedRequest::handle`].
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
-use crate::http::admin::ANSWER_BYTES;
+use crate::http::admin::RESPONSE_BYTES;
 use crate::http::admin::call::{Call, PathParams};
-use crate::http::admin::replay::{self, key_read};
+use crate::http::admin::replay::{self, read_key};
 use crate::http::admin::request::{
-    Credential, asks_fresh, credential, freshness_read, query_read, reason_read,
+    Credential, credential, parse_query, read_freshness, read_reason, requests_freshness,
 };
-use crate::http::admin::routes::{Access, LOGOUT, REFRESH, ROUTES, Route, Whose};
+use crate::http::admin::routes::{Access, LOGOUT, PermissionScope, REFRESH, ROUTES, Route};
 use crate::http::body::{
-    BODY_LARGE_MAX, BODY_MAX, BODY_UNPROVEN_MAX, PIECE, READ_TIME, body_read, body_with_permit,
-    check_object_count, json_expected, json_read,
+    BODY_LARGE_MAX, BODY_MAX, BODY_UNAUTHENTICATED_MAX, CHUNK_BYTES, RESPONSE_READ_TIMEOUT,
+    body_with_permit, check_object_count, parse_json, read_body, require_json,
 };
-use crate::http::forward::{Forward, vouched};
+use crate::http::forward::{Forward, validate_via_voter};
 use crate::http::headers::{FORWARDED, IDEMPOTENCY_KEY};
-use crate::http::negotiation::{Condition, changed, etag_of};
+use crate::http::negotiation::{Condition, etag_of, precondition_failed};
 use crate::http::server::Client;
-use crate::security::auth::{Proof, Session, session_over};
+use crate::security::auth::{PresentedCredential, Session, session_ended};
 use crate::service::{App, Caller};
 use axum::body::{Body, HttpBody as _, to_bytes};
 use axum::response::Response;
 use bytes::Bytes;
 use cvlan_core::State;
-use cvlan_core::access::{Permission, allowed, api_key_gone, permit, permit_event, tenant_unknown};
+use cvlan_core::access::{
+    Permission, allowed, api_key_invalid, permit, permit_event, tenant_unknown,
+};
 use cvlan_core::api_key::api_key_parse;
 use cvlan_core::id::{ApiKeyId, TenantId};
 use cvlan_core::machine::present_ms;
@@ -37,10 +39,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Timeout for raising the log's feature level.
-const LEVEL_TIME: Duration = Duration::from_secs(5);
+const LEVEL_RAISE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A request that has matched a route.
-pub(super) struct Asked<'a> {
+pub(super) struct RoutedRequest<'a> {
     pub app: &'a Arc<App>,
     pub route: &'static Route,
     pub params: PathParams,
@@ -49,14 +51,14 @@ pub(super) struct Asked<'a> {
     pub head: Parts,
 }
 
-type Proven = Result<Proof, Problem>;
+type AuthResult = Result<PresentedCredential, Problem>;
 
 /// Where a request is executed.
 enum Routed {
     /// On this controller.
-    Here(Body),
+    Local(Body),
     /// On another cluster member, which has responded.
-    Elsewhere(Response),
+    Forwarded(Response),
 }
 
 /// An authorised caller, and the state that the decision is based on.
@@ -65,26 +67,26 @@ struct Granted {
     session: Option<Session>,
     /// The tenant in the path. An error is deferred until the `Idempotency-Key` has been checked,
     /// because the original request's resource or tenant may have been deleted since.
-    home: Result<Option<Arc<TenantState>>, Problem>,
+    tenant: Result<Option<Arc<TenantState>>, Problem>,
     idempotency_key: Option<String>,
 }
 
 fn session_missing() -> Problem {
-    Problem::unproven(
+    Problem::unauthorized(
         "session_missing",
         "log in first: POST /api/v1/auth/login, then Authorization: Bearer TOKEN; or send an API key as X-API-Key",
     )
 }
 
-impl Asked<'_> {
+impl RoutedRequest<'_> {
     /// Handles the request.
     pub async fn handle(self, body: Body) -> Result<Response, Problem> {
-        let proven = self.authenticate().await;
-        let body = match self.route_or_forward(body, &proven).await? {
-            Routed::Here(body) => body,
-            Routed::Elsewhere(response) => return Ok(response),
+        let auth_result = self.authenticate().await;
+        let body = match self.route_or_forward(body, &auth_result).await? {
+            Routed::Local(body) => body,
+            Routed::Forwarded(response) => return Ok(response),
         };
-        let granted = self.authorise(proven).await?;
+        let granted = self.authorise(auth_result).await?;
         self.execute(granted, body).await
     }
 
@@ -94,52 +96,58 @@ impl Asked<'_> {
 
     /// Returns true if the request writes to the replicated log.
     fn writes(&self) -> bool {
-        !self.route.reads() && !self.route.here()
+        !self.route.reads() && !self.route.is_local()
     }
 
     /// Verifies the caller's access token or API key.
-    async fn authenticate(&self) -> Proven {
+    async fn authenticate(&self) -> AuthResult {
         if self.route.access == Access::Public {
             // Credentials are ignored on public routes.
             return Err(session_missing());
         }
         let (app, headers) = (self.app, &self.head.headers);
         let token = match credential(headers).ok_or_else(session_missing)? {
-            Credential::ApiKey(key) => return self.api_key(key).await.map(Proof::ApiKey),
+            Credential::ApiKey(key) => {
+                return self.api_key(key).await.map(PresentedCredential::ApiKey);
+            }
             Credential::Token(token) => token,
         };
-        let claims = match app.security.auth.claims(&app.log.head().machine, token, now_ms())? {
+        let claims = match app.security.auth.claims(&app.log.head().state, token, now_ms())? {
             Some(claims) => claims,
-            None => vouched(app, self.client, headers, token, self.request_id).await?,
+            None => validate_via_voter(app, self.client, headers, token, self.request_id).await?,
         };
-        Ok(Proof::Token(claims))
+        Ok(PresentedCredential::Token(claims))
     }
 
     /// Looks up an API key. If it is unknown, it may be newer than this member's state, so catch up
     /// with the leader, subject to the unauthenticated rate limit.
     async fn api_key(&self, text: &str) -> Result<ApiKeyId, Problem> {
         let (app, secret_hash) = (self.app, api_key_parse(text)?);
-        let known = || app.log.head().machine.api_keys.by_secret(&secret_hash).map(|key| key.id);
-        if let Some(id) = known() {
+        let lookup = || app.log.head().state.api_keys.by_secret(&secret_hash).map(|key| key.id);
+        if let Some(id) = lookup() {
             return Ok(id);
         }
-        if !app.log.leads() {
-            app.quotas.rate.ask.check(self.client.address, &app.metrics)?;
+        if !app.log.is_leader() {
+            app.quotas.rate.unauthenticated.check(self.client.address, &app.metrics)?;
             app.linearize().await?;
         }
-        Ok(known().ok_or_else(api_key_gone)?)
+        Ok(lookup().ok_or_else(api_key_invalid)?)
     }
 
     /// A cluster member that is not a voter forwards every write to a voter.
-    async fn route_or_forward(&self, body: Body, proven: &Proven) -> Result<Routed, Problem> {
-        let leaves = self.route.removes_member() && self.is_own_removal();
-        let passed_on = self.head.headers.contains_key(FORWARDED);
-        let for_leader = self.route.needs_leader() && !passed_on && !self.app.log.leads();
-        if !self.writes() || !(leaves || for_leader || !self.app.is_keyed_voter()) {
-            return Ok(Routed::Here(body));
+    async fn route_or_forward(
+        &self,
+        body: Body,
+        auth_result: &AuthResult,
+    ) -> Result<Routed, Problem> {
+        let is_self_removal = self.route.removes_member() && self.is_own_removal();
+        let is_forwarded = self.head.headers.contains_key(FORWARDED);
+        let for_leader = self.route.needs_leader() && !is_forwarded && !self.app.log.is_leader();
+        if !self.writes() || !(is_self_removal || for_leader || !self.app.is_keyed_voter()) {
+            return Ok(Routed::Local(body));
         }
         if self.route.access != Access::Public {
-            proven.as_ref().map_err(Problem::clone)?;
+            auth_result.as_ref().map_err(Problem::clone)?;
         }
         let (auth, headers) = (&self.app.security.auth, &self.head.headers);
         let body = self.body(body).await?.to_vec();
@@ -154,72 +162,74 @@ impl Asked<'_> {
         // A session logged out through this member stays invalid here, whichever voter handles the
         // request.
         let token =
-            || json_read::<v1::RefreshRequest>(&body).map(|r| r.refresh_token).unwrap_or_default();
+            || parse_json::<v1::RefreshRequest>(&body).map(|r| r.refresh_token).unwrap_or_default();
         if self.route.path == REFRESH && auth.is_logged_out(&token(), now_ms()) {
-            return Err(session_over());
+            return Err(session_ended());
         }
-        let ends = (self.route.path == LOGOUT).then(token);
+        let logout_token = (self.route.path == LOGOUT).then(token);
         let changes = !self.route.audit.is_empty();
         let forward = Forward {
-            machines: false,
+            is_agent_listener: false,
             method: &self.head.method,
             uri: &self.head.uri,
             headers,
             body,
             client: self.client,
             request_id: self.request_id,
-            again: !changes || ends.is_some() || headers.contains_key(IDEMPOTENCY_KEY),
+            idempotent: !changes || logout_token.is_some() || headers.contains_key(IDEMPOTENCY_KEY),
         };
         // A member that is being removed applies no further entries.
-        let response = forward.send(self.app, changes && !leaves).await?;
-        if let Some(token) = ends.filter(|_| response.status().is_success()) {
-            auth.logged_out(&token, now_ms());
+        let response = forward.send(self.app, changes && !is_self_removal).await?;
+        if let Some(token) = logout_token.filter(|_| response.status().is_success()) {
+            auth.record_logout(&token, now_ms());
         }
-        Ok(Routed::Elsewhere(response))
+        Ok(Routed::Forwarded(response))
     }
 
     /// A member must not execute its own removal, unless it is the only voter. Raft would drop it,
     /// and reject its commands, before the log recorded the removal.
     fn is_own_removal(&self) -> bool {
         let (app, head) = (self.app, self.app.log.head());
-        let found = head.machine.member_find(self.params.get("member"));
+        let found = head.state.member_find(self.params.get("member"));
         found.is_some_and(|member| member.id == app.member)
             && head.members.voters.iter().flatten().any(|id| *id != app.member.0)
     }
 
     /// Resolves the caller and the target, and checks the permission.
-    async fn authorise(&self, proven: Proven) -> Result<Granted, Problem> {
+    async fn authorise(&self, auth_result: AuthResult) -> Result<Granted, Problem> {
         let (app, headers) = (self.app, &self.head.headers);
-        let head = match proven.is_ok() {
+        let head = match auth_result.is_ok() {
             // An unauthenticated request must not make a cluster member wait.
             false => app.log.head(),
             // Names and permissions are resolved here, before the log decides. A deposed leader
             // must not resolve a name against stale state.
             true if self.writes() => app.newest_head().await?,
-            true if self.route.reads() && asks_fresh(headers, self.query()) => {
-                app.head_at_least(freshness_read(headers, self.query())?).await?
+            true if self.route.reads() && requests_freshness(headers, self.query()) => {
+                app.head_at_least(read_freshness(headers, self.query())?).await?
             }
             true => app.log.head(),
         };
-        let idempotency_key = if self.writes() { key_read(headers)? } else { None };
+        let idempotency_key = if self.writes() { read_key(headers)? } else { None };
         let present_ms = present_ms(head.time_ms, now_ms());
-        let session =
-            |proven: Proven| app.security.auth.session_of(&head.machine, &proven?, present_ms);
-        let (session, home) = match self.route.access {
+        let session = |auth_result: AuthResult| {
+            app.security.auth.session_of(&head.state, &auth_result?, present_ms)
+        };
+        let (session, tenant) = match self.route.access {
             Access::Public => (None, Ok(None)),
-            Access::Session => (Some(session(proven)?), Ok(None)),
-            Access::May(permission, whose) => {
-                let session = session(proven)?;
-                let home = self.permitted(&head.machine, &session, permission, whose);
-                (Some(session), home)
+            Access::Session => (Some(session(auth_result)?), Ok(None)),
+            Access::Requires(permission, scope) => {
+                let session = session(auth_result)?;
+                let tenant = self.permitted(&head.state, &session, permission, scope);
+                (Some(session), tenant)
             }
         };
-        let home = if idempotency_key.is_some() && session.is_some() { home } else { Ok(home?) };
+        let tenant =
+            if idempotency_key.is_some() && session.is_some() { tenant } else { Ok(tenant?) };
         // The log applies the same rule. Here it precedes the lookup of a user and the password hash.
-        if let (Some(session), Ok(_)) = (&session, &home) {
+        if let (Some(session), Ok(_)) = (&session, &tenant) {
             permit_event(&session.principal.actor(), self.route.audit)?;
         }
-        Ok(Granted { head, session, home, idempotency_key })
+        Ok(Granted { head, session, tenant, idempotency_key })
     }
 
     fn permitted(
@@ -227,109 +237,114 @@ impl Asked<'_> {
         state: &State,
         session: &Session,
         permission: Permission,
-        whose: Whose,
+        scope: PermissionScope,
     ) -> Result<Option<Arc<TenantState>>, Problem> {
         let principal = &session.principal;
-        let (home, tenant) = match whose {
-            Whose::Cluster => (None, TenantId::default()),
-            Whose::Own => (None, principal.home()),
-            Whose::Tenant => {
-                let home = state.tenant_find(self.params.get("t")).ok_or_else(tenant_unknown)?;
-                (Some(home.clone()), home.record.id)
+        let (tenant_state, tenant) = match scope {
+            PermissionScope::Cluster => (None, TenantId::default()),
+            PermissionScope::Own => (None, principal.tenant()),
+            PermissionScope::Tenant => {
+                let tenant = state.tenant_find(self.params.get("t")).ok_or_else(tenant_unknown)?;
+                (Some(tenant.clone()), tenant.record.id)
             }
         };
-        if allowed(principal.role(), principal.home(), permission, tenant) {
-            return Ok(home);
+        if allowed(principal.role(), principal.tenant(), permission, tenant) {
+            return Ok(tenant_state);
         }
         // Use the core rule's own error, so that another tenant's resource is reported as not
         // found.
         permit(state, &principal.actor(), permission, tenant)?;
-        Ok(home)
+        Ok(tenant_state)
     }
 
     /// Reads the rest of the request, and calls the service.
     async fn execute(mut self, granted: Granted, body: Body) -> Result<Response, Problem> {
         let (app, route) = (self.app, self.route);
-        let Granted { head, session, home, idempotency_key } = granted;
+        let Granted { head, session, tenant, idempotency_key } = granted;
         let conditions = Conditions::read(&self)?;
         let mut caller = session.map(|session| self.caller_from(session)).transpose()?;
-        let query = query_read(self.query(), route.reads(), route.query)?;
+        let query = parse_query(self.query(), route.reads(), route.query)?;
         let body = self.body(body).await?;
         let mut keyed = None;
         if let (Some(key), Some(caller)) = (idempotency_key, &mut caller) {
-            let given = replay::idempotency(app, key, &self.head.method, &self.head.uri, &body)?;
+            let idempotency =
+                replay::idempotency(app, key, &self.head.method, &self.head.uri, &body)?;
             let actor = caller.actor();
-            if let Some(answer) = replay::known(app, route, &actor, &given).await? {
-                return Ok(answer);
+            if let Some(result) = replay::find_replay(app, route, &actor, &idempotency).await? {
+                return Ok(result);
             }
-            caller.idempotency = Some(given.clone());
-            keyed = Some((actor, given));
+            caller.idempotency = Some(idempotency.clone());
+            keyed = Some((actor, idempotency));
         }
-        let reader = caller.as_ref().map(|caller| caller.session.home());
+        let reader = caller.as_ref().map(|caller| caller.session.tenant());
         let mut call = Call {
             app: app.clone(),
             head,
             caller,
-            home: None,
+            tenant: None,
             params: self.params.clone(),
             query,
             body,
             source: self.client.address,
             request_id: self.request_id.to_owned(),
-            reason: reason_read(&self.head.headers)?,
+            reason: read_reason(&self.head.headers)?,
             headers: std::mem::take(&mut self.head.headers),
         };
-        let answer = match home {
-            Ok(home) => {
-                call.home = home;
+        let result = match tenant {
+            Ok(tenant) => {
+                call.tenant = tenant;
                 if !route.reads() {
                     let if_revision = conditions.revision(&call, route).await?;
                     call.caller.iter_mut().for_each(|caller| caller.if_revision = if_revision);
                 }
                 // After an upgrade, the log keeps its feature level until a request needs the new
                 // one.
-                let spare = app.log.level_is_held().then(|| call.clone());
-                match ((route.run)(call).await, spare) {
+                let retry = app.log.level_is_held().then(|| call.clone());
+                match ((route.run)(call).await, retry) {
                     (Err(problem), Some(call))
                         if problem.code == "feature_level"
-                            && app.log.level_raise(LEVEL_TIME).await =>
+                            && app.log.level_raise(LEVEL_RAISE_TIMEOUT).await =>
                     {
                         (route.run)(Call { head: app.log.head(), ..call }).await
                     }
-                    (answer, _) => answer,
+                    (result, _) => result,
                 }
             }
-            Err(refused) => Err(refused),
+            Err(problem) => Err(problem),
         };
-        match (answer, keyed) {
-            (Err(refused), Some((actor, given))) => {
-                replay::or_known(app, route, &actor, &given, refused).await
+        match (result, keyed) {
+            (Err(problem), Some((actor, idempotency))) => {
+                replay::replay_or_reject(app, route, &actor, &idempotency, problem).await
             }
             // The response to a write is never limited, because a completed write must not be
             // retried.
             (Ok(response), _) if route.reads() => {
-                limited(app, reader, conditions.answer(response)?).await
+                limit_response_memory(app, reader, conditions.apply_to_response(response)?).await
             }
-            (answer, _) => answer,
+            (result, _) => result,
         }
     }
 
     /// Reads the body if the route accepts one. Unauthenticated requests are rate limited first,
     /// and have a smaller size limit.
     async fn body(&self, body: Body) -> Result<Bytes, Problem> {
-        let most = match self.route.access {
+        let limit = match self.route.access {
             Access::Public => {
-                self.app.quotas.rate.ask.check(self.client.address, &self.app.metrics)?;
-                BODY_UNPROVEN_MAX
+                self.app
+                    .quotas
+                    .rate
+                    .unauthenticated
+                    .check(self.client.address, &self.app.metrics)?;
+                BODY_UNAUTHENTICATED_MAX
             }
-            Access::May(..) if self.route.takes_large_body() => BODY_LARGE_MAX,
-            Access::Session | Access::May(..) => BODY_MAX,
+            Access::Requires(..) if self.route.accepts_large_body() => BODY_LARGE_MAX,
+            Access::Session | Access::Requires(..) => BODY_MAX,
         };
         if self.route.request.is_empty() {
             return Ok(Bytes::new());
         }
-        json_expected(&self.head.headers)?;
-        let body = body_read(body, most).await?;
+        require_json(&self.head.headers)?;
+        let body = read_body(body, limit).await?;
         check_object_count(&body)?;
         Ok(body)
     }
@@ -338,7 +353,7 @@ impl Asked<'_> {
         Ok(Caller {
             session,
             request_id: self.request_id.to_owned(),
-            reason: reason_read(&self.head.headers)?,
+            reason: read_reason(&self.head.headers)?,
             source: self.client.address,
             if_revision: None,
             idempotency: None,
@@ -353,13 +368,13 @@ struct Conditions {
 }
 
 impl Conditions {
-    fn read(asked: &Asked<'_>) -> Result<Self, Problem> {
-        let headers = &asked.head.headers;
+    fn read(request: &RoutedRequest<'_>) -> Result<Self, Problem> {
+        let headers = &request.head.headers;
         let if_none_match = Condition::read(headers, header::IF_NONE_MATCH);
         Ok(Self {
             if_match: Condition::read(headers, header::IF_MATCH)?,
             // A read with a malformed condition gets the full response.
-            if_none_match: if asked.route.reads() {
+            if_none_match: if request.route.reads() {
                 if_none_match.ok().flatten()
             } else {
                 if_none_match?
@@ -379,17 +394,17 @@ impl Conditions {
         let differs = self.if_match.as_ref().is_some_and(|tags| !tags.matches_strongly(&current));
         if differs || self.if_none_match.as_ref().is_some_and(|tags| tags.matches_weakly(&current))
         {
-            return Err(changed());
+            return Err(precondition_failed());
         }
         Ok(current.parse().ok().filter(|_| !any))
     }
 
     /// Applies the conditions to a read: 412 if the resource has changed, 304 if the reader's copy
     /// is current.
-    fn answer(&self, response: Response) -> Result<Response, Problem> {
+    fn apply_to_response(&self, response: Response) -> Result<Response, Problem> {
         let Some(etag) = etag_of(response.headers()) else { return Ok(response) };
         if self.if_match.as_ref().is_some_and(|tags| !tags.matches_strongly(etag)) {
-            return Err(changed());
+            return Err(precondition_failed());
         }
         if !self.if_none_match.as_ref().is_some_and(|tags| tags.matches_weakly(etag)) {
             return Ok(response);
@@ -408,9 +423,9 @@ async fn current_etag(call: &Call, route: &Route) -> Result<Option<String>, Prob
     }
     let read_at = |path: &str| ROUTES.iter().find(|r| r.path == path && r.reads());
     // `…/nodes/{node}/tags` cannot be read itself, so use its parent `…/nodes/{node}`.
-    let whole = || read_at(route.path.rsplit_once('/')?.0);
-    let Some(read) = read_at(route.path).or_else(whole) else { return Ok(None) };
-    match (read.run)(call.again()).await {
+    let parent = || read_at(route.path.rsplit_once('/')?.0);
+    let Some(read) = read_at(route.path).or_else(parent) else { return Ok(None) };
+    match (read.run)(call.as_read()).await {
         Ok(response) => Ok(etag_of(response.headers()).map(str::to_owned)),
         // The write reports that itself.
         Err(problem) if problem.status == StatusCode::NOT_FOUND => Ok(None),
@@ -419,20 +434,21 @@ async fn current_etag(call: &Call, route: &Route) -> Result<Option<String>, Prob
 }
 
 /// Limits the memory held by large responses until they are read. Each tenant has its share.
-async fn limited(
+async fn limit_response_memory(
     app: &App,
     reader: Option<TenantId>,
     response: Response,
 ) -> Result<Response, Problem> {
     let length = response.body().size_hint().exact().unwrap_or_default();
-    let Some(home) = reader.filter(|_| length > PIECE as u64) else { return Ok(response) };
-    let places = usize::try_from(length.div_ceil(ANSWER_BYTES)).unwrap_or(usize::MAX);
-    let turn = app.quotas.answers.take_many(home, places).ok_or_else(|| {
-        let detail = "too many large responses are waiting to be read on this controller; try again";
-        Problem::later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 1)
+    let Some(tenant) = reader.filter(|_| length > CHUNK_BYTES as u64) else { return Ok(response) };
+    let units = usize::try_from(length.div_ceil(RESPONSE_BYTES)).unwrap_or(usize::MAX);
+    let permit = app.quotas.responses.try_acquire_many(tenant, units).ok_or_else(|| {
+        let detail =
+            "too many large responses are waiting to be read on this controller; try again";
+        Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 1)
     })?;
     let (mut parts, body) = response.into_parts();
     let body = to_bytes(body, usize::MAX).await.map_err(Problem::internal)?;
     parts.headers.insert(header::CONTENT_LENGTH, length.into());
-    Ok(Response::from_parts(parts, body_with_permit(body, turn, READ_TIME)))
+    Ok(Response::from_parts(parts, body_with_permit(body, permit, RESPONSE_READ_TIMEOUT)))
 }

@@ -21,7 +21,7 @@ pub mod routes;
 pub mod support;
 pub mod ui;
 
-use crate::base::counters::Other;
+use crate::base::counters::NonApiRoute;
 use crate::base::problem::Problem;
 use crate::http::challenge;
 use crate::http::headers::{BASE, REQUEST_ID};
@@ -37,18 +37,18 @@ use axum::{Extension, Router};
 use call::PathParams;
 use cvlan_core::rejection::Unknown;
 use cvlan_core::released_text::UNKNOWN_PATH;
-use handler::Asked;
+use handler::RoutedRequest;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use routes::{ROUTES, Route};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Memory budget for large responses that wait for their readers, in units of [`ANSWER_BYTES`].
-pub const ANSWERS_MAX: usize = 1024;
+/// Memory budget for large responses that wait for their readers, in units of [`RESPONSE_BYTES`].
+pub const RESPONSES_MAX: usize = 1024;
 /// Each tenant's share of that budget.
-pub const ANSWERS_SHARE: usize = 128;
+pub const RESPONSES_SHARE: usize = 128;
 /// Size of one unit. A larger response takes several.
-const ANSWER_BYTES: u64 = 512 << 10;
+const RESPONSE_BYTES: u64 = 512 << 10;
 /// Maximum length of a request id accepted from the client.
 const REQUEST_ID_MAX: usize = 64;
 
@@ -60,13 +60,13 @@ pub fn router(
 ) -> Result<Router, <MethodFilter as TryFrom<Method>>::Error> {
     let mut router = Router::new();
     for (at, route) in ROUTES.iter().enumerate() {
-        let line =
-            move |app, client, params, request| answer(at, route, app, client, params, request);
+        let handler =
+            move |app, client, params, request| respond(at, route, app, client, params, request);
         let mut filter = MethodFilter::try_from(route.method.clone())?;
         if route.reads() {
             filter = filter.or(MethodFilter::HEAD);
         }
-        let mut methods = on(filter, line);
+        let mut methods = on(filter, handler);
         // The first route of a path also handles the methods that none of its routes supports.
         if ROUTES.iter().position(|r| r.path == route.path) == Some(at) {
             methods = methods.fallback(move |app, request| other_method(route.path, app, request));
@@ -78,7 +78,7 @@ pub fn router(
 }
 
 /// Handles a request that matches an entry of ROUTES.
-async fn answer(
+async fn respond(
     at: usize,
     route: &'static Route,
     State(app): State<Arc<App>>,
@@ -88,18 +88,18 @@ async fn answer(
 ) -> Response {
     let started = Instant::now();
     let request_id = request_id(&app, request.headers());
-    let heads = request.method() == Method::HEAD;
-    let answer = match params {
+    let is_head = request.method() == Method::HEAD;
+    let response = match params {
         Ok(params) => {
             let (head, body) = request.into_parts();
             let (app, client, request_id) = (&app, &*client, request_id.as_str());
             let params = PathParams::from(&params);
-            Asked { app, route, params, client, request_id, head }.handle(body).await
+            RoutedRequest { app, route, params, client, request_id, head }.handle(body).await
         }
-        Err(_) => Err(unknown(request.uri().path())),
+        Err(_) => Err(route_not_found(request.uri().path())),
     };
-    let mut response = with_common_headers(answer, request_id);
-    if heads {
+    let mut response = with_common_headers(response, request_id);
+    if is_head {
         response = without_body(response);
     }
     app.metrics.route(at, response.status().as_u16(), started.elapsed().as_micros() as u64);
@@ -116,8 +116,8 @@ fn without_body(mut response: Response) -> Response {
 
 /// Lists the methods of a path for the `Allow` header.
 fn allowed_methods(path: &str) -> String {
-    let lines = ROUTES.iter().filter(|r| r.path == path);
-    let mut methods: Vec<_> = lines.map(|r| r.method.as_str()).collect();
+    let routes = ROUTES.iter().filter(|r| r.path == path);
+    let mut methods: Vec<_> = routes.map(|r| r.method.as_str()).collect();
     if methods.contains(&Method::GET.as_str()) {
         methods.push(Method::HEAD.as_str());
     }
@@ -142,12 +142,12 @@ async fn other_method(
 ) -> Response {
     let started = Instant::now();
     let allow = allowed_methods(path);
-    let answer = match *request.method() {
+    let result = match *request.method() {
         Method::OPTIONS => Ok(options(&allow)),
         _ => Err(Problem::method_not_allowed(request.uri().path(), allow)),
     };
-    let response = with_common_headers(answer, request_id(&app, request.headers()));
-    counted(&app, Other::None, started, response)
+    let response = with_common_headers(result, request_id(&app, request.headers()));
+    record_metrics(&app, NonApiRoute::None, started, response)
 }
 
 /// Handles a path outside ROUTES: 404, or the web UI.
@@ -162,32 +162,37 @@ async fn no_route(
     // A reverse proxy may forward requests for port 80 here.
     if path.starts_with(challenge::PATH) {
         let (head, _) = request.into_parts();
-        let response = challenge::answer(&app, &client, &head.method, &head.uri).await;
-        return counted(&app, Other::None, started, response);
+        let response = challenge::challenge_response(&app, &client, &head.method, &head.uri).await;
+        return record_metrics(&app, NonApiRoute::None, started, response);
     }
     if let Some(name) = path.strip_prefix(install::PATH) {
         let request_id = request_id(&app, request.headers());
-        let answer = install::serve(&app.site.install, request.method(), name).await;
-        return counted(&app, Other::None, started, with_common_headers(answer, request_id));
+        let result = install::serve(&app.site.install, request.method(), name).await;
+        return record_metrics(
+            &app,
+            NonApiRoute::None,
+            started,
+            with_common_headers(result, request_id),
+        );
     }
     let (other, response) = match path.strip_prefix(BASE) {
         Some(rest) if rest.is_empty() || rest.starts_with('/') => {
             let request_id = request_id(&app, request.headers());
-            (Other::None, with_common_headers(Err(unknown(path)), request_id))
+            (NonApiRoute::None, with_common_headers(Err(route_not_found(path)), request_id))
         }
-        _ => (Other::Ui, ui::serve(request.method(), request.headers(), path, hsts)),
+        _ => (NonApiRoute::Ui, ui::serve(request.method(), request.headers(), path, hsts)),
     };
-    counted(&app, other, started, response)
+    record_metrics(&app, other, started, response)
 }
 
-fn counted(app: &App, other: Other, started: Instant, response: Response) -> Response {
+fn record_metrics(app: &App, other: NonApiRoute, started: Instant, response: Response) -> Response {
     app.metrics.other(other, response.status().as_u16(), started.elapsed().as_micros() as u64);
     response
 }
 
 /// Adds the headers that every API response has.
-fn with_common_headers(answer: Result<Response, Problem>, request_id: String) -> Response {
-    let mut response = answer.into_response();
+fn with_common_headers(result: Result<Response, Problem>, request_id: String) -> Response {
+    let mut response = result.into_response();
     let headers = response.headers_mut();
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
@@ -205,6 +210,6 @@ fn request_id(app: &App, headers: &HeaderMap) -> String {
     given.map_or_else(|| app.request_ids.next(), str::to_owned)
 }
 
-fn unknown(path: &str) -> Problem {
+fn route_not_found(path: &str) -> Problem {
     Problem::not_found("route_not_found", format!("{UNKNOWN_PATH}{path}")).with_cause(Unknown::Path)
 }

@@ -14,12 +14,12 @@ use cvlan_proto::v1::{RefusalList, VoterAnswer};
 
 /// Lists the newest rejections of a tenant's machines.
 pub async fn list(call: &Call) -> Result<Output<RefusalList>, Problem> {
-    let (home, limit) = (call.home()?, call.query.limit()?);
-    let mut output = refusals::list(&call.app, &call.head, home, limit);
-    let path = format!("/tenants/{}/refusals?limit={limit}", home.record.id);
-    let answers = call.ask_others(&path).await?;
+    let (tenant, limit) = (call.tenant()?, call.query.limit()?);
+    let mut output = refusals::list(&call.app, &call.head, tenant, limit);
+    let path = format!("/tenants/{}/refusals?limit={limit}", tenant.record.id);
+    let responses = call.query_other_voters(&path).await?;
     let items = &mut output.body.items;
-    items.extend(answers.iter().filter_map(read).flat_map(|list| list.items));
+    items.extend(responses.iter().filter_map(read).flat_map(|list| list.items));
     items.sort_by_key(|refusal| {
         std::cmp::Reverse(refusal.time.as_ref().map(|time| (time.seconds, time.nanos)))
     });
@@ -28,6 +28,6 @@ pub async fn list(call: &Call) -> Result<Output<RefusalList>, Problem> {
 }
 
 /// Older cluster members do not have this route.
-fn read(answer: &VoterAnswer) -> Option<RefusalList> {
-    serde_json::from_slice(&answer.body).ok().filter(|_| answer.status == 200)
+fn read(response: &VoterAnswer) -> Option<RefusalList> {
+    serde_json::from_slice(&response.body).ok().filter(|_| response.status == 200)
 }

@@ -14,12 +14,12 @@ use crate::http::admin::reply;
 use crate::http::admin::routes::Route;
 use crate::http::headers::{BASE, IDEMPOTENCY_KEY, REPLAYED};
 use crate::security::cluster_keys::purpose;
-use crate::service::replay::{Past, all, find, gone, past};
+use crate::service::replay::{PastOutcome, all, find, past_outcome, response_unavailable};
 use crate::service::{self, App, maker};
 use axum::response::Response;
 use cvlan_core::Actor;
 use cvlan_core::id::Seq;
-use cvlan_core::idempotency::{Idempotency, key_check};
+use cvlan_core::idempotency::{Idempotency, validate_key};
 use cvlan_core::rules::Key;
 use cvlan_proto::v1;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
@@ -31,11 +31,11 @@ const BULK: &str = "NodeBulkResponse";
 const CHECKPOINT: &str = "CheckpointRecord";
 
 /// Reads the idempotency key, if the request has one.
-pub fn key_read(headers: &HeaderMap) -> Result<Option<String>, Problem> {
+pub fn read_key(headers: &HeaderMap) -> Result<Option<String>, Problem> {
     let mut given = headers.get_all(IDEMPOTENCY_KEY).iter();
     let Some(key) = given.next() else { return Ok(None) };
     let key = key.to_str().unwrap_or_default();
-    key_check(if given.next().is_none() { key } else { "" })?;
+    validate_key(if given.next().is_none() { key } else { "" })?;
     Ok(Some(key.to_owned()))
 }
 
@@ -49,13 +49,13 @@ pub fn idempotency(
 ) -> Result<Idempotency, Problem> {
     let path = uri.path_and_query().map(|p| p.as_str()).unwrap_or_default();
     let parts = [method.as_str().as_bytes(), &[0], path.as_bytes(), &[0], body];
-    let body_hash = app.security.cluster_keys.need()?.cluster.mac(purpose::IDEMPOTENCY, &parts);
+    let body_hash = app.security.cluster_keys.require()?.cluster.mac(purpose::IDEMPOTENCY, &parts);
     Ok(Idempotency { key, body_hash })
 }
 
 /// Returns the original response if this controller knows of one, or 422 if the key was used for a
 /// different request.
-pub async fn known(
+pub async fn find_replay(
     app: &App,
     route: &Route,
     actor: &Actor,
@@ -64,106 +64,108 @@ pub async fn known(
     let head = app.log.head();
     // The leader decides about an expired key.
     match find(&head, actor, given, head.time_ms.max(now_ms()))? {
-        Some(first) => again(app, route, actor, first).await.map(Some),
+        Some(first) => replay(app, route, actor, first).await.map(Some),
         None => Ok(None),
     }
 }
 
 /// Returns the rejection, or the original response if the request turns out to be a repeat.
-pub async fn or_known(
+pub async fn replay_or_reject(
     app: &App,
     route: &Route,
     actor: &Actor,
     given: &Idempotency,
-    refused: Problem,
+    rejection: Problem,
 ) -> Result<Response, Problem> {
-    let seen = || {
+    let find_first = || {
         let head = app.log.head();
         // An error about the key itself is already in the rejection.
         find(&head, actor, given, head.time_ms).ok().flatten()
     };
-    let mut first = seen();
-    if first.is_none() && refused.status.is_client_error() && app.linearize().await.is_ok() {
-        first = seen();
+    let mut first = find_first();
+    if first.is_none() && rejection.status.is_client_error() && app.linearize().await.is_ok() {
+        first = find_first();
     }
     match first {
-        Some(first) => again(app, route, actor, first).await,
-        None => Err(refused),
+        Some(first) => replay(app, route, actor, first).await,
+        None => Err(rejection),
     }
 }
 
-async fn again(app: &App, route: &Route, actor: &Actor, first: Seq) -> Result<Response, Problem> {
-    let mut response = if route.answer == BULK {
+async fn replay(app: &App, route: &Route, actor: &Actor, first: Seq) -> Result<Response, Problem> {
+    let mut response = if route.response == BULK {
         reply::json(
             StatusCode::CREATED,
-            all(app, first).await?.map(|events| service::node::made(&events)),
+            all(app, first).await?.map(|events| service::node::created_nodes(&events)),
         )?
-    } else if route.answer == CHECKPOINT {
+    } else if route.response == CHECKPOINT {
         reply::ok(service::replay::checkpoint(app, first).await?)?
-    } else if route.answer.is_empty() {
-        reply::none(all(app, first).await?.map(drop))?
+    } else if route.response.is_empty() {
+        reply::no_content(all(app, first).await?.map(drop))?
     } else {
-        let past = past(app, first).await?;
+        let past = past_outcome(app, first).await?;
         let tested = tested_policy(actor, &past).await?;
-        answer(app, route, actor, &past, tested).ok_or_else(|| gone(first))??
+        rebuild_response(app, route, actor, &past, tested)
+            .ok_or_else(|| response_unavailable(first))??
     };
     response.headers_mut().insert(REPLAYED, HeaderValue::from_static("true"));
     Ok(response)
 }
 
 /// The policy that a request changed, if it changed one. Its tests run on a blocking thread.
-async fn tested_policy(actor: &Actor, past: &Past) -> Result<Option<v1::Policy>, Problem> {
+async fn tested_policy(actor: &Actor, past: &PastOutcome) -> Result<Option<v1::Policy>, Problem> {
     let Key::Policy(tenant) = past.key else { return Ok(None) };
-    let Some(policy) = past.state.tenants.get(&tenant).map(|home| home.policy()) else {
+    let Some(policy) = past.state.tenants.get(&tenant).map(|tenant| tenant.policy()) else {
         return Ok(None);
     };
     let (head, actor) = (past.head.clone(), Actor::clone(actor));
     let shown = tokio::task::spawn_blocking(move || {
-        let home = head.machine.tenants.get(&tenant)?;
-        Some(service::policy::shown(&head.machine, home, &policy, &actor))
+        let tenant = head.state.tenants.get(&tenant)?;
+        Some(service::policy::policy_response(&head.state, tenant, &policy, &actor))
     });
     shown.await.map_err(Problem::internal)
 }
 
 /// Reconstructs the route's response. Returns `None` if the resource can no longer be rendered.
-fn answer(
+fn rebuild_response(
     app: &App,
     route: &Route,
     actor: &Actor,
-    past: &Past,
+    past: &PastOutcome,
     policy: Option<v1::Policy>,
 ) -> Option<Result<Response, Problem>> {
-    let (state, now) = (&past.state, &past.head.machine);
-    let home = |tenant| state.tenants.get(tenant);
+    let (state, now) = (&past.state, &past.head.state);
+    let tenant = |tenant| state.tenants.get(tenant);
     Some(match &past.key {
         Key::Tenant(id) => {
-            let mut body = home(id)?.to_proto();
+            let mut body = tenant(id)?.to_proto();
             let counts = now.tenants.get(id).map(|t| t.to_proto());
             (body.cvlan_count, body.node_count) =
                 counts.map(|c| (c.cvlan_count, c.node_count)).unwrap_or_default();
-            sent(route, past, format!("/tenants/{id}"), body.revision, body)
+            build_response(route, past, format!("/tenants/{id}"), body.revision, body)
         }
         Key::Cvlan(t, id) => {
-            let mut body = home(t)?.cvlans.get(id)?.to_proto();
+            let mut body = tenant(t)?.cvlans.get(id)?.to_proto();
             let counted = now.tenants.get(t).and_then(|t| t.cvlans.get(id));
             body.node_count = counted.map(|c| c.to_proto().node_count).unwrap_or_default();
-            sent(route, past, format!("/tenants/{t}/cvlans/{id}"), body.revision, body)
+            build_response(route, past, format!("/tenants/{t}/cvlans/{id}"), body.revision, body)
         }
         Key::Node(t, id) => {
-            let body = service::node::proto(app, home(t)?.nodes.get(id)?);
-            sent(route, past, format!("/tenants/{t}/nodes/{id}"), body.revision, body)
+            let body = service::node::proto(app, tenant(t)?.nodes.get(id)?);
+            build_response(route, past, format!("/tenants/{t}/nodes/{id}"), body.revision, body)
         }
         Key::Token(t, id) => {
-            let token = home(t)?.tokens.get(id)?;
+            let token = tenant(t)?.tokens.get(id)?;
             let revision = token.revision.0;
             // An idempotency key belongs to the actor who created the resource with it.
-            let token = v1::Token { created_by: maker::by(actor), ..token.to_proto(past.time_ms) };
+            let token =
+                v1::Token { created_by: maker::from_actor(actor), ..token.to_proto(past.time_ms) };
             let body = v1::TokenCreateResponse {
                 token: Some(token),
                 shown_once: true,
                 ..v1::TokenCreateResponse::default()
             };
-            sent(route, past, format!("/tenants/{t}/tokens/{id}"), revision, body)
+            build_response(route, past, format!("/tenants/{t}/tokens/{id}"), revision, body)
         }
         Key::User(t, id) => {
             let body = state.users.get(id)?.to_proto();
@@ -172,11 +174,12 @@ fn answer(
             } else {
                 format!("/tenants/{t}/users/{id}")
             };
-            sent(route, past, path, body.revision, body)
+            build_response(route, past, path, body.revision, body)
         }
         Key::ApiKey(t, id) => {
             let key = state.api_keys.get(*id)?;
-            let api_key = v1::ApiKey { created_by: maker::by(actor), ..key.to_proto(past.time_ms) };
+            let api_key =
+                v1::ApiKey { created_by: maker::from_actor(actor), ..key.to_proto(past.time_ms) };
             let body = v1::ApiKeyCreateResponse {
                 api_key: Some(api_key),
                 shown_once: true,
@@ -187,78 +190,82 @@ fn answer(
             } else {
                 format!("/tenants/{t}/api-keys/{id}")
             };
-            sent(route, past, path, key.revision.0, body)
+            build_response(route, past, path, key.revision.0, body)
         }
         Key::Group(t, id) => {
-            let body = home(t)?.groups.get(id)?.to_proto();
-            sent(route, past, format!("/tenants/{t}/groups/{id}"), body.revision, body)
+            let body = tenant(t)?.groups.get(id)?.to_proto();
+            build_response(route, past, format!("/tenants/{t}/groups/{id}"), body.revision, body)
         }
         Key::Gateway(t, id) => {
             // The names in it are the current ones.
-            let gateway = home(t)?.gateways.get(id)?;
+            let gateway = tenant(t)?.gateways.get(id)?;
             let (revision, body) = (gateway.revision.0, gateway.to_proto(now));
-            sent(route, past, format!("/tenants/{t}/cvlans/{id}/gateway"), revision, body)
+            build_response(route, past, format!("/tenants/{t}/cvlans/{id}/gateway"), revision, body)
         }
         Key::Route(t, id) => {
             // So are a route's names and state.
-            let known = home(t)?.routes.get(id)?;
-            let (revision, body) = (known.revision.0, known.to_proto(now.tenants.get(t)?));
-            sent(route, past, format!("/tenants/{t}/routes/{id}"), revision, body)
+            let record = tenant(t)?.routes.get(id)?;
+            let (revision, body) = (record.revision.0, record.to_proto(now.tenants.get(t)?));
+            build_response(route, past, format!("/tenants/{t}/routes/{id}"), revision, body)
         }
         Key::Site(t, id) => {
-            let known = home(t)?.sites.get(id)?;
-            let (revision, body) = (known.revision.0, known.to_proto(now));
-            sent(route, past, format!("/tenants/{t}/sites/{id}"), revision, body)
+            let record = tenant(t)?.sites.get(id)?;
+            let (revision, body) = (record.revision.0, record.to_proto(now));
+            build_response(route, past, format!("/tenants/{t}/sites/{id}"), revision, body)
         }
         Key::Rollout(t, id) => {
             // Node names are the current ones.
-            let body = home(t)?.rollout(*id)?.to_proto(now, now.tenants.get(t)?);
+            let body = tenant(t)?.rollout(*id)?.to_proto(now, now.tenants.get(t)?);
             let revision = body.revision;
             if route.request.is_empty() {
                 return Some(reply::ok(past.output(body).revision(revision)));
             }
-            sent(route, past, format!("/tenants/{t}/rollouts/{id}"), revision, body)
+            build_response(route, past, format!("/tenants/{t}/rollouts/{id}"), revision, body)
         }
         Key::Policy(t) => {
             let body = policy?;
-            if route.answer == "PolicySeparation" {
+            if route.response == "PolicySeparation" {
                 let revision = body.revision;
                 let body = v1::PolicySeparation { policy: Some(body), ..Default::default() };
                 return Some(reply::ok(past.output(body).revision(revision)));
             }
-            sent(route, past, format!("/tenants/{t}/policy"), body.revision, body)
+            build_response(route, past, format!("/tenants/{t}/policy"), body.revision, body)
         }
         Key::Vrouter(id) => {
             let vrouter = state.vrouters.get(id)?;
             let (revision, vrouter) = (vrouter.revision.0, now.vrouter_proto(vrouter));
             let path = format!("/vrouters/{id}");
-            if route.answer == "VRouter" {
-                return Some(sent(route, past, path, revision, vrouter));
+            if route.response == "VRouter" {
+                return Some(build_response(route, past, path, revision, vrouter));
             }
             let body = v1::VRouterAddResponse {
-                vrouter: Some(v1::VRouter { created_by: maker::by(actor), ..vrouter }),
+                vrouter: Some(v1::VRouter { created_by: maker::from_actor(actor), ..vrouter }),
                 shown_once: true,
                 ..v1::VRouterAddResponse::default()
             };
-            sent(route, past, path, revision, body)
+            build_response(route, past, path, revision, body)
         }
         Key::Member(id) => {
-            let member =
-                service::member::seen(app, &past.head, &app.log.status(), state.members.get(id)?);
+            let member = service::member::describe(
+                app,
+                &past.head,
+                &app.log.status(),
+                state.members.get(id)?,
+            );
             let revision = member.revision;
             let body = v1::MemberAddResponse {
-                member: Some(v1::Member { created_by: maker::by(actor), ..member }),
+                member: Some(v1::Member { created_by: maker::from_actor(actor), ..member }),
                 shown_once: true,
                 ..v1::MemberAddResponse::default()
             };
-            sent(route, past, format!("/cluster/members/{id}"), revision, body)
+            build_response(route, past, format!("/cluster/members/{id}"), revision, body)
         }
     })
 }
 
-fn sent<T: Serialize>(
+fn build_response<T: Serialize>(
     route: &Route,
-    past: &Past,
+    past: &PastOutcome,
     path: String,
     revision: u64,
     body: T,

@@ -41,7 +41,7 @@ pub fn created<T: Serialize>(path: String, output: Output<T>) -> Result<Response
 }
 
 /// 204.
-pub fn none(output: Output<()>) -> Result<Response, Problem> {
+pub fn no_content(output: Output<()>) -> Result<Response, Problem> {
     bare(StatusCode::NO_CONTENT, &output, Body::empty())
 }
 

@@ -43,7 +43,7 @@ fn bearer(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-pub(super) fn reason_read(headers: &HeaderMap) -> Result<String, Problem> {
+pub(super) fn read_reason(headers: &HeaderMap) -> Result<String, Problem> {
     let Some(value) = headers.get(REASON) else { return Ok(String::new()) };
     let invalid = || {
         Problem::invalid(
@@ -55,14 +55,14 @@ pub(super) fn reason_read(headers: &HeaderMap) -> Result<String, Problem> {
     Ok(percent_decode_str(text).decode_utf8().map_err(|_| invalid())?.into_owned())
 }
 
-pub(super) fn asks_fresh(headers: &HeaderMap, query: &str) -> bool {
+pub(super) fn requests_freshness(headers: &HeaderMap, query: &str) -> bool {
     headers.contains_key(CHECKPOINT) || query.contains(CONSISTENCY)
 }
 
 /// Reads the consistency that a read requires, from `Cvlan-Checkpoint` and
 /// `?consistency=linearizable`.
-pub(super) fn freshness_read(headers: &HeaderMap, query: &str) -> Result<Freshness, Problem> {
-    let mut wanted = Freshness::default();
+pub(super) fn read_freshness(headers: &HeaderMap, query: &str) -> Result<Freshness, Problem> {
+    let mut required = Freshness::default();
     if let Some(value) = headers.get(CHECKPOINT) {
         let invalid = || {
             Problem::invalid(
@@ -72,12 +72,12 @@ pub(super) fn freshness_read(headers: &HeaderMap, query: &str) -> Result<Freshne
         };
         let at_least: Checkpoint =
             value.to_str().map_err(|_| invalid())?.trim().parse().map_err(|_| invalid())?;
-        wanted.at_least = Some(at_least);
+        required.at_least = Some(at_least);
     }
     for (_, value) in
         form_urlencoded::parse(query.as_bytes()).filter(|(name, _)| name == CONSISTENCY)
     {
-        wanted.linearizable = match value.as_ref() {
+        required.linearizable = match value.as_ref() {
             "linearizable" => true,
             "local" => false,
             _ => {
@@ -88,27 +88,27 @@ pub(super) fn freshness_read(headers: &HeaderMap, query: &str) -> Result<Freshne
             }
         };
     }
-    Ok(wanted)
+    Ok(required)
 }
 
 /// Parses the query parameters. A parameter that the route does not declare is rejected.
-pub(super) fn query_read(
+pub(super) fn parse_query(
     query: &str,
     reads: bool,
-    known: &'static [&'static str],
+    allowed: &'static [&'static str],
 ) -> Result<Params, Problem> {
     let mut params = Vec::new();
     for (name, value) in form_urlencoded::parse(query.as_bytes()) {
         if reads && name == CONSISTENCY {
             continue;
         }
-        if !known.contains(&name.as_ref()) {
-            let detail = match known {
+        if !allowed.contains(&name.as_ref()) {
+            let detail = match allowed {
                 [] => format!("this route {UNKNOWN_PARAMETER} {name:?}"),
                 _ => {
                     format!(
                         "this route {UNKNOWN_PARAMETER} {name:?}; it takes {}",
-                        known.join(", ")
+                        allowed.join(", ")
                     )
                 }
             };
@@ -124,7 +124,7 @@ mod tests {
     use crate::http::admin::request::*;
 
     #[test]
-    fn a_token_is_found_however_its_scheme_is_written() {
+    fn bearer_scheme_is_case_insensitive() {
         for (value, token) in [
             ("Bearer abc", Some("abc")),
             ("bearer abc", Some("abc")),
@@ -139,9 +139,9 @@ mod tests {
     }
 
     #[test]
-    fn an_api_key_is_found_in_both_headers_and_in_its_own_one_first() {
+    fn api_key_is_read_from_both_headers_and_x_api_key_wins() {
         let (token, key) = (Credential::Token("abc"), Credential::ApiKey("cvk_abc"));
-        for (own, authorization, wanted) in [
+        for (own, authorization, required) in [
             ("", "Bearer abc", Some(token)),
             ("", "Bearer cvk_abc", Some(key)),
             ("cvk_abc", "Bearer abc", Some(key)),
@@ -152,7 +152,7 @@ mod tests {
                 (API_KEY, own.parse().unwrap()),
                 (header::AUTHORIZATION, authorization.parse().unwrap()),
             ]);
-            assert_eq!(credential(&headers), wanted, "{own:?} {authorization:?}");
+            assert_eq!(credential(&headers), required, "{own:?} {authorization:?}");
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::cluster::tree_head_signer;
 use crate::http::admin::call::Call;
 use crate::http::admin::{columns, events, export, refusals, reply, support};
 use crate::http::headers::BASE;
-use crate::http::negotiation::{gateway_unknown, policy_for_client};
+use crate::http::negotiation::{apply_legacy_device_defaults, policy_for_client};
 use crate::service::policy::PolicyRequest;
 use crate::service::{self, Output};
 use axum::response::Response;
@@ -25,12 +25,12 @@ pub enum Access {
     /// Anyone with a session.
     Session,
     /// A session whose user has this permission in this scope.
-    May(Permission, Whose),
+    Requires(Permission, PermissionScope),
 }
 
 /// The scope in which a permission is required.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Whose {
+pub enum PermissionScope {
     /// The tenant `{t}` in the path.
     Tenant,
     /// The cluster.
@@ -40,7 +40,7 @@ pub enum Whose {
 }
 
 /// The future that a handler returns.
-pub type Answered = Pin<Box<dyn Future<Output = Result<Response, Problem>> + Send>>;
+pub type HandlerFuture = Pin<Box<dyn Future<Output = Result<Response, Problem>> + Send>>;
 
 pub struct Route {
     /// GET, POST, PATCH, PUT, DELETE.
@@ -53,11 +53,11 @@ pub struct Route {
     /// Protobuf message of the request body; empty if there is none.
     pub request: &'static str,
     /// Protobuf message of the response; empty if there is none.
-    pub answer: &'static str,
+    pub response: &'static str,
     /// The event that it writes to the log; empty if there is none.
     pub audit: &'static str,
     /// The handler.
-    pub run: fn(Call) -> Answered,
+    pub run: fn(Call) -> HandlerFuture,
 }
 
 impl Route {
@@ -73,7 +73,7 @@ impl Route {
 
     /// Returns true if the route concerns only the receiving controller and needs no keys, so it is
     /// never forwarded.
-    pub fn here(&self) -> bool {
+    pub fn is_local(&self) -> bool {
         self.path == VERIFY
     }
 
@@ -83,7 +83,7 @@ impl Route {
     }
 
     /// Returns true if the body may exceed the usual limit.
-    pub fn takes_large_body(&self) -> bool {
+    pub fn accepts_large_body(&self) -> bool {
         matches!(self.request, "PolicySetRequest" | "NodeBulkRequest")
     }
 
@@ -93,9 +93,9 @@ impl Route {
     }
 }
 
-use Access::{May, Public, Session};
+use Access::{Public, Requires, Session};
 use Permission as P;
-use Whose::{Cluster, Own, Tenant};
+use PermissionScope::{Cluster, Own, Tenant};
 
 /// Ends a session.
 pub const LOGOUT: &str = "/auth/logout";
@@ -116,7 +116,7 @@ const DELETE: Method = Method::DELETE;
 
 const LIST: &[&str] = &["limit", "cursor", "q", "sort"];
 /// Parameters of lists without pagination.
-const FEW: &[&str] = &["limit", "q"];
+const LIST_UNPAGED: &[&str] = &["limit", "q"];
 const LIST_CVLAN: &[&str] = &["limit", "cursor", "q", "sort", "cvlan"];
 const LIST_STATUS: &[&str] = &["limit", "cursor", "q", "sort", "cvlan", "status"];
 const LIST_EXPIRING: &[&str] = &["limit", "cursor", "q", "sort", "status"];
@@ -148,215 +148,215 @@ pub static ROUTES: &[Route] = routes! {
     GET "/me" Session, &[], "" => "User" "" c reply::ok(service::user::me(&c.head, c.caller()?));
     POST "/me/password" Session, &[], "PasswordChangeRequest" => "" "user.password_changed" c password(&c).await;
 
-    GET "/tenants" May(P::NetworkRead, Own), LIST, "" => "TenantList" "" c reply::ok(service::tenant::list(&c.app, c.caller()?, &c.wanted()).await?);
-    POST "/tenants" May(P::ClusterWrite, Cluster), &[], "TenantCreateRequest" => "Tenant" "tenant.created" c {
+    GET "/tenants" Requires(P::NetworkRead, Own), LIST, "" => "TenantList" "" c reply::ok(service::tenant::list(&c.app, c.caller()?, &c.list_query()).await?);
+    POST "/tenants" Requires(P::ClusterWrite, Cluster), &[], "TenantCreateRequest" => "Tenant" "tenant.created" c {
         let made = service::tenant::create(&c.app, c.caller()?, c.json()?).await?;
         reply::created(format!("{BASE}/tenants/{}", made.body.id), made)
     };
-    GET "/tenants/{t}" May(P::NetworkRead, Tenant), &[], "" => "Tenant" "" c reply::ok(service::tenant::get(&c.head, c.home()?));
-    PATCH "/tenants/{t}" May(P::ClusterWrite, Tenant), &[], "TenantUpdateRequest" => "Tenant" "tenant.updated" c reply::ok(service::tenant::update(&c.app, c.caller()?, c.home()?, c.json()?).await?);
-    DELETE "/tenants/{t}" May(P::ClusterWrite, Tenant), &[], "" => "" "tenant.deleted" c reply::none(service::tenant::delete(&c.app, c.caller()?, c.home()?).await?);
+    GET "/tenants/{t}" Requires(P::NetworkRead, Tenant), &[], "" => "Tenant" "" c reply::ok(service::tenant::get(&c.head, c.tenant()?));
+    PATCH "/tenants/{t}" Requires(P::ClusterWrite, Tenant), &[], "TenantUpdateRequest" => "Tenant" "tenant.updated" c reply::ok(service::tenant::update(&c.app, c.caller()?, c.tenant()?, c.json()?).await?);
+    DELETE "/tenants/{t}" Requires(P::ClusterWrite, Tenant), &[], "" => "" "tenant.deleted" c reply::no_content(service::tenant::delete(&c.app, c.caller()?, c.tenant()?).await?);
 
-    GET "/tenants/{t}/cvlans" May(P::NetworkRead, Tenant), LIST, "" => "CvlanList" "" c reply::ok(service::cvlan::list(&c.app, c.home()?, &c.wanted()).await?);
-    POST "/tenants/{t}/cvlans" May(P::NetworkWrite, Tenant), &[], "CvlanCreateRequest" => "Cvlan" "cvlan.created" c {
-        let made = service::cvlan::create(&c.app, c.caller()?, c.home()?, c.json()?).await?;
-        reply::created(below(&c, "cvlans", &made.body.id), made)
+    GET "/tenants/{t}/cvlans" Requires(P::NetworkRead, Tenant), LIST, "" => "CvlanList" "" c reply::ok(service::cvlan::list(&c.app, c.tenant()?, &c.list_query()).await?);
+    POST "/tenants/{t}/cvlans" Requires(P::NetworkWrite, Tenant), &[], "CvlanCreateRequest" => "Cvlan" "cvlan.created" c {
+        let made = service::cvlan::create(&c.app, c.caller()?, c.tenant()?, c.json()?).await?;
+        reply::created(tenant_resource_path(&c, "cvlans", &made.body.id), made)
     };
-    GET "/tenants/{t}/cvlans/{cvlan}" May(P::NetworkRead, Tenant), &[], "" => "Cvlan" "" c reply::ok(service::cvlan::get(&c.head, c.home()?, c.param("cvlan"))?);
-    PATCH "/tenants/{t}/cvlans/{cvlan}" May(P::NetworkWrite, Tenant), &[], "CvlanUpdateRequest" => "Cvlan" "cvlan.updated" c reply::ok(service::cvlan::update(&c.app, c.caller()?, c.home()?, c.param("cvlan"), c.json()?).await?);
-    DELETE "/tenants/{t}/cvlans/{cvlan}" May(P::NetworkWrite, Tenant), &[], "" => "" "cvlan.deleted" c reply::none(service::cvlan::delete(&c.app, c.caller()?, c.home()?, c.param("cvlan")).await?);
+    GET "/tenants/{t}/cvlans/{cvlan}" Requires(P::NetworkRead, Tenant), &[], "" => "Cvlan" "" c reply::ok(service::cvlan::get(&c.head, c.tenant()?, c.param("cvlan"))?);
+    PATCH "/tenants/{t}/cvlans/{cvlan}" Requires(P::NetworkWrite, Tenant), &[], "CvlanUpdateRequest" => "Cvlan" "cvlan.updated" c reply::ok(service::cvlan::update(&c.app, c.caller()?, c.tenant()?, c.param("cvlan"), c.json()?).await?);
+    DELETE "/tenants/{t}/cvlans/{cvlan}" Requires(P::NetworkWrite, Tenant), &[], "" => "" "cvlan.deleted" c reply::no_content(service::cvlan::delete(&c.app, c.caller()?, c.tenant()?, c.param("cvlan")).await?);
 
-    GET "/tenants/{t}/gateways" May(P::NetworkRead, Tenant), FEW, "" => "GatewayList" "" c reply::ok(service::gateway::list(&c.head, c.home()?, &c.query)?);
-    GET "/tenants/{t}/cvlans/{cvlan}/gateway" May(P::NetworkRead, Tenant), &[], "" => "Gateway" "" c reply::ok(service::gateway::get(&c.head, c.home()?, c.param("cvlan"))?);
-    PUT "/tenants/{t}/cvlans/{cvlan}/gateway" May(P::NetworkWrite, Tenant), &[], "GatewaySetRequest" => "Gateway" "gateway.set" c reply::ok(service::gateway::set(&c.app, c.caller()?, c.home()?, c.param("cvlan"), c.json()?).await?);
-    DELETE "/tenants/{t}/cvlans/{cvlan}/gateway" May(P::NetworkWrite, Tenant), &[], "" => "" "gateway.unset" c reply::none(service::gateway::unset(&c.app, c.caller()?, c.home()?, c.param("cvlan")).await?);
+    GET "/tenants/{t}/gateways" Requires(P::NetworkRead, Tenant), LIST_UNPAGED, "" => "GatewayList" "" c reply::ok(service::gateway::list(&c.head, c.tenant()?, &c.query)?);
+    GET "/tenants/{t}/cvlans/{cvlan}/gateway" Requires(P::NetworkRead, Tenant), &[], "" => "Gateway" "" c reply::ok(service::gateway::get(&c.head, c.tenant()?, c.param("cvlan"))?);
+    PUT "/tenants/{t}/cvlans/{cvlan}/gateway" Requires(P::NetworkWrite, Tenant), &[], "GatewaySetRequest" => "Gateway" "gateway.set" c reply::ok(service::gateway::set(&c.app, c.caller()?, c.tenant()?, c.param("cvlan"), c.json()?).await?);
+    DELETE "/tenants/{t}/cvlans/{cvlan}/gateway" Requires(P::NetworkWrite, Tenant), &[], "" => "" "gateway.unset" c reply::no_content(service::gateway::unset(&c.app, c.caller()?, c.tenant()?, c.param("cvlan")).await?);
 
-    GET "/tenants/{t}/nodes" May(P::NetworkRead, Tenant), LIST_STATUS, "" => "NodeList" "" c reply::ok(service::node::list(&c.app, c.home()?, &c.wanted()).await?);
-    POST "/tenants/{t}/nodes" May(P::NetworkWrite, Tenant), &[], "NodeCreateRequest" => "Node" "node.created" c {
+    GET "/tenants/{t}/nodes" Requires(P::NetworkRead, Tenant), LIST_STATUS, "" => "NodeList" "" c reply::ok(service::node::list(&c.app, c.tenant()?, &c.list_query()).await?);
+    POST "/tenants/{t}/nodes" Requires(P::NetworkWrite, Tenant), &[], "NodeCreateRequest" => "Node" "node.created" c {
         let mut device = c.json()?;
-        gateway_unknown(&c.headers, [&mut device]);
-        let made = service::node::create(&c.app, c.caller()?, c.home()?, device).await?;
-        reply::created(below(&c, "nodes", &made.body.id), made)
+        apply_legacy_device_defaults(&c.headers, [&mut device]);
+        let made = service::node::create(&c.app, c.caller()?, c.tenant()?, device).await?;
+        reply::created(tenant_resource_path(&c, "nodes", &made.body.id), made)
     };
-    PATCH "/tenants/{t}/nodes" May(P::NetworkWrite, Tenant), &[], "NodeBulkChangeRequest" => "" "node.updated" c reply::none(service::node::bulk_change(&c.app, c.caller()?, c.home()?, c.json()?).await?);
-    POST "/tenants/{t}/nodes:bulk" May(P::NetworkWrite, Tenant), &[], "NodeBulkRequest" => "NodeBulkResponse" "node.created" c {
+    PATCH "/tenants/{t}/nodes" Requires(P::NetworkWrite, Tenant), &[], "NodeBulkChangeRequest" => "" "node.updated" c reply::no_content(service::node::bulk_change(&c.app, c.caller()?, c.tenant()?, c.json()?).await?);
+    POST "/tenants/{t}/nodes:bulk" Requires(P::NetworkWrite, Tenant), &[], "NodeBulkRequest" => "NodeBulkResponse" "node.created" c {
         let mut body: v1::NodeBulkRequest = c.json()?;
-        gateway_unknown(&c.headers, &mut body.items);
+        apply_legacy_device_defaults(&c.headers, &mut body.items);
         let status = if body.dry_run { StatusCode::OK } else { StatusCode::CREATED };
-        reply::json(status, service::node::bulk(&c.app, c.caller()?, c.home()?, body).await?)
+        reply::json(status, service::node::bulk(&c.app, c.caller()?, c.tenant()?, body).await?)
     };
-    GET "/tenants/{t}/nodes:columns" May(P::NetworkRead, Tenant), &[], "" => "NodeColumns" "" c columns::answer(&c).await;
-    GET "/tenants/{t}/nodes/{node}" May(P::NetworkRead, Tenant), &[], "" => "Node" "" c reply::ok(service::node::get(&c.app, &c.head, c.home()?, c.param("node"))?);
-    PATCH "/tenants/{t}/nodes/{node}" May(P::NetworkWrite, Tenant), &[], "NodeUpdateRequest" => "Node" "node.updated" c reply::ok(service::node::update(&c.app, c.caller()?, c.home()?, c.param("node"), c.json()?).await?);
-    PUT "/tenants/{t}/nodes/{node}/tags" May(P::NetworkWrite, Tenant), &[], "NodeTagsRequest" => "Node" "node.tags_changed" c reply::ok(service::node::tags(&c.app, c.caller()?, c.home()?, c.param("node"), c.json()?).await?);
-    PUT "/tenants/{t}/nodes/{node}/endpoints" May(P::NetworkWrite, Tenant), &[], "NodeEndpointsRequest" => "Node" "node.endpoints_changed" c reply::ok(service::node::endpoints(&c.app, c.caller()?, c.home()?, c.param("node"), c.json()?).await?);
-    GET "/tenants/{t}/nodes/{node}/config" May(P::NetworkRead, Tenant), &["noDns", "ipv4Only"], "" => "DeviceFile" "" c reply::ok(service::device_config::render(&c.head, c.home()?, c.param("node"), &c.query)?);
-    PUT "/tenants/{t}/nodes/{node}/config" May(P::NetworkWrite, Tenant), &[], "NodeConfigRequest" => "Node" "node.config_issued" c reply::ok(service::device_config::issue(&c.app, c.caller()?, c.home()?, c.param("node"), c.json()?).await?);
-    GET "/tenants/{t}/cvlans/{cvlan}/configs" May(P::NetworkRead, Tenant), &[], "" => "DeviceConfigSummary" "" c reply::ok(service::device_config::summary(&c.head, c.home()?, c.param("cvlan"))?);
-    DELETE "/tenants/{t}/nodes/{node}" May(P::NetworkWrite, Tenant), &[], "" => "" "node.deleted" c reply::none(service::node::delete(&c.app, c.caller()?, c.home()?, c.param("node")).await?);
+    GET "/tenants/{t}/nodes:columns" Requires(P::NetworkRead, Tenant), &[], "" => "NodeColumns" "" c columns::handle_node_columns(&c).await;
+    GET "/tenants/{t}/nodes/{node}" Requires(P::NetworkRead, Tenant), &[], "" => "Node" "" c reply::ok(service::node::get(&c.app, &c.head, c.tenant()?, c.param("node"))?);
+    PATCH "/tenants/{t}/nodes/{node}" Requires(P::NetworkWrite, Tenant), &[], "NodeUpdateRequest" => "Node" "node.updated" c reply::ok(service::node::update(&c.app, c.caller()?, c.tenant()?, c.param("node"), c.json()?).await?);
+    PUT "/tenants/{t}/nodes/{node}/tags" Requires(P::NetworkWrite, Tenant), &[], "NodeTagsRequest" => "Node" "node.tags_changed" c reply::ok(service::node::tags(&c.app, c.caller()?, c.tenant()?, c.param("node"), c.json()?).await?);
+    PUT "/tenants/{t}/nodes/{node}/endpoints" Requires(P::NetworkWrite, Tenant), &[], "NodeEndpointsRequest" => "Node" "node.endpoints_changed" c reply::ok(service::node::endpoints(&c.app, c.caller()?, c.tenant()?, c.param("node"), c.json()?).await?);
+    GET "/tenants/{t}/nodes/{node}/config" Requires(P::NetworkRead, Tenant), &["noDns", "ipv4Only"], "" => "DeviceFile" "" c reply::ok(service::device_config::render(&c.head, c.tenant()?, c.param("node"), &c.query)?);
+    PUT "/tenants/{t}/nodes/{node}/config" Requires(P::NetworkWrite, Tenant), &[], "NodeConfigRequest" => "Node" "node.config_issued" c reply::ok(service::device_config::issue(&c.app, c.caller()?, c.tenant()?, c.param("node"), c.json()?).await?);
+    GET "/tenants/{t}/cvlans/{cvlan}/configs" Requires(P::NetworkRead, Tenant), &[], "" => "DeviceConfigSummary" "" c reply::ok(service::device_config::summary(&c.head, c.tenant()?, c.param("cvlan"))?);
+    DELETE "/tenants/{t}/nodes/{node}" Requires(P::NetworkWrite, Tenant), &[], "" => "" "node.deleted" c reply::no_content(service::node::delete(&c.app, c.caller()?, c.tenant()?, c.param("node")).await?);
 
-    GET "/tenants/{t}/tokens" May(P::NetworkRead, Tenant), LIST_STATUS, "" => "TokenList" "" c reply::ok(service::token::list(&c.app, c.home()?, &c.wanted()).await?);
-    POST "/tenants/{t}/tokens" May(P::NetworkWrite, Tenant), &[], "TokenCreateRequest" => "TokenCreateResponse" "token.created" c {
-        let made = service::token::create(&c.app, c.caller()?, c.home()?, c.json()?).await?;
+    GET "/tenants/{t}/tokens" Requires(P::NetworkRead, Tenant), LIST_STATUS, "" => "TokenList" "" c reply::ok(service::token::list(&c.app, c.tenant()?, &c.list_query()).await?);
+    POST "/tenants/{t}/tokens" Requires(P::NetworkWrite, Tenant), &[], "TokenCreateRequest" => "TokenCreateResponse" "token.created" c {
+        let made = service::token::create(&c.app, c.caller()?, c.tenant()?, c.json()?).await?;
         let id = made.body.token.as_ref().map(|t| t.id.clone()).unwrap_or_default();
-        reply::created(below(&c, "tokens", &id), made)
+        reply::created(tenant_resource_path(&c, "tokens", &id), made)
     };
-    GET "/tenants/{t}/tokens/{token}" May(P::NetworkRead, Tenant), &[], "" => "Token" "" c reply::ok(service::token::get(&c.app, &c.head, c.home()?, c.param("token")).await?);
-    DELETE "/tenants/{t}/tokens/{token}" May(P::NetworkWrite, Tenant), &[], "" => "" "token.deleted" c reply::none(service::token::delete(&c.app, c.caller()?, c.home()?, c.param("token")).await?);
+    GET "/tenants/{t}/tokens/{token}" Requires(P::NetworkRead, Tenant), &[], "" => "Token" "" c reply::ok(service::token::get(&c.app, &c.head, c.tenant()?, c.param("token")).await?);
+    DELETE "/tenants/{t}/tokens/{token}" Requires(P::NetworkWrite, Tenant), &[], "" => "" "token.deleted" c reply::no_content(service::token::delete(&c.app, c.caller()?, c.tenant()?, c.param("token")).await?);
 
-    GET "/tenants/{t}/refusals" May(P::NetworkRead, Tenant), &["limit"], "" => "RefusalList" "" c reply::ok(refusals::list(&c).await?);
+    GET "/tenants/{t}/refusals" Requires(P::NetworkRead, Tenant), &["limit"], "" => "RefusalList" "" c reply::ok(refusals::list(&c).await?);
 
-    GET "/tenants/{t}/users" May(P::PeopleRead, Tenant), LIST, "" => "UserList" "" c reply::ok(service::user::list(&c.app, c.home()?.record.id, &c.wanted()).await?);
-    POST "/tenants/{t}/users" May(P::PeopleWrite, Tenant), &[], "UserCreateRequest" => "User" "user.created" c {
-        let made = service::user::create(&c.app, c.caller()?, c.home()?.record.id, c.json()?).await?;
-        reply::created(below(&c, "users", &made.body.id), made)
+    GET "/tenants/{t}/users" Requires(P::UsersRead, Tenant), LIST, "" => "UserList" "" c reply::ok(service::user::list(&c.app, c.tenant()?.record.id, &c.list_query()).await?);
+    POST "/tenants/{t}/users" Requires(P::UsersWrite, Tenant), &[], "UserCreateRequest" => "User" "user.created" c {
+        let made = service::user::create(&c.app, c.caller()?, c.tenant()?.record.id, c.json()?).await?;
+        reply::created(tenant_resource_path(&c, "users", &made.body.id), made)
     };
-    GET "/tenants/{t}/users/{user}" May(P::PeopleRead, Tenant), &[], "" => "User" "" c reply::ok(service::user::get(&c.head, c.home()?.record.id, c.param("user"))?);
-    PATCH "/tenants/{t}/users/{user}" May(P::PeopleWrite, Tenant), &[], "UserUpdateRequest" => "User" "user.role_changed" c reply::ok(service::user::update(&c.app, c.caller()?, &c.head, c.home()?.record.id, c.param("user"), c.json()?).await?);
-    POST "/tenants/{t}/users/{user}/password" May(P::PeopleWrite, Tenant), &[], "PasswordResetRequest" => "" "user.password_changed" c reply::none(service::user::reset(&c.app, c.caller()?, &c.head, c.home()?.record.id, c.param("user"), c.json()?).await?);
-    DELETE "/tenants/{t}/users/{user}" May(P::PeopleWrite, Tenant), &[], "" => "" "user.deleted" c reply::none(service::user::delete(&c.app, c.caller()?, &c.head, c.home()?.record.id, c.param("user")).await?);
+    GET "/tenants/{t}/users/{user}" Requires(P::UsersRead, Tenant), &[], "" => "User" "" c reply::ok(service::user::get(&c.head, c.tenant()?.record.id, c.param("user"))?);
+    PATCH "/tenants/{t}/users/{user}" Requires(P::UsersWrite, Tenant), &[], "UserUpdateRequest" => "User" "user.role_changed" c reply::ok(service::user::update(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("user"), c.json()?).await?);
+    POST "/tenants/{t}/users/{user}/password" Requires(P::UsersWrite, Tenant), &[], "PasswordResetRequest" => "" "user.password_changed" c reply::no_content(service::user::reset(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("user"), c.json()?).await?);
+    DELETE "/tenants/{t}/users/{user}" Requires(P::UsersWrite, Tenant), &[], "" => "" "user.deleted" c reply::no_content(service::user::delete(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("user")).await?);
 
-    GET "/tenants/{t}/api-keys" May(P::PeopleRead, Tenant), LIST_EXPIRING, "" => "ApiKeyList" "" c reply::ok(service::api_key::list(&c.app, c.home()?.record.id, &c.wanted()).await?);
-    POST "/tenants/{t}/api-keys" May(P::PeopleWrite, Tenant), &[], "ApiKeyCreateRequest" => "ApiKeyCreateResponse" "api_key.created" c {
-        let made = service::api_key::create(&c.app, c.caller()?, c.home()?.record.id, c.json()?).await?;
+    GET "/tenants/{t}/api-keys" Requires(P::UsersRead, Tenant), LIST_EXPIRING, "" => "ApiKeyList" "" c reply::ok(service::api_key::list(&c.app, c.tenant()?.record.id, &c.list_query()).await?);
+    POST "/tenants/{t}/api-keys" Requires(P::UsersWrite, Tenant), &[], "ApiKeyCreateRequest" => "ApiKeyCreateResponse" "api_key.created" c {
+        let made = service::api_key::create(&c.app, c.caller()?, c.tenant()?.record.id, c.json()?).await?;
         let id = made.body.api_key.as_ref().map(|key| key.id.clone()).unwrap_or_default();
-        reply::created(below(&c, "api-keys", &id), made)
+        reply::created(tenant_resource_path(&c, "api-keys", &id), made)
     };
-    GET "/tenants/{t}/api-keys/{api_key}" May(P::PeopleRead, Tenant), &[], "" => "ApiKey" "" c reply::ok(service::api_key::get(&c.app, &c.head, c.home()?.record.id, c.param("api_key"))?);
-    DELETE "/tenants/{t}/api-keys/{api_key}" May(P::PeopleWrite, Tenant), &[], "" => "" "api_key.deleted" c reply::none(service::api_key::delete(&c.app, c.caller()?, &c.head, c.home()?.record.id, c.param("api_key")).await?);
+    GET "/tenants/{t}/api-keys/{api_key}" Requires(P::UsersRead, Tenant), &[], "" => "ApiKey" "" c reply::ok(service::api_key::get(&c.app, &c.head, c.tenant()?.record.id, c.param("api_key"))?);
+    DELETE "/tenants/{t}/api-keys/{api_key}" Requires(P::UsersWrite, Tenant), &[], "" => "" "api_key.deleted" c reply::no_content(service::api_key::delete(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("api_key")).await?);
 
-    GET "/tenants/{t}/nodes/{node}/groups" May(P::NetworkRead, Tenant), &[], "" => "GroupList" "" c reply::ok(service::group::of_node(&c.head, c.home()?, c.param("node"))?);
-    GET "/tenants/{t}/groups" May(P::NetworkRead, Tenant), LIST, "" => "GroupList" "" c reply::ok(service::group::list(&c.app, c.home()?, &c.wanted()).await?);
-    POST "/tenants/{t}/groups" May(P::NetworkWrite, Tenant), &[], "GroupCreateRequest" => "Group" "group.created" c {
-        let made = service::group::create(&c.app, c.caller()?, &c.head, c.home()?, c.json()?).await?;
-        reply::created(below(&c, "groups", &made.body.id), made)
+    GET "/tenants/{t}/nodes/{node}/groups" Requires(P::NetworkRead, Tenant), &[], "" => "GroupList" "" c reply::ok(service::group::of_node(&c.head, c.tenant()?, c.param("node"))?);
+    GET "/tenants/{t}/groups" Requires(P::NetworkRead, Tenant), LIST, "" => "GroupList" "" c reply::ok(service::group::list(&c.app, c.tenant()?, &c.list_query()).await?);
+    POST "/tenants/{t}/groups" Requires(P::NetworkWrite, Tenant), &[], "GroupCreateRequest" => "Group" "group.created" c {
+        let made = service::group::create(&c.app, c.caller()?, &c.head, c.tenant()?, c.json()?).await?;
+        reply::created(tenant_resource_path(&c, "groups", &made.body.id), made)
     };
-    GET "/tenants/{t}/groups/{group}" May(P::NetworkRead, Tenant), &[], "" => "Group" "" c reply::ok(service::group::get(&c.head, c.home()?, c.param("group"))?);
-    PATCH "/tenants/{t}/groups/{group}" May(P::NetworkWrite, Tenant), &[], "GroupUpdateRequest" => "Group" "group.updated" c reply::ok(service::group::update(&c.app, c.caller()?, &c.head, c.home()?, c.param("group"), c.json()?).await?);
-    DELETE "/tenants/{t}/groups/{group}" May(P::NetworkWrite, Tenant), &[], "" => "" "group.deleted" c reply::none(service::group::delete(&c.app, c.caller()?, c.home()?, c.param("group")).await?);
-    GET "/tenants/{t}/groups/{group}/members" May(P::NetworkRead, Tenant), &[], "" => "GroupMemberList" "" c reply::ok(service::group::members(c.caller()?, &c.head, c.home()?, c.param("group"))?);
+    GET "/tenants/{t}/groups/{group}" Requires(P::NetworkRead, Tenant), &[], "" => "Group" "" c reply::ok(service::group::get(&c.head, c.tenant()?, c.param("group"))?);
+    PATCH "/tenants/{t}/groups/{group}" Requires(P::NetworkWrite, Tenant), &[], "GroupUpdateRequest" => "Group" "group.updated" c reply::ok(service::group::update(&c.app, c.caller()?, &c.head, c.tenant()?, c.param("group"), c.json()?).await?);
+    DELETE "/tenants/{t}/groups/{group}" Requires(P::NetworkWrite, Tenant), &[], "" => "" "group.deleted" c reply::no_content(service::group::delete(&c.app, c.caller()?, c.tenant()?, c.param("group")).await?);
+    GET "/tenants/{t}/groups/{group}/members" Requires(P::NetworkRead, Tenant), &[], "" => "GroupMemberList" "" c reply::ok(service::group::members(c.caller()?, &c.head, c.tenant()?, c.param("group"))?);
 
-    GET "/tenants/{t}/policy" May(P::NetworkRead, Tenant), &[], "" => "Policy" "" c reply::ok(service::policy::get(&c.app, c.caller()?, &c.head, c.home()?.record.id).await?.map(|policy| policy_for_client(&c.headers, policy)));
-    PUT "/tenants/{t}/policy" May(P::PolicyWrite, Tenant), &[], "PolicySetRequest" => "Policy" "policy.changed" c reply::ok(service::policy::change(&c.app, c.caller()?, c.home()?.record.id, PolicyRequest::Whole(c.json()?)).await?.map(|policy| policy_for_client(&c.headers, policy)));
-    PATCH "/tenants/{t}/policy" May(P::PolicyWrite, Tenant), &[], "PolicyUpdateRequest" => "Policy" "policy.changed" c reply::ok(service::policy::change(&c.app, c.caller()?, c.home()?.record.id, PolicyRequest::Part(c.json()?)).await?);
-    POST "/tenants/{t}/policy/confirm" May(P::PolicyWrite, Tenant), &[], "PolicyConfirmRequest" => "Policy" "policy.changed" c reply::ok(service::policy::confirm(&c.app, c.caller()?, c.home()?.record.id, c.json()?).await?);
-    POST "/tenants/{t}/policy/separate-routers" May(P::PolicyWrite, Tenant), &[], "PolicySeparateRoutersRequest" => "PolicySeparation" "policy.changed" c reply::ok(service::policy_separate::separate(&c.app, c.caller()?, c.home()?.record.id, c.json()?).await?);
-    POST "/tenants/{t}/policy/preview" May(P::NetworkRead, Tenant), &[], "PolicySetRequest" => "PolicyPreview" "" c reply::ok(service::policy::preview(c.caller()?, &c.head, c.home()?.record.id, c.json()?).await?);
-    GET "/tenants/{t}/policy/explain" May(P::NetworkRead, Tenant), &["from", "to", "port"], "" => "PolicyExplanation" "" c reply::ok(service::policy::query_off_thread(c.caller()?, &c.head, c.home()?.record.id, &c.query, service::policy::explain).await?);
-    GET "/tenants/{t}/chain" May(P::NetworkRead, Tenant), &["from", "to", "port"], "" => "Chain" "" c {
+    GET "/tenants/{t}/policy" Requires(P::NetworkRead, Tenant), &[], "" => "Policy" "" c reply::ok(service::policy::get(&c.app, c.caller()?, &c.head, c.tenant()?.record.id).await?.map(|policy| policy_for_client(&c.headers, policy)));
+    PUT "/tenants/{t}/policy" Requires(P::PolicyWrite, Tenant), &[], "PolicySetRequest" => "Policy" "policy.changed" c reply::ok(service::policy::change(&c.app, c.caller()?, c.tenant()?.record.id, PolicyRequest::Whole(c.json()?)).await?.map(|policy| policy_for_client(&c.headers, policy)));
+    PATCH "/tenants/{t}/policy" Requires(P::PolicyWrite, Tenant), &[], "PolicyUpdateRequest" => "Policy" "policy.changed" c reply::ok(service::policy::change(&c.app, c.caller()?, c.tenant()?.record.id, PolicyRequest::Part(c.json()?)).await?);
+    POST "/tenants/{t}/policy/confirm" Requires(P::PolicyWrite, Tenant), &[], "PolicyConfirmRequest" => "Policy" "policy.changed" c reply::ok(service::policy::confirm(&c.app, c.caller()?, c.tenant()?.record.id, c.json()?).await?);
+    POST "/tenants/{t}/policy/separate-routers" Requires(P::PolicyWrite, Tenant), &[], "PolicySeparateRoutersRequest" => "PolicySeparation" "policy.changed" c reply::ok(service::policy_separate::separate(&c.app, c.caller()?, c.tenant()?.record.id, c.json()?).await?);
+    POST "/tenants/{t}/policy/preview" Requires(P::NetworkRead, Tenant), &[], "PolicySetRequest" => "PolicyPreview" "" c reply::ok(service::policy::preview(c.caller()?, &c.head, c.tenant()?.record.id, c.json()?).await?);
+    GET "/tenants/{t}/policy/explain" Requires(P::NetworkRead, Tenant), &["from", "to", "port"], "" => "PolicyExplanation" "" c reply::ok(service::policy::query_off_thread(c.caller()?, &c.head, c.tenant()?.record.id, &c.query, service::policy::explain).await?);
+    GET "/tenants/{t}/chain" Requires(P::NetworkRead, Tenant), &["from", "to", "port"], "" => "Chain" "" c {
         let app = c.app.clone();
-        let chain = service::policy::query_off_thread(c.caller()?, &c.head, c.home()?.record.id, &c.query, move |caller, head, home, params| service::chain::get(&app, caller, head, home, params));
+        let chain = service::policy::query_off_thread(c.caller()?, &c.head, c.tenant()?.record.id, &c.query, move |caller, head, tenant, params| service::chain::get(&app, caller, head, tenant, params));
         reply::ok(chain.await?)
     };
-    GET "/tenants/{t}/policy/who" May(P::NetworkRead, Tenant), &["limit", "cursor", "from", "to", "port"], "" => "PolicyReachList" "" c reply::ok(service::policy::who(c.caller()?, &c.head, c.home()?, &c.query).await?);
-    GET "/tenants/{t}/policy/check" May(P::NetworkRead, Tenant), &[], "" => "PolicyCheck" "" c reply::ok(service::policy::report(c.caller()?, &c.head, c.home()?.record.id).await?);
+    GET "/tenants/{t}/policy/who" Requires(P::NetworkRead, Tenant), &["limit", "cursor", "from", "to", "port"], "" => "PolicyReachList" "" c reply::ok(service::policy::who(c.caller()?, &c.head, c.tenant()?, &c.query).await?);
+    GET "/tenants/{t}/policy/check" Requires(P::NetworkRead, Tenant), &[], "" => "PolicyCheck" "" c reply::ok(service::policy::report(c.caller()?, &c.head, c.tenant()?.record.id).await?);
 
-    GET "/tenants/{t}/routes" May(P::NetworkRead, Tenant), LIST_CVLAN, "" => "RouteList" "" c reply::ok(service::route::list(&c.app, c.home()?, &c.wanted()).await?);
-    POST "/tenants/{t}/routes" May(P::NetworkWrite, Tenant), &[], "RouteCreateRequest" => "Route" "route.created" c {
-        let made = service::route::create(&c.app, c.caller()?, c.home()?, c.json()?).await?;
-        reply::created(below(&c, "routes", &made.body.id), made)
+    GET "/tenants/{t}/routes" Requires(P::NetworkRead, Tenant), LIST_CVLAN, "" => "RouteList" "" c reply::ok(service::route::list(&c.app, c.tenant()?, &c.list_query()).await?);
+    POST "/tenants/{t}/routes" Requires(P::NetworkWrite, Tenant), &[], "RouteCreateRequest" => "Route" "route.created" c {
+        let made = service::route::create(&c.app, c.caller()?, c.tenant()?, c.json()?).await?;
+        reply::created(tenant_resource_path(&c, "routes", &made.body.id), made)
     };
-    GET "/tenants/{t}/routes/{route}" May(P::NetworkRead, Tenant), &[], "" => "Route" "" c reply::ok(service::route::get(&c.head, c.home()?, c.param("route"))?);
-    PATCH "/tenants/{t}/routes/{route}" May(P::NetworkWrite, Tenant), &[], "RouteUpdateRequest" => "Route" "route.updated" c reply::ok(service::route::update(&c.app, c.caller()?, c.home()?, c.param("route"), c.json()?).await?);
-    DELETE "/tenants/{t}/routes/{route}" May(P::NetworkWrite, Tenant), &[], "" => "" "route.deleted" c reply::none(service::route::delete(&c.app, c.caller()?, c.home()?, c.param("route")).await?);
+    GET "/tenants/{t}/routes/{route}" Requires(P::NetworkRead, Tenant), &[], "" => "Route" "" c reply::ok(service::route::get(&c.head, c.tenant()?, c.param("route"))?);
+    PATCH "/tenants/{t}/routes/{route}" Requires(P::NetworkWrite, Tenant), &[], "RouteUpdateRequest" => "Route" "route.updated" c reply::ok(service::route::update(&c.app, c.caller()?, c.tenant()?, c.param("route"), c.json()?).await?);
+    DELETE "/tenants/{t}/routes/{route}" Requires(P::NetworkWrite, Tenant), &[], "" => "" "route.deleted" c reply::no_content(service::route::delete(&c.app, c.caller()?, c.tenant()?, c.param("route")).await?);
 
-    GET "/tenants/{t}/sites" May(P::NetworkRead, Tenant), FEW, "" => "SiteList" "" c reply::ok(service::site::list(&c.head, c.home()?, &c.query)?);
-    POST "/tenants/{t}/sites" May(P::NetworkWrite, Tenant), &[], "SiteCreateRequest" => "Site" "site.created" c {
-        let made = service::site::create(&c.app, c.caller()?, c.home()?, c.json()?).await?;
-        reply::created(below(&c, "sites", &made.body.id), made)
+    GET "/tenants/{t}/sites" Requires(P::NetworkRead, Tenant), LIST_UNPAGED, "" => "SiteList" "" c reply::ok(service::site::list(&c.head, c.tenant()?, &c.query)?);
+    POST "/tenants/{t}/sites" Requires(P::NetworkWrite, Tenant), &[], "SiteCreateRequest" => "Site" "site.created" c {
+        let made = service::site::create(&c.app, c.caller()?, c.tenant()?, c.json()?).await?;
+        reply::created(tenant_resource_path(&c, "sites", &made.body.id), made)
     };
-    GET "/tenants/{t}/sites/{site}" May(P::NetworkRead, Tenant), &[], "" => "Site" "" c reply::ok(service::site::get(&c.head, c.home()?, c.param("site"))?);
-    DELETE "/tenants/{t}/sites/{site}" May(P::NetworkWrite, Tenant), &[], "" => "" "site.deleted" c reply::none(service::site::delete(&c.app, c.caller()?, c.home()?, c.param("site")).await?);
+    GET "/tenants/{t}/sites/{site}" Requires(P::NetworkRead, Tenant), &[], "" => "Site" "" c reply::ok(service::site::get(&c.head, c.tenant()?, c.param("site"))?);
+    DELETE "/tenants/{t}/sites/{site}" Requires(P::NetworkWrite, Tenant), &[], "" => "" "site.deleted" c reply::no_content(service::site::delete(&c.app, c.caller()?, c.tenant()?, c.param("site")).await?);
 
-    GET "/tenants/{t}/rollouts" May(P::NetworkRead, Tenant), FEW, "" => "RolloutList" "" c reply::ok(service::rollout::list(&c.head, c.home()?, &c.query)?);
-    POST "/tenants/{t}/rollouts" May(P::NetworkWrite, Tenant), &[], "RolloutCreateRequest" => "Rollout" "rollout.created" c {
-        let made = service::rollout::create(&c.app, c.caller()?, c.home()?, c.json()?).await?;
-        reply::created(below(&c, "rollouts", &made.body.id), made)
+    GET "/tenants/{t}/rollouts" Requires(P::NetworkRead, Tenant), LIST_UNPAGED, "" => "RolloutList" "" c reply::ok(service::rollout::list(&c.head, c.tenant()?, &c.query)?);
+    POST "/tenants/{t}/rollouts" Requires(P::NetworkWrite, Tenant), &[], "RolloutCreateRequest" => "Rollout" "rollout.created" c {
+        let made = service::rollout::create(&c.app, c.caller()?, c.tenant()?, c.json()?).await?;
+        reply::created(tenant_resource_path(&c, "rollouts", &made.body.id), made)
     };
-    GET "/tenants/{t}/rollouts/{rollout}" May(P::NetworkRead, Tenant), &[], "" => "Rollout" "" c reply::ok(service::rollout::get(&c.head, c.home()?, c.param("rollout"))?);
-    POST "/tenants/{t}/rollouts/{rollout}/cancel" May(P::NetworkWrite, Tenant), &[], "" => "Rollout" "rollout.finished" c reply::ok(service::rollout::cancel(&c.app, c.caller()?, c.home()?, c.param("rollout")).await?);
+    GET "/tenants/{t}/rollouts/{rollout}" Requires(P::NetworkRead, Tenant), &[], "" => "Rollout" "" c reply::ok(service::rollout::get(&c.head, c.tenant()?, c.param("rollout"))?);
+    POST "/tenants/{t}/rollouts/{rollout}/cancel" Requires(P::NetworkWrite, Tenant), &[], "" => "Rollout" "rollout.finished" c reply::ok(service::rollout::cancel(&c.app, c.caller()?, c.tenant()?, c.param("rollout")).await?);
 
-    GET "/users" May(P::PeopleRead, Cluster), LIST, "" => "UserList" "" c reply::ok(service::user::list(&c.app, TenantId::default(), &c.wanted()).await?);
-    POST "/users" May(P::PeopleWrite, Cluster), &[], "UserCreateRequest" => "User" "user.created" c {
+    GET "/users" Requires(P::UsersRead, Cluster), LIST, "" => "UserList" "" c reply::ok(service::user::list(&c.app, TenantId::default(), &c.list_query()).await?);
+    POST "/users" Requires(P::UsersWrite, Cluster), &[], "UserCreateRequest" => "User" "user.created" c {
         let made = service::user::create(&c.app, c.caller()?, TenantId::default(), c.json()?).await?;
         reply::created(format!("{BASE}/users/{}", made.body.id), made)
     };
-    GET "/users/{user}" May(P::PeopleRead, Cluster), &[], "" => "User" "" c reply::ok(service::user::get(&c.head, TenantId::default(), c.param("user"))?);
-    PATCH "/users/{user}" May(P::PeopleWrite, Cluster), &[], "UserUpdateRequest" => "User" "user.role_changed" c reply::ok(service::user::update(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("user"), c.json()?).await?);
-    POST "/users/{user}/password" May(P::PeopleWrite, Cluster), &[], "PasswordResetRequest" => "" "user.password_changed" c reply::none(service::user::reset(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("user"), c.json()?).await?);
-    DELETE "/users/{user}" May(P::PeopleWrite, Cluster), &[], "" => "" "user.deleted" c reply::none(service::user::delete(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("user")).await?);
+    GET "/users/{user}" Requires(P::UsersRead, Cluster), &[], "" => "User" "" c reply::ok(service::user::get(&c.head, TenantId::default(), c.param("user"))?);
+    PATCH "/users/{user}" Requires(P::UsersWrite, Cluster), &[], "UserUpdateRequest" => "User" "user.role_changed" c reply::ok(service::user::update(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("user"), c.json()?).await?);
+    POST "/users/{user}/password" Requires(P::UsersWrite, Cluster), &[], "PasswordResetRequest" => "" "user.password_changed" c reply::no_content(service::user::reset(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("user"), c.json()?).await?);
+    DELETE "/users/{user}" Requires(P::UsersWrite, Cluster), &[], "" => "" "user.deleted" c reply::no_content(service::user::delete(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("user")).await?);
 
-    GET "/api-keys" May(P::PeopleRead, Cluster), LIST_EXPIRING, "" => "ApiKeyList" "" c reply::ok(service::api_key::list(&c.app, TenantId::default(), &c.wanted()).await?);
-    POST "/api-keys" May(P::PeopleWrite, Cluster), &[], "ApiKeyCreateRequest" => "ApiKeyCreateResponse" "api_key.created" c {
+    GET "/api-keys" Requires(P::UsersRead, Cluster), LIST_EXPIRING, "" => "ApiKeyList" "" c reply::ok(service::api_key::list(&c.app, TenantId::default(), &c.list_query()).await?);
+    POST "/api-keys" Requires(P::UsersWrite, Cluster), &[], "ApiKeyCreateRequest" => "ApiKeyCreateResponse" "api_key.created" c {
         let made = service::api_key::create(&c.app, c.caller()?, TenantId::default(), c.json()?).await?;
         let id = made.body.api_key.as_ref().map(|key| key.id.clone()).unwrap_or_default();
         reply::created(format!("{BASE}/api-keys/{id}"), made)
     };
-    GET "/api-keys/{api_key}" May(P::PeopleRead, Cluster), &[], "" => "ApiKey" "" c reply::ok(service::api_key::get(&c.app, &c.head, TenantId::default(), c.param("api_key"))?);
-    DELETE "/api-keys/{api_key}" May(P::PeopleWrite, Cluster), &[], "" => "" "api_key.deleted" c reply::none(service::api_key::delete(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("api_key")).await?);
+    GET "/api-keys/{api_key}" Requires(P::UsersRead, Cluster), &[], "" => "ApiKey" "" c reply::ok(service::api_key::get(&c.app, &c.head, TenantId::default(), c.param("api_key"))?);
+    DELETE "/api-keys/{api_key}" Requires(P::UsersWrite, Cluster), &[], "" => "" "api_key.deleted" c reply::no_content(service::api_key::delete(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("api_key")).await?);
 
-    GET "/vrouters" May(P::ClusterRead, Cluster), FEW, "" => "VRouterList" "" c reply::ok(service::vrouter::list(&c.app, &c.head, &c.query).await?);
-    POST "/vrouters" May(P::ClusterWrite, Cluster), &[], "VRouterAddRequest" => "VRouterAddResponse" "vrouter.admitted" c {
+    GET "/vrouters" Requires(P::ClusterRead, Cluster), LIST_UNPAGED, "" => "VRouterList" "" c reply::ok(service::vrouter::list(&c.app, &c.head, &c.query).await?);
+    POST "/vrouters" Requires(P::ClusterWrite, Cluster), &[], "VRouterAddRequest" => "VRouterAddResponse" "vrouter.admitted" c {
         let made = service::vrouter::add(&c.app, c.caller()?, c.json()?).await?;
         let id = made.body.vrouter.as_ref().map(|v| v.id.clone()).unwrap_or_default();
         reply::created(format!("{BASE}/vrouters/{id}"), made)
     };
-    GET "/vrouters/{vrouter}" May(P::ClusterRead, Cluster), &[], "" => "VRouter" "" c reply::ok(service::vrouter::get(&c.app, &c.head, c.param("vrouter")).await?);
-    PATCH "/vrouters/{vrouter}" May(P::ClusterWrite, Cluster), &[], "VRouterUpdateRequest" => "VRouter" "vrouter.drained" c reply::ok(service::vrouter::update(&c.app, c.caller()?, &c.head, c.param("vrouter"), c.json()?).await?);
-    GET "/vrouters/{vrouter}/gateways" May(P::ClusterRead, Cluster), FEW, "" => "GatewayList" "" c reply::ok(service::gateway::of_vrouter(&c.head, c.param("vrouter"), &c.query)?);
-    DELETE "/vrouters/{vrouter}" May(P::ClusterWrite, Cluster), &[], "" => "" "vrouter.removed" c reply::none(service::vrouter::remove(&c.app, c.caller()?, &c.head, c.param("vrouter")).await?);
+    GET "/vrouters/{vrouter}" Requires(P::ClusterRead, Cluster), &[], "" => "VRouter" "" c reply::ok(service::vrouter::get(&c.app, &c.head, c.param("vrouter")).await?);
+    PATCH "/vrouters/{vrouter}" Requires(P::ClusterWrite, Cluster), &[], "VRouterUpdateRequest" => "VRouter" "vrouter.drained" c reply::ok(service::vrouter::update(&c.app, c.caller()?, &c.head, c.param("vrouter"), c.json()?).await?);
+    GET "/vrouters/{vrouter}/gateways" Requires(P::ClusterRead, Cluster), LIST_UNPAGED, "" => "GatewayList" "" c reply::ok(service::gateway::of_vrouter(&c.head, c.param("vrouter"), &c.query)?);
+    DELETE "/vrouters/{vrouter}" Requires(P::ClusterWrite, Cluster), &[], "" => "" "vrouter.removed" c reply::no_content(service::vrouter::remove(&c.app, c.caller()?, &c.head, c.param("vrouter")).await?);
 
-    GET "/tenants/{t}/consequences" May(P::ClusterWrite, Tenant), &[], "" => "ConsequenceList" "" c reply::ok(service::consequence::of_tenant(&c.head, c.home()?));
-    GET "/tenants/{t}/cvlans/{cvlan}/consequences" May(P::NetworkRead, Tenant), &[], "" => "ConsequenceList" "" c reply::ok(service::consequence::of_cvlan(&c.head, c.home()?, c.param("cvlan"))?);
-    GET "/tenants/{t}/cvlans/{cvlan}/gateway/consequences" May(P::NetworkRead, Tenant), &[], "" => "ConsequenceList" "" c reply::ok(service::consequence::of_gateway(&c.head, c.home()?, c.param("cvlan"))?);
-    POST "/tenants/{t}/nodes:consequences" May(P::NetworkRead, Tenant), &[], "NodeConsequencesRequest" => "ConsequenceList" "" c reply::ok(service::consequence::of_nodes(&c.head, c.home()?, c.json()?)?);
-    GET "/tenants/{t}/groups/{group}/consequences" May(P::NetworkRead, Tenant), &[], "" => "ConsequenceList" "" c reply::ok(service::consequence::of_group(&c.head, c.home()?, c.param("group"))?);
-    GET "/tenants/{t}/routes/{route}/consequences" May(P::NetworkRead, Tenant), &[], "" => "ConsequenceList" "" c reply::ok(service::consequence::of_route(&c.head, c.home()?, c.param("route"))?);
-    GET "/tenants/{t}/users/{user}/consequences" May(P::PeopleRead, Tenant), &[], "" => "ConsequenceList" "" c reply::ok(service::consequence::of_user(&c.app, c.caller()?, &c.head, c.home()?.record.id, c.param("user")).await?);
-    GET "/tenants/{t}/api-keys/{api_key}/consequences" May(P::PeopleRead, Tenant), &[], "" => "ConsequenceList" "" c reply::ok(service::consequence::of_api_key(&c.app, c.caller()?, &c.head, c.home()?.record.id, c.param("api_key")).await?);
-    GET "/users/{user}/consequences" May(P::PeopleRead, Cluster), &[], "" => "ConsequenceList" "" c reply::ok(service::consequence::of_user(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("user")).await?);
-    GET "/api-keys/{api_key}/consequences" May(P::PeopleRead, Cluster), &[], "" => "ConsequenceList" "" c reply::ok(service::consequence::of_api_key(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("api_key")).await?);
-    GET "/vrouters/{vrouter}/consequences" May(P::ClusterRead, Cluster), &[], "" => "ConsequenceList" "" c reply::ok(service::consequence::of_vrouter(&c.head, c.param("vrouter"))?);
-    GET "/tenants/{t}/policy/deleted" May(P::NetworkRead, Tenant), &[], "" => "DeletedNameList" "" c reply::ok(service::deleted_names::list(&c.app, c.caller()?, &c.head, c.home()?).await?);
+    GET "/tenants/{t}/consequences" Requires(P::ClusterWrite, Tenant), &[], "" => "ConsequenceList" "" c reply::ok(service::consequence::of_tenant(&c.head, c.tenant()?));
+    GET "/tenants/{t}/cvlans/{cvlan}/consequences" Requires(P::NetworkRead, Tenant), &[], "" => "ConsequenceList" "" c reply::ok(service::consequence::of_cvlan(&c.head, c.tenant()?, c.param("cvlan"))?);
+    GET "/tenants/{t}/cvlans/{cvlan}/gateway/consequences" Requires(P::NetworkRead, Tenant), &[], "" => "ConsequenceList" "" c reply::ok(service::consequence::of_gateway(&c.head, c.tenant()?, c.param("cvlan"))?);
+    POST "/tenants/{t}/nodes:consequences" Requires(P::NetworkRead, Tenant), &[], "NodeConsequencesRequest" => "ConsequenceList" "" c reply::ok(service::consequence::of_nodes(&c.head, c.tenant()?, c.json()?)?);
+    GET "/tenants/{t}/groups/{group}/consequences" Requires(P::NetworkRead, Tenant), &[], "" => "ConsequenceList" "" c reply::ok(service::consequence::of_group(&c.head, c.tenant()?, c.param("group"))?);
+    GET "/tenants/{t}/routes/{route}/consequences" Requires(P::NetworkRead, Tenant), &[], "" => "ConsequenceList" "" c reply::ok(service::consequence::of_route(&c.head, c.tenant()?, c.param("route"))?);
+    GET "/tenants/{t}/users/{user}/consequences" Requires(P::UsersRead, Tenant), &[], "" => "ConsequenceList" "" c reply::ok(service::consequence::of_user(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("user")).await?);
+    GET "/tenants/{t}/api-keys/{api_key}/consequences" Requires(P::UsersRead, Tenant), &[], "" => "ConsequenceList" "" c reply::ok(service::consequence::of_api_key(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("api_key")).await?);
+    GET "/users/{user}/consequences" Requires(P::UsersRead, Cluster), &[], "" => "ConsequenceList" "" c reply::ok(service::consequence::of_user(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("user")).await?);
+    GET "/api-keys/{api_key}/consequences" Requires(P::UsersRead, Cluster), &[], "" => "ConsequenceList" "" c reply::ok(service::consequence::of_api_key(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("api_key")).await?);
+    GET "/vrouters/{vrouter}/consequences" Requires(P::ClusterRead, Cluster), &[], "" => "ConsequenceList" "" c reply::ok(service::consequence::of_vrouter(&c.head, c.param("vrouter"))?);
+    GET "/tenants/{t}/policy/deleted" Requires(P::NetworkRead, Tenant), &[], "" => "DeletedNameList" "" c reply::ok(service::deleted_names::list(&c.app, c.caller()?, &c.head, c.tenant()?).await?);
 
-    GET "/cluster" May(P::ClusterRead, Cluster), &[], "" => "ClusterStatus" "" c reply::ok(service::system::status(&c.app, &c.head).await?);
-    GET "/cluster/members" May(P::ClusterRead, Cluster), FEW, "" => "MemberList" "" c reply::ok(service::member::list(&c.app, &c.head, &c.query).await?);
-    POST "/cluster/members" May(P::ClusterWrite, Cluster), &[], "MemberAddRequest" => "MemberAddResponse" "member.admitted" c {
+    GET "/cluster" Requires(P::ClusterRead, Cluster), &[], "" => "ClusterStatus" "" c reply::ok(service::system::status(&c.app, &c.head).await?);
+    GET "/cluster/members" Requires(P::ClusterRead, Cluster), LIST_UNPAGED, "" => "MemberList" "" c reply::ok(service::member::list(&c.app, &c.head, &c.query).await?);
+    POST "/cluster/members" Requires(P::ClusterWrite, Cluster), &[], "MemberAddRequest" => "MemberAddResponse" "member.admitted" c {
         let made = service::member::add(&c.app, c.caller()?, c.json()?).await?;
         let id = made.body.member.as_ref().map(|m| m.id).unwrap_or_default();
         reply::created(format!("{BASE}/cluster/members/{id}"), made)
     };
-    GET "/cluster/members/{member}" May(P::ClusterRead, Cluster), &[], "" => "Member" "" c reply::ok(service::member::get(&c.app, &c.head, c.param("member")).await?);
-    DELETE "/cluster/members/{member}" May(P::ClusterWrite, Cluster), &[], "" => "" "member.removed" c reply::none(service::member::remove(&c.app, c.caller()?, c.param("member")).await?);
-    POST "/cluster/members/{member}/promote" May(P::ClusterWrite, Cluster), &[], "" => "Member" "" c reply::ok(service::member::promote(&c.app, c.caller()?, c.param("member")).await?);
-    POST "/cluster/transfer-leader" May(P::ClusterWrite, Cluster), &[], "LeaderTransferRequest" => "Member" "" c reply::ok(service::member::transfer(&c.app, c.caller()?, c.json()?).await?);
-    GET "/cluster/ca" May(P::ClusterRead, Cluster), &[], "" => "CaStatus" "" c reply::ok(service::ca::status(&c.app, &c.head));
-    POST "/cluster/ca" May(P::ClusterWrite, Cluster), &[], "" => "" "system.ca_replaced" c reply::none(service::ca::replace(&c.app, c.caller()?).await?);
-    POST "/cluster/ca/retire" May(P::ClusterWrite, Cluster), &[], "CaRetireRequest" => "" "system.ca_retired" c reply::none(service::ca::retire(&c.app, c.caller()?, c.json()?).await?);
-    POST "/cluster/key" May(P::ClusterWrite, Cluster), &[], "" => "" "system.cluster_key_replaced" c reply::none(service::cluster_key::replace(&c.app, c.caller()?).await?);
-    GET "/cluster/support" May(P::ClusterRead, Cluster), &[], "" => "" "" c reply::ok(support::files(&c).await?);
-    GET "/cluster/backup" May(P::ClusterWrite, Cluster), &["from", "to"], "" => "BackupRecord" "" c export::backup(c).await;
-    GET "/log/events" May(P::AuditRead, Own), EVENTS, "" => "EventList" "" c events::answer(c).await;
-    GET "/log/checkpoints" May(P::AuditRead, Own), &[], "" => "CheckpointList" "" c reply::ok(service::system::checkpoints(&c.app, &c.head).await);
-    GET "/log/stats" May(P::ClusterRead, Cluster), &[], "" => "LogStats" "" c reply::ok(service::stats::stats(&c.app, &c.head).await?);
-    GET "/log/keys" May(P::AuditRead, Own), &[], "" => "LogKeyList" "" c reply::ok(Output::read(&c.head, tree_head_signer::keys(&c.head, c.caller()?.session.home().is_nil())));
-    GET "/log/proof" May(P::AuditRead, Own), &["size", "seq", "since"], "" => "LogProof" "" c whole(async move { reply::ok(service::proof::proof(&c.app, c.caller()?, &c.head, &c.query).await?) }).await;
-    GET "/log/export" May(P::AuditRead, Own), EXPORT, "" => "ExportRecord" "" c whole(export::answer(c)).await;
-    GET "/log/tile/{level}/{*tile}" May(P::AuditRead, Own), &[], "" => "" "" c whole(tile(c)).await;
-    GET "/log/checkpoint" May(P::AuditRead, Own), &[], "" => "" "" c whole(checkpoint(c)).await;
-    POST "/log/checkpoint" May(P::ClusterWrite, Cluster), &[], "" => "CheckpointRecord" "system.checkpoint_opened" c reply::ok(service::system::checkpoint(&c.app, c.caller()?).await?);
-    POST "/log/repair-time" May(P::ClusterWrite, Cluster), &[], "" => "" "system.time_set_back" c reply::none(service::warnings::log_time_repair(&c.app, c.caller()?).await?);
-    POST "/log/verify" May(P::AuditRead, Cluster), &[], "" => "LogVerification" "" c reply::ok(service::system::verify(&c.app).await?);
+    GET "/cluster/members/{member}" Requires(P::ClusterRead, Cluster), &[], "" => "Member" "" c reply::ok(service::member::get(&c.app, &c.head, c.param("member")).await?);
+    DELETE "/cluster/members/{member}" Requires(P::ClusterWrite, Cluster), &[], "" => "" "member.removed" c reply::no_content(service::member::remove(&c.app, c.caller()?, c.param("member")).await?);
+    POST "/cluster/members/{member}/promote" Requires(P::ClusterWrite, Cluster), &[], "" => "Member" "" c reply::ok(service::member::promote(&c.app, c.caller()?, c.param("member")).await?);
+    POST "/cluster/transfer-leader" Requires(P::ClusterWrite, Cluster), &[], "LeaderTransferRequest" => "Member" "" c reply::ok(service::member::transfer(&c.app, c.caller()?, c.json()?).await?);
+    GET "/cluster/ca" Requires(P::ClusterRead, Cluster), &[], "" => "CaStatus" "" c reply::ok(service::ca::status(&c.app, &c.head));
+    POST "/cluster/ca" Requires(P::ClusterWrite, Cluster), &[], "" => "" "system.ca_replaced" c reply::no_content(service::ca::replace(&c.app, c.caller()?).await?);
+    POST "/cluster/ca/retire" Requires(P::ClusterWrite, Cluster), &[], "CaRetireRequest" => "" "system.ca_retired" c reply::no_content(service::ca::retire(&c.app, c.caller()?, c.json()?).await?);
+    POST "/cluster/key" Requires(P::ClusterWrite, Cluster), &[], "" => "" "system.cluster_key_replaced" c reply::no_content(service::cluster_key::replace(&c.app, c.caller()?).await?);
+    GET "/cluster/support" Requires(P::ClusterRead, Cluster), &[], "" => "" "" c reply::ok(support::files(&c).await?);
+    GET "/cluster/backup" Requires(P::ClusterWrite, Cluster), &["from", "to"], "" => "BackupRecord" "" c export::backup(c).await;
+    GET "/log/events" Requires(P::AuditRead, Own), EVENTS, "" => "EventList" "" c events::handle_events(c).await;
+    GET "/log/checkpoints" Requires(P::AuditRead, Own), &[], "" => "CheckpointList" "" c reply::ok(service::system::checkpoints(&c.app, &c.head).await);
+    GET "/log/stats" Requires(P::ClusterRead, Cluster), &[], "" => "LogStats" "" c reply::ok(service::stats::stats(&c.app, &c.head).await?);
+    GET "/log/keys" Requires(P::AuditRead, Own), &[], "" => "LogKeyList" "" c reply::ok(Output::read(&c.head, tree_head_signer::keys(&c.head, c.caller()?.session.tenant().is_nil())));
+    GET "/log/proof" Requires(P::AuditRead, Own), &["size", "seq", "since"], "" => "LogProof" "" c run_to_completion(async move { reply::ok(service::proof::proof(&c.app, c.caller()?, &c.head, &c.query).await?) }).await;
+    GET "/log/export" Requires(P::AuditRead, Own), EXPORT, "" => "ExportRecord" "" c run_to_completion(export::handle_export(c)).await;
+    GET "/log/tile/{level}/{*tile}" Requires(P::AuditRead, Own), &[], "" => "" "" c run_to_completion(tile(c)).await;
+    GET "/log/checkpoint" Requires(P::AuditRead, Own), &[], "" => "" "" c run_to_completion(checkpoint(c)).await;
+    POST "/log/checkpoint" Requires(P::ClusterWrite, Cluster), &[], "" => "CheckpointRecord" "system.checkpoint_opened" c reply::ok(service::system::checkpoint(&c.app, c.caller()?).await?);
+    POST "/log/repair-time" Requires(P::ClusterWrite, Cluster), &[], "" => "" "system.time_set_back" c reply::no_content(service::warnings::repair_log_time(&c.app, c.caller()?).await?);
+    POST "/log/verify" Requires(P::AuditRead, Cluster), &[], "" => "LogVerification" "" c reply::ok(service::system::verify(&c.app).await?);
 };
 
-fn below(c: &Call, noun: &str, id: &str) -> String {
-    let tenant = c.home().map(|h| h.record.id).unwrap_or_default();
+fn tenant_resource_path(c: &Call, noun: &str, id: &str) -> String {
+    let tenant = c.tenant().map(|h| h.record.id).unwrap_or_default();
     format!("{BASE}/tenants/{tenant}/{noun}/{id}")
 }
 
 /// Runs the work to completion even if the caller disconnects. Dropping a reader of the log's tree
 /// would lose the tree, which would then have to be reloaded.
-async fn whole(
+async fn run_to_completion(
     work: impl Future<Output = Result<Response, Problem>> + Send + 'static,
 ) -> Result<Response, Problem> {
     tokio::spawn(work).await.map_err(Problem::internal)?
@@ -371,37 +371,37 @@ async fn tile(c: Call) -> Result<Response, Problem> {
 
 /// Returns the latest tree head, signed by the voters.
 async fn checkpoint(c: Call) -> Result<Response, Problem> {
-    let _turn = c.app.peers.tree_head_signer.turn(c.caller()?.session.home())?;
+    let _permit = c.app.peers.tree_head_signer.acquire_slot(c.caller()?.session.tenant())?;
     let signed = c.app.peers.tree_head_signer.collect(&c.app.peers.voters, c.head.seq).await?;
     let note = Output::read(&c.head, signed.note.to_string().into_bytes());
     let response = reply::bytes("text/plain; charset=utf-8", note)?;
-    Ok(if signed.valid { response } else { export::unsigned(response) })
+    Ok(if signed.valid { response } else { export::mark_unsigned(response) })
 }
 
 async fn login(c: &Call) -> Result<Response, Problem> {
-    c.limited(&c.app.quotas.rate.login)?;
+    c.check_rate_limit(&c.app.quotas.rate.login)?;
     let request: v1::LoginRequest = c.json()?;
     let log = &c.app.log;
-    let state = || log.head().machine.clone();
-    let answer = c.app.security.auth.login(state, request, c.source, now_ms()).await?;
-    reply::ok(Output::read(&log.head(), answer))
+    let state = || log.head().state.clone();
+    let response = c.app.security.auth.login(state, request, c.source, now_ms()).await?;
+    reply::ok(Output::read(&log.head(), response))
 }
 
 fn refresh(c: &Call) -> Result<Response, Problem> {
     let request: v1::RefreshRequest = c.json()?;
-    let answer = c.app.security.auth.refresh(&c.head.machine, &request.refresh_token, now_ms())?;
-    reply::ok(Output::read(&c.head, answer))
+    let response = c.app.security.auth.refresh(&c.head.state, &request.refresh_token, now_ms())?;
+    reply::ok(Output::read(&c.head, response))
 }
 
 async fn logout(c: &Call) -> Result<Response, Problem> {
     let request: v1::RefreshRequest = c.json()?;
-    let session = c.app.security.auth.logout(&c.head.machine, &request.refresh_token, now_ms())?;
-    reply::none(service::user::logout(&c.app, &c.caller_of(session)).await?)
+    let session = c.app.security.auth.logout(&c.head.state, &request.refresh_token, now_ms())?;
+    reply::no_content(service::user::logout(&c.app, &c.caller_of(session)).await?)
 }
 
 async fn password(c: &Call) -> Result<Response, Problem> {
-    c.limited(&c.app.quotas.rate.login)?;
-    reply::none(service::user::password(&c.app, c.caller()?, c.json()?).await?)
+    c.check_rate_limit(&c.app.quotas.rate.login)?;
+    reply::no_content(service::user::password(&c.app, c.caller()?, c.json()?).await?)
 }
 
 #[cfg(test)]
@@ -410,20 +410,20 @@ mod tests {
     use cvlan_core::access::{Role, allowed};
 
     /// Lists the roles with access, as tenant users or global ones.
-    fn who(access: Access) -> String {
-        let May(permission, whose) = access else {
+    fn allowed_roles(access: Access) -> String {
+        let Requires(permission, whose) = access else {
             return if access == Public { "anyone" } else { "anyone with a session" }.to_owned();
         };
         let (nobodys, tenant) =
             (TenantId::default(), TenantId::of("00000000-0000-0000-0000-000000000001"));
-        let told = |role: Role| {
-            let may = |home: TenantId| {
+        let described = |role: Role| {
+            let may = |tenant_state: TenantId| {
                 let there = match whose {
                     Tenant => tenant,
                     Cluster => nobodys,
-                    Own => home,
+                    Own => tenant_state,
                 };
-                allowed(role, home, permission, there)
+                allowed(role, tenant_state, permission, there)
             };
             match (may(tenant), may(nobodys)) {
                 (true, _) => Some(role.as_str().to_owned()),
@@ -432,31 +432,31 @@ mod tests {
                 (false, false) => None,
             }
         };
-        let told: Vec<_> = Role::ALL.into_iter().filter_map(told).collect();
-        match told.split_first() {
-            Some(_) if told == Role::ALL.map(Role::as_str) => "all roles".to_owned(),
+        let described: Vec<_> = Role::ALL.into_iter().filter_map(described).collect();
+        match described.split_first() {
+            Some(_) if described == Role::ALL.map(Role::as_str) => "all roles".to_owned(),
             // A superadmin may do everything, as stated above the table.
             Some((first, others)) if first == "superadmin" && !others.is_empty() => {
                 others.join(", ")
             }
-            _ => told.join(", "),
+            _ => described.join(", "),
         }
     }
 
     #[test]
-    fn the_table_of_docs_has_every_route() {
+    fn docs_table_lists_every_route() {
         let line = |route: &Route| {
-            let Route { method, path, access, query, request, answer, audit, .. } = route;
-            let messages = match (request.is_empty(), answer.is_empty()) {
+            let Route { method, path, access, query, request, response, audit, .. } = route;
+            let messages = match (request.is_empty(), response.is_empty()) {
                 (true, true) => String::new(),
-                (true, false) => format!("→ {answer}"),
+                (true, false) => format!("→ {response}"),
                 (false, true) => format!("{request} →"),
-                (false, false) => format!("{request} → {answer}"),
+                (false, false) => format!("{request} → {response}"),
             };
             let query =
                 if query.is_empty() { String::new() } else { format!("?{}", query.join("&")) };
-            let who = who(*access);
-            format!("| {method} | `{path}{query}` | {who} | {messages} | {audit} |")
+            let allowed_roles = allowed_roles(*access);
+            format!("| {method} | `{path}{query}` | {allowed_roles} | {messages} | {audit} |")
         };
         let due: Vec<_> = ROUTES.iter().map(line).collect();
         let docs =

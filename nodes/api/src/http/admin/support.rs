@@ -18,14 +18,15 @@ type Files = BTreeMap<String, String>;
 
 /// Returns the files of this controller and of every other voter that responds, by controller.
 pub async fn files(call: &Call) -> Result<Output<BTreeMap<String, Files>>, Problem> {
-    let members = &call.head.machine.members;
+    let members = &call.head.state.members;
     let own = members.get(&call.app.member).map(|member| member.name.to_string());
     let mut all = BTreeMap::from([(own.unwrap_or_default(), own_files(&call.app)?)]);
-    for answer in call.ask_others("/cluster/support").await? {
+    for response in call.query_other_voters("/cluster/support").await? {
         // Older cluster members do not have this route.
-        if answer.status == 200 {
+        if response.status == 200 {
             all.extend(
-                serde_json::from_slice::<BTreeMap<String, Files>>(&answer.body).unwrap_or_default(),
+                serde_json::from_slice::<BTreeMap<String, Files>>(&response.body)
+                    .unwrap_or_default(),
             );
         }
     }
@@ -46,7 +47,7 @@ fn own_files(app: &App) -> Result<Files, Problem> {
         ("warnings.txt", warnings::warnings(app).iter().map(|line| format!("{line}\n")).collect()),
         ("refused-machines.ndjson", refusals.collect()),
         ("log.txt", RecentLog::text()),
-        ("metrics.txt", render(&Snapshot::of(app))),
+        ("metrics.txt", render(&Snapshot::capture(app))),
     ];
     Ok(files.map(|(name, text)| (name.to_owned(), text)).into())
 }

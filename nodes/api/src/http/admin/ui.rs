@@ -14,7 +14,7 @@ use std::time::Duration;
 struct Files;
 
 /// The Content-Security-Policy: the web UI may load from and connect to its own origin only.
-pub const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; \
+pub const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; \
      connect-src 'self'; font-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
 
 const NOT_BUILT: &str =
@@ -23,16 +23,26 @@ const ALLOW: &str = "GET, HEAD, OPTIONS";
 
 /// Serves a file of the web UI, or its index. `hsts` is the HSTS max-age. It is off unless
 /// configured, because it covers every port of the host, and other services there may lack TLS.
-pub fn serve(method: &Method, asked: &HeaderMap, path: &str, hsts: Option<Duration>) -> Response {
+pub fn serve(
+    method: &Method,
+    request_headers: &HeaderMap,
+    path: &str,
+    hsts: Option<Duration>,
+) -> Response {
     let mut response = match *method {
-        Method::GET | Method::HEAD => unless_known(asked, file(path.trim_start_matches('/'))),
+        Method::GET | Method::HEAD => {
+            not_modified_if_cached(request_headers, file(path.trim_start_matches('/')))
+        }
         Method::OPTIONS => text(StatusCode::NO_CONTENT, ""),
-        _ => text(StatusCode::METHOD_NOT_ALLOWED, "The web UI accepts only GET; the API is at /api/v1.\n"),
+        _ => text(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "The web UI accepts only GET; the API is at /api/v1.\n",
+        ),
     };
     let allows = !matches!(*method, Method::GET | Method::HEAD);
     let headers = response.headers_mut();
     for (name, value) in [
-        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "no-referrer"),
     ] {
@@ -49,10 +59,10 @@ pub fn serve(method: &Method, asked: &HeaderMap, path: &str, hsts: Option<Durati
 }
 
 /// Returns 304 if the browser's cached copy is current.
-fn unless_known(asked: &HeaderMap, response: Response) -> Response {
-    let known = Condition::read(asked, header::IF_NONE_MATCH).ok().flatten();
+fn not_modified_if_cached(request_headers: &HeaderMap, response: Response) -> Response {
+    let cached = Condition::read(request_headers, header::IF_NONE_MATCH).ok().flatten();
     let etag = etag_of(response.headers());
-    if !known.zip(etag).is_some_and(|(known, etag)| known.matches_weakly(etag)) {
+    if !cached.zip(etag).is_some_and(|(cached, etag)| cached.matches_weakly(etag)) {
         return response;
     }
     let (mut parts, _) = response.into_parts();
@@ -84,7 +94,7 @@ fn file(path: &str) -> Response {
     };
     let mut response = Response::new(body);
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind(path)));
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type(path)));
     // Files under assets/ have a content hash in their name.
     let cache = if path.starts_with("assets/") {
         "public, max-age=31536000, immutable"
@@ -107,7 +117,7 @@ fn text(status: StatusCode, text: &'static str) -> Response {
     response
 }
 
-fn kind(path: &str) -> &'static str {
+fn content_type(path: &str) -> &'static str {
     match path.rsplit('.').next().unwrap_or_default() {
         "html" => "text/html; charset=utf-8",
         "js" | "mjs" => "text/javascript; charset=utf-8",
@@ -127,7 +137,7 @@ mod tests {
     use crate::http::admin::ui::*;
 
     #[test]
-    fn every_answer_has_the_policy() {
+    fn every_response_has_the_content_security_policy() {
         let none = HeaderMap::new();
         for (method, path, status) in [
             (Method::GET, "/", 200),
@@ -139,20 +149,23 @@ mod tests {
         ] {
             let response = serve(&method, &none, path, None);
             assert_eq!(response.status().as_u16(), status, "{method} {path}");
-            assert_eq!(response.headers()[header::CONTENT_SECURITY_POLICY], POLICY);
+            assert_eq!(
+                response.headers()[header::CONTENT_SECURITY_POLICY],
+                CONTENT_SECURITY_POLICY
+            );
             assert!(!response.headers().contains_key(header::STRICT_TRANSPORT_SECURITY));
             assert_eq!(response.headers().contains_key(header::ALLOW), method != Method::GET);
         }
         let hour = serve(&Method::GET, &none, "/", Some(Duration::from_secs(3600)));
         assert_eq!(hour.headers()[header::STRICT_TRANSPORT_SECURITY], "max-age=3600");
-        let known = [(header::IF_NONE_MATCH, hour.headers()[header::ETAG].clone())];
-        let again = serve(&Method::GET, &HeaderMap::from_iter(known), "/", None);
+        let cached = [(header::IF_NONE_MATCH, hour.headers()[header::ETAG].clone())];
+        let again = serve(&Method::GET, &HeaderMap::from_iter(cached), "/", None);
         assert_eq!(again.status(), StatusCode::NOT_MODIFIED);
     }
 
     /// Two clones of one commit must produce the same binary.
     #[test]
-    fn the_times_of_the_files_are_not_built_in() {
+    fn file_timestamps_are_not_embedded() {
         let page = Files::get("index.html").unwrap().metadata;
         assert_eq!((page.last_modified(), page.created()), (Some(0), Some(0)));
     }

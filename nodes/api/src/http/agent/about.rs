@@ -8,10 +8,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_core::fault::{errno_strip, faults_read};
 use cvlan_core::id::NodeId;
-use cvlan_core::name::text_shown;
+use cvlan_core::name::sanitize_text;
 use cvlan_core::node::NodeCommand;
 use cvlan_core::rules::DETAILS_LEVEL;
-use cvlan_core::sync::{ENDPOINTS_MS, HEALTH_HEADER};
+use cvlan_core::sync::{ENDPOINTS_INTERVAL_MS, HEALTH_HEADER};
 use cvlan_core::{Actor, Command, Meta};
 use cvlan_proto::Message;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
@@ -26,20 +26,20 @@ const WARNINGS_MAX: usize = 8;
 const TEXT_MAX: usize = 512;
 
 /// Extracts the machine's details and health from a frame.
-pub fn take(app: &Arc<App>, stream: &Stream, source: IpAddr, frame: &SyncFrame) {
+pub fn handle_frame(app: &Arc<App>, stream: &Stream, source: IpAddr, frame: &SyncFrame) {
     match &frame.frame {
         Some(Frame::Hello(hello)) => {
-            app.streams.features_set(stream, &hello.features);
+            app.streams.set_features(stream, &hello.features);
             // Older agents send no host name here.
             if !hello.hostname.is_empty() {
                 let (hostname, os) = (hello.hostname.clone(), hello.os.clone());
                 let agent_version = hello.agent_version.clone();
                 let about = v1::NodeAbout { hostname, os, agent_version };
-                tokio::spawn(told(app.clone(), stream.node(), source, about));
+                tokio::spawn(record_details(app.clone(), stream.node(), source, about));
             }
         }
         Some(Frame::Heartbeat(v1::Heartbeat { health: Some(health), .. })) => {
-            app.streams.health_set(stream, shown(health.clone()));
+            app.streams.set_health(stream, sanitize(health.clone()));
         }
         _ => {}
     }
@@ -47,15 +47,18 @@ pub fn take(app: &Arc<App>, stream: &Stream, source: IpAddr, frame: &SyncFrame) 
 
 /// Reads the health that a polling agent reports in a header. No header means nothing to report.
 pub fn health_of(headers: &HeaderMap) -> v1::Health {
-    let said = headers.get(HEALTH_HEADER).and_then(|said| BASE64.decode(said).ok());
-    said.and_then(|said| v1::Health::decode(said.as_slice()).ok()).map(shown).unwrap_or_default()
+    let encoded = headers.get(HEALTH_HEADER).and_then(|encoded| BASE64.decode(encoded).ok());
+    encoded
+        .and_then(|encoded| v1::Health::decode(encoded.as_slice()).ok())
+        .map(sanitize)
+        .unwrap_or_default()
 }
 
 /// Sanitises and truncates a report. The log applies its own limits to faults.
-fn shown(health: v1::Health) -> v1::Health {
-    let texts = |all: &[String], most: usize| {
-        let shown = all.iter().take(most).map(|text| errno_strip(&text_shown(text)));
-        shown.map(|text| text.chars().take(TEXT_MAX).collect()).collect()
+fn sanitize(health: v1::Health) -> v1::Health {
+    let texts = |all: &[String], limit: usize| {
+        let sanitize = all.iter().take(limit).map(|text| errno_strip(&sanitize_text(text)));
+        sanitize.map(|text| text.chars().take(TEXT_MAX).collect()).collect()
     };
     v1::Health {
         unreached: texts(&health.unreached, UNREACHED_MAX),
@@ -65,12 +68,12 @@ fn shown(health: v1::Health) -> v1::Health {
     }
 }
 
-/// Writes an event if the details have changed, at most once per [`ENDPOINTS_MS`] for each machine.
-async fn told(app: Arc<App>, node: NodeId, source: IpAddr, about: v1::NodeAbout) {
+/// Writes an event if the details have changed, at most once per [`ENDPOINTS_INTERVAL_MS`] for each machine.
+async fn record_details(app: Arc<App>, node: NodeId, source: IpAddr, about: v1::NodeAbout) {
     loop {
         let head = app.log.head();
-        let Some((home, here)) = head.machine.node_find(node) else { return };
-        if here.is_about(&about) {
+        let Some((tenant, record)) = head.state.node_find(node) else { return };
+        if record.matches_about(&about) {
             return;
         }
         if head.feature_level < DETAILS_LEVEL {
@@ -79,14 +82,16 @@ async fn told(app: Arc<App>, node: NodeId, source: IpAddr, about: v1::NodeAbout)
             // again.
             let session = || app.streams.session(node).map(|open| open.session);
             let now = session();
-            tokio::time::sleep(Duration::from_millis(ENDPOINTS_MS)).await;
+            tokio::time::sleep(Duration::from_millis(ENDPOINTS_INTERVAL_MS)).await;
             if now.is_none() || session() != now {
                 return;
             }
             continue;
         }
-        let wait_ms = (here.updated_ms + ENDPOINTS_MS).saturating_sub(now_ms()).min(ENDPOINTS_MS);
-        let (tenant, name) = (home.record.id, here.name.to_string());
+        let wait_ms = (record.updated_ms + ENDPOINTS_INTERVAL_MS)
+            .saturating_sub(now_ms())
+            .min(ENDPOINTS_INTERVAL_MS);
+        let (tenant, name) = (tenant.record.id, record.name.to_string());
         drop(head);
         if wait_ms > 0 {
             tokio::time::sleep(Duration::from_millis(wait_ms)).await;
@@ -101,7 +106,7 @@ async fn told(app: Arc<App>, node: NodeId, source: IpAddr, about: v1::NodeAbout)
         match app.command(meta, Command::Node(command)).await {
             // The cluster may have no leader.
             Err(problem) if problem.retry_after.is_some() => {
-                tokio::time::sleep(Duration::from_millis(ENDPOINTS_MS)).await;
+                tokio::time::sleep(Duration::from_millis(ENDPOINTS_INTERVAL_MS)).await;
             }
             Ok(_) | Err(_) => return,
         }

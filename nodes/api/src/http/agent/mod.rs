@@ -24,9 +24,9 @@ pub mod stun;
 mod vrouter;
 
 use crate::base::clock::now_ms;
-use crate::base::counters::Other;
+use crate::base::counters::NonApiRoute;
 use crate::base::problem::Problem;
-use crate::http::body::{BODY_UNPROVEN_MAX, body_read, json_expected, json_read};
+use crate::http::body::{BODY_UNAUTHENTICATED_MAX, parse_json, read_body, require_json};
 use crate::http::forward::Forward;
 use crate::http::headers::CHECKPOINT;
 use crate::http::install;
@@ -58,12 +58,12 @@ const SUPERSEDED: &str = "another daemon is syncing as this node; if it runs on 
      enrol it again";
 
 /// A node that connected less than this long ago may not have reached its peers yet.
-const ARRIVED_MS: u64 = 10_000;
+const ONLINE_GRACE_MS: u64 = 10_000;
 
 /// Handles an agent whose checkpoint is ahead of this controller. If the leader is also behind it,
 /// the log was reverted to an older copy, and machines will miss the rewritten events. The agent
 /// may be lying, so this is only logged.
-fn older_suspected(app: &Arc<App>, node: NodeId, have: Checkpoint) {
+fn check_log_reverted(app: &Arc<App>, node: NodeId, have: Checkpoint) {
     let app = app.clone();
     tokio::spawn(async move {
         let newest = app.linearize().await.map(|()| app.log.head().checkpoint());
@@ -83,26 +83,26 @@ fn older_suspected(app: &Arc<App>, node: NodeId, have: Checkpoint) {
 /// Builds the agent listener's router. Without `relay`, this port serves no relay.
 pub fn router(app: Arc<App>, relay: Option<Arc<Relay>>) -> Router {
     let relaying = relay.map_or_else(Router::new, |relay| {
-        let upgrade = only("GET, HEAD, OPTIONS").get(relay::upgrade).layer(Extension(relay));
+        let upgrade = allow_only("GET, HEAD, OPTIONS").get(relay::upgrade).layer(Extension(relay));
         Router::new().route(cvlan_core::relay::PATH, upgrade)
     });
     relaying
-        .route("/client/discover", only("GET, HEAD, OPTIONS").get(discover))
-        .route("/client/register", only("POST, OPTIONS").post(register))
-        .route("/client/renew", only("POST, OPTIONS").post(renew))
-        .route("/client/poll", only("POST, OPTIONS").post(poll::poll))
-        .route("/client/online", only("GET, HEAD, OPTIONS").get(online))
-        .route("/client/offers", only("POST, OPTIONS").post(offers))
-        .route("/client/sync", only("GET, HEAD, OPTIONS").get(stream::upgrade))
-        .route("/install/{name}", only("GET, HEAD, OPTIONS").get(install))
+        .route("/client/discover", allow_only("GET, HEAD, OPTIONS").get(discover))
+        .route("/client/register", allow_only("POST, OPTIONS").post(register))
+        .route("/client/renew", allow_only("POST, OPTIONS").post(renew))
+        .route("/client/poll", allow_only("POST, OPTIONS").post(poll::poll))
+        .route("/client/online", allow_only("GET, HEAD, OPTIONS").get(online))
+        .route("/client/offers", allow_only("POST, OPTIONS").post(offers))
+        .route("/client/sync", allow_only("GET, HEAD, OPTIONS").get(stream::upgrade))
+        .route("/install/{name}", allow_only("GET, HEAD, OPTIONS").get(install))
         .merge(vrouter::routes())
         .fallback(no_route)
-        .layer(from_fn_with_state(app.clone(), counted))
+        .layer(from_fn_with_state(app.clone(), record_metrics))
         .with_state(app)
 }
 
 /// Starts a route that rejects all methods except those in `allow`.
-fn only(allow: &'static str) -> MethodRouter<Arc<App>> {
+fn allow_only(allow: &'static str) -> MethodRouter<Arc<App>> {
     let other = move |method: Method, uri: Uri| async move {
         match method {
             Method::OPTIONS => Ok((StatusCode::NO_CONTENT, [(header::ALLOW, allow)])),
@@ -112,19 +112,19 @@ fn only(allow: &'static str) -> MethodRouter<Arc<App>> {
     MethodRouter::new().fallback(other)
 }
 
-async fn counted(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
+async fn record_metrics(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
     let started = Instant::now();
     let other = match request.uri().path() {
-        "/client/discover" => Other::Discover,
-        "/client/register" => Other::Register,
-        "/client/renew" => Other::Renew,
-        "/client/poll" => Other::Poll,
-        "/client/online" => Other::Online,
-        "/client/offers" => Other::Offers,
-        "/client/sync" => Other::Sync,
-        cvlan_core::relay::PATH => Other::Relay,
-        path if path.starts_with("/vrouter/") => Other::Vrouter,
-        _ => Other::None,
+        "/client/discover" => NonApiRoute::Discover,
+        "/client/register" => NonApiRoute::Register,
+        "/client/renew" => NonApiRoute::Renew,
+        "/client/poll" => NonApiRoute::Poll,
+        "/client/online" => NonApiRoute::Online,
+        "/client/offers" => NonApiRoute::Offers,
+        "/client/sync" => NonApiRoute::Sync,
+        cvlan_core::relay::PATH => NonApiRoute::Relay,
+        path if path.starts_with("/vrouter/") => NonApiRoute::Vrouter,
+        _ => NonApiRoute::None,
     };
     let mut response = next.run(request).await;
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -167,12 +167,12 @@ async fn register(
     Extension(client): Extension<Arc<Client>>,
     request: Request,
 ) -> Result<Response, Problem> {
-    let gateways = poll::features(request.headers()).iter().any(|known| known == GATEWAYS);
-    let (body, request_id) = match with_keys(&app, &client, request).await? {
-        Asked::Here(body, request_id) => (body, request_id),
-        Asked::Answered(response) => return Ok(response),
+    let gateways = poll::features(request.headers()).iter().any(|feature| feature == GATEWAYS);
+    let (body, request_id) = match read_or_forward(&app, &client, request).await? {
+        KeyedRequest::Local(body, request_id) => (body, request_id),
+        KeyedRequest::Forwarded(response) => return Ok(response),
     };
-    let body: v1::RegisterRequest = json_read(&body)?;
+    let body: v1::RegisterRequest = parse_json(&body)?;
     let registered = register::register(&app, body, client.address, request_id, gateways).await?;
     let mut response = json(&registered)?;
     // A forwarding cluster member waits for this checkpoint, so that it knows the node too.
@@ -187,9 +187,9 @@ async fn renew(
     Extension(client): Extension<Arc<Client>>,
     request: Request,
 ) -> Result<Response, Problem> {
-    match with_keys(&app, &client, request).await? {
-        Asked::Here(body, _) => json(&certificate::renew(&app, &json_read(&body)?).await?),
-        Asked::Answered(response) => Ok(response),
+    match read_or_forward(&app, &client, request).await? {
+        KeyedRequest::Local(body, _) => json(&certificate::renew(&app, &parse_json(&body)?).await?),
+        KeyedRequest::Forwarded(response) => Ok(response),
     }
 }
 
@@ -202,19 +202,19 @@ async fn online(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     app.quotas.rate.poll.check(client.address, &app.metrics)?;
-    let here = stream::proven(&app, &client, &uri, &headers).await?;
+    let view = stream::authenticate_node(&app, &client, &uri, &headers).await?;
     let (head, now) = (app.log.head(), now_ms());
     let is_online = |id: &NodeId| {
-        let peer = here.tenant.nodes.get(id).is_some_and(|node| node.cvlan == here.node.cvlan);
-        let seen = head.machine.presence(*id).filter(|_| peer);
-        seen.is_some_and(|seen| seen.online && seen.since_ms + ARRIVED_MS <= now)
+        let peer = view.tenant.nodes.get(id).is_some_and(|node| node.cvlan == view.node.cvlan);
+        let seen = head.state.presence(*id).filter(|_| peer);
+        seen.is_some_and(|seen| seen.online && seen.since_ms + ONLINE_GRACE_MS <= now)
     };
     let query = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
-    let asked = query.filter(|(name, _)| name == "node").take(ONLINE_MAX);
-    let online: Vec<NodeId> = asked.map(|(_, id)| NodeId::of(&id)).filter(is_online).collect();
+    let requested = query.filter(|(name, _)| name == "node").take(ONLINE_MAX);
+    let online: Vec<NodeId> = requested.map(|(_, id)| NodeId::of(&id)).filter(is_online).collect();
     let faults = online.iter().map(|id| v1::NodeFaults {
         node_id: id.text(),
-        faults: here.tenant.faults_shown(*id),
+        faults: view.tenant.visible_faults(*id),
         peer_changed: None,
     });
     json(&v1::OnlineResponse {
@@ -231,35 +231,49 @@ async fn offers(
     request: Request,
 ) -> Result<Response, Problem> {
     app.quotas.rate.poll.check(client.address, &app.metrics)?;
-    let machine = stream::proven(&app, &client, request.uri(), request.headers()).await?;
-    json_expected(request.headers())?;
-    let offers = json_read(&body_read(request.into_body(), BODY_UNPROVEN_MAX).await?)?;
+    let machine =
+        stream::authenticate_node(&app, &client, request.uri(), request.headers()).await?;
+    require_json(request.headers())?;
+    let offers = parse_json(&read_body(request.into_body(), BODY_UNAUTHENTICATED_MAX).await?)?;
     json(&route::offer(&app, &machine, client.address, offers).await?)
 }
 
 /// A request that requires the cluster's keys.
-enum Asked {
+enum KeyedRequest {
     /// This controller has the keys; holds the body and the request id.
-    Here(Bytes, String),
+    Local(Bytes, String),
     /// The request was forwarded, and a voter has responded.
-    Answered(Response),
+    Forwarded(Response),
 }
 
 /// Reads a certificate request, forwarding it to a voter if this controller has no keys.
-async fn with_keys(app: &App, client: &Client, request: Request) -> Result<Asked, Problem> {
+async fn read_or_forward(
+    app: &App,
+    client: &Client,
+    request: Request,
+) -> Result<KeyedRequest, Problem> {
     app.quotas.rate.register.check(client.address, &app.metrics)?;
-    json_expected(request.headers())?;
+    require_json(request.headers())?;
     let (parts, body) = request.into_parts();
-    let (body, request_id) = (body_read(body, BODY_UNPROVEN_MAX).await?, app.request_ids.next());
+    let (body, request_id) =
+        (read_body(body, BODY_UNAUTHENTICATED_MAX).await?, app.request_ids.next());
     if app.is_keyed_voter() {
-        return Ok(Asked::Here(body, request_id));
+        return Ok(KeyedRequest::Local(body, request_id));
     }
     let (method, uri, headers) = (&parts.method, &parts.uri, &parts.headers);
     let (request_id, body) = (request_id.as_str(), body.to_vec());
     // Safe to retry, because the same machine always gets the same node.
-    let forward =
-        Forward { machines: true, method, uri, headers, body, client, request_id, again: true };
-    forward.send(app, true).await.map(Asked::Answered)
+    let forward = Forward {
+        is_agent_listener: true,
+        method,
+        uri,
+        headers,
+        body,
+        client,
+        request_id,
+        idempotent: true,
+    };
+    forward.send(app, true).await.map(KeyedRequest::Forwarded)
 }
 
 fn json<T: Serialize>(value: &T) -> Result<Response, Problem> {

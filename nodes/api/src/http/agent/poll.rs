@@ -13,14 +13,14 @@
 use crate::base::clock::now_ms;
 use crate::base::counters::Sent;
 use crate::base::problem::Problem;
-use crate::cluster::agent_streams::Open;
-use crate::http::agent::stream::{endpoints_told, proven, redirect};
-use crate::http::agent::vrouter::{speaks, vrouter_of};
+use crate::cluster::agent_streams::StreamGuard;
+use crate::http::agent::stream::{authenticate_node, commit_endpoints, redirect};
+use crate::http::agent::vrouter::{is_primary_stream, vrouter_of};
 use crate::http::agent::{SUPERSEDED, about, json_body};
-use crate::http::body::{BODY_MAX, PIECE, body_read, json_expected, json_read};
+use crate::http::body::{BODY_MAX, CHUNK_BYTES, parse_json, read_body, require_json};
 use crate::http::drained;
 use crate::http::server::Client;
-use crate::http::streamed::whole;
+use crate::http::streamed::finite;
 use crate::service::App;
 use crate::service::duplicate_identity::{self, Admission, Newcomer};
 use axum::Extension;
@@ -29,7 +29,7 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use bytes::Bytes;
 use cvlan_core::network_map::Refusal;
-use cvlan_core::policy::access::own_joined;
+use cvlan_core::policy::access::merge_self_entries;
 use cvlan_core::sync::{FEATURES, Output, Session, View};
 use cvlan_proto::v1::{self, PollRequest, PollResponse, SyncFrame, sync_frame::Frame};
 use http::{HeaderMap, StatusCode};
@@ -58,43 +58,45 @@ pub async fn poll(
     request: Request,
 ) -> Result<Response, Problem> {
     app.quotas.rate.poll.check(client.address, &app.metrics)?;
-    let here = proven(&app, &client, request.uri(), request.headers()).await?;
-    json_expected(request.headers())?;
+    let view = authenticate_node(&app, &client, request.uri(), request.headers()).await?;
+    require_json(request.headers())?;
     let (features, health) = (features(request.headers()), about::health_of(request.headers()));
-    let asked: PollRequest = json_read(&body_read(request.into_body(), BODY_MAX).await?)?;
-    if asked.wait > WAIT_MAX_S {
+    let poll_request: PollRequest = parse_json(&read_body(request.into_body(), BODY_MAX).await?)?;
+    if poll_request.wait > WAIT_MAX_S {
         return Err(invalid(format!("wait must be at most {WAIT_MAX_S} seconds")));
     }
     let busy = |_| {
-        let detail = "too many machines are polling this controller; try again, or use another controller";
-        Problem::later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 1)
+        let detail =
+            "too many machines are polling this controller; try again, or use another controller";
+        Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 1)
     };
-    let _turn = app.quotas.polls.waiting.try_acquire().map_err(busy)?;
-    let node = here.node.id;
-    let speaks = speaks(&app.log.head().machine, vrouter_of(&client), node);
-    if speaks && duplicate_identity::is_contested(&app, node) {
-        let (vrouter, has_map) = (vrouter_of(&client), !asked.checkpoint.is_empty());
+    let _permit = app.quotas.polls.waiting.try_acquire().map_err(busy)?;
+    let node = view.node.id;
+    let represents_node = is_primary_stream(&app.log.head().state, vrouter_of(&client), node);
+    if represents_node && duplicate_identity::is_contested(&app, node) {
+        let (vrouter, has_map) = (vrouter_of(&client), !poll_request.checkpoint.is_empty());
         let source = client.address;
         admit(&app, &Newcomer { node, vrouter, source, age: PROXY_DELAY, has_map }).await?;
     }
-    let open = app.streams.open_as((here.node.tenant, here.cvlan.record.id), node, speaks);
+    let stream =
+        app.streams.open_as((view.node.tenant, view.cvlan.record.id), node, represents_node);
     // That snapshot was only for the checks; the session reads the latest state.
-    drop(here);
+    drop(view);
     let mut poll = Poll {
         session: Session::new(node, 0),
         started: Instant::now(),
-        wait: Duration::from_secs(asked.wait.into()),
-        checkpoint: asked.checkpoint.clone(),
-        answer: None,
+        wait: Duration::from_secs(poll_request.wait.into()),
+        checkpoint: poll_request.checkpoint.clone(),
+        response: None,
         relays: None,
     };
     // Endpoints that are not accepted now are sent again with the next poll.
-    let turn = speaks && app.streams.endpoints_wait_ms(node, now_ms()) == 0;
-    let endpoints = if turn { asked.endpoints } else { Vec::new() };
-    app.streams.features_set(&open, &features);
-    app.streams.health_set(&open, health);
+    let accepts_endpoints = represents_node && app.streams.endpoints_wait_ms(node, now_ms()) == 0;
+    let endpoints = if accepts_endpoints { poll_request.endpoints } else { Vec::new() };
+    app.streams.set_features(&stream, &features);
+    app.streams.set_health(&stream, health);
     let hello = v1::Hello {
-        checkpoint: asked.checkpoint,
+        checkpoint: poll_request.checkpoint,
         agent_version: String::new(),
         endpoints,
         features,
@@ -102,15 +104,15 @@ pub async fn poll(
     };
     let hello = SyncFrame { frame: Some(Frame::Hello(hello)) };
     poll.session.handle(0, hello).map_err(|error| invalid(error.to_string()))?;
-    let endpoints = poll.session.endpoints_due(0, &app.log.head().machine);
+    let endpoints = poll.session.endpoints_due(0, &app.log.head().state);
     if let Some(endpoints) = endpoints {
-        endpoints_told(&app, node, client.address, endpoints);
+        commit_endpoints(&app, node, client.address, endpoints);
     }
-    let mut answer = poll.run(&app, &open).await?;
+    let mut response = poll.run(&app, &stream).await?;
     let offloads_off = app.site.offloads_off.clone();
-    answer.relays = poll.relays.map(|relays| v1::Relays { offloads_off, ..relays });
-    let answer = serde_json::to_vec(&answer).map_err(Problem::internal)?;
-    Ok(json_body(send(open, answer.into(), app.lifecycle.draining.subscribe())))
+    response.relays = poll.relays.map(|relays| v1::Relays { offloads_off, ..relays });
+    let response = serde_json::to_vec(&response).map_err(Problem::internal)?;
+    Ok(json_body(send(stream, response.into(), app.lifecycle.draining.subscribe())))
 }
 
 /// Rejects the poll of a clone whose original has a stream.
@@ -119,7 +121,7 @@ async fn admit(app: &App, newcomer: &Newcomer) -> Result<(), Problem> {
         Admission::Admit => Ok(()),
         Admission::Retry => {
             let detail = "this node has another connection, which may be a clone's; try again";
-            Err(Problem::later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 1))
+            Err(Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 1))
         }
         Admission::Refuse => {
             // Agents of every version take their tunnel down for this code.
@@ -143,7 +145,7 @@ struct Poll {
     /// The agent's checkpoint.
     checkpoint: String,
     /// The response assembled so far.
-    answer: Option<PollResponse>,
+    response: Option<PollResponse>,
     relays: Option<v1::Relays>,
 }
 
@@ -152,48 +154,48 @@ impl Poll {
         self.started.elapsed().as_millis() as u64
     }
 
-    async fn run(&mut self, app: &App, open: &Open) -> Result<PollResponse, Problem> {
+    async fn run(&mut self, app: &App, stream: &StreamGuard) -> Result<PollResponse, Problem> {
         let (mut draining, mut cut_offs) =
-            (app.lifecycle.draining.subscribe(), app.lifecycle.cut_offs.subscribe());
+            (app.lifecycle.draining.subscribe(), app.lifecycle.redirects.subscribe());
         let mut building = None;
         loop {
-            if open.is_superseded() {
+            if stream.is_superseded() {
                 return Err(Problem::new(StatusCode::CONFLICT, "superseded", SUPERSEDED));
             }
             let head = app.log.head();
-            let view = View { epoch: head.epoch, seq: head.seq, state: &head.machine };
+            let view = View { epoch: head.epoch, seq: head.seq, state: &head.state };
             if building.is_none() && self.session.is_due(self.now()) {
                 // The semaphore is never closed.
-                building = app.quotas.polls.answers.acquire().await.ok();
+                building = app.quotas.polls.responses.acquire().await.ok();
                 continue;
             }
-            let over = self.started.elapsed() >= self.wait;
+            let is_expired = self.started.elapsed() >= self.wait;
             let output = match self.session.poll(self.now(), view) {
-                None if over => Some(Output::Send(self.session.keepalive(view))),
+                None if is_expired => Some(Output::Send(self.session.keepalive(view))),
                 output => output,
             };
             match output {
                 Some(Output::Send(frame)) => {
-                    if let Some(answer) = self.gather(app, frame, over) {
-                        return Ok(answer);
+                    if let Some(response) = self.accumulate(app, frame, is_expired) {
+                        return Ok(response);
                     }
                     continue;
                 }
-                Some(Output::Close(frame)) => return Err(refused(frame)),
+                Some(Output::Close(frame)) => return Err(bye_to_problem(frame)),
                 None => building = None,
             }
             let deadline = (self.started + Duration::from_millis(self.session.deadline()))
                 .min(self.started + self.wait);
             tokio::select! {
-                () = open.wake.notified() => self.session.wake(self.now(), open.streams()),
+                () = stream.wake.notified() => self.session.wake(self.now(), stream.streams()),
                 () = tokio::time::sleep_until(deadline) => {}
-                () = drained(&mut draining) => return Ok(self.elsewhere(app)),
-                Ok(()) = cut_offs.changed() => return Ok(self.elsewhere(app)),
+                () = drained(&mut draining) => return Ok(self.redirect_response(app)),
+                Ok(()) = cut_offs.changed() => return Ok(self.redirect_response(app)),
             }
         }
     }
 
-    fn elsewhere(&self, app: &App) -> PollResponse {
+    fn redirect_response(&self, app: &App) -> PollResponse {
         let checkpoint = self.checkpoint.clone();
         let redirect = match redirect(app).frame {
             Some(Frame::Redirect(redirect)) => Some(redirect),
@@ -203,11 +205,16 @@ impl Poll {
     }
 
     /// Adds a frame to the response. Returns the response once it is complete.
-    fn gather(&mut self, app: &App, frame: SyncFrame, over: bool) -> Option<PollResponse> {
+    fn accumulate(
+        &mut self,
+        app: &App,
+        frame: SyncFrame,
+        is_expired: bool,
+    ) -> Option<PollResponse> {
         match frame.frame? {
             Frame::Map(part) => {
                 let (checkpoint, more) = (part.checkpoint.clone(), part.more);
-                let answer = self.answer.get_or_insert_with(|| {
+                let response = self.response.get_or_insert_with(|| {
                     app.metrics.sent(Sent::Map);
                     PollResponse {
                         checkpoint,
@@ -215,15 +222,15 @@ impl Poll {
                         ..PollResponse::default()
                     }
                 });
-                let map = answer.map.get_or_insert_default();
+                let map = response.map.get_or_insert_default();
                 map.checkpoint = part.checkpoint;
-                map.self_ = own_joined(map.self_.take(), part.self_);
+                map.self_ = merge_self_entries(map.self_.take(), part.self_);
                 map.peers.extend(part.peers);
-                if more { None } else { self.answer.take() }
+                if more { None } else { self.response.take() }
             }
             Frame::Delta(part) => {
                 let (checkpoint, more) = (part.checkpoint.clone(), part.more);
-                let answer = self.answer.get_or_insert_with(|| {
+                let response = self.response.get_or_insert_with(|| {
                     app.metrics.sent(Sent::Delta);
                     PollResponse {
                         checkpoint,
@@ -231,17 +238,17 @@ impl Poll {
                         ..PollResponse::default()
                     }
                 });
-                let delta = answer.delta.get_or_insert_default();
+                let delta = response.delta.get_or_insert_default();
                 delta.checkpoint = part.checkpoint;
-                delta.self_ = own_joined(delta.self_.take(), part.self_);
+                delta.self_ = merge_self_entries(delta.self_.take(), part.self_);
                 delta.upserts.extend(part.upserts);
                 delta.removed.extend(part.removed);
-                if more { None } else { self.answer.take() }
+                if more { None } else { self.response.take() }
             }
             Frame::Heartbeat(beat) => {
                 // Absorb the session's heartbeat while there is still time to wait.
                 self.checkpoint.clone_from(&beat.checkpoint);
-                if !over {
+                if !is_expired {
                     return None;
                 }
                 app.metrics.sent(Sent::Heartbeat);
@@ -263,29 +270,30 @@ impl Poll {
 }
 
 /// Converts a stream's closing frame to the error with which the listener would reject a stream.
-fn refused(frame: SyncFrame) -> Problem {
+fn bye_to_problem(frame: SyncFrame) -> Problem {
     let Some(Frame::Bye(bye)) = frame.frame else {
         return Problem::internal("a stream was closed without a reason");
     };
-    let known = [Refusal::Deleted, Refusal::Disabled].into_iter().find(|r| r.code() == bye.code);
-    known.map_or_else(|| Problem::internal(format!("{}: {}", bye.code, bye.detail)), Problem::from)
+    let refusal = [Refusal::Deleted, Refusal::Disabled].into_iter().find(|r| r.code() == bye.code);
+    refusal
+        .map_or_else(|| Problem::internal(format!("{}: {}", bye.code, bye.detail)), Problem::from)
 }
 
 /// Builds the response body. The node's presence outlives it, until the next poll supersedes it.
-fn send(open: Open, answer: Bytes, mut draining: watch::Receiver<bool>) -> Body {
-    let (rest, body) = if answer.len() > PIECE {
-        let (pieces, body) = whole(None);
-        (Some((pieces, answer)), body)
+fn send(stream: StreamGuard, response: Bytes, mut draining: watch::Receiver<bool>) -> Body {
+    let (rest, body) = if response.len() > CHUNK_BYTES {
+        let (sender, body) = finite(None);
+        (Some((sender, response)), body)
     } else {
-        (None, Body::from(answer))
+        (None, Body::from(response))
     };
     tokio::spawn(async move {
         let sent = async {
-            if let Some((pieces, answer)) = rest
-                && pieces.send(answer).await.is_ok()
+            if let Some((sender, response)) = rest
+                && sender.send(response).await.is_ok()
             {
                 // A machine that stops reading will poll again.
-                let _ = pieces.end().await;
+                let _ = sender.end().await;
             }
             tokio::select! {
                 () = tokio::time::sleep(LINGER) => {}
@@ -294,15 +302,15 @@ fn send(open: Open, answer: Bytes, mut draining: watch::Receiver<bool>) -> Body 
         };
         tokio::select! {
             () = sent => {}
-            () = superseded(&open) => {}
+            () = superseded(&stream) => {}
         }
     });
     body
 }
 
-async fn superseded(open: &Open) {
-    while !open.is_superseded() {
-        open.wake.notified().await;
+async fn superseded(stream: &StreamGuard) {
+    while !stream.is_superseded() {
+        stream.wake.notified().await;
     }
 }
 
@@ -314,22 +322,24 @@ mod tests {
     use futures_util::StreamExt;
 
     #[tokio::test]
-    async fn a_long_answer_is_kept_until_it_is_read_or_the_next_poll_comes() {
+    async fn large_response_is_held_until_read_or_superseded() {
         let streams = Arc::new(Streams::default());
-        let open = || streams.open(TenantId::default(), CvlanId::default(), NodeId::default());
+        let stream = || streams.open(TenantId::default(), CvlanId::default(), NodeId::default());
         let (_stop, draining) = watch::channel(false);
-        let answer: Bytes = (0..100 * PIECE).map(|n| (n / 7) as u8).collect::<Vec<_>>().into();
+        let response: Bytes =
+            (0..100 * CHUNK_BYTES).map(|n| (n / 7) as u8).collect::<Vec<_>>().into();
         let whole =
-            axum::body::to_bytes(send(open(), answer.clone(), draining.clone()), usize::MAX)
+            axum::body::to_bytes(send(stream(), response.clone(), draining.clone()), usize::MAX)
                 .await
                 .unwrap();
-        assert!(whole == answer);
+        assert!(whole == response);
 
-        let mut unread = send(open(), answer.clone(), draining.clone()).into_data_stream();
-        assert_eq!(unread.next().await.unwrap().unwrap().len(), PIECE);
-        let newer =
-            axum::body::to_bytes(send(open(), answer.clone(), draining), usize::MAX).await.unwrap();
-        assert!(newer == answer);
+        let mut unread = send(stream(), response.clone(), draining.clone()).into_data_stream();
+        assert_eq!(unread.next().await.unwrap().unwrap().len(), CHUNK_BYTES);
+        let newer = axum::body::to_bytes(send(stream(), response.clone(), draining), usize::MAX)
+            .await
+            .unwrap();
+        assert!(newer == response);
         let left: Vec<_> = unread.collect().await;
         assert!(left.len() == 1 && left[0].is_err(), "{} pieces", left.len());
     }

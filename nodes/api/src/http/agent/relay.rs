@@ -21,8 +21,8 @@ use crate::base::counters::Metrics;
 use crate::base::problem::Problem;
 use crate::base::random;
 use crate::cluster::agent_streams::Streams;
-use crate::http::agent::relay_links::{Links, LinksKept};
-use crate::http::agent::stream::{switching, upgrade_asked};
+use crate::http::agent::relay_links::{LinkTasks, Links};
+use crate::http::agent::stream::{require_upgrade, switching_protocols};
 use crate::http::drained;
 use crate::http::server::Client;
 use crate::service::App;
@@ -32,7 +32,7 @@ use axum::response::Response;
 use bytes::{Bytes, BytesMut};
 use cvlan_core::id::{CvlanId, NodeId};
 use cvlan_core::network_map::node_view;
-use cvlan_core::relay::{BODY_MAX, Between, DEAD_MS, Frame, Key, PROTOCOL, proof_check};
+use cvlan_core::relay::{BODY_MAX, Frame, IDLE_TIMEOUT_MS, Key, MeshFrame, PROTOCOL, verify_proof};
 use hyper_util::rt::TokioIo;
 use rustix::net::sockopt::set_tcp_user_timeout;
 use std::collections::HashMap;
@@ -50,19 +50,19 @@ use x25519_dalek::{PublicKey, StaticSecret};
 /// Maximum bytes queued for one client; further packets are dropped.
 const QUEUE_MAX: usize = 64 << 10;
 /// A client whose write blocks for this long is disconnected.
-const WRITE_TIME: Duration = Duration::from_secs(2);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a client's machine to acknowledge sent data (`TCP_USER_TIMEOUT`).
-const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(5);
+const TCP_USER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Rate limit per client: 100 Mbit/s.
 const BYTES_PER_SECOND: f64 = 12_500_000.0;
 /// Burst allowance for a client that has been idle.
 const BURST: Duration = Duration::from_millis(100);
 /// Maximum number of clients authenticating concurrently.
-const PROVING_MAX: usize = 256;
+const AUTH_CONCURRENCY: usize = 256;
 /// Timeout for authentication.
-const PROOF_TIME: Duration = Duration::from_secs(5);
+const AUTH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Log changes are batched for this long before the connected clients are rechecked.
-const COMPARE: Duration = Duration::from_millis(100);
+const RECHECK_DELAY: Duration = Duration::from_millis(100);
 /// Maximum number of absent receivers whose arrival one client is notified of.
 const MISSED_MAX: usize = 256;
 /// Read buffer sizes for an idle client and a busy one.
@@ -70,21 +70,21 @@ const READ_QUIET: usize = 512;
 const READ_BUSY: usize = 16 << 10;
 /// When this controller stops, clients reconnect after this delay plus up to the same again as
 /// jitter.
-const BACK_AFTER_MS: u32 = 500;
+const RECONNECT_AFTER_MS: u32 = 500;
 
 /// A machine's address in the relay: its CVLAN and WireGuard key.
-pub(super) type Place = (CvlanId, Key);
-type Missed = HashMap<Place, Vec<Key>>;
+pub(super) type RelayAddress = (CvlanId, Key);
+type Missed = HashMap<RelayAddress, Vec<Key>>;
 
 /// The relay and its connected clients.
 pub struct Relay {
-    clients: RwLock<HashMap<Place, Arc<Mailbox>>>,
+    clients: RwLock<HashMap<RelayAddress, Arc<Mailbox>>>,
     /// Links to the relays of the other cluster members.
     pub(super) links: Links,
     /// The senders of packets to each absent client. A client is in at most [`MISSED_MAX`] of these
     /// lists.
     missed: Mutex<Missed>,
-    proving: Semaphore,
+    auth_permits: Semaphore,
     metrics: Arc<Metrics>,
     pub(super) streams: Arc<Streams>,
 }
@@ -97,10 +97,10 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    /// Appends a frame. Returns false if more than `most` bytes are already queued.
-    pub fn put(&self, most: usize, encode: impl FnOnce(&mut BytesMut)) -> bool {
+    /// Appends a frame. Returns false if more than `limit` bytes are already queued.
+    pub fn push(&self, limit: usize, encode: impl FnOnce(&mut BytesMut)) -> bool {
         let mut bytes = self.bytes.lock().unwrap_or_else(PoisonError::into_inner);
-        if bytes.len() > most {
+        if bytes.len() > limit {
             return false;
         }
         encode(&mut bytes);
@@ -109,7 +109,7 @@ impl Queue {
         true
     }
 
-    pub fn take(&self) -> BytesMut {
+    pub fn try_consume(&self) -> BytesMut {
         std::mem::take(&mut *self.bytes.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
@@ -119,18 +119,18 @@ pub(super) struct Mailbox {
     node: NodeId,
     pub queue: Queue,
     /// Notified to disconnect the client, discarding its queue.
-    pub out: Notify,
+    pub disconnect: Notify,
 }
 
 impl Mailbox {
     /// Returns false if the mailbox is full.
-    fn put(&self, frame: &Frame) -> bool {
-        self.queue.put(QUEUE_MAX - BODY_MAX, |out| frame.encode(out))
+    fn push(&self, frame: &Frame) -> bool {
+        self.queue.push(QUEUE_MAX - BODY_MAX, |disconnect| frame.encode(disconnect))
     }
 }
 
 /// Registers a client while it is connected.
-pub(super) struct Seat {
+pub(super) struct ClientGuard {
     relay: Arc<Relay>,
     cvlan: CvlanId,
     key: Key,
@@ -139,9 +139,9 @@ pub(super) struct Seat {
     missed: Mutex<Vec<Key>>,
 }
 
-impl Seat {
+impl ClientGuard {
     /// Cancels this client's notification about the arrival of `to`.
-    fn forget(&self, missed: &mut Missed, to: Key) {
+    fn remove_miss(&self, missed: &mut Missed, to: Key) {
         if let Some(senders) = missed.get_mut(&(self.cvlan, to)) {
             senders.retain(|sender| *sender != self.key);
             if senders.is_empty() {
@@ -151,20 +151,20 @@ impl Seat {
     }
 }
 
-impl Drop for Seat {
+impl Drop for ClientGuard {
     fn drop(&mut self) {
         self.relay.metrics.relay_clients.fetch_sub(1, Relaxed);
         let own = std::mem::take(self.missed.get_mut().unwrap_or_else(PoisonError::into_inner));
         let mut missed = self.relay.missed();
-        own.into_iter().for_each(|to| self.forget(&mut missed, to));
+        own.into_iter().for_each(|to| self.remove_miss(&mut missed, to));
         drop(missed);
         let mut clients = self.relay.clients.write().unwrap_or_else(PoisonError::into_inner);
-        let place = (self.cvlan, self.key);
+        let address = (self.cvlan, self.key);
         // A newer connection of the same machine may have replaced this one.
-        if clients.get(&place).is_some_and(|mailbox| Arc::ptr_eq(mailbox, &self.mailbox)) {
-            clients.remove(&place);
+        if clients.get(&address).is_some_and(|mailbox| Arc::ptr_eq(mailbox, &self.mailbox)) {
+            clients.remove(&address);
             // Under the lock, so that the other members receive arrivals and departures in order.
-            self.relay.links.tell(&Between::Left { cvlan: self.cvlan, key: self.key });
+            self.relay.links.broadcast(&MeshFrame::PeerGone { cvlan: self.cvlan, key: self.key });
         }
     }
 }
@@ -172,37 +172,42 @@ impl Drop for Seat {
 impl Relay {
     pub fn new(metrics: Arc<Metrics>, streams: Arc<Streams>) -> Arc<Self> {
         let (clients, links, missed) = Default::default();
-        let proving = Semaphore::new(PROVING_MAX);
-        Arc::new(Self { clients, links, missed, proving, metrics, streams })
+        let auth_permits = Semaphore::new(AUTH_CONCURRENCY);
+        Arc::new(Self { clients, links, missed, auth_permits, metrics, streams })
     }
 
     /// Registers a client, disconnecting any older connection of the same machine.
-    pub(super) fn enter(self: &Arc<Self>, node: NodeId, cvlan: CvlanId, key: Key) -> Seat {
-        let (queue, out) = Default::default();
-        let mailbox = Arc::new(Mailbox { node, queue, out });
+    pub(super) fn register(
+        self: &Arc<Self>,
+        node: NodeId,
+        cvlan: CvlanId,
+        key: Key,
+    ) -> ClientGuard {
+        let (queue, disconnect) = Default::default();
+        let mailbox = Arc::new(Mailbox { node, queue, disconnect });
         // Queue this before others can find the client, because it must be the first frame.
-        mailbox.put(&Frame::Welcome);
+        mailbox.push(&Frame::Welcome);
         let mut clients = self.clients.write().unwrap_or_else(PoisonError::into_inner);
         let before = clients.insert((cvlan, key), mailbox.clone());
-        self.links.tell(&Between::Here { cvlan, key, new: true });
+        self.links.broadcast(&MeshFrame::PeerPresent { cvlan, key, new: true });
         drop(clients);
         if let Some(before) = before {
-            before.out.notify_one();
+            before.disconnect.notify_one();
         }
         self.metrics.relay_clients.fetch_add(1, Relaxed);
-        self.streams.relay_found(node);
+        self.streams.clear_relay_loss(node);
         self.announce(cvlan, key);
-        Seat { relay: self.clone(), cvlan, key, mailbox, missed: Mutex::default() }
+        ClientGuard { relay: self.clone(), cvlan, key, mailbox, missed: Mutex::default() }
     }
 
     /// Returns the addresses of all clients.
-    pub(super) fn places(&self) -> Vec<Place> {
+    pub(super) fn client_addresses(&self) -> Vec<RelayAddress> {
         let clients = self.clients.read().unwrap_or_else(PoisonError::into_inner);
         clients.keys().copied().collect()
     }
 
     /// Returns the absent receivers that clients have sent packets to.
-    pub(super) fn places_missed(&self) -> Vec<Place> {
+    pub(super) fn missed_addresses(&self) -> Vec<RelayAddress> {
         self.missed().keys().copied().collect()
     }
 
@@ -214,23 +219,23 @@ impl Relay {
     pub(super) fn announce(&self, cvlan: CvlanId, key: Key) {
         let senders = self.missed().remove(&(cvlan, key)).unwrap_or_default();
         for mailbox in senders.into_iter().filter_map(|sender| self.find(cvlan, sender)) {
-            mailbox.put(&Frame::Got { from: key, packet: Bytes::new() });
+            mailbox.push(&Frame::Recv { from: key, packet: Bytes::new() });
         }
     }
 
     /// Records that a client sent a packet to an absent machine.
-    fn miss(&self, seat: &Seat, to: Key) {
-        let mut own = seat.missed.lock().unwrap_or_else(PoisonError::into_inner);
+    fn record_miss(&self, guard: &ClientGuard, to: Key) {
+        let mut own = guard.missed.lock().unwrap_or_else(PoisonError::into_inner);
         let mut missed = self.missed();
         if !own.contains(&to) {
             if own.len() >= MISSED_MAX {
-                seat.forget(&mut missed, own.remove(0));
+                guard.remove_miss(&mut missed, own.remove(0));
             }
             own.push(to);
         }
-        let senders = missed.entry((seat.cvlan, to)).or_default();
-        if !senders.contains(&seat.key) {
-            senders.push(seat.key);
+        let senders = missed.entry((guard.cvlan, to)).or_default();
+        if !senders.contains(&guard.key) {
+            senders.push(guard.key);
         }
     }
 
@@ -241,29 +246,34 @@ impl Relay {
 
     /// Queues a packet for a client of this relay. Returns whether it fitted, or `None` if the
     /// receiver is not connected here.
-    pub(super) fn deliver(&self, (cvlan, to): Place, from: Key, packet: &Bytes) -> Option<bool> {
+    pub(super) fn deliver(
+        &self,
+        (cvlan, to): RelayAddress,
+        from: Key,
+        packet: &Bytes,
+    ) -> Option<bool> {
         let mailbox = self.find(cvlan, to)?;
-        Some(mailbox.put(&Frame::Got { from, packet: packet.clone() }))
+        Some(mailbox.push(&Frame::Recv { from, packet: packet.clone() }))
     }
 
     /// Updates the metrics for a relayed or dropped packet.
-    pub(super) fn carried(&self, taken: bool, packet: &Bytes) {
+    pub(super) fn count_packet(&self, is_queued: bool, packet: &Bytes) {
         let Metrics { relay_bytes, relay_dropped, .. } = &*self.metrics;
         let (counter, count) =
-            if taken { (relay_bytes, packet.len() as u64) } else { (relay_dropped, 1) };
+            if is_queued { (relay_bytes, packet.len() as u64) } else { (relay_dropped, 1) };
         counter.fetch_add(count, Relaxed);
     }
 
     /// Disconnects the clients that the log no longer authorises.
-    fn compare(&self, app: &App) {
+    fn evict_unauthorized(&self, app: &App) {
         let head = app.log.head();
         let clients = self.clients.read().unwrap_or_else(PoisonError::into_inner);
         for ((cvlan, key), mailbox) in clients.iter() {
-            let stays = node_view(&head.machine, mailbox.node)
-                .is_ok_and(|here| here.cvlan.record.id == *cvlan && here.node.wg_key == *key);
-            if !stays {
+            let is_authorized = node_view(&head.state, mailbox.node)
+                .is_ok_and(|view| view.cvlan.record.id == *cvlan && view.node.wg_key == *key);
+            if !is_authorized {
                 tracing::info!(node = %mailbox.node, "the node is no longer allowed to use the relay");
-                mailbox.out.notify_one();
+                mailbox.disconnect.notify_one();
             }
         }
     }
@@ -271,18 +281,18 @@ impl Relay {
 
 /// Rechecks the clients on every log change, and maintains links to the other members' relays,
 /// until this controller stops.
-pub async fn follow(app: Arc<App>, relay: Arc<Relay>) {
+pub async fn run_maintenance(app: Arc<App>, relay: Arc<Relay>) {
     let (mut applied, mut draining) = (app.applied.subscribe(), app.lifecycle.draining.subscribe());
-    let mut links = LinksKept::default();
+    let mut links = LinkTasks::default();
     loop {
-        links.follow(&app, &relay);
+        links.reconcile(&app, &relay);
         tokio::select! {
             changed = applied.changed() => if changed.is_err() { return },
             () = drained(&mut draining) => return,
         }
-        sleep(COMPARE).await;
+        sleep(RECHECK_DELAY).await;
         applied.mark_unchanged();
-        relay.compare(&app);
+        relay.evict_unauthorized(&app);
     }
 }
 
@@ -294,14 +304,14 @@ pub async fn upgrade(
     mut request: Request,
 ) -> Result<Response, Problem> {
     app.quotas.rate.poll.check(client.address, &app.metrics)?;
-    upgrade_asked(request.headers(), PROTOCOL)?;
+    require_upgrade(request.headers(), PROTOCOL)?;
     let upgrading = hyper::upgrade::on(&mut request);
     tokio::spawn(async move {
         let Ok(upgraded) = upgrading.await else { return };
         let served = match upgraded.downcast::<TokioIo<TlsStream<TcpStream>>>() {
             Ok(parts) => {
                 let io = parts.io.into_inner();
-                let limit = UNACKNOWLEDGED_MAX.as_millis() as u32;
+                let limit = TCP_USER_TIMEOUT.as_millis() as u32;
                 // It fails only on a dead socket.
                 let _ = set_tcp_user_timeout(io.get_ref().0, limit);
                 serve(&app, &relay, io, BytesMut::from(parts.read_buf)).await
@@ -312,7 +322,7 @@ pub async fn upgrade(
             tracing::debug!(address = %client.address, %error, "relay connection ended");
         }
     });
-    Ok(switching(PROTOCOL))
+    Ok(switching_protocols(PROTOCOL))
 }
 
 async fn serve(
@@ -321,31 +331,32 @@ async fn serve(
     mut io: impl AsyncRead + AsyncWrite + Unpin,
     mut buffer: BytesMut,
 ) -> io::Result<()> {
-    let seat = {
+    let guard = {
         // The semaphore is never closed.
-        let _turn = relay.proving.acquire().await.map_err(io::Error::other)?;
-        let (node, cvlan, key) = timeout(PROOF_TIME, prove(app, &mut io, &mut buffer)).await??;
-        relay.enter(node, cvlan, key)
+        let _permit = relay.auth_permits.acquire().await.map_err(io::Error::other)?;
+        let (node, cvlan, key) =
+            timeout(AUTH_TIMEOUT, authenticate(app, &mut io, &mut buffer)).await??;
+        relay.register(node, cvlan, key)
     };
     let (reader, writer) = tokio::io::split(io);
-    let ended = tokio::select! {
-        ended = read(&seat, reader, buffer) => ended,
-        ended = write(app, &seat.mailbox, writer) => ended,
-        () = seat.mailbox.out.notified() => Ok(()),
+    let result = tokio::select! {
+        result = read(&guard, reader, buffer) => result,
+        result = write(app, &guard.mailbox, writer) => result,
+        () = guard.mailbox.disconnect.notified() => Ok(()),
     };
-    if ended.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::TimedOut) {
-        let node = seat.mailbox.node;
+    if result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::TimedOut) {
+        let node = guard.mailbox.node;
         // Unregister it first, so that it is absent when it reconnects.
-        drop(seat);
+        drop(guard);
         relay.streams.relay_lost(node);
-        relay.links.tell(&Between::Lost(node));
+        relay.links.broadcast(&MeshFrame::ConnectionLost(node));
     }
-    ended
+    result
 }
 
 /// Authenticates the client by a proof that it holds the WireGuard key of the node that it claims
 /// to be.
-async fn prove(
+async fn authenticate(
     app: &App,
     io: &mut (impl AsyncRead + AsyncWrite + Unpin),
     buffer: &mut BytesMut,
@@ -369,66 +380,67 @@ async fn prove(
         return Err(io::Error::other("the first frame is not a proof"));
     };
     let head = app.log.head();
-    let here =
-        node_view(&head.machine, node).map_err(|refusal| io::Error::other(refusal.detail()))?;
-    let shared = secret.diffie_hellman(&PublicKey::from(here.node.wg_key));
-    if !shared.was_contributory() || !proof_check(&mac, shared.as_bytes(), node, &challenge) {
+    let view =
+        node_view(&head.state, node).map_err(|refusal| io::Error::other(refusal.detail()))?;
+    let shared = secret.diffie_hellman(&PublicKey::from(view.node.wg_key));
+    if !shared.was_contributory() || !verify_proof(&mac, shared.as_bytes(), node, &challenge) {
         return Err(io::Error::other(format!("invalid proof for node {node}")));
     }
-    Ok((node, here.cvlan.record.id, here.node.wg_key))
+    Ok((node, view.cvlan.record.id, view.node.wg_key))
 }
 
 /// Reads the client's packets and forwards them.
 async fn read(
-    seat: &Seat,
+    guard: &ClientGuard,
     mut reader: impl AsyncRead + Unpin,
     mut buffer: BytesMut,
 ) -> io::Result<()> {
     // The time at which the bytes sent so far would have finished at the allowed rate.
-    let mut paid = Instant::now();
-    let mut room = READ_QUIET;
+    let mut paced_until = Instant::now();
+    let mut read_size = READ_QUIET;
     loop {
         while let Some(frame) = Frame::decode(&mut buffer).map_err(io::Error::other)? {
             match frame {
-                Frame::Send { to, packet } => forward(seat, to, &packet),
-                Frame::Alive => {}
+                Frame::Send { to, packet } => forward(guard, to, &packet),
+                Frame::KeepAlive => {}
                 _ => return Err(io::Error::other("unexpected frame from a client")),
             }
         }
-        if buffer.is_empty() && room == READ_QUIET {
+        if buffer.is_empty() && read_size == READ_QUIET {
             // Release the large buffer of a client that has become idle.
             buffer = BytesMut::new();
         }
-        buffer.reserve(room);
-        let dead = Duration::from_millis(DEAD_MS);
-        let length = timeout(dead, reader.read_buf(&mut buffer)).await??;
+        buffer.reserve(read_size);
+        let idle_timeout = Duration::from_millis(IDLE_TIMEOUT_MS);
+        let length = timeout(idle_timeout, reader.read_buf(&mut buffer)).await??;
         if length == 0 {
             return Ok(());
         }
-        room = if length >= READ_QUIET { READ_BUSY } else { READ_QUIET };
+        read_size = if length >= READ_QUIET { READ_BUSY } else { READ_QUIET };
         let now = Instant::now();
-        paid = paid.max(now) + Duration::from_secs_f64(length as f64 / BYTES_PER_SECOND);
-        if paid > now + BURST {
-            sleep_until(paid - BURST).await;
+        paced_until =
+            paced_until.max(now) + Duration::from_secs_f64(length as f64 / BYTES_PER_SECOND);
+        if paced_until > now + BURST {
+            sleep_until(paced_until - BURST).await;
         }
     }
 }
 
-pub(super) fn forward(seat: &Seat, to: Key, packet: &Bytes) {
-    let (relay, place) = (&seat.relay, (seat.cvlan, to));
-    let carry = || {
-        let here = relay.deliver(place, seat.key, packet);
-        here.or_else(|| relay.links.pass(place, seat.key, packet))
+pub(super) fn forward(guard: &ClientGuard, to: Key, packet: &Bytes) {
+    let (relay, address) = (&guard.relay, (guard.cvlan, to));
+    let try_deliver = || {
+        let local = relay.deliver(address, guard.key, packet);
+        local.or_else(|| relay.links.forward(address, guard.key, packet))
     };
-    let taken = carry().or_else(|| {
-        relay.miss(seat, to);
+    let is_queued = try_deliver().or_else(|| {
+        relay.record_miss(guard, to);
         // The receiver may have connected before the miss was recorded.
-        carry()
+        try_deliver()
     });
-    match taken {
-        Some(taken) => relay.carried(taken, packet),
+    match is_queued {
+        Some(is_queued) => relay.count_packet(is_queued, packet),
         None => {
-            seat.mailbox.put(&Frame::Gone(to));
+            guard.mailbox.push(&Frame::PeerGone(to));
         }
     }
 }
@@ -441,21 +453,21 @@ async fn write(
 ) -> io::Result<()> {
     let mut draining = app.lifecycle.draining.subscribe();
     loop {
-        let mut waiting = mailbox.queue.take();
-        let last = waiting.is_empty() && *draining.borrow();
-        if last {
-            let [spread] = random::bytes::<1>();
-            let after_ms = BACK_AFTER_MS + BACK_AFTER_MS * u32::from(spread) / 255;
-            Frame::Leaving(after_ms).encode(&mut waiting);
+        let mut waiting = mailbox.queue.try_consume();
+        let is_leaving = waiting.is_empty() && *draining.borrow();
+        if is_leaving {
+            let [jitter] = random::bytes::<1>();
+            let after_ms = RECONNECT_AFTER_MS + RECONNECT_AFTER_MS * u32::from(jitter) / 255;
+            Frame::ShuttingDown(after_ms).encode(&mut waiting);
         }
         while !waiting.is_empty() {
-            if timeout(WRITE_TIME, writer.write_buf(&mut waiting)).await?? == 0 {
+            if timeout(WRITE_TIMEOUT, writer.write_buf(&mut waiting)).await?? == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
         }
-        timeout(WRITE_TIME, writer.flush()).await??;
-        if last {
-            return timeout(WRITE_TIME, writer.shutdown()).await?;
+        timeout(WRITE_TIMEOUT, writer.flush()).await??;
+        if is_leaving {
+            return timeout(WRITE_TIMEOUT, writer.shutdown()).await?;
         }
         tokio::select! {
             () = mailbox.queue.filled.notified() => {}

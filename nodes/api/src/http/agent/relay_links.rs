@@ -10,10 +10,10 @@
 //! packets for the other's. Knowledge of a member's clients is discarded when its connection
 //! closes.
 
-use crate::http::agent::relay::{Place, Queue, Relay};
+use crate::http::agent::relay::{Queue, Relay, RelayAddress};
 use crate::service::App;
 use bytes::{Bytes, BytesMut};
-use cvlan_core::relay::{Between, Key};
+use cvlan_core::relay::{Key, MeshFrame};
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -27,19 +27,19 @@ use tokio::time::{sleep, timeout};
 const PACKETS_MAX: usize = 1 << 20;
 /// Queue limit for client announcements. On overflow, the connection is reestablished and starts
 /// with the full client list.
-const NEWS_MAX: usize = 8 << 20;
+const ANNOUNCEMENTS_MAX: usize = 8 << 20;
 /// A member whose write blocks for this long is disconnected.
-const WRITE_TIME: Duration = Duration::from_secs(10);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Initial and maximum reconnect delay. It doubles after each attempt.
-const AGAIN: Duration = Duration::from_millis(500);
-const AGAIN_MOST: Duration = Duration::from_secs(30);
-const READ: usize = 64 << 10;
+const RECONNECT_MIN: Duration = Duration::from_millis(500);
+const RECONNECT_MAX: Duration = Duration::from_secs(30);
+const READ_BYTES: usize = 64 << 10;
 
 /// Links to the relays of the other cluster members.
 #[derive(Default)]
 pub struct Links {
     /// The member that each remote client is connected to.
-    elsewhere: RwLock<HashMap<Place, Source>>,
+    remote_clients: RwLock<HashMap<RelayAddress, Source>>,
     /// The outgoing queue of each connected member.
     queues: RwLock<BTreeMap<u64, Arc<Queue>>>,
     connections: AtomicU64,
@@ -54,48 +54,48 @@ struct Source {
 
 impl Links {
     /// Sends a frame to all other relays.
-    pub fn tell(&self, news: &Between) {
+    pub fn broadcast(&self, frame: &MeshFrame) {
         for queue in self.queues.read().unwrap_or_else(PoisonError::into_inner).values() {
             // On overflow, the sending task closes the connection.
-            queue.put(NEWS_MAX, |out| news.encode(out));
+            queue.push(ANNOUNCEMENTS_MAX, |out| frame.encode(out));
         }
     }
 
     /// Forwards a packet to another relay. Returns whether it fitted, or `None` if no other relay
     /// is known to have the receiver.
-    pub fn pass(&self, (cvlan, to): Place, from: Key, packet: &Bytes) -> Option<bool> {
-        let elsewhere = self.elsewhere.read().unwrap_or_else(PoisonError::into_inner);
-        let member = elsewhere.get(&(cvlan, to))?.member;
-        drop(elsewhere);
+    pub fn forward(&self, (cvlan, to): RelayAddress, from: Key, packet: &Bytes) -> Option<bool> {
+        let remote_clients = self.remote_clients.read().unwrap_or_else(PoisonError::into_inner);
+        let member = remote_clients.get(&(cvlan, to))?.member;
+        drop(remote_clients);
         let queues = self.queues.read().unwrap_or_else(PoisonError::into_inner);
-        let pass = Between::Pass { cvlan, from, to, packet: packet.clone() };
-        Some(queues.get(&member)?.put(PACKETS_MAX, |out| pass.encode(out)))
+        let forward = MeshFrame::Forward { cvlan, from, to, packet: packet.clone() };
+        Some(queues.get(&member)?.push(PACKETS_MAX, |out| forward.encode(out)))
     }
 
-    fn has(&self, place: &Place, member: u64) -> bool {
-        let elsewhere = self.elsewhere.read().unwrap_or_else(PoisonError::into_inner);
-        elsewhere.get(place).is_some_and(|from| from.member == member)
+    fn has(&self, address: &RelayAddress, member: u64) -> bool {
+        let remote_clients = self.remote_clients.read().unwrap_or_else(PoisonError::into_inner);
+        remote_clients.get(address).is_some_and(|from| from.member == member)
     }
 }
 
 /// The tasks that maintain the connections to other members.
 #[derive(Default)]
-pub struct LinksKept {
+pub struct LinkTasks {
     tasks: JoinSet<()>,
     members: BTreeMap<u64, AbortHandle>,
 }
 
-impl LinksKept {
+impl LinkTasks {
     /// Connects to exactly the members in the log.
-    pub fn follow(&mut self, app: &Arc<App>, relay: &Arc<Relay>) {
+    pub fn reconcile(&mut self, app: &Arc<App>, relay: &Arc<Relay>) {
         let head = app.log.head();
         let addresses = &head.members.addresses;
         self.members.retain(|member, task| {
-            let stays = addresses.contains_key(member);
-            if !stays {
+            let is_member = addresses.contains_key(member);
+            if !is_member {
                 task.abort();
             }
-            stays
+            is_member
         });
         for member in addresses.keys().filter(|member| **member != app.member.0) {
             self.members
@@ -107,21 +107,21 @@ impl LinksKept {
 
 /// Maintains the connection to one member.
 async fn connect(app: Arc<App>, relay: Arc<Relay>, member: u64) {
-    let mut again = AGAIN;
+    let mut backoff = RECONNECT_MIN;
     loop {
         let address = app.log.head().members.addresses.get(&member).cloned().unwrap_or_default();
         match app.peers.transport.relay(member, &address).await {
             Ok(stream) => {
                 tracing::debug!(member, "connected to the member's relay");
-                again = AGAIN;
-                let ended = speak(&relay, member, stream).await;
-                tracing::debug!(member, ?ended, "disconnected from the member's relay");
+                backoff = RECONNECT_MIN;
+                let result = run_outgoing(&relay, member, stream).await;
+                tracing::debug!(member, ?result, "disconnected from the member's relay");
             }
             // Older members do not accept this kind of connection.
             Err(error) => tracing::debug!(member, %error, "cannot reach the member's relay"),
         }
-        sleep(again).await;
-        again = (again * 2).min(AGAIN_MOST);
+        sleep(backoff).await;
+        backoff = (backoff * 2).min(RECONNECT_MAX);
     }
 }
 
@@ -140,7 +140,7 @@ impl Drop for Outgoing<'_> {
 }
 
 /// Announces this relay's clients to another member's relay, and forwards packets to it.
-pub(super) async fn speak(
+pub(super) async fn run_outgoing(
     relay: &Relay,
     member: u64,
     io: impl AsyncRead + AsyncWrite,
@@ -151,30 +151,34 @@ pub(super) async fn speak(
     let outgoing = Outgoing { links: &relay.links, member, queue };
     // From here on, announcements go into the queue, so no client is missed.
     let mut out = BytesMut::new();
-    for (cvlan, key) in relay.places() {
-        Between::Here { cvlan, key, new: false }.encode(&mut out);
+    for (cvlan, key) in relay.client_addresses() {
+        MeshFrame::PeerPresent { cvlan, key, new: false }.encode(&mut out);
     }
-    for place in relay.places_missed().iter().filter(|place| relay.links.has(place, member)) {
-        relay.announce(place.0, place.1);
+    for address in
+        relay.missed_addresses().iter().filter(|address| relay.links.has(address, member))
+    {
+        relay.announce(address.0, address.1);
     }
     let (mut reader, mut writer) = tokio::io::split(io);
     let write = async {
         loop {
             while !out.is_empty() {
-                timeout(WRITE_TIME, writer.write_buf(&mut out)).await??;
+                timeout(WRITE_TIMEOUT, writer.write_buf(&mut out)).await??;
             }
-            timeout(WRITE_TIME, writer.flush()).await??;
+            timeout(WRITE_TIMEOUT, writer.flush()).await??;
             outgoing.queue.filled.notified().await;
-            out = outgoing.queue.take();
-            if out.len() > NEWS_MAX {
-                return Err(io::Error::other("the member reads too slowly, and announcements were lost"));
+            out = outgoing.queue.try_consume();
+            if out.len() > ANNOUNCEMENTS_MAX {
+                return Err(io::Error::other(
+                    "the member reads too slowly, and announcements were lost",
+                ));
             }
         }
     };
     tokio::select! {
-        ended = write => ended,
+        result = write => result,
         // The other side sends nothing on this connection.
-        ended = reader.read_u8() => ended.map(drop),
+        result = reader.read_u8() => result.map(drop),
     }
 }
 
@@ -186,87 +190,93 @@ struct Incoming<'a> {
 
 impl Drop for Incoming<'_> {
     fn drop(&mut self) {
-        let mut elsewhere = self.links.elsewhere.write().unwrap_or_else(PoisonError::into_inner);
-        elsewhere.retain(|_, from| *from != self.from);
+        let mut remote_clients =
+            self.links.remote_clients.write().unwrap_or_else(PoisonError::into_inner);
+        remote_clients.retain(|_, from| *from != self.from);
     }
 }
 
 /// Processes the frames from another member's relay.
-pub async fn listen(relay: &Relay, member: u64, mut io: impl AsyncRead + Unpin) -> io::Result<()> {
+pub async fn run_incoming(
+    relay: &Relay,
+    member: u64,
+    mut io: impl AsyncRead + Unpin,
+) -> io::Result<()> {
     let from = Source { member, connection: relay.links.connections.fetch_add(1, Relaxed) };
     let _incoming = Incoming { links: &relay.links, from };
     let mut buffer = BytesMut::new();
     loop {
-        while let Some(frame) = Between::decode(&mut buffer).map_err(io::Error::other)? {
-            take(relay, from, frame);
+        while let Some(frame) = MeshFrame::decode(&mut buffer).map_err(io::Error::other)? {
+            handle_frame(relay, from, frame);
         }
-        buffer.reserve(READ);
+        buffer.reserve(READ_BYTES);
         if io.read_buf(&mut buffer).await? == 0 {
             return Ok(());
         }
     }
 }
 
-fn take(relay: &Relay, from: Source, frame: Between) {
-    let elsewhere = || relay.links.elsewhere.write().unwrap_or_else(PoisonError::into_inner);
+fn handle_frame(relay: &Relay, from: Source, frame: MeshFrame) {
+    let remote_clients =
+        || relay.links.remote_clients.write().unwrap_or_else(PoisonError::into_inner);
     match frame {
-        Between::Here { cvlan, key, new: true } => {
-            elsewhere().insert((cvlan, key), from);
+        MeshFrame::PeerPresent { cvlan, key, new: true } => {
+            remote_clients().insert((cvlan, key), from);
             // Any connection of the same machine to this relay is older, and may be dead.
             if let Some(mailbox) = relay.find(cvlan, key) {
-                mailbox.out.notify_one();
+                mailbox.disconnect.notify_one();
             }
             relay.announce(cvlan, key);
         }
-        Between::Here { cvlan, key, new: false } => {
-            elsewhere().entry((cvlan, key)).or_insert(from);
+        MeshFrame::PeerPresent { cvlan, key, new: false } => {
+            remote_clients().entry((cvlan, key)).or_insert(from);
             relay.announce(cvlan, key);
         }
-        Between::Left { cvlan, key } => {
-            let mut elsewhere = elsewhere();
+        MeshFrame::PeerGone { cvlan, key } => {
+            let mut remote_clients = remote_clients();
             // It may be connected to a third member by now.
-            if elsewhere.get(&(cvlan, key)) == Some(&from) {
-                elsewhere.remove(&(cvlan, key));
+            if remote_clients.get(&(cvlan, key)) == Some(&from) {
+                remote_clients.remove(&(cvlan, key));
             }
         }
-        Between::Pass { cvlan, from, to, packet } => {
-            if let Some(taken) = relay.deliver((cvlan, to), from, &packet) {
-                relay.carried(taken, &packet);
+        MeshFrame::Forward { cvlan, from, to, packet } => {
+            if let Some(is_queued) = relay.deliver((cvlan, to), from, &packet) {
+                relay.count_packet(is_queued, &packet);
             }
         }
-        Between::Lost(node) => relay.streams.relay_lost(node),
+        MeshFrame::ConnectionLost(node) => relay.streams.relay_lost(node),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use crate::base::counters::Metrics;
-    use crate::http::agent::relay::{Seat, forward};
+    use crate::http::agent::relay::{ClientGuard, forward};
     use crate::http::agent::relay_links::*;
     use cvlan_core::id::{CvlanId, NodeId};
     use cvlan_core::relay::Frame;
-    use cvlan_testkit::PATIENCE;
+    use cvlan_testkit::TEST_TIMEOUT;
     use uuid::Uuid;
 
     const CVLAN: CvlanId = CvlanId(Uuid::from_u128(1));
 
-    fn enter(relay: &Arc<Relay>, n: u8) -> Seat {
-        relay.enter(NodeId(Uuid::from_u128(n.into())), CVLAN, [n; 32])
+    fn connect_client(relay: &Arc<Relay>, n: u8) -> ClientGuard {
+        relay.register(NodeId(Uuid::from_u128(n.into())), CVLAN, [n; 32])
     }
 
     /// Returns the next frame for a client.
-    async fn next(seat: &Seat) -> Frame {
+    async fn next(guard: &ClientGuard) -> Frame {
         let mut waiting = BytesMut::new();
         let frame = async {
             loop {
                 if let Some(frame) = Frame::decode(&mut waiting).unwrap() {
                     return frame;
                 }
-                seat.mailbox.queue.filled.notified().await;
-                waiting = seat.mailbox.queue.take();
+                guard.mailbox.queue.filled.notified().await;
+                waiting = guard.mailbox.queue.try_consume();
             }
         };
-        timeout(PATIENCE, frame).await.expect("no frame")
+        timeout(TEST_TIMEOUT, frame).await.expect("no frame")
     }
 
     /// Two members, each connected to the other.
@@ -274,25 +284,25 @@ mod tests {
         let relays = [(); 2].map(|()| Relay::new(Arc::new(Metrics::new(0)), Arc::default()));
         let mut tasks = JoinSet::new();
         for from in [0, 1] {
-            let (near, far) = tokio::io::duplex(READ);
+            let (near, far) = tokio::io::duplex(READ_BYTES);
             let (speaker, listener) = (relays[from].clone(), relays[1 - from].clone());
-            tasks.spawn(async move { speak(&speaker, 1 - from as u64, near).await });
-            tasks.spawn(async move { listen(&listener, from as u64, far).await });
+            tasks.spawn(async move { run_outgoing(&speaker, 1 - from as u64, near).await });
+            tasks.spawn(async move { run_incoming(&listener, from as u64, far).await });
         }
         (relays, tasks)
     }
 
     #[tokio::test]
-    async fn machines_meet_whichever_controllers_they_are_connected_to() {
+    async fn packets_are_relayed_across_controllers() {
         let ([one, two], mut tasks) = cluster();
         let packet = Bytes::from_static(b"packet");
         let got =
-            |from: u8, packet: &Bytes| Frame::Got { from: [from; 32], packet: packet.clone() };
-        let a = enter(&one, 1);
+            |from: u8, packet: &Bytes| Frame::Recv { from: [from; 32], packet: packet.clone() };
+        let a = connect_client(&one, 1);
         assert_eq!(next(&a).await, Frame::Welcome);
         forward(&a, [2; 32], &packet);
-        assert_eq!(next(&a).await, Frame::Gone([2; 32]));
-        let b = enter(&two, 2);
+        assert_eq!(next(&a).await, Frame::PeerGone([2; 32]));
+        let b = connect_client(&two, 2);
         assert_eq!(next(&b).await, Frame::Welcome);
         assert_eq!(next(&a).await, got(2, &Bytes::new()), "b is there now");
         forward(&a, [2; 32], &packet);
@@ -301,8 +311,8 @@ mod tests {
         assert_eq!(next(&a).await, got(2, &packet));
 
         // b moves to the other member, and its old connection is closed.
-        let newer = enter(&one, 2);
-        let out = timeout(PATIENCE, b.mailbox.out.notified());
+        let newer = connect_client(&one, 2);
+        let out = timeout(TEST_TIMEOUT, b.mailbox.disconnect.notified());
         out.await.expect("the old connection stays");
         drop(b);
         assert_eq!(next(&newer).await, Frame::Welcome);
@@ -310,12 +320,12 @@ mod tests {
         assert_eq!(next(&newer).await, got(1, &packet));
 
         // Without a connection between the members, a member knows only its own clients.
-        let c = enter(&two, 3);
+        let c = connect_client(&two, 3);
         assert_eq!(next(&c).await, Frame::Welcome);
         forward(&c, [1; 32], &packet);
         assert_eq!(next(&a).await, got(3, &packet));
         tasks.shutdown().await;
         forward(&c, [1; 32], &packet);
-        assert_eq!(next(&c).await, Frame::Gone([1; 32]));
+        assert_eq!(next(&c).await, Frame::PeerGone([1; 32]));
     }
 }

@@ -12,14 +12,14 @@
 use crate::base::clock::now_ms;
 use crate::base::counters::Sent;
 use crate::base::problem::Problem;
-use crate::cluster::agent_streams::Open;
-use crate::http::agent::vrouter::{gateway_node, speaks, vrouter_of};
-use crate::http::agent::{SUPERSEDED, about, older_suspected};
+use crate::cluster::agent_streams::StreamGuard;
+use crate::http::agent::vrouter::{gateway_node, is_primary_stream, vrouter_of};
+use crate::http::agent::{SUPERSEDED, about, check_log_reverted};
 use crate::http::drained;
 use crate::http::server::Client;
 use crate::security::ca::{peer_read, vrouter_read};
 use crate::service::App;
-use crate::service::certificate::holder;
+use crate::service::certificate::certificate_holder;
 use crate::service::duplicate_identity::{self, Admission, Newcomer};
 use axum::Extension;
 use axum::body::Body;
@@ -31,7 +31,8 @@ use cvlan_core::id::{NodeId, VRouterId};
 use cvlan_core::network_map::{NodeView, Refusal};
 use cvlan_core::node::NodeCommand;
 use cvlan_core::sync::{
-    ENDPOINTS_MS, FRAME_MAX, HEARTBEAT_MS, HELLO_MS, Output, Session, SharedOutput, Upward, View,
+    AgentAction, ENDPOINTS_INTERVAL_MS, FRAME_MAX, HEARTBEAT_MS, HELLO_TIMEOUT_MS, Output, Session,
+    SharedOutput, View,
 };
 use cvlan_core::{Actor, Command, Meta};
 use cvlan_proto::Message;
@@ -48,16 +49,16 @@ use tokio::time::Instant;
 /// The protocol name in the Upgrade header.
 pub const PROTOCOL: &str = "cvlan-sync/1";
 /// Timeout for writing a frame. An agent that does not read for this long is disconnected.
-pub const WRITE_TIME: Duration = Duration::from_secs(20);
+pub const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Sent to a machine from another epoch. Restoring a backup that predates the machine must not
 /// disable it permanently.
-const UNKNOWN: &str = "this controller was restored or forced into a new cluster from a state that predates this \
+const NODE_UNKNOWN_DETAIL: &str = "this controller was restored or forced into a new cluster from a state that predates this \
      node; the machine retries periodically. To reconnect it immediately, remove /var/lib/cvlan \
      and enrol with a new token";
 /// Initial size of a stream's read buffer. Agents send little.
 const READ_BUFFER: usize = 512;
 /// A drained agent reconnects after this many milliseconds, plus up to as much jitter.
-const BACK_AFTER_MS: u32 = 500;
+const RECONNECT_AFTER_MS: u32 = 500;
 
 /// Checks the certificate against the state and responds with 101. The stream then runs in its own
 /// task.
@@ -66,50 +67,50 @@ pub async fn upgrade(
     Extension(client): Extension<Arc<Client>>,
     mut request: Request,
 ) -> Result<Response, Problem> {
-    let here = proven(&app, &client, request.uri(), request.headers()).await?;
-    upgrade_asked(request.headers(), PROTOCOL)?;
+    let view = authenticate_node(&app, &client, request.uri(), request.headers()).await?;
+    require_upgrade(request.headers(), PROTOCOL)?;
     let upgrading = hyper::upgrade::on(&mut request);
     let (source, upgraded_at) = (client.address, Instant::now());
     tokio::spawn(async move {
         let Ok(upgraded) = upgrading.await else { return };
-        let node = here.node.id;
-        let scope = (here.node.tenant, here.cvlan.record.id);
+        let node = view.node.id;
+        let scope = (view.node.tenant, view.cvlan.record.id);
         let vrouter = vrouter_of(&client);
-        let speaks = speaks(&app.log.head().machine, vrouter, node);
+        let is_primary = is_primary_stream(&app.log.head().state, vrouter, node);
         // A contested stream supersedes no other stream before it is admitted.
-        let is_contested = speaks && duplicate_identity::is_contested(&app, node);
-        let speaks = speaks && !is_contested;
-        let open = app.streams.open_as(scope, node, speaks);
+        let is_contested = is_primary && duplicate_identity::is_contested(&app, node);
+        let is_primary = is_primary && !is_contested;
+        let open = app.streams.open_as(scope, node, is_primary);
         // This snapshot was only for the checks; the session reads the latest state.
-        drop(here);
+        drop(view);
         let mut stream = Stream {
             app,
             open,
             vrouter,
-            speaks,
+            is_primary,
             node,
             source,
             io: TokioIo::new(upgraded),
             read: BytesMut::new(),
             frames: FrameWriter::default(),
         };
-        let ended = match is_contested {
+        let result = match is_contested {
             true => stream.run_contested(upgraded_at).await,
             false => stream.run(None).await,
         };
-        if let Err(error) = ended {
+        if let Err(error) = result {
             tracing::debug!(%node, %error, "sync stream ended");
         }
         // The peer may already be gone.
-        let _ = tokio::time::timeout(WRITE_TIME, stream.io.shutdown()).await;
+        let _ = tokio::time::timeout(WRITE_TIMEOUT, stream.io.shutdown()).await;
     });
-    Ok(switching(PROTOCOL))
+    Ok(switching_protocols(PROTOCOL))
 }
 
 /// Fails with 426 if the request does not ask for an upgrade to `protocol`.
-pub(super) fn upgrade_asked(headers: &HeaderMap, protocol: &'static str) -> Result<(), Problem> {
-    let asked = headers.get(header::UPGRADE).and_then(|v| v.to_str().ok()).unwrap_or_default();
-    if asked.eq_ignore_ascii_case(protocol) {
+pub(super) fn require_upgrade(headers: &HeaderMap, protocol: &'static str) -> Result<(), Problem> {
+    let requested = headers.get(header::UPGRADE).and_then(|v| v.to_str().ok()).unwrap_or_default();
+    if requested.eq_ignore_ascii_case(protocol) {
         return Ok(());
     }
     let detail =
@@ -119,7 +120,7 @@ pub(super) fn upgrade_asked(headers: &HeaderMap, protocol: &'static str) -> Resu
 }
 
 /// Returns the 101 response that switches the connection to `protocol`.
-pub(super) fn switching(protocol: &'static str) -> Response {
+pub(super) fn switching_protocols(protocol: &'static str) -> Response {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     let headers = response.headers_mut();
@@ -130,14 +131,14 @@ pub(super) fn switching(protocol: &'static str) -> Response {
 
 /// Authenticates the node by its certificate. TLS has verified the chain, but not for a resumed
 /// session, so the validity period is checked here too. A vrouter acts for the node that it names.
-pub(super) async fn proven(
+pub(super) async fn authenticate_node(
     app: &App,
     client: &Client,
     uri: &Uri,
     headers: &HeaderMap,
 ) -> Result<NodeView, Problem> {
     let der = client.certificate.as_ref().ok_or_else(|| {
-        Problem::unproven(
+        Problem::unauthorized(
             "certificate_missing",
             "sync requires the node's certificate; enrol with a token first",
         )
@@ -145,24 +146,28 @@ pub(super) async fn proven(
     if vrouter_read(der).is_some() {
         return gateway_node(app, der, headers).await;
     }
-    let known =
+    let agent_epoch =
         uri.query().and_then(|query| query.split('&').find_map(|pair| pair.strip_prefix("epoch=")));
-    let refused = match holder(app, der, 0).await {
-        Err(refused) if refused.code == Refusal::Deleted.code() => refused,
+    let problem = match certificate_holder(app, der, 0).await {
+        Err(problem) if problem.code == Refusal::Deleted.code() => problem,
         other => return other,
     };
     let (head, node) = (app.log.head(), peer_read(der).map(|peer| peer.node));
-    let elsewhere = known.is_some_and(|epoch| *epoch != head.epoch.to_string());
-    let forgotten = elsewhere && !node.is_some_and(|node| head.machine.node_deleted(node));
-    Err(if forgotten { Problem::unproven("node_unknown", UNKNOWN) } else { refused })
+    let is_other_epoch = agent_epoch.is_some_and(|epoch| *epoch != head.epoch.to_string());
+    let is_unknown = is_other_epoch && !node.is_some_and(|node| head.state.node_deleted(node));
+    Err(if is_unknown {
+        Problem::unauthorized("node_unknown", NODE_UNKNOWN_DETAIL)
+    } else {
+        problem
+    })
 }
 
 struct Stream<T> {
     app: Arc<App>,
-    open: Open,
+    open: StreamGuard,
     vrouter: Option<VRouterId>,
     /// True for the node's own stream, false for that of a standby vrouter.
-    speaks: bool,
+    is_primary: bool,
     node: NodeId,
     source: IpAddr,
     io: T,
@@ -199,14 +204,15 @@ async fn write(io: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<(
         io.write_all(bytes).await?;
         io.flush().await
     };
-    let written = tokio::time::timeout(WRITE_TIME, written).await;
+    let written = tokio::time::timeout(WRITE_TIMEOUT, written).await;
     written.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
 }
 
 impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
     /// Runs the stream unless its agent is a clone. The agent sent its hello after `upgraded_at`.
     async fn run_contested(&mut self, upgraded_at: Instant) -> io::Result<()> {
-        let first = tokio::time::timeout(Duration::from_millis(HELLO_MS), self.read_frame());
+        let first =
+            tokio::time::timeout(Duration::from_millis(HELLO_TIMEOUT_MS), self.read_frame());
         let first = first.await??;
         let Some(Frame::Hello(hello)) = &first.frame else {
             return Err(malformed("the first frame must be hello".to_owned()));
@@ -225,8 +231,10 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
             Admission::Refuse => {
                 // Released agents only take their tunnel down and keep their identity if they are
                 // reported as disabled.
-                let knows = hello.features.iter().any(|feature| feature == DUPLICATES);
-                let code = if knows { DUPLICATE_IDENTITY } else { Refusal::Disabled.code() };
+                let supports_duplicates =
+                    hello.features.iter().any(|feature| feature == DUPLICATES);
+                let code =
+                    if supports_duplicates { DUPLICATE_IDENTITY } else { Refusal::Disabled.code() };
                 let detail = duplicate_identity::refusal_detail(self.vrouter.is_some());
                 let bye = v1::Bye { code: code.to_owned(), detail };
                 self.send(SyncFrame { frame: Some(Frame::Bye(bye)) }).await
@@ -236,7 +244,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
 
     async fn read_frame(&mut self) -> io::Result<SyncFrame> {
         loop {
-            if let Some(frame) = self.frame_take()? {
+            if let Some(frame) = self.take_frame()? {
                 return Ok(frame);
             }
             if self.io.read_buf(&mut self.read).await? == 0 {
@@ -250,14 +258,14 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
         let started = Instant::now();
         let now = || started.elapsed().as_millis() as u64;
         let mut session = Session::new(self.node, now());
-        session.endpoints_wait(self.app.streams.endpoints_wait_ms(self.node, now_ms()));
+        session.delay_endpoints(self.app.streams.endpoints_wait_ms(self.node, now_ms()));
         let mut draining = self.app.lifecycle.draining.subscribe();
-        let mut cut_offs = self.app.lifecycle.cut_offs.subscribe();
+        let mut cut_offs = self.app.lifecycle.redirects.subscribe();
         self.read.reserve(READ_BUFFER);
         let (mut ahead, mut endpoints, mut relay_loss) = (false, None, None);
         let mut is_probed = false;
         loop {
-            if self.role_follow() {
+            if self.update_role() {
                 // The previously registered stream may have received a wake-up.
                 session.wake(now(), self.open.streams());
             }
@@ -265,11 +273,11 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
                 return Ok(());
             }
             while let Some(frame) =
-                first.take().map_or_else(|| self.frame_take(), |f| Ok(Some(f)))?
+                first.take().map_or_else(|| self.take_frame(), |f| Ok(Some(f)))?
             {
-                about::take(&self.app, &self.open, self.source, &frame);
+                about::handle_frame(&self.app, &self.open, self.source, &frame);
                 let upward = session.handle(now(), frame).map_err(|e| malformed(e.to_string()))?;
-                if let Upward::Acked(checkpoint) = upward {
+                if let AgentAction::Acked(checkpoint) = upward {
                     self.open.liveness.record_ack(checkpoint, self.vrouter);
                 }
             }
@@ -279,24 +287,24 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
                 && let Some(have) = session.ahead(self.app.log.head().checkpoint())
             {
                 ahead = true;
-                older_suspected(&self.app, self.node, have);
+                check_log_reverted(&self.app, self.node, have);
             }
-            endpoints = session.endpoints_due(now(), &self.app.log.head().machine).or(endpoints);
+            endpoints = session.endpoints_due(now(), &self.app.log.head().state).or(endpoints);
             // A standby vrouter's endpoints take effect once it becomes active.
-            if let Some(endpoints) = endpoints.take_if(|_| self.speaks) {
-                endpoints_told(&self.app, self.node, self.source, endpoints);
+            if let Some(endpoints) = endpoints.take_if(|_| self.is_primary) {
+                commit_endpoints(&self.app, self.node, self.source, endpoints);
             }
             if session.uses_relays()
                 && let Some(loss) = self.app.streams.relay_loss(self.node)
                 && relay_loss.replace(loss) != Some(loss)
             {
-                session.relay_again(loss);
+                session.force_relay_reconnect(loss);
             }
             // Nothing limits how many streams receive a full map at once; each holds one part of
             // it. A limit would need a per-tenant share, or slow readers would delay all others.
             loop {
                 if self.open.is_superseded() {
-                    if self.role_follow() {
+                    if self.update_role() {
                         // Another vrouter is active now, and this one continues as a standby.
                         session.wake(now(), self.open.streams());
                         continue;
@@ -307,7 +315,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
                 let output = {
                     // Do not hold the state while writing to a slow agent.
                     let head = self.app.log.head();
-                    let view = View { epoch: head.epoch, seq: head.seq, state: &head.machine };
+                    let view = View { epoch: head.epoch, seq: head.seq, state: &head.state };
                     session.poll_shared(now(), view, &self.app.streams.peers)
                 };
                 match output {
@@ -325,11 +333,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
             if session.is_idle() && std::mem::take(&mut is_probed) {
                 let heartbeat = {
                     let head = self.app.log.head();
-                    session.keepalive(View {
-                        epoch: head.epoch,
-                        seq: head.seq,
-                        state: &head.machine,
-                    })
+                    session.keepalive(View { epoch: head.epoch, seq: head.seq, state: &head.state })
                 };
                 self.send(heartbeat).await?;
             }
@@ -347,17 +351,17 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
 
     /// Updates whether this stream is the node's own, because a gateway's active vrouter may change
     /// at any time. Returns true if it changed.
-    fn role_follow(&mut self) -> bool {
-        let speaks = speaks(&self.app.log.head().machine, self.vrouter, self.node);
-        let changed = speaks != std::mem::replace(&mut self.speaks, speaks);
+    fn update_role(&mut self) -> bool {
+        let is_primary = is_primary_stream(&self.app.log.head().state, self.vrouter, self.node);
+        let changed = is_primary != std::mem::replace(&mut self.is_primary, is_primary);
         if changed {
-            self.open = self.app.streams.open_again(&self.open, speaks);
+            self.open = self.app.streams.reopen(&self.open, is_primary);
         }
         changed
     }
 
     /// Takes a complete frame from the read buffer, if there is one.
-    fn frame_take(&mut self) -> io::Result<Option<SyncFrame>> {
+    fn take_frame(&mut self) -> io::Result<Option<SyncFrame>> {
         let mut peek = self.read.as_ref();
         let length = match prost::encoding::decode_varint(&mut peek) {
             Ok(length) => length as usize,
@@ -365,7 +369,9 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
             Err(e) => return Err(malformed(e.to_string())),
         };
         if length > FRAME_MAX {
-            return Err(malformed(format!("frame of {length} bytes exceeds the limit of {FRAME_MAX}")));
+            return Err(malformed(format!(
+                "frame of {length} bytes exceeds the limit of {FRAME_MAX}"
+            )));
         }
         let start = self.read.len() - peek.len();
         if peek.len() < length {
@@ -404,28 +410,33 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
 /// reports them only once, so the write is retried without a leader, while the agent stays
 /// connected and reports no newer ones. Each member rate-limits endpoint events separately, so a
 /// machine that moves to another member may report sooner.
-pub(super) fn endpoints_told(app: &Arc<App>, node: NodeId, source: IpAddr, endpoints: Vec<String>) {
+pub(super) fn commit_endpoints(
+    app: &Arc<App>,
+    node: NodeId,
+    source: IpAddr,
+    endpoints: Vec<String>,
+) {
     let app = app.clone();
     // Do this before spawning, because tasks may start in any order.
-    let said = app.streams.endpoints_said(node);
+    let report_id = app.streams.record_endpoint_report(node);
     tokio::spawn(async move {
-        let mut taken = false;
+        let mut recorded = false;
         loop {
             let head = app.log.head();
-            let Some((home, here)) = head.machine.node_find(node) else { return };
-            if *here.endpoints == *endpoints {
+            let Some((tenant, view)) = head.state.node_find(node) else { return };
+            if *view.endpoints == *endpoints {
                 return;
             }
-            if !std::mem::replace(&mut taken, true) {
-                app.streams.endpoints_taken(node, now_ms());
+            if !std::mem::replace(&mut recorded, true) {
+                app.streams.record_endpoints_logged(node, now_ms());
             }
             let meta = Meta {
-                actor: Actor::Node(node, here.name.to_string()),
+                actor: Actor::Node(node, view.name.to_string()),
                 source: source.to_string(),
                 ..Meta::default()
             };
             let command = NodeCommand::Endpoints {
-                tenant: home.record.id,
+                tenant: tenant.record.id,
                 id: node,
                 endpoints: endpoints.clone(),
             };
@@ -435,8 +446,8 @@ pub(super) fn endpoints_told(app: &Arc<App>, node: NodeId, source: IpAddr, endpo
                 return;
             }
             drop(head);
-            tokio::time::sleep(Duration::from_millis(ENDPOINTS_MS)).await;
-            if !app.streams.endpoints_stand(node, said) {
+            tokio::time::sleep(Duration::from_millis(ENDPOINTS_INTERVAL_MS)).await;
+            if !app.streams.is_latest_endpoint_report(node, report_id) {
                 return;
             }
         }
@@ -450,9 +461,9 @@ fn malformed(what: String) -> io::Error {
 /// Builds a redirect with a jittered delay, for when this member is stopping or is cut off from the
 /// cluster.
 pub(super) fn redirect(app: &App) -> SyncFrame {
-    let [spread] = crate::base::random::bytes::<1>();
+    let [jitter] = crate::base::random::bytes::<1>();
     let urls = app.node_urls_elsewhere();
-    let after_ms = BACK_AFTER_MS + BACK_AFTER_MS * u32::from(spread) / 255;
+    let after_ms = RECONNECT_AFTER_MS + RECONNECT_AFTER_MS * u32::from(jitter) / 255;
     SyncFrame { frame: Some(Frame::Redirect(v1::Redirect { urls, after_ms })) }
 }
 
@@ -461,7 +472,7 @@ mod tests {
     use crate::http::agent::stream::*;
 
     #[tokio::test]
-    async fn nothing_of_a_large_frame_stays_in_memory() {
+    async fn buffer_shrinks_after_a_large_frame() {
         let (mut near, mut far) = tokio::io::duplex(1 << 20);
         let mut frames = FrameWriter::default();
         for peers in [1_000, 0] {

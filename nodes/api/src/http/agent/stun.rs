@@ -3,7 +3,7 @@
 
 use crate::http::drained;
 use crate::service::App;
-use cvlan_core::stun::{answer, request_read};
+use cvlan_core::stun::{encode_response, parse_request};
 use nix::cmsg_space;
 use nix::libc::{in_pktinfo, in6_pktinfo};
 use nix::sys::socket::sockopt::{Ipv4PacketInfo, Ipv6RecvPacketInfo};
@@ -38,7 +38,7 @@ pub async fn serve(app: Arc<App>, at: SocketAddr) {
     loop {
         tokio::select! {
             // An error only reports that an earlier response was not delivered.
-            _ = server.answer_next() => {}
+            _ = server.serve_one() => {}
             () = drained(&mut draining) => return,
         }
     }
@@ -49,7 +49,7 @@ pub async fn serve(app: Arc<App>, at: SocketAddr) {
 struct Server(UdpSocket);
 
 /// The request's destination address, as packet info for receiving and sending (ip(7), ipv6(7)).
-enum Called {
+enum PacketInfo {
     Ipv4(in_pktinfo),
     Ipv6(in6_pktinfo),
 }
@@ -65,46 +65,54 @@ impl Server {
         Ok(Self(socket))
     }
 
-    async fn answer_next(&self) -> io::Result<()> {
+    async fn serve_one(&self) -> io::Result<()> {
         let mut request = [0; REQUEST_MAX];
         let receive = || self.receive(&mut request);
-        let (length, from, called) = self.0.async_io(Interest::READABLE, receive).await?;
-        let transaction = request.get(..length).and_then(request_read);
+        let (length, from, packet_info) = self.0.async_io(Interest::READABLE, receive).await?;
+        let transaction = request.get(..length).and_then(parse_request);
         let at = from.as_sockaddr_in().map(|at| SocketAddr::V4((*at).into()));
         let at = at.or_else(|| Some(SocketAddr::V6((*from.as_sockaddr_in6()?).into())));
         if let Some((transaction, at)) = transaction.zip(at) {
             // If the socket buffer is full, the response is dropped and the machine retries.
-            let answer = answer(transaction, at);
-            self.send(&answer, &from, called.as_ref())?;
+            let response = encode_response(transaction, at);
+            self.send(&response, &from, packet_info.as_ref())?;
         }
         Ok(())
     }
 
-    fn receive(&self, request: &mut [u8]) -> io::Result<(usize, SockaddrStorage, Option<Called>)> {
+    fn receive(
+        &self,
+        request: &mut [u8],
+    ) -> io::Result<(usize, SockaddrStorage, Option<PacketInfo>)> {
         let (mut slices, mut space) = ([IoSliceMut::new(request)], cmsg_space!(in6_pktinfo));
         let (fd, flags) = (self.0.as_raw_fd(), MsgFlags::MSG_DONTWAIT);
         let found = recvmsg::<SockaddrStorage>(fd, &mut slices, Some(&mut space), flags)?;
-        let called = found.cmsgs()?.find_map(|told| match told {
+        let packet_info = found.cmsgs()?.find_map(|cmsg| match cmsg {
             // Clear the interface index, so that the kernel routes the response.
             ControlMessageOwned::Ipv4PacketInfo(info) => {
-                Some(Called::Ipv4(in_pktinfo { ipi_ifindex: 0, ..info }))
+                Some(PacketInfo::Ipv4(in_pktinfo { ipi_ifindex: 0, ..info }))
             }
             ControlMessageOwned::Ipv6PacketInfo(info) => {
-                Some(Called::Ipv6(in6_pktinfo { ipi6_ifindex: 0, ..info }))
+                Some(PacketInfo::Ipv6(in6_pktinfo { ipi6_ifindex: 0, ..info }))
             }
             _ => None,
         });
         let from = found.address.ok_or(io::ErrorKind::InvalidData)?;
-        Ok((found.bytes, from, called))
+        Ok((found.bytes, from, packet_info))
     }
 
-    fn send(&self, answer: &[u8], to: &SockaddrStorage, called: Option<&Called>) -> io::Result<()> {
-        let called = called.map(|called| match called {
-            Called::Ipv4(info) => ControlMessage::Ipv4PacketInfo(info),
-            Called::Ipv6(info) => ControlMessage::Ipv6PacketInfo(info),
+    fn send(
+        &self,
+        response: &[u8],
+        to: &SockaddrStorage,
+        packet_info: Option<&PacketInfo>,
+    ) -> io::Result<()> {
+        let packet_info = packet_info.map(|packet_info| match packet_info {
+            PacketInfo::Ipv4(info) => ControlMessage::Ipv4PacketInfo(info),
+            PacketInfo::Ipv6(info) => ControlMessage::Ipv6PacketInfo(info),
         });
         let (fd, flags) = (self.0.as_raw_fd(), MsgFlags::MSG_DONTWAIT);
-        sendmsg(fd, &[IoSlice::new(answer)], called.as_slice(), flags, Some(to))?;
+        sendmsg(fd, &[IoSlice::new(response)], packet_info.as_slice(), flags, Some(to))?;
         Ok(())
     }
 }
@@ -112,28 +120,28 @@ impl Server {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cvlan_core::stun::{answer_read, request};
-    use cvlan_testkit::PATIENCE;
+    use cvlan_core::stun::{parse_response, request};
+    use cvlan_testkit::TEST_TIMEOUT;
 
     #[tokio::test]
-    async fn an_answer_leaves_from_the_address_that_was_called() {
+    async fn response_is_sent_from_the_requests_destination_address() {
         for any in ["0.0.0.0:0", "[::]:0"] {
             let server = Server::bind(any.parse().unwrap()).await.unwrap();
             let port = server.0.local_addr().unwrap().port();
-            for called in ["127.0.0.1", "127.0.0.2", "::1"] {
-                if called.contains(':') && any.starts_with('0') {
+            for packet_info in ["127.0.0.1", "127.0.0.2", "::1"] {
+                if packet_info.contains(':') && any.starts_with('0') {
                     continue;
                 }
-                let from = if called.contains(':') { "[::1]:0" } else { "127.0.0.1:0" };
+                let from = if packet_info.contains(':') { "[::1]:0" } else { "127.0.0.1:0" };
                 let machine = std::net::UdpSocket::bind(from).unwrap();
-                machine.set_read_timeout(Some(PATIENCE)).unwrap();
-                machine.connect((called, port)).unwrap();
+                machine.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
+                machine.connect((packet_info, port)).unwrap();
                 machine.send(&request([7; 12])).unwrap();
-                server.answer_next().await.unwrap();
+                server.serve_one().await.unwrap();
                 let mut read = [0; REQUEST_MAX];
                 let length = machine.recv(&mut read).unwrap();
                 let seen = machine.local_addr().unwrap();
-                assert_eq!(answer_read(&read[..length]), Some(([7; 12], seen)), "{called}");
+                assert_eq!(parse_response(&read[..length]), Some(([7; 12], seen)), "{packet_info}");
             }
         }
     }

@@ -15,19 +15,19 @@
 //! the `Cvlan-Node` header.
 
 use crate::base::problem::Problem;
-use crate::http::agent::{Asked, json, json_body, only, with_keys};
-use crate::http::body::{BODY_MAX, body_read, json_expected, json_read};
+use crate::http::agent::{KeyedRequest, allow_only, json, json_body, read_or_forward};
+use crate::http::body::{BODY_MAX, parse_json, read_body, require_json};
 use crate::http::drained;
 use crate::http::headers::NODE;
 use crate::http::server::Client;
 use crate::security::ca::vrouter_read;
 use crate::security::cluster_keys::keys_missing;
-use crate::service::gateway::{self, Told, told};
+use crate::service::gateway::{self, ListRevision, gateway_list};
 use crate::service::{App, site, takeover, vrouter};
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use axum::{Extension, Router};
-use cvlan_core::gateway::{gateway_of, speaks_for};
+use cvlan_core::gateway::{gateway_of, may_act_for};
 use cvlan_core::id::{NodeId, VRouterId};
 use cvlan_core::network_map::{NodeView, Refusal, node_view};
 use cvlan_core::vrouter::{VRouter, VRouterCommand};
@@ -41,19 +41,19 @@ use tokio::time::{Instant, sleep, sleep_until};
 /// Maximum long-poll duration, in seconds.
 const WAIT_MAX_S: u64 = 55;
 /// Changes are batched for this long, because one command may set many gateways.
-const GATHER: Duration = Duration::from_millis(50);
+const BATCH_DELAY: Duration = Duration::from_millis(50);
 
 pub fn routes() -> Router<Arc<App>> {
     Router::new()
-        .route("/vrouter/join", only("POST, OPTIONS").post(join))
-        .route("/vrouter/renew", only("POST, OPTIONS").post(renew))
-        .route("/vrouter/about", only("POST, OPTIONS").post(about))
-        .route("/vrouter/alive", only("POST, OPTIONS").post(alive))
-        .route("/vrouter/gateways", only("GET, HEAD, OPTIONS").get(gateways))
-        .route("/vrouter/gateways/{cvlan}/key", only("POST, OPTIONS").post(key))
-        .route("/vrouter/gateways/{cvlan}/sealed-key", only("POST, OPTIONS").post(sealed_key))
-        .route("/vrouter/gateways/{cvlan}/devices", only("POST, OPTIONS").post(devices))
-        .route("/vrouter/gateways/{cvlan}/sites", only("POST, OPTIONS").post(sites))
+        .route("/vrouter/join", allow_only("POST, OPTIONS").post(join))
+        .route("/vrouter/renew", allow_only("POST, OPTIONS").post(renew))
+        .route("/vrouter/about", allow_only("POST, OPTIONS").post(about))
+        .route("/vrouter/alive", allow_only("POST, OPTIONS").post(alive))
+        .route("/vrouter/gateways", allow_only("GET, HEAD, OPTIONS").get(gateways))
+        .route("/vrouter/gateways/{cvlan}/key", allow_only("POST, OPTIONS").post(key))
+        .route("/vrouter/gateways/{cvlan}/sealed-key", allow_only("POST, OPTIONS").post(sealed_key))
+        .route("/vrouter/gateways/{cvlan}/devices", allow_only("POST, OPTIONS").post(devices))
+        .route("/vrouter/gateways/{cvlan}/sites", allow_only("POST, OPTIONS").post(sites))
 }
 
 async fn join(
@@ -61,11 +61,11 @@ async fn join(
     Extension(client): Extension<Arc<Client>>,
     request: Request,
 ) -> Result<Response, Problem> {
-    match with_keys(&app, &client, request).await? {
-        Asked::Here(body, request_id) => {
-            json(&vrouter::join(&app, json_read(&body)?, client.address, request_id).await?)
+    match read_or_forward(&app, &client, request).await? {
+        KeyedRequest::Local(body, request_id) => {
+            json(&vrouter::join(&app, parse_json(&body)?, client.address, request_id).await?)
         }
-        Asked::Answered(response) => Ok(response),
+        KeyedRequest::Forwarded(response) => Ok(response),
     }
 }
 
@@ -74,31 +74,31 @@ async fn renew(
     Extension(client): Extension<Arc<Client>>,
     request: Request,
 ) -> Result<Response, Problem> {
-    match with_keys(&app, &client, request).await? {
-        Asked::Here(body, _) => json(&vrouter::renew(&app, &json_read(&body)?).await?),
-        Asked::Answered(response) => Ok(response),
+    match read_or_forward(&app, &client, request).await? {
+        KeyedRequest::Local(body, _) => json(&vrouter::renew(&app, &parse_json(&body)?).await?),
+        KeyedRequest::Forwarded(response) => Ok(response),
     }
 }
 
 /// Authenticates a vrouter by its TLS client certificate.
-async fn proven(app: &App, client: &Client) -> Result<Arc<VRouter>, Problem> {
+async fn authenticate_vrouter(app: &App, client: &Client) -> Result<Arc<VRouter>, Problem> {
     app.quotas.rate.poll.check(client.address, &app.metrics)?;
     let der = client.certificate.as_ref().ok_or_else(|| {
         let detail = "this request requires the vrouter's certificate; join with a token first";
-        Problem::unproven("certificate_missing", detail)
+        Problem::unauthorized("certificate_missing", detail)
     })?;
-    vrouter::holder(app, der, 0).await
+    vrouter::authenticate_vrouter(app, der, 0).await
 }
 
 /// Authenticates a vrouter and parses its JSON body. Fails unless this member can write.
-async fn said<T: DeserializeOwned>(
+async fn read_request<T: DeserializeOwned>(
     app: &App,
     client: &Client,
     request: Request,
 ) -> Result<(VRouterId, T), Problem> {
-    let id = proven(app, client).await?.id;
-    json_expected(request.headers())?;
-    let body = json_read(&body_read(request.into_body(), BODY_MAX).await?)?;
+    let id = authenticate_vrouter(app, client).await?.id;
+    require_json(request.headers())?;
+    let body = parse_json(&read_body(request.into_body(), BODY_MAX).await?)?;
     if app.is_keyed_voter() { Ok((id, body)) } else { Err(keys_missing()) }
 }
 
@@ -108,8 +108,8 @@ pub(super) fn vrouter_of(client: &Client) -> Option<VRouterId> {
 }
 
 /// Returns true if a stream is the node's own, and not that of a standby vrouter.
-pub(super) fn speaks(state: &Machine, vrouter: Option<VRouterId>, node: NodeId) -> bool {
-    vrouter.is_none_or(|vrouter| speaks_for(state, vrouter, node))
+pub(super) fn is_primary_stream(state: &Machine, vrouter: Option<VRouterId>, node: NodeId) -> bool {
+    vrouter.is_none_or(|vrouter| may_act_for(state, vrouter, node))
 }
 
 /// Returns the node of the gateway that a vrouter names in the header.
@@ -118,7 +118,7 @@ pub(super) async fn gateway_node(
     der: &[u8],
     headers: &HeaderMap,
 ) -> Result<NodeView, Problem> {
-    let vrouter = vrouter::holder(app, der, 0).await?.id;
+    let vrouter = vrouter::authenticate_vrouter(app, der, 0).await?.id;
     let named = headers.get(NODE).and_then(|value| value.to_str().ok());
     let node: NodeId = named.and_then(|text| text.parse().ok()).ok_or_else(|| {
         let detail = "a vrouter must name the gateway that it acts for: Cvlan-Node: NODE_ID";
@@ -128,12 +128,12 @@ pub(super) async fn gateway_node(
         Some(_) => node_view(state, node),
         None => Err(Refusal::Deleted),
     };
-    match view(&app.log.head().machine) {
-        Ok(here) => Ok(here),
+    match view(&app.log.head().state) {
+        Ok(found) => Ok(found),
         // This error makes the vrouter stop the gateway, so confirm it with a linearizable read.
         Err(_) => {
             app.linearize().await?;
-            Ok(view(&app.log.head().machine)?)
+            Ok(view(&app.log.head().state)?)
         }
     }
 }
@@ -143,9 +143,9 @@ async fn about(
     Extension(client): Extension<Arc<Client>>,
     request: Request,
 ) -> Result<Response, Problem> {
-    let (id, request) = said(&app, &client, request).await?;
-    let said = Command::Vrouter(VRouterCommand::About { id, request });
-    vrouter::command(&app, id, client.address, app.request_ids.next(), said).await?;
+    let (id, request) = read_request(&app, &client, request).await?;
+    let command = Command::Vrouter(VRouterCommand::About { id, request });
+    vrouter::command(&app, id, client.address, app.request_ids.next(), command).await?;
     json(&vrouter::get(&app, &app.log.head(), &id.text()).await?.body)
 }
 
@@ -155,7 +155,7 @@ async fn key(
     Path(cvlan): Path<String>,
     request: Request,
 ) -> Result<Response, Problem> {
-    let (id, body) = said(&app, &client, request).await?;
+    let (id, body) = read_request(&app, &client, request).await?;
     let from = (client.address, app.request_ids.next());
     json(&gateway::key(&app, id, &cvlan, from, body).await?)
 }
@@ -166,7 +166,7 @@ async fn sealed_key(
     Path(cvlan): Path<String>,
     request: Request,
 ) -> Result<Response, Problem> {
-    let (id, body) = said(&app, &client, request).await?;
+    let (id, body) = read_request(&app, &client, request).await?;
     let from = (client.address, app.request_ids.next());
     json(&gateway::sealed_key(&app, id, &cvlan, from, body).await?)
 }
@@ -177,7 +177,7 @@ async fn devices(
     Path(cvlan): Path<String>,
     request: Request,
 ) -> Result<Response, Problem> {
-    let (id, body) = said(&app, &client, request).await?;
+    let (id, body) = read_request(&app, &client, request).await?;
     let from = (client.address, app.request_ids.next());
     json(&gateway::devices(&app, id, &cvlan, from, body).await?)
 }
@@ -188,7 +188,7 @@ async fn sites(
     Path(cvlan): Path<String>,
     request: Request,
 ) -> Result<Response, Problem> {
-    let (id, body) = said(&app, &client, request).await?;
+    let (id, body) = read_request(&app, &client, request).await?;
     let from = (client.address, app.request_ids.next());
     json(&site::connected(&app, id, &cvlan, from, body).await?)
 }
@@ -198,12 +198,12 @@ async fn alive(
     Extension(client): Extension<Arc<Client>>,
     request: Request,
 ) -> Result<Response, Problem> {
-    let (id, body) = said(&app, &client, request).await?;
+    let (id, body) = read_request(&app, &client, request).await?;
     Ok(json_body(takeover::alive(&app, id, body).await?.into()))
 }
 
 /// Parses the query: the vrouter's current revision, and the long-poll duration.
-fn asked(uri: &Uri) -> Result<(Option<Told>, Duration), Problem> {
+fn parse_poll_query(uri: &Uri) -> Result<(Option<ListRevision>, Duration), Problem> {
     let (mut after, mut wait) = (String::new(), 0);
     for (name, value) in form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()) {
         match &*name {
@@ -217,7 +217,7 @@ fn asked(uri: &Uri) -> Result<(Option<Told>, Duration), Problem> {
             _ => {}
         }
     }
-    Ok((Told::read(&after)?, Duration::from_secs(wait)))
+    Ok((ListRevision::read(&after)?, Duration::from_secs(wait)))
 }
 
 async fn gateways(
@@ -225,44 +225,50 @@ async fn gateways(
     Extension(client): Extension<Arc<Client>>,
     uri: Uri,
 ) -> Result<Response, Problem> {
-    let id = proven(&app, &client).await?.id;
-    let (before, wait) = asked(&uri)?;
+    let id = authenticate_vrouter(&app, &client).await?.id;
+    let (before, wait) = parse_poll_query(&uri)?;
     if wait.is_zero() {
         // A vrouter that has just started must not activate a gateway that has failed over
         // meanwhile.
         app.linearize().await?;
     }
     let busy = |_| {
-        let detail = "too many machines are polling this controller; try again, or use another controller";
-        Problem::later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 1)
+        let detail =
+            "too many machines are polling this controller; try again, or use another controller";
+        Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 1)
     };
-    let _turn = app.quotas.polls.waiting.try_acquire().map_err(busy)?;
-    let until = Instant::now() + wait;
+    let _permit = app.quotas.polls.waiting.try_acquire().map_err(busy)?;
+    let deadline = Instant::now() + wait;
     let (mut applied, mut draining) = (app.applied.subscribe(), app.lifecycle.draining.subscribe());
-    let mut over = false;
+    let mut is_draining = false;
     loop {
         let head = app.log.head();
-        if !head.machine.vrouters.contains_key(&id) {
+        if !head.state.vrouters.contains_key(&id) {
             // The vrouter may have been removed: the latest state confirms that, or the vrouter
             // polls again.
-            proven(&app, &client).await?;
+            authenticate_vrouter(&app, &client).await?;
         }
-        let behind = before.as_ref().is_some_and(|told| told.is_ahead(&head));
+        let behind = before.as_ref().is_some_and(|revision| revision.is_ahead(&head));
         if !behind {
-            let list = told(&app, &head, id, before.as_ref())?;
-            let is_new = before.as_ref().is_none_or(|told| !told.names(&list));
-            if is_new || over || Instant::now() >= until {
+            let list = gateway_list(&app, &head, id, before.as_ref())?;
+            let is_new = before.as_ref().is_none_or(|revision| !revision.matches(&list));
+            if is_new || is_draining || Instant::now() >= deadline {
                 return json(&list);
             }
-        } else if over || Instant::now() >= until {
+        } else if is_draining || Instant::now() >= deadline {
             let detail = "this controller is behind the vrouter's revision; use another controller";
-            return Err(Problem::later(StatusCode::SERVICE_UNAVAILABLE, "view_behind", detail, 1));
+            return Err(Problem::retry_later(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "view_behind",
+                detail,
+                1,
+            ));
         }
         drop(head);
         tokio::select! {
-            _ = applied.changed() => sleep(GATHER).await,
-            () = sleep_until(until) => {}
-            () = drained(&mut draining) => over = true,
+            _ = applied.changed() => sleep(BATCH_DELAY).await,
+            () = sleep_until(deadline) => {}
+            () = drained(&mut draining) => is_draining = true,
         }
     }
 }

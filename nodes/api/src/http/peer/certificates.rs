@@ -10,11 +10,14 @@
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
-use crate::cluster::runtime::FIRST_STATE;
-use crate::security::ca::{Ca, CaError, Host, Live, SERVER_MS, Server, server_read};
-use crate::security::cluster_keys::{Secrets, ca_keep};
+use crate::cluster::runtime::FIRST_STATE_TIMEOUT;
+use crate::security::ca::{
+    Ca, CaError, Host, LiveCertificate, SERVER_LIFETIME_MS, Server, server_read,
+};
+use crate::security::cluster_keys::{Secrets, store_ca};
 use crate::security::identity::{
-    Fit, IdentityError, ca_publish, certificate_write, certified, due, fits, own_key,
+    CertificateStatus, IdentityError, ca_publish, certificate_write, certified, check_certificate,
+    is_renewal_due, own_key,
 };
 use crate::security::key_files::KeysError;
 use crate::service::App;
@@ -40,12 +43,12 @@ pub enum ServerCertificateError {
     Identity(#[from] IdentityError),
     /// No voter signed it.
     #[error("{}", .0.detail)]
-    Refused(Problem),
+    Rejected(Problem),
 }
 
 impl From<Problem> for ServerCertificateError {
     fn from(problem: Problem) -> Self {
-        Self::Refused(problem)
+        Self::Rejected(problem)
     }
 }
 
@@ -62,88 +65,92 @@ impl From<CaError> for ServerCertificateError {
 }
 
 /// Interval between certificate checks, and the retry interval after a failure.
-const RENEW_EVERY: Duration = Duration::from_secs(24 * 3600);
-const RENEW_AGAIN: Duration = Duration::from_secs(600);
+const RENEW_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+const RENEW_RETRY: Duration = Duration::from_secs(600);
 /// Retry interval during a CA rotation, since a voter may adopt the new CA slightly later.
-const CA_AGAIN: Duration = Duration::from_secs(2);
+const CA_RETRY: Duration = Duration::from_secs(2);
 /// Delay before asking a voter again at startup.
-const AGAIN: Duration = Duration::from_millis(500);
+const STARTUP_RETRY: Duration = Duration::from_millis(500);
 
 /// Time allowed for a joining member's addresses to reach the log.
-const TOLD: Duration = Duration::from_secs(5);
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the listeners' certificate for these names, at startup.
-pub async fn doors_certificate(
+pub async fn server_certificate(
     app: &App,
     names: &[String],
 ) -> Result<Arc<CertifiedKey>, ServerCertificateError> {
     if app.security.cluster_keys.get().is_none()
-        && let Some((kept, fresh)) = doors_kept(app, names)?
+        && let Some((stored, is_fresh)) = load_server_certificate(app, names)?
     {
-        if fresh {
-            return Ok(kept);
+        if is_fresh {
+            return Ok(stored);
         }
-        return Ok(doors_new(app, names).await.unwrap_or(kept));
+        return Ok(issue_server_certificate(app, names).await.unwrap_or(stored));
     }
     if app.security.cluster_keys.get().is_none() {
         // A voter rejects names of other members, unless the log lists them for this member too.
-        let _ = timeout(TOLD, app.applied.subscribe().wait_for(|_| is_told(app))).await;
+        let _ = timeout(ANNOUNCE_TIMEOUT, app.applied.subscribe().wait_for(|_| is_announced(app)))
+            .await;
     }
-    let end = Instant::now() + FIRST_STATE;
+    let deadline = Instant::now() + FIRST_STATE_TIMEOUT;
     loop {
-        match doors_new(app, names).await {
+        match issue_server_certificate(app, names).await {
             // This member's announcement may not have reached the voter yet.
-            Err(problem) if problem.retry_after.is_some() && Instant::now() < end => {
-                sleep(AGAIN).await
+            Err(problem) if problem.retry_after.is_some() && Instant::now() < deadline => {
+                sleep(STARTUP_RETRY).await
             }
-            made => return Ok(made?),
+            issued => return Ok(issued?),
         }
     }
 }
 
 /// Returns true once the log has this member's advertised API and agent URLs.
-fn is_told(app: &App) -> bool {
+fn is_announced(app: &App) -> bool {
     let (head, site) = (app.log.head(), &app.site);
-    head.machine.members.get(&app.member).is_some_and(|member| {
+    head.state.members.get(&app.member).is_some_and(|member| {
         member.node_urls.iter().eq(&site.node_urls) && member.api_urls.iter().eq(&site.api_urls)
     })
 }
 
 /// Loads the stored certificate, and whether it is fresh. Returns `None` if it has expired or is
 /// for other names.
-fn doors_kept(
+fn load_server_certificate(
     app: &App,
     names: &[String],
 ) -> Result<Option<(Arc<CertifiedKey>, bool)>, ServerCertificateError> {
-    let Some((key, pem)) = app.security.keys.doors()? else { return Ok(None) };
+    let Some((key, pem)) = app.security.keys.listeners()? else { return Ok(None) };
     let Ok(leaf) = CertificateDer::from_pem_slice(pem.as_bytes()) else { return Ok(None) };
     let ca = app.security.ca.now();
     let (Ok(key), Some(read)) = (KeyPair::from_pem(&key), server_read(&leaf)) else {
         return Ok(None);
     };
     let now = now_ms();
-    if !ca.signed(&leaf) || !doors_fit(&read, &key, names, now) {
+    if !ca.signed(&leaf) || !is_valid_for(&read, &key, names, now) {
         return Ok(None);
     }
-    let fresh = now + SERVER_MS / 3 < read.not_after_ms && ca.signs(&leaf);
-    Ok(Some((ca.chain(leaf, &key)?, fresh)))
+    let is_fresh = now + SERVER_LIFETIME_MS / 3 < read.not_after_ms && ca.signs(&leaf);
+    Ok(Some((ca.chain(leaf, &key)?, is_fresh)))
 }
 
 /// Returns true if the certificate is currently valid for this key and these names, after
 /// normalising them.
-fn doors_fit(read: &Server, key: &KeyPair, names: &[String], now_ms: u64) -> bool {
+fn is_valid_for(read: &Server, key: &KeyPair, names: &[String], now_ms: u64) -> bool {
     let hosts = |names: &[String]| names.iter().map(|name| Host::of(name)).collect::<BTreeSet<_>>();
-    let good = (read.not_before_ms..read.not_after_ms).contains(&now_ms);
-    good && hosts(&read.names) == hosts(names) && read.key == key.public_key_raw()
+    let is_current = (read.not_before_ms..read.not_after_ms).contains(&now_ms);
+    is_current && hosts(&read.names) == hosts(names) && read.key == key.public_key_raw()
 }
 
-async fn doors_new(app: &App, names: &[String]) -> Result<Arc<CertifiedKey>, Problem> {
+async fn issue_server_certificate(
+    app: &App,
+    names: &[String],
+) -> Result<Arc<CertifiedKey>, Problem> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(Problem::internal)?;
     let leaf = match app.security.cluster_keys.get() {
         Some(secrets) => secrets.signer.server(names, &key, now_ms()).map_err(Problem::internal)?,
         None => {
-            let leaf = asked(app, &key, names).await?;
-            if !server_read(&leaf).is_some_and(|read| doors_fit(&read, &key, names, now_ms())) {
+            let leaf = request_from_voter(app, &key, names).await?;
+            if !server_read(&leaf).is_some_and(|read| is_valid_for(&read, &key, names, now_ms())) {
                 return Err(Problem::internal(
                     "the certificate from a voter is not currently valid, or does not match \
                      these listeners",
@@ -151,7 +158,7 @@ async fn doors_new(app: &App, names: &[String]) -> Result<Arc<CertifiedKey>, Pro
             }
             app.security
                 .keys
-                .doors_write(&key.serialize_pem(), &leaf)
+                .listeners_write(&key.serialize_pem(), &leaf)
                 .map_err(Problem::internal)?;
             leaf
         }
@@ -161,58 +168,63 @@ async fn doors_new(app: &App, names: &[String]) -> Result<Arc<CertifiedKey>, Pro
 
 /// Requests a certificate from a voter: a server certificate for these names, or the member
 /// certificate if there are none.
-async fn asked(
+async fn request_from_voter(
     app: &App,
     key: &KeyPair,
     names: &[String],
 ) -> Result<CertificateDer<'static>, Problem> {
     let csr = CertificateParams::default().serialize_request(key).map_err(Problem::internal)?;
-    let wanted = CertificateRequest { csr: csr.der().to_vec(), names: names.to_vec() };
-    let answer = app.peers.voters.ask(Kind::Certificate(wanted), true).await?;
-    let made = CertificateDer::from(answer.certificate);
-    if app.security.ca.now().signed(&made) {
-        Ok(made)
+    let request = CertificateRequest { csr: csr.der().to_vec(), names: names.to_vec() };
+    let response = app.peers.voters.request_any(Kind::Certificate(request), true).await?;
+    let issued = CertificateDer::from(response.certificate);
+    if app.security.ca.now().signed(&issued) {
+        Ok(issued)
     } else {
         // One of the two may not have adopted the new CA yet.
         let detail = "the certificate from a voter was not issued by this CA";
-        Err(Problem::later(StatusCode::SERVICE_UNAVAILABLE, "ca_not_ready", detail, 1))
+        Err(Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, "ca_not_ready", detail, 1))
     }
 }
 
 /// Renews the server and member certificates, and follows CA rotations.
-pub async fn renew(app: Arc<App>, doors: Arc<Live>, names: Vec<String>, own: Arc<Live>) {
+pub async fn renew(
+    app: Arc<App>,
+    server: Arc<LiveCertificate>,
+    names: Vec<String>,
+    own: Arc<LiveCertificate>,
+) {
     let mut applied = app.applied.subscribe();
     loop {
-        let mut next = RENEW_EVERY;
-        if let Err(problem) = ca_follow(&app).await {
+        let mut next = RENEW_INTERVAL;
+        if let Err(problem) = follow_ca(&app).await {
             tracing::error!(detail = %problem.detail, "the certificate authority has changed, and this member cannot adopt the new one");
-            next = CA_AGAIN;
+            next = CA_RETRY;
         }
-        match own_renewed(&app).await {
+        match renew_member_certificate(&app).await {
             Ok(Some(new)) => own.set(new),
             Ok(None) => {}
             Err(problem) => {
                 tracing::error!(detail = %problem.detail, "cannot renew the cluster member certificate");
-                next = next.min(RENEW_AGAIN);
+                next = next.min(RENEW_RETRY);
             }
         }
-        if doors_due(&app.security.ca.now(), &doors.now(), now_ms()) {
-            match doors_new(&app, &names).await {
-                Ok(new) => doors.set(new),
+        if is_server_renewal_due(&app.security.ca.now(), &server.now(), now_ms()) {
+            match issue_server_certificate(&app, &names).await {
+                Ok(new) => server.set(new),
                 Err(problem) => {
                     tracing::error!(detail = %problem.detail, "cannot renew the listeners' certificate");
-                    next = next.min(RENEW_AGAIN);
+                    next = next.min(RENEW_RETRY);
                 }
             }
         }
-        if !cluster_key_follow(&app).await {
-            next = next.min(CA_AGAIN);
+        if !follow_cluster_key(&app).await {
+            next = next.min(CA_RETRY);
         }
-        if !ca_learned(&app, &doors.now(), &own.now()).await {
-            next = next.min(CA_AGAIN);
+        if !report_ca_adopted(&app, &server.now(), &own.now()).await {
+            next = next.min(CA_RETRY);
         }
-        let other_keys = async {
-            while follows(&app) {
+        let keys_changed = async {
+            while has_current_keys(&app) {
                 if applied.changed().await.is_err() {
                     return std::future::pending().await;
                 }
@@ -220,35 +232,35 @@ pub async fn renew(app: Arc<App>, doors: Arc<Live>, names: Vec<String>, own: Arc
         };
         tokio::select! {
             () = sleep(next) => {}
-            () = other_keys => {}
+            () = keys_changed => {}
         }
     }
 }
 
 /// Returns true if this member uses the log's current CA and cluster key.
-fn follows(app: &App) -> bool {
+fn has_current_keys(app: &App) -> bool {
     let (head, security) = (app.log.head(), &app.security);
-    let system = &head.machine.system;
+    let system = &head.state.system;
     security.ca.now().is_of(system)
         && security.cluster_keys.get().is_none_or(|secrets| secrets.seals_for(system))
 }
 
 /// Adopts the log's current cluster key. Returns false if it must be retried.
-async fn cluster_key_follow(app: &Arc<App>) -> bool {
+async fn follow_cluster_key(app: &Arc<App>) -> bool {
     let shared = app.clone();
     let followed = tokio::task::spawn_blocking(move || {
         let (head, security) = (shared.log.head(), &shared.security);
-        security.cluster_keys.cluster_follow(&security.keys, &head.machine.system)
+        security.cluster_keys.cluster_follow(&security.keys, &head.state.system)
     });
     match followed.await.map_err(Problem::internal) {
-        Ok(Ok(is_here)) => {
-            if !is_here {
+        Ok(Ok(has_key)) => {
+            if !has_key {
                 tracing::error!(
                     "the log's secrets are sealed under a cluster key that this member does not \
                      have; run `cvlanctl cluster key replace` again to have another voter send it"
                 );
             }
-            is_here
+            has_key
         }
         Ok(Err(problem)) | Err(problem) => {
             tracing::error!(detail = %problem.detail, "cannot save the new cluster key");
@@ -259,14 +271,14 @@ async fn cluster_key_follow(app: &Arc<App>) -> bool {
 
 /// Adopts the log's CA if it is new to this member. The CA's key is durable before it signs
 /// anything.
-async fn ca_follow(app: &Arc<App>) -> Result<(), Problem> {
-    if app.security.ca.now().is_of(&app.log.head().machine.system) {
+async fn follow_ca(app: &Arc<App>) -> Result<(), Problem> {
+    if app.security.ca.now().is_of(&app.log.head().state.system) {
         return Ok(());
     }
     let app = app.clone();
     let followed = tokio::task::spawn_blocking(move || {
         let head = app.log.head();
-        let (system, security) = (&head.machine.system, &app.security);
+        let (system, security) = (&head.state.system, &app.security);
         let ca = Arc::new(Ca::of(system)?);
         let secrets = security.cluster_keys.get();
         let secrets = secrets.map(|secrets| {
@@ -275,7 +287,7 @@ async fn ca_follow(app: &Arc<App>) -> Result<(), Problem> {
         });
         let secrets = secrets.transpose()?;
         let signer = secrets.as_ref().map(|secrets| &*secrets.signer);
-        ca_keep(&security.keys, &ca, signer).map_err(Problem::internal)?;
+        store_ca(&security.keys, &ca, signer).map_err(Problem::internal)?;
         security.ca.set(ca.clone())?;
         if let Some(secrets) = secrets {
             security.cluster_keys.signer_set(secrets.signer);
@@ -290,16 +302,17 @@ async fn ca_follow(app: &Arc<App>) -> Result<(), Problem> {
 
 /// Records in the log, once, that this member no longer needs the former CA. Returns false if it
 /// must be retried.
-async fn ca_learned(app: &App, doors: &CertifiedKey, own: &CertifiedKey) -> bool {
+async fn report_ca_adopted(app: &App, server: &CertifiedKey, own: &CertifiedKey) -> bool {
     let (ca, member) = (app.security.ca.now(), app.member);
     let head = app.log.head();
-    if ca.former().is_none() || head.machine.system.ca.learned.contains(&member.uuid()) {
+    if ca.former().is_none() || head.state.system.ca.learned.contains(&member.uuid()) {
         return true;
     }
-    let signs = |shown: &CertifiedKey| shown.cert.first().is_some_and(|leaf| ca.signs(leaf));
+    let signs =
+        |certified: &CertifiedKey| certified.cert.first().is_some_and(|leaf| ca.signs(leaf));
     let learned = async {
-        match signs(doors) && signs(own) {
-            true => ca::note(app, CaLearner::Member(member)).await.is_ok(),
+        match signs(server) && signs(own) {
+            true => ca::record_trust(app, CaLearner::Member(member)).await.is_ok(),
             false => false,
         }
     };
@@ -309,30 +322,32 @@ async fn ca_learned(app: &App, doors: &CertifiedKey, own: &CertifiedKey) -> bool
 /// Returns true if a third of the certificate's lifetime has passed, the current CA did not sign
 /// it, or its chain ends in a retired CA. Its age is read from the certificate, which may predate a
 /// restart.
-fn doors_due(ca: &Ca, served: &CertifiedKey, now_ms: u64) -> bool {
+fn is_server_renewal_due(ca: &Ca, served: &CertifiedKey, now_ms: u64) -> bool {
     // Leaf, cross certificate and former CA.
     let leads_to_former = served.cert.len() > 2;
     let leaf = served.cert.first().filter(|leaf| ca.signs(leaf));
     let leaf = leaf.filter(|_| ca.former().is_some() || !leads_to_former);
     let read = leaf.and_then(|leaf| server_read(leaf));
-    read.is_none_or(|read| now_ms + SERVER_MS / 3 * 2 >= read.not_after_ms)
+    read.is_none_or(|read| now_ms + SERVER_LIFETIME_MS / 3 * 2 >= read.not_after_ms)
 }
 
 /// Renews the member certificate if it is due.
-async fn own_renewed(app: &App) -> Result<Option<Arc<CertifiedKey>>, Problem> {
-    let broken = |e: IdentityError| Problem::internal(e);
+async fn renew_member_certificate(app: &App) -> Result<Option<Arc<CertifiedKey>>, Problem> {
+    let internal = |e: IdentityError| Problem::internal(e);
     let (member, signs) = (app.member.0, app.security.cluster_keys.get().is_some());
     let ca = app.security.ca.now();
-    if !due(&app.security.keys, &ca, signs, member, now_ms()).map_err(broken)? {
+    if !is_renewal_due(&app.security.keys, &ca, signs, member, now_ms()).map_err(internal)? {
         return Ok(None);
     }
     if !signs {
-        let key = own_key(&app.security.keys).map_err(broken)?;
-        let made = asked(app, &key, &[]).await?;
+        let key = own_key(&app.security.keys).map_err(internal)?;
+        let issued = request_from_voter(app, &key, &[]).await?;
         // Keep the current certificate rather than store one that no peer accepts.
-        match fits(&ca, &made, member, &key, now_ms()) {
-            Fit::Good(_) => {}
-            fit @ (Fit::Early | Fit::Ended | Fit::Other) => {
+        match check_certificate(&ca, &issued, member, &key, now_ms()) {
+            CertificateStatus::Valid(_) => {}
+            fit @ (CertificateStatus::NotYetValid
+            | CertificateStatus::Expired
+            | CertificateStatus::Mismatch) => {
                 return Err(Problem::internal(format!(
                     "the certificate from a voter is unusable: {fit:?}"
                 )));
@@ -341,12 +356,12 @@ async fn own_renewed(app: &App) -> Result<Option<Arc<CertifiedKey>>, Problem> {
         // If the cluster keys arrived in the meantime, a better certificate has already been
         // stored.
         if app.security.cluster_keys.get().is_none() {
-            certificate_write(&app.security.keys, &made).map_err(broken)?;
+            certificate_write(&app.security.keys, &issued).map_err(internal)?;
         }
     }
     let secrets = app.security.cluster_keys.get();
     let signer = secrets.as_ref().map(|secrets| &*secrets.signer);
-    certified(&app.security.keys, &ca, signer, member, now_ms()).map(Some).map_err(broken)
+    certified(&app.security.keys, &ca, signer, member, now_ms()).map(Some).map_err(internal)
 }
 
 impl From<CaError> for Problem {
@@ -358,34 +373,37 @@ impl From<CaError> for Problem {
 #[cfg(test)]
 mod tests {
     use crate::http::peer::certificates::*;
-    use crate::security::ca::{Signer, ca_make};
+    use crate::security::ca::{Signer, generate_ca};
 
     #[test]
-    fn a_doors_certificate_is_as_old_as_it_says() {
-        let made = 1_700_000_000_000;
-        let (ca_key, ca) = ca_make(made).unwrap();
+    fn server_certificate_age_comes_from_its_validity() {
+        let issued = 1_700_000_000_000;
+        let (ca_key, ca) = generate_ca(issued).unwrap();
         let ca = Arc::new(Ca::read(&ca).unwrap());
         let signer = Signer::open(&ca_key, ca.clone()).unwrap();
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
-        let leaf = signer.server(&["m5.example".to_owned()], &key, made).unwrap();
+        let leaf = signer.server(&["m5.example".to_owned()], &key, issued).unwrap();
         let read = server_read(&leaf).unwrap();
         let fits = |names: &[&str], key: &KeyPair, now| {
             let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-            doors_fit(&read, key, &names, now)
+            is_valid_for(&read, key, &names, now)
         };
-        assert!(fits(&["M5.example."], &key, made) && !fits(&["m5.example", "box"], &key, made));
-        assert!(!fits(&["m5.example"], &KeyPair::generate().unwrap(), made));
         assert!(
-            !fits(&["m5.example"], &key, made - 24 * 3_600_000),
+            fits(&["M5.example."], &key, issued) && !fits(&["m5.example", "box"], &key, issued)
+        );
+        assert!(!fits(&["m5.example"], &KeyPair::generate().unwrap(), issued));
+        assert!(
+            !fits(&["m5.example"], &key, issued - 24 * 3_600_000),
             "of a machine whose clock is ahead"
         );
-        assert!(!fits(&["m5.example"], &key, made + SERVER_MS));
+        assert!(!fits(&["m5.example"], &key, issued + SERVER_LIFETIME_MS));
         let served = ca.chain(leaf, &key).unwrap();
         let day = 24 * 3600 * 1000;
-        assert!(!doors_due(&ca, &served, made + 29 * day));
+        assert!(!is_server_renewal_due(&ca, &served, issued + 29 * day));
         // This also holds after a restart, and after it has expired.
         assert!(
-            doors_due(&ca, &served, made + 31 * day) && doors_due(&ca, &served, made + 91 * day)
+            is_server_renewal_due(&ca, &served, issued + 31 * day)
+                && is_server_renewal_due(&ca, &served, issued + 91 * day)
         );
     }
 }

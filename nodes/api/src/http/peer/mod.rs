@@ -21,7 +21,7 @@ use crate::base::quota::PerKeyLimit;
 use crate::base::random::uuid;
 use crate::base::rate_limits::address_key;
 use crate::cluster::runtime::PeerContext;
-use crate::cluster::transport::{Accepted, dismiss, welcome};
+use crate::cluster::transport::{Accepted, reject_removed, welcome};
 use crate::cluster::{join, rebuild};
 use crate::http::agent::relay_links;
 use crate::http::proxied::TrustedProxies;
@@ -40,27 +40,27 @@ use tokio::time::Instant;
 use voter_server::Routers;
 
 /// Maximum number of open connections from cluster members.
-const CONNECTIONS: usize = 512;
+const CONNECTIONS_MAX: usize = 512;
 /// Limit per member. A member normally has one, and a second while it is being renewed.
-const CONNECTIONS_EACH: usize = 16;
+const CONNECTIONS_PER_MEMBER: usize = 16;
 /// Maximum number of concurrent requests from members.
-const QUESTIONS: usize = 256;
+const REQUESTS_MAX: usize = 256;
 /// Maximum number of concurrent handshakes. Further connections wait in the listen backlog.
-const ENTERING: usize = 512;
+const HANDSHAKES_MAX: usize = 512;
 /// Limit per address, so that a silent client cannot take the others' slots.
-const ENTERING_EACH: usize = 128;
+const HANDSHAKES_PER_ADDRESS: usize = 128;
 /// Maximum number of concurrent joins, in total and per address.
-const JOINING: usize = 64;
-const JOINING_EACH: usize = 8;
+const JOINS_MAX: usize = 64;
+const JOINS_PER_ADDRESS: usize = 8;
 /// Maximum number of concurrent rebuilds.
-const REBUILDING: usize = 8;
+const REBUILDS_MAX: usize = 8;
 /// Interval between checks that a connected peer is still a cluster member.
-const LOOK: Duration = Duration::from_secs(1);
+const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay after a failed accept, for example when file descriptors run out.
-const ACCEPT_REST: Duration = Duration::from_millis(50);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Minimum interval between warnings about controllers that reject this one's certificate.
-const STRANGER_EVERY: Duration = Duration::from_secs(600);
+const FOREIGN_WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The server for other cluster members.
 pub struct PeerServer {
@@ -78,28 +78,28 @@ pub struct PeerServer {
 /// Serves until it is dropped, which also closes the open connections.
 pub async fn serve(server: PeerServer) {
     let PeerServer { listener, trusted_proxies, context, routers } = server;
-    let entering = Arc::new(Semaphore::new(ENTERING));
-    let (connections, questions) =
-        (Arc::new(Semaphore::new(CONNECTIONS)), Arc::new(Semaphore::new(QUESTIONS)));
+    let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
+    let (connections, requests) =
+        (Arc::new(Semaphore::new(CONNECTIONS_MAX)), Arc::new(Semaphore::new(REQUESTS_MAX)));
     let (sources, joiners) = (PerKeyLimit::default(), PerKeyLimit::default());
-    let (joining, rebuilding) = (Semaphore::new(JOINING), Semaphore::new(REBUILDING));
+    let (joining, rebuilding) = (Semaphore::new(JOINS_MAX), Semaphore::new(REBUILDS_MAX));
     let shared = Arc::new(Shared {
         trusted_proxies,
         context,
         routers,
         connections,
-        each: PerKeyLimit::default(),
-        questions,
+        per_member: PerKeyLimit::default(),
+        requests,
         sources,
         joiners,
         joining,
         rebuilding,
-        stranger_told: Mutex::default(),
+        last_foreign_warning: Mutex::default(),
     });
     let mut open = tokio::task::JoinSet::new();
     loop {
         let accepted = async {
-            let permit = entering.clone().acquire_owned().await.ok()?;
+            let permit = handshakes.clone().acquire_owned().await.ok()?;
             Some((listener.accept().await, permit))
         };
         tokio::select! {
@@ -109,7 +109,7 @@ pub async fn serve(server: PeerServer) {
                 }
                 Err(error) => {
                     tracing::warn!(%error, "accept failed");
-                    tokio::time::sleep(ACCEPT_REST).await;
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
             },
             Some(_) = open.join_next() => {}
@@ -122,31 +122,32 @@ struct Shared {
     context: PeerContext,
     routers: watch::Receiver<Option<Routers>>,
     connections: Arc<Semaphore>,
-    each: PerKeyLimit<u64>,
-    questions: Arc<Semaphore>,
+    per_member: PerKeyLimit<u64>,
+    requests: Arc<Semaphore>,
     sources: PerKeyLimit<IpAddr>,
     joiners: PerKeyLimit<IpAddr>,
     joining: Semaphore,
     rebuilding: Semaphore,
     /// When the last warning about a foreign controller was logged.
-    stranger_told: Mutex<Option<Instant>>,
+    last_foreign_warning: Mutex<Option<Instant>>,
 }
 
 async fn connection(
     shared: Arc<Shared>,
     tcp: TcpStream,
     address: SocketAddr,
-    entering: OwnedSemaphorePermit,
+    handshake_permit: OwnedSemaphorePermit,
 ) {
-    let Err(error) = enter(&shared, tcp, address, entering).await else { return };
-    if !is_stranger(&error) {
+    let Err(error) = dispatch(&shared, tcp, address, handshake_permit).await else { return };
+    if !is_foreign_controller(&error) {
         tracing::info!(%address, %error, "rejected a connection from another controller");
         return;
     }
     // It reconnects several times a second.
-    let mut told = shared.stranger_told.lock().unwrap_or_else(PoisonError::into_inner);
-    if told.is_none_or(|at| at.elapsed() >= STRANGER_EVERY) {
-        *told = Some(Instant::now());
+    let mut last_warning =
+        shared.last_foreign_warning.lock().unwrap_or_else(PoisonError::into_inner);
+    if last_warning.is_none_or(|at| at.elapsed() >= FOREIGN_WARNING_INTERVAL) {
+        *last_warning = Some(Instant::now());
         tracing::warn!(
             %address,
             "a connecting controller does not trust this one; it belongs to another cluster, or \
@@ -157,55 +158,57 @@ async fn connection(
 }
 
 /// Returns true if the caller rejected this controller's certificate.
-fn is_stranger(error: &io::Error) -> bool {
+fn is_foreign_controller(error: &io::Error) -> bool {
     use rustls::AlertDescription::{BadCertificate, DecryptError, UnknownCA};
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
     matches!(cause, Some(rustls::Error::AlertReceived(BadCertificate | DecryptError | UnknownCA)))
 }
 
-async fn enter(
+async fn dispatch(
     shared: &Shared,
     mut tcp: TcpStream,
     address: SocketAddr,
-    entering: OwnedSemaphorePermit,
+    handshake_permit: OwnedSemaphorePermit,
 ) -> io::Result<()> {
     let denied = |what: &str| io::Error::new(io::ErrorKind::PermissionDenied, what);
     let PeerContext { log, cluster_keys, transport, .. } = &shared.context;
-    let source = address_key(shared.trusted_proxies.connected(&mut tcp, address).await?);
-    let place = shared.sources.enter(source, ENTERING_EACH);
-    let place =
-        place.ok_or_else(|| io::Error::other("too many concurrent handshakes from this address"))?;
+    let source = address_key(shared.trusted_proxies.connection_client(&mut tcp, address).await?);
+    let address_slot = shared.sources.try_acquire(source, HANDSHAKES_PER_ADDRESS);
+    let address_slot = address_slot
+        .ok_or_else(|| io::Error::other("too many concurrent handshakes from this address"))?;
     match transport.accept(tcp).await? {
         Accepted::Joiner(stream) => {
             let full = || io::Error::other("too many concurrent joins");
-            let _own = shared.joiners.enter(source, JOINING_EACH).ok_or_else(full)?;
-            let _turn = shared.joining.try_acquire().map_err(|_| full())?;
-            drop((entering, place));
+            let _own = shared.joiners.try_acquire(source, JOINS_PER_ADDRESS).ok_or_else(full)?;
+            let _permit = shared.joining.try_acquire().map_err(|_| full())?;
+            drop((handshake_permit, address_slot));
             join::serve(log, cluster_keys, stream, source).await
         }
         Accepted::Rebuilder(peer, stream) => {
-            let turn = shared.rebuilding.try_acquire();
-            let _turn = turn.map_err(|_| io::Error::other("too many concurrent rebuilds"))?;
-            drop((entering, place));
+            let permit = shared.rebuilding.try_acquire();
+            let _permit = permit.map_err(|_| io::Error::other("too many concurrent rebuilds"))?;
+            drop((handshake_permit, address_slot));
             rebuild::serve(log, cluster_keys, peer, stream, source).await
         }
-        Accepted::Asker(peer, stream) => {
-            if standing(&log.head(), &peer) != Standing::Member {
+        Accepted::VoterRequest(peer, stream) => {
+            if membership_of(&log.head(), &peer) != Membership::Member {
                 return Err(denied("it is not a cluster member"));
             }
-            let turn = shared.questions.clone().try_acquire_owned();
-            let _turn = turn.map_err(|_| io::Error::other("too many concurrent requests from cluster members"))?;
-            drop((entering, place));
+            let permit = shared.requests.clone().try_acquire_owned();
+            let _permit = permit.map_err(|_| {
+                io::Error::other("too many concurrent requests from cluster members")
+            })?;
+            drop((handshake_permit, address_slot));
             voter_server::serve(&shared.context, &shared.routers, peer, stream).await
         }
         Accepted::Relay(peer, mut stream) => {
-            if standing(&log.head(), &peer) != Standing::Member {
+            if membership_of(&log.head(), &peer) != Membership::Member {
                 return Err(denied("it is not a cluster member"));
             }
-            let own = shared.each.enter(peer.member, CONNECTIONS_EACH);
-            let _own =
-                own.ok_or_else(|| io::Error::other("too many connections from this cluster member"))?;
-            drop((entering, place));
+            let own = shared.per_member.try_acquire(peer.member, CONNECTIONS_PER_MEMBER);
+            let _own = own
+                .ok_or_else(|| io::Error::other("too many connections from this cluster member"))?;
+            drop((handshake_permit, address_slot));
             // This controller may start serving machines slightly later.
             let mut routers = shared.routers.clone();
             let relay = match routers.wait_for(Option::is_some).await {
@@ -214,40 +217,43 @@ async fn enter(
             };
             let listen = async {
                 match relay {
-                    Some(relay) => relay_links::listen(&relay, peer.member, stream).await,
+                    Some(relay) => relay_links::run_incoming(&relay, peer.member, stream).await,
                     None => tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.map(drop),
                 }
             };
             tokio::select! {
-                ended = listen => ended,
-                () = removed(log, &peer) => Err(denied("it was removed from the cluster")),
+                result = listen => result,
+                () = wait_until_removed(log, &peer) => Err(denied("it was removed from the cluster")),
             }
         }
         Accepted::Member(peer, address, stream) => {
-            match standing(&log.head(), &peer) {
-                Standing::Member => {}
-                Standing::Removed => {
-                    dismiss(stream).await?;
+            match membership_of(&log.head(), &peer) {
+                Membership::Member => {}
+                Membership::Removed => {
+                    reject_removed(stream).await?;
                     return Err(denied("it was removed from the cluster"));
                 }
-                Standing::OtherKey => {
+                Membership::KeyMismatch => {
                     return Err(denied("the log has a different key for this cluster member"));
                 }
             }
             let open = shared.connections.clone().try_acquire_owned();
-            let _open = open.map_err(|_| io::Error::other("too many connections from cluster members"))?;
-            let own = shared.each.enter(peer.member, CONNECTIONS_EACH);
-            let _own =
-                own.ok_or_else(|| io::Error::other("too many connections from this cluster member"))?;
+            let _open =
+                open.map_err(|_| io::Error::other("too many connections from cluster members"))?;
+            let own = shared.per_member.try_acquire(peer.member, CONNECTIONS_PER_MEMBER);
+            let _own = own
+                .ok_or_else(|| io::Error::other("too many connections from this cluster member"))?;
             let pipe = welcome(stream).await?;
-            drop((entering, place));
+            drop((handshake_permit, address_slot));
             // The member cannot record its new address itself while the leader is still using the
             // old one.
-            let (told, served) =
-                (moved(log, &peer, address), log.accept(Some(peer.member), peer.votes, pipe));
+            let (announced, served) = (
+                record_new_address(log, &peer, address),
+                log.accept(Some(peer.member), peer.votes, pipe),
+            );
             tokio::select! {
-                _ = async { tokio::join!(told, served) } => Ok(()),
-                () = removed(log, &peer) => Err(denied("it was removed from the cluster")),
+                _ = async { tokio::join!(announced, served) } => Ok(()),
+                () = wait_until_removed(log, &peer) => Err(denied("it was removed from the cluster")),
             }
         }
     }
@@ -255,13 +261,13 @@ async fn enter(
 
 /// Records a member's new address in the log on its behalf. Only a voter may do that for another
 /// member.
-async fn moved(log: &Log, peer: &MemberPeer, address: String) {
+async fn record_new_address(log: &Log, peer: &MemberPeer, address: String) {
     if !log.votes() {
         return;
     }
     let id = MemberId(peer.member);
     let head = log.head();
-    let Some(joined) = head.machine.members.get(&id).and_then(|m| m.joined.clone()) else { return };
+    let Some(joined) = head.state.members.get(&id).and_then(|m| m.joined.clone()) else { return };
     if address.is_empty() || *joined.address == *address {
         return;
     }
@@ -279,31 +285,31 @@ async fn moved(log: &Log, peer: &MemberPeer, address: String) {
 
 /// Returns once the peer has been removed from the cluster, so that its existing connection can be
 /// closed.
-async fn removed(log: &Log, peer: &MemberPeer) {
-    while standing(&log.head(), peer) != Standing::Removed {
-        tokio::time::sleep(LOOK).await;
+async fn wait_until_removed(log: &Log, peer: &MemberPeer) {
+    while membership_of(&log.head(), peer) != Membership::Removed {
+        tokio::time::sleep(MEMBERSHIP_CHECK_INTERVAL).await;
     }
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Standing {
+enum Membership {
     Member,
     Removed,
-    OtherKey,
+    KeyMismatch,
 }
 
 /// Looks up an authenticated peer in this controller's log. A member's id is the number of the
 /// event that admitted it. If this log has not reached that event, the certificate alone is
 /// trusted.
-fn standing(head: &Head<State>, peer: &MemberPeer) -> Standing {
-    let known = head.machine.members.get(&MemberId(peer.member));
-    match known.and_then(|m| m.joined.as_ref()) {
-        Some(joined) if joined.key_sha256 != peer.key_sha256 => Standing::OtherKey,
-        Some(_) => Standing::Member,
-        None if known.is_some() || head.members.addresses.contains_key(&peer.member) => {
-            Standing::Member
+fn membership_of(head: &Head<State>, peer: &MemberPeer) -> Membership {
+    let record = head.state.members.get(&MemberId(peer.member));
+    match record.and_then(|m| m.joined.as_ref()) {
+        Some(joined) if joined.key_sha256 != peer.key_sha256 => Membership::KeyMismatch,
+        Some(_) => Membership::Member,
+        None if record.is_some() || head.members.addresses.contains_key(&peer.member) => {
+            Membership::Member
         }
-        None if peer.member <= head.seq.0 => Standing::Removed,
-        None => Standing::Member,
+        None if peer.member <= head.seq.0 => Membership::Removed,
+        None => Membership::Member,
     }
 }

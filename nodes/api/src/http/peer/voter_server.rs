@@ -19,14 +19,14 @@ use crate::base::clock::now_ms;
 use crate::base::pem;
 use crate::base::problem::Problem;
 use crate::base::urls::host_of;
-use crate::cluster::join::{QUESTION_TIME, message_read, message_write};
+use crate::cluster::join::{REQUEST_TIMEOUT, read_message, write_message};
 use crate::cluster::runtime::PeerContext;
-use crate::cluster::voter_client::{ANSWER_MAX, ANSWER_TIME};
+use crate::cluster::voter_client::{RESPONSE_BYTES_MAX, RESPONSE_TIMEOUT};
 use crate::http::agent::relay::Relay;
 use crate::http::body::BODY_LARGE_MAX;
-use crate::http::peer::{Standing, standing};
+use crate::http::peer::{Membership, membership_of};
 use crate::http::server::Client;
-use crate::security::acme::PageCertificate;
+use crate::security::acme::WebCertificate;
 use crate::security::ca::{ANY_MEMBER, Csr, Host, MemberPeer};
 use crate::security::cluster_keys::{cluster_key_of, keys_missing};
 use crate::security::identity::certified;
@@ -55,9 +55,9 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// Maximum request size: a body plus its head.
-pub const QUESTION_MAX: usize = BODY_LARGE_MAX + (128 << 10);
+pub const REQUEST_MAX: usize = BODY_LARGE_MAX + (128 << 10);
 /// Maximum size of a response body.
-const ANSWER_BODY_MAX: usize = ANSWER_MAX - (128 << 10);
+const RESPONSE_BODY_MAX: usize = RESPONSE_BYTES_MAX - (128 << 10);
 /// Maximum number of names in a certificate, and maximum length of each.
 const NAMES_MAX: usize = 64;
 const NAME_MAX: usize = 253;
@@ -74,7 +74,7 @@ pub struct Routers {
     /// For probing the streams on this controller.
     pub app: Arc<App>,
     /// For other voters: the web UI's certificate, if it is from an ACME server.
-    pub page: Option<Arc<PageCertificate>>,
+    pub page: Option<Arc<WebCertificate>>,
 }
 
 /// Serves one request.
@@ -84,14 +84,14 @@ pub async fn serve(
     peer: MemberPeer,
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
 ) -> io::Result<()> {
-    let answers = Answers { context, routers };
-    let question: VoterQuestion =
-        timeout(QUESTION_TIME, message_read(&mut stream, QUESTION_MAX)).await??;
-    let answer = match timeout(ANSWER_TIME, answers.answer(&peer, question)).await {
-        Ok(Ok(answer)) => answer,
+    let handler = RequestHandler { context, routers };
+    let request: VoterQuestion =
+        timeout(REQUEST_TIMEOUT, read_message(&mut stream, REQUEST_MAX)).await??;
+    let response = match timeout(RESPONSE_TIMEOUT, handler.respond(&peer, request)).await {
+        Ok(Ok(response)) => response,
         // The outcome is unknown, so close the connection without a response.
-        Ok(Err(Not::Told(why))) => return Err(io::Error::other(why)),
-        Ok(Err(Not::Done(problem))) => {
+        Ok(Err(RequestFailure::OutcomeUnknown(why))) => return Err(io::Error::other(why)),
+        Ok(Err(RequestFailure::NotExecuted(problem))) => {
             let (member, code) = (peer.member, problem.code);
             tracing::warn!(member, code, detail = %problem.detail, "rejected a cluster member's request");
             VoterAnswer {
@@ -100,41 +100,50 @@ pub async fn serve(
                 ..VoterAnswer::default()
             }
         }
-        Err(slow) => return Err(slow.into()),
+        Err(elapsed) => return Err(elapsed.into()),
     };
-    timeout(QUESTION_TIME, message_write(&mut stream, &answer)).await??;
+    timeout(REQUEST_TIMEOUT, write_message(&mut stream, &response)).await??;
     stream.shutdown().await
 }
 
 /// Why a request has no response.
-enum Not {
+enum RequestFailure {
     /// It was not executed, so the next voter may be tried.
-    Done(Problem),
+    NotExecuted(Problem),
     /// It may have been executed.
-    Told(String),
+    OutcomeUnknown(String),
 }
 
-impl From<Problem> for Not {
+impl From<Problem> for RequestFailure {
     fn from(problem: Problem) -> Self {
-        Self::Done(problem)
+        Self::NotExecuted(problem)
     }
 }
 
 /// The state needed to handle requests.
-struct Answers<'a> {
+struct RequestHandler<'a> {
     context: &'a PeerContext,
     routers: &'a watch::Receiver<Option<Routers>>,
 }
 
-impl Answers<'_> {
-    async fn answer(&self, peer: &MemberPeer, question: VoterQuestion) -> Result<VoterAnswer, Not> {
-        match question.kind {
+impl RequestHandler<'_> {
+    async fn respond(
+        &self,
+        peer: &MemberPeer,
+        request: VoterQuestion,
+    ) -> Result<VoterAnswer, RequestFailure> {
+        match request.kind {
             Some(Kind::Request(request)) => self.request(request).await,
-            Some(Kind::Certificate(wanted)) => Ok(self.certificate(peer, &wanted).await?),
-            Some(Kind::Keys(given)) => Ok(self.keys(peer, given).await?),
-            Some(Kind::NextKey(given)) => Ok(self.next_key(peer, &given).await?),
-            Some(Kind::TreeHead(asked)) => {
-                let note = self.context.tree_head_signer.answer(&asked).await?.to_string();
+            Some(Kind::Certificate(requested)) => Ok(self.certificate(peer, &requested).await?),
+            Some(Kind::Keys(received)) => Ok(self.keys(peer, received).await?),
+            Some(Kind::NextKey(received)) => Ok(self.next_key(peer, &received).await?),
+            Some(Kind::TreeHead(forwarded)) => {
+                let note = self
+                    .context
+                    .tree_head_signer
+                    .handle_sign_request(&forwarded)
+                    .await?
+                    .to_string();
                 Ok(VoterAnswer { note, ..VoterAnswer::default() })
             }
             Some(Kind::VrouterAlive(alive)) => Ok(self.vrouter_alive(peer, &alive)?),
@@ -146,27 +155,30 @@ impl Answers<'_> {
                 };
                 Ok(VoterAnswer { body: vec![holder as u8], ..VoterAnswer::default() })
             }
-            Some(Kind::WebCertificate(wanted)) => Ok(self.web_certificate(peer, &wanted)?),
-            None => {
-                Err(Problem::invalid("question_unknown", "this cluster member does not support the request")
-                    .into())
-            }
+            Some(Kind::WebCertificate(requested)) => Ok(self.web_certificate(peer, &requested)?),
+            None => Err(Problem::invalid(
+                "question_unknown",
+                "this cluster member does not support the request",
+            )
+            .into()),
         }
     }
 
-    async fn request(&self, asked: ForwardedRequest) -> Result<VoterAnswer, Not> {
+    async fn request(&self, forwarded: ForwardedRequest) -> Result<VoterAnswer, RequestFailure> {
         // A member without keys or without a vote would only forward it again.
-        self.context.cluster_keys.need_voting(&self.context.log)?;
+        self.context.cluster_keys.require_voter(&self.context.log)?;
         let routers = self.routers.borrow().clone().ok_or_else(keys_missing)?;
-        let router = if asked.machines { routers.agent } else { routers.admin };
-        let request = request(asked)
-            .ok_or_else(|| Problem::invalid("request_invalid", "the forwarded request is malformed"))?;
+        let router = if forwarded.machines { routers.agent } else { routers.admin };
+        let request = request(forwarded).ok_or_else(|| {
+            Problem::invalid("request_invalid", "the forwarded request is malformed")
+        })?;
         // A router is infallible.
-        let answered = TowerToHyperService::new(router).call(request).await;
-        let (parts, body) = answered.map_err(|e| Not::Told(e.to_string()))?.into_parts();
-        let body = axum::body::to_bytes(body, ANSWER_BODY_MAX)
+        let routed = TowerToHyperService::new(router).call(request).await;
+        let (parts, body) =
+            routed.map_err(|e| RequestFailure::OutcomeUnknown(e.to_string()))?.into_parts();
+        let body = axum::body::to_bytes(body, RESPONSE_BODY_MAX)
             .await
-            .map_err(|e| Not::Told(e.to_string()))?;
+            .map_err(|e| RequestFailure::OutcomeUnknown(e.to_string()))?;
         let header = |(name, value): (&HeaderName, &HeaderValue)| ForwardedHeader {
             name: name.as_str().to_owned(),
             value: value.as_bytes().to_vec(),
@@ -182,23 +194,23 @@ impl Answers<'_> {
     async fn certificate(
         &self,
         peer: &MemberPeer,
-        wanted: &CertificateRequest,
+        requested: &CertificateRequest,
     ) -> Result<VoterAnswer, Problem> {
         let PeerContext { log, cluster_keys, .. } = self.context;
-        let secrets = cluster_keys.need()?;
+        let secrets = cluster_keys.require()?;
         // This member may be lagging or partitioned. Linearize, so that a removed member gets no
         // certificate.
         log.linearize().await?;
         let head = log.head();
-        if !matches!(standing(&head, peer), Standing::Member) {
+        if !matches!(membership_of(&head, peer), Membership::Member) {
             return Err(Problem::new(
                 StatusCode::FORBIDDEN,
                 "member_gone",
                 "this member has been removed, or has a different key",
             ));
         }
-        let csr = Csr::read(&pem::encode("CERTIFICATE REQUEST", &wanted.csr))?;
-        let made = if wanted.names.is_empty() {
+        let csr = Csr::read(&pem::encode("CERTIFICATE REQUEST", &requested.csr))?;
+        let issued = if requested.names.is_empty() {
             if csr.key_sha256 != peer.key_sha256 {
                 return Err(Problem::invalid(
                     "csr_invalid",
@@ -209,24 +221,24 @@ impl Answers<'_> {
         } else {
             // A voter signs any name that the member requests, except members' own names and hosts
             // that another member advertises.
-            let names = names_check(&head.machine, MemberId(peer.member), &wanted.names)?;
+            let names = check_names(&head.state, MemberId(peer.member), &requested.names)?;
             secrets.signer.server(&names, csr.key(), now_ms())
         };
-        let certificate = made.map_err(Problem::internal)?.to_vec();
-        tracing::info!(member = peer.member, names = ?wanted.names, "issued a certificate for a cluster member without the CA key");
+        let certificate = issued.map_err(Problem::internal)?.to_vec();
+        tracing::info!(member = peer.member, names = ?requested.names, "issued a certificate for a cluster member without the CA key");
         Ok(VoterAnswer { certificate, ..VoterAnswer::default() })
     }
 
     fn web_certificate(
         &self,
         peer: &MemberPeer,
-        wanted: &WebCertificateRequest,
+        requested: &WebCertificateRequest,
     ) -> Result<VoterAnswer, Problem> {
         let PeerContext { log, keys, .. } = self.context;
-        voter_check(&log.head(), peer)?;
+        check_voter(&log.head(), peer)?;
         let page = self.routers.borrow().as_ref().and_then(|routers| routers.page.clone());
         let shared = page.and_then(|page| {
-            page.share(keys, log.status().member, &wanted.directory, &wanted.names)
+            page.share(keys, log.status().member, &requested.directory, &requested.names)
         });
         let body =
             shared.as_ref().map(serde_json::to_vec).transpose().map_err(Problem::internal)?;
@@ -241,25 +253,33 @@ impl Answers<'_> {
     ) -> Result<VoterAnswer, Problem> {
         let PeerContext { log, streams, .. } = self.context;
         let head = log.head();
-        voter_check(&head, peer)?;
-        if !liveness::decides(&log.status(), &head.members) {
+        check_voter(&head, peer)?;
+        if !liveness::is_effective_leader(&log.status(), &head.members) {
             let detail = "this member is not the leader; try again";
-            return Err(Problem::later(StatusCode::SERVICE_UNAVAILABLE, "leads_not", detail, 1));
+            return Err(Problem::retry_later(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "leads_not",
+                detail,
+                1,
+            ));
         }
-        let (from, said) = (VRouterId::of(&alive.vrouter_id), alive.request.as_ref());
-        let said = said.ok_or_else(|| Problem::invalid("request_invalid", "the forwarded request is malformed"))?;
-        let answer = streams.vrouters.hear(&head.machine, from, said, Instant::now());
-        let body = serde_json::to_vec(&answer).map_err(Problem::internal)?;
+        let (from, heartbeat) = (VRouterId::of(&alive.vrouter_id), alive.request.as_ref());
+        let heartbeat = heartbeat.ok_or_else(|| {
+            Problem::invalid("request_invalid", "the forwarded request is malformed")
+        })?;
+        let response =
+            streams.vrouters.handle_heartbeat(&head.state, from, heartbeat, Instant::now());
+        let body = serde_json::to_vec(&response).map_err(Problem::internal)?;
         Ok(VoterAnswer { body, ..VoterAnswer::default() })
     }
 
-    async fn keys(&self, peer: &MemberPeer, given: ClusterKeys) -> Result<VoterAnswer, Problem> {
+    async fn keys(&self, peer: &MemberPeer, received: ClusterKeys) -> Result<VoterAnswer, Problem> {
         let PeerContext { log, keys, cluster_keys, own, .. } = self.context.clone();
         let head = log.head();
-        voter_check(&head, peer)?;
+        check_voter(&head, peer)?;
         let member = log.status().member;
         let certified = tokio::task::spawn_blocking(move || {
-            let secrets = cluster_keys.receive(&keys, &head.machine, &given)?;
+            let secrets = cluster_keys.receive(&keys, &head.state, &received)?;
             let signer = &secrets.signer;
             certified(&keys, signer.ca(), Some(signer), member, now_ms()).map_err(Problem::internal)
         });
@@ -273,20 +293,20 @@ impl Answers<'_> {
     async fn next_key(
         &self,
         peer: &MemberPeer,
-        given: &ClusterKeys,
+        received: &ClusterKeys,
     ) -> Result<VoterAnswer, Problem> {
         let PeerContext { log, keys, cluster_keys, .. } = self.context.clone();
-        voter_check(&log.head(), peer)?;
-        let next = cluster_key_of(given).ok_or_else(|| {
-            Problem::invalid("keys_invalid", "a cluster key must be 32 bytes")
-        })?;
-        let kept = tokio::task::spawn_blocking(move || cluster_keys.other_keep(&keys, next));
-        kept.await.map_err(Problem::internal)??;
+        check_voter(&log.head(), peer)?;
+        let next = cluster_key_of(received)
+            .ok_or_else(|| Problem::invalid("keys_invalid", "a cluster key must be 32 bytes"))?;
+        let stored =
+            tokio::task::spawn_blocking(move || cluster_keys.store_additional_key(&keys, next));
+        stored.await.map_err(Problem::internal)??;
         Ok(VoterAnswer::default())
     }
 }
 
-fn voter_check(head: &Head<State>, peer: &MemberPeer) -> Result<(), Problem> {
+fn check_voter(head: &Head<State>, peer: &MemberPeer) -> Result<(), Problem> {
     if head.members.voters.iter().any(|set| set.contains(&peer.member)) {
         return Ok(());
     }
@@ -294,55 +314,55 @@ fn voter_check(head: &Head<State>, peer: &MemberPeer) -> Result<(), Problem> {
     Err(Problem::new(StatusCode::FORBIDDEN, "not_a_voter", detail))
 }
 
-fn request(asked: ForwardedRequest) -> Option<Request<Body>> {
-    let mut request = Request::new(Body::from(asked.body));
-    *request.method_mut() = Method::from_bytes(asked.method.as_bytes()).ok()?;
+fn request(forwarded: ForwardedRequest) -> Option<Request<Body>> {
+    let mut request = Request::new(Body::from(forwarded.body));
+    *request.method_mut() = Method::from_bytes(forwarded.method.as_bytes()).ok()?;
     *request.uri_mut() =
-        asked.path.parse::<Uri>().ok().filter(|uri| uri.path().starts_with('/'))?;
-    for ForwardedHeader { name, value } in &asked.headers {
+        forwarded.path.parse::<Uri>().ok().filter(|uri| uri.path().starts_with('/'))?;
+    for ForwardedHeader { name, value } in &forwarded.headers {
         let (name, value) =
             (HeaderName::from_bytes(name.as_bytes()).ok()?, HeaderValue::from_bytes(value).ok()?);
         request.headers_mut().append(name, value);
     }
-    let address: IpAddr = asked.source.parse().ok()?;
+    let address: IpAddr = forwarded.source.parse().ok()?;
     request.extensions_mut().insert(Arc::new(Client { address, certificate: None }));
     Some(request)
 }
 
 /// Rejects server names that are reserved for member certificates, or that belong to another
 /// member. Returns the names normalised.
-fn names_check(state: &State, id: MemberId, names: &[String]) -> Result<Vec<String>, Problem> {
-    let refused =
+fn check_names(state: &State, id: MemberId, names: &[String]) -> Result<Vec<String>, Problem> {
+    let rejected =
         |detail: String| Err(Problem::new(StatusCode::FORBIDDEN, "names_refused", detail));
     if names.len() > NAMES_MAX {
-        return refused(format!("more than {NAMES_MAX} names"));
+        return rejected(format!("more than {NAMES_MAX} names"));
     }
     let hosts = |member: &cvlan_core::member::Member| -> Vec<Host> {
         let urls = member.node_urls.iter().chain(member.api_urls.iter());
-        let doors = urls.filter_map(|url| host_of(url)).map(|host| Host::of(&host));
-        doors.chain(member.address().rsplit_once(':').map(|(host, _)| Host::of(host))).collect()
+        let url_hosts = urls.filter_map(|url| host_of(url)).map(|host| Host::of(&host));
+        url_hosts.chain(member.address().rsplit_once(':').map(|(host, _)| Host::of(host))).collect()
     };
     let own = state.members.get(&id).map(|m| hosts(m)).unwrap_or_default();
     let others: Vec<Host> =
         state.members.values().filter(|m| m.id != id).flat_map(|m| hosts(m)).collect();
-    let mut written = Vec::with_capacity(names.len());
+    let mut normalized = Vec::with_capacity(names.len());
     for name in names {
         let host = Host::of(name);
-        let (fits, here, text) = match &host {
+        let (is_valid, is_loopback, text) = match &host {
             Host::Address(ip) => (true, ip.is_loopback(), ip.to_string()),
             Host::Name(name) => {
                 (is_dns(name) && !name.ends_with(ANY_MEMBER), name == "localhost", name.clone())
             }
         };
-        if !fits {
-            return refused(format!("{name:?} is not a valid name for a listener"));
+        if !is_valid {
+            return rejected(format!("{name:?} is not a valid name for a listener"));
         }
-        if !here && !own.contains(&host) && others.contains(&host) {
-            return refused(format!("{name} belongs to another cluster member"));
+        if !is_loopback && !own.contains(&host) && others.contains(&host) {
+            return rejected(format!("{name} belongs to another cluster member"));
         }
-        written.push(text);
+        normalized.push(text);
     }
-    Ok(written)
+    Ok(normalized)
 }
 
 fn is_dns(name: &str) -> bool {
@@ -359,7 +379,7 @@ mod tests {
     use cvlan_core::member::{Joined, Member};
 
     #[test]
-    fn doors_have_names_of_their_own() {
+    fn listener_names_must_not_belong_to_other_members() {
         let member = |id: u64, host: &str| {
             let address = format!("{host}:8445").into();
             let joined = Joined {
@@ -385,8 +405,8 @@ mod tests {
         let members = members.into_iter().map(|(id, host)| member(id, host)).collect();
         let state = State { members, ..State::default() };
         let check =
-            |name: &str| names_check(&state, MemberId(5), &[name.to_owned()]).map_err(|p| p.code);
-        for (good, written) in [
+            |name: &str| check_names(&state, MemberId(5), &[name.to_owned()]).map_err(|p| p.code);
+        for (good, normalized) in [
             ("localhost", "localhost"),
             ("127.0.0.1", "127.0.0.1"),
             ("::1", "::1"),
@@ -397,7 +417,7 @@ mod tests {
             ("[2001:DB8:0:0::6]", "2001:db8::6"),
             ("box", "box"),
         ] {
-            assert_eq!(check(good), Ok(vec![written.to_owned()]), "{good}");
+            assert_eq!(check(good), Ok(vec![normalized.to_owned()]), "{good}");
         }
         for bad in [
             "m1.example",
@@ -424,11 +444,11 @@ mod tests {
             assert_eq!(check(bad), Err("names_refused"), "{bad:?}");
         }
         let many = vec!["a".to_owned(); NAMES_MAX + 1];
-        assert!(names_check(&state, MemberId(5), &many).is_err());
+        assert!(check_names(&state, MemberId(5), &many).is_err());
     }
 
     #[test]
-    fn what_is_no_request_is_none() {
+    fn malformed_forwarded_request_is_rejected() {
         let good = ForwardedRequest {
             method: "POST".into(),
             path: "/api/v1/auth/login?x=1".into(),
@@ -436,9 +456,9 @@ mod tests {
             headers: vec![ForwardedHeader { name: "accept".into(), value: b"a".to_vec() }],
             ..ForwardedRequest::default()
         };
-        let made = request(good.clone()).unwrap();
+        let issued = request(good.clone()).unwrap();
         assert_eq!(
-            (made.uri().path(), made.headers()["accept"].as_bytes()),
+            (issued.uri().path(), issued.headers()["accept"].as_bytes()),
             ("/api/v1/auth/login", &b"a"[..])
         );
         let header = |name: &str, value: &[u8]| {

@@ -17,7 +17,7 @@ impl ApiKeyUses {
     }
 
     /// Records that a request authenticated with this key.
-    pub fn note(&self, id: ApiKeyId, now_ms: u64) {
+    pub fn record_use(&self, id: ApiKeyId, now_ms: u64) {
         self.uses().insert(id, now_ms);
     }
 

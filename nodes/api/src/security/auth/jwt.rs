@@ -12,9 +12,9 @@ use std::sync::{Arc, PoisonError, RwLock};
 /// `iss` of every token.
 pub const ISSUER: &str = "cvlan";
 /// Lifetime of an access token, in seconds.
-pub const ACCESS_S: u64 = 15 * 60;
+pub const ACCESS_LIFETIME_S: u64 = 15 * 60;
 /// Lifetime of a session from login, in seconds.
-pub const REFRESH_S: u64 = 7 * 24 * 3600;
+pub const REFRESH_LIFETIME_S: u64 = 7 * 24 * 3600;
 /// Maximum token length, in bytes.
 pub const JWT_MAX: usize = 4096;
 
@@ -73,7 +73,7 @@ pub struct Jwt {
 }
 
 fn expired() -> Problem {
-    Problem::unproven(
+    Problem::unauthorized(
         "session_invalid",
         "the session has expired or the token is invalid; log in again",
     )
@@ -163,22 +163,26 @@ impl Default for Jwt {
 }
 
 /// Maximum clock skew of other members, in seconds.
-const SKEW_S: u64 = 5 * 60;
+const CLOCK_SKEW_S: u64 = 5 * 60;
 
 /// Returns the unverified claims of an access token that another member will verify. Rejects a
 /// token that cannot be from this log: wrong issuer, unknown key, or too long a lifetime.
-pub fn claims_likely(system: &SystemState, token: &str, now_s: u64) -> Result<Claims, Problem> {
-    let claims = claims_read(token, TokenType::Access, now_s)?;
+pub fn plausible_claims(system: &SystemState, token: &str, now_s: u64) -> Result<Claims, Problem> {
+    let claims = unverified_claims(token, TokenType::Access, now_s)?;
     let header = jsonwebtoken::decode_header(token).map_err(|_| expired())?;
-    let known = system.jwt_keys.iter().any(|key| Some(&key.kid) == header.kid.as_ref());
-    let likely = header.alg == Algorithm::HS256
+    let has_key = system.jwt_keys.iter().any(|key| Some(&key.kid) == header.kid.as_ref());
+    let is_plausible = header.alg == Algorithm::HS256
         && claims.iss == ISSUER
-        && claims.exp <= now_s + ACCESS_S + SKEW_S;
-    if known && likely { Ok(claims) } else { Err(expired()) }
+        && claims.exp <= now_s + ACCESS_LIFETIME_S + CLOCK_SKEW_S;
+    if has_key && is_plausible { Ok(claims) } else { Err(expired()) }
 }
 
 /// Parses the claims without verifying the signature, which another member does.
-pub fn claims_read(token: &str, token_type: TokenType, now_s: u64) -> Result<Claims, Problem> {
+pub fn unverified_claims(
+    token: &str,
+    token_type: TokenType,
+    now_s: u64,
+) -> Result<Claims, Problem> {
     use base64::Engine as _;
     let mut parts = token.split('.').take(4);
     let (Some(_), Some(body), Some(_), None) =
@@ -224,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_sound_token_passes() {
+    fn only_a_valid_token_is_accepted() {
         let cluster = ClusterKey::new("k", [1; 32]);
         let state = system(&cluster, &["one"]);
         let jwt = Jwt::new();
@@ -238,7 +242,7 @@ mod tests {
         );
 
         let read = |token: &str, kind, now| {
-            claims_read(token, kind, now).map(|c| c.sub).map_err(|p| p.code)
+            unverified_claims(token, kind, now).map(|c| c.sub).map_err(|p| p.code)
         };
         assert_eq!(read(&good, TokenType::Access, later - 1), Ok("u".into()));
         for (bad, kind, now) in [
@@ -255,19 +259,19 @@ mod tests {
         // What a member without the keys can check.
         let at = |system: &SystemState, claims: &Claims, now| {
             let token = jwt.sign(&cluster, system, claims).unwrap();
-            claims_likely(&state, &token, now).map(|c| c.sub).map_err(|p| p.code)
+            plausible_claims(&state, &token, now).map(|c| c.sub).map_err(|p| p.code)
         };
         let other = Claims { iss: "other".into(), ..claims(later) };
         let refresh = Claims { token_type: TokenType::Refresh, ..claims(later) };
-        let (now, over) = (later - ACCESS_S, Err("session_invalid"));
+        let (now, over) = (later - ACCESS_LIFETIME_S, Err("session_invalid"));
         for (what, got, wanted) in [
             ("good", at(&state, &claims(later), now), Ok("u".to_owned())),
             (
                 "of a clock that is ahead",
-                at(&state, &claims(later), now - SKEW_S),
+                at(&state, &claims(later), now - CLOCK_SKEW_S),
                 Ok("u".to_owned()),
             ),
-            ("too long", at(&state, &claims(later), now - SKEW_S - 1), over.clone()),
+            ("too long", at(&state, &claims(later), now - CLOCK_SKEW_S - 1), over.clone()),
             ("ended", at(&state, &claims(later), later), over.clone()),
             ("another issuer", at(&state, &other, now), over.clone()),
             ("another kind", at(&state, &refresh, now), over.clone()),

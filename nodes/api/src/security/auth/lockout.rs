@@ -13,7 +13,7 @@ pub const FAILURES_MAX: u32 = 5;
 /// Duration of a lockout.
 pub const LOCK_MS: u64 = 15 * 60_000;
 /// Maximum number of tracked triples. Beyond it, those with the oldest failures are evicted.
-pub const REMEMBERED_MAX: usize = 65_536;
+pub const TRACKED_MAX: usize = 65_536;
 
 /// The key under which login failures are counted.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -35,9 +35,10 @@ impl Attempt {
     /// too, so that the lockout does not reveal which tenants exist.
     pub fn new(state: &State, tenant: &str, name: String, from: IpAddr) -> Self {
         let found = state.tenant_find(tenant).map(|found| found.record.id);
-        let home = if tenant.is_empty() { Some(TenantId::default()) } else { found };
-        let revision =
-            home.and_then(|home| state.user_find(home, &name)).map_or(Seq(0), |user| user.revision);
+        let tenant_state = if tenant.is_empty() { Some(TenantId::default()) } else { found };
+        let revision = tenant_state
+            .and_then(|tenant| state.user_find(tenant, &name))
+            .map_or(Seq(0), |user| user.revision);
         let tenant = match found.or_else(|| tenant.parse::<TenantId>().ok()) {
             Some(id) => id.to_string(),
             None => tenant.to_owned(),
@@ -66,15 +67,15 @@ impl Lockout {
     }
 
     /// Counts a failure. Failures older than the lockout duration are discarded.
-    pub fn failed(&self, attempt: Attempt, now_ms: u64) {
+    pub fn record_failure(&self, attempt: Attempt, now_ms: u64) {
         let mut map = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if map.len() >= REMEMBERED_MAX && !map.contains_key(&attempt) {
+        if map.len() >= TRACKED_MAX && !map.contains_key(&attempt) {
             map.retain(|_, f| f.last_ms + LOCK_MS > now_ms);
             // Still full, so an attacker is filling it from many addresses. Evict the oldest
             // entries in one sweep.
-            if map.len() >= REMEMBERED_MAX {
+            if map.len() >= TRACKED_MAX {
                 let mut ages: Vec<u64> = map.values().map(|f| f.last_ms).collect();
-                let (_, middle, _) = ages.select_nth_unstable(REMEMBERED_MAX / 8);
+                let (_, middle, _) = ages.select_nth_unstable(TRACKED_MAX / 8);
                 let limit = *middle;
                 map.retain(|_, f| f.last_ms > limit);
             }
@@ -86,7 +87,7 @@ impl Lockout {
     }
 
     /// Clears the failures after a successful login.
-    pub fn forget(&self, attempt: &Attempt) {
+    pub fn clear(&self, attempt: &Attempt) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(attempt);
     }
 }
@@ -109,23 +110,23 @@ mod tests {
         let lockout = Lockout::default();
         for _ in 0..FAILURES_MAX {
             assert_eq!(lockout.locked_for(&attempt("a"), 1000), None);
-            lockout.failed(attempt("a"), 1000);
+            lockout.record_failure(attempt("a"), 1000);
         }
         assert_eq!(lockout.locked_for(&attempt("a"), 1000), Some(900));
         assert_eq!(lockout.locked_for(&attempt("b"), 1000), None);
         assert_eq!(lockout.locked_for(&attempt("a"), 1000 + LOCK_MS), None);
-        lockout.failed(attempt("a"), 1000 + LOCK_MS);
+        lockout.record_failure(attempt("a"), 1000 + LOCK_MS);
         assert_eq!(
             lockout.locked_for(&attempt("a"), 1000 + LOCK_MS),
             None,
             "counting starts again"
         );
-        lockout.forget(&attempt("a"));
+        lockout.clear(&attempt("a"));
         assert!(lockout.0.lock().unwrap().is_empty());
     }
 
     #[test]
-    fn another_spelling_is_no_other_attempt() {
+    fn different_spellings_share_one_counter() {
         let attempt = |tenant: &str, from: &str| {
             Attempt::new(&State::default(), tenant, "ann".to_owned(), from.parse().unwrap())
         };
@@ -148,9 +149,9 @@ mod tests {
     #[test]
     fn memory_is_bounded() {
         let lockout = Lockout::default();
-        for i in 0..REMEMBERED_MAX + 10 {
-            lockout.failed(attempt(&i.to_string()), i as u64);
+        for i in 0..TRACKED_MAX + 10 {
+            lockout.record_failure(attempt(&i.to_string()), i as u64);
         }
-        assert!(lockout.0.lock().unwrap().len() <= REMEMBERED_MAX);
+        assert!(lockout.0.lock().unwrap().len() <= TRACKED_MAX);
     }
 }

@@ -19,4 +19,4 @@ pub mod principal;
 pub mod session;
 
 pub use principal::Principal;
-pub use session::{Auth, Proof, Session, session_over};
+pub use session::{Auth, PresentedCredential, Session, session_ended};

@@ -14,12 +14,12 @@ const MEMORY_KIB: u32 = 19_456;
 const PASSES: u32 = 2;
 const LANES: u32 = 1;
 /// Maximum number of concurrent hashes. Each takes 19 MiB and one core for tens of milliseconds.
-const AT_ONCE: usize = 2;
+const CONCURRENCY_MAX: usize = 2;
 /// Maximum number of callers waiting for a permit.
 pub const WAITING_MAX: usize = 64;
 /// Maximum number of those callers that hash a new password, so that creating users in bulk cannot
 /// starve logins.
-const MAKING_MAX: usize = 16;
+const NEW_HASHES_MAX: usize = 16;
 
 /// Omits 0/O and 1/I, which are easy to misread. 32 characters, 5 bits each.
 const ALPHABET: &[u8; 32] = b"ABCDEFGHJKLMNPQRSTUVWXYZ23456789";
@@ -43,47 +43,47 @@ fn argon2() -> Result<Argon2<'static>, Problem> {
 }
 
 /// Hashes on the calling thread and returns a PHC string.
-pub fn hash_now(password: &str) -> Result<String, Problem> {
+pub fn hash_blocking(password: &str) -> Result<String, Problem> {
     let salt = SaltString::encode_b64(&bytes::<16>()).map_err(Problem::internal)?;
     let hash = argon2()?.hash_password(password.as_bytes(), &salt).map_err(Problem::internal)?;
     Ok(hash.to_string())
 }
 
-fn verify_now(password: &str, phc: &str) -> bool {
+fn verify_blocking(password: &str, phc: &str) -> bool {
     let Ok(hash) = PasswordHash::new(phc) else { return false };
     argon2().is_ok_and(|a| a.verify_password(password.as_bytes(), &hash).is_ok())
 }
 
 fn busy() -> Problem {
     let detail = "too many password checks are in progress; try again";
-    Problem::later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 1)
+    Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 1)
 }
 
 /// Hashes and verifies passwords with bounded concurrency.
 pub struct Passwords {
-    turns: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     waiting: AtomicUsize,
-    making: Semaphore,
+    new_hash_permits: Semaphore,
     hashed: AtomicU64,
     /// Hash of a random password, so that verifying an unknown user costs as much as a known one.
-    nobody: Arc<str>,
+    dummy_hash: Arc<str>,
 }
 
 impl Passwords {
     /// Computes the dummy hash, which takes as long as one verification.
     pub async fn new() -> Result<Self, Problem> {
-        let made = tokio::task::spawn_blocking(|| hash_now(&generate())).await;
-        let nobody: Arc<str> = made.map_err(Problem::internal)??.into();
+        let result = tokio::task::spawn_blocking(|| hash_blocking(&generate())).await;
+        let dummy_hash: Arc<str> = result.map_err(Problem::internal)??.into();
         Ok(Self {
-            turns: Arc::new(Semaphore::new(AT_ONCE)),
+            permits: Arc::new(Semaphore::new(CONCURRENCY_MAX)),
             waiting: AtomicUsize::new(0),
-            making: Semaphore::new(MAKING_MAX),
+            new_hash_permits: Semaphore::new(NEW_HASHES_MAX),
             hashed: AtomicU64::new(0),
-            nobody,
+            dummy_hash,
         })
     }
 
-    async fn turn<T: Send + 'static>(
+    async fn run_limited<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Problem> {
@@ -91,7 +91,7 @@ impl Passwords {
             self.waiting.fetch_sub(1, Relaxed);
             return Err(busy());
         }
-        let permit = self.turns.clone().acquire_owned().await;
+        let permit = self.permits.clone().acquire_owned().await;
         self.waiting.fetch_sub(1, Relaxed);
         let permit = permit.map_err(Problem::internal)?;
         let done = tokio::task::spawn_blocking(move || {
@@ -110,16 +110,16 @@ impl Passwords {
     }
 
     pub async fn hash(&self, password: String) -> Result<String, Problem> {
-        let _place = self.making.try_acquire().map_err(|_| busy())?;
-        self.turn(move || hash_now(&password)).await?
+        let _permit = self.new_hash_permits.try_acquire().map_err(|_| busy())?;
+        self.run_limited(move || hash_blocking(&password)).await?
     }
 
     /// Returns true if the password matches the hash. For `None` (unknown user), does the same work
     /// and returns false.
     pub async fn verify(&self, password: String, phc: Option<Arc<str>>) -> Result<bool, Problem> {
-        let known = phc.is_some();
-        let phc = phc.unwrap_or_else(|| self.nobody.clone());
-        Ok(self.turn(move || verify_now(&password, &phc)).await? && known)
+        let user_exists = phc.is_some();
+        let phc = phc.unwrap_or_else(|| self.dummy_hash.clone());
+        Ok(self.run_limited(move || verify_blocking(&password, &phc)).await? && user_exists)
     }
 }
 
@@ -128,7 +128,7 @@ mod tests {
     use crate::security::auth::password::*;
 
     #[test]
-    fn a_generated_password_is_long_and_never_the_same() {
+    fn generated_password_is_long_and_unique() {
         let (a, b) = (generate(), generate());
         assert_ne!(a, b);
         assert_eq!(a.len(), 29);
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn verifies_its_own_and_nothing_else() {
+    async fn only_the_matching_password_verifies() {
         let passwords = Passwords::new().await.unwrap();
         let phc: Arc<str> = passwords.hash("correct horse".into()).await.unwrap().into();
         assert!(phc.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"), "{phc}");

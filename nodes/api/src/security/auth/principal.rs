@@ -23,7 +23,7 @@ impl Principal {
     }
 
     /// The principal's tenant; nil = global.
-    pub fn home(&self) -> TenantId {
+    pub fn tenant(&self) -> TenantId {
         match self {
             Self::User(user) => user.tenant,
             Self::ApiKey(key) => key.tenant,

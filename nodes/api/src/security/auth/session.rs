@@ -5,14 +5,14 @@ use crate::base::problem::Problem;
 use crate::base::random::bytes;
 use crate::security::auth::api_key_uses::ApiKeyUses;
 use crate::security::auth::jwt::{
-    ACCESS_S, Claims, ISSUER, Jwt, REFRESH_S, TokenType, claims_read,
+    ACCESS_LIFETIME_S, Claims, ISSUER, Jwt, REFRESH_LIFETIME_S, TokenType, unverified_claims,
 };
 use crate::security::auth::lockout::{Attempt, Lockout};
 use crate::security::auth::password::Passwords;
 use crate::security::auth::principal::Principal;
 use crate::security::cluster_keys::ClusterKeyStore;
 use cvlan_core::State;
-use cvlan_core::access::api_key_gone;
+use cvlan_core::access::api_key_invalid;
 use cvlan_core::id::{ApiKeyId, SessionId, TenantId, UserId};
 use cvlan_core::user::{PASSWORD_MAX, User};
 use cvlan_proto::v1;
@@ -23,7 +23,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 /// Time after which all running cluster members present a new CA.
-const CA_FOLLOWED_MS: u64 = 60_000;
+const CA_PROPAGATION_MS: u64 = 60_000;
 
 /// Maximum number of logged-out sessions with unexpired tokens. When full, the entry that expires
 /// first is evicted.
@@ -34,7 +34,7 @@ pub const CHECKED_MAX: usize = 4096;
 
 /// A credential that the caller presented and this cluster issued.
 #[derive(Clone, Debug)]
-pub enum Proof {
+pub enum PresentedCredential {
     Token(Arc<Claims>),
     ApiKey(ApiKeyId),
 }
@@ -57,8 +57,8 @@ impl Session {
     }
 
     /// The caller's tenant; nil = global.
-    pub fn home(&self) -> TenantId {
-        self.principal.home()
+    pub fn tenant(&self) -> TenantId {
+        self.principal.tenant()
     }
 
     /// Returns the logged-in user. Fails for an API key.
@@ -97,15 +97,15 @@ pub struct Auth {
 
 /// A partitioned voter also returns this if the user or the password is newer than its state.
 fn login_failed() -> Problem {
-    Problem::unproven(
+    Problem::unauthorized(
         "login_failed",
         "wrong name, password or tenant; a tenant's user must specify the tenant",
     )
 }
 
 /// The 401 response for an expired or revoked session.
-pub fn session_over() -> Problem {
-    Problem::unproven("session_invalid", "the session has ended; log in again")
+pub fn session_ended() -> Problem {
+    Problem::unauthorized("session_invalid", "the session has ended; log in again")
 }
 
 impl Auth {
@@ -137,17 +137,17 @@ impl Auth {
             return Err(login_failed());
         }
         let attempt = Attempt::new(&state(), &tenant, name, from);
-        self.locked(&attempt, now_ms)?;
+        self.check_lockout(&attempt, now_ms)?;
         let found = user_of(&state(), &attempt);
-        let known = self
+        let is_verified = self
             .passwords
             .verify(password, found.as_ref().map(|u| u.password_hash.clone()))
             .await?;
         // Concurrent guesses queue for the hasher, so count the failures that happened while this
         // one waited.
-        self.locked(&attempt, now_ms)?;
-        let Some(user) = found.filter(|_| known) else {
-            self.lockout.failed(attempt, now_ms);
+        self.check_lockout(&attempt, now_ms)?;
+        let Some(user) = found.filter(|_| is_verified) else {
+            self.lockout.record_failure(attempt, now_ms);
             return Err(login_failed());
         };
         let state = state();
@@ -156,18 +156,24 @@ impl Auth {
             .get(&user.id)
             .filter(|u| u.password_hash == user.password_hash)
             .ok_or_else(login_failed)?;
-        self.lockout.forget(&attempt);
-        self.issue(&state, user, hex::encode(bytes::<16>()), now_ms / 1000 + REFRESH_S, now_ms)
+        self.lockout.clear(&attempt);
+        self.issue(
+            &state,
+            user,
+            hex::encode(bytes::<16>()),
+            now_ms / 1000 + REFRESH_LIFETIME_S,
+            now_ms,
+        )
     }
 
-    fn locked(&self, attempt: &Attempt, now_ms: u64) -> Result<(), Problem> {
+    fn check_lockout(&self, attempt: &Attempt, now_ms: u64) -> Result<(), Problem> {
         let Some(seconds) = self.lockout.locked_for(attempt, now_ms) else { return Ok(()) };
         let minutes = seconds.div_ceil(60);
         let detail = format!(
             "too many failed logins for this name from this address; wait {minutes} min, or ask \
              an administrator for a new password"
         );
-        Err(Problem::later(StatusCode::TOO_MANY_REQUESTS, "login_locked", detail, seconds))
+        Err(Problem::retry_later(StatusCode::TOO_MANY_REQUESTS, "login_locked", detail, seconds))
     }
 
     fn issue(
@@ -175,11 +181,11 @@ impl Auth {
         state: &State,
         user: &User,
         sid: String,
-        ends_s: u64,
+        expires_s: u64,
         now_ms: u64,
     ) -> Result<v1::LoginResponse, Problem> {
-        let (now_s, secrets) = (now_ms / 1000, self.cluster_keys.need()?);
-        let access_ends_s = ends_s.min(now_s + ACCESS_S);
+        let (now_s, secrets) = (now_ms / 1000, self.cluster_keys.require()?);
+        let access_expires_s = expires_s.min(now_s + ACCESS_LIFETIME_S);
         let claims = |token_type, exp| Claims {
             iss: ISSUER.to_owned(),
             sub: user.id.to_string(),
@@ -197,22 +203,22 @@ impl Auth {
         // others only briefly.
         let (_, waiting) = state.ca_waiting(now_ms, 1);
         let former = state.system.ca.former.as_ref();
-        let is_shown = waiting.first().is_none_or(|first| first.kind != "member")
-            || former.is_some_and(|former| now_ms >= former.replaced_ms + CA_FOLLOWED_MS);
-        let ca_fingerprint = is_shown.then(|| state.system.ca.fingerprint.clone());
+        let is_presented = waiting.first().is_none_or(|first| first.kind != "member")
+            || former.is_some_and(|former| now_ms >= former.replaced_ms + CA_PROPAGATION_MS);
+        let ca_fingerprint = is_presented.then(|| state.system.ca.fingerprint.clone());
         Ok(v1::LoginResponse {
             ca_fingerprint: ca_fingerprint.filter(|other| !other.is_empty()),
             access_token: self.jwt.sign(
                 &secrets.cluster,
                 &state.system,
-                &claims(TokenType::Access, access_ends_s),
+                &claims(TokenType::Access, access_expires_s),
             )?,
             refresh_token: self.jwt.sign(
                 &secrets.cluster,
                 &state.system,
-                &claims(TokenType::Refresh, ends_s),
+                &claims(TokenType::Refresh, expires_s),
             )?,
-            expires_in_seconds: access_ends_s.saturating_sub(now_s),
+            expires_in_seconds: access_expires_s.saturating_sub(now_s),
             user: Some(user.to_proto()),
         })
     }
@@ -224,19 +230,19 @@ impl Auth {
         token: &str,
         now_ms: u64,
     ) -> Result<v1::LoginResponse, Problem> {
-        let secrets = self.cluster_keys.need()?;
+        let secrets = self.cluster_keys.require()?;
         let claims = self.jwt.check(&secrets.cluster, &state.system, token, TokenType::Refresh)?;
-        let user = self.logged_in(state, &claims)?;
+        let user = self.session_user(state, &claims)?;
         self.issue(state, &user, claims.sid, claims.exp, now_ms)
     }
 
     /// Ends the session of an access or refresh token on this cluster member. It may still be valid
     /// on other members.
     pub fn logout(&self, state: &State, token: &str, now_ms: u64) -> Result<Session, Problem> {
-        let secrets = self.cluster_keys.need()?;
+        let secrets = self.cluster_keys.require()?;
         let check = |kind| self.jwt.check(&secrets.cluster, &state.system, token, kind);
         let claims = check(TokenType::Access).or_else(|_| check(TokenType::Refresh))?;
-        let session = Session::new(named(state, &claims)?, &claims);
+        let session = Session::new(token_user(state, &claims)?, &claims);
         self.revoke(session.sid.clone(), now_ms);
         Ok(session)
     }
@@ -253,12 +259,12 @@ impl Auth {
         {
             revoked.remove(&first);
         }
-        revoked.insert(sid, now_s + REFRESH_S);
+        revoked.insert(sid, now_s + REFRESH_LIFETIME_S);
     }
 
     /// Revokes the session of an access or refresh token locally, after a voter has logged it out.
-    pub fn logged_out(&self, token: &str, now_ms: u64) {
-        let read = |kind| claims_read(token, kind, now_ms / 1000);
+    pub fn record_logout(&self, token: &str, now_ms: u64) {
+        let read = |kind| unverified_claims(token, kind, now_ms / 1000);
         if let Ok(claims) = read(TokenType::Access).or_else(|_| read(TokenType::Refresh)) {
             self.revoke(claims.sid, now_ms);
         }
@@ -267,7 +273,7 @@ impl Auth {
     /// Returns true if the session of this refresh token was logged out through this cluster
     /// member.
     pub fn is_logged_out(&self, token: &str, now_ms: u64) -> bool {
-        let claims = claims_read(token, TokenType::Refresh, now_ms / 1000);
+        let claims = unverified_claims(token, TokenType::Refresh, now_ms / 1000);
         claims.is_ok_and(|claims| self.is_revoked(&claims.sid))
     }
 
@@ -284,26 +290,26 @@ impl Auth {
         now_ms: u64,
     ) -> Result<Option<Arc<Claims>>, Problem> {
         let digest = checked_digest(state, token);
-        let known =
+        let cached =
             self.checked.read().unwrap_or_else(PoisonError::into_inner).get(&digest).cloned();
-        if let Some(claims) = known.filter(|c| c.exp > now_ms / 1000) {
+        if let Some(claims) = cached.filter(|c| c.exp > now_ms / 1000) {
             return Ok(Some(claims));
         }
         let Some(secrets) = self.cluster_keys.get() else { return Ok(None) };
         let claims =
             Arc::new(self.jwt.check(&secrets.cluster, &state.system, token, TokenType::Access)?);
-        self.remember(digest, claims.clone());
+        self.cache_claims(digest, claims.clone());
         Ok(Some(claims))
     }
 
     /// Caches an access token that a voter has verified.
-    pub fn vouched(&self, state: &State, token: &str, claims: Claims) -> Arc<Claims> {
+    pub fn cache_verified(&self, state: &State, token: &str, claims: Claims) -> Arc<Claims> {
         let claims = Arc::new(claims);
-        self.remember(checked_digest(state, token), claims.clone());
+        self.cache_claims(checked_digest(state, token), claims.clone());
         claims
     }
 
-    fn remember(&self, digest: [u8; 32], claims: Arc<Claims>) {
+    fn cache_claims(&self, digest: [u8; 32], claims: Arc<Claims>) {
         let mut map = self.checked.write().unwrap_or_else(PoisonError::into_inner);
         if map.len() >= CHECKED_MAX {
             map.clear();
@@ -315,45 +321,46 @@ impl Auth {
     pub fn session_of(
         &self,
         state: &State,
-        proof: &Proof,
+        credential: &PresentedCredential,
         now_ms: u64,
     ) -> Result<Session, Problem> {
-        let id = match proof {
-            Proof::Token(claims) => {
-                return Ok(Session::new(self.logged_in(state, claims)?, claims));
+        let id = match credential {
+            PresentedCredential::Token(claims) => {
+                return Ok(Session::new(self.session_user(state, claims)?, claims));
             }
-            Proof::ApiKey(id) => *id,
+            PresentedCredential::ApiKey(id) => *id,
         };
-        let key = state.api_keys.get(id).ok_or_else(api_key_gone)?;
+        let key = state.api_keys.get(id).ok_or_else(api_key_invalid)?;
         if key.has_expired(now_ms) {
             let detail = format!(
                 "API key {:?} has expired; create a new one with `cvlanctl api-key create`",
                 key.name
             );
-            return Err(Problem::unproven("api_key_expired", detail));
+            return Err(Problem::unauthorized("api_key_expired", detail));
         }
-        self.api_key_uses.note(id, now_ms);
+        self.api_key_uses.record_use(id, now_ms);
         let (principal, expires_s) = (Principal::ApiKey(key.clone()), key.expires_ms / 1000);
         Ok(Session { principal, sid: String::new(), expires_s })
     }
 
     /// Returns the token's user, unless the session has ended.
-    fn logged_in(&self, state: &State, claims: &Claims) -> Result<Arc<User>, Problem> {
-        let user = named(state, claims)?;
-        if self.is_over(&user, &claims.sid) { Err(session_over()) } else { Ok(user) }
+    fn session_user(&self, state: &State, claims: &Claims) -> Result<Arc<User>, Problem> {
+        let user = token_user(state, claims)?;
+        if self.has_ended(&user, &claims.sid) { Err(session_ended()) } else { Ok(user) }
     }
 
     /// Returns true if the session was logged out on any cluster member.
-    fn is_over(&self, user: &User, sid: &str) -> bool {
-        !user.ended.is_empty() && user.has_ended(SessionId::of(sid)) || self.is_revoked(sid)
+    fn has_ended(&self, user: &User, sid: &str) -> bool {
+        !user.logged_out.is_empty() && user.is_logged_out(SessionId::of(sid))
+            || self.is_revoked(sid)
     }
 
     /// Returns false after a logout, user deletion or password change, or if the API key is deleted
     /// or expired.
-    pub fn still_good(&self, state: &State, session: &Session, now_ms: u64) -> bool {
+    pub fn is_still_valid(&self, state: &State, session: &Session, now_ms: u64) -> bool {
         match &session.principal {
             Principal::User(user) => state.users.get(&user.id).is_some_and(|now| {
-                now.revision == user.revision && !self.is_over(now, &session.sid)
+                now.revision == user.revision && !self.has_ended(now, &session.sid)
             }),
             Principal::ApiKey(key) => {
                 state.api_keys.get(key.id).is_some_and(|key| !key.has_expired(now_ms))
@@ -363,12 +370,12 @@ impl Auth {
 }
 
 /// Returns the user that a token was issued to, provided the user has not changed since.
-fn named(state: &State, claims: &Claims) -> Result<Arc<User>, Problem> {
-    let user = state.users.get(&UserId::of(&claims.sub)).ok_or_else(session_over)?;
+fn token_user(state: &State, claims: &Claims) -> Result<Arc<User>, Problem> {
+    let user = state.users.get(&UserId::of(&claims.sub)).ok_or_else(session_ended)?;
     if user.sessions_valid_from_ms != claims.pwv
         || claims.rev.is_some_and(|rev| rev != user.revision.0)
     {
-        return Err(session_over());
+        return Err(session_ended());
     }
     Ok(user.clone())
 }

@@ -76,7 +76,7 @@ mod tests {
     use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P384_SHA384};
 
     #[test]
-    fn only_a_sound_request_is_taken() {
+    fn only_a_valid_request_is_accepted() {
         let make = |key: &KeyPair| CertificateParams::default().serialize_request(key).unwrap();
         let good = make(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
         assert!(Csr::read(&good.pem().unwrap()).is_ok());

@@ -39,15 +39,15 @@ pub struct Loaded {
     pub warnings: Vec<String>,
 }
 
-fn wrong<'a>(file: &'a Path) -> impl Fn(&dyn ToString) -> CertificateError + 'a {
+fn file_error<'a>(file: &'a Path) -> impl Fn(&dyn ToString) -> CertificateError + 'a {
     move |what| CertificateError { file: file.display().to_string(), what: what.to_string() }
 }
 
 fn read(file: &Path) -> Result<(Vec<u8>, Vec<Block>), CertificateError> {
-    let bytes = std::fs::read(file).map_err(|e| wrong(file)(&e))?;
+    let bytes = std::fs::read(file).map_err(|e| file_error(file)(&e))?;
     // DER, which is binary, begins with a SEQUENCE.
     let blocks = if bytes.first() == Some(&0x30) { Ok(Vec::new()) } else { pem::decode(&bytes) };
-    Ok((bytes, blocks.map_err(|e| wrong(file)(&e))?))
+    Ok((bytes, blocks.map_err(|e| file_error(file)(&e))?))
 }
 
 /// Reads all certificates in a file.
@@ -60,7 +60,7 @@ pub fn certificates_read(file: &Path) -> Result<Vec<CertificateDer<'static>>, Ce
             "PKCS7" | "CMS" => {
                 let what = "the file is PKCS #7; extract its certificates with `openssl pkcs7 \
                      -print_certs -in FILE`";
-                return Err(wrong(file)(&what));
+                return Err(file_error(file)(&what));
             }
             _ => {}
         }
@@ -70,38 +70,39 @@ pub fn certificates_read(file: &Path) -> Result<Vec<CertificateDer<'static>>, Ce
     }
     let certificate = |der: &Vec<u8>| -> Result<CertificateDer<'static>, CertificateError> {
         let (rest, _) = parse_x509_certificate(der).map_err(|_| match blocks.is_empty() {
-            true => wrong(file)(
+            true => file_error(file)(
                 &"no certificate found; for a .pfx or .p12 file, extract its contents with `openssl pkcs12 -nodes -in FILE`",
             ),
-            false => wrong(file)(&"the file contains a malformed certificate"),
+            false => file_error(file)(&"the file contains a malformed certificate"),
         })?;
         // OpenSSL appends trust settings to a trusted certificate.
         let length = der.len() - rest.len();
         Ok(CertificateDer::from(der.get(..length).unwrap_or_default().to_vec()))
     };
     let found: Vec<_> = found.into_iter().map(certificate).collect::<Result<_, _>>()?;
-    if found.is_empty() { Err(wrong(file)(&"no certificate found")) } else { Ok(found) }
+    if found.is_empty() { Err(file_error(file)(&"no certificate found")) } else { Ok(found) }
 }
 
 fn key_read(file: &Path) -> Result<PrivateKeyDer<'static>, CertificateError> {
     let (bytes, blocks) = read(file)?;
-    let encrypted =
-        "the key is encrypted; decrypt it with `openssl pkey -in FILE -out NEW`";
+    let encrypted = "the key is encrypted; decrypt it with `openssl pkey -in FILE -out NEW`";
     for Block { label, der, encrypted: sealed } in blocks {
         match label.as_str() {
-            _ if sealed => return Err(wrong(file)(&encrypted)),
-            "ENCRYPTED PRIVATE KEY" => return Err(wrong(file)(&encrypted)),
+            _ if sealed => return Err(file_error(file)(&encrypted)),
+            "ENCRYPTED PRIVATE KEY" => return Err(file_error(file)(&encrypted)),
             "PRIVATE KEY" => return Ok(PrivateKeyDer::Pkcs8(der.into())),
             "RSA PRIVATE KEY" => return Ok(PrivateKeyDer::Pkcs1(PrivatePkcs1KeyDer::from(der))),
             "EC PRIVATE KEY" => return Ok(PrivateKeyDer::Sec1(PrivateSec1KeyDer::from(der))),
             "OPENSSH PRIVATE KEY" => {
-                return Err(wrong(file)(&"this is an SSH key, not a certificate's private key"));
+                return Err(file_error(file)(
+                    &"this is an SSH key, not a certificate's private key",
+                ));
             }
             _ => {}
         }
     }
     let key = PrivateKeyDer::try_from(bytes);
-    key.map_err(|_| wrong(file)(&"no private key found"))
+    key.map_err(|_| file_error(file)(&"no private key found"))
 }
 
 impl CertificateFiles {
@@ -111,22 +112,23 @@ impl CertificateFiles {
         let key = key_read(&self.key)?;
         let provider = crate::base::tls::crypto_provider();
         let key = provider.key_provider.load_private_key(key).map_err(|_| {
-            let what = "unsupported key type; use RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519";
-            wrong(&self.key)(&what)
+            let what =
+                "unsupported key type; use RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519";
+            file_error(&self.key)(&what)
         })?;
-        let belongs = |certificate: &CertificateDer<'static>| {
+        let matches_key = |certificate: &CertificateDer<'static>| {
             let one = CertifiedKey::new(vec![certificate.clone()], key.clone());
             match one.keys_match() {
                 Ok(()) | Err(rustls::Error::InconsistentKeys(InconsistentKeys::Unknown)) => true,
                 Err(_) => false,
             }
         };
-        let leaf = certificates.iter().position(belongs).ok_or_else(|| {
+        let leaf = certificates.iter().position(matches_key).ok_or_else(|| {
             let what =
                 format!("the key does not match any certificate in {}", self.certificate.display());
-            wrong(&self.key)(&what)
+            file_error(&self.key)(&what)
         })?;
-        let (chain, mut warnings) = chained(&certificates, leaf);
+        let (chain, mut warnings) = build_chain(&certificates, leaf);
         for warning in &mut warnings {
             *warning = format!("{}: {warning}", self.certificate.display());
         }
@@ -135,7 +137,7 @@ impl CertificateFiles {
 }
 
 /// Builds the chain from `leaf`, issuer by issuer, and returns it with warnings.
-fn chained(
+fn build_chain(
     all: &[CertificateDer<'static>],
     leaf: usize,
 ) -> (Vec<CertificateDer<'static>>, Vec<String>) {
@@ -166,11 +168,14 @@ fn chained(
         ));
     }
     if !chain.iter().copied().eq(0..chain.len()) {
-        warnings.push("the certificates are out of order; they are sent in the correct order".to_owned());
+        warnings.push(
+            "the certificates are out of order; they are sent in the correct order".to_owned(),
+        );
     }
     if unused > 0 {
-        warnings
-            .push(format!("{unused} certificates in the file are not part of this chain and are not sent"));
+        warnings.push(format!(
+            "{unused} certificates in the file are not part of this chain and are not sent"
+        ));
     }
     (chain.iter().filter_map(|at| all.get(*at).cloned()).collect(), warnings)
 }
@@ -181,7 +186,11 @@ mod tests {
     use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 
     /// Returns a certificate with this name, signed by `issuer` or self-signed.
-    fn made(name: &str, key: &KeyPair, issuer: Option<&Issuer<'_, &KeyPair>>) -> String {
+    fn make_certificate(
+        name: &str,
+        key: &KeyPair,
+        issuer: Option<&Issuer<'_, &KeyPair>>,
+    ) -> String {
         let mut params = CertificateParams::new(vec![format!("{name}.example")]).unwrap();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -193,13 +202,13 @@ mod tests {
     }
 
     #[test]
-    fn files_are_read_as_people_have_them() {
+    fn common_file_formats_are_read() {
         let keys = [0; 4].map(|_| KeyPair::generate().unwrap());
-        let root = made("root", &keys[0], None);
+        let root = make_certificate("root", &keys[0], None);
         let by = |pem: &str, key| Issuer::from_ca_cert_pem(pem, key).unwrap();
-        let middle = made("middle", &keys[1], Some(&by(&root, &keys[0])));
-        let low = made("low", &keys[2], Some(&by(&middle, &keys[1])));
-        let leaf = made("leaf", &keys[3], Some(&by(&low, &keys[2])));
+        let middle = make_certificate("middle", &keys[1], Some(&by(&root, &keys[0])));
+        let low = make_certificate("low", &keys[2], Some(&by(&middle, &keys[1])));
+        let leaf = make_certificate("leaf", &keys[3], Some(&by(&low, &keys[2])));
         let key = keys[3].serialize_pem().replace("\r\n", "\n");
         let dir = tempfile::tempdir().unwrap();
         let files = CertificateFiles {

@@ -9,7 +9,7 @@
 //! request it by name, and the old CA allows no differently named CA below it.
 
 use crate::base::pem;
-use crate::security::ca::{Ca, CaError, Signer, ca_make, ca_params, signed_by};
+use crate::security::ca::{Ca, CaError, Signer, ca_params, generate_ca, signed_by};
 use cvlan_core::ca::FormerCa;
 use cvlan_core::system::SystemState;
 use rcgen::KeyPair;
@@ -39,7 +39,7 @@ impl Signer {
     /// Generates a new CA and cross-signs it, so that clients that trust this CA also accept the
     /// new one.
     pub fn successor(&self, now_ms: u64) -> Result<Successor, CaError> {
-        let (key_pem, certificate) = ca_make(now_ms)?;
+        let (key_pem, certificate) = generate_ca(now_ms)?;
         let key = KeyPair::from_pem(&key_pem)?;
         let cross = ca_params(now_ms)?.signed_by(&key, &self.issuer)?;
         Ok(Successor { key_pem, certificate, cross_certificate: cross.der().to_vec() })
@@ -62,7 +62,7 @@ impl Ca {
         let ca = Self::read(&system.ca_certificate)?;
         let retired = system.ca.retired.iter().map(|ca| ca.certificate.clone().into()).collect();
         let ca = match trusted_former(system) {
-            Some(former) => ca.after(&former.ca.certificate, &former.cross_certificate)?,
+            Some(former) => ca.with_former(&former.ca.certificate, &former.cross_certificate)?,
             None => ca,
         };
         let last = system.ca.retired.last();
@@ -107,7 +107,7 @@ impl Ca {
     }
 
     /// Adds the former CA, which must have signed `cross`. All inputs are untrusted.
-    pub fn after(self, root: &[u8], cross: &[u8]) -> Result<Self, CaError> {
+    pub fn with_former(self, root: &[u8], cross: &[u8]) -> Result<Self, CaError> {
         let (root, cross) = (Self::read(root)?, Self::read(cross)?);
         if cross.spki_sha256 != self.spki_sha256 || !signed_by(&root.der, &cross.der) {
             return Err(CaError::Broken("the former CA did not sign the new one".to_owned()));
@@ -121,7 +121,7 @@ impl Ca {
         let read = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
         let read = read.map_err(|e| CaError::Broken(e.to_string()))?;
         match read.as_slice() {
-            [own, cross, root] => Self::read(own)?.after(root, cross),
+            [own, cross, root] => Self::read(own)?.with_former(root, cross),
             [own, ..] => Self::read(own),
             [] => Err(CaError::Broken("no certificate found".to_owned())),
         }
@@ -214,8 +214,8 @@ mod tests {
     }
 
     #[test]
-    fn what_both_cas_sign_is_good_until_the_old_one_is_retired() {
-        let (key, der) = ca_make(NOW).unwrap();
+    fn both_cas_are_trusted_until_the_old_one_is_retired() {
+        let (key, der) = generate_ca(NOW).unwrap();
         let old = Signer::open(&key, Arc::new(Ca::read(&der).unwrap())).unwrap();
         let new = old.successor(NOW).unwrap();
         let mut system = system(&old, &new);
@@ -254,7 +254,7 @@ mod tests {
 
     #[test]
     fn only_a_newer_ca_succeeds_that_of_a_backup() {
-        let (key, first) = ca_make(NOW).unwrap();
+        let (key, first) = generate_ca(NOW).unwrap();
         let old = Signer::open(&key, Arc::new(Ca::read(&first).unwrap())).unwrap();
         let second = old.successor(NOW + 1_000).unwrap();
         let replaced = system(&old, &second);
@@ -287,17 +287,17 @@ mod tests {
     }
 
     #[test]
-    fn a_ca_that_another_one_did_not_sign_does_not_follow_it() {
+    fn successor_without_a_valid_cross_signature_is_rejected() {
         let signer = || {
-            let (key, der) = ca_make(NOW).unwrap();
+            let (key, der) = generate_ca(NOW).unwrap();
             Signer::open(&key, Arc::new(Ca::read(&der).unwrap())).unwrap()
         };
         let (old, stranger) = (signer(), signer());
         let (ours, theirs) = (old.successor(NOW).unwrap(), stranger.successor(NOW).unwrap());
         let read = || Ca::read(&ours.certificate).unwrap();
-        assert!(read().after(old.ca().der(), &ours.cross_certificate).is_ok());
-        assert!(read().after(stranger.ca().der(), &ours.cross_certificate).is_err());
-        assert!(read().after(stranger.ca().der(), &theirs.cross_certificate).is_err());
-        assert!(read().after(b"nonsense", &ours.cross_certificate).is_err());
+        assert!(read().with_former(old.ca().der(), &ours.cross_certificate).is_ok());
+        assert!(read().with_former(stranger.ca().der(), &ours.cross_certificate).is_err());
+        assert!(read().with_former(stranger.ca().der(), &theirs.cross_certificate).is_err());
+        assert!(read().with_former(b"nonsense", &ours.cross_certificate).is_err());
     }
 }

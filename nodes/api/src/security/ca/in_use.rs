@@ -1,23 +1,23 @@
 //! The certificates that a controller presents, and their validity periods.
 
-use crate::security::ca::{Live, LiveCa};
+use crate::security::ca::{LiveCa, LiveCertificate};
 use std::sync::Arc;
 
 const DAY_MS: u64 = 24 * 3_600_000;
 /// How long before expiry an unrenewed certificate is reported. Capped at a quarter of its
 /// lifetime.
-const SOON_MS: u64 = 14 * DAY_MS;
+const EXPIRY_WARNING_MS: u64 = 14 * DAY_MS;
 
 /// A certificate that the controller presents.
 pub struct InUse {
     /// The audience: `browsers`, `machines` or `members`; `ca` signs the others.
     pub purpose: &'static str,
-    shown: Shown,
+    source: CertificateSource,
 }
 
-enum Shown {
+enum CertificateSource {
     /// Renewed while in use.
-    Live(Arc<Live>),
+    Live(Arc<LiveCertificate>),
     Ca(Arc<LiveCa>),
 }
 
@@ -29,19 +29,19 @@ pub struct Validity {
 }
 
 impl InUse {
-    pub fn live(purpose: &'static str, live: &Arc<Live>) -> Self {
-        Self { purpose, shown: Shown::Live(live.clone()) }
+    pub fn live(purpose: &'static str, live: &Arc<LiveCertificate>) -> Self {
+        Self { purpose, source: CertificateSource::Live(live.clone()) }
     }
 
     pub fn ca(ca: &Arc<LiveCa>) -> Self {
-        Self { purpose: "ca", shown: Shown::Ca(ca.clone()) }
+        Self { purpose: "ca", source: CertificateSource::Ca(ca.clone()) }
     }
 
     /// Validity period of the certificate currently presented.
     pub fn validity(&self) -> Option<Validity> {
-        match &self.shown {
-            Shown::Live(live) => Validity::read(live.now().cert.first()?),
-            Shown::Ca(ca) => Validity::read(ca.now().der()),
+        match &self.source {
+            CertificateSource::Live(live) => Validity::read(live.now().cert.first()?),
+            CertificateSource::Ca(ca) => Validity::read(ca.now().der()),
         }
     }
 }
@@ -56,8 +56,8 @@ impl Validity {
     }
 
     /// Returns true if the certificate's renewal is overdue.
-    pub fn ends_soon(&self, now_ms: u64) -> bool {
-        let before_ms = SOON_MS.min(self.to_ms.saturating_sub(self.from_ms) / 4);
+    pub fn expires_soon(&self, now_ms: u64) -> bool {
+        let before_ms = EXPIRY_WARNING_MS.min(self.to_ms.saturating_sub(self.from_ms) / 4);
         now_ms.saturating_add(before_ms) >= self.to_ms
     }
 }
@@ -67,7 +67,7 @@ mod tests {
     use crate::security::ca::in_use::*;
 
     #[test]
-    fn a_certificate_is_told_of_once_its_renewal_is_late() {
+    fn certificate_is_reported_once_its_renewal_is_overdue() {
         for (life_days, left_days, soon) in [
             (90, 30, false),
             (90, 15, false),
@@ -81,7 +81,7 @@ mod tests {
             let validity = Validity { from_ms: DAY_MS, to_ms: (1 + life_days) * DAY_MS };
             let now_ms = validity.to_ms - left_days * DAY_MS;
             assert_eq!(
-                validity.ends_soon(now_ms),
+                validity.expires_soon(now_ms),
                 soon,
                 "{left_days} of {life_days} days are left"
             );

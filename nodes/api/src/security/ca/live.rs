@@ -8,9 +8,9 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 /// The certificate presented in new handshakes.
 #[derive(Debug)]
-pub struct Live(RwLock<Arc<CertifiedKey>>);
+pub struct LiveCertificate(RwLock<Arc<CertifiedKey>>);
 
-impl Live {
+impl LiveCertificate {
     pub fn new(first: Arc<CertifiedKey>) -> Arc<Self> {
         Arc::new(Self(RwLock::new(first)))
     }
@@ -25,13 +25,13 @@ impl Live {
     }
 }
 
-impl ResolvesServerCert for Live {
+impl ResolvesServerCert for LiveCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.now())
     }
 }
 
-impl ResolvesClientCert for Live {
+impl ResolvesClientCert for LiveCertificate {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<sign::CertifiedKey>> {
         Some(self.now())
     }

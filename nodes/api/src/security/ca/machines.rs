@@ -21,11 +21,11 @@ use std::sync::{Arc, PoisonError, RwLock};
 /// because machines still hold their certificates.
 const FILE: &str = "outside-ca";
 /// Maximum number of stored roots, and of stored intermediates.
-const KEPT_MAX: usize = 16;
+const STORED_MAX: usize = 16;
 
 /// Certificates of external CAs, PEM, newest last.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Outside {
+struct ExternalCas {
     roots: Vec<String>,
     intermediates: Vec<String>,
 }
@@ -33,7 +33,7 @@ struct Outside {
 /// The CAs trusted in addition to the cluster's CA.
 #[derive(Default)]
 struct Trust {
-    outside: Outside,
+    external: ExternalCas,
     /// Roots and intermediate CAs, DER.
     issuers: Vec<CertificateDer<'static>>,
     clients: Option<Arc<dyn ClientCertVerifier>>,
@@ -47,40 +47,41 @@ pub struct MachineCas {
 }
 
 impl Trust {
-    fn new(outside: Outside) -> Result<Self, CaError> {
+    fn new(external: ExternalCas) -> Result<Self, CaError> {
         let broken = |e: &dyn std::fmt::Display| CaError::Broken(e.to_string());
         let read =
             |pem: &String| CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|e| broken(&e));
-        let roots: Vec<_> = outside.roots.iter().map(read).collect::<Result<_, _>>()?;
+        let roots: Vec<_> = external.roots.iter().map(read).collect::<Result<_, _>>()?;
         let mut issuers = roots.clone();
-        for pem in &outside.intermediates {
+        for pem in &external.intermediates {
             issuers.push(read(pem)?);
         }
         if roots.is_empty() {
-            return Ok(Self { outside, ..Self::default() });
+            return Ok(Self { external, ..Self::default() });
         }
         let mut store = RootCertStore::empty();
         roots.into_iter().try_for_each(|root| store.add(root))?;
         let provider = Arc::new(crate::base::tls::crypto_provider());
         let clients = WebPkiClientVerifier::builder_with_provider(Arc::new(store), provider);
         let clients = clients.build().map_err(|e| broken(&e))?;
-        Ok(Self { outside, issuers, clients: Some(clients) })
+        Ok(Self { external, issuers, clients: Some(clients) })
     }
 }
 
 impl MachineCas {
     /// Loads the external CAs from keys/.
     pub fn open(own: Arc<LiveCa>, keys: &Keys) -> Result<Arc<Self>, CaError> {
-        let kept = keys.json_read::<Outside>(FILE);
-        let kept = kept.map_err(|e: KeysError| CaError::Broken(e.to_string()))?;
-        let trust = Trust::new(kept.unwrap_or_default())?;
+        let stored = keys.json_read::<ExternalCas>(FILE);
+        let stored = stored.map_err(|e: KeysError| CaError::Broken(e.to_string()))?;
+        let trust = Trust::new(stored.unwrap_or_default())?;
         let restored_ms = keys.restored_ms().map_err(|e| CaError::Broken(e.to_string()))?;
         Ok(Arc::new(Self { own, trust: RwLock::new(Arc::new(trust)), restored_ms }))
     }
 
     /// Copies the external CAs, so that a restored controller accepts their certificates.
-    pub fn copy_outside(from: &Keys, to: &Keys) -> Result<(), KeysError> {
-        from.json_read::<Outside>(FILE)?.map_or(Ok(()), |outside| to.json_write(FILE, &outside))
+    pub fn copy_external(from: &Keys, to: &Keys) -> Result<(), KeysError> {
+        from.json_read::<ExternalCas>(FILE)?
+            .map_or(Ok(()), |external| to.json_write(FILE, &external))
     }
 
     /// When this member restored a backup. Agents may have certificates from a CA that the restored log lacks.
@@ -92,7 +93,7 @@ impl MachineCas {
     /// subject. An external CA also signs for others. A CA that a restore lost still has a valid
     /// cross certificate.
     pub fn needs_registered_key(&self, certificate: &[u8]) -> bool {
-        self.has_outside() || !self.own.now().ever_signed(certificate)
+        self.has_external() || !self.own.now().ever_signed(certificate)
     }
 
     fn trust(&self) -> Arc<Trust> {
@@ -100,24 +101,24 @@ impl MachineCas {
     }
 
     /// Trusts the root of an external CA from the next handshake on, and stores its intermediates.
-    pub fn learn(
+    pub fn trust_external(
         &self,
         keys: &Keys,
         root: &[u8],
         intermediates: &[Vec<u8>],
     ) -> Result<(), CaError> {
-        let mut next = self.trust().outside.clone();
-        let add = |known: &mut Vec<String>, der: &[u8]| {
+        let mut next = self.trust().external.clone();
+        let add = |list: &mut Vec<String>, der: &[u8]| {
             let pem = pem::encode("CERTIFICATE", der);
-            if !known.contains(&pem) {
-                known.push(pem);
-                known.drain(..known.len().saturating_sub(KEPT_MAX));
+            if !list.contains(&pem) {
+                list.push(pem);
+                list.drain(..list.len().saturating_sub(STORED_MAX));
             }
         };
         add(&mut next.roots, root);
         let signed = intermediates.iter().filter(|der| signed_by(root, der));
         signed.for_each(|der| add(&mut next.intermediates, der));
-        if next == self.trust().outside {
+        if next == self.trust().external {
             return Ok(());
         }
         let trust = Trust::new(next.clone())?;
@@ -129,16 +130,16 @@ impl MachineCas {
     /// Returns true if a CA of this cluster or an external CA signed the certificate (DER), even if
     /// it has expired.
     pub fn ever_signed(&self, certificate: &[u8]) -> bool {
-        self.own.now().ever_signed(certificate) || self.is_outside(certificate)
+        self.own.now().ever_signed(certificate) || self.is_external(certificate)
     }
 
     /// Returns true if an external CA signed the certificate (DER).
-    pub fn is_outside(&self, certificate: &[u8]) -> bool {
+    pub fn is_external(&self, certificate: &[u8]) -> bool {
         self.trust().issuers.iter().any(|issuer| signed_by(issuer, certificate))
     }
 
     /// Returns true if certificates of external CAs are accepted.
-    pub fn has_outside(&self) -> bool {
+    pub fn has_external(&self) -> bool {
         !self.trust().issuers.is_empty()
     }
 }
@@ -167,8 +168,8 @@ impl ClientCertVerifier for MachineCas {
     ) -> Result<ClientCertVerified, Error> {
         let own = self.own.verify_client_cert(end_entity, intermediates, now);
         match &self.trust().clients {
-            Some(outside) if own.is_err() => {
-                outside.verify_client_cert(end_entity, intermediates, now).or(own)
+            Some(external) if own.is_err() => {
+                external.verify_client_cert(end_entity, intermediates, now).or(own)
             }
             _ => own,
         }

@@ -8,12 +8,12 @@ use sha2::{Digest, Sha256};
 use x509_parser::extensions::GeneralName;
 
 /// Lifetime of a cluster member's certificate. It is renewed after two thirds of that.
-pub const MEMBER_MS: u64 = 90 * DAY_MS;
+pub const MEMBER_LIFETIME_MS: u64 = 90 * DAY_MS;
 /// The server name shared by all cluster members. A joining controller does not know any id yet.
 pub const ANY_MEMBER: &str = "member.cvlan.internal";
 /// How far a voter's certificate is backdated, so that a voter whose clock is ahead is not locked
 /// out. No check depends on the start of a member's certificate.
-const VOTER_BACK_MS: u64 = 30 * DAY_MS;
+const VOTER_BACKDATE_MS: u64 = 30 * DAY_MS;
 /// An extra name, present only in certificates of cluster members that hold the CA key, as all
 /// voters do.
 const VOTES: &str = "votes.member.cvlan.internal";
@@ -47,7 +47,12 @@ impl Signer {
         key: &impl PublicKeyData,
         now_ms: u64,
     ) -> Result<CertificateDer<'static>, CaError> {
-        self.member_with(&[], id, key, (now_ms.saturating_sub(SKEW_MS), now_ms + MEMBER_MS))
+        self.member_with(
+            &[],
+            id,
+            key,
+            (now_ms.saturating_sub(SKEW_MS), now_ms + MEMBER_LIFETIME_MS),
+        )
     }
 
     /// Signs a certificate for the voter that owns this signer.
@@ -61,7 +66,7 @@ impl Signer {
             &[VOTES],
             id,
             key,
-            (now_ms.saturating_sub(VOTER_BACK_MS), now_ms + MEMBER_MS),
+            (now_ms.saturating_sub(VOTER_BACKDATE_MS), now_ms + MEMBER_LIFETIME_MS),
         )
     }
 
@@ -120,7 +125,7 @@ pub fn member_read(der: &[u8]) -> Option<MemberPeer> {
 #[cfg(test)]
 mod tests {
     use crate::security::ca::member::*;
-    use crate::security::ca::{Ca, Csr, ca_make, peer_read};
+    use crate::security::ca::{Ca, Csr, generate_ca, peer_read};
     use cvlan_core::id::NodeId;
     use rcgen::{CertificateParams, KeyPair};
     use rustls::pki_types::pem::PemObject;
@@ -130,13 +135,16 @@ mod tests {
     const NOW: u64 = 1_700_000_000_000;
 
     #[test]
-    fn a_members_certificate_is_no_nodes_and_a_nodes_no_members() {
-        let (key, der) = ca_make(NOW).unwrap();
+    fn member_and_node_certificates_are_not_interchangeable() {
+        let (key, der) = generate_ca(NOW).unwrap();
         let ca = Signer::open(&key, Arc::new(Ca::read(&der).unwrap())).unwrap();
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let member = ca.member(7, &key, NOW).unwrap();
         let peer = member_read(&member).unwrap();
-        assert_eq!((peer.member, peer.votes, peer.not_after_ms), (7, false, NOW + MEMBER_MS));
+        assert_eq!(
+            (peer.member, peer.votes, peer.not_after_ms),
+            (7, false, NOW + MEMBER_LIFETIME_MS)
+        );
         let voter = member_read(&ca.voter(7, &key, NOW).unwrap()).unwrap();
         let not_before_ms = NOW - 30 * DAY_MS;
         assert_eq!(
@@ -162,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_is_written_in_one_way() {
+    fn member_id_must_be_canonical() {
         let key = KeyPair::generate().unwrap();
         for (uris, wanted) in [
             (vec!["cvlan:member:3"], Some(3)),

@@ -27,13 +27,13 @@ pub use csr::Csr;
 pub use files::{CertificateError, CertificateFiles, Loaded, certificates_read};
 pub use former::Successor;
 pub use in_use::{InUse, Validity};
-pub use live::Live;
+pub use live::LiveCertificate;
 pub use live_ca::LiveCa;
 pub use machines::MachineCas;
-pub use member::{ANY_MEMBER, MEMBER_MS, MemberPeer, member_name, member_read};
+pub use member::{ANY_MEMBER, MEMBER_LIFETIME_MS, MemberPeer, member_name, member_read};
 pub use peer::{Host, Peer, Server, VRouterPeer, peer_read, server_read, vrouter_read};
-pub use public::Shown;
-pub use vrouter::VROUTER_MS;
+pub use public::CertificateResolver;
+pub use vrouter::VROUTER_LIFETIME_MS;
 
 use crate::base::pem;
 use crate::security::ca::former::Former;
@@ -61,11 +61,11 @@ pub const DEVICE_BINDING_OID: [u64; 14] = [
 
 const DAY_MS: u64 = 24 * 3_600_000;
 /// Lifetime of the CA's certificate.
-const CA_MS: u64 = 20 * 365 * DAY_MS;
+const CA_LIFETIME_MS: u64 = 20 * 365 * DAY_MS;
 /// Lifetime of a server certificate.
-pub const SERVER_MS: u64 = 90 * DAY_MS;
+pub const SERVER_LIFETIME_MS: u64 = 90 * DAY_MS;
 /// Lifetime of a node's certificate.
-pub const NODE_MS: u64 = 365 * DAY_MS;
+pub const NODE_LIFETIME_MS: u64 = 365 * DAY_MS;
 /// Tolerance for other clocks running behind.
 const SKEW_MS: u64 = 5 * 60_000;
 
@@ -73,7 +73,7 @@ const SKEW_MS: u64 = 5 * 60_000;
 pub enum CaError {
     /// The key in keys/ does not match the certificate in the log.
     #[error("the CA key in keys/ does not match the CA certificate in the log")]
-    OtherKey,
+    KeyMismatch,
     /// A key or certificate could not be generated or parsed.
     #[error("certificate authority: {0}")]
     Broken(String),
@@ -111,14 +111,14 @@ pub struct Signer {
 }
 
 /// Generates a CA and returns its key (PEM) and certificate (DER).
-pub fn ca_make(now_ms: u64) -> Result<(String, Vec<u8>), CaError> {
+pub fn generate_ca(now_ms: u64) -> Result<(String, Vec<u8>), CaError> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let certificate = ca_params(now_ms)?.self_signed(&key)?;
     Ok((key.serialize_pem(), certificate.der().to_vec()))
 }
 
 fn ca_params(now_ms: u64) -> Result<CertificateParams, CaError> {
-    let mut params = params("CVLAN CA", now_ms.saturating_sub(SKEW_MS), now_ms + CA_MS)?;
+    let mut params = params("CVLAN CA", now_ms.saturating_sub(SKEW_MS), now_ms + CA_LIFETIME_MS)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     Ok(params)
@@ -203,7 +203,7 @@ impl Signer {
         let (_, parsed) = x509_parser::parse_x509_certificate(ca.der())
             .map_err(|e| CaError::Broken(e.to_string()))?;
         if parsed.public_key().subject_public_key.data.as_ref() != key.public_key_raw() {
-            return Err(CaError::OtherKey);
+            return Err(CaError::KeyMismatch);
         }
         let issuer = Issuer::from_ca_cert_der(ca.der(), key)?;
         Ok(Self { ca, issuer })
@@ -226,7 +226,8 @@ impl Signer {
         key: &impl PublicKeyData,
         now_ms: u64,
     ) -> Result<CertificateDer<'static>, CaError> {
-        let mut params = params("cvlan-api", now_ms.saturating_sub(SKEW_MS), now_ms + SERVER_MS)?;
+        let mut params =
+            params("cvlan-api", now_ms.saturating_sub(SKEW_MS), now_ms + SERVER_LIFETIME_MS)?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         for name in names {
@@ -251,7 +252,7 @@ impl Signer {
         // Certificates have a resolution of one second. Round up so that validity never starts
         // before `from_ms`.
         let start_ms = now_ms.saturating_sub(SKEW_MS).max(from_ms.next_multiple_of(1000));
-        let mut params = params(&node.to_string(), start_ms, now_ms + NODE_MS)?;
+        let mut params = params(&node.to_string(), start_ms, now_ms + NODE_LIFETIME_MS)?;
         let uri = format!("node:{node}");
         params.subject_alt_names = vec![SanType::URI(uri.as_str().try_into()?)];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
@@ -292,7 +293,7 @@ mod tests {
     }
 
     fn ca() -> Signer {
-        let (key, der) = ca_make(NOW).unwrap();
+        let (key, der) = generate_ca(NOW).unwrap();
         signer(&key, &der).unwrap()
     }
 
@@ -303,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_certificate_says_who_and_nothing_that_was_asked_for() {
+    fn node_certificate_names_the_node_and_ignores_requested_names() {
         let ca = ca();
         let node = NodeId(Uuid::from_u128(7));
         for algorithm in [&PKCS_ECDSA_P256_SHA256, &rcgen::PKCS_ED25519] {
@@ -314,7 +315,7 @@ mod tests {
             let (_, cert) = x509_parser::parse_x509_certificate(&der).unwrap();
             assert!(ca.ca().signed(&der));
             let peer = peer_read(&der).unwrap();
-            assert_eq!((peer.node, peer.not_after_ms), (node, NOW + NODE_MS));
+            assert_eq!((peer.node, peer.not_after_ms), (node, NOW + NODE_LIFETIME_MS));
             assert!(peer.not_before_ms <= NOW);
             let usage = cert.extended_key_usage().unwrap().unwrap().value;
             assert!(usage.client_auth && !usage.server_auth);
@@ -334,7 +335,7 @@ mod tests {
         use rustls::pki_types::UnixTime;
         use rustls::server::danger::ClientCertVerifier;
         let (ca, node) = (ca(), NodeId(Uuid::from_u128(7)));
-        let mut params = params("released", NOW, NOW + NODE_MS).unwrap();
+        let mut params = params("released", NOW, NOW + NODE_LIFETIME_MS).unwrap();
         params.subject_alt_names = vec![SanType::URI(format!("node:{node}").try_into().unwrap())];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         let (oid, content) =
@@ -356,10 +357,10 @@ mod tests {
     }
 
     #[test]
-    fn a_key_of_another_ca_is_noticed() {
-        let (key, _) = ca_make(NOW).unwrap();
-        let (_, der) = ca_make(NOW).unwrap();
-        assert!(matches!(signer(&key, &der), Err(CaError::OtherKey)));
+    fn key_of_another_ca_is_detected() {
+        let (key, _) = generate_ca(NOW).unwrap();
+        let (_, der) = generate_ca(NOW).unwrap();
+        assert!(matches!(signer(&key, &der), Err(CaError::KeyMismatch)));
         assert!(matches!(signer("no key", &der), Err(CaError::Broken(_))));
     }
 }

@@ -7,7 +7,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 /// How far from the end a torn line is searched for, in bytes.
-const TORN: u64 = 4 << 20;
+const TORN_SCAN_BYTES: u64 = 4 << 20;
 
 /// A file of lines, open and locked.
 pub(super) struct LineFile {
@@ -21,8 +21,8 @@ impl LineFile {
     /// Opens the file and truncates a torn last line, which will be resent. Fails if another
     /// process holds the lock.
     pub(super) fn open(path: PathBuf, rotate: u64, keep: usize) -> io::Result<Self> {
-        if let Some(folder) = path.parent() {
-            std::fs::create_dir_all(folder)?;
+        if let Some(dir) = path.parent() {
+            std::fs::create_dir_all(dir)?;
         }
         // Do not block if the path is not a regular file.
         let flags = rustix::fs::OFlags::NONBLOCK.bits() as i32;
@@ -41,9 +41,12 @@ impl LineFile {
         }
         // On a file system without locks, this process still has only one writer.
         if let Err(TryLockError::WouldBlock) = file.try_lock() {
-            return Err(io::Error::new(io::ErrorKind::ResourceBusy, "another process is writing to the file"));
+            return Err(io::Error::new(
+                io::ErrorKind::ResourceBusy,
+                "another process is writing to the file",
+            ));
         }
-        let from = found.len().saturating_sub(TORN);
+        let from = found.len().saturating_sub(TORN_SCAN_BYTES);
         let mut end = Vec::new();
         file.seek(SeekFrom::Start(from))?;
         file.read_to_end(&mut end)?;
@@ -53,33 +56,34 @@ impl LineFile {
             )?;
         }
         let lines = Self { path, rotate, keep, file };
-        lines.folder_sync()?;
+        lines.sync_dir()?;
         Ok(lines)
     }
 
     /// Durably appends to the file currently at the path. A file that was moved away is left
     /// untouched.
     pub(super) fn write(mut self, text: &[u8]) -> io::Result<Self> {
-        if !self.named()? {
+        if !self.is_at_path()? {
             self = Self::open(self.path, self.rotate, self.keep)?;
         }
         // Another program may have truncated it.
         let length = self.file.metadata()?.len();
         if length > 0 && length + text.len() as u64 > self.rotate {
-            self = self.turn()?;
+            self = self.rotate_files()?;
         }
         self.file.write_all(text)?;
         self.file.sync_data()?;
         match self.file.metadata()?.nlink() {
-            0 => {
-                Err(io::Error::new(io::ErrorKind::NotFound, "the file was removed during the write"))
-            }
+            0 => Err(io::Error::new(
+                io::ErrorKind::NotFound,
+                "the file was removed during the write",
+            )),
             _ => Ok(self),
         }
     }
 
     /// Returns true if the open file is still the one at the path.
-    fn named(&self) -> io::Result<bool> {
+    fn is_at_path(&self) -> io::Result<bool> {
         let own = self.file.metadata()?;
         match std::fs::metadata(&self.path) {
             Ok(found) => Ok((found.dev(), found.ino()) == (own.dev(), own.ino())),
@@ -89,7 +93,7 @@ impl LineFile {
     }
 
     /// Rotates the file and its predecessors, deleting the oldest.
-    fn turn(self) -> io::Result<Self> {
+    fn rotate_files(self) -> io::Result<Self> {
         let numbered = |n: usize| self.path.with_added_extension(n.to_string());
         for n in (1..self.keep).rev() {
             match std::fs::rename(numbered(n), numbered(n + 1)) {
@@ -104,7 +108,7 @@ impl LineFile {
         Self::open(self.path, self.rotate, self.keep)
     }
 
-    fn folder_sync(&self) -> io::Result<()> {
+    fn sync_dir(&self) -> io::Result<()> {
         File::open(self.path.parent().unwrap_or(Path::new("/")))?.sync_all()
     }
 }
@@ -141,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_moved_removed_or_cut_is_followed() {
+    fn moved_removed_or_truncated_file_is_followed() {
         let dir = tempfile::tempdir().unwrap();
         let (path, moved) = (dir.path().join("events"), dir.path().join("moved"));
         let read = |path: &Path| std::fs::read_to_string(path).ok();
@@ -164,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn one_writes_at_a_time_and_only_files() {
+    fn only_one_writer_and_only_regular_files() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("events");
         let why = |path: &Path| {

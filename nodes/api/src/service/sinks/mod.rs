@@ -35,32 +35,32 @@ use std::sync::{Mutex, PoisonError};
 /// Maximum number of sinks per controller.
 pub const SINKS_MAX: usize = 16;
 /// The subdirectory of the data directory that holds the sinks' positions.
-const FOLDER: &str = "sinks";
+const DIR: &str = "sinks";
 
 /// The runtime status of a sink.
 pub struct Sink {
     target: Target,
-    shown: String,
+    display_name: String,
     number: usize,
     /// The last acknowledged event.
     seq: AtomicU64,
     /// Number of events trimmed before the sink received them.
     skipped: AtomicU64,
     /// Why the last attempt failed, if it did.
-    why: Mutex<Option<String>>,
+    last_error: Mutex<Option<String>>,
 }
 
 impl Sink {
     /// `number` is the sink's position on this controller, from 1; two sinks may have the same
     /// display name.
     pub fn new(number: usize, target: Target) -> Self {
-        let (seq, skipped, why) = (AtomicU64::new(0), AtomicU64::new(0), Mutex::new(None));
-        Self { shown: target.shown(), target, number, seq, skipped, why }
+        let (seq, skipped, last_error) = (AtomicU64::new(0), AtomicU64::new(0), Mutex::new(None));
+        Self { display_name: target.redacted(), target, number, seq, skipped, last_error }
     }
 
     /// The display name, with secrets redacted.
     pub fn name(&self) -> &str {
-        &self.shown
+        &self.display_name
     }
 
     /// The sink's position on this controller, from 1.
@@ -79,29 +79,38 @@ impl Sink {
     }
 
     /// Why the last attempt failed, if it did.
-    pub fn why(&self) -> Option<String> {
-        self.why.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub fn last_error(&self) -> Option<String> {
+        self.last_error.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Records a failure. Logs once per distinct error, not once per attempt.
-    fn failed(&self, why: &str) {
-        let mut last = self.why.lock().unwrap_or_else(PoisonError::into_inner);
-        if last.as_deref() != Some(why) {
+    fn record_failure(&self, last_error: &str) {
+        let mut last = self.last_error.lock().unwrap_or_else(PoisonError::into_inner);
+        if last.as_deref() != Some(last_error) {
             let (sink, number) = (self.name(), self.number);
-            tracing::warn!(sink, number, why, "the sink is not accepting events; they stay queued in the log");
-            *last = Some(why.to_owned());
+            tracing::warn!(
+                sink,
+                number,
+                last_error,
+                "the sink is not accepting events; they stay queued in the log"
+            );
+            *last = Some(last_error.to_owned());
         }
     }
 
-    fn took(&self, seq: Seq) {
+    fn record_ack(&self, seq: Seq) {
         self.seq.store(seq.0, Relaxed);
-        if self.why.lock().unwrap_or_else(PoisonError::into_inner).take().is_some() {
-            tracing::info!(sink = self.name(), number = self.number, "the sink is accepting events again");
+        if self.last_error.lock().unwrap_or_else(PoisonError::into_inner).take().is_some() {
+            tracing::info!(
+                sink = self.name(),
+                number = self.number,
+                "the sink is accepting events again"
+            );
         }
     }
 
     /// Skips trimmed events and returns the checkpoint just before the first available one.
-    fn gone(&self, at: Checkpoint, first: Seq) -> Checkpoint {
+    fn skip_trimmed(&self, at: Checkpoint, first: Seq) -> Checkpoint {
         let next = Checkpoint { seq: Seq(first.0.saturating_sub(1)).max(at.seq), ..at };
         let (from, to, events) = (at.seq.0 + 1, next.seq.0, next.seq.0 - at.seq.0);
         self.skipped.fetch_add(events, Relaxed);
@@ -121,58 +130,59 @@ impl Sink {
 
 /// A sink's position, as stored on disk.
 #[derive(Serialize, Deserialize)]
-struct Kept {
+struct StoredPosition {
     sink: String,
     checkpoint: String,
 }
 
 /// Stores a sink's position in a file named after its target.
-struct Place {
+struct SinkCursor {
     data: PathBuf,
     name: String,
     sink: String,
 }
 
-impl Place {
+impl SinkCursor {
     fn new(data: &Path, target: &Target) -> Self {
-        let name = hex::encode(Sha256::digest(target.place())).chars().take(16).collect();
-        Self { data: data.to_owned(), name, sink: target.shown() }
+        let name = hex::encode(Sha256::digest(target.destination())).chars().take(16).collect();
+        Self { data: data.to_owned(), name, sink: target.redacted() }
     }
 
     /// An unreadable position restarts the sink from the beginning, which keeps delivery at least
     /// once.
     fn read(&self) -> Option<Checkpoint> {
-        kept(&self.data.join(FOLDER).join(&self.name)).map(|(_, at)| at)
+        read_position(&self.data.join(DIR).join(&self.name)).map(|(_, at)| at)
     }
 
     fn write(&self, at: Checkpoint) -> io::Result<()> {
-        let folder = self.data.join(FOLDER);
-        if !folder.is_dir() {
+        let dir = self.data.join(DIR);
+        if !dir.is_dir() {
             // Another sink may be doing the same concurrently.
-            std::fs::create_dir_all(&folder)?;
+            std::fs::create_dir_all(&dir)?;
             File::open(&self.data)?.sync_all()?;
         }
-        let kept = Kept { sink: self.sink.clone(), checkpoint: at.to_string() };
-        file_write(&folder, &self.name, &serde_json::to_vec(&kept)?, 0o600)
+        let stored = StoredPosition { sink: self.sink.clone(), checkpoint: at.to_string() };
+        file_write(&dir, &self.name, &serde_json::to_vec(&stored)?, 0o600)
     }
 }
 
 /// Returns the stored positions of a data directory's sinks, by display name.
-pub fn places(data: &Path) -> io::Result<Vec<(String, Checkpoint)>> {
-    let found = match std::fs::read_dir(data.join(FOLDER)) {
+pub fn stored_positions(data: &Path) -> io::Result<Vec<(String, Checkpoint)>> {
+    let found = match std::fs::read_dir(data.join(DIR)) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         found => found?,
     };
     let mut all = Vec::new();
     for entry in found {
-        all.extend(kept(&entry?.path()));
+        all.extend(read_position(&entry?.path()));
     }
     all.sort_by(|(a, _), (b, _)| a.cmp(b));
     Ok(all)
 }
 
-fn kept(path: &Path) -> Option<(String, Checkpoint)> {
-    let Kept { sink, checkpoint } = serde_json::from_slice(&std::fs::read(path).ok()?).ok()?;
+fn read_position(path: &Path) -> Option<(String, Checkpoint)> {
+    let StoredPosition { sink, checkpoint } =
+        serde_json::from_slice(&std::fs::read(path).ok()?).ok()?;
     Some((sink, checkpoint.parse().ok()?))
 }
 
@@ -185,25 +195,25 @@ mod tests {
     }
 
     #[test]
-    fn where_it_is_is_kept_under_its_place() {
+    fn position_is_stored_per_destination() {
         let dir = tempfile::tempdir().unwrap();
-        let place = |text: &str| Place::new(dir.path(), &Target::parse(text).unwrap());
+        let cursor = |text: &str| SinkCursor::new(dir.path(), &Target::parse(text).unwrap());
         let at = Checkpoint { epoch: cvlan_core::id::Epoch([3; 16]), seq: Seq(9) };
-        place("https://u:secret@x.example/in?k=secret").write(at).unwrap();
-        assert_eq!(place("https://u:secret@x.example/in?k=secret").read(), Some(at));
-        assert_eq!(place("https://x.example/in").read(), None);
-        let file = std::fs::read_dir(dir.path().join(FOLDER)).unwrap().next().unwrap().unwrap();
+        cursor("https://u:secret@x.example/in?k=secret").write(at).unwrap();
+        assert_eq!(cursor("https://u:secret@x.example/in?k=secret").read(), Some(at));
+        assert_eq!(cursor("https://x.example/in").read(), None);
+        let file = std::fs::read_dir(dir.path().join(DIR)).unwrap().next().unwrap().unwrap();
         assert!(!std::fs::read_to_string(file.path()).unwrap().contains("secret"));
-        place("file:/a?rotate=10").write(at).unwrap();
-        assert_eq!(place("file:/a?keep=3").read(), Some(at));
+        cursor("file:/a?rotate=10").write(at).unwrap();
+        assert_eq!(cursor("file:/a?keep=3").read(), Some(at));
     }
 
     #[test]
-    fn what_is_gone_is_counted() {
+    fn trimmed_events_are_counted() {
         let sink = sink();
         let at = |seq| Checkpoint { seq: Seq(seq), ..Checkpoint::default() };
-        assert_eq!((sink.gone(at(3), Seq(10)), sink.skipped()), (at(9), 6));
-        assert_eq!((sink.gone(at(9), Seq(10)), sink.skipped()), (at(9), 6));
-        assert_eq!((sink.gone(at(9), Seq(12)), sink.skipped()), (at(11), 8));
+        assert_eq!((sink.skip_trimmed(at(3), Seq(10)), sink.skipped()), (at(9), 6));
+        assert_eq!((sink.skip_trimmed(at(9), Seq(10)), sink.skipped()), (at(9), 6));
+        assert_eq!((sink.skip_trimmed(at(9), Seq(12)), sink.skipped()), (at(11), 8));
     }
 }

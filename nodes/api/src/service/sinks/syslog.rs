@@ -22,18 +22,18 @@ use tokio_rustls::TlsConnector;
 
 /// Idle time after which the connection is closed. By then, a collector that rejects the
 /// certificate or a load balancer without a backend has closed it.
-const QUIET: Duration = Duration::from_secs(5);
-/// Under a continuous stream of events, the controller pauses for [`QUIET`] after this time.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Under a continuous stream of events, the controller pauses for [`IDLE_TIMEOUT`] after this time.
 const OPEN_MAX: Duration = Duration::from_secs(60);
 /// Time for the collector to read everything after this side has closed.
-const CLOSE_TIME: Duration = Duration::from_secs(30);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-trait Wire: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Wire for T {}
+trait Transport: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Transport for T {}
 
-/// Call order: send, wait for [`Syslog::quiet`], then [`Syslog::close`].
+/// Call order: send, wait for [`Syslog::wait_idle`], then [`Syslog::close`].
 pub(super) struct Syslog {
-    wire: Box<dyn Wire>,
+    transport: Box<dyn Transport>,
     opened: Instant,
     last_event: Instant,
 }
@@ -46,7 +46,7 @@ impl Syslog {
         tls: Option<ClientConfig>,
     ) -> Result<Self, String> {
         let stream = TcpStream::connect((host, port)).await.map_err(|e| e.to_string())?;
-        let wire: Box<dyn Wire> = match tls {
+        let transport: Box<dyn Transport> = match tls {
             None => Box::new(stream),
             Some(config) => {
                 let name = ServerName::try_from(host.to_owned()).map_err(|e| e.to_string())?;
@@ -55,57 +55,57 @@ impl Syslog {
             }
         };
         let now = Instant::now();
-        Ok(Self { wire, opened: now, last_event: now })
+        Ok(Self { transport, opened: now, last_event: now })
     }
 
     pub(super) async fn send(&mut self, frames: &[u8]) -> Result<(), String> {
-        if let Some(ended) = self.end().now_or_never() {
-            return Err(broken(ended));
+        if let Some(ended) = self.wait_closed().now_or_never() {
+            return Err(failure_reason(ended));
         }
         let written = async {
-            self.wire.write_all(frames).await?;
-            self.wire.flush().await
+            self.transport.write_all(frames).await?;
+            self.transport.flush().await
         };
         if let Err(error) = written.await {
             // An earlier error from the collector is more informative.
-            return Err(broken(self.end().now_or_never().unwrap_or(Err(error))));
+            return Err(failure_reason(self.wait_closed().now_or_never().unwrap_or(Err(error))));
         }
         self.last_event = Instant::now();
         Ok(())
     }
 
     /// Returns true if the connection should be closed before more events are sent.
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn is_expired(&self) -> bool {
         self.opened.elapsed() >= OPEN_MAX
     }
 
     /// Returns once the connection is idle, or with an error as soon as it breaks. Cancel-safe.
-    pub(super) async fn quiet(&mut self) -> Result<(), String> {
-        match timeout_at(self.last_event + QUIET, self.end()).await {
-            Ok(ended) => Err(broken(ended)),
+    pub(super) async fn wait_idle(&mut self) -> Result<(), String> {
+        match timeout_at(self.last_event + IDLE_TIMEOUT, self.wait_closed()).await {
+            Ok(ended) => Err(failure_reason(ended)),
             Err(_) => Ok(()),
         }
     }
 
     /// Closes the connection. Fails if the collector may not have read everything.
     pub(super) async fn close(mut self) -> Result<(), String> {
-        self.wire.shutdown().await.map_err(|e| e.to_string())?;
-        match timeout(CLOSE_TIME, self.end()).await {
+        self.transport.shutdown().await.map_err(|e| e.to_string())?;
+        match timeout(CLOSE_TIMEOUT, self.wait_closed()).await {
             Ok(Ok(())) => Ok(()),
-            Ok(ended) => Err(broken(ended)),
+            Ok(ended) => Err(failure_reason(ended)),
             Err(_) => Err(format!(
                 "the collector did not close the connection within {} s, so it may not have read \
                  all events",
-                CLOSE_TIME.as_secs()
+                CLOSE_TIMEOUT.as_secs()
             )),
         }
     }
 
     /// Returns when the collector has closed the connection. Discards anything that it sends.
-    async fn end(&mut self) -> io::Result<()> {
+    async fn wait_closed(&mut self) -> io::Result<()> {
         let mut bytes = [0; 512];
         loop {
-            match self.wire.read(&mut bytes).await {
+            match self.transport.read(&mut bytes).await {
                 Ok(0) => return Ok(()),
                 Ok(_) => {}
                 // Many collectors close TCP without a TLS close_notify.
@@ -117,7 +117,7 @@ impl Syslog {
 }
 
 /// Explains why a connection's events do not count as delivered.
-fn broken(ended: io::Result<()>) -> String {
+fn failure_reason(ended: io::Result<()>) -> String {
     let Err(error) = ended else {
         return "the collector closed the connection before confirming the events".to_owned();
     };
@@ -125,7 +125,8 @@ fn broken(ended: io::Result<()>) -> String {
     match cause {
         Some(rustls::Error::AlertReceived(AlertDescription::CertificateRequired)) => {
             "the collector requires a client certificate; provide one with --sink-cert and \
-             --sink-key".to_owned()
+             --sink-key"
+                .to_owned()
         }
         _ => error.to_string(),
     }
@@ -156,7 +157,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn events_are_taken_once_the_collector_has_read_them_all() {
+    async fn events_are_acknowledged_once_the_collector_has_read_all() {
         let reads_all = |listener: TcpListener, _| async move {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut read = Vec::new();

@@ -36,11 +36,11 @@ pub(super) fn frames(event: &Event, json: &str, at: Checkpoint, host: &str) -> S
         let message = format!("{head}{part}] {json}");
         format!("{} {message}", message.len())
     };
-    let room = MESSAGE_MAX.saturating_sub(head.len() + PART_MAX + "] ".len());
-    if json.len() <= room {
+    let capacity = MESSAGE_MAX.saturating_sub(head.len() + PART_MAX + "] ".len());
+    if json.len() <= capacity {
         return message("", json);
     }
-    let parts = split(json, room);
+    let parts = split(json, capacity);
     let count = parts.len();
     let numbered = (1..).zip(&parts);
     numbered.map(|(n, json)| message(&format!(" part=\"{n}/{count}\""), json)).collect()
@@ -48,7 +48,7 @@ pub(super) fn frames(event: &Event, json: &str, at: Checkpoint, host: &str) -> S
 
 /// Splits a JSON event into several that each fit the given size in bytes. Strings are bounded, so
 /// an event without its list items always fits.
-fn split(json: &str, room: usize) -> Vec<String> {
+fn split(json: &str, capacity: usize) -> Vec<String> {
     let Ok(mut bare) = serde_json::from_str::<Value>(json) else { return vec![json.to_owned()] };
     let mut items = Vec::new();
     take_items(&mut bare, "", &mut items);
@@ -57,7 +57,7 @@ fn split(json: &str, room: usize) -> Vec<String> {
     for (list, item) in items {
         // Including its comma.
         let item_bytes = item.to_string().len() + 1;
-        if bytes + item_bytes > room && bytes > bare_bytes {
+        if bytes + item_bytes > capacity && bytes > bare_bytes {
             parts.push(std::mem::replace(&mut part, bare.clone()).to_string());
             bytes = bare_bytes;
         }
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_of_rfc_5424() {
+    fn message_follows_rfc_5424() {
         let event = Event { seq: 7, tenant_id: "t".into(), ..Event::default() };
         let (at, pid) = (at(7), std::process::id());
         let message = format!(
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_event_comes_in_messages_that_collectors_take() {
+    fn long_event_is_split_into_messages_within_the_limit() {
         let transition = |n: usize| v1::PresenceTransition {
             node_id: format!("{n:036}"),
             session: u64::MAX,
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn every_list_is_split_and_the_longest_texts_have_room() {
+    fn every_list_is_split_and_the_longest_strings_fit() {
         let ids = |from: usize| (from..from + 1_000).map(|n| format!("{n:036}")).collect();
         let text = |length: usize| "\"".repeat(length);
         let updated = v1::GroupUpdated {

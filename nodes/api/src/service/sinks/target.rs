@@ -1,18 +1,18 @@
 //! Parses `--sink` targets, redacts them for display, and detects two that share a destination.
 
-use cvlan_core::name::path_fault;
+use cvlan_core::name::path_mistake;
 use reqwest::Url;
 use std::fmt::{Debug, Formatter};
 use std::path::{Component, Path, PathBuf};
 
 /// Default rotation size in bytes, and default number of rotated files to keep.
-const ROTATE: u64 = 64 << 20;
-const KEEP: usize = 8;
+const ROTATE_BYTES_DEFAULT: u64 = 64 << 20;
+const KEEP_FILES_DEFAULT: usize = 8;
 /// A URL path segment that is longer, or has more digits, may be a token.
 const WORD_MAX: usize = 20;
 const DIGITS_MAX: usize = 3;
 /// Replaces redacted text.
-const HIDDEN: &str = "…";
+const REDACTED: &str = "…";
 
 /// The destination of a sink.
 #[derive(Clone, PartialEq, Eq)]
@@ -41,32 +41,32 @@ pub enum Target {
 
 /// An invalid `--sink`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("--sink {shown}: {what}")]
+#[error("--sink {redacted}: {what}")]
 pub struct SinkError {
-    shown: String,
+    redacted: String,
     what: &'static str,
 }
 
 impl Target {
     pub fn parse(text: &str) -> Result<Self, SinkError> {
-        let wrong = |what| SinkError { shown: begin(text), what };
+        let invalid = |what| SinkError { redacted: redact_invalid(text), what };
         let (scheme, rest) = text.split_once(':').unwrap_or_default();
         match scheme.to_ascii_lowercase().as_str() {
-            "file" => file(rest).map_err(wrong),
+            "file" => file(rest).map_err(invalid),
             "http" | "https" => {
-                let mut url = Url::parse(text).map_err(|_| wrong("not a valid URL"))?;
+                let mut url = Url::parse(text).map_err(|_| invalid("not a valid URL"))?;
                 if !rest.starts_with("//") || url.host_str().is_none_or(str::is_empty) {
-                    return Err(wrong("not a valid URL"));
+                    return Err(invalid("not a valid URL"));
                 }
                 url.set_fragment(None);
                 Ok(Self::Http(url))
             }
             scheme @ ("syslog+tcp" | "syslog+tls") => {
-                let (host, port) =
-                    host_port(rest).ok_or_else(|| wrong("the syslog scheme must be followed by ://HOST:PORT"))?;
+                let (host, port) = host_port(rest)
+                    .ok_or_else(|| invalid("the syslog scheme must be followed by ://HOST:PORT"))?;
                 Ok(Self::Syslog { host, port, tls: scheme == "syslog+tls" })
             }
-            _ => Err(wrong(
+            _ => Err(invalid(
                 "a sink must be file:/PATH, https://URL, http://URL, syslog+tls://HOST:PORT or \
                  syslog+tcp://HOST:PORT",
             )),
@@ -84,14 +84,18 @@ impl Target {
 
     /// The display form. Of a URL, it shows only the scheme, the host and path segments that are
     /// plain words.
-    pub fn shown(&self) -> String {
+    pub fn redacted(&self) -> String {
         match self {
             Self::File { path, rotate, keep } => {
-                let mut asked = Vec::new();
-                asked.extend((*rotate != ROTATE).then(|| format!("rotate={rotate}")));
-                asked.extend((*keep != KEEP).then(|| format!("keep={keep}")));
-                let query =
-                    if asked.is_empty() { String::new() } else { format!("?{}", asked.join("&")) };
+                let mut options = Vec::new();
+                options
+                    .extend((*rotate != ROTATE_BYTES_DEFAULT).then(|| format!("rotate={rotate}")));
+                options.extend((*keep != KEEP_FILES_DEFAULT).then(|| format!("keep={keep}")));
+                let query = if options.is_empty() {
+                    String::new()
+                } else {
+                    format!("?{}", options.join("&"))
+                };
                 format!("file:{}{query}", path.display())
             }
             Self::Http(url) => {
@@ -99,7 +103,7 @@ impl Target {
                 let path: Vec<_> = url
                     .path()
                     .split('/')
-                    .map(|part| if word(part) { part } else { HIDDEN })
+                    .map(|part| if is_plain_word(part) { part } else { REDACTED })
                     .collect();
                 format!(
                     "{}://{}{port}{}",
@@ -116,7 +120,7 @@ impl Target {
 
     /// Identifies the destination in DATA/sinks. It ignores rotation and TLS settings, so that they
     /// may change.
-    pub(super) fn place(&self) -> String {
+    pub(super) fn destination(&self) -> String {
         match self {
             Self::File { path, .. } => format!("file:{}", path.display()),
             Self::Http(url) => url.to_string(),
@@ -141,10 +145,10 @@ impl Target {
                 Self::File { path: a, keep: a_keep, .. },
                 Self::File { path: b, keep: b_keep, .. },
             ) => {
-                let (a, b) = (real(a), real(b));
-                a == b || older(&a, *a_keep, &b) || older(&b, *b_keep, &a)
+                let (a, b) = (resolve_path(a), resolve_path(b));
+                a == b || is_rotated_name(&a, *a_keep, &b) || is_rotated_name(&b, *b_keep, &a)
             }
-            (a, b) => a.place() == b.place(),
+            (a, b) => a.destination() == b.destination(),
         }
     }
 }
@@ -152,21 +156,21 @@ impl Target {
 /// Redacts secrets, so that a target can be logged.
 impl Debug for Target {
     fn fmt(&self, f: &mut Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.shown())
+        f.write_str(&self.redacted())
     }
 }
 
 /// Redacts an invalid target, which may be a mistyped URL with secrets.
-fn begin(text: &str) -> String {
+fn redact_invalid(text: &str) -> String {
     match text.split_once(':') {
         Some(("file", _)) | None => format!("{text:?}"),
-        Some((scheme, _)) => format!("\"{}:{HIDDEN}\"", scheme.escape_debug()),
+        Some((scheme, _)) => format!("\"{}:{REDACTED}\"", scheme.escape_debug()),
     }
 }
 
 fn file(rest: &str) -> Result<Target, &'static str> {
     let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
-    let (mut rotate, mut keep) = (ROTATE, KEEP);
+    let (mut rotate, mut keep) = (ROTATE_BYTES_DEFAULT, KEEP_FILES_DEFAULT);
     for (name, value) in form_urlencoded::parse(query.as_bytes()) {
         match (name.as_ref(), value.parse::<u64>()) {
             ("rotate", Ok(bytes)) if bytes > 0 => rotate = bytes,
@@ -178,7 +182,7 @@ fn file(rest: &str) -> Result<Target, &'static str> {
     if !path.starts_with('/') || path.ends_with('/') || path.contains('\0') || goes_up {
         return Err("file: must be followed by an absolute file path without ..");
     }
-    if let Some(fault) = path_fault(path).filter(|_| !Path::new(path).exists()) {
+    if let Some(fault) = path_mistake(path).filter(|_| !Path::new(path).exists()) {
         return Err(fault);
     }
     // Removes repeated slashes and single dots.
@@ -198,29 +202,29 @@ fn host_port(rest: &str) -> Option<(String, u16)> {
 }
 
 /// Returns true for a short, lower-case segment with few digits.
-fn word(part: &str) -> bool {
+fn is_plain_word(part: &str) -> bool {
     let fits = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"-_.~".contains(&b);
     let digits = part.bytes().filter(u8::is_ascii_digit).count();
     part.len() <= WORD_MAX && digits <= DIGITS_MAX && part.bytes().all(fits)
 }
 
 /// Resolves symbolic links as far as the path exists.
-fn real(path: &Path) -> PathBuf {
-    let folder = || path.parent()?.canonicalize().ok().zip(path.file_name());
+fn resolve_path(path: &Path) -> PathBuf {
+    let dir = || path.parent()?.canonicalize().ok().zip(path.file_name());
     path.canonicalize()
         .ok()
-        .or_else(|| folder().map(|(folder, name)| folder.join(name)))
+        .or_else(|| dir().map(|(dir, name)| dir.join(name)))
         .unwrap_or(path.to_owned())
 }
 
 /// Returns true if `other` is one of the `keep` rotated names of `path`.
-fn older(path: &Path, keep: usize, other: &Path) -> bool {
+fn is_rotated_name(path: &Path, keep: usize, other: &Path) -> bool {
     let number = |name: &str| name.parse::<usize>().ok().filter(|n| n.to_string() == name);
-    let beside = other
+    let is_numbered = other
         .extension()
         .and_then(|n| number(n.to_str()?))
         .is_some_and(|n| (1..=keep).contains(&n));
-    beside && other.with_extension("") == path
+    is_numbered && other.with_extension("") == path
 }
 
 #[cfg(test)]
@@ -232,10 +236,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_a_sink_and_what_is_none() {
+    fn valid_and_invalid_targets() {
         assert_eq!(
             parse("file:/a/b.ndjson"),
-            Target::File { path: "/a/b.ndjson".into(), rotate: ROTATE, keep: KEEP }
+            Target::File {
+                path: "/a/b.ndjson".into(),
+                rotate: ROTATE_BYTES_DEFAULT,
+                keep: KEEP_FILES_DEFAULT
+            }
         );
         assert_eq!(parse("file://a/./b"), parse("file:/a//b"));
         assert_eq!(
@@ -278,7 +286,7 @@ mod tests {
 
     #[test]
     fn secrets_of_a_url_are_not_shown() {
-        for (text, shown) in [
+        for (text, redacted) in [
             ("https://u:pass@x.example:443/in?key=abc#f", "https://x.example/in"),
             (
                 "http://127.0.0.1:9000/services/collector/v1",
@@ -299,8 +307,8 @@ mod tests {
         ] {
             let target = parse(text);
             assert_eq!(
-                (target.shown(), format!("{target:?}")),
-                (shown.to_owned(), shown.to_owned())
+                (target.redacted(), format!("{target:?}")),
+                (redacted.to_owned(), redacted.to_owned())
             );
         }
         for bad in ["https://u:pass@:443", "syslog+tcp://u:pass@h", "htps://u:pass@h/in"] {
@@ -313,12 +321,12 @@ mod tests {
     }
 
     #[test]
-    fn two_that_come_to_the_same_place_are_seen() {
+    fn targets_with_the_same_destination_clash() {
         let dir = tempfile::tempdir().unwrap();
         let (deep, link) = (dir.path().join("deep"), dir.path().join("link"));
         std::fs::create_dir(&deep).unwrap();
         std::os::unix::fs::symlink(&deep, &link).unwrap();
-        let file = |folder: &Path, name: &str| format!("file:{}/{name}", folder.display());
+        let file = |dir: &Path, name: &str| format!("file:{}/{name}", dir.display());
         for (a, b, clash) in [
             ("https://x.example/in", "https://X.example:443/in#2", true),
             ("https://x.example/in?a=1", "https://x.example/in?a=2", false),

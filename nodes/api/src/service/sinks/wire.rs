@@ -2,7 +2,7 @@
 
 use crate::base::causes::request_causes;
 use crate::base::proxy;
-use crate::security::ca::{CertificateFiles, Live, certificates_read};
+use crate::security::ca::{CertificateFiles, LiveCertificate, certificates_read};
 use cvlan_core::id::{Checkpoint, Seq};
 use reqwest::{Client, Url, header};
 use rustls::ClientConfig;
@@ -35,7 +35,7 @@ impl TlsFiles {
             None => builder.with_no_client_auth(),
             Some(files) => {
                 let loaded = files.read().map_err(|e| e.to_string())?;
-                builder.with_client_cert_resolver(Live::new(loaded.certified))
+                builder.with_client_cert_resolver(LiveCertificate::new(loaded.certified))
             }
         })
     }
@@ -64,15 +64,15 @@ impl Http {
         let key = format!("{}.{}-{to}", after.epoch, after.seq.0 + 1);
         let request =
             self.client.post(self.url.clone()).header(header::CONTENT_TYPE, "application/x-ndjson");
-        let answer = request
+        let response = request
             .header("idempotency-key", key)
             .body(lines)
             .send()
             .await
             .map_err(request_causes)?;
-        match answer.status().is_success() {
+        match response.status().is_success() {
             true => Ok(()),
-            false => Err(format!("the sink returned {}", answer.status())),
+            false => Err(format!("the sink returned {}", response.status())),
         }
     }
 }
@@ -82,13 +82,13 @@ mod tests {
     use crate::service::sinks::wire::*;
 
     #[tokio::test]
-    async fn what_is_said_of_a_failure_has_no_secret() {
+    async fn error_message_contains_no_secret() {
         let url = Url::parse("http://user:secret@127.0.0.1:9/secret?key=secret").unwrap();
-        let said = Http::open(&url, &TlsFiles::default())
+        let message = Http::open(&url, &TlsFiles::default())
             .unwrap()
             .send(Checkpoint::default(), Seq(1), Vec::new())
             .await
             .unwrap_err();
-        assert!(!said.contains("secret") && said.contains("refused"), "{said}");
+        assert!(!message.contains("secret") && message.contains("refused"), "{message}");
     }
 }

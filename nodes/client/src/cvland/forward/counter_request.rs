@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 /// Maximum wait of a status request. The forwarder may be applying its rules, and reads twice if
 /// packets are missing.
-const READING_MAX: Duration = Duration::from_secs(2);
+const READING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The requesting side, used by the status handler.
 #[derive(Clone)]
@@ -31,7 +31,7 @@ impl CounterRequests {
             request = *requested;
         });
         let mut finished = self.finished.clone();
-        let _ = timeout(READING_MAX, finished.wait_for(|finished| *finished >= request)).await;
+        let _ = timeout(READING_TIMEOUT, finished.wait_for(|finished| *finished >= request)).await;
     }
 }
 

@@ -11,15 +11,15 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// If packets passed this recently, the firewall is dropping only some kinds of traffic.
-const PASSED: Duration = Duration::from_secs(5);
+const PASS_WINDOW: Duration = Duration::from_secs(5);
 /// While packets are dropped here, traffic uses another router, so passing packets cannot clear a
 /// finding. It expires after this time, or when a rule changes.
-const FORGET: Duration = Duration::from_secs(3600);
+const FINDING_TTL: Duration = Duration::from_secs(3600);
 
 /// Returns the names of a subnet's two counters for one direction. `number` is the subnet's index.
-pub(super) fn counters(number: usize, is_answer: bool) -> [String; 2] {
-    let kind = if is_answer { "answers" } else { "packets" };
-    ["before", "after"].map(|place| format!("{kind}-{number}-{place}"))
+pub(super) fn counters(number: usize, is_reply: bool) -> [String; 2] {
+    let kind = if is_reply { "answers" } else { "packets" };
+    ["before", "after"].map(|stage| format!("{kind}-{number}-{stage}"))
 }
 
 /// Drop detection state for all subnets.
@@ -59,12 +59,12 @@ impl FirewallDrops {
     }
 
     /// Returns true if another check is needed to confirm a drop.
-    pub fn is_unsure(&self) -> bool {
+    pub fn needs_recheck(&self) -> bool {
         self.0.values().any(|flow| flow.is_suspect)
     }
 
     /// Clears the findings, after the firewall's rules have changed.
-    pub fn forget(&mut self) {
+    pub fn reset(&mut self) {
         for flow in self.0.values_mut() {
             // Keep the counts as the baseline.
             *flow = Flow { before: flow.before, after: flow.after, ..Flow::default() };
@@ -74,17 +74,17 @@ impl FirewallDrops {
 
 impl Flow {
     fn count_packets(&mut self, before: u64, after: u64, now: Instant) {
-        let is_new = before < self.before || after < self.after;
-        if is_new || after > self.after {
+        let was_reset = before < self.before || after < self.after;
+        if was_reset || after > self.after {
             // Counters restart at 0 whenever the rules change.
-            let passed = if is_new { self.passed } else { Some(now) };
+            let passed = if was_reset { self.passed } else { Some(now) };
             *self = Self { before, after, passed, ..Self::default() };
             return;
         }
-        if self.dropped.is_some_and(|since| now.saturating_duration_since(since) >= FORGET) {
+        if self.dropped.is_some_and(|since| now.saturating_duration_since(since) >= FINDING_TTL) {
             *self = Self { before, after, ..Self::default() };
         }
-        let passes = self.passed.is_some_and(|at| now.saturating_duration_since(at) < PASSED);
+        let passes = self.passed.is_some_and(|at| now.saturating_duration_since(at) < PASS_WINDOW);
         if before == self.before || passes {
             self.before = before;
             return;
@@ -103,10 +103,10 @@ mod tests {
     /// Checks one subnet every second. `counts` holds the packets before and after the other
     /// chains.
     fn check(counts: &[(u64, u64)], dropped: &[bool]) {
-        for is_answer in [false, true] {
+        for is_reply in [false, true] {
             let (mut drops, start) = (FirewallDrops::default(), Instant::now());
             let found = (0..).zip(counts).map(|(second, (before, after))| {
-                let names = counters(0, is_answer);
+                let names = counters(0, is_reply);
                 let packets = names.into_iter().zip([*before, *after]).collect();
                 drops.count_packets(1, &packets, start + Duration::from_secs(second));
                 drops.dropped().count() > 0
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn packets_that_never_come_out_were_dropped() {
+    fn packets_missing_after_other_chains_count_as_dropped() {
         check(&[(0, 0), (0, 0), (0, 0)], &[false; 3]);
         // One ping, then no more traffic.
         check(&[(0, 0), (1, 0), (1, 0), (1, 0)], &[false, false, true, true]);
@@ -131,12 +131,12 @@ mod tests {
     }
 
     #[test]
-    fn a_finding_ends_with_the_rules_or_with_time() {
+    fn finding_clears_on_rule_change_or_timeout() {
         let packets = |n: u64| BTreeMap::from([(counters(0, false)[0].clone(), n)]);
         let (mut drops, start) = (FirewallDrops::default(), Instant::now());
-        let mut dropped = |second: u64, n: u64, forget: bool| {
-            if forget {
-                drops.forget();
+        let mut dropped = |second: u64, n: u64, reset: bool| {
+            if reset {
+                drops.reset();
             }
             drops.count_packets(1, &packets(n), start + Duration::from_secs(second));
             drops.dropped().count()

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 /// Time after which forwarding is retried. Rule changes are not visible for legacy firewalls or for
 /// firewalls on other hosts.
-const TRY_AGAIN: Duration = Duration::from_secs(3600);
+const RETRY_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// A subnet that has failed over.
 pub(super) struct LostNetwork {
@@ -23,19 +23,19 @@ pub(super) struct LostNetwork {
 impl Forwarder {
     /// Handles a change of the forwarded subnets, remembering those that were lost while they had a
     /// warning.
-    pub(super) fn remember_lost_networks(&mut self, wanted: &Forwarding, now: Instant) {
-        let has = |networks: &[Forwarded], one: &Forwarded| {
-            networks.iter().any(|other| other.network == one.network)
+    pub(super) fn remember_lost_networks(&mut self, desired: &Forwarding, now: Instant) {
+        let has = |networks: &[Forwarded], candidate: &Forwarded| {
+            networks.iter().any(|other| other.network == candidate.network)
         };
-        self.lost_networks.retain(|lost| !has(&wanted.networks, &lost.forwarded));
-        let known = self.troubles.borrow().clone();
-        for forwarded in &self.before.networks {
+        self.lost_networks.retain(|lost| !has(&desired.networks, &lost.forwarded));
+        let warnings = self.warnings.borrow().clone();
+        for forwarded in &self.previous.networks {
             let network = forwarded.network.to_string();
-            let is_known =
+            let is_tracked =
                 self.lost_networks.iter().any(|lost| lost.forwarded.network == forwarded.network);
-            let mut reasons = known.iter().filter(|warning| warning.networks.contains(&network));
+            let mut reasons = warnings.iter().filter(|warning| warning.networks.contains(&network));
             if let (false, false, Some(reason)) =
-                (is_known, has(&wanted.networks, forwarded), reasons.next())
+                (is_tracked, has(&desired.networks, forwarded), reasons.next())
             {
                 let warning = Warning { networks: vec![network], ..reason.clone() };
                 self.lost_networks.push(LostNetwork {
@@ -46,7 +46,7 @@ impl Forwarder {
                 });
             }
         }
-        self.before = wanted.clone();
+        self.previous = desired.clone();
     }
 
     /// Forgets the subnets that are reachable again.
@@ -54,19 +54,19 @@ impl Forwarder {
         if self.lost_networks.is_empty() {
             return;
         }
-        let rules = self.filter.rules_of_others().await.ok();
+        let rules = self.filter.foreign_rules().await.ok();
         for mut lost in std::mem::take(&mut self.lost_networks) {
-            let alone = Forwarding { networks: vec![lost.forwarded], ..Forwarding::default() };
+            let single = Forwarding { networks: vec![lost.forwarded], ..Forwarding::default() };
             let mut reasons = Vec::new();
-            self.interfaces(&alone, &mut reasons);
-            reasons.extend(self.firewall(&alone).await);
+            self.interfaces(&single, &mut reasons);
+            reasons.extend(self.check_firewall(&single).await);
             let is_first = now == lost.since;
             let rules_before = std::mem::replace(&mut lost.rules, rules.clone());
             if let Some(reason) = reasons.into_iter().next() {
                 lost.warning = reason;
-            } else if !is_about_packets(&lost.warning)
+            } else if !needs_traffic_to_clear(&lost.warning)
                 || !is_first && rules_before != rules
-                || now.saturating_duration_since(lost.since) >= TRY_AGAIN
+                || now.saturating_duration_since(lost.since) >= RETRY_INTERVAL
             {
                 continue;
             }
@@ -77,6 +77,6 @@ impl Forwarder {
 
 /// Returns true if only traffic can show that the problem is resolved. A lost subnet has no traffic
 /// here.
-fn is_about_packets(warning: &Warning) -> bool {
+fn needs_traffic_to_clear(warning: &Warning) -> bool {
     ["firewall_drops", "forwarding_failed", "network_silent"].contains(&warning.code.as_str())
 }

@@ -1,39 +1,39 @@
 //! A machine in userspace mode cannot forward. It reports that, so that its routes fail over to
 //! another machine.
 
-use super::{Forwarding, cut_off, shown};
+use super::{Forwarding, format_networks, unreachable_warning};
 use cvlan_link::local::Warning;
 use tokio::sync::watch;
 
 /// Replaces the [`Forwarder`](super::Forwarder) in userspace mode.
 pub struct ForwardingRefusal {
-    wanted: watch::Receiver<Forwarding>,
-    troubles: watch::Sender<Vec<Warning>>,
+    desired: watch::Receiver<Forwarding>,
+    warnings_tx: watch::Sender<Vec<Warning>>,
 }
 
 impl ForwardingRefusal {
     pub(in crate::cvland) fn new(
-        wanted: watch::Receiver<Forwarding>,
-        troubles: watch::Sender<Vec<Warning>>,
+        desired: watch::Receiver<Forwarding>,
+        warnings_tx: watch::Sender<Vec<Warning>>,
     ) -> Self {
-        Self { wanted, troubles }
+        Self { desired, warnings_tx }
     }
 
     /// Runs until the daemon is dropped.
     pub async fn run(mut self) {
         loop {
-            let wanted = self.wanted.borrow_and_update().clone();
-            let networks = || wanted.networks.iter().map(|forwarded| forwarded.network);
-            let warnings = (!wanted.networks.is_empty()).then(|| {
+            let desired = self.desired.borrow_and_update().clone();
+            let networks = || desired.networks.iter().map(|forwarded| forwarded.network);
+            let warnings = (!desired.networks.is_empty()).then(|| {
                 let detail = format!(
                     "cannot forward packets to {}: this machine runs with --userspace, which \
                      does not support forwarding; choose another router",
-                    shown(networks())
+                    format_networks(networks())
                 );
-                cut_off("forwarding_failed", detail, networks())
+                unreachable_warning("forwarding_failed", detail, networks())
             });
-            self.troubles.send_replace(warnings.into_iter().collect());
-            if self.wanted.changed().await.is_err() {
+            self.warnings_tx.send_replace(warnings.into_iter().collect());
+            if self.desired.changed().await.is_err() {
                 return;
             }
         }

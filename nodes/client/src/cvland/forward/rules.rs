@@ -14,9 +14,9 @@
 
 use super::Forwarding;
 use super::firewall_drops::counters;
-use super::silent_networks::REMEMBERED_S;
+use super::silent_networks::ATTEMPT_TTL_S;
 use crate::cvland::config::Forwarded;
-use cvlan_core::internet::beyond_internet;
+use cvlan_core::internet::non_internet_ranges;
 use cvlan_link::networks::is_internet;
 use ipnet::IpNet;
 use std::cmp::Reverse;
@@ -55,21 +55,26 @@ struct Lines {
 }
 
 impl Lines {
-    fn add(&mut self, ifname: &str, wanted: &Forwarding, (number, forwarded): (usize, &Forwarded)) {
+    fn add(
+        &mut self,
+        ifname: &str,
+        desired: &Forwarding,
+        (number, forwarded): (usize, &Forwarded),
+    ) {
         let Forwarded { network, masquerade, inbound } = forwarded;
         let ipv6 = network.addr().is_ipv6();
         let family = if ipv6 { "ip6" } else { "ip" };
-        let exceptions = exceptions(network, wanted);
-        let carried = |field: &str| {
+        let exceptions = exceptions(network, desired);
+        let route_match = |field: &str| {
             let inside = (!is_internet(network)).then(|| format!("{family} {field} {network}"));
             let except = (!exceptions.is_empty())
                 .then(|| format!("{family} {field} != {}", set(&exceptions)));
             Vec::from_iter(inside.into_iter().chain(except)).join(" ")
         };
-        let (into, out_of) = (carried("daddr"), carried("saddr"));
+        let (into, out_of) = (route_match("daddr"), route_match("saddr"));
         let own: Vec<&IpNet> =
-            wanted.addresses.iter().filter(|own| own.addr().is_ipv6() == ipv6).collect();
-        let members = wanted.members.iter().filter(|member| network.contains(*member));
+            desired.addresses.iter().filter(|own| own.addr().is_ipv6() == ipv6).collect();
+        let members = desired.members.iter().filter(|member| network.contains(*member));
         let members: Vec<String> = members.map(IpAddr::to_string).collect();
         // Writing to a string does not fail.
         for range in own.iter().map(|own| own.trunc()) {
@@ -88,10 +93,10 @@ impl Lines {
                 "    {packets} update @connections_{family} {{ {ends} . tcp dport }}"
             );
             let _ = writeln!(self.pinging, "    {packets} update @pings_{family} {{ {ends} }}");
-            let answers =
+            let replies =
                 format!("oifname \"{ifname}\" ct direction reply {out_of} {family} daddr {range}");
-            for (packets, from, is_answer) in [(packets, "", false), (answers, "!= ", true)] {
-                let [before, after] = counters(number, is_answer);
+            for (packets, from, is_reply) in [(packets, "", false), (replies, "!= ", true)] {
+                let [before, after] = counters(number, is_reply);
                 let from = format!("iifname {from}\"{ifname}\"");
                 let _ = writeln!(self.before, "    {from} {packets} counter name {before}");
                 let _ = writeln!(self.after, "    {packets} counter name {after}");
@@ -102,13 +107,15 @@ impl Lines {
                 let _ = writeln!(self.entering, "    {packets} accept");
             }
         }
-        for name in [false, true].map(|is_answer| counters(number, is_answer)).concat() {
+        for name in [false, true].map(|is_reply| counters(number, is_reply)).concat() {
             let _ = writeln!(self.counters, "  counter {name} {{ }}");
         }
-        let mut here: Vec<String> = own.iter().map(|own| own.addr().to_string()).collect();
-        here.extend(ipv6.then(|| IPV6_LINK.to_owned()));
-        if !here.is_empty() {
-            let packets = format!("{family} saddr {network} {family} saddr != {}", set(&here));
+        let mut local_addresses: Vec<String> =
+            own.iter().map(|own| own.addr().to_string()).collect();
+        local_addresses.extend(ipv6.then(|| IPV6_LINK.to_owned()));
+        if !local_addresses.is_empty() {
+            let packets =
+                format!("{family} saddr {network} {family} saddr != {}", set(&local_addresses));
             let _ = writeln!(self.entering, "    {packets} drop");
         }
     }
@@ -116,10 +123,10 @@ impl Lines {
 
 /// Returns the ranges inside a route that it does not forward. An exit node forwards to public
 /// addresses only.
-fn exceptions(network: &IpNet, wanted: &Forwarding) -> Vec<String> {
-    let mut all = wanted.excluded.clone();
+fn exceptions(network: &IpNet, desired: &Forwarding) -> Vec<String> {
+    let mut all = desired.excluded.clone();
     if is_internet(network) {
-        all.extend(beyond_internet().iter().chain(&wanted.tunnels));
+        all.extend(non_internet_ranges().iter().chain(&desired.tunnels));
     }
     all.retain(|range| network.contains(range));
     IpNet::aggregate(&all).iter().map(IpNet::to_string).collect()
@@ -134,7 +141,7 @@ fn attempts() -> String {
             let _ = writeln!(
                 sets,
                 "  set {name}_{family} {{ type {address} . {address}{port}; size {ATTEMPTS_MAX}; \
-                 flags dynamic,timeout; timeout {REMEMBERED_S}s; }}"
+                 flags dynamic,timeout; timeout {ATTEMPT_TTL_S}s; }}"
             );
         }
     }
@@ -146,8 +153,8 @@ fn set(elements: &[String]) -> String {
 }
 
 /// Returns the subnets in the order of their rules and counters: longest prefix first.
-pub(super) fn ordered(wanted: &Forwarding) -> Vec<&Forwarded> {
-    let mut networks: Vec<&Forwarded> = wanted.networks.iter().collect();
+pub(super) fn ordered(desired: &Forwarding) -> Vec<&Forwarded> {
+    let mut networks: Vec<&Forwarded> = desired.networks.iter().collect();
     networks.sort_by_key(|forwarded| Reverse(forwarded.network.prefix_len()));
     networks
 }
@@ -156,12 +163,12 @@ pub(super) fn ordered(wanted: &Forwarding) -> Vec<&Forwarded> {
 pub(super) fn rules(
     table: &str,
     ifname: &str,
-    wanted: &Forwarding,
+    desired: &Forwarding,
     switched_on: &BTreeSet<String>,
 ) -> String {
     let mut lines = Lines::default();
-    for forwarded in ordered(wanted).into_iter().enumerate() {
-        lines.add(ifname, wanted, forwarded);
+    for forwarded in ordered(desired).into_iter().enumerate() {
+        lines.add(ifname, desired, forwarded);
     }
     let Lines {
         forward,
@@ -215,13 +222,13 @@ pub(super) fn rules(
 {entering}  }}
 }}
 ",
-        nothing = no_rules(table),
+        nothing = delete_table_script(table),
         attempts = attempts(),
     )
 }
 
 /// Renders a script that removes the table, whether or not it exists.
-pub(super) fn no_rules(table: &str) -> String {
+pub(super) fn delete_table_script(table: &str) -> String {
     format!("add table inet {table}\ndelete table inet {table}\n")
 }
 
@@ -233,7 +240,7 @@ mod tests {
         Forwarded { network: network.parse().unwrap(), masquerade, inbound }
     }
 
-    fn wanted(networks: Vec<Forwarded>) -> Forwarding {
+    fn desired(networks: Vec<Forwarded>) -> Forwarding {
         Forwarding {
             addresses: ["10.20.0.2/24", "fd20::2/64"].map(|text| text.parse().unwrap()).into(),
             networks,
@@ -244,7 +251,7 @@ mod tests {
     }
 
     /// The lines of a chain that end with this word.
-    fn about<'a>(text: &'a str, chain: &str, word: &str) -> Vec<&'a str> {
+    fn chain_lines<'a>(text: &'a str, chain: &str, word: &str) -> Vec<&'a str> {
         let lines = text.lines().map(str::trim);
         let chain = lines.skip_while(|line| *line != format!("chain {chain} {{"));
         let chain = chain.take_while(|line| *line != "}");
@@ -252,15 +259,15 @@ mod tests {
     }
 
     #[test]
-    fn packets_of_the_cvlan_go_into_its_networks_alone() {
-        let wanted = wanted(vec![
+    fn cvlan_packets_are_forwarded_only_to_routed_subnets() {
+        let desired = desired(vec![
             forwarded("192.168.0.0/16", true, false),
             forwarded("192.168.1.0/24", false, false),
             forwarded("fd01::/64", true, false),
         ]);
-        let text = rules("cvlan-1", "cvlan0", &wanted, &["eth0".to_owned()].into());
+        let text = rules("cvlan-1", "cvlan0", &desired, &["eth0".to_owned()].into());
         assert_eq!(
-            about(&text, "postrouting", ""),
+            chain_lines(&text, "postrouting", ""),
             [
                 "oifname != \"cvlan0\" ip6 saddr fd20::/64 ip6 daddr fd01::/64 masquerade",
                 "oifname != \"cvlan0\" ip saddr 10.20.0.0/24 ip daddr 192.168.1.0/24 ip daddr { 192.168.1.9 } \
@@ -269,9 +276,9 @@ mod tests {
                 "oifname != \"cvlan0\" ip saddr 10.20.0.0/24 ip daddr 192.168.0.0/16 masquerade",
             ]
         );
-        assert_eq!(about(&text, "forward", "accept").len(), 3, "{text}");
+        assert_eq!(chain_lines(&text, "forward", "accept").len(), 3, "{text}");
         assert!(text.contains("elements = { \"eth0\" };"), "{text}");
-        assert!(!rules("a", "b", &wanted, &BTreeSet::new()).contains("elements"));
+        assert!(!rules("a", "b", &desired, &BTreeSet::new()).contains("elements"));
     }
 
     #[test]
@@ -283,9 +290,9 @@ mod tests {
         ];
         let excluded = ["192.168.5.0/24", "192.168.5.0/25", "203.0.113.0/24"];
         let excluded = excluded.map(|text| text.parse().unwrap()).into();
-        let wanted = Forwarding { excluded, ..wanted(networks) };
-        let text = rules("cvlan-1", "cvlan0", &wanted, &BTreeSet::new());
-        let lines = about(&text, "forward", "accept");
+        let desired = Forwarding { excluded, ..desired(networks) };
+        let text = rules("cvlan-1", "cvlan0", &desired, &BTreeSet::new());
+        let lines = chain_lines(&text, "forward", "accept");
         let [narrow, wide, exit, inbound] = lines[..] else { panic!("{text}") };
         assert!(narrow.ends_with("ip daddr 192.168.5.8/29 accept"), "{narrow}");
         assert!(wide.ends_with("192.168.0.0/16 ip daddr != { 192.168.5.0/24 } accept"), "{wide}");
@@ -294,12 +301,12 @@ mod tests {
     }
 
     #[test]
-    fn attempts_are_remembered_for_a_while() {
+    fn attempts_are_recorded_with_a_timeout() {
         let networks = ["192.168.1.0/24", "fd01::/64"];
         let networks = networks.map(|network| forwarded(network, true, false)).into();
-        let text = rules("cvlan-1", "cvlan0", &wanted(networks), &BTreeSet::new());
+        let text = rules("cvlan-1", "cvlan0", &desired(networks), &BTreeSet::new());
         assert_eq!(
-            [about(&text, "connecting", ""), about(&text, "pinging", "")].concat(),
+            [chain_lines(&text, "connecting", ""), chain_lines(&text, "pinging", "")].concat(),
             [
                 "oifname != \"cvlan0\" ip6 saddr fd20::/64 ip6 daddr fd01::/64 \
                  update @connections_ip6 { ip6 saddr . ip6 daddr . tcp dport }",
@@ -316,11 +323,11 @@ mod tests {
     }
 
     #[test]
-    fn an_exit_leads_into_no_network_that_has_no_route() {
+    fn exit_node_does_not_forward_to_unrouted_networks() {
         let networks = ["0.0.0.0/0", "::/0", "10.5.0.0/16"];
         let networks = networks.map(|network| forwarded(network, true, false)).into();
-        let text = rules("cvlan-1", "cvlan0", &wanted(networks), &BTreeSet::new());
-        let lines = about(&text, "forward", "accept");
+        let text = rules("cvlan-1", "cvlan0", &desired(networks), &BTreeSet::new());
+        let lines = chain_lines(&text, "forward", "accept");
         let [opened, ipv4, ipv6] = lines[..] else { panic!("{text}") };
         assert!(opened.contains("ip daddr 10.5.0.0/16 accept"), "{opened}");
         for range in ["10.0.0.0/8", "169.254.0.0/16", "192.168.0.0/16", "198.18.5.0/24"] {
@@ -334,15 +341,15 @@ mod tests {
     }
 
     #[test]
-    fn hosts_of_a_network_open_connections_only_if_its_route_lets_them() {
+    fn subnet_hosts_initiate_connections_only_on_inbound_routes() {
         let networks = vec![
             forwarded("192.168.0.0/16", true, true),
             forwarded("192.168.1.0/24", true, false),
             forwarded("::/0", true, false),
         ];
-        let text = rules("cvlan-1", "cvlan0", &wanted(networks), &BTreeSet::new());
+        let text = rules("cvlan-1", "cvlan0", &desired(networks), &BTreeSet::new());
         assert_eq!(
-            about(&text, "entering", ""),
+            chain_lines(&text, "entering", ""),
             [
                 "ip saddr 192.168.1.0/24 ip saddr != { 10.20.0.2 } drop",
                 "ip saddr 192.168.0.0/16 ip daddr 10.20.0.0/24 accept",

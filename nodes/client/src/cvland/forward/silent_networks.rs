@@ -16,30 +16,30 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 /// How long the kernel keeps an attempt after its last packet, in seconds. Attempts within 10
-/// seconds count together, and the last one needs another [`ANSWER_MAX`].
-pub(super) const REMEMBERED_S: u64 = 15;
+/// seconds count together, and the last one needs another [`REPLY_TIMEOUT`].
+pub(super) const ATTEMPT_TTL_S: u64 = 15;
 /// Time allowed for a host to reply.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of unanswered hosts, or of unanswered attempts, that marks a subnet as silent. An attempt
 /// is identified by source, host and port, so retries count once.
-const HOSTS: usize = 2;
-const ATTEMPTS: usize = 5;
+const SILENT_HOSTS_MIN: usize = 2;
+const SILENT_ATTEMPTS_MIN: usize = 5;
 /// Minimum interval between evaluations of the attempts.
-const APART: Duration = Duration::from_secs(2);
+const EVALUATION_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Detection state for all forwarded subnets.
 #[derive(Default)]
 pub(super) struct SilentNetworks {
     networks: BTreeMap<IpNet, Traffic>,
     /// When the attempts were last evaluated.
-    judged: Option<Instant>,
+    last_evaluated: Option<Instant>,
 }
 
 #[derive(Default)]
 struct Traffic {
     sent: u64,
-    answers: u64,
-    answered: Option<Instant>,
+    replies: u64,
+    last_reply: Option<Instant>,
     /// When a packet was last sent to the subnet, if there has been no reply since.
     unanswered: Option<Instant>,
     /// Attempts since the last reply, with their hosts and start times.
@@ -48,32 +48,33 @@ struct Traffic {
 }
 
 impl SilentNetworks {
-    /// Returns true if [`SilentNetworks::judge`] needs the attempts: a subnet has been sent packets
+    /// Returns true if [`SilentNetworks::evaluate`] needs the attempts: a subnet has been sent packets
     /// and has not replied yet.
     pub fn needs_attempts(&self, now: Instant) -> bool {
         let age = |at: Instant| now.saturating_duration_since(at);
         let is_open = |traffic: &Traffic| {
             let unanswered = traffic.unanswered.filter(|_| !traffic.is_silent);
-            unanswered.is_some_and(|at| age(at) <= Duration::from_secs(REMEMBERED_S))
+            unanswered.is_some_and(|at| age(at) <= Duration::from_secs(ATTEMPT_TTL_S))
         };
-        self.judged.is_none_or(|at| age(at) >= APART) && self.networks.values().any(is_open)
+        self.last_evaluated.is_none_or(|at| age(at) >= EVALUATION_INTERVAL)
+            && self.networks.values().any(is_open)
     }
 
     /// Updates the state from the counters. `networks` is in counter order.
     pub fn count(&mut self, networks: &[IpNet], packets: &BTreeMap<String, u64>, now: Instant) {
         self.networks.retain(|network, _| networks.contains(network));
         for (number, network) in networks.iter().enumerate() {
-            let ([_, sent], [answers, _]) = (counters(number, false), counters(number, true));
-            let [sent, answers] =
-                [sent, answers].map(|name| packets.get(&name).copied().unwrap_or_default());
-            self.networks.entry(*network).or_default().count(sent, answers, now);
+            let ([_, sent], [replies, _]) = (counters(number, false), counters(number, true));
+            let [sent, replies] =
+                [sent, replies].map(|name| packets.get(&name).copied().unwrap_or_default());
+            self.networks.entry(*network).or_default().count(sent, replies, now);
         }
     }
 
     /// Determines which subnets are silent. `attempts` comes from the kernel, and `networks` is
     /// sorted longest prefix first.
-    pub fn judge(&mut self, networks: &[IpNet], attempts: &[Attempt], now: Instant) {
-        self.judged = Some(now);
+    pub fn evaluate(&mut self, networks: &[IpNet], attempts: &[Attempt], now: Instant) {
+        self.last_evaluated = Some(now);
         let remembered: BTreeSet<&str> = attempts.iter().map(|a| a.name.as_str()).collect();
         for traffic in self.networks.values_mut() {
             traffic.tried.retain(|name, _| remembered.contains(name.as_str()));
@@ -81,11 +82,11 @@ impl SilentNetworks {
         for attempt in attempts {
             let network = networks.iter().find(|network| network.contains(&attempt.host));
             if let Some(traffic) = network.and_then(|network| self.networks.get_mut(network)) {
-                traffic.attempt_add(attempt, now);
+                traffic.add_attempt(attempt, now);
             }
         }
         for traffic in self.networks.values_mut() {
-            traffic.judge(now);
+            traffic.evaluate(now);
         }
     }
 
@@ -96,28 +97,28 @@ impl SilentNetworks {
 }
 
 impl Traffic {
-    fn count(&mut self, sent: u64, answers: u64, now: Instant) {
+    fn count(&mut self, sent: u64, replies: u64, now: Instant) {
         // Counters restart at 0 whenever the rules change.
-        if answers != self.answers && answers > 0 {
-            *self = Self { answered: Some(now), ..Self::default() };
+        if replies != self.replies && replies > 0 {
+            *self = Self { last_reply: Some(now), ..Self::default() };
         } else if sent != self.sent && sent > 0 {
             self.unanswered = Some(now);
         }
-        (self.sent, self.answers) = (sent, answers);
+        (self.sent, self.replies) = (sent, replies);
     }
 
-    fn attempt_add(&mut self, attempt: &Attempt, now: Instant) {
+    fn add_attempt(&mut self, attempt: &Attempt, now: Instant) {
         let at = now.checked_sub(attempt.age).unwrap_or(now);
-        if self.answered.is_none_or(|answered| at > answered) {
+        if self.last_reply.is_none_or(|last_reply| at > last_reply) {
             self.tried.entry(attempt.name.clone()).or_insert((attempt.host, at));
         }
     }
 
-    fn judge(&mut self, now: Instant) {
-        let is_late = |at: Instant| now.saturating_duration_since(at) >= ANSWER_MAX;
+    fn evaluate(&mut self, now: Instant) {
+        let is_late = |at: Instant| now.saturating_duration_since(at) >= REPLY_TIMEOUT;
         let late = self.tried.values().filter(|(_, at)| is_late(*at)).map(|(host, _)| host);
         let hosts: BTreeSet<&IpAddr> = late.clone().collect();
-        self.is_silent |= hosts.len() >= HOSTS || late.count() >= ATTEMPTS;
+        self.is_silent |= hosts.len() >= SILENT_HOSTS_MIN || late.count() >= SILENT_ATTEMPTS_MIN;
     }
 }
 
@@ -132,11 +133,11 @@ mod tests {
     fn check(what: &str, steps: &[Step<'_>]) {
         let networks: [IpNet; 2] =
             ["192.168.1.0/24", "192.168.0.0/16"].map(|text| text.parse().unwrap());
-        let [[_, sent], [answers, _]] = [false, true].map(|is_answer| counters(0, is_answer));
+        let [[_, sent], [replies, _]] = [false, true].map(|is_response| counters(0, is_response));
         let (mut silent, start) = (SilentNetworks::default(), Instant::now());
         for (second, counted, tried, is_silent) in steps {
             let now = start + Duration::from_secs(*second);
-            let names = [sent.clone(), answers.clone()];
+            let names = [sent.clone(), replies.clone()];
             silent.count(&networks, &names.into_iter().zip(*counted).collect(), now);
             let attempt = |(port, (host, at)): (usize, &(u8, u64))| Attempt {
                 name: format!("{host}:{port}"),
@@ -144,14 +145,14 @@ mod tests {
                 age: Duration::from_secs(second - at),
             };
             let attempts: Vec<Attempt> = tried.iter().enumerate().map(attempt).collect();
-            silent.judge(&networks, &attempts, now);
+            silent.evaluate(&networks, &attempts, now);
             assert_eq!(silent.is_silent(&networks[0]), *is_silent, "{what}, second {second}");
             assert!(!silent.is_silent(&networks[1]), "{what}: the wider network");
         }
     }
 
     #[test]
-    fn a_network_is_silent_if_several_hosts_or_attempts_have_no_answer() {
+    fn subnet_is_silent_if_several_hosts_or_attempts_get_no_reply() {
         let two: &[(u8, u64)] = &[(1, 0), (2, 1)];
         check(
             "two hosts",
@@ -178,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_else_is_an_alarm() {
+    fn other_traffic_patterns_raise_no_alarm() {
         let two: &[(u8, u64)] = &[(1, 0), (2, 1)];
         check("quiet", &[(0, [0, 0], &[], false), (60, [0, 0], &[], false)]);
         check("one host", &[(0, [1, 0], &[(1, 0)], false), (14, [9, 0], &[(1, 14)], false)]);
@@ -191,18 +192,18 @@ mod tests {
     }
 
     #[test]
-    fn attempts_are_read_only_while_an_answer_is_missing() {
+    fn attempts_are_read_only_while_a_reply_is_missing() {
         let network: [IpNet; 1] = ["192.168.1.0/24".parse().unwrap()];
-        let [[_, sent], [answers, _]] = [false, true].map(|is_answer| counters(0, is_answer));
+        let [[_, sent], [replies, _]] = [false, true].map(|is_response| counters(0, is_response));
         let (mut silent, start) = (SilentNetworks::default(), Instant::now());
         let at = |second| start + Duration::from_secs(second);
         let count = |silent: &mut SilentNetworks, second, counted: [u64; 2]| {
-            let names = [sent.clone(), answers.clone()];
+            let names = [sent.clone(), replies.clone()];
             silent.count(&network, &names.into_iter().zip(counted).collect(), at(second));
             silent.needs_attempts(at(second))
         };
         assert!(!count(&mut silent, 0, [0, 0]) && count(&mut silent, 1, [1, 0]));
-        silent.judge(&network, &[], at(1));
+        silent.evaluate(&network, &[], at(1));
         assert!(!count(&mut silent, 2, [2, 0]) && count(&mut silent, 3, [2, 0]));
         assert!(!count(&mut silent, 4, [2, 1]), "it answers");
         assert!(count(&mut silent, 5, [3, 1]) && !count(&mut silent, 30, [3, 1]));

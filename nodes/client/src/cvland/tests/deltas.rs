@@ -93,8 +93,8 @@ async fn check_seed(seed: u64) {
             ..delta.clone()
         };
         let (old_filter, old_input) = (filter(), by_full.access.to_bytes());
-        by_deltas.run(delta, Instant::now()).await.unwrap();
-        by_full.run(full, Instant::now()).await.unwrap();
+        by_deltas.apply_config(delta, Instant::now()).await.unwrap();
+        by_full.apply_config(full, Instant::now()).await.unwrap();
 
         let at = format!("seed {seed}, step {step}");
         assert_eq!(*by_deltas.map.read(), *by_full.map.read(), "{at}");

@@ -6,7 +6,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 
 #[test]
-fn a_request_names_its_target() {
+fn target_is_parsed_from_the_request() {
     for (method, uri, expected) in [
         (
             "GET",
@@ -47,7 +47,8 @@ struct Exchange {
 
 /// The client closes its sending half after `request`. The server responds once it has read `last`, and closes.
 async fn exchange(request: &str, last: &str, response: &str) -> Exchange {
-    let dialer = Dialer::new(Stack::publishing(Vec::new()).0, MachineNames::default(), Vec::new());
+    let dialer =
+        Dialer::new(Stack::with_published_ports(Vec::new()).0, MachineNames::default(), Vec::new());
     let proxy = Proxy::listen(([127, 0, 0, 1], 0).into(), dialer).await.unwrap();
     let mut client = TcpStream::connect(proxy.address().unwrap()).await.unwrap();
     let proxy = tokio::spawn(proxy.run());
@@ -71,7 +72,7 @@ async fn exchange(request: &str, last: &str, response: &str) -> Exchange {
     client.shutdown().await.unwrap();
     let read = tokio::select! {
         never = server => match never {},
-        read = timeout(cvlan_testkit::PATIENCE, client.read_to_end(&mut received)) => read,
+        read = timeout(cvlan_testkit::TEST_TIMEOUT, client.read_to_end(&mut received)) => read,
     };
     proxy.abort();
     let is_reset = read.unwrap_or_else(|_| panic!("{request}: {}", shown(&forwarded))).is_err();
@@ -125,7 +126,7 @@ async fn a_request_reaches_the_server_with_its_host_and_its_body() {
 }
 
 #[tokio::test]
-async fn the_data_after_a_refused_connect_is_no_request() {
+async fn data_after_a_rejected_connect_is_not_parsed_as_a_request() {
     let seen = exchange(&format!("CONNECT 127.0.0.1:99999 HTTP/1.1||{GET}"), "||", EMPTY).await;
     check(&seen.response, "_400_ connection:_close !_204_");
     assert_eq!(seen.forwarded, "");
@@ -147,7 +148,7 @@ async fn a_bad_request_is_not_forwarded() {
 }
 
 #[tokio::test]
-async fn a_response_arrives_whole_or_visibly_broken() {
+async fn response_is_complete_or_detectably_truncated() {
     let old = "GET http://@/ HTTP/1.0||";
     for (request, response, expected) in [
         (

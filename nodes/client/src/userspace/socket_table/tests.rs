@@ -15,13 +15,18 @@ const QUEUE: Span = Span::from_millis(40);
 struct Outbox(Arc<Mutex<Vec<Vec<u8>>>>);
 
 impl PacketSink for Outbox {
-    fn send_packet(&mut self, length: usize, each: Option<u16>, write: &mut dyn FnMut(&mut [u8])) {
+    fn send_packet(
+        &mut self,
+        length: usize,
+        segment_size: Option<u16>,
+        write: &mut dyn FnMut(&mut [u8]),
+    ) {
         let mut whole = vec![0; length];
         write(&mut whole);
         let Segment { from, to, tcp } = Segment::parse(&whole).unwrap();
-        let each = each.map_or(length, usize::from);
-        for start in (0..tcp.payload.len().max(1)).step_by(each) {
-            let end = tcp.payload.len().min(start + each);
+        let segment_size = segment_size.map_or(length, usize::from);
+        for start in (0..tcp.payload.len().max(1)).step_by(segment_size) {
+            let end = tcp.payload.len().min(start + segment_size);
             let control = if end == tcp.payload.len() { tcp.control } else { TcpControl::None };
             let (seq_number, payload) = (tcp.seq_number + start, &tcp.payload[start..end]);
             let part = Segment { from, to, tcp: TcpRepr { seq_number, control, payload, ..tcp } };
@@ -39,7 +44,7 @@ impl PacketSink for Outbox {
 /// A table, and the packets that it has sent.
 struct Host {
     table: SocketTable,
-    arrivals: mpsc::Receiver<Arrival>,
+    arrivals: mpsc::Receiver<InboundConnection>,
     outbox: Outbox,
     in_flight: VecDeque<(Time, Vec<u8>)>,
     link_free_at: Time,
@@ -139,7 +144,7 @@ impl Network {
                 let table = &mut network.hosts[0].table;
                 written += table.socket(client).send_slice(&data[written..]).unwrap();
                 if written == bytes {
-                    table.leave(client);
+                    table.release(client);
                 }
             }
             let socket = network.hosts[1].table.socket(server);
@@ -153,7 +158,7 @@ impl Network {
             !socket.may_recv()
         });
         assert_eq!((read, self.hosts[1].table.socket(server).state()), (bytes, State::CloseWait));
-        self.hosts[1].table.leave(server);
+        self.hosts[1].table.release(server);
         self.now - began
     }
 
@@ -192,7 +197,7 @@ fn data_survives_heavy_loss_in_both_directions_and_a_closed_window() {
 fn a_connection_in_time_wait_has_no_socket_and_still_acknowledges_the_fin() {
     let mut network = Network::ipv4();
     let [client, server] = network.connect(1).map(|sockets| sockets[0].handle);
-    network.hosts[0].table.leave(client);
+    network.hosts[0].table.release(client);
     network.run_until(|network| !network.hosts[1].table.socket(server).may_recv());
     network.hosts[1].table.shut_down(server);
     // The last ACK is lost.
@@ -214,7 +219,7 @@ fn a_full_table_drops_dead_connections_and_keeps_idle_ones() {
     let mut network = Network::ipv4();
     let mut servers = Vec::new();
     while !network.hosts[1].table.is_full() {
-        let [_, accepted] = network.connect(ARRIVALS_MAX);
+        let [_, accepted] = network.connect(ACCEPT_BACKLOG);
         servers.extend(accepted);
     }
     let busiest = network.hosts[1].table.busiest_peer();
@@ -224,7 +229,7 @@ fn a_full_table_drops_dead_connections_and_keeps_idle_ones() {
     network.loss = [1_000; 2];
     network.run_for(SWEEP_TIMEOUT * 3);
     assert!(servers.iter().all(is_aborted));
-    servers.iter().for_each(|socket| network.hosts[1].table.leave(socket.handle));
+    servers.iter().for_each(|socket| network.hosts[1].table.release(socket.handle));
     network.step();
     assert_eq!(network.counts()[1], 0);
 }

@@ -6,11 +6,11 @@ use cvlan_core::fault::faults_of_agent;
 use cvlan_core::generator::{Generator, Rng};
 use cvlan_core::group::GroupCommand;
 use cvlan_core::id::{CvlanId, Epoch, GroupId, KeyId, MemberId, RouteId, Seq, TenantId, TokenId};
-use cvlan_core::machine::{Context, Machine as _};
+use cvlan_core::machine::{Context, StateMachine as _};
 use cvlan_core::network_map::{GATEWAYS, INBOUND, LABELS, POLICY, SUBNETS, scopes};
-use cvlan_core::node::{Machine, NodeCommand, Register, Status};
+use cvlan_core::node::{MachineInfo, NodeCommand, Register, Status};
 use cvlan_core::policy::PolicyCommand;
-use cvlan_core::policy::access::{Judgement, own_joined};
+use cvlan_core::policy::access::{Evaluation, merge_self_entries};
 use cvlan_core::policy::draft::Draft;
 use cvlan_core::policy::explain::{Subject, explain};
 use cvlan_core::policy::names::Names;
@@ -88,7 +88,7 @@ impl World {
             time_ms: self.now_ms,
             clock_ms: self.now_ms,
             level: Rules::LEVEL,
-            known_level: Rules::LEVEL,
+            supported_level: Rules::LEVEL,
         };
         for event in Rules::decide(&self.state, &context, command)? {
             self.seq += 1;
@@ -133,7 +133,10 @@ impl World {
             csr_key_hash: rng.bytes(),
             nonce: rng.bytes(),
             device_binding: rng.bytes(),
-            machine: Machine { hostname: format!("n{n}").as_str().into(), ..Machine::default() },
+            machine: MachineInfo {
+                hostname: format!("n{n}").as_str().into(),
+                ..MachineInfo::default()
+            },
         };
         let command = Command::Node(NodeCommand::Register(Box::new(register)));
         self.run_as(Actor::Token(token), command).unwrap();
@@ -164,7 +167,7 @@ impl World {
             ..Default::default()
         };
         let (home, policy) = (self.home(), self.home().policy());
-        let names = Names { state: &self.state, home, policy: &policy, shows_users: true };
+        let names = Names { state: &self.state, tenant: home, policy: &policy, shows_users: true };
         let change = Draft::of(&names, &request, self.now_ms).unwrap().change(&policy);
         let (tested, change) = (Seq(self.seq), change.unwrap_or_default());
         self.ok(Command::Policy(PolicyCommand::Change { tenant: tenant(), tested, change }));
@@ -274,12 +277,13 @@ impl Agent {
                         self.peers.clear();
                     }
                     received.maps += 1;
-                    (own, self.checkpoint) = (own_joined(own, map.self_), map.checkpoint);
+                    (own, self.checkpoint) = (merge_self_entries(own, map.self_), map.checkpoint);
                     map.peers
                 }
                 Frame::Delta(delta) => {
                     received.deltas += 1;
-                    (own, self.checkpoint) = (own_joined(own, delta.self_), delta.checkpoint);
+                    (own, self.checkpoint) =
+                        (merge_self_entries(own, delta.self_), delta.checkpoint);
                     self.peers.retain(|id, _| !delta.removed.contains(id));
                     for peer in delta.relabelled.unwrap_or_default().peers {
                         let is_it = |known: &&mut v1::Peer| {
@@ -342,8 +346,8 @@ fn verdicts(
     let arrives =
         (other.hosts.remote(source, Some(&one.own.public_key)), other.hosts.local(target));
     [(one, leaves), (other, arrives)].map(|(filter, (from, to))| {
-        let judgement = from.zip(to).map(|(from, to)| filter.access.judge(from, to, port));
-        matches!(judgement, Some(Judgement::Open(_)))
+        let judgement = from.zip(to).map(|(from, to)| filter.access.evaluate(from, to, port));
+        matches!(judgement, Some(Evaluation::Open(_)))
     })
 }
 
@@ -398,7 +402,7 @@ fn a_new_stream_replaces_rules_from_a_controller_that_ignores_standby_routers() 
 }
 
 #[test]
-fn an_earlier_agent_gets_what_is_allowed_for_the_router_and_all_addresses_behind_it() {
+fn older_agent_gets_rules_allowed_for_router_and_its_whole_subnet() {
     let mut world = World::new();
     world.add_route(LAN, 1, false).unwrap();
     let router = "allow tcp/22,tcp/80 node:n0 node:n1";
@@ -422,7 +426,7 @@ fn an_earlier_agent_gets_what_is_allowed_for_the_router_and_all_addresses_behind
 }
 
 #[test]
-fn an_earlier_router_of_a_wider_route_does_not_open_a_more_specific_one() {
+fn older_router_of_wider_route_does_not_open_more_specific_route() {
     let mut world = World::new();
     world.add_route("192.168.0.0/16", 1, false).unwrap();
     world.add_route(LAN, 2, false).unwrap();
@@ -452,7 +456,7 @@ fn the_public_address_of_an_exit_node_is_not_the_internet() {
 }
 
 #[test]
-fn many_prefixes_come_in_parts() {
+fn many_prefixes_are_sent_in_chunks() {
     let mut world = World::new();
     world.add_route("172.16.0.0/12", 1, false).unwrap();
     let selector = |n: u64| format!("subnet:172.16.{}.{}", n / 100, 2 * (n % 100));
@@ -510,7 +514,7 @@ fn warnings_name_the_agents_that_cannot_tell_subnets_apart() {
         let warnings = world.home().rules_ignored(|_| true);
         assert_eq!(warnings.len(), named.len(), "{warnings:?}");
         assert!(warnings.iter().zip(named).all(|(text, name)| text.contains(name)), "{warnings:?}");
-        assert!(world.home().faults_shown(world.nodes[1]).is_empty());
+        assert!(world.home().visible_faults(world.nodes[1]).is_empty());
     }
 }
 
@@ -662,7 +666,8 @@ fn endpoints<'w>(home: &'w TenantState, topology: &Topology) -> Vec<Endpoint<'w>
     });
     let mut all: Vec<Endpoint<'w>> = machines.collect();
     for address in ADDRESSES.map(|text| text.parse::<IpAddr>().unwrap()) {
-        let can_initiate = home.route_over(cvlan(), address).is_some_and(|route| route.inbound);
+        let can_initiate =
+            home.route_for_address(cvlan(), address).is_some_and(|route| route.inbound);
         all.extend(topology.carriers(address).into_iter().map(|node| {
             let subject = Subject::external(home, topology, address, Some(node));
             Endpoint { node, address, subject, is_machine: false, can_initiate }
@@ -699,7 +704,7 @@ fn check_agents(world: &World, agents: &[Agent], counts: &mut [usize; 3], contex
                     port,
                 )
             });
-            let is_open = open.has(port);
+            let is_open = open.contains(port);
             let what = || {
                 format!(
                     "{context}: {} to {} {port}: {policy:?} {topology:?}",

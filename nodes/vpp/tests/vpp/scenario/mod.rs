@@ -49,20 +49,20 @@ impl Scenario<'_> {
         let uplink =
             CreateLoopbackInstance { is_specified: true, user_instance: 77, ..Default::default() };
         let up = vpp.call(uplink).await?.sw_if_index;
-        self.refused("the same loopback", uplink).await;
+        self.expect_rejected("the same loopback", uplink).await;
         vpp.call(SwInterfaceSetMtu { sw_if_index: up, mtu: [1500, 0, 0, 0] }).await?;
         vpp.call(address(up, "192.0.2.1/24", true)).await?;
-        self.refused("an address twice", address(up, "192.0.2.1/24", true)).await;
-        self.refused("an unknown address", address(up, "192.0.2.9/24", false)).await;
+        self.expect_rejected("an address twice", address(up, "192.0.2.1/24", true)).await;
+        self.expect_rejected("an unknown address", address(up, "192.0.2.9/24", false)).await;
 
         let table = |name: &str| IpTable { table_id: TABLE, is_ip6: false, name: name.to_owned() };
         let add_table = |is_add, name| IpTableAddDel { is_add, table: table(name) };
         let into_table =
             |sw_if_index| SwInterfaceSetTable { sw_if_index, is_ipv6: false, vrf_id: TABLE };
-        self.refused("an unknown table", into_table(up)).await;
+        self.expect_rejected("an unknown table", into_table(up)).await;
         vpp.call(add_table(true, "scenario")).await?;
         vpp.call(add_table(true, "another name")).await?;
-        self.refused("a table after an address", into_table(up)).await;
+        self.expect_rejected("a table after an address", into_table(up)).await;
 
         let create = WireguardInterfaceCreate {
             interface: WireguardInterface {
@@ -75,7 +75,7 @@ impl Scenario<'_> {
             generate_key: false,
         };
         let wg = vpp.call(create.clone()).await?.sw_if_index;
-        self.refused("the same WireGuard interface", create).await;
+        self.expect_rejected("the same WireGuard interface", create).await;
         let tag =
             SwInterfaceTagAddDel { is_add: true, sw_if_index: wg, tag: "scenario".to_owned() };
         vpp.call(tag).await?;
@@ -101,9 +101,9 @@ impl Scenario<'_> {
         };
         let first = vpp.call(peer(2, wg, &["10.77.0.2/32"])).await?.peer_index;
         let second = vpp.call(peer(3, wg, &["10.77.0.3/32", "10.78.0.0/16"])).await?.peer_index;
-        self.refused("a peer's key twice", peer(2, wg, &["10.77.0.4/32"])).await;
-        self.refused("a peer without addresses", peer(4, wg, &[])).await;
-        self.refused("a peer of a loopback", peer(4, up, &["10.77.0.4/32"])).await;
+        self.expect_rejected("a peer's key twice", peer(2, wg, &["10.77.0.4/32"])).await;
+        self.expect_rejected("a peer without addresses", peer(4, wg, &[])).await;
+        self.expect_rejected("a peer of a loopback", peer(4, up, &["10.77.0.4/32"])).await;
 
         let route = |to: &str, paths: Vec<FibPath>, is_add| IpRouteAddDel {
             is_add,
@@ -117,11 +117,11 @@ impl Scenario<'_> {
         vpp.call(route("10.78.0.0/16", via([10, 77, 0, 3]), true)).await?;
         vpp.call(route("192.0.2.0/24", vec![FibPath::table(0, prefix("0.0.0.0/0"))], true)).await?;
         vpp.call(route("10.99.0.0/16", vec![], false)).await?;
-        self.refused("a route without a path", route("10.79.0.0/16", vec![], true)).await;
+        self.expect_rejected("a route without a path", route("10.79.0.0/16", vec![], true)).await;
         let nowhere = vec![FibPath::via(9999, [10, 77, 0, 2].into())];
-        self.refused("a route to no interface", route("10.79.0.0/16", nowhere, true)).await;
+        self.expect_rejected("a route to no interface", route("10.79.0.0/16", nowhere, true)).await;
         let no_table = vec![FibPath::table(4712, prefix("0.0.0.0/0"))];
-        self.refused("a route to no table", route("10.79.0.0/16", no_table, true)).await;
+        self.expect_rejected("a route to no table", route("10.79.0.0/16", no_table, true)).await;
 
         vpp.call(SwInterfaceSetFlags { sw_if_index: wg, flags: IfStatusFlags::ADMIN_UP }).await?;
         self.dump("all of it").await?;
@@ -132,12 +132,16 @@ impl Scenario<'_> {
         for peer_index in [first, second] {
             vpp.call(WireguardPeerRemove { peer_index }).await?;
         }
-        self.refused("a peer that is gone", WireguardPeerRemove { peer_index: first }).await;
+        self.expect_rejected("a peer that is gone", WireguardPeerRemove { peer_index: first })
+            .await;
         vpp.call(MssClampEnableDisable { sw_if_index: wg, ..Default::default() }).await?;
         vpp.call(address(wg, "10.77.0.1/24", false)).await?;
         vpp.call(WireguardInterfaceDelete { sw_if_index: wg }).await?;
-        self.refused("an interface that is gone", WireguardInterfaceDelete { sw_if_index: wg })
-            .await;
+        self.expect_rejected(
+            "an interface that is gone",
+            WireguardInterfaceDelete { sw_if_index: wg },
+        )
+        .await;
         vpp.call(add_table(false, "")).await?;
         vpp.call(add_table(false, "")).await?;
         vpp.call(address(up, "192.0.2.1/24", false)).await?;
@@ -145,7 +149,7 @@ impl Scenario<'_> {
         self.dump("nothing").await
     }
 
-    async fn refused<C: Call<Reply: Debug>>(&mut self, what: &str, request: C) {
+    async fn expect_rejected<C: Call<Reply: Debug>>(&mut self, what: &str, request: C) {
         let line = match self.vpp.call(request).await {
             Err(Error::Refused { message, code }) => format!("{message} {}", code.0),
             other => format!("{other:?}"),
@@ -211,13 +215,13 @@ impl Scenario<'_> {
         {
             self.line(format!("table {TABLE} {}", table.name));
             let routes = self.vpp.dump(IpRouteV2Dump { src, table }).await?;
-            let way = |path: &FibPath| match path.next_hop() {
+            let format_path = |path: &FibPath| match path.next_hop() {
                 Some(hop) => format!("{hop}@{}", names.of(path.sw_if_index)),
                 None => format!("table {}", path.table_id),
             };
             let routes = routes.into_iter().map(|found| found.route.route).map(|route| {
-                let ways: Vec<_> = route.paths.iter().map(way).collect();
-                format!("route {} {}", route.prefix, ways.join(","))
+                let paths: Vec<_> = route.paths.iter().map(format_path).collect();
+                format!("route {} {}", route.prefix, paths.join(","))
             });
             // VPP returns them in no particular order.
             let mut routes: Vec<_> = routes.collect();
