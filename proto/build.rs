@@ -1,6 +1,8 @@
 //! Generates the Rust types and their proto3 JSON mapping from `cvlan/v1/*.proto`. It parses with
 //! protox, so protoc is not needed.
 
+use heck::{ToSnakeCase, ToUpperCamelCase};
+use protox::prost_reflect::prost_types::DescriptorProto;
 use std::path::PathBuf;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -19,6 +21,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let bytes = prost::Message::encode_to_vec(&set);
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("descriptor.bin"), &bytes)?;
+    let messages = set.file.iter().flat_map(|file| &file.message_type);
+    let events = messages.filter(|message| message.name().ends_with("Event"));
+    std::fs::write(out.join("verbs.rs"), events.filter_map(verb_method).collect::<String>())?;
 
     // Box large variants, because an event is moved several times between `decide` and the entry.
     let large = [
@@ -93,7 +98,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .build(&[".cvlan.v1"])?;
     let json = out.join("cvlan.v1.serde.rs");
     std::fs::write(&json, with_null(&std::fs::read_to_string(&json)?)?)?;
-    let out = out.join("answers");
+    let out = out.join("responses");
     std::fs::create_dir_all(&out)?;
     pbjson_build::Builder::new()
         .register_descriptors(&bytes)?
@@ -145,4 +150,17 @@ fn with_null(generated: &str) -> Result<String, String> {
         text = text.replace(from, &to);
     }
     Ok(text)
+}
+
+/// Generates `verb()` for a noun's event: the name of the field that is set in its oneof `kind`.
+fn verb_method(event: &DescriptorProto) -> Option<String> {
+    let kind = event.oneof_decl.iter().position(|oneof| oneof.name() == "kind")?;
+    let (name, module) = (event.name(), event.name().to_snake_case());
+    let mut arms = String::new();
+    for field in event.field.iter().filter(|field| field.oneof_index == Some(kind as i32)) {
+        let (verb, variant) = (field.name(), field.name().to_upper_camel_case());
+        arms += &format!("Some({module}::Kind::{variant}(_)) => {verb:?},\n");
+    }
+    let body = format!("match &self.kind {{\n{arms}None => \"\",\n}}");
+    Some(format!("impl {name} {{ pub fn verb(&self) -> &'static str {{ {body} }} }}\n"))
 }

@@ -41,9 +41,6 @@ pub(crate) trait Noun: Sized {
     /// The resources that the event affects, starting with its subject.
     fn touched(tenant: TenantId, event: &Self::Event) -> Vec<Key>;
 
-    /// The event's verb in the audit log.
-    fn verb(event: &Self::Event) -> &'static str;
-
     /// Removes every secret and every brute-forceable hash from the event. Returns true if this
     /// kind of event has any.
     fn redact(event: &mut Self::Event) -> bool;

@@ -128,7 +128,7 @@ macro_rules! nouns {
         /// Noun and verb of an event.
         pub fn kind_of(event: &Event) -> (&'static str, &'static str) {
             match &event.body {
-                $( Some(Body::$Noun(e)) => (stringify!($noun), $noun::$Command::verb(e)), )*
+                $( Some(Body::$Noun(e)) => (stringify!($noun), e.verb()), )*
                 None => ("", ""),
             }
         }

@@ -6,10 +6,10 @@ use crate::released_text::{
     UNKNOWN_FIELD, UNKNOWN_PARAMETER, UNKNOWN_PATH, item_at, item_detail, parse_location,
 };
 use cvlan_proto::v1;
+use parking_lot::Mutex;
 use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::{Mutex, PoisonError};
 
 /// The kind of rejection. REST maps it to a status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -126,7 +126,7 @@ impl<'de> Deserialize<'de> for Rejection {
 
 /// Interns a code from another member, because codes are `&'static str`.
 fn code(code: String) -> &'static str {
-    let mut codes = CODES.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut codes = CODES.lock();
     if let Some(existing) = codes.get(code.as_str()) {
         return existing;
     }

@@ -28,8 +28,9 @@
 use foldhash::quality::RandomState;
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
+use parking_lot::{RwLock, RwLockReadGuard};
 use std::hash::{BuildHasher, Hash};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 
 /// Number of stale entries (24 KB) below which a rebuild is not worthwhile.
 const STALE_MIN: usize = 1024;
@@ -119,7 +120,7 @@ impl<V: Copy + Eq> SharedIndex<V> {
 
     /// Flushes the buffered keys into the table.
     fn flush(&mut self) {
-        let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.table.write();
         let max_collisions =
             self.buffered.drain(..).map(|(hash, value)| table.put(hash, value)).max();
         if max_collisions >= Some(COLLISIONS_MAX) {
@@ -166,7 +167,7 @@ impl<V: Copy + Eq> SharedIndex<V> {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Table<V>> {
-        self.table.read().unwrap_or_else(PoisonError::into_inner)
+        self.table.read()
     }
 
     /// Number of keys in this state.

@@ -10,11 +10,12 @@ use crate::{meta, sqlite};
 use cvlan_core::State;
 use cvlan_core::id::{Checkpoint, Seq, TenantId};
 use cvlan_proto::v1::{self, Event};
+use parking_lot::{Condvar, Mutex, RwLock};
 use rusqlite::{Connection, OpenFlags, OptionalExtension};
 use std::ffi::CStr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 use uuid::Uuid;
 
@@ -82,7 +83,7 @@ impl Views {
         let damaged = self.is_damaged();
         if damaged {
             let file = File::replace(&self.path, "corruption detected")?;
-            *self.file.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(file);
+            *self.file.write() = Arc::new(file);
         }
         self.write(|db| {
             let previous = meta::read(db)?.0;
@@ -155,7 +156,7 @@ impl Views {
 
     fn write<T>(&self, f: impl FnOnce(&mut Connection) -> Result<T, Error>) -> Result<T, Error> {
         let file = self.current();
-        let result = f(&mut lock(&file.writer));
+        let result = f(&mut file.writer.lock());
         self.check_corruption(result)
     }
 
@@ -171,7 +172,7 @@ impl Views {
     }
 
     fn current(&self) -> Arc<File> {
-        self.file.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.file.read().clone()
     }
 }
 
@@ -261,14 +262,13 @@ impl File {
     }
 
     fn reader(&self) -> Result<Connection, Error> {
-        let free = lock(&self.readers);
-        let waited = self.returned.wait_timeout_while(free, READER_WAIT, |free| free.is_empty());
-        let (mut free, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        let mut free = self.readers.lock();
+        self.returned.wait_while_for(&mut free, |free| free.is_empty(), READER_WAIT);
         free.pop().ok_or(Error::Busy)
     }
 
     fn release_reader(&self, db: Connection) {
-        lock(&self.readers).push(db);
+        self.readers.lock().push(db);
         self.returned.notify_one();
     }
 }
@@ -304,10 +304,6 @@ fn reader(path: &Path) -> Result<Connection, Error> {
     let db = connect(path)?;
     db.execute_batch("PRAGMA query_only = ON")?;
     Ok(db)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

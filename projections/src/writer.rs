@@ -21,8 +21,9 @@ use crate::target::Target;
 use cvlan_core::State;
 use cvlan_core::id::{Checkpoint, Seq};
 use cvlan_proto::v1::Event;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::ops::Deref;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -170,10 +171,9 @@ impl Writer {
         self.request_fold(checkpoint.seq);
         let reached =
             |done: Checkpoint| done.epoch == checkpoint.epoch && done.seq >= checkpoint.seq;
-        let inbox = self.shared.inbox();
-        let waited =
-            self.shared.moved.wait_timeout_while(inbox, limit, |inbox| !reached(inbox.done));
-        reached(waited.unwrap_or_else(PoisonError::into_inner).0.done)
+        let mut inbox = self.shared.inbox();
+        self.shared.moved.wait_while_for(&mut inbox, |inbox| !reached(inbox.done), limit);
+        reached(inbox.done)
     }
 }
 
@@ -193,11 +193,16 @@ impl Drop for Writer {
 
 impl Shared {
     fn inbox(&self) -> MutexGuard<'_, Inbox> {
-        self.inbox.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inbox.lock()
     }
 
-    fn sleep<'a>(&self, inbox: MutexGuard<'a, Inbox>, limit: Duration) -> MutexGuard<'a, Inbox> {
-        self.pushed.wait_timeout(inbox, limit).unwrap_or_else(PoisonError::into_inner).0
+    fn sleep<'a>(
+        &self,
+        mut inbox: MutexGuard<'a, Inbox>,
+        limit: Duration,
+    ) -> MutexGuard<'a, Inbox> {
+        self.pushed.wait_for(&mut inbox, limit);
+        inbox
     }
 }
 

@@ -13,11 +13,12 @@ mod string_list;
 mod timestamp;
 
 /// Types of package `cvlan.v1`.
-#[allow(missing_docs, clippy::all, clippy::pedantic, clippy::unwrap_used, clippy::indexing_slicing)]
+#[allow(clippy::all, clippy::pedantic, clippy::unwrap_used, clippy::indexing_slicing)]
 pub mod v1 {
     include!(concat!(env!("OUT_DIR"), "/cvlan.v1.rs"));
     include!(concat!(env!("OUT_DIR"), "/cvlan.v1.serde.rs"));
-    include!(concat!(env!("OUT_DIR"), "/answers/cvlan.v1.serde.rs"));
+    include!(concat!(env!("OUT_DIR"), "/responses/cvlan.v1.serde.rs"));
+    include!(concat!(env!("OUT_DIR"), "/verbs.rs"));
 }
 
 pub use prost::{Message, encode_length_delimiter, length_delimiter_len};

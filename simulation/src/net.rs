@@ -315,7 +315,7 @@ impl Connection {
         let wakers = {
             let mut now = lock(&self.now);
             now.broken = true;
-            now.waiters.take_task()
+            now.waiters.take_wakers()
         };
         wakers.for_each(Waker::wake);
     }

@@ -50,7 +50,7 @@ impl Waiters {
     }
 
     /// Removes and returns the wakers in the order in which they started waiting.
-    pub(crate) fn take_task(&mut self) -> impl Iterator<Item = Waker> + use<> {
+    pub(crate) fn take_wakers(&mut self) -> impl Iterator<Item = Waker> + use<> {
         std::mem::take(&mut self.wakers).into_values()
     }
 }
@@ -116,7 +116,7 @@ impl Process {
         let (tasks, waiters) = {
             let mut tasks = lock(&self.0);
             (tasks.dead, tasks.paused) = (true, false);
-            let waiters = tasks.kill_waiters.take_task().chain(tasks.held.take_task());
+            let waiters = tasks.kill_waiters.take_wakers().chain(tasks.held.take_task());
             (std::mem::take(&mut tasks.all), waiters)
         };
         let _scope = ProcessScope::enter(Some(self.clone()));
@@ -137,7 +137,7 @@ impl Process {
         let held = {
             let mut tasks = lock(&self.0);
             (tasks.paused, tasks.resumed_us) = (false, now_us());
-            tasks.held.take_task()
+            tasks.held.take_wakers()
         };
         held.for_each(Waker::wake);
     }

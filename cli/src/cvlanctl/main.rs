@@ -7,7 +7,6 @@
 //! ```
 //! Each noun has one file with its verbs and columns, and is registered in [`Command`] and
 //! `nouns.rs`. Exit status: 0 success, 1 failure, 2 usage error.
-#![allow(missing_docs)]
 #![cfg_attr(
     test,
     allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)

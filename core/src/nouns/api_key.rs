@@ -306,15 +306,6 @@ impl Noun for ApiKeyCommand {
         ids.iter().map(|id| Key::ApiKey(tenant, ApiKeyId::of(id))).collect()
     }
 
-    fn verb(event: &v1::ApiKeyEvent) -> &'static str {
-        match &event.kind {
-            Some(Kind::Created(_)) => "created",
-            Some(Kind::Deleted(_)) => "deleted",
-            Some(Kind::Used(_)) => "used",
-            None => "",
-        }
-    }
-
     fn redact(event: &mut v1::ApiKeyEvent) -> bool {
         match &mut event.kind {
             Some(Kind::Created(created)) => {

@@ -231,15 +231,6 @@ impl Noun for CvlanCommand {
         vec![Key::Cvlan(tenant, CvlanId::of(id)), Key::Tenant(tenant)]
     }
 
-    fn verb(event: &v1::CvlanEvent) -> &'static str {
-        match &event.kind {
-            Some(Kind::Created(_)) => "created",
-            Some(Kind::Updated(_)) => "updated",
-            Some(Kind::Deleted(_)) => "deleted",
-            None => "",
-        }
-    }
-
     fn redact(_: &mut v1::CvlanEvent) -> bool {
         false
     }

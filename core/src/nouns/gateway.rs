@@ -469,18 +469,6 @@ impl Noun for GatewayCommand {
         vec![Key::Gateway(tenant, CvlanId::of(id))]
     }
 
-    fn verb(event: &v1::GatewayEvent) -> &'static str {
-        match &event.kind {
-            Some(Kind::Set(_)) => "set",
-            Some(Kind::Keyed(_)) => "keyed",
-            Some(Kind::Unset(_)) => "unset",
-            Some(Kind::Sealed(_)) => "sealed",
-            Some(Kind::Moved(_)) => "moved",
-            Some(Kind::StandbyChanged(_)) => "standby_changed",
-            None => "",
-        }
-    }
-
     fn redact(event: &mut v1::GatewayEvent) -> bool {
         match &mut event.kind {
             Some(Kind::Sealed(sealed)) => {

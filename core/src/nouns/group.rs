@@ -395,15 +395,6 @@ impl Noun for GroupCommand {
         vec![Key::Group(tenant, GroupId::of(id))]
     }
 
-    fn verb(event: &v1::GroupEvent) -> &'static str {
-        match &event.kind {
-            Some(Kind::Created(_)) => "created",
-            Some(Kind::Updated(_)) => "updated",
-            Some(Kind::Deleted(_)) => "deleted",
-            None => "",
-        }
-    }
-
     fn redact(_: &mut v1::GroupEvent) -> bool {
         false
     }

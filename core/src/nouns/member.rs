@@ -299,15 +299,6 @@ impl Noun for MemberCommand {
         vec![Key::Member(MemberId(id))]
     }
 
-    fn verb(event: &v1::MemberEvent) -> &'static str {
-        match &event.kind {
-            Some(Kind::Admitted(_)) => "admitted",
-            Some(Kind::Joined(_)) => "joined",
-            Some(Kind::Removed(_)) => "removed",
-            None => "",
-        }
-    }
-
     fn redact(event: &mut v1::MemberEvent) -> bool {
         match &mut event.kind {
             Some(Kind::Admitted(a)) => {

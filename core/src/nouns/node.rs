@@ -399,18 +399,6 @@ impl Noun for NodeCommand {
         }
     }
 
-    fn verb(event: &v1::NodeEvent) -> &'static str {
-        match &event.kind {
-            Some(Kind::Created(_)) => "created",
-            Some(Kind::Updated(_)) => "updated",
-            Some(Kind::Deleted(_)) => "deleted",
-            Some(Kind::EndpointsChanged(_)) => "endpoints_changed",
-            Some(Kind::TagsChanged(_)) => "tags_changed",
-            Some(Kind::ConfigIssued(_)) => "config_issued",
-            None => "",
-        }
-    }
-
     fn redact(_: &mut v1::NodeEvent) -> bool {
         false
     }

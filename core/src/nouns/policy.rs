@@ -357,13 +357,6 @@ impl Noun for PolicyCommand {
         vec![Key::Policy(tenant)]
     }
 
-    fn verb(event: &v1::PolicyEvent) -> &'static str {
-        match &event.kind {
-            Some(Kind::Changed(_)) => "changed",
-            None => "",
-        }
-    }
-
     fn redact(_: &mut v1::PolicyEvent) -> bool {
         false
     }

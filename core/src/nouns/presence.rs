@@ -291,15 +291,6 @@ impl Noun for PresenceCommand {
         Vec::new()
     }
 
-    fn verb(event: &v1::PresenceEvent) -> &'static str {
-        match &event.kind {
-            Some(Kind::Changed(_)) => "changed",
-            Some(Kind::FaultsChanged(_)) => "faults_changed",
-            Some(Kind::DevicesHeard(_)) => "devices_heard",
-            None => "",
-        }
-    }
-
     fn redact(_: &mut v1::PresenceEvent) -> bool {
         false
     }

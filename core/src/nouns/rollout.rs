@@ -356,15 +356,6 @@ impl Noun for RolloutCommand {
         vec![Key::Rollout(tenant, RolloutId::of(id))]
     }
 
-    fn verb(event: &v1::RolloutEvent) -> &'static str {
-        match &event.kind {
-            Some(Kind::Created(_)) => "created",
-            Some(Kind::Progressed(_)) => "progressed",
-            Some(Kind::Finished(_)) => "finished",
-            None => "",
-        }
-    }
-
     fn redact(_: &mut v1::RolloutEvent) -> bool {
         false
     }

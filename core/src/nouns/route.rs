@@ -324,15 +324,6 @@ impl Noun for RouteCommand {
         vec![Key::Route(tenant, RouteId::of(id))]
     }
 
-    fn verb(event: &v1::RouteEvent) -> &'static str {
-        match &event.kind {
-            Some(Kind::Created(_)) => "created",
-            Some(Kind::Updated(_)) => "updated",
-            Some(Kind::Deleted(_)) => "deleted",
-            None => "",
-        }
-    }
-
     fn redact(_: &mut v1::RouteEvent) -> bool {
         false
     }

@@ -455,16 +455,6 @@ impl Noun for SiteCommand {
         vec![Key::Site(tenant, SiteId::of(id))]
     }
 
-    fn verb(event: &v1::SiteEvent) -> &'static str {
-        match &event.kind {
-            Some(Kind::Created(_)) => "created",
-            Some(Kind::Deleted(_)) => "deleted",
-            Some(Kind::Connected(_)) => "connected",
-            Some(Kind::Disconnected(_)) => "disconnected",
-            None => "",
-        }
-    }
-
     fn redact(event: &mut v1::SiteEvent) -> bool {
         match &mut event.kind {
             Some(Kind::Created(created)) => {

@@ -264,24 +264,6 @@ impl Noun for SystemCommand {
         }
     }
 
-    fn verb(event: &v1::SystemEvent) -> &'static str {
-        match &event.kind {
-            Some(Kind::Bootstrapped(_)) => "bootstrapped",
-            Some(Kind::CheckpointOpened(_)) => "checkpoint_opened",
-            Some(Kind::Checkpointed(_)) => "checkpointed",
-            Some(Kind::AdvertisementChanged(_)) => "advertisement_changed",
-            Some(Kind::EpochBegun(_)) => "epoch_begun",
-            Some(Kind::HistoryTrimmed(_)) => "history_trimmed",
-            Some(Kind::FeatureLevelRaised(_)) => "feature_level_raised",
-            Some(Kind::TimeSetBack(_)) => "time_set_back",
-            Some(Kind::CaReplaced(_)) => "ca_replaced",
-            Some(Kind::CaLearned(_)) => "ca_learned",
-            Some(Kind::CaRetired(_)) => "ca_retired",
-            Some(Kind::ClusterKeyReplaced(_)) => "cluster_key_replaced",
-            None => "",
-        }
-    }
-
     fn redact(event: &mut v1::SystemEvent) -> bool {
         match &mut event.kind {
             Some(Kind::Bootstrapped(b)) => {

@@ -192,15 +192,6 @@ impl Noun for TenantCommand {
         vec![Key::Tenant(TenantId::of(id))]
     }
 
-    fn verb(event: &v1::TenantEvent) -> &'static str {
-        match &event.kind {
-            Some(Kind::Created(_)) => "created",
-            Some(Kind::Updated(_)) => "updated",
-            Some(Kind::Deleted(_)) => "deleted",
-            None => "",
-        }
-    }
-
     fn redact(event: &mut v1::TenantEvent) -> bool {
         match &mut event.kind {
             Some(Kind::Created(c)) => {

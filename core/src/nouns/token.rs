@@ -387,14 +387,6 @@ impl Noun for TokenCommand {
         vec![Key::Token(tenant, TokenId::of(id))]
     }
 
-    fn verb(event: &v1::TokenEvent) -> &'static str {
-        match &event.kind {
-            Some(Kind::Created(_)) => "created",
-            Some(Kind::Deleted(_)) => "deleted",
-            None => "",
-        }
-    }
-
     fn redact(_: &mut v1::TokenEvent) -> bool {
         false
     }

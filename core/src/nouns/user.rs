@@ -319,17 +319,6 @@ impl Noun for UserCommand {
         vec![Key::User(tenant, UserId::of(id))]
     }
 
-    fn verb(event: &v1::UserEvent) -> &'static str {
-        match &event.kind {
-            Some(Kind::Created(_)) => "created",
-            Some(Kind::PasswordChanged(_)) => "password_changed",
-            Some(Kind::Deleted(_)) => "deleted",
-            Some(Kind::SessionEnded(_)) => "session_ended",
-            Some(Kind::RoleChanged(_)) => "role_changed",
-            None => "",
-        }
-    }
-
     fn redact(event: &mut v1::UserEvent) -> bool {
         let hash = match &mut event.kind {
             Some(Kind::Created(c)) => &mut c.password_hash,

@@ -278,17 +278,6 @@ impl Noun for VRouterCommand {
         vec![Key::Vrouter(VRouterId::of(id))]
     }
 
-    fn verb(event: &v1::VRouterEvent) -> &'static str {
-        match &event.kind {
-            Some(Kind::Admitted(_)) => "admitted",
-            Some(Kind::Joined(_)) => "joined",
-            Some(Kind::Updated(_)) => "updated",
-            Some(Kind::Removed(_)) => "removed",
-            Some(Kind::Drained(_)) => "drained",
-            None => "",
-        }
-    }
-
     fn redact(event: &mut v1::VRouterEvent) -> bool {
         match &mut event.kind {
             Some(Kind::Admitted(admitted)) => {

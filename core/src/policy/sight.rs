@@ -13,8 +13,9 @@ use crate::policy::classes::Bits;
 use crate::policy::compiled::Compiled;
 use crate::policy::rule::Policy;
 use crate::state::{CvlanState, TenantState};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// Maximum number of cached entries. A policy change needs two for each CVLAN.
 const CACHE_ENTRIES_MAX: usize = 16;
@@ -170,7 +171,7 @@ impl VisibilityCache {
         let rules_key = (epoch, cvlan.record.id, policy.revision, cvlan.routes_revision);
         let key = (rules_key, edited, cvlan.scope.membership_version(), viewer);
         // The lock is held while computing, so that concurrent callers share the result.
-        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.0.lock();
         if let Some((_, visibility)) = cache.iter().find(|(cached_key, _)| *cached_key == key) {
             return visibility.clone();
         }

@@ -16,9 +16,10 @@ use crate::network_map::{AgentFeatures, NodeView};
 use crate::node::Status;
 use crate::policy::sight::VisibilityCache;
 use cvlan_proto::{Message, v1};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 /// On average, one node in this many ends a block.
 const BLOCK_NODES: u8 = 64;
@@ -38,7 +39,7 @@ pub struct SharedPeers {
 impl SharedPeers {
     /// Returns the shared blocks, which live as long as a map holds them.
     pub(super) fn blocks(&self) -> Arc<Blocks> {
-        let mut shared = self.blocks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = self.blocks.lock();
         shared.upgrade().unwrap_or_else(|| {
             let blocks = Arc::default();
             *shared = Arc::downgrade(&blocks);
@@ -77,7 +78,7 @@ impl Blocks {
     ) -> (Arc<Block>, Option<Row>) {
         let mut rows = view.cvlan.scope.rows_from(from).peekable();
         let Some(first) = rows.peek().copied() else { return Default::default() };
-        let cache = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let cache = || self.0.lock();
         let cached = cache().blocks.get(&(features, first)).cloned();
         if let Some(block) = cached {
             let mut rows = view.cvlan.scope.rows_from(from);

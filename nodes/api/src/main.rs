@@ -1,5 +1,4 @@
 //! `cvlan-api`: runs the controller, or offline commands on its data directory.
-#![allow(missing_docs)]
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 use anyhow::Context;

@@ -27,11 +27,12 @@ use cvlan_core::{Command, CommandEnvelope, Meta, Rules};
 use cvlan_proto::v1::{LogSink, LogStats};
 use cvlan_raft::{Disk, LogStore, OpenError, VerifyError, VerifyReport, read_dir};
 use openraft_rt_tokio::TokioRuntime;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 fn lock(options: &Options) -> anyhow::Result<Arc<dyn Disk>> {
     if !options.data_dir.join("log").is_dir() {
@@ -121,15 +122,13 @@ pub async fn log_verify(options: &Options, trusted: TrustedInputs) -> anyhow::Re
     let roots = Arc::new(Mutex::new(Roots { sizes, ..Roots::default() }));
     let (start_roots, event_roots) = (roots.clone(), roots.clone());
     let begin = move |base: &CompactRange| {
-        start_roots.lock().unwrap_or_else(PoisonError::into_inner).grow(|tree| {
+        start_roots.lock().grow(|tree| {
             tree.clone_from(base);
         })
     };
-    let on_event = move |_, event: &Bytes| {
-        event_roots.lock().unwrap_or_else(PoisonError::into_inner).grow(|tree| tree.push(event))
-    };
+    let on_event = move |_, event: &Bytes| event_roots.lock().grow(|tree| tree.push(event));
     let report = replay(options, begin, on_event).await?;
-    let roots = roots.lock().unwrap_or_else(PoisonError::into_inner);
+    let roots = roots.lock();
     for (path, head) in &compared {
         if head.size + 1 < report.from.0 {
             bail!(
@@ -241,14 +240,11 @@ pub async fn log_stats(options: &Options) -> anyhow::Result<ExitCode> {
         options,
         |_| {},
         move |seq, event| {
-            first_slot
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .get_or_insert_with(|| (seq, event.clone()));
+            first_slot.lock().get_or_insert_with(|| (seq, event.clone()));
         },
     );
     let report = report.await?;
-    let first = first.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let first = first.lock().clone();
     let first_time = match &first {
         Some((_, bytes)) => Some(timestamp(Rules::time_ms(&Rules::decode(bytes)?))),
         None => None,

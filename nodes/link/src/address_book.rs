@@ -4,12 +4,13 @@
 //! A machine that uses an exit node can only reach its DNS servers through it, and only finds the
 //! exit node through a controller. So the first connection after a start must not depend on DNS.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 const FILE: &str = "addresses.json";
 /// Maximum file size, in bytes.
@@ -61,7 +62,7 @@ impl AddressBook {
     }
 
     fn hosts(&self) -> MutexGuard<'_, Hosts> {
-        self.hosts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.hosts.lock()
     }
 
     /// Returns the addresses at which this host was reached.

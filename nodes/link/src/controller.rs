@@ -4,6 +4,7 @@
 use crate::https::{HttpsClient, HttpsOptions, RequestError, read_body};
 use crate::proxy::{self, Proxy};
 use cvlan_core::sync::{FEATURES, SUPPORTED_FEATURES};
+use parking_lot::Mutex;
 use reqwest::{Method, RequestBuilder, Response, StatusCode, Upgraded, header};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -12,7 +13,7 @@ use serde::de::DeserializeOwned;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 use uuid::Uuid;
@@ -254,12 +255,12 @@ impl ControllerClient {
     /// are not resumed.
     pub fn set_tls(&self, tls: &ClientConfig) -> Result<(), RequestError> {
         let https = HttpsClient::for_agent(tls, OPTIONS, self.proxy.clone(), self.quiet)?;
-        *self.https.lock().unwrap_or_else(PoisonError::into_inner) = https;
+        *self.https.lock() = https;
         Ok(())
     }
 
     fn https(&self) -> HttpsClient {
-        self.https.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.https.lock().clone()
     }
 
     /// Sends a GET and parses the JSON response.

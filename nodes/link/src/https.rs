@@ -9,6 +9,7 @@ use crate::address_book::{self, AddressBook};
 use crate::proxy::Proxy;
 use cvlan_proto::Timestamp;
 use hyper_util::client::legacy::connect::HttpInfo;
+use parking_lot::Mutex;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::{RequestBuilder, Response, Url};
 use rustls::{CertificateError, ClientConfig};
@@ -18,7 +19,7 @@ use std::future::Future;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
@@ -336,8 +337,8 @@ struct DnsCache {
 }
 
 impl DnsCache {
-    fn entries(&self) -> std::sync::MutexGuard<'_, HashMap<String, CacheEntry>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+    fn entries(&self) -> parking_lot::MutexGuard<'_, HashMap<String, CacheEntry>> {
+        self.entries.lock()
     }
 
     /// Resolves the URL's host unless it is cached. Returns the host.

@@ -250,8 +250,8 @@ mod tests {
     use crate::controller::{ControllerClient, ControllerUrl};
     use crate::https::tests::server_that_closes;
     use crate::tls;
+    use parking_lot::Mutex;
     use std::net::SocketAddr;
-    use std::sync::Mutex;
     use tokio::net::TcpListener;
 
     #[test]
@@ -344,7 +344,7 @@ mod tests {
                 while !head.ends_with(b"\r\n\r\n") {
                     head.push(tcp.read_u8().await.unwrap());
                 }
-                seen.lock().unwrap().push(String::from_utf8(head).unwrap());
+                seen.lock().push(String::from_utf8(head).unwrap());
                 tcp.write_all(format!("{response}\r\n\r\n").as_bytes()).await.unwrap();
                 if response.contains(" 200 ") {
                     let mut server = TcpStream::connect(to).await.unwrap();
@@ -378,7 +378,7 @@ mod tests {
             let from_setting =
                 code == "door_http" || text.contains(&format!("the proxy {address} "));
             assert!(from_setting && text.contains(expected) && !text.contains("secret"), "{text}");
-            let head = heads.lock().unwrap()[0].clone();
+            let head = heads.lock()[0].clone();
             assert!(head.starts_with("CONNECT controller.test:8444 HTTP/1.1\r\n"), "{head}");
             let basic = "basic ywrhonnly3jlda==";
             assert_eq!(head.to_lowercase().contains(basic), !user.is_empty(), "{head}");

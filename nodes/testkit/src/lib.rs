@@ -7,13 +7,7 @@
 //! ```
 //! To run a controller inside the test's own process, use `cvlan_api::process::start`.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    missing_docs
-)]
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 mod machine;
 mod member;

@@ -7,9 +7,10 @@
 use crate::clock::clock;
 use cvlan_system::routing::{interface_to, source_to};
 use ipnet::IpNet;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Maximum number of tracked senders.
@@ -70,7 +71,7 @@ pub struct HubEndpoints {
 
 impl SourceAddresses {
     pub fn table(&self) -> MutexGuard<'_, SourceTable> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Resets the state after this machine's addresses have changed.

@@ -16,8 +16,9 @@ use crate::plane::Plane;
 use crate::{DropReason, PublicKey};
 use bytes::Bytes;
 use ipnet::IpNet;
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 use tokio::sync::mpsc;
 
@@ -96,16 +97,16 @@ impl PeerTransport {
     }
 
     pub fn paths(&self) -> MutexGuard<'_, PeerPaths> {
-        self.paths.lock().unwrap_or_else(PoisonError::into_inner)
+        self.paths.lock()
     }
 
     /// Sets the running data plane.
     pub fn plane_set(&self, plane: &Arc<Plane>) {
-        *self.plane.write().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(plane);
+        *self.plane.write() = Arc::downgrade(plane);
     }
 
     fn plane(&self) -> Option<Arc<Plane>> {
-        self.plane.read().unwrap_or_else(PoisonError::into_inner).upgrade()
+        self.plane.read().upgrade()
     }
 
     /// Returns the path to a peer, and whether it is an MTU black hole.

@@ -10,7 +10,6 @@ use crate::{Interface, NextHop, Number, Parts, Peer, PublicKey, Site, State};
 /// One call to VPP. It identifies objects by CVLAN, because VPP's indexes of new objects are not
 /// known yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum Step {
     RemoveRoute {
         number: Number,

@@ -29,6 +29,7 @@
 //! The crate's parts, from the inside out: `wire` (values as bytes), `define` (the macro that
 //! defines messages), `messages`, `frame` (messages on the socket), `link` (matches replies to
 //! requests), `client`.
+#![warn(missing_docs)]
 #![cfg_attr(
     test,
     allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)

@@ -18,8 +18,9 @@ pub use resolvers::{Resolvers, Source};
 use cvlan_link::network_map::SharedMap;
 use cvlan_tunnel::{Outlet, Verdict};
 use datagram::Datagram;
+use parking_lot::Mutex;
 use reply::{Reply, reply, servfail, truncate_to_fit};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tcp::ServerHandle;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
@@ -62,12 +63,12 @@ impl Dns {
     /// Sets the outlet for asynchronous answers. Requires a Tokio runtime.
     pub fn connect(&self, outlet: Outlet) {
         let outlet = Handle::try_current().ok().map(|runtime| (outlet, runtime));
-        *self.outlet.lock().unwrap_or_else(PoisonError::into_inner) = outlet;
+        *self.outlet.lock() = outlet;
         self.tcp_server.close();
     }
 
     fn outlet(&self) -> Option<(Outlet, Handle)> {
-        self.outlet.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.outlet.lock().clone()
     }
 
     /// Returns the verdict for a packet addressed to the gateway, or `None` if it is not a DNS

@@ -17,9 +17,10 @@ use cvlan_tunnel::{
     PublicKey, Switch, Verdict, uptime_ms,
 };
 use ipnet::IpNet;
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Maximum number of ICMP errors per [`ERROR_WINDOW`], across all peers of a CVLAN.
@@ -111,15 +112,15 @@ impl CvlanSwitch {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Table> {
-        self.table.read().unwrap_or_else(PoisonError::into_inner)
+        self.table.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Table> {
-        self.table.write().unwrap_or_else(PoisonError::into_inner)
+        self.table.write()
     }
 
     fn errors(&self) -> MutexGuard<'_, ErrorRateLimiter> {
-        self.errors.lock().unwrap_or_else(PoisonError::into_inner)
+        self.errors.lock()
     }
 
     /// Returns true if the filter allows forwarding the packet to a peer.

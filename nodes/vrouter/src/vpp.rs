@@ -26,12 +26,13 @@ use cvlan_tunnel::{Config, Patch, PeerStats, PublicKey, TunnelError};
 use cvlan_vpp_plan::{Number, Step};
 use driver::{Driver, Request};
 use names::NameServer;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -107,16 +108,16 @@ impl Vpp {
     }
 
     fn address(&self) -> Option<IpAddr> {
-        self.status.lock().unwrap_or_else(PoisonError::into_inner).address
+        self.status.lock().address
     }
 
     pub fn status(&self) -> VppStatus {
-        self.status.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.status.lock().clone()
     }
 
     /// Returns why VPP is not forwarding for the gateway with this port, or `None` if it is.
     pub fn fault(&self, port: u16) -> Option<String> {
-        let status = self.status.lock().unwrap_or_else(PoisonError::into_inner);
+        let status = self.status.lock();
         let global_error = Some(&status.error).filter(|error| !error.is_empty());
         global_error.or_else(|| status.rejected.get(&port)).cloned()
     }
@@ -216,7 +217,7 @@ impl GatewayPlane for VppGateway {
     }
 
     fn sites_connected(&self) -> BTreeSet<String> {
-        self.vpp.status.lock().unwrap_or_else(PoisonError::into_inner).connected.clone()
+        self.vpp.status.lock().connected.clone()
     }
 
     /// VPP itself initiates a handshake with each new peer whose endpoint is known.

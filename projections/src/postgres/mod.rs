@@ -28,9 +28,10 @@ use crate::target::Target;
 use cvlan_core::State;
 use cvlan_core::id::{Checkpoint, Seq};
 use cvlan_proto::v1::Event;
+use parking_lot::Mutex;
 use session::{QueryExecutor, Session};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::watch;
 
 /// The status of the PostgreSQL view, as seen by this member.
@@ -80,8 +81,8 @@ impl PostgresStatus {
         self.observed().error.clone()
     }
 
-    fn observed(&self) -> std::sync::MutexGuard<'_, LastObserved> {
-        self.observed.lock().unwrap_or_else(PoisonError::into_inner)
+    fn observed(&self) -> parking_lot::MutexGuard<'_, LastObserved> {
+        self.observed.lock()
     }
 
     fn set_checkpoint(&self, checkpoint: Checkpoint) {

@@ -3,9 +3,9 @@
 use cvlan_core::{Rejection, Rules};
 use cvlan_raft::status::Histogram;
 use cvlan_raft::{CommandResponse, WriteError};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, PoisonError};
 
 /// Classes of HTTP status codes.
 pub const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
@@ -192,12 +192,12 @@ impl Metrics {
 
     /// Counts a rejected registration. Codes are compile-time constants, so their number is small.
     pub fn registration_refused(&self, code: &'static str) {
-        let mut refused = self.registrations_refused.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut refused = self.registrations_refused.lock();
         *refused.entry(code).or_default() += 1;
     }
 
     /// Returns the number of rejected registrations, by code.
     pub fn registrations_refused(&self) -> BTreeMap<&'static str, u64> {
-        self.registrations_refused.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.registrations_refused.lock().clone()
     }
 }

@@ -2,8 +2,9 @@
 //! others.
 
 use cvlan_core::id::TenantId;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Counts the slots in use per key.
@@ -22,7 +23,7 @@ impl<K: Ord + Copy> PerKeyLimit<K> {
     }
 
     fn try_acquire_many(&self, key: K, slots: usize, limit: usize) -> Option<Slot<K>> {
-        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.0.lock();
         let count = counts.get(&key).copied().unwrap_or_default() + slots;
         (count <= limit).then(|| {
             counts.insert(key, count);
@@ -40,7 +41,7 @@ pub struct Slot<K: Ord + Copy> {
 
 impl<K: Ord + Copy> Drop for Slot<K> {
     fn drop(&mut self) {
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock();
         if let Some(count) = counts.get_mut(&self.key) {
             *count -= self.slots;
             if *count == 0 {
@@ -99,7 +100,7 @@ impl FairQueue {
     /// Waits for a permit of this tenant, which is released when dropped.
     pub async fn acquire(&self, tenant: TenantId) -> Option<OwnedSemaphorePermit> {
         let queue = {
-            let mut tenants = self.tenants.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut tenants = self.tenants.lock();
             tenants.retain(|_, queue| queue.strong_count() > 0);
             let queue = tenants.get(&tenant).and_then(Weak::upgrade);
             let queue = queue.unwrap_or_else(|| Arc::new(Semaphore::new(self.share)));
@@ -177,7 +178,7 @@ mod tests {
         assert!(timeout(soon, lines.acquire(b)).await.is_ok());
         drop(first);
         assert!(timeout(soon, lines.acquire(a)).await.is_ok());
-        assert_eq!(lines.tenants.lock().unwrap().len(), 1);
+        assert_eq!(lines.tenants.lock().len(), 1);
     }
 
     #[test]
@@ -189,6 +190,6 @@ mod tests {
         held.pop();
         assert!(try_acquire(7).is_some());
         drop(held);
-        assert!(counts.0.lock().unwrap().is_empty());
+        assert!(counts.0.lock().is_empty());
     }
 }

@@ -1,8 +1,8 @@
 //! Buffers this process's most recent warnings and errors, for support bundles.
 
+use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::io::{self, Write};
-use std::sync::{Mutex, PoisonError};
 
 /// Maximum number of buffered lines.
 const LINES_MAX: usize = 300;
@@ -19,7 +19,7 @@ pub struct RecentLog;
 impl RecentLog {
     /// The lines, oldest first.
     pub fn text() -> String {
-        let lines = LINES.lock().unwrap_or_else(PoisonError::into_inner);
+        let lines = LINES.lock();
         lines.iter().map(String::as_str).collect()
     }
 }
@@ -32,7 +32,7 @@ impl Write for RecentLog {
             text.truncate(text.floor_char_boundary(LINE_MAX));
             text.push_str("…\n");
         }
-        let mut lines = LINES.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lines = LINES.lock();
         if lines.len() >= LINES_MAX {
             lines.pop_front();
         }

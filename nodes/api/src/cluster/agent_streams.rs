@@ -21,9 +21,10 @@ use cvlan_core::rules::Key;
 use cvlan_core::sync::{ENDPOINTS_INTERVAL_MS, SharedPeers};
 use cvlan_core::{Rules, State};
 use cvlan_proto::v1::{Event, Fault, Health, event::Body};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
@@ -62,7 +63,7 @@ impl Stream {
     }
 
     fn health(&self) -> MutexGuard<'_, AgentHealth> {
-        self.health.lock().unwrap_or_else(PoisonError::into_inner)
+        self.health.lock()
     }
 
     /// Returns the number of streams woken by the last change.
@@ -133,7 +134,7 @@ impl Default for Streams {
 
 impl Streams {
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// Registers a node's stream until the guard is dropped.

@@ -9,10 +9,10 @@ use cvlan_core::log::records::Splitter;
 use cvlan_core::rules::timestamp;
 use cvlan_proto::v1::{BackupEntry, BackupMembers, BackupRecord, LogBackup};
 use cvlan_raft::{BaseSnapshot, Members, Restored};
+use parking_lot::Mutex;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 /// Read buffer size in bytes.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -24,7 +24,7 @@ pub struct LastBackup(Mutex<Option<LogBackup>>);
 impl LastBackup {
     /// Returns `None` if this controller knows of no backup.
     pub fn last(&self) -> Option<LogBackup> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 
     /// Records that a backup up to this event was sent to a caller.
@@ -34,7 +34,7 @@ impl LastBackup {
 
     /// Records a completed backup.
     pub fn set(&self, backup: LogBackup) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(backup);
+        *self.0.lock() = Some(backup);
     }
 }
 

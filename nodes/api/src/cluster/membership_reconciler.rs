@@ -21,8 +21,9 @@ use crate::security::key_files::Keys;
 use cvlan_core::State;
 use cvlan_raft::{MemberError, Status};
 use http::StatusCode;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -101,7 +102,7 @@ pub struct BlockedPromotions(Mutex<BTreeMap<u64, String>>);
 impl BlockedPromotions {
     /// Returns why this member is not a voter; empty if no obstacle is known.
     pub fn reason(&self, id: u64) -> String {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&id).cloned().unwrap_or_default()
+        self.0.lock().get(&id).cloned().unwrap_or_default()
     }
 
     fn is_waiting(&self, id: u64) -> bool {
@@ -109,7 +110,7 @@ impl BlockedPromotions {
     }
 
     fn record(&self, id: u64, outcome: &Result<(), Problem>) {
-        let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.0.lock();
         match outcome {
             Ok(()) => waiting.remove(&id),
             Err(problem) => waiting.insert(id, problem.detail.to_string()),
@@ -117,7 +118,7 @@ impl BlockedPromotions {
     }
 
     fn clear(&self) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.0.lock().clear();
     }
 }
 

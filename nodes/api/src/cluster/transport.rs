@@ -25,6 +25,7 @@ use openraft::async_runtime::{MpscReceiver, MpscSender};
 use openraft::type_config::TypeConfigExt;
 use openraft::type_config::alias::{MpscReceiverOf, MpscSenderOf};
 use openraft_rt_tokio::TokioRuntime;
+use parking_lot::{Mutex, MutexGuard};
 use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
 use rustls::server::NoServerSessionStorage;
@@ -33,7 +34,7 @@ use rustls::{ClientConfig, ServerConfig};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -231,7 +232,7 @@ impl TlsTransport {
     }
 
     fn alternates(&self) -> MutexGuard<'_, AlternateAddresses> {
-        self.0.alternates.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.alternates.lock()
     }
 
     /// Returns true once a member has reported that this one was removed from the cluster.

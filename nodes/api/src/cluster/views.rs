@@ -13,8 +13,9 @@ use cvlan_projections::{
 use cvlan_proto::v1::Event;
 use cvlan_raft::{Applied, Events, Head, HistoryError};
 use http::StatusCode;
+use parking_lot::{Mutex, MutexGuard};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -82,7 +83,7 @@ impl ViewFeed {
         let advanced = move |checkpoint| {
             feed.position.send_replace(checkpoint);
         };
-        *lock(&self.startup_checkpoint) = log.head().checkpoint();
+        *self.startup_checkpoint.lock() = log.head().checkpoint();
         let writer = Writer::start(self.views.clone(), history(log), Box::new(advanced))?;
         *self.writer() = Some(writer);
         push_current_head(log, |head| self.push(head, NoEvents));
@@ -95,24 +96,24 @@ impl ViewFeed {
         let member = log.clone();
         let (writer, status) =
             Writer::postgres(url.clone(), history(log), Box::new(move || member.is_leader()))?;
-        *lock(&self.postgres) = Some(Postgres { url: url.to_string(), writer, status });
+        *self.postgres.lock() = Some(Postgres { url: url.to_string(), writer, status });
         push_current_head(log, |head| self.push_postgres(head, NoEvents));
         Ok(())
     }
 
     /// Returns the PostgreSQL view's URL, without its password, and its status.
     pub fn postgres(&self) -> Option<(String, Arc<PostgresStatus>)> {
-        lock(&self.postgres).as_ref().map(|p| (p.url.clone(), p.status.clone()))
+        self.postgres.lock().as_ref().map(|p| (p.url.clone(), p.status.clone()))
     }
 
     /// Applies the queued events and stops. This blocks.
     pub fn stop(&self) {
-        let (writer, postgres) = (self.writer().take(), lock(&self.postgres).take());
+        let (writer, postgres) = (self.writer().take(), self.postgres.lock().take());
         drop((postgres, writer));
     }
 
     fn writer(&self) -> MutexGuard<'_, Option<Writer>> {
-        lock(&self.writer)
+        self.writer.lock()
     }
 
     fn push_postgres(
@@ -120,7 +121,7 @@ impl ViewFeed {
         head: &Head<State>,
         events: impl std::ops::Deref<Target = [Event]> + Send + 'static,
     ) {
-        if let Some(postgres) = lock(&self.postgres).as_ref() {
+        if let Some(postgres) = self.postgres.lock().as_ref() {
             postgres.writer.push(head.state.clone(), head.checkpoint(), events);
         }
     }
@@ -150,7 +151,7 @@ impl ViewFeed {
     /// Returns the checkpoint that the view must reach to be ready: the startup position, or the
     /// current head if the epoch has changed.
     fn ready_checkpoint(&self, log: &Log) -> Checkpoint {
-        let (startup_checkpoint, head) = (*lock(&self.startup_checkpoint), log.head().checkpoint());
+        let (startup_checkpoint, head) = (*self.startup_checkpoint.lock(), log.head().checkpoint());
         if startup_checkpoint.epoch == head.epoch { startup_checkpoint } else { head }
     }
 
@@ -159,7 +160,7 @@ impl ViewFeed {
         let (ready_checkpoint, at) = (self.ready_checkpoint(log), self.checkpoint());
         at.epoch == ready_checkpoint.epoch
             && (at.seq >= ready_checkpoint.seq
-                || *lock(&self.startup_checkpoint) != ready_checkpoint)
+                || *self.startup_checkpoint.lock() != ready_checkpoint)
     }
 
     /// Waits until the view has applied everything up to this checkpoint.
@@ -233,10 +234,6 @@ fn history(log: &Log) -> History {
             .collect::<Result<Vec<_>, _>>()
             .map_err(|e| HistoryReadError::Unavailable(e.to_string()))
     })
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 struct NoEvents;

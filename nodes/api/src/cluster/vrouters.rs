@@ -6,8 +6,8 @@ use cvlan_core::gateway::{GatewayMove, StandbyChange};
 use cvlan_core::id::VRouterId;
 use cvlan_core::vrouter_memory::VRouterMemory;
 use cvlan_proto::v1::{VRouterAliveRequest, VRouterAliveResponse};
+use parking_lot::{Mutex, MutexGuard};
 use std::net::IpAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 pub struct Vrouters {
@@ -25,7 +25,7 @@ impl Default for Vrouters {
 
 impl Vrouters {
     fn memory(&self) -> MutexGuard<'_, VRouterMemory> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+        self.memory.lock()
     }
 
     fn ms(&self, now: Instant) -> u64 {

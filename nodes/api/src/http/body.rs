@@ -10,9 +10,10 @@ use cvlan_core::released_text::UNKNOWN_FIELD;
 use futures_util::StreamExt;
 use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
 use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -54,12 +55,12 @@ pub fn body_with_permit(response: Bytes, permit: Permit, within: Duration) -> Bo
     let (shared, (alive, dropped)) = (rest.clone(), oneshot::channel::<()>());
     tokio::spawn(async move {
         if timeout(within, dropped).await.is_err() {
-            drop(rest.lock().unwrap_or_else(PoisonError::into_inner).take());
+            drop(rest.lock().take());
         }
     });
     Body::from_stream(futures_util::stream::poll_fn(move |_| {
         let _until_dropped = &alive;
-        Poll::Ready(match &mut *shared.lock().unwrap_or_else(PoisonError::into_inner) {
+        Poll::Ready(match &mut *shared.lock() {
             None => Some(Err(ResponseAborted)),
             Some((rest, _)) if rest.is_empty() => None,
             Some((rest, _)) => Some(Ok(rest.split_to(rest.len().min(CHUNK_BYTES)))),

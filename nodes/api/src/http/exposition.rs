@@ -17,8 +17,8 @@ use cvlan_raft::liveness;
 use cvlan_raft::{Counts, Head, PeerStatus, Status};
 use std::collections::BTreeSet;
 use std::fmt::Write;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, PoisonError};
 
 /// The metrics of one sink.
 struct SinkMetrics {
@@ -72,7 +72,7 @@ impl Snapshot {
             view: app.views.checkpoint(),
             nodes_online: app.streams.online_count(),
             disk_full: app.disk_full(),
-            disk_free: *app.lifecycle.disk_space.lock().unwrap_or_else(PoisonError::into_inner),
+            disk_free: *app.lifecycle.disk_space.lock(),
             backup_fails: app.copies.backup_fails.load(Relaxed),
             history_export_fails: app.copies.history_export_fails.load(Relaxed),
             last_backup_ms: app

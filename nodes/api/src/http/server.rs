@@ -371,9 +371,9 @@ mod tests {
         let address = listener.local_addr().unwrap();
         // The stream ends only when the connection closes and drops it.
         let (held, gone) = oneshot::channel::<()>();
-        let held = Arc::new(std::sync::Mutex::new(Some(held)));
+        let held = Arc::new(parking_lot::Mutex::new(Some(held)));
         let endless = move || {
-            let held = held.lock().unwrap().take();
+            let held = held.lock().take();
             let chunk = move |_| {
                 let _ = &held;
                 Ok::<_, Infallible>(vec![7; 64 << 10])

@@ -12,6 +12,7 @@ use cvlan_core::seal::ClusterKey;
 use p256::SecretKey;
 use p256::elliptic_curve::sec1::ToEncodedPoint;
 use p256::pkcs8::EncodePrivateKey;
+use parking_lot::Mutex;
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
@@ -22,7 +23,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The file in keys/ with the certificate and its key.
@@ -187,7 +188,7 @@ impl WebCertificate {
 
     /// Publishes the progress of this voter's order to the other voters.
     pub fn set_order(&self, order: OrderState) {
-        *self.order.lock().unwrap_or_else(PoisonError::into_inner) = order;
+        *self.order.lock() = order;
     }
 
     /// Returns the response of `member` to another voter; `None` if that voter has different
@@ -203,7 +204,7 @@ impl WebCertificate {
             return None;
         }
         // Read first: an order ends only after its certificate is in the file.
-        let order = *self.order.lock().unwrap_or_else(PoisonError::into_inner);
+        let order = *self.order.lock();
         let file = keys.json_read::<CertificateFile>(FILE).ok().flatten();
         Some(SharedCertificate {
             member,
@@ -226,13 +227,12 @@ impl WebCertificate {
 
     /// Records or clears a failure.
     pub fn update_faults(&self, change: impl FnOnce(&mut Faults)) {
-        change(&mut self.faults.lock().unwrap_or_else(PoisonError::into_inner));
+        change(&mut self.faults.lock());
     }
 
     /// Returns a message for each failure.
     pub fn faults(&self) -> Vec<String> {
-        let Faults { listener, order } =
-            self.faults.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let Faults { listener, order } = self.faults.lock().clone();
         // Other controllers may serve the challenges, so a listener failure alone does not fail the
         // certificate.
         listener.into_iter().chain(order).collect()

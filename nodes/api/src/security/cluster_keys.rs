@@ -22,7 +22,8 @@ use cvlan_core::seal::ClusterKey;
 use cvlan_core::system::SystemState;
 use cvlan_proto::v1::ClusterKeys;
 use http::StatusCode;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use parking_lot::{Mutex, RwLock};
+use std::sync::Arc;
 
 /// Purposes of sealed secrets. A secret can be opened only with the purpose that it was sealed for.
 pub mod purpose {
@@ -141,7 +142,7 @@ impl ClusterKeyStore {
 
     /// Returns the keys, if this cluster member has them.
     pub fn get(&self) -> Option<Arc<Secrets>> {
-        self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.current.read().clone()
     }
 
     /// Returns the keys for a request to the leader, which accepts it only from a voter. Fails with
@@ -159,13 +160,13 @@ impl ClusterKeyStore {
     /// Returns the next cluster key. It stays the same until a rotation completes; otherwise each
     /// attempt would leave a key behind and evict earlier ones.
     pub fn next(&self) -> ClusterKey {
-        let mut next = self.next.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut next = self.next.lock();
         next.get_or_insert_with(|| ClusterKey::new(hex::encode(bytes::<4>()), bytes())).clone()
     }
 
     /// Replaces the CA signer. The cluster key is unchanged.
     pub fn signer_set(&self, signer: Arc<Signer>) {
-        let _guard = self.receiving.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.receiving.lock();
         if let Some(secrets) = self.get() {
             self.set(Secrets { cluster: secrets.cluster.clone(), signer });
         }
@@ -174,7 +175,7 @@ impl ClusterKeyStore {
     /// Durably stores an additional cluster key, which may soon seal the log's secrets. Blocks on
     /// disk I/O.
     pub fn store_additional_key(&self, keys: &Keys, other: ClusterKey) -> Result<(), Problem> {
-        let _guard = self.receiving.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.receiving.lock();
         let secrets = self.require()?;
         if secrets.cluster.id != other.id {
             self.cluster_set(keys, &secrets, secrets.cluster.with_other(other))?;
@@ -185,7 +186,7 @@ impl ClusterKeyStore {
     /// Durably switches to the cluster key that the log names. Returns false if that key is missing
     /// here. Blocks on disk I/O.
     pub fn cluster_follow(&self, keys: &Keys, system: &SystemState) -> Result<bool, Problem> {
-        let _guard = self.receiving.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.receiving.lock();
         let Some(secrets) = self.get().filter(|secrets| !secrets.seals_for(system)) else {
             return Ok(true);
         };
@@ -193,7 +194,7 @@ impl ClusterKeyStore {
             return Ok(false);
         };
         self.cluster_set(keys, &secrets, cluster)?;
-        *self.next.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.next.lock() = None;
         tracing::info!("switched to a new cluster key for the log's secrets");
         Ok(true)
     }
@@ -210,7 +211,7 @@ impl ClusterKeyStore {
     }
 
     pub fn set(&self, secrets: Secrets) {
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(secrets));
+        *self.current.write() = Some(Arc::new(secrets));
     }
 
     /// Durably stores received keys if they belong to this log, and returns the keys now in use.
@@ -232,7 +233,7 @@ impl ClusterKeyStore {
         let ca = Arc::new(Ca::of(&state.system).map_err(Problem::internal)?);
         let secrets = Secrets::of(&state.system, cluster, &received.ca_key, ca);
         let secrets = secrets.map_err(|e| invalid(&e.to_string()))?;
-        let _guard = self.receiving.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.receiving.lock();
         if self.get().is_none() {
             let Secrets { cluster, signer } = &secrets;
             store_ca(keys, signer.ca(), Some(signer)).map_err(Problem::internal)?;

@@ -14,6 +14,7 @@
 
 use cvlan_core::id::Epoch;
 use cvlan_core::seal::ClusterKey;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -21,7 +22,6 @@ use std::fs;
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 const CLUSTER: &str = "cluster";
 const CA_KEY: &str = "ca.key";
@@ -295,7 +295,7 @@ impl Keys {
 pub fn file_write(dir: &Path, name: &str, bytes: &[u8], mode: u32) -> io::Result<()> {
     // Two writers of one file would share the temporary file, and one could rename it while the other has truncated it.
     static WRITER: Mutex<()> = Mutex::new(());
-    let _writer = WRITER.lock().unwrap_or_else(PoisonError::into_inner);
+    let _writer = WRITER.lock();
     let temp_path = dir.join(format!(".{name}.new"));
     let mut file = fs::OpenOptions::new()
         .write(true)

@@ -8,8 +8,8 @@ use crate::service::App;
 use http::StatusCode;
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -57,7 +57,7 @@ pub async fn watch(app: Arc<App>) {
 }
 
 fn record_space(app: &App, space: Option<DiskSpace>, full: bool) {
-    *app.lifecycle.disk_space.lock().unwrap_or_else(PoisonError::into_inner) = space;
+    *app.lifecycle.disk_space.lock() = space;
     if app.lifecycle.disk_full.swap(full, Relaxed) != full {
         let dir = app.site.data.display();
         match full {

@@ -15,9 +15,10 @@ use crate::security::cluster_keys::ClusterKeyStore;
 use crate::security::key_files::Keys;
 use crate::service::sinks::Sink;
 use crate::service::step_ca::StepCa;
+use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 use tokio::sync::{Semaphore, watch};
 

@@ -14,8 +14,9 @@ use cvlan_core::policy::separate::routers_named;
 use cvlan_core::state::TenantState;
 use cvlan_proto::v1;
 use cvlan_raft::Head;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
 
@@ -99,10 +100,6 @@ impl<S> Default for Entry<S> {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl<S: Clone> Entry<S> {
     fn get(
         &self,
@@ -110,19 +107,19 @@ impl<S: Clone> Entry<S> {
         is_same: impl Fn(&S, &S) -> bool,
         compute: impl FnOnce() -> Findings,
     ) -> Arc<Findings> {
-        let _computing = lock(&self.computing);
-        let last = lock(&self.last).clone();
+        let _computing = self.computing.lock();
+        let last = self.last.lock().clone();
         if let Some((_, findings)) = last.filter(|(cached, _)| is_same(cached, state)) {
             return findings;
         }
         let findings = Arc::new(compute());
-        *lock(&self.last) = Some((state.clone(), findings.clone()));
+        *self.last.lock() = Some((state.clone(), findings.clone()));
         findings
     }
 
     /// Does not wait for a run of the tests.
     fn last_failing(&self) -> Option<usize> {
-        lock(&self.last).as_ref().map(|(_, findings)| findings.failing.len())
+        self.last.lock().as_ref().map(|(_, findings)| findings.failing.len())
     }
 }
 
@@ -145,7 +142,7 @@ impl FindingsCache {
         if tenant.policy.is_none() || !has_tests(tenant) && tenant.routes.is_empty() {
             return Arc::default();
         }
-        let entry = lock(&self.entries).entry(tenant.record.id).or_default().clone();
+        let entry = self.entries.lock().entry(tenant.record.id).or_default().clone();
         entry.get(
             tenant,
             |one, other| has_same_inputs(one, other),
@@ -160,7 +157,7 @@ impl FindingsCache {
 
     /// The slug of each tenant whose tests have run, and the number that failed in the last run. It does not block.
     pub fn failing_tests(&self, head: &Head<State>) -> Vec<(Arc<str>, usize)> {
-        let entries = lock(&self.entries);
+        let entries = self.entries.lock();
         let tested = head.state.tenants.values().filter(|tenant| has_tests(tenant));
         let count = |tenant: &Arc<TenantState>| {
             Some((tenant.record.slug.clone(), entries.get(&tenant.record.id)?.last_failing()?))
@@ -177,7 +174,7 @@ pub async fn refresh(cache: &Arc<FindingsCache>, log: &Log) {
         let head = log.head();
         let run = spawn_blocking(move || {
             let (tenants, now_ms) = (&head.state.tenants, present_ms(head.time_ms, now_ms()));
-            lock(&cache.entries).retain(|id, _| tenants.contains_key(id));
+            cache.entries.lock().retain(|id, _| tenants.contains_key(id));
             for tenant in tenants.values().filter(|tenant| has_tests(tenant)) {
                 cache.get(tenant, now_ms);
             }

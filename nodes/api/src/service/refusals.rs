@@ -9,8 +9,8 @@ use cvlan_core::id::TenantId;
 use cvlan_core::state::TenantState;
 use cvlan_proto::v1;
 use cvlan_raft::Head;
+use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 
 /// Maximum number of rejections retained across all tenants.
 pub const ENTRIES_MAX: usize = 4_096;
@@ -30,7 +30,7 @@ impl Refusals {
         for field in [&mut refusal.hostname, &mut refusal.os, &mut refusal.agent_version] {
             *field = field.chars().filter(|c| !c.is_control()).take(FIELD_CHARS_MAX).collect();
         }
-        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.0.lock();
         let own = entries.iter().filter(|(of, _)| *of == tenant).count();
         if own >= ENTRIES_PER_TENANT_MAX
             && let Some(oldest) = entries.iter().position(|(of, _)| *of == tenant)
@@ -44,13 +44,13 @@ impl Refusals {
 
     /// The latest rejections across all tenants, newest first.
     pub fn newest(&self, limit: usize) -> Vec<v1::Refusal> {
-        let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let entries = self.0.lock();
         entries.iter().rev().take(limit).map(|(_, refusal)| refusal.clone()).collect()
     }
 
     /// A tenant's rejections, newest first.
     pub fn of(&self, tenant: TenantId, limit: usize) -> Vec<v1::Refusal> {
-        let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let entries = self.0.lock();
         let own = entries.iter().rev().filter(|(of, _)| *of == tenant);
         own.take(limit).map(|(_, refusal)| refusal.clone()).collect()
     }
@@ -98,6 +98,6 @@ mod tests {
             refusals.add(tenant(n + 10), refusal(0));
         }
         assert!(codes(tenant(1), 9).is_empty());
-        assert_eq!(refusals.0.lock().unwrap().len(), ENTRIES_MAX);
+        assert_eq!(refusals.0.lock().len(), ENTRIES_MAX);
     }
 }

@@ -20,6 +20,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use cvlan_core::id::{NodeId, VRouterId};
 use http::StatusCode;
+use parking_lot::Mutex;
 use rcgen::KeyPair;
 use reqwest::{Certificate, Client, RequestBuilder};
 use ring::rand::SystemRandom;
@@ -29,7 +30,7 @@ use rustls::pki_types::pem::PemObject;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -171,9 +172,7 @@ impl StepCa {
 
     /// The error of the last attempt, and the warning about an unsafe provisioner.
     pub fn faults(&self) -> Vec<String> {
-        let read = |fault: &Mutex<Option<String>>| {
-            fault.lock().unwrap_or_else(PoisonError::into_inner).clone()
-        };
+        let read = |fault: &Mutex<Option<String>>| fault.lock().clone();
         [&self.fault, &self.ssh_warning].into_iter().filter_map(read).collect()
     }
 
@@ -203,7 +202,7 @@ impl StepCa {
                  certificates for any user; run `step ca provisioner update {provisioner} --ssh=false`, and reload step-ca"
             )
         });
-        let mut current = self.ssh_warning.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.ssh_warning.lock();
         if let Some(new) = warning.as_ref().filter(|_| *current != warning) {
             tracing::warn!("{new}");
         }
@@ -236,7 +235,7 @@ impl StepCa {
                 self.settings.url
             )
         });
-        let mut fault = self.fault.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut fault = self.fault.lock();
         match &message {
             Some(message) if *fault != Some(message.clone()) => tracing::error!("{message}"),
             None if fault.is_some() => {
@@ -270,12 +269,12 @@ impl StepCa {
             .machine_cas
             .trust_external(&app.security.keys, &root, &found)
             .map_err(|e| e.to_string())?;
-        *self.client.lock().unwrap_or_else(PoisonError::into_inner) = Some(client.clone());
+        *self.client.lock() = Some(client.clone());
         Ok(client)
     }
 
     async fn sign(&self, app: &App, holder: Holder<'_>, csr: &Csr) -> Result<Issued, String> {
-        let current = self.client.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let current = self.client.lock().clone();
         let client = match current {
             Some(client) => client,
             None => self.fetch_cas(app).await?,

@@ -1,12 +1,6 @@
 //! Black-box tests of the controller: the real server on loopback, real TLS with a pinned CA, and a
 //! separate data directory.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    missing_docs
-)]
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 mod access;
 mod acme;

@@ -1,5 +1,5 @@
 //! Compares the pages in docs/reference with the code. `make docs` rewrites them.
-#![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, missing_docs)]
+#![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing)]
 
 mod error_codes;
 mod errors;

@@ -10,7 +10,8 @@ use cvlan_link::local::{Challenge, Proof};
 use cvlan_proto::v1;
 use cvlan_testkit::until;
 use cvlan_tunnel::Conflict;
-use std::sync::{Arc, Mutex};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::SystemTime;
 
 /// Records the configuration that a real tunnel would run.
@@ -25,26 +26,26 @@ struct Fake {
 
 impl Fake {
     fn peers(&self) -> Vec<(u8, Vec<IpAddr>)> {
-        let runs = self.runs.lock().unwrap();
+        let runs = self.runs.lock();
         let peers = runs.iter().flat_map(|config| &config.peers);
         peers.map(|peer| (peer.public_key[0], peer.addresses.clone())).collect()
     }
 
     fn result(&self) -> Result<(), TunnelError> {
-        if *self.fails.lock().unwrap() { Err(TunnelError::Down) } else { Ok(()) }
+        if *self.fails.lock() { Err(TunnelError::Down) } else { Ok(()) }
     }
 }
 
 impl Tunnel for Fake {
     async fn configure(&mut self, config: &tunnel::Config, _: Instant) -> Result<(), TunnelError> {
         self.result()?;
-        *self.runs.lock().unwrap() = Some(config.clone());
+        *self.runs.lock() = Some(config.clone());
         Ok(())
     }
 
     async fn patch(&mut self, patch: &tunnel::Patch, _: Instant) -> Result<(), TunnelError> {
         self.result()?;
-        let mut runs = self.runs.lock().unwrap();
+        let mut runs = self.runs.lock();
         let config = runs.as_mut().ok_or(TunnelError::Down)?;
         config.addresses = patch.addresses.clone().unwrap_or_else(|| config.addresses.clone());
         let gone = |key: &[u8; 32]| {
@@ -57,13 +58,13 @@ impl Tunnel for Fake {
     }
 
     async fn down(&mut self) {
-        *self.runs.lock().unwrap() = None;
+        *self.runs.lock() = None;
     }
 
     async fn restart(&mut self) {}
 
     async fn stats(&self) -> Vec<tunnel::PeerStats> {
-        self.peer_stats.lock().unwrap().clone()
+        self.peer_stats.lock().clone()
     }
 
     async fn peer_stats(&self, key: &tunnel::PublicKey) -> Option<tunnel::PeerStats> {
@@ -75,11 +76,11 @@ impl Tunnel for Fake {
     }
 
     fn filter_set(&mut self, filter: Option<Arc<tunnel::Filter>>) {
-        *self.filter.lock().unwrap() = filter;
+        *self.filter.lock() = filter;
     }
 
     fn host_network_set(&mut self, host_network: HostNetwork) {
-        *self.host_network.lock().unwrap() = host_network;
+        *self.host_network.lock() = host_network;
     }
 
     async fn tick(&mut self, _: Instant) -> Duration {
@@ -175,7 +176,7 @@ fn configs_and_patches_are_applied_saved_and_restored_on_restart() {
         drop(daemon);
         let fake = Fake::default();
         self::daemon(dir.path(), &fake).tick(Instant::now()).await;
-        assert!(fake.runs.lock().unwrap().is_none(), "down is kept too");
+        assert!(fake.runs.lock().is_none(), "down is kept too");
     });
 }
 
@@ -185,7 +186,7 @@ fn failed_tunnel_is_retried_and_rejects_patches_until_then() {
     let (fake, now) = (Fake::default(), Instant::now());
     let mut daemon = daemon(dir.path(), &fake);
     run(async {
-        *fake.fails.lock().unwrap() = true;
+        *fake.fails.lock() = true;
         let reply = daemon.handle(config("a.1", vec![peer(1, 11, "10.0.0.3")]), now).await;
         assert_eq!(code(&reply), "tunnel_down");
         assert_eq!(daemon.tick(now).await, RETRY_INTERVAL);
@@ -193,7 +194,7 @@ fn failed_tunnel_is_retried_and_rejects_patches_until_then() {
             code(&daemon.handle(patch("a.1", "a.2", vec![], &[]), now).await),
             "out_of_step"
         );
-        *fake.fails.lock().unwrap() = false;
+        *fake.fails.lock() = false;
         assert!(
             daemon.tick(now).await <= RETRY_INTERVAL && fake.peers().is_empty(),
             "not before its time"
@@ -223,7 +224,7 @@ fn endpoints_are_saved_lazily_and_other_changes_at_once() {
             assert_eq!(code(&daemon.handle(request, now).await), "done");
             assert_eq!(text(), first);
         }
-        assert_eq!(fake.runs.lock().unwrap().as_ref().unwrap().peers[0].endpoints[0].port(), 3);
+        assert_eq!(fake.runs.lock().as_ref().unwrap().peers[0].endpoints[0].port(), 3);
         daemon.tick(now + ENDPOINTS_AGE_MAX / 2).await;
         assert_eq!(text(), first);
         daemon.tick(now + ENDPOINTS_AGE_MAX).await;
@@ -331,7 +332,7 @@ fn last_seen_endpoint_survives_a_restart() {
         let peers = vec![peer(1, 11, "10.0.0.3"), peer(2, 12, "10.0.0.4")];
         daemon.handle(config("a.1", peers), Instant::now()).await;
         // The second peer never responded at that endpoint.
-        *fake.peer_stats.lock().unwrap() = vec![
+        *fake.peer_stats.lock() = vec![
             seen_at(11, "192.0.2.7:4000", Some(Duration::ZERO)),
             seen_at(12, "192.0.2.8:1", None),
         ];
@@ -348,7 +349,7 @@ fn subnets_belong_to_their_router_and_survive_a_restart() {
     let fake = Fake::default();
     let mut daemon = daemon(dir.path(), &fake);
     let networks = |fake: &Fake| {
-        let runs = fake.runs.lock().unwrap();
+        let runs = fake.runs.lock();
         let peers = runs.iter().flat_map(|config| &config.peers);
         let networks = peers.flat_map(|peer| {
             peer.networks.iter().map(|network| (peer.public_key[0], network.to_string()))
@@ -410,7 +411,7 @@ fn controller_addresses_survive_a_restart() {
     drop(daemon);
     let host_network = HostNetwork { required: vec![router], ..HostNetwork::default() };
     self::daemon(dir.path(), &fake).set_host_network(host_network);
-    assert_eq!(fake.host_network.lock().unwrap().required, [vec![router], controllers].concat());
+    assert_eq!(fake.host_network.lock().required, [vec![router], controllers].concat());
 }
 
 #[test]
@@ -423,7 +424,7 @@ fn saved_access_rules_are_enforced_before_the_first_sync() {
         let mut packet = vec![0; 40];
         (packet[0], packet[3], packet[9], packet[23], packet[33]) = (0x45, 40, 6, port, 2);
         packet[12..20].copy_from_slice(&[10, 0, 0, 2, 10, 0, 0, 3]);
-        let filter = fake.filter.lock().unwrap();
+        let filter = fake.filter.lock();
         filter.as_ref().is_none_or(|filter| filter.allows_outbound(&packet, &[11; 32], 1))
     };
     let own = |until_ms: u64| {
@@ -474,7 +475,7 @@ fn saved_access_rules_are_enforced_before_the_first_sync() {
         })
         .await;
         assert_eq!(code(&daemon.handle(Request::Down(()), Instant::now()).await), "done");
-        assert!(!fake.filter.lock().unwrap().as_ref().unwrap().has_rules());
+        assert!(!fake.filter.lock().as_ref().unwrap().has_rules());
     });
 }
 
@@ -483,7 +484,7 @@ fn the_connection_table_survives_one_orderly_stop() {
     use std::os::unix::fs::PermissionsExt;
     let (dir, fake) = (tempfile::tempdir().unwrap(), Fake::default());
     let path = dir.path().join(connections::CONNECTIONS);
-    let filter = || fake.filter.lock().unwrap().clone().unwrap();
+    let filter = || fake.filter.lock().clone().unwrap();
     let tracked = || filter().report(tunnel::uptime_ms()).tracked;
     let mut syn = vec![0; 40];
     (syn[0], syn[3], syn[9], syn[23], syn[33]) = (0x45, 40, 6, 22, 2);
@@ -531,7 +532,7 @@ fn a_start_without_a_table_takes_open_connections_from_the_kernel() {
     assert_eq!(code(&run(daemon(dir.path(), &fake).handle(request, Instant::now()))), "done");
     let tracked_at_start = || {
         drop(daemon(dir.path(), &fake));
-        fake.filter.lock().unwrap().as_ref().unwrap().report(tunnel::uptime_ms()).tracked
+        fake.filter.lock().as_ref().unwrap().report(tunnel::uptime_ms()).tracked
     };
     assert_eq!(tracked_at_start(), 1, "after a crash");
     std::fs::remove_file(dir.path().join(connections::CONNECTIONS)).unwrap();

@@ -10,13 +10,14 @@ use cvlan_link::network_map::{MapDiff, NetworkMap};
 use cvlan_system::routing::{RouteTarget, RoutingPlan};
 use cvlan_tunnel::{PacketPort, UserStack};
 use ipnet::IpNet;
+use parking_lot::{Mutex, MutexGuard};
 use smoltcp::time::{Duration as Span, Instant as Time};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::timeout;
@@ -111,7 +112,7 @@ impl Stack {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, SocketTable> {
-        self.connections.lock().unwrap_or_else(PoisonError::into_inner)
+        self.connections.lock()
     }
 
     pub(super) fn now(&self) -> Time {
@@ -132,8 +133,7 @@ impl Stack {
         let now = self.now();
         loop {
             let due = connections.poll(now);
-            let refused =
-                std::mem::take(&mut *self.refused.lock().unwrap_or_else(PoisonError::into_inner));
+            let refused = std::mem::take(&mut *self.refused.lock());
             if refused.is_empty() {
                 return due.max(now + TIMER_MIN);
             }
@@ -163,7 +163,7 @@ impl UserStack for Stack {
     }
 
     fn receive_error_reply(&self, response: Vec<u8>) {
-        self.refused.lock().unwrap_or_else(PoisonError::into_inner).push(response);
+        self.refused.lock().push(response);
     }
 
     fn connect(&self, port: PacketPort) {

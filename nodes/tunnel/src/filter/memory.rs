@@ -6,10 +6,11 @@ use super::table::{ENTRIES_MAX, Table};
 use super::{Dropped, Port};
 use crate::packet::{Content, Segment};
 use cvlan_core::policy::access::Access;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Maximum number of distinct drops in a report.
 pub(super) const DROPS_MAX: usize = 256;
@@ -56,10 +57,6 @@ impl Default for FilterMemory {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl FilterMemory {
     pub(super) fn with_capacity(entries: usize) -> Self {
         let table = Mutex::new(Table::new(entries));
@@ -68,7 +65,7 @@ impl FilterMemory {
     }
 
     pub(super) fn table(&self) -> MutexGuard<'_, Table> {
-        lock(&self.table)
+        self.table.lock()
     }
 
     /// Encodes the connection table; `None` if it is empty. `now_ms` is on the clock of the packets.
@@ -123,7 +120,7 @@ impl FilterMemory {
 
     /// Returns the counters of these rules, and forgets those of all others.
     pub(super) fn counts_of(&self, access: &Access) -> Vec<Arc<Count>> {
-        let mut known = lock(&self.counts);
+        let mut known = self.counts.lock();
         let before = std::mem::take(&mut *known);
         let counts = access.rules().map(|(number, _)| {
             let count = before.get(&number).cloned().unwrap_or_default();
@@ -135,7 +132,7 @@ impl FilterMemory {
 
     /// `datagram` is the key of the later fragments, if the packet is a first fragment.
     pub(super) fn record_drop(&self, key: DropKey, datagram: Option<Key>, now_ms: u64) {
-        let mut log = lock(&self.drops);
+        let mut log = self.drops.lock();
         if let Some(datagram) = datagram {
             log.datagrams.truncate(DROPPED_DATAGRAMS_MAX - 1);
             log.datagrams.push_front((datagram, key.clone()));
@@ -145,7 +142,7 @@ impl FilterMemory {
 
     /// A fragment whose first fragment never came has no known port, and is left out of the report.
     pub(super) fn record_dropped_fragment(&self, datagram: Key, now_ms: u64) {
-        let mut log = lock(&self.drops);
+        let mut log = self.drops.lock();
         let first = log.datagrams.iter().find(|(known, _)| *known == datagram);
         if let Some(key) = first.map(|(_, key)| key.clone()) {
             log.add(key, now_ms);
@@ -154,7 +151,7 @@ impl FilterMemory {
 
     /// The latest first.
     pub(super) fn dropped(&self, now_ms: u64) -> Vec<Dropped> {
-        let log = lock(&self.drops);
+        let log = self.drops.lock();
         let dropped = log.drops.iter().map(|((from, to, port, rule), drops)| Dropped {
             from: *from,
             to: *to,

@@ -3,8 +3,9 @@
 use super::session::{Role, Session};
 use super::timers::{Activity, REKEY_TIMEOUT};
 use crate::DropReason;
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 /// Incoming messages may use any of these sessions. Only `current` sends.
 #[derive(Default)]
@@ -53,11 +54,11 @@ pub(crate) struct Channel {
 
 impl Channel {
     fn sessions(&self) -> RwLockReadGuard<'_, Sessions> {
-        self.sessions.read().unwrap_or_else(PoisonError::into_inner)
+        self.sessions.read()
     }
 
     fn sessions_mut(&self) -> RwLockWriteGuard<'_, Sessions> {
-        self.sessions.write().unwrap_or_else(PoisonError::into_inner)
+        self.sessions.write()
     }
 
     /// The session for outgoing packets, unless it has expired.

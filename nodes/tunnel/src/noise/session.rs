@@ -5,9 +5,9 @@ use super::replay::ReplayWindow;
 use super::timers::{REJECT_AFTER_MESSAGES, REJECT_AFTER_TIME};
 use super::wire::TRANSPORT;
 use crate::DropReason;
+use parking_lot::Mutex;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, PoisonError};
 
 /// The fields before the encrypted packet: type, reserved, receiver and counter.
 pub(crate) const HEADER_BYTES: usize = 16;
@@ -108,7 +108,7 @@ impl Session {
         let plaintext = self.receiving_key.open_in_place(nonce(counter), Aad::empty(), rest);
         let length = plaintext.map_err(|_| DropReason::InvalidTag)?.len();
         // Only an authenticated counter may move the window.
-        let mut window = self.replay_window.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut window = self.replay_window.lock();
         window.accept(counter).then_some(length).ok_or(DropReason::Replayed)
     }
 }

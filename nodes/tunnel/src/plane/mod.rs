@@ -42,13 +42,14 @@ use crate::{
 use bytes::Bytes;
 use control::Command;
 use ipnet::IpNet;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use peers::PeerTable;
 use socket::{Arrival, is_gso_error};
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
@@ -213,11 +214,11 @@ impl Plane {
     }
 
     fn peers(&self) -> RwLockReadGuard<'_, PeerTable> {
-        self.peers.read().unwrap_or_else(PoisonError::into_inner)
+        self.peers.read()
     }
 
     fn peers_write(&self) -> RwLockWriteGuard<'_, PeerTable> {
-        self.peers.write().unwrap_or_else(PoisonError::into_inner)
+        self.peers.write()
     }
 
     /// Marks the data plane as permanently failed.
@@ -311,7 +312,7 @@ impl Plane {
 
     /// Queues a packet received from the relay.
     pub fn relayed_add(&self, from: PublicKey, packet: Bytes) {
-        let relayed = self.relayed.lock().unwrap_or_else(PoisonError::into_inner);
+        let relayed = self.relayed.lock();
         if relayed.as_ref().is_some_and(|queue| queue.try_send((from, packet)).is_err()) {
             self.drops.add(DropReason::QueueFull, 1);
         }
@@ -433,7 +434,7 @@ impl Drop for RunningPlane {
 impl Plane {
     fn shut_down(&self) {
         self.stop.signal();
-        *self.relayed.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.relayed.lock() = None;
         let _ = self.commands.send(Command::Stop);
     }
 }

@@ -7,10 +7,11 @@ use crate::packet::network;
 use crate::{Filter, PrefixAction, PrefixTable, PublicKey};
 use foldhash::fast::RandomState;
 use ipnet::IpNet;
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 /// Maximum number of frames, and of bytes, queued while waiting for a session with a peer.
 const STAGED_MAX: usize = 128;
@@ -44,19 +45,19 @@ pub(crate) struct PeerState {
 
 impl PeerState {
     pub fn destination(&self) -> Destination {
-        *self.destination.read().unwrap_or_else(PoisonError::into_inner)
+        *self.destination.read()
     }
 
     pub fn destination_set(&self, destination: Destination) {
         if self.destination() != destination {
-            *self.destination.write().unwrap_or_else(PoisonError::into_inner) = destination;
+            *self.destination.write() = destination;
             self.is_gso_disabled.store(false, Relaxed);
             self.is_black_hole.store(false, Relaxed);
         }
     }
 
     fn staged(&self) -> MutexGuard<'_, Vec<(u64, Vec<u8>)>> {
-        self.staged.lock().unwrap_or_else(PoisonError::into_inner)
+        self.staged.lock()
     }
 
     /// Keeps a frame until there is a session. Returns the number of staged frames, or `None` if the queue is full.

@@ -2,10 +2,11 @@
 
 use super::tcp::framed;
 use domain::base::Message;
+use parking_lot::Mutex;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
@@ -77,7 +78,7 @@ impl Resolvers {
             Source::At(resolver) => return vec![*resolver],
             Source::File(file) => file,
         };
-        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.cache.lock();
         if let Some(cache) = cache.as_ref().filter(|cache| cache.at.elapsed() < CACHE_LIFETIME) {
             return cache.resolvers.clone();
         }
@@ -152,7 +153,7 @@ mod tests {
         let check = |text: &str, wanted: &[&str]| {
             std::fs::write(&file, text).unwrap();
             // Simulate an expired cache.
-            resolvers.cache.lock().unwrap().take();
+            resolvers.cache.lock().take();
             let found: Vec<String> = resolvers.list().iter().map(SocketAddr::to_string).collect();
             assert_eq!(found, wanted, "{text}");
         };

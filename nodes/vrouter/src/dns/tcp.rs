@@ -8,6 +8,7 @@
 use super::Dns;
 use cvlan_tunnel::{MTU, Outlet};
 use etherparse::{SlicedPacket, TransportSlice};
+use parking_lot::{Mutex, MutexGuard};
 use smoltcp::iface::{Config, Interface, SocketHandle, SocketSet};
 use smoltcp::phy::{Device, DeviceCapabilities, Medium, RxToken, TxToken};
 use smoltcp::socket::tcp::{RecvError, SendError, Socket, SocketBuffer, State};
@@ -15,7 +16,7 @@ use smoltcp::time::Instant as Time;
 use smoltcp::wire::{HardwareAddress, IpCidr};
 use std::collections::VecDeque;
 use std::net::{Ipv4Addr, Ipv6Addr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio::sync::{Notify, oneshot};
@@ -70,7 +71,7 @@ impl ServerHandle {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Sender<Vec<u8>>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -13,9 +13,10 @@ use crate::gateway_plane::ExternalNetworks;
 use crate::show::GatewayView;
 use cvlan_tunnel::{Config, Patch, PeerStats, PublicKey, TunnelError};
 use cvlan_vpp_plan::{APIS, Dumps, Indexes, Number, State, Step, actual, plan, run};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -437,7 +438,7 @@ impl Driver {
     }
 
     pub fn status<T>(&self, change: impl FnOnce(&mut VppStatus) -> T) -> T {
-        change(&mut self.status.lock().unwrap_or_else(PoisonError::into_inner))
+        change(&mut self.status.lock())
     }
 
     /// Records an error, and logs it unless it is a repeat.

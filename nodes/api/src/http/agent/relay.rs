@@ -34,11 +34,12 @@ use cvlan_core::id::{CvlanId, NodeId};
 use cvlan_core::network_map::node_view;
 use cvlan_core::relay::{BODY_MAX, Frame, IDLE_TIMEOUT_MS, Key, MeshFrame, PROTOCOL, verify_proof};
 use hyper_util::rt::TokioIo;
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use rustix::net::sockopt::set_tcp_user_timeout;
 use std::collections::HashMap;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -99,7 +100,7 @@ pub(super) struct Queue {
 impl Queue {
     /// Appends a frame. Returns false if more than `limit` bytes are already queued.
     pub fn push(&self, limit: usize, encode: impl FnOnce(&mut BytesMut)) -> bool {
-        let mut bytes = self.bytes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut bytes = self.bytes.lock();
         if bytes.len() > limit {
             return false;
         }
@@ -109,8 +110,8 @@ impl Queue {
         true
     }
 
-    pub fn try_consume(&self) -> BytesMut {
-        std::mem::take(&mut *self.bytes.lock().unwrap_or_else(PoisonError::into_inner))
+    pub fn take_bytes(&self) -> BytesMut {
+        std::mem::take(&mut *self.bytes.lock())
     }
 }
 
@@ -154,11 +155,11 @@ impl ClientGuard {
 impl Drop for ClientGuard {
     fn drop(&mut self) {
         self.relay.metrics.relay_clients.fetch_sub(1, Relaxed);
-        let own = std::mem::take(self.missed.get_mut().unwrap_or_else(PoisonError::into_inner));
+        let own = std::mem::take(self.missed.get_mut());
         let mut missed = self.relay.missed();
         own.into_iter().for_each(|to| self.remove_miss(&mut missed, to));
         drop(missed);
-        let mut clients = self.relay.clients.write().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.relay.clients.write();
         let address = (self.cvlan, self.key);
         // A newer connection of the same machine may have replaced this one.
         if clients.get(&address).is_some_and(|mailbox| Arc::ptr_eq(mailbox, &self.mailbox)) {
@@ -187,7 +188,7 @@ impl Relay {
         let mailbox = Arc::new(Mailbox { node, queue, disconnect });
         // Queue this before others can find the client, because it must be the first frame.
         mailbox.push(&Frame::Welcome);
-        let mut clients = self.clients.write().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.clients.write();
         let before = clients.insert((cvlan, key), mailbox.clone());
         self.links.broadcast(&MeshFrame::PeerPresent { cvlan, key, new: true });
         drop(clients);
@@ -202,7 +203,7 @@ impl Relay {
 
     /// Returns the addresses of all clients.
     pub(super) fn client_addresses(&self) -> Vec<RelayAddress> {
-        let clients = self.clients.read().unwrap_or_else(PoisonError::into_inner);
+        let clients = self.clients.read();
         clients.keys().copied().collect()
     }
 
@@ -212,7 +213,7 @@ impl Relay {
     }
 
     fn missed(&self) -> MutexGuard<'_, Missed> {
-        self.missed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.missed.lock()
     }
 
     /// Notifies the clients that sent packets to this one that it has connected.
@@ -225,7 +226,7 @@ impl Relay {
 
     /// Records that a client sent a packet to an absent machine.
     fn record_miss(&self, guard: &ClientGuard, to: Key) {
-        let mut own = guard.missed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut own = guard.missed.lock();
         let mut missed = self.missed();
         if !own.contains(&to) {
             if own.len() >= MISSED_MAX {
@@ -240,7 +241,7 @@ impl Relay {
     }
 
     pub(super) fn find(&self, cvlan: CvlanId, key: Key) -> Option<Arc<Mailbox>> {
-        let clients = self.clients.read().unwrap_or_else(PoisonError::into_inner);
+        let clients = self.clients.read();
         clients.get(&(cvlan, key)).cloned()
     }
 
@@ -267,7 +268,7 @@ impl Relay {
     /// Disconnects the clients that the log no longer authorises.
     fn evict_unauthorized(&self, app: &App) {
         let head = app.log.head();
-        let clients = self.clients.read().unwrap_or_else(PoisonError::into_inner);
+        let clients = self.clients.read();
         for ((cvlan, key), mailbox) in clients.iter() {
             let is_authorized = node_view(&head.state, mailbox.node)
                 .is_ok_and(|view| view.cvlan.record.id == *cvlan && view.node.wg_key == *key);
@@ -453,7 +454,7 @@ async fn write(
 ) -> io::Result<()> {
     let mut draining = app.lifecycle.draining.subscribe();
     loop {
-        let mut waiting = mailbox.queue.try_consume();
+        let mut waiting = mailbox.queue.take_bytes();
         let is_leaving = waiting.is_empty() && *draining.borrow();
         if is_leaving {
             let [jitter] = random::bytes::<1>();

@@ -14,10 +14,11 @@ use crate::http::agent::relay::{Queue, Relay, RelayAddress};
 use crate::service::App;
 use bytes::{Bytes, BytesMut};
 use cvlan_core::relay::{Key, MeshFrame};
+use parking_lot::RwLock;
 use std::collections::{BTreeMap, HashMap};
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::task::{AbortHandle, JoinSet};
@@ -55,7 +56,7 @@ struct Source {
 impl Links {
     /// Sends a frame to all other relays.
     pub fn broadcast(&self, frame: &MeshFrame) {
-        for queue in self.queues.read().unwrap_or_else(PoisonError::into_inner).values() {
+        for queue in self.queues.read().values() {
             // On overflow, the sending task closes the connection.
             queue.push(ANNOUNCEMENTS_MAX, |out| frame.encode(out));
         }
@@ -64,16 +65,16 @@ impl Links {
     /// Forwards a packet to another relay. Returns whether it fitted, or `None` if no other relay
     /// is known to have the receiver.
     pub fn forward(&self, (cvlan, to): RelayAddress, from: Key, packet: &Bytes) -> Option<bool> {
-        let remote_clients = self.remote_clients.read().unwrap_or_else(PoisonError::into_inner);
+        let remote_clients = self.remote_clients.read();
         let member = remote_clients.get(&(cvlan, to))?.member;
         drop(remote_clients);
-        let queues = self.queues.read().unwrap_or_else(PoisonError::into_inner);
+        let queues = self.queues.read();
         let forward = MeshFrame::Forward { cvlan, from, to, packet: packet.clone() };
         Some(queues.get(&member)?.push(PACKETS_MAX, |out| forward.encode(out)))
     }
 
     fn has(&self, address: &RelayAddress, member: u64) -> bool {
-        let remote_clients = self.remote_clients.read().unwrap_or_else(PoisonError::into_inner);
+        let remote_clients = self.remote_clients.read();
         remote_clients.get(address).is_some_and(|from| from.member == member)
     }
 }
@@ -134,7 +135,7 @@ struct Outgoing<'a> {
 
 impl Drop for Outgoing<'_> {
     fn drop(&mut self) {
-        let mut queues = self.links.queues.write().unwrap_or_else(PoisonError::into_inner);
+        let mut queues = self.links.queues.write();
         queues.remove(&self.member);
     }
 }
@@ -146,7 +147,7 @@ pub(super) async fn run_outgoing(
     io: impl AsyncRead + AsyncWrite,
 ) -> io::Result<()> {
     let queue = Arc::<Queue>::default();
-    let queues = || relay.links.queues.write().unwrap_or_else(PoisonError::into_inner);
+    let queues = || relay.links.queues.write();
     queues().insert(member, queue.clone());
     let outgoing = Outgoing { links: &relay.links, member, queue };
     // From here on, announcements go into the queue, so no client is missed.
@@ -167,7 +168,7 @@ pub(super) async fn run_outgoing(
             }
             timeout(WRITE_TIMEOUT, writer.flush()).await??;
             outgoing.queue.filled.notified().await;
-            out = outgoing.queue.try_consume();
+            out = outgoing.queue.take_bytes();
             if out.len() > ANNOUNCEMENTS_MAX {
                 return Err(io::Error::other(
                     "the member reads too slowly, and announcements were lost",
@@ -190,8 +191,7 @@ struct Incoming<'a> {
 
 impl Drop for Incoming<'_> {
     fn drop(&mut self) {
-        let mut remote_clients =
-            self.links.remote_clients.write().unwrap_or_else(PoisonError::into_inner);
+        let mut remote_clients = self.links.remote_clients.write();
         remote_clients.retain(|_, from| *from != self.from);
     }
 }
@@ -217,8 +217,7 @@ pub async fn run_incoming(
 }
 
 fn handle_frame(relay: &Relay, from: Source, frame: MeshFrame) {
-    let remote_clients =
-        || relay.links.remote_clients.write().unwrap_or_else(PoisonError::into_inner);
+    let remote_clients = || relay.links.remote_clients.write();
     match frame {
         MeshFrame::PeerPresent { cvlan, key, new: true } => {
             remote_clients().insert((cvlan, key), from);
@@ -273,7 +272,7 @@ mod tests {
                     return frame;
                 }
                 guard.mailbox.queue.filled.notified().await;
-                waiting = guard.mailbox.queue.try_consume();
+                waiting = guard.mailbox.queue.take_bytes();
             }
         };
         timeout(TEST_TIMEOUT, frame).await.expect("no frame")

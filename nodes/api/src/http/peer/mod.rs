@@ -30,9 +30,10 @@ use cvlan_core::id::{CommandId, MemberId};
 use cvlan_core::member::MemberCommand;
 use cvlan_core::{Command, CommandEnvelope, Meta, State};
 use cvlan_raft::Head;
+use parking_lot::Mutex;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
@@ -144,8 +145,7 @@ async fn connection(
         return;
     }
     // It reconnects several times a second.
-    let mut last_warning =
-        shared.last_foreign_warning.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut last_warning = shared.last_foreign_warning.lock();
     if last_warning.is_none_or(|at| at.elapsed() >= FOREIGN_WARNING_INTERVAL) {
         *last_warning = Some(Instant::now());
         tracing::warn!(

@@ -3,8 +3,8 @@
 
 use cvlan_core::State;
 use cvlan_core::id::ApiKeyId;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The last local use of each key, in Unix milliseconds. It is bounded by the number of keys in the
 /// state.
@@ -13,7 +13,7 @@ pub struct ApiKeyUses(Mutex<HashMap<ApiKeyId, u64>>);
 
 impl ApiKeyUses {
     fn uses(&self) -> MutexGuard<'_, HashMap<ApiKeyId, u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records that a request authenticated with this key.

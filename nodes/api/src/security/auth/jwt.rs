@@ -6,8 +6,9 @@ use crate::security::cluster_keys::purpose;
 use cvlan_core::seal::ClusterKey;
 use cvlan_core::system::SystemState;
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
+use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 /// `iss` of every token.
 pub const ISSUER: &str = "cvlan";
@@ -91,7 +92,7 @@ impl Jwt {
     }
 
     fn keys(&self, cluster: &ClusterKey, system: &SystemState) -> Result<Arc<Vec<Key>>, Problem> {
-        let keys = self.keys.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let keys = self.keys.read().clone();
         let newest = |kid: Option<&str>| kid == system.jwt_keys.last().map(|k| k.kid.as_str());
         if keys.len() == system.jwt_keys.len() && newest(keys.last().map(|k| k.kid.as_str())) {
             return Ok(keys);
@@ -105,7 +106,7 @@ impl Jwt {
             opened.push(Key { kid: key.kid.clone(), encode, decode });
         }
         let opened = Arc::new(opened);
-        *self.keys.write().unwrap_or_else(PoisonError::into_inner) = opened.clone();
+        *self.keys.write() = opened.clone();
         Ok(opened)
     }
 

@@ -4,9 +4,9 @@
 use crate::base::rate_limits::address_key;
 use cvlan_core::State;
 use cvlan_core::id::{Seq, TenantId};
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
 
 /// Number of failures that triggers a lockout.
 pub const FAILURES_MAX: u32 = 5;
@@ -60,7 +60,7 @@ pub struct Lockout(Mutex<HashMap<Attempt, Failures>>);
 impl Lockout {
     /// Returns the seconds until the next attempt is allowed, or `None` if it is not locked.
     pub fn locked_for(&self, attempt: &Attempt, now_ms: u64) -> Option<u64> {
-        let map = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let map = self.0.lock();
         let failures = map.get(attempt).filter(|f| f.count >= FAILURES_MAX)?;
         let left = (failures.last_ms + LOCK_MS).checked_sub(now_ms)?;
         (left > 0).then(|| left.div_ceil(1000))
@@ -68,7 +68,7 @@ impl Lockout {
 
     /// Counts a failure. Failures older than the lockout duration are discarded.
     pub fn record_failure(&self, attempt: Attempt, now_ms: u64) {
-        let mut map = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut map = self.0.lock();
         if map.len() >= TRACKED_MAX && !map.contains_key(&attempt) {
             map.retain(|_, f| f.last_ms + LOCK_MS > now_ms);
             // Still full, so an attacker is filling it from many addresses. Evict the oldest
@@ -88,7 +88,7 @@ impl Lockout {
 
     /// Clears the failures after a successful login.
     pub fn clear(&self, attempt: &Attempt) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(attempt);
+        self.0.lock().remove(attempt);
     }
 }
 
@@ -122,7 +122,7 @@ mod tests {
             "counting starts again"
         );
         lockout.clear(&attempt("a"));
-        assert!(lockout.0.lock().unwrap().is_empty());
+        assert!(lockout.0.lock().is_empty());
     }
 
     #[test]
@@ -152,6 +152,6 @@ mod tests {
         for i in 0..TRACKED_MAX + 10 {
             lockout.record_failure(attempt(&i.to_string()), i as u64);
         }
-        assert!(lockout.0.lock().unwrap().len() <= TRACKED_MAX);
+        assert!(lockout.0.lock().len() <= TRACKED_MAX);
     }
 }

@@ -17,10 +17,11 @@ use cvlan_core::id::{ApiKeyId, SessionId, TenantId, UserId};
 use cvlan_core::user::{PASSWORD_MAX, User};
 use cvlan_proto::v1;
 use http::StatusCode;
+use parking_lot::{Mutex, RwLock};
 use sha2::{Digest, Sha256};
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 
 /// Time after which all running cluster members present a new CA.
 const CA_PROPAGATION_MS: u64 = 60_000;
@@ -249,7 +250,7 @@ impl Auth {
 
     fn revoke(&self, sid: String, now_ms: u64) {
         let now_s = now_ms / 1000;
-        let mut revoked = self.revoked.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut revoked = self.revoked.lock();
         if revoked.len() >= REVOKED_MAX {
             revoked.retain(|_, ends| *ends > now_s);
         }
@@ -278,7 +279,7 @@ impl Auth {
     }
 
     fn is_revoked(&self, sid: &str) -> bool {
-        self.revoked.lock().unwrap_or_else(PoisonError::into_inner).contains_key(sid)
+        self.revoked.lock().contains_key(sid)
     }
 
     /// Returns the claims of an unexpired access token issued by this cluster. Its user may be
@@ -290,8 +291,7 @@ impl Auth {
         now_ms: u64,
     ) -> Result<Option<Arc<Claims>>, Problem> {
         let digest = checked_digest(state, token);
-        let cached =
-            self.checked.read().unwrap_or_else(PoisonError::into_inner).get(&digest).cloned();
+        let cached = self.checked.read().get(&digest).cloned();
         if let Some(claims) = cached.filter(|c| c.exp > now_ms / 1000) {
             return Ok(Some(claims));
         }
@@ -310,7 +310,7 @@ impl Auth {
     }
 
     fn cache_claims(&self, digest: [u8; 32], claims: Arc<Claims>) {
-        let mut map = self.checked.write().unwrap_or_else(PoisonError::into_inner);
+        let mut map = self.checked.write();
         if map.len() >= CHECKED_MAX {
             map.clear();
         }

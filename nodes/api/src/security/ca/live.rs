@@ -1,10 +1,11 @@
 //! A certificate that can be replaced while listeners and cluster members use it for TLS.
 
+use parking_lot::RwLock;
 use rustls::client::ResolvesClientCert;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{SignatureScheme, sign};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 /// The certificate presented in new handshakes.
 #[derive(Debug)]
@@ -17,11 +18,11 @@ impl LiveCertificate {
 
     /// Replaces the certificate. Open connections are unaffected.
     pub fn set(&self, next: Arc<CertifiedKey>) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = next;
+        *self.0.write() = next;
     }
 
     pub fn now(&self) -> Arc<CertifiedKey> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.read().clone()
     }
 }
 

@@ -3,6 +3,7 @@
 
 use crate::base::tls::verify_handshake_signatures;
 use crate::security::ca::{Ca, CaError};
+use parking_lot::RwLock;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -10,7 +11,7 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DistinguishedName, Error};
 use std::fmt::{Debug, Formatter};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 /// A CA that can be replaced while TLS uses it.
 pub struct LiveCa {
@@ -48,7 +49,7 @@ impl LiveCa {
     /// Replaces the trusted CA, starting with the next handshake.
     pub fn set(&self, ca: Arc<Ca>) -> Result<(), CaError> {
         let next = Trust::new(ca)?;
-        *self.now.write().unwrap_or_else(PoisonError::into_inner) = next;
+        *self.now.write() = next;
         Ok(())
     }
 
@@ -58,7 +59,7 @@ impl LiveCa {
     }
 
     fn trust(&self) -> Arc<Trust> {
-        self.now.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.now.read().clone()
     }
 }
 

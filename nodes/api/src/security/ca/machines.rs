@@ -8,6 +8,7 @@ use crate::base::pem;
 use crate::base::tls::verify_handshake_signatures;
 use crate::security::ca::{CaError, LiveCa, signed_by};
 use crate::security::key_files::{Keys, KeysError};
+use parking_lot::RwLock;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
@@ -15,7 +16,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DistinguishedName, Error, RootCertStore};
 use serde::{Deserialize, Serialize};
 use std::fmt::{Debug, Formatter};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 /// The file in keys/ that lists external CAs. They stay trusted after the setting is removed,
 /// because machines still hold their certificates.
@@ -97,7 +98,7 @@ impl MachineCas {
     }
 
     fn trust(&self) -> Arc<Trust> {
-        self.trust.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.trust.read().clone()
     }
 
     /// Trusts the root of an external CA from the next handshake on, and stores its intermediates.
@@ -123,7 +124,7 @@ impl MachineCas {
         }
         let trust = Trust::new(next.clone())?;
         keys.json_write(FILE, &next).map_err(|e| CaError::Broken(e.to_string()))?;
-        *self.trust.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(trust);
+        *self.trust.write() = Arc::new(trust);
         Ok(())
     }
 

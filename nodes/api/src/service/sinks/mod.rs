@@ -24,13 +24,13 @@ pub use wire::TlsFiles;
 
 use crate::security::key_files::file_write;
 use cvlan_core::id::{Checkpoint, Seq};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, PoisonError};
 
 /// Maximum number of sinks per controller.
 pub const SINKS_MAX: usize = 16;
@@ -80,12 +80,12 @@ impl Sink {
 
     /// Why the last attempt failed, if it did.
     pub fn last_error(&self) -> Option<String> {
-        self.last_error.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.last_error.lock().clone()
     }
 
     /// Records a failure. Logs once per distinct error, not once per attempt.
     fn record_failure(&self, last_error: &str) {
-        let mut last = self.last_error.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last_error.lock();
         if last.as_deref() != Some(last_error) {
             let (sink, number) = (self.name(), self.number);
             tracing::warn!(
@@ -100,7 +100,7 @@ impl Sink {
 
     fn record_ack(&self, seq: Seq) {
         self.seq.store(seq.0, Relaxed);
-        if self.last_error.lock().unwrap_or_else(PoisonError::into_inner).take().is_some() {
+        if self.last_error.lock().take().is_some() {
             tracing::info!(
                 sink = self.name(),
                 number = self.number,

@@ -49,7 +49,7 @@ impl Random {
 }
 
 fn tunnel_config_of(fake: &Fake) -> tunnel::Config {
-    let mut config = fake.runs.lock().unwrap().clone().unwrap();
+    let mut config = fake.runs.lock().clone().unwrap();
     config.peers.sort_by_key(|peer| peer.public_key);
     config
 }
@@ -58,7 +58,7 @@ async fn check_seed(seed: u64) {
     let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let fakes = [Fake::default(), Fake::default()];
     let [mut by_deltas, mut by_full] = [0, 1].map(|n| daemon(directories[n].path(), &fakes[n]));
-    let filter = || fakes[0].filter.lock().unwrap().clone().unwrap();
+    let filter = || fakes[0].filter.lock().clone().unwrap();
     let mut random = Random(seed);
     let (mut own, mut peers) = (random.own(), BTreeMap::new());
     for step in 0..30_u8 {

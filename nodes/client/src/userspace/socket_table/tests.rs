@@ -1,8 +1,8 @@
 //! Two socket tables on a simulated link, with a simulated clock.
 
 use super::*;
+use parking_lot::Mutex;
 use smoltcp::wire::TcpPacket;
-use std::sync::Mutex;
 
 const PORT: u16 = 80;
 const DELAY: Span = Span::from_millis(5);
@@ -36,7 +36,7 @@ impl PacketSink for Outbox {
             let ip_header = packet.len() - part.tcp.buffer_len();
             TcpPacket::new_unchecked(&mut packet[ip_header..])
                 .fill_checksum(&from.ip().into(), &to.ip().into());
-            self.0.lock().unwrap().push(packet);
+            self.0.lock().push(packet);
         }
     }
 }
@@ -83,7 +83,7 @@ impl Network {
         let mut next = self.now + Span::from_secs(1);
         for (host, loss) in self.hosts.iter_mut().zip(self.loss) {
             next = next.min(host.table.poll(self.now));
-            for packet in host.outbox.0.lock().unwrap().drain(..) {
+            for packet in host.outbox.0.lock().drain(..) {
                 self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                 let leaves = host.link_free_at.max(self.now);
                 if (self.random >> 33) % 1_000 >= loss && leaves - self.now <= QUEUE {
