@@ -13,7 +13,7 @@ use crate::id::{Seq, TenantId};
 use crate::machine::Unreadable;
 use crate::meta::Actor;
 use crate::rejection::{Kind, Rejection};
-use crate::saved_row::{Rows, array, id, raw, raw_tenant, tenant_id};
+use crate::state::saved_row::{Rows, array, id, raw, raw_tenant, tenant_id};
 use cvlan_proto::v1::{self, Event, saved_row::Row};
 use imbl::{OrdMap, OrdSet};
 use std::sync::Arc;

@@ -50,11 +50,11 @@ pub(crate) fn clamp_times(state: &mut State, now_ms: u64) {
 
 #[cfg(test)]
 mod tests {
-    use crate::address::QUARANTINE_MS;
     use crate::generator::check_invariants;
     use crate::id::SessionId;
     use crate::idempotency::{Idempotency, KEY_LIFETIME_MS};
     use crate::machine::{CLOCK_SKEW_MAX_MS, StateMachine as _, SystemFact};
+    use crate::net::address::QUARANTINE_MS;
     use crate::node::NodeCommand;
     use crate::system::SystemCommand;
     use crate::testing::{

@@ -1,14 +1,14 @@
 //! The [`Noun`] trait, which every kind of resource in the log implements. [`crate::nouns`] lists
 //! them.
 
+use crate::auth::forward_policy::TrustedSender;
 use crate::event::{Fact, Stamp};
-use crate::forward_policy::TrustedSender;
 use crate::id::{CvlanId, Key, TenantId};
 use crate::machine::{Context, Unreadable};
 use crate::meta::Meta;
 use crate::rejection::Rejection;
 use crate::rng::Rng;
-use crate::saved_row::Rows;
+use crate::state::saved_row::Rows;
 use crate::state::{State, TenantState};
 use cvlan_proto::v1::Event;
 

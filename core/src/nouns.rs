@@ -6,44 +6,30 @@
 //! `log.proto`, `snapshot.proto` and [`Key`].
 //!
 //! The line ends with the feature level that introduced the noun. Below that level, all its
-//! commands are rejected. `event_level.rs` has the levels of later additions to a noun.
+//! commands are rejected. `event/level.rs` has the levels of later additions to a noun.
 
 pub mod api_key;
 pub mod cvlan;
-mod device;
-mod device_exit;
-mod device_issue;
+pub mod device;
 pub mod gateway;
 pub mod group;
 pub mod member;
 pub mod node;
-mod node_bulk_change;
-mod node_change;
-mod node_row;
-mod offer;
-mod on_vpp;
 pub mod policy;
 pub mod presence;
-mod registration;
 pub mod rollout;
-mod rollout_plan;
 pub mod route;
-mod route_change;
-mod route_choice;
-mod route_prefix;
 pub mod site;
-mod standby;
 pub mod system;
-mod takeover;
 pub mod tenant;
 pub mod token;
 pub mod user;
 pub mod vrouter;
 
+use crate::auth::forward_policy::TrustedSender;
 use crate::event::{
     DETAILS_LEVEL, FIRST_LEVEL, Fact, GATEWAYS_LEVEL, LEVEL_7, LEVEL_8, Stamp, tenant_of,
 };
-use crate::forward_policy::TrustedSender;
 use crate::id::{CvlanId, Key, TenantId};
 use crate::idempotency;
 use crate::machine::{Context, Unreadable};
@@ -51,7 +37,7 @@ use crate::meta::Meta;
 use crate::noun::Noun;
 use crate::rejection::{Rejection, level_needed};
 use crate::rng::Rng;
-use crate::saved_row::Rows;
+use crate::state::saved_row::Rows;
 use crate::state::{State, TenantState};
 use cvlan_proto::v1::{Event, event::Body, saved_row::Row};
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,8 @@
 //! [`Rules`] implements [`StateMachine`]. It dispatches each command and event to its noun, and wraps
 //! every fact in an event envelope.
 
-use crate::access::permit_event;
+use crate::auth::access::permit_event;
+use crate::auth::forward_policy;
 use crate::event::{Fact, Stamp};
 use crate::id::{CommandId, Seq, TenantId};
 use crate::machine::{Context, DedupId, Sender, StateMachine, SystemFact, Unreadable};
@@ -9,15 +10,16 @@ use crate::meta::{Actor, Meta};
 use crate::nouns::{self, Command, CommandEnvelope};
 use crate::rejection::{Rejection, level_needed};
 use crate::state::State;
-use crate::{forward_policy, idempotency, snapshot, system};
+use crate::state::snapshot;
+use crate::{idempotency, system};
 use cvlan_proto::Message;
 use cvlan_proto::v1::{Event, event::Body};
 
+pub use crate::event::level::event_level_min;
 pub use crate::event::{
     DETAILS_LEVEL, EDITS_LEVEL, GATEWAYS_LEVEL, LEVEL_7, LEVEL_8, SESSIONS_LEVEL, tenant_of,
     timestamp, timestamp_ms,
 };
-pub use crate::event_level::event_level_min;
 pub use crate::id::Key;
 pub use crate::nouns::{NOUNS, kind_of};
 

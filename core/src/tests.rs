@@ -3,8 +3,8 @@
 use crate::generator::{Generator, KINDS, Rng, check_invariants, check_keys};
 use crate::id::{Checkpoint, Epoch, MemberId, NodeId, Seq};
 use crate::machine::{Context, StateMachine};
-use crate::network_map::{GATEWAYS, node_view};
 use crate::node::Status;
+use crate::sync::network_map::{GATEWAYS, node_view};
 use crate::sync::{HEARTBEAT_MS, Output, Session, View};
 use crate::{Rules, State};
 use cvlan_proto::v1::{self, Event, SyncFrame, event::Body, sync_frame::Frame};

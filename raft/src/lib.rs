@@ -68,7 +68,7 @@ mod recovery;
 mod replay;
 mod replica;
 mod restore;
-mod retain;
+mod retention;
 mod running_member;
 mod saved_fields;
 mod sequencer;

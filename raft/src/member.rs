@@ -29,7 +29,7 @@ use crate::sync::lock;
 use crate::transport::{Pipe, Transport};
 use crate::types::{Cfg, index};
 use crate::verify::{self, VerifyReport};
-use crate::{attest, backfill, fork, maintenance, membership, retain, step_down, upgrade};
+use crate::{attest, backfill, fork, maintenance, membership, retention, step_down, upgrade};
 use bytes::Bytes;
 use cvlan_core::id::{Checkpoint, Epoch, Seq};
 use cvlan_core::log::merkle::Hash;
@@ -144,7 +144,7 @@ impl<M: StateMachine, RT: AsyncRuntime> Member<M, RT> {
             ));
         }
         let _upgrade = Cfg::<RT>::spawn(upgrade::run_level_upgrade(Arc::downgrade(&inner)));
-        let _retain = Cfg::<RT>::spawn(retain::run_retention(Arc::downgrade(&inner)));
+        let _retain = Cfg::<RT>::spawn(retention::run_retention(Arc::downgrade(&inner)));
         let _step_down = Cfg::<RT>::spawn(step_down::run(Arc::downgrade(&inner)));
         Ok(Self(inner))
     }

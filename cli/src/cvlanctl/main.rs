@@ -12,84 +12,22 @@
     allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)
 )]
 
-mod account;
-mod address_set;
-mod api_key;
-mod authority;
-mod backup;
-mod client;
+mod api;
 mod clock;
-mod cluster;
-mod cluster_key;
+mod commands;
 mod complete;
-mod consequences;
-mod context;
-mod context_store;
-mod cvlan;
-mod cvlan_routes;
-mod deleted_names;
-mod device;
-mod device_config;
-mod device_file;
-mod event;
-mod event_line;
 mod failure;
 mod file;
-mod gateway;
 mod global;
-mod group;
-mod history;
-mod hujson;
 mod import;
-mod install;
-mod invitation;
-mod listing;
-mod log;
-mod log_file;
-mod member;
 mod name_completion;
-mod node;
-mod node_columns;
-mod node_filter;
-mod node_selection;
 mod nouns;
-mod older_member;
-mod policy;
-mod policy_file;
-mod policy_import;
-mod policy_output;
-mod policy_query;
-mod policy_request;
-mod policy_subnet;
-mod policy_yaml;
-mod print;
-mod prompt;
-mod proof;
-mod qr;
-mod refusal;
-mod revocation;
-mod rollout;
-mod rollout_progress;
-mod route;
+mod output;
 mod similar_name;
-mod site;
-mod status;
-mod support_bundle;
-mod tailscale_addresses;
-mod tailscale_policy;
-mod tailscale_sections;
-mod tailscale_selectors;
-mod target;
-mod tenant;
-mod token;
-mod upgrade;
-mod user;
-mod vrouter;
-mod why;
 
+use api::client::Client;
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::env::{CompleteEnv, Shells};
-use client::Client;
 use cvlan_core::version;
 use failure::Failure;
 use global::Global;
@@ -127,69 +65,69 @@ struct Cli {
 #[derive(Subcommand)]
 enum Command {
     /// Log in to a controller and save the session in a context
-    Login(account::Login),
+    Login(commands::account::Login),
     /// Log out; the context keeps the address, the user and the fingerprint
     Logout,
     /// Change your own password
-    Passwd(account::Passwd),
+    Passwd(commands::account::Passwd),
     /// Choose the controller and the tenant that commands use
     #[command(subcommand)]
-    Context(context::Verb),
+    Context(commands::context::Verb),
     /// Show a summary of the controller and its log
     Status,
     /// Manage the controllers of the cluster
     #[command(subcommand)]
-    Cluster(cluster::Verb),
+    Cluster(commands::cluster::Verb),
     /// Manage tenants, which own networks
     #[command(subcommand)]
-    Tenant(tenant::Verb),
+    Tenant(commands::tenant::Verb),
     /// Manage CVLANs, the virtual networks of a tenant
     #[command(subcommand)]
-    Cvlan(cvlan::Verb),
+    Cvlan(commands::cvlan::Verb),
     /// Manage nodes, the machines and devices in a CVLAN
     #[command(subcommand)]
-    Node(node::Verb),
+    Node(commands::node::Verb),
     /// Watch and cancel rollouts, the staged updates that `node upgrade` starts
     #[command(subcommand)]
-    Rollout(rollout::Verb),
+    Rollout(commands::rollout::Verb),
     /// Manage registration tokens, which machines enrol with
     #[command(subcommand)]
-    Token(token::Verb),
+    Token(commands::token::Verb),
     /// Manage users and their roles
     #[command(subcommand)]
-    User(user::Verb),
+    User(commands::user::Verb),
     /// Manage API keys for scripts and automation
     #[command(subcommand)]
-    ApiKey(api_key::Verb),
+    ApiKey(commands::api_key::Verb),
     /// Manage groups, named sets of nodes and users
     #[command(subcommand)]
-    Group(group::Verb),
+    Group(commands::group::Verb),
     /// Manage access rules, which control which machines may reach each other
     #[command(subcommand)]
-    Policy(policy::Verb),
+    Policy(commands::policy::Verb),
     /// Diagnose why one node cannot reach another: checks each step between them and suggests a fix
-    Why(why::Why),
+    Why(commands::why::Why),
     /// Manage routes to subnets and exit nodes
     #[command(subcommand)]
-    Route(route::Verb),
+    Route(commands::route::Verb),
     /// Manage sites, remote networks connected to a CVLAN through IPsec tunnels
     #[command(subcommand)]
-    Site(site::Verb),
+    Site(commands::site::Verb),
     /// Manage gateways, through which phones and other plain WireGuard devices reach a CVLAN
     #[command(subcommand)]
-    Gateway(gateway::Verb),
+    Gateway(commands::gateway::Verb),
     /// Manage vrouters, which host gateways
     #[command(subcommand)]
-    Vrouter(vrouter::Verb),
+    Vrouter(commands::vrouter::Verb),
     /// Show the event log; with --follow, stream new events
-    Events(event::Events),
+    Events(commands::event::Events),
     /// Show all events of one resource, even a deleted one
-    History(history::History),
+    History(commands::history::History),
     /// Verify and export the event log, and fetch proofs
     #[command(subcommand)]
-    Log(log::Verb),
+    Log(commands::log::Verb),
     /// Create an archive for troubleshooting the controllers; it contains no secrets
-    SupportBundle(support_bundle::SupportBundleArgs),
+    SupportBundle(commands::support_bundle::SupportBundleArgs),
     /// Print the shell completion script for commands and names
     #[command(after_help = "bash:  source <(cvlanctl completions bash)\n\
         zsh:   cvlanctl completions zsh > \"${fpath[1]}/_cvlanctl\"\n\
@@ -231,7 +169,7 @@ async fn explain_missing_tenant(global: &Global, failure: Failure) -> Failure {
     if named.is_empty() || failure.names_target {
         return failure;
     }
-    target::unknown_name_error(&mut client, &tenant::NOUN, "", &named, failure).await
+    api::target::unknown_name_error(&mut client, &commands::tenant::NOUN, "", &named, failure).await
 }
 
 fn report_result(global: &Global, result: Result<(), Failure>) -> ExitCode {
@@ -240,9 +178,15 @@ fn report_result(global: &Global, result: Result<(), Failure>) -> ExitCode {
         Err(failure) if failure.is_broken_pipe() => return ExitCode::SUCCESS,
         Err(failure) => failure,
     };
-    print::print_message(&format!("cvlanctl: {}", print::sanitize(&failure.to_string())));
+    output::print::print_message(&format!(
+        "cvlanctl: {}",
+        output::print::sanitize(&failure.to_string())
+    ));
     if !failure.hint.is_empty() {
-        print::print_message(&format!("  hint: {}", global.with_login_context(&failure.hint)));
+        output::print::print_message(&format!(
+            "  hint: {}",
+            global.with_login_context(&failure.hint)
+        ));
     }
     ExitCode::from(failure.exit)
 }
@@ -250,10 +194,10 @@ fn report_result(global: &Global, result: Result<(), Failure>) -> ExitCode {
 async fn run(global: &Global, command: Command) -> Result<(), Failure> {
     match command {
         Command::Login(args) => args.run(global).await,
-        Command::Logout => account::logout(global).await,
+        Command::Logout => commands::account::logout(global).await,
         Command::Passwd(args) => args.run(global).await,
         Command::Context(verb) => verb.run(global).await,
-        Command::Status => status::run(global).await,
+        Command::Status => commands::status::run(global).await,
         Command::Cluster(verb) => verb.run(global).await,
         Command::Tenant(verb) => verb.run(global).await,
         Command::Cvlan(verb) => verb.run(global).await,
@@ -289,7 +233,7 @@ fn completions(shell: &str) -> Result<(), Failure> {
         // A file in $fpath is loaded on first use, and must complete that first invocation too.
         script.push_str("\nif [[ ${funcstack[1]} == _cvlanctl ]]; then _clap_dynamic_completer_cvlanctl \"$@\"; fi");
     }
-    print::lines([script])
+    output::print::lines([script])
 }
 
 #[cfg(test)]

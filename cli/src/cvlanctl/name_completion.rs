@@ -3,11 +3,11 @@
 //! The shell runs `cvlanctl` with `COMPLETE` set and the words of the command line after `--`.
 
 use crate::Global;
-use crate::client::{Client, encoded};
+use crate::api::client::{Client, encoded};
+use crate::commands::cluster::member;
 use crate::failure::Failure;
-use crate::member;
 use crate::nouns::NOUNS;
-use crate::print::Noun;
+use crate::output::print::Noun;
 use clap_complete::engine::CompletionCandidate;
 use std::ffi::OsStr;
 use std::time::Duration;

@@ -1,7 +1,8 @@
 //! The registry of nouns, one per line.
 
-use crate::print::Noun;
-use crate::{api_key, cvlan, group, member, node, route, site, tenant, token, user, vrouter};
+use crate::commands::cluster::member;
+use crate::commands::{api_key, cvlan, group, node, route, site, tenant, token, user, vrouter};
+use crate::output::print::Noun;
 
 /// Resource types that have names, events and a history.
 pub const NOUNS: [&Noun; 11] = [

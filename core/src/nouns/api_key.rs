@@ -6,9 +6,9 @@
 //! ```
 //! Secrets are random, so a fast hash is enough to prevent brute force.
 
-use crate::access::{Permission, permit, tenant_unknown};
+use crate::auth::access::{Permission, permit, tenant_unknown};
+use crate::auth::forward_policy::TrustedSender;
 use crate::event::{Fact, Stamp, check_revision, timestamp, timestamp_ms};
-use crate::forward_policy::TrustedSender;
 use crate::id::{ApiKeyId, Key, MemberId, Seq, TenantId, UserId};
 use crate::machine::{Context, Unreadable};
 use crate::meta::{Actor, Meta};
@@ -16,7 +16,7 @@ use crate::name::{clean_pasted_secret, name_check};
 use crate::noun::Noun;
 use crate::rejection::{Rejection, check_limit};
 use crate::rng::Rng;
-use crate::saved_row::{Rows, array, corrupt, id, raw, raw_tenant, tenant_id};
+use crate::state::saved_row::{Rows, array, corrupt, id, raw, raw_tenant, tenant_id};
 use crate::state::{Role, State, TenantState};
 use crate::user::role_check;
 use base64::Engine as _;
@@ -29,7 +29,7 @@ use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use uuid::Uuid;
 
-pub use crate::api_key_record::{ApiKey, ApiKeys};
+pub use crate::state::api_key::{ApiKey, ApiKeys};
 
 pub const PREFIX: &str = "cvk_";
 /// Maximum length in bytes of the text that is parsed as a key.

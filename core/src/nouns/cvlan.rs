@@ -1,18 +1,18 @@
 //! CVLANs: virtual networks of a tenant. Ranges never overlap inside a tenant.
 
-use crate::access::{Permission, permit, tenant_unknown};
-use crate::address::{Pool, ipv4_parse, ipv4_pick, ipv6_parse, ipv6_unique_local};
-use crate::change_index::{ChangeIndex, ChangedResource};
+use crate::auth::access::{Permission, permit, tenant_unknown};
+use crate::auth::forward_policy::TrustedSender;
 use crate::event::{Fact, Stamp, check_revision, timestamp};
-use crate::forward_policy::TrustedSender;
 use crate::id::{CvlanId, Key, NodeId, Seq, TenantId};
 use crate::machine::{Context, Unreadable};
 use crate::meta::Meta;
 use crate::name::{name_check, plural};
+use crate::net::address::{Pool, ipv4_parse, ipv4_pick, ipv6_parse, ipv6_unique_local};
 use crate::noun::Noun;
 use crate::rejection::{Rejection, check_limit};
-use crate::saved_row::{self, Rows, array, corrupt, id, raw};
-use crate::shared_index::SharedIndex;
+use crate::state::change_index::{ChangeIndex, ChangedResource};
+use crate::state::saved_row::{self, Rows, array, corrupt, id, raw};
+use crate::state::shared_index::SharedIndex;
 use crate::state::{CvlanState, State, TenantState};
 use cvlan_proto::v1::{self, cvlan_event::Kind, event::Body, saved_row::Row};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};

@@ -4,9 +4,9 @@
 //! A deleted node or user leaves its groups without an event of its own, and their revisions do not
 //! change.
 
-use crate::access::{Permission, permit, tenant_unknown};
+use crate::auth::access::{Permission, permit, tenant_unknown};
+use crate::auth::forward_policy::TrustedSender;
 use crate::event::{Fact, Stamp, check_revision, timestamp};
-use crate::forward_policy::TrustedSender;
 use crate::id::{GroupId, Key, NodeId, Seq, TenantId, UserId};
 use crate::machine::{Context, Unreadable};
 use crate::meta::Meta;
@@ -15,7 +15,7 @@ use crate::noun::Noun;
 use crate::nouns::policy::{check_group_unused, relabel};
 use crate::rejection::{Rejection, check_limit};
 use crate::rng::Rng;
-use crate::saved_row::{self, Rows, id, raw};
+use crate::state::saved_row::{self, Rows, id, raw};
 use crate::state::{Node, State, TenantState};
 use cvlan_proto::v1::{self, Event, event::Body, group_event::Kind, saved_row::Row};
 use cvlan_proto::v1::{node_event, user_event};

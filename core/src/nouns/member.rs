@@ -6,26 +6,26 @@
 //! Bootstrapped ─► the founder, member 1, is in ─► Announce ─► MemberJoined
 //! Rebuild ─► MemberRemoved (the old id), MemberAdmitted and MemberJoined (the same name and key, a new id)
 //! ```
-//! `join_token.rs` defines the token that a new member receives.
+//! `crypto/join_token.rs` defines the token that a new member receives.
 
-use crate::access::{Permission, permit};
+use crate::auth::access::{Permission, permit};
+use crate::auth::forward_policy::TrustedSender;
 use crate::event::{Fact, Stamp, check_revision, timestamp, timestamp_ms};
-use crate::forward_policy::TrustedSender;
 use crate::id::{Key, MemberId, Seq, TenantId};
 use crate::machine::{Context, Unreadable};
 use crate::meta::{Actor, Meta};
 use crate::name::{name_check, text_check};
 use crate::noun::Noun;
 use crate::rejection::Rejection;
-use crate::saved_row::{Rows, array};
 use crate::state::State;
+use crate::state::saved_row::{Rows, array};
 use cvlan_proto::v1::{self, event::Body, member_event::Kind, saved_row::Row};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-pub use crate::join_token::{
+pub use crate::crypto::join_token::{
     JOIN_TOKEN_MAX, MEMBERS_MAX, PREFIX, address_check, join_token_encode, join_token_parse,
     secret_hash,
 };
@@ -875,8 +875,8 @@ mod tests {
         // The founder too; it is no longer implied.
         assert_eq!(w.try_join(rebuild(MemberId::FOUNDER, 1, 9, "")), Ok(3));
         let mut bytes = Vec::new();
-        crate::snapshot::save(&w.state, &mut |row| bytes.extend_from_slice(row));
-        let loaded = crate::snapshot::load(&bytes).unwrap();
+        crate::state::snapshot::save(&w.state, &mut |row| bytes.extend_from_slice(row));
+        let loaded = crate::state::snapshot::load(&bytes).unwrap();
         assert_eq!(loaded.members, w.state.members);
         assert!(!loaded.members.contains_key(&MemberId::FOUNDER));
         w.ok(user_create(None, 1, "root2", "superadmin"));
@@ -893,8 +893,8 @@ mod tests {
         w.ok(announce(MemberId::FOUNDER, 1, "a.example:8445"));
         w.ok(remove(MemberId::FOUNDER));
         let mut bytes = Vec::new();
-        crate::snapshot::save(&w.state, &mut |row| bytes.extend_from_slice(row));
-        for state in [&w.state, &crate::snapshot::load(&bytes).unwrap()] {
+        crate::state::snapshot::save(&w.state, &mut |row| bytes.extend_from_slice(row));
+        for state in [&w.state, &crate::state::snapshot::load(&bytes).unwrap()] {
             assert_eq!(state.members.keys().copied().collect::<Vec<_>>(), [other]);
         }
         assert_eq!(w.code(remove(other)), "last_member");

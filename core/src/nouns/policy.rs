@@ -8,13 +8,13 @@
 //! token.
 //!
 //! Once a tenant has its own rules, they are sent to its machines and determine their peers: see
-//! `network_map.rs`.
+//! `sync/network_map.rs`.
 
-use super::route_choice::{note_routes_changed, record_peer_change};
+use super::route::choice::{note_routes_changed, record_peer_change};
 use crate::Command;
-use crate::access::{Permission, permit, tenant_unknown};
+use crate::auth::access::{Permission, permit, tenant_unknown};
+use crate::auth::forward_policy::TrustedSender;
 use crate::event::{Fact, LEVEL_7, Stamp, check_revision, timestamp};
-use crate::forward_policy::TrustedSender;
 use crate::id::{CvlanId, Key, NodeId, Seq, TenantId};
 use crate::machine::{Context, Unreadable};
 use crate::meta::Meta;
@@ -25,7 +25,7 @@ use crate::policy::rule::{PendingChange, Policy};
 use crate::policy::selector::{Pairs, Term};
 use crate::rejection::{Rejection, level_needed};
 use crate::rng::Rng;
-use crate::saved_row::{self, Rows};
+use crate::state::saved_row::{self, Rows};
 use crate::state::{Group, State, TenantState};
 use cvlan_proto::v1::{self, Event, event::Body, saved_row::Row};
 use cvlan_proto::v1::{node_event, policy_event::Kind};

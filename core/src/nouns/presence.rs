@@ -6,26 +6,26 @@
 //!  stream opens, ends ─► due(state, member, node, open) ─► Report ─► PresenceChanged ─► the node's Presence
 //!  member silent, or none any more ──────────────────────► Expire ─┘
 //! ```
-//! `fault.rs` covers the faults that connected nodes report.
+//! `fault/mod.rs` covers the faults that connected nodes report.
 //!
 //! A session is one connection of a node to one cluster member. The newest `online` wins. `offline`
 //! applies only to the node's current session, so a previous member cannot mark an agent offline
 //! after it has moved.
 
-use super::route_choice::record_peer_change;
-use crate::device_presence;
+use super::route::choice::record_peer_change;
+use crate::auth::forward_policy::TrustedSender;
 use crate::event::{Fact, Stamp};
 use crate::fault::{self, Fault};
-use crate::forward_policy::TrustedSender;
 use crate::generator::ABSENT;
 use crate::id::{CvlanId, Key, MemberId, NodeId, TenantId, VRouterId};
 use crate::machine::{Context, Unreadable};
 use crate::meta::{Actor, Meta};
 use crate::noun::Noun;
+use crate::nouns::device::presence;
 use crate::nouns::vrouter::require_same_vrouter;
 use crate::rejection::Rejection;
 use crate::rng::Rng;
-use crate::saved_row::{self, Rows, id, raw};
+use crate::state::saved_row::{self, Rows, id, raw};
 use crate::state::{DeviceLastSeen, Reached, State, TenantState};
 use cvlan_proto::v1::{self, event::Body, presence_event::Kind, saved_row::Row};
 use serde::{Deserialize, Serialize};
@@ -86,7 +86,7 @@ pub enum PresenceCommand {
         cvlan: CvlanId,
         /// The gateway's active vrouter.
         vrouter: VRouterId,
-        /// Only the first [`DEVICES_MAX`](crate::device_presence::DEVICES_MAX) are used.
+        /// Only the first [`DEVICES_MAX`](crate::nouns::device::presence::DEVICES_MAX) are used.
         #[serde(with = "crate::proto_serde")]
         said: v1::DevicesHeardRequest,
     },
@@ -183,7 +183,7 @@ impl Noun for PresenceCommand {
             let tenant_state = state.tenants.get(tenant);
             let (gateway, now_ms) = ((*cvlan, *vrouter), ctx.present_ms());
             let changes = tenant_state.and_then(|tenant| {
-                device_presence::device_changes(state, tenant, now_ms, gateway, &reported.devices)
+                presence::device_changes(state, tenant, now_ms, gateway, &reported.devices)
             });
             return Ok(changes
                 .map(|e| fact_of(*tenant, Kind::DevicesHeard(e)))
@@ -281,7 +281,7 @@ impl Noun for PresenceCommand {
                     }
                 }
             }
-            Some(Kind::DevicesHeard(e)) => device_presence::apply(state, tenant, e),
+            Some(Kind::DevicesHeard(e)) => presence::apply(state, tenant, e),
             None => {}
         }
     }
@@ -456,9 +456,9 @@ mod tests {
     use crate::Command;
     use crate::id::{CvlanId, Seq};
     use crate::machine::StateMachine as _;
-    use crate::network_map::scopes;
     use crate::node::NodeCommand;
     use crate::rules::Rules;
+    use crate::sync::network_map::scopes;
     use crate::testing::{World, given, machine, node, tenant, token, user};
 
     const A: MemberId = MemberId(1);

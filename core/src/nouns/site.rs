@@ -8,27 +8,27 @@
 //! Deleting a gateway deletes its sites without separate events, just as deleting a machine deletes
 //! its routes.
 
-use super::offer::deleted as route_deleted;
-use super::on_vpp::check_vpp;
-use super::route_prefix::{is_internet, prefix_check};
-use crate::access::{Permission, permit, tenant_unknown};
-use crate::address::prefix_parse;
-use crate::cluster_key::seal_check;
+use super::gateway::vpp::check_vpp;
+use super::route::offer::deleted as route_deleted;
+use super::route::prefix::{is_internet, prefix_check};
+use crate::auth::access::{Permission, permit, tenant_unknown};
+use crate::auth::forward_policy::TrustedSender;
+use crate::crypto::cluster_key::seal_check;
+use crate::crypto::seal::clear;
 use crate::cvlan::cvlan_unknown;
 use crate::event::{Fact, Stamp, check_revision, timestamp};
-use crate::forward_policy::TrustedSender;
 use crate::gateway::no_gateway;
 use crate::id::{CvlanId, Key, RouteId, Seq, SiteId, TenantId, VRouterId};
 use crate::machine::{Context, Unreadable};
 use crate::meta::Meta;
 use crate::name::name_check;
+use crate::net::address::prefix_parse;
 use crate::noun::Noun;
 use crate::nouns::vrouter::require_same_vrouter;
 use crate::rejection::{Rejection, check_limit};
 use crate::rng::Rng;
 use crate::route::ROUTES_MAX;
-use crate::saved_row::{self, Rows, array, corrupt, id, raw};
-use crate::seal::clear;
+use crate::state::saved_row::{self, Rows, array, corrupt, id, raw};
 use crate::state::{CvlanState, Gateway, State, TenantState};
 use cvlan_proto::v1::{self, Event, Sealed, event::Body, saved_row::Row, site_event::Kind};
 use cvlan_proto::v1::{node_event, route_event};
@@ -38,7 +38,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-pub use crate::site_record::Site;
+pub use crate::state::site::Site;
 
 /// Maximum number of sites per tenant.
 pub const SITES_MAX: usize = 100;
@@ -556,9 +556,9 @@ fn connected_set(tenant: &mut TenantState, stamp: Stamp, id: &str, is_connected:
 mod tests {
     use super::*;
     use crate::gateway::GatewayCommand;
-    use crate::network_map::node_view;
     use crate::node::NodeCommand;
     use crate::route::RouteCommand;
+    use crate::sync::network_map::node_view;
     use crate::testing::{
         World, cvlan, cvlan_create, given, node, node_create, tenant, user_create, vrouter,
         vrouter_joined,

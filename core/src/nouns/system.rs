@@ -1,11 +1,12 @@
 //! Cluster-wide commands: bootstrap, the advertised listener URLs of cluster members, and
 //! checkpoints.
 
-use crate::access::{Permission, permit};
-use crate::ca::{self, CaLearner, CaReplacement};
-use crate::cluster_key::{self, KeyReplacement};
+use crate::auth::access::{Permission, permit};
+use crate::auth::forward_policy::TrustedSender;
+use crate::crypto::ca::{self, CaLearner, CaReplacement};
+use crate::crypto::cluster_key::{self, KeyReplacement};
+use crate::crypto::seal::clear;
 use crate::event::{Fact, HISTORY_LEVEL, LEVEL_7, Stamp, timestamp, timestamp_ms};
-use crate::forward_policy::TrustedSender;
 use crate::id::{Epoch, Key, MemberId, Seq, TenantId, UserId};
 use crate::log_time;
 use crate::machine::{CLOCK_SKEW_MAX_MS, Context, SystemFact, Unreadable};
@@ -13,8 +14,7 @@ use crate::member;
 use crate::meta::Meta;
 use crate::noun::Noun;
 use crate::rejection::{Rejection, level_needed};
-use crate::saved_row::array;
-use crate::seal::clear;
+use crate::state::saved_row::array;
 use crate::state::{Member, State};
 use crate::user;
 use cvlan_proto::v1::{self, JwtKey, Sealed, event::Body, system_event::Kind};

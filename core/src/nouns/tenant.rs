@@ -1,17 +1,17 @@
 //! Tenants, which own networks.
 
-use crate::access::{Permission, permit, tenant_unknown};
-use crate::cluster_key::seal_check;
+use crate::auth::access::{Permission, permit, tenant_unknown};
+use crate::auth::forward_policy::TrustedSender;
+use crate::crypto::cluster_key::seal_check;
+use crate::crypto::seal::clear;
 use crate::event::{Fact, Stamp, check_revision, timestamp};
-use crate::forward_policy::TrustedSender;
 use crate::id::{Key, KeyId, Seq, TenantId};
 use crate::machine::{Context, Unreadable};
 use crate::meta::Meta;
 use crate::name::{name_check, plural, text_check};
 use crate::noun::Noun;
 use crate::rejection::Rejection;
-use crate::saved_row::{Rows, array, id, raw};
-use crate::seal::clear;
+use crate::state::saved_row::{Rows, array, id, raw};
 use crate::state::{State, TenantState};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;

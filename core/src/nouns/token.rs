@@ -6,18 +6,18 @@
 //! cvj_ + base64url( claims (protobuf TokenClaims) ‖ 64-byte Ed25519 signature over "cvlan-token-v1\0" ‖ claims )
 //! ```
 
-use crate::access::{Permission, permit, tenant_unknown};
+use crate::auth::access::{Permission, permit, tenant_unknown};
+use crate::auth::forward_policy::TrustedSender;
+use crate::crypto::key_proof::mac;
 use crate::cvlan::cvlan_unknown;
 use crate::event::{Fact, Stamp, check_revision, timestamp, timestamp_ms};
-use crate::forward_policy::TrustedSender;
 use crate::id::{CvlanId, Key, KeyId, NodeId, Seq, TenantId, TokenId};
-use crate::key_proof::mac;
 use crate::machine::{Context, Unreadable};
 use crate::meta::Meta;
 use crate::name::{clean_pasted_secret, tags_check, text_check};
 use crate::noun::Noun;
 use crate::rejection::{Rejection, check_limit};
-use crate::saved_row::{self, Rows, array, id, raw};
+use crate::state::saved_row::{self, Rows, array, id, raw};
 use crate::state::{State, TenantState};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64URL;

@@ -1,17 +1,17 @@
 //! Users, their roles and their credentials. The listener hashes passwords (argon2id, RFC 9106).
 
-use crate::access::{Permission, permit, tenant_unknown};
+use crate::auth::access::{Permission, permit, tenant_unknown};
+use crate::auth::forward_policy::TrustedSender;
 use crate::event::{
     EDITS_LEVEL, Fact, SESSIONS_LEVEL, Stamp, check_revision, timestamp, timestamp_ms,
 };
-use crate::forward_policy::TrustedSender;
 use crate::id::{Key, Seq, SessionId, TenantId, UserId};
 use crate::machine::{Context, Unreadable};
 use crate::meta::{Actor, Meta};
 use crate::name::login_check;
 use crate::noun::Noun;
 use crate::rejection::{Rejection, check_limit, level_needed};
-use crate::saved_row::{Rows, corrupt, id, raw, raw_tenant, tenant_id};
+use crate::state::saved_row::{Rows, corrupt, id, raw, raw_tenant, tenant_id};
 use crate::state::{Role, State};
 use cvlan_proto::v1::{self, event::Body, saved_row::Row, user_event::Kind};
 use serde::{Deserialize, Serialize};

@@ -6,8 +6,8 @@
 use crate::policy::check::PolicySnapshot;
 use crate::policy::classes::{Class, Classes, Failover, Scope};
 use crate::policy::conditions::{Entry, named_prefixes};
-use crate::policy::pieces::{Space, routed, topologies};
 use crate::policy::rule::Policy;
+use crate::policy::segments::{Space, routed, topologies};
 use crate::rejection::Rejection;
 use crate::state::TenantState;
 

@@ -9,9 +9,9 @@ use crate::policy::classes::{Bits, Class, Classes, Failover, Member, Scope, firs
 use crate::policy::conditions::{Entry, named_prefixes};
 use crate::policy::explain::open_ports;
 use crate::policy::memo::Memo;
-use crate::policy::pieces::{Segment, Space, routed, topologies};
 use crate::policy::port::Ports;
 use crate::policy::rule::{Effect, Policy, Rule, Test};
+use crate::policy::segments::{Segment, Space, routed, topologies};
 use crate::policy::topology::Topology;
 use crate::policy::unmatched::{Owner, Unmatched, unmatched};
 use crate::rejection::Rejection;

@@ -13,8 +13,8 @@ use crate::policy::conditions::{
     Condition, ConditionId, Entry, Matched, Position, SelectorSlot, Selectors, TermIndex,
     conditions, number_of, with_relations,
 };
-use crate::policy::pieces::{Segment, Space};
 use crate::policy::rule::Effect;
+use crate::policy::segments::{Segment, Space};
 use crate::policy::selector::Term;
 use crate::policy::subnet::Routers;
 use crate::state::{Node, TenantState};

@@ -8,7 +8,7 @@
 //! Every agent gets the fallback rules. They apply after a downgrade, and in a `cvland` that still runs an earlier version.
 
 use crate::id::{CvlanId, NodeId};
-use crate::internet::non_internet_ranges;
+use crate::net::internet::non_internet_ranges;
 use crate::policy::access::{
     Access, Class, Endpoints, Label, Sides, compile_rule, compile_rules, has_both_ends, label,
     labels, pack_labels, unpack_labels,

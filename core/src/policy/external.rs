@@ -6,7 +6,7 @@
 //! Controllers and agents use the same table, so visibility and packet filters agree.
 
 use crate::id::NodeId;
-use crate::internet::non_internet_ranges;
+use crate::net::internet::non_internet_ranges;
 use crate::policy::access::{Access, Class, Label, Sides, label, unpack_labels};
 use crate::policy::selector::Term;
 use cvlan_proto::v1;

@@ -2,15 +2,15 @@
 
 use crate::Command;
 use crate::id::{NodeId, RouteId, Seq};
-use crate::internet::is_on_internet;
+use crate::net::internet::is_on_internet;
 use crate::policy::Failover;
 use crate::policy::check::{PolicySnapshot, check, check_change};
 use crate::policy::explain::{Subject, explain};
-use crate::policy::pieces::Addresses;
 use crate::policy::port::Ports;
 use crate::policy::preview::{Difference, preview, preview_with};
 use crate::policy::reach::{Direction, Endpoint, OpenPorts, explain_external, reach};
 use crate::policy::rule::{Effect, Policy, Rule};
+use crate::policy::segments::Addresses;
 use crate::policy::selector::Selector;
 use crate::policy::separate::{routers_named, separate_routers};
 use crate::policy::subnet::Routers;

@@ -29,20 +29,20 @@ mod fallback;
 mod invalid;
 mod memo;
 pub mod names;
-pub mod pieces;
 pub mod port;
 pub mod preview;
 pub mod reach;
 pub mod replace;
 pub mod rule;
+pub mod segments;
 pub mod selector;
 pub mod separate;
 mod shorthand;
-pub(crate) mod sight;
 pub mod size;
 pub mod subnet;
 pub mod topology;
 pub mod unmatched;
+pub(crate) mod visibility;
 
 #[cfg(test)]
 mod external_tests;

@@ -2,10 +2,10 @@
 //! form. The log stores IDs, so that a rule keeps its meaning when a resource is renamed or a name
 //! is reused.
 
-use crate::address::overlap;
 use crate::event::timestamp;
 use crate::id::{CvlanId, GroupId, NodeId, Seq, UserId};
 use crate::name::name_check;
+use crate::net::address::overlap;
 use crate::policy::enforcement;
 use crate::policy::rule::{Policy, services_proto};
 use crate::policy::selector::{Selector, Term};

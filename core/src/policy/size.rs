@@ -105,8 +105,8 @@ mod tests {
             fits(&w.ok(Command::Policy(PolicyCommand::Change { tenant, tested, change })));
         }
         let mut saved = Vec::new();
-        crate::snapshot::save(&w.state, &mut |bytes| saved.extend_from_slice(bytes));
-        let loaded = crate::snapshot::load(&saved).unwrap();
+        crate::state::snapshot::save(&w.state, &mut |bytes| saved.extend_from_slice(bytes));
+        let loaded = crate::state::snapshot::load(&saved).unwrap();
         assert!(loaded.tenants[&tenant].policy() == w.state.tenants[&tenant].policy());
         fits(&w.ok(Command::Policy(PolicyCommand::Confirm { tenant, take_back: true })));
     }

@@ -4,7 +4,6 @@
 use crate::Command;
 use crate::group::{Group, GroupCommand};
 use crate::id::{Epoch, GroupId, NodeId, Seq};
-use crate::network_map::{GATEWAYS, LABELS, POLICY};
 use crate::node::NodeCommand;
 use crate::policy::PolicyCommand;
 use crate::policy::access::{Access, Evaluation, compile_rules, labels};
@@ -18,6 +17,7 @@ use crate::policy::reach::{Direction, Endpoint, OpenPorts, reach};
 use crate::policy::rule::{Effect, Policy, Rule};
 use crate::rng::Rng;
 use crate::state::{Node, State, TenantState};
+use crate::sync::network_map::{GATEWAYS, LABELS, POLICY};
 use crate::sync::{COALESCE_MS, Output, Session, View};
 use crate::testing::{World, cvlan_create, given, node, node_create, tenant, user, user_create};
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};

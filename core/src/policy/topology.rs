@@ -1,7 +1,7 @@
 //! The approved routes of one CVLAN, as access rules see them: prefixes, their routers, and the exit nodes.
 
 use crate::id::{CvlanId, NodeId, Seq};
-use crate::internet::is_on_internet;
+use crate::net::internet::is_on_internet;
 use crate::state::TenantState;
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};

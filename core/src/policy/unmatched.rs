@@ -2,7 +2,7 @@
 
 use crate::policy::classes::Classes;
 use crate::policy::conditions::{Entry, Position};
-use crate::policy::pieces::{Segment, Space};
+use crate::policy::segments::{Segment, Space};
 use crate::policy::selector::{Selector, Term};
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};

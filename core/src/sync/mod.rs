@@ -16,6 +16,9 @@
 //! can compute a delta when they change. An agent that connects after such a change gets a full
 //! map.
 
+pub(crate) mod agent_feature;
+pub(crate) mod ipv6_off;
+pub mod network_map;
 mod own_parts;
 mod routes;
 mod shared_peers;
@@ -23,21 +26,21 @@ mod shared_peers;
 pub use routes::prefixes_feature;
 pub use shared_peers::SharedPeers;
 
-use crate::ca::{self, pins_checksum};
-use crate::change_index::{FIRST_ROW, Row};
+use crate::crypto::ca::{self, pins_checksum};
 use crate::fault::HEALTH;
 use crate::id::{Checkpoint, CvlanId, Epoch, NodeId, Seq};
 use crate::member::urls_checksum;
-use crate::network_map::{
-    AgentFeatures, Changes, EXITS, GATEWAYS, INBOUND, LABELS, NodeView, POLICY, PREFIXES, SUBNETS,
-    node_view,
-};
+use crate::net::relay::{FEATURE, relays_of};
 use crate::node::Node;
 use crate::policy::access::labels;
 use crate::policy::rule::Policy;
-use crate::policy::sight::{PeerVisibility, Viewer, VisibilityCache};
-use crate::relay::{FEATURE, relays_of};
+use crate::policy::visibility::{PeerVisibility, Viewer, VisibilityCache};
 use crate::state::State;
+use crate::state::change_index::{FIRST_ROW, Row};
+use crate::sync::network_map::{
+    AgentFeatures, Changes, EXITS, GATEWAYS, INBOUND, LABELS, NodeView, POLICY, PREFIXES, SUBNETS,
+    node_view,
+};
 use cvlan_proto::Message;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
 use own_parts::OwnParts;

@@ -10,10 +10,10 @@
 
 use super::{Session, Transfer, View};
 use crate::id::{Checkpoint, CvlanId, NodeId, RouteId, Seq};
-use crate::internet::non_internet_ranges;
-use crate::network_map::{Changes, GATEWAYS, NodeView, PREFIXES};
-use crate::policy::sight::{PeerVisibility, VisibilityCache};
+use crate::net::internet::non_internet_ranges;
 use crate::policy::topology::Topology;
+use crate::policy::visibility::{PeerVisibility, VisibilityCache};
+use crate::sync::network_map::{Changes, GATEWAYS, NodeView, PREFIXES};
 use cvlan_proto::{StringList, v1};
 use imbl::OrdMap;
 use ipnet::IpNet;

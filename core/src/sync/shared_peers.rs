@@ -11,10 +11,10 @@
 //! boundaries depend on node ids, so a change leaves the other blocks intact. The blocks are freed
 //! with the last map that uses them.
 
-use crate::change_index::{ChangedResource, Row};
-use crate::network_map::{AgentFeatures, NodeView};
 use crate::node::Status;
-use crate::policy::sight::VisibilityCache;
+use crate::policy::visibility::VisibilityCache;
+use crate::state::change_index::{ChangedResource, Row};
+use crate::sync::network_map::{AgentFeatures, NodeView};
 use cvlan_proto::{Message, v1};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -156,10 +156,10 @@ impl Block {
 mod tests {
     use super::*;
     use crate::Command;
-    use crate::change_index::FIRST_ROW;
     use crate::id::NodeId;
-    use crate::network_map::node_view;
     use crate::node::NodeCommand;
+    use crate::state::change_index::FIRST_ROW;
+    use crate::sync::network_map::node_view;
     use crate::sync::tests::crowd;
     use crate::testing::{World, node, tenant};
 

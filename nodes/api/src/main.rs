@@ -8,7 +8,7 @@ use cvlan_api::base::recent_log::RecentLog;
 use cvlan_api::cluster::runtime_error::RuntimeError;
 use cvlan_api::http::proxied::TrustedProxies;
 use cvlan_api::process::config::{ConfigError, Settings};
-use cvlan_api::process::reach::{AdvertisedListener, missing_settings};
+use cvlan_api::process::reachability::{AdvertisedListener, missing_settings};
 use cvlan_api::process::start::{Options, Running, StartError, StopReason, start_with};
 use cvlan_core::rejection::with_causes;
 use cvlan_core::released_text::{BANNER_LOGIN, BANNER_METRICS, BANNER_SUPERADMIN};

@@ -7,7 +7,7 @@
 //! ```
 
 use crate::platform;
-use cvlan_core::reach::AddressScope;
+use cvlan_core::net::scope::AddressScope;
 use ipnet::IpNet;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

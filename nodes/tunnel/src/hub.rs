@@ -10,10 +10,10 @@
 //! A gateway has a reachable endpoint, so its peers initiate the handshakes. It does no path
 //! discovery and follows each peer's source address (roaming).
 
-use crate::called_address::{HubEndpoints, SourceAddresses};
 use crate::clock::clock;
 use crate::datagram::Destination;
 use crate::plane::{Output, Plane, RunningPlane, Socket, Start, Verdict};
+use crate::source_address::{HubEndpoints, SourceAddresses};
 use crate::{
     Config, DropReason, MTU, Offloads, Patch, Peer, PeerStats, PrefixTable, PublicKey, TunnelError,
 };

@@ -49,7 +49,6 @@
 
 mod address_plan;
 mod bounds;
-mod called_address;
 mod clock;
 mod datagram;
 mod direct_path;
@@ -64,7 +63,7 @@ mod lost_peers;
 mod message;
 mod noise;
 mod packet;
-mod path_width;
+mod path_mtu;
 mod peer_path;
 mod peer_paths;
 mod peer_transport;
@@ -73,6 +72,7 @@ mod plane;
 mod prefix_table;
 mod public_address;
 mod reachability;
+mod source_address;
 mod wireguard;
 
 use cvlan_system::routing::AddressRefused;
@@ -85,7 +85,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub use address_plan::Conflict;
-pub use called_address::HubEndpoints;
 pub use clock::uptime_ms;
 pub use drops::{DropCounters, DropReason};
 pub use filter::{
@@ -96,6 +95,7 @@ pub use hub::{Hub, Outlet, Switch};
 pub use peer_transport::{RelayInbox, RelayPort};
 pub use plane::{PacketPort, UserStack, Verdict};
 pub use prefix_table::{PrefixAction, PrefixTable};
+pub use source_address::HubEndpoints;
 pub use wireguard::WireGuard;
 
 /// Default MTU of the TUN device: 1500 minus 80 bytes of IPv6, UDP and WireGuard overhead.

@@ -7,12 +7,12 @@
 //!  Plane ◄─ PeerTransport ◄─ UDP, or RelayInbox ◄─ relay
 //! ```
 
-use crate::called_address::SourceAddresses;
 use crate::clock::clock;
 use crate::datagram::{DatagramKind, Destination, OutgoingMessage, SendVia};
 use crate::peer_paths::PeerPaths;
 use crate::plain_peer::{EndpointSearches, PeerMove, PeerSample};
 use crate::plane::Plane;
+use crate::source_address::SourceAddresses;
 use crate::{DropReason, PublicKey};
 use bytes::Bytes;
 use ipnet::IpNet;

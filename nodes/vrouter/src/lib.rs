@@ -17,7 +17,7 @@
 //! - The software data plane runs unprivileged.
 //!
 //! Start reading at `run.rs`, then `gateway.rs`. `switch.rs` forwards packets in software, and
-//! `vpp.rs` delegates that to VPP. `dns.rs` serves DNS to devices.
+//! `vpp/mod.rs` delegates that to VPP. `dns.rs` serves DNS to devices.
 #![cfg_attr(
     test,
     allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)

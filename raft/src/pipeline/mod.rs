@@ -20,7 +20,7 @@
 
 mod command;
 mod entry;
-mod planted_heads;
+mod injected_heads;
 mod state;
 
 pub use command::CommandResponse;

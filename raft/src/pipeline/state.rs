@@ -6,7 +6,7 @@ use crate::head::Head;
 use crate::options::Limits;
 use crate::pipeline::command::{DecidedCommands, PendingCommand, Verdict};
 use crate::pipeline::entry::{InFlight, Stage};
-use crate::pipeline::planted_heads::InjectedHeads;
+use crate::pipeline::injected_heads::InjectedHeads;
 use crate::types::Leader;
 use cvlan_core::id::Seq;
 use cvlan_core::machine::StateMachine;

@@ -12,10 +12,10 @@ use crate::lock;
 use crate::runtime::{now_us, sleep_us};
 use cvlan_core::generator::Rng;
 use cvlan_core::id::{CommandId, MemberId, NodeId, TenantId};
-use cvlan_core::network_map::node_view;
 use cvlan_core::presence::{
     OpenStream, PresenceCommand, Transition, pending_transition, transitions,
 };
+use cvlan_core::sync::network_map::node_view;
 use cvlan_core::{Command, CommandEnvelope, Meta, State};
 use cvlan_proto::v1::Event;
 use std::collections::{BTreeMap, BTreeSet};

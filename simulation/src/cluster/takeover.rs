@@ -18,7 +18,7 @@ use cvlan_core::gateway::{
 use cvlan_core::generator::Rng;
 use cvlan_core::id::{CommandId, CvlanId, VRouterId};
 use cvlan_core::rules::LEVEL_7;
-use cvlan_core::vrouter_memory::VRouterMemory;
+use cvlan_core::vrouter::memory::VRouterMemory;
 use cvlan_core::{Actor, Command, CommandEnvelope, Meta, State};
 use cvlan_proto::v1::{VRouterAliveRequest, VRouterAliveResponse};
 use cvlan_raft::Clock as _;

@@ -4,12 +4,12 @@
 use super::*;
 use crate::Command;
 use crate::id::Epoch;
-use crate::network_map::POLICY;
 use crate::node::NodeCommand;
 use crate::nouns::policy::PolicyCommand;
 use crate::policy::draft::Draft;
 use crate::policy::testing::{names, request};
 use crate::route::RouteCommand;
+use crate::sync::network_map::POLICY;
 use crate::sync::{Output, SUPPORTED_FEATURES};
 use crate::testing::{World, given, machine, node, node_create, tenant};
 use cvlan_proto::v1::{SyncFrame, sync_frame::Frame};

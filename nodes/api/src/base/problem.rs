@@ -1,8 +1,8 @@
 //! API errors: RFC 9457 `application/problem+json` with a stable code and a remedy.
 
 use cvlan_core::Rejection;
-use cvlan_core::network_map::Refusal;
 use cvlan_core::rejection::{Kind, Unknown};
+use cvlan_core::sync::network_map::Refusal;
 use cvlan_proto::v1;
 use cvlan_raft::{HistoryError, MemberError, VerifyError, WriteError};
 use http::{HeaderName, StatusCode, header};

@@ -1,10 +1,10 @@
 //! This member's in-memory vrouter liveness state, on the process clock. The logic is in
-//! [`cvlan_core::vrouter_memory`].
+//! [`cvlan_core::vrouter::memory`].
 
 use cvlan_core::State;
 use cvlan_core::gateway::{GatewayMove, StandbyChange};
 use cvlan_core::id::VRouterId;
-use cvlan_core::vrouter_memory::VRouterMemory;
+use cvlan_core::vrouter::memory::VRouterMemory;
 use cvlan_proto::v1::{VRouterAliveRequest, VRouterAliveResponse};
 use parking_lot::{Mutex, MutexGuard};
 use std::net::IpAddr;

@@ -7,7 +7,7 @@
 //! ```
 //! Proxy headers from any other address are ignored.
 
-use cvlan_core::address::network_parse;
+use cvlan_core::net::address::network_parse;
 use http::{HeaderMap, HeaderName, header};
 use ipnet::IpNet;
 use ppp::{v1, v2};

@@ -6,9 +6,11 @@ use crate::http::challenge;
 use crate::http::peer::certificates;
 use crate::process::config::Options;
 use crate::security::ca::LiveCertificate;
+use crate::service::certificates::{acme, ca, step_ca};
+use crate::service::gateway::failover;
 use crate::service::{
-    App, acme, api_key, archive, backup, ca, disk, partition, policy, presence, rollout, sinks,
-    step_ca, takeover, token, warnings,
+    App, api_key, archive, backup, disk, partition, policy, presence, rollout, sinks, token,
+    warnings,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +49,7 @@ pub fn start(app: &Arc<App>, options: &Options, certs: Certificates) -> Vec<Join
         tokio::spawn(step_ca::run_refresh(app.clone())),
         tokio::spawn(presence::report(app.clone())),
         tokio::spawn(presence::expire(app.clone(), options.presence_expiry)),
-        tokio::spawn(takeover::run_failover(app.clone())),
+        tokio::spawn(failover::run_failover(app.clone())),
         tokio::spawn(policy::run_expiry(app.clone())),
         tokio::spawn(rollout::run_rollouts(app.clone())),
         tokio::spawn(partition::watch(app.clone(), options.presence_expiry)),

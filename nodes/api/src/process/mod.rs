@@ -2,8 +2,8 @@
 
 pub mod config;
 pub mod config_error;
+pub mod external_ca;
 pub mod jobs;
-pub mod outside_ca;
-pub mod reach;
+pub mod reachability;
 pub mod start;
 pub mod start_error;

@@ -8,7 +8,7 @@ use crate::security::cluster_keys::purpose;
 use crate::security::key_files::{Keys, KeysError};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use cvlan_core::seal::ClusterKey;
+use cvlan_core::crypto::seal::ClusterKey;
 use p256::SecretKey;
 use p256::elliptic_curve::sec1::ToEncodedPoint;
 use p256::pkcs8::EncodePrivateKey;

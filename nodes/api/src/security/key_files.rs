@@ -12,8 +12,8 @@
 //! members    where the others were last                     rebuild    a rebuild that was begun (see cluster::rebuild)
 //! ```
 
+use cvlan_core::crypto::seal::ClusterKey;
 use cvlan_core::id::Epoch;
-use cvlan_core::seal::ClusterKey;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

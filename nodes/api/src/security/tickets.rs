@@ -11,7 +11,7 @@
 use crate::base::clock::now_ms;
 use crate::base::random::bytes;
 use crate::security::cluster_keys::ClusterKeyStore;
-use cvlan_core::seal::ClusterKey;
+use cvlan_core::crypto::seal::ClusterKey;
 use cvlan_proto::v1::Sealed;
 use rustls::crypto::ring::Ticketer;
 use rustls::server::ProducesTickets;

@@ -6,7 +6,7 @@
 use crate::base::problem::Problem;
 use crate::service::{App, Caller, Output};
 use cvlan_core::State;
-use cvlan_core::access::{Permission, permit};
+use cvlan_core::auth::access::{Permission, permit};
 use cvlan_core::id::Seq;
 use cvlan_core::policy::selector::Term;
 use cvlan_core::sentence::name_in;

@@ -7,7 +7,7 @@ use crate::security::auth::Session;
 use crate::service::list::Params;
 use crate::service::{App, Caller, Output};
 use cvlan_core::Rules;
-use cvlan_core::access::{Permission, allowed};
+use cvlan_core::auth::access::{Permission, allowed};
 use cvlan_core::id::{Checkpoint, MemberId, Seq, TenantId};
 use cvlan_core::machine::{StateMachine, present_ms};
 use cvlan_core::presence::transitions;

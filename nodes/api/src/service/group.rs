@@ -4,8 +4,9 @@ use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
 use crate::service::list::ListRequest;
-use crate::service::{App, Caller, Output, node, policy_test, user};
-use cvlan_core::access::{Permission, permit};
+use crate::service::policy::checked_write;
+use crate::service::{App, Caller, Output, node, user};
+use cvlan_core::auth::access::{Permission, permit};
 use cvlan_core::group::{Group, GroupCommand, group_unknown, resolve};
 use cvlan_core::id::{GroupId, TenantId};
 use cvlan_core::rules::DETAILS_LEVEL;
@@ -154,7 +155,7 @@ async fn read_after_write(
     id: GroupId,
     command: GroupCommand,
 ) -> Result<Output<v1::Group>, Problem> {
-    let response = policy_test::write(app, caller, tenant, Command::Group(command)).await?;
+    let response = checked_write::write(app, caller, tenant, Command::Group(command)).await?;
     let head = app.log.head();
     let tenant = head.state.tenants.get(&tenant);
     let group = tenant.and_then(|tenant| tenant.groups.get(&id)).ok_or_else(group_unknown)?;

@@ -8,9 +8,9 @@
 //! still valid.
 
 use crate::base::problem::Problem;
-use crate::service::{App, Caller, Output, maker};
+use crate::service::{App, Caller, Output, creator};
 use cvlan_core::State;
-use cvlan_core::access::Role;
+use cvlan_core::auth::access::Role;
 use cvlan_core::consequence::Consequences;
 use cvlan_core::id::{ApiKeyId, Key, MemberId, NodeId, SiteId, TokenId, UserId, VRouterId};
 use cvlan_projections::{AuditQuery, Creation, Error, Grant, Views};
@@ -57,7 +57,7 @@ pub(super) async fn list(
     let (state, own_id) = (head.state.clone(), caller.actor().uuid());
     let read = move |views: &Views| walk(views, &state, creator.uuid(), own_id);
     let lineage = app.read_view(caller.session.tenant(), read).await?;
-    let (mut creator_names, mut tokens) = (maker::CreatorResolver::new(app), BTreeMap::new());
+    let (mut creator_names, mut tokens) = (creator::CreatorResolver::new(app), BTreeMap::new());
     let creations = lineage.grants.iter().filter(|(grant, _)| grant.verb == "created");
     let created: BTreeSet<Uuid> = creations.map(|(grant, _)| grant.creation.id).collect();
     for (grant, through_user) in &lineage.grants {

@@ -6,8 +6,8 @@ use crate::base::problem::Problem;
 use crate::base::random::bytes;
 use crate::cluster::membership_reconciler;
 use crate::service::list::Params;
-use crate::service::{App, Caller, Output, maker, warnings};
-use cvlan_core::access::{Permission, permit};
+use crate::service::{App, Caller, Output, creator, warnings};
+use cvlan_core::auth::access::{Permission, permit};
 use cvlan_core::id::{MemberId, TenantId};
 use cvlan_core::machine::present_ms;
 use cvlan_core::member::{Member, MemberCommand, join_token_encode, member_unknown, secret_hash};
@@ -48,7 +48,7 @@ pub async fn list(
     let ids = waiting.map(|member| MemberId(member.id).uuid());
     let mut warnings = warnings::warnings(app);
     // Operators need this list most when the views are down, so their error is only a warning here.
-    let creators = maker::of(app, TenantId::default(), ids).await.unwrap_or_else(|problem| {
+    let creators = creator::of(app, TenantId::default(), ids).await.unwrap_or_else(|problem| {
         warnings
             .push(format!("cannot show the creators of unused join tokens: {}", problem.detail));
         Default::default()
@@ -64,7 +64,7 @@ pub async fn list(
 pub async fn get(app: &App, head: &Head<State>, name: &str) -> Result<Output<v1::Member>, Problem> {
     let member = head.state.member_find(name).ok_or_else(member_unknown)?;
     let waiting = (!member.has_joined()).then(|| member.id.uuid());
-    let created_by = maker::of_one(app, TenantId::default(), waiting).await;
+    let created_by = creator::of_one(app, TenantId::default(), waiting).await;
     let body = v1::Member { created_by, ..describe(app, head, &app.log.status(), member) };
     Ok(Output::read(head, body).revision(member.revision.0))
 }
@@ -135,7 +135,7 @@ pub async fn add(
         addresses: addresses(&app.log.head()),
     };
     let (member, join_token) = (describe_by_id(app, id)?, join_token_encode(&claims));
-    let member = v1::Member { created_by: maker::from_actor(&caller.actor()), ..member };
+    let member = v1::Member { created_by: creator::from_actor(&caller.actor()), ..member };
     let revision = member.revision;
     let body = v1::MemberAddResponse { member: Some(member), join_token, shown_once: false };
     Ok(app.written(&response, body).revision(revision))

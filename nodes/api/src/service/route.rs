@@ -4,13 +4,14 @@ use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
 use crate::service::list::ListRequest;
-use crate::service::{App, Caller, Output, node, policy_test};
+use crate::service::policy::checked_write;
+use crate::service::{App, Caller, Output, node};
 use cvlan_core::fault::{RULES_UNENFORCED, SUBNETS_UNSUPPORTED};
 use cvlan_core::id::{NodeId, RouteId, TenantId};
-use cvlan_core::network_map::NodeView;
 use cvlan_core::route::{Route, RouteCommand, route_unknown};
 use cvlan_core::rules::GATEWAYS_LEVEL;
 use cvlan_core::state::TenantState;
+use cvlan_core::sync::network_map::NodeView;
 use cvlan_core::{Actor, Command, Meta, Rules, State};
 use cvlan_proto::v1;
 use cvlan_raft::{CommandResponse, Head};
@@ -76,7 +77,7 @@ pub async fn create(
     let is_new = !tenant_state.needs_routes(NodeId::of(&request.via));
     let via = Some(NodeId::of(&request.via)).filter(|_| is_new);
     let command = RouteCommand::Create { tenant, id, request };
-    let response = policy_test::write(app, caller, tenant, Command::Route(command)).await?;
+    let response = checked_write::write(app, caller, tenant, Command::Route(command)).await?;
     if let Some(via) = via {
         await_agent_check(app, via).await;
     }
@@ -126,7 +127,7 @@ pub async fn delete(
 ) -> Result<Output<()>, Problem> {
     app.require_level(GATEWAYS_LEVEL)?;
     let (tenant, id) = (tenant.record.id, find(tenant, name)?.id);
-    let response = policy_test::write(
+    let response = checked_write::write(
         app,
         caller,
         tenant,
@@ -164,7 +165,7 @@ async fn read_after_write(
     id: RouteId,
     command: RouteCommand,
 ) -> Result<Output<v1::Route>, Problem> {
-    let response = policy_test::write(app, caller, tenant, Command::Route(command)).await?;
+    let response = checked_write::write(app, caller, tenant, Command::Route(command)).await?;
     write_response(app, &response, tenant, id)
 }
 

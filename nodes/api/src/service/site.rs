@@ -6,7 +6,8 @@ use crate::base::random::{bytes, uuid_sorted};
 use crate::security::cluster_keys::purpose;
 use crate::service::gateway::hosted_gateway;
 use crate::service::list::Params;
-use crate::service::{App, Caller, Output, policy_test, vrouter};
+use crate::service::policy::checked_write;
+use crate::service::{App, Caller, Output, vrouter};
 use cvlan_core::cvlan::cvlan_unknown;
 use cvlan_core::id::{CvlanId, RouteId, SiteId, VRouterId};
 use cvlan_core::rules::GATEWAYS_LEVEL;
@@ -61,7 +62,7 @@ pub async fn create(
     let (tenant, id) = (tenant.record.id, SiteId(uuid_sorted(now_ms())));
     let route = RouteId(uuid_sorted(now_ms()));
     let command = SiteCommand::Create { tenant, id, route, request, secret };
-    let response = policy_test::write(app, caller, tenant, Command::Site(command)).await?;
+    let response = checked_write::write(app, caller, tenant, Command::Site(command)).await?;
     let head = app.log.head();
     let tenant = head.state.tenants.get(&tenant);
     let site = tenant.and_then(|tenant| tenant.sites.get(&id)).ok_or_else(site_unknown)?;
@@ -76,9 +77,13 @@ pub async fn delete(
 ) -> Result<Output<()>, Problem> {
     app.require_level(GATEWAYS_LEVEL)?;
     let (tenant, id) = (tenant.record.id, tenant.site_find(name).ok_or_else(site_unknown)?.id);
-    let response =
-        policy_test::write(app, caller, tenant, Command::Site(SiteCommand::Delete { tenant, id }))
-            .await?;
+    let response = checked_write::write(
+        app,
+        caller,
+        tenant,
+        Command::Site(SiteCommand::Delete { tenant, id }),
+    )
+    .await?;
     Ok(app.written(&response, ()))
 }
 

@@ -20,7 +20,7 @@ pub async fn status(
     head: &Arc<Head<State>>,
 ) -> Result<Output<v1::ClusterStatus>, Problem> {
     let failing_tests =
-        super::policy_findings::cluster_warnings(&app.policy_findings, &app.log, head).await;
+        super::policy::findings::cluster_warnings(&app.policy_findings, &app.log, head).await;
     let (state, raft) = (&head.state, app.log.status());
     let tenants = state.tenants.values();
     let (cvlans, tokens) =

@@ -6,7 +6,7 @@ use crate::base::random::{bytes, uuid, uuid_sorted};
 use crate::security::cluster_keys::purpose;
 use crate::service::list::ListRequest;
 use crate::service::{App, Caller, Output};
-use cvlan_core::access::tenant_unknown;
+use cvlan_core::auth::access::tenant_unknown;
 use cvlan_core::id::{KeyId, TenantId};
 use cvlan_core::state::TenantState;
 use cvlan_core::tenant::{SigningKey, TenantCommand};

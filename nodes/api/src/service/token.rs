@@ -6,10 +6,10 @@ use crate::base::random::uuid;
 use crate::base::urls::is_local;
 use crate::security::cluster_keys::purpose;
 use crate::service::list::ListRequest;
-use crate::service::{App, Caller, Output, maker};
+use crate::service::{App, Caller, Output, creator};
 use cvlan_core::cvlan::cvlan_unknown;
 use cvlan_core::id::TokenId;
-use cvlan_core::install_line::{SCRIPT, install_command};
+use cvlan_core::install_command::{SCRIPT, install_command};
 use cvlan_core::state::TenantState;
 use cvlan_core::token::{Token, TokenCommand, token_sign, token_unknown};
 use cvlan_core::{Command, Meta, State};
@@ -34,7 +34,7 @@ pub async fn list(
     let (tenant, query) = (tenant.record.id, list_params.query(Some(tenant))?);
     let mut page = app.page(list_params, move |v| v.tokens(tenant, &query)).await?;
     let ids = page.body.items.iter().map(|token| TokenId::of(&token.id).0);
-    let creators = maker::of(app, list_params.tenant, ids).await?;
+    let creators = creator::of(app, list_params.tenant, ids).await?;
     let head = app.log.head();
     let tenant = head.state.tenants.get(&tenant);
     for token in &mut page.body.items {
@@ -61,7 +61,7 @@ pub async fn get(
     id: &str,
 ) -> Result<Output<v1::Token>, Problem> {
     let token = find(tenant, id)?;
-    let created_by = maker::of_one(app, tenant.record.id, Some(token.id.0)).await;
+    let created_by = creator::of_one(app, tenant.record.id, Some(token.id.0)).await;
     let body = v1::Token { created_by, ..tenant.token_proto(token, now_ms()) };
     Ok(Output::read(head, body).revision(token.revision.0))
 }
@@ -129,7 +129,7 @@ pub async fn create(
         ca_spki_sha256: app.security.ca.now().spki_sha256().to_vec(),
         tenant_slug: tenant_state.record.slug.to_string(),
     };
-    let created_by = maker::from_actor(&caller.actor());
+    let created_by = creator::from_actor(&caller.actor());
     let secret = token_sign(&claims, &seed);
     let body = v1::TokenCreateResponse {
         token: Some(v1::Token { created_by, ..token.to_proto(now_ms()) }),

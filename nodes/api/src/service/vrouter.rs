@@ -9,13 +9,13 @@ use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::{bytes, uuid_sorted};
 use crate::security::ca::{Csr, VROUTER_LIFETIME_MS, key_sha256_of, vrouter_read};
-use crate::service::ca;
-use crate::service::certificate::GRACE_MS;
+use crate::service::certificates::ca;
+use crate::service::certificates::node::GRACE_MS;
+use crate::service::certificates::restored_ca::may_have_lost_issuer;
+use crate::service::certificates::step_ca::{Holder, issue};
 use crate::service::list::Params;
-use crate::service::restored_ca::may_have_lost_issuer;
-use crate::service::step_ca::{Holder, issue};
-use crate::service::{App, Caller, Output, maker};
-use cvlan_core::ca::CaLearner;
+use crate::service::{App, Caller, Output, creator};
+use cvlan_core::crypto::ca::CaLearner;
 use cvlan_core::id::{TenantId, VRouterId};
 use cvlan_core::machine::present_ms;
 use cvlan_core::rules::{GATEWAYS_LEVEL, timestamp, timestamp_ms};
@@ -50,7 +50,7 @@ pub async fn list(
     items.truncate(params.limit()?);
     let waiting = items.iter().filter(|vrouter| vrouter.joined_at.is_none());
     let ids = waiting.map(|vrouter| VRouterId::of(&vrouter.id).0);
-    let creators = maker::of(app, TenantId::default(), ids).await?;
+    let creators = creator::of(app, TenantId::default(), ids).await?;
     for vrouter in &mut items {
         vrouter.created_by = creators.get(&VRouterId::of(&vrouter.id).0).cloned();
     }
@@ -65,7 +65,7 @@ pub async fn get(
 ) -> Result<Output<v1::VRouter>, Problem> {
     let vrouter = head.state.vrouter_find(name).ok_or_else(vrouter_unknown)?;
     let waiting = vrouter.joined.is_none().then_some(vrouter.id.0);
-    let created_by = maker::of_one(app, TenantId::default(), waiting).await;
+    let created_by = creator::of_one(app, TenantId::default(), waiting).await;
     let body = v1::VRouter { created_by, ..vrouter_info(app, &head.state, vrouter) };
     Ok(Output::read(head, body).revision(vrouter.revision.0))
 }
@@ -112,7 +112,7 @@ pub async fn add(
         urls: head.state.node_urls(),
     };
     let vrouter = head.state.vrouters.get(&id).ok_or_else(vrouter_unknown)?;
-    let created_by = maker::from_actor(&caller.actor());
+    let created_by = creator::from_actor(&caller.actor());
     let body = v1::VRouterAddResponse {
         vrouter: Some(v1::VRouter { created_by, ..head.state.vrouter_proto(vrouter) }),
         join_token: vrouter_token_make(&claims),

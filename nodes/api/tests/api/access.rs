@@ -4,7 +4,7 @@
 use crate::common::{Controller, Machine, PASSWORD, Response, Session, send, wg_key};
 use cvlan_api::http::admin::routes::{Access, PermissionScope, ROUTES, Route};
 use cvlan_api::service::api_key::report_uses;
-use cvlan_core::access::{Role, allowed};
+use cvlan_core::auth::access::{Role, allowed};
 use cvlan_core::id::TenantId;
 use reqwest::Method;
 use serde_json::{Value, json};

@@ -3,8 +3,8 @@
 use crate::common::{Controller, Machine, Sync, options, random, tls_connect};
 use bytes::{Bytes, BytesMut};
 use cvlan_core::id::NodeId;
-use cvlan_core::relay::{Frame, IDLE_TIMEOUT_MS, PACKET_MAX, PATH, PROTOCOL, compute_proof};
-use cvlan_core::stun;
+use cvlan_core::net::relay::{Frame, IDLE_TIMEOUT_MS, PACKET_MAX, PATH, PROTOCOL, compute_proof};
+use cvlan_core::net::stun;
 use cvlan_testkit::{TEST_TIMEOUT, until, until_true};
 use serde_json::json;
 use std::sync::atomic::Ordering::Relaxed;

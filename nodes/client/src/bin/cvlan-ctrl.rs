@@ -3,7 +3,7 @@
 use anyhow::{Context, Result};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use cvlan_client::ctrl::{self, Exit, HostsFile, Settings, status};
-use cvlan_core::address::prefix_parse;
+use cvlan_core::net::address::prefix_parse;
 use cvlan_core::version;
 use cvlan_link::settings::List;
 use cvlan_link::{address_book, daemon, proxy};

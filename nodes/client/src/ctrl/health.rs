@@ -1,7 +1,7 @@
 //! Reports this machine's faults and a summary of its peer paths to the controller.
 
 use super::Shared;
-use super::gateway_reach::GatewayReach;
+use super::gateway_reachability::GatewayReach;
 use cvlan_core::fault::{
     CONNECTIONS_EXHAUSTED, FORWARDING_BLOCKED, IPV6_OFF, NETWORK_DOWN, TUNNEL_DOWN, new_fault,
     rules_unenforced,

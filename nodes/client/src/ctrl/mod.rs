@@ -12,7 +12,7 @@ pub(crate) mod controller_udp;
 mod controllers;
 mod cvland_client;
 mod exit;
-mod gateway_reach;
+mod gateway_reachability;
 mod health;
 mod leave;
 mod machine_names;

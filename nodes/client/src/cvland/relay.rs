@@ -11,7 +11,9 @@
 
 use bytes::{Bytes, BytesMut};
 use cvlan_core::id::NodeId;
-use cvlan_core::relay::{Frame, KEEPALIVE_INTERVAL_MS, PACKET_MAX, PATH, PROTOCOL, compute_proof};
+use cvlan_core::net::relay::{
+    Frame, KEEPALIVE_INTERVAL_MS, PACKET_MAX, PATH, PROTOCOL, compute_proof,
+};
 use cvlan_link::controller::{ConnectionAddrs, ControllerClient, ControllerUrl, Stream};
 use cvlan_link::tls;
 use cvlan_system::interfaces::Interfaces;

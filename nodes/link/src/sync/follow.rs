@@ -18,7 +18,7 @@ use crate::URLS_MAX;
 use crate::backoff::Backoff;
 use crate::controller::{ControllerClient, ControllerUrl, DELETED, DISABLED, SUPERSEDED, UNKNOWN};
 use crate::store::StoreError;
-use cvlan_core::ca::{self, pins_checksum};
+use cvlan_core::crypto::ca::{self, pins_checksum};
 use cvlan_core::fault::{DUPLICATE_IDENTITY, DUPLICATES, HEALTH};
 use cvlan_core::id::Checkpoint;
 use cvlan_core::member::urls_checksum;

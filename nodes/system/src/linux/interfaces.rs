@@ -1,6 +1,6 @@
 //! Reads Linux interfaces: addresses from getifaddrs(3), everything else from sysfs and procfs.
 
-use super::needs;
+use super::upstream;
 use crate::interfaces::{InterfaceAddress, InterfaceKind, Interfaces};
 use getifaddrs::{Address, InterfaceFlags};
 use ipnet::IpNet;
@@ -27,7 +27,7 @@ const BROADCAST_NOARP: u32 = 0x02 | 0x80;
 
 /// Reads a snapshot of the interfaces.
 pub fn interfaces_read() -> io::Result<Interfaces> {
-    let routers = needs::routers();
+    let routers = upstream::routers();
     let transient =
         parse_transient_addresses(&fs::read_to_string("/proc/net/if_inet6").unwrap_or_default());
     let (mut addresses, mut macs) = (Vec::new(), Vec::new());

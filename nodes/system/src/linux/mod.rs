@@ -9,14 +9,14 @@ mod file_watch;
 mod forwarding;
 mod hosts;
 mod interfaces;
-mod needs;
 mod netlink;
 mod nft;
 mod routing;
 mod source_rules;
-mod switches;
+mod sysctls;
 mod tcp_sockets;
 mod tun;
+mod upstream;
 mod watch;
 
 pub use file_watch::FileWatch;
@@ -25,12 +25,12 @@ pub use hosts::{NameBlock, entries, system_hosts_file};
 pub use interfaces::{
     has_carrier, host_addresses, interface_exists, interfaces_read, is_ipv6_off, packets_of,
 };
-pub use needs::{has_default_route, name_servers};
 pub use netlink::{interface_to, source_to};
 pub use nft::{FilterError, FilterTable};
 pub use routing::{DeviceRouting, MARK, release_rules};
 pub use tcp_sockets::tcp_connections;
 pub use tun::Tun;
+pub use upstream::{has_default_route, name_servers};
 pub use watch::Watch;
 
 /// Registers a file descriptor for read readiness.

@@ -21,7 +21,7 @@
 
 use super::netlink::{KernelRoute, LOCAL, MAIN, Netlink, RouteKind, Rule, RuleSelector};
 use super::source_rules;
-use super::switches::{Sysctls, sysctl_path};
+use super::sysctls::{Sysctls, sysctl_path};
 use crate::routing::{AddressRefused, RouteTarget, Routing, RoutingPlan};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use rustix::io::Errno;

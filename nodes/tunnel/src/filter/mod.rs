@@ -16,9 +16,9 @@ mod decision;
 mod flow;
 mod hosts;
 mod memory;
-mod passed;
 mod saved;
 mod table;
+mod verdict_cache;
 
 use crate::PublicKey;
 use crate::packet::{Content, addresses, content, later_fragments, quoted};
@@ -28,10 +28,10 @@ use flow::{Entry, Key, PeerTag, Side};
 use foldhash::fast::RandomState;
 use hosts::Hosts;
 use memory::Count;
-use passed::{CacheKey, VerdictCache};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use verdict_cache::{CacheKey, VerdictCache};
 
 pub use cvlan_core::policy::port::Port;
 pub use hosts::FilterMember;

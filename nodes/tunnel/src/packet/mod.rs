@@ -8,16 +8,16 @@
 //! access to a packet is fallible and none panics.
 
 mod content;
-mod frame;
+mod gro;
+mod gso;
 mod mss;
-mod refusal;
-mod run;
+mod reject;
 
 pub(crate) use content::{Content, Segment, content, flow, later_fragments, quoted};
-pub(crate) use frame::{GsoPacket, write_vnet_header};
+pub(crate) use gro::{GroBatch, GroProtocols, PACKETS_MAX};
+pub(crate) use gso::{GsoPacket, write_vnet_header};
 pub(crate) use mss::clamp_mss;
-pub(crate) use refusal::{deny_reply, reject_route_reply, too_big_reply};
-pub(crate) use run::{GroBatch, GroProtocols, PACKETS_MAX};
+pub(crate) use reject::{deny_reply, reject_route_reply, too_big_reply};
 
 use ipnet::{Ipv4Net, Ipv6Net};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

@@ -21,7 +21,7 @@ use crate::PublicKey;
 use crate::datagram::{DatagramKind, MessageTarget, OutgoingMessage, SendVia};
 use crate::direct_path::{DirectPath, PONG_TIMEOUT_MIN, PROBE_DELAY, PathAction, within};
 use crate::message::{Message, OwnKey, PeerKeys};
-use crate::path_width::PathMtu;
+use crate::path_mtu::PathMtu;
 use crate::public_address::PublicAddress;
 use hole_punch::{INVITE_DELAY, PendingMessage, Round};
 use std::net::SocketAddr;

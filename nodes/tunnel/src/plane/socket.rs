@@ -1,10 +1,10 @@
 //! The UDP socket, with batched I/O in both directions on all local addresses. Replies leave from
-//! the address that the peer sent to (`called_address.rs`).
+//! the address that the peer sent to (`source_address.rs`).
 
 use super::wait::{StopSignal, WaitResult, wait};
 use crate::bounds::InBounds;
-use crate::called_address::SourceAddresses;
 use crate::datagram::DatagramSource;
+use crate::source_address::SourceAddresses;
 use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::{Ipv6DontFrag, UdpGroSegment};
 use quinn_udp::{BATCH_SIZE, RecvMeta, Transmit, UdpSockRef, UdpSocketState};
@@ -185,7 +185,7 @@ pub(crate) fn is_gso_error(error: &io::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::called_address::HubEndpoints;
+    use crate::source_address::HubEndpoints;
     use std::net::IpAddr;
 
     /// A peer that accepts replies only from this address, as one behind NAT does.

@@ -1,10 +1,10 @@
 //! Tests of a running data plane, with the other side of the tunnel simulated over UDP.
 
 use super::*;
-use crate::called_address::SourceAddresses;
 use crate::message::{Message, OwnKey};
 use crate::noise::Incoming;
 use crate::noise::kit::{Side, address, key, sealed};
+use crate::source_address::SourceAddresses;
 use cvlan_core::policy::access::Access;
 use cvlan_testkit::{TEST_TIMEOUT, until_blocking};
 use std::collections::{BTreeMap, BTreeSet};

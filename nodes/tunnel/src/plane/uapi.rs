@@ -135,7 +135,7 @@ fn unix_seconds(age: Duration) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::called_address::SourceAddresses;
+    use crate::source_address::SourceAddresses;
     use cvlan_testkit::{skip, until_blocking};
     use std::process::Command;
 

@@ -2,7 +2,7 @@
 //! `MACHINE.CVLAN.internal` and `MACHINE.CVLAN.TENANT.internal`. It also serves reverse lookups,
 //! because no other server knows private addresses (RFC 6303).
 
-use cvlan_core::address::dns_ipv4;
+use cvlan_core::net::address::dns_ipv4;
 use cvlan_link::network_map::NetworkMap;
 use ipnet::IpNet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

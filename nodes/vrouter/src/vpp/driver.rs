@@ -6,8 +6,8 @@
 //!        └────── VPP ended ───────┴──────────────────────────────────────┘
 //! ```
 
+use super::desired::{DesiredState, Endpoints, Gateway, Target};
 use super::uplink;
-use super::wanted::{DesiredState, Endpoints, Gateway, Target};
 use super::{VppSettings, VppStatus};
 use crate::gateway_plane::ExternalNetworks;
 use crate::show::GatewayView;

@@ -1,8 +1,8 @@
 //! Reads peer statistics from VPP, which reports each peer's session state and endpoint, and byte
 //! counters for interfaces and routes.
 
+use super::desired::{Gateway, Target};
 use super::driver::{Connection, Driver, DriverError, with_timeout};
-use super::wanted::{Gateway, Target};
 use crate::show::{GatewayView, PeerView, RouteView};
 use cvlan_tunnel::{PeerStats, PublicKey, Reach};
 use cvlan_vpp_plan::{FIRST_NUMBER, NextHop, Number, Parts};

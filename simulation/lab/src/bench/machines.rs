@@ -13,7 +13,7 @@ use super::process::{Controller, headers, post};
 use super::{Bench, Sample, on_tokio};
 use crate::https::{Connection, connector};
 use anyhow::{Context, anyhow, ensure};
-use cvlan_core::network_map::{LABELS, POLICY};
+use cvlan_core::sync::network_map::{LABELS, POLICY};
 use cvlan_core::token::token_parse;
 use cvlan_proto::Message;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};

@@ -12,7 +12,7 @@ use crate::service::{App, Caller};
 use axum::extract::RawPathParams;
 use bytes::Bytes;
 use cvlan_core::State;
-use cvlan_core::access::tenant_unknown;
+use cvlan_core::auth::access::tenant_unknown;
 use cvlan_core::id::TenantId;
 use cvlan_core::state::TenantState;
 use cvlan_proto::v1::VoterAnswer;

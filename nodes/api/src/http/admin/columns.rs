@@ -7,7 +7,7 @@ use crate::http::admin::reply;
 use crate::http::negotiation::accepts_gzip;
 use crate::http::streamed;
 use crate::service::Output;
-use crate::service::node_columns::node_columns;
+use crate::service::node::columns::node_columns;
 use axum::response::Response;
 use bytes::Bytes;
 use cvlan_proto::v1::NodeColumns;

@@ -25,8 +25,9 @@ use crate::http::negotiation::preferred;
 use crate::http::streamed::{self, BodySender};
 use crate::security::auth::Session;
 use crate::service::event::{ALL, EventQuery, may_audit, page, scan_log};
+use crate::service::node::state;
 use crate::service::sentence::{Describer, ShownEvent};
-use crate::service::{App, Output, node_state};
+use crate::service::{App, Output};
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
@@ -285,7 +286,7 @@ impl Follower {
         self.next = Seq(next.max(from.0));
         let mut chunk = String::with_capacity(page.items.len() * 512);
         let states = match self.describer {
-            Some(_) => node_state::updates(&self.app, &state, &page.items),
+            Some(_) => state::updates(&self.app, &state, &page.items),
             None => Vec::new(),
         };
         for mut event in page.items {

@@ -23,7 +23,7 @@ use crate::service::{App, Output};
 use axum::response::Response;
 use bytes::Bytes;
 use cvlan_core::Rules;
-use cvlan_core::access::{Permission, tenant_unknown};
+use cvlan_core::auth::access::{Permission, tenant_unknown};
 use cvlan_core::id::{Seq, TenantId};
 use cvlan_core::log::export::{Exporter, FORMAT, MAGIC, record};
 use cvlan_core::log::merkle::{CompactRange, Hash, leaf_hash};

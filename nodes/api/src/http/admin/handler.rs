@@ -23,10 +23,10 @@ use axum::body::{Body, HttpBody as _, to_bytes};
 use axum::response::Response;
 use bytes::Bytes;
 use cvlan_core::State;
-use cvlan_core::access::{
+use cvlan_core::api_key::api_key_parse;
+use cvlan_core::auth::access::{
     Permission, allowed, api_key_invalid, permit, permit_event, tenant_unknown,
 };
-use cvlan_core::api_key::api_key_parse;
 use cvlan_core::id::{ApiKeyId, TenantId};
 use cvlan_core::machine::present_ms;
 use cvlan_core::rules::LEVEL_8;

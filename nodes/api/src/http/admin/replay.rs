@@ -15,7 +15,7 @@ use crate::http::admin::routes::Route;
 use crate::http::headers::{BASE, IDEMPOTENCY_KEY, REPLAYED};
 use crate::security::cluster_keys::purpose;
 use crate::service::replay::{PastOutcome, all, find, past_outcome, response_unavailable};
-use crate::service::{self, App, maker};
+use crate::service::{self, App, creator};
 use axum::response::Response;
 use cvlan_core::Actor;
 use cvlan_core::id::Seq;
@@ -158,8 +158,10 @@ fn rebuild_response(
             let token = tenant(t)?.tokens.get(id)?;
             let revision = token.revision.0;
             // An idempotency key belongs to the actor who created the resource with it.
-            let token =
-                v1::Token { created_by: maker::from_actor(actor), ..token.to_proto(past.time_ms) };
+            let token = v1::Token {
+                created_by: creator::from_actor(actor),
+                ..token.to_proto(past.time_ms)
+            };
             let body = v1::TokenCreateResponse {
                 token: Some(token),
                 shown_once: true,
@@ -179,7 +181,7 @@ fn rebuild_response(
         Key::ApiKey(t, id) => {
             let key = state.api_keys.get(*id)?;
             let api_key =
-                v1::ApiKey { created_by: maker::from_actor(actor), ..key.to_proto(past.time_ms) };
+                v1::ApiKey { created_by: creator::from_actor(actor), ..key.to_proto(past.time_ms) };
             let body = v1::ApiKeyCreateResponse {
                 api_key: Some(api_key),
                 shown_once: true,
@@ -239,7 +241,7 @@ fn rebuild_response(
                 return Some(build_response(route, past, path, revision, vrouter));
             }
             let body = v1::VRouterAddResponse {
-                vrouter: Some(v1::VRouter { created_by: maker::from_actor(actor), ..vrouter }),
+                vrouter: Some(v1::VRouter { created_by: creator::from_actor(actor), ..vrouter }),
                 shown_once: true,
                 ..v1::VRouterAddResponse::default()
             };
@@ -254,7 +256,7 @@ fn rebuild_response(
             );
             let revision = member.revision;
             let body = v1::MemberAddResponse {
-                member: Some(v1::Member { created_by: maker::from_actor(actor), ..member }),
+                member: Some(v1::Member { created_by: creator::from_actor(actor), ..member }),
                 shown_once: true,
                 ..v1::MemberAddResponse::default()
             };

@@ -11,7 +11,7 @@ use crate::http::negotiation::{apply_legacy_device_defaults, policy_for_client};
 use crate::service::policy::PolicyRequest;
 use crate::service::{self, Output};
 use axum::response::Response;
-use cvlan_core::access::Permission;
+use cvlan_core::auth::access::Permission;
 use cvlan_core::id::TenantId;
 use cvlan_proto::v1;
 use http::{Method, StatusCode};
@@ -240,7 +240,7 @@ pub static ROUTES: &[Route] = routes! {
     PUT "/tenants/{t}/policy" Requires(P::PolicyWrite, Tenant), &[], "PolicySetRequest" => "Policy" "policy.changed" c reply::ok(service::policy::change(&c.app, c.caller()?, c.tenant()?.record.id, PolicyRequest::Whole(c.json()?)).await?.map(|policy| policy_for_client(&c.headers, policy)));
     PATCH "/tenants/{t}/policy" Requires(P::PolicyWrite, Tenant), &[], "PolicyUpdateRequest" => "Policy" "policy.changed" c reply::ok(service::policy::change(&c.app, c.caller()?, c.tenant()?.record.id, PolicyRequest::Part(c.json()?)).await?);
     POST "/tenants/{t}/policy/confirm" Requires(P::PolicyWrite, Tenant), &[], "PolicyConfirmRequest" => "Policy" "policy.changed" c reply::ok(service::policy::confirm(&c.app, c.caller()?, c.tenant()?.record.id, c.json()?).await?);
-    POST "/tenants/{t}/policy/separate-routers" Requires(P::PolicyWrite, Tenant), &[], "PolicySeparateRoutersRequest" => "PolicySeparation" "policy.changed" c reply::ok(service::policy_separate::separate(&c.app, c.caller()?, c.tenant()?.record.id, c.json()?).await?);
+    POST "/tenants/{t}/policy/separate-routers" Requires(P::PolicyWrite, Tenant), &[], "PolicySeparateRoutersRequest" => "PolicySeparation" "policy.changed" c reply::ok(service::policy::separate::separate(&c.app, c.caller()?, c.tenant()?.record.id, c.json()?).await?);
     POST "/tenants/{t}/policy/preview" Requires(P::NetworkRead, Tenant), &[], "PolicySetRequest" => "PolicyPreview" "" c reply::ok(service::policy::preview(c.caller()?, &c.head, c.tenant()?.record.id, c.json()?).await?);
     GET "/tenants/{t}/policy/explain" Requires(P::NetworkRead, Tenant), &["from", "to", "port"], "" => "PolicyExplanation" "" c reply::ok(service::policy::query_off_thread(c.caller()?, &c.head, c.tenant()?.record.id, &c.query, service::policy::explain).await?);
     GET "/tenants/{t}/chain" Requires(P::NetworkRead, Tenant), &["from", "to", "port"], "" => "Chain" "" c {
@@ -330,9 +330,9 @@ pub static ROUTES: &[Route] = routes! {
     DELETE "/cluster/members/{member}" Requires(P::ClusterWrite, Cluster), &[], "" => "" "member.removed" c reply::no_content(service::member::remove(&c.app, c.caller()?, c.param("member")).await?);
     POST "/cluster/members/{member}/promote" Requires(P::ClusterWrite, Cluster), &[], "" => "Member" "" c reply::ok(service::member::promote(&c.app, c.caller()?, c.param("member")).await?);
     POST "/cluster/transfer-leader" Requires(P::ClusterWrite, Cluster), &[], "LeaderTransferRequest" => "Member" "" c reply::ok(service::member::transfer(&c.app, c.caller()?, c.json()?).await?);
-    GET "/cluster/ca" Requires(P::ClusterRead, Cluster), &[], "" => "CaStatus" "" c reply::ok(service::ca::status(&c.app, &c.head));
-    POST "/cluster/ca" Requires(P::ClusterWrite, Cluster), &[], "" => "" "system.ca_replaced" c reply::no_content(service::ca::replace(&c.app, c.caller()?).await?);
-    POST "/cluster/ca/retire" Requires(P::ClusterWrite, Cluster), &[], "CaRetireRequest" => "" "system.ca_retired" c reply::no_content(service::ca::retire(&c.app, c.caller()?, c.json()?).await?);
+    GET "/cluster/ca" Requires(P::ClusterRead, Cluster), &[], "" => "CaStatus" "" c reply::ok(service::certificates::ca::status(&c.app, &c.head));
+    POST "/cluster/ca" Requires(P::ClusterWrite, Cluster), &[], "" => "" "system.ca_replaced" c reply::no_content(service::certificates::ca::replace(&c.app, c.caller()?).await?);
+    POST "/cluster/ca/retire" Requires(P::ClusterWrite, Cluster), &[], "CaRetireRequest" => "" "system.ca_retired" c reply::no_content(service::certificates::ca::retire(&c.app, c.caller()?, c.json()?).await?);
     POST "/cluster/key" Requires(P::ClusterWrite, Cluster), &[], "" => "" "system.cluster_key_replaced" c reply::no_content(service::cluster_key::replace(&c.app, c.caller()?).await?);
     GET "/cluster/support" Requires(P::ClusterRead, Cluster), &[], "" => "" "" c reply::ok(support::files(&c).await?);
     GET "/cluster/backup" Requires(P::ClusterWrite, Cluster), &["from", "to"], "" => "BackupRecord" "" c export::backup(c).await;
@@ -407,7 +407,7 @@ async fn password(c: &Call) -> Result<Response, Problem> {
 #[cfg(test)]
 mod tests {
     use crate::http::admin::routes::*;
-    use cvlan_core::access::{Role, allowed};
+    use cvlan_core::auth::access::{Role, allowed};
 
     /// Lists the roles with access, as tenant users or global ones.
     fn allowed_roles(access: Access) -> String {

@@ -31,7 +31,8 @@ use crate::http::forward::Forward;
 use crate::http::headers::CHECKPOINT;
 use crate::http::install;
 use crate::http::server::Client;
-use crate::service::{App, certificate, register, route};
+use crate::service::certificates::node;
+use crate::service::{App, register, route};
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
@@ -40,10 +41,10 @@ use axum::routing::MethodRouter;
 use axum::{Extension, Router};
 use bytes::Bytes;
 use cvlan_core::id::{Checkpoint, NodeId};
-use cvlan_core::network_map::GATEWAYS;
 use cvlan_core::rejection::Unknown;
 use cvlan_core::released_text::UNKNOWN_PATH;
 use cvlan_core::sync::ONLINE_MAX;
+use cvlan_core::sync::network_map::GATEWAYS;
 use cvlan_proto::v1;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use relay::Relay;
@@ -84,7 +85,7 @@ fn check_log_reverted(app: &Arc<App>, node: NodeId, have: Checkpoint) {
 pub fn router(app: Arc<App>, relay: Option<Arc<Relay>>) -> Router {
     let relaying = relay.map_or_else(Router::new, |relay| {
         let upgrade = allow_only("GET, HEAD, OPTIONS").get(relay::upgrade).layer(Extension(relay));
-        Router::new().route(cvlan_core::relay::PATH, upgrade)
+        Router::new().route(cvlan_core::net::relay::PATH, upgrade)
     });
     relaying
         .route("/client/discover", allow_only("GET, HEAD, OPTIONS").get(discover))
@@ -122,7 +123,7 @@ async fn record_metrics(State(app): State<Arc<App>>, request: Request, next: Nex
         "/client/online" => NonApiRoute::Online,
         "/client/offers" => NonApiRoute::Offers,
         "/client/sync" => NonApiRoute::Sync,
-        cvlan_core::relay::PATH => NonApiRoute::Relay,
+        cvlan_core::net::relay::PATH => NonApiRoute::Relay,
         path if path.starts_with("/vrouter/") => NonApiRoute::Vrouter,
         _ => NonApiRoute::None,
     };
@@ -188,7 +189,7 @@ async fn renew(
     request: Request,
 ) -> Result<Response, Problem> {
     match read_or_forward(&app, &client, request).await? {
-        KeyedRequest::Local(body, _) => json(&certificate::renew(&app, &parse_json(&body)?).await?),
+        KeyedRequest::Local(body, _) => json(&node::renew(&app, &parse_json(&body)?).await?),
         KeyedRequest::Forwarded(response) => Ok(response),
     }
 }

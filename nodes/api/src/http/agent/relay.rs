@@ -31,8 +31,10 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use bytes::{Bytes, BytesMut};
 use cvlan_core::id::{CvlanId, NodeId};
-use cvlan_core::network_map::node_view;
-use cvlan_core::relay::{BODY_MAX, Frame, IDLE_TIMEOUT_MS, Key, MeshFrame, PROTOCOL, verify_proof};
+use cvlan_core::net::relay::{
+    BODY_MAX, Frame, IDLE_TIMEOUT_MS, Key, MeshFrame, PROTOCOL, verify_proof,
+};
+use cvlan_core::sync::network_map::node_view;
 use hyper_util::rt::TokioIo;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use rustix::net::sockopt::set_tcp_user_timeout;

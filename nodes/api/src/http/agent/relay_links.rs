@@ -13,7 +13,7 @@
 use crate::http::agent::relay::{Queue, Relay, RelayAddress};
 use crate::service::App;
 use bytes::{Bytes, BytesMut};
-use cvlan_core::relay::{Key, MeshFrame};
+use cvlan_core::net::relay::{Key, MeshFrame};
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -253,7 +253,7 @@ mod tests {
     use crate::http::agent::relay::{ClientGuard, forward};
     use crate::http::agent::relay_links::*;
     use cvlan_core::id::{CvlanId, NodeId};
-    use cvlan_core::relay::Frame;
+    use cvlan_core::net::relay::Frame;
     use cvlan_testkit::TEST_TIMEOUT;
     use uuid::Uuid;
 

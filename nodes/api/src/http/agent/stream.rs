@@ -19,7 +19,7 @@ use crate::http::drained;
 use crate::http::server::Client;
 use crate::security::ca::{peer_read, vrouter_read};
 use crate::service::App;
-use crate::service::certificate::certificate_holder;
+use crate::service::certificates::node::certificate_holder;
 use crate::service::duplicate_identity::{self, Admission, Newcomer};
 use axum::Extension;
 use axum::body::Body;
@@ -28,8 +28,8 @@ use axum::response::Response;
 use bytes::{Buf, BytesMut};
 use cvlan_core::fault::{DUPLICATE_IDENTITY, DUPLICATES};
 use cvlan_core::id::{NodeId, VRouterId};
-use cvlan_core::network_map::{NodeView, Refusal};
 use cvlan_core::node::NodeCommand;
+use cvlan_core::sync::network_map::{NodeView, Refusal};
 use cvlan_core::sync::{
     AgentAction, ENDPOINTS_INTERVAL_MS, FRAME_MAX, HEARTBEAT_MS, HELLO_TIMEOUT_MS, Output, Session,
     SharedOutput, View,

@@ -3,7 +3,7 @@
 
 use crate::http::drained;
 use crate::service::App;
-use cvlan_core::stun::{encode_response, parse_request};
+use cvlan_core::net::stun::{encode_response, parse_request};
 use nix::cmsg_space;
 use nix::libc::{in_pktinfo, in6_pktinfo};
 use nix::sys::socket::sockopt::{Ipv4PacketInfo, Ipv6RecvPacketInfo};
@@ -120,7 +120,7 @@ impl Server {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cvlan_core::stun::{parse_response, request};
+    use cvlan_core::net::stun::{parse_response, request};
     use cvlan_testkit::TEST_TIMEOUT;
 
     #[tokio::test]

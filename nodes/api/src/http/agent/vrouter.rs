@@ -22,14 +22,15 @@ use crate::http::headers::NODE;
 use crate::http::server::Client;
 use crate::security::ca::vrouter_read;
 use crate::security::cluster_keys::keys_missing;
+use crate::service::gateway::failover;
 use crate::service::gateway::{self, ListRevision, gateway_list};
-use crate::service::{App, site, takeover, vrouter};
+use crate::service::{App, site, vrouter};
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use axum::{Extension, Router};
 use cvlan_core::gateway::{gateway_of, may_act_for};
 use cvlan_core::id::{NodeId, VRouterId};
-use cvlan_core::network_map::{NodeView, Refusal, node_view};
+use cvlan_core::sync::network_map::{NodeView, Refusal, node_view};
 use cvlan_core::vrouter::{VRouter, VRouterCommand};
 use cvlan_core::{Command, State as Machine};
 use http::{HeaderMap, StatusCode, Uri};
@@ -199,7 +200,7 @@ async fn alive(
     request: Request,
 ) -> Result<Response, Problem> {
     let (id, body) = read_request(&app, &client, request).await?;
-    Ok(json_body(takeover::alive(&app, id, body).await?.into()))
+    Ok(json_body(failover::alive(&app, id, body).await?.into()))
 }
 
 /// Parses the query: the vrouter's current revision, and the long-poll duration.

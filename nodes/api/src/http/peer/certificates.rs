@@ -21,8 +21,8 @@ use crate::security::identity::{
 };
 use crate::security::key_files::KeysError;
 use crate::service::App;
-use crate::service::ca;
-use cvlan_core::ca::CaLearner;
+use crate::service::certificates::ca;
+use cvlan_core::crypto::ca::CaLearner;
 use cvlan_proto::v1::CertificateRequest;
 use cvlan_proto::v1::voter_question::Kind;
 use http::StatusCode;

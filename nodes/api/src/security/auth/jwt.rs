@@ -3,7 +3,7 @@
 use crate::base::problem::Problem;
 use crate::security::auth::hmac_provider;
 use crate::security::cluster_keys::purpose;
-use cvlan_core::seal::ClusterKey;
+use cvlan_core::crypto::seal::ClusterKey;
 use cvlan_core::system::SystemState;
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use parking_lot::RwLock;

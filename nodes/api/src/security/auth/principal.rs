@@ -1,8 +1,8 @@
 //! The authenticated caller: a user or an API key. Roles apply to both alike.
 
 use cvlan_core::Actor;
-use cvlan_core::access::Role;
 use cvlan_core::api_key::ApiKey;
+use cvlan_core::auth::access::Role;
 use cvlan_core::id::TenantId;
 use cvlan_core::user::User;
 use std::sync::Arc;

@@ -12,7 +12,7 @@ use crate::security::auth::password::Passwords;
 use crate::security::auth::principal::Principal;
 use crate::security::cluster_keys::ClusterKeyStore;
 use cvlan_core::State;
-use cvlan_core::access::api_key_invalid;
+use cvlan_core::auth::access::api_key_invalid;
 use cvlan_core::id::{ApiKeyId, SessionId, TenantId, UserId};
 use cvlan_core::user::{PASSWORD_MAX, User};
 use cvlan_proto::v1;

@@ -2,7 +2,7 @@
 //! wants certified.
 
 use crate::base::problem::Problem;
-use cvlan_core::public_key::is_weak_ed25519;
+use cvlan_core::crypto::public_key::is_weak_ed25519;
 use rcgen::{PKCS_ECDSA_P256_SHA256, PKCS_ED25519, PublicKeyData, SubjectPublicKeyInfo};
 use rustls::pki_types::CertificateSigningRequestDer;
 use rustls::pki_types::pem::PemObject;

@@ -10,7 +10,7 @@
 
 use crate::base::pem;
 use crate::security::ca::{Ca, CaError, Signer, ca_params, generate_ca, signed_by};
-use cvlan_core::ca::FormerCa;
+use cvlan_core::crypto::ca::FormerCa;
 use cvlan_core::system::SystemState;
 use rcgen::KeyPair;
 use rustls::RootCertStore;

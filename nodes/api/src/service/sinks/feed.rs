@@ -11,10 +11,10 @@
 //! one batch is in flight: a file write is awaited however long its disk takes.
 
 use super::file::LineFile;
+use super::http_client::{Http, TlsFiles};
 use super::syslog::Syslog;
 use super::syslog_message;
 use super::target::Target;
-use super::wire::{Http, TlsFiles};
 use super::{Sink, SinkCursor};
 use crate::base::blocking::blocking;
 use crate::service::App;

@@ -13,14 +13,14 @@
 
 mod feed;
 mod file;
+mod http_client;
 mod syslog;
 mod syslog_message;
 mod target;
-mod wire;
 
 pub use feed::feed;
+pub use http_client::TlsFiles;
 pub use target::{SinkError, Target};
-pub use wire::TlsFiles;
 
 use crate::security::key_files::file_write;
 use cvlan_core::id::{Checkpoint, Seq};

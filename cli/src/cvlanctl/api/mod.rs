@@ -1,0 +1,7 @@
+//! The connection to the controller: contexts, requests, and lookups of resources.
+
+pub mod client;
+pub mod context_store;
+pub mod listing;
+pub mod older_controller;
+pub mod target;

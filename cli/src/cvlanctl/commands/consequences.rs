@@ -1,0 +1,215 @@
+//! Displays the controller's list of what a deletion affects, before a command asks for
+//! confirmation.
+
+use crate::api::client::Client;
+use crate::failure::Failure;
+use crate::output::print::{print_message, text, time};
+use cvlan_core::name::plural;
+use cvlan_proto::v1::{Consequence, ConsequenceList};
+use serde_json::{Value, json};
+
+/// Maximum number of resources of one kind that a warning names.
+pub const NAMED_MAX: usize = 20;
+
+/// The consequences of one deletion.
+#[derive(Debug, Default)]
+pub struct Consequences(pub ConsequenceList);
+
+/// Reads the list for the resource at `path`; `None` if the controller is too old to have one.
+pub async fn fetch(client: &mut Client, path: &str) -> Result<Option<ConsequenceList>, Failure> {
+    parse(client.get(&format!("{path}/consequences")).await)
+}
+
+fn parse(response: Result<Value, Failure>) -> Result<Option<ConsequenceList>, Failure> {
+    match response {
+        Ok(list) => serde_json::from_value(list).map(Some).map_err(|error| {
+            Failure::new("not_a_controller", format!("unreadable list of consequences: {error}"))
+        }),
+        Err(failure) if failure.code == "route_not_found" => Ok(None),
+        Err(failure) => Err(failure),
+    }
+}
+
+impl Consequences {
+    fn or_warn(list: Option<ConsequenceList>) -> Self {
+        if list.is_none() {
+            print_message(
+                "warning: this controller is too old to list the affected routes, rules and tokens",
+            );
+        }
+        Self(list.unwrap_or_default())
+    }
+
+    /// Fetches the consequences of deleting the resource at `path`.
+    pub async fn of(client: &mut Client, path: &str) -> Result<Self, Failure> {
+        fetch(client, path).await.map(Self::or_warn)
+    }
+
+    /// Fetches the consequences of deleting or disabling the nodes.
+    pub async fn of_nodes(
+        client: &mut Client,
+        tenant_path: &str,
+        nodes: &[Value],
+        disable: bool,
+    ) -> Result<Self, Failure> {
+        let ids: Vec<_> = nodes.iter().map(|node| text(node, "id")).collect();
+        let body = json!({"nodes": ids, "disable": disable});
+        parse(client.post(&format!("{tenant_path}/nodes:consequences"), Some(body)).await)
+            .map(Self::or_warn)
+    }
+
+    /// Prints one warning for each effect.
+    pub fn warn(&self) {
+        for warning in self.warnings() {
+            print_message(&format!("warning: {warning}"));
+        }
+    }
+
+    /// The rules and tests that prevent the deletion; empty if there are none.
+    pub fn blockers(&self) -> String {
+        self.resources("blocks")
+    }
+
+    /// The end of the sentence that reports the deletion: `, with the route to 192.168.1.0/24`.
+    /// `first` names what else was deleted.
+    pub fn summary_suffix(&self, first: &str) -> String {
+        let parts = [first.to_owned(), self.resources("deleted")];
+        let parts: Vec<String> = parts.into_iter().filter(|part| !part.is_empty()).collect();
+        if parts.is_empty() { String::new() } else { format!(", with {}", parts.join(" and ")) }
+    }
+
+    fn with_effect<'a>(&'a self, effect: &'a str) -> impl Iterator<Item = &'a Consequence> {
+        self.0.items.iter().filter(move |item| item.effect == effect)
+    }
+
+    /// `the routes to 10.1.0.0/24, 10.2.0.0/24 and site berlin`.
+    fn resources(&self, effect: &str) -> String {
+        let items: Vec<_> = self.with_effect(effect).collect();
+        let kinds = items.chunk_by(|a, b| a.kind == b.kind).filter_map(|same_kind| {
+            let s = if same_kind.len() == 1 { "" } else { "s" };
+            let noun = match same_kind.first()?.kind.as_str() {
+                "route" => format!("the route{s} to"),
+                "gateway" => format!("the gateway{s} of"),
+                "api_key" => format!("API key{s}"),
+                kind => format!("{kind}{s}"),
+            };
+            Some(format!("{noun} {}", names(same_kind.iter().copied())))
+        });
+        kinds.collect::<Vec<_>>().join(" and ")
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        let mut add = |before: &str, listed: String, after: &str| {
+            if !listed.is_empty() {
+                lines.push(format!("{before} {listed}{after}"));
+            }
+        };
+        add("this also deletes", self.resources("deleted"), "");
+        add("this takes out of service", self.resources("suspended"), "");
+        add("machines can no longer enrol with", self.resources("unusable"), "");
+        add(
+            "these devices lose their only path into the CVLAN:",
+            names(self.with_effect("loses_gateway")),
+            ". `cvlanctl node update NAME --through-gateway=false`, then `cvlanctl node config \
+             NAME` restores access",
+        );
+        add(
+            "these devices lose their exit node:",
+            names(self.with_effect("loses_exit")),
+            ". `cvlanctl node update NAME --exit NODE` selects another one",
+        );
+        for effect in ["unmatched", "loses_member", "enrols_again"] {
+            lines.extend(self.with_effect(effect).take(NAMED_MAX).map(sentence));
+            let more = self.with_effect(effect).count().saturating_sub(NAMED_MAX);
+            if more > 0 {
+                lines.push(format!("the same applies to {more} more"));
+            }
+        }
+        if self.0.omitted > 0 {
+            lines.push(format!("{} not listed", plural(self.0.omitted as usize, "more resource")));
+        }
+        lines
+    }
+}
+
+fn sentence(item: &Consequence) -> String {
+    let Consequence { kind, name, action, cause, tenant, .. } = item;
+    match (item.effect.as_str(), kind.as_str()) {
+        ("unmatched", _) => format!(
+            "{kind} {name} ({action}) refers to {cause}, and will not match a replacement; edit the {kind} when you add one"
+        ),
+        ("loses_member", "group") => {
+            format!("group {name} loses {cause}; a replacement has to be added to it")
+        }
+        ("loses_member", _) => {
+            format!("{kind} {name} ({action}) refers to {cause}, which loses a member")
+        }
+        _ => format!(
+            "{cause} can enrol again: its token is active for {} until {}. This revokes it:\n    \
+             cvlanctl -t {tenant} token delete {name} --yes",
+            plural(item.uses_left as usize, "more machine"),
+            expiry(item)
+        ),
+    }
+}
+
+/// Formats the expiry of a token or API key as tables do.
+pub fn expiry(item: &Consequence) -> String {
+    time(&json!({"expiresAt": item.expires_at}), "expiresAt")
+}
+
+fn names<'a>(items: impl Iterator<Item = &'a Consequence>) -> String {
+    let name = |item: &Consequence| match item.kind.as_str() {
+        // A vrouter hosts gateways of several tenants.
+        "gateway" => format!("{} of {}", item.name, item.tenant),
+        _ => item.name.clone(),
+    };
+    let mut names: Vec<String> = items.map(name).collect();
+    let more = names.len().saturating_sub(NAMED_MAX);
+    if more > 0 {
+        names.truncate(NAMED_MAX);
+        names.push(format!("{more} more"));
+    }
+    names.join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deleted_resources_are_named_by_kind() {
+        let deleted = |kind: &'static str, count: usize| {
+            (0..count).map(move |n| Consequence {
+                effect: "deleted".into(),
+                kind: kind.into(),
+                name: format!("n{n}"),
+                ..Consequence::default()
+            })
+        };
+        let summary_suffix = |first, routes, sites| {
+            let items = deleted("route", routes).chain(deleted("site", sites)).collect();
+            Consequences(ConsequenceList { items, ..ConsequenceList::default() })
+                .summary_suffix(first)
+        };
+        for (first, routes, sites, wanted) in [
+            ("", 0, 0, ""),
+            ("3 nodes", 0, 0, ", with 3 nodes"),
+            ("", 1, 0, ", with the route to n0"),
+            ("", 2, 1, ", with the routes to n0, n1 and site n0"),
+            ("3 nodes", 0, 2, ", with 3 nodes and sites n0, n1"),
+        ] {
+            assert_eq!(summary_suffix(first, routes, sites), wanted);
+        }
+        assert!(summary_suffix("", 25, 0).ends_with("n19, 5 more"));
+    }
+
+    #[test]
+    fn an_older_controller_has_no_list_and_a_newer_one_may_have_more_fields() {
+        assert_eq!(parse(Err(Failure::new("route_not_found", ""))), Ok(None));
+        assert!(parse(Err(Failure::new("view_behind", ""))).is_err());
+        let later = json!({"items": [{"name": "db", "later": 1}], "later": 1});
+        assert_eq!(parse(Ok(later)).unwrap().unwrap().items[0].name, "db");
+    }
+}

@@ -1,0 +1,450 @@
+//! `cvlanctl events`: lists or follows the event log.
+
+pub mod row;
+
+use crate::Global;
+use crate::api::client::{Client, LIST_MAX, PAGE_MAX, encoded, segment};
+use crate::clock::{rfc_3339, time_text};
+use crate::commands::event::row::Rows;
+use crate::commands::tenant::limit_range;
+use crate::commands::token::parse_seconds;
+use crate::failure::Failure;
+use crate::output::print::{
+    Column, Format, Names, Noun, document, fit_columns, lines, number, print_message, sanitize,
+    text,
+};
+use clap::Args;
+use cvlan_proto::Timestamp;
+use reqwest::Response;
+use serde_json::{Value, json};
+use std::time::Duration;
+
+/// Number of events shown by default.
+const DEFAULT_LIMIT: usize = 100;
+/// Maximum number of log entries searched backwards for the latest events.
+const SPAN_MAX: u64 = 100_000;
+/// The controller sends a keepalive every 15 s. A connection that is idle for this long is dead.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(45);
+/// Maximum length of a line in the event stream.
+const LINE_MAX: usize = 4 << 20;
+/// Delay before reconnecting.
+const RECONNECT_DELAY: Duration = Duration::from_secs(2);
+
+/// `cvlanctl events`
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  cvlanctl events                                 the last 100
+  cvlanctl -t acme events --from 1                all events of acme
+  cvlanctl events --since 2h                      the last two hours
+  cvlanctl events --since \"2026-01-31 09:15:00Z\"  since a given time
+  cvlanctl events --follow                        new events, until Ctrl-C
+  cvlanctl events --follow --from 500 -o json     one JSON object per line
+Only -t filters by tenant; the context's default tenant does not.")]
+pub struct Events {
+    /// Stream new events as they occur; with --limit, exit after that many
+    #[arg(short, long)]
+    follow: bool,
+    /// Start at this sequence number
+    #[arg(long, value_name = "SEQ", value_parser = clap::value_parser!(u64).range(1..))]
+    from: Option<u64>,
+    /// Start this long ago (30m, 2h, 1d), or at this date and time (UTC unless it includes a time
+    /// zone)
+    #[arg(long, value_name = "TIME", value_parser = parse_since, conflicts_with = "from")]
+    since: Option<String>,
+    /// Maximum number of events [default: the last 100; all with --from and --since]
+    #[arg(long, value_name = "N", value_parser = limit_range())]
+    limit: Option<usize>,
+}
+
+/// An event as a table row, built by [`Rows::row`].
+pub const NOUN: Noun = Noun {
+    name: "event",
+    path: "events",
+    key: "seq",
+    columns: &[
+        Column { name: "seq", wide: false, value: |i, _| text(i, "seq") },
+        Column { name: "time", wide: false, value: |i, _| text(i, "time") },
+        Column { name: "tenant", wide: false, value: |i, _| text(i, "tenant") },
+        Column { name: "actor", wide: false, value: |i, _| text(i, "actor") },
+        Column { name: "what", wide: false, value: |i, _| text(i, "what") },
+        Column { name: "reason", wide: false, value: |i, _| text(i, "reason") },
+        Column { name: "source", wide: true, value: |i, _| text(i, "source") },
+        Column { name: "request", wide: true, value: |i, _| text(i, "request") },
+    ],
+};
+
+impl Events {
+    pub async fn run(self, global: &Global) -> Result<(), Failure> {
+        let mut client = Client::open(global)?;
+        // The response's checkpoint also gives the head of the log.
+        client.get("/me").await?;
+        let head = client
+            .context
+            .checkpoint
+            .rsplit_once('.')
+            .and_then(|(_, s)| s.parse().ok())
+            .unwrap_or(0u64);
+        // Only -t filters by tenant; the default tenant does not.
+        let tenant = match &global.tenant {
+            Some(name) => {
+                Some(text(&client.get(&format!("/tenants/{}", segment(name)?)).await?, "id"))
+            }
+            None => None,
+        };
+        let matches_tenant =
+            |event: &Value| tenant.as_ref().is_none_or(|id| text(event, "tenantId") == *id);
+        let since = self.since.map(|since| format!("/log/events?since={}", encoded(&since)));
+        if self.follow {
+            let start = match (&since, self.from) {
+                (Some(since), _) => fetch_pages(&mut client, since, 1, false, |_| true)
+                    .await?
+                    .0
+                    .first()
+                    .map(|e| number(e, "seq")),
+                (None, from) => from,
+            };
+            let (from, limit) = (start.unwrap_or(head + 1), self.limit.unwrap_or(usize::MAX));
+            return Follow::new(global, from, limit)?.run(client, matches_tenant).await;
+        }
+        let start = since.or_else(|| self.from.map(|from| format!("/log/events?from={from}")));
+        let limit = self.limit.unwrap_or(if start.is_some() { LIST_MAX } else { DEFAULT_LIMIT });
+        let events = match start {
+            Some(path) => {
+                fetch_pages(&mut client, &path, limit, is_table(global), matches_tenant).await?.0
+            }
+            None => {
+                fetch_latest(&mut client, head, limit, is_table(global), matches_tenant).await?
+            }
+        };
+        show(&mut client, global, events).await
+    }
+}
+
+/// 2h, 2026-01-31, 2026-01-31 09:15:00Z → RFC 3339.
+fn parse_since(text: &str) -> Result<String, String> {
+    if let Ok(ago_s) = parse_seconds(text) {
+        return Ok(time_text(ago_s));
+    }
+    let text = text.trim();
+    let forms = [text.to_owned(), format!("{text}Z"), format!("{text}T00:00:00Z")];
+    let times = forms.into_iter().filter_map(|form| serde_json::from_value(form.into()).ok());
+    let time = times.map(|time: Timestamp| rfc_3339(time)).next();
+    time.ok_or_else(|| {
+        format!(
+            "{text:?} is not a valid time; use 2h, 1d12h, 2026-01-31 or \"2026-01-31 09:15:00Z\""
+        )
+    })
+}
+
+/// Fetches the latest events visible to the caller, searching a growing window back from the head.
+async fn fetch_latest(
+    client: &mut Client,
+    head: u64,
+    limit: usize,
+    display: bool,
+    matches_tenant: impl Fn(&Value) -> bool,
+) -> Result<Vec<Value>, Failure> {
+    let mut span = limit as u64;
+    loop {
+        let from = head.saturating_sub(span) + 1;
+        let path = format!("/log/events?from={from}&to={head}");
+        let mut found =
+            fetch_pages(client, &path, span as usize, display, &matches_tenant).await?.0;
+        if found.len() >= limit || from == 1 || span >= SPAN_MAX {
+            return Ok(found.split_off(found.len().saturating_sub(limit)));
+        }
+        span = (span * 8).min(SPAN_MAX);
+    }
+}
+
+/// Returns true if the output shows sentences.
+pub fn is_table(global: &Global) -> bool {
+    matches!(global.output, Format::Table | Format::Wide)
+}
+
+/// Events, page by page, and the first that they may be complete from. `display` requests their sentences.
+pub async fn fetch_pages(
+    client: &mut Client,
+    path: &str,
+    limit: usize,
+    display: bool,
+    matches_tenant: impl Fn(&Value) -> bool,
+) -> Result<(Vec<Value>, u64), Failure> {
+    let (mut events, mut next, mut complete_from) = (Vec::new(), 0, 1);
+    loop {
+        // Later pages replace the first page's start parameter with their own.
+        let at = match next {
+            0 => path.to_owned(),
+            next => format!("{}&from={next}", without_from(path)),
+        };
+        let at = format!("{at}&limit={PAGE_MAX}");
+        let mut page = match client.read(&with_display(&at, display)).await {
+            Err(failure) if display && lacks_display(&failure) => client.read(&at).await?,
+            page => page?,
+        };
+        complete_from = complete_from.max(page.complete_from);
+        next = number(&page.body, "nextSeq");
+        if let Some(Value::Array(items)) = page.body.get_mut("items").map(Value::take) {
+            events.extend(items.into_iter().filter(|e| matches_tenant(e)));
+        }
+        if next == 0 || events.len() >= limit {
+            let more = next > 0 || events.len() > limit;
+            events.truncate(limit);
+            if more && limit == LIST_MAX {
+                let last_seq = events.last().map_or(0, |event| number(event, "seq"));
+                print_message(&format!(
+                    "warning: showing only the first {LIST_MAX} events; continue with `events \
+                     --from {}`",
+                    last_seq + 1
+                ));
+            }
+            return Ok((events, complete_from));
+        }
+    }
+}
+
+fn with_display(path: &str, display: bool) -> String {
+    format!("{path}{}", if display { "&display=true" } else { "" })
+}
+
+/// An older controller refuses the parameter `display`.
+fn lacks_display(failure: &Failure) -> bool {
+    failure.code == "query_invalid"
+}
+
+fn without_from(path: &str) -> String {
+    let (path, query) = path.split_once('?').unwrap_or((path, ""));
+    let is_start = |pair: &&str| pair.starts_with("from=") || pair.starts_with("since=");
+    let kept: Vec<_> =
+        query.split('&').filter(|pair| !is_start(pair) && !pair.is_empty()).collect();
+    format!("{path}?{}", kept.join("&"))
+}
+
+/// Prints events, either raw or as a table.
+pub async fn show(client: &mut Client, global: &Global, events: Vec<Value>) -> Result<(), Failure> {
+    match global.output {
+        Format::Json | Format::Yaml => document(global.output, &json!({ "items": events })),
+        Format::Name => lines(events.iter().map(|e| text(e, "seq"))),
+        Format::Table | Format::Wide => {
+            let (mut maker, mut rows) = (Rows::default(), Vec::with_capacity(events.len()));
+            for event in &events {
+                rows.push(maker.row(client, event).await?);
+            }
+            NOUN.list(global, rows, &Names::default())
+        }
+    }
+}
+
+/// State of `events --follow`.
+struct Follow<'a> {
+    global: &'a Global,
+    columns: Vec<&'static Column>,
+    rows: Rows,
+    next: u64,
+    remaining: usize,
+}
+
+impl<'a> Follow<'a> {
+    fn new(global: &'a Global, next: u64, remaining: usize) -> Result<Self, Failure> {
+        let columns =
+            fit_columns(global, NOUN.selected_columns(global)?, |column| width(column.name));
+        Ok(Self { global, columns, rows: Rows::default(), next, remaining })
+    }
+
+    async fn run(
+        mut self,
+        mut client: Client,
+        matches_tenant: impl Fn(&Value) -> bool,
+    ) -> Result<(), Failure> {
+        if is_table(self.global) && !self.global.no_headers {
+            let headers: Vec<_> =
+                self.columns.iter().map(|c| (c.name, c.name.to_uppercase())).collect();
+            lines([padded(&headers)])?;
+        }
+        let mut stream = Some(self.connect(&mut client).await?);
+        while self.remaining > 0 {
+            match stream.take() {
+                Some(live) => self.read(&mut client, live, &matches_tenant).await?,
+                None => tokio::time::sleep(RECONNECT_DELAY).await,
+            }
+            if self.remaining == 0 {
+                break;
+            }
+            // The stream ended: the session expired, the controller stopped, or the network failed.
+            // Resume at the next event, so that none is missed.
+            stream = match self.connect(&mut client).await {
+                Ok(live) => Some(live),
+                Err(failure)
+                    if matches!(failure.code.as_str(), "unreachable" | "timeout")
+                        || failure.retry_after.is_some() =>
+                {
+                    print_message(&format!("cvlanctl: {failure}; retrying"));
+                    None
+                }
+                Err(failure) => return Err(failure),
+            };
+        }
+        Ok(())
+    }
+
+    async fn connect(&self, client: &mut Client) -> Result<Response, Failure> {
+        let path = format!("/log/events?follow=true&from={}", self.next);
+        let display = is_table(self.global);
+        match client.follow(&with_display(&path, display)).await {
+            Err(failure) if display && lacks_display(&failure) => client.follow(&path).await,
+            stream => stream,
+        }
+    }
+
+    /// Prints events until the stream ends.
+    async fn read(
+        &mut self,
+        client: &mut Client,
+        mut live: Response,
+        matches_tenant: impl Fn(&Value) -> bool,
+    ) -> Result<(), Failure> {
+        let mut lines = SseParser::default();
+        while let Ok(Ok(Some(chunk))) = tokio::time::timeout(IDLE_TIMEOUT, live.chunk()).await {
+            for data in lines.events(&chunk)? {
+                let Ok(event) = serde_json::from_str::<Value>(&data) else { continue };
+                self.next = number(&event, "seq") + 1;
+                if matches_tenant(&event) {
+                    self.show(client, &event).await?;
+                    self.remaining -= 1;
+                }
+                if self.remaining == 0 {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn show(&mut self, client: &mut Client, event: &Value) -> Result<(), Failure> {
+        match self.global.output {
+            Format::Json => lines([event.to_string()]),
+            Format::Yaml => {
+                lines(["---".to_owned()])?;
+                document(Format::Yaml, event)
+            }
+            Format::Name => lines([text(event, "seq")]),
+            Format::Table | Format::Wide => {
+                let line = self.rows.row(client, event).await?;
+                let cells =
+                    self.columns.iter().map(|c| (c.name, (c.value)(&line, &Names::default())));
+                lines([padded(&cells.collect::<Vec<_>>())])
+            }
+        }
+    }
+}
+
+/// The width of a column whose cells are not known yet.
+fn width(column: &str) -> usize {
+    match column {
+        "seq" => 7,
+        "time" => 20,
+        "tenant" | "actor" => 14,
+        "what" => 64,
+        _ => 24,
+    }
+}
+
+fn padded(cells: &[(&str, String)]) -> String {
+    let mut line = String::new();
+    for (name, cell) in cells {
+        let width = width(name);
+        line.push_str(&format!("{:<width$}  ", sanitize(cell)));
+    }
+    line.trim_end().to_owned()
+}
+
+/// Parses the subset of server-sent events (WHATWG HTML §9.2) that the controller sends:
+/// `event: event` with one data line.
+#[derive(Default)]
+struct SseParser {
+    rest: Vec<u8>,
+    kind: String,
+    data: String,
+}
+
+impl SseParser {
+    /// Returns the data of the log events that this chunk completes.
+    fn events(&mut self, chunk: &[u8]) -> Result<Vec<String>, Failure> {
+        let mut complete = Vec::new();
+        self.rest.extend_from_slice(chunk);
+        while let Some(end) = self.rest.iter().position(|b| *b == b'\n') {
+            let line: Vec<u8> = self.rest.drain(..=end).collect();
+            let line = String::from_utf8_lossy(&line);
+            let line = line.trim_end_matches(['\r', '\n']);
+            match line
+                .split_once(':')
+                .map(|(name, value)| (name, value.strip_prefix(' ').unwrap_or(value)))
+            {
+                Some(("event", kind)) => kind.clone_into(&mut self.kind),
+                Some(("data", data)) => data.clone_into(&mut self.data),
+                // Comments are keepalives. The id is ignored, because the data includes the
+                // sequence number.
+                Some(_) => {}
+                None => {
+                    let (kind, data) =
+                        (std::mem::take(&mut self.kind), std::mem::take(&mut self.data));
+                    if line.is_empty() && kind == "event" {
+                        complete.push(data);
+                    }
+                }
+            }
+        }
+        match self.rest.len() > LINE_MAX {
+            true => Err(Failure::new(
+                "answer_too_large",
+                format!("a line of the event stream exceeds {LINE_MAX} bytes"),
+            )),
+            false => Ok(complete),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn printed_timestamp_is_accepted() {
+        for (text, wanted) in [
+            ("2026-01-31 09:15:00Z", Some("2026-01-31T09:15:00Z")),
+            ("2026-01-31T09:15:00.5Z", Some("2026-01-31T09:15:00.500Z")),
+            ("2026-01-31 09:15:00+01:00", Some("2026-01-31T08:15:00Z")),
+            (" 2026-01-31 09:15 ", Some("2026-01-31T09:15:00Z")),
+            ("2026-01-31", Some("2026-01-31T00:00:00Z")),
+            ("31.01.2026", None),
+            ("yesterday", None),
+            ("", None),
+        ] {
+            assert_eq!(parse_since(text).ok().as_deref(), wanted, "{text}");
+        }
+        assert!(parse_since("2h").unwrap().ends_with('Z'));
+    }
+
+    #[test]
+    fn stream_is_parsed_across_any_chunk_boundary() {
+        let stream = ":\n\nid: 7\nevent: event\ndata: {\"seq\":\"7\"}\n\nevent: presence\ndata: {\"nodeId\":\"n\"}\n\n:\n\n\
+                      id: 8\nevent: event\ndata: {\"reason\":\"ü: x\"}\n\n";
+        for size in 1..stream.len() {
+            let mut lines = SseParser::default();
+            let read: Vec<_> =
+                stream.as_bytes().chunks(size).flat_map(|p| lines.events(p).unwrap()).collect();
+            assert_eq!(read, ["{\"seq\":\"7\"}", "{\"reason\":\"ü: x\"}"], "pieces of {size}");
+        }
+        assert_eq!(
+            SseParser::default().events(&vec![b'x'; LINE_MAX + 1]).unwrap_err().code,
+            "answer_too_large"
+        );
+    }
+
+    #[test]
+    fn later_page_replaces_the_start_parameter() {
+        assert_eq!(without_from("/log/events?from=1&to=9"), "/log/events?to=9");
+        assert_eq!(without_from("/log/events?noun=node&id=x"), "/log/events?noun=node&id=x");
+    }
+}

@@ -1,0 +1,587 @@
+//! Plain WireGuard devices: their keys, and their settings as wg-quick(8) and WireGuard's apps read
+//! them. The controller renders the settings, and this module inserts the private key.
+
+use crate::Global;
+use crate::api::client::{Client, segment};
+use crate::api::target::{Target, find, find_exact, find_only};
+use crate::commands::cvlan;
+use crate::commands::node::columns::NOUN;
+use crate::commands::node::device_config::{
+    fetch, gateway_remedy, is_unsupported, record, unusable_reason,
+};
+use crate::failure::Failure;
+use crate::file::io;
+use crate::output::print::{Format, Names, document, lines, print_message, text};
+use crate::output::qr::ConfigQrCode;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use clap::Args;
+use cvlan_core::device::file::{FileOptions, TUNNEL_NAME_MAX, tunnel_name};
+use cvlan_core::name::clean_pasted_secret;
+use serde_json::{Value, json};
+use std::fs::{File, OpenOptions};
+use std::io::{ErrorKind, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+use x25519_dalek::{PublicKey, StaticSecret};
+
+/// How long a vrouter may take to start a new gateway.
+const GATEWAY_START_TIMEOUT: Duration = Duration::from_secs(30);
+/// Interval between checks that the gateway has started.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Options for rendering a device's configuration.
+#[derive(Args, Clone, Default)]
+pub struct ConfigOptions {
+    /// Omit the DNS server, for which wg-quick requires resolvconf
+    #[arg(long)]
+    no_dns: bool,
+    /// Omit IPv6 addresses, for a device with IPv6 disabled
+    #[arg(long)]
+    ipv4_only: bool,
+    /// Write the QR code to this new PNG file
+    #[arg(long, value_name = "FILE")]
+    qr_file: Option<PathBuf>,
+}
+
+impl ConfigOptions {
+    /// Records that a file with these options was issued, and returns the device. The file also
+    /// works without a record, so errors only warn.
+    async fn record(&self, client: &mut Client, tenant_path: &str, node: Value) -> Value {
+        match record(client, tenant_path, &node, self.request(None)).await {
+            Ok(recorded) => return recorded,
+            Err(failure) if is_unsupported(&failure) => {}
+            Err(failure) => print_message(&format!(
+                "warning: the controller has not recorded this file: {}",
+                failure.detail
+            )),
+        }
+        node
+    }
+
+    fn request(&self, new_key: Option<&str>) -> Value {
+        json!({"wgPublicKey": new_key, "noDns": self.no_dns, "ipv4Only": self.ipv4_only})
+    }
+
+    fn write_qr(&self, name: &str, code: Option<&ConfigQrCode>) -> Result<(), Failure> {
+        let Some(path) = &self.qr_file else { return Ok(()) };
+        let code = code.ok_or_else(|| too_long(name))?;
+        create_private_file(path)?.write_all(&code.png()).map_err(io(path))?;
+        print_message(&format!(
+            "wrote the QR code to {}; it contains the private key",
+            path.display()
+        ));
+        Ok(())
+    }
+}
+
+/// Warns if WireGuard would reject the file name.
+fn warn_if_bad_file_name(path: &Path, device: &str) {
+    let stem = path.file_stem().unwrap_or_default().to_string_lossy();
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "_=+.-".contains(c);
+    let is_valid = stem.len() <= TUNNEL_NAME_MAX && stem.chars().all(is_allowed);
+    if !is_valid || path.extension().is_none_or(|end| end != "conf") {
+        let name = tunnel_name(device);
+        print_message(&format!(
+            "warning: WireGuard rejects this file name; on {device}, name the file {name}.conf"
+        ));
+    }
+}
+
+/// The source of a new device's key.
+pub enum Key {
+    /// The device already has a private key; this is its public key.
+    Existing(String),
+    /// This command generates the key, and writes the configuration to the file or prints it.
+    New(Option<PathBuf>),
+}
+
+/// Creates a device. `body` holds its fields, except for the CVLAN and the key.
+pub async fn create(
+    mut client: Client,
+    global: &Global,
+    tenant_path: &str,
+    (cvlan, key, options): (Option<String>, Key, ConfigOptions),
+    mut body: Value,
+) -> Result<(), Failure> {
+    if matches!(key, Key::New(None)) && global.output == Format::Name {
+        return Err(Failure::usage("-o name does not print the new private key")
+            .hint("add --config-file FILE or --wg-public-key KEY"));
+    }
+    let cvlan = match cvlan {
+        Some(cvlan) => cvlan,
+        None => cvlan::NOUN
+            .name_of(&find_only(&mut client, &cvlan::NOUN, tenant_path, "--cvlan CVLAN").await?),
+    };
+    let (secret, public, path) = match key {
+        Key::Existing(public) => (None, public, None),
+        Key::New(path) => {
+            let (secret, public) = generate_key_pair()?;
+            (Some(secret), public, path)
+        }
+    };
+    if secret.is_some()
+        && let Err(failure) = wait_for_gateway(&mut client, tenant_path, &cvlan).await
+        && failure.code == "gateway_not_ready"
+    {
+        // Fail before anything is created.
+        return Err(failure);
+    }
+    let file = KeyFile::create(path)?;
+    if let Value::Object(fields) = &mut body {
+        fields.insert("cvlan".to_owned(), cvlan.clone().into());
+        fields.insert("wgPublicKey".to_owned(), clean_pasted_secret(&public).into());
+    }
+    let node = match client.post(&format!("{tenant_path}/nodes"), Some(body)).await {
+        Ok(node) => node,
+        Err(failure) => {
+            if let Some(file) = file.filter(|_| !failure.is_uncertain()) {
+                file.remove();
+            }
+            return Err(cvlan::explain_failure(&mut client, tenant_path, &cvlan, failure).await);
+        }
+    };
+    let names = cvlan::names_for_item(&node, &cvlan);
+    let Some(secret) = secret else {
+        return NOUN.row(global, &cvlan::add_name(node, &names), &names);
+    };
+    let node = options.record(&mut client, tenant_path, node).await;
+    output_config(client, global, tenant_path, (node, &names), (&secret, file, &options)).await
+}
+
+/// The configuration file for a new private key. It is created first, so that a key that cannot be
+/// saved is never used.
+struct KeyFile {
+    file: File,
+    path: PathBuf,
+}
+
+impl KeyFile {
+    fn create(path: Option<PathBuf>) -> Result<Option<Self>, Failure> {
+        path.map(|path| Ok(Self { file: create_private_file(&path)?, path })).transpose()
+    }
+
+    fn remove(self) {
+        let _ = std::fs::remove_file(self.path);
+    }
+}
+
+/// Prints the private key of a device that has no file yet, because the key would otherwise be lost.
+fn rescue_key(name: &str, secret: &str, failure: Failure) -> Result<(), Failure> {
+    lines([format!("PrivateKey = {secret}")])?;
+    Err(failure.hint(format!(
+        "save the key above, then run `cvlanctl node config {name} --private-key FILE`"
+    )))
+}
+
+/// Writes or prints the configuration of a device whose key the controller has just accepted.
+async fn output_config(
+    mut client: Client,
+    global: &Global,
+    tenant_path: &str,
+    (node, names): (Value, &Names),
+    (secret, file, options): (&str, Option<KeyFile>, &ConfigOptions),
+) -> Result<(), Failure> {
+    let name = NOUN.name_of(&node);
+    let settings =
+        match settings(&mut client, global, tenant_path, &node, (Some(secret), options)).await {
+            Ok(settings) => settings,
+            Err(failure) => return rescue_key(&name, secret, failure),
+        };
+    let node = cvlan::add_name(node, names);
+    match file {
+        Some(KeyFile { mut file, path }) => {
+            if let Err(error) = file.write_all(settings.as_bytes()).and_then(|()| file.sync_all()) {
+                return rescue_key(&name, secret, io(&path)(error));
+            }
+            print_message(&format!(
+                "wrote the configuration to {}; it contains the private key",
+                path.display()
+            ));
+            warn_if_bad_file_name(&path, &name);
+            options.write_qr(&name, ConfigQrCode::new(&settings).as_ref())?;
+            NOUN.row(global, &node, names)?;
+        }
+        None => print(global, node, &settings, options).map_err(|failure| {
+            failure.hint(format!(
+                "the private key is lost; run `cvlanctl node config {name} --new-key`"
+            ))
+        })?,
+    }
+    warn_if_unusable(&name, &settings);
+    Ok(())
+}
+
+fn warn_if_unusable(name: &str, settings: &str) {
+    if let Some(reason) = unusable_reason(settings) {
+        print_message(&format!(
+            "warning: {name} cannot connect: {reason}.\n{}",
+            gateway_remedy(name)
+        ));
+    }
+}
+
+/// Waits until the vrouter has started the CVLAN's gateway. No configuration can be rendered before
+/// that.
+async fn wait_for_gateway(
+    client: &mut Client,
+    tenant_path: &str,
+    cvlan: &str,
+) -> Result<Value, Failure> {
+    let path = format!("{tenant_path}/cvlans/{}/gateway", segment(cvlan)?);
+    let deadline = Instant::now() + GATEWAY_START_TIMEOUT;
+    let mut notified = false;
+    loop {
+        let gateway = client.get(&path).await?;
+        if !text(&gateway, "wgPublicKey").is_empty() {
+            return Ok(gateway);
+        }
+        let (vrouter, cvlan) = (text(&gateway, "active"), text(&gateway, "cvlan"));
+        if Instant::now() > deadline {
+            let detail =
+                format!("vrouter {vrouter} has not started the gateway of CVLAN {cvlan} yet");
+            return Err(Failure::new("gateway_not_ready", detail).hint(format!(
+                "check that vrouterd is running on {vrouter}: `cvlanctl vrouter get {vrouter}`"
+            )));
+        }
+        if !notified {
+            print_message(&format!(
+                "waiting for vrouter {vrouter} to start the gateway of {cvlan}"
+            ));
+            notified = true;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn too_long(name: &str) -> Failure {
+    Failure::new("too_long", "the configuration is too long for a QR code").hint(format!(
+        "import it as a file, or set up a gateway and run `cvlanctl node update {name} --through-gateway`"
+    ))
+}
+
+fn print(
+    global: &Global,
+    mut node: Value,
+    settings: &str,
+    options: &ConfigOptions,
+) -> Result<(), Failure> {
+    let (name, code) = (NOUN.name_of(&node), ConfigQrCode::new(settings));
+    if matches!(global.output, Format::Json | Format::Yaml) {
+        if let Value::Object(fields) = &mut node {
+            fields.insert("config".to_owned(), settings.into());
+        }
+        document(global.output, &node)?;
+        return options.write_qr(&name, code.as_ref());
+    }
+    lines([settings.trim_end().to_owned()])?;
+    print_message("\nThe private key is shown only once.");
+    if options.qr_file.is_some() {
+        return options.write_qr(&name, code.as_ref());
+    }
+    let file = tunnel_name(&name);
+    let is_shown = match &code {
+        Some(code) => code.show(&format!(
+            "save the configuration as {file}.conf, then\n`cvlanctl node config {name} \
+             --private-key {file}.conf --qr-file {file}.png`"
+        )),
+        None => {
+            print_message(&format!(
+                "The configuration is too long for a QR code. Save it as {file}.conf and import \
+                 that file."
+            ));
+            false
+        }
+    };
+    if !is_shown && !is_set(&node, "throughGateway") && unusable_reason(settings).is_none() {
+        print_message(&gateway_remedy(&name));
+    }
+    Ok(())
+}
+
+/// Creates a file that only this user can read. Never overwrites: an existing file may hold another
+/// device's key.
+fn create_private_file(path: &Path) -> Result<File, Failure> {
+    let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
+    opened.map_err(|error| match error.kind() {
+        ErrorKind::AlreadyExists => {
+            Failure::usage(format!("{} already exists; choose a new file name", path.display()))
+        }
+        _ => io(path)(error),
+    })
+}
+
+/// Generates a key pair, encoded like the output of `wg genkey` and `wg pubkey`.
+fn generate_key_pair() -> Result<(String, String), Failure> {
+    let mut key = [0; 32];
+    getrandom::fill(&mut key).map_err(|e| {
+        Failure::new("random", format!("cannot get random bytes from the operating system: {e}"))
+    })?;
+    // Clamped (RFC 7748, section 5), as other programs expect it in a file.
+    key[0] &= 248;
+    key[31] = key[31] & 127 | 64;
+    Ok((BASE64.encode(key), BASE64.encode(PublicKey::from(&StaticSecret::from(key)).as_bytes())))
+}
+
+/// `cvlanctl node config`
+#[derive(Args)]
+#[command(group = clap::ArgGroup::new("key"))]
+pub struct Reissue {
+    #[command(flatten)]
+    target: Target,
+    /// File with the device's private key or its previous configuration; the key is included in the
+    /// new configuration
+    #[arg(long, value_name = "FILE", group = "key")]
+    private_key: Option<PathBuf>,
+    /// Generate a new key pair; the device is disconnected until it imports the new configuration
+    #[arg(long, group = "key")]
+    new_key: bool,
+    /// Write the configuration, including the new private key, to this new file
+    #[arg(long, value_name = "FILE", requires = "new_key", conflicts_with_all = ["private_key", "mark_current"])]
+    config_file: Option<PathBuf>,
+    /// Record this configuration as issued to the device; use it if you insert the private key
+    /// yourself
+    #[arg(long, conflicts_with = "key")]
+    mark_current: bool,
+    /// Also print a QR code for the WireGuard app
+    #[arg(long, requires = "key", conflicts_with = "mark_current")]
+    qr: bool,
+    #[command(flatten)]
+    form: ConfigOptions,
+}
+
+impl Reissue {
+    /// Prints the configuration of an existing device.
+    pub async fn run(
+        self,
+        mut client: Client,
+        global: &Global,
+        tenant_path: &str,
+    ) -> Result<(), Failure> {
+        if self.new_key {
+            return self.rotate_key(client, global, tenant_path).await;
+        }
+        let mut node = find(&mut client, &NOUN, tenant_path, &self.target.target).await?;
+        let (name, form) = (NOUN.name_of(&node), &self.form);
+        let has_agent = !text(&node, "tokenId").is_empty();
+        if has_agent {
+            print_message(&format!(
+                "warning: {name} runs cvlan-ctrl and does not need a WireGuard file"
+            ));
+        }
+        let key =
+            self.private_key.as_ref().map(|path| read_private_key(path, &node)).transpose()?;
+        check_printable(&mut client, tenant_path, &node).await?;
+        if self.mark_current {
+            node = record(&mut client, tenant_path, &node, form.request(None)).await?;
+        } else if self.private_key.is_some() && !has_agent {
+            node = form.record(&mut client, tenant_path, node).await;
+        } else if text(&node, "configState") == "outdated" {
+            print_message(&format!(
+                "{name} has an outdated file. Add --new-key for a complete one, or --mark-current if you insert the key yourself"
+            ));
+        }
+        let settings =
+            settings(&mut client, global, tenant_path, &node, (key.as_deref(), form)).await?;
+        lines([settings.trim_end().to_owned()])?;
+        let code = ConfigQrCode::new(&settings);
+        if self.qr {
+            code.as_ref().ok_or_else(|| too_long(&name))?.show("add --qr-file FILE");
+        }
+        warn_if_unusable(&name, &settings);
+        form.write_qr(&name, code.as_ref())
+    }
+
+    /// The old key stops working at once, so every check that can fail comes before the request.
+    async fn rotate_key(
+        self,
+        mut client: Client,
+        global: &Global,
+        tenant_path: &str,
+    ) -> Result<(), Failure> {
+        if self.config_file.is_none() && global.output == Format::Name {
+            return Err(Failure::usage("-o name does not print the new private key")
+                .hint("add --config-file FILE"));
+        }
+        let node = find_exact(&mut client, &NOUN, tenant_path, &self.target.target).await?;
+        let name = NOUN.name_of(&node);
+        check_printable(&mut client, tenant_path, &node).await?;
+        let names = cvlan::names(&mut client, global, tenant_path).await?;
+        let (secret, public) = generate_key_pair()?;
+        if let Some(image) = KeyFile::create(self.form.qr_file.clone())? {
+            image.remove();
+        }
+        let file = KeyFile::create(self.config_file)?;
+        let failure = match record(
+            &mut client,
+            tenant_path,
+            &node,
+            self.form.request(Some(&public)),
+        )
+        .await
+        {
+            Ok(node) => {
+                print_message(&format!(
+                    "{name} has a new key, and is disconnected until it imports this configuration"
+                ));
+                return output_config(
+                    client,
+                    global,
+                    tenant_path,
+                    (node, &names),
+                    (&secret, file, &self.form),
+                )
+                .await;
+            }
+            Err(failure) => failure,
+        };
+        if let Some(file) = file {
+            file.remove();
+        }
+        if failure.is_uncertain() {
+            return Err(failure
+                .hint(format!("the key of {name} may have been replaced; run the command again")));
+        }
+        Err(failure)
+    }
+}
+
+/// Reads the private key from a file, and checks that it belongs to the device.
+fn read_private_key(path: &Path, node: &Value) -> Result<String, Failure> {
+    let key = std::fs::read(path).map_err(io(path))?;
+    let key = private_key(&cvlan_link::text::decode(&key));
+    let (name, public) = (NOUN.name_of(node), text(node, "wgPublicKey"));
+    if public_key_of(&key).as_ref() != Some(&public) {
+        let detail = format!(
+            "{} does not contain the private key for {name}'s public key {public}",
+            path.display()
+        );
+        return Err(Failure::usage(detail));
+    }
+    Ok(key)
+}
+
+/// Fails if the node has no configuration to print. Waits for a gateway that is starting.
+async fn check_printable(
+    client: &mut Client,
+    tenant_path: &str,
+    node: &Value,
+) -> Result<(), Failure> {
+    let name = NOUN.name_of(node);
+    if is_set(node, "gateway") {
+        return Err(Failure::usage(format!(
+            "{name} is a gateway; its vrouter manages its key and configuration"
+        )));
+    }
+    if !text(node, "exitId").is_empty() && text(node, "exit").is_empty() {
+        return Err(Failure::usage(format!("the exit node of {name} has been deleted")).hint(format!(
+            "select another with `cvlanctl node update {name} --exit NODE`, or none with --exit \
+             \"\""
+        )));
+    }
+    if is_set(node, "throughGateway") {
+        gateway_of(client, tenant_path, node).await?;
+    }
+    Ok(())
+}
+
+async fn gateway_of(
+    client: &mut Client,
+    tenant_path: &str,
+    node: &Value,
+) -> Result<Value, Failure> {
+    let name = NOUN.name_of(node);
+    let gateway = wait_for_gateway(client, tenant_path, &text(node, "cvlanId")).await;
+    gateway.map_err(|failure| match failure.code.as_str() {
+        "gateway_not_found" => failure.hint(format!(
+            "`cvlanctl node update {name} --through-gateway=false` lets {name} connect to the \
+             machines directly"
+        )),
+        _ => failure,
+    })
+}
+
+/// Warns during a failover, when the gateway is not at the endpoint in the file.
+fn warn_if_failed_over(gateway: &Value) {
+    let [active, at, endpoint] =
+        ["active", "activeEndpoint", "endpoint"].map(|it| text(gateway, it));
+    if !at.is_empty() && at != endpoint {
+        print_message(&format!(
+            "warning: the active vrouter {active} is at {at}. The configuration has {endpoint}, the address that the gateway fails back to"
+        ));
+    }
+}
+
+/// The settings of `node` with the private key `key`, or with a placeholder for it.
+async fn settings(
+    client: &mut Client,
+    global: &Global,
+    tenant_path: &str,
+    node: &Value,
+    (key, options): (Option<&str>, &ConfigOptions),
+) -> Result<String, Failure> {
+    if is_set(node, "throughGateway") {
+        warn_if_failed_over(&gateway_of(client, tenant_path, node).await?);
+    }
+    let options = FileOptions { no_dns: options.no_dns, ipv4_only: options.ipv4_only };
+    let tenant = client.tenant(global).to_owned();
+    let file = fetch(client, (tenant_path, tenant), node, options).await?;
+    Ok([&file.before_key, key.unwrap_or(&file.key_placeholder), &file.after_key].concat())
+}
+
+/// Extracts the private key from a bare key file or from a device's configuration.
+fn private_key(text: &str) -> String {
+    let value = |line: &str| {
+        let (name, value) = line.split_once('=')?;
+        name.trim().eq_ignore_ascii_case("PrivateKey").then(|| value.to_owned())
+    };
+    clean_pasted_secret(&text.lines().find_map(value).unwrap_or_else(|| text.to_owned()))
+}
+
+/// Derives the public key, like `wg pubkey`.
+fn public_key_of(key: &str) -> Option<String> {
+    let key: [u8; 32] = BASE64.decode(key).ok()?.try_into().ok()?;
+    Some(BASE64.encode(PublicKey::from(&StaticSecret::from(key)).as_bytes()))
+}
+
+fn is_set(node: &Value, field: &str) -> bool {
+    node.get(field).and_then(Value::as_bool).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// RFC 7748, section 6.1.
+    #[test]
+    fn public_key_is_derived_from_private_key() {
+        let (private, public) = (
+            "5dab087e624a8a4b79e17f8b83800ee66f3bb1292618b6fd1c2f8b27ff88e0eb",
+            "de9edb7d7b7dc1b4d35b61c2ece435373f8343c85b78674dadfc7e146f882b4f",
+        );
+        let text = |key: &str| BASE64.encode(hex::decode(key).unwrap());
+        assert_eq!(public_key_of(&text(private)), Some(text(public)));
+        assert_eq!([public_key_of("vm"), public_key_of("")], [None, None]);
+    }
+
+    #[test]
+    fn private_key_is_extracted_from_config() {
+        for file in [
+            "KEY=\n",
+            "PrivateKey = KEY=",
+            "# tv\n[Interface]\nprivatekey=KEY=\nAddress = 10.0.0.2/24",
+        ] {
+            assert_eq!(private_key(file), "KEY=", "{file:?}");
+        }
+    }
+
+    #[test]
+    fn generated_key_is_valid_for_wireguard() {
+        let (secret, public) = generate_key_pair().unwrap();
+        assert_eq!(public_key_of(&secret), Some(public));
+        let bytes = BASE64.decode(&secret).unwrap();
+        assert_eq!((bytes[0] & 7, bytes[31] & 192), (0, 64));
+    }
+}

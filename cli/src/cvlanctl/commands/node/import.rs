@@ -1,0 +1,345 @@
+//! `cvlanctl node import`: creates plain WireGuard devices from a file, in batches.
+
+use crate::Global;
+use crate::api::client::{Client, LIST_MAX};
+use crate::api::older_controller::is_unknown_request;
+use crate::api::target::{find_exact, find_only};
+use crate::commands::cvlan;
+use crate::commands::node::columns::NOUN;
+use crate::failure::Failure;
+use crate::import::device_file::{self, Device};
+use crate::output::print::{Format, document, print_message, text};
+use clap::Args;
+use cvlan_core::node::DRY_RUN_DEVICES_MAX;
+use cvlan_core::released_text::refuses_field;
+use indicatif::{ProgressBar, ProgressStyle};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::io::Read;
+
+/// Maximum number of devices per request. The controller accepts 1000.
+const BATCH_SIZE: usize = 500;
+/// Maximum size of the devices in one request. The controller accepts a body of 1 MiB.
+const BATCH_BYTES: usize = 512 << 10;
+/// Maximum size of the devices in a multi-batch dry run. The controller accepts a body of 8 MiB.
+const DRY_RUN_BYTES: usize = 7 << 20;
+/// Maximum file size.
+const FILE_MAX: u64 = 256 << 20;
+
+/// `cvlanctl node import`
+#[derive(Args)]
+#[command(after_help = "\
+The file is CSV (from any spreadsheet) or JSON. Both use the fields of POST nodes:
+  name,wgPublicKey,cvlan,tags,endpoints,description,exit
+  printer,…,office,\"iot,floor-2\",192.0.2.1:51820,,
+
+  [{\"name\": \"printer\", \"wgPublicKey\": \"…\", \"cvlan\": \"office\",
+    \"tags\": [\"iot\"], \"endpoints\": [\"192.0.2.1:51820\"]}]
+
+Examples:
+  cvlanctl node import devices.csv --cvlan office
+  cvlanctl node import devices.csv --dry-run -o json   show what was parsed")]
+pub struct Import {
+    /// Path of the file; - reads standard input
+    file: String,
+    /// CVLAN for devices that do not specify one
+    #[arg(long, value_name = "CVLAN", add = crate::complete::cvlans())]
+    cvlan: Option<String>,
+    /// Skip devices that already exist in the CVLAN with the same name and key
+    #[arg(long)]
+    skip_existing: bool,
+    /// Validate and print the devices without adding them
+    #[arg(long)]
+    dry_run: bool,
+}
+
+impl Import {
+    /// Reads the file, finds the CVLANs and adds the devices.
+    pub async fn run(
+        self,
+        mut client: Client,
+        global: &Global,
+        tenant_path: &str,
+    ) -> Result<(), Failure> {
+        let parsed = read(&self.file)?;
+        let read = parsed.len();
+        let mut devices = self.with_cvlans(&mut client, tenant_path, parsed.clone()).await?;
+        if self.skip_existing {
+            devices = without_existing(&mut client, tenant_path, devices).await?;
+        }
+        if self.dry_run {
+            check(&mut client, tenant_path, devices).await?;
+            return show(global, parsed);
+        }
+        let skipped = read - devices.len();
+        let (created, failed) = add(&mut client, tenant_path, devices).await;
+        let count = created.len();
+        let mut printed = Ok(());
+        if !matches!(global.output, Format::Table) {
+            // Print the new nodes even if the CVLAN names cannot be fetched.
+            let names = cvlan::names(&mut client, global, tenant_path).await.unwrap_or_default();
+            printed = NOUN.list(global, cvlan::add_names(created, &names), &names);
+        }
+        if let Some(failure) = failed {
+            // This takes precedence over a broken pipe while printing the list.
+            return Err(failure);
+        }
+        printed?;
+        print_message(&match skipped {
+            0 => format!("nodes added: {count}"),
+            skipped => format!("nodes added: {count}; already existing: {skipped}"),
+        });
+        Ok(())
+    }
+
+    /// Replaces the CVLANs' names by ids.
+    async fn with_cvlans(
+        &self,
+        client: &mut Client,
+        tenant_path: &str,
+        mut devices: Vec<Device>,
+    ) -> Result<Vec<Device>, Failure> {
+        let mut ids: BTreeMap<String, String> = BTreeMap::new();
+        for device in &mut devices {
+            let named = device.text("cvlan").or(self.cvlan.as_deref()).unwrap_or_default();
+            if !ids.contains_key(named) {
+                let found = match named {
+                    "" => find_only(client, &cvlan::NOUN, tenant_path, "--cvlan CVLAN").await,
+                    named => find_exact(client, &cvlan::NOUN, tenant_path, named).await,
+                };
+                let at = |failure: Failure| Failure {
+                    detail: format!("{}, {}: {}", self.file, device.location(), failure.detail),
+                    ..failure
+                };
+                ids.insert(named.to_owned(), text(&found.map_err(at)?, "id"));
+            }
+            let id = ids.get(named).cloned().unwrap_or_default();
+            device.fields.insert("cvlan".to_owned(), id.into());
+        }
+        Ok(devices)
+    }
+}
+
+fn show(global: &Global, devices: Vec<Device>) -> Result<(), Failure> {
+    let count = devices.len();
+    let items: Vec<Value> = devices.into_iter().map(|device| device.fields.into()).collect();
+    match global.output {
+        Format::Json | Format::Yaml => document(global.output, &json!({ "items": items })),
+        Format::Table | Format::Wide | Format::Name => {
+            crate::output::print::lines(items.iter().map(|item| text(item, "name")))
+        }
+    }?;
+    print_message(&format!("devices read: {count}; nothing was added"));
+    Ok(())
+}
+
+/// Skips devices that exist in their CVLAN with the same name and key. The same name with a
+/// different key is an error, because the device could not connect.
+async fn without_existing(
+    client: &mut Client,
+    tenant_path: &str,
+    devices: Vec<Device>,
+) -> Result<Vec<Device>, Failure> {
+    let nodes = client.list(&format!("{tenant_path}/nodes"), LIST_MAX).await?;
+    let keys: BTreeMap<_, _> = nodes
+        .iter()
+        .map(|node| ((text(node, "cvlanId"), text(node, "name")), text(node, "wgPublicKey")))
+        .collect();
+    let mut remaining = Vec::new();
+    for device in devices {
+        let field = |name: &str| device.text(name).unwrap_or_default().to_owned();
+        match keys.get(&(field("cvlan"), field("name"))) {
+            None => remaining.push(device),
+            Some(key) if *key == field("wgPublicKey") => {}
+            Some(_) => {
+                let detail = format!(
+                    "{}: a node with this name and a different key already exists in the CVLAN",
+                    device.location()
+                );
+                return Err(Failure::new("node_exists", detail)
+                    .hint("rename the device in the file, or delete the old node"));
+            }
+        }
+    }
+    Ok(remaining)
+}
+
+/// Validates the devices with a dry run on the controller.
+async fn check(
+    client: &mut Client,
+    tenant_path: &str,
+    devices: Vec<Device>,
+) -> Result<(), Failure> {
+    let batches = batches(devices);
+    if batches.len() > 1 {
+        // A batch may be rejected only because of earlier ones: they fill the CVLAN, or form a pair
+        // that fails a test.
+        let all = batches.concat();
+        let items: Vec<_> = all.iter().map(|device| &device.fields).collect();
+        let body = json!({ "items": items, "dryRun": true, "inBatches": true });
+        if all.len() <= DRY_RUN_DEVICES_MAX && body.to_string().len() <= DRY_RUN_BYTES {
+            match client.post(&format!("{tenant_path}/nodes:bulk"), Some(body)).await {
+                Ok(_) => return Ok(()),
+                Err(failure)
+                    if is_unknown_request(&failure) || failure.code == "body_too_large" => {}
+                Err(failure) => return Err(with_location(failure, &all).hint("nothing was added")),
+            }
+        }
+        print_message(&format!(
+            "warning: the controller cannot check these devices together, so it checks each batch of up to {BATCH_SIZE} separately"
+        ));
+    }
+    for batch in batches {
+        let items: Vec<_> = batch.iter().map(|device| &device.fields).collect();
+        let body = json!({ "items": items, "dryRun": true });
+        match client.post(&format!("{tenant_path}/nodes:bulk"), Some(body)).await {
+            Ok(_) => {}
+            // Older controllers do not support this field.
+            Err(failure) if refuses_field(&failure.detail, "dryRun") => {
+                print_message(
+                    "warning: this controller is too old for a dry run; it validates devices \
+                     only when they are added",
+                );
+                return Ok(());
+            }
+            Err(failure) => return Err(with_location(failure, &batch).hint("nothing was added")),
+        }
+    }
+    Ok(())
+}
+
+/// Adds the devices batch by batch. Returns the new nodes, and the failure if it stopped early.
+async fn add(
+    client: &mut Client,
+    tenant_path: &str,
+    devices: Vec<Device>,
+) -> (Vec<Value>, Option<Failure>) {
+    let all = devices.len();
+    // Drawn only if stderr is a terminal.
+    let bar = ProgressBar::new(all as u64);
+    if let Ok(style) = ProgressStyle::with_template(
+        "{bar:30} {human_pos}/{human_len} nodes, {per_sec}, {eta} left",
+    ) {
+        bar.set_style(style);
+    }
+    let mut created = Vec::new();
+    for batch in batches(devices) {
+        let items: Vec<_> = batch.iter().map(|device| &device.fields).collect();
+        match client
+            .post(&format!("{tenant_path}/nodes:bulk"), Some(json!({ "items": items })))
+            .await
+        {
+            Ok(mut response) => {
+                if let Some(Value::Array(items)) = response.get_mut("items").map(Value::take) {
+                    created.extend(items);
+                }
+                bar.set_position(created.len() as u64);
+            }
+            Err(failure) => {
+                bar.finish_and_clear();
+                let failure = batch_failure(failure, &batch, created.len(), all);
+                return (created, Some(failure));
+            }
+        }
+    }
+    bar.finish_and_clear();
+    (created, None)
+}
+
+fn batch_failure(failure: Failure, batch: &[Device], created: usize, all: usize) -> Failure {
+    let hint = match failure.is_uncertain() {
+        true => format!(
+            "devices {} to {} of {all} may have been added, and all earlier ones were; check \
+             before you retry",
+            created + 1,
+            created + batch.len()
+        ),
+        false => format!("{created} of {all} were added; use --skip-existing to resume"),
+    };
+    with_location(failure, batch).hint(hint)
+}
+
+/// Replaces the controller's device number, which is relative to the batch, with the line in the
+/// file.
+fn with_location(failure: Failure, batch: &[Device]) -> Failure {
+    let device = failure.location.as_deref().filter(|location| location.kind == "device");
+    let located = device.and_then(|device| {
+        let index = batch.get((device.position as usize).checked_sub(1)?)?.location();
+        Some(format!("{index}: {}", device.message))
+    });
+    let detail = located.unwrap_or_else(|| failure.detail.clone());
+    Failure { detail, ..failure }
+}
+
+fn read(file: &str) -> Result<Vec<Device>, Failure> {
+    let unreadable = |error: std::io::Error| Failure::new("file", format!("{file}: {error}"));
+    let mut bytes = Vec::new();
+    let from: Box<dyn Read> = match file {
+        "-" => Box::new(std::io::stdin()),
+        path => Box::new(std::fs::File::open(path).map_err(unreadable)?),
+    };
+    from.take(FILE_MAX + 1).read_to_end(&mut bytes).map_err(unreadable)?;
+    if bytes.len() as u64 > FILE_MAX {
+        return Err(Failure::usage(format!(
+            "{file} is larger than {} MiB; split it",
+            FILE_MAX >> 20
+        )));
+    }
+    let read = device_file::read(&cvlan_link::text::decode(&bytes))
+        .map_err(|error| Failure::usage(format!("{file}: {error}")))?;
+    if !read.unused.is_empty() {
+        print_message(&format!("{file}: ignoring these columns: {}", read.unused.join(", ")));
+    }
+    Ok(read.devices)
+}
+
+/// Splits the devices into batches that each fit into one request.
+fn batches(devices: Vec<Device>) -> Vec<Vec<Device>> {
+    let (mut batches, mut bytes): (Vec<Vec<Device>>, usize) = (Vec::new(), 0);
+    for device in devices {
+        let length = Value::Object(device.fields.clone()).to_string().len() + 1;
+        match batches
+            .last_mut()
+            .filter(|batch| batch.len() < BATCH_SIZE && bytes + length <= BATCH_BYTES)
+        {
+            Some(batch) => batch.push(device),
+            None => {
+                bytes = 0;
+                batches.push(vec![device]);
+            }
+        }
+        bytes += length;
+    }
+    batches
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn device(line: usize, tags: &str) -> Device {
+        let fields = [("name", line.to_string()), ("tags", tags.to_owned())];
+        let fields = fields.map(|(name, value)| (name.to_owned(), value.into()));
+        Device { line, fields: fields.into_iter().collect() }
+    }
+
+    #[test]
+    fn batches_are_bounded_by_count_and_size_and_keep_order() {
+        let small: Vec<_> = (0..1201).map(|n| device(n, "")).collect();
+        let all = batches(small.clone());
+        assert_eq!(all.iter().map(Vec::len).collect::<Vec<_>>(), [500, 500, 201]);
+        assert_eq!(all.concat(), small);
+        let large = (0..5).map(|n| device(n, &"x".repeat(200 << 10))).collect();
+        assert_eq!(batches(large).iter().map(Vec::len).collect::<Vec<_>>(), [2, 2, 1]);
+    }
+
+    #[test]
+    fn rejection_names_the_line_of_the_file() {
+        let batch: Vec<_> = (7..10).map(|line| device(line, "")).collect();
+        let detail_of =
+            |detail: &str| batch_failure(Failure::from_released("x", detail), &batch, 0, 3).detail;
+        assert_eq!(detail_of("device 3 of 3: taken"), "line 9, device \"9\": taken");
+        assert_eq!(detail_of("device 4 of 3: taken"), "device 4 of 3: taken");
+        assert_eq!(detail_of("no leader"), "no leader");
+    }
+}

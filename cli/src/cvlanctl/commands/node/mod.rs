@@ -1,0 +1,482 @@
+//! `cvlanctl node …`
+
+pub mod columns;
+pub mod device;
+pub mod device_config;
+pub mod filter;
+pub mod import;
+pub mod selection;
+pub mod upgrade;
+
+use crate::Global;
+use crate::api::client::{Client, LIST_MAX, segment};
+use crate::api::listing::Listing;
+use crate::api::target::{Target, find, find_exact, find_for_delete};
+use crate::commands::consequences::Consequences;
+use crate::commands::cvlan;
+pub use crate::commands::node::columns::NOUN;
+use crate::commands::node::device::{ConfigOptions, Key, Reissue, create};
+use crate::commands::node::filter::NodeFilter;
+use crate::commands::node::import::Import;
+use crate::commands::node::selection::{Selection, change_all, describe_nodes, filter_nodes};
+use crate::commands::node::upgrade::Upgrade;
+use crate::commands::tenant::{Filter, limit_range};
+use crate::commands::token::refusal;
+use crate::complete::{cvlans, nodes};
+use crate::failure::Failure;
+use crate::output::print::{Names, number, print_message, text};
+use crate::output::prompt::confirm;
+use clap::{Subcommand, ValueEnum};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+#[derive(Subcommand)]
+pub enum Verb {
+    /// Add a device that runs WireGuard but no agent: a phone, a printer
+    #[command(after_help = "\
+Examples:
+  cvlanctl node create phone --cvlan office      configuration and QR code
+  cvlanctl node create tv --config-file tv.conf  configuration in a file
+  cvlanctl node create phone --exit gw           gw as the exit node
+  cvlanctl node create printer --wg-public-key \"$(wg pubkey < key)\" --tag iot
+
+Machines that run cvlan-ctrl enrol with a registration token instead:
+  cvlanctl token create --cvlan office --expires 24h")]
+    Create {
+        /// Name of the device, unique in its CVLAN: a-z, 0-9 and -
+        name: String,
+        /// The CVLAN that the device joins; optional if there is only one
+        #[arg(long, value_name = "CVLAN", add = cvlans())]
+        cvlan: Option<String>,
+        /// The device's WireGuard public key, in base64; if omitted, a new key pair is generated
+        #[arg(long, value_name = "KEY")]
+        wg_public_key: Option<String>,
+        /// Write the configuration, including the new private key, to this new file
+        #[arg(long, value_name = "FILE", conflicts_with = "wg_public_key")]
+        config_file: Option<PathBuf>,
+        #[command(flatten)]
+        form: ConfigOptions,
+        /// A tag; repeat the option for more
+        #[arg(long = "tag", value_name = "TAG")]
+        tags: Vec<String>,
+        /// Endpoint at which peers reach the device; repeat the option for more, in order of
+        /// preference
+        #[arg(long = "endpoint", value_name = "HOST:PORT")]
+        endpoints: Vec<String>,
+        /// Description of the device
+        #[arg(long, value_name = "TEXT")]
+        description: Option<String>,
+        /// Exit node for the device's internet traffic; it must have a default route
+        #[arg(long, value_name = "NODE", add = nodes())]
+        exit: Option<String>,
+    },
+    /// Add plain WireGuard devices in bulk from a CSV or JSON file
+    Import(Import),
+    /// List the nodes of a tenant, with the same filter words as the web UI
+    #[command(after_help = "\
+All words have to hold; not turns one round:
+  tag db  network office  system linux  state offline  path relayed
+  version below 0.9  off 30 days  trouble
+Other words are a part of the name, an address or the description, or at least
+the first 8 characters of an id.
+Refused machines have a list of their own: cvlanctl node refusals.
+
+Examples:
+  cvlanctl node list trouble
+  cvlanctl node list network office not tag lab
+  cvlanctl node list off 30 days -o name")]
+    List {
+        /// Filter terms, for example: not tag lab
+        #[arg(value_name = "WORD")]
+        words: Vec<String>,
+        #[command(flatten)]
+        filter: Filter,
+        /// Show only nodes of this CVLAN
+        #[arg(long, value_name = "CVLAN", add = cvlans())]
+        cvlan: Option<String>,
+        /// Show only nodes with this status
+        #[arg(long, value_enum)]
+        status: Option<Status>,
+        /// Show only nodes with this tag; repeat the option to require several tags
+        #[arg(long = "tag", value_name = "TAG")]
+        tags: Vec<String>,
+    },
+    /// Show the details of a node
+    Get(Target),
+    /// List machines whose enrolment was rejected, with the reason, newest first
+    #[command(after_help = "\
+Each controller keeps its rejections in memory until it restarts. Only machines that used one of \
+the tenant's tokens are listed.")]
+    Refusals {
+        /// Maximum number of machines to show
+        #[arg(long, value_name = "N", default_value_t = 100, value_parser = limit_range())]
+        limit: usize,
+    },
+    /// Print a device's WireGuard configuration, for wg-quick and the WireGuard apps
+    #[command(after_help = "\
+Examples:
+  cvlanctl node config phone --new-key           a new key and a QR code
+  cvlanctl node config mac --private-key mac.conf > new.conf
+  cvlanctl node config printer --mark-current    the printer keeps its own key
+
+`cvlanctl node list` shows which devices have an outdated file.")]
+    Config(Reissue),
+    /// Update a node, or the tags and status of several nodes atomically
+    #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
+    #[command(after_help = "\
+Examples:
+  cvlanctl node update printer --description \"second floor\"
+  cvlanctl node update web-1 web-2 --add-tag eu --remove-tag lab
+  cvlanctl node update --where 'network office off 30 days' --status disabled
+
+--where accepts the filter of `cvlanctl node list`. On a terminal it lists the nodes and asks for \
+confirmation.")]
+    Update {
+        #[command(flatten)]
+        nodes: Selection,
+        /// Add a tag; repeat the option for more
+        #[arg(long = "add-tag", value_name = "TAG", group = "change")]
+        add_tags: Vec<String>,
+        /// Remove a tag; repeat the option for more
+        #[arg(long = "remove-tag", value_name = "TAG", group = "change")]
+        remove_tags: Vec<String>,
+        /// New name of the node
+        #[arg(long, value_name = "NAME", group = "change")]
+        name: Option<String>,
+        /// Enable or disable the node
+        #[arg(long, value_enum, group = "change")]
+        status: Option<Status>,
+        /// New description; "" removes it
+        #[arg(long, value_name = "TEXT", group = "change")]
+        description: Option<String>,
+        /// Whether the device connects through the CVLAN's gateway; it then needs a new WireGuard
+        /// file
+        #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", group = "change")]
+        through_gateway: Option<bool>,
+        /// Exit node for a device's internet traffic; "" for none. The device then needs a new
+        /// WireGuard file
+        #[arg(long, value_name = "NODE", group = "change", add = nodes())]
+        exit: Option<String>,
+    },
+    /// Rename a node
+    Rename {
+        #[command(flatten)]
+        target: Target,
+        /// New name of the node
+        name: String,
+    },
+    /// Add tags to a node or remove them: TAG adds one, TAG- removes it
+    #[command(after_help = "\
+Example:
+  cvlanctl node tag printer floor-2 floor-1-")]
+    Tag {
+        #[command(flatten)]
+        target: Target,
+        /// TAG to add it, TAG- to remove it
+        #[arg(required = true, value_name = "TAG")]
+        tags: Vec<String>,
+    },
+    /// Set the endpoints of a plain WireGuard device; machines that run cvlan-ctrl report their own
+    Endpoints {
+        #[command(flatten)]
+        target: Target,
+        /// All endpoints of the device, in order of preference
+        #[arg(value_name = "ADDRESS:PORT", required_unless_present = "none")]
+        endpoints: Vec<String>,
+        /// Remove all endpoints; the device then initiates all connections
+        #[arg(long, conflicts_with = "endpoints")]
+        none: bool,
+    },
+    /// Disable nodes until you enable them again; they keep their addresses
+    Disable(Selection),
+    /// Enable disabled nodes
+    Enable(Selection),
+    /// Upgrade machines to the controller's version in a staged rollout
+    #[command(after_help = "\
+Examples:
+  cvlanctl node upgrade web-1
+  cvlanctl node upgrade --where 'network office version below 0.3'
+
+Machines that were installed from a package fetch the new one from their controller. The version \
+stays if the machine is connected for 10 seconds and reaches its peers; otherwise the old one \
+comes back. After two failures no further machine is asked.
+
+The controller runs the rollout, so it continues after Ctrl-C. See `cvlanctl rollout --help`.")]
+    Upgrade(Upgrade),
+    /// Delete nodes; they are disconnected and removed from their peers
+    #[command(after_help = "\
+Examples:
+  cvlanctl node delete web-1 web-2
+  cvlanctl node delete --where 'tag lab off 90 days'")]
+    Delete(Selection),
+}
+
+/// Administrative status of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Status {
+    /// The node may connect
+    Active,
+    /// The node may not connect
+    Disabled,
+}
+
+impl Status {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Active => "active",
+            Self::Disabled => "disabled",
+        }
+    }
+}
+
+impl Verb {
+    pub async fn run(self, global: &Global) -> Result<(), Failure> {
+        let lists_refusals = matches!(self, Self::Refusals { .. });
+        // Validate --columns before making any change.
+        if lists_refusals { &refusal::NOUN } else { &NOUN }.selected_columns(global)?;
+        let mut client = Client::open(global)?;
+        let tenant_path = client.tenant_path(global).await?;
+        let item = match self {
+            Self::List { words, mut filter, cvlan, status, tags } => {
+                let node_filter = NodeFilter::parse(&words.join(" ")).map_err(Failure::usage)?;
+                let limit = filter.limit;
+                if !words.is_empty() {
+                    filter.limit = LIST_MAX;
+                }
+                let cvlan = cvlan::id(&mut client, &tenant_path, cvlan).await?;
+                let items = Listing {
+                    path: format!("{tenant_path}/nodes"),
+                    filter,
+                    params: &[("cvlan", cvlan.as_deref()), ("status", status.map(Status::name))],
+                    client_sort_keys: &[
+                        ("ipv4", "ipv4"),
+                        ("ipv6", "ipv6"),
+                        ("address", "ipv4"),
+                        ("seen", "lastSeenAt"),
+                    ],
+                    tags: &tags,
+                };
+                let items = items.fetch(&mut client).await?;
+                if words.is_empty() {
+                    let names = cvlan::names(&mut client, global, &tenant_path).await?;
+                    return NOUN.list(global, cvlan::add_names(items, &names), &names);
+                }
+                let names = Names::from_items(
+                    &client.list(&format!("{tenant_path}/cvlans"), LIST_MAX).await?,
+                );
+                let items = cvlan::add_names(items, &names);
+                let mut items =
+                    filter_nodes(&mut client, &tenant_path, items, &node_filter).await?;
+                items.truncate(limit);
+                return NOUN.list(global, items, &names);
+            }
+            Self::Get(Target { target }) => {
+                let item = find(&mut client, &NOUN, &tenant_path, &target).await?;
+                let names = cvlan::names(&mut client, global, &tenant_path).await?;
+                return NOUN.print_details(global, &cvlan::add_name(item, &names), &names);
+            }
+            Self::Refusals { limit } => {
+                let items = client.list(&format!("{tenant_path}/refusals"), limit).await?;
+                return refusal::NOUN.list(global, items, &Names::default());
+            }
+            Self::Import(import) => return import.run(client, global, &tenant_path).await,
+            Self::Config(reissue) => return reissue.run(client, global, &tenant_path).await,
+            Self::Upgrade(upgrade) => return upgrade.run(client, global, &tenant_path).await,
+            Self::Delete(nodes) => return delete(client, &tenant_path, nodes).await,
+            Self::Create {
+                name,
+                cvlan,
+                wg_public_key,
+                config_file,
+                form,
+                tags,
+                endpoints,
+                description,
+                exit,
+            } => {
+                let key = wg_public_key.map_or(Key::New(config_file), Key::Existing);
+                let mut body = json!({"name": name, "tags": tags, "endpoints": endpoints});
+                // Older controllers reject these fields.
+                for (field, text) in [("description", description), ("exit", exit)] {
+                    if let (Some(text), Some(fields)) = (text, body.as_object_mut()) {
+                        fields.insert(field.to_owned(), text.into());
+                    }
+                }
+                return create(client, global, &tenant_path, (cvlan, key, form), body).await;
+            }
+            Self::Update {
+                nodes,
+                add_tags,
+                remove_tags,
+                name,
+                status,
+                description,
+                through_gateway,
+                exit,
+            } => {
+                let changes_tags = !add_tags.is_empty() || !remove_tags.is_empty();
+                let single_node_flags = [name.is_some(), description.is_some(), exit.is_some()];
+                let needs_single_node =
+                    single_node_flags.contains(&true) || through_gateway.is_some();
+                let status = status.map(|status| status.name().to_owned());
+                let Some(target) = nodes.single().filter(|_| !changes_tags) else {
+                    if needs_single_node {
+                        let detail = "--name, --description, --exit and --through-gateway cannot be \
+                             combined with tag changes or multiple nodes";
+                        return Err(Failure::usage(detail).hint("use two commands"));
+                    }
+                    let change =
+                        json!({"addTags": add_tags, "removeTags": remove_tags, "status": status});
+                    let Some(node) = nodes.change(&mut client, &tenant_path, change).await? else {
+                        return Ok(());
+                    };
+                    return print_node(&mut client, global, &tenant_path, node).await;
+                };
+                let needs_file = through_gateway.is_some() || exit.is_some();
+                let fields = [
+                    ("name", name),
+                    ("status", status),
+                    ("description", description),
+                    ("exit", exit),
+                ];
+                let given = fields
+                    .into_iter()
+                    .filter_map(|(field, text)| Some((field, Value::from(text?))));
+                let through =
+                    through_gateway.map(|through| ("throughGateway", Value::from(through)));
+                let body = Value::from_iter(given.chain(through));
+                let node = change(&mut client, &tenant_path, target, body).await?;
+                if needs_file {
+                    let name = NOUN.name_of(&node);
+                    print_message(&format!(
+                        "{name} needs a new file: `cvlanctl node config {name} --new-key`"
+                    ));
+                }
+                node
+            }
+            Self::Rename { target, name } => {
+                change(&mut client, &tenant_path, &target.target, json!({"name": name})).await?
+            }
+            Self::Tag { target, tags } => tag(&mut client, &tenant_path, &target, tags).await?,
+            Self::Endpoints { target, endpoints, none: _ } => {
+                let path = path(&mut client, &tenant_path, &target.target).await?;
+                client.put(&format!("{path}/endpoints"), json!({"endpoints": endpoints})).await?
+            }
+            Self::Disable(nodes) => {
+                match change_status(&mut client, &tenant_path, &nodes, Status::Disabled).await? {
+                    Some(node) => node,
+                    None => return Ok(()),
+                }
+            }
+            Self::Enable(nodes) => {
+                match change_status(&mut client, &tenant_path, &nodes, Status::Active).await? {
+                    Some(node) => node,
+                    None => return Ok(()),
+                }
+            }
+        };
+        print_node(&mut client, global, &tenant_path, item).await
+    }
+}
+
+/// Prints a changed node. The change has been made, so a failure to fetch CVLAN names is ignored.
+async fn print_node(
+    client: &mut Client,
+    global: &Global,
+    tenant_path: &str,
+    node: Value,
+) -> Result<(), Failure> {
+    let names = cvlan::names(client, global, tenant_path).await.unwrap_or_default();
+    NOUN.row(global, &cvlan::add_name(node, &names), &names)
+}
+
+/// Returns the updated node, or `None` if several nodes were selected.
+async fn change_status(
+    client: &mut Client,
+    tenant_path: &str,
+    nodes: &Selection,
+    status: Status,
+) -> Result<Option<Value>, Failure> {
+    let body = json!({"status": status.name()});
+    if let Some(target) = nodes.single() {
+        return change(client, tenant_path, target, body).await.map(Some);
+    }
+    nodes.change(client, tenant_path, body).await
+}
+
+async fn path(client: &mut Client, tenant_path: &str, target: &str) -> Result<String, Failure> {
+    let id = text(&find_exact(client, &NOUN, tenant_path, target).await?, "id");
+    Ok(format!("{tenant_path}/nodes/{}", segment(&id)?))
+}
+
+async fn change(
+    client: &mut Client,
+    tenant_path: &str,
+    target: &str,
+    body: Value,
+) -> Result<Value, Failure> {
+    let node = find_exact(client, &NOUN, tenant_path, target).await?;
+    if text(&body, "status") == Status::Disabled.name() {
+        Consequences::of_nodes(client, tenant_path, std::slice::from_ref(&node), true)
+            .await?
+            .warn();
+    }
+    client.patch(&format!("{tenant_path}/nodes/{}", segment(&text(&node, "id"))?), body).await
+}
+
+async fn tag(
+    client: &mut Client,
+    tenant_path: &str,
+    target: &Target,
+    changes: Vec<String>,
+) -> Result<Value, Failure> {
+    let item = find_exact(client, &NOUN, tenant_path, &target.target).await?;
+    let current =
+        item.get("tags").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str);
+    let tags = apply_tag_changes(current.map(str::to_owned).collect(), changes);
+    // Require the revision just read, so that a concurrent change is not overwritten.
+    client.expect_revision(number(&item, "revision"));
+    client
+        .put(
+            &format!("{tenant_path}/nodes/{}/tags", segment(&text(&item, "id"))?),
+            json!({"tags": tags}),
+        )
+        .await
+}
+
+fn apply_tag_changes(mut tags: BTreeSet<String>, changes: Vec<String>) -> BTreeSet<String> {
+    for change in changes {
+        match change.strip_suffix('-') {
+            Some(removed) => drop(tags.remove(removed)),
+            None => drop(tags.insert(change)),
+        }
+    }
+    tags
+}
+
+async fn delete(mut client: Client, tenant_path: &str, nodes: Selection) -> Result<(), Failure> {
+    let Some(target) = nodes.single() else {
+        let found = nodes.find(&mut client, tenant_path).await?;
+        nodes.preview(&found);
+        let consequences = Consequences::of_nodes(&mut client, tenant_path, &found, false).await?;
+        consequences.warn();
+        confirm(&format!("delete {}", describe_nodes(&found)), nodes.yes)?;
+        change_all(&mut client, tenant_path, &found, json!({"delete": true})).await?;
+        print_message(&format!(
+            "deleted {}{}",
+            describe_nodes(&found),
+            consequences.summary_suffix("")
+        ));
+        return Ok(());
+    };
+    let item = find_for_delete(&mut client, &NOUN, tenant_path, target, nodes.yes).await?;
+    let (name, id) = (NOUN.name_of(&item), text(&item, "id"));
+    let found = std::slice::from_ref(&item);
+    let consequences = Consequences::of_nodes(&mut client, tenant_path, found, false).await?;
+    consequences.warn();
+    confirm(&format!("delete node {name} ({})", text(&item, "ipv4")), nodes.yes)?;
+    client.delete(&format!("{tenant_path}/nodes/{}", segment(&id)?)).await?;
+    print_message(&format!("node {name} is deleted{}", consequences.summary_suffix("")));
+    Ok(())
+}

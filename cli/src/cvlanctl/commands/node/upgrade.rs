@@ -1,0 +1,266 @@
+//! `cvlanctl node upgrade`: creates a rollout and watches it. If the cluster has no rollouts, cvlanctl runs the same plan
+//! itself.
+
+use crate::Global;
+use crate::api::client::{Client, LIST_MAX, segment};
+use crate::commands::node::selection::{Selection, change_all, describe_nodes};
+use crate::commands::rollout::progress::{Progress, describe};
+use crate::commands::rollout::{self, POLL_INTERVAL, STEP_TIMEOUT, decode, is_failover};
+use crate::failure::Failure;
+use crate::output::print::{Names, print_message};
+use crate::output::prompt::confirm;
+use clap::Args;
+use cvlan_core::id::NodeId;
+use cvlan_core::name::plural;
+use cvlan_core::rollout::{
+    MAX_FAILURES_DEFAULT, Observation, Plan, ROLLOUT_NODES_MAX, Reason, Rollout, Transition,
+    UpdateState,
+};
+use cvlan_core::state::Status;
+use cvlan_proto::v1;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+/// Up to this many nodes are read one by one; the full list may have 100,000.
+const SINGLE_READS_MAX: usize = 50;
+/// The file of a controller with the version of its packages.
+const VERSION_FILE: &str = "/install/version";
+/// The codes with which a cluster below feature level 8, or an older controller, refuses a rollout.
+const UNSUPPORTED: [&str; 2] = ["feature_level", "route_not_found"];
+
+/// What to upgrade, and to which version.
+#[derive(Args)]
+pub struct Upgrade {
+    #[command(flatten)]
+    nodes: Selection,
+    /// The version, as `node list -o wide` shows it; the controller needs its package [default: that of the
+    /// controller]
+    #[arg(long, value_name = "VERSION")]
+    to: Option<String>,
+    /// Include machines that have rolled back from this version before
+    #[arg(long)]
+    again: bool,
+    /// Machines per step after the canary [default: 5 %, then 25 %]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+    step_size: Option<u32>,
+    /// Stop when more machines than this have failed
+    #[arg(long, value_name = "COUNT", default_value_t = MAX_FAILURES_DEFAULT)]
+    max_failures: u32,
+    /// Print the new rollout and return; `cvlanctl rollout watch` shows its progress
+    #[arg(long)]
+    no_wait: bool,
+}
+
+type Nodes = BTreeMap<NodeId, v1::Node>;
+
+fn observe(node: &v1::Node) -> Observation {
+    let is_disabled = node.status == Status::Disabled.as_str();
+    Observation::new(&node.agent_version, node.online, is_disabled, &node.faults)
+}
+
+impl Upgrade {
+    pub async fn run(
+        self,
+        mut client: Client,
+        global: &Global,
+        tenant_path: &str,
+    ) -> Result<(), Failure> {
+        if self.no_wait {
+            rollout::NOUN.selected_columns(global)?;
+        }
+        let found = self.nodes.find(&mut client, tenant_path).await?;
+        let version = self.target_version(&mut client).await?;
+        let mut local = Rollout::new(&v1::RolloutCreated {
+            rollout_id: String::new(),
+            version: version.clone(),
+            step_size: self.step_size.unwrap_or_default(),
+            max_failures: self.max_failures,
+            retry_failed: self.again,
+        });
+        let (mut nodes, mut selected) = (Nodes::new(), Vec::new());
+        let (mut due, mut settled) = (Vec::new(), Vec::new());
+        let mut skipped: BTreeMap<Reason, Vec<Value>> = BTreeMap::new();
+        for item in found {
+            let node: v1::Node = decode(&item)?;
+            let id = NodeId::of(&node.id);
+            if nodes.contains_key(&id) {
+                continue;
+            }
+            let admitted = local.admit(id, &observe(&node));
+            match admitted.reason {
+                // It was asked for another version, and got this one by hand.
+                Some(Reason::UpToDate) if !node.upgrade_to.is_empty() => settled.push(item),
+                Some(Reason::UpToDate | Reason::NoAgent) => continue,
+                Some(reason) => skipped.entry(reason).or_default().push(item),
+                None => due.push(item),
+            }
+            local.record(&admitted, 0);
+            selected.push(node.id.clone());
+            nodes.insert(id, node);
+        }
+        for (reason, items) in &skipped {
+            print_message(&format!("skipped, {}: {}", describe(*reason), describe_nodes(items)));
+        }
+        let asks = !due.is_empty() && self.nodes.preview(&due);
+        confirm(&format!("upgrade {} to {version}", plural(due.len(), "machine")), !asks)?;
+        if !settled.is_empty() {
+            change_all(&mut client, tenant_path, &settled, json!({"upgradeTo": ""})).await?;
+        }
+        if due.is_empty() {
+            print_message(&format!("no machine is left to upgrade to {version}"));
+            return Ok(());
+        }
+        let created = self.create(&mut client, tenant_path, selected, &version).await?;
+        print_message(&format!("{} to {version}", describe_nodes(&due)));
+        let Some(response) = created else {
+            return run_locally(&mut client, tenant_path, local, nodes).await;
+        };
+        if self.no_wait {
+            return rollout::NOUN.row(global, &response, &Names::default());
+        }
+        let created: v1::Rollout = decode(&response)?;
+        let path = format!("{tenant_path}/rollouts/{}", segment(&created.id)?);
+        rollout::watch(&mut client, &path, Progress::ignoring_skipped(&created.nodes)).await
+    }
+
+    async fn target_version(&self, client: &mut Client) -> Result<String, Failure> {
+        let version = client.file(VERSION_FILE).await?.ok_or_else(|| {
+            let detail = "this controller has no packages for machines, because it was not installed from one";
+            Failure::new("no_packages", detail)
+                .hint("install the package cvlan-controller, or upgrade the machines by hand")
+        })?;
+        let version = version.trim().to_owned();
+        if let Some(wanted) = self.to.as_ref().filter(|wanted| **wanted != version) {
+            let detail =
+                format!("the controller has the machines' package of {version}, not of {wanted}");
+            return Err(Failure::new("version_missing", detail)
+                .hint("upgrade the controller first: machines get their package from it"));
+        }
+        Ok(version)
+    }
+
+    /// Returns `None` if cvlanctl has to run the rollout itself.
+    async fn create(
+        &self,
+        client: &mut Client,
+        tenant_path: &str,
+        nodes: Vec<String>,
+        version: &str,
+    ) -> Result<Option<Value>, Failure> {
+        let obstacle = if nodes.len() > ROLLOUT_NODES_MAX {
+            let detail = format!("the controller runs rollouts of up to {ROLLOUT_NODES_MAX} nodes");
+            Failure::new("nodes_count", detail)
+        } else {
+            let request = v1::RolloutCreateRequest {
+                nodes,
+                version: version.to_owned(),
+                step_size: self.step_size.unwrap_or_default(),
+                max_failures: Some(self.max_failures),
+                retry_failed: self.again,
+            };
+            match client.post(&format!("{tenant_path}/rollouts"), Some(json!(request))).await {
+                Err(failure) if UNSUPPORTED.contains(&failure.code.as_str()) => {
+                    let detail = "a controller of this cluster is too old to run rollouts";
+                    Failure::new("feature_level", detail)
+                }
+                response => return response.map(Some),
+            }
+        };
+        if self.no_wait {
+            return Err(obstacle.hint("without --no-wait, cvlanctl runs the rollout itself"));
+        }
+        print_message(&format!("{}; cvlanctl runs this one, and Ctrl-C stops it", obstacle.detail));
+        Ok(None)
+    }
+}
+
+/// Does the leader's job from the client. `nodes` are refreshed only while they are updating.
+async fn run_locally(
+    client: &mut Client,
+    tenant_path: &str,
+    mut rollout: Rollout,
+    mut nodes: Nodes,
+) -> Result<(), Failure> {
+    let list = |rollout: &Rollout, nodes: &Nodes| {
+        rollout.nodes_to_proto(|id| nodes.get(&id).map(|node| node.name.clone()))
+    };
+    let version = rollout.version.clone();
+    let mut progress = Progress::ignoring_skipped(&list(&rollout, &nodes));
+    let mut step_start = Instant::now();
+    loop {
+        let is_overdue = step_start.elapsed() >= STEP_TIMEOUT;
+        let transitions = match rollout.plan(|id| nodes.get(&id).map(observe), is_overdue) {
+            Plan::Finish(_) => return Progress::outcome(&version, &list(&rollout, &nodes)),
+            Plan::Wait => {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                match refresh(client, tenant_path, &rollout, &mut nodes).await {
+                    Err(failure)
+                        if is_failover(&failure) && step_start.elapsed() < STEP_TIMEOUT => {}
+                    result => result?,
+                }
+                continue;
+            }
+            Plan::Step(step) => {
+                set_desired_version(client, tenant_path, step.iter(), &version).await?;
+                step_start = Instant::now();
+                step
+            }
+            Plan::Record(results) => {
+                let withdrawn = results.iter().filter(|result| result.withdraws_request());
+                set_desired_version(client, tenant_path, withdrawn, "").await?;
+                results
+            }
+        };
+        transitions.iter().for_each(|transition| rollout.record(transition, 0));
+        progress.print(&version, &list(&rollout, &nodes));
+    }
+}
+
+async fn set_desired_version(
+    client: &mut Client,
+    tenant_path: &str,
+    transitions: impl Iterator<Item = &Transition>,
+    version: &str,
+) -> Result<(), Failure> {
+    let ids: Vec<String> = transitions.map(|transition| transition.node.text()).collect();
+    if !ids.is_empty() {
+        let change = json!({"nodes": ids, "upgradeTo": version});
+        client.patch(&format!("{tenant_path}/nodes"), change).await?;
+    }
+    Ok(())
+}
+
+/// Reads the nodes that are updating, and removes those that have been deleted.
+async fn refresh(
+    client: &mut Client,
+    tenant_path: &str,
+    rollout: &Rollout,
+    nodes: &mut Nodes,
+) -> Result<(), Failure> {
+    let updating = rollout.nodes.iter().filter(|(_, node)| node.state == UpdateState::Updating);
+    let ids: Vec<NodeId> = updating.map(|(id, _)| *id).collect();
+    let mut items = Vec::new();
+    if ids.len() > SINGLE_READS_MAX {
+        items = client.list(&format!("{tenant_path}/nodes"), LIST_MAX).await?;
+    } else {
+        for id in &ids {
+            match client.get(&format!("{tenant_path}/nodes/{id}")).await {
+                Err(failure) if failure.is_unresolved("node") => {}
+                item => items.push(item?),
+            }
+        }
+    }
+    let mut current = Nodes::new();
+    for item in &items {
+        let node: v1::Node = decode(item)?;
+        current.insert(NodeId::of(&node.id), node);
+    }
+    for id in ids {
+        match current.remove(&id) {
+            Some(node) => nodes.insert(id, node),
+            None => nodes.remove(&id),
+        };
+    }
+    Ok(())
+}

@@ -1,0 +1,189 @@
+//! `cvlanctl policy import`: converts a Tailscale or Headscale policy file into rules.
+
+use crate::Global;
+use crate::commands::policy::file::{PolicyFile, read_text};
+use crate::failure::Failure;
+use crate::import::tailscale::{Converted, Rule, Test, convert};
+use crate::output::print::{Format, document, lines, print_message, sanitize};
+use clap::Args;
+use cvlan_core::policy::subnet::Routers;
+use serde::Serialize;
+use serde_json::json;
+use serde_saphyr::{FlowMap, FlowSeq};
+
+/// A selector that matches no machine.
+pub const NO_MACHINE: &str = "0.0.0.0/32";
+/// In Tailscale, `*` allows every address behind an exit node.
+const EXIT_NOTE: &str = "the destination * becomes any, but exit nodes forward nothing to private, \
+                         multicast or cloud metadata addresses; a private subnet needs a route";
+
+/// `cvlanctl policy import`
+#[derive(Args)]
+#[command(after_help = "\
+Reads HuJSON and prints a file for `policy apply`. The import never widens access: rules that \
+would are disabled, and the report on stderr gives the reason. Users and node addresses become \
+groups, to which you add their nodes. Other addresses become subnets.
+
+Examples:
+  cvlanctl policy import acl.hujson > policy.yaml
+  cvlanctl policy import acl.hujson --apply")]
+pub struct Import {
+    /// Path of the file; - reads standard input
+    file: String,
+    /// Create the groups and apply the rules, after a preview and confirmation
+    #[arg(long)]
+    pub apply: bool,
+    /// Apply without preview or confirmation
+    #[arg(short, long, requires = "apply")]
+    pub yes: bool,
+}
+
+impl Import {
+    /// Converts the file, and reports the differences from the original.
+    pub fn read(&self) -> Result<Converted, Failure> {
+        let file = &self.file;
+        let mut converted = convert(&read_text(file)?)
+            .map_err(|error| Failure::usage(format!("{file}: {error}")))?;
+        for rule in converted.rules.iter().filter(|rule| rule.limited_by.is_none()) {
+            if rule.to.iter().any(|selector| selector == "any") {
+                converted.notes.insert((rule.line, EXIT_NOTE.to_owned()));
+            }
+        }
+        for (line, note) in &converted.notes {
+            print_message(&sanitize(&format!("{file}, line {line}: {note}")));
+        }
+        if converted.rules.iter().any(Rule::may_match_subnets) {
+            print_message(
+                "the import adds no routes: add subnet routers and exit nodes with `cvlanctl \
+                 route add`, and --inbound if hosts in a subnet initiate connections",
+            );
+        }
+        Ok(converted)
+    }
+
+    /// Prints the rules for `policy apply`, and the commands that create their groups.
+    pub fn print(&self, global: &Global) -> Result<(), Failure> {
+        let converted = self.read()?;
+        match global.output {
+            Format::Json => document(global.output, &self.policy(&converted, &[]).body)?,
+            Format::Name => {
+                let rules = converted.rules.iter().filter(|rule| rule.limited_by.is_none());
+                lines(rules.map(|rule| rule.name.clone()))?;
+            }
+            Format::Table | Format::Wide | Format::Yaml => lines(yaml(&self.file, &converted)?)?,
+        }
+        if !converted.groups.is_empty() {
+            print_message("the rules need these groups; create them, and add nodes with --node:");
+        }
+        for (name, description) in &converted.groups {
+            // A shell treats everything in single quotes literally.
+            let description = description.replace('\'', r"'\''");
+            print_message(&format!("  cvlanctl group create {name} --description '{description}'"));
+        }
+        Ok(())
+    }
+
+    /// Builds the policy for the controller. `new` lists the groups that do not exist yet and so
+    /// have no nodes.
+    pub fn policy(&self, converted: &Converted, new: &[&str]) -> PolicyFile {
+        let substitute = |selectors: &[String]| -> Vec<String> {
+            let is_new = |selector: &str| {
+                selector.strip_prefix("group:").is_some_and(|group| new.contains(&group))
+            };
+            let substitute = |selector: &String| match is_new(selector) {
+                true => NO_MACHINE.to_owned(),
+                false => selector.clone(),
+            };
+            selectors.iter().map(substitute).collect()
+        };
+        let rules = converted.rules.iter().filter(|rule| rule.limited_by.is_none()).map(|rule| {
+            let (from, to) = (substitute(&rule.from), substitute(&rule.to));
+            (rule.line, json!(Rule { from, to, ..rule.clone() }))
+        });
+        let tests = converted.tests.iter().map(|test| {
+            let (from, to) = (substitute(&test.from), substitute(&test.to));
+            (test.line, json!(Test { from, to, ..test.clone() }))
+        });
+        let subnets = converted.subnets.iter();
+        let subnets = subnets.map(|(name, it)| json!({"name": name, "prefixes": it.prefixes}));
+        let mut file = PolicyFile::converted(&self.file, rules.collect(), tests.collect());
+        if let Some(body) = file.body.as_object_mut() {
+            body.insert("routers".to_owned(), Routers::Separate.as_str().into());
+            body.insert("subnets".to_owned(), json!({"items": subnets.collect::<Vec<_>>()}));
+        }
+        file
+    }
+}
+
+/// The import for a cluster that has neither named subnets nor `routers: separate`.
+pub fn without_mode(mut file: PolicyFile) -> PolicyFile {
+    if let Some(body) = file.body.as_object_mut() {
+        body.remove("routers");
+        body.remove("subnets");
+    }
+    file
+}
+
+/// Returns true if a cluster rejected an import only for its mode: it is too old, and the import
+/// names no address.
+pub fn rejects_only_mode(failure: &Failure, file: &PolicyFile) -> bool {
+    (failure.code == "feature_level" || failure.code == "body_invalid") && !file.names_addresses()
+}
+
+/// Renders YAML for `policy apply -f`, annotated with the line numbers of the original file.
+fn yaml(file: &str, converted: &Converted) -> Result<Vec<String>, Failure> {
+    let mut all = vec![format!("# From {}, with its lines.", sanitize(file))];
+    all.push(format!("routers: {}", Routers::Separate.as_str()));
+    if !converted.subnets.is_empty() {
+        all.push("subnets:".to_owned());
+    }
+    for (name, subnet) in &converted.subnets {
+        let (name, prefixes) = (one_line(name)?, one_line(&FlowSeq(&subnet.prefixes))?);
+        all.push(format!("  {name}: {prefixes} # line {}", subnet.line));
+    }
+    let all_disabled = converted.rules.iter().all(|rule| rule.limited_by.is_some());
+    all.push(if all_disabled { "rules: []" } else { "rules:" }.to_owned());
+    for rule in &converted.rules {
+        let (text, line) = (one_line(&FlowMap(rule))?, rule.line);
+        all.push(match &rule.limited_by {
+            None => format!("- {text} # line {line}"),
+            Some(field) => format!("# - {text} # line {line}, switched off: {}", sanitize(field)),
+        });
+    }
+    if !converted.tests.is_empty() {
+        all.push("tests:".to_owned());
+    }
+    for test in &converted.tests {
+        all.push(format!("- {} # line {}", one_line(&FlowMap(test))?, test.line));
+    }
+    Ok(all)
+}
+
+/// Serializes a scalar, or a collection in flow style.
+fn one_line(item: &impl Serialize) -> Result<String, Failure> {
+    let text = serde_saphyr::to_string(item);
+    Ok(text.map_err(|error| Failure::new("yaml", error.to_string()))?.trim_end().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_import_without_addresses_falls_back_for_an_older_cluster() {
+        let import = Import { file: String::new(), apply: true, yes: true };
+        for (to, code, falls_back) in [
+            ("tag:db", "feature_level", true),
+            ("*", "body_invalid", true),
+            ("192.168.1.7", "feature_level", false),
+            ("tag:db", "policy_invalid", false),
+        ] {
+            let acls =
+                json!({"acls": [{"action": "accept", "src": ["*"], "dst": [format!("{to}:22")]}]});
+            let file = import.policy(&convert(&acls.to_string()).unwrap(), &[]);
+            let failure = Failure::new(code, String::new());
+            assert_eq!(rejects_only_mode(&failure, &file), falls_back, "{to} {code}");
+            assert_eq!(without_mode(file).needs_subnets(), to.contains('.'));
+        }
+    }
+}

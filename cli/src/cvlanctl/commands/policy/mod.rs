@@ -1,0 +1,514 @@
+//! `cvlanctl policy …`: defines the subcommands and implements those that change access rules.
+
+pub mod deleted_names;
+pub mod file;
+pub mod import;
+pub mod output;
+pub mod query;
+pub mod request;
+pub mod subnet;
+pub mod yaml;
+
+use crate::Global;
+use crate::api::client::{Client, LIST_MAX};
+use crate::commands::policy::deleted_names::annotate;
+use crate::commands::policy::file::{PolicyFile, names_external};
+use crate::commands::policy::import::{Import, NO_MACHINE, rejects_only_mode, without_mode};
+use crate::commands::policy::output::{
+    RULE, SUBNET, advise_on_routers, items, print_policy, subnets, warn, warnings,
+};
+use crate::commands::policy::query::{check, explain, preview, print_preview, who};
+use crate::commands::policy::request::{
+    ChangeOptions, explain_unsupported, preview_file, put_file,
+};
+use crate::commands::policy::subnet::{SeparateRouters, SubnetVerb};
+use crate::commands::token::parse_seconds;
+use crate::complete::nodes;
+use crate::failure::Failure;
+use crate::output::print::{Format, Names, document, lines, print_message, text};
+use crate::output::prompt::confirm;
+use clap::{Args, Subcommand};
+use cvlan_core::name::plural;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+/// Maximum number of warnings of `policy check` that a change prints.
+const FINDINGS_MAX: usize = 50;
+
+/// Access rule subcommands.
+#[derive(Subcommand)]
+#[command(after_help = "\
+Rules are unordered: a deny overrides every allow, and anything not allowed is denied. Machines \
+enforce a new rule immediately, including on established connections. Rules do not connect CVLANs.
+
+Selectors for machines:
+  group:dba  tag:db  node:web-1  cvlan:office  user:ann  10.20.0.0/28
+  same-cvlan  same-user
+Selectors for addresses behind subnet routers, sites and exit nodes:
+  subnet:printer  subnet:192.168.1.0/24  internet
+`any` matches both. A comma means OR, a + means AND: tag:app+cvlan:office. A bare name such as db \
+works if it is unambiguous. Ports are tcp/443, udp/53, tcp/8000-8010, tcp, udp, all, or the name \
+of a service. A bare port means TCP.
+
+Examples:
+  cvlanctl policy allow group:dba tag:db tcp/5432 --for 8h
+  cvlanctl policy subnet set printer 192.168.1.77
+  cvlanctl policy allow group:dev subnet:printer tcp/631
+  cvlanctl policy explain web-1 db tcp/5432
+  cvlanctl policy show -o yaml > policy.yaml
+  cvlanctl policy preview -f policy.yaml
+  cvlanctl policy apply -f policy.yaml --confirm-within 5m
+  cvlanctl policy confirm")]
+pub enum Verb {
+    /// Add a rule that allows connections
+    #[command(after_help = "\
+Examples:
+  cvlanctl policy allow group:dba tag:db tcp/5432 --for 8h
+  cvlanctl policy allow group:dev subnet:192.168.1.77 tcp/631
+  cvlanctl policy allow group:staff internet all")]
+    Allow(NewRule),
+    /// Add a rule that denies connections; it overrides every allow
+    #[command(after_help = "\
+Examples:
+  cvlanctl policy deny any tag:db all --except tag:app --name db-closed
+  cvlanctl policy deny tag:guest subnet:office-lan all
+  cvlanctl policy deny tag:server internet tcp/25")]
+    Deny(NewRule),
+    /// Delete a rule
+    Delete {
+        /// Name of the rule
+        rule: String,
+        #[command(flatten)]
+        confirmation: ChangeOptions,
+    },
+    /// Show the rules and subnets; -o yaml prints the whole policy as a file for `apply`
+    Show,
+    /// Replace the policy with the contents of a file
+    #[command(after_help = "\
+A file with `revision`, as `policy show -o yaml` prints it, is rejected if the policy has changed \
+since. A file without `subnets` or `routers` leaves them unchanged. Expired rules are skipped.
+
+Example file:
+  routers: separate
+  subnets: {printer: 192.168.1.77}
+  rules:
+  - {name: print, allow: tcp/631, from: group:dev, to: subnet:printer}
+  - {name: browse, allow: all, from: group:staff, to: internet}")]
+    Apply {
+        #[command(flatten)]
+        from: FromFile,
+        /// Apply the file even if the policy has changed since its revision
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        confirmation: ChangeOptions,
+    },
+    /// Confirm a change made with --confirm-within, before its timer rolls it back
+    Confirm {
+        /// Roll the change back now instead
+        #[arg(long = "rollback", visible_alias = "take-back")]
+        take_back: bool,
+        /// Accepted for scripts; this command has no prompt
+        #[arg(short = 'y', long = "yes")]
+        _yes: bool,
+    },
+    /// Manage named subnets, which rules refer to as subnet:NAME
+    #[command(subcommand)]
+    Subnet(SubnetVerb),
+    /// Make rules for a router cover only the router, and add rules for its subnets
+    SeparateRouters(SeparateRouters),
+    /// Show the access that a policy file would add and remove, without applying it
+    Preview(FromFile),
+    /// Convert a Tailscale or Headscale policy into rules, and print or apply them
+    Import(Import),
+    /// Show whether the rules allow a connection, and which rule decides
+    #[command(after_help = "\
+Examples:
+  cvlanctl policy explain web-1 db tcp/5432
+  cvlanctl policy explain laptop 192.168.1.77 tcp/631
+  cvlanctl policy explain laptop subnet:office-lan
+  cvlanctl policy explain laptop internet tcp/443")]
+    Explain {
+        /// The source: a node, an address or subnet:NAME
+        #[arg(add = nodes())]
+        from: String,
+        /// The destination: a node, an address, subnet:NAME or internet
+        #[arg(add = nodes())]
+        to: String,
+        /// Port or service: tcp/5432 [default: all]
+        port: Option<String>,
+    },
+    /// List the nodes and subnets that may reach a destination
+    #[command(after_help = "\
+Examples:
+  cvlanctl policy who db tcp/5432
+  cvlanctl policy who subnet:printer
+  cvlanctl policy who internet
+  cvlanctl policy who laptop --outbound")]
+    Who {
+        /// A node, an address, subnet:NAME or internet
+        #[arg(add = nodes())]
+        node: String,
+        /// Port or service: tcp/5432 [default: all]
+        port: Option<String>,
+        /// List the destinations that NODE may reach instead
+        #[arg(long)]
+        outbound: bool,
+    },
+    /// Run the policy's tests; exits with an error if any fails
+    Check,
+}
+
+/// `cvlanctl policy allow`, `cvlanctl policy deny`
+#[derive(Args)]
+pub struct NewRule {
+    /// Sources: group:dba,tag:app
+    from: String,
+    /// Destinations: tag:db,subnet:printer,internet
+    to: String,
+    /// Ports or services: tcp/5432,web
+    ports: String,
+    /// Sources to exclude from FROM
+    #[arg(long, value_name = "SELECTOR")]
+    except: Option<String>,
+    /// Destinations to exclude from TO
+    #[arg(long, value_name = "SELECTOR")]
+    to_except: Option<String>,
+    /// Name of the rule; replaces an existing rule with this name [default: rule-NUMBER]
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+    /// Expire the rule after this time: 30m, 8h, 7d
+    #[arg(long = "for", value_name = "TIME", value_parser = parse_seconds)]
+    lasts: Option<u64>,
+    #[command(flatten)]
+    confirmation: ChangeOptions,
+}
+
+/// A policy file argument.
+#[derive(Args)]
+pub struct FromFile {
+    /// Path of the file, in YAML or JSON; - reads standard input
+    #[arg(short, long, value_name = "FILE")]
+    file: String,
+}
+
+/// Splits a comma-separated list.
+fn split_list(text: &str) -> Vec<&str> {
+    text.split(',').map(str::trim).filter(|item| !item.is_empty()).collect()
+}
+
+impl NewRule {
+    /// Builds the API request body.
+    fn request(&self, effect: &str) -> Value {
+        let except = self.except.as_deref().unwrap_or_default();
+        let rule = json!({
+            "name": self.name.as_deref().unwrap_or_default(),
+            effect: split_list(&self.ports),
+            "from": split_list(&self.from),
+            "except": split_list(except),
+            "to": split_list(&self.to),
+            "toExcept": split_list(self.to_except.as_deref().unwrap_or_default()),
+        });
+        let lasts = self.lasts.unwrap_or_default().to_string();
+        self.confirmation
+            .with_rollback_timer(json!({"setRules": [rule], "expiresInSeconds": lasts}))
+    }
+
+    /// Finds the rule that the controller created. An unnamed rule is the newest, unless an equal
+    /// rule already existed.
+    fn find_created(&self, effect: &str, policy: &Value) -> Value {
+        let rules = items(policy, "rules");
+        let is_match = |rule: &&Value| match &self.name {
+            Some(name) => text(rule, "name") == *name,
+            None => {
+                let fields = [(effect, &self.ports), ("from", &self.from), ("to", &self.to)];
+                fields.iter().all(|(name, typed)| {
+                    let shown = text(rule, name);
+                    let (typed, shown) = (split_list(typed), split_list(&shown));
+                    typed.len() == shown.len()
+                        && typed
+                            .iter()
+                            .zip(shown)
+                            .all(|(typed, shown)| is_spelling_of(typed, shown))
+                })
+            }
+        };
+        rules.iter().rev().find(is_match).or(rules.last()).cloned().unwrap_or_default()
+    }
+}
+
+/// Returns true if the controller shows `typed` as `shown`: it adds the kind, the protocol and the prefix length.
+fn is_spelling_of(typed: &str, shown: &str) -> bool {
+    let is_term = |(typed, shown): (&str, &str)| {
+        let address = shown.strip_suffix("/32").or(shown.strip_suffix("/128"));
+        let bare = shown.strip_prefix("tcp/").or(shown.split_once(':').map(|(_, name)| name));
+        [Some(shown), address, bare].contains(&Some(typed.trim()))
+    };
+    let (typed, shown) = (typed.split('+'), shown.split('+'));
+    typed.clone().count() == shown.clone().count() && typed.zip(shown).all(is_term)
+}
+
+impl Verb {
+    pub async fn run(self, global: &Global) -> Result<(), Failure> {
+        // This needs no controller.
+        if let Self::Import(import) = &self
+            && !import.apply
+        {
+            return import.print(global);
+        }
+        let mut client = Client::open(global)?;
+        let tenant_path = client.tenant_path(global).await?;
+        let path = format!("{tenant_path}/policy");
+        let result = match self {
+            Self::Allow(rule) => add(&mut client, global, &path, ("allow", rule)).await,
+            Self::Deny(rule) => add(&mut client, global, &path, ("deny", rule)).await,
+            Self::Delete { rule, confirmation } => {
+                delete(&mut client, global, &path, &rule, &confirmation).await
+            }
+            Self::Show => show(&mut client, global, &path).await,
+            Self::Apply { from, force, confirmation } => {
+                let mut file = PolicyFile::read(&from.file)?;
+                if force {
+                    file.body = file.body_without_base();
+                }
+                apply(&mut client, global, &path, &file, &confirmation).await
+            }
+            Self::Confirm { take_back, .. } => {
+                let body = Some(json!({"takeBack": take_back}));
+                let policy = client.post(&format!("{path}/confirm"), body).await?;
+                print_policy(global, &policy)?;
+                print_message(if take_back {
+                    "rolled back to the previous rules"
+                } else {
+                    "confirmed the policy change"
+                });
+                Ok(warnings(&policy))
+            }
+            Self::Subnet(verb) => verb.run(&mut client, global, &path).await,
+            Self::SeparateRouters(switch) => switch.run(&mut client, global, &path).await,
+            Self::Preview(from) => {
+                preview(&mut client, global, &path, &PolicyFile::read(&from.file)?).await
+            }
+            Self::Import(from) => import(&mut client, global, &tenant_path, &from).await,
+            Self::Explain { from, to, port } => {
+                explain(&mut client, global, &tenant_path, [&from, &to], port).await
+            }
+            Self::Who { node, port, outbound } => {
+                let end = if outbound { "from" } else { "to" };
+                who(&mut client, global, &tenant_path, (end, &node), port).await
+            }
+            Self::Check => check(&mut client, global, &path).await,
+        };
+        warn(&result?);
+        Ok(())
+    }
+}
+
+async fn add(
+    client: &mut Client,
+    global: &Global,
+    path: &str,
+    (effect, rule): (&str, NewRule),
+) -> Result<Vec<Value>, Failure> {
+    RULE.selected_columns(global)?;
+    let selectors =
+        [Some(&rule.from), rule.except.as_ref(), Some(&rule.to), rule.to_except.as_ref()];
+    let needs_subnets = selectors.into_iter().flatten().any(|list| names_external(list));
+    let policy = match client.patch(path, rule.request(effect)).await {
+        Err(failure) if needs_subnets => {
+            return Err(explain_unsupported(client, path, failure).await);
+        }
+        result => result?,
+    };
+    let created = rule.find_created(effect, &policy);
+    RULE.row(global, &created, &Names::default())?;
+    if effect == "allow" {
+        advise_on_routers(&policy);
+    }
+    Ok(with_findings(client, path, &policy, Some(&text(&created, "name"))).await)
+}
+
+/// Returns the warnings of a changed policy, plus those of `policy check` for one rule or for all.
+/// These reveal mistyped tags. The change is already committed, so a failed check is ignored.
+async fn with_findings(
+    client: &mut Client,
+    path: &str,
+    policy: &Value,
+    rule: Option<&str>,
+) -> Vec<Value> {
+    let report = client.get(&format!("{path}/check")).await.unwrap_or_default();
+    let is_relevant = |finding: &Value| {
+        let mut words = finding.as_str().unwrap_or_default().split([' ', ':']);
+        rule.is_none() || (words.next(), words.next()) == (Some("rule"), rule)
+    };
+    let existing = warnings(policy);
+    let mut findings = warnings(&report);
+    findings.retain(|finding| is_relevant(finding) && !existing.contains(finding));
+    if findings.len() > FINDINGS_MAX {
+        let more = findings.split_off(FINDINGS_MAX).len();
+        findings.push(format!("`cvlanctl policy check` lists {more} more").into());
+    }
+    [existing, findings].concat()
+}
+
+async fn delete(
+    client: &mut Client,
+    global: &Global,
+    path: &str,
+    rule: &str,
+    confirmation: &ChangeOptions,
+) -> Result<Vec<Value>, Failure> {
+    confirm(&format!("delete rule {rule}"), confirmation.yes)?;
+    let policy = client
+        .patch(path, confirmation.with_rollback_timer(json!({"removeRules": [rule]})))
+        .await?;
+    // The names of the remaining rules would look like a list of the deleted ones.
+    if global.output != Format::Name {
+        print_policy(global, &policy)?;
+    }
+    print_message(&format!("deleted rule {rule}"));
+    Ok(warnings(&policy))
+}
+
+async fn show(client: &mut Client, global: &Global, path: &str) -> Result<Vec<Value>, Failure> {
+    RULE.selected_columns(global)?;
+    let policy = client.get(path).await?;
+    print_policy(global, &policy)?;
+    if matches!(global.output, Format::Table | Format::Wide) {
+        let rules = annotate(client, path, items(&policy, "rules")).await;
+        RULE.list(global, rules, &Names::default())?;
+        let subnets = subnets(&policy);
+        // With these options a script expects the rows of one table.
+        if !subnets.is_empty() && global.columns.is_empty() && !global.no_headers {
+            lines([String::new()])?;
+            SUBNET.list(global, subnets, &Names::default())?;
+        }
+        let routers = text(&policy, "routers");
+        if !routers.is_empty() {
+            print_message(&format!("routers: {routers}"));
+        }
+    }
+    advise_on_routers(&policy);
+    Ok(warnings(&policy))
+}
+
+async fn apply(
+    client: &mut Client,
+    global: &Global,
+    path: &str,
+    file: &PolicyFile,
+    confirmation: &ChangeOptions,
+) -> Result<Vec<Value>, Failure> {
+    let policy = put_file(client, path, file, confirmation).await?;
+    print_policy(global, &policy)?;
+    if matches!(global.output, Format::Table | Format::Wide) {
+        let rules = plural(items(&policy, "rules").len(), "rule");
+        let tests = plural(items(&policy, "tests").len(), "test");
+        print_message(&match subnets(&policy).len() {
+            0 => format!("the policy has {rules} and {tests}"),
+            count => format!("the policy has {rules}, {} and {tests}", plural(count, "subnet")),
+        });
+    }
+    advise_on_routers(&policy);
+    Ok(with_findings(client, path, &policy, None).await)
+}
+
+/// Applies a policy converted from another product, after creating the groups it needs.
+async fn import(
+    client: &mut Client,
+    global: &Global,
+    tenant_path: &str,
+    import: &Import,
+) -> Result<Vec<Value>, Failure> {
+    let (path, groups) = (format!("{tenant_path}/policy"), format!("{tenant_path}/groups"));
+    let converted = import.read()?;
+    let listed = client.list(&groups, LIST_MAX).await?;
+    let listed = listed.iter().map(|group| (text(group, "name"), text(group, "description")));
+    let listed: BTreeMap<String, String> = listed.collect();
+    let (existing, new): (Vec<_>, Vec<_>) =
+        converted.groups.iter().partition(|(name, _)| listed.contains_key(*name));
+    for (name, description) in existing {
+        // The existing group may contain more nodes than the file intends.
+        if import.yes && listed.get(name) != Some(description) {
+            let fault =
+                format!("group {name} already exists, and its description is not {description}");
+            return Err(Failure::usage(fault)
+                .hint("review its nodes, then set that description or omit --yes"));
+        }
+        print_message(&format!(
+            "group {name} already exists; the rules use its nodes for {description}"
+        ));
+    }
+    let new_names: Vec<&str> = new.iter().map(|(name, _)| name.as_str()).collect();
+    let draft = import.policy(&converted, &new_names);
+    // Preview first, so that a controller rejects an invalid policy before any group is created.
+    let mut file = import.policy(&converted, &[]);
+    let mut found = match preview_file(client, &path, &draft).await {
+        Err(failure) if rejects_only_mode(&failure, &draft) => {
+            file = without_mode(file);
+            print_message(
+                "warning: this cluster is too old for `routers: separate`, so subnets and the \
+                 internet behind a node count as that node; review the rules that allow access \
+                 to nodes with routes",
+            );
+            preview_file(client, &path, &without_mode(draft)).await?
+        }
+        found => found?,
+    };
+    if !import.yes {
+        // Hide warnings about the placeholder for new groups: that selector is not in the user's
+        // file.
+        if let Some(warnings) = found.get_mut("warnings").and_then(Value::as_array_mut) {
+            warnings.retain(|warning| !warning.as_str().is_some_and(|it| it.contains(NO_MACHINE)));
+        }
+        match global.output {
+            Format::Json | Format::Yaml => document(global.output, &found)?,
+            _ => print_preview(global, &found)?,
+        }
+        confirm("replace all rules, services and tests of the policy", false)?;
+    }
+    // The revision given on the command line applies to the policy, not to the groups.
+    client.expect_any_revision();
+    for (name, description) in new {
+        let group = json!({"name": name, "description": description});
+        client.post(&groups, Some(group)).await?;
+        print_message(&format!("created empty group {name}; add the nodes of {description}"));
+    }
+    if let Some(revision) = global.if_revision {
+        client.expect_revision(revision);
+    }
+    let applied = apply(client, global, &path, &file, &ChangeOptions::default()).await;
+    applied.map_err(|failure| match failure.code.as_str() {
+        "policy_test_fails" => failure.hint("omit --apply to print the rules and tests as a file"),
+        _ => failure,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_rule_splits_comma_separated_lists() {
+        let rule = NewRule {
+            from: "group:dba, tag:app+tag:eu".into(),
+            to: "tag:db".into(),
+            ports: "postgres,udp/53".into(),
+            except: None,
+            to_except: None,
+            name: None,
+            lasts: Some(60),
+            confirmation: ChangeOptions::default(),
+        };
+        let request = rule.request("deny");
+        let made = &request["setRules"][0];
+        assert_eq!(made["deny"], json!(["postgres", "udp/53"]));
+        assert_eq!(made["from"], json!(["group:dba", "tag:app+tag:eu"]));
+        assert_eq!(request["expiresInSeconds"], "60");
+        let other = json!({"name": "rule-9", "allow": ["all"], "from": ["any"], "to": ["any"]});
+        let policy = json!({"rules": [made, other]});
+        assert_eq!(rule.find_created("deny", &policy), *made, "there was such a rule already");
+        let short = NewRule { from: "dba,app+eu".into(), to: "db".into(), ..rule };
+        assert_eq!(short.find_created("deny", &policy), *made, "also with bare names");
+    }
+}

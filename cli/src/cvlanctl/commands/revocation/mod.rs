@@ -1,0 +1,392 @@
+//! The access that outlives a deleted or demoted user, or a deleted API key: lists it, and revokes
+//! it on request.
+
+pub mod lookup;
+
+use crate::Global;
+use crate::api::client::{Client, segment};
+use crate::commands::consequences::{self, Consequences, NAMED_MAX, expiry};
+use crate::failure::Failure;
+
+use crate::output::print::{is_interactive, print_message, text};
+use crate::output::prompt::{ask_yes_no, confirm};
+use clap::Args;
+use cvlan_core::name::plural;
+use cvlan_proto::v1::{Consequence, ConsequenceList};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+/// Maximum number of list-and-revoke rounds. One list has at most 1,000 items of a kind.
+const ROUNDS_MAX: usize = 300;
+
+/// Flags that revoke access without a separate prompt.
+#[derive(Args, Clone, Copy)]
+pub struct Revoke {
+    /// Also delete the API keys and tokens that it created, which otherwise stay valid
+    #[arg(long)]
+    with_tokens: bool,
+    /// Like --with-tokens; also delete the users that it created with their keys and tokens, and
+    /// disable the nodes that any of them added or rekeyed
+    #[arg(long)]
+    cascade: bool,
+    /// The administrator has seen the list of `--cascade` and confirmed it.
+    #[arg(skip)]
+    is_confirmed: bool,
+}
+
+/// The part of the list that applies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// API keys and users: after a demotion the user may still create the rest.
+    Accounts,
+    /// Everything that grants access.
+    All,
+}
+
+/// Items that are revoked together, with one prompt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Tier {
+    Credentials,
+    Users,
+    Nodes,
+    Manual,
+}
+
+impl Tier {
+    const ALL: [Self; 4] = [Self::Credentials, Self::Users, Self::Nodes, Self::Manual];
+
+    fn of(item: &Consequence) -> Self {
+        match item.remedy.as_str() {
+            "delete" if item.kind != "user" && !item.through_user => Self::Credentials,
+            "delete" => Self::Users,
+            "disable" => Self::Nodes,
+            _ => Self::Manual,
+        }
+    }
+
+    /// Returns the list heading, the prompt, and the flag that confirms it.
+    fn prompt_texts(self) -> (&'static str, &'static str, &'static str) {
+        match self {
+            Self::Credentials => {
+                ("created credentials that are still valid", "delete them", "--with-tokens")
+            }
+            Self::Users => ("created users, who keep their access", "delete them all", "--cascade"),
+            Self::Nodes => {
+                ("added or rekeyed nodes that are still active", "disable them", "--cascade")
+            }
+            Self::Manual => ("also left access for you to review", "", ""),
+        }
+    }
+}
+
+/// A user or an API key.
+pub struct Creator {
+    tenant_path: String,
+    id: String,
+    name: String,
+    path: String,
+}
+
+impl Creator {
+    /// `collection` is `users` or `api-keys`, below `home`.
+    pub fn new(tenant_path: &str, collection: &str, item: &Value) -> Result<Self, Failure> {
+        let (id, name) = (text(item, "id"), text(item, "name"));
+        let path = format!("{tenant_path}/{collection}/{}", segment(&id)?);
+        Ok(Self { tenant_path: tenant_path.to_owned(), id, name, path })
+    }
+
+    async fn list(&self, client: &mut Client, global: &Global) -> Result<ConsequenceList, Failure> {
+        let list = match consequences::fetch(client, &self.path).await {
+            Ok(None) => lookup::search(client, global, &self.tenant_path, &self.id).await,
+            found => found.map(Option::unwrap_or_default),
+        };
+        list.map_err(|f| {
+            f.hint(format!("check the users, API keys and tokens that {} created", self.name))
+        })
+    }
+
+    /// Confirms `question`, deletes the creator, prints `done`, and handles what it created.
+    pub async fn delete(
+        &self,
+        client: &mut Client,
+        global: &Global,
+        (question, done): (&str, &str),
+        (revoke, yes): (Revoke, bool),
+    ) -> Result<(), Failure> {
+        // An unavailable view must not keep a leaked credential alive, so its error is reported
+        // last.
+        let before = self.list(client, global).await.ok();
+        let is_caller = before.as_ref().is_some_and(|list| list.is_caller);
+        Consequences(ConsequenceList { omitted: 0, ..before.clone().unwrap_or_default() }).warn();
+        let revoke = if revoke.cascade && !yes {
+            self.confirm_cascade(question, before.as_ref(), Scope::All, revoke)?
+        } else {
+            confirm(question, yes)?;
+            revoke
+        };
+        // The caller can revoke nothing after its own deletion.
+        let revokes_first = is_caller && global.if_revision.is_none();
+        if revokes_first {
+            self.review_and_revoke(client, global, Scope::All, (revoke, !yes)).await?;
+        }
+        client.delete(&self.path).await?;
+        print_message(done);
+        if revokes_first {
+            return Ok(());
+        }
+        self.review_and_revoke(client, global, Scope::All, (revoke, !yes)).await
+    }
+
+    /// Confirms a demotion with `--cascade` on a terminal. Returns the flags for [`Self::review_and_revoke`].
+    pub async fn confirm_demotion(
+        &self,
+        client: &mut Client,
+        global: &Global,
+        (question, scope): (&str, Scope),
+        (revoke, yes): (Revoke, bool),
+    ) -> Result<Revoke, Failure> {
+        if yes || !revoke.cascade || !is_interactive() {
+            return Ok(revoke);
+        }
+        let list = self.list(client, global).await.ok();
+        self.confirm_cascade(question, list.as_ref(), scope, revoke)
+    }
+
+    /// Prints what `--cascade` revokes, then confirms `question` with the counts added.
+    fn confirm_cascade(
+        &self,
+        question: &str,
+        list: Option<&ConsequenceList>,
+        scope: Scope,
+        revoke: Revoke,
+    ) -> Result<Revoke, Failure> {
+        let Some(list) = list else {
+            print_message(&format!(
+                "warning: cannot list what {} created; --cascade will ask separately",
+                self.name
+            ));
+            confirm(question, false)?;
+            return Ok(Revoke { cascade: false, ..revoke });
+        };
+        let mut counts = BTreeMap::<(&str, &str), usize>::new();
+        for tier in Tier::ALL {
+            let items = select(list, scope, &[tier]);
+            if !items.is_empty() {
+                self.show(tier, &items, tier != Tier::Manual);
+            }
+            for item in items.into_iter().filter(|_| tier != Tier::Manual) {
+                *counts.entry((item.remedy.as_str(), plural_noun(item))).or_default() += 1;
+            }
+        }
+        self.warn_if_partial(list);
+        let mut parts = vec![question.to_owned()];
+        for ((remedy, nouns), count) in counts {
+            parts.push(format!("{remedy} {}", plural(count, nouns.trim_end_matches('s'))));
+        }
+        if list.omitted > 0 {
+            parts.push(format!("revoke up to {} more", list.omitted));
+        }
+        confirm(&parts.join(", "), false)?;
+        Ok(Revoke { is_confirmed: true, ..revoke })
+    }
+
+    /// Lists what still grants access, and revokes what the flags or the administrator choose.
+    pub async fn review_and_revoke(
+        &self,
+        client: &mut Client,
+        global: &Global,
+        scope: Scope,
+        (revoke, may_ask): (Revoke, bool),
+    ) -> Result<(), Failure> {
+        // --if-revision applied only to the creator.
+        client.expect_any_revision();
+        let list = self.list(client, global).await?;
+        if revoke.is_confirmed {
+            let tiers = [Tier::Credentials, Tier::Users, Tier::Nodes];
+            return self.revoke(client, global, list, (scope, tiers.as_slice())).await;
+        }
+        let mut chosen = Vec::new();
+        for tier in Tier::ALL {
+            let items = select(&list, scope, &[tier]);
+            if !items.is_empty() && self.choose(tier, &items, revoke, may_ask)? {
+                chosen.push(tier);
+            }
+        }
+        self.warn_if_partial(&list);
+        self.revoke(client, global, list, (scope, &chosen)).await
+    }
+
+    fn warn_if_partial(&self, list: &ConsequenceList) {
+        if list.omitted > 0 {
+            print_message(&format!(
+                "{} not listed",
+                plural(list.omitted as usize, "more resource")
+            ));
+        }
+        if list.incomplete {
+            print_message(&format!(
+                "warning: this controller cannot list everything that {} created; check the \
+                 users, API keys and tokens",
+                self.name
+            ));
+        }
+    }
+
+    /// Prints the items of a tier. Returns true if they are to be revoked.
+    fn choose(
+        &self,
+        tier: Tier,
+        items: &[&Consequence],
+        revoke: Revoke,
+        may_ask: bool,
+    ) -> Result<bool, Failure> {
+        if tier == Tier::Credentials && revoke.with_tokens {
+            return Ok(true);
+        }
+        let (_, question, flag) = tier.prompt_texts();
+        let is_flagged = revoke.cascade && tier != Tier::Manual;
+        self.show(tier, items, is_flagged);
+        if is_flagged || tier == Tier::Manual {
+            return Ok(is_flagged);
+        }
+        let is_chosen = may_ask && is_interactive() && ask_yes_no(question)?;
+        if !is_chosen {
+            print_message(&format!(
+                "run these commands to revoke them; next time, pass {flag} to do so automatically"
+            ));
+        }
+        Ok(is_chosen)
+    }
+
+    /// Prints the items of a tier, each with its command unless a flag revokes it.
+    fn show(&self, tier: Tier, items: &[&Consequence], is_flagged: bool) {
+        let (heading, ..) = tier.prompt_texts();
+        print_message(&format!("{} {heading}:", self.name));
+        // There can be thousands of nodes. Credentials are never omitted, because each grants
+        // access.
+        let shown = if tier == Tier::Nodes { NAMED_MAX } else { items.len() };
+        for item in items.iter().take(shown) {
+            let creator =
+                item.created_by.as_ref().filter(|by| by.id != self.id && !by.name.is_empty());
+            let by = creator.map(|by| format!(", by {}", by.name)).unwrap_or_default();
+            let remedy =
+                if is_flagged { String::new() } else { format!(":\n    {}", command(item)) };
+            print_message(&format!("  {}{by}{remedy}", describe(item)));
+        }
+        if items.len() > shown {
+            print_message(&format!("  and {} more", items.len() - shown));
+        }
+    }
+
+    /// Reads the list again after each round: a user may create a key while the command runs.
+    async fn revoke(
+        &self,
+        client: &mut Client,
+        global: &Global,
+        mut list: ConsequenceList,
+        (scope, tiers): (Scope, &[Tier]),
+    ) -> Result<(), Failure> {
+        let (mut counts, mut failure) = (BTreeMap::<&str, usize>::new(), None);
+        for _ in 0..ROUNDS_MAX {
+            let items = select(&list, scope, tiers);
+            if items.is_empty() {
+                break;
+            }
+            for item in items {
+                let result = match item.remedy.as_str() {
+                    "disable" => {
+                        client.patch(&item.path, json!({"status": "disabled"})).await.map(drop)
+                    }
+                    _ => client.delete(&item.path).await,
+                };
+                match result {
+                    Ok(()) => *counts.entry(plural_noun(item)).or_default() += 1,
+                    Err(rejection) if rejection.code.ends_with("_not_found") => {}
+                    // One rejected request, such as for the last superadmin, must not stop the
+                    // other revocations.
+                    Err(rejection)
+                        if rejection.is_rejection() && rejection.retry_after.is_none() =>
+                    {
+                        print_message(&format!(
+                            "{} was not revoked: {}",
+                            describe(item),
+                            rejection.detail
+                        ));
+                        failure = Some(rejection);
+                    }
+                    Err(other) => return Err(self.incomplete_error(other)),
+                }
+            }
+            if failure.is_some() {
+                break;
+            }
+            list = self.list(client, global).await?;
+        }
+        for (noun, count) in counts {
+            let outcome = if noun == "nodes" { "were disabled" } else { "ended" };
+            print_message(&format!("{noun} of {} that {outcome}: {count}", self.name));
+        }
+        if failure.is_none() && !select(&list, scope, tiers).is_empty() {
+            failure = Some(Failure::new("limit_reached", "new credentials keep appearing"));
+        }
+        failure.map_or(Ok(()), |failure| Err(self.incomplete_error(failure)))
+    }
+
+    fn incomplete_error(&self, failure: Failure) -> Failure {
+        failure.hint(format!("some access that {} granted is still valid", self.name))
+    }
+}
+
+fn select<'l>(list: &'l ConsequenceList, scope: Scope, tiers: &[Tier]) -> Vec<&'l Consequence> {
+    let is_wanted = |item: &&Consequence| {
+        ["outlives", "key_set", "password_set", "role_set"].contains(&item.effect.as_str())
+            && (scope == Scope::All || ["api_key", "user"].contains(&item.kind.as_str()))
+            && tiers.contains(&Tier::of(item))
+    };
+    list.items.iter().filter(is_wanted).collect()
+}
+
+fn plural_noun(item: &Consequence) -> &'static str {
+    match item.kind.as_str() {
+        "api_key" => "API keys",
+        "user" => "users",
+        "node" => "nodes",
+        _ => "tokens",
+    }
+}
+
+fn describe(item: &Consequence) -> String {
+    let (Consequence { kind, name, role, cvlan, .. }, until) = (item, expiry(item));
+    match (item.effect.as_str(), kind.as_str()) {
+        ("password_set", _) => format!("the password of user {name} ({role}) was set"),
+        ("role_set", _) => format!("the role of user {name} was set to {role}"),
+        ("key_set", _) => format!("the key of device {name} in {cvlan} was replaced"),
+        (_, "user") => format!("user {name} ({role})"),
+        (_, "api_key") => format!("API key {name} ({role}) until {until}"),
+        (_, "token") => {
+            let left = plural(item.uses_left as usize, "more machine");
+            format!("a token for {left} in {cvlan} until {until}")
+        }
+        (_, "node" | "site") => format!("{kind} {name} in {cvlan}"),
+        _ if until.is_empty() => format!("{kind} {name}"),
+        _ => format!("the join token of {kind} {name} until {until}"),
+    }
+}
+
+/// The command that revokes one item.
+fn command(item: &Consequence) -> String {
+    let Consequence { kind, name, tenant, cvlan, .. } = item;
+    let (program, global) = match tenant.as_str() {
+        "" => ("cvlanctl".to_owned(), " --global"),
+        tenant => (format!("cvlanctl -t {tenant}"), ""),
+    };
+    let arguments = match (item.effect.as_str(), kind.as_str()) {
+        ("password_set", _) => format!("user passwd {name}{global}"),
+        ("role_set", _) => format!("user role {name} ROLE{global}"),
+        (_, "node") => format!("node disable {name}.{cvlan}"),
+        (_, "vrouter") => format!("vrouter remove {name} --yes"),
+        (_, "member") => format!("cluster remove {name} --yes"),
+        (_, kind) => format!("{} delete {name}{global} --yes", kind.replace('_', "-")),
+    };
+    format!("{program} {arguments}")
+}

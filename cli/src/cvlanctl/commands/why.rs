@@ -1,0 +1,78 @@
+//! `cvlanctl why A B`: checks each step of a connection between two endpoints, and suggests a fix
+//! for any that fails.
+
+use crate::api::client::{Client, encoded};
+use crate::commands::policy::output::{warn, warnings};
+use crate::commands::policy::query::endpoint;
+use crate::complete::nodes;
+use crate::failure::Failure;
+use crate::global::Global;
+use crate::output::print::{Column, Format, Names, Noun, document, lines, text};
+use clap::Args;
+use serde_json::Value;
+
+/// `cvlanctl why`
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  cvlanctl why web-1 db
+  cvlanctl why phone nas tcp/445
+  cvlanctl why phone 192.168.7.20
+  cvlanctl why 192.168.7.20 db tcp/5432
+  cvlanctl why web-1 internet tcp/443
+  cvlanctl why web-1 db -o json")]
+pub struct Why {
+    /// The source: a node, an address, or subnet:NAME
+    #[arg(add = nodes())]
+    from: String,
+    /// The destination: a node, an address, subnet:NAME, or internet
+    #[arg(add = nodes())]
+    to: String,
+    /// Port or service: tcp/5432 [default: all]
+    port: Option<String>,
+}
+
+const LINK: Noun = Noun {
+    name: "link",
+    path: "links",
+    key: "link",
+    columns: &[
+        Column { name: "link", wide: false, value: |i, _| text(i, "kind") },
+        Column { name: "state", wide: false, value: |i, _| text(i, "state") },
+        Column { name: "what", wide: false, value: |i, _| description(i) },
+    ],
+};
+
+fn description(link: &Value) -> String {
+    match (text(link, "text"), text(link, "remedy")) {
+        (description, remedy) if remedy.is_empty() => description,
+        (description, remedy) => format!("{description}: {remedy}"),
+    }
+}
+
+impl Why {
+    pub async fn run(self, global: &Global) -> Result<(), Failure> {
+        LINK.selected_columns(global)?;
+        let mut client = Client::open(global)?;
+        let tenant_path = client.tenant_path(global).await?;
+        let from = endpoint(&mut client, &tenant_path, &self.from).await?;
+        let to = endpoint(&mut client, &tenant_path, &self.to).await?;
+        let port = encoded(&self.port.unwrap_or_default());
+        let (from, to) = (encoded(&from), encoded(&to));
+        let chain =
+            client.get(&format!("{tenant_path}/chain?from={from}&to={to}&port={port}")).await?;
+        let links = chain.get("links").and_then(Value::as_array).cloned().unwrap_or_default();
+        warn(&warnings(&chain));
+        match global.output {
+            Format::Json | Format::Yaml => document(global.output, &chain),
+            Format::Name => {
+                let passes = chain.get("passes").and_then(Value::as_bool).unwrap_or_default();
+                lines([if passes { "passes" } else { "stops" }.to_owned()])
+            }
+            Format::Table | Format::Wide => {
+                lines([text(&chain, "summary")])?;
+                LINK.list(global, links, &Names::default())
+            }
+        }
+    }
+}

@@ -1,0 +1,646 @@
+//! Converts a Tailscale or Headscale policy to access rules. No converted rule allows more than the
+//! original.
+//!
+//! ```text
+//!  acls, grants ─► rules        users, roles, addresses of nodes ─► groups
+//!  tests        ─► tests        other addresses                  ─► subnets
+//!                               everything else                  ─► the report
+//! ```
+//! The result requires `routers: separate`: in Tailscale, a rule for a subnet router does not grant
+//! access to its subnets.
+
+pub mod addresses;
+pub mod sections;
+pub mod selectors;
+
+use crate::import::hujson::SpannedValue;
+use crate::import::tailscale::sections::{DEFAULT_POSTURE, entries, reason};
+use crate::import::tailscale::selectors::{NAMED_SECTIONS, Selectors, Side, Subnet};
+use cvlan_core::policy::draft::LIST_MAX;
+use cvlan_core::policy::port::Ports;
+use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Fields that are converted. Any other field may restrict what an entry allows.
+const ACL_FIELDS: &[&str] = &["action", "proto", "src", "users", "dst", "ports"];
+const GRANT_FIELDS: &[&str] = &["src", "dst", "ip", "app"];
+const TEST_FIELDS: &[&str] = &["proto", "src", "user", "accept", "allow", "deny"];
+
+/// An allow rule.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct Rule {
+    pub name: String,
+    pub allow: Vec<String>,
+    pub from: Vec<String>,
+    pub to: Vec<String>,
+    /// Line in the imported file.
+    #[serde(skip)]
+    pub line: u64,
+    /// An unsupported field without which the rule would allow more than the original. Such a rule
+    /// is disabled.
+    #[serde(skip)]
+    pub limited_by: Option<String>,
+}
+
+impl Rule {
+    /// Returns true if the rule is enabled and either end can be an external address.
+    pub fn may_match_subnets(&self) -> bool {
+        let is_external = |selector: &String| selector == "any" || selector.contains("subnet:");
+        self.limited_by.is_none() && self.from.iter().chain(&self.to).any(is_external)
+    }
+}
+
+/// A policy test.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct Test {
+    pub from: Vec<String>,
+    pub to: Vec<String>,
+    pub ports: Vec<String>,
+    pub expect: &'static str,
+    /// Line in the imported file.
+    #[serde(skip)]
+    pub line: u64,
+}
+
+/// The result of a conversion.
+#[derive(Clone, Debug, Default)]
+pub struct Converted {
+    pub rules: Vec<Rule>,
+    pub tests: Vec<Test>,
+    /// Groups referenced by the rules and tests, with the users or addresses that each represents
+    /// in the file.
+    pub groups: BTreeMap<String, String>,
+    /// Subnets referenced by the rules and tests.
+    pub subnets: BTreeMap<String, Subnet>,
+    /// Differences from the original policy, as line number and message.
+    pub notes: BTreeSet<(u64, String)>,
+}
+
+/// Converts the text of a policy file. Errors include the position.
+pub fn convert(text: &str) -> Result<Converted, String> {
+    let root = SpannedValue::read(text)?;
+    Converter { root: &root, selectors: Selectors::new(&root)?, output: Converted::default() }.all()
+}
+
+/// A destination and its converted ports.
+struct Target<'p> {
+    part: &'p SpannedValue,
+    selector: String,
+    ports: Vec<String>,
+}
+
+struct Converter<'p> {
+    root: &'p SpannedValue,
+    selectors: Selectors<'p>,
+    output: Converted,
+}
+
+impl<'p> Converter<'p> {
+    fn all(mut self) -> Result<Converted, String> {
+        for (number, acl) in (1..).zip(self.items("acls")?) {
+            self.acl(&format!("acl-{number}"), acl)?;
+        }
+        for (number, grant) in (1..).zip(self.items("grants")?) {
+            self.grant(&format!("grant-{number}"), grant)?;
+        }
+        for test in self.items("tests")? {
+            self.test(test)?;
+        }
+        self.selectors.note_unused()?;
+        self.other_sections()?;
+        let Selectors { groups, subnets, notes, .. } = self.selectors;
+        self.output.notes.extend(notes);
+        Ok(Converted { groups, subnets, ..self.output })
+    }
+
+    /// Returns the entries of a section. A null section counts as absent.
+    fn items(&self, section: &str) -> Result<&'p [SpannedValue], String> {
+        Ok(self.root.field(section).map(SpannedValue::list).transpose()?.unwrap_or_default())
+    }
+
+    /// Reports the sections that are not converted. A file without rules allows everything.
+    fn other_sections(&mut self) -> Result<(), String> {
+        let has_rules = ["acls", "grants"].iter().any(|name| self.root.field(name).is_some());
+        let is =
+            |name: &str, known: &[&str]| known.iter().any(|one| name.eq_ignore_ascii_case(one));
+        for (name, section) in self.root.fields()? {
+            if is(name, &["acls", "grants"]) {
+                // Null is ambiguous: it could mean allow all or deny all.
+                if !has_rules {
+                    section.list()?;
+                }
+            } else if !is(name, &["tests"]) && !is(name, &NAMED_SECTIONS) && !name.starts_with('#')
+            {
+                let why = reason(name);
+                // The file may belong to another program, or "acls" may be misspelt.
+                if why.is_none() && !has_rules {
+                    return Err(section.error_at(&format!(
+                        "the file has neither acls nor grants, and {name:?} is not a section of \
+                         a Tailscale policy; correct the name"
+                    )));
+                }
+                let why = why.unwrap_or("this version of cvlanctl does not recognise it");
+                self.output.notes.extend(entries(name, section, why));
+            }
+        }
+        if has_rules { Ok(()) } else { self.allow_all() }
+    }
+
+    fn note(&mut self, part: &SpannedValue, note: String) {
+        self.output.notes.insert((part.position.line, note));
+    }
+
+    /// Adds the allow-all rule that Tailscale applies to a file without rules.
+    fn allow_all(&mut self) -> Result<(), String> {
+        let (name, any) = ("allow-all", || vec!["any".to_owned()]);
+        let limited_by = self.restricting_field(&[], &[]);
+        let outcome = match &limited_by {
+            None => "does the same".to_owned(),
+            Some(field) => format!("is disabled, because {field} has no equivalent"),
+        };
+        let open = "the file has neither acls nor grants, so it allows all traffic";
+        self.note(self.root, format!("{open}; rule {name} {outcome}"));
+        self.output.rules.push(Rule {
+            name: name.to_owned(),
+            allow: convert_ports("", "*")?.unwrap_or_default(),
+            from: any(),
+            to: any(),
+            line: self.root.position.line,
+            limited_by,
+        });
+        Ok(())
+    }
+
+    fn acl(&mut self, name: &str, acl: &SpannedValue) -> Result<(), String> {
+        let action = acl.field("action").map(SpannedValue::text).transpose()?.unwrap_or("accept");
+        if action != "accept" {
+            return Err(
+                acl.error_at(&format!("action is {action:?}; Tailscale supports only accept"))
+            );
+        }
+        let protocol = acl.field("proto").map(SpannedValue::text).transpose()?.unwrap_or_default();
+        let src = field_by_any_name(acl, &["src", "users"])?;
+        let mut targets = Vec::new();
+        for target in field_by_any_name(acl, &["dst", "ports"])?.list()? {
+            targets.push(self.target(target, protocol)?);
+        }
+        self.rules(name, acl, (src, targets), ACL_FIELDS)
+    }
+
+    fn grant(&mut self, name: &str, grant: &SpannedValue) -> Result<(), String> {
+        grant.fields()?;
+        if grant.field("app").is_some_and(|app| !app.is_empty()) {
+            self.note(
+                grant,
+                format!("{name}: app has no equivalent: access rules match ports only"),
+            );
+        }
+        let Some(protocols) = grant.field("ip") else {
+            self.note(grant, format!("rule {name} is skipped: without ip it allows no ports"));
+            return Ok(());
+        };
+        let mut ports = Vec::new();
+        for part in protocols.list()? {
+            let text = part.text()?;
+            let (protocol, numbers) = text.split_once(':').unwrap_or(("", text));
+            ports.extend(self.ports(part, protocol, numbers)?);
+        }
+        let mut targets = Vec::new();
+        for part in field_by_any_name(grant, &["dst"])?.list()? {
+            targets.push(Target { part, selector: part.text()?.to_owned(), ports: ports.clone() });
+        }
+        self.rules(name, grant, (field_by_any_name(grant, &["src"])?, targets), GRANT_FIELDS)
+    }
+
+    fn test(&mut self, test: &SpannedValue) -> Result<(), String> {
+        if let Some(field) = self.restricting_field(test.fields()?, TEST_FIELDS) {
+            self.note(test, format!("this test is skipped: {field} has no equivalent"));
+            return Ok(());
+        }
+        let protocol = test.field("proto").map(SpannedValue::text).transpose()?.unwrap_or_default();
+        let src = field_by_any_name(test, &["src", "user"])?;
+        let from = self.selectors.convert(src, src.text()?, Side::Source);
+        for (fields, expect) in [(&["accept", "allow"][..], "allow"), (&["deny"], "deny")] {
+            let Ok(targets) = field_by_any_name(test, fields) else { continue };
+            // In Tailscale, one allowed protocol passes the test. In CVLAN, all ports of a test
+            // must be allowed.
+            let protocol = if protocol.is_empty() && expect == "allow" { "tcp" } else { protocol };
+            for part in targets.list()? {
+                let Target { selector, ports, .. } = self.target(part, protocol)?;
+                let to = self.selectors.convert(part, &selector, Side::Destination);
+                let line = part.position.line;
+                for (from, to) in list_pairs(&from, &to).filter(|_| !ports.is_empty()) {
+                    self.output.tests.push(Test { from, to, ports: ports.clone(), expect, line });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Parses `tag:db:22,443` or `[fd7a:115c:a1e0::1]:22`.
+    fn target<'t>(&mut self, part: &'t SpannedValue, protocol: &str) -> Result<Target<'t>, String> {
+        let text = part.text()?;
+        let plain = text.replace(['[', ']'], "");
+        let Some((selector, numbers)) = plain.rsplit_once(':') else {
+            return Err(
+                part.error_at(&format!("{text:?} has no ports; write {text}:22 or {text}:*"))
+            );
+        };
+        Ok(Target {
+            part,
+            selector: selector.to_owned(),
+            ports: self.ports(part, protocol, numbers)?,
+        })
+    }
+
+    /// Converts a port list. Protocols other than TCP and UDP yield no ports and a note in the
+    /// report.
+    fn ports(
+        &mut self,
+        part: &SpannedValue,
+        protocol: &str,
+        numbers: &str,
+    ) -> Result<Vec<String>, String> {
+        let ports = convert_ports(protocol, numbers).map_err(|fault| part.error_at(&fault))?;
+        if ports.is_none() {
+            let why = "access rules match TCP and UDP, and ping is allowed if any port is";
+            self.note(part, format!("protocol {protocol} has no equivalent: {why}"));
+        }
+        Ok(ports.unwrap_or_default())
+    }
+
+    /// Returns the first field that has no equivalent and may restrict what an entry allows.
+    fn restricting_field(
+        &self,
+        item: &[(String, SpannedValue)],
+        converted: &[&str],
+    ) -> Option<String> {
+        let default = self.root.fields().unwrap_or_default().iter();
+        let default = default.filter(|(name, _)| name.eq_ignore_ascii_case(DEFAULT_POSTURE));
+        let restricts = |(name, value): &&(String, SpannedValue)| {
+            let is_converted = converted.iter().any(|known| known.eq_ignore_ascii_case(name));
+            // Other programs put comments in fields whose names begin with #.
+            !(is_converted || value.is_empty() || name.starts_with('#'))
+        };
+        item.iter().chain(default).find(restricts).map(|(name, _)| name.clone())
+    }
+
+    /// Emits one rule for all targets with the same ports, or several if a list would be too long.
+    fn rules(
+        &mut self,
+        name: &str,
+        item: &SpannedValue,
+        (src, targets): (&SpannedValue, Vec<Target<'_>>),
+        converted: &[&str],
+    ) -> Result<(), String> {
+        let mut from = Vec::new();
+        for part in src.list()? {
+            from.extend(self.selectors.convert(part, part.text()?, Side::Source));
+        }
+        let mut allowed: Vec<(Vec<String>, Vec<String>)> = Vec::new();
+        for Target { part, selector, ports } in targets {
+            let to = self.selectors.convert(part, &selector, Side::Destination);
+            if to.is_empty() || ports.is_empty() {
+                continue;
+            }
+            match allowed.iter_mut().find(|(known, _)| *known == ports) {
+                Some((_, all)) => all.extend(to),
+                None => allowed.push((ports, to)),
+            }
+        }
+        let limited_by = self.restricting_field(item.fields()?, converted);
+        if from.is_empty() || allowed.is_empty() {
+            self.note(
+                item,
+                format!(
+                    "rule {name} is skipped: no source or destination remains after conversion"
+                ),
+            );
+        } else if let Some(field) = &limited_by {
+            let why = "has no equivalent, and without it the rule would allow more";
+            self.note(item, format!("rule {name} is disabled: {field} {why}"));
+        }
+        let port_lists = allowed
+            .iter()
+            .flat_map(|(ports, to)| ports.chunks(LIST_MAX).map(move |ports| (ports, to)));
+        let all = port_lists.flat_map(|(ports, to)| {
+            list_pairs(&from, to).map(move |(from, to)| (ports.to_vec(), from, to))
+        });
+        let rules = all.zip(1..).map(|((allow, from, to), number)| Rule {
+            name: if number == 1 { name.to_owned() } else { format!("{name}-{number}") },
+            allow,
+            from,
+            to,
+            line: item.position.line,
+            limited_by: limited_by.clone(),
+        });
+        self.output.rules.extend(rules);
+        Ok(())
+    }
+}
+
+/// Splits both ends into lists that the controller accepts, and pairs them. An empty end gives no pair.
+fn list_pairs<'l>(
+    from: &'l [String],
+    to: &'l [String],
+) -> impl Iterator<Item = (Vec<String>, Vec<String>)> {
+    let with_sources =
+        move |to: &'l [String]| from.chunks(LIST_MAX).map(move |from| (from.to_vec(), to.to_vec()));
+    to.chunks(LIST_MAX).flat_map(with_sources)
+}
+
+/// Looks up a field by its current or legacy name.
+fn field_by_any_name<'p>(
+    part: &'p SpannedValue,
+    names: &[&str],
+) -> Result<&'p SpannedValue, String> {
+    part.fields()?;
+    let found = names.iter().find_map(|name| part.field(name));
+    found.ok_or_else(|| part.error_at(&format!("this object has no field {}", names.join(" or "))))
+}
+
+/// Converts `22`, `80,443`, `8000-8010` or `*`. An empty protocol means TCP and UDP. Returns `None`
+/// for an unsupported protocol.
+fn convert_ports(protocol: &str, numbers: &str) -> Result<Option<Vec<String>>, String> {
+    let protocols: &[&str] = match protocol.to_ascii_lowercase().as_str() {
+        "" => &["tcp", "udp"],
+        "tcp" | "6" => &["tcp"],
+        "udp" | "17" => &["udp"],
+        _ => return Ok(None),
+    };
+    let mut all = Vec::new();
+    for range in numbers.split(',').map(str::trim) {
+        for protocol in protocols {
+            let port = match range {
+                "*" | "0-65535" => (*protocol).to_owned(),
+                range => format!("{protocol}/{range}"),
+            };
+            Ports::parse(&port)
+                .map_err(|_| format!("{range:?} is not a valid port; use 22, 8000-8010 or *"))?;
+            all.push(port);
+        }
+    }
+    Ok(Some(all))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn line(from: &[String], ports: &[String], to: &[String]) -> String {
+        format!("{} > {} {}", from.join(","), to.join(","), ports.join(","))
+    }
+
+    /// Renders the rules, then the tests, as in `acl-1: tag:ci > tag:db tcp/5432`.
+    fn render(output: &Converted) -> Vec<String> {
+        let rules = output.rules.iter().map(|rule| {
+            let off = if rule.limited_by.is_some() { "off " } else { "" };
+            format!("{off}{}: {}", rule.name, line(&rule.from, &rule.allow, &rule.to))
+        });
+        let tests = output.tests.iter();
+        let tests = tests
+            .map(|test| format!("{}: {}", test.expect, line(&test.from, &test.ports, &test.to)));
+        rules.chain(tests).collect()
+    }
+
+    /// Every line of the report must contain `note`. If `note` is empty, the report must be empty.
+    #[track_caller]
+    fn check(text: &str, expected: &[&str], note: &str) {
+        let output = convert(text).unwrap();
+        assert_eq!(render(&output), expected, "{text}");
+        let notes: Vec<_> = output.notes.iter().map(|(_, note)| note.as_str()).collect();
+        let is_reported = notes.iter().all(|reported| !note.is_empty() && reported.contains(note));
+        assert!(is_reported && notes.is_empty() == note.is_empty(), "{text}: {notes:?}");
+    }
+
+    #[test]
+    fn converted_rule_allows_the_same_traffic() {
+        let acl = |src: &str, dst: &str, more: &str| {
+            format!(
+                "{{\"acls\": [{{\"action\": \"accept\", \"src\": [{src}], \"dst\": [{dst}]{more}}}]}}"
+            )
+        };
+        for (src, dst, more, expected) in [
+            ("\"*\"", "\"*:*\"", "", &["acl-1: any > any tcp,udp"][..]),
+            (
+                "\"tag:ci\"",
+                "\"tag:db:5432\"",
+                ", \"proto\": \"tcp\"",
+                &["acl-1: tag:ci > tag:db tcp/5432"],
+            ),
+            (
+                "\"tag:ci\"",
+                "\"tag:db:53\"",
+                ", \"proto\": \"17\"",
+                &["acl-1: tag:ci > tag:db udp/53"],
+            ),
+            (
+                "\"tag:a\", \"tag:b\"",
+                "\"tag:c:80,8000-8010\", \"tag:d:22\", \"tag:e:22\"",
+                ", \"#remark\": \"of a web page\", \"srcPosture\": []",
+                &[
+                    "acl-1: tag:a,tag:b > tag:c tcp/80,udp/80,tcp/8000-8010,udp/8000-8010",
+                    "acl-1-2: tag:a,tag:b > tag:d,tag:e tcp/22,udp/22",
+                ],
+            ),
+            // Users, names that are not valid tags, and node addresses become groups.
+            (
+                "\"ann@example.com\", \"tag:Big_Data\", \"autogroup:member\"",
+                "\"[fd7a:115c:a1e0::1]:22\", \"10.0.0.0/8:22\", \"db:22\"",
+                "",
+                &["acl-1: group:ann-example-com,group:tag-big-data,group:autogroup-member > \
+                   group:fd7a-115c-a1e0-1,subnet:10.0.0.0/8,group:db tcp/22,udp/22"],
+            ),
+        ] {
+            check(&acl(src, dst, more), expected, "");
+        }
+        let old =
+            "{\"ACLs\": [{\"Action\": \"accept\", \"Users\": [\"*\"], \"Ports\": [\"tag:a:1\"]}]}";
+        check(old, &["acl-1: any > tag:a tcp/1,udp/1"], "");
+        let grant = "{\"grants\": [{\"src\": [\"*\"], \"dst\": [\"tag:a\"], \"ip\": [\"tcp:443\", \"53\"]}]}";
+        check(grant, &["grant-1: any > tag:a tcp/443,tcp/53,udp/53"], "");
+        let many: Vec<String> = (0..101).map(|n| format!("\"tag:t{n}\"")).collect();
+        let output = convert(&acl(&many.join(","), "\"*:*\"", "")).unwrap();
+        assert_eq!(output.rules.iter().map(|rule| rule.from.len()).collect::<Vec<_>>(), [100, 1]);
+    }
+
+    #[test]
+    fn unsupported_features_never_widen_access() {
+        let open = "{\"src\": [\"*\"], \"dst\": [\"tag:a\"], \"ip\": [\"1\"]";
+        let rule = "grant-1: any > tag:a tcp/1,udp/1";
+        let off = format!("off {rule}");
+        for (text, expected, note) in [
+            ("{\"acls\": []}", &[][..], ""),
+            ("{\"grants\": [], \"ssh\": []}", &[], ""),
+            ("{}", &["allow-all: any > any tcp,udp"], "so everything is open"),
+            ("{\"acls\": [], \"grants\": null, \"tests\": null}", &[], ""),
+            (
+                "{\"defaultSrcPosture\": [\"posture:x\"]}",
+                &["off allow-all: any > any tcp,udp"],
+                "defaultSrcPosture has no equivalent",
+            ),
+            ("{\"acls\": [], \"ssh\": [1]}", &[], "ssh has no equivalent"),
+            ("{\"acls\": [], \"later\": 1}", &[], "later has no equivalent: this version"),
+            ("{\"acls\": [], \"hosts\": {\"a\": \"::1\"}}", &[], "a is left out: no rule"),
+            ("{\"grants\": [{\"src\": [], \"dst\": []}]}", &[], "grant-1 is left out: without ip"),
+            (&format!("{{\"grants\": [{open}, \"app\": {{\"x\": []}}}}]}}"), &[rule], "app has no"),
+            (
+                &format!("{{\"grants\": [{open}, \"via\": [\"tag:b\"]}}]}}"),
+                &[&off],
+                "off: via has no",
+            ),
+            (
+                &format!("{{\"grants\": [{open}, \"srcPosture\": [\"posture:x\"]}}]}}"),
+                &[&off],
+                "grant-1 is switched off: srcPosture has no equivalent",
+            ),
+            (
+                &format!("{{\"grants\": [{open}}}], \"defaultSrcPosture\": [\"posture:x\"]}}"),
+                &[&off],
+                "defaultSrcPosture has no equivalent",
+            ),
+            (&format!("{{\"grants\": [{open}, \"later\": 1}}]}}"), &[&off], "off: later has no"),
+            (
+                "{\"grants\": [{\"src\": [\"*\"], \"dst\": [\"autogroup:self\"], \"ip\": [\"1\"]}]}",
+                &["grant-1: any > same-user tcp/1,udp/1"],
+                "matches no machine while machines have no owners",
+            ),
+        ] {
+            check(text, expected, note);
+        }
+        for (selector, ip) in [("autogroup:shared", "*"), ("svc:web", "*"), ("tag:a", "icmp:*")] {
+            let grant = format!("{{\"src\": [\"*\"], \"dst\": [{selector:?}], \"ip\": [{ip:?}]}}");
+            let output = convert(&format!("{{\"grants\": [{grant}]}}")).unwrap();
+            let notes: String = output.notes.iter().map(|(_, note)| note.as_str()).collect();
+            assert!(output.rules.is_empty(), "{:?}", output.rules);
+            let is_reported =
+                notes.contains("has no equivalent: ") && notes.contains("is left out");
+            assert!(is_reported, "{selector}: {notes}");
+        }
+    }
+
+    #[test]
+    fn converted_tests_assert_the_same_access() {
+        for (test, expected, note) in [
+            (
+                "\"src\": \"tag:a\", \"accept\": [\"tag:b:22\"], \"deny\": [\"tag:c:22\"]",
+                &["allow: tag:a > tag:b tcp/22", "deny: tag:a > tag:c tcp/22,udp/22"][..],
+                "",
+            ),
+            (
+                "\"user\": \"ann@example.com\", \"allow\": [\"tag:b:53\"], \"proto\": \"udp\"",
+                &["allow: group:ann-example-com > tag:b udp/53"],
+                "",
+            ),
+            (
+                "\"src\": \"tag:a\", \"accept\": [\"tag:b:22\"], \"srcPostureAttrs\": {\"a\": 1}",
+                &[],
+                "this test is left out: srcPostureAttrs has no equivalent",
+            ),
+        ] {
+            check(&format!("{{\"acls\": [], \"tests\": [{{{test}}}]}}"), expected, note);
+        }
+    }
+
+    #[test]
+    fn groups_get_unique_names_and_descriptions() {
+        let text = "{
+            \"hosts\": {\"web\": \"100.64.0.5\"},
+            \"ipsets\": {\"ipset:lan\": [\"add 100.64.0.7\", \"add 100.64.0.9\"]},
+            \"acls\": [{\"src\": [\"a.b@c\", \"a_b@c\", \"web\", \"group:web\", \"ipset:lan\"], \"dst\": [\"*:*\"]}],
+            \"groups\": {\"group:web\": [\"ann@\", \"bob@\"], \"group:idle\": [\"eve@\"]},
+        }";
+        let output = convert(text).unwrap();
+        let groups: Vec<_> = output.groups.iter().map(|(a, b)| (a.as_str(), b.as_str())).collect();
+        let expected = [
+            ("a-b-c", "a.b@c"),
+            ("a-b-c-2", "a_b@c"),
+            ("ipset-lan", "add 100.64.0.7, add 100.64.0.9"),
+            ("web", "ann@, bob@"),
+            ("web-2", "100.64.0.5"),
+        ];
+        assert_eq!(groups, expected);
+        let from = "group:a-b-c,group:a-b-c-2,group:web-2,group:web,group:ipset-lan";
+        assert_eq!(output.rules[0].from.join(","), from);
+        let unused = "group:idle is left out: no rule and no test names it".to_owned();
+        assert_eq!(output.notes, BTreeSet::from([(5, unused)]));
+    }
+
+    #[test]
+    fn addresses_become_subnets_at_both_ends_and_in_tests() {
+        let internet = "internet+subnet:global-addresses";
+        for (src, dst, from, to, note) in [
+            ("tag:a", "192.168.5.9", "tag:a", "subnet:192.168.5.9/32", ""),
+            ("tag:a", "fd00:1::/64", "tag:a", "subnet:fd00:1::/64", ""),
+            ("10.1.0.0/16", "tag:a", "subnet:10.1.0.0/16", "tag:a", "its route has --inbound"),
+            ("tag:a", "autogroup:internet", "tag:a", internet, "excludes the CVLAN's routes"),
+            ("tag:a", "0.0.0.0/0", "tag:a", "subnet:0.0.0.0/0,group:0-0-0-0-0", "own range"),
+            ("tag:a", "100.64.0.0/24", "tag:a", "group:100-64-0-0-24", "own range"),
+        ] {
+            let grant = format!(r#"{{"src": ["{src}"], "dst": ["{dst}"], "ip": ["tcp:80"]}}"#);
+            let test = format!(r#"{{"src": "{src}", "accept": ["{dst}:80"]}}"#);
+            let expected = ["grant-1", "allow"].map(|kind| format!("{kind}: {from} > {to} tcp/80"));
+            let expected = expected.each_ref().map(String::as_str);
+            check(&format!(r#"{{"grants": [{grant}], "tests": [{test}]}}"#), &expected, note);
+        }
+        for (src, dst, note) in [
+            ("autogroup:internet", "*", "has no equivalent as a source"),
+            ("*", "fd7a:115c:a1e0:b1a::/64", "the 4via6 addresses"),
+            ("*", "ipset:none", "ipset:none is left out: the file does not define"),
+        ] {
+            let grant = format!(r#"{{"src": ["{src}"], "dst": ["{dst}"], "ip": ["*"]}}"#);
+            let output = convert(&format!(r#"{{"grants": [{grant}]}}"#)).unwrap();
+            assert!(output.rules.is_empty(), "{:?}", output.rules);
+            assert!(output.notes.iter().any(|(_, text)| text.contains(note)), "{:?}", output.notes);
+        }
+    }
+
+    #[test]
+    fn hosts_and_ip_sets_become_uniquely_named_subnets() {
+        let many = (0..1001).map(|n| format!("\"10.9.{}.{}\"", n / 100, n % 100 * 2));
+        let many = many.collect::<Vec<_>>().join(",");
+        let text = format!(
+            r#"{{"hosts": {{"lan": "10.0.0.0/24", "db": "10.0.0.128/25"}},
+            "ipsets": {{"ipset:lan": ["host:lan", "remove host:db"], "ipset:many": [{many}]}},
+            "grants": [{{"src": ["*"], "dst": ["lan", "ipset:lan", "ipset:many"], "ip": ["tcp:1"]}}]}}"#
+        );
+        let rule = "grant-1: any > subnet:lan,subnet:lan-2,subnet:many,subnet:many-2 tcp/1";
+        check(&text, &[rule], "");
+        let subnets = convert(&text).unwrap().subnets;
+        assert_eq!(subnets["lan"], Subnet { prefixes: vec!["10.0.0.0/24".into()], line: 1 });
+        assert_eq!(subnets["lan-2"], Subnet { prefixes: vec!["10.0.0.0/25".into()], line: 2 });
+        assert_eq!([subnets["many"].prefixes.len(), subnets["many-2"].prefixes.len()], [1000, 1]);
+    }
+
+    #[test]
+    fn error_names_the_position() {
+        for (text, error) in [
+            ("{\"acls\": {}}", "line 1, column 10: an object stands here; write a list in [ ]"),
+            ("{\"acls\": [\"a\"]}", "line 1, column 11: \"a\" stands here; write an object in { }"),
+            ("{\"grants\": [5]}", "line 1, column 13: 5 stands here; write an object in { }"),
+            ("{\"acls\": null}", "line 1, column 10: null stands here"),
+            ("{\"acl\": []}", "no policy of Tailscale has \"acl\""),
+            ("{\"rules\": [1]}", "no policy of Tailscale has \"rules\""),
+            (
+                "{\"acls\": [{\"src\": [\"*\"]}]}",
+                "line 1, column 11: this object has no field dst or ports",
+            ),
+            ("{\"acls\": [{\"src\": [], \"dst\": [\"tag:a\"]}]}", "\"a\" is no port"),
+            (
+                "{\"acls\": [{\"src\": [], \"dst\": [\"web\"]}]}",
+                "\"web\" has no ports; write web:22",
+            ),
+            ("{\"acls\": [{\"src\": [], \"dst\": [\"a:70000\"]}]}", "\"70000\" is no port"),
+            (
+                "{\"acls\": [{\"action\": \"deny\"}]}",
+                "action is \"deny\"; Tailscale has accept alone",
+            ),
+        ] {
+            let found = convert(text).unwrap_err();
+            assert!(
+                found.contains(error) && found.starts_with("line 1, column "),
+                "{text}: {found}"
+            );
+        }
+    }
+}

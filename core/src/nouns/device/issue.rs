@@ -1,0 +1,122 @@
+//! Records the WireGuard file that a client has issued for a device, and rotates the device's key.
+
+use crate::crypto::public_key::check_wg_key;
+use crate::event::Stamp;
+use crate::id::{NodeId, TenantId};
+use crate::meta::Meta;
+use crate::nouns::device::config::{Configs, IssuedConfig};
+use crate::nouns::device::key_in_use;
+use crate::rejection::Rejection;
+use crate::rng::Rng;
+use crate::state::shared_index::SharedIndex;
+use crate::state::{Node, Reached, State, TenantState, WgKey};
+use cvlan_proto::v1::{self, node_event::Kind};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// A file was issued for a device.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct IssueConfig {
+    pub tenant: TenantId,
+    pub id: NodeId,
+    /// Computed by the receiving controller, because reading every node would stall the write
+    /// pipeline.
+    #[serde(with = "crate::proto_serde")]
+    pub config: v1::DeviceConfig,
+    /// The public key of the file, if it replaces the device's key.
+    pub wg_key: Option<WgKey>,
+}
+
+impl IssueConfig {
+    /// No event if the same file is on record.
+    pub(crate) fn decide(
+        &self,
+        state: &State,
+        meta: &Meta,
+        node: &Node,
+    ) -> Result<Vec<Kind>, Rejection> {
+        crate::event::check_revision(meta, node.revision)?;
+        check_is_device(node)?;
+        let new_key = self.wg_key.filter(|key| *key != node.wg_key);
+        check_wg_key(&self.wg_key.unwrap_or(node.wg_key))?;
+        if new_key.is_some_and(|key| state.has_wg_key(&key)) {
+            return Err(key_in_use());
+        }
+        let is_recorded = node.details.config().is_some_and(|issued| issued.config == self.config);
+        if is_recorded && new_key.is_none() {
+            return Ok(Vec::new());
+        }
+        let issued = v1::NodeConfigIssued {
+            node_id: node.id.text(),
+            config: Some(self.config.clone()),
+            wg_public_key: new_key.map(Vec::from),
+        };
+        Ok(vec![Kind::ConfigIssued(issued.into())])
+    }
+
+    /// A command for random histories; half of them rotate the key.
+    pub(crate) fn random(
+        rng: &mut Rng,
+        state: &State,
+        tenant: &TenantState,
+        id: NodeId,
+    ) -> Option<Self> {
+        let config =
+            Configs::new(state, tenant).desired(tenant.nodes.get(&id)?, false, false).ok()?;
+        let wg_key = rng.one_in(2).then(|| rng.bytes());
+        Some(Self { tenant: tenant.record.id, id, config, wg_key })
+    }
+}
+
+fn check_is_device(node: &Node) -> Result<(), Rejection> {
+    let name = &node.name;
+    if node.reached == Reached::AsGateway {
+        let detail = format!(
+            "{name} is a gateway, and its vrouter has the key; specify a plain WireGuard device"
+        );
+        return Err(Rejection::conflict("node_is_gateway", detail));
+    }
+    if node.enrolment.is_some() {
+        let detail = format!(
+            "{name} runs cvlan-ctrl, which manages its key and peers; specify a plain WireGuard \
+             device"
+        );
+        return Err(Rejection::conflict("node_runs_agent", detail));
+    }
+    Ok(())
+}
+
+fn new_key_of(event: &v1::NodeConfigIssued) -> Option<WgKey> {
+    WgKey::try_from(event.wg_public_key.as_deref()?).ok()
+}
+
+pub(crate) fn apply(node: &mut Node, stamp: Stamp, event: &v1::NodeConfigIssued) {
+    let config = event.config.clone().unwrap_or_default();
+    node.details.set_config(IssuedConfig { config, issued_ms: stamp.time_ms });
+    node.wg_key = new_key_of(event).unwrap_or(node.wg_key);
+}
+
+/// Records a file without a new key. The node keeps its revision, so printing a file does not fail
+/// a later `If-Match`.
+pub(crate) fn record(
+    state: &mut State,
+    stamp: Stamp,
+    tenant: TenantId,
+    event: &v1::NodeConfigIssued,
+) {
+    let id = NodeId::of(&event.node_id);
+    if let Some(node) = state.tenant_mut(tenant).and_then(|tenant| tenant.nodes.get_mut(&id)) {
+        apply(Arc::make_mut(node), stamp, event);
+    }
+}
+
+/// Replaces the device's old key in the index of WireGuard keys.
+pub(crate) fn index_new_key(state: &mut State, event: &v1::NodeConfigIssued) {
+    let id = NodeId::of(&event.node_id);
+    let Some(key) = new_key_of(event).filter(|_| state.node_find(id).is_some()) else { return };
+    state.wg_keys.remove();
+    state.wg_keys.insert(&key, id);
+    if state.wg_keys.needs_rebuild() {
+        state.wg_keys = SharedIndex::of(state.nodes().map(|node| (node.wg_key, node.id)));
+    }
+}

@@ -1,0 +1,190 @@
+//! Optional node attributes: a description, a device's exit node, and a machine's desired version.
+//! This file maps each from events to the state, snapshots and responses. `nouns/device/exit.rs`
+//! has the rules for exit nodes, and `nouns/node/change.rs` those for versions.
+
+use crate::event::DETAILS_LEVEL;
+use crate::id::{NodeId, Seq};
+use crate::machine::Context;
+use crate::name::description_check;
+use crate::rejection::{Rejection, level_needed};
+use crate::rng::Rng;
+use cvlan_proto::v1;
+use std::sync::Arc;
+
+/// A node's optional attributes. Most nodes have none, and then nothing is allocated.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct NodeDetails(Option<Arc<Fields>>);
+
+#[derive(Clone, Debug, Default, PartialEq)]
+struct Fields {
+    description: Box<str>,
+    exit: Option<NodeId>,
+    upgrade: Option<Upgrade>,
+    config: Option<Arc<IssuedConfig>>,
+}
+
+/// A desired version that a machine does not run yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Upgrade {
+    /// In the format that agents report.
+    pub version: Box<str>,
+    /// The event that requested it.
+    pub request: Seq,
+}
+
+/// The last WireGuard file that was issued for a device.
+#[derive(Clone, Debug, PartialEq)]
+pub struct IssuedConfig {
+    /// Its content, without the private key.
+    pub config: v1::DeviceConfig,
+    /// Time of the event that recorded it.
+    pub issued_ms: u64,
+}
+
+impl NodeDetails {
+    fn new(fields: Fields) -> Self {
+        Self((fields != Fields::default()).then(|| Arc::new(fields)))
+    }
+
+    fn fields(&self) -> Fields {
+        self.0.as_deref().cloned().unwrap_or_default()
+    }
+
+    /// The purpose of the node; empty by default.
+    pub fn description(&self) -> &str {
+        self.0.as_ref().map_or("", |fields| &fields.description)
+    }
+
+    /// The exit node of a plain device. That node may have been deleted.
+    pub fn exit(&self) -> Option<NodeId> {
+        self.0.as_ref().and_then(|fields| fields.exit)
+    }
+
+    /// The machine's desired version; `None` if it is up to date.
+    pub fn upgrade(&self) -> Option<&Upgrade> {
+        self.0.as_ref().and_then(|fields| fields.upgrade.as_ref())
+    }
+
+    /// The last WireGuard file that was issued for a device, if one is on record.
+    pub fn config(&self) -> Option<&IssuedConfig> {
+        self.0.as_ref().and_then(|fields| fields.config.as_deref())
+    }
+
+    pub(crate) fn set_config(&mut self, config: IssuedConfig) {
+        *self = Self::new(Fields { config: Some(Arc::new(config)), ..self.fields() });
+    }
+
+    /// Returns true if a create request sets any details.
+    pub(crate) fn in_create(request: &v1::NodeCreateRequest) -> bool {
+        !request.description.is_empty()
+    }
+
+    /// Returns true if an update request sets any details.
+    pub(crate) fn in_update(request: &v1::NodeUpdateRequest) -> bool {
+        request.description.is_some()
+    }
+
+    /// Validates the details of a new node and adds them to its event.
+    pub(crate) fn create(
+        ctx: &Context,
+        request: &v1::NodeCreateRequest,
+        event: &mut v1::NodeCreated,
+    ) -> Result<(), Rejection> {
+        description_check(&request.description)?;
+        if Self::in_create(request) {
+            level_needed(ctx.level, DETAILS_LEVEL)?;
+            event.description = Some(request.description.clone());
+        }
+        Ok(())
+    }
+
+    /// Validates the requested details and adds the changed ones to the event. Returns true if any
+    /// changed.
+    pub(crate) fn update(
+        &self,
+        ctx: &Context,
+        request: &v1::NodeUpdateRequest,
+        event: &mut v1::NodeUpdated,
+    ) -> Result<bool, Rejection> {
+        let description = request.description.as_ref().filter(|text| *text != self.description());
+        let Some(description) = description else { return Ok(false) };
+        description_check(description)?;
+        level_needed(ctx.level, DETAILS_LEVEL)?;
+        event.description = Some(description.clone());
+        Ok(true)
+    }
+
+    /// Builds the details of a new node from its event.
+    pub(crate) fn from_event(event: &v1::NodeCreated) -> Self {
+        let (description, exit) = (event.description().into(), exit_of(event.exit_id()));
+        Self::new(Fields { description, exit, upgrade: None, config: None })
+    }
+
+    /// Applies an update event.
+    pub(crate) fn apply_update(&mut self, event: &v1::NodeUpdated, seq: Seq) {
+        let mut fields = self.fields();
+        if let Some(description) = &event.description {
+            fields.description = description.as_str().into();
+        }
+        if let Some(exit) = &event.exit_id {
+            fields.exit = exit_of(exit);
+        }
+        if let Some(version) = &event.upgrade_to {
+            fields.upgrade = upgrade_of(version, seq);
+        }
+        *self = Self::new(fields);
+    }
+
+    /// Clears the desired version if the machine now runs it.
+    pub(crate) fn record_running_version(&mut self, version: &str) {
+        if self.upgrade().is_some_and(|upgrade| *upgrade.version == *version) {
+            *self = Self::new(Fields { upgrade: None, ..self.fields() });
+        }
+    }
+
+    /// Writes the details to a snapshot row, which may still hold another node's values.
+    pub(crate) fn save(&self, row: &mut v1::SavedNode) {
+        self.description().clone_into(&mut row.description);
+        row.exit_id.clear();
+        if let Some(exit) = self.exit() {
+            row.exit_id.extend_from_slice(exit.0.as_bytes());
+        }
+        let upgrade = self.upgrade();
+        upgrade.map_or("", |upgrade| &upgrade.version).clone_into(&mut row.upgrade_to);
+        row.upgrade_request = upgrade.map_or(0, |upgrade| upgrade.request.0);
+        row.config = self.config().map(|issued| issued.config.clone());
+        row.config_issued_ms = self.config().map_or(0, |issued| issued.issued_ms);
+    }
+
+    /// Loads the details from a snapshot row and its parsed exit node.
+    pub(crate) fn load(row: &v1::SavedNode, exit: Option<NodeId>) -> Self {
+        let (description, upgrade) = (row.description.as_str().into(), &row.upgrade_to);
+        let upgrade = upgrade_of(upgrade, Seq(row.upgrade_request));
+        let issued_ms = row.config_issued_ms;
+        let config = row.config.clone().map(|config| Arc::new(IssuedConfig { config, issued_ms }));
+        Self::new(Fields { description, exit, upgrade, config })
+    }
+
+    /// Copies the details into an API response.
+    pub(crate) fn fill_proto(&self, proto: &mut v1::Node) {
+        self.description().clone_into(&mut proto.description);
+        proto.exit_id = self.exit().map(|exit| exit.text()).unwrap_or_default();
+        proto.upgrade_to = self.upgrade().map_or("", |upgrade| &upgrade.version).to_owned();
+    }
+
+    /// Picks a description for random requests. One of the three is invalid.
+    pub(crate) fn random(rng: &mut Rng) -> String {
+        let texts = ["", "a printer", "two\nlines"];
+        texts.get(rng.below(3) as usize).copied().unwrap_or_default().to_owned()
+    }
+}
+
+/// Parses an exit node ID from an event; an empty string means none.
+fn exit_of(text: &str) -> Option<NodeId> {
+    (!text.is_empty()).then(|| NodeId::of(text))
+}
+
+/// Parses a desired version from an event or row; an empty string means none.
+fn upgrade_of(version: &str, request: Seq) -> Option<Upgrade> {
+    (!version.is_empty()).then(|| Upgrade { version: version.into(), request })
+}

@@ -1,0 +1,117 @@
+//! The fault record in the state, and the fault codes.
+
+use crate::fault::table::{
+    AGENT_OLD, FaultKind, Listed, Severity, UPGRADE_CAUSE_PREFIX, UPGRADE_FAILED,
+    UPGRADE_NOT_PACKAGED,
+};
+use crate::released_text::NOT_PACKAGED;
+use cvlan_proto::v1;
+use ipnet::IpNet;
+
+/// Agents, events and snapshots encode the severity in `networks`, because released programs read it there. A warning
+/// lists only this network, to which no route leads.
+const WARNING_NETWORK: &str = "255.255.255.255/32";
+
+/// Creates a fault of the table in its wire format. A major fault covers every network.
+pub fn new_fault(code: &str, detail: impl Into<String>) -> v1::Fault {
+    let networks: &[&str] = match FaultKind::find(code).map(|kind| kind.severity) {
+        Some(Severity::Critical) => &[],
+        Some(Severity::Major) => &["0.0.0.0/0", "::/0"],
+        Some(Severity::Warning) | None => &[WARNING_NETWORK],
+    };
+    let networks = networks.iter().map(|&network| network.to_owned()).collect();
+    v1::Fault { code: code.to_owned(), detail: detail.into(), networks, ..v1::Fault::default() }
+}
+
+/// Decodes the severity from the wire format. This also works for codes that this version does not know.
+pub fn severity_of(networks: &[String]) -> Severity {
+    match networks {
+        [] => Severity::Critical,
+        [only] if only == WARNING_NETWORK => Severity::Warning,
+        _ => Severity::Major,
+    }
+}
+
+/// Adds severity and title for a response. Events must not have them: released programs would refuse the export.
+pub(crate) fn describe(fault: v1::Fault) -> v1::Fault {
+    let title = FaultKind::find(&fault.code).map(|kind| kind.title.to_owned());
+    v1::Fault {
+        severity: Some(severity_of(&fault.networks).as_str().to_owned()),
+        title: title.or_else(|| Some(fault.code.replace('_', " "))),
+        ..fault
+    }
+}
+
+/// A condition that blocks traffic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Fault {
+    /// Stable code.
+    pub code: Box<str>,
+    /// A message that includes the remedy.
+    pub detail: Box<str>,
+    /// The networks that are unreachable through the node; empty if all traffic is blocked.
+    pub networks: Box<[IpNet]>,
+    pub severity: Severity,
+}
+
+impl Fault {
+    /// Converts from an event or a snapshot row, which [`faults_read`](crate::fault::faults_read)
+    /// has already sanitised.
+    pub(crate) fn of(fault: &v1::Fault) -> Self {
+        Self {
+            code: fault.code.as_str().into(),
+            detail: fault.detail.as_str().into(),
+            networks: fault.networks.iter().filter_map(|net| net.parse().ok()).collect(),
+            severity: severity_of(&fault.networks),
+        }
+    }
+
+    pub fn to_proto(&self) -> v1::Fault {
+        v1::Fault {
+            code: self.code.to_string(),
+            detail: self.detail.to_string(),
+            networks: self.networks.iter().map(IpNet::to_string).collect(),
+            ..v1::Fault::default()
+        }
+    }
+
+    /// The fault with its severity and title.
+    pub fn to_response(&self) -> v1::Fault {
+        describe(self.to_proto())
+    }
+
+    pub fn is_critical(&self) -> bool {
+        self.severity == Severity::Critical
+    }
+
+    /// Returns true if the machine cannot upgrade itself. Released agents report that only in the detail.
+    pub fn is_not_packaged(&self) -> bool {
+        *self.code == *UPGRADE_NOT_PACKAGED
+            || *self.code == *UPGRADE_FAILED && self.detail.contains(NOT_PACKAGED)
+    }
+
+    pub(crate) fn listed(&self) -> Listed {
+        match (self.severity, FaultKind::find(&self.code)) {
+            (Severity::Warning, None) if self.code.starts_with(UPGRADE_CAUSE_PREFIX) => {
+                Listed::Never
+            }
+            (Severity::Critical, _) | (Severity::Warning, None) => Listed::Always,
+            (Severity::Major, None) => Listed::IfRouted,
+            (_, Some(kind)) => kind.listed,
+        }
+    }
+
+    /// Returns true if the fault blocks traffic to this network through the node.
+    pub(crate) fn covers(&self, prefix: &IpNet) -> bool {
+        match self.severity {
+            Severity::Critical => true,
+            Severity::Major => self.networks.iter().any(|net| net.contains(prefix)),
+            Severity::Warning => false,
+        }
+    }
+
+    /// Returns true if the fault blocks traffic to every network through the node.
+    pub(crate) fn is_total(&self) -> bool {
+        self.is_critical() || *self.code == *AGENT_OLD
+    }
+}

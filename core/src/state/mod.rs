@@ -1,0 +1,672 @@
+//! The replicated state derived from the log. It uses persistent maps, so a copy is O(1).
+//!
+//! ```text
+//! State ─ tenants ─► TenantState ─ cvlans ─► CvlanState (record, address pools, scope index)
+//!       │                        ├ nodes  ─► Node
+//!       │                        ├ tokens ─► Token
+//!       │                        ├ presence, faults
+//!       │                        ├ groups ─► Group
+//!       │                        ├ gateways ─► Gateway
+//!       │                        ├ routes ─► Route
+//!       │                        ├ sites ─► Site
+//!       │                        └ policy ─► Policy
+//!       ├ users
+//!       ├ members
+//!       ├ vrouters
+//!       ├ api_keys
+//!       ├ used_keys
+//!       └ indexes: slugs, user names, WireGuard keys, node → tenant, who is online where,
+//!                  who plays which gateway, routes by prefix and machine (derived, rebuilt on load)
+//! ```
+//! Only `apply` changes it. Maps are ordered, so all replicas iterate over them in the same order.
+
+pub(crate) mod api_key;
+pub mod change_index;
+pub(crate) mod fault;
+pub(crate) mod rollout;
+pub(crate) mod saved_row;
+pub mod shared_index;
+pub(crate) mod site;
+pub(crate) mod snapshot;
+pub(crate) mod system;
+
+use crate::id::{
+    CvlanId, GroupId, Key, KeyId, MemberId, NodeId, RouteId, Seq, SessionId, SiteId, TenantId,
+    TokenId, UserId, VRouterId,
+};
+use crate::idempotency::UsedKeys;
+use crate::name::DOMAIN;
+use crate::net::address::Pool;
+use crate::nouns::gateway::key::GatewayKey;
+use crate::nouns::node::details::NodeDetails;
+use crate::policy::rule::Policy;
+use crate::state::api_key::ApiKeys;
+use crate::state::change_index::ChangeIndex;
+use crate::state::fault::Fault;
+use crate::state::rollout::Rollout;
+use crate::state::shared_index::SharedIndex;
+use crate::state::site::Site;
+use cvlan_proto::v1::Sealed;
+use imbl::{OrdMap, OrdSet};
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
+
+pub use crate::auth::role::Role;
+pub use crate::state::system::SystemState;
+
+/// An X25519 public key.
+pub type WgKey = [u8; 32];
+
+/// The whole replicated state.
+#[derive(Clone, Default)]
+pub struct State {
+    pub system: Arc<SystemState>,
+    pub tenants: OrdMap<TenantId, Arc<TenantState>>,
+    /// Global users and those of all tenants.
+    pub users: OrdMap<UserId, Arc<User>>,
+    /// At most [`crate::member::MEMBERS_MAX`].
+    pub members: OrdMap<MemberId, Arc<Member>>,
+    /// At most [`crate::vrouter::VROUTERS_MAX`].
+    pub vrouters: OrdMap<VRouterId, Arc<VRouter>>,
+    /// Global API keys and those of all tenants.
+    pub api_keys: ApiKeys,
+    /// Callers' idempotency keys, each kept for a day.
+    pub used_keys: UsedKeys,
+    /// slug → tenant.
+    pub slugs: OrdMap<Arc<str>, TenantId>,
+    /// (tenant or nil, login name) → user.
+    pub user_names: OrdMap<(TenantId, Arc<str>), UserId>,
+    /// WireGuard keys are unique in the whole cluster.
+    pub wg_keys: SharedIndex<NodeId>,
+    /// Node → tenant, because a certificate identifies only the node.
+    pub node_tenants: SharedIndex<TenantId>,
+    /// Connected nodes, by the cluster member that they are connected to.
+    pub online: OrdSet<(MemberId, NodeId)>,
+    /// (vrouter, gateway number) → the CVLAN whose gateway it hosts under that number.
+    pub hosted: OrdMap<(VRouterId, u32), (TenantId, CvlanId)>,
+}
+
+/// A tenant and all its resources.
+#[derive(Clone)]
+pub struct TenantState {
+    pub record: Tenant,
+    /// Number of this tenant's events so far.
+    pub events: u64,
+    pub cvlans: OrdMap<CvlanId, Arc<CvlanState>>,
+    /// name → CVLAN.
+    pub cvlan_names: OrdMap<Arc<str>, CvlanId>,
+    /// Network address → range; sorted and free of overlaps.
+    pub ranges4: OrdMap<Ipv4Addr, Ipv4Net>,
+    /// Network address → range; sorted and free of overlaps.
+    pub ranges6: OrdMap<Ipv6Addr, Ipv6Net>,
+    pub nodes: OrdMap<NodeId, Arc<Node>>,
+    pub tokens: OrdMap<TokenId, Arc<Token>>,
+    /// Registration nonces, kept while their token exists. A nonce belongs to one (token, key, CSR
+    /// key).
+    pub nonces: OrdMap<(TokenId, [u8; 16]), NodeId>,
+    /// The last session of each node that has ever connected.
+    pub presence: OrdMap<NodeId, Presence>,
+    /// Plain devices that their CVLAN's gateway has seen.
+    pub devices: OrdMap<NodeId, DeviceLastSeen>,
+    /// The faults of nodes that have any.
+    pub faults: OrdMap<NodeId, Arc<[Fault]>>,
+    pub groups: OrdMap<GroupId, Arc<Group>>,
+    pub gateways: OrdMap<CvlanId, Arc<Gateway>>,
+    pub routes: OrdMap<RouteId, Arc<Route>>,
+    /// (CVLAN, prefix, first event) → route. Routes with the same prefix are adjacent, oldest
+    /// first.
+    pub route_prefixes: OrdMap<(CvlanId, IpNet, Seq), RouteId>,
+    /// (machine, route) → whether this machine is the active subnet router.
+    pub route_machines: OrdMap<(NodeId, RouteId), bool>,
+    pub sites: OrdMap<SiteId, Arc<Site>>,
+    /// The access rules; `None` = the default rules.
+    pub policy: Option<Arc<Policy>>,
+    /// Oldest first; at most [`crate::rollout::ROLLOUTS_RETAINED_MAX`].
+    pub rollouts: Vec<Arc<Rollout>>,
+}
+
+impl TenantState {
+    pub(crate) fn new(record: Tenant) -> Self {
+        Self {
+            record,
+            events: 0,
+            cvlans: OrdMap::new(),
+            cvlan_names: OrdMap::new(),
+            ranges4: OrdMap::new(),
+            ranges6: OrdMap::new(),
+            nodes: OrdMap::new(),
+            tokens: OrdMap::new(),
+            nonces: OrdMap::new(),
+            presence: OrdMap::new(),
+            devices: OrdMap::new(),
+            faults: OrdMap::new(),
+            groups: OrdMap::new(),
+            gateways: OrdMap::new(),
+            routes: OrdMap::new(),
+            route_prefixes: OrdMap::new(),
+            route_machines: OrdMap::new(),
+            sites: OrdMap::new(),
+            policy: None,
+            rollouts: Vec::new(),
+        }
+    }
+}
+
+/// A CVLAN with its address pools and change index.
+#[derive(Clone)]
+pub struct CvlanState {
+    pub record: Cvlan,
+    /// IPv4 addresses.
+    pub pool4: Pool,
+    /// IPv6 addresses; empty if the CVLAN has no IPv6.
+    pub pool6: Pool,
+    /// Node name → node, within this CVLAN.
+    pub names: SharedIndex<NodeId>,
+    /// The change index of all nodes in the CVLAN.
+    pub scope: ChangeIndex,
+    /// Neither the routes nor the labels of their routers have changed after this event. Snapshots
+    /// omit it, so cluster members may have different values, and no decision may read it.
+    pub routes_revision: Seq,
+}
+
+impl State {
+    /// Finds a tenant by id or exact slug.
+    pub fn tenant_find(&self, text: &str) -> Option<&Arc<TenantState>> {
+        let by_id = text.parse().ok().and_then(|id: TenantId| self.tenants.get(&id));
+        by_id.or_else(|| self.tenants.get(self.slugs.get(text)?))
+    }
+
+    /// Finds a node and its tenant by the id in a certificate.
+    pub fn node_find(&self, id: NodeId) -> Option<(&Arc<TenantState>, &Arc<Node>)> {
+        self.node_tenants.find(&id, |tenant| {
+            let tenant = self.tenants.get(&tenant)?;
+            Some((tenant, tenant.nodes.get(&id)?))
+        })
+    }
+
+    /// Returns true if the node still has a tombstone.
+    pub fn node_deleted(&self, id: NodeId) -> bool {
+        let mut scopes =
+            self.tenants.values().flat_map(|t| t.cvlans.values()).map(|cvlan| &cvlan.scope);
+        scopes.any(|scope| scope.tombstones().any(|(_, deleted)| deleted == id))
+    }
+
+    /// The node's tenant.
+    pub fn node_tenant(&self, id: NodeId) -> Option<TenantId> {
+        self.node_find(id).map(|(_, node)| node.tenant)
+    }
+
+    /// All nodes, by tenant and id.
+    pub fn nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
+        self.tenants.values().flat_map(|tenant| tenant.nodes.values())
+    }
+
+    /// Finds a node and its tenant by WireGuard key.
+    pub fn node_by_key(&self, key: &WgKey) -> Option<(&Arc<TenantState>, &Arc<Node>)> {
+        self.wg_keys.find(key, |id| self.node_find(id).filter(|(_, node)| node.wg_key == *key))
+    }
+
+    /// Finds a user by login name in a tenant (nil = global).
+    pub fn user_find(&self, tenant: TenantId, name: &str) -> Option<&Arc<User>> {
+        self.users.get(self.user_names.get(&(tenant, Arc::from(name)))?)
+    }
+
+    /// Finds a cluster member by id or exact name.
+    pub fn member_find(&self, text: &str) -> Option<&Arc<Member>> {
+        let by_id = text.parse().ok().and_then(|id: MemberId| self.members.get(&id));
+        by_id.or_else(|| self.members.values().find(|m| *m.name == *text))
+    }
+
+    /// Number of nodes in all tenants.
+    pub fn node_count(&self) -> usize {
+        self.node_tenants.len()
+    }
+
+    /// A resource's revision, if it exists.
+    pub fn revision(&self, key: &Key) -> Option<Seq> {
+        let tenant = self.tenants.get(&key.tenant());
+        match key {
+            Key::Tenant(_) => tenant.map(|t| t.record.revision),
+            Key::Cvlan(_, id) => tenant?.cvlans.get(id).map(|cvlan| cvlan.record.revision),
+            Key::Node(_, id) => tenant?.nodes.get(id).map(|node| node.revision),
+            Key::Token(_, id) => tenant?.tokens.get(id).map(|token| token.revision),
+            Key::Group(_, id) => tenant?.groups.get(id).map(|group| group.revision),
+            Key::User(_, id) => self.users.get(id).map(|user| user.revision),
+            Key::Member(id) => self.members.get(id).map(|member| member.revision),
+            Key::Vrouter(id) => self.vrouters.get(id).map(|vrouter| vrouter.revision),
+            Key::Gateway(_, id) => tenant?.gateways.get(id).map(|gateway| gateway.revision),
+            Key::Route(_, id) => tenant?.routes.get(id).map(|route| route.revision),
+            Key::Site(_, id) => tenant?.sites.get(id).map(|site| site.revision),
+            Key::ApiKey(_, id) => self.api_keys.get(*id).map(|key| key.revision),
+            Key::Rollout(_, id) => tenant?.rollout(*id).map(|rollout| rollout.revision),
+            Key::Policy(_) => tenant.map(|tenant| tenant.policy().revision),
+        }
+    }
+
+    pub(crate) fn tenant_mut(&mut self, id: TenantId) -> Option<&mut TenantState> {
+        self.tenants.get_mut(&id).map(Arc::make_mut)
+    }
+}
+
+impl TenantState {
+    /// Finds a CVLAN by id or exact name.
+    pub fn cvlan_find(&self, text: &str) -> Option<&Arc<CvlanState>> {
+        let by_id = text.parse().ok().and_then(|id: CvlanId| self.cvlans.get(&id));
+        by_id.or_else(|| self.cvlans.get(self.cvlan_names.get(text)?))
+    }
+
+    /// Finds a node by id or exact name; `Err` if several of the tenant's CVLANs have a node of
+    /// that name.
+    pub fn node_find(&self, text: &str) -> Result<Option<&Arc<Node>>, Ambiguous> {
+        if let Some(node) = text.parse().ok().and_then(|id: NodeId| self.nodes.get(&id)) {
+            return Ok(Some(node));
+        }
+        let mut found = self.cvlans.values().filter_map(|c| self.node_named(c, text));
+        match (found.next(), found.next()) {
+            (Some(_), Some(_)) => Err(Ambiguous),
+            (one, None) => Ok(one),
+            (None, Some(_)) => Ok(None),
+        }
+    }
+
+    /// Finds a node by DNS name, such as `web.office.internal`. The last label is optional.
+    pub fn node_in_dns(&self, text: &str) -> Option<&Arc<Node>> {
+        let (name, cvlan) = text.strip_suffix(DOMAIN).unwrap_or(text).split_once('.')?;
+        self.node_named(self.cvlan_find(cvlan.trim_end_matches('.'))?, name)
+    }
+
+    /// Finds a node by name in one of this tenant's CVLANs.
+    pub fn node_named(&self, cvlan: &CvlanState, name: &str) -> Option<&Arc<Node>> {
+        cvlan.names.find(name, |id| {
+            self.nodes.get(&id).filter(|n| n.cvlan == cvlan.record.id && *n.name == *name)
+        })
+    }
+
+    pub(crate) fn cvlan_mut(&mut self, id: CvlanId) -> Option<&mut CvlanState> {
+        self.cvlans.get_mut(&id).map(Arc::make_mut)
+    }
+}
+
+/// The name matches in several of the tenant's CVLANs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ambiguous;
+
+/// A key that may sign registration tokens.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SigningKey {
+    /// The key id in tokens.
+    pub id: KeyId,
+    /// Ed25519 (RFC 8032).
+    pub public_key: [u8; 32],
+    /// The sealed private key, if the controller owns it.
+    #[serde(with = "crate::proto_serde::option")]
+    pub seed: Option<Sealed>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Tenant {
+    /// Assigned by the listener.
+    pub id: TenantId,
+    /// Unique in the cluster; part of DNS names.
+    pub slug: Arc<str>,
+    /// Display name.
+    pub name: Arc<str>,
+    /// Keys that may sign tokens; the first with a seed is the controller's.
+    pub signing_keys: Vec<SigningKey>,
+    /// Event time.
+    pub created_ms: u64,
+    /// Event time.
+    pub updated_ms: u64,
+    /// Last change.
+    pub revision: Seq,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Cvlan {
+    /// Assigned by the listener.
+    pub id: CvlanId,
+    pub tenant: TenantId,
+    /// Unique in the tenant.
+    pub name: Arc<str>,
+    pub ipv4: Ipv4Net,
+    pub ipv6: Option<Ipv6Net>,
+    /// Event time.
+    pub created_ms: u64,
+    /// Event time.
+    pub updated_ms: u64,
+    /// Last change.
+    pub revision: Seq,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Status {
+    Active,
+    /// Hidden from its peers, and its sync streams are closed.
+    Disabled,
+}
+
+impl Status {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Active => "active",
+            Self::Disabled => "disabled",
+        }
+    }
+
+    pub fn of(text: &str) -> Option<Self> {
+        [Self::Active, Self::Disabled].into_iter().find(|s| s.as_str() == text)
+    }
+}
+
+/// How a node's peers reach it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Reached {
+    /// At its own endpoints, or through a relay.
+    #[default]
+    Directly,
+    /// Through its CVLAN's gateway: a plain device with no other peer.
+    ThroughGateway,
+    /// The node is the gateway.
+    AsGateway,
+}
+
+impl Reached {
+    /// Converts from the flags in an event or a snapshot row.
+    pub(crate) fn of(through_gateway: bool, gateway: bool) -> Self {
+        match (gateway, through_gateway) {
+            (true, _) => Self::AsGateway,
+            (false, true) => Self::ThroughGateway,
+            (false, false) => Self::Directly,
+        }
+    }
+}
+
+/// How a machine enrolled, and the details that it reported. The same token, CSR key and WireGuard
+/// key identify the same machine.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Enrolment {
+    /// The registration token used.
+    pub token: TokenId,
+    /// SHA-256 of the CSR's SubjectPublicKeyInfo.
+    pub csr_key_hash: [u8; 32],
+    /// SHA-256(mac ‖ nonce), in the certificate.
+    pub device_binding: [u8; 32],
+    pub hostname: Box<str>,
+    pub os: Box<str>,
+    pub agent_version: Box<str>,
+}
+
+/// A machine, device or gateway in a CVLAN.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Node {
+    /// Assigned by the listener.
+    pub id: NodeId,
+    pub tenant: TenantId,
+    pub cvlan: CvlanId,
+    /// Unique in the CVLAN.
+    pub name: Arc<str>,
+    /// X25519 public key, unique in the cluster.
+    pub wg_key: WgKey,
+    /// Assigned by the controller.
+    pub ipv4: Ipv4Addr,
+    /// Assigned by the controller if the CVLAN has IPv6.
+    pub ipv6: Option<Ipv6Addr>,
+    /// ADDRESS:PORT, best first.
+    pub endpoints: Arc<[String]>,
+    /// Sorted.
+    pub tags: Arc<[String]>,
+    /// The user who owns it.
+    pub owner: Option<UserId>,
+    pub status: Status,
+    /// `None` = a plain WireGuard device. Boxed to save memory, because most nodes of a large
+    /// network may be devices.
+    pub enrolment: Option<Arc<Enrolment>>,
+    pub reached: Reached,
+    /// Data that no rule reads; empty for most nodes.
+    pub details: NodeDetails,
+    /// Event time.
+    pub created_ms: u64,
+    /// Event time.
+    pub updated_ms: u64,
+    /// Last change.
+    pub revision: Seq,
+    /// Last change visible to peers, to the node itself or to its subnets.
+    pub peer_revision: Seq,
+    /// Last change visible to peers, ignoring changes of tags and groups.
+    pub described_revision: Seq,
+    /// An agent with an earlier checkpoint needs a full map, because the node's scope or its
+    /// classification by the access rules has changed.
+    pub full_map_before: Seq,
+    /// Certificates issued before this time are rejected.
+    pub certs_valid_from_ms: u64,
+}
+
+/// A registration token, as recorded in the log.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Token {
+    /// Assigned by the listener.
+    pub id: TokenId,
+    pub tenant: TenantId,
+    /// The CVLAN that machines enrol into.
+    pub cvlan: CvlanId,
+    /// The signing key.
+    pub key: KeyId,
+    /// Tags that its nodes get; sorted.
+    pub tags: Arc<[String]>,
+    /// Maximum number of machines that may enrol.
+    pub max_uses: u32,
+    /// Number of machines that have enrolled.
+    pub uses: u32,
+    /// Event time.
+    pub expires_ms: u64,
+    /// Free text for administrators.
+    pub note: Arc<str>,
+    /// Event time.
+    pub created_ms: u64,
+    /// Last change.
+    pub revision: Seq,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct User {
+    /// Assigned by the listener.
+    pub id: UserId,
+    /// Nil = global.
+    pub tenant: TenantId,
+    /// Unique in its tenant.
+    pub name: Arc<str>,
+    pub role: Role,
+    /// PHC string.
+    pub password_hash: Arc<str>,
+    /// Event time of the last password or role change. Earlier sessions are rejected.
+    pub sessions_valid_from_ms: u64,
+    /// Sessions logged out since then, sorted by id, each with the event time until which it is
+    /// kept.
+    pub logged_out: Arc<[(SessionId, u64)]>,
+    /// Event time.
+    pub created_ms: u64,
+    /// Event time.
+    pub updated_ms: u64,
+    /// Last change.
+    pub revision: Seq,
+}
+
+/// A controller in the cluster.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Member {
+    /// Also its Raft id.
+    pub id: MemberId,
+    /// Unique among cluster members.
+    pub name: Arc<str>,
+    /// `None` = the founder.
+    pub admission: Option<Admission>,
+    /// `None` = it has not joined yet.
+    pub joined: Option<Joined>,
+    /// URLs of its agent listener.
+    pub node_urls: Arc<[String]>,
+    /// URLs of its admin listener.
+    pub api_urls: Arc<[String]>,
+    /// Its last event, not counting advertised URLs.
+    pub revision: Seq,
+}
+
+/// The join token of a new controller or vrouter.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Admission {
+    /// Hash of the join token's secret.
+    pub secret_hash: [u8; 32],
+    /// Event time.
+    pub expires_ms: u64,
+    /// Event time.
+    pub admitted_ms: u64,
+}
+
+/// The details that a cluster member reports about itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Joined {
+    /// SHA-256 of its certificate's SubjectPublicKeyInfo; never changes.
+    pub key_sha256: [u8; 32],
+    /// HOST:PORT of its peer listener.
+    pub address: Arc<str>,
+    /// Its software version.
+    pub version: Arc<str>,
+    /// Ed25519 public key with which it signs tree heads; `None` if it has not reported one or its
+    /// version has none.
+    pub note_key: Option<[u8; 32]>,
+    /// Event time of the first join.
+    pub joined_ms: u64,
+}
+
+/// A node's last session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Presence {
+    /// The session is still open.
+    pub online: bool,
+    /// The cluster member that serves the session.
+    pub member: MemberId,
+    pub session: u64,
+    /// Event time of the session's start, or of its end.
+    pub since_ms: u64,
+}
+
+/// When a gateway last saw a plain device.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DeviceLastSeen {
+    /// The gateway still sees the device.
+    pub online: bool,
+    /// When the device came online, or when the gateway last saw it.
+    pub last_seen_ms: u64,
+}
+
+/// A named set of nodes and users of one tenant.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Group {
+    /// Assigned by the listener.
+    pub id: GroupId,
+    pub tenant: TenantId,
+    /// Unique in the tenant.
+    pub name: Arc<str>,
+    pub description: Arc<str>,
+    /// Its nodes; all exist.
+    pub nodes: OrdSet<NodeId>,
+    /// Its users; all exist, in this tenant.
+    pub users: OrdSet<UserId>,
+    /// Event time.
+    pub created_ms: u64,
+    /// Event time.
+    pub updated_ms: u64,
+    /// Last change. The deletion of a group member does not count.
+    pub revision: Seq,
+}
+
+/// A host that runs vrouterd and hosts gateways.
+#[derive(Clone, Debug, PartialEq)]
+pub struct VRouter {
+    /// Assigned by the listener.
+    pub id: VRouterId,
+    /// Unique among vrouters.
+    pub name: Arc<str>,
+    /// Its join token.
+    pub admission: Admission,
+    /// `None` = it has not joined yet.
+    pub joined: Option<VRouterJoined>,
+    /// X25519 public key, to which other vrouters seal the keys of gateways.
+    pub box_key: Option<[u8; 32]>,
+    /// Its gateways fail over to their standby vrouters, and it gets no new ones.
+    pub is_draining: bool,
+    /// Its last event.
+    pub revision: Seq,
+}
+
+/// The details that a vrouter reports about itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VRouterJoined {
+    /// SHA-256 of its certificate's SubjectPublicKeyInfo; never changes.
+    pub key_sha256: [u8; 32],
+    /// HOST:PORT of its first gateway.
+    pub endpoint: Arc<str>,
+    /// Its software version.
+    pub version: Arc<str>,
+    /// Its gateways answer DNS queries.
+    pub serves_dns: bool,
+    /// Its gateways connect sites.
+    pub connects_sites: bool,
+    /// The vrouter has reported device presence with this version.
+    pub reports_devices: bool,
+    /// Event time.
+    pub joined_ms: u64,
+}
+
+/// The gateway of one CVLAN.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Gateway {
+    pub tenant: TenantId,
+    pub cvlan: CvlanId,
+    /// The vrouters that host it; the first is the active one.
+    pub vrouters: Arc<[VRouterId]>,
+    /// Its slot number on those vrouters.
+    pub number: u32,
+    /// The gateway's node; `None` until its vrouter has generated a key.
+    pub node: Option<NodeId>,
+    /// The vrouters that have its private key.
+    pub keys: BTreeMap<VRouterId, GatewayKey>,
+    /// Why the standby vrouter could not take over; empty if it could.
+    pub standby_fault: Box<str>,
+    /// Event time.
+    pub created_ms: u64,
+    /// Last change.
+    pub revision: Seq,
+}
+
+/// A subnet behind a subnet router.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Route {
+    /// Assigned by the listener.
+    pub id: RouteId,
+    pub tenant: TenantId,
+    /// The CVLAN whose machines can reach the subnet.
+    pub cvlan: CvlanId,
+    pub prefix: IpNet,
+    /// The subnet router.
+    pub via: NodeId,
+    /// Source NAT: packets get the subnet router's own address in the subnet.
+    pub masquerade: bool,
+    /// Hosts in the subnet may initiate connections to the CVLAN's machines.
+    pub inbound: bool,
+    /// The machine advertised the route and may withdraw it.
+    pub offered: bool,
+    /// An offer that no administrator has approved yet.
+    pub awaits_approval: bool,
+    pub description: Arc<str>,
+    /// Its first event; for an offer, its approval.
+    pub created: Seq,
+    /// Event time.
+    pub created_ms: u64,
+    /// Event time.
+    pub updated_ms: u64,
+    /// Last change. A failover does not count.
+    pub revision: Seq,
+}

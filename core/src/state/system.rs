@@ -1,0 +1,27 @@
+//! The cluster-wide part of the state.
+
+use crate::crypto::ca::CaState;
+use crate::id::Seq;
+use cvlan_proto::v1::{CheckpointRecord, JwtKey, Sealed};
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct SystemState {
+    /// DER of the embedded CA's certificate; empty before the bootstrap.
+    pub ca_certificate: Vec<u8>,
+    /// The state of CA rotation.
+    pub ca: CaState,
+    /// X25519 key that machines prove their WireGuard key against.
+    pub challenge_public_key: [u8; 32],
+    /// The sealed private key for `challenge_public_key`.
+    pub challenge_key: Sealed,
+    /// HMAC keys of user sessions, newest last.
+    pub jwt_keys: Vec<JwtKey>,
+    /// The founder was removed.
+    pub founder_removed: bool,
+    /// The last `CHECKPOINTS_MAX` completed checkpoints, oldest first.
+    pub checkpoints: Vec<CheckpointRecord>,
+    /// Events before this one may be trimmed; 0 = keep all.
+    pub history_from: Seq,
+    /// The log's feature level from [`LEVEL_7`](crate::rules::HEALTH_LEVEL) on, and 0 below it.
+    pub feature_level: u32,
+}

@@ -1,0 +1,368 @@
+//! Builds an agent's network map: the full map, or the delta since its checkpoint. Both are read
+//! directly from the state.
+//!
+//! If a tenant has its own access rules, a machine's map has only the gateway and the peers with
+//! which some traffic is allowed. An agent that supports the [`POLICY`] feature also receives the
+//! rules, and filters packets by them.
+
+use crate::event::tenant_of;
+use crate::id::{Checkpoint, CvlanId, Epoch, NodeId, Seq, TenantId};
+use crate::node::{Node, Reached, Status};
+use crate::nouns;
+use crate::policy::access::labels;
+use crate::policy::compiled::Compiled;
+use crate::policy::rule::Policy;
+use crate::policy::visibility::{PeerVisibility, Viewer, VisibilityCache};
+use crate::route;
+use crate::state::change_index::{ChangedResource, Row};
+use crate::state::{CvlanState, State, TenantState};
+use crate::sync::ipv6_off::scopes_switched;
+use cvlan_proto::{StringList, v1};
+use std::collections::VecDeque;
+use std::sync::{Arc, OnceLock};
+
+pub use crate::sync::agent_feature::{EXITS, GATEWAYS, INBOUND, LABELS, POLICY, PREFIXES, SUBNETS};
+
+/// Whether an agent supports the features [`GATEWAYS`], [`EXITS`] and [`POLICY`], which add fields
+/// to its peers.
+pub(crate) type AgentFeatures = (bool, bool, bool);
+
+/// Maximum number of nodes that [`NodeView::peers_from`] returns.
+const PEER_BATCH_MAX: usize = 256;
+
+/// Why an agent is rejected. Its stream is closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// The node does not exist, or was deleted.
+    Deleted,
+    /// An administrator disabled it.
+    Disabled,
+}
+
+impl Refusal {
+    /// Stable error code.
+    pub fn code(self) -> &'static str {
+        match self {
+            Self::Deleted => "node_deleted",
+            Self::Disabled => "node_disabled",
+        }
+    }
+
+    /// What happened and what to do.
+    pub fn detail(self) -> &'static str {
+        match self {
+            Self::Deleted => "this node was deleted; register again with a new token to reconnect",
+            Self::Disabled => "this node is disabled; an administrator can enable it again",
+        }
+    }
+}
+
+/// A node, its CVLAN and its tenant in one state.
+#[derive(Clone)]
+pub struct NodeView {
+    pub tenant: Arc<TenantState>,
+    pub cvlan: Arc<CvlanState>,
+    pub node: Arc<Node>,
+    /// Peer visibility, computed on first use.
+    visibility: OnceLock<Arc<PeerVisibility>>,
+}
+
+/// Returns the view of a node, if it may connect.
+pub fn node_view(state: &State, id: NodeId) -> Result<NodeView, Refusal> {
+    let (tenant, node) = state.node_find(id).ok_or(Refusal::Deleted)?;
+    let cvlan = tenant.cvlans.get(&node.cvlan).ok_or(Refusal::Deleted)?;
+    match node.status {
+        Status::Active => {
+            let (tenant, cvlan, node) = (tenant.clone(), cvlan.clone(), node.clone());
+            Ok(NodeView { tenant, cvlan, node, visibility: OnceLock::new() })
+        }
+        Status::Disabled => Err(Refusal::Disabled),
+    }
+}
+
+/// The squashed changes for one agent: upserts and removals.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Changes {
+    /// The node's own entry, if it changed.
+    pub self_entry: Option<v1::Self_>,
+    /// Peers that are new or changed.
+    pub upserts: Vec<Arc<Node>>,
+    /// Peers to remove.
+    pub removed: Vec<NodeId>,
+}
+
+impl NodeView {
+    /// The machine's own entry in its map. `gateways`: its agent supports the feature [`GATEWAYS`].
+    pub fn self_entry(&self, gateways: bool) -> v1::Self_ {
+        let (node, net) = (&self.node, &self.cvlan.record);
+        let mut addresses = vec![format!("{}/{}", node.ipv4, net.ipv4.prefix_len())];
+        if let (Some(address), Some(net)) = (node.ipv6, net.ipv6) {
+            addresses.push(format!("{address}/{}", net.prefix_len()));
+        }
+        let networks = |masquerade: bool| {
+            let networks = gateways
+                .then(|| self.tenant.networks_behind(node.id, |r| r.masquerade == masquerade));
+            networks.flatten()
+        };
+        v1::Self_ {
+            node_id: node.id.to_string(),
+            name: node.name.to_string(),
+            addresses,
+            tenant: self.tenant.record.slug.to_string(),
+            cvlan: net.name.to_string(),
+            status: node.status.as_str().to_owned(),
+            networks: networks(true),
+            networks_plain: networks(false),
+            networks_inbound: None,
+            access: None,
+            prefixes: None,
+            networks_standby: None,
+        }
+    }
+
+    /// The access rules, if the tenant has any of its own.
+    pub(crate) fn rules(&self) -> Option<&Arc<Policy>> {
+        self.tenant.rules()
+    }
+
+    /// The event at which the access rules last changed.
+    fn rules_revision(&self) -> Seq {
+        self.rules().map(|rules| rules.revision).unwrap_or_default()
+    }
+
+    pub(crate) fn is_gateway(&self) -> bool {
+        self.node.reached == Reached::AsGateway
+    }
+
+    fn visibility(&self) -> Option<&PeerVisibility> {
+        let rules = self.rules()?;
+        let compute = || {
+            let compiled = Arc::new(Compiled::of(&self.tenant, &self.cvlan, rules));
+            Arc::new(PeerVisibility::of((&self.tenant, &self.cvlan), compiled, Viewer::Filtering))
+        };
+        Some(self.visibility.get_or_init(compute))
+    }
+
+    /// Reuses the peer visibility already computed for other machines of the CVLAN.
+    pub(crate) fn share_visibility(&self, epoch: Epoch, cache: &VisibilityCache, viewer: Viewer) {
+        if let Some(rules) = self.rules() {
+            self.visibility
+                .get_or_init(|| cache.get(epoch, (&self.tenant, &self.cvlan), rules, viewer));
+        }
+    }
+
+    /// The access rules that the machine enforces; `None` if all packets are allowed. `subnets`:
+    /// its agent supports the feature [`SUBNETS`].
+    pub(crate) fn access(&self, subnets: bool) -> Option<v1::AccessRules> {
+        Some(self.visibility()?.compiled.access_rules(&self.tenant, &self.node, subnets))
+    }
+
+    /// Returns true if the machine's rules are the same as under the visibility `before`.
+    pub(crate) fn has_same_access(&self, before: &PeerVisibility, subnets: bool) -> bool {
+        self.access(subnets)
+            == Some(before.compiled.access_rules(&self.tenant, &self.node, subnets))
+    }
+
+    /// Returns true if only standby routers make the rules differ from those that earlier controllers send.
+    pub(crate) fn has_standby_denies(&self) -> bool {
+        self.rules().is_some_and(|rules| !rules.matches_addresses())
+            && self.tenant.needs_subnets(self.node.cvlan)
+    }
+
+    /// Returns true if the tenant has rules, and routes or routers may have changed after `from`.
+    pub(crate) fn is_rerouted(&self, from: Seq) -> bool {
+        self.cvlan.routes_revision > from && self.rules().is_some()
+    }
+
+    /// The machine's subnets whose hosts may open connections into the CVLAN.
+    pub fn networks_inbound(&self) -> Option<StringList> {
+        self.tenant.networks_behind(self.node.id, |route| route.inbound)
+    }
+
+    /// Returns true if any of its peers forwards packets.
+    pub fn has_routers(&self) -> bool {
+        let cvlan = self.node.cvlan;
+        self.tenant.gateways.contains_key(&cvlan)
+            || self.tenant.routes.values().any(|route| route.cvlan == cvlan)
+    }
+
+    /// Returns a batch of visible peers, starting at this row of the scope, and the next row if
+    /// there are more. Batching avoids holding all peers while a slow reader receives a full map.
+    pub fn peers_from(&self, row: Row) -> (VecDeque<Arc<Node>>, Option<Row>) {
+        let mut nodes = VecDeque::new();
+        for row in self.cvlan.scope.rows_from(row) {
+            if nodes.len() == PEER_BATCH_MAX {
+                return (nodes, Some(row));
+            }
+            if let (_, ChangedResource::Node(id)) = row {
+                nodes.extend(self.peer_node(id).cloned());
+            }
+        }
+        (nodes, None)
+    }
+
+    /// Builds the map entry of a peer. `gateways` and `exits`: the agent supports the features
+    /// [`GATEWAYS`] and [`EXITS`].
+    pub fn peer(&self, node: &Node, gateways: bool, exits: bool) -> v1::Peer {
+        let mut peer = peer_of(node);
+        if self.tenant.is_ipv6_off(node.id) {
+            peer.ipv6.clear();
+        }
+        match node.reached {
+            Reached::ThroughGateway if gateways => {
+                peer.behind_gateway = Some(true);
+                peer.exit_id = node.details.exit().filter(|_| exits).map(|exit| exit.text());
+            }
+            Reached::AsGateway if gateways => {
+                let behind = self.tenant.networks_behind(node.id, |_| true);
+                let behind = behind.map(Vec::<String>::from).unwrap_or_default();
+                let all: Vec<String> =
+                    self.cvlan.record.ranges().into_iter().chain(behind).collect();
+                peer.routes = Some(all.into());
+            }
+            Reached::Directly if gateways => {
+                peer.routes = self.tenant.networks_behind(node.id, |_| true);
+            }
+            Reached::Directly | Reached::ThroughGateway | Reached::AsGateway => {}
+        }
+        peer
+    }
+
+    /// Builds the map entry of a peer with every field that the agent's features allow.
+    pub(crate) fn peer_for_features(
+        &self,
+        node: &Node,
+        (gateways, exits, policy): AgentFeatures,
+    ) -> v1::Peer {
+        let mut peer = self.peer(node, gateways, exits);
+        if policy && self.rules().is_some() {
+            peer.labels = Some(labels(&self.tenant, node)).filter(|labels| !labels.is_empty());
+        }
+        peer
+    }
+
+    /// Returns the node if it is visible to the machine.
+    pub(crate) fn peer_node(&self, id: NodeId) -> Option<&Arc<Node>> {
+        let node = self.tenant.nodes.get(&id)?;
+        let is_active_in_cvlan = node.cvlan == self.node.cvlan && node.status == Status::Active;
+        (id != self.node.id && is_active_in_cvlan && self.sees(node)).then_some(node)
+    }
+
+    /// The gateway forwards the packets of devices, so it and all machines see each other.
+    fn sees(&self, other: &Node) -> bool {
+        self.is_gateway()
+            || other.reached == Reached::AsGateway
+            || self.visibility().is_none_or(|visibility| visibility.sees(self.node.id, other.id))
+    }
+
+    /// Returns true if a delta can bring an agent at this checkpoint up to date.
+    pub fn can_delta(&self, epoch: Epoch, from: Checkpoint) -> bool {
+        from.epoch == epoch
+            && from.seq >= self.cvlan.scope.floor()
+            && from.seq >= self.node.full_map_before
+    }
+
+    /// The changes after `from`. Valid only if [`NodeView::can_delta`]. `gateways` is as for
+    /// [`NodeView::self_entry`].
+    pub fn changes(&self, from: Seq, gateways: bool) -> Changes {
+        let mut changes = Changes::default();
+        for item in self.cvlan.scope.changed_after(from) {
+            match item {
+                ChangedResource::Network => changes.self_entry = Some(self.self_entry(gateways)),
+                ChangedResource::Node(id) if id == self.node.id => {
+                    changes.self_entry = Some(self.self_entry(gateways))
+                }
+                ChangedResource::Node(id) => match self.peer_node(id) {
+                    Some(node) => changes.upserts.push(node.clone()),
+                    None => changes.removed.push(id),
+                },
+            }
+        }
+        changes.removed.extend(self.cvlan.scope.deleted_after(from));
+        if self.rules_revision() > from {
+            changes.self_entry = Some(self.self_entry(gateways));
+        }
+        changes
+    }
+
+    /// Removes and returns the peers in `changes` whose only change after `from` is to their
+    /// labels. `before` is the visibility at `from`. Newly visible peers stay, because the machine
+    /// needs their full entries.
+    pub(crate) fn take_relabelled(
+        &self,
+        before: &PeerVisibility,
+        from: Seq,
+        changes: &mut Changes,
+    ) -> Vec<Arc<Node>> {
+        let was_visible = |node: &Node| {
+            self.is_gateway()
+                || node.reached == Reached::AsGateway
+                || before.sees(self.node.id, node.id)
+        };
+        let is_relabelled =
+            |node: &mut Arc<Node>| node.described_revision <= from && was_visible(node);
+        changes.upserts.extract_if(.., is_relabelled).collect()
+    }
+
+    /// The cached peer visibility; `None` while the tenant has no rules of its own.
+    pub(crate) fn cached_visibility(&self) -> Option<Arc<PeerVisibility>> {
+        self.visibility.get().filter(|_| self.rules().is_some()).cloned()
+    }
+
+    /// Adds the peers that became visible since `before`, and removes those that no longer are.
+    /// `changes` already has the peers that changed after `from`.
+    pub(crate) fn add_visibility_changes(
+        &self,
+        before: &PeerVisibility,
+        from: Seq,
+        changes: &mut Changes,
+    ) {
+        // A gateway always sees every node.
+        let Some(visibility) = self.visibility().filter(|_| !self.is_gateway()) else { return };
+        for (id, sees) in visibility.difference(before, self.node.id) {
+            if self.tenant.nodes.get(&id).is_some_and(|node| node.peer_revision > from) {
+                continue;
+            }
+            match self.peer_node(id) {
+                Some(node) if sees => changes.upserts.push(node.clone()),
+                // It is the gateway.
+                Some(_) => {}
+                None => changes.removed.push(id),
+            }
+        }
+    }
+
+    /// Returns true if the machine's map may have changed after `from`.
+    pub fn has_changed(&self, from: Seq) -> bool {
+        self.cvlan.scope.any_after(from) || self.rules_revision() > from || self.is_rerouted(from)
+    }
+}
+
+/// The peer fields that every agent receives.
+fn peer_of(node: &Node) -> v1::Peer {
+    v1::Peer {
+        node_id: node.id.to_string(),
+        name: node.name.to_string(),
+        wg_public_key: node.wg_key.to_vec(),
+        ipv4: node.ipv4.to_string(),
+        ipv6: node.ipv6.map(|a| a.to_string()).unwrap_or_default(),
+        endpoints: node.endpoints.to_vec(),
+        ..v1::Peer::default()
+    }
+}
+
+/// The CVLANs whose streams an event wakes, given the state after it. At most one, except for
+/// access rules and for presence, which can fail over the routers of several.
+pub fn scopes(state: &State, event: &v1::Event) -> impl Iterator<Item = (TenantId, CvlanId)> {
+    let tenant = tenant_of(event);
+    let tenant_state = state.tenants.get(&tenant).map(|tenant| &**tenant);
+    let moved =
+        tenant_state.map(|tenant| route::failover_scopes(tenant, event)).unwrap_or_default();
+    let ruled = tenant_state
+        .map(|tenant| nouns::policy::scopes_affected_by_rules(tenant, event))
+        .unwrap_or_default();
+    let switched = tenant_state.map(|tenant| scopes_switched(tenant, event)).unwrap_or_default();
+    let scopes =
+        nouns::scope(tenant_state, event).into_iter().chain(moved).chain(ruled).chain(switched);
+    scopes.map(move |cvlan| (tenant, cvlan))
+}

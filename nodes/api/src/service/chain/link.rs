@@ -1,0 +1,41 @@
+//! The state of one link of a chain.
+
+use cvlan_proto::v1;
+
+const OK: &str = "ok";
+const BROKEN: &str = "broken";
+const UNKNOWN: &str = "unknown";
+
+/// The status of a link, without its kind.
+pub(crate) struct LinkStatus {
+    state: &'static str,
+    text: String,
+    remedy: String,
+}
+
+pub(crate) fn ok(text: impl Into<String>) -> LinkStatus {
+    LinkStatus { state: OK, text: text.into(), remedy: String::new() }
+}
+
+pub(crate) fn unknown(text: impl Into<String>) -> LinkStatus {
+    LinkStatus { state: UNKNOWN, text: text.into(), remedy: String::new() }
+}
+
+pub(crate) fn broken(text: impl Into<String>, remedy: impl Into<String>) -> LinkStatus {
+    LinkStatus { state: BROKEN, text: text.into(), remedy: remedy.into() }
+}
+
+impl LinkStatus {
+    pub fn is_broken(&self) -> bool {
+        self.state == BROKEN
+    }
+
+    pub fn with_remedy(self, remedy: impl Into<String>) -> Self {
+        Self { remedy: remedy.into(), ..self }
+    }
+
+    pub fn into_proto(self, kind: &str) -> v1::ChainLink {
+        let Self { state, text, remedy } = self;
+        v1::ChainLink { kind: kind.to_owned(), state: state.to_owned(), text, remedy }
+    }
+}

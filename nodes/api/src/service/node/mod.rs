@@ -1,0 +1,330 @@
+//! Node operations for administrators. Machines enrol through `register`.
+
+pub mod columns;
+pub mod state;
+
+use crate::base::clock::now_ms;
+use crate::base::problem::Problem;
+use crate::base::random::uuid_sorted;
+use crate::service::list::ListRequest;
+use crate::service::policy::checked_write;
+use crate::service::{App, Caller, Output};
+use cvlan_core::device::config::{ConfigState, Configs};
+use cvlan_core::id::{NodeId, TenantId};
+use cvlan_core::node::state::set_state;
+use cvlan_core::node::{
+    DEVICES_MAX, DRY_RUN_DEVICES_MAX, NewNode, Node, NodeCommand, Reached, check_bulk_change,
+    created_by, node_unknown, wg_key_parse,
+};
+use cvlan_core::rejection::locate_device;
+use cvlan_core::rules::{EDITS_LEVEL, timestamp};
+use cvlan_core::state::{TenantState, WgKey};
+use cvlan_core::{Command, State};
+use cvlan_proto::v1;
+use cvlan_raft::Head;
+
+/// Lists a page of the tenant's nodes.
+pub async fn list(
+    app: &App,
+    tenant: &TenantState,
+    wanted: &ListRequest,
+) -> Result<Output<v1::NodeList>, Problem> {
+    let (tenant, query) = (tenant.record.id, wanted.query(Some(tenant))?);
+    let mut page = app.page(wanted, move |v| v.nodes(tenant, &query)).await?;
+    let head = app.log.head();
+    let tenant = head.state.tenants.get(&tenant);
+    let mut configs = tenant.map(|tenant| Configs::new(&head.state, tenant));
+    for item in &mut page.body.items {
+        let node = tenant.and_then(|tenant| tenant.nodes.get(&NodeId::of(&item.id)));
+        let reached = node.map(|node| node.reached);
+        item.through_gateway = reached == Some(Reached::ThroughGateway);
+        item.gateway = reached == Some(Reached::AsGateway);
+        item.exit_id = node.and_then(|n| n.details.exit()).map(|id| id.text()).unwrap_or_default();
+        let upgrade = node.and_then(|node| node.details.upgrade());
+        item.upgrade_to = upgrade.map(|wanted| wanted.version.to_string()).unwrap_or_default();
+        complete(app, &head.state, configs.as_mut().zip(node.map(|node| &**node)), item);
+    }
+    Ok(page.map(|p| v1::NodeList { items: p.items, next_cursor: p.next_cursor }))
+}
+
+/// Adds the node's presence, faults and exit node name from this member's latest state.
+fn add_live_state(app: &App, state: &State, node: &mut v1::Node) {
+    let id = NodeId::of(&node.id);
+    let last = state.presence(id);
+    let last_seen_ms = app.streams.session(id).map(|_| now_ms()).or(last.map(|p| p.since_ms));
+    node.online = last.is_some_and(|p| p.online);
+    node.last_seen_at = last_seen_ms.map(timestamp);
+    node.presence_known = !node.token_id.is_empty() || node.gateway;
+    node.health = app.streams.health(id);
+    let tenant = state.node_tenant(id).and_then(|tenant| state.tenants.get(&tenant));
+    let device = tenant.filter(|_| !node.presence_known).and_then(|tenant| tenant.nodes.get(&id));
+    if let Some((tenant, device)) = tenant.zip(device) {
+        let presence = state.device_presence(tenant, device);
+        (node.presence_known, node.online) = (presence.is_known, presence.online);
+        node.last_seen_at = presence.last_seen_ms.map(timestamp);
+    }
+    node.faults = tenant.map(|tenant| tenant.visible_faults(id)).unwrap_or_default();
+    let exit = tenant.and_then(|tenant| tenant.nodes.get(&NodeId::of(&node.exit_id)));
+    node.exit = exit.map(|exit| exit.name.to_string()).unwrap_or_default();
+}
+
+/// Adds presence, the state of a device's file, and the node's state. `record` is `None` if the node or its tenant is gone.
+pub(super) fn complete(
+    app: &App,
+    state: &State,
+    record: Option<(&mut Configs<'_>, &Node)>,
+    shown: &mut v1::Node,
+) {
+    add_live_state(app, state, shown);
+    let mut is_depended_on = false;
+    if let Some((configs, node)) = record {
+        if let Some(config) = configs.state_of(node) {
+            (shown.config_state, shown.config_changes) =
+                (config.code().to_owned(), config.change_codes());
+        }
+        let tenant = state.tenants.get(&node.tenant).filter(|_| !shown.online);
+        is_depended_on = tenant.is_some_and(|tenant| tenant.is_depended_on(node.id));
+    }
+    set_state(shown, is_depended_on);
+}
+
+/// Converts a node to its API form, with its presence and, for a device, the state of its
+/// configuration file.
+pub fn proto(app: &App, node: &Node) -> v1::Node {
+    let mut proto = node.to_proto();
+    let head = app.log.head();
+    let tenant = head.state.tenants.get(&node.tenant);
+    let mut configs = tenant.map(|tenant| Configs::new(&head.state, tenant));
+    if configs.is_none() && node.is_device() {
+        // A replayed response can outlive its tenant.
+        ConfigState::Unknown.code().clone_into(&mut proto.config_state);
+    }
+    complete(app, &head.state, configs.as_mut().map(|configs| (configs, node)), &mut proto);
+    proto
+}
+
+/// Finds a node by ID, by a name that is unique among the tenant's CVLANs, or by DNS name such as
+/// `db.office.internal`.
+pub(super) fn find<'a>(tenant: &'a TenantState, name: &str) -> Result<&'a Node, Problem> {
+    if name.contains('.') {
+        return Ok(tenant.node_in_dns(name).ok_or_else(node_unknown)?);
+    }
+    let found = tenant.node_find(name).map_err(|_| {
+        let detail = format!(
+            "several CVLANs of this tenant have a node {name:?}; qualify it with its CVLAN, as \
+             in {name}.office, or use its id"
+        );
+        Problem::new(http::StatusCode::CONFLICT, "name_ambiguous", detail)
+    })?;
+    Ok(found.ok_or_else(node_unknown)?)
+}
+
+/// Gets a node by ID or by a name that is unique among the tenant's CVLANs.
+pub fn get(
+    app: &App,
+    head: &Head<State>,
+    tenant: &TenantState,
+    name: &str,
+) -> Result<Output<v1::Node>, Problem> {
+    let node = find(tenant, name)?;
+    Ok(Output::read(head, proto(app, node)).revision(node.revision.0))
+}
+
+/// Parses a WireGuard key: 32 bytes in base64.
+pub fn wg_key(text: &str) -> Result<WgKey, Problem> {
+    Ok(wg_key_parse(text)?)
+}
+
+/// Creates a plain WireGuard device.
+pub async fn create(
+    app: &App,
+    caller: &Caller,
+    tenant_state: &TenantState,
+    body: v1::NodeCreateRequest,
+) -> Result<Output<v1::Node>, Problem> {
+    let item = new_node(body);
+    let (tenant, id, level) = (tenant_state.record.id, item.id, app.log.head().feature_level);
+    write_and_read(app, caller, tenant, id, NodeCommand::add(tenant_state, level, vec![item])?)
+        .await
+}
+
+fn new_node(request: v1::NodeCreateRequest) -> NewNode {
+    NewNode { id: NodeId(uuid_sorted(now_ms())), request }
+}
+
+/// Creates plain WireGuard devices atomically. A dry run adds none, but is rejected if the real
+/// request would be.
+pub async fn bulk(
+    app: &App,
+    caller: &Caller,
+    tenant: &TenantState,
+    body: v1::NodeBulkRequest,
+) -> Result<Output<v1::NodeBulkResponse>, Problem> {
+    let items = body.items.into_iter().map(new_node).collect();
+    if body.dry_run {
+        return bulk_dry_run(app, caller, tenant, items, body.in_batches == Some(true)).await;
+    }
+    let command = Command::Node(NodeCommand::add(tenant, app.log.head().feature_level, items)?);
+    let response = checked_write::write(app, caller, tenant.record.id, command).await?;
+    Ok(app.written(&response, created_nodes(&response.events)))
+}
+
+/// Runs every check of [`bulk`]. With `in_batches`, the items represent consecutive requests.
+async fn bulk_dry_run(
+    app: &App,
+    caller: &Caller,
+    tenant: &TenantState,
+    items: Vec<NewNode>,
+    in_batches: bool,
+) -> Result<Output<v1::NodeBulkResponse>, Problem> {
+    let count = items.len();
+    if in_batches && count > DRY_RUN_DEVICES_MAX {
+        let detail = format!("{count} devices; a dry run accepts at most {DRY_RUN_DEVICES_MAX}");
+        return Err(Problem::invalid("devices_count", detail));
+    }
+    let batches: Vec<Vec<NewNode>> = match in_batches && count > DEVICES_MAX {
+        true => items.chunks(DEVICES_MAX).map(<[NewNode]>::to_vec).collect(),
+        false => vec![items],
+    };
+    // The second batch would otherwise count as a retry of the first.
+    let caller = Caller { idempotency: None, ..caller.clone() };
+    let before = app.newest_head().await?;
+    let mut after = (*before).clone();
+    for (index, batch) in batches.into_iter().enumerate() {
+        let command = Command::Node(NodeCommand::add(tenant, after.feature_level, batch)?);
+        after = App::dry_run_head(&after, &caller, command)
+            .map_err(|problem| renumber(problem, index * DEVICES_MAX, count))?;
+        tokio::task::yield_now().await;
+    }
+    checked_write::check_dry_run(before.clone(), after.state, tenant.record.id).await?;
+    Ok(Output::read(&before, v1::NodeBulkResponse::default()))
+}
+
+/// Turns a device's position in its batch into its position in the request.
+fn renumber(problem: Problem, offset: usize, count: usize) -> Problem {
+    let device = problem.location.as_deref().filter(|location| location.kind == "device");
+    let numbered = device.map(|device| (device.position as usize, &*device.message));
+    // The error for a batch of one device has no position.
+    let only = (offset > 0 && offset + 1 == count).then_some((1, &*problem.detail));
+    let Some((number, cause)) = numbered.or(only) else { return problem };
+    let (detail, location) = locate_device(offset + number, count, cause);
+    Problem { detail: detail.into(), location, ..problem }
+}
+
+/// Returns the nodes that these events created, as of their creation.
+pub fn created_nodes(events: &[v1::Event]) -> v1::NodeBulkResponse {
+    let config_state = || ConfigState::Unknown.code().to_owned();
+    let items = events.iter().filter_map(created_by);
+    let items = items.map(|node| {
+        let mut shown = v1::Node { config_state: config_state(), ..node.to_proto() };
+        set_state(&mut shown, false);
+        shown
+    });
+    v1::NodeBulkResponse { items: items.collect() }
+}
+
+/// Applies all requested changes atomically.
+pub async fn update(
+    app: &App,
+    caller: &Caller,
+    tenant: &TenantState,
+    name: &str,
+    body: v1::NodeUpdateRequest,
+) -> Result<Output<v1::Node>, Problem> {
+    let (tenant, id) = (tenant.record.id, find(tenant, name)?.id);
+    let level = app.log.head().feature_level;
+    write_and_read(app, caller, tenant, id, NodeCommand::change(tenant, level, id, body)?).await
+}
+
+/// Applies the same change to many nodes atomically.
+pub async fn bulk_change(
+    app: &App,
+    caller: &Caller,
+    tenant: &TenantState,
+    mut request: v1::NodeBulkChangeRequest,
+) -> Result<Output<()>, Problem> {
+    check_bulk_change(app.log.head().feature_level, &request)?;
+    let ids = find_ids(tenant, &std::mem::take(&mut request.nodes))?;
+    let tenant = tenant.record.id;
+    let command = Command::Node(NodeCommand::BulkChange { tenant, ids, request });
+    let response = checked_write::write(app, caller, tenant, command).await?;
+    Ok(app.written(&response, ()))
+}
+
+/// Resolves names or ids. An error names the entry that failed.
+pub(super) fn find_ids(tenant: &TenantState, names: &[String]) -> Result<Vec<NodeId>, Problem> {
+    let id = |name: &String| match find(tenant, name) {
+        Ok(node) => Ok(node.id),
+        Err(problem) => {
+            Err(Problem { detail: format!("{name:?}: {}", problem.detail).into(), ..problem })
+        }
+    };
+    names.iter().map(id).collect()
+}
+
+/// Replaces a node's tags.
+pub async fn tags(
+    app: &App,
+    caller: &Caller,
+    tenant: &TenantState,
+    name: &str,
+    body: v1::NodeTagsRequest,
+) -> Result<Output<v1::Node>, Problem> {
+    app.require_level(EDITS_LEVEL)?;
+    let (tenant, id) = (tenant.record.id, find(tenant, name)?.id);
+    write_and_read(app, caller, tenant, id, NodeCommand::Tags { tenant, id, tags: body.tags }).await
+}
+
+/// Sets the endpoints of a plain device.
+pub async fn endpoints(
+    app: &App,
+    caller: &Caller,
+    tenant: &TenantState,
+    name: &str,
+    body: v1::NodeEndpointsRequest,
+) -> Result<Output<v1::Node>, Problem> {
+    // The event predates this feature level, but forwarding a user's command to another member does
+    // not.
+    app.require_level(EDITS_LEVEL)?;
+    let (tenant, id) = (tenant.record.id, find(tenant, name)?.id);
+    write_and_read(
+        app,
+        caller,
+        tenant,
+        id,
+        NodeCommand::Endpoints { tenant, id, endpoints: body.endpoints },
+    )
+    .await
+}
+
+/// Deletes a node: its stream closes, its peers drop it, and its address is not reused immediately.
+pub async fn delete(
+    app: &App,
+    caller: &Caller,
+    tenant_state: &TenantState,
+    name: &str,
+) -> Result<Output<()>, Problem> {
+    let (tenant, id) = (tenant_state.record.id, find(tenant_state, name)?.id);
+    let command = Command::Node(NodeCommand::Delete { tenant, id });
+    // A router's routes are deleted with it, and a less specific route may then match their
+    // traffic.
+    let response = match tenant_state.routes.values().any(|route| route.via == id) {
+        true => checked_write::write(app, caller, tenant, command).await?,
+        false => app.write(caller, command).await?,
+    };
+    Ok(app.written(&response, ()))
+}
+
+async fn write_and_read(
+    app: &App,
+    caller: &Caller,
+    tenant: TenantId,
+    id: NodeId,
+    command: NodeCommand,
+) -> Result<Output<v1::Node>, Problem> {
+    let response = checked_write::write(app, caller, tenant, Command::Node(command)).await?;
+    let head = app.log.head();
+    let node =
+        head.state.tenants.get(&tenant).and_then(|t| t.nodes.get(&id)).ok_or_else(node_unknown)?;
+    Ok(app.written(&response, proto(app, node)).revision(node.revision.0))
+}

@@ -1,0 +1,292 @@
+//! Reading and changing a tenant's access rules. Work that covers all machines runs on a blocking thread.
+
+pub mod checked_write;
+pub mod findings;
+pub(crate) mod query;
+pub mod separate;
+
+use crate::base::clock::now_ms;
+use crate::base::problem::Problem;
+use crate::service::list::Params;
+use crate::service::policy::checked_write::RUNS_MAX;
+use crate::service::policy::findings::changed_policy;
+use crate::service::{App, Caller, Output};
+use cvlan_core::auth::access::{Permission, permit, tenant_unknown};
+use cvlan_core::id::TenantId;
+use cvlan_core::machine::present_ms;
+use cvlan_core::policy::budget::check_budget;
+use cvlan_core::policy::check::{PolicySnapshot, check_change};
+use cvlan_core::policy::draft::Draft;
+use cvlan_core::policy::names::Names;
+use cvlan_core::policy::replace::Replacement;
+use cvlan_core::policy::{EDITED, Policy, PolicyCommand};
+use cvlan_core::rules::{LEVEL_7, timestamp};
+use cvlan_core::state::TenantState;
+use cvlan_core::{Actor, Command, Meta, Rejection, State};
+use cvlan_proto::v1;
+use cvlan_raft::Head;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::spawn_blocking;
+
+pub use super::policy::query::{explain, preview, report, who};
+
+/// Interval at which the leader checks for expired rules.
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum time that a change may await confirmation.
+const CONFIRM_WINDOW_MAX_S: u64 = 24 * 60 * 60;
+
+/// A snapshot of a tenant, and what the caller may see of it.
+pub(super) struct View {
+    head: Arc<Head<State>>,
+    pub(super) tenant: Arc<TenantState>,
+    pub(super) policy: Arc<Policy>,
+    pub(super) now_ms: u64,
+    shows_users: bool,
+}
+
+impl View {
+    pub(super) fn new(
+        caller: &Caller,
+        head: Arc<Head<State>>,
+        tenant: TenantId,
+    ) -> Result<Self, Problem> {
+        let tenant_state = head.state.tenants.get(&tenant).ok_or_else(tenant_unknown)?.clone();
+        let (policy, now_ms) = (tenant_state.policy(), present_ms(head.time_ms, now_ms()));
+        let shows_users = shows_users(&head.state, tenant, &caller.actor());
+        Ok(Self { head, tenant: tenant_state, policy, now_ms, shows_users })
+    }
+
+    pub(super) fn names(&self) -> Names<'_> {
+        Names {
+            state: &self.head.state,
+            tenant: &self.tenant,
+            policy: &self.policy,
+            shows_users: self.shows_users,
+        }
+    }
+
+    /// The effect of a request for the whole policy, which leads to `after`.
+    pub(super) fn replacement<'r>(
+        &'r self,
+        request: &'r v1::PolicySetRequest,
+        after: &'r Policy,
+    ) -> Replacement<'r> {
+        let (tenant, now_ms) = (self.tenant.record.id, self.now_ms);
+        Replacement { tenant, request, before: &self.policy, after, now_ms }
+    }
+
+    /// Computes an expensive response on a blocking thread.
+    pub(super) async fn compute<T: Send + 'static>(
+        self,
+        find: impl FnOnce(&Self) -> Result<T, Rejection> + Send + 'static,
+    ) -> Result<Output<T>, Problem> {
+        let head = self.head.clone();
+        let found = spawn_blocking(move || find(&self)).await.map_err(Problem::internal)??;
+        Ok(Output::read(&head, found))
+    }
+}
+
+/// Runs a query about two endpoints on a blocking thread, because a subnet may have many address ranges.
+pub async fn query_off_thread<T, Q>(
+    caller: &Caller,
+    head: &Arc<Head<State>>,
+    tenant: TenantId,
+    params: &Params,
+    query: Q,
+) -> Result<T, Problem>
+where
+    T: Send + 'static,
+    Q: FnOnce(&Caller, &Arc<Head<State>>, &TenantState, &Params) -> Result<T, Problem>,
+    Q: Send + 'static,
+{
+    let tenant = head.state.tenants.get(&tenant).ok_or_else(tenant_unknown)?.clone();
+    let (caller, head, params) = (caller.clone(), head.clone(), params.clone());
+    let result = spawn_blocking(move || query(&caller, &head, &tenant, &params));
+    result.await.map_err(Problem::internal)?
+}
+
+fn shows_users(state: &State, tenant: TenantId, actor: &Actor) -> bool {
+    permit(state, actor, Permission::UsersRead, tenant).is_ok()
+}
+
+/// Builds the policy response to a change, resolving names from `state`. Runs the policy tests.
+pub fn policy_response(
+    state: &State,
+    tenant: &TenantState,
+    policy: &Policy,
+    actor: &Actor,
+) -> v1::Policy {
+    let shows_users = shows_users(state, tenant.record.id, actor);
+    changed_policy(&Names { state, tenant, policy, shows_users }, now_ms())
+}
+
+/// [`policy_response`] for the policy that `state` has, on a blocking thread.
+pub(super) async fn policy_response_off_thread(
+    state: State,
+    tenant: TenantId,
+    caller: &Caller,
+) -> Result<v1::Policy, Problem> {
+    let tenant = state.tenants.get(&tenant).ok_or_else(tenant_unknown)?.clone();
+    let actor = caller.actor();
+    let body = spawn_blocking(move || policy_response(&state, &tenant, &tenant.policy(), &actor));
+    body.await.map_err(Problem::internal)
+}
+
+/// Returns a tenant's access rules.
+pub async fn get(
+    app: &App,
+    caller: &Caller,
+    head: &Arc<Head<State>>,
+    tenant: TenantId,
+) -> Result<Output<v1::Policy>, Problem> {
+    let (view, cache) = (View::new(caller, head.clone(), tenant)?, app.policy_findings.clone());
+    let revision = view.policy.revision.0;
+    let found = view.compute(move |view| {
+        let mut body = view.names().policy_proto();
+        cache.get(&view.tenant, view.now_ms).add_to(&mut body);
+        Ok(body)
+    });
+    Ok(found.await?.revision(revision))
+}
+
+/// A requested policy change.
+#[derive(Clone, Debug)]
+pub enum PolicyRequest {
+    /// Replaces the whole policy.
+    Whole(v1::PolicySetRequest),
+    /// Updates some of its rules.
+    Part(v1::PolicyUpdateRequest),
+}
+
+impl PolicyRequest {
+    fn draft(&self, view: &View) -> Result<Draft, Rejection> {
+        match self {
+            Self::Whole(request) => Draft::of(&view.names(), request, view.now_ms),
+            Self::Part(request) => Draft::updated(&view.names(), request, view.now_ms),
+        }
+    }
+
+    /// The rollback deadline, milliseconds since 1970; `None` if the change needs no confirmation.
+    fn confirm_by_ms(&self, now_ms: u64) -> Result<Option<u64>, Rejection> {
+        let (Self::Whole(v1::PolicySetRequest { confirm_within_seconds: seconds, .. })
+        | Self::Part(v1::PolicyUpdateRequest { confirm_within_seconds: seconds, .. })) = self;
+        confirm_by_ms(*seconds, now_ms)
+    }
+}
+
+/// The deadline for confirming a change, milliseconds since 1970; `None` for 0 seconds.
+pub(super) fn confirm_by_ms(seconds: u64, now_ms: u64) -> Result<Option<u64>, Rejection> {
+    if seconds > CONFIRM_WINDOW_MAX_S {
+        let detail = format!(
+            "confirmWithinSeconds is {seconds}; the maximum is {CONFIRM_WINDOW_MAX_S} (one day)"
+        );
+        return Err(Rejection::invalid("policy_invalid", detail));
+    }
+    Ok((seconds > 0).then(|| now_ms + seconds * 1000))
+}
+
+/// Confirms the last policy change, or rolls it back.
+pub async fn confirm(
+    app: &App,
+    caller: &Caller,
+    tenant: TenantId,
+    request: v1::PolicyConfirmRequest,
+) -> Result<Output<v1::Policy>, Problem> {
+    app.require_level(LEVEL_7)?;
+    let command = PolicyCommand::Confirm { tenant, take_back: request.take_back };
+    write_command(app, caller, tenant, command).await
+}
+
+/// Changes rules, services or tests. All tests must pass afterwards.
+pub async fn change(
+    app: &App,
+    caller: &Caller,
+    tenant: TenantId,
+    request: PolicyRequest,
+) -> Result<Output<v1::Policy>, Problem> {
+    app.require_level(LEVEL_7)?;
+    let (request, mut runs) = (Arc::new(request), 1);
+    loop {
+        match try_change(app, caller, tenant, request.clone()).await {
+            Err(problem) if problem.code == EDITED && runs < RUNS_MAX => runs += 1,
+            done => return done,
+        }
+    }
+}
+
+async fn try_change(
+    app: &App,
+    caller: &Caller,
+    tenant: TenantId,
+    request: Arc<PolicyRequest>,
+) -> Result<Output<v1::Policy>, Problem> {
+    let view = View::new(caller, app.newest_head().await?, tenant)?;
+    let tested = view.head.seq;
+    let drafted = view.compute(move |view| {
+        let mut change = request.draft(view)?.change(&view.policy);
+        let mut warnings = Vec::new();
+        if let PolicyRequest::Whole(request) = &*request {
+            let after = change.as_ref().map(|change| view.policy.with(change));
+            let replacement = view.replacement(request, after.as_ref().unwrap_or(&view.policy));
+            replacement.check_base()?;
+            warnings = replacement.warnings();
+        }
+        if let Some(change) = &mut change {
+            change.confirm_by = request.confirm_by_ms(view.now_ms)?.map(timestamp);
+            let before = PolicySnapshot { tenant: &view.tenant, policy: &view.policy };
+            let after = PolicySnapshot { policy: &view.policy.with(change), ..before };
+            check_budget(before, after, view.now_ms)?;
+            check_change(before, after, view.now_ms)?;
+        }
+        Ok((change.unwrap_or_default(), warnings))
+    });
+    // A no-op gets the same response as any other change, but writes no event.
+    let (change, warnings) = drafted.await?.body;
+    let mut output =
+        write_command(app, caller, tenant, PolicyCommand::Change { tenant, tested, change })
+            .await?;
+    output.body.warnings.extend(warnings);
+    Ok(output)
+}
+
+/// Writes a command and responds with the resulting policy.
+async fn write_command(
+    app: &App,
+    caller: &Caller,
+    tenant: TenantId,
+    command: PolicyCommand,
+) -> Result<Output<v1::Policy>, Problem> {
+    let response = app.write(caller, Command::Policy(command)).await?;
+    let body = policy_response_off_thread(app.log.head().state.clone(), tenant, caller).await?;
+    let revision = body.revision;
+    Ok(app.written(&response, body).revision(revision))
+}
+
+/// On the leader, removes expired rules and rolls back changes that were not confirmed in time.
+/// Runs until dropped.
+pub async fn run_expiry(app: Arc<App>) {
+    loop {
+        tokio::time::sleep(EXPIRY_CHECK_INTERVAL).await;
+        if !app.log.is_leader() {
+            continue;
+        }
+        for tenant in tenants_with_expired_rules(&app.log.head()) {
+            let meta = Meta { reason: "it expired".to_owned(), ..Meta::default() };
+            let expire = Command::Policy(PolicyCommand::Expire { tenant });
+            if let Err(problem) = app.command(meta, expire).await {
+                let (code, detail) = (problem.code, problem.detail);
+                tracing::info!(%tenant, code, %detail, "failed to expire a rule; will retry");
+            }
+        }
+    }
+}
+
+fn tenants_with_expired_rules(head: &Head<State>) -> Vec<TenantId> {
+    let now_ms = present_ms(head.time_ms, now_ms());
+    let is_due = |tenant: &&Arc<TenantState>| {
+        let next = tenant.policy.as_ref().and_then(|policy| policy.next_due_ms());
+        next.is_some_and(|end_ms| end_ms <= now_ms)
+    };
+    head.state.tenants.values().filter(is_due).map(|tenant| tenant.record.id).collect()
+}

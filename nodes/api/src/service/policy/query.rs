@@ -1,0 +1,565 @@
+//! Queries about access rules: `explain`, `who`, `check` and `preview`. They change nothing.
+
+use crate::base::problem::Problem;
+use crate::service::list::Params;
+use crate::service::policy::View;
+use crate::service::policy::findings::report_warnings;
+use crate::service::{Caller, Output, node};
+use cvlan_core::State;
+use cvlan_core::id::{CvlanId, NodeId, TenantId};
+use cvlan_core::node::Node;
+use cvlan_core::policy::Policy;
+use cvlan_core::policy::budget::check_preview_budget;
+use cvlan_core::policy::check::check;
+use cvlan_core::policy::draft::Draft;
+use cvlan_core::policy::enforcement;
+use cvlan_core::policy::explain::{Match, Subject, Verdict, explain as explain_pair};
+use cvlan_core::policy::names::Names;
+use cvlan_core::policy::port::Ports;
+use cvlan_core::policy::preview::{Difference, Machines, Preview, preview as compare};
+use cvlan_core::policy::reach::{
+    Coverage, Direction, Endpoint, External, ExternalExplanation, OpenPorts, explain_external,
+    reach,
+};
+use cvlan_core::policy::rule::has_external;
+use cvlan_core::policy::selector::{End, Selector, Term};
+use cvlan_core::policy::subnet::{Routers, parse_prefix};
+use cvlan_core::rejection::level_needed;
+use cvlan_core::released_text::NO_EFFECT_YET;
+use cvlan_core::rules::LEVEL_8;
+use cvlan_core::state::{Reached, Status, TenantState};
+use cvlan_proto::{StringList, v1};
+use cvlan_raft::Head;
+use http::StatusCode;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+/// Maximum number of address ranges in a response to `who`.
+const EXTERNAL_MAX: usize = 1_000;
+/// Maximum number of address ranges that the warnings of one kind name.
+const RANGES_SHOWN_MAX: usize = 10;
+
+/// Applies to every connection between two external addresses.
+pub(crate) const NO_TRANSIT: &str =
+    "subnet routers and exit nodes forward only to and from machines, whatever the rules allow";
+
+/// `None` for an empty list, which responses omit.
+pub(crate) fn optional_list(texts: Vec<String>) -> Option<StringList> {
+    (!texts.is_empty()).then(|| texts.into())
+}
+
+/// One end of a connection, as specified in a request.
+pub(crate) enum QueryEndpoint {
+    Machine(Arc<Node>),
+    External {
+        /// The text from the request.
+        text: String,
+        selector: Selector,
+        /// Set if the text is a single address.
+        address: Option<IpAddr>,
+    },
+}
+
+impl QueryEndpoint {
+    /// Reads a node's name or id, an address, a prefix, `subnet:NAME`, `subnet:CIDR` or `internet`.
+    pub(crate) fn parse(view: &View, text: Option<&str>, is_source: bool) -> Result<Self, Problem> {
+        let (tenant, text) = (&view.tenant, text.unwrap_or_default());
+        let address: Option<IpAddr> = text.parse().ok();
+        if let Some(machine) = address.and_then(|address| machine_at(tenant, address)) {
+            return Ok(Self::Machine(machine.clone()));
+        }
+        let invalid = |detail: String| Problem::invalid("query_invalid", detail);
+        let selector = if let Some(prefix) = parse_prefix(text) {
+            Selector(vec![Term::Prefix(prefix.map_err(invalid)?)])
+        } else if text.split('+').any(|term| term.starts_with("subnet:") || term == "internet")
+            // A node may be named `internet`.
+            && matches!(tenant.node_find(text), Ok(None))
+        {
+            view.names().selector(text).map_err(invalid)?
+        } else if view.policy.subnets.contains_key(text)
+            && matches!(tenant.node_find(text), Ok(None))
+        {
+            Selector(vec![Term::Subnet(text.into())])
+        } else {
+            return Ok(Self::Machine(Arc::new(node::find(tenant, text)?.clone())));
+        };
+        for term in &selector.0 {
+            match term {
+                Term::Internet if is_source => {
+                    let detail =
+                        "internet is a destination: exit nodes accept no inbound connections";
+                    return Err(invalid(detail.to_owned()));
+                }
+                Term::Subnet(name) if !view.policy.subnets.contains_key(&**name) => {
+                    let detail = format!(
+                        "subnet {name:?} not found in this tenant; `cvlanctl policy show` lists \
+                         the subnets"
+                    );
+                    return Err(Problem::new(StatusCode::NOT_FOUND, "subnet_not_found", detail));
+                }
+                _ => {}
+            }
+        }
+        Ok(Self::External { text: text.to_owned(), selector, address })
+    }
+
+    pub(crate) fn endpoint(&self) -> Endpoint<'_> {
+        match self {
+            Self::Machine(node) => Endpoint::Machine(node),
+            Self::External { selector, .. } => Endpoint::External(selector),
+        }
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        match self {
+            Self::Machine(node) => &node.name,
+            Self::External { text, .. } => text,
+        }
+    }
+
+    fn to_proto(&self, view: &View, coverage: &Coverage, is_destination: bool) -> v1::PolicyNode {
+        let (tenant, names) = (&view.tenant, view.names());
+        match self {
+            Self::Machine(node) => node_proto(tenant, node),
+            Self::External { text, selector, address } => {
+                let carrier = coverage.via.first().and_then(|id| tenant.nodes.get(id));
+                // Released clients read the router of a single destination from `id` and `name`.
+                let is_single = is_destination && address.is_some() && coverage.via.len() == 1;
+                let router = carrier.filter(|_| is_single);
+                v1::PolicyNode {
+                    id: router.map(|node| node.id.text()).unwrap_or_default(),
+                    name: router.map_or_else(|| text.clone(), |node| node.name.to_string()),
+                    cvlan: carrier.map(|node| cvlan_name(tenant, node.cvlan)).unwrap_or_default(),
+                    external: Some(selector.text(|term| names.text(term))),
+                    via: optional_list(node_names(tenant, coverage.via.iter())),
+                }
+            }
+        }
+    }
+
+    /// Returns warnings about unrouted addresses, or an error for a single address without any
+    /// route.
+    fn coverage_warnings(
+        &self,
+        tenant: &TenantState,
+        coverage: &Coverage,
+        (is_source, cvlan): (bool, Option<CvlanId>),
+    ) -> Result<Vec<String>, Problem> {
+        let Self::External { text, address, .. } = self else { return Ok(Vec::new()) };
+        let carrier = if is_source { "inbound route" } else { "route or exit node" };
+        if !coverage.via.is_empty() {
+            let gaps = coverage.gaps.iter().take(RANGES_SHOWN_MAX);
+            let warning =
+                |gap| format!("no {carrier} covers {gap}, so it is excluded from the result");
+            return Ok(gaps.map(warning).collect());
+        }
+        let unrouted =
+            format!("no {carrier} covers {text}; `cvlanctl route list` shows the routes");
+        let Some(address) = address else { return Ok(vec![unrouted]) };
+        let mut cvlans = tenant.cvlans.keys().filter(|id| cvlan.is_none_or(|cvlan| cvlan == **id));
+        let route = cvlans.find_map(|cvlan| tenant.route_for_address(*cvlan, *address));
+        match route.and_then(|route| tenant.nodes.get(&route.via)) {
+            Some(router) if router.status != Status::Active => Ok(vec![disabled_warning(router)]),
+            Some(_) => Ok(vec![unrouted]),
+            None => {
+                let detail = format!("{address} is not a machine, and {unrouted}");
+                Err(Problem::new(StatusCode::NOT_FOUND, "node_not_found", detail))
+            }
+        }
+    }
+}
+
+/// The machine with this CVLAN address.
+fn machine_at(tenant: &TenantState, address: IpAddr) -> Option<&Arc<Node>> {
+    let mut cvlans = tenant.cvlans.values().map(|cvlan| &cvlan.record);
+    let is_in_cvlan = cvlans.any(|cvlan| match address {
+        IpAddr::V4(address) => cvlan.ipv4.contains(&address),
+        IpAddr::V6(address) => cvlan.ipv6.is_some_and(|range| range.contains(&address)),
+    });
+    let has =
+        |node: &&Arc<Node>| address == node.ipv4 || node.ipv6.is_some_and(|own| address == own);
+    if is_in_cvlan { tenant.nodes.values().find(has) } else { None }
+}
+
+fn cvlan_name(tenant: &TenantState, id: CvlanId) -> String {
+    tenant.cvlans.get(&id).map(|cvlan| cvlan.record.name.to_string()).unwrap_or_default()
+}
+
+/// Sorted.
+fn node_names<'n>(tenant: &TenantState, ids: impl Iterator<Item = &'n NodeId>) -> Vec<String> {
+    let mut names: Vec<String> =
+        ids.filter_map(|id| tenant.nodes.get(id)).map(|node| node.name.to_string()).collect();
+    names.sort_unstable();
+    names
+}
+
+fn node_proto(tenant: &TenantState, node: &Node) -> v1::PolicyNode {
+    let (id, name) = (node.id.text(), node.name.to_string());
+    v1::PolicyNode { id, name, cvlan: cvlan_name(tenant, node.cvlan), ..Default::default() }
+}
+
+fn disabled_warning(node: &Node) -> String {
+    format!("{} is disabled and has no connections", node.name)
+}
+
+/// The ports that a query requests; all ports by default.
+pub(crate) fn requested_ports(policy: &Policy, params: &Params) -> Result<Ports, Problem> {
+    let Some(text) = params.get("port").filter(|text| !text.is_empty()) else {
+        return Ok(Ports::all());
+    };
+    if !policy.services.contains_key(text) {
+        Ports::parse(text).map_err(|fault| Problem::invalid("port_invalid", fault))?;
+    }
+    Ok(policy.ports(&[text.to_owned()]))
+}
+
+/// Warnings about nodes on the path that do not enforce rules. A gateway enforces them for its devices.
+fn unenforced(view: &View, machines: &[&Node], carriers: &[&Coverage]) -> Vec<String> {
+    let (state, tenant) = (view.names().state, &view.tenant);
+    let has_device = machines.iter().any(|node| node.reached == Reached::ThroughGateway);
+    let cvlan = machines.last().map(|node| node.cvlan);
+    let is_between = |id: NodeId| {
+        let gateway = tenant.nodes.get(&id).filter(|node| node.reached == Reached::AsGateway);
+        has_device && gateway.is_some_and(|gateway| Some(gateway.cvlan) == cvlan)
+    };
+    enforcement::warnings(state, tenant, &view.policy, |id| {
+        let is_carrier = carriers.iter().any(|coverage| coverage.via.contains(&id));
+        is_carrier || machines.iter().any(|node| node.id == id) || is_between(id)
+    })
+}
+
+/// Explains whether one endpoint may reach another.
+pub fn explain(
+    caller: &Caller,
+    head: &Arc<Head<State>>,
+    tenant: &TenantState,
+    params: &Params,
+) -> Result<Output<v1::PolicyExplanation>, Problem> {
+    let view = View::new(caller, head.clone(), tenant.record.id)?;
+    let from = QueryEndpoint::parse(&view, params.get("from"), true)?;
+    let to = QueryEndpoint::parse(&view, params.get("to"), false)?;
+    let body = match (&from, &to) {
+        (QueryEndpoint::Machine(from), QueryEndpoint::Machine(to)) => {
+            explain_machines(&view, from, to, params)?
+        }
+        _ => explain_addresses(&view, &from, &to, params)?,
+    };
+    Ok(Output::read(head, body))
+}
+
+fn explain_machines(
+    view: &View,
+    from: &Node,
+    to: &Node,
+    params: &Params,
+) -> Result<v1::PolicyExplanation, Problem> {
+    if from.id == to.id {
+        let detail =
+            format!("{} reaches itself without the tunnel; specify two different nodes", to.name);
+        return Err(Problem::invalid("node_same", detail));
+    }
+    let (tenant, requested) = (&view.tenant, requested_ports(&view.policy, params)?);
+    let [one, other] = [from, to].map(|node| Subject::new(tenant, node));
+    let mut found = explain_pair(&view.policy, &one, &other, view.now_ms);
+    let mut warnings = unenforced(view, &[from, to], &[]);
+    if from.cvlan != to.cvlan {
+        (found.rules, found.open) = Default::default();
+        warnings.push(format!(
+            "{} and {} are in different CVLANs, and rules do not connect CVLANs",
+            from.name, to.name
+        ));
+    }
+    for node in [from, to].into_iter().filter(|node| node.status != Status::Active) {
+        (found.rules, found.open) = Default::default();
+        warnings.push(disabled_warning(node));
+    }
+    let names = view.names();
+    Ok(v1::PolicyExplanation {
+        from: Some(node_proto(tenant, from)),
+        to: Some(node_proto(tenant, to)),
+        asked: requested.to_string(),
+        verdict: Verdict::of(&requested, &found.open).as_str().to_owned(),
+        open: found.open.to_string(),
+        rules: found
+            .deciding(&requested)
+            .into_iter()
+            .map(|rule| match_proto(&names, rule))
+            .collect(),
+        enforced: true,
+        warnings,
+    })
+}
+
+fn explain_addresses(
+    view: &View,
+    from: &QueryEndpoint,
+    to: &QueryEndpoint,
+    params: &Params,
+) -> Result<v1::PolicyExplanation, Problem> {
+    let (tenant, requested) = (&view.tenant, requested_ports(&view.policy, params)?);
+    let ends = (from.endpoint(), to.endpoint());
+    let ExternalExplanation { open, mut rules, parts, coverage: [source, destination] } =
+        explain_external(tenant, &view.policy, ends, &requested, view.now_ms);
+    let machines: Vec<&Node> = ends.0.node().into_iter().chain(ends.1.node()).collect();
+    let cvlan = machines.first().map(|node| node.cvlan);
+    let mut warnings = unenforced(view, &machines, &[&source, &destination]);
+    warnings.extend(from.coverage_warnings(tenant, &source, (true, cvlan))?);
+    warnings.extend(to.coverage_warnings(tenant, &destination, (false, cvlan))?);
+    let is_routed =
+        |end: Endpoint<'_>, coverage: &Coverage| end.node().is_some() || !coverage.via.is_empty();
+    if open.is_none() && is_routed(ends.0, &source) && is_routed(ends.1, &destination) {
+        let (from, to) = (from.name(), to.name());
+        let detail = match machines.is_empty() {
+            true => {
+                format!(
+                    "there is no tunnel between {from} and {to}: they are behind the same \
+                     router, or share no CVLAN"
+                )
+            }
+            false => format!("{from} reaches {to} without the tunnel"),
+        };
+        return Err(Problem::invalid("node_same", detail));
+    }
+    if let QueryEndpoint::External { address: Some(address), .. } = to
+        && view.policy.routers == Routers::IncludeSubnets
+        && let [router] = node_names(tenant, destination.via.iter()).as_slice()
+    {
+        warnings.push(format!("{address} is behind {router}, so the rules for that machine apply"));
+    }
+    if machines.is_empty() {
+        warnings.push(NO_TRANSIT.to_owned());
+    }
+    let mut open = open.unwrap_or_default();
+    if let Some(node) = machines.iter().find(|node| node.status != Status::Active) {
+        (rules, open) = Default::default();
+        warnings.push(disabled_warning(node));
+    }
+    if is_uneven(&open, &requested) {
+        warnings.extend(parts.iter().take(RANGES_SHOWN_MAX).map(|part| {
+            let via = node_names(tenant, part.via.iter()).join(", ");
+            format!("open for {} (via {via}): {}", part.addresses, part.open.some)
+        }));
+    }
+    let names = view.names();
+    Ok(v1::PolicyExplanation {
+        from: Some(from.to_proto(view, &source, false)),
+        to: Some(to.to_proto(view, &destination, true)),
+        asked: requested.to_string(),
+        verdict: open.verdict(&requested).as_str().to_owned(),
+        open: open.some.to_string(),
+        rules: rules.iter().map(|rule| match_proto(&names, rule)).collect(),
+        enforced: true,
+        warnings,
+    })
+}
+
+/// Returns true if a requested port is open for only some addresses, or through only some exit
+/// nodes.
+fn is_uneven(open: &OpenPorts, requested: &Ports) -> bool {
+    open.some.without(&open.all).overlaps(requested)
+}
+
+fn match_proto(names: &Names<'_>, found: &Match<'_>) -> v1::PolicyMatch {
+    v1::PolicyMatch {
+        name: found.rule.name.to_string(),
+        effect: found.rule.effect.as_str().to_owned(),
+        ports: found.ports.to_string(),
+        from: end_text(names, found.from, &found.rule.pairs.from),
+        to: end_text(names, found.to, &found.rule.pairs.to),
+    }
+}
+
+/// The selector that an endpoint matches, with the exceptions of the rule.
+fn end_text(names: &Names<'_>, has: &Selector, end: &End) -> String {
+    let text = |selector: &Selector| selector.text(|term| names.text(term));
+    let except: Vec<String> = end.except.iter().map(text).collect();
+    match &except[..] {
+        [] => text(has),
+        except => format!("{} except {}", text(has), except.join(",")),
+    }
+}
+
+/// Parses the page cursor: the name and ID of the previous page's last machine.
+fn parse_cursor(params: &Params) -> Result<Option<(String, NodeId)>, Problem> {
+    let Some(text) = params.get("cursor").filter(|text| !text.is_empty()) else { return Ok(None) };
+    let parts = text.split_once('.');
+    let position = parts.and_then(|(name, id)| Some((name.to_owned(), id.parse().ok()?)));
+    let detail = "the cursor is not valid for this list; start again without a cursor";
+    position.map(Some).ok_or_else(|| Problem::invalid("cursor_invalid", detail))
+}
+
+fn reach_proto(node: v1::PolicyNode, open: &OpenPorts, requested: &Ports) -> v1::PolicyReach {
+    let partly = is_uneven(open, requested).then_some(true);
+    v1::PolicyReach { node: Some(node), open: open.some.to_string(), partly }
+}
+
+fn external_proto(tenant: &TenantState, external: &External) -> v1::PolicyNode {
+    let addresses = &external.addresses;
+    let kind = if addresses.is_internet() { "" } else { "subnet:" };
+    v1::PolicyNode {
+        id: String::new(),
+        name: format!("{kind}{addresses}"),
+        cvlan: cvlan_name(tenant, external.cvlan),
+        external: Some(addresses.selector()),
+        via: optional_list(node_names(tenant, external.via.iter())),
+    }
+}
+
+/// Lists a page of the endpoints that can reach `to`, or that `from` can reach.
+pub async fn who(
+    caller: &Caller,
+    head: &Arc<Head<State>>,
+    tenant: &TenantState,
+    params: &Params,
+) -> Result<Output<v1::PolicyReachList>, Problem> {
+    let (direction, name) = match (params.get("from"), params.get("to")) {
+        (Some(_), Some(_)) => {
+            let detail = "specify either from (to list what it can reach) or to (to list what can reach \
+                 it), not both";
+            return Err(Problem::invalid("query_invalid", detail));
+        }
+        (Some(name), None) => (Direction::From, Some(name)),
+        (None, name) => (Direction::To, name),
+    };
+    let view = View::new(caller, head.clone(), tenant.record.id)?;
+    let subject = QueryEndpoint::parse(&view, name, direction == Direction::From)?;
+    let page = (params.limit()?, parse_cursor(params)?);
+    let requested = requested_ports(&view.policy, params)?;
+    let found =
+        view.compute(move |view| Ok(reach_page(view, &subject, direction, &requested, page)));
+    let found = found.await?;
+    let (total, list) = found.body?;
+    Ok(Output { total: Some(total), ..Output::read(head, list) })
+}
+
+/// One page, and the number of machines on all pages.
+fn reach_page(
+    view: &View,
+    subject: &QueryEndpoint,
+    direction: Direction,
+    requested: &Ports,
+    (limit, cursor): (usize, Option<(String, NodeId)>),
+) -> Result<(u64, v1::PolicyReachList), Problem> {
+    let (tenant, endpoint) = (&view.tenant, subject.endpoint());
+    let mut found = reach(tenant, &view.policy, endpoint, direction, view.now_ms);
+    let is_source = direction == Direction::From;
+    let mut warnings = subject.coverage_warnings(tenant, &found.coverage, (is_source, None))?;
+    // Rules do not connect CVLANs, nor disabled nodes.
+    let is_enabled = endpoint.node().is_none_or(|node| node.status == Status::Active);
+    let is_peer = |other: &Node| {
+        other.status == Status::Active && endpoint.node().is_none_or(|n| n.cvlan == other.cvlan)
+    };
+    let is_open = |open: &OpenPorts| is_enabled && open.some.overlaps(requested);
+    found.machines.retain(|(other, open)| is_peer(other) && is_open(open));
+    found.external.retain(|external| cursor.is_none() && is_open(&external.open));
+    let total = found.machines.len() as u64;
+    if let Some((name, id)) = cursor {
+        found.machines.retain(|(other, _)| (&*other.name, other.id) > (&*name, id));
+    }
+    let page = found.machines.iter().take(limit);
+    let items: Vec<_> =
+        page.map(|(other, open)| reach_proto(node_proto(tenant, other), open, requested)).collect();
+    let last = items.last().and_then(|item| item.node.as_ref());
+    let last = last.filter(|_| found.machines.len() > limit);
+    let next_cursor = last.map(|node| format!("{}.{}", node.name, node.id)).unwrap_or_default();
+    if found.external.len() > EXTERNAL_MAX {
+        let count = found.external.len();
+        warnings.push(format!(
+            "{EXTERNAL_MAX} of {count} address ranges are listed; specify a port to narrow the \
+             result"
+        ));
+    }
+    let external = found.external.iter().take(EXTERNAL_MAX);
+    let external: Vec<_> =
+        external.map(|it| reach_proto(external_proto(tenant, it), &it.open, requested)).collect();
+    let external = (!external.is_empty()).then_some(v1::PolicyExternalReach { items: external });
+    warnings.extend(view.names().unenforced());
+    let warnings = optional_list(warnings);
+    Ok((total, v1::PolicyReachList { items, next_cursor, external, warnings }))
+}
+
+/// The results of a policy's tests, and warnings about selectors that match nothing.
+fn test_results(names: &Names<'_>, now_ms: u64) -> (Vec<v1::PolicyTestResult>, Vec<String>) {
+    let (policy, report) = (names.policy, check(names.tenant, names.policy, now_ms));
+    let tests = policy.tests.iter().enumerate().map(|(at, test)| v1::PolicyTestResult {
+        test: Some(test.to_proto(|term| names.text(term))),
+        holds: !report.failing.contains_key(&at),
+        detail: report.failing.get(&at).cloned().unwrap_or_default(),
+    });
+    let rules = report.idle_rules.iter().map(|rule| format!("rule {}", rule.name));
+    let idle = rules.chain(report.idle_tests.iter().map(|at| format!("test {}", at + 1)));
+    let idle = idle
+        .map(|what| format!("{what} {NO_EFFECT_YET}: no machine matches its `from` or its `to`"));
+    (tests.collect(), idle.chain(report_warnings(names, &report)).collect())
+}
+
+/// Runs the policy tests against the current state.
+pub async fn report(
+    caller: &Caller,
+    head: &Arc<Head<State>>,
+    tenant: TenantId,
+) -> Result<Output<v1::PolicyCheck>, Problem> {
+    let view = View::new(caller, head.clone(), tenant)?;
+    let checked = view.compute(|view| {
+        let (tests, mut warnings) = test_results(&view.names(), view.now_ms);
+        warnings.extend(view.names().unenforced());
+        Ok(v1::PolicyCheck { tests, warnings, enforced: true })
+    });
+    checked.await
+}
+
+/// Previews which connections another policy would open and close. Changes nothing.
+pub async fn preview(
+    caller: &Caller,
+    head: &Arc<Head<State>>,
+    tenant: TenantId,
+    request: v1::PolicySetRequest,
+) -> Result<Output<v1::PolicyPreview>, Problem> {
+    let view = View::new(caller, head.clone(), tenant)?;
+    let level = head.feature_level;
+    let found = view.compute(move |view| {
+        let draft = Draft::of(&view.names(), &request, view.now_ms)?;
+        let change = draft.change(&view.policy).unwrap_or_default();
+        if has_external(&change) {
+            level_needed(level, LEVEL_8)?;
+        }
+        let after = view.policy.with(&change);
+        check_preview_budget(&view.tenant, (&*view.policy, &after), view.now_ms)?;
+        let found = compare(&view.tenant, &view.policy, &after, view.now_ms);
+        let warnings = view.replacement(&request, &after).preview_warnings();
+        Ok(preview_proto(view, &after, &found, warnings))
+    });
+    found.await
+}
+
+/// A preview of the policy `after`, with its test results. Its warnings follow `warnings`.
+pub(crate) fn preview_proto(
+    view: &View,
+    after: &Policy,
+    found: &Preview,
+    mut warnings: Vec<String>,
+) -> v1::PolicyPreview {
+    let names = Names { policy: after, ..view.names() };
+    let machines = |set: &Machines| v1::PolicyMachines {
+        count: set.count as u32,
+        selectors: set.terms.iter().map(|term| names.text(term)).collect(),
+        names: set.names.iter().map(|name| name.to_string()).collect(),
+        external: set.is_external.then_some(true),
+    };
+    let difference = |found: &Difference| v1::PolicyDifference {
+        from: Some(machines(&found.from)),
+        to: Some(machines(&found.to)),
+        ports: found.ports.to_string(),
+    };
+    let (tests, more) = test_results(&names, view.now_ms);
+    warnings.extend(more.into_iter().chain(names.unenforced()));
+    v1::PolicyPreview {
+        gains: found.gains.iter().map(difference).collect(),
+        losses: found.losses.iter().map(difference).collect(),
+        pairs_gaining: found.pairs_gaining,
+        pairs_losing: found.pairs_losing,
+        tests,
+        enforced: true,
+        warnings: optional_list(warnings),
+    }
+}

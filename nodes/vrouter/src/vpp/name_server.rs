@@ -1,0 +1,106 @@
+//! DNS for gateways on VPP, which has no DNS server. `vrouterd` joins each gateway as an extra
+//! peer, and answers at the CVLAN's reserved DNS address.
+//!
+//! ```text
+//!  device ─ WireGuard ─► VPP ─ WireGuard ─► NameServer ─► the same way back
+//! ```
+//! This needs no privileges and no setup by VPP's operator. VPP's uplink must be reachable from
+//! this host.
+
+use super::Vpp;
+use crate::dns::Resolvers;
+use crate::switch::CvlanSwitch;
+use cvlan_core::net::address::dns_ipv4;
+use cvlan_link::network_map::SharedMap;
+use cvlan_tunnel::{Config, Hub, Patch, Peer, PublicKey, TunnelError};
+use hkdf::Hkdf;
+use ipnet::IpNet;
+use sha2::Sha256;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+use tokio::time::Instant;
+use x25519_dalek::StaticSecret;
+
+/// Time that VPP may take to complete the first handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The peer that answers one gateway's DNS queries.
+pub(super) struct NameServer {
+    hub: Hub<CvlanSwitch>,
+    switch: CvlanSwitch,
+    /// The gateway's public key.
+    gateway: PublicKey,
+    port: u16,
+    /// The endpoint and time of the last handshake initiation.
+    initiated: Option<(SocketAddr, Instant)>,
+}
+
+/// Derives the private key of a gateway's name server. It is stable, so that VPP keeps the peer
+/// while `vrouterd` is down.
+pub(super) fn key(gateway: &[u8; 32]) -> StaticSecret {
+    let mut key = [0; 32];
+    // 32 bytes are always a valid length.
+    let _ = Hkdf::<Sha256>::new(None, gateway).expand(b"cvlan-names-v1", &mut key);
+    key.into()
+}
+
+/// Returns the DNS address of a gateway with these addresses.
+pub(super) fn address(own: &[IpNet]) -> Option<IpNet> {
+    own.iter().find_map(|net| match net {
+        IpNet::V4(net) => IpNet::new(dns_ipv4(*net).into(), net.prefix_len()).ok(),
+        IpNet::V6(_) => None,
+    })
+}
+
+impl NameServer {
+    /// Creates a server that is down and has no names.
+    pub fn new(private_key: &[u8; 32], port: u16, resolvers: Resolvers) -> Self {
+        let switch = CvlanSwitch::new(resolvers);
+        let own = key(private_key).to_bytes();
+        let gateway = x25519_dalek::PublicKey::from(&StaticSecret::from(*private_key)).to_bytes();
+        // Any free port works, because this side initiates.
+        let hub = Hub::new(own, 0, switch.clone());
+        Self { hub, switch, gateway, port, initiated: None }
+    }
+
+    /// The source of its answers.
+    pub fn network_map(&self) -> &SharedMap {
+        self.switch.network_map()
+    }
+
+    /// Sets the gateway's addresses.
+    pub fn set_addresses(&self, own: &[IpNet]) {
+        let addresses = address(own).into_iter().collect();
+        self.switch.configure(&Config { addresses, peers: Vec::new() });
+    }
+
+    /// Connects to the gateway if VPP's address has changed. Returns true if this server can be
+    /// announced to devices, which is not the case if VPP has not responded.
+    pub async fn check_connection(&mut self, vpp: &Vpp) -> Result<bool, TunnelError> {
+        let Some(at) = vpp.address().map(|ip| SocketAddr::new(ip, self.port)) else {
+            return Ok(true);
+        };
+        if self.initiated.is_none_or(|(initiated, _)| initiated != at) {
+            let any = IpNet::new(IpAddr::from([0; 4]), 0).into_iter().collect();
+            let (addresses, endpoints) = (Vec::new(), vec![at]);
+            let peer = Peer { public_key: self.gateway, addresses, networks: any, endpoints };
+            self.hub.configure(&Config::default()).await?;
+            self.hub.patch(&Patch { upserts: vec![peer], ..Patch::default() }).await?;
+            self.hub.initiate_handshakes(&[self.gateway]).await;
+            self.initiated = Some((at, Instant::now()));
+        }
+        let is_connected = self.hub.stats().await.iter().any(|peer| peer.last_handshake.is_some());
+        let is_new = self.initiated.is_none_or(|(_, since)| since.elapsed() < HANDSHAKE_TIMEOUT);
+        if !is_connected && !is_new {
+            // WireGuard stops retrying after a while.
+            self.hub.initiate_handshakes(&[self.gateway]).await;
+        }
+        Ok(is_connected || is_new)
+    }
+
+    /// Stops the server.
+    pub async fn down(&mut self) {
+        self.hub.down().await;
+        self.initiated = None;
+    }
+}
