@@ -322,7 +322,7 @@ mod tests {
         for (bad, why) in [
             ("x".repeat(DESCRIPTION_MAX + 1), "too long: 1025 bytes"),
             ("second\nfloor".to_owned(), "a line break, U+000A, after \"second\""),
-            ("a\u{202e}b".to_owned(), "does not show, U+202E, after \"a\""),
+            ("a\u{202e}b".to_owned(), "an invisible character, U+202E, after \"a\""),
         ] {
             let error = description_check(&bad).unwrap_err();
             assert!(error.code == "description_invalid" && error.detail.contains(why), "{error:?}");
@@ -358,11 +358,11 @@ mod tests {
             ("%h/cvlan", "systemd"),
             ("/srv/%i", "systemd"),
             ("\"/srv/cvlan\"", "quotation mark"),
-            ("/srv/cvlan ", "a blank"),
+            ("/srv/cvlan ", "a space"),
             ("/srv\r/cvlan", "control character"),
             ("file:///srv/cvlan", "URL"),
-            ("/srv/my\\ disk", "shell takes away"),
-            ("/srv/cvlan # the large disk", "remark"),
+            ("/srv/my\\ disk", "shell treats as an escape"),
+            ("/srv/cvlan # the large disk", "comment"),
         ] {
             let found = path_mistake(bad).unwrap_or_default();
             assert!(found.contains(fault), "{bad}: {found}");
@@ -388,7 +388,7 @@ mod tests {
             longest.parse::<std::net::SocketAddr>().is_ok() && longest.len() == ENDPOINT_LEN_MAX
         );
         let long = format!("192.0.2.1:{}1", "0".repeat(100_000));
-        assert!(long.parse::<std::net::SocketAddr>().is_ok(), "so Rust reads it");
+        assert!(long.parse::<std::net::SocketAddr>().is_ok(), "Rust accepts leading zeros");
         assert!(endpoints_check(&[long]).unwrap_err().detail.len() < 200);
     }
 }

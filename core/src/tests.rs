@@ -130,7 +130,7 @@ fn replay_and_snapshot_match_the_live_state_and_invariants_hold() {
     }
     assert_eq!(kinds, BTreeSet::from(KINDS), "a generator was never drawn");
     for code in ["idempotency_repeated", "idempotency_key_reused"] {
-        assert!(codes.contains(code), "nothing was refused with {code}");
+        assert!(codes.contains(code), "nothing was rejected with {code}");
     }
     // Every event kind that a command can produce has occurred (raft/ produces the checkpoints).
     for kind in ALL_EVENTS {

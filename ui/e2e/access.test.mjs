@@ -70,7 +70,7 @@ step("a validation error appears beside its field", async () => {
   await add.getByText("Deny", { exact: true }).click();
   const machines = add.getByLabel("Source", { exact: true });
   await machines.fill("group:nightly");
-  await add.getByText('There is no group "nightly"').waitFor();
+  await add.getByText('Group "nightly" not found in this tenant').waitFor();
   await until(async () => assert.equal(await machines.getAttribute("aria-invalid"), "true"));
   await until(async () => assert(await add.getByRole("button", { name: "Add rule" }).isDisabled()));
   await shot("access-fault");
@@ -240,7 +240,7 @@ step("a subnet is created, and a rule accepts a bare name and port", async () =>
   const add = form("Add subnet");
   await add.getByLabel("Name").fill("printer");
   await add.getByLabel("Prefixes").fill("192.168.7.77/24");
-  await add.getByText("write 192.168.7.0/24").waitFor();
+  await add.getByText("use 192.168.7.0/24").waitFor();
   assert.equal(await add.getByLabel("Prefixes").getAttribute("aria-invalid"), "true");
   await add.getByLabel("Prefixes").fill("192.168.7.77");
   await add.getByRole("button", { name: "Add subnet" }).click();
@@ -281,8 +281,8 @@ step("a route links to its inbound access, and questions accept subnets", async 
   await axeCheck(page, "access-who", shot);
   await ask("can web reach subnet:printer on tcp/631?", "No, not on tcp/631. Rule no-print denies it.");
   await page.keyboard.press("Escape");
-  const goTo = await ask("why can web not reach 192.168.7.77 on tcp/631?", /does not reach/);
-  await goTo.getByRole("option", { name: /does not reach/ }).click();
+  const goTo = await ask("why can web not reach 192.168.7.77 on tcp/631?", /cannot reach/);
+  await goTo.getByRole("option", { name: /cannot reach/ }).click();
   await page
     .getByRole("list", { name: /^From web to / })
     .getByText("no-print")

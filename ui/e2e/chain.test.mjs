@@ -60,11 +60,11 @@ step("the check shows the failing link after one click", async () => {
   await other().click();
   await page.keyboard.type("ci");
   await page.keyboard.press("Enter");
-  await question().getByText("No. ci does not reach db on tcp/5432.").waitFor();
+  await question().getByText("No. ci cannot reach db on tcp/5432.").waitFor();
   const rules = link(chain("ci", "db"), "Rules");
   await rules.getByText("Failed").waitFor();
-  await rules.getByText("closed, by rule db-closed").waitFor();
-  await rules.getByText("name an exception in it").waitFor();
+  await rules.getByText("blocked by rule db-closed").waitFor();
+  await rules.getByText("add an exception to it").waitFor();
   await link(chain("ci", "db"), "Application").getByText("Unknown").waitFor();
   assert.equal(await page.evaluate(() => globalThis.clicks), 1);
   await axeCheck(page, "chain", shot);
@@ -94,7 +94,7 @@ step("the diagram is vertical on a phone and horizontal on a desktop", async () 
 
 step("swapping the direction updates the URL", async () => {
   await question().getByRole("button", { name: "Swap direction" }).click();
-  await link(chain("db", "ci"), "Rules").getByText("open, by rule within-cvlan").waitFor();
+  await link(chain("db", "ci"), "Rules").getByText("allowed by rule within-cvlan").waitFor();
   await page.waitForURL(/\/prod\/db\?to=ci&port=tcp%2F5432$/);
   await page.reload();
   await link(chain("db", "ci"), "Rules").getByText("OK").waitFor();
@@ -126,13 +126,13 @@ step("everything works with the keyboard alone", async () => {
   await chain("db", "db-2").waitFor();
   await page.keyboard.press("Tab");
   await page.keyboard.type("5432/tcp");
-  await question().getByRole("alert").getByText("write tcp/5432").waitFor();
+  await question().getByRole("alert").getByText("use tcp/5432").waitFor();
   await page.keyboard.press("Control+a");
   await page.keyboard.type("tcp/5432");
-  await question().getByText("No. db does not reach db-2 on tcp/5432.").waitFor();
+  await question().getByText("No. db cannot reach db-2 on tcp/5432.").waitFor();
   await tabTo("Swap direction");
   await page.keyboard.press("Enter");
-  await question().getByText("No. db-2 does not reach db on tcp/5432.").waitFor();
+  await question().getByText("No. db-2 cannot reach db on tcp/5432.").waitFor();
   // The browser logs the rejected port.
   assert(
     browserErrors.every((complaint) => complaint.includes("400")),
@@ -153,7 +153,7 @@ step("the search dialog links to the check", async () => {
   await page.keyboard.press("Control+k");
   const goTo = page.getByRole("dialog", { name: "Go to" });
   await goTo.getByRole("combobox").fill("why can ci not reach db on tcp/22?");
-  await goTo.getByRole("option", { name: "ci does not reach db on tcp/22: db is disabled." }).waitFor();
+  await goTo.getByRole("option", { name: "ci cannot reach db on tcp/22: db is disabled." }).waitFor();
   await shot("chain-asked");
   await page.keyboard.press("Enter");
   await page.waitForURL(/\/prod\/db\?from=ci&port=tcp%2F22$/);

@@ -66,7 +66,7 @@ async function controllerSpawn(program, args, ready, env = {}) {
   }).catch(() => false);
   if (!isUp) {
     await end("SIGTERM");
-    throw new Error(`cvlan-api did not come up:\n${output}`);
+    throw new Error(`cvlan-api did not start:\n${output}`);
   }
   return { stop: () => end("SIGTERM"), kill: () => end("SIGKILL") };
 }
@@ -76,7 +76,7 @@ export function programPath(name) {
   const { PROFILE = "debug" } = process.env;
   const target = process.env.CARGO_TARGET_DIR ?? fileURLToPath(new URL("../../target", import.meta.url));
   const program = join(target, PROFILE, name);
-  if (!existsSync(program)) throw new Error(`${program} is not there: make build`);
+  if (!existsSync(program)) throw new Error(`${program} not found; run make build`);
   return program;
 }
 

@@ -192,7 +192,7 @@ step("a device's configuration can be shown again, without its private key", asy
   await page.getByRole("row").getByRole("link", { name: "phone" }).click();
   await details("phone").getByRole("button", { name: "Show configuration" }).click();
   const settings = dialog("Configuration of phone");
-  await settings.getByText(/^PrivateKey = \(the private half of \S{43}=\)$/m).waitFor();
+  await settings.getByText(/^PrivateKey = \(the private key for \S{43}=\)$/m).waitFor();
   assert.equal(await settings.getByRole("img").count(), 0, "no QR code without a key");
   await shot("device-again");
   await page.keyboard.press("Escape");
@@ -280,7 +280,7 @@ step("a browser without X25519 asks for a public key; a large configuration has 
   const own = wgKey();
   await add.getByLabel("Public key").fill(own);
   await page.keyboard.press("Enter");
-  await dialog("Configuration of router").getByText(`PrivateKey = (the private half of ${own})`).waitFor();
+  await dialog("Configuration of router").getByText(`PrivateKey = (the private key for ${own})`).waitFor();
   await page.keyboard.press("Escape");
 });
 

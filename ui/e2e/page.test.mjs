@@ -186,7 +186,7 @@ step("a machine that was refused is listed above the tokens", async () => {
   await needs.getByText("Refused").waitFor();
   await page.getByRole("rowheader", { name: "Needs attention 1" }).waitFor();
   await until(async () =>
-    assert.equal(await menu("Machines").getByRole("img", { name: "1 needs attention" }).count(), 1, "the menu says so"),
+    assert.equal(await menu("Machines").getByRole("img", { name: "1 needs attention" }).count(), 1, "in the menu"),
   );
   await shot("machines-refused");
 });

@@ -90,7 +90,7 @@ question("Why can ci not reach db?", 1, async () => {
     .getByRole("button", { name: /^(Go to|Find|Search)/ })
     .click();
   await page.keyboard.type("why can ci not reach db on tcp/5432?");
-  await page.getByRole("option", { name: "closed, by rule db-closed" }).waitFor();
+  await page.getByRole("option", { name: "blocked by rule db-closed" }).waitFor();
 });
 
 question("Is Mara's phone connected?", 1, async () => {

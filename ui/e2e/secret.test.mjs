@@ -86,10 +86,12 @@ step("a private key outlives the session, and nothing else of the tenant stays o
   await page.getByRole("banner").getByText("Live", { exact: true }).waitFor();
   const secret = await create(`${slug}/lab`, "Add device", "tablet");
   assert.match(secret, /PrivateKey = \S{43}=/);
-  await api("DELETE", `/tenants/${slug}/users/${ada.name}`);
+  // The page tries to renew its session, and the controller rejects that.
+  await Promise.all([
+    page.waitForResponse((response) => response.url().endsWith("/auth/refresh") && response.status() === 401),
+    api("DELETE", `/tenants/${slug}/users/${ada.name}`),
+  ]);
   await dialog().getByText("Your session has ended").waitFor();
-  // The dialog's lists are still polled, and the controller rejects those requests.
-  await page.waitForResponse((response) => response.url().includes("/routes") && response.status() === 401);
   await stillShown(secret);
   assert.equal(await page.locator("main, nav").count(), 0);
   await shot("secret-session-ended");

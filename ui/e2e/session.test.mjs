@@ -50,7 +50,7 @@ step("a failed login names no flag, and is the same for a wrong tenant, name and
     await tab.close();
   }
   assert.equal(texts.size, 1);
-  assert.match([...texts][0], /has to name that tenant/);
+  assert.match([...texts][0], /must specify the tenant/);
   assert.doesNotMatch([...texts][0], / -/);
 });
 

@@ -255,8 +255,7 @@ mod tests {
             "wrong (login_failed)",
             "tenant users must log in with -t TENANT",
         );
-        let not_ours =
-            "https://c answered 409 Conflict, not as a CVLAN controller does (not_a_controller)";
-        check("<html>", not_ours, "give the URL");
+        let not_ours = "https://c returned 409 Conflict and does not appear to be a CVLAN controller (not_a_controller)";
+        check("<html>", not_ours, "use the URL");
     }
 }

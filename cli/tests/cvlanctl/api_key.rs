@@ -8,7 +8,7 @@ fn a_script_works_with_a_key_until_it_is_deleted() {
     let admin = Shell::admin(&controller);
     admin.run("tenant create acme").ok();
     let created = admin.run("api-key create ci --role member --expires 90d").ok();
-    assert!(created.err.contains("API key ci (member) is good until 2"), "{}", created.err);
+    assert!(created.err.contains("API key ci (member) is valid until 2"), "{}", created.err);
     let lines: Vec<_> = created.out.lines().collect();
     let key = lines[0].strip_prefix("export CVLAN_API_KEY=").unwrap();
 
@@ -19,7 +19,7 @@ fn a_script_works_with_a_key_until_it_is_deleted() {
     script.with_key(key, "cvlan create office").ok();
     let status = script.with_key(key, "status").ok().out;
     assert!(status.contains("API key     ci (member)\n"), "{status}");
-    assert!(!script.contexts().to_string().contains("cvk_"), "the key is not kept");
+    assert!(!script.contexts().to_string().contains("cvk_"), "the key is not stored");
     script.run("cvlan list").fails(1, "(not_logged_in)");
 
     // The key may do what its role allows, and nothing that requires a user.
@@ -65,7 +65,7 @@ fn cluster_key_sees_every_tenant() {
     script.with_key(&key, "tenant create more").fails(1, "(forbidden)");
     assert_eq!(admin.run("api-key list --global -o name").ok().out, "audit\n");
     assert_eq!(admin.run("-t acme api-key list").ok().err, "no API keys\n");
-    admin.run("api-key list").fails(2, "which tenant?");
+    admin.run("api-key list").fails(2, "more than one tenant exists");
     admin.run("api-key delete audit --global --yes").ok();
     script.with_key(&key, "tenant list").fails(1, "(api_key_invalid)");
 }

@@ -139,7 +139,7 @@ fn interrupted_backup_resumes_and_invalid_input_is_rejected() {
     for cut in [0, 5, 9, 200, whole.len() / 2, whole.len() - 30, whole.len() - 3, whole.len()] {
         std::fs::write(file("cut.part"), &whole[..cut]).unwrap();
         let output = backup("cut").ok();
-        assert_eq!(output.err.contains("going on with"), cut > 400, "{cut}: {}", output.err);
+        assert_eq!(output.err.contains("resuming "), cut > 400, "{cut}: {}", output.err);
         assert!(!at.join("cut.part").exists());
         if cut > 400 {
             assert_eq!(std::fs::read(file("cut")).unwrap(), whole, "{cut}");
@@ -172,7 +172,7 @@ fn interrupted_backup_resumes_and_invalid_input_is_rejected() {
     // The flipped bit may be in a checksum or a length.
     refused(restore("bad", &keys, "none", None), "bad: record ");
     std::fs::write(file("short"), &whole[..whole.len() / 2]).unwrap();
-    refused(restore("short", &keys, "none", None), "cut off");
+    refused(restore("short", &keys, "none", None), "the file is truncated");
     refused(restore("nothing", &keys, "none", None), "No such file");
     refused(restore("whole", &file("nowhere"), "none", None), "lacks identity");
     std::fs::create_dir(file("full")).unwrap();
@@ -180,11 +180,11 @@ fn interrupted_backup_resumes_and_invalid_input_is_rejected() {
     refused(restore("whole", &keys, "full", None), "is not empty");
     let peter = "PeterNeumann+c74f20a3+ARpc2QcUPDhMQegwxbzhKqiBfsVkmqq/LDE4izWy10TW";
     std::fs::write(file("peter"), peter).unwrap();
-    refused(restore("whole", &keys, "none", Some(&file("peter"))), "no majority");
+    refused(restore("whole", &keys, "none", Some(&file("peter"))), "not signed by a majority");
     // Another cluster's keys, and a copy without the CA key.
     let other = Controller::start();
     let others = other.data().join("keys").display().to_string();
-    refused(restore("whole", &others, "none", None), "another cluster");
+    refused(restore("whole", &others, "none", None), "a different cluster");
     std::fs::create_dir(file("few")).unwrap();
     for name in ["identity", "cluster", "member.key", "ca.pem"] {
         std::fs::copy(format!("{keys}/{name}"), at.join("few").join(name)).unwrap();
@@ -248,23 +248,27 @@ fn partial_backup_of_another_log_is_not_resumed() {
     let refused = |bytes: &[u8], words: &str| {
         std::fs::write(file("mine.part"), bytes).unwrap();
         backup(&[]).fails(1, words);
-        assert_eq!(std::fs::read(file("mine.part")).unwrap(), bytes, "it is as it was");
+        assert_eq!(
+            std::fs::read(file("mine.part")).unwrap(),
+            bytes,
+            "the partial file is unchanged"
+        );
     };
-    refused(b"something of mine", "is no backup");
-    refused(&strangers[..strangers.len() - 4], "and the cluster is in");
-    refused(&this[..this.len() - 4], "has not come so far");
+    refused(b"something of mine", "is not a backup");
+    refused(&strangers[..strangers.len() - 4], "but the cluster is in epoch");
+    refused(&this[..this.len() - 4], "the cluster has not reached");
     for n in 0..15 {
         shell.run(&format!("tenant create that-{n}")).ok();
     }
     // Partial files: complete except for the end record, half complete, and older than the resumed
     // one.
-    refused(&this[..this.len() - 4], "of another history");
-    refused(&this[..this.len() * 2 / 3], "of another history");
+    refused(&this[..this.len() - 4], "differ from the cluster's history");
+    refused(&this[..this.len() * 2 / 3], "differ from the cluster's history");
     let part = std::fs::File::options().append(true).open(file("mine.part")).unwrap();
     part.set_modified(std::time::SystemTime::now() - Duration::from_secs(7200)).unwrap();
-    backup(&[]).fails(1, "of another history");
+    backup(&[]).fails(1, "differ from the cluster's history");
     let output = backup(&["--force"]).ok();
-    assert!(output.err.contains("beginning anew"), "{}", output.err);
+    assert!(output.err.contains("starting over"), "{}", output.err);
     assert!(!at.join("mine.part").exists() && at.join("mine").exists());
 }
 
@@ -317,7 +321,7 @@ fn restore_directory_is_locked_and_cannot_start_until_complete() {
     running.wait().unwrap();
 
     // The restore left a partial directory.
-    refused(start(&[]), "has not finished");
+    refused(start(&[]), "has an unfinished restore");
     assert!(
         !data.join("keys").exists() && data.join(".restoring").exists(),
         "the refusal changed nothing"
@@ -329,8 +333,8 @@ fn restore_directory_is_locked_and_cannot_start_until_complete() {
     std::fs::rename(data.join("keys"), data.join(".restoring/keys")).unwrap();
     // A log that starts from a base state has this too.
     std::fs::create_dir_all(data.join("tiles")).unwrap();
-    refused(start(&[]), "`cvlan-api restore` with the same backup");
-    refused(start(&["log", "verify"]), "has not finished");
+    refused(start(&[]), "`cvlan-api restore` again with the same backup");
+    refused(start(&["log", "verify"]), "has an unfinished restore");
     assert!(restore(&at.join("whole")).output().unwrap().status.success());
     let (good, output) = start(&["log", "verify"]);
     assert!(good, "{output}");

@@ -29,7 +29,7 @@ fn bad_input_is_one_line_and_changes_nothing() {
         ("token create --cvlan office --expires 59s", 1, "(expiry_invalid)"),
         ("token get nope", 1, "(token_not_found)"),
         ("node list --sort nope", 1, "(sort_invalid)"),
-        ("node list --columns name,nope", 2, "there is no column \"nope\""),
+        ("node list --columns name,nope", 2, "unknown column \"nope\""),
         ("tenant delete acme --yes", 1, "(tenant_not_empty)"),
         ("cvlan delete office --yes", 1, "(cvlan_not_empty)"),
         ("tenant delete acme", 2, "--yes"),
@@ -82,7 +82,7 @@ fn corrupt_context_file_is_reported() {
     shell.run("status").fails(1, "(context_damaged)");
     let nowhere = Shell::new();
     nowhere.run("status").fails(1, "(not_logged_in)");
-    assert!(!nowhere.dir.path().join("contexts.json").exists(), "looking makes no files");
+    assert!(!nowhere.dir.path().join("contexts.json").exists(), "a read creates no files");
 }
 
 #[test]

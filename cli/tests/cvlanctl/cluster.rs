@@ -20,13 +20,13 @@ fn members_are_added_and_removed() {
     assert!(token.starts_with("cvm_") && token.lines().count() == 1, "{token}");
     let shown = shell.run("cluster add m3 --expires 10m").ok();
     assert!(
-        shown.out.contains("CVLAN_JOIN_TOKEN=cvm_") && shown.err.contains("shown this once"),
+        shown.out.contains("CVLAN_JOIN_TOKEN=cvm_") && shown.err.contains("shown only once"),
         "{shown:?}"
     );
     shell.run("cluster add m2").fails(1, "member");
     shell.run("cluster add 7").fails(1, "name_invalid");
     let wrong = shell.run("cluster add m4 --expires 1y");
-    assert!(wrong.exit == 2 && wrong.err.contains("is no time"), "{wrong:?}");
+    assert!(wrong.exit == 2 && wrong.err.contains("is not a valid duration"), "{wrong:?}");
     let listed = shell.run("cluster status -o json").json();
     let items = listed["items"].as_array().unwrap();
     assert_eq!(items.len(), 3);
@@ -46,7 +46,7 @@ fn members_are_added_and_removed() {
     shell.run("cluster remove m3 --yes").ok();
     assert_eq!(status().len(), 1);
     let sheet = shell.run("status").ok().out;
-    assert!(sheet.contains("1 of 1 members vote; founder leads"), "{sheet}");
+    assert!(sheet.contains("1 of 1 members are voters; founder is the leader"), "{sheet}");
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn client_fails_over_to_the_next_controller() {
         let words: Vec<&str> = line.split(' ').collect();
         let output = shell.with_stdin(&words, &controller.password).ok();
         assert!(
-            output.err.contains(&format!("asking {}", controller.url)),
+            output.err.contains(&format!("trying {}", controller.url)),
             "{line}: {}",
             output.err
         );
@@ -100,7 +100,7 @@ fn client_fails_over_to_the_next_controller() {
     shell.tamper("urls", json!([controller.url]));
     let output = shell.run("tenant create beta").ok();
     assert!(
-        output.err.contains(&format!("{mute} does not answer; asking {}", controller.url)),
+        output.err.contains(&format!("{mute} is not responding; trying {}", controller.url)),
         "{}",
         output.err
     );
@@ -168,7 +168,7 @@ fn write_with_lost_response_is_retried_and_applied_once() {
     let output = child.wait_with_output().unwrap();
     threads.into_iter().for_each(|t| t.join().unwrap());
     let err = String::from_utf8(output.stderr).unwrap();
-    assert!(output.status.success() && err.contains("does not answer; asking"), "{err}");
+    assert!(output.status.success() && err.contains("is not responding; trying"), "{err}");
     assert_eq!(other.run("tenant list -o name").ok().out, "acme\n");
     let events = other.run("events --columns what --no-headers").ok().out;
     assert_eq!(events.lines().filter(|l| l.contains("tenant acme created")).count(), 1, "{events}");

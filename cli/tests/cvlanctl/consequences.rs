@@ -63,7 +63,9 @@ fn rules_are_named_before_a_deletion_and_show_the_last_name_after_it() {
     shell.run("policy deny any node:old-db all --except group:front --name db-closed").ok();
     shell.run("policy deny cvlan:office node:cache all --name cache-closed").ok();
     shell.run("node rename old-db db").ok();
-    shell.run("group delete front --yes").fails(1, "group front: rule db-closed (group_in_use)");
+    shell
+        .run("group delete front --yes")
+        .fails(1, "group front is used in the access rules: rule db-closed (group_in_use)");
 
     let output = shell.run("node delete db --yes").ok().err;
     assert!(output.contains("rule db-closed (deny) refers to node:db"), "{output}");

@@ -10,9 +10,9 @@ use x25519_dalek::StaticSecret;
 fn commands_need_only_minimal_arguments() {
     let controller = Controller::start();
     let shell = Shell::admin(&controller);
-    shell.run("cvlan list").fails(2, "there is no tenant yet");
+    shell.run("cvlan list").fails(2, "no tenant exists yet");
     shell.run("tenant create acme").ok();
-    shell.run("token create --expires 1h").fails(2, "there is no CVLAN yet");
+    shell.run("token create --expires 1h").fails(2, "no CVLAN exists yet");
     shell.run("cvlan create office --ipv4 10.20.0.0/24").ok();
     shell.run("token create --install").fails(1, "(no_packages)");
     assert_eq!(shell.run("token list -o json").json(), json!({"items": []}));
@@ -24,14 +24,16 @@ fn commands_need_only_minimal_arguments() {
     shell.run("cvlan create lab").ok();
     shell
         .run("token create --expires 1h")
-        .fails(2, "which CVLAN? There are lab, office; say --cvlan");
+        .fails(2, "more than one CVLAN exists (lab, office); select one with --cvlan");
     shell.run("cvlan delete office --yes").fails(1, "(cvlan_not_empty)");
     let output = shell.run("cvlan delete office --with-nodes --yes").ok();
-    assert_eq!(output.err, "CVLAN office is deleted, with 3 nodes\n");
+    assert_eq!(output.err, "deleted CVLAN office, with 3 nodes\n");
     let output = shell.run("cvlan create wide --ipv4 8.8.8.0/24").ok();
     assert!(output.err.starts_with("warning: 8.8.8.0/24 is a public range"), "{}", output.err);
     shell.run("tenant create other").ok();
-    shell.run("cvlan list").fails(2, "which tenant? There are acme, other; say -t TENANT");
+    shell
+        .run("cvlan list")
+        .fails(2, "more than one tenant exists (acme, other); select one with -t TENANT");
 }
 
 fn a_phone_gets_its_settings(shell: &Shell) {
@@ -71,17 +73,14 @@ fn a_phone_gets_its_settings(shell: &Shell) {
 
 fn names_are_found(shell: &Shell) {
     for (line, words) in [
-        ("node get phne", "there is no node \"phne\" in tenant acme; did you mean phone?"),
+        ("node get phne", "node \"phne\" not found in tenant acme; did you mean phone?"),
         (
             "token create --cvlan offcie --expires 1h",
-            "no CVLAN \"offcie\" in tenant acme; did you mean office?",
+            "CVLAN \"offcie\" not found in tenant acme; did you mean office?",
         ),
         ("node create x --cvlan offcie", "did you mean office?"),
-        ("-t acne node list", "there is no tenant \"acne\"; did you mean acme?"),
-        (
-            "--context 127.0.0.1 status",
-            "there is no context \"127.0.0.1\"; did you mean 127.0.0.1:",
-        ),
+        ("-t acne node list", "tenant \"acne\" not found; did you mean acme?"),
+        ("--context 127.0.0.1 status", "context \"127.0.0.1\" not found; did you mean 127.0.0.1:"),
     ] {
         shell.run(line).fails(1, words);
     }
@@ -144,10 +143,11 @@ fn a_spreadsheet_is_read_as_it_is_saved() {
     import(&[]).fails(1, "line 4, device \"a\": ");
     import(&["--dry-run"]).fails(1, "line 4, device \"a\": ");
     assert_eq!(import(&["--dry-run", "--skip-existing"]).ok().out, "a\nc\n");
-    import(&["--dry-run", "--cvlan", "lab"]).fails(1, "there is no CVLAN \"lab\"");
-    assert_eq!(import(&["--skip-existing"]).ok().err, "nodes added: 1; there already: 1\n");
+    import(&["--dry-run", "--cvlan", "lab"]).fails(1, "CVLAN \"lab\" not found");
+    assert_eq!(import(&["--skip-existing"]).ok().err, "nodes added: 1; already existing: 1\n");
     std::fs::write(&file, table(&[("a", 4)])).unwrap();
-    import(&["--skip-existing"]).fails(1, "another key (node_exists)");
+    import(&["--skip-existing"])
+        .fails(1, "a different key already exists in the CVLAN (node_exists)");
 }
 
 #[test]
@@ -214,7 +214,9 @@ fn a_new_route_outdates_a_file_until_it_is_issued_again() {
         output.out.contains("10.20.0.0/24, 192.168.1.0/24\n") && output.err.contains('█'),
         "{output:?}"
     );
-    shell.args(&["node", "config", "phone", "--private-key", old]).fails(2, "has no private key");
+    shell
+        .args(&["node", "config", "phone", "--private-key", old])
+        .fails(2, "does not contain the private key");
     assert_eq!((state("phone").as_str(), link(ends[0]).as_str()), ("current\n", "none"));
     shell.run("route delete 192.168.1.0/24 --yes").ok();
     assert_eq!(state("phone"), "outdated: routes\n");

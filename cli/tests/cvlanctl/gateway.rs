@@ -19,14 +19,14 @@ fn a_phone_has_one_peer() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let vrouter =
         runtime.block_on(VRouter::join(&controller.member, &token, "gw.example.net:51820"));
-    shell.run("gateway set edge1 edge2 edge3").fails(1, "one or two play a gateway");
+    shell.run("gateway set edge1 edge2 edge3").fails(1, "a gateway needs one or two");
     shell.run("gateway set edge1").ok();
 
     // The vrouter has not generated the gateway's key yet, so the command waits for it.
     let mut create = shell.command(&["node", "create", "phone"]).spawn().unwrap();
     let (mut output, mut line) = (BufReader::new(create.stderr.take().unwrap()), String::new());
     output.read_line(&mut line).unwrap();
-    assert!(line.starts_with("waiting until vrouter edge1 has started"), "{line}");
+    assert!(line.starts_with("waiting for vrouter edge1 to start"), "{line}");
     let cvlan = shell.run("cvlan get office -o json").json();
     let wg = StaticSecret::from(random::<32>());
     let keyed = vrouter.offer(&controller.member, cvlan["id"].as_str().unwrap(), &wg);
@@ -49,7 +49,7 @@ fn a_phone_has_one_peer() {
             output.err
         );
     }
-    shell.run("node config gateway").fails(2, "its vrouter has its key");
+    shell.run("node config gateway").fails(2, "its vrouter manages its key");
     shell.run("node delete gateway --yes").fails(1, "hint: cvlanctl gateway unset");
     assert!(shell.run("gateway get").ok().out.contains("phone, tv"));
     assert!(shell.run("gateway list --no-headers").ok().out.starts_with("office"));
@@ -61,9 +61,9 @@ fn a_phone_has_one_peer() {
     assert!(shell.run("node config phone").ok().out.contains("Address = 10.20.0.2/24"));
 
     let output = shell.run("gateway set edge1").ok();
-    assert!(output.err.contains("need new settings: tv."), "{}", output.err);
+    assert!(output.err.contains("need a new configuration: tv."), "{}", output.err);
     let output = shell.run("vrouter drain edge1").ok();
-    assert!(output.err.contains("no second vrouter, and stay: office of acme"), "{}", output.err);
+    assert!(output.err.contains("no standby and will not move: office of acme"), "{}", output.err);
     assert!(shell.run("vrouter list").ok().out.contains("draining"));
     shell.run("vrouter drain edge1 --off").ok();
     assert!(shell.run("vrouter list").ok().out.contains("joined"));

@@ -18,7 +18,9 @@ fn devices_are_imported_from_a_file() {
     let lines: Vec<_> = (0..620).map(line).collect();
     std::fs::write(&file, lines.join("\n")).unwrap();
     let path = file.to_str().unwrap();
-    shell.args(&["node", "import", path]).fails(2, "line 1, device \"dev-0\": which CVLAN?");
+    shell
+        .args(&["node", "import", path])
+        .fails(2, "line 1, device \"dev-0\": more than one CVLAN exists");
     let output = shell.args(&["node", "import", path, "--cvlan", "warehouse"]).ok();
     assert_eq!((output.out.as_str(), output.err.as_str()), ("", "nodes added: 620\n"));
     // A second import adds nothing and explains why.
@@ -33,7 +35,7 @@ fn devices_are_imported_from_a_file() {
     std::fs::write(&file, "[7]").unwrap();
     shell
         .args(&["node", "import", path, "--cvlan", "warehouse"])
-        .fails(2, "line 1: 7 is no JSON object");
+        .fails(2, "line 1: 7 is not a JSON object");
     std::fs::write(&file, "[{\"name\": \"a\", \"cvlan\": 7}]").unwrap();
     shell
         .args(&["node", "import", path, "--cvlan", "warehouse"])

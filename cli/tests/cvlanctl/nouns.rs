@@ -77,7 +77,7 @@ fn tokens(shell: &Shell) {
     let lines: Vec<_> = output.out.lines().collect();
     assert_eq!(lines[0], "cvland &");
     assert!(lines[1].starts_with("echo cvj_") && lines.len() == 2, "{}", output.out);
-    assert!(output.err.contains("1 machine into CVLAN office, good until 20"), "{}", output.err);
+    assert!(output.err.contains("1 machine in CVLAN office, valid until 20"), "{}", output.err);
 
     let made = shell.run("token create --cvlan office --expires 90s -o json").json();
     assert!(
@@ -175,7 +175,7 @@ fn nodes(shell: &Shell) {
         reached("198.51.100.7:51820 192.0.2.1:51820"),
         json!(["198.51.100.7:51820", "192.0.2.1:51820"])
     );
-    assert_eq!(shell.run("node endpoints printer").exit, 2, "not by a slip of the finger");
+    assert_eq!(shell.run("node endpoints printer").exit, 2, "clearing requires --none");
     assert!(reached("--none").as_array().is_none_or(Vec::is_empty), "it has none any more");
     several_nodes(shell);
 }
@@ -184,12 +184,14 @@ fn nodes(shell: &Shell) {
 fn several_nodes(shell: &Shell) {
     let tagged = || shell.run("node list --tag lab -o name").ok().out;
     shell.run("node update web-2 none --add-tag lab").fails(1, "(node_not_found)");
-    shell.run("node update web-2 web-3 --name web").fails(2, "change without --name");
+    shell
+        .run("node update web-2 web-3 --name web")
+        .fails(2, "cannot be combined with tag changes or multiple nodes");
     shell.args(&["node", "update", "--where", "tag", "--add-tag", "lab"]).fails(2, "tag db");
     shell.args(&["node", "update", "--where", "tag none", "--add-tag", "lab"]).fails(2, "no node");
     assert_eq!(tagged(), "");
     let done = shell.run("node update web-2 web-3 --add-tag lab").ok();
-    assert_eq!(done.err, "done for 2 nodes: web-2, web-3\n");
+    assert_eq!(done.err, "updated 2 nodes: web-2, web-3\n");
     assert_eq!(tagged(), "web-2\nweb-3\n");
     shell.args(&["node", "disable", "--where", "tag lab"]).ok();
     assert_eq!(shell.run("node list --status disabled -o name").ok().out, "web-2\nweb-3\n");
@@ -200,7 +202,7 @@ fn several_nodes(shell: &Shell) {
 }
 
 fn targets(shell: &Shell) {
-    let output = shell.run("node get web").fails(1, "\"web\" may be 2 nodes: web-2 (");
+    let output = shell.run("node get web").fails(1, "\"web\" matches 2 nodes: web-2 (");
     assert!(
         output.err.contains("web-3 (") && output.err.contains("(name_ambiguous)"),
         "{}",
@@ -211,13 +213,13 @@ fn targets(shell: &Shell) {
     for line in
         ["node delete pri --yes", "node disable pri", "token create --cvlan off --expires 1h"]
     {
-        shell.run(line).fails(1, "the whole name or id is needed");
+        shell.run(line).fails(1, "the full name or id is required");
     }
-    assert_eq!(shell.run("node get pri -o name").ok().out, "printer\n", "the start of one name");
+    assert_eq!(shell.run("node get pri -o name").ok().out, "printer\n", "a unique name prefix");
     let id = shell.run("node get printer -o json").json()["id"].as_str().unwrap().to_owned();
     assert_eq!(shell.run(&format!("node get {id} -o name")).ok().out, "printer\n");
     assert_eq!(shell.run("node get 10.20.0.2 -o name").ok().out, "printer\n");
-    shell.args(&["node", "get", ".."]).fails(2, "is no name");
+    shell.args(&["node", "get", ".."]).fails(2, "is not a valid name");
     shell.args(&["node", "get", "a/../b"]).fails(1, "(node_not_found)");
 
     // If two CVLANs have the same name, the exact name is ambiguous and the id is required.
@@ -235,7 +237,7 @@ fn targets(shell: &Shell) {
             "json",
         ])
         .json();
-    shell.run("node get printer").fails(1, "\"printer\" may be 2 nodes: printer (");
+    shell.run("node get printer").fails(1, "\"printer\" matches 2 nodes: printer (");
     shell.run(&format!("node delete {} --yes", twin["id"].as_str().unwrap())).ok();
     shell.run("node get printer").ok();
 
@@ -274,11 +276,11 @@ fn log_commands(shell: &Shell) {
     assert!(
         sheet
             .out
-            .starts_with("result      ok: every event replays to the state that runs\nevents "),
+            .starts_with("result      ok: replaying all events reproduces the live state\nevents "),
         "{}",
         sheet.out
     );
-    assert_eq!(sheet.err, "", "no spinner where no terminal is");
+    assert_eq!(sheet.err, "", "no spinner without a terminal");
 
     let status = shell.run("status -o json").json();
     assert_eq!(
@@ -355,7 +357,7 @@ async fn a_machine_that_was_refused_is_listed_with_the_reason() {
     assert_eq!(table[1][1..3], ["lost", "127.0.0.1"]);
     let columns = shell.run("node refusals --columns code,hostname --no-headers").ok().out;
     assert_eq!(columns, "csr_invalid  lost\n");
-    shell.run("node refusals --columns ipv4").fails(2, "there is no column");
+    shell.run("node refusals --columns ipv4").fails(2, "unknown column");
 }
 
 #[test]

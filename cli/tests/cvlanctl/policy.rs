@@ -34,11 +34,11 @@ fn policy_is_previewed_before_it_is_applied() {
     std::fs::write(file, POLICY).unwrap();
     let preview = shell.args(&["policy", "preview", "-f", file]).ok();
     assert_eq!(cells(&preview.out)[1], ["loses", "ci", "db", "tcp/5432"]);
-    let change = "pairs of nodes that gain: 0; that lose: 1";
+    let change = "node pairs that gain access: 0; that lose access: 1";
     assert!(preview.err.contains(change), "{}", preview.err);
     shell.run("policy confirm").fails(1, "(policy_not_on_trial)");
     let tried = shell.args(&["policy", "apply", "-f", file, "--confirm-within", "5m"]).ok();
-    assert!(tried.err.contains("unless `cvlanctl policy confirm`"), "{}", tried.err);
+    assert!(tried.err.contains("unless you run `cvlanctl policy confirm`"), "{}", tried.err);
     shell.run("policy confirm --take-back").ok();
     assert_eq!(shell.run("policy show -o name").ok().out, "within-cvlan\n");
     shell.args(&["policy", "apply", "-f", file, "--confirm-within", "5m"]).ok();
@@ -53,9 +53,9 @@ fn policy_is_previewed_before_it_is_applied() {
     assert_eq!(shell.run("policy who ci --outbound -o name").ok().out, "ann\ndb\n");
 
     let why = shell.run("why ci db postgres").ok().out;
-    assert!(why.starts_with("ci does not reach db on tcp/5432\n"), "{why}");
+    assert!(why.starts_with("ci cannot reach db on tcp/5432\n"), "{why}");
     assert_eq!(cells(&why)[3][..2], ["rules", "broken"]);
-    assert!(why.contains("on the page Access"), "the remedy: {why}");
+    assert!(why.contains("on the Access page"), "the remedy: {why}");
     assert_eq!(shell.run("why ann db postgres -o name").ok().out, "passes\n");
 
     shell.run("node update ci --status disabled").ok();
@@ -83,7 +83,7 @@ fn policy_is_previewed_before_it_is_applied() {
     std::fs::write(file, POLICY.replace("group:dba", "group:dbaa")).unwrap();
     let wrong = shell.args(&["policy", "apply", "-f", file]);
     let location = "policy.yaml, line 4: rule 2 of 2, \"closed\": except: ";
-    wrong.fails(1, &format!("{location}there is no group \"dbaa\""));
+    wrong.fails(1, &format!("{location}group \"dbaa\" not found"));
     std::fs::write(file, POLICY.replace("expect: deny", "expect: allow")).unwrap();
     let broken = shell.args(&["policy", "apply", "-f", file]);
     broken.fails(1, "policy.yaml, line 6: test 1 of 1 would fail");
@@ -99,11 +99,11 @@ fn individual_rules_are_added_and_deleted() {
     assert!(allowed.err.contains(warned), "a tag may have a typing error: {}", allowed.err);
     let table = cells(&allowed.out);
     assert_eq!(table[1][..5], ["rule-2", "allow", "tcp/22,udp/53", "tag:ops", "any"]);
-    assert!(table[1][5].ends_with('Z'), "its end: {table:?}");
+    assert!(table[1][5].ends_with('Z'), "its expiry: {table:?}");
     shell.run("policy deny any tag:db all --except tag:app --name closed").ok();
     let names = || shell.run("policy show -o name").ok().out;
     assert_eq!(names(), "within-cvlan\nrule-2\nclosed\n");
-    shell.run("policy allow any any 22/tcp").fails(1, "write tcp/22");
+    shell.run("policy allow any any 22/tcp").fails(1, "use tcp/22");
     shell.run("policy delete rule-2").fails(2, "--yes");
     shell.run("policy delete rule-2 --yes").ok();
     shell.run("policy delete rule-2 --yes").fails(1, "(rule_not_found)");
@@ -150,7 +150,7 @@ fn tailscale_policy_is_converted_to_rules() {
         std::fs::write(&file, text).unwrap();
         let output = shell.args(&["policy", "import", path]).ok();
         assert_eq!(output.out.split_once('\n').unwrap().1, CONVERTED);
-        let note = "acl.hujson, line 6: rule acl-2 is switched off: srcPosture has no equivalent";
+        let note = "acl.hujson, line 6: rule acl-2 is disabled: srcPosture has no equivalent";
         assert!(output.err.contains(note), "{}", output.err);
         let group = r"group create dba --description 'ann@example.com, o'\''neil@example.com'";
         assert!(output.err.contains(group), "{}", output.err);
@@ -166,22 +166,22 @@ fn tailscale_policy_is_converted_to_rules() {
     }
     let prompted = shell.args(&["policy", "import", path, "--apply"]);
     assert!(prompted.exit == 2 && prompted.err.contains("say --yes"), "{}", prompted.err);
-    assert!(prompted.err.contains("that gain: 0; that lose: 6"), "{}", prompted.err);
+    assert!(prompted.err.contains("that gain access: 0; that lose access: 6"), "{}", prompted.err);
     assert_eq!(shell.run("group list -o name").ok().out, "");
     let applied = shell.args(&["policy", "import", path, "--apply", "--yes"]).ok().err;
-    assert!(applied.contains("group dba is made and empty; add the nodes of ann@"), "{applied}");
+    assert!(applied.contains("created empty group dba; add the nodes of ann@"), "{applied}");
     assert!(applied.contains("the policy has 1 rule and 2 tests"), "{applied}");
     assert_eq!(shell.run("policy explain ci db tcp/5432 -o name").ok().out, "allow\n");
     assert_eq!(shell.run("policy explain ann db tcp/5432 -o name").ok().out, "deny\n");
     let same = shell.with_stdin(&["policy", "preview", "-f", "-"], CONVERTED).ok().err;
-    assert!(same.starts_with("no node gains or loses anything\n"), "{same}");
+    assert!(same.starts_with("no node gains or loses access\n"), "{same}");
     shell.args(&["policy", "import", path, "--apply", "--yes"]).ok();
     shell.run("group update dba --description others").ok();
     let other = shell.args(&["policy", "import", path, "--apply", "--yes"]);
-    let refused = "group dba is there already, and is not described as ann@example.com, o'neil@";
+    let refused = "group dba already exists, and its description is not ann@example.com, o'neil@";
     assert!(other.exit == 2 && other.err.contains(refused), "{}", other.err);
 
     std::fs::write(&file, "{\"acls\": [}").unwrap();
     let wrong = shell.args(&["policy", "import", path]);
-    wrong.fails(2, "acl.hujson: line 1, column 11: a value is missing before }");
+    wrong.fails(2, "acl.hujson: line 1, column 11: expected a value before }");
 }

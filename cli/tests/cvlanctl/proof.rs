@@ -112,11 +112,11 @@ fn export_is_verified_offline_and_tampering_is_reported() {
         let hidden = report["hidden"].as_str().unwrap() != "0";
         assert_eq!(hidden, file.starts_with("acme"), "{report}");
     }
-    fixture.fails("log verify @late.ndjson", &format!("say so with --from {last}"));
+    fixture.fails("log verify @late.ndjson", &format!("if that is intended, pass --from {last}"));
     let sheet = fixture.run(&format!("log verify @late.ndjson --from {last}"));
     assert!(
         sheet.contains(&format!("1 shown, {} hidden", last - 1))
-            && sheet.contains("name the voters' keys"),
+            && sheet.contains("pass the voters' keys"),
         "{sheet}"
     );
     fixture.fails(&format!("log verify @late.ndjson --from {last} --held @held.note"), "--since");
@@ -145,7 +145,7 @@ fn export_is_verified_offline_and_tampering_is_reported() {
     };
     let mut bad = all.clone();
     bad[12]["event"]["decoded"]["reason"] = json!("another");
-    verify(&bad, "record 13, event 12: it was altered");
+    verify(&bad, "record 13, event 12: the event was altered");
     bad.clone_from(&all);
     bad[12]["event"]["redacted"] = json!(true);
     verify(&bad, "has no secret");
@@ -157,26 +157,26 @@ fn export_is_verified_offline_and_tampering_is_reported() {
     verify(&bad, "events 12 to 13 are missing");
     bad.clone_from(&all);
     bad.truncate(12);
-    verify(&bad, "it was cut off");
+    verify(&bad, "the file is truncated: the end record is missing");
     fixture.write("cut.ndjson", &fixture.read("all.ndjson")[..2000]);
-    fixture.fails("log verify @cut.ndjson", "cut off");
+    fixture.fails("log verify @cut.ndjson", "it is truncated");
     let mut bytes = std::fs::read(fixture.path("all.cvx")).unwrap();
     // Flip a bit within an event: a flipped length would be reported differently.
     let at = bytes.windows(6).rposition(|window| window == b"office").unwrap();
     bytes[at] ^= 1;
     std::fs::write(fixture.path("bad.cvx"), bytes).unwrap();
     fixture.fails("log verify @bad.cvx", "the record's checksum does not match");
-    fixture.fails("log verify @held.note", "does not begin with CVLANEXP");
-    fixture.fails("log verify @all.ndjson --keys @held.note", "is no verifier key");
-    fixture.fails("log verify @all.ndjson --held @voters.keys", "this is no signed note");
+    fixture.fails("log verify @held.note", "does not start with CVLANEXP");
+    fixture.fails("log verify @all.ndjson --keys @held.note", "is not a valid verifier key");
+    fixture.fails("log verify @all.ndjson --held @voters.keys", "not a valid signed note");
     fixture.fails("log verify @nothing", "No such file");
 
     // A foreign key, and a note from a different history.
     let key = "PeterNeumann+c74f20a3+ARpc2QcUPDhMQegwxbzhKqiBfsVkmqq/LDE4izWy10TW";
     fixture.write("others.keys", key);
-    fixture.fails("log verify @all.ndjson --keys @others.keys", "no majority");
+    fixture.fails("log verify @all.ndjson --keys @others.keys", "not signed by a majority");
     fixture.write("two.keys", &format!("# both\n{key}\n{}", fixture.read("voters.keys")));
-    fixture.fails("log verify @all.ndjson --keys @two.keys", "no majority");
+    fixture.fails("log verify @all.ndjson --keys @two.keys", "not signed by a majority");
     let root = fixture.read("held.note").lines().nth(2).unwrap().to_owned();
     let first = if root.starts_with('A') { 'B' } else { 'A' };
     let other = fixture.read("held.note").replace(&root, &format!("{first}{}", &root[1..]));
@@ -187,8 +187,8 @@ fn export_is_verified_offline_and_tampering_is_reported() {
         "later.note",
         &fixture.read("held.note").replacen(&format!("\n{old}\n"), "\n99999\n", 1),
     );
-    fixture.fails("log verify @all.ndjson --held @later.note", "the end was cut off");
-    fixture.fails("log verify --held @later.note", "its end was cut off");
+    fixture.fails("log verify @all.ndjson --held @later.note", "it was truncated, or requested");
+    fixture.fails("log verify --held @later.note", "the log was truncated");
 }
 
 #[test]

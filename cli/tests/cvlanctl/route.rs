@@ -54,7 +54,7 @@ fn subnet_routes_and_exit_nodes_are_managed() {
         assert!(history.contains(line), "{line} is not in: {history}");
     }
     let output = shell.run("route delete 192.168.1.0/24 --yes").ok().err;
-    assert_eq!(output, "the route to 192.168.1.0/24 via nas-2 is deleted\n");
+    assert_eq!(output, "deleted the route to 192.168.1.0/24 via nas-2\n");
 
     // A device keeps its exit node until that machine is deleted.
     shell.run("route add 0.0.0.0/0 --via nas").ok();
@@ -63,7 +63,7 @@ fn subnet_routes_and_exit_nodes_are_managed() {
     let settings = shell.run("node config tv").ok().out;
     assert!(settings.contains("AllowedIPs = 10.20.0.2/32, 0.0.0.0/0\n"), "{settings}");
     let output = shell.run("node delete nas --yes").ok().err;
-    assert!(output.contains("lose their exit to the internet: tv."), "{output}");
+    assert!(output.contains("lose their exit node: tv."), "{output}");
     assert!(output.ends_with("node nas is deleted, with the route to 0.0.0.0/0\n"), "{output}");
-    shell.run("node config tv").fails(2, "the exit of tv is deleted");
+    shell.run("node config tv").fails(2, "the exit node of tv has been deleted");
 }

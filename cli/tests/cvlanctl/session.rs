@@ -24,7 +24,7 @@ fn session_is_stored_in_its_context() {
     );
     assert!(
         !std::fs::read_to_string(&file).unwrap().contains(&controller.password),
-        "the password is not kept"
+        "the password is not stored"
     );
 
     // Read-your-writes: the context stores the latest checkpoint.
@@ -118,7 +118,7 @@ fn controller_is_reached_through_a_configured_proxy() {
     shell.run("--proxy socks5://127.0.0.1:1 tenant list").fails(2, "http://HOST:PORT");
     let other = ["login", "https://other.test:1", "--ca-pin", &controller.pin, "--password-stdin"];
     let other = [&["--proxy", &proxy][..], &other].concat();
-    shell.with_stdin(&other, "x").fails(1, "refused: 502 Not known");
+    shell.with_stdin(&other, "x").fails(1, "rejected the connection: 502 Not known");
 }
 
 #[tokio::test]
@@ -226,10 +226,7 @@ fn controller_with_another_ca_is_rejected() {
     let login = |url: &str, pin: &str| {
         let output = shell
             .with_stdin(&["login", url, "--ca-pin", pin, "--password-stdin"], &controller.password);
-        assert!(
-            !shell.dir.path().join("contexts.json").exists(),
-            "nothing is kept of a login that failed"
-        );
+        assert!(!shell.dir.path().join("contexts.json").exists(), "a failed login stores nothing");
         output
     };
     login(&controller.url, &other.pin).fails(1, "(ca_pin_mismatch)");
@@ -239,7 +236,7 @@ fn controller_with_another_ca_is_rejected() {
     login(&controller.url.replace("127.0.0.1", "127.0.0.2"), &controller.pin)
         .fails(1, "(unreachable)");
     shell.run(&format!("login {}", controller.url)).fails(2, "--ca-pin");
-    shell.run("login").fails(2, "which controller?");
+    shell.run("login").fails(2, "no controller specified");
 
     // A context whose URL is served by a foreign controller.
     let shell = Shell::admin(&controller);
@@ -302,20 +299,20 @@ fn a_password_is_typed_without_echo() {
     let shell = Shell::new();
     let login = ["login", &controller.url, "--ca-pin", &controller.pin];
     let mut terminal = Terminal::start(&shell, &login);
-    terminal.read_until("Password of admin: ");
+    terminal.read_until("Password for admin: ");
     assert!(!terminal.echo());
     writeln!(terminal.master, "{}", controller.password).unwrap();
-    let shown = terminal.read_until("is the current one");
+    let shown = terminal.read_until("current context is");
     assert!(!shown.contains(&controller.password), "{shown}");
     assert_eq!(terminal.exit(), Some(0));
-    assert!(terminal.echo(), "it is given back as it was");
+    assert!(terminal.echo(), "echo is restored");
     shell.run("status").ok();
 
     let mut terminal = Terminal::start(&Shell::new(), &login);
-    terminal.read_until("Password of admin: ");
+    terminal.read_until("Password for admin: ");
     terminal.master.write_all(b"\x03").unwrap();
     assert_eq!(terminal.exit(), Some(130), "Ctrl-C");
-    assert!(terminal.echo(), "it is given back as it was");
+    assert!(terminal.echo(), "echo is restored");
 }
 
 #[test]

@@ -91,7 +91,7 @@ fn deleted_resource_keeps_its_history() {
     // Two deleted resources with the same name are ambiguous; the command never guesses.
     node(&shell, "c", 3);
     shell.run("node delete c --yes").ok();
-    let output = history("node c").fails(1, "2 nodes are or were once called \"c\": ");
+    let output = history("node c").fails(1, "2 nodes are or were named \"c\": ");
     let id = output.err.split("\"c\": ").nth(1).unwrap().split(',').next().unwrap().to_owned();
     assert_eq!(history(&format!("node {id}")).ok().out, of_c);
 }
@@ -136,7 +136,7 @@ fn follow_misses_no_event_across_a_controller_crash() {
             .parse::<u64>()
             .unwrap()
     };
-    assert_eq!(seq(&live.line()), 6, "from where it was asked");
+    assert_eq!(seq(&live.line()), 6, "it starts at --from");
     node(&shell, "a", 1);
     assert_eq!(seq(&live.line()), 7);
     controller.kill();
@@ -144,7 +144,7 @@ fn follow_misses_no_event_across_a_controller_crash() {
     controller.start_again();
     node(&shell, "b", 2);
     node(&shell, "c", 3);
-    assert_eq!([seq(&live.line()), seq(&live.line())], [8, 9], "none left out, none twice");
+    assert_eq!([seq(&live.line()), seq(&live.line())], [8, 9], "no event is skipped or repeated");
     drop(live);
 
     let all = shell.run("events --columns seq,what --no-headers").ok().out;

@@ -30,7 +30,7 @@ fn tokens_of_a_departing_user_are_listed_and_revoked() {
     let end = format!("\n    cvlanctl -t acme token delete {id} --yes\n");
     for line in ["user role bob readonly", "user delete bob --yes"] {
         let output = shell.run(line).ok().err;
-        let is_reported = output.contains("3 more machines into office") && output.contains(&end);
+        let is_reported = output.contains("3 more machines in office") && output.contains(&end);
         assert!(is_reported && output.contains("--with-tokens"), "{line}: {output}");
     }
     // The log still identifies a deleted user.
@@ -38,7 +38,7 @@ fn tokens_of_a_departing_user_are_listed_and_revoked() {
 
     shell.with_stdin(&create, PASSWORD).ok();
     let output = shell.run("user delete bob --yes --with-tokens").ok().err;
-    assert_eq!(output, "user bob is deleted\n", "another bob");
+    assert_eq!(output, "deleted user bob\n", "another bob");
     shell.run(&format!("token delete {id} --yes")).ok();
 
     shell.with_stdin(&create, PASSWORD).ok();
@@ -75,7 +75,7 @@ fn api_keys_of_a_departing_user_are_listed_and_revoked() {
     // Resources created with the key also count as bob's.
     let output = shell.run("user delete bob --yes --with-tokens").ok().err;
     let ended = "API keys of bob that ended: 1\ntokens of bob that ended: 1\n";
-    assert_eq!(output, format!("user bob is deleted\n{ended}"));
+    assert_eq!(output, format!("deleted user bob\n{ended}"));
     bob.with_key(&key, "cvlan list").fails(1, "(api_key_invalid)");
     assert_eq!(shell.run("token list").ok().err, "no tokens\n");
 }

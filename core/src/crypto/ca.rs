@@ -370,8 +370,8 @@ mod tests {
         let refused = w.when(crate::Actor::System, retire(false)).unwrap_err();
         assert_eq!(refused.code, "ca_needed");
         assert!(
-            refused.detail.contains("1 of all")
-                && refused.detail.contains("lost: node web-20030000;")
+            refused.detail.contains("1 of the machines")
+                && refused.detail.contains("cut off: node web-20030000;")
         );
 
         let restored = Rules::load(&saved(&w.state)).unwrap();

@@ -384,20 +384,20 @@ mod tests {
             base
         }
         let cases: &[(&str, Change)] = &[
-            ("is not whole", &|r| drop(r.remove(2))),
-            ("is not whole", &|r| drop(r.drain(1..3))),
+            ("snapshot is incomplete", &|r| drop(r.remove(2))),
+            ("snapshot is incomplete", &|r| drop(r.drain(1..3))),
             ("the base snapshot is longer than the header declares", &|r| {
                 r.insert(3, r[2].clone())
             }),
             ("the base snapshot is longer than the header declares", &|r| {
                 r.insert(1, record(Kind::State(BackupState::default())))
             }),
-            ("what cannot be", &|r| base(r).seq = 309),
-            ("event 7 follows: 6 is due", &|r| base(r).seq = 5),
-            ("what cannot be", &|r| base(r).roots[0] = vec![1; 31].into()),
-            ("what cannot be", &|r| base(r).digest = Bytes::new()),
-            ("what cannot be", &|r| *base(r) = BackupBase::default()),
-            ("continues another history", &|r| base(r).roots[1] = vec![1; 32].into()),
+            ("snapshot is invalid", &|r| base(r).seq = 309),
+            ("found event 7, expected 6", &|r| base(r).seq = 5),
+            ("snapshot is invalid", &|r| base(r).roots[0] = vec![1; 31].into()),
+            ("snapshot is invalid", &|r| base(r).digest = Bytes::new()),
+            ("snapshot is invalid", &|r| *base(r) = BackupBase::default()),
+            ("continues a different history", &|r| base(r).roots[1] = vec![1; 32].into()),
         ];
         for (what, change) in cases {
             let mut records = records.clone();
@@ -412,19 +412,19 @@ mod tests {
         let (is_valid, _) = backup(&[1, 5, 3, 2]);
         type Change<'a> = &'a dyn Fn(&mut Vec<BackupRecord>);
         let cases: &[(&str, u64, Change)] = &[
-            ("cut off", 9, &|r| r.truncate(5)),
-            ("event 7 follows: 2 is due", 1, &|r| drop(r.remove(3))),
-            ("event 7 follows: 2 is due", 1, &|r| r.swap(3, 4)),
-            ("event 2 follows: 7 is due", 6, &|r| r.insert(4, r[3].clone())),
-            ("(11, 4) events and entries are announced, 9 and 3", 9, &|r| drop(r.remove(5))),
-            ("behind the end", 11, &|r| r.push(r[0].clone())),
-            ("begins with a header", 0, &|r| drop(r.remove(0))),
+            ("file is truncated", 9, &|r| r.truncate(5)),
+            ("found event 7, expected 2", 1, &|r| drop(r.remove(3))),
+            ("found event 7, expected 2", 1, &|r| r.swap(3, 4)),
+            ("found event 2, expected 7", 6, &|r| r.insert(4, r[3].clone())),
+            ("(11, 4) events and entries, but the file has 9 and 3", 9, &|r| drop(r.remove(5))),
+            ("after the end record", 11, &|r| r.push(r[0].clone())),
+            ("does not start with a header", 0, &|r| drop(r.remove(0))),
             ("duplicate header", 1, &|r| r.insert(2, r[0].clone())),
-            ("at once", 1, &|r| {
+            ("both events and members", 1, &|r| {
                 let Some(Kind::Entry(entry)) = &mut r[3].kind else { panic!() };
                 entry.members = Some(BackupMembers::default());
             }),
-            ("continues another history", 9, &|r| {
+            ("continues a different history", 9, &|r| {
                 // The same number of events, so the following sequence numbers still match.
                 let Some(Kind::Entry(old)) = &r[4].kind else { panic!() };
                 let old = entry_decode(&old.frame).unwrap();
@@ -433,11 +433,11 @@ mod tests {
                 (0..3).for_each(|_| drop(entry.push(|out| out.push(7)).to_vec()));
                 r[4] = record(Kind::Entry(BackupEntry { frame: entry.finish().0, members: None }));
             }),
-            ("not the one that was signed", 11, &|r| {
+            ("does not match the signed root", 11, &|r| {
                 let Some(Kind::Header(header)) = &mut r[0].kind else { panic!() };
                 header.epoch = Epoch([9; 16]).to_string();
             }),
-            ("checksum is wrong", 1, &|r| {
+            ("checksum does not match", 1, &|r| {
                 let Some(Kind::Entry(entry)) = &mut r[3].kind else { panic!() };
                 let mut bytes = entry.frame.to_vec();
                 bytes[60] ^= 1;

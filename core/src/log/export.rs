@@ -823,7 +823,7 @@ mod tests {
             while let Some((record, _)) = splitter.next_record()? {
                 records.push(record);
             }
-            if splitter.is_empty() { Ok(records) } else { Err("cut off".into()) }
+            if splitter.is_empty() { Ok(records) } else { Err("truncated".into()) }
         };
         assert_eq!(read(&bytes), Ok(export));
         for at in 0..bytes.len() {
@@ -871,17 +871,21 @@ mod tests {
             ("altered", Some(17), &|r| event(&mut r[17], &flip)),
             ("event 17 is missing", Some(17), &|r| drop(r.remove(17))),
             ("events 17 to 18 are missing", Some(17), &|r| drop(r.drain(17..19))),
-            ("comes where event 18", Some(17), &|r| r.insert(18, r[17].clone())),
+            ("found in place of event 18", Some(17), &|r| r.insert(18, r[17].clone())),
             ("event 17 is missing", Some(17), &|r| r.swap(17, 18)),
-            ("cut off", Some(100), &|r| r.truncate(100)),
+            ("file is truncated", Some(100), &|r| r.truncate(100)),
             ("events 300 to 300 are missing", Some(300), &|r| drop(r.remove(300))),
-            ("behind the end", None, &|r| r.push(r[1].clone())),
-            ("second header", None, &|r| r.insert(5, r[0].clone())),
-            ("begins with a header", None, &|r| drop(r.remove(0))),
-            ("its note", None, &|r| header(&mut r[0], &|h| h.note = h.note.replace("300", "301"))),
-            ("no majority", None, &|r| header(&mut r[0], &|h| h.note = log.note(300, &[2]))),
+            ("after the end record", None, &|r| r.push(r[1].clone())),
+            ("duplicate header", None, &|r| r.insert(5, r[0].clone())),
+            ("does not start with a header", None, &|r| drop(r.remove(0))),
+            ("signed note does not match the export", None, &|r| {
+                header(&mut r[0], &|h| h.note = h.note.replace("300", "301"))
+            }),
+            ("not signed by a majority", None, &|r| {
+                header(&mut r[0], &|h| h.note = log.note(300, &[2]))
+            }),
             // Like a single voter that rewrites history: the leaf matches, but the root does not.
-            ("attests another root at event 20", Some(25), &|r| {
+            ("attests a different root at event 20", Some(25), &|r| {
                 event(&mut r[16], &|e| {
                     flip(e);
                     (e.leaf, e.decoded) = (Bytes::copy_from_slice(&leaf_hash(&e.event)), None);
@@ -947,11 +951,11 @@ mod tests {
         }
         exporter.end(&mut records);
         let fault = check(&records, &[]).unwrap_err();
-        assert!(fault.what.contains("has its number 4 here, and 3 is due"), "{fault}");
+        assert!(fault.what.contains("has sequence number 4, expected 3"), "{fault}");
         // The export contains another tenant's event.
         let mut records = one.clone();
         header(&mut records[0], &|h| h.tenant_id = TENANTS[1].to_owned());
-        assert!(check(&records, &[]).unwrap_err().what.contains("another tenant's"));
+        assert!(check(&records, &[]).unwrap_err().what.contains("belongs to another tenant"));
     }
 
     #[test]
@@ -960,7 +964,8 @@ mod tests {
         let cut = Log { events: log.events[..200].to_vec(), roots: log.roots[..201].to_vec() };
         let fault = check(&cut.export("", 1, &[]), &[log.head(250)]).unwrap_err();
         assert!(
-            fault.what.contains("has 250 events, and here are 200") && fault.seq == Some(Seq(201)),
+            fault.what.contains("has 250 events, but the export has only 200")
+                && fault.seq == Some(Seq(201)),
             "{fault}"
         );
         // All voters collude to replace event 30 and recompute everything after it.
@@ -993,7 +998,10 @@ mod tests {
         for size in [100, 400] {
             let stranger = TreeHead { origin: origin(Epoch([9; 16])), size, root: [9; 32] };
             let fault = check(&log.export("", 1, &[]), &[stranger]).unwrap_err();
-            assert!(fault.what.contains("another log") && fault.seq.is_none(), "{fault}");
+            assert!(
+                fault.what.contains("your note belongs to the log") && fault.seq.is_none(),
+                "{fault}"
+            );
             assert_eq!(fault.code, "note_of_other_log");
         }
         // So are keys from another cluster, or from before a restore.
@@ -1002,7 +1010,7 @@ mod tests {
         let mut checker = Checker::new(vec![stranger], Vec::new(), Seq(1));
         log.export("", 1, &[]).into_iter().try_for_each(|record| checker.record(record)).unwrap();
         let fault = checker.finish().unwrap_err();
-        assert!(fault.what.contains("keys that you gave are of another log"), "{fault}");
+        assert!(fault.what.contains("given voter keys belong to the log"), "{fault}");
         assert_eq!(fault.code, "keys_of_other_log");
     }
 

@@ -125,11 +125,11 @@ mod tests {
             }
             assert!(
                 splitter.is_empty() && found == records && raw == bytes[9..],
-                "pieces of {size}"
+                "chunks of {size}"
             );
         }
         for (begin, what) in
-            [(&b"CVLANTSU\x07"[..], "does not begin"), (b"CVLANTST\x08", "format 8")]
+            [(&b"CVLANTSU\x07"[..], "does not start with"), (b"CVLANTST\x08", "format 8")]
         {
             let mut splitter = Splitter::new(b"CVLANTST", 7);
             splitter.push(begin);

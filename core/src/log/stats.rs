@@ -113,8 +113,8 @@ mod tests {
             "events: 12",
             "first event: 3, 2 d 7 h old",
             "snapshot: event 10, 5 bytes, 1 d 3 h old",
-            "last backup: event 9, sent to a caller, 30 s old",
-            "sink: 1 file:/a has 7, 5 behind, 2 gone before it had them: it is full",
+            "last backup: event 9, downloaded by a client, 30 s old",
+            "sink: 1 file:/a is at event 7, 5 behind, 2 pruned before delivery: it is full",
         ] {
             assert!(lines.iter().any(|s| s == line), "{line}: {lines:?}");
         }

@@ -358,7 +358,7 @@ mod tests {
         let mut out = BytesMut::new();
         let packet = Bytes::from(vec![0; PACKET_MAX + 1]);
         Frame::Send { to: [0; 32], packet }.encode(&mut out);
-        assert!(out.is_empty(), "one that is too long is not sent");
+        assert!(out.is_empty(), "an oversized frame is not sent");
     }
 
     #[test]
@@ -387,6 +387,6 @@ mod tests {
                 first(cvlan, &[1, 2, 3])
             })
             .collect();
-        assert_eq!(firsts.len(), 3, "each is the first of some");
+        assert_eq!(firsts.len(), 3, "each relay is first for some CVLAN");
     }
 }

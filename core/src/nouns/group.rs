@@ -582,7 +582,7 @@ mod tests {
         };
         assert_eq!(w.ok(update(request.clone())).len(), 1);
         assert_eq!(size(&w), (2, 0));
-        assert!(w.ok(update(request)).is_empty(), "as it is");
+        assert!(w.ok(update(request)).is_empty(), "unchanged");
         let group = w.state.tenants[&tenant(1)].group_find("dbs").unwrap();
         let names: Vec<_> = group.members(&w.state).into_iter().map(|m| m.name).collect();
         assert_eq!(names, ["n1", "n2"]);

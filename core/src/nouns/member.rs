@@ -781,7 +781,7 @@ mod tests {
         assert_eq!(
             w.try_join(join(MemberId::FOUNDER, "", 1)),
             Err("join_token_invalid"),
-            "no secret lets it in"
+            "the founder has no join token"
         );
         let first = announce(MemberId::FOUNDER, 1, "a.example:8445");
         assert_eq!((w.ok(first.clone()).len(), w.ok(first).len()), (1, 0));
@@ -806,11 +806,15 @@ mod tests {
         let at_ms = w.now_ms;
         w.now_ms += 1000;
         assert_eq!(w.try_join(join(id, "m2", 2)), Ok(0), "the same again");
-        assert_eq!(w.try_join(join(id, "m2", 3)), Err("member_other_key"), "a token is for one");
+        assert_eq!(
+            w.try_join(join(id, "m2", 3)),
+            Err("member_other_key"),
+            "a token admits one key"
+        );
         assert_eq!(w.ok(announce(id, 2, "[2001:db8::2]:8445")).len(), 1);
         let member = w.state.member_find("m2").unwrap();
         assert_eq!((member.address(), member.revision), ("[2001:db8::2]:8445", Seq(w.seq)));
-        assert_eq!(member.joined.as_ref().unwrap().joined_ms, at_ms, "it came once");
+        assert_eq!(member.joined.as_ref().unwrap().joined_ms, at_ms, "it joined once");
         w.now_ms += HOUR;
         assert_eq!(w.try_join(join(id, "m2", 2)), Err("join_token_expired"));
 
@@ -883,7 +887,11 @@ mod tests {
         let root = Actor::User(user(1), "root2".into());
         let last = w.state.member_find("founder").unwrap().id;
         let command = Command::Member(rebuild(last, 1, 10, ""));
-        assert_eq!(w.when(root, command).unwrap_err().code, "forbidden", "people do not");
+        assert_eq!(
+            w.when(root, command).unwrap_err().code,
+            "forbidden",
+            "users cannot rebuild a member"
+        );
     }
 
     #[test]
@@ -907,7 +915,7 @@ mod tests {
         assert_eq!(
             w.code(remove(MemberId::FOUNDER)),
             "last_member",
-            "who is only admitted does not count"
+            "an admitted member that has not joined does not count"
         );
         w.ok(remove(waiting));
         assert_eq!(w.code(remove(MemberId::FOUNDER)), "last_member");

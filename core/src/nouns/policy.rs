@@ -472,7 +472,7 @@ mod tests {
     fn every_tenant_has_a_rule_until_it_is_removed() {
         let mut w = world();
         assert_eq!(names(&w), ["within-cvlan"]);
-        assert!(w.state.tenants[&tenant(1)].policy.is_none(), "no event says so");
+        assert!(w.state.tenants[&tenant(1)].policy.is_none(), "the default rule needs no event");
         let first = "within-cvlan allow all from any to same-cvlan";
         w.ok(change(&w, &request(&[first, "b deny all from tag:ci to any"])));
         assert_eq!(names(&w), ["within-cvlan", "b"]);
@@ -502,7 +502,11 @@ mod tests {
         w.ok(change(&w, &request(&rules)));
         let refused = w.when(crate::Actor::System, delete()).unwrap_err();
         assert_eq!(refused.code, "group_in_use");
-        assert!(refused.detail.contains("group dba: rule a and 1 more"), "{}", refused.detail);
+        assert!(
+            refused.detail.contains("group dba is used by the access rules: rule a and 1 more"),
+            "{}",
+            refused.detail
+        );
         w.ok(change(&w, &request(&[])));
         w.ok(delete());
     }
@@ -551,7 +555,7 @@ mod tests {
             w.ok(awaiting_confirmation(&w, &[new]));
             w.ok(awaiting_confirmation(&w, &[new, newer]));
             let delete = Command::Group(GroupCommand::Delete { tenant: tenant(1), id: DBA });
-            assert_eq!(w.code(delete), "group_in_use", "its rule may come back");
+            assert_eq!(w.code(delete), "group_in_use", "a rollback may restore its rule");
             assert!(w.ok(expire()).is_empty(), "there is time left");
             let is_early = end.is_some();
             end.into_iter().for_each(|end| assert_eq!(w.ok(end).len(), 1));
@@ -565,7 +569,7 @@ mod tests {
         w.ok(awaiting_confirmation(&w, &[new]));
         assert_eq!(w.code(change(&w, &request(&[new, newer]))), "policy_on_trial");
         w.now_ms += 1000;
-        assert_eq!(w.ok(expire()).len(), 1, "a change without a trial does not end the trial");
+        assert_eq!(w.ok(expire()).len(), 1, "a change without a timer does not stop the rollback");
         w.ok(change(&w, &request(&[new, newer])));
     }
 

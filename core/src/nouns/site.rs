@@ -637,7 +637,7 @@ mod tests {
         assert!(warnings(&w, &closed).is_empty());
         let request = v1::VRouterAboutRequest { version: "0.1.0".into(), ..Default::default() };
         w.ok(Command::Vrouter(VRouterCommand::About { id: vrouter(1), request }));
-        assert!(warnings(&w, &closed)[0].ends_with("edge1 is too old; upgrade CVLAN there"));
+        assert!(warnings(&w, &closed)[0].ends_with("edge1 is too old; upgrade CVLAN on its host"));
     }
 
     #[test]
@@ -688,7 +688,7 @@ mod tests {
         assert_eq!(report(&mut w, 1, &[1]), Ok(0));
         assert_eq!(report(&mut w, 1, &[]), Ok(0), "too soon");
         assert_eq!(report(&mut w, 1, &[2]), Ok(1), "the other one has just come up");
-        assert_eq!(report(&mut w, 2, &[]), Ok(0), "it does not play this gateway");
+        assert_eq!(report(&mut w, 2, &[]), Ok(0), "it does not host this gateway");
         w.now_ms += FLAP_DAMPING_MS;
         assert_eq!(site_proto(&w, 1).state, "offline", "the gateway is not connected");
         assert_eq!(report(&mut w, 1, &[]), Ok(2));
@@ -757,7 +757,7 @@ mod tests {
             (create(2, "Paris", "203.0.113.8", LAN), "name_invalid", "a-z"),
             (create(2, "paris", "vpn.example", LAN), "remote_invalid", "vpn.example"),
             (create(2, "paris", "127.0.0.1", LAN), "remote_invalid", "127.0.0.1"),
-            (create(2, "paris", "203.0.113.8", "0.0.0.0/0"), "network_invalid", "internet"),
+            (create(2, "paris", "203.0.113.8", "0.0.0.0/0"), "network_invalid", "default route"),
             (create(2, "paris", "203.0.113.8", "fd07::/64"), "network_invalid", "IPv4"),
             (create(2, "paris", "203.0.113.8", "10.0.0.0/16"), "cidr_overlap", "CVLAN net"),
             (create(2, "paris", "203.0.113.9", "192.168.8.0/24"), "site_exists", "berlin"),
@@ -782,13 +782,13 @@ mod tests {
         for (secret, fault) in [
             ("0123456789abcdef", None),
             ("blue<Sky>'s`2026`", None),
-            ("0123456789abcde", Some("this one 15")),
+            ("0123456789abcde", Some("this one has 15")),
             ("0123456789abcde ", Some("character 16 of the secret is a space")),
             ("0123456789abcd\"f", Some("character 15 of the secret is \"")),
             ("0123456789abcdéf", Some("character 15 of the secret is é (U+00E9)")),
             ("0123456789abcdef\n0", Some("a line break")),
             (&long[1..], None),
-            (&long, Some("this one 129")),
+            (&long, Some("this one has 129")),
         ] {
             let detail = secret_check(secret).err().map(|refusal| refusal.detail);
             match (&detail, fault) {

@@ -313,7 +313,10 @@ mod tests {
         for name in [" ", "\u{a0} \u{3000}", "\u{2800}"] {
             let command = TenantCommand::Update { id: tenant(1), name: Some(name.into()) };
             let error = given().when(Actor::System, Command::Tenant(command)).unwrap_err();
-            assert!(error.code == "text_invalid" && error.detail.contains("blanks"), "{error:?}");
+            assert!(
+                error.code == "text_invalid" && error.detail.contains("whitespace"),
+                "{error:?}"
+            );
 
             let updated =
                 v1::TenantUpdated { tenant_id: tenant(1).to_string(), name: Some(name.into()) };

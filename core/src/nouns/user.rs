@@ -495,7 +495,7 @@ mod tests {
         ] {
             assert_eq!(w.when(bob(), command.clone()).unwrap_err().code, code, "{command:?}");
         }
-        assert!(w.when(bob(), role(tenant(1), 2, "member")).unwrap().is_empty(), "as it is");
+        assert!(w.when(bob(), role(tenant(1), 2, "member")).unwrap().is_empty(), "unchanged");
         w.when(bob(), role(tenant(1), 2, "readonly")).unwrap();
         let ann = w.state.users[&user(2)].clone();
         assert_eq!(ann.role, Role::Readonly);
@@ -558,7 +558,7 @@ mod tests {
         let ann = w.state.users[&user(2)].clone();
         assert!(
             ann.logged_out.is_empty() && ann.revision > before.revision,
-            "sessions of before are over, all of them"
+            "all earlier sessions are revoked"
         );
     }
 

@@ -399,16 +399,22 @@ mod tests {
             (test("tag:ci", "tag:db", "postgres", "deny"), ""),
             (
                 test("any", "tag:db", "postgres", "allow"),
-                "rule closed keeps ci from db on tcp/5432",
+                "rule closed blocks ci from reaching db on tcp/5432",
             ),
             (
                 test("tag:ci", "tag:db", "tcp", "deny"),
-                "rule within-cvlan lets ci reach db on tcp/1-5431, tcp/5433-65535",
+                "rule within-cvlan allows ci to reach db on tcp/1-5431, tcp/5433-65535",
             ),
-            (test("node:far", "tag:ci", "udp/53", "allow"), "no rule lets far reach ci on udp/53"),
+            (
+                test("node:far", "tag:ci", "udp/53", "allow"),
+                "no rule allows far to reach ci on udp/53",
+            ),
             // A single machine does not form a pair.
             (test("tag:db", "tag:db", "all", "deny"), ""),
-            (test("group:dba", "group:dba", "tcp/1", "deny"), "lets ann-1 reach ann-2 on tcp/1"),
+            (
+                test("group:dba", "group:dba", "tcp/1", "deny"),
+                "allows ann-1 to reach ann-2 on tcp/1",
+            ),
         ] {
             let what = format!("{wanted:?}");
             let request = v1::PolicySetRequest { tests: vec![wanted], ..request(&rules) };
@@ -452,9 +458,9 @@ mod tests {
         let before = of("a allow tcp/21-22 from node:ann-1 to any");
         for (rule, added) in [
             ("b allow tcp/22-99 from node:ann-1 to tag:db", ""),
-            ("a allow tcp/20-22 from node:ann-1 to any", "lets ann-1 reach db on tcp/20;"),
-            ("a allow tcp/22 from group:dba to any", "lets ann-2 reach db on tcp/22;"),
-            ("a allow tcp/22 from node:ann-2 to any", "lets ann-2 reach db on tcp/22;"),
+            ("a allow tcp/20-22 from node:ann-1 to any", "allows ann-1 to reach db on tcp/20;"),
+            ("a allow tcp/22 from group:dba to any", "allows ann-2 to reach db on tcp/22;"),
+            ("a allow tcp/22 from node:ann-2 to any", "allows ann-2 to reach db on tcp/22;"),
         ] {
             let after = of(rule);
             let [before, after] =
@@ -475,11 +481,11 @@ mod tests {
         let report = check(&tenant_state(), &policy_of(&world(), &request).unwrap(), 0);
         let found: Vec<_> = report.unmatched.iter().map(|it| it.text(|t| t.to_string())).collect();
         let expected = [
-            "rule b: from: no inbound route carries subnet:192.168.1.0/24",
-            "rule b: to: no route carries subnet:192.168.2.0/24",
+            "rule b: from: no inbound route covers subnet:192.168.1.0/24",
+            "rule b: to: no route covers subnet:192.168.2.0/24",
             "rule a: from: tag:geust matches no machine",
             "rule a: except: tag:opps matches no machine",
-            "rule a: to: no exit node carries internet",
+            "rule a: to: no exit node covers internet",
             "rule a: toExcept: tag:ci+tag:db matches no machine",
             "test 1: to: tag:bd matches no machine",
         ];

@@ -472,29 +472,44 @@ mod tests {
             wanted
         };
         for (wanted, part) in [
-            (request(&["a allow all from ops to any"]), "rule 1 of 1, \"a\": from: \"ops\" is no"),
-            (request(&["a allow all from any to db"]), "to: \"db\" is ambiguous; write tag:db or"),
+            (
+                request(&["a allow all from ops to any"]),
+                "rule 1 of 1, \"a\": from: \"ops\" is not a valid",
+            ),
+            (request(&["a allow all from any to db"]), "to: \"db\" is ambiguous; use tag:db or"),
             (
                 request(&["a allow all from any to any", "b allow web from any to any"]),
-                "rule 2 of 2, \"b\": allow: \"web\" is no port",
+                "rule 2 of 2, \"b\": allow: \"web\" is not a valid port",
             ),
-            (request(&["a deny all from any except any,x to any"]), "except: \"x\" is no selector"),
-            (request(&["a deny all from any to any except x"]), "toExcept: \"x\" is no selector"),
-            (request(&["A allow all from any to any"]), "rule \"A\" is not a name"),
+            (
+                request(&["a deny all from any except any,x to any"]),
+                "except: \"x\" is not a valid selector",
+            ),
+            (
+                request(&["a deny all from any to any except x"]),
+                "toExcept: \"x\" is not a valid selector",
+            ),
+            (request(&["A allow all from any to any"]), "rule \"A\" is not a valid name"),
             (
                 request(&["a allow all from any to any", "a deny all from any to any"]),
-                "rule 2 of 2, \"a\": another rule has this name",
+                "rule 2 of 2, \"a\": another rule has the same name",
             ),
-            (with(&|w| w.rules[1].deny.clear()), "neither allows nor denies"),
-            (with(&|w| w.rules[1].allow = vec!["all".into()]), "it allows and denies"),
-            (with(&|w| w.rules[1].from.clear()), "from is empty; write any"),
-            (with(&|w| w.rules[1].to = vec!["any".into(); 101]), "to has 101 items; at most 100"),
+            (with(&|w| w.rules[1].deny.clear()), "neither allow nor deny"),
+            (with(&|w| w.rules[1].allow = vec!["all".into()]), "has both allow and deny"),
+            (with(&|w| w.rules[1].from.clear()), "from is empty; use any"),
+            (
+                with(&|w| w.rules[1].to = vec!["any".into(); 101]),
+                "to has 101 items; the maximum is 100",
+            ),
             (with(&|w| w.rules = vec![w.rules[0].clone(); 10_001]), "10001 rules"),
             (with(&|w| w.tests = vec![test("deny"), test("no")]), "test 2 of 2: expect is \"no\""),
-            (with(&|w| w.services.push(service("tcp", "tcp/1"))), "service \"tcp\": this word"),
+            (
+                with(&|w| w.services.push(service("tcp", "tcp/1"))),
+                "service \"tcp\": this name is a reserved",
+            ),
             (
                 with(&|w| w.services.push(service("web", "80/tcp"))),
-                "service \"web\": \"80/tcp\" is no port",
+                "service \"web\": \"80/tcp\" is not a valid port",
             ),
             (
                 with(&|w| w.services.push(service("postgres", "tcp/1"))),
@@ -619,9 +634,9 @@ mod tests {
             (vec!["2 within-cvlan".into()], vec!["1 within-cvlan".into()])
         );
         let unknown = update(Vec::new(), &["old"]).unwrap_err();
-        assert!(unknown.contains("no rule \"old\""), "{unknown}");
+        assert!(unknown.contains("rule \"old\" not found"), "{unknown}");
         let wrong = update(vec![rule("a allow all from x to any")], &[]).unwrap_err();
-        assert!(wrong.starts_with("rule \"a\": from: \"x\" is no selector"), "{wrong}");
+        assert!(wrong.starts_with("rule \"a\": from: \"x\" is not a valid selector"), "{wrong}");
         let until = Some(crate::event::timestamp(1000));
         let expired = v1::PolicyRule { until, ..rule("a allow all from any to any") };
         assert!(update(vec![expired], &[]).unwrap_err().contains("until is in the past"));

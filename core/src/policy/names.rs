@@ -276,15 +276,15 @@ mod tests {
     fn errors_include_the_value_and_a_hint() {
         let (w, policy) = (world(), Policy::default());
         for (text, part) in [
-            ("dba", "\"dba\" is no selector; no group, tag, node, CVLAN or subnet has"),
-            ("", "\"\" is no selector; write group:NAME"),
-            ("role:dba", "\"role:dba\" is no selector; write group:NAME"),
-            ("group:dba", "there is no group \"dba\" in this tenant"),
-            ("tag:Not A Tag", "tag \"Not A Tag\" is not a name"),
-            ("node:web", "say which: node:web.CVLAN"),
-            ("node:db.lab", "there is no node \"db.lab\""),
-            ("user:bob", "there is no user \"bob\""),
-            ("10.0.0.7/24", "10.0.0.7/24 is an address in a network; write 10.0.0.0/24"),
+            ("dba", "\"dba\" is not a valid selector; no group, tag, node, CVLAN or subnet has"),
+            ("", "\"\" is not a valid selector; use group:NAME"),
+            ("role:dba", "\"role:dba\" is not a valid selector; use group:NAME"),
+            ("group:dba", "group \"dba\" not found in this tenant"),
+            ("tag:Not A Tag", "tag \"Not A Tag\" is not a valid name"),
+            ("node:web", "specify one as node:web.CVLAN"),
+            ("node:db.lab", "node \"db.lab\" not found"),
+            ("user:bob", "user \"bob\" not found"),
+            ("10.0.0.7/24", "10.0.0.7/24 has host bits set; use 10.0.0.0/24"),
             ("tag:a+tag:a+tag:a+tag:a+tag:a+tag:a+tag:a+tag:a+tag:a", "9 conditions"),
         ] {
             let error = names(&w, &policy, true).selector(text).unwrap_err();
@@ -315,8 +315,8 @@ mod tests {
         policy.rules.insert(1, std::sync::Arc::new(rule));
         let warnings = names(&w, &policy, true).policy_proto().warnings;
         assert_eq!(warnings.len(), 2, "{warnings:?}");
-        assert!(warnings[0].ends_with("write subnet:192.168.7.20/32"), "{warnings:?}");
-        assert!(warnings[1].ends_with("write subnet:192.168.9.0/24"), "{warnings:?}");
+        assert!(warnings[0].ends_with("use subnet:192.168.7.20/32"), "{warnings:?}");
+        assert!(warnings[1].ends_with("use subnet:192.168.9.0/24"), "{warnings:?}");
     }
 
     #[test]

@@ -226,7 +226,7 @@ mod tests {
         for (text, hint) in [
             ("0", "tcp/443"),
             ("65536", "tcp/443"),
-            ("443/tcp", "write tcp/443"),
+            ("443/tcp", "use tcp/443"),
             ("tcp/0", "tcp/443"),
             ("tcp/", "tcp/443"),
             ("tcp/65536", "tcp/443"),
@@ -235,7 +235,7 @@ mod tests {
             ("", "tcp/443"),
         ] {
             let error = Ports::parse(text).unwrap_err();
-            let begins = format!("{text:?} is no port; ");
+            let begins = format!("{text:?} is not a valid port; ");
             assert!(error.starts_with(&begins) && error.contains(hint), "{text}: {error}");
         }
     }

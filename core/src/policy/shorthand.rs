@@ -92,8 +92,8 @@ mod tests {
             ("internet", Ok("internet")),
             ("tag:db+10.0.0.7", Ok("tag:db+10.0.0.7")),
             ("unknown", Ok("unknown")),
-            ("db", Err("\"db\" is ambiguous; write tag:db or node:db")),
-            ("any+far", Err("\"far\" is ambiguous; write tag:far or node:far")),
+            ("db", Err("\"db\" is ambiguous; use tag:db or node:db")),
+            ("any+far", Err("\"far\" is ambiguous; use tag:far or node:far")),
         ] {
             let wanted = wanted.map(str::to_owned).map_err(str::to_owned);
             assert_eq!(shorthand.qualify(text), wanted, "{text}");

@@ -331,7 +331,7 @@ impl Agent {
                     {
                         let id = Uuid::from_slice(&node_id).unwrap().to_string();
                         let labels = Some(labels).filter(|labels| !labels.is_empty());
-                        self.peers.get_mut(&id).expect("a peer that it knows").labels = labels;
+                        self.peers.get_mut(&id).expect("a known peer").labels = labels;
                         relabelled += 1;
                     }
                     deltas += 1;

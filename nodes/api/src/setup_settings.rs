@@ -147,10 +147,10 @@ mod tests {
             (&["--node-listen", "0.0.0.0:443"], Ok("CVLAN_ADVERTISE_NODE=https://a.example:443\n")),
             (&["--backup-dir", "/my backups"], Ok("CVLAN_BACKUP_DIR='/my backups'\n")),
             (&["--join", "b:1,c:2"], Ok("CVLAN_JOIN=b:1,c:2\n")),
-            (&["--backup-dir", "backups"], Err("has to begin with /")),
-            (&["--backup-dir", "/it's"], Err("cannot hold")),
+            (&["--backup-dir", "backups"], Err("must be absolute")),
+            (&["--backup-dir", "/it's"], Err("cannot store")),
             (&["--join-token-file", "/nowhere"], Err("missing or empty")),
-            (&["--data-dir", "/data"], Err("does not take --data-dir")),
+            (&["--data-dir", "/data"], Err("does not accept --data-dir")),
         ] {
             match (settings(flags).map(|settings| settings.text()), wanted) {
                 (Ok(text), Ok(line)) => assert!(text.contains(line), "{flags:?}: {text}"),
@@ -177,7 +177,7 @@ mod tests {
         assert!(write("a.example").unwrap());
         assert!(!write("a.example").unwrap(), "a second run goes on");
         let refused = write("b.example").unwrap_err().to_string();
-        assert!(refused.contains("was set up before"), "{refused}");
+        assert!(refused.contains("is already set up"), "{refused}");
         assert!(fs::read_to_string(&file).unwrap().contains("https://a.example:8444"));
     }
 }

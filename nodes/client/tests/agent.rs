@@ -217,7 +217,7 @@ impl Controller {
                 self.register(&serde_json::from_slice(&body).unwrap())
             }
             "/client/renew" => {
-                assert!(!proven, "a certificate that is over is not shown");
+                assert!(!proven, "an expired certificate is not presented");
                 let body = request.into_body().collect().await.unwrap().to_bytes();
                 let received: v1::RenewRequest = serde_json::from_slice(&body).unwrap();
                 let mut csr = CertificateSigningRequestParams::from_pem(&received.csr).unwrap();
@@ -247,7 +247,7 @@ impl Controller {
             }
             "/client/poll" => {
                 assert!(proven, "poll without a certificate");
-                let polls = self.polls.lock().unwrap().clone().ok_or("nobody polls")?;
+                let polls = self.polls.lock().unwrap().clone().ok_or("polling is disabled")?;
                 let body = request.into_body().collect().await.unwrap().to_bytes();
                 let (response, answered) = oneshot::channel();
                 polls
@@ -660,7 +660,7 @@ fn machine_enrols_syncs_and_resumes_after_every_restart() {
         let shown = status(dir.path()).await;
         assert_eq!((shown.status.as_str(), shown.peers.len()), ("deleted", 0));
         let text = shown.to_string();
-        assert!(text.starts_with("deleted: to join again, run a new install command"), "{text}");
+        assert!(text.starts_with("deleted: to enrol again, run a new install command"), "{text}");
         assert_eq!(["deleted", "new token"].map(|part| text.matches(part).count()), [1, 1]);
         listener.abort();
     });

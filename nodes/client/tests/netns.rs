@@ -671,7 +671,7 @@ fn internet_traffic_uses_exit_node_or_is_dropped() {
     wait_for("the exit is used", || device(&a.netns, "203.0.113.9") == "cvlan0");
     a.netns.wait_until_reachable("203.0.113.9");
     assert!(web_page::downloads(&a.netns, "203.0.113.9"));
-    assert_eq!(old.ping_count(), ping_count, "a packet left by the old way");
+    assert_eq!(old.ping_count(), ping_count, "a packet left by the original route");
     // The exit node has no IPv6.
     assert_eq!(device(&a.netns, "2001:db8::9"), "");
     for near in ["192.168.7.1", "10.5.0.9", "203.0.113.77"] {
@@ -691,7 +691,7 @@ fn internet_traffic_uses_exit_node_or_is_dropped() {
     daemon_a.apply_config(exit(&[], true));
     wait_for("it is used no more", || device(&a.netns, "203.0.113.9").is_empty());
     assert!(!a.netns.pings("203.0.113.9"));
-    assert_eq!(old.ping_count(), ping_count, "a packet left by the old way");
+    assert_eq!(old.ping_count(), ping_count, "a packet left by the original route");
     a.netns.wait_until_reachable("10.77.0.2");
 
     let all_is_undone = || {
@@ -711,7 +711,7 @@ fn internet_traffic_uses_exit_node_or_is_dropped() {
     };
     assert!(!all_is_undone());
     daemon_a.apply_config(exit(&["0.0.0.0/0"], false));
-    wait_for("the old way is back", all_is_undone);
+    wait_for("the original route is restored", all_is_undone);
     a.netns.wait_until_reachable("203.0.113.9");
     daemon_a.apply_config(exit(&["0.0.0.0/0"], true));
     wait_for("the exit is used again", || device(&a.netns, "203.0.113.9") == "cvlan0");
@@ -766,7 +766,7 @@ fn exit_node_forwards_to_internet_and_routed_subnets() {
         a.netns.wait_until_reachable(address);
     }
     for address in private {
-        assert!(!a.netns.pings(address), "{address} answers without a route");
+        assert!(!a.netns.pings(address), "{address} replies without a route");
     }
     for near in ["169.254.7.7", "224.0.0.251", "255.255.255.255"] {
         assert_eq!(device(&a.netns, near), "veth", "{near}");
@@ -851,7 +851,7 @@ fn subnet_hosts_open_connections_only_if_route_is_inbound() {
     set(&b.netns, "net.ipv4.ip_forward=0");
     lan.there.wait_until_reachable("10.77.0.1");
     daemon_b.apply_config(forwards(&networks));
-    wait_for("hosts only answer", || !lan.there.pings("10.77.0.1"));
+    wait_for("hosts cannot initiate connections", || !lan.there.pings("10.77.0.1"));
     a.netns.wait_until_reachable("192.168.7.9");
 }
 
@@ -900,7 +900,7 @@ fn subnet_router_reports_forwarding_faults() {
     assert!(!a.netns.first_ping_succeeds("192.168.7.9"));
     assert!(has_fault("firewall_drops"), "the very next status names the firewall");
     nft(&b.netns, "delete table inet wall");
-    assert!(!has_fault("firewall_drops"), "the firewall was mended");
+    assert!(!has_fault("firewall_drops"), "the firewall was fixed");
     a.netns.wait_until_reachable("192.168.7.9");
     assert!(!has_fault("firewall_drops") && !has_fault("network_silent"));
 

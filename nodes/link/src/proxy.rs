@@ -362,11 +362,16 @@ mod tests {
         let url: ControllerUrl = "https://controller.test:8444".parse().unwrap();
         for (user, response, code, expected) in [
             ("ada:secret@", "HTTP/1.1 200 Connected", "door_http", ""),
-            ("", "HTTP/1.1 407 Who are you?", "door_unreachable", "407 Who are you?; it wants"),
-            ("ada:secret@", "HTTP/1.1 407 No", "door_unreachable", "user or password is wrong"),
-            ("", "HTTP/1.1 403 Forbidden", "door_unreachable", "only port 443 through"),
-            ("", "HTTP/1.0 503 Down", "door_unreachable", "refused: 503 Down"),
-            ("", "SSH-2.0-x", "door_unreachable", "is it an HTTP proxy?"),
+            ("", "HTTP/1.1 407 Who are you?", "door_unreachable", "407 Who are you?; it requires"),
+            (
+                "ada:secret@",
+                "HTTP/1.1 407 No",
+                "door_unreachable",
+                "user name or password is wrong",
+            ),
+            ("", "HTTP/1.1 403 Forbidden", "door_unreachable", "allow only port 443"),
+            ("", "HTTP/1.0 503 Down", "door_unreachable", "rejected the connection: 503 Down"),
+            ("", "SSH-2.0-x", "door_unreachable", "check that it is an HTTP proxy"),
         ] {
             let (controller, server) = server_that_closes(&ca, "controller.test").await;
             let (address, heads) = serve(response, controller).await;
@@ -396,6 +401,6 @@ mod tests {
         let proxy = Proxy::new(&address.to_string(), "").unwrap();
         let client = ControllerClient::with(&tls, Some(proxy), false).unwrap();
         let error = client.get::<serde::de::IgnoredAny>(&url, "/").await.unwrap_err().to_string();
-        assert_eq!(error, format!("the proxy {address} cannot be reached: connection refused"));
+        assert_eq!(error, format!("cannot reach the proxy {address}: connection refused"));
     }
 }

@@ -231,7 +231,7 @@ mod tests {
         assert_eq!(good, [false, true, true, false]);
         assert!(!is_valid_at("nonsense", 1_000));
         let message = clock_skew_message(&certificate, 0);
-        for time in ["1970-01-01T00:16:40Z to 1970", "clock says 1970-01-01T00:00:00Z"] {
+        for time in ["1970-01-01T00:16:40Z to 1970", "clock reads 1970-01-01T00:00:00Z"] {
             assert!(message.contains(time), "{message}");
         }
     }

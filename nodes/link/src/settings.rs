@@ -144,7 +144,7 @@ mod tests {
             message.starts_with("--state-dir \"~/cvlan\": the path begins with ~"),
             "{message}"
         );
-        assert!(fault(&["--state-dir", "/proc/self/status"]).contains("name a folder"));
+        assert!(fault(&["--state-dir", "/proc/self/status"]).contains("specify a directory"));
     }
 
     #[test]

@@ -569,7 +569,7 @@ mod tests {
         assert_eq!(
             moves.len(),
             3,
-            "two rotations and the way back to WireGuard's own pace: {moves:?}"
+            "two rotations and the return to WireGuard's own pace: {moves:?}"
         );
         assert!(!moves[2].2);
         world.run(120);
@@ -585,7 +585,7 @@ mod tests {
         world.run(5);
         assert!(world.connected());
         assert_eq!(world.endpoint, Some(at("1.1.1.1:1")));
-        assert_eq!(*world.moves.borrow(), [(250, None, false)], "connected at the first look");
+        assert_eq!(*world.moves.borrow(), [(250, None, false)], "connected at the first poll");
     }
 
     #[test]
@@ -662,7 +662,7 @@ mod tests {
             std::slice::from_ref(&sample),
             world.now,
         );
-        assert_eq!(to(&moves[0]), Some(at("2.2.2.2:1")), "another order starts anew");
+        assert_eq!(to(&moves[0]), Some(at("2.2.2.2:1")), "another order starts again");
         let moves = world.searches.locals_set(&nets(&["10.1.0.0/24"]), &[sample], world.now);
         assert_eq!(to(&moves[0]), Some(at("10.1.0.2:1")));
         world.run(3);

@@ -122,11 +122,11 @@ mod tests {
         ];
         assert_eq!(
             Error::Incompatible { missing }.to_string(),
-            "this VPP does not fit this client, which is made for 24.10: no acl_del_ef34fea4, \
-             show_version_1 in place of show_version_51077d14; `vppctl show plugins` tells whether \
-             the plugin is loaded"
+            "this VPP is incompatible with this client, which was built for 24.10: \
+             no acl_del_ef34fea4, show_version_1 instead of show_version_51077d14; check that \
+             the plugin is loaded with `vppctl show plugins`"
         );
         let refused = Error::Refused { message: "acl_del", code: Code::NO_SUCH_ENTRY };
-        assert_eq!(refused.to_string(), "VPP refused acl_del: NO_SUCH_ENTRY (-6)");
+        assert_eq!(refused.to_string(), "VPP rejected acl_del: NO_SUCH_ENTRY (-6)");
     }
 }

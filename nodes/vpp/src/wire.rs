@@ -313,7 +313,7 @@ mod tests {
     fn bogus_count_is_an_error_and_allocates_nothing() {
         let huge = u32::MAX.to_be_bytes();
         let error = get_list::<u32, Vec<u64>>(&mut Reader::new(&huge)).unwrap_err();
-        assert_eq!(error.to_string(), "it ends 8 bytes too early");
+        assert_eq!(error.to_string(), "it is truncated by 8 bytes");
         assert!(get_long_text(&mut Reader::new(&huge)).is_err());
     }
 
@@ -324,9 +324,9 @@ mod tests {
         assert_eq!(bytes, b"abc\0\0\0\0\0");
         assert_eq!(get_text(8, &mut Reader::new(&bytes)).unwrap(), "abc");
         let error = put_text("12345678", 8, "tag", &mut bytes).unwrap_err();
-        assert_eq!(error.to_string(), "`tag` is 8 bytes long; at most 7 fit");
+        assert_eq!(error.to_string(), "`tag` is 8 bytes long; the maximum is 7");
         assert!(put_text("a\0b", 8, "tag", &mut bytes).is_err());
         let long = put_list::<u8>(&vec![0_u8; 256], "paths", &mut bytes).unwrap_err();
-        assert_eq!(long.to_string(), "`paths` has 256 items; at most 255 fit");
+        assert_eq!(long.to_string(), "`paths` has 256 items; the maximum is 255");
     }
 }

@@ -21,7 +21,7 @@ impl FromStr for Endpoint {
         let malformed = || {
             format!(
                 "--endpoint {text:?} is not a valid HOST:PORT, such as gw.example.net:51820 (put \
-                 an IPv6 address in [..])"
+                 an IPv6 address in brackets)"
             )
         };
         address_check(text).with_context(malformed)?;
@@ -56,7 +56,7 @@ mod tests {
             ["", "gw.example.net", "gw.example.net:0", "0.0.0.0:1", "2001:db8::1:1", "a b:1"]
         {
             let error = text.parse::<Endpoint>().unwrap_err().to_string();
-            assert!(error.contains("is not HOST:PORT"), "{error}");
+            assert!(error.contains("is not a valid HOST:PORT"), "{error}");
         }
     }
 }

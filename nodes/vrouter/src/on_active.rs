@@ -59,7 +59,7 @@ mod tests {
         for (command, limit, wanted) in [
             (knows, TEST_TIMEOUT, ""),
             ("exit 3", TEST_TIMEOUT, "exit status: 3"),
-            ("exec sleep 600", Duration::from_secs(1), "took longer than 1 s"),
+            ("exec sleep 600", Duration::from_secs(1), "timed out after 1 s"),
             ("/nowhere/command", TEST_TIMEOUT, "exit status: 127"),
         ] {
             let result = run_within(limit, command, &gateway, 7).await;

@@ -171,7 +171,7 @@ mod tests {
             ("/flag".into(), SOCKET.into(), None)
         );
         let error = flags.clone().settings(None).unwrap_err().to_string();
-        assert!(error.contains("--endpoint is missing"), "{error}");
+        assert!(error.contains("--endpoint is required"), "{error}");
         std::fs::write(&file, "endpoint: a.example:7\nstate-dir: ~/vrouter\n").unwrap();
         let error = RawSettings::default().settings(Some(&file)).unwrap_err().to_string();
         assert!(error.contains("--state-dir \"~/vrouter\": the path begins with ~"), "{error}");

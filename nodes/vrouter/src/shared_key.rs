@@ -98,7 +98,7 @@ mod tests {
             (&two, cvlan, VRouterGateway { sealed_by: text(&key), ..listed.clone() }),
             (&two, cvlan, VRouterGateway { wg_public_key: text(&one), ..listed }),
         ] {
-            assert!(open(who, cvlan, &listed).err().unwrap().contains("does not open"));
+            assert!(open(who, cvlan, &listed).err().unwrap().contains("cannot decrypt"));
         }
     }
 }

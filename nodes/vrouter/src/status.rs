@@ -173,11 +173,11 @@ impl GatewayStatus {
             return format!("standby, not ready to take over: {}", self.error);
         }
         let state = match (self.error.as_str(), self.node_id.as_str()) {
-            ("", "") => "waits for a controller to take its key",
+            ("", "") => "waiting for a controller to register its key",
             ("", _) if !self.on_active_error.is_empty() => &self.on_active_error,
             ("", _) => match (self.active, self.connected) {
                 (true, true) => "connected",
-                (true, false) => "runs without a controller",
+                (true, false) => "running without a controller",
                 (false, true) => "standby",
                 (false, false) => "standby, without a controller",
             },
@@ -232,13 +232,13 @@ mod tests {
         let standby = GatewayStatus { active: false, ..gateway("", "n", true) };
         for (gateway, expected) in [
             (gateway("port 1 is taken", "n", true), "port 1 is taken"),
-            (gateway("", "", false), "waits for a controller"),
-            (gateway("", "n", false), "runs without a controller"),
+            (gateway("", "", false), "waiting for a controller"),
+            (gateway("", "n", false), "running without a controller"),
             (gateway("", "n", true), "connected"),
             (standby.clone(), "standby"),
             (
                 GatewayStatus { error: "UDP port 1".into(), ..standby },
-                "stands by, and could not take over: UDP port 1",
+                "standby, not ready to take over: UDP port 1",
             ),
             (failed, "exit 3"),
         ] {
@@ -249,7 +249,7 @@ mod tests {
         let (from, to, port) = ("10.0.0.2".into(), "10.0.0.3".into(), "tcp/22".into());
         let dropped = Dropped { from, to, port, rule: None, packets: 2, seconds: 3 };
         status.gateways = vec![GatewayStatus { dropped: vec![dropped], ..gateway("", "n", true) }];
-        let line = "dropped     in office: 2 packets from 10.0.0.2 to 10.0.0.3, tcp/22, 3 s ago: no rule allows that\n";
+        let line = "dropped     in office: 2 packets from 10.0.0.2 to 10.0.0.3, tcp/22, 3 s ago: no rule allows this traffic\n";
         assert!(status.to_string().ends_with(line), "{status}");
     }
 }

@@ -499,7 +499,7 @@ fn blocked_statement_delays_neither_push_nor_stop() {
     writer.push(world.state.clone(), world.checkpoint(), world.events[25..].to_vec());
     drop(writer);
     // The stop ended the statement, not its timeout.
-    assert!(status.error().contains("this member stops"), "{}", status.error());
+    assert!(status.error().contains("this member is shutting down"), "{}", status.error());
 }
 
 #[test]

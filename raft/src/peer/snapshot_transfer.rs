@@ -249,12 +249,12 @@ mod tests {
         assert_eq!(offset(incoming.begin(metadata.clone())), half as u64);
         assert!(
             matches!(incoming.chunk(&metadata.digest, 0, &first), Ok(Response::Unable(_))),
-            "a piece that is there"
+            "a duplicate chunk"
         );
         let rest = Bytes::copy_from_slice(&bytes[half..]);
         assert!(
             matches!(incoming.chunk(&[0; 32], half as u64, &rest), Ok(Response::Unable(_))),
-            "of another one"
+            "a chunk of another snapshot"
         );
         assert_eq!(
             offset(incoming.chunk(&metadata.digest, half as u64, &rest).unwrap()),

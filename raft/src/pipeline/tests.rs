@@ -332,7 +332,7 @@ fn overdue_entry_reports_unknown_outcome() {
     assert_eq!(case.answered(), [None], "a link may take a microsecond a byte");
     case.hands.0.store(2_000_001 + length, Relaxed);
     case.pipeline.tick(&Arc::default(), true);
-    assert_eq!(case.answered(), [None], "nobody else votes: it waits for the disk");
+    assert_eq!(case.answered(), [None], "no other voter: it waits for the disk");
     case.tick();
     assert_eq!(case.answered(), [Some(Err("outcome_unknown"))]);
     assert!(
@@ -363,7 +363,7 @@ fn commands_behind_entry_without_quorum_are_answered() {
     case.hands.0.store(2_000_001 + first.0.len() as u64, Relaxed);
     case.push(3);
     case.pipeline.tick(&Arc::default(), true);
-    assert_eq!(case.answered(), [None, None, None], "nobody else votes: all wait for the disk");
+    assert_eq!(case.answered(), [None, None, None], "no other voter: all wait for the disk");
     case.tick();
     assert_eq!(case.answered(), [Some(Err("outcome_unknown")), Some(Err("no_leader")), None]);
     case.callers.drain(..2);
@@ -433,7 +433,7 @@ fn draft_is_never_proposed_after_its_term_ends() {
             // An entry of another leader is applied, so the commands in flight are decided again
             // immediately.
             case.pipeline.term_superseded(LeaderId { term: 2, node_id: 2 });
-            assert_eq!(to_forward(&case, 9).len(), 0, "nobody is known to lead");
+            assert_eq!(to_forward(&case, 9).len(), 0, "no leader is known");
         } else {
             case.pipeline.leader_changed(false, None, 2);
         }

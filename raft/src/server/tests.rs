@@ -422,7 +422,7 @@ async fn send_request(pipe: &mut Pipe<Rt>, request: Request, body: &[u8]) -> (Re
     pipe.tx.send(codec::frame(&Message::Request(1, request), body)).await.unwrap();
     let frame = tokio::time::timeout(RESPONSE_LIMIT, pipe.rx.recv()).await.unwrap().unwrap();
     let (Message::Response(1, response), body) = codec::read(&frame).unwrap() else {
-        panic!("no answer")
+        panic!("no response")
     };
     (response, body)
 }
@@ -555,10 +555,10 @@ async fn peer_that_accepts_and_closes_is_redialled_with_backoff() {
 async fn pending_calls_fail_on_lost_connection_or_invalid_frame() {
     let response = |id| codec::frame(&Message::Response(id, Response::Appended), &[]);
     let cases: [(&str, Vec<Bytes>, Result<Response, CallError>); 4] = [
-        ("its answer", vec![response(1)], Ok(Response::Appended)),
+        ("its response", vec![response(1)], Ok(Response::Appended)),
         ("a loss", vec![], Err(CallError::Lost)),
         ("nonsense", vec![Bytes::from_static(b"nonsense")], Err(CallError::Lost)),
-        ("an answer to nothing", vec![response(7)], Err(CallError::Lost)),
+        ("a response without a request", vec![response(7)], Err(CallError::Lost)),
     ];
     for (what, frames, expected) in cases {
         let (ours, theirs) = pipes();
@@ -634,7 +634,7 @@ fn entries_must_be_contiguous_and_not_from_a_later_leader() {
     assert!(check(true, Some(log_id(2, 4)), &[log_id(2, 5), log_id(3, 6)]));
     assert!(!check(true, Some(log_id(2, 4)), &[log_id(2, 6)]), "a hole");
     assert!(!check(true, Some(log_id(2, 4)), &[log_id(2, 5), log_id(2, 5)]), "twice");
-    assert!(!check(true, Some(log_id(2, 4)), &[log_id(1, 5)]), "of an earlier leader");
-    assert!(!check(true, Some(log_id(2, 4)), &[log_id(4, 5)]), "of a later leader");
-    assert!(!check(false, None, &[]), "of who does not lead");
+    assert!(!check(true, Some(log_id(2, 4)), &[log_id(1, 5)]), "from an earlier leader");
+    assert!(!check(true, Some(log_id(2, 4)), &[log_id(4, 5)]), "from a later leader");
+    assert!(!check(false, None, &[]), "from a member that is not the leader");
 }

@@ -475,7 +475,7 @@ fn full_disk_delays_writes_without_corruption() {
     assert!(wal.full());
     let before = done.load(Relaxed);
     assert!(before > 20 && before < 100, "{before}");
-    assert_eq!(holds(&wal).entries, entries, "what waits for room is readable");
+    assert_eq!(holds(&wal).entries, entries, "entries that wait for free space are readable");
     for _ in 0..3 {
         wal.tick();
         while disk.pump() {}

@@ -65,7 +65,7 @@ async fn three_members_elect_and_write_from_anywhere_a_learner_too() {
     assert!(cluster.member(leader).status().not_allowed >= 4);
     cluster.wait_for_same_state().await;
     // Clocks are compared, and all members are in contact.
-    until_true("every member hears every other", || {
+    until_true("every member is in contact with every other", || {
         let all = cluster.ids().into_iter().flat_map(|id| cluster.member(id).status().peers);
         all.into_iter().all(|peer| {
             peer.last_seen_ms.is_some() && peer.skew_ms.is_some_and(|ms| ms.abs() < 5_000)
@@ -379,8 +379,8 @@ async fn member_removed_while_offline_learns_of_it() {
     cluster.write(leader, 1).await;
     let term = cluster.member(leader).status().term;
     cluster.start(away).await;
-    until_true("it is told", || cluster.member(away).status().removed).await;
-    assert_eq!(cluster.member(leader).status().term, term, "it disturbs nobody");
+    until_true("it is notified", || cluster.member(away).status().removed).await;
+    assert_eq!(cluster.member(leader).status().term, term, "it disturbs no other member");
     // Its address is known again, because it was added back.
     cluster.member(leader).learner_add(away, Cluster::address(away)).await.unwrap();
     until_true("it is a member again", || !cluster.member(away).status().removed).await;
@@ -456,7 +456,7 @@ async fn member_with_only_outbound_connectivity_is_not_counted_as_alive() {
     let (deaf, other) = (others[0], others[1]);
     cluster.block(leader, deaf);
     let lead = cluster.member(leader);
-    until_true("it asks and does not answer", || {
+    until_true("it sends requests but does not respond", || {
         let peers = lead.status().peers;
         let peer = peers.iter().find(|peer| peer.id == deaf).unwrap();
         peer.last_response_ms.is_none_or(|ms| ms > 2_500)
@@ -501,7 +501,7 @@ async fn new_leader_is_elected_if_transfer_target_dies() {
     assert_eq!(cluster.member(leader).status().term, term);
     cluster.write(leader, 1).await;
     cluster.heal();
-    until_true("it answers again", || {
+    until_true("it responds again", || {
         let peers = cluster.member(leader).status().peers;
         peers.iter().any(|peer| peer.id == to && peer.last_response_ms.is_some_and(|ms| ms < 1_000))
     })
@@ -588,7 +588,7 @@ async fn large_entry_crosses_slow_link_without_blocking_heartbeats() {
     // Twice as far.
     let follower = cluster.voters(leader).into_iter().find(|id| *id != leader).unwrap();
     cluster.member(follower).write(long(3 << 20)).await.unwrap();
-    assert_eq!(cluster.member(leader).status().term, term, "nobody wanted to lead");
+    assert_eq!(cluster.member(leader).status().term, term, "no member started an election");
 
     // Likewise for a member that was offline, during concurrent writes.
     let away = follower;
@@ -602,5 +602,5 @@ async fn large_entry_crosses_slow_link_without_blocking_heartbeats() {
     })
     .await;
     cluster.wait_for_same_state().await;
-    assert_eq!(cluster.member(leader).status().term, term, "nobody wanted to lead");
+    assert_eq!(cluster.member(leader).status().term, term, "no member started an election");
 }

@@ -288,7 +288,7 @@ impl Cluster {
     /// The leader, according to a member that is not partitioned.
     pub async fn leader(&self) -> u64 {
         let mut leader = None;
-        until_true("somebody leads", || {
+        until_true("a leader is elected", || {
             let ids =
                 self.ids().into_iter().filter(|id| !self.wires.lock().unwrap().cut.contains(id));
             leader = ids.into_iter().find(|id| self.member(*id).status().writable);

@@ -150,7 +150,7 @@ async fn torn_tail_is_truncated_and_writes_continue() {
     let whole_end = end(&whole);
     // Half of a block that was never completed: any part of an older one, or noise.
     for (torn, what) in [
-        (whole[100..400].to_vec(), "a piece"),
+        (whole[100..400].to_vec(), "a fragment"),
         (vec![0xff; 5], "noise"),
         (b"CVB1".to_vec(), "a header"),
     ] {
@@ -203,7 +203,7 @@ async fn a_flipped_bit_before_the_end_is_an_error_that_names_the_record() {
     std::fs::remove_file(&segments[1]).unwrap();
     assert_open_fails(dir.path(), "data_folder_incomplete", "log/0000000002.seg is missing").await;
     std::fs::remove_file(&segments[0]).unwrap();
-    assert_open_fails(dir.path(), "data_folder_incomplete", "there is no snapshot").await;
+    assert_open_fails(dir.path(), "data_folder_incomplete", "no snapshot covers").await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -215,7 +215,8 @@ async fn snapshots_without_log_are_rejected_and_no_new_log_starts() {
     drop(member);
     std::fs::remove_dir_all(dir.path().join("log")).unwrap();
     for _ in 0..2 {
-        assert_open_fails(dir.path(), "data_folder_log_gone", "this member's log is gone").await;
+        assert_open_fails(dir.path(), "data_folder_log_gone", "this controller's log is missing")
+            .await;
         assert!(!dir.path().join("log").exists(), "nothing was begun");
     }
     // A log was created, but nothing was written to it.
@@ -223,7 +224,7 @@ async fn snapshots_without_log_are_rejected_and_no_new_log_starts() {
     let options = Options { initialize: false, ..single(TestDisk::open(other.path()).await) };
     Counting::open(options, NoTransport).await.unwrap().shutdown().await;
     std::fs::rename(other.path().join("log"), dir.path().join("log")).unwrap();
-    assert_open_fails(dir.path(), "data_folder_log_gone", "this member's log is gone").await;
+    assert_open_fails(dir.path(), "data_folder_log_gone", "this controller's log is missing").await;
     std::fs::remove_dir_all(dir.path().join("snapshots")).unwrap();
     assert!(open(dir.path()).await.is_ok(), "without any it is a new one");
 }
@@ -260,7 +261,7 @@ async fn full_disk_rejects_writes_stays_readable_and_recovers() {
     assert_eq!(member.snapshot().await.unwrap_err().code(), "snapshot_not_written");
     assert!(
         member.status().snapshot_error.is_some(),
-        "a snapshot without room is no reason to stop"
+        "a snapshot without free space is no reason to stop"
     );
     assert_eq!(member.history(Seq(1), 5).await.unwrap().len(), 5);
     faults.full.store(false, SeqCst);
@@ -291,10 +292,10 @@ async fn block_that_waited_for_free_space_is_read_back() {
         let write = tokio::spawn(async move {
             writer.write(Command::Add { by: 1, times: 1, note, once: None }).await
         });
-        until_true("it waits for room", || member.status().disk_full).await;
+        until_true("it waits for free space", || member.status().disk_full).await;
         disk.faults.full.store(false, SeqCst);
         write.await.unwrap().unwrap();
-        until_true("there is room", || !member.status().disk_full).await;
+        until_true("there is free space", || !member.status().disk_full).await;
     }
     member.shutdown().await;
     drop((member, disk));
@@ -368,7 +369,7 @@ async fn member_with_full_disk_can_be_stopped() {
     // Its Raft core sees a new term, which it must persist before it sends anything.
     cluster.member(leader).transfer(Some(other)).await.unwrap();
     tokio::time::sleep(Duration::from_millis(500)).await;
-    assert!(last(full) < last(other), "there was room");
+    assert!(last(full) < last(other), "there was free space");
     let stopped =
         tokio::time::timeout(Duration::from_secs(4), cluster.member(full).shutdown()).await;
     assert!(stopped.is_ok(), "it waits for its disk");
@@ -391,7 +392,7 @@ async fn leader_with_stalled_disk_steps_down_and_later_follows() {
             Err(error) => panic!("{error}"),
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
-        assert!(since.elapsed() < Duration::from_secs(20), "nobody else leads");
+        assert!(since.elapsed() < Duration::from_secs(20), "no other member leads");
     }
     assert!(cluster.member(before).status().disk_stalled);
     assert_eq!(
@@ -616,7 +617,11 @@ async fn history_is_kept_until_base_snapshot_can_be_written() {
         disk.faults.full.store(true, SeqCst);
         member.history_hold(Seq(u64::MAX));
         tokio::time::sleep(Duration::from_millis(300)).await;
-        assert_eq!(assert_history_intact(&member).await, Seq(1), "no room in {free_bytes}");
+        assert_eq!(
+            assert_history_intact(&member).await,
+            Seq(1),
+            "not enough space in {free_bytes}"
+        );
         disk.faults.full.store(false, SeqCst);
         until_true("history is trimmed", || member.status().history_from > 1).await;
         // The pending trim completes afterwards.

@@ -45,8 +45,9 @@ async fn a_voter_on_an_older_copy_does_not_count_and_does_not_vote() {
     copy(kept.path(), &dir);
     cluster.start(old).await;
 
-    until_true("it knows", || cluster.member(old).status().regressed).await;
-    until_true("the leader knows", || {
+    until_true("the member detects its regression", || cluster.member(old).status().regressed)
+        .await;
+    until_true("the leader detects the regression", || {
         let peers = cluster.member(leader).status().peers;
         peers.iter().all(|peer| peer.regressed == (peer.id == old))
     })
@@ -80,7 +81,7 @@ async fn new_member_reports_its_lag() {
     cluster.slow(20_000);
     cluster.start(2).await;
     cluster.member(1).learner_add(2, Cluster::address(2)).await.unwrap();
-    until_true("it says how far it is behind", || cluster.member(2).status().behind > 200).await;
+    until_true("it reports its lag", || cluster.member(2).status().behind > 200).await;
     cluster.slow(u64::MAX / 1_000_000_000);
     until_true("it has caught up", || cluster.member(2).status().behind == 0).await;
 }

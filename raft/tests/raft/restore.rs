@@ -161,12 +161,12 @@ async fn trimmed_history_is_restored_after_its_base_snapshot() {
     .await;
     log.history_hold(Seq(log.status().history_from));
     assert_eq!(log.backup_from(Seq(1), 1).await.unwrap_err().code(), "history_gone");
-    let unsaid = log.backup_base().await.unwrap().unwrap();
-    let not_attested = all_from(&log, Seq(unsaid.seq.0 + 1), 10).await;
+    let unattested_base = log.backup_base().await.unwrap().unwrap();
+    let not_attested = all_from(&log, Seq(unattested_base.seq.0 + 1), 10).await;
     log.checkpoint().await.unwrap();
     log.write(Command::add(5)).await.unwrap();
     // A separate event records the trim, because all events here have the same time.
-    let (head, base, history_from, all, report) = until("the log is at rest", async || {
+    let (head, base, history_from, all, report) = until("the log is idle", async || {
         let (head, history_from) = (log.head(), log.status().history_from);
         let base = log.backup_base().await.unwrap().unwrap();
         let all = all_from(&log, Seq(base.seq.0 + 1), 10).await;
@@ -222,9 +222,9 @@ async fn trimmed_history_is_restored_after_its_base_snapshot() {
     };
     let cases = [
         ("attested", forged(&base), &all),
-        ("no checkpoint after it", unsaid, &not_attested),
+        ("no later checkpoint", unattested_base, &not_attested),
         ("digest mismatch", other(&|base| base.digest[0] ^= 1), &all),
-        ("of another history", other(&|base| base.seq.0 += 1), &all),
+        ("to a different history", other(&|base| base.seq.0 += 1), &all),
         ("bytes long", other(&|base| base.length = u64::MAX), &all),
         (
             "the state after event",

@@ -112,7 +112,8 @@ async fn history_is_trimmed_as_logged_unless_it_is_held() {
         cluster.stop(id).await;
         cluster.start(id).await;
         let member = cluster.member(id);
-        until_true("it is back", || cluster.member(id).status().leader.is_some()).await;
+        until_true("the member has rejoined", || cluster.member(id).status().leader.is_some())
+            .await;
         assert!(member.status().history_from >= from, "{from}");
         assert_retained(&member).await;
     }
@@ -150,7 +151,7 @@ async fn history_is_trimmed_as_logged_unless_it_is_held() {
     assert!(!report.checkpoints.is_empty());
     cluster.stop(4).await;
     cluster.start(4).await;
-    until_true("it is back", || cluster.member(4).status().leader.is_some()).await;
+    until_true("the member has rejoined", || cluster.member(4).status().leader.is_some()).await;
     assert!(late(4).await >= fourth, "also after a restart");
     fill(&cluster, 30).await;
     cluster.wait_for_same_state().await;
@@ -207,13 +208,13 @@ async fn level_rises_once_all_support_it_and_older_version_stops() {
         assert_eq!(
             cluster.ids().into_iter().map(level).max(),
             Some(1),
-            "member 2 does not know it"
+            "member 2 does not support level 2"
         );
     }
     cluster.stop(2).await;
     cluster.write(cluster.leader().await, 1).await;
     tokio::time::sleep(Duration::from_millis(3500)).await;
-    assert_eq!(level(1), 1, "one that is away may come back as it was");
+    assert_eq!(level(1), 1, "an offline member may return with its old version");
     cluster.open(2, new).await;
     until_true("the level rises", || cluster.ids().into_iter().map(level).all(|level| level == 2))
         .await;

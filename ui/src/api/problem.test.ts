@@ -16,7 +16,7 @@ describe("problemRead", () => {
   });
 
   it.each([
-    ["there is no such node; `cvlanctl node list` shows them", "there is no such node"],
+    ["node not found in this tenant; `cvlanctl node list` shows the nodes", "node not found in this tenant"],
     ["rules name it; change them first, then delete it", "rules name it; change them first, then delete it"],
     ["the disk is full (os error 28); free some space", "the disk is full; free some space"],
   ])("shows %j as %j", async (detail, shown) => {

@@ -423,7 +423,7 @@ describe("the session", () => {
     vi.stubGlobal("fetch", (url: string, init: RequestInit) => {
       const key = new Headers(init.headers).get("Idempotency-Key");
       sent.push(key);
-      if (!full) return Promise.reject(new TypeError("the answer was lost"));
+      if (!full) return Promise.reject(new TypeError("the response was lost"));
       const problem = JSON.stringify({ code: "idempotency_keys_full", title: "Too many" });
       const headers = { "Content-Type": "application/problem+json" };
       return key ? Promise.resolve(new Response(problem, { status: 429, headers })) : fetch(url, init);

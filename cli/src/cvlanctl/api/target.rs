@@ -223,7 +223,7 @@ mod tests {
         let failure =
             ambiguous_error(&crate::commands::node::NOUN, "web", &items.iter().collect::<Vec<_>>());
         assert!(
-            failure.detail.starts_with("\"web\" may be 12 nodes: web-0 (id-0), web-1 (id-1), "),
+            failure.detail.starts_with("\"web\" matches 12 nodes: web-0 (id-0), web-1 (id-1), "),
             "{failure}"
         );
         assert!(failure.detail.ends_with("web-9 (id-9), 2 more"), "{failure}");

@@ -333,28 +333,31 @@ mod tests {
             (" // nothing\n", "the file is empty"),
             (
                 "rules:\n",
-                "line 1, column 1: the { with which HuJSON begins is missing before rules:",
+                "line 1, column 1: expected the opening { of a HuJSON document before rules:",
             ),
-            ("{\"a\": 1\n \"b\": 2}", "line 2, column 2: a comma or } is missing before \"b\": 2}"),
-            ("{\"a\": [1", "line 1, column 9: the file ends, but a comma or ] is missing"),
-            ("{\"a\": [,]}", "line 1, column 8: a value is missing before ,]}"),
-            ("{\"a\" 1}", "line 1, column 6: a colon is missing before 1}"),
-            ("{a: 1}", "line 1, column 2: the name of a field, in quotation marks, is missing"),
-            ("{\"a\": b}", "line 1, column 7: b is no value; a text needs quotation marks"),
-            ("{\"a\": \"b\n\"}", "line 1, column 7: this text does not end in its line"),
-            ("{\"a\": \"\\x\"}", "line 1, column 7: \"\\x\" has a \\ or a character that JSON"),
+            ("{\"a\": 1\n \"b\": 2}", "line 2, column 2: expected a comma or } before \"b\": 2}"),
+            ("{\"a\": [1", "line 1, column 9: expected a comma or ], but the file ends"),
+            ("{\"a\": [,]}", "line 1, column 8: expected a value before ,]}"),
+            ("{\"a\" 1}", "line 1, column 6: expected a colon before 1}"),
+            ("{a: 1}", "line 1, column 2: expected a quoted field name"),
+            ("{\"a\": b}", "line 1, column 7: b is not a valid value; strings must be quoted"),
+            ("{\"a\": \"b\n\"}", "line 1, column 7: unterminated string"),
+            (
+                "{\"a\": \"\\x\"}",
+                "line 1, column 7: \"\\x\" contains an invalid \\ escape or a character that JSON",
+            ),
             ("{\"a\": \"\u{fffd}\"}", "save the file as UTF-8"),
-            ("{} {}", "line 1, column 4: the end of the file is missing before {}"),
-            ("{ /* }", "line 1, column 3: this comment does not end"),
-            ("{\"acls\": [],\n\"ACLs\": []}", "line 2, column 9: \"ACLs\" is there twice"),
-            (&deep, "over 32 lists and objects"),
-            (&long, "aaa… is no value"),
+            ("{} {}", "line 1, column 4: expected the end of the file before {}"),
+            ("{ /* }", "line 1, column 3: unterminated comment"),
+            ("{\"acls\": [],\n\"ACLs\": []}", "line 2, column 9: duplicate key \"ACLs\""),
+            (&deep, "nested more than 32 levels deep"),
+            (&long, "aaa… is not a valid value"),
         ] {
             let found = SpannedValue::read(text).map(|part| to_json(&part)).unwrap_err();
             assert!(found.contains(error), "{text}: {found}");
         }
         let part = SpannedValue::read("{\"a\": 5}").unwrap();
         let error = part.field("a").unwrap().list().unwrap_err();
-        assert_eq!(error, "line 1, column 7: 5 stands here; write a list in [ ]");
+        assert_eq!(error, "line 1, column 7: found 5; expected a list in [ ]");
     }
 }

@@ -192,7 +192,7 @@ mod tests {
         assert_eq!(found, [Some(node(1)), Some(node(1)), None]);
 
         assert_eq!(w.code(exit(2, gw)), "node_runs_agent");
-        assert!(w.ok(exit(50, gw)).is_empty(), "as it is");
+        assert!(w.ok(exit(50, gw)).is_empty(), "unchanged");
         w.ok(exit(52, gw));
         w.ok(exit(51, ""));
         assert_eq!([51, 52].map(|n| exit_of(&w, n)), [None, Some(node(1))]);

@@ -741,7 +741,7 @@ mod tests {
         let mut w = given();
         assert_eq!((w.register(machine(1)), w.register(machine(2))), (Ok(1), Ok(1)));
         assert_eq!(w.register(machine(3)), Err("token_used_up"));
-        assert_eq!(w.register(machine(1)), Ok(0), "who has come may come again");
+        assert_eq!(w.register(machine(1)), Ok(0), "a registered machine may register again");
         w.now_ms += 3_600_000;
         assert_eq!(w.register(machine(1)), Err("token_expired"));
 
@@ -789,7 +789,7 @@ mod tests {
             ("a bad name", twice(|last, _| last.name = "B".into()), "name_invalid"),
             ("another tenant's CVLAN", twice(|last, _| last.cvlan = cvlan(2)), "cvlan_not_found"),
             (
-                "no room",
+                "no free address",
                 devices((1..=5).map(|n| device(3, n, &format!("n{n}"))).collect()),
                 "addresses_exhausted",
             ),
@@ -903,7 +903,7 @@ mod tests {
         assert_eq!((after.revision, after.updated_ms > before.updated_ms), (before.revision, true));
         assert_eq!(crate::sync::network_map::scopes(&w.state, &events[0]).next(), None);
         assert_eq!(w.ok(about(node(1), "2")).len(), 0, "nothing new");
-        assert_eq!(w.ok(about(node(8), "2")).len(), 0, "a plain device says nothing");
+        assert_eq!(w.ok(about(node(8), "2")).len(), 0, "a plain device reports nothing");
         assert_eq!(w.code(about(node(1), "\u{202e}")), "text_invalid");
     }
 
@@ -944,7 +944,7 @@ mod tests {
         assert!(w.ok(upgrade(node(1), "2.0")).is_empty(), "it runs it");
         w.ok(upgrade(node(1), "2.1"));
         w.ok(upgrade(node(1), ""));
-        assert_eq!(wanted(&w), None, "taken back");
+        assert_eq!(wanted(&w), None, "cancelled");
     }
 
     #[test]
@@ -1001,7 +1001,7 @@ mod tests {
                 *w.state.tenants[&tenant(1)].nodes[&id].tags,
                 ["db".to_owned(), "eu".to_owned()]
             );
-            assert!(w.when(ann(), tags(id, &["db", "eu"])).unwrap().is_empty(), "as they are");
+            assert!(w.when(ann(), tags(id, &["db", "eu"])).unwrap().is_empty(), "unchanged");
             assert_eq!(w.when(ann(), tags(id, &["No Tag"])).unwrap_err().code, "name_invalid");
             assert_eq!(w.when(ann(), tags(id, &[])).unwrap().len(), 1);
             assert!(w.state.tenants[&tenant(1)].nodes[&id].tags.is_empty());
@@ -1095,7 +1095,7 @@ mod tests {
             (vec!["a".to_owned(), "b".to_owned()], 1)
         );
         assert_eq!(Some(created.revision), events.last().map(|event| event.seq));
-        assert!(w.ok(wanted).is_empty(), "as it is");
+        assert!(w.ok(wanted).is_empty(), "unchanged");
     }
 
     #[test]

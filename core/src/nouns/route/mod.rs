@@ -707,7 +707,7 @@ mod tests {
         assert_eq!(
             apply_and_check(&mut w, status(1, "disabled")),
             [exit(""), exit("0.0.0.0/0 ::/0")],
-            "a disabled machine is no exit"
+            "a disabled machine is not an exit node"
         );
         assert_eq!(states(&w), ["disabled", "active", "active"]);
         // Plain devices and new ranges are unaffected.
@@ -752,7 +752,7 @@ mod tests {
             Command::Route(RouteCommand::Update { tenant: tenant(1), id, request })
         };
         let wide = approve(offer(&w, "10.0.0.0/8"));
-        assert_eq!(w.code(wide), "cidr_overlap", "the administrator is told");
+        assert_eq!(w.code(wide), "cidr_overlap", "the approval reports the overlap");
         let refused = w.when(Actor::System, create(3, LAN, 1)).unwrap_err();
         assert!(refused.detail.contains("approve that route"), "{refused}");
         let id = offer(&w, LAN);

@@ -269,7 +269,7 @@ mod tests {
         assert_eq!(memory.last_seen(received, 0), None, "another member leads");
         memory.due(&state, true, 0);
         assert_eq!(memory.last_seen(received, 0), Some((true, Some(0))));
-        assert_eq!(memory.last_seen(silent, 0), None, "it may be heard in a moment");
+        assert_eq!(memory.last_seen(silent, 0), None, "its heartbeat may still arrive");
         for ms in (0..=OFFLINE_MS).step_by(500) {
             memory.due(&state, true, ms);
         }

@@ -101,7 +101,7 @@ mod tests {
         let old = decode(b.replacen("KEY-----\n", headers, 1).as_bytes()).unwrap();
         assert!(old[0].encrypted && !decode(b.as_bytes()).unwrap()[0].encrypted);
         assert_eq!(decode(b"nothing"), Ok(Vec::new()));
-        assert!(decode(&a.as_bytes()[..90]).unwrap_err().contains("cut off"));
+        assert!(decode(&a.as_bytes()[..90]).unwrap_err().contains("truncated"));
         assert!(decode(a.replace("AQEB", "A!EB").as_bytes()).is_err());
     }
 }

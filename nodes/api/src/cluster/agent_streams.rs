@@ -527,7 +527,7 @@ mod tests {
         assert_eq!((streams.session(node), streams.take_dirty(9)), (None, vec![node]));
         assert_eq!(streams.online_count(), 0);
         let third = streams.open(tenant, cvlan, node);
-        assert_ne!(third.session, session, "it was away");
+        assert_ne!(third.session, session, "a reconnect starts a new session");
         streams.mark_committed(node, session);
         assert!(!streams.session(node).unwrap().is_reported);
         drop(third);
@@ -548,7 +548,7 @@ mod tests {
         streams.clear_relay_loss(node);
         assert_eq!(streams.relay_loss(node), None);
         streams.relay_lost(node);
-        assert_ne!(streams.relay_loss(node), first, "it is told in the same words");
+        assert_ne!(streams.relay_loss(node), first, "a second loss must differ from the first");
     }
 
     #[tokio::test(start_paused = true)]
@@ -582,7 +582,7 @@ mod tests {
         let is_latest =
             |report: [u64; 2]| report.map(|report| streams.is_latest_endpoint_report(one, report));
         let none = streams.record_endpoint_report(one);
-        assert_eq!(is_latest([none, 1]), [false, false], "it is not here");
+        assert_eq!(is_latest([none, 1]), [false, false], "the node has no open stream");
         let open = streams.open(TenantId(Uuid::from_u128(1)), CvlanId(Uuid::from_u128(2)), one);
         let before = streams.record_endpoint_report(one);
         assert_eq!(is_latest([none, before]), [false, true]);

@@ -576,7 +576,7 @@ mod tests {
         let frame = [&(READ_BYTES as u32).to_le_bytes()[..], &[7; READ_BYTES]].concat();
         while timeout(Duration::from_millis(200), raw.write_all(&frame)).await.is_ok() {
             sent += 1;
-            assert!(sent < QUEUED_FRAMES_MAX + 64, "{sent} frames were taken and nobody reads");
+            assert!(sent < QUEUED_FRAMES_MAX + 64, "{sent} frames were accepted without a reader");
         }
         assert_eq!(pipe.rx.recv().await.unwrap().len(), READ_BYTES);
     }

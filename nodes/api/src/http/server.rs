@@ -397,7 +397,7 @@ mod tests {
         let mut client = TcpStream::connect(address).await.unwrap();
         client.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();
         let finished = tokio::time::timeout(TEST_TIMEOUT, gone).await;
-        assert!(finished.is_ok(), "the answer is still held");
+        assert!(finished.is_ok(), "the response is still held");
         serving.abort();
     }
 
@@ -419,10 +419,10 @@ mod tests {
     async fn idle_http2_connection_is_closed() {
         let (_stop, draining) = watch::channel(false);
         for (what, greets, path) in [
-            ("says nothing", false, None),
-            ("answers pings, and that is all", true, None),
-            ("asks once", true, Some("/")),
-            ("waits for its answer", true, Some("/slow")),
+            ("sends nothing", false, None),
+            ("only responds to pings", true, None),
+            ("sends one request", true, Some("/")),
+            ("waits for its response", true, Some("/slow")),
         ] {
             let (near, far) = tokio::io::duplex(1 << 16);
             let serving = tokio::spawn(serve_http2(routed(), far, draining.clone(), IDLE_TIMEOUT));

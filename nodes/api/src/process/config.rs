@@ -770,10 +770,16 @@ mod tests {
         let there = tempfile::NamedTempFile::new().unwrap();
         let file = Some(there.path().to_owned());
         let refused = Settings { data_dir: file, ..Settings::default() }.options().unwrap_err();
-        assert!(refused.to_string().contains("leads to a file; name a folder"), "{refused}");
+        assert!(
+            refused.to_string().contains("is a file, but a directory is required"),
+            "{refused}"
+        );
         let dir = there.path().parent().map(Path::to_owned);
         let refused = Settings { sink_ca: dir, ..Settings::default() }.options().unwrap_err();
-        assert!(refused.to_string().contains("leads to a folder; name a file"), "{refused}");
+        assert!(
+            refused.to_string().contains("is a directory, but a file is required"),
+            "{refused}"
+        );
     }
 
     #[test]
@@ -792,7 +798,7 @@ mod tests {
         let sinks = file("sink: file:/a,b file:/c").unwrap().options().unwrap().sinks;
         assert_eq!(sinks.len(), 2);
         let refused = file("join: {a: b}").unwrap_err().to_string();
-        assert!(refused.contains("a list of texts"), "{refused}");
+        assert!(refused.contains("a list of strings"), "{refused}");
     }
 
     #[test]
@@ -844,37 +850,40 @@ mod tests {
             (sinks(["file:/a", "nonsense"]), "syslog+tls://HOST:PORT"),
             (
                 sinks(["file:/a", "https://u:p@x.example/in"]),
-                "--sink https://x.example/in needs --sink-ca",
+                "--sink https://x.example/in requires --sink-ca",
             ),
-            (sinks(["file:/a", "syslog+tls://x.example:6514"]), "needs --sink-ca"),
+            (sinks(["file:/a", "syslog+tls://x.example:6514"]), "requires --sink-ca"),
             (
                 sinks(["file:/a", "file:/a?keep=2"]),
-                "--sink file:/a and --sink file:/a?keep=2 come to the same place",
+                "--sink file:/a and --sink file:/a?keep=2 have the same destination",
             ),
             (
                 sinks(["http://a:p@x.example/in", "http://a:p@x.example:80/in"]),
-                "http://x.example/in come to the same place",
+                "http://x.example/in have the same destination",
             ),
             (
                 Settings { tls_cert: Some("page.pem".into()), ..Settings::default() }
                     .options()
                     .err(),
-                "--tls-cert and --tls-key go together",
+                "--tls-cert and --tls-key must be set together",
             ),
-            (step_ca("https://ca.example", None), "--step-ca needs --step-ca-root"),
-            (step_ca("ca.example", Some(&"0".repeat(64))), "is not https://HOST:PORT"),
-            (step_ca("https://ca.example", Some("0123")), "write the 64 hex digits"),
-            (acme(None, None, None), "--acme-domain needs --acme-directory"),
+            (step_ca("https://ca.example", None), "--step-ca requires --step-ca-root"),
+            (
+                step_ca("ca.example", Some(&"0".repeat(64))),
+                "is not a valid URL of the form https://HOST:PORT",
+            ),
+            (step_ca("https://ca.example", Some("0123")), "expected the 64 hex digits"),
+            (acme(None, None, None), "--acme-domain requires --acme-directory"),
             (
                 Settings { acme_contact: Some("a@b".into()), ..Settings::default() }
                     .options()
                     .err(),
-                "--acme-contact needs --acme-domain",
+                "--acme-contact requires --acme-domain",
             ),
-            (acme(Some("10.0.0.1"), Some("https://ca/"), None), "write a DNS name"),
-            (acme(Some("*.vpn.example"), Some("https://ca/"), None), "write a DNS name"),
-            (acme(Some("https://vpn.example"), Some("https://ca/"), None), "write a DNS name"),
-            (acme(None, Some("http://ca/"), None), "which begins with https://"),
+            (acme(Some("10.0.0.1"), Some("https://ca/"), None), "expected a DNS name"),
+            (acme(Some("*.vpn.example"), Some("https://ca/"), None), "expected a DNS name"),
+            (acme(Some("https://vpn.example"), Some("https://ca/"), None), "expected a DNS name"),
+            (acme(None, Some("http://ca/"), None), "starting with https://"),
             (acme(None, Some("https://ca/"), Some("me")), "expected a single e-mail address"),
             (
                 Settings {
@@ -885,13 +894,13 @@ mod tests {
                 }
                 .options()
                 .err(),
-                "leave one of them out",
+                "use only one of them",
             ),
             (
                 Settings { sink_key: Some("cvlan.key".into()), ..Settings::default() }
                     .options()
                     .err(),
-                "--sink-cert and --sink-key go together",
+                "--sink-cert and --sink-key must be set together",
             ),
             (
                 Settings { views: Some("mysql://a:s3cret@b/c".into()), ..Settings::default() }

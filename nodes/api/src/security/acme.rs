@@ -341,8 +341,8 @@ mod tests {
             assert!(error.contains(cause), "{error}");
         };
         refused("", "no names");
-        refused(&certified_key("other.example", &pair), "for other.example only");
-        refused(&certified_key("page.example", &KeyPair::generate().unwrap()), "another key");
+        refused(&certified_key("other.example", &pair), "only covers other.example");
+        refused(&certified_key("page.example", &KeyPair::generate().unwrap()), "a different key");
         page.install(&keys, &pair, &certified_key("page.example", &pair)).unwrap();
 
         let stored = |page: WebCertificate| page.live.now().cert.len();

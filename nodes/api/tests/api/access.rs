@@ -134,7 +134,7 @@ async fn check_every_route(with_api_keys: bool) {
                 let none = try_as(session, route, "no-such-tenant").await;
                 assert_eq!(
                     response.text, none.text,
-                    "{what}: another tenant is as one that is not there"
+                    "{what}: another tenant looks like a nonexistent one"
                 );
             } else {
                 assert_eq!(response.status, 403, "{what}: {}", response.text);

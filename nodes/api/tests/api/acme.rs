@@ -49,12 +49,12 @@ async fn browser_certificate_is_obtained_stored_and_renewed() {
     let check = async || {
         let reported = warnings(&admin).await;
         let names_it = reported.iter().any(|reported| {
-            reported.contains("no certificate for localhost")
+            reported.contains("cannot obtain a certificate for localhost")
                 && reported.contains("check --acme-directory")
         });
         if names_it { Ok(()) } else { Err(format!("{reported:?}")) }
     };
-    until("the failure is said", check).await;
+    until("the failure is reported", check).await;
     served_certificate(&controller, controller.running.ca_pem())
         .await
         .expect("the cluster's own certificate");
@@ -114,7 +114,7 @@ async fn port_80_serves_challenges_and_redirects_to_the_web_ui() {
             reported.iter().any(|reported| reported.starts_with("--acme-listen 127.0.0.1"));
         if is_reported { Ok(()) } else { Err(format!("{reported:?}")) }
     };
-    until("the port that is in use is said", check).await;
+    until("the port conflict is reported", check).await;
     drop(taken);
 
     let policy = reqwest::redirect::Policy::none();

@@ -146,7 +146,7 @@ async fn history_is_exported_before_trimming_and_reports_its_start() {
     let trims = system_events(&admin).await;
     assert!(
         trims.iter().any(|event| event["system"]["historyTrimmed"].is_object()),
-        "the log says what is not kept"
+        "the log records the trim"
     );
 
     // A restarted member continues exporting to its directory.
@@ -262,8 +262,8 @@ async fn backup_of_trimmed_history_starts_with_a_state_and_restores() {
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).unwrap()
     };
-    assert!(tool("verify").contains(&format!("replayed    from event {from} on")));
-    assert!(tool("stats").contains("kept by"));
+    assert!(tool("verify").contains(&format!("replayed    from event {from};")));
+    assert!(tool("stats").contains("stored by"));
     let running = start(options(&data)).await.unwrap();
     assert_eq!(slugs(&running), before);
     let report = running.app().log.log_verify(None).await.unwrap();

@@ -95,7 +95,7 @@ async fn tokens() {
     let unmoved = UnchangedLog::new(&controller);
     for (what, text, status, code) in [
         ("used up", once.as_str(), 409, "token_used_up"),
-        ("signed by nobody's key", &stranger, 401, "token_invalid"),
+        ("signed by an unknown key", &stranger, 401, "token_invalid"),
         ("signed by another tenant's key", &other_key, 401, "token_invalid"),
         ("naming another tenant's key", &other_key_named, 401, "token_invalid"),
         ("with more uses than it was signed for", &raised, 401, "token_invalid"),
@@ -328,7 +328,7 @@ async fn registrations() {
         .send_to_agent_listener(Method::GET, "/elsewhere", "")
         .await
         .problem(404, "route_not_found");
-    unmoved.check("the door's own refusals");
+    unmoved.check("the listener's own rejections");
     machine.register(&controller, &token).await;
 }
 

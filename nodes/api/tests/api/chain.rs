@@ -52,16 +52,16 @@ async fn the_chain_follows_the_longest_match_and_names_the_narrowest_rule() {
 
     let only_nas = "allow node:dev node:nas tcp/22 --to-except subnet:0.0.0.0/0,subnet:::/0`";
     for (query, kind, state, part) in [
-        ("to=192.168.1.77", "network", "ok", "behind nas, by the route to 192.168.1.0/24"),
-        ("to=192.168.2.77", "network", "ok", "behind gw, by the route to 192.168.0.0/16"),
+        ("to=192.168.1.77", "network", "ok", "behind nas, through the route to 192.168.1.0/24"),
+        ("to=192.168.2.77", "network", "ok", "behind gw, through the route to 192.168.0.0/16"),
         ("to=subnet:printer", "network", "ok", "subnet:printer is behind nas,"),
-        ("to=subnet:172.16.0.0/24", "network", "broken", "no route carries"),
+        ("to=subnet:172.16.0.0/24", "network", "broken", "there is no route to"),
         ("to=192.168.1.77&port=tcp/631", "rules", "broken", "dev subnet:192.168.1.77/32 tcp/631`"),
         ("to=subnet:printer&port=tcp/631", "rules", "broken", "dev subnet:printer tcp/631`"),
         ("to=nas&port=tcp/22", "rules", "broken", only_nas),
         ("to=internet&port=tcp/443", "rules", "broken", "allow node:dev internet tcp/443`"),
         ("to=198.51.100.1&port=tcp/443", "rules", "broken", "subnet:198.51.100.1/32 tcp/443`"),
-        ("to=internet&port=tcp/80", "rules", "unknown", "open through nas-2, but not"),
+        ("to=internet&port=tcp/80", "rules", "unknown", "allowed through nas-2, but not"),
         ("to=198.51.100.1&port=tcp/80", "network", "unknown", "`cvlancli exit nas-2`"),
     ] {
         check(&admin, &format!("from=dev&{query}"), kind, state, part).await;
@@ -119,7 +119,7 @@ async fn every_response_warns_about_a_gateway_with_vpp() {
         assert!(body["warnings"].to_string().contains(warning), "{body}");
     }
     for query in ["from=p&to=q", "from=p&to=10.77.0.5", "from=10.77.0.5&to=q"] {
-        let part = "closed, by rule no-ssh, but packets pass: access rules are not enforced";
+        let part = "blocked by rule no-ssh, but packets pass: access rules are not enforced";
         check(&admin, &format!("{query}&port=tcp/22"), "rules", "unknown", part).await;
     }
 }

@@ -67,7 +67,7 @@ async fn controller_that_lost_its_data_does_not_start_a_second_cluster() {
         ..options(dir.path())
     };
     let refused = start(alone(&["127.0.0.1:1", &there])).await.err().unwrap().to_string();
-    assert!(refused.contains(&format!("a controller answers at {there}")), "{refused}");
+    assert!(refused.contains(&format!("a controller responds at {there}")), "{refused}");
     // No other controller is reachable, as at the very first start.
     let first = start(alone(&["127.0.0.1:1"])).await.unwrap();
     stopped(first, dir.path()).await;
@@ -79,7 +79,7 @@ async fn controller_that_lost_its_data_does_not_start_a_second_cluster() {
 /// log.
 async fn stopped(running: Running, dir: &Path) {
     tokio::time::timeout(TEST_TIMEOUT, running.stop()).await.unwrap();
-    until_true("the folder is free", || FileDisk::open(dir).is_ok()).await;
+    until_true("the directory is unlocked", || FileDisk::open(dir).is_ok()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -124,7 +124,10 @@ async fn join_token_admits_exactly_one_key() {
     assert_eq!(third.app().member, member);
     let address = third.cluster_address().to_string();
     let head = || founder.running.app().log.head();
-    until_true("it said where it is", || head().state.members[&member].address() == address).await;
+    until_true("it has reported its address", || {
+        head().state.members[&member].address() == address
+    })
+    .await;
     until_true("Raft goes there", || head().members.addresses[&member.0] == address).await;
     until_true("and what it serves", || {
         head().state.members[&member].api_urls == third.app().site.api_urls.as_slice().into()

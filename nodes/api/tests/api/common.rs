@@ -87,7 +87,10 @@ impl Response {
         assert_eq!(kind, "application/problem+json", "{} {}", self.status, self.text);
         let body = self.json();
         assert_eq!(body["status"], self.status, "{body}");
-        assert!(body["detail"].as_str().is_some_and(|d| d.len() > 10), "says what to do: {body}");
+        assert!(
+            body["detail"].as_str().is_some_and(|d| d.len() > 10),
+            "the detail gives a remedy: {body}"
+        );
         body["code"].as_str().unwrap().to_owned()
     }
 

@@ -125,18 +125,18 @@ async fn the_chain_between_two_machines_breaks_where_packets_stop() {
     };
     let (passes, broken, found) = chain().await;
     assert!(passes && broken.is_empty(), "{found}");
-    assert_eq!(found["links"][1]["text"], "open, by rule within-cvlan");
+    assert_eq!(found["links"][1]["text"], "allowed by rule within-cvlan");
 
     admin.post("/tenants/acme/groups", json!({"name": "dba"})).await.expect(201);
     admin.put(POLICY, closed()).await.expect(200);
     let (passes, broken, found) = chain().await;
     assert_eq!((passes, broken), (false, vec!["rules".to_owned()]), "{found}");
-    assert_eq!(found["summary"], "ci does not reach db on tcp/5432");
+    assert_eq!(found["summary"], "ci cannot reach db on tcp/5432");
 
     admin.patch("/tenants/acme/nodes/db", json!({"status": "disabled"})).await.expect(200);
     let (_, broken, found) = chain().await;
     assert_eq!(broken, ["receiver"], "{found}");
-    assert_eq!(found["links"][2]["remedy"], "let it in again: `cvlanctl node enable db`");
+    assert_eq!(found["links"][2]["remedy"], "enable it: `cvlanctl node enable db`");
 
     for (question, status, code) in [
         ("from=ci&to=none", 404, "node_not_found"),
@@ -285,7 +285,7 @@ async fn policy_tests_must_pass_after_every_user_edit() {
     let joins = json!({"addNodes": ["ci"]});
     let node = json!({"cvlan": "prod", "name": "x", "wgPublicKey": wg_key(), "tags": ["ci"]});
     let refused = admin.patch(group, joins.clone()).await.problem(409, "policy_test_fails");
-    let why = "test 1 of 1 would fail: rule within-cvlan lets ci reach db on tcp/5432";
+    let why = "test 1 of 1 would fail: rule within-cvlan allows ci to reach db on tcp/5432";
     assert!(refused.text.contains(why), "{}", refused.text);
     let mut open = closed();
     open["rules"].as_array_mut().unwrap().pop();
@@ -304,7 +304,7 @@ async fn policy_tests_must_pass_after_every_user_edit() {
     Machine::new("guest").register(&controller, token["secret"].as_str().unwrap()).await;
     let report = admin.get(&format!("{POLICY}/check")).await.expect(200).json();
     assert_eq!(report["tests"][0]["holds"], false);
-    assert!(report["tests"][0]["detail"].as_str().unwrap().contains("lets guest reach db"));
+    assert!(report["tests"][0]["detail"].as_str().unwrap().contains("allows guest to reach db"));
     admin.patch(group, joins).await.expect(200);
 
     // The failing test is reported, and still guards every other pair.
@@ -348,7 +348,7 @@ async fn rule_with_an_expiry_is_removed_automatically() {
     })
     .await;
     let events = admin.get("/log/events?noun=policy").await.expect(200).text;
-    assert!(events.lines().last().unwrap().contains("the time was over"), "{events}");
+    assert!(events.lines().last().unwrap().contains("it expired"), "{events}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -367,7 +367,7 @@ async fn users_are_named_only_by_those_who_may_list_them() {
     let mut shown = bob.get(POLICY).await.expect(200).json();
     assert!(!shown.to_string().contains("ann"), "{shown}");
     let refused = bob.put(POLICY, wanted).await.problem(400, "policy_invalid");
-    assert!(refused.text.contains("your role does not show users"), "{}", refused.text);
+    assert!(refused.text.contains("your role cannot view users"), "{}", refused.text);
     // Existing references may stay.
     let mut kept = json!({"rules": shown["rules"].take()});
     kept["rules"][0]["name"] = json!("b");

@@ -57,7 +57,7 @@ async fn edits_are_tested_against_the_policy_that_a_rollback_restores() {
             .await,
     ] {
         let refusal = response.problem(409, "policy_test_fails").text;
-        assert!(refusal.contains("after its rollback, test 1 of 1"), "{refusal}");
+        assert!(refusal.contains("if it were rolled back, test 1 of 1"), "{refusal}");
     }
     admin.put(&tags, json!({"tags": ["guest", "eu"]})).await.expect(200);
     admin.post(&format!("{POLICY}/confirm"), json!({})).await.expect(200);

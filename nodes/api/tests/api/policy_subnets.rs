@@ -33,7 +33,7 @@ async fn queries_accept_addresses_subnets_and_the_internet() {
         "subnets": {"items": [{"name": "printer", "prefixes": ["192.168.1.77", "192.168.7.77"]}]},
         "rules": [allow("print", "tcp/631", "subnet:printer"), allow("browse", "tcp/443", "internet")],
     });
-    let gap = "rule print: to: no route carries 192.168.7.77/32 of subnet:printer";
+    let gap = "rule print: to: no route covers 192.168.7.77/32 of subnet:printer";
     let preview = admin.post(&format!("{POLICY}/preview"), policy.clone()).await.expect(200).json();
     assert!(preview["warnings"].to_string().contains(gap), "{preview}");
     assert!(
@@ -55,16 +55,16 @@ async fn queries_accept_addresses_subnets_and_the_internet() {
         (
             "from=dev&to=subnet:printer&port=tcp/631",
             "allow",
-            "no route or exit node carries 192.168.7.77/32",
+            "no route or exit node covers 192.168.7.77/32",
         ),
         ("from=dev&to=internet&port=tcp/443", "allow", ""),
         ("from=dev&to=203.0.113.9&port=tcp/443", "allow", ""),
         (
             "from=dev&to=subnet:172.16.0.0/24",
             "deny",
-            "no route or exit node carries subnet:172.16.0.0/24",
+            "no route or exit node covers subnet:172.16.0.0/24",
         ),
-        ("from=192.168.1.77&to=dev", "deny", "no inbound route carries 192.168.1.77"),
+        ("from=192.168.1.77&to=dev", "deny", "no inbound route covers 192.168.1.77"),
     ] {
         let found = get(&format!("explain?{query}")).await.expect(200).json();
         assert_eq!(found["verdict"], verdict, "{query}: {found}");

@@ -90,7 +90,7 @@ fn startup_failure_is_reported_on_one_line() {
         "superadmin     admin  ",
         "cvlanctl login https://",
         "--ca-pin sha256:",
-        "other computers cannot reach",
+        "unreachable from other hosts",
         &format!("--listen 0.0.0.0:{} --advertise-api https://HOST:{}", ports[0], ports[0]),
     ] {
         assert!(text.contains(part), "{part}\n{text}");
@@ -135,12 +135,12 @@ fn an_incomplete_data_directory_is_refused_on_one_line() {
     // keys/ without its log: a half-restored backup must not be bootstrapped again.
     let half = tempfile::tempdir().unwrap();
     copy(&data.join("keys"), &half.path().join("cvlan-data/keys"));
-    check_refused(half.path(), "this member's log is gone");
+    check_refused(half.path(), "'s log is missing");
     // The same if its snapshots exist.
     std::fs::create_dir(half.path().join("cvlan-data/snapshots")).unwrap();
     std::fs::write(half.path().join("cvlan-data/snapshots/00000000000000000009.snap"), "CVLANSNP")
         .unwrap();
-    check_refused(half.path(), "this member's log is gone");
+    check_refused(half.path(), "'s log is missing");
     // A log without a key that it needs.
     let keyless = tempfile::tempdir().unwrap();
     copy(&data, &keyless.path().join("cvlan-data"));
@@ -181,7 +181,7 @@ fn a_directory_with_parts_of_two_controllers_is_refused_on_one_line() {
     copy(&data, &mixed.path().join("cvlan-data"));
     std::fs::remove_dir_all(mixed.path().join("cvlan-data/log")).unwrap();
     copy(&stranger.path().join("cvlan-data/log"), &mixed.path().join("cvlan-data/log"));
-    check_refused(mixed.path(), "keys/ belong to log");
+    check_refused(mixed.path(), "keys/ belongs to log");
 
     // snapshots/ of another log.
     snapshot(&stranger.path().join("cvlan-data"));
@@ -191,7 +191,7 @@ fn a_directory_with_parts_of_two_controllers_is_refused_on_one_line() {
         &stranger.path().join("cvlan-data/snapshots"),
         &foreign.path().join("cvlan-data/snapshots"),
     );
-    check_refused(foreign.path(), "taken from different controllers");
+    check_refused(foreign.path(), "come from different controllers");
 }
 
 /// A torn, unacknowledged write is discarded after a crash; everything else survives.
@@ -360,7 +360,7 @@ fn settings_are_checked() {
     check.args(["--sink", "https://u:hidden@X.example:443/in"]);
     // Errors that a service manager does not retry.
     let text = expect_exit(check, 2);
-    assert!(text.contains("come to the same place") && !text.contains("hidden"), "{text}");
+    assert!(text.contains("have the same destination") && !text.contains("hidden"), "{text}");
     // Files with Windows line endings, and empty variables.
     let mut check = binary(dir.path());
     check.args(["config", "check"]);
@@ -388,14 +388,11 @@ fn settings_are_checked() {
         // The file may exist on the host that the settings are for.
         let output = check.output().unwrap();
         let warned = String::from_utf8(output.stderr).unwrap();
-        assert!(
-            output.status.success() && warned.contains("none.pem: there is no such file"),
-            "{warned}"
-        );
+        assert!(output.status.success() && warned.contains("none.pem: file not found"), "{warned}");
         std::fs::write(dir.path().join("empty.pem"), "").unwrap();
         let mut check = binary(dir.path());
         check.args(["config", "check", cert, "empty.pem", key, "empty.pem"]);
-        assert!(refused(check).contains("empty.pem: no certificate is in it"));
+        assert!(refused(check).contains("empty.pem: no certificate found"));
     }
     std::fs::write(dir.path().join("c.yaml"), "lissten: 127.0.0.1:7\n").unwrap();
     let mut check = binary(dir.path());
@@ -498,7 +495,7 @@ fn every_tool_detects_a_log_on_sled() {
     assert!(
         tool(&["log", "stats"])
             .lines()
-            .any(|line| line.starts_with("log ") && line.ends_with(" kept by sled"))
+            .any(|line| line.starts_with("log ") && line.ends_with(" stored by sled"))
     );
     assert!(tool(&["views", "rebuild"]).starts_with("views.db rebuilt"));
     assert!(tool(&["admin", "reset-password"]).starts_with("admin "));
@@ -516,7 +513,7 @@ fn every_tool_detects_a_log_on_sled() {
             command.args(flags);
             let text = refused(command);
             assert!(
-                text.contains("kept by sled, not by wal") && text.contains("leave --log-store out"),
+                text.contains("stored in sled, not in wal") && text.contains("omit --log-store"),
                 "{text}"
             );
         }
@@ -527,7 +524,7 @@ fn every_tool_detects_a_log_on_sled() {
     let mut other = binary(wal.path());
     with_ports(&mut other, free_ports());
     other.args(["--log-store", "sled"]);
-    assert!(refused(other).contains("kept by wal, not by sled"));
+    assert!(refused(other).contains("stored in wal, not in sled"));
     assert!(!wal.path().join("cvlan-data/log/sled").exists());
 
     // A missing database counts as a missing log.
@@ -536,7 +533,7 @@ fn every_tool_detects_a_log_on_sled() {
     for dir in ["log", "snapshots"] {
         std::fs::remove_dir_all(hurt.path().join("cvlan-data").join(dir)).unwrap();
     }
-    check_refused(hurt.path(), "this member's log is gone");
+    check_refused(hurt.path(), "'s log is missing");
     let mut bad = binary(dir.path());
     bad.args(["config", "check", "--log-store", "redb"]);
     assert!(String::from_utf8(bad.output().unwrap().stderr).unwrap().contains("wal or sled"));

@@ -182,7 +182,7 @@ async fn log_stats_are_the_same_online_and_offline() {
         "first event 1, ".to_owned(),
         format!("tree        {last} leaves, root {}\n", stats["treeRoot"].as_str().unwrap()),
         format!("snapshot    event {last}, "),
-        format!("sink        {sink} has {last}\n"),
+        format!("sink        {sink} is at event {last}\n"),
     ] {
         assert!(output.contains(&line), "{line}: {output}");
     }
@@ -258,17 +258,17 @@ async fn saved_notes_expose_a_truncated_or_rewritten_log() {
             "{why}: {output}"
         );
     };
-    refused(&cut, "--held @late", "its end was cut off");
+    refused(&cut, "--held @late", "the log was truncated");
     refused(&forked, "--held @early --held @late", "history was rewritten");
     // The voters' signed notes are in the directory itself, unless they were removed.
-    refused(&cut, "--keys @keys", "there is none");
+    refused(&cut, "--keys @keys", "no notes found");
     copy(&data.path().join("notes"), &cut);
-    refused(&cut, "--keys @keys", "its end was cut off");
+    refused(&cut, "--keys @keys", "the log was truncated");
     copy(&data.path().join("notes"), &forked);
     refused(&forked, "--keys @keys", "history was rewritten");
     let peter = "PeterNeumann+c74f20a3+ARpc2QcUPDhMQegwxbzhKqiBfsVkmqq/LDE4izWy10TW";
     std::fs::write(file("peter"), peter).unwrap();
-    refused(data.path(), "--keys @peter", "more than half");
+    refused(data.path(), "--keys @peter", "a majority of the voters");
     std::fs::write(file("none"), "no note").unwrap();
     for (words, why) in [
         ("--held @none", "signed note"),

@@ -60,7 +60,9 @@ impl RelayClient {
                 }
             }
         };
-        timeout(TEST_TIMEOUT, next).await.expect("neither a frame nor an end")
+        timeout(TEST_TIMEOUT, next)
+            .await
+            .expect("timed out waiting for a frame or the end of the stream")
     }
 }
 
@@ -162,6 +164,6 @@ async fn stun_returns_the_address_and_ignores_other_packets() {
     assert_eq!(
         stun::parse_response(&response[..length]),
         Some(([7; 12], seen)),
-        "the first answer"
+        "the first response"
     );
 }

@@ -169,7 +169,7 @@ async fn lists_include_acknowledged_writes_or_report_lag() {
     // A view that has stalled.
     let views = controller.running.app().views.clone();
     tokio::task::spawn_blocking(move || views.stop()).await.unwrap();
-    assert_eq!(total("/tenants/acme/tokens").await, 10, "it has everything still");
+    assert_eq!(total("/tenants/acme/tokens").await, 10, "the view is still complete");
     admin.token(1).await;
     send(admin.request(Method::GET, "/tenants/acme/tokens")).await.problem(503, "view_behind");
 }
@@ -707,7 +707,7 @@ async fn one_tenant_cannot_take_all_request_slots() {
         })
         .await;
         ann.get(path).await.problem(503, "busy");
-        assert_eq!(fetch(&admin, path).await, 200, "{path}: another home's");
+        assert_eq!(fetch(&admin, path).await, 200, "{path}: another tenant's");
         // A slot is reserved for a backup, regardless of other load. The previous request releases
         // its slot slightly later.
         let mut others = (1..).map(|n| TenantId(uuid::Uuid::from_u128(n)));

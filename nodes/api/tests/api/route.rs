@@ -69,14 +69,17 @@ async fn subnet_is_routed_through_the_first_online_router() {
         chain["links"].as_array().unwrap().iter().find(|link| link["kind"] == "network");
     assert_eq!(
         route_link.unwrap()["text"],
-        format!("192.168.1.20 is behind nas, by the route to {LAN}")
+        format!("192.168.1.20 is behind nas, through the route to {LAN}")
     );
-    assert!(chain["summary"].as_str().unwrap().ends_with("keeps web from 192.168.1.20"), "{chain}");
+    assert!(
+        chain["summary"].as_str().unwrap().ends_with("blocks web from reaching 192.168.1.20"),
+        "{chain}"
+    );
     let query = "/tenants/acme/policy/explain?from=web&to=192.168.1.20";
     let found = admin.get(query).await.expect(200).json();
     assert_eq!(
         found["warnings"],
-        json!(["192.168.1.20 is behind nas, and rules for that machine count"])
+        json!(["192.168.1.20 is behind nas, so the rules for that machine apply"])
     );
     let away = "/tenants/acme/chain?from=web&to=198.51.100.1";
     admin.get(away).await.problem(404, "node_not_found");
@@ -230,7 +233,7 @@ async fn advertised_subnet_is_approved_by_an_administrator() {
     assert_eq!(states(&admin, "").await, json!([["nas", "offered"]]));
     let seq = controller.seq();
     assert_eq!(offer(json!([LAN])).await.0, 200);
-    assert_eq!(controller.seq(), seq, "the same again is no event");
+    assert_eq!(controller.seq(), seq, "a repeated advertisement writes no event");
     let (status, refused) = offer(json!(["192.168.1.7/24"])).await;
     assert_eq!((status, &refused["code"]), (400, &json!("cidr_not_network")));
 

@@ -264,8 +264,10 @@ async fn streams(controller: &Controller, got: &Mutex<Vec<u8>>, hang_up: &Notify
     let (first, sink) = (controller.seq(), &controller.running.app().copies.sinks[0]);
     until_true("all came", || is_complete(&received(got), first)).await;
     hang_up.notify_one();
-    until_true("it is known", || sink.last_error().is_some_and(|why| why.contains("hung up")))
-        .await;
+    until_true("the sink reports the error", || {
+        sink.last_error().is_some_and(|why| why.contains("closed the connection before confirming"))
+    })
+    .await;
     assert_eq!(sink.seq(), 0, "nothing of that connection counts");
     controller.admin().await.acme().await;
     let (last, epoch) = (controller.seq(), controller.running.app().log.head().epoch);
@@ -351,7 +353,7 @@ async fn syslog_over_tls_needs_certificates_on_both_sides() {
         let controller = Controller::with(with(ca, shown)).await;
         let sink = &controller.running.app().copies.sinks[0];
         until_true(output, || sink.last_error().is_some_and(|why| why.contains(output))).await;
-        assert!(got.lock().unwrap().is_empty(), "nothing is told to a stranger");
+        assert!(got.lock().unwrap().is_empty(), "nothing is sent to an untrusted peer");
         assert_eq!(sink.seq(), 0, "what was sent before the refusal does not count");
         controller.running.stop().await;
     }
@@ -374,7 +376,10 @@ async fn events_trimmed_before_delivery_are_counted() {
     let (app, read) = (running.app(), || seqs(&std::fs::read_to_string(&path).unwrap_or_default()));
     let (first, last) = (app.log.status().history_from, app.log.head().seq.0);
     assert!(first > 2 && first < last, "{first} {last}");
-    until_true("what is there has come", || read() == (first..=last).collect::<Vec<_>>()).await;
+    until_true("the remaining events are delivered", || {
+        read() == (first..=last).collect::<Vec<_>>()
+    })
+    .await;
     assert_eq!(app.copies.sinks[0].skipped(), first - 1);
     let line = format!(
         "cvlan_sink_skipped_events_total{{number=\"1\",sink=\"file:{}\"}} {}\n",

@@ -67,7 +67,7 @@ async fn a_machine_follows_its_network() {
         match other.next().await {
             Some(Frame::Bye(bye)) => break bye,
             Some(Frame::Delta(_) | Frame::Heartbeat(_)) => {}
-            end => panic!("a bye, not {end:?}"),
+            end => panic!("expected a bye, got {end:?}"),
         }
     };
     assert_eq!(bye.code, "node_deleted");
@@ -105,10 +105,10 @@ async fn stream_resumes_with_a_delta_after_a_restart() {
         Some(Frame::Redirect(r)) => {
             assert_eq!((r.urls.len(), (500..=1000).contains(&r.after_ms)), (1, true))
         }
-        other => panic!("a redirect, not {other:?}"),
+        other => panic!("expected a redirect, got {other:?}"),
     }
     assert_eq!(controller.changes().await, changes, "all is there, nothing was added");
-    until_true("the session of before has ended", || !controller.online(&given.node_id)).await;
+    until_true("the previous session has ended", || !controller.online(&given.node_id)).await;
 
     // The password and the token still work. b registers while a is offline.
     b.register(&controller, &token).await;
@@ -427,7 +427,8 @@ async fn request(
     let read = tokio::time::timeout(TEST_TIMEOUT, tls.read_to_string(&mut text));
     // The server may close without a TLS close_notify.
     let _ = read.await.expect("a response");
-    let (head, body) = text.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no answer: {text:?}"));
+    let (head, body) =
+        text.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no response: {text:?}"));
     (
         head[9..12].parse().unwrap(),
         serde_json::from_str(body).unwrap_or_else(|e| panic!("{e}: {body}")),
@@ -559,7 +560,7 @@ async fn long_poll_is_redirected_by_an_isolated_or_stopping_controller() {
     };
     let happens: [(&str, &dyn Fn()); 2] = [("cut off", &cut_off), ("stops", &stops)];
     for (what, happen) in happens {
-        until_true("nobody waits", || app.lifecycle.redirects.receiver_count() == 0).await;
+        until_true("no poll is waiting", || app.lifecycle.redirects.receiver_count() == 0).await;
         let happens = async {
             until_true("a waits", || app.lifecycle.redirects.receiver_count() == 1).await;
             happen();

@@ -92,7 +92,7 @@ async fn expiring_browser_certificate_raises_a_warning() {
     let admin = controller.admin().await;
     let reported = warnings(&admin).await;
     assert!(
-        reported.len() == 1 && reported[0].contains("for browsers has ended on 2020-04-01"),
+        reported.len() == 1 && reported[0].contains("for browsers expired on 2020-04-01"),
         "{reported:?}"
     );
     let metrics = controller.metrics();
@@ -116,7 +116,7 @@ async fn a_disk_and_a_backup_that_fails_are_in_the_metrics() {
     let controller = Controller::with(with).await;
     let has = |line: &str| controller.metrics().contains(line);
     until_true("the backup fails", || has("cvlan_backup_failing 1\n")).await;
-    until_true("the disk is looked at", || has("\ncvlan_disk_free_bytes ")).await;
+    until_true("the disk is checked", || has("\ncvlan_disk_free_bytes ")).await;
     assert!(has("cvlan_history_export_failing 0\n"), "{}", controller.metrics());
 }
 

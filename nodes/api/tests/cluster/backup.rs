@@ -55,7 +55,7 @@ async fn lost_cluster_is_restored_and_machines_reconnect() {
         .unwrap();
     let text = String::from_utf8_lossy(&done.stdout).into_owned();
     assert!(done.status.success(), "{text}{}", String::from_utf8_lossy(&done.stderr));
-    assert!(text.contains("alone, in epoch"), "{text}");
+    assert!(text.contains("as the only member, in epoch"), "{text}");
     // From now on it takes its own backups.
     let dir = made.display().to_string();
     let flags = ["--backup-dir", &dir, "--backup-every", "1", "--backup-keep", "2"];
@@ -95,7 +95,7 @@ async fn lost_cluster_is_restored_and_machines_reconnect() {
         let member = Member::start(cluster.dir(name), free_ports(), Some(&token));
         cluster.members.push(member);
     }
-    cluster.until_at(2..3, "three vote", |c| voters(c) == 3).await;
+    cluster.until_at(2..3, "there are three voters", |c| voters(c) == 3).await;
     cluster.post(3, "/tenants/acme/nodes", node(100)).await.expect(201);
 
     // Two of its backups are retained. Both are complete, and the newest has the latest write.

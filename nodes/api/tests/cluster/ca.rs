@@ -16,7 +16,7 @@ impl Cluster {
             let names: Vec<_> = names.filter_map(|item| item["name"].as_str()).collect();
             if names == wanted { Ok(body.clone()) } else { Err(body.to_string()) }
         };
-        until(&format!("{wanted:?} need the former one"), check).await
+        until(&format!("{wanted:?} need the previous CA"), check).await
     }
 }
 
@@ -84,12 +84,12 @@ async fn controllers_join_and_restart_after_the_authority_is_replaced() {
             let near = |m: &Value| m["heardMs"].as_str().and_then(|ms| ms.parse().ok());
             voters(c) == 3 && members.clone().all(|m| near(m).is_some_and(|ms: u64| ms < 3_000))
         };
-        cluster.until_at(at..at + 1, "it hears all others", all_there).await;
+        cluster.until_at(at..at + 1, "it has seen all other members", all_there).await;
     }
     let late = cluster.admit(0, "m5").await;
     let m5 = Member::start(cluster.dir("m5"), free_ports(), Some(&late));
     cluster.members.push(m5);
-    cluster.until("five vote", |c| voters(c) == 5).await;
+    cluster.until("there are five voters", |c| voters(c) == 5).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

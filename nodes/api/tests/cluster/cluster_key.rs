@@ -40,7 +40,7 @@ async fn all_voters_seal_with_a_new_cluster_key() {
     cluster.members[2].kill();
     for _ in 0..6 {
         let refused = cluster.post(1, "/cluster/key", Value::Null).await;
-        assert!(refused.body["detail"].as_str().unwrap().starts_with("controller m3 votes"));
+        assert!(refused.body["detail"].as_str().unwrap().starts_with("controller m3 is a voter"));
         refused.problem(503, "voter_needed");
     }
     assert_eq!(cluster.key_names(1).len(), 2, "all attempts are with one key");

@@ -145,7 +145,7 @@ impl Cluster {
             let member = Member::start_with(cluster.dir(name), free_ports(), Some(&token), flags);
             cluster.members.push(member);
         }
-        cluster.until("three vote", |c| voters(c) == 3).await;
+        cluster.until("there are three voters", |c| voters(c) == 3).await;
         cluster
     }
 
@@ -194,7 +194,7 @@ impl Cluster {
                         Err(response.body.to_string())
                     }
                 };
-                until(&format!("member {at} says online: {wanted}"), check).await;
+                until(&format!("member {at} reports online: {wanted}"), check).await;
             }
         }
     }

@@ -235,7 +235,7 @@ async fn learner_has_no_keys_and_serves_every_request() {
     let token = cluster.admit(1, "m3").await;
     let m3 = Member::start(cluster.dir("m3"), free_ports(), Some(&token));
     cluster.members.push(m3);
-    cluster.until("three vote", |c| voters(c) == 3).await;
+    cluster.until("there are three voters", |c| voters(c) == 3).await;
     for name in KEYS {
         let mode = std::fs::metadata(dir.join("keys").join(name)).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600, "{name}");
@@ -276,10 +276,10 @@ async fn learner_is_not_promoted_before_it_has_the_keys() {
     let m3 = Member::start(cluster.dir("m3"), free_ports(), Some(&token));
     cluster.members.push(m3);
     let waits = |c: &Value| c["items"][1]["waits"].as_str().is_some_and(|why| why.contains("keys"));
-    let list = cluster.until_at(0..1, "it says why", waits).await;
+    let list = cluster.until_at(0..1, "it reports the reason", waits).await;
     assert_eq!(voters(&list), 1, "{list}");
     std::fs::remove_dir(&blocked).unwrap();
     let is_done =
         |c: &Value| voters(c) == 3 && c["items"][1]["waits"].as_str().is_none_or(str::is_empty);
-    cluster.until_at(0..1, "three vote, and m2 waits for nothing", is_done).await;
+    cluster.until_at(0..1, "there are three voters, and m2 waits for nothing", is_done).await;
 }

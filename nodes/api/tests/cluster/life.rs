@@ -1,7 +1,7 @@
 //! Tests the cluster lifecycle: joining, writing, leader loss, leadership transfer and removal.
 
 use crate::common::{Cluster, Member, free_ports, metric, roles, send, voters};
-use crate::rebuild::refused as told;
+use crate::rebuild::refused as assert_refused;
 use crate::writer::{FAST, Writer};
 use cvlan_testkit::{TEST_TIMEOUT, until, until_true, wg_key_of};
 use reqwest::Method;
@@ -94,7 +94,7 @@ async fn every_member_accepts_writes_and_leader_loss_is_tolerated() {
     // It restarts without flags as the same member and catches up.
     cluster.members[leader].start_again();
     cluster.get_at_least(leader, path, "").await.expect(200);
-    cluster.until("three vote again", |c| voters(c) == 3).await;
+    cluster.until("there are three voters again", |c| voters(c) == 3).await;
     cluster.until_logs_are_equal().await;
 }
 
@@ -171,7 +171,7 @@ async fn member_removal_is_permanent() {
     let token = cluster.admit(2, "m4").await;
     let m4 = Member::start(cluster.dir("m4"), free_ports(), Some(&token));
     cluster.members.push(m4);
-    cluster.until("three vote", |c| voters(c) == 3).await;
+    cluster.until("there are three voters", |c| voters(c) == 3).await;
     cluster.post(3, "/tenants/acme/nodes", node(3)).await.expect(201);
 }
 
@@ -229,7 +229,7 @@ async fn isolated_member_is_not_ready_and_rejects_no_machine() {
     let now = cluster.leader().await;
     let other = if now == leader { follower } else { leader };
     cluster.members[other].kill();
-    cluster.until_readiness(now, 503, "no majority").await;
+    cluster.until_readiness(now, 503, "no quorum").await;
     assert_eq!(
         metric(&cluster.http, cluster.members[now].ports[2], "cvlan_voters_silent").await,
         2
@@ -268,17 +268,20 @@ async fn single_member_recovers_from_permanent_quorum_loss() {
     let meant = refused("--force-new-cluster");
     let (before, epoch) = meant.split_once("--force-new-cluster=").unwrap();
     assert!(
-        before.contains("the only one of a new cluster, for good")
+        before.contains("permanently makes this member")
+            && before.contains("the only member of a new cluster")
             && before.contains("member 1 at"),
         "{meant}"
     );
     let epoch = &epoch[..32];
     assert!(cluster.seen.starts_with(epoch));
-    assert!(refused(&format!("--force-new-cluster={}", "0".repeat(32))).contains("of another log"));
+    assert!(
+        refused(&format!("--force-new-cluster={}", "0".repeat(32))).contains("is for another log")
+    );
     assert!(refused("--force-new-cluster=zz").contains("32 hex digits"));
     assert!(
         refused(&format!("--force-new-cluster={epoch} views rebuild"))
-            .contains("goes with no command")
+            .contains("cannot be combined with a subcommand")
     );
 
     // It has all data, reports that it is the only member, and accepts writes in a new epoch.
@@ -301,10 +304,10 @@ async fn single_member_recovers_from_permanent_quorum_loss() {
     let page = cluster.get(1, "/cluster/members").await;
     assert_eq!(roles(&page.body).len(), 1);
     cluster.members[0].kill();
-    told(
+    assert_refused(
         &cluster.members[0].dir,
         &["rebuild", "--yes"],
-        &["epoch_other", "went on without this member"],
+        &["epoch_other", "has moved on to epoch", "without this member"],
     );
 
     for name in ["m4", "m5"] {
@@ -312,7 +315,7 @@ async fn single_member_recovers_from_permanent_quorum_loss() {
         let member = Member::start(cluster.dir(name), free_ports(), Some(&token));
         cluster.members.push(member);
     }
-    cluster.until_at(1..2, "three vote", |c| voters(c) == 3).await;
+    cluster.until_at(1..2, "there are three voters", |c| voters(c) == 3).await;
     // It starts normally if the flag is left set.
     cluster.members[1].kill();
     cluster.members[1] = Member::start_with(dir, ports, None, &[&flag]);
@@ -331,7 +334,7 @@ async fn is_in_handshake(stream: &mut TcpStream) -> bool {
         stream.read_u8().await
     };
     matches!(
-        tokio::time::timeout(TEST_TIMEOUT, response).await.expect("an answer or the end"),
+        tokio::time::timeout(TEST_TIMEOUT, response).await.expect("a response or EOF"),
         Ok(ALERT)
     )
 }
@@ -382,7 +385,7 @@ async fn members_are_found_after_their_addresses_change() {
     let wrong = format!("127.0.0.1:{}", free_ports::<1>()[0]);
     cluster.members[1].restart(&["--advertise-cluster", &wrong]).await;
     let announced = |c: &Value| c["items"][1]["address"] == *wrong;
-    cluster.until("it has said where it is not", announced).await;
+    cluster.until("it has announced the wrong address", announced).await;
     cluster.post(0, "/tenants", json!({"slug": "acme"})).await.expect(201);
     // Real time: the others must keep the working address, however long they know the wrong one.
     tokio::time::sleep(Duration::from_secs(2)).await;
@@ -403,7 +406,11 @@ async fn members_are_found_after_their_addresses_change() {
     let mut args: Vec<&str> =
         listeners.iter().flat_map(|listener| [*listener, "127.0.0.1:0"]).collect();
     args.extend(["--join", &founder]);
-    told(&cluster.dir("new"), &args, &["--join needs --join-token", "cvlanctl cluster add"]);
+    assert_refused(
+        &cluster.dir("new"),
+        &args,
+        &["--join requires --join-token", "cvlanctl cluster add"],
+    );
     for (member, flags) in
         cluster.members.iter_mut().zip([&[][..], &["--join", &founder], &["--join", &founder]])
     {

@@ -203,6 +203,6 @@ async fn agent_of_an_isolated_member_is_redirected_once() {
     // Real time: nothing may arrive, and a pause cannot cause a frame.
     assert!(
         tokio::time::timeout(Duration::from_secs(6), sent_away).await.is_err(),
-        "who came since stays"
+        "an agent that connects later is not redirected"
     );
 }

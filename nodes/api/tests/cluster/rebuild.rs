@@ -89,7 +89,7 @@ async fn damaged_member_is_rebuilt_while_writes_continue() {
         let member = Member::start(cluster.dir(name), free_ports(), Some(&token));
         cluster.members.push(member);
     }
-    cluster.until("three vote", |c| voters(c) == 3).await;
+    cluster.until("there are three voters", |c| voters(c) == 3).await;
     prod(&mut cluster).await;
     for n in 0..30 {
         cluster.post(n as usize % 3, "/tenants/acme/nodes", node(n)).await.expect(201);
@@ -116,8 +116,12 @@ async fn damaged_member_is_rebuilt_while_writes_continue() {
         "{output}"
     );
     refused(&dir, &["log", "verify"], &["damaged: ", "`cvlan-api rebuild`"]);
-    let meant = refused(&dir, &["rebuild"], &["m3", "To go on: --yes", "nothing was changed"]);
-    assert!(meant.contains(&format!("member {} is removed", id_of(&before, "m3"))), "{meant}");
+    let meant =
+        refused(&dir, &["rebuild"], &["m3", "Pass --yes to proceed", "nothing was changed"]);
+    assert!(
+        meant.contains(&format!("member {} is permanently removed", id_of(&before, "m3"))),
+        "{meant}"
+    );
     assert!(dir.join("log").is_dir());
 
     let output = run_ok(&dir, &["rebuild", "--yes"]);
@@ -130,7 +134,7 @@ async fn damaged_member_is_rebuilt_while_writes_continue() {
     let now = members(&cluster).await;
     run_ok(&dir, &["rebuild", "--yes"]);
     assert_eq!(id_of(&members(&cluster).await, "m3"), id_of(&now, "m3"));
-    refused(&copy, &["rebuild", "--yes"], &["member_rebuilt", "an old copy"]);
+    refused(&copy, &["rebuild", "--yes"], &["member_rebuilt", "an outdated copy"]);
 
     writer.wait_for_writes(10).await;
 
@@ -138,8 +142,9 @@ async fn damaged_member_is_rebuilt_while_writes_continue() {
     cluster.members[2] = Member::start(dir.clone(), ports, Some(&token));
     // It starts from an older state, in which it was a voter under its former id, so query the
     // others.
-    let after =
-        cluster.until_at(0..2, "three vote", |c| voters(c) == 3 && roles(c).len() == 3).await;
+    let after = cluster
+        .until_at(0..2, "there are three voters", |c| voters(c) == 3 && roles(c).len() == 3)
+        .await;
     assert!(id_of(&now, "m3") > id_of(&before, "m3"), "{now}");
     assert_eq!(id_of(&after, "m3"), id_of(&now, "m3"));
     writer.wait_for_writes(10).await;
@@ -178,10 +183,11 @@ async fn a_rebuild_that_is_killed_is_finished_by_the_next() {
     cluster.members[0].start_again();
     // It starts from an older state, in which it was a voter under its former id, so query the
     // others.
-    let after =
-        cluster.until_at(1..3, "three vote", |c| voters(c) == 3 && roles(c).len() == 3).await;
+    let after = cluster
+        .until_at(1..3, "there are three voters", |c| voters(c) == 3 && roles(c).len() == 3)
+        .await;
     assert!(id_of(&after, "founder") > 1, "{after}");
-    refused(&copy, &["rebuild", "--yes"], &["member_rebuilt", "votes already"]);
+    refused(&copy, &["rebuild", "--yes"], &["member_rebuilt", "which is a voter"]);
     writer.stop().await;
     cluster.seen.clear();
     cluster.post(0, "/tenants/acme/nodes", node(500)).await.expect(201);
@@ -228,13 +234,13 @@ async fn a_rebuild_that_is_killed_between_certificate_and_id_is_finished() {
 #[tokio::test(flavor = "multi_thread")]
 async fn rebuild_fails_without_a_source() {
     let empty = tempfile::tempdir().unwrap();
-    refused(empty.path(), &["rebuild"], &["no member's folder"]);
+    refused(empty.path(), &["rebuild"], &["is not a cluster member's data directory"]);
     assert_eq!(std::fs::read_dir(empty.path()).unwrap().count(), 0, "nothing is made there");
     let (mut alone, other) = (Cluster::bootstrap(&[]).await, Cluster::bootstrap(&[]).await);
     alone.until("it leads", |c| roles(c).iter().any(|(_, r)| r == "leader")).await;
     alone.members[0].kill();
     let dir = alone.members[0].dir.clone();
-    refused(&dir, &["rebuild", "--yes"], &["no other member is known", "restore a backup"]);
+    refused(&dir, &["rebuild", "--yes"], &["no other cluster member is known", "restore a backup"]);
     refused(&dir, &["rebuild", "--yes", "--from", "nowhere"], &["--from", "HOST:PORT"]);
     // No controller listens at the first address, and the second belongs to another cluster.
     let unused = format!("127.0.0.1:{}", free_ports::<1>()[0]);
@@ -243,7 +249,7 @@ async fn rebuild_fails_without_a_source() {
     refused(
         &dir,
         &["rebuild", "--yes", "--from", &from],
-        &[&unused, &stranger, "no member could serve it"],
+        &[&unused, &stranger, "no cluster member could serve the join"],
     );
     assert!(dir.join("log").is_dir());
     // The member is unchanged.

@@ -69,10 +69,14 @@ async fn rolling_upgrade_and_rollback_fail_no_write() {
     let (second, third) = ((leader + 1) % 3, (leader + 2) % 3);
     roll(&mut cluster, &writer, second, &NEW).await;
     roll(&mut cluster, &writer, leader, &NEW).await;
-    assert_eq!(levels_after_a_check(&cluster).await, [1, 1, 1], "one does not know it yet");
+    assert_eq!(
+        levels_after_a_check(&cluster).await,
+        [1, 1, 1],
+        "one member does not support the level yet"
+    );
     roll(&mut cluster, &writer, second, &OLD).await;
     roll(&mut cluster, &writer, third, &NEW).await;
-    assert_eq!(levels_after_a_check(&cluster).await, [1, 1, 1], "one was put back");
+    assert_eq!(levels_after_a_check(&cluster).await, [1, 1, 1], "one member was rolled back");
     roll(&mut cluster, &writer, second, &NEW).await;
     let newest = u64::from(Rules::LEVEL);
     until("the level rises", async || {

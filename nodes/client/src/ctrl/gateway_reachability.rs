@@ -116,7 +116,8 @@ mod tests {
             assert_eq!(unresponsive_gateway(&status).is_some(), is_silent, "{gateway} {path}");
         }
         assert!(
-            remedy(&peer("gw", AWAY)).ends_with("let UDP to 192.0.2.7:51820 out of its network")
+            remedy(&peer("gw", AWAY))
+                .ends_with("allow outbound UDP to 192.0.2.7:51820 on its network")
         );
     }
 }

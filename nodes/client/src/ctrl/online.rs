@@ -119,7 +119,7 @@ mod tests {
         assert_eq!(status.peers_to_query().collect::<Vec<_>>(), ["gw", "old", "db"]);
         let queried: BTreeSet<String> = status.peers_to_query().map(str::to_owned).collect();
         for (response, warning, db) in [
-            (r#"{"nodeIds": ["gw", "db"], "somethingNew": 1}"#, "", "does not answer: "),
+            (r#"{"nodeIds": ["gw", "db"], "somethingNew": 1}"#, "", "online, but not responding: "),
             (
                 r#"{"nodeIds": ["gw", "db"], "faults": [
                     {"nodeId": "gw", "faults": [{"code": "network_down", "detail": "no way", "networks": ["0.0.0.0/0"]}]},
@@ -131,7 +131,7 @@ mod tests {
             (
                 r#"{"nodeIds": ["gw"], "faults": [{"nodeId": "gw", "faults": [{"detail": "x", "networks": ["10.1.0.0/16"]}]}]}"#,
                 "",
-                "may be off",
+                "possibly offline",
             ),
         ] {
             let mut status = status.clone();
@@ -139,7 +139,7 @@ mod tests {
             // A fault of another machine.
             assert_eq!(status.peers[2].fault, "");
             assert!(status.peers[0].reason.contains(db), "{:?}", status.peers[0]);
-            assert_eq!(status.peers[0].path == UNREACHED, db != "may be off");
+            assert_eq!(status.peers[0].path == UNREACHED, db != "possibly offline");
             status.check_exit_node();
             let codes: Vec<&str> = status.warnings.iter().map(|w| w.code.as_str()).collect();
             assert_eq!(codes.concat(), warning, "{response}");

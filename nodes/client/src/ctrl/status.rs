@@ -586,8 +586,8 @@ mod tests {
     fn unresponsive_online_peer_has_a_reason() {
         let late = Warning { code: CLOCK_BEHIND.into(), ..Warning::default() };
         for (warnings, fault, reason) in [
-            (vec![], "", "does not answer: "),
-            (vec![late.clone()], "", "whose clock is late"),
+            (vec![], "", "online, but not responding: "),
+            (vec![late.clone()], "", "whose clock is behind"),
             (vec![late], "its tunnel is down", "reports: its tunnel is down"),
         ] {
             let db =

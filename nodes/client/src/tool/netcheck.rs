@@ -160,10 +160,10 @@ mod tests {
         for (seen, own, expected) in [
             ("", "", "unknown"),
             ("10.0.0.2:5", "10.0.0.2", "none"),
-            ("192.0.2.1:5", "10.0.0.2", "yes; its kind"),
-            ("192.0.2.1:5 [2001:db8::1]:9", "10.0.0.2", "yes; its kind"),
-            ("192.0.2.1:5 192.0.2.1:5", "10.0.0.2", "yes, with one port"),
-            ("192.0.2.1:5 192.0.2.1:6", "10.0.0.2", "yes, with another port"),
+            ("192.0.2.1:5", "10.0.0.2", "yes; detecting its type"),
+            ("192.0.2.1:5 [2001:db8::1]:9", "10.0.0.2", "yes; detecting its type"),
+            ("192.0.2.1:5 192.0.2.1:5", "10.0.0.2", "yes, with the same port"),
+            ("192.0.2.1:5 192.0.2.1:6", "10.0.0.2", "yes, with a different port"),
         ] {
             let list: Vec<_> = seen.split_whitespace().map(|at| at.parse().unwrap()).collect();
             let found = classify_nat(&list, |ip| ip.to_string() == own);

@@ -208,22 +208,22 @@ mod tests {
         for (result, text) in [
             (
                 result(Some(1.5), "direct", "192.0.2.1:1", ""),
-                "db (10.0.0.3) answers after 1.5 ms directly, at 192.0.2.1:1",
+                "db (10.0.0.3) replied in 1.5 ms directly, at 192.0.2.1:1",
             ),
             (
                 result(Some(30.0), "relayed", "https://c:1", ""),
-                "db (10.0.0.3) answers after 30 ms through the relay https://c:1, which cannot read the packets",
+                "db (10.0.0.3) replied in 30 ms through relay https://c:1, which cannot read the packets",
             ),
             (
                 result(None, "direct", "192.0.2.1:1", ""),
-                "db (10.0.0.3) does not answer; packets go directly, at 192.0.2.1:1. An access rule may keep them \
-                 out, which `cvlanctl why` names, or a firewall there",
+                "db (10.0.0.3) did not reply; packets go directly, at 192.0.2.1:1. A firewall on that machine \
+                 or an access rule may be dropping them; `cvlanctl why` names the rule",
             ),
             (
                 result(None, "away", "", "it may be off"),
-                "db (10.0.0.3) does not answer: it may be off",
+                "db (10.0.0.3) did not reply: it may be off",
             ),
-            (result(None, "", "", ""), "db (10.0.0.3) does not answer"),
+            (result(None, "", "", ""), "db (10.0.0.3) did not reply"),
         ] {
             assert_eq!(result.text("db"), text);
         }

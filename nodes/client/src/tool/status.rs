@@ -41,8 +41,8 @@ fn text(status: &Status, verbose: bool) -> String {
     if verbose {
         line("checkpoint", &status.checkpoint);
         line("data plane", status.data_plane.as_deref().unwrap_or("not responding"));
-        line("full maps", &format!("{} ({} ever)", status.full_maps, status.full_maps_total));
-        line("deltas", &format!("{} ({} ever)", status.deltas, status.deltas_total));
+        line("full maps", &format!("{} ({} total)", status.full_maps, status.full_maps_total));
+        line("deltas", &format!("{} ({} total)", status.deltas, status.deltas_total));
     }
     let tunnel = match status.data_plane.as_deref() {
         None => "cvland is not running: no traffic passes",
@@ -74,7 +74,7 @@ fn text(status: &Status, verbose: bool) -> String {
         line("warning", &warning.detail);
     }
     for peer in status.peers.iter().filter(|peer| peer.path == UNREACHED) {
-        line("not reached", &format!("{}: {}", peer.name, peer.reason));
+        line("unreachable", &format!("{}: {}", peer.name, peer.reason));
     }
     for dropped in Dropped::recent(&status.dropped) {
         let [from, to] = [&dropped.from, &dropped.to].map(|ip| status.name_of(ip).to_owned());
@@ -184,11 +184,11 @@ mod tests {
         for line in [
             "machine      web in office of acme",
             "controller   connected to https://c:1",
-            "tunnel       cvland does not run: no packets pass",
-            "peers        1 direct, 0 relayed, 1 not reached, 1 off",
-            "not reached  db: it does not answer",
-            "dropped      12 packets from a to web, tcp/22, 3 s ago: rule no-ssh denies that",
-            "dropped      1 packet from 9.9.9.9 to web, tcp/22, 3 s ago: no rule allows that",
+            "tunnel       cvland is not running: no traffic passes",
+            "peers        1 direct, 0 relayed, 1 unreachable, 1 offline",
+            "unreachable  db: it does not answer",
+            "dropped      12 packets from a to web, tcp/22, 3 s ago: denied by rule no-ssh",
+            "dropped      1 packet from 9.9.9.9 to web, tcp/22, 3 s ago: no rule allows this traffic",
             "discarded    3 invalid_mac1, 1 replayed; `cvlancli debug` explains them",
         ] {
             assert!(text.lines().any(|shown| shown == line), "{line:?} is missing in\n{text}");

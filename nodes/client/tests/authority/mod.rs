@@ -38,13 +38,13 @@ impl AdminClient<'_> {
         made["secret"].as_str().unwrap().to_owned()
     }
 
-    /// Waits until `count` nodes still need the former authority.
+    /// Waits until `count` nodes still need the previous CA.
     async fn until_needed_by(&self, count: u64) {
         let check = async || match self.request("/cluster/ca", None).await.1 {
             body if body["waitingCount"] == count => Ok(()),
             body => Err(body.to_string()),
         };
-        until(&format!("{count} need the former authority"), check).await;
+        until(&format!("{count} need the previous CA"), check).await;
     }
 }
 
@@ -128,9 +128,9 @@ fn machine_follows_ca_rotation_and_recovers_from_missed_one_at_scale() {
         let check = async || {
             let shown = status(dir.path()).await;
             let error = format!("{} {:?}", shown.error, shown.warnings);
-            if error.contains("CA that is pinned") { Ok(()) } else { Err(error) }
+            if error.contains("a certificate from the pinned CA") { Ok(()) } else { Err(error) }
         };
-        until("the machine says what is wrong", check).await;
+        until("the machine reports the error", check).await;
         drop(agent);
         let _agent = Agent::start(dir.path(), Some(&admin_url.machine_token().await));
         assert_eq!(until_connected(dir.path()).await.node_id, node, "the same node");

@@ -80,13 +80,13 @@ fn another_user_reads_the_status_without_secrets_and_changes_nothing() {
         }
         for args in [&["leave", "--yes"][..], &["exit", "off"], &["config"], &["netcheck"]] {
             let (is_done, text) = as_nobody(args).await;
-            assert!(!is_done && text.contains("put sudo before"), "{args:?}: {text}");
+            assert!(!is_done && text.contains("run the command with sudo"), "{args:?}: {text}");
         }
         let shown = status(dir.path()).await;
         assert!(shown.running && shown.name == "m1", "{shown:?}");
         drop(agent);
         let (is_done, text) = as_nobody(&["status"]).await;
-        assert!(!is_done && text.contains("cvlan-ctrl does not answer"), "{text}");
+        assert!(!is_done && text.contains("cvlan-ctrl is not responding"), "{text}");
         listener.abort();
     });
 }

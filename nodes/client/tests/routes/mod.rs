@@ -162,12 +162,12 @@ fn machine_advertises_routes_and_serves_as_exit_node() {
     assert!(!has_rules(&gw) && !laptop.pings(PRINTER));
     controller.ctl(&format!("-t acme route approve {LAN} --via gw"));
     laptop.wait_until_reachable(PRINTER);
-    assert!(machine.cli(&["exit", "gw"]).contains("gw is no exit"));
+    assert!(machine.cli(&["exit", "gw"]).contains("gw is not an exit node"));
     controller.ctl("-t acme route approve 0.0.0.0/0 --via gw");
     wait_for("gw is an exit", || machine.cli(&["exit"]).starts_with("NAME"));
     assert!(
         laptop.first_ping_succeeds(SERVER) && !web_page::accepts(&laptop, SERVER),
-        "nobody has chosen it"
+        "the exit node is not selected yet"
     );
 
     assert_eq!(machine.cli(&["exit", "gw"]), "");

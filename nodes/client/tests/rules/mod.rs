@@ -82,7 +82,7 @@ fn a_rule_closes_a_port_also_for_an_open_connection() {
     controller.ctl(&format!("-t acme policy deny any node:db tcp/{ECHO} --name no-echo"));
     wait_for_reset(stream);
     let names_it = |line: &str| {
-        line.contains("from laptop to db, tcp/7, ") && line.ends_with("rule no-echo denies that")
+        line.contains("from laptop to db, tcp/7, ") && line.ends_with("denied by rule no-echo")
     };
     // db may have the rule first. The laptop reports only the packets that it dropped itself.
     until_blocking("the status names the rule", || {

@@ -217,7 +217,7 @@ mod tests {
             assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
             assert_eq!(listen(&path).unwrap_err().code(), "ipc_taken");
             let long = listen(&dir.path().join("x".repeat(120))).unwrap_err().to_string();
-            assert!(long.ends_with("choose one of 107 bytes at most"), "{long}");
+            assert!(long.ends_with("the maximum is 107 bytes"), "{long}");
             let responses = respond(&listener, |request| async move {
                 match request {
                     Request::Query(request) => Reply::Response(request),

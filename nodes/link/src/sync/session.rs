@@ -375,12 +375,12 @@ mod tests {
             ],
         );
         check(
-            "no way back",
+            "no rollback",
             Some(cp(A, 5)),
             vec![(map(cp(A, 4), &[1], false), Err("checkpoint_went_back"))],
         );
         check(
-            "no way back by delta",
+            "no rollback by delta",
             Some(cp(A, 5)),
             vec![(delta(cp(A, 4), &[1], &[], false), Err("checkpoint_went_back"))],
         );
@@ -419,7 +419,11 @@ mod tests {
                 (delta(cp(A, 4), &[1], &[], false), Err("parts_mixed")),
             ],
         );
-        check("wrong way", None, vec![(Session::new(None).hello(vec![]), Err("frame_direction"))]);
+        check(
+            "wrong direction",
+            None,
+            vec![(Session::new(None).hello(vec![]), Err("frame_direction"))],
+        );
         check("of a later version", None, vec![(SyncFrame { frame: None }, Ok(None))]);
         let bad =
             frame(Frame::Heartbeat(v1::Heartbeat { checkpoint: "x".into(), ..Default::default() }));

@@ -274,12 +274,12 @@ mod tests {
                 "/dev/stdin:3:1-9: Error: Could not process rule: No such file or directory\ntable",
                 "nft: Could not process rule: No such file or directory; the kernel needs",
             ),
-            ("", "nft: it failed"),
+            ("", "nft: failed without an error message"),
         ] {
             assert!(parse_error(text).to_string().contains(expected), "{}", parse_error(text));
         }
         let missing = FilterError::from(io::Error::from(io::ErrorKind::NotFound));
-        assert!(missing.to_string().contains("install the package nftables"));
+        assert!(missing.to_string().contains("install the nftables package"));
     }
 
     #[test]

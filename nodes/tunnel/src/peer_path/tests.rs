@@ -73,7 +73,7 @@ fn one_of_two_crossing_invitations_wins() {
     lab.run(S);
     assert!(lab.is_direct());
     let relayed = lab.messages.iter().filter(|message| message.to.is_none()).count();
-    assert_eq!(relayed, 3, "two calls and an answer: {:?}", lab.messages);
+    assert_eq!(relayed, 3, "two invitations and a reply: {:?}", lab.messages);
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn a_clearly_faster_path_takes_over() {
     assert_eq!(lab.send_via(0), SendVia::Direct(at("192.0.2.20:51820")));
     lab.exchange_endpoints();
     lab.run(50 * MS);
-    assert_eq!(lab.send_via(0), SendVia::Direct(at("192.0.2.20:51820")), "one answer may be luck");
+    assert_eq!(lab.send_via(0), SendVia::Direct(at("192.0.2.20:51820")), "one reply may be luck");
     lab.run(S);
     assert_eq!(lab.send_via(0), SendVia::Direct(at("10.0.9.3:51820")));
     assert_eq!(lab.send_via(1), SendVia::Direct(at("10.0.9.2:51820")));

@@ -75,7 +75,7 @@ async fn thousand_requests_are_pipelined() {
 async fn rejection_includes_the_error_name() {
     let common::Pair { vpp, fake: _fake, .. } = pair().await;
     let error = vpp.call(DeleteLoopback { sw_if_index: 9 }).await.unwrap_err();
-    assert_eq!(error.to_string(), "VPP refused delete_loopback: INVALID_SW_IF_INDEX (-2)");
+    assert_eq!(error.to_string(), "VPP rejected delete_loopback: INVALID_SW_IF_INDEX (-2)");
     assert!(matches!(error, Error::Refused { code: Code::INVALID_SW_IF_INDEX, .. }));
 
     // One rejected request does not stop the others.
@@ -152,7 +152,7 @@ async fn malformed_data_closes_the_connection() {
         let common::Pair { vpp, fake, .. } = pair().await;
         fake.send_raw(nonsense);
         let error = timeout(TEST_TIMEOUT, vpp.closed()).await.unwrap();
-        assert!(error.to_string().contains("bytes; 16777216 is the limit"), "{error}");
+        assert!(error.to_string().contains("bytes; the maximum is 16777216"), "{error}");
     }
     // A message that belongs to no request is ignored.
     let common::Pair { vpp, fake, .. } = pair().await;
@@ -165,7 +165,7 @@ async fn reply_of_wrong_length_is_an_error() {
     let common::Pair { vpp, fake, .. } = pair().await;
     fake.shorten_responses(3);
     let error = vpp.call(ShowVersion {}).await.unwrap_err();
-    let text = "VPP's answer to show_version is malformed: it ends 3 bytes too early";
+    let text = "VPP's reply to show_version is malformed: it is truncated by 3 bytes";
     assert_eq!(error.to_string(), text);
     let dump = vpp.dump(SwInterfaceDump::default()).await;
     assert!(matches!(dump, Err(Error::Malformed { .. })), "{dump:?}");
@@ -182,7 +182,7 @@ async fn a_value_that_does_not_fit_is_not_sent() {
     let error = vpp.call(request).await.unwrap_err();
     assert_eq!(
         error.to_string(),
-        "sw_interface_tag_add_del cannot be sent: `tag` is 64 bytes long; at most 63 fit"
+        "sw_interface_tag_add_del cannot be sent: `tag` is 64 bytes long; the maximum is 63"
     );
     vpp.call(ControlPing {}).await.unwrap();
     assert_eq!(fake.mistakes(), Vec::<String>::new());

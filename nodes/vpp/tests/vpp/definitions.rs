@@ -13,7 +13,8 @@ use crate::common;
 
 #[test]
 fn every_definition_matches_vpp() {
-    let Some(dir) = common::variable("VPP_API_JSON", "a folder with VPP's *.api.json files") else {
+    let Some(dir) = common::variable("VPP_API_JSON", "a directory with VPP's *.api.json files")
+    else {
         return;
     };
     let vpp = Vpp::read(dir.as_ref());
@@ -75,7 +76,7 @@ struct Vpp {
 impl Vpp {
     fn read(dir: &std::path::Path) -> Self {
         let mut vpp = Self::default();
-        for file in std::fs::read_dir(dir).expect("VPP_API_JSON is a folder") {
+        for file in std::fs::read_dir(dir).expect("VPP_API_JSON is a directory") {
             let path = file.unwrap().path();
             if !path.to_string_lossy().ends_with(".api.json") {
                 continue;
@@ -135,7 +136,7 @@ impl Vpp {
         let [request, response, ..] = entry else { return None };
         let service = &self.services[request.name()];
         let theirs = service.get("stream_msg").unwrap_or(&service["reply"]);
-        (theirs != response.name()).then(|| format!("{}: {theirs} answers it", request.key))
+        (theirs != response.name()).then(|| format!("{}: its reply is {theirs}", request.key))
     }
 
     /// Appends a field, expanding a structure into its fields.

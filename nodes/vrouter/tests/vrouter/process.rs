@@ -62,7 +62,7 @@ impl Vrouterd {
     }
 
     pub async fn exit_code(&mut self) -> Option<i32> {
-        let check = async || self.0.try_wait().unwrap().ok_or_else(|| "it runs".to_owned());
+        let check = async || self.0.try_wait().unwrap().ok_or_else(|| "still running".to_owned());
         until("vrouterd ends", check).await.code()
     }
 }
@@ -108,7 +108,7 @@ async fn vrouter_joins_hosts_gateway_and_recovers_without_controller() {
     let mut stream = timeout(TEST_TIMEOUT, streams.recv()).await.expect("a stream").unwrap();
     let hello = stream.hello().await;
     assert_eq!(hello.checkpoint, "");
-    assert!(hello.endpoints.is_empty(), "loopback is told to nobody");
+    assert!(hello.endpoints.is_empty(), "loopback is never advertised");
     let own = v1::Self_ {
         node_id: NODE.to_string(),
         addresses: vec![format!("{GATEWAY}/24")],
@@ -195,7 +195,7 @@ async fn standby_vrouter_reports_why_it_could_not_take_over() {
     let reports_error = |gateway: &GatewayStatus| !gateway.active && gateway.error.contains(&taken);
     let status =
         wait_for_status(dir, |status| status.gateways.iter().any(reports_error)).await.to_string();
-    assert!(status.contains("could not take over") && status.contains("ss -ulpn"), "{status}");
+    assert!(status.contains("not ready to take over") && status.contains("ss -ulpn"), "{status}");
     drop(held);
     let is_well = |gateway: &GatewayStatus| !gateway.active && gateway.error.is_empty();
     wait_for_status(dir, |status| status.gateways.iter().any(is_well)).await;
@@ -212,6 +212,6 @@ async fn invalid_settings_are_reported() {
         assert!(text.contains(expected), "{args:?}: {text}");
     };
     check(&[], 1, "cvlanctl vrouter add");
-    check(&["--join-token", "cvj_x"], 3, "not a vrouter's join token");
+    check(&["--join-token", "cvj_x"], 3, "not a valid vrouter join token");
     check(&["--config", "/nowhere.yaml"], 1, "/nowhere.yaml");
 }

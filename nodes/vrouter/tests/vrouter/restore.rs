@@ -285,7 +285,7 @@ async fn check(earlier: &[Change], changes: &[Change], keys: Keys) {
     let needs_tokens = is_ca_lost && changes.contains(&Change::CaRetired);
     if needs_tokens {
         let machine = DaemonLocation { state_dir: network.path("ctrl"), socket: None };
-        let is_refusal = |error: &str| error.contains("CA that is pinned");
+        let is_refusal = |error: &str| error.contains("certificate from the pinned CA");
         let check = async || match machine.status().await.unwrap() {
             status if is_refusal(&status.error) => Ok(()),
             status => Err(status.to_string()),

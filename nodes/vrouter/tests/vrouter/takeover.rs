@@ -136,7 +136,7 @@ fn run_scenario(vpp: Option<OsString>) {
     assert_eq!(gateway()["active"], "edge2");
 
     controller.ctl("vrouter drain edge2");
-    wait_for("the gateway has moved back", || gateway()["active"] == "edge1");
+    wait_for("the gateway has failed back", || gateway()["active"] == "edge1");
     has_role(1, false);
     lines_are(0, "active", 2);
     all_reach();

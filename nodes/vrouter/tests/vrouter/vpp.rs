@@ -282,7 +282,7 @@ async fn tools_show_and_reconcile_vpp_state() {
     for what in ["stats", "sync"] {
         assert_eq!(vrouterctl_json(dir, &format!("show {what}")).as_array().unwrap().len(), 1);
     }
-    assert_eq!(vrouterctl(dir, "diff"), (0, "VPP is as the gateways need it.\n".to_owned()));
+    assert_eq!(vrouterctl(dir, "diff"), (0, "VPP matches the desired state.\n".to_owned()));
 
     // An operator removes a peer. The periodic check of vrouterd may add it again before `diff` runs.
     let (code, text) = until("the peer is missing during `diff`", async || {
@@ -332,7 +332,7 @@ async fn vpp_errors_are_reported_and_clear() {
     assert_eq!(vrouterctl(dir, "diff").0, 1);
 
     let other = Fake::start_without(dir.join("api.sock"), &["wireguard_peer_add"]).unwrap();
-    wait_for_error("does not fit this client").await;
+    wait_for_error("is incompatible with this client").await;
     drop(other);
 
     let vpp = Vpp::start(dir).await;
@@ -346,7 +346,7 @@ async fn vpp_errors_are_reported_and_clear() {
     let index = vpp.add_peer(tunnel.sw_if_index.unwrap(), public([50; 32])).await;
     let delta = v1::Delta { checkpoint: at(11), upserts: vec![peer(50)], ..v1::Delta::default() };
     stream.send(Frame::Delta(delta)).await;
-    wait_for_error("VPP refused wireguard_peer_add").await;
+    wait_for_error("VPP rejected wireguard_peer_add").await;
     vpp.operator.call(WireguardPeerRemove { peer_index: index }).await.unwrap();
     stream.acked(&at(11)).await;
     wait_for_status(dir, |status| {
@@ -364,5 +364,5 @@ async fn vpp_errors_are_reported_and_clear() {
     });
     let delta = v1::Delta { checkpoint: at(12), self_, ..v1::Delta::default() };
     stream.send(Frame::Delta(delta)).await;
-    wait_for_error("whatever the access rules say").await;
+    wait_for_error("access rules are not enforced").await;
 }

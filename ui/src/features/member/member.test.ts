@@ -95,7 +95,7 @@ describe("predicted rejections", () => {
   it.each<[string, Member, string | undefined]>([
     ["in step", learner(2), undefined],
     ["far behind", learner(2, { behind: String(BEHIND_MAX + 1) }), "1,001 log entries"],
-    ["not heard", { ...lost(2), role: "learner", voter: false }, "unreachable"],
+    ["unreachable", { ...lost(2), role: "learner", voter: false }, "unreachable"],
   ])("promotion of a member that is %s", (_, member, why) => {
     const refusal = promotionRefusal([leader(), member], member, "1");
     if (why) expect(refusal).toContain(why);

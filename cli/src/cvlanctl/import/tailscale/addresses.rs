@@ -199,7 +199,7 @@ mod tests {
             ("ipset:verb", "expected add or remove, and one target"),
             ("ipset:none", "the file does not define ipset:none"),
             ("name", "this is not an address or a prefix"),
-            ("10.0.0.5/8", "write 10.0.0.0/8"),
+            ("10.0.0.5/8", "use 10.0.0.0/8"),
             ("10.0.0.9-10.0.0.1", "is not an ascending range of one address family"),
         ] {
             let found = resolve(word).unwrap();

@@ -472,7 +472,7 @@ mod tests {
         for (text, expected, note) in [
             ("{\"acls\": []}", &[][..], ""),
             ("{\"grants\": [], \"ssh\": []}", &[], ""),
-            ("{}", &["allow-all: any > any tcp,udp"], "so everything is open"),
+            ("{}", &["allow-all: any > any tcp,udp"], "so it allows all traffic"),
             ("{\"acls\": [], \"grants\": null, \"tests\": null}", &[], ""),
             (
                 "{\"defaultSrcPosture\": [\"posture:x\"]}",
@@ -481,29 +481,33 @@ mod tests {
             ),
             ("{\"acls\": [], \"ssh\": [1]}", &[], "ssh has no equivalent"),
             ("{\"acls\": [], \"later\": 1}", &[], "later has no equivalent: this version"),
-            ("{\"acls\": [], \"hosts\": {\"a\": \"::1\"}}", &[], "a is left out: no rule"),
-            ("{\"grants\": [{\"src\": [], \"dst\": []}]}", &[], "grant-1 is left out: without ip"),
+            ("{\"acls\": [], \"hosts\": {\"a\": \"::1\"}}", &[], "a is skipped: no rule"),
+            ("{\"grants\": [{\"src\": [], \"dst\": []}]}", &[], "grant-1 is skipped: without ip"),
             (&format!("{{\"grants\": [{open}, \"app\": {{\"x\": []}}}}]}}"), &[rule], "app has no"),
             (
                 &format!("{{\"grants\": [{open}, \"via\": [\"tag:b\"]}}]}}"),
                 &[&off],
-                "off: via has no",
+                "disabled: via has no",
             ),
             (
                 &format!("{{\"grants\": [{open}, \"srcPosture\": [\"posture:x\"]}}]}}"),
                 &[&off],
-                "grant-1 is switched off: srcPosture has no equivalent",
+                "grant-1 is disabled: srcPosture has no equivalent",
             ),
             (
                 &format!("{{\"grants\": [{open}}}], \"defaultSrcPosture\": [\"posture:x\"]}}"),
                 &[&off],
                 "defaultSrcPosture has no equivalent",
             ),
-            (&format!("{{\"grants\": [{open}, \"later\": 1}}]}}"), &[&off], "off: later has no"),
+            (
+                &format!("{{\"grants\": [{open}, \"later\": 1}}]}}"),
+                &[&off],
+                "disabled: later has no",
+            ),
             (
                 "{\"grants\": [{\"src\": [\"*\"], \"dst\": [\"autogroup:self\"], \"ip\": [\"1\"]}]}",
                 &["grant-1: any > same-user tcp/1,udp/1"],
-                "matches no machine while machines have no owners",
+                "matches nothing as long as machines have no owners",
             ),
         ] {
             check(text, expected, note);
@@ -513,8 +517,7 @@ mod tests {
             let output = convert(&format!("{{\"grants\": [{grant}]}}")).unwrap();
             let notes: String = output.notes.iter().map(|(_, note)| note.as_str()).collect();
             assert!(output.rules.is_empty(), "{:?}", output.rules);
-            let is_reported =
-                notes.contains("has no equivalent: ") && notes.contains("is left out");
+            let is_reported = notes.contains("has no equivalent: ") && notes.contains("is skipped");
             assert!(is_reported, "{selector}: {notes}");
         }
     }
@@ -535,7 +538,7 @@ mod tests {
             (
                 "\"src\": \"tag:a\", \"accept\": [\"tag:b:22\"], \"srcPostureAttrs\": {\"a\": 1}",
                 &[],
-                "this test is left out: srcPostureAttrs has no equivalent",
+                "this test is skipped: srcPostureAttrs has no equivalent",
             ),
         ] {
             check(&format!("{{\"acls\": [], \"tests\": [{{{test}}}]}}"), expected, note);
@@ -562,7 +565,7 @@ mod tests {
         assert_eq!(groups, expected);
         let from = "group:a-b-c,group:a-b-c-2,group:web-2,group:web,group:ipset-lan";
         assert_eq!(output.rules[0].from.join(","), from);
-        let unused = "group:idle is left out: no rule and no test names it".to_owned();
+        let unused = "group:idle is skipped: no rule or test uses it".to_owned();
         assert_eq!(output.notes, BTreeSet::from([(5, unused)]));
     }
 
@@ -586,7 +589,7 @@ mod tests {
         for (src, dst, note) in [
             ("autogroup:internet", "*", "has no equivalent as a source"),
             ("*", "fd7a:115c:a1e0:b1a::/64", "the 4via6 addresses"),
-            ("*", "ipset:none", "ipset:none is left out: the file does not define"),
+            ("*", "ipset:none", "ipset:none is skipped: the file does not define"),
         ] {
             let grant = format!(r#"{{"src": ["{src}"], "dst": ["{dst}"], "ip": ["*"]}}"#);
             let output = convert(&format!(r#"{{"grants": [{grant}]}}"#)).unwrap();
@@ -615,25 +618,28 @@ mod tests {
     #[test]
     fn error_names_the_position() {
         for (text, error) in [
-            ("{\"acls\": {}}", "line 1, column 10: an object stands here; write a list in [ ]"),
-            ("{\"acls\": [\"a\"]}", "line 1, column 11: \"a\" stands here; write an object in { }"),
-            ("{\"grants\": [5]}", "line 1, column 13: 5 stands here; write an object in { }"),
-            ("{\"acls\": null}", "line 1, column 10: null stands here"),
-            ("{\"acl\": []}", "no policy of Tailscale has \"acl\""),
-            ("{\"rules\": [1]}", "no policy of Tailscale has \"rules\""),
+            ("{\"acls\": {}}", "line 1, column 10: found an object; expected a list in [ ]"),
+            ("{\"acls\": [\"a\"]}", "line 1, column 11: found \"a\"; expected an object in { }"),
+            ("{\"grants\": [5]}", "line 1, column 13: found 5; expected an object in { }"),
+            ("{\"acls\": null}", "line 1, column 10: found null; expected"),
+            ("{\"acl\": []}", "\"acl\" is not a section of a Tailscale policy"),
+            ("{\"rules\": [1]}", "\"rules\" is not a section of a Tailscale policy"),
             (
                 "{\"acls\": [{\"src\": [\"*\"]}]}",
                 "line 1, column 11: this object has no field dst or ports",
             ),
-            ("{\"acls\": [{\"src\": [], \"dst\": [\"tag:a\"]}]}", "\"a\" is no port"),
+            ("{\"acls\": [{\"src\": [], \"dst\": [\"tag:a\"]}]}", "\"a\" is not a valid port"),
             (
                 "{\"acls\": [{\"src\": [], \"dst\": [\"web\"]}]}",
                 "\"web\" has no ports; write web:22",
             ),
-            ("{\"acls\": [{\"src\": [], \"dst\": [\"a:70000\"]}]}", "\"70000\" is no port"),
+            (
+                "{\"acls\": [{\"src\": [], \"dst\": [\"a:70000\"]}]}",
+                "\"70000\" is not a valid port",
+            ),
             (
                 "{\"acls\": [{\"action\": \"deny\"}]}",
-                "action is \"deny\"; Tailscale has accept alone",
+                "action is \"deny\"; Tailscale supports only accept",
             ),
         ] {
             let found = convert(text).unwrap_err();

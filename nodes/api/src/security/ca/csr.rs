@@ -88,13 +88,13 @@ mod tests {
         let p384 = make(&KeyPair::generate_for(&PKCS_ECDSA_P384_SHA384).unwrap());
         let label = "CERTIFICATE REQUEST";
         for (bad, what) in [
-            (String::new(), "no PEM"),
+            (String::new(), "not valid PEM"),
             ("x".repeat(CSR_MAX + 1), "too long"),
             (encode(label, b"nonsense"), "cannot be parsed"),
-            (encode("CERTIFICATE", good.der()), "no PEM"),
+            (encode("CERTIFICATE", good.der()), "not valid PEM"),
             (encode(label, &flipped), "not signed"),
-            (encode(label, &longer), "after its end"),
-            (p384.pem().unwrap(), "another kind"),
+            (encode(label, &longer), "trailing bytes"),
+            (p384.pem().unwrap(), "unsupported key type"),
         ] {
             let problem = Csr::read(&bad).err().unwrap();
             assert_eq!(problem.code, "csr_invalid");

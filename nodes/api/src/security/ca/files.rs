@@ -283,16 +283,21 @@ mod tests {
                 sealed.as_bytes(),
                 Err("page.key: the key is encrypted"),
             ),
-            ("another key", full.as_bytes(), other.as_bytes(), Err("belongs to no certificate in")),
+            (
+                "another key",
+                full.as_bytes(),
+                other.as_bytes(),
+                Err("does not match any certificate in"),
+            ),
             ("no key", full.as_bytes(), leaf.as_bytes(), Err("no private key found")),
             (
                 "no certificate",
                 key.as_bytes(),
                 key.as_bytes(),
-                Err("page.pem: no certificate is in it"),
+                Err("page.pem: no certificate found"),
             ),
             ("empty", "".as_bytes(), key.as_bytes(), Err("no certificate found")),
-            ("cut off", &leaf.as_bytes()[..200], key.as_bytes(), Err("cut off")),
+            ("truncated", &leaf.as_bytes()[..200], key.as_bytes(), Err("truncated")),
         ] {
             check(what, pem, key, wanted);
         }

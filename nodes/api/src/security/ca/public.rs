@@ -153,7 +153,7 @@ mod tests {
         make(true, false);
         refused("page.key");
         assert!(files.reload(&served).contains("page.key"));
-        assert_eq!(served.now().cert, first.cert, "the door goes on");
+        assert_eq!(served.now().cert, first.cert, "the listener keeps its certificate");
         make(true, true);
         assert_eq!(files.reload(&served), "");
         assert_ne!(served.now().cert, first.cert);

@@ -280,7 +280,11 @@ mod tests {
             Error::Api(serde_json::from_value(problem).unwrap())
         };
         for (error, remedy) in [
-            (refusal("connection"), "http://vpn.example/ has to lead to --acme-listen"),
+            (
+                refusal("connection"),
+                "http://vpn.example/ must be reachable from the ACME server and forward to the \
+                 controllers' --acme-listen",
+            ),
             (refusal("caa"), "CAA records of vpn.example"),
             (refusal("invalidContact"), "--acme-contact"),
             (refusal("externalAccountRequired"), "another --acme-directory"),

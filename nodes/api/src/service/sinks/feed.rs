@@ -309,7 +309,7 @@ mod tests {
         let (result, ()) =
             tokio::join!(run_file_job(&sink, Duration::from_millis(1), timed_out), reported);
         assert_eq!(result, Ok(7));
-        assert!(sink.last_error().unwrap().contains("waited for"));
+        assert!(sink.last_error().unwrap().contains("still waiting"));
         sink.record_ack(Seq(3));
         assert_eq!((sink.last_error(), sink.seq()), (None, 3));
         let fails = || Err::<(), _>(io::Error::other("full"));

@@ -184,8 +184,8 @@ mod tests {
         check("quiet", &[(0, [0, 0], &[], false), (60, [0, 0], &[], false)]);
         check("one host", &[(0, [1, 0], &[(1, 0)], false), (14, [9, 0], &[(1, 14)], false)]);
         check("one way", &[(0, [100, 0], &[], false), (60, [9_000, 0], &[], false)]);
-        check("one answers", &[(1, [2, 0], two, false), (2, [3, 1], two, false)]);
-        check("an answer since", &[(3, [3, 1], two, false), (9, [3, 1], two, false)]);
+        check("one host replies", &[(1, [2, 0], two, false), (2, [3, 1], two, false)]);
+        check("a later reply", &[(3, [3, 1], two, false), (9, [3, 1], two, false)]);
         check("far apart", &[(0, [1, 0], &[(1, 0)], false), (16, [2, 0], &[(2, 11)], false)]);
         let late: &[(u8, u64)] = &[(1, 60), (2, 60)];
         check("silence before", &[(0, [1, 1], &[], false), (60, [3, 1], late, false)]);
@@ -205,7 +205,7 @@ mod tests {
         assert!(!count(&mut silent, 0, [0, 0]) && count(&mut silent, 1, [1, 0]));
         silent.evaluate(&network, &[], at(1));
         assert!(!count(&mut silent, 2, [2, 0]) && count(&mut silent, 3, [2, 0]));
-        assert!(!count(&mut silent, 4, [2, 1]), "it answers");
+        assert!(!count(&mut silent, 4, [2, 1]), "a reply has arrived");
         assert!(count(&mut silent, 5, [3, 1]) && !count(&mut silent, 30, [3, 1]));
     }
 }
