@@ -70,12 +70,12 @@ macro_rules! tables {
                         // Remove all of the tenant's rows. It may still have tokens when it is
                         // deleted.
                         $( tables.sweep(&$noun::TABLE, id.0)?; )*
-                        tables.take(&tenant::TABLE, id.0)
+                        tables.delete(&tenant::TABLE, id.0)
                     }
                 },
                 $( Key::$Noun(tenant, id) => match $noun::row(state, tenant, id) {
                     Some(row) => tables.put(&$noun::TABLE, &$noun::cells(row)),
-                    None => tables.take(&$noun::TABLE, id.0),
+                    None => tables.delete(&$noun::TABLE, id.0),
                 }, )*
                 // These are few and are read from the state, so they have no table.
                 Key::Member(_)

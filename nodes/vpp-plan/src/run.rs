@@ -71,7 +71,7 @@ pub async fn run(vpp: &Client, indexes: &mut Indexes, steps: Vec<Step>) -> Resul
         match reply.await {
             Ok(Created::Nothing) => {}
             Ok(Created::Peer(public_key, index)) => {
-                drop(run.indexes.peers.insert(public_key, index))
+                run.indexes.peers.insert(public_key, index);
             }
             Ok(Created::Route(number, prefix, index)) => {
                 run.indexes.routes.insert((number, prefix), index);

@@ -23,6 +23,7 @@ impl Api {
 pub struct Definition {
     /// Name and CRC, as in VPP's own table: `control_ping_51077d14`.
     pub key: &'static str,
+    /// Whether it is a request, a reply or an event.
     pub kind: Kind,
     /// Lists the message's fields after its header.
     pub layout: fn(&str, &mut Layout),
@@ -65,6 +66,7 @@ pub trait Message: Wire {
 
 /// A request with one reply.
 pub trait Call: Message {
+    /// The message that VPP replies with.
     type Reply: Reply;
     /// The reply's name, CRC and layout.
     const REPLY: Definition;

@@ -15,6 +15,7 @@ pub enum Error {
     Unreachable {
         /// The API socket.
         path: PathBuf,
+        /// The operating system's error.
         cause: io::Error,
     },
 
@@ -33,19 +34,24 @@ pub enum Error {
     Refused {
         /// The request.
         message: &'static str,
+        /// The `retval` of the reply.
         code: Code,
     },
 
     /// The connection was lost, and the request may or may not have been executed. VPP loses its
     /// configuration on a restart, so reconnect and configure it again.
     #[error("the connection to VPP was lost ({cause}); reconnect")]
-    Disconnected { cause: Arc<str> },
+    Disconnected {
+        /// Why the connection closed.
+        cause: Arc<str>,
+    },
 
     /// VPP's reply does not match its definition.
     #[error("VPP's reply to {message} is malformed: {cause}")]
     Malformed {
         /// The request.
         message: &'static str,
+        /// The reason, as text.
         cause: String,
     },
 
@@ -54,6 +60,7 @@ pub enum Error {
     Invalid {
         /// The request.
         message: &'static str,
+        /// The reason, as text.
         cause: String,
     },
 

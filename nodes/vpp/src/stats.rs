@@ -46,7 +46,12 @@ pub enum StatsError {
          have `statseg {{ default }}`?",
         path.display()
     )]
-    Unreachable { path: PathBuf, cause: io::Error },
+    Unreachable {
+        /// The stats socket.
+        path: PathBuf,
+        /// The operating system's error.
+        cause: io::Error,
+    },
     /// The segment has an unsupported format version.
     #[error("VPP's stats segment has version {0}, but this client supports only version 2")]
     Version(u64),
@@ -61,7 +66,9 @@ pub enum StatsError {
 /// A packet and byte counter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counter {
+    /// Number of packets.
     pub packets: u64,
+    /// Number of bytes.
     pub bytes: u64,
 }
 

@@ -40,6 +40,7 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
+    /// Starts at the first byte.
     pub fn new(bytes: &'a [u8]) -> Self {
         Self { rest: bytes }
     }
@@ -198,8 +199,11 @@ pub(crate) fn address_from(family: u8, bytes: [u8; 16]) -> Option<IpAddr> {
 
 /// A list that is preceded by a length field.
 pub trait List {
+    /// The element type.
     type Item: Wire;
+    /// The elements to encode.
     fn items(&self) -> &[Self::Item];
+    /// Builds the list from decoded elements.
     fn from_items(items: Vec<Self::Item>) -> Self;
 }
 

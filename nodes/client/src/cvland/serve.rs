@@ -57,7 +57,7 @@ pub async fn serve<T: Tunnel>(
     tokio::pin!(shutdown);
     let reason = loop {
         tokio::select! {
-            reason = &mut ended => break reason,
+            reason = &mut shutdown => break reason,
             accepted = listener.accept() => match accepted {
                 Ok((stream, _)) => spawn_connection(stream, &permits, &requests_tx, &counters),
                 Err(error) => {

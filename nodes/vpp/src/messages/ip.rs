@@ -143,6 +143,7 @@ fn protocol(address: IpAddr) -> FibPathNhProto {
 /// A route and its source: see [`fib`](crate::fib).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IpRouteV2 {
+    /// The prefix and its paths.
     pub route: IpRoute,
     /// The source's id.
     pub src: u8,

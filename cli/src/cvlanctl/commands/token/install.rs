@@ -14,7 +14,7 @@ pub async fn script(client: &mut Client) -> Result<String, Failure> {
 }
 
 /// Returns the install command, to be run in a root shell.
-pub fn install_command(script: &str, secret: &str) -> Result<String, Failure> {
+pub fn command(script: &str, secret: &str) -> Result<String, Failure> {
     let token = token_parse(secret).map_err(|e| Failure::new(e.code, e.detail))?;
     Ok(install_command(script, secret, &token.claims.urls))
 }

@@ -215,7 +215,7 @@ impl Create {
                     created.get("token").map(|t| time(t, "expiresAt")).unwrap_or_default(),
                 ));
                 if let Some(script) = script {
-                    return lines([install::install_command(&script, &secret)?]);
+                    return lines([install::command(&script, &secret)?]);
                 }
                 lines([
                     "cvland &".to_owned(),

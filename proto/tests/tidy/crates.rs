@@ -1,0 +1,129 @@
+//! Dependencies between crates, and on libraries.
+
+use crate::source::members;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The crates that each crate may import, besides proto and version.
+const MAY_IMPORT: [(&str, &[&str]); 20] = [
+    ("cvlan-features", &[]),
+    ("cvlan-proto", &[]),
+    ("cvlan-version", &[]),
+    ("cvlan-core", &[]),
+    ("cvlan-raft", &["cvlan-core"]),
+    ("cvlan-projections", &["cvlan-core"]),
+    ("cvlan-api", &["cvlan-core", "cvlan-raft", "cvlan-projections", "cvlan-notify"]),
+    ("cvlan-notify", &[]),
+    ("cvlan-link", &["cvlan-core", "cvlan-notify", "cvlan-system"]),
+    ("cvlan-system", &["cvlan-core"]),
+    ("cvlan-tunnel", &["cvlan-core", "cvlan-system"]),
+    ("cvlan-dataplane", &["cvlan-core", "cvlan-link", "cvlan-system", "cvlan-tunnel"]),
+    (
+        "cvlan-client",
+        &["cvlan-core", "cvlan-link", "cvlan-tunnel", "cvlan-dataplane", "cvlan-system"],
+    ),
+    ("cvlan-cli", &["cvlan-core", "cvlan-link"]),
+    ("cvlan-testkit", &["cvlan-core"]),
+    (
+        "cvlan-vrouter",
+        &[
+            "cvlan-core",
+            "cvlan-link",
+            "cvlan-system",
+            "cvlan-tunnel",
+            "cvlan-dataplane",
+            "cvlan-vpp-plan",
+        ],
+    ),
+    ("vpp-api-client", &[]),
+    ("cvlan-vpp-plan", &[]),
+    (
+        "cvlan-sim",
+        &["cvlan-core", "cvlan-raft", "cvlan-projections", "cvlan-link", "cvlan-features"],
+    ),
+    ("cvlan-lab", &["*"]),
+];
+
+/// Libraries that only the listed crates may use, except as dev-dependencies.
+const RESTRICTED_LIBRARIES: [(&str, &[&str]); 7] = [
+    ("axum", &["cvlan-api", "cvlan-lab"]),
+    ("openraft", &["cvlan-raft", "cvlan-api", "cvlan-sim", "cvlan-lab"]),
+    ("rusqlite", &["cvlan-projections", "cvlan-link"]),
+    ("sled", &["cvlan-raft"]),
+    ("bincode", &["cvlan-raft"]),
+    ("sqlx", &["cvlan-projections"]),
+    (
+        "tokio",
+        &[
+            "cvlan-api",
+            "cvlan-projections",
+            "cvlan-link",
+            "cvlan-system",
+            "cvlan-tunnel",
+            "cvlan-client",
+            "cvlan-cli",
+            "cvlan-testkit",
+            "cvlan-vrouter",
+            "cvlan-vpp-plan",
+            "vpp-api-client",
+            "cvlan-lab",
+        ],
+    ),
+];
+
+fn dependencies(member: &Value) -> Vec<String> {
+    let all = member["dependencies"].as_array().unwrap();
+    all.iter()
+        .filter(|d| d["kind"] != "dev")
+        .map(|d| d["name"].as_str().unwrap().to_owned())
+        .collect()
+}
+
+#[test]
+fn crates_import_only_what_the_table_allows() {
+    let allowed = BTreeMap::from(MAY_IMPORT);
+    let members = members();
+    let names: BTreeSet<_> = members.iter().map(|m| m["name"].as_str().unwrap()).collect();
+    assert_eq!(names, allowed.keys().copied().collect(), "every crate needs a line in MAY_IMPORT");
+    for member in &members {
+        let name = member["name"].as_str().unwrap();
+        for dependency in dependencies(member) {
+            let ours = dependency.starts_with("cvlan-")
+                && !["cvlan-proto", "cvlan-version"].contains(&dependency.as_str());
+            let may = allowed[name];
+            assert!(
+                !ours || may == ["*"] || may.contains(&dependency.as_str()),
+                "{name} must not import {dependency}"
+            );
+            if let Some((_, users)) =
+                RESTRICTED_LIBRARIES.iter().find(|(library, _)| *library == dependency)
+            {
+                assert!(
+                    users.contains(&name) || name == "cvlan-features",
+                    "{name} must not use {dependency}: it is restricted to {users:?}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn every_crate_inherits_versions_and_lints_from_the_workspace() {
+    for member in members() {
+        let path = member["manifest_path"].as_str().unwrap().to_owned();
+        let text = std::fs::read_to_string(&path).unwrap();
+        assert!(
+            text.contains("[lints]\nworkspace = true"),
+            "{path}: [lints] workspace = true is missing"
+        );
+        let mut section = "";
+        for line in text.lines() {
+            if line.starts_with('[') {
+                section = line;
+            }
+            let versioned =
+                section.contains("dependencies") && line.contains('"') && line.contains("version");
+            assert!(!versioned, "{path}: versions belong in the root Cargo.toml: {line}");
+        }
+    }
+}

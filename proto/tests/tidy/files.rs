@@ -1,0 +1,33 @@
+//! The size and header of each source file, and its references to the manual.
+
+use crate::source::{root, rust_files, without_tests};
+
+/// Maximum number of lines in a file, not counting its tests.
+const LINES_MAX: usize = 700;
+
+#[test]
+fn every_file_is_short_and_has_a_module_comment() {
+    let mut problems = Vec::new();
+    for (path, text) in rust_files("src") {
+        let lines = without_tests(&text).count();
+        if lines > LINES_MAX && !path.ends_with("tests.rs") {
+            problems.push(format!("{}: {lines} lines; at most {LINES_MAX}", path.display()));
+        }
+        if !text.starts_with("//!") {
+            problems.push(format!("{}: no //! comment at the top", path.display()));
+        }
+    }
+    assert!(problems.is_empty(), "{problems:#?}");
+}
+
+#[test]
+fn every_manual_page_named_in_the_source_exists() {
+    for (path, text) in rust_files("src") {
+        for (at, _) in text.match_indices("docs/") {
+            let page = text[at..].split_inclusive(".md").next().unwrap();
+            let is_page = page.ends_with(".md")
+                && page.bytes().all(|b| b.is_ascii_alphanumeric() || b"/-.".contains(&b));
+            assert!(!is_page || root().join(page).is_file(), "{}: no {page}", path.display());
+        }
+    }
+}
