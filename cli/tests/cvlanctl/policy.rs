@@ -132,7 +132,7 @@ const CONVERTED: &str = "\
 routers: separate
 rules:
 - {name: acl-1, allow: [tcp/5432], from: [group:dba, tag:ci], to: [tag:db]} # line 5
-# - {name: acl-2, allow: [tcp, udp], from: [any], to: [any]} # line 6, switched off: srcPosture
+# - {name: acl-2, allow: [tcp, udp], from: [any], to: [any]} # line 6, disabled: srcPosture
 tests:
 - {from: [tag:ci], to: [tag:db], ports: [tcp/5432], expect: allow} # line 8
 - {from: [tag:ci], to: [tag:db], ports: [tcp/22, udp/22], expect: deny} # line 8
@@ -165,7 +165,7 @@ fn tailscale_policy_is_converted_to_rules() {
         shell.args(&["node", "create", name, "--wg-public-key", &key, "--tag", name]).ok();
     }
     let prompted = shell.args(&["policy", "import", path, "--apply"]);
-    assert!(prompted.exit == 2 && prompted.err.contains("say --yes"), "{}", prompted.err);
+    assert!(prompted.exit == 2 && prompted.err.contains("add --yes"), "{}", prompted.err);
     assert!(prompted.err.contains("that gain access: 0; that lose access: 6"), "{}", prompted.err);
     assert_eq!(shell.run("group list -o name").ok().out, "");
     let applied = shell.args(&["policy", "import", path, "--apply", "--yes"]).ok().err;

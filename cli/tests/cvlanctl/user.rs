@@ -46,7 +46,7 @@ fn tokens_of_a_departing_user_are_listed_and_revoked() {
         .ok();
     bob.run("token create --expires 1h").ok();
     let output = shell.run("user delete bob --yes --with-tokens").ok().err;
-    assert!(output.ends_with("tokens of bob that ended: 1\n"), "{output}");
+    assert!(output.ends_with("tokens of bob that were revoked: 1\n"), "{output}");
     assert_eq!(makers(), "admin\n");
 }
 
@@ -74,7 +74,7 @@ fn api_keys_of_a_departing_user_are_listed_and_revoked() {
 
     // Resources created with the key also count as bob's.
     let output = shell.run("user delete bob --yes --with-tokens").ok().err;
-    let ended = "API keys of bob that ended: 1\ntokens of bob that ended: 1\n";
+    let ended = "API keys of bob that were revoked: 1\ntokens of bob that were revoked: 1\n";
     assert_eq!(output, format!("deleted user bob\n{ended}"));
     bob.with_key(&key, "cvlan list").fails(1, "(api_key_invalid)");
     assert_eq!(shell.run("token list").ok().err, "no tokens\n");

@@ -609,8 +609,7 @@ fn authorize_command<M: StateMachine, RT: AsyncRuntime>(
     peer: u64,
     command: &M::Command,
 ) -> Result<(), &'static str> {
-    let sender =
-        membership::sender(member, peer).ok_or("any command: it is not a cluster member")?;
+    let sender = membership::sender(member, peer).ok_or("a command sent outside its membership")?;
     M::check_forwarded(command, sender)?;
     match M::dedup_id(command) {
         Some(once) if !sender.is_voter && !owns(peer, once) => {

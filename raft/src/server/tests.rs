@@ -445,7 +445,7 @@ async fn unauthorized_request_is_rejected_without_effect() {
     let numbered = |session| Command::add_once(1, session, 1);
     assert_eq!(
         sent(&mut pipe, Command::add(1)).await,
-        not("any command: it is not a cluster member")
+        not("a command sent outside its membership")
     );
     member.learner_add(9, "nine:1".into()).await.unwrap();
     assert_eq!(sent(&mut pipe, Command::add(1)).await, Ok(()));

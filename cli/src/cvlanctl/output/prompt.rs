@@ -138,7 +138,7 @@ pub fn confirm(action: &str, yes: bool) -> Result<(), Failure> {
         return Err(Failure::usage(format!(
             "{action}: cannot ask for confirmation without a terminal"
         ))
-        .hint("say --yes"));
+        .hint("add --yes"));
     }
     if ask_yes_no(action)? {
         return Ok(());

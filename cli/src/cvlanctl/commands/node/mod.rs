@@ -477,6 +477,6 @@ async fn delete(mut client: Client, tenant_path: &str, nodes: Selection) -> Resu
     consequences.warn();
     confirm(&format!("delete node {name} ({})", text(&item, "ipv4")), nodes.yes)?;
     client.delete(&format!("{tenant_path}/nodes/{}", segment(&id)?)).await?;
-    print_message(&format!("node {name} is deleted{}", consequences.summary_suffix("")));
+    print_message(&format!("deleted node {name}{}", consequences.summary_suffix("")));
     Ok(())
 }

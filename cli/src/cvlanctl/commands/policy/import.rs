@@ -147,7 +147,7 @@ fn yaml(file: &str, converted: &Converted) -> Result<Vec<String>, Failure> {
         let (text, line) = (one_line(&FlowMap(rule))?, rule.line);
         all.push(match &rule.limited_by {
             None => format!("- {text} # line {line}"),
-            Some(field) => format!("# - {text} # line {line}, switched off: {}", sanitize(field)),
+            Some(field) => format!("# - {text} # line {line}, disabled: {}", sanitize(field)),
         });
     }
     if !converted.tests.is_empty() {

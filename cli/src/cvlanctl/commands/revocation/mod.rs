@@ -323,7 +323,7 @@ impl Creator {
             list = self.list(client, global).await?;
         }
         for (noun, count) in counts {
-            let outcome = if noun == "nodes" { "were disabled" } else { "ended" };
+            let outcome = if noun == "nodes" { "were disabled" } else { "were revoked" };
             print_message(&format!("{noun} of {} that {outcome}: {count}", self.name));
         }
         if failure.is_none() && !select(&list, scope, tiers).is_empty() {

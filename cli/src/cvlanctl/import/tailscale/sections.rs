@@ -69,7 +69,7 @@ mod tests {
             (3, "item 2 of ssh has no equivalent: CVLAN has no SSH server"),
             (4, "tag:ci in tagOwners has no equivalent: every user"),
             (4, "tag:db in tagOwners has no equivalent: every user"),
-            (5, "disableIPv4 has no equivalent: it is a setting"),
+            (5, "disableIPv4 has no equivalent: it is a Tailscale client setting"),
         ];
         assert_eq!(all.len(), wanted.len(), "{all:?}");
         for ((line, note), (wanted_line, begin)) in all.iter().zip(wanted) {
