@@ -1,7 +1,7 @@
 //! Tracks `Idempotency-Key` values, so that a retried request takes effect only once.
 //!
 //! ```text
-//! (actor, key) ─► never used, or [`KEY_LIFETIME_MS`] ago: decide │ for the same request: its event │ for another one: refused
+//! (actor, key) ─► unused, or older than `KEY_LIFETIME_MS`: decide │ same request: its event │ different request: refused
 //! ```
 //! The keys are replicated state, folded from the envelope of each command's first event. Rejected
 //! and no-op requests write no event and are not recorded. A live key is never evicted; at the

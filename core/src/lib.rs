@@ -4,7 +4,7 @@
 //!  command ─► decide(&State, &Context, &CommandEnvelope) ─► Vec<Event>        may refuse
 //!  event   ─► apply(&mut State, &Event)                               cannot fail, never changes for an old event
 //!  event   ─► touched(&Event) ─► keys ─► views (rows) and deltas (scopes)
-//!  State   ─► map / changes ─► what an agent is told                  sync::Session decides when
+//!  State   ─► map / changes ─► what an agent is sent                  sync::Session decides when
 //! ```
 //! Invariants: no address is held by two nodes; a WireGuard key names one node in the whole
 //! cluster; a tenant's ranges do not overlap; replaying the log gives the same state, byte for byte

@@ -1,7 +1,7 @@
 //! Repairs the log's time after a leader whose clock was ahead.
 //!
 //! ```text
-//!  event time   1 May ─► 2 May ─► a year later ─► the same, until the clocks are there, or until TimeSetBack ─► 4 May
+//!  event time   1 May ─► 2 May ─► a year later ─► unchanged until the clocks catch up, or until TimeSetBack ─► 4 May
 //! ```
 //! | expires by | what |
 //! |---|---|

@@ -3,7 +3,7 @@
 //! ```text
 //!  applied entry ──push──► Writer ── coalesced ≤ 50 ms ──► Views::fold ── one transaction ──► views.db ──► lists, audit
 //!  (state, events)           │                              │ rows: row(state, key) for the touched keys
-//!                            └─ reads what it missed        │ audit: one row an event
+//!                            └─ reads what it missed        │ audit: one row per event
 //!                               from the log (History)      └ meta: the checkpoint, as fence
 //! ```
 //! Invariants: A row is a function of the state, so an incrementally updated view equals a rebuilt

@@ -2,10 +2,10 @@
 //! newest to oldest.
 //!
 //! ```text
-//! oldest here: entry i, event s, root before it ──► who has what comes before i? ──► from entry j; `size` events before it, their roots
+//! oldest here: entry i, event s, root before it ──► which peer has older entries? ─► from entry j; `size` events before it, their roots
 //!      ▲                                                                                   │
-//!      │                                              entries j … i-1, each continues the one before; they come to that root
-//!      └──────────── the oldest here, now j ◄── kept, durably ◄────────────────────────────┘ or nothing of it is taken
+//!      │                                              entries j … i-1, each continues the one before; they must yield that root
+//!      └──────────── the oldest here, now j ◄── kept, durably ◄────────────────────────────┘ or all of it is discarded
 //! ```
 //! The root commits to all earlier events (RFC 9162 §2.1), so the sender need not be trusted for
 //! its events or for the roots of older ones. Terms and membership are not covered by a root, and

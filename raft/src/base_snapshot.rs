@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! gone │ base: the state after event n │ entries from event n+1 on, all of them                 snapshots/ │ log/, past/
-//! trim:  base ─► entries that are to go, folded ─► the next base, written ─► they go, and the old base with them
+//! trim:  base ─► entries to trim, folded ─► the next base, written ─► the entries and the old base are deleted
 //! ```
 //! A member that joined later has the snapshot that it caught up from. Once it has older history
 //! (see `backfill`), it also fetches the state before that. Replay, backup and log verification

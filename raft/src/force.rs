@@ -2,7 +2,7 @@
 //! quorum.
 //!
 //! ```text
-//! … last entry of the old epoch, committed or not │ membership: this member alone │ EpochBegun{previous}, in a new epoch
+//! … last entry of the old epoch, committed or not │ membership: only this member │ EpochBegun{previous}, in a new epoch
 //! ```
 //! The log continues with the same numbers, tree and history. Two entries and a vote in a later
 //! term are appended while no member has the directory open. Entries that others acknowledged but

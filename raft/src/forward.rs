@@ -2,8 +2,8 @@
 //! until a leader responds or it times out.
 //!
 //! ```text
-//! pipeline ─► forward ─► number ─► leader? ─ another ─► Write ─► its pipeline ─► answer: events, or why not
-//!   ▲                   ▲         │ this one          │ lost, no answer in time, or another leads now
+//! pipeline ─► forward ─► number ─► leader? ─ another ─► Write ─► its pipeline ─► response: events, or an error
+//!   ▲                   ▲         │ this one          │ lost, timed out, or another leads now
 //!   └───────────────────┼─────────┘                   │
 //!                       └──── a short pause ◄─────────┘
 //! ```

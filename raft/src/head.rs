@@ -2,10 +2,10 @@
 //! state.
 //!
 //! ```text
-//! entry ─► fits(epoch, first_seq, prev_root)? ─ no ─► skipped, on every replica alike
+//! entry ─► is_continued_by(epoch, first_seq, prev_root)? ─ no ─► skipped, on every replica alike
 //!                      │ yes
 //!                      ▼
-//!          fold(event) for each: sessions, time, machine ─► grow(leaves): tree, root ─► the next entry's prev_root
+//!          fold(event) for each: sessions, time, machine ─► append_leaves: tree, root ─► the next entry's prev_root
 //! ```
 //! Invariants: between entries, `seq` is the number of leaves in `tree`; equal histories give equal
 //! bytes from [`Head::save`]; a clone is O(1) in the state's size.

@@ -1,8 +1,8 @@
 //! Pins history for its readers, so that events they have yet to read are not trimmed.
 //!
 //! ```text
-//! a reader: counted ─► is it here? ─ no: history_gone ─ yes: it stays        a trim: nobody before it? ─► it is gone ─► files go
-//!                                                                                    └─ both at once, under one lock ─┘
+//! a reader: pin ─► is the event here? ─ no: history_gone ─ yes: it stays      a trim: no pin before it? ─► marked gone ─► files deleted
+//!                                                                                     └─ atomic, under one lock ─┘
 //! ```
 
 use crate::sync::lock;

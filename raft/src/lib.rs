@@ -13,7 +13,7 @@
 //!      │                                                 store: blocks of records, one sync a block
 //!  replica ◄── committed entries, from memory ◄── quorum ◄── the block is durable ◄─────────┘
 //!      │  the first entry in flight: its head is taken over; any other entry: its events are folded
-//!      ├──► observers (views, changes for machines, live events), then the callers' answers
+//!      ├──► observers (views, changes for machines, live events), then the callers' responses
 //!      └──► snapshots, and checkpoints with a digest of the state
 //! ```
 //! Invariants:

@@ -4,7 +4,7 @@
 //! ```text
 //! entry ─► in flight from here? ─ yes ─► its head, made when it was decided, is swapped in
 //!              │ no                                   │
-//!              └► read, fits? ─► folded ──────────────┼─► head published ─► observers ─► answers
+//!              └► read, fits? ─► folded ──────────────┼─► head published ─► observers ─► responses
 //!                     └ no ─► skipped                 └─► checkpoint opened: digest, off the path
 //! ```
 

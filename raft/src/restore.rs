@@ -2,7 +2,7 @@
 //! them.
 //!
 //! ```text
-//! a state, if need be │ entries and memberships as they were │ membership: this member alone │ EpochBegun{previous}, in a new epoch
+//! a state, if needed │ entries and memberships as they were │ membership: only this member │ EpochBegun{previous}, in a new epoch
 //! ```
 //! A base state is installed as a snapshot at entry 0. The entries after it must yield the digests
 //! that the log attests. Such a backup is therefore replayed twice: once to restore it, once to

@@ -2,9 +2,9 @@
 //! files.
 //!
 //! ```text
-//! leader: older than `history_ms`, and a file of it could go? ─► HistoryTrimmed{first} in the log
-//! every member: what it says, and no more than ─► the purge marker, the newest snapshots, what is held ─► tree made safe
-//!               ─► the state that is left begins with, written ─► files go
+//! leader: older than `history_ms`, and a whole file could be deleted? ─► HistoryTrimmed{first} in the log
+//! every member: trims up to `first`, limited by the purge marker, the newest snapshots and pins ─► tree synced
+//!               ─► the new base snapshot is written ─► files are deleted
 //! ```
 //! Retention is based on log time, which a clock jump cannot move far. The Merkle tree is kept, so
 //! proofs remain available for both retained and trimmed events.

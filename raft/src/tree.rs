@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! asked at `size` ─► catch up: leaves of the events applied since ─► root = the head's? ─► roots of subtrees ─► proof
-//!                                        │ 65,536 full             └ no: begun anew, from history
+//!                                        │ 65,536 full             └ no: rebuilt from history
 //!                                        ▼
 //!            tiles/NNNNNNNNNN.tile = header │ 65,536 leaves │ 256 roots of 256 │ 1 root of all          never changed
 //! ```

@@ -2,7 +2,7 @@
 //! after that.
 //!
 //! ```text
-//! hello says what a member knows ─► the leader: all of them know more than the log is at ─► LevelRaised ─► new kinds of events
+//! Hello carries a member's feature level ─► the leader: all are above the log's level ─► LevelRaised ─► new kinds of events
 //! ```
 //! The leader waits for an unreachable member, which may return with its old version. It stops
 //! waiting after [`ABSENCE_TIMEOUT`]; such a member, if it returns with an older version, stops at that event

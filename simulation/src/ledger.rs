@@ -4,7 +4,7 @@
 //! ```text
 //! observers ─► observed events, in order ─┐
 //! history   ─► events read back ──────────┼─► one sequence of bytes, its Merkle tree ─► must still be there
-//! answers   ─► acknowledged, refused ─────┘
+//! responses ─► acknowledged, refused ─────┘
 //! ```
 
 use crate::lock;

@@ -1,10 +1,10 @@
 //! The network of a simulated cluster. It models connections, not datagrams.
 //!
 //! ```text
-//! connect ─► two pipes ─► a relay each way: frames in order, each after a delay ─► accept, in the other process
+//! connect ─► two pipes ─► a relay per direction: frames in order, each after a delay ─► accept, in the other process
 //!                              ▲ cut: held back, delivered after the heal, or the connection breaks
-//!                              │ swallow: this frame and all later ones are lost, neither side is told
-//!                              └ break, a killed process: both sides are told; a power cut: neither is
+//!                              │ swallow: this frame and all later ones are lost, neither side is notified
+//!                              └ break, a killed process: both sides are notified; a power cut: neither is
 //! ```
 //! Loss, duplication and reordering happen below a connection. A member sees them as a connection
 //! that is slow, stalled, broken or half-open. Every frame is in the trace. The network has delays

@@ -4,7 +4,7 @@
 //! ```text
 //!      s0    s1    s2
 //!      █     █     ░        █ a member is open, ▌ leads, ░ a fault
-//!      █▌────▶█             frames, answers; the tool tips say what
+//!      █▌────▶█             frames, responses; tooltips show the details
 //! ```
 //! It is drawn twice: the whole run without frames, and the last seconds with all frames.
 

@@ -1,9 +1,9 @@
 //! `cvlanctl`: the administration CLI, `cvlanctl <noun> <verb> [target] [--flags]`.
 //!
 //! ```text
-//!  arguments ─► clap ─► noun.rs ─► client.rs (pinned TLS, session, checkpoints) ─► controller
-//!                          │           └── context.rs: contexts.json
-//!                          └─► print.rs: stdout is data, stderr is talk        failure.rs: one line, a code, a hint
+//!  arguments ─► clap ─► commands/ ─► api/client.rs (pinned TLS, session, checkpoints) ─► controller
+//!                          │           └── api/context_store.rs: `contexts.json`
+//!                          └─► output/: data to stdout, messages to stderr        failure.rs: one line, a code, a hint
 //! ```
 //! Each noun has one file with its verbs and columns, and is registered in [`Command`] and
 //! `nouns.rs`. Exit status: 0 success, 1 failure, 2 usage error.

@@ -2,9 +2,9 @@
 //! the command's actor, so it may send only commands that it could have authenticated.
 //!
 //! ```text
-//!  any member    of itself: where its doors are, where it is, who is connected to it, which API keys were used there; its machines' own endpoints
-//!  one that votes  also: a person's, a script's or a vrouter's command, a registration, a join, a rebuild, where a member is that came from elsewhere
-//!  nobody        the first of a log, the log's own facts, the end of another member's sessions: who decides makes them
+//!  any cluster member  its own listener and peer addresses, presence and API key uses; its machines' endpoints
+//!  a voter             also: commands of users, API keys and vrouters; registration, join, rebuild; the address of a moved member
+//!  never forwarded     bootstrap, the log's own events, expiry of another member's sessions: the leader creates them
 //! ```
 //! A voter is trusted: it holds the session signing keys, so it could authenticate anyone. A
 //! non-voter has no keys and cannot authenticate users or tokens, so its commands must carry no

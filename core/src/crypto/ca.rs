@@ -2,8 +2,8 @@
 //! still accepts certificates of the new one.
 //!
 //! ```text
-//!  CaReplaced ─► the new authority signs, both are trusted ─► CaLearned: a machine, vrouter or member trusts the new one
-//!                                                                └─► all trust it, or an administrator forces it: CaRetired
+//!  CaReplaced ─► the new CA signs, and both CAs are trusted ─► CaLearned: a machine, vrouter or member trusts the new one
+//!                                                                 └─► all trust it, or an administrator forces it: CaRetired
 //! ```
 //! Invariant: the cluster trusts at most two CAs.
 

@@ -1,7 +1,7 @@
 //! Cluster key rotation. One event reseals every secret in the state under the new key.
 //!
 //! ```text
-//!  voters keep the new key ─► ClusterKeyReplaced: all secrets, sealed under it ─► what the former key seals is refused
+//!  voters store the new key ─► ClusterKeyReplaced: all secrets, sealed under it ─► secrets sealed under the old key are refused
 //! ```
 //! Invariant: the state has no secret that only a former key can open. Older events in the log
 //! still contain such secrets.

@@ -2,8 +2,8 @@
 //! writes each change to the log.
 //!
 //! ```text
-//!  Health on the stream ─► due: other than the state's? ─► PresenceFaultsChanged ─► TenantState::faults
-//!                              lists, metrics, and the choice of the router of a network ◄─┘
+//!  Health on the stream ─► differs from the state's faults? ─► PresenceFaultsChanged ─► TenantState::faults
+//!                              lists, metrics, and the selection of the active subnet router ◄─┘
 //! ```
 //! Faults persist while the machine reconnects, so an interrupted stream causes no flapping.
 

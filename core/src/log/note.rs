@@ -7,7 +7,7 @@
 //! 4711                                 leaves
 //! base64 of the root
 //!
-//! — cvlan/0123…ef/1 base64(key id ‖ signature)      one line a voter that signed
+//! — cvlan/0123…ef/1 base64(key id ‖ signature)      one line per signing voter
 //! ```
 //! Key id: the first 4 bytes of SHA-256(name ‖ "\n" ‖ 0x01 ‖ Ed25519 public key). The signature
 //! covers the text including its final newline, but not the empty line.

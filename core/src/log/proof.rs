@@ -1,8 +1,8 @@
 //! Merkle inclusion and consistency proofs (RFC 9162 §2.1.3 and §2.1.4).
 //!
 //! ```text
-//! subtree(level, index) of full subtrees ─► inclusion(index, size), consistency(old, size) ─► hashes
-//! hashes ─► included(leaf, index, head), continued(old head, head): the verifier needs nothing else
+//! subtree(level, index) of full subtrees ─► inclusion_proof, consistency_proof ─► hashes
+//! hashes ─► verify_inclusion, check_continuation: the verifier needs nothing else
 //! ```
 //! Proofs are built only from the roots of full subtrees, which raft/ stores.
 

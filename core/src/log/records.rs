@@ -1,7 +1,7 @@
 //! Length-prefixed, checksummed record framing for exports and backups.
 //!
 //! ```text
-//! file = 8 bytes that say which │ u8 format │ record, record, …        record = u32 LE length │ u32 LE CRC32C │ protobuf
+//! file = 8-byte magic │ u8 format │ record, record, …        record = u32 LE length │ u32 LE CRC32C │ protobuf
 //! ```
 
 use bytes::{Bytes, BytesMut};

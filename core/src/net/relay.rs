@@ -3,8 +3,8 @@
 //!
 //! ```text
 //!  relay ─► Challenge   client ─► Proof   relay ─► Welcome
-//!  client ─► Send(to, packet) ─► relay ─► Got(from, packet) ─► the other client
-//!                                  └────► Gone(to) ─► back, where the other is not here
+//!  client ─► Send(to, packet) ─► relay ─► Recv(from, packet) ─► the other client
+//!                                  └────► PeerGone(to) ─► the sender, if the other client is not connected
 //!
 //!  frame = kind u8 ‖ length u16, big endian ‖ body
 //! ```

@@ -2,8 +2,8 @@
 //! request and a response with one attribute.
 //!
 //! ```text
-//!  request: type ‖ length ‖ magic ‖ transaction ‖ PADDING
-//!  answer:  type ‖ length ‖ magic ‖ transaction ‖ XOR-MAPPED-ADDRESS
+//!  request:  type ‖ length ‖ magic ‖ transaction ‖ PADDING
+//!  response: type ‖ length ‖ magic ‖ transaction ‖ XOR-MAPPED-ADDRESS
 //! ```
 //! A response is never larger than its request, so spoofed requests cannot be used for
 //! amplification.

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! Admit ─► MemberAdmitted (id = its seq) ─► join token ─► Join (secret) ─► MemberJoined ─► Remove ─► MemberRemoved
-//! Bootstrapped ─► the founder, member 1, is in ─► Announce ─► MemberJoined
+//! Bootstrapped ─► the founder, member 1, is admitted ─► Announce ─► MemberJoined
 //! Rebuild ─► MemberRemoved (the old id), MemberAdmitted and MemberJoined (the same name and key, a new id)
 //! ```
 //! `crypto/join_token.rs` defines the token that a new member receives.

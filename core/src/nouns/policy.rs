@@ -1,8 +1,8 @@
 //! A tenant's access rules as stored in the log. [`crate::policy`] defines their semantics.
 //!
 //! ```text
-//!  a person changes rules, a group or tags ─► the controller that was asked runs the tests, on all machines ─► command
-//!  ─► decide: has a person changed any of these since? ─ yes ─► refused, and the tests run again
+//!  a user changes rules, a group or tags ─► the receiving controller runs the tests, on all machines ─► command
+//!  ─► decide: has a user changed any of these since? ─ yes ─► refused, and the tests run again
 //! ```
 //! Registrations are never rejected by policy tests, because machines get their tags from their
 //! token.

@@ -3,8 +3,8 @@
 //! node's revision. Agents see it only when it causes a subnet router failover; see `route.rs`.
 //!
 //! ```text
-//!  stream opens, ends ─► due(state, member, node, open) ─► Report ─► PresenceChanged ─► the node's Presence
-//!  member silent, or none any more ──────────────────────► Expire ─┘
+//!  stream opens or closes ─► pending_transition ─► Report ─► PresenceChanged ─► the node's Presence
+//!  cluster member silent or removed ─────────────► Expire ─┘
 //! ```
 //! `fault/mod.rs` covers the faults that connected nodes report.
 //!

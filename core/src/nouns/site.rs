@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! Create ─► SiteCreated, and RouteCreated: its network is behind the gateway
-//! Report ─► SiteConnected, SiteDisconnected: what the gateway's vrouter says of the tunnels
+//! Report ─► SiteConnected, SiteDisconnected: tunnel state, as the gateway's vrouter reports it
 //! Delete ─► SiteDeleted, RouteDeleted
 //! ```
 //! Deleting a gateway deletes its sites without separate events, just as deleting a machine deletes

@@ -2,8 +2,8 @@
 //! groups and tags.
 //!
 //! ```text
-//!  Policy ─ rules_of ─► v1::AccessRule ─ controller, agent ─► Access ─ sides ─► the rules about a machine, for each end
-//!                                                                └──── judge ──► open or closed, and by which rule
+//!  Policy ─ compile_rules ─► v1::AccessRule ─ controller, agent ─► Access ─┬─► Sides: the rules matching a machine, per end
+//!                                                                          └─► Evaluation: allowed or denied, and by which rule
 //! ```
 //! Controllers use the same [`Access`] to decide which machines see each other. `external.rs` finds the [`Sides`] of
 //! addresses behind routers.

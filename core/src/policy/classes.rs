@@ -2,10 +2,10 @@
 //! so a query over all endpoints scales with the number of classes.
 //!
 //! ```text
-//!  rules ─► conditions that they name ─► those that a machine meets ─► its class ─► rules about it as source and as destination
-//!  piece of the address space, and its router ─► rules about it ─► its class as a source, and its class as a destination
+//!  rules ─► conditions that they name ─► those that a machine meets ─► its class ─► rules matching it as source and as destination
+//!  segment of the address space, and its router ─► rules matching it ─► its class as a source, and its class as a destination
 //!
-//!  rules about a pair = those about its source class ∩ those about its destination class
+//!  rules matching a pair = those matching its source class ∩ those matching its destination class
 //! ```
 
 use crate::id::{CvlanId, NodeId, UserId};

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  request with names ─► Draft ─┬─► tests
-//!                               └─► PolicyChanged: the rules that are added and those that end
+//!                               └─► PolicyChanged: added and removed rules
 //! ```
 
 use crate::id::Seq;

@@ -3,11 +3,11 @@
 //! ```text
 //!  text with names ─ names, draft ─► PolicyChanged, with ids ─ rule ─► Policy, in the state
 //!                                                                        ├─ explain   two machines, all rules
-//!                                                                        ├─ classes   all machines and pieces: reach, check, preview
-//!                                                                        └─ access    what machines judge packets by
+//!                                                                        ├─ classes   all machines and segments: reach, check, preview
+//!                                                                        └─ access    the rules that machines enforce
 //!                                                                             ├─ external   the class of an address behind a router
 //!                                                                             └─ compiled   with routes; fallback for earlier agents
-//!                                                                                  └─ sight   peer visibility
+//!                                                                                  └─ visibility   which peers a machine receives
 //! ```
 //! Rules are unordered: a deny overrides every allow, and the default is deny. A tenant without a
 //! stored policy has [`Policy::default`], in which all machines of a CVLAN can reach each other.

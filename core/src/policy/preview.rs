@@ -1,7 +1,7 @@
 //! Previews which connections a policy change would open and close.
 //!
 //! ```text
-//!  rules before and after, each once ─► pairs of classes that a changed rule is about ─► what is open before and after
+//!  rules before and after, each once ─► pairs of classes that a changed rule matches ─► allowed traffic before and after
 //!  ─► pairs with equal gains or losses, together: all endpoints of one set towards all of another one
 //! ```
 

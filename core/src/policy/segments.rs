@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  routes, subnet: prefixes ─► a tree of nested prefixes ─► block: a prefix without the prefixes nested in it
-//!  block, routes of a CVLAN ─► piece: a block with its routers or exit nodes
+//!  block, routes of a CVLAN ─► segment: a block with its routers or exit nodes
 //! ```
 
 use crate::id::{CvlanId, NodeId};

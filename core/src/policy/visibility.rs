@@ -2,8 +2,8 @@
 //! them.
 //!
 //! ```text
-//!  rules, routes, tags, groups ─► Sight: the machines of a CVLAN, by class ─► sees, difference
-//!                                   └─ Sights caches the last ones: streams of one CVLAN share them
+//!  rules, routes, tags, groups ─► PeerVisibility: the machines of a CVLAN, by class ─► sees, difference
+//!                                   └─ VisibilityCache holds the most recent: streams of one CVLAN share them
 //! ```
 //! A router also represents the addresses behind it, in both directions.
 

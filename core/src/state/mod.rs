@@ -15,8 +15,8 @@
 //!       ├ vrouters
 //!       ├ api_keys
 //!       ├ used_keys
-//!       └ indexes: slugs, user names, WireGuard keys, node → tenant, who is online where,
-//!                  who plays which gateway, routes by prefix and machine (derived, rebuilt on load)
+//!       └ indexes: slugs, user names, WireGuard keys, node → tenant, online nodes by member,
+//!                  gateways by vrouter, routes by prefix and machine (derived, rebuilt on load)
 //! ```
 //! Only `apply` changes it. Maps are ordered, so all replicas iterate over them in the same order.
 

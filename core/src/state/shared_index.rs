@@ -4,7 +4,7 @@
 //! ```text
 //! state after event 7 ─┐
 //! state after event 8 ─┼─► one table: hash of the key ─► candidates
-//! a state never agreed ┘
+//! an uncommitted state ┘
 //! ```
 //! In a persistent map each such insert copies a leaf and its path, which cost as much as the rest
 //! of creating a node. This table is instead shared by all copies and only grows, so it is a

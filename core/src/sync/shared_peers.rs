@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!  rows of a CVLAN, oldest change first     ─────┬──────┬────┬─────     each block is encoded when a map needs it
-//!  the same after a node has changed        ─────┬─────┬────┬──────     two are encoded anew: where it was, and the last
+//!  the same after a node has changed        ─────┬─────┬────┬──────     two are encoded again: its old block, and the last
 //! ```
 //! A row is a node and its last change visible to peers, so equal rows encode to equal peers. Block
 //! boundaries depend on node ids, so a change leaves the other blocks intact. The blocks are freed

@@ -1,11 +1,11 @@
 //! The controller: a cluster member with its replicated log, and the servers around it.
 //!
 //! ```text
-//!  process    settings, start, stop                                        each floor imports only what stands below it
-//!  http       8443 people, scripts · 8444 machines · 8445 other controllers · 9443 Prometheus
-//!  service    one file a noun: what is done with a request, without a word of HTTP
-//!  cluster    the log (Raft) and what follows it: SQL views, streams of machines; joins, membership
-//!  security   people's sessions, certificates, keys
+//!  process    settings, start, stop                                        each layer imports only the layers below it
+//!  http       8443 users, scripts · 8444 machines · 8445 other controllers · 9443 Prometheus
+//!  service    request handling for each noun, independent of HTTP
+//!  cluster    the log (Raft) and its consumers: SQL views, streams of machines; joins, membership
+//!  security   user sessions, certificates, keys
 //!  base       problems, clock, random numbers, limits, counters
 //! ```
 //! Invariants: `service` is independent of HTTP, and `http` contains no business rules. A write's

@@ -612,7 +612,7 @@ fn subnet_is_reached_only_through_its_router() {
 }
 
 /// ```text
-///   a ── lan ── the old way: 203.0.113.9 ── b: the exit ── lan ── the internet: 203.0.113.9
+///   a ── lan ── default route: 203.0.113.9 ── b: the exit node ── lan ── the internet: 203.0.113.9
 /// ```
 #[test]
 fn internet_traffic_uses_exit_node_or_is_dropped() {
@@ -729,7 +729,7 @@ fn internet_traffic_uses_exit_node_or_is_dropped() {
 }
 
 /// ```text
-///   a ── veth ── b: the exit ── lan ── the internet, and a private network
+///   a ── veth ── b: the exit node ── lan ── the internet, and a private network
 /// ```
 #[test]
 fn exit_node_forwards_to_internet_and_routed_subnets() {

@@ -1,7 +1,7 @@
 //! Scaffolding shared by all daemons: logging, signals, readiness and the exit status.
 //!
 //! ```text
-//!  main ─► log_start ─► run ─► work ─► ready ─► … ─► ended: SIGTERM ─► exit status
+//!  main ─► init_logging ─► run ─► work ─► ready ─► … ─► shutdown_signal: SIGTERM ─► exit status
 //! ```
 
 use cvlan_core::rejection::with_causes;

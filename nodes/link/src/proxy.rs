@@ -1,7 +1,7 @@
 //! The optional HTTP proxy through which this machine reaches controllers and relays.
 //!
 //! ```text
-//!  --proxy, CVLAN_PROXY ─► HTTPS_PROXY ─► none        the first that is set counts
+//!  --proxy, CVLAN_PROXY ─► HTTPS_PROXY ─► none        the first that is set wins
 //! ```
 //! Connections use CONNECT (RFC 9110, section 9.3.6), so TLS is end to end and the proxy cannot
 //! read them. Hosts in `NO_PROXY` and loopback addresses bypass the proxy.

@@ -1,7 +1,7 @@
 //! Renews an agent's certificate before it expires.
 //!
 //! ```text
-//!  60 to 75 % of its life ─► request of the same key ─► one controller after the other ─► saved ─► shown from the next connection on
+//!  60 to 75 % of its lifetime ─► CSR for the same key ─► one controller after the other ─► saved ─► presented from the next connection on
 //! ```
 //! The request uses no TLS client certificate. A machine that was offline may have an expired one,
 //! which the controller still accepts for renewal for some days.

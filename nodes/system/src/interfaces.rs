@@ -1,7 +1,7 @@
 //! This machine's network interfaces: its candidate endpoints and its directly connected networks.
 //!
 //! ```text
-//!  network cards, and what is built on them ─► endpoints, networks
+//!  NICs, and interfaces stacked on them     ─► endpoints, networks
 //!  bridges of containers, dummies           ─► networks; endpoints where there is nothing else
 //!  tunnels                                  ─► neither
 //! ```

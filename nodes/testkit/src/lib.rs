@@ -2,7 +2,7 @@
 //! simulation's torture tests and benchmarks.
 //!
 //! ```text
-//! program ─► command ─► Member: a controller as a process, with a folder and ports of its own
+//! program ─► command ─► Member: a controller as a process, with a directory and ports of its own
 //!                                  ▲ Machine: an agent, with a certificate and a stream; VRouter: likewise
 //! ```
 //! To run a controller inside the test's own process, use `cvlan_api::process::start`.

@@ -4,12 +4,12 @@
 //!   Config / Patch ──► Tunnel ──► difference ──► peers, AllowedIPs, addresses
 //!                        │
 //!   tick(now) ──────────►│── EndpointSearches: which endpoint of each plain peer (no I/O)
-//!                        │── LostPeers: who is called again after an outage (no I/O)
+//!                        │── LostPeers: which peers get a new handshake after an outage (no I/O)
 //!   HostNetwork ────────►│── AddressPlan: which addresses lead into the tunnel (no I/O)
-//!                        │     └─► Routing: the system keeps to it (cvlan-system)
+//!                        │     └─► Routing: applies it to the system (cvlan-system)
 //!                        ▼
 //!         TunDevice ◄──► Plane (plane/) ◄──► UDP
-//!                          │  │ Handshakes, Session (noise/, no I/O), Frame, Run (packet/, no I/O)
+//!                          │  │ Handshakes, Session (noise/, no I/O), GsoPacket, GroBatch (packet/, no I/O)
 //!                          │  │ Filter: which packets the access rules let pass (filter/, no I/O)
 //!                          │  ▼
 //!          relay ◄── RelayPort ──► PeerTransport ── PeerPaths: direct or relayed (no I/O)

@@ -3,10 +3,10 @@
 //! ```text
 //! "CVP1" ‖ 8 bytes of SHA-256(sender's key) ‖ 12 random bytes ‖ ChaCha20-Poly1305(kind u8 ‖ body)
 //!
-//! Ping, by UDP          id u64 ‖ zeros, where it asks for long packets
-//! Pong, by UDP          id u64 ‖ packets u32 ‖ 1 if the sender reads long messages
-//! Invite, by the relay  id u64 ‖ relay_ms u16 ‖ count u8 ‖ count × (IPv6 address ‖ port u16)
-//! Answer                the same
+//! Ping, over UDP          id u64 ‖ zero padding, in an MtuProbe
+//! Pong, over UDP          id u64 ‖ packets u32 ‖ 1 if the sender supports MTU probes
+//! Invite, over the relay  id u64 ‖ relay_ms u16 ‖ count u8 ‖ count × (IPv6 address ‖ port u16)
+//! InviteReply             the same
 //! ```
 //! One key per direction is derived from both machines' WireGuard keys (RFC 7748, RFC 5869), so a
 //! reply authenticates the peer. WireGuard packets start with 1 to 4 and three zeros, so the first

@@ -2,9 +2,9 @@
 //! pass, but every large transfer hangs. No I/O, no clock.
 //!
 //! ```text
-//!  Unknown ─ long ping ─┬─ answered ───────────────────────────► Wide ───┐
-//!     ▲                 └─ 3 in vain, while the path is heard ─► Narrow ─┤
-//!     └──── a minute later, or when packets have no answer; if used ─────┘
+//!  unknown ─ MTU probe ─┬─ pong ───────────────────────────────► full MTU ─┐
+//!     ▲                 └─ 3 lost, while other packets arrive ─► low MTU ──┤
+//!     └──── a minute later, or when packets get no reply; if in use ───────┘
 //! ```
 
 use crate::direct_path::{MISSED_PONGS_MAX, PONG_TIMEOUT_MIN};

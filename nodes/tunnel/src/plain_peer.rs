@@ -4,8 +4,8 @@
 //! ```text
 //!              handshake completes
 //!   Searching ─────────────────────► Connected
-//!    │  ▲  each DWELL with a          │
-//!    └──┘  handshake sent in vain:    │ LOST handshakes in vain,
+//!    │  ▲  each dwell time with       │
+//!    └──┘  a failed handshake:        │ LOST_AFTER_INITIATIONS failed handshakes,
 //!          next candidate             │ or the on-link network is gone
 //!       ▲                             │
 //!       └─────────────────────────────┘

@@ -1,8 +1,8 @@
 //! The DNS server (RFC 1035) that a gateway runs on its own addresses.
 //!
 //! ```text
-//!  device ─► switch ─► Dns ─┬─ of this CVLAN ─► NetworkMap ────────────► answer
-//!                           └─ any other ─► Resolvers ─ some time ─► Outlet ─► answer
+//!  device ─► switch ─► Dns ─┬─ of this CVLAN ─► NetworkMap ────────────► response
+//!                           └─ any other ─► Resolvers ─ async I/O ─► Outlet ─► response
 //! ```
 //! Devices send all queries here, because their configuration lists only the gateway. An answer
 //! that does not fit into a packet is truncated (TC), and the device retries over TCP.

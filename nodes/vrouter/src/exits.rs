@@ -2,7 +2,7 @@
 //! internet traffic to that device's exit node.
 //!
 //! ```text
-//!  phone 10.9.0.3 ─► gateway: 10.9.0.3 uses the exit gw ─► gw ─► internet
+//!  phone 10.9.0.3 ─► gateway: 10.9.0.3 uses the exit node gw ─► gw ─► internet
 //! ```
 
 use cvlan_core::net::internet::non_internet_ranges;

@@ -1,9 +1,9 @@
 //! Sends heartbeats, which tell the controllers which vrouters can host shared gateways.
 //!
 //! ```text
-//!  every second: POST /vrouter/alive ─► where the peers of gateways are that another vrouter may take over, and
-//!                                       which gateways this one cannot play
-//!                                    ◄─ where the peers of gateways are that this one may take over
+//!  every second: POST /vrouter/alive ─► peer endpoints of gateways that have a standby, and
+//!                                       the gateways that this vrouter cannot host
+//!                                    ◄─ peer endpoints of gateways for which this vrouter is the standby
 //! ```
 
 use crate::common::{Common, reachable};

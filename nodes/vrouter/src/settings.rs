@@ -2,7 +2,7 @@
 //! derived from that.
 //!
 //! ```text
-//!  flags ─► environment (CVLAN_…) ─► YAML file (--config) ─► defaults        the first that is set counts
+//!  flags ─► environment (CVLAN_…) ─► YAML file (--config) ─► defaults        the first that is set wins
 //! ```
 
 use crate::dns::{Resolvers, Source};

@@ -3,7 +3,7 @@
 //! ```text
 //!  candidates (members with --views) ── session advisory lock ──► one writer, the others stand by
 //!
-//!  writer: BEGIN ─► UPDATE meta … WHERE it is where I left it (the fence) ─► COPY into temporary tables ─► merge ─► COMMIT
+//!  writer: BEGIN ─► UPDATE meta … WHERE the checkpoint is unchanged (the fence) ─► COPY into temporary tables ─► merge ─► COMMIT
 //! ```
 //! Invariants: the advisory lock elects the writer, and the fence stops a writer that was presumed
 //! dead and resumes. An uncertain commit is never assumed: every failure ends the session, and the

@@ -1,7 +1,7 @@
 //! Tracks what each follower has acknowledged to the leader, to detect data loss.
 //!
 //! ```text
-//! leader: Appended ─► the last entry is noted ─► each ping's answer names it ─► follower: is it here? ─ no ─► it votes no more
+//! leader: Appended ─► the last entry is noted ─► each Pong names it ─► follower: is it here? ─ no ─► it stops voting
 //!         Conflict at or before it ─► the follower has lost it: it does not count any longer
 //! ```
 //! A voter rolled back to an older copy of its data directory (a VM snapshot) has forgotten votes

@@ -5,8 +5,8 @@
 //! body of Append, Past = for each entry: u32 LE length │ the log's own record of it (store/codec), frame verbatim
 //!         Chunk   = bytes of the packed snapshot        State = of the packed state
 //!         Write   = bincode(command)
-//!         Part    = the next bytes of a longer body: of AppendParts' entries, or of an answer
-//!         Hello   = what of ADDED is known, a byte
+//!         Part    = the next bytes of a longer body: of AppendParts' entries, or of a response
+//!         Hello   = the sender's EXTENSION_LEVEL, a byte
 //!         Pong    = bincode(Id) of the last entry that the asking member acknowledged to this leader, or nothing
 //!         Written = for each event: u32 LE length │ its bytes        Refused = bincode(WriteError)
 //! ```

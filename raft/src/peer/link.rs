@@ -2,9 +2,9 @@
 //! a loss with exponential backoff.
 //!
 //! ```text
-//! call(request) ─► connection: there? being made? in a pause? ─► frame with an id ─► pipe
+//! call(request) ─► connection: open? connecting? backing off? ─► frame with an id ─► pipe
 //!      ▲                                                                              │
-//!      └── answer or loss ◄── waiting: id → caller ◄── reader (a task a connection) ◄─┘
+//!      └── reply or loss ◄─── waiting: id → caller ◄── reader (one per connection) ◄──┘
 //! ```
 //! Invariants: every waiting caller is notified when its connection is lost. A cancelled call
 //! leaves no state behind. An unresponsive connection is closed even if no caller is waiting.

@@ -2,7 +2,7 @@
 //! verified as a whole.
 //!
 //! ```text
-//! sender:   head ─► saved ─► zstd = parcel (kept while somebody sends it) ─► Snapshot ─► Chunk … ─► Install
+//! sender:   head ─► saved ─► zstd = parcel (kept while it is being sent) ──► Snapshot ─► Chunk … ─► Install
 //! receiver:           how much is there? ◄───────────────────────────────────┘  │ in order     │ SHA-256, unpacked
 //!                     a parcel is known by its digest, over any connection      └─► memory ────┴─► openraft
 //! ```

@@ -1,12 +1,12 @@
 //! The pipeline: pending commands, and entries between their decision and their application.
 //!
 //! ```text
-//! push ─► queue ─► turn ─► turn_decided ─► in flight: draft ─► prepared ─► match_applied ─► answers
+//! push ─► queue ─► turn ─► turn_decided ─► in flight: draft ─► prepared ─► match_applied ─► responses
 //!           ▲ │                 │              ├─ term_superseded: a later leader's entry is applied,
 //!           │ │ another member  │ no events    │  so the entries of earlier leaders are lost
-//!           │ │ leads           ▼              └─ entry_skipped, entry_refused: all that were decided
+//!           │ │ leads           ▼              └─ entry_skipped, entry_rejected: all that were decided
 //!           │ └─► poll_forward  unlogged          after it are void
-//!           │                   └─► leadership_confirmed ─► answers
+//!           │                   └─► leadership_confirmed ─► responses
 //!           └── retries: the commands of every step that fails are decided again, in order
 //! ```
 //! Invariants:

@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! Part 7, byte 0 ─ Part 7, byte 64 Ki ─ a heartbeat ─ Part 7, byte 128 Ki ─ … ─ AppendParts 7, length
-//!        └─ Have ──────────┘ PARTS_MIN to PARTS_MAX on their way
+//!        └─ Have ──────────┘ PARTS_MIN to PARTS_MAX in flight
 //! ```
 //! Each connection reassembles one body at a time, limited to the maximum frame size.
 

@@ -2,8 +2,8 @@
 //! times out, or this member stops.
 //!
 //! ```text
-//! hello ─► frames in order ─► read ─► started in that order, many at once ─► answers, each with its request's id
-//!                               └─ not what may come: the connection is closed
+//! hello ─► frames in order ─► read ─► started in that order, many at once ─► responses, each with its request's id
+//!                               └─ unexpected frame: the connection is closed
 //! ```
 //! The certificate identifies the requesting member and determines what it may request. Entries,
 //! votes and snapshots must come from the leader or a candidate, over a connection authenticated as

@@ -1,8 +1,8 @@
 //! Gateways with two vrouters: the operator that configures them, vrouter faults, and the checks.
 //!
 //! ```text
-//!  while faults happen: two vrouters may play one gateway at the same time only for as long as it takes the first to notice
-//!  once all is calm:    a vrouter falls silent ─► its gateway moves ─► the vrouter is back, and stands by
+//!  while faults happen: two vrouters may host one gateway at the same time only for as long as it takes the first to notice
+//!  after faults end:    a vrouter falls silent ─► its gateway fails over ─► the vrouter is back, and stands by
 //! ```
 //! `takeover.rs` checks each failover, and `vrouter.rs` each list of gateways.
 

@@ -4,7 +4,7 @@
 //! ```text
 //! schedule ─► faults ─► machines (disk, clock, power, process ─► the real member) ◄─► net ◄─► machines
 //!    │                     ▲ any of them                    │ observers
-//!    └► bursts of tickets ─► clients, readers, agents ──────┴─► ledger ─► checks: in every round, and once all is calm
+//!    └► bursts of tickets ─► clients, readers, agents ──────┴─► ledger ─► checks: in every round, and after faults end
 //!                          ▲ operator: founds, adds, promotes, removes, and replaces members that lost their disk
 //! ```
 //! Any number of faults may overlap, except that only one disk is lost at a time. A majority quorum

@@ -2,7 +2,7 @@
 //! be rerun with fewer faults.
 //!
 //! ```text
-//! forming │ round: faults ……… healed, a write must succeed │ round │ … │ calm: everything must come to its end
+//! forming │ round: faults ……… healed, a write must succeed │ round │ … │ calm: everything must finish
 //!    15 s │ 60 s each                                                │ 45 s and more
 //! ```
 

@@ -2,8 +2,8 @@
 //! leader fails over the gateways of silent vrouters.
 //!
 //! ```text
-//!  a vrouter's sign of life ─► any voter ─► the member that decides ─► core's memory ─► due ─► Move
-//!                                                     └─► noted here, too ─► may it move? ◄──┘
+//!  a vrouter's heartbeat ─► any voter ─► the leader ─► VRouterMemory ─► due ─► Move
+//!                                            └─► recorded here, too ─► allowed? ◄┘
 //! ```
 //! The tracker and its rules come from core. The rest mirrors `service/takeover.rs` of nodes/api.
 

@@ -2,9 +2,9 @@
 //! heartbeats. They follow the rules and timing of nodes/vrouter, but carry no packets.
 //!
 //! ```text
-//!  admitted ─► joins ─► lists its gateways ─► makes a key, or opens the sealed one ─► plays, or stands by
-//!                               ▲                                                       │
-//!                               └─ there is another list ◄── answer ◄── a sign of life ─┘
+//!  admitted ─► joins ─► lists its gateways ─► generates a key, or opens the sealed one ─► active or standby
+//!                               ▲                                                             │
+//!                               └─ the list has changed ◄── response ◄── heartbeat ───────────┘
 //! ```
 //! A vrouter sends all requests to one controller, and moves to the next if that one does not
 //! respond.

@@ -4,7 +4,7 @@
 //! ```text
 //! write ─► cache (reads see it) ─► pending ── sync ──► durable
 //!                                     └── power cut: each 512-byte sector keeps any version since the last sync
-//! create, rename, remove ─► folder's pending entries ── sync_folder ──► durable
+//! create, rename, remove ─► directory's pending entries ── sync_dir ──► durable
 //!                                     └── power cut: none, all, the first few, or any subset of them
 //! ```
 //! Only a power cut loses data; a killed process does not. Everything that survives a cut is

@@ -2,9 +2,9 @@
 //! or with the API key from the environment.
 //!
 //! ```text
-//!  command ─► access token (refreshed where it ends) ─► request, reads with Cvlan-Checkpoint ─► answer or problem
+//!  command ─► access token (refreshed near expiry) ─► request, reads with Cvlan-Checkpoint ─► response or problem
 //!                       ▲                                        │
-//!                       └──────────── context ◄── the answer's checkpoint, new tokens
+//!                       └──────────── context ◄── the response's checkpoint, new tokens
 //! ```
 //! Invariants: nothing is sent to a server whose chain does not lead to the pinned CA. Each write
 //! has its own `Idempotency-Key`, so retries take effect only once. A request is retried after

@@ -2,8 +2,8 @@
 //! runs cvlan-ctrl selects its exit node locally.
 //!
 //! ```text
-//!  device ─► gateway ─► exit ─► internet     the gateway knows the device by its source address
-//!  device ────────────► exit ─► internet     a device that knows all machines
+//!  device ─► gateway ─► exit node ─► internet     the gateway identifies the device by its source address
+//!  device ────────────► exit node ─► internet     a device that has all machines as peers
 //! ```
 //! An exit node that is deleted or loses its route stays assigned, so that traffic never takes a
 //! path other than the chosen one.

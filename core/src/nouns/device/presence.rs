@@ -2,7 +2,7 @@
 //! gateway reports which of them it has seen.
 //!
 //! ```text
-//!  handshakes ─► vrouterd, the changes alone ─► Devices ─► PresenceDevicesHeard ─► TenantState::devices ─► device_presence
+//!  handshakes ─► vrouterd, changes only ─► Devices ─► PresenceDevicesHeard ─► TenantState::devices ─► device_presence
 //! ```
 
 use crate::event::tenant_of;

@@ -2,8 +2,8 @@
 //! key, and when it takes over.
 //!
 //! ```text
-//! Set ─► [active, standby] ─► the active one seals the key ─► GatewaySealed ─► the standby can take over
-//! the active one is silent, drains or fails ─► due ─► Move ─► GatewayMoved, and the node has the other's endpoints
+//! Set ─► [active, standby] ─► the active vrouter seals the key ─► GatewaySealed ─► the standby can take over
+//! the active vrouter is silent, drains or fails ─► due_moves ─► Move ─► GatewayMoved, and the node has the standby's endpoints
 //! ```
 //! Devices send to the endpoint in their configuration. If that address floats with the gateway,
 //! the gateway stays on its new vrouter. Otherwise it fails back to the vrouter with that address

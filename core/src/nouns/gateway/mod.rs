@@ -2,8 +2,8 @@
 //! its CVLAN, at the CVLAN's reserved first address.
 //!
 //! ```text
-//! Set ─► GatewaySet ─► the vrouter makes a key ─► Key ─► NodeCreated, GatewayKeyed
-//! Unset, or the end of the vrouter ─► GatewayUnset, NodeDeleted
+//! Set ─► GatewaySet ─► the vrouter generates a key ─► Key ─► NodeCreated, GatewayKeyed
+//! Unset, or the vrouter is removed ─► GatewayUnset, NodeDeleted
 //! ```
 //! `takeover.rs` handles failover between a gateway's two vrouters.
 //!

@@ -1,7 +1,7 @@
 //! Routes: subnets that the other machines of a CVLAN reach through a subnet router.
 //!
 //! ```text
-//!  routes with one prefix ─► the one that works best is in force ─► its machine is the router
+//!  routes with one prefix ─► the healthiest is active ─► its machine is the subnet router
 //! ```
 //! `nouns/route/choice.rs` selects the active subnet router. Deleting a node deletes its routes without
 //! separate events.

@@ -2,8 +2,8 @@
 //! heartbeat, the gateways that it cannot host, and the endpoints of the gateways' peers.
 //!
 //! ```text
-//!  active vrouter ─ a sign of life, with peers that moved ─► VRouterMemory ─► standby vrouter, in the answer to its own
-//!                                                                  └─► due: gateways that should move
+//!  active vrouter ─ heartbeat, with changed endpoints ─► VRouterMemory ─► standby vrouter, in its heartbeat response
+//!                                                              └─► due: gateways that should fail over
 //! ```
 //! Each cluster member has its own uniquely named instance. A vrouter that sees a different name
 //! resends everything to the new leader. Times are milliseconds of the member's monotonic clock.

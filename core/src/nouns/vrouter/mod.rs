@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! Admit ─► VRouterAdmitted ─► join token ─► Join (secret) ─► VRouterJoined ─► About ─► VRouterUpdated
-//! Drain ─► VRouterDrained, and its gateways move: see `takeover.rs`
-//! Remove ─► VRouterRemoved; its gateways go to their other vrouters, or end
+//! Drain ─► VRouterDrained, and its gateways fail over: see `gateway/failover.rs`
+//! Remove ─► VRouterRemoved; its gateways fail over to their standby vrouters, or are deleted
 //! ```
 //! `nouns/vrouter/token.rs` defines the token that a new vrouter receives.
 

@@ -4,7 +4,7 @@
 //! ```text
 //!  applied entry ─► scopes it touched ─► the streams in them: wake            one lock, no task in between
 //!  stream opens ─► by node: an older one of the same node is superseded ─┐
-//!  stream ends, or the log says something of its node ───────────────────┴─► unsettled, for `presence`
+//!  stream ends, or an event changes its node's record ───────────────────┴─► unsettled, for `presence`
 //! ```
 //! A newer stream inherits the session of the one it supersedes, because the node has stayed on
 //! this controller. `service/duplicate_identity.rs` first decides whether the newer stream belongs

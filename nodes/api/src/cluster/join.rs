@@ -1,7 +1,7 @@
 //! Joining a cluster: the `cvlan-join/1` protocol, with one request and one response.
 //!
 //! ```text
-//!  joiner   token ─► keys/member.key (made, durable) ─► TLS, CA pinned by the token ─► JoinRequest{id, secret, CSR, address}
+//!  joiner   token ─► keys/member.key (generated, synced) ─► TLS, CA pinned by the token ─► JoinRequest{id, secret, CSR, address}
 //!  member   CSR signed by its own key? ─► MemberCommand::Join (secret, time, key: decide) ─► certificate
 //!  joiner   ◄─ JoinResponse{epoch, CA, certificate} ─► keys/, each file durable, identity last
 //! ```

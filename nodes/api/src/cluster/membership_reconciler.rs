@@ -2,7 +2,7 @@
 //! only on the leader.
 //!
 //! ```text
-//!  in the log, joined, not in Raft (or elsewhere than Raft thinks) ─► learner
+//!  in the log, joined, not in Raft (or at another address in Raft) ─► learner
 //!  learners that have caught up ─► given the cluster's keys, durably ─► voters, while their number stays odd: 1 ─► 3 ─► 5
 //!  in Raft, not in the log ─► removed
 //! ```

@@ -2,11 +2,11 @@
 //! or its state has diverged.
 //!
 //! ```text
-//!  folder  keys/rebuild (secret, durable) ─► TLS, own certificate ─► RebuildRequest ──┐
-//!  member  still a member, by its key? silent? ─► Raft: removed, unless the quorum     │
+//!  local   keys/rebuild (secret, durable) ─► TLS, own certificate ─► RebuildRequest ───┐
+//!  remote  still a member, by its key? silent? ─► Raft: removed, unless the quorum     │
 //!          would be lost ─► MemberCommand::Rebuild: old id out, same name in, new id ◄─┘
-//!  folder  ◄─ JoinResponse ─► keys/rebuild (new id) ─► log/, snapshots/, views.db set aside ─► keys/, identity last
-//!  start   as ever: it follows, catches up, and the keeper lets it vote again
+//!  local   ◄─ JoinResponse ─► keys/rebuild (new id) ─► log/, snapshots/, views.db set aside ─► keys/, identity last
+//!  start   as usual: it follows, catches up, and the membership reconciler promotes it again
 //! ```
 //! A member that has lost its votes must not vote again under its old id, so it gets a new id under
 //! the same name. It authenticates with its existing key and needs no token. Either side may crash

@@ -1,7 +1,7 @@
 //! `cvlan-api restore`: creates a controller from a backup and a copy of a voter's keys.
 //!
 //! ```text
-//!  backup, read through ─► DATA/.restoring: keys of that member ─► its log, entry by entry ─► a new epoch, it alone ─► DATA
+//!  backup, verified ─► DATA/.restoring: keys of that member ─► its log, entry by entry ─► a new epoch, single member ─► DATA
 //! ```
 //! Files are moved into place once they are durable, the keys last. An interrupted restore
 //! therefore leaves nothing that can start, and the next one starts over. The directory is locked

@@ -2,8 +2,8 @@
 //! listeners.
 //!
 //! ```text
-//!  Opening::prepare   keys/ ─► join (with a token) ─► own certificate ─► what the log is opened with
-//!  Opening::open      recover the log ─► answer other members ─► first entry, or wait for the log
+//!  PreparedMember::prepare   keys/ ─► join (with a token) ─► own certificate ─► options for opening the log
+//!  PreparedMember::open      recover the log ─► serve other members ─► first entry, or wait for the log
 //! ```
 //! A founder starts a new log if there is none. A member that joined waits for the log and never
 //! starts one.

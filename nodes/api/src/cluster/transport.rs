@@ -1,14 +1,14 @@
 //! The transport between cluster members: length-prefixed frames over TLS 1.3.
 //!
 //! ```text
-//!  ALPN cvlan-member/1   both sides show a member's certificate; frames of Raft both ways, for as long as it lives
-//!       cvlan-join/1     the joiner shows none, and pins the CA of its token; one question, one answer
-//!       cvlan-rebuild/1  both sides show a member's certificate; one question, one answer
+//!  ALPN cvlan-member/1   both sides present a member's certificate; long-lived, Raft frames in both directions
+//!       cvlan-join/1     the joiner presents none, and pins the CA of its token; one request, one response
+//!       cvlan-rebuild/1  both sides present a member's certificate; one request, one response
 //!       cvlan-voter/1    likewise
-//!       cvlan-relay/1    both sides show a member's certificate; the connecting side alone speaks, to the other's relay
+//!       cvlan-relay/1    both sides present a member's certificate; only the connecting side sends, to the other's relay
 //!
-//!  members   connecting side: u8 length ‖ HOST:PORT, where it is reached itself: the other one may look for it elsewhere
-//!            accepting side: one byte, WELCOME or REMOVED, once it has looked at the certificate
+//!  members   connecting side: u8 length ‖ HOST:PORT, its own address: the other side may have a stale one
+//!            accepting side: one byte, WELCOME or REMOVED, once it has checked the certificate
 //!            then frames = u32 LE length ‖ bytes          length ≤ FRAME_MAX, else the connection ends
 //! ```
 //! Everything is bounded. Each direction queues at most [`QUEUED_FRAMES_MAX`] frames, plus the one being read

@@ -2,9 +2,9 @@
 //! connection carries one request and one response.
 //!
 //! ```text
-//!  request that takes keys ─┐
-//!  token never seen here ───┼─► the leader, else the next voter ─► answer        none: 503 voter_unreachable
-//!  certificate of one's own ┘     connected, then lost: asked again elsewhere only where that does no harm
+//!  request that needs keys ─┐
+//!  token not in the cache ──┼─► the leader, else the next voter ─► response        none: 503 voter_unreachable
+//!  own certificate request ─┘     connection lost: retried at another voter only if that is safe
 //! ```
 //! In the other direction, a voter hands the keys to a member that is about to be promoted
 //! ([`hand_over_keys`]).

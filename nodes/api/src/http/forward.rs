@@ -1,8 +1,8 @@
 //! Forwards requests that need the cluster's keys from a member without them to a voter.
 //!
 //! ```text
-//!  door ─► limits, body ─► ask (a voter's own door carries it out, on the caller's credentials) ─► its answer
-//!                                                        └─ a write ─► this member has applied it, too
+//!  listener ─► limits, body ─► forward (a voter executes it with the caller's credentials) ─► its response
+//!                                                        └─ a write ─► wait until this member has applied it, too
 //! ```
 
 use crate::base::clock::now_ms;

@@ -2,11 +2,11 @@
 //! themselves are in `service`.
 //!
 //! ```text
-//!  8443  admin    TLS, HTTP/1.1 + 2     people and scripts: ROUTES, live events, the web page
+//!  8443  admin    TLS, HTTP/1.1 + 2     users and scripts: ROUTES, live events, the web UI
 //!  8444  agent    TLS, HTTP/1.1         machines: discover, register, renew, sync (client certificate)
-//!  8445  peer     TLS                   other controllers: Raft, joins, what takes the cluster's keys
+//!  8445  peer     TLS                   other controllers: Raft, joins, requests that need the cluster's keys
 //!  9443  metrics  plain, loopback       Prometheus, probes
-//!  80    challenge  plain             an ACME server, where the page's certificate is from one
+//!  80    challenge  plain             ACME HTTP-01, if the web UI's certificate comes from ACME
 //!           server: one loop for all but the third: limits, handshake and header timeouts, draining
 //! ```
 

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  TCP   proxy ─► PROXY protocol, version 1 or 2 ─► the connection's address
-//!  HTTP  proxy ─► Forwarded (RFC 7239), X-Forwarded-For ─► from the right: the first that is no trusted proxy
+//!  HTTP  proxy ─► Forwarded (RFC 7239), X-Forwarded-For ─► from the right: the first that is not a trusted proxy
 //! ```
 //! Proxy headers from any other address are ignored.
 

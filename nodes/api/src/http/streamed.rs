@@ -2,8 +2,8 @@
 //! its permit until the reader has consumed everything.
 //!
 //! ```text
-//!  send ─► room? ─ yes ─► queue, QUEUE_BYTES ─► hyper, when the connection takes more ─► reader
-//!            └ no ─► waits ─► the reader takes nothing for SEND_TIME, or has gone ─► queue and turn are given back
+//!  send ─► capacity? ─ yes ─► queue, QUEUE_BYTES ─► hyper, when the connection is writable ─► reader
+//!            └ no ─► waits ─► the reader stalls for SEND_TIMEOUT, or disconnects ─► queue and permit are released
 //! ```
 
 use crate::base::quota::Permit;

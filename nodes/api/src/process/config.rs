@@ -2,7 +2,7 @@
 //! environment variable, YAML key and help.
 //!
 //! ```text
-//!  flags ─► environment (CVLAN_…) ─► YAML file (--config) ─► defaults        the first that is set counts
+//!  flags ─► environment (CVLAN_…) ─► YAML file (--config) ─► defaults        the first that is set wins
 //!                                                              └─► Options: checked, what a controller runs with
 //! ```
 

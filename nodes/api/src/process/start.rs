@@ -1,8 +1,8 @@
 //! Assembles a controller, and defines its startup and shutdown order.
 //!
 //! ```text
-//!  up    lock the folder ─► bind the ports ─► keys, join ─► log, other members ─► first state ─► tell the others ─► serve ─► announce
-//!  down  hand over leadership ─► draining: no new connection, streams are sent elsewhere, requests finish
+//!  up    lock the data directory ─► bind the ports ─► keys, join ─► log, other members ─► first state ─► notify the others ─► serve ─► announce
+//!  down  hand over leadership ─► draining: no new connection, streams are redirected, requests finish
 //!        ─► views folded ─► log synced and closed ─► other members                                        ≤ 10 s
 //! ```
 //! Ports are bound first, so that a port conflict changes nothing. All but the peer listener start

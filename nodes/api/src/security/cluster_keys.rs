@@ -1,7 +1,7 @@
 //! The cluster keys, which are given only to voters.
 //!
 //! ```text
-//!  founder   makes them ─► keys/cluster, keys/ca.key          joins and follows: none
+//!  founder   generates ──► keys/cluster, keys/ca.key          joins and follows: none
 //!  promotion a voter ─► Keys ─► checked against the log ─► both files, durable ─► here ─► only then Raft: it votes
 //! ```
 //! A cluster member without them forwards to a voter. The keys are never removed: a former voter

@@ -2,14 +2,18 @@
 //! 0600; each is written atomically and synced.
 //!
 //! ```text
-//! cluster    the key that seals secrets in the log          ca.key      the CA's: both on members that vote alone
-//! ca.pem     the CA                                         doors.key, doors.pem    of the doors, where a voter signed them
-//! bootstrap  what the first entry is made of (see bootstrap) member.key, member.pem  what it proves itself with
-//! identity   which member of which log this is; written last by a join
-//! note.key   signs tree heads of the log
-//! page       the page's certificate from an ACME server, with its key
-//! restored   when this member last restored a backup or forced a new cluster
-//! members    where the others were last                     rebuild    a rebuild that was begun (see cluster::rebuild)
+//! `cluster`                   the key that seals secrets in the log; on voters only
+//! `ca.key`                    the CA's key; on voters only
+//! `ca.pem`                    the CA certificate
+//! `doors.key`, `doors.pem`    the listeners' key and certificate, if a voter signed them
+//! `member.key`, `member.pem`  this cluster member's key and certificate
+//! `bootstrap`                 the contents of the first entry (see cluster::bootstrap)
+//! `identity`                  which member of which log this is; written last by a join
+//! `note.key`                  signs tree heads of the log
+//! `page`                      the web UI's certificate from an ACME server, with its key
+//! `restored`                  when this member last restored a backup or forced a new cluster
+//! `members`                   the last known addresses of the other members
+//! `rebuild`                   a rebuild in progress (see cluster::rebuild)
 //! ```
 
 use cvlan_core::crypto::seal::ClusterKey;

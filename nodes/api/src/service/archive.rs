@@ -1,7 +1,7 @@
 //! Archives history to a directory, as a self-verifying export, before it is pruned.
 //!
 //! ```text
-//! the log: events before `first` need not be kept ─► .NAME.part, synced, read back and checked ─► NAME ─► they may go here
+//! the log: events before `first` need not be kept ─► .NAME.part, synced, read back and checked ─► NAME ─► they may be trimmed here
 //! ```
 //! The files in the directory record the progress, so a restarted member resumes from there. It
 //! retains its history until it is archived.

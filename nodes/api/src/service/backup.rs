@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  signed tree head ─► header ─► state, if history begins with one ─► entries, page by page ─► end    (cvlan_core::log::backup)
-//!  --backup-dir: every so often ─► .NAME.part ─► read back and checked ─► NAME ─► those beyond --backup-keep are removed
+//!  --backup-dir: periodically ─► .NAME.part ─► read back and checked ─► NAME ─► those beyond --backup-keep are removed
 //! ```
 
 use crate::base::blocking::blocking;

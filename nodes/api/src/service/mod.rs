@@ -2,8 +2,8 @@
 //! input) -> Result<Output, Problem>`.
 //!
 //! ```text
-//!  write ─► command, complete with ids and secrets ─► log (decides) ─► answer from the state after it, never from a view
-//!  read by id ─► the state                            list ─► the SQL view, once it is where the reader wants it
+//!  write ─► command, complete with ids and secrets ─► log (decides) ─► response from the state after it, never from a view
+//!  read by id ─► the state                            list ─► the SQL view, once it has reached the reader's checkpoint
 //! ```
 //! The listener has checked the route's permission; `decide` checks it again against the head.
 

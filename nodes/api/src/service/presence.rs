@@ -3,10 +3,10 @@
 //!
 //! ```text
 //!  stream opens, ends ────────┐
-//!  the log tells of a node ───┼─► unsettled ─► gathered ─► core's `pending_transition`, against the state ─► a command a tenant
-//!  a look at all, every 30 s ─┘       ▲                                                         │
+//!  an event about a node ─────┼─► unsettled ─► gathered ─► core's `pending_transition`, against the state ─► one command per tenant
+//!  a full scan, every 30 s ─ ─┘       ▲                                                         │
 //!                                     └──────────── failed, or its outcome unknown ◄────────────┘
-//!  who leads: sessions of a member that is silent for 60 s, or none any more ─► Expire
+//!  the leader: sessions of a member that is silent for 60 s, or removed ─► Expire
 //! ```
 //! Nothing blocks on it: streams open and sync even without a leader. Pending work is a set of
 //! nodes, not a queue, so each node's changes coalesce into at most one transition.

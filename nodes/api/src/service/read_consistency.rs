@@ -3,7 +3,7 @@
 //! ```text
 //!  before a write     ─► the leader's state, confirmed by a majority       else 503 no_leader: nothing was done
 //!  a write            ─► this member has applied it                       else 503: it is done, read again later
-//!  Cvlan-Checkpoint   ─► applied here?  no ─► ask the leader how far it is ─► 400 beyond it, 503 not in 5 s
+//!  Cvlan-Checkpoint   ─► applied here?  no ─► ask the leader for its position ─► 400 beyond it, 503 not in 5 s
 //!  linearizable       ─► ask the leader ─► wait until that is applied here
 //! ```
 

@@ -2,7 +2,7 @@
 //! `Idempotency-Key`.
 //!
 //! ```text
-//!  key ─► state: its first event ─► the command's events ─► the thing they are about, as it was after the last of them:
+//!  key ─► state: its first event ─► the command's events ─► their resource, as it was after the last of them:
 //!                                    unchanged since? the state │ else folded again from its own events, by the audit
 //! ```
 //! Counts of other resources (a CVLAN's nodes) and values that are not changes of the resource

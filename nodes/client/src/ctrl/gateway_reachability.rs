@@ -3,8 +3,8 @@
 //! cannot.
 //!
 //! ```text
-//!  the gateway is silent ─► does the controller answer by UDP? ─ no ──► is the gateway online? ─ yes ─► fault
-//!                                                              └ yes ─► it may be off: wait ─┘
+//!  the gateway is silent ─► does the controller reply over UDP? ─ no ──► is the gateway online? ─ yes ─► fault
+//!                                                               └ yes ─► it may be offline: wait ─┘
 //! ```
 //! Controllers detect a dead gateway within half a minute. Until then, only a controller that stops
 //! responding over UDP proves that the fault is local.

@@ -1,8 +1,8 @@
 //! The data daemon's connection to a relay.
 //!
 //! ```text
-//!  relays, as told ─► first that answers ─► prove the WireGuard key ─► packets both ways
-//!                          ▲                                            │ broken, leaving, another network
+//!  assigned relays ─► first that replies ─► prove the WireGuard key ─► packets both ways
+//!                          ▲                                            │ broken, shutting down, network change
 //!                          └────────── wait ◄───────────────────────────┘
 //! ```
 //! All machines of a CVLAN have the same ordered relay list and meet at the first relay that

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  inspect ─► prepare ─► [installing] ─► [installed] ─► health check ─► [kept] ─► clean up
-//!                              └──────────────┴──────────────┴─► [back: REASON] ─► rollback ─► clean up
+//!                              └──────────────┴──────────────┴─► [RollingBack] ─► rollback ─► clean up
 //! ```
 //! A [`Record`], shown in brackets, is on disk. Every step between two records is safe to repeat.
 

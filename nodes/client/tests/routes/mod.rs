@@ -132,7 +132,7 @@ fn lan_is_reached_through_router_then_standby_then_not_at_all() {
 
 /// ```text
 ///   laptop 192.0.2.50 ─┬─ gw 192.168.7.1 ── the internet: 203.0.113.9, with a web server
-///                      └─ the old way: 203.0.113.9, without one
+///                      └─ the default route: 203.0.113.9, without one
 /// ```
 #[test]
 fn machine_advertises_routes_and_serves_as_exit_node() {

@@ -2,7 +2,7 @@
 //! still take effect.
 //!
 //! ```text
-//!  change ─► the disk has no room ─► copy in memory, which takes this change and the next ones
+//!  change ─► the disk is full ─────► copy in memory, which takes this change and the next ones
 //!                                      └─ every 10 s, with a change ─► whole copy back to the disk
 //! ```
 //! After a restart in that state, the agent starts from the disk's copy, and a controller sends the

@@ -2,8 +2,8 @@
 //! flight at a time.
 //!
 //! ```text
-//!  upgrade not taken ─► POST poll {checkpoint, endpoints, wait} ─► answer ─► the same Session and Sink ─► again …
-//!                                                                     └ after [`STREAM_RETRY_INTERVAL`]: is there an upgrade now?
+//!  upgrade refused ───► POST poll {checkpoint, endpoints, wait} ─► response ─► the same Session and Sink ─► again …
+//!                                                                       └ after `STREAM_RETRY_INTERVAL`: retry the upgrade
 //! ```
 
 use super::follow::{Follow, Sink, StreamEnd, handle_frame, path_with_epoch};

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  Map part ─► gathered ─► last part ─► Replace       Delta part ─► gathered ─► last part ─► Patch
-//!  Heartbeat ─► Advance (or nothing)                  Redirect, Bye ─► as they say
+//!  Heartbeat ─► Advance (or nothing)                  Redirect, Bye ─► the Effect of the same name
 //! ```
 //! - The checkpoint never regresses within an epoch. A map or delta that would regress it is an
 //!   error: the stream is dropped, and the agent keeps its state.

@@ -2,15 +2,15 @@
 //! program removes them.
 //!
 //! ```text
-//!  rule 5179  packets out of the device ─► table INSIDE: own addresses that something else has, too
-//!             answers to the tunnel     ─► main, for the reverse-path check of peers inside a routed subnet
-//!  rule 5180  all packets               ─► table TUNNEL: what the plan says
-//!  rule 5181  from the device's address ─► narrow routes of main, then table SOURCE: all but the machine's own networks
-//!  rule 5181  answers to the tunnel     ─► main ┐
-//!             packets out of the device ─► main ├ only with an exit, which serves others by its own network
+//!  rule 5179  packets out of the device ─► TABLE_INSIDE: own addresses that also exist elsewhere
+//!             replies to the tunnel     ─► main, for the reverse-path check of peers inside a routed subnet
+//!  rule 5180  all packets               ─► TABLE: the plan's routes
+//!  rule 5181  from the device's address ─► specific routes of main, then TABLE_SOURCE: all but the machine's own networks
+//!  rule 5181  replies to the tunnel     ─► main ┐
+//!             packets out of the device ─► main ├ only with an exit node, which serves others over its own network
 //!  rule 5182  all packets               ─► main ┘ without its default route
-//!  rule 5183  all packets               ─► table INTERNET: the exit, or else the plan's fallback
-//!  rule 32766 all packets               ─► main: the range, where the tunnel has it alone
+//!  rule 5183  all packets               ─► TABLE_INTERNET: the exit node, or else the plan's fallback
+//!  rule 32766 all packets               ─► main: the range, if no other network overlaps it
 //! ```
 //! A table consulted before the main one keeps peer traffic from leaking into an overlapping
 //! network that appears later. The tunnel's own UDP packets carry a mark and skip that table, so

@@ -2,7 +2,7 @@
 //! packets of one connection. No I/O.
 //!
 //! ```text
-//!  TUN device ─► 64 KB and a header ─► Frame ─► packets ─► … ─► packets ─► Run ─► 64 KB and a header ─► TUN device
+//!  TUN device ─► 64 KB and a header ─► GsoPacket ─► packets ─► … ─► packets ─► GroBatch ─► 64 KB and a header ─► TUN device
 //! ```
 //! [`Content`] holds the fields that access rules match on. Peers may send anything, so every
 //! access to a packet is fallible and none panics.

@@ -1,8 +1,8 @@
 //! Hole punching: opens a direct path through the NATs between two machines, in rounds.
 //!
 //! ```text
-//!   A: how am I seen? ─► Invite ═ relay ═► B: how am I seen? ─► Answer ═ relay ═► A
-//!                                          └─ half the way's time ─► pings ◄──────┘
+//!   A: STUN ─► Invite ═ relay ═► B: STUN ─► InviteReply ═ relay ═► A
+//!                                └─ half the relay RTT ─► pings ◄──┘
 //! ```
 //! Both sides ping at the same time, so that each NAT treats the other's pings as replies. Some
 //! Linux NATs choose another port if a ping arrives before one was sent to that address. That

@@ -1,10 +1,10 @@
 //! Path selection for one peer: direct or relayed. No I/O, no clock.
 //!
 //! ```text
-//!            data           a ping is answered
-//!   Idle ──────────► Relayed ─────────────────► Direct ──► nothing heard 0.5 s after sending: ping
-//!    ▲                  ▲                         │  ▲            │ no answer in time
-//!    │ 45 s without     │   3 pings in vain       │  └─ answered ─┴► Doubtful: both ways
+//!            data             a pong arrives
+//!   idle ──────────► relayed ─────────────────► direct ──► nothing received 0.5 s after sending: ping
+//!    ▲                  ▲                         │  ▲            │ no pong in time
+//!    │ 45 s without     │   3 pings lost          │  └─── pong ───┴► suspect: sent on both paths
 //!    └─ data            └─────────────────────────┴────────────────┘
 //! ```
 //! An idle peer causes no relay traffic, and its direct path needs only an occasional ping.

@@ -12,8 +12,8 @@
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! use vpp_api_client::{Client, fake::Fake, ip};
 //!
-//! let folder = tempfile::tempdir()?;
-//! let fake = Fake::start(folder.path().join("api.sock"))?;
+//! let directory = tempfile::tempdir()?;
+//! let fake = Fake::start(directory.path().join("api.sock"))?;
 //! let vpp = Client::connect(fake.path(), &[ip::API]).await?;
 //! assert_eq!(vpp.dump(ip::IpTableDump {}).await?.len(), 2);
 //! assert!(fake.mistakes().is_empty());

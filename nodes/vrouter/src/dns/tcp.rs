@@ -1,7 +1,7 @@
 //! DNS over TCP (RFC 7766), which devices fall back to after a truncated answer.
 //!
 //! ```text
-//!  device ─► switch ─► Door ─► Server, with smoltcp ─► Dns::answer ─► Server ─► Outlet
+//!  device ─► switch ─► ServerHandle ─► Server, with smoltcp ─► Dns::answer ─► Server ─► Outlet
 //! ```
 //! A gateway's server runs only while devices have connections.
 

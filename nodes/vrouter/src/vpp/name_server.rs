@@ -2,7 +2,7 @@
 //! peer, and answers at the CVLAN's reserved DNS address.
 //!
 //! ```text
-//!  device ─ WireGuard ─► VPP ─ WireGuard ─► NameServer ─► the same way back
+//!  device ─ WireGuard ─► VPP ─ WireGuard ─► NameServer ─► the reverse path
 //! ```
 //! This needs no privileges and no setup by VPP's operator. VPP's uplink must be reachable from
 //! this host.

@@ -4,7 +4,7 @@
 //! must also survive the next.
 //!
 //! ```text
-//!  a.img ─ loop ─► a/ (ext4): disk.img ─ loop ─► disk/ (ext4): log ◄─ writes ─ a process ─ says what is acknowledged ─► here
+//!  a.img ─ loop ─► a/ (ext4): disk.img ─ loop ─► disk/ (ext4): log ◄─ writes ─ a process ─ reports acknowledged writes ─► here
 //!                  │ frozen while it is copied: nothing more reaches disk.img, in the middle of whatever disk/ was writing
 //!  b.img ─ loop ─► b/ (ext4): disk.img ─ loop ─► disk/: opened (the journal is replayed), checked, written on, copied back to a/
 //! ```

@@ -1,10 +1,10 @@
 //! External writers and readers that use all admin listeners, and the ledger of their results.
 //!
 //! ```text
-//!  writers, each a tenant and a door of its own ─┐                ┌─ acknowledged, with its seq
-//!  rivals, one a door, all for the same names ───┼─► door ─ TLS ──┼─ refused: nothing was done
-//!  callers of a fail-over, fresh every few ms ───┘                └─ unknown
-//!  readers, one a door: what was acknowledged before they asked must be there
+//!  writers, each with its own tenant and member ───┐                    ┌─ acknowledged, with its seq
+//!  rivals, one per member, all for the same names ─┼─► listener ─ TLS ──┼─ refused: nothing was done
+//!  failover probes, a new one every few ms ────────┘                    └─ unknown
+//!  readers, one per member: every write acknowledged before the read must be visible
 //! ```
 //! A write is identified in the log by its request id: `tw` + caller + `-` + number.
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  member ─ dials 198.18.0.B:8445 ─► redirected to the hub (net.rs) ─► relay of this pair ─► member B
-//!                                       each way: pieces in order, each 20 to 200 ms later, or at once
+//!                                       each direction: chunks in order, each 20 to 200 ms later, or at once
 //! ```
 //! TCP preserves order within a connection. Each pair has one connection in each direction, and
 //! messages on different connections may be reordered.

@@ -3,10 +3,10 @@
 //!
 //! ```text
 //!  id: SEQ
-//!  event: event        data: JSON                      from the log, in order, none left out that the caller may see
-//!  event: presence     data: {"nodeId","online","faults"}   from the log too, one a node; faults where they have changed
+//!  event: event        data: JSON                      from the log, in order, every event that the caller may see
+//!  event: presence     data: {"nodeId","online","faults"}   from the log too, one per node; faults if they have changed
 //!  event: state        data: NodeStateUpdate           with `display`: after the events that may have changed it
-//!  id: SEQ             up to where the reader has seen everything, where the last event was not for it
+//!  id: SEQ             the reader's position, if the last event was filtered out
 //!  :                   every 15 s, so that silence means a dead connection
 //! ```
 //! A reconnecting reader sends its last id in `Last-Event-ID`, as browsers do automatically, and

@@ -2,7 +2,7 @@
 //! form.
 //!
 //! ```text
-//!  signed tree head at `to` ─► header ─► roots that stand for what lies before `from` ─► page by page: events that the
+//!  signed tree head at `to` ─► header ─► subtree roots for the events before `from` ─► page by page: events that the
 //!  caller may audit, without secrets; hashes for the others ─► end, where the root is the one that was signed
 //! ```
 //! If an error occurs midway, the body is aborted without its end record, which the recipient

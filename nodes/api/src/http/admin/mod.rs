@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  path ─► ROUTES (404, 405) ─► authenticate (401) ─► route or forward ─► authorise (404, 403) ─► execute (412, 413, 415, 400)
-//!       ─► service ─► answer with ETag, Cvlan-Checkpoint, Cvlan-Time, X-Request-Id        any error: problem+json
+//!       ─► service ─► response with ETag, Cvlan-Checkpoint, Cvlan-Time, X-Request-Id        any error: problem+json
 //! ```
 //! A write whose `Idempotency-Key` has been executed before gets the original response
 //! ([`replay`]). Each route's requirements are declared only in [`routes::ROUTES`]. Everything

@@ -1,8 +1,8 @@
 //! `Idempotency-Key` handling in the listener: a repeated request gets its original response.
 //!
 //! ```text
-//!  key known here? ─► its answer again          no ─► app ─► done
-//!                                                      └─► refused ─► known now, or at the leader? ─► its answer again
+//!  key known here? ─► replay its response       no ─► app ─► done
+//!                                                      └─► refused ─► known now, or at the leader? ─► replay its response
 //! ```
 //! The rule itself is in core, where `decide` rejects a request that was already executed. The
 //! listener only reconstructs the response. A lagging controller may reject the request for another

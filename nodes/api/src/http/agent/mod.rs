@@ -3,15 +3,15 @@
 //! `vrouter.rs` has the vrouter routes.
 //!
 //! ```text
-//!  GET  /install/NAME                 anyone, 100/s an address: programs for a new machine
-//!  GET  /client/discover?tenant=SLUG   anyone, 100/s an address; the same answer for every name
-//!  POST /client/register               anyone with a token, 10/s an address
-//!  POST /client/renew                  anyone with a node's certificate and a request of the same key, 10/s an address
-//!  POST /client/poll                   a node's certificate, 50/s an address: the same as one JSON answer
-//!  GET  /client/online?node=ID&node=…  a node's certificate, 50/s an address: which of these peers are connected?
-//!  POST /client/offers                 a node's certificate, 50/s an address: the networks that the machine offers routes to
+//!  GET  /install/NAME                 anyone, 100/s per address: programs for a new machine
+//!  GET  /client/discover?tenant=SLUG   anyone, 100/s per address; the same response for every name
+//!  POST /client/register               anyone with a token, 10/s per address
+//!  POST /client/renew                  anyone with a node's certificate and a CSR for the same key, 10/s per address
+//!  POST /client/poll                   a node's certificate, 50/s per address: sync as one JSON response
+//!  GET  /client/online?node=ID&node=…  a node's certificate, 50/s per address: which of these peers are connected?
+//!  POST /client/offers                 a node's certificate, 50/s per address: the subnets that the machine advertises
 //!  GET  /client/sync                   a node's certificate, Upgrade: cvlan-sync/1 ─► 101 ─► sync: a bare framed stream
-//!  GET  /client/relay                  anyone, 50/s an address, Upgrade: cvlan-relay/1 ─► 101 ─► proves a node's WireGuard key
+//!  GET  /client/relay                  anyone, 50/s per address, Upgrade: cvlan-relay/1 ─► 101 ─► proves a node's WireGuard key
 //! ```
 //! An expired certificate, or one from another CA, causes a TLS alert before any request.
 

@@ -2,7 +2,7 @@
 //! response.
 //!
 //! ```text
-//!  {checkpoint, endpoints, wait} ─► sync::Session, as the stream has it ─► its parts put together: map │ delta
+//!  {checkpoint, endpoints, wait} ─► sync::Session, as used for a stream ─► its parts concatenated: map │ delta
 //!                                        ▲ wake, deadline                └► nothing until `wait` is over: keepalive
 //! ```
 //! Between polls, a node counts as connected for [`LINGER`]. [`crate::base::quota::Polls`] bounds

@@ -4,7 +4,7 @@
 //! ```text
 //!  101 ─► Challenge, Proof against the log ─► Welcome ─► Send ─► mailbox of the receiver ─► its writer
 //!                                                   ├─► the relay of the controller that has the receiver
-//!                                                   └─► no such client anywhere: Gone
+//!                                                   └─► no such client anywhere: PeerGone
 //! ```
 //! When an absent client connects, those who sent to it get an empty packet from it.
 //! `relay_links.rs` connects the relays of a cluster.

@@ -2,9 +2,9 @@
 //! IPv4, may keep a machine from the controller that its peers use.
 //!
 //! ```text
-//!  a ─► relay of this member ─► Pass ─► relay of another member ─► b
-//!              ▲ Here, Left                    │
-//!              └───────────────────────────────┘
+//!  a ─► relay of this member ─► Forward ─► relay of another member ─► b
+//!              ▲ PeerPresent, PeerGone        │
+//!              └──────────────────────────────┘
 //! ```
 //! Each relay has one connection to every other. On it, it announces its own clients and forwards
 //! packets for the other's. Knowledge of a member's clients is discarded when its connection

@@ -4,7 +4,7 @@
 //! ```text
 //!  read ─► handle ─► endpoints: a command of the node's own        wake (scope), deadline ─┐
 //!                                                                                          ▼
-//!  write ◄── frame ◄──────────────────────────────────────────────── poll until it has nothing to say
+//!  write ◄── frame ◄──────────────────────────────────────────────── poll until it has nothing to send
 //! ```
 //! The write provides back-pressure: nothing is generated for an agent that does not read. Only one
 //! part of a map is in memory.

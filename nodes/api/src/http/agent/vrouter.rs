@@ -1,14 +1,14 @@
 //! The vrouter endpoints of the agent listener.
 //!
 //! ```text
-//!  POST /vrouter/join                           anyone with a vrouter's join token, 10/s an address
-//!  POST /vrouter/renew                          anyone with a vrouter's certificate and a request of the same key, 10/s an address
-//!  POST /vrouter/about                          a vrouter's certificate: where it is, what it runs
-//!  POST /vrouter/alive                          a vrouter's certificate: a sign of life, every second
-//!  GET  /vrouter/gateways?after=…&wait=…        a vrouter's certificate: the gateways that it plays, once there is another list
+//!  POST /vrouter/join                           anyone with a vrouter's join token, 10/s per address
+//!  POST /vrouter/renew                          anyone with a vrouter's certificate and a CSR for the same key, 10/s per address
+//!  POST /vrouter/about                          a vrouter's certificate: its endpoints and version
+//!  POST /vrouter/alive                          a vrouter's certificate: a heartbeat, every second
+//!  GET  /vrouter/gateways?after=…&wait=…        a vrouter's certificate: long poll for the gateways that it hosts
 //!  POST /vrouter/gateways/{cvlan}/key           a vrouter's certificate: the gateway has this key
-//!  POST /vrouter/gateways/{cvlan}/sealed-key    a vrouter's certificate: its private half, for the other vrouter
-//!  POST /vrouter/gateways/{cvlan}/devices       a vrouter's certificate: the plain devices that came or went
+//!  POST /vrouter/gateways/{cvlan}/sealed-key    a vrouter's certificate: the private key, sealed for the standby
+//!  POST /vrouter/gateways/{cvlan}/devices       a vrouter's certificate: devices that went online or offline
 //!  POST /vrouter/gateways/{cvlan}/sites         a vrouter's certificate: the sites that are connected
 //! ```
 //! For each gateway that has a key, the vrouter syncs as that node, using its own certificate and

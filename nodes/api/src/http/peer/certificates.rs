@@ -3,9 +3,9 @@
 //! never leave this machine.
 //!
 //! ```text
-//!  start    voter: a new key, in memory        follower: keys/doors.key and keys/doors.pem, as long as they fit; else a CSR
-//!  daily    the doors' at a third of its life, the member's at two thirds
-//!  a new CA in the log ─► keys/, then both certificates anew ─► the log knows that this member trusts the new CA
+//!  start    voter: a new key, in memory        follower: `keys/doors.key` and `keys/doors.pem` while they are valid; else a CSR
+//!  daily    renew the listeners' certificate at a third of its lifetime, the member's at two thirds
+//!  a new CA in the log ─► keys/, then both certificates are reissued ─► the log records that this member trusts the new CA
 //! ```
 
 use crate::base::clock::now_ms;

@@ -5,8 +5,8 @@
 //!  8445 ─► TLS 1.3 ─┬─ cvlan-member/1 ─► certificate: a member's, not removed, its known key ─► Raft (Member::accept)
 //!                   ├─ cvlan-join/1 ───► join: token's secret ─► MemberCommand::Join ─► certificate
 //!                   ├─ cvlan-rebuild/1 ► certificate ─► Raft: removed ─► MemberCommand::Rebuild ─► certificate for its new id
-//!                   ├─ cvlan-voter/1 ──► certificate, standing ─► what takes the cluster's keys, or their handing over
-//!                   └─ cvlan-relay/1 ──► certificate, standing ─► packets for machines that are connected here
+//!                   ├─ cvlan-voter/1 ──► certificate, membership ─► requests that need the cluster's keys, or their transfer
+//!                   └─ cvlan-relay/1 ──► certificate, membership ─► packets for machines that are connected here
 //!  log's members ─► membership_reconciler (on the leader) ─► Raft's members: learners first, voters once caught up, 1, 3 or 5
 //! ```
 //! Invariants: a node's certificate grants no access here, and a member's none on the agent

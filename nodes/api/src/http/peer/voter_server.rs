@@ -2,14 +2,14 @@
 //! verified.
 //!
 //! ```text
-//!  ForwardedRequest   keys here? ─► this member's own router, as if it had come to its door ─► answer
-//!  CertificateRequest keys here? ─► signed by its own key? ─► the asking member's, or its doors', under names of its own
-//!  Keys        of one who votes? ─► those of this log? ─► keys/, durable ─► a certificate that says so
-//!  NextKey     of one who votes? ─► keys/, durable, beside the present cluster key
-//!  TreeHeadRequest    this one votes? ─► what its own log comes to there, signed
-//!  VRouterAlive  of one who votes? ─► this one leads? ─► its memory of vrouters
-//!  IdentityProbe     of any member ─► is the node's stream here alive?
-//!  WebCertificateRequest  of one who votes? ─► the same ACME settings? ─► the certificate with its key
+//!  ForwardedRequest       keys here? ─► this member's router, as if received on its own listener ─► response
+//!  CertificateRequest     keys here? ─► valid CSR? ─► the requester's member or listener certificate, for its own names
+//!  Keys                   from a voter? ─► keys of this log? ─► keys/, durable ─► a certificate as proof
+//!  NextKey                from a voter? ─► keys/, durable, beside the current cluster key
+//!  TreeHeadRequest        this member votes? ─► the root of its own log at that size, signed
+//!  VRouterAlive           from a voter? ─► this member leads? ─► its VRouterMemory
+//!  IdentityProbe          from any member ─► is the node's stream here alive?
+//!  WebCertificateRequest  from a voter? ─► the same ACME settings? ─► the certificate with its key
 //! ```
 //! A forwarded request is authorised only by the caller's own credentials, never by the forwarding
 //! member's. Only the source address, used for limits and auditing, is taken on trust from that

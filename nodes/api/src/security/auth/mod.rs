@@ -1,10 +1,10 @@
 //! Authentication: passwords, sessions, lockout and API keys.
 //!
 //! ```text
-//!  login ─► rate limit (door) ─► lockout ─► argon2id off the async threads ─► access + refresh token
+//!  login ─► rate limit (listener) ─► lockout ─► argon2id off the async threads ─► access + refresh token
 //!  request ─► access token ─► signed by the cluster: seen before, checked here, or by a voter where the keys are not here
 //!          ─► user of the state, sessions still valid ─► Caller
-//!          or API key ─► its hash is in the state, its time is not over ─► Caller
+//!          or API key ─► its hash is in the state, it has not expired ─► Caller
 //! ```
 //! Invariants: an unknown name and a wrong password return the same error after the same work. A
 //! token's role and tenant are never trusted; both are read from the state. Only a login or a new

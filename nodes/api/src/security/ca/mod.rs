@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  bootstrap ─► CA key (keys/ca.key, on voters) + CA certificate (in the log, DATA/ca.pem, everywhere)
-//!                   ├─► server certificates: a door's, from its own key; made at each start, again long before they end
+//!                   ├─► server certificates: a listener's, for its own key; issued at each start, renewed long before expiry
 //!                   ├─► node certificates: from a machine's CSR; SAN URI node:UUID, client authentication, 1 year
 //!                   ├─► vrouters' certificates: from their CSR; SAN URI vrouter:UUID, client authentication, 8 hours
 //!                   └─► members' certificates: SAN URI cvlan:member:ID, client and server authentication, 90 days

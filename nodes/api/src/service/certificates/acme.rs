@@ -3,7 +3,7 @@
 //! ```text
 //!  due ─► another voter has a newer certificate? ─► adopt it
 //!           └ no ─► another voter orders, or is next? ─► wait
-//!                     └ no ─► order ─► keys/page      a failure: again after 1 minute to 6 hours, or after Retry-After
+//!                     └ no ─► order ─► `keys/page`     a failure: again after 1 minute to 6 hours, or after Retry-After
 //! ```
 //! A voter that cannot reach any other voter orders on its own. `http::challenge` responds to the
 //! challenges.

@@ -1,8 +1,8 @@
 //! Rotates the cluster's certificate authority and retires the former one.
 //!
 //! ```text
-//!  replace ─► new key, sealed in the log ─► every member takes it up (http/peer/certificates.rs) and signs with it
-//!  a machine or vrouter names the new authority in its renewal ─► CaLearned     all trust the new authority ─► retire
+//!  replace ─► new key, sealed in the log ─► every member installs it (http/peer/certificates.rs) and signs with it
+//!  a machine or vrouter names the new CA in its renewal ─► CaLearned     all trust the new CA ─► retire
 //! ```
 
 use crate::base::clock::now_ms;

@@ -1,7 +1,7 @@
 //! Identifies the node behind a certificate, and renews node certificates.
 //!
 //! ```text
-//!  certificate: of a CA of this cluster? ─► its node may talk, and it is not revoked, nor over for long? ─► CSR: of the node's key? ─► the next
+//!  certificate: of a CA of this cluster? ─► its node is enabled, and it is neither revoked nor long expired? ─► CSR: of the node's key? ─► renewed
 //! ```
 //! The certificate is in the request body rather than in TLS: an expired one would fail the
 //! handshake, and a member without the cluster keys forwards the request unchanged. The CSR

@@ -2,7 +2,7 @@
 //! on the leader.
 //!
 //! ```text
-//!  POST /vrouter/alive ─► any voter ─► the leader's memory ─► due ─► GatewayMoved ─► both vrouters' lists
+//!  POST /vrouter/alive ─► any voter ─► the leader's VRouterMemory ─► due ─► GatewayMoved ─► both vrouters' lists
 //! ```
 //! A partitioned leader rejects heartbeats, so a vrouter that reaches only that leader learns that
 //! its standby may have taken over.

@@ -1,8 +1,8 @@
 //! Feeds a sink from the log.
 //!
 //! ```text
-//!  events: 1 … taken … sent … newest
-//!                │       └ on their way over the open connection
+//!  events: 1 … acked … sent … newest
+//!                │       └ in flight on the open connection
 //!                └ the sink has them; durable in DATA/sinks
 //!
 //!  a failure, or a restart of the controller ─► all after `acked` is sent again, after 1 s to 60 s

@@ -4,7 +4,7 @@
 //! Events therefore count as delivered only once the collector has read the whole connection:
 //!
 //! ```text
-//!  events ─► … ─► 5 s without an event ─► this side closes ─► the collector closes, too ─► taken
+//!  events ─► … ─► 5 s without an event ─► this side closes ─► the collector closes, too ─► acked
 //!                           └ it broke ─► all events of this connection are sent again ◄─┘ else
 //! ```
 //! If the collector has not read everything, its kernel responds to a close with a reset.

@@ -1,8 +1,8 @@
 //! Renders the `nft` rules of a subnet router or exit node. No I/O.
 //!
 //! ```text
-//!  the CVLAN          ─► approved networks, published ports of containers; from an exit on, the internet
-//!  hosts of a network ─► the CVLAN: answers, and connections of their own if the route lets them in
+//!  the CVLAN          ─► approved subnets, published ports of containers; on an exit node, the internet
+//!  hosts of a subnet  ─► the CVLAN: replies, and new connections if the route allows them
 //!  this machine       ─► the CVLAN, with its containers, which have its address there
 //! ```
 //! - A route forwards an address only if it is the longest match in the CVLAN, in both directions.

@@ -2,8 +2,8 @@
 //! them. No I/O.
 //!
 //! ```text
-//!  connections and pings that are tried ─► sets in the kernel ─┐
-//!  answers of any kind ─► counters ────────────────────────────┴─► none in time, from enough hosts ─► silent
+//!  attempted connections and pings sent ─► sets in the kernel ─┐
+//!  replies of any kind ─► counters ────────────────────────────┴─► none in time, from enough hosts ─► silent
 //! ```
 //! A single silent host says nothing about its subnet. Packets that expect no reply are ignored,
 //! and no host is ever probed.
