@@ -102,8 +102,8 @@ step("a rollout is started for selected machines, followed live, and cancelled",
   await page.setViewportSize({ width: 375, height: 740 });
   await fitsWidth("the selection");
   await shot("rollout-selection");
-  await page.getByRole("button", { name: "Update…" }).click();
-  const dialog = page.getByRole("dialog", { name: "Update 2 machines" });
+  await page.getByRole("button", { name: "Upgrade…" }).click();
+  const dialog = page.getByRole("dialog", { name: "Upgrade 2 machines" });
   await dialog.getByLabel("Step size").fill("25%");
   await dialog.getByText("Enter a whole number from 1").waitFor();
   await dialog.getByLabel("Step size").fill("3");
@@ -111,8 +111,8 @@ step("a rollout is started for selected machines, followed live, and cancelled",
   // A suspended agent stays connected and reports no result, so the rollout keeps running.
   agent.suspend();
   await page.keyboard.press("Enter");
-  await title("Update to 99.0.0").waitFor();
-  await live(row("nas").getByText("Updating"));
+  await title("Upgrade to 99.0.0").waitFor();
+  await live(row("nas").getByText("Upgrading"));
   await row("a").getByText("without an agent").waitFor();
   await section("Progress").getByText("3 machines per step").waitFor();
   await fitsWidth("the rollout");

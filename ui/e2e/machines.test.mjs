@@ -66,9 +66,9 @@ step("the filter and the sort order are in the URL", async () => {
 
 step("an incomplete filter shows a hint", async () => {
   await field().fill("tag");
-  await page.getByRole("status").getByText("tag: write a name behind it: tag db").waitFor();
+  await page.getByRole("status").getByText("tag: expected a value, for example: tag db").waitFor();
   await field().fill("state asleep");
-  await page.getByRole("status").getByText("“asleep” is none of online").waitFor();
+  await page.getByRole("status").getByText("“asleep” is not one of online").waitFor();
 });
 
 step("a view is saved and deleted", async () => {

@@ -9,6 +9,7 @@ const ada = { name: "ada", role: "tenantadmin", password: "correct horse battery
 
 const dialog = () => page.getByRole("dialog");
 const button = (name) => dialog().getByRole("button", { name, exact: true });
+const omit = (option) => dialog().getByText(option, { exact: true }).click();
 const question = () => page.getByRole("alertdialog", { name: "Have you saved the secret?" });
 
 /** Opens a form, submits it, and returns the text with the secret. */
@@ -18,12 +19,12 @@ async function create(path, opener, name) {
   if (name) await dialog().getByLabel("Name", { exact: true }).fill(name);
   await dialog().locator("[type=submit]").click();
   await button("Done").waitFor();
-  return dialog().locator("code").first().textContent();
+  return dialog().locator("pre code").first().textContent();
 }
 
 async function stillShown(secret) {
   await button("Done").waitFor();
-  assert.equal(await dialog().locator("code").first().textContent(), secret);
+  assert.equal(await dialog().locator("pre code").first().textContent(), secret);
 }
 
 step("a tenant with a network", async () => {
@@ -80,6 +81,29 @@ step("the dialog survives Back and the second half of a double click, and a relo
   await dialog().waitFor({ state: "detached" });
 });
 
+step("a private key stays on the screen when its file fails to load", async () => {
+  const file = /\/config\?/;
+  const refuse = (route) => route.fulfill({ status: 409, json: { code: "test_refused", title: "Refused" } });
+  await page.route(file, refuse);
+  const key = await create(`${slug}/lab`, "Add device", "scanner");
+  assert.match(key, /^\S{43}=$/);
+  await button("Try again").click();
+  await dialog().getByText("test_refused").waitFor();
+  await stillShown(key);
+  // The dialog retries by itself.
+  await page.unroute(file, refuse);
+  await dialog().getByText(`PrivateKey = ${key}`).waitFor();
+  const config = await dialog().locator("pre code").textContent();
+  await page.route(file, refuse);
+  await omit("Both");
+  await dialog().getByText("test_refused").waitFor();
+  await dialog().getByText("This is the previous configuration").waitFor();
+  await stillShown(config);
+  await button("Done").click();
+  await dialog().waitFor({ state: "detached" });
+  await page.unroute(file, refuse);
+});
+
 step("a private key outlives the session, and nothing else of the tenant stays on the screen", async () => {
   await page.getByRole("button", { name: "Log out" }).click();
   await logIn(page, ada.name, ada.password, slug);
@@ -92,6 +116,9 @@ step("a private key outlives the session, and nothing else of the tenant stays o
     api("DELETE", `/tenants/${slug}/users/${ada.name}`),
   ]);
   await dialog().getByText("Your session has ended").waitFor();
+  await stillShown(secret);
+  await omit("Both");
+  await button("Try again").first().waitFor();
   await stillShown(secret);
   assert.equal(await page.locator("main, nav").count(), 0);
   await shot("secret-session-ended");

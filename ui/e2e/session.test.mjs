@@ -40,7 +40,7 @@ step("a failed login names no flag, and is the same for a wrong tenant, name and
   for (const account of [
     ["ada", password, ""],
     ["ada", password, "nowhere"],
-    ["nobody", password, slug],
+    ["unknown", password, slug],
     ["ada", "wrong", slug],
   ]) {
     const tab = await tabOpen(context, controller.url);

@@ -20,7 +20,7 @@ import {
 } from "./stage.mjs";
 import { until } from "./wait.mjs";
 
-const slug = `people-${run}`;
+const slug = `users-${run}`;
 const typed = "correct horse battery";
 
 /** The managed user's page. */
@@ -56,13 +56,13 @@ step("a new user's generated password is shown once", async () => {
   const create = dialog(`New user in ${slug}`);
   await page.keyboard.type("eve");
   await create.getByText("tenantadmin").click();
-  await shot("people-create");
+  await shot("users-create");
   await page.keyboard.press("Enter");
   const created = dialog("eve can log in");
   password = await created.locator("code").textContent();
   assert.match(password, /^[a-z2-9-]{23}$/);
   await created.getByRole("button", { name: "Copy the password" }).waitFor();
-  await shot("people-password");
+  await shot("users-password");
   await created.getByRole("button", { name: "Done" }).click();
   await live(userRow("eve").getByText("tenantadmin"));
   await live(loggedEvent("user eve created with the role tenantadmin"));
@@ -91,7 +91,7 @@ step("a user changes their password and stays logged in", async () => {
   await own.getByLabel("Confirm password").fill(typed);
   await change.click();
   assert.equal(await own.getByRole("alert").locator("code").textContent(), "password_wrong");
-  await shot("people-own-password", theirs);
+  await shot("users-own-password", theirs);
   await own.getByLabel("Old password").fill(password);
   await change.click();
   await own.waitFor({ state: "detached" });
@@ -108,7 +108,7 @@ step("a role change ends the user's session", async () => {
   await until(async () => assert(await change.isDisabled(), "not to the role that she has"));
   await role.getByText("readonly").click();
   await role.getByLabel("Reason").fill("moved on");
-  await shot("people-role");
+  await shot("users-role");
   await change.click();
   await live(userRow("eve").getByText("readonly"));
   await live(loggedEvent("eve was given the role readonly"));
@@ -119,7 +119,7 @@ step("a role change ends the user's session", async () => {
   assert.equal(await users(theirs).count(), 0);
   assert.equal(await menu("Events", theirs).count(), 0);
   assert.equal(await theirs.getByRole("button", { name: /New |Delete/ }).count(), 0);
-  await shot("people-readonly", theirs);
+  await shot("users-readonly", theirs);
 });
 
 step("a password reset ends the user's session", async () => {
@@ -128,7 +128,7 @@ step("a password reset ends the user's session", async () => {
   await reset.getByText("Enter manually").click();
   await reset.getByLabel("New password").fill(`${typed} staple`);
   await reset.getByLabel("Confirm password").fill(`${typed} staple`);
-  await shot("people-reset");
+  await shot("users-reset");
   await page.keyboard.press("Enter");
   await reset.waitFor({ state: "detached" });
   await live(loggedEvent(`eve has a new password · by ${controller.user}`));
@@ -139,12 +139,12 @@ step("a password reset ends the user's session", async () => {
 
 step("the page fits in light mode and on a phone", async () => {
   await page.emulateMedia({ colorScheme: "light" });
-  await shot("people-light");
+  await shot("users-light");
   await page.setViewportSize({ width: 390, height: 844 });
-  await shot("people-phone");
+  await shot("users-phone");
   await users().getByRole("button", { name: "New user" }).click();
   await dialog(`New user in ${slug}`).getByText("Enter manually").click();
-  await shot("people-phone-create");
+  await shot("users-phone-create");
   await fitsWidth("nothing scrolls sideways");
   await page.keyboard.press("Escape");
   await page.setViewportSize({ width: 1440, height: 900 });
@@ -169,7 +169,7 @@ step("the last superadmin cannot be deleted", async () => {
   const remove = dialog(`Delete ${controller.user}?`);
   await remove.getByText("is the last superadmin").waitFor();
   assert.equal(await remove.getByRole("textbox").count(), 0);
-  await shot("people-last");
+  await shot("users-last");
   await page.keyboard.press("Escape");
 });
 

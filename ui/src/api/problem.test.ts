@@ -17,6 +17,18 @@ describe("problemRead", () => {
 
   it.each([
     ["node not found in this tenant; `cvlanctl node list` shows the nodes", "node not found in this tenant"],
+    ["route not found; list routes with `cvlanctl route list`", "route not found"],
+    ["the outcome is unknown; check `cvlanctl cluster status`", "the outcome is unknown"],
+    ["Not found. Run `cvlanctl api-key list --all`.", "Not found."],
+    ["not found; `cvlanctl route list` shows the exit nodes, which route 0.0.0.0/0 or ::/0", "not found"],
+    ["bring them online (`cvlanctl cluster ca status` lists them), or wait", "bring them online, or wait"],
+    ["ask a voter (`cvlanctl cluster status` lists them)", "ask a voter"],
+    [
+      "late; check `cvlanctl cluster status` before you try again",
+      "late; check the current state before you try again",
+    ],
+    ["in use; run `cvlanctl node delete a`", "in use; run `cvlanctl node delete a`"],
+    ["full; `cvlanctl node list` shows them. Delete one.", "full; `cvlanctl node list` shows them. Delete one."],
     ["rules name it; change them first, then delete it", "rules name it; change them first, then delete it"],
     ["the disk is full (os error 28); free some space", "the disk is full; free some space"],
   ])("shows %j as %j", async (detail, shown) => {

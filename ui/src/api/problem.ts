@@ -43,11 +43,29 @@ export async function problemRead(response: Response): Promise<Problem> {
   );
 }
 
-/** A hint to a cvlanctl list command. The web UI shows those lists itself. */
-const LOOKUP = /; `cvlanctl [a-z-]+ (list|show|status|check)` [^;]*$/;
+const COMMAND = "`cvlanctl(?: [a-z-]+){1,2} (?:list|show|status|check)(?: [^`]*)?`";
+/** The command, after at most a lead-in such as "check" or "list routes with". */
+const POINTER = `(?:(?:see|run|check|use|try) |(?:list|show|see|check|find) [a-z ]+ with )?${COMMAND}`;
+
+/**
+ * A final clause or sentence that only points to a cvlanctl lookup. The web UI shows that data itself.
+ * A clause with a further instruction (", then …") is a remedy and stays.
+ */
+const LOOKUP = new RegExp(
+  `(?:[;:,] |(?<=\\.) )${POINTER}(?: (?:shows|lists) (?:(?!\\. |, (?:then|or) )[^;])*)?\\.?$`,
+  "i",
+);
+const LOOKUP_ASIDE = new RegExp(` \\(${POINTER}[^()]*\\)`, "gi");
+/** The warning against a blind retry must survive without its command. */
+const LOOKUP_BEFORE = new RegExp(`check ${COMMAND}(?= before )`, "i");
 
 /** The detail for a user of the web UI. Controllers of earlier versions include error numbers. */
-export const detailShown = (detail: string) => detail.replace(LOOKUP, "").replace(/ \(os error \d+\)/g, "");
+export const detailShown = (detail: string) =>
+  detail
+    .replace(LOOKUP_ASIDE, "")
+    .replace(LOOKUP, "")
+    .replace(LOOKUP_BEFORE, "check the current state")
+    .replace(/ \(os error \d+\)/g, "");
 
 export function problemOf(error: unknown): Problem {
   if (error instanceof Problem) return error;

@@ -35,7 +35,7 @@ describe("draftSave", () => {
     ["another part of the thing changed", [{}, {}], undefined, "new"],
     ["another field changed", [{ name: "www" }], ["name"], "old"],
     ["the same field changed", [{ note: "theirs" }], ["note"], "theirs"],
-    ["somebody else wrote the same text", [{ note: "new" }], undefined, "new"],
+    ["another user wrote the same text", [{ note: "new" }], undefined, "new"],
   ])("%s", async (_, others, fields, note) => {
     const { start, editing, now } = controller(others);
     const conflict = await draftSave(editing, start, { name: "web", note: "new" });

@@ -1,3 +1,4 @@
+import { detailShown } from "../../api/problem";
 import type { Tenant } from "../../api/types";
 import { StateMark } from "../../kit/state";
 import { ROUTE_ACCESS, routeHref } from "../../lib/route";
@@ -12,7 +13,7 @@ export function Warnings({ all = [], className = "" }: { all: readonly string[] 
       {[...new Set(all)].map((warning) => (
         <li key={warning} className="flex items-start gap-2 py-0.5">
           <StateMark tone="warn" className="mt-0.75" />
-          <span className="min-w-0 wrap-anywhere first-letter:uppercase">{warning}</span>
+          <span className="min-w-0 wrap-anywhere first-letter:uppercase">{detailShown(warning)}</span>
         </li>
       ))}
     </ul>

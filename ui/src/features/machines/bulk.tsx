@@ -62,7 +62,7 @@ function Bar({ tenant, nodes, onSelect }: Pick<BarProps, "tenant" | "onSelect"> 
         icon="up"
         onClick={() => dialogOpen((close) => <RolloutCreateDialog {...{ tenant, nodes }} onClose={close} />)}
       >
-        Update…
+        Upgrade…
       </Button>
       {ACTIONS.map(([what, text, icon]) =>
         what === "disable" && isOff ? (

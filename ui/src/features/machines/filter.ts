@@ -96,15 +96,15 @@ const named =
     const value = words.take();
     const names = value.split(",").filter(Boolean);
     const strange = known && names.find((name) => !known.includes(name));
-    if (strange) return `“${strange}” is none of ${known.join(", ")}`;
-    if (names.length === 0) return `write a name behind it: ${example}`;
+    if (strange) return `“${strange}” is not one of ${known.join(", ")}`;
+    if (names.length === 0) return `expected a value, for example: ${example}`;
     return { value, holds: (facts) => names.some((name) => has(facts, name)) };
   };
 
 const version: Read = (words) => {
   const side = ["below", "above"].includes(words.next() ?? "") ? words.take() : "";
   const value = words.take();
-  if (!/^\d+(\.\d+)*$/.test(value)) return "write a number behind it: version below 0.9";
+  if (!/^\d+(\.\d+)*$/.test(value)) return "expected a version number, for example: version below 0.9";
   const fits = (own: string) => {
     if (side === "") return isVersion(own, value);
     const difference = versionCompare(own, value);
@@ -122,7 +122,7 @@ const off: Read = (words) => {
   words.take();
   const unit = joined || words.take();
   const length = UNITS.find(([name]) => name.test(unit))?.[1];
-  if (length === undefined) return "write a unit behind the number: off 30 days";
+  if (length === undefined) return "expected a unit after the number, for example: off 30 days";
   return { value: `${digits} ${unit}`, holds: (facts, nowMs) => isOff(facts, nowMs, Number(digits) * length) };
 };
 
@@ -176,7 +176,7 @@ export function filterParse(text: string): Filter {
     }
     const word = words.take();
     if (word === "") {
-      problem ||= "not: write what the machines are not to have: not tag lab";
+      problem ||= "not: expected a term to exclude, for example: not tag lab";
       break;
     }
     const read = Object.hasOwn(FIELDS, word) ? FIELDS[word] : undefined;

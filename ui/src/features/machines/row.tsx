@@ -203,7 +203,7 @@ function System({ system, version, context: { newest } }: { system: string; vers
       <span className="shrink-0 whitespace-pre">{system && version && " · "}</span>
       <span className={`num shrink-0 ${isOld ? "text-warn" : ""}`}>
         {version}
-        {isOld && <span title={`Update available: ${newest}`}> ↑</span>}
+        {isOld && <span title={`Upgrade available: ${newest}`}> ↑</span>}
       </span>
     </span>
   );

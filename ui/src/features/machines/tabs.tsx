@@ -35,7 +35,7 @@ function useTabs(tenant: string, machines: readonly Machine[]): Tab[] {
     given("All", ""),
     given("Needs attention", "trouble", machines.some(({ condition: { tone } }) => tone === "bad") ? "bad" : "warn"),
     given("Offline", "off", "off"),
-    ...(newest ? [given("Update available", `version below ${newest}`)] : []),
+    ...(newest ? [given("Upgrade available", `version below ${newest}`)] : []),
     ...useViews(tenant).map((view) => ({ ...view, isOwn: true })),
   ];
 }

@@ -18,7 +18,7 @@ function outagesOf({ endpoint, activeEndpoint, active, vrouters, oldMachines }: 
     const unreached = more.length > 0 ? `${old} and ${plural(more.length, "more machine")}` : old;
     outages.push({
       text: `devices cannot reach ${unreached}`,
-      remedy: "Update the agent on those machines; it is too old",
+      remedy: "Upgrade the agent on those machines; it is too old",
     });
   }
   return outages;

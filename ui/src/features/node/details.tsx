@@ -60,7 +60,7 @@ export function NodeFacts({ tenant, cvlan, node, mayWrite }: FactsProps) {
   const now = useNow();
   const host = node.hostname === node.name ? "" : node.hostname;
   const agent = node.agentVersion && `agent ${node.agentVersion}`;
-  const about = [host, node.os, agent, node.upgradeTo && `updating to ${node.upgradeTo}`].filter(Boolean).join(" · ");
+  const about = [host, node.os, agent, node.upgradeTo && `upgrading to ${node.upgradeTo}`].filter(Boolean).join(" · ");
   const copyable = (text: string, what: string) => text && <Copyable key={what} {...{ text, what }} />;
   const facts: [string, ReactNode][] = [
     ...NODE_TEXTS.map(({ key, label }): [string, ReactNode] => [

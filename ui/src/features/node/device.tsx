@@ -164,9 +164,15 @@ export function DeviceConfig({ cvlan, node, privateKey, mayWrite, onClose }: Con
   const [form, setForm] = useState<"all" | "dns" | "ipv6" | "both">("all");
   const without = { dns: form === "dns" || form === "both", ipv6: form === "ipv6" || form === "both" };
   const query = useDeviceFile(node, without);
-  const config = query.data && configText(query.data, privateKey);
-  const { fileName: file = "", peerCount = 0 } = query.data ?? {};
-  const record = useRecord(node, without, Boolean(config) && privateKey !== undefined);
+  // The private key exists only in this dialog. It stays visible in the last file that loaded, or else by itself.
+  const [loaded, setLoaded] = useState(query.data);
+  if (privateKey && query.data && query.data !== loaded) setLoaded(query.data);
+  const [hasFailed, setHasFailed] = useState(false);
+  if (query.failureCount > 0 && !hasFailed) setHasFailed(true);
+  const shown = query.data ?? (privateKey ? loaded : undefined);
+  const config = shown && configText(shown, privateKey);
+  const { fileName: file = "", peerCount = 0 } = shown ?? {};
+  const record = useRecord(node, without, Boolean(query.data) && privateKey !== undefined);
   return (
     <Dialog title={`Configuration of ${node.name}`} wide once={privateKey !== undefined} onClose={onClose}>
       <div className="grid grid-cols-1 gap-4 px-5 py-4">
@@ -188,7 +194,20 @@ export function DeviceConfig({ cvlan, node, privateKey, mayWrite, onClose }: Con
             ["both", "Both"],
           ]}
         />
-        {query.isPending && <Skeleton />}
+        {query.isPending && !config && <Skeleton />}
+        {config && !query.data && (
+          <p role="status" className="text-warn">
+            Your selection has not been applied. This is the previous configuration.
+          </p>
+        )}
+        {!config && privateKey && hasFailed && (
+          <>
+            <p>
+              The configuration has not loaded. Save this private key. The rest of the file is on the device's page.
+            </p>
+            <TextBlock text={privateKey} label="Copy the private key" />
+          </>
+        )}
         {config && privateKey && <Scan config={config} name={node.name} peers={peerCount} />}
         {config && <TextBlock text={config} label="Copy the configuration" tall={!privateKey} />}
         {config && !node.throughGateway && <Notes {...{ cvlan, privateKey }} peers={peerCount} />}

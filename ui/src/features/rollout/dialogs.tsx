@@ -11,7 +11,7 @@ import { parseCount } from "./model";
 
 interface CreateProps {
   tenant: Tenant;
-  /** In the order of their update. */
+  /** In the order of their upgrade. */
   nodes: readonly Node[];
   onClose: () => void;
 }
@@ -32,7 +32,7 @@ export function RolloutCreateDialog({ tenant, nodes, onClose }: CreateProps) {
   });
   return (
     <FormDialog
-      title={`Update ${plural(nodes.length, "machine")}`}
+      title={`Upgrade ${plural(nodes.length, "machine")}`}
       refusal={running ? <AlreadyRunning {...{ tenant, running, onClose }} /> : tooMany}
       action="Start rollout"
       ready={!Number.isNaN(stepSize) && !Number.isNaN(maxFailures)}
@@ -47,8 +47,8 @@ export function RolloutCreateDialog({ tenant, nodes, onClose }: CreateProps) {
       }}
     >
       <p className="text-muted">
-        The controller updates one canary first, then the other machines in steps. A machine that fails its health check
-        rolls back. Offline machines are skipped.
+        The controller upgrades one canary first, then the other machines in steps. A machine that fails its health
+        check rolls back. Offline machines are skipped.
       </p>
       <Field label="Version" {...field("version")} hint="Leave empty for the version of the controller's packages." />
       <Field
@@ -109,7 +109,7 @@ export function RolloutCancelDialog({ rollout, onClose }: { rollout: Rollout; on
         onClose();
       }}
     >
-      <p>Pending machines keep their version. Updates in progress may still finish, and nothing is rolled back.</p>
+      <p>Pending machines keep their version. Upgrades in progress may still finish, and nothing is rolled back.</p>
     </FormDialog>
   );
 }

@@ -14,7 +14,7 @@ export function RolloutsView({ tenant }: { tenant: Tenant }) {
   const { data, error, refetch } = useRollouts(tenant.id);
   return (
     <>
-      <PageHead title="Rollouts" more="Staged updates of the agent, starting with a canary." lined />
+      <PageHead title="Rollouts" more="Staged upgrades of the agent, starting with a canary." lined />
       <div className="min-h-0 flex-1 overflow-auto">
         {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Skeleton />)}
         {data?.items.length === 0 && (
@@ -24,7 +24,7 @@ export function RolloutsView({ tenant }: { tenant: Tenant }) {
               <a href={routeHref(tenant.slug)} className="text-accent underline">
                 Machines page
               </a>{" "}
-              and choose Update, or run <code className="mono">cvlanctl node upgrade</code>.
+              and choose Upgrade, or run <code className="mono">cvlanctl node upgrade</code>.
             </p>
           </Empty>
         )}
@@ -48,7 +48,7 @@ function Row({ tenant, rollout }: { tenant: Tenant; rollout: Rollout }) {
         <StateMark tone={tone} className="mt-0.75" />
         <div className="min-w-0 wrap-anywhere">
           <a href={routeHref(tenant.slug, ROUTE_ROLLOUTS, id)} className="font-medium after:absolute after:inset-0">
-            Update to {version}
+            Upgrade to {version}
           </a>{" "}
           <span className={`ml-1 ${TONE_TEXT[tone]}`}>{label}</span>
           <p className="text-xs text-muted" title={timeFull(createdAt)}>

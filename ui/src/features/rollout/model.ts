@@ -26,8 +26,8 @@ const STATUSES = new Map<string, Status>([
   ["cancelled", { tone: "off", label: "Cancelled" }],
   ["failed", { tone: "bad", label: "Failed" }],
   ["pending", { tone: "none", label: "Pending" }],
-  ["updating", { tone: "wait", label: "Updating" }],
-  ["updated", { tone: "ok", label: "Updated" }],
+  ["updating", { tone: "wait", label: "Upgrading" }],
+  ["updated", { tone: "ok", label: "Upgraded" }],
   ["skipped", { tone: "off", label: "Skipped" }],
 ]);
 
@@ -40,21 +40,21 @@ export const rolloutStatus = ({ state, counts }: Rollout): Status =>
 /** A finished rollout does not track its unfinished nodes. */
 export function nodeStatus({ state: rolloutState }: Rollout, state: string): Status {
   if (rolloutState !== "running" && state === "pending") return { tone: "off", label: "Not started" };
-  if (rolloutState !== "running" && state === "updating") return { tone: "none", label: "Update requested" };
+  if (rolloutState !== "running" && state === "updating") return { tone: "none", label: "Upgrade requested" };
   return statusOf(state);
 }
 
 const REASONS = new Map([
-  ["upgrade_failed", "The update failed"],
+  ["upgrade_failed", "The upgrade failed"],
   ["timeout", "The machine did not report the new version in time"],
   ["up_to_date", "Already runs this version"],
   ["no_agent", "WireGuard device or gateway without an agent"],
-  ["agent_too_old", "The agent is too old to update itself; update its package manually"],
+  ["agent_too_old", "The agent is too old to upgrade itself; upgrade its package manually"],
   ["offline", "Offline"],
   ["disabled", "Disabled"],
   ["deleted", "Deleted"],
   ["failed_before", "Rolled back from this version before"],
-  ["not_packaged", "Not installed from a package; update it manually"],
+  ["not_packaged", "Not installed from a package; upgrade it manually"],
   ["overridden", "An administrator changed its desired version"],
 ]);
 
@@ -74,13 +74,13 @@ export function segmentsOf({ counts }: Rollout) {
   });
 }
 
-/** 3 updated, 1 failed, 6 pending. */
+/** 3 upgraded, 1 failed, 6 pending. */
 export const progressText = (rollout: Rollout): string =>
   segmentsOf(rollout)
     .map(({ state, nodes }) => `${count(nodes)} ${nodeStatus(rollout, state).label.toLowerCase()}`)
     .join(", ");
 
-/** Failures come first. Within a state, nodes keep the order of their update. */
+/** Failures come first. Within a state, nodes keep the order of their upgrade. */
 export function nodesSorted({ nodes }: Rollout): RolloutNode[] {
   const order = ["failed", "updating", "pending", "updated", "skipped"];
   return nodes.toSorted((a, b) => order.indexOf(a.state) - order.indexOf(b.state));

@@ -28,18 +28,18 @@ describe("progress", () => {
   });
 
   it.each([
-    ["running", { updating: 1, pending: 2 }, "wait", "1 updating, 2 pending"],
-    ["cancelled", { updating: 1, pending: 2 }, "off", "1 update requested, 2 not started"],
-    ["completed", { updated: 1200, skipped: 1 }, "ok", "1,200 updated, 1 skipped"],
-    ["completed", { updated: 2, failed: 1 }, "warn", "2 updated, 1 failed"],
+    ["running", { updating: 1, pending: 2 }, "wait", "1 upgrading, 2 pending"],
+    ["cancelled", { updating: 1, pending: 2 }, "off", "1 upgrade requested, 2 not started"],
+    ["completed", { updated: 1200, skipped: 1 }, "ok", "1,200 upgraded, 1 skipped"],
+    ["completed", { updated: 2, failed: 1 }, "warn", "2 upgraded, 1 failed"],
     ["failed", { failed: 2 }, "bad", "2 failed"],
-    ["paused", { updated: 1 }, "none", "1 updated"],
+    ["paused", { updated: 1 }, "none", "1 upgraded"],
   ])("%s with %o", (state, counts, tone, text) => {
     expect([rolloutStatus(rollout(state, counts)).tone, progressText(rollout(state, counts))]).toEqual([tone, text]);
   });
 
   it("explains a reason, and keeps an unknown code", () => {
-    expect(reasonText({ reason: "upgrade_failed", detail: "disk full" })).toBe("The update failed: disk full");
+    expect(reasonText({ reason: "upgrade_failed", detail: "disk full" })).toBe("The upgrade failed: disk full");
     expect(reasonText({ reason: "constructor" })).toBe("constructor");
     expect(reasonText({})).toBe("");
   });
@@ -59,7 +59,7 @@ describe("folds", () => {
       { nodeId: "c", state: "failed", reason: "timeout" },
     );
     const [after = ROLLOUT] = rolloutFold(items, change, scope) ?? [];
-    expect(progressText(after)).toBe("1 updated, 1 failed, 1 pending");
+    expect(progressText(after)).toBe("1 upgraded, 1 failed, 1 pending");
     expect(nodesSorted(after)).toMatchObject([
       { name: "c", reason: "timeout", changedAt: TIME },
       { name: "b" },

@@ -30,7 +30,7 @@ export function RolloutView({ user, tenant, id }: { user: User; tenant: Tenant; 
   );
   return (
     <>
-      <PageHead parent={parent} title={rollout ? `Update to ${rollout.version}` : "Rollout"} actions={cancel} lined />
+      <PageHead parent={parent} title={rollout ? `Upgrade to ${rollout.version}` : "Rollout"} actions={cancel} lined />
       <div className="min-h-0 flex-1 overflow-auto">
         <div className="grid max-w-4xl grid-cols-1 gap-5 p-4">
           {!rollout && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Skeleton />)}
