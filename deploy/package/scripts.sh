@@ -33,9 +33,10 @@ END
 case $units in *cvlan-ctrl*)
   cat >>"$out/preinst" <<'END'
 # The shell updater of version 0.2 saves no copy of itself. It has to finish its update after a reboot, because the
-# programs of this package may be broken.
+# programs of this package may be broken. The launcher, which names this directory, must not be saved in its place.
 saved=/usr/lib/cvlan/updater
-if [ -e /var/lib/cvlan-update/trial ] && [ ! -e $saved/cvlancli ] && [ ! -e $saved/update ]; then
+if [ -e /var/lib/cvlan-update/trial ] && [ ! -e $saved/cvlancli ] && [ ! -e $saved/update ] &&
+  [ -f /usr/lib/cvlan/update ] && ! grep -qF $saved /usr/lib/cvlan/update; then
   mkdir -p $saved && cp /usr/lib/cvlan/update $saved/update.new && sync $saved/update.new && mv $saved/update.new $saved/update
 fi
 END
@@ -69,6 +70,12 @@ for file in "$@"; do
   echo "cvlan: $file was installed from an archive; renamed it to $file.old" >&2
 done
 END
+case $units in *cvlan-ctrl*)
+  cat >>"$out/postinst" <<'END'
+# The daemons' units make this directory read-only, if it exists when they start.
+install -d -m 755 /var/lib/cvlan-update
+END
+esac
 case $units in *cvlan-api*)
   cat >>"$out/postinst" <<'END'
 # The command prints the reason if the service has to keep running as root.
@@ -106,16 +113,34 @@ stop_units() {
   for unit in "\$@"; do if is_allowed "\$unit" stop; then allowed="\$allowed \$unit"; fi; done
   [ -z "\$allowed" ] || systemctl stop \$allowed || true
 }
-stop_units $units
 END
 case $units in *cvlan-ctrl*)
   cat >>"$out/prerm" <<'END'
+# The updater stops first, because it restarts the daemons. Its transient unit is usually not loaded.
 stop_units cvlan-upgrade.path
-# After a reboot, an interrupted update would install the package again.
-rm -rf /usr/lib/cvlan/updater /usr/local/lib/systemd/system/cvlan-update.service \
-  /usr/local/lib/systemd/system/multi-user.target.wants/cvlan-update.service || true
+stop_units cvlan-upgrade.service cvlan-update.service cvlan-update-trial.service 2>/dev/null
+END
+esac
+echo "stop_units $units" >>"$out/prerm"
+case $units in *cvlan-ctrl*)
+  cat >>"$out/prerm" <<'END'
 # Removes the peers from /etc/hosts, because they become unreachable.
 cvlan-ctrl remove-names || true
+update=/var/lib/cvlan-update
+# An interrupted rollback may have deleted the live state, and a removal keeps the machine's identity.
+if grep -qs '^back:' $update/trial && [ -d $update/state/cvlan ] && [ -d $update/state/cvland ]; then
+  rm -rf /var/lib/cvlan /var/lib/cvland || true
+  if ! cp -a $update/state/cvlan $update/state/cvland /var/lib; then
+    echo "cvlan: cannot restore this machine's identity from $update/state; free disk space, and retry" >&2
+    exit 1
+  fi
+fi
+# An updater that still runs cancels its update when its lock file is not empty. This needs no disk space.
+truncate -c -s 1 $update/lock || true
+# After a reboot, an interrupted update would install the package again, or restore an outdated state.
+rm -rf $update/trial $update/state $update/new $update/reserve $update/download* /usr/lib/cvlan/updater \
+  /usr/local/lib/systemd/system/cvlan-update.service \
+  /usr/local/lib/systemd/system/multi-user.target.wants/cvlan-update.service || true
 END
 esac
 

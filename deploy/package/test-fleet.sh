@@ -129,6 +129,9 @@ assert_rolled_back() { # MACHINE CASE
 
 forbid_services='printf "#!/bin/sh\nexit 101\n" >/usr/sbin/policy-rc.d && chmod 755 /usr/sbin/policy-rc.d'
 case_good() {
+  must good 'for unit in cvland cvlan-ctrl; do
+    findmnt -N "$(systemctl show -p MainPID --value $unit)" -no VFS-OPTIONS -M /var/lib/cvlan-update | grep ^ro || exit 1
+  done'
   ! on good 'cvlancli update /shared/cvlan-controller_1.0_*.deb' >"$work/good.out" 2>&1 || failed good "a foreign package was accepted"
   printed good "(invalid_package)"
   ! on good 'apt-mark hold cvlan && cvlancli update /shared/good.deb' >"$work/good.out" 2>&1 || failed good "a hold was ignored"

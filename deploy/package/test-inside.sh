@@ -6,6 +6,17 @@ cd /tmp
 has() { [ -e "$1" ]; }
 lacks() { [ ! -e "$1" ]; }
 add_hosts_block() { printf '# BEGIN cvlan0 - names of a CVLAN, kept by cvlan-ctrl\n10.20.0.3 db.office.internal\n# END cvlan0\n' >>/etc/hosts; }
+update=/var/lib/cvlan-update
+interrupt_update() { # RECORD
+  mkdir -p $update/state/{cvlan,cvland}
+  touch $update/{new,reserve,state/cvland/saved.key}
+  : >$update/lock
+  echo "$1" >$update/trial
+}
+assert_update_cancelled() {
+  for file in $update/{trial,state,new,reserve} /usr/lib/cvlan/updater; do lacks "$file"; done
+  [ -s $update/lock ]
+}
 mkdir -p /var/lib/cvlan /var/lib/cvlan-api
 add_hosts_block
 
@@ -25,10 +36,16 @@ has /usr/share/bash-completion/completions/cvlancli
 has /etc/systemd/system/multi-user.target.wants/cvland.service
 lacks /etc/systemd/system/multi-user.target.wants/cvlan-api.service
 rm /etc/systemd/system/multi-user.target.wants/cvland.service
+has $update
+interrupt_update installed
 dpkg -i cvlan_1.1_*.deb >/dev/null
+has $update/trial
+lacks /usr/lib/cvlan/updater/update # a saved launcher would execute itself forever
 lacks /etc/systemd/system/multi-user.target.wants/cvland.service # an upgrade does not enable a disabled unit
 grep -q db.office.internal /etc/hosts
 dpkg -r cvlan >/dev/null
+assert_update_cancelled
+lacks /var/lib/cvland/saved.key
 lacks /usr/bin/cvland
 has /var/lib/cvlan
 [ "$(grep -c cvlan /etc/hosts)" = 0 ]
@@ -45,11 +62,15 @@ if rpm -i --nodeps cvlan-1.0.*.rpm 2>/dev/null; then echo "rpm accepts an unsign
 rpm_of() { grep -o 'rpm -U [^"]*' "$1"; }
 $(rpm_of /tmp/machine.sh) --nodeps cvlan-1.0.*.rpm
 has /etc/systemd/system/multi-user.target.wants/cvland.service
+interrupt_update "back: unhealthy"
 $(rpm_of /tmp/linux.rs) --nodeps cvlan-1.1.*.rpm
+has $update/trial
 cvland --version | grep -q '^cvland '
 has /etc/systemd/system/multi-user.target.wants/cvland.service
 grep -q db.office.internal /etc/hosts
 rpm -e cvlan
+assert_update_cancelled
+has /var/lib/cvland/saved.key # the rollback had not restored it yet
 lacks /usr/bin/cvland
 [ "$(grep -c cvlan /etc/hosts)" = 0 ]
 [ "$(grep -c office.internal /etc/hosts)" = 0 ]

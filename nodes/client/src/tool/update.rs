@@ -1,7 +1,7 @@
 //! `cvlancli update`: downloads the controller's package for this machine, and starts the updater (`update/`).
 //!
 //! ```text
-//!  controller's /install/ ─► /var/lib/cvlan-update/download ─► a transient systemd service runs /usr/lib/cvlan/update
+//!  controller's /install/ ─► /var/lib/cvlan-update/download.PID ─► a transient service runs /usr/lib/cvlan/update
 //! ```
 //! `--asked` does the same at a controller's request: see `ctrl/upgrade.rs`.
 
@@ -10,7 +10,7 @@ use crate::ctrl::upgrade::REQUEST;
 use crate::tool::print;
 use crate::tool::release_key::ReleaseKey;
 use crate::update::{
-    self, ASKED, DIRECTORY, DOWNLOAD, FAILED, Failure, FailureCode, LAUNCHER, Outcome,
+    self, ASKED, DIRECTORY, Download, FAILED, Failure, FailureCode, LAUNCHER, Outcome,
     PackageFormat, RECORD,
 };
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -19,7 +19,7 @@ use cvlan_link::proxy::{self, Proxy};
 use cvlan_link::store::Store;
 use cvlan_link::tls;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
@@ -45,6 +45,8 @@ pub async fn run(daemon: &DaemonLocation, package: Option<&Path>) -> Result<bool
         "an update runs as a transient systemd service, which needs D-Bus: install the package dbus, or use \
          `cvlanctl node upgrade`"
     );
+    update::set_umask();
+    let downloaded;
     let package = match package {
         Some(package) => {
             let package =
@@ -52,7 +54,10 @@ pub async fn run(daemon: &DaemonLocation, package: Option<&Path>) -> Result<bool
             check_format(&package, PackageFormat::installed())?;
             package
         }
-        None => download(daemon, None).await?,
+        None => {
+            downloaded = download(daemon, None).await?;
+            downloaded.path().to_owned()
+        }
     };
     eprintln!("The update takes up to two minutes. It continues if this command is interrupted.");
     let mut update = Command::new("systemd-run");
@@ -90,6 +95,7 @@ pub async fn run_requested(daemon: &DaemonLocation) -> Result<()> {
     if fs::read_to_string(&asked).is_ok_and(|last| last == request) {
         return Ok(());
     }
+    update::set_umask();
     fs::create_dir_all(directory).context(DIRECTORY)?;
     fs::write(&asked, &request).with_context(|| asked.display().to_string())?;
     let _ = fs::remove_file(&failed);
@@ -118,7 +124,7 @@ async fn install_version(daemon: &DaemonLocation, version: &str) -> Result<(), F
     let package = download(daemon, Some(version))
         .await
         .map_err(|error| Failure::new(FailureCode::DownloadFailed, format!("{error:#}")))?;
-    match update::run(Some(&package), true) {
+    match update::run(Some(package.path()), true) {
         Outcome::Failed(failure) => Err(failure),
         _ => Ok(()),
     }
@@ -136,7 +142,7 @@ fn check_format(file: &Path, format: PackageFormat) -> Result<()> {
 }
 
 /// Downloads the package from the first controller that responds and has this version.
-async fn download(daemon: &DaemonLocation, version: Option<&str>) -> Result<PathBuf> {
+async fn download(daemon: &DaemonLocation, version: Option<&str>) -> Result<Download> {
     let store =
         Store::open_read_only(&daemon.state_dir)?.context("this machine is not enrolled")?;
     ensure!(store.identity()?.is_some(), "this machine is not enrolled");
@@ -154,15 +160,8 @@ async fn download(daemon: &DaemonLocation, version: Option<&str>) -> Result<Path
     for url in store.urls()? {
         match fetch_package(&https, &url, &name, version, key.as_ref()).await {
             Ok(body) => {
-                let file = Path::new(DIRECTORY).join(DOWNLOAD);
                 fs::create_dir_all(DIRECTORY).context(DIRECTORY)?;
-                return match fs::write(&file, body) {
-                    Ok(()) => Ok(file),
-                    Err(error) => {
-                        let _ = fs::remove_file(&file);
-                        Err(error).with_context(|| file.display().to_string())
-                    }
-                };
+                return Download::store(Path::new(DIRECTORY), &body);
             }
             Err(error) => problem = format!("{error:#}"),
         }

@@ -9,6 +9,7 @@ use rustix::fs::{FlockOperation, flock};
 use sha2::{Digest, Sha256};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -25,6 +26,13 @@ const RESERVE: &str = "reserve";
 const REPACK_TREE: &str = "tree";
 const REPACKED: &str = "repacked";
 
+/// The package's `prerm` makes this file non-empty, which cancels the update of the lock's holder.
+const LOCK: &str = "lock";
+
+/// The mode of packages and of the lock. Any user who can open the lock can block updates.
+const PRIVATE_MODE: u32 = 0o600;
+/// The age at which a download counts as left behind by an interrupted command.
+const DOWNLOAD_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The size of the reserve, in multiples of the compressed package.
 const RESERVE_FACTOR: u64 = 4;
 const STATE_PARENT: &str = "/var/lib";
@@ -60,6 +68,7 @@ pub struct Host<S> {
     root: PathBuf,
     package: PathBuf,
     force: bool,
+    lock: Option<File>,
     /// A rollback deletes the new package before it knows whether to unblock it.
     rolled_back_hash: Option<String>,
 }
@@ -67,7 +76,7 @@ pub struct Host<S> {
 impl<S: System> Host<S> {
     pub fn new(root: &Path, system: S, package: Option<&Path>, force: bool) -> Self {
         let package = package.map(Path::to_owned).unwrap_or_default();
-        Self { system, root: root.to_owned(), package, force, rolled_back_hash: None }
+        Self { system, root: root.to_owned(), package, force, lock: None, rolled_back_hash: None }
     }
 
     pub fn path(&self, absolute: &str) -> PathBuf {
@@ -78,26 +87,40 @@ impl<S: System> Host<S> {
         self.path(DIRECTORY).join(name)
     }
 
-    /// Excludes other updaters until the file is closed.
-    pub fn lock(&self) -> Result<File, Failure> {
-        let lock = fs::create_dir_all(self.path(DIRECTORY));
-        let lock = lock.and_then(|()| File::create(self.file("lock"))).map_err(|error| {
+    /// Excludes other updaters until the host is dropped.
+    pub fn lock(&mut self) -> Result<(), Failure> {
+        let unwritable = |error: io::Error| {
             Failure::new(FailureCode::BackupFailed, format!("cannot write to {DIRECTORY}: {error}"))
-        })?;
+        };
+        fs::create_dir_all(self.path(DIRECTORY)).map_err(unwritable)?;
+        let mut options = File::options();
+        options.write(true).create(true).truncate(false).mode(PRIVATE_MODE);
+        let lock = options.open(self.file(LOCK)).map_err(unwritable)?;
         flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(|_| {
             let detail = "another update of this machine is running; it ends within a few minutes";
             Failure::new(FailureCode::Busy, detail)
         })?;
-        Ok(lock)
+        lock.set_len(0).map_err(unwritable)?;
+        self.lock = Some(lock);
+        Ok(())
+    }
+
+    fn is_uninstalled(&self) -> bool {
+        self.lock.as_ref().is_some_and(|lock| lock.metadata().is_ok_and(|found| found.len() > 0))
     }
 
     pub fn perform(&mut self, step: &Step) -> Observation {
+        if self.is_uninstalled() && !matches!(step, Step::CleanUp(_)) {
+            return Observation::Uninstalled;
+        }
         let result = match step {
             Step::ReadRecord => return self.read_record(),
             Step::Inspect => return self.inspect(),
             Step::Install => return self.install_new(),
             Step::AdoptPackage if self.is_installed(OLD_PACKAGE) => Ok(()),
-            Step::AdoptPackage => copy(&self.package, &self.file(OLD_PACKAGE)),
+            Step::AdoptPackage => {
+                fs::rename(self.file(NEW_PACKAGE), self.file(OLD_PACKAGE)).context(OLD_PACKAGE)
+            }
             Step::Prepare(preparation) => self.prepare(*preparation),
             Step::RecordInstalled => self.write_record(&Record::Installed),
             Step::VerifyInstalled => self.verify_installed(),
@@ -133,13 +156,26 @@ impl<S: System> Host<S> {
         }
     }
 
+    /// Stages the package first, so the file that is inspected is the one that is installed.
     fn inspect(&self) -> Observation {
-        let path = self.package.display().to_string();
-        let hash = match hash_file(&self.package) {
+        let (path, staged) = (self.package.display().to_string(), self.file(NEW_PACKAGE));
+        let mut source = match File::open(&self.package) {
+            Ok(source) => source,
+            Err(error) => {
+                return Observation::Failed(format!("{path}: {error}; run the command again"));
+            }
+        };
+        if let Err(error) = create_file(&staged, PRIVATE_MODE, &mut source) {
+            return Observation::Unchanged(format!("copying {path} to {DIRECTORY}: {error}"));
+        }
+        if self.is_download(&self.package) {
+            remove(&self.package);
+        }
+        let hash = match hash_file(&staged) {
             Ok(hash) => hash,
             Err(error) => return Observation::Failed(format!("{error:#}; run the command again")),
         };
-        let label = self.system.package_label(&self.package);
+        let label = self.system.package_label(&staged);
         Observation::Candidate(Candidate {
             path,
             force: self.force,
@@ -151,6 +187,21 @@ impl<S: System> Host<S> {
         })
     }
 
+    fn is_download(&self, path: &Path) -> bool {
+        path.with_extension("") == self.file(DOWNLOAD)
+    }
+
+    /// A recent download may belong to a command that has not started its updater yet.
+    fn remove_stale_downloads(&self) {
+        for entry in fs::read_dir(self.path(DIRECTORY)).into_iter().flatten().flatten() {
+            let modified = entry.metadata().and_then(|found| found.modified());
+            let age = modified.ok().and_then(|at| at.elapsed().ok());
+            if self.is_download(&entry.path()) && age.is_some_and(|age| age > DOWNLOAD_AGE_MAX) {
+                remove(&entry.path());
+            }
+        }
+    }
+
     fn prepare(&mut self, preparation: Preparation) -> Result<()> {
         match preparation {
             Preparation::RollbackPackage => self.provide_old_package(),
@@ -160,16 +211,13 @@ impl<S: System> Host<S> {
                 witnesses.map_or(Ok(()), |witnesses| self.write_lines(WITNESSES, &witnesses))
             }
             Preparation::BackUpState => self.back_up_state(),
-            Preparation::StagePackage if self.package == self.file(NEW_PACKAGE) => Ok(()),
-            Preparation::StagePackage => copy(&self.package, &self.file(NEW_PACKAGE)),
             Preparation::SaveUpdater => self.save_updater(),
             Preparation::ReserveSpace => {
                 let size = fs::metadata(self.file(OLD_PACKAGE))?.len() * RESERVE_FACTOR;
                 // A compressing file system would store zeros in no space.
                 let mut random = File::open("/dev/urandom")?.take(size);
-                let reserve = File::create(self.file(RESERVE));
-                let written = reserve.and_then(|mut file| io::copy(&mut random, &mut file));
-                written.map(drop).with_context(|| format!("reserving {size} bytes in {DIRECTORY}"))
+                create_file(&self.file(RESERVE), PRIVATE_MODE, &mut random)
+                    .with_context(|| format!("reserving {size} bytes in {DIRECTORY}"))
             }
             Preparation::Record => self.write_record(&Record::Installing),
         }
@@ -253,6 +301,8 @@ impl<S: System> Host<S> {
     fn install(&mut self, name: &str, lock_timeout: Duration) -> Result<()> {
         let (package, mut waited) = (self.file(name), Duration::ZERO);
         loop {
+            // The package manager that held the lock may have removed CVLAN.
+            ensure!(!self.is_uninstalled(), "the package was removed");
             match self.system.install(&package) {
                 Ok(()) => return Ok(()),
                 Err(InstallError::Locked(_)) if waited < lock_timeout => {}
@@ -348,9 +398,10 @@ impl<S: System> Host<S> {
         remove(&self.file(RECORD));
         ensure!(!self.file(RECORD).exists(), "cannot remove {DIRECTORY}/{RECORD}");
         self.system.sync(&self.path(DIRECTORY))?;
-        for name in [NEW_PACKAGE, STATE_BACKUP, DOWNLOAD, RESERVE, REPACK_TREE, REPACKED] {
+        for name in [NEW_PACKAGE, STATE_BACKUP, RESERVE, REPACK_TREE, REPACKED] {
             remove(&self.file(name));
         }
+        self.remove_stale_downloads();
         remove(&self.path(RESUME_UNIT_LINK));
         if fs::remove_file(self.path(RESUME_UNIT)).is_ok() {
             self.system.reload_units();
@@ -392,8 +443,33 @@ fn hash_file(path: &Path) -> Result<String> {
     Ok(format!("{:x}", hasher.finalize()))
 }
 
-fn copy(from: &Path, to: &Path) -> Result<()> {
-    fs::copy(from, to).map(drop).with_context(|| to.display().to_string())
+/// Replaces `path` with a new file, so it inherits neither the source's mode nor that of an earlier file.
+pub fn create_file(path: &Path, mode: u32, content: &mut impl Read) -> io::Result<()> {
+    remove(path);
+    let mut file = File::options().write(true).create_new(true).mode(mode).open(path)?;
+    io::copy(content, &mut file).map(drop).inspect_err(|_| remove(path))
+}
+
+/// A package from a controller, in a file of this process. Dropping it removes the file.
+pub struct Download(PathBuf);
+
+impl Download {
+    pub fn store(directory: &Path, mut content: &[u8]) -> Result<Self> {
+        let path = directory.join(format!("{DOWNLOAD}.{}", std::process::id()));
+        create_file(&path, PRIVATE_MODE, &mut content)
+            .with_context(|| path.display().to_string())?;
+        Ok(Self(path))
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+}
+
+impl Drop for Download {
+    fn drop(&mut self) {
+        remove(&self.0);
+    }
 }
 
 /// Removes a file or a directory tree, as far as possible. A mount point is emptied.

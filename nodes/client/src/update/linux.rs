@@ -1,6 +1,7 @@
 //! [`System`] on a real machine: dpkg, rpm, systemctl and the installed CVLAN programs.
 
 use super::health::AgentStatus;
+use super::host::create_file;
 use super::plan::PACKAGE;
 use super::system::{InstallError, PackageFormat, System};
 use anyhow::{Context, Result, ensure};
@@ -208,7 +209,7 @@ impl System for Linux {
     }
 
     fn copy_program(&self, to: &Path) -> Result<()> {
-        Ok(fs::copy("/proc/self/exe", to).map(drop)?)
+        Ok(create_file(to, 0o755, &mut File::open("/proc/self/exe")?)?)
     }
 
     fn sync(&self, path: &Path) -> std::io::Result<()> {

@@ -18,6 +18,7 @@ mod system;
 mod tests;
 
 pub use failure::{Failure, FailureCode};
+pub use host::Download;
 pub use plan::Outcome;
 pub use system::PackageFormat;
 
@@ -34,24 +35,27 @@ pub const ASKED: &str = "asked";
 pub const FAILED: &str = "failed";
 /// The file that exists while an update is in progress.
 pub const RECORD: &str = "trial";
-/// The file for a package from a controller.
-pub const DOWNLOAD: &str = "download";
+/// The stem of the files with a [`Download`].
+const DOWNLOAD: &str = "download";
 /// Starts the updater that is responsible. Only packages contain it.
 pub const LAUNCHER: &str = "/usr/lib/cvlan/update";
 
 /// Finishes an interrupted update, then installs `package`. `force` also installs the running or a blocklisted version.
 pub fn run(package: Option<&Path>, force: bool) -> Outcome {
-    // dpkg-deb rejects a control directory with other permissions.
-    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+    set_umask();
     let mut host = Host::new(Path::new("/"), linux::Linux::new(), package, force);
-    let _lock = match host.lock() {
-        Ok(lock) => lock,
-        Err(failure) => return Outcome::Failed(failure),
-    };
+    if let Err(failure) = host.lock() {
+        return Outcome::Failed(failure);
+    }
     match drive(&mut host, Step::ReadRecord) {
         Outcome::Idle | Outcome::Updated if package.is_some() => drive(&mut host, Step::Inspect),
         outcome => outcome,
     }
+}
+
+/// Only root may write the updater's files, and dpkg-deb rejects a control directory with stricter permissions.
+pub fn set_umask() {
+    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
 }
 
 fn drive(host: &mut Host<impl System>, mut step: Step) -> Outcome {

@@ -47,6 +47,7 @@ impl Record {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     ReadRecord,
+    /// Copies the package into the updater's directory, and examines the copy.
     Inspect,
     /// Stores a package of the running version for a later rollback.
     AdoptPackage,
@@ -79,7 +80,6 @@ pub enum Preparation {
     RollbackPackage,
     FindWitnesses,
     BackUpState,
-    StagePackage,
     SaveUpdater,
     ReserveSpace,
     Record,
@@ -106,8 +106,10 @@ pub enum Rollback {
 pub enum Observation {
     Done,
     Failed(String),
-    /// The package manager failed, and the old version is still completely installed.
+    /// Staging or installation failed, and the old version is still completely installed.
     Unchanged(String),
+    /// An administrator has removed the package, so the step was not performed.
+    Uninstalled,
     Interrupted(Record),
     Candidate(Candidate),
 }
@@ -155,11 +157,19 @@ impl Outcome {
 pub fn next(step: Step, observation: Observation) -> Action {
     use Observation::{Failed, Interrupted, Unchanged};
     Action::Run(match (step, observation) {
+        (_, Observation::Uninstalled) => abort(
+            FailureCode::NotPackaged,
+            "the package cvlan was removed, so the update is cancelled",
+        ),
+
         (Step::ReadRecord, Interrupted(record)) => resume(record),
         (Step::ReadRecord, _) => return Action::Exit(Outcome::Idle),
 
         (Step::Inspect, Observation::Candidate(candidate)) => admit(&candidate),
         (Step::Inspect, Failed(error)) => abort(FailureCode::InvalidPackage, error),
+        (Step::Inspect, Unchanged(error)) => {
+            abort(FailureCode::BackupFailed, format!("nothing has changed: {error}"))
+        }
         (Step::Inspect, _) => Step::CleanUp(Outcome::Idle),
         (Step::AdoptPackage, _) => Step::CleanUp(Outcome::AlreadyInstalled),
 
@@ -235,8 +245,7 @@ fn after_preparation(done: Preparation) -> Step {
     Step::Prepare(match done {
         Preparation::RollbackPackage => Preparation::FindWitnesses,
         Preparation::FindWitnesses => Preparation::BackUpState,
-        Preparation::BackUpState => Preparation::StagePackage,
-        Preparation::StagePackage => Preparation::SaveUpdater,
+        Preparation::BackUpState => Preparation::SaveUpdater,
         Preparation::SaveUpdater => Preparation::ReserveSpace,
         Preparation::ReserveSpace => Preparation::Record,
         Preparation::Record => return Step::Install,

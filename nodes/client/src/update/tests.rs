@@ -3,12 +3,13 @@
 use super::health::{self, AgentStatus, Peer};
 use super::host::{Host, RESUME_UNIT, SAVED_UPDATER};
 use super::linux::classify_install_error;
-use super::plan::{self, Action, Preparation, Record, Rollback, Step};
+use super::plan::{self, Action, Record, Rollback, Step};
 use super::system::{InstallError, System};
-use super::{ASKED, FAILED, Failure, FailureCode, Outcome, RECORD, drive};
+use super::{ASKED, DIRECTORY, Download, FAILED, Failure, FailureCode, Outcome, RECORD, drive};
 use crate::ctrl::status::{PeerStatus, Status};
 use anyhow::{Result, bail};
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -49,6 +50,8 @@ struct Model {
     cannot_repack: bool,
     cannot_copy: bool,
     locked_until: Duration,
+    /// The time from which the package is removed.
+    removed_at: Option<Duration>,
     now: Duration,
 }
 
@@ -156,6 +159,10 @@ impl System for Model {
     }
     fn sleep(&mut self, duration: Duration) {
         self.now += duration;
+        if self.removed_at.is_some_and(|at| at <= self.now) {
+            self.installed = None;
+            fs::write(self.root.join("var/lib/cvlan-update/lock"), [0]).unwrap();
+        }
     }
     fn log(&self, _: &str) {}
 }
@@ -397,13 +404,67 @@ fn the_running_version_is_only_stored_for_a_rollback() {
 #[test]
 fn a_rollback_waits_for_another_package_manager_and_excludes_other_updaters() {
     let mut machine = Machine::new(Defect::NoDataPlane);
-    assert!(machine.interrupt(Step::Prepare(Preparation::RollbackPackage), 10));
+    assert!(machine.interrupt(Step::Inspect, 10));
     assert_eq!(machine.read(RECORD).as_deref(), Some("installed\n"));
     machine.host.system.locked_until = Duration::from_secs(1000);
-    let _lock = machine.host.lock();
+    machine.host.lock().unwrap();
     assert_eq!(machine.host.lock().unwrap_err().code, FailureCode::Busy);
     assert_eq!(failure_code(&machine.resume()), Some(FailureCode::RolledBack));
     machine.assert_settled(OLD, "locked");
+}
+
+#[test]
+fn a_removal_cancels_the_update() {
+    // During the health check, and while the removal holds the package database.
+    for (locked_seconds, installations) in [(0, 1), (10, 0)] {
+        let mut machine = Machine::new(Defect::None);
+        machine.host.lock().unwrap();
+        machine.host.system.locked_until = Duration::from_secs(locked_seconds);
+        machine.host.system.removed_at = Some(Duration::from_secs(4));
+        assert_eq!(failure_code(&machine.update()), Some(FailureCode::NotPackaged));
+        let model = &machine.host.system;
+        assert_eq!((model.installed.as_deref(), model.installations), (None, installations));
+        assert!(!machine.host.file(RECORD).exists() && !machine.host.file("state").exists());
+    }
+}
+
+#[test]
+fn an_earlier_removal_does_not_cancel_an_update() {
+    let mut machine = Machine::new(Defect::None);
+    fs::write(machine.host.file("lock"), [0]).unwrap();
+    machine.host.lock().unwrap();
+    assert_eq!(machine.update(), Outcome::Updated);
+}
+
+#[test]
+fn the_rollback_package_is_private_whatever_the_mode_of_its_source() {
+    for label in [OLD, NEW] {
+        let mut machine = Machine::new(Defect::None);
+        for file in [machine.root.path().join("package"), machine.host.file("new")] {
+            fs::write(&file, label).unwrap();
+            fs::set_permissions(&file, fs::Permissions::from_mode(0o666)).unwrap();
+        }
+        assert_eq!(machine.update().exit_status(), 0);
+        let mode = fs::metadata(machine.host.file("installed")).unwrap().permissions().mode();
+        assert_eq!(mode & 0o777, 0o600, "{label}");
+    }
+}
+
+#[test]
+fn the_inspected_package_is_installed_and_a_concurrent_download_is_kept() {
+    let mut machine = Machine::new(Defect::None);
+    let concurrent = Download::store(&machine.host.path(DIRECTORY), b"cvlan 3").unwrap();
+    let stale = machine.host.file("download.0");
+    fs::File::create(&stale).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    let observation = machine.host.perform(&Step::Inspect);
+    let Action::Run(step) = plan::next(Step::Inspect, observation) else { panic!("refused") };
+    fs::write(machine.root.path().join("package"), "uninspected 1").unwrap();
+    assert_eq!(drive(&mut machine.host, step), Outcome::Updated);
+    machine.assert_settled(NEW, "replaced");
+    let path = concurrent.path().to_owned();
+    assert!(path.exists() && !stale.exists());
+    drop(concurrent);
+    assert!(!path.exists());
 }
 
 #[test]
