@@ -378,6 +378,8 @@ offer good
 for machine in fleet1 fleet2 fleet3; do until_on $machine 'cvlan-ctrl status --check'; done
 must ctl "cvlanctl node upgrade --to $new --again fleet1 fleet2 fleet3"
 for machine in fleet1 fleet2 fleet3; do must $machine "cvlan-ctrl --version | grep -F $new"; done
+# A rollout ends only after the last health check.
+for machine in fleet1 fleet2 fleet3; do must $machine '[ ! -e /var/lib/cvlan-update/trial ]'; done
 echo "a rollout of a version that works reaches all machines"
 
 case_gateway

@@ -153,6 +153,10 @@ impl Sink for Shared {
         self.upgrade.update(desired);
     }
 
+    fn is_updating(&self) -> bool {
+        std::path::Path::new(crate::update::DIRECTORY).join(crate::update::RECORD).exists()
+    }
+
     fn wipe(&self) -> Result<(), StoreError> {
         self.store.borrow_mut().wipe()?;
         self.map_changed.send_replace(());

@@ -57,6 +57,9 @@ const DISCOVERY_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// requests over this period.
 const DISCOVERY_SPREAD: Duration = Duration::from_secs(20);
 
+/// Interval between checks whether an update of this machine has ended.
+const UPDATE_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
 /// The destination of sync effects. Applied effects are durable.
 pub trait Sink {
     /// Returns the checkpoint up to which it is synced.
@@ -78,6 +81,10 @@ pub trait Sink {
     fn relays(&self, relays: v1::Relays);
     /// Receives the desired version from each heartbeat. Gateways are upgraded manually.
     fn upgrade(&self, _desired: Option<v1::Upgrade>) {}
+    /// Returns true while an update of this machine can still be rolled back.
+    fn is_updating(&self) -> bool {
+        false
+    }
     /// Clears the peers and the checkpoint, because the node is disabled or deleted.
     fn wipe(&self) -> Result<(), StoreError>;
 }
@@ -162,7 +169,7 @@ pub(super) enum StreamEnd {
         error: String,
         received: bool,
     },
-    /// The polling period is over; retry the stream.
+    /// The polling period or an update is over; open a new stream at once.
     RetryStream,
 }
 
@@ -271,8 +278,9 @@ impl Follow {
         let mut wire = Wire::new(stream);
         let endpoints = self.endpoints.borrow_and_update().clone();
         let mut hello = session.hello(endpoints);
+        let (host, update_ended) = host_to_report(&self.about, sink);
         if let Some(Frame::Hello(hello)) = &mut hello.frame {
-            (hello.hostname, hello.os) = (self.about.name.clone(), self.about.os.clone());
+            (hello.hostname, hello.os) = (host.name, host.os);
             hello.features.extend(sink.needs_resync().then(|| LEARNS.to_owned()));
             hello.features.extend(prefixes_feature(sink.own()?.as_ref()));
             // Polls do not report these features.
@@ -285,6 +293,7 @@ impl Follow {
         self.set_status(url, true, None);
         let ended = tokio::select! {
             ended = self.frames(session, wire, sink, TIMING, &learned) => ended,
+            () = update_ended => Ok(StreamEnd::RetryStream),
             failed = discover((&controller, &tenant), url, sink, &learned) => Err(failed),
         };
         self.reorder_urls(url, learned.urls.into_inner());
@@ -366,6 +375,27 @@ impl Follow {
             }
         }
     }
+}
+
+/// Returns the host for a Hello, and a future that completes when another Hello is due.
+///
+/// Controllers, including released ones, record the agent's version only from a Hello with a host name. Omitting it during
+/// an update keeps a rollout waiting for the health check. It also keeps the desired version, without which the restored
+/// agent would not report a rollback.
+fn host_to_report<'a, S: Sink>(
+    host: &Host,
+    sink: &'a S,
+) -> (Host, impl Future<Output = ()> + use<'a, S>) {
+    let is_withheld = sink.is_updating();
+    let update_ended = async move {
+        if !is_withheld {
+            std::future::pending::<()>().await;
+        }
+        while sink.is_updating() {
+            sleep(UPDATE_POLL_INTERVAL).await;
+        }
+    };
+    (if is_withheld { Host::default() } else { host.clone() }, update_ended)
 }
 
 fn heartbeat(have: Option<Checkpoint>, health: Option<v1::Health>) -> SyncFrame {
@@ -567,6 +597,7 @@ mod tests {
         have: RefCell<Option<Checkpoint>>,
         taken: RefCell<Vec<Effect>>,
         relays: RefCell<Vec<String>>,
+        is_updating: Cell<bool>,
     }
 
     impl Sink for Fake {
@@ -612,6 +643,10 @@ mod tests {
 
         fn relays(&self, relays: v1::Relays) {
             *self.relays.borrow_mut() = relays.urls;
+        }
+
+        fn is_updating(&self) -> bool {
+            self.is_updating.get()
         }
 
         fn wipe(&self) -> Result<(), StoreError> {
@@ -689,6 +724,24 @@ mod tests {
                 ..v1::Map::default()
             })),
         }
+    }
+
+    #[test]
+    fn the_host_is_reported_only_after_an_update_has_ended() {
+        paused_runtime().block_on(async {
+            let (host, long) = (Host { name: "web".into(), os: "linux".into() }, TIMING.dead);
+            let fake = Fake { is_updating: Cell::new(true), ..Fake::default() };
+            let (reported, update_ended) = host_to_report(&host, &fake);
+            assert_eq!(reported.name, "");
+            let mut update_ended = std::pin::pin!(update_ended);
+            assert!(timeout(long, &mut update_ended).await.is_err());
+            fake.is_updating.set(false);
+            assert!(timeout(2 * UPDATE_POLL_INTERVAL, update_ended).await.is_ok());
+
+            let (reported, update_ended) = host_to_report(&host, &fake);
+            assert_eq!(reported.name, "web");
+            assert!(timeout(long, update_ended).await.is_err(), "no other Hello is due");
+        });
     }
 
     #[test]

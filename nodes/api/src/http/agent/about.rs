@@ -30,7 +30,7 @@ pub fn handle_frame(app: &Arc<App>, stream: &Stream, source: IpAddr, frame: &Syn
     match &frame.frame {
         Some(Frame::Hello(hello)) => {
             app.streams.set_features(stream, &hello.features);
-            // Older agents send no host name here.
+            // Older agents send no host name here, nor does an agent whose update can still be rolled back.
             if !hello.hostname.is_empty() {
                 let (hostname, os) = (hello.hostname.clone(), hello.os.clone());
                 let agent_version = hello.agent_version.clone();
