@@ -81,7 +81,9 @@ fn sanitize(raw: &v1::Fault, budget: &mut usize) -> Option<v1::Fault> {
     if networks.is_empty() && !raw.networks.is_empty() {
         return None;
     }
-    match budget.checked_sub(networks.len()) {
+    // The network of a warning only encodes its severity. Widening it would fail over healthy routes.
+    let is_warning = severity_of(&raw.networks) == Severity::Warning;
+    match budget.checked_sub(if is_warning { 0 } else { networks.len() }) {
         Some(left) => *budget = left,
         None => networks = all_networks().into(),
     }
@@ -487,6 +489,17 @@ mod tests {
             let (code, detail) = ("tunnel_down".to_owned(), reported.to_owned());
             let read = faults_read(&[v1::Fault { code, detail, ..v1::Fault::default() }]);
             assert_eq!(read[0].detail, shown);
+        }
+    }
+
+    #[test]
+    fn warnings_do_not_count_against_the_limit_of_networks() {
+        let networks = (0..NETWORKS_MAX).map(|n| format!("10.{n}.0.0/16")).collect();
+        let full = v1::Fault { networks, ..fault(NETWORK_DOWN, &[]) };
+        let warning = upgrade_failed("x");
+        for reported in [[full.clone(), warning.clone()], [warning.clone(), full.clone()]] {
+            let read = faults_read(&reported);
+            assert_eq!((read[0].networks.len(), &read[1]), (NETWORKS_MAX, &warning));
         }
     }
 
