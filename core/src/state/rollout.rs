@@ -58,6 +58,8 @@ coded_enum!(Reason {
     NotPackaged = "not_packaged",
     /// An administrator changed the node's desired version during the rollout.
     Overridden = "overridden",
+    /// The node was updating when the rollout was cancelled.
+    Cancelled = "cancelled",
 });
 
 #[derive(Clone, Debug, PartialEq)]

@@ -243,7 +243,10 @@ fn cancel(tenant: &TenantState, meta: &Meta, id: RolloutId) -> Result<Vec<Body>,
         let detail = format!("rollout {id} is not running; its state is {state}");
         return Err(Rejection::conflict("rollout_finished", detail));
     }
-    Ok(vec![finished(rollout, RolloutState::Cancelled)])
+    let results = rollout.plan_cancellation(|node| observe(tenant, node));
+    let mut bodies = progressed(tenant, rollout, &results, None);
+    bodies.push(finished(rollout, RolloutState::Cancelled));
+    Ok(bodies)
 }
 
 fn advance(tenant: &TenantState, ctx: &Context, leading_ms: u64) -> Vec<Body> {

@@ -51,9 +51,11 @@ pub enum Plan {
 }
 
 impl Transition {
-    /// Returns true if the node's desired version must be cleared, because the node will not install it.
+    /// Returns true if the node's desired version must be cleared, so that the node does not install it later. It stays
+    /// after [`Reason::UpgradeFailed`], because the agent reports that fault only for its desired version.
     pub fn withdraws_request(&self) -> bool {
-        matches!(self.reason, Some(Reason::NotPackaged | Reason::Disabled | Reason::UpToDate))
+        use Reason::{Cancelled, Disabled, NotPackaged, Timeout, UpToDate};
+        matches!(self.reason, Some(Cancelled | Disabled | NotPackaged | Timeout | UpToDate))
     }
 }
 
@@ -97,6 +99,22 @@ impl Rollout {
         self.next_step(observe, is_overdue)
     }
 
+    /// The final states of the nodes that are updating. They have no details, so that a whole step fits into one command.
+    pub(crate) fn plan_cancellation(
+        &self,
+        observe: impl Fn(NodeId) -> Option<Observation>,
+    ) -> Vec<Transition> {
+        let updating = self.nodes.iter().filter(|(_, node)| node.state == UpdateState::Updating);
+        updating
+            .map(|(id, node)| match self.result(*id, node, observe(*id), false) {
+                Some(result) if result.state != UpdateState::Updating => {
+                    Transition::new(*id, result.state, result.reason)
+                }
+                _ => Transition::new(*id, UpdateState::Skipped, Some(Reason::Cancelled)),
+            })
+            .collect()
+    }
+
     fn result(
         &self,
         id: NodeId,
@@ -108,7 +126,7 @@ impl Rollout {
         let failed = |reason| Transition::new(id, UpdateState::Failed, Some(reason));
         let Some(node) = node else { return skipped(Reason::Deleted) };
         match node.failure {
-            _ if node.version == *self.version && node.is_online => {
+            _ if node.version == *self.version && node.is_online && !node.is_disabled => {
                 Some(Transition::new(id, UpdateState::Updated, None))
             }
             _ if progress.is_overridden => skipped(Reason::Overridden),

@@ -161,7 +161,7 @@ fn results_decide_how_a_rollout_continues() {
     check(&[Runs(1, "2"), Online(1, false)], &[1], "running: updating pending pending");
     check(&[Reports(1, FAILURE), Tick, Reports(2, FAILURE)], &[1, 2], "failed: upgrade_failed* upgrade_failed* pending");
     check(&[Reports(1, FAILURE), Tick, Runs(2, "2"), Tick, Runs(3, "2")], &[1, 2, 3], "completed: upgrade_failed* updated updated");
-    check(&[Timeout(old), Timeout(old)], &[1, 2], "failed: timeout* timeout* pending");
+    check(&[Timeout(old), Timeout(old)], &[1, 2], "failed: timeout timeout pending");
     check(&[Timeout(new), Runs(1, "2")], &[1, 2], "running: updated updating* pending");
     // A machine that ran the version briefly and rolled back is a failure.
     check(&[Runs(1, "2"), Runs(1, "1"), Tick, Timeout(old)], &[1, 2], "running: timeout updating* pending");
@@ -173,7 +173,11 @@ fn results_decide_how_a_rollout_continues() {
     check(&[Runs(2, "2"), Runs(1, "2")], &[1, 3], "running: updated up_to_date updating*");
     check(&[Online(2, false), Runs(1, "2"), Tick, Runs(3, "2")], &[1, 3], "running: updated pending updated");
     check(&[Online(2, false), Runs(1, "2"), Tick, Runs(3, "2"), Timeout(old)], &[1, 3], "completed: updated offline updated");
-    check(&[Cancel, Runs(1, "2")], &[1], "cancelled: updating pending pending");
+    check(&[Runs(1, "2"), Disable(1)], &[1, 2], "running: disabled updating* pending");
+    check(&[Cancel], &[1], "cancelled: cancelled pending pending");
+    check(&[Runs(1, "2"), Cancel], &[1], "cancelled: updated pending pending");
+    check(&[Reports(1, FAILURE), Cancel], &[1], "cancelled: upgrade_failed* pending pending");
+    check(&[Desire(1, "3"), Cancel], &[1], "cancelled: overridden* pending pending");
 }
 
 #[test]

@@ -75,7 +75,7 @@ async fn a_rollout_advances_is_idempotent_and_stays_in_its_tenant() {
     let cancel = format!("{path}/cancel");
     let cancelled = send(keyed(&cancel, "cancel")).await.expect(200).json();
     assert_eq!(cancelled["state"], "cancelled");
-    let counts = json!({"pending": 0, "updating": 1, "updated": 1, "failed": 0, "skipped": 0});
+    let counts = json!({"pending": 0, "updating": 0, "updated": 1, "failed": 0, "skipped": 1});
     assert_eq!(admin.get(ROLLOUTS).await.json()["items"][0]["counts"], counts);
     assert_eq!(send(keyed(&cancel, "cancel")).await.expect(200).json(), cancelled);
     send(keyed(&cancel, "another")).await.problem(409, "rollout_finished");
@@ -84,5 +84,5 @@ async fn a_rollout_advances_is_idempotent_and_stays_in_its_tenant() {
     let by_script =
         events["items"].as_array().unwrap().iter().filter(|e| e["actor"]["name"] == "ci");
     let verbs: Vec<_> = by_script.flat_map(|e| e["rollout"].as_object().unwrap().keys()).collect();
-    assert_eq!(verbs, ["created", "progressed", "finished"]);
+    assert_eq!(verbs, ["created", "progressed", "progressed", "finished"]);
 }

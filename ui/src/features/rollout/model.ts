@@ -56,6 +56,7 @@ const REASONS = new Map([
   ["failed_before", "Rolled back from this version before"],
   ["not_packaged", "Not installed from a package; upgrade it manually"],
   ["overridden", "An administrator changed its desired version"],
+  ["cancelled", "Request withdrawn; an installation that had begun may still finish"],
 ]);
 
 /** An unknown code from a newer controller is shown as it is. */

@@ -36,7 +36,7 @@ pub enum Verb {
     Show(RolloutArg),
     /// Print the progress of a rollout until it ends; exit status 1 if it is cancelled or a machine fails
     Watch(RolloutArg),
-    /// Stop a rollout; machines that are already updating continue
+    /// Stop a rollout and withdraw its requests; an installation that has begun continues
     Cancel(RolloutArg),
 }
 
@@ -120,9 +120,7 @@ impl Verb {
             Self::Cancel(rollout) => {
                 let path = rollout.path(&mut client, &tenant_path).await?;
                 let response = client.post(&format!("{path}/cancel"), None).await?;
-                print_message(
-                    "the rollout is cancelled; machines that are already updating continue",
-                );
+                print_message("the rollout is cancelled; an installation that has begun continues");
                 NOUN.row(global, &response, &Names::default())
             }
         }

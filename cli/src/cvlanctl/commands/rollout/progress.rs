@@ -42,6 +42,7 @@ pub fn describe(reason: Reason) -> Cow<'static, str> {
         Reason::FailedBefore => "rolled back from this version before (--again retries)",
         Reason::NotPackaged => "CVLAN was not installed from a package; update it by hand",
         Reason::Overridden => "an administrator changed its desired version",
+        Reason::Cancelled => "the rollout was cancelled before it reported a result",
     })
 }
 
