@@ -3,7 +3,7 @@
 
 use crate::Global;
 use crate::api::client::{Client, LIST_MAX, segment};
-use crate::commands::node::selection::{Selection, change_all, describe_nodes};
+use crate::commands::node::selection::{Selection, describe_nodes};
 use crate::commands::rollout::progress::{Progress, describe};
 use crate::commands::rollout::{self, POLL_INTERVAL, STEP_TIMEOUT, decode, is_failover};
 use crate::failure::Failure;
@@ -12,9 +12,10 @@ use crate::output::prompt::confirm;
 use clap::Args;
 use cvlan_core::id::NodeId;
 use cvlan_core::name::plural;
+use cvlan_core::node::NODES_CHANGED_MAX;
 use cvlan_core::rollout::{
-    MAX_FAILURES_DEFAULT, Observation, Plan, ROLLOUT_NODES_MAX, Reason, Rollout, Transition,
-    UpdateState,
+    MAX_FAILURES_DEFAULT, Observation, Plan, ROLLOUT_NODES_MAX, Reason, Rollout, RolloutState,
+    Transition, UpdateState,
 };
 use cvlan_core::state::Status;
 use cvlan_proto::v1;
@@ -90,7 +91,9 @@ impl Upgrade {
             let admitted = local.admit(id, &observe(&node));
             match admitted.reason {
                 // It was asked for another version, and got this one by hand.
-                Some(Reason::UpToDate) if !node.upgrade_to.is_empty() => settled.push(item),
+                Some(Reason::UpToDate) if !node.upgrade_to.is_empty() => {
+                    settled.push(admitted.clone())
+                }
                 Some(Reason::UpToDate | Reason::NoAgent) => continue,
                 Some(reason) => skipped.entry(reason).or_default().push(item),
                 None => due.push(item),
@@ -104,9 +107,7 @@ impl Upgrade {
         }
         let asks = !due.is_empty() && self.nodes.preview(&due);
         confirm(&format!("upgrade {} to {version}", plural(due.len(), "machine")), !asks)?;
-        if !settled.is_empty() {
-            change_all(&mut client, tenant_path, &settled, json!({"upgradeTo": ""})).await?;
-        }
+        set_desired_version(&mut client, tenant_path, settled.iter(), "").await?;
         if due.is_empty() {
             print_message(&format!("no machine is left to upgrade to {version}"));
             return Ok(());
@@ -149,6 +150,10 @@ impl Upgrade {
         version: &str,
     ) -> Result<Option<Value>, Failure> {
         let obstacle = if nodes.len() > ROLLOUT_NODES_MAX {
+            match client.get(&format!("{tenant_path}/rollouts")).await {
+                Err(failure) if UNSUPPORTED.contains(&failure.code.as_str()) => {}
+                response => check_none_running(&decode(&response?)?)?,
+            }
             let detail = format!("the controller runs rollouts of up to {ROLLOUT_NODES_MAX} nodes");
             Failure::new("nodes_count", detail)
         } else {
@@ -172,6 +177,18 @@ impl Upgrade {
         }
         print_message(&format!("{}; cvlanctl runs this one, and Ctrl-C stops it", obstacle.detail));
         Ok(None)
+    }
+}
+
+/// The controller does not know of a rollout that cvlanctl runs, so it cannot refuse the overlap itself.
+fn check_none_running(rollouts: &v1::RolloutList) -> Result<(), Failure> {
+    match rollouts.items.iter().find(|rollout| rollout.state == RolloutState::Running.as_str()) {
+        Some(v1::Rollout { id, version, .. }) => {
+            let detail = format!("rollout {id} to {version} is still running");
+            Err(Failure::new("rollout_running", detail)
+                .hint("wait for it with `cvlanctl rollout watch`, or cancel it first"))
+        }
+        None => Ok(()),
     }
 }
 
@@ -224,11 +241,14 @@ async fn set_desired_version(
     version: &str,
 ) -> Result<(), Failure> {
     let ids: Vec<String> = transitions.map(|transition| transition.node.text()).collect();
-    if !ids.is_empty() {
-        let change = json!({"nodes": ids, "upgradeTo": version});
+    for change in version_changes(&ids, version) {
         client.patch(&format!("{tenant_path}/nodes"), change).await?;
     }
     Ok(())
+}
+
+fn version_changes(ids: &[String], version: &str) -> Vec<Value> {
+    ids.chunks(NODES_CHANGED_MAX).map(|ids| json!({"nodes": ids, "upgradeTo": version})).collect()
 }
 
 /// Reads the nodes that are updating, and removes those that have been deleted.
@@ -263,4 +283,30 @@ async fn refresh(
         };
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_step_is_split_into_requests_that_the_controller_accepts() {
+        let sizes = |count: usize| -> Vec<usize> {
+            let changes = version_changes(&vec![String::new(); count], "2");
+            changes.iter().map(|change| change["nodes"].as_array().unwrap().len()).collect()
+        };
+        assert_eq!(sizes(NODES_CHANGED_MAX + 1), [NODES_CHANGED_MAX, 1]);
+        assert!(sizes(0).is_empty());
+    }
+
+    #[test]
+    fn only_a_running_rollout_blocks_a_local_one() {
+        for state in RolloutState::ALL {
+            let items = vec![v1::Rollout { state: state.as_str().into(), ..Default::default() }];
+            let refusal =
+                check_none_running(&v1::RolloutList { items, next_cursor: String::new() });
+            let is_refused = refusal.is_err_and(|failure| failure.code == "rollout_running");
+            assert_eq!(is_refused, *state == RolloutState::Running);
+        }
+    }
 }
