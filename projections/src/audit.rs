@@ -193,6 +193,7 @@ pub(crate) fn grants(
 const NAME_EVENTS_MAX: usize = 64;
 
 /// The events that may hold the last name of a resource before an event: its newest updates, then its creation.
+/// The creation is omitted if the updates reach the limit, because an older one may have changed the name.
 pub(crate) fn name_events(
     db: &(impl SqlReader + ?Sized),
     id: Uuid,
@@ -210,6 +211,9 @@ pub(crate) fn name_events(
             found.push(Seq(row.number()?));
             Ok(true)
         })?;
+        if found.len() >= NAME_EVENTS_MAX {
+            break;
+        }
     }
     Ok(found)
 }
@@ -249,6 +253,20 @@ pub(crate) mod tests {
         let mut db = rusqlite::Connection::open_in_memory().unwrap();
         crate::sqlite::create(&mut db).unwrap();
         shapes().iter().for_each(|sql| crate::list::tests::prepares(&db, sql));
+    }
+
+    #[test]
+    fn the_creation_is_no_source_of_a_name_if_updates_were_left_out() {
+        let db = rusqlite::Connection::open_in_memory().unwrap();
+        db.execute("CREATE TABLE audit (seq INTEGER, id BLOB, kind TEXT)", []).unwrap();
+        for seq in 1..=100_i64 {
+            let kind = if seq == 1 { "created" } else { "updated" };
+            db.execute("INSERT INTO audit VALUES (?1, zeroblob(16), ?2)", (seq, kind)).unwrap();
+        }
+        let found = |before| name_events(&db, Uuid::nil(), Seq(before)).unwrap();
+        assert_eq!(found(4), [Seq(3), Seq(2), Seq(1)]);
+        assert_eq!(found(101).len(), NAME_EVENTS_MAX);
+        assert!(!found(101).contains(&Seq(1)));
     }
 
     /// Returns every possible audit query shape.
