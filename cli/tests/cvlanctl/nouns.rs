@@ -243,7 +243,7 @@ fn targets(shell: &Shell) {
 
     shell.run("node delete web-2").fails(2, "--yes");
     let output = shell.run("node delete web-2 --yes").ok();
-    assert_eq!((output.out.as_str(), output.err.as_str()), ("", "node web-2 is deleted\n"));
+    assert_eq!((output.out.as_str(), output.err.as_str()), ("", "deleted node web-2\n"));
     shell.run("node get web-2").fails(1, "(node_not_found)");
 }
 

@@ -64,6 +64,6 @@ fn subnet_routes_and_exit_nodes_are_managed() {
     assert!(settings.contains("AllowedIPs = 10.20.0.2/32, 0.0.0.0/0\n"), "{settings}");
     let output = shell.run("node delete nas --yes").ok().err;
     assert!(output.contains("lose their exit node: tv."), "{output}");
-    assert!(output.ends_with("node nas is deleted, with the route to 0.0.0.0/0\n"), "{output}");
+    assert!(output.ends_with("deleted node nas, with the route to 0.0.0.0/0\n"), "{output}");
     shell.run("node config tv").fails(2, "the exit node of tv has been deleted");
 }
