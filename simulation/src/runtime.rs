@@ -116,7 +116,7 @@ impl Process {
         let (tasks, waiters) = {
             let mut tasks = lock(&self.0);
             (tasks.dead, tasks.paused) = (true, false);
-            let waiters = tasks.kill_waiters.take_wakers().chain(tasks.held.take_task());
+            let waiters = tasks.kill_waiters.take_wakers().chain(tasks.held.take_wakers());
             (std::mem::take(&mut tasks.all), waiters)
         };
         let _scope = ProcessScope::enter(Some(self.clone()));

@@ -71,7 +71,7 @@ pub struct Members {
 
 impl Members {
     /// Builds the body of an update, using the given field names.
-    fn to_patch(self, nodes: &str, users: &str) -> Result<Value, Failure> {
+    fn into_patch(self, nodes: &str, users: &str) -> Result<Value, Failure> {
         if self.nodes.is_empty() && self.users.is_empty() {
             return Err(Failure::usage("specify members with --node or --user".to_owned()));
         }
@@ -148,9 +148,9 @@ impl Verb {
                 let given = fields.into_iter().filter_map(|(field, text)| Some((field, text?)));
                 (target, Value::from_iter(given))
             }
-            Self::Add { target, members } => (target, members.to_patch("addNodes", "addUsers")?),
+            Self::Add { target, members } => (target, members.into_patch("addNodes", "addUsers")?),
             Self::Remove { target, members } => {
-                (target, members.to_patch("removeNodes", "removeUsers")?)
+                (target, members.into_patch("removeNodes", "removeUsers")?)
             }
         };
         let item = find_exact(&mut client, &NOUN, &tenant_path, &target.target).await?;

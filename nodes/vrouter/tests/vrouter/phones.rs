@@ -294,18 +294,18 @@ fn run_scenario(vpp: Option<OsString>) {
     };
     let phone = |netns: &Netns, name: &str| phone_of("acme", netns, name);
     let a = phone(&one, "a");
-    one.reaches("10.20.0.1");
+    one.wait_until_reachable("10.20.0.1");
     // The first phone's file stays as it is.
     let b = phone(&other, "b");
-    other.reaches("10.20.0.1");
-    one.reaches(&b.address);
-    other.reaches(&a.address);
+    other.wait_until_reachable("10.20.0.1");
+    one.wait_until_reachable(&b.address);
+    other.wait_until_reachable(&a.address);
     wait_for("the controller knows that both are connected", || {
         let nodes = controller.ctl("-t acme node list state online -o name");
         nodes.lines().collect::<Vec<_>>() == ["a", "b", "gateway"]
     });
-    one.reaches("fd20::1");
-    one.reaches(&b.ipv6);
+    one.wait_until_reachable("fd20::1");
+    one.wait_until_reachable(&b.ipv6);
     // The largest packet of a CVLAN.
     let timeout_s = TEST_TIMEOUT.as_secs().to_string();
     let largest = ["-n", "-c", "1", "-W", &timeout_s, "-M", "do", "-s", "1392", &b.address];
@@ -314,9 +314,9 @@ fn run_scenario(vpp: Option<OsString>) {
     // Another tenant's phone has the same range, and the address of the first phone.
     let stranger = phone_of("globex", &far, "c");
     assert_eq!((&stranger.address, &stranger.ipv6), (&a.address, &a.ipv6));
-    far.reaches("10.20.0.1");
+    far.wait_until_reachable("10.20.0.1");
     assert!(!far.pings(&b.address) && !far.pings(&b.ipv6));
-    other.reaches(&a.address);
+    other.wait_until_reachable(&a.address);
 
     // A machine that joins afterwards: no phone gets another file.
     let token = "-t acme token create --cvlan office --expires 24h --max-uses 1 -o name";
@@ -327,10 +327,10 @@ fn run_scenario(vpp: Option<OsString>) {
     let node = controller.ctl("-t acme node get late -o json");
     let node: serde_json::Value = serde_json::from_str(&node).unwrap();
     let node = node["ipv4"].as_str().unwrap().to_owned();
-    one.reaches(&node);
-    late.reaches(&b.address);
+    one.wait_until_reachable(&node);
+    late.wait_until_reachable(&b.address);
     for name in ["late", "late.office.internal", "b.office.acme.internal", "gateway"] {
-        one.reaches(name);
+        one.wait_until_reachable(name);
     }
     assert!(!one.pings("c") && !one.pings("other.example"), "another tenant's phone");
     dns_tcp::check(&one, "10.20.0.254");
@@ -344,7 +344,7 @@ fn run_scenario(vpp: Option<OsString>) {
     }
     controller.ctl("-t acme route add 192.168.7.0/24 --via late");
     let d = phone(&third, "d");
-    third.reaches("192.168.7.9");
+    third.wait_until_reachable("192.168.7.9");
     // Neither end knows the path MTU.
     ip(&format!("-n {} link set {} mtu 1500", third.0, d.device));
     let segment = transfer(&third, &lan, "192.168.7.9");
@@ -378,7 +378,7 @@ fn run_scenario(vpp: Option<OsString>) {
     let pings = vpp.as_ref().map(|_| Pings::start(&one, &b.address));
     drop(vrouterd);
     let _vrouterd = gateway(&edge, dir, &plane);
-    one.reaches(&b.address);
+    one.wait_until_reachable(&b.address);
 
     if let (Some(program), Some(pings)) = (&vpp, pings) {
         // VPP keeps forwarding in the meantime.
@@ -390,7 +390,7 @@ fn run_scenario(vpp: Option<OsString>) {
         drop(running);
         let _running = vpp_start(program);
         for (from, to) in [(&one, &b.address), (&late, &a.address), (&third, &node)] {
-            from.reaches(to);
+            from.wait_until_reachable(to);
         }
     }
 }

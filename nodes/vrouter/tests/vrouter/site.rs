@@ -127,8 +127,8 @@ fn site_and_cvlan_reach_each_other_during_rekeying() {
     // A new phone's file names the site's network, and machines learn of it by themselves.
     let settings = controller.ctl("-t acme node create phone --cvlan office");
     let a = Phone::start(&phone, dir, "phone", &settings);
-    phone.reaches("10.77.0.1");
-    late.reaches("10.77.0.1");
+    phone.wait_until_reachable("10.77.0.1");
+    late.wait_until_reachable("10.77.0.1");
     let timeout_s = TEST_TIMEOUT.as_secs().to_string();
     let from_site = ["-n", "-c", "3", "-i", "0.2", "-W", &timeout_s, "-I", "10.77.0.1", &a.address];
     assert!(far.command("ping").args(from_site).output().unwrap().status.success());
@@ -144,7 +144,7 @@ fn site_and_cvlan_reach_each_other_during_rekeying() {
     // VPP comes back empty. The router notices that by itself.
     drop(vpp);
     let _vpp = real_vpp::start(&program, &edge, &vpp_dir, "192.0.2.10/24");
-    phone.reaches("10.77.0.1");
+    phone.wait_until_reachable("10.77.0.1");
 
     // A network attached to VPP, which routes the CVLAN's range to VPP like everything else.
     let lan = Netns::new("lan").unwrap();
@@ -159,10 +159,10 @@ fn site_and_cvlan_reach_each_other_during_rekeying() {
     real_vpp::interface(&vpp_dir, "lan0", "172.30.1.1/24");
     let foreign = real_vpp::foreign(&vpp_dir);
     controller.ctl("-t acme route add 172.30.1.0/24 --via gateway");
-    late.reaches("172.30.1.10");
+    late.wait_until_reachable("172.30.1.10");
     let node = controller.ctl("-t acme node get late -o json");
     let node: serde_json::Value = serde_json::from_str(&node).unwrap();
-    lan.reaches(node["ipv4"].as_str().unwrap());
+    lan.wait_until_reachable(node["ipv4"].as_str().unwrap());
     transfer(&late, &lan, "172.30.1.10");
     controller.ctl("-t acme route delete 172.30.1.0/24 --yes");
 

@@ -103,7 +103,7 @@ fn run_scenario(vpp: Option<OsString>) {
     let _machine = machine(&late, dir, &controller.ctl(token));
     let all_reach = || {
         for (from, to) in [(&one, &b), (&other, &a), (&late, &a)] {
-            from.reaches(&to.address);
+            from.wait_until_reachable(&to.address);
         }
     };
     all_reach();

@@ -40,7 +40,6 @@ export const rolloutStatus = ({ state, counts }: Rollout): Status =>
 /** A finished rollout does not track its unfinished nodes. */
 export function nodeStatus({ state: rolloutState }: Rollout, state: string): Status {
   if (rolloutState !== "running" && state === "pending") return { tone: "off", label: "Not started" };
-  if (rolloutState !== "running" && state === "updating") return { tone: "none", label: "Upgrade requested" };
   return statusOf(state);
 }
 

@@ -125,14 +125,14 @@ const EVENTS: &[&str] = &["from", "since", "to", "limit", "noun", "id", "follow"
 
 /// `METHOD path access (query) request -> response, audit; |call| handler`
 macro_rules! routes {
-    ($($method:ident $path:literal $access:expr, $query:expr, $request:literal => $answer:literal $audit:literal $c:ident $run:expr;)*) => {
+    ($($method:ident $path:literal $access:expr, $query:expr, $request:literal => $response:literal $audit:literal $c:ident $run:expr;)*) => {
         &[$(Route {
             method: $method,
             path: $path,
             access: $access,
             query: $query,
             request: $request,
-            answer: $answer,
+            response: $response,
             audit: $audit,
             run: |$c: Call| Box::pin(async move { $run }),
         }),*]

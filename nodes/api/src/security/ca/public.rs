@@ -143,7 +143,7 @@ mod tests {
         };
         refused("page.pem");
         make(true, true);
-        let first = files.read().certified;
+        let first = files.read().unwrap().certified;
         assert_eq!(names(&first), ["c.example"]);
         let served = LiveCertificate::new(first.clone());
         assert_eq!(files.reload(&served), "");

@@ -8,16 +8,16 @@ export const protobufPackage = "cvlan.v1";
 
 export const protobufFileName = "cvlan/v1/api_key.proto";
 
-/** API keys: what scripts prove themselves by. A key outlives the user who made it. */
+/** API keys authenticate scripts. A key outlives the user who created it. */
 
-/** ApiKey as people and scripts see it; never the secret itself. */
+/** ApiKey is the API representation of a key. It never contains the secret. */
 export interface ApiKey {
   id: string;
-  /** Empty for keys of the whole cluster. */
+  /** Empty for cluster-wide keys. */
   tenantId: string;
   /** Unique in its tenant, [a-z0-9-], at most 63. */
   name: string;
-  /** What the key may do: the roles of users. */
+  /** The key's role, one of the user roles. */
   role: string;
   /** active, expired. */
   status: string;
@@ -25,11 +25,14 @@ export interface ApiKey {
   createdAt?:
     | string
     | undefined;
-  /** Absent if the key was never used. The log notes one use of a key a day, so that this can be up to a day old. */
+  /**
+   * Absent if the key was never used. The log records at most one use per key per day, so this can
+   * be up to a day old.
+   */
   lastUsedAt?:
     | string
     | undefined;
-  /** Who made it. */
+  /** The key's creator. */
   createdBy?: Maker | undefined;
   revision: string;
 }
@@ -38,28 +41,31 @@ export interface ApiKey {
 export interface ApiKeyCreateRequest {
   name: string;
   role: string;
-  /** 60 s to 1 year; 90 days where absent. */
+  /** 60 s to 1 year. Defaults to 90 days. */
   expiresInSeconds: string;
 }
 
-/** ApiKeyCreateResponse is the only place where the key's text is ever shown. */
+/** ApiKeyCreateResponse is the only response that contains the secret. */
 export interface ApiKeyCreateResponse {
   apiKey?:
     | ApiKey
     | undefined;
   /** Sent as X-API-Key, or as Authorization: Bearer. */
   secret: string;
-  /** The request was sent again under its Idempotency-Key: the secret was in the first answer alone. */
+  /**
+   * The request was a retry with the same Idempotency-Key. Only the first response contained the
+   * secret.
+   */
   shownOnce: boolean;
 }
 
-/** ApiKeyList answers GET tenants/{t}/api-keys and GET api-keys. */
+/** ApiKeyList is the response to GET tenants/{t}/api-keys and GET api-keys. */
 export interface ApiKeyList {
   items: ApiKey[];
   nextCursor: string;
 }
 
-/** ApiKeyEvent is a fact about API keys. Came with feature level 7. */
+/** ApiKeyEvent is an event about API keys. Added in feature level 7. */
 export interface ApiKeyEvent {
   created?: ApiKeyCreated | undefined;
   deleted?: ApiKeyDeleted | undefined;
@@ -70,7 +76,7 @@ export interface ApiKeyCreated {
   apiKeyId: string;
   name: string;
   role: string;
-  /** SHA-256 of the key's 32 random bytes, behind "cvlan-api-key-v1\0". */
+  /** SHA-256 of the key's 32 random bytes, prefixed with "cvlan-api-key-v1\0". */
   secretHash: Uint8Array;
   expiresAt?: string | undefined;
 }
@@ -79,7 +85,7 @@ export interface ApiKeyDeleted {
   apiKeyId: string;
 }
 
-/** ApiKeysUsed names keys of one tenant that were used on this day (UTC), each once. */
+/** ApiKeysUsed lists the keys of one tenant that were used on this day (UTC), without duplicates. */
 export interface ApiKeysUsed {
   apiKeyIds: string[];
 }

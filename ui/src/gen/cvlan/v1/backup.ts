@@ -7,12 +7,12 @@ export const protobufPackage = "cvlan.v1";
 
 export const protobufFileName = "cvlan/v1/backup.proto";
 
-/** A backup: the log, entry by entry, as a member has it. Keys are not in it. */
+/** The backup format: a member's log, entry by entry. It contains no keys. */
 
 /**
- * BackupRecord is one record of a backup: a header, then the state that it begins with, if it has one, then every entry after
- * that (otherwise from the first), then an end.
- * File: "CVLANBAK", u8 format (1), then each as u32 LE length, u32 LE CRC32C, bytes.
+ * BackupRecord is one record of a backup. The order is: header, optional base state, all later
+ * entries, end. File layout: "CVLANBAK", u8 format (1), then each record as u32 LE length, u32 LE
+ * CRC32C, bytes.
  */
 export interface BackupRecord {
   header?: BackupHeader | undefined;
@@ -21,7 +21,7 @@ export interface BackupRecord {
   state?: BackupState | undefined;
 }
 
-/** BackupHeader says what the file is of. */
+/** BackupHeader describes the contents of the file. */
 export interface BackupHeader {
   /** 32 hex digits. */
   epoch: string;
@@ -29,51 +29,55 @@ export interface BackupHeader {
   toSeq: string;
   /** The tree head at to_seq as a signed note (C2SP tlog-checkpoint). */
   note: string;
-  /** Who made it, and what it runs. */
+  /** The member that created the backup, and its version. */
   memberId: string;
   version: string;
   /** Time of the last event, milliseconds since 1970 (UTC). */
   timeMs: string;
-  /** Where the events before are not kept any more: the state after them. */
+  /** The base state, present if earlier events were trimmed. */
   base?: BackupBase | undefined;
 }
 
 /**
- * BackupBase is the state that a backup begins with. The tree of what follows it comes to the root that was signed, so that the
- * events are those of the log; the state is, where it leads to the digests that checkpoints in those events attest.
+ * BackupBase describes the state that a backup starts from. The events after it are verified
+ * against the signed root. The state is verified against the digests that the checkpoints in those
+ * events attest.
  */
 export interface BackupBase {
-  /** The last event in it. */
+  /** The last event in the state. */
   seq: string;
-  /** The tree of the events up to there: roots of its full subtrees, biggest first (RFC 9162). */
+  /** The tree of the events up to seq: the roots of its full subtrees, largest first (RFC 9162). */
   roots: Uint8Array[];
   /** SHA-256 of the state. */
   digest: Uint8Array;
-  /** Bytes of the state; and compressed (zstd), as the pieces have it. */
+  /** Size of the state in bytes: uncompressed, and zstd-compressed as stored in the chunks. */
   length: string;
   packedLength: string;
 }
 
-/** BackupState is a piece of the state, in order. */
+/** BackupState is the next chunk of the state. */
 export interface BackupState {
   piece: Uint8Array;
 }
 
 /**
- * BackupEntry is an entry of the log: one with events, verbatim, or who is a member from there on. The latter is in the digest of
- * every checkpoint, and so in what the tree stands for.
+ * BackupEntry is a log entry: either a verbatim entry with events, or the membership from that
+ * point on. The membership is part of every checkpoint's digest, so the tree covers it too.
  */
 export interface BackupEntry {
-  /** The frame of log.proto's Entry: u32 LE length, u32 LE CRC32C, u8 format, Entry. Empty in an entry of the other kind. */
+  /**
+   * The frame of log.proto's Entry: u32 LE length, u32 LE CRC32C, u8 format, Entry. Empty in a
+   * membership entry.
+   */
   frame: Uint8Array;
   members?: BackupMembers | undefined;
 }
 
-/** BackupMembers is who takes part in Raft. */
+/** BackupMembers is the Raft membership. */
 export interface BackupMembers {
-  /** One set of ids; while voters change, two, and each decides. */
+  /** One set of ids, or two during joint consensus. Each set needs its own quorum. */
   voters: BackupVoters[];
-  /** HOST:PORT by id, of those that follow too. */
+  /** HOST:PORT by id, including learners. */
   addresses: { [key: string]: string };
 }
 
@@ -87,9 +91,9 @@ export interface BackupVoters {
   ids: string[];
 }
 
-/** BackupEnd is the last record: a file without it was cut off. */
+/** BackupEnd is the last record. A file without it is truncated. */
 export interface BackupEnd {
-  /** Those with events. */
+  /** Number of entries with events. */
   entries: string;
   events: string;
 }

@@ -7,7 +7,7 @@ export const protobufPackage = "cvlan.v1";
 
 export const protobufFileName = "cvlan/v1/ca.proto";
 
-/** The cluster's certificate authority, and how another one takes its place. */
+/** The cluster's certificate authority (CA) and its rotation. */
 
 /** CaRecord is a certificate authority of the cluster. */
 export interface CaRecord {
@@ -17,31 +17,34 @@ export interface CaRecord {
   fingerprint: string;
 }
 
-/** CaPins are what programs of this cluster trust; each is sha256:HEX of an authority's SubjectPublicKeyInfo. */
+/**
+ * CaPins lists the CAs that this cluster's programs trust. Each pin is the sha256:HEX of a CA's
+ * SubjectPublicKeyInfo.
+ */
 export interface CaPins {
-  /** The one that signs comes first. */
+  /** The signing CA comes first. */
   trusted: string[];
-  /** Those that must not be trusted any more, newest last. */
+  /** CAs that must no longer be trusted, newest last. */
   retired: string[];
 }
 
-/** CaStatus answers GET /api/v1/cluster/ca. */
+/** CaStatus is the response to GET /api/v1/cluster/ca. */
 export interface CaStatus {
-  /** sha256:HEX of the authority that signs. */
+  /** sha256:HEX of the signing CA. */
   fingerprint: string;
-  /** Of the one before, while it is trusted; empty: there is none. */
+  /** Fingerprint of the former CA while it is still trusted, otherwise empty. */
   formerFingerprint: string;
-  /** When the new one took the place of the former one; absent where there is none. */
+  /** When the current CA replaced the former one. Absent if there is no former CA. */
   replacedAt?:
     | string
     | undefined;
-  /** Machines, vrouters and controllers that trust only the former one. */
+  /** Number of machines, vrouters and controllers that trust only the former CA. */
   waitingCount: number;
-  /** The first of them, at most 100. */
+  /** The first 100 of them. */
   waiting: CaWaiting[];
 }
 
-/** CaWaiting trusts only the former authority. */
+/** CaWaiting is a machine, vrouter or controller that trusts only the former CA. */
 export interface CaWaiting {
   /** member, vrouter, node. */
   kind: string;
@@ -49,13 +52,13 @@ export interface CaWaiting {
   name: string;
   /** Slug of a node's tenant. */
   tenant: string;
-  /** What it runs, as it last said. */
+  /** The last reported software version. */
   version: string;
   online: boolean;
 }
 
 /** CaRetireRequest is the body of POST cluster/ca/retire. */
 export interface CaRetireRequest {
-  /** Also if machines, vrouters or controllers are lost. */
+  /** Retires the former CA even if this locks out machines, vrouters or controllers. */
   force: boolean;
 }

@@ -14,15 +14,16 @@ export const protobufFileName = "cvlan/v1/consequence.proto";
  */
 
 /**
- * ConsequenceList answers GET RESOURCE/consequences, for example tenants/{t}/api-keys/{api_key}/consequences, and POST
- * tenants/{t}/nodes:consequences. The request changes nothing. A deleted user or API key is still found by its id.
+ * ConsequenceList is the response to GET RESOURCE/consequences, for example
+ * tenants/{t}/api-keys/{api_key}/consequences, and POST tenants/{t}/nodes:consequences. The request
+ * changes nothing. A deleted user or API key is still found by its id.
  */
 export interface ConsequenceList {
   /** Sorted by effect and kind; at most 1,000 for each pair of them. */
   items: Consequence[];
   /** Number of items beyond that limit. */
   omitted: number;
-  /** The audit record of this controller does not cover all that the user or API key created. */
+  /** This controller's audit log does not cover everything that the user or API key created. */
   incomplete: boolean;
   /** The user or API key to be deleted is the caller. */
   isCaller: boolean;
@@ -31,17 +32,16 @@ export interface ConsequenceList {
 /** Consequence is one affected resource. */
 export interface Consequence {
   /**
-   * deleted: the resource is deleted too.
-   * blocks: the rule or test refers to the group, so the deletion is refused.
-   * unmatched: the selector `cause` of the rule or test will match nothing, not even a replacement of the same name.
-   * loses_member: the group loses `cause`; or the rule or test refers to such a group.
-   * loses_exit, loses_gateway: the device loses its exit node, or its only path into the CVLAN.
-   * suspended: the route is out of service while its node is disabled.
-   * unusable: the token enrols no more machines.
-   * enrols_again: the node `cause` enrolled with this token, which is still active.
-   * outlives: the user or API key created the resource, directly or indirectly, and it still grants access.
-   * password_set, role_set: `created_by` was the last to reset the password, or to set the role, of this user.
-   * key_set: `created_by` set the current WireGuard key of this device.
+   * deleted: the resource is deleted too. blocks: the rule or test refers to the group, so the
+   * deletion is rejected. unmatched: the selector `cause` of the rule or test will match nothing,
+   * not even a replacement of the same name. loses_member: the group loses `cause`; or the rule or
+   * test refers to such a group. loses_exit, loses_gateway: the device loses its exit node, or its
+   * only path into the CVLAN. suspended: the route is out of service while its node is disabled.
+   * unusable: the token enrols no more machines. enrols_again: the node `cause` enrolled with this
+   * token, which is still active. outlives: the user or API key created the resource, directly or
+   * indirectly, and it still grants access. password_set, role_set: `created_by` was the last to
+   * reset the password, or to set the role, of this user. key_set: `created_by` set the current
+   * WireGuard key of this device.
    */
   effect: string;
   /** api_key, gateway, group, member, node, route, rule, site, test, token, user, vrouter. */
@@ -50,19 +50,19 @@ export interface Consequence {
   id: string;
   /** A route has its prefix here, a test its number, a gateway its CVLAN, and a token its id. */
   name: string;
-  /** Slug; empty for resources of the cluster. */
+  /** Slug; empty for cluster-wide resources. */
   tenant: string;
   /** Name of the CVLAN of a node, route, site, gateway or token. */
   cvlan: string;
   /** The selector or name through which the resource is affected: node:db. */
   cause: string;
-  /** Of a rule or test: allow, deny. */
+  /** For a rule or test: allow, deny. */
   action: string;
-  /** Of a user or an API key. */
+  /** The role of a user or an API key. */
   role: string;
-  /** Of a token: the number of machines that it can still enrol. */
+  /** For a token: the number of machines that it can still enrol. */
   usesLeft: number;
-  /** Of a token, an API key, or the unused join token of a vrouter or member. */
+  /** Expiry of a token, an API key, or the unused join token of a vrouter or cluster member. */
   expiresAt?:
     | string
     | undefined;
@@ -77,7 +77,7 @@ export interface Consequence {
    * administrator has to decide, as for a site, a controller that has joined, or the caller's own account.
    */
   remedy: string;
-  /** Below /api/v1; empty without a remedy. */
+  /** Relative to /api/v1; empty without a remedy. */
   path: string;
 }
 
@@ -85,11 +85,14 @@ export interface Consequence {
 export interface NodeConsequencesRequest {
   /** Ids or names, at most 10,000. */
   nodes: string[];
-  /** Asks about disabling the nodes instead of deleting them. */
+  /** Reports the consequences of disabling the nodes instead of deleting them. */
   disable: boolean;
 }
 
-/** DeletedNameList answers GET tenants/{t}/policy/deleted: the deleted resources that rules and tests refer to. */
+/**
+ * DeletedNameList is the response to GET tenants/{t}/policy/deleted: the deleted resources that
+ * rules and tests refer to.
+ */
 export interface DeletedNameList {
   items: DeletedName[];
 }

@@ -9,7 +9,7 @@ export const protobufFileName = "cvlan/v1/cvlan.proto";
 
 /** CVLANs: virtual networks of a tenant. */
 
-/** Cvlan as people and scripts see it. */
+/** Cvlan is the API representation of a CVLAN. */
 export interface Cvlan {
   id: string;
   tenantId: string;
@@ -34,18 +34,18 @@ export interface CvlanCreateRequest {
   ipv6Cidr: string;
 }
 
-/** CvlanUpdateRequest is the body of PATCH tenants/{t}/cvlans/{c}; what is absent stays. */
+/** CvlanUpdateRequest is the body of PATCH tenants/{t}/cvlans/{c}. Absent fields are unchanged. */
 export interface CvlanUpdateRequest {
   name?: string | undefined;
 }
 
-/** CvlanList answers GET tenants/{t}/cvlans. */
+/** CvlanList is the response to GET tenants/{t}/cvlans. */
 export interface CvlanList {
   items: Cvlan[];
   nextCursor: string;
 }
 
-/** CvlanEvent is a fact about one CVLAN. */
+/** CvlanEvent is an event about one CVLAN. */
 export interface CvlanEvent {
   created?: CvlanCreated | undefined;
   updated?: CvlanUpdated | undefined;

@@ -8,7 +8,7 @@ export const protobufPackage = "cvlan.v1";
 
 export const protobufFileName = "cvlan/v1/export.proto";
 
-/** The record as a file: events, and for what is left out, hashes that stand for it in the tree. */
+/** The export format of the log: events, with subtree hashes in place of omitted events. */
 
 /**
  * ExportRecord is one record of an export: a header, then events and hidden subtrees in the order of the log, then an end.
@@ -21,13 +21,13 @@ export interface ExportRecord {
   end?: ExportEnd | undefined;
 }
 
-/** ExportHeader says what the file is of. */
+/** ExportHeader describes the contents of the file. */
 export interface ExportHeader {
   /** 32 hex digits. */
   epoch: string;
   /** UUID of the tenant whose events are shown; empty = all. */
   tenantId: string;
-  /** The first event that may be shown; those before are hidden. */
+  /** The first event that may be shown. Earlier events are hidden. */
   fromSeq: string;
   /** The last event, shown or hidden: the size of the tree. */
   toSeq: string;
@@ -37,24 +37,27 @@ export interface ExportHeader {
 
 /** ExportEvent is one event, one leaf of the tree. */
 export interface ExportEvent {
-  /** The event as the log has it; where redacted, encoded anew without its secrets. */
+  /** The event as stored in the log. If redacted, it is re-encoded without its secrets. */
   event: Uint8Array;
-  /** SHA-256(0x00, event as the log has it), 32 bytes: RFC 9162 section 2.1. */
+  /** SHA-256(0x00, event as stored in the log), 32 bytes: RFC 9162 section 2.1. */
   leaf: Uint8Array;
-  /** Secrets, or hashes that could be guessed against, were taken out: the leaf is proven, what is shown is not. */
+  /**
+   * Secrets, or hashes that would allow offline guessing, were removed. The leaf is proven, but the
+   * shown event is not.
+   */
   redacted: boolean;
-  /** The same to read, in NDJSON alone; without secrets. */
+  /** The decoded event without secrets. NDJSON only. */
   decoded?: Event | undefined;
 }
 
-/** ExportHidden stands for 2^level events in a row, the first of which follows the record before. */
+/** ExportHidden replaces 2^level consecutive events, starting right after the previous record. */
 export interface ExportHidden {
   level: number;
   /** Root of their subtree, 32 bytes. */
   root: Uint8Array;
 }
 
-/** ExportEnd is the last record: a file without it was cut off. */
+/** ExportEnd is the last record. A file without it is truncated. */
 export interface ExportEnd {
   /** Events shown. */
   events: string;

@@ -7,9 +7,9 @@ export const protobufPackage = "cvlan.v1";
 
 export const protobufFileName = "cvlan/v1/group.proto";
 
-/** Groups: named sets of nodes and users of one tenant. Access rules name them. */
+/** Groups: named sets of nodes and users of one tenant. Access rules refer to them. */
 
-/** Group as people and scripts see it. */
+/** Group is the API representation of a group. */
 export interface Group {
   id: string;
   tenantId: string;
@@ -17,7 +17,7 @@ export interface Group {
   name: string;
   /** At most 1024 bytes. */
   description: string;
-  /** How many nodes and users are in it; GET tenants/{t}/groups/{group}/members names them. */
+  /** Number of nodes and users in the group. GET tenants/{t}/groups/{group}/members lists them. */
   nodes: number;
   users: number;
   createdAt?: string | undefined;
@@ -29,25 +29,31 @@ export interface Group {
 export interface GroupCreateRequest {
   name: string;
   description: string;
-  /** Its first members, by id or name; 1000 in all at most. */
+  /** Initial members, by id or name; at most 1000 in total. */
   nodes: string[];
   users: string[];
 }
 
-/** GroupUpdateRequest is the body of PATCH tenants/{t}/groups/{group}: all of it is done, or nothing. What is absent stays. */
+/**
+ * GroupUpdateRequest is the body of PATCH tenants/{t}/groups/{group}. It is applied atomically, and
+ * absent fields are unchanged.
+ */
 export interface GroupUpdateRequest {
   name?: string | undefined;
   description?:
     | string
     | undefined;
-  /** Members that come and go, by id or name; 1000 in all at most. A member that is there already, or not there, is no error. */
+  /**
+   * Members to add and remove, by id or name; at most 1000 in total. Adding an existing member or
+   * removing a non-member is not an error.
+   */
   addNodes: string[];
   removeNodes: string[];
   addUsers: string[];
   removeUsers: string[];
 }
 
-/** GroupList answers GET tenants/{t}/groups. */
+/** GroupList is the response to GET tenants/{t}/groups. */
 export interface GroupList {
   items: Group[];
   nextCursor: string;
@@ -61,12 +67,15 @@ export interface GroupMember {
   name: string;
 }
 
-/** GroupMemberList answers GET tenants/{t}/groups/{group}/members: nodes first, then users, each by name. */
+/**
+ * GroupMemberList is the response to GET tenants/{t}/groups/{group}/members: nodes first, then
+ * users, each by name.
+ */
 export interface GroupMemberList {
   items: GroupMember[];
 }
 
-/** GroupEvent is a fact about one group. Came with feature level 5. */
+/** GroupEvent is an event about one group. Added in feature level 5. */
 export interface GroupEvent {
   created?: GroupCreated | undefined;
   updated?: GroupUpdated | undefined;

@@ -23,8 +23,8 @@ export const protobufPackage = "cvlan.v1";
 export const protobufFileName = "cvlan/v1/log.proto";
 
 /**
- * The words of the log: what an entry is and the envelope every event travels in (docs/contributing.md).
- * Bytes of entries and events are stored, served and hashed as written; they are never re-encoded.
+ * The log format: entries and the envelope of every event (docs/contributing.md). Bytes of entries
+ * and events are stored, served and hashed as written; they are never re-encoded.
  */
 
 /** Entry is the payload of one Raft entry: the events of the commands that were decided together. */
@@ -41,25 +41,25 @@ export interface Entry {
   events: Uint8Array[];
 }
 
-/** Actor is who did it, as proven at the door. */
+/** Actor is the originator of an event, as authenticated by the listener. */
 export interface Actor {
   /** user, api_key, node, token, vrouter, system. */
   kind: string;
   /** UUID; empty for system. */
   id: string;
-  /** The name at that time, for people. */
+  /** The human-readable name at the time of the event. */
   name: string;
 }
 
-/** Event is one fact. */
+/** Event is one state change in the log. */
 export interface Event {
   /** Sequence number in the log, from 1. */
   seq: string;
-  /** Time of the event; never less than that of the event before. */
+  /** Time of the event; never earlier than that of the previous event. */
   time?:
     | string
     | undefined;
-  /** The tenant's own running number, from 1; 0 for a global event. */
+  /** The tenant's own sequence number, from 1; 0 for a global event. */
   tenantSeq: string;
   /** UUID; empty for a global event. */
   tenantId: string;
@@ -69,17 +69,21 @@ export interface Event {
   /** Random 128-bit id of the command, as UUID; makes the Merkle leaf unguessable. */
   commandId: string;
   requestId: string;
-  /** Why, in the words of who asked. */
+  /** The reason that the caller gave. */
   reason: string;
-  /** Address that the request came from. */
+  /** Source address of the request. */
   source: string;
   /**
-   * Only on a command's first event: the caller's Idempotency-Key, and HMAC-SHA256 of the request (method, path and
-   * body) under a key of the cluster's: a body may hold a password, which nobody may guess against.
+   * Only on a command's first event: the caller's Idempotency-Key, and an HMAC-SHA256 of the
+   * request (method, path and body) under a cluster key. The hash is keyed to prevent offline
+   * guessing of a password in the body.
    */
   idempotencyKey: string;
   bodyHash: Uint8Array;
-  /** Only on a command's first event: the door's session and the command's number in it (0 = none). */
+  /**
+   * Only on a command's first event: the listener's session and the command's number in it (0 =
+   * none).
+   */
   session: string;
   sessionN: string;
   system?: SystemEvent | undefined;
@@ -103,6 +107,6 @@ export interface Event {
 /** EventList is a page of events in the API, oldest first. */
 export interface EventList {
   items: Event[];
-  /** Sequence number to go on from; 0 at the end. */
+  /** Sequence number at which the next page starts; 0 at the end. */
   nextSeq: string;
 }

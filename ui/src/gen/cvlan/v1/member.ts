@@ -9,62 +9,68 @@ export const protobufPackage = "cvlan.v1";
 
 export const protobufFileName = "cvlan/v1/member.proto";
 
-/** Members: the controllers of the cluster, how one is let in, and what it is given when it comes. */
+/** Cluster members: the controllers, how they are admitted, and what they receive when they join. */
 
-/** Member as people and scripts see it. */
+/** Member is the API representation of a cluster member. */
 export interface Member {
-  /** Number in Raft and in the log: the seq of its MemberAdmitted event, 1 for the founder; never used again. */
+  /**
+   * Id in Raft and in the log: the seq of its MemberAdmitted event, or 1 for the founder. Never
+   * reused.
+   */
   id: string;
   /** Unique among members. */
   name: string;
   /** admitted, joined; expired: the join token was not used in time. */
   state: string;
-  /** HOST:PORT where other members reach it; empty until it joined. */
+  /** HOST:PORT at which other members reach it; empty until it has joined. */
   address: string;
-  /** Software version that it last said it runs. */
+  /** The last reported software version. */
   version: string;
-  /** What it advertises: node doors and REST doors. */
+  /** The advertised URLs of its agent and admin listeners. */
   nodeUrls: string[];
   apiUrls: string[];
-  /** Absent for the founder, which nobody admitted. */
+  /** Absent for the founder, which was never admitted. */
   admittedAt?:
     | string
     | undefined;
-  /** Absent until it joined. */
+  /** Absent until it has joined. */
   joinedAt?:
     | string
     | undefined;
-  /** Until when its join token is good; absent for the founder. */
+  /** Expiry of its join token; absent for the founder. */
   expiresAt?:
     | string
     | undefined;
-  /** Sequence number of its last MemberEvent: the ETag. What it advertises does not count. */
+  /**
+   * Sequence number of its last MemberEvent, used as the ETag. Changes to its advertised URLs do
+   * not count.
+   */
   revision: string;
   /**
-   * From here on what Raft says, as the member that answers sees it.
-   * leader, follower (it votes), learner (it does not); empty: not in Raft.
+   * This and the following fields are the Raft state as seen by the responding member. leader,
+   * follower (a voter), learner (not a voter); empty if not in Raft.
    */
   role: string;
   voter: boolean;
-  /** Milliseconds since it answered the member that is asked; absent: never. */
+  /** Milliseconds since it last responded to the queried member; absent if it never has. */
   heardMs?:
     | string
     | undefined;
-  /** Its clock minus that of the member that answers, milliseconds. */
+  /** Its clock minus that of the responding member, in milliseconds. */
   skewMs?:
     | string
     | undefined;
-  /** Entries of the log that it lacks; only the leader knows. */
+  /** Number of log entries that it lacks; only the leader knows this. */
   behind?:
     | string
     | undefined;
-  /** Why it does not vote though it could; only the leader knows. */
+  /** Why it is not yet a voter although it is eligible; only the leader knows this. */
   waits: string;
-  /** Who made its join token; only until it joined. */
+  /** The creator of its join token; present only until it has joined. */
   createdBy?: Maker | undefined;
 }
 
-/** MemberList is every member, by id. */
+/** MemberList lists all members, sorted by id. */
 export interface MemberList {
   items: Member[];
   /** As in ClusterStatus. */
@@ -74,25 +80,28 @@ export interface MemberList {
 /** MemberAddRequest is the body of POST cluster/members. */
 export interface MemberAddRequest {
   name: string;
-  /** How long the join token is good, 60 s to 7 days; an hour where absent. */
+  /** Lifetime of the join token, 60 s to 7 days. Defaults to one hour. */
   expiresInSeconds: string;
 }
 
-/** MemberAddResponse is the only place where the join token's text is ever shown. */
+/** MemberAddResponse is the only response that contains the join token. */
 export interface MemberAddResponse {
   member?: Member | undefined;
   joinToken: string;
-  /** The request was sent again under its Idempotency-Key: the token was in the first answer alone. */
+  /**
+   * The request was a retry with the same Idempotency-Key. Only the first response contained the
+   * token.
+   */
   shownOnce: boolean;
 }
 
 /** LeaderTransferRequest is the body of POST cluster/transfer-leader. */
 export interface LeaderTransferRequest {
-  /** Id or name of a voter; empty = the one that has most of the log. */
+  /** Id or name of a voter. Empty selects the voter with the most complete log. */
   to: string;
 }
 
-/** JoinTokenClaims are what a join token says. Wire form: "cvm_" + base64url(claims). */
+/** JoinTokenClaims are the contents of a join token. Wire form: "cvm_" + base64url(claims). */
 export interface JoinTokenClaims {
   memberId: string;
   /** 32 random bytes; the log has only their hash. */
@@ -103,14 +112,17 @@ export interface JoinTokenClaims {
   addresses: string[];
 }
 
-/** JoinRequest is what a machine that wants to be a member sends, over TLS to a server that its token's CA vouches for. */
+/**
+ * JoinRequest is sent by a controller that wants to join, over TLS to a server certified by its
+ * token's CA.
+ */
 export interface JoinRequest {
   memberId: string;
   /** As in the token. */
   secret: Uint8Array;
   /** PKCS #10, DER; signed with the key that the member keeps. */
   csr: Uint8Array;
-  /** HOST:PORT where other members shall reach it. */
+  /** HOST:PORT at which other members will reach it. */
   address: string;
   version: string;
 }
@@ -123,74 +135,84 @@ export interface JoinPeer {
 }
 
 /**
- * JoinResponse is all that a new member keeps in keys/, or why it gets nothing. The cluster's keys are not in it: it
- * follows first, and gets them when it is to vote.
+ * JoinResponse contains everything that a new member stores in keys/, or the reason for a
+ * rejection. It omits the cluster keys: a new member starts as a learner and receives them when it
+ * is promoted to voter.
  */
 export interface JoinResponse {
   /** 32 hex digits. */
   epoch: string;
   /** DER of the embedded CA's certificate. */
   caCertificate: Uint8Array;
-  /** DER of the member's own. */
+  /** DER of the member's own certificate. */
   certificate: Uint8Array;
   members: JoinPeer[];
-  /** Stable snake_case; empty where it was let in. */
+  /** Stable snake_case error code; empty if the member was accepted. */
   refused: string;
   /** What happened and what to do. */
   detail: string;
   /**
-   * Whose certificate it is; where a rebuild was only looked at, who would be rebuilt. Absent in the answer to a join,
-   * whose token says it.
+   * The member that the certificate belongs to; in a dry run, the member that would be rebuilt.
+   * Absent in a join response, because the token contains it.
    */
   memberId: string;
-  /** Its name; likewise. */
+  /** That member's name, present in the same cases. */
   name: string;
   /**
-   * Present while another authority is trusted beside the one in ca_certificate: DER of the certificate that connects them,
-   * and of the former one.
+   * Present while a second CA is trusted beside the one in ca_certificate: DER of the
+   * cross-certificate, and of the former CA's certificate.
    */
   crossCertificate: Uint8Array;
   formerCaCertificate: Uint8Array;
 }
 
-/** RebuildRequest is what a member that lost its log sends, proven by its certificate. The answer is a JoinResponse. */
+/**
+ * RebuildRequest is sent by a member that lost its log, authenticated by its certificate. The
+ * response is a JoinResponse.
+ */
 export interface RebuildRequest {
-  /** The log it belongs to, 32 hex digits. */
+  /** The epoch of its log, 32 hex digits. */
   epoch: string;
-  /** Random, kept until it is done: with the same one it may be asked again. */
+  /** Random, and kept until the rebuild completes. The request can be retried with the same secret. */
   secret: Uint8Array;
   /** PKCS #10, DER; signed with the key of its certificate. */
   csr: Uint8Array;
-  /** HOST:PORT where other members shall reach it; empty = as before. */
+  /** HOST:PORT at which other members will reach it; empty leaves it unchanged. */
   address: string;
   version: string;
-  /** Only to know whether it would be done. */
+  /** Dry run: only checks whether the rebuild would be accepted. */
   look: boolean;
 }
 
-/** VoterQuestion is what one member asks of another, both proven by their certificates. The answer is a VoterAnswer. */
+/**
+ * VoterQuestion is a request between members, mutually authenticated by their certificates. The
+ * response is a VoterAnswer.
+ */
 export interface VoterQuestion {
-  /** From who has no keys to one who votes: a request that came to one of its doors, and takes them. */
+  /**
+   * From a member without the cluster keys to a voter: a request that arrived at one of its
+   * listeners and needs the keys.
+   */
   request?:
     | ForwardedRequest
     | undefined;
-  /** Likewise: a certificate of its own. */
+  /** From a member without the cluster keys to a voter: a request for its own certificate. */
   certificate?:
     | CertificateRequest
     | undefined;
-  /** From one who votes to one who is about to: keep these. */
+  /** From a voter to a member about to be promoted: the keys to store. */
   keys?:
     | ClusterKeys
     | undefined;
-  /** To one who votes: what it signs of the log. */
+  /** To a voter: a request for its signed tree head. */
   treeHead?:
     | TreeHeadRequest
     | undefined;
-  /** From one who votes to the one who leads: a vrouter lives. */
+  /** From a voter to the leader: a vrouter's heartbeat. */
   vrouterAlive?:
     | VRouterAlive
     | undefined;
-  /** From one who votes to another one who votes: keep this cluster key, too. It may soon seal the log's secrets. */
+  /** Between voters: an additional cluster key to store. It may soon seal the log's secrets. */
   nextKey?:
     | ClusterKeys
     | undefined;
@@ -203,8 +225,9 @@ export interface VoterQuestion {
 }
 
 /**
- * IdentityProbe describes an agent that connects as a node which is online already. The body of the reply is one byte:
- * 0 unknown, 1 no live stream, 2 a live stream that may be younger than the agent's, 3 a live stream of another process.
+ * IdentityProbe describes an agent that connects as a node which is already online. The body of the
+ * reply is one byte: 0 unknown, 1 no live stream, 2 a live stream that may be younger than the
+ * agent's, 3 a live stream of another process.
  */
 export interface IdentityProbe {
   nodeId: string;
@@ -214,7 +237,7 @@ export interface IdentityProbe {
   source: string;
   /** Upper bound for the time since the agent connected. */
   ageMs: string;
-  /** False if the agent has no checkpoint, as after a refusal. */
+  /** False if the agent has no checkpoint, as after a rejection. */
   hasMap: boolean;
 }
 
@@ -230,8 +253,8 @@ export interface WebCertificateRequest {
 }
 
 /**
- * VRouterAlive is a vrouter's sign of life that came to another member. The body of the answer is a VRouterAliveResponse,
- * as JSON.
+ * VRouterAlive is a vrouter heartbeat that another member received. The response body is a
+ * VRouterAliveResponse as JSON.
  */
 export interface VRouterAlive {
   vrouterId: string;
@@ -242,38 +265,44 @@ export interface VRouterAlive {
 export interface TreeHeadRequest {
   /** 32 hex digits. */
   epoch: string;
-  /** Events. */
+  /** Tree size in events. */
   size: string;
 }
 
-/** ForwardedRequest is an HTTP request whole; what it may do is decided by its own credentials, where it is carried out. */
+/**
+ * ForwardedRequest is a complete HTTP request. The member that executes it authorizes it by the
+ * request's own credentials.
+ */
 export interface ForwardedRequest {
-  /** It came to the machines' door; else to REST. */
+  /** True if it arrived at the agent listener, false for the admin listener. */
   machines: boolean;
   method: string;
-  /** With its query. */
+  /** Includes the query string. */
   path: string;
   headers: ForwardedHeader[];
   body: Uint8Array;
-  /** IP address that it came from. */
+  /** Source IP address. */
   source: string;
 }
 
-/** ForwardedHeader is one header of a request or an answer. */
+/** ForwardedHeader is one header of a request or a response. */
 export interface ForwardedHeader {
   name: string;
   value: Uint8Array;
 }
 
-/** CertificateRequest asks for a certificate of the member that sends it. */
+/** CertificateRequest requests a certificate for the sending member. */
 export interface CertificateRequest {
   /** PKCS #10, DER. */
   csr: Uint8Array;
-  /** Host names and addresses of its doors; empty = the certificate that it proves itself with to members. */
+  /**
+   * Host names and addresses of its listeners. Empty requests the certificate with which it
+   * authenticates to other members.
+   */
   names: string[];
 }
 
-/** ClusterKeys is what voters have in keys/, and nobody else. */
+/** ClusterKeys holds the keys that only voters store in keys/. */
 export interface ClusterKeys {
   /** Name of the cluster key. */
   id: string;
@@ -283,30 +312,33 @@ export interface ClusterKeys {
   caKey: string;
 }
 
-/** VoterAnswer answers a VoterQuestion. */
+/** VoterAnswer is the response to a VoterQuestion. */
 export interface VoterAnswer {
-  /** Stable snake_case, and nothing was done; empty where it was. */
+  /** Stable snake_case error code if the request was rejected without effect; empty on success. */
   refused: string;
   /** What happened and what to do. */
   detail: string;
-  /** Of a request: its answer. */
+  /** For a forwarded request: its response. */
   status: number;
   headers: ForwardedHeader[];
   body: Uint8Array;
-  /** Of a certificate request: DER. */
+  /** For a certificate request: the certificate, DER. */
   certificate: Uint8Array;
-  /** Of a tree head request: a note that it signed. */
+  /** For a tree head request: the signed note. */
   note: string;
 }
 
-/** MemberEvent is a fact about one member. The founder has no MemberAdmitted: it comes with Bootstrapped. */
+/**
+ * MemberEvent is an event about one cluster member. The founder has no MemberAdmitted; it is
+ * created by Bootstrapped.
+ */
 export interface MemberEvent {
   admitted?: MemberAdmitted | undefined;
   joined?: MemberJoined | undefined;
   removed?: MemberRemoved | undefined;
 }
 
-/** MemberAdmitted lets a machine become a member, once. */
+/** MemberAdmitted allows a controller to join the cluster once. */
 export interface MemberAdmitted {
   /** The seq of this event. */
   memberId: string;
@@ -316,19 +348,22 @@ export interface MemberAdmitted {
   expiresAt?: string | undefined;
 }
 
-/** MemberJoined says where a member is and what it runs: when it comes in, and again where either changed. */
+/** MemberJoined records a member's address and version, when it joins and whenever either changes. */
 export interface MemberJoined {
   memberId: string;
   /** HOST:PORT. */
   address: string;
-  /** SHA-256 of its certificate's SubjectPublicKeyInfo, 32 bytes; never another for the same member. */
+  /** SHA-256 of its certificate's SubjectPublicKeyInfo, 32 bytes; it never changes for a member. */
   keySha256: Uint8Array;
   version: string;
-  /** Ed25519 public key that it signs tree heads with, 32 bytes; empty in events of versions that did not. */
+  /**
+   * Ed25519 public key that it signs tree heads with, 32 bytes. Empty in events from versions that
+   * did not sign.
+   */
   noteKey: Uint8Array;
 }
 
-/** MemberRemoved ends a membership; its id does not come back. */
+/** MemberRemoved ends a membership. The id is never reused. */
 export interface MemberRemoved {
   memberId: string;
 }

@@ -10,9 +10,9 @@ export const protobufPackage = "cvlan.v1";
 
 export const protobufFileName = "cvlan/v1/node.proto";
 
-/** Nodes: machines in one CVLAN, and the doors they come through. */
+/** Nodes of a CVLAN, and the agent listener's messages for discovery, enrolment and renewal. */
 
-/** Node as people and scripts see it. */
+/** Node is the API representation of a node. */
 export interface Node {
   id: string;
   tenantId: string;
@@ -36,35 +36,44 @@ export interface Node {
   createdAt?: string | undefined;
   updatedAt?: string | undefined;
   revision: string;
-  /** It is connected to a member: the same on every member, a moment after it came or went. */
+  /**
+   * The node is connected to a controller. All cluster members agree on this shortly after it
+   * connects or disconnects.
+   */
   online: boolean;
-  /** Now, on the member that it is connected to; elsewhere when it last came or went. Absent where it never came. */
+  /**
+   * The current time on the controller that the node is connected to. On others, the time of its
+   * last connect or disconnect. Absent if it never connected.
+   */
   lastSeenAt?:
     | string
     | undefined;
-  /** UUID of the token it registered with; empty = created by hand, a plain WireGuard device. */
+  /** UUID of the token that it registered with. Empty for a manually created plain WireGuard device. */
   tokenId: string;
-  /** What it is for, in the words of who looks after it; at most 1024 bytes. */
+  /** Free-form description, at most 1024 bytes. */
   description: string;
-  /** What the machine says of its paths. Only the controller that it is connected to knows it. */
+  /** The path health that the machine reports. Only the controller that it is connected to knows it. */
   health?:
     | Health
     | undefined;
-  /** A plain WireGuard device whose file has one peer, the gateway of its CVLAN: new machines need no new file. */
+  /**
+   * A plain WireGuard device whose only peer is its CVLAN's gateway, so its file need not change
+   * when machines are added.
+   */
   throughGateway: boolean;
-  /** It is the gateway of its CVLAN, which a vrouter plays. */
+  /** The node is its CVLAN's gateway, hosted by a vrouter. */
   gateway: boolean;
-  /** What keeps packets from passing, although it may be online: the same on every member. */
+  /** Faults that block traffic even if the node is online. Identical on every cluster member. */
   faults: Fault[];
-  /** Id of the exit of a plain WireGuard device: the machine that takes its packets for the internet. Empty = none. */
+  /** Id of a plain WireGuard device's exit node, which forwards its internet traffic. Empty if none. */
   exitId: string;
-  /** Name of that machine; empty if it was deleted. */
+  /** Name of the exit node; empty if it was deleted. */
   exit: string;
-  /** The version that an administrator wants the machine to have, until it runs it. */
+  /** The desired agent version, until the machine runs it. */
   upgradeTo: string;
   /**
-   * `online` says whether it is connected. False for a plain device, unless the gateway of its CVLAN reports which devices
-   * it hears. `last_seen_at` is then when the gateway last heard it.
+   * True if `online` is meaningful. False for a plain device, unless its CVLAN's gateway reports
+   * device presence. `last_seen_at` is then when the gateway last saw the device.
    */
   presenceKnown: boolean;
   /** The WireGuard file of a device: current, outdated, or unknown if none is on record. Empty for other nodes. */
@@ -108,8 +117,8 @@ export interface DeviceFile {
 }
 
 /**
- * NodeConfigRequest is the body of PUT tenants/{t}/nodes/{n}/config. It records that a device gets a WireGuard file with
- * today's content. Render the file after this request.
+ * NodeConfigRequest is the body of PUT tenants/{t}/nodes/{n}/config. It records that a device gets
+ * a WireGuard file with the current content. Render the file after this request.
  */
 export interface NodeConfigRequest {
   /** Replaces the device's public key, base64. Its old file stops working at once. */
@@ -143,7 +152,10 @@ export interface DeviceConfig {
   routersDigest: string;
 }
 
-/** DeviceConfigSummary answers GET tenants/{t}/cvlans/{c}/configs: the active devices, by Node.config_state. */
+/**
+ * DeviceConfigSummary is the response to GET tenants/{t}/cvlans/{c}/configs: the active devices, by
+ * Node.config_state.
+ */
 export interface DeviceConfigSummary {
   /** At most 20 names. */
   outdated: string[];
@@ -162,119 +174,144 @@ export interface NodeCreateRequest {
   tags: string[];
   endpoints: string[];
   description: string;
-  /** False: machines reach it directly, also if its CVLAN has a gateway. Absent = through the gateway, if there is one. */
+  /**
+   * If false, machines reach it directly even if its CVLAN has a gateway. If absent, it uses the
+   * gateway if there is one.
+   */
   throughGateway?:
     | boolean
     | undefined;
-  /** Id or name of its exit: a machine of its CVLAN that has a route to the internet. Absent = none. */
+  /**
+   * Id or name of its exit node: a machine in its CVLAN with a route to the internet. Absent if
+   * none.
+   */
   exit?: string | undefined;
 }
 
-/** NodeBulkRequest is the body of POST tenants/{t}/nodes:bulk: plain WireGuard devices, all or none. */
+/**
+ * NodeBulkRequest is the body of POST tenants/{t}/nodes:bulk. It creates plain WireGuard devices
+ * atomically.
+ */
 export interface NodeBulkRequest {
   /** 1 to 1000. */
   items: NodeCreateRequest[];
-  /** Only checks whether they could be added; the answer has no items then. */
+  /** Only checks whether the devices could be added. The response then has no items. */
   dryRun: boolean;
   /** With dry_run: checks up to 20,000 items as consecutive requests, each on the result of those before it. */
   inBatches?: boolean | undefined;
 }
 
-/** NodeBulkResponse answers it: the new nodes, in the order of the request. */
+/** NodeBulkResponse lists the new nodes in request order. */
 export interface NodeBulkResponse {
   items: Node[];
 }
 
-/** NodeUpdateRequest is the body of PATCH tenants/{t}/nodes/{n}: all of it is done, or nothing. What is absent stays. */
+/**
+ * NodeUpdateRequest is the body of PATCH tenants/{t}/nodes/{n}. It is applied atomically, and
+ * absent fields are unchanged.
+ */
 export interface NodeUpdateRequest {
   name?: string | undefined;
   status?: string | undefined;
   description?:
     | string
     | undefined;
-  /** Strings: all the tags that it is to have. */
+  /** Strings: the complete new set of tags. */
   tags?:
     | Array<any>
     | undefined;
-  /** Strings, ADDRESS:PORT, best first: all the endpoints that a plain WireGuard device is to have. */
+  /** Strings, ADDRESS:PORT, best first: the complete new endpoint list of a plain WireGuard device. */
   endpoints?:
     | Array<any>
     | undefined;
-  /** Of a plain WireGuard device; it needs a new file afterwards. */
+  /** Plain WireGuard devices only. The device needs a new file afterwards. */
   throughGateway?:
     | boolean
     | undefined;
-  /** The same. Id or name of its exit; empty: none. */
+  /**
+   * Id or name of the exit node; empty for none. Plain WireGuard devices only, and the device needs
+   * a new file afterwards.
+   */
   exit?:
     | string
     | undefined;
   /**
-   * The version that a machine is to install from its controllers, once it is connected; empty: none. Each request is
-   * another try.
+   * The desired version, which the machine installs from its controllers once it is connected;
+   * empty for none. Each request triggers a new attempt.
    */
   upgradeTo?: string | undefined;
 }
 
-/** NodeBulkChangeRequest is the body of PATCH tenants/{t}/nodes: all of these nodes are changed, or none. */
+/**
+ * NodeBulkChangeRequest is the body of PATCH tenants/{t}/nodes. It is applied to all nodes
+ * atomically.
+ */
 export interface NodeBulkChangeRequest {
   /** Ids or names, 1 to 10,000. */
   nodes: string[];
-  /** Their other tags stay. */
+  /** Other tags are kept. */
   addTags: string[];
   removeTags: string[];
-  /** Absent: as it is. */
+  /** Unchanged if absent. */
   status?:
     | string
     | undefined;
-  /** They are deleted, and nothing else is changed. */
+  /** Deletes the nodes and makes no other change. */
   delete: boolean;
   /** As in NodeUpdateRequest. */
   upgradeTo?: string | undefined;
 }
 
-/** NodeTagsRequest is the body of PUT tenants/{t}/nodes/{n}/tags: all that it is to have. */
+/** NodeTagsRequest is the body of PUT tenants/{t}/nodes/{n}/tags. It replaces all tags. */
 export interface NodeTagsRequest {
   tags: string[];
 }
 
-/** NodeEndpointsRequest is the body of PUT tenants/{t}/nodes/{n}/endpoints, of a plain WireGuard device: all that it is to have. */
+/**
+ * NodeEndpointsRequest is the body of PUT tenants/{t}/nodes/{n}/endpoints. It replaces all
+ * endpoints of a plain WireGuard device.
+ */
 export interface NodeEndpointsRequest {
   /** ADDRESS:PORT of its WireGuard socket, best first. */
   endpoints: string[];
 }
 
-/** NodeList answers GET tenants/{t}/nodes. */
+/** NodeList is the response to GET tenants/{t}/nodes. */
 export interface NodeList {
   items: Node[];
   nextCursor: string;
 }
 
 /**
- * NodeColumns answers GET tenants/{t}/nodes:columns: the list of nodes for programs that hold all of it, such as the web
- * page. It has a column for each field of Node, in which the n-th value belongs to the n-th node; keys are left out. The
- * oldest node comes first. X-Total-Count says how many the tenant has, also if the answer ends before.
+ * NodeColumns is the response to GET tenants/{t}/nodes:columns: a columnar node list for clients
+ * that hold all nodes, such as the web UI. It has a column for each field of Node except the keys;
+ * the n-th value belongs to the n-th node. The oldest node comes first. X-Total-Count is the
+ * tenant's node count, even if the response is truncated.
  */
 export interface NodeColumns {
   ids: string[];
   names: string[];
-  /** As numbers: the first one, then the difference to the node before. */
+  /**
+   * Addresses as integers, delta-encoded: the first value, then the difference from the previous
+   * node.
+   */
   ipv4Steps: string[];
   /** Empty if no node has any. */
   ipv6: string[];
-  /** The first one, then the difference to the node before. */
+  /** Delta-encoded: the first value, then the difference from the previous node. */
   revisionSteps: string[];
   /** Seconds since 1970. */
   createdS: number[];
-  /** Seconds since 1970, of nodes that are not connected; 0: it is, or it never was. */
+  /** Seconds since 1970, for disconnected nodes. 0 if the node is connected or never was. */
   lastSeenS: number[];
   cvlanIds?:
     | SharedTexts
     | undefined;
-  /** With blanks between. */
+  /** Space-separated. */
   tags?:
     | SharedTexts
     | undefined;
-  /** With blanks between. */
+  /** Space-separated. */
   endpoints?: SharedTexts | undefined;
   ownerIds?: SharedTexts | undefined;
   hostnames?: SharedTexts | undefined;
@@ -290,9 +327,9 @@ export interface NodeColumns {
   online: string;
   throughGateway: string;
   gateway: string;
-  /** Of the nodes that have any. */
+  /** Only for nodes that have faults. */
   faults: NodeFaults[];
-  /** Of the nodes that are connected to the controller that answers. */
+  /** Only for nodes that are connected to the responding controller. */
   health: NodeHealth[];
   upgradesTo?:
     | SharedTexts
@@ -305,21 +342,24 @@ export interface NodeColumns {
   attentions?: SharedTexts | undefined;
 }
 
-/** SharedTexts is a column of texts that many nodes have in common. */
+/** SharedTexts is a dictionary-encoded column of strings. */
 export interface SharedTexts {
-  /** Each text once. */
+  /** The distinct values. */
   texts: string[];
-  /** For each node the place of its text, from 0. Empty: each node has its own text, in their order, or all have the only one. */
+  /**
+   * For each node, the zero-based index of its value. Empty if there is one value per node in node
+   * order, or a single value for all.
+   */
   places: number[];
 }
 
-/** NodeHealth is what a machine says of its paths. */
+/** NodeHealth is the path health that a machine reports. */
 export interface NodeHealth {
   nodeId: string;
   health?: Health | undefined;
 }
 
-/** NodeEvent is a fact about one node. */
+/** NodeEvent is an event about one node. */
 export interface NodeEvent {
   created?: NodeCreated | undefined;
   updated?: NodeUpdated | undefined;
@@ -342,27 +382,27 @@ export interface NodeCreated {
   hostname: string;
   os: string;
   agentVersion: string;
-  /** Present where the machine came with a token. */
+  /** Present if the machine enrolled with a token. */
   enrolment?:
     | Enrolment
     | undefined;
-  /** Came with feature level 5; absent if empty. */
+  /** Added in feature level 5; absent if empty. */
   description?:
     | string
     | undefined;
-  /** True or absent. Both came with feature level 6. */
+  /** True or absent. Both were added in feature level 6. */
   throughGateway?: boolean | undefined;
   gateway?:
     | boolean
     | undefined;
-  /** As in Node; absent if there is none. Came with feature level 7. */
+  /** As in Node; absent if there is none. Added in feature level 7. */
   exitId?: string | undefined;
 }
 
-/** Enrolment ties a node to the registration that made it. */
+/** Enrolment ties a node to the registration that created it. */
 export interface Enrolment {
   tokenId: string;
-  /** SHA-256 of the CSR's SubjectPublicKeyInfo: the same key again is the same machine. */
+  /** SHA-256 of the CSR's SubjectPublicKeyInfo. The same key identifies the same machine. */
   csrKeyHash: Uint8Array;
   /** 16 bytes, chosen by the machine. */
   nonce: Uint8Array;
@@ -376,27 +416,30 @@ export interface NodeUpdated {
   status?:
     | string
     | undefined;
-  /** Came with feature level 5. */
+  /** Added in feature level 5. */
   description?:
     | string
     | undefined;
-  /** What the machine says of itself now. Peers are not told, and the revision stays. Came with feature level 5. */
+  /**
+   * The machine's currently reported details. Peers are not notified, and the revision is
+   * unchanged. Added in feature level 5.
+   */
   about?:
     | NodeAbout
     | undefined;
-  /** Came with feature level 6. */
+  /** Added in feature level 6. */
   throughGateway?:
     | boolean
     | undefined;
-  /** As in Node. Came with feature level 7. */
+  /** As in Node. Added in feature level 7. */
   exitId?:
     | string
     | undefined;
-  /** As in Node. Peers are not told. Came with feature level 7. */
+  /** As in Node. Peers are not notified. Added in feature level 7. */
   upgradeTo?: string | undefined;
 }
 
-/** NodeAbout is what a machine says of itself. */
+/** NodeAbout holds the details that a machine reports about itself. */
 export interface NodeAbout {
   hostname: string;
   os: string;
@@ -405,7 +448,7 @@ export interface NodeAbout {
 
 export interface NodeDeleted {
   nodeId: string;
-  /** Where it was. */
+  /** The CVLAN that the node was in. */
   cvlanId: string;
 }
 
@@ -414,14 +457,14 @@ export interface NodeEndpointsChanged {
   endpoints: string[];
 }
 
-/** NodeTagsChanged says which tags a node has from now on. Came with feature level 4. */
+/** NodeTagsChanged replaces a node's tags. Added in feature level 4. */
 export interface NodeTagsChanged {
   nodeId: string;
-  /** Sorted, each once. */
+  /** Sorted, without duplicates. */
   tags: string[];
 }
 
-/** NodeConfigIssued records the WireGuard file of a device. Came with feature level 8. */
+/** NodeConfigIssued records the WireGuard file of a device. Added in feature level 8. */
 export interface NodeConfigIssued {
   nodeId: string;
   config?:
@@ -431,25 +474,25 @@ export interface NodeConfigIssued {
   wgPublicKey?: Uint8Array | undefined;
 }
 
-/** DiscoverResponse answers GET /client/discover?tenant=SLUG. */
+/** DiscoverResponse is the response to GET /client/discover?tenant=SLUG. */
 export interface DiscoverResponse {
-  /** URLs of node doors. */
+  /** URLs of the agent listeners. */
   controllers: string[];
   /** sha256:HEX of the CA's SubjectPublicKeyInfo. */
   caFingerprint: string;
   /** X25519 public key, base64. */
   challengeKey: string;
-  /** Absent as long as the cluster has its first certificate authority. */
+  /** Absent until the cluster's CA is first rotated. */
   ca?: CaPins | undefined;
 }
 
 /**
- * OnlineResponse answers GET /client/online?node=ID&node=ID…: those of these peers, 64 at most, that are connected to a
- * controller.
+ * OnlineResponse is the response to GET /client/online?node=ID&node=ID… (at most 64 peers). It
+ * lists those that are connected to a controller.
  */
 export interface OnlineResponse {
   nodeIds: string[];
-  /** What keeps packets from passing through these nodes. */
+  /** Faults that block traffic through these nodes. */
   faults: NodeFaults[];
 }
 
@@ -461,7 +504,7 @@ export interface RegisterRequest {
   csr: string;
   /** X25519, base64. */
   wgPublicKey: string;
-  /** HMAC-SHA256 that the machine holds the WireGuard key, base64; see core::token::proof. */
+  /** HMAC-SHA256 proof of possession of the WireGuard key, base64; see core::token::proof. */
   proof: string;
   /** Hardware address, aa:bb:cc:dd:ee:ff; only for the device binding. */
   mac: string;
@@ -473,7 +516,7 @@ export interface RegisterRequest {
   endpoints: string[];
 }
 
-/** RegisterResponse makes the machine a node. */
+/** RegisterResponse completes a machine's enrolment. */
 export interface RegisterResponse {
   nodeId: string;
   /** PEM. */
@@ -483,13 +526,13 @@ export interface RegisterResponse {
   /** CIDR notation: 10.0.0.2/24, fd00::2/64. */
   addresses: string[];
   checkpoint: string;
-  /** The first part of the full map where it is in one part; else absent, and sync brings it. */
+  /** The full network map if it fits in one part. Otherwise absent, and sync delivers it. */
   map?: Map | undefined;
 }
 
 /** RenewRequest is the body of POST /client/renew. */
 export interface RenewRequest {
-  /** The node's certificate, PEM. It may be over, for 7 days at most. */
+  /** The node's certificate, PEM. It may have expired at most 7 days ago. */
   certificate: string;
   /** PKCS #10, PEM (RFC 2986), of the key that the node registered with. */
   csr: string;
@@ -497,12 +540,12 @@ export interface RenewRequest {
   caFingerprint?: string | undefined;
 }
 
-/** RenewResponse has the node's next certificate. */
+/** RenewResponse contains the node's new certificate. */
 export interface RenewResponse {
   /** PEM. */
   certificate: string;
   /** PEM, leaf's issuer first. */
   caChain: string[];
-  /** Absent as long as the cluster has its first certificate authority. */
+  /** Absent until the cluster's CA is first rotated. */
   ca?: CaPins | undefined;
 }

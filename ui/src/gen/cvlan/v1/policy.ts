@@ -8,16 +8,16 @@ export const protobufPackage = "cvlan.v1";
 export const protobufFileName = "cvlan/v1/policy.proto";
 
 /**
- * Policy: which machines of a tenant may reach which others. Rules have no order: an allow opens, a deny wins over every
- * allow, and all else is closed.
+ * Policy: the access rules between a tenant's machines. Rules are unordered. A deny overrides every
+ * allow, and the default is deny.
  */
 
-/** Policy is the access rules of one tenant, as people and scripts see them. */
+/** Policy is the API representation of a tenant's access rules. */
 export interface Policy {
   tenantId: string;
   /**
-   * In the order in which they were added. Every tenant begins with `within-cvlan`: all machines of a CVLAN reach each
-   * other.
+   * In insertion order. Every tenant starts with `within-cvlan`, which lets all machines of a CVLAN
+   * reach each other.
    */
   rules: PolicyRule[];
   services: PolicyService[];
@@ -28,11 +28,17 @@ export interface Policy {
     | undefined;
   /** 0 until the first change. */
   revision: string;
-  /** Machines keep to the rules, but for those that `warnings` names. */
+  /** Machines enforce the rules, except those named in `warnings`. */
   enforced: boolean;
-  /** What keeps rules from having an effect, a sentence each: machines with an agent that is too old, for example. */
+  /**
+   * Reasons why rules have no effect, one sentence each. An example is a machine whose agent is too
+   * old.
+   */
   warnings: string[];
-  /** The last change is on trial: the earlier rules come back then, unless somebody confirms it. Absent: it stays. */
+  /**
+   * The last change is awaiting confirmation and is rolled back at this time unless confirmed.
+   * Absent if the change is permanent.
+   */
   confirmBy?:
     | string
     | undefined;
@@ -56,9 +62,10 @@ export interface Policy {
 }
 
 /**
- * PolicyRule allows or denies. Selectors are any, same-cvlan, same-user, cvlan:NAME, group:NAME, tag:NAME, user:NAME,
- * node:NAME, networks in CIDR notation, subnet:NAME, subnet:CIDR and internet. A + between two of them means both, a list
- * means one of them. Events have ids in the place of names, except for subnets.
+ * PolicyRule allows or denies. Selectors are any, same-cvlan, same-user, cvlan:NAME, group:NAME,
+ * tag:NAME, user:NAME, node:NAME, networks in CIDR notation, subnet:NAME, subnet:CIDR and internet.
+ * A + between two selectors requires both; a list matches any of them. Events have ids instead of
+ * names, except for subnets.
  */
 export interface PolicyRule {
   /** Unique in the policy, [a-z0-9-], at most 63. */
@@ -66,21 +73,21 @@ export interface PolicyRule {
   /** Names of services, and ports: tcp/443, udp/1000-1010, tcp, udp, all. A rule has one of these two lists. */
   allow: string[];
   deny: string[];
-  /** Machines that open connections, and those of them that the rule is not about. */
+  /** Machines that initiate connections, and the exceptions among them. */
   from: string[];
   except: string[];
-  /** Machines that take connections, and those of them that the rule is not about. */
+  /** Machines that accept connections, and the exceptions among them. */
   to: string[];
   toExcept: string[];
-  /** The rule ends then. Absent: it stays. */
+  /** When the rule expires. Absent if it is permanent. */
   until?: string | undefined;
 }
 
-/** PolicyService is a name for ports. */
+/** PolicyService is a named set of ports. */
 export interface PolicyService {
   /** Unique in the policy, [a-z0-9-], at most 63. */
   name: string;
-  /** As tcp/443 and udp/1000-1010. */
+  /** For example tcp/443 or udp/1000-1010. */
   ports: string[];
 }
 
@@ -88,13 +95,14 @@ export interface PolicyService {
 export interface PolicySubnet {
   /** Unique in the policy, [a-z0-9-], at most 63. */
   name: string;
-  /** In CIDR notation. A request may have single addresses. */
+  /** In CIDR notation. A request may contain single addresses. */
   prefixes: string[];
 }
 
 /**
- * PolicyTest has to hold for every pair that it names. A deny test matches external addresses as a rule does, and an allow
- * test only with subnet: and internet. A change of rules, groups, tags or routes that adds a failure is refused.
+ * PolicyTest has to hold for every pair that it names. A deny test matches external addresses as a
+ * rule does, and an allow test only with subnet: and internet. A change of rules, groups, tags or
+ * routes that adds a failure is rejected.
  */
 export interface PolicyTest {
   /** As in PolicyRule. */
@@ -106,32 +114,33 @@ export interface PolicyTest {
 }
 
 /**
- * PolicySetRequest is the body of PUT tenants/{t}/policy, and of POST tenants/{t}/policy/preview: all that the policy is
- * to have.
+ * PolicySetRequest is the body of PUT tenants/{t}/policy, and of POST tenants/{t}/policy/preview.
+ * It replaces the whole policy.
  */
 export interface PolicySetRequest {
   rules: PolicyRule[];
   services: PolicyService[];
   tests: PolicyTest[];
   /**
-   * The earlier rules come back after so many seconds, at most a day, unless somebody confirms the change. 0: it stays, as
-   * do changes that were on trial.
+   * The change is rolled back after this many seconds (at most a day) unless confirmed. 0 makes it
+   * permanent, along with changes that are awaiting confirmation.
    */
   confirmWithinSeconds: string;
-  /** Absent: the subnets stay. */
+  /** If absent, the subnets are unchanged. */
   subnets?:
     | PolicySubnets
     | undefined;
   /**
-   * include-subnets or separate. Absent: the mode stays. Under separate, a request without it is refused with
-   * policy_routers_missing if it changes the rules and has no subnet: or internet selector.
+   * include-subnets or separate. If absent, the mode is unchanged. Under separate, a request
+   * without it is rejected with policy_routers_missing if it changes the rules and has no subnet:
+   * or internet selector.
    */
   routers?:
     | string
     | undefined;
   /**
-   * The policy that this request is an edit of. If the policy has changed since, a request that differs from it is refused
-   * with policy_stale. Absent: the request replaces any revision.
+   * The policy that this request is an edit of. If the policy has changed since, a request that
+   * differs from it is rejected with policy_stale. Absent: the request replaces any revision.
    */
   base?: PolicyBase | undefined;
 }
@@ -143,17 +152,20 @@ export interface PolicyBase {
   revision: string;
 }
 
-/** PolicyUpdateRequest is the body of PATCH tenants/{t}/policy: all of it is done, or nothing. Other rules stay. */
+/**
+ * PolicyUpdateRequest is the body of PATCH tenants/{t}/policy. It is applied atomically, and other
+ * rules are unchanged.
+ */
 export interface PolicyUpdateRequest {
-  /** Replace the rules of the same names, or are new. A rule without a name gets one. */
+  /** Rules to add, or to replace by name. A rule without a name is given one. */
   setRules: PolicyRule[];
-  /** Names of rules that end. */
+  /** Names of the rules to remove. */
   removeRules: string[];
-  /** Rules of this request without `until` end after so many seconds. 0: they stay. */
+  /** Rules in this request without `until` expire after this many seconds. 0 makes them permanent. */
   expiresInSeconds: string;
   /** As in PolicySetRequest. */
   confirmWithinSeconds: string;
-  /** Replace the subnets of the same names, or are new. */
+  /** Subnets to add, or to replace by name. */
   setSubnets?:
     | PolicySubnets
     | undefined;
@@ -167,7 +179,10 @@ export interface PolicySeparateRoutersRequest {
   dryRun: boolean;
   /** As in PolicySetRequest. */
   confirmWithinSeconds: string;
-  /** Switch even if the preview has losses. Without it, such a switch is refused with policy_loses_access. */
+  /**
+   * Switch even if the preview has losses. Without it, such a switch is rejected with
+   * policy_loses_access.
+   */
   force: boolean;
 }
 
@@ -183,9 +198,12 @@ export interface PolicySeparation {
   preview?: PolicyPreview | undefined;
 }
 
-/** PolicyConfirmRequest is the body of POST tenants/{t}/policy/confirm: the last change stays. */
+/**
+ * PolicyConfirmRequest is the body of POST tenants/{t}/policy/confirm. It makes the last change
+ * permanent.
+ */
 export interface PolicyConfirmRequest {
-  /** The earlier rules come back at once instead. */
+  /** Rolls back to the earlier rules immediately instead. */
   takeBack: boolean;
 }
 
@@ -208,60 +226,63 @@ export interface PolicyNode {
   via?: Array<any> | undefined;
 }
 
-/** PolicyExplanation answers GET tenants/{t}/policy/explain. */
+/** PolicyExplanation is the response to GET tenants/{t}/policy/explain. */
 export interface PolicyExplanation {
   from?: PolicyNode | undefined;
   to?:
     | PolicyNode
     | undefined;
-  /** The ports that were asked about. */
+  /** The queried ports. */
   asked: string;
   /** allow: all of them are open. deny: none of them is. partly: some are, or they are open for only some addresses. */
   verdict: string;
   /**
-   * All that is open from one machine to the other: tcp/443, udp/53; all but tcp/22; nothing. For several
-   * external addresses, or several exit nodes: what is open for at least one.
+   * Everything that is open from one machine to the other: tcp/443, udp/53; all but tcp/22;
+   * nothing. For several external addresses, or several exit nodes: what is open for at least one.
    */
   open: string;
-  /** The rules that decide about the ports that were asked about. */
+  /** The rules that decide the queried ports. */
   rules: PolicyMatch[];
   /** As in Policy. */
   enforced: boolean;
-  /** Why packets between the two machines may pass otherwise than the rules say, a sentence each. */
+  /** Reasons why traffic between the two machines may differ from the rules, one sentence each. */
   warnings: string[];
 }
 
-/** PolicyMatch is a rule that is about a pair of machines. */
+/** PolicyMatch is a rule that matches a pair of machines. */
 export interface PolicyMatch {
   name: string;
   /** allow, deny. */
   effect: string;
   /** As in PolicyExplanation.open. */
   ports: string;
-  /** The selectors that the two machines have, with the exceptions of the rule: any except group:dba. */
+  /** The selectors that the two machines match, with the rule's exceptions: any except group:dba. */
   from: string;
   to: string;
 }
 
-/** Chain answers GET tenants/{t}/chain: all that a connection from one endpoint to another goes through. */
+/**
+ * Chain is the response to GET tenants/{t}/chain: every stage that a connection passes between two
+ * endpoints.
+ */
 export interface Chain {
   from?: PolicyNode | undefined;
   to?:
     | PolicyNode
     | undefined;
-  /** The ports that were asked about, as in PolicyExplanation.asked. */
+  /** The queried ports, as in PolicyExplanation.asked. */
   asked: string;
-  /** Nothing that the controller knows of keeps packets from passing. */
+  /** The controller knows of nothing that blocks the traffic. */
   passes: boolean;
-  /** The same for people, a sentence. */
+  /** A human-readable summary, one sentence. */
   summary: string;
-  /** In the order in which a packet meets them. */
+  /** In the order in which a packet traverses them. */
   links: ChainLink[];
   /** Strings: as in PolicyExplanation. Absent if there are none. */
   warnings?: Array<any> | undefined;
 }
 
-/** ChainLink is a part of the way that works, or does not. */
+/** ChainLink is one stage of the path, with its state. */
 export interface ChainLink {
   /**
    * sender_network (behind the sender), sender, rules, way, receiver, network (behind the receiver), program.
@@ -269,15 +290,18 @@ export interface ChainLink {
    * config and receiver_config: the WireGuard file of a device, if it is outdated or not on record.
    */
   kind: string;
-  /** ok, broken; unknown: nothing reports it. */
+  /** ok, broken, or unknown if nothing reports it. */
   state: string;
-  /** How it is, a sentence. */
+  /** A description of the state, one sentence. */
   text: string;
-  /** What to do where it is broken, a sentence. */
+  /** What to do if the stage is broken, one sentence. */
   remedy: string;
 }
 
-/** PolicyReachList answers GET tenants/{t}/policy/who: machines of the same CVLAN, by name. */
+/**
+ * PolicyReachList is the response to GET tenants/{t}/policy/who: machines of the same CVLAN, by
+ * name.
+ */
 export interface PolicyReachList {
   items: PolicyReach[];
   nextCursor: string;
@@ -289,23 +313,26 @@ export interface PolicyReachList {
   warnings?: Array<any> | undefined;
 }
 
-/** PolicyExternalReach lists the external addresses at the other end of what is open. */
+/** PolicyExternalReach lists the external addresses at the other end of allowed connections. */
 export interface PolicyExternalReach {
   items: PolicyReach[];
 }
 
-/** PolicyReach is a machine at the other end of what is open. */
+/** PolicyReach is a machine at the other end of allowed connections. */
 export interface PolicyReach {
   node?:
     | PolicyNode
     | undefined;
   /** As in PolicyExplanation.open. */
   open: string;
-  /** True if an asked port is open for only some addresses of the query, or through only some exit nodes. Otherwise absent. */
+  /**
+   * True if a queried port is open for only some addresses of the query, or through only some exit
+   * nodes. Otherwise absent.
+   */
   partly?: boolean | undefined;
 }
 
-/** PolicyCheck answers GET tenants/{t}/policy/check. */
+/** PolicyCheck is the response to GET tenants/{t}/policy/check. */
 export interface PolicyCheck {
   tests: PolicyTestResult[];
   /** Rules, tests and selectors that match nothing, and machines that do not enforce rules; a sentence each. */
@@ -314,22 +341,22 @@ export interface PolicyCheck {
   enforced: boolean;
 }
 
-/** PolicyTestResult says whether a test holds at this moment. */
+/** PolicyTestResult reports whether a test currently passes. */
 export interface PolicyTestResult {
   test?: PolicyTest | undefined;
   holds: boolean;
-  /** A pair of machines for which it does not hold, a sentence; empty if it holds. */
+  /** One sentence naming a pair of machines for which the test fails; empty if it passes. */
   detail: string;
 }
 
-/** PolicyPreview answers POST tenants/{t}/policy/preview: nothing is changed. */
+/** PolicyPreview is the response to POST tenants/{t}/policy/preview, which changes nothing. */
 export interface PolicyPreview {
-  /** Most pairs of machines first; at most 100 of each. */
+  /** Sorted by number of machine pairs, descending; at most 100 of each. */
   gains: PolicyDifference[];
   losses: PolicyDifference[];
   /**
-   * Pairs of machines, in both lists and beyond. An address range counts like a machine if the policy or the draft has
-   * subnet:, internet or the mode separate.
+   * Total number of machine pairs, including those omitted from the lists. An address range counts
+   * like a machine if the policy or the draft has subnet:, internet or the mode separate.
    */
   pairsGaining: string;
   pairsLosing: string;
@@ -341,7 +368,10 @@ export interface PolicyPreview {
   warnings?: Array<any> | undefined;
 }
 
-/** PolicyDifference is what all machines of one set gain or lose towards all of another set. */
+/**
+ * PolicyDifference is the access that all machines of one set gain or lose to all machines of
+ * another.
+ */
 export interface PolicyDifference {
   from?: PolicyMachines | undefined;
   to?:
@@ -354,7 +384,7 @@ export interface PolicyDifference {
 /** PolicyMachines is a set of machines. */
 export interface PolicyMachines {
   count: number;
-  /** Selectors that all of them have. */
+  /** Selectors that all of them match. */
   selectors: string[];
   /** The first names, at most 5. */
   names: string[];
@@ -362,36 +392,40 @@ export interface PolicyMachines {
   external?: boolean | undefined;
 }
 
-/** PolicyEvent is a fact about the access rules of a tenant. Came with feature level 7. */
+/** PolicyEvent is an event about a tenant's access rules. Added in feature level 7. */
 export interface PolicyEvent {
   changed?: PolicyChanged | undefined;
 }
 
 /**
- * PolicyChanged: a rule that was edited has ended, and is added with another number. The first one of a tenant adds all
- * rules, also those that every tenant begins with. The cluster itself ends rules whose time is over.
+ * PolicyChanged records a policy change. An edited rule is ended and added again under a new
+ * number. A tenant's first change adds all rules, including the default ones. The cluster itself
+ * ends expired rules.
  */
 export interface PolicyChanged {
   added: PolicyRuleAdded[];
   ended: PolicyRuleEnded[];
-  /** Absent: as they were. */
+  /** Unchanged if absent. */
   services?: PolicyServices | undefined;
   tests?:
     | PolicyTests
     | undefined;
-  /** The change is on trial: the earlier rules come back then, unless somebody confirms it. */
+  /** The change is awaiting confirmation and is rolled back at this time unless confirmed. */
   confirmBy?:
     | string
     | undefined;
-  /** kept: somebody confirmed the change that was on trial. taken_back: the earlier rules are back. */
+  /** kept: the change that was awaiting confirmation was confirmed. taken_back: it was rolled back. */
   trialEnd: string;
-  /** Absent: unchanged. These two fields, and the selectors subnet: and internet, came with feature level 8. */
+  /**
+   * Absent: unchanged. These two fields, and the selectors subnet: and internet, were added in
+   * feature level 8.
+   */
   subnets?: PolicySubnets | undefined;
   routers?: string | undefined;
 }
 
 export interface PolicyRuleAdded {
-  /** Unique in the tenant for ever. */
+  /** Unique in the tenant, and never reused. */
   number: number;
   rule?: PolicyRule | undefined;
 }

@@ -9,39 +9,43 @@ export const protobufPackage = "cvlan.v1";
 export const protobufFileName = "cvlan/v1/presence.proto";
 
 /**
- * Presence: which machines are connected, to which member, and what keeps their packets from passing. It is in the log
- * and in the state, but it is no configuration: a node's revision stays, no agent hears of it, the audit has no row of it.
+ * Presence: which machines are connected to which controller, and which faults block their traffic.
+ * It is in the log and the state, but is not configuration. It does not change a node's revision,
+ * is not sent to agents and is not audited.
  */
 
-/** PresenceEvent is a fact about who is connected. */
+/** PresenceEvent is an event about which nodes are connected. */
 export interface PresenceEvent {
   changed?: PresenceChanged | undefined;
   faultsChanged?: PresenceFaultsChanged | undefined;
   devicesHeard?: PresenceDevicesHeard | undefined;
 }
 
-/** PresenceChanged: sessions with one member, of nodes of one tenant, that began or ended. */
+/**
+ * PresenceChanged records the sessions that started or ended between one tenant's nodes and one
+ * controller.
+ */
 export interface PresenceChanged {
   memberId: string;
   /** At most 512, each node once. */
   transitions: PresenceTransition[];
 }
 
-/** PresenceTransition is the beginning of a session, or the end of the one that the node had. */
+/** PresenceTransition is the start of a session, or the end of the node's current one. */
 export interface PresenceTransition {
   nodeId: string;
-  /** One stay of a node at a member: a number that no other has. */
+  /** Unique id of one connection between a node and a controller. */
   session: string;
   online: boolean;
 }
 
-/** PresenceFaultsChanged: what keeps packets of some nodes of one tenant from passing from now on. Came with feature level 7. */
+/** PresenceFaultsChanged replaces the faults of some nodes of one tenant. Added in feature level 7. */
 export interface PresenceFaultsChanged {
   /** At most 64, each once. */
   nodes: NodeFaults[];
 }
 
-/** NodeFaults are all faults of a node; none where its packets pass. */
+/** NodeFaults lists all faults of a node. It is empty if the node is healthy. */
 export interface NodeFaults {
   nodeId: string;
   faults: Fault[];
@@ -50,8 +54,8 @@ export interface NodeFaults {
 }
 
 /**
- * PresenceDevicesHeard: which plain devices a gateway begins to hear, and which it no longer hears. Without devices it says
- * that the vrouter reports them at all. Came with feature level 7.
+ * PresenceDevicesHeard records the plain devices that came online or went offline at a gateway. An
+ * empty list records that the vrouter reports device presence. Added in feature level 7.
  */
 export interface PresenceDevicesHeard {
   vrouterId: string;
@@ -59,10 +63,10 @@ export interface PresenceDevicesHeard {
   devices: DeviceHeard[];
 }
 
-/** DeviceHeard: a plain device is connected to the gateway of its CVLAN, or no longer is. */
+/** DeviceHeard records that a plain device connected to or disconnected from its CVLAN's gateway. */
 export interface DeviceHeard {
   nodeId: string;
   online: boolean;
-  /** When it was last heard, milliseconds since 1970. */
+  /** When the device was last seen, in milliseconds since 1970. */
   heardMs: string;
 }

@@ -7,42 +7,45 @@ export const protobufPackage = "cvlan.v1";
 
 export const protobufFileName = "cvlan/v1/proof.proto";
 
-/** Proofs about the log: who signs its tree heads, what they signed, and that events are in it. */
+/**
+ * Proofs about the log: the keys that sign its tree heads, the signed heads, and inclusion and
+ * consistency proofs.
+ */
 
 /** LogKey is the key that a member signs tree heads with. */
 export interface LogKey {
   memberId: string;
   memberName: string;
-  /** It votes: only those count. */
+  /** The member is a voter. Only voters' signatures count. */
   voter: boolean;
   /** NAME+HASH+KEY (C2SP signed-note). */
   verifier: string;
 }
 
-/** LogKeyList answers GET /api/v1/log/keys, by member. */
+/** LogKeyList is the response to GET /api/v1/log/keys, sorted by member. */
 export interface LogKeyList {
   /** First line of every note. */
   origin: string;
   items: LogKey[];
 }
 
-/** LogProof answers GET /api/v1/log/proof. Hashes are hex. */
+/** LogProof is the response to GET /api/v1/log/proof. Hashes are hex. */
 export interface LogProof {
   /** Events in the tree. */
   size: string;
   root: string;
-  /** The tree head as a signed note (C2SP tlog-checkpoint), by as many voters as answered. */
+  /** The tree head as a signed note (C2SP tlog-checkpoint), signed by every voter that responded. */
   note: string;
   /** Names of the voters that signed it. */
   signers: string[];
-  /** Voters that there are: more than half of them must have signed. */
+  /** Total number of voters. More than half of them must have signed. */
   voters: number;
-  /** The event that was asked for; its leaf has index seq - 1. */
+  /** The requested event; its leaf has index seq - 1. */
   seq: string;
   leaf: string;
   /** RFC 9162 section 2.1.3. */
   inclusion: string[];
-  /** The older tree that was asked for. */
+  /** The requested older tree. */
   oldSize: string;
   oldRoot: string;
   /** RFC 9162 section 2.1.4. */

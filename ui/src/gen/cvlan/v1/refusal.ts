@@ -7,29 +7,35 @@ export const protobufPackage = "cvlan.v1";
 
 export const protobufFileName = "cvlan/v1/refusal.proto";
 
-/** Machines that were not let in. */
+/** Rejected machine registrations. */
 
-/** Refusal is one registration that a controller refused. It is kept in that controller's memory, not in the log. */
+/**
+ * Refusal is one registration that a controller rejected. It is kept in that controller's memory,
+ * not in the log.
+ */
 export interface Refusal {
   time?:
     | string
     | undefined;
-  /** Why, as in the answer that the machine got: token_expired, range_full, wg_key_in_use. */
+  /** The error code that the machine received: token_expired, range_full, wg_key_in_use. */
   code: string;
   detail: string;
-  /** Where the machine asked from. */
+  /** The source address of the request. */
   source: string;
-  /** As the machine said it. */
+  /** As reported by the machine. */
   hostname: string;
   os: string;
   agentVersion: string;
-  /** The token that it came with. */
+  /** The registration token that it presented. */
   tokenId: string;
-  /** The controller that refused it. */
+  /** The controller that rejected it. */
   memberId: string;
 }
 
-/** RefusalList answers GET tenants/{t}/refusals, newest first, from all controllers that answer. */
+/**
+ * RefusalList is the response to GET tenants/{t}/refusals: newest first, from all reachable
+ * controllers.
+ */
 export interface RefusalList {
   items: Refusal[];
 }

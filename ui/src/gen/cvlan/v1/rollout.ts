@@ -61,14 +61,12 @@ export interface RolloutNode {
   nodeId: string;
   /** Empty if the node has been deleted. */
   name: string;
-  /**
-   * pending, updating, updated, failed, skipped. In a finished rollout, a pending node was never asked to update, and an
-   * updating node was asked before the cancellation.
-   */
+  /** pending, updating, updated, failed, skipped. In a finished rollout, a pending node was never asked to update. */
   state: string;
   /**
    * Of a failed node: upgrade_failed, timeout. Of a skipped node: up_to_date, no_agent, agent_too_old, offline, disabled,
-   * deleted, failed_before, not_packaged, overridden (an administrator changed its desired version). Otherwise empty.
+   * deleted, failed_before, not_packaged, overridden (an administrator changed its desired version), cancelled.
+   * Otherwise empty.
    */
   reason: string;
   /** The agent's own report, for upgrade_failed. */

@@ -8,9 +8,9 @@ export const protobufPackage = "cvlan.v1";
 
 export const protobufFileName = "cvlan/v1/route.proto";
 
-/** Routes: networks behind a machine, which the other machines of its CVLAN reach through it. */
+/** Routes: subnets behind a subnet router, which the other machines of its CVLAN reach through it. */
 
-/** Route as people and scripts see it. */
+/** Route is the API representation of a route. */
 export interface Route {
   id: string;
   tenantId: string;
@@ -18,57 +18,62 @@ export interface Route {
   /** The CVLAN's name. */
   cvlan: string;
   /**
-   * The network, in CIDR notation. 0.0.0.0/0 and ::/0 are the internet: the machine is an exit, which other machines use
-   * only if their users want that.
+   * The subnet, in CIDR notation. 0.0.0.0/0 and ::/0 make the machine an exit node, which other
+   * machines use only if their users select it.
    */
   prefix: string;
-  /** The machine that forwards into it. */
+  /** The subnet router. */
   viaId: string;
-  /** That machine's name. */
+  /** The subnet router's name. */
   via: string;
-  /** Packets get the machine's own address in the network, so that the network needs no route back. */
+  /**
+   * Packets are source-NATed to the router's address in the subnet, so that the subnet needs no
+   * return route.
+   */
   masquerade: boolean;
   /** At most 1024 bytes. */
   description: string;
   /**
-   * active: packets go through this machine; where they do not get into the network, `fault` says why. standby: they go
-   * through the machine of another route with this prefix; an exit is never that. offline: they would go through this
-   * machine, but no packet passes there; `fault` says why. disabled: an administrator disabled the machine. offered:
-   * the machine offers the network, and no packets go there before an administrator approves it.
+   * active: packets go through this machine; if they do not reach the subnet, `fault` gives the
+   * reason. standby: they go through the router of another route with this prefix; an exit node is
+   * never standby. offline: they would go through this machine, but it passes no packets; `fault`
+   * gives the reason. disabled: an administrator disabled the machine. offered: the machine
+   * advertises the subnet, which is not routed until an administrator approves it.
    */
   state: string;
   createdAt?: string | undefined;
   updatedAt?: string | undefined;
   revision: string;
   /**
-   * Hosts of the network may open connections to machines of the CVLAN. Otherwise they only answer. Always true for a
-   * gateway.
+   * Hosts in the subnet may open connections to machines of the CVLAN. Otherwise they can only
+   * reply. Always true for a gateway.
    */
   inbound: boolean;
   /**
-   * What keeps packets from getting there through this machine. Of a standby: why it could not take over. The code
-   * node_offline says that the machine is not connected.
+   * Why packets cannot reach the subnet through this machine. For a standby router: why it could
+   * not take over. The code node_offline means that the machine is not connected.
    */
   fault?: Fault | undefined;
 }
 
 /** RouteCreateRequest is the body of POST tenants/{t}/routes. */
 export interface RouteCreateRequest {
-  /** The network, in CIDR notation: 192.168.1.0/24. */
+  /** The subnet, in CIDR notation: 192.168.1.0/24. */
   prefix: string;
   /**
-   * The machine, by id, or by a name that only one CVLAN of the tenant has. The route is for its CVLAN. A superadmin may
-   * name the gateway, if its vrouters run with VPP: then the network is one that VPP reaches.
+   * The machine, by ID or by a name that is unique among the tenant's CVLANs. The route belongs to
+   * its CVLAN. A superadmin may name the gateway if its vrouters run with VPP; the subnet is then
+   * one that VPP reaches.
    */
   via: string;
-  /** Absent = true, and false for a gateway. */
+  /** Defaults to true, and to false for a gateway. */
   masquerade?: boolean | undefined;
   description: string;
-  /** Absent = false, and true for a gateway. An exit has none. */
+  /** Defaults to false, and to true for a gateway. Does not apply to an exit node. */
   inbound?: boolean | undefined;
 }
 
-/** RouteUpdateRequest is the body of PATCH tenants/{t}/routes/{route}. What is absent stays. */
+/** RouteUpdateRequest is the body of PATCH tenants/{t}/routes/{route}. Absent fields are unchanged. */
 export interface RouteUpdateRequest {
   /** Another machine of the same CVLAN, by id or name. */
   via?: string | undefined;
@@ -76,26 +81,29 @@ export interface RouteUpdateRequest {
   description?:
     | string
     | undefined;
-  /** true approves a route that its machine has offered. To take that back, delete the route. */
+  /**
+   * true approves a route that its machine has advertised. To revoke the approval, delete the
+   * route.
+   */
   approved?: boolean | undefined;
   inbound?: boolean | undefined;
 }
 
 /**
- * RouteOffers is the body of POST /client/offers, and its answer: all networks that a machine offers now, in CIDR
- * notation. An offer that is missing has ended, and with it the route that was made of it.
+ * RouteOffers is the request and response body of POST /client/offers: all subnets that a machine
+ * currently advertises, in CIDR notation. A missing subnet is withdrawn, and its route is deleted.
  */
 export interface RouteOffers {
   prefixes: string[];
 }
 
-/** RouteList answers GET tenants/{t}/routes. */
+/** RouteList is the response to GET tenants/{t}/routes. */
 export interface RouteList {
   items: Route[];
   nextCursor: string;
 }
 
-/** RouteEvent is a fact about one route. Came with feature level 6. */
+/** RouteEvent is an event about one route. Since feature level 6. */
 export interface RouteEvent {
   created?: RouteCreated | undefined;
   updated?: RouteUpdated | undefined;
@@ -106,13 +114,16 @@ export interface RouteCreated {
   routeId: string;
   cvlanId: string;
   prefix: string;
-  /** The machine that forwards into the network. */
+  /** The subnet router. */
   nodeId: string;
   masquerade: boolean;
   description: string;
-  /** The machine itself offers it. The route waits until it is approved, and ends when the machine says so. */
+  /**
+   * The machine advertises the route. It is inactive until it is approved, and is deleted when the
+   * machine withdraws it.
+   */
   offered: boolean;
-  /** As in Route. Came with feature level 7, and is absent where it is false. */
+  /** As in Route. Since feature level 7; absent if false. */
   inbound?: boolean | undefined;
 }
 
@@ -124,11 +135,11 @@ export interface RouteUpdated {
   approved?:
     | boolean
     | undefined;
-  /** Came with feature level 7. */
+  /** Since feature level 7. */
   inbound?: boolean | undefined;
 }
 
-/** RouteDeleted: a route also ends with its machine, without this event. */
+/** RouteDeleted: deleting a machine also deletes its routes, without this event. */
 export interface RouteDeleted {
   routeId: string;
   cvlanId: string;

@@ -8,31 +8,31 @@ export const protobufPackage = "cvlan.v1";
 
 export const protobufFileName = "cvlan/v1/site.proto";
 
-/** Sites: networks elsewhere that the gateway of a CVLAN reaches through an IPsec tunnel. */
+/** Sites: remote networks that the gateway of a CVLAN reaches through an IPsec tunnel. */
 
-/** Site as people and scripts see it. */
+/** Site is the API representation of a site. */
 export interface Site {
   id: string;
   tenantId: string;
   cvlanId: string;
   /** The CVLAN's name. */
   cvlan: string;
-  /** Unique in the tenant, [a-z0-9-], at most 63. */
+  /** Unique in the tenant, [a-z0-9-], at most 63 characters. */
   name: string;
   /** Public IPv4 address of the site's router. */
   remote: string;
   /** The site's network, in CIDR notation. The machines of the CVLAN reach it by a route via the gateway. */
   network: string;
   /**
-   * connected: the tunnel is up. waiting: the tunnel is down until the site's router calls. offline: the gateway is not
-   * connected.
+   * connected: the tunnel is up. waiting: the tunnel is down until the site's router connects.
+   * offline: the gateway is not connected.
    */
   state: string;
-  /** When the tunnel last came up or went down. Absent if the site's router has never called. */
+  /** When the tunnel last came up or went down. Absent if the site's router has never connected. */
   changedAt?: string | undefined;
   createdAt?: string | undefined;
   revision: string;
-  /** Host or address that the site's router calls; empty while the gateway has none. */
+  /** The host or address that the site's router connects to; empty while the gateway has none. */
   gateway: string;
   /** The network that the site reaches: the CVLAN's IPv4 range. */
   gatewayNetwork: string;
@@ -43,7 +43,7 @@ export interface Site {
   strongswan: string;
 }
 
-/** SiteList answers GET tenants/{t}/sites: all of them, by name. */
+/** SiteList is the response to GET tenants/{t}/sites: all sites, sorted by name. */
 export interface SiteList {
   items: Site[];
 }
@@ -56,19 +56,19 @@ export interface SiteCreateRequest {
   /** As in Site. */
   remote: string;
   network: string;
-  /** The secret that both ends share: 16 to 128 printable ASCII characters without spaces. No answer has it. */
+  /** The pre-shared key: 16 to 128 printable ASCII characters without spaces. It is never returned. */
   secret: string;
 }
 
 /**
- * SitesConnected is the body of POST /vrouter/gateways/{cvlan_id}/sites, and its answer: all sites of the gateway whose
- * tunnels are up.
+ * SitesConnected is the request and response body of POST /vrouter/gateways/{cvlan_id}/sites: all
+ * sites of the gateway whose tunnels are up.
  */
 export interface SitesConnected {
   siteIds: string[];
 }
 
-/** SiteEvent is a fact about one site. Came with feature level 6. */
+/** SiteEvent is an event about one site. Since feature level 6. */
 export interface SiteEvent {
   created?: SiteCreated | undefined;
   deleted?: SiteDeleted | undefined;
@@ -87,8 +87,8 @@ export interface SiteCreated {
 }
 
 /**
- * SiteDeleted: the RouteDeleted of its network is in the same command. A site also ends with its gateway, without this
- * event.
+ * SiteDeleted: the RouteDeleted of its network is in the same command. Removing a gateway also
+ * deletes its sites, without this event.
  */
 export interface SiteDeleted {
   siteId: string;

@@ -14,8 +14,8 @@ export const protobufPackage = "cvlan.v1";
 export const protobufFileName = "cvlan/v1/snapshot.proto";
 
 /**
- * The saved state: rows, each length-delimited, in one canonical order (core/src/snapshot.rs). Times are milliseconds
- * since 1970 (UTC), ids 16 bytes. What can be derived is not saved.
+ * The snapshot format: length-delimited rows in one canonical order (core/src/state/snapshot.rs). Times
+ * are milliseconds since 1970 (UTC), and IDs are 16 bytes. Derived data is not saved.
  */
 
 /**
@@ -49,21 +49,27 @@ export interface SavedSystem {
   challengePublicKey: Uint8Array;
   challengeKey?: Sealed | undefined;
   jwtKeys: JwtKey[];
-  /** The founder's, as long as it has no row of its own: it gets one when it joins. */
+  /** The URLs of the founding member, until it joins and gets a row of its own. */
   nodeUrls: string[];
   apiUrls: string[];
   checkpoints: CheckpointRecord[];
-  /** The founder was removed. */
+  /** The founding member was removed. */
   founderGone: boolean;
-  /** Events before this one need not be kept; 0: all of them. */
+  /** Events before this one need not be retained; 0 retains all. */
   historyFrom: string;
-  /** The log's, from feature level 7 on: earlier versions save none, and their states have to be the same. */
+  /**
+   * The log's feature level, saved only from level 7 on: earlier versions do not save it, and their
+   * states must be identical.
+   */
   featureLevel: number;
-  /** Absent as long as the cluster has its first certificate authority. */
+  /** Absent until the cluster's first certificate authority is rotated. */
   ca?: SavedCa | undefined;
 }
 
-/** SavedCa is what came with another certificate authority. Its certificate is in SavedSystem. */
+/**
+ * SavedCa is the state of a certificate authority rotation. The current certificate is in
+ * SavedSystem.
+ */
 export interface SavedCa {
   fingerprint: string;
   /** The private key. */
@@ -75,7 +81,7 @@ export interface SavedCa {
   crossCertificate: Uint8Array;
   replacedAt?: string | undefined;
   retired: CaRecord[];
-  /** Ids of those that do not need the former one. */
+  /** IDs of the nodes, vrouters and members that no longer need the former authority. */
   learned: Uint8Array[];
 }
 
@@ -145,13 +151,19 @@ export interface SavedNode {
   description: string;
   throughGateway: boolean;
   gateway: boolean;
-  /** Last change that peers are told of, where it is not the revision: of the networks behind the machine. */
+  /**
+   * The last change that peers are notified of, if it differs from the revision because of a change
+   * to the machine's subnets.
+   */
   peerRevision: string;
   exitId: Uint8Array;
   upgradeTo: string;
-  /** The event that asked for it. */
+  /** The event that requested the upgrade. */
   upgradeRequest: string;
-  /** Last change that peers are told of, but for tags and groups, where it is not peer_revision. */
+  /**
+   * The last change that peers are notified of, ignoring tags and groups, if it differs from
+   * peer_revision.
+   */
   describedRevision: string;
   /** The last WireGuard file of a device, and when it was issued. */
   config?: DeviceConfig | undefined;
@@ -192,7 +204,7 @@ export interface SavedUser {
   ended: SavedSession[];
 }
 
-/** SavedSession was logged out. */
+/** SavedSession is a session that was logged out. */
 export interface SavedSession {
   id: Uint8Array;
   untilMs: string;
@@ -201,11 +213,11 @@ export interface SavedSession {
 export interface SavedMember {
   id: string;
   name: string;
-  /** Empty for the founder. */
+  /** Empty for the founding member. */
   secretHash: Uint8Array;
   expiresMs: string;
   admittedMs: string;
-  /** Empty until it joined, and so the three below and note_key. */
+  /** Empty until the member has joined, like the next three fields and note_key. */
   keySha256: Uint8Array;
   address: string;
   version: string;
@@ -216,7 +228,7 @@ export interface SavedMember {
   noteKey: Uint8Array;
 }
 
-/** SavedUsedKey is a caller's Idempotency-Key and what it was used for. */
+/** SavedUsedKey is a caller's Idempotency-Key and the request that used it. */
 export interface SavedUsedKey {
   /** First event of the command. */
   seq: string;
@@ -225,21 +237,24 @@ export interface SavedUsedKey {
   key: string;
   /** As in the event. */
   bodyHash: Uint8Array;
-  /** Empty = the cluster's own. */
+  /** Empty for a cluster-wide command. */
   tenantId: Uint8Array;
   timeMs: string;
 }
 
-/** SavedPresence is a node's last session; one that never had any has no row. */
+/** SavedPresence is a node's last session. A node that never connected has no row. */
 export interface SavedPresence {
   nodeId: Uint8Array;
   online: boolean;
-  /** 0: a plain device, which the gateway of its CVLAN hears. `since_ms` is then as DeviceHeard.heard_ms. */
+  /**
+   * 0 for a device, whose presence the gateway of its CVLAN reports. `since_ms` is then as
+   * DeviceHeard.heard_ms.
+   */
   memberId: string;
   session: string;
-  /** When it began, or ended. */
+  /** When the session began or ended. */
   sinceMs: string;
-  /** What keeps the node's packets from passing. */
+  /** The faults that block the node's traffic. */
   faults: Fault[];
 }
 
@@ -256,25 +271,25 @@ export interface SavedGroup {
   revision: string;
 }
 
-/** SavedVRouter is a program that plays gateways. */
+/** SavedVRouter is a vrouter, which hosts gateways. */
 export interface SavedVRouter {
   id: Uint8Array;
   name: string;
   secretHash: Uint8Array;
   expiresMs: string;
   admittedMs: string;
-  /** Empty until it joined, and so the three below. */
+  /** Empty until the vrouter has joined, like the next three fields. */
   keySha256: Uint8Array;
   endpoint: string;
   version: string;
   joinedMs: string;
   revision: string;
-  /** Empty if it has said none. */
+  /** Empty if it has not reported one. */
   boxKey: Uint8Array;
   draining: boolean;
   answersNames: boolean;
   connectsSites: boolean;
-  /** It has said which devices it hears, with the version that it runs. */
+  /** It has reported device presence with its current version. */
   reportsDevices: boolean;
 }
 
@@ -294,15 +309,15 @@ export interface SavedGateway {
   standbyFault: string;
 }
 
-/** SavedGatewayKey says how a vrouter got the private key of a gateway. */
+/** SavedGatewayKey records how a vrouter got the private key of a gateway. */
 export interface SavedGatewayKey {
   vrouterId: Uint8Array;
-  /** As in GatewaySealed; both are empty for the vrouter that made the key. */
+  /** As in GatewaySealed; both are empty for the vrouter that generated the key. */
   sealedKey: Uint8Array;
   senderBoxKey: Uint8Array;
 }
 
-/** SavedRoute is a network behind a machine. */
+/** SavedRoute is a subnet behind a machine. */
 export interface SavedRoute {
   id: Uint8Array;
   cvlanId: Uint8Array;
@@ -310,20 +325,23 @@ export interface SavedRoute {
   nodeId: Uint8Array;
   masquerade: boolean;
   description: string;
-  /** Its first event; of an offer, its approval. Routes with one prefix are in this order. */
+  /**
+   * Its first event, or the approval of an advertised route. Routes with the same prefix are
+   * ordered by it.
+   */
   created: string;
   createdMs: string;
   updatedMs: string;
   revision: string;
-  /** Its machine has offered it. */
+  /** Its machine has advertised it. */
   offered: boolean;
-  /** It is not approved yet. */
+  /** It is awaiting approval. */
   waits: boolean;
-  /** Hosts of the network may open connections to machines of the CVLAN. */
+  /** Hosts in the subnet may open connections to machines of the CVLAN. */
   inbound: boolean;
 }
 
-/** SavedSite is a network elsewhere, behind the gateway of a CVLAN. */
+/** SavedSite is a remote network behind the gateway of a CVLAN. */
 export interface SavedSite {
   id: Uint8Array;
   cvlanId: Uint8Array;
@@ -340,10 +358,10 @@ export interface SavedSite {
   changedMs: string;
 }
 
-/** SavedApiKey is what a script proves itself by. */
+/** SavedApiKey is a credential for scripts. */
 export interface SavedApiKey {
   id: Uint8Array;
-  /** Empty = the whole cluster's. */
+  /** Empty for a cluster-wide key. */
   tenantId: Uint8Array;
   name: string;
   role: string;
@@ -351,28 +369,31 @@ export interface SavedApiKey {
   expiresMs: string;
   createdMs: string;
   revision: string;
-  /** The last event that notes a use; 0 = never used. */
+  /** The time of the last event that records a use; 0 = never used. */
   usedMs: string;
-  /** Who made it, with the name of then; empty = the cluster itself. */
+  /** The creator, with its name at that time; empty = the cluster itself. */
   makerId: Uint8Array;
   makerName: string;
 }
 
-/** SavedPolicy is the access rules of a tenant. A tenant that has never changed them has no row. */
+/** SavedPolicy holds the access rules of a tenant. A tenant that has never changed them has no row. */
 export interface SavedPolicy {
-  /** By number, with ids in the place of names. */
+  /** Sorted by number, with IDs instead of names. */
   rules: PolicyRuleAdded[];
   services: PolicyService[];
   tests: PolicyTest[];
-  /** The highest that a rule ever had. */
+  /** The highest rule number ever assigned. */
   lastNumber: number;
   updatedMs: string;
   revision: string;
-  /** The last event that changed the rules, or in which a person changed a group or tags: tests ran before it in vain. */
+  /**
+   * The last event that changed the rules, or in which a user changed a group or tags. Tests that
+   * ran before it are outdated.
+   */
   edited: string;
-  /** The last change is on trial until then; 0: none is. */
+  /** The last change is awaiting confirmation until this time; 0 if none is. */
   confirmByMs: string;
-  /** The rules, services and tests that come back unless somebody confirms the change. */
+  /** The rules, services and tests that are restored unless the change is confirmed. */
   beforeTrial?:
     | SavedPolicy
     | undefined;

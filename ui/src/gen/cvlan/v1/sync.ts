@@ -7,11 +7,14 @@ export const protobufPackage = "cvlan.v1";
 
 export const protobufFileName = "cvlan/v1/sync.proto";
 
-/** The agents' sync: frames both ways over one stream, varint-delimited, at most 1 MiB each. */
+/**
+ * The agent sync protocol: varint-delimited frames of at most 1 MiB, in both directions over one
+ * stream.
+ */
 
 /** SyncFrame is one frame. A checkpoint is "32 hex . decimal" (EPOCH.SEQ). */
 export interface SyncFrame {
-  /** Down. */
+  /** Controller to agent. */
   map?: Map | undefined;
   delta?: Delta | undefined;
   heartbeat?: Heartbeat | undefined;
@@ -19,11 +22,11 @@ export interface SyncFrame {
   bye?:
     | Bye
     | undefined;
-  /** Only to agents that know the feature "relay". */
+  /** Only to agents that support the feature "relay". */
   relays?:
     | Relays
     | undefined;
-  /** Up. */
+  /** Agent to controller. */
   hello?: Hello | undefined;
   ack?: Ack | undefined;
   endpoints?: Endpoints | undefined;
@@ -40,33 +43,33 @@ export interface Peer {
   /** HOST:PORT, best first. */
   endpoints: string[];
   /**
-   * Strings: the networks that it forwards packets into, in CIDR notation. A gateway has the ranges of the CVLAN, a
-   * router the prefixes of its routes. An exit has 0.0.0.0/0, ::/0 or both, which an agent uses only if its user wants
-   * that. This field and the next are absent for agents that do not know the feature "gateways": their polls refuse a
-   * field that they do not know.
+   * Strings: the subnets that it routes, in CIDR notation. A gateway has the ranges of the CVLAN,
+   * and a subnet router the prefixes of its routes. An exit node has 0.0.0.0/0, ::/0 or both, which
+   * an agent uses only if its user selects it. This field and the next are absent for agents
+   * without the feature "gateways", whose polls reject unknown fields.
    */
   routes?:
     | Array<any>
     | undefined;
-  /** Packets to it go through the gateway, because it knows no other peer. */
+  /** Packets to it go through the gateway, because the gateway is its only peer. */
   behindGateway?:
     | boolean
     | undefined;
   /**
-   * Id of the machine that takes the packets of this device for the internet, which come through the gateway. Absent if
-   * there is none, and for agents that do not know the feature "exits".
+   * ID of the exit node for this device's internet traffic, which arrives through the gateway.
+   * Absent if there is none, and for agents without the feature "exits".
    */
   exitId?:
     | string
     | undefined;
   /**
-   * What access rules know it by: a label of 8 bytes for each tag and each group. Absent if it has none, while the tenant
-   * has no rules of its own, and for agents that do not know the feature "policy".
+   * The labels that access rules match: 8 bytes for each tag and each group. Absent if it has none,
+   * while the tenant has no rules of its own, and for agents without the feature "policy".
    */
   labels?: Uint8Array | undefined;
 }
 
-/** Self is what the machine is told about itself. */
+/** Self is the machine's own configuration. */
 export interface Self {
   nodeId: string;
   name: string;
@@ -77,68 +80,75 @@ export interface Self {
   /** active, disabled. */
   status: string;
   /**
-   * Strings: the networks that this machine forwards packets into, in CIDR notation. The packets get the machine's own
-   * address there, so that the network needs no route back. This field and the next are absent where there are none,
-   * and for agents that do not know the feature "gateways".
+   * Strings: the subnets that this machine routes, in CIDR notation. Packets are source-NATed to
+   * the machine's address there, so that the subnet needs no return route. This field and the next
+   * are absent if empty, and for agents without the feature "gateways".
    */
   networks?:
     | Array<any>
     | undefined;
-  /** The same, but the packets keep their source address. */
+  /** The subnets that this machine routes without source NAT. */
   networksPlain?:
     | Array<any>
     | undefined;
   /**
-   * Those of both lists whose hosts may open connections to machines of the CVLAN. Hosts of all others only answer.
-   * Absent where there are none, and for agents that do not know the feature "inbound".
+   * The subnets of both lists whose hosts may open connections to machines of the CVLAN. Hosts in
+   * all others can only reply. Absent if empty, and for agents without the feature "inbound".
    */
   networksInbound?:
     | Array<any>
     | undefined;
   /**
-   * The access rules that the machine keeps to. Absent: all packets pass. That is so while the tenant has no rules of its
-   * own, and for agents that do not know the feature "policy".
+   * The access rules that the machine enforces. If absent, all packets pass. It is absent while the
+   * tenant has no rules of its own, and for agents without the feature "policy".
    */
   access?:
     | AccessRules
     | undefined;
   /**
-   * Strings: the prefixes of all approved routes of the CVLAN, without default routes, in CIDR notation. Absent if there are
-   * none, and for agents that do not know the feature "prefixes".
+   * Strings: the prefixes of all approved routes of the CVLAN, without default routes, in CIDR
+   * notation. Absent if there are none, and for agents without the feature "prefixes".
    */
   prefixes?:
     | Array<any>
     | undefined;
-  /** Strings: those of the prefixes for which this machine is a standby router. Absent as the prefixes are. */
+  /**
+   * Strings: the prefixes for which this machine is a standby router. Absent in the same cases as
+   * `prefixes`.
+   */
   networksStandby?: Array<any> | undefined;
 }
 
-/** AccessRules are the rules for one machine. Only they open ports: without a rule all packets are dropped. */
+/**
+ * AccessRules are the rules for one machine. The default is deny: without a matching rule, packets
+ * are dropped.
+ */
 export interface AccessRules {
-  /** Of the machine itself, as Peer.labels. */
+  /** The machine's own labels, as in Peer.labels. */
   labels: Uint8Array;
   /**
-   * Those that are about the machine; the gateway of a CVLAN has all. If a map or delta has several parts, each part may
-   * bring some. An address behind a router counts as that router, so these rules open only what is allowed for both.
+   * The rules that apply to the machine; the gateway of a CVLAN gets all. If a map or delta has
+   * several parts, each may carry some. An address behind a router counts as that router, so these
+   * rules open only what is allowed for both.
    */
   rules: AccessRule[];
   /**
-   * Replaces `rules`. Absent while every external address has the rules of its router, and for agents that do not know the
-   * feature "subnets".
+   * Replaces `rules`. Absent while every external address has the rules of its router, and for
+   * agents without the feature "subnets".
    */
   subnets?: AccessSubnets | undefined;
 }
 
 /**
- * AccessSubnets are rules that tell external addresses from their routers. Each part of a map or delta may bring some
- * rules and prefixes.
+ * AccessSubnets are rules that distinguish external addresses from their routers. Each part of a
+ * map or delta may carry some rules and prefixes.
  *
  * An external address has the labels of all prefixes that contain it, and those of the active router of its longest route.
  * A deny also matches with the labels of a standby router. A public address outside every route has the label of
  * "internet", and the labels of the exit node in use. Every machine has the label of "machine".
  */
 export interface AccessSubnets {
-  /** Those that are about the machine, or about an address that it carries. */
+  /** The rules that apply to the machine, or to an address that it routes. */
   rules: AccessRule[];
   /** All routes of the CVLAN except default routes, its own ranges, and the prefixes that the rules name. */
   prefixes: AccessPrefix[];
@@ -152,24 +162,27 @@ export interface AccessSubnets {
 export interface AccessPrefix {
   /** CIDR notation. */
   prefix: string;
-  /** Of the selectors that name it, 8 bytes each. */
+  /** The labels of the selectors that name it, 8 bytes each. */
   labels: Uint8Array;
-  /** The active router: "local" (this machine), "remote" or "none". Empty if the prefix is no route. */
+  /**
+   * The active router: "local" (this machine), "remote" or "none". Empty if the prefix is not a
+   * route.
+   */
   route: string;
   /** The labels of each router, the active router first. Empty if the policy has "routers: separate". */
   routers: Uint8Array[];
 }
 
-/** AccessRule is a rule of the policy, as far as it is about connections within one CVLAN. */
+/** AccessRule is a rule of the policy, restricted to connections within one CVLAN. */
 export interface AccessRule {
-  /** Another rule never gets this number. */
+  /** Rule numbers are never reused. */
   number: number;
   name: string;
-  /** It closes ports; otherwise it opens them. */
+  /** True for a deny rule, false for an allow rule. */
   deny: boolean;
   /** tcp/443, udp/1000-1010, tcp, udp, all. */
   ports: string[];
-  /** Machines that open connections, and those that take them. */
+  /** The machines that initiate connections, and those that accept them. */
   from?: AccessEnd | undefined;
   to?:
     | AccessEnd
@@ -179,21 +192,24 @@ export interface AccessRule {
    * text.
    */
   networks: string[];
-  /** When the rule ends, milliseconds since 1970; 0: it stays. */
+  /** When the rule expires, in milliseconds since 1970; 0 = never. */
   untilMs: string;
 }
 
-/** AccessEnd says which machines may be at one end of a connection. */
+/** AccessEnd selects the machines at one end of a connection. */
 export interface AccessEnd {
-  /** A machine has all labels of one of these, 8 bytes each. Without labels it is every machine. */
+  /**
+   * A machine matches if it has all labels of one of these sets, 8 bytes per label. An empty set
+   * matches every machine.
+   */
   anyOf: Uint8Array[];
-  /** And it does not have all labels of any of these. */
+  /** A machine that has all labels of any of these sets is excluded. */
   except: Uint8Array[];
 }
 
 /**
- * Map is everything: the agent drops what it knew. Parts of one map carry the same checkpoint; only the last has
- * more = false, and only then the agent switches over.
+ * Map is the full network map, which replaces the agent's state. All parts of one map carry the
+ * same checkpoint. Only the last has more = false, and only then does the agent apply the map.
  */
 export interface Map {
   checkpoint: string;
@@ -202,81 +218,90 @@ export interface Map {
   more: boolean;
 }
 
-/** Delta brings the agent from its checkpoint to this one. In parts as Map is. */
+/** Delta brings the agent from its checkpoint to this one. It is split into parts like Map. */
 export interface Delta {
   checkpoint: string;
-  /** Present where it changed. */
+  /** Present if it changed. */
   self?: Self | undefined;
   upserts: Peer[];
   removed: string[];
   more: boolean;
-  /** Absent where there are none, and for agents that do not know the feature "labels". */
+  /** Absent if empty, and for agents without the feature "labels". */
   relabelled?: RelabelledPeers | undefined;
 }
 
-/** RelabelledPeers are peers that the agent knows, and of which nothing but the labels has changed. */
+/** RelabelledPeers are known peers of which only the labels have changed. */
 export interface RelabelledPeers {
   peers: RelabelledPeer[];
 }
 
-/** RelabelledPeer is one of them. */
+/** RelabelledPeer has the new labels of one peer. */
 export interface RelabelledPeer {
   /** 16 bytes. */
   nodeId: Uint8Array;
-  /** As Peer.labels; empty where it has none. */
+  /** As Peer.labels; empty if it has none. */
   labels: Uint8Array;
 }
 
-/** Heartbeat: nothing changed up to here. Every 30 s; the stream is dead after 75 s of silence. */
+/**
+ * Heartbeat reports that nothing has changed up to this checkpoint. It is sent every 30 s; the
+ * stream is dead after 75 s of silence.
+ */
 export interface Heartbeat {
   checkpoint: string;
   /**
-   * From a controller: which ones there are, as a checksum. Where it changes, the agent asks for them again. For agents that
-   * know the feature "ca" it covers the certificate authorities, too.
+   * From a controller: a checksum of the list of controllers. If it changes, the agent fetches the
+   * list again. For agents with the feature "ca" it also covers the certificate authorities.
    */
   controllers: number;
   /** From an agent, when it has changed. */
   health?:
     | Health
     | undefined;
-  /** From a controller, to agents that know the feature "upgrade": the version that an administrator wants this machine to have. */
+  /**
+   * From a controller, to agents with the feature "upgrade": the desired version that an
+   * administrator has set for this machine.
+   */
   upgrade?: Upgrade | undefined;
 }
 
-/** Upgrade asks a machine to install the package that its controllers have. */
+/** Upgrade asks a machine to install the package that its controllers serve. */
 export interface Upgrade {
   /** As in Hello.agent_version. */
   version: string;
-  /** The event that asks for it: the machine tries each request once. */
+  /** The event that requested the upgrade. The machine attempts each request once. */
   request: string;
 }
 
-/** Health is how a machine reaches its peers, as it sees it. */
+/** Health is a machine's own report on its connectivity to its peers. */
 export interface Health {
-  /** Peers that packets go straight to, and those that they go to through a relay. */
+  /** The number of peers with a direct path, and with a relayed path. */
   direct: number;
   relayed: number;
-  /** Names of peers that are online and do not answer, at most 16. */
+  /** Names of peers that are online and do not respond, at most 16. */
   unreached: string[];
-  /** What does not work as it should, a sentence each; at most 8. */
+  /** Warnings, one sentence each; at most 8. */
   warnings: string[];
-  /** From a gateway: bytes from its peers and to them, since its start. */
+  /** From a gateway: bytes received from and sent to its peers since it started. */
   rxBytes: string;
   txBytes: string;
   /** At most 8. */
   faults: Fault[];
-  /** True if IPv6 is switched off on the machine. From feature level 8 its peers then get no Peer.ipv6 for it. */
+  /**
+   * True if IPv6 is disabled on the machine. From feature level 8 its peers then get no Peer.ipv6
+   * for it.
+   */
   ipv6Off?: boolean | undefined;
 }
 
 /**
- * Fault is something that keeps packets from passing. An agent that knows the feature "health" sends a Health within 5 s
- * after it connected, also where nothing is wrong, and at once when its faults change.
+ * Fault is a condition that blocks traffic. An agent with the feature "health" sends a Health
+ * within 5 s of connecting, even if nothing is wrong, and immediately when its faults change.
  */
 export interface Fault {
   /** Stable, snake_case; docs/reference/faults.md lists the codes. A later agent may send others. */
   code: string;
-  /** What is wrong and what to do, a sentence for people; at most 300 bytes. */
+  /** A human-readable sentence on what is wrong and what to do; at most 300 bytes. */
   detail: string;
   /**
    * The networks in CIDR notation that packets do not reach because of it, at most 32. A network covers all smaller ones
@@ -291,7 +316,7 @@ export interface Fault {
   title?: string | undefined;
 }
 
-/** Redirect asks the agent to go on elsewhere, after a delay. */
+/** Redirect asks the agent to reconnect to another controller after a delay. */
 export interface Redirect {
   urls: string[];
   afterMs: number;
@@ -307,71 +332,78 @@ export interface Bye {
 }
 
 /**
- * Relays: where packets go while two machines have no direct way to each other. Node doors, in the order that all
- * machines of a CVLAN share: they meet at the first that answers.
+ * Relays forward packets while two machines have no direct path. The URLs are agent listeners, in
+ * an order that all machines of a CVLAN share, so that they meet at the first one that responds.
  */
 export interface Relays {
   urls: string[];
-  /** What the kernels of machines are not to do with many packets at a time: udp-send, udp-receive, tun-tcp, tun-udp. */
+  /** The offloads (GSO and GRO) that machines must disable: udp-send, udp-receive, tun-tcp, tun-udp. */
   offloadsOff: string[];
 }
 
-/** Hello opens the stream: what the agent has. An empty checkpoint asks for the full map. */
+/**
+ * Hello opens the stream with the agent's current state. An empty checkpoint requests the full
+ * network map.
+ */
 export interface Hello {
   checkpoint: string;
   agentVersion: string;
   endpoints: string[];
   /**
-   * What the agent knows beyond the first version: relay, gateways, inbound, health, exits, policy, upgrade, ca, labels,
-   * subnets, prefixes. Polls say it in the header Cvlan-Features, with commas between. An agent is sent nothing that it has
-   * not named.
-   * An agent that has stored Self.prefixes adds "prefixes=" and their checksum, and gets them again if they differ.
+   * The features that the agent supports beyond the first version: relay, gateways, inbound,
+   * health, exits, policy, upgrade, ca, labels, subnets, prefixes. Polls send them in the header
+   * Cvlan-Features, separated by commas. An agent gets no data of a feature that it has not listed.
+   * An agent that has stored Self.prefixes adds "prefixes=" and their checksum, and gets them again
+   * if they differ.
    */
   features: string[];
-  /** As the machine is called and what it runs now; registration said it first. Polls do not say it. */
+  /** The machine's current hostname and OS, first reported at registration. Polls do not send them. */
   hostname: string;
   os: string;
 }
 
-/** Ack: the agent has made this checkpoint durable and is running it. */
+/** Ack: the agent has persisted and applied this checkpoint. */
 export interface Ack {
   checkpoint: string;
 }
 
-/** Endpoints: where the agent's WireGuard socket can be reached now. */
+/** Endpoints are the current addresses of the agent's WireGuard socket. */
 export interface Endpoints {
   endpoints: string[];
 }
 
-/** PollRequest is the body of POST /client/poll: the sync for where a machine in between takes the upgrade away. */
+/**
+ * PollRequest is the body of POST /client/poll, the long-polling fallback for when a proxy strips
+ * the HTTP upgrade.
+ */
 export interface PollRequest {
-  /** What the agent has; empty asks for the full map. */
+  /** The agent's checkpoint; empty requests the full network map. */
   checkpoint: string;
-  /** Where its WireGuard socket can be reached now; empty = as before. */
+  /** The current addresses of its WireGuard socket; empty = unchanged. */
   endpoints: string[];
-  /** Seconds to wait for something new, at most 55. */
+  /** Seconds to wait for a change, at most 55. */
   wait: number;
 }
 
 /** PollResponse has one of map, delta, keepalive and redirect. */
 export interface PollResponse {
-  /** Where it brings the agent. */
+  /** The agent's checkpoint after this response. */
   checkpoint: string;
-  /** Whole: never in parts. */
+  /** Always complete, never split into parts. */
   map?: Map | undefined;
   delta?:
     | Delta
     | undefined;
-  /** Nothing changed up to here. */
+  /** Nothing has changed up to this checkpoint. */
   keepalive: boolean;
-  /** Go on elsewhere. */
+  /** Reconnect to another controller. */
   redirect?:
     | Redirect
     | undefined;
-  /** Beside any of them, where the agent knows the feature. */
+  /** Accompanies any of them, if the agent supports the feature. */
   relays?:
     | Relays
     | undefined;
-  /** Beside a keepalive: as in Heartbeat. */
+  /** Accompanies a keepalive; as in Heartbeat. */
   upgrade?: Upgrade | undefined;
 }

@@ -9,9 +9,9 @@ export const protobufPackage = "cvlan.v1";
 
 export const protobufFileName = "cvlan/v1/system.proto";
 
-/** What happens to the cluster itself. */
+/** Cluster-level events and status. */
 
-/** SystemEvent is a fact about the log or its members. */
+/** SystemEvent is an event about the log or the cluster members. */
 export interface SystemEvent {
   bootstrapped?: Bootstrapped | undefined;
   checkpointOpened?: CheckpointOpened | undefined;
@@ -27,7 +27,10 @@ export interface SystemEvent {
   clusterKeyReplaced?: ClusterKeyReplaced | undefined;
 }
 
-/** Sealed is a secret under a cluster key: XChaCha20-Poly1305, associated data = the name of its use. */
+/**
+ * Sealed is a secret encrypted with a cluster key: XChaCha20-Poly1305, associated data = the name
+ * of its use.
+ */
 export interface Sealed {
   /** Name of the cluster key. */
   keyId: string;
@@ -36,7 +39,7 @@ export interface Sealed {
   ciphertext: Uint8Array;
 }
 
-/** JwtKey is an HMAC key for people's sessions, named by kid. */
+/** JwtKey is an HMAC key for user sessions, identified by kid. */
 export interface JwtKey {
   kid: string;
   secret?: Sealed | undefined;
@@ -54,7 +57,7 @@ export interface Bootstrapped {
   jwtKey?:
     | JwtKey
     | undefined;
-  /** Level of features from the start; 0: 1. */
+  /** The initial feature level; 0 means 1. */
   featureLevel: number;
 }
 
@@ -62,7 +65,7 @@ export interface Bootstrapped {
 export interface CheckpointOpened {
 }
 
-/** Checkpointed says what the leader found at that sequence number. */
+/** Checkpointed records the root and digest that the leader computed at that sequence number. */
 export interface Checkpointed {
   /** The seq of the CheckpointOpened event. */
   seq: string;
@@ -72,42 +75,51 @@ export interface Checkpointed {
   digest: Uint8Array;
 }
 
-/** AdvertisementChanged says where machines and people find a member. */
+/** AdvertisementChanged sets the URLs at which machines and users reach a cluster member. */
 export interface AdvertisementChanged {
   nodeUrls: string[];
   apiUrls: string[];
-  /** Whose doors; absent in old events: the founder's, 1. */
+  /** The member that has these listeners. Absent in old events, which refer to the founding member, 1. */
   memberId?: string | undefined;
 }
 
-/** EpochBegun is the first event of an epoch that was forced: the log goes on, without the others. */
+/** EpochBegun is the first event of a forced new epoch: the log continues without the other members. */
 export interface EpochBegun {
-  /** 32 hex digits: the epoch that it goes on from. */
+  /** 32 hex digits: the epoch that it continues. */
   previousEpoch: string;
   /** The only member. */
   memberId: string;
-  /** Those who were members, and never can be again. */
+  /** The former members, which can never rejoin. */
   removed: string[];
 }
 
-/** HistoryTrimmed says that events before first_seq need not be kept any longer. Of feature level 2. */
+/**
+ * HistoryTrimmed records that events before first_seq need no longer be retained. Since feature
+ * level 2.
+ */
 export interface HistoryTrimmed {
   firstSeq: string;
 }
 
-/** FeatureLevelRaised says that every member knows the kinds of events up to this level, so that they may be written. */
+/**
+ * FeatureLevelRaised records that every member supports the event kinds up to this level, so that
+ * they may be written.
+ */
 export interface FeatureLevelRaised {
   level: number;
 }
 
-/** TimeSetBack says that the log's time was ahead, and goes on from here. Of feature level 7. */
+/**
+ * TimeSetBack records that the log's time was ahead, and resets it to this time. Since feature
+ * level 7.
+ */
 export interface TimeSetBack {
   to?: string | undefined;
 }
 
 /**
- * CaReplaced says that another certificate authority signs from here on. The one before stays trusted until CaRetired. Of
- * feature level 7.
+ * CaReplaced records that a new certificate authority signs from here on. The previous one stays
+ * trusted until CaRetired. Since feature level 7.
  */
 export interface CaReplaced {
   ca?: CaRecord | undefined;
@@ -115,8 +127,8 @@ export interface CaReplaced {
     | CaRecord
     | undefined;
   /**
-   * DER of a certificate of the new authority's key that the former one signed. Programs that know only the former one
-   * trust the new one by it.
+   * DER of a certificate for the new authority's key, signed by the former one. Programs that know
+   * only the former authority use it to trust the new one.
    */
   crossCertificate: Uint8Array;
   /** The new authority's private key, PKCS #8 PEM. */
@@ -124,23 +136,23 @@ export interface CaReplaced {
 }
 
 /**
- * CaLearned says that a machine, a vrouter or a controller trusts the new authority without the former one. Of feature
- * level 7.
+ * CaLearned records that a machine, a vrouter or a controller trusts the new authority without the
+ * former one. Since feature level 7.
  */
 export interface CaLearned {
-  /** Of the node, vrouter or member. */
+  /** ID of the node, vrouter or member. */
   id: string;
 }
 
-/** CaRetired says that the former authority is not trusted any more. Of feature level 7. */
+/** CaRetired records that the former authority is no longer trusted. Since feature level 7. */
 export interface CaRetired {
-  /** Machines, vrouters and controllers that knew no other one. */
+  /** The number of machines, vrouters and controllers that trusted only the former authority. */
   lost: number;
 }
 
 /**
- * ClusterKeyReplaced says that all secrets of the log are sealed under another cluster key from here on. The new key is
- * never in the log. People's sessions end. Of feature level 7.
+ * ClusterKeyReplaced records a key rotation: all secrets in the log are sealed with a new cluster
+ * key from here on. The new key is never in the log. All user sessions end. Since feature level 7.
  */
 export interface ClusterKeyReplaced {
   /** Name of the former key. */
@@ -148,7 +160,7 @@ export interface ClusterKeyReplaced {
   challengeKey?:
     | Sealed
     | undefined;
-  /** The only key of people's sessions from here on. */
+  /** The only key for user sessions from here on. */
   jwtKey?:
     | JwtKey
     | undefined;
@@ -163,12 +175,12 @@ export interface ClusterKeyReplaced {
 /** TenantSecret is the private half of a tenant's signing key, or the secret that a site shares with its gateway. */
 export interface TenantSecret {
   tenantId: string;
-  /** Of the signing key or of the site. */
+  /** ID of the signing key or of the site. */
   id: string;
   secret?: Sealed | undefined;
 }
 
-/** ClusterStatus answers GET /api/v1/cluster. */
+/** ClusterStatus is the response to GET /api/v1/cluster. */
 export interface ClusterStatus {
   version: string;
   epoch: string;
@@ -190,78 +202,84 @@ export interface ClusterStatus {
   users: string;
   /** SPKI SHA-256 of the CA: sha256:HEX. */
   caFingerprint: string;
-  /** Seconds this process is up. */
+  /** Uptime of this process, in seconds. */
   uptimeSeconds: string;
   /** EPOCH.SEQ of the SQL view. */
   viewCheckpoint: string;
   /** The last completed checkpoint: its seq and state digest (hex). */
   digestSeq: string;
   digest: string;
-  /** All of them, by id. */
+  /** All cluster members, sorted by ID. */
   members: Member[];
-  /** The checkpoint at which this member's state was found to differ from the leader's: it serves no writes. */
+  /**
+   * The checkpoint at which this member's state diverged from the leader's. A diverged member
+   * serves no writes.
+   */
   divergedSeq?:
     | string
     | undefined;
-  /** Where this member was started with --views postgres://… */
+  /** Present if this member was started with --views postgres://… */
   postgres?:
     | PostgresView
     | undefined;
-  /** What an operator has to mend, a sentence each, as the controller that answers knows it. */
+  /** Problems that an operator must fix, one sentence each, as seen by the responding controller. */
   warnings: string[];
-  /** How far the log's time is ahead of the clock; 0 where that is by less than 5 minutes. */
+  /** How far the log's time is ahead of the clock; 0 if by less than 5 minutes. */
   logAheadSeconds: string;
 }
 
-/** PostgresView is the view in PostgreSQL, as one member knows it. */
+/** PostgresView is the view in PostgreSQL, as seen by one member. */
 export interface PostgresView {
   /** Without a password. */
   url: string;
-  /** It answers. */
+  /** The database responds. */
   up: boolean;
-  /** This member writes it; the others stand by. */
+  /** This member is the writer; the others are on standby. */
   writer: boolean;
-  /** EPOCH.SEQ up to where everything is in, as last seen. */
+  /** EPOCH.SEQ of the view, as last seen. */
   checkpoint: string;
-  /** Times that this process wrote it anew. */
+  /** The number of rebuilds by this process. */
   rebuilds: string;
-  /** Why this member does not write it. */
+  /** Why this member is not writing the view. */
   error: string;
 }
 
-/** LogVerification answers POST /api/v1/log/verify. */
+/** LogVerification is the response to POST /api/v1/log/verify. */
 export interface LogVerification {
   ok: boolean;
   events: string;
   entries: string;
   /** Merkle root over all replayed events, hex. */
   root: string;
-  /** SHA-256 of the state that the replay ended in, hex. */
+  /** SHA-256 of the state after the replay, hex. */
   digest: string;
-  /** The checkpoint that was compared with: its seq and digest. */
+  /** The checkpoint used for comparison: its seq and digest. */
   checkpointSeq: string;
   checkpointDigest: string;
   /** The digest that the replay had at checkpoint_seq. */
   replayedDigest: string;
-  /** What is wrong, and where, if anything is. */
+  /** The problem that was found and its location, if any. */
   problem: string;
   millis: string;
-  /** The first event that was replayed: 1, or, where history is not kept from there on, the one after the state it begins with. */
+  /** The first replayed event: 1, or the event after the base snapshot if history was trimmed. */
   fromSeq: string;
 }
 
-/** LogStats answers GET /api/v1/log/stats: the log as the member that answers has it. */
+/**
+ * LogStats is the response to GET /api/v1/log/stats. It describes the responding member's copy of
+ * the log.
+ */
 export interface LogStats {
   memberId: string;
   epoch: string;
-  /** All that are applied, whether they can still be read or not. */
+  /** All applied events, including those that were trimmed. */
   events: string;
-  /** Entries that are applied, of Raft's log: also changes of members and empty ones. */
+  /** Applied Raft entries, including membership changes and blank entries. */
   entries: string;
-  /** On disk, in so many segments, or files of a database; room that is kept for what comes included. */
+  /** Size on disk, including preallocated space, and the number of segments or database files. */
   logBytes: string;
   segments: string;
-  /** The first event that can be read here; its time is absent where there is none. */
+  /** The first event that this member can read. Its time is absent if there is none. */
   firstSeq: string;
   firstTime?:
     | string
@@ -271,14 +289,17 @@ export interface LogStats {
   treeRoot: string;
   /** On disk, oldest first. */
   snapshots: LogSnapshot[];
-  /** The newest that this member made by itself, or sent whole since it started; absent where there is none. */
+  /**
+   * The newest backup that this member has written, or has completely sent since it started. Absent
+   * if there is none.
+   */
   lastBackup?: LogBackup | undefined;
   sinks: LogSink[];
-  /** What keeps the log: wal, sled. */
+  /** The log store: wal, sled. */
   store: string;
 }
 
-/** LogSnapshot is a state on disk. */
+/** LogSnapshot is a snapshot on disk. */
 export interface LogSnapshot {
   /** The last event in it. */
   seq: string;
@@ -286,26 +307,26 @@ export interface LogSnapshot {
   bytes: string;
 }
 
-/** LogBackup is one that came to its end. */
+/** LogBackup is a completed backup. */
 export interface LogBackup {
-  /** The last event in it; 0 where the file was made before this member started. */
+  /** The last event in it; 0 if the file was written before this member started. */
   seq: string;
   time?:
     | string
     | undefined;
-  /** The file's name in --backup-dir; empty where it was sent to a caller. */
+  /** The file's name in --backup-dir; empty if it was sent to a caller. */
   file: string;
 }
 
-/** LogSink is where the record is streamed to. */
+/** LogSink is a destination to which the log is streamed. */
 export interface LogSink {
-  /** Which of the member's it is, from 1. */
+  /** Its position among the member's sinks, from 1. */
   number: number;
   /** Without secrets. */
   sink: string;
-  /** The last event that it has. */
+  /** The last event that was delivered. */
   seq: string;
-  /** Events that it never gets: gone before it had them. Since the member started. */
+  /** Events that were trimmed before they could be delivered, since the member started. */
   skipped: string;
   /** Why the last attempt failed, if it did. */
   problem: string;
@@ -316,11 +337,14 @@ export interface CheckpointRecord {
   seq: string;
   root: string;
   digest: string;
-  /** The tree head at seq, signed by a majority of the voters, where it is kept here (C2SP tlog-checkpoint). */
+  /**
+   * The tree head at seq, signed by a majority of the voters, if this member has it (C2SP
+   * tlog-checkpoint).
+   */
   note: string;
 }
 
-/** CheckpointList answers GET /api/v1/log/checkpoints, newest first. */
+/** CheckpointList is the response to GET /api/v1/log/checkpoints, newest first. */
 export interface CheckpointList {
   items: CheckpointRecord[];
 }

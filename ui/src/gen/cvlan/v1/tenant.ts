@@ -8,7 +8,7 @@ export const protobufPackage = "cvlan.v1";
 
 export const protobufFileName = "cvlan/v1/tenant.proto";
 
-/** Tenants: who owns networks. They never see each other. */
+/** Tenants own networks, and are isolated from each other. */
 
 /** SigningKey is a public key that may sign registration tokens of the tenant. */
 export interface SigningKey {
@@ -20,10 +20,10 @@ export interface SigningKey {
   origin: string;
 }
 
-/** Tenant as people and scripts see it. */
+/** Tenant is the API representation of a tenant. */
 export interface Tenant {
   id: string;
-  /** Unique, [a-z0-9-], at most 63; part of DNS names. */
+  /** Unique, [a-z0-9-], at most 63 characters; part of DNS names. */
   slug: string;
   name: string;
   signingKeys: SigningKey[];
@@ -43,18 +43,18 @@ export interface TenantCreateRequest {
   name: string;
 }
 
-/** TenantUpdateRequest is the body of PATCH tenants/{t}; what is absent stays. */
+/** TenantUpdateRequest is the body of PATCH tenants/{t}. Absent fields are unchanged. */
 export interface TenantUpdateRequest {
   name?: string | undefined;
 }
 
-/** TenantList answers GET tenants. */
+/** TenantList is the response to GET tenants. */
 export interface TenantList {
   items: Tenant[];
   nextCursor: string;
 }
 
-/** TenantEvent is a fact about one tenant. */
+/** TenantEvent is an event about one tenant. */
 export interface TenantEvent {
   created?: TenantCreated | undefined;
   updated?: TenantUpdated | undefined;

@@ -8,7 +8,7 @@ export const protobufPackage = "cvlan.v1";
 
 export const protobufFileName = "cvlan/v1/token.proto";
 
-/** Registration tokens: what lets a machine in, and where it lands. */
+/** Registration tokens: they authorize a machine to enrol, and determine its CVLAN. */
 
 /**
  * TokenClaims are what a token's signature covers. Wire form:
@@ -19,20 +19,20 @@ export interface TokenClaims {
   tokenId: Uint8Array;
   tenantId: Uint8Array;
   cvlanId: Uint8Array;
-  /** Which of the tenant's signing keys. */
+  /** The tenant's signing key that signed the token. */
   keyId: Uint8Array;
   /** Seconds since 1970 (UTC). */
   expiresAt: string;
   maxUses: number;
   tags: string[];
-  /** Node doors of the controllers. */
+  /** URLs of the controllers' agent listeners. */
   urls: string[];
   /** SHA-256 of the CA's SubjectPublicKeyInfo, 32 bytes: no trust on first use. */
   caSpkiSha256: Uint8Array;
   tenantSlug: string;
 }
 
-/** Token as people and scripts see it; never the secret itself. */
+/** Token is the API representation of a registration token. It never contains the secret. */
 export interface Token {
   id: string;
   tenantId: string;
@@ -46,7 +46,7 @@ export interface Token {
   /** active, expired, used_up, cvlan_deleted. */
   status: string;
   note: string;
-  /** Who made it; absent where no record has it. */
+  /** The creator; absent if it was not recorded. */
   createdBy?: Maker | undefined;
 }
 
@@ -54,7 +54,7 @@ export interface Token {
 export interface TokenCreateRequest {
   /** Id or name. */
   cvlan: string;
-  /** 1 where absent. */
+  /** Defaults to 1. */
   maxUses: number;
   /** Mandatory, 60 s to 1 year. */
   expiresInSeconds: string;
@@ -66,24 +66,24 @@ export interface TokenCreateRequest {
 export interface TokenCreateResponse {
   token?: Token | undefined;
   secret: string;
-  /** What may go wrong for machines that use it. */
+  /** Problems that machines may have when they use the token. */
   warnings: string[];
-  /** The request was sent again under its Idempotency-Key: the secret was in the first answer alone. */
+  /** The request was a retry with the same Idempotency-Key. Only the first response had the secret. */
   shownOnce: boolean;
   /**
-   * A line for root's shell that installs CVLAN on a machine, and brings the machine in. Empty if this controller has no
-   * packages for machines.
+   * The install command, to be run as root: it installs CVLAN and enrols the machine. Empty if this
+   * controller has no packages for machines.
    */
   installLine: string;
 }
 
-/** TokenList answers GET tenants/{t}/tokens. */
+/** TokenList is the response to GET tenants/{t}/tokens. */
 export interface TokenList {
   items: Token[];
   nextCursor: string;
 }
 
-/** TokenEvent is a fact about one token. Uses are counted by NodeCreated events that name it. */
+/** TokenEvent is an event about one token. Uses are counted by NodeCreated events that name it. */
 export interface TokenEvent {
   created?: TokenCreated | undefined;
   deleted?: TokenDeleted | undefined;

@@ -7,9 +7,9 @@ export const protobufPackage = "cvlan.v1";
 
 export const protobufFileName = "cvlan/v1/user.proto";
 
-/** Users: people, what they may do, and how they log in. */
+/** Users, their roles, and authentication. */
 
-/** User as people and scripts see it. */
+/** User is the API representation of a user. */
 export interface User {
   id: string;
   /** Empty for global users. */
@@ -21,11 +21,14 @@ export interface User {
   createdAt?: string | undefined;
   updatedAt?: string | undefined;
   revision: string;
-  /** True if this is an API key: GET me answers with the key that asks. */
+  /** True if this is an API key: GET me returns the calling key. */
   apiKey?: boolean | undefined;
 }
 
-/** Maker is the user or the API key that made something. One that was deleted has the name of then. */
+/**
+ * Maker is the user or API key that created a resource. If it was deleted, it has the name that it
+ * had at the time.
+ */
 export interface Maker {
   id: string;
   name: string;
@@ -43,18 +46,21 @@ export interface UserCreateRequest {
   password: string;
 }
 
-/** UserUpdateRequest is the body of PATCH tenants/{t}/users/{user} and PATCH users/{user}; what is absent stays. */
+/**
+ * UserUpdateRequest is the body of PATCH tenants/{t}/users/{user} and PATCH users/{user}. Absent
+ * fields are unchanged.
+ */
 export interface UserUpdateRequest {
   role?: string | undefined;
 }
 
-/** UserList answers GET tenants/{t}/users and GET users. */
+/** UserList is the response to GET tenants/{t}/users and GET users. */
 export interface UserList {
   items: User[];
   nextCursor: string;
 }
 
-/** UserEvent is a fact about one user. */
+/** UserEvent is an event about one user. */
 export interface UserEvent {
   created?: UserCreated | undefined;
   passwordChanged?: UserPasswordChanged | undefined;
@@ -80,16 +86,16 @@ export interface UserDeleted {
   userId: string;
 }
 
-/** UserSessionEnded says that somebody has logged out. Came with feature level 3. */
+/** UserSessionEnded records a logout. Since feature level 3. */
 export interface UserSessionEnded {
   userId: string;
-  /** Empty: every session of the user, because too many single ones would have to be remembered. */
+  /** Empty ends all sessions of the user, because too many individual ones would have to be stored. */
   sessionId: string;
-  /** Until when the state remembers it, at least: by then the session's tokens have ended by themselves. */
+  /** The state stores it at least until this time, by which the session's tokens have expired. */
   until?: string | undefined;
 }
 
-/** UserRoleChanged says what somebody may do from now on; every session of the user has ended. Came with feature level 4. */
+/** UserRoleChanged sets a user's role, and ends all of the user's sessions. Since feature level 4. */
 export interface UserRoleChanged {
   userId: string;
   role: string;
@@ -108,7 +114,7 @@ export interface RefreshRequest {
   refreshToken: string;
 }
 
-/** LoginResponse answers login and refresh. */
+/** LoginResponse is the response to login and refresh. */
 export interface LoginResponse {
   /** JWT HS256, sent as Authorization: Bearer. */
   accessToken: string;
@@ -117,7 +123,10 @@ export interface LoginResponse {
   user?:
     | User
     | undefined;
-  /** sha256:HEX of the certificate authority that signs; absent as long as the cluster has its first one. */
+  /**
+   * sha256:HEX of the signing certificate authority. Absent until the cluster's first one is
+   * rotated.
+   */
   caFingerprint?: string | undefined;
 }
 

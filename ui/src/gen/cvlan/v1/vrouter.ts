@@ -9,12 +9,12 @@ export const protobufPackage = "cvlan.v1";
 
 export const protobufFileName = "cvlan/v1/vrouter.proto";
 
-/** Vrouters: programs that play the gateways of CVLANs, how one is let in, and what it is told to play. */
+/** Vrouters host the gateways of CVLANs. These messages enrol a vrouter and assign gateways to it. */
 
-/** VRouter as people and scripts see it. */
+/** VRouter is the API representation of a vrouter. */
 export interface VRouter {
   id: string;
-  /** Unique among vrouters, [a-z0-9-], at most 63. */
+  /** Unique among vrouters, [a-z0-9-], at most 63 characters. */
   name: string;
   /** admitted, joined; expired: the join token was not used in time. */
   state: string;
@@ -23,7 +23,7 @@ export interface VRouter {
    * PORT + VRouterGateway.number.
    */
   endpoint: string;
-  /** Software version that it last said it runs. */
+  /** The software version that it last reported. */
   version: string;
   /** When it was admitted. */
   createdAt?:
@@ -33,36 +33,36 @@ export interface VRouter {
   joinedAt?:
     | string
     | undefined;
-  /** Until when its join token is good. */
+  /** When its join token expires. */
   expiresAt?:
     | string
     | undefined;
   /** Sequence number of its last VRouterEvent: the ETag. */
   revision: string;
-  /** How many CVLANs have it as their gateway. */
+  /** The number of CVLANs whose gateway it hosts. */
   gateways: number;
-  /** Its gateways move to their other vrouters, and it gets no new ones. */
+  /** Its gateways fail over to their other vrouters, and it gets no new ones. */
   draining: boolean;
-  /** Its gateways answer DNS queries, for the names of their CVLANs too. */
+  /** Its gateways answer DNS queries, including those for the names of their CVLANs. */
   answersNames: boolean;
-  /** Its gateways connect sites, as it runs with VPP. */
+  /** Its gateways can connect sites, because it runs with VPP. */
   connectsSites: boolean;
-  /** Who made its join token; only until it joined. */
+  /** The creator of its join token; only until it has joined. */
   createdBy?:
     | Maker
     | undefined;
   /**
-   * A controller hears it. Absent where that is not known: before it joined, and at a controller that does not lead if
-   * the vrouter has no gateway.
+   * It is in contact with a controller. Absent if that is unknown: before it has joined, and on a
+   * follower if the vrouter has no gateway.
    */
   online?:
     | boolean
     | undefined;
-  /** When it was last heard, if it is offline and that is known. */
+  /** When it was last seen, if it is offline and that is known. */
   lastSeenAt?: string | undefined;
 }
 
-/** VRouterList answers GET vrouters: all of them, by name. */
+/** VRouterList is the response to GET vrouters: all vrouters, sorted by name. */
 export interface VRouterList {
   items: VRouter[];
 }
@@ -70,7 +70,7 @@ export interface VRouterList {
 /** VRouterAddRequest is the body of POST vrouters. */
 export interface VRouterAddRequest {
   name: string;
-  /** How long the join token is good, 60 s to 7 days; an hour where absent. */
+  /** Lifetime of the join token, 60 s to 7 days. Defaults to one hour. */
   expiresInSeconds: string;
 }
 
@@ -78,16 +78,19 @@ export interface VRouterAddRequest {
 export interface VRouterAddResponse {
   vrouter?: VRouter | undefined;
   joinToken: string;
-  /** The request was sent again under its Idempotency-Key: the token was in the first answer alone. */
+  /** The request was a retry with the same Idempotency-Key. Only the first response had the token. */
   shownOnce: boolean;
 }
 
-/** VRouterUpdateRequest is the body of PATCH vrouters/{vrouter}. An absent field stays as it is. */
+/** VRouterUpdateRequest is the body of PATCH vrouters/{vrouter}. Absent fields are unchanged. */
 export interface VRouterUpdateRequest {
   draining?: boolean | undefined;
 }
 
-/** VRouterTokenClaims are what a vrouter's join token says. Wire form: "cvr_" + base64url(claims). */
+/**
+ * VRouterTokenClaims are the contents of a vrouter's join token. Wire form: "cvr_" +
+ * base64url(claims).
+ */
 export interface VRouterTokenClaims {
   /** UUID, 16 bytes. */
   vrouterId: Uint8Array;
@@ -95,73 +98,90 @@ export interface VRouterTokenClaims {
   secret: Uint8Array;
   /** SHA-256 of the CA's SubjectPublicKeyInfo, 32 bytes: no trust on first use. */
   caSpkiSha256: Uint8Array;
-  /** Node ports of the controllers: https://HOST:PORT. */
+  /** URLs of the controllers' agent listeners: https://HOST:PORT. */
   urls: string[];
 }
 
-/** VRouterJoinRequest is the body of POST /vrouter/join. The same token and key again get a new certificate. */
+/**
+ * VRouterJoinRequest is the body of POST /vrouter/join. A retry with the same token and key gets a
+ * new certificate.
+ */
 export interface VRouterJoinRequest {
   /** cvr_… */
   token: string;
-  /** PKCS #10, PEM (RFC 2986), of the key that the vrouter keeps. */
+  /** PKCS #10, PEM (RFC 2986), for the vrouter's private key. */
   csr: string;
   /** HOST:PORT where machines and phones reach its first gateway; see VRouter.endpoint. */
   endpoint: string;
   version: string;
 }
 
-/** VRouterJoinResponse lets a vrouter in. */
+/** VRouterJoinResponse completes a vrouter's enrolment. */
 export interface VRouterJoinResponse {
   vrouterId: string;
   name: string;
-  /** PEM, good for 8 hours; POST /vrouter/renew takes a RenewRequest and answers with a RenewResponse. */
+  /** PEM, valid for 8 hours. POST /vrouter/renew accepts a RenewRequest and returns a RenewResponse. */
   certificate: string;
   /** PEM, leaf's issuer first. */
   caChain: string[];
 }
 
 /**
- * VRouterAboutRequest is the body of POST /vrouter/about, which a vrouter sends at its start: what it says of itself
- * now. The answer is its VRouter. A controller that does not vote answers 503: the vrouter asks another one.
+ * VRouterAboutRequest is the body of POST /vrouter/about, with which a vrouter reports its current
+ * details at startup. The response is its VRouter. A controller that is not a voter responds with
+ * 503, and the vrouter tries another one.
  */
 export interface VRouterAboutRequest {
-  /** As in VRouterJoinRequest; empty = as before. */
+  /** As in VRouterJoinRequest; empty = unchanged. */
   endpoint: string;
   version: string;
-  /** X25519 public key, base64, to which other vrouters seal the keys of gateways; empty = as before. */
+  /**
+   * X25519 public key, base64, to which other vrouters seal the keys of gateways; empty =
+   * unchanged.
+   */
   boxKey: string;
   /** As in VRouter. */
   answersNames: boolean;
   connectsSites: boolean;
 }
 
-/** VRouterGateways answers GET /vrouter/gateways?after=REVISION&wait=SECONDS: all gateways that the vrouter plays. */
+/**
+ * VRouterGateways is the response to GET /vrouter/gateways?after=REVISION&wait=SECONDS: all
+ * gateways that the vrouter hosts.
+ */
 export interface VRouterGateways {
   /**
-   * Version of this list. A request with after=REVISION waits until the list changes, 55 s at most. The answer is never
-   * an older list.
+   * Version of this list. A request with after=REVISION waits until the list changes, 55 s at most.
+   * The response is never an older list.
    */
   revision: string;
   items: VRouterGateway[];
 }
 
-/** VRouterGateway is one CVLAN whose gateway the vrouter plays. */
+/** VRouterGateway is one CVLAN whose gateway the vrouter hosts. */
 export interface VRouterGateway {
   cvlanId: string;
   cvlan: string;
   /** The tenant's slug. */
   tenant: string;
   tenantId: string;
-  /** From 0, each once on this vrouter. The gateway's UDP port is that of the vrouter's endpoint plus this. */
+  /**
+   * Starts at 0, and is unique on this vrouter. The gateway's UDP port is the port of the vrouter's
+   * endpoint plus this number.
+   */
   number: number;
   /**
-   * Empty until the gateway has a key: POST /vrouter/gateways/{cvlan_id}/key. Then GET /client/sync, POST /client/poll and
-   * GET /client/online take the vrouter's certificate with the header `Cvlan-Node: NODE_ID`.
+   * Empty until the gateway has a key: POST /vrouter/gateways/{cvlan_id}/key. Then GET
+   * /client/sync, POST /client/poll and GET /client/online accept the vrouter's certificate with
+   * the header `Cvlan-Node: NODE_ID`.
    */
   nodeId: string;
-  /** This vrouter forwards the gateway's packets. The other vrouter stands by. */
+  /** This vrouter forwards the gateway's packets. The other vrouter is on standby. */
   active: boolean;
-  /** Another vrouter can play this gateway, too. Only then does the vrouter send POST /vrouter/alive every second. */
+  /**
+   * Another vrouter can host this gateway, too. Only then does the vrouter send POST /vrouter/alive
+   * every second.
+   */
   shared: boolean;
   /** The gateway's public key, base64; empty until it has one. */
   wgPublicKey: string;
@@ -177,7 +197,7 @@ export interface VRouterGateway {
   sites: VRouterSite[];
 }
 
-/** VRouterSite is a site as a vrouter is told of it. */
+/** VRouterSite is the configuration of a site for a vrouter. */
 export interface VRouterSite {
   siteId: string;
   name: string;
@@ -189,25 +209,32 @@ export interface VRouterSite {
   secret: string;
 }
 
-/** GatewayKeyRequest is the body of POST /vrouter/gateways/{cvlan_id}/key. The same key again gets the same answer. */
+/**
+ * GatewayKeyRequest is the body of POST /vrouter/gateways/{cvlan_id}/key. A retry with the same key
+ * gets the same response.
+ */
 export interface GatewayKeyRequest {
   /** X25519, base64. */
   wgPublicKey: string;
-  /** HMAC-SHA256 that the vrouter holds the private key, base64; see core::vrouter::key_proof_make. */
+  /**
+   * HMAC-SHA256 proof that the vrouter holds the private key, base64; see
+   * core::vrouter::key_proof_make.
+   */
   proof: string;
 }
 
-/** GatewayKeyResponse names the node that the gateway is from now on. */
+/** GatewayKeyResponse identifies the gateway's node. */
 export interface GatewayKeyResponse {
   nodeId: string;
 }
 
 /**
- * GatewaySealedKeyRequest is the body of POST /vrouter/gateways/{cvlan_id}/sealed-key: the gateway's private key for the
- * other vrouter. Controllers cannot open it. The answer is a GatewayKeyResponse.
+ * GatewaySealedKeyRequest is the body of POST /vrouter/gateways/{cvlan_id}/sealed-key: the
+ * gateway's private key for the other vrouter. Controllers cannot decrypt it. The response is a
+ * GatewayKeyResponse.
  */
 export interface GatewaySealedKeyRequest {
-  /** VRouterGateway.seal_to, for which it was made. */
+  /** The VRouterGateway.seal_to that the key was sealed to. */
   boxKey: string;
   /**
    * Base64: the encapsulated key and the ciphertext of HPKE (RFC 9180) in its mode Auth, with X25519, HKDF-SHA256 and
@@ -217,116 +244,135 @@ export interface GatewaySealedKeyRequest {
 }
 
 /**
- * DevicesHeardRequest is the body of POST /vrouter/gateways/{cvlan_id}/devices: the plain devices whose connection to the
- * gateway began or ended, as its active vrouter sees it. At its start, and every hour, the vrouter names all.
- * The answer is a GatewayKeyResponse.
+ * DevicesHeardRequest is the body of POST /vrouter/gateways/{cvlan_id}/devices: the devices that
+ * have connected to or disconnected from the gateway, as seen by its active vrouter. The vrouter
+ * reports all devices at startup and every hour. The response is a GatewayKeyResponse.
  */
 export interface DevicesHeardRequest {
   /** 1000 at most. */
   devices: DeviceNews[];
 }
 
-/** DeviceNews says whether a gateway hears a plain device. */
+/** DeviceNews reports whether a device is connected to a gateway. */
 export interface DeviceNews {
   nodeId: string;
   online: boolean;
-  /** For so many seconds it was not heard. */
+  /** Seconds since it was last seen. */
   silentS: number;
 }
 
-/** PeerEndpoint says where the packets of a gateway's peer last came from. */
+/** PeerEndpoint is the source address of the last packet from a gateway's peer. */
 export interface PeerEndpoint {
   cvlanId: string;
-  /** Of the peer, base64. */
+  /** The peer's public key, base64. */
   wgPublicKey: string;
   /** ADDRESS:PORT. */
   endpoint: string;
 }
 
 /**
- * VRouterAliveRequest is the body of POST /vrouter/alive: a sign of life, and what the other vrouters of its gateways
- * need to take over. The member that leads keeps it in memory.
+ * VRouterAliveRequest is the body of POST /vrouter/alive: a heartbeat, with the data that the
+ * standby vrouters of its gateways need for a failover. The leader keeps it in memory.
  */
 export interface VRouterAliveRequest {
   /** IP addresses at which machines and phones reach this vrouter. */
   addresses: string[];
-  /** As in the last answer; empty in the first request. */
+  /** As in the last response; empty in the first request. */
   memory: string;
   after: string;
   /**
-   * Peers of the gateways that this vrouter plays, 1000 at most: the peers that moved, or all of them after `memory` has
-   * changed.
+   * Peers of the gateways that this vrouter hosts, 1000 at most: the peers that roamed, or all of
+   * them after `memory` has changed.
    */
   endpoints: PeerEndpoint[];
-  /** CVLANs whose gateways this vrouter cannot play now, by id. Another vrouter that can play them takes over. */
+  /**
+   * IDs of the CVLANs whose gateways this vrouter cannot currently host. They fail over to another
+   * vrouter that can.
+   */
   failing: string[];
 }
 
-/** VRouterAliveResponse tells a vrouter where the peers of its standby gateways are. */
+/** VRouterAliveResponse sends a vrouter the peer endpoints of its standby gateways. */
 export interface VRouterAliveResponse {
-  /** Id of the memory that this answer comes from. It changes with the leader. */
+  /** ID of the in-memory state that this response comes from. It changes with the leader. */
   memory: string;
   /** The vrouter sends this number as `after` the next time. */
   at: string;
-  /** Endpoints that the leader learned after `after`, 1000 at most. If there are 1000, more wait. */
+  /**
+   * Endpoints that the leader learned after `after`, 1000 at most. If there are 1000, more are
+   * pending.
+   */
   endpoints: PeerEndpoint[];
   /** Changes when the vrouter's gateways change. The vrouter then sends GET /vrouter/gateways. */
   gateways: string;
   /**
-   * Changes when a vrouter comes back whose gateways this vrouter has taken over. The returned vrouter may have sent
-   * packets before it knew that, and peers would then answer to it. So this vrouter calls the peers again.
+   * Changes when a vrouter returns whose gateways have failed over to this one. It may have sent
+   * packets before it learned of the failover, and peers would then roam to it. This vrouter
+   * therefore initiates new handshakes with the peers.
    */
   returns: string;
 }
 
-/** Gateway of a CVLAN, as people and scripts see it. */
+/** Gateway is the API representation of a CVLAN's gateway. */
 export interface Gateway {
   cvlanId: string;
   cvlan: string;
-  /** The node that it is in the CVLAN; empty until its vrouter has made a key for it. */
+  /** Its node in the CVLAN; empty until its vrouter has generated a key for it. */
   nodeId: string;
-  /** Names of the vrouters that play it; the first is the active one. */
+  /** Names of the vrouters that host it; the first is the active one. */
   vrouters: string[];
   active: string;
   /**
-   * HOST:PORT of its WireGuard socket, for the files of devices. If the two vrouters have different ones, it is that of
-   * the vrouter to which the gateway goes back.
+   * HOST:PORT of its WireGuard socket, for the configuration files of devices. If the two vrouters
+   * have different endpoints, it is that of the vrouter to which the gateway fails back.
    */
   endpoint: string;
   /** X25519 public key, base64; empty until there is one. */
   wgPublicKey: string;
-  /** The CVLAN's ranges: what a device sends to the gateway. */
+  /** The CVLAN's ranges, which a device routes to the gateway. */
   routes: string[];
   createdAt?: string | undefined;
   revision: string;
   /** The tenant's id and slug. */
   tenantId: string;
   tenant: string;
-  /** How many plain devices go through it, and the names of the first 1000: lists leave the names out. */
+  /** The number of devices that use it, and the names of the first 1000. Lists omit the names. */
   deviceCount: number;
   devices: string[];
-  /** The second vrouter has the gateway's private key, so it can take over. */
+  /** The standby vrouter has the gateway's private key, so it can take over. */
   standbyReady: boolean;
   /**
-   * For the files of devices: the address that answers DNS queries, and the domain of the CVLAN's names. Empty unless
-   * all vrouters of the gateway answer DNS queries.
+   * For the configuration files of devices: the address that answers DNS queries, and the domain of
+   * the CVLAN's names. Empty unless all vrouters of the gateway answer DNS queries.
    */
   dns: string[];
-  /** Why no packet gets through the gateway. The code node_offline says that its vrouter is not connected. */
+  /**
+   * Why the gateway passes no traffic. The code node_offline means that its vrouter is not
+   * connected.
+   */
   fault?:
     | Fault
     | undefined;
-  /** Why the second vrouter could not take over, although it may have the key. */
+  /** Why the standby vrouter could not take over, although it may have the key. */
   standbyFault?:
     | Fault
     | undefined;
-  /** Names of machines that devices behind the gateway do not reach, as their agents are too old; 1000 at most. */
+  /**
+   * Names of machines that devices behind the gateway cannot reach, because their agents are too
+   * old; 1000 at most.
+   */
   oldMachines: string[];
-  /** HOST:PORT at the active vrouter. It differs from `endpoint` until the gateway goes back to that address. */
+  /**
+   * HOST:PORT at the active vrouter. It differs from `endpoint` until the gateway fails back to
+   * that address.
+   */
   activeEndpoint: string;
 }
 
-/** GatewayList answers GET tenants/{t}/gateways and GET vrouters/{vrouter}/gateways: 1000 at most. */
+/**
+ * GatewayList is the response to GET tenants/{t}/gateways and GET vrouters/{vrouter}/gateways: 1000
+ * at most.
+ */
 export interface GatewayList {
   items: Gateway[];
 }
@@ -334,13 +380,13 @@ export interface GatewayList {
 /** GatewaySetRequest is the body of PUT tenants/{t}/cvlans/{cvlan}/gateway. */
 export interface GatewaySetRequest {
   /**
-   * Names or ids, one or two. The first plays a new gateway. The active one of an existing gateway stays active if it is
-   * among them.
+   * One or two names or IDs. The first becomes the active vrouter of a new gateway. The active
+   * vrouter of an existing gateway stays active if it is listed.
    */
   vrouters: string[];
 }
 
-/** VRouterEvent is a fact about one vrouter. Came with feature level 6. */
+/** VRouterEvent is an event about one vrouter. Since feature level 6. */
 export interface VRouterEvent {
   admitted?: VRouterAdmitted | undefined;
   joined?: VRouterJoined | undefined;
@@ -349,7 +395,7 @@ export interface VRouterEvent {
   drained?: VRouterDrained | undefined;
 }
 
-/** VRouterAdmitted lets a program become a vrouter, once. */
+/** VRouterAdmitted authorizes one vrouter to join, once. */
 export interface VRouterAdmitted {
   vrouterId: string;
   name: string;
@@ -367,30 +413,33 @@ export interface VRouterJoined {
   version: string;
 }
 
-/** VRouterUpdated says where a vrouter is, what it runs and how to seal a key for it from now on. */
+/** VRouterUpdated sets a vrouter's endpoint, version and box key. */
 export interface VRouterUpdated {
   vrouterId: string;
   endpoint: string;
   version: string;
-  /** X25519 public key, 32 bytes; empty if it has said none. */
+  /** X25519 public key, 32 bytes; empty if it has not reported one. */
   boxKey: Uint8Array;
   /** As in VRouter. */
   answersNames: boolean;
   connectsSites: boolean;
 }
 
-/** VRouterRemoved: in the same command its gateways end, or go to their other vrouters, by GatewayUnset or GatewaySet. */
+/**
+ * VRouterRemoved: in the same command, its gateways are removed by GatewayUnset, or move to their
+ * other vrouters by GatewaySet.
+ */
 export interface VRouterRemoved {
   vrouterId: string;
 }
 
-/** VRouterDrained begins or ends the draining of a vrouter. */
+/** VRouterDrained starts or stops the draining of a vrouter. */
 export interface VRouterDrained {
   vrouterId: string;
   draining: boolean;
 }
 
-/** GatewayEvent is a fact about the gateway of one CVLAN. Came with feature level 6. */
+/** GatewayEvent is an event about the gateway of one CVLAN. Since feature level 6. */
 export interface GatewayEvent {
   set?: GatewaySet | undefined;
   keyed?: GatewayKeyed | undefined;
@@ -400,7 +449,7 @@ export interface GatewayEvent {
   standbyChanged?: GatewayStandbyChanged | undefined;
 }
 
-/** GatewaySet: these vrouters play the gateway. An existing gateway keeps its node and its key. */
+/** GatewaySet: these vrouters host the gateway. An existing gateway keeps its node and its key. */
 export interface GatewaySet {
   cvlanId: string;
   /** The first is the active one. */
@@ -409,7 +458,10 @@ export interface GatewaySet {
   number: number;
 }
 
-/** GatewayKeyed: the gateway is this node, whose NodeCreated is in the same command. Its active vrouter made the key. */
+/**
+ * GatewayKeyed: the gateway is this node, whose NodeCreated is in the same command. Its active
+ * vrouter generated the key.
+ */
 export interface GatewayKeyed {
   cvlanId: string;
   nodeId: string;
@@ -419,7 +471,7 @@ export interface GatewayUnset {
   cvlanId: string;
 }
 
-/** GatewaySealed: a vrouter has the gateway's private key from the other one. */
+/** GatewaySealed: a vrouter has received the gateway's private key from the other one. */
 export interface GatewaySealed {
   cvlanId: string;
   /** The receiver. */
@@ -435,19 +487,22 @@ export interface GatewayMoved {
   cvlanId: string;
   vrouterId: string;
   /**
-   * silent: the leader no longer heard the vrouter that was active before. draining: a person drained that vrouter.
-   * failing: that vrouter said that it could not play the gateway. back: devices have the address of this vrouter, which
-   * is steady again.
+   * silent: the leader lost contact with the previously active vrouter. draining: an administrator
+   * drained that vrouter. failing: that vrouter reported that it could not host the gateway. back:
+   * a fail back, because devices have the address of this vrouter, which is stable again.
    */
   reason: string;
 }
 
-/** GatewayStandbyChanged says whether the vrouter that stands by could take over. Came with feature level 7. */
+/**
+ * GatewayStandbyChanged records whether the standby vrouter is able to take over. Since feature
+ * level 7.
+ */
 export interface GatewayStandbyChanged {
   cvlanId: string;
   /**
-   * vrouter_offline: the leader does not hear it. vrouter_failing: it says that it could not play the gateway. Empty: it
-   * could.
+   * vrouter_offline: the leader has no contact with it. vrouter_failing: it reports that it could
+   * not host the gateway. Empty: it is able to take over.
    */
   fault: string;
 }
