@@ -36,7 +36,7 @@ enum Verb {
     #[command(hide = true)]
     Floor {
         /// The directory into which it writes its port.
-        folder: PathBuf,
+        dir: PathBuf,
     },
 }
 
@@ -47,6 +47,6 @@ fn main() -> anyhow::Result<ExitCode> {
         Verb::Torture(options) => torture::main(&options),
         Verb::Cut(options) => torture::cut::main(&options),
         Verb::CutWriter(writer) => torture::cut::write(&writer),
-        Verb::Floor { folder: dir } => bench::floor_serve(&dir).map(|()| ExitCode::SUCCESS),
+        Verb::Floor { dir } => bench::floor_serve(&dir).map(|()| ExitCode::SUCCESS),
     }
 }

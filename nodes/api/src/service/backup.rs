@@ -229,7 +229,7 @@ pub async fn run_schedule(app: Arc<App>, schedule: Schedule) {
                 last = Some(head);
             }
             Err(why) => {
-                tracing::error!(folder = %schedule.dir.display(), why, "backup failed");
+                tracing::error!(directory = %schedule.dir.display(), why, "backup failed");
                 wait = wait.min(RETRY_DELAY);
             }
         }

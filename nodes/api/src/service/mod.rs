@@ -10,7 +10,7 @@
 pub mod api_key;
 pub mod archive;
 pub mod backup;
-pub(crate) mod certificates;
+pub mod certificates;
 pub mod chain;
 pub mod cluster_key;
 pub mod consequence;

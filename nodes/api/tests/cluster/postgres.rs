@@ -89,7 +89,7 @@ async fn postgres_or_writer_crash_loses_and_duplicates_nothing() {
     // While PostgreSQL is down, writes, lists and readiness still work, and the members report it
     // as unavailable.
     server.kill();
-    // If each round waited two seconds for PostgreSQL, all of them would take longer than PATIENCE.
+    // If each round waited two seconds for PostgreSQL, all of them would take longer than TEST_TIMEOUT.
     let rounds = async {
         for n in 10..40 {
             let at = n as usize % 3;

@@ -108,7 +108,7 @@ fn files_keep_their_contents_across_restarts() {
             assert_eq!(
                 files.store().unwrap().pages.len(),
                 keys,
-                "what nobody can read any more is gone"
+                "unreachable pages are freed"
             );
         }
     }

@@ -437,7 +437,7 @@ mod tests {
             (
                 "\"tag:a\", \"tag:b\"",
                 "\"tag:c:80,8000-8010\", \"tag:d:22\", \"tag:e:22\"",
-                ", \"#remark\": \"of a web page\", \"srcPosture\": []",
+                ", \"#remark\": \"from an example\", \"srcPosture\": []",
                 &[
                     "acl-1: tag:a,tag:b > tag:c tcp/80,udp/80,tcp/8000-8010,udp/8000-8010",
                     "acl-1-2: tag:a,tag:b > tag:d,tag:e tcp/22,udp/22",

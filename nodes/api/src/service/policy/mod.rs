@@ -37,7 +37,7 @@ const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CONFIRM_WINDOW_MAX_S: u64 = 24 * 60 * 60;
 
 /// A snapshot of a tenant, and what the caller may see of it.
-pub(super) struct View {
+pub(crate) struct View {
     head: Arc<Head<State>>,
     pub(super) tenant: Arc<TenantState>,
     pub(super) policy: Arc<Policy>,
