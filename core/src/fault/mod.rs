@@ -350,7 +350,7 @@ mod tests {
         let networks = networks.iter().map(|&net| net.to_owned()).collect();
         v1::Fault {
             code: code.to_owned(),
-            detail: "mend it".to_owned(),
+            detail: "fix it".to_owned(),
             networks,
             ..v1::Fault::default()
         }

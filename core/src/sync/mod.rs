@@ -17,12 +17,14 @@
 //! map.
 
 pub(crate) mod agent_feature;
+mod error;
 pub(crate) mod ipv6_off;
 pub mod network_map;
 mod own_parts;
 mod routes;
 mod shared_peers;
 
+pub use error::SyncError;
 pub use routes::prefixes_feature;
 pub use shared_peers::SharedPeers;
 
@@ -129,35 +131,6 @@ pub enum AgentAction {
     Nothing,
     /// The agent has applied this checkpoint.
     Acked(Checkpoint),
-}
-
-/// A protocol violation by the agent, which closes the stream.
-#[derive(Debug, thiserror::Error, PartialEq, Eq)]
-pub enum SyncError {
-    /// Not `32 hex . decimal`.
-    #[error("hello or ack with a malformed checkpoint")]
-    Checkpoint,
-    /// An empty frame, or one that only a server sends.
-    #[error("unexpected frame type from an agent")]
-    Direction,
-    /// Anything before hello.
-    #[error("the first frame must be hello")]
-    HelloFirst,
-    /// A second hello.
-    #[error("duplicate hello")]
-    DuplicateHello,
-}
-
-impl SyncError {
-    /// Stable error code.
-    pub fn code(&self) -> &'static str {
-        match self {
-            Self::Checkpoint => "sync_checkpoint",
-            Self::Direction => "sync_direction",
-            Self::HelloFirst => "sync_hello_first",
-            Self::DuplicateHello => "sync_hello_twice",
-        }
-    }
 }
 
 /// A map or delta that is being sent in parts.

@@ -16,6 +16,7 @@
 //! Queries with a fixed text use sqlx's macros, which check them against `.sqlx/` at compile time.
 //! The other statements are generated from the nouns' tables; a test prepares each on a real server.
 
+mod executor;
 mod schema;
 mod session;
 mod stage;
@@ -28,8 +29,9 @@ use crate::target::Target;
 use cvlan_core::State;
 use cvlan_core::id::{Checkpoint, Seq};
 use cvlan_proto::v1::Event;
+use executor::QueryExecutor;
 use parking_lot::Mutex;
-use session::{QueryExecutor, Session};
+use session::Session;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::watch;

@@ -12,7 +12,7 @@
 //! rejects tables of which it might not see all rows. Nor do they apply in a view, which reads as
 //! its owner unless it is created `WITH (security_invoker)`. [`leaking_views`] finds such views.
 
-use super::session::{QueryExecutor, REBUILD_TIMEOUT, STATEMENT_TIMEOUT};
+use super::executor::{QueryExecutor, REBUILD_TIMEOUT, STATEMENT_TIMEOUT};
 use crate::error::Error;
 use crate::meta;
 use crate::nouns::{self, TABLES};

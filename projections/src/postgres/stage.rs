@@ -5,7 +5,7 @@
 //! the differences into the existing tables, so readers are not blocked, and dependent views and
 //! grants survive.
 
-use super::session::QueryExecutor;
+use super::executor::QueryExecutor;
 use crate::error::Error;
 use crate::nouns::TABLES;
 use crate::table::{Cell, Table, Tables};

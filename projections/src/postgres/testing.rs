@@ -6,7 +6,7 @@ mod server;
 
 pub(crate) use server::Server;
 
-use super::session::QueryExecutor;
+use super::executor::QueryExecutor;
 use super::{Postgres, PostgresUrl};
 use crate::db::Views;
 use crate::error::Error;

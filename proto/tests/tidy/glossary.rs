@@ -25,7 +25,8 @@ const GLOSSARY: [(&str, &str); 18] = [
 ];
 
 /// Released names that contain such a phrase, and must keep working.
-const RELEASED: [&str; 6] = ["data folder  ", "#[folder", "\"doors.", "people.url", "\"people\"", "~people"];
+const RELEASED: [&str; 7] =
+    ["$folder", "data folder  ", "#[folder", "\"doors.", "people.url", "\"people\"", "~people"];
 
 /// Returns advice for each glossary phrase in the line's prose. Code spans and longer identifiers are not prose.
 fn advice_for(line: &str) -> Vec<String> {

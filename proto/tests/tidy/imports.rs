@@ -143,7 +143,7 @@ fn every_form_of_import_leads_to_the_defining_module() {
         ("use crate::Body;", &["http/body"]),
         ("use crate::http::Body;", &["http/body"]),
         ("use crate::clock::now;", &["base/clock"]),
-        ("// crate::http\n#[cfg(test)]\nmod tests { use crate::http; }", &[]),
+        ("// crate::http\n#[cfg(test)]\nmod tests {\nuse crate::http;\n}", &[]),
     ] {
         let modules = [
             ("", "pub use base::*;\npub use http::Body;"),

@@ -2,6 +2,5 @@
 
 pub mod client;
 pub mod context_store;
-pub mod listing;
 pub mod older_controller;
 pub mod target;

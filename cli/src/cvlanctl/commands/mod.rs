@@ -10,6 +10,7 @@ pub mod event;
 pub mod gateway;
 pub mod group;
 pub mod history;
+pub mod listing;
 pub mod log;
 pub mod node;
 pub mod policy;

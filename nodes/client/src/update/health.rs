@@ -1,9 +1,9 @@
 //! The health check after an installation: the machine stays connected, and still reaches a peer.
 
+use super::status::AgentStatus;
 use super::system::System;
 use anyhow::{Result, bail};
-use cvlan_link::local::{DIRECT, RELAYED, UNREACHED};
-use serde::Deserialize;
+use cvlan_link::local::UNREACHED;
 use std::time::Duration;
 
 const TIMEOUT_SECONDS: u64 = 45;
@@ -13,28 +13,6 @@ const TIMEOUT_VARIABLE: &str = "CVLAN_TEST_HEALTH_SECONDS";
 const STABLE_POLLS: u64 = 10;
 /// Maximum number of peers that are pinged before the update.
 const WITNESSES_MAX: usize = 5;
-
-/// The part of `cvlan-ctrl status -o json` that the check needs. Another version prints it, so any field may be missing.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(default)]
-pub struct AgentStatus {
-    pub connected: bool,
-    pub data_plane: Option<String>,
-    pub peers: Vec<Peer>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(default)]
-pub struct Peer {
-    pub node_id: String,
-    pub path: String,
-}
-
-impl AgentStatus {
-    fn reachable_peers(&self) -> impl Iterator<Item = &Peer> {
-        self.peers.iter().filter(|peer| peer.path == DIRECT || peer.path == RELAYED)
-    }
-}
 
 /// Returns `None` if the machine is connected and its data plane runs.
 pub fn connection_problem(status: Option<&AgentStatus>) -> Option<&'static str> {

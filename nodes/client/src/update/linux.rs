@@ -1,8 +1,8 @@
 //! [`System`] on a real machine: dpkg, rpm, systemctl and the installed CVLAN programs.
 
-use super::health::AgentStatus;
 use super::host::create_file;
 use super::plan::PACKAGE;
+use super::status::AgentStatus;
 use super::system::{InstallError, PackageFormat, System};
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};

@@ -13,6 +13,7 @@ mod health;
 mod host;
 mod linux;
 mod plan;
+mod status;
 mod system;
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,6 @@
 //! The operations for which the updater needs root, other programs or a clock. Tests replace them with a model.
 
-use super::health::AgentStatus;
+use super::status::AgentStatus;
 use anyhow::Result;
 use std::fs::File;
 use std::io::Read;

@@ -1,9 +1,10 @@
 //! The updater against a model of a machine, with real files in a temporary directory, and against the released script.
 
-use super::health::{self, AgentStatus, Peer};
+use super::health;
 use super::host::{Host, RESUME_UNIT, SAVED_UPDATER};
 use super::linux::classify_install_error;
 use super::plan::{self, Action, Record, Rollback, Step};
+use super::status::{AgentStatus, Peer};
 use super::system::{InstallError, System};
 use super::{ASKED, DIRECTORY, Download, FAILED, Failure, FailureCode, Outcome, RECORD, drive};
 use crate::ctrl::status::{PeerStatus, Status};

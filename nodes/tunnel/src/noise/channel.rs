@@ -1,7 +1,8 @@
 //! The state of one peer that the data path shares with the control thread: its sessions (whitepaper, 6.3) and its activity.
 
+use super::constants::REKEY_TIMEOUT;
 use super::session::{Role, Session};
-use super::timers::{Activity, REKEY_TIMEOUT};
+use super::timers::Activity;
 use crate::DropReason;
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::sync::Arc;

@@ -1,11 +1,12 @@
 //! Processes the handshake messages and runs the timers of all peers (whitepaper, 5.4 and 6).
 
+use super::constants::JITTER_MAX;
 use super::cookie::{CookieChecker, CookieGenerator, RateLimiter, Sender};
 use super::crypto::{SecretKey, public_key_of, random};
 use super::handshake::Handshake;
 use super::session::{Role, Session};
 use super::tai64n::Tai64n;
-use super::timers::{Demand, JITTER_MAX, Retry, RetryTimer};
+use super::timers::{Demand, Retry, RetryTimer};
 use super::wire::{CookieReply, INITIATION, InitiationBody, Mac, Message, RESPONSE, ResponseBody};
 use super::{Channel, PeerId};
 use crate::datagram::DatagramSource;

@@ -12,6 +12,7 @@
 //! safe.
 
 mod channel;
+mod constants;
 mod cookie;
 mod crypto;
 mod handshake;
@@ -29,10 +30,11 @@ mod timers;
 mod wire;
 
 pub(crate) use channel::Channel;
+pub(crate) use constants::REKEY_ATTEMPT_TIME;
 pub(crate) use handshakes::{Event, Handshakes, Incoming, Now, PeerEvent};
 pub(crate) use session::{HEADER_BYTES, Session, TAG_BYTES};
 pub(crate) use tai64n::Tai64nClock;
-pub(crate) use timers::{Demand, REKEY_ATTEMPT_TIME};
+pub(crate) use timers::Demand;
 pub(crate) use wire::transport_receiver;
 
 /// Identifies a peer within this process.

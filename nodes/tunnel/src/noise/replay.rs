@@ -1,6 +1,6 @@
 //! The sliding window against replayed transport messages (whitepaper, 5.4.6; RFC 6479).
 
-use super::timers::REJECT_AFTER_MESSAGES;
+use super::constants::REJECT_AFTER_MESSAGES;
 
 const WORDS: usize = 128;
 /// How far a counter may be behind the greatest one. The kernel's WireGuard uses the same size.

@@ -1,8 +1,8 @@
 //! One secure session: it encrypts and decrypts transport messages in place (whitepaper, 5.4.6).
 
+use super::constants::{REJECT_AFTER_MESSAGES, REJECT_AFTER_TIME};
 use super::crypto::{SecretKey, erase};
 use super::replay::ReplayWindow;
-use super::timers::{REJECT_AFTER_MESSAGES, REJECT_AFTER_TIME};
 use super::wire::TRANSPORT;
 use crate::DropReason;
 use parking_lot::Mutex;

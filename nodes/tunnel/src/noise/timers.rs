@@ -1,16 +1,10 @@
 //! When a keepalive, a handshake or a retransmission is due (whitepaper, section 6).
 
+use super::constants::{
+    KEEPALIVE_TIMEOUT, REJECT_AFTER_TIME, REKEY_AFTER_MESSAGES, REKEY_AFTER_TIME,
+    REKEY_ATTEMPT_TIME, REKEY_TIMEOUT,
+};
 use super::session::{Role, Session};
-
-// The constants of section 6.1. Times are in milliseconds.
-pub(super) const REKEY_AFTER_MESSAGES: u64 = 1 << 60;
-pub(super) const REJECT_AFTER_MESSAGES: u64 = u64::MAX - (1 << 13);
-pub(super) const REKEY_AFTER_TIME: u64 = 120_000;
-pub(super) const REJECT_AFTER_TIME: u64 = 180_000;
-pub(crate) const REKEY_ATTEMPT_TIME: u64 = 90_000;
-pub(super) const REKEY_TIMEOUT: u64 = 5_000;
-pub(super) const KEEPALIVE_TIMEOUT: u64 = 10_000;
-pub(super) const JITTER_MAX: u64 = 333;
 
 /// Leaves the initiator 30 seconds for its rekey, and the responder as many before the session expires.
 const RESPONDER_REKEY_AFTER_TIME: u64 = 150_000;

@@ -25,7 +25,8 @@ async fn fake_produces_expected_transcript() {
 #[tokio::test(flavor = "multi_thread")]
 async fn python_client_produces_same_transcript_with_fake() {
     let Some(python) = python_with_papi() else { return };
-    let Some(definitions) = variable("VPP_API_JSON", "a directory with VPP's *.api.json files") else {
+    let Some(definitions) = variable("VPP_API_JSON", "a directory with VPP's *.api.json files")
+    else {
         return;
     };
     let dir = tempfile::tempdir().unwrap();

@@ -105,11 +105,7 @@ fn files_keep_their_contents_across_restarts() {
                 bytes.chunks(PAGE).filter(|page| page.iter().any(|b| *b != 0)).count()
             };
             let keys = model.values().map(|bytes| 1 + full(bytes)).sum::<usize>();
-            assert_eq!(
-                files.store().unwrap().pages.len(),
-                keys,
-                "unreachable pages are freed"
-            );
+            assert_eq!(files.store().unwrap().pages.len(), keys, "unreachable pages are freed");
         }
     }
 }

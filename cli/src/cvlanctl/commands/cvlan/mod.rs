@@ -4,9 +4,9 @@ pub mod routes;
 
 use crate::Global;
 use crate::api::client::{Client, LIST_MAX, segment};
-use crate::api::listing::Listing;
 use crate::api::target::{DeleteArgs, Target, find, find_exact, find_for_delete};
 use crate::commands::consequences::Consequences;
+use crate::commands::listing::Listing;
 use crate::commands::tenant::Filter;
 use crate::failure::Failure;
 use crate::output::print::{Column, Format, Names, Noun, number, print_message, text, time};

@@ -10,10 +10,10 @@ pub mod upgrade;
 
 use crate::Global;
 use crate::api::client::{Client, LIST_MAX, segment};
-use crate::api::listing::Listing;
 use crate::api::target::{Target, find, find_exact, find_for_delete};
 use crate::commands::consequences::Consequences;
 use crate::commands::cvlan;
+use crate::commands::listing::Listing;
 pub use crate::commands::node::columns::NOUN;
 use crate::commands::node::device::{ConfigOptions, Key, Reissue, create};
 use crate::commands::node::filter::NodeFilter;
