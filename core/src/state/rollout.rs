@@ -49,6 +49,8 @@ coded_enum!(Reason {
     UpgradeFailed = "upgrade_failed",
     Timeout = "timeout",
     UpToDate = "up_to_date",
+    /// The node runs a higher version than the rollout's.
+    Newer = "newer",
     NoAgent = "no_agent",
     AgentTooOld = "agent_too_old",
     Offline = "offline",

@@ -40,6 +40,21 @@ impl Observation {
     }
 }
 
+/// Parses `0.10.0+c0ffee12` into 0, 10. Trailing zeros are dropped, so that `2.0` equals `2`.
+fn version_numbers(version: &str) -> Option<Vec<u64>> {
+    let parts = version.split(['+', '-', '~']).next()?.split('.');
+    let mut numbers = parts.map(|part| part.parse().ok()).collect::<Option<Vec<u64>>>()?;
+    while numbers.last() == Some(&0) {
+        numbers.pop();
+    }
+    Some(numbers)
+}
+
+/// Returns false if either version is not numeric.
+fn is_newer(version: &str, target: &str) -> bool {
+    version_numbers(version).zip(version_numbers(target)).is_some_and(|(own, target)| own > target)
+}
+
 #[derive(Clone, Debug, PartialEq)]
 pub enum Plan {
     Wait,
@@ -66,9 +81,11 @@ impl Rollout {
         let reasons = [
             (node.version.is_empty(), Reason::NoAgent),
             (node.version == *self.version, Reason::UpToDate),
+            (is_newer(&node.version, &self.version) && !self.retry_failed, Reason::Newer),
             (node.version.starts_with("0.1."), Reason::AgentTooOld),
             (node.is_disabled, Reason::Disabled),
             (!node.is_online, Reason::Offline),
+            (node.is_not_packaged && !self.retry_failed, Reason::NotPackaged),
             (has_failed && !self.retry_failed, Reason::FailedBefore),
         ];
         reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))

@@ -185,6 +185,12 @@ fn results_decide_how_a_rollout_continues() {
 fn only_machines_that_can_update_are_asked() {
     check(&[Runs(1, ""), Runs(2, "0.1.0+c0c0e04"), Online(3, false)], false, &[], &[], "completed: no_agent agent_too_old offline");
     check(&[Desire(1, "3"), Runs(1, "2"), Desire(2, "3"), Disable(2)], false, &[], &[3], "running: up_to_date disabled* updating*");
+    let newer = [Runs(1, "10.0+c0ffee12"), Runs(2, "2.0+c0ffee12"), Runs(3, "2.0.1")];
+    check(&newer, false, &[], &[2], "running: newer updating* newer");
+    check(&newer, true, &[], &[1], "running: updating* pending pending");
+    let not_packaged = Observation::new("1", true, false, &[upgrade_failed(&format!("{FAILURE}: {NOT_PACKAGED}"))]);
+    let rollout = Rollout::new(&v1::RolloutCreated { version: "2".into(), ..Default::default() });
+    assert_eq!(rollout.skip_reason(&not_packaged), Some(Reason::NotPackaged));
     let failed = [Reports(1, FAILURE)];
     check(&failed, false, &[], &[2], "running: failed_before updating* pending");
     // The report of an earlier attempt is no result, until the agent has withdrawn and repeated it.

@@ -86,7 +86,7 @@ async fn write(
 /// Machines download their package from a controller, so its version is the only possible target.
 async fn packaged_version(app: &App, requested: &str) -> Result<String, Rejection> {
     let Ok(version) = tokio::fs::read_to_string(app.site.install.join("version")).await else {
-        let detail = "this controller has no packages for machines; install it from the package cvlan-controller";
+        let detail = "the controller has no agent packages, because it was not installed from a .deb or .rpm";
         return Err(Rejection::conflict("no_packages", detail));
     };
     let version = version.trim();

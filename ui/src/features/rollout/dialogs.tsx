@@ -65,11 +65,11 @@ export function RolloutCreateDialog({ tenant, nodes, onClose }: CreateProps) {
         hint={rangeError(maxFailures, 0) || "The rollout stops when more machines than this have failed."}
       />
       <Choice
-        label="Machines that rolled back from this version before"
+        label="Machines that failed to install this version before, or run a newer one"
         {...field("retry")}
         options={[
           ["skip", "Skip"],
-          ["retry", "Retry"],
+          ["retry", "Retry or downgrade"],
         ]}
       />
     </FormDialog>

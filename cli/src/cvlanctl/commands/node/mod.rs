@@ -198,9 +198,11 @@ Examples:
   cvlanctl node upgrade web-1
   cvlanctl node upgrade --where 'network office version below 0.3'
 
-Machines that were installed from a package fetch the new one from their controller. The version \
-stays if the machine is connected for 10 seconds and reaches its peers; otherwise the old one \
-comes back. After two failures no further machine is asked.
+Each machine downloads the package from its controller. A machine rolls back if it fails the health \
+check. The rollout stops after more than --max-failures failures.
+
+To pass the health check, a machine must stay connected for 10 seconds and reach a peer. Machines \
+that run a newer version, or were not installed from a package, are skipped.
 
 The controller runs the rollout, so it continues after Ctrl-C. See `cvlanctl rollout --help`.")]
     Upgrade(Upgrade),

@@ -35,20 +35,20 @@ const UNSUPPORTED: [&str; 2] = ["feature_level", "route_not_found"];
 pub struct Upgrade {
     #[command(flatten)]
     nodes: Selection,
-    /// The version, as `node list -o wide` shows it; the controller needs its package [default: that of the
-    /// controller]
+    /// Target version, as in the AGENT column of `node list -o wide`; the controller must have its packages
+    /// [default: the version of the controller's packages]
     #[arg(long, value_name = "VERSION")]
     to: Option<String>,
-    /// Include machines that have rolled back from this version before
+    /// Retry machines that failed to install this version before, and downgrade machines that run a newer one
     #[arg(long)]
     again: bool,
     /// Machines per step after the canary [default: 5 %, then 25 %]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     step_size: Option<u32>,
-    /// Stop when more machines than this have failed
+    /// Stop the rollout after more than this many failures
     #[arg(long, value_name = "COUNT", default_value_t = MAX_FAILURES_DEFAULT)]
     max_failures: u32,
-    /// Print the new rollout and return; `cvlanctl rollout watch` shows its progress
+    /// Print the new rollout and exit; `cvlanctl rollout watch` shows its progress
     #[arg(long)]
     no_wait: bool,
 }
@@ -127,7 +127,7 @@ impl Upgrade {
 
     async fn target_version(&self, client: &mut Client) -> Result<String, Failure> {
         let version = client.file(VERSION_FILE).await?.ok_or_else(|| {
-            let detail = "this controller has no packages for machines, because it was not installed from one";
+            let detail = "the controller has no agent packages, because it was not installed from a .deb or .rpm";
             Failure::new("no_packages", detail)
                 .hint("install the package cvlan-controller, or upgrade the machines by hand")
         })?;
@@ -192,7 +192,7 @@ fn check_none_running(rollouts: &v1::RolloutList) -> Result<(), Failure> {
     }
 }
 
-/// Does the leader's job from the client. `nodes` are refreshed only while they are updating.
+/// Does the leader's job from the client.
 async fn run_locally(
     client: &mut Client,
     tenant_path: &str,
@@ -205,17 +205,23 @@ async fn run_locally(
     let version = rollout.version.clone();
     let mut progress = Progress::ignoring_skipped(&list(&rollout, &nodes));
     let mut step_start = Instant::now();
+    let mut is_stale = true;
     loop {
+        if is_stale {
+            match refresh(client, tenant_path, &rollout, &mut nodes).await {
+                Err(failure) if is_failover(&failure) && step_start.elapsed() < STEP_TIMEOUT => {
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                    continue;
+                }
+                result => result?,
+            }
+        }
         let is_overdue = step_start.elapsed() >= STEP_TIMEOUT;
         let transitions = match rollout.plan(|id| nodes.get(&id).map(observe), is_overdue) {
             Plan::Finish(_) => return Progress::outcome(&version, &list(&rollout, &nodes)),
             Plan::Wait => {
                 tokio::time::sleep(POLL_INTERVAL).await;
-                match refresh(client, tenant_path, &rollout, &mut nodes).await {
-                    Err(failure)
-                        if is_failover(&failure) && step_start.elapsed() < STEP_TIMEOUT => {}
-                    result => result?,
-                }
+                is_stale = true;
                 continue;
             }
             Plan::Step(step) => {
@@ -224,14 +230,22 @@ async fn run_locally(
                 step
             }
             Plan::Record(results) => {
-                let withdrawn = results.iter().filter(|result| result.withdraws_request());
+                let withdrawn = results.iter().filter(|result| must_withdraw(&rollout, result));
                 set_desired_version(client, tenant_path, withdrawn, "").await?;
                 results
             }
         };
         transitions.iter().for_each(|transition| rollout.record(transition, 0));
         progress.print(&version, &list(&rollout, &nodes));
+        is_stale = rollout.count(UpdateState::Updating) == 0;
     }
+}
+
+/// A request that this rollout did not make stays, unless the node already runs the target version.
+fn must_withdraw(rollout: &Rollout, result: &Transition) -> bool {
+    let state = rollout.nodes.get(&result.node).map(|node| node.state);
+    result.withdraws_request()
+        && (state == Some(UpdateState::Updating) || result.reason == Some(Reason::UpToDate))
 }
 
 async fn set_desired_version(
@@ -251,15 +265,21 @@ fn version_changes(ids: &[String], version: &str) -> Vec<Value> {
     ids.chunks(NODES_CHANGED_MAX).map(|ids| json!({"nodes": ids, "upgradeTo": version})).collect()
 }
 
-/// Reads the nodes that are updating, and removes those that have been deleted.
+/// The nodes that the next plan depends on: the updating ones during a step, and the pending ones between steps.
+fn nodes_to_refresh(rollout: &Rollout) -> Vec<NodeId> {
+    let is_in_step = rollout.count(UpdateState::Updating) > 0;
+    let state = if is_in_step { UpdateState::Updating } else { UpdateState::Pending };
+    rollout.nodes.iter().filter(|(_, node)| node.state == state).map(|(id, _)| *id).collect()
+}
+
+/// Reads [`nodes_to_refresh`], and removes those that have been deleted.
 async fn refresh(
     client: &mut Client,
     tenant_path: &str,
     rollout: &Rollout,
     nodes: &mut Nodes,
 ) -> Result<(), Failure> {
-    let updating = rollout.nodes.iter().filter(|(_, node)| node.state == UpdateState::Updating);
-    let ids: Vec<NodeId> = updating.map(|(id, _)| *id).collect();
+    let ids = nodes_to_refresh(rollout);
     let mut items = Vec::new();
     if ids.len() > SINGLE_READS_MAX {
         items = client.list(&format!("{tenant_path}/nodes"), LIST_MAX).await?;
@@ -297,6 +317,21 @@ mod tests {
         };
         assert_eq!(sizes(NODES_CHANGED_MAX + 1), [NODES_CHANGED_MAX, 1]);
         assert!(sizes(0).is_empty());
+    }
+
+    #[test]
+    fn pending_nodes_are_read_between_steps_and_keep_their_desired_version() {
+        let [canary, pending] =
+            [1, 2].map(|n| NodeId::of(&format!("00000000-0000-0000-0000-00000000000{n}")));
+        let mut rollout = Rollout::new(&v1::RolloutCreated::default());
+        rollout.record(&Transition::new(canary, UpdateState::Updating, None), 0);
+        rollout.record(&Transition::new(pending, UpdateState::Pending, None), 0);
+        assert_eq!(nodes_to_refresh(&rollout), [canary]);
+        let disabled = |id| Transition::new(id, UpdateState::Skipped, Some(Reason::Disabled));
+        assert!(must_withdraw(&rollout, &disabled(canary)));
+        assert!(!must_withdraw(&rollout, &disabled(pending)));
+        rollout.record(&Transition::new(canary, UpdateState::Updated, None), 0);
+        assert_eq!(nodes_to_refresh(&rollout), [pending]);
     }
 
     #[test]

@@ -32,6 +32,7 @@ pub fn describe(reason: Reason) -> Cow<'static, str> {
         Reason::UpgradeFailed => "the update failed",
         Reason::Timeout => return format!("no result within {} s", STEP_TIMEOUT_MS / 1000).into(),
         Reason::UpToDate => "already runs this version",
+        Reason::Newer => "runs a newer version (--again downgrades)",
         Reason::NoAgent => "runs no agent",
         Reason::AgentTooOld => {
             "version 0.1 cannot update itself (run the command of `cvlanctl token create --install` there)"
@@ -39,7 +40,7 @@ pub fn describe(reason: Reason) -> Cow<'static, str> {
         Reason::Offline => "offline",
         Reason::Disabled => "disabled",
         Reason::Deleted => "deleted",
-        Reason::FailedBefore => "rolled back from this version before (--again retries)",
+        Reason::FailedBefore => "failed to install this version before (--again retries)",
         Reason::NotPackaged => "CVLAN was not installed from a package; update it by hand",
         Reason::Overridden => "an administrator changed its desired version",
         Reason::Cancelled => "the rollout was cancelled before it reported a result",

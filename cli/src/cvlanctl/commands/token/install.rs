@@ -8,7 +8,8 @@ use cvlan_core::token::token_parse;
 /// Fetches the controller's install script.
 pub async fn script(client: &mut Client) -> Result<String, Failure> {
     client.file(SCRIPT).await?.ok_or_else(|| {
-        Failure::new("no_packages", "the controller has no agent packages")
+        let detail = "the controller has no agent packages, because it was not installed from a .deb or .rpm";
+        Failure::new("no_packages", detail)
             .hint("install the cvlan package on the machine, and omit --install")
     })
 }
