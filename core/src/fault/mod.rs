@@ -100,7 +100,7 @@ fn all_networks() -> [IpNet; 2] {
 pub fn faults_of_agent(features: &[String]) -> Vec<v1::Fault> {
     let lacks = |feature: &str| features.iter().all(|known| known != feature);
     let detail = "its agent is too old to forward packets to subnets or to reach devices behind a \
-         gateway; upgrade CVLAN on this machine";
+         gateway; upgrade CVLAN there";
     let old = lacks(GATEWAYS).then(|| new_fault(AGENT_OLD, detail));
     let unenforced =
         lacks(POLICY).then(|| rules_unenforced("the agent is too old; upgrade CVLAN there"));
@@ -132,7 +132,7 @@ pub fn duplicate_identity(detail: &str) -> v1::Fault {
 
 /// The fault of a machine with IPv6 disabled.
 pub fn ipv6_off() -> v1::Fault {
-    new_fault(IPV6_OFF, "IPv6 is disabled on this machine")
+    new_fault(IPV6_OFF, "IPv6 is disabled on the machine")
 }
 
 impl State {

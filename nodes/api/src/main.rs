@@ -84,12 +84,15 @@ enum Sub {
     #[command(after_help = "\
 Examples:
   sudo cvlan-api setup ctl.example.net
-  sudo cvlan-api setup ctl.example.net --node-listen 0.0.0.0:443 --backup-dir /var/backups/cvlan
-  CVLAN_JOIN_TOKEN=cvm_… cvlan-api setup m2.example.net      as root: an additional controller
+  sudo cvlan-api setup ctl.example.net --node-listen 0.0.0.0:443 \\
+    --backup-dir /var/backups/cvlan
 
-It writes the settings to /etc/cvlan/api.env, starts the service, and logs cvlanctl in. Machines \
-need to reach port 8444 (TCP and UDP),
-users port 8443. If it is interrupted, run it again. After a restore it starts the controller, \
+An additional controller, as root:
+  CVLAN_JOIN_TOKEN=cvm_… cvlan-api setup m2.example.net
+
+Setup writes the settings to /etc/cvlan/api.env, starts the service, and logs cvlanctl in. Machines \
+need to reach port 8444 (TCP and UDP), users port 8443. If it is interrupted, run it again. \
+After a restore it starts the controller, \
 and prints the login command.")]
     Setup(setup::Setup),
     /// Run the systemd service as the user cvlan-api instead of root. The package and `setup` do this
@@ -126,9 +129,10 @@ and prints the login command.")]
     /// Restore a backup into an empty --data-dir, as a single-member cluster with a new epoch
     #[command(after_help = "\
 A backup contains no keys. --keys must be a copy of keys/ from a member that was a voter when the \
-backup was made.
-Without it, the secrets in the log cannot be decrypted and no certificates can be issued.
-  cvlan-api restore --from cvlan.cvbackup --keys safe/keys --data-dir /var/lib/cvlan-api
+backup was made. Without it, the secrets in the log cannot be decrypted and no certificates can \
+be issued.
+  cvlan-api restore --from cvlan.cvbackup --keys safe/keys \\
+    --data-dir /var/lib/cvlan-api
   cvlan-api --data-dir /var/lib/cvlan-api …        with that member's settings
 Machines and users reach it at the same addresses as before. See docs/backup.md for the full \
 procedure.")]
@@ -165,10 +169,11 @@ enum LogSub {
     /// Replay the log from the start of its history, and verify every checkpoint in it
     #[command(after_help = "\
 Run it on the data directory of a stopped controller:
-  cvlan-api log verify --data-dir /var/lib/cvlan-api --keys voters.keys --held held.note
---keys: the newest note in DATA/notes signed by a majority of the voters must match this log. \
---held: so must each note
-that you saved (`cvlanctl log note`). Truncation and a rewritten history are reported as \
+  cvlan-api log verify --data-dir /var/lib/cvlan-api \\
+    --keys voters.keys --held held.note
+--keys: the newest note in DATA/notes signed by a majority of the voters must match this log.
+--held: so must each note that you saved (`cvlanctl log note`).
+Truncation and a rewritten history are reported as \
 different errors.")]
     Verify {
         /// The voters' keys (`cvlanctl log keys -o name`)
@@ -417,7 +422,7 @@ fn print_banner(running: &Running, has_proxy: bool) {
     println!("CVLAN {VERSION} at event {}", head.seq);
     println!("  data folder    {}", data.display());
     if running.password().is_some() {
-        println!("                 started a NEW cluster: the directory contained none");
+        println!("                 created a NEW cluster (no existing data)");
     }
     println!("  UI and API     {ui}");
     if let Some(password) = running.password() {

@@ -34,15 +34,15 @@ const VERSION: &str = cvlan_version::version!();
     args_conflicts_with_subcommands = true,
     after_help = "\
 Examples:
-  cvlan-ctrl --token-file /root/token      first start; the token is needed only once
-  cvlan-ctrl                               as a service
-  cvlancli status                          show the status; -o json for scripts
+  cvlan-ctrl --token-file /root/token   first start; the token is needed once
+  cvlan-ctrl                            as a service
+  cvlancli status                       show the status; -o json for scripts
 
 Files in the state directory: state.db (identity, peers, checkpoint; mode 0600) and addresses.json \
 (the last known addresses of the controllers).
 Log: stderr; CVLAN_LOG=debug shows more.
-Exit: 0 stopped by a signal, 1 failure, 2 usage error, 3 registration rejected, 4 the node was deleted
-(systemd: RestartPreventExitStatus=2 3 4)."
+Exit: 0 stopped by a signal, 1 failure, 2 usage error, 3 registration rejected, 4 the node was \
+deleted (systemd: RestartPreventExitStatus=2 3 4)."
 )]
 struct Cli {
     #[command(subcommand)]
@@ -96,7 +96,7 @@ struct Run {
     /// 192.168.1.0/24. 0.0.0.0/0 advertises it as an exit node. A route is used only after an
     /// administrator runs `cvlanctl route approve PREFIX --via NODE`, and is withdrawn when the
     /// machine starts without this option
-    #[arg(long, env = "CVLAN_OFFER_ROUTE", value_name = "PREFIX", value_parser = |text: &str| List::read(text, prefix_parse))]
+    #[arg(long, visible_alias = "advertise-routes", env = "CVLAN_OFFER_ROUTE", value_name = "PREFIX", value_parser = |text: &str| List::read(text, prefix_parse))]
     offer_route: Vec<List<IpNet>>,
     /// HTTP proxy for connections to controllers and relays: http://HOST:PORT, with USER:PASSWORD@
     /// before HOST if required; `none` disables it. The flag is visible in the process list, so

@@ -22,11 +22,11 @@ const VERSION: &str = cvlan_version::version!();
     version = VERSION,
     after_help = "\
 To troubleshoot, run these in order:
-  cvlancli status           is this machine connected, and does anything need attention?
-  cvlancli peers            which peers are reachable, by which path, and why not the others?
-  cvlancli ping db          does a peer reply, and is the path direct or relayed?
+  cvlancli status           is this machine connected and healthy?
+  cvlancli peers            which peers are reachable, and by which path?
+  cvlancli ping db          does a peer reply, directly or through a relay?
   cvlancli netcheck         what do the local NAT and firewall allow?
-  cvlancli support-bundle   all of the above in one file to share; contains no keys
+  cvlancli support-bundle   all of the above in one file, without keys
 
 Any user may run status, peers and nc. Commands that change this machine require root.
 Machines have names: db.office.internal is the machine db in the CVLAN office.
@@ -102,8 +102,7 @@ In ~/.ssh/config, for all machines of the CVLAN office:
     ProxyCommand cvlancli nc %h %p
 
 It also works with `cvland --userspace`, where programs cannot reach the CVLAN directly. It exits \
-when the remote
-side has finished sending.")]
+when the remote side has finished sending.")]
     Nc {
         /// Name or address of the machine
         host: String,
@@ -118,15 +117,15 @@ side has finished sending.")]
     #[command(after_help = "\
 Examples:
   cvlancli exit        list the exit nodes and show which one is in use
-  cvlancli exit gw     route internet traffic through gw; persists across restarts
+  cvlancli exit gw     route internet traffic through gw, also after restarts
   cvlancli exit off    use this machine's own internet connection again
 
 An administrator makes gw an exit node with:
   cvlanctl route add 0.0.0.0/0 --via gw      and ::/0 for IPv6
 
-If gw is unreachable or no longer an exit node, internet traffic is blocked until you run
+If gw is unreachable or no longer an exit node, internet traffic is blocked until you run \
 `exit off`. IPv6 is also blocked if gw is an exit node for IPv4 only.
-Local networks stay reachable. SSH sessions from the internet to this machine are
+Local networks stay reachable. SSH sessions from the internet to this machine are \
 disconnected; connect through the CVLAN instead.")]
     Exit {
         /// Name or address of the exit node; off disables it
@@ -137,12 +136,12 @@ disconnected; connect through the CVLAN instead.")]
     /// Install the version that the controller has, and roll back if the health check fails
     #[command(after_help = "\
 Examples:
-  sudo cvlancli update                        the package that the controller has
-  sudo cvlancli update cvlan_0.2.1_amd64.deb  this one
+  sudo cvlancli update                        the controller's package
+  sudo cvlancli update cvlan_0.2.1_amd64.deb  a local package
 
-The health check passes if the machine is connected for 10 seconds, and a peer that replied before
-the update replies again. Otherwise the old version and its state are restored, also after a reboot.
-Connections through the tunnel stay open.")]
+The health check passes if the machine is connected for 10 seconds, and a peer that replied before \
+the update replies again. Otherwise the old version and its state are restored, also after a \
+reboot. Connections through the tunnel stay open.")]
     Update {
         /// A .deb or .rpm package, matching this machine's system
         package: Option<PathBuf>,

@@ -40,18 +40,22 @@ const VERSION: &str = cvlan_version::version!();
     after_help = "\
 Examples:
   cvland                                   with the defaults, as root
-  cvland --ifname cvlan1 --listen-port 51821 --socket /run/cvlan/1.sock --state-dir /var/lib/cvland1
+  cvland --ifname cvlan1 --listen-port 51821 \\
+    --socket /run/cvlan/1.sock --state-dir /var/lib/cvland1
 
 Unprivileged, in a directory that you own:
-  cvland --userspace --socket ~/cvlan/cvland.sock --state-dir ~/cvlan/cvland --publish 8080:127.0.0.1:3000
-  cvlan-ctrl --cvland-socket ~/cvlan/cvland.sock --state-dir ~/cvlan/ctrl --token-file token
+  cvland --userspace --publish 8080:127.0.0.1:3000 \\
+    --socket ~/cvlan/cvland.sock --state-dir ~/cvlan/cvland
+  cvlan-ctrl --token-file token \\
+    --cvland-socket ~/cvlan/cvland.sock --state-dir ~/cvlan/ctrl
   curl --proxy socks5h://127.0.0.1:1080 http://db.office.internal/
   export http_proxy=http://127.0.0.1:1080 https_proxy=http://127.0.0.1:1080
 
 Files in the state directory: wg.key (private key, 0600), config.json (last configuration), \
-addresses.json (last
-known controller addresses), connections.bin (connection tracking table, saved across restarts).
-Log: stderr; CVLAN_LOG=debug shows more. SIGTERM removes the TUN device and exits.
+addresses.json (last known controller addresses), connections.bin (connection tracking table, \
+saved across restarts).
+Log: stderr; CVLAN_LOG=debug shows more.
+SIGTERM removes the TUN device and exits.
 Exit: 0 stopped on request, 1 failed, 2 usage."
 )]
 struct Args {

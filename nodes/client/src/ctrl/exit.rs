@@ -34,8 +34,8 @@ fn find(peers: &[v1::Peer], node_id: Uuid) -> Result<Exit, Reply> {
         return Ok(Exit { node_id, name });
     }
     let detail = format!(
-        "{name} is not an exit node; an administrator can make it one with `cvlanctl route add \
-         0.0.0.0/0 --via {name}`"
+        "{name} is not an exit node; if it runs the agent, an administrator can make it one with \
+         `cvlanctl route add 0.0.0.0/0 --via {name}`"
     );
     Err(Reply::error("node_no_exit", detail))
 }
@@ -61,7 +61,7 @@ pub(super) fn exit_warning(status: &Status) -> Option<Warning> {
             let what = if status.data_plane.is_none() { "is not running" } else { "has no tunnel" };
             ("exit_unused", format!("cvland {what}: internet traffic does not go through {exit}"))
         }
-        (_, None) => ("exit_gone", blocked("is not in this CVLAN, or access rules hide it")),
+        (_, None) => ("exit_gone", blocked("is disabled, deleted, or hidden by access rules")),
         (_, Some(peer)) if peer.internet.is_empty() => {
             ("exit_gone", blocked("is no longer an exit node"))
         }

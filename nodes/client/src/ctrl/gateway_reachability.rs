@@ -88,7 +88,7 @@ fn unresponsive_gateway(status: &Status) -> Option<&PeerState> {
 fn remedy(gateway: &PeerState) -> String {
     let to = gateway.endpoint.as_ref().map(|at| format!(" to {at}")).unwrap_or_default();
     format!(
-        "devices behind the gateway cannot reach this machine, because the gateway does not \
+        "devices behind the gateway cannot reach the machine, because the gateway does not \
          respond to it: allow outbound UDP{to} on its network"
     )
 }

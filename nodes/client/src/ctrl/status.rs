@@ -242,6 +242,15 @@ impl Status {
             && self.data_plane.as_ref().is_some_and(|checkpoint| !checkpoint.is_empty())
     }
 
+    /// Fails if this machine is not enrolled.
+    pub fn ensure_enrolled(&self) -> anyhow::Result<()> {
+        anyhow::ensure!(
+            !self.node_id.is_empty(),
+            "this machine is not enrolled; see `cvlancli status`"
+        );
+        Ok(())
+    }
+
     /// The blocked routes on one line; `None` if there are none.
     pub fn blocked_summary(&self) -> Option<String> {
         let shown = self.blocked_routes.chunks(BLOCKED_SHOWN_MAX).next()?;
@@ -250,7 +259,7 @@ impl Status {
             count => format!(" and {count} more"),
         };
         Some(format!(
-            "{}{more}: access rules deny all traffic to them, or all routers are disabled",
+            "{}{more}: denied by access rules, or all routers are disabled",
             shown.join(", ")
         ))
     }
@@ -361,8 +370,8 @@ impl Status {
             let attempts = match (peer.endpoints.is_empty(), relay) {
                 (false, true) => "tried its endpoints and the relay",
                 (false, false) => "tried its endpoints, and this machine has no relay",
-                (true, true) => "tried the relay, and it has no known endpoints",
-                (true, false) => "it has no known endpoints, and this machine has no relay",
+                (true, true) => "no known endpoints; tried the relay",
+                (true, false) => "no known endpoints, and this machine has no relay",
             };
             peer.reason = match peer.path.as_str() {
                 UNREACHED if !peer.fault.is_empty() => {
@@ -373,7 +382,7 @@ impl Status {
                 }
                 UNREACHED => format!("online, but not responding: {attempts}"),
                 AWAY if peer.path_for_ms < FIRST_RESPONSE_GRACE_MS => "no response yet".to_owned(),
-                AWAY => format!("not responding, possibly offline: {attempts}"),
+                AWAY => format!("possibly offline ({attempts})"),
                 _ => String::new(),
             };
         }
@@ -522,10 +531,14 @@ impl fmt::Display for Status {
         writeln!(f, "controller   {stream}")?;
         writeln!(f, "certificate  valid until {}", self.certificate_until)?;
         writeln!(f, "checkpoint   {}", self.checkpoint)?;
-        let checkpoint = self.data_plane.as_deref().map(|checkpoint| {
-            if checkpoint.is_empty() { "not configured: check the cvland log" } else { checkpoint }
-        });
-        writeln!(f, "data plane   {}", checkpoint.unwrap_or("not responding"))?;
+        let data_plane = match self.data_plane.as_deref() {
+            None => "not responding",
+            // Outside a CVLAN there is nothing to configure.
+            Some("") if self.name.is_empty() => "not configured",
+            Some("") => "not configured: check the cvland log",
+            Some(checkpoint) => checkpoint,
+        };
+        writeln!(f, "data plane   {data_plane}")?;
         let relay = if self.relay.is_empty() { "not connected" } else { &self.relay };
         writeln!(f, "relay        {relay}")?;
         if !self.proxy.is_empty() {
@@ -572,6 +585,25 @@ impl Status {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_machine_with_a_node_id_is_enrolled() {
+        assert!(Status::default().ensure_enrolled().is_err());
+        assert!(Status { node_id: "n".into(), ..Status::default() }.ensure_enrolled().is_ok());
+    }
+
+    #[test]
+    fn the_cvland_log_is_suggested_only_inside_a_cvlan() {
+        for (name, is_suggested) in [("", false), ("db", true)] {
+            let status = Status {
+                node_id: "n".into(),
+                name: name.into(),
+                data_plane: Some(String::new()),
+                ..Status::default()
+            };
+            assert_eq!(status.to_string().contains("cvland log"), is_suggested, "{status}");
+        }
+    }
 
     /// The lines of the peers `db` and another one.
     fn lines(other: PeerStatus) -> Vec<String> {

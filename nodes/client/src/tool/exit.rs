@@ -33,6 +33,7 @@ pub async fn run(
         return request_exit_node(daemon, None).await;
     }
     let status = daemon.status().await?;
+    status.ensure_enrolled()?;
     let Some(name) = name else { return show(&status, format) };
     let peer = peers::find(&status, name)?;
     let node =

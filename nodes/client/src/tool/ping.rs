@@ -42,6 +42,7 @@ pub async fn run(
     format: Format,
 ) -> anyhow::Result<bool> {
     let status = daemon.status().await?;
+    status.ensure_enrolled()?;
     if !status.proxy.is_empty() {
         anyhow::bail!(
             "cvland runs with --userspace, which does not support pings from this machine; to \

@@ -114,7 +114,7 @@ fn lan_is_reached_through_router_then_standby_then_not_at_all() {
     wait_for_reset(stream);
     // A second deny hides both routers. The prefix is then a reject route.
     controller.ctl("-t acme policy deny node:nas,node:spare node:laptop all --name hide");
-    let blocked = format!("blocked      {LAN}: access rules");
+    let blocked = format!("blocked      {LAN}: denied by access rules");
     wait_for("status names the prefix", || client.cli(&["status"]).contains(&blocked));
     assert!(connect(&laptop, PRINTER).unwrap_err().contains("refused"));
     controller.ctl("-t acme policy delete hide --yes");

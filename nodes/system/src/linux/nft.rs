@@ -145,7 +145,7 @@ impl Chain {
             name => format!("nft insert rule {family} {of} {name} {option}ifname {ifname} accept"),
         };
         format!(
-            "this machine's firewall drops forwarded packets (chain {name} in table {family} \
+            "the router's firewall drops forwarded packets (chain {name} in table {family} \
              {of}); accept packets from and to {ifname} with `{}` and `{}`",
             rule("i"),
             rule("o")

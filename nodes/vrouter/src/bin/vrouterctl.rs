@@ -21,9 +21,9 @@ const VERSION: &str = cvlan_version::version!();
     version = VERSION,
     after_help = "\
 Examples:
-  vrouterctl status            its gateways, their ports, and how many devices are connected
+  vrouterctl status            gateways, ports and connected devices
   vrouterctl status -o json    the same for scripts
-  vrouterctl show peers        each device's endpoint, and whether it is connected
+  vrouterctl show peers        each device's endpoint and connection state
   vrouterctl diff              with --vpp: does VPP match the desired state?
 
 Exit: 0 success, 1 failed, 2 usage, 3 `diff` found a difference."

@@ -29,30 +29,27 @@ const VERSION: &str = cvlan_version::version!();
     name = "vrouterd",
     version = VERSION,
     after_help = "\
-To set up a gateway for the CVLAN office:
-  cvlanctl vrouter add edge1                                   prints a join token
-  vrouterd --join-token cvr_… --endpoint gw.example.net:51820  here; the token is needed once
-  cvlanctl gateway set --cvlan office edge1                    makes this office's gateway
+To set up a gateway for the CVLAN office, create a join token, start vrouterd here with it (needed \
+only once), and assign the gateway:
+  cvlanctl vrouter add edge1
+  vrouterd --join-token cvr_… --endpoint gw.example.net:51820
+  cvlanctl gateway set --cvlan office edge1
 
 Each CVLAN uses its own UDP port, counting up from the port of --endpoint. Open one port per \
-CVLAN in
-your firewall. `vrouterctl status` shows them.
+CVLAN in your firewall. `vrouterctl status` shows them.
 
-A standby vrouter takes over if this one fails: cvlanctl gateway set --cvlan office edge1 edge2.
+A standby vrouter takes over if this one fails:
+  cvlanctl gateway set --cvlan office edge1 edge2
 --on-active then moves the address that phones send to. The command runs in /bin/sh with the \
-privileges of
-vrouterd, for at most 30 seconds. Its environment has CVLAN_GATEWAY (TENANT/CVLAN), \
-CVLAN_GATEWAY_NUMBER
-(counting from 0) and CVLAN_GATEWAY_PORT (counting from the port of --endpoint).
+privileges of vrouterd, for at most 30 seconds. Its environment has CVLAN_GATEWAY (TENANT/CVLAN), \
+CVLAN_GATEWAY_NUMBER (counting from 0) and CVLAN_GATEWAY_PORT (counting from the port of --endpoint).
 
 Settings are flags, environment variables, or keys of the YAML file --config, as in `endpoint: \
-gw.example.net:51820`;
-they take precedence in that order.
+gw.example.net:51820`; they take precedence in that order.
 Files in the state directory: state.db (identity), gateways/CVLAN/ (wg.key, state.db); 0600.
 Log: stderr; CVLAN_LOG=debug shows more.
 Exit: 0 stopped on request, 1 failed, 2 usage, 3 a controller rejected the token, 4 this vrouter \
-was removed
-(systemd: RestartPreventExitStatus=2 3 4)."
+was removed (systemd: RestartPreventExitStatus=2 3 4)."
 )]
 struct Cli {
     /// YAML configuration file

@@ -274,7 +274,7 @@ impl Forwarder {
         if !dropped.is_empty() {
             let (networks, ifname) = (format_networks(dropped.iter().copied()), &self.ifname);
             let detail = format!(
-                "this machine's firewall drops packets between the CVLAN and {networks}; allow \
+                "the router's firewall drops packets between the CVLAN and {networks}; allow \
                  forwarded packets from and to {ifname}, with `iptables -I FORWARD -i {ifname} \
                  -j ACCEPT` and `iptables -I FORWARD -o {ifname} -j ACCEPT`, or with firewalld \
                  `firewall-cmd --zone=trusted --add-interface={ifname}`"
@@ -366,27 +366,26 @@ impl Forwarder {
             };
             if is_internet(network) && !has_default_route(network.addr().is_ipv6(), &self.ifname) {
                 let detail = format!(
-                    "this machine is an exit node but has no default route for {network}; check \
-                     `ip route`, or choose another exit node"
+                    "the exit node has no default route for {network}; check `ip route` there"
                 );
                 warnings.push(unreachable_warning("network_unreachable", detail, [*network]));
             } else if was_on && !is_on {
                 let detail = format!(
-                    "this machine is the subnet router for {network} but is no longer attached \
-                     to that network; check `ip address`, or choose another router. If the \
+                    "the subnet router for {network} is no longer attached \
+                     to that network; check `ip address` there, or choose another router. If the \
                      subnet is now reached through a next hop, restart cvland"
                 );
                 warnings.push(unreachable_warning("network_unreachable", detail, [*network]));
             } else if towards.is_empty() {
                 let detail = format!(
-                    "this machine is the subnet router for {network} but has no route to it; \
+                    "the subnet router for {network} has no route to it; \
                      give it an address in that network, or choose another router"
                 );
                 warnings.push(unreachable_warning("network_unreachable", detail, [*network]));
             } else if !towards.iter().any(|name| has_carrier(name)) {
                 let names = towards.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
                 let detail = format!(
-                    "this machine is the subnet router for {network} but {names} has no carrier; \
+                    "the subnet router for {network} has no carrier on {names}; \
                      check the cable, or choose another router"
                 );
                 warnings.push(unreachable_warning("network_down", detail, [*network]));
@@ -469,12 +468,12 @@ fn silent_network_warnings<'a>(silent: impl Iterator<Item = &'a Forwarded>) -> V
     let mut by_advice: BTreeMap<&str, Vec<IpNet>> = BTreeMap::new();
     for Forwarded { network, masquerade, .. } in silent {
         let advice = if is_internet(network) {
-            "check that this machine can reach the internet, or choose another exit node"
+            "check that the exit node can reach the internet"
         } else if *masquerade {
-            "check whether a firewall there drops packets from this machine, or choose another \
+            "check whether a firewall there drops packets from the router, or choose another \
              router"
         } else {
-            "its hosts need a route to the CVLAN through this machine, and their firewalls must \
+            "its hosts need a route to the CVLAN through the router, and their firewalls must \
              allow traffic from the CVLAN"
         };
         by_advice.entry(advice).or_default().push(*network);

@@ -26,7 +26,7 @@ impl ForwardingRefusal {
             let networks = || desired.networks.iter().map(|forwarded| forwarded.network);
             let warnings = (!desired.networks.is_empty()).then(|| {
                 let detail = format!(
-                    "cannot forward packets to {}: this machine runs with --userspace, which \
+                    "cannot forward packets to {}: the router runs with --userspace, which \
                      does not support forwarding; choose another router",
                     format_networks(networks())
                 );
