@@ -14,6 +14,18 @@ use serde_json::Value;
 /// `cvlanctl why`
 #[derive(Args)]
 #[command(after_help = "\
+Each row is one step of the connection, and is ok, broken or unknown:
+  sender_network   the route of a source address behind a subnet router
+  sender           the source node, or its subnet router
+  config           the WireGuard file of a source device
+  rules            the access rules
+  way              the path between the two nodes: direct, relayed or through a gateway
+  receiver         the destination node, or its subnet router or exit node
+  receiver_config  the WireGuard file of a destination device
+  network          the route to the destination subnet or the internet
+  program          the listening service and the host firewall, which the controller cannot see
+Rows that do not apply are omitted.
+
 Examples:
   cvlanctl why web-1 db
   cvlanctl why phone nas tcp/445
@@ -46,7 +58,7 @@ const LINK: Noun = Noun {
 fn description(link: &Value) -> String {
     match (text(link, "text"), text(link, "remedy")) {
         (description, remedy) if remedy.is_empty() => description,
-        (description, remedy) => format!("{description}: {remedy}"),
+        (description, remedy) => format!("{description}; {remedy}"),
     }
 }
 

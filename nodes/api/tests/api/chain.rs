@@ -34,7 +34,9 @@ async fn the_chain_follows_the_longest_match_and_names_the_narrowest_rule() {
         until_true("it is online", || controller.online(&given.node_id)).await;
         streams.push(stream);
     }
-    check(&admin, "from=dev&to=internet", "network", "broken", "route add 0.0.0.0/0").await;
+    let chain =
+        check(&admin, "from=dev&to=internet", "network", "broken", "route add 0.0.0.0/0").await;
+    assert_eq!(chain["summary"], "dev cannot reach the internet");
     for (prefix, via) in [
         ("192.168.0.0/16", "gw"),
         ("192.168.1.0/24", "nas"),

@@ -71,10 +71,7 @@ async fn subnet_is_routed_through_the_first_online_router() {
         route_link.unwrap()["text"],
         format!("192.168.1.20 is behind nas, through the route to {LAN}")
     );
-    assert!(
-        chain["summary"].as_str().unwrap().ends_with("blocks web from reaching 192.168.1.20"),
-        "{chain}"
-    );
+    assert_eq!(chain["summary"], "web can reach 192.168.1.20, as far as the controller knows");
     let query = "/tenants/acme/policy/explain?from=web&to=192.168.1.20";
     let found = admin.get(query).await.expect(200).json();
     assert_eq!(
@@ -230,6 +227,11 @@ async fn advertised_subnet_is_approved_by_an_administrator() {
         request_as(&controller, identity, "POST /client/offers HTTP/1.1", &body).await
     };
     assert_eq!(offer(json!([LAN])).await, (200, json!({"prefixes": [LAN]})));
+    for (to, status) in [("192.168.1.7", 404), ("subnet:192.168.1.0/24", 200)] {
+        let query = format!("/tenants/acme/chain?from=nas&to={to}");
+        let body = admin.get(&query).await.expect(status).json().to_string();
+        assert!(body.contains("`cvlanctl route approve 192.168.1.0/24 --via nas`"), "{body}");
+    }
     assert_eq!(states(&admin, "").await, json!([["nas", "offered"]]));
     let seq = controller.seq();
     assert_eq!(offer(json!([LAN])).await.0, 200);

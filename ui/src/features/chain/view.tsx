@@ -59,7 +59,7 @@ function Verdict({ chain: { passes, summary, links } }: { chain: Chain }) {
       <StateMark tone={passes ? (isKnown ? "ok" : "none") : "bad"} className="mt-0.75" />
       <span className="min-w-0 wrap-anywhere">
         {passes ? (
-          <span className="inline-block first-letter:uppercase">{summary}.</span>
+          <span>{summary}.</span>
         ) : (
           <>
             <b className="font-semibold text-bad">No.</b> {summary}.

@@ -174,8 +174,11 @@ impl Addresses<'_> {
         let (tenant, name) = (&*view.tenant, self.name);
         let routes =
             tenant.routes.values().filter(|route| self.cvlan.is_none_or(|id| id == route.cvlan));
-        let mut offers = routes.filter(|route| route.awaits_approval && route.is_network());
-        let offer = offers.find(|route| !self.samples(view, &route.prefix).is_empty());
+        let mut offers = routes.filter(|route| route.awaits_approval);
+        let offer = offers.find(|route| match route.prefix.prefix_len() {
+            0 => self.has_internet(),
+            _ => !self.samples(view, &route.prefix).is_empty(),
+        });
         End::unreachable(match offer.map(|route| route.to_proto(tenant)) {
             Some(offer) => broken(
                 format!("the route to {} via {} is not approved", offer.prefix, offer.via),

@@ -50,8 +50,9 @@ pub fn get(
     };
     let destination = match &to {
         QueryEndpoint::Machine(node) => End::machine(node),
-        QueryEndpoint::External { text, selector, .. } => {
-            Addresses { name: text, selector, cvlan }.destination(&view, source.node, &open_exits)
+        QueryEndpoint::External { selector, .. } => {
+            let name = display_name(&to);
+            Addresses { name, selector, cvlan }.destination(&view, source.node, &open_exits)
         }
     };
 
@@ -91,15 +92,13 @@ pub fn get(
         ("receiver", destination.node.map(|node| check_node(state, tenant, node))),
         ("receiver_config", nodes.and_then(|(one, other)| file(other, one, source.address))),
         ("network", destination.network),
-        ("program", Some(program(to.name()))),
+        ("program", Some(program(display_name(&to)))),
     ];
     let passes = !links.iter().any(|(_, found)| found.as_ref().is_some_and(LinkStatus::is_broken));
     let links = links.into_iter().filter_map(|(kind, found)| Some(found?.into_proto(kind)));
-    let (one, other, ports) = (from.name(), to.name(), ports(&explained.asked));
+    let (one, other, ports) = (from.name(), display_name(&to), ports(&explained.asked));
     let summary = match passes {
-        true => format!(
-            "the controller knows of nothing that blocks {one} from reaching {other}{ports}"
-        ),
+        true => format!("{one} can reach {other}{ports}, as far as the controller knows"),
         false => format!("{one} cannot reach {other}{ports}"),
     };
     let v1::PolicyExplanation { from, to, asked: requested, mut warnings, .. } = explained;
@@ -109,6 +108,14 @@ pub fn get(
         head,
         v1::Chain { from, to, asked: requested, passes, summary, links, warnings },
     ))
+}
+
+/// The name of an endpoint in a sentence. A node that is named `internet` keeps its name.
+fn display_name(end: &QueryEndpoint) -> &str {
+    match end {
+        QueryEndpoint::External { text, .. } if text.as_str() == "internet" => "the internet",
+        _ => end.name(),
+    }
 }
 
 /// The CVLAN of the machine at either end, or else of a router.
@@ -215,7 +222,7 @@ fn check_path(
             format!("run `cvlancli peers` on {other} to see why"),
         ),
         [None, None] => unknown("neither has reported its path to the other to this controller"),
-        _ => ok("the path is direct or relayed"),
+        _ => ok("no path problem is reported"),
     }
 }
 

@@ -162,11 +162,31 @@ impl QueryEndpoint {
             Some(router) if router.status != Status::Active => Ok(vec![disabled_warning(router)]),
             Some(_) => Ok(vec![unrouted]),
             None => {
-                let detail = format!("{address} is not a machine, and {unrouted}");
+                let cause = unapproved_route(tenant, cvlan, *address).unwrap_or(unrouted);
+                let detail = format!("{address} is not a machine, and {cause}");
                 Err(Problem::new(StatusCode::NOT_FOUND, "node_not_found", detail))
             }
         }
     }
+}
+
+/// Names the longest advertised subnet route that contains `address` and awaits approval.
+fn unapproved_route(
+    tenant: &TenantState,
+    cvlan: Option<CvlanId>,
+    address: IpAddr,
+) -> Option<String> {
+    let route = tenant
+        .routes
+        .values()
+        .filter(|route| route.awaits_approval && cvlan.is_none_or(|id| id == route.cvlan))
+        .filter(|route| route.prefix.prefix_len() > 0 && route.prefix.contains(&address))
+        .max_by_key(|route| route.prefix.prefix_len())?;
+    let (prefix, via) = (route.prefix, &tenant.nodes.get(&route.via)?.name);
+    Some(format!(
+        "the route to {prefix} via {via} is not approved; approve it with \
+         `cvlanctl route approve {prefix} --via {via}`"
+    ))
 }
 
 /// The machine with this CVLAN address.
@@ -255,7 +275,7 @@ fn explain_machines(
 ) -> Result<v1::PolicyExplanation, Problem> {
     if from.id == to.id {
         let detail =
-            format!("{} reaches itself without the tunnel; specify two different nodes", to.name);
+            "source and destination are the same node; specify two different nodes".to_owned();
         return Err(Problem::invalid("node_same", detail));
     }
     let (tenant, requested) = (&view.tenant, requested_ports(&view.policy, params)?);
