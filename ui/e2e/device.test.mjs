@@ -184,7 +184,7 @@ Address = ${ipv4}/24, ${ipv6}/64`,
   page.off("request", note);
   assert(bodies.some((body) => body.includes(wgPublicKey)) && !bodies.some((body) => body.includes(privateKey)));
   await settings.getByRole("button", { name: "Done" }).click();
-  await live(loggedEvent("phone was added to prod"));
+  await live(loggedEvent("phone added to prod"));
 });
 
 step("a device's configuration can be shown again, without its private key", async () => {

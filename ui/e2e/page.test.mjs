@@ -196,7 +196,7 @@ step("a node created by another session appears live", async () => {
   await api("POST", `/tenants/${slug}/nodes`, { cvlan: "prod", name: "printer", wgPublicKey });
   const row = page.getByRole("row").filter({ hasText: "printer" });
   await live(row);
-  await live(loggedEvent("printer was added to prod"));
+  await live(loggedEvent("printer added to prod"));
   // It has no agent, so its state is unknown.
   await row.getByText("Unknown: no agent").waitFor();
 });
@@ -221,7 +221,7 @@ step("a CVLAN with nodes and a tenant with CVLANs cannot be deleted", async () =
 
 step("an event expands to its JSON, and links to its resources", async () => {
   await menu("Events").click();
-  const line = loggedEvent("printer was added to prod", page);
+  const line = loggedEvent("printer added to prod", page);
   const record = line.getByRole("button", { name: /^Event JSON/ });
   await record.click();
   const event = JSON.parse(await line.locator("pre").textContent());

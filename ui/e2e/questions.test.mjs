@@ -106,7 +106,7 @@ question("Who may reach the database?", 1, async () => {
 
 question("What changed yesterday?", 1, async () => {
   await menu("Events").click();
-  await page.getByRole("region", { name: "Events" }).getByText("was added to").first().waitFor();
+  await page.getByRole("region", { name: "Events" }).getByText("added to").first().waitFor();
 });
 
 question("How do I add a machine?", 1, async () => {

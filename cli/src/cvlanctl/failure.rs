@@ -139,7 +139,7 @@ impl Failure {
             "role_place" => "use -t TENANT for a tenant, or --global for the whole cluster",
             "policy_loses_access" => "--dry-run lists all losses, and --force accepts them",
             "policy_on_trial" => {
-                "`cvlanctl policy confirm`, `cvlanctl policy confirm --rollback`, or add --confirm-within 5m"
+                "`cvlanctl policy confirm`, `cvlanctl policy rollback`, or add --confirm-within 5m"
             }
             "gateway_not_found" => "cvlanctl gateway set --cvlan CVLAN VROUTER",
             "gateway_exists" => "cvlanctl gateway set --cvlan CVLAN OLD NEW",

@@ -46,7 +46,7 @@ fn members_are_added_and_removed() {
     shell.run("cluster remove m3 --yes").ok();
     assert_eq!(status().len(), 1);
     let sheet = shell.run("status").ok().out;
-    assert!(sheet.contains("1 of 1 members are voters; founder is the leader"), "{sheet}");
+    assert!(sheet.contains("1 of 1 member is a voter; founder is the leader"), "{sheet}");
 }
 
 #[test]

@@ -109,7 +109,7 @@ fn individual_rules_are_added_and_deleted() {
     shell.run("policy delete rule-2 --yes").fails(1, "(rule_not_found)");
     assert_eq!(names(), "within-cvlan\nclosed\n");
     let events = shell.run("events --columns what --no-headers").ok().out;
-    assert!(events.contains("access rules changed: rule-2, within-cvlan added\n"), "{events}");
+    assert!(events.contains("access rules changed: rule-2 added\n"), "{events}");
     assert!(events.contains("access rules changed: rule-2 removed\n"), "{events}");
     let tests = shell.run("policy check").ok().err;
     assert!(tests.starts_with("no tests\n"), "{tests}");

@@ -79,5 +79,7 @@ fn named_subnets_are_set_used_and_deleted() {
     shell.run("policy subnet delete lan --yes --confirm-within 1h").ok();
     assert_eq!(shell.run("policy subnet list -o name").ok().out, "");
     shell.run("policy confirm --rollback").ok();
+    shell.run("policy subnet delete lan --yes --confirm-within 1h").ok();
+    shell.run("policy rollback").ok();
     assert_eq!(shell.run("policy subnet list -o name").ok().out, "lan\n");
 }

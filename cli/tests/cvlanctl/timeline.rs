@@ -39,7 +39,7 @@ fn events_are_sentences() {
     let lines: Vec<_> = what.lines().map(str::trim_end).collect();
     assert_eq!(
         lines[lines.len() - 4].split("  ").next().unwrap(),
-        "node web-1 was added to office as 10.0.0.2"
+        "node web-1 added to office as 10.0.0.2"
     );
     assert!(
         lines[lines.len() - 3].starts_with("node web-1 renamed to web-2  ")
@@ -72,12 +72,12 @@ fn deleted_resource_keeps_its_history() {
     node(&shell, "cam-1", 2);
     shell.run("node delete c --yes").ok();
 
-    let of_c = "node c was added to office as 10.0.0.2\nnode c deleted from office\n";
+    let of_c = "node c added to office as 10.0.0.2\nnode c deleted from office\n";
     let history = |line: &str| shell.run(&format!("history {line} --columns what --no-headers"));
     // A deleted node is found by its former name. The exact match "c" wins over "cam-1", the only
     // existing node with that prefix.
     let output = history("node c");
-    let live = "node cam-1 was added to office as 10.0.0.3\n";
+    let live = "node cam-1 added to office as 10.0.0.3\n";
     assert_eq!(output.ok().out, of_c);
     assert_eq!(history("node cam").ok().out, live);
     history("node nope").fails(1, "(node_not_found)");
@@ -150,7 +150,7 @@ fn follow_misses_no_event_across_a_controller_crash() {
     let all = shell.run("events --columns seq,what --no-headers").ok().out;
     let from = all
         .lines()
-        .find(|line| line.contains("node b was added"))
+        .find(|line| line.contains("node b added"))
         .unwrap()
         .split_whitespace()
         .next()
@@ -158,7 +158,7 @@ fn follow_misses_no_event_across_a_controller_crash() {
     let mut live =
         Follower::start(&shell, &["--from", from, "--limit", "2", "--columns", "seq,what"]);
     assert_eq!(live.line().split_whitespace().collect::<Vec<_>>(), ["SEQ", "WHAT"]);
-    assert!(live.line().ends_with("node b was added to office as 10.0.0.3"));
-    assert!(live.line().ends_with("node c was added to office as 10.0.0.4"));
+    assert!(live.line().ends_with("node b added to office as 10.0.0.3"));
+    assert!(live.line().ends_with("node c added to office as 10.0.0.4"));
     assert!(live.child.wait().unwrap().success(), "--limit ends it");
 }

@@ -216,6 +216,8 @@ impl Names<'_> {
 /// Suggests a correction for an invalid selector.
 fn selector_hint(text: &str) -> String {
     match name_check("", text) {
+        _ if text == "*" => "use any".to_owned(),
+        _ if text == "autogroup:internet" => "use internet".to_owned(),
         Ok(()) => format!(
             "no group, tag, node, CVLAN or subnet has this name; for a new tag, use tag:{text}"
         ),
@@ -279,6 +281,8 @@ mod tests {
             ("dba", "\"dba\" is not a valid selector; no group, tag, node, CVLAN or subnet has"),
             ("", "\"\" is not a valid selector; use group:NAME"),
             ("role:dba", "\"role:dba\" is not a valid selector; use group:NAME"),
+            ("*", "is not a valid selector; use any"),
+            ("autogroup:internet", "is not a valid selector; use internet"),
             ("group:dba", "group \"dba\" not found in this tenant"),
             ("tag:Not A Tag", "tag \"Not A Tag\" is not a valid name"),
             ("node:web", "specify one as node:web.CVLAN"),

@@ -161,6 +161,9 @@ fn parse_range(text: &str) -> Option<Range> {
 fn port_hint(protocol: &str, numbers: &str) -> String {
     match (parse_range(protocol).is_some(), numbers) {
         (true, "tcp" | "udp") => format!("use {numbers}/{protocol}"),
+        _ if matches!(protocol, "icmp" | "icmpv6" | "ping") => {
+            "ping is allowed whenever any port is; use a port such as tcp/443, or all".to_owned()
+        }
         _ => "use a service name, tcp/443, udp/1000-1010, tcp, udp or all".to_owned(),
     }
 }
@@ -232,6 +235,7 @@ mod tests {
             ("tcp/65536", "tcp/443"),
             ("tcp/90-80", "tcp/443"),
             ("icmp", "tcp/443"),
+            ("icmp", "ping is allowed"),
             ("", "tcp/443"),
         ] {
             let error = Ports::parse(text).unwrap_err();

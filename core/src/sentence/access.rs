@@ -4,6 +4,7 @@ use super::parts::{
     Parts, Rendered, clauses, count, described, join, list, named, parts, quote, renamed, resource,
     sentence, short_id, time,
 };
+use crate::policy::rule::DEFAULT_RULE;
 use cvlan_proto::v1::{
     PolicyChanged, api_key_event, group_event, policy_event, tenant_event, token_event, user_event,
 };
@@ -122,17 +123,25 @@ pub(super) fn policy(kind: &policy_event::Kind) -> Rendered {
     if e.trial_end == "taken_back" {
         return sentence!(Change, list(&["access rules rolled back", &changes], ": "));
     }
-    if changes.is_empty() {
+    if changes.is_empty() && e.added.is_empty() {
         return sentence!(Change, "access rules confirmed");
     }
     let pending = if e.confirm_by.is_some() { ", awaiting confirmation" } else { "" };
-    sentence!(Change, format!("access rules changed{pending}: {changes}"))
+    let separator = if changes.is_empty() { "" } else { ": " };
+    sentence!(Change, format!("access rules changed{pending}{separator}{changes}"))
 }
 
-/// The event lists an edited rule as both ended and added.
+/// The event lists an edited rule as both ended and added. A tenant's first change also lists the
+/// untouched default rule, as number 1; an edit would give it a new number.
 fn policy_changes(e: &PolicyChanged) -> String {
-    let added: BTreeSet<&str> =
-        e.added.iter().filter_map(|added| Some(added.rule.as_ref()?.name.as_str())).collect();
+    let added: BTreeSet<&str> = e
+        .added
+        .iter()
+        .filter_map(|added| {
+            let name = added.rule.as_ref()?.name.as_str();
+            (added.number != 1 || name != DEFAULT_RULE).then_some(name)
+        })
+        .collect();
     let ended: BTreeSet<&str> = e.ended.iter().map(|ended| ended.name.as_str()).collect();
     let rules =
         [(&added - &ended, "added"), (&added & &ended, "edited"), (&ended - &added, "removed")];

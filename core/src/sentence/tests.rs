@@ -37,7 +37,7 @@ fn a_sentence_has_the_names_from_before_its_event() {
         ),
         (
             json!({"node": {"created": {"nodeId": nas, "cvlanId": office, "name": "nas", "ipv4": "10.0.0.3", "ipv6": "fd00::3"}}}),
-            "node nas was added to office as 10.0.0.3 and fd00::3",
+            "node nas added to office as 10.0.0.3 and fd00::3",
         ),
         (
             json!({"node": {"updated": {"nodeId": web, "name": "www", "status": "active", "description": "rack 7", "exitId": nas}}}),
@@ -76,6 +76,14 @@ fn a_sentence_has_the_names_from_before_its_event() {
         (
             json!({"rollout": {"progressed": {"rolloutId": "33334444-0000", "nodes": [{"nodeId": nas, "state": "updated"}]}}}),
             "rollout 33334444: nas updated",
+        ),
+        (
+            json!({"policy": {"changed": {"added": [{"number": 1, "rule": {"name": "within-cvlan"}}, rule("ssh")]}}}),
+            "access rules changed: ssh added",
+        ),
+        (
+            json!({"policy": {"changed": {"added": [{"number": 3, "rule": {"name": "within-cvlan"}}]}}}),
+            "access rules changed: within-cvlan added",
         ),
         (json!({"policy": {"changed": {"trialEnd": "kept"}}}), "access rules confirmed"),
         (

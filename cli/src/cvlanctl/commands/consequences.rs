@@ -106,7 +106,7 @@ impl Consequences {
             }
         };
         add("this also deletes", self.resources("deleted"), "");
-        add("this takes out of service", self.resources("suspended"), "");
+        add("this disables", self.resources("suspended"), "");
         add("machines can no longer enrol with", self.resources("unusable"), "");
         add(
             "these devices lose their only path into the CVLAN:",
@@ -136,9 +136,16 @@ impl Consequences {
 fn sentence(item: &Consequence) -> String {
     let Consequence { kind, name, action, cause, tenant, .. } = item;
     match (item.effect.as_str(), kind.as_str()) {
-        ("unmatched", _) => format!(
-            "{kind} {name} ({action}) refers to {cause}, and will not match a replacement; edit the {kind} when you add one"
-        ),
+        ("unmatched", _) => {
+            let noun = match cause.split_once(':') {
+                Some(("cvlan", _)) => "CVLAN",
+                Some(("user", _)) => "user",
+                _ => "node",
+            };
+            format!(
+                "{kind} {name} ({action}) refers to {cause}, and will not apply to a new {noun} with the same name"
+            )
+        }
         ("loses_member", "group") => {
             format!("group {name} loses {cause}; a replacement has to be added to it")
         }

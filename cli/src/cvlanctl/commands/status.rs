@@ -37,7 +37,14 @@ pub async fn run(global: &Global) -> Result<(), Failure> {
                 ("cluster", cluster_line(&cluster)),
                 ("up", duration(count("uptimeSeconds"))),
                 ("nodes", format!("{} of {} online", count("nodesOnline"), count("nodes"))),
-                ("cvlans", format!("{} in {} tenants", count("cvlans"), count("tenants"))),
+                (
+                    "cvlans",
+                    format!(
+                        "{} in {}",
+                        count("cvlans"),
+                        plural(count("tenants") as usize, "tenant")
+                    ),
+                ),
                 ("tokens", count("tokens").to_string()),
                 ("users", count("users").to_string()),
                 (
@@ -111,7 +118,8 @@ fn cluster_line(cluster: &Value) -> String {
     let leader = members.iter().find(|m| text(m, "role") == "leader").map(|m| text(m, "name"));
     let leader_text =
         leader.map_or_else(|| "NO LEADER".to_owned(), |name| format!("{name} is the leader"));
-    format!("{} of {} members are voters; {leader_text}", voters, members.len())
+    let predicate = if voters == 1 { "is a voter" } else { "are voters" };
+    format!("{voters} of {} {predicate}; {leader_text}", plural(members.len(), "member"))
 }
 
 fn context_fields(client: &Client, me: &Value) -> Vec<(&'static str, String)> {

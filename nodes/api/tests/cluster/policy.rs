@@ -34,5 +34,7 @@ async fn new_leader_rolls_back_unconfirmed_rules() {
             if is_back { Ok(()) } else { Err(policy.to_string()) }
         };
         until("rolled back to the previous rules", check).await;
+        let events = cluster.get(at, "/log/events?noun=policy").await.expect(200).body;
+        assert!(events.to_string().contains("not confirmed in time"), "{events}");
     }
 }

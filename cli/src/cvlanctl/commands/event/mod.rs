@@ -40,7 +40,11 @@ Examples:
   cvlanctl events --since \"2026-01-31 09:15:00Z\"  since a given time
   cvlanctl events --follow                        new events, until Ctrl-C
   cvlanctl events --follow --from 500 -o json     one JSON object per line
-Only -t filters by tenant; the context's default tenant does not.")]
+Only -t filters by tenant; the context's default tenant does not.
+
+Gaps in SEQ are normal. All tenants share one sequence. The list omits presence events \
+(connections, disconnections and faults of nodes), and events outside the tenant that you view. \
+`cvlanctl log verify` checks the log for tampering.")]
 pub struct Events {
     /// Stream new events as they occur; with --limit, exit after that many
     #[arg(short, long)]

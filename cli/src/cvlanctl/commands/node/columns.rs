@@ -122,7 +122,7 @@ fn faults(item: &Value) -> String {
     faults.map(|fault| text(fault, "detail")).collect::<Vec<_>>().join("; ")
 }
 
-/// The highest severity of its faults. Released controllers report none.
+/// The highest severity of the node's faults. Released controllers report none.
 fn severity(item: &Value) -> String {
     let faults = || item.get("faults").and_then(Value::as_array).into_iter().flatten();
     let levels = [Severity::Critical, Severity::Major, Severity::Warning].map(Severity::as_str);

@@ -7,13 +7,14 @@
 //!          | "version" [ "below" | "above" ] NUMBERS
 //!          | "off" [ NUMBER UNIT ]            UNIT: minutes, hours, days, weeks
 //!          | "trouble"
-//!          | TEXT                             a part of the name, an address, the host name or the description
+//!          | TEXT                             a substring of the name, an address, the host name or the description
 //! ```
 //! A TEXT matches an id only by its first 8 characters or more. It matches an IPv6 address or an endpoint only if it
 //! contains `:` or `.`. Their hex digits would otherwise match words such as `db`.
 //!
 //! A quoted word is a TEXT. The web UI's examples serve as tests for both implementations.
 
+use crate::failure::Failure;
 use crate::output::print::{number, text};
 use cvlan_proto::Timestamp;
 use serde::Deserialize;
@@ -179,7 +180,39 @@ impl NodeFilter {
         unknown.map_or(Ok(()), |name| Err(format!("not network: CVLAN {name:?} does not exist")))
     }
 
-    /// True for a node of a list that meets all terms. The node needs its `state` and `attention`.
+    /// Rejects a negated term that excludes none of `nodes`: text that matches no node, such as
+    /// `not online`, and `not owner`, because the node list has no owners.
+    pub fn check_negations(&self, nodes: &[Value]) -> Result<(), Failure> {
+        for (_, term) in self.0.iter().filter(|(negated, _)| *negated) {
+            let is_match = |node: &Value| term.matches(&node_attributes(node), 0);
+            match term {
+                Term::Field("owner", _) => {
+                    let detail =
+                        "not owner: cvlanctl cannot filter by owner, so this excludes no node";
+                    return Err(Failure::usage(detail).hint("select the nodes by name or by tag"));
+                }
+                Term::Text(word) if !nodes.iter().any(is_match) => {
+                    let detail =
+                        format!("not {word:?}: no node matches this text, so it excludes no node");
+                    let hint =
+                        suggestion(word).unwrap_or_else(|| "correct or remove the term".to_owned());
+                    return Err(Failure::usage(detail).hint(hint));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// A hint for the first text term that was probably meant as a field or its value.
+    pub fn hint(&self) -> Option<String> {
+        self.0.iter().find_map(|term| match term {
+            (false, Term::Text(word)) => suggestion(word),
+            _ => None,
+        })
+    }
+
+    /// Returns true if a listed node matches all terms. The node needs its `state` and `attention`.
     pub fn matches(&self, node: &Value, now_ms: u64) -> bool {
         self.matches_attributes(&node_attributes(node), now_ms)
     }
@@ -187,6 +220,17 @@ impl NodeFilter {
     fn matches_attributes(&self, facts: &NodeAttributes, now_ms: u64) -> bool {
         self.0.iter().all(|(negated, wanted)| wanted.matches(facts, now_ms) != *negated)
     }
+}
+
+fn suggestion(word: &str) -> Option<String> {
+    let term = match word {
+        "cvlan" => "network NAME".to_owned(),
+        "os" => "system NAME".to_owned(),
+        _ if STATES.contains(&word) => format!("state {word}"),
+        _ if PATHS.contains(&word) => format!("path {word}"),
+        _ => return None,
+    };
+    Some(format!("did you mean {term:?}?"))
 }
 
 fn parse_field_term(
@@ -312,6 +356,35 @@ mod tests {
         ] {
             let result = NodeFilter::parse(words).unwrap().check_for_change(&["office".to_owned()]);
             assert_eq!(result.is_err(), is_refused, "{words:?}");
+        }
+    }
+
+    #[test]
+    fn change_rejects_a_negation_that_excludes_no_node() {
+        let nodes = [json!({"name": "web-1", "state": "online"}), json!({"name": "db"})];
+        for (words, hint) in [
+            ("not online", Some("did you mean \"state online\"?")),
+            ("db not relayed", Some("did you mean \"path relayed\"?")),
+            ("not wbe", Some("correct or remove the term")),
+            ("not owner mara", Some("select the nodes by name or by tag")),
+            ("not web", None),
+            ("not state online", None),
+            ("online", None),
+        ] {
+            let failure = NodeFilter::parse(words).unwrap().check_negations(&nodes).err();
+            assert_eq!(failure.map(|failure| failure.hint).as_deref(), hint, "{words}");
+        }
+    }
+
+    #[test]
+    fn text_that_resembles_a_field_gets_a_hint() {
+        for (words, hint) in [
+            ("offline", Some("did you mean \"state offline\"?")),
+            ("cvlan office", Some("did you mean \"network NAME\"?")),
+            ("os linux", Some("did you mean \"system NAME\"?")),
+            ("web state offline", None),
+        ] {
+            assert_eq!(NodeFilter::parse(words).unwrap().hint().as_deref(), hint, "{words}");
         }
     }
 

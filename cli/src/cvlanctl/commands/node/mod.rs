@@ -62,7 +62,7 @@ Machines that run cvlan-ctrl enrol with a registration token instead:
         tags: Vec<String>,
         /// Endpoint at which peers reach the device; repeat the option for more, in order of
         /// preference
-        #[arg(long = "endpoint", value_name = "HOST:PORT")]
+        #[arg(long = "endpoint", value_name = "IP:PORT")]
         endpoints: Vec<String>,
         /// Description of the device
         #[arg(long, value_name = "TEXT")]
@@ -73,14 +73,17 @@ Machines that run cvlan-ctrl enrol with a registration token instead:
     },
     /// Add plain WireGuard devices in bulk from a CSV or JSON file
     Import(Import),
-    /// List the nodes of a tenant, with the same filter words as the web UI
+    /// List the nodes of a tenant, with the same filter syntax as the web UI
     #[command(after_help = "\
-All words have to hold; not turns one round:
+All terms must match; `not` negates the next term:
   tag db  network office  system linux  state offline  path relayed
-  version below 0.9  off 30 days  trouble
-Other words are a part of the name, an address or the description, or at least
-the first 8 characters of an id.
-Refused machines have a list of their own: cvlanctl node refusals.
+  version below 0.9
+  off 30 days   offline for at least 30 days; also minutes, hours, weeks
+  trouble       has a fault, a warning, unreachable peers or an outdated
+                configuration, or is an offline router or gateway in use
+Any other term searches names, addresses and descriptions. A term of at least
+8 characters also matches the start of an id.
+For rejected enrolments, see `cvlanctl node refusals`.
 
 Examples:
   cvlanctl node list trouble
@@ -88,7 +91,7 @@ Examples:
   cvlanctl node list off 30 days -o name")]
     List {
         /// Filter terms, for example: not tag lab
-        #[arg(value_name = "WORD")]
+        #[arg(value_name = "TERM")]
         words: Vec<String>,
         #[command(flatten)]
         filter: Filter,
@@ -120,7 +123,7 @@ Examples:
   cvlanctl node config mac --private-key mac.conf > new.conf
   cvlanctl node config printer --mark-current    the printer keeps its own key
 
-`cvlanctl node list` shows which devices have an outdated file.")]
+`cvlanctl node list` shows which devices have an outdated configuration.")]
     Config(Reissue),
     /// Update a node, or the tags and status of several nodes atomically
     #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
@@ -182,7 +185,7 @@ Example:
         #[command(flatten)]
         target: Target,
         /// All endpoints of the device, in order of preference
-        #[arg(value_name = "ADDRESS:PORT", required_unless_present = "none")]
+        #[arg(value_name = "IP:PORT", required_unless_present = "none")]
         endpoints: Vec<String>,
         /// Remove all endpoints; the device then initiates all connections
         #[arg(long, conflicts_with = "endpoints")]
@@ -270,8 +273,13 @@ impl Verb {
                 let items = cvlan::add_names(items, &names);
                 let mut items =
                     filter_nodes(&mut client, &tenant_path, items, &node_filter).await?;
+                let hint = node_filter.hint().filter(|_| items.is_empty());
                 items.truncate(limit);
-                return NOUN.list(global, items, &names);
+                NOUN.list(global, items, &names)?;
+                if let Some(hint) = hint {
+                    print_message(&format!("hint: {hint}"));
+                }
+                return Ok(());
             }
             Self::Get(Target { target }) => {
                 let item = find(&mut client, &NOUN, &tenant_path, &target).await?;

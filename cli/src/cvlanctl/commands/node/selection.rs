@@ -29,7 +29,7 @@ pub struct Selection {
     #[arg(value_name = "NODE", required_unless_present = "wanted", add = targets())]
     pub nodes: Vec<String>,
     /// Select all nodes that match this filter, as in `node list`: 'tag lab off 30 days'
-    #[arg(long = "where", value_name = "WORDS", conflicts_with = "nodes")]
+    #[arg(long = "where", value_name = "FILTER", conflicts_with = "nodes")]
     pub wanted: Option<String>,
     /// Do not ask for confirmation
     #[arg(short, long)]
@@ -61,11 +61,12 @@ impl Selection {
         filter.check_for_change(&cvlan_names).map_err(Failure::usage)?;
         let names = Names::from_items(&cvlans);
         let all = client.list(&format!("{tenant_path}/nodes"), LIST_MAX).await?;
+        filter.check_negations(&all)?;
         let found =
             filter_nodes(client, tenant_path, cvlan::add_names(all, &names), &filter).await?;
         match found.is_empty() {
             true => Err(Failure::usage(format!("no node matches {words:?}"))
-                .hint("test the filter with `cvlanctl node list WORDS`")),
+                .hint("test the filter with `cvlanctl node list FILTER`")),
             false => Ok(found),
         }
     }
@@ -82,7 +83,7 @@ impl Selection {
         }
         if nodes.len() > PREVIEWED_MAX {
             let more = nodes.len() - PREVIEWED_MAX;
-            print_message(&format!("  and {more} more; `cvlanctl node list WORDS` shows all"));
+            print_message(&format!("  and {more} more; `cvlanctl node list FILTER` shows all"));
         }
         true
     }

@@ -105,9 +105,15 @@ Example file:
     },
     /// Confirm a change made with --confirm-within, before its timer rolls it back
     Confirm {
-        /// Roll the change back now instead
+        /// Roll the change back instead, as `policy rollback` does
         #[arg(long = "rollback", visible_alias = "take-back")]
         take_back: bool,
+        /// Accepted for scripts; this command has no prompt
+        #[arg(short = 'y', long = "yes")]
+        _yes: bool,
+    },
+    /// Roll back a change made with --confirm-within, without waiting for its timer
+    Rollback {
         /// Accepted for scripts; this command has no prompt
         #[arg(short = 'y', long = "yes")]
         _yes: bool,
@@ -161,6 +167,7 @@ Examples:
 
 /// `cvlanctl policy allow`, `cvlanctl policy deny`
 #[derive(Args)]
+#[command(mut_arg("yes", |arg| arg.help("Accepted for scripts; this command has no prompt")))]
 pub struct NewRule {
     /// Sources: group:dba,tag:app
     from: String,
@@ -274,16 +281,9 @@ impl Verb {
                 apply(&mut client, global, &path, &file, &confirmation).await
             }
             Self::Confirm { take_back, .. } => {
-                let body = Some(json!({"takeBack": take_back}));
-                let policy = client.post(&format!("{path}/confirm"), body).await?;
-                print_policy(global, &policy)?;
-                print_message(if take_back {
-                    "rolled back to the previous rules"
-                } else {
-                    "confirmed the policy change"
-                });
-                Ok(warnings(&policy))
+                resolve_pending(&mut client, global, &path, take_back).await
             }
+            Self::Rollback { .. } => resolve_pending(&mut client, global, &path, true).await,
             Self::Subnet(verb) => verb.run(&mut client, global, &path).await,
             Self::SeparateRouters(switch) => switch.run(&mut client, global, &path).await,
             Self::Preview(from) => {
@@ -302,6 +302,24 @@ impl Verb {
         warn(&result?);
         Ok(())
     }
+}
+
+/// Confirms or rolls back the change that is awaiting confirmation.
+async fn resolve_pending(
+    client: &mut Client,
+    global: &Global,
+    path: &str,
+    roll_back: bool,
+) -> Result<Vec<Value>, Failure> {
+    let body = Some(json!({"takeBack": roll_back}));
+    let policy = client.post(&format!("{path}/confirm"), body).await?;
+    print_policy(global, &policy)?;
+    print_message(if roll_back {
+        "rolled back to the previous rules"
+    } else {
+        "confirmed the policy change"
+    });
+    Ok(warnings(&policy))
 }
 
 async fn add(

@@ -141,7 +141,8 @@ pub fn warnings(policy: &Value) -> Vec<Value> {
     let confirm_by = time(policy, "confirmBy");
     if !confirm_by.is_empty() {
         let text = format!(
-            "this change will be rolled back {confirm_by} unless you run `cvlanctl policy confirm`"
+            "this change will be rolled back at {confirm_by} unless you run `cvlanctl policy confirm`; \
+             `cvlanctl policy rollback` reverts it immediately"
         );
         all.push(text.into());
     }

@@ -271,8 +271,8 @@ pub async fn run_expiry(app: Arc<App>) {
         if !app.log.is_leader() {
             continue;
         }
-        for tenant in tenants_with_expired_rules(&app.log.head()) {
-            let meta = Meta { reason: "it expired".to_owned(), ..Meta::default() };
+        for (tenant, reason) in tenants_with_expired_rules(&app.log.head()) {
+            let meta = Meta { reason: reason.to_owned(), ..Meta::default() };
             let expire = Command::Policy(PolicyCommand::Expire { tenant });
             if let Err(problem) = app.command(meta, expire).await {
                 let (code, detail) = (problem.code, problem.detail);
@@ -282,11 +282,17 @@ pub async fn run_expiry(app: Arc<App>) {
     }
 }
 
-fn tenants_with_expired_rules(head: &Head<State>) -> Vec<TenantId> {
+/// Returns each tenant with the reason for its event. A due rollback precedes the expiry of rules.
+fn tenants_with_expired_rules(head: &Head<State>) -> Vec<(TenantId, &'static str)> {
     let now_ms = present_ms(head.time_ms, now_ms());
     let is_due = |tenant: &&Arc<TenantState>| {
         let next = tenant.policy.as_ref().and_then(|policy| policy.next_due_ms());
         next.is_some_and(|end_ms| end_ms <= now_ms)
     };
-    head.state.tenants.values().filter(is_due).map(|tenant| tenant.record.id).collect()
+    let with_reason = |tenant: &Arc<TenantState>| {
+        let pending = tenant.policy.as_ref().and_then(|policy| policy.pending.as_ref());
+        let is_rollback = pending.is_some_and(|pending| pending.until_ms <= now_ms);
+        (tenant.record.id, if is_rollback { "not confirmed in time" } else { "it expired" })
+    };
+    head.state.tenants.values().filter(is_due).map(with_reason).collect()
 }
