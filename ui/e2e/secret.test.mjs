@@ -19,12 +19,12 @@ async function create(path, opener, name) {
   if (name) await dialog().getByLabel("Name", { exact: true }).fill(name);
   await dialog().locator("[type=submit]").click();
   await button("Done").waitFor();
-  return dialog().locator("pre code").first().textContent();
+  return dialog().locator("pre code, dd code").first().textContent();
 }
 
 async function stillShown(secret) {
   await button("Done").waitFor();
-  assert.equal(await dialog().locator("pre code").first().textContent(), secret);
+  assert.equal(await dialog().locator("pre code, dd code").first().textContent(), secret);
 }
 
 step("a tenant with a network", async () => {

@@ -37,7 +37,7 @@ const EXAMPLES: &str = "\
 Start here:
   cvlanctl login https://127.0.0.1:8443 --ca-pin sha256:…  cvlan-api prints it
   cvlanctl tenant create acme
-  cvlanctl context tenant acme                             makes -t acme optional
+  cvlanctl context tenant acme                             makes -t optional
   cvlanctl cvlan create office --ipv6 auto
   cvlanctl token create --cvlan office --expires 24h --max-uses 10
   cvlanctl node create phone                               config and QR code

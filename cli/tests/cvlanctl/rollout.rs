@@ -85,7 +85,7 @@ async fn a_rollout_survives_cvlanctl_and_its_leader_and_stops_after_failures() {
     });
     shell.run("tenant create acme").ok();
     shell.run("cvlan create office").ok();
-    let token = shell.run("token create --max-uses 4 -o json").json();
+    let token = shell.run("token create --expires 1h --max-uses 4 -o json").json();
     let mut agents = Vec::new();
     for name in ["a", "b", "c", "d"] {
         let machine = Machine::new(name);

@@ -606,11 +606,11 @@ pub(crate) mod tests {
         };
         check(
             CertificateError::ExpiredContext { time: at(2_000_000_000), not_after: at(0) },
-            ["clock says 2033-05-18T03:33:20Z", "good until 1970-01-01T00:00:00Z"],
+            ["clock reads 2033-05-18T03:33:20Z", "valid until 1970-01-01T00:00:00Z"],
         );
         check(
             CertificateError::NotValidYetContext { time: at(0), not_before: at(1_800_000_000) },
-            ["clock says 1970-01-01T00:00:00Z", "good from 2027-01-15T08:00:00Z"],
+            ["clock reads 1970-01-01T00:00:00Z", "valid from 2027-01-15T08:00:00Z"],
         );
     }
 }

@@ -488,17 +488,17 @@ mod tests {
     fn internet_is_reached_through_exit_node_or_not_at_all() {
         for (exit, networks, expected) in [
             (false, "0.0.0.0/0", ""),
-            (true, "", "0.0.0.0/0 Nowhere, 203.0.113.9/32 Outside, ::/0 Nowhere"),
+            (true, "", "0.0.0.0/0 Unreachable, 203.0.113.9/32 Outside, ::/0 Unreachable"),
             (
                 true,
                 "0.0.0.0/0 192.168.1.0/24",
-                "0.0.0.0/0 Nowhere, 0.0.0.0/1 Tunnel, 128.0.0.0/1 Tunnel, 203.0.113.9/32 Outside, \
-                 ::/0 Nowhere",
+                "0.0.0.0/0 Unreachable, 0.0.0.0/1 Tunnel, 128.0.0.0/1 Tunnel, 203.0.113.9/32 Outside, \
+                 ::/0 Unreachable",
             ),
             (
                 true,
                 "::/0",
-                "0.0.0.0/0 Nowhere, 203.0.113.9/32 Outside, ::/0 Nowhere, ::/1 Tunnel, 8000::/1 Tunnel",
+                "0.0.0.0/0 Unreachable, 203.0.113.9/32 Outside, ::/0 Unreachable, ::/1 Tunnel, 8000::/1 Tunnel",
             ),
         ] {
             let required = list("203.0.113.9");

@@ -227,7 +227,8 @@ fn create(
     let rollout = Rollout::new(&created);
     let (mut seen, mut transitions) = (BTreeSet::new(), Vec::new());
     for node in nodes.iter().filter(|node| seen.insert(**node)) {
-        transitions.push(rollout.admit(*node, &observe(tenant, *node).ok_or_else(node_unknown)?));
+        let observed = observe(tenant, *node).ok_or_else(node_unknown)?;
+        transitions.push(rollout.admit(*node, &observed, request.downgrade));
     }
     let deadline_ms = Some(ctx.present_ms() + STEP_TIMEOUT_MS);
     let mut bodies = vec![body(Kind::Created(created))];

@@ -81,7 +81,6 @@ impl Rollout {
         let reasons = [
             (node.version.is_empty(), Reason::NoAgent),
             (node.version == *self.version, Reason::UpToDate),
-            (is_newer(&node.version, &self.version) && !self.retry_failed, Reason::Newer),
             (node.version.starts_with("0.1."), Reason::AgentTooOld),
             (node.is_disabled, Reason::Disabled),
             (!node.is_online, Reason::Offline),
@@ -92,8 +91,9 @@ impl Rollout {
     }
 
     /// The state in which a node joins the rollout.
-    pub fn admit(&self, id: NodeId, node: &Observation) -> Transition {
-        let reason = self.skip_reason(node);
+    pub fn admit(&self, id: NodeId, node: &Observation, may_downgrade: bool) -> Transition {
+        let is_ahead = !may_downgrade && is_newer(&node.version, &self.version);
+        let reason = is_ahead.then_some(Reason::Newer).or_else(|| self.skip_reason(node));
         Transition::new(id, reason.map_or(UpdateState::Pending, |_| UpdateState::Skipped), reason)
     }
 

@@ -187,10 +187,12 @@ fn only_machines_that_can_update_are_asked() {
     check(&[Desire(1, "3"), Runs(1, "2"), Desire(2, "3"), Disable(2)], false, &[], &[3], "running: up_to_date disabled* updating*");
     let newer = [Runs(1, "10.0+c0ffee12"), Runs(2, "2.0+c0ffee12"), Runs(3, "2.0.1")];
     check(&newer, false, &[], &[2], "running: newer updating* newer");
-    check(&newer, true, &[], &[1], "running: updating* pending pending");
+    check(&newer, true, &[], &[2], "running: newer updating* newer");
     let not_packaged = Observation::new("1", true, false, &[upgrade_failed(&format!("{FAILURE}: {NOT_PACKAGED}"))]);
     let rollout = Rollout::new(&v1::RolloutCreated { version: "2".into(), ..Default::default() });
     assert_eq!(rollout.skip_reason(&not_packaged), Some(Reason::NotPackaged));
+    let admitted = |downgrade| rollout.admit(node(1), &Observation::new("3", true, false, &[]), downgrade).reason;
+    assert_eq!([false, true].map(admitted), [Some(Reason::Newer), None]);
     let failed = [Reports(1, FAILURE)];
     check(&failed, false, &[], &[2], "running: failed_before updating* pending");
     // The report of an earlier attempt is no result, until the agent has withdrawn and repeated it.
@@ -203,7 +205,7 @@ fn steps(count: u128, step_size: u32, failures: u128) -> Vec<usize> {
     let created = v1::RolloutCreated { step_size, max_failures: 1, ..Default::default() };
     let mut rollout = Rollout::new(&v1::RolloutCreated { version: "2".into(), ..created });
     let (mut sizes, outdated) = (Vec::new(), Observation::new("1", true, false, &[]));
-    (0..count).for_each(|n| rollout.record(&rollout.admit(node(n), &outdated), 0));
+    (0..count).for_each(|n| rollout.record(&rollout.admit(node(n), &outdated, false), 0));
     while let Plan::Step(step) = rollout.plan(|_| Some(outdated.clone()), false) {
         sizes.push(step.len());
         for asked in step {

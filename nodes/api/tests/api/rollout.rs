@@ -80,9 +80,10 @@ async fn a_rollout_advances_is_idempotent_and_stays_in_its_tenant() {
     assert_eq!(send(keyed(&cancel, "cancel")).await.expect(200).json(), cancelled);
     send(keyed(&cancel, "another")).await.problem(409, "rollout_finished");
 
-    let events = admin.get("/log/events?noun=rollout").await.expect(200).json();
-    let by_script =
-        events["items"].as_array().unwrap().iter().filter(|e| e["actor"]["name"] == "ci");
+    let events = admin.get("/log/events?noun=rollout").await.expect(200).text;
+    let events: Vec<serde_json::Value> =
+        events.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let by_script = events.iter().filter(|e| e["actor"]["name"] == "ci");
     let verbs: Vec<_> = by_script.flat_map(|e| e["rollout"].as_object().unwrap().keys()).collect();
     assert_eq!(verbs, ["created", "progressed", "progressed", "finished"]);
 }

@@ -94,7 +94,7 @@ mod tests {
             let warning = mark.clock_behind_warning(now, &[peer("direct"), peer(path)]);
             assert_eq!(warning.is_some(), late, "{last_run:?} {path}");
             let mentions_time =
-                |warning: &Warning| warning.detail.contains("says 1970-01-01T00:01:00Z");
+                |warning: &Warning| warning.detail.contains("shows 1970-01-01T00:01:00Z");
             assert!(warning.iter().all(mentions_time), "{warning:?}");
         }
     }

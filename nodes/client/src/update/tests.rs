@@ -158,6 +158,7 @@ impl System for Model {
     fn now(&self) -> Duration {
         self.now
     }
+    // Real time: none passes, because this clock is simulated.
     fn sleep(&mut self, duration: Duration) {
         self.now += duration;
         if self.removed_at.is_some_and(|at| at <= self.now) {

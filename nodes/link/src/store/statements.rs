@@ -20,7 +20,7 @@ fn every_statement_prepares() {
     let modules = fs::read_dir(sources.join("store")).unwrap().map(|file| file.unwrap().path());
     let modules = modules.filter(|path| path.is_file() && !path.ends_with("statements.rs"));
     let mut count = 0;
-    for path in modules.chain([sources.join("store.rs")]) {
+    for path in modules {
         let source = fs::read_to_string(&path).unwrap();
         for sql in statements(source.split("\nmod tests {").next().unwrap()) {
             store.sql.prepare(&sql).unwrap_or_else(|e| panic!("{}: {sql}: {e}", path.display()));

@@ -39,7 +39,13 @@ export function RolloutCreateDialog({ tenant, nodes, onClose }: CreateProps) {
       askReason
       onClose={onClose}
       onSubmit={async (reason) => {
-        const options = { version: form.version.trim(), stepSize, maxFailures, retryFailed: form.retry === "retry" };
+        const options = {
+          version: form.version.trim(),
+          stepSize,
+          maxFailures,
+          retryFailed: form.retry === "retry",
+          downgrade: false,
+        };
         const { id } = await rolloutCreate(tenant.id, { nodes: nodes.map(({ id }) => id), ...options }, keys, reason);
         void refresh();
         onClose();
@@ -65,11 +71,11 @@ export function RolloutCreateDialog({ tenant, nodes, onClose }: CreateProps) {
         hint={rangeError(maxFailures, 0) || "The rollout stops when more machines than this have failed."}
       />
       <Choice
-        label="Machines that failed to install this version before, or run a newer one"
+        label="Machines that failed to install this version before"
         {...field("retry")}
         options={[
           ["skip", "Skip"],
-          ["retry", "Retry or downgrade"],
+          ["retry", "Retry"],
         ]}
       />
     </FormDialog>

@@ -29,7 +29,7 @@ describe("progress", () => {
 
   it.each([
     ["running", { updating: 1, pending: 2 }, "wait", "1 upgrading, 2 pending"],
-    ["cancelled", { updating: 1, pending: 2 }, "off", "1 upgrade requested, 2 not started"],
+    ["cancelled", { skipped: 1, pending: 2 }, "off", "2 not started, 1 skipped"],
     ["completed", { updated: 1200, skipped: 1 }, "ok", "1,200 upgraded, 1 skipped"],
     ["completed", { updated: 2, failed: 1 }, "warn", "2 upgraded, 1 failed"],
     ["failed", { failed: 2 }, "bad", "2 failed"],

@@ -35,11 +35,12 @@ const UNSUPPORTED: [&str; 2] = ["feature_level", "route_not_found"];
 pub struct Upgrade {
     #[command(flatten)]
     nodes: Selection,
-    /// Target version, as in the AGENT column of `node list -o wide`; the controller must have its packages
+    /// Target version, as in the AGENT column of `node list -o wide`; the controller must have its packages.
+    /// Machines that run a higher version are downgraded only if this flag is given
     /// [default: the version of the controller's packages]
     #[arg(long, value_name = "VERSION")]
     to: Option<String>,
-    /// Retry machines that failed to install this version before, and downgrade machines that run a newer one
+    /// Retry machines that failed to install this version before
     #[arg(long)]
     again: bool,
     /// Machines per step after the canary [default: 5 %, then 25 %]
@@ -88,7 +89,7 @@ impl Upgrade {
             if nodes.contains_key(&id) {
                 continue;
             }
-            let admitted = local.admit(id, &observe(&node));
+            let admitted = local.admit(id, &observe(&node), self.to.is_some());
             match admitted.reason {
                 // It was asked for another version, and got this one by hand.
                 Some(Reason::UpToDate) if !node.upgrade_to.is_empty() => {
@@ -163,6 +164,7 @@ impl Upgrade {
                 step_size: self.step_size.unwrap_or_default(),
                 max_failures: Some(self.max_failures),
                 retry_failed: self.again,
+                downgrade: self.to.is_some(),
             };
             match client.post(&format!("{tenant_path}/rollouts"), Some(json!(request))).await {
                 Err(failure) if UNSUPPORTED.contains(&failure.code.as_str()) => {

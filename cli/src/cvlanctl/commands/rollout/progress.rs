@@ -32,7 +32,7 @@ pub fn describe(reason: Reason) -> Cow<'static, str> {
         Reason::UpgradeFailed => "the update failed",
         Reason::Timeout => return format!("no result within {} s", STEP_TIMEOUT_MS / 1000).into(),
         Reason::UpToDate => "already runs this version",
-        Reason::Newer => "runs a newer version (--again downgrades)",
+        Reason::Newer => "runs a newer version (--to VERSION downgrades)",
         Reason::NoAgent => "runs no agent",
         Reason::AgentTooOld => {
             "version 0.1 cannot update itself (run the command of `cvlanctl token create --install` there)"

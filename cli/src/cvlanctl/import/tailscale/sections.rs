@@ -67,8 +67,8 @@ mod tests {
         let wanted = [
             (2, "item 1 of ssh has no equivalent: CVLAN has no SSH server"),
             (3, "item 2 of ssh has no equivalent: CVLAN has no SSH server"),
-            (4, "tag:ci in tagOwners has no equivalent: every user"),
-            (4, "tag:db in tagOwners has no equivalent: every user"),
+            (4, "tag:ci in tagOwners has no equivalent: any user"),
+            (4, "tag:db in tagOwners has no equivalent: any user"),
             (5, "disableIPv4 has no equivalent: it is a Tailscale client setting"),
         ];
         assert_eq!(all.len(), wanted.len(), "{all:?}");

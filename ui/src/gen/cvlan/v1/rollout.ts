@@ -65,8 +65,8 @@ export interface RolloutNode {
   state: string;
   /**
    * Of a failed node: upgrade_failed, timeout. Of a skipped node: up_to_date, no_agent, agent_too_old, offline, disabled,
-   * deleted, failed_before, not_packaged, overridden (an administrator changed its desired version), cancelled.
-   * Otherwise empty.
+   * deleted, failed_before, not_packaged, overridden (an administrator changed its desired version), cancelled,
+   * newer. Otherwise empty.
    */
   reason: string;
   /** The agent's own report, for upgrade_failed. */
@@ -87,8 +87,10 @@ export interface RolloutCreateRequest {
   maxFailures?:
     | number
     | undefined;
-  /** Include machines that have rolled back from this version before. */
+  /** Include machines that failed to install this version before. */
   retryFailed: boolean;
+  /** Include machines that run a higher version. */
+  downgrade: boolean;
 }
 
 /** RolloutList is the response to GET tenants/{t}/rollouts. A tenant retains its last 20 rollouts, so there is one page. */
