@@ -4,6 +4,7 @@ pub const AGENT_OLD: &str = "agent_old";
 pub const CONNECTIONS_EXHAUSTED: &str = "connections_exhausted";
 pub const DUPLICATE_IDENTITY: &str = "duplicate_identity";
 pub const FORWARDING_BLOCKED: &str = "forwarding_blocked";
+pub const GATEWAY_OTHER_KEY: &str = "gateway_other_key";
 pub const GATEWAY_UNREACHED: &str = "gateway_unreached";
 pub const IPV6_OFF: &str = "ipv6_off";
 pub const NETWORK_DOWN: &str = "network_down";
@@ -85,6 +86,14 @@ pub const FAULT_KINDS: &[FaultKind] = &[
         title: "Port in use",
         meaning: "Another program has bound the WireGuard UDP port.",
         remedy: "Stop that program, or change `cvland --listen-port` or `vrouterd --endpoint`.",
+    },
+    FaultKind {
+        code: GATEWAY_OTHER_KEY,
+        severity: Severity::Critical,
+        listed: Listed::Always,
+        title: "Gateway key lost",
+        meaning: "The vrouter lacks the gateway's WireGuard key, for example after a restore.",
+        remedy: "Unset the gateway, set it again, and give each device a new configuration.",
     },
     FaultKind {
         code: CONNECTIONS_EXHAUSTED,

@@ -17,7 +17,7 @@ use crate::status::GatewayStatus;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_core::fault::rules_unenforced;
-use cvlan_core::fault::{PORT_TAKEN, TUNNEL_DOWN, new_fault};
+use cvlan_core::fault::{GATEWAY_OTHER_KEY, PORT_TAKEN, TUNNEL_DOWN, new_fault};
 use cvlan_core::id::{Checkpoint, CvlanId, VRouterId};
 use cvlan_core::state::WgKey;
 use cvlan_core::vrouter::key_proof_make;
@@ -325,7 +325,7 @@ impl Gateway {
         let listed = self.listed.borrow();
         let is_other = !listed.wg_public_key.is_empty() && listed.wg_public_key != self.public_key;
         is_other.then(|| GatewayFault {
-            code: "gateway_other_key",
+            code: GATEWAY_OTHER_KEY,
             detail: format!(
                 "the vrouter lacks the gateway's WireGuard key; run `cvlanctl gateway unset \
                  --cvlan {}`, set the gateway again, and give each device a new configuration",

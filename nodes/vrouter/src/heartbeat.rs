@@ -84,19 +84,22 @@ pub(crate) async fn send_heartbeats(common: &Common, running: &RunningGateways) 
         let Some(url) = urls.get(at % urls.len().max(1)) else {
             return StoreError::Corrupt("no controller URL");
         };
-        let gateways: Vec<Rc<Gateway>> =
-            running.borrow().values().filter_map(|listed| listed.gateway.upgrade()).collect();
+        let gateways = current_gateways(running);
         let moved = moved_peers(&gateways);
         let failing =
             gateways.iter().filter(|gateway| reports_failing && gateway.fault().is_some());
         let failing = failing.map(|gateway| gateway.cvlan.to_string()).collect();
+        // A reference that is held across a wait keeps a stopped gateway's directory locked.
+        drop(gateways);
         let started = Instant::now();
         let response =
             timeout(RESPONSE_TIMEOUT, send_heartbeat(common, url, &last, (&moved, failing))).await;
         match response.unwrap_or(Err(ControllerError::Timeout)) {
             Ok(response) => {
                 common.heartbeat_at.set(started);
-                if let Err(error) = apply_response(common, &gateways, &last, &response, &moved) {
+                let applied =
+                    apply_response(common, &current_gateways(running), &last, &response, &moved);
+                if let Err(error) = applied {
                     return error;
                 }
                 // A new leader may run a newer version.
@@ -117,6 +120,10 @@ pub(crate) async fn send_heartbeats(common: &Common, running: &RunningGateways) 
             }
         }
     }
+}
+
+fn current_gateways(running: &RunningGateways) -> Vec<Rc<Gateway>> {
+    running.borrow().values().filter_map(|listed| listed.gateway.upgrade()).collect()
 }
 
 type MovedPeers = BTreeMap<(Uuid, WgKey), SocketAddr>;

@@ -212,7 +212,9 @@ async fn isolated_member_is_not_ready_and_rejects_no_machine() {
     }
     let leader = cluster.leader().await;
     let follower = ALL.into_iter().find(|at| *at != leader).unwrap();
-    for at in ALL.into_iter().filter(|at| *at != follower) {
+    // The leader goes last. Otherwise the two followers could elect this one between the kills.
+    let third = ALL.into_iter().find(|at| ![leader, follower].contains(at)).unwrap();
+    for at in [third, leader] {
         cluster.members[at].kill();
     }
     cluster.until_readiness(follower, 503, "no leader").await;
