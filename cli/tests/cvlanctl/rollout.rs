@@ -136,5 +136,7 @@ async fn a_rollout_survives_cvlanctl_and_its_leader_and_stops_after_failures() {
     assert!(shell.run("rollout list -o name").ok().out.starts_with(&next));
     assert!(shell.run("rollout show").ok().out.contains("REASON"));
     assert_eq!(shell.run("rollout cancel -o json").json()["state"], "cancelled");
-    shell.run("rollout watch").fails(1, "(rollout_cancelled)");
+    let watched = shell.run("rollout watch");
+    assert!(watched.exit == 1 && watched.err.contains("(rollout_cancelled)"), "{watched:?}");
+    assert!(watched.err.starts_with("a is skipped: the rollout was cancelled"), "{watched:?}");
 }

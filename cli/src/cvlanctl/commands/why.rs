@@ -19,11 +19,11 @@ Each row is one step of the connection, and is ok, broken or unknown:
   sender           the source node, or its subnet router
   config           the WireGuard file of a source device
   rules            the access rules
-  way              the path between the two nodes: direct, relayed or through a gateway
+  way              the path: direct, relayed or through a gateway
   receiver         the destination node, or its subnet router or exit node
   receiver_config  the WireGuard file of a destination device
   network          the route to the destination subnet or the internet
-  program          the listening service and the host firewall, which the controller cannot see
+  program          the listening service and the host firewall (not checked)
 Rows that do not apply are omitted.
 
 Examples:

@@ -1,6 +1,6 @@
 //! The status of a running or stopped control daemon. The JSON form is stable.
 
-use super::{CtrlRequest, RESPONSE_TIMEOUT, exit, public_status};
+use super::{CtrlRequest, RESPONSE_TIMEOUT, public_status};
 use anyhow::{anyhow, bail};
 use cvlan_core::fault::{Severity, severity_of};
 use cvlan_link::local::{
@@ -230,7 +230,7 @@ impl Status {
     /// subnets behind this machine.
     pub fn is_healthy(&self) -> bool {
         self.connected
-            && exit::exit_warning(self).is_none_or(|warning| warning.code == exit::OFFLINE)
+            && exit_warning(self).is_none_or(|warning| warning.code == EXIT_OFFLINE)
             && self.data_plane.as_ref().is_some_and(|checkpoint| !checkpoint.is_empty())
             && self.peers.iter().all(|peer| peer.path != UNREACHED)
             && self.warnings.iter().all(|warning| warning.networks.is_empty())
@@ -279,7 +279,7 @@ impl Status {
     /// Adds a warning if the exit node does not work. Call it last, because it depends on the peer
     /// paths.
     pub fn check_exit_node(&mut self) {
-        self.warnings.extend(exit::exit_warning(self));
+        self.warnings.extend(exit_warning(self));
     }
 
     /// Returns the peers whose presence only a controller knows: unresponsive or idle ones. Exit
@@ -582,6 +582,47 @@ impl Status {
     }
 }
 
+/// Code of a warning that relies only on the controller's presence data, which may be a few seconds
+/// old.
+const EXIT_OFFLINE: &str = "exit_offline";
+
+/// The remedy for an exit node that does not work.
+const EXIT_REMEDY: &str =
+    "select another exit node (`cvlancli exit` lists them), or disable it with `cvlancli exit off`";
+
+/// Returns a warning if internet traffic cannot pass through the selected exit node.
+fn exit_warning(status: &Status) -> Option<Warning> {
+    let exit = status.exit.as_deref()?;
+    let blocked =
+        |why: &str| format!("internet traffic is blocked: exit node {exit} {why}; {EXIT_REMEDY}");
+    let peer = status.peers.iter().find(|peer| peer.name == exit);
+    let (code, detail) = match (status.data_plane.as_deref(), peer) {
+        (None | Some(""), _) => {
+            let what = if status.data_plane.is_none() { "is not running" } else { "has no tunnel" };
+            ("exit_unused", format!("cvland {what}: internet traffic does not go through {exit}"))
+        }
+        (_, None) => ("exit_gone", blocked("is disabled, deleted, or hidden by access rules")),
+        (_, Some(peer)) if peer.internet.is_empty() => {
+            ("exit_gone", blocked("is no longer an exit node"))
+        }
+        (_, Some(peer)) if !peer.fault.is_empty() => {
+            ("exit_faulty", blocked(&format!("reports: {}", peer.fault)))
+        }
+        (_, Some(peer)) if [AWAY, UNREACHED].contains(&&*peer.path) => {
+            ("exit_unreached", blocked("is not responding"))
+        }
+        (_, Some(_)) if status.exit_offline => {
+            let detail = format!(
+                "exit node {exit} appears to be offline; if so, internet traffic is blocked \
+                 until it returns: {EXIT_REMEDY}"
+            );
+            (EXIT_OFFLINE, detail)
+        }
+        (_, Some(_)) => return None,
+    };
+    Some(Warning { code: code.to_owned(), detail, ..Warning::default() })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -673,6 +714,46 @@ mod tests {
         assert_eq!(lines[0].find("10.0.0.2"), lines[1].find("10.0.0.3"));
         for whole in [long.name, long.ipv6, long.endpoint.unwrap()] {
             assert!(lines[1].contains(&whole), "{whole}");
+        }
+    }
+
+    #[test]
+    fn blocked_traffic_is_a_warning() {
+        let status = |exit: Option<&str>, internet: &str, path: &str| Status {
+            exit: exit.map(str::to_owned),
+            data_plane: Some("a.1".into()),
+            peers: vec![PeerStatus {
+                name: "gw".into(),
+                internet: internet.split_whitespace().map(str::to_owned).collect(),
+                path: path.into(),
+                ..PeerStatus::default()
+            }],
+            ..Status::default()
+        };
+        for (status, expected) in [
+            (status(None, "0.0.0.0/0", AWAY), None),
+            (status(Some("gw"), "0.0.0.0/0", "direct"), None),
+            (status(Some("gw"), "0.0.0.0/0", AWAY), Some("exit_unreached")),
+            (
+                Status { exit_offline: true, ..status(Some("gw"), "0.0.0.0/0", "direct") },
+                Some(EXIT_OFFLINE),
+            ),
+            (status(Some("gw"), "", "direct"), Some("exit_gone")),
+            (status(Some("old"), "0.0.0.0/0", "direct"), Some("exit_gone")),
+            (
+                Status { data_plane: None, ..status(Some("gw"), "0.0.0.0/0", "direct") },
+                Some("exit_unused"),
+            ),
+            (
+                Status { data_plane: Some("".into()), ..status(Some("gw"), "0.0.0.0/0", "") },
+                Some("exit_unused"),
+            ),
+        ] {
+            assert_eq!(
+                exit_warning(&status).map(|warning| warning.code).as_deref(),
+                expected,
+                "{status:?}"
+            );
         }
     }
 }
