@@ -261,13 +261,14 @@ fn offline_detail(node: &Node) -> String {
         (Status::Disabled, _) => {
             format!("{name} is disabled; enable it with `cvlanctl node enable {name}`")
         }
+        // The compatibility check compares these two sentences with the released ones.
         (Status::Active, Reached::AsGateway) => {
-            "its vrouter is not connected to a controller; check that it is powered on and \
-             running vrouterd"
+            "its vrouter is not connected to a controller; see that it is switched on and \
+             runs vrouterd"
                 .to_owned()
         }
         (Status::Active, Reached::Directly | Reached::ThroughGateway) => format!(
-            "{name} is not connected to a controller; check that it is powered on and running \
+            "{name} is not connected to a controller; see that it is switched on and runs \
              cvlan-ctrl"
         ),
     }
