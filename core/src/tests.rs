@@ -272,8 +272,8 @@ impl Agent {
         let mut session = Session::new(node, 0);
         let checkpoint = self.checkpoint.clone();
         // Half of the agents support routes.
-        let network_map = node.0.as_bytes()[1].is_multiple_of(2);
-        let features = network_map.then(|| GATEWAYS.to_owned()).into_iter().collect();
+        let has_feature = node.0.as_bytes()[1].is_multiple_of(2);
+        let features = has_feature.then(|| GATEWAYS.to_owned()).into_iter().collect();
         let hello = v1::Hello { checkpoint, features, ..v1::Hello::default() };
         session.handle(0, SyncFrame { frame: Some(Frame::Hello(hello)) }).unwrap();
         let view = View { epoch: EPOCH, seq: Seq(run.seq), state: &run.state };

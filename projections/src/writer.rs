@@ -741,10 +741,10 @@ mod tests {
                 });
                 let audit =
                     views.audit(&crate::AuditQuery { limit: 1000, ..crate::AuditQuery::default() });
-                let expected_view = audit.is_ok_and(|page| {
+                let is_audit_complete = audit.is_ok_and(|page| {
                     page.complete_from == Seq(1) && page.seqs.len() == world.audited()
                 });
-                let is_repaired = read && expected_view && !views.is_damaged();
+                let is_repaired = read && is_audit_complete && !views.is_damaged();
                 if is_repaired { Ok(()) } else { Err(format!("case {i}")) }
             });
             assert_views_match(&views, &world.state, world.now_ms);

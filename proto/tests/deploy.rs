@@ -18,11 +18,13 @@ fn read(name: &str) -> String {
 /// Every word that starts with `prefix` and follows `before`; `None` means at a word boundary.
 fn words<'a>(text: &'a str, prefix: &str, before: Option<char>) -> BTreeSet<&'a str> {
     let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
-    let words = text.match_indices(prefix).filter(|(repo_path, _)| {
-        let last = text[..*repo_path].chars().next_back();
+    let words = text.match_indices(prefix).filter(|(match_offset, _)| {
+        let last = text[..*match_offset].chars().next_back();
         before.map_or(!last.is_some_and(is_word), |before| last == Some(before))
     });
-    words.map(|(repo_path, _)| text[repo_path..].split(|c| !is_word(c)).next().unwrap()).collect()
+    words
+        .map(|(match_offset, _)| text[match_offset..].split(|c| !is_word(c)).next().unwrap())
+        .collect()
 }
 
 /// Every such word in a string literal in the sources of these directories.

@@ -195,7 +195,7 @@ async fn find_lost_events<M: StateMachine, RT: AsyncRuntime>(
         };
         step = step.saturating_mul(2);
         let entries = own_entry(shared, at).await.zip(leader_entry(link, at).await);
-        match entries.map(|(own, leaders)| own == leaders) {
+        match entries.map(|(own, leader_side)| own == leader_side) {
             Some(true) => (low, has_common) = (at + 1, true),
             compared => (high, exact) = (at, compared.is_some()),
         }
@@ -218,10 +218,10 @@ async fn differs_from_leader<M: StateMachine, RT: AsyncRuntime>(
     let Some(own) = last_entry_with_events(shared).await else {
         return Some(leader_entry(link, applied.index).await?.log_id != applied);
     };
-    let leaders = leader_entry(link, own.log_id.index).await?;
+    let leaders_entry = leader_entry(link, own.log_id.index).await?;
     // A member serves an entry that it skipped as a blank one.
-    let has_events = matches!(leaders.payload, EntryPayload::Normal(_));
-    Some(leaders.log_id != own.log_id || (has_events && leaders != own))
+    let has_events = matches!(leaders_entry.payload, EntryPayload::Normal(_));
+    Some(leaders_entry.log_id != own.log_id || (has_events && leaders_entry != own))
 }
 
 async fn last_entry_with_events<M: StateMachine, RT: AsyncRuntime>(

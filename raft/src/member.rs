@@ -493,7 +493,7 @@ impl<M: StateMachine, RT: AsyncRuntime> Member<M, RT> {
             snapshot_seq: latest.map(|(_, seq, _)| seq),
             snapshot_age_ms: latest
                 .and_then(|(.., made_us)| made_us)
-                .map(|is_written| now_us.saturating_sub(is_written) / 1000),
+                .map(|written_at_us| now_us.saturating_sub(written_at_us) / 1000),
             snapshot_error: lock(&shared.stats.snapshot_error).clone(),
             queue,
             in_flight,

@@ -22,7 +22,8 @@ pub(crate) async fn run<M: StateMachine, RT: AsyncRuntime>(context: TaskContext<
     let watch = EssentialTask(shared, "the leadership confirmation task");
     let shared = &watch.0;
     let metrics = raft.server_metrics();
-    while let Some(round) = std::future::poll_fn(|context| shared.confirm.poll_round(context)).await
+    while let Some(round) =
+        std::future::poll_fn(|poll_context| shared.confirm.poll_round(poll_context)).await
     {
         let leader = metrics.borrow_watched().current_leader;
         let is_leader = leader == Some(shared.member);

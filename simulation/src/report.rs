@@ -23,8 +23,8 @@ impl Tally {
 
     /// Keeps the largest value of a measurement.
     pub fn record_max(&mut self, what: &'static str, n: u64) {
-        let record_max = self.0.entry(what).or_default();
-        *record_max = n.max(*record_max);
+        let current_max = self.0.entry(what).or_default();
+        *current_max = n.max(*current_max);
     }
 
     /// Returns a count, or 0 if it never happened.

@@ -28,9 +28,9 @@ fn enrol(controller: &Controller, name: &str, token: &str) {
 fn run_interactive(shell: &Shell, line: &str, answers: &[&str]) -> (Option<i32>, String) {
     let mut terminal = Terminal::start(shell, &line.split(' ').collect::<Vec<_>>());
     let mut shown = String::new();
-    for run_interactive in answers {
+    for typed_answer in answers {
         shown += &terminal.read_until("[y/N] ");
-        writeln!(terminal.master, "{run_interactive}").unwrap();
+        writeln!(terminal.master, "{typed_answer}").unwrap();
     }
     (terminal.exit(), shown)
 }

@@ -409,7 +409,7 @@ mod tests {
 
     #[test]
     fn errors_describe_the_corruption() {
-        let (is_valid, _) = backup(&[1, 5, 3, 2]);
+        let (valid_backup, _) = backup(&[1, 5, 3, 2]);
         type Change<'a> = &'a dyn Fn(&mut Vec<BackupRecord>);
         let cases: &[(&str, u64, Change)] = &[
             ("file is truncated", 9, &|r| r.truncate(5)),
@@ -445,11 +445,11 @@ mod tests {
             }),
         ];
         for (what, after, change) in cases {
-            let mut records = is_valid.clone();
+            let mut records = valid_backup.clone();
             change(&mut records);
             let fault = check(&records).expect_err(what);
             assert!(fault.what.contains(what) && fault.after == Seq(*after), "{what}: {fault}");
         }
-        assert!(check(&is_valid).is_ok());
+        assert!(check(&valid_backup).is_ok());
     }
 }

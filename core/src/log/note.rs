@@ -346,27 +346,27 @@ mod tests {
     fn malformed_note_is_rejected() {
         let mut note = Note::new(head().text());
         note.sign("a", &key(1));
-        let is_valid = note.to_string();
-        let line = is_valid.lines().last().unwrap().to_owned();
+        let valid_note_text = note.to_string();
+        let line = valid_note_text.lines().last().unwrap().to_owned();
         let bad = [
-            ("no signature", is_valid.replace(&format!("{line}\n"), "")),
-            ("no newline at the end", is_valid.trim_end().to_owned()),
-            ("no empty line", is_valid.replace("\n\n", "\n")),
-            ("a hyphen", is_valid.replace('\u{2014}', "-")),
-            ("a name with a plus", is_valid.replace("\u{2014} a ", "\u{2014} a+ ")),
-            ("no name", is_valid.replace("\u{2014} a ", "\u{2014}  ")),
-            ("no base64", is_valid.replace(&line, &format!("{line}!"))),
-            ("a key id alone", is_valid.replace(&line, "\u{2014} a AAAAAA==")),
-            ("a control character", is_valid.replacen('c', "\u{1}", 1)),
-            ("too many", format!("{is_valid}{}", format!("{line}\n").repeat(100))),
-            ("too long", format!("{}{is_valid}", "x".repeat(NOTE_MAX))),
+            ("no signature", valid_note_text.replace(&format!("{line}\n"), "")),
+            ("no newline at the end", valid_note_text.trim_end().to_owned()),
+            ("no empty line", valid_note_text.replace("\n\n", "\n")),
+            ("a hyphen", valid_note_text.replace('\u{2014}', "-")),
+            ("a name with a plus", valid_note_text.replace("\u{2014} a ", "\u{2014} a+ ")),
+            ("no name", valid_note_text.replace("\u{2014} a ", "\u{2014}  ")),
+            ("no base64", valid_note_text.replace(&line, &format!("{line}!"))),
+            ("a key id alone", valid_note_text.replace(&line, "\u{2014} a AAAAAA==")),
+            ("a control character", valid_note_text.replacen('c', "\u{1}", 1)),
+            ("too many", format!("{valid_note_text}{}", format!("{line}\n").repeat(100))),
+            ("too long", format!("{}{valid_note_text}", "x".repeat(NOTE_MAX))),
         ];
         for (what, text) in bad {
             assert!(matches!(Note::parse(text.as_bytes()), Err(NoteError::Malformed(_))), "{what}");
         }
-        assert!(Note::parse(&[is_valid.as_bytes(), &[0xff]].concat()).is_err());
-        for at in 0..is_valid.len() {
-            let mut bytes = is_valid.clone().into_bytes();
+        assert!(Note::parse(&[valid_note_text.as_bytes(), &[0xff]].concat()).is_err());
+        for at in 0..valid_note_text.len() {
+            let mut bytes = valid_note_text.clone().into_bytes();
             bytes[at] ^= 1;
             let still =
                 Note::parse(&bytes).and_then(|n| n.signers(&[verifier("a", 1)]).map(|s| s.len()));

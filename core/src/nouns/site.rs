@@ -681,8 +681,9 @@ mod tests {
             let (tenant, cvlan, vrouter) = (tenant(1), cvlan(1), vrouter(n));
             let connected = connected.iter().map(|n| site(*n)).collect();
             let report = SiteCommand::Report { tenant, cvlan, vrouter, connected };
-            let sent = w.when(Actor::VRouter(vrouter, String::new()), Command::Site(report));
-            sent.map(|events| events.len()).map_err(|refused| refused.code)
+            let report_outcome =
+                w.when(Actor::VRouter(vrouter, String::new()), Command::Site(report));
+            report_outcome.map(|events| events.len()).map_err(|refused| refused.code)
         };
         assert_eq!(report(&mut w, 1, &[1]), Ok(1));
         assert_eq!(report(&mut w, 1, &[1]), Ok(0));

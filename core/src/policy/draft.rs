@@ -147,8 +147,8 @@ impl Draft {
         let set = request.set_subnets.as_ref().map_or(&[][..], |subnets| &subnets.items);
         let subnets = with_subnets(subnets, set)?;
         let parser = RuleParser::new(names, &policy.services, &subnets, now_ms);
-        let expires_ms = expires_in_seconds.saturating_mul(1000);
-        let expires_ms = (expires_ms > 0).then(|| now_ms.saturating_add(expires_ms));
+        let expires_in_ms = expires_in_seconds.saturating_mul(1000);
+        let expires_ms = (expires_in_ms > 0).then(|| now_ms.saturating_add(expires_in_ms));
         for request in set_rules {
             let is_new = request.name.is_empty();
             let mut request = request.clone();

@@ -226,15 +226,15 @@ mod tests {
             assert!(index.has_none(new.iter()), "{n}");
             index.insert(&new[0], n);
             let before = index.clone();
-            for is_in_table in 0..=n {
+            for inserted_key in 0..=n {
                 assert_eq!(
-                    of(&before, &is_in_table.to_string()),
-                    [is_in_table],
-                    "{is_in_table} of {n}"
+                    of(&before, &inserted_key.to_string()),
+                    [inserted_key],
+                    "{inserted_key} of {n}"
                 );
                 assert!(
-                    !before.has_none([&new[1], &is_in_table.to_string()].into_iter()),
-                    "{is_in_table} of {n}"
+                    !before.has_none([&new[1], &inserted_key.to_string()].into_iter()),
+                    "{inserted_key} of {n}"
                 );
             }
         }
@@ -244,14 +244,14 @@ mod tests {
     #[test]
     fn rebuild_is_due_when_one_key_churns() {
         let mut index = SharedIndex::of((0..100_000u32).map(|n| (n, n)));
-        let needs_rebuild = (0..2 * COLLISIONS_MAX as u32).position(|n| {
+        let rebuild_at = (0..2 * COLLISIONS_MAX as u32).position(|n| {
             index.insert("ci", n);
             index.remove();
             index.needs_rebuild()
         });
         // The number of keys in the table by then.
         assert_eq!(
-            needs_rebuild,
+            rebuild_at,
             Some(COLLISIONS_MAX.next_multiple_of(BUFFERED_MAX) + BUFFERED_MAX - 1)
         );
     }
@@ -261,11 +261,11 @@ mod tests {
         let mut index = SharedIndex::default();
         let all = STALE_MIN * 3;
         (0..all as u32).for_each(|n| index.insert(&n, n));
-        let needs_rebuild = (0..all).position(|_| {
+        let rebuild_at = (0..all).position(|_| {
             index.remove();
             index.needs_rebuild()
         });
-        assert_eq!(needs_rebuild, Some(all / 2), "half of them");
+        assert_eq!(rebuild_at, Some(all / 2), "half of them");
         let few = SharedIndex::of([("a", 1u32), ("b", 2)].into_iter());
         assert_eq!((of(&few, "a"), few.len(), few.needs_rebuild()), (vec![1], 2, false));
     }

@@ -893,8 +893,9 @@ mod tests {
         let mut w = given();
         w.register(machine(1)).unwrap();
         w.register(machine(2)).unwrap();
-        let check = |w: &World, has_legacy_peers: bool, expected: usize| {
-            let known = SUPPORTED_FEATURES.into_iter().chain(has_legacy_peers.then_some(LEARNS));
+        let check = |w: &World, expects_legacy_peers: bool, expected: usize| {
+            let known =
+                SUPPORTED_FEATURES.into_iter().chain(expects_legacy_peers.then_some(LEARNS));
             let checkpoint = Checkpoint { epoch: EPOCH, seq: Seq(w.seq) }.to_string();
             let features = known.map(str::to_owned).collect();
             let mut s = Session::new(node(1), 0);
@@ -904,7 +905,7 @@ mod tests {
             let maps = frames.filter(|output| {
                 matches!(output, Output::Send(SyncFrame { frame: Some(Frame::Map(_)) }))
             });
-            assert_eq!(maps.count(), expected, "learns: {has_legacy_peers}");
+            assert_eq!(maps.count(), expected, "learns: {expects_legacy_peers}");
         };
         check(&w, true, 0);
         let (prefix, via) = ("192.168.1.0/24".to_owned(), node(2).to_string());

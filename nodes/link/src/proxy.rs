@@ -380,9 +380,9 @@ mod tests {
             let error = client.get::<serde::de::IgnoredAny>(&url, "/").await.unwrap_err();
             let text = error.to_string();
             assert_eq!(error.code(), code, "{response}: {text}");
-            let from_setting =
+            let names_proxy =
                 code == "door_http" || text.contains(&format!("the proxy {address} "));
-            assert!(from_setting && text.contains(expected) && !text.contains("secret"), "{text}");
+            assert!(names_proxy && text.contains(expected) && !text.contains("secret"), "{text}");
             let head = heads.lock()[0].clone();
             assert!(head.starts_with("CONNECT controller.test:8444 HTTP/1.1\r\n"), "{head}");
             let basic = "basic ywrhonnly3jlda==";

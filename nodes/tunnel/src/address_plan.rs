@@ -351,9 +351,9 @@ mod tests {
 
     #[test]
     fn peers_and_required_addresses_are_reachable() {
-        let default_route = ("10.20.0.0/24", "10.20.0.2/24");
+        let own_subnet = ("10.20.0.0/24", "10.20.0.2/24");
         for (what, case, main) in [
-            ("apart", PLAIN, Some(default_route)),
+            ("apart", PLAIN, Some(own_subnet)),
             (
                 "the machine's network is around the CVLAN",
                 Case {
@@ -422,7 +422,7 @@ mod tests {
                     outside: "",
                     ..PLAIN
                 },
-                Some(default_route),
+                Some(own_subnet),
             ),
             (
                 "the name server has the machine's own address",
@@ -508,9 +508,8 @@ mod tests {
             let plan =
                 AddressPlan::new(&own, &BTreeSet::new(), &networks, &PrefixTable::default(), &host);
             let internet = plan.routing.internet.iter();
-            let shown = internet.filter(|(range, _)| {
-                host_local_ranges().all(|site_servers| site_servers != **range)
-            });
+            let shown = internet
+                .filter(|(range, _)| host_local_ranges().all(|local_range| local_range != **range));
             let shown = shown.map(|(range, target)| format!("{range} {target:?}"));
             assert_eq!(shown.collect::<Vec<_>>().join(", "), expected);
             assert!(plan.routing.routes.keys().all(|range| range.prefix_len() > 0));

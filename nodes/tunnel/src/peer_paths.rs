@@ -385,14 +385,14 @@ mod tests {
         a.upsert(key_b, vec![at_b], now);
         b.upsert(key_a, vec![at_a], now);
         b.probe(&key_a, at_a, now);
-        let mut is_responsive = Vec::new();
+        let mut peer_replies = Vec::new();
         for (_, ping) in b.poll(now).0 {
-            is_responsive.extend(a.receive_message(&ping, at_b, now).unwrap());
+            peer_replies.extend(a.receive_message(&ping, at_b, now).unwrap());
         }
         assert!(!a.record_direct_packets(&key_b, at_b, 1, now), "no path is known");
-        let is_responsive =
-            is_responsive.iter().flat_map(|(_, message)| b.receive_message(message, at_a, now));
-        for (_, pong) in is_responsive.flatten().collect::<Vec<_>>() {
+        let reply_outputs =
+            peer_replies.iter().flat_map(|(_, message)| b.receive_message(message, at_a, now));
+        for (_, pong) in reply_outputs.flatten().collect::<Vec<_>>() {
             a.receive_message(&pong, at_b, now);
         }
         assert!(a.record_direct_packets(&key_b, at_b, 1, now));

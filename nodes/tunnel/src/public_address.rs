@@ -140,7 +140,7 @@ impl StunServer {
         }
         let Some((transaction, mapped)) = parse_response(packet) else { return false };
         let Some((_, at)) =
-            self.outstanding.iter().find(|(outstanding, _)| *outstanding == transaction)
+            self.outstanding.iter().find(|(sent_transaction, _)| *sent_transaction == transaction)
         else {
             return false;
         };
@@ -181,12 +181,12 @@ mod tests {
 
     fn answered(
         address: &mut PublicAddress,
-        (to, outstanding): &OutgoingMessage,
+        (to, request_bytes): &OutgoingMessage,
         now: Instant,
     ) -> bool {
-        let endpoints = if *to == MessageTarget::Address(at(SERVER6)) { SEEN6 } else { SEEN };
+        let mapped_address = if *to == MessageTarget::Address(at(SERVER6)) { SEEN6 } else { SEEN };
         address.receive_response(
-            &encode_response(parse_request(outstanding).unwrap(), at(endpoints)),
+            &encode_response(parse_request(request_bytes).unwrap(), at(mapped_address)),
             now,
         )
     }

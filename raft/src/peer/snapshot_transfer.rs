@@ -140,7 +140,7 @@ impl IncomingSnapshot {
         }
         let mut current = lock(&self.0);
         match &*current {
-            Some((existing, bytes)) if *existing == parcel => {
+            Some((existing_metadata, bytes)) if *existing_metadata == parcel => {
                 Response::Have { offset: bytes.len() as u64 }
             }
             Some(_) | None => {

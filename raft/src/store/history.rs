@@ -203,12 +203,12 @@ impl WalState {
     /// all of them if there is none.
     fn spans(&self, from: u64) -> Vec<SegmentRange> {
         let base = self.base();
-        let backfilled = if from < base {
+        let backfilled_from = if from < base {
             self.backfilled.range(..=from).next_back().map_or(0, |(first, _)| *first)
         } else {
             base
         };
-        let backfilled = self.backfilled.range(backfilled..).map(|(first, file)| {
+        let backfilled = self.backfilled.range(backfilled_from..).map(|(first, file)| {
             let at = file
                 .points
                 .iter()

@@ -274,7 +274,7 @@ impl Client {
         }
         let status = self.send_once(&Method::GET, "/cluster", None, "").await;
         // Not every user may read the cluster status.
-        let status = status.map_or(Value::Null, |read_response| read_response.body);
+        let status = status.map_or(Value::Null, |status_response| status_response.body);
         older_controller::explain_failure(failure, &self.context, &status)
     }
 
@@ -620,7 +620,7 @@ impl Session {
 /// Returns the next chunk of a stream, or `None` at its end.
 pub async fn next_chunk(stream: &mut Response) -> Result<Option<impl AsRef<[u8]> + use<>>, String> {
     match tokio::time::timeout(STREAM_IDLE_TIMEOUT, stream.chunk()).await {
-        Ok(next_chunk) => next_chunk.map_err(|e| e.to_string()),
+        Ok(chunk_result) => chunk_result.map_err(|e| e.to_string()),
         Err(_) => Err(format!("no data received for {} s", STREAM_IDLE_TIMEOUT.as_secs())),
     }
 }

@@ -211,7 +211,7 @@ mod tests {
     #[test]
     fn checkpoint_only_moves_forward_within_an_epoch() {
         let other = "ff".repeat(16);
-        for (old, advance_checkpoint, kept) in [
+        for (old, seen_checkpoint, kept) in [
             (String::new(), format!("{EPOCH}.5"), format!("{EPOCH}.5")),
             (format!("{EPOCH}.5"), format!("{EPOCH}.7"), format!("{EPOCH}.7")),
             (format!("{EPOCH}.7"), format!("{EPOCH}.5"), format!("{EPOCH}.7")),
@@ -219,8 +219,8 @@ mod tests {
             (format!("{EPOCH}.7"), "nonsense".to_owned(), format!("{EPOCH}.7")),
         ] {
             let mut context = Context { checkpoint: old, ..Context::default() };
-            context.advance_checkpoint(&advance_checkpoint);
-            assert_eq!(context.checkpoint, kept, "{advance_checkpoint}");
+            context.advance_checkpoint(&seen_checkpoint);
+            assert_eq!(context.checkpoint, kept, "{seen_checkpoint}");
         }
     }
 

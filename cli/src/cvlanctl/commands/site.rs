@@ -231,9 +231,12 @@ mod tests {
             read_secret(file.path())
         };
         assert_eq!(read_secret("blue<Sky>'s-2026\r\n").unwrap(), "blue<Sky>'s-2026");
-        let to_failure = read_secret("blue Sky of Berlin 2026\n").unwrap_err();
-        assert!(to_failure.detail.contains("character 5 of the secret is a space"), "{to_failure}");
-        assert!(!to_failure.detail.contains("Sky"), "{to_failure}");
+        let secret_failure = read_secret("blue Sky of Berlin 2026\n").unwrap_err();
+        assert!(
+            secret_failure.detail.contains("character 5 of the secret is a space"),
+            "{secret_failure}"
+        );
+        assert!(!secret_failure.detail.contains("Sky"), "{secret_failure}");
     }
 
     #[test]

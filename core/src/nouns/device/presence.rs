@@ -156,9 +156,9 @@ mod tests {
 
     fn gateway_is(w: &mut World, online: bool) {
         let transitions = vec![Transition { node: node(900), session: 1, online }];
-        let report =
+        let report_command =
             PresenceCommand::Report { tenant: tenant(1), member: MemberId(1), transitions };
-        w.ok(Command::Presence(report));
+        w.ok(Command::Presence(report_command));
     }
 
     /// Returns the number of resulting events.
@@ -216,17 +216,17 @@ mod tests {
     fn a_new_gateway_does_not_inherit_the_sessions_of_a_lost_one() {
         let mut w = with_phone();
         report_devices(&mut w, 1, &[(7, true, 0)]);
-        let seen = w.now_ms;
+        let seen_at_ms = w.now_ms;
         w.now_ms += 60_000;
         let (tenant, cvlan, vrouter) = (tenant(1), cvlan(1), vrouter(1));
         w.ok(Command::Gateway(GatewayCommand::Unset { tenant, cvlan }));
-        assert_eq!(phone(&w), (false, false, Some(seen)));
+        assert_eq!(phone(&w), (false, false, Some(seen_at_ms)));
         let request = v1::GatewaySetRequest { vrouters: vec!["edge1".into()] };
         w.ok(Command::Gateway(GatewayCommand::Set { tenant, cvlan, request }));
         let key = GatewayCommand::Key { tenant, cvlan, vrouter, node: node(900), wg_key: [98; 32] };
         w.ok(Command::Gateway(key));
         gateway_is(&mut w, true);
-        assert_eq!(phone(&w), (true, false, Some(seen)));
+        assert_eq!(phone(&w), (true, false, Some(seen_at_ms)));
         assert_eq!(report_devices(&mut w, 1, &[(7, true, 1)]), 1, "the phone has its new file");
         assert!(phone(&w).1);
         let fault = v1::Fault { code: "port_taken".into(), ..v1::Fault::default() };

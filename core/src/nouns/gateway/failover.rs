@@ -166,9 +166,9 @@ fn requested_vrouters<'a>(
     let names = &request.vrouters;
     let count = |detail| Rejection::invalid("vrouters_count", detail);
     if names.is_empty() || names.len() > VROUTERS_MAX {
-        let requested_vrouters = names.len();
+        let requested_count = names.len();
         return Err(count(format!(
-            "{requested_vrouters} vrouters were specified; a gateway needs one or two"
+            "{requested_count} vrouters were specified; a gateway needs one or two"
         )));
     }
     let found =
@@ -418,7 +418,7 @@ pub(crate) fn decide_move(
         *gateway.vrouters == [due.from, due.to] && gateway.can_be_hosted_by(due.to)
     };
     let Some(gateway) = found.filter(is_unchanged) else { return Vec::new() };
-    let decide_move = v1::GatewayMoved {
+    let moved_event = v1::GatewayMoved {
         cvlan_id: due.cvlan.text(),
         vrouter_id: due.to.text(),
         reason: due.reason.text().to_owned(),
@@ -426,7 +426,7 @@ pub(crate) fn decide_move(
     let endpoints =
         if endpoints_check(endpoints).is_ok() { endpoints.to_vec() } else { Vec::new() };
     let endpoints_fact = endpoints_changed(tenant, gateway, endpoints);
-    [fact(gateway.tenant, Kind::Moved(decide_move))].into_iter().chain(endpoints_fact).collect()
+    [fact(gateway.tenant, Kind::Moved(moved_event))].into_iter().chain(endpoints_fact).collect()
 }
 
 impl State {
@@ -589,32 +589,32 @@ mod tests {
         }
         type Reason = Option<MoveReason>;
         let mut check =
-            |health: [Option<u64>; 2], listened_ms, drains: [bool; 2], wanted: Reason| {
+            |silences_ms: [Option<u64>; 2], listened_ms, drains: [bool; 2], wanted: Reason| {
                 for (n, is_draining) in (1..).zip(drains) {
                     let id = vrouter(n);
                     w.ok(Command::Vrouter(VRouterCommand::Drain { id, is_draining }));
                 }
-                let health = FakeHealth { silence_ms: health, ..FakeHealth::default() };
+                let health = FakeHealth { silence_ms: silences_ms, ..FakeHealth::default() };
                 let found = due_moves(&w.state, listened_ms, &health, false);
                 let found: Vec<_> = found.iter().map(|due| (due.to, due.reason)).collect();
                 let wanted: Vec<_> = wanted.map(|why| (vrouter(2), why)).into_iter().collect();
                 assert_eq!(found, wanted, "{health:?} {listened_ms} {drains:?}");
             };
-        let (active, long, no) = (Some(100), 60_000, [false; 2]);
+        let (recent_silence, long, no) = (Some(100), 60_000, [false; 2]);
         let (silent, draining) = (Some(MoveReason::Silent), Some(MoveReason::Draining));
-        check([active, active], long, no, None);
-        check([Some(FAILOVER_TIMEOUT_MS - 1), active], long, no, None);
-        check([Some(FAILOVER_TIMEOUT_MS), active], long, no, silent);
-        check([None, active], long, no, silent);
+        check([recent_silence, recent_silence], long, no, None);
+        check([Some(FAILOVER_TIMEOUT_MS - 1), recent_silence], long, no, None);
+        check([Some(FAILOVER_TIMEOUT_MS), recent_silence], long, no, silent);
+        check([None, recent_silence], long, no, silent);
         // A new or paused leader must wait for heartbeats first.
-        check([None, active], FAILOVER_TIMEOUT_MS - 1, no, None);
-        check([Some(long), active], 0, no, None);
+        check([None, recent_silence], FAILOVER_TIMEOUT_MS - 1, no, None);
+        check([Some(long), recent_silence], 0, no, None);
         // No better vrouter is available.
         check([Some(FAILOVER_TIMEOUT_MS), Some(CONNECTED_MS)], long, no, None);
         check([None, None], long, no, None);
-        check([None, active], long, [false, true], None);
-        check([active, active], long, [true, false], draining);
-        check([active, active], long, [true, true], None);
+        check([None, recent_silence], long, [false, true], None);
+        check([recent_silence, recent_silence], long, [true, false], draining);
+        check([recent_silence, recent_silence], long, [true, true], None);
     }
 
     /// What edge1 and edge2 reported.

@@ -681,8 +681,8 @@ mod tests {
     /// Vrouter `n` reports that it serves DNS.
     fn report_serves_dns(w: &mut World, n: u128) {
         let request = v1::VRouterAboutRequest { answers_names: true, ..Default::default() };
-        let report_serves_dns = Command::Vrouter(VRouterCommand::About { id: vrouter(n), request });
-        w.when(Actor::VRouter(vrouter(n), String::new()), report_serves_dns).unwrap();
+        let about_command = Command::Vrouter(VRouterCommand::About { id: vrouter(n), request });
+        w.when(Actor::VRouter(vrouter(n), String::new()), about_command).unwrap();
     }
 
     fn unset(c: u128) -> Command {
@@ -826,8 +826,8 @@ mod tests {
         let numbers: Vec<_> = w.state.hosted.iter().map(|((_, n), (_, c))| (*n, *c)).collect();
         assert_eq!(numbers, [(0, cvlan(10)), (1, cvlan(1)), (3, cvlan(2))]);
         check(&w);
-        let node_deleted = w.ok(Command::Vrouter(VRouterCommand::Remove { id: vrouter(1) }));
-        assert_eq!(node_deleted.len(), 5, "three gateways, one of them a node, and the vrouter");
+        let removal_events = w.ok(Command::Vrouter(VRouterCommand::Remove { id: vrouter(1) }));
+        assert_eq!(removal_events.len(), 5, "three gateways, one of them a node, and the vrouter");
         assert!(w.state.hosted.is_empty() && w.state.vrouters.is_empty());
         check(&w);
     }

@@ -69,12 +69,12 @@ impl Heartbeats {
     fn failing_set(&mut self, failing: &BTreeSet<CvlanId>, now_ms: u64) -> bool {
         let mut is_new_failure = false;
         for cvlan in failing {
-            let (damping, fails) =
+            let (flap_damping, fails) =
                 self.failing.entry(*cvlan).or_insert_with(|| (FlapDamping::new(now_ms), false));
             if std::mem::replace(fails, true) {
-                damping.extend_outage(now_ms);
+                flap_damping.extend_outage(now_ms);
             } else {
-                damping.record_flap(now_ms);
+                flap_damping.record_flap(now_ms);
                 is_new_failure = true;
             }
         }
@@ -209,8 +209,8 @@ impl VRouterMemory {
 
     /// The standby changes to write to the log; empty unless this cluster member is the leader.
     pub fn standby_changes(&self, state: &State, now_ms: u64) -> Vec<StandbyChange> {
-        let leader_window = self.leader_window.map(|(since, _)| now_ms.saturating_sub(since));
-        leader_window
+        let leader_for_ms = self.leader_window.map(|(since, _)| now_ms.saturating_sub(since));
+        leader_for_ms
             .map(|ms| standby_changes(state, ms, &MemoryAt(self, now_ms)))
             .unwrap_or_default()
     }

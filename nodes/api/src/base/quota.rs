@@ -149,9 +149,9 @@ mod tests {
         let (a, b) = (TenantId::default(), TenantId::of("00000000-0000-4000-8000-000000000001"));
         let mut held = Vec::new();
         for (tenant, has) in [(a, true), (a, true), (a, false), (b, true), (b, false)] {
-            let acquire = permits.try_acquire(tenant);
-            assert_eq!(acquire.is_some(), has, "{tenant}, {} held", held.len());
-            held.extend(acquire);
+            let acquired_permit = permits.try_acquire(tenant);
+            assert_eq!(acquired_permit.is_some(), has, "{tenant}, {} held", held.len());
+            held.extend(acquired_permit);
         }
         held.clear();
         assert!(permits.try_acquire(a).is_some() && permits.try_acquire(b).is_some());

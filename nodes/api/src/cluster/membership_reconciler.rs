@@ -158,9 +158,11 @@ impl UnreachableAddresses {
 
     /// Chooses between a member's announced address and the one in Raft.
     fn choose(&self, id: u64, announced: &str, raft: Option<&String>) -> String {
-        let unreachable =
-            self.addresses.get(&id).is_some_and(|unreachable| unreachable == announced);
-        raft.filter(|_| unreachable).map_or(announced, String::as_str).to_owned()
+        let is_unreachable = self
+            .addresses
+            .get(&id)
+            .is_some_and(|unreachable_address| unreachable_address == announced);
+        raft.filter(|_| is_unreachable).map_or(announced, String::as_str).to_owned()
     }
 
     /// Verifies that a member is reachable at a new address before Raft adopts it.

@@ -116,7 +116,7 @@ impl VoterClient {
     /// Sends a request to all other voters concurrently.
     async fn broadcast(&self, kind: Kind) -> Vec<(u64, Result<VoterAnswer, String>)> {
         let request = VoterQuestion { kind: Some(kind) };
-        let broadcast = self.all().into_iter().map(|(id, address)| {
+        let voter_requests = self.all().into_iter().map(|(id, address)| {
             let request = &request;
             async move {
                 let pending = request_one(&self.log, &self.transport, id, &address, request);
@@ -131,7 +131,7 @@ impl VoterClient {
                 (id, response)
             }
         });
-        join_all(broadcast).await
+        join_all(voter_requests).await
     }
 
     /// Tries the voters in turn. `idempotent` means that it is harmless if two of them execute the
@@ -190,12 +190,12 @@ impl VoterClient {
             (Instant::now() + TOTAL_TIMEOUT, VoterQuestion { kind: Some(kind) });
         let mut why = "no other voter is known".to_owned();
         for (id, address) in self.all() {
-            let send_with_failover = timeout_at(
+            let timed_response = timeout_at(
                 deadline,
                 request_one(&self.log, &self.transport, id, &address, &request),
             )
             .await;
-            let result = send_with_failover.unwrap_or_else(|_| {
+            let result = timed_response.unwrap_or_else(|_| {
                 Err(VoterError::OutcomeUnknown("the request timed out".to_owned()))
             });
             why = match result {

@@ -422,9 +422,9 @@ fn serve_all(
     let admin_tls = match public.clone() {
         None => tls(app, certificate.clone(), false)?,
         Some(public) => {
-            let certs =
+            let cert_resolver =
                 CertificateResolver::new(&app.security.ca.now(), certificate.clone(), public)?;
-            tls(app, Arc::new(certs), false)?
+            tls(app, Arc::new(cert_resolver), false)?
         }
     };
     let agent_tls = tls(app, certificate.clone(), true)?;
@@ -517,8 +517,9 @@ impl Announcement {
         let (key_sha256, note_key, address) =
             (self.key_sha256, Some(self.note_key), self.address.clone());
         let version = version::get().to_owned();
-        let announce = MemberCommand::Announce { id, key_sha256, address, version, note_key };
-        app.command(Meta::default(), Command::Member(announce)).await?;
+        let announce_command =
+            MemberCommand::Announce { id, key_sha256, address, version, note_key };
+        app.command(Meta::default(), Command::Member(announce_command)).await?;
         Ok(())
     }
 

@@ -100,8 +100,8 @@ async fn reconcile(app: &App, nodes: &[NodeId]) -> Vec<NodeId> {
         stream::iter(reports).buffer_unordered(IN_FLIGHT_MAX).concat().await;
     let mut reports = Vec::with_capacity(faulty.len());
     for (tenant, all) in faulty {
-        let batch = all.chunks(FAULTY_NODES_MAX);
-        reports.extend(batch.map(|batch| report_faults(app, tenant, batch.to_vec())));
+        let fault_batches = all.chunks(FAULTY_NODES_MAX);
+        reports.extend(fault_batches.map(|batch| report_faults(app, tenant, batch.to_vec())));
     }
     pending.extend(stream::iter(reports).buffer_unordered(IN_FLIGHT_MAX).concat().await);
     pending

@@ -92,7 +92,8 @@ fn detected(app: &App) -> Vec<(&'static str, String)> {
 pub fn warnings(app: &App) -> Vec<String> {
     let detected = detected(app).into_iter().map(|(_, message)| message);
     // These are logged where they occur.
-    let acme_faults = app.security.web_cert.iter().flat_map(|acme_faults| acme_faults.faults());
+    let acme_faults =
+        app.security.web_cert.iter().flat_map(|web_certificate| web_certificate.faults());
     let step_ca = app.security.step_ca.iter().flat_map(|step_ca| step_ca.faults());
     detected.chain(acme_faults).chain(step_ca).map(|message| errno_strip(&message)).collect()
 }

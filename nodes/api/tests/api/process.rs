@@ -553,8 +553,8 @@ async fn controller_restarts_without_its_web_ui_certificate() {
     let lost = ["--tls-cert", "none.pem", "--tls-key", "none.key"];
     let _process = Process::start_with(dir.path(), ports, &lost);
     let api = Api::login(dir.path(), ports[0], &password(dir.path())).await;
-    let requested = api.http.get(format!("{}/cluster", api.base)).bearer_auth(&api.token);
-    let status = send(requested).await.expect(200).json();
+    let cluster_request = api.http.get(format!("{}/cluster", api.base)).bearer_auth(&api.token);
+    let status = send(cluster_request).await.expect(200).json();
     assert!(status["warnings"].to_string().contains("--tls-cert"), "{status}");
 }
 

@@ -385,7 +385,7 @@ mod tests {
     #[test]
     fn one_routable_stun_server_per_family_is_selected() {
         let list = |text: &str| -> Vec<SocketAddr> {
-            text.split_whitespace().map(|index| index.parse().unwrap()).collect()
+            text.split_whitespace().map(|address_text| address_text.parse().unwrap()).collect()
         };
         for (candidates, routable, expected) in [
             ("", "", ""),
@@ -398,7 +398,9 @@ mod tests {
             ("192.0.2.1:1 [2001:db8::1]:1", "192.0.2.1:1", "192.0.2.1:1"),
         ] {
             let routable = list(routable);
-            let servers = one_of_each_family(&list(candidates), |index| routable.contains(&index));
+            let servers = one_of_each_family(&list(candidates), |server_address| {
+                routable.contains(&server_address)
+            });
             assert_eq!(servers, list(expected), "{candidates}");
         }
         assert!(has_route("127.0.0.1:9".parse().unwrap()));

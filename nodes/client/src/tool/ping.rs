@@ -183,14 +183,14 @@ mod tests {
         let pairs = request.as_chunks::<2>().0;
         let sum: u32 = pairs.iter().map(|pair| u32::from(u16::from_be_bytes(*pair))).sum();
         assert_eq!((sum & 0xffff) + (sum >> 16), 0xffff);
-        let result = |kind: u8| [&[kind][..], &request[1..]].concat();
-        let with_header = [&[0x45; 20][..], &result(0)].concat();
+        let echo_message = |kind: u8| [&[kind][..], &request[1..]].concat();
+        let with_header = [&[0x45; 20][..], &echo_message(0)].concat();
         for (packet, expected) in [
-            (result(0), true),
-            (result(129), true),
+            (echo_message(0), true),
+            (echo_message(129), true),
             (with_header, true),
             (request.clone(), false),
-            ([&result(0)[..23], &[8]].concat(), false),
+            ([&echo_message(0)[..23], &[8]].concat(), false),
             (vec![], false),
         ] {
             assert_eq!(is_echo_reply(&packet, &token), expected, "{packet:?}");

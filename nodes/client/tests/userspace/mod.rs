@@ -234,8 +234,12 @@ fn unprivileged_machine_reaches_its_cvlan_and_is_reachable() {
         }
         for (machine, host) in [(&*ci, "db"), (db, "ci")] {
             until_blocking("the rule counts", || {
-                let handler = nc_response(machine, host, COUNT, b"x");
-                if handler.to_lowercase().contains("refused") { Ok(()) } else { Err(handler) }
+                let count_response = nc_response(machine, host, COUNT, b"x");
+                if count_response.to_lowercase().contains("refused") {
+                    Ok(())
+                } else {
+                    Err(count_response)
+                }
             });
         }
         wait_for_page(ci.netns, &SOCKS, "http://db.lab.internal/");

@@ -68,8 +68,8 @@ impl Reply {
     }
 
     /// Builds the reply to a tool's query.
-    pub fn json_response(json_response: &impl Serialize) -> Self {
-        match serde_json::to_string(json_response) {
+    pub fn json_response(response_body: &impl Serialize) -> Self {
+        match serde_json::to_string(response_body) {
             Ok(json) => Self::Response(json),
             Err(error) => Self::error("answer_malformed", error),
         }

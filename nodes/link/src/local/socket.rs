@@ -252,9 +252,9 @@ mod tests {
             theirs.write_all(&[2, 0, 0, 0, 1, 0]).await.unwrap();
             let served = serve(ours, TOOL_TIMEOUT, |_| async { Reply::Done(()) }).await;
             assert_eq!(served.unwrap_err().code(), "ipc_format");
-            let mut respond = [0; 5];
-            theirs.read_exact(&mut respond).await.unwrap();
-            assert_eq!(respond[4], FORMAT);
+            let mut reply_bytes = [0; 5];
+            theirs.read_exact(&mut reply_bytes).await.unwrap();
+            assert_eq!(reply_bytes[4], FORMAT);
 
             // A format 1 daemon closes the connection.
             let (ours, theirs) = UnixStream::pair().unwrap();

@@ -238,12 +238,12 @@ impl PeerPath {
     /// Handles a change of this machine's networks: paths may be broken, and peers do not know its
     /// new address.
     pub fn host_network_changed(&mut self, now: Instant) {
-        let last_data = self.is_used(now);
+        let is_in_use = self.is_used(now);
         self.blocked_since = None;
         if let Some(direct) = &mut self.direct {
-            if last_data { direct.mark_suspect(now) } else { direct.mark_suspect_idle() }
+            if is_in_use { direct.mark_suspect(now) } else { direct.mark_suspect_idle() }
         }
-        if last_data {
+        if is_in_use {
             self.schedule_rounds(now, PONG_TIMEOUT_MIN);
         }
     }

@@ -314,13 +314,13 @@ mod tests {
     #[test]
     fn addresses_of_removed_peers_are_gone_until_a_peer_has_them_again() {
         let mut table = PeerTable::default();
-        let [existing, never] = ["10.0.0.1", "10.0.0.2"].map(|ip| ip.parse().unwrap());
+        let [known_ip, never] = ["10.0.0.1", "10.0.0.2"].map(|ip| ip.parse().unwrap());
         table.upsert([1; 32], nets(&["10.0.0.1/32"]));
-        assert!(!table.is_removed_address(existing));
+        assert!(!table.is_removed_address(known_ip));
         table.remove(&[1; 32]);
-        assert!(table.is_removed_address(existing) && !table.is_removed_address(never));
+        assert!(table.is_removed_address(known_ip) && !table.is_removed_address(never));
         table.upsert([2; 32], nets(&["10.0.0.1/32"]));
-        assert!(!table.is_removed_address(existing), "another machine has it now");
+        assert!(!table.is_removed_address(known_ip), "another machine has it now");
     }
 
     #[test]

@@ -147,9 +147,9 @@ fn add_del_route(
     if paths.is_empty() && (is_add || is_multipath) {
         return Err(Code::NO_PATHS_IN_ROUTE);
     }
-    let priority =
+    let source_priority =
         model.sources.iter().find(|source| source.id == src).map(|source| source.priority);
-    let route_key = (route.prefix, priority.ok_or(Code::INVALID_VALUE)?);
+    let route_key = (route.prefix, source_priority.ok_or(Code::INVALID_VALUE)?);
     let next_index = model.last_stats_index + 1;
     let routes = &mut model.tables.get_mut(&key).ok_or(Code::NO_SUCH_FIB)?.routes;
     let old = routes.remove(&route_key);

@@ -88,8 +88,8 @@ impl Presence {
                 has_session => *has_session,
             };
             let silent_s = u32::try_from(idle.as_secs()).unwrap_or(u32::MAX);
-            let changes = || DeviceNews { node_id: id.to_string(), online, silent_s };
-            (reported(id) != Some(online)).then(changes)
+            let device_change = || DeviceNews { node_id: id.to_string(), online, silent_s };
+            (reported(id) != Some(online)).then(device_change)
         });
         changed.take(DEVICES_MAX).collect()
     }

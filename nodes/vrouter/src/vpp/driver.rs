@@ -383,7 +383,7 @@ impl Driver {
     /// Updates the desired state from a request, and returns the remaining work.
     fn update_desired(&mut self, request: Request) -> RemainingWork {
         let gateways = &mut self.desired.gateways;
-        let mut target = |number, target| {
+        let mut set_target = |number, target| {
             if let Some(gateway) = gateways.get_mut(&number) {
                 gateway.target = target;
             }
@@ -409,7 +409,7 @@ impl Driver {
                 RemainingWork::Resync(oneshot::channel().0)
             }
             Request::Configure { number, config, done } => {
-                target(number, Target::Configured(config));
+                set_target(number, Target::Configured(config));
                 RemainingWork::Change(number, done)
             }
             Request::Patch { number, patch, done } => {
@@ -422,7 +422,7 @@ impl Driver {
                 }
             }
             Request::Remove { number, done } => {
-                target(number, Target::Absent);
+                set_target(number, Target::Absent);
                 RemainingWork::Change(number, done)
             }
             Request::InitiateHandshakes { number } => RemainingWork::InitiateHandshakes(number),

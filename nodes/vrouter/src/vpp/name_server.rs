@@ -80,7 +80,7 @@ impl NameServer {
         let Some(at) = vpp.address().map(|ip| SocketAddr::new(ip, self.port)) else {
             return Ok(true);
         };
-        if self.initiated.is_none_or(|(initiated, _)| initiated != at) {
+        if self.initiated.is_none_or(|(initiated_endpoint, _)| initiated_endpoint != at) {
             let any = IpNet::new(IpAddr::from([0; 4]), 0).into_iter().collect();
             let (addresses, endpoints) = (Vec::new(), vec![at]);
             let peer = Peer { public_key: self.gateway, addresses, networks: any, endpoints };

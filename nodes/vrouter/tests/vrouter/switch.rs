@@ -59,7 +59,7 @@ fn udp(from: &str, to: &str) -> Vec<u8> {
 
 fn reply_to(switch: &CvlanSwitch, packet: &[u8]) -> Vec<u8> {
     match switch.pass(packet) {
-        Verdict::Reply(reply_to) => reply_to,
+        Verdict::Reply(reply_packet) => reply_packet,
         other => panic!("expected a query response, got {other:?}"),
     }
 }

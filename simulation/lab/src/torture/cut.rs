@@ -467,8 +467,8 @@ impl WriterReport {
         let (what, number) = (words.next(), words.next().and_then(|word| word.parse().ok()));
         match (what, number) {
             (Some("opened"), number @ Some(_)) => self.opened = number,
-            (Some("acked"), Some(count)) => {
-                self.acked = count;
+            (Some("acked"), Some(acked_count)) => {
+                self.acked = acked_count;
                 self.bytes = words.next().and_then(|word| word.parse().ok()).unwrap_or(self.bytes);
             }
             _ => self.failure = Some(line.to_owned()),

@@ -142,16 +142,16 @@ impl Relay {
 async fn forward(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
-    mut delayed: Option<Rng>,
+    mut delay_rng: Option<Rng>,
     bytes: &AtomicU64,
 ) {
     let (tx, mut rx) = mpsc::channel::<(Instant, Vec<u8>)>(MAX_CHUNKS);
-    let is_delayed = delayed.is_some();
+    let is_delayed = delay_rng.is_some();
     let read = async move {
         let (mut chunk, mut last) = (vec![0; CHUNK_BYTES], Instant::now());
         while let Ok(n @ 1..) = from.read(&mut chunk).await {
             let delay_ms =
-                delayed.as_mut().map_or(0, |rng| DELAY_MS.0 + rng.below(DELAY_MS.1 - DELAY_MS.0));
+                delay_rng.as_mut().map_or(0, |rng| DELAY_MS.0 + rng.below(DELAY_MS.1 - DELAY_MS.0));
             last = last.max(Instant::now() + Duration::from_millis(delay_ms));
             if tx.send((last, chunk.iter().take(n).copied().collect())).await.is_err() {
                 return;

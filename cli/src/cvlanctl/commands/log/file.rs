@@ -30,11 +30,11 @@ pub fn newer_version_error(what: impl Display) -> Failure {
 
 /// Creates a progress bar that counts events, drawn only on a terminal.
 pub fn progress_bar() -> ProgressBar {
-    let progress_bar = ProgressBar::new(0);
+    let transfer_bar = ProgressBar::new(0);
     if let Ok(style) =
         ProgressStyle::with_template("{bar:30} {human_pos}/{human_len} events  {per_sec}  {eta}")
     {
-        progress_bar.set_style(style);
+        transfer_bar.set_style(style);
     }
-    progress_bar
+    transfer_bar
 }

@@ -537,9 +537,9 @@ tests: [{from: tag:ci, to: tag:db, port: postgres, expect: deny}]
             assert_eq!(file.needs_subnets(), !section.is_empty());
         }
         let file = PolicyFile::parse("p", "rules: []\nsubnets:\n  a: x\n  b: y").unwrap();
-        let with_line_number =
+        let located_failure =
             file.with_line_number(Failure::from_released("policy_invalid", "subnet \"b\": why"));
-        assert!(with_line_number.detail.starts_with("p, line 4: "), "{with_line_number}");
+        assert!(located_failure.detail.starts_with("p, line 4: "), "{located_failure}");
     }
 
     #[test]

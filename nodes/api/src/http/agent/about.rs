@@ -57,8 +57,8 @@ pub fn health_of(headers: &HeaderMap) -> v1::Health {
 /// Sanitises and truncates a report. The log applies its own limits to faults.
 fn sanitize(health: v1::Health) -> v1::Health {
     let texts = |all: &[String], limit: usize| {
-        let sanitize = all.iter().take(limit).map(|text| errno_strip(&sanitize_text(text)));
-        sanitize.map(|text| text.chars().take(TEXT_MAX).collect()).collect()
+        let sanitized_texts = all.iter().take(limit).map(|text| errno_strip(&sanitize_text(text)));
+        sanitized_texts.map(|text| text.chars().take(TEXT_MAX).collect()).collect()
     };
     v1::Health {
         unreached: texts(&health.unreached, UNREACHED_MAX),

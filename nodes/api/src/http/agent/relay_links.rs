@@ -266,7 +266,7 @@ mod tests {
     /// Returns the next frame for a client.
     async fn next(guard: &ClientGuard) -> Frame {
         let mut waiting = BytesMut::new();
-        let frame = async {
+        let read_frames = async {
             loop {
                 if let Some(frame) = Frame::decode(&mut waiting).unwrap() {
                     return frame;
@@ -275,7 +275,7 @@ mod tests {
                 waiting = guard.mailbox.queue.take_bytes();
             }
         };
-        timeout(TEST_TIMEOUT, frame).await.expect("no frame")
+        timeout(TEST_TIMEOUT, read_frames).await.expect("no frame")
     }
 
     /// Two members, each connected to the other.

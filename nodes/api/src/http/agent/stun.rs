@@ -128,20 +128,24 @@ mod tests {
         for any in ["0.0.0.0:0", "[::]:0"] {
             let server = Server::bind(any.parse().unwrap()).await.unwrap();
             let port = server.0.local_addr().unwrap().port();
-            for packet_info in ["127.0.0.1", "127.0.0.2", "::1"] {
-                if packet_info.contains(':') && any.starts_with('0') {
+            for called_address in ["127.0.0.1", "127.0.0.2", "::1"] {
+                if called_address.contains(':') && any.starts_with('0') {
                     continue;
                 }
-                let from = if packet_info.contains(':') { "[::1]:0" } else { "127.0.0.1:0" };
+                let from = if called_address.contains(':') { "[::1]:0" } else { "127.0.0.1:0" };
                 let machine = std::net::UdpSocket::bind(from).unwrap();
                 machine.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
-                machine.connect((packet_info, port)).unwrap();
+                machine.connect((called_address, port)).unwrap();
                 machine.send(&request([7; 12])).unwrap();
                 server.serve_one().await.unwrap();
                 let mut read = [0; REQUEST_MAX];
                 let length = machine.recv(&mut read).unwrap();
                 let seen = machine.local_addr().unwrap();
-                assert_eq!(parse_response(&read[..length]), Some(([7; 12], seen)), "{packet_info}");
+                assert_eq!(
+                    parse_response(&read[..length]),
+                    Some(([7; 12], seen)),
+                    "{called_address}"
+                );
             }
         }
     }

@@ -377,33 +377,34 @@ mod tests {
 
     #[test]
     fn server_certificate_age_comes_from_its_validity() {
-        let issued = 1_700_000_000_000;
-        let (ca_key, ca) = generate_ca(issued).unwrap();
+        let issued_at_ms = 1_700_000_000_000;
+        let (ca_key, ca) = generate_ca(issued_at_ms).unwrap();
         let ca = Arc::new(Ca::read(&ca).unwrap());
         let signer = Signer::open(&ca_key, ca.clone()).unwrap();
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
-        let leaf = signer.server(&["m5.example".to_owned()], &key, issued).unwrap();
+        let leaf = signer.server(&["m5.example".to_owned()], &key, issued_at_ms).unwrap();
         let read = server_read(&leaf).unwrap();
         let fits = |names: &[&str], key: &KeyPair, now| {
             let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
             is_valid_for(&read, key, &names, now)
         };
         assert!(
-            fits(&["M5.example."], &key, issued) && !fits(&["m5.example", "box"], &key, issued)
+            fits(&["M5.example."], &key, issued_at_ms)
+                && !fits(&["m5.example", "box"], &key, issued_at_ms)
         );
-        assert!(!fits(&["m5.example"], &KeyPair::generate().unwrap(), issued));
+        assert!(!fits(&["m5.example"], &KeyPair::generate().unwrap(), issued_at_ms));
         assert!(
-            !fits(&["m5.example"], &key, issued - 24 * 3_600_000),
+            !fits(&["m5.example"], &key, issued_at_ms - 24 * 3_600_000),
             "of a machine whose clock is ahead"
         );
-        assert!(!fits(&["m5.example"], &key, issued + SERVER_LIFETIME_MS));
+        assert!(!fits(&["m5.example"], &key, issued_at_ms + SERVER_LIFETIME_MS));
         let served = ca.chain(leaf, &key).unwrap();
         let day = 24 * 3600 * 1000;
-        assert!(!is_server_renewal_due(&ca, &served, issued + 29 * day));
+        assert!(!is_server_renewal_due(&ca, &served, issued_at_ms + 29 * day));
         // This also holds after a restart, and after it has expired.
         assert!(
-            is_server_renewal_due(&ca, &served, issued + 31 * day)
-                && is_server_renewal_due(&ca, &served, issued + 91 * day)
+            is_server_renewal_due(&ca, &served, issued_at_ms + 31 * day)
+                && is_server_renewal_due(&ca, &served, issued_at_ms + 91 * day)
         );
     }
 }

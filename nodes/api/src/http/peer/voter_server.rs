@@ -137,11 +137,11 @@ impl RequestHandler<'_> {
             Some(Kind::Certificate(requested)) => Ok(self.certificate(peer, &requested).await?),
             Some(Kind::Keys(received)) => Ok(self.keys(peer, received).await?),
             Some(Kind::NextKey(received)) => Ok(self.next_key(peer, &received).await?),
-            Some(Kind::TreeHead(forwarded)) => {
+            Some(Kind::TreeHead(tree_head_request)) => {
                 let note = self
                     .context
                     .tree_head_signer
-                    .handle_sign_request(&forwarded)
+                    .handle_sign_request(&tree_head_request)
                     .await?
                     .to_string();
                 Ok(VoterAnswer { note, ..VoterAnswer::default() })
@@ -456,9 +456,9 @@ mod tests {
             headers: vec![ForwardedHeader { name: "accept".into(), value: b"a".to_vec() }],
             ..ForwardedRequest::default()
         };
-        let issued = request(good.clone()).unwrap();
+        let built_request = request(good.clone()).unwrap();
         assert_eq!(
-            (issued.uri().path(), issued.headers()["accept"].as_bytes()),
+            (built_request.uri().path(), built_request.headers()["accept"].as_bytes()),
             ("/api/v1/auth/login", &b"a"[..])
         );
         let header = |name: &str, value: &[u8]| {

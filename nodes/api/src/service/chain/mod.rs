@@ -60,7 +60,7 @@ pub fn get(
     // Access rules apply only to enabled machines of the same CVLAN, and to addresses that are
     // routed in this direction.
     let is_routed =
-        |check_node: &v1::PolicyNode| check_node.external.is_none() || check_node.via.is_some();
+        |policy_end: &v1::PolicyNode| policy_end.external.is_none() || policy_end.via.is_some();
     let subject_to_rules = nodes.filter(|(one, other)| {
         [one, other].iter().all(|node| node.status == Status::Active)
             && one.cvlan == other.cvlan
@@ -76,7 +76,7 @@ pub fn get(
     let file = |device, peer, address| {
         check_connection(state, tenant, device, (peer, address)).map(config)
     };
-    let is_transit = [&from, &to].iter().all(|check_node| check_node.endpoint().node().is_none());
+    let is_transit = [&from, &to].iter().all(|policy_end| policy_end.endpoint().node().is_none());
     let path = |(one, other)| match is_transit {
         true => {
             broken(NO_TRANSIT.to_owned(), "install the agent on one of the two hosts".to_owned())
@@ -125,11 +125,11 @@ fn cvlan_of(
     explained: &v1::PolicyExplanation,
 ) -> Option<CvlanId> {
     let of_machine =
-        ends.iter().find_map(|check_node| check_node.endpoint().node()).map(|node| node.cvlan);
+        ends.iter().find_map(|policy_end| policy_end.endpoint().node()).map(|node| node.cvlan);
     let mut ends_explained = explained.from.iter().chain(&explained.to);
     of_machine.or_else(|| {
         ends_explained
-            .find_map(|check_node| tenant.cvlan_names.get(check_node.cvlan.as_str()).copied())
+            .find_map(|policy_end| tenant.cvlan_names.get(policy_end.cvlan.as_str()).copied())
     })
 }
 

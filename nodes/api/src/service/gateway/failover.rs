@@ -86,8 +86,8 @@ async fn report_standbys(app: &App) {
     }
     let changes = app.streams.vrouters.standby_changes(&head.state, Instant::now());
     drop(head);
-    let reports = changes.into_iter().map(|changes| {
-        app.command(Meta::default(), Command::Gateway(GatewayCommand::Standby(changes)))
+    let reports = changes.into_iter().map(|standby_change| {
+        app.command(Meta::default(), Command::Gateway(GatewayCommand::Standby(standby_change)))
     });
     stream::iter(reports)
         .buffer_unordered(CONCURRENT_MOVES_MAX)

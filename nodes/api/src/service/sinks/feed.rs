@@ -301,13 +301,13 @@ mod tests {
         assert_eq!(run_file_job(&sink, TEST_TIMEOUT, || Ok(7)).await, Ok(7));
         assert_eq!(sink.last_error(), None);
         let (finish, finished) = std::sync::mpsc::channel();
-        let timed_out = move || finished.recv().map_err(io::Error::other);
+        let wait_finished = move || finished.recv().map_err(io::Error::other);
         let reported = async {
             until_true("the delay is reported", || sink.last_error().is_some()).await;
             finish.send(7).unwrap();
         };
         let (result, ()) =
-            tokio::join!(run_file_job(&sink, Duration::from_millis(1), timed_out), reported);
+            tokio::join!(run_file_job(&sink, Duration::from_millis(1), wait_finished), reported);
         assert_eq!(result, Ok(7));
         assert!(sink.last_error().unwrap().contains("still waiting"));
         sink.record_ack(Seq(3));
