@@ -105,7 +105,8 @@ async fn packets_are_relayed_only_within_one_network() {
     assert_eq!(newer.next().await, Some(Frame::Recv { from: key(&a), packet: packet.clone() }));
 
     let metrics = controller.running.app().metrics.clone();
-    assert_eq!(metrics.relay_clients.load(Relaxed), 2);
+    // The relay closes the replaced connection before it stops counting it.
+    until_true("two clients are counted", || metrics.relay_clients.load(Relaxed) == 2).await;
     let bytes = || metrics.relay_bytes.load(Relaxed);
     until_true("both packets are counted", || bytes() == 2 * PACKET_MAX as u64).await;
 

@@ -128,7 +128,7 @@ pub(super) struct Mailbox {
 impl Mailbox {
     /// Returns false if the mailbox is full.
     fn push(&self, frame: &Frame) -> bool {
-        self.queue.push(QUEUE_MAX - BODY_MAX, |disconnect| frame.encode(disconnect))
+        self.queue.push(QUEUE_MAX - BODY_MAX, |out| frame.encode(out))
     }
 }
 
