@@ -210,7 +210,9 @@ impl DeviceRouting {
             let kind = RouteKind::To(target);
             KernelRoute { table, range: *range, kind }
         };
-        for (range, target) in &desired {
+        // A prefix sorts before those that it contains. Set these first: otherwise a peer's packets would briefly
+        // follow the wider route, onto an overlapping local network.
+        for (range, target) in desired.iter().rev() {
             match existing.get(range) {
                 Some(current) if current == target => continue,
                 Some(current) => self.netlink.route_remove(self.device, &route(range, *current))?,
