@@ -1014,9 +1014,13 @@ fn machine_with_clock_in_the_past_connects_once_corrected() {
     daemon_a.kill();
     clocks_a.add(-86_400, 0);
     clocks_b.add(1, 1);
+    b.netns.count_handshake_initiations();
     let daemon_a = a.start();
     // The tunnel is up before the first reply.
     daemon_a.status();
+    // An initiation that left only after the correction would be followed by a second one with the same timestamp. `b`
+    // would answer the first, `a` would wait for an answer to the second, and the frozen clocks never retransmit.
+    b.netns.wait_for_handshake_initiation();
     assert!(!a.netns.pings("10.77.0.2"), "b takes a handshake from before the last one");
     clocks_a.add(86_401, 1);
     daemon_a.status();

@@ -93,6 +93,23 @@ impl Netns {
         wait_for(&format!("{to} replies to {}", self.0), || self.pings(to));
     }
 
+    /// Starts to count the WireGuard handshake initiations that arrive at port 51820.
+    pub fn count_handshake_initiations(&self) {
+        let rules = "table inet initiations { chain input { type filter hook input priority 0; \
+                     udp dport 51820 @th,64,32 0x01000000 counter; }; }";
+        assert!(self.command("nft").arg(rules).status().unwrap().success());
+    }
+
+    /// Waits for the first one since [`Self::count_handshake_initiations`].
+    #[track_caller]
+    pub fn wait_for_handshake_initiation(&self) {
+        wait_for(&format!("a handshake initiation at {}", self.0), || {
+            let listed = self.command("nft").arg("list table inet initiations").output().unwrap();
+            assert!(listed.status.success());
+            !String::from_utf8_lossy(&listed.stdout).contains("packets 0 ")
+        });
+    }
+
     /// Drops the WireGuard handshake initiations that this namespace sends to port 51820. Its peer
     /// can then get a new session only if the other side initiates one.
     pub fn block_handshake_initiations(&self) {
