@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # `make demo`: a controller and three machines in network namespaces, connected by WireGuard tunnels. Two machines are
-# behind NAT. The demo kills the controller, restarts a machine during the outage, verifies the log and deletes a machine.
+# behind NAT. The demo kills the controller, restarts a machine during the outage, verifies the log, deletes a machine
+# and reverts a change.
 # ONCE=1 exits at the end. CLUSTER=1 starts three controllers and kills the leader. The script always cleans up.
 # shellcheck disable=SC2317 # `until_true` and the traps call functions indirectly
 set -uo pipefail
@@ -253,6 +254,21 @@ sent=$(replies | tail -n 1)
 lost=$(seq "$sent" | grep -vxFf <(replies) | xargs)
 [ -z "$lost" ] || fail "a ↔ b lost these of $sent pings: $lost"
 ok "a ↔ b: $sent pings during the demo, 0 lost"
+
+# ---- Revert
+step "A rule blocks a from b by mistake, and is reverted"
+is_blocked() { ! one_ping a "${ipv4[b]}"; }
+ctl -t acme policy deny node:a node:b all --name mistake --reason "meant for another machine" >/dev/null 2>>"$work/ctl.log" || fail "policy deny"
+until_true "the rule blocks the ping" is_blocked
+change=$(ctl -t acme history --search mistake -o json | field firstSeq)
+[ -n "$change" ] || fail "history does not list the change"
+ok "a no longer reaches b; cvlanctl history has the change, with its author and reason:"
+ctl -t acme history --search mistake 2>>"$work/ctl.log" | sed 's/^/    /'
+at=$(now_ms)
+plan=$(ctl -t acme revert "$change" --yes --reason "restore access to b" 2>&1) || fail "revert: $plan"
+until_true "a reaches b again" one_ping a "${ipv4[b]}"
+ok "cvlanctl revert $change: b replied again $(($(now_ms) - at)) ms after the command"
+printf '%s\n' "$plan" | sed 's/^/    /'
 
 # ---- Summary
 step "The audit log"

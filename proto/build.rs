@@ -63,20 +63,30 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         ".cvlan.v1.AccessRule",
         ".cvlan.v1.AccessRules",
         ".cvlan.v1.AccessSubnets",
+        ".cvlan.v1.Activity",
         ".cvlan.v1.CaPins",
+        ".cvlan.v1.Change",
+        ".cvlan.v1.ChangeList",
+        ".cvlan.v1.ChangeOrigin",
+        ".cvlan.v1.ChangePlan",
         ".cvlan.v1.Consequence",
         ".cvlan.v1.ConsequenceList",
         ".cvlan.v1.DeletedName",
         ".cvlan.v1.DeletedNameList",
         ".cvlan.v1.Delta",
         ".cvlan.v1.DeviceFile",
+        ".cvlan.v1.Diff",
+        ".cvlan.v1.DiffItem",
         ".cvlan.v1.LogBackup",
         ".cvlan.v1.LogSink",
         ".cvlan.v1.LogSnapshot",
         ".cvlan.v1.LogStats",
         ".cvlan.v1.Map",
+        ".cvlan.v1.Moment",
         ".cvlan.v1.Node",
         ".cvlan.v1.Peer",
+        ".cvlan.v1.PendingChange",
+        ".cvlan.v1.PendingChangeList",
         ".cvlan.v1.ProblemLocation",
         ".cvlan.v1.Redirect",
         ".cvlan.v1.Refusal",
@@ -94,6 +104,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     pbjson_build::Builder::new()
         .register_descriptors(&bytes)?
         .emit_fields()
+        .btree_map(["."])
         .exclude(responses)
         .build(&[".cvlan.v1"])?;
     let json = out.join("cvlan.v1.serde.rs");

@@ -357,7 +357,7 @@ impl<'s> Consequences<'s> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::policy::rule::PendingChange;
+    use crate::policy::rule::PendingRules;
     use crate::policy::testing::{DBA, policy, world};
     use crate::testing::{World, cvlan, machine, node, tenant, token};
     use std::sync::Arc;
@@ -382,7 +382,7 @@ mod tests {
             "excepted deny all from any except node:ci to tag:db",
         ]);
         let before = policy(&["earlier deny all from any to node:ci"]);
-        rules.pending = Some(Arc::new(PendingChange { until_ms: u64::MAX, before }));
+        rules.pending = Some(Arc::new(PendingRules { until_ms: u64::MAX, before }));
         w.state.tenant_mut(tenant(1)).unwrap().policy = Some(Arc::new(rules));
         let of_node = |n| lines(&w, |c, tenant| c.delete_nodes(tenant, &[node(n)].into()));
         let by_address = format!("unmatched rule by-address {address}/32");

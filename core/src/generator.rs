@@ -24,7 +24,7 @@ use crate::tenant::{SigningKey, TenantCommand};
 use crate::token::TokenCommand;
 use crate::user::UserCommand;
 use crate::{Actor, Command, CommandEnvelope, Meta};
-use cvlan_proto::v1::{Event, JwtKey, Sealed};
+use cvlan_proto::v1::{Event, JwtKey, Sealed, change_event, event::Body};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use uuid::Uuid;
@@ -591,6 +591,21 @@ pub fn check_keys(events: &[Event]) -> Result<(), String> {
                 )
             })?;
         }
+    }
+    Ok(())
+}
+
+/// Checks that each pending change is confirmed or rolled back at most once.
+pub fn check_timers(events: &[Event]) -> Result<(), String> {
+    let mut ended = BTreeSet::new();
+    for event in events {
+        let Some(Body::Change(change)) = &event.body else { continue };
+        let id = match &change.kind {
+            Some(change_event::Kind::Confirmed(e)) => e.change_id,
+            Some(change_event::Kind::RolledBack(e)) => e.change_id,
+            _ => continue,
+        };
+        require(ended.insert(id), || format!("event {} ends change {id} again", event.seq))?;
     }
     Ok(())
 }

@@ -385,7 +385,13 @@ mod tests {
 
     #[test]
     fn a_command_of_two_events_has_its_key_on_the_first() {
-        let mut w = World { state: State::default(), seq: 0, now_ms: 1, clock_ms: None };
+        let mut w = World {
+            state: State::default(),
+            seq: 0,
+            now_ms: 1,
+            clock_ms: None,
+            level: crate::rules::LEVEL_8,
+        };
         let boot = crate::generator::Generator::new(1).bootstrap().command;
         let events = w.when_meta(meta(&Actor::System, "k", 1), boot).unwrap();
         assert_eq!(

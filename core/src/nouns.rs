@@ -9,6 +9,7 @@
 //! commands are rejected. `event/level.rs` has the levels of later additions to a noun.
 
 pub mod api_key;
+pub mod change;
 pub mod cvlan;
 pub mod device;
 pub mod gateway;
@@ -208,4 +209,6 @@ nouns! {
     Policy: policy::PolicyCommand from LEVEL_7,
     /// Rollouts.
     Rollout: rollout::RolloutCommand from LEVEL_8,
+    /// Change sets, and changes that are awaiting confirmation.
+    Change: change::ChangeCommand from LEVEL_8,
 }

@@ -171,7 +171,7 @@ impl StateMachine for Rules {
     }
 }
 
-fn envelopes(state: &State, ctx: &Context, meta: &Meta, facts: Vec<Fact>) -> Vec<Event> {
+pub(crate) fn envelopes(state: &State, ctx: &Context, meta: &Meta, facts: Vec<Fact>) -> Vec<Event> {
     let (is_single, mut events) = (facts.len() == 1, Vec::with_capacity(facts.len()));
     // A Vec suffices, because most commands affect one tenant.
     let mut counts: Vec<(TenantId, u64)> = Vec::new();

@@ -54,11 +54,13 @@ pub(crate) struct World {
     pub(crate) now_ms: u64,
     /// The leader's clock, if it differs from the log's time.
     pub(crate) clock_ms: Option<u64>,
+    /// The log's feature level.
+    pub(crate) level: u32,
 }
 
 pub(crate) fn given() -> World {
     let (state, now_ms) = (State::default(), 1_700_000_000_000);
-    let mut world = World { state, seq: 0, now_ms, clock_ms: None };
+    let mut world = World { state, seq: 0, now_ms, clock_ms: None, level: Rules::LEVEL };
     world.ok(Generator::new(1).bootstrap().command);
     for n in 1..=2 {
         let public_key = ed25519_dalek::SigningKey::from_bytes(&seed(n)).verifying_key().to_bytes();
@@ -91,7 +93,7 @@ impl World {
             next_seq: Seq(self.seq + 1),
             time_ms: self.now_ms,
             clock_ms: self.clock_ms.unwrap_or(self.now_ms),
-            level: Rules::LEVEL,
+            level: self.level,
             supported_level: Rules::LEVEL,
         };
         let events = Rules::decide(&self.state, &ctx, &CommandEnvelope { meta, command })?;

@@ -1,6 +1,6 @@
 //! Property tests over random histories: invariants that hold for every possible log.
 
-use crate::generator::{Generator, KINDS, Rng, check_invariants, check_keys};
+use crate::generator::{Generator, KINDS, Rng, check_invariants, check_keys, check_timers};
 use crate::id::{Checkpoint, Epoch, MemberId, NodeId, Seq};
 use crate::machine::{Context, StateMachine};
 use crate::node::Status;
@@ -118,6 +118,7 @@ fn replay_and_snapshot_match_the_live_state_and_invariants_hold() {
         assert_eq!(saved(&resumed), live, "seed {seed}: snapshot and tail differ");
 
         check_keys(&run.events).unwrap();
+        check_timers(&run.events).unwrap();
         kinds.extend(run.kinds.keys().copied());
         codes.extend(run.codes.keys().copied());
         for event in &run.events {
@@ -138,12 +139,17 @@ fn replay_and_snapshot_match_the_live_state_and_invariants_hold() {
     }
 }
 
-const ALL_EVENTS: [&str; 55] = [
+const ALL_EVENTS: [&str; 60] = [
     "advertisementChanged",
     "apiKeyCreated",
     "apiKeyDeleted",
     "apiKeyUsed",
     "bootstrapped",
+    "changeApplied",
+    "changeConfirmed",
+    "changePending",
+    "changeReverted",
+    "changeRolledBack",
     "cvlanCreated",
     "cvlanDeleted",
     "cvlanUpdated",

@@ -2,6 +2,7 @@
 //! from corruption.
 
 use crate::audit::{self, AuditPage, AuditQuery, Creation, Grant};
+use crate::changes::{self, ChangeFilter};
 use crate::error::Error;
 use crate::list::{self, Page, Query};
 use crate::nouns::{self, for_each_noun, tenant};
@@ -13,6 +14,7 @@ use cvlan_proto::v1::{self, Event};
 use parking_lot::{Condvar, Mutex, RwLock};
 use rusqlite::{Connection, OpenFlags, OptionalExtension};
 use std::ffi::CStr;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -131,6 +133,27 @@ impl Views {
     /// The events that may hold the last name of a resource before an event, newest first.
     pub fn name_events(&self, id: Uuid, before: Seq) -> Result<Vec<Seq>, Error> {
         self.read(|db| audit::name_events(db, id, before))
+    }
+
+    /// The newest `limit` events that the filter selects, newest first.
+    pub fn changes(
+        &self,
+        filter: &ChangeFilter,
+        seqs: &RangeInclusive<Seq>,
+        limit: usize,
+    ) -> Result<Vec<Seq>, Error> {
+        self.read(|db| changes::newest(db, filter, seqs, limit))
+    }
+
+    /// Counts the selected events in equal intervals of `times_ms`. Logouts and the reports of machines do not count.
+    pub fn change_histogram(
+        &self,
+        filter: &ChangeFilter,
+        seqs: &RangeInclusive<Seq>,
+        times_ms: &RangeInclusive<u64>,
+        buckets: usize,
+    ) -> Result<Vec<u32>, Error> {
+        self.read(|db| changes::histogram(db, filter, seqs, times_ms, buckets))
     }
 
     /// Returns true once a read or write has detected corruption. Reads return [`Error::Busy`]

@@ -13,7 +13,7 @@
 //!
 //! Each noun has one file with its table, `row` and `rows` from a state, and its mapping to the API
 //! message. `fold.rs` holds the shared logic; `sqlite.rs` and `postgres/` are the backends.
-//! Listeners read only SQLite.
+//! Listeners read only SQLite. `memory.rs` serves the same lists from a past state.
 //!
 //! Start reading at `nouns/node.rs`, then `fold.rs` and [`Writer`]. Deliberately absent: async
 //! (except inside `postgres/`), the log itself, presence, secrets.
@@ -23,10 +23,13 @@
 )]
 
 mod audit;
+mod changes;
 mod db;
 mod error;
 mod fold;
 mod list;
+mod list_source;
+mod memory;
 mod meta;
 mod nouns;
 mod postgres;
@@ -39,8 +42,10 @@ mod testing;
 mod writer;
 
 pub use audit::{AuditPage, AuditQuery, Creation, Grant};
+pub use changes::ChangeFilter;
 pub use db::Views;
 pub use error::Error;
 pub use list::{LIMIT_DEFAULT, LIMIT_MAX, Page, Query};
+pub use list_source::ListSource;
 pub use postgres::{PostgresStatus, PostgresUrl};
 pub use writer::{Advanced, History, HistoryReadError, PENDING_MAX, Writer};

@@ -55,8 +55,8 @@ pub struct Page<T> {
 pub(crate) struct Statements {
     pub(crate) count: Sql,
     pub(crate) page: Sql,
-    sort: String,
-    limit: usize,
+    pub(crate) sort: String,
+    pub(crate) limit: usize,
 }
 
 /// Returns one page of `table` for a tenant. `None` selects all tenants, for callers that may list
@@ -123,7 +123,11 @@ pub(crate) fn statements(
     Ok(Statements { count, page, sort, limit })
 }
 
-fn sort_of(table: &Table, requested: &str) -> Result<(String, &'static str, bool), Error> {
+/// Returns the sort key as cursors spell it, its column, and whether the order is descending.
+pub(crate) fn sort_of(
+    table: &Table,
+    requested: &str,
+) -> Result<(String, &'static str, bool), Error> {
     let name = requested.strip_prefix('-').unwrap_or(requested);
     let found = table.sorts.iter().find(|(known, _)| name.is_empty() || *known == name);
     let unknown = || {
@@ -196,7 +200,7 @@ fn search(sql: &mut Sql, q: &str) {
 }
 
 /// Returns the first and last id with this prefix, or `None` if the text is not a valid id prefix.
-fn id_range(text: &str) -> Option<([u8; 16], [u8; 16])> {
+pub(crate) fn id_range(text: &str) -> Option<([u8; 16], [u8; 16])> {
     let digits: String = text.chars().filter(|c| *c != '-').collect();
     let id = digits.len() <= 32 && digits.bytes().all(|b| b.is_ascii_hexdigit());
     let parse =
@@ -209,7 +213,7 @@ fn id_range(text: &str) -> Option<([u8; 16], [u8; 16])> {
 
 /// Encodes base64url(sort \n id \n value type and value). The row must have been read up to its
 /// sort value.
-fn encode_cursor(sort: &str, row: &mut Reader<'_>) -> Result<String, Error> {
+pub(crate) fn encode_cursor(sort: &str, row: &mut Reader<'_>) -> Result<String, Error> {
     let value = match row.value()? {
         Value::Int(n) => format!("i{n}"),
         Value::Text(text) => format!("t{text}"),
@@ -219,7 +223,7 @@ fn encode_cursor(sort: &str, row: &mut Reader<'_>) -> Result<String, Error> {
     Ok(BASE64URL.encode(format!("{sort}\n{id}\n{value}")))
 }
 
-fn decode_cursor(cursor: &str, sort: &str) -> Result<(Value, Vec<u8>), Error> {
+pub(crate) fn decode_cursor(cursor: &str, sort: &str) -> Result<(Value, Vec<u8>), Error> {
     let read = || {
         let text = String::from_utf8(BASE64URL.decode(cursor).ok()?).ok()?;
         let mut parts = text.splitn(3, '\n');
@@ -239,7 +243,7 @@ pub(crate) mod tests {
     use super::*;
     use crate::nouns::{TABLES, api_key, cvlan, node, tenant, token, user};
     use crate::postgres::testing::all_backends;
-    use crate::testing::{Lists, World, all};
+    use crate::testing::{InMemory, Lists, World, all};
     use rusqlite::Connection;
     use std::collections::BTreeSet;
 
@@ -347,12 +351,15 @@ pub(crate) mod tests {
         }
     }
 
-    /// Runs the same check against each database backend.
+    /// Runs the same check against each database backend, and against the lists in memory.
     fn for_each_backend(check: impl Fn(World, &dyn Lists)) {
         let dir = tempfile::tempdir().unwrap();
         for views in all_backends(&World::new(11, 1500), dir.path()) {
             check(World::new(11, 1500), &*views);
         }
+        let world = World::new(11, 1500);
+        let in_memory = InMemory(world.state.clone().into());
+        check(world, &in_memory);
     }
 
     #[test]

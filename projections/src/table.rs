@@ -217,8 +217,8 @@ pub(crate) trait Tables {
     fn sweep(&mut self, table: &'static Table, tenant: Uuid) -> Result<(), Error>;
 }
 
-/// One value of a row that was read, or an argument of a list.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// One value of a row that was read, or an argument of a list. Values sort as in SQLite.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Value {
     Null,
     Int(i64),

@@ -4,6 +4,7 @@ use crate::audit::{self, AuditPage, AuditQuery};
 use crate::db::Views;
 use crate::error::Error;
 use crate::list::{self, Page, Query};
+use crate::list_source::ListSource;
 use crate::meta;
 use crate::nouns::{self, TABLES, for_each_noun, tenant};
 use crate::sql::{Sql, SqlReader};
@@ -367,6 +368,28 @@ pub(crate) trait Lists {
     /// Calls `read` once with the database.
     fn open(&self, read: &mut dyn FnMut(&dyn SqlReader));
     fn fold(&self, state: &State, events: &[&Event]) -> Result<Checkpoint, Error>;
+    /// The state that lists are computed from; `None` for a database.
+    fn state(&self) -> Option<State> {
+        None
+    }
+}
+
+/// Lists without a database.
+pub(crate) struct InMemory(pub(crate) std::cell::RefCell<State>);
+
+impl Lists for InMemory {
+    fn open(&self, _: &mut dyn FnMut(&dyn SqlReader)) {
+        panic!("lists in memory have no database");
+    }
+
+    fn fold(&self, state: &State, _: &[&Event]) -> Result<Checkpoint, Error> {
+        self.0.replace(state.clone());
+        Ok(Checkpoint::default())
+    }
+
+    fn state(&self) -> Option<State> {
+        Some(self.0.borrow().clone())
+    }
 }
 
 impl dyn Lists + '_ {
@@ -384,6 +407,9 @@ impl dyn Lists + '_ {
         only: Option<TenantId>,
         query: &Query,
     ) -> Result<Page<v1::Tenant>, Error> {
+        if let Some(state) = self.state() {
+            return ListSource::State(&state, Checkpoint::default()).tenants(only, query);
+        }
         self.read(|db| list::page(db, &tenant::TABLE, only, query, tenant::read))
     }
 
@@ -400,6 +426,9 @@ macro_rules! lists {
                 tenant: TenantId,
                 query: &Query,
             ) -> Result<Page<v1::$Noun>, Error> {
+                if let Some(state) = self.state() {
+                    return ListSource::State(&state, Checkpoint::default()).$list(tenant, query);
+                }
                 let (table, read) = (&nouns::$noun::TABLE, nouns::$noun::read);
                 self.read(|db| list::page(db, table, Some(tenant), query, read))
             }

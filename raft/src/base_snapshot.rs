@@ -36,6 +36,7 @@ use openraft::{AsyncRuntime, EntryPayload};
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// A base snapshot, in the form that a backup stores.
@@ -165,6 +166,7 @@ pub(crate) async fn fetch<M: StateMachine, RT: AsyncRuntime>(
         return Ok(());
     }
     let (members, mut failure) = (shared.head().members.clone(), None);
+    let mut may_have_base = false;
     for id in members.addresses.keys().filter(|id| **id != shared.member) {
         let is_responsive = |link: &Arc<Link<RT>>| {
             link.activity.response_age_ms(&*shared.clock).is_some_and(|ms| ms <= LOST_MS)
@@ -174,6 +176,7 @@ pub(crate) async fn fetch<M: StateMachine, RT: AsyncRuntime>(
             .filter(is_responsive)
             .filter(|link| link.activity.level() >= BASE_REQUEST_LEVEL)
         else {
+            may_have_base = true;
             continue;
         };
         match fetch_from_member(shared, &link, oldest..end).await {
@@ -182,6 +185,7 @@ pub(crate) async fn fetch<M: StateMachine, RT: AsyncRuntime>(
             Err(why) => failure = Some(format!("the base snapshot of member {id}: {why}")),
         }
     }
+    shared.no_base_for.store(if may_have_base { 0 } else { oldest }, Relaxed);
     failure.map_or(Ok(()), Err)
 }
 
@@ -288,7 +292,10 @@ pub(crate) async fn handle_base<M: StateMachine, RT: AsyncRuntime>(
     oldest: u64,
     end: u64,
 ) -> Response {
-    match base_metadata(shared, shared.wal.oldest().max(1)).await {
+    let (limits, own_oldest) = (shared.limits.clone(), shared.wal.oldest().max(1));
+    let job =
+        move |files: &dyn Files| snapshot::offered_metadata(files, &limits, own_oldest, oldest);
+    match on_disk::<RT, _>(&shared.disk, Lane::Work, job).await.flatten() {
         Ok(Some((metadata, packed))) if (oldest..end).contains(&next_index(&metadata)) => {
             Response::Base { about: Box::new(metadata), packed }
         }

@@ -295,6 +295,24 @@ impl HistoryError {
     }
 }
 
+/// Why a past state is unavailable.
+#[derive(Debug, thiserror::Error)]
+pub enum PastError {
+    /// This member has not applied the event.
+    #[error("the last event is {last}")]
+    Future { last: Seq },
+    #[error("the earliest state is the one after event {first}")]
+    Trimmed { first: Seq },
+    /// This member joined by snapshot, and has yet to receive older events or their base snapshot.
+    #[error("older history is still being fetched")]
+    Fetching,
+    /// The queue is full, or callers hold too many past states.
+    #[error("too many queries of the past are running")]
+    Busy,
+    #[error(transparent)]
+    History(#[from] HistoryError),
+}
+
 /// An error replaying the log.
 #[derive(Debug, thiserror::Error)]
 pub enum VerifyError {

@@ -2,6 +2,7 @@
 
 use crate::fault_injection::is_injected;
 use crate::membership::finish_joint_consensus;
+use crate::past_state::maintain_cache;
 use crate::running_member::TaskContext;
 use crate::types::Cfg;
 use cvlan_core::machine::StateMachine;
@@ -73,6 +74,7 @@ pub(crate) async fn run_housekeeping<M: StateMachine, RT: AsyncRuntime>(
                 Cfg::<RT>::spawn(async move { finish_joint_consensus(&raft).await.is_ok() });
         }
         shared.wal.tick();
+        maintain_cache(&shared);
         // No other leader can contradict the only voter.
         if !is_only_voter && !is_injected(shared.faults.passive_fork_checks) {
             shared.wal.sync_committed();

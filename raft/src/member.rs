@@ -4,7 +4,9 @@
 use crate::attest::Attested;
 use crate::base_snapshot::{self, BaseSnapshot};
 use crate::disk::{Lane, on_disk};
-use crate::error::{HistoryError, MemberError, OpenError, SnapshotError, VerifyError, WriteError};
+use crate::error::{
+    HistoryError, MemberError, OpenError, PastError, SnapshotError, VerifyError, WriteError,
+};
 use crate::fault_injection::is_injected;
 use crate::head::Head;
 use crate::history_pins::HistoryPin;
@@ -30,6 +32,7 @@ use crate::transport::{Pipe, Transport};
 use crate::types::{Cfg, index};
 use crate::verify::{self, VerifyReport};
 use crate::{attest, backfill, fork, maintenance, membership, retention, step_down, upgrade};
+use crate::{past_state, past_time};
 use bytes::Bytes;
 use cvlan_core::id::{Checkpoint, Epoch, Seq};
 use cvlan_core::log::merkle::Hash;
@@ -304,6 +307,27 @@ impl<M: StateMachine, RT: AsyncRuntime> Member<M, RT> {
         crate::reading::seq_at_time(&self.0.shared, time_ms).await
     }
 
+    /// Like [`Self::seq_at_time`], but it searches beyond a repair of the log's time, and explains missing history.
+    pub async fn moment_at_time(&self, time_ms: u64) -> Result<Seq, PastError> {
+        past_time::moment_at_time(&self.0.shared, time_ms).await
+    }
+
+    /// The state after event `seq`, even within a command. It has the current epoch, whose history includes the event.
+    /// Callers with the same `reader` share a part of the queue. Holding results makes other callers wait or fail.
+    pub async fn state_at(&self, reader: u128, seq: Seq) -> Result<Arc<Head<M::State>>, PastError> {
+        past_state::state_at(&self.0.shared, reader, seq).await
+    }
+
+    /// Fails if the local history lacks events after `seq`.
+    pub async fn check_moment(&self, seq: Seq) -> Result<(), PastError> {
+        past_state::check_moment(&self.0.shared, seq).await
+    }
+
+    /// The first event after which [`Self::state_at`] has a state; 0 if history is complete.
+    pub async fn earliest_moment(&self) -> Result<Seq, HistoryError> {
+        past_state::earliest_moment(&self.0.shared).await
+    }
+
     /// Builds proofs for the tree of the first `size` applied events: its root, the inclusion of
     /// `event`, and consistency with the first `old` events. The first call after a start reads
     /// history.
@@ -456,6 +480,7 @@ impl<M: StateMachine, RT: AsyncRuntime> Member<M, RT> {
         let latest = lock(&shared.latest_snapshot).as_ref().map(summarize);
         // Read before building the status, which takes the same lock.
         let behind = shared.behind();
+        let past_stretches = lock(&shared.past_cache).stretch_count();
         let now_us = shared.clock.monotonic_us();
         let stopped = metrics.running_state.as_ref().err().map(ToString::to_string);
         let index = |id| index(id).unwrap_or_default();
@@ -508,6 +533,8 @@ impl<M: StateMachine, RT: AsyncRuntime> Member<M, RT> {
             entries: shared.stats.entries.load(Relaxed),
             commands: shared.stats.commands.load(Relaxed),
             skipped: shared.stats.skipped.load(Relaxed),
+            past_events: shared.stats.past_events.load(Relaxed),
+            past_stretches,
             not_allowed: shared.stats.not_allowed.load(Relaxed),
         }
     }

@@ -8,6 +8,8 @@ use crate::fault_injection::FaultInjection;
 use crate::head::Head;
 use crate::history_pins::HistoryPins;
 use crate::options::{Limits, Observer};
+use crate::past_cache::PastCache;
+use crate::past_queue::PastQueue;
 use crate::pipeline::Pipeline;
 use crate::replay::LogPosition;
 use crate::status::{LostEvents, Stats};
@@ -45,6 +47,10 @@ pub(crate) struct MemberState<M: StateMachine, RT: AsyncRuntime> {
     pub(crate) history_lock: RT::Mutex<()>,
     /// No responding member has older history.
     pub(crate) no_older_history: AtomicBool,
+    /// The oldest entry at the time when no member had a base snapshot for it.
+    pub(crate) no_base_for: AtomicU64,
+    pub(crate) past_cache: Mutex<PastCache<M::State>>,
+    pub(crate) past_queue: PastQueue<RT>,
     /// The Merkle tree, for proofs.
     pub(crate) tree: RT::Mutex<Tree>,
     pub(crate) stats: Arc<Stats>,
@@ -129,6 +135,9 @@ impl<M: StateMachine, RT: AsyncRuntime> MemberState<M, RT> {
             readers: Arc::default(),
             history_lock: RT::Mutex::new(()),
             no_older_history: AtomicBool::new(false),
+            no_base_for: AtomicU64::new(0),
+            past_cache: Mutex::default(),
+            past_queue: PastQueue::default(),
             tree: RT::Mutex::new(Tree::default()),
             stats: parts.stats,
             observers: parts.observers,

@@ -40,6 +40,8 @@ pub struct Limits {
     pub checkpoint_ms: u64,
     /// Number of snapshots kept, at least 2: 3.
     pub snapshots_kept: usize,
+    /// Older snapshots are retained about this many events apart, for queries of the past: 200,000.
+    pub retained_snapshot_events: u64,
     /// Number of entries that the purge marker stays behind the snapshot, so that a short outage
     /// needs no snapshot transfer: 1,000,000.
     pub purge_behind: u64,
@@ -78,6 +80,7 @@ impl Default for Limits {
             snapshot_events: 200_000,
             checkpoint_ms: 60_000,
             snapshots_kept: 3,
+            retained_snapshot_events: 200_000,
             purge_behind: 1_000_000,
             backfill_ms: 10_000,
             backfill_bytes: 32 << 20,
@@ -96,6 +99,11 @@ impl Limits {
         self.level.unwrap_or(M::LEVEL)
     }
 
+    /// Maximum number of events between retained snapshots. The margin accepts a regular snapshot that is slightly late.
+    pub fn snapshot_gap_max(&self) -> u64 {
+        self.retained_snapshot_events.saturating_add(self.retained_snapshot_events / 8)
+    }
+
     /// Clamps the limits to what the formats allow (an entry's frame is at most 8 MiB) and to
     /// values that allow progress.
     pub(crate) fn clamped(mut self) -> Self {
@@ -107,6 +115,7 @@ impl Limits {
         self.in_flight = self.in_flight.max(1);
         self.part_bytes = self.part_bytes.max(1);
         self.snapshots_kept = self.snapshots_kept.max(2);
+        self.retained_snapshot_events = self.retained_snapshot_events.max(1);
         self
     }
 }

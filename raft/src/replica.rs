@@ -255,12 +255,12 @@ impl<M: StateMachine, RT: AsyncRuntime> MemberState<M, RT> {
         skipped: Vec<u64>,
     ) -> io::Result<()> {
         let snapshot = Snapshot { meta: meta.clone(), skipped, head: Head::clone(head) };
-        let (kept, wal) = (self.limits.snapshots_kept, self.wal.clone());
+        let (limits, wal) = (self.limits.clone(), self.wal.clone());
         let job = move |files: &dyn Files| {
             snapshot::write::<M>(files, &snapshot)?;
             // Read the oldest entry now: a trim that ran before this job has written a new base
             // snapshot.
-            snapshot::prune(files, kept, wal.oldest())
+            snapshot::prune(files, &limits, wal.oldest())
         };
         on_disk::<RT, _>(&self.disk, Lane::Work, job).await?
     }
@@ -414,6 +414,7 @@ impl<M: StateMachine, RT: AsyncRuntime> RaftStateMachine<Cfg<RT>> for Replica<M,
         shared.write_received(&head, meta, skipped).await?;
         shared.wal.mark_superseded(own.last);
         shared.pipeline.snapshot_installed();
+        lock(&shared.past_cache).clear_recent_heads();
         if index(&shared.wal.marks().last) < index(&meta.last_log_id)
             && !is_injected(shared.faults.kept_tail)
         {

@@ -15,6 +15,7 @@ use crate::error::HistoryError;
 use crate::fault_injection::is_injected;
 use crate::member_state::MemberState;
 use crate::reading::first_event;
+use crate::retained_snapshots::GapFiller;
 use crate::running_member::RunningMember;
 use crate::store::history::SeekTarget;
 use crate::store::snapshot::{self, Snapshot};
@@ -41,6 +42,7 @@ pub(crate) async fn run_retention<M: StateMachine, RT: AsyncRuntime>(
         return;
     };
     let interval = Duration::from_millis(interval.max(1));
+    let mut filler = GapFiller::default();
     while !*halt.borrow_watched() {
         if let Select2::First(_) =
             Cfg::<RT>::select2(halt.changed(), Cfg::<RT>::sleep(interval)).await
@@ -53,6 +55,10 @@ pub(crate) async fn run_retention<M: StateMachine, RT: AsyncRuntime>(
         }
         if let Err(error) = trim(&member.shared).await {
             tracing::warn!(%error, "failed to trim history; retrying");
+        }
+        match filler.fill_gaps(&member.shared).await {
+            Ok(()) | Err(HistoryError::Stopped) => {}
+            Err(error) => tracing::warn!(%error, "failed to fill a gap between retained snapshots"),
         }
     }
 }
@@ -93,7 +99,7 @@ async fn advance_retention<M: StateMachine, RT: AsyncRuntime>(
 }
 
 /// Returns the entry before which files may be removed. History must still include event `first`,
-/// and recovery must work from every retained snapshot.
+/// and recovery must work from each of the newest snapshots.
 async fn trim_bound<M: StateMachine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     first: Seq,
@@ -102,7 +108,7 @@ async fn trim_bound<M: StateMachine, RT: AsyncRuntime>(
         .await
         .map_err(|_| HistoryError::Stopped)?;
     let listed = listed.map_err(|error| HistoryError::Damaged(format!("snapshots/: {error}")))?;
-    // Any older snapshot is the base snapshot of the history.
+    // Recovery needs no older snapshot. Those are the base snapshot, or serve queries of the past.
     let Some(snapshot) = listed.iter().rev().take(shared.limits.snapshots_kept).next_back() else {
         return Ok(0);
     };
@@ -168,8 +174,7 @@ async fn trim<M: StateMachine, RT: AsyncRuntime>(
         )));
     }
     proofs::prepare_for_trim(shared, Seq(begins.0 - 1)).await?;
-    let (wal, kept, member_state) =
-        (shared.wal.clone(), shared.limits.snapshots_kept, shared.clone());
+    let (wal, member_state) = (shared.wal.clone(), shared.clone());
     // Use a single job, because other snapshot jobs treat the old base as current until it
     // completes.
     let job = move |files: &dyn Files| {
@@ -179,7 +184,7 @@ async fn trim<M: StateMachine, RT: AsyncRuntime>(
             .readers
             .run_if_unpinned(begins, || member_state.move_history_start(from, begins));
         let removed = if can_trim { Some(wal.trim(files, bound)?) } else { None };
-        snapshot::prune(files, kept, wal.oldest())?;
+        snapshot::prune(files, &member_state.limits, wal.oldest())?;
         Ok::<_, io::Error>(removed)
     };
     let removed = on_disk::<RT, _>(&shared.disk, Lane::Work, job).await;

@@ -80,6 +80,7 @@ pub struct Stats {
     pub skipped: AtomicU64,
     /// Unauthorized requests from other members.
     pub not_allowed: AtomicU64,
+    pub(crate) past_events: AtomicU64,
     /// Duration of the last snapshot (save, compress, write), µs.
     pub snapshot_us: AtomicU64,
     /// Why the last snapshot could not be written.
@@ -259,4 +260,8 @@ pub struct Status {
     pub skipped: u64,
     /// Unauthorized requests from other members that this member rejected.
     pub not_allowed: u64,
+    /// Events replayed for queries of the past.
+    pub past_events: u64,
+    /// Separately loaded past states in memory, at most [`crate::PAST_STRETCHES_MAX`].
+    pub past_stretches: usize,
 }

@@ -323,6 +323,7 @@ impl Ledger {
             ));
         }
         cvlan_core::generator::check_keys(&events)?;
+        cvlan_core::generator::check_timers(&events)?;
         known.check_lookups(&events)?;
         known.check_exactly_once(&events)
     }

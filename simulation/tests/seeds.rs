@@ -19,6 +19,7 @@ fn clusters_uphold_invariants() {
     let due =
         [("snapshots", 10), ("trims", 40), ("upgrades", 1), ("keys_opened", 2), ("takeovers", 2)];
     check_coverage(&counts, &due);
+    check_coverage(&counts, &[("past_states", 60)]);
 }
 
 /// Without the fence, entries with the right index and the wrong root reach the log.

@@ -461,14 +461,16 @@ step("long node details are fully visible in a small window", async () => {
   await details.waitFor();
   await settled();
   const cut = await details.evaluate((region) => {
-    const elements = [region, ...region.querySelectorAll("*:not(svg, svg *)")];
+    const elements = [region, ...region.querySelectorAll("*:not(svg, svg *, .sr-only)")];
     const { top, bottom } = region.getBoundingClientRect();
     return elements
       .filter((element) => {
         const box = element.getBoundingClientRect();
         const wide = element.clientWidth > 0 && element.scrollWidth > element.clientWidth;
         // The lists below the facts have no bound, and scroll.
-        const isDetail = element.closest("dl, [role=status]") || region.querySelector("header").contains(element);
+        const isDetail =
+          element.closest("dl, [role=status]:not([aria-label=History] *)") ||
+          region.querySelector("header").contains(element);
         return wide || (isDetail && (box.top < top - 1 || box.bottom > bottom + 1));
       })
       .map(({ textContent }) => textContent);

@@ -1,6 +1,6 @@
 /**
- * Writes the README's picture, docs/images/web-ui.png: `npm run screenshot`. The machines are real agents in userspace
- * mode on loopback.
+ * Writes the pictures docs/images/web-ui*.png: `npm run screenshot`. The machines are real agents in userspace mode on
+ * loopback.
  */
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
@@ -15,6 +15,7 @@ import { api, controller, logIn, page, settled, step } from "./stage.mjs";
 import { until } from "./wait.mjs";
 
 const PICTURE = fileURLToPath(new URL("../../docs/images/web-ui.png", import.meta.url));
+const PAST_PICTURE = PICTURE.replace(/\.png$/, "-past.png");
 const PICTURE_BYTES_MAX = 150_000;
 
 const NETWORKS = { prod: "10.20.0.0/24", office: "10.30.0.0/24" };
@@ -86,4 +87,18 @@ step("the list of machines is saved", async () => {
   await settled();
   await page.screenshot({ path: PICTURE, animations: "disabled" });
   assert(statSync(PICTURE).size < PICTURE_BYTES_MAX, "the picture is too large for the README");
+});
+
+step("the list of machines at an earlier time is saved", async () => {
+  const [{ lastSeq }] = (await api("GET", "/log/changes?tenant=acme&limit=1")).items;
+  await api("DELETE", "/tenants/acme/nodes/nas", undefined, "replaced");
+  await api("PUT", "/tenants/acme/nodes/ci-runner/tags", { tags: ["ci", "db"] }, "run the migration");
+  await api("PATCH", "/tenants/acme/nodes/grafana", { name: "dashboards" });
+  await page.setViewportSize({ width: 1280, height: 680 });
+  await page.goto(`${controller.url}#/acme?at=${lastSeq}`);
+  await page.getByRole("button", { name: "Restore machine nas" }).waitFor();
+  await page.getByText("Next:").waitFor();
+  await settled();
+  await page.screenshot({ path: PAST_PICTURE, animations: "disabled" });
+  assert(statSync(PAST_PICTURE).size < PICTURE_BYTES_MAX, "the picture is too large for the manual");
 });

@@ -28,7 +28,7 @@ export async function shot(name, of = page) {
   if (CVLAN_SHOTS) await capture(name, of);
 }
 
-/** The cluster-wide Events page, in a separate tab that is never reloaded. */
+/** The raw events of the whole cluster, in a separate tab that is never reloaded. */
 export let eventsPage;
 export const loggedEvent = (text, of = eventsPage) =>
   of.getByRole("region", { name: "Events" }).getByRole("article").filter({ hasText: text }).first();
@@ -165,7 +165,7 @@ export async function contextNew(options = {}) {
 let accessToken;
 
 /** An API call in another session of the administrator. A read shows every write that was acknowledged before. */
-export async function api(method, path, body) {
+export async function api(method, path, body, reason) {
   if (!accessToken) {
     const data = { name: controller.user, password: controller.password };
     ({ accessToken } = await (await page.request.post(`${origin}/api/v1/auth/login`, { data })).json());
@@ -174,7 +174,7 @@ export async function api(method, path, body) {
     method,
     params: method === "GET" ? { consistency: "linearizable" } : undefined,
     data: body,
-    headers: { Authorization: `Bearer ${accessToken}` },
+    headers: { Authorization: `Bearer ${accessToken}`, ...(reason && { "Cvlan-Reason": encodeURIComponent(reason) }) },
   });
   assert(response.ok(), `${method} ${path}: ${response.status()} ${await response.text()}`);
   return response.status() === 204 ? undefined : response.json();
@@ -202,7 +202,7 @@ export function watchEvents() {
     // Tabs of one context share their session.
     eventsPage = await (await contextNew({ colorScheme: "dark" })).newPage();
     eventsPage.on("pageerror", (error) => browserErrors.push(`page of the changes: ${error.message}`));
-    await eventsPage.goto(`${controller.url}#/~events`);
+    await eventsPage.goto(`${controller.url}#/~events?show=raw`);
     await logIn(eventsPage, controller.user, controller.password);
     await eventsPage.getByRole("region", { name: "Events" }).waitFor();
   });

@@ -1,6 +1,7 @@
 /** The layout of the web UI:
  *
  *   ┌──────────── header: the tenant, the search, the state of the connection, the user ────────────┐
+ *   ├──────────── the time bar, while it is open ───────────────────────────────────────────────────┤
  *   │ Machines │                                                                                   │
  *   │ Networks │  the page that the URL selects (lib/route)                                        │
  *   │ Access … │                                                                                   │
@@ -8,32 +9,39 @@
  *
  * A phone has a tab bar at the bottom. React Query holds the lists, and live/live keeps them up to date.
  */
+
 import { useQueryClient } from "@tanstack/react-query";
-import { useEffect, useLayoutEffect, useState } from "react";
+import { type ReactNode, useEffect, useLayoutEffect, useState } from "react";
+import type { Past } from "./api/past";
 import { problemOf } from "./api/problem";
 import { renew, type Session, useSession } from "./api/session";
 import type { User } from "./api/types";
-import { ConfirmationBanner } from "./features/access/confirmation";
 import { FailingTests } from "./features/access/warnings";
+import { PendingBanner } from "./features/change/pending";
 import { GoTo } from "./features/goto";
 import { Help } from "./features/help";
 import { EventAnnouncer } from "./features/log/announcer";
 import { ClusterAlertBanner } from "./features/member/alert-banner";
 import { FailoverBanner } from "./features/member/failover";
 import { Navigation, pageOf } from "./features/nav";
-import { FOLDS } from "./features/registry";
 import { Router } from "./features/router";
 import { Header } from "./features/system/header";
 import { useTenants } from "./features/tenant/api";
 import { lastTenant, lastTenantSet } from "./features/tenant/landing";
+import { TimeBar } from "./features/time/bar";
+import { Differences } from "./features/time/differences";
+import { barIsOpen } from "./features/time/state";
+import { MomentFailed } from "./features/time/unavailable";
+import { InView, useView, viewShow } from "./features/time/view";
 import { Login } from "./features/user/login";
-import { mayManageNetworks } from "./features/user/model";
+import { mayReadLog } from "./features/user/model";
 import { useIsHeld } from "./kit/hold";
-import { dialogClose, dialogOpen, OpenDialog } from "./kit/open";
+import { dialogOpen, OpenDialog } from "./kit/open";
+import { Skeleton } from "./kit/panel";
 import { ProblemBox } from "./kit/problem";
 import { useShortcut } from "./lib/hooks";
-import { useRoute } from "./lib/route";
-import { liveStart } from "./live/live";
+import { momentOf, type Route, useRoute } from "./lib/route";
+import { useStore } from "./lib/store";
 
 export function App() {
   const client = useQueryClient();
@@ -44,15 +52,18 @@ export function App() {
   useLayoutEffect(() => {
     // A dialog with a secret still needs the cached lists. The next session is shown after it closes.
     if (owner === session || isHeld) return;
-    dialogClose();
     // The next user may see less than this one.
+    viewShow(undefined);
     client.clear();
+    barIsOpen.set(false);
     setOwner(session);
   }, [client, owner, session, isHeld]);
   return (
     <>
       {owner === session && <Screen session={session} />}
-      <OpenDialog />
+      <InView>
+        <OpenDialog />
+      </InView>
     </>
   );
 }
@@ -86,39 +97,70 @@ function Restoring() {
   );
 }
 
-function Page({ user }: { user: User }) {
-  const client = useQueryClient();
-  const route = useRoute();
-  useEffect(() => liveStart(client, FOLDS), [client]);
-  const help = () => dialogOpen((close) => <Help onClose={close} />);
+/** Cluster-wide pages keep the menu of the previous tenant. */
+const slugOf = (route: Route) => (route.tenant.startsWith("~") ? lastTenant() : route.tenant);
 
-  const tenants = useTenants().data?.items;
-  // Cluster-wide pages keep the menu of the previous tenant.
-  const slug = route.tenant.startsWith("~") ? lastTenant() : route.tenant;
-  const tenant = tenants?.find((each) => each.slug === slug);
-  const isOpen = tenant?.slug === route.tenant;
+const useTenant = (route: Route) => useTenants().data?.items.find(({ slug }) => slug === slugOf(route));
+
+const help = () => dialogOpen((close) => <Help onClose={close} />);
+
+/** Draws a frame around the window. */
+const PAST_FRAME = "after:pointer-events-none after:fixed after:inset-0 after:z-30 after:border-3 after:border-solid";
+
+function Page({ user }: { user: User }) {
+  const route = useRoute();
+  const at = momentOf(route);
+  const { past, error, retry } = useView(at);
+  const showsBar = (useStore(barIsOpen, (value) => value) || at !== "") && mayReadLog(user);
+  useShortcut("?", help);
+  // The previous moment stays while the next one is resolved. The present never stands in for the past.
+  const standIn = error ? <MomentFailed error={error} onRetry={retry} /> : at && !past && <Skeleton rows={8} />;
+  return (
+    <div className={`flex h-full flex-col ${at || past ? PAST_FRAME : ""}`}>
+      <InView>
+        <Top {...{ user, route }} />
+      </InView>
+      {showsBar && (
+        <TimeBar {...{ at }} tenant={slugOf(route)} past={error ? undefined : past} isInvalid={error !== null} />
+      )}
+      <InView>{standIn ? <Main>{standIn}</Main> : <Body {...{ user, route, past }} />}</InView>
+      <EventAnnouncer />
+    </div>
+  );
+}
+
+function Top({ user, route }: { user: User; route: Route }) {
+  const tenant = useTenant(route);
   const goTo = () => dialogOpen((close) => <GoTo {...{ user, tenant }} onClose={close} />);
   useShortcut("k", goTo, true);
-  useShortcut("?", help);
+  return <Header {...{ user, tenant }} onGoTo={goTo} />;
+}
+
+function Main({ children }: { children: ReactNode }) {
+  return <main className="flex min-h-0 min-w-0 flex-1 flex-col bg-panel">{children}</main>;
+}
+
+function Body({ user, route, past }: { user: User; route: Route; past: Past | undefined }) {
+  const tenant = useTenant(route);
+  const isOpen = tenant?.slug === route.tenant;
   useEffect(() => {
     if (tenant && isOpen) lastTenantSet(tenant.slug);
   }, [tenant, isOpen]);
   return (
-    <div className="flex h-full flex-col">
-      <Header {...{ user, tenant }} onGoTo={goTo} />
+    <>
       <FailoverBanner user={user} />
       {pageOf(route) !== "controllers" && (
         <ClusterAlertBanner user={user} includeWarnings={pageOf(route) === "machines"} />
       )}
       {tenant && isOpen && ["machines", "access"].includes(pageOf(route)) && <FailingTests tenant={tenant} />}
-      {tenant && <ConfirmationBanner tenant={tenant} mayWrite={mayManageNetworks(user)} />}
+      {tenant && <PendingBanner key={tenant.id} {...{ user, tenant }} />}
       <div className="flex min-h-0 flex-1 phone:flex-col">
         <Navigation {...{ user, tenant, route }} onHelp={help} />
-        <main className="flex min-h-0 min-w-0 flex-1 flex-col bg-panel">
+        <Main>
+          {past && tenant && isOpen && <Differences {...{ user, tenant, past, route }} />}
           <Router {...{ user, route }} />
-        </main>
+        </Main>
       </div>
-      <EventAnnouncer />
-    </div>
+    </>
   );
 }

@@ -27,6 +27,7 @@ it.each([
   ...["text", "muted", "accent", "ok", "warn", "bad"].map((name): [string, number, string[]] => [name, 4.5, SURFACES]),
   ["warn", 4.5, ["warn-wash"]],
   ["bad", 4.5, ["bad-wash"]],
+  ["ok", 4.5, ["ok-wash"]],
   // Borders of fields, and the dots of machines that are offline.
   ["edge", 3, ["panel", "ground"]],
   ["glow", 3, ["panel"]],

@@ -6,6 +6,7 @@ use cvlan_link::https::RequestError;
 use cvlan_proto::v1;
 use reqwest::StatusCode;
 use serde::Deserialize;
+use serde_json::Value;
 use std::fmt;
 use std::io;
 
@@ -13,6 +14,8 @@ use std::io;
 pub const FAILED: u8 = 1;
 /// Exit status of a usage error.
 pub const USAGE: u8 = 2;
+/// Exit status of `plan` if the tenant differs from the files.
+pub const DIFFERS: u8 = 3;
 /// Exit status after Ctrl-C at a prompt, following the shell convention.
 pub const INTERRUPTED: u8 = 130;
 
@@ -25,7 +28,7 @@ pub struct Failure {
     pub detail: String,
     /// Suggested remedy; empty if the detail includes it.
     pub hint: String,
-    /// [`FAILED`], [`USAGE`] or [`INTERRUPTED`].
+    /// [`FAILED`], [`USAGE`], [`DIFFERS`] or [`INTERRUPTED`].
     pub exit: u8,
     /// Seconds to wait before retrying, as requested by the controller.
     pub retry_after: Option<u64>,
@@ -207,10 +210,23 @@ impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let line = self.detail.split_whitespace().collect::<Vec<_>>().join(" ");
         match self.exit {
-            USAGE => write!(f, "{line}"),
+            USAGE | DIFFERS => write!(f, "{line}"),
             _ => write!(f, "{line} ({})", self.code),
         }
     }
+}
+
+/// The error for a lost response that carried a secret, which the controller returns only once.
+pub fn secret_lost(delete: &str, created: Option<&Value>) -> Failure {
+    let id = created
+        .and_then(|created| created.get("id"))
+        .map(|id| id.as_str().map_or_else(|| id.to_string(), str::to_owned));
+    Failure::new(
+        "secret_lost",
+        "the resource was created, but the response with its secret was lost, and the secret is \
+         shown only once",
+    )
+    .hint(format!("{delete} {} --yes, then create a new one", id.unwrap_or_default()))
 }
 
 #[cfg(test)]

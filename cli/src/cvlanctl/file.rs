@@ -18,3 +18,11 @@ pub fn check_target(path: &Path) -> Result<(), Failure> {
         Ok(_) | Err(_) => Ok(()),
     }
 }
+
+/// Replaces a regular file, so that a failed write leaves no truncated one.
+pub fn write_atomically(path: &Path, text: &str) -> Result<(), Failure> {
+    check_target(path)?;
+    let part = path.with_added_extension("part");
+    let written = std::fs::write(&part, text).and_then(|()| std::fs::rename(&part, path));
+    written.inspect_err(|_| drop(std::fs::remove_file(&part))).map_err(io(path))
+}

@@ -1,5 +1,6 @@
 //! Global command-line flags.
 
+use crate::clock::{moment, parse_seconds};
 use crate::complete::tenants;
 use clap::{Args, ValueEnum};
 use cvlan_link::settings::trimmed;
@@ -44,12 +45,19 @@ pub struct Global {
     /// Omit the header row
     #[arg(long, global = true)]
     pub no_headers: bool,
+    /// Show the state at a past moment: an event number, an age (2h, 3d), or a time in UTC
+    /// ("2026-01-31 09:15", "tuesday 14:00")
+    #[arg(long, global = true, value_name = "MOMENT", value_parser = moment)]
+    pub at: Option<String>,
     /// Reason for the change, recorded in the event log
     #[arg(long, global = true, value_name = "TEXT")]
     pub reason: Option<String>,
     /// Apply the change only if the resource's revision is still N
     #[arg(long, global = true, value_name = "N")]
     pub if_revision: Option<u64>,
+    /// Roll the change back after this time, unless it is confirmed with `change confirm`: 5m
+    #[arg(long, global = true, value_name = "TIME", value_parser = parse_seconds)]
+    pub confirm_within: Option<u64>,
 }
 
 impl Global {

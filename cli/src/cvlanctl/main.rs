@@ -43,6 +43,7 @@ Start here:
   cvlanctl node create phone                               config and QR code
   cvlanctl node list -o wide
   cvlanctl why web-1 db tcp/5432                           where packets stop
+  cvlanctl policy who db --at 3d                           who had access then
   cvlanctl events --follow
 
 Refer to resources by name, id or address. Read-only commands also accept a unique name prefix.
@@ -105,6 +106,15 @@ enum Command {
     /// Manage access rules, which control which machines may reach each other
     #[command(subcommand)]
     Policy(commands::policy::Verb),
+    /// Confirm or roll back the changes that were made with --confirm-within
+    #[command(subcommand)]
+    Change(commands::pending_change::Verb),
+    /// Print a tenant's settings as YAML, for version control
+    Export(commands::settings::export::Export),
+    /// Compare a tenant with YAML files, and show who would gain or lose access
+    Plan(commands::settings::plan::Plan),
+    /// Change a tenant to match YAML files or a saved plan, atomically
+    Apply(commands::settings::plan::Apply),
     /// Diagnose why one node cannot reach another: checks each step between them and suggests a fix
     Why(commands::why::Why),
     /// Manage routes to subnets and exit nodes
@@ -121,8 +131,12 @@ enum Command {
     Vrouter(commands::vrouter::Verb),
     /// Show the event log; with --follow, stream new events
     Events(commands::event::Events),
-    /// Show all events of one resource, even a deleted one
+    /// List and search the changes of a tenant, or of one resource, even a deleted one
     History(commands::history::History),
+    /// Undo a change, or restore the settings of an earlier moment
+    Revert(commands::revert::Revert),
+    /// Compare a tenant's settings between two moments, with the author of each change
+    Diff(commands::diff::Diff),
     /// Verify and export the event log, and fetch proofs
     #[command(subcommand)]
     Log(commands::log::Verb),
@@ -138,6 +152,42 @@ enum Command {
     },
 }
 
+impl Command {
+    /// Returns true if the command accepts `--at`. The others refuse it before they prompt or write
+    /// a file.
+    fn shows_past(&self) -> bool {
+        use commands::policy::subnet::SubnetVerb;
+        use commands::{
+            api_key, cvlan, gateway, group, node, pending_change, policy, rollout, route, site,
+            tenant, token, user, vrouter,
+        };
+        match self {
+            Self::Node(node::Verb::Config(config)) => config.only_prints(),
+            Self::Tenant(tenant::Verb::List(_) | tenant::Verb::Get(_))
+            | Self::Cvlan(cvlan::Verb::List(_) | cvlan::Verb::Get(_))
+            | Self::Node(node::Verb::List { .. } | node::Verb::Get(_))
+            | Self::Rollout(rollout::Verb::List | rollout::Verb::Show(_))
+            | Self::Token(token::Verb::List { .. } | token::Verb::Get(_))
+            | Self::User(user::Verb::List { .. } | user::Verb::Get { .. })
+            | Self::ApiKey(api_key::Verb::List { .. } | api_key::Verb::Get { .. })
+            | Self::Group(group::Verb::List(_) | group::Verb::Get(_))
+            | Self::Policy(policy::Verb::Show | policy::Verb::Check)
+            | Self::Policy(policy::Verb::Explain { .. } | policy::Verb::Who { .. })
+            | Self::Policy(policy::Verb::Subnet(SubnetVerb::List))
+            | Self::Route(route::Verb::List { .. } | route::Verb::Get(_))
+            | Self::Site(site::Verb::List | site::Verb::Get(_) | site::Verb::Config { .. })
+            | Self::Gateway(gateway::Verb::List | gateway::Verb::Get(_))
+            | Self::Vrouter(vrouter::Verb::List | vrouter::Verb::Get(_))
+            | Self::Export(_)
+            | Self::Events(_)
+            | Self::History(_)
+            | Self::Change(pending_change::Verb::List | pending_change::Verb::Show(_))
+            | Self::Why(_) => true,
+            _ => false,
+        }
+    }
+}
+
 fn main() -> ExitCode {
     version::set(VERSION);
     complete::set_find_names(name_completion::find);
@@ -149,7 +199,7 @@ fn main() -> ExitCode {
         Err(error) => return report_result(&global, Err(error.into())),
     };
     let result = runtime.block_on(async {
-        match run(&global, command).await {
+        match run_with_timer(&global, command).await {
             Err(failure) if failure.code == "tenant_not_found" => {
                 Err(explain_missing_tenant(&global, failure).await)
             }
@@ -160,6 +210,24 @@ fn main() -> ExitCode {
     // down.
     runtime.shutdown_background();
     report_result(&global, result)
+}
+
+/// Runs the command, and with `--confirm-within` asks for its confirmation.
+async fn run_with_timer(global: &Global, command: Command) -> Result<(), Failure> {
+    match &command {
+        _ if global.confirm_within.is_none() => run(global, command).await,
+        Command::Login(_) | Command::Logout | Command::Context(_) => {
+            Err(Failure::usage("--confirm-within applies only to changes of a tenant's settings"))
+        }
+        // Scripts rely on these commands having no prompt.
+        Command::Policy(verb) if verb.has_own_timer() => {
+            run(&Global { confirm_within: None, ..global.clone() }, command).await
+        }
+        _ => {
+            let result = run(global, command).await;
+            commands::pending_change::finish_timed_command(global, result).await
+        }
+    }
 }
 
 /// Adds the name of the missing tenant to the error, and suggests the most similar one.
@@ -192,6 +260,9 @@ fn report_result(global: &Global, result: Result<(), Failure>) -> ExitCode {
 }
 
 async fn run(global: &Global, command: Command) -> Result<(), Failure> {
+    if global.at.is_some() && !command.shows_past() {
+        return Err(api::past::at_refused());
+    }
     match command {
         Command::Login(args) => args.run(global).await,
         Command::Logout => commands::account::logout(global).await,
@@ -208,6 +279,10 @@ async fn run(global: &Global, command: Command) -> Result<(), Failure> {
         Command::ApiKey(verb) => verb.run(global).await,
         Command::Group(verb) => verb.run(global).await,
         Command::Policy(verb) => verb.run(global).await,
+        Command::Change(verb) => verb.run(global).await,
+        Command::Export(args) => args.run(global).await,
+        Command::Plan(args) => args.run(global).await,
+        Command::Apply(args) => args.run(global).await,
         Command::Why(args) => args.run(global).await,
         Command::Route(verb) => verb.run(global).await,
         Command::Site(verb) => verb.run(global).await,
@@ -215,7 +290,9 @@ async fn run(global: &Global, command: Command) -> Result<(), Failure> {
         Command::Vrouter(verb) => verb.run(global).await,
         Command::Events(args) => args.run(global).await,
         Command::History(args) => args.run(global).await,
+        Command::Diff(args) => args.run(global).await,
         Command::Log(verb) => verb.run(global).await,
+        Command::Revert(args) => args.run(global).await,
         Command::SupportBundle(args) => args.run(global).await,
         Command::Completions { shell } => completions(&shell.to_string()),
     }

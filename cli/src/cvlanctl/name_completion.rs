@@ -52,6 +52,7 @@ impl Words {
             match flag {
                 "-t" | "--tenant" => words.tenant = value.or_else(|| line.next()),
                 "--context" => words.context = value.or_else(|| line.next()),
+                "--at" if value.is_none() => drop(line.next()),
                 "--global" => words.global = true,
                 flag if flag.starts_with('-') => {}
                 _ => words.commands.push(word),

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 mod api_key;
+mod at;
 mod backup;
 mod bad_input;
 mod cluster;
@@ -11,14 +12,17 @@ mod devices;
 mod gateway;
 mod import;
 mod nouns;
+mod pending_change;
 mod policy;
 mod policy_file;
 mod policy_import;
 mod proof;
 mod restart;
+mod revert;
 mod rollout;
 mod route;
 mod session;
+mod settings;
 mod support_bundle;
 mod timeline;
 mod user;

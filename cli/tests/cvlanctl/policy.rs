@@ -109,8 +109,14 @@ fn individual_rules_are_added_and_deleted() {
     shell.run("policy delete rule-2 --yes").fails(1, "(rule_not_found)");
     assert_eq!(names(), "within-cvlan\nclosed\n");
     let events = shell.run("events --columns what --no-headers").ok().out;
-    assert!(events.contains("access rules changed: rule-2 added\n"), "{events}");
-    assert!(events.contains("access rules changed: rule-2 removed\n"), "{events}");
+    assert!(
+        events.contains("rule-2 added (allow tcp/22,udp/53 from tag:ops to any until "),
+        "{events}"
+    );
+    assert!(
+        events.contains("rule-2 removed (allow tcp/22,udp/53 from tag:ops to any until "),
+        "{events}"
+    );
     let tests = shell.run("policy check").ok().err;
     assert!(tests.starts_with("no tests\n"), "{tests}");
     assert!(tests.contains("warning: rule closed has no effect yet"), "{tests}");

@@ -162,3 +162,46 @@ fn follow_misses_no_event_across_a_controller_crash() {
     assert!(live.line().ends_with("node c added to office as 10.0.0.4"));
     assert!(live.child.wait().unwrap().success(), "--limit ends it");
 }
+
+#[test]
+fn a_widened_rule_is_found_with_its_author_and_reason() {
+    let controller = Controller::start();
+    let shell = office(&controller);
+    node(&shell, "db", 1);
+    node(&shell, "web", 2);
+    shell.run("policy delete within-cvlan --yes").ok();
+    shell.run("policy allow node:web node:db tcp/5432 --name app").ok();
+    let narrow = shell.run("history --limit 1 -o name").ok().out.trim().to_owned();
+    shell.run("policy allow node:web node:db all --name app --reason debugging").ok();
+    shell.run("node rename db postgres").ok();
+
+    let lines = |line: &str| shell.run(&format!("{line} --columns what --no-headers")).ok().out;
+    let widened = "rule app: allow tcp/5432 → all\n";
+    assert_eq!(lines("history --search debugging"), widened);
+    assert_eq!(lines(&format!("history policy --since {narrow}")), widened);
+    let added = "rule app added: allow tcp/5432 from node:web to node:db\n";
+    assert_eq!(lines(&format!("history rule app --until {narrow}")), added);
+    let joined = "node db added to office as 10.0.0.2\n";
+    assert_eq!(lines(&format!("history node postgres --until {narrow}")), joined);
+    assert_eq!(
+        shell.run(&format!("events --until {narrow} --limit 1 -o name")).ok().out.trim(),
+        narrow
+    );
+    assert_eq!(shell.run("events --from 1 --until 1h -o name").ok().out, "");
+    let renamed = shell.run("history node postgres --diff").ok().out;
+    assert!(
+        renamed.ends_with("  ~ node office/postgres\n      name: db → postgres\n"),
+        "{renamed}"
+    );
+
+    let diff = shell.run(&format!("diff --from {narrow} rule app --access --exit-code"));
+    assert_eq!(diff.exit, 3, "{diff:?}");
+    assert!(
+        diff.out.starts_with("~ rule app\n    allow: tcp/5432 → all\n    # event "),
+        "{diff:?}"
+    );
+    assert!(diff.out.contains("by admin: debugging\n") && diff.out.contains("gains"), "{diff:?}");
+    assert_eq!(shell.run(&format!("diff --from {narrow} node web --exit-code")).ok().out, "");
+    shell.run(&format!("diff --from {narrow} rule ap --exit-code")).fails(1, "(rule_not_found)");
+    shell.run(&format!("diff --from {narrow} node wbe --exit-code")).fails(1, "(node_not_found)");
+}

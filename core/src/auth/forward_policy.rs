@@ -87,6 +87,7 @@ fn is_minimal(meta: &Meta) -> bool {
 mod tests {
     use super::*;
     use crate::api_key::ApiKeyCommand;
+    use crate::change::{ChangeCommand, Origin};
     use crate::crypto::ca::CaLearner;
     use crate::cvlan::CvlanCommand;
     use crate::gateway::{GatewayCommand, GatewayMove, MoveReason};
@@ -226,10 +227,26 @@ mod tests {
                 request: Default::default(),
             }),
             Command::Rollout(RolloutCommand::Cancel { tenant, id: Default::default() }),
+            Command::Change(ChangeCommand::Apply {
+                tenant,
+                origin: Origin::Apply,
+                set: Default::default(),
+            }),
+            timed(endpoints()),
+            Command::Change(ChangeCommand::Confirm { tenant, id: 1 }),
+            Command::Change(ChangeCommand::Rollback { tenant, id: 1 }),
             Command::System(SystemCommand::CaReplace(Default::default())),
             Command::System(SystemCommand::CaRetire { force: false }),
             Command::System(SystemCommand::KeyReplace(Default::default())),
         ]
+    }
+
+    fn timed(command: Command) -> Command {
+        Command::Change(ChangeCommand::Pending { within_s: 60, command: Box::new(command) })
+    }
+
+    fn change_expire() -> Command {
+        Command::Change(ChangeCommand::Expire { tenant: tenant(1) })
     }
 
     fn ca_learns(learner: CaLearner) -> Command {
@@ -282,7 +299,7 @@ mod tests {
         let [advertise, announce, report, used] = of(OWN + 1);
         // The commands, and their permitted actors from a non-voter and from a voter.
         type Row<'a> = (Vec<Command>, &'a [&'a Actor], &'a [&'a Actor]);
-        let table: [Row<'_>; 12] = [
+        let table: [Row<'_>; 13] = [
             (of(OWN).into(), &[&system], &[&system]),
             (vec![endpoints(), offer()], &[&machine], &[&machine, &user_actor, &script]),
             (vec![announce], &[], &[&system]),
@@ -294,6 +311,7 @@ mod tests {
             (vrouters().into(), &[], &[&vrouter]),
             (vec![advertise, report, used, expire(OWN), expire(OWN + 1), gateway_move()], &[], &[]),
             (facts.into(), &[], &[]),
+            (vec![change_expire(), timed(change_expire()), timed(register())], &[], &[]),
             (vec![Generator::new(1).bootstrap().command], &[], &[]),
         ];
         for (commands, follower, voter) in table {
@@ -331,6 +349,7 @@ mod tests {
             Command::Node(NodeCommand::Register(Box::new(machine(1)))),
             Command::Presence(PresenceCommand::Expire { member: MemberId(1) }),
             gateway_move(),
+            change_expire(),
             Command::Tenant(TenantCommand::Create {
                 id: tenant,
                 slug: "a".into(),
@@ -356,7 +375,7 @@ mod tests {
         assert_eq!(indexes.iter().map(String::as_str).collect::<Vec<_>>(), INDEXES);
     }
 
-    const INDEXES: [&str; 60] = [
+    const INDEXES: [&str; 65] = [
         "0.0 system.bootstrap",
         "0.1 system.advertise",
         "0.2 system.fact",
@@ -384,6 +403,11 @@ mod tests {
         "13.2 api_key.report_use",
         "15.0 rollout.create",
         "15.1 rollout.cancel",
+        "16.0 change.apply",
+        "16.1 change.pending",
+        "16.2 change.confirm",
+        "16.3 change.rollback",
+        "16.4 change.expire",
         "2.0 cvlan.create",
         "2.1 cvlan.update",
         "2.2 cvlan.delete",

@@ -72,6 +72,7 @@ fn later_level(body: &Body) -> u32 {
 
 fn node_level_min(event: &v1::NodeEvent) -> u32 {
     match &event.kind {
+        Some(node_event::Kind::Created(e)) if e.restored.is_some() => LEVEL_8,
         Some(node_event::Kind::Created(e)) if e.exit_id.is_some() => LEVEL_7,
         Some(node_event::Kind::Updated(e)) if e.exit_id.is_some() || e.upgrade_to.is_some() => {
             LEVEL_7

@@ -12,7 +12,7 @@ use crate::machine::{Context, Unreadable};
 use crate::meta::Meta;
 use crate::name::{description_check, name_check};
 use crate::noun::Noun;
-use crate::nouns::policy::{check_group_unused, relabel};
+use crate::policy::tenant::{check_group_unused, relabel};
 use crate::rejection::{Rejection, check_limit};
 use crate::rng::Rng;
 use crate::state::saved_row::{self, Rows, id, raw};

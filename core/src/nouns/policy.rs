@@ -10,23 +10,27 @@
 //! Once a tenant has its own rules, they are sent to its machines and determine their peers: see
 //! `sync/network_map.rs`.
 
-use super::route::choice::{note_routes_changed, record_peer_change};
 use crate::Command;
 use crate::auth::access::{Permission, permit, tenant_unknown};
 use crate::auth::forward_policy::TrustedSender;
-use crate::event::{Fact, LEVEL_7, Stamp, check_revision, timestamp};
-use crate::id::{CvlanId, Key, NodeId, Seq, TenantId};
+use crate::event::{Fact, LEVEL_7, LEVEL_8, Stamp, check_revision, timestamp, timestamp_ms};
+use crate::id::{Key, NodeId, Seq, TenantId};
 use crate::machine::{Context, Unreadable};
 use crate::meta::Meta;
 use crate::noun::Noun;
+use crate::nouns::change::pending::{
+    Resolution, check_may_join, pending_fact, policy_fact, resolve_change, rules_are_pending,
+};
 use crate::policy::draft::{Draft, RULES_MAX, SERVICES_MAX, TESTS_MAX};
 use crate::policy::names::Names;
-use crate::policy::rule::{PendingChange, Policy};
+use crate::policy::rollback::{confirm_rules, roll_back_rules};
+use crate::policy::rule::{PendingRules, Policy};
 use crate::policy::selector::{Pairs, Term};
+use crate::policy::tenant::relabel;
 use crate::rejection::{Rejection, level_needed};
 use crate::rng::Rng;
 use crate::state::saved_row::{self, Rows};
-use crate::state::{Group, State, TenantState};
+use crate::state::{State, TenantState};
 use cvlan_proto::v1::{self, Event, event::Body, saved_row::Row};
 use cvlan_proto::v1::{node_event, policy_event::Kind};
 use serde::{Deserialize, Serialize};
@@ -35,9 +39,6 @@ use std::sync::Arc;
 
 /// The code of a rejection after which the tests must run again.
 pub const EDITED: &str = "policy_edited";
-/// The outcomes of a change that awaited confirmation.
-const CONFIRMED: &str = "kept";
-const ROLLED_BACK: &str = "taken_back";
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum PolicyCommand {
@@ -57,8 +58,8 @@ pub enum PolicyCommand {
         tested: Seq,
         command: Box<Command>,
     },
-    /// Issued by the leader: removes expired rules, and rolls back a change that was not confirmed
-    /// in time.
+    /// Issued by the leader: removes expired rules, and ends a rollback timer from below feature
+    /// level 8.
     Expire { tenant: TenantId },
     /// A user confirms the change that is awaiting confirmation, or rolls it back immediately.
     Confirm {
@@ -66,48 +67,6 @@ pub enum PolicyCommand {
         /// True to roll back to the previous rules.
         take_back: bool,
     },
-}
-
-impl TenantState {
-    /// The tenant's policy, or the default policy if it was never changed.
-    pub fn policy(&self) -> Arc<Policy> {
-        self.policy.clone().unwrap_or_default()
-    }
-
-    /// The rules that are sent to machines; `None` while the tenant has only the default policy.
-    pub fn rules(&self) -> Option<&Arc<Policy>> {
-        self.policy.as_ref().filter(|policy| !policy.is_default())
-    }
-}
-
-/// Handles changed tags or groups of these machines. Their peers are notified, and they get a full
-/// map because their visibility may have changed.
-pub(crate) fn relabel(tenant: &mut TenantState, nodes: &[NodeId], now: Seq) {
-    if tenant.rules().is_none() {
-        return;
-    }
-    for id in nodes {
-        let Some(described) = tenant.nodes.get(id).map(|node| node.described_revision) else {
-            continue;
-        };
-        record_peer_change(tenant, *id, now);
-        let routed = tenant.routes_via(*id).next().map(|(route, _)| route.cvlan);
-        if let Some(cvlan) = routed {
-            note_routes_changed(tenant, cvlan, now);
-        }
-        if let Some(node) = tenant.nodes.get_mut(id).map(Arc::make_mut) {
-            (node.described_revision, node.full_map_before) = (described, now);
-        }
-    }
-}
-
-/// The CVLANs whose agents may get different rules or peers from this event.
-pub(crate) fn scopes_affected_by_rules(tenant: &TenantState, event: &Event) -> Vec<CvlanId> {
-    let is_about_rules = matches!(event.body, Some(Body::Policy(_) | Body::Group(_)));
-    if !is_about_rules || tenant.rules().is_none() {
-        return Vec::new();
-    }
-    tenant.cvlans.keys().copied().collect()
 }
 
 /// Rejects a change that was tested against a state older than the last edit.
@@ -118,33 +77,6 @@ fn check_tested(policy: &Policy, tested: Seq) -> Result<(), Rejection> {
     let detail =
         "rules, groups or tags changed while the tests ran; nothing was changed, so try again";
     Err(Rejection::conflict(EDITED, detail))
-}
-
-/// Rejects deleting a group that rules or tests refer to.
-pub(crate) fn check_group_unused(tenant: &TenantState, group: &Group) -> Result<(), Rejection> {
-    let Some(policy) = &tenant.policy else { return Ok(()) };
-    let refers_to_group = |pairs: &Pairs| pairs.terms().any(|term| *term == Term::Group(group.id));
-    // A rollback may restore the previous rules.
-    let policies =
-        [&**policy].into_iter().chain(policy.pending.as_ref().map(|pending| &pending.before));
-    let mut references = policies.flat_map(|policy| {
-        let rules = policy.rules.values().filter(|rule| refers_to_group(&rule.pairs));
-        let rules = rules.map(|rule| format!("rule {}", rule.name));
-        let tests =
-            policy.tests.iter().enumerate().filter(|(_, test)| refers_to_group(&test.pairs));
-        rules.chain(tests.map(|(at, _)| format!("test {}", at + 1)))
-    });
-    let Some(first) = references.next() else { return Ok(()) };
-    let more = match references.count() {
-        0 => String::new(),
-        more => format!(" and {more} more"),
-    };
-    let detail = format!(
-        "group {} is used by the access rules: {first}{more}; change them first (`cvlanctl \
-         policy show` lists them)",
-        group.name
-    );
-    Err(Rejection::conflict("group_in_use", detail))
 }
 
 /// Checks a policy's invariants. The error describes the first violation.
@@ -178,14 +110,6 @@ fn nothing_to_confirm() -> Rejection {
     Rejection::conflict("policy_not_on_trial", detail)
 }
 
-/// Without this rejection, another user's edit would confirm the pending change or be rolled back
-/// with it.
-fn awaiting_confirmation() -> Rejection {
-    let detail = "another change to the access rules is awaiting confirmation; confirm it or roll it \
-         back, or give this change a rollback timer too";
-    Rejection::conflict("policy_on_trial", detail)
-}
-
 fn policy_row(policy: &Policy) -> v1::SavedPolicy {
     let v1::PolicyChanged { added, services, tests, subnets, routers, .. } =
         policy.to_full_change();
@@ -215,7 +139,7 @@ fn policy_from_row(row: v1::SavedPolicy) -> Policy {
         ..v1::PolicyChanged::default()
     });
     let pending = |before: Box<v1::SavedPolicy>| {
-        Arc::new(PendingChange { until_ms: row.confirm_by_ms, before: policy_from_row(*before) })
+        Arc::new(PendingRules { until_ms: row.confirm_by_ms, before: policy_from_row(*before) })
     };
     Policy {
         last_number: row.last_number,
@@ -227,16 +151,35 @@ fn policy_from_row(row: v1::SavedPolicy) -> Policy {
     }
 }
 
-/// Builds the change that restores the rules from before the unconfirmed change.
-fn rollback_change(policy: &Policy, before: &Policy, now_ms: u64) -> v1::PolicyChanged {
-    let change = Draft::restore(before, now_ms).change(policy).unwrap_or_default();
-    v1::PolicyChanged { trial_end: ROLLED_BACK.to_owned(), ..change }
+/// Confirms or rolls back the pending change that contains the rules.
+fn resolve_rules(
+    state: &State,
+    ctx: &Context,
+    meta: &Meta,
+    tenant: &TenantState,
+    resolution: Resolution,
+) -> Result<Vec<Fact>, Rejection> {
+    let (id, policy) = (tenant.record.id, tenant.policy());
+    check_revision(meta, policy.revision)?;
+    if let Some(change) = tenant.pending_rules_change() {
+        let mut facts = resolve_change(state, ctx, meta, (id, change.id), resolution)?;
+        // The first event of this command is about the policy, which its response shows.
+        facts.sort_by_key(|fact| !matches!(fact.body, Body::Policy(_)));
+        return Ok(facts);
+    }
+    let change = match resolution {
+        Resolution::Confirm => confirm_rules(&policy),
+        Resolution::Rollback => roll_back_rules(&policy, ctx.present_ms()),
+    };
+    Ok(vec![policy_fact(id, change.ok_or_else(nothing_to_confirm)?)])
 }
 
-/// Builds the change that removes expired rules, or rolls back an unconfirmed change.
-fn expiry_change(policy: &Policy, now_ms: u64) -> Option<v1::PolicyChanged> {
-    if let Some(pending) = policy.pending.as_ref().filter(|pending| pending.until_ms <= now_ms) {
-        return Some(rollback_change(policy, &pending.before, now_ms));
+/// Builds the change that removes expired rules, or that ends a timer from below feature level 8.
+fn expiry_change(tenant: &TenantState, now_ms: u64) -> Option<v1::PolicyChanged> {
+    let policy = tenant.policy();
+    let is_due = policy.pending.as_ref().is_some_and(|pending| pending.until_ms <= now_ms);
+    if is_due && tenant.pending_rules_change().is_none() {
+        return roll_back_rules(&policy, now_ms);
     }
     let expired_rules = policy.rules.iter().filter(|(_, rule)| !rule.is_live(now_ms));
     let ended = expired_rules
@@ -268,7 +211,10 @@ impl Noun for PolicyCommand {
                     .map_err(|fault| Rejection::conflict(EDITED, format!("{fault}; try again")))?;
                 let is_change = *change != v1::PolicyChanged::default();
                 if is_change && policy.pending.is_some() && change.confirm_by.is_none() {
-                    return Err(awaiting_confirmation());
+                    return Err(rules_are_pending());
+                }
+                if is_change && change.confirm_by.is_some() {
+                    check_may_join(state, meta, tenant_state)?;
                 }
                 is_change.then(|| change.clone())
             }
@@ -276,23 +222,18 @@ impl Noun for PolicyCommand {
                 check_tested(&policy, *tested)?;
                 return command.decide(state, ctx, meta);
             }
-            Self::Expire { .. } => expiry_change(&policy, ctx.present_ms()),
+            Self::Expire { .. } => expiry_change(tenant_state, ctx.present_ms()),
             Self::Confirm { take_back, .. } => {
-                check_revision(meta, policy.revision)?;
-                let pending = policy.pending.as_ref().ok_or_else(nothing_to_confirm)?;
-                Some(match take_back {
-                    true => rollback_change(&policy, &pending.before, ctx.present_ms()),
-                    false => {
-                        v1::PolicyChanged { trial_end: CONFIRMED.to_owned(), ..Default::default() }
-                    }
-                })
+                let resolution =
+                    if *take_back { Resolution::Rollback } else { Resolution::Confirm };
+                return resolve_rules(state, ctx, meta, tenant_state, resolution);
             }
         };
-        let fact = |change| {
-            let kind = Some(Kind::Changed(change));
-            Fact { tenant: *tenant, body: Body::Policy(v1::PolicyEvent { kind }) }
-        };
-        Ok(change.map(fact).into_iter().collect())
+        let confirm_by = change.as_ref().and_then(|change| change.confirm_by.as_ref());
+        let timer = confirm_by
+            .filter(|_| ctx.level >= LEVEL_8)
+            .map(|time| pending_fact(tenant_state, ctx, timestamp_ms(time), (true, Vec::new())));
+        Ok(change.map(|change| policy_fact(*tenant, change)).into_iter().chain(timer).collect())
     }
 
     fn weight(&self) -> usize {
@@ -331,8 +272,8 @@ impl Noun for PolicyCommand {
             }
             Some(Body::Node(v1::NodeEvent { kind })) => match kind {
                 Some(node_event::Kind::TagsChanged(_)) => true,
-                // Its tags come from a user, unless it enrolled with a token.
-                Some(node_event::Kind::Created(created)) => created.enrolment.is_none(),
+                // Its tags come from a user, unless it is enrolling with a token.
+                Some(node_event::Kind::Created(e)) => e.enrolment.is_none() || e.restored.is_some(),
                 _ => false,
             },
             _ => false,
@@ -549,7 +490,7 @@ mod tests {
             (Some(confirm(true)), vec!["a"]),
             (None, vec!["a"]),
         ] {
-            let mut w = world();
+            let mut w = World { level: LEVEL_7, ..world() };
             assert_eq!(w.code(confirm(false)), "policy_not_on_trial");
             w.ok(change(&w, &request(&[old])));
             w.ok(awaiting_confirmation(&w, &[new]));
@@ -557,6 +498,8 @@ mod tests {
             let delete = Command::Group(GroupCommand::Delete { tenant: tenant(1), id: DBA });
             assert_eq!(w.code(delete), "group_in_use", "a rollback may restore its rule");
             assert!(w.ok(expire()).is_empty(), "there is time left");
+            // The cluster is upgraded while the timer runs.
+            w.level = LEVEL_8;
             let is_early = end.is_some();
             end.into_iter().for_each(|end| assert_eq!(w.ok(end).len(), 1));
             w.now_ms += 1000;
@@ -565,7 +508,7 @@ mod tests {
             assert!(w.ok(expire()).is_empty());
             crate::generator::check_invariants(&w.state).unwrap();
         }
-        let mut w = world();
+        let mut w = World { level: LEVEL_7, ..world() };
         w.ok(awaiting_confirmation(&w, &[new]));
         assert_eq!(w.code(change(&w, &request(&[new, newer]))), "policy_on_trial");
         w.now_ms += 1000;

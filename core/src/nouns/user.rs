@@ -11,6 +11,7 @@ use crate::meta::{Actor, Meta};
 use crate::name::login_check;
 use crate::noun::Noun;
 use crate::rejection::{Rejection, check_limit, level_needed};
+use crate::state::pending_change::check_not_provisional;
 use crate::state::saved_row::{Rows, corrupt, id, raw, raw_tenant, tenant_id};
 use crate::state::{Role, State};
 use cvlan_proto::v1::{self, event::Body, saved_row::Row, user_event::Kind};
@@ -209,6 +210,9 @@ impl Noun for UserCommand {
                 check_revision(meta, user.revision)?;
                 role_check(role, *tenant)?;
                 if user.role.as_str() == role {
+                    if let Some(tenant) = state.tenants.get(tenant) {
+                        check_not_provisional(&tenant.pending_changes, id, "role")?;
+                    }
                     return Ok(Vec::new());
                 }
                 check_not_last_superadmin(state, user)?;

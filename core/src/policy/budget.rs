@@ -20,6 +20,8 @@ pub const OVERLAPS_MAX: u64 = 2_000_000;
 pub const MATCHES_MAX: u64 = 500_000_000;
 /// Maximum product of class pairs with an external end and the number of rules and tests.
 pub const PAIR_CHECKS_MAX: u64 = 100_000_000_000;
+/// Maximum product of class pairs and rules in each direction of a comparison of two states.
+const COMPARISON_CHECKS_MAX: u64 = 10_000_000_000;
 /// A pair has a fixed cost too, so fewer rules and tests count as this many.
 const ENTRIES_COUNTED_MIN: u64 = 1_000;
 /// A preview analyzes two policies at once, which can double both factors of a product.
@@ -59,6 +61,26 @@ pub fn check_preview_budget(
     let old = before.live(now_ms).map(|rule| Entry::rule(before, rule));
     let new = after.live(now_ms).map(|rule| Entry { is_draft: true, ..Entry::rule(after, rule) });
     check_entries(tenant, &old.chain(new).collect::<Vec<_>>(), PREVIEW_FACTOR)
+}
+
+/// The budget for one of two states that are compared. `entries` has the rules of both.
+pub(super) fn check_comparison_budget(
+    tenant: &TenantState,
+    entries: &[Entry<'_>],
+) -> Result<(), Rejection> {
+    check_entries(tenant, entries, PREVIEW_FACTOR)
+}
+
+/// Bounds the pairs of classes that a comparison of two states evaluates, with or without `subnet:`.
+pub(super) fn check_comparison_pairs(pairs: u64, rules: usize) -> Result<(), Rejection> {
+    let max = COMPARISON_CHECKS_MAX / ENTRIES_COUNTED_MIN.max(rules as u64);
+    if pairs <= max {
+        return Ok(());
+    }
+    let detail = format!(
+        "the change affects {pairs} pairs of distinct endpoints, and the analysis budget is {max}"
+    );
+    Err(Rejection::conflict("policy_too_complex", detail))
 }
 
 fn only_deletes(before: &Policy, after: &Policy) -> bool {

@@ -158,6 +158,17 @@ impl Class {
         if is_source { &self.from } else { &self.to }
     }
 
+    /// Returns true if one of these entries can match it as a source (`is_source`) or a destination.
+    pub(crate) fn matches_any(&self, entries: &Bits, is_source: bool) -> bool {
+        self.role(is_source).iter().any(|bits| bits.intersects(entries, entries))
+    }
+
+    /// Returns true if the same entries match both classes in every pair.
+    pub(crate) fn is_equivalent(&self, other: &Self) -> bool {
+        (self.key.0, self.key.1) == (other.key.0, other.key.1)
+            && (&self.from, &self.to) == (&other.from, &other.to)
+    }
+
     /// External addresses belong to the routes of one CVLAN.
     pub(crate) fn can_pair(&self, other: &Self) -> bool {
         self.cvlan() == other.cvlan() || !(self.is_external() || other.is_external())
@@ -243,6 +254,30 @@ impl<'p> Classes<'p> {
         let unmatched = selectors.slots.iter().filter(|slot| !slot.is_matched);
         let unmatched = unmatched.map(|slot| slot.position).collect();
         Self { all, unmatched, conditions, relations }
+    }
+
+    /// Splits each class by a label of its members, and drops those without one. Also returns the label of
+    /// each new class.
+    pub(crate) fn split<L: Ord>(
+        &self,
+        label: impl Fn(&Class, &Member) -> Option<L>,
+    ) -> (Self, Vec<L>) {
+        let (mut all, mut labels) = (Vec::new(), Vec::new());
+        for class in &self.all {
+            let mut parts: BTreeMap<L, Vec<Member>> = BTreeMap::new();
+            for member in &class.members {
+                if let Some(label) = label(class, member) {
+                    parts.entry(label).or_default().push(*member);
+                }
+            }
+            for (label, members) in parts {
+                let (key, from, to) = (class.key.clone(), class.from.clone(), class.to.clone());
+                all.push(Class { members, key, from, to });
+                labels.push(label);
+            }
+        }
+        let (conditions, relations) = (self.conditions.clone(), self.relations);
+        (Self { all, unmatched: Vec::new(), conditions, relations }, labels)
     }
 
     /// The entries that match each of two classes; `None` if the first cannot connect to the

@@ -180,7 +180,7 @@ impl Draft {
         Ok(draft)
     }
 
-    fn check_size(&self, current: &Policy) -> Result<(), Rejection> {
+    pub(crate) fn check_size(&self, current: &Policy) -> Result<(), Rejection> {
         let size = Size::measure(self.rules.iter(), &self.services, &self.subnets, &self.tests);
         size.check(current).map_err(invalid)
     }

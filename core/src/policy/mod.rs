@@ -3,7 +3,7 @@
 //! ```text
 //!  text with names ─ names, draft ─► PolicyChanged, with ids ─ rule ─► Policy, in the state
 //!                                                                        ├─ explain   two machines, all rules
-//!                                                                        ├─ classes   all machines and segments: reach, check, preview
+//!                                                                        ├─ classes   all machines and segments: reach, check, preview, compare
 //!                                                                        └─ access    the rules that machines enforce
 //!                                                                             ├─ external   the class of an address behind a router
 //!                                                                             └─ compiled   with routes; fallback for earlier agents
@@ -19,6 +19,7 @@ pub mod access;
 pub mod budget;
 pub mod check;
 mod classes;
+pub mod compare;
 pub(crate) mod compiled;
 mod conditions;
 pub mod draft;
@@ -33,6 +34,7 @@ pub mod port;
 pub mod preview;
 pub mod reach;
 pub mod replace;
+pub(crate) mod rollback;
 pub mod rule;
 pub mod segments;
 pub mod selector;
@@ -40,6 +42,7 @@ pub mod separate;
 mod shorthand;
 pub mod size;
 pub mod subnet;
+pub(crate) mod tenant;
 pub mod topology;
 pub mod unmatched;
 pub(crate) mod visibility;

@@ -68,11 +68,11 @@ pub struct Preview {
 }
 
 /// A rule of either policy, or of both.
-struct Compared<'p> {
-    rule: &'p Rule,
-    ports: Ports,
-    before: bool,
-    after: bool,
+pub(super) struct Compared<'p> {
+    pub(super) rule: &'p Rule,
+    pub(super) ports: Ports,
+    pub(super) before: bool,
+    pub(super) after: bool,
 }
 
 /// The rules of both policies. A rule is listed once if it has the same number and the same meaning in both.
@@ -100,7 +100,7 @@ type Kind = (Ports, (bool, bool));
 
 /// Gains or losses, collected one source class at a time.
 #[derive(Default)]
-struct DifferenceCollector {
+pub(super) struct DifferenceCollector {
     /// The current source class, and its destination classes.
     source: usize,
     destinations: BTreeMap<Kind, Vec<usize>>,
@@ -114,7 +114,7 @@ struct DifferenceCollector {
 
 impl DifferenceCollector {
     /// Pairs arrive sorted.
-    fn add(&mut self, summary: &Summary<'_>, (from, to): (usize, usize), kind: Kind) {
+    pub(super) fn add(&mut self, summary: &Summary<'_>, (from, to): (usize, usize), kind: Kind) {
         if from != self.source {
             self.finish_source(summary);
             self.source = from;
@@ -194,7 +194,7 @@ pub fn preview_with(
 }
 
 /// Turns pairs of classes into differences.
-struct Summary<'s> {
+pub(super) struct Summary<'s> {
     tenant: &'s TenantState,
     space: &'s Space,
     classes: &'s Classes<'s>,
@@ -204,7 +204,7 @@ struct Summary<'s> {
 }
 
 impl<'s> Summary<'s> {
-    fn new(
+    pub(super) fn new(
         tenant: &'s TenantState,
         space: &'s Space,
         classes: &'s Classes<'s>,
@@ -259,7 +259,7 @@ impl<'s> Summary<'s> {
     }
 
     /// The largest differences, and the number of all pairs.
-    fn differences(&self, mut found: DifferenceCollector) -> (Vec<Difference>, u64) {
+    pub(super) fn differences(&self, mut found: DifferenceCollector) -> (Vec<Difference>, u64) {
         found.finish_source(self);
         let (mut sets, mut total) = (Vec::new(), found.other_pairs);
         for (((ports, is_external), to), from) in found.collected {

@@ -172,12 +172,12 @@ pub struct Policy {
     /// results from before it are stale.
     pub edited: Seq,
     /// Set while the last change is awaiting confirmation.
-    pub pending: Option<Arc<PendingChange>>,
+    pub pending: Option<Arc<PendingRules>>,
 }
 
-/// A change that is rolled back unless an administrator confirms it.
+/// The rules that a rollback restores.
 #[derive(Clone, Debug, PartialEq)]
-pub struct PendingChange {
+pub struct PendingRules {
     /// The rollback deadline, milliseconds since 1970.
     pub until_ms: u64,
     /// The last confirmed policy, which a rollback restores.
@@ -269,7 +269,7 @@ impl Policy {
         let mut after = if is_first_change { Self::empty() } else { self.clone() };
         after.change(change);
         after.pending = match &change.confirm_by {
-            Some(until) => Some(Arc::new(PendingChange {
+            Some(until) => Some(Arc::new(PendingRules {
                 until_ms: timestamp_ms(until),
                 // Several unconfirmed changes are rolled back together.
                 before: self

@@ -1,16 +1,12 @@
-//! Sentences about tenants, credentials, groups and access rules.
+//! Sentences about tenants, credentials and groups.
 
 use super::parts::{
-    Parts, Rendered, clauses, count, described, join, list, named, parts, quote, renamed, resource,
+    Parts, Rendered, clauses, count, described, join, named, parts, quote, renamed, resource,
     sentence, short_id, time,
 };
-use crate::policy::rule::DEFAULT_RULE;
-use cvlan_proto::v1::{
-    PolicyChanged, api_key_event, group_event, policy_event, tenant_event, token_event, user_event,
-};
-use std::collections::BTreeSet;
+use cvlan_proto::v1::{api_key_event, group_event, tenant_event, token_event, user_event};
 
-/// Maximum number of access rules or API keys that a sentence names. It counts longer lists.
+/// Maximum number of API keys or group members that a sentence names.
 const NAMED_MAX: usize = 5;
 
 pub(super) fn tenant(kind: &tenant_event::Kind) -> Rendered {
@@ -106,55 +102,19 @@ pub(super) fn group(kind: &group_event::Kind) -> Rendered {
     }
 }
 
-/// `gained node web and user ada`, or `gained 7 nodes`.
+/// `gained node web and user ada`, or `gained nodes a, b, c, d, e and 2 more`.
 fn group_members(verb: &str, nodes: &[String], users: &[String]) -> Option<Parts> {
     let kinds = [("node", nodes), ("user", users)].into_iter().filter(|(_, ids)| !ids.is_empty());
     let members = kinds.map(|(kind, ids)| match ids {
         [id] => parts![kind, " ", resource(kind, id)],
-        ids => parts![count(ids.len(), kind)],
+        ids => {
+            let names = join(ids.iter().take(NAMED_MAX).map(|id| parts![resource(kind, id)]), ", ");
+            match ids.len().saturating_sub(NAMED_MAX) {
+                0 => parts![kind, "s ", names],
+                more => parts![kind, "s ", names, format!(" and {more} more")],
+            }
+        }
     });
     let members = join(members, " and ");
     (!members.is_empty()).then(|| parts![verb, " ", members])
-}
-
-pub(super) fn policy(kind: &policy_event::Kind) -> Rendered {
-    let policy_event::Kind::Changed(e) = kind;
-    let changes = policy_changes(e);
-    if e.trial_end == "taken_back" {
-        return sentence!(Change, list(&["access rules rolled back", &changes], ": "));
-    }
-    if changes.is_empty() && e.added.is_empty() {
-        return sentence!(Change, "access rules confirmed");
-    }
-    let pending = if e.confirm_by.is_some() { ", awaiting confirmation" } else { "" };
-    let separator = if changes.is_empty() { "" } else { ": " };
-    sentence!(Change, format!("access rules changed{pending}{separator}{changes}"))
-}
-
-/// The event lists an edited rule as both ended and added. A tenant's first change also lists the
-/// untouched default rule, as number 1; an edit would give it a new number.
-fn policy_changes(e: &PolicyChanged) -> String {
-    let added: BTreeSet<&str> = e
-        .added
-        .iter()
-        .filter_map(|added| {
-            let name = added.rule.as_ref()?.name.as_str();
-            (added.number != 1 || name != DEFAULT_RULE).then_some(name)
-        })
-        .collect();
-    let ended: BTreeSet<&str> = e.ended.iter().map(|ended| ended.name.as_str()).collect();
-    let rules =
-        [(&added - &ended, "added"), (&added & &ended, "edited"), (&ended - &added, "removed")];
-    let rules = rules.into_iter().filter(|(names, _)| !names.is_empty());
-    let rules = rules.map(|(names, verb)| match names.len() {
-        ..=NAMED_MAX => format!("{} {verb}", Vec::from_iter(names).join(", ")),
-        many => format!("{many} {verb}"),
-    });
-    let sections = [
-        e.services.as_ref().map(|_| "services edited".to_owned()),
-        e.subnets.as_ref().map(|_| "subnets edited".to_owned()),
-        e.tests.as_ref().map(|_| "tests edited".to_owned()),
-        e.routers.as_ref().map(|mode| format!("routers: {mode}")),
-    ];
-    rules.chain(sections.into_iter().flatten()).collect::<Vec<_>>().join("; ")
 }

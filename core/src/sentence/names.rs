@@ -4,7 +4,8 @@
 //! events, and then calls [`Names::describe`].
 
 use super::parts::{named, resource, short_id};
-use super::render;
+use super::policy::{EarlierRules, ended_rules_shown};
+use super::{render, render_with};
 use crate::event::tenant_of;
 use crate::id::{
     ApiKeyId, CvlanId, GroupId, MemberId, NodeId, RouteId, Seq, SiteId, TenantId, UserId, VRouterId,
@@ -17,6 +18,8 @@ use uuid::Uuid;
 
 /// Maximum number of cached names. A full cache is emptied, and its names are looked up again.
 const NAMES_MAX: usize = 20_000;
+/// Maximum number of cached rules. A full cache is emptied.
+const RULES_MAX: usize = 2_000;
 
 #[derive(Debug)]
 struct Entry {
@@ -31,6 +34,8 @@ pub struct Names {
     entries: BTreeMap<Uuid, Entry>,
     /// The subnet router of each route, because several routes may have one prefix.
     routers: BTreeMap<Uuid, NodeId>,
+    /// An event that edits or removes a rule lacks the rule's previous values.
+    rules: BTreeMap<TenantId, EarlierRules>,
 }
 
 /// A cluster member's id is a number.
@@ -124,10 +129,56 @@ fn find(state: &State, tenant: TenantId, id: Uuid) -> Option<(Entry, Option<Seq>
         .or_else(|| member.map(|it| found(cluster, &it.name, None)))
 }
 
+/// The name of a resource in a state.
+pub fn name_of(state: &State, tenant: TenantId, id: &str) -> Option<Arc<str>> {
+    let (entry, _) = find(state, tenant, parse_id(id)?)?;
+    (entry.owner == tenant).then_some(entry.name)
+}
+
+fn policy_change(event: &Event) -> Option<&v1::PolicyChanged> {
+    let Body::Policy(policy) = event.body.as_ref()? else { return None };
+    let v1::policy_event::Kind::Changed(changed) = policy.kind.as_ref()?;
+    Some(changed)
+}
+
 impl Names {
+    /// The sentence of a single event. The first of `states` that has a resource gives its name.
+    pub fn describe_in(states: &[&State], event: &Event) -> Sentence {
+        let mut names = Self::default();
+        while let Some(id) = names.missing(event) {
+            let has_resource = |state: &&State| find(state, tenant_of(event), id).is_some();
+            names.give_up(states.iter().copied().find(has_resource), event, id);
+        }
+        names.describe(event)
+    }
+
+    /// Returns true if the event ends a rule whose values [`Self::learn_rules`] has not seen.
+    pub fn lacks_rules(&self, event: &Event) -> bool {
+        let known = self.rules.get(&tenant_of(event));
+        let mut ended = policy_change(event).into_iter().flat_map(ended_rules_shown);
+        ended.any(|number| known.is_none_or(|rules| !rules.contains_key(&number)))
+    }
+
+    /// Learns the rules that an event adds. Rule numbers are never reused, so the order of events does not matter.
+    pub fn learn_rules(&mut self, event: &Event) {
+        let Some(changed) = policy_change(event) else { return };
+        if self.rules.values().map(BTreeMap::len).sum::<usize>() >= RULES_MAX {
+            self.rules.clear();
+        }
+        let added = changed.added.iter().filter_map(|it| Some((it.number, it.rule.clone()?)));
+        self.rules.entry(tenant_of(event)).or_default().extend(added);
+    }
+
+    fn render_event(&self, event: &Event) -> Sentence {
+        match self.rules.get(&tenant_of(event)) {
+            Some(rules) => render_with(event, rules),
+            None => render(event),
+        }
+    }
+
     /// The next resource of this event that has not been looked up. The caller has to learn or [`Self::give_up`] its name.
     pub fn missing(&self, event: &Event) -> Option<Uuid> {
-        let parts = self.with_routers(render(event).parts);
+        let parts = self.with_routers(self.render_event(event).parts);
         let ids = parts.iter().filter(|part| part.text.is_empty()).map(|part| &part.id);
         let mut ids = ids.chain([&event.tenant_id]).filter_map(|id| parse_id(id));
         ids.find(|id| !self.entries.contains_key(id))
@@ -165,12 +216,13 @@ impl Names {
 
     /// The sentence with its names. Later events get the name that this event gives.
     pub fn describe(&mut self, event: &Event) -> Sentence {
-        let mut sentence = render(event);
+        let mut sentence = self.render_event(event);
         sentence.parts = self.with_routers(sentence.parts);
         for part in sentence.parts.iter_mut().filter(|part| part.text.is_empty()) {
             part.text = self.name(tenant_of(event), &part.kind, &part.id);
         }
         self.learn(event);
+        self.learn_rules(event);
         sentence.tenant = self.name(tenant_of(event), "tenant", &event.tenant_id);
         if self.entries.len() >= NAMES_MAX {
             *self = Self::default();

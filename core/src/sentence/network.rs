@@ -32,7 +32,11 @@ pub(super) fn node(kind: &node_event::Kind) -> Rendered {
             Add,
             "node ",
             named("node", &e.node_id, &e.name),
-            if e.enrolment.is_some() { " joined " } else { " added to " },
+            match (&e.restored, &e.enrolment) {
+                (Some(_), _) => " restored in ",
+                (None, Some(_)) => " joined ",
+                (None, None) => " added to ",
+            },
             resource("cvlan", &e.cvlan_id),
             " as ",
             list(&[&e.ipv4, &e.ipv6], " and "),

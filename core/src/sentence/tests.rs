@@ -59,7 +59,7 @@ fn a_sentence_has_the_names_from_before_its_event() {
         (json!({"group": {"created": {"groupId": group, "name": "dbs"}}}), "group dbs created"),
         (
             json!({"group": {"updated": {"groupId": group, "addedNodeIds": [nas], "removedUserIds": ["u", "v"]}}}),
-            "group dbs gained node nas, lost 2 users",
+            "group dbs gained node nas, lost users u, v",
         ),
         (
             json!({"node": {"deleted": {"nodeId": web, "cvlanId": office}}}),
@@ -84,6 +84,14 @@ fn a_sentence_has_the_names_from_before_its_event() {
         (
             json!({"policy": {"changed": {"added": [{"number": 3, "rule": {"name": "within-cvlan"}}]}}}),
             "access rules changed: within-cvlan added",
+        ),
+        (
+            json!({"policy": {"changed": {"added": [{"number": 4, "rule": {"name": "app", "allow": ["tcp/5432"], "from": [format!("group:{group}+tag:x")], "to": [format!("node:{nas}")]}}]}}}),
+            "access rules changed: app added (allow tcp/5432 from group:dbs+tag:x to node:nas)",
+        ),
+        (
+            json!({"policy": {"changed": {"added": [{"number": 5, "rule": {"name": "app", "allow": ["all"], "from": ["any"], "to": ["any"]}}], "ended": [{"number": 4, "name": "app"}]}}}),
+            "access rules changed: app edited (allow tcp/5432 from group:dbs+tag:x to node:nas → allow all from any to any)",
         ),
         (json!({"policy": {"changed": {"trialEnd": "kept"}}}), "access rules confirmed"),
         (
@@ -140,5 +148,34 @@ fn actors_are_named_with_their_kind() {
         (json!({"kind": "system"}), "system"),
     ] {
         assert_eq!(render(&event(json!({"actor": actor}))).actor.unwrap().text, expected);
+    }
+}
+
+#[test]
+fn a_command_is_one_sentence() {
+    let tagged = event(json!({"node": {"tagsChanged": {"nodeId": testing::node(1).text()}}}));
+    let ruled = event(json!({"policy": {"changed": {"ended": [{"name": "app"}]}}}));
+    let reverted = event(json!({"change": {"reverted": {"revertedSeq": "12"}}}));
+    let pending = event(json!({"change": {"pending": {}}}));
+    let node = |name: &str| json!({"kind": "node", "name": name, "action": "update", "fields": [{"field": "tags", "after": ["db"], "isSet": true}]});
+    let rule = json!({"kind": "rule", "name": "app", "action": "update", "fields": [{"field": "allow", "before": ["tcp/5432"], "after": ["all"]}]});
+    for (events, changes, expected) in [
+        (
+            vec![&tagged; 5],
+            json!(["a", "b", "c", "d", "e"].map(node)),
+            "5 nodes tagged db: a, b, c and 2 more",
+        ),
+        (vec![&ruled, &pending], json!([rule]), "rule app: allow tcp/5432 → all"),
+        (
+            vec![&reverted, &tagged, &ruled],
+            json!([node("a"), rule]),
+            "change 12 reverted: node a: tags +db; rule app: allow tcp/5432 → all",
+        ),
+        // The earlier state is unavailable.
+        (vec![&ruled, &pending], json!([]), "access rules changed: app removed"),
+        (vec![&tagged; 5], json!([]), "node 00000000 has no tags; 4 more events"),
+    ] {
+        let changes: Vec<_> = from_value(changes).unwrap();
+        assert_eq!(plain_text(&describe_command(&events, &changes, &[])), expected);
     }
 }

@@ -44,6 +44,11 @@ impl ApiKeys {
         self.by_id.get(&id)
     }
 
+    /// Returns true if one is an unchanged copy of the other.
+    pub(crate) fn ptr_eq(&self, other: &Self) -> bool {
+        self.by_id.ptr_eq(&other.by_id)
+    }
+
     /// The key whose secret has this hash.
     pub fn by_secret(&self, secret_hash: &[u8; 32]) -> Option<&Arc<ApiKey>> {
         self.by_id.get(self.by_secret.get(secret_hash)?)

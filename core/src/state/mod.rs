@@ -23,6 +23,7 @@
 pub(crate) mod api_key;
 pub mod change_index;
 pub(crate) mod fault;
+pub(crate) mod pending_change;
 pub(crate) mod rollout;
 pub(crate) mod saved_row;
 pub mod shared_index;
@@ -43,6 +44,7 @@ use crate::policy::rule::Policy;
 use crate::state::api_key::ApiKeys;
 use crate::state::change_index::ChangeIndex;
 use crate::state::fault::Fault;
+use crate::state::pending_change::PendingChange;
 use crate::state::rollout::Rollout;
 use crate::state::shared_index::SharedIndex;
 use crate::state::site::Site;
@@ -126,6 +128,8 @@ pub struct TenantState {
     pub policy: Option<Arc<Policy>>,
     /// Oldest first; at most [`crate::rollout::ROLLOUTS_RETAINED_MAX`].
     pub rollouts: Vec<Arc<Rollout>>,
+    /// Oldest first; see [`crate::change::PENDING_CHANGES_MAX`].
+    pub pending_changes: Vec<Arc<PendingChange>>,
 }
 
 impl TenantState {
@@ -151,7 +155,17 @@ impl TenantState {
             sites: OrdMap::new(),
             policy: None,
             rollouts: Vec::new(),
+            pending_changes: Vec::new(),
         }
+    }
+
+    pub fn pending_change(&self, id: u64) -> Option<&PendingChange> {
+        self.pending_changes.iter().map(|change| &**change).find(|change| change.id == id)
+    }
+
+    /// The pending change whose rollback restores the previous rules.
+    pub fn pending_rules_change(&self) -> Option<&PendingChange> {
+        self.pending_changes.iter().map(|change| &**change).find(|change| change.has_rules())
     }
 }
 

@@ -12,6 +12,7 @@ use crate::nouns;
 use crate::policy::access::labels;
 use crate::policy::compiled::Compiled;
 use crate::policy::rule::Policy;
+use crate::policy::tenant::scopes_affected_by_rules;
 use crate::policy::visibility::{PeerVisibility, Viewer, VisibilityCache};
 use crate::route;
 use crate::state::change_index::{ChangedResource, Row};
@@ -278,7 +279,9 @@ impl NodeView {
                 },
             }
         }
-        changes.removed.extend(self.cvlan.scope.deleted_after(from));
+        // A restored node keeps its tombstone.
+        let deleted = self.cvlan.scope.deleted_after(from);
+        changes.removed.extend(deleted.filter(|id| !self.tenant.nodes.contains_key(id)));
         if self.rules_revision() > from {
             changes.self_entry = Some(self.self_entry(gateways));
         }
@@ -358,9 +361,8 @@ pub fn scopes(state: &State, event: &v1::Event) -> impl Iterator<Item = (TenantI
     let tenant_state = state.tenants.get(&tenant).map(|tenant| &**tenant);
     let moved =
         tenant_state.map(|tenant| route::failover_scopes(tenant, event)).unwrap_or_default();
-    let ruled = tenant_state
-        .map(|tenant| nouns::policy::scopes_affected_by_rules(tenant, event))
-        .unwrap_or_default();
+    let ruled =
+        tenant_state.map(|tenant| scopes_affected_by_rules(tenant, event)).unwrap_or_default();
     let switched = tenant_state.map(|tenant| scopes_switched(tenant, event)).unwrap_or_default();
     let scopes =
         nouns::scope(tenant_state, event).into_iter().chain(moved).chain(ruled).chain(switched);

@@ -23,7 +23,7 @@ const CRATES: [Layers; 9] = [
         sources: "projections/src",
         layers: &[
             &["error", "table", "sql", "meta", "target"],
-            &["list", "audit"],
+            &["list", "audit", "changes"],
             &["nouns"],
             &["fold", "sqlite", "db"],
             &["postgres", "writer"],
@@ -39,6 +39,7 @@ const CRATES: [Layers; 9] = [
             &["commands", "import"],
             &["nouns"],
             &["commands/event", "commands/history", "name_completion"],
+            &["commands/diff"],
         ],
         cycle_max: 1,
     },
@@ -47,7 +48,7 @@ const CRATES: [Layers; 9] = [
         layers: &[
             &["sync", "clock", "types", "fault_injection", "log_store", "saved_fields", "counter"],
             &["error", "status", "digests", "history_pins", "sessions", "transport", "disk"],
-            &["head", "options", "replay", "tree"],
+            &["head", "options", "past_cache", "past_queue", "replay", "tree"],
             &["store"],
             &["peer"],
             &["pipeline"],

@@ -73,6 +73,11 @@ impl Files for LockedDir {
         std::thread::sleep(YIELD_PAUSE);
     }
 
+    fn free_bytes(&self) -> Option<u64> {
+        let disk = rustix::fs::statvfs(&self.path).ok()?;
+        Some(disk.f_bavail.saturating_mul(disk.f_frsize))
+    }
+
     fn list(&self, dir: &str) -> io::Result<Vec<String>> {
         let entries = match fs::read_dir(self.path.join(dir)) {
             Ok(entries) => entries,

@@ -11,13 +11,14 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Niceness of the background thread (snapshots, preallocated segments). At normal priority,
+/// Niceness of the background threads (snapshots, preallocated segments, replays). At normal priority,
 /// compressing a snapshot would take whole time slices from writers.
 const WORK_NICE: i32 = 10;
 
 /// The names of the threads.
-const LANES: [&str; 3] = ["log", "log-read", WORK];
+const LANES: [&str; 4] = ["log", "log-read", WORK, REPLAY];
 const WORK: &str = "log-work";
+const REPLAY: &str = "log-replay";
 
 /// How long the log thread spins (yielding the CPU) for the next job before it sleeps. For
 /// sequential callers, thread wake-ups cost more than the disk, and spinning halves that. The price
@@ -31,7 +32,7 @@ const SPIN_WRITTEN_MAX: usize = 4096;
 
 /// The lane threads. Dropping them finishes the queued jobs.
 pub(super) struct Lanes {
-    queues: [Arc<Queue>; 3],
+    queues: [Arc<Queue>; 4],
     threads: Vec<JoinHandle<()>>,
     closing: Arc<Closing>,
 }
@@ -64,14 +65,14 @@ struct Queue {
 impl Lanes {
     /// Starts the threads. The last one to exit closes `files`.
     pub(super) fn start(files: Arc<dyn Files + Send + Sync>) -> Result<Self, OpenError> {
-        let queues: [Arc<Queue>; 3] = Default::default();
+        let queues: [Arc<Queue>; 4] = Default::default();
         let closing = Arc::new(Closing(Mutex::new(Some(Vec::new()))));
         let open = Arc::new(OpenFiles { files, _closed: Closed(closing.clone()) });
         let mut threads = Vec::new();
         let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
         for (queue, name) in queues.iter().zip(LANES) {
             let (queue, open) = (queue.clone(), open.clone());
-            let nice = name == WORK;
+            let nice = name == WORK || name == REPLAY;
             let poll = if name == LANES[0] && cores > 1 { IDLE_SPIN } else { Duration::ZERO };
             let thread = std::thread::Builder::new().name(name.into()).spawn(move || {
                 if nice && let Err(error) = setpriority_process(None, WORK_NICE) {
@@ -86,11 +87,12 @@ impl Lanes {
 
     /// Queues a job.
     pub(super) fn run(&self, lane: Lane, job: Job) {
-        let [log, read, work] = &self.queues;
+        let [log, read, work, replay] = &self.queues;
         let queue = match lane {
             Lane::Log => log,
             Lane::Read => read,
             Lane::Work => work,
+            Lane::Replay => replay,
         };
         let mut jobs = lock(&queue.jobs);
         if jobs.1 {

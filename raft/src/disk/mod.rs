@@ -48,6 +48,8 @@ pub enum Lane {
     Read,
     /// Background work: snapshots, digests and preallocating the next segment.
     Work,
+    /// Replays for queries of the past, which must delay neither replication nor background work.
+    Replay,
 }
 
 /// Work that may block.
@@ -72,6 +74,11 @@ pub trait Disk: Send + Sync + 'static {
 pub trait Files {
     /// Long background jobs call this often to yield the CPU.
     fn yield_cpu(&self) {}
+
+    /// The free space of the file system, if it is known.
+    fn free_bytes(&self) -> Option<u64> {
+        None
+    }
 
     /// Lists a directory's names in order; empty if it does not exist.
     fn list(&self, dir: &str) -> io::Result<Vec<String>>;

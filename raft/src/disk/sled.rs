@@ -281,6 +281,10 @@ impl Files for SledFiles {
         self.dir.yield_cpu();
     }
 
+    fn free_bytes(&self) -> Option<u64> {
+        self.dir.free_bytes()
+    }
+
     fn list(&self, dir: &str) -> io::Result<Vec<String>> {
         if let Some(files) = self.other_dir(dir) {
             return files.list(dir);

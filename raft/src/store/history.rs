@@ -120,6 +120,28 @@ impl Wal {
         found.or_else(|| last(&state.backfilled)).unwrap_or_default().max(state.oldest())
     }
 
+    /// The ranges of entries that may hold the last event at or before a time, newest first. The last range starts at
+    /// the last index point at or before that time. The others contain a repair of the log's time.
+    pub(crate) fn ranges_at_time(&self, time_ms: u64, head_ms: u64) -> Vec<Range<u64>> {
+        let state = lock(&self.state);
+        let base = state.base();
+        let own = state.segments.values().flat_map(|segment| &segment.points);
+        let backfilled = state.backfilled.values().flat_map(|file| &file.points);
+        let points = backfilled.chain(own.filter(|point| point.index >= base));
+        let (mut ranges, mut end, mut end_ms) = (Vec::new(), u64::MAX, head_ms);
+        for point in points.rev().filter(|point| point.seq.0 > 0) {
+            if point.time_ms <= time_ms || point.time_ms > end_ms {
+                ranges.push(point.index..end);
+            }
+            if point.time_ms <= time_ms {
+                return ranges;
+            }
+            (end, end_ms) = (point.index, point.time_ms);
+        }
+        ranges.push(state.oldest()..end);
+        ranges
+    }
+
     /// The index that is about `bytes` of entries before entry `end`; `None` if there is no older
     /// entry.
     pub(crate) fn index_before(&self, end: u64, bytes: u64) -> Option<u64> {

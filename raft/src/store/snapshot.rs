@@ -6,11 +6,13 @@
 //! A file is named after its seq. It is written under a temporary name, synced and renamed, so it
 //! is complete unless the disk lost data, which its SHA-256 reveals. A bad snapshot is skipped in
 //! favour of an older one and a longer replay. If history does not start at the first event, the
-//! oldest snapshot that its entries continue is always kept as the base snapshot.
+//! oldest snapshot that its entries continue is always kept as the base snapshot. Snapshots at
+//! intervals after it are retained for queries of the past.
 
 use crate::disk::Files;
 use crate::error::OpenError;
 use crate::head::Head;
+use crate::options::Limits;
 use crate::saved_fields::YieldCounter;
 use crate::store::codec::SnapshotHead;
 use crate::types::{LogId, Membership, SnapshotMeta, index};
@@ -18,6 +20,7 @@ use cvlan_core::machine::StateMachine;
 use openraft::StoredMembership;
 use sha2::{Digest, Sha256};
 use std::io;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 /// The version of the layout above.
@@ -154,15 +157,18 @@ pub(crate) fn write<M: StateMachine>(
     files.sync_dir("snapshots")
 }
 
-/// Removes all snapshots except the newest `retained` and the base snapshot of a history whose
-/// first entry is `oldest`.
-pub(crate) fn prune(files: &dyn Files, retained: usize, oldest: u64) -> io::Result<()> {
-    let mut base = oldest == 0;
+/// Prunes the snapshots of a history whose first entry is `oldest`. The newest ones and the base snapshot remain. So
+/// does each snapshot whose removal would leave too long a gap for queries of the past.
+pub(crate) fn prune(files: &dyn Files, limits: &Limits, oldest: u64) -> io::Result<()> {
+    // The last state that remains; the empty one is the base of a complete history.
+    let mut previous = (oldest == 0).then_some(0);
     let seqs = list(files)?;
-    for seq in seqs.iter().take(seqs.len().saturating_sub(retained)) {
+    let older = seqs.iter().take(seqs.len().saturating_sub(limits.snapshots_kept));
+    for (seq, next) in older.zip(seqs.iter().skip(1)) {
+        let is_needed = previous.is_none_or(|previous| next - previous > limits.snapshot_gap_max());
         match header(files, *seq) {
-            Ok((head, _)) if !base && is_continued(&head.last.map(Into::into), oldest) => {
-                base = true
+            Ok((head, _)) if is_needed && is_continued(&head.last.map(Into::into), oldest) => {
+                previous = Some(*seq);
             }
             Ok(_) | Err(SnapshotFileError::Damaged(_)) => files.remove(&name(*seq))?,
             // It may be the base snapshot.
@@ -170,6 +176,36 @@ pub(crate) fn prune(files: &dyn Files, retained: usize, oldest: u64) -> io::Resu
         }
     }
     Ok(())
+}
+
+/// The newest valid snapshot within `seqs` that the entries from `oldest` on continue. Corrupt ones are reported to
+/// `on_corrupt`. Snapshots may be pruned meanwhile.
+pub(crate) fn newest_within<M: StateMachine>(
+    files: &dyn Files,
+    seqs: RangeInclusive<u64>,
+    oldest: u64,
+    on_corrupt: &mut dyn FnMut(u64),
+) -> io::Result<Option<Snapshot<M::State>>> {
+    for seq in list(files)?.into_iter().rev().filter(|seq| seqs.contains(seq)) {
+        match read::<M>(files, seq) {
+            Ok(LoadedSnapshot { snapshot, .. }) => {
+                return Ok(is_continued(&snapshot.meta.last_log_id, oldest).then_some(snapshot));
+            }
+            Err(SnapshotFileError::Damaged(why)) => {
+                tracing::warn!(file = name(seq), why, "removing a corrupt snapshot");
+                on_corrupt(seq);
+            }
+            Err(SnapshotFileError::Newer(_) | SnapshotFileError::Unreadable(_)) => {}
+        }
+    }
+    Ok(None)
+}
+
+/// A failure is only logged: the next query that finds the file tries again.
+pub(crate) fn remove_corrupt(files: &dyn Files, seq: u64) {
+    if let Err(error) = files.remove(&name(seq)) {
+        tracing::debug!(file = name(seq), %error, "cannot remove a corrupt snapshot");
+    }
 }
 
 /// Returns true if the entries from `oldest` on leave no gap after a snapshot that ends at `last`.
@@ -339,6 +375,32 @@ pub(crate) fn base_metadata(
         }
     }
     Ok(None)
+}
+
+/// The header and compressed size of the snapshot to offer to a member whose history starts at entry `wanted`. That is
+/// the base snapshot, or a retained snapshot if the local history starts earlier.
+pub(crate) fn offered_metadata(
+    files: &dyn Files,
+    limits: &Limits,
+    oldest: u64,
+    wanted: u64,
+) -> io::Result<Option<(SnapshotHead, u64)>> {
+    let seqs = list(files)?;
+    let (older, mut base) = (seqs.len().saturating_sub(limits.snapshots_kept), None);
+    for (nth, seq) in seqs.into_iter().enumerate() {
+        if base.is_some() && nth >= older {
+            break;
+        }
+        let Ok((head, at)) = header(files, seq) else { continue };
+        let last = head.last.map(Into::into);
+        if is_continued(&last, oldest) {
+            base = Some((head, files.open(&name(seq))?.len()?.saturating_sub(at)));
+            if is_continued(&last, wanted) {
+                break;
+            }
+        }
+    }
+    Ok(base)
 }
 
 /// Reads at most `limit` bytes of a compressed state, from `offset` on.

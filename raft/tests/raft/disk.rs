@@ -95,7 +95,7 @@ type LaneTask = (UnboundedSender<Job>, JoinHandle<Arc<dyn Disk>>);
 pub struct TestDisk {
     pub faults: Arc<Faults>,
     /// `None` once the disk is closed.
-    lanes: Mutex<Option<[LaneTask; 3]>>,
+    lanes: Mutex<Option<[LaneTask; 4]>>,
 }
 
 impl TestDisk {
@@ -107,7 +107,7 @@ impl TestDisk {
         let (faults, (progress, reports)) = (Arc::<Faults>::default(), channel());
         let injector = Injector { faults: faults.clone(), progress };
         let reports = Arc::new(tokio::sync::Mutex::new(reports));
-        let lanes = [Lane::Log, Lane::Read, Lane::Work].map(|lane| {
+        let lanes = [Lane::Log, Lane::Read, Lane::Work, Lane::Replay].map(|lane| {
             let (queue, jobs) = unbounded_channel();
             let task = run_lane(lane, jobs, real.clone(), injector.clone(), reports.clone());
             (queue, tokio::spawn(task))
@@ -127,9 +127,9 @@ impl Disk for TestDisk {
 
     fn close(&self, freed: Freed) {
         let Some(lanes) = self.lanes.lock().unwrap().take() else { return freed() };
-        let [log, read, work] = lanes.map(|(_, task)| task);
+        let [log, read, work, replay] = lanes.map(|(_, task)| task);
         tokio::spawn(async move {
-            let (real, ..) = tokio::try_join!(log, read, work).unwrap();
+            let (real, ..) = tokio::try_join!(log, read, work, replay).unwrap();
             let (closed, wait) = channel();
             real.close(Box::new(move || closed.send(()).unwrap()));
             wait.recv_timeout(TEST_TIMEOUT).expect("the real disk closes");
@@ -159,7 +159,7 @@ async fn run_lane(
         sleep(LATENCY + Duration::from_millis(extra_ms)).await;
         match lane {
             Lane::Log => wait_while(&faults.log_held).await,
-            Lane::Read | Lane::Work => faults.gate.pass().await,
+            Lane::Read | Lane::Work | Lane::Replay => faults.gate.pass().await,
         }
         let (reports, injector) = (reports.lock().await, injector.clone());
         let job = move |inner: &dyn Files| {

@@ -13,6 +13,7 @@ mod force;
 mod fork;
 mod member;
 mod older_copy;
+mod past;
 mod restore;
 mod retain;
 mod runtime;

@@ -90,6 +90,9 @@ impl Cluster {
         let nodes = agents.iter().map(|agent| agent.node).collect();
         self.agents_converge(agents).await?;
         self.check_presence_tracking(&nodes).await?;
+        for up in &members {
+            self.check_past_states(up, &events).await?;
+        }
         match members.as_slice() {
             [only] => self.check_offline_verify(only).await,
             _ => Ok(()),

@@ -19,6 +19,7 @@ mod gateways;
 mod machine;
 mod naming;
 mod operator;
+mod past;
 mod presence;
 mod retention;
 mod rollback;

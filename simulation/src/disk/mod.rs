@@ -45,17 +45,20 @@ type Handle = Yielder<(), Pause>;
 /// Maximum number of machines that a thread can simulate at once.
 pub const SEATS: usize = 8;
 
-type Slots = [&'static ScopedKey<Handle>; 3];
+type Slots = [&'static ScopedKey<Handle>; 4];
 
 macro_rules! seats {
-    ($($log:ident $read:ident $work:ident),*) => {
+    ($($log:ident $read:ident $work:ident $replay:ident),*) => {
         $(scoped_thread_local!(static $log: Handle); scoped_thread_local!(static $read: Handle);
-          scoped_thread_local!(static $work: Handle);)*
-        static SLOTS: [Slots; SEATS] = [$([&$log, &$read, &$work]),*];
+          scoped_thread_local!(static $work: Handle); scoped_thread_local!(static $replay: Handle);)*
+        static SLOTS: [Slots; SEATS] = [$([&$log, &$read, &$work, &$replay]),*];
     };
 }
 
-seats!(L0 R0 W0, L1 R1 W1, L2 R2 W2, L3 R3 W3, L4 R4 W4, L5 R5 W5, L6 R6 W6, L7 R7 W7);
+seats!(
+    L0 R0 W0 P0, L1 R1 W1 P1, L2 R2 W2 P2, L3 R3 W3 P3,
+    L4 R4 W4 P4, L5 R5 W5 P5, L6 R6 W6 P6, L7 R7 W7 P7
+);
 
 /// Identifies a lane by the machine's seat.
 type LaneKey = (usize, Lane);
@@ -70,11 +73,13 @@ thread_local! {
 }
 
 fn slot((seat, lane): LaneKey) -> &'static ScopedKey<Handle> {
-    let [log, read, work] = SLOTS.get(seat % SEATS).copied().unwrap_or([&L0, &R0, &W0]);
+    let [log, read, work, replay] =
+        SLOTS.get(seat % SEATS).copied().unwrap_or([&L0, &R0, &W0, &P0]);
     match lane {
         Lane::Log => log,
         Lane::Read => read,
         Lane::Work => work,
+        Lane::Replay => replay,
     }
 }
 

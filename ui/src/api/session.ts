@@ -4,6 +4,7 @@
  */
 import { storeCreate, useStore } from "../lib/store";
 import { checkpointForget, checkpointNewest, checkpointParse, checkpointSeen } from "./checkpoint";
+import { atOf, pastShown, pathAt } from "./past";
 import { Problem, problemOf, problemRead } from "./problem";
 import {
   refreshTokenDrop,
@@ -74,7 +75,12 @@ export interface RequestOptions {
   ifMatch?: string;
   accept?: string;
   signal?: AbortSignal;
+  /** The moment of a read; empty for the present. The default is the moment that the web UI shows. */
+  at?: string;
 }
+
+/** The option of a read that has no past. */
+export const PRESENT = { at: "" } as const;
 
 type Method = "GET" | "POST" | "PUT" | "PATCH" | "DELETE";
 
@@ -93,10 +99,12 @@ async function send(method: Method, path: string, options: RequestOptions): Prom
   const init: RequestInit = { method, headers, cache: "no-store", credentials: "omit" };
   if (options.body !== undefined) init.body = JSON.stringify(options.body);
   if (options.signal) init.signal = options.signal;
-  const response = await fetch(BASE + path, init).catch((error) =>
+  const at = method === "GET" ? (options.at ?? atOf(pastShown.get())) : "";
+  const response = await fetch(BASE + (at ? pathAt(path, at) : path), init).catch((error) =>
     Promise.reject(aborted(error) ? error : problemOf(error)),
   );
-  checkpointSeen(checkpointParse(response.headers.get("Cvlan-Checkpoint")));
+  // The checkpoint of a past moment says nothing about the end of the log.
+  if (!at) checkpointSeen(checkpointParse(response.headers.get("Cvlan-Checkpoint")));
   controllerVersion.set(response.headers.get("Cvlan-Version") ?? controllerVersion.get());
   return response;
 }
@@ -195,7 +203,7 @@ export function renew(): Promise<void> {
  */
 export async function passwordChange(oldPassword: string, newPassword: string): Promise<void> {
   // Detects an expired session before the password changes.
-  const me = filled(USER, (await requestJson<User>("GET", "/me")).body);
+  const me = filled(USER, (await requestJson<User>("GET", "/me", PRESENT)).body);
   const change = async () => {
     const body: PasswordChangeRequest = { oldPassword, newPassword };
     const failed = await send("POST", "/me/password", { body }).then(

@@ -133,6 +133,7 @@ describe("nodes", () => {
   it("are refetched if only the controller knows whether a new one matches", () => {
     expect(folded("nodes", [TENANT_ID, CVLAN_ID, "web"], [node], [nodeCreated(11, "n2")])).toBeUndefined();
     expect(folded("nodes", NODES, [node], [nodeCreated(11, "n2")], { complete: false })).toBeUndefined();
+    expect(folded("nodes", NODES, [node], [nodeCreated(11, "n2", { restored: {} })])).toBeUndefined();
   });
 });
 
@@ -149,6 +150,11 @@ describe("tokens", () => {
           ...{ createdAt: TIME, revision: "11" },
         },
       ],
+    ],
+    [
+      "not used by a restored node",
+      nodeCreated(11, "n2", { enrolment: { tokenId: "token-1" }, restored: {} }),
+      [token],
     ],
     ["used", nodeCreated(11, "n2", { enrolment: { tokenId: "token-1" } }), [{ ...token, uses: 1 }]],
     ["revoked", event(11, { token: { deleted: { tokenId: "token-1" } } }), []],

@@ -23,7 +23,7 @@ import { mayReadCluster } from "./user/model";
 /** Debounce interval. */
 const DEBOUNCE_MS = 150;
 
-const CLUSTER: readonly Target[] = [
+const clusterPages = (): Target[] => [
   { kind: "page", name: "Controllers", more: "cluster, members, quorum, log", href: routeHref(ROUTE_CLUSTER) },
   { kind: "page", name: "Vrouters", more: "gateways", href: routeHref(ROUTE_VROUTERS) },
 ];
@@ -72,7 +72,7 @@ export function GoTo({ user, tenant, onClose }: GoToProps) {
   const answer = useQuestionResult(tenant, text);
   const progress = useFound(answer ? "" : text, tenants);
   const parts = partsOf(text);
-  const places = [...(mayReadCluster(user) ? CLUSTER : []), ...(tenants ?? []).map(tenantTarget)];
+  const places = [...(mayReadCluster(user) ? clusterPages() : []), ...(tenants ?? []).map(tenantTarget)];
   const found = [...places.filter((place) => targetMatches(place, parts)), ...(progress?.targets ?? [])];
   const targets = answer?.targets ?? found;
   const shown = targets.slice(0, TARGETS_MAX);

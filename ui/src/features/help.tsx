@@ -9,7 +9,7 @@ const KEYS = [
   ["Delete", "Delete the machine or the selection"],
   ["N", "Add a machine, or a rule on the Access rules page"],
   ["Ctrl Enter", "Save the rule"],
-  ["Esc", "Go back, close the dialog or clear the filter"],
+  ["Esc", "Go back, close the dialog, clear the filter or return to now"],
   ["?", "Show keyboard shortcuts"],
 ] as const;
 

@@ -1,13 +1,15 @@
 /** The nouns of the log. The Networks page shows their sections in this order. */
+
 import type { LogEvent } from "../api/types";
 import type { Folds } from "../live/fold";
 import { apiKeyFold } from "./api-key/model";
+import { pendingFold } from "./change/model";
 import { cvlanFold } from "./cvlan/model";
 import { CvlanSection } from "./cvlan/section";
 import { gatewayFold, gatewaysFold } from "./gateway";
 import { GROUP_NOUN } from "./group";
 import { nodeFold } from "./node/model";
-import { nodeGroupsFold, nodeHistoryFold } from "./node/related";
+import { nodeGroupsFold } from "./node/related";
 import type { Noun } from "./noun";
 import { POLICY_NOUN } from "./policy";
 import { rolloutFold, rolloutsFold } from "./rollout/model";
@@ -24,7 +26,7 @@ const NOUNS = {
   tenant: { folds: { tenants: tenantFold } },
   cvlan: { folds: { cvlans: cvlanFold }, section: CvlanSection },
   node: {
-    folds: { nodes: nodeFold, "node-groups": nodeGroupsFold, "node-history": nodeHistoryFold },
+    folds: { nodes: nodeFold, "node-groups": nodeGroupsFold },
   },
   route: ROUTE_NOUN,
   site: SITE_NOUN,
@@ -37,6 +39,7 @@ const NOUNS = {
   member: {},
   vrouter: { folds: { vrouters: vrouterFold, "vrouter-gateways": vrouterGatewayFold } },
   gateway: { folds: { gateway: gatewayFold, gateways: gatewaysFold } },
+  change: { folds: { "pending-changes": pendingFold } },
 } satisfies Partial<Record<keyof LogEvent, Noun>>;
 
 type NounName = keyof typeof NOUNS;

@@ -1,5 +1,7 @@
 /** Selects the page for a route, and sets the tab's title. */
+
 import { useEffect } from "react";
+import { isPast } from "../api/past";
 import type { Cvlan, Tenant, User } from "../api/types";
 import { Empty, Skeleton } from "../kit/panel";
 import { ProblemBox } from "../kit/problem";
@@ -31,6 +33,7 @@ import { useTenants } from "./tenant/api";
 import { FirstSteps } from "./tenant/first";
 import { landingHref, lastTenant } from "./tenant/landing";
 import { SectionsView } from "./tenant/view";
+import { NoPast } from "./time/unavailable";
 import { UsersView } from "./user/view";
 import { VRoutersView } from "./vrouter/view";
 
@@ -67,7 +70,7 @@ export function Router({ user, route }: RouterProps) {
     if (redirect) routeGo(redirect, true);
   }, [redirect]);
   if (redirect) return <Skeleton />;
-  if (route.tenant === ROUTE_CLUSTER) return <ClusterView user={user} />;
+  if (route.tenant === ROUTE_CLUSTER) return isPast() ? <NoPast /> : <ClusterView user={user} />;
   if (route.tenant === ROUTE_VROUTERS) return <VRoutersView user={user} />;
   if (route.tenant === ROUTE_USERS) return <UsersView user={user} />;
   if (route.tenant === ROUTE_API_KEYS) return <ApiKeysView user={user} />;
@@ -130,8 +133,12 @@ function Failed({ error, onRetry }: { error: unknown; onRetry: () => void }) {
 /** The URL refers to a resource that does not exist. */
 export function Gone({ what, href }: { what: string; href: string }) {
   return (
-    <Empty alone title={`There is no ${what}`}>
-      <p className="text-muted">It may have been deleted or renamed. The Events page shows when and by whom.</p>
+    <Empty alone title={isPast() ? `There was no ${what} at this time` : `There is no ${what}`}>
+      <p className="text-muted">
+        {isPast()
+          ? "It may have been created later, or it had another name."
+          : "It may have been deleted or renamed. The Events page shows when and by whom."}
+      </p>
       <a href={href} className="font-medium text-accent hover:underline touch:py-2.5">
         Back
       </a>

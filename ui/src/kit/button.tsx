@@ -5,6 +5,7 @@ const STYLES = {
   solid: "bg-solid text-on-solid hover:brightness-110 border-transparent",
   plain: "bg-panel text-text border-edge hover:bg-raised",
   quiet: "bg-transparent text-muted border-transparent hover:bg-raised hover:text-text",
+  link: "bg-transparent text-accent border-transparent hover:underline max-h-6",
   danger: "bg-bad-solid text-on-solid hover:brightness-110 border-transparent",
 } as const;
 

@@ -123,8 +123,8 @@ interface FormDialogProps extends DialogProps {
   askReason?: boolean;
   /** Why the controller would reject the action. If set, it replaces the form. */
   refusal?: ReactNode;
-  /** If it throws, the dialog stays open and shows the problem. */
-  onSubmit: (reason: string) => Promise<void>;
+  /** If it throws, the dialog stays open and shows the problem. After "retry" it accepts another submission. */
+  onSubmit: (reason: string) => Promise<unknown>;
 }
 
 export function FormDialog(props: FormDialogProps) {
@@ -138,7 +138,7 @@ export function FormDialog(props: FormDialogProps) {
     setBusy(true);
     setError(undefined);
     try {
-      await onSubmit(reason.trim());
+      if ((await onSubmit(reason.trim())) === "retry") setBusy(false);
     } catch (problem) {
       setError(problem);
       setBusy(false);

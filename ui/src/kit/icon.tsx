@@ -2,6 +2,7 @@
 const PATHS = {
   plus: "M8 3.5v9M3.5 8h9",
   minus: "M3.5 8h9",
+  tilde: "M3.2 9.2C4.4 6 6.4 6.4 8 8s3.6 2 4.8-1.2",
   close: "m4.5 4.5 7 7m0-7-7 7",
   chevron: "m6 4 4 4-4 4",
   copy: "M6 6V3.5h6.5V10H10M3.5 6H10v6.5H3.5z",

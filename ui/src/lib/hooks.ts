@@ -31,12 +31,22 @@ function nowSubscribe(watcher: () => void): () => void {
   };
 }
 
+let pinned: number | undefined;
+
+/** Stops the clock of `useNow` and `useMinute`, so that a page of the past shows the ages and expiries of its time. */
+export function clockPin(time: number | undefined): void {
+  pinned = time;
+}
+
 /** The time, once a second, for components that show an age. */
-export const useNow = () => useSyncExternalStore(nowSubscribe, () => now);
+export const useNow = () => useSyncExternalStore(nowSubscribe, () => pinned ?? now);
+
+/** As `useNow`, but also the present on a page of the past. */
+export const useWallClock = () => useSyncExternalStore(nowSubscribe, () => now);
 
 const MINUTE_MS = 60_000;
 /** The time, once a minute, for long lists. */
-export const useMinute = () => useSyncExternalStore(nowSubscribe, () => now - (now % MINUTE_MS));
+export const useMinute = () => useSyncExternalStore(nowSubscribe, () => pinned ?? now - (now % MINUTE_MS));
 
 /** Returns a function with a stable identity that calls the latest `action`, for memo() components. */
 export function useStableCallback<A extends unknown[]>(action: (...args: A) => void): (...args: A) => void {

@@ -1,6 +1,7 @@
 /**
  * The route is the URL fragment: #/TENANT/CVLAN/NODE, by name. Other pages start with ~, which no name does:
- * #/~cluster, #/TENANT/~access. List parameters follow a question mark.
+ * #/~cluster, #/TENANT/~access. List parameters follow a question mark. The parameter `at` selects a past moment,
+ * and every link keeps it.
  */
 import { useSyncExternalStore } from "react";
 
@@ -47,10 +48,27 @@ export function routeParse(hash: string): Route {
   return { tenant: part(0), cvlan: part(1), node: part(2), query: rest.join("?") };
 }
 
+const AT = "at";
+
+/** Empty for the present. */
+export const momentOf = ({ query }: Pick<Route, "query">) => new URLSearchParams(query).get(AT) ?? "";
+
+const momentShown = () => momentOf(routeParse(globalThis.location?.hash ?? ""));
+
+/** The same page at another moment. The default is the moment of the current URL. */
+export function routeAt(href: string, at = momentShown()): string {
+  const params = new URLSearchParams(routeParse(href).query);
+  params.delete(AT);
+  if (at) params.set(AT, at);
+  return `${href.split("?")[0] || "#/"}${params.size > 0 ? `?${params}` : ""}`;
+}
+
 export function routeHref(tenant = "", cvlan = "", node = "", query: Readonly<Record<string, string>> = {}): string {
   const parts = [tenant, cvlan, node].map(encodeURIComponent);
   while (parts.length > 0 && parts.at(-1) === "") parts.pop();
-  const asked = new URLSearchParams(Object.entries(query).filter(([, value]) => value !== ""));
+  const asked = new URLSearchParams(
+    Object.entries({ ...query, [AT]: momentShown() }).filter(([, value]) => value !== ""),
+  );
   return `#/${parts.join("/")}${asked.size > 0 ? `?${asked}` : ""}`;
 }
 

@@ -17,6 +17,8 @@ interface Known {
   name: string;
   noun: NounKnown | undefined;
   isDeleted: boolean;
+  /** The event that last created or deleted it. A revert creates a deleted resource again, with the same id. */
+  seq: number;
 }
 
 const things = new Map<string, Known>();
@@ -31,7 +33,7 @@ const nounKnown = (noun: string) => NOUNS.find((each) => noun === each || noun =
 function learn(noun: NounKnown | undefined, id: string | undefined, name: string | undefined): boolean {
   const before = id ? things.get(id) : undefined;
   if (!id || !name || before?.name === name) return false;
-  things.set(id, { name, noun: noun ?? before?.noun, isDeleted: before?.isDeleted ?? false });
+  things.set(id, { name, noun: noun ?? before?.noun, isDeleted: before?.isDeleted ?? false, seq: before?.seq ?? 0 });
   if (things.size > DIRECTORY_MAX) {
     const oldest = things.keys().next().value;
     if (oldest !== undefined) things.delete(oldest);
@@ -72,7 +74,10 @@ export function directoryLearnEvent(event: LogEvent): void {
       const id = (fact as Record<string, string>)[`${noun}Id`] ?? "";
       if (learn(nounKnown(noun), id, displayName(noun, fact))) isNew = true;
       const known = things.get(id);
-      if (known && DELETED.includes(verb)) things.set(id, { ...known, isDeleted: true });
+      const [isDeleted, seq] = [DELETED.includes(verb), Number(event.seq)];
+      if (!known || seq < known.seq || !(isDeleted || verb === "created")) continue;
+      things.set(id, { ...known, isDeleted, seq });
+      if (known.isDeleted !== isDeleted) isNew = true;
     }
   }
   if (isNew) changed();

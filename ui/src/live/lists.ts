@@ -73,18 +73,14 @@ export function syncLists(client: QueryClient, folds: Folds, recent: () => reado
         states.delete(nodeId);
         states.set(nodeId, update);
       }
-      for (const nodeId of states.keys()) {
-        if (states.size <= PRESENCE_MAX) break;
-        states.delete(nodeId);
-      }
+      evictOldest(states);
+      // A restored node has the id of a deleted one, and must not inherit its presence.
+      for (const { node } of events) if (node?.deleted) online.delete(node.deleted.nodeId);
       for (const [nodeId, state] of presence) {
         online.delete(nodeId);
         online.set(nodeId, state.online);
       }
-      for (const nodeId of online.keys()) {
-        if (online.size <= PRESENCE_MAX) break;
-        online.delete(nodeId);
-      }
+      evictOldest(online);
       for (const { queryKey } of client.getQueryCache().getAll()) {
         if (presence.size > 0 && hasOtherFaults(client.getQueryData(queryKey), queryKey, presence))
           refresher.schedule(queryKey);
@@ -116,6 +112,13 @@ export function syncLists(client: QueryClient, folds: Folds, recent: () => reado
       refresher.stop();
     },
   };
+}
+
+function evictOldest(byNode: Map<string, unknown>): void {
+  for (const nodeId of byNode.keys()) {
+    if (byNode.size <= PRESENCE_MAX) break;
+    byNode.delete(nodeId);
+  }
 }
 
 /** Returns true if the cached faults may be stale. */

@@ -155,6 +155,15 @@ export function liveStart(client: QueryClient, folds: Folds): () => void {
   };
 }
 
+/** A page of the past has no event stream. Its lists only teach the directory their names. */
+export function pastStart(client: QueryClient, folds: Folds): () => void {
+  const lists = syncLists(client, folds, () => []);
+  return () => {
+    lists.stop();
+    reset();
+  };
+}
+
 /** Reads events from before the oldest one here. */
 export async function olderLoad(): Promise<void> {
   for (let tries = 0; tries < OLDER_TRIES; tries += 1) {

@@ -14,6 +14,8 @@
 use crate::Global;
 use crate::api::context_store::{Context, Store};
 use crate::api::older_controller::{self, is_unknown_request};
+use crate::api::past::{Moment, at_refused, explain_unresolved};
+use crate::api::rollback_timer::{path_with_timer, record_timer};
 use crate::clock::now_s;
 use crate::failure::Failure;
 use crate::output::print::print_message;
@@ -70,6 +72,8 @@ pub struct ApiResponse {
     pub body: Value,
     /// `Cvlan-Complete-From`: the first event that a filtered page covers.
     pub complete_from: u64,
+    /// `Cvlan-Checkpoint` and `Cvlan-Time`; empty if absent.
+    position: (String, String),
 }
 
 /// Returns the key in `CVLAN_API_KEY`, or an empty string if it is unset.
@@ -94,8 +98,12 @@ pub struct Client {
     pub context: Context,
     /// Takes precedence over the context's session; empty if unset.
     api_key: String,
+    /// `--at`.
+    at: Option<String>,
     reason: String,
     if_revision: Option<u64>,
+    /// The rollback timer of the next write, in seconds.
+    pub confirm_within: Option<u64>,
     no_timeout: bool,
     /// Whether the warning that the context cannot be saved has been printed.
     save_warning_shown: bool,
@@ -146,8 +154,10 @@ impl Client {
             store: None,
             context,
             api_key: String::new(),
+            at: global.at.clone(),
             reason: String::new(),
             if_revision: None,
+            confirm_within: global.confirm_within,
             no_timeout: false,
             save_warning_shown: false,
         })
@@ -174,7 +184,22 @@ impl Client {
 
     /// Like `get`, but also returns the relevant headers.
     pub async fn read(&mut self, path: &str) -> Result<ApiResponse, Failure> {
-        self.send(Method::GET, path, None).await
+        // The caller's own account has no past.
+        let moment = if path == "/me" { None } else { self.resolve_moment().await? };
+        let Some(moment) = moment else { return self.send(Method::GET, path, None).await };
+        let separator = if path.contains('?') { '&' } else { '?' };
+        let path = format!("{path}{separator}at={}", encoded(&moment.parameter()));
+        self.send(Method::GET, &path, None).await
+    }
+
+    /// Returns the moment of `--at`. Only the first call of a command asks the controller.
+    pub async fn resolve_moment(&mut self) -> Result<Option<&'static Moment>, Failure> {
+        let (Some(at), None) = (&self.at, Moment::pinned()) else { return Ok(Moment::pinned()) };
+        let path = format!("/tenants?limit=1&at={}", encoded(at));
+        let response = self.send(Method::GET, &path, None).await;
+        let (checkpoint, time) =
+            response.map_err(|e| explain_unresolved(e, &self.context.url))?.position;
+        Moment::pin(&checkpoint, &time).map(Some)
     }
 
     pub async fn post(&mut self, path: &str, body: Option<Value>) -> Result<Value, Failure> {
@@ -226,9 +251,13 @@ impl Client {
         path: &str,
         body: Option<Value>,
     ) -> Result<ApiResponse, Failure> {
+        if method != Method::GET && self.at.is_some() {
+            return Err(at_refused());
+        }
         self.ensure_access_token().await?;
         let mut key =
             if method == Method::GET { String::new() } else { generate_idempotency_key()? };
+        let path = &path_with_timer(self.confirm_within, &method, path)?;
         let (mut retries, mut renewed) = (0, false);
         let mut first_failure = None;
         loop {
@@ -378,12 +407,15 @@ impl Client {
     }
 
     async fn read_response(&mut self, response: Response) -> Result<ApiResponse, Failure> {
+        record_timer(&response);
         let status = response.status();
         let text = |r: &Response, name: &str| {
             r.headers().get(name).and_then(|v| v.to_str().ok()).map(str::to_owned)
         };
         let (retry_after, checkpoint) =
             (text(&response, "retry-after"), text(&response, CHECKPOINT));
+        let time = text(&response, "cvlan-time").unwrap_or_default();
+        let position = (checkpoint.clone().unwrap_or_default(), time);
         let complete_from =
             text(&response, "cvlan-complete-from").and_then(|v| v.parse().ok()).unwrap_or(1);
         let body = read_body(response, BODY_MAX)
@@ -401,7 +433,7 @@ impl Client {
             body => serde_json::from_slice(body)
                 .map_err(|_| Failure::from_response(&self.context.url, status, b"", None))?,
         };
-        Ok(ApiResponse { body, complete_from })
+        Ok(ApiResponse { body, complete_from, position })
     }
 
     /// Logs in and saves the session.
@@ -563,6 +595,9 @@ impl Client {
 
     /// Sends a GET whose response is read in chunks.
     pub async fn stream(&mut self, path: &str, accept: &str) -> Result<Response, Failure> {
+        if self.at.is_some() {
+            return Err(at_refused());
+        }
         self.ensure_access_token().await?;
         let build_request = |client: &Self| {
             let request =
@@ -623,19 +658,6 @@ pub async fn next_chunk(stream: &mut Response) -> Result<Option<impl AsRef<[u8]>
         Ok(chunk_result) => chunk_result.map_err(|e| e.to_string()),
         Err(_) => Err(format!("no data received for {} s", STREAM_IDLE_TIMEOUT.as_secs())),
     }
-}
-
-/// The error for a lost response that carried a secret, which the controller returns only once.
-pub fn secret_lost(delete: &str, created: Option<&Value>) -> Failure {
-    let id = created
-        .and_then(|created| created.get("id"))
-        .map(|id| id.as_str().map_or_else(|| id.to_string(), str::to_owned));
-    Failure::new(
-        "secret_lost",
-        "the resource was created, but the response with its secret was lost, and the secret is \
-         shown only once",
-    )
-    .hint(format!("{delete} {} --yes, then create a new one", id.unwrap_or_default()))
 }
 
 /// A random `Idempotency-Key`.

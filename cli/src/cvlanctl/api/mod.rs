@@ -3,4 +3,6 @@
 pub mod client;
 pub mod context_store;
 pub mod older_controller;
+pub mod past;
+pub mod rollback_timer;
 pub mod target;

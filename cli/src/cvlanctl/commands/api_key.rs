@@ -1,13 +1,13 @@
 //! `cvlanctl api-key …`: manages tenant and cluster API keys for scripts.
 
 use crate::Global;
-use crate::api::client::{Client, secret_lost};
+use crate::api::client::Client;
 use crate::api::target::{DeleteArgs, Target, find, find_for_delete};
 use crate::commands::revocation::{Creator, Revoke};
 use crate::commands::tenant::Filter;
 use crate::commands::token::{creator, parse_seconds};
 use crate::commands::user::Role;
-use crate::failure::Failure;
+use crate::failure::{Failure, secret_lost};
 use crate::output::print::{
     Column, Format, Names, Noun, document, lines, print_message, text, time,
 };

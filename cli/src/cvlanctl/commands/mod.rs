@@ -2,10 +2,12 @@
 
 pub mod account;
 pub mod api_key;
+pub mod change_plan;
 pub mod cluster;
 pub mod consequences;
 pub mod context;
 pub mod cvlan;
+pub mod diff;
 pub mod event;
 pub mod gateway;
 pub mod group;
@@ -13,10 +15,13 @@ pub mod history;
 pub mod listing;
 pub mod log;
 pub mod node;
+pub mod pending_change;
 pub mod policy;
+pub mod revert;
 pub mod revocation;
 pub mod rollout;
 pub mod route;
+pub mod settings;
 pub mod site;
 pub mod status;
 pub mod support_bundle;

@@ -2,6 +2,8 @@
 
 use crate::Global;
 use crate::api::client::Client;
+pub use crate::clock::duration;
+use crate::commands::pending_change::status_fields;
 use crate::failure::Failure;
 use crate::output::print::{Format, document, lines, number, print_details, text};
 use cvlan_core::name::plural;
@@ -76,6 +78,7 @@ pub async fn run(global: &Global) -> Result<(), Failure> {
             if let Some(view) = cluster.get("postgres").filter(|view| !view.is_null()) {
                 fields.push(("postgres", postgres(view, seq(&text(&cluster, "checkpoint")))));
             }
+            fields.extend(status_fields(&mut client, global).await);
             print_details(&fields)
         }
     }
@@ -156,6 +159,7 @@ async fn tenant(mut client: Client, global: &Global, me: &Value) -> Result<(), F
                 let tests = plural(failing as usize, "failing policy test");
                 fields.push(("WARNING", format!("{tests}; run `cvlanctl policy check`")));
             }
+            fields.extend(status_fields(&mut client, global).await);
             print_details(&fields)
         }
     }
@@ -170,15 +174,5 @@ fn digest(cluster: &Value) -> String {
     match number(cluster, "digestSeq") {
         0 => "none yet; create one with `cvlanctl log checkpoint`".to_owned(),
         seq => format!("{} at event {seq}", text(cluster, "digest")),
-    }
-}
-
-/// Formats a duration in its two largest units.
-pub fn duration(seconds: u64) -> String {
-    match seconds {
-        0..60 => format!("{seconds} s"),
-        60..3600 => format!("{} min", seconds / 60),
-        3600..86_400 => format!("{} h {} min", seconds / 3600, seconds % 3600 / 60),
-        _ => format!("{} d {} h", seconds / 86_400, seconds % 86_400 / 3600),
     }
 }

@@ -1,11 +1,11 @@
 //! `cvlanctl vrouter …`
 
 use crate::Global;
-use crate::api::client::{Client, LIST_MAX, secret_lost, segment};
+use crate::api::client::{Client, LIST_MAX, segment};
 use crate::api::target::{DeleteArgs, Target, find, find_exact, find_for_delete};
 use crate::commands::consequences::Consequences;
 use crate::commands::token::parse_seconds;
-use crate::failure::Failure;
+use crate::failure::{Failure, secret_lost};
 use crate::output::print::{
     Column, Format, Names, Noun, document, lines, print_message, text, time,
 };

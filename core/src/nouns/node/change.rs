@@ -8,6 +8,7 @@ use crate::nouns::device::exit;
 use crate::nouns::device::normalize_tags;
 use crate::nouns::gateway::no_gateway;
 use crate::rejection::{Rejection, level_needed};
+use crate::state::pending_change::check_not_provisional;
 use crate::state::{Node, Reached, State, Status, TenantState};
 use cvlan_proto::v1::{self, node_event::Kind};
 
@@ -36,6 +37,9 @@ pub(crate) fn decide_update(
     } = request;
     let (node_id, mut kinds) = (node.id.text(), Vec::new());
     let name = name.as_deref().map_or(Ok(None), |name| new_name(tenant, node, name))?;
+    if status.as_deref() == Some(node.status.as_str()) {
+        check_not_provisional(&tenant.pending_changes, &node.id, "status")?;
+    }
     let status = status.as_deref().map_or(Ok(None), |status| new_status(node, status))?;
     let through_gateway = through_gateway
         .map_or(Ok(None), |through| new_through_gateway(tenant, ctx, node, through))?;

@@ -557,6 +557,7 @@ fn node_of(stamp: Stamp, tenant: TenantId, e: &v1::NodeCreated) -> Node {
         os: e.os.as_str().into(),
         agent_version: e.agent_version.as_str().into(),
     });
+    let restored = e.restored.unwrap_or_default();
     Node {
         id: NodeId::of(&e.node_id),
         tenant,
@@ -572,19 +573,19 @@ fn node_of(stamp: Stamp, tenant: TenantId, e: &v1::NodeCreated) -> Node {
         enrolment: enrolment.map(Arc::new),
         reached: Reached::of(e.through_gateway(), e.gateway()),
         details: NodeDetails::from_event(e),
-        created_ms: stamp.time_ms,
+        created_ms: restored.created_at.as_ref().map_or(stamp.time_ms, timestamp_ms),
         updated_ms: stamp.time_ms,
         revision: stamp.seq,
         peer_revision: stamp.seq,
         described_revision: stamp.seq,
         full_map_before: stamp.seq,
-        certs_valid_from_ms: 0,
+        certs_valid_from_ms: restored.certs_valid_from.as_ref().map_or(0, timestamp_ms),
     }
 }
 
 fn apply_created(state: &mut State, stamp: Stamp, tenant: TenantId, e: &v1::NodeCreated) {
     let node = node_of(stamp, tenant, e);
-    if let Some(x) = &e.enrolment
+    if let (Some(x), None) = (&e.enrolment, &e.restored)
         && let Some(tenant) = state.tenant_mut(tenant)
     {
         let token = TokenId::of(&x.token_id);

@@ -120,6 +120,8 @@ pub struct Metrics {
     pub relay_bytes: AtomicU64,
     /// Packets dropped because their receiver was too slow.
     pub relay_dropped: AtomicU64,
+    /// Unconfirmed changes that this member rolled back as the leader.
+    pub changes_expired: AtomicU64,
     /// Rejected registrations, by error code.
     registrations_refused: Mutex<BTreeMap<&'static str, u64>>,
 }

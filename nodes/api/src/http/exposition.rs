@@ -121,6 +121,7 @@ impl Snapshot {
             ("cvlan_history_from_seq", raft.history_from),
             ("cvlan_feature_level", u64::from(raft.feature_level)),
             ("cvlan_snapshot_seq", raft.snapshot_seq.unwrap_or_default()),
+            ("cvlan_past_states", raft.past_stretches as u64),
             ("cvlan_disk_full", one(self.disk_full)),
             ("cvlan_disk_stalled", one(raft.disk_stalled)),
             ("cvlan_backup_failing", one(self.backup_fails)),
@@ -162,7 +163,7 @@ pub fn render(snapshot: &Snapshot) -> String {
     if let Some(status) = &snapshot.postgres {
         postgres(&mut out, status, snapshot.head.checkpoint());
     }
-    totals(&mut out, &snapshot.metrics, snapshot.raft.not_allowed);
+    totals(&mut out, &snapshot.metrics, &snapshot.raft);
     requests(&mut out, &snapshot.metrics);
     let raft = &snapshot.raft;
     for (name, counts, scale) in [
@@ -177,7 +178,7 @@ pub fn render(snapshot: &Snapshot) -> String {
     out
 }
 
-fn totals(out: &mut String, metrics: &Metrics, not_allowed: u64) {
+fn totals(out: &mut String, metrics: &Metrics, raft: &Status) {
     let labelled = |label: &'static str, names: &'static [&'static str], counts: &[AtomicU64]| {
         let each = names.iter().zip(counts);
         let each = each.map(|(name, count)| (format!("{label}=\"{name}\""), count.load(Relaxed)));
@@ -190,10 +191,12 @@ fn totals(out: &mut String, metrics: &Metrics, not_allowed: u64) {
         ("cvlan_writes_total", labelled("outcome", &OUTCOMES, &metrics.writes)),
         ("cvlan_sync_frames_total", labelled("kind", &SENT, &metrics.sent)),
         ("cvlan_registrations_refused_total", refused.collect()),
-        ("cvlan_members_not_allowed_total", one(not_allowed)),
+        ("cvlan_members_not_allowed_total", one(raft.not_allowed)),
+        ("cvlan_past_replayed_events_total", one(raft.past_events)),
         ("cvlan_tls_handshakes_failed_total", one(metrics.handshakes_failed.load(Relaxed))),
         ("cvlan_connections_refused_total", one(metrics.connections_over_limit.load(Relaxed))),
         ("cvlan_rate_limited_total", one(metrics.rate_limited.load(Relaxed))),
+        ("cvlan_changes_rolled_back_total", one(metrics.changes_expired.load(Relaxed))),
         ("cvlan_relay_bytes_total", one(metrics.relay_bytes.load(Relaxed))),
         ("cvlan_relay_dropped_total", one(metrics.relay_dropped.load(Relaxed))),
     ] {

@@ -33,3 +33,7 @@ pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key
 pub const FORWARDED: HeaderName = HeaderName::from_static("cvlan-forwarded");
 /// `true` on a replayed response.
 pub const REPLAYED: HeaderName = HeaderName::from_static("idempotency-replayed");
+/// The id of the pending change that a write has started or joined.
+pub const PENDING_CHANGE: HeaderName = HeaderName::from_static("cvlan-pending-change");
+/// The time at which that change is rolled back unless it is confirmed.
+pub const CONFIRM_BY: HeaderName = HeaderName::from_static("cvlan-confirm-by");

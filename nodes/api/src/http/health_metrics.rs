@@ -51,6 +51,17 @@ fn rollouts(out: &mut String, state: &State) {
     }
 }
 
+fn pending_changes(out: &mut String, state: &State) {
+    let mut tenants = state.tenants.values().filter(|t| !t.pending_changes.is_empty()).peekable();
+    if tenants.peek().is_some() {
+        header(out, "cvlan_changes_pending");
+    }
+    for tenant in tenants {
+        let (tenant, count) = (&tenant.record.slug, tenant.pending_changes.len());
+        let _ = writeln!(out, "cvlan_changes_pending{{tenant=\"{tenant}\"}} {count}");
+    }
+}
+
 /// Writes the health metrics.
 pub(super) fn health(out: &mut String, state: &State) {
     header(out, "cvlan_machines");
@@ -60,6 +71,7 @@ pub(super) fn health(out: &mut String, state: &State) {
     }
     gateways(out, state);
     rollouts(out, state);
+    pending_changes(out, state);
     let mut tenants = state.tenants.values().filter(|tenant| !tenant.routes.is_empty()).peekable();
     if tenants.peek().is_some() {
         header(out, "cvlan_networks_unreachable");

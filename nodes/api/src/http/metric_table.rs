@@ -33,6 +33,10 @@ metrics! {
         "Expiry time of each certificate that this controller presents.";
     gauge "cvlan_certificate_lifetime_seconds" ["for"]
         "Length of each certificate's validity period.";
+    gauge "cvlan_changes_pending" ["tenant"]
+        "Changes that await confirmation, for each tenant that has any.";
+    counter "cvlan_changes_rolled_back_total" []
+        "Unconfirmed changes that this controller rolled back as the leader.";
     gauge "cvlan_clock_offset_ms" []
         "The clock of most voters minus this controller's; 0 if this clock is right.";
     histogram "cvlan_commit_seconds" []
@@ -89,6 +93,10 @@ metrics! {
         "Nodes of all tenants.";
     gauge "cvlan_nodes_online" []
         "Nodes connected to this controller.";
+    counter "cvlan_past_replayed_events_total" []
+        "Events replayed for queries of the past.";
+    gauge "cvlan_past_states" []
+        "Separately loaded past states in memory, at most 4. Each is about as large as the current state.";
     gauge "cvlan_peer_behind_entries" ["member"]
         "Entries that another cluster member lacks. Only on the leader.";
     gauge "cvlan_peer_heard_ms" ["member"]

@@ -7,6 +7,7 @@ use crate::http::peer::certificates;
 use crate::process::config::Options;
 use crate::security::ca::LiveCertificate;
 use crate::service::certificates::{acme, ca, step_ca};
+use crate::service::change::pending;
 use crate::service::gateway::failover;
 use crate::service::{
     App, api_key, archive, backup, disk, partition, policy, presence, rollout, sinks, token,
@@ -51,6 +52,7 @@ pub fn start(app: &Arc<App>, options: &Options, certs: Certificates) -> Vec<Join
         tokio::spawn(presence::expire(app.clone(), options.presence_expiry)),
         tokio::spawn(failover::run_failover(app.clone())),
         tokio::spawn(policy::run_expiry(app.clone())),
+        tokio::spawn(pending::run_timers(app.clone())),
         tokio::spawn(rollout::run_rollouts(app.clone())),
         tokio::spawn(partition::watch(app.clone(), options.presence_expiry)),
         tokio::spawn(disk::watch(app.clone())),

@@ -8,6 +8,7 @@ use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::{bytes, uuid_sorted};
 use crate::service::list::ListRequest;
+use crate::service::read_time::ReadTime;
 use crate::service::{App, Caller, Output};
 use cvlan_core::api_key::{
     ApiKey, ApiKeyCommand, REPORTED_MAX, api_key_encode, api_key_unknown, secret_hash,
@@ -38,18 +39,19 @@ pub async fn list(
 ) -> Result<Output<v1::ApiKeyList>, Problem> {
     let query = list_params.query(None)?;
     let mut page = app.page(list_params, move |views| views.api_keys(tenant, &query)).await?;
-    let head = app.log.head();
+    let head = list_params.head(app);
     for item in &mut page.body.items {
         if let Some(key) = head.state.api_keys.get(ApiKeyId::of(&item.id)) {
-            *item = key_to_proto(app, &head.state, key);
+            *item = key_to_proto(app, &head.state, list_params.time, key);
         }
     }
     Ok(page.map(|p| v1::ApiKeyList { items: p.items, next_cursor: p.next_cursor }))
 }
 
 /// Converts a key to its API form, adding its creator and any use not yet recorded in the log.
-fn key_to_proto(app: &App, state: &State, key: &ApiKey) -> v1::ApiKey {
-    let used_ms = key.used_ms.max(app.security.auth.api_key_uses.last_ms(key.id));
+fn key_to_proto(app: &App, state: &State, time: ReadTime, key: &ApiKey) -> v1::ApiKey {
+    let unrecorded_ms = time.is_present().then(|| app.security.auth.api_key_uses.last_ms(key.id));
+    let used_ms = key.used_ms.max(unrecorded_ms.unwrap_or_default());
     let created_by = (!key.creator.is_nil()).then(|| v1::Maker {
         id: key.creator.text(),
         name: key.creator_name.to_string(),
@@ -57,7 +59,7 @@ fn key_to_proto(app: &App, state: &State, key: &ApiKey) -> v1::ApiKey {
         kind: "user".to_owned(),
     });
     let last_used_at = (used_ms > 0).then(|| timestamp(used_ms));
-    v1::ApiKey { created_by, last_used_at, ..key.to_proto(now_ms()) }
+    v1::ApiKey { created_by, last_used_at, ..key.to_proto(time.clock_ms()) }
 }
 
 fn find<'s>(state: &'s State, tenant: TenantId, name: &str) -> Result<&'s Arc<ApiKey>, Problem> {
@@ -68,11 +70,12 @@ fn find<'s>(state: &'s State, tenant: TenantId, name: &str) -> Result<&'s Arc<Ap
 pub fn get(
     app: &App,
     head: &Head<State>,
+    time: ReadTime,
     tenant: TenantId,
     name: &str,
 ) -> Result<Output<v1::ApiKey>, Problem> {
     let key = find(&head.state, tenant, name)?;
-    Ok(Output::read(head, key_to_proto(app, &head.state, key)).revision(key.revision.0))
+    Ok(Output::read(head, key_to_proto(app, &head.state, time, key)).revision(key.revision.0))
 }
 
 /// Creates a key and returns it with its secret.
@@ -98,7 +101,7 @@ pub async fn create(
     let head = app.log.head();
     let key = head.state.api_keys.get(id).ok_or_else(api_key_unknown)?;
     let body = v1::ApiKeyCreateResponse {
-        api_key: Some(key_to_proto(app, &head.state, key)),
+        api_key: Some(key_to_proto(app, &head.state, ReadTime::Present, key)),
         secret: api_key_encode(&secret),
         shown_once: false,
     };

@@ -1,15 +1,14 @@
 //! Lists the consequences of a deletion, for clients to show before asking for confirmation.
 //! Nothing is written.
 
-use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
+use crate::service::read_time::ReadTime;
 use crate::service::{App, Caller, Output, cvlan, group, lineage, node, route, user};
 use cvlan_core::State;
 use cvlan_core::api_key::api_key_unknown;
 use cvlan_core::consequence::Consequences;
 use cvlan_core::gateway::no_gateway;
 use cvlan_core::id::{ApiKeyId, Key, TenantId, UserId};
-use cvlan_core::machine::present_ms;
 use cvlan_core::node::NODES_CHANGED_MAX;
 use cvlan_core::state::TenantState;
 use cvlan_core::vrouter::vrouter_unknown;
@@ -19,15 +18,16 @@ use std::collections::BTreeSet;
 
 type Listed = Result<Output<v1::ConsequenceList>, Problem>;
 
-fn empty(head: &Head<State>) -> Consequences<'_> {
-    Consequences::new(&head.state, present_ms(head.time_ms, now_ms()))
+fn empty(head: &Head<State>, time: ReadTime) -> Consequences<'_> {
+    Consequences::new(&head.state, time.present_ms(head.time_ms))
 }
 
 fn list(
     head: &Head<State>,
+    time: ReadTime,
     fill: impl FnOnce(&mut Consequences<'_>),
 ) -> Output<v1::ConsequenceList> {
-    let mut found = empty(head);
+    let mut found = empty(head, time);
     fill(&mut found);
     Output::read(head, found.finish())
 }
@@ -45,41 +45,45 @@ pub fn of_nodes(
     }
     let ids = body.nodes.iter().map(|name| node::find(tenant, name).map(|node| node.id));
     let ids = ids.collect::<Result<BTreeSet<_>, _>>()?;
-    Ok(list(head, |found| match body.disable {
+    Ok(list(head, ReadTime::Present, |found| match body.disable {
         true => found.disable_nodes(tenant, &ids),
         false => found.delete_nodes(tenant, &ids),
     }))
 }
 
 /// The consequences of deleting a CVLAN with all its nodes.
-pub fn of_cvlan(head: &Head<State>, tenant: &TenantState, name: &str) -> Listed {
+pub fn of_cvlan(head: &Head<State>, time: ReadTime, tenant: &TenantState, name: &str) -> Listed {
     let cvlan = &cvlan::find(tenant, name)?.record;
-    Ok(list(head, |found| found.delete_cvlan(tenant, cvlan)))
+    Ok(list(head, time, |found| found.delete_cvlan(tenant, cvlan)))
 }
 
-pub fn of_gateway(head: &Head<State>, tenant: &TenantState, name: &str) -> Listed {
+pub fn of_gateway(head: &Head<State>, time: ReadTime, tenant: &TenantState, name: &str) -> Listed {
     let cvlan = &cvlan::find(tenant, name)?.record;
     let gateway = tenant.gateways.get(&cvlan.id).ok_or_else(|| no_gateway(&cvlan.name))?;
-    Ok(list(head, |found| found.delete_gateway(tenant, gateway)))
+    Ok(list(head, time, |found| found.delete_gateway(tenant, gateway)))
 }
 
-pub fn of_group(head: &Head<State>, tenant: &TenantState, name: &str) -> Listed {
+pub fn of_group(head: &Head<State>, time: ReadTime, tenant: &TenantState, name: &str) -> Listed {
     let id = group::find(tenant, name)?.id;
-    Ok(list(head, |found| found.delete_group(tenant, id)))
+    Ok(list(head, time, |found| found.delete_group(tenant, id)))
 }
 
-pub fn of_route(head: &Head<State>, tenant: &TenantState, name: &str) -> Listed {
+pub fn of_route(head: &Head<State>, time: ReadTime, tenant: &TenantState, name: &str) -> Listed {
     let route = route::find(tenant, name)?;
-    Ok(list(head, |found| found.delete_route(tenant, route)))
+    Ok(list(head, time, |found| found.delete_route(tenant, route)))
 }
 
-pub fn of_tenant(head: &Head<State>, tenant: &TenantState) -> Output<v1::ConsequenceList> {
-    list(head, |found| found.delete_tenant(tenant))
+pub fn of_tenant(
+    head: &Head<State>,
+    time: ReadTime,
+    tenant: &TenantState,
+) -> Output<v1::ConsequenceList> {
+    list(head, time, |found| found.delete_tenant(tenant))
 }
 
-pub fn of_vrouter(head: &Head<State>, name: &str) -> Listed {
+pub fn of_vrouter(head: &Head<State>, time: ReadTime, name: &str) -> Listed {
     let id = head.state.vrouter_find(name).ok_or_else(vrouter_unknown)?.id;
-    Ok(list(head, |found| found.delete_vrouter(id)))
+    Ok(list(head, time, |found| found.delete_vrouter(id)))
 }
 
 /// The consequences of deleting a user, who may already be deleted. A nil tenant means a global
@@ -91,7 +95,7 @@ pub async fn of_user(
     tenant: TenantId,
     name: &str,
 ) -> Listed {
-    let mut found = empty(head);
+    let mut found = empty(head, ReadTime::Present);
     let creator = match user::find(&head.state, tenant, name) {
         Ok(user) => {
             found.delete_user(user);
@@ -115,5 +119,12 @@ pub async fn of_api_key(
         Some(key) => Some(Key::ApiKey(tenant, key.id)),
         None => lineage::recorded(app, Key::ApiKey(tenant, ApiKeyId::of(name))).await?,
     };
-    lineage::list(app, caller, head, creator.ok_or_else(api_key_unknown)?, empty(head)).await
+    lineage::list(
+        app,
+        caller,
+        head,
+        creator.ok_or_else(api_key_unknown)?,
+        empty(head, ReadTime::Present),
+    )
+    .await
 }

@@ -30,9 +30,10 @@ pub fn from_actor(actor: &Actor) -> Option<v1::Maker> {
 }
 
 /// Returns the creators of these resources by resource id, as far back as the audit log goes. Takes
-/// the caller's tenant.
+/// the caller's tenant. A creator that `state` lacks is marked as deleted.
 pub async fn of(
     app: &App,
+    state: &State,
     tenant: TenantId,
     ids: impl Iterator<Item = Uuid>,
 ) -> Result<BTreeMap<Uuid, v1::Maker>, Problem> {
@@ -40,7 +41,7 @@ pub async fn of(
     if ids.is_empty() {
         return Ok(found);
     }
-    let mut creators = CreatorResolver::new(app);
+    let mut creators = CreatorResolver::new(app, state);
     for creation in creation_events(app, tenant, ids).await? {
         found.insert(creation.id, creators.resolve(&creation).await?);
     }
@@ -49,9 +50,14 @@ pub async fn of(
 
 /// The creator of one resource, or `None` if the view fails. Clients read a resource before they
 /// revoke it, so that read must not depend on the view.
-pub async fn of_one(app: &App, tenant: TenantId, id: Option<Uuid>) -> Option<v1::Maker> {
+pub async fn of_one(
+    app: &App,
+    state: &State,
+    tenant: TenantId,
+    id: Option<Uuid>,
+) -> Option<v1::Maker> {
     let id = id?;
-    match of(app, tenant, std::iter::once(id)).await {
+    match of(app, state, tenant, std::iter::once(id)).await {
         Ok(mut creators) => creators.remove(&id),
         Err(problem) => {
             tracing::warn!("cannot show the creator of {id}: {}", problem.detail);
@@ -93,17 +99,18 @@ async fn creation_events(
 /// Finds the names of actors. A deleted actor costs one read of the log.
 pub(super) struct CreatorResolver<'a> {
     app: &'a App,
+    state: &'a State,
     cached: BTreeMap<Uuid, v1::Maker>,
 }
 
 impl<'a> CreatorResolver<'a> {
-    pub(super) fn new(app: &'a App) -> Self {
-        Self { app, cached: BTreeMap::new() }
+    pub(super) fn new(app: &'a App, state: &'a State) -> Self {
+        Self { app, state, cached: BTreeMap::new() }
     }
 
     pub(super) async fn resolve(&mut self, creation: &Creation) -> Result<v1::Maker, Problem> {
         let cached = self.cached.get(&creation.actor).cloned();
-        let found = cached.or_else(|| existing_creator(&self.app.log.head().state, creation));
+        let found = cached.or_else(|| existing_creator(self.state, creation));
         let creator = match found {
             Some(creator) => creator,
             None => deleted_creator(self.app, creation).await?,

@@ -6,7 +6,7 @@
 use crate::base::problem::Problem;
 use crate::service::{App, Caller, Output};
 use cvlan_core::State;
-use cvlan_core::auth::access::{Permission, permit};
+use cvlan_core::auth::access::Permission;
 use cvlan_core::id::Seq;
 use cvlan_core::policy::selector::Term;
 use cvlan_core::sentence::name_in;
@@ -27,8 +27,7 @@ pub async fn list(
     tenant: &TenantState,
 ) -> Result<Output<v1::DeletedNameList>, Problem> {
     let (state, policy) = (&head.state, tenant.policy());
-    let shows_users =
-        permit(state, &caller.actor(), Permission::UsersRead, tenant.record.id).is_ok();
+    let shows_users = caller.has_permission(Permission::UsersRead, tenant.record.id);
     let mut deleted = BTreeMap::new();
     let rules = policy.rules.values().map(|rule| &rule.pairs);
     for pairs in rules.chain(policy.tests.iter().map(|test| &test.pairs)) {
@@ -44,7 +43,11 @@ pub async fn list(
     }
     let mut items = Vec::with_capacity(deleted.len());
     for (id, selector) in deleted {
-        let name = if items.len() < NAMES_MAX { last_name(app, caller, id).await? } else { None };
+        let name = if items.len() < NAMES_MAX {
+            last_name(app, caller, head.seq, id).await?
+        } else {
+            None
+        };
         let last_selector =
             selector.replace(&id.to_string(), &name.unwrap_or_else(|| id.to_string()));
         items.push(v1::DeletedName { selector, last_selector });
@@ -52,9 +55,14 @@ pub async fn list(
     Ok(Output::read(head, v1::DeletedNameList { items }))
 }
 
-async fn last_name(app: &App, caller: &Caller, id: Uuid) -> Result<Option<String>, Problem> {
+async fn last_name(
+    app: &App,
+    caller: &Caller,
+    last: Seq,
+    id: Uuid,
+) -> Result<Option<String>, Problem> {
     let namings =
-        app.read_view(caller.session.tenant(), move |views| views.name_events(id, Seq(u64::MAX)));
+        app.read_view(caller.session.tenant(), move |views| views.name_events(id, Seq(last.0 + 1)));
     for seq in namings.await? {
         if let Some((_, name)) = app.retained_event(seq).await?.as_ref().and_then(name_in) {
             return Ok(Some(name.to_owned()));

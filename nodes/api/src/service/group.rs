@@ -24,7 +24,7 @@ pub async fn list(
 ) -> Result<Output<v1::GroupList>, Problem> {
     let (tenant, query) = (tenant.record.id, request.query(None)?);
     let mut page = app.page(request, move |views| views.groups(tenant, &query)).await?;
-    let head = app.log.head();
+    let head = request.head(app);
     let groups = head.state.tenants.get(&tenant).map(|tenant| &tenant.groups);
     for item in &mut page.body.items {
         if let Some(group) = groups.and_then(|groups| groups.get(&GroupId::of(&item.id))) {
@@ -69,7 +69,7 @@ pub fn members(
     name: &str,
 ) -> Result<Output<v1::GroupMemberList>, Problem> {
     let mut items = find(tenant, name)?.members(&head.state);
-    if check_users_read(caller, head, tenant.record.id).is_err() {
+    if !caller.has_permission(Permission::UsersRead, tenant.record.id) {
         items.retain(|member| member.kind == "node");
     }
     Ok(Output::read(head, v1::GroupMemberList { items }))

@@ -57,7 +57,10 @@ pub(super) async fn list(
     let (state, own_id) = (head.state.clone(), caller.actor().uuid());
     let read = move |views: &Views| walk(views, &state, creator.uuid(), own_id);
     let lineage = app.read_view(caller.session.tenant(), read).await?;
-    let (mut creator_names, mut tokens) = (creator::CreatorResolver::new(app), BTreeMap::new());
+    // The view may name a creator that is newer than `head`.
+    let latest = app.log.head();
+    let (mut creator_names, mut tokens) =
+        (creator::CreatorResolver::new(app, &latest.state), BTreeMap::new());
     let creations = lineage.grants.iter().filter(|(grant, _)| grant.verb == "created");
     let created: BTreeSet<Uuid> = creations.map(|(grant, _)| grant.creation.id).collect();
     for (grant, through_user) in &lineage.grants {

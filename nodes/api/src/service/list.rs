@@ -1,16 +1,17 @@
 //! Parameters and paging common to all lists: `limit`, `cursor`, `sort`, `q` and each resource's
 //! own filters.
 
-use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
+use crate::service::read_time::ReadTime;
 use crate::service::{App, Output};
-use cvlan_core::Rules;
 use cvlan_core::id::{Seq, TenantId};
 use cvlan_core::machine::StateMachine;
 use cvlan_core::state::TenantState;
-use cvlan_projections::{LIMIT_DEFAULT, LIMIT_MAX, Page, Query, Views};
+use cvlan_core::{Rules, State};
+use cvlan_projections::{LIMIT_DEFAULT, LIMIT_MAX, ListSource, Page, Query, Views};
 use cvlan_proto::v1::Event;
-use cvlan_raft::HistoryError;
+use cvlan_raft::{Head, HistoryError};
+use std::sync::Arc;
 
 /// A request's query parameters, in order.
 #[derive(Clone, Debug, Default)]
@@ -52,15 +53,24 @@ impl Params {
 }
 
 /// A request for a list.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct ListRequest {
     /// Recognised parameters only.
     pub params: Params,
     /// The caller's tenant; nil = global.
     pub tenant: TenantId,
+    pub time: ReadTime,
+    /// The state to list if `time` is in the past.
+    pub past: Option<Arc<Head<State>>>,
 }
 
 impl ListRequest {
+    /// The state that completes a page's rows. Call it after reading the page, because the views
+    /// may be ahead of an earlier head.
+    pub fn head(&self, app: &App) -> Arc<Head<State>> {
+        self.past.clone().unwrap_or_else(|| app.log.head())
+    }
+
     /// Converts the request to a view query, resolving `cvlan` in the tenant.
     pub fn query(&self, tenant: Option<&TenantState>) -> Result<Query, Problem> {
         let text = |name: &str| self.params.get(name).unwrap_or_default().to_owned();
@@ -77,7 +87,7 @@ impl ListRequest {
             sort: text("sort"),
             limit: self.params.limit()?,
             cursor: text("cursor"),
-            now_ms: now_ms(),
+            now_ms: self.time.clock_ms(),
         })
     }
 }
@@ -107,14 +117,21 @@ impl App {
     }
 
     /// Reads one page of a view once it has caught up with the local state. That covers this
-    /// controller's acknowledged writes and the caller's checkpoint.
+    /// controller's acknowledged writes and the caller's checkpoint. A page of the past is computed
+    /// from its state, in the same queue.
     pub async fn page<T: Send + 'static>(
         &self,
         request: &ListRequest,
-        read: impl FnOnce(&Views) -> Result<Page<T>, cvlan_projections::Error> + Send + 'static,
+        read: impl FnOnce(ListSource<'_>) -> Result<Page<T>, cvlan_projections::Error> + Send + 'static,
     ) -> Result<Output<Page<T>>, Problem> {
-        let page = self.read_view(request.tenant, read).await?;
+        let page = match request.past.clone() {
+            None => self.read_view(request.tenant, |views| read(ListSource::Views(views))).await?,
+            Some(head) => {
+                let scan = move |_: &Views| read(ListSource::State(&head.state, head.checkpoint()));
+                self.views.read(request.tenant, scan).await?
+            }
+        };
         let (at, total) = (page.checkpoint, Some(page.total));
-        Ok(Output { body: page, at, time_ms: self.log.head().time_ms, revision: None, total })
+        Ok(Output { body: page, at, time_ms: request.head(self).time_ms, revision: None, total })
     }
 }

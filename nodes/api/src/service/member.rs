@@ -48,11 +48,14 @@ pub async fn list(
     let ids = waiting.map(|member| MemberId(member.id).uuid());
     let mut warnings = warnings::warnings(app);
     // Operators need this list most when the views are down, so their error is only a warning here.
-    let creators = creator::of(app, TenantId::default(), ids).await.unwrap_or_else(|problem| {
-        warnings
-            .push(format!("cannot show the creators of unused join tokens: {}", problem.detail));
-        Default::default()
-    });
+    let creators =
+        creator::of(app, &head.state, TenantId::default(), ids).await.unwrap_or_else(|problem| {
+            warnings.push(format!(
+                "cannot show the creators of unused join tokens: {}",
+                problem.detail
+            ));
+            Default::default()
+        });
     for member in &mut items {
         member.created_by = creators.get(&MemberId(member.id).uuid()).cloned();
     }
@@ -64,7 +67,7 @@ pub async fn list(
 pub async fn get(app: &App, head: &Head<State>, name: &str) -> Result<Output<v1::Member>, Problem> {
     let member = head.state.member_find(name).ok_or_else(member_unknown)?;
     let waiting = (!member.has_joined()).then(|| member.id.uuid());
-    let created_by = creator::of_one(app, TenantId::default(), waiting).await;
+    let created_by = creator::of_one(app, &head.state, TenantId::default(), waiting).await;
     let body = v1::Member { created_by, ..describe(app, head, &app.log.status(), member) };
     Ok(Output::read(head, body).revision(member.revision.0))
 }

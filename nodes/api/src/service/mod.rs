@@ -12,6 +12,7 @@ pub mod archive;
 pub mod backup;
 pub mod certificates;
 pub mod chain;
+pub mod change;
 pub mod cluster_key;
 pub mod consequence;
 pub mod creator;
@@ -23,19 +24,23 @@ pub mod duplicate_identity;
 pub mod event;
 pub mod gateway;
 pub mod group;
+pub mod history;
 pub mod lineage;
 pub mod list;
 pub mod member;
 pub mod node;
 pub mod partition;
 pub mod parts;
+pub mod past;
 pub mod policy;
 pub mod presence;
 pub mod proof;
 pub mod read_consistency;
+pub mod read_time;
 pub mod refusals;
 pub mod register;
 pub mod replay;
+pub mod rollback_timer;
 pub mod rollout;
 pub mod route;
 pub mod sentence;
@@ -59,12 +64,16 @@ use crate::cluster::views::ViewFeed;
 use crate::security::auth::Session;
 use crate::service::parts::{Copies, Lifecycle, Peers, Quotas, Security, Site};
 use crate::service::policy::findings::FindingsCache;
+use crate::service::read_time::ReadTime;
 use crate::service::refusals::Refusals;
-use cvlan_core::id::{Checkpoint, CommandId, MemberId, Seq};
+use crate::service::rollback_timer::RollbackTimer;
+use cvlan_core::auth::access::{Permission, allowed};
+use cvlan_core::id::{Checkpoint, CommandId, MemberId, Seq, TenantId};
 use cvlan_core::idempotency::Idempotency;
 use cvlan_core::machine::{Context, StateMachine};
 use cvlan_core::name::text_check;
 use cvlan_core::rejection::{Kind, level_needed};
+use cvlan_core::rules::LEVEL_8;
 use cvlan_core::{Actor, Command, CommandEnvelope, Meta, Rejection, Rules, State};
 use cvlan_raft::{CommandResponse, Head, WriteError};
 use std::net::IpAddr;
@@ -105,7 +114,10 @@ pub struct App {
 /// The authenticated caller and its request's metadata.
 #[derive(Clone, Debug)]
 pub struct Caller {
+    /// Always from the present state, even if the request reads the past.
     pub session: Session,
+    /// `?at=`.
+    pub read_time: ReadTime,
     /// The request id assigned by the listener.
     pub request_id: String,
     /// The reason given by the caller.
@@ -116,12 +128,18 @@ pub struct Caller {
     pub if_revision: Option<u64>,
     /// `Idempotency-Key`, and the request that it applies to.
     pub idempotency: Option<Idempotency>,
+    pub timer: RollbackTimer,
 }
 
 impl Caller {
     /// The actor recorded in commands.
     pub fn actor(&self) -> Actor {
         self.session.principal.actor()
+    }
+
+    /// Checks the caller's present role. A past state may lack the caller, or have another role.
+    pub fn has_permission(&self, permission: Permission, tenant: TenantId) -> bool {
+        allowed(self.session.principal.role(), self.session.tenant(), permission, tenant)
     }
 }
 
@@ -170,13 +188,18 @@ impl App {
         Ok(level_needed(self.log.head().feature_level, level)?)
     }
 
-    /// Executes a caller's command.
+    /// Executes a caller's command, with the rollback timer that the caller requested.
     pub async fn write(
         &self,
         caller: &Caller,
         command: Command,
     ) -> Result<CommandResponse<Rules>, Problem> {
-        self.command(Self::meta(caller)?, command).await
+        if caller.timer.within_s.is_some() {
+            self.require_level(LEVEL_8)?;
+        }
+        let response = self.command(Self::meta(caller)?, caller.timer.wrap(command)).await?;
+        caller.timer.record(&response.events);
+        Ok(response)
     }
 
     /// Returns the state that a caller's command would produce, without writing.
@@ -203,7 +226,8 @@ impl App {
             level: head.feature_level,
             supported_level: Rules::LEVEL,
         };
-        let command = CommandEnvelope { meta: Self::meta(caller)?, command };
+        let command =
+            CommandEnvelope { meta: Self::meta(caller)?, command: caller.timer.wrap(command) };
         let mut after = head.clone();
         let events = Rules::decide(&after.state, &context, &command)?;
         events.iter().for_each(|event| Rules::apply(&mut after.state, event));

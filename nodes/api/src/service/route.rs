@@ -31,7 +31,7 @@ pub async fn list(
 ) -> Result<Output<v1::RouteList>, Problem> {
     let (tenant, query) = (tenant.record.id, request.query(Some(tenant))?);
     let mut page = app.page(request, move |views| views.routes(tenant, &query)).await?;
-    let head = app.log.head();
+    let head = request.head(app);
     if let Some(tenant) = head.state.tenants.get(&tenant) {
         for item in &mut page.body.items {
             if let Some(route) = tenant.routes.get(&RouteId::of(&item.id)) {

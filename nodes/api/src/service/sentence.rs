@@ -4,7 +4,9 @@ use crate::base::problem::Problem;
 use crate::service::App;
 use cvlan_core::State;
 use cvlan_core::id::{Seq, TenantId};
+use cvlan_core::rules::tenant_of;
 use cvlan_core::sentence::Names;
+use cvlan_projections::{ChangeFilter, Views};
 use cvlan_proto::v1::{Event, Sentence};
 use cvlan_raft::Head;
 use serde::Serialize;
@@ -13,6 +15,8 @@ use uuid::Uuid;
 
 /// Maximum number of reads from the audit view and the log for one page. Further resources get their current name or id.
 const READS_MAX: usize = 1_024;
+/// Maximum number of policy changes that are searched for the previous values of a rule.
+const POLICY_EVENTS_MAX: usize = 64;
 
 /// An event as the API shows it. The sentence is no field of `Event`, whose bytes are hashed.
 #[derive(Serialize)]
@@ -48,6 +52,10 @@ impl Describer {
 
     pub async fn describe(&mut self, app: &App, event: &Event) -> Sentence {
         let head = app.log.head();
+        if let Err(problem) = self.look_up_rules(app, event).await {
+            tracing::debug!(code = problem.code, "cannot look up a rule for an event");
+            self.reads_left = 0;
+        }
         while let Some(id) = self.names.missing(event) {
             let mut learn = |head: &Head<State>| self.names.learn_unchanged(&head.state, event, id);
             if self.earlier.as_deref().is_some_and(&mut learn) || learn(&head) {
@@ -85,6 +93,25 @@ impl Describer {
             self.names.learn(event);
         }
         Ok(is_found)
+    }
+
+    /// Learns the previous values of the rules that an event edits or removes.
+    async fn look_up_rules(&mut self, app: &App, event: &Event) -> Result<(), Problem> {
+        if !self.names.lacks_rules(event) || !self.spend_read() {
+            return Ok(());
+        }
+        let id = Some(tenant_of(event).0);
+        let filter = ChangeFilter { noun: Some("policy"), id, ..ChangeFilter::default() };
+        let earlier = Seq(1)..=Seq(event.seq.saturating_sub(1));
+        let read = move |views: &Views| views.changes(&filter, &earlier, POLICY_EVENTS_MAX);
+        for seq in app.read_view(self.reader, read).await? {
+            if !self.names.lacks_rules(event) || !self.spend_read() {
+                break;
+            }
+            let Some(earlier) = app.retained_event(seq).await? else { break };
+            self.names.learn_rules(&earlier);
+        }
+        Ok(())
     }
 
     fn spend_read(&mut self) -> bool {

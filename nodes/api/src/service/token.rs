@@ -6,6 +6,7 @@ use crate::base::random::uuid;
 use crate::base::urls::is_local;
 use crate::security::cluster_keys::purpose;
 use crate::service::list::ListRequest;
+use crate::service::read_time::ReadTime;
 use crate::service::{App, Caller, Output, creator};
 use cvlan_core::cvlan::cvlan_unknown;
 use cvlan_core::id::TokenId;
@@ -34,14 +35,14 @@ pub async fn list(
     let (tenant, query) = (tenant.record.id, list_params.query(Some(tenant))?);
     let mut page = app.page(list_params, move |v| v.tokens(tenant, &query)).await?;
     let ids = page.body.items.iter().map(|token| TokenId::of(&token.id).0);
-    let creators = creator::of(app, list_params.tenant, ids).await?;
-    let head = app.log.head();
+    let head = list_params.head(app);
+    let creators = creator::of(app, &head.state, list_params.tenant, ids).await?;
     let tenant = head.state.tenants.get(&tenant);
     for token in &mut page.body.items {
         if let Some(tenant) = tenant
             && let Some(current) = tenant.tokens.get(&TokenId::of(&token.id))
         {
-            *token = tenant.token_proto(current, now_ms());
+            *token = tenant.token_proto(current, list_params.time.clock_ms());
         }
         token.created_by = creators.get(&TokenId::of(&token.id).0).cloned();
     }
@@ -57,12 +58,13 @@ fn find<'a>(tenant: &'a TenantState, id: &str) -> Result<&'a Token, Problem> {
 pub async fn get(
     app: &App,
     head: &Head<State>,
+    time: ReadTime,
     tenant: &TenantState,
     id: &str,
 ) -> Result<Output<v1::Token>, Problem> {
     let token = find(tenant, id)?;
-    let created_by = creator::of_one(app, tenant.record.id, Some(token.id.0)).await;
-    let body = v1::Token { created_by, ..tenant.token_proto(token, now_ms()) };
+    let created_by = creator::of_one(app, &head.state, tenant.record.id, Some(token.id.0)).await;
+    let body = v1::Token { created_by, ..tenant.token_proto(token, time.clock_ms()) };
     Ok(Output::read(head, body).revision(token.revision.0))
 }
 

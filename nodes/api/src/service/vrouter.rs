@@ -14,10 +14,10 @@ use crate::service::certificates::node::GRACE_MS;
 use crate::service::certificates::restored_ca::may_have_lost_issuer;
 use crate::service::certificates::step_ca::{Holder, issue};
 use crate::service::list::Params;
+use crate::service::read_time::ReadTime;
 use crate::service::{App, Caller, Output, creator};
 use cvlan_core::crypto::ca::CaLearner;
 use cvlan_core::id::{TenantId, VRouterId};
-use cvlan_core::machine::present_ms;
 use cvlan_core::rules::{GATEWAYS_LEVEL, timestamp, timestamp_ms};
 use cvlan_core::vrouter::{
     VRouter, VRouterCommand, secret_hash, vrouter_token_make, vrouter_token_parse, vrouter_unknown,
@@ -39,18 +39,19 @@ const DEFAULT_LIFETIME_S: u64 = 3600;
 pub async fn list(
     app: &App,
     head: &Head<State>,
+    time: ReadTime,
     params: &Params,
 ) -> Result<Output<v1::VRouterList>, Problem> {
     let (state, q) = (&head.state, params.get("q").unwrap_or_default());
     let found =
         state.vrouters.values().filter(|v| v.name.contains(q) || v.id.text().starts_with(q));
-    let mut items: Vec<_> = found.map(|vrouter| vrouter_info(app, state, vrouter)).collect();
+    let mut items: Vec<_> = found.map(|vrouter| vrouter_info(app, state, time, vrouter)).collect();
     items.sort_by(|a, b| a.name.cmp(&b.name));
     let total = items.len() as u64;
     items.truncate(params.limit()?);
     let waiting = items.iter().filter(|vrouter| vrouter.joined_at.is_none());
     let ids = waiting.map(|vrouter| VRouterId::of(&vrouter.id).0);
-    let creators = creator::of(app, TenantId::default(), ids).await?;
+    let creators = creator::of(app, state, TenantId::default(), ids).await?;
     for vrouter in &mut items {
         vrouter.created_by = creators.get(&VRouterId::of(&vrouter.id).0).cloned();
     }
@@ -61,25 +62,28 @@ pub async fn list(
 pub async fn get(
     app: &App,
     head: &Head<State>,
+    time: ReadTime,
     name: &str,
 ) -> Result<Output<v1::VRouter>, Problem> {
     let vrouter = head.state.vrouter_find(name).ok_or_else(vrouter_unknown)?;
     let waiting = vrouter.joined.is_none().then_some(vrouter.id.0);
-    let created_by = creator::of_one(app, TenantId::default(), waiting).await;
-    let body = v1::VRouter { created_by, ..vrouter_info(app, &head.state, vrouter) };
+    let created_by = creator::of_one(app, &head.state, TenantId::default(), waiting).await;
+    let body = v1::VRouter { created_by, ..vrouter_info(app, &head.state, time, vrouter) };
     Ok(Output::read(head, body).revision(vrouter.revision.0))
 }
 
 /// Converts a vrouter to its API form, with its presence. The leader uses heartbeats; other members
 /// use the log.
-fn vrouter_info(app: &App, state: &State, vrouter: &VRouter) -> v1::VRouter {
+fn vrouter_info(app: &App, state: &State, time: ReadTime, vrouter: &VRouter) -> v1::VRouter {
     let mut vrouter_info = state.vrouter_proto(vrouter);
-    let present_ms = present_ms(app.log.head().time_ms, now_ms());
+    let present_ms = time.present_ms(app.log.head().time_ms);
     if vrouter.joined.is_none() && vrouter.admission.expires_ms <= present_ms {
         "expired".clone_into(&mut vrouter_info.state);
     }
     let seen = app.streams.vrouters.last_seen(vrouter.id, Instant::now());
-    if let Some((is_online, silence_ms)) = seen.filter(|_| vrouter.joined.is_some()) {
+    if let Some((is_online, silence_ms)) =
+        seen.filter(|_| vrouter.joined.is_some() && time.is_present())
+    {
         let last_seen = silence_ms.map(|ms| timestamp(now_ms().saturating_sub(ms)));
         vrouter_info.online = Some(is_online);
         vrouter_info.last_seen_at = last_seen.or(vrouter_info.last_seen_at).filter(|_| !is_online);

@@ -16,7 +16,7 @@ fn path(route: &Route, tenant: &str) -> String {
         route.path.replace("{t}", tenant).replace("{level}", "0").replace("{*tile}", "000.p/1");
     for name in [
         "cvlan", "node", "token", "user", "member", "group", "vrouter", "route", "site", "api_key",
-        "rollout",
+        "rollout", "change",
     ] {
         path = path.replace(&format!("{{{name}}}"), "00000000-0000-4000-8000-000000000000");
     }
@@ -247,6 +247,7 @@ fn sample(method: &Method, path: &str) -> Value {
         ("POST", "/tenants/{t}/policy/confirm" | "/tenants/{t}/policy/separate-routers") => {
             json!({})
         }
+        ("POST", "/tenants/{t}/apply") => json!({"settings": {"groups": {"applied": {}}}}),
         ("POST", "/tenants/{t}/routes") => json!({"prefix": "192.168.1.0/24", "via": "nas"}),
         ("PATCH", "/tenants/{t}/routes/{route}") => json!({"masquerade": false}),
         ("POST", "/tenants/{t}/sites") => crate::site::berlin("hub"),
@@ -285,6 +286,8 @@ async fn every_write_emits_its_declared_event() {
     // cluster key, which ends all sessions.
     let elsewhere = ["/log/repair-time", "/cluster/ca", "/cluster/ca/retire", "/cluster/key"];
     let here = ROUTES.iter().filter(|r| !r.audit.is_empty() && !elsewhere.contains(&r.path));
+    // `pending_change.rs` checks the events of pending changes.
+    let here = here.filter(|route| !route.path.contains("/pending-changes/"));
     // Rollouts need packages and connected agents: `rollout.rs` checks their events.
     for route in here.filter(|route| !route.audit.starts_with("rollout.")) {
         let what = format!("{} {}", route.method, route.path);
@@ -313,6 +316,7 @@ async fn every_write_emits_its_declared_event() {
         let before = controller.seq();
         let body = match route.path {
             "/auth/logout" => json!({"refreshToken": ended}),
+            "/tenants/{t}/revert" => json!({"event": before}),
             path => sample(&route.method, path),
         };
         let session = if route.path == "/me/password" { &own } else { &admin };
@@ -371,6 +375,7 @@ fn every_route_entry_is_complete() {
         let raft = route.path.ends_with("/promote") || route.path == "/cluster/transfer-leader";
         let login = ["/auth/login", "/auth/refresh"].contains(&route.path);
         let asks = ["/log/verify", "/tenants/{t}/policy/preview"].contains(&route.path)
+            || route.path == "/tenants/{t}/plan"
             || route.path.ends_with(":consequences");
         let reads = route.method == "GET" || login || asks || raft;
         assert_eq!(

@@ -126,6 +126,7 @@ async fn history_is_exported_before_trimming_and_reports_its_start() {
     let controller = stop_trimming(controller, Some(archive.path())).await;
     let (admin, kept) = (controller.admin().await, first(&controller));
     assert!(kept > 50, "{kept}");
+    admin.get("/tenants/t1?at=20").await.problem(410, "history_gone");
     rename(&admin).await;
     let mut due = 1;
     for path in files(archive.path()) {

@@ -18,6 +18,7 @@ mod machines;
 mod maps;
 mod page;
 mod pairs;
+mod past;
 mod policy;
 mod process;
 mod ready;
@@ -196,6 +197,7 @@ pub const FIGURES: &[Figure] = &[
     in_process("backup_p99", "us", None, None, ready::backup_p99),
     beside("start_ready", "s", None, None, ready::start_ready),
     beside("restore", "s", None, None, ready::restore),
+    beside("past", "ms", None, None, past::past),
     in_process("replay_apply", "events/s", None, None, replay::apply),
     in_process("replay_scan", "events/s", None, None, replay::scan),
     in_process("export_verify", "events/s", None, None, record::verify),

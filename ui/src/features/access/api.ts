@@ -20,7 +20,7 @@ const POLICY: Policy = {
   ...{ tenantId: "", rules: [], services: [], tests: [], revision: "0", enforced: true, warnings: [] },
 };
 const CHECK: PolicyCheck = { tests: [], warnings: [], enforced: true };
-const PREVIEW: PolicyPreview = {
+export const PREVIEW: PolicyPreview = {
   ...{ gains: [], losses: [], pairsGaining: "0", pairsLosing: "0", tests: [], enforced: true },
 };
 const REACH: PolicyReachList = { items: [], nextCursor: "" };

@@ -1,4 +1,4 @@
-/** A change of the rules is awaiting confirmation. Every page shows the time until its rollback. */
+/** A change of the rules is awaiting confirmation. This banner is for a change that has no entry in the pending changes. */
 import { useState } from "react";
 import type { Tenant } from "../../api/types";
 import type { Policy } from "../../gen/cvlan/v1/policy";

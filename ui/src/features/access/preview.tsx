@@ -153,7 +153,7 @@ interface CheckboxProps {
   onChange: (value: boolean) => void;
 }
 
-function Checkbox({ value, onChange, children }: CheckboxProps & { children: ReactNode }) {
+export function Checkbox({ value, onChange, children }: CheckboxProps & { children: ReactNode }) {
   return (
     <label className="mr-auto flex items-center gap-2 touch:min-h-11">
       <input

@@ -8,9 +8,10 @@ import { StateMark } from "../../kit/state";
 import { count } from "../../lib/format";
 import { useShortcut } from "../../lib/hooks";
 import { ROUTE_ACCESS, type Route, routeHref } from "../../lib/route";
+import { ChangeList } from "../change/list";
 import { GroupSection, groupAdd } from "../group";
 import { useRoutes } from "../route";
-import { mayManageNetworks } from "../user/model";
+import { mayManageNetworks, mayReadLog } from "../user/model";
 import { useCheck, usePolicy } from "./api";
 import { externalSelectors, routedPrefixes, subnetsOf } from "./external";
 import { selectorsKnown, useMachinesNamed } from "./known";
@@ -23,10 +24,17 @@ import { TestList } from "./tests";
 import { Warnings } from "./warnings";
 import { WhoReaches } from "./who";
 
-const TABS = { rules: "Rules", groups: "Groups", services: "Services", subnets: "Subnets", tests: "Tests" } as const;
+const TABS = {
+  rules: "Rules",
+  groups: "Groups",
+  services: "Services",
+  subnets: "Subnets",
+  tests: "Tests",
+  history: "History",
+} as const;
 type Tab = keyof typeof TABS;
 
-const NEW: Readonly<Record<Tab, string>> = {
+const NEW: Readonly<Partial<Record<Tab, string>>> = {
   rules: "Rule",
   groups: "Group",
   services: "Service",
@@ -37,10 +45,9 @@ const NEW: Readonly<Record<Tab, string>> = {
 /** The page needs only the prefixes of routes, and events update those. */
 const ROUTES_POLL_MS = 60_000;
 
-const tabOf = ({ query }: Route): Tab => {
-  const name = new URLSearchParams(query).get("show") ?? "";
-  return name in TABS ? (name as Tab) : "rules";
-};
+const HISTORY_STEP = 25;
+
+const tabsOf = (user: User) => (Object.keys(TABS) as Tab[]).filter((name) => name !== "history" || mayReadLog(user));
 
 interface ViewProps {
   user: User;
@@ -49,7 +56,8 @@ interface ViewProps {
 }
 
 export function AccessView({ user, tenant, route }: ViewProps) {
-  const tab = tabOf(route);
+  const tabs = tabsOf(user);
+  const tab = tabs.find((name) => name === new URLSearchParams(route.query).get("show")) ?? "rules";
   const policy = usePolicy(tenant.id);
   const check = useCheck(tenant.id).data?.items[0];
   const machines = useMachinesNamed(tenant);
@@ -64,6 +72,7 @@ export function AccessView({ user, tenant, route }: ViewProps) {
   const selectors = useMemo(() => selectorsKnown(machines, external), [machines, external]);
   // Without routes the mode has no effect.
   const showsMode = tab === "subnets" || (tab === "rules" && Boolean(routes?.length || rules?.routersNamed?.length));
+  const isPolicyTab = tab !== "groups" && tab !== "history";
   const added = mayWrite && rules ? NEW[tab] : undefined;
   const add = () => (tab === "groups" ? groupAdd({ user, tenant }) : onOpen({ what: "new" }));
   useShortcut("n", () => added && add());
@@ -73,7 +82,7 @@ export function AccessView({ user, tenant, route }: ViewProps) {
     known: { selectors, prefixes, ports: portsKnown(rules) },
     marked: new URLSearchParams(route.query).get("rule") ?? "",
   };
-  const totals = {
+  const totals: Partial<Record<Tab, number | undefined>> = {
     ...{ rules: rules?.rules.length, services: rules?.services.length, tests: rules?.tests.length },
     subnets: rules && subnetsOf(rules).length,
     groups: rules && machines.groups.length,
@@ -95,7 +104,7 @@ export function AccessView({ user, tenant, route }: ViewProps) {
         aria-label="Policy sections"
         className="flex shrink-0 flex-wrap gap-x-5 border-b px-4 phone:gap-x-1.5 phone:px-3"
       >
-        {(Object.keys(TABS) as Tab[]).map((name) => (
+        {tabs.map((name) => (
           <a
             key={name}
             href={routeHref(tenant.slug, ROUTE_ACCESS, "", { show: name === "rules" ? "" : name })}
@@ -110,16 +119,17 @@ export function AccessView({ user, tenant, route }: ViewProps) {
           </a>
         ))}
       </nav>
-      <div className="min-h-0 flex-1 overflow-auto">
-        {tab !== "groups" && tenant.nodeCount > 0 && <Warnings all={check?.warnings} className="border-b" />}
+      <div className="relative min-h-0 flex-1 overflow-auto">
+        {isPolicyTab && tenant.nodeCount > 0 && <Warnings all={check?.warnings} className="border-b" />}
         {showsMode && rules && <RoutersMode {...{ tenant, mayWrite }} policy={rules} />}
         {tab === "groups" && <GroupSection {...{ user, tenant }} />}
-        {tab !== "groups" && !lists && (policy.error ? <Failed {...policy} /> : <Skeleton rows={6} />)}
+        {isPolicyTab && !lists && (policy.error ? <Failed {...policy} /> : <Skeleton rows={6} />)}
         {tab === "rules" && lists && <RuleList {...lists} />}
         {tab === "services" && lists && <ServiceList {...lists} />}
         {tab === "subnets" && lists && <WhoReaches {...{ tenant, route }} known={external} />}
         {tab === "subnets" && lists && <SubnetList {...lists} />}
         {tab === "tests" && lists && <TestList {...lists} results={tests} />}
+        {tab === "history" && <ChangeList user={user} tenantId={tenant.id} kind="policy" step={HISTORY_STEP} />}
       </div>
     </>
   );

@@ -5,7 +5,7 @@ import { thingHref } from "./links";
 
 afterEach(directoryClear);
 
-it("a resource links to its page until it is deleted", () => {
+it("a resource links to its page unless it is deleted", () => {
   directoryLearnList("tenants", [{ id: TENANT_ID, slug: "acme" }]);
   directoryLearnList("vrouters", [{ id: "v", name: "edge" }]);
   for (const each of [cvlanCreated(1, CVLAN_ID, "prod"), nodeCreated(2, "web")]) directoryLearnEvent(each);
@@ -17,6 +17,9 @@ it("a resource links to its page until it is deleted", () => {
   // An older event that loads later must not restore the link.
   directoryLearnEvent(nodeCreated(2, "web", { name: "www" }));
   expect(href("web")).toBeUndefined();
+  directoryLearnEvent(nodeCreated(4, "web", { restored: {} }));
+  directoryLearnEvent(nodeDeleted(3, "web"));
+  expect(href("web")).toBe("#/acme/~/web");
 });
 
 it("a cluster-wide event links to the cluster-wide users", () => {

@@ -53,7 +53,7 @@ interface TimelineProps {
 }
 
 export function Timeline({ tenant, text }: TimelineProps) {
-  const { events, from, link } = useStore(live, (value) => value);
+  const { events, from } = useStore(live, (value) => value);
   const names = useStore(directoryVersion, (version) => version);
   const [shown, setShown] = useState(SHOWN_STEP);
   const [open, setOpen] = useState<number>();
@@ -88,24 +88,15 @@ export function Timeline({ tenant, text }: TimelineProps) {
         </Button>
       )}
       <section ref={scroller} className="h-full overflow-auto border-t" aria-label="Timeline, newest first">
-        {link === "denied" ? (
-          <p className="p-4 text-muted">
-            Your role cannot view events. Administrators and auditors can view them here or with{" "}
-            <code className="mono">cvlanctl events</code>.
-          </p>
-        ) : (
-          <>
-            <Lines lines={lines} open={open} onToggle={toggle} showTenant={!scope} />
-            <Tail
-              empty={lines.length === 0}
-              asked={asked !== ""}
-              begun={from <= 1}
-              hidden={lines.length >= shown}
-              full={events.length >= EVENTS_MAX}
-              onMore={() => setShown((before) => before + SHOWN_STEP)}
-            />
-          </>
-        )}
+        <Lines lines={lines} open={open} onToggle={toggle} showTenant={!scope} />
+        <Tail
+          empty={lines.length === 0}
+          asked={asked !== ""}
+          begun={from <= 1}
+          hidden={lines.length >= shown}
+          full={events.length >= EVENTS_MAX}
+          onMore={() => setShown((before) => before + SHOWN_STEP)}
+        />
       </section>
     </div>
   );
@@ -163,7 +154,7 @@ function Lines({ lines, open, onToggle, showTenant }: LinesProps) {
   );
 }
 
-const MARKS: Readonly<Record<string, string>> = {
+export const MARKS: Readonly<Record<string, string>> = {
   add: "bg-glow",
   change: "bg-accent",
   remove: "bg-bad",
@@ -220,7 +211,7 @@ const EventLine = memo(function EventLine({ event, seq, open, onToggle, showTena
 
 const TOKEN_CLASSES = { key: "text-accent", text: "text-ok", other: "text-warn", plain: "text-muted" } as const;
 
-function EventJson({ event }: { event: LogEvent }) {
+export function EventJson({ event }: { event: LogEvent }) {
   const json = JSON.stringify(event, null, 2);
   return (
     <div className="relative mx-4 mb-2.5 rounded-lg border bg-ground">

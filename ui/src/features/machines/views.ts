@@ -1,5 +1,5 @@
 /** A view is a named URL of the machine list. Saved views are in this browser's local storage. */
-import { type Route, routeHref, routeParse } from "../../lib/route";
+import { type Route, routeAt, routeHref, routeParse } from "../../lib/route";
 import { storeCreate, useStore } from "../../lib/store";
 
 export interface View {
@@ -38,18 +38,20 @@ const all = () => saved.get() ?? read();
 /** The views of a tenant, in the order in which they were saved. */
 export function useViews(tenant: string): readonly View[] {
   const views = useStore(saved, (value) => value) ?? read();
-  return views.filter(({ href }) => routeParse(href).tenant === tenant);
+  return views
+    .filter(({ href }) => routeParse(href).tenant === tenant)
+    .map((view) => ({ ...view, href: routeAt(view.href) }));
 }
 
-/** Replaces a view of the same name. */
+/** Replaces a view of the same name. A view has no moment. */
 export function viewSave(view: View): void {
   const isOther = ({ name, href }: View) =>
     name !== view.name || routeParse(href).tenant !== routeParse(view.href).tenant;
-  write([...all().filter(isOther), view].slice(-VIEWS_MAX));
+  write([...all().filter(isOther), { ...view, href: routeAt(view.href, "") }].slice(-VIEWS_MAX));
 }
 
 export const viewDelete = (view: View) =>
-  write(all().filter(({ name, href }) => name !== view.name || href !== view.href));
+  write(all().filter(({ name, href }) => name !== view.name || href !== routeAt(view.href, "")));
 
 /** The list's URL parameters. */
 export interface Shown {
@@ -73,4 +75,4 @@ export const listSeen = () => {
 };
 
 /** The list as the user left it. */
-export const listHref = (tenant: string) => (routeParse(last).tenant === tenant ? last : shownHref(tenant));
+export const listHref = (tenant: string) => (routeParse(last).tenant === tenant ? routeAt(last) : shownHref(tenant));

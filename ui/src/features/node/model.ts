@@ -74,6 +74,8 @@ export const nodeFold: Fold<Node> = (items, event, { args: [tenantId, place, sea
     if (event.tenantId !== tenantId || (place && cvlanId !== place)) return items;
     // Only the controller knows whether the node belongs in a partial list or a search result.
     if (search || !complete) return undefined;
+    // A restored node has more than its event, such as the state of its file.
+    if (created.restored) return undefined;
     const { nodeId: id, name, ipv4 = "", ipv6 = "", hostname = "", os = "", agentVersion = "" } = created;
     return itemAdd(items, {
       ...NODE,

@@ -1,18 +1,13 @@
-import { type ReactNode, useState } from "react";
-import type { Node, Tenant } from "../../api/types";
-import { Button } from "../../kit/button";
+import type { ReactNode } from "react";
+import type { Node, Tenant, User } from "../../api/types";
 import { Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
-import { count, moment, naturalCompare, timeFull } from "../../lib/format";
-import { useMinute } from "../../lib/hooks";
+import { naturalCompare } from "../../lib/format";
 import { ROUTE_ACCESS, routeHref } from "../../lib/route";
-import { useStore } from "../../lib/store";
-import { directoryVersion } from "../../live/directory";
-import { EventSentence } from "../log/sentence";
+import { ChangeList } from "../change/list";
 import { RouteLine, useRoutes } from "../route";
-import { useNodeGroups, useNodeHistory } from "./related";
+import { useNodeGroups } from "./related";
 
-/** Events that are shown at first, and that each "Show older" adds. */
 const HISTORY_STEP = 10;
 
 interface SectionProps {
@@ -21,17 +16,15 @@ interface SectionProps {
   /** The text for an empty list. */
   none: string;
   lines: readonly ReactNode[];
-  children?: ReactNode;
 }
 
-function Section({ title, query: { data, error, refetch }, none, lines, children }: SectionProps) {
+function Section({ title, query: { data, error, refetch }, none, lines }: SectionProps) {
   return (
     <section aria-label={title} className="min-w-0">
       <h2 className="label border-b pb-1.5">{title}</h2>
       {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Skeleton rows={1} />)}
       {Boolean(data) && lines.length === 0 && <p className="py-2 text-muted">{none}</p>}
       <ul className="divide-y divide-line/60">{lines}</ul>
-      {children}
     </section>
   );
 }
@@ -64,49 +57,11 @@ export function NodeRoutesAndGroups({ tenant, node, mayWrite }: { tenant: Tenant
   );
 }
 
-/** The newest event first. */
-export function NodeHistory({ node }: { node: Node }) {
-  const history = useNodeHistory(node);
-  const [shown, setShown] = useState(HISTORY_STEP);
-  const now = useMinute();
-  // Resources that are loaded later become links.
-  useStore(directoryVersion, (version) => version);
-  const events = history.data?.items ?? [];
-  const lines = events
-    .slice(-shown)
-    .toReversed()
-    .map((event) => (
-      <li key={event.seq} className="flex items-baseline gap-x-3 py-1.5 phone:flex-col">
-        <time dateTime={event.time} title={timeFull(event.time)} className="num w-32 shrink-0 text-muted phone:text-xs">
-          {event.time && moment(event.time, now)}
-        </time>
-        <span className="min-w-0 wrap-anywhere">
-          <EventSentence event={event} />
-          {event.reason && (
-            <span className="block text-muted">
-              “<bdi>{event.reason}</bdi>”
-            </span>
-          )}
-        </span>
-      </li>
-    ));
+export function NodeHistory({ user, node }: { user: User; node: Node }) {
   return (
-    <div className="border-t">
-      <div className="max-w-6xl px-4 py-3">
-        <Section title="History" query={history} none="Its events have been trimmed from the log." lines={lines}>
-          {history.data?.complete === false && (
-            <p className="py-2 text-warn">
-              Only {count(events.length)} events were loaded, starting with the oldest. The Events page shows the
-              newest.
-            </p>
-          )}
-          {events.length > shown && (
-            <Button variant="quiet" className="-ml-2.5" onClick={() => setShown(shown + HISTORY_STEP)}>
-              Show older
-            </Button>
-          )}
-        </Section>
-      </div>
-    </div>
+    <section aria-label="History" className="border-t">
+      <h2 className="label border-b px-4 pt-3 pb-1.5">History</h2>
+      <ChangeList user={user} tenantId={node.tenantId} kind="node" id={node.id} step={HISTORY_STEP} Heading="h3" />
+    </section>
   );
 }

@@ -1,4 +1,5 @@
 import { useEffect } from "react";
+import { isPast } from "../../api/past";
 import type { Cvlan, Tenant, User } from "../../api/types";
 import { PageHead, Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
@@ -37,13 +38,13 @@ export function NodeView({ user, tenant, cvlan, name }: ViewProps) {
   return (
     <section aria-label={`Machine ${node.name}`} className="flex min-h-0 flex-1 flex-col">
       <PageHead {...{ parent }} title={node.name} actions={mayWrite && <NodeActions node={node} />} />
-      <div className="min-h-0 flex-1 overflow-auto">
+      <div className="relative min-h-0 flex-1 overflow-auto">
         <NodeState node={node} condition={machine?.condition} />
         <NodeChain {...{ tenant, cvlan, node }} />
         <NodeFacts {...{ tenant, cvlan, node, mayWrite }} />
         <NodeRoutesAndGroups {...{ tenant, node, mayWrite }} />
         <NodeAccess key={node.id} {...{ tenant, node }} />
-        {mayReadLog(user) && <NodeHistory node={node} />}
+        {mayReadLog(user) && <NodeHistory {...{ user, node }} />}
       </div>
     </section>
   );
@@ -63,7 +64,11 @@ function NodeGone({ parent, name, error }: GoneProps) {
         {error ? (
           <ProblemBox error={error} />
         ) : (
-          <p>There is no machine {name} in this network. The Events page shows who renamed or deleted it.</p>
+          <p>
+            {isPast()
+              ? `There was no machine ${name} in this network at this time.`
+              : `There is no machine ${name} in this network. The Events page shows who renamed or deleted it.`}
+          </p>
         )}
       </div>
     </>

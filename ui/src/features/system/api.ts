@@ -1,4 +1,5 @@
 import { useQuery } from "@tanstack/react-query";
+import { isPast } from "../../api/past";
 import { requestJson } from "../../api/session";
 import { type ClusterStatus, filled, type LogVerification } from "../../api/types";
 import { directoryLearnList } from "../../live/directory";
@@ -57,9 +58,10 @@ async function clusterRead(signal: AbortSignal): Promise<ClusterStatus> {
   return { ...status, members };
 }
 
+/** The status of the cluster has no past. */
 export const useCluster = (enabled: boolean, everyMs = CLUSTER_EVERY_MS) =>
   useQuery({
-    enabled,
+    enabled: enabled && !isPast(),
     queryKey: ["cluster"],
     queryFn: ({ signal }) => clusterRead(signal),
     refetchInterval: everyMs,

@@ -1,3 +1,4 @@
+import { isPast } from "../../api/past";
 import { logout } from "../../api/session";
 import type { Tenant, User } from "../../api/types";
 import { IconButton } from "../../kit/button";
@@ -6,7 +7,9 @@ import { dialogOpen } from "../../kit/open";
 import { routeHref } from "../../lib/route";
 import type { Link } from "../../live/events";
 import { TenantSwitch } from "../tenant/switch";
+import { TimeButton } from "../time/button";
 import { UserDialog } from "../user/dialogs";
+import { mayReadLog } from "../user/model";
 import { useConnection } from "./connection";
 
 const LINKS: Record<Link, { text: string; title: string; classes: string; dot: string }> = {
@@ -73,7 +76,8 @@ export function Header({ user, tenant, onGoTo }: HeaderProps) {
         <span className="truncate phone:sr-only">Search, or ask: can web reach db?</span>
         <kbd className="ml-auto shrink-0 rounded border bg-panel px-1 font-sans text-2xs touch:hidden">Ctrl K</kbd>
       </button>
-      <LinkState />
+      {!isPast() && <LinkState />}
+      {mayReadLog(user) && <TimeButton />}
       <button
         type="button"
         title="Change your password"

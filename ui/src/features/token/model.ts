@@ -53,7 +53,7 @@ export function tokenState(token: Token, now: number): TokenState {
   return token.status === "cvlan_deleted" ? "unusable" : "active";
 }
 
-/** Scope: [tenant id]. Each node that joins with a token counts as a use. */
+/** Scope: [tenant id]. Each node that joins with a token counts as a use, and a restored node does not. */
 export const tokenFold: Fold<Token> = (items, event, { args: [tenantId] }) => {
   if (event.tenantId !== tenantId) return items;
   const { created, deleted } = event.token ?? {};
@@ -68,6 +68,9 @@ export const tokenFold: Fold<Token> = (items, event, { args: [tenantId] }) => {
   if (deleted) return itemRemove(items, deleted.tokenId);
   const cvlanId = event.cvlan?.deleted?.cvlanId;
   if (cvlanId) return items.map((item) => (item.cvlanId === cvlanId ? { ...item, status: "cvlan_deleted" } : item));
-  const tokenId = event.node?.created?.enrolment?.tokenId;
+  // The tokens of a restored network work again.
+  if (items.some((item) => item.cvlanId === event.cvlan?.created?.cvlanId)) return undefined;
+  const node = event.node?.created;
+  const tokenId = node?.restored ? undefined : node?.enrolment?.tokenId;
   return tokenId ? itemChange(items, tokenId, (item) => ({ ...item, uses: item.uses + 1 })) : items;
 };

@@ -1,5 +1,7 @@
-/** Refused registrations. They have no events, so the list is polled. */
+/** Refused registrations. They have no events, so the list is polled and has no past. */
+
 import { useQuery } from "@tanstack/react-query";
+import { isPast } from "../../api/past";
 import { requestJson } from "../../api/session";
 import type { RefusalList } from "../../api/types";
 import { age, timeFull } from "../../lib/format";
@@ -14,7 +16,7 @@ const SHOWN_MAX = 10;
 
 export const useRefusals = (tenantId: string) =>
   useQuery({
-    enabled: tenantId !== "",
+    enabled: tenantId !== "" && !isPast(),
     queryKey: ["refusals", tenantId],
     queryFn: async ({ signal }) => {
       const path = `/tenants/${segment(tenantId)}/refusals?limit=${READ_MAX}`;

@@ -1,4 +1,5 @@
 /** Users: how events change the list and what the page offers to each role. */
+import { isPast } from "../../api/past";
 import { USER, type User } from "../../api/types";
 import { type Fold, itemAdd, itemChange, itemRemove, stamp } from "../../live/fold";
 
@@ -41,11 +42,13 @@ const WRITERS = ["superadmin", "tenantadmin", "member"];
 const USER_WRITERS = ["superadmin", "tenantadmin"];
 const USER_READERS = [...USER_WRITERS, "auditor"];
 
-/** The controller enforces permissions. These checks only hide actions that it would reject. */
-export const mayManageTenants = (user: User) => user.role === "superadmin";
-export const mayManageCluster = (user: User) => user.tenantId === "" && user.role === "superadmin";
+/** The controller enforces permissions. These checks only hide actions that it would reject. The past is read-only. */
+export const mayManageTenants = (user: User) => !isPast() && user.role === "superadmin";
+export const mayManageCluster = (user: User) => user.tenantId === "" && mayManageTenants(user);
 export const mayReadCluster = (user: User) => user.tenantId === "" && ["superadmin", "auditor"].includes(user.role);
-export const mayManageNetworks = (user: User) => WRITERS.includes(user.role);
+export const mayManageNetworks = (user: User) => !isPast() && WRITERS.includes(user.role);
+/** Reverts and confirmations change the present, also from a page of the past. */
+export const mayRevert = (user: User) => WRITERS.includes(user.role);
 
 /** A cluster-wide user has access to every tenant. An empty `tenantId` means the cluster. */
 const reaches = (user: User, tenantId: string) => user.tenantId === "" || user.tenantId === tenantId;
@@ -54,4 +57,4 @@ export const mayReadUsers = (user: User, tenantId: string) =>
 /** Requires the same roles as viewing users. */
 export const mayReadLog = (user: User) => USER_READERS.includes(user.role);
 export const mayManageUsers = (user: User, tenantId: string) =>
-  reaches(user, tenantId) && USER_WRITERS.includes(user.role);
+  !isPast() && reaches(user, tenantId) && USER_WRITERS.includes(user.role);

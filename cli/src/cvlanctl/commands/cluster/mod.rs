@@ -7,12 +7,12 @@ pub mod member;
 
 use crate::Global;
 
-use crate::api::client::{Client, secret_lost, segment};
+use crate::api::client::{Client, segment};
 
 use crate::api::target::{DeleteArgs, Target, find_exact, find_for_delete};
 use crate::commands::cluster::member::NOUN;
 use crate::commands::token::parse_seconds;
-use crate::failure::Failure;
+use crate::failure::{Failure, secret_lost};
 use crate::output::print::{Format, Names, document, lines, print_message, text, time};
 use crate::output::prompt::confirm;
 use clap::{Args, Subcommand};

@@ -4,6 +4,7 @@ pub mod routes;
 
 use crate::Global;
 use crate::api::client::{Client, LIST_MAX, segment};
+use crate::api::rollback_timer::several_writes;
 use crate::api::target::{DeleteArgs, Target, find, find_exact, find_for_delete};
 use crate::commands::consequences::Consequences;
 use crate::commands::listing::Listing;
@@ -154,6 +155,10 @@ async fn delete(
     let (name, id) = (NOUN.name_of(&item), segment(&text(&item, "id"))?);
     let nodes_path = format!("{tenant_path}/nodes?cvlan={id}");
     let mut nodes = if with_nodes { client.list(&nodes_path, LIST_MAX).await? } else { Vec::new() };
+    if client.confirm_within.is_some() && !nodes.is_empty() {
+        return Err(several_writes("--with-nodes deletes each node separately")
+            .hint("delete the nodes first, with `cvlanctl node delete`"));
+    }
     let nodes_suffix = if with_nodes {
         format!(" and its {}", plural(nodes.len(), "node"))
     } else {

@@ -4,7 +4,7 @@ pub mod row;
 
 use crate::Global;
 use crate::api::client::{Client, LIST_MAX, PAGE_MAX, encoded, segment};
-use crate::clock::{rfc_3339, time_text};
+use crate::clock::{moment, now_s, rfc_3339, time_text};
 use crate::commands::event::row::Rows;
 use crate::commands::tenant::limit_range;
 use crate::commands::token::parse_seconds;
@@ -14,6 +14,8 @@ use crate::output::print::{
     text,
 };
 use clap::Args;
+use cvlan_core::moment::Moment;
+use cvlan_core::rules::timestamp;
 use cvlan_proto::Timestamp;
 use reqwest::Response;
 use serde_json::{Value, json};
@@ -38,6 +40,7 @@ Examples:
   cvlanctl -t acme events --from 1                all events of acme
   cvlanctl events --since 2h                      the last two hours
   cvlanctl events --since \"2026-01-31 09:15:00Z\"  since a given time
+  cvlanctl events --since 2d --until 1d           a period of one day
   cvlanctl events --follow                        new events, until Ctrl-C
   cvlanctl events --follow --from 500 -o json     one JSON object per line
 Only -t filters by tenant; the context's default tenant does not.
@@ -47,7 +50,7 @@ Gaps in SEQ are normal. All tenants share one sequence. The list omits presence 
 `cvlanctl log verify` checks the log for tampering.")]
 pub struct Events {
     /// Stream new events as they occur; with --limit, exit after that many
-    #[arg(short, long)]
+    #[arg(short, long, conflicts_with = "at")]
     follow: bool,
     /// Start at this sequence number
     #[arg(long, value_name = "SEQ", value_parser = clap::value_parser!(u64).range(1..))]
@@ -56,6 +59,9 @@ pub struct Events {
     /// zone)
     #[arg(long, value_name = "TIME", value_parser = parse_since, conflicts_with = "from")]
     since: Option<String>,
+    /// End at this moment: an event number, an age (2h, 3d) or a time in UTC
+    #[arg(long, value_name = "MOMENT", value_parser = moment, conflicts_with = "follow")]
+    until: Option<String>,
     /// Maximum number of events [default: the last 100; all with --from and --since]
     #[arg(long, value_name = "N", value_parser = limit_range())]
     limit: Option<usize>,
@@ -89,6 +95,7 @@ impl Events {
             .rsplit_once('.')
             .and_then(|(_, s)| s.parse().ok())
             .unwrap_or(0u64);
+        let head = client.resolve_moment().await?.map_or(head, |moment| moment.seq);
         // Only -t filters by tenant; the default tenant does not.
         let tenant = match &global.tenant {
             Some(name) => {
@@ -113,12 +120,18 @@ impl Events {
         }
         let start = since.or_else(|| self.from.map(|from| format!("/log/events?from={from}")));
         let limit = self.limit.unwrap_or(if start.is_some() { LIST_MAX } else { DEFAULT_LIMIT });
+        let last = match &self.until {
+            Some(until) => last_event_at(&mut client, until).await?,
+            None => None,
+        };
         let events = match start {
-            Some(path) => {
+            Some(mut path) => {
+                path.extend(last.map(|last| format!("&to={last}")));
                 fetch_pages(&mut client, &path, limit, is_table(global), matches_tenant).await?.0
             }
             None => {
-                fetch_latest(&mut client, head, limit, is_table(global), matches_tenant).await?
+                let last = last.unwrap_or(head).min(head);
+                fetch_latest(&mut client, last, limit, is_table(global), matches_tenant).await?
             }
         };
         show(&mut client, global, events).await
@@ -139,6 +152,21 @@ fn parse_since(text: &str) -> Result<String, String> {
             "{text:?} is not a valid time; use 2h, 1d12h, 2026-01-31 or \"2026-01-31 09:15:00Z\""
         )
     })
+}
+
+/// The number of the last event at a moment; `None` if the caller can see no later event. Older controllers support this too.
+pub async fn last_event_at(client: &mut Client, moment: &str) -> Result<Option<u64>, Failure> {
+    let time_ms = match moment.parse() {
+        Ok(Moment::Event(seq)) => return Ok(Some(seq.0)),
+        Ok(Moment::Checkpoint(checkpoint)) => return Ok(Some(checkpoint.seq.0)),
+        Ok(Moment::Now) => return Ok(None),
+        Ok(Moment::Time(time_ms)) => time_ms,
+        Ok(Moment::Age(age_ms)) => (now_s() * 1000).saturating_sub(age_ms),
+        Err(error) => return Err(Failure::usage(format!("{moment:?} is not a moment; {error}"))),
+    };
+    let path = format!("/log/events?since={}", encoded(&rfc_3339(timestamp(time_ms + 1))));
+    let (later, _) = fetch_pages(client, &path, 1, false, |_| true).await?;
+    Ok(later.first().map(|event| number(event, "seq").saturating_sub(1)))
 }
 
 /// Fetches the latest events visible to the caller, searching a growing window back from the head.

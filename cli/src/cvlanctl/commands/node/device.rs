@@ -147,6 +147,8 @@ pub async fn create(
     let Some(secret) = secret else {
         return NOUN.row(global, &cvlan::add_name(node, &names), &names);
     };
+    // The rollback of the new device also removes the record of its file.
+    client.confirm_within = None;
     let node = options.record(&mut client, tenant_path, node).await;
     output_config(client, global, tenant_path, (node, &names), (&secret, file, &options)).await
 }
@@ -353,6 +355,11 @@ pub struct Reissue {
 }
 
 impl Reissue {
+    /// Returns true if the command records nothing with the controller.
+    pub fn only_prints(&self) -> bool {
+        !self.new_key && !self.mark_current && self.private_key.is_none()
+    }
+
     /// Prints the configuration of an existing device.
     pub async fn run(
         self,

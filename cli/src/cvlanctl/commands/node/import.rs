@@ -3,6 +3,7 @@
 use crate::Global;
 use crate::api::client::{Client, LIST_MAX};
 use crate::api::older_controller::is_unknown_request;
+use crate::api::rollback_timer::several_writes;
 use crate::api::target::{find_exact, find_only};
 use crate::commands::cvlan;
 use crate::commands::node::columns::NOUN;
@@ -70,6 +71,10 @@ impl Import {
         if self.dry_run {
             check(&mut client, tenant_path, devices).await?;
             return show(global, parsed);
+        }
+        if client.confirm_within.is_some() && batches(devices.clone()).len() > 1 {
+            return Err(several_writes("this file needs several batches")
+                .hint(format!("split it into files of at most {BATCH_SIZE} devices")));
         }
         let skipped = read - devices.len();
         let (created, failed) = add(&mut client, tenant_path, devices).await;

@@ -2,8 +2,8 @@
 //! change is all or nothing.
 
 use crate::api::client::{Client, LIST_MAX, segment};
+use crate::api::past::viewed_time_s;
 use crate::api::target::find_exact;
-use crate::clock::now_s;
 use crate::commands::consequences::Consequences;
 use crate::commands::cvlan;
 use crate::commands::node::columns::{NOUN, with_state};
@@ -125,7 +125,7 @@ pub async fn filter_nodes(
         true => critical_node_ids(client, tenant_path).await?,
         false => BTreeSet::new(),
     };
-    let now_ms = now_s() * 1_000;
+    let now_ms = viewed_time_s() * 1_000;
     items.retain(|item| {
         filter.matches(&with_state(item, critical_ids.contains(&text(item, "id"))), now_ms)
     });

@@ -199,7 +199,7 @@ fn subnets_present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Subnets>
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a policy with the key `rules`")]
-struct RawPolicy {
+pub struct RawPolicy {
     #[serde(default)]
     routers: Option<String>,
     #[serde(default)]
@@ -229,6 +229,12 @@ struct RawPolicy {
     _confirm_by: IgnoredAny,
 }
 
+impl RawPolicy {
+    pub fn has_rules(&self) -> bool {
+        self.rules.is_some()
+    }
+}
+
 /// A parsed policy, with the line numbers of its items.
 #[derive(Debug)]
 pub struct PolicyFile {
@@ -253,7 +259,7 @@ pub fn read_text(name: &str) -> Result<String, Failure> {
     from.take(FILE_MAX + 1).read_to_end(&mut bytes).map_err(unreadable)?;
     if bytes.len() as u64 > FILE_MAX {
         return Err(Failure::usage(format!(
-            "{name} exceeds {} MiB, the limit for a policy file",
+            "{name} exceeds {} MiB, the limit for one file",
             FILE_MAX >> 20
         )));
     }
@@ -293,6 +299,11 @@ impl PolicyFile {
         };
         let raw: Option<RawPolicy> = serde_saphyr::from_str_with_options(text, options)
             .map_err(|error| parse_error(name, text, &error.without_snippet().to_string()))?;
+        Self::from_raw(name, raw)
+    }
+
+    /// Validates a policy that is a whole file, or one section of a settings file.
+    pub fn from_raw(name: &str, raw: Option<RawPolicy>) -> Result<Self, Failure> {
         // A truncated file must not deny all traffic.
         let no_rules = || {
             Failure::usage(format!("{name} has no rules"))
@@ -414,7 +425,8 @@ impl PolicyFile {
         Failure { detail, ..failure }
     }
 
-    fn line(&self, location: &ProblemLocation) -> Option<u64> {
+    /// The line of the rule, test, service or subnet that an error is about.
+    pub fn line(&self, location: &ProblemLocation) -> Option<u64> {
         let lines = match location.kind.as_str() {
             "rule" => &self.rules,
             "test" => &self.tests,
@@ -432,8 +444,14 @@ impl PolicyFile {
 }
 
 /// Rewords the YAML parser's error, and points out common artefacts of pasted text.
-fn parse_error(name: &str, text: &str, error: &str) -> Failure {
+pub fn parse_error(name: &str, text: &str, error: &str) -> Failure {
+    if error.starts_with("budget breached") {
+        let position = error.find(" at line ").and_then(|at| error.get(at..)).unwrap_or_default();
+        return Failure::usage(format!("{name}: the YAML is too large or too deep{position}"))
+            .hint("use fewer nested aliases, or less nesting");
+    }
     let error = error
+        .replace(", set DuplicateKeyPolicy in Options if acceptable", "")
         .replace(
             "expected mapping start",
             "expected keys with values, such as `rules:` or `name:`,",

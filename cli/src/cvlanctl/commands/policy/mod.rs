@@ -11,6 +11,7 @@ pub mod yaml;
 
 use crate::Global;
 use crate::api::client::{Client, LIST_MAX};
+use crate::api::rollback_timer::several_writes;
 use crate::commands::policy::deleted_names::annotate;
 use crate::commands::policy::file::{PolicyFile, names_external};
 use crate::commands::policy::import::{Import, NO_MACHINE, rejects_only_mode, without_mode};
@@ -256,6 +257,20 @@ fn is_spelling_of(typed: &str, shown: &str) -> bool {
 }
 
 impl Verb {
+    /// Returns true if the command sends `--confirm-within` in its request's body, as older
+    /// controllers expect.
+    pub fn has_own_timer(&self) -> bool {
+        matches!(
+            self,
+            Self::Allow(_)
+                | Self::Deny(_)
+                | Self::Delete { .. }
+                | Self::Apply { .. }
+                | Self::Subnet(_)
+                | Self::SeparateRouters(_)
+        )
+    }
+
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         // This needs no controller.
         if let Self::Import(import) = &self
@@ -456,6 +471,10 @@ async fn import(
         print_message(&format!(
             "group {name} already exists; the rules use its nodes for {description}"
         ));
+    }
+    if global.confirm_within.is_some() && !new.is_empty() {
+        return Err(several_writes("this import also creates groups")
+            .hint("create the groups that the import without --apply names, then repeat it"));
     }
     let new_names: Vec<&str> = new.iter().map(|(name, _)| name.as_str()).collect();
     let draft = import.policy(&converted, &new_names);

@@ -25,6 +25,7 @@ pub fn lines(policy: &Value) -> Vec<String> {
         }
         let subnets = value.get("items").and_then(Value::as_array).filter(|_| key == "subnets");
         match (subnets, value) {
+            (Some(subnets), _) if subnets.is_empty() => lines.push("subnets: {}".to_owned()),
             (Some(subnets), _) => {
                 lines.push("subnets:".to_owned());
                 lines.extend(subnets.iter().map(|subnet| {
@@ -51,7 +52,8 @@ fn ordered(fields: &Map<String, Value>) -> Vec<(&str, &Value)> {
     fields
 }
 
-fn flow(value: &Value) -> String {
+/// Formats a value on one line.
+pub fn flow(value: &Value) -> String {
     match value {
         Value::String(text) => scalar(text),
         Value::Array(items) => {
@@ -66,7 +68,7 @@ fn flow(value: &Value) -> String {
 }
 
 /// A colon needs quotes too: older parsers reject it in a plain scalar inside brackets.
-fn scalar(text: &str) -> String {
+pub fn scalar(text: &str) -> String {
     let is_plain = text.starts_with(|c: char| c.is_ascii_lowercase())
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "-/".contains(c))
         && !RESERVED.contains(&text.to_ascii_lowercase().as_str());

@@ -113,6 +113,10 @@ impl Creator {
         (question, done): (&str, &str),
         (revoke, yes): (Revoke, bool),
     ) -> Result<(), Failure> {
+        if client.confirm_within.is_some() {
+            return Err(Failure::usage("a rollback cannot restore a user or an API key")
+                .hint("omit --confirm-within"));
+        }
         // An unavailable view must not keep a leaked credential alive, so its error is reported
         // last.
         let before = self.list(client, global).await.ok();

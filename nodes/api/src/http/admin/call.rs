@@ -8,12 +8,13 @@ use crate::http::headers::{BASE, FORWARDED};
 use crate::http::server::Client;
 use crate::security::auth::Session;
 use crate::service::list::{ListRequest, Params};
+use crate::service::read_time::ReadTime;
 use crate::service::{App, Caller};
 use axum::extract::RawPathParams;
 use bytes::Bytes;
 use cvlan_core::State;
 use cvlan_core::auth::access::tenant_unknown;
-use cvlan_core::id::TenantId;
+use cvlan_core::id::{Seq, TenantId};
 use cvlan_core::state::TenantState;
 use cvlan_proto::v1::VoterAnswer;
 use cvlan_raft::Head;
@@ -44,7 +45,8 @@ impl PathParams {
 pub struct Call {
     /// The controller.
     pub app: Arc<App>,
-    /// The state against which the listener checked the request.
+    /// The state against which the listener checked the request. With `?at=` it is the past state,
+    /// which must not decide any permission.
     pub head: Arc<Head<State>>,
     pub(super) caller: Option<Caller>,
     pub(super) tenant: Option<Arc<TenantState>>,
@@ -89,12 +91,23 @@ impl Call {
         let (request_id, reason) = (self.request_id.clone(), self.reason.clone());
         Caller {
             session,
+            read_time: ReadTime::Present,
             request_id,
             reason,
             source: self.source,
             if_revision: None,
             idempotency: None,
+            timer: Default::default(),
         }
+    }
+
+    pub fn read_time(&self) -> ReadTime {
+        self.caller.as_ref().map_or(ReadTime::Present, |caller| caller.read_time)
+    }
+
+    /// The last event that a read of the past may show; `None` in the present.
+    pub fn past_seq(&self) -> Option<Seq> {
+        (!self.read_time().is_present()).then_some(self.head.seq)
     }
 
     /// The tenant in the path.
@@ -116,7 +129,8 @@ impl Call {
     pub fn list_query(&self) -> ListRequest {
         let tenant =
             self.caller.as_ref().map_or(TenantId::default(), |caller| caller.session.tenant());
-        ListRequest { params: self.query.clone(), tenant }
+        let past = self.past_seq().map(|_| self.head.clone());
+        ListRequest { params: self.query.clone(), tenant, time: self.read_time(), past }
     }
 
     /// Sends a GET below [`BASE`] to all other voters as the same caller, and returns their

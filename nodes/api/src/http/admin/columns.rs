@@ -23,13 +23,13 @@ pub async fn handle_node_columns(c: &Call) -> Result<Response, Problem> {
     let (tenant, total) = (tenant.record.id, tenant.nodes.len() as u64);
     let tenant_permit = app.quotas.node_columns.acquire(c.caller()?.session.tenant()).await;
     let permit = app.quotas.node_columns_builds.clone().acquire_owned().await;
-    let (head, is_gzip) = (c.head.clone(), accepts_gzip(&c.headers));
+    let (head, time, is_gzip) = (c.head.clone(), c.read_time(), accepts_gzip(&c.headers));
     // The queue holds at most one list, so a slow reader does not block other lists from being
     // built.
     let (queue, mut chunks) = unbounded_channel();
     let writing = tokio::task::spawn_blocking(move || {
         let _permits = (tenant_permit, permit);
-        write(&node_columns(&app, &head.state, tenant), Queue(queue), is_gzip)
+        write(&node_columns(&app, &head.state, time, tenant), Queue(queue), is_gzip)
     });
     let (sender, body) = streamed::finite(None);
     tokio::spawn(async move {

@@ -17,6 +17,7 @@
 //! on from its own position.
 
 use crate::base::problem::Problem;
+use crate::http::admin::at::at_unsupported;
 use crate::http::admin::call::Call;
 use crate::http::admin::reply;
 use crate::http::drained;
@@ -87,6 +88,14 @@ pub async fn handle_events(c: Call) -> Result<Response, Problem> {
         None => media_type == Some(STREAM),
         Some(_) => c.query.flag("follow")?,
     };
+    if let Some(last) = c.past_seq() {
+        if follow {
+            return Err(at_unsupported(
+                "a stream of events cannot end at a past moment; omit at or follow",
+            ));
+        }
+        query.to = query.to.min(last);
+    }
     let reader = c.caller()?.session.tenant();
     let mut describer = c.query.flag("display")?.then(|| Describer::new(reader));
     let since = c.query.get("since").map(parse_since).transpose()?;

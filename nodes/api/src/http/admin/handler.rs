@@ -3,12 +3,16 @@
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::http::admin::RESPONSE_BYTES;
+use crate::http::admin::at::{self, Moment, at_unsupported};
 use crate::http::admin::call::{Call, PathParams};
+use crate::http::admin::confirm_within::{read_timer, with_timer_headers};
 use crate::http::admin::replay::{self, read_key};
 use crate::http::admin::request::{
     Credential, credential, parse_query, read_freshness, read_reason, requests_freshness,
 };
-use crate::http::admin::routes::{Access, LOGOUT, PermissionScope, REFRESH, ROUTES, Route};
+use crate::http::admin::routes::{
+    Access, LOGOUT, PermissionScope, REFRESH, ROUTES, Route, Timeline,
+};
 use crate::http::body::{
     BODY_LARGE_MAX, BODY_MAX, BODY_UNAUTHENTICATED_MAX, CHUNK_BYTES, RESPONSE_READ_TIMEOUT,
     body_with_permit, check_object_count, parse_json, read_body, require_json,
@@ -18,6 +22,7 @@ use crate::http::headers::{FORWARDED, IDEMPOTENCY_KEY};
 use crate::http::negotiation::{Condition, etag_of, precondition_failed};
 use crate::http::server::Client;
 use crate::security::auth::{PresentedCredential, Session, session_ended};
+use crate::service::read_time::ReadTime;
 use crate::service::{App, Caller};
 use axum::body::{Body, HttpBody as _, to_bytes};
 use axum::response::Response;
@@ -69,6 +74,8 @@ struct Granted {
     /// because the original request's resource or tenant may have been deleted since.
     tenant: Result<Option<Arc<TenantState>>, Problem>,
     idempotency_key: Option<String>,
+    /// Set by `?at=`. `head` and `tenant` are then those of that moment.
+    moment: Option<Moment>,
 }
 
 fn session_missing() -> Problem {
@@ -82,6 +89,10 @@ impl RoutedRequest<'_> {
     /// Handles the request.
     pub async fn handle(self, body: Body) -> Result<Response, Problem> {
         let auth_result = self.authenticate().await;
+        if let Some(moment) = at::requested_moment(self.query()) {
+            let granted = self.authorise_past(auth_result, &moment).await?;
+            return self.execute(granted, body).await;
+        }
         let body = match self.route_or_forward(body, &auth_result).await? {
             Routed::Local(body) => body,
             Routed::Forwarded(response) => return Ok(response),
@@ -229,7 +240,48 @@ impl RoutedRequest<'_> {
         if let (Some(session), Ok(_)) = (&session, &tenant) {
             permit_event(&session.principal.actor(), self.route.audit)?;
         }
-        Ok(Granted { head, session, tenant, idempotency_key })
+        Ok(Granted { head, session, tenant, idempotency_key, moment: None })
+    }
+
+    /// Checks the caller's present permissions, and only then rebuilds the state at `moment`.
+    async fn authorise_past(
+        &self,
+        auth_result: AuthResult,
+        moment: &str,
+    ) -> Result<Granted, Problem> {
+        if !self.route.reads() {
+            return Err(at_unsupported(
+                "at applies only to GET, because the past cannot be changed; to restore earlier settings, use revert",
+            ));
+        }
+        let credential = auth_result?;
+        let (Some(Timeline::Past), Access::Requires(permission, scope)) =
+            (self.route.timeline, self.route.access)
+        else {
+            return Err(at_unsupported("this route does not show past moments; omit at"));
+        };
+        at::check_single_moment(self.query())?;
+        let app = self.app;
+        let present = app.head_at_least(read_freshness(&self.head.headers, self.query())?).await?;
+        let present_ms = present_ms(present.time_ms, now_ms());
+        let session = app.security.auth.session_of(&present.state, &credential, present_ms)?;
+        let own = session.tenant();
+        // A global role applies to every tenant alike, including those that have been deleted.
+        let present_scope = if own.is_nil() { PermissionScope::Cluster } else { scope };
+        self.permitted(&present.state, &session, permission, present_scope)?;
+        at::permit_past(&session)?;
+        parse_query(self.query(), true, self.route.query)?;
+
+        let (moment, head) = Moment::load(app, own, moment).await?;
+        let name = (scope == PermissionScope::Tenant).then(|| self.params.get("t"));
+        let tenant = Ok(at::past_tenant((&head, &present.state), own, name)?);
+        Ok(Granted {
+            head,
+            session: Some(session),
+            tenant,
+            idempotency_key: None,
+            moment: Some(moment),
+        })
     }
 
     fn permitted(
@@ -260,10 +312,15 @@ impl RoutedRequest<'_> {
     /// Reads the rest of the request, and calls the service.
     async fn execute(mut self, granted: Granted, body: Body) -> Result<Response, Problem> {
         let (app, route) = (self.app, self.route);
-        let Granted { head, session, tenant, idempotency_key } = granted;
+        let Granted { head, session, tenant, idempotency_key, moment } = granted;
         let conditions = Conditions::read(&self)?;
         let mut caller = session.map(|session| self.caller_from(session)).transpose()?;
+        if let (Some(caller), Some(moment)) = (&mut caller, moment) {
+            caller.read_time = ReadTime::Past(moment.time_ms);
+        }
         let query = parse_query(self.query(), route.reads(), route.query)?;
+        let timer = read_timer(self.query(), route.accepts_rollback_timer())?;
+        caller.iter_mut().for_each(|caller| caller.timer = timer.clone());
         let body = self.body(body).await?;
         let mut keyed = None;
         if let (Some(key), Some(caller)) = (idempotency_key, &mut caller) {
@@ -319,9 +376,13 @@ impl RoutedRequest<'_> {
             // The response to a write is never limited, because a completed write must not be
             // retried.
             (Ok(response), _) if route.reads() => {
+                let response = match moment {
+                    Some(moment) => moment.mark(response)?,
+                    None => response,
+                };
                 limit_response_memory(app, reader, conditions.apply_to_response(response)?).await
             }
-            (result, _) => result,
+            (result, _) => Ok(with_timer_headers(result?, timer.started())),
         }
     }
 
@@ -352,11 +413,13 @@ impl RoutedRequest<'_> {
     fn caller_from(&self, session: Session) -> Result<Caller, Problem> {
         Ok(Caller {
             session,
+            read_time: ReadTime::Present,
             request_id: self.request_id.to_owned(),
             reason: read_reason(&self.head.headers)?,
             source: self.client.address,
             if_revision: None,
             idempotency: None,
+            timer: Default::default(),
         })
     }
 }

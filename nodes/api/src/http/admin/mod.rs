@@ -8,8 +8,11 @@
 //! ([`replay`]). Each route's requirements are declared only in [`routes::ROUTES`]. Everything
 //! outside /api/v1 is the web UI. Methods and headers follow RFC 9110, and errors follow RFC 9457.
 
+mod at;
 pub mod call;
+mod changes;
 mod columns;
+mod confirm_within;
 pub mod events;
 pub mod export;
 mod handler;

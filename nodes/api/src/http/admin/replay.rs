@@ -10,11 +10,14 @@
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
+use crate::http::admin::confirm_within::with_timer_headers;
 use crate::http::admin::reply;
 use crate::http::admin::routes::Route;
 use crate::http::headers::{BASE, IDEMPOTENCY_KEY, REPLAYED};
 use crate::security::cluster_keys::purpose;
+use crate::service::change::pending::with_outcome;
 use crate::service::replay::{PastOutcome, all, find, past_outcome, response_unavailable};
+use crate::service::rollback_timer::StartedTimer;
 use crate::service::{self, App, creator};
 use axum::response::Response;
 use cvlan_core::Actor;
@@ -29,6 +32,8 @@ use serde::Serialize;
 const BULK: &str = "NodeBulkResponse";
 /// The response that comes from a later command than the request's own.
 const CHECKPOINT: &str = "CheckpointRecord";
+/// The response that is rebuilt from the states before and after the request.
+const CHANGE_PLAN: &str = "ChangePlan";
 
 /// Reads the idempotency key, if the request has one.
 pub fn read_key(headers: &HeaderMap) -> Result<Option<String>, Problem> {
@@ -100,8 +105,12 @@ async fn replay(app: &App, route: &Route, actor: &Actor, first: Seq) -> Result<R
         )?
     } else if route.response == CHECKPOINT {
         reply::ok(service::replay::checkpoint(app, first).await?)?
+    } else if route.response == CHANGE_PLAN {
+        reply::ok(service::change::repeat::applied_plan(app, actor, first).await?)?
     } else if route.response.is_empty() {
         reply::no_content(all(app, first).await?.map(drop))?
+    } else if route.response == "PendingChange" {
+        reply::ok(all(app, first).await?.map(|events| with_outcome(Default::default(), &events)))?
     } else {
         let past = past_outcome(app, first).await?;
         let tested = tested_policy(actor, &past).await?;
@@ -109,6 +118,10 @@ async fn replay(app: &App, route: &Route, actor: &Actor, first: Seq) -> Result<R
             .ok_or_else(|| response_unavailable(first))??
     };
     response.headers_mut().insert(REPLAYED, HeaderValue::from_static("true"));
+    if route.accepts_rollback_timer() {
+        let timer = StartedTimer::from_events(&all(app, first).await?.body);
+        response = with_timer_headers(response, timer);
+    }
     Ok(response)
 }
 

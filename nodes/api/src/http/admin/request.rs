@@ -13,7 +13,12 @@ use percent_encoding::percent_decode_str;
 
 /// Query parameter of every GET: `local` (this controller's state) or `linearizable` (the leader's
 /// state).
-const CONSISTENCY: &str = "consistency";
+pub(super) const CONSISTENCY: &str = "consistency";
+/// Query parameter that selects a past moment.
+pub(super) const AT: &str = "at";
+
+/// Query parameter of a write: the seconds after which it is rolled back unless it is confirmed.
+pub(super) const CONFIRM_WITHIN: &str = "confirmWithin";
 
 /// A credential presented by a caller, not yet verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,7 +104,10 @@ pub(super) fn parse_query(
 ) -> Result<Params, Problem> {
     let mut params = Vec::new();
     for (name, value) in form_urlencoded::parse(query.as_bytes()) {
-        if reads && name == CONSISTENCY {
+        if reads && (name == CONSISTENCY || name == AT) {
+            continue;
+        }
+        if !reads && name == CONFIRM_WITHIN {
             continue;
         }
         if !allowed.contains(&name.as_ref()) {

@@ -24,6 +24,7 @@ use crate::security::ca::vrouter_read;
 use crate::security::cluster_keys::keys_missing;
 use crate::service::gateway::failover;
 use crate::service::gateway::{self, ListRevision, gateway_list};
+use crate::service::read_time::ReadTime;
 use crate::service::{App, site, vrouter};
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
@@ -147,7 +148,7 @@ async fn about(
     let (id, request) = read_request(&app, &client, request).await?;
     let command = Command::Vrouter(VRouterCommand::About { id, request });
     vrouter::command(&app, id, client.address, app.request_ids.next(), command).await?;
-    json(&vrouter::get(&app, &app.log.head(), &id.text()).await?.body)
+    json(&vrouter::get(&app, &app.log.head(), ReadTime::Present, &id.text()).await?.body)
 }
 
 async fn key(

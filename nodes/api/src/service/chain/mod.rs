@@ -81,7 +81,9 @@ pub fn get(
         true => {
             broken(NO_TRANSIT.to_owned(), "install the agent on one of the two hosts".to_owned())
         }
-        false => check_path(app, state, tenant, one, other),
+        false => {
+            check_path(caller.read_time.is_present().then_some(app), state, tenant, one, other)
+        }
     };
     let links = [
         ("sender_network", source.network),
@@ -189,9 +191,10 @@ fn config(Finding { blocks, text, remedy }: Finding) -> LinkStatus {
     if blocks { broken(text, remedy) } else { unknown(text).with_remedy(remedy) }
 }
 
-/// Checks the path between the two machines.
+/// Checks the path between the two machines. `live` is `None` in the past, because the log has no
+/// path reports.
 fn check_path(
-    app: &App,
+    live: Option<&App>,
     state: &State,
     tenant: &TenantState,
     from: &Node,
@@ -205,6 +208,7 @@ fn check_path(
     if ends.iter().any(|node| node.reached == Reached::ThroughGateway) {
         return through_gateway(state, tenant, ends);
     }
+    let Some(app) = live else { return unknown("the log does not record paths between machines") };
     let silent = |a: &Node, b: &Node| {
         let health = app.streams.health(a.id)?;
         let is_silent = health.unreached.iter().any(|name| **name == *b.name);

@@ -2,6 +2,7 @@
 //! the equivalent node list.
 
 use crate::service::App;
+use crate::service::read_time::ReadTime;
 use cvlan_core::State;
 use cvlan_core::device::config::{ConfigState, Configs};
 use cvlan_core::id::TenantId;
@@ -16,9 +17,9 @@ use std::collections::HashMap;
 pub const COLUMNS_MAX: usize = 100_000;
 
 /// The oldest nodes of this tenant, up to [`COLUMNS_MAX`].
-pub fn node_columns(app: &App, state: &State, tenant: TenantId) -> v1::NodeColumns {
+pub fn node_columns(app: &App, state: &State, time: ReadTime, tenant: TenantId) -> v1::NodeColumns {
     let Some(tenant) = state.tenants.get(&tenant) else { return v1::NodeColumns::default() };
-    let mut columns = Columns::default();
+    let mut columns = Columns { time, ..Columns::default() };
     let mut configs = Configs::new(state, tenant);
     for node in tenant.nodes.values().take(COLUMNS_MAX) {
         columns.add(app, state, tenant, node, configs.state_of(node));
@@ -28,6 +29,7 @@ pub fn node_columns(app: &App, state: &State, tenant: TenantId) -> v1::NodeColum
 
 #[derive(Default)]
 struct Columns {
+    time: ReadTime,
     response: v1::NodeColumns,
     has_ipv6: bool,
     ipv4: DeltaEncoder,
@@ -82,7 +84,8 @@ impl Columns {
         response.through_gateway.push(flag(node.reached == Reached::ThroughGateway));
         response.gateway.push(flag(node.reached == Reached::AsGateway));
         let faults = tenant.visible_faults(node.id);
-        let health = online.then(|| app.streams.health(node.id)).flatten();
+        let health =
+            (online && self.time.is_present()).then(|| app.streams.health(node.id)).flatten();
         let facts = NodeFacts {
             is_disabled: node.status == Status::Disabled,
             is_online: online,

@@ -8,6 +8,7 @@ use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
 use crate::service::list::ListRequest;
 use crate::service::policy::checked_write;
+use crate::service::read_time::ReadTime;
 use crate::service::{App, Caller, Output};
 use cvlan_core::device::config::{ConfigState, Configs};
 use cvlan_core::id::{NodeId, TenantId};
@@ -31,7 +32,7 @@ pub async fn list(
 ) -> Result<Output<v1::NodeList>, Problem> {
     let (tenant, query) = (tenant.record.id, wanted.query(Some(tenant))?);
     let mut page = app.page(wanted, move |v| v.nodes(tenant, &query)).await?;
-    let head = app.log.head();
+    let head = wanted.head(app);
     let tenant = head.state.tenants.get(&tenant);
     let mut configs = tenant.map(|tenant| Configs::new(&head.state, tenant));
     for item in &mut page.body.items {
@@ -42,20 +43,23 @@ pub async fn list(
         item.exit_id = node.and_then(|n| n.details.exit()).map(|id| id.text()).unwrap_or_default();
         let upgrade = node.and_then(|node| node.details.upgrade());
         item.upgrade_to = upgrade.map(|wanted| wanted.version.to_string()).unwrap_or_default();
-        complete(app, &head.state, configs.as_mut().zip(node.map(|node| &**node)), item);
+        let record = configs.as_mut().zip(node.map(|node| &**node));
+        complete(app, &head.state, wanted.time, record, item);
     }
     Ok(page.map(|p| v1::NodeList { items: p.items, next_cursor: p.next_cursor }))
 }
 
-/// Adds the node's presence, faults and exit node name from this member's latest state.
-fn add_live_state(app: &App, state: &State, node: &mut v1::Node) {
+/// Adds the node's presence, faults and exit node name. Only the present has health.
+fn add_live_state(app: &App, state: &State, time: ReadTime, node: &mut v1::Node) {
     let id = NodeId::of(&node.id);
     let last = state.presence(id);
-    let last_seen_ms = app.streams.session(id).map(|_| now_ms()).or(last.map(|p| p.since_ms));
     node.online = last.is_some_and(|p| p.online);
+    let is_connected =
+        if time.is_present() { app.streams.session(id).is_some() } else { node.online };
+    let last_seen_ms = is_connected.then(|| time.clock_ms()).or(last.map(|p| p.since_ms));
     node.last_seen_at = last_seen_ms.map(timestamp);
     node.presence_known = !node.token_id.is_empty() || node.gateway;
-    node.health = app.streams.health(id);
+    node.health = time.is_present().then(|| app.streams.health(id)).flatten();
     let tenant = state.node_tenant(id).and_then(|tenant| state.tenants.get(&tenant));
     let device = tenant.filter(|_| !node.presence_known).and_then(|tenant| tenant.nodes.get(&id));
     if let Some((tenant, device)) = tenant.zip(device) {
@@ -72,10 +76,11 @@ fn add_live_state(app: &App, state: &State, node: &mut v1::Node) {
 pub(super) fn complete(
     app: &App,
     state: &State,
+    time: ReadTime,
     record: Option<(&mut Configs<'_>, &Node)>,
     shown: &mut v1::Node,
 ) {
-    add_live_state(app, state, shown);
+    add_live_state(app, state, time, shown);
     let mut is_depended_on = false;
     if let Some((configs, node)) = record {
         if let Some(config) = configs.state_of(node) {
@@ -91,15 +96,18 @@ pub(super) fn complete(
 /// Converts a node to its API form, with its presence and, for a device, the state of its
 /// configuration file.
 pub fn proto(app: &App, node: &Node) -> v1::Node {
+    proto_at(app, &app.log.head(), ReadTime::Present, node)
+}
+
+fn proto_at(app: &App, head: &Head<State>, time: ReadTime, node: &Node) -> v1::Node {
     let mut proto = node.to_proto();
-    let head = app.log.head();
     let tenant = head.state.tenants.get(&node.tenant);
     let mut configs = tenant.map(|tenant| Configs::new(&head.state, tenant));
     if configs.is_none() && node.is_device() {
         // A replayed response can outlive its tenant.
         ConfigState::Unknown.code().clone_into(&mut proto.config_state);
     }
-    complete(app, &head.state, configs.as_mut().map(|configs| (configs, node)), &mut proto);
+    complete(app, &head.state, time, configs.as_mut().map(|configs| (configs, node)), &mut proto);
     proto
 }
 
@@ -123,11 +131,12 @@ pub(super) fn find<'a>(tenant: &'a TenantState, name: &str) -> Result<&'a Node, 
 pub fn get(
     app: &App,
     head: &Head<State>,
+    time: ReadTime,
     tenant: &TenantState,
     name: &str,
 ) -> Result<Output<v1::Node>, Problem> {
     let node = find(tenant, name)?;
-    Ok(Output::read(head, proto(app, node)).revision(node.revision.0))
+    Ok(Output::read(head, proto_at(app, head, time, node)).revision(node.revision.0))
 }
 
 /// Parses a WireGuard key: 32 bytes in base64.

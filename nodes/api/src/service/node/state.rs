@@ -1,5 +1,6 @@
 //! The node states that a batch of events may have changed, for the live stream.
 
+use crate::service::read_time::ReadTime;
 use crate::service::{App, node};
 use cvlan_core::device::config::Configs;
 use cvlan_core::id::{Key, NodeId, TenantId};
@@ -46,7 +47,13 @@ pub fn updates(app: &App, head: &Head<State>, events: &[Event]) -> Vec<v1::NodeS
         let mut configs = Configs::new(&head.state, tenant);
         for node in nodes.iter().filter_map(|id| tenant.nodes.get(id)) {
             let mut shown = node.to_proto();
-            node::complete(app, &head.state, Some((&mut configs, node)), &mut shown);
+            node::complete(
+                app,
+                &head.state,
+                ReadTime::Present,
+                Some((&mut configs, node)),
+                &mut shown,
+            );
             let v1::Node { id: node_id, state, attention, .. } = shown;
             updates.push(v1::NodeStateUpdate { node_id, state, attention, seq: head.seq.0 });
         }

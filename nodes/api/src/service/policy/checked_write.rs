@@ -1,25 +1,29 @@
 //! Checks edits of groups, tags and routes, which may open or close connections, against the
-//! tenant's policy tests. An edit must not add a failure.
+//! tenant's policy tests. An edit must not add a failure, neither at once nor after the rollback of
+//! a pending change.
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::service::{App, Caller};
 use cvlan_core::auth::access::tenant_unknown;
+use cvlan_core::change::states_after_rollback;
 use cvlan_core::id::TenantId;
 use cvlan_core::machine::present_ms;
 use cvlan_core::policy::budget::check_budget;
 use cvlan_core::policy::check::{PolicySnapshot, check_change};
 use cvlan_core::policy::{EDITED, PolicyCommand};
+use cvlan_core::rules::LEVEL_8;
 use cvlan_core::{Command, Rejection, Rules, State};
 use cvlan_raft::{CommandResponse, Head};
+use std::sync::Arc;
 use tokio::task::spawn_blocking;
 
 /// Maximum number of test runs for one request while rules, groups and tags are edited
 /// concurrently.
 pub const RUNS_MAX: usize = 20;
 
-/// Writes a user's edit of a group, tags or routes, unless it adds a test failure or exceeds the
-/// analysis budget.
+/// Writes a user's edit of a group, tags or routes, or a change set, unless it adds a test failure
+/// or exceeds the analysis budget.
 pub async fn write(
     app: &App,
     caller: &Caller,
@@ -29,7 +33,9 @@ pub async fn write(
     let mut runs = 1;
     let is_checked = |state: &State| {
         let policy = state.tenants.get(&tenant).and_then(|tenant| tenant.policy.as_ref());
+        // A change set may add the first rules or tests.
         has_tests(state, tenant)
+            || matches!(command, Command::Change(_))
             || matches!(command, Command::Route(_) | Command::Site(_))
                 && policy.is_some_and(|policy| policy.uses_addresses())
     };
@@ -50,19 +56,49 @@ fn has_tests(state: &State, tenant: TenantId) -> bool {
     })
 }
 
-/// For a dry run: rejects an edit that results in `after` if [`write()`] would reject it because of
-/// a test.
+/// For a dry run: rejects an edit that results in `after` if [`write()`] would reject it.
 pub async fn check_dry_run(
-    before: std::sync::Arc<Head<State>>,
+    before: Arc<Head<State>>,
     after: State,
     tenant: TenantId,
 ) -> Result<(), Problem> {
-    if has_tests(&before.state, tenant) {
-        spawn_blocking(move || check(&before, &after, tenant))
-            .await
-            .map_err(Problem::internal)??;
+    Ok(spawn_blocking(move || check(&before, &after, tenant))
+        .await
+        .map_err(Problem::internal)??)
+}
+
+/// Rejects an edit of the rules that would fail a test after the rollback of another resource.
+pub(super) async fn check_against_rollbacks(
+    head: Arc<Head<State>>,
+    caller: &Caller,
+    tenant: TenantId,
+    command: &PolicyCommand,
+) -> Result<(), Problem> {
+    let mut changes = head.state.tenants.get(&tenant).into_iter().flat_map(|t| &t.pending_changes);
+    if changes.all(|change| change.items().is_empty()) {
+        return Ok(());
     }
-    Ok(())
+    check_command(head, caller, Command::Policy(command.clone()), move |before, after| {
+        check_rollbacks(before, after, tenant)
+    })
+    .await
+    .map(drop)
+}
+
+/// Checks a command's result on a blocking thread. Returns false if the command itself is rejected,
+/// which the log then reports.
+async fn check_command(
+    head: Arc<Head<State>>,
+    caller: &Caller,
+    command: Command,
+    check: impl FnOnce(&Head<State>, &State) -> Result<(), Rejection> + Send + 'static,
+) -> Result<bool, Problem> {
+    let caller = caller.clone();
+    let checked = spawn_blocking(move || match App::dry_run_head(&head, &caller, command) {
+        Ok(after) => check(&head, &after.state).map(|()| true),
+        Err(_) => Ok(false),
+    });
+    Ok(checked.await.map_err(Problem::internal)??)
 }
 
 async fn tested(
@@ -71,38 +107,65 @@ async fn tested(
     tenant: TenantId,
     command: &Command,
 ) -> Result<CommandResponse<Rules>, Problem> {
+    // The dry run of a timer would fail below its level, and the edit would go untested.
+    if caller.timer.within_s.is_some() {
+        app.require_level(LEVEL_8)?;
+    }
     let head = app.newest_head().await?;
     let tested = head.seq;
-    let Ok(after) = app.dry_run(&head, caller, command.clone()) else {
-        // Let the log report the error.
+    let check = move |before: &Head<State>, after: &State| check(before, after, tenant);
+    if !check_command(head, caller, command.clone(), check).await? {
         return app.write(caller, command.clone()).await;
-    };
-    spawn_blocking(move || check(&head, &after, tenant)).await.map_err(Problem::internal)??;
+    }
     let command = Box::new(command.clone());
     app.write(caller, Command::Policy(PolicyCommand::Tested { tenant, tested, command })).await
 }
 
+/// Calls `check` with the tenant and its policy in both states.
+fn compare(
+    states: [&State; 2],
+    tenant: TenantId,
+    check: impl FnOnce(PolicySnapshot<'_>, PolicySnapshot<'_>) -> Result<(), Rejection>,
+) -> Result<(), Rejection> {
+    let [before, after] = states.map(|state| state.tenants.get(&tenant));
+    let (before, after) = before.zip(after).ok_or_else(tenant_unknown)?;
+    check(
+        PolicySnapshot { tenant: before, policy: &before.policy() },
+        PolicySnapshot { tenant: after, policy: &after.policy() },
+    )
+}
+
 fn check(before: &Head<State>, after: &State, tenant: TenantId) -> Result<(), Rejection> {
     let now_ms = present_ms(before.time_ms, now_ms());
-    let [before, after] = [&before.state, after].map(|state| state.tenants.get(&tenant));
-    let (before, after) = before.zip(after).ok_or_else(tenant_unknown)?;
-    let policies = (before.policy(), after.policy());
-    let moment = PolicySnapshot { tenant: before, policy: &policies.0 };
-    let changed = PolicySnapshot { tenant: after, policy: &policies.1 };
-    check_budget(moment, changed, now_ms)?;
-    check_change(moment, changed, now_ms)?;
-    // A rollback is never rejected, so the policy that it restores has to pass its own tests at all
-    // times.
-    let Some(policy) = policies.0.pending.as_ref().map(|pending| &pending.before) else {
+    compare([&before.state, after], tenant, |before, after| {
+        let routes_matter =
+            after.policy.uses_addresses() && !before.tenant.routes.ptr_eq(&after.tenant.routes);
+        let rules_differ = before.policy.revision != after.policy.revision;
+        if routes_matter || rules_differ || !after.policy.tests.is_empty() {
+            check_budget(before, after, now_ms)?;
+        }
+        check_change(before, after, now_ms)
+    })?;
+    check_rollbacks(before, after, tenant)
+}
+
+/// A rollback is never rejected, so the state that it leads to has to pass its tests at all times.
+fn check_rollbacks(before: &Head<State>, after: &State, tenant: TenantId) -> Result<(), Rejection> {
+    if !has_tests(after, tenant) {
         return Ok(());
-    };
-    let [before, after] = [before, after].map(|tenant| PolicySnapshot { tenant, policy });
-    check_change(before, after, now_ms).map_err(|rejection| {
+    }
+    let now_ms = present_ms(before.time_ms, now_ms());
+    let checked = states_after_rollback([&before.state, after], tenant, now_ms).try_for_each(
+        |[before, after]| {
+            compare([&before, &after], tenant, |before, after| check_change(before, after, now_ms))
+        },
+    );
+    checked.map_err(|rejection| {
         let detail = format!(
-            "a change to the access rules is awaiting confirmation, so confirm it first; if it \
-             were rolled back, {rejection}"
+            "another change is awaiting confirmation, so confirm it first; if it were rolled \
+             back, {rejection}"
         );
-        // The test belongs to the earlier policy, not to the request.
+        // The test may belong to the earlier policy, not to the request.
         Rejection { detail, location: None, ..rejection }
     })
 }

@@ -39,6 +39,14 @@ pub struct Findings {
 }
 
 impl Findings {
+    /// Runs the tenant's tests, and so blocks.
+    pub(crate) fn compute(tenant: &TenantState, now_ms: u64) -> Self {
+        let policy = tenant.policy();
+        let failing = has_tests(tenant).then(|| check(tenant, &policy, now_ms).failing);
+        let routers_named = routers_named(tenant, &policy, now_ms);
+        Self { failing: failing.unwrap_or_default(), routers_named }
+    }
+
     /// Adds them to a response.
     pub(crate) fn add_to(&self, body: &mut v1::Policy) {
         let failing = self.failing.iter().take(FAILING_SHOWN_MAX);
@@ -146,12 +154,7 @@ impl FindingsCache {
         entry.get(
             tenant,
             |one, other| has_same_inputs(one, other),
-            || {
-                let policy = tenant.policy();
-                let failing = has_tests(tenant).then(|| check(tenant, &policy, now_ms).failing);
-                let routers_named = routers_named(tenant, &policy, now_ms);
-                Findings { failing: failing.unwrap_or_default(), routers_named }
-            },
+            || Findings::compute(tenant, now_ms),
         )
     }
 

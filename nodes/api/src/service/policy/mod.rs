@@ -7,11 +7,13 @@ pub mod separate;
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
+use crate::service::change::pending::NOT_CONFIRMED;
 use crate::service::list::Params;
-use crate::service::policy::checked_write::RUNS_MAX;
-use crate::service::policy::findings::changed_policy;
+use crate::service::policy::checked_write::{RUNS_MAX, check_against_rollbacks};
+use crate::service::policy::findings::{Findings, changed_policy};
 use crate::service::{App, Caller, Output};
 use cvlan_core::auth::access::{Permission, permit, tenant_unknown};
+use cvlan_core::change::CONFIRM_WITHIN_MAX_S;
 use cvlan_core::id::TenantId;
 use cvlan_core::machine::present_ms;
 use cvlan_core::policy::budget::check_budget;
@@ -33,8 +35,6 @@ pub use super::policy::query::{explain, preview, report, who};
 
 /// Interval at which the leader checks for expired rules.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum time that a change may await confirmation.
-const CONFIRM_WINDOW_MAX_S: u64 = 24 * 60 * 60;
 
 /// A snapshot of a tenant, and what the caller may see of it.
 pub(crate) struct View {
@@ -52,8 +52,8 @@ impl View {
         tenant: TenantId,
     ) -> Result<Self, Problem> {
         let tenant_state = head.state.tenants.get(&tenant).ok_or_else(tenant_unknown)?.clone();
-        let (policy, now_ms) = (tenant_state.policy(), present_ms(head.time_ms, now_ms()));
-        let shows_users = shows_users(&head.state, tenant, &caller.actor());
+        let (policy, now_ms) = (tenant_state.policy(), caller.read_time.present_ms(head.time_ms));
+        let shows_users = caller.has_permission(Permission::UsersRead, tenant);
         Ok(Self { head, tenant: tenant_state, policy, now_ms, shows_users })
     }
 
@@ -141,10 +141,14 @@ pub async fn get(
     tenant: TenantId,
 ) -> Result<Output<v1::Policy>, Problem> {
     let (view, cache) = (View::new(caller, head.clone(), tenant)?, app.policy_findings.clone());
-    let revision = view.policy.revision.0;
+    let (revision, is_present) = (view.policy.revision.0, caller.read_time.is_present());
     let found = view.compute(move |view| {
         let mut body = view.names().policy_proto();
-        cache.get(&view.tenant, view.now_ms).add_to(&mut body);
+        // The metrics and the cluster's status read the cache, so the past must not enter it.
+        match is_present {
+            true => cache.get(&view.tenant, view.now_ms).add_to(&mut body),
+            false => Findings::compute(&view.tenant, view.now_ms).add_to(&mut body),
+        }
         Ok(body)
     });
     Ok(found.await?.revision(revision))
@@ -177,9 +181,9 @@ impl PolicyRequest {
 
 /// The deadline for confirming a change, milliseconds since 1970; `None` for 0 seconds.
 pub(super) fn confirm_by_ms(seconds: u64, now_ms: u64) -> Result<Option<u64>, Rejection> {
-    if seconds > CONFIRM_WINDOW_MAX_S {
+    if seconds > CONFIRM_WITHIN_MAX_S {
         let detail = format!(
-            "confirmWithinSeconds is {seconds}; the maximum is {CONFIRM_WINDOW_MAX_S} (one day)"
+            "confirmWithinSeconds is {seconds}; the maximum is {CONFIRM_WITHIN_MAX_S} (one day)"
         );
         return Err(Rejection::invalid("policy_invalid", detail));
     }
@@ -222,7 +226,7 @@ async fn try_change(
     request: Arc<PolicyRequest>,
 ) -> Result<Output<v1::Policy>, Problem> {
     let view = View::new(caller, app.newest_head().await?, tenant)?;
-    let tested = view.head.seq;
+    let head = view.head.clone();
     let drafted = view.compute(move |view| {
         let mut change = request.draft(view)?.change(&view.policy);
         let mut warnings = Vec::new();
@@ -243,9 +247,9 @@ async fn try_change(
     });
     // A no-op gets the same response as any other change, but writes no event.
     let (change, warnings) = drafted.await?.body;
-    let mut output =
-        write_command(app, caller, tenant, PolicyCommand::Change { tenant, tested, change })
-            .await?;
+    let command = PolicyCommand::Change { tenant, tested: head.seq, change };
+    check_against_rollbacks(head, caller, tenant, &command).await?;
+    let mut output = write_command(app, caller, tenant, command).await?;
     output.body.warnings.extend(warnings);
     Ok(output)
 }
@@ -263,7 +267,7 @@ async fn write_command(
     Ok(app.written(&response, body).revision(revision))
 }
 
-/// On the leader, removes expired rules and rolls back changes that were not confirmed in time.
+/// On the leader, removes expired rules and ends the rollback timers from below feature level 8.
 /// Runs until dropped.
 pub async fn run_expiry(app: Arc<App>) {
     loop {
@@ -291,8 +295,9 @@ fn tenants_with_expired_rules(head: &Head<State>) -> Vec<(TenantId, &'static str
     };
     let with_reason = |tenant: &Arc<TenantState>| {
         let pending = tenant.policy.as_ref().and_then(|policy| policy.pending.as_ref());
-        let is_rollback = pending.is_some_and(|pending| pending.until_ms <= now_ms);
-        (tenant.record.id, if is_rollback { "not confirmed in time" } else { "it expired" })
+        let is_rollback = pending.is_some_and(|pending| pending.until_ms <= now_ms)
+            && tenant.pending_rules_change().is_none();
+        (tenant.record.id, if is_rollback { NOT_CONFIRMED } else { "it expired" })
     };
     head.state.tenants.values().filter(is_due).map(with_reason).collect()
 }

@@ -499,7 +499,10 @@ fn reach_page(
 }
 
 /// The results of a policy's tests, and warnings about selectors that match nothing.
-fn test_results(names: &Names<'_>, now_ms: u64) -> (Vec<v1::PolicyTestResult>, Vec<String>) {
+pub(crate) fn test_results(
+    names: &Names<'_>,
+    now_ms: u64,
+) -> (Vec<v1::PolicyTestResult>, Vec<String>) {
     let (policy, report) = (names.policy, check(names.tenant, names.policy, now_ms));
     let tests = policy.tests.iter().enumerate().map(|(at, test)| v1::PolicyTestResult {
         test: Some(test.to_proto(|term| names.text(term))),
@@ -552,6 +555,20 @@ pub async fn preview(
     found.await
 }
 
+pub(crate) fn difference_proto(names: &Names<'_>, found: &Difference) -> v1::PolicyDifference {
+    let machines = |set: &Machines| v1::PolicyMachines {
+        count: set.count as u32,
+        selectors: set.terms.iter().map(|term| names.text(term)).collect(),
+        names: set.names.iter().map(|name| name.to_string()).collect(),
+        external: set.is_external.then_some(true),
+    };
+    v1::PolicyDifference {
+        from: Some(machines(&found.from)),
+        to: Some(machines(&found.to)),
+        ports: found.ports.to_string(),
+    }
+}
+
 /// A preview of the policy `after`, with its test results. Its warnings follow `warnings`.
 pub(crate) fn preview_proto(
     view: &View,
@@ -560,17 +577,7 @@ pub(crate) fn preview_proto(
     mut warnings: Vec<String>,
 ) -> v1::PolicyPreview {
     let names = Names { policy: after, ..view.names() };
-    let machines = |set: &Machines| v1::PolicyMachines {
-        count: set.count as u32,
-        selectors: set.terms.iter().map(|term| names.text(term)).collect(),
-        names: set.names.iter().map(|name| name.to_string()).collect(),
-        external: set.is_external.then_some(true),
-    };
-    let difference = |found: &Difference| v1::PolicyDifference {
-        from: Some(machines(&found.from)),
-        to: Some(machines(&found.to)),
-        ports: found.ports.to_string(),
-    };
+    let difference = |found: &Difference| difference_proto(&names, found);
     let (tests, more) = test_results(&names, view.now_ms);
     warnings.extend(more.into_iter().chain(names.unenforced()));
     v1::PolicyPreview {

@@ -2,7 +2,7 @@
 //! existing access.
 
 use crate::base::problem::Problem;
-use crate::service::policy::checked_write::RUNS_MAX;
+use crate::service::policy::checked_write::{RUNS_MAX, check_against_rollbacks};
 use crate::service::policy::query::preview_proto;
 use crate::service::policy::{View, confirm_by_ms, policy_response_off_thread};
 use crate::service::{App, Caller, Output};
@@ -48,7 +48,9 @@ async fn attempt(
     let (head, seconds) = (app.newest_head().await?, request.confirm_within_seconds);
     let view = View::new(caller, head.clone(), tenant)?;
     let (change, body) = view.compute(move |view| plan(view, seconds)).await?.body;
-    let command = Command::Policy(PolicyCommand::Change { tenant, tested: head.seq, change });
+    let command = PolicyCommand::Change { tenant, tested: head.seq, change };
+    check_against_rollbacks(head.clone(), caller, tenant, &command).await?;
+    let command = Command::Policy(command);
     if request.dry_run {
         let state = app.dry_run(&head, caller, command)?;
         let policy = policy_response_off_thread(state, tenant, caller).await?;

@@ -3,6 +3,7 @@
 
 /* eslint-disable */
 import type { ApiKeyEvent } from "./api_key";
+import type { ChangeEvent } from "./change";
 import type { CvlanEvent } from "./cvlan";
 import type { GroupEvent } from "./group";
 import type { MemberEvent } from "./member";
@@ -102,6 +103,7 @@ export interface Event {
   apiKey?: ApiKeyEvent | undefined;
   policy?: PolicyEvent | undefined;
   rollout?: RolloutEvent | undefined;
+  change?: ChangeEvent | undefined;
 }
 
 /** EventList is a page of events in the API, oldest first. */

@@ -396,7 +396,20 @@ export interface NodeCreated {
     | boolean
     | undefined;
   /** As in Node; absent if there is none. Added in feature level 7. */
-  exitId?: string | undefined;
+  exitId?:
+    | string
+    | undefined;
+  /** Present if a revert restores a deleted node. Its token's use count is unchanged. Added in feature level 8. */
+  restored?: NodeRestored | undefined;
+}
+
+/** NodeRestored has the times that a restored node keeps. */
+export interface NodeRestored {
+  createdAt?:
+    | string
+    | undefined;
+  /** Certificates that were issued earlier stay invalid. */
+  certsValidFrom?: string | undefined;
 }
 
 /** Enrolment ties a node to the registration that created it. */

@@ -3,6 +3,8 @@
 
 /* eslint-disable */
 import type { CaRecord } from "./ca";
+import type { ResourceChange } from "./change";
+import type { Actor } from "./log";
 import type { DeviceConfig } from "./node";
 import type { PolicyRuleAdded, PolicyService, PolicySubnets, PolicyTest } from "./policy";
 import type { Fault } from "./sync";
@@ -20,8 +22,8 @@ export const protobufFileName = "cvlan/v1/snapshot.proto";
 
 /**
  * SavedRow is one row. Order: system, then for each tenant by id: tenant, its CVLANs, nodes, tokens, nonces, presence,
- * groups, gateways, routes, sites, policy and rollouts; then users; then members; then vrouters; then API keys; then used
- * keys by seq.
+ * groups, gateways, routes, sites, policy, rollouts and pending changes; then users; then members; then vrouters; then API
+ * keys; then used keys by seq.
  */
 export interface SavedRow {
   system?: SavedSystem | undefined;
@@ -42,6 +44,7 @@ export interface SavedRow {
   apiKey?: SavedApiKey | undefined;
   policy?: SavedPolicy | undefined;
   rollout?: SavedRollout | undefined;
+  change?: SavedChange | undefined;
 }
 
 export interface SavedSystem {
@@ -427,4 +430,14 @@ export interface SavedRolloutNode {
   /** An administrator has changed the node's desired version, and the rollout has yet to skip the node. */
   overridden: boolean;
   changedMs: string;
+}
+
+/** SavedChange is a change that is awaiting confirmation. */
+export interface SavedChange {
+  id: string;
+  createdMs: string;
+  confirmByMs: string;
+  actor?: Actor | undefined;
+  reason: string;
+  rollback: ResourceChange[];
 }

@@ -1,0 +1,63 @@
+//! `--confirm-within`: adds the rollback timer to a command's write, and records the pending change.
+
+use crate::failure::Failure;
+use reqwest::{Method, Response};
+use std::sync::OnceLock;
+
+/// Endings of the paths whose POST only computes a result.
+const QUERIES: [&str; 3] = [":consequences", "/preview", "/plan"];
+
+/// The change that awaits confirmation. A process runs one command, which starts at most one timer.
+static STARTED: OnceLock<StartedTimer> = OnceLock::new();
+
+pub struct StartedTimer {
+    /// `/tenants/…`, percent-encoded.
+    pub tenant_path: String,
+    pub change_id: u64,
+    /// RFC 3339.
+    pub confirm_by: String,
+}
+
+pub fn started_timer() -> Option<&'static StartedTimer> {
+    STARTED.get()
+}
+
+/// The error for a command that needs several requests, which one timer cannot cover.
+pub fn several_writes(cause: &str) -> Failure {
+    Failure::usage(format!("--confirm-within covers a single write, but {cause}"))
+}
+
+/// Returns the path with the timer, if the request changes anything. An older controller rejects the
+/// parameter, so it never makes the change without a timer.
+pub(super) fn path_with_timer(
+    within_s: Option<u64>,
+    method: &Method,
+    path: &str,
+) -> Result<String, Failure> {
+    let is_query = QUERIES.iter().any(|ending| path.ends_with(ending));
+    let is_write = *method != Method::GET && !(*method == Method::POST && is_query);
+    let Some(seconds) = within_s.filter(|_| is_write) else { return Ok(path.to_owned()) };
+    if started_timer().is_some() {
+        return Err(several_writes("this command makes several, and stopped after the first"));
+    }
+    let separator = if path.contains('?') { '&' } else { '?' };
+    Ok(format!("{path}{separator}confirmWithin={seconds}"))
+}
+
+/// Records the pending change that a response names.
+pub(super) fn record_timer(response: &Response) {
+    let find = || {
+        let header = |name: &str| response.headers().get(name)?.to_str().ok();
+        let change_id = header("cvlan-pending-change")?.parse().ok()?;
+        let (_, below) = response.url().path().split_once("/tenants/")?;
+        let tenant_path = format!("/tenants/{}", below.split('/').next()?);
+        Some(StartedTimer {
+            tenant_path,
+            change_id,
+            confirm_by: header("cvlan-confirm-by")?.into(),
+        })
+    };
+    if let Some(started) = find() {
+        STARTED.get_or_init(|| started);
+    }
+}

@@ -1,0 +1,98 @@
+//! Prints the plan of `plan`, `apply` and `revert`.
+
+use crate::Global;
+use crate::commands::policy::output::{warn, warnings};
+use crate::commands::policy::query::print_preview;
+use crate::failure::Failure;
+use crate::output::diff::diff_lines;
+use crate::output::print::{Format, document, lines, print_message, sanitize};
+use cvlan_core::name::plural;
+use cvlan_core::settings::Action;
+use cvlan_proto::v1;
+use serde::Serialize;
+use serde_json::Value;
+
+/// Prints the changes, the notes, and who gains and loses access. A summary follows on stderr.
+pub fn print_plan(global: &Global, plan: &v1::ChangePlan) -> Result<(), Failure> {
+    match global.output {
+        Format::Json | Format::Yaml => return document(global.output, &to_json(plan)?),
+        Format::Name => return lines(plan.changes.iter().map(qualified_name)),
+        Format::Table | Format::Wide => {}
+    }
+    lines(plan.changes.iter().flat_map(diff_lines))?;
+    lines(plan.notes.iter().map(note_line))?;
+    if let Some(access) = plan.access.as_ref().filter(|_| !plan.changes.is_empty()) {
+        if !access.gains.is_empty() || !access.losses.is_empty() {
+            lines([String::new()])?;
+        }
+        print_access(global, access)?;
+    }
+    print_message(&summary(plan));
+    Ok(())
+}
+
+/// Prints gains and losses like `policy preview`, or only the warnings if they are unknown.
+pub fn print_access(global: &Global, access: &v1::PolicyPreview) -> Result<(), Failure> {
+    let access = to_json(access)?;
+    if access.get("enforced") == Some(&Value::Bool(true)) {
+        return print_preview(global, &access);
+    }
+    warn(&warnings(&access));
+    Ok(())
+}
+
+fn to_json(message: &impl Serialize) -> Result<Value, Failure> {
+    serde_json::to_value(message).map_err(|error| Failure::new("json", error.to_string()))
+}
+
+/// `node/office/db`, `group/dba`.
+fn qualified_name(change: &v1::ResourceChange) -> String {
+    let parts = [&change.kind, &change.cvlan, &change.name].map(String::as_str);
+    sanitize(&parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/"))
+}
+
+fn note_line(note: &v1::ChangeNote) -> String {
+    let v1::ChangeNote { kind, name, field, code, detail, .. } = note;
+    let field = if field.is_empty() { String::new() } else { format!(", {field}") };
+    let subject = format!("{kind} {name}");
+    sanitize(&format!("! {}{field}: {detail} ({code})", subject.trim_end()))
+}
+
+/// `3 changes: 1 to create, 2 to update`, or with past participles once the plan is applied.
+fn summary(plan: &v1::ChangePlan) -> String {
+    if plan.changes.is_empty() {
+        return "no changes".to_owned();
+    }
+    let counts = Action::ALL.iter().map(|action| action.as_str()).filter_map(|action| {
+        match plan.changes.iter().filter(|change| change.action == action).count() {
+            0 => None,
+            count if plan.first_seq == 0 => Some(format!("{count} to {action}")),
+            count => Some(format!("{count} {action}d")),
+        }
+    });
+    format!("{}: {}", plural(plan.changes.len(), "change"), counts.collect::<Vec<_>>().join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_summary_counts_each_action() {
+        let change =
+            |action: &str| v1::ResourceChange { action: action.into(), ..Default::default() };
+        let changes = ["update", "create", "update"].map(change).to_vec();
+        let plan = v1::ChangePlan { changes, ..Default::default() };
+        assert_eq!(summary(&plan), "3 changes: 1 to create, 2 to update");
+        assert_eq!(
+            summary(&v1::ChangePlan { first_seq: 7, ..plan }),
+            "3 changes: 1 created, 2 updated"
+        );
+    }
+
+    #[test]
+    fn a_note_is_one_line_without_control_characters() {
+        let note = v1::ChangeNote { name: "db\u{1b}[2J\n".into(), ..Default::default() };
+        assert!(!note_line(&note).contains(char::is_control));
+    }
+}

@@ -1,0 +1,150 @@
+//! `cvlanctl export`: formats a tenant's settings as YAML, with one line for each resource.
+
+use crate::Global;
+use crate::api::client::Client;
+use crate::commands::policy::yaml::{self, flow, scalar};
+use crate::failure::Failure;
+use crate::file::{io, write_atomically};
+use crate::output::print::{Format, document, lines, print_message, sanitize};
+use clap::Args;
+use cvlan_proto::v1;
+use serde_json::Value;
+use std::path::{Path, PathBuf};
+
+const EXAMPLES: &str = "\
+Examples:
+  cvlanctl export > acme.yaml
+  cvlanctl export --out acme/               one file for each section
+  cvlanctl export --at 2d --out old.yaml    the settings of two days ago
+
+The export has no secrets. `cvlanctl plan` and `cvlanctl apply` read it.";
+
+/// The order of the sections in a file.
+const SECTIONS: [&str; 8] =
+    ["cvlans", "gateways", "nodes", "groups", "routes", "sites", "users", "policy"];
+
+/// Fields that are omitted if they are empty. Empty tags and members stay, so that a plan detects additions.
+const OMITTED_IF_EMPTY: [&str; 9] = [
+    "description",
+    "endpoints",
+    "exit",
+    "services",
+    "tests",
+    "allow",
+    "deny",
+    "except",
+    "toExcept",
+];
+
+#[derive(Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Export {
+    /// Write to this file, or a file for each section to this directory [default: stdout]
+    #[arg(long, value_name = "FILE|DIRECTORY/")]
+    out: Option<PathBuf>,
+}
+
+impl Export {
+    pub async fn run(self, global: &Global) -> Result<(), Failure> {
+        let out = self.out.filter(|path| path != Path::new("-"));
+        if out.is_some() && global.output == Format::Json {
+            return Err(Failure::usage("--out writes YAML").hint("redirect stdout to save JSON"));
+        }
+        let mut client = Client::open(global)?;
+        let path = format!("{}/settings", client.tenant_path(global).await?);
+        let sections = sections(client.get(&path).await?)?;
+        let filled = sections.iter().filter(|(_, value)| !is_empty(value));
+        let text = || filled.clone().map(section_text).collect::<Vec<_>>().join("\n");
+        match out {
+            None if global.output == Format::Json => {
+                document(Format::Json, &filled.cloned().collect())
+            }
+            None => lines(text().lines().map(str::to_owned)),
+            Some(path) if path.is_dir() || path.to_string_lossy().ends_with('/') => {
+                write_directory(&path, &sections)
+            }
+            Some(path) => write_file(&path, &text()),
+        }
+    }
+}
+
+fn write_file(path: &Path, text: &str) -> Result<(), Failure> {
+    write_atomically(path, text)?;
+    print_message(&sanitize(&format!("wrote {}", path.display())));
+    Ok(())
+}
+
+fn write_directory(directory: &Path, sections: &[(&str, Value)]) -> Result<(), Failure> {
+    std::fs::create_dir_all(directory).map_err(io(directory))?;
+    for section @ (name, value) in sections {
+        let path = directory.join(format!("{name}.yaml"));
+        // An earlier export must not keep deleted resources. Users may only be hidden from the caller.
+        if !is_empty(value) || path.exists() && *name != "users" {
+            write_file(&path, &section_text(section))?;
+        }
+    }
+    Ok(())
+}
+
+/// The sections in order, without the fields that only add noise.
+fn sections(response: Value) -> Result<Vec<(&'static str, Value)>, Failure> {
+    let json = |error: serde_json::Error| {
+        Failure::new("json", format!("cannot read the controller's settings: {error}"))
+            .hint("use a cvlanctl of the controller's version")
+    };
+    // An unknown field is an error, because `plan` could not read it either.
+    let settings: v1::Settings = serde_json::from_value(response).map_err(json)?;
+    let mut settings = serde_json::to_value(settings).map_err(json)?;
+    let section = |name| {
+        let mut section = settings.get_mut(name).map(Value::take).unwrap_or_default();
+        if name == "policy" {
+            omit_empty_fields(&mut section);
+            section.as_object_mut().and_then(|policy| policy.remove("confirmWithinSeconds"));
+            entries(section.get_mut("rules")).into_iter().for_each(omit_empty_fields);
+        } else {
+            entries(Some(&mut section)).into_iter().for_each(omit_empty_fields);
+        }
+        (name, section)
+    };
+    Ok(SECTIONS.map(section).into())
+}
+
+fn entries(section: Option<&mut Value>) -> Vec<&mut Value> {
+    match section {
+        Some(Value::Array(items)) => items.iter_mut().collect(),
+        Some(Value::Object(items)) => items.values_mut().collect(),
+        _ => Vec::new(),
+    }
+}
+
+fn omit_empty_fields(entry: &mut Value) {
+    if let Some(fields) = entry.as_object_mut() {
+        fields.retain(|key, value| !(OMITTED_IF_EMPTY.contains(&key.as_str()) && is_empty(value)));
+    }
+}
+
+fn is_empty(value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::String(text) => text.is_empty(),
+        Value::Array(items) => items.is_empty(),
+        Value::Object(fields) => fields.is_empty(),
+        Value::Bool(_) | Value::Number(_) => false,
+    }
+}
+
+fn section_text((name, value): &(&str, Value)) -> String {
+    let lines: Vec<String> = match value {
+        _ if is_empty(value) => return format!("{name}: {}\n", flow(value)),
+        _ if *name == "policy" => yaml::lines(value),
+        Value::Object(entries) => {
+            entries.iter().map(|(key, entry)| format!("{}: {}", scalar(key), flow(entry))).collect()
+        }
+        _ => value.as_array().into_iter().flatten().map(|it| format!("- {}", flow(it))).collect(),
+    };
+    let text = format!("{name}:\n  {}\n", lines.join("\n  "));
+    // They occur only in quoted strings. The reader would take U+FFFD for a wrong encoding, and YAML forbids the others.
+    ['\u{fffd}', '\u{fffe}', '\u{ffff}']
+        .into_iter()
+        .fold(text, |text, c| text.replace(c, &format!("\\u{:04x}", u32::from(c))))
+}

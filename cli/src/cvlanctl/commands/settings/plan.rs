@@ -1,0 +1,181 @@
+//! `cvlanctl plan` and `cvlanctl apply`.
+
+use crate::Global;
+use crate::api::client::Client;
+use crate::commands::change_plan::print_plan;
+use crate::commands::settings::files::{SourceMap, invalid, parse, read_sources};
+use crate::commands::settings::plan_file::PlanFile;
+use crate::failure::{DIFFERS, Failure};
+use crate::file::check_target;
+use crate::output::print::{Format, print_message, text};
+use crate::output::prompt::confirm;
+use clap::Args;
+use cvlan_core::name::plural;
+use cvlan_core::policy::size::REQUEST_BYTES_MAX;
+use cvlan_proto::v1;
+use std::path::PathBuf;
+
+const PLAN_EXAMPLES: &str = "\
+Examples:
+  cvlanctl export --out acme/
+  cvlanctl plan acme/                       changes, and who gains access
+  cvlanctl plan acme/ --prune --out plan.json
+  cvlanctl apply plan.json
+
+Exit status: 0 no difference, 3 the tenant differs, 1 error, 2 usage error.";
+
+const APPLY_EXAMPLES: &str = "\
+Examples:
+  cvlanctl apply acme.yaml                  shows the plan, then asks
+  cvlanctl apply acme/ --prune --max-lost 100 --yes --reason 'ticket 4711'
+  cvlanctl apply plan.json --yes            saved by `cvlanctl plan --out`
+
+Resources and fields that the files lack stay unchanged.";
+
+#[derive(Args)]
+struct Input {
+    /// YAML files, directories of them, - for standard input, or one saved plan
+    #[arg(required = true, value_name = "FILE", value_hint = clap::ValueHint::AnyPath)]
+    files: Vec<String>,
+    /// Delete the resources that the files' sections lack, except enrolled machines
+    #[arg(long)]
+    prune: bool,
+    /// Fail if more than N pairs of machines lose access
+    #[arg(long, value_name = "N")]
+    max_lost: Option<u64>,
+}
+
+#[derive(Args)]
+#[command(after_help = PLAN_EXAMPLES)]
+pub struct Plan {
+    #[command(flatten)]
+    input: Input,
+    /// Save the plan, so that `cvlanctl apply PLANFILE` makes exactly these changes
+    #[arg(long, value_name = "PLANFILE")]
+    out: Option<PathBuf>,
+}
+
+#[derive(Args)]
+#[command(after_help = APPLY_EXAMPLES)]
+pub struct Apply {
+    #[command(flatten)]
+    input: Input,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    yes: bool,
+}
+
+/// A request, and the tenant that it is sent to.
+struct Submission {
+    client: Client,
+    tenant: v1::Tenant,
+    request: v1::ApplyRequest,
+    sources: SourceMap,
+}
+
+impl Input {
+    async fn open(self, global: &Global) -> Result<Submission, Failure> {
+        let sources = read_sources(&self.files)?;
+        let saved = sources.iter().find(|source| PlanFile::is_plan(source));
+        if saved.is_some() && (self.prune || sources.len() > 1) {
+            return Err(Failure::usage("a saved plan takes neither other files nor --prune"));
+        }
+        let saved = saved.map(PlanFile::parse).transpose()?;
+        let (mut request, sources) = match &saved {
+            Some(saved) => (saved.request.clone(), SourceMap::default()),
+            None => {
+                let (settings, sources) = parse(&sources)?;
+                let prune = if self.prune { sources.pruned_sections()? } else { Vec::new() };
+                (
+                    v1::ApplyRequest { settings: Some(settings), prune, ..Default::default() },
+                    sources,
+                )
+            }
+        };
+        request.max_lost = self.max_lost.or(request.max_lost);
+
+        let mut client = Client::open(global)?;
+        let path = client.tenant_path(global).await?;
+        let tenant = client.get(&path).await?;
+        let (id, slug) = (text(&tenant, "id"), text(&tenant, "slug"));
+        let tenant = v1::Tenant { id, slug, ..Default::default() };
+        if let Some(saved) = saved {
+            saved.check_target(&client.context.url, &tenant)?;
+        }
+        Ok(Submission { client, tenant, request, sources })
+    }
+}
+
+impl Submission {
+    /// Posts the request to `plan` or `apply`. The next request repeats exactly the returned plan.
+    async fn send(&mut self, route: &str) -> Result<v1::ChangePlan, Failure> {
+        let json = |error: serde_json::Error| Failure::new("json", error.to_string());
+        let length = serde_json::to_vec(&self.request).map_err(json)?.len();
+        if length > REQUEST_BYTES_MAX {
+            let (size, limit) = (length.div_ceil(1 << 20), REQUEST_BYTES_MAX >> 20);
+            let detail = format!("as JSON the settings have {size} MiB; the limit is {limit} MiB");
+            return Err(invalid(detail).hint(
+                "list only the nodes that you manage, or send them in parts without --prune",
+            ));
+        }
+        let path = format!("/tenants/{}/{route}", self.tenant.id);
+        let body = serde_json::to_value(&self.request).map_err(json)?;
+        let response = self.client.post(&path, Some(body)).await;
+        let response = response.map_err(|failure| self.sources.locate(failure))?;
+        let plan: v1::ChangePlan = serde_json::from_value(response).map_err(json)?;
+        self.request.planned_at.clone_from(&plan.planned_at);
+        Ok(plan)
+    }
+}
+
+impl Plan {
+    pub async fn run(self, global: &Global) -> Result<(), Failure> {
+        self.out.as_deref().map(check_target).transpose()?;
+        let mut submission = self.input.open(global).await?;
+        let plan = submission.send("plan").await?;
+        let Submission { client, tenant, request, .. } = submission;
+        let detail = format!("tenant {} differs from the files", tenant.slug);
+        if let Some(path) = &self.out {
+            PlanFile::new(&client.context.url, tenant, request).write(path)?;
+        }
+        // A closed pipe must not turn a difference into exit status 0.
+        print_plan(global, &plan).or_else(|e| if e.is_broken_pipe() { Ok(()) } else { Err(e) })?;
+        match plan.changes.is_empty() {
+            true => Ok(()),
+            false => Err(Failure { exit: DIFFERS, ..Failure::new("differs", detail) }),
+        }
+    }
+}
+
+impl Apply {
+    pub async fn run(self, global: &Global) -> Result<(), Failure> {
+        let mut submission = self.input.open(global).await?;
+        let plan = submission.send("plan").await?;
+        if plan.changes.is_empty() {
+            return print_plan(global, &plan);
+        }
+        let is_table = matches!(global.output, Format::Table | Format::Wide);
+        if is_table || !self.yes {
+            // A closed pipe must not look like a successful apply.
+            print_plan(&Global { output: Format::Table, ..global.clone() }, &plan).map_err(
+                |e| {
+                    Failure::new(
+                        "output",
+                        format!("cannot show the plan, so it was not applied: {}", e.detail),
+                    )
+                },
+            )?;
+        }
+        let changes = plural(plan.changes.len(), "change");
+        confirm(&format!("apply {changes} to tenant {}", submission.tenant.slug), self.yes)?;
+        let applied = submission.send("apply").await?;
+        if !is_table {
+            return print_plan(global, &applied);
+        }
+        let (first, last) = (applied.first_seq, applied.last_seq);
+        print_message(&format!(
+            "applied {changes} as events {first} to {last}; to undo: cvlanctl revert {first}"
+        ));
+        Ok(())
+    }
+}

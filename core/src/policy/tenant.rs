@@ -1,0 +1,79 @@
+//! How a tenant's policy bears on its other resources.
+
+use crate::id::{CvlanId, NodeId, Seq};
+use crate::nouns::route::choice::{note_routes_changed, record_peer_change};
+use crate::policy::rule::Policy;
+use crate::policy::selector::{Pairs, Term};
+use crate::rejection::Rejection;
+use crate::state::{Group, TenantState};
+use cvlan_proto::v1::{Event, event::Body};
+use std::sync::Arc;
+
+impl TenantState {
+    /// The tenant's policy, or the default policy if it was never changed.
+    pub fn policy(&self) -> Arc<Policy> {
+        self.policy.clone().unwrap_or_default()
+    }
+
+    /// The rules that are sent to machines; `None` while the tenant has only the default policy.
+    pub fn rules(&self) -> Option<&Arc<Policy>> {
+        self.policy.as_ref().filter(|policy| !policy.is_default())
+    }
+}
+
+/// Handles changed tags or groups of these machines. Their peers are notified, and they get a full
+/// map because their visibility may have changed.
+pub(crate) fn relabel(tenant: &mut TenantState, nodes: &[NodeId], now: Seq) {
+    if tenant.rules().is_none() {
+        return;
+    }
+    for id in nodes {
+        let Some(described) = tenant.nodes.get(id).map(|node| node.described_revision) else {
+            continue;
+        };
+        record_peer_change(tenant, *id, now);
+        let routed = tenant.routes_via(*id).next().map(|(route, _)| route.cvlan);
+        if let Some(cvlan) = routed {
+            note_routes_changed(tenant, cvlan, now);
+        }
+        if let Some(node) = tenant.nodes.get_mut(id).map(Arc::make_mut) {
+            (node.described_revision, node.full_map_before) = (described, now);
+        }
+    }
+}
+
+/// The CVLANs whose agents may get different rules or peers from this event.
+pub(crate) fn scopes_affected_by_rules(tenant: &TenantState, event: &Event) -> Vec<CvlanId> {
+    let is_about_rules = matches!(event.body, Some(Body::Policy(_) | Body::Group(_)));
+    if !is_about_rules || tenant.rules().is_none() {
+        return Vec::new();
+    }
+    tenant.cvlans.keys().copied().collect()
+}
+
+/// Rejects deleting a group that rules or tests refer to.
+pub(crate) fn check_group_unused(tenant: &TenantState, group: &Group) -> Result<(), Rejection> {
+    let Some(policy) = &tenant.policy else { return Ok(()) };
+    let refers_to_group = |pairs: &Pairs| pairs.terms().any(|term| *term == Term::Group(group.id));
+    // A rollback may restore the previous rules.
+    let policies =
+        [&**policy].into_iter().chain(policy.pending.as_ref().map(|pending| &pending.before));
+    let mut references = policies.flat_map(|policy| {
+        let rules = policy.rules.values().filter(|rule| refers_to_group(&rule.pairs));
+        let rules = rules.map(|rule| format!("rule {}", rule.name));
+        let tests =
+            policy.tests.iter().enumerate().filter(|(_, test)| refers_to_group(&test.pairs));
+        rules.chain(tests.map(|(at, _)| format!("test {}", at + 1)))
+    });
+    let Some(first) = references.next() else { return Ok(()) };
+    let more = match references.count() {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    let detail = format!(
+        "group {} is used by the access rules: {first}{more}; change them first (`cvlanctl \
+         policy show` lists them)",
+        group.name
+    );
+    Err(Rejection::conflict("group_in_use", detail))
+}

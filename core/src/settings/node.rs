@@ -1,0 +1,143 @@
+//! Creates, restores and updates the nodes of a change set.
+
+use crate::auth::access::{Permission, permit};
+use crate::id::{CvlanId, NodeId, TenantId};
+use crate::name::description_check;
+use crate::net::address::{Pool, ipv4_of, ipv6_of};
+use crate::nouns::Command;
+use crate::nouns::device::issue::IssueConfig;
+use crate::nouns::device::{self, Device, exit, fact, wg_key_parse};
+use crate::nouns::node::NodeCommand;
+use crate::rejection::Rejection;
+use crate::settings::fields::Fields;
+use crate::settings::scratch::Scratch;
+use crate::settings::step::{Step, note};
+use crate::state::{Status, TenantState};
+use cvlan_proto::v1::{self, ChangeNote, node_event::Kind};
+
+/// Creates a plain device from its fields, or restores any node from its record. An error changes nothing.
+pub(super) fn create_node(
+    scratch: &mut Scratch,
+    tenant_id: TenantId,
+    step: &Step<'_>,
+    allows_other_address: bool,
+) -> Result<Vec<ChangeNote>, Rejection> {
+    let Scratch { state, context, meta, .. } = &*scratch;
+    permit(state, &meta.actor, Permission::NetworkWrite, tenant_id)?;
+    let (tenant, target) = (scratch.tenant(tenant_id)?, step.target());
+    let record = step.item.record.clone().unwrap_or_default();
+    let device = device_of(&step.item.id, &target, &record)?;
+    description_check(target.text("description"))?;
+    let kinds = device::create(state, context, tenant, std::slice::from_ref(&device))?;
+    let Some(Kind::Created(mut created)) = kinds.into_iter().next() else { return Ok(Vec::new()) };
+
+    let mut notes = Vec::new();
+    for (field, detail) in claim_addresses(tenant, &target, &mut created, context.time_ms) {
+        if !allows_other_address {
+            return Err(Rejection::conflict("address_changed", detail));
+        }
+        notes.push(note(step.item, field, "address_changed", &detail));
+    }
+    let optional = |field| target.list(field).first().cloned();
+    let v1::NodeAbout { hostname, os, agent_version } = record.about.unwrap_or_default();
+    *created = v1::NodeCreated {
+        hostname,
+        os,
+        agent_version,
+        enrolment: record.enrolment,
+        description: optional("description"),
+        through_gateway: target.flag("throughGateway").then_some(true),
+        exit_id: optional("exit"),
+        restored: record.restored,
+        ..*created.clone()
+    };
+    if created.exit_id.is_some() && created.through_gateway() {
+        exit::check_gateway(state, tenant, device.cvlan)?;
+    }
+    if created.enrolment.is_some() {
+        let detail = "its agent stopped when the node was deleted; start cvlan-ctrl on the machine";
+        notes.push(note(step.item, "", "restart_agent", detail));
+    }
+
+    let mut kinds = vec![Kind::Created(created)];
+    if Status::of(target.text("status")) == Some(Status::Disabled) {
+        let (node_id, status) = (device.id.text(), optional("status"));
+        kinds.push(Kind::Updated(v1::NodeUpdated { node_id, status, ..Default::default() }));
+    }
+    if let config @ Some(_) = record.config {
+        let issued =
+            v1::NodeConfigIssued { node_id: device.id.text(), config, wg_public_key: None };
+        kinds.push(Kind::ConfigIssued(issued.into()));
+    }
+    scratch.record(kinds.into_iter().map(|kind| fact(tenant_id, kind)).collect());
+    Ok(notes)
+}
+
+fn device_of(id: &str, target: &Fields, record: &v1::NodeRecord) -> Result<Device, Rejection> {
+    let (wg_key, endpoints) = match record.wg_public_key.as_slice().try_into() {
+        Ok(wg_key) => (wg_key, record.endpoints.clone()),
+        Err(_) => (wg_key_parse(target.text("key"))?, target.list("endpoints").to_vec()),
+    };
+    Ok(Device {
+        id: NodeId::of(id),
+        cvlan: CvlanId::of(target.text("cvlan")),
+        name: target.text("name").to_owned(),
+        wg_key,
+        tags: target.list("tags").to_vec(),
+        endpoints,
+    })
+}
+
+/// Replaces the event's next free addresses with the requested ones. Returns the fields for which that is impossible, each
+/// with an explanation.
+fn claim_addresses(
+    tenant: &TenantState,
+    target: &Fields,
+    created: &mut v1::NodeCreated,
+    now_ms: u64,
+) -> Vec<(&'static str, String)> {
+    let Some(cvlan) = tenant.cvlans.get(&CvlanId::of(&created.cvlan_id)) else { return Vec::new() };
+    let ipv4 = ipv4_of(target.text("ipv4")).map(|address| u128::from(u32::from(address)));
+    let ipv6 = ipv6_of(target.text("ipv6")).map(u128::from);
+    let claim = |field, pool: &Pool, wanted: Option<u128>, assigned: &mut String| {
+        let text = target.text(field);
+        if *assigned == text || pool.clone().allocate(wanted?, now_ms) {
+            text.clone_into(assigned);
+            return None;
+        }
+        let remedy = if target.text("key").is_empty() { "" } else { " and needs a new file" };
+        Some((field, format!("{text} is in use, so the node gets {assigned}{remedy}")))
+    };
+    let ipv4 = claim("ipv4", &cvlan.pool4, ipv4, &mut created.ipv4);
+    ipv4.into_iter().chain(claim("ipv6", &cvlan.pool6, ipv6, &mut created.ipv6)).collect()
+}
+
+pub(super) fn update_node(
+    scratch: &mut Scratch,
+    tenant: TenantId,
+    step: &Step<'_>,
+) -> Result<(), Rejection> {
+    let (id, target) = (NodeId::of(&step.item.id), step.target());
+    if step.change("ipv4").or(step.change("ipv6")).is_some() {
+        let detail = "a node keeps its address for as long as it exists";
+        return Err(Rejection::conflict("not_restorable", detail));
+    }
+    if let Some(key) = step.new_text("key") {
+        let record = step.item.record.as_ref();
+        let config = record.and_then(|record| record.config.clone()).unwrap_or_default();
+        let issue = IssueConfig { tenant, id, config, wg_key: Some(wg_key_parse(&key)?) };
+        scratch.run(Command::Node(NodeCommand::IssueConfig(Box::new(issue))))?;
+    }
+    let new_list = |field| step.change(field).map(|_| target.list(field).to_vec().into());
+    let request = v1::NodeUpdateRequest {
+        name: step.new_text("name"),
+        status: step.new_text("status"),
+        description: step.new_text("description"),
+        tags: new_list("tags"),
+        endpoints: new_list("endpoints"),
+        through_gateway: step.new_flag("throughGateway"),
+        exit: step.new_text("exit"),
+        upgrade_to: None,
+    };
+    scratch.run(Command::Node(NodeCommand::Change { tenant, id, request }))
+}

@@ -1,0 +1,339 @@
+//! Tests of diff, change sets and revert.
+
+use super::*;
+use crate::change::{ChangeCommand, Origin};
+use crate::generator::{Generator, KINDS, check_invariants};
+use crate::group::GroupCommand;
+use crate::id::{Epoch, GroupId, RouteId, Seq, TenantId};
+use crate::machine::{Context, StateMachine as _};
+use crate::node::NodeCommand;
+use crate::policy::PolicyCommand;
+use crate::policy::draft::Draft;
+use crate::policy::names::Names;
+use crate::route::RouteCommand;
+use crate::sync::network_map::node_view;
+use crate::testing::{World, given, machine, node, node_create, tenant, token, user, user_create};
+use crate::tests::saved;
+use crate::user::UserCommand;
+use crate::{Actor, Command, Rejection, Rules, State};
+use cvlan_proto::v1;
+use std::collections::BTreeSet;
+use uuid::Uuid;
+
+const GROUP: GroupId = GroupId(Uuid::from_u128(0x8001));
+const COMMAND: RevertScope = RevertScope::Command { force: false };
+
+fn context(w: &World) -> Context {
+    let (next_seq, time_ms, level) = (Seq(w.seq + 1), w.now_ms, Rules::LEVEL);
+    let epoch = Epoch([1; 16]);
+    Context { epoch, next_seq, time_ms, clock_ms: time_ms, level, supported_level: level }
+}
+
+fn apply_as(w: &mut World, actor: Actor, tenant: TenantId, plan: &Plan) -> Result<(), Rejection> {
+    let (origin, set) = (Origin::RevertTo(Seq(1)), v1::ChangeSet { items: plan.items.clone() });
+    w.when(actor, Command::Change(ChangeCommand::Apply { tenant, origin, set })).map(drop)
+}
+
+fn plan(w: &World, wanted: Vec<v1::ResourceChange>, scope: RevertScope) -> Plan {
+    plan_revert(&w.state, &context(w), tenant(1), wanted, scope).unwrap()
+}
+
+/// Executes the revert, and returns its notes as `name field code`.
+fn revert(w: &mut World, wanted: Vec<v1::ResourceChange>, scope: RevertScope) -> Vec<String> {
+    let plan = plan(w, wanted, scope);
+    apply_as(w, Actor::System, tenant(1), &plan).unwrap();
+    check_invariants(&w.state).unwrap();
+    let line = |note: &v1::ChangeNote| format!("{} {} {}", note.name, note.field, note.code);
+    plan.notes.iter().map(line).collect()
+}
+
+/// Executes the commands, and returns the change set that undoes them.
+fn undo_of(w: &mut World, commands: impl IntoIterator<Item = Command>) -> Vec<v1::ResourceChange> {
+    let before = w.state.clone();
+    let events: Vec<_> = commands.into_iter().flat_map(|command| w.ok(command)).collect();
+    let undo = diff(&w.state, &before, tenant(1));
+    assert_eq!(diff_events(&w.state, &before, tenant(1), &events), undo);
+    undo
+}
+
+/// The difference between the states, one line for each field.
+fn lines(before: &State, after: &State) -> Vec<String> {
+    let names = SettingNames { states: &[after, before], tenant: tenant(1), shows_users: true };
+    let mut lines = Vec::new();
+    for change in diff(before, after, tenant(1)).iter().map(|change| names.display(change)) {
+        let v1::ResourceChange { action, kind, name, fields, .. } = change;
+        for v1::FieldChange { field, before, after, .. } in fields {
+            let (before, after) = (before.join(","), after.join(","));
+            lines.push(format!("{action} {kind} {name} {field}: {before} > {after}"));
+        }
+    }
+    lines
+}
+
+fn edit(n: u128, name: Option<&str>, tags: Option<&[&str]>) -> Command {
+    let tags = tags.map(|tags| tags.iter().map(|tag| (*tag).to_owned()).collect::<Vec<_>>().into());
+    let request = v1::NodeUpdateRequest { name: name.map(Into::into), tags, ..Default::default() };
+    Command::Node(NodeCommand::Change { tenant: tenant(1), id: node(n), request })
+}
+
+fn delete(n: u128) -> Command {
+    Command::Node(NodeCommand::Delete { tenant: tenant(1), id: node(n) })
+}
+
+fn set_rule(w: &World, ports: &str, from: &str) -> Command {
+    set_named_rule(w, "app", ports, from)
+}
+
+fn set_named_rule(w: &World, name: &str, ports: &str, from: &str) -> Command {
+    let rule = v1::PolicyRule {
+        name: name.into(),
+        allow: vec![ports.into()],
+        from: vec![from.into()],
+        to: vec!["node:db".into()],
+        ..Default::default()
+    };
+    let request = v1::PolicyUpdateRequest { set_rules: vec![rule], ..Default::default() };
+    let tenant_state = &w.state.tenants[&tenant(1)];
+    let policy = tenant_state.policy();
+    let names = Names { state: &w.state, tenant: tenant_state, policy: &policy, shows_users: true };
+    let change = Draft::updated(&names, &request, 0).unwrap().change(&policy).unwrap();
+    Command::Policy(PolicyCommand::Change { tenant: tenant(1), tested: Seq(u64::MAX), change })
+}
+
+/// The machine `web` (1), which is in the group `dev` and routes a subnet; the device `db` (2); and the rule `app`.
+fn network() -> World {
+    let mut w = given();
+    w.register(machine(1)).unwrap();
+    w.ok(node_create(1, 1, 2, "db"));
+    let (tenant, nodes) = (tenant(1), vec![node(1).text()]);
+    let request = v1::GroupCreateRequest { name: "dev".into(), nodes, ..Default::default() };
+    w.ok(Command::Group(GroupCommand::Create { tenant, id: GROUP, request }));
+    let (prefix, via) = ("192.168.1.0/24".to_owned(), node(1).text());
+    let request = v1::RouteCreateRequest { prefix, via, ..Default::default() };
+    w.ok(Command::Route(RouteCommand::Create { tenant, id: RouteId(GROUP.0), request }));
+    w.ok(set_rule(&w, "tcp/5432", "group:dev"));
+    w
+}
+
+#[test]
+fn diff_shows_values_before_and_after_with_names() {
+    let mut w = network();
+    let before = w.state.clone();
+    w.ok(set_rule(&w, "all", "any"));
+    w.ok(edit(1, None, Some(&["a", "c"])));
+    let request = v1::GroupUpdateRequest { add_nodes: vec![node(2).text()], ..Default::default() };
+    w.ok(Command::Group(GroupCommand::Update { tenant: tenant(1), id: GROUP, request }));
+    let expected = [
+        "update node web tags: b > c",
+        "update group dev nodes:  > db",
+        "update rule app allow: tcp/5432 > all",
+        "update rule app from: group:dev > any",
+    ];
+    assert_eq!(lines(&before, &w.state), expected);
+    assert_eq!(diff(&before, &w.state, tenant(2)), []);
+}
+
+#[test]
+fn a_restored_machine_has_its_identity_groups_and_routes() {
+    let mut w = network();
+    let (before, from) = (w.state.clone(), Seq(w.seq));
+    w.ok(delete(1));
+    w.now_ms += 1_000;
+    let wanted = diff(&w.state, &before, tenant(1));
+    let wanted = select_resource(wanted, ResourceKind::Node, &node(1).text());
+    let notes = revert(&mut w, wanted, RevertScope::Resource { prune: false });
+    assert_eq!(notes, ["web  restart_agent"]);
+    assert_eq!(lines(&before, &w.state), [""; 0]);
+    let [old, new] = [&before, &w.state].map(|state| state.node_find(node(1)).unwrap().1);
+    let identity =
+        |node: &crate::node::Node| (node.wg_key, node.enrolment.clone(), node.created_ms);
+    assert_eq!(identity(new), identity(old));
+    assert_eq!(w.state.tenants[&tenant(1)].tokens[&token(1)].uses, 1);
+
+    // A peer that missed both the deletion and the restore keeps the machine.
+    let changes = node_view(&w.state, node(2)).unwrap().changes(from, true);
+    assert_eq!((changes.upserts.len(), changes.removed), (1, vec![]));
+}
+
+#[test]
+fn a_restored_node_yields_its_address_but_not_its_name() {
+    for (name, expected) in [("new", "db ipv4 address_changed"), ("db", "db  node_exists")] {
+        let mut w = network();
+        let undo = undo_of(&mut w, [delete(2)]);
+        w.now_ms += 3_600_000;
+        w.ok(node_create(1, 1, 3, name));
+        assert_eq!(revert(&mut w, undo, COMMAND).first().unwrap(), expected);
+        assert_eq!(w.state.node_find(node(2)).is_some(), name == "new");
+    }
+}
+
+#[test]
+fn a_field_that_changed_again_stays_unless_forced() {
+    let mut w = network();
+    let before = w.state.clone();
+    let widen = set_rule(&w, "all", "any");
+    let undo = undo_of(&mut w, [edit(2, Some("db2"), Some(&["x"])), widen]);
+    w.ok(edit(2, Some("db"), Some(&["x", "y"])));
+    w.ok(set_rule(&w, "tcp/80", "any"));
+    w.ok(edit(2, Some("db3"), None));
+    let notes = revert(&mut w, undo.clone(), COMMAND);
+    assert_eq!(notes, ["db name changed_since", "app allow changed_since"]);
+    let expected = [
+        "update node db3 name: db > db3",
+        "update node db3 tags:  > y",
+        "update rule app allow: tcp/5432 > tcp/80",
+        "update rule app from: group:dev > any",
+    ];
+    assert_eq!(lines(&before, &w.state), expected);
+    assert_eq!(revert(&mut w, undo, RevertScope::Command { force: true }), [""; 0]);
+    assert_eq!(lines(&before, &w.state), ["update node db tags:  > y"]);
+}
+
+#[test]
+fn a_revert_changes_all_rules_of_a_command_or_none() {
+    let mut w = network();
+    let before = w.state.clone();
+    w.ok(set_rule(&w, "all", "any"));
+    w.ok(set_named_rule(&w, "other", "tcp/22", "any"));
+    let undo = diff(&w.state, &before, tenant(1));
+    w.ok(set_rule(&w, "tcp/80", "any"));
+    let edited = w.state.clone();
+    let notes = revert(&mut w, undo, COMMAND);
+    assert_eq!(notes, ["app allow changed_since", "other  changed_since"]);
+    assert_eq!(lines(&edited, &w.state), [""; 0]);
+}
+
+#[test]
+fn a_timer_yields_to_the_revocation_of_its_author() {
+    let mut w = network();
+    w.ok(user_create(Some(1), 1, "ann", "member"));
+    let (tenant, status) = (tenant(1), Some("disabled".to_owned()));
+    let disable = Command::Node(NodeCommand::Update { tenant, id: node(1), name: None, status });
+    for command in [disable.clone(), delete(2)] {
+        let timed = ChangeCommand::Pending { within_s: 60, command: Box::new(command) };
+        w.when(Actor::User(user(1), "ann".into()), Command::Change(timed)).unwrap();
+    }
+    // It would change nothing now, and the timer would undo it.
+    assert_eq!(w.code(disable), "pending_change_blocked");
+    w.ok(Command::User(UserCommand::Delete { tenant, id: user(1) }));
+    let revoked = w.state.clone();
+    w.now_ms += 60_000;
+    for _ in 0..2 {
+        w.ok(Command::Change(ChangeCommand::Expire { tenant }));
+    }
+    assert!(w.state.tenants[&tenant].pending_changes.is_empty());
+    assert_eq!(lines(&revoked, &w.state), [""; 0]);
+}
+
+#[test]
+fn a_name_in_use_does_not_block_the_other_fields() {
+    let mut w = network();
+    let undo = undo_of(&mut w, [edit(2, Some("db2"), Some(&["x"]))]);
+    w.ok(node_create(1, 1, 3, "db"));
+    assert_eq!(revert(&mut w, undo, COMMAND), ["db name node_exists"]);
+    let db = w.state.node_find(node(2)).unwrap().1;
+    assert_eq!((&*db.name, db.tags.len()), ("db2", 0));
+}
+
+#[test]
+fn names_can_be_swapped() {
+    let mut w = network();
+    let before = w.state.clone();
+    let swap = [edit(1, Some("t"), None), edit(2, Some("web"), None), edit(1, Some("db"), None)];
+    let undo = undo_of(&mut w, swap);
+    assert_eq!(revert(&mut w, undo, COMMAND), [""; 0]);
+    assert_eq!(lines(&before, &w.state), [""; 0]);
+}
+
+#[test]
+fn a_stale_or_repeated_plan_changes_nothing() {
+    let mut w = network();
+    let undo = undo_of(&mut w, [edit(1, Some("web2"), None), edit(2, None, Some(&["x"]))]);
+    let plan = plan(&w, undo, COMMAND);
+    w.ok(edit(1, Some("web3"), None));
+    let rejection = apply_as(&mut w, Actor::System, tenant(1), &plan).unwrap_err();
+    assert_eq!(rejection.code, "change_conflict");
+    assert!(rejection.detail.contains(&format!("last event: {}", w.seq)), "{rejection}");
+    w.ok(edit(1, Some("web2"), None));
+    apply_as(&mut w, Actor::System, tenant(1), &plan).unwrap();
+    let repeated = apply_as(&mut w, Actor::System, tenant(1), &plan);
+    assert_eq!(repeated.unwrap_err().code, "change_conflict");
+}
+
+#[test]
+fn a_change_set_needs_the_right_to_make_each_change() {
+    let mut w = network();
+    w.ok(user_create(Some(1), 1, "ann", "tenantadmin"));
+    let role = "member".to_owned();
+    let demote = Command::User(UserCommand::Role { tenant: tenant(1), id: user(1), role });
+    w.ok(user_create(Some(1), 2, "bob", "tenantadmin"));
+    w.ok(user_create(Some(2), 3, "eve", "tenantadmin"));
+    let undo = undo_of(&mut w, [demote]);
+    let plan = plan(&w, undo, COMMAND);
+    let kinds = [1, 3, 2].map(|n| {
+        let result = apply_as(&mut w, Actor::User(user(n), String::new()), tenant(1), &plan);
+        result.err().map(|rejection| rejection.kind)
+    });
+    use crate::rejection::Kind::{Forbidden, NotFound};
+    assert_eq!(kinds, [Some(Forbidden), Some(NotFound), None]);
+}
+
+/// After a revert to a moment, every remaining difference from that moment is named in a note.
+#[test]
+fn a_revert_to_a_moment_restores_everything_that_it_does_not_name() {
+    let mut restored = BTreeSet::new();
+    let seeds = if std::env::var_os("CVLAN_SOAK").is_some() { 1_000 } else { 40 };
+    for seed in 0..seeds {
+        let mut w = World {
+            state: State::default(),
+            seq: 0,
+            now_ms: 1 << 40,
+            clock_ms: None,
+            level: crate::rules::LEVEL_8,
+        };
+        let mut generator = Generator::new(seed);
+        generator.weights[KINDS.len() - 1] = 60;
+        w.ok(generator.bootstrap().command);
+        let mut advance = |w: &mut World, steps| {
+            for _ in 0..steps {
+                w.now_ms += 5_000;
+                let (_, command) = generator.next(&w.state);
+                let _ = w.when_meta(command.meta, command.command);
+            }
+        };
+        advance(&mut w, 200);
+        let then = w.state.clone();
+        advance(&mut w, 20 + seed % 5 * 40);
+        let tenants = then.tenants.keys().filter(|id| w.state.tenants.contains_key(*id));
+        for id in tenants.copied().collect::<Vec<_>>() {
+            let (now, scope) = (w.state.clone(), RevertScope::Tenant { prune: true });
+            let plan = plan_revert(&now, &context(&w), id, diff(&now, &then, id), scope).unwrap();
+            apply_as(&mut w, Actor::System, id, &plan).unwrap_or_else(|e| panic!("{seed}: {e}"));
+            let fields = |changes: Vec<v1::ResourceChange>| -> Vec<_> {
+                changes.into_iter().map(|it| (it.id, it.action, it.fields)).collect()
+            };
+            assert_eq!(fields(diff(&now, &w.state, id)), fields(plan.items.clone()), "{seed}");
+            for left in diff(&w.state, &then, id) {
+                let is_named = plan.notes.iter().any(|note| note.id == left.id);
+                assert!(is_named || is_out_of_scope(&left), "{seed}: {left:?}\n{:?}", plan.notes);
+            }
+            restored.extend(plan.items.iter().map(|it| format!("{} {}", it.action, it.kind)));
+        }
+        check_invariants(&w.state).unwrap_or_else(|fault| panic!("{seed}: {fault}"));
+        assert_eq!(saved(&Rules::load(&saved(&w.state)).unwrap()), saved(&w.state), "{seed}");
+    }
+    for kind in ["cvlan", "node", "group", "route", "rule"] {
+        for action in ["update", "delete"].into_iter().chain((kind != "cvlan").then_some("create"))
+        {
+            assert!(restored.contains(&format!("{action} {kind}")), "only {restored:?}");
+        }
+    }
+}
+
+/// Accounts, and routes that await approval.
+fn is_out_of_scope(change: &v1::ResourceChange) -> bool {
+    let is_unapproved = |field: &v1::FieldChange| {
+        field.field == "approved" && [&field.before[..], &field.after].concat() == ["false"]
+    };
+    ["user", "token", "api_key"].contains(&&*change.kind) || change.fields.iter().any(is_unapproved)
+}

@@ -1,0 +1,88 @@
+//! Reports who gains and who loses access between two states of a tenant.
+
+use crate::base::problem::Problem;
+use crate::service::policy::query::{difference_proto, optional_list, test_results};
+use cvlan_core::State;
+use cvlan_core::auth::access::tenant_unknown;
+use cvlan_core::id::TenantId;
+use cvlan_core::policy::compare::compare_states;
+use cvlan_core::policy::names::Names;
+use cvlan_core::state::TenantState;
+use cvlan_proto::v1;
+use http::StatusCode;
+
+/// Maximum number of losses that a rejection describes.
+const LOSSES_SHOWN_MAX: usize = 3;
+
+/// A state, and the time at which its rules are evaluated, in milliseconds since 1970.
+pub(super) type StateAt<'s> = (&'s State, u64);
+
+/// CPU-heavy. Beyond the analysis budget the result has only a warning, and `enforced` is false.
+pub(super) fn compare(
+    (before, before_ms): StateAt<'_>,
+    (after, after_ms): StateAt<'_>,
+    tenant: TenantId,
+    shows_users: bool,
+) -> Result<v1::PolicyPreview, Problem> {
+    let [earlier, later] = [before, after].map(|state| state.tenants.get(&tenant).map(|it| &**it));
+    // A tenant that does not exist in one state has no nodes there.
+    let empty = TenantState {
+        nodes: Default::default(),
+        routes: Default::default(),
+        ..earlier.or(later).ok_or_else(tenant_unknown)?.clone()
+    };
+    let (earlier, later) = (earlier.unwrap_or(&empty), later.unwrap_or(&empty));
+    let found = match compare_states((earlier, before_ms), (later, after_ms)) {
+        Ok(found) => found,
+        Err(rejection) => {
+            let warning = format!("the effect on access is unknown: {}", rejection.detail);
+            return Ok(v1::PolicyPreview {
+                warnings: optional_list(vec![warning]),
+                ..Default::default()
+            });
+        }
+    };
+    let policies = (earlier.policy(), later.policy());
+    let old_names = Names { state: before, tenant: earlier, policy: &policies.0, shows_users };
+    let names = Names { state: after, tenant: later, policy: &policies.1, shows_users };
+    let (tests, mut warnings) = test_results(&names, after_ms);
+    warnings.extend(names.unenforced());
+    Ok(v1::PolicyPreview {
+        gains: found.gains.iter().map(|gain| difference_proto(&names, gain)).collect(),
+        losses: found.losses.iter().map(|loss| difference_proto(&old_names, loss)).collect(),
+        pairs_gaining: found.pairs_gaining,
+        pairs_losing: found.pairs_losing,
+        tests,
+        enforced: true,
+        warnings: optional_list(warnings),
+    })
+}
+
+/// Rejects a change that removes access for more than `max_lost` pairs, or whose effect is unknown.
+pub(super) fn check_max_lost(access: &v1::PolicyPreview, max_lost: u64) -> Result<(), Problem> {
+    if !access.enforced {
+        let detail = "this change exceeds the analysis budget, so its losses cannot be counted; \
+             split it, or omit the limit on lost access";
+        return Err(Problem::new(StatusCode::CONFLICT, "policy_too_complex", detail));
+    }
+    if access.pairs_losing <= max_lost {
+        return Ok(());
+    }
+    let endpoints = |set: &Option<v1::PolicyMachines>| {
+        let Some(v1::PolicyMachines { count, names, .. }) = set else { return String::new() };
+        match (*count as usize).saturating_sub(names.len()) {
+            0 => names.join(", "),
+            more => format!("{} and {more} more", names.join(", ")),
+        }
+    };
+    let largest = access.losses.iter().take(LOSSES_SHOWN_MAX).map(|loss| {
+        format!("{} to {} on {}", endpoints(&loss.from), endpoints(&loss.to), loss.ports)
+    });
+    let detail = format!(
+        "node pairs that would lose access: {}, and the limit is {max_lost}. The largest losses: {}. \
+         Nothing was changed; narrow the change, or raise the limit",
+        access.pairs_losing,
+        largest.collect::<Vec<_>>().join("; ")
+    );
+    Err(Problem::new(StatusCode::CONFLICT, "max_lost_exceeded", detail))
+}

@@ -1,0 +1,9 @@
+//! Change sets: plans, applies and reverts changes to many resources atomically.
+
+mod access;
+pub mod commit;
+pub mod document;
+pub mod pending;
+pub mod repeat;
+pub mod revert;
+mod revert_target;

@@ -1,0 +1,142 @@
+//! The difference in a tenant's settings between two moments.
+
+use super::origins::origins_of;
+use super::{audit_permit, query_invalid};
+use crate::base::problem::Problem;
+use crate::service::change::commit::compare_access;
+use crate::service::list::Params;
+use crate::service::past::{head_at, resolve_moment};
+use crate::service::{App, Caller, Output};
+use cvlan_core::State;
+use cvlan_core::id::{Seq, TenantId};
+use cvlan_core::rules::timestamp;
+use cvlan_core::settings::{ResourceKind, SettingNames, diff};
+use cvlan_proto::v1::{self, ResourceChange};
+use cvlan_raft::Head;
+use std::sync::Arc;
+use tokio::task::spawn_blocking;
+
+/// The parameters `kind` and `id`.
+struct DiffFilter {
+    kind: Option<ResourceKind>,
+    /// An id, a name from either moment, or CVLAN/NAME.
+    target: Option<String>,
+}
+
+impl DiffFilter {
+    fn parse(params: &Params) -> Result<Self, Problem> {
+        let given = |name: &str| params.get(name).filter(|text| !text.is_empty());
+        let kind = given("kind").map(|kind| {
+            ResourceKind::parse(kind).ok_or_else(|| {
+                let kinds: Vec<_> = ResourceKind::ALL.iter().map(|kind| kind.as_str()).collect();
+                query_invalid(format!("kind must be one of {}", kinds.join(", ")))
+            })
+        });
+        Ok(Self { kind: kind.transpose()?, target: given("id").map(str::to_owned) })
+    }
+
+    fn matches_kind(&self, change: &ResourceChange) -> bool {
+        let kind = ResourceKind::parse(&change.kind);
+        match self.kind {
+            None => true,
+            Some(ResourceKind::Policy) => kind.is_some_and(ResourceKind::is_policy),
+            wanted => kind == wanted,
+        }
+    }
+
+    /// `shown` is the change with names.
+    fn matches_target(&self, shown: &ResourceChange) -> bool {
+        let Some(target) = self.target.as_deref() else { return true };
+        // The whole policy has the id of its tenant, but its parts do not.
+        if self.kind == Some(ResourceKind::Policy) || target == shown.id {
+            return true;
+        }
+        let in_cvlan =
+            target.strip_prefix(shown.cvlan.as_str()).and_then(|it| it.strip_prefix('/'));
+        let renamed = shown.fields.iter().filter(|field| field.field == "name");
+        let mut names = renamed.flat_map(|field| &field.before).chain([&shown.name]);
+        names.any(|name| name == target || Some(name.as_str()) == in_cvlan)
+    }
+}
+
+/// GET /tenants/{t}/diff. The tenant is compared by id, so it is absent from states before its creation.
+pub async fn get(
+    app: &App,
+    caller: &Caller,
+    head: &Arc<Head<State>>,
+    tenant: TenantId,
+    params: &Params,
+) -> Result<Output<v1::Diff>, Problem> {
+    let reader = caller.session.tenant();
+    let (filter, limit, has_access) =
+        (DiffFilter::parse(params)?, params.limit()?, params.flag("access")?);
+    let from = match params.get("from") {
+        Some(from) => resolve_moment(app, reader, "from", from).await?,
+        None => Seq(0),
+    };
+    let to = match params.get("to") {
+        Some(to) => Some(resolve_moment(app, reader, "to", to).await?),
+        None => None,
+    };
+    if let Some(to) = to.filter(|to| *to < from) {
+        return Err(query_invalid(format!(
+            "from (event {from}) is after to (event {to}); swap them"
+        )));
+    }
+    let permit = Arc::new(audit_permit(app, reader).await?);
+    let before = match from {
+        Seq(0) => {
+            Arc::new(Head { seq: from, time_ms: 0, state: State::default(), ..Head::clone(head) })
+        }
+        from => head_at(app, reader, from).await?,
+    };
+    let after = match to {
+        Some(to) => head_at(app, reader, to).await?,
+        None if from > head.seq => before.clone(),
+        None => head.clone(),
+    };
+    let compare = {
+        let (before, after, permit) = (before.clone(), after.clone(), permit.clone());
+        move || {
+            let _permit = permit;
+            compare_states(&before.state, &after.state, tenant, &filter, limit)
+        }
+    };
+    let (changes, shown, omitted) = spawn_blocking(compare).await.map_err(Problem::internal)?;
+    let origins = origins_of(app, reader, tenant, &changes, Seq(from.0 + 1)..=after.seq).await?;
+    let items = shown.into_iter().zip(origins);
+    let items =
+        items.map(|(change, origins)| v1::DiffItem { change: Some(change), origins }).collect();
+    let moment = |head: &Head<State>| v1::Moment {
+        seq: head.seq.0,
+        time: (head.seq.0 > 0).then(|| timestamp(head.time_ms)),
+    };
+    let (from, to) = (Some(moment(&before)), Some(moment(&after)));
+    let exists = [&before, &after].iter().any(|head| head.state.tenants.contains_key(&tenant));
+    let access = match has_access {
+        true if !exists => Some(v1::PolicyPreview::default()),
+        true => Some(compare_access(caller, before, after, tenant).await?),
+        false => None,
+    };
+    Ok(Output::read(head, v1::Diff { from, to, items, omitted, access }))
+}
+
+/// The first `limit` selected changes with ids, the same with names, and the number of further ones.
+fn compare_states(
+    before: &State,
+    after: &State,
+    tenant: TenantId,
+    filter: &DiffFilter,
+    limit: usize,
+) -> (Vec<ResourceChange>, Vec<ResourceChange>, u32) {
+    let names = SettingNames { states: &[after, before], tenant, shows_users: true };
+    let mut changes = diff(before, after, tenant);
+    changes.retain(|change| {
+        filter.matches_kind(change)
+            && (filter.target.is_none() || filter.matches_target(&names.display(change)))
+    });
+    let omitted = changes.len().saturating_sub(limit) as u32;
+    changes.truncate(limit);
+    let shown = changes.iter().map(|change| names.display(change)).collect();
+    (changes, shown, omitted)
+}
