@@ -1,5 +1,6 @@
 //! The local clock, timestamp formatting, and the syntax of moments.
 
+use cvlan_core::id::Checkpoint;
 use cvlan_proto::Timestamp;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -59,9 +60,9 @@ pub fn duration(seconds: u64) -> String {
     }
 }
 
-/// Parses a moment into a form that the controller accepts: an event number, an age or an RFC 3339
-/// time. A time without a zone is UTC, like every time that cvlanctl prints. A day without a time
-/// means its start.
+/// Parses a moment into a form that the controller accepts: an event number, a checkpoint, an age
+/// or an RFC 3339 time. A time without a zone is UTC, like every time that cvlanctl prints. A day
+/// without a time means its start.
 pub fn moment(text: &str) -> Result<String, String> {
     parse_moment(text, now_s()).ok_or_else(|| {
         format!(
@@ -75,6 +76,9 @@ fn parse_moment(text: &str, now_s: u64) -> Option<String> {
     let text = text.trim().to_ascii_lowercase();
     if text.bytes().all(|byte| byte.is_ascii_digit()) {
         return text.parse::<u64>().ok().map(|seq| seq.to_string());
+    }
+    if text.parse::<Checkpoint>().is_ok() {
+        return Some(text);
     }
     if text == "now" {
         return Some("0s".to_owned());
@@ -139,7 +143,9 @@ mod tests {
     fn moments_become_what_the_controller_accepts() {
         // Tuesday, 2023-11-14 22:13:20 UTC.
         let now_s = 1_700_000_000;
+        let checkpoint = "000102030405060708090a0b0c0d0e0f.4711";
         for (text, wanted) in [
+            (checkpoint, Some(checkpoint)),
             (" 4711 ", Some("4711")),
             ("now", Some("0s")),
             ("2h", Some("2h")),

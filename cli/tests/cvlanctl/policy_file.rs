@@ -58,6 +58,35 @@ fn a_saved_file_does_not_undo_a_later_change() {
 }
 
 #[test]
+fn an_exported_policy_applies_and_deleted_tests_are_counted() {
+    let controller = Controller::start();
+    let shell = office(&controller);
+    shell.args(&["node", "create", "db", "--wg-public-key", &wg_key(2)]).ok();
+    let tests = || shell.run("policy show -o json").json()["tests"].clone();
+    let tested = "\
+rules: [{name: ssh, allow: 22, from: any, to: any}]
+tests:
+- {from: node:laptop, to: node:db, port: 22, expect: allow}
+- {from: node:laptop, to: node:db, port: 23, expect: deny}
+";
+    apply(&shell, tested, &[]).ok();
+    let before = tests();
+    assert_eq!(before.as_array().unwrap().len(), 2);
+    let directory = tempfile::tempdir().unwrap();
+    shell.args(&["export", "--out", directory.path().to_str().unwrap()]).ok();
+
+    let warned = apply(&shell, "rules: []", &[]).ok().err;
+    assert!(warned.contains("deleted 2 tests"), "{warned}");
+    assert_eq!(tests(), json!([]));
+    let repeated = apply(&shell, "rules: []", &[]).ok().err;
+    assert!(!repeated.contains("deleted"), "{repeated}");
+
+    let exported = directory.path().join("policy.yaml");
+    shell.args(&["policy", "apply", "-f", exported.to_str().unwrap()]).ok();
+    assert_eq!(tests(), before);
+}
+
+#[test]
 fn named_subnets_are_set_used_and_deleted() {
     let controller = Controller::start();
     let shell = office(&controller);

@@ -188,7 +188,15 @@ fn create_device(
     let command = Command::Node(NodeCommand::Add { tenant: planner.tenant_id, items });
     let scratch = &mut planner.scratch;
     let facts = command.decide(&scratch.state, &scratch.context, &scratch.meta);
-    let mut facts = facts.map_err(|rejection| device.path.locate(rejection))?;
+    let mut facts = facts.map_err(|rejection| match rejection.code {
+        // The key's owner may be in another tenant, so the error does not name it.
+        "wg_key_in_use" => {
+            let detail = "another node has this WireGuard key, and a key belongs to only one node \
+                 in the cluster; change `key`, or remove this device from the file";
+            device.path.field("key").locate(Rejection::conflict("wg_key_in_use", detail))
+        }
+        _ => device.path.locate(rejection),
+    })?;
     for fact in &mut facts {
         if let Body::Node(v1::NodeEvent { kind: Some(Kind::Created(event)) }) = &mut fact.body {
             pools.assign(device, scratch.context.time_ms, event).ok_or_else(|| {

@@ -22,7 +22,8 @@ pub(super) fn change(kind: &Kind) -> Rendered {
         }
         Kind::Confirmed(e) => sentence!(Change, format!("change {} confirmed", e.change_id)),
         Kind::RolledBack(e) => {
-            let cause = if e.expired { " (not confirmed in time)" } else { "" };
+            // The event's reason names the missed deadline.
+            let cause = if e.expired { " automatically" } else { "" };
             let exception = e.notes.first().map(|note| {
                 let more = if e.notes.len() > 1 { " and others" } else { "" };
                 format!(", except {} {} ({}){more}", note.kind, note.name, note.detail)

@@ -35,9 +35,14 @@ impl Moment {
         let seq = checkpoint.parse::<Checkpoint>().map_err(|_| broken())?.seq.0;
         let parsed: Timestamp = serde_json::from_value(time.into()).map_err(|_| broken())?;
         let time_s = u64::try_from(parsed.seconds).unwrap_or_default();
-        let shown = time.get(..19).ok_or_else(broken)?.replace('T', " ");
-        let age = duration(now_s().saturating_sub(time_s));
-        print_message(&format!("as of event {seq}, {shown}Z ({age} ago)"));
+        // The empty state before the first event has no time.
+        if time_s == 0 {
+            print_message(&format!("as of event {seq}, the start of the log"));
+        } else {
+            let shown = time.get(..19).ok_or_else(broken)?.replace('T', " ");
+            let age = duration(now_s().saturating_sub(time_s));
+            print_message(&format!("as of event {seq}, {shown}Z ({age} ago)"));
+        }
         Ok(PINNED.get_or_init(|| Self { seq, time: time.to_owned(), time_s }))
     }
 

@@ -53,7 +53,8 @@ fn qualified_name(change: &v1::ResourceChange) -> String {
 
 fn note_line(note: &v1::ChangeNote) -> String {
     let v1::ChangeNote { kind, name, field, code, detail, .. } = note;
-    let field = if field.is_empty() { String::new() } else { format!(", {field}") };
+    let is_in_detail = detail.split(' ').next() == Some(field.as_str());
+    let field = if field.is_empty() || is_in_detail { String::new() } else { format!(", {field}") };
     let subject = format!("{kind} {name}");
     sanitize(&format!("! {}{field}: {detail} ({code})", subject.trim_end()))
 }

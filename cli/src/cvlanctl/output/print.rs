@@ -100,7 +100,11 @@ impl Noun {
 
     /// The plural used in messages: nodes, API keys.
     pub fn plural(&self) -> &'static str {
-        if self.name == "api-key" { "API keys" } else { self.path }
+        match self.path {
+            "pending-changes" => "pending changes",
+            _ if self.name == "api-key" => "API keys",
+            path => path,
+        }
     }
 
     /// The form used in error codes and log filters: node, api_key.

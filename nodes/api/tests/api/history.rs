@@ -185,6 +185,10 @@ async fn a_tenant_sees_nothing_of_its_predecessor_and_no_secret() {
     assert_eq!(changes(&auditor, "q=merger").await.len(), 0);
     assert_eq!(changes(&auditor, &format!("id={former}")).await.len(), 0);
     assert_eq!(changes(&admin, &format!("tenant={former}&q=merger")).await.len(), 2);
+    // The tenant's deletion, the CVLAN's deletion and creation, and the tenant's creation.
+    let lifetime = changes(&admin, &format!("tenant={former}")).await;
+    let revertible: Vec<_> = lifetime.iter().map(|item| item["revertible"] == true).collect();
+    assert_eq!(revertible, [false, true, true, false]);
     auditor.get(&format!("/log/changes?tenant={former}")).await.problem(404, "tenant_not_found");
 
     let path = format!("/tenants/acme/diff?from={with_former}&access=true");

@@ -5,11 +5,11 @@ use crate::output::print::{number, text};
 use cvlan_core::policy::size::REQUEST_BYTES_MAX;
 use cvlan_proto::Timestamp;
 use cvlan_proto::v1::ProblemLocation;
-use serde::de::{self, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::de::{self, DeserializeOwned, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use serde_saphyr::Spanned;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io::Read;
 
@@ -235,6 +235,13 @@ impl RawPolicy {
     }
 }
 
+/// The `policy.yaml` that `cvlanctl export` writes.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ExportedPolicy {
+    policy: Option<RawPolicy>,
+}
+
 /// A parsed policy, with the line numbers of its items.
 #[derive(Debug)]
 pub struct PolicyFile {
@@ -287,18 +294,14 @@ impl PolicyFile {
     }
 
     fn parse(name: &str, text: &str) -> Result<Self, Failure> {
-        let options = serde_saphyr::options! {
-            // `no` and `on` are valid names.
-            strict_booleans: true,
-            budget: serde_saphyr::budget! {
-                max_nodes: YAML_NODES_MAX,
-                max_events: 2 * YAML_NODES_MAX,
-                // Many rules may share one anchor. The node limit still bounds their expansion.
-                enforce_alias_anchor_ratio: false,
-            },
+        let is_exported = || {
+            parse_yaml::<BTreeMap<String, IgnoredAny>>(name, text)
+                .is_ok_and(|keys| keys.contains_key("policy"))
         };
-        let raw: Option<RawPolicy> = serde_saphyr::from_str_with_options(text, options)
-            .map_err(|error| parse_error(name, text, &error.without_snippet().to_string()))?;
+        let raw = match parse_yaml::<Option<RawPolicy>>(name, text) {
+            Err(_) if is_exported() => parse_yaml::<ExportedPolicy>(name, text)?.policy,
+            raw => raw?,
+        };
         Self::from_raw(name, raw)
     }
 
@@ -367,6 +370,10 @@ impl PolicyFile {
             fields.remove("base");
         }
         body
+    }
+
+    pub fn has_tests(&self) -> bool {
+        self.items("tests").next().is_some()
     }
 
     /// Returns true if only a controller with subnets can accept the file.
@@ -441,6 +448,21 @@ impl PolicyFile {
         };
         lines.get((location.position as usize).checked_sub(1)?).copied()
     }
+}
+
+fn parse_yaml<T: DeserializeOwned>(name: &str, text: &str) -> Result<T, Failure> {
+    let options = serde_saphyr::options! {
+        // `no` and `on` are valid names.
+        strict_booleans: true,
+        budget: serde_saphyr::budget! {
+            max_nodes: YAML_NODES_MAX,
+            max_events: 2 * YAML_NODES_MAX,
+            // Many rules may share one anchor. The node limit still bounds their expansion.
+            enforce_alias_anchor_ratio: false,
+        },
+    };
+    serde_saphyr::from_str_with_options(text, options)
+        .map_err(|error| parse_error(name, text, &error.without_snippet().to_string()))
 }
 
 /// Rewords the YAML parser's error, and points out common artefacts of pasted text.
@@ -622,6 +644,9 @@ tests: [{from: tag:ci, to: tag:db, port: postgres, expect: deny}]
             ("# rules: []\n", "p has no rules"),
             ("", "p has no rules"),
             ("rules: [{name: null}]", "a value is missing at line 1"),
+            ("policy:\n", "p has no rules"),
+            ("policy:\n  rules:\n  - {name: a, colour: red}", "line 3"),
+            ("policy: {rules: []}\ngroups: {}", "groups"),
             ("rules: [ssh]", "expected keys with values"),
             ("rules: []\nrevision: new", "p, line 2: revision \"new\" is not a number"),
             ("rules: []\nsubnets: {lan: 192.168}", "subnet \"lan\" needs a prefix"),

@@ -432,6 +432,12 @@ async fn apply(
     file: &PolicyFile,
     confirmation: &ChangeOptions,
 ) -> Result<Vec<Value>, Failure> {
+    // The count serves only a warning, so a failed read does not stop the change.
+    let deleted_tests = if file.has_tests() {
+        0
+    } else {
+        client.get(path).await.map_or(0, |current| items(&current, "tests").len())
+    };
     let policy = put_file(client, path, file, confirmation).await?;
     print_policy(global, &policy)?;
     if matches!(global.output, Format::Table | Format::Wide) {
@@ -443,7 +449,13 @@ async fn apply(
         });
     }
     advise_on_routers(&policy);
-    Ok(with_findings(client, path, &policy, None).await)
+    let mut findings = with_findings(client, path, &policy, None).await;
+    if deleted_tests > 0 {
+        let tests = plural(deleted_tests, "test");
+        findings
+            .insert(0, format!("this change deleted {tests}, because the file has none").into());
+    }
+    Ok(findings)
 }
 
 /// Applies a policy converted from another product, after creating the groups it needs.

@@ -298,7 +298,12 @@ impl ChangeQuery {
             name_sources = vec![before, after, current];
             for tenant in command.iter().map(tenant_of).collect::<BTreeSet<_>>() {
                 let changes = diff_events(before, after, tenant, command);
-                revertible |= !tenant.is_nil() && changes.iter().any(is_revertible);
+                // A tenant's creation or deletion also changes its rules, but a revert cannot undo it.
+                let exists = |state: &State| state.tenants.contains_key(&tenant);
+                revertible |= !tenant.is_nil()
+                    && exists(before)
+                    && exists(after)
+                    && changes.iter().any(is_revertible);
                 let states = [after, before, current];
                 let names = SettingNames { states: &states, tenant, shows_users: true };
                 resources.extend(changes.iter().map(|change| names.display(change)));
