@@ -15,6 +15,7 @@ use cvlan_proto::v1::{Consequence, ConsequenceList};
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use uuid::Uuid;
 
 /// Maximum number of items for each pair of effect and kind. A long list of nodes therefore never
 /// crowds out a rule.
@@ -204,6 +205,22 @@ impl<'s> Consequences<'s> {
     /// The deletion of a group, which rules and tests prevent.
     pub fn delete_group(&mut self, tenant: &TenantState, id: GroupId) {
         self.rules(tenant, |term| (*term == Term::Group(id)).then_some("blocks"));
+    }
+
+    /// The pending changes of these users and API keys, whose rollback may restore access.
+    pub fn pending_changes(&mut self, authors: &BTreeSet<Uuid>) {
+        let is_author = |id: &str| id.parse().is_ok_and(|id: Uuid| authors.contains(&id));
+        let state = self.state;
+        for tenant in state.tenants.values() {
+            for change in &tenant.pending_changes {
+                if change.actor.as_ref().is_some_and(|actor| is_author(&actor.id)) {
+                    let id = change.id.to_string();
+                    let found = item(Some(tenant), "pending_change", id.clone(), &id);
+                    let expires_at = Some(timestamp(change.confirm_by_ms));
+                    self.add("outlives", Consequence { expires_at, ..found });
+                }
+            }
+        }
     }
 
     /// The references to a deleted user. Resources that the user created are in the audit log.

@@ -209,10 +209,15 @@ impl Noun for UserCommand {
                     state.users.get(id).filter(|u| u.tenant == *tenant).ok_or_else(user_unknown)?;
                 check_revision(meta, user.revision)?;
                 role_check(role, *tenant)?;
+                if let Some(tenant) = state.tenants.get(tenant) {
+                    check_not_provisional(
+                        &tenant.pending_changes,
+                        &meta.actor,
+                        id,
+                        ("role", role),
+                    )?;
+                }
                 if user.role.as_str() == role {
-                    if let Some(tenant) = state.tenants.get(tenant) {
-                        check_not_provisional(&tenant.pending_changes, id, "role")?;
-                    }
                     return Ok(Vec::new());
                 }
                 check_not_last_superadmin(state, user)?;

@@ -1,6 +1,7 @@
 //! A change that is rolled back unless it is confirmed in time.
 
 use crate::machine::CLOCK_SKEW_MAX_MS;
+use crate::meta::Actor;
 use crate::rejection::Rejection;
 use cvlan_proto::v1::{self, ResourceChange};
 use std::sync::Arc;
@@ -35,23 +36,32 @@ pub(crate) fn rules_marker() -> ResourceChange {
     }
 }
 
-/// Rejects a request for the value that a field has only until a pending change is rolled back. It would succeed without
-/// an event, and the timer would then undo it.
+/// Rejects a request for a status or role that a pending change set, or that its rollback would enable. A rollback compares
+/// values, so the timer would undo this request, or a later one that disables the node again.
 pub(crate) fn check_not_provisional(
     changes: &[Arc<PendingChange>],
+    actor: &Actor,
     id: &impl ToString,
-    field: &str,
+    (field, value): (&str, &str),
 ) -> Result<(), Rejection> {
+    // The rollback of a later change returns to the value of an earlier one.
+    if *actor == Actor::System {
+        return Ok(());
+    }
+    let is_provisional = |it: &v1::FieldChange| {
+        it.field == field && (it.before == [value] || value == "active" && it.after == [value])
+    };
     let sets_field = |item: &ResourceChange| {
         item.action == "update"
-            && item.fields.iter().any(|it| it.field == field)
+            && item.fields.iter().any(is_provisional)
             && item.id == id.to_string()
     };
     let Some(change) = changes.iter().find(|change| change.items().iter().any(sets_field)) else {
         return Ok(());
     };
     let detail = format!(
-        "change {0} set this {field} and awaits confirmation; make it permanent with `cvlanctl change confirm {0}`",
+        "change {0} set this {field} and awaits confirmation; end it first with `cvlanctl change confirm {0}` \
+         or `cvlanctl change rollback {0}`",
         change.id
     );
     Err(Rejection::conflict("pending_change_blocked", detail))

@@ -131,6 +131,9 @@ pub(super) fn start_timer(
     }
     items.iter().try_for_each(|item| check_item(before, item))?;
     check_capacity(before, has_rules, items.len())?;
+    if has_rules && !items.is_empty() {
+        check_same_author(before, meta)?;
+    }
     let needs_trial = !items.is_empty();
     after.record(vec![pending_fact(before, ctx, confirm_by_ms, (has_rules, items))]);
     if needs_trial {
@@ -250,6 +253,18 @@ fn check_capacity(tenant: &TenantState, has_rules: bool, items: usize) -> Result
          that `cvlanctl change list` shows"
     );
     Err(Rejection::conflict("pending_changes_full", detail))
+}
+
+/// A pending change has one author, whose deletion keeps the timer from restoring nodes and roles.
+fn check_same_author(tenant: &TenantState, meta: &Meta) -> Result<(), Rejection> {
+    let author = meta.actor.to_proto().id;
+    let is_foreign = |it: &&PendingChange| it.actor.as_ref().is_some_and(|it| it.id != author);
+    let Some(joined) = tenant.pending_rules_change().filter(is_foreign) else { return Ok(()) };
+    let detail = format!(
+        "change {} of another author edits the access rules; confirm it or roll it back first",
+        joined.id
+    );
+    Err(Rejection::conflict(RULES_PENDING, detail))
 }
 
 /// Checks that the rollback of the newest pending change leads to the settings of `before`.

@@ -281,3 +281,48 @@ fn a_deadline_from_a_clock_that_was_far_ahead_is_due() {
     w.clock_ms = Some(now_ms);
     assert_eq!(expire_after(&mut w, 0).len(), 1);
 }
+
+fn status(n: u128, status: &str) -> Command {
+    let status = Some(status.to_owned());
+    Command::Node(NodeCommand::Update { tenant: tenant(1), id: node(n), name: None, status })
+}
+
+#[test]
+fn a_timer_cannot_undo_a_later_disabling_or_demotion() {
+    let mut w = office();
+    let ann = || Actor::User(user(1), String::new());
+    start(&mut w, 60, status(1, "disabled"));
+    start(&mut w, 60, role(2, "readonly"));
+    w.when(ann(), role(2, "auditor")).unwrap();
+    for command in [status(1, "disabled"), status(1, "active"), role(2, "readonly")] {
+        assert_eq!(w.when(ann(), command).unwrap_err().code, "pending_change_blocked");
+    }
+    expire_after(&mut w, 60);
+    assert_eq!(w.state.users[&user(2)].role.as_str(), "auditor");
+
+    // An active node can always be disabled.
+    w.ok(status(2, "disabled"));
+    start(&mut w, 60, status(2, "active"));
+    w.when(ann(), status(2, "disabled")).unwrap();
+}
+
+#[test]
+fn a_timer_restores_no_node_of_a_deleted_author_even_if_the_rules_have_another() {
+    let mut w = office();
+    let bob = || Actor::User(user(2), String::new());
+    let (before, seq) = (w.state.clone(), w.seq);
+    w.ok(rules(&w, &["b allow all from any to any"]));
+    w.ok(status(1, "disabled"));
+    let set = v1::ChangeSet { items: diff(&before, &w.state, tenant(1)) };
+    (w.state, w.seq) = (before, seq);
+    let apply = ChangeCommand::Apply { tenant: tenant(1), origin: Origin::Apply, set };
+    let (apply, command) =
+        (timed(60, Command::Change(apply)), rules(&w, &["a deny all from any to any"]));
+    let id = start(&mut w, 60, command);
+    assert_eq!(w.when(bob(), apply.clone()).unwrap_err().code, "policy_on_trial");
+    w.ok(rollback(id));
+    w.when(bob(), apply).unwrap();
+    w.ok(Command::User(UserCommand::Delete { tenant: tenant(1), id: user(2) }));
+    assert_eq!(expire_after(&mut w, 60)[0].notes[0].code, "author_deleted");
+    assert_eq!(w.state.tenants[&tenant(1)].nodes[&node(1)].status.as_str(), "disabled");
+}

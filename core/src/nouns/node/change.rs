@@ -37,8 +37,8 @@ pub(crate) fn decide_update(
     } = request;
     let (node_id, mut kinds) = (node.id.text(), Vec::new());
     let name = name.as_deref().map_or(Ok(None), |name| new_name(tenant, node, name))?;
-    if status.as_deref() == Some(node.status.as_str()) {
-        check_not_provisional(&tenant.pending_changes, &node.id, "status")?;
+    if let Some(status) = status {
+        check_not_provisional(&tenant.pending_changes, &meta.actor, &node.id, ("status", status))?;
     }
     let status = status.as_deref().map_or(Ok(None), |status| new_status(node, status))?;
     let through_gateway = through_gateway

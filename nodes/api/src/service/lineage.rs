@@ -95,6 +95,7 @@ pub(super) async fn list(
             found.add("outlives", v1::Consequence { through_user: *through_user, ..item });
         }
     }
+    found.pending_changes(&lineage.creators);
     let (incomplete, is_caller) = (lineage.incomplete, creator.uuid() == own_id);
     let mut body = v1::ConsequenceList { incomplete, is_caller, ..found.finish() };
     // A caller revokes before its own deletion, and that deletion is rejected for the last

@@ -136,3 +136,45 @@ async fn a_member_neither_sees_nor_confirms_the_change_of_a_role() {
     assert_eq!((&listed["changes"], &listed["actor"]), (&json!([]), &Value::Null));
     bob.post(&format!("{PENDING}/{id}/confirm"), json!({})).await.problem(403, "forbidden");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_confirmation_has_to_keep_the_tests_passing_after_the_remaining_rollbacks() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    add_devices(&admin).await;
+    let tags = format!("{GUEST}/tags");
+    admin.put(&tags, json!({"tags": ["dba", "vpn", "held"]})).await.expect(200);
+    let mut confirmations = Vec::new();
+    for remaining in [&["dba", "vpn"][..], &["vpn"], &[]] {
+        let written = admin.put(&timed(&tags), json!({"tags": remaining})).await.expect(200);
+        confirmations.push(format!("{PENDING}/{}/confirm", written.header("cvlan-pending-change")));
+    }
+    // The guest reaches the database only with the tags dba and vpn, and without held.
+    let policy = json!({
+        "rules": [
+            {"name": "dba", "allow": ["all"], "from": ["tag:dba"], "to": ["tag:db"]},
+            {"name": "held", "deny": ["all"], "from": ["tag:held"], "to": ["tag:db"]},
+            {"name": "vpn", "deny": ["all"], "from": ["any"], "except": ["tag:vpn"], "to": ["tag:db"]},
+        ],
+        "tests": [{"from": ["node:guest"], "to": ["tag:db"], "ports": ["5432"], "expect": "deny"}],
+    });
+    admin.put(POLICY, policy).await.expect(200);
+    admin.post(&confirmations[0], json!({})).await.problem(409, "policy_test_fails");
+    for n in [1, 0] {
+        admin.post(&confirmations[n], json!({})).await.expect(200);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_deletion_of_a_user_lists_their_pending_changes() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    add_devices(&admin).await;
+    let user = json!({"name": "ann", "role": "member", "password": PASSWORD});
+    admin.post("/tenants/acme/users", user).await.expect(201);
+    let ann = controller.session("acme", "ann", PASSWORD).await;
+    let written = ann.patch(&timed(GUEST), json!({"status": "disabled"})).await.expect(200);
+    let list = admin.get("/tenants/acme/users/ann/consequences").await.expect(200).json();
+    assert_eq!(list["items"][0]["kind"], "pending_change");
+    assert_eq!(list["items"][0]["id"], written.header("cvlan-pending-change"));
+}

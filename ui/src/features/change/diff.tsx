@@ -116,7 +116,7 @@ export function Notes({ title, notes }: { title: string; notes: readonly ChangeN
         {notes.slice(0, NOTES_MAX).map((note) => (
           <li key={`${note.kind} ${note.id} ${note.field} ${note.code}`} className="py-0.5 wrap-anywhere">
             <bdi className="font-medium">{resourceTitle({ kind: note.kind, name: note.name ?? "" })}</bdi>
-            {note.field && `, ${fieldWord(note.field)}`}: {note.detail}
+            {note.field && !note.detail.startsWith(`${note.field} `) && `, ${fieldWord(note.field)}`}: {note.detail}
           </li>
         ))}
       </ul>

@@ -5,7 +5,12 @@ import { count, plural, short, timeFull } from "../../lib/format";
 /** Maximum number of resources that one sentence names. */
 const NAMED_MAX = 20;
 
-const KINDS: Readonly<Record<string, string>> = { api_key: "API key", node: "machine", member: "controller" };
+const KINDS: Readonly<Record<string, string>> = {
+  api_key: "API key",
+  node: "machine",
+  member: "controller",
+  pending_change: "pending change",
+};
 
 export function label({ kind, name, tenant, role }: Consequence): string {
   if (kind === "route") return `the route to ${name}`;

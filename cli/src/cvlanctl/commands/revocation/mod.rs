@@ -372,6 +372,9 @@ fn describe(item: &Consequence) -> String {
             format!("a token for {left} in {cvlan} until {until}")
         }
         (_, "node" | "site") => format!("{kind} {name} in {cvlan}"),
+        (_, "pending_change") => {
+            format!("change {name}, whose rollback at {until} may restore access")
+        }
         _ if until.is_empty() => format!("{kind} {name}"),
         _ => format!("the join token of {kind} {name} until {until}"),
     }
@@ -388,6 +391,7 @@ fn command(item: &Consequence) -> String {
         ("password_set", _) => format!("user passwd {name}{global}"),
         ("role_set", _) => format!("user role {name} ROLE{global}"),
         (_, "node") => format!("node disable {name}.{cvlan}"),
+        (_, "pending_change") => format!("change confirm {name}"),
         (_, "vrouter") => format!("vrouter remove {name} --yes"),
         (_, "member") => format!("cluster remove {name} --yes"),
         (_, kind) => format!("{} delete {name}{global} --yes", kind.replace('_', "-")),

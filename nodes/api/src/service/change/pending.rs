@@ -2,6 +2,7 @@
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
+use crate::service::policy::checked_write::check_confirmation;
 use crate::service::{App, Caller, Output};
 use cvlan_core::auth::access::{Permission, tenant_unknown};
 use cvlan_core::change::{ChangeCommand, PendingChange, changes_of, pending_change_unknown};
@@ -111,7 +112,11 @@ async fn resolve(
     let pending = describe_all(caller, head, tenant, Some(id)).await?.pop();
     let pending = pending.ok_or_else(pending_change_unknown)?;
     app.require_level(LEVEL_8)?;
-    let response = app.write(caller, Command::Change(command(tenant, id))).await?;
+    let command = Command::Change(command(tenant, id));
+    if matches!(command, Command::Change(ChangeCommand::Confirm { .. })) {
+        check_confirmation(app, caller, tenant, command.clone()).await?;
+    }
+    let response = app.write(caller, command).await?;
     Ok(app.written(&response, with_outcome(pending, &response.events)))
 }
 

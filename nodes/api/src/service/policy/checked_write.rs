@@ -85,6 +85,36 @@ pub(super) async fn check_against_rollbacks(
     .map(drop)
 }
 
+/// Rejects a confirmation after which the remaining timers would add a test failure. Each edit was tested with the rollbacks
+/// in the order of their deadlines, which covers every combination of two changes, but not of three.
+pub async fn check_confirmation(
+    app: &App,
+    caller: &Caller,
+    tenant: TenantId,
+    command: Command,
+) -> Result<(), Problem> {
+    let head = app.log.head();
+    let count = head.state.tenants.get(&tenant).map_or(0, |it| it.pending_changes.len());
+    if count < 3 || !has_tests(&head.state, tenant) {
+        return Ok(());
+    }
+    let check = move |before: &Head<State>, after: &State| {
+        let now_ms = present_ms(before.time_ms, now_ms());
+        let adds_failure = |from: &State, to: &State| {
+            compare([from, to], tenant, |a, b| check_change(a, b, now_ms))
+        };
+        let original = states_after_rollback([&before.state; 2], tenant, now_ms).last();
+        let Some([original, _]) = original else { return Ok(()) };
+        // A failure that the pending changes repaired may return with their rollback.
+        let checked =
+            states_after_rollback([after; 2], tenant, now_ms).try_for_each(|[state, _]| {
+                adds_failure(&original, &state).or_else(|_| adds_failure(after, &state))
+            });
+        checked.map_err(after_rollback)
+    };
+    check_command(head, caller, command, check).await.map(drop)
+}
+
 /// Checks a command's result on a blocking thread. Returns false if the command itself is rejected,
 /// which the log then reports.
 async fn check_command(
@@ -160,12 +190,14 @@ fn check_rollbacks(before: &Head<State>, after: &State, tenant: TenantId) -> Res
             compare([&before, &after], tenant, |before, after| check_change(before, after, now_ms))
         },
     );
-    checked.map_err(|rejection| {
-        let detail = format!(
-            "another change is awaiting confirmation, so confirm it first; if it were rolled \
+    checked.map_err(after_rollback)
+}
+
+fn after_rollback(rejection: Rejection) -> Rejection {
+    let detail = format!(
+        "another change is awaiting confirmation, so confirm it first; if it were rolled \
              back, {rejection}"
-        );
-        // The test may belong to the earlier policy, not to the request.
-        Rejection { detail, location: None, ..rejection }
-    })
+    );
+    // The test may belong to the earlier policy, not to the request.
+    Rejection { detail, location: None, ..rejection }
 }

@@ -68,7 +68,7 @@ export interface ChangeNote {
   /** Empty if the note is about the whole resource. */
   field: string;
   /**
-   * Left out: changed_since, not_restorable, kept (a newer resource), or the error code of the noun that refused.
+   * Left out: changed_since, not_restorable, kept (a newer resource), author_deleted, or the error code of the noun that refused.
    * Applied: address_changed, restart_agent, certificate_expired.
    */
   code: string;
@@ -103,7 +103,7 @@ export interface ChangeReverted {
 
 /** ChangePending is the last event of a command that is rolled back unless it is confirmed in time. */
 export interface ChangePending {
-  /** The first event of the command. */
+  /** The first event of the command, or the id of the pending change of the rules that it joins. */
   changeId: string;
   confirmBy?:
     | string

@@ -44,7 +44,7 @@ export interface Consequence {
    * WireGuard key of this device.
    */
   effect: string;
-  /** api_key, gateway, group, member, node, route, rule, site, test, token, user, vrouter. */
+  /** api_key, gateway, group, member, node, pending_change, route, rule, site, test, token, user, vrouter. */
   kind: string;
   /** Empty for rules and tests. */
   id: string;
