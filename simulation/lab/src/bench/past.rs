@@ -64,13 +64,13 @@ pub(super) fn past(bench: &Bench) -> anyhow::Result<Sample> {
 /// Returns a controller whose background work is done, and an `Authorization` header for it.
 fn start_with_history(dir: &Path, events: u64) -> anyhow::Result<(Controller, String)> {
     let founder = Controller::start(dir, "127.0.0.1")?;
-    let bearer = on_tokio(founder.login(&founder.target()?))?;
+    let bearer = on_tokio(founder.create_tenant(&founder.target()?))?;
     founder.stop()?;
     let data = Controller::data(dir);
     on_tokio(async {
         let member = open::<Rules>(&data, true).await?;
         ensure!(member.writable(START_TIMEOUT).await, "the controller is not the leader");
-        fill(&member, &Fleet::create_tenant(&member, events / 10).await?, events).await?;
+        fill(&member, &Fleet::in_tenant(&member, events / 10).await?, events).await?;
         member.snapshot().await?;
         member.shutdown().await;
         Ok(())

@@ -150,11 +150,16 @@ impl Controller {
         Ok(format!("Bearer {}", session.access_token))
     }
 
-    /// Logs in and creates tenant `acme` with CVLAN `net`. Returns the `Authorization` header
-    /// value.
-    pub(super) async fn bootstrap(&self, target: &Target) -> anyhow::Result<String> {
+    /// Logs in and creates tenant `acme`. Returns the `Authorization` header value.
+    pub(super) async fn create_tenant(&self, target: &Target) -> anyhow::Result<String> {
         let bearer = self.login(target).await?;
         post(target, "/tenants", &bearer, r#"{"slug":"acme"}"#).await?;
+        Ok(bearer)
+    }
+
+    /// Like [`Self::create_tenant`], and also creates CVLAN `net`.
+    pub(super) async fn bootstrap(&self, target: &Target) -> anyhow::Result<String> {
+        let bearer = self.create_tenant(target).await?;
         post(target, "/tenants/acme/cvlans", &bearer, r#"{"name":"net","ipv4Cidr":"10.0.0.0/8"}"#)
             .await?;
         Ok(bearer)

@@ -38,11 +38,13 @@ pub(super) struct LargeState(TempDir);
 impl LargeState {
     pub(super) fn create(bench: &Bench) -> anyhow::Result<Self> {
         let dir = bench.dir()?;
-        Controller::start(dir.path(), "127.0.0.1")?.stop()?;
+        let founder = Controller::start(dir.path(), "127.0.0.1")?;
+        on_tokio(founder.create_tenant(&founder.target()?))?;
+        founder.stop()?;
         on_tokio(async {
             let member = open::<Rules>(&Controller::data(dir.path()), true).await?;
             ensure!(member.writable(START_TIMEOUT).await, "the controller is not the leader");
-            fill(&member, &Fleet::create_tenant(&member, NODES).await?, EVENTS).await?;
+            fill(&member, &Fleet::in_tenant(&member, NODES).await?, EVENTS).await?;
             member.shutdown().await;
             Ok(())
         })?;

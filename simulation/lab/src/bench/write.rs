@@ -82,33 +82,43 @@ impl Fleet {
     pub(super) async fn bootstrap(member: &RealMember<Rules>) -> anyhow::Result<Arc<Self>> {
         let result = member.bootstrap(Epoch(Rng(1).bytes()), Generator::new(1).bootstrap()).await;
         result.map_err(|error| anyhow!("{error}"))?;
-        Self::create_tenant(member, u64::MAX).await
+        Self::create_tenant(member).await
     }
 
     /// Creates the tenant and its CVLANs.
-    pub(super) async fn create_tenant(
-        member: &RealMember<Rules>,
-        nodes: u64,
-    ) -> anyhow::Result<Arc<Self>> {
+    async fn create_tenant(member: &RealMember<Rules>) -> anyhow::Result<Arc<Self>> {
         let mut rng = Rng(2);
-        let nodes = nodes.min(TENANT_NODES_MAX as u64);
         let tenant = TenantId(rng.uuid());
-        let cvlans: Vec<_> =
-            (0..nodes.div_ceil(CVLAN_NODES)).map(|_| CvlanId(rng.uuid())).collect();
         let seed = Sealed { key_id: "k1".into(), nonce: vec![3; 24], ciphertext: vec![4; 48] };
         let key = SigningKey { id: KeyId(rng.uuid()), public_key: rng.bytes(), seed: Some(seed) };
-        let first_command = Command::Tenant(TenantCommand::Create {
+        let command = Command::Tenant(TenantCommand::Create {
             id: tenant,
             slug: "acme".into(),
             name: String::new(),
             key,
         });
+        let created = member.write(CommandEnvelope { meta: Meta::default(), command }).await;
+        created.map_err(|error| anyhow!("{error}"))?;
+        Self::in_tenant(member, u64::MAX).await
+    }
+
+    /// Creates the CVLANs in the existing tenant `acme`.
+    pub(super) async fn in_tenant(
+        member: &RealMember<Rules>,
+        nodes: u64,
+    ) -> anyhow::Result<Arc<Self>> {
+        let head = member.head();
+        let tenant = head.state.tenant_find("acme").ok_or_else(|| anyhow!("no tenant"))?.record.id;
+        let mut rng = Rng(3);
+        let nodes = nodes.min(TENANT_NODES_MAX as u64);
+        let cvlans: Vec<_> =
+            (0..nodes.div_ceil(CVLAN_NODES)).map(|_| CvlanId(rng.uuid())).collect();
         let cvlan_commands = cvlans.iter().zip(0..).map(|(id, n)| {
             let (name, ipv4) = (format!("net-{n}"), format!("10.{}.0.0/12", n * 16));
             let (ipv6, global_id) = ("auto".into(), rng.bytes());
             Command::Cvlan(CvlanCommand::Create { tenant, id: *id, name, ipv4, ipv6, global_id })
         });
-        for command in std::iter::once(first_command).chain(cvlan_commands) {
+        for command in cvlan_commands {
             member
                 .write(CommandEnvelope { meta: Meta::default(), command })
                 .await
