@@ -8,6 +8,7 @@ use crate::nouns::{self, for_each_noun, tenant};
 use cvlan_core::State;
 use cvlan_core::id::{Checkpoint, TenantId};
 use cvlan_proto::v1;
+use std::sync::Arc;
 
 /// The origin of a list's rows. Every call blocks.
 #[derive(Clone, Copy)]
@@ -40,6 +41,27 @@ fn with_only_tenant(state: &State, tenant: TenantId) -> State {
     scoped
 }
 
+/// Removes the nodes that cannot be on the first page of an unfiltered list by name, and returns their number. Formatting
+/// every node's row would take most of that list's time.
+fn retain_first_nodes(state: &mut State, tenant: TenantId, query: &Query) -> u64 {
+    let Query { cvlan, status, q, sort, limit, cursor, now_ms: _ } = query;
+    let is_first_page = *limit > 0
+        && cvlan.is_none()
+        && [status, q, cursor].iter().all(|text| text.is_empty())
+        && ["", "name"].contains(&sort.as_str());
+    // One more than a page shows that another page follows.
+    let count = limit.saturating_add(1);
+    let tenant =
+        state.tenants.get_mut(&tenant).filter(|it| is_first_page && it.nodes.len() > count);
+    let Some(tenant) = tenant.map(Arc::make_mut) else { return 0 };
+    let mut nodes: Vec<_> =
+        tenant.nodes.values().map(|node| (&*node.name, node.id, node)).collect();
+    nodes.select_nth_unstable_by_key(count, |(name, id, _)| (*name, *id));
+    let removed = nodes.len() - count;
+    tenant.nodes = nodes.into_iter().take(count).map(|(_, id, node)| (id, node.clone())).collect();
+    removed as u64
+}
+
 macro_rules! lists {
     ($($(#[$doc:meta])* $list:ident: $noun:ident::$Noun:ident,)*) => {
         impl ListSource<'_> {$(
@@ -48,10 +70,15 @@ macro_rules! lists {
                 match self {
                     Self::Views(views) => views.$list(tenant, query),
                     Self::State(state, at) => {
-                        let scoped = with_only_tenant(state, tenant);
-                        let rows = nouns::$noun::rows(&scoped).map(|row| nouns::$noun::cells(row));
+                        let mut scoped = with_only_tenant(state, tenant);
                         let (table, read) = (&nouns::$noun::TABLE, nouns::$noun::read);
-                        memory::page((state, at), (table, rows), Some(tenant), query, read)
+                        let removed = match table.name == nouns::node::TABLE.name {
+                            true => retain_first_nodes(&mut scoped, tenant, query),
+                            false => 0,
+                        };
+                        let rows = nouns::$noun::rows(&scoped).map(|row| nouns::$noun::cells(row));
+                        let page = memory::page((state, at), (table, rows), Some(tenant), query, read)?;
+                        Ok(Page { total: page.total + removed, ..page })
                     }
                 }
             }
