@@ -310,6 +310,7 @@ fn a_timer_cannot_undo_a_later_disabling_or_demotion() {
 fn a_timer_restores_no_node_of_a_deleted_author_even_if_the_rules_have_another() {
     let mut w = office();
     let bob = || Actor::User(user(2), String::new());
+    w.ok(rules(&w, &[]));
     let (before, seq) = (w.state.clone(), w.seq);
     w.ok(rules(&w, &["b allow all from any to any"]));
     w.ok(status(1, "disabled"));
