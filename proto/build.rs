@@ -27,14 +27,19 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     // Box large variants, because an event is moved several times between `decide` and the entry.
     let large = [
+        "ApiKeyEvent.kind.created",
         "CvlanEvent.kind.created",
         "NodeEvent.kind.config_issued",
         "NodeEvent.kind.created",
+        "ProviderEvent.kind.created",
+        "ProviderEvent.kind.updated",
+        "PolicyChanged.tag_owners",
         "SystemEvent.kind.bootstrapped",
         "SystemEvent.kind.ca_replaced",
         "SystemEvent.kind.cluster_key_replaced",
         "TenantEvent.kind.created",
         "TokenEvent.kind.created",
+        "TotpEvent.kind.enabled",
         "UserEvent.kind.created",
     ];
     let mut config = prost_build::Config::new();
@@ -78,16 +83,21 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         ".cvlan.v1.Diff",
         ".cvlan.v1.DiffItem",
         ".cvlan.v1.LogBackup",
+        ".cvlan.v1.LoginProvider",
+        ".cvlan.v1.LoginProviderList",
         ".cvlan.v1.LogSink",
         ".cvlan.v1.LogSnapshot",
         ".cvlan.v1.LogStats",
         ".cvlan.v1.Map",
         ".cvlan.v1.Moment",
         ".cvlan.v1.Node",
+        ".cvlan.v1.OwnJoinResponse",
         ".cvlan.v1.Peer",
         ".cvlan.v1.PendingChange",
         ".cvlan.v1.PendingChangeList",
         ".cvlan.v1.ProblemLocation",
+        ".cvlan.v1.Provider",
+        ".cvlan.v1.ProviderList",
         ".cvlan.v1.Redirect",
         ".cvlan.v1.Refusal",
         ".cvlan.v1.RefusalList",
@@ -100,6 +110,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         ".cvlan.v1.Self",
         ".cvlan.v1.Sentence",
         ".cvlan.v1.SentencePart",
+        ".cvlan.v1.UserSyncChange",
+        ".cvlan.v1.UserSyncPlan",
+        ".cvlan.v1.TotpEnableResponse",
+        ".cvlan.v1.TotpSecret",
+        ".cvlan.v1.TotpStatus",
     ];
     pbjson_build::Builder::new()
         .register_descriptors(&bytes)?

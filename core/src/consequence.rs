@@ -97,9 +97,12 @@ impl<'s> Consequences<'s> {
                     (key.role.as_str().into(), Some(timestamp(key.expires_ms)));
                 Some(revocable(Consequence { role, expires_at, ..found }, "delete", "api-keys"))
             }
+            Key::Provider(_, id) => {
+                Some(item(tenant, "provider", id.text(), &state.providers.get(&id)?.name))
+            }
             Key::Token(_, id) => self.active_token(tenant?, id),
             Key::Node(_, id) => {
-                let node = tenant?.nodes.get(&id).filter(|node| node.status == Status::Active)?;
+                let node = tenant?.nodes.get(&id).filter(|node| node.status != Status::Disabled)?;
                 Some(revocable(node_item(tenant?, node), "disable", "nodes"))
             }
             Key::Site(_, id) => {
@@ -227,6 +230,15 @@ impl<'s> Consequences<'s> {
     pub fn delete_user(&mut self, user: &User) {
         let state = self.state;
         let Some(tenant) = state.tenants.get(&user.tenant) else { return };
+        for node in tenant.nodes_owned_by(user.id) {
+            self.add(
+                "cut_off",
+                Consequence { cause: user.name.to_string(), ..node_item(tenant, node) },
+            );
+        }
+        let owned = tenant.nodes_owned_by(user.id).map(|node| node.id).collect();
+        self.routes(tenant, &owned, "suspended");
+        self.devices(tenant, &owned);
         let member = |group: &Group| group.users.contains(&user.id).then(|| user.name.to_string());
         let groups = self.groups(tenant, member);
         self.rules(tenant, |term| match term {
@@ -242,6 +254,10 @@ impl<'s> Consequences<'s> {
         if !tenant_state.cvlans.is_empty() || state.users.values().any(|user| user.tenant == tenant)
         {
             return;
+        }
+        for provider in state.providers_of(tenant) {
+            let id = provider.id.text();
+            self.add("deleted", item(Some(tenant_state), "provider", id, &provider.name));
         }
         for key in state.api_keys.of(tenant) {
             self.add("deleted", item(Some(tenant_state), "api_key", key.id.text(), &key.name));

@@ -7,8 +7,8 @@
 use crate::Rules;
 use crate::cvlan::CvlanCommand;
 use crate::id::{
-    CommandId, CvlanId, Epoch, KeyId, MemberId, NodeId, RouteId, SessionId, TenantId, TokenId,
-    UserId,
+    ABSENT, CommandId, CvlanId, Epoch, KeyId, MemberId, NodeId, RouteId, SessionId, TenantId,
+    TokenId, UserId,
 };
 use crate::idempotency::{Idempotency, KEY_LIFETIME_MS};
 use crate::machine::{DedupId, StateMachine as _};
@@ -29,6 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use uuid::Uuid;
 
+pub use crate::provider::provisioning::Provision;
 pub use crate::rng::Rng;
 
 /// Names of the generators below, one for every kind of command.
@@ -74,9 +75,6 @@ pub struct Generator {
     /// Separate RNG for idempotency keys, so that they do not change the rest of a seed's history.
     keys: Rng,
 }
-
-/// The first of the member IDs that no real member has.
-pub(crate) const ABSENT: MemberId = MemberId(1 << 62);
 
 /// Maximum number of commands kept for replay.
 const KEYED_MAX: usize = 64;
@@ -485,7 +483,36 @@ impl Generator {
     fn user(&mut self, state: &State, tenant: TenantId) -> Command {
         let users: Vec<_> = state.users.values().collect();
         let some = self.rng.pick(users.iter()).map(|u| (u.tenant, u.id)).unwrap_or_default();
-        Command::User(match self.rng.below(4) {
+        let provider = state.providers_of(tenant).next().map(|provider| provider.id);
+        let subject = self.name("s", 4);
+        Command::User(match self.rng.below(if provider.is_some() { 10 } else { 5 }) {
+            4 => match users.iter().find(|user| user.disabled) {
+                Some(user) => UserCommand::Enable { tenant: user.tenant, id: user.id },
+                None => UserCommand::Disable { tenant: some.0, id: some.1, tokens: Vec::new() },
+            },
+            5 => {
+                let provider = provider.unwrap_or_default().text();
+                let request =
+                    cvlan_proto::v1::UserLinkRequest { provider, subject, ..Default::default() };
+                let id = state.users_of(tenant).next().map_or(some.1, |user| user.id);
+                UserCommand::Link { tenant, id, request }
+            }
+            8 | 9 => {
+                let provider = provider.unwrap_or_default();
+                UserCommand::Provision(Provision::random(&mut self.rng, tenant, provider).into())
+            }
+            6 | 7 => {
+                let (provider, name) = (provider.unwrap_or_default(), self.name("u", 16));
+                let groups = Some(vec![self.name("g", 2)]);
+                let login = crate::provider::VerifiedLogin {
+                    provider,
+                    subject,
+                    name,
+                    groups,
+                    is_email_unverified: false,
+                };
+                UserCommand::Login { new_id: UserId(self.rng.uuid()), login }
+            }
             0 | 1 => {
                 let role =
                     ["tenantadmin", "member", "readonly", "auditor", "superadmin", "emperor"];

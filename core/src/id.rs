@@ -72,6 +72,8 @@ uuid_id! {
     RouteId,
     /// A remote network behind a gateway.
     SiteId,
+    /// An identity provider.
+    ProviderId,
     /// An API key.
     ApiKeyId,
     /// A staged update of a tenant's machines.
@@ -127,6 +129,8 @@ pub enum Key {
     Site(TenantId, SiteId),
     /// An API key of a tenant; nil = the cluster's.
     ApiKey(TenantId, ApiKeyId),
+    /// An identity provider of a tenant; nil = a global one.
+    Provider(TenantId, ProviderId),
     /// The access rules of a tenant.
     Policy(TenantId),
     /// A rollout of a tenant.
@@ -142,6 +146,7 @@ impl Key {
             Self::Node(..) => "node",
             Self::Token(..) => "token",
             Self::User(..) => "user",
+            Self::Provider(..) => "provider",
             Self::Group(..) => "group",
             Self::Member(_) => "member",
             Self::Vrouter(_) => "vrouter",
@@ -162,6 +167,7 @@ impl Key {
             Self::Node(_, id) => id.0,
             Self::Token(_, id) => id.0,
             Self::User(_, id) => id.0,
+            Self::Provider(_, id) => id.0,
             Self::Group(_, id) => id.0,
             Self::Member(id) => id.uuid(),
             Self::Vrouter(id) => id.0,
@@ -182,6 +188,7 @@ impl Key {
             | Self::Node(tenant, _)
             | Self::Token(tenant, _)
             | Self::User(tenant, _)
+            | Self::Provider(tenant, _)
             | Self::Group(tenant, _)
             | Self::Gateway(tenant, _)
             | Self::Route(tenant, _)
@@ -270,6 +277,9 @@ impl FromStr for Checkpoint {
         Ok(Self { epoch, seq: Seq(seq.parse().map_err(|_| CheckpointError)?) })
     }
 }
+
+/// The first of the member IDs that no real member has.
+pub(crate) const ABSENT: MemberId = MemberId(1 << 62);
 
 #[cfg(test)]
 mod tests {

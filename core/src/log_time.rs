@@ -11,8 +11,7 @@
 //! Creation and modification times stay as recorded in the events.
 
 use crate::id::{CvlanId, TenantId, UserId};
-use crate::state::{State, TenantState};
-use crate::user::REVOCATION_RETENTION_MS;
+use crate::state::{State, TenantState, User};
 use std::sync::Arc;
 
 /// Treats everything recorded while the log's time was ahead as recorded at `now_ms`.
@@ -36,12 +35,15 @@ pub(crate) fn clamp_times(state: &mut State, now_ms: u64) {
             }
         }
     }
-    let latest = now_ms.saturating_add(REVOCATION_RETENTION_MS);
-    let late =
-        state.users.iter().filter(|(_, user)| user.logged_out.iter().any(|end| end.1 > latest));
+    let latest = |user: &User| now_ms.saturating_add(user.revocation_retention_ms());
+    let late = state
+        .users
+        .iter()
+        .filter(|(_, user)| user.logged_out.iter().any(|end| end.1 > latest(user)));
     let late: Vec<UserId> = late.map(|(id, _)| *id).collect();
     for user in late {
         if let Some(user) = state.users.get_mut(&user).map(Arc::make_mut) {
+            let latest = latest(user);
             user.logged_out =
                 user.logged_out.iter().map(|(id, until)| (*id, latest.min(*until))).collect();
         }

@@ -18,12 +18,15 @@ pub mod member;
 pub mod node;
 pub mod policy;
 pub mod presence;
+pub mod provider;
 pub mod rollout;
 pub mod route;
 pub mod site;
 pub mod system;
 pub mod tenant;
 pub mod token;
+pub mod totp;
+pub mod trust;
 pub mod user;
 pub mod vrouter;
 
@@ -211,4 +214,8 @@ nouns! {
     Rollout: rollout::RolloutCommand from LEVEL_8,
     /// Change sets, and changes that are awaiting confirmation.
     Change: change::ChangeCommand from LEVEL_8,
+    /// Identity providers.
+    Provider: provider::ProviderCommand from LEVEL_8,
+    /// Second factors.
+    Totp: totp::TotpCommand from LEVEL_8,
 }

@@ -3,10 +3,10 @@
 use crate::generator::{Generator, KINDS, Rng, check_invariants, check_keys, check_timers};
 use crate::id::{Checkpoint, Epoch, MemberId, NodeId, Seq};
 use crate::machine::{Context, StateMachine};
-use crate::node::Status;
+use crate::node::{NodeCommand, Status};
 use crate::sync::network_map::{GATEWAYS, node_view};
 use crate::sync::{HEARTBEAT_MS, Output, Session, View};
-use crate::{Rules, State};
+use crate::{Command, Meta, Rules, State};
 use cvlan_proto::v1::{self, Event, SyncFrame, event::Body, sync_frame::Frame};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,6 +57,18 @@ impl Run {
         }
     }
 
+    /// The generator rarely draws these commands for a node on which they have an effect.
+    fn expire_and_approve(&mut self) {
+        let owned = self.state.nodes().filter(|node| node.owner.is_some());
+        for (tenant, id) in owned.map(|node| (node.tenant, node.id)).collect::<Vec<_>>() {
+            let expire = NodeCommand::Expire { tenant, ids: vec![id] };
+            for command in [expire, NodeCommand::Approve { tenant, id }] {
+                let (meta, command) = (Meta::default(), Command::Node(command));
+                self.execute(&crate::CommandEnvelope { meta, command }).unwrap();
+            }
+        }
+    }
+
     fn execute(&mut self, command: &crate::CommandEnvelope) -> Result<(), &'static str> {
         let (next_seq, level) = (Seq(self.seq + 1), Rules::LEVEL);
         let (time_ms, clock_ms) = (self.now_ms, self.now_ms);
@@ -99,6 +111,7 @@ fn replay_and_snapshot_match_the_live_state_and_invariants_hold() {
         for step in 0..400 {
             run.step();
             if step % 50 == 0 {
+                run.expire_and_approve();
                 check_invariants(&run.state).unwrap();
             }
         }
@@ -134,12 +147,12 @@ fn replay_and_snapshot_match_the_live_state_and_invariants_hold() {
         assert!(codes.contains(code), "nothing was rejected with {code}");
     }
     // Every event kind that a command can produce has occurred (raft/ produces the checkpoints).
-    for kind in ALL_EVENTS {
+    for &kind in ALL_EVENTS {
         assert!(bodies.contains(kind), "no history made {kind}; there were {bodies:?}");
     }
 }
 
-const ALL_EVENTS: [&str; 60] = [
+const ALL_EVENTS: &[&str] = &[
     "advertisementChanged",
     "apiKeyCreated",
     "apiKeyDeleted",
@@ -165,16 +178,23 @@ const ALL_EVENTS: [&str; 60] = [
     "memberAdmitted",
     "memberJoined",
     "memberRemoved",
+    "nodeApproved",
     "nodeConfigIssued",
     "nodeCreated",
     "nodeDeleted",
     "nodeEndpointsChanged",
+    "nodeKeyExpired",
+    "nodeKeyRenewed",
+    "nodeOwnerChanged",
     "nodeTagsChanged",
     "nodeUpdated",
     "policyChanged",
     "presenceChanged",
     "presenceDevicesHeard",
     "presenceFaultsChanged",
+    "providerCreated",
+    "providerDeleted",
+    "providerUpdated",
     "rolloutCreated",
     "rolloutFinished",
     "rolloutProgressed",
@@ -190,8 +210,15 @@ const ALL_EVENTS: [&str; 60] = [
     "tenantUpdated",
     "tokenCreated",
     "tokenDeleted",
+    "totpDisabled",
+    "totpEnabled",
+    "totpRequirementChanged",
+    "totpUsed",
     "userCreated",
     "userDeleted",
+    "userDisabled",
+    "userEnabled",
+    "userLinked",
     "userPasswordChanged",
     "userRoleChanged",
     "userSessionEnded",

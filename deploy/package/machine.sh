@@ -82,7 +82,8 @@ for _ in 1 2 3 4 5 6 7 8 9 10; do
   if cvlan-ctrl status --check >/dev/null 2>&1; then break; fi
   sleep 1
 done
-cvlancli status
+# It exits with 1 while the machine is waiting for approval.
+cvlancli status || true
 if [ -n "$before" ] && [ "$(node)" = "$before" ]; then
   echo "cvlan: this machine keeps its node, because a token does not move it to another CVLAN. To move it, run cvlancli leave --yes, then a new install command" >&2
 fi

@@ -11,7 +11,9 @@ deploy/test/install.sh cargo-nextest
 profile=default
 case $crate in
   # Their tests start the programs of other crates.
-  cvlan-api | cvlan-cli | cvlan-client | cvlan-vrouter) make --no-print-directory build ;;
+  cvlan-vrouter) make --no-print-directory build ;;
+  # They also start the OIDC provider, which is an npm package.
+  cvlan-api | cvlan-cli | cvlan-client) make --no-print-directory build ui/node_modules/.stamp ;;
   cvlan-sim) profile=simulation ;;
 esac
 status=0 report=target/nextest/$profile/junit.xml

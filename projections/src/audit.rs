@@ -148,7 +148,8 @@ pub(crate) fn creations(
 
 /// An event by which an actor created a resource that grants access, or by which it was the last to
 /// set a user's password or role, or a device's key. A user's own password change does not
-/// supersede a reset: the actor of that reset can log in and make the change.
+/// supersede a reset: the actor of that reset can log in and make the change. No later event
+/// supersedes a link or an edit of an identity provider.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
     /// The resource, the event and the actor.
@@ -162,8 +163,9 @@ pub struct Grant {
 }
 
 const GRANTS: &str = "SELECT seq, id, tenant, noun, kind FROM audit WHERE id IS NOT NULL \
-    AND noun IN ('user', 'api_key', 'token', 'node', 'site', 'vrouter', 'member') \
-    AND (kind IN ('created', 'admitted') OR (kind IN ('password_changed', 'role_changed', 'key_replaced') \
+    AND noun IN ('provider', 'user', 'api_key', 'token', 'node', 'site', 'vrouter', 'member') \
+    AND (kind IN ('created', 'admitted', 'linked') OR (noun = 'provider' AND kind = 'updated') \
+    OR (kind IN ('password_changed', 'role_changed', 'key_replaced') \
     AND NOT EXISTS (SELECT 1 FROM audit later \
     WHERE later.id = audit.id AND later.kind = audit.kind AND later.seq > audit.seq \
     AND (later.kind <> 'password_changed' OR later.actor IS NULL OR later.actor <> later.id)))) AND actor = ";

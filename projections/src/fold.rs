@@ -9,6 +9,8 @@ use crate::table::Tables;
 use crate::{audit, nouns};
 use cvlan_core::id::{Checkpoint, Seq};
 use cvlan_core::machine::StateMachine;
+use cvlan_core::node::authorization::{switched_nodes, switched_user};
+use cvlan_core::rules::{Key, tenant_of};
 use cvlan_core::{Rules, State};
 use cvlan_proto::v1::Event;
 use std::collections::BTreeSet;
@@ -31,6 +33,11 @@ pub(crate) fn fold(
         let touched = Rules::touched(event);
         audit::insert(tables, event, touched.first())?;
         keys.extend(touched);
+        if let Some(tenant) =
+            switched_user(event).and_then(|_| state.tenants.get(&tenant_of(event)))
+        {
+            keys.extend(switched_nodes(tenant, event).map(|node| Key::Node(node.tenant, node.id)));
+        }
     }
     keys.into_iter().try_for_each(|key| nouns::write(tables, state, key))?;
     Ok(to)

@@ -8,7 +8,7 @@ use crate::sql::{Sql, SqlReader};
 use crate::table::{Reader, Table, Value, int};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64URL;
-use cvlan_core::id::{Checkpoint, CvlanId, TenantId};
+use cvlan_core::id::{Checkpoint, CvlanId, TenantId, UserId};
 use uuid::Uuid;
 
 /// Default page size.
@@ -23,7 +23,9 @@ pub const SEARCH_MAX: usize = 256;
 pub struct Query {
     /// Filters by CVLAN (nodes, tokens).
     pub cvlan: Option<CvlanId>,
-    /// Filters by status (nodes: active, disabled; tokens: active, expired, used_up, cvlan_deleted;
+    /// Filters by owner (nodes).
+    pub owner: Option<UserId>,
+    /// Filters by status (nodes: as `Node.status`; tokens: active, expired, used_up, cvlan_deleted;
     /// API keys: active, expired). Empty matches all.
     pub status: String,
     /// Matches a case-insensitive substring of the name, host name, address or note, or an id
@@ -156,6 +158,13 @@ fn filters(
         }
         sql.push(" AND cvlan = ");
         sql.arg(Value::Bytes(cvlan.0.as_bytes().to_vec()));
+    }
+    if let Some(owner) = query.owner {
+        if table.columns.iter().all(|(name, _)| *name != "owner") {
+            return Err(Error::Filter { filter: "owner", value: owner.to_string() });
+        }
+        sql.push(" AND owner = ");
+        sql.arg(Value::Bytes(owner.0.as_bytes().to_vec()));
     }
     if !query.status.is_empty() {
         let unknown = || Error::Filter { filter: "status", value: query.status.clone() };

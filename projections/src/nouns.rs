@@ -79,6 +79,7 @@ macro_rules! tables {
                 }, )*
                 // These are few and are read from the state, so they have no table.
                 Key::Member(_)
+                | Key::Provider(..)
                 | Key::Vrouter(_)
                 | Key::Gateway(..)
                 | Key::Site(..)

@@ -528,7 +528,7 @@ pub(crate) fn assert_lists_match(views: &dyn Lists, state: &State, now_ms: u64) 
         let without_sizes = |group: v1::Group| v1::Group { nodes: 0, users: 0, ..group };
         assert_eq!(
             sorted(groups),
-            sorted(tenant.groups.values().map(|g| without_sizes(g.to_proto())))
+            sorted(tenant.groups.values().map(|g| without_sizes(g.to_proto(state))))
         );
         let routes = all(7, &query, |q| views.routes(*id, q).unwrap());
         let plain = |route: v1::Route| {

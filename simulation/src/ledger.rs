@@ -262,8 +262,16 @@ impl Ledger {
         }
     }
 
-    /// Checks a head against the events that produced it.
+    /// Checks the root and the invariants of a head that follows a whole command.
     pub fn check_head(&self, head: &Head<State>) {
+        self.check_root(head);
+        if let Err(violation) = cvlan_core::generator::check_invariants(&head.state) {
+            self.report_violation(violation);
+        }
+    }
+
+    /// Checks a head against the events that produced it.
+    pub fn check_root(&self, head: &Head<State>) {
         let known = lock(&self.known);
         let seq = head.seq.0;
         let root = (seq as usize)
@@ -285,7 +293,6 @@ impl Ledger {
             Some(_) => None,
         };
         drop(known);
-        let wrong = wrong.or_else(|| cvlan_core::generator::check_invariants(&head.state).err());
         if let Some(violation) = wrong {
             self.report_violation(violation);
         }

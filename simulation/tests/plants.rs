@@ -8,13 +8,8 @@ use cvlan_sim::setup::{GatewayFaults, INJECTABLE_BUGS, Setup};
 const MAX_SEEDS: u64 = 40;
 
 /// The search for a bug starts at the seed that found it last, or else at seed 1.
-const FOUND_LAST: [(&str, u64); 5] = [
-    ("early_ack", 4),
-    ("wrong_root", 18),
-    ("level_early", 4),
-    ("cut_off_leader", 14),
-    ("stale_lookup", 3),
-];
+const FOUND_LAST: [(&str, u64); 4] =
+    [("early_ack", 4), ("wrong_root", 18), ("level_early", 4), ("cut_off_leader", 20)];
 
 /// `wrong_root` needs this bug, because otherwise no entry with the right number and the wrong root
 /// reaches a log. Alone it breaks nothing, because such entries are skipped.

@@ -25,8 +25,12 @@ fn clusters_uphold_invariants() {
 /// Without the fence, entries with the right index and the wrong root reach the log.
 #[test]
 fn entries_decided_on_a_lost_head_are_skipped() {
-    let counts = run_seeds(18..=18, &cluster().with_injected_bug("no_fence").unwrap());
-    check_coverage(&counts, &[("skipped", 1)]);
+    // Few seeds lose a head, and every change of the generator moves them. This one did last.
+    const FIRST: u64 = 26;
+    let setup = cluster().with_injected_bug("no_fence").unwrap();
+    let skips = |&seed: &u64| run_seeds(seed..=seed, &setup).get("skipped") > 0;
+    let seed = (FIRST..FIRST + 40).find(skips).expect("no entry was skipped in 40 seeds");
+    eprintln!("seed {seed} skipped an entry");
 }
 
 #[test]

@@ -1,12 +1,14 @@
 /** A machine's agent for a test: in userspace mode, on loopback and in a temporary directory. */
+import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, rmSync } from "node:fs";
+import { existsSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { freePort, programPath } from "./controller.mjs";
+import { until } from "./wait.mjs";
 
-/** `stopProgram` ends cvland or cvlan-ctrl, and `stop` ends both. */
+/** `stopProgram` ends cvland or cvlan-ctrl, and `stop` ends both. Without a token, only cvland runs until `join`. */
 export async function agentStart(hostname, token) {
   const directory = mkdtempSync(join(tmpdir(), "cvlan-e2e-machine-"));
   const env = {
@@ -21,14 +23,31 @@ export async function agentStart(hostname, token) {
     CVLAN_LISTEN_PORT: String(await freePort()),
     CVLAN_PROXY_LISTEN: `127.0.0.1:${await freePort()}`,
   };
-  const start = (name) => [name, spawn(programPath(name), { stdio: "ignore", env })];
-  const programs = new Map(["cvland", "cvlan-ctrl"].map(start));
+  const programs = new Map();
+  const start = (name, args = [], options = {}) =>
+    programs.set(name, spawn(programPath(name), args, { stdio: "ignore", env, ...options })).get(name);
+  start("cvland");
+  if (token) start("cvlan-ctrl");
   const stopProgram = async (name) => {
     programs.get(name).kill("SIGCONT");
     if (programs.get(name).kill("SIGTERM")) await once(programs.get(name), "exit");
   };
   return {
     stopProgram,
+    /** Runs `cvlancli join`. `inBrowser` gets the link that it prints, and has to complete the login. */
+    join: async (url, tenant, inBrowser) => {
+      await until(() => assert(existsSync(env.CVLAN_CVLAND_SOCKET)));
+      // With a display the command listens on loopback. Without a PATH it finds no browser to open.
+      const desktop = { ...env, DISPLAY: ":0", PATH: directory, SSH_CONNECTION: undefined, SUDO_UID: undefined };
+      const child = start("cvlancli", ["join", url, `--tenant=${tenant}`], { stdio: "pipe", env: desktop });
+      let output = "";
+      child.stderr.on("data", (chunk) => {
+        output += chunk;
+      });
+      await inBrowser(await until(() => /(https:\S+)\n/.exec(output)?.[1] ?? assert.fail(output)));
+      await until(() => assert.equal(child.exitCode, 0, output));
+      start("cvlan-ctrl", [`--token-file=${join(env.CVLAN_STATE_DIR, "token")}`]);
+    },
     suspend: () => programs.get("cvlan-ctrl").kill("SIGSTOP"),
     stop: async () => {
       for (const name of programs.keys()) await stopProgram(name);

@@ -54,6 +54,10 @@ async function controllerSpawn(program, args, ready, env = {}) {
   }
   const running = () => child.exitCode === null && child.signalCode === null;
   const ended = once(child, "exit");
+  child.once(
+    "close",
+    (code, signal) => child.killed || console.error(`cvlan-api ended (${signal ?? code}):\n${output}`),
+  );
   const end = async (signal) => {
     child.kill(signal);
     const forced = setTimeout(() => child.kill("SIGKILL"), WAIT_TIMEOUT_MS);

@@ -25,7 +25,6 @@ async function check(path) {
 step("headings skip no level before a tenant exists", async () => {
   await page.goto(controller.url);
   await logIn(page, controller.user, controller.password);
-  await page.getByRole("heading", { level: 1 }).waitFor();
   for (const path of ["", "~cluster", "~vrouters", "~users", "~events", "nowhere"]) await check(path);
 });
 

@@ -1,7 +1,7 @@
 /** The first login of a tenant's user, and one session in several tabs. */
 import assert from "node:assert/strict";
 import { axeCheck } from "./axe.mjs";
-import { api, contextNew, controller, logIn, page, run, shot, step, title } from "./stage.mjs";
+import { api, contextNew, controller, logIn, loginSubmit, page, run, shot, step, title } from "./stage.mjs";
 
 const slug = `session-${run}`;
 const changed = "correct horse battery";
@@ -44,7 +44,7 @@ step("a failed login names no flag, and is the same for a wrong tenant, name and
     ["ada", "wrong", slug],
   ]) {
     const tab = await tabOpen(context, controller.url);
-    await logIn(tab, ...account);
+    await loginSubmit(tab, ...account);
     texts.add(await tab.getByRole("alert").textContent());
     await shot("login-failed", tab);
     await tab.close();
@@ -72,7 +72,8 @@ step("a new tab has the session, and no token is stored beyond the tabs", async 
 
 step("both tabs continue after a change of the password", async () => {
   const before = await second.evaluate(() => sessionStorage.getItem("cvlan.refresh"));
-  await first.getByRole("button", { name: "Change your password" }).click();
+  await first.getByRole("button", { name: /^Account:/ }).click();
+  await first.getByRole("dialog").getByRole("button", { name: "Change your password" }).click();
   await first.getByLabel("Old password").fill(password);
   for (const label of ["New password", "Confirm password"]) await first.getByLabel(label).fill(changed);
   await first.keyboard.press("Enter");

@@ -3,7 +3,7 @@
  * ui/README.md lists the environment variables. The browser accepts the controller's certificate without verifying it.
  */
 import assert from "node:assert/strict";
-import { readFileSync } from "node:fs";
+import { readdirSync, readFileSync } from "node:fs";
 import { basename, extname, join } from "node:path";
 import { after, before, test } from "node:test";
 import { browserStart } from "./browser.mjs";
@@ -33,12 +33,18 @@ export let eventsPage;
 export const loggedEvent = (text, of = eventsPage) =>
   of.getByRole("region", { name: "Events" }).getByRole("article").filter({ hasText: text }).first();
 
-/** Submits the login form. */
-export async function logIn(of, name, password, tenant = "") {
+/** Submits the login form, and does not wait for the result. */
+export async function loginSubmit(of, name, password, tenant = "") {
   await of.getByLabel("Name").fill(name);
   await of.getByLabel("Password").fill(password);
   await of.getByLabel("Tenant").fill(tenant);
   await of.keyboard.press("Enter");
+}
+
+/** Logs in, and waits until the login page has closed. It has a heading and fields that later waits could match. */
+export async function logIn(of, name, password, tenant) {
+  await loginSubmit(of, name, password, tenant);
+  await title("Log in to CVLAN", of).waitFor({ state: "detached" });
 }
 
 /** The public key of a machine that does not run. */
@@ -88,18 +94,22 @@ export async function live(locator, options) {
 /** Requests of `page` that have no complete response yet, except the event stream. */
 const pending = new Set();
 
+function assertNonePending() {
+  const urls = [...pending].map((request) => request.url());
+  assert.deepEqual(urls, []);
+}
+
 /** Waits until the page has loaded and drawn all its data. */
 export const settled = () =>
   until(async () => {
+    // A response that arrives after the check of the page would change it unnoticed.
+    assertNonePending();
     const isDrawn = await page.evaluate(async () => {
       await new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done)));
       return document.querySelector("h1") !== null && document.querySelector("[aria-label=Loading]") === null;
     });
     assert(isDrawn, "the page is still loading");
-    assert.deepEqual(
-      [...pending].map((request) => request.url()),
-      [],
-    );
+    assertNonePending();
   });
 
 /** Steps depend on each other, so after a failure the remaining steps fail immediately. */
@@ -128,19 +138,26 @@ function watch(target) {
     if (request.isNavigationRequest()) pending.clear();
     if (!url.searchParams.has("follow")) pending.add(request);
   });
+  // A request does not finish until its body is read, and the web UI ignores the body of most writes.
+  target.on("response", (response) => response.request().method() !== "GET" && pending.delete(response.request()));
   for (const event of ["requestfinished", "requestfailed"]) target.on(event, (request) => pending.delete(request));
 }
 
 const KINDS = { ".html": "text/html", ".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml" };
 
+const withoutHash = (name) => name.replace(/-[\w-]{8}\./, ".");
+
 /** Serves the web UI from CVLAN_DIST, with the controller's headers. */
 async function pageFrom(context) {
   if (!CVLAN_DIST) return;
   const policy = (await context.request.get(controller.url)).headers()["content-security-policy"];
+  const files = readdirSync(CVLAN_DIST, { recursive: true });
   await context.route(
     (url) => url.origin === origin && !url.pathname.startsWith("/api/"),
     (route) => {
-      const name = new URL(route.request().url()).pathname.slice(1) || "index.html";
+      const requested = new URL(route.request().url()).pathname.slice(1) || "index.html";
+      // Playwright does not route the target of a redirect. That page is the controller's, and has other hashes.
+      const name = files.find((file) => withoutHash(file) === withoutHash(requested)) ?? requested;
       const headers = { "content-type": `${KINDS[extname(name)]}; charset=utf-8`, "content-security-policy": policy };
       return route.fulfill({ body: readFileSync(join(CVLAN_DIST, name)), headers });
     },

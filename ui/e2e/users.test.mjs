@@ -9,6 +9,7 @@ import {
   live,
   loggedEvent,
   logIn,
+  loginSubmit,
   menu,
   page,
   run,
@@ -80,7 +81,8 @@ step("a tenant administrator sees the tenant's users but not the cluster", async
 
 step("a user changes their password and stays logged in", async () => {
   await theirs.getByRole("banner").getByText("Live", { exact: true }).waitFor();
-  await theirs.getByRole("banner").getByRole("button", { name: "Change your password" }).click();
+  await theirs.getByRole("button", { name: /^Account:/ }).click();
+  await theirs.getByRole("dialog").getByRole("button", { name: "Change your password" }).click();
   const own = theirs.getByRole("dialog", { name: "Change your password" });
   const change = own.getByRole("button", { name: "Change password" });
   await own.getByLabel("Old password").fill("not the password");
@@ -156,7 +158,7 @@ step("a deleted user is logged out and cannot log in", async () => {
   await live(userRow("eve"), { state: "detached" });
   await live(loggedEvent("user eve deleted"));
   await ended();
-  await logIn(theirs, "eve", `${typed} staple`, slug);
+  await loginSubmit(theirs, "eve", `${typed} staple`, slug);
   await theirs.getByRole("alert").waitFor();
 });
 

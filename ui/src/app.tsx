@@ -8,6 +8,7 @@
  *   └──────────┴───────────────────────────────────────────────────────────────────────────────────┘
  *
  * A phone has a tab bar at the bottom. React Query holds the lists, and live/live keeps them up to date.
+ * The pages for a user's own machines have neither navigation nor an event stream (features/own/pages.tsx).
  */
 
 import { useQueryClient } from "@tanstack/react-query";
@@ -17,13 +18,17 @@ import { problemOf } from "./api/problem";
 import { renew, type Session, useSession } from "./api/session";
 import type { User } from "./api/types";
 import { FailingTests } from "./features/access/warnings";
+import { TotpGate } from "./features/account/totp";
 import { PendingBanner } from "./features/change/pending";
 import { GoTo } from "./features/goto";
 import { Help } from "./features/help";
 import { EventAnnouncer } from "./features/log/announcer";
+import { Login } from "./features/login/view";
 import { ClusterAlertBanner } from "./features/member/alert-banner";
 import { FailoverBanner } from "./features/member/failover";
 import { Navigation, pageOf } from "./features/nav";
+import { isOwnPage } from "./features/own/model";
+import { OwnPages } from "./features/own/pages";
 import { Router } from "./features/router";
 import { Header } from "./features/system/header";
 import { useTenants } from "./features/tenant/api";
@@ -33,7 +38,6 @@ import { Differences } from "./features/time/differences";
 import { barIsOpen } from "./features/time/state";
 import { MomentFailed } from "./features/time/unavailable";
 import { InView, useView, viewShow } from "./features/time/view";
-import { Login } from "./features/user/login";
 import { mayReadLog } from "./features/user/model";
 import { useIsHeld } from "./kit/hold";
 import { dialogOpen, OpenDialog } from "./kit/open";
@@ -72,7 +76,32 @@ function Screen({ session }: { session: Session }) {
   if (session.state === "asking") return null;
   if (session.state === "restoring") return <Restoring />;
   if (session.state === "out") return <Login why={session.why} />;
-  return <Page key={session.user.id} user={session.user} />;
+  return (
+    <TotpGate key={session.user.id}>
+      <Pages user={session.user} />
+    </TotpGate>
+  );
+}
+
+function Pages({ user }: { user: User }) {
+  const route = useRoute();
+  const isHeld = useIsHeld();
+  const isOwn = isOwnPage(user, route);
+  const [showsOwn, setShowsOwn] = useState(isOwn);
+  useLayoutEffect(() => {
+    if (showsOwn === isOwn || isHeld) return;
+    // No event stream would keep the cached lists up to date.
+    viewShow(undefined);
+    setShowsOwn(isOwn);
+  }, [showsOwn, isOwn, isHeld]);
+  if (showsOwn !== isOwn) return null;
+  return isOwn ? (
+    <InView>
+      <OwnPages {...{ user, route }} />
+    </InView>
+  ) : (
+    <Page {...{ user, route }} />
+  );
 }
 
 /** After a reload the web UI tries the refresh token before it asks for a password. */
@@ -107,8 +136,7 @@ const help = () => dialogOpen((close) => <Help onClose={close} />);
 /** Draws a frame around the window. */
 const PAST_FRAME = "after:pointer-events-none after:fixed after:inset-0 after:z-30 after:border-3 after:border-solid";
 
-function Page({ user }: { user: User }) {
-  const route = useRoute();
+function Page({ user, route }: { user: User; route: Route }) {
   const at = momentOf(route);
   const { past, error, retry } = useView(at);
   const showsBar = (useStore(barIsOpen, (value) => value) || at !== "") && mayReadLog(user);

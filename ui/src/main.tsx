@@ -3,12 +3,14 @@ import { StrictMode } from "react";
 import { createRoot } from "react-dom/client";
 import { sessionShare } from "./api/session";
 import { App } from "./app";
+import { ssoFinish } from "./features/login/sso";
 import { clientCreate } from "./live/client";
 import "./app.css";
 
 /** The cache of the time bar. Pages have the cache of their view (features/time/view.tsx). */
 const client = clientCreate();
 
+void ssoFinish();
 sessionShare();
 
 const root = document.getElementById("root");

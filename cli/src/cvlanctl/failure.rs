@@ -138,7 +138,9 @@ impl Failure {
                  run `cvlanctl login` to reset the saved checkpoint"
             }
             // The web UI shows the same details, so the flags are named here.
-            "login_failed" => "tenant users must log in with -t TENANT",
+            "login_failed" => {
+                "tenant users must log in with -t TENANT, and users of an identity provider with --sso"
+            }
             "role_place" => "use -t TENANT for a tenant, or --global for the whole cluster",
             "policy_loses_access" => "--dry-run lists all losses, and --force accepts them",
             "policy_on_trial" => {

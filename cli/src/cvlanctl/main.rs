@@ -71,6 +71,9 @@ enum Command {
     Logout,
     /// Change your own password
     Passwd(commands::account::Passwd),
+    /// Manage TOTP, the second factor of local users
+    #[command(subcommand)]
+    Totp(commands::totp::Verb),
     /// Choose the controller and the tenant that commands use
     #[command(subcommand)]
     Context(commands::context::Verb),
@@ -97,9 +100,15 @@ enum Command {
     /// Manage users and their roles
     #[command(subcommand)]
     User(commands::user::Verb),
+    /// Manage identity providers, at which users log in with single sign-on
+    #[command(subcommand)]
+    Provider(commands::provider::Verb),
     /// Manage API keys for scripts and automation
     #[command(subcommand)]
     ApiKey(commands::api_key::Verb),
+    /// Manage trusts, with which CI jobs authenticate without a stored secret
+    #[command(subcommand)]
+    Trust(commands::trust::Verb),
     /// Manage groups, named sets of nodes and users
     #[command(subcommand)]
     Group(commands::group::Verb),
@@ -158,8 +167,8 @@ impl Command {
     fn shows_past(&self) -> bool {
         use commands::policy::subnet::SubnetVerb;
         use commands::{
-            api_key, cvlan, gateway, group, node, pending_change, policy, rollout, route, site,
-            tenant, token, user, vrouter,
+            api_key, cvlan, gateway, group, node, pending_change, policy, provider, rollout, route,
+            site, tenant, token, user, vrouter,
         };
         match self {
             Self::Node(node::Verb::Config(config)) => config.only_prints(),
@@ -169,7 +178,9 @@ impl Command {
             | Self::Rollout(rollout::Verb::List | rollout::Verb::Show(_))
             | Self::Token(token::Verb::List { .. } | token::Verb::Get(_))
             | Self::User(user::Verb::List { .. } | user::Verb::Get { .. })
+            | Self::Provider(provider::Verb::List { .. } | provider::Verb::Show { .. })
             | Self::ApiKey(api_key::Verb::List { .. } | api_key::Verb::Get { .. })
+            | Self::Trust(commands::trust::Verb::List | commands::trust::Verb::Show(_))
             | Self::Group(group::Verb::List(_) | group::Verb::Get(_))
             | Self::Policy(policy::Verb::Show | policy::Verb::Check)
             | Self::Policy(policy::Verb::Explain { .. } | policy::Verb::Who { .. })
@@ -276,7 +287,10 @@ async fn run(global: &Global, command: Command) -> Result<(), Failure> {
         Command::Rollout(verb) => verb.run(global).await,
         Command::Token(verb) => verb.run(global).await,
         Command::User(verb) => verb.run(global).await,
+        Command::Provider(verb) => verb.run(global).await,
         Command::ApiKey(verb) => verb.run(global).await,
+        Command::Trust(verb) => verb.run(global).await,
+        Command::Totp(verb) => verb.run(global).await,
         Command::Group(verb) => verb.run(global).await,
         Command::Policy(verb) => verb.run(global).await,
         Command::Change(verb) => verb.run(global).await,

@@ -99,7 +99,7 @@ async fn fetch_matching(noun: &Noun, words: &Words, prefix: &str) -> Result<Vec<
     let mut client = Client::open(&global)?;
     let tenant_path = match noun.name {
         "tenant" | "member" | "vrouter" => String::new(),
-        "user" if words.global || client.tenant(&global).is_empty() => String::new(),
+        "user" | "provider" if words.global || client.tenant(&global).is_empty() => String::new(),
         "api-key" if words.global => String::new(),
         _ => client.tenant_path(&global).await?,
     };

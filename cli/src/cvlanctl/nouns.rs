@@ -1,17 +1,20 @@
 //! The registry of nouns, one per line.
 
 use crate::commands::cluster::member;
-use crate::commands::{api_key, cvlan, group, node, route, site, tenant, token, user, vrouter};
+use crate::commands::{
+    api_key, cvlan, group, node, provider, route, site, tenant, token, user, vrouter,
+};
 use crate::output::print::Noun;
 
 /// Resource types that have names, events and a history.
-pub const NOUNS: [&Noun; 11] = [
+pub const NOUNS: [&Noun; 12] = [
     &tenant::NOUN,
     &cvlan::NOUN,
     &node::NOUN,
     &token::NOUN,
     &user::NOUN,
     &api_key::NOUN,
+    &provider::NOUN,
     &member::NOUN,
     &group::NOUN,
     &vrouter::NOUN,

@@ -269,7 +269,9 @@ fn users(shell: &Shell) {
 fn log_commands(shell: &Shell) {
     let made = shell.run("log checkpoint -o json").json();
     let (seq, digest) = (made["seq"].as_str().unwrap(), made["digest"].as_str().unwrap());
-    assert_eq!(cells(&shell.run("log checkpoints").ok().out), [["SEQ", "DIGEST"], [seq, digest]]);
+    // The leader also writes a checkpoint every minute.
+    let checkpoints = cells(&shell.run("log checkpoints").ok().out);
+    assert_eq!(checkpoints[..2], [["SEQ", "DIGEST"], [seq, digest]]);
     let report = shell.run("log verify -o json").json();
     assert_eq!((&report["ok"], &report["checkpointDigest"]), (&json!(true), &json!(digest)));
     let sheet = shell.run("log verify").ok();
@@ -335,11 +337,11 @@ fn list_longer_than_a_page_is_complete() {
     assert_eq!(shell.run("-t acme cvlan list -o name").ok().out.lines().count(), 110);
     let last: Vec<_> = shell.run("events -o json").json()["items"].as_array().unwrap().clone();
     assert_eq!(last.len(), 100, "the last 100 events");
-    assert_eq!(
-        shell.run("events --from 1 -o name").ok().out.lines().count(),
-        4 + 1 + 110,
-        "all of them"
-    );
+    // The leader's periodic checkpoints are events too, so their number varies.
+    let all = shell.run("events --from 1 -o json").json();
+    let all = all["items"].as_array().unwrap();
+    assert!(all.iter().zip(1_u64..).all(|(event, seq)| event["seq"] == seq.to_string()), "a gap");
+    assert_eq!(all.iter().filter(|event| event.get("cvlan").is_some()).count(), 110);
 }
 
 #[tokio::test]

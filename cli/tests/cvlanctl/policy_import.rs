@@ -44,3 +44,53 @@ fn the_printed_file_and_apply_store_the_same_subnets() {
         }
     }
 }
+
+#[test]
+fn users_and_tag_owners_are_imported_and_survive_show_and_apply() {
+    let controller = Controller::start();
+    let shell = Shell::admin(&controller);
+    shell.run("tenant create acme").ok();
+    for name in ["ann", "bob"] {
+        let create = ["-t", "acme", "user", "create", name, "--role", "basic", "--password-stdin"];
+        shell.with_stdin(&create, "correct-horse-battery").ok();
+    }
+    let source = r#"{
+      "groups": {"group:dba": ["ann@", "eve@example.com"]},
+      "tagOwners": {"tag:db": ["group:dba", "ann@"]},
+      "acls": [{"src": ["group:dba"], "dst": ["autogroup:self:22"]}],
+    }"#;
+    let import = |source: &str| {
+        shell.with_stdin(&["policy", "import", "-", "--users", "--apply", "--yes"], source)
+    };
+    let assert_refused = |source: &str, cause: &str| {
+        let result = import(source);
+        assert!(result.exit == 2 && result.err.contains(cause), "{}", result.err);
+    };
+    assert_refused(&source.replace("ann@", "ann@partner.example"), "matches a user by name alone");
+    let report = import(source).ok().err;
+    assert!(report.contains("line 2: eve@example.com is skipped"), "{report}");
+    assert_eq!(shell.run("group get dba -o json").json()["users"], 1);
+    let applied = shell.run("policy show -o json").json();
+    assert_eq!(applied["rules"][0]["from"], json!(["group:dba+is:personal"]));
+    let tags = json!({"items": [{"name": "db", "owners": ["group:dba", "user:ann"]}]});
+    assert_eq!(applied["tagOwners"], tags);
+
+    let printed = shell.with_stdin(&["policy", "import", "-", "--users"], source).ok().out;
+    let shown =
+        ["yaml", "json"].map(|format| shell.args(&["policy", "show", "-o", format]).ok().out);
+    let apply = |file: &str| shell.with_stdin(&["policy", "apply", "-f", "-", "--force"], file);
+    for file in shown.iter().chain([&printed]) {
+        apply("routers: separate\nrules: []\ntagOwners:\n").ok();
+        assert!(shell.run("policy show -o json").json().get("tagOwners").is_none());
+        apply(file).ok();
+        assert_eq!(shell.run("policy show -o json").json()["tagOwners"], tags, "{file}");
+    }
+    apply("rules: []\ntagOwners:\n  db: tag:ci\n").fails(1, "line 3");
+
+    shell.run("group add dba --user bob").ok();
+    assert_refused(source, "cvlanctl group remove dba --user bob");
+    shell.run("group remove dba --user ann,bob").ok();
+    assert!(import(source).ok().err.contains("cvlanctl group add dba --user ann"));
+    shell.run("-t acme user delete ann --yes").ok();
+    assert!(shell.run("policy show").ok().out.contains("group:dba,user:ann (deleted)"));
+}

@@ -79,3 +79,36 @@ fn api_keys_of_a_departing_user_are_listed_and_revoked() {
     bob.with_key(&key, "cvlan list").fails(1, "(api_key_invalid)");
     assert_eq!(shell.run("token list").ok().err, "no tokens\n");
 }
+
+#[test]
+fn nodes_get_an_owner_and_follow_it() {
+    let controller = Controller::start();
+    let shell = Shell::admin(&controller);
+    shell.run("tenant create acme").ok();
+    shell.run("context tenant acme").ok();
+    shell.run("cvlan create office").ok();
+    let cvlan = shell.run("cvlan update office --self-service on --approval users -o json").json();
+    assert!(cvlan["selfService"] == true && cvlan["approval"] == "users", "{cvlan}");
+    assert!(
+        shell.run("cvlan update office --self-service off -o json").json()["selfService"].is_null()
+    );
+    shell
+        .with_stdin(&["user", "create", "bob", "--role", "basic", "--password-stdin"], PASSWORD)
+        .ok();
+    shell.run("node create phone").ok();
+    shell.run("node create tv").ok();
+    shell.run("node update phone --owner bbo").fails(1, "cvlanctl user list");
+    shell.run("node update phone --owner bob").ok();
+    assert_eq!(shell.run("node approve phone -o json").json()["owner"], "bob");
+    let warning = shell.run("user delete bob --yes").ok().err;
+    assert!(warning.contains("lose their peers: phone"), "{warning}");
+    let list = |filter: &str| {
+        shell.run(&format!("node list {filter} --columns name --no-headers")).ok().out
+    };
+    assert_eq!(list("--status owner_disabled"), "phone\n");
+    shell
+        .with_stdin(&["user", "create", "ann", "--role", "basic", "--password-stdin"], PASSWORD)
+        .ok();
+    shell.run("node update phone --owner ann").ok();
+    assert_eq!([list("--owner ann --status active"), list("not owner ann")], ["phone\n", "tv\n"]);
+}

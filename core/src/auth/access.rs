@@ -29,10 +29,12 @@ pub enum Permission {
     NetworkRead,
     /// Change the access rules. Rules name groups and tags, which [`Self::NetworkWrite`] changes.
     PolicyWrite,
+    /// Add, read and remove the caller's own nodes.
+    OwnNodes,
 }
 
 impl Permission {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::ClusterWrite,
         Self::ClusterRead,
         Self::UsersWrite,
@@ -41,6 +43,7 @@ impl Permission {
         Self::NetworkWrite,
         Self::NetworkRead,
         Self::PolicyWrite,
+        Self::OwnNodes,
     ];
 }
 
@@ -57,11 +60,12 @@ pub fn allowed(role: Role, own_tenant: TenantId, permission: Permission, tenant:
             | P::AuditRead
             | P::NetworkWrite
             | P::NetworkRead
-            | P::PolicyWrite => true,
+            | P::PolicyWrite
+            | P::OwnNodes => true,
             P::ClusterWrite | P::ClusterRead => false,
         },
         Role::Member => match permission {
-            P::NetworkWrite | P::NetworkRead | P::PolicyWrite => true,
+            P::NetworkWrite | P::NetworkRead | P::PolicyWrite | P::OwnNodes => true,
             P::ClusterWrite | P::ClusterRead | P::UsersWrite | P::UsersRead | P::AuditRead => false,
         },
         Role::Readonly => match permission {
@@ -72,13 +76,17 @@ pub fn allowed(role: Role, own_tenant: TenantId, permission: Permission, tenant:
             | P::UsersRead
             | P::AuditRead
             | P::NetworkWrite
-            | P::PolicyWrite => false,
+            | P::PolicyWrite
+            | P::OwnNodes => false,
         },
         Role::Auditor => match permission {
             P::UsersRead | P::AuditRead | P::NetworkRead => true,
             P::ClusterRead => own_tenant.is_nil(),
-            P::ClusterWrite | P::UsersWrite | P::NetworkWrite | P::PolicyWrite => false,
+            P::ClusterWrite | P::UsersWrite | P::NetworkWrite | P::PolicyWrite | P::OwnNodes => {
+                false
+            }
         },
+        Role::Basic => permission == P::OwnNodes,
     };
     // Only a superadmin and a global auditor have access to more than one tenant.
     let global = matches!(role, Role::Superadmin | Role::Auditor);
@@ -97,6 +105,9 @@ pub fn permit(
         Actor::System => return Ok(()),
         Actor::User(id, _) => {
             let user = state.users.get(id).ok_or_else(user_deleted)?;
+            if user.disabled {
+                return Err(user_disabled());
+            }
             (user.role, user.tenant)
         }
         Actor::ApiKey(id, _) => {
@@ -118,8 +129,16 @@ pub fn permit(
 
 /// Events that an API key never causes, whatever its role, and what each would do. With a password
 /// or a second key, the holder of a leaked key would keep access after its deletion.
-const USER_ONLY_EVENTS: [(&str, &str); 3] = [
-    ("api_key.created", "create API keys"),
+const USER_ONLY_EVENTS: &[(&str, &str)] = &[
+    ("provider.created", "create an identity provider"),
+    ("provider.updated", "change an identity provider"),
+    ("provider.deleted", "delete an identity provider"),
+    ("user.linked", "link a user to an identity provider"),
+    ("api_key.created", "create API keys or trusts"),
+    ("totp.enabled", "enrol a second factor"),
+    ("totp.disabled", "remove a second factor"),
+    ("totp.used", "use a second factor"),
+    ("totp.requirement_changed", "change which roles need a second factor"),
     ("user.password_changed", "change a password"),
     ("user.session_ended", "end a user's session"),
 ];
@@ -134,6 +153,10 @@ pub fn permit_event(actor: &Actor, event: &str) -> Result<(), Rejection> {
         )),
         _ => Ok(()),
     }
+}
+
+pub fn user_disabled() -> Rejection {
+    Rejection::unproven("user_disabled", "this user is disabled; ask an administrator to enable it")
 }
 
 fn user_deleted() -> Rejection {
@@ -162,7 +185,8 @@ fn forbidden(permission: Permission) -> Rejection {
         Permission::UsersWrite => "a superadmin or tenantadmin",
         Permission::UsersRead | Permission::AuditRead => "a superadmin, tenantadmin or auditor",
         Permission::NetworkWrite | Permission::PolicyWrite => "a superadmin, tenantadmin or member",
-        Permission::NetworkRead => "a user of this tenant",
+        Permission::NetworkRead => "the role readonly or a higher one in this tenant",
+        Permission::OwnNodes => "a tenantadmin, member or basic user",
     };
     Rejection::forbidden("forbidden", format!("your role does not allow this; it requires {who}"))
 }
@@ -179,7 +203,8 @@ mod tests {
             (TenantId(Uuid::from_u128(1)), TenantId(Uuid::from_u128(2)), TenantId::default());
         // role, own tenant, permissions in: its own tenant, another tenant, the cluster
         type Row<'a> = (Role, TenantId, &'a [P], &'a [P], &'a [P]);
-        let table: [Row<'_>; 6] = [
+        let table: [Row<'_>; 7] = [
+            (Role::Basic, own, &[P::OwnNodes], &[], &[]),
             (Role::Superadmin, nil, &P::ALL, &P::ALL, &P::ALL),
             (
                 Role::Tenantadmin,
@@ -191,11 +216,18 @@ mod tests {
                     P::NetworkWrite,
                     P::NetworkRead,
                     P::PolicyWrite,
+                    P::OwnNodes,
                 ],
                 &[],
                 &[],
             ),
-            (Role::Member, own, &[P::NetworkWrite, P::NetworkRead, P::PolicyWrite], &[], &[]),
+            (
+                Role::Member,
+                own,
+                &[P::NetworkWrite, P::NetworkRead, P::PolicyWrite, P::OwnNodes],
+                &[],
+                &[],
+            ),
             (Role::Readonly, own, &[P::NetworkRead], &[], &[]),
             (Role::Auditor, own, &[P::UsersRead, P::AuditRead, P::NetworkRead], &[], &[]),
             (

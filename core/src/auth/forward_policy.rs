@@ -101,6 +101,8 @@ mod tests {
     use crate::member::MemberCommand;
     use crate::node::NodeCommand;
     use crate::presence::PresenceCommand;
+    use crate::provider::ProviderCommand;
+    use crate::provider::tests::login;
     use crate::rollout::RolloutCommand;
     use crate::route::RouteCommand;
     use crate::rules::Rules;
@@ -111,6 +113,7 @@ mod tests {
         cvlan_create, machine, node, node_create, tenant, token, token_create, user, user_create,
     };
     use crate::token::TokenCommand;
+    use crate::totp::{TotpCommand, VerifiedCode};
     use crate::user::UserCommand;
     use crate::vrouter::VRouterCommand;
     use crate::{Command, CommandEnvelope};
@@ -175,6 +178,13 @@ mod tests {
             Command::Node(NodeCommand::Tags { tenant, id, tags: vec![] }),
             Command::Node(NodeCommand::Delete { tenant, id }),
             Command::Node(NodeCommand::Add { tenant, items: vec![] }),
+            Command::Node(NodeCommand::Approve { tenant, id }),
+            Command::Node(NodeCommand::Own(Box::new(crate::node::own::OwnCommand {
+                tenant,
+                user: user(1),
+                action: crate::node::own::OwnAction::Delete { id },
+            }))),
+            Command::Cvlan(CvlanCommand::Change { tenant, id: cvlan, request: Default::default() }),
             Command::Node(NodeCommand::Change { tenant, id, request: Default::default() }),
             Command::Group(GroupCommand::Create { tenant, id: group, request: Default::default() }),
             Command::Group(GroupCommand::Update { tenant, id: group, request: Default::default() }),
@@ -184,6 +194,19 @@ mod tests {
             user_create(None, 1, "ann", "superadmin"),
             Command::User(UserCommand::Role { tenant, id: user(1), role: "member".into() }),
             Command::User(UserCommand::Delete { tenant, id: user(1) }),
+            Command::User(UserCommand::Link { tenant, id: user(1), request: Default::default() }),
+            Command::User(UserCommand::Disable { tenant, id: user(1), tokens: vec![] }),
+            Command::User(UserCommand::Enable { tenant, id: user(1) }),
+            Command::User(UserCommand::Provision(Box::new(
+                crate::provider::provisioning::Provision {
+                    tenant,
+                    provider: Default::default(),
+                    action: crate::provider::provisioning::Action::DeleteUser(user(1)),
+                },
+            ))),
+            Command::Provider(ProviderCommand::Create(Default::default())),
+            Command::Provider(ProviderCommand::Update(Default::default())),
+            Command::Provider(ProviderCommand::Delete { tenant, id: Default::default() }),
             Command::Member(MemberCommand::Admit {
                 name: "m".into(),
                 secret_hash: [1; 32],
@@ -220,6 +243,24 @@ mod tests {
                 life_ms: 60_000,
             }),
             Command::ApiKey(ApiKeyCommand::Delete { tenant, id: ApiKeyId::default() }),
+            Command::ApiKey(ApiKeyCommand::CreateTrust {
+                tenant,
+                id: ApiKeyId::default(),
+                request: Default::default(),
+            }),
+            Command::Totp(TotpCommand::Enable {
+                user: user(1),
+                secret: Default::default(),
+                recovery_hashes: vec![],
+                step: 1,
+                session: SessionId::default(),
+            }),
+            Command::Totp(TotpCommand::Use {
+                user: user(1),
+                enabled_seq: Default::default(),
+                code: VerifiedCode::Step(1),
+            }),
+            Command::Totp(TotpCommand::Require { tenant, roles: vec![] }),
             Command::Rollout(RolloutCommand::Create {
                 tenant,
                 id: Default::default(),
@@ -243,6 +284,10 @@ mod tests {
 
     fn timed(command: Command) -> Command {
         Command::Change(ChangeCommand::Pending { within_s: 60, command: Box::new(command) })
+    }
+
+    fn keys_expire() -> Command {
+        Command::Node(NodeCommand::Expire { tenant: tenant(1), ids: vec![] })
     }
 
     fn change_expire() -> Command {
@@ -302,7 +347,7 @@ mod tests {
         let table: [Row<'_>; 13] = [
             (of(OWN).into(), &[&system], &[&system]),
             (vec![endpoints(), offer()], &[&machine], &[&machine, &user_actor, &script]),
-            (vec![announce], &[], &[&system]),
+            (vec![announce, login(1, "s", "ann", None)], &[], &[&system]),
             (vec![ca_learns(CaLearner::Member(MemberId(OWN)))], &[&system], &[&system]),
             (vec![ca_learns(CaLearner::Node(node(1)))], &[], &[&system]),
             (joins().into(), &[], &[&system]),
@@ -311,7 +356,11 @@ mod tests {
             (vrouters().into(), &[], &[&vrouter]),
             (vec![advertise, report, used, expire(OWN), expire(OWN + 1), gateway_move()], &[], &[]),
             (facts.into(), &[], &[]),
-            (vec![change_expire(), timed(change_expire()), timed(register())], &[], &[]),
+            (
+                vec![keys_expire(), change_expire(), timed(change_expire()), timed(register())],
+                &[],
+                &[],
+            ),
             (vec![Generator::new(1).bootstrap().command], &[], &[]),
         ];
         for (commands, follower, voter) in table {
@@ -348,8 +397,10 @@ mod tests {
             ca_learns(CaLearner::Node(node(1))),
             Command::Node(NodeCommand::Register(Box::new(machine(1)))),
             Command::Presence(PresenceCommand::Expire { member: MemberId(1) }),
+            login(1, "s", "ann", None),
             gateway_move(),
             change_expire(),
+            keys_expire(),
             Command::Tenant(TenantCommand::Create {
                 id: tenant,
                 slug: "a".into(),
@@ -362,6 +413,7 @@ mod tests {
                 name: None,
             }),
             Command::User(UserCommand::Password { id, password_hash: String::new() }),
+            Command::Totp(TotpCommand::Disable { user: id }),
             Command::User(UserCommand::EndSession { id, session: SessionId::default() }),
         ];
         let index = |command: Command| {
@@ -375,7 +427,7 @@ mod tests {
         assert_eq!(indexes.iter().map(String::as_str).collect::<Vec<_>>(), INDEXES);
     }
 
-    const INDEXES: [&str; 65] = [
+    const INDEXES: &[&str] = &[
         "0.0 system.bootstrap",
         "0.1 system.advertise",
         "0.2 system.fact",
@@ -401,6 +453,7 @@ mod tests {
         "13.0 api_key.create",
         "13.1 api_key.delete",
         "13.2 api_key.report_use",
+        "13.3 api_key.create_trust",
         "15.0 rollout.create",
         "15.1 rollout.cancel",
         "16.0 change.apply",
@@ -408,11 +461,22 @@ mod tests {
         "16.2 change.confirm",
         "16.3 change.rollback",
         "16.4 change.expire",
+        "17.0 provider.create",
+        "17.1 provider.update",
+        "17.2 provider.delete",
+        "18.0 totp.enable",
+        "18.1 totp.disable",
+        "18.2 totp.use",
+        "18.3 totp.require",
         "2.0 cvlan.create",
         "2.1 cvlan.update",
         "2.2 cvlan.delete",
+        "2.3 cvlan.change",
         "3.0 node.create",
         "3.1 node.register",
+        "3.11 node.approve",
+        "3.12 node.expire",
+        "3.13 node.own",
         "3.2 node.update",
         "3.3 node.endpoints",
         "3.4 node.delete",
@@ -426,6 +490,11 @@ mod tests {
         "5.2 user.delete",
         "5.3 user.end_session",
         "5.4 user.role",
+        "5.5 user.login",
+        "5.6 user.link",
+        "5.7 user.disable",
+        "5.8 user.enable",
+        "5.9 user.provision",
         "6.0 member.admit",
         "6.1 member.join",
         "6.2 member.announce",

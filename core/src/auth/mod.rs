@@ -2,4 +2,5 @@
 
 pub mod access;
 pub(crate) mod forward_policy;
+pub mod login_expiry;
 pub(crate) mod role;

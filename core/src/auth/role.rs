@@ -13,11 +13,19 @@ pub enum Role {
     Readonly,
     /// Reads everything, including the audit log, and writes nothing. Scoped to a tenant or global.
     Auditor,
+    /// Adds, sees and removes only the user's own nodes. Not for API keys.
+    Basic,
 }
 
 impl Role {
-    pub const ALL: [Self; 5] =
-        [Self::Superadmin, Self::Tenantadmin, Self::Member, Self::Readonly, Self::Auditor];
+    pub const ALL: [Self; 6] = [
+        Self::Superadmin,
+        Self::Tenantadmin,
+        Self::Member,
+        Self::Readonly,
+        Self::Auditor,
+        Self::Basic,
+    ];
 
     pub fn as_str(self) -> &'static str {
         match self {
@@ -26,6 +34,7 @@ impl Role {
             Self::Member => "member",
             Self::Readonly => "readonly",
             Self::Auditor => "auditor",
+            Self::Basic => "basic",
         }
     }
 

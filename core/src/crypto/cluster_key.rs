@@ -28,18 +28,34 @@ pub struct KeyReplacement {
 pub enum SecretOf {
     SigningKey,
     Site,
+    Provider,
+    Totp,
 }
 
 impl State {
     /// The sealed secrets of all tenants.
     pub fn tenant_secrets(&self) -> impl Iterator<Item = (SecretOf, TenantId, Uuid, &Sealed)> {
-        self.tenants.iter().flat_map(|(tenant, tenant_state)| {
+        let providers = self.providers.values();
+        let providers =
+            providers.map(|it| (SecretOf::Provider, it.tenant, it.id.0, &it.client_secret));
+        let of_tenants = self.tenants.iter().flat_map(|(tenant, tenant_state)| {
             let keys = tenant_state.record.signing_keys.iter();
             let seeds = keys.filter_map(|key| Some((key.id.0, key.seed.as_ref()?)));
             let seeds = seeds.map(|(id, seed)| (SecretOf::SigningKey, *tenant, id, seed));
             let sites = tenant_state.sites.values();
             seeds.chain(sites.map(|site| (SecretOf::Site, *tenant, site.id.0, &site.secret)))
-        })
+        });
+        let factors = self.users.values().filter_map(|user| {
+            Some((SecretOf::Totp, user.tenant, user.id.0, &user.totp.as_ref()?.secret))
+        });
+        of_tenants.chain(providers).chain(factors)
+    }
+
+    /// The last change of a secret that keeps its ID when it is replaced. A rotation that was
+    /// prepared before that change would restore the former secret.
+    pub fn newest_secret_seq(&self) -> Option<u64> {
+        let factors = self.users.values().filter_map(|user| Some(user.totp.as_ref()?.enabled_seq));
+        factors.chain(self.providers.values().map(|it| it.revision)).max().map(|seq| seq.0)
     }
 }
 
@@ -74,6 +90,7 @@ pub(crate) fn replace(state: &State, event: &v1::ClusterKeyReplaced) -> Result<K
         && new(event.jwt_key.as_ref().and_then(|key| key.secret.as_ref()))
         && event.ca_key.is_none() == system.ca.fingerprint.is_empty()
         && has_all
+        && state.newest_secret_seq() <= event.newest_secret_seq
         && count == event.secrets.len();
     match is_complete {
         true => Ok(Kind::ClusterKeyReplaced(Box::new(event.clone()))),
@@ -89,6 +106,14 @@ pub(crate) fn apply_replaced(state: &mut State, event: &v1::ClusterKeyReplaced) 
         system.ca.key = key.clone();
     }
     for TenantSecret { tenant_id, id, secret } in &event.secrets {
+        if let Some(user) = state.users.get_mut(&crate::id::UserId::of(id))
+            && let Some(factor) = &mut Arc::make_mut(user).totp
+        {
+            Arc::make_mut(factor).secret = secret.clone().unwrap_or_default();
+        }
+        if let Some(provider) = state.providers.get_mut(&crate::id::ProviderId::of(id)) {
+            Arc::make_mut(provider).client_secret = secret.clone().unwrap_or_default();
+        }
         let (Some(tenant), Ok(id)) =
             (state.tenant_mut(TenantId::of(tenant_id)), Uuid::parse_str(id))
         else {
@@ -106,8 +131,10 @@ pub(crate) fn apply_replaced(state: &mut State, event: &v1::ClusterKeyReplaced) 
 mod tests {
     use super::*;
     use crate::Command;
+    use crate::provider::tests::{create_in, edit};
     use crate::system::SystemCommand;
-    use crate::testing::{World, given};
+    use crate::testing::{World, given, tenant};
+    use serde_json::json;
 
     fn sealed(key: &str, n: u8) -> Sealed {
         Sealed { key_id: key.to_owned(), nonce: vec![n; 24], ciphertext: vec![n; 48] }
@@ -125,12 +152,23 @@ mod tests {
             challenge_key: Some(sealed(key, 7)),
             jwt_key: Some(v1::JwtKey { kid: key.to_owned(), secret: Some(sealed(key, 8)) }),
             ca_key: None,
+            newest_secret_seq: w.state.newest_secret_seq(),
             secrets: w.state.tenant_secrets().map(secret).collect(),
         }
     }
 
     fn command(event: v1::ClusterKeyReplaced) -> Command {
         Command::System(SystemCommand::KeyReplace(Box::new(KeyReplacement { event })))
+    }
+
+    #[test]
+    fn resealing_never_restores_a_replaced_client_secret() {
+        let mut w = given();
+        w.ok(create_in(tenant(1), 1, json!({})));
+        let stale = replacement(&w, "k2");
+        w.ok(edit(json!({"clientSecret": "new"})));
+        assert_eq!(w.code(command(stale)), "cluster_key_changed");
+        w.ok(command(replacement(&w, "k2")));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use crate::nouns::Command;
 use crate::policy::rule::{Effect, Rule};
 use crate::policy::selector::Term;
 use crate::rejection::Rejection;
-use crate::state::Group;
+use crate::state::{Group, User};
 use crate::user::{UserCommand, role_check};
 use cvlan_proto::v1;
 use std::collections::BTreeSet;
@@ -20,6 +20,27 @@ fn users_hidden() -> Rejection {
     let detail = "your role cannot view users; use the role tenantadmin or auditor, or remove the \
                   users from the document";
     Rejection::forbidden("forbidden", detail)
+}
+
+/// The subject that identifies a user whom a login created. That user may have chosen the name, in order to get the role,
+/// groups and rules of a listed user who does not exist.
+pub(super) fn required_subject(user: &User) -> Option<&str> {
+    user.identity.as_ref().filter(|it| !it.is_provisioned()).map(|it| &*it.subject)
+}
+
+fn check_subject(user: &User, entry: &v1::UserSettings) -> Result<(), String> {
+    let subject = user.identity.as_ref().map(|identity| &*identity.subject);
+    match (entry.subject.as_deref(), required_subject(user)) {
+        (Some(given), _) if Some(given) != subject => Err(format!(
+            "user {} does not have this subject, and may be someone else; check with `cvlanctl user show`",
+            user.name
+        )),
+        (None, Some(subject)) => Err(format!(
+            "a login at an identity provider created user {}; if you mean that user, add `subject: {subject:?}`",
+            user.name
+        )),
+        _ => Ok(()),
+    }
 }
 
 pub(super) fn plan_users(planner: &mut Planner, settings: &v1::Settings) -> Result<(), Rejection> {
@@ -33,12 +54,14 @@ pub(super) fn plan_users(planner: &mut Planner, settings: &v1::Settings) -> Resu
         if let Some(role) = &user.role {
             role_check(role, tenant).map_err(|rejection| path.field("role").locate(rejection))?;
         }
-        let Some(id) = planner.scratch.state.user_find(tenant, name).map(|user| user.id) else {
+        let Some(found) = planner.scratch.state.user_find(tenant, name) else {
             planner.absent_users.insert(name.clone());
             let detail = "a user needs a password; create it with `cvlanctl user create`";
             planner.note(path, "user_not_found", detail);
             continue;
         };
+        check_subject(found, user).map_err(|detail| path.invalid(detail))?;
+        let id = found.id;
         if let Some(role) = user.role.clone() {
             planner
                 .run(path.field("role"), Command::User(UserCommand::Role { tenant, id, role }))?;

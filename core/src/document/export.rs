@@ -1,11 +1,13 @@
 //! Builds the document of a tenant's current settings.
 
+use crate::document::access::required_subject;
 use crate::id::{CvlanId, NodeId};
 use crate::net::address::{ipv4_text, ipv6_text};
 use crate::policy::names::Names;
 use crate::policy::rule::services_proto;
 use crate::policy::selector::Term;
 use crate::policy::subnet::subnets_proto;
+use crate::policy::tag_owner_map::tag_owners_proto;
 use crate::state::site::Site;
 use crate::state::{Gateway, Group, Node, Reached, Route, State, TenantState};
 use base64::Engine as _;
@@ -20,7 +22,7 @@ pub fn export(state: &State, tenant: &TenantState, shows_users: bool) -> v1::Set
         (cvlan.record.name.to_string(), v1::CvlanSettings { was: None, ipv4: Some(ipv4), ipv6 })
     });
     let nodes = tenant.nodes.values().filter(|node| node.reached != Reached::AsGateway);
-    let nodes = nodes.map(|node| (node_name(tenant, node), node_settings(tenant, node)));
+    let nodes = nodes.map(|node| (node_name(tenant, node), node_settings(state, tenant, node)));
     let groups = tenant
         .groups
         .values()
@@ -33,7 +35,9 @@ pub fn export(state: &State, tenant: &TenantState, shows_users: bool) -> v1::Set
         tenant.sites.values().map(|site| (site.name.to_string(), site_settings(tenant, site)));
     let users = state.users.values().filter(|user| shows_users && user.tenant == tenant.record.id);
     let users = users.map(|user| {
-        (user.name.to_string(), v1::UserSettings { role: Some(user.role.as_str().to_owned()) })
+        let role = Some(user.role.as_str().to_owned());
+        let subject = required_subject(user).map(str::to_owned);
+        (user.name.to_string(), v1::UserSettings { role, subject })
     });
     let policy = tenant.policy();
     v1::Settings {
@@ -75,14 +79,22 @@ fn sorted(names: impl Iterator<Item = String>) -> StringList {
     names.into()
 }
 
-pub(super) fn node_settings(tenant: &TenantState, node: &Node) -> v1::NodeSettings {
+/// A deleted user has only an id.
+pub(super) fn owner_name(state: &State, node: &Node) -> Option<String> {
+    let id = node.owner?;
+    Some(state.users.get(&id).map_or_else(|| id.text(), |user| user.name.to_string()))
+}
+
+pub(super) fn node_settings(state: &State, tenant: &TenantState, node: &Node) -> v1::NodeSettings {
     let common = v1::NodeSettings {
+        owner: owner_name(state, node),
         tags: Some(node.tags.to_vec().into()),
         description: Some(node.details.description().to_owned()),
-        status: Some(node.status.as_str().to_owned()),
+        status: Some(node.status.setting().as_str().to_owned()),
         ..Default::default()
     };
-    if node.enrolment.is_some() {
+    // A file must not recreate a user's device, because it would lack its owner and its key expiry.
+    if node.enrolment.is_some() || node.owner.is_some() {
         return common;
     }
     let is_through = node.reached == Reached::ThroughGateway;
@@ -115,7 +127,8 @@ fn group_settings(
         was: None,
         description: Some(group.description.to_string()),
         nodes: Some(sorted(nodes)),
-        users: shows_users.then(|| sorted(users)),
+        // A provider owns the users of its groups.
+        users: (shows_users && group.source.is_none()).then(|| sorted(users)),
     }
 }
 
@@ -159,6 +172,7 @@ pub(super) fn policy_settings(names: &Names<'_>) -> v1::PolicySetRequest {
         tests: policy.tests.iter().map(|test| test.to_proto(term)).collect(),
         subnets: Some(subnets_proto(&policy.subnets)),
         routers: Some(policy.routers.as_str().to_owned()),
+        tag_owners: Some(tag_owners_proto(&policy.tag_owners, term)),
         ..Default::default()
     }
 }

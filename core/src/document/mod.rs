@@ -47,6 +47,7 @@ pub fn plan(
     let mut planner = Planner::new(state, context, tenant, shows_users, first_id)?;
 
     rename::rename_all(&mut planner, settings)?;
+    nodes::match_owners(&mut planner, settings);
     nodes::check_keys(&planner, settings)?;
     // Deletions come first, because they release ranges, addresses and keys.
     prune::prune_network(&mut planner, settings, &pruned)?;

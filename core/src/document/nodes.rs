@@ -1,6 +1,6 @@
 //! Plans the section `nodes`. It creates plain devices, but never a machine, which has to enrol.
 
-use crate::document::export::{cvlan_name, node_name, node_settings};
+use crate::document::export::{cvlan_name, node_name, node_settings, owner_name};
 use crate::document::path::{Path, Section, split_node_name};
 use crate::document::planner::Planner;
 use crate::id::{CvlanId, NodeId};
@@ -16,6 +16,21 @@ use cvlan_proto::v1::{self, event::Body, node_event::Kind};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
+/// Finds the nodes whose entry names their owner.
+pub(super) fn match_owners(planner: &mut Planner, settings: &v1::Settings) {
+    for (name, wanted) in &settings.nodes {
+        let Some(owner) = wanted.owner.as_ref().filter(|owner| !owner.is_empty()) else { continue };
+        let Some(node) = planner.any_node_named(name).cloned() else { continue };
+        let names = [owner_name(&planner.scratch.state, &node), node.owner.map(|id| id.text())];
+        if names.iter().flatten().any(|name| name == owner) {
+            planner.owner_matches.insert(node.id);
+        } else if node.owner.is_none() {
+            let detail = "this node has no owner; set one with `cvlanctl node update --owner`";
+            planner.note(Section::Nodes.entry(name).field("owner"), "owner_missing", detail);
+        }
+    }
+}
+
 /// Rejects a changed key, and a device under a new name without `was`, which a prune would delete and create again.
 pub(super) fn check_keys(planner: &Planner, settings: &v1::Settings) -> Result<(), Rejection> {
     for (name, node) in &settings.nodes {
@@ -28,6 +43,9 @@ pub(super) fn check_keys(planner: &Planner, settings: &v1::Settings) -> Result<(
             }
             let remedy = "keep that value, or issue a new key with `cvlanctl node config`";
             return Err(path.immutable(&BASE64.encode(current.wg_key), remedy));
+        }
+        if let Some(detail) = planner.owner_mismatch_of(name) {
+            return Err(Section::Nodes.entry(name).invalid(detail));
         }
         let Some((tenant, owner)) = planner.scratch.state.node_by_key(&key) else { continue };
         let cvlan = name.split_once('/').map(|(cvlan, _)| cvlan);
@@ -52,6 +70,10 @@ pub(super) fn find_absent_machines(
         let path = Section::Nodes.entry(name);
         let (cvlan, label) = split_node_name(name).map_err(|rejection| path.locate(rejection))?;
         planner.require_cvlan(path, cvlan)?;
+        if node.key.is_some() && node.owner.is_some() && planner.node_named(name).is_none() {
+            let detail = "a file cannot create a device that has an owner; remove `key` or `owner`";
+            return Err(path.field("owner").invalid(detail));
+        }
         if node.key.is_some() || planner.node_named(name).is_some() {
             continue;
         }
@@ -63,7 +85,9 @@ pub(super) fn find_absent_machines(
             return Err(path.invalid("a new device needs `key`, its WireGuard public key"));
         }
         planner.absent_machines.insert(name.clone());
-        let detail = "no machine of this name has enrolled; apply again once it has";
+        let detail = planner.owner_mismatch_of(name).unwrap_or_else(|| {
+            "no machine of this name has enrolled; apply again once it has".to_owned()
+        });
         planner.note(path, "node_not_found", detail);
     }
     Ok(())
@@ -243,7 +267,7 @@ fn update_node(
         return Err(path.invalid(detail));
     }
     check_addresses(path, node, wanted)?;
-    let current = node_settings(planner.tenant(), node);
+    let current = node_settings(&planner.scratch.state, planner.tenant(), node);
     let exit = match changed(&wanted.exit, &current.exit) {
         Some(exit) => resolve_exit(planner, path.field("exit"), node, exit)?,
         None => None,

@@ -1,8 +1,9 @@
 //! The working state of one plan: a copy of the tenant, the notes, and lookups by name.
 
 use crate::auth::access::tenant_unknown;
+use crate::document::export::{node_name, owner_name};
 use crate::document::path::{Path, split_node_name};
-use crate::id::{CvlanId, TenantId};
+use crate::id::{CvlanId, NodeId, TenantId};
 use crate::machine::Context;
 use crate::meta::Meta;
 use crate::nouns::Command;
@@ -27,6 +28,8 @@ pub(super) struct Planner {
     pub absent_machines: BTreeSet<String>,
     /// The users that the document lists and the tenant lacks.
     pub absent_users: BTreeSet<String>,
+    /// The nodes whose entry in the document names their owner.
+    pub owner_matches: BTreeSet<NodeId>,
     /// The tenant before the plan.
     original: Arc<TenantState>,
     notes: Vec<v1::ChangeNote>,
@@ -49,6 +52,7 @@ impl Planner {
             shows_users,
             absent_machines: BTreeSet::new(),
             absent_users: BTreeSet::new(),
+            owner_matches: BTreeSet::new(),
             original: state.tenants.get(&tenant_id).ok_or_else(tenant_unknown)?.clone(),
             notes: Vec::new(),
             notes_dropped: 0,
@@ -83,10 +87,32 @@ impl Planner {
         })
     }
 
-    /// Finds a node by `CVLAN/NAME`.
-    pub fn node_named(&self, text: &str) -> Option<&Arc<Node>> {
+    /// Finds a node by `CVLAN/NAME`, regardless of its owner.
+    pub fn any_node_named(&self, text: &str) -> Option<&Arc<Node>> {
         let (cvlan, name) = text.split_once('/')?;
         self.tenant().node_named(self.cvlan_named(cvlan)?, name)
+    }
+
+    /// Finds the node that the document means by `CVLAN/NAME`.
+    pub fn node_named(&self, text: &str) -> Option<&Arc<Node>> {
+        self.any_node_named(text).filter(|node| self.owner_mismatch(node).is_none())
+    }
+
+    /// The explanation if the node has an owner whom the document does not name. That user could have chosen the node's name
+    /// in order to get the tags, groups and routes of a server.
+    pub fn owner_mismatch(&self, node: &Node) -> Option<String> {
+        let owner = owner_name(&self.scratch.state, node)?;
+        (!self.owner_matches.contains(&node.id)).then(|| {
+            let name = node_name(self.tenant(), node);
+            format!(
+                "{name} belongs to user {owner}; if you mean that node, list it in `nodes` with `owner: {owner}`"
+            )
+        })
+    }
+
+    /// The explanation if a user's node has this `CVLAN/NAME`, and the document does not name its owner.
+    pub fn owner_mismatch_of(&self, text: &str) -> Option<String> {
+        self.owner_mismatch(self.any_node_named(text)?)
     }
 
     /// Resolves a reference to `CVLAN/NAME`; `None` for a machine that has yet to enrol.
@@ -96,9 +122,11 @@ impl Planner {
         if node.is_some() || self.absent_machines.contains(text) {
             return Ok(node);
         }
-        let detail = format!(
-            "node {text:?} not found; correct the name, or add it to `nodes` if it has yet to enrol"
-        );
+        let detail = self.owner_mismatch_of(text).unwrap_or_else(|| {
+            format!(
+                "node {text:?} not found; correct the name, or add it to `nodes` if it has yet to enrol"
+            )
+        });
         Err(path.locate(Rejection::not_found("node_not_found", detail)))
     }
 

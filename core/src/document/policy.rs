@@ -10,6 +10,7 @@ use crate::policy::draft::Draft;
 use crate::policy::names::Names;
 use crate::policy::replace::{Replacement, is_expired};
 use crate::policy::rule::Policy;
+use crate::policy::selector::Term;
 use crate::rejection::Rejection;
 use crate::settings::ResourceKind;
 use cvlan_proto::v1;
@@ -35,7 +36,7 @@ fn replace_policy(planner: &mut Planner, request: &v1::PolicySetRequest) -> Resu
     if *request == policy_settings(&names) {
         return Ok(());
     }
-    check_short_names(planner, &names, request)?;
+    check_node_names(planner, &names, request)?;
     let reduced = Reduced::new(planner, &names, request)?;
     let draft = Draft::of(&names, &reduced.request, now_ms);
     let change = draft.map_err(|rejection| reduced.restore_position(rejection))?.change(&policy);
@@ -49,7 +50,8 @@ fn replace_policy(planner: &mut Planner, request: &v1::PolicySetRequest) -> Resu
 }
 
 /// Rejects `node:web` if it resolves to one machine while the document has another of that name that has yet to enrol.
-fn check_short_names(
+/// Also rejects the name of a node whose owner the document does not name.
+fn check_node_names(
     planner: &Planner,
     names: &Names<'_>,
     request: &v1::PolicySetRequest,
@@ -58,6 +60,14 @@ fn check_short_names(
         planner.absent_machines.iter().filter_map(|it| Some(it.split_once('/')?.1)).collect();
     let lists = request.rules.iter().flat_map(|it| [&it.from, &it.except, &it.to, &it.to_except]);
     for term in lists.flatten().flat_map(|selector| selector.split('+')).map(str::trim) {
+        let by_name = term.strip_prefix("node:").filter(|name| name.parse::<Uuid>().is_err());
+        if let Some(selector) = by_name.and_then(|_| names.selector(term).ok())
+            && let [Term::Node(id)] = selector.0.as_slice()
+            && let Some(node) = names.tenant.nodes.get(id)
+            && let Some(detail) = planner.owner_mismatch(node)
+        {
+            return Err(invalid(detail));
+        }
         let is_absent = term.strip_prefix("node:").is_some_and(|name| absent.contains(name));
         if is_absent && names.selector(term).is_ok() {
             let detail =
@@ -88,6 +98,7 @@ fn with_path(rejection: Rejection) -> Rejection {
     let v1::ProblemLocation { kind, position, name, field, message } = &**location;
     let item = if name.is_empty() { position.to_string() } else { name.clone() };
     let separator = if field.is_empty() { "" } else { "." };
+    let kind = if kind == "tag" { "tagOwner" } else { kind.as_str() };
     Rejection { detail: format!("policy.{kind}s.{item}{separator}{field}: {message}"), ..rejection }
 }
 
@@ -133,6 +144,9 @@ impl Reduced {
                 reduced.request.tests.push(test);
                 reduced.test_positions.push(position);
             }
+        }
+        for tag in reduced.request.tag_owners.iter_mut().flat_map(|section| &mut section.items) {
+            absent.remove(planner, (ResourceKind::TagOwners, &tag.name, "owners"), &mut tag.owners);
         }
         Ok(reduced)
     }

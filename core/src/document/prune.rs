@@ -89,6 +89,8 @@ fn prune_nodes(planner: &mut Planner, settings: &v1::Settings) -> Result<(), Rej
         let path = Section::Nodes.entry(&name);
         if node.enrolment.is_some() {
             planner.note(path, KEPT, "an enrolled machine is never pruned");
+        } else if node.owner.is_some() {
+            planner.note(path, KEPT, "a user's device is never pruned");
         } else {
             let delete = NodeCommand::Delete { tenant: node.tenant, id: node.id };
             planner.run(path, Command::Node(delete))?;

@@ -105,7 +105,7 @@ fn command(planner: &Planner, section: Section, old: &str, new: &str) -> Option<
             Some(Command::Cvlan(CvlanCommand::Update { tenant, id, name }))
         }
         Section::Nodes => {
-            let (id, name) = (planner.node_named(old)?.id, new.split_once('/')?.1.to_owned());
+            let (id, name) = (planner.any_node_named(old)?.id, new.split_once('/')?.1.to_owned());
             Some(Command::Node(NodeCommand::Update { tenant, id, name: Some(name), status: None }))
         }
         Section::Groups => {

@@ -296,3 +296,61 @@ fn the_plan_of_an_export_is_empty_at_scale() {
     }
     assert!(!counts.contains(&0), "a section was always empty: {counts:?}");
 }
+
+#[test]
+fn a_user_gains_nothing_by_taking_the_name_of_a_listed_machine() {
+    let mut world = office();
+    let request_owner = v1::NodeUpdateRequest { owner: Some("ann".into()), ..Default::default() };
+    let (tenant, id) = (tenant(1), crate::testing::node(1));
+    world.ok(Command::Node(crate::node::NodeCommand::Change {
+        tenant,
+        id,
+        request: request_owner,
+    }));
+    assert_eq!(world.exported().nodes["net/web"].owner.as_deref(), Some("ann"));
+    let listed = |entry: Value| {
+        let settings = json!({
+            "nodes": {"net/web": entry},
+            "groups": {"servers": {"nodes": ["net/web"]}},
+            "routes": [{"prefix": "192.168.1.0/24", "via": "net/web"}],
+        });
+        request(settings, &[])
+    };
+    for entry in [json!({"tags": ["db"]}), json!({"tags": ["db"], "owner": "bob"})] {
+        world.apply_document(&listed(entry));
+        let state = &world.state.tenants[&tenant];
+        assert!(!state.nodes[&id].tags.contains(&"db".to_owned()) && state.routes.is_empty());
+        assert!(state.groups.values().all(|group| group.nodes.is_empty()));
+    }
+    let policy = |from: &str| json!({"rules": [rule("ssh", "allow", &[from])]});
+    for (settings, code) in [
+        (json!({"groups": {"servers": {"nodes": ["net/web"]}}}), "node_not_found"),
+        (json!({"policy": policy("node:web")}), "settings_invalid"),
+        (json!({"nodes": {"net/web": {}}, "policy": policy("node:web.net")}), "settings_invalid"),
+        (json!({"nodes": {"net/new": {"key": key(9), "owner": "ann"}}}), "settings_invalid"),
+    ] {
+        assert_eq!(world.plan(tenant, &request(settings, &[]), true).unwrap_err().code, code);
+    }
+    let applied = world.apply_document(&listed(json!({"tags": ["db"], "owner": "ann"})));
+    assert_eq!(applied.len(), 3, "the node, the group and the route: {applied:?}");
+    world.apply_document(&request(json!({"policy": policy(&format!("node:{id}"))}), &[]));
+}
+
+#[test]
+fn a_login_gains_nothing_by_taking_the_name_of_a_listed_user() {
+    use crate::provider::tests::{create_in, login};
+    let mut world = office();
+    world.ok(create_in(tenant(1), 1, json!({})));
+    world.ok(login(1, "s-1", "bob@example.com", None));
+    assert_eq!(world.exported().users["bob"].subject.as_deref(), Some("s-1"));
+    let listed = |name: &str, entry: Value| request(json!({"users": {name: entry}}), &[]);
+    for request in [
+        listed("bob", json!({"role": "tenantadmin"})),
+        listed("bob", json!({"role": "tenantadmin", "subject": "s-0"})),
+        listed("ann", json!({"subject": "s-1"})),
+    ] {
+        assert_eq!(world.plan(tenant(1), &request, true).unwrap_err().code, "settings_invalid");
+    }
+    let meant = listed("bob", json!({"role": "member", "subject": "s-1"}));
+    assert_eq!(world.apply_document(&meant), ["update user bob"]);
+}

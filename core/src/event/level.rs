@@ -4,12 +4,13 @@
 //!
 //! The list of nouns gives each noun's level. This file covers later additions.
 
+use crate::auth::role::Role;
 use crate::event::{
     DETAILS_LEVEL, EDITS_LEVEL, FIRST_LEVEL, GATEWAYS_LEVEL, HISTORY_LEVEL, LEVEL_7, LEVEL_8,
     SESSIONS_LEVEL,
 };
 use crate::nouns::noun_level;
-use crate::policy::rule::has_external;
+use crate::policy::rule::needs_level_8;
 use cvlan_proto::v1::{self, event::Body};
 use cvlan_proto::v1::{gateway_event, policy_event};
 use cvlan_proto::v1::{node_event, presence_event, route_event, system_event, user_event};
@@ -34,11 +35,40 @@ fn later_level(body: &Body) -> u32 {
             _ => FIRST_LEVEL,
         },
         Body::User(e) => match &e.kind {
+            Some(
+                user_event::Kind::Linked(_)
+                | user_event::Kind::Provisioned(_)
+                | user_event::Kind::Disabled(_)
+                | user_event::Kind::Enabled(_),
+            ) => LEVEL_8,
+            Some(user_event::Kind::Created(e)) if e.identity.is_some() || is_basic(&e.role) => {
+                LEVEL_8
+            }
+            Some(user_event::Kind::RoleChanged(e)) if is_basic(&e.role) => LEVEL_8,
             Some(user_event::Kind::SessionEnded(_)) => SESSIONS_LEVEL,
             Some(user_event::Kind::RoleChanged(_)) => EDITS_LEVEL,
             _ => FIRST_LEVEL,
         },
+        Body::Group(v1::GroupEvent { kind: Some(v1::group_event::Kind::Updated(e)) })
+            if e.source.is_some() =>
+        {
+            LEVEL_8
+        }
+        Body::ApiKey(e) => match &e.kind {
+            Some(v1::api_key_event::Kind::Created(e)) if e.trust.is_some() => LEVEL_8,
+            _ => FIRST_LEVEL,
+        },
         Body::Node(e) => node_level_min(e),
+        Body::Cvlan(v1::CvlanEvent { kind: Some(v1::cvlan_event::Kind::Updated(e)) })
+            if e.self_service.is_some() || e.approval.is_some() =>
+        {
+            LEVEL_8
+        }
+        Body::Token(v1::TokenEvent { kind: Some(v1::token_event::Kind::Created(e)) })
+            if e.owner.is_some() =>
+        {
+            LEVEL_8
+        }
         Body::Presence(e) => match &e.kind {
             Some(presence_event::Kind::FaultsChanged(e))
                 if e.nodes.iter().any(|node| node.peer_changed.is_some()) =>
@@ -55,7 +85,7 @@ fn later_level(body: &Body) -> u32 {
             _ => FIRST_LEVEL,
         },
         Body::Policy(e) => match &e.kind {
-            Some(policy_event::Kind::Changed(change)) if has_external(change) => LEVEL_8,
+            Some(policy_event::Kind::Changed(change)) if needs_level_8(change) => LEVEL_8,
             _ => FIRST_LEVEL,
         },
         Body::Route(e) => {
@@ -70,9 +100,15 @@ fn later_level(body: &Body) -> u32 {
     }
 }
 
+fn is_basic(role: &str) -> bool {
+    role == Role::Basic.as_str()
+}
+
 fn node_level_min(event: &v1::NodeEvent) -> u32 {
     match &event.kind {
-        Some(node_event::Kind::Created(e)) if e.restored.is_some() => LEVEL_8,
+        Some(node_event::Kind::Created(e)) if e.restored.is_some() || e.authorization.is_some() => {
+            LEVEL_8
+        }
         Some(node_event::Kind::Created(e)) if e.exit_id.is_some() => LEVEL_7,
         Some(node_event::Kind::Updated(e)) if e.exit_id.is_some() || e.upgrade_to.is_some() => {
             LEVEL_7
@@ -92,7 +128,13 @@ fn node_level_min(event: &v1::NodeEvent) -> u32 {
             }
         }
         Some(node_event::Kind::TagsChanged(_)) => EDITS_LEVEL,
-        Some(node_event::Kind::ConfigIssued(_)) => LEVEL_8,
+        Some(
+            node_event::Kind::ConfigIssued(_)
+            | node_event::Kind::OwnerChanged(_)
+            | node_event::Kind::Approved(_)
+            | node_event::Kind::KeyRenewed(_)
+            | node_event::Kind::KeyExpired(_),
+        ) => LEVEL_8,
         Some(node_event::Kind::Deleted(_) | node_event::Kind::EndpointsChanged(_)) | None => {
             FIRST_LEVEL
         }

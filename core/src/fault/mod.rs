@@ -14,7 +14,7 @@ use crate::id::{MemberId, NodeId, TenantId};
 use crate::name::sanitize_text;
 use crate::route::is_online;
 use crate::state::fault::describe;
-use crate::state::{Node, Reached, State, Status, TenantState};
+use crate::state::{Node, Reached, State, TenantState};
 use crate::sync::agent_feature::{GATEWAYS, POLICY, SUBNETS};
 use crate::sync::ipv6_off::is_switched;
 use cvlan_proto::v1;
@@ -257,17 +257,17 @@ fn list_names(mut names: Vec<&str>) -> String {
 /// Explains why a node is offline, with the remedy.
 fn offline_detail(node: &Node) -> String {
     let name = &node.name;
-    match (node.status, node.reached) {
-        (Status::Disabled, _) => {
-            format!("{name} is disabled; enable it with `cvlanctl node enable {name}`")
-        }
+    if let Some((cause, remedy)) = node.status.explain(name) {
+        return format!("{name} {cause}; {remedy}");
+    }
+    match node.reached {
         // The compatibility check compares these two sentences with the released ones.
-        (Status::Active, Reached::AsGateway) => {
+        Reached::AsGateway => {
             "its vrouter is not connected to a controller; see that it is switched on and \
              runs vrouterd"
                 .to_owned()
         }
-        (Status::Active, Reached::Directly | Reached::ThroughGateway) => format!(
+        Reached::Directly | Reached::ThroughGateway => format!(
             "{name} is not connected to a controller; see that it is switched on and runs \
              cvlan-ctrl"
         ),

@@ -18,6 +18,7 @@ use crate::rejection::{Rejection, check_limit};
 use crate::rng::Rng;
 use crate::state::saved_row::{Rows, array, corrupt, id, raw, raw_tenant, tenant_id};
 use crate::state::{Role, State, TenantState};
+use crate::trust::{NEVER_MS, decide_terms};
 use crate::user::role_check;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64URL;
@@ -27,6 +28,7 @@ use cvlan_proto::v1::{
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use uuid::Uuid;
 
 pub use crate::state::api_key::{ApiKey, ApiKeys};
@@ -73,6 +75,12 @@ pub enum ApiKeyCommand {
         /// At most [`REPORTED_MAX`].
         ids: Vec<ApiKeyId>,
     },
+    CreateTrust {
+        tenant: TenantId,
+        id: ApiKeyId,
+        #[serde(with = "crate::proto_serde")]
+        request: v1::TrustCreateRequest,
+    },
 }
 
 impl ApiKey {
@@ -99,6 +107,7 @@ impl ApiKey {
             last_used_at: (self.used_ms > 0).then(|| timestamp(self.used_ms)),
             created_by: None,
             revision: self.revision.0,
+            trust: self.trust.is_some().then_some(true),
         }
     }
 
@@ -106,7 +115,17 @@ impl ApiKey {
     pub fn to_user(&self) -> v1::User {
         let v1::ApiKey { id, tenant_id, name, role, created_at, revision, .. } = self.to_proto(0);
         let (updated_at, api_key) = (created_at, Some(true));
-        v1::User { id, tenant_id, name, role, created_at, updated_at, revision, api_key }
+        v1::User {
+            id,
+            tenant_id,
+            name,
+            role,
+            created_at,
+            updated_at,
+            revision,
+            api_key,
+            ..v1::User::default()
+        }
     }
 }
 
@@ -150,6 +169,36 @@ fn fact(tenant: TenantId, kind: Kind) -> Fact {
     Fact { tenant, body: Body::ApiKey(v1::ApiKeyEvent { kind: Some(kind) }) }
 }
 
+fn duplicate_key() -> Rejection {
+    Rejection::conflict("api_key_exists", "an API key with this id or secret already exists")
+}
+
+fn check_new_key(
+    state: &State,
+    tenant: TenantId,
+    id: ApiKeyId,
+    name: &str,
+    role: &str,
+) -> Result<(), Rejection> {
+    name_check("API key", name)?;
+    role_check(role, tenant)?;
+    if role == Role::Basic.as_str() {
+        let detail =
+            "an API key owns no nodes, so it cannot have the role basic; use readonly or member";
+        return Err(Rejection::invalid("role_invalid", detail));
+    }
+    let keys = &state.api_keys;
+    if let Some(key) = keys.of(tenant).find(|key| *key.name == *name) {
+        let noun = if key.trust.is_some() { "trust" } else { "API key" };
+        let detail = format!("{noun} {name:?} already exists; delete it or choose another name");
+        return Err(Rejection::conflict("api_key_exists", detail));
+    }
+    if keys.get(id).is_some() {
+        return Err(duplicate_key());
+    }
+    check_limit("API keys", "tenant", keys.of(tenant).count() + 1, API_KEYS_MAX)
+}
+
 fn check_lifetime(life_ms: u64) -> Result<(), Rejection> {
     if LIFETIME_MS.contains(&life_ms) {
         return Ok(());
@@ -186,29 +235,35 @@ impl Noun for ApiKeyCommand {
                 if !tenant.is_nil() && !state.tenants.contains_key(tenant) {
                     return Err(tenant_unknown());
                 }
-                name_check("API key", name)?;
-                role_check(role, *tenant)?;
+                check_new_key(state, *tenant, *id, name, role)?;
                 check_lifetime(*life_ms)?;
-                let keys = &state.api_keys;
-                if keys.of(*tenant).any(|key| *key.name == **name) {
-                    let detail = format!(
-                        "API key {name:?} already exists; delete it or choose another name"
-                    );
-                    return Err(Rejection::conflict("api_key_exists", detail));
+                if state.api_keys.by_secret(secret_hash).is_some() {
+                    return Err(duplicate_key());
                 }
-                if keys.get(*id).is_some() || keys.by_secret(secret_hash).is_some() {
-                    let detail = "an API key with this id or secret already exists";
-                    return Err(Rejection::conflict("api_key_exists", detail));
-                }
-                check_limit("API keys", "tenant", keys.of(*tenant).count() + 1, API_KEYS_MAX)?;
                 let created = v1::ApiKeyCreated {
                     api_key_id: id.text(),
                     name: name.clone(),
                     role: role.clone(),
                     secret_hash: secret_hash.to_vec(),
                     expires_at: Some(timestamp(ctx.present_ms() + life_ms)),
+                    trust: None,
                 };
-                Ok(vec![fact(*tenant, Kind::Created(created))])
+                Ok(vec![fact(*tenant, Kind::Created(created.into()))])
+            }
+            Self::CreateTrust { tenant, id, request } => {
+                permit(state, &meta.actor, Permission::UsersWrite, *tenant)?;
+                let (role, terms) = decide_terms(state, meta, *tenant, request)?;
+                name_check("trust", &request.name)?;
+                check_new_key(state, *tenant, *id, &request.name, role)?;
+                let created = v1::ApiKeyCreated {
+                    api_key_id: id.text(),
+                    name: request.name.clone(),
+                    role: role.to_owned(),
+                    secret_hash: Vec::new(),
+                    expires_at: Some(timestamp(NEVER_MS)),
+                    trust: Some(terms),
+                };
+                Ok(vec![fact(*tenant, Kind::Created(created.into()))])
             }
             Self::Delete { tenant, id } => {
                 permit(state, &meta.actor, Permission::UsersWrite, *tenant)?;
@@ -240,6 +295,7 @@ impl Noun for ApiKeyCommand {
     fn forward_policy(&self) -> (TrustedSender, &'static str) {
         match self {
             Self::Create { .. } => (TrustedSender::User, "api_key.create"),
+            Self::CreateTrust { .. } => (TrustedSender::User, "api_key.create_trust"),
             Self::Delete { .. } => (TrustedSender::User, "api_key.delete"),
             Self::ReportUse { member, .. } => (TrustedSender::Own(member.0), "api_key.report_use"),
         }
@@ -257,6 +313,7 @@ impl Noun for ApiKeyCommand {
                     secret_hash: e.secret_hash.as_slice().try_into().unwrap_or_default(),
                     expires_ms: e.expires_at.as_ref().map(timestamp_ms).unwrap_or_default(),
                     used_ms: 0,
+                    trust: e.trust.clone().map(Arc::new),
                     creator: UserId::default(),
                     creator_name: "".into(),
                     created_ms: stamp.time_ms,
@@ -335,6 +392,16 @@ impl Noun for ApiKeyCommand {
         Some(match (rng.pick(known.iter()).copied(), rng.below(4)) {
             (Some(id), 0) => Self::Delete { tenant, id },
             (Some(id), 1) => Self::ReportUse { member: MemberId::FOUNDER, ids: vec![id] },
+            _ if rng.one_in(4) => {
+                let request = v1::TrustCreateRequest {
+                    name: format!("k{}", rng.below(8)),
+                    issuer: "https://ci.example".to_owned(),
+                    claims: [("sub".to_owned(), "job".to_owned())].into(),
+                    role: "member".to_owned(),
+                    ..v1::TrustCreateRequest::default()
+                };
+                Self::CreateTrust { tenant, id: ApiKeyId(rng.uuid()), request }
+            }
             _ => Self::Create {
                 tenant,
                 id: ApiKeyId(rng.uuid()),
@@ -350,7 +417,8 @@ impl Noun for ApiKeyCommand {
         let (keys, tenant) = (&state.api_keys, tenant.record.id);
         let is_found = |key: &ApiKey| {
             keys.find(tenant, &key.name).is_some_and(|found| found.id == key.id)
-                && keys.by_secret(&key.secret_hash).is_some_and(|found| found.id == key.id)
+                && keys.by_secret(&key.secret_hash).map(|found| found.id)
+                    == key.trust.is_none().then_some(key.id)
         };
         if let Some(key) = keys.values().find(|key| key.tenant == tenant && !is_found(key)) {
             return Err(format!("name and secret of API key {}: {key:?}", key.id));
@@ -377,6 +445,7 @@ fn api_key_row(key: &ApiKey) -> v1::SavedApiKey {
         used_ms: key.used_ms,
         maker_id: if key.creator.is_nil() { Vec::new() } else { raw(key.creator.0) },
         maker_name: key.creator_name.to_string(),
+        trust: key.trust.as_deref().cloned(),
     }
 }
 
@@ -389,6 +458,7 @@ fn api_key_of(r: v1::SavedApiKey) -> Result<ApiKey, Unreadable> {
         secret_hash: array(&r.secret_hash)?,
         expires_ms: r.expires_ms,
         used_ms: r.used_ms,
+        trust: r.trust.map(Arc::new),
         creator: UserId(if r.maker_id.is_empty() { Uuid::nil() } else { id(&r.maker_id)? }),
         creator_name: r.maker_name.into(),
         created_ms: r.created_ms,

@@ -10,10 +10,11 @@ use crate::name::{name_check, plural};
 use crate::net::address::{Pool, ipv4_parse, ipv4_pick, ipv6_parse, ipv6_unique_local};
 use crate::noun::Noun;
 use crate::rejection::{Rejection, check_limit};
+use crate::rng::Rng;
 use crate::state::change_index::{ChangeIndex, ChangedResource};
 use crate::state::saved_row::{self, Rows, array, corrupt, id, raw};
 use crate::state::shared_index::SharedIndex;
-use crate::state::{CvlanState, State, TenantState};
+use crate::state::{Approval, CvlanState, State, TenantState};
 use cvlan_proto::v1::{self, cvlan_event::Kind, event::Body, saved_row::Row};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
@@ -48,6 +49,13 @@ pub enum CvlanCommand {
     },
     /// Deletes a CVLAN. Rejected while it has nodes.
     Delete { tenant: TenantId, id: CvlanId },
+    /// Applies an API update request atomically. Requires feature level 8.
+    Change {
+        tenant: TenantId,
+        id: CvlanId,
+        #[serde(with = "crate::proto_serde")]
+        request: v1::CvlanUpdateRequest,
+    },
 }
 
 impl CvlanState {
@@ -64,6 +72,8 @@ impl CvlanState {
             created_at: Some(timestamp(c.created_ms)),
             updated_at: Some(timestamp(c.updated_ms)),
             revision: c.revision.0,
+            self_service: c.self_service.then_some(true),
+            approval: c.approval.if_on(),
         }
     }
 
@@ -83,6 +93,7 @@ impl Noun for CvlanCommand {
     fn decide(&self, state: &State, _: &Context, meta: &Meta) -> Result<Vec<Fact>, Rejection> {
         let (Self::Create { tenant, .. }
         | Self::Update { tenant, .. }
+        | Self::Change { tenant, .. }
         | Self::Delete { tenant, .. }) = self;
         permit(state, &meta.actor, Permission::NetworkWrite, *tenant)?;
         let tenant_state = state.tenants.get(tenant).ok_or_else(tenant_unknown)?;
@@ -124,22 +135,11 @@ impl Noun for CvlanCommand {
                 }))
             }
             Self::Update { id, name, .. } => {
-                let cvlan = tenant_state.cvlans.get(id).ok_or_else(cvlan_unknown)?;
-                check_revision(meta, cvlan.record.revision)?;
-                let Some(name) = name.as_ref().filter(|n| ***n != *cvlan.record.name) else {
-                    return Ok(Vec::new());
-                };
-                name_check("CVLAN", name)?;
-                if tenant_state.cvlan_names.contains_key(name.as_str()) {
-                    return Err(Rejection::conflict(
-                        "cvlan_exists",
-                        format!("CVLAN {name:?} already exists"),
-                    ));
-                }
-                Kind::Updated(v1::CvlanUpdated {
-                    cvlan_id: id.to_string(),
-                    name: Some(name.clone()),
-                })
+                let request = v1::CvlanUpdateRequest { name: name.clone(), ..Default::default() };
+                return decide_update(tenant_state, meta, *id, &request);
+            }
+            Self::Change { id, request, .. } => {
+                return decide_update(tenant_state, meta, *id, request);
             }
             Self::Delete { id, .. } => {
                 let cvlan = tenant_state.cvlans.get(id).ok_or_else(cvlan_unknown)?;
@@ -173,6 +173,7 @@ impl Noun for CvlanCommand {
             Self::Create { .. } => (TrustedSender::User, "cvlan.create"),
             Self::Update { .. } => (TrustedSender::User, "cvlan.update"),
             Self::Delete { .. } => (TrustedSender::User, "cvlan.delete"),
+            Self::Change { .. } => (TrustedSender::User, "cvlan.change"),
         }
     }
 
@@ -187,6 +188,8 @@ impl Noun for CvlanCommand {
                     name: e.name.as_str().into(),
                     ipv4: e.ipv4_cidr.parse().unwrap_or_default(),
                     ipv6: e.ipv6_cidr.parse().ok(),
+                    self_service: false,
+                    approval: Approval::Off,
                     created_ms: stamp.time_ms,
                     updated_ms: stamp.time_ms,
                     revision: stamp.seq,
@@ -199,6 +202,9 @@ impl Noun for CvlanCommand {
                 let before = cvlan.record.revision;
                 cvlan.record.updated_ms = stamp.time_ms;
                 cvlan.record.revision = stamp.seq;
+                cvlan.record.self_service = e.self_service.unwrap_or(cvlan.record.self_service);
+                let approval = e.approval.as_deref().and_then(Approval::of);
+                cvlan.record.approval = approval.unwrap_or(cvlan.record.approval);
                 cvlan.scope.change(Some(before), stamp.seq, ChangedResource::Network);
                 if let Some(name) = &e.name {
                     let name: Arc<str> = name.as_str().into();
@@ -243,6 +249,46 @@ impl Noun for CvlanCommand {
         insert(saved_row::tenant(state, tenant)?, cvlan_of(tenant, row)?);
         Ok(())
     }
+
+    fn random(rng: &mut Rng, _: &State, tenant: &TenantState) -> Option<Self> {
+        let closed = tenant.cvlans.values().find(|cvlan| !cvlan.record.self_service)?;
+        let approval = rng.pick([Approval::Users, Approval::All].iter())?.if_on();
+        let request = v1::CvlanUpdateRequest { name: None, self_service: Some(true), approval };
+        let change = Self::Change { tenant: tenant.record.id, id: closed.record.id, request };
+        rng.one_in(2).then_some(change)
+    }
+}
+
+fn decide_update(
+    tenant: &TenantState,
+    meta: &Meta,
+    id: CvlanId,
+    request: &v1::CvlanUpdateRequest,
+) -> Result<Vec<Fact>, Rejection> {
+    let cvlan = &tenant.cvlans.get(&id).ok_or_else(cvlan_unknown)?.record;
+    check_revision(meta, cvlan.revision)?;
+    let name = request.name.clone().filter(|name| **name != *cvlan.name);
+    if let Some(name) = &name {
+        name_check("CVLAN", name)?;
+        if tenant.cvlan_names.contains_key(name.as_str()) {
+            return Err(Rejection::conflict(
+                "cvlan_exists",
+                format!("CVLAN {name:?} already exists"),
+            ));
+        }
+    }
+    let approval = request.approval.clone().filter(|it| it != cvlan.approval.as_str());
+    if let Some(unknown) = approval.as_deref().filter(|it| Approval::of(it).is_none()) {
+        let detail = format!("unknown approval {unknown:?}; use off, users or all");
+        return Err(Rejection::invalid("approval_invalid", detail));
+    }
+    let self_service = request.self_service.filter(|it| *it != cvlan.self_service);
+    if name.is_none() && approval.is_none() && self_service.is_none() {
+        return Ok(Vec::new());
+    }
+    let updated = v1::CvlanUpdated { cvlan_id: id.to_string(), name, self_service, approval };
+    let body = Body::Cvlan(v1::CvlanEvent { kind: Some(Kind::Updated(updated)) });
+    Ok(vec![Fact { tenant: cvlan.tenant, body }])
 }
 
 fn cvlan_row(c: &CvlanState) -> v1::SavedCvlan {
@@ -269,6 +315,8 @@ fn cvlan_row(c: &CvlanState) -> v1::SavedCvlan {
             .map(|(seq, n)| v1::SavedTombstone { seq: seq.0, node_id: raw(n.0) })
             .collect(),
         floor: c.scope.floor().0,
+        self_service: r.self_service,
+        approval: r.approval.if_on().unwrap_or_default(),
     }
 }
 
@@ -284,6 +332,8 @@ fn cvlan_of(tenant: TenantId, r: v1::SavedCvlan) -> Result<CvlanState, Unreadabl
         name: r.name.into(),
         ipv4: r.ipv4_cidr.parse().map_err(|_| corrupt(r.ipv4_cidr.clone()))?,
         ipv6,
+        self_service: r.self_service,
+        approval: Approval::of(&r.approval).unwrap_or_default(),
         created_ms: r.created_ms,
         updated_ms: r.updated_ms,
         revision: Seq(r.revision),

@@ -10,11 +10,13 @@ use crate::event::{Fact, Stamp, check_revision, timestamp};
 use crate::id::{GroupId, Key, NodeId, Seq, TenantId, UserId};
 use crate::machine::{Context, Unreadable};
 use crate::meta::Meta;
-use crate::name::{description_check, name_check};
+use crate::name::{description_check, name_check, text_check};
 use crate::noun::Noun;
-use crate::policy::tenant::{check_group_unused, relabel};
+use crate::nouns::provider::account::provider_unknown;
+use crate::policy::tenant::{check_group_unused, relabel, relabel_owned};
 use crate::rejection::{Rejection, check_limit};
 use crate::rng::Rng;
+use crate::state::provider::GroupSource;
 use crate::state::saved_row::{self, Rows, id, raw};
 use crate::state::{Node, State, TenantState};
 use cvlan_proto::v1::{self, Event, event::Body, group_event::Kind, saved_row::Row};
@@ -58,8 +60,14 @@ pub enum GroupCommand {
 }
 
 impl Group {
+    /// The source as `PROVIDER:GROUP`.
+    pub fn source_text(&self, state: &State) -> Option<String> {
+        let source = self.source.as_ref()?;
+        Some(format!("{}:{}", state.providers.get(&source.provider)?.name, source.value))
+    }
+
     /// Converts to the API form.
-    pub fn to_proto(&self) -> v1::Group {
+    pub fn to_proto(&self, state: &State) -> v1::Group {
         v1::Group {
             id: self.id.text(),
             tenant_id: self.tenant.text(),
@@ -70,6 +78,7 @@ impl Group {
             created_at: Some(timestamp(self.created_ms)),
             updated_at: Some(timestamp(self.updated_ms)),
             revision: self.revision.0,
+            source: self.source_text(state),
         }
     }
 
@@ -166,6 +175,24 @@ impl MemberLookup<'_> {
         let is_known = |id: &UserId| self.state.users.get(id).is_some_and(|u| u.tenant == tenant);
         parse_existing_ids(texts, is_known, "user", "user_not_found")
     }
+
+    /// Parses `PROVIDER:GROUP`. Empty text is no source.
+    fn source(&self, text: &str) -> Result<Option<GroupSource>, Rejection> {
+        if text.is_empty() {
+            return Ok(None);
+        }
+        let parts = text.split_once(':').filter(|(_, value)| !value.is_empty());
+        let (provider, value) = parts.ok_or_else(|| {
+            let detail = format!("{text:?} must have the form PROVIDER:GROUP, such as corp:/it");
+            Rejection::invalid("source_invalid", detail)
+        })?;
+        text_check("the provider's group", value)?;
+        let provider = self.state.provider_find(self.tenant.record.id, provider);
+        Ok(Some(GroupSource {
+            provider: provider.ok_or_else(provider_unknown)?.id,
+            value: value.into(),
+        }))
+    }
 }
 
 fn check_member_count(lists: &[&Vec<String>]) -> Result<(), Rejection> {
@@ -223,13 +250,16 @@ fn update(
         remove_nodes,
         add_users,
         remove_users,
+        source,
     } = request;
     check_member_count(&[add_nodes, remove_nodes, add_users, remove_users])?;
     let name = name.as_deref().filter(|name| **name != *group.name);
     let name = name.map(|name| new_name(lookup.tenant, name)).transpose()?;
     let description = description.clone().filter(|text| **text != *group.description);
     description_check(description.as_deref().unwrap_or_default())?;
-    let (nodes, users) = (lookup.nodes(add_nodes)?, lookup.users(add_users)?);
+    let (nodes, mut users) = (lookup.nodes(add_nodes)?, lookup.users(add_users)?);
+    let source = source.as_deref().map(|text| lookup.source(text)).transpose()?;
+    let source = source.filter(|source| *source != group.source);
     let leaving = |texts: &[String], stays: &dyn Fn(Uuid) -> bool| -> BTreeSet<Uuid> {
         let ids = texts.iter().filter_map(|text| text.parse::<Uuid>().ok());
         ids.filter(|id| !stays(*id)).collect()
@@ -237,9 +267,17 @@ fn update(
     let removed_nodes = leaving(remove_nodes, &|id| {
         nodes.contains(&NodeId(id)) || !group.nodes.contains(&NodeId(id))
     });
-    let removed_users = leaving(remove_users, &|id| {
+    let mut removed_users = leaving(remove_users, &|id| {
         users.contains(&UserId(id)) || !group.users.contains(&UserId(id))
     });
+    if let Some(Some(source)) = &source {
+        // No login would ever remove the users of no or another provider.
+        let is_foreign = |id: &UserId| {
+            lookup.state.users.get(id).and_then(|user| user.provider()) != Some(source.provider)
+        };
+        users.retain(|id| !is_foreign(id));
+        removed_users.extend(group.users.iter().filter(|id| is_foreign(id)).map(|id| id.0));
+    }
     let texts = |ids: BTreeSet<Uuid>| ids.iter().map(Uuid::to_string).collect();
     let updated = v1::GroupUpdated {
         group_id: group.id.text(),
@@ -257,14 +295,27 @@ fn update(
             .map(UserId::text)
             .collect(),
         removed_user_ids: texts(removed_users),
+        source: source.map(|source| source.map(|it| it.to_proto()).unwrap_or_default()),
     };
+    if let Some(source) = group.source_text(lookup.state).filter(|_| updated.source.is_none())
+        && updated.added_user_ids.len() + updated.removed_user_ids.len() > 0
+    {
+        let detail = format!(
+            "the users of group {} come from {source}; change them at the provider",
+            group.name
+        );
+        return Err(Rejection::conflict("set_by_provider", detail));
+    }
     let added = updated.added_node_ids.len() + updated.added_user_ids.len();
     let removed = updated.removed_node_ids.len() + updated.removed_user_ids.len();
     let members = (group.nodes.len() + group.users.len() + added).saturating_sub(removed);
     if added > 0 {
         check_limit("members", "group", members, MEMBERS_MAX)?;
     }
-    let changes = added + removed > 0 || updated.name.is_some() || updated.description.is_some();
+    let changes = added + removed > 0
+        || updated.name.is_some()
+        || updated.description.is_some()
+        || updated.source.is_some();
     Ok(changes.then_some(Kind::Updated(updated)))
 }
 
@@ -285,7 +336,12 @@ impl Noun for GroupCommand {
         let lookup = MemberLookup { state, tenant };
         let kind = match self {
             Self::Create { id, request, .. } => Some(create(&lookup, *id, request)?),
-            Self::Update { id, request, .. } => update(&lookup, group(id)?, request)?,
+            Self::Update { id, request, .. } => {
+                if request.source.is_some() {
+                    permit(state, &meta.actor, Permission::UsersWrite, tenant.record.id)?;
+                }
+                update(&lookup, group(id)?, request)?
+            }
             Self::Delete { id, .. } => {
                 let group = group(id)?;
                 check_group_unused(tenant, group)?;
@@ -308,6 +364,18 @@ impl Noun for GroupCommand {
     fn apply(state: &mut State, stamp: Stamp, tenant: TenantId, event: &v1::GroupEvent) {
         let Some(tenant_state) = state.tenant_mut(tenant) else { return };
         let ids = |texts: &[String]| texts.iter().map(|id| NodeId::of(id)).collect::<Vec<_>>();
+        let users = match &event.kind {
+            Some(Kind::Created(e)) => e.user_ids.iter().map(|id| UserId::of(id)).collect(),
+            Some(Kind::Updated(e)) => {
+                let ids = e.added_user_ids.iter().chain(&e.removed_user_ids);
+                ids.map(|id| UserId::of(id)).collect()
+            }
+            Some(Kind::Deleted(e)) => {
+                let group = tenant_state.groups.get(&GroupId::of(&e.group_id));
+                group.iter().flat_map(|group| group.users.iter().copied()).collect()
+            }
+            None => BTreeSet::new(),
+        };
         let moved = match &event.kind {
             Some(Kind::Created(e)) => {
                 let id = GroupId::of(&e.group_id);
@@ -318,6 +386,7 @@ impl Noun for GroupCommand {
                     description: e.description.as_str().into(),
                     nodes: e.node_ids.iter().map(|id| NodeId::of(id)).collect(),
                     users: e.user_ids.iter().map(|id| UserId::of(id)).collect(),
+                    source: None,
                     created_ms: stamp.time_ms,
                     updated_ms: stamp.time_ms,
                     revision: stamp.seq,
@@ -334,6 +403,9 @@ impl Noun for GroupCommand {
                 }
                 if let Some(description) = &e.description {
                     group.description = description.as_str().into();
+                }
+                if let Some(source) = &e.source {
+                    group.source = GroupSource::from_proto(source);
                 }
                 for id in &e.removed_node_ids {
                     group.nodes.remove(&NodeId::of(id));
@@ -354,6 +426,7 @@ impl Noun for GroupCommand {
             None => Vec::new(),
         };
         relabel(tenant_state, &moved, stamp.seq);
+        relabel_owned(tenant_state, &users, stamp.seq);
     }
 
     fn follow(state: &mut State, tenant: TenantId, event: &Event) {
@@ -383,6 +456,8 @@ impl Noun for GroupCommand {
                 }
             }
         }
+        // A node that is cut off remains a standby router, whose denies apply.
+        relabel_owned(tenant, &user.into_iter().collect(), Seq(event.seq));
     }
 
     fn touched(tenant: TenantId, event: &v1::GroupEvent) -> Vec<Key> {
@@ -410,6 +485,7 @@ impl Noun for GroupCommand {
                 created_ms: group.created_ms,
                 updated_ms: group.updated_ms,
                 revision: group.revision.0,
+                source: group.source.as_ref().map(GroupSource::to_proto),
             }));
         }
     }
@@ -424,6 +500,7 @@ impl Noun for GroupCommand {
             description: r.description.into(),
             nodes: nodes.collect::<Result<OrdSet<_>, Unreadable>>()?,
             users: users.collect::<Result<OrdSet<_>, Unreadable>>()?,
+            source: r.source.as_ref().and_then(GroupSource::from_proto),
             created_ms: r.created_ms,
             updated_ms: r.updated_ms,
             revision: Seq(r.revision),
@@ -469,6 +546,11 @@ impl Noun for GroupCommand {
                     remove_nodes,
                     add_users,
                     remove_users,
+                    source: state
+                        .providers_of(tenant_state)
+                        .next()
+                        .filter(|_| rng.one_in(2))
+                        .map(|provider| format!("{}:g0", provider.name)),
                 },
             },
         })

@@ -21,11 +21,12 @@ use crate::noun::Noun;
 use crate::nouns::change::pending::{
     Resolution, check_may_join, pending_fact, policy_fact, resolve_change, rules_are_pending,
 };
+use crate::nouns::node::NodeCommand;
 use crate::policy::draft::{Draft, RULES_MAX, SERVICES_MAX, TESTS_MAX};
 use crate::policy::names::Names;
 use crate::policy::rollback::{confirm_rules, roll_back_rules};
 use crate::policy::rule::{PendingRules, Policy};
-use crate::policy::selector::{Pairs, Term};
+use crate::policy::selector::Term;
 use crate::policy::tenant::relabel;
 use crate::rejection::{Rejection, level_needed};
 use crate::rng::Rng;
@@ -91,14 +92,12 @@ fn check_invariants(tenant: &TenantState, policy: &Policy) -> Result<(), String>
     if policy.rules.keys().any(|number| *number > policy.last_number) {
         return Err(format!("numbers of rules beyond {}", policy.last_number));
     }
-    let pairs = policy.rules.values().map(|rule| &rule.pairs);
-    let mut terms = pairs.chain(policy.tests.iter().map(|test| &test.pairs)).flat_map(Pairs::terms);
     let is_missing = |term: &&Term| match term {
         Term::Group(id) => !tenant.groups.contains_key(id),
         Term::Subnet(name) => !policy.subnets.contains_key(&**name),
         _ => false,
     };
-    match terms.find(is_missing) {
+    match policy.terms().find(is_missing) {
         Some(term) => Err(format!("{term} does not exist")),
         None => Ok(()),
     }
@@ -111,7 +110,7 @@ fn nothing_to_confirm() -> Rejection {
 }
 
 fn policy_row(policy: &Policy) -> v1::SavedPolicy {
-    let v1::PolicyChanged { added, services, tests, subnets, routers, .. } =
+    let v1::PolicyChanged { added, services, tests, subnets, routers, tag_owners, .. } =
         policy.to_full_change();
     v1::SavedPolicy {
         rules: added,
@@ -125,6 +124,7 @@ fn policy_row(policy: &Policy) -> v1::SavedPolicy {
         before_trial: policy.pending.as_ref().map(|pending| Box::new(policy_row(&pending.before))),
         subnets,
         routers,
+        tag_owners: tag_owners.map(|section| *section),
     }
 }
 
@@ -136,6 +136,7 @@ fn policy_from_row(row: v1::SavedPolicy) -> Policy {
         tests: Some(v1::PolicyTests { items: row.tests }),
         subnets: row.subnets,
         routers: row.routers,
+        tag_owners: row.tag_owners.map(Box::new),
         ..v1::PolicyChanged::default()
     });
     let pending = |before: Box<v1::SavedPolicy>| {
@@ -198,7 +199,11 @@ impl Noun for PolicyCommand {
         | Self::Tested { tenant, .. }
         | Self::Expire { tenant }
         | Self::Confirm { tenant, .. }) = self;
-        permit(state, &meta.actor, Permission::PolicyWrite, *tenant)?;
+        // A user's change of their own node checks its own permission.
+        let is_self_service = matches!(self, Self::Tested { command, .. } if matches!(**command, Command::Node(NodeCommand::Own(_))));
+        if !is_self_service {
+            permit(state, &meta.actor, Permission::PolicyWrite, *tenant)?;
+        }
         level_needed(ctx.level, LEVEL_7)?;
         let tenant_state = state.tenants.get(tenant).ok_or_else(tenant_unknown)?;
         let policy = tenant_state.policy();
@@ -271,7 +276,7 @@ impl Noun for PolicyCommand {
                 policy.is_some_and(|policy| policy.tests_addresses())
             }
             Some(Body::Node(v1::NodeEvent { kind })) => match kind {
-                Some(node_event::Kind::TagsChanged(_)) => true,
+                Some(node_event::Kind::TagsChanged(_) | node_event::Kind::OwnerChanged(_)) => true,
                 // Its tags come from a user, unless it is enrolling with a token.
                 Some(node_event::Kind::Created(e)) => e.enrolment.is_none() || e.restored.is_some(),
                 _ => false,
@@ -286,11 +291,12 @@ impl Noun for PolicyCommand {
         if let Some(policy) = policy.map(Arc::make_mut) {
             policy.edited = Seq(event.seq);
         }
-        if let Some(Body::Node(v1::NodeEvent { kind: Some(node_event::Kind::TagsChanged(e)) })) =
-            &event.body
+        if let Some(Body::Node(v1::NodeEvent { kind: Some(kind) })) = &event.body
+            && let node_event::Kind::TagsChanged(v1::NodeTagsChanged { node_id, .. })
+            | node_event::Kind::OwnerChanged(v1::NodeOwnerChanged { node_id, .. }) = kind
             && let Some(tenant) = state.tenant_mut(tenant)
         {
-            relabel(tenant, &[NodeId::of(&e.node_id)], Seq(event.seq));
+            relabel(tenant, &[NodeId::of(node_id)], Seq(event.seq));
         }
     }
 

@@ -92,6 +92,7 @@ impl Token {
             note: self.note.to_string(),
             // The audit log has it, not the state.
             created_by: None,
+            owner_id: self.owner.as_ref().map(|owner| owner.user_id.clone()),
         }
     }
 }
@@ -324,6 +325,7 @@ impl Noun for TokenCommand {
                     expires_at: Some(timestamp(ctx.present_ms() + life_ms)),
                     tags,
                     note: note.clone(),
+                    owner: None,
                 }))
             }
             Self::Delete { id, .. } => {
@@ -357,6 +359,7 @@ impl Noun for TokenCommand {
                     uses: 0,
                     expires_ms: e.expires_at.as_ref().map(timestamp_ms).unwrap_or_default(),
                     note: e.note.as_str().into(),
+                    owner: e.owner.clone().map(Arc::new),
                     created_ms: stamp.time_ms,
                     revision: stamp.seq,
                 };
@@ -428,6 +431,7 @@ fn token_row(t: &Token) -> v1::SavedToken {
         uses: t.uses,
         expires_ms: t.expires_ms,
         note: t.note.to_string(),
+        owner: t.owner.as_deref().cloned(),
         created_ms: t.created_ms,
         revision: t.revision.0,
     }
@@ -444,6 +448,7 @@ fn token_of(tenant: TenantId, r: v1::SavedToken) -> Result<Token, Unreadable> {
         uses: r.uses,
         expires_ms: r.expires_ms,
         note: r.note.into(),
+        owner: r.owner.map(Arc::new),
         created_ms: r.created_ms,
         revision: Seq(r.revision),
     })

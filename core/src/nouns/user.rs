@@ -1,23 +1,30 @@
 //! Users, their roles and their credentials. The listener hashes passwords (argon2id, RFC 9106).
 
-use crate::auth::access::{Permission, permit, tenant_unknown};
+use crate::auth::access::{Permission, permit, tenant_unknown, user_disabled};
 use crate::auth::forward_policy::TrustedSender;
 use crate::event::{
     EDITS_LEVEL, Fact, SESSIONS_LEVEL, Stamp, check_revision, timestamp, timestamp_ms,
 };
-use crate::id::{Key, Seq, SessionId, TenantId, UserId};
+use crate::id::{Key, ProviderId, Seq, SessionId, TenantId, TokenId, UserId};
 use crate::machine::{Context, Unreadable};
 use crate::meta::{Actor, Meta};
 use crate::name::login_check;
 use crate::noun::Noun;
-use crate::rejection::{Rejection, check_limit, level_needed};
+use crate::nouns::provider::account::{
+    self, check_not_last_superadmin, check_user_limit, user_fact as fact,
+};
+use crate::nouns::provider::login::{self, VerifiedLogin};
+use crate::nouns::provider::provisioning::{self, Provision};
+use crate::rejection::{Rejection, level_needed};
 use crate::state::pending_change::check_not_provisional;
+use crate::state::provider::Identity;
 use crate::state::saved_row::{Rows, corrupt, id, raw, raw_tenant, tenant_id};
 use crate::state::{Role, State};
-use cvlan_proto::v1::{self, event::Body, saved_row::Row, user_event::Kind};
+use cvlan_proto::v1::{self, saved_row::Row, user_event::Kind};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
+pub use crate::nouns::provider::account::USERS_MAX;
 pub use crate::state::User;
 
 /// Replaces the password hash in a redacted event.
@@ -34,9 +41,8 @@ pub const REVOKED_SESSIONS_MAX: usize = 1024;
 /// How long a logged-out session is remembered, in log time. Twice a session's lifetime, because
 /// log time may be ahead.
 pub const REVOCATION_RETENTION_MS: u64 = 14 * 24 * 3_600_000;
-
-/// Maximum number of users per tenant.
-pub const USERS_MAX: usize = 10_000;
+/// The same for a user of an identity provider, whose sessions last up to 180 days.
+pub const PROVIDER_REVOCATION_RETENTION_MS: u64 = 180 * 24 * 3_600_000 + REVOCATION_RETENTION_MS;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum UserCommand {
@@ -73,12 +79,56 @@ pub enum UserCommand {
         /// The name of a [`Role`].
         role: String,
     },
+    /// Creates or updates the user of a login at a provider, with the user's role and groups.
+    Login {
+        /// Used only if the login creates a user.
+        new_id: UserId,
+        login: VerifiedLogin,
+    },
+    /// Replaces the user's password or identity with an identity at a provider.
+    Link {
+        /// Nil = global.
+        tenant: TenantId,
+        id: UserId,
+        #[serde(with = "crate::proto_serde")]
+        request: v1::UserLinkRequest,
+    },
+    /// Revokes all the user's sessions, and refuses further logins.
+    Disable {
+        /// Nil = global.
+        tenant: TenantId,
+        id: UserId,
+        /// The registration tokens that the user created, which are deleted. Only the audit log
+        /// knows their creator.
+        tokens: Vec<(TenantId, TokenId)>,
+    },
+    Enable {
+        /// Nil = global.
+        tenant: TenantId,
+        id: UserId,
+    },
+    /// A change from a provider's directory.
+    Provision(Box<Provision>),
 }
 
 impl User {
     /// Returns true if this session was logged out.
     pub fn is_logged_out(&self, session: SessionId) -> bool {
         self.logged_out.binary_search_by_key(&session, |ended| ended.0).is_ok()
+    }
+
+    /// How long a logout of this user is remembered.
+    pub fn revocation_retention_ms(&self) -> u64 {
+        match self.identity {
+            Some(_) => PROVIDER_REVOCATION_RETENTION_MS,
+            None => REVOCATION_RETENTION_MS,
+        }
+    }
+
+    /// Converts to the API form, with the name of the user's provider.
+    pub fn to_proto_in(&self, state: &State) -> v1::User {
+        let provider = self.provider().and_then(|id| state.providers.get(&id));
+        v1::User { provider: provider.map(|it| it.name.to_string()), ..self.to_proto() }
     }
 
     /// Converts to the API form.
@@ -92,6 +142,10 @@ impl User {
             updated_at: Some(timestamp(self.updated_ms)),
             revision: self.revision.0,
             api_key: None,
+            totp: self.totp.is_some().then_some(true),
+            identity: self.identity.as_ref().map(Identity::to_proto),
+            provider: None,
+            disabled: self.disabled.then_some(true),
         }
     }
 }
@@ -116,12 +170,9 @@ pub(crate) fn created_superadmin(id: UserId, name: &str, password_hash: &str) ->
         name: name.to_owned(),
         role: Role::Superadmin.as_str().to_owned(),
         password_hash: password_hash.to_owned(),
+        identity: None,
     };
     fact(TenantId::default(), Kind::Created(created.into()))
-}
-
-fn fact(tenant: TenantId, kind: Kind) -> Fact {
-    Fact { tenant, body: Body::User(v1::UserEvent { kind: Some(kind) }) }
 }
 
 fn user_unknown() -> Rejection {
@@ -130,7 +181,7 @@ fn user_unknown() -> Rejection {
 
 /// Returns the user if it is the actor or the actor may manage it. Another tenant's user is
 /// reported as not found.
-fn self_or_managed_user<'s>(
+pub(crate) fn self_or_managed_user<'s>(
     state: &'s State,
     meta: &Meta,
     id: UserId,
@@ -143,8 +194,32 @@ fn self_or_managed_user<'s>(
                 _ => r,
             }
         })?;
+    } else if user.disabled {
+        return Err(user_disabled());
     }
     Ok(user)
+}
+
+/// Returns the user if the actor may manage the tenant's users, and has seen this revision.
+fn managed_user<'s>(
+    state: &'s State,
+    meta: &Meta,
+    tenant: TenantId,
+    id: UserId,
+) -> Result<&'s User, Rejection> {
+    permit(state, &meta.actor, Permission::UsersWrite, tenant)?;
+    let user = state.users.get(&id).filter(|u| u.tenant == tenant).ok_or_else(user_unknown)?;
+    check_revision(meta, user.revision)?;
+    Ok(user)
+}
+
+/// Rejects a password operation for a user of an identity provider.
+pub fn check_local(user: &User) -> Result<(), Rejection> {
+    if user.identity.is_none() {
+        return Ok(());
+    }
+    let detail = format!("user {} logs in at an identity provider, and has no password", user.name);
+    Err(Rejection::conflict("user_not_local", detail))
 }
 
 impl Noun for UserCommand {
@@ -171,24 +246,20 @@ impl Noun for UserCommand {
                         format!("user {name:?} already exists"),
                     ));
                 }
-                let from = (*tenant, Arc::from(""));
-                let user_count = state
-                    .user_names
-                    .range(from..)
-                    .take_while(|((tenant_state, _), _)| tenant_state == tenant)
-                    .count();
-                check_limit("users", "tenant", user_count + 1, USERS_MAX)?;
+                check_user_limit(state, *tenant, 1)?;
                 let created = v1::UserCreated {
                     user_id: id.to_string(),
                     name: name.clone(),
                     role: role.clone(),
                     password_hash: password_hash.clone(),
+                    identity: None,
                 };
                 Ok(vec![fact(*tenant, Kind::Created(created.into()))])
             }
             Self::Password { id, password_hash } => {
                 let user = self_or_managed_user(state, meta, *id)?;
                 check_revision(meta, user.revision)?;
+                check_local(user)?;
                 let changed = v1::UserPasswordChanged {
                     user_id: id.to_string(),
                     password_hash: password_hash.clone(),
@@ -196,18 +267,12 @@ impl Noun for UserCommand {
                 Ok(vec![fact(user.tenant, Kind::PasswordChanged(changed))])
             }
             Self::Delete { tenant, id } => {
-                permit(state, &meta.actor, Permission::UsersWrite, *tenant)?;
-                let user =
-                    state.users.get(id).filter(|u| u.tenant == *tenant).ok_or_else(user_unknown)?;
-                check_revision(meta, user.revision)?;
+                let user = managed_user(state, meta, *tenant, *id)?;
                 check_not_last_superadmin(state, user)?;
                 Ok(vec![fact(*tenant, Kind::Deleted(v1::UserDeleted { user_id: id.to_string() }))])
             }
             Self::Role { tenant, id, role } => {
-                permit(state, &meta.actor, Permission::UsersWrite, *tenant)?;
-                let user =
-                    state.users.get(id).filter(|u| u.tenant == *tenant).ok_or_else(user_unknown)?;
-                check_revision(meta, user.revision)?;
+                let user = managed_user(state, meta, *tenant, *id)?;
                 role_check(role, *tenant)?;
                 if let Some(tenant) = state.tenants.get(tenant) {
                     check_not_provisional(
@@ -219,6 +284,14 @@ impl Noun for UserCommand {
                 }
                 if user.role.as_str() == role {
                     return Ok(Vec::new());
+                }
+                if let Some(provider) = account::role_provider(state, user) {
+                    let detail = format!(
+                        "provider {} sets this user's role at every login; change the user's \
+                         groups there",
+                        provider.name
+                    );
+                    return Err(Rejection::conflict("set_by_provider", detail));
                 }
                 check_not_last_superadmin(state, user)?;
                 level_needed(context.level, EDITS_LEVEL)?;
@@ -240,11 +313,34 @@ impl Noun for UserCommand {
                     } else {
                         String::new()
                     },
-                    until: Some(timestamp(context.time_ms + REVOCATION_RETENTION_MS)),
+                    until: Some(timestamp(context.time_ms + user.revocation_retention_ms())),
                 };
                 Ok(vec![fact(user.tenant, Kind::SessionEnded(ended))])
             }
+            Self::Login { new_id, login } => {
+                if meta.actor != Actor::System {
+                    let detail = "only a controller may report a login";
+                    return Err(Rejection::forbidden("forbidden", detail));
+                }
+                login::decide(state, *new_id, login)
+            }
+            Self::Link { tenant, id, request } => {
+                account::link(state, managed_user(state, meta, *tenant, *id)?, request)
+            }
+            Self::Disable { tenant, id, tokens } => {
+                account::disable(state, managed_user(state, meta, *tenant, *id)?, tokens)
+            }
+            Self::Enable { tenant, id } => {
+                let user = managed_user(state, meta, *tenant, *id)?;
+                let enabled = Kind::Enabled(v1::UserEnabled { user_id: id.text() });
+                Ok(Vec::from_iter(user.disabled.then(|| fact(*tenant, enabled))))
+            }
+            Self::Provision(provision) => provision.decide(state, meta),
         }
+    }
+
+    fn weight(&self) -> usize {
+        if let Self::Provision(provision) = self { provision.weight() } else { 1 }
     }
 
     fn forward_policy(&self) -> (TrustedSender, &'static str) {
@@ -255,6 +351,11 @@ impl Noun for UserCommand {
             Self::Role { .. } => (TrustedSender::User, "user.role"),
             Self::Delete { .. } => (TrustedSender::User, "user.delete"),
             Self::EndSession { .. } => (TrustedSender::User, "user.end_session"),
+            Self::Login { .. } => (TrustedSender::Voter, "user.login"),
+            Self::Link { .. } => (TrustedSender::User, "user.link"),
+            Self::Disable { .. } => (TrustedSender::User, "user.disable"),
+            Self::Enable { .. } => (TrustedSender::User, "user.enable"),
+            Self::Provision(_) => (TrustedSender::User, "user.provision"),
         }
     }
 
@@ -270,8 +371,11 @@ impl Noun for UserCommand {
                         name: e.name.as_str().into(),
                         role,
                         password_hash: e.password_hash.as_str().into(),
+                        identity: e.identity.as_ref().map(Identity::from_proto),
+                        disabled: false,
                         sessions_valid_from_ms: stamp.time_ms,
                         logged_out: Arc::default(),
+                        totp: None,
                         created_ms: stamp.time_ms,
                         updated_ms: stamp.time_ms,
                         revision: stamp.seq,
@@ -307,11 +411,20 @@ impl Noun for UserCommand {
                     revoke_all_sessions(user, stamp);
                 }
             }
-            Some(Kind::Deleted(e)) => {
-                if let Some(user) = state.users.remove(&UserId::of(&e.user_id)) {
-                    state.user_names.remove(&(user.tenant, user.name.clone()));
+            Some(Kind::Deleted(e)) => drop(remove(state, UserId::of(&e.user_id))),
+            Some(Kind::Linked(e)) => {
+                let Some(mut user) = remove(state, UserId::of(&e.user_id)) else { return };
+                let former_key = identity_key(&user);
+                user.identity = e.identity.as_ref().map(Identity::from_proto);
+                if former_key != identity_key(&user) || !user.password_hash.is_empty() {
+                    revoke_all_sessions(&mut user, stamp);
                 }
+                user.password_hash = "".into();
+                insert(state, user);
             }
+            Some(Kind::Disabled(e)) => set_disabled(state, stamp, &e.user_id, Some(e)),
+            Some(Kind::Enabled(e)) => set_disabled(state, stamp, &e.user_id, None),
+            Some(Kind::Provisioned(e)) => provisioning::apply(state, stamp, e),
             None => {}
         }
     }
@@ -323,6 +436,10 @@ impl Noun for UserCommand {
             Some(Kind::Deleted(e)) => &e.user_id,
             Some(Kind::SessionEnded(e)) => &e.user_id,
             Some(Kind::RoleChanged(e)) => &e.user_id,
+            Some(Kind::Linked(e)) => &e.user_id,
+            Some(Kind::Disabled(e)) => &e.user_id,
+            Some(Kind::Enabled(e)) => &e.user_id,
+            Some(Kind::Provisioned(e)) => &e.user_id,
             None => return Vec::new(),
         };
         vec![Key::User(tenant, UserId::of(id))]
@@ -332,7 +449,16 @@ impl Noun for UserCommand {
         let hash = match &mut event.kind {
             Some(Kind::Created(c)) => &mut c.password_hash,
             Some(Kind::PasswordChanged(c)) => &mut c.password_hash,
-            Some(Kind::Deleted(_) | Kind::SessionEnded(_) | Kind::RoleChanged(_)) | None => {
+            Some(
+                Kind::Deleted(_)
+                | Kind::SessionEnded(_)
+                | Kind::RoleChanged(_)
+                | Kind::Linked(_)
+                | Kind::Provisioned(_)
+                | Kind::Disabled(_)
+                | Kind::Enabled(_),
+            )
+            | None => {
                 return false;
             }
         };
@@ -357,6 +483,8 @@ fn user_row(u: &User) -> v1::SavedUser {
         name: u.name.to_string(),
         role: u.role.as_str().to_owned(),
         password_hash: u.password_hash.to_string(),
+        identity: u.identity.as_ref().map(Identity::to_proto),
+        disabled: u.disabled,
         sessions_valid_from_ms: u.sessions_valid_from_ms,
         created_ms: u.created_ms,
         updated_ms: u.updated_ms,
@@ -381,24 +509,15 @@ fn user_of(r: v1::SavedUser) -> Result<User, Unreadable> {
         name: r.name.into(),
         role: Role::of(&r.role).ok_or_else(|| corrupt(format!("role {}", r.role)))?,
         password_hash: r.password_hash.into(),
+        identity: r.identity.as_ref().map(Identity::from_proto),
+        disabled: r.disabled,
         sessions_valid_from_ms: r.sessions_valid_from_ms,
         logged_out: ended,
+        totp: None,
         created_ms: r.created_ms,
         updated_ms: r.updated_ms,
         revision: Seq(r.revision),
     })
-}
-
-/// At least one superadmin must remain.
-fn check_not_last_superadmin(state: &State, user: &User) -> Result<(), Rejection> {
-    let others = || state.users.values().any(|u| u.role == Role::Superadmin && u.id != user.id);
-    if user.role != Role::Superadmin || others() {
-        return Ok(());
-    }
-    Err(Rejection::conflict(
-        "last_superadmin",
-        "this is the last superadmin; create another one first",
-    ))
 }
 
 /// Validates a role name for a user or API key in this tenant (nil = global).
@@ -412,7 +531,7 @@ pub(crate) fn role_check(role: &str, tenant: TenantId) -> Result<(), Rejection> 
     })?;
     let is_valid_scope = match role {
         Role::Superadmin => tenant.is_nil(),
-        Role::Tenantadmin | Role::Member | Role::Readonly => !tenant.is_nil(),
+        Role::Tenantadmin | Role::Member | Role::Readonly | Role::Basic => !tenant.is_nil(),
         Role::Auditor => true,
     };
     if is_valid_scope {
@@ -424,7 +543,7 @@ pub(crate) fn role_check(role: &str, tenant: TenantId) -> Result<(), Rejection> 
 }
 
 /// Revokes all sessions, which are bound to the user's revision.
-fn revoke_all_sessions(user: &mut User, stamp: Stamp) {
+pub(crate) fn revoke_all_sessions(user: &mut User, stamp: Stamp) {
     user.sessions_valid_from_ms = stamp.time_ms;
     user.logged_out = Arc::default();
     user.updated_ms = stamp.time_ms;
@@ -434,7 +553,34 @@ fn revoke_all_sessions(user: &mut User, stamp: Stamp) {
 /// Inserts a user into the state and updates the indexes.
 pub(crate) fn insert(state: &mut State, user: User) {
     state.user_names.insert((user.tenant, user.name.clone()), user.id);
+    state.identities.extend(identity_key(&user).map(|key| (key, user.id)));
     state.users.insert(user.id, Arc::new(user));
+}
+
+/// Removes a user from the state and the indexes.
+pub(crate) fn remove(state: &mut State, id: UserId) -> Option<User> {
+    let user = state.users.remove(&id)?;
+    state.user_names.remove(&(user.tenant, user.name.clone()));
+    if let Some(key) = identity_key(&user) {
+        state.identities.remove(&key);
+    }
+    Some(Arc::unwrap_or_clone(user))
+}
+
+fn identity_key(user: &User) -> Option<(ProviderId, Arc<str>)> {
+    let identity = user.identity.as_ref().filter(|identity| !identity.subject.is_empty())?;
+    Some((identity.provider, identity.subject.clone()))
+}
+
+fn set_disabled(state: &mut State, stamp: Stamp, id: &str, disabled: Option<&v1::UserDisabled>) {
+    if let Some(user) = state.users.get_mut(&UserId::of(id)).map(Arc::make_mut) {
+        user.disabled = disabled.is_some();
+        if let Some(identity) = &mut user.identity {
+            identity.is_disabled_by_provisioning = disabled.is_some_and(|e| e.by_provisioning());
+            identity.is_deleted &= user.disabled;
+        }
+        revoke_all_sessions(user, stamp);
+    }
 }
 
 #[cfg(test)]

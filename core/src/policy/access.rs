@@ -1,16 +1,14 @@
 //! Compiled access rules as machines receive them: scoped to one CVLAN, with labels in place of
-//! groups and tags.
+//! groups, tags and owners.
 //!
 //! ```text
-//!  Policy ─ compile_rules ─► v1::AccessRule ─ controller, agent ─► Access ─┬─► Sides: the rules matching a machine, per end
+//!  Policy ─ compile_rule ──► v1::AccessRule ─ controller, agent ─► Access ─┬─► Sides: the rules matching a machine, per end
 //!                                                                          └─► Evaluation: allowed or denied, and by which rule
 //! ```
 //! Controllers use the same [`Access`] to decide which machines see each other. `external.rs` finds the [`Sides`] of
 //! addresses behind routers.
-//!
-//! Owners are deliberately absent: no machine has one, so user selectors match nothing.
 
-use crate::id::{CvlanId, NodeId};
+use crate::id::{CvlanId, NodeId, UserId};
 use crate::policy::classes::Bits;
 use crate::policy::external::AddressTable;
 use crate::policy::port::{Port, Ports};
@@ -55,17 +53,30 @@ pub(crate) fn unpack_labels(bytes: &[u8]) -> impl Iterator<Item = Label> {
     labels.filter_map(|bytes| <[u8; 8]>::try_from(bytes).ok()).map(Label::from_be_bytes)
 }
 
-/// The labels of a machine: those of its tags and its groups.
+/// The label that `same-user` compares. Unlike the label of `user:`, the subnets behind a router do not inherit it.
+pub(crate) fn owner_label(owner: UserId) -> Label {
+    label(&format!("owner:{owner}"))
+}
+
+/// The labels of a machine: those of its tags, its owner, and the groups of both.
 pub(crate) fn labels(tenant: &TenantState, node: &Node) -> Vec<u8> {
     let tags = node.tags.iter().map(|tag| label(&format!("tag:{tag}")));
-    let is_in = |group: &&Arc<Group>| group.nodes.contains(&node.id);
+    let is_in = |group: &&Arc<Group>| group.contains(node);
     let groups = tenant.groups.values().filter(is_in);
-    pack_labels(tags.chain(groups.map(|group| label(&Term::Group(group.id).to_string()))))
+    let groups = groups.map(|group| label(&Term::Group(group.id).to_string()));
+    let owner = node.owner.map(|id| [label(&Term::User(id).to_string()), owner_label(id)]);
+    let personal = node.is_personal().then(|| label(&Term::Personal.to_string()));
+    pack_labels(tags.chain(groups).chain(owner.into_iter().flatten()).chain(personal))
 }
 
 /// The labels that an endpoint of this CVLAN needs to match a selector; `None` if no endpoint there
 /// can match.
-fn required_labels(selector: &Selector, cvlan: CvlanId, endpoints: Endpoints) -> Option<Vec<u8>> {
+fn required_labels(
+    selector: &Selector,
+    cvlan: CvlanId,
+    endpoints: Endpoints,
+    is_same_user: bool,
+) -> Option<Vec<u8>> {
     let (mut required_labels, is_external) = (Vec::new(), selector.is_external());
     if selector.0.is_empty() || is_external && endpoints == Endpoints::Machines {
         return None;
@@ -74,7 +85,8 @@ fn required_labels(selector: &Selector, cvlan: CvlanId, endpoints: Endpoints) ->
         match term {
             Term::Any | Term::SameCvlan => {}
             Term::Cvlan(id) if *id == cvlan => {}
-            Term::Cvlan(_) | Term::SameUser | Term::User(_) => return None,
+            Term::SameUser if is_same_user && !is_external => {}
+            Term::Cvlan(_) | Term::SameUser => return None,
             _ if term.is_external() != is_external => return None,
             _ => required_labels.push(label(&term.to_string())),
         }
@@ -90,17 +102,18 @@ pub(crate) fn port_texts(ports: &Ports) -> Vec<String> {
     ports.to_string().split(", ").map(str::to_owned).collect()
 }
 
-/// Compiles a rule for one CVLAN.
+/// Compiles a rule for one CVLAN, and for the pairs of endpoints that have a common owner or for those that have none.
 pub(crate) fn compile_rule(
     policy: &Policy,
     cvlan: CvlanId,
     (number, rule): (u32, &Rule),
     endpoints: Endpoints,
+    is_same_user: bool,
 ) -> v1::AccessRule {
     let all = |selectors: &[Selector]| -> Vec<Vec<u8>> {
         selectors
             .iter()
-            .filter_map(|selector| required_labels(selector, cvlan, endpoints))
+            .filter_map(|selector| required_labels(selector, cvlan, endpoints, is_same_user))
             .collect()
     };
     let end = |end: &End| v1::AccessEnd { any_of: all(&end.any_of), except: all(&end.except) };
@@ -124,14 +137,6 @@ pub(crate) fn compile_rule(
 /// Returns false for a compiled rule that can match nothing.
 pub(crate) fn has_both_ends(rule: &v1::AccessRule) -> bool {
     [&rule.from, &rule.to].iter().all(|end| end.as_ref().is_some_and(|end| !end.any_of.is_empty()))
-}
-
-/// The rules that may apply between two machines of this CVLAN, ordered by number.
-pub(crate) fn compile_rules(policy: &Policy, cvlan: CvlanId) -> Vec<v1::AccessRule> {
-    let rules = policy.rules.iter();
-    let rules = rules
-        .map(|(number, rule)| compile_rule(policy, cvlan, (*number, rule), Endpoints::Machines));
-    rules.filter(has_both_ends).collect()
 }
 
 /// Merges the machine's own entry from two parts of a map or delta. The later part only adds rules

@@ -348,7 +348,7 @@ impl<'p> Classes<'p> {
     }
 }
 
-/// Sorts address segments into classes. Owners are not compared, because a router has none.
+/// Sorts address segments into classes. Owners are not compared, because an address has none.
 struct Externals<'e, 'p> {
     conditions: &'e [Condition<'p>],
     index: &'e TermIndex<'e>,

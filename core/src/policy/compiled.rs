@@ -7,16 +7,18 @@
 //! ```
 //! Every agent gets the fallback rules. They apply after a downgrade, and in a `cvland` that still runs an earlier version.
 
-use crate::id::{CvlanId, NodeId};
+use crate::id::{CvlanId, NodeId, UserId};
 use crate::net::internet::non_internet_ranges;
 use crate::policy::access::{
-    Access, Class, Endpoints, Label, Sides, compile_rule, compile_rules, has_both_ends, label,
-    labels, pack_labels, unpack_labels,
+    Access, Class, Endpoints, Label, Sides, has_both_ends, label, labels, owner_label, pack_labels,
+    unpack_labels,
 };
 use crate::policy::external::{AddressTable, LOCAL_ROUTER, NO_ROUTER, Path, REMOTE_ROUTER};
 use crate::policy::fallback::{Router, fallback_rules};
 use crate::policy::rule::{Effect, Policy};
-use crate::policy::selector::Term;
+use crate::policy::same_user::{
+    COMMON_OWNER, COMMON_OWNER_LABEL, compared_owners, compile_rules, substitute_owner,
+};
 use crate::policy::subnet::Routers;
 use crate::policy::topology::Topology;
 use crate::state::{CvlanState, Node, Reached, TenantState};
@@ -27,10 +29,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 impl Policy {
-    /// Whether the rules match external addresses by address, and not only by their router.
+    /// Whether the rules match external addresses differently from their router. An address has no owner to compare.
     pub(crate) fn matches_addresses(&self) -> bool {
-        self.routers == Routers::Separate
-            || self.rules.values().any(|rule| rule.pairs.terms().any(Term::is_external))
+        self.uses_addresses() || self.compares_owners()
     }
 
     /// Whether an external address can have different rules from its active router.
@@ -71,6 +72,11 @@ impl RuleSet {
         self.access.class(node.id, &addresses, &labels(tenant, node))
     }
 
+    /// The class of an owned machine towards its owner's other machines.
+    pub(crate) fn class_with_common_owner(class: &Class) -> Class {
+        Class::of(class.labels().chain([*COMMON_OWNER_LABEL]))
+    }
+
     /// The rules that match a machine or the addresses that it forwards to. A gateway needs all
     /// rules, for its devices.
     fn relevant_to(
@@ -79,14 +85,20 @@ impl RuleSet {
         node: &Node,
         carried: &[Sides],
     ) -> Vec<v1::AccessRule> {
-        let own = self.access.sides(&self.class(tenant, node));
+        let (class, owner) = (self.class(tenant, node), node.owner.map(owner_label));
+        let class = if owner.is_some() { Self::class_with_common_owner(&class) } else { class };
+        let own = self.access.sides(&class);
         let is_relevant = |index: usize| {
             node.reached == Reached::AsGateway
                 || own.has(index)
                 || carried.iter().any(|sides| sides.has(index))
         };
         let rules = self.rules.iter().enumerate().filter(|(index, _)| is_relevant(*index));
-        rules.map(|(_, rule)| rule.clone()).collect()
+        let mut rules: Vec<_> = rules.map(|(_, rule)| rule.clone()).collect();
+        if let Some(owner) = owner {
+            rules.iter_mut().for_each(|rule| substitute_owner(rule, owner));
+        }
+        rules
     }
 }
 
@@ -112,20 +124,35 @@ pub(crate) struct Compiled {
     router_fallback: Option<RuleSet>,
     /// `None` if the fallback rules are exact.
     exact: Option<Exact>,
+    /// The policy if it has `same-user`, and the owners of active routers and exit nodes. The fallback rules depend on
+    /// which routers match, so these owners' machines get their own compilation, as gateways do.
+    comparing: Option<(Policy, BTreeSet<UserId>)>,
 }
 
 impl Compiled {
+    /// In these rules `same-user` matches two machines that both have the label of [`COMMON_OWNER`].
     pub(crate) fn of(tenant: &TenantState, cvlan: &CvlanState, policy: &Policy) -> Self {
-        let id = cvlan.record.id;
-        let topology = Topology::of(tenant, id);
+        let common = Self::for_owners(tenant, cvlan, policy, &[COMMON_OWNER]);
+        let routers = common.exact.iter().flat_map(|exact| exact.carried.keys());
+        let router_owners = routers.filter_map(|id| tenant.nodes.get(id)?.owner).collect();
+        let comparing = policy.compares_owners().then(|| (policy.clone(), router_owners));
+        Self { comparing, ..common }
+    }
+
+    fn for_owners(
+        tenant: &TenantState,
+        cvlan: &CvlanState,
+        policy: &Policy,
+        owners: &[UserId],
+    ) -> Self {
+        let topology = Topology::of(tenant, cvlan.record.id);
+        let compile = |endpoints| compile_rules(policy, cvlan, owners, endpoints).into_iter();
         if !policy.distinguishes_subnets(&topology) {
-            let fallback = RuleSet::new(compile_rules(policy, id));
-            return Self { fallback, router_fallback: None, exact: None };
+            let fallback =
+                RuleSet::new(compile(Endpoints::Machines).filter(has_both_ends).collect());
+            return Self { fallback, router_fallback: None, exact: None, comparing: None };
         }
-        let both = policy.rules.iter().map(|(number, rule)| {
-            let compile = |endpoints| compile_rule(policy, id, (*number, rule), endpoints);
-            (compile(Endpoints::All), compile(Endpoints::Machines))
-        });
+        let both = compile(Endpoints::All).zip(compile(Endpoints::Machines));
         let (rules, machine_rules): (Vec<_>, Vec<_>) =
             both.filter(|(rule, _)| has_both_ends(rule)).unzip();
         let rules = RuleSet::new(rules);
@@ -140,7 +167,12 @@ impl Compiled {
         let routers = source.routers(&addresses, behind);
         let fallback = RuleSet::new(fallback_rules(&machine_rules, &routers));
         let carried = routers.into_iter().map(|router| (router.node, router.carried)).collect();
-        Self { fallback, router_fallback, exact: Some(Exact { rules, table, active, carried }) }
+        let exact = Some(Exact { rules, table, active, carried });
+        Self { fallback, router_fallback, exact, comparing: None }
+    }
+
+    pub(crate) fn compares_owners(&self) -> bool {
+        self.comparing.is_some()
     }
 
     /// The rules that agree with `explain`.
@@ -161,6 +193,14 @@ impl Compiled {
         node: &Node,
         supports_subnets: bool,
     ) -> v1::AccessRules {
+        if let Some((policy, router_owners)) = &self.comparing
+            && (node.reached == Reached::AsGateway
+                || node.owner.is_some_and(|owner| router_owners.contains(&owner)))
+            && let Some(cvlan) = tenant.cvlans.get(&node.cvlan)
+        {
+            let own = Self::for_owners(tenant, cvlan, policy, &compared_owners(tenant, node));
+            return own.access_rules(tenant, node, supports_subnets);
+        }
         let exact = self.exact.as_ref().filter(|_| supports_subnets);
         let is_router = self.carried(node.id).is_some() && node.reached != Reached::AsGateway;
         let fallback =
@@ -220,6 +260,12 @@ impl Source<'_> {
         node.map(|node| self.rules.class(self.tenant, node)).unwrap_or_default()
     }
 
+    /// The labels that a router passes on to its subnets.
+    fn inherited_labels(&self, router: NodeId) -> Vec<u8> {
+        let owner = self.tenant.nodes.get(&router).and_then(|node| node.owner).map(owner_label);
+        pack_labels(self.class(router).labels().filter(|label| Some(*label) != owner))
+    }
+
     /// The prefixes of selectors and routes, and the active router of each.
     fn table(&self, cvlan: &CvlanState) -> (v1::AccessSubnets, Vec<Option<NodeId>>) {
         let separate = self.policy.routers == Routers::Separate;
@@ -243,7 +289,7 @@ impl Source<'_> {
             if let Some(active) = routers.active.filter(|_| !separate) {
                 let standbys = routers.all.iter().copied().filter(|node| *node != active);
                 let all = [active].into_iter().chain(standbys);
-                prefix.routers = all.map(|node| pack_labels(self.class(node).labels())).collect();
+                prefix.routers = all.map(|node| self.inherited_labels(node)).collect();
             }
         }
         let named = prefixes.into_iter().map(|(net, (prefix, active))| {

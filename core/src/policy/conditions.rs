@@ -108,6 +108,7 @@ pub(super) struct TermIndex<'t> {
     nodes: BTreeMap<NodeId, Vec<ConditionId>>,
     /// Of the owner, and of the owner's groups.
     owners: BTreeMap<UserId, Vec<ConditionId>>,
+    personal: Option<ConditionId>,
     networks: BTreeMap<IpNet, ConditionId>,
     /// The prefix lengths of those networks, as (is IPv6, length).
     lengths: BTreeSet<(bool, u8)>,
@@ -143,6 +144,7 @@ impl<'t> TermIndex<'t> {
                     index.tags.insert(tag, number);
                 }
                 Term::User(id) => index.owners.entry(*id).or_default().push(number),
+                Term::Personal => index.personal = Some(number),
                 Term::Node(id) => index.nodes.entry(*id).or_default().push(number),
                 Term::Network(net) => {
                     index.networks.insert(*net, number);
@@ -173,6 +175,7 @@ impl<'t> TermIndex<'t> {
         numbers.extend(node.tags.iter().filter_map(|tag| self.tags.get(tag.as_str())));
         numbers.extend(self.nodes.get(&node.id).into_iter().flatten());
         numbers.extend(node.owner.and_then(|owner| self.owners.get(&owner)).into_iter().flatten());
+        numbers.extend(self.personal.filter(|_| node.is_personal()));
         let groups = self.groups.iter().filter(|(group, _)| group.contains(node));
         numbers.extend(groups.map(|(_, number)| *number));
         let addresses = [Some(IpAddr::V4(node.ipv4)), node.ipv6.map(IpAddr::V6)];

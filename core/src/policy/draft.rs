@@ -12,10 +12,13 @@ use crate::policy::names::Names;
 use crate::policy::port::Ports;
 use crate::policy::replace::is_expired;
 use crate::policy::rule::{Effect, Policy, Rule, Services, Test, ports_of, services_proto};
+use crate::policy::same_user::SAME_USER_RULES_MAX;
 use crate::policy::selector::{End, Pairs, Selector, Term};
 use crate::policy::shorthand::Shorthand;
 use crate::policy::size::Size;
 use crate::policy::subnet::{Routers, SUBNETS_MAX, Subnets, parse_subnet, subnets_proto};
+use crate::policy::tag_owner_map::{TagOwners, tag_owners_proto};
+use crate::policy::tag_owners::parse_tag_owners;
 use crate::rejection::Rejection;
 use cvlan_proto::v1;
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +42,7 @@ pub struct Draft {
     services: Arc<Services>,
     subnets: Arc<Subnets>,
     routers: Routers,
+    tag_owners: Arc<TagOwners>,
     tests: Arc<[Test]>,
 }
 
@@ -85,7 +89,12 @@ impl Draft {
             parser.test(test).map_err(|error| error.at("test", (at, tests.len()), None))
         };
         let tests = tests.iter().enumerate().map(test).collect::<Result<_, Rejection>>()?;
-        let draft = Self { rules: read, services: Arc::new(services), subnets, routers, tests };
+        let tag_owners = match &request.tag_owners {
+            Some(section) => Arc::new(parse_tag_owners(names, section)?),
+            None => names.policy.tag_owners.clone(),
+        };
+        let services = Arc::new(services);
+        let draft = Self { rules: read, services, subnets, routers, tag_owners, tests };
         draft.check_size(names.policy)?;
         if request.routers.is_none() {
             draft.check_mode_implied(names.policy, now_ms)?;
@@ -174,7 +183,8 @@ impl Draft {
         }
         check_count("rules", rules.len(), RULES_MAX)?;
         let (services, tests) = (policy.services.clone(), policy.tests.clone());
-        let draft = Self { rules, services, subnets, routers: policy.routers, tests };
+        let (routers, tag_owners) = (policy.routers, policy.tag_owners.clone());
+        let draft = Self { rules, services, subnets, routers, tag_owners, tests };
         removed.iter().try_for_each(|name| draft.check_subnet_unused(name))?;
         draft.check_size(policy)?;
         Ok(draft)
@@ -182,7 +192,11 @@ impl Draft {
 
     pub(crate) fn check_size(&self, current: &Policy) -> Result<(), Rejection> {
         let size = Size::measure(self.rules.iter(), &self.services, &self.subnets, &self.tests);
-        size.check(current).map_err(invalid)
+        let comparing = self.rules.iter().filter(|rule| rule.compares_owners()).count();
+        if comparing > current.rules.values().filter(|rule| rule.compares_owners()).count() {
+            check_count("rules with same-user", comparing, SAME_USER_RULES_MAX)?;
+        }
+        size.with_tag_owners(&self.tag_owners).check(current).map_err(invalid)
     }
 
     /// Rejects deleting a subnet that a rule or a test refers to.
@@ -206,7 +220,8 @@ impl Draft {
         let Policy { services, subnets, routers, tests, .. } = policy;
         let rules = policy.live(now_ms).cloned().collect();
         let (services, subnets, tests) = (services.clone(), subnets.clone(), tests.clone());
-        Self { rules, services, subnets, routers: *routers, tests }
+        let tag_owners = policy.tag_owners.clone();
+        Self { rules, services, subnets, routers: *routers, tag_owners, tests }
     }
 
     /// The change that turns `policy` into this draft; `None` if they are equal. A rule also counts
@@ -249,7 +264,10 @@ impl Draft {
         });
         let has_all = kept.len() == self.rules.len() && ended.is_empty();
         let subnets = (self.subnets != policy.subnets).then(|| subnets_proto(&self.subnets));
+        let tag_owners = (self.tag_owners != policy.tag_owners)
+            .then(|| Box::new(tag_owners_proto(&self.tag_owners, Term::to_string)));
         let changes = !has_all
+            || tag_owners.is_some()
             || services.is_some()
             || tests.is_some()
             || subnets.is_some()
@@ -262,6 +280,7 @@ impl Draft {
             tests,
             subnets,
             routers,
+            tag_owners,
             ..defaults
         })
     }

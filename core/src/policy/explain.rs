@@ -41,16 +41,17 @@ impl<'s> Machine<'s> {
         Self { node, groups: tenant.groups.values().filter(is_in).map(|group| group.id).collect() }
     }
 
-    fn matches(&self, term: &Term, other: &Subject<'_>) -> bool {
+    fn matches(&self, term: &Term, other: &Subject<'_>, is_same_user: bool) -> bool {
         let node = self.node;
         match term {
             Term::Any => true,
             Term::SameCvlan => node.cvlan == other.cvlan,
-            Term::SameUser => node.owner.is_some() && node.owner == other.owner(),
+            Term::SameUser => is_same_user,
             Term::Cvlan(id) => node.cvlan == *id,
             Term::Group(id) => self.groups.binary_search(id).is_ok(),
             Term::Tag(tag) => node.tags.iter().any(|matches| **matches == **tag),
             Term::User(id) => node.owner == Some(*id),
+            Term::Personal => node.is_personal(),
             Term::Node(id) => node.id == *id,
             Term::Network(IpNet::V4(net)) => net.contains(&node.ipv4),
             Term::Network(IpNet::V6(net)) => {
@@ -101,8 +102,9 @@ impl<'s> Subject<'s> {
         self.machine.as_ref().map(|machine| machine.node)
     }
 
+    /// An external address has no owner, even if its router has one.
     fn owner(&self) -> Option<UserId> {
-        self.machine.as_ref()?.node.owner
+        self.machine.as_ref().filter(|_| self.external.is_none())?.node.owner
     }
 
     /// Returns true if the selector matches. An external address inherits the selectors of
@@ -126,7 +128,9 @@ impl<'s> Subject<'s> {
                 })
             }
             _ => machine.is_some_and(|machine| {
-                !terms.is_empty() && terms.iter().all(|term| machine.matches(term, other))
+                let is_same_user = self.owner().is_some() && self.owner() == other.owner();
+                !terms.is_empty()
+                    && terms.iter().all(|term| machine.matches(term, other, is_same_user))
             }),
         }
     }

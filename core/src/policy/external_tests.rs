@@ -19,7 +19,7 @@ use crate::policy::topology::Topology;
 use crate::rng::Rng;
 use crate::route::RouteCommand;
 use crate::state::{Status, TenantState};
-use crate::testing::{World, cvlan_create, given, machine, node, node_create, tenant};
+use crate::testing::{World, cvlan_create, given, machine, node, node_create, tenant, user};
 use cvlan_proto::v1;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -33,7 +33,8 @@ const SUBNETS: &str = "192.168.1.0/24 192.168.1.77/32 192.168.0.0/22 8.8.8.0/24 
 const SAMPLES: &str = "192.168.9.1 192.168.0.1 192.168.1.1 192.168.1.77 192.168.1.200 203.0.113.1 \
                        8.8.8.8 1.1.1.1 10.9.9.9 fd99::1 fd99:0:0:1::1 2606:4700::1";
 const SOURCES: &str = "any any same-cvlan cvlan:net tag:t0 tag:t0 tag:t1 node:n1 node:n2 tag:t0+tag:t1 \
-                       10.0.0.0/30 subnet:lan subnet:192.168.1.77 subnet:192.168.0.0/22+cvlan:net";
+                       10.0.0.0/30 subnet:lan subnet:192.168.1.77 subnet:192.168.0.0/22+cvlan:net \
+                       same-user same-user is:personal";
 
 fn pick<'t>(rng: &mut Rng, words: &'t str) -> &'t str {
     let words: Vec<&str> = words.split_whitespace().collect();
@@ -83,7 +84,8 @@ pub(super) fn add_route(w: &mut World, prefix: &str, via: u128, inbound: bool) {
 fn retag(w: &mut World, n: u64, rng: &mut Rng) {
     let tenant_state = w.state.tenant_mut(tenant(1)).unwrap();
     let tags: Vec<String> = (0..2).filter(|_| rng.one_in(2)).map(|tag| format!("t{tag}")).collect();
-    Arc::make_mut(tenant_state.nodes.get_mut(&node(n.into())).unwrap()).tags = tags.into();
+    let node = Arc::make_mut(tenant_state.nodes.get_mut(&node(n.into())).unwrap());
+    (node.tags, node.owner) = (tags.into(), (!rng.one_in(4)).then(|| user(rng.below(2).into())));
 }
 
 fn random_world(base: &World, rng: &mut Rng) -> World {

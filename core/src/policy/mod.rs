@@ -6,6 +6,7 @@
 //!                                                                        ├─ classes   all machines and segments: reach, check, preview, compare
 //!                                                                        └─ access    the rules that machines enforce
 //!                                                                             ├─ external   the class of an address behind a router
+//!                                                                             ├─ same_user  the rules for one owner's machines
 //!                                                                             └─ compiled   with routes; fallback for earlier agents
 //!                                                                                  └─ visibility   which peers a machine receives
 //! ```
@@ -36,12 +37,15 @@ pub mod reach;
 pub mod replace;
 pub(crate) mod rollback;
 pub mod rule;
+pub mod same_user;
 pub mod segments;
 pub mod selector;
 pub mod separate;
 mod shorthand;
 pub mod size;
 pub mod subnet;
+pub mod tag_owner_map;
+pub mod tag_owners;
 pub(crate) mod tenant;
 pub mod topology;
 pub mod unmatched;
@@ -51,6 +55,8 @@ pub(crate) mod visibility;
 mod external_tests;
 #[cfg(test)]
 mod guard_tests;
+#[cfg(test)]
+mod owner_tests;
 #[cfg(test)]
 pub(crate) mod testing;
 #[cfg(test)]

@@ -10,6 +10,7 @@ use crate::policy::enforcement;
 use crate::policy::rule::{Policy, services_proto};
 use crate::policy::selector::{Selector, Term};
 use crate::policy::subnet::{parse_prefix, subnets_proto};
+use crate::policy::tag_owner_map::tag_owners_proto;
 use crate::state::{Node, State, TenantState};
 use cvlan_proto::v1;
 use ipnet::IpNet;
@@ -17,7 +18,7 @@ use std::str::FromStr;
 
 /// Syntax help for error messages.
 const SELECTOR_HELP: &str = "use group:NAME, tag:NAME, node:NAME, cvlan:NAME, user:NAME, 10.0.0.0/8, subnet:NAME, \
-     subnet:192.168.1.0/24, internet, any, same-cvlan or same-user";
+     subnet:192.168.1.0/24, internet, is:personal, any, same-cvlan or same-user";
 /// Maximum number of warnings about networks that are outside every CVLAN.
 const NETWORK_WARNINGS_MAX: usize = 10;
 /// Maximum number of terms that `+` may join.
@@ -72,6 +73,7 @@ impl Names<'_> {
             "group" => self.tenant.group_find(name).map(|group| Term::Group(group.id)),
             "node" => self.node(name)?.map(|node| Term::Node(node.id)),
             "user" => self.user(name)?.map(Term::User),
+            "is" if name == "personal" => return Ok(Term::Personal),
             "subnet" => {
                 if let Some(prefix) = parse_prefix(name) {
                     return prefix.map(Term::Prefix);
@@ -121,9 +123,8 @@ impl Names<'_> {
     /// Parses a term with an ID, if the policy already contains it.
     fn existing_term(&self, text: &str) -> Option<Term> {
         let term = Term::from_str(text).ok()?;
-        let rules = self.policy.rules.values().map(|rule| &rule.pairs);
-        let mut all = rules.chain(self.policy.tests.iter().map(|test| &test.pairs));
-        all.any(|pairs| pairs.terms().any(|existing| *existing == term)).then_some(term)
+        let exists = self.policy.terms().any(|existing| *existing == term);
+        exists.then_some(term)
     }
 
     /// Formats a term with its resource's current name. A deleted resource keeps its ID.
@@ -134,7 +135,7 @@ impl Names<'_> {
             Term::Node(id) => self.node_name(*id).map(|name| format!("node:{name}")),
             Term::User(id) => self.user_name(*id).map(|name| format!("user:{name}")),
             Term::Any | Term::SameCvlan | Term::SameUser | Term::Tag(_) | Term::Network(_) => None,
-            Term::Subnet(_) | Term::Prefix(_) | Term::Internet => None,
+            Term::Subnet(_) | Term::Prefix(_) | Term::Internet | Term::Personal => None,
         };
         name.unwrap_or_else(|| term.to_string())
     }
@@ -160,6 +161,8 @@ impl Names<'_> {
             confirm_by: policy.pending.as_ref().map(|unconfirmed| timestamp(unconfirmed.until_ms)),
             subnets: (!policy.subnets.is_empty()).then(|| subnets_proto(&policy.subnets)),
             routers: policy.routers.unless_default(),
+            tag_owners: (!policy.tag_owners.is_empty())
+                .then(|| tag_owners_proto(&policy.tag_owners, term)),
             ..v1::Policy::default()
         }
     }

@@ -59,6 +59,7 @@ impl<'r> Replacement<'r> {
         let sections = [
             ("overwrite the services", before.services != after.services),
             ("overwrite the subnets", before.subnets != after.subnets),
+            ("overwrite the tag owners", before.tag_owners != after.tag_owners),
             ("overwrite the tests", before.tests != after.tests),
             ("switch the routers mode", before.routers != after.routers),
         ];

@@ -8,6 +8,7 @@ use crate::id::Seq;
 use crate::policy::port::Ports;
 use crate::policy::selector::{End, Pairs, Selector, Term};
 use crate::policy::subnet::{Routers, Subnets, subnets_from_proto, subnets_proto};
+use crate::policy::tag_owner_map::{TagOwners, tag_owners_from_proto, tag_owners_proto};
 use cvlan_proto::v1;
 use imbl::OrdMap;
 use ipnet::IpNet;
@@ -158,6 +159,8 @@ pub struct Policy {
     pub subnets: Arc<Subnets>,
     /// Whether a router's selectors include the addresses behind it.
     pub routers: Routers,
+    /// By tag.
+    pub tag_owners: Arc<TagOwners>,
     /// In the order given.
     pub tests: Arc<[Test]>,
     /// The highest number that a rule ever had.
@@ -207,6 +210,7 @@ impl Policy {
             services: Arc::default(),
             subnets: Arc::default(),
             routers: Routers::default(),
+            tag_owners: Arc::default(),
             tests: Arc::default(),
             last_number: 0,
             next_expiry_ms: None,
@@ -263,6 +267,13 @@ impl Policy {
             || self.tests.iter().any(|test| test.expect == Effect::Deny) && self.uses_addresses()
     }
 
+    /// All terms of the rules, tests and tag owners.
+    pub(crate) fn terms(&self) -> impl Iterator<Item = &Term> {
+        let rules = self.rules.values().map(|rule| &rule.pairs);
+        let pairs = rules.chain(self.tests.iter().map(|test| &test.pairs));
+        pairs.flat_map(Pairs::terms).chain(self.tag_owners.values().flatten())
+    }
+
     /// The policy after a change. A tenant's first change contains all rules.
     pub fn with(&self, change: &v1::PolicyChanged) -> Self {
         let is_first_change = self.revision == Seq(0) && *change != v1::PolicyChanged::default();
@@ -308,6 +319,9 @@ impl Policy {
         if let Some(routers) = routers {
             self.routers = Routers::parse(routers).unwrap_or(Routers::Separate);
         }
+        if let Some(tag_owners) = &change.tag_owners {
+            self.tag_owners = Arc::new(tag_owners_from_proto(tag_owners));
+        }
         self.next_expiry_ms = self.rules.values().filter_map(|rule| rule.until_ms).min();
     }
 
@@ -326,19 +340,22 @@ impl Policy {
             }),
             subnets: (!self.subnets.is_empty()).then(|| subnets_proto(&self.subnets)),
             routers: self.routers.unless_default(),
+            tag_owners: (!self.tag_owners.is_empty())
+                .then(|| Box::new(tag_owners_proto(&self.tag_owners, Term::to_string))),
             ..v1::PolicyChanged::default()
         }
     }
 }
 
-/// Whether a change has subnets, the internet or the `routers` setting, which need feature level 8.
-pub fn has_external(change: &v1::PolicyChanged) -> bool {
+/// Whether a change has subnets, the internet, `is:personal`, the `routers` setting or tag owners.
+pub fn needs_level_8(change: &v1::PolicyChanged) -> bool {
     let rules = change.added.iter().filter_map(|added| added.rule.as_ref());
     let tests = change.tests.iter().flat_map(|tests| &tests.items);
     let mut pairs = rules.map(|rule| Rule::of(rule).pairs).chain(tests.map(|t| Test::of(t).pairs));
     change.subnets.is_some()
         || change.routers.is_some()
-        || pairs.any(|pairs| pairs.terms().any(Term::is_external))
+        || change.tag_owners.is_some()
+        || pairs.any(|pairs| pairs.terms().any(|it| it.is_external() || *it == Term::Personal))
 }
 
 /// Converts services to the form used by the API and the log, sorted by name.

@@ -24,6 +24,8 @@ pub enum Term {
     Tag(Arc<str>),
     /// Machines of this owner.
     User(UserId),
+    /// Machines that have an owner and no tags.
+    Personal,
     /// This machine.
     Node(NodeId),
     /// Machines with an address in this network.
@@ -53,6 +55,7 @@ impl fmt::Display for Term {
             Self::Group(id) => write!(f, "group:{id}"),
             Self::Tag(tag) => write!(f, "tag:{tag}"),
             Self::User(id) => write!(f, "user:{id}"),
+            Self::Personal => f.write_str("is:personal"),
             Self::Node(id) => write!(f, "node:{id}"),
             Self::Network(net) => write!(f, "{net}"),
             Self::Subnet(name) => write!(f, "subnet:{name}"),
@@ -86,6 +89,7 @@ impl FromStr for Term {
             Some(("group", text)) => Self::Group(id(text)?),
             Some(("tag", text)) => Self::Tag(text.into()),
             Some(("user", text)) => Self::User(id(text)?),
+            Some(("is", "personal")) => Self::Personal,
             Some(("node", text)) => Self::Node(id(text)?),
             _ => return Err(InvalidTerm),
         })
@@ -167,6 +171,7 @@ mod tests {
             Term::Group(GroupId(id)),
             Term::Tag("db".into()),
             Term::User(UserId(id)),
+            Term::Personal,
             Term::Node(NodeId(id)),
             Term::Network("10.20.0.0/28".parse().unwrap()),
             Term::Network("fd00::/64".parse().unwrap()),

@@ -3,6 +3,7 @@
 use crate::policy::rule::{Policy, Rule, Services, Test, services_proto};
 use crate::policy::selector::Term;
 use crate::policy::subnet::{Subnets, subnets_proto};
+use crate::policy::tag_owner_map::{TagOwners, tag_owners_proto};
 use cvlan_proto::Message;
 use std::sync::Arc;
 
@@ -46,11 +47,17 @@ impl Size {
         size
     }
 
+    pub(crate) fn with_tag_owners(self, tag_owners: &TagOwners) -> Self {
+        let bytes = self.bytes + tag_owners_proto(tag_owners, Term::to_string).encoded_len();
+        Self { bytes, ..self }
+    }
+
     /// Rejects a policy above a limit. An earlier version may have stored a larger one, which may
     /// still shrink.
     pub(crate) fn check(&self, current: &Policy) -> Result<(), String> {
-        let Policy { rules, services, subnets, tests, .. } = current;
-        let before = || Size::measure(rules.values(), services, subnets, tests);
+        let Policy { rules, services, subnets, tag_owners, tests, .. } = current;
+        let before =
+            || Size::measure(rules.values(), services, subnets, tests).with_tag_owners(tag_owners);
         let Self { bytes, ports } = *self;
         if bytes > POLICY_BYTES_MAX && bytes > before().bytes {
             return Err(format!(

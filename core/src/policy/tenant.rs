@@ -1,12 +1,13 @@
 //! How a tenant's policy bears on its other resources.
 
-use crate::id::{CvlanId, NodeId, Seq};
+use crate::id::{CvlanId, NodeId, Seq, UserId};
 use crate::nouns::route::choice::{note_routes_changed, record_peer_change};
 use crate::policy::rule::Policy;
 use crate::policy::selector::{Pairs, Term};
 use crate::rejection::Rejection;
-use crate::state::{Group, TenantState};
+use crate::state::{Group, Node, TenantState};
 use cvlan_proto::v1::{Event, event::Body};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl TenantState {
@@ -21,7 +22,14 @@ impl TenantState {
     }
 }
 
-/// Handles changed tags or groups of these machines. Their peers are notified, and they get a full
+impl Node {
+    /// Whether the selector `is:personal` matches it.
+    pub(crate) fn is_personal(&self) -> bool {
+        self.owner.is_some() && self.tags.is_empty()
+    }
+}
+
+/// Handles changed tags, groups or owners of these machines. Their peers are notified, and they get a full
 /// map because their visibility may have changed.
 pub(crate) fn relabel(tenant: &mut TenantState, nodes: &[NodeId], now: Seq) {
     if tenant.rules().is_none() {
@@ -42,6 +50,13 @@ pub(crate) fn relabel(tenant: &mut TenantState, nodes: &[NodeId], now: Seq) {
     }
 }
 
+/// Handles changed groups of these users, which their machines share.
+pub(crate) fn relabel_owned(tenant: &mut TenantState, users: &BTreeSet<UserId>, now: Seq) {
+    let owned = users.iter().flat_map(|user| tenant.nodes_owned_by(*user));
+    let owned: Vec<NodeId> = owned.map(|node| node.id).collect();
+    relabel(tenant, &owned, now);
+}
+
 /// The CVLANs whose agents may get different rules or peers from this event.
 pub(crate) fn scopes_affected_by_rules(tenant: &TenantState, event: &Event) -> Vec<CvlanId> {
     let is_about_rules = matches!(event.body, Some(Body::Policy(_) | Body::Group(_)));
@@ -51,7 +66,7 @@ pub(crate) fn scopes_affected_by_rules(tenant: &TenantState, event: &Event) -> V
     tenant.cvlans.keys().copied().collect()
 }
 
-/// Rejects deleting a group that rules or tests refer to.
+/// Rejects deleting a group that rules, tests or tag owners refer to.
 pub(crate) fn check_group_unused(tenant: &TenantState, group: &Group) -> Result<(), Rejection> {
     let Some(policy) = &tenant.policy else { return Ok(()) };
     let refers_to_group = |pairs: &Pairs| pairs.terms().any(|term| *term == Term::Group(group.id));
@@ -63,7 +78,10 @@ pub(crate) fn check_group_unused(tenant: &TenantState, group: &Group) -> Result<
         let rules = rules.map(|rule| format!("rule {}", rule.name));
         let tests =
             policy.tests.iter().enumerate().filter(|(_, test)| refers_to_group(&test.pairs));
-        rules.chain(tests.map(|(at, _)| format!("test {}", at + 1)))
+        let tags = policy.tag_owners.iter();
+        let tags = tags.filter(|(_, owners)| owners.contains(&Term::Group(group.id)));
+        let tags = tags.map(|(tag, _)| format!("the owners of tag {tag}"));
+        rules.chain(tests.map(|(at, _)| format!("test {}", at + 1))).chain(tags)
     });
     let Some(first) = references.next() else { return Ok(()) };
     let more = match references.count() {

@@ -4,10 +4,11 @@
 use crate::Command;
 use crate::group::{Group, GroupCommand};
 use crate::id::{Epoch, GroupId, NodeId, Seq};
-use crate::node::NodeCommand;
+use crate::node::{NodeCommand, Reached};
 use crate::policy::PolicyCommand;
-use crate::policy::access::{Access, Evaluation, compile_rules, labels};
+use crate::policy::access::{Access, Evaluation, labels};
 use crate::policy::check::check;
+use crate::policy::compiled::Compiled;
 use crate::policy::draft::Draft;
 use crate::policy::explain::{Subject, explain};
 use crate::policy::names::Names;
@@ -15,13 +16,14 @@ use crate::policy::port::{Port, Ports};
 use crate::policy::preview::preview;
 use crate::policy::reach::{Direction, Endpoint, OpenPorts, reach};
 use crate::policy::rule::{Effect, Policy, Rule};
+use crate::policy::visibility::{PeerVisibility, Viewer};
 use crate::rng::Rng;
 use crate::state::{Node, State, TenantState};
 use crate::sync::network_map::{GATEWAYS, LABELS, POLICY};
 use crate::sync::{COALESCE_MS, Output, Session, View};
 use crate::testing::{World, cvlan_create, given, node, node_create, tenant, user, user_create};
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use uuid::Uuid;
@@ -62,6 +64,7 @@ fn shuffle(state: &mut State, rng: &mut Rng) {
                 description: "".into(),
                 nodes: ids.iter().filter(|_| rng.one_in(4)).copied().collect(),
                 users: (1..=3).filter(|_| rng.one_in(4)).map(user).collect(),
+                source: None,
                 created_ms: 0,
                 updated_ms: 0,
                 revision: crate::id::Seq(1),
@@ -76,10 +79,12 @@ fn some(rng: &mut Rng, of: &[&str], max: u64) -> Vec<String> {
 }
 
 fn selectors(rng: &mut Rng) -> Vec<String> {
-    const TERMS: [&str; 14] = [
+    const TERMS: [&str; 16] = [
         "any",
         "same-cvlan",
         "same-user",
+        "same-user",
+        "is:personal",
         "cvlan:net",
         "cvlan:lab",
         "group:g0",
@@ -256,46 +261,58 @@ fn agents_evaluate_a_thousand_random_policies_like_explain() {
     for seed in 0..1000 {
         let mut state = base.clone();
         shuffle(&mut state, &mut rng);
-        let tenant_state = state.tenant_mut(tenant(1)).unwrap();
-        for id in tenant_state.nodes.keys().copied().collect::<Vec<_>>() {
-            // As in every log.
-            tenant_state.nodes.get_mut(&id).map(Arc::make_mut).unwrap().owner = None;
-        }
         let tenant = &state.tenants[&tenant(1)];
         let policy = Policy::default();
         let names = Names { state: &state, tenant, policy: &policy, shows_users: true };
         let change = Draft::of(&names, &request(&mut rng), 0).unwrap().change(&policy);
         let policy = change.map_or(policy.clone(), |change| policy.with(&change));
         let now_ms = [500, 1000][seed % 2];
-        for cvlan in tenant.cvlans.keys() {
-            let access = Access::read(&compile_rules(&policy, *cvlan), now_ms);
-            let sides = |node: &Arc<Node>| {
-                let addresses = [Some(IpAddr::V4(node.ipv4)), node.ipv6.map(IpAddr::V6)];
-                let addresses: Vec<IpAddr> = addresses.into_iter().flatten().collect();
-                access.sides(&access.class(node.id, &addresses, &labels(tenant, node)))
+        for cvlan in tenant.cvlans.values() {
+            let compiled = Arc::new(Compiled::of(tenant, cvlan, &policy));
+            let here: Vec<&Node> = cvlan.scope.nodes().map(|id| &*tenant.nodes[&id]).collect();
+            let filter = |node: &Node| {
+                let sent = compiled.access_rules(tenant, node, seed % 4 < 2);
+                let access = Access::from_rules(&sent, &BTreeSet::new(), now_ms);
+                let sides = |node: &&Node| {
+                    let addresses = [Some(IpAddr::V4(node.ipv4)), node.ipv6.map(IpAddr::V6)];
+                    let addresses: Vec<IpAddr> = addresses.into_iter().flatten().collect();
+                    access.sides(&access.class(node.id, &addresses, &labels(tenant, node)))
+                };
+                let sides: Vec<_> = here.iter().map(sides).collect();
+                (access, sides)
             };
-            let here = tenant.nodes.values().filter(|node| node.cvlan == *cvlan);
-            let here: Vec<_> = here.map(|node| (Subject::new(tenant, node), sides(node))).collect();
-            for ((a, from), (b, to)) in here.iter().flat_map(|a| here.iter().map(move |b| (a, b))) {
-                if a.node().unwrap().id == b.node().unwrap().id {
-                    continue;
-                }
-                let open = explain(&policy, a, b, now_ms).open;
-                for port in PROBE_PORTS {
-                    let is_open = matches!(access.evaluate(from, to, port), Evaluation::Open(_));
-                    let (a, b) = (&a.node().unwrap().name, &b.node().unwrap().name);
+            let gateway = filter(&Node { reached: Reached::AsGateway, ..here[0].clone() });
+            let filters: Vec<_> = here.iter().map(|node| filter(node)).collect();
+            let visibility =
+                PeerVisibility::of((tenant, cvlan), compiled.clone(), Viewer::Filtering);
+            let subjects: Vec<_> = here.iter().map(|node| Subject::new(tenant, node)).collect();
+            let open =
+                |a: usize, b: usize, at| explain(&policy, &subjects[a], &subjects[b], at).open;
+            let pairs = (0..here.len()).flat_map(|a| (0..here.len()).map(move |b| (a, b)));
+            for (a, b) in pairs.filter(|(a, b)| a != b) {
+                // An expired rule counts for visibility until an event removes it.
+                let sees = !(open(a, b, 0).is_empty() && open(b, a, 0).is_empty());
+                assert_eq!(visibility.sees(here[a].id, here[b].id), sees, "seed {seed}");
+                let open = open(a, b, now_ms);
+                for (access, sides) in [&filters[a], &filters[b], &gateway] {
+                    let (from, to) = (&sides[a], &sides[b]);
+                    for port in PROBE_PORTS {
+                        let is_open =
+                            matches!(access.evaluate(from, to, port), Evaluation::Open(_));
+                        let (a, b) = (&here[a].name, &here[b].name);
+                        assert_eq!(
+                            is_open,
+                            open.contains(port),
+                            "seed {seed}: {a} to {b}, {port}: {policy:?}"
+                        );
+                        *(if is_open { &mut opened } else { &mut closed }) += 1;
+                    }
                     assert_eq!(
-                        is_open,
-                        open.contains(port),
-                        "seed {seed}: {a} to {b}, {port}: {policy:?}"
+                        access.allowing_rule(from, to).is_some(),
+                        !open.is_empty(),
+                        "seed {seed}"
                     );
-                    *(if is_open { &mut opened } else { &mut closed }) += 1;
                 }
-                assert_eq!(
-                    access.allowing_rule(from, to).is_some(),
-                    !open.is_empty(),
-                    "seed {seed}"
-                );
             }
         }
     }
@@ -304,15 +321,20 @@ fn agents_evaluate_a_thousand_random_policies_like_explain() {
 
 /// An agent's state.
 #[derive(Debug, Default, PartialEq)]
-struct Agent {
-    own: Option<v1::Self_>,
+pub(super) struct Agent {
+    pub(super) own: Option<v1::Self_>,
     peers: BTreeMap<String, v1::Peer>,
 }
 
 impl Agent {
     /// Applies a stream's pending messages. Returns the number of deltas, and of peers whose labels
     /// alone changed.
-    fn apply_stream(&mut self, session: &mut Session, now_ms: u64, w: &World) -> (usize, usize) {
+    pub(super) fn apply_stream(
+        &mut self,
+        session: &mut Session,
+        now_ms: u64,
+        w: &World,
+    ) -> (usize, usize) {
         let view = View { epoch: Epoch([1; 16]), seq: Seq(w.seq), state: &w.state };
         let by_id = |peer: v1::Peer| (peer.node_id.clone(), peer);
         let (mut deltas, mut relabelled) = (0, 0);
@@ -343,7 +365,7 @@ impl Agent {
     }
 }
 
-fn stream(id: NodeId, now_ms: u64) -> Session {
+pub(super) fn stream(id: NodeId, now_ms: u64) -> Session {
     let mut session = Session::new(id, now_ms);
     // Half of the agents filter packets.
     let count = if id.0.as_bytes()[15].is_multiple_of(2) { 1 } else { 3 };
@@ -355,7 +377,7 @@ fn stream(id: NodeId, now_ms: u64) -> Session {
 }
 
 #[test]
-fn deltas_match_the_full_map_after_rule_group_and_tag_changes() {
+fn deltas_match_the_full_map_after_rule_group_tag_and_owner_changes() {
     let (mut w, mut rng) = (empty_world(), Rng(13));
     let group = |n: u64| GroupId(Uuid::from_u128(0x8000 + u128::from(n)));
     for n in 0..3 {
@@ -367,7 +389,7 @@ fn deltas_match_the_full_map_after_rule_group_and_tag_changes() {
     let (mut deltas, mut relabelled, mut seen) = (0, 0, [0; 2]);
     for step in 1..=600 {
         let (tenant, id) = (tenant(1), node(1 + u128::from(rng.below(NODES as u64))));
-        let command = match rng.below(6) {
+        let command = match rng.below(8) {
             0 | 1 => {
                 let tenant_state = &w.state.tenants[&tenant];
                 let policy = tenant_state.policy();
@@ -393,6 +415,21 @@ fn deltas_match_the_full_map_after_rule_group_and_tag_changes() {
             3 => {
                 let tags = (0..3).filter(|_| rng.one_in(2)).map(|tag| format!("t{tag}")).collect();
                 Command::Node(NodeCommand::Tags { tenant, id, tags })
+            }
+            4 => {
+                let owner = Some(rng.below(3)).filter(|n| *n > 0).map(|n| user(n.into()).text());
+                let request = v1::NodeUpdateRequest {
+                    owner: Some(owner.unwrap_or_default()),
+                    ..Default::default()
+                };
+                Command::Node(NodeCommand::Change { tenant, id, request })
+            }
+            5 => {
+                let mut request = v1::GroupUpdateRequest::default();
+                let users =
+                    if rng.one_in(2) { &mut request.add_users } else { &mut request.remove_users };
+                users.push(user(1 + u128::from(rng.below(2))).text());
+                Command::Group(GroupCommand::Update { tenant, id: group(rng.below(3)), request })
             }
             _ => {
                 let endpoints = vec![format!("192.0.2.{}:1", rng.below(9))];

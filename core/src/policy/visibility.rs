@@ -7,10 +7,10 @@
 //! ```
 //! A router also represents the addresses behind it, in both directions.
 
-use crate::id::{CvlanId, Epoch, NodeId, Seq};
+use crate::id::{CvlanId, Epoch, NodeId, Seq, UserId};
 use crate::policy::access::{Access, Class, Sides};
 use crate::policy::classes::Bits;
-use crate::policy::compiled::Compiled;
+use crate::policy::compiled::{Compiled, RuleSet};
 use crate::policy::rule::Policy;
 use crate::state::{CvlanState, TenantState};
 use parking_lot::Mutex;
@@ -87,6 +87,8 @@ pub struct PeerVisibility {
     /// Each machine, by id, with its index in `members`.
     nodes: Vec<(NodeId, usize)>,
     members: Vec<Member>,
+    /// If the rules compare owners: each machine's owner, and the index that applies towards that owner's other machines.
+    owned: BTreeMap<NodeId, (UserId, usize)>,
 }
 
 impl PeerVisibility {
@@ -98,22 +100,29 @@ impl PeerVisibility {
     ) -> Self {
         let rules = compiled.exact();
         let mut indexes = BTreeMap::<(Class, Option<NodeId>), usize>::new();
-        let mut members = Vec::new();
+        let (mut members, mut owned) = (Vec::new(), BTreeMap::new());
         let cvlan_nodes = cvlan.scope.nodes().filter_map(|id| tenant.nodes.get(&id));
         let mut nodes: Vec<(NodeId, usize)> = cvlan_nodes
             .map(|node| {
                 let carried = compiled.carried(node.id);
-                let key = (rules.class(tenant, node), carried.map(|_| node.id));
-                let index = *indexes.entry(key).or_insert_with_key(|(class, _)| {
-                    let own = rules.access.sides(class);
-                    members.push(Member::new(own, carried.cloned().unwrap_or_default()));
-                    members.len() - 1
-                });
-                (node.id, index)
+                let mut index_of = |class: Class| {
+                    let key = (class, carried.map(|_| node.id));
+                    *indexes.entry(key).or_insert_with_key(|(class, _)| {
+                        let own = rules.access.sides(class);
+                        members.push(Member::new(own, carried.cloned().unwrap_or_default()));
+                        members.len() - 1
+                    })
+                };
+                let class = rules.class(tenant, node);
+                if let Some(owner) = node.owner.filter(|_| compiled.compares_owners()) {
+                    let index = index_of(RuleSet::class_with_common_owner(&class));
+                    owned.insert(node.id, (owner, index));
+                }
+                (node.id, index_of(class))
             })
             .collect();
         nodes.sort_unstable();
-        Self { compiled, viewer, nodes, members }
+        Self { compiled, viewer, nodes, members, owned }
     }
 
     fn member(&self, node: NodeId) -> Option<&Member> {
@@ -121,10 +130,19 @@ impl PeerVisibility {
         self.members.get(self.nodes.get(at)?.1)
     }
 
+    /// Whether two machines of one owner see each other; `None` for all other pairs.
+    fn sees_own(&self, one: NodeId, other: NodeId) -> Option<bool> {
+        let (owner, one) = self.owned.get(&one)?;
+        let (_, other) = self.owned.get(&other).filter(|(other, _)| other == owner)?;
+        Some(self.members.get(*one)?.sees(self.members.get(*other)?, self))
+    }
+
     /// Returns true if any traffic is allowed between the two.
     pub(crate) fn sees(&self, one: NodeId, other: NodeId) -> bool {
-        let both = self.member(one).zip(self.member(other));
-        both.is_some_and(|(one, other)| one.sees(other, self))
+        self.sees_own(one, other).unwrap_or_else(|| {
+            let both = self.member(one).zip(self.member(other));
+            both.is_some_and(|(one, other)| one.sees(other, self))
+        })
     }
 
     /// The machines that are visible to `node` in only one of the two; true if that is `self`.
@@ -139,9 +157,10 @@ impl PeerVisibility {
         let mut others = previous.nodes.iter().peekable();
         let differs = self.nodes.iter().filter(|(id, _)| *id != node).filter_map(|(id, index)| {
             while others.next_if(|(other, _)| other < id).is_some() {}
-            let (_, previous) = others.next_if(|(other, _)| other == id)?;
-            let is_visible = seen_now.get(*index).copied().unwrap_or_default();
-            let was_visible = seen_before.get(*previous).copied().unwrap_or_default();
+            let (_, earlier) = others.next_if(|(other, _)| other == id)?;
+            let is_visible = self.sees_own(node, *id).or(seen_now.get(*index).copied());
+            let was_visible = previous.sees_own(node, *id).or(seen_before.get(*earlier).copied());
+            let (is_visible, was_visible) = (is_visible == Some(true), was_visible == Some(true));
             (is_visible != was_visible).then_some((*id, is_visible))
         });
         differs.collect()
@@ -150,7 +169,7 @@ impl PeerVisibility {
 
 /// The inputs of [`Compiled`]: the log, the CVLAN, and the revisions of its rules and routes.
 type RulesKey = (Epoch, CvlanId, Seq, Seq);
-/// The inputs of a [`PeerVisibility`]: its rules, the last edit of groups and tags, the set of machines, and the viewer.
+/// The inputs of a [`PeerVisibility`]: its rules, the last edit of groups, tags and owners, the set of machines, and the viewer.
 type Key = (RulesKey, Seq, (usize, Seq), Viewer);
 
 /// A cache of recent results, shared by all streams of a controller.

@@ -4,7 +4,9 @@ use super::parts::{
     Parts, Rendered, clauses, count, described, join, named, parts, quote, renamed, resource,
     sentence, short_id, time,
 };
-use cvlan_proto::v1::{api_key_event, group_event, tenant_event, token_event, user_event};
+use cvlan_proto::v1::{
+    api_key_event, group_event, provider_event, tenant_event, token_event, user_event,
+};
 
 /// Maximum number of API keys or group members that a sentence names.
 const NAMED_MAX: usize = 5;
@@ -30,14 +32,64 @@ pub(super) fn user(kind: &user_event::Kind) -> Rendered {
     match kind {
         Kind::Created(e) => {
             let user = named("user", &e.user_id, &e.name);
-            sentence!(Add, "user ", user, format!(" created with the role {}", e.role))
+            let provider =
+                e.identity.as_ref().map(|it| parts![" for ", provider_name(&it.provider_id)]);
+            let role = format!(" created with the role {}", e.role);
+            sentence!(Add, "user ", user, role, provider.unwrap_or_default())
         }
         Kind::PasswordChanged(e) => sentence!(Change, subject(&e.user_id), " has a new password"),
         Kind::RoleChanged(e) => {
             sentence!(Change, subject(&e.user_id), format!(" was given the role {}", e.role))
         }
+        Kind::Linked(e) => {
+            let provider = e.identity.as_ref().map_or("", |identity| &identity.provider_id);
+            sentence!(Change, subject(&e.user_id), " linked to ", provider_name(provider))
+        }
+        Kind::Provisioned(e) if e.deleted => {
+            sentence!(Remove, subject(&e.user_id), " deleted at the identity provider")
+        }
+        Kind::Provisioned(e) => {
+            sentence!(Change, subject(&e.user_id), " updated by the identity provider")
+        }
+        Kind::Disabled(e) => sentence!(Remove, subject(&e.user_id), " disabled"),
+        Kind::Enabled(e) => sentence!(Change, subject(&e.user_id), " enabled"),
         Kind::SessionEnded(e) => sentence!(Quiet, subject(&e.user_id), " logged out"),
         Kind::Deleted(e) => sentence!(Remove, subject(&e.user_id), " deleted"),
+    }
+}
+
+fn provider_name(id: &str) -> Parts {
+    parts!["provider ", resource("provider", id)]
+}
+
+pub(super) fn provider(kind: &provider_event::Kind) -> Rendered {
+    use provider_event::Kind;
+    match kind {
+        Kind::Created(e) => {
+            let provider = named("provider", &e.provider_id, &e.name);
+            sentence!(Add, "provider ", provider, " created for the issuer ", quote(&e.issuer))
+        }
+        Kind::Updated(e) => sentence!(Change, provider_name(&e.provider_id), " has new settings"),
+        Kind::Deleted(e) => sentence!(Remove, provider_name(&e.provider_id), " deleted"),
+    }
+}
+
+pub(super) fn totp(kind: &cvlan_proto::v1::totp_event::Kind) -> Rendered {
+    use cvlan_proto::v1::totp_event::Kind;
+    let subject = |id: &str| parts!["user ", resource("user", id)];
+    match kind {
+        Kind::Enabled(e) => sentence!(Change, subject(&e.user_id), " enabled TOTP"),
+        Kind::Disabled(e) => sentence!(Change, subject(&e.user_id), " no longer has TOTP"),
+        Kind::Used(e) if e.recovery_code > 0 => {
+            sentence!(Change, subject(&e.user_id), " used a recovery code")
+        }
+        Kind::Used(e) => sentence!(Quiet, subject(&e.user_id), " used a TOTP code"),
+        Kind::RequirementChanged(e) if e.roles.is_empty() => {
+            sentence!(Change, "TOTP is no longer required")
+        }
+        Kind::RequirementChanged(e) => {
+            sentence!(Change, format!("TOTP is required for {}", e.roles.join(", ")))
+        }
     }
 }
 
@@ -45,6 +97,14 @@ pub(super) fn api_key(kind: &api_key_event::Kind) -> Rendered {
     use api_key_event::Kind;
     match kind {
         Kind::Created(e) => {
+            if let Some(trust) = &e.trust {
+                let grant = match trust.cvlan_id.is_empty() {
+                    true => format!("the role {}", e.role),
+                    false => "registration tokens".to_owned(),
+                };
+                let terms = format!(" created, which gives {grant} to jobs of {}", trust.issuer);
+                return sentence!(Add, "trust ", named("api_key", &e.api_key_id, &e.name), terms);
+            }
             let terms = format!(" created with the role {}, until {}", e.role, time(e.expires_at));
             sentence!(Add, "API key ", named("api_key", &e.api_key_id, &e.name), terms)
         }
@@ -93,6 +153,15 @@ pub(super) fn group(kind: &group_event::Kind) -> Rendered {
             let changes = clauses([
                 renamed(e.name.as_deref()),
                 described(e.description.as_deref()),
+                e.source.as_ref().map(|source| match source.provider_id.as_str() {
+                    "" => parts!["no longer gets its users from a provider"],
+                    id => parts![
+                        "gets its users from ",
+                        quote(&source.value),
+                        " at ",
+                        provider_name(id)
+                    ],
+                }),
                 group_members("gained", &e.added_node_ids, &e.added_user_ids),
                 group_members("lost", &e.removed_node_ids, &e.removed_user_ids),
             ]);

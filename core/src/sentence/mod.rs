@@ -50,6 +50,8 @@ fn render_body(body: &Body, rules: &EarlierRules) -> Option<Rendered> {
         Body::Vrouter(e) => cluster::vrouter(e.kind.as_ref()?),
         Body::Tenant(e) => access::tenant(e.kind.as_ref()?),
         Body::User(e) => access::user(e.kind.as_ref()?),
+        Body::Provider(e) => access::provider(e.kind.as_ref()?),
+        Body::Totp(e) => access::totp(e.kind.as_ref()?),
         Body::ApiKey(e) => access::api_key(e.kind.as_ref()?),
         Body::Token(e) => access::token(e.kind.as_ref()?),
         Body::Group(e) => access::group(e.kind.as_ref()?),

@@ -8,7 +8,8 @@ use super::policy::{EarlierRules, ended_rules_shown};
 use super::{render, render_with};
 use crate::event::tenant_of;
 use crate::id::{
-    ApiKeyId, CvlanId, GroupId, MemberId, NodeId, RouteId, Seq, SiteId, TenantId, UserId, VRouterId,
+    ApiKeyId, CvlanId, GroupId, MemberId, NodeId, ProviderId, RouteId, Seq, SiteId, TenantId,
+    UserId, VRouterId,
 };
 use crate::state::State;
 use cvlan_proto::v1::{self, Event, Sentence, SentencePart, event::Body};
@@ -71,6 +72,9 @@ pub fn name_in(event: &Event) -> Option<(Uuid, &str)> {
         Body::User(v1::UserEvent { kind: Some(user_event::Kind::Created(e)) }) => {
             (&e.user_id, &e.name)
         }
+        Body::Provider(v1::ProviderEvent { kind: Some(v1::provider_event::Kind::Created(e)) }) => {
+            (&e.provider_id, &e.name)
+        }
         Body::ApiKey(v1::ApiKeyEvent { kind: Some(api_key_event::Kind::Created(e)) }) => {
             (&e.api_key_id, &e.name)
         }
@@ -124,6 +128,7 @@ fn find(state: &State, tenant: TenantId, id: Uuid) -> Option<(Entry, Option<Seq>
             state.tenants.get(&TenantId(id)).map(|it| found(it.record.id, &it.record.slug, None))
         })
         .or_else(|| state.users.get(&UserId(id)).map(|it| found(it.tenant, &it.name, None)))
+        .or_else(|| state.providers.get(&ProviderId(id)).map(|it| found(it.tenant, &it.name, None)))
         .or_else(|| state.api_keys.get(ApiKeyId(id)).map(|it| found(it.tenant, &it.name, None)))
         .or_else(|| state.vrouters.get(&VRouterId(id)).map(|it| found(cluster, &it.name, None)))
         .or_else(|| member.map(|it| found(cluster, &it.name, None)))

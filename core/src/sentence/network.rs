@@ -2,7 +2,7 @@
 
 use super::parts::{
     Parts, Rendered, clauses, count, described, join, list, named, parts, renamed, resource,
-    sentence,
+    sentence, time,
 };
 use cvlan_proto::v1::{
     NodeUpdated, RouteUpdated, cvlan_event, gateway_event, node_event, presence_event, route_event,
@@ -18,7 +18,19 @@ pub(super) fn cvlan(kind: &cvlan_event::Kind) -> Rendered {
             sentence!(Add, "CVLAN ", named("cvlan", &e.cvlan_id, &e.name), " created with ", ranges)
         }
         Kind::Updated(e) => {
-            sentence!(Change, subject(&e.cvlan_id), " ", clauses([renamed(e.name.as_deref())]))
+            let approval = e.approval.as_deref().map(|approval| match approval {
+                "users" => parts!["requires approval of users' nodes"],
+                "all" => parts!["requires approval of all machines"],
+                _ => parts!["requires no approval"],
+            });
+            let self_service =
+                either(e.self_service, "allows self-service", "allows no self-service");
+            sentence!(
+                Change,
+                subject(&e.cvlan_id),
+                " ",
+                clauses([renamed(e.name.as_deref()), self_service, approval])
+            )
         }
         Kind::Deleted(e) => sentence!(Remove, subject(&e.cvlan_id), " deleted"),
     }
@@ -61,6 +73,17 @@ pub(super) fn node(kind: &node_event::Kind) -> Rendered {
             let key = if e.wg_public_key.is_some() { " with a new key" } else { "" };
             sentence!(Change, subject(&e.node_id), " was issued a WireGuard file", key)
         }
+        Kind::OwnerChanged(e) if e.owner_id.is_empty() => {
+            sentence!(Change, subject(&e.node_id), " has no owner")
+        }
+        Kind::OwnerChanged(e) => {
+            sentence!(Change, subject(&e.node_id), " is owned by ", resource("user", &e.owner_id))
+        }
+        Kind::Approved(e) => sentence!(Add, subject(&e.node_id), " approved"),
+        Kind::KeyRenewed(e) => {
+            sentence!(Change, subject(&e.node_id), " renewed until ", time(e.key_expires_at))
+        }
+        Kind::KeyExpired(e) => sentence!(Remove, "the key of ", subject(&e.node_id), " expired"),
     }
 }
 

@@ -68,6 +68,7 @@ fn policy_changes(e: &PolicyChanged, earlier: &EarlierRules) -> Parts {
     let sections = [
         e.services.as_ref().map(|_| parts!["services edited"]),
         e.subnets.as_ref().map(|_| parts!["subnets edited"]),
+        e.tag_owners.as_ref().map(|_| parts!["tag owners edited"]),
         e.tests.as_ref().map(|_| parts!["tests edited"]),
         e.routers.as_ref().map(|mode| parts![format!("routers: {mode}")]),
     ];

@@ -1,11 +1,12 @@
 //! Compares a tenant's settings between two states.
 
 use crate::id::{NodeId, TenantId};
+use crate::nouns::node::subject_of;
 use crate::policy::rule::Policy;
 use crate::settings::fields::{Action, Fields, ResourceKind};
 use crate::settings::read::{PolicyParts, Resource, node_record, policy_parts, read};
 use crate::state::{Node, Reached, State, TenantState};
-use cvlan_proto::v1::{Event, ResourceChange, event::Body, node_event::Kind};
+use cvlan_proto::v1::{Event, ResourceChange, event::Body};
 use imbl::OrdMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,14 +30,7 @@ pub fn diff_events(
 
 fn node_of(event: &Event) -> Option<&String> {
     let Some(Body::Node(event)) = &event.body else { return None };
-    Some(match event.kind.as_ref()? {
-        Kind::Created(e) => &e.node_id,
-        Kind::Updated(e) => &e.node_id,
-        Kind::EndpointsChanged(e) => &e.node_id,
-        Kind::TagsChanged(e) => &e.node_id,
-        Kind::ConfigIssued(e) => &e.node_id,
-        Kind::Deleted(e) => &e.node_id,
-    })
+    event.kind.as_ref().map(subject_of)
 }
 
 /// The state before and the state after. A side is `None` if the tenant does not exist in it.

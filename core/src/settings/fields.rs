@@ -36,6 +36,7 @@ named_enum! {
         Policy = "policy",
         Service = "service",
         Subnet = "subnet",
+        TagOwners = "tag_owners",
         Rule = "rule",
         Test = "test",
         User = "user",
@@ -56,7 +57,10 @@ named_enum! {
 impl ResourceKind {
     /// Returns true for the parts of the access rules, which change together.
     pub fn is_policy(self) -> bool {
-        matches!(self, Self::Policy | Self::Service | Self::Subnet | Self::Rule | Self::Test)
+        matches!(
+            self,
+            Self::Policy | Self::Service | Self::Subnet | Self::TagOwners | Self::Rule | Self::Test
+        )
     }
 }
 

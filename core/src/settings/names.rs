@@ -60,11 +60,11 @@ impl SettingNames<'_> {
         match field {
             "cvlan" => resource("cvlan"),
             "nodes" | "via" | "exit" => resource("node"),
-            "users" => resource("user"),
+            "users" | "owner" => resource("user"),
             "vrouters" => self.states.iter().find_map(|state| {
                 Some(state.vrouters.get(&VRouterId::of(value))?.name.to_string())
             }),
-            "from" | "except" | "to" | "toExcept" => {
+            "from" | "except" | "to" | "toExcept" | "owners" => {
                 let name = |term: &str| self.name_term(term).unwrap_or_else(|| term.to_owned());
                 Some(value.split('+').map(name).collect::<Vec<_>>().join("+"))
             }

@@ -1,6 +1,7 @@
 //! Creates, restores and updates the nodes of a change set.
 
 use crate::auth::access::{Permission, permit};
+use crate::event::timestamp_ms;
 use crate::id::{CvlanId, NodeId, TenantId};
 use crate::name::description_check;
 use crate::net::address::{Pool, ipv4_of, ipv6_of};
@@ -40,6 +41,11 @@ pub(super) fn create_node(
     }
     let optional = |field| target.list(field).first().cloned();
     let v1::NodeAbout { hostname, os, agent_version } = record.about.unwrap_or_default();
+    let authorization = record.authorization.map(|it| {
+        let is_due =
+            it.key_expires_at.as_ref().is_some_and(|at| timestamp_ms(at) <= context.present_ms());
+        v1::NodeAuthorization { expired: it.expired || is_due, ..it }
+    });
     *created = v1::NodeCreated {
         hostname,
         os,
@@ -49,6 +55,7 @@ pub(super) fn create_node(
         through_gateway: target.flag("throughGateway").then_some(true),
         exit_id: optional("exit"),
         restored: record.restored,
+        authorization,
         ..*created.clone()
     };
     if created.exit_id.is_some() && created.through_gateway() {
@@ -122,6 +129,11 @@ pub(super) fn update_node(
         let detail = "a node keeps its address for as long as it exists";
         return Err(Rejection::conflict("not_restorable", detail));
     }
+    // Another owner could lift a cut-off or an expiry.
+    if step.change("owner").is_some() {
+        let detail = "a node's owner is not restored; use `cvlanctl node update --owner`";
+        return Err(Rejection::conflict("not_restorable", detail));
+    }
     if let Some(key) = step.new_text("key") {
         let record = step.item.record.as_ref();
         let config = record.and_then(|record| record.config.clone()).unwrap_or_default();
@@ -138,6 +150,7 @@ pub(super) fn update_node(
         through_gateway: step.new_flag("throughGateway"),
         exit: step.new_text("exit"),
         upgrade_to: None,
+        owner: None,
     };
     scratch.run(Command::Node(NodeCommand::Change { tenant, id, request }))
 }

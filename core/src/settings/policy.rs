@@ -39,7 +39,7 @@ pub(super) fn write_policy(writer: &mut Writer, steps: &[Step<'_>]) -> Result<()
         // The caller has run the policy's tests on the result of the whole change set.
         let command = PolicyCommand::Change { tenant, tested: Seq(u64::MAX), change };
         writer.scratch.run(Command::Policy(command)).map_err(|rejection| match rejection.code {
-            EDITED => conflict("a rule or test refers to a group or subnet that does not exist"),
+            EDITED => conflict("the policy refers to a group or subnet that does not exist"),
             _ => rejection,
         })?;
     }
@@ -112,7 +112,7 @@ fn references(policy: &Policy) -> impl Iterator<Item = (&[String], &Pairs)> {
     rules.chain(policy.tests.iter().map(|test| (&*test.ports, &test.pairs)))
 }
 
-/// Edits the services, the subnets and the mode. A definition that is still in use stays.
+/// Edits the services, the subnets, the tag owners and the mode. A definition that is still in use stays.
 fn edit_definitions(
     policy: &mut Policy,
     steps: &[Step<'_>],
@@ -144,6 +144,13 @@ fn edit_definitions(
             (ResourceKind::Subnet, _) => {
                 let prefixes = target.list("prefixes").iter().filter_map(|text| text.parse().ok());
                 Arc::make_mut(&mut policy.subnets).insert(name, prefixes.collect());
+            }
+            (ResourceKind::TagOwners, Action::Delete) => {
+                Arc::make_mut(&mut policy.tag_owners).remove(&name);
+            }
+            (ResourceKind::TagOwners, _) => {
+                let owners = target.list("owners").iter().filter_map(|text| text.parse().ok());
+                Arc::make_mut(&mut policy.tag_owners).insert(name, owners.collect());
             }
             (ResourceKind::Policy, Action::Update) => {
                 policy.routers = Routers::parse(target.text("routers")).map_err(conflict)?;

@@ -49,7 +49,10 @@ pub(super) fn read(
         ResourceKind::Cvlan => {
             let cvlan = &tenant.cvlans.get(&CvlanId::of(id))?.record;
             let fields = fields.with("name", &cvlan.name).with("ipv4", cvlan.ipv4);
-            named(&cvlan.name, fields.with_list("ipv6", cvlan.ipv6))
+            let fields = fields
+                .with_list("ipv6", cvlan.ipv6)
+                .with_list("selfService", cvlan.self_service.then_some(true));
+            named(&cvlan.name, fields.with_list("approval", cvlan.approval.if_on()))
         }
         ResourceKind::Gateway => {
             let gateway = tenant.gateways.get(&CvlanId::of(id))?;
@@ -63,7 +66,7 @@ pub(super) fn read(
             let group = tenant.groups.get(&GroupId::of(id))?;
             let fields = fields.with("name", &group.name).with("description", &group.description);
             let fields = fields.with_list("nodes", &group.nodes).with_list("users", &group.users);
-            named(&group.name, fields)
+            named(&group.name, fields.with_list("source", group.source_text(state)))
         }
         ResourceKind::Route => {
             let route = tenant.routes.get(&RouteId::of(id))?;
@@ -79,7 +82,10 @@ pub(super) fn read(
         ResourceKind::User => {
             let user = state.users.get(&UserId::of(id));
             let user = user.filter(|user| user.tenant == tenant.record.id)?;
-            named(&user.name, fields.with("name", &user.name).with("role", user.role.as_str()))
+            let provider = user.provider().and_then(|id| state.providers.get(&id));
+            let fields = fields.with("name", &user.name).with("role", user.role.as_str());
+            let fields = fields.with_list("provider", provider.map(|provider| &provider.name));
+            named(&user.name, fields.with_list("disabled", user.disabled.then_some(true)))
         }
         ResourceKind::Token => {
             let token = tenant.tokens.get(&TokenId::of(id))?;
@@ -97,6 +103,7 @@ pub(super) fn read(
         ResourceKind::Policy
         | ResourceKind::Service
         | ResourceKind::Subnet
+        | ResourceKind::TagOwners
         | ResourceKind::Rule
         | ResourceKind::Test => return None,
     })
@@ -108,7 +115,8 @@ fn node_fields(node: &Node) -> Fields {
         .with("cvlan", node.cvlan)
         .with("ipv4", node.ipv4)
         .with_list("ipv6", node.ipv6)
-        .with("status", node.status.as_str())
+        .with("status", node.status.setting().as_str())
+        .with_list("owner", node.owner)
         .with("description", node.details.description())
         .with_list("tags", &*node.tags);
     // A machine reports its own key and endpoints, and a vrouter those of a gateway.
@@ -150,6 +158,9 @@ pub(super) fn policy_parts(policy: &Policy, is_wanted: impl Fn(u32, &Rule) -> bo
     }
     for (name, prefixes) in &*policy.subnets {
         put(ResourceKind::Subnet, name, none().with_list("prefixes", prefixes));
+    }
+    for (tag, owners) in &*policy.tag_owners {
+        put(ResourceKind::TagOwners, tag, none().with_list("owners", owners));
     }
     for (_, rule) in policy.rules.iter().filter(|(number, rule)| is_wanted(**number, rule)) {
         put(ResourceKind::Rule, &rule.name, rule_fields(rule));
@@ -202,6 +213,7 @@ pub(super) fn key_of(tenant: TenantId, kind: ResourceKind, id: &str) -> Key {
         ResourceKind::Policy
         | ResourceKind::Service
         | ResourceKind::Subnet
+        | ResourceKind::TagOwners
         | ResourceKind::Rule
         | ResourceKind::Test => Key::Policy(tenant),
     }
@@ -210,6 +222,13 @@ pub(super) fn key_of(tenant: TenantId, kind: ResourceKind, id: &str) -> Key {
 /// The parts of a node that a restore needs besides its settings.
 pub(super) fn node_record(node: &Node) -> v1::NodeRecord {
     let [hostname, os, agent_version] = node.about().map(str::to_owned);
+    let current = node.details.authorization();
+    let authorization = v1::NodeAuthorization {
+        owner_id: node.owner.map(|owner| owner.text()).unwrap_or_default(),
+        key_expires_at: current.key_expires_ms.map(timestamp),
+        awaits_approval: current.awaits_approval,
+        expired: current.is_expired,
+    };
     v1::NodeRecord {
         restored: Some(v1::NodeRestored {
             created_at: Some(timestamp(node.created_ms)),
@@ -225,5 +244,6 @@ pub(super) fn node_record(node: &Node) -> v1::NodeRecord {
         }),
         about: Some(v1::NodeAbout { hostname, os, agent_version }),
         config: node.details.config().map(|issued| issued.config.clone()),
+        authorization: Some(authorization).filter(|it| *it != v1::NodeAuthorization::default()),
     }
 }

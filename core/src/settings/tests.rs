@@ -116,6 +116,26 @@ fn network() -> World {
 }
 
 #[test]
+fn tag_owners_are_compared_and_reverted() {
+    let mut w = network();
+    let set = |w: &World, tag: &str| {
+        let owners = vec![format!("group:{GROUP}")];
+        let items = vec![v1::PolicyTagOwner { name: tag.into(), owners }];
+        let tag_owners = Some(Box::new(v1::PolicyTagOwners { items }));
+        let change = v1::PolicyChanged { tag_owners, ..Default::default() };
+        Command::Policy(PolicyCommand::Change { tenant: tenant(1), tested: Seq(w.seq), change })
+    };
+    w.ok(set(&w, "ci"));
+    let (before, command) = (w.state.clone(), set(&w, "db"));
+    let undo = undo_of(&mut w, [command]);
+    let expected =
+        ["delete tag_owners ci owners: group:dev > ", "create tag_owners db owners:  > group:dev"];
+    assert_eq!(lines(&before, &w.state), expected);
+    assert!(revert(&mut w, undo, COMMAND).is_empty());
+    assert!(lines(&before, &w.state).is_empty());
+}
+
+#[test]
 fn diff_shows_values_before_and_after_with_names() {
     let mut w = network();
     let before = w.state.clone();
@@ -214,7 +234,8 @@ fn a_timer_yields_to_the_revocation_of_its_author() {
         w.when(Actor::User(user(1), "ann".into()), Command::Change(timed)).unwrap();
     }
     // It would change nothing now, and the timer would undo it.
-    assert_eq!(w.code(disable), "pending_change_blocked");
+    let repeated = w.when(Actor::User(user(1), "ann".into()), disable);
+    assert_eq!(repeated.unwrap_err().code, "pending_change_blocked");
     w.ok(Command::User(UserCommand::Delete { tenant, id: user(1) }));
     let revoked = w.state.clone();
     w.now_ms += 60_000;

@@ -68,6 +68,11 @@ impl Writer {
         if !self.exists(step.kind, id)? {
             return Ok(());
         }
+        // The next login would create the user again, even one that is disabled now.
+        if step.kind == K::User && !step.current.text("provider").is_empty() {
+            let detail = "a user of an identity provider stays; use `cvlanctl user disable`";
+            return Err(Rejection::conflict("not_restorable", detail));
+        }
         // The gateway would take along routes and sites that the change set does not list.
         let current = self.scratch.tenant(tenant)?;
         let gateway = current.gateways.get(&CvlanId::of(id)).filter(|_| step.kind == K::Gateway);
@@ -120,17 +125,25 @@ impl Writer {
         let (tenant, id, target) = (self.tenant, step.item.id.as_str(), step.target());
         let text = |field| target.text(field).to_owned();
         let command = match (step.kind, step.action) {
-            (kind @ (ResourceKind::Tenant | ResourceKind::Cvlan), Action::Update) => {
+            (kind @ ResourceKind::Tenant, Action::Update) => {
                 return self.rename(kind, id, text("name"));
             }
-            (ResourceKind::Cvlan, _) => Command::Cvlan(CvlanCommand::Create {
-                tenant,
-                id: CvlanId::of(id),
-                name: text("name"),
-                ipv4: text("ipv4"),
-                ipv6: text("ipv6"),
-                global_id: [0; 5],
-            }),
+            (ResourceKind::Cvlan, action) => {
+                let id = CvlanId::of(id);
+                if action == Action::Create {
+                    let [name, ipv4, ipv6] = ["name", "ipv4", "ipv6"].map(text);
+                    let create =
+                        CvlanCommand::Create { tenant, id, name, ipv4, ipv6, global_id: [0; 5] };
+                    self.scratch.run(Command::Cvlan(create))?;
+                }
+                let approval = target.list("approval").first().map_or("off", String::as_str);
+                let request = v1::CvlanUpdateRequest {
+                    name: Some(text("name")),
+                    self_service: Some(target.flag("selfService")),
+                    approval: Some(approval.to_owned()),
+                };
+                Command::Cvlan(CvlanCommand::Change { tenant, id, request })
+            }
             (ResourceKind::Gateway, _) => {
                 let request = v1::GatewaySetRequest { vrouters: target.list("vrouters").to_vec() };
                 Command::Gateway(GatewayCommand::Set { tenant, cvlan: CvlanId::of(id), request })
@@ -144,6 +157,11 @@ impl Writer {
             (ResourceKind::Group, _) => return self.write_group(step, &target),
             (ResourceKind::Route, _) => return self.write_route(step, &target),
             (ResourceKind::User, Action::Update) => {
+                if step.changes.iter().any(|change| change.field != "role") {
+                    let detail = "only a user's role is restored; use `cvlanctl user enable`, \
+                                  `disable` or `link`";
+                    return Err(Rejection::conflict("not_restorable", detail));
+                }
                 Command::User(UserCommand::Role { tenant, id: UserId::of(id), role: text("role") })
             }
             (kind, _) => return Err(not_restorable(kind)),
@@ -157,6 +175,12 @@ impl Writer {
             .map(|(field, kind)| self.added_members(step, field, kind));
         let removed = |field| step.change(field).map(|it| it.before.clone()).unwrap_or_default();
         let mut lists = [removed("nodes"), removed("users"), add_nodes?, add_users?];
+        let restored_source = step.new_text("source").filter(|source| !source.is_empty());
+        if restored_source.is_some() {
+            // The provider may have removed users since. The others return when they log in.
+            let [.., add_users] = &mut lists;
+            add_users.clear();
+        }
         let mut is_first = true;
         while is_first || lists.iter().any(|list| !list.is_empty()) {
             let mut capacity = REQUEST_MEMBERS_MAX;
@@ -179,11 +203,16 @@ impl Writer {
                     remove_nodes,
                     add_users,
                     remove_users,
+                    source: step.new_text("source").filter(|_| is_first),
                 };
                 GroupCommand::Update { tenant, id, request }
             };
             self.scratch.run(Command::Group(command))?;
             is_first = false;
+        }
+        if restored_source.is_some() && step.action == Action::Create {
+            let request = v1::GroupUpdateRequest { source: restored_source, ..Default::default() };
+            self.scratch.run(Command::Group(GroupCommand::Update { tenant, id, request }))?;
         }
         Ok(())
     }

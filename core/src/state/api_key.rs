@@ -15,8 +15,10 @@ pub struct ApiKey {
     /// Unique in its tenant.
     pub name: Arc<str>,
     pub role: Role,
-    /// Hash of the secret.
+    /// Hash of the secret; zeros for a trust.
     pub secret_hash: [u8; 32],
+    /// Set if the key is a trust, which has no secret.
+    pub trust: Option<Arc<cvlan_proto::v1::TrustTerms>>,
     /// Event time.
     pub expires_ms: u64,
     /// Event time of the last recorded use; 0 = never used.
@@ -78,7 +80,9 @@ impl ApiKeys {
 
     pub(crate) fn insert(&mut self, key: ApiKey) {
         self.by_name.insert((key.tenant, key.name.clone()), key.id);
-        self.by_secret.insert(key.secret_hash, key.id);
+        if key.trust.is_none() {
+            self.by_secret.insert(key.secret_hash, key.id);
+        }
         self.by_id.insert(key.id, Arc::new(key));
     }
 

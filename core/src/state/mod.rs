@@ -10,7 +10,7 @@
 //!       │                        ├ routes ─► Route
 //!       │                        ├ sites ─► Site
 //!       │                        └ policy ─► Policy
-//!       ├ users
+//!       ├ users, providers
 //!       ├ members
 //!       ├ vrouters
 //!       ├ api_keys
@@ -21,19 +21,23 @@
 //! Only `apply` changes it. Maps are ordered, so all replicas iterate over them in the same order.
 
 pub(crate) mod api_key;
+pub(crate) mod authorization;
 pub mod change_index;
 pub(crate) mod fault;
+pub(crate) mod group;
 pub(crate) mod pending_change;
+pub(crate) mod provider;
 pub(crate) mod rollout;
 pub(crate) mod saved_row;
 pub mod shared_index;
 pub(crate) mod site;
 pub(crate) mod snapshot;
 pub(crate) mod system;
+pub(crate) mod totp;
 
 use crate::id::{
-    CvlanId, GroupId, Key, KeyId, MemberId, NodeId, RouteId, Seq, SessionId, SiteId, TenantId,
-    TokenId, UserId, VRouterId,
+    CvlanId, GroupId, Key, KeyId, MemberId, NodeId, ProviderId, RouteId, Seq, SessionId, SiteId,
+    TenantId, TokenId, UserId, VRouterId,
 };
 use crate::idempotency::UsedKeys;
 use crate::name::DOMAIN;
@@ -45,10 +49,11 @@ use crate::state::api_key::ApiKeys;
 use crate::state::change_index::ChangeIndex;
 use crate::state::fault::Fault;
 use crate::state::pending_change::PendingChange;
+use crate::state::provider::{Identity, Provider};
 use crate::state::rollout::Rollout;
 use crate::state::shared_index::SharedIndex;
 use crate::state::site::Site;
-use cvlan_proto::v1::Sealed;
+use cvlan_proto::v1::{Sealed, TokenOwner};
 use imbl::{OrdMap, OrdSet};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
@@ -57,6 +62,8 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 pub use crate::auth::role::Role;
+pub use crate::state::authorization::{Approval, Status};
+pub use crate::state::group::Group;
 pub use crate::state::system::SystemState;
 
 /// An X25519 public key.
@@ -69,12 +76,18 @@ pub struct State {
     pub tenants: OrdMap<TenantId, Arc<TenantState>>,
     /// Global users and those of all tenants.
     pub users: OrdMap<UserId, Arc<User>>,
+    /// Global identity providers and those of all tenants.
+    pub providers: OrdMap<ProviderId, Arc<Provider>>,
+    /// (provider, subject) → user. No subject is empty.
+    pub identities: OrdMap<(ProviderId, Arc<str>), UserId>,
     /// At most [`crate::member::MEMBERS_MAX`].
     pub members: OrdMap<MemberId, Arc<Member>>,
     /// At most [`crate::vrouter::VROUTERS_MAX`].
     pub vrouters: OrdMap<VRouterId, Arc<VRouter>>,
     /// Global API keys and those of all tenants.
     pub api_keys: ApiKeys,
+    /// Tenant or nil → the roles whose local users need TOTP. No set is empty.
+    pub totp_roles: OrdMap<TenantId, std::collections::BTreeSet<Role>>,
     /// Callers' idempotency keys, each kept for a day.
     pub used_keys: UsedKeys,
     /// slug → tenant.
@@ -105,6 +118,10 @@ pub struct TenantState {
     /// Network address → range; sorted and free of overlaps.
     pub ranges6: OrdMap<Ipv6Addr, Ipv6Net>,
     pub nodes: OrdMap<NodeId, Arc<Node>>,
+    /// The nodes that have an owner, who may have been deleted.
+    pub owned_nodes: OrdSet<(UserId, NodeId)>,
+    /// The nodes whose key has yet to expire, by the time of expiry.
+    pub key_expiries: OrdSet<(u64, NodeId)>,
     pub tokens: OrdMap<TokenId, Arc<Token>>,
     /// Registration nonces, kept while their token exists. A nonce belongs to one (token, key, CSR
     /// key).
@@ -142,6 +159,8 @@ impl TenantState {
             ranges4: OrdMap::new(),
             ranges6: OrdMap::new(),
             nodes: OrdMap::new(),
+            owned_nodes: OrdSet::new(),
+            key_expiries: OrdSet::new(),
             tokens: OrdMap::new(),
             nonces: OrdMap::new(),
             presence: OrdMap::new(),
@@ -249,6 +268,7 @@ impl State {
             Key::Token(_, id) => tenant?.tokens.get(id).map(|token| token.revision),
             Key::Group(_, id) => tenant?.groups.get(id).map(|group| group.revision),
             Key::User(_, id) => self.users.get(id).map(|user| user.revision),
+            Key::Provider(_, id) => self.providers.get(id).map(|provider| provider.revision),
             Key::Member(id) => self.members.get(id).map(|member| member.revision),
             Key::Vrouter(id) => self.vrouters.get(id).map(|vrouter| vrouter.revision),
             Key::Gateway(_, id) => tenant?.gateways.get(id).map(|gateway| gateway.revision),
@@ -347,32 +367,15 @@ pub struct Cvlan {
     pub name: Arc<str>,
     pub ipv4: Ipv4Net,
     pub ipv6: Option<Ipv6Net>,
+    /// Users may add their own nodes.
+    pub self_service: bool,
+    pub approval: Approval,
     /// Event time.
     pub created_ms: u64,
     /// Event time.
     pub updated_ms: u64,
     /// Last change.
     pub revision: Seq,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Status {
-    Active,
-    /// Hidden from its peers, and its sync streams are closed.
-    Disabled,
-}
-
-impl Status {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Active => "active",
-            Self::Disabled => "disabled",
-        }
-    }
-
-    pub fn of(text: &str) -> Option<Self> {
-        [Self::Active, Self::Disabled].into_iter().find(|s| s.as_str() == text)
-    }
 }
 
 /// How a node's peers reach it.
@@ -439,7 +442,7 @@ pub struct Node {
     /// network may be devices.
     pub enrolment: Option<Arc<Enrolment>>,
     pub reached: Reached,
-    /// Data that no rule reads; empty for most nodes.
+    /// Data that no access rule reads; empty for most nodes.
     pub details: NodeDetails,
     /// Event time.
     pub created_ms: u64,
@@ -478,6 +481,8 @@ pub struct Token {
     pub expires_ms: u64,
     /// Free text for administrators.
     pub note: Arc<str>,
+    /// Present if a user requested the token for one machine.
+    pub owner: Option<Arc<TokenOwner>>,
     /// Event time.
     pub created_ms: u64,
     /// Last change.
@@ -493,8 +498,14 @@ pub struct User {
     /// Unique in its tenant.
     pub name: Arc<str>,
     pub role: Role,
-    /// PHC string.
+    /// PHC string; empty if the user has an identity.
     pub password_hash: Arc<str>,
+    /// `None` = a local user.
+    pub identity: Option<Identity>,
+    /// Only a local user has a second factor.
+    pub totp: Option<Arc<totp::Totp>>,
+    /// The user has no sessions and cannot log in.
+    pub disabled: bool,
     /// Event time of the last password or role change. Earlier sessions are rejected.
     pub sessions_valid_from_ms: u64,
     /// Sessions logged out since then, sorted by id, each with the event time until which it is
@@ -573,27 +584,6 @@ pub struct DeviceLastSeen {
     pub online: bool,
     /// When the device came online, or when the gateway last saw it.
     pub last_seen_ms: u64,
-}
-
-/// A named set of nodes and users of one tenant.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Group {
-    /// Assigned by the listener.
-    pub id: GroupId,
-    pub tenant: TenantId,
-    /// Unique in the tenant.
-    pub name: Arc<str>,
-    pub description: Arc<str>,
-    /// Its nodes; all exist.
-    pub nodes: OrdSet<NodeId>,
-    /// Its users; all exist, in this tenant.
-    pub users: OrdSet<UserId>,
-    /// Event time.
-    pub created_ms: u64,
-    /// Event time.
-    pub updated_ms: u64,
-    /// Last change. The deletion of a group member does not count.
-    pub revision: Seq,
 }
 
 /// A host that runs vrouterd and hosts gateways.

@@ -18,3 +18,5 @@ pub const LABELS: &str = "labels";
 /// The agent receives all prefixes of its CVLAN, and rejects traffic to those without a visible
 /// subnet router.
 pub const PREFIXES: &str = "prefixes";
+/// The agent is sent its key expiry.
+pub const LOGIN: &str = "login";

@@ -23,6 +23,7 @@ pub mod network_map;
 mod own_parts;
 mod routes;
 mod shared_peers;
+mod transfer;
 
 pub use error::SyncError;
 pub use routes::prefixes_feature;
@@ -30,7 +31,7 @@ pub use shared_peers::SharedPeers;
 
 use crate::crypto::ca::{self, pins_checksum};
 use crate::fault::HEALTH;
-use crate::id::{Checkpoint, CvlanId, Epoch, NodeId, Seq};
+use crate::id::{Checkpoint, CvlanId, Epoch, NodeId, Seq, UserId};
 use crate::member::urls_checksum;
 use crate::net::relay::{FEATURE, relays_of};
 use crate::node::Node;
@@ -40,8 +41,8 @@ use crate::policy::visibility::{PeerVisibility, Viewer, VisibilityCache};
 use crate::state::State;
 use crate::state::change_index::{FIRST_ROW, Row};
 use crate::sync::network_map::{
-    AgentFeatures, Changes, EXITS, GATEWAYS, INBOUND, LABELS, NodeView, POLICY, PREFIXES, SUBNETS,
-    node_view,
+    AgentFeatures, Changes, EXITS, GATEWAYS, INBOUND, LABELS, LOGIN, NodeView, POLICY, PREFIXES,
+    SUBNETS, node_view,
 };
 use cvlan_proto::Message;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
@@ -75,8 +76,8 @@ pub const HEALTH_HEADER: &str = "cvlan-health";
 /// The feature of agents that install the desired version set by an administrator.
 pub const UPGRADE: &str = "upgrade";
 /// The optional features that agents of this version support.
-pub const SUPPORTED_FEATURES: [&str; 10] =
-    [FEATURE, GATEWAYS, INBOUND, HEALTH, EXITS, POLICY, UPGRADE, LABELS, SUBNETS, PREFIXES];
+pub const SUPPORTED_FEATURES: [&str; 11] =
+    [FEATURE, GATEWAYS, INBOUND, HEALTH, EXITS, POLICY, UPGRADE, LABELS, SUBNETS, PREFIXES, LOGIN];
 /// An agent advertises this while it holds peers received by an older version of itself, which may
 /// lack newer fields.
 pub const LEARNS: &str = "learns";
@@ -206,12 +207,19 @@ pub struct Session {
     ca: bool,
     /// The agent supports [`LABELS`].
     labels: bool,
+    /// The agent supports [`LOGIN`].
+    login: bool,
+    /// The node was cut off when the state was last checked.
+    was_cut_off: bool,
     /// The peer visibility at the time the agent's peers were sent. `None` in the same cases as
     /// `rules`.
     visibility: Option<Arc<PeerVisibility>>,
     /// The access rules by which the agent's peers were selected. `None` until this session has
     /// sent a map or delta, and while the tenant has the default rules.
     rules: Option<Arc<Policy>>,
+    /// The owners of the rules that this session last sent. `None` before that, because an earlier controller may have
+    /// sent the agent's rules without their owners.
+    owners: Option<Vec<UserId>>,
     routes: RouteSync,
 }
 
@@ -242,8 +250,11 @@ impl Session {
             upgrade: false,
             ca: false,
             labels: false,
+            login: false,
+            was_cut_off: false,
             visibility: None,
             rules: None,
+            owners: None,
             routes: RouteSync::default(),
         }
     }
@@ -290,6 +301,7 @@ impl Session {
                 self.upgrade = supports(UPGRADE);
                 self.ca = supports(ca::FEATURE);
                 self.labels = supports(LABELS);
+                self.login = supports(LOGIN);
                 self.has_legacy_peers = supports(LEARNS);
                 // A poll sends no version. If it counted as resumed, every poll would return
                 // immediately.
@@ -458,6 +470,13 @@ impl Session {
         if sent.epoch == view.epoch && sent.seq > view.seq {
             return None; // This cluster member is behind the agent: wait, never go back.
         }
+        if std::mem::replace(&mut self.was_cut_off, current.is_cut_off()) && !current.is_cut_off() {
+            // The relay has been refusing the agent, which would otherwise wait for its next retry.
+            self.force_relay_reconnect(self.relay_repeats ^ 1);
+        }
+        if current.is_cut_off() {
+            return self.begin_cut_off(current, sent, to);
+        }
         let rules = current.rules().cloned();
         // All other data is sent to every agent version.
         self.needs_map |= std::mem::take(&mut self.has_legacy_peers)
@@ -479,6 +498,7 @@ impl Session {
             self.needs_map = false;
             current.share_visibility(view.epoch, visibilities, viewer);
             self.visibility = current.cached_visibility();
+            self.owners = Some(current.compared_owners().unwrap_or_default());
             let own = Some(current.self_entry(self.gateways));
             let mut transfer =
                 self.new_transfer(current, to, Changes { self_entry: own, ..Changes::default() });
@@ -502,37 +522,20 @@ impl Session {
         if is_rerouted && self.policy && !previous.as_ref().is_some_and(has_same_access) {
             changes.self_entry = Some(current.self_entry(self.gateways));
         }
+        let has_owned_peer = changes.upserts.iter().any(|peer| peer.owner.is_some());
+        if current.is_gateway() || has_owned_peer && self.owners.is_none() {
+            let owners = current.compared_owners();
+            if owners.is_some() && owners != self.owners {
+                changes.self_entry = Some(current.self_entry(self.gateways));
+            }
+            self.owners = Some(owners.unwrap_or_default());
+        }
         let previous = previous.filter(|_| self.labels);
         let relabelled =
             previous.map(|previous| current.take_relabelled(&previous, sent.seq, &mut changes));
         let mut transfer = self.new_transfer(current, to, changes);
         transfer.relabelled = relabelled.unwrap_or_default().into();
         Some(transfer)
-    }
-
-    /// Builds a delta from these changes.
-    fn new_transfer(&self, node: NodeView, to: Checkpoint, changes: Changes) -> Transfer {
-        let Changes { self_entry: own, upserts, removed } = changes;
-        let own = OwnParts::new(own.map(|own| self.own(&node, own)));
-        Transfer {
-            node,
-            to,
-            full: false,
-            own,
-            upserts: upserts.into(),
-            rest: None,
-            removed: removed.into(),
-            relabelled: VecDeque::new(),
-            blocks: None,
-            sink: None,
-        }
-    }
-
-    /// Adds the feature-dependent fields to the machine's own description.
-    fn own(&self, current: &NodeView, own: v1::Self_) -> v1::Self_ {
-        let networks_inbound = self.inbound.then(|| current.networks_inbound()).flatten();
-        let access = self.policy.then(|| current.access(self.subnets)).flatten();
-        v1::Self_ { networks_inbound, access, ..own }
     }
 
     fn viewer(&self) -> Viewer {

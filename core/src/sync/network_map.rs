@@ -6,12 +6,14 @@
 //! rules, and filters packets by them.
 
 use crate::event::tenant_of;
-use crate::id::{Checkpoint, CvlanId, Epoch, NodeId, Seq, TenantId};
+use crate::id::{Checkpoint, CvlanId, Epoch, NodeId, Seq, TenantId, UserId};
+use crate::node::authorization::switched_scopes;
 use crate::node::{Node, Reached, Status};
 use crate::nouns;
 use crate::policy::access::labels;
 use crate::policy::compiled::Compiled;
 use crate::policy::rule::Policy;
+use crate::policy::same_user::compared_owners;
 use crate::policy::tenant::scopes_affected_by_rules;
 use crate::policy::visibility::{PeerVisibility, Viewer, VisibilityCache};
 use crate::route;
@@ -22,7 +24,9 @@ use cvlan_proto::{StringList, v1};
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
-pub use crate::sync::agent_feature::{EXITS, GATEWAYS, INBOUND, LABELS, POLICY, PREFIXES, SUBNETS};
+pub use crate::sync::agent_feature::{
+    EXITS, GATEWAYS, INBOUND, LABELS, LOGIN, POLICY, PREFIXES, SUBNETS,
+};
 
 /// Whether an agent supports the features [`GATEWAYS`], [`EXITS`] and [`POLICY`], which add fields
 /// to its peers.
@@ -72,13 +76,11 @@ pub struct NodeView {
 pub fn node_view(state: &State, id: NodeId) -> Result<NodeView, Refusal> {
     let (tenant, node) = state.node_find(id).ok_or(Refusal::Deleted)?;
     let cvlan = tenant.cvlans.get(&node.cvlan).ok_or(Refusal::Deleted)?;
-    match node.status {
-        Status::Active => {
-            let (tenant, cvlan, node) = (tenant.clone(), cvlan.clone(), node.clone());
-            Ok(NodeView { tenant, cvlan, node, visibility: OnceLock::new() })
-        }
-        Status::Disabled => Err(Refusal::Disabled),
+    if node.status == Status::Disabled {
+        return Err(Refusal::Disabled);
     }
+    let (tenant, cvlan, node) = (tenant.clone(), cvlan.clone(), node.clone());
+    Ok(NodeView { tenant, cvlan, node, visibility: OnceLock::new() })
 }
 
 /// The squashed changes for one agent: upserts and removals.
@@ -118,6 +120,7 @@ impl NodeView {
             access: None,
             prefixes: None,
             networks_standby: None,
+            key_expires_at: None,
         }
     }
 
@@ -129,6 +132,11 @@ impl NodeView {
     /// The event at which the access rules last changed.
     fn rules_revision(&self) -> Seq {
         self.rules().map(|rules| rules.revision).unwrap_or_default()
+    }
+
+    /// Returns true if the node is expired, awaits approval, or has a disabled owner. Its map then has only its own entry.
+    pub fn is_cut_off(&self) -> bool {
+        self.node.status != Status::Active
     }
 
     pub(crate) fn is_gateway(&self) -> bool {
@@ -155,18 +163,29 @@ impl NodeView {
     /// The access rules that the machine enforces; `None` if all packets are allowed. `subnets`:
     /// its agent supports the feature [`SUBNETS`].
     pub(crate) fn access(&self, subnets: bool) -> Option<v1::AccessRules> {
+        if self.is_cut_off() {
+            return self.rules().map(|_| v1::AccessRules::default());
+        }
         Some(self.visibility()?.compiled.access_rules(&self.tenant, &self.node, subnets))
     }
 
     /// Returns true if the machine's rules are the same as under the visibility `before`.
     pub(crate) fn has_same_access(&self, before: &PeerVisibility, subnets: bool) -> bool {
-        self.access(subnets)
-            == Some(before.compiled.access_rules(&self.tenant, &self.node, subnets))
+        // Rules with `same-user` may be compiled on demand, so `before` does not have the earlier ones.
+        !before.compiled.compares_owners()
+            && self.access(subnets)
+                == Some(before.compiled.access_rules(&self.tenant, &self.node, subnets))
+    }
+
+    /// The owners that the machine's rules are compiled for; `None` if no rule names an owner.
+    pub(crate) fn compared_owners(&self) -> Option<Vec<UserId>> {
+        self.rules().filter(|rules| rules.names_owners())?;
+        Some(compared_owners(&self.tenant, &self.node))
     }
 
     /// Returns true if only standby routers make the rules differ from those that earlier controllers send.
     pub(crate) fn has_standby_denies(&self) -> bool {
-        self.rules().is_some_and(|rules| !rules.matches_addresses())
+        self.rules().is_some_and(|rules| !rules.uses_addresses())
             && self.tenant.needs_subnets(self.node.cvlan)
     }
 
@@ -246,7 +265,8 @@ impl NodeView {
     pub(crate) fn peer_node(&self, id: NodeId) -> Option<&Arc<Node>> {
         let node = self.tenant.nodes.get(&id)?;
         let is_active_in_cvlan = node.cvlan == self.node.cvlan && node.status == Status::Active;
-        (id != self.node.id && is_active_in_cvlan && self.sees(node)).then_some(node)
+        (id != self.node.id && is_active_in_cvlan && !self.is_cut_off() && self.sees(node))
+            .then_some(node)
     }
 
     /// The gateway forwards the packets of devices, so it and all machines see each other.
@@ -337,6 +357,10 @@ impl NodeView {
 
     /// Returns true if the machine's map may have changed after `from`.
     pub fn has_changed(&self, from: Seq) -> bool {
+        if self.is_cut_off() {
+            let revision = self.node.peer_revision.max(self.cvlan.record.revision);
+            return revision.max(self.rules_revision()) > from;
+        }
         self.cvlan.scope.any_after(from) || self.rules_revision() > from || self.is_rerouted(from)
     }
 }
@@ -355,7 +379,7 @@ fn peer_of(node: &Node) -> v1::Peer {
 }
 
 /// The CVLANs whose streams an event wakes, given the state after it. At most one, except for
-/// access rules and for presence, which can fail over the routers of several.
+/// access rules, owners, and for presence, which can fail over the routers of several.
 pub fn scopes(state: &State, event: &v1::Event) -> impl Iterator<Item = (TenantId, CvlanId)> {
     let tenant = tenant_of(event);
     let tenant_state = state.tenants.get(&tenant).map(|tenant| &**tenant);
@@ -364,7 +388,12 @@ pub fn scopes(state: &State, event: &v1::Event) -> impl Iterator<Item = (TenantI
     let ruled =
         tenant_state.map(|tenant| scopes_affected_by_rules(tenant, event)).unwrap_or_default();
     let switched = tenant_state.map(|tenant| scopes_switched(tenant, event)).unwrap_or_default();
-    let scopes =
-        nouns::scope(tenant_state, event).into_iter().chain(moved).chain(ruled).chain(switched);
+    let owned = tenant_state.map(|tenant| switched_scopes(tenant, event)).unwrap_or_default();
+    let scopes = nouns::scope(tenant_state, event)
+        .into_iter()
+        .chain(moved)
+        .chain(ruled)
+        .chain(switched)
+        .chain(owned);
     scopes.map(move |cvlan| (tenant, cvlan))
 }

@@ -81,6 +81,9 @@ fn to_list(prefixes: &[IpNet]) -> Option<StringList> {
 }
 
 fn with_prefixes(current: &NodeView, own: v1::Self_) -> v1::Self_ {
+    if current.is_cut_off() {
+        return own;
+    }
     let routes = current.tenant.routes_via(current.node.id);
     let standby = routes.filter(|(route, is_active)| !is_active && route.is_network());
     let standby: Vec<IpNet> = standby.map(|(route, _)| route.prefix).collect();
@@ -162,7 +165,7 @@ impl Session {
             pending
         } else if self.routes.checksum.is_some() {
             self.add_prefixes(current, pending, view, visibilities)
-        } else if self.routes.needs_sink && current.rules().is_some() {
+        } else if self.routes.needs_sink && current.rules().is_some() && !current.is_cut_off() {
             self.add_sink(current, pending, view, visibilities)
         } else {
             pending

@@ -401,7 +401,14 @@ async fn change_password(core: &MemberRuntime, name: &str) -> anyhow::Result<Str
         reason: "cvlan-api admin reset-password".to_owned(),
         ..Meta::default()
     };
-    core.log.write(CommandEnvelope { meta, command }).await.context("writing the new password")?;
+    let envelope = CommandEnvelope { meta: meta.clone(), command };
+    core.log.write(envelope).await.context("writing the new password")?;
+    if user.totp.is_some() {
+        let meta = Meta { id: cvlan_core::id::CommandId(uuid::Uuid::new_v4()), ..meta };
+        let command = Command::Totp(cvlan_core::totp::TotpCommand::Disable { user: user.id });
+        core.log.write(CommandEnvelope { meta, command }).await.context("removing TOTP")?;
+        eprintln!("the second factor of {name} has been removed");
+    }
     if let Some(file) = core.keys.json_read(BOOTSTRAP)? {
         remove_if_password_changed(&core.log, &core.keys, &file)?;
     }

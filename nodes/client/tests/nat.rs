@@ -12,6 +12,7 @@
 mod clones;
 mod connect_proxy;
 mod ipv6_off;
+mod join;
 mod namespaces;
 mod pairs;
 mod routes;

@@ -34,6 +34,7 @@ pub mod enrol;
 pub mod feed;
 pub mod https;
 pub mod local;
+pub mod loopback;
 pub mod network_map;
 pub mod networks;
 pub mod output;

@@ -9,8 +9,10 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
+pub mod credentials;
 mod machine;
 mod member;
+mod oidc;
 mod process;
 mod step_ca;
 mod vrouter;
@@ -21,6 +23,9 @@ pub use machine::{
     random, tls_connect, wg_key, wg_key_of,
 };
 pub use member::{LISTEN_FLAGS, Member, announced, command, start};
+pub use oidc::{
+    Browser, BrowserResponse, OidcProvider, PKCE_CHALLENGE, PKCE_VERIFIER, sso_login, sso_start_url,
+};
 pub use process::{Process, free_ports, program};
 pub use step_ca::{StepCa, web_certificate};
 pub use vrouter::{VRouter, request_as, vrouter_join_body};

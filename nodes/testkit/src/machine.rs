@@ -63,6 +63,11 @@ impl Machine {
         }
     }
 
+    /// In base64.
+    pub fn wg_public_key(&self) -> String {
+        BASE64.encode(PublicKey::from(&self.wg))
+    }
+
     /// Returns the body of a valid registration request.
     pub async fn request(&self, controller: &impl AgentListener, token: &str) -> Value {
         let tenant = token_parse(token).unwrap().claims.tenant_slug;

@@ -16,10 +16,11 @@ mod tcp;
 pub use resolvers::{Resolvers, Source};
 
 use cvlan_link::network_map::SharedMap;
-use cvlan_tunnel::{Outlet, Verdict};
+use cvlan_tunnel::{Filter, Outlet, Verdict};
 use datagram::Datagram;
 use parking_lot::Mutex;
 use reply::{Reply, reply, servfail, truncate_to_fit};
+use std::net::IpAddr;
 use std::sync::Arc;
 use tcp::ServerHandle;
 use tokio::runtime::Handle;
@@ -33,6 +34,7 @@ const QUERIES_MAX: usize = 128;
 #[derive(Clone)]
 pub struct Dns {
     map: SharedMap,
+    filter: Arc<Mutex<Option<Arc<Filter>>>>,
     resolvers: Resolvers,
     queries: Arc<Semaphore>,
     /// Paired with the runtime on which queries are processed, because packets arrive on threads
@@ -51,13 +53,27 @@ impl Dns {
     /// Creates a server with no names.
     pub fn new(resolvers: Resolvers) -> Self {
         let queries = Arc::new(Semaphore::new(QUERIES_MAX));
-        let (map, outlet, tcp_server) = <_>::default();
-        Self { map, resolvers, queries, outlet, tcp_server }
+        let (map, filter, outlet, tcp_server) = <_>::default();
+        Self { map, filter, resolvers, queries, outlet, tcp_server }
     }
 
     /// The source of its answers about the CVLAN.
     pub fn network_map(&self) -> &SharedMap {
         &self.map
+    }
+
+    /// Sets the access rules. A device then resolves only the machines that it may reach, or that may reach it.
+    pub fn set_filter(&self, filter: Option<Arc<Filter>>) {
+        *self.filter.lock() = filter;
+    }
+
+    fn reply_to(&self, client: IpAddr, message: &[u8]) -> Reply {
+        let (filter, map) = (self.filter.lock().clone(), self.map.read());
+        let is_hidden = |address| {
+            map.peer_at(address).is_some_and(|peer| !peer.addresses.contains(&client))
+                && filter.as_ref().is_some_and(|filter| filter.isolates(client, address))
+        };
+        reply(message, |name| names::find_visible(&map, name, is_hidden))
     }
 
     /// Sets the outlet for asynchronous answers. Requires a Tokio runtime.
@@ -80,7 +96,7 @@ impl Dns {
             return Some(Verdict::Drop);
         }
         let query = Datagram::parse_query(packet)?;
-        let answer = match reply(query.payload, &self.map) {
+        let answer = match self.reply_to(query.source()?, query.payload) {
             Reply::Answer(answer) => query.reply_packet(&answer),
             Reply::Forward => {
                 self.forward_upstream(packet);
@@ -92,8 +108,8 @@ impl Dns {
     }
 
     /// Returns the untruncated answer to a message, or `None` if it is not a query.
-    async fn answer(&self, message: &[u8]) -> Option<Vec<u8>> {
-        match reply(message, &self.map) {
+    async fn answer(&self, client: IpAddr, message: &[u8]) -> Option<Vec<u8>> {
+        match self.reply_to(client, message) {
             Reply::Answer(answer) => Some(answer),
             Reply::Forward => {
                 let _permit = self.queries.acquire().await.ok()?;

@@ -87,6 +87,7 @@ impl CvlanSwitch {
     /// Sets the filter for packets between peers, effective from the next packet. `None` allows
     /// everything.
     pub fn set_filter(&self, filter: Option<Arc<Filter>>) {
+        self.dns.set_filter(filter.clone());
         self.write().filter = filter;
     }
 

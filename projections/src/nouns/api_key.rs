@@ -85,6 +85,7 @@ pub(crate) fn read(r: &mut Reader<'_>, now_ms: u64) -> Result<v1::ApiKey, Error>
         last_used_at: (used_ms > 0).then(|| timestamp(used_ms)),
         created_at: r.time()?,
         created_by: None,
+        trust: None,
         revision: r.number()?,
     })
 }

@@ -73,5 +73,8 @@ pub(crate) fn read(r: &mut Reader<'_>, _now_ms: u64) -> Result<v1::Cvlan, Error>
         created_at: r.time()?,
         updated_at: r.time()?,
         revision: r.number()?,
+        // The listener adds them from the state.
+        self_service: None,
+        approval: None,
     })
 }

@@ -63,5 +63,6 @@ pub(crate) fn read(r: &mut Reader<'_>, _now_ms: u64) -> Result<v1::Group, Error>
         created_at: r.time()?,
         updated_at: r.time()?,
         revision: r.number()?,
+        source: None,
     })
 }

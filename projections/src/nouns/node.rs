@@ -51,6 +51,9 @@ fn status(word: &str) -> Option<&'static str> {
     match word {
         "active" => Some("status = 'active'"),
         "disabled" => Some("status = 'disabled'"),
+        "owner_disabled" => Some("status = 'owner_disabled'"),
+        "pending_approval" => Some("status = 'pending_approval'"),
+        "expired" => Some("status = 'expired'"),
         _ => None,
     }
 }
@@ -126,5 +129,7 @@ pub(crate) fn read(r: &mut Reader<'_>, _now_ms: u64) -> Result<v1::Node, Error> 
         exit_id: String::new(),
         upgrade_to: String::new(),
         exit: String::new(),
+        owner: None,
+        key_expires_at: None,
     })
 }

@@ -96,5 +96,6 @@ pub(crate) fn read(r: &mut Reader<'_>, now_ms: u64) -> Result<v1::Token, Error> 
         revision: r.number()?,
         status: status.to_owned(),
         created_by: None,
+        owner_id: None,
     })
 }

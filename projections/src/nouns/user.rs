@@ -66,6 +66,6 @@ pub(crate) fn read(r: &mut Reader<'_>, _now_ms: u64) -> Result<v1::User, Error> 
         created_at: r.time()?,
         updated_at: r.time()?,
         revision: r.number()?,
-        api_key: None,
+        ..v1::User::default()
     })
 }

@@ -67,7 +67,8 @@ fn absolute(module: &str, path: &str) -> Vec<String> {
 /// The paths in `code` that follow `marker`, or start with it if it is a path itself.
 fn paths_at(module: &str, code: &str, marker: &str) -> Vec<Vec<String>> {
     let skip = if marker.ends_with("::") { 0 } else { marker.len() };
-    let starts = code.match_indices(marker).filter(|(at, _)| !code[..*at].ends_with([':', '_']));
+    let is_in_word = |c: char| c.is_alphanumeric() || ":_".contains(c);
+    let starts = code.match_indices(marker).filter(|(at, _)| !code[..*at].ends_with(is_in_word));
     let paths = starts.flat_map(|(at, _)| leading_paths(&code[at + skip..]));
     paths.map(|path| absolute(module, &path)).collect()
 }

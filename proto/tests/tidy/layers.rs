@@ -56,7 +56,7 @@ const CRATES: [Layers; 9] = [
         ],
         cycle_max: 6,
     },
-    Layers { sources: "core/src", layers: &[], cycle_max: 15 },
+    Layers { sources: "core/src", layers: &[], cycle_max: 10 },
     Layers { sources: "nodes/link/src", layers: &[], cycle_max: 2 },
     Layers {
         sources: "nodes/tunnel/src",

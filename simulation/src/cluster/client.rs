@@ -7,7 +7,6 @@ use crate::lock;
 use crate::runtime::{now_us, sleep_us};
 use crate::trace::MarkKind;
 use cvlan_core::api_key::ApiKeyCommand;
-use cvlan_core::auth::access::Role;
 use cvlan_core::generator::Generator;
 use cvlan_core::member::MemberCommand;
 use cvlan_core::node::NodeCommand;
@@ -43,7 +42,7 @@ pub(super) fn user_actor(state: &State, command: &CommandEnvelope) -> Option<Act
         Command::System(_) | Command::Presence(_) => false,
         _ => true,
     };
-    let root = || state.users.values().find(|user| user.role == Role::Superadmin);
+    let root = || state.users.values().find(|user| user.is_local_superadmin());
     root().filter(|_| is_user_command).map(|user| Actor::User(user.id, user.name.to_string()))
 }
 

@@ -25,15 +25,21 @@ const NAMES: u64 = 3;
 impl Cluster {
     /// Runs one such client until fault injection stops.
     pub(super) async fn naming_client(self: Arc<Self>) {
+        // A script reuses a name right after a rename, which a follower may not have applied yet.
+        let mut vacated_name = None;
         while !self.is_calm() && !self.is_over() {
-            sleep_us(self.draw(4_000_000)).await;
+            if vacated_name.is_none() {
+                sleep_us(self.draw(4_000_000)).await;
+            }
+            let name = vacated_name.take().unwrap_or_else(|| self.random_name());
             let Some(up) = self.random_member() else { continue };
-            let (name, since) = (self.random_name(), self.ledger.highest());
+            let since = self.ledger.highest();
             let Some(head) = self.lookup_head(&up).await else { continue };
             let Some(tenant_state) = head.state.tenants.values().next() else { continue };
             let tenant = tenant_state.record.id;
             let cvlan = tenant_state.cvlan_find(&name).map(|cvlan| cvlan.record.id);
             let command = Command::Cvlan(self.cvlan_command_for(tenant, cvlan, &name));
+            let is_rename = matches!(command, Command::Cvlan(CvlanCommand::Update { .. }));
             let id = CommandId(Rng(self.draw(u64::MAX)).uuid());
             let mut command = CommandEnvelope { meta: Meta { id, ..Meta::default() }, command };
             if let Some(actor) = user_actor(&head.state, &command) {
@@ -43,6 +49,7 @@ impl Cluster {
                 && let Some(cvlan) = cvlan
             {
                 self.count(|c| c.increment("lookups"));
+                vacated_name = is_rename.then(|| name.clone());
                 self.ledger.record_lookup(Lookup { command: id, tenant, name, cvlan, since });
             }
         }

@@ -53,7 +53,8 @@ impl Cluster {
                     return Err(format!("s{} did not return the state at event {seq}", up.at));
                 }
             };
-            self.ledger.check_head(&head);
+            // A moment may lie between two events of a command, where the invariants need not hold.
+            self.ledger.check_root(&head);
             if head.seq.0 != seq || saved(&head.state) != saved(&expected) {
                 return Err(format!("the past state of s{} at event {seq} is wrong", up.at));
             }

@@ -2,6 +2,7 @@
  * The user's session, and authenticated requests. The access token is only in memory. The refresh token is in session
  * storage, so it survives a reload; other tabs get a copy (tabs.ts). Concurrent requests share one token refresh.
  */
+import type { RedeemRequest } from "../gen/cvlan/v1/login";
 import { storeCreate, useStore } from "../lib/store";
 import { checkpointForget, checkpointNewest, checkpointParse, checkpointSeen } from "./checkpoint";
 import { atOf, pastShown, pathAt } from "./past";
@@ -26,7 +27,10 @@ import {
   type Wire,
 } from "./types";
 
-/** `asking`: a new tab waits for the token of another one. `restoring`: the tab tries the refresh token that it has. */
+/**
+ * `asking`: a new tab waits for the token of another one, or redeems a grant. `restoring`: the tab tries the refresh
+ * token that it has.
+ */
 export type Session =
   | { state: "out"; why?: string }
   | { state: "asking" }
@@ -43,6 +47,8 @@ const OTHER_LOG = new Set(["epoch_other", "checkpoint_beyond"]);
 
 export const session = storeCreate<Session>(refreshTokenRead() ? { state: "restoring" } : { state: "out" });
 export const controllerVersion = storeCreate("");
+/** True after the controller has refused a request because the user's role requires TOTP. */
+export const totpIsMissing = storeCreate(false);
 export const useSession = () => useStore(session, (value) => value);
 
 let access: { token: string; renewAt: number } | undefined;
@@ -119,6 +125,7 @@ export async function request(method: Method, path: string, options: RequestOpti
   }
   if (response.ok) return response;
   const problem = await problemRead(response);
+  if (problem.code === "totp_enrolment_required") totpIsMissing.set(true);
   // The controller's idempotency table is full and it did nothing. It accepts the request without a key.
   if (options.keys && problem.code === "idempotency_keys_full") {
     return request(method, path, { ...options, keys: undefined });
@@ -149,6 +156,7 @@ function enter(reply: Wire<LoginResponse>): void {
   if (reply.refreshToken) refreshTokenStore(reply.refreshToken);
   const before = session.get();
   if (before.state !== "in" || reply.user?.id !== before.user.id) {
+    totpIsMissing.set(false);
     session.set({ state: "in", user: filled(USER, reply.user ?? {}) });
   }
 }
@@ -160,7 +168,7 @@ function leave(why?: string): void {
   session.set(why ? { state: "out", why } : { state: "out" });
 }
 
-async function authPost(path: string, body: LoginRequest | RefreshRequest): Promise<void> {
+async function authPost(path: string, body: LoginRequest | RefreshRequest | RedeemRequest): Promise<void> {
   const before = logouts;
   const response = await send("POST", path, { body });
   if (!response.ok) throw await problemRead(response);
@@ -168,11 +176,21 @@ async function authPost(path: string, body: LoginRequest | RefreshRequest): Prom
   if (before === logouts) enter(reply);
 }
 
-export async function login(name: string, password: string, tenant: string): Promise<void> {
+async function sessionStart(path: string, body: LoginRequest | RedeemRequest): Promise<void> {
   access = undefined;
-  await authPost("/auth/login", { name, password, tenant });
+  await authPost(path, body);
   const refreshToken = refreshTokenRead();
   if (refreshToken) tabsSend({ kind: "login", refreshToken });
+}
+
+/** `code` is a TOTP code or a recovery code. It is omitted if empty, because older controllers reject the field. */
+export const login = (name: string, password: string, tenant: string, code = "") =>
+  sessionStart("/auth/login", { name, password, tenant, ...(code && { code }) });
+
+/** Completes a login at an identity provider. The login form shows a failure. */
+export function redeem(body: RedeemRequest): Promise<void> {
+  session.set({ state: "asking" });
+  return sessionStart("/auth/redeem", body).catch((error) => leave(`The login failed: ${problemOf(error).message}`));
 }
 
 /** Refreshes the access token. A rejection ends the session; after a network error the next call retries. */
@@ -197,24 +215,30 @@ export function renew(): Promise<void> {
   return renewing;
 }
 
+/** A user with TOTP then has to log in with a code. */
+export function passwordChange(oldPassword: string, newPassword: string): Promise<void> {
+  const body: PasswordChangeRequest = { oldPassword, newPassword };
+  const notice = "Your password has been changed. Log in with the new one.";
+  return credentialChange("/me/password", body, newPassword, notice);
+}
+
 /**
- * A password change ends all of the user's sessions, so this logs in again. Requests that are rejected meanwhile wait
- * for the new session.
+ * Sends a change that ends all of the user's sessions, and logs in again with `password`. Requests that are rejected
+ * meanwhile wait for the new session. If the login fails, the login page shows `notice`.
  */
-export async function passwordChange(oldPassword: string, newPassword: string): Promise<void> {
-  // Detects an expired session before the password changes.
+export async function credentialChange(path: string, body: object, password: string, notice: string): Promise<void> {
+  // Detects an expired session before the change.
   const me = filled(USER, (await requestJson<User>("GET", "/me", PRESENT)).body);
   const change = async () => {
-    const body: PasswordChangeRequest = { oldPassword, newPassword };
-    const failed = await send("POST", "/me/password", { body }).then(
+    const failed = await send("POST", path, { body }).then(
       (response) => (response.ok ? undefined : problemRead(response)),
       problemOf,
     );
     if (failed && failed.status > 0 && failed.status < 500) throw failed;
     const before = access;
-    // After an ambiguous failure, the login shows whether the new password was set.
-    await login(me.name, newPassword, me.tenantId).catch(() => {
-      if (!failed) return leave("Your password has been changed. Log in with the new one.");
+    // After an ambiguous failure, the login shows whether the change was made.
+    await login(me.name, password, me.tenantId).catch(() => {
+      if (!failed) return leave(notice);
       access = before;
       throw failed;
     });
@@ -265,8 +289,9 @@ function receive(message: TabMessage): void {
 /** Shares the session with the other tabs of this browser. Call it once, before the first render. */
 export function sessionShare(): void {
   tabsListen(receive);
-  if (session.get().state !== "out") return;
+  const before = session.get();
+  if (before.state !== "out") return;
   session.set({ state: "asking" });
   tabsSend({ kind: "request" });
-  setTimeout(() => session.get().state === "asking" && session.set({ state: "out" }), OFFER_TIMEOUT_MS);
+  setTimeout(() => session.get().state === "asking" && session.set(before), OFFER_TIMEOUT_MS);
 }

@@ -16,7 +16,7 @@ import { useDraft } from "../kit/draft";
 import { Field } from "../kit/field";
 import { Icon } from "../kit/icon";
 import { dialogOpen } from "../kit/open";
-import { Skeleton } from "../kit/panel";
+import { Pill, Skeleton } from "../kit/panel";
 import { type Pickable, Picker } from "../kit/picker";
 import { ProblemBox } from "../kit/problem";
 import { plural } from "../lib/format";
@@ -27,8 +27,9 @@ import { usePolling } from "../live/live";
 import { Consequences } from "./consequences/list";
 import { nodesFind } from "./node/api";
 import type { Noun, SectionProps } from "./noun";
+import { useProviders } from "./provider/api";
 import { usersFind } from "./user/api";
-import { mayManageNetworks, mayReadUsers } from "./user/model";
+import { mayManageNetworks, mayManageUsers, mayReadUsers } from "./user/model";
 
 const GROUP: Group = { id: "", tenantId: "", name: "", description: "", nodes: 0, users: 0, revision: "0" };
 const GROUPS_MAX = 5_000;
@@ -81,6 +82,8 @@ const groupFold: Fold<Group> = (items, event, { args: [tenantId] }) => {
       ...stamp(event),
     });
   }
+  // The event has the id of the provider, and the list its name.
+  if (updated?.source) return undefined;
   if (updated) {
     const {
       name,
@@ -122,9 +125,11 @@ interface FieldsProps extends SectionProps {
   set: (key: "name" | "description") => (value: string) => void;
   picked: Picked;
   onPick: (picked: Picked) => void;
+  /** False if an identity provider decides them. */
+  withUsers?: boolean;
 }
 
-function GroupFields({ user, tenant, draft, set, picked, onPick }: FieldsProps) {
+function GroupFields({ user, tenant, draft, set, picked, onPick, withUsers = true }: FieldsProps) {
   const findNodes = async (text: string, signal: AbortSignal) =>
     (await nodesFind(tenant.id, text, PICKED_FROM, signal)).map(({ id, name, ipv4 }) => ({ id, name, more: ipv4 }));
   const findUsers = async (text: string, signal: AbortSignal) =>
@@ -154,7 +159,7 @@ function GroupFields({ user, tenant, draft, set, picked, onPick }: FieldsProps) 
         onChange={(nodes) => onPick({ ...picked, nodes })}
         find={findNodes}
       />
-      {mayReadUsers(user, tenant.id) && (
+      {withUsers && mayReadUsers(user, tenant.id) && (
         <Picker
           label="Users"
           placeholder="Find a user"
@@ -167,7 +172,7 @@ function GroupFields({ user, tenant, draft, set, picked, onPick }: FieldsProps) 
   );
 }
 
-const LABELS = { name: "Name", description: "Description" };
+const LABELS = { name: "Name", description: "Description", source: "Source" };
 const ids = (things: readonly { id: string }[]) => things.map(({ id }) => id);
 const without = (things: readonly { id: string }[], others: readonly { id: string }[]) =>
   ids(things).filter((id) => !others.some((other) => other.id === id));
@@ -233,19 +238,26 @@ function GroupEditForm({ user, tenant, group, members, onClose }: EditProps) {
     users: members.filter(({ kind }) => kind === "user"),
   });
   const [picked, setPicked] = useState(before);
+  const provider = useProviders(tenant.id, mayManageUsers(user, tenant.id)).data?.items[0];
   const refresh = useGroupsRefresh(tenant.id);
   const { draft, set, submit } = useDraft(group, `group ${group.name}`, LABELS, {
-    draftOf: ({ name, description }: Group) => ({ name, description }),
-    tidy: ({ name, description }) => ({ name: name.trim(), description: description.trim() }),
+    draftOf: ({ name, description, source = "" }: Group) => ({ name, description, source }),
+    tidy: ({ name, description, source }) => ({
+      name: name.trim(),
+      description: description.trim(),
+      source: source.trim(),
+    }),
     read: () => groupRead(group),
-    save: async (base, { name, description }) => {
+    save: async (base, { name, description, source }) => {
+      const users = source ? before.users : picked.users;
       const body: GroupUpdateRequest = {
         ...(name !== base.name && { name }),
         ...(description !== base.description && { description }),
+        ...(source !== (base.source ?? "") && { source }),
         addNodes: without(picked.nodes, before.nodes),
         removeNodes: without(before.nodes, picked.nodes),
-        addUsers: without(picked.users, before.users),
-        removeUsers: without(before.users, picked.users),
+        addUsers: without(users, before.users),
+        removeUsers: without(before.users, users),
       };
       await request("PATCH", groupPath(group), { body, ifMatch: base.revision });
     },
@@ -262,7 +274,23 @@ function GroupEditForm({ user, tenant, group, members, onClose }: EditProps) {
         onClose();
       }}
     >
-      <GroupFields {...{ user, tenant, draft, set, picked }} onPick={setPicked} />
+      <GroupFields {...{ user, tenant, draft, set, picked }} onPick={setPicked} withUsers={!draft.source.trim()} />
+      {provider ? (
+        <Field
+          label={LABELS.source}
+          value={draft.source}
+          onChange={set("source")}
+          placeholder={`${provider.name}:/it`}
+          autoCapitalize="none"
+          hint="PROVIDER:GROUP. If set, only that identity provider changes the group's users, and all other users leave it."
+        />
+      ) : (
+        group.source && (
+          <p className="text-muted">
+            Its users come from <bdi>{group.source}</bdi>. Change them at that identity provider.
+          </p>
+        )
+      )}
     </FormDialog>
   );
 }
@@ -344,7 +372,7 @@ interface LineProps extends SectionProps {
 
 function GroupLine({ user, tenant, group, mayWrite }: LineProps) {
   const [open, setOpen] = useState(false);
-  const { name, description } = group;
+  const { name, description, source } = group;
   const edit = () => dialogOpen((close) => <GroupEditDialog {...{ user, tenant, group }} onClose={close} />);
   const remove = () => dialogOpen((close) => <GroupDeleteDialog group={group} onClose={close} />);
   return (
@@ -358,7 +386,14 @@ function GroupLine({ user, tenant, group, mayWrite }: LineProps) {
         >
           <Icon name="chevron" className={`size-3.5 text-muted transition-transform ${open ? "rotate-90" : ""}`} />
           <span className="min-w-0 flex-1">
-            <span className="font-medium">{name}</span> <span className="text-muted">{sizeOf(group)}</span>
+            <span className="font-medium">{name}</span> <span className="text-muted">{sizeOf(group)}</span>{" "}
+            {source && (
+              <Pill tone="quiet">
+                <span className="wrap-anywhere">
+                  users from <bdi>{source}</bdi>
+                </span>
+              </Pill>
+            )}
             {description && <bdi className="block text-left text-xs wrap-anywhere text-muted">{description}</bdi>}
           </span>
         </button>

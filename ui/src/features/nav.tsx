@@ -91,7 +91,7 @@ function usePages(user: User, tenant: Tenant | undefined): Item[] {
       mark:
         needs.length > 0
           ? {
-              tone: isBad ? "bad" : "warn",
+              tone: isBad ? "bad" : needs.every(({ condition }) => condition.tone === "wait") ? "wait" : "warn",
               label: `${count(needs.length)} ${needs.length === 1 ? "needs" : "need"} attention`,
               total: needs.length,
             }

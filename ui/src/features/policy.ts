@@ -12,17 +12,18 @@ const policyFold: Fold<Partial<Policy>> = (items, event, { args: [tenantId] }) =
   const isRenamed =
     user?.deleted || [group, cvlan, node].some((noun) => noun?.updated?.name !== undefined || noun?.deleted);
   const [{ tests = [], routers } = {}] = items;
-  const isRegrouped = group || node?.tagsChanged || node?.updated;
+  const isRegrouped = group || node?.tagsChanged || node?.updated || node?.ownerChanged;
   const mayFail = tests.length > 0 && (isRegrouped || node?.created);
   const mayNameRouter = routers !== "separate" && isRegrouped;
   const isStale = policy || isRenamed || route || site || mayFail || mayNameRouter;
   return event.tenantId === tenantId && isStale ? undefined : items;
 };
 
-/** Evaluation results also depend on tags, groups and routes. Scope: [tenant id, …]. */
+/** Evaluation results also depend on tags, groups, routes and owners. Scope: [tenant id, …]. */
 const evaluationFold: Fold<unknown> = (items, event, { args: [tenantId] }) => {
-  const { policy, group, cvlan, node, route, site } = event;
-  return event.tenantId === tenantId && (policy || group || cvlan || node || route || site) ? undefined : items;
+  const { policy, group, cvlan, node, route, site, user } = event;
+  const isStale = policy || group || cvlan || node || route || site || user?.disabled || user?.enabled || user?.deleted;
+  return event.tenantId === tenantId && isStale ? undefined : items;
 };
 
 export const POLICY_NOUN: Noun = {

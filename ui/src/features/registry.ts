@@ -12,13 +12,15 @@ import { nodeFold } from "./node/model";
 import { nodeGroupsFold } from "./node/related";
 import type { Noun } from "./noun";
 import { POLICY_NOUN } from "./policy";
+import { providerFold } from "./provider/model";
 import { rolloutFold, rolloutsFold } from "./rollout/model";
 import { ROUTE_NOUN } from "./route";
 import { SITE_NOUN } from "./site";
 import { tenantFold } from "./tenant/model";
 import { tokenFold } from "./token/model";
 import { TokenSection } from "./token/section";
-import { userFold } from "./user/model";
+import { trustFold } from "./trust/model";
+import { totpRequirementFold, userFold } from "./user/model";
 import { vrouterFold, vrouterGatewayFold } from "./vrouter/model";
 
 const NOUNS = {
@@ -35,7 +37,9 @@ const NOUNS = {
   group: GROUP_NOUN,
   policy: POLICY_NOUN,
   user: { folds: { users: userFold } },
-  apiKey: { folds: { "api-keys": apiKeyFold } },
+  provider: { folds: { providers: providerFold } },
+  totp: { folds: { "totp-requirements": totpRequirementFold } },
+  apiKey: { folds: { "api-keys": apiKeyFold, trusts: trustFold } },
   member: {},
   vrouter: { folds: { vrouters: vrouterFold, "vrouter-gateways": vrouterGatewayFold } },
   gateway: { folds: { gateway: gatewayFold, gateways: gatewaysFold } },

@@ -38,6 +38,13 @@ export function CopyIcon({ text, label }: { text: string; label: string }) {
   );
 }
 
+export const Copyable = ({ text, what }: { text: string; what: string }) => (
+  <span className="flex min-w-0 items-center gap-1">
+    <span className="mono wrap-anywhere">{text}</span>
+    <CopyIcon text={text} label={`Copy ${what}`} />
+  </span>
+);
+
 interface TextBlockProps {
   text: string;
   label: string;

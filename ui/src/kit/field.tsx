@@ -1,4 +1,5 @@
 import { type ComponentProps, type ReactNode, useId } from "react";
+import { Icon } from "./icon";
 
 interface FieldProps extends Omit<ComponentProps<"input">, "onChange"> {
   label: string;
@@ -86,5 +87,73 @@ export function Select({ label, value, options, onChange }: SelectProps) {
         ))}
       </select>
     </div>
+  );
+}
+
+interface TextAreaProps extends Omit<ComponentProps<"textarea">, "onChange"> {
+  label: string;
+  hint: ReactNode;
+  onChange: (value: string) => void;
+}
+
+/** For PEM, JSON, and lists with one item per line. */
+export function TextArea({ label, hint, onChange, ...rest }: TextAreaProps) {
+  const id = useId();
+  return (
+    <div className="grid content-start gap-1">
+      <label htmlFor={id} className="font-medium">
+        {label}
+      </label>
+      <textarea
+        id={id}
+        rows={2}
+        className="input mono h-auto py-1.5"
+        aria-describedby={`${id}-hint`}
+        autoCapitalize="none"
+        spellCheck={false}
+        onChange={(event) => onChange(event.target.value)}
+        {...rest}
+      />
+      <p id={`${id}-hint`} className="text-xs text-muted">
+        {hint}
+      </p>
+    </div>
+  );
+}
+
+interface CheckboxProps {
+  label: string;
+  hint?: string;
+  checked: boolean;
+  onChange: (checked: boolean) => void;
+}
+
+export function Checkbox({ label, hint, checked, onChange }: CheckboxProps) {
+  return (
+    <label className="flex cursor-pointer items-start gap-2 touch:min-h-11">
+      <input
+        type="checkbox"
+        className="mt-0.5 size-4 shrink-0 accent-solid"
+        checked={checked}
+        onChange={(event) => onChange(event.target.checked)}
+      />
+      <span>
+        <span className="font-medium">{label}</span>
+        {hint && <span className="block text-xs text-muted">{hint}</span>}
+      </span>
+    </label>
+  );
+}
+
+/** Holds the fields that most users leave alone. */
+export function MoreFields({ title, children }: { title: string; children: ReactNode }) {
+  return (
+    <details className="group border-t pt-3">
+      <summary className="flex cursor-pointer list-none items-center gap-1.5 font-medium touch:min-h-10">
+        <Icon name="chevron" className="size-3.5 text-muted transition-transform group-open:rotate-90" />
+        {title}
+      </summary>
+      <div className="grid gap-4 pt-3">{children}</div>
+    </details>
   );
 }

@@ -135,3 +135,20 @@ export const isolate = (text: string) => `\u2068${text.replace(DIRECTIONS, "")}\
 /** Quotes a text as a single word of a POSIX shell. */
 export const shellWord = (text: string) =>
   /^[A-Za-z0-9_./:@%+=,-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
+
+/** The non-empty lines of a text, trimmed. */
+export const lines = (text: string) =>
+  text
+    .split("\n")
+    .map((line) => line.trim())
+    .filter(Boolean);
+
+const DAY_MS = 86_400_000;
+
+/** The time left until an expiry. The tone warns during the last `warningDays`. */
+export function expiryOf(time: string, now: number, warningDays: number) {
+  const days = (Date.parse(time) - now) / DAY_MS;
+  if (days <= 0) return { tone: "bad", text: "expired" } as const;
+  const left = days >= 1 ? plural(Math.floor(days), "day") : remaining(time, now);
+  return { tone: days < warningDays ? "warn" : "quiet", text: `${left} left` } as const;
+}

@@ -16,6 +16,7 @@ export interface Route {
 /** These replace the tenant segment. */
 export const ROUTE_CLUSTER = "~cluster";
 export const ROUTE_VROUTERS = "~vrouters";
+export const ROUTE_OWN = "~my-machines";
 
 /** These replace the CVLAN segment. The last three can also replace the tenant, for cluster-wide pages. */
 export const ROUTE_NETWORKS = "~networks";
@@ -47,6 +48,16 @@ export function routeParse(hash: string): Route {
   };
   return { tenant: part(0), cvlan: part(1), node: part(2), query: rest.join("?") };
 }
+
+/** Pages that programs link to, and the parameter that distinguishes each from a tenant of the same name. */
+const TASKS = [
+  ["login", "grant"],
+  ["join", "key"],
+  ["renew", "node"],
+] as const;
+
+export const taskOf = ({ tenant, cvlan, query }: Route) =>
+  TASKS.find(([name, parameter]) => tenant === name && !cvlan && new URLSearchParams(query).has(parameter))?.[0];
 
 const AT = "at";
 

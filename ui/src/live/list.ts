@@ -35,4 +35,10 @@ export async function listRead<T>(
   return { seq, items, complete: cursor === "" };
 }
 
+/** Reads a list that has no pages. */
+export async function listReadWhole<T>(path: string, defaults: T, signal: AbortSignal): Promise<Snapshot<T>> {
+  const { body, seq } = await requestJson<ListResponse<T>>("GET", path, { signal });
+  return { seq, items: (body.items ?? []).map((item) => filled(defaults, item)), complete: true };
+}
+
 export const segment = encodeURIComponent;

@@ -16,6 +16,7 @@ use crate::api::context_store::{Context, Store};
 use crate::api::older_controller::{self, is_unknown_request};
 use crate::api::past::{Moment, at_refused, explain_unresolved};
 use crate::api::rollback_timer::{path_with_timer, record_timer};
+use crate::api::session::Session;
 use crate::clock::now_s;
 use crate::failure::Failure;
 use crate::output::print::print_message;
@@ -180,6 +181,22 @@ impl Client {
 
     pub async fn get(&mut self, path: &str) -> Result<Value, Failure> {
         Ok(self.read(path).await?.body)
+    }
+
+    /// Reads a route that needs no session.
+    pub async fn get_public(&mut self, path: &str) -> Result<Value, Failure> {
+        match self.send_once(&Method::GET, path, None, "").await {
+            Ok(response) => Ok(response.body),
+            Err(failure) => Err(self.explain_failure(failure).await),
+        }
+    }
+
+    /// Posts to a route that needs no session.
+    pub async fn post_public(&mut self, path: &str, body: &Value) -> Result<Value, Failure> {
+        match self.send_once(&Method::POST, path, Some(body), "").await {
+            Ok(response) => Ok(response.body),
+            Err(failure) => Err(self.explain_failure(failure).await),
+        }
     }
 
     /// Like `get`, but also returns the relevant headers.
@@ -443,10 +460,15 @@ impl Client {
         password: &str,
         tenant: &str,
     ) -> Result<Value, Failure> {
-        self.context.clear_session();
         let body = json!({"name": name, "password": password, "tenant": tenant});
-        let body = self.send_once(&Method::POST, "/auth/login", Some(&body), "").await?.body;
-        let session = self.parse_session(&body)?;
+        self.start_session("/auth/login", body).await
+    }
+
+    /// Posts credentials to a route that returns a LoginResponse, and saves the session.
+    pub async fn start_session(&mut self, path: &str, body: Value) -> Result<Value, Failure> {
+        self.context.clear_session();
+        let body = self.send_once(&Method::POST, path, Some(&body), "").await?.body;
+        let session = Session::parse(&self.context.url, &body)?;
         self.update_context(|c| session.save_to(c))?;
         Ok(body)
     }
@@ -461,6 +483,10 @@ impl Client {
             return Ok(());
         }
         if self.context.refresh_token.is_empty() {
+            // A trust's session has only an access token.
+            if !self.context.access_token.is_empty() && self.context.access_expires_s > now_s() {
+                return Ok(());
+            }
             let name = self.store.as_ref().map_or("", |(_, name)| name.as_str());
             return Err(Failure::new("not_logged_in", format!("context {name:?} is logged out"))
                 .hint("cvlanctl login"));
@@ -491,7 +517,8 @@ impl Client {
                 result => break result?.body,
             }
         };
-        let (before, session) = (self.context.refresh_token.clone(), self.parse_session(&body)?);
+        let (before, session) =
+            (self.context.refresh_token.clone(), Session::parse(&self.context.url, &body)?);
         // Another command may have logged in to this context meanwhile.
         self.try_update_context(|c| {
             if c.refresh_token == before {
@@ -499,19 +526,6 @@ impl Client {
             }
         });
         Ok(())
-    }
-
-    fn parse_session(&self, body: &Value) -> Result<Session, Failure> {
-        let text =
-            |name: &str| body.get(name).and_then(Value::as_str).unwrap_or_default().to_owned();
-        let life_s = text("expiresInSeconds").parse::<u64>().unwrap_or_default();
-        let (access, refresh, expires_s) =
-            (text("accessToken"), text("refreshToken"), now_s() + life_s);
-        if access.is_empty() || refresh.is_empty() {
-            return Err(Failure::from_response(&self.context.url, StatusCode::OK, b"", None));
-        }
-        let ca_pin = Some(text("caFingerprint")).filter(|pin| !pin.is_empty());
-        Ok(Session { access, refresh, expires_s, ca_pin })
     }
 
     /// Ends the session on the controller and locally.
@@ -523,7 +537,7 @@ impl Client {
                 Err(failure) if failure.code == "session_invalid" => {}
                 Err(failure) if failure.code == "no_leader" => {
                     print_message(
-                        "warning: the cluster has no leader, so controllers may accept this session for up to a week",
+                        "warning: the cluster has no leader, so controllers may accept this session until it expires",
                     );
                 }
                 Err(failure) => return Err(failure),
@@ -632,24 +646,6 @@ async fn wait_for_retry(failure: &Failure, retries: &mut u32) -> bool {
     *retries += 1;
     tokio::time::sleep(Duration::from_secs(wait_s.clamp(1, RETRY_DELAY_MAX_S))).await;
     true
-}
-
-/// The result of a login or a refresh.
-struct Session {
-    access: String,
-    refresh: String,
-    expires_s: u64,
-    /// The pin of the active CA, if it has changed since the first login.
-    ca_pin: Option<String>,
-}
-
-impl Session {
-    fn save_to(&self, context: &mut Context) {
-        context.access_token.clone_from(&self.access);
-        context.refresh_token.clone_from(&self.refresh);
-        context.access_expires_s = self.expires_s;
-        context.ca_pin = self.ca_pin.clone().unwrap_or_else(|| context.ca_pin.clone());
-    }
 }
 
 /// Returns the next chunk of a stream, or `None` at its end.

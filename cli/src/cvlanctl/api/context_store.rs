@@ -34,6 +34,9 @@ pub struct Context {
     pub ca_pin: String,
     /// Login name.
     pub user: String,
+    /// The user's identity provider; empty for a local user.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub provider: String,
     /// The user's tenant; empty for a global user.
     pub home: String,
     /// The default tenant for commands without -t.
@@ -199,6 +202,29 @@ fn unusable(path: &Path, error: &io::Error) -> Failure {
 fn damaged(path: &Path, why: &str) -> Failure {
     Failure::new("context_damaged", format!("cannot read {}: {why}", path.display()))
         .hint("move the file aside and log in again: cvlanctl login URL --ca-pin sha256:…")
+}
+
+/// Validates and normalises a controller URL: `https://HOST[:PORT]`, without a path.
+pub fn validate_url(text: &str) -> Result<String, Failure> {
+    let invalid = |why: &str| {
+        Err(Failure::usage(format!("{text:?} is not a valid controller URL: {why}"))
+            .hint("https://HOST:8443"))
+    };
+    let url = text.trim().trim_end_matches('/');
+    let Some((scheme, authority)) = url.split_once("://") else {
+        return invalid("it must start with https://");
+    };
+    if !scheme.eq_ignore_ascii_case("https") {
+        return invalid("it must start with https://");
+    }
+    if authority.is_empty() || authority.contains(['/', '?', '#', '@', ' ']) {
+        return invalid("it must contain only a host and a port");
+    }
+    match reqwest::Url::parse(url) {
+        Ok(parsed) if parsed.has_host() => Ok(format!("https://{}", authority.to_lowercase())),
+        Ok(_) => invalid("it has no host"),
+        Err(e) => invalid(&e.to_string()),
+    }
 }
 
 #[cfg(test)]

@@ -5,4 +5,6 @@ pub mod context_store;
 pub mod older_controller;
 pub mod past;
 pub mod rollback_timer;
+mod session;
+pub mod sso;
 pub mod target;

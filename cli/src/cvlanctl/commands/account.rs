@@ -2,13 +2,17 @@
 
 use crate::Global;
 use crate::api::client::{Client, api_key_from_env, parse_pin};
-use crate::api::context_store::{Context, Store};
+use crate::api::context_store::{Context, Store, validate_url};
+use crate::api::sso;
+use crate::commands::totp::TotpCode;
+use crate::commands::trust;
 use crate::failure::Failure;
 use crate::output::print::{self, print_message, text};
 use crate::output::prompt;
 use clap::Args;
 use cvlan_core::name::clean_pasted_secret;
 use serde_json::{Value, json};
+use std::path::PathBuf;
 
 /// `cvlanctl login`
 #[derive(Args)]
@@ -18,10 +22,13 @@ Examples:
   cvlanctl login https://c.example:8443 --ca-pin sha256:… -t acme --name ada
   cvlanctl login                                           the current context
   cvlanctl login --password-stdin < password.txt           or CVLAN_PASSWORD
+  cvlanctl login https://vpn.example -t acme --sso         with a browser
+  cvlanctl login URL --ca-pin … -t acme --trust deploy --oidc-token-file job.jwt
 
 Scripts need no password: if CVLAN_API_KEY is set, commands use that API key, and login only \
 saves the controller.
-The pin is the SHA-256 of the CA's key. It is verified on every connection; this cannot be disabled.")]
+The pin is the SHA-256 of the CA's key. It is verified on every connection; this cannot be disabled.
+With --sso the browser supplies the pin, so --ca-pin is optional.")]
 pub struct Login {
     /// https://HOST:PORT of the controller [default: from the context]
     url: Option<String>,
@@ -34,6 +41,24 @@ pub struct Login {
     /// Read the password from the first line of stdin
     #[arg(long)]
     password_stdin: bool,
+    /// Log in at an identity provider, with a browser [default if the context has done so]
+    #[arg(long, conflicts_with_all = ["name", "password_stdin"])]
+    sso: bool,
+    /// The identity provider, if there are several; implies --sso
+    #[arg(long, conflicts_with_all = ["name", "password_stdin"])]
+    provider: Option<String>,
+    /// Print a link to open on any device, and read its code from stdin; implies --sso [default over SSH]
+    #[arg(long, conflicts_with_all = ["name", "password_stdin"])]
+    no_browser: bool,
+    /// In a CI job: log in for 15 minutes through this trust of the tenant
+    #[arg(long, requires = "oidc_token_file")]
+    #[arg(conflicts_with_all = ["name", "password_stdin", "sso", "provider", "no_browser"])]
+    trust: Option<String>,
+    /// The job's OIDC token; - for stdin
+    #[arg(long, value_name = "FILE", requires = "trust")]
+    oidc_token_file: Option<PathBuf>,
+    #[command(flatten)]
+    code: TotpCode,
 }
 
 impl Login {
@@ -58,23 +83,27 @@ impl Login {
             );
         };
         let same = url == saved.url || saved.urls.contains(&url);
+        let is_sso = self.is_sso(same && !saved.provider.is_empty() && self.trust.is_none())?;
         let Some(pin) = self
             .ca_pin
             .as_deref()
             .map(clean_pasted_secret)
             .or_else(|| Some(saved.ca_pin.clone()).filter(|p| same && !p.is_empty()))
+            .or_else(|| is_sso.then(String::new))
         else {
             return Err(Failure::usage(
                 "the first login to a controller requires --ca-pin sha256:…",
             )
             .hint("cvlan-api prints the pin at startup; there is no trust on first use"));
         };
-        parse_pin(&pin)?;
+        if !is_sso || !pin.is_empty() || self.ca_pin.is_some() {
+            parse_pin(&pin)?;
+        }
         let reuse = |text: &str| Some(text.to_owned()).filter(|t| same && !t.is_empty());
-        let api_key = self.api_key()?;
-        let is_user = api_key.is_empty();
+        let api_key = if is_sso || self.trust.is_some() { String::new() } else { self.api_key()? };
+        let is_user = api_key.is_empty() && self.trust.is_none();
         let default_user = if is_user { "admin" } else { "" };
-        let user = self
+        let mut user = self
             .name
             .clone()
             .or_else(|| reuse(&saved.user))
@@ -84,7 +113,8 @@ impl Login {
         // Keep the other controller URLs if this is the same cluster. A login with an API key also
         // keeps the user's session.
         let is_known = same && pin == saved.ca_pin;
-        let before = if is_known && !is_user { saved.clone() } else { Context::default() };
+        let before =
+            if is_known && !api_key.is_empty() { saved.clone() } else { Context::default() };
         let others = [saved.url].into_iter().chain(saved.urls).filter(|other| *other != url);
         let urls = if is_known { others.collect() } else { Vec::new() };
         let new_context = Context {
@@ -96,13 +126,26 @@ impl Login {
             checkpoint: String::new(),
             ..before
         };
-        let mut client = Client::for_context(new_context, global)?.with_api_key(api_key);
-        let me = if is_user {
+        let mut client;
+        let me = if is_sso {
+            let former = reuse(&saved.provider).filter(|_| tenant_path == saved.home);
+            let provider = self.provider.clone().or(former).unwrap_or_default();
+            let me;
+            (client, me) =
+                sso::login(Context { provider, ..new_context }, self.no_browser, global).await?;
+            user.clone_from(&client.context.user);
+            me
+        } else if let (Some(name), Some(file)) = (&self.trust, &self.oidc_token_file) {
+            client = Client::for_context(new_context, global)?;
+            trust::login(&mut client, name.clone(), file).await?
+        } else if is_user {
+            client = Client::for_context(new_context, global)?;
             client.check_connection().await?;
             let password = self.password(&user).await?;
-            let response = client.login(&user, &password, &tenant_path).await?;
+            let response = self.code.login(&mut client, &user, &password, &tenant_path).await?;
             response.get("user").cloned().unwrap_or_default()
         } else {
+            client = Client::for_context(new_context, global)?.with_api_key(api_key);
             client.get("/me").await?
         };
         if text(&me, "tenantId").is_empty() {
@@ -116,7 +159,8 @@ impl Login {
         } else {
             tenant_path
         };
-        let who = if is_user { user } else { format!("API key {}", text(&me, "name")) };
+        let noun = if self.trust.is_some() { "trust" } else { "API key" };
+        let who = if is_user { user } else { format!("{noun} {}", text(&me, "name")) };
         let (role, url) = (text(&me, "role"), context.url.clone());
         store.change(|contexts| {
             contexts.contexts.insert(requested_name.clone(), context);
@@ -126,13 +170,26 @@ impl Login {
         print_message(&format!(
             "logged in to {url} as {who} ({role}); current context is {requested_name:?}"
         ));
-        if is_user && api_key_from_env() != Ok(String::new()) {
+        if role == "basic" {
+            print_message(
+                "the role basic manages its own machines in the web UI and with `cvlancli join`; \
+                 other roles manage the network with cvlanctl",
+            );
+        }
+        if (is_user || self.trust.is_some()) && api_key_from_env() != Ok(String::new()) {
             print_message(
                 "warning: while CVLAN_API_KEY is set, commands use that key instead of this \
                  session",
             );
         }
         Ok(())
+    }
+
+    /// A context that has logged in at a provider does so again, unless the caller supplies other credentials.
+    fn is_sso(&self, has_provider: bool) -> Result<bool, Failure> {
+        let is_requested = self.sso || self.provider.is_some() || self.no_browser;
+        let is_local = self.name.is_some() || self.password_stdin || password_from_env().is_some();
+        Ok(is_requested || has_provider && !is_local && self.api_key()?.is_empty())
     }
 
     /// Returns the API key from the environment, unless the arguments imply a user login.
@@ -156,29 +213,6 @@ impl Login {
 /// Returns `CVLAN_PASSWORD` if it is set and not empty.
 fn password_from_env() -> Option<String> {
     std::env::var("CVLAN_PASSWORD").ok().filter(|password| !password.is_empty())
-}
-
-/// Validates and normalises a controller URL: `https://HOST[:PORT]`, without a path.
-fn validate_url(text: &str) -> Result<String, Failure> {
-    let invalid = |why: &str| {
-        Err(Failure::usage(format!("{text:?} is not a valid controller URL: {why}"))
-            .hint("https://HOST:8443"))
-    };
-    let url = text.trim().trim_end_matches('/');
-    let Some((scheme, authority)) = url.split_once("://") else {
-        return invalid("it must start with https://");
-    };
-    if !scheme.eq_ignore_ascii_case("https") {
-        return invalid("it must start with https://");
-    }
-    if authority.is_empty() || authority.contains(['/', '?', '#', '@', ' ']) {
-        return invalid("it must contain only a host and a port");
-    }
-    match reqwest::Url::parse(url) {
-        Ok(parsed) if parsed.has_host() => Ok(format!("https://{}", authority.to_lowercase())),
-        Ok(_) => invalid("it has no host"),
-        Err(e) => invalid(&e.to_string()),
-    }
 }
 
 fn context_name(url: &str, tenant: &str) -> String {
@@ -207,6 +241,8 @@ pub struct Passwd {
     /// Read two lines from stdin: the old password, then the new one
     #[arg(long)]
     password_stdin: bool,
+    #[command(flatten)]
+    code: TotpCode,
 }
 
 impl Passwd {
@@ -233,7 +269,8 @@ impl Passwd {
         // password may be in effect.
         client.post("/me/password", Some(json!({"oldPassword": old, "newPassword": new}))).await?;
         let tenant_path = client.context.home.clone();
-        client.login(&user, &new, &tenant_path).await?;
+        let login = self.code.login(&mut client, &user, &new, &tenant_path).await;
+        login.map_err(|f| f.hint("the new password is in effect; run `cvlanctl login`"))?;
         print_message(&format!(
             "changed the password of {}; all other sessions are revoked",
             print::sanitize(&user)

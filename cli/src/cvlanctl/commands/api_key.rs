@@ -107,6 +107,10 @@ impl KeyScope {
     }
 }
 
+fn expiry(key: &Value) -> String {
+    if key.get("trust").is_some() { "never (trust)".to_owned() } else { time(key, "expiresAt") }
+}
+
 /// Table layout of API keys.
 pub const NOUN: Noun = Noun {
     name: "api-key",
@@ -116,7 +120,7 @@ pub const NOUN: Noun = Noun {
         Column { name: "name", wide: false, value: |i, _| text(i, "name") },
         Column { name: "role", wide: false, value: |i, _| text(i, "role") },
         Column { name: "status", wide: false, value: |i, _| text(i, "status") },
-        Column { name: "expires", wide: false, value: |i, _| time(i, "expiresAt") },
+        Column { name: "expires", wide: false, value: |i, _| expiry(i) },
         Column { name: "used", wide: false, value: |i, _| time(i, "lastUsedAt") },
         Column { name: "maker", wide: false, value: |i, _| creator(i) },
         Column { name: "created", wide: true, value: |i, _| time(i, "createdAt") },

@@ -41,7 +41,7 @@ pub fn print_access(global: &Global, access: &v1::PolicyPreview) -> Result<(), F
     Ok(())
 }
 
-fn to_json(message: &impl Serialize) -> Result<Value, Failure> {
+pub fn to_json(message: &impl Serialize) -> Result<Value, Failure> {
     serde_json::to_value(message).map_err(|error| Failure::new("json", error.to_string()))
 }
 

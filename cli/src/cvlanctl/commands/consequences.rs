@@ -106,6 +106,7 @@ impl Consequences {
             }
         };
         add("this also deletes", self.resources("deleted"), "");
+        add("these nodes lose their peers:", names(self.with_effect("cut_off")), "");
         add("this disables", self.resources("suspended"), "");
         add("machines can no longer enrol with", self.resources("unusable"), "");
         add(

@@ -28,7 +28,7 @@ pub enum Verb {
     List(Filter),
     /// Show a group with its members
     Get(Target),
-    /// Change the name or the description of a group
+    /// Change the name, the description or the source of a group
     #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
     Update {
         #[command(flatten)]
@@ -39,6 +39,10 @@ pub enum Verb {
         /// New description; "" removes it
         #[arg(long, value_name = "TEXT", group = "change")]
         description: Option<String>,
+        /// Let an identity provider decide the group's users, such as corp:/it; all other users
+        /// leave the group. "" returns it to administrators
+        #[arg(long, value_name = "PROVIDER:GROUP", group = "change")]
+        from: Option<String>,
     },
     /// Add nodes and users: cvlanctl group add printers --node printer-3 --user ann
     Add {
@@ -96,6 +100,7 @@ pub const NOUN: Noun = Noun {
         Column { name: "updated", wide: true, value: |i, _| time(i, "updatedAt") },
         Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
         Column { name: "id", wide: true, value: |i, _| text(i, "id") },
+        Column { name: "from", wide: true, value: |i, _| text(i, "source") },
     ],
 };
 
@@ -110,6 +115,7 @@ const SHEET: Noun = Noun {
         Column { name: "updated", wide: true, value: |i, _| time(i, "updatedAt") },
         Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
         Column { name: "id", wide: true, value: |i, _| text(i, "id") },
+        Column { name: "from", wide: true, value: |i, _| text(i, "source") },
     ],
     ..NOUN
 };
@@ -126,6 +132,8 @@ impl Verb {
         NOUN.selected_columns(global)?;
         let (mut client, none) = (Client::open(global)?, Names::default());
         let tenant_path = client.tenant_path(global).await?;
+        let has_new_source =
+            matches!(&self, Self::Update { from: Some(from), .. } if !from.is_empty());
         let (target, change) = match self {
             Self::Create { name, description, members } => {
                 let body = json!({
@@ -143,8 +151,8 @@ impl Verb {
                 return get(client, global, &tenant_path, &target).await;
             }
             Self::Delete(args) => return delete(client, &tenant_path, args).await,
-            Self::Update { target, name, description } => {
-                let fields = [("name", name), ("description", description)];
+            Self::Update { target, name, description, from } => {
+                let fields = [("name", name), ("description", description), ("source", from)];
                 let given = fields.into_iter().filter_map(|(field, text)| Some((field, text?)));
                 (target, Value::from_iter(given))
             }
@@ -155,7 +163,11 @@ impl Verb {
         };
         let item = find_exact(&mut client, &NOUN, &tenant_path, &target.target).await?;
         let path = format!("{tenant_path}/groups/{}", segment(&text(&item, "id"))?);
-        NOUN.row(global, &client.patch(&path, change).await?, &none)
+        NOUN.row(global, &client.patch(&path, change).await?, &none)?;
+        if has_new_source {
+            print_message("users join the group at their next login, or when they are provisioned");
+        }
+        Ok(())
     }
 }
 

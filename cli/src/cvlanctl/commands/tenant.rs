@@ -42,8 +42,8 @@ pub struct Filter {
     /// Show only items with this text in their name, address or id
     #[arg(short, long, value_name = "TEXT")]
     pub q: Option<String>,
-    /// Sort by this field: name, created, updated, status, ipv4, ipv6, seen; prefix it with - for
-    /// descending order
+    /// Sort by this field: name, created, updated, status, ipv4, ipv6, seen, expires; prefix it
+    /// with - for descending order
     #[arg(long, value_name = "FIELD", allow_hyphen_values = true)]
     pub sort: Option<String>,
     /// Maximum number of items to show

@@ -5,11 +5,12 @@ use crate::api::client::{Client, segment};
 use crate::api::target::{DeleteArgs, Target, find, find_exact, find_for_delete};
 use crate::commands::revocation::{Creator, Revoke, Scope};
 use crate::commands::tenant::Filter;
+use crate::commands::user_sync::UserSync;
 use crate::failure::Failure;
 use crate::output::print::{Column, Names, Noun, print_message, text, time};
 use crate::output::prompt;
 use clap::{Args, Subcommand, ValueEnum};
-use serde_json::json;
+use serde_json::{Value, json};
 
 #[derive(Subcommand)]
 pub enum Verb {
@@ -34,6 +35,7 @@ pub enum Verb {
         whose: UserScope,
     },
     /// Show the details of a user
+    #[command(visible_alias = "show")]
     Get {
         #[command(flatten)]
         target: Target,
@@ -66,6 +68,52 @@ pub enum Verb {
         #[command(flatten)]
         whose: UserScope,
     },
+    /// Make a user log in at an identity provider; this removes the password and ends all sessions
+    #[command(after_help = "\
+The first login whose name claim is ada@example.com becomes the user ada:
+  cvlanctl user link ada --provider corp --external-name ada@example.com")]
+    #[command(group = clap::ArgGroup::new("identity").required(true).multiple(true))]
+    Link {
+        #[command(flatten)]
+        target: Target,
+        /// Name of the provider
+        #[arg(long, value_name = "PROVIDER")]
+        provider: String,
+        /// Value of the user's subject claim
+        #[arg(long, value_name = "SUBJECT", group = "identity")]
+        subject: Option<String>,
+        /// Value of the user's name claim; without --subject, the first login with it sets the subject
+        #[arg(long, value_name = "NAME", group = "identity")]
+        external_name: Option<String>,
+        #[command(flatten)]
+        whose: UserScope,
+    },
+    /// Disable a user: ends the sessions, cuts off the nodes and deletes the registration tokens
+    Disable {
+        #[command(flatten)]
+        target: Target,
+        #[command(flatten)]
+        revoke: Revoke,
+        /// Do not offer to revoke the API keys and users that the user created
+        #[arg(short, long)]
+        yes: bool,
+        #[command(flatten)]
+        whose: UserScope,
+    },
+    /// Enable a disabled user again, with the user's nodes
+    Enable {
+        #[command(flatten)]
+        target: Target,
+        #[command(flatten)]
+        whose: UserScope,
+    },
+    /// Create, disable and group a provider's users to match a CSV export of its directory
+    Sync {
+        #[command(flatten)]
+        whose: UserScope,
+        #[command(flatten)]
+        sync: UserSync,
+    },
     /// Delete a user; this ends all of the user's sessions
     Delete {
         #[command(flatten)]
@@ -90,6 +138,8 @@ pub enum Role {
     Readonly,
     /// May view everything, including the event log, in one tenant or, if global, in all
     Auditor,
+    /// May add, view and remove only the user's own machines; not for API keys
+    Basic,
 }
 
 impl Role {
@@ -98,7 +148,7 @@ impl Role {
         match self {
             Self::Superadmin | Self::Tenantadmin => None,
             Self::Member => Some(Scope::Accounts),
-            Self::Readonly | Self::Auditor => Some(Scope::All),
+            Self::Readonly | Self::Auditor | Self::Basic => Some(Scope::All),
         }
     }
 
@@ -110,6 +160,7 @@ impl Role {
             Self::Member => "member",
             Self::Readonly => "readonly",
             Self::Auditor => "auditor",
+            Self::Basic => "basic",
         }
     }
 }
@@ -129,6 +180,21 @@ impl UserScope {
             true => Ok(String::new()),
             false => client.tenant_path(global).await,
         }
+    }
+
+    /// Finds a user by full name or id. Returns the path prefix and the user.
+    async fn find_user(
+        &self,
+        client: &mut Client,
+        global: &Global,
+        verb: &str,
+        Target { target }: &Target,
+    ) -> Result<(String, Value), Failure> {
+        let base_path = self.base_path(client, global).await?;
+        let found = find_exact(client, &NOUN, &base_path, target).await;
+        let command = format!("{verb} {target}");
+        let user = found.map_err(|f| self.explain_failure(&base_path, &command, f))?;
+        Ok((base_path, user))
     }
 
     /// Adds a hint that only global users were searched. `command` is the verb and the user.
@@ -156,8 +222,26 @@ pub const NOUN: Noun = Noun {
         Column { name: "tenant", wide: true, value: |i, _| text(i, "tenantId") },
         Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
         Column { name: "id", wide: true, value: |i, _| text(i, "id") },
+        Column { name: "status", wide: false, value: |i, _| status(i).to_owned() },
+        Column { name: "provider", wide: false, value: |i, _| text(i, "provider") },
+        Column { name: "totp", wide: true, value: |i, _| text(i, "totp") },
+        Column { name: "external-name", wide: true, value: |i, _| identity(i, "externalName") },
+        Column { name: "subject", wide: true, value: |i, _| identity(i, "subject") },
     ],
 };
+
+fn identity(user: &Value, field: &str) -> String {
+    user.get("identity").map(|identity| text(identity, field)).unwrap_or_default()
+}
+
+/// A provisioned user has not logged in yet.
+fn status(user: &Value) -> &'static str {
+    match user.get("identity") {
+        _ if text(user, "disabled") == "true" => "disabled",
+        Some(identity) if text(identity, "subject").is_empty() => "provisioned",
+        _ => "active",
+    }
+}
 
 async fn read_password(name: &str, stdin: bool) -> Result<String, Failure> {
     if stdin {
@@ -238,12 +322,40 @@ impl Verb {
                 ));
                 Ok(())
             }
+            Self::Link { target, provider, subject, external_name, whose } => {
+                let (base, user) = whose.find_user(&mut client, global, "link", &target).await?;
+                let path = format!("{base}/users/{}/link", segment(&text(&user, "id"))?);
+                let body = json!({"provider": provider, "subject": subject, "externalName": external_name});
+                NOUN.row(global, &client.post(&path, Some(body)).await?, &none)
+            }
+            Self::Disable { target, revoke, yes, whose } => {
+                let (base, user) = whose.find_user(&mut client, global, "disable", &target).await?;
+                let creator = Creator::new(&base, NOUN.path, &user)?;
+                let print = |user: &Value| NOUN.row(global, user, &none);
+                creator.disable(&mut client, global, print, (revoke, yes)).await
+            }
+            Self::Enable { target, whose } => {
+                let (base, user) = whose.find_user(&mut client, global, "enable", &target).await?;
+                let path = format!("{base}/users/{}", segment(&text(&user, "id"))?);
+                NOUN.row(global, &client.patch(&path, json!({"disabled": false})).await?, &none)
+            }
+            Self::Sync { whose, sync } => {
+                let base = whose.base_path(&mut client, global).await?;
+                sync.run(&mut client, global, &base).await
+            }
             Self::Delete { delete: DeleteArgs { target, yes }, revoke, whose } => {
                 let tenant_path = whose.base_path(&mut client, global).await?;
                 let found = find_for_delete(&mut client, &NOUN, &tenant_path, &target, yes).await;
                 let command = format!("delete {target}");
                 let item = found.map_err(|f| whose.explain_failure(&tenant_path, &command, f))?;
                 let name = NOUN.name_of(&item);
+                if item.get("identity").is_some() {
+                    print_message(&format!(
+                        "warning: a login at provider {} can create this user again; `cvlanctl \
+                         user disable {name}` prevents that",
+                        text(&item, "provider")
+                    ));
+                }
                 let question = format!("delete user {name} ({})", text(&item, "role"));
                 let done = format!("deleted user {name}");
                 let creator = Creator::new(&tenant_path, NOUN.path, &item)?;

@@ -6,6 +6,7 @@
 //! ```
 //! Ambiguous input is rejected with an error that names the line, the value and the fix.
 
+use crate::import::csv_rows::{DELIMITERS, HEADER_ROWS_MAX, is_blank, read_rows, truncate_value};
 use crate::similar_name::closest_match;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -17,7 +18,6 @@ use cvlan_core::name::{
 use cvlan_core::node::wg_key_parse;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
-use std::io::Read;
 
 /// Column and field names with their aliases. Aliases are lower-case alphanumeric, because case,
 /// spaces, - and _ are ignored.
@@ -32,14 +32,6 @@ const FIELDS: [(&str, &[&str]); 7] = [
 ];
 /// Fields with several values.
 const LISTS: [&str; 2] = ["tags", "endpoints"];
-/// Separators of the cells in a row.
-const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
-/// Maximum number of rows searched for the header. Titles and empty rows may precede it.
-const HEADER_ROWS_MAX: usize = 20;
-/// Sentinel appended after the last row. An unterminated quoted cell swallows it.
-const END_SENTINEL: char = '\u{3}';
-/// Maximum length of a value quoted in an error.
-const ERROR_VALUE_MAX: usize = 60;
 
 /// A device read from a file.
 #[derive(Clone, Debug, PartialEq)]
@@ -109,10 +101,6 @@ fn is_key(text: &str) -> bool {
     BASE64.decode(text).is_ok_and(|key| key.len() == 32)
 }
 
-fn truncate_value(text: &str) -> String {
-    text.chars().take(ERROR_VALUE_MAX).collect()
-}
-
 #[derive(Debug, Default)]
 pub struct Devices {
     /// In file order.
@@ -136,10 +124,6 @@ pub fn read(text: &str) -> Result<Devices, String> {
     read.devices.iter().try_for_each(Device::check)?;
     check_distinct(&read.devices)?;
     Ok(read)
-}
-
-fn is_blank(c: char) -> bool {
-    c.is_whitespace() || c.is_control() || c == '\u{feff}'
 }
 
 fn check_distinct(devices: &[Device]) -> Result<(), String> {
@@ -189,7 +173,7 @@ fn value_of(field: &str, text: &str) -> Value {
 /// Parses a table: a header row, then one device per row.
 fn rows(text: &str) -> Result<Devices, String> {
     let mut tables = DELIMITERS.iter().filter_map(|delimiter| {
-        let rows = read_rows(text, *delimiter);
+        let rows = read_rows(text, *delimiter, has_rows);
         let at = rows.iter().take(HEADER_ROWS_MAX).position(|row| {
             let fields: Vec<_> = row.cells.iter().filter_map(|cell| field_of(cell)).collect();
             fields.contains(&"name") && fields.contains(&"wgPublicKey")
@@ -198,7 +182,8 @@ fn rows(text: &str) -> Result<Devices, String> {
     });
     let Some((mut rows, at, delimiter)) = tables.next() else {
         // An unterminated quoted cell may have swallowed the header.
-        let mut rows = DELIMITERS.iter().flat_map(|delimiter| read_rows(text, *delimiter));
+        let mut rows =
+            DELIMITERS.iter().flat_map(|delimiter| read_rows(text, *delimiter, has_rows));
         if let Some(open) = rows.find(|row| row.spans_rows) {
             return Err(open.stray_quote_error());
         }
@@ -224,76 +209,12 @@ fn rows(text: &str) -> Result<Devices, String> {
     Ok(Devices { devices: devices.collect::<Result<_, _>>()?, unused: unused.collect() })
 }
 
-/// A non-empty row.
-#[derive(Default)]
-struct Row {
-    line: usize,
-    cells: Vec<String>,
-    /// A quoted cell has swallowed other rows.
-    spans_rows: bool,
-}
-
-impl Row {
-    /// Rejects a lone quotation mark, often written as a ditto mark. In CSV it opens a quoted cell
-    /// that swallows the following cells or rows.
-    fn check(&self, delimiter: char, width: usize) -> Result<(), String> {
-        let has_cells = |cell: &String| self.cells.len() < width && cell.starts_with(delimiter);
-        // After a space, a quotation mark does not open a quoted cell, so delimiters before the
-        // closing mark split the cell.
-        let is_unbalanced = |cell: &String| {
-            cell.len() > 1 && cell.starts_with('"') && !cell.contains(char::is_whitespace)
-        };
-        match self.spans_rows
-            || self.cells.iter().any(|cell| has_cells(cell) || is_unbalanced(cell))
-        {
-            true => Err(self.stray_quote_error()),
-            false => Ok(()),
-        }
-    }
-
-    fn stray_quote_error(&self) -> String {
-        format!(
-            "line {}: a stray quotation mark merges the following cells or rows into one cell; \
-             delete it, or write \"\"\"\" for a cell that is a quotation mark",
-            self.line
-        )
-    }
-}
-
-/// Returns true if the cell has swallowed device rows or the end of the file.
-fn spans_rows(cell: &str, delimiter: char) -> bool {
+/// Returns true if a cell of several lines has swallowed device rows.
+fn has_rows(cell: &str, delimiter: char) -> bool {
     let is_blank_or_mark = |c: char| is_blank(c) || c == '"';
     let has_key =
         |line: &str| line.split(delimiter).any(|part| is_key(part.trim_matches(is_blank_or_mark)));
-    let is_multiline = cell.contains('\n') && !is_key(cell.trim_matches(is_blank));
-    is_multiline && (cell.ends_with(END_SENTINEL) || cell.lines().any(has_key))
-}
-
-/// Reads the non-empty rows, with their line numbers.
-fn read_rows(text: &str, delimiter: u8) -> Vec<Row> {
-    let end = format!("\n{END_SENTINEL}");
-    let mut reader = csv::ReaderBuilder::new()
-        .has_headers(false)
-        .flexible(true)
-        .delimiter(delimiter)
-        .from_reader(text.as_bytes().chain(end.as_bytes()));
-    let rows = reader.records().filter_map(Result::ok).map(|record| {
-        // A record's position includes the empty lines before it.
-        let line = record.position().map_or(0, |at| {
-            let rest = text.get(at.byte() as usize..).unwrap_or_default();
-            at.line() as usize + rest.chars().take_while(|c| *c == '\n').count()
-        });
-        let spans_rows = record.iter().any(|cell| spans_rows(cell, char::from(delimiter)));
-        let cells = record.iter().map(|cell| {
-            let cell = cell.trim_matches(is_blank);
-            // The CSV reader keeps quotation marks that follow a space, but users mean them as
-            // quoting.
-            let inner = cell.strip_prefix('"').and_then(|cell| cell.strip_suffix('"'));
-            inner.unwrap_or(cell).to_owned()
-        });
-        Row { line, cells: cells.collect(), spans_rows }
-    });
-    rows.filter(|row| row.spans_rows || row.cells.iter().any(|cell| !cell.is_empty())).collect()
+    !is_key(cell.trim_matches(is_blank)) && cell.lines().any(has_key)
 }
 
 /// The purpose of a column.

@@ -92,7 +92,8 @@ pub async fn new_password(user: &str) -> Result<String, Failure> {
 /// Reads lines from stdin for --password-stdin, in any editor's encoding. The last line may lack a
 /// newline.
 pub fn stdin_lines<const N: usize>() -> Result<[String; N], Failure> {
-    let mut input = BufReader::new(io::stdin().lock().take(LINE_MAX));
+    // Another buffer would drop the lines that a later call reads.
+    let mut input = io::stdin().lock().take(LINE_MAX);
     let mut bytes = Vec::new();
     // An interactive user ends the last line but does not close the input.
     while bytes.iter().filter(|byte| **byte == b'\n').count() < N

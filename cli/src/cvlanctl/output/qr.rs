@@ -12,7 +12,7 @@ const MODULE_PIXELS: usize = 8;
 /// Maximum size of a stored (uncompressed) block, in bytes (RFC 1951, section 3.2.4).
 const STORED_MAX: usize = 65_535;
 
-/// The QR code of a device's WireGuard configuration.
+/// The QR code of a device's WireGuard configuration, or of an authenticator's URI.
 pub struct ConfigQrCode(QrCode);
 
 impl ConfigQrCode {
@@ -24,6 +24,11 @@ impl ConfigQrCode {
         QrCode::with_error_correction_level(bare, EcLevel::L).ok().map(Self)
     }
 
+    /// Encodes a URI unchanged. Returns `None` if it is too long.
+    pub fn from_uri(uri: &str) -> Option<Self> {
+        QrCode::with_error_correction_level(uri, EcLevel::L).ok().map(Self)
+    }
+
     /// Renders the code as characters.
     fn text(&self) -> String {
         // Assumes a dark terminal, so the light modules are drawn.
@@ -33,6 +38,11 @@ impl ConfigQrCode {
 
     /// Shows the code and returns true, unless it is wider than the terminal. `elsewhere` explains how to get the file.
     pub fn show(&self, file_hint: &str) -> bool {
+        self.show_for("the WireGuard app", file_hint)
+    }
+
+    /// Like [`Self::show`], for another app.
+    pub fn show_for(&self, app: &str, file_hint: &str) -> bool {
         let text = self.text();
         let width = text.lines().map(|line| line.chars().count()).max().unwrap_or_default();
         let height = text.lines().count();
@@ -45,7 +55,7 @@ impl ConfigQrCode {
             ));
             return false;
         }
-        print_message("\nScan this with the WireGuard app.\n");
+        print_message(&format!("\nScan this with {app}.\n"));
         print_graphic(&text);
         if (1..=height).contains(&rows.into()) {
             print_message(&format!(

@@ -183,11 +183,35 @@ fn check_events(facts: &[Fact]) -> Result<(), Rejection> {
             node_event::Kind::Updated(e) if e.upgrade_to.is_some() => {
                 Some("a rollback cannot undo an upgrade")
             }
+            node_event::Kind::OwnerChanged(_) | node_event::Kind::Approved(_) => {
+                Some("a rollback never changes a node's owner or approval")
+            }
             node_event::Kind::ConfigIssued(_) if !is_change_set => {
                 Some("a rollback cannot withdraw a WireGuard file")
             }
             _ => None,
         },
+        Body::Totp(_) => Some("a rollback cannot undo a change of second factors"),
+        Body::Provider(_) => Some("a rollback cannot restore an identity provider"),
+        Body::User(v1::UserEvent {
+            kind:
+                Some(
+                    user_event::Kind::Linked(_)
+                    | user_event::Kind::Provisioned(_)
+                    | user_event::Kind::Disabled(_)
+                    | user_event::Kind::Enabled(_),
+                ),
+        }) => Some("a rollback never links, enables or disables a user"),
+        Body::Group(v1::GroupEvent { kind: Some(group_event::Kind::Updated(e)) })
+            if e.source.is_some() =>
+        {
+            Some("a rollback cannot undo a change of a group's source")
+        }
+        Body::Cvlan(v1::CvlanEvent { kind: Some(v1::cvlan_event::Kind::Updated(e)) })
+            if e.self_service.is_some() || e.approval.is_some() =>
+        {
+            Some("a rollback never changes self-service or approval")
+        }
         Body::Rollout(_) => Some("a rollback cannot undo a rollout or its cancellation"),
         Body::User(v1::UserEvent { kind: Some(user_event::Kind::PasswordChanged(_)) }) => {
             Some("a rollback cannot restore a password")
@@ -341,14 +365,14 @@ impl Rollback {
 }
 
 /// Returns the items to execute, and notes for the others. A timer does not restore a node or a role after its author was
-/// deleted. Otherwise a user could hide access from their own revocation.
+/// deleted or disabled. Otherwise a user could hide access from their own revocation.
 fn without_revoked_access(
     state: &State,
     change: &PendingChange,
     expired: bool,
 ) -> (Vec<ResourceChange>, Vec<v1::ChangeNote>) {
     let is_revoked = change.actor.as_ref().is_some_and(|author| match author.kind.as_str() {
-        "user" => !state.users.contains_key(&UserId::of(&author.id)),
+        "user" => state.users.get(&UserId::of(&author.id)).is_none_or(|user| user.disabled),
         "api_key" => state.api_keys.get(ApiKeyId::of(&author.id)).is_none(),
         _ => false,
     });
@@ -368,7 +392,8 @@ fn without_revoked_access(
         name,
         field: String::new(),
         code: "author_deleted".to_owned(),
-        detail: "the author of the change was deleted, so this access is not restored".to_owned(),
+        detail: "the author of the change was deleted or disabled, so this access is not restored"
+            .to_owned(),
     };
     (items, withheld.into_iter().map(note).collect())
 }

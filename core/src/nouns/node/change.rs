@@ -1,4 +1,4 @@
-//! Validates each field of a node update request. A request is applied atomically.
+//! Validates the deletion of a node, and each field of an update request. A request is applied atomically.
 
 use crate::event::{EDITS_LEVEL, GATEWAYS_LEVEL, LEVEL_7, check_revision};
 use crate::machine::Context;
@@ -7,6 +7,7 @@ use crate::name::{endpoints_check, name_check, tags_check};
 use crate::nouns::device::exit;
 use crate::nouns::device::normalize_tags;
 use crate::nouns::gateway::no_gateway;
+use crate::nouns::node::authorization::change_owner;
 use crate::rejection::{Rejection, level_needed};
 use crate::state::pending_change::check_not_provisional;
 use crate::state::{Node, Reached, State, Status, TenantState};
@@ -33,6 +34,7 @@ pub(crate) fn decide_update(
         through_gateway,
         exit,
         upgrade_to,
+        owner,
         description: _,
     } = request;
     let (node_id, mut kinds) = (node.id.text(), Vec::new());
@@ -65,6 +67,9 @@ pub(crate) fn decide_update(
     if node.details.update(ctx, request, &mut updated)? || changed {
         kinds.push(Kind::Updated(updated));
     }
+    if let Some(owner) = owner {
+        kinds.extend(change_owner(state, tenant, node, owner)?);
+    }
     if let Some(tags) = tags {
         let tags: Vec<String> = tags.clone().into();
         tags_check(&tags)?;
@@ -83,6 +88,40 @@ pub(crate) fn decide_update(
         }
     }
     Ok(kinds)
+}
+
+/// The rejection for a node that does not exist in the tenant.
+pub fn node_unknown() -> Rejection {
+    Rejection::not_found(
+        "node_not_found",
+        "node not found in this tenant; `cvlanctl node list` shows the nodes",
+    )
+}
+
+/// Builds the event that deletes a node.
+pub(crate) fn deleted(node: &Node) -> Kind {
+    Kind::Deleted(v1::NodeDeleted { node_id: node.id.text(), cvlan_id: node.cvlan.text() })
+}
+
+pub(super) fn decide_delete(
+    tenant: &TenantState,
+    meta: &Meta,
+    node: &Node,
+) -> Result<Vec<Kind>, Rejection> {
+    check_revision(meta, node.revision)?;
+    if node.reached == Reached::AsGateway {
+        return Err(gateway_not_deletable(tenant, node));
+    }
+    Ok(vec![deleted(node)])
+}
+
+fn gateway_not_deletable(tenant: &TenantState, node: &Node) -> Rejection {
+    let cvlan = tenant.cvlans.get(&node.cvlan).map_or("", |cvlan| &cvlan.record.name);
+    let detail = format!(
+        "{} is the gateway of CVLAN {cvlan}; remove the gateway from the CVLAN instead",
+        node.name
+    );
+    Rejection::conflict("node_is_gateway", detail)
 }
 
 /// Returns true if the event contains only a machine's report about itself.
@@ -114,7 +153,7 @@ fn new_status(node: &Node, status: &str) -> Result<Option<String>, Rejection> {
             format!("unknown status {status:?}; use active or disabled"),
         )
     })?;
-    Ok((requested != node.status).then(|| status.to_owned()))
+    Ok((requested != node.status.setting()).then(|| status.to_owned()))
 }
 
 /// Validates a machine's desired version. Requesting the same version again retries the update.

@@ -1,13 +1,14 @@
-//! Optional node attributes: a description, a device's exit node, and a machine's desired version.
+//! Optional node attributes: a description, a device's exit node, a machine's desired version, and its authorization.
 //! This file maps each from events to the state, snapshots and responses. `nouns/device/exit.rs`
 //! has the rules for exit nodes, and `nouns/node/change.rs` those for versions.
 
-use crate::event::DETAILS_LEVEL;
+use crate::event::{DETAILS_LEVEL, timestamp, timestamp_ms};
 use crate::id::{NodeId, Seq};
 use crate::machine::Context;
 use crate::name::description_check;
 use crate::rejection::{Rejection, level_needed};
 use crate::rng::Rng;
+use crate::state::authorization::Authorization;
 use cvlan_proto::v1;
 use std::sync::Arc;
 
@@ -21,6 +22,7 @@ struct Fields {
     exit: Option<NodeId>,
     upgrade: Option<Upgrade>,
     config: Option<Arc<IssuedConfig>>,
+    authorization: Authorization,
 }
 
 /// A desired version that a machine does not run yet.
@@ -70,6 +72,15 @@ impl NodeDetails {
         self.0.as_ref().and_then(|fields| fields.config.as_deref())
     }
 
+    pub fn authorization(&self) -> Authorization {
+        self.0.as_ref().map(|fields| fields.authorization).unwrap_or_default()
+    }
+
+    /// The caller updates the node's status.
+    pub(super) fn set_authorization(&mut self, authorization: Authorization) {
+        *self = Self::new(Fields { authorization, ..self.fields() });
+    }
+
     pub(crate) fn set_config(&mut self, config: IssuedConfig) {
         *self = Self::new(Fields { config: Some(Arc::new(config)), ..self.fields() });
     }
@@ -117,7 +128,14 @@ impl NodeDetails {
     /// Builds the details of a new node from its event.
     pub(crate) fn from_event(event: &v1::NodeCreated) -> Self {
         let (description, exit) = (event.description().into(), exit_of(event.exit_id()));
-        Self::new(Fields { description, exit, upgrade: None, config: None })
+        let authorization = event.authorization.as_ref().map(|it| Authorization {
+            key_expires_ms: it.key_expires_at.as_ref().map(timestamp_ms),
+            is_expired: it.expired,
+            awaits_approval: it.awaits_approval,
+            is_owner_disabled: false,
+        });
+        let authorization = authorization.unwrap_or_default();
+        Self::new(Fields { description, exit, upgrade: None, config: None, authorization })
     }
 
     /// Applies an update event.
@@ -154,6 +172,11 @@ impl NodeDetails {
         row.upgrade_request = upgrade.map_or(0, |upgrade| upgrade.request.0);
         row.config = self.config().map(|issued| issued.config.clone());
         row.config_issued_ms = self.config().map_or(0, |issued| issued.issued_ms);
+        let authorization = self.authorization();
+        row.key_expires_ms = authorization.key_expires_ms.unwrap_or_default();
+        row.expired = authorization.is_expired;
+        row.awaits_approval = authorization.awaits_approval;
+        row.owner_disabled = authorization.is_owner_disabled;
     }
 
     /// Loads the details from a snapshot row and its parsed exit node.
@@ -162,7 +185,13 @@ impl NodeDetails {
         let upgrade = upgrade_of(upgrade, Seq(row.upgrade_request));
         let issued_ms = row.config_issued_ms;
         let config = row.config.clone().map(|config| Arc::new(IssuedConfig { config, issued_ms }));
-        Self::new(Fields { description, exit, upgrade, config })
+        let authorization = Authorization {
+            key_expires_ms: Some(row.key_expires_ms).filter(|ms| *ms != 0),
+            is_expired: row.expired,
+            awaits_approval: row.awaits_approval,
+            is_owner_disabled: row.owner_disabled,
+        };
+        Self::new(Fields { description, exit, upgrade, config, authorization })
     }
 
     /// Copies the details into an API response.
@@ -170,6 +199,7 @@ impl NodeDetails {
         self.description().clone_into(&mut proto.description);
         proto.exit_id = self.exit().map(|exit| exit.text()).unwrap_or_default();
         proto.upgrade_to = self.upgrade().map_or("", |upgrade| &upgrade.version).to_owned();
+        proto.key_expires_at = self.authorization().key_expires_ms.map(timestamp);
     }
 
     /// Picks a description for random requests. One of the three is invalid.

@@ -1,9 +1,13 @@
 //! Nodes: the machines and devices of a CVLAN. Only the controller decides a node's CVLAN and
 //! address.
 
+pub mod authorization;
 pub(crate) mod bulk_change;
 pub(crate) mod change;
 pub(crate) mod details;
+pub(crate) mod index;
+pub mod own;
+mod random;
 pub(crate) mod registration;
 pub(crate) mod row;
 pub mod state;
@@ -11,32 +15,31 @@ pub mod state;
 use crate::auth::access::{Permission, permit, tenant_unknown};
 use crate::auth::forward_policy::TrustedSender;
 use crate::event::{
-    DETAILS_LEVEL, Fact, GATEWAYS_LEVEL, LEVEL_7, Stamp, check_revision, timestamp, timestamp_ms,
+    DETAILS_LEVEL, Fact, GATEWAYS_LEVEL, LEVEL_7, LEVEL_8, Stamp, check_revision, timestamp,
+    timestamp_ms,
 };
 use crate::id::{CvlanId, Key, NodeId, Seq, TenantId, TokenId};
 use crate::machine::{Context, Unreadable};
 use crate::meta::{Actor, Meta};
 use crate::name::text_check;
-use crate::net::address::{ipv4_of, ipv4_text, ipv6_of, ipv6_text};
+use crate::net::address::{ipv4_text, ipv6_text};
 use crate::noun::Noun;
 use crate::nouns::device::issue;
 use crate::nouns::device::{self, fact};
 use crate::nouns::node::bulk_change::{facts_of_all, update_for_node};
-use crate::nouns::node::change::{decide_update, is_about_only};
+use crate::nouns::node::change::{decide_delete, decide_update, is_about_only};
+use crate::nouns::node::index::{apply_deleted, change, insert, list, node_of};
+use crate::nouns::node::own::OwnCommand;
 use crate::nouns::node::registration::register;
 use crate::nouns::node::row::{fill_row, node_from_row};
-use crate::presence;
 use crate::rejection::{Rejection, level_needed};
 use crate::rng::Rng;
-use crate::state::change_index::ChangedResource;
 use crate::state::saved_row::Rows;
-use crate::state::shared_index::SharedIndex;
-use crate::state::{CvlanState, State, TenantState};
+use crate::state::{State, TenantState};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_proto::v1::{self, SavedRow, event::Body, node_event::Kind, saved_row::Row};
 use serde::{Deserialize, Serialize};
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 pub use crate::nouns::device::issue::IssueConfig;
@@ -45,6 +48,8 @@ pub use crate::nouns::device::{
     wg_key_parse,
 };
 pub use crate::nouns::node::bulk_change::{NODES_CHANGED_MAX, check_bulk_change};
+pub(crate) use crate::nouns::node::change::deleted;
+pub use crate::nouns::node::change::node_unknown;
 pub use crate::nouns::node::details::NodeDetails;
 pub use crate::nouns::node::registration::Register;
 pub use crate::state::{Enrolment, Node, Reached, Status};
@@ -116,6 +121,16 @@ pub enum NodeCommand {
     },
     /// Records a new WireGuard file for a device. Requires feature level 8.
     IssueConfig(Box<IssueConfig>),
+    /// Admits a node that awaits approval. This variant and the next two require feature level 8.
+    Approve { tenant: TenantId, id: NodeId },
+    /// The leader records that keys have expired. Keys that were renewed meanwhile are skipped.
+    Expire {
+        tenant: TenantId,
+        /// At most [`authorization::EXPIRIES_MAX`].
+        ids: Vec<NodeId>,
+    },
+    /// A user manages their own nodes.
+    Own(Box<OwnCommand>),
 }
 
 impl NodeCommand {
@@ -129,9 +144,12 @@ impl NodeCommand {
             | Self::Change { tenant, .. }
             | Self::About { tenant, .. }
             | Self::BulkChange { tenant, .. }
+            | Self::Approve { tenant, .. }
+            | Self::Expire { tenant, .. }
             | Self::Delete { tenant, .. } => *tenant,
             Self::Register(r) => r.tenant,
             Self::IssueConfig(issue) => issue.tenant,
+            Self::Own(own) => own.tenant,
         }
     }
 
@@ -159,6 +177,9 @@ impl NodeCommand {
         id: NodeId,
         request: v1::NodeUpdateRequest,
     ) -> Result<Self, Rejection> {
+        if request.owner.is_some() {
+            level_needed(level, LEVEL_8)?;
+        }
         if request.through_gateway.is_some() {
             level_needed(level, GATEWAYS_LEVEL)?;
         }
@@ -223,14 +244,6 @@ impl Node {
     }
 }
 
-/// The rejection for a node that does not exist in the tenant.
-pub fn node_unknown() -> Rejection {
-    Rejection::not_found(
-        "node_not_found",
-        "node not found in this tenant; `cvlanctl node list` shows the nodes",
-    )
-}
-
 impl Noun for NodeCommand {
     type Event = v1::NodeEvent;
     type Row = v1::SavedNode;
@@ -281,6 +294,13 @@ impl Noun for NodeCommand {
                     false => change(&node.id, &update_for_node(node, request)),
                 })?
             }
+            Self::Approve { id, .. } => {
+                let node = tenant_state.nodes.get(id).ok_or_else(node_unknown)?;
+                check_revision(meta, node.revision)?;
+                authorization::approve(node).into_iter().collect()
+            }
+            Self::Expire { ids, .. } => authorization::expire(tenant_state, ctx, ids),
+            Self::Own(own) => return own.decide(state, tenant_state, ctx, meta),
             Self::Delete { id, .. } => decide_delete(
                 tenant_state,
                 meta,
@@ -294,7 +314,7 @@ impl Noun for NodeCommand {
         match self {
             Self::Create { devices, .. } => devices.len(),
             Self::Add { items, .. } => items.len(),
-            Self::BulkChange { ids, .. } => ids.len(),
+            Self::BulkChange { ids, .. } | Self::Expire { ids, .. } => ids.len(),
             _ => 1,
         }
     }
@@ -305,11 +325,8 @@ impl Noun for NodeCommand {
             Kind::Created(e) => Some(CvlanId::of(&e.cvlan_id)),
             // A machine's report about itself is not sent to its peers.
             Kind::Updated(e) if is_about_only(e) => None,
-            Kind::Updated(e) => cvlan_of(&e.node_id),
-            Kind::EndpointsChanged(e) => cvlan_of(&e.node_id),
-            Kind::TagsChanged(e) => cvlan_of(&e.node_id),
-            Kind::ConfigIssued(e) => cvlan_of(&e.node_id),
             Kind::Deleted(e) => Some(CvlanId::of(&e.cvlan_id)),
+            kind => cvlan_of(subject_of(kind)),
         }
     }
 
@@ -326,6 +343,9 @@ impl Noun for NodeCommand {
             Self::About { .. } => (TrustedSender::MachineOrUser, "node.about"),
             Self::BulkChange { .. } => (TrustedSender::User, "node.bulk_change"),
             Self::IssueConfig(_) => (TrustedSender::User, "node.issue_config"),
+            Self::Approve { .. } => (TrustedSender::User, "node.approve"),
+            Self::Expire { .. } => (TrustedSender::None, "node.expire"),
+            Self::Own(_) => (TrustedSender::User, "node.own"),
         }
     }
 
@@ -346,7 +366,8 @@ impl Noun for NodeCommand {
                         cvlan.names.insert(name.as_str(), node.id);
                     }
                     if let Some(status) = e.status.as_deref().and_then(Status::of) {
-                        node.status = status;
+                        node.status =
+                            node.details.authorization().status(status == Status::Disabled);
                     }
                     if let Some(through) = e.through_gateway {
                         node.reached = Reached::of(through, false);
@@ -374,8 +395,17 @@ impl Noun for NodeCommand {
                 issue::index_new_key(state, e);
             }
             Some(Kind::Deleted(e)) => apply_deleted(state, stamp, tenant, NodeId::of(&e.node_id)),
+            Some(kind) => authorization::apply(state, stamp, tenant, kind),
             None => {}
         }
+    }
+
+    fn follow(state: &mut State, tenant: TenantId, event: &v1::Event) {
+        authorization::follow_owner(state, tenant, event);
+    }
+
+    fn check(state: &State, tenant: &TenantState) -> Result<(), String> {
+        authorization::check_invariants(state, tenant)
     }
 
     fn touched(tenant: TenantId, event: &v1::NodeEvent) -> Vec<Key> {
@@ -393,15 +423,12 @@ impl Noun for NodeCommand {
                 );
                 keys
             }
-            Some(Kind::Updated(e)) => vec![Key::Node(tenant, NodeId::of(&e.node_id))],
-            Some(Kind::EndpointsChanged(e)) => vec![Key::Node(tenant, NodeId::of(&e.node_id))],
-            Some(Kind::TagsChanged(e)) => vec![Key::Node(tenant, NodeId::of(&e.node_id))],
-            Some(Kind::ConfigIssued(e)) => vec![Key::Node(tenant, NodeId::of(&e.node_id))],
             Some(Kind::Deleted(e)) => vec![
                 Key::Node(tenant, NodeId::of(&e.node_id)),
                 Key::Cvlan(tenant, CvlanId::of(&e.cvlan_id)),
                 Key::Tenant(tenant),
             ],
+            Some(kind) => vec![Key::Node(tenant, NodeId::of(subject_of(kind)))],
             None => Vec::new(),
         }
     }
@@ -428,6 +455,11 @@ impl Noun for NodeCommand {
 
     fn random(rng: &mut Rng, state: &State, tenant: &TenantState) -> Option<Self> {
         let tenant_state = tenant.record.id;
+        if rng.one_in(2)
+            && let Some(command) = random::command(rng, state, tenant)
+        {
+            return Some(command);
+        }
         let known = rng.pick(tenant.nodes.values().collect::<Vec<_>>().iter()).map(|node| node.id);
         if let Some(id) = known.filter(|_| rng.one_in(6)) {
             return IssueConfig::random(rng, state, tenant, id)
@@ -459,26 +491,20 @@ impl Noun for NodeCommand {
     }
 }
 
-/// Builds the event that deletes a node.
-pub(crate) fn deleted(node: &Node) -> Kind {
-    Kind::Deleted(v1::NodeDeleted { node_id: node.id.text(), cvlan_id: node.cvlan.text() })
-}
-
-fn decide_delete(tenant: &TenantState, meta: &Meta, node: &Node) -> Result<Vec<Kind>, Rejection> {
-    check_revision(meta, node.revision)?;
-    if node.reached == Reached::AsGateway {
-        return Err(gateway_not_deletable(tenant, node));
+/// The id of the node that an event is about.
+pub(crate) fn subject_of(kind: &Kind) -> &String {
+    match kind {
+        Kind::Created(e) => &e.node_id,
+        Kind::Updated(e) => &e.node_id,
+        Kind::Deleted(e) => &e.node_id,
+        Kind::EndpointsChanged(e) => &e.node_id,
+        Kind::TagsChanged(e) => &e.node_id,
+        Kind::ConfigIssued(e) => &e.node_id,
+        Kind::OwnerChanged(e) => &e.node_id,
+        Kind::Approved(e) => &e.node_id,
+        Kind::KeyRenewed(e) => &e.node_id,
+        Kind::KeyExpired(e) => &e.node_id,
     }
-    Ok(vec![deleted(node)])
-}
-
-fn gateway_not_deletable(tenant: &TenantState, node: &Node) -> Rejection {
-    let cvlan = tenant.cvlans.get(&node.cvlan).map_or("", |cvlan| &cvlan.record.name);
-    let detail = format!(
-        "{} is the gateway of CVLAN {cvlan}; remove the gateway from the CVLAN instead",
-        node.name
-    );
-    Rejection::conflict("node_is_gateway", detail)
 }
 
 fn about_changed(
@@ -524,13 +550,9 @@ fn authorize(state: &State, meta: &Meta, command: &NodeCommand) -> Result<(), Re
             Actor::Node(node, _),
             NodeCommand::Endpoints { id, .. } | NodeCommand::About { id, .. },
         ) if node == id => Ok(()),
+        (actor, NodeCommand::Own(own)) => own.authorize(state, actor),
         _ => permit(state, &meta.actor, Permission::NetworkWrite, command.tenant()),
     }
-}
-
-/// Most nodes have no tags, so all empty lists share one allocation.
-pub(crate) fn list(list: impl AsRef<[String]> + Into<Arc<[String]>>) -> Arc<[String]> {
-    if list.as_ref().is_empty() { Arc::default() } else { list.into() }
 }
 
 /// The node that an event created, as of its creation.
@@ -548,43 +570,9 @@ pub fn created_by(event: &v1::Event) -> Option<Node> {
     ))
 }
 
-fn node_of(stamp: Stamp, tenant: TenantId, e: &v1::NodeCreated) -> Node {
-    let enrolment = e.enrolment.as_ref().map(|x| Enrolment {
-        token: TokenId::of(&x.token_id),
-        csr_key_hash: x.csr_key_hash.as_slice().try_into().unwrap_or_default(),
-        device_binding: x.device_binding.as_slice().try_into().unwrap_or_default(),
-        hostname: e.hostname.as_str().into(),
-        os: e.os.as_str().into(),
-        agent_version: e.agent_version.as_str().into(),
-    });
-    let restored = e.restored.unwrap_or_default();
-    Node {
-        id: NodeId::of(&e.node_id),
-        tenant,
-        cvlan: CvlanId::of(&e.cvlan_id),
-        name: e.name.as_str().into(),
-        wg_key: e.wg_public_key.as_slice().try_into().unwrap_or_default(),
-        ipv4: ipv4_of(&e.ipv4).unwrap_or(Ipv4Addr::UNSPECIFIED),
-        ipv6: ipv6_of(&e.ipv6),
-        endpoints: list(&*e.endpoints),
-        tags: list(&*e.tags),
-        owner: None,
-        status: Status::Active,
-        enrolment: enrolment.map(Arc::new),
-        reached: Reached::of(e.through_gateway(), e.gateway()),
-        details: NodeDetails::from_event(e),
-        created_ms: restored.created_at.as_ref().map_or(stamp.time_ms, timestamp_ms),
-        updated_ms: stamp.time_ms,
-        revision: stamp.seq,
-        peer_revision: stamp.seq,
-        described_revision: stamp.seq,
-        full_map_before: stamp.seq,
-        certs_valid_from_ms: restored.certs_valid_from.as_ref().map_or(0, timestamp_ms),
-    }
-}
-
 fn apply_created(state: &mut State, stamp: Stamp, tenant: TenantId, e: &v1::NodeCreated) {
-    let node = node_of(stamp, tenant, e);
+    let mut node = node_of(stamp, tenant, e);
+    authorization::adopt_owner_status(state, &mut node);
     if let (Some(x), None) = (&e.enrolment, &e.restored)
         && let Some(tenant) = state.tenant_mut(tenant)
     {
@@ -598,22 +586,6 @@ fn apply_created(state: &mut State, stamp: Stamp, tenant: TenantId, e: &v1::Node
     insert(state, node, stamp.time_ms);
 }
 
-/// Inserts a node into the state and updates the indexes.
-pub(crate) fn insert(state: &mut State, node: Node, now_ms: u64) {
-    state.wg_keys.insert(&node.wg_key, node.id);
-    state.node_tenants.insert(&node.id, node.tenant);
-    let Some(tenant) = state.tenant_mut(node.tenant) else { return };
-    if let Some(cvlan) = tenant.cvlan_mut(node.cvlan) {
-        cvlan.pool4.allocate(u128::from(u32::from(node.ipv4)), now_ms);
-        if let Some(address) = node.ipv6 {
-            cvlan.pool6.allocate(u128::from(address), now_ms);
-        }
-        cvlan.names.insert(&*node.name, node.id);
-        cvlan.scope.change(None, node.peer_revision, ChangedResource::Node(node.id));
-    }
-    tenant.nodes.insert(node.id, Arc::new(node));
-}
-
 /// Returns true if description and tag changes must be indexed for peers, which do not receive
 /// those fields. Older members index them anyway, advancing every agent's checkpoint, and all
 /// replicas must agree.
@@ -621,64 +593,8 @@ fn indexes_text_changes(state: &State) -> bool {
     state.system.feature_level < LEVEL_7
 }
 
-/// Changes a node and, if `to_peers`, records the change in its CVLAN's change index.
-fn change(
-    state: &mut State,
-    stamp: Stamp,
-    tenant: TenantId,
-    (id, to_peers): (NodeId, bool),
-    f: impl FnOnce(&mut Node, &mut CvlanState),
-) {
-    let Some(tenant) = state.tenant_mut(tenant) else { return };
-    let Some(node) = tenant.nodes.get_mut(&id).map(Arc::make_mut) else { return };
-    let Some(cvlan) = tenant.cvlans.get_mut(&node.cvlan).map(Arc::make_mut) else { return };
-    f(node, cvlan);
-    node.updated_ms = stamp.time_ms;
-    node.revision = stamp.seq;
-    if to_peers {
-        node.described_revision = stamp.seq;
-        let before = std::mem::replace(&mut node.peer_revision, stamp.seq);
-        cvlan.scope.change(Some(before), stamp.seq, ChangedResource::Node(id));
-    }
-    let id = node.cvlan;
-    rebuild_name_index(tenant, id);
-}
-
-/// Rebuilds the name index if it is due.
-fn rebuild_name_index(tenant: &mut TenantState, id: CvlanId) {
-    let Some(cvlan) = tenant.cvlans.get_mut(&id).filter(|cvlan| cvlan.names.needs_rebuild()) else {
-        return;
-    };
-    let nodes = cvlan.scope.nodes().filter_map(|node| tenant.nodes.get(&node));
-    let names = SharedIndex::of(nodes.map(|node| (&*node.name, node.id)));
-    Arc::make_mut(cvlan).names = names;
-}
-
-fn apply_deleted(state: &mut State, stamp: Stamp, tenant: TenantId, id: NodeId) {
-    presence::remove(state, tenant, id);
-    let Some(tenant) = state.tenant_mut(tenant) else { return };
-    let Some(node) = tenant.nodes.remove(&id) else { return };
-    if let Some(cvlan) = tenant.cvlan_mut(node.cvlan) {
-        // The gateway's addresses are reserved: no other node gets them.
-        if node.reached != Reached::AsGateway {
-            cvlan.pool4.release(u128::from(u32::from(node.ipv4)), stamp.time_ms);
-            if let Some(address) = node.ipv6 {
-                cvlan.pool6.release(u128::from(address), stamp.time_ms);
-            }
-        }
-        cvlan.names.remove();
-        cvlan.scope.remove(node.peer_revision, stamp.seq, id);
-    }
-    rebuild_name_index(tenant, node.cvlan);
-    state.wg_keys.remove();
-    state.node_tenants.remove();
-    if state.wg_keys.needs_rebuild() {
-        state.wg_keys = SharedIndex::of(state.nodes().map(|node| (node.wg_key, node.id)));
-    }
-    if state.node_tenants.needs_rebuild() {
-        state.node_tenants = SharedIndex::of(state.nodes().map(|node| (node.id, node.tenant)));
-    }
-}
+#[cfg(test)]
+mod own_tests;
 
 #[cfg(test)]
 mod tests {

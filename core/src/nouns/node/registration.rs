@@ -1,12 +1,14 @@
 //! Registers a machine as a node with a registration token, once per machine.
 
-use crate::id::{KeyId, NodeId, TenantId, TokenId};
+use crate::event::timestamp_ms;
+use crate::id::{KeyId, NodeId, TenantId, TokenId, UserId};
 use crate::machine::Context;
 use crate::name::{NAME_MAX, name_from_hostname, plural};
 use crate::nouns::device::{MachineInfo, NODES_MAX, TENANT_NODES_MAX, key_in_use, node_created};
+use crate::nouns::node::own::Owner;
 use crate::nouns::token;
 use crate::rejection::{Rejection, check_limit};
-use crate::state::{State, TenantState, WgKey};
+use crate::state::{Approval, Cvlan, State, TenantState, Token, WgKey};
 use cvlan_proto::v1;
 use serde::{Deserialize, Serialize};
 
@@ -76,7 +78,9 @@ pub(crate) fn register(
     }
     check_limit("nodes", "tenant", tenant.nodes.len() + 1, TENANT_NODES_MAX)?;
     check_limit("nodes", "CVLAN", cvlan.names.len() + 1, NODES_MAX)?;
-    let host = name_from_hostname(&r.machine.hostname);
+    let authorization = authorization_of(state, ctx, (tenant, &cvlan.record), token, &r.wg_key)?;
+    let chosen = token.owner.as_ref().map(|it| it.node_name.clone()).filter(|it| !it.is_empty());
+    let host = chosen.unwrap_or_else(|| name_from_hostname(&r.machine.hostname));
     let taken = |name: &str| tenant.node_named(cvlan, name).is_some();
     // The suffix is short and deterministic. Among tens of thousands of machines with one host
     // name, two suffixes may collide.
@@ -96,6 +100,7 @@ pub(crate) fn register(
     let pools = (&cvlan.pool4, &cvlan.pool6);
     let mut created =
         node_created(ctx, cvlan, pools, r.id, name, &r.wg_key, &token.tags, r.machine.clone())?;
+    created.authorization = authorization;
     created.enrolment = Some(v1::Enrolment {
         token_id: r.token.text(),
         csr_key_hash: r.csr_key_hash.to_vec(),
@@ -103,4 +108,27 @@ pub(crate) fn register(
         device_binding: r.device_binding.to_vec(),
     });
     Ok(Some(created))
+}
+
+/// A user's token is judged again, because the user, the CVLAN or the tag owners may have changed since it was created.
+fn authorization_of(
+    state: &State,
+    ctx: &Context,
+    (tenant, cvlan): (&TenantState, &Cvlan),
+    token: &Token,
+    wg_key: &WgKey,
+) -> Result<Option<v1::NodeAuthorization>, Rejection> {
+    let Some(bound) = &token.owner else {
+        let pending = v1::NodeAuthorization { awaits_approval: true, ..Default::default() };
+        return Ok((cvlan.approval == Approval::All).then_some(pending));
+    };
+    let invalid = |detail| Rejection::unproven("token_invalid", detail);
+    if bound.wg_public_key != wg_key {
+        return Err(invalid("this token is for another machine; run `cvlancli join` on this one"));
+    }
+    let owner = Owner::new(state, tenant, UserId::of(&bound.user_id)).map_err(|_| {
+        invalid("the user of this token may no longer add nodes; ask an administrator")
+    })?;
+    let key_expires_ms = bound.key_expires_at.as_ref().map_or(0, timestamp_ms);
+    Ok(Some(owner.admit(ctx, (&cvlan.id.text(), &token.tags), key_expires_ms)?.1))
 }

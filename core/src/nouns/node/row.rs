@@ -3,7 +3,7 @@
 use crate::id::{CvlanId, NodeId, Seq, TenantId, TokenId, UserId};
 use crate::machine::Unreadable;
 use crate::nouns::node::details::NodeDetails;
-use crate::nouns::node::list;
+use crate::nouns::node::index::list;
 use crate::state::saved_row::{array, corrupt, id};
 use crate::state::{Enrolment, Node, Reached, Status};
 use cvlan_proto::v1;
@@ -53,7 +53,7 @@ pub(crate) fn fill_row(row: &mut v1::SavedNode, n: &Node) {
     (*n.endpoints).clone_into(endpoints);
     (*n.tags).clone_into(tags);
     fill(owner_id, n.owner.as_ref().map_or(&[], |o| o.0.as_bytes()));
-    text(status, n.status.as_str());
+    text(status, n.status.setting().as_str());
     for (field, value) in [hostname, os, agent_version].into_iter().zip(n.about()) {
         text(field, value);
     }
@@ -93,6 +93,7 @@ pub(crate) fn node_from_row(tenant: TenantId, r: v1::SavedNode) -> Result<Node, 
     };
     let or = |revision: u64, other: u64| if revision == 0 { other } else { revision };
     let peer_revision = or(r.peer_revision, r.revision);
+    let setting = Status::of(&r.status).ok_or_else(|| corrupt(format!("status {}", r.status)))?;
     Ok(Node {
         id: NodeId(id(&r.id)?),
         tenant,
@@ -104,7 +105,7 @@ pub(crate) fn node_from_row(tenant: TenantId, r: v1::SavedNode) -> Result<Node, 
         endpoints: list(r.endpoints),
         tags: list(r.tags),
         owner: if r.owner_id.is_empty() { None } else { Some(UserId(id(&r.owner_id)?)) },
-        status: Status::of(&r.status).ok_or_else(|| corrupt(format!("status {}", r.status)))?,
+        status: details.authorization().status(setting == Status::Disabled),
         enrolment,
         reached: Reached::of(r.through_gateway, r.gateway),
         details,

@@ -1,7 +1,7 @@
 //! The state of a node as clients display it, and whether it needs attention.
 
 use crate::id::NodeId;
-use crate::state::{Reached, TenantState};
+use crate::state::{Reached, Status, TenantState};
 use cvlan_proto::v1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -10,8 +10,8 @@ pub enum NodeState {
     /// Connected to a controller, but a fault blocks all packets.
     Faulty,
     Offline,
-    /// Peers drop a disabled node, even while its agent is connected.
-    Disabled,
+    /// The status is not active. Peers drop the node, even while its agent is connected.
+    Inactive(Status),
     /// A device whose presence no gateway reports.
     Device,
 }
@@ -23,7 +23,7 @@ impl NodeState {
             Self::Online => "online",
             Self::Faulty => "faulty",
             Self::Offline => "offline",
-            Self::Disabled => "disabled",
+            Self::Inactive(status) => status.as_str(),
             Self::Device => "device",
         }
     }
@@ -38,6 +38,7 @@ pub enum Attention {
     /// It is online, with a warning or a fault that blocks only some packets.
     Degraded,
     ConfigOutdated,
+    PendingApproval,
 }
 
 impl Attention {
@@ -48,14 +49,15 @@ impl Attention {
             Self::Outage => "outage",
             Self::Degraded => "degraded",
             Self::ConfigOutdated => "config_outdated",
+            Self::PendingApproval => "pending_approval",
         }
     }
 }
 
 /// The inputs of a node's state.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub struct NodeFacts<'a> {
-    pub is_disabled: bool,
+    pub status: Status,
     pub is_online: bool,
     pub is_presence_known: bool,
     pub is_config_outdated: bool,
@@ -68,8 +70,8 @@ pub struct NodeFacts<'a> {
 impl NodeFacts<'_> {
     pub fn state(&self) -> NodeState {
         let blocks_all = |fault: &v1::Fault| fault.networks.is_empty();
-        match (self.is_disabled, self.is_online) {
-            (true, _) => NodeState::Disabled,
+        match (self.status != Status::Active, self.is_online) {
+            (true, _) => NodeState::Inactive(self.status),
             (false, true) if self.faults.iter().any(blocks_all) => NodeState::Faulty,
             (false, true) => NodeState::Online,
             (false, false) if self.is_presence_known => NodeState::Offline,
@@ -81,7 +83,8 @@ impl NodeFacts<'_> {
         let warns =
             |health: &v1::Health| !health.unreached.is_empty() || !health.warnings.is_empty();
         match self.state() {
-            NodeState::Disabled => None,
+            NodeState::Inactive(Status::PendingApproval) => Some(Attention::PendingApproval),
+            NodeState::Inactive(_) => None,
             NodeState::Faulty => Some(Attention::Faulty),
             NodeState::Offline if self.is_depended_on => Some(Attention::Outage),
             NodeState::Online if !self.faults.is_empty() || self.health.is_some_and(warns) => {
@@ -102,7 +105,7 @@ impl NodeFacts<'_> {
 /// Sets `state` and `attention` from the other fields of a node.
 pub fn set_state(node: &mut v1::Node, is_depended_on: bool) {
     let facts = NodeFacts {
-        is_disabled: node.status == "disabled",
+        status: Status::parse(&node.status).unwrap_or(Status::Active),
         is_online: node.online,
         // Early controllers do not send `presence_known`.
         is_presence_known: node.presence_known || node.gateway || !node.token_id.is_empty(),
@@ -144,6 +147,12 @@ mod tests {
             (json!({"tokenId": "t", "faults": total}), false, ("offline", "")),
             (json!({"gateway": true}), true, ("offline", "outage")),
             (json!({"online": true}), true, ("online", "")),
+            (json!({"online": true, "status": "expired"}), false, ("expired", "")),
+            (
+                json!({"status": "pending_approval"}),
+                false,
+                ("pending_approval", "pending_approval"),
+            ),
             (json!({"online": true, "faults": total}), true, ("faulty", "faulty")),
             (json!({"online": true, "faults": partial}), false, ("online", "degraded")),
             (json!({"online": true, "health": unreached}), false, ("online", "degraded")),

@@ -1,4 +1,4 @@
-//! The HTTP proxy for the controller's requests to ACME servers, step-ca and event sinks.
+//! The HTTP proxy for the controller's requests to ACME servers, step-ca, token issuers and event sinks.
 //!
 //! The variables are those of the agents: `CVLAN_PROXY`, or else `HTTPS_PROXY`, and `NO_PROXY`. Plain HTTP uses
 //! `HTTP_PROXY`. Loopback addresses are always reached directly.

@@ -1,11 +1,13 @@
 //! Rate limits for unauthenticated endpoints and polls: a token bucket per client address (IPv6:
-//! per /64), with a burst of 5×.
+//! per /64), with a burst of 5×. Self-service has a bucket per user.
 
 use crate::base::counters::Metrics;
 use crate::base::problem::Problem;
+use cvlan_core::id::UserId;
 use governor::clock::{Clock, DefaultClock};
 use governor::{DefaultKeyedRateLimiter, Quota, RateLimiter};
 use http::StatusCode;
+use std::hash::Hash;
 use std::net::{IpAddr, Ipv6Addr};
 use std::num::NonZeroU32;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,8 +16,8 @@ use std::sync::atomic::Ordering::Relaxed;
 pub const ADDRESSES_MAX: usize = 65_536;
 
 /// A rate limit; `None` means unlimited.
-pub struct Limit {
-    buckets: Option<DefaultKeyedRateLimiter<IpAddr>>,
+pub struct Limit<Key: Clone + Eq + Hash = IpAddr> {
+    buckets: Option<DefaultKeyedRateLimiter<Key>>,
 }
 
 /// All rate limits.
@@ -31,6 +33,8 @@ pub struct Limits {
     /// Unauthenticated requests on the admin listener, and requests that a cluster member without
     /// keys must authenticate through a voter: 50/s.
     pub unauthenticated: Limit,
+    /// Changes of a user's own nodes: 12/min. Each is logged and sent to peers, and a deletion quarantines an address.
+    pub self_service: Limit<UserId>,
 }
 
 impl Default for Limits {
@@ -47,6 +51,9 @@ impl Default for Limits {
             poll: Limit::new(n(50), n(250)),
             login: Limit::new(n(10), n(50)),
             unauthenticated: Limit::new(n(50), n(250)),
+            self_service: Limit {
+                buckets: Some(RateLimiter::keyed(Quota::per_minute(n(12)).allow_burst(n(60)))),
+            },
         }
     }
 }
@@ -61,6 +68,7 @@ impl Limits {
             poll: limit(),
             login: limit(),
             unauthenticated: limit(),
+            self_service: Limit { buckets: None },
         }
     }
 }
@@ -80,14 +88,27 @@ impl Limit {
 
     /// Returns 429 if the address exceeds the limit.
     pub fn check(&self, address: IpAddr, metrics: &Metrics) -> Result<(), Problem> {
+        let detail = "too many requests from this address; wait and try again";
+        self.check_key(&address_key(address), metrics, detail)
+    }
+}
+
+impl Limit<UserId> {
+    /// Returns 429 if the user exceeds the limit.
+    pub fn check_user(&self, user: UserId, metrics: &Metrics) -> Result<(), Problem> {
+        self.check_key(&user, metrics, "too many changes of your nodes; wait and try again")
+    }
+}
+
+impl<Key: Clone + Eq + Hash> Limit<Key> {
+    fn check_key(&self, key: &Key, metrics: &Metrics, detail: &'static str) -> Result<(), Problem> {
         let Some(buckets) = &self.buckets else { return Ok(()) };
         if buckets.len() > ADDRESSES_MAX {
             buckets.retain_recent();
         }
-        buckets.check_key(&address_key(address)).map_err(|until| {
+        buckets.check_key(key).map_err(|until| {
             metrics.rate_limited.fetch_add(1, Relaxed);
             let wait = until.wait_time_from(DefaultClock::default().now());
-            let detail = "too many requests from this address; wait and try again";
             Problem::retry_later(
                 StatusCode::TOO_MANY_REQUESTS,
                 "rate_limited",

@@ -24,7 +24,9 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use std::sync::Arc;
 
 /// The headers that are forwarded.
-const FORWARDED_HEADERS: [HeaderName; 11] = [
+const FORWARDED_HEADERS: [HeaderName; 13] = [
+    header::HOST,
+    header::COOKIE,
     header::AUTHORIZATION,
     API_KEY,
     header::CONTENT_TYPE,

@@ -72,7 +72,7 @@ pub fn apply_legacy_device_defaults<'d>(
 }
 
 /// Omits the fields that a cvlanctl without the feature `subnets` would print, and then reject in
-/// `policy apply`. Its request has no subnets and no mode, so both remain unchanged.
+/// `policy apply`. Its request has no subnets, mode or tag owners, so they remain unchanged.
 pub fn policy_for_client(headers: &HeaderMap, mut policy: Policy) -> Policy {
     let text = |name: &str| headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default();
     let knows_subnets = text(FEATURES).split(',').any(|feature| feature.trim() == "subnets");
@@ -81,6 +81,11 @@ pub fn policy_for_client(headers: &HeaderMap, mut policy: Policy) -> Policy {
     }
     if policy.subnets.is_some() || policy.routers.is_some() {
         let warning = "the policy has `subnets` or `routers`, which this cvlanctl neither shows nor changes; upgrade it";
+        policy.warnings.push(warning.to_owned());
+    }
+    if policy.tag_owners.take().is_some() {
+        let warning =
+            "the policy has `tagOwners`, which this cvlanctl neither shows nor changes; upgrade it";
         policy.warnings.push(warning.to_owned());
     }
     Policy { subnets: None, routers: None, routers_named: None, failing_tests: None, ..policy }

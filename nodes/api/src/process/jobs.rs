@@ -9,6 +9,7 @@ use crate::security::ca::LiveCertificate;
 use crate::service::certificates::{acme, ca, step_ca};
 use crate::service::change::pending;
 use crate::service::gateway::failover;
+use crate::service::node::expiry;
 use crate::service::{
     App, api_key, archive, backup, disk, partition, policy, presence, rollout, sinks, token,
     warnings,
@@ -45,7 +46,9 @@ pub fn start(app: &Arc<App>, options: &Options, certs: Certificates) -> Vec<Join
         tokio::spawn(tree_head_signer::run_checkpoint_signing(signer.0, signer.1)),
         tokio::spawn(certificates::renew(app.clone(), server, names, member)),
         tokio::spawn(token::run_sweeper(app.clone())),
+        tokio::spawn(expiry::run_expiry(app.clone())),
         tokio::spawn(api_key::run_maintenance(app.clone())),
+        tokio::spawn(crate::service::totp::run_recorder(app.clone())),
         tokio::spawn(ca::run_retirement(app.clone())),
         tokio::spawn(step_ca::run_refresh(app.clone())),
         tokio::spawn(presence::report(app.clone())),

@@ -354,6 +354,7 @@ async fn application(
         policy_findings: Arc::default(),
         security: Security {
             auth: Auth::new(cluster_keys.clone()).await?,
+            issuers: Default::default(),
             machine_cas: MachineCas::open(ca.clone(), &keys)?,
             step_ca: options.step_ca.clone().map(StepCa::new),
             ca,

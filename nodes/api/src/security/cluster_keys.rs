@@ -27,6 +27,10 @@ use std::sync::Arc;
 
 /// Purposes of sealed secrets. A secret can be opened only with the purpose that it was sealed for.
 pub mod purpose {
+    /// The cookie of a login in progress at an identity provider.
+    pub const LOGIN_COOKIE: &str = "cvlan-login-cookie-v1";
+    /// The grant that such a login yields.
+    pub const LOGIN_GRANT: &str = "cvlan-login-grant-v1";
     /// HMAC keys of user sessions.
     pub const JWT: &str = "cvlan-jwt-v1";
     /// The X25519 key that machines prove their WireGuard key against.
@@ -35,6 +39,10 @@ pub mod purpose {
     pub const SIGNING_SEED: &str = "cvlan-signing-seed-v1";
     /// Pre-shared keys of site tunnels.
     pub const SITE_SECRET: &str = "cvlan-site-secret-v1";
+    /// Client secrets of identity providers.
+    pub const PROVIDER_SECRET: &str = "cvlan-provider-secret-v1";
+    /// Secrets of users' authenticators.
+    pub const TOTP_SECRET: &str = "cvlan-totp-secret-v1";
     /// Hashes of requests that came with an `Idempotency-Key`.
     pub const IDEMPOTENCY: &str = "cvlan-idempotency-v1";
     /// The account key at an ACME server, which is derived from the cluster key.

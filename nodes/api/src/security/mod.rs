@@ -7,5 +7,6 @@ pub mod ca;
 pub mod cluster_keys;
 pub mod identity;
 pub mod key_files;
+pub mod oidc;
 pub mod pin;
 pub mod tickets;

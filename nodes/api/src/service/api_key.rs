@@ -49,7 +49,7 @@ pub async fn list(
 }
 
 /// Converts a key to its API form, adding its creator and any use not yet recorded in the log.
-fn key_to_proto(app: &App, state: &State, time: ReadTime, key: &ApiKey) -> v1::ApiKey {
+pub(super) fn key_to_proto(app: &App, state: &State, time: ReadTime, key: &ApiKey) -> v1::ApiKey {
     let unrecorded_ms = time.is_present().then(|| app.security.auth.api_key_uses.last_ms(key.id));
     let used_ms = key.used_ms.max(unrecorded_ms.unwrap_or_default());
     let created_by = (!key.creator.is_nil()).then(|| v1::Maker {

@@ -68,6 +68,8 @@ fn reseal_secrets(
         let purpose = match of {
             SecretOf::SigningKey => purpose::SIGNING_SEED,
             SecretOf::Site => purpose::SITE_SECRET,
+            SecretOf::Provider => purpose::PROVIDER_SECRET,
+            SecretOf::Totp => purpose::TOTP_SECRET,
         };
         let secret = Some(reseal(purpose, sealed)?);
         Ok(TenantSecret {
@@ -86,6 +88,7 @@ fn reseal_secrets(
             secret: Some(new.seal(purpose::JWT, bytes(), &bytes::<32>())?),
         }),
         ca_key: has_ca_key.then(|| reseal(KEY_PURPOSE, &system.ca.key)).transpose()?,
+        newest_secret_seq: state.newest_secret_seq(),
         secrets: state.tenant_secrets().map(secret).collect::<Result<_, SealError>>()?,
     })
 }

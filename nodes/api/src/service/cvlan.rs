@@ -7,6 +7,7 @@ use crate::service::list::ListRequest;
 use crate::service::{App, Caller, Output};
 use cvlan_core::cvlan::{CvlanCommand, cvlan_unknown};
 use cvlan_core::id::{CvlanId, TenantId};
+use cvlan_core::rules::LEVEL_8;
 use cvlan_core::state::{CvlanState, TenantState};
 use cvlan_core::{Command, State};
 use cvlan_proto::v1;
@@ -19,7 +20,15 @@ pub async fn list(
     request: &ListRequest,
 ) -> Result<Output<v1::CvlanList>, Problem> {
     let (tenant, query) = (tenant.record.id, request.query(Some(tenant))?);
-    let page = app.page(request, move |v| v.cvlans(tenant, &query)).await?;
+    let mut page = app.page(request, move |v| v.cvlans(tenant, &query)).await?;
+    let head = request.head(app);
+    let tenant = head.state.tenants.get(&tenant);
+    for item in &mut page.body.items {
+        if let Some(cvlan) = tenant.and_then(|tenant| tenant.cvlans.get(&CvlanId::of(&item.id))) {
+            item.self_service = cvlan.record.self_service.then_some(true);
+            item.approval = cvlan.record.approval.if_on();
+        }
+    }
     Ok(page.map(|p| v1::CvlanList { items: p.items, next_cursor: p.next_cursor }))
 }
 
@@ -56,7 +65,7 @@ pub async fn create(
     read_after_write(app, caller, tenant, id, command).await
 }
 
-/// Renames a CVLAN.
+/// Renames a CVLAN, or changes who may add nodes to it.
 pub async fn update(
     app: &App,
     caller: &Caller,
@@ -65,8 +74,13 @@ pub async fn update(
     body: v1::CvlanUpdateRequest,
 ) -> Result<Output<v1::Cvlan>, Problem> {
     let (tenant, id) = (tenant.record.id, find(tenant, name)?.record.id);
-    read_after_write(app, caller, tenant, id, CvlanCommand::Update { tenant, id, name: body.name })
-        .await
+    let command = if body.self_service.is_some() || body.approval.is_some() {
+        app.require_level(LEVEL_8)?;
+        CvlanCommand::Change { tenant, id, request: body }
+    } else {
+        CvlanCommand::Update { tenant, id, name: body.name }
+    };
+    read_after_write(app, caller, tenant, id, command).await
 }
 
 /// Deletes a CVLAN. Rejected while it contains nodes.

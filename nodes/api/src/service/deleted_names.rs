@@ -8,7 +8,7 @@ use crate::service::{App, Caller, Output};
 use cvlan_core::State;
 use cvlan_core::auth::access::Permission;
 use cvlan_core::id::Seq;
-use cvlan_core::policy::selector::Term;
+use cvlan_core::policy::selector::{Pairs, Term};
 use cvlan_core::sentence::name_in;
 use cvlan_core::state::TenantState;
 use cvlan_proto::v1;
@@ -19,7 +19,7 @@ use uuid::Uuid;
 /// Maximum number of names that one request reads from the log. Further selectors keep their ids.
 const NAMES_MAX: usize = 200;
 
-/// The selectors in the tenant's rules and tests whose resource is deleted.
+/// The selectors in the tenant's rules, tests and tag owners whose resource is deleted.
 pub async fn list(
     app: &App,
     caller: &Caller,
@@ -30,16 +30,15 @@ pub async fn list(
     let shows_users = caller.has_permission(Permission::UsersRead, tenant.record.id);
     let mut deleted = BTreeMap::new();
     let rules = policy.rules.values().map(|rule| &rule.pairs);
-    for pairs in rules.chain(policy.tests.iter().map(|test| &test.pairs)) {
-        for term in pairs.terms() {
-            let id = match term {
-                Term::Node(id) if !tenant.nodes.contains_key(id) => id.0,
-                Term::Cvlan(id) if !tenant.cvlans.contains_key(id) => id.0,
-                Term::User(id) if shows_users && !state.users.contains_key(id) => id.0,
-                _ => continue,
-            };
-            deleted.insert(id, term.to_string());
-        }
+    let pairs = rules.chain(policy.tests.iter().map(|test| &test.pairs));
+    for term in pairs.flat_map(Pairs::terms).chain(policy.tag_owners.values().flatten()) {
+        let id = match term {
+            Term::Node(id) if !tenant.nodes.contains_key(id) => id.0,
+            Term::Cvlan(id) if !tenant.cvlans.contains_key(id) => id.0,
+            Term::User(id) if shows_users && !state.users.contains_key(id) => id.0,
+            _ => continue,
+        };
+        deleted.insert(id, term.to_string());
     }
     let mut items = Vec::with_capacity(deleted.len());
     for (id, selector) in deleted {

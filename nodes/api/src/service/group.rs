@@ -9,7 +9,7 @@ use crate::service::{App, Caller, Output, node, user};
 use cvlan_core::auth::access::{Permission, permit};
 use cvlan_core::group::{Group, GroupCommand, group_unknown, resolve};
 use cvlan_core::id::{GroupId, TenantId};
-use cvlan_core::rules::DETAILS_LEVEL;
+use cvlan_core::rules::{DETAILS_LEVEL, LEVEL_8};
 use cvlan_core::state::TenantState;
 use cvlan_core::{Command, Rejection, State};
 use cvlan_proto::v1;
@@ -29,6 +29,7 @@ pub async fn list(
     for item in &mut page.body.items {
         if let Some(group) = groups.and_then(|groups| groups.get(&GroupId::of(&item.id))) {
             (item.nodes, item.users) = (group.nodes.len() as u32, group.users.len() as u32);
+            item.source = group.source_text(&head.state);
         }
     }
     Ok(page.map(|p| v1::GroupList { items: p.items, next_cursor: p.next_cursor }))
@@ -45,7 +46,7 @@ pub fn get(
     name: &str,
 ) -> Result<Output<v1::Group>, Problem> {
     let group = find(tenant, name)?;
-    Ok(Output::read(head, group.to_proto()).revision(group.revision.0))
+    Ok(Output::read(head, group.to_proto(&head.state)).revision(group.revision.0))
 }
 
 /// The groups that contain a node, directly or through its owner, sorted by name.
@@ -56,7 +57,7 @@ pub fn of_node(
 ) -> Result<Output<v1::GroupList>, Problem> {
     let node = node::find(tenant, name)?;
     let groups = tenant.groups.values().filter(|group| group.contains(node));
-    let mut items: Vec<_> = groups.map(|group| group.to_proto()).collect();
+    let mut items: Vec<_> = groups.map(|group| group.to_proto(&head.state)).collect();
     items.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(Output::read(head, v1::GroupList { items, next_cursor: String::new() }))
 }
@@ -99,7 +100,7 @@ pub async fn update(
     name: &str,
     mut request: v1::GroupUpdateRequest,
 ) -> Result<Output<v1::Group>, Problem> {
-    app.require_level(DETAILS_LEVEL)?;
+    app.require_level(if request.source.is_some() { LEVEL_8 } else { DETAILS_LEVEL })?;
     let (tenant, id) = (tenant_state.record.id, find(tenant_state, name)?.id);
     for nodes in [&mut request.add_nodes, &mut request.remove_nodes] {
         resolve_nodes(tenant_state, nodes)?;
@@ -159,5 +160,5 @@ async fn read_after_write(
     let head = app.log.head();
     let tenant = head.state.tenants.get(&tenant);
     let group = tenant.and_then(|tenant| tenant.groups.get(&id)).ok_or_else(group_unknown)?;
-    Ok(app.written(&response, group.to_proto()).revision(group.revision.0))
+    Ok(app.written(&response, group.to_proto(&head.state)).revision(group.revision.0))
 }

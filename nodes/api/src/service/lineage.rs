@@ -12,7 +12,9 @@ use crate::service::{App, Caller, Output, creator};
 use cvlan_core::State;
 use cvlan_core::auth::access::Role;
 use cvlan_core::consequence::Consequences;
-use cvlan_core::id::{ApiKeyId, Key, MemberId, NodeId, SiteId, TokenId, UserId, VRouterId};
+use cvlan_core::id::{
+    ApiKeyId, Key, MemberId, NodeId, ProviderId, SiteId, TokenId, UserId, VRouterId,
+};
 use cvlan_projections::{AuditQuery, Creation, Error, Grant, Views};
 use cvlan_proto::v1;
 use cvlan_raft::Head;
@@ -63,6 +65,7 @@ pub(super) async fn list(
         (creator::CreatorResolver::new(app, &latest.state), BTreeMap::new());
     let creations = lineage.grants.iter().filter(|(grant, _)| grant.verb == "created");
     let created: BTreeSet<Uuid> = creations.map(|(grant, _)| grant.creation.id).collect();
+    let mut listed = BTreeSet::new();
     for (grant, through_user) in &lineage.grants {
         let Some(key) = key_of(grant) else { continue };
         if let Key::Token(_, id) = key {
@@ -73,12 +76,14 @@ pub(super) async fn list(
             _ if lineage.creators.contains(&key.uuid()) || created.contains(&key.uuid()) => {
                 continue;
             }
+            "updated" | "linked" if !listed.insert(key) => continue,
+            "updated" | "linked" => "identity_set",
             "key_replaced" => "key_set",
             "password_changed" => "password_set",
             _ => "role_set",
         };
         let Some(mut item) = found.access(key) else { continue };
-        if matches!(effect, "password_set" | "role_set")
+        if matches!(effect, "password_set" | "role_set" | "identity_set")
             || is_spared(&head.state, creator.uuid(), own_id, key.uuid())
         {
             (item.remedy, item.path) = Default::default();
@@ -120,8 +125,8 @@ fn is_superadmin(state: &State, id: Uuid) -> bool {
 }
 
 fn is_last_superadmin(state: &State, id: Uuid) -> bool {
-    is_superadmin(state, id)
-        && state.users.values().filter(|user| user.role == Role::Superadmin).count() == 1
+    let local = state.users.values().filter(|user| user.is_local_superadmin());
+    local.map(|user| user.id.0).eq([id])
 }
 
 /// Breadth first, so that the limit cuts off the most distant grants.
@@ -169,6 +174,7 @@ fn key_of(grant: &Grant) -> Option<Key> {
     let (tenant, id) = (grant.tenant, grant.creation.id);
     Some(match grant.noun.as_str() {
         "user" => Key::User(tenant, UserId(id)),
+        "provider" => Key::Provider(tenant, ProviderId(id)),
         "api_key" => Key::ApiKey(tenant, ApiKeyId(id)),
         "token" => Key::Token(tenant, TokenId(id)),
         "node" => Key::Node(tenant, NodeId(id)),

@@ -82,6 +82,7 @@ impl ListRequest {
         };
         Ok(Query {
             cvlan,
+            owner: None,
             status: text("status"),
             q: text("q"),
             sort: text("sort"),

@@ -29,12 +29,15 @@ pub mod lineage;
 pub mod list;
 pub mod member;
 pub mod node;
+pub mod oidc;
 pub mod partition;
 pub mod parts;
 pub mod past;
 pub mod policy;
 pub mod presence;
 pub mod proof;
+pub mod provider;
+pub mod provisioning;
 pub mod read_consistency;
 pub mod read_time;
 pub mod refusals;
@@ -50,6 +53,8 @@ pub mod stats;
 pub mod system;
 pub mod tenant;
 pub mod token;
+pub mod totp;
+pub mod trust;
 pub mod user;
 pub mod vrouter;
 pub mod warnings;
@@ -218,6 +223,32 @@ impl App {
         caller: &Caller,
         command: Command,
     ) -> Result<Head<State>, Problem> {
+        Ok(Self::dry_run_events(head, caller, command)?.0)
+    }
+
+    /// Like [`App::dry_run_head`], for a command of any actor.
+    pub fn dry_run_envelope(
+        head: &Head<State>,
+        command: &CommandEnvelope,
+    ) -> Result<Head<State>, Problem> {
+        Ok(Self::decide_and_apply(head, command)?.0)
+    }
+
+    /// Like [`App::dry_run_head`], and also returns the events.
+    pub fn dry_run_events(
+        head: &Head<State>,
+        caller: &Caller,
+        command: Command,
+    ) -> Result<(Head<State>, Vec<cvlan_proto::v1::Event>), Problem> {
+        let command =
+            CommandEnvelope { meta: Self::meta(caller)?, command: caller.timer.wrap(command) };
+        Self::decide_and_apply(head, &command)
+    }
+
+    fn decide_and_apply(
+        head: &Head<State>,
+        command: &CommandEnvelope,
+    ) -> Result<(Head<State>, Vec<cvlan_proto::v1::Event>), Problem> {
         let context = Context {
             epoch: head.epoch,
             next_seq: Seq(head.seq.0 + 1),
@@ -226,13 +257,11 @@ impl App {
             level: head.feature_level,
             supported_level: Rules::LEVEL,
         };
-        let command =
-            CommandEnvelope { meta: Self::meta(caller)?, command: caller.timer.wrap(command) };
         let mut after = head.clone();
-        let events = Rules::decide(&after.state, &context, &command)?;
+        let events = Rules::decide(&after.state, &context, command)?;
         events.iter().for_each(|event| Rules::apply(&mut after.state, event));
         after.seq = Seq(head.seq.0 + events.len() as u64);
-        Ok(after)
+        Ok((after, events))
     }
 
     fn meta(caller: &Caller) -> Result<Meta, Problem> {

@@ -13,6 +13,7 @@ use crate::security::auth::Auth;
 use crate::security::ca::{InUse, LiveCa, MachineCas};
 use crate::security::cluster_keys::ClusterKeyStore;
 use crate::security::key_files::Keys;
+use crate::security::oidc::Issuers;
 use crate::service::certificates::step_ca::StepCa;
 use crate::service::sinks::Sink;
 use parking_lot::Mutex;
@@ -26,6 +27,8 @@ use tokio::sync::{Semaphore, watch};
 pub struct Security {
     /// Users' passwords and sessions.
     pub auth: Auth,
+    /// Discovery documents and signing keys of OIDC providers and CI systems.
+    pub issuers: Issuers,
     pub ca: Arc<LiveCa>,
     /// The CAs of machines and gateways.
     pub machine_cas: Arc<MachineCas>,

@@ -2,11 +2,13 @@
 //! per tenant kept in memory.
 //!
 //! A tenant sees a rejection only if it signed the token, so outsiders cannot flood its list.
+//! Outsiders can cause refused token exchanges, which therefore have a limit of their own.
 
 use crate::service::{App, Output};
-use cvlan_core::State;
+use cvlan_core::auth::access::{Permission, permit};
 use cvlan_core::id::TenantId;
 use cvlan_core::state::TenantState;
+use cvlan_core::{Actor, State};
 use cvlan_proto::v1;
 use cvlan_raft::Head;
 use parking_lot::Mutex;
@@ -31,9 +33,12 @@ impl Refusals {
             *field = field.chars().filter(|c| !c.is_control()).take(FIELD_CHARS_MAX).collect();
         }
         let mut entries = self.0.lock();
-        let own = entries.iter().filter(|(of, _)| *of == tenant).count();
+        let is_alike = |(of, other): &(TenantId, v1::Refusal)| {
+            *of == tenant && other.trust.is_some() == refusal.trust.is_some()
+        };
+        let own = entries.iter().filter(|entry| is_alike(entry)).count();
         if own >= ENTRIES_PER_TENANT_MAX
-            && let Some(oldest) = entries.iter().position(|(of, _)| *of == tenant)
+            && let Some(oldest) = entries.iter().position(is_alike)
         {
             entries.remove(oldest);
         } else if entries.len() >= ENTRIES_MAX {
@@ -56,14 +61,19 @@ impl Refusals {
     }
 }
 
-/// Lists this member's latest rejections of a tenant's machines.
+/// Lists this member's latest rejections of a tenant's machines. Refused exchanges show a trust's
+/// claims, so only callers who may read trusts get them.
 pub fn list(
     app: &App,
     head: &Head<State>,
+    actor: &Actor,
     tenant: &TenantState,
     limit: usize,
 ) -> Output<v1::RefusalList> {
-    Output::read(head, v1::RefusalList { items: app.refusals.of(tenant.record.id, limit) })
+    let reads_trusts = permit(&head.state, actor, Permission::UsersRead, tenant.record.id).is_ok();
+    let all = app.refusals.of(tenant.record.id, usize::MAX).into_iter();
+    let items = all.filter(|it| reads_trusts || it.trust.is_none()).take(limit).collect();
+    Output::read(head, v1::RefusalList { items })
 }
 
 #[cfg(test)]

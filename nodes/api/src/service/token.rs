@@ -9,7 +9,7 @@ use crate::service::list::ListRequest;
 use crate::service::read_time::ReadTime;
 use crate::service::{App, Caller, Output, creator};
 use cvlan_core::cvlan::cvlan_unknown;
-use cvlan_core::id::TokenId;
+use cvlan_core::id::{KeyId, TokenId};
 use cvlan_core::install_command::{SCRIPT, install_command};
 use cvlan_core::state::TenantState;
 use cvlan_core::token::{Token, TokenCommand, token_sign, token_unknown};
@@ -68,6 +68,49 @@ pub async fn get(
     Ok(Output::read(head, body).revision(token.revision.0))
 }
 
+/// The tenant's signing key that the controllers hold.
+pub(super) struct TokenSigner {
+    pub key: KeyId,
+    seed: [u8; 32],
+}
+
+impl TokenSigner {
+    pub(super) fn of(app: &App, tenant_state: &TenantState) -> Result<Self, Problem> {
+        let server_key =
+            tenant_state.record.signing_keys.iter().find_map(|k| Some((k.id, k.seed.as_ref()?)));
+        let (key, sealed) = server_key
+            .ok_or_else(|| Problem::internal("the tenant has no server-held signing key"))?;
+        let seed = app
+            .security
+            .cluster_keys
+            .require()?
+            .cluster
+            .open(purpose::SIGNING_SEED, sealed)
+            .map_err(Problem::internal)?;
+        let seed =
+            seed.try_into().map_err(|_| Problem::internal("a signing seed is not 32 bytes"))?;
+
+        Ok(Self { key, seed })
+    }
+
+    /// The text of a token: cvj_…
+    pub(super) fn sign(&self, app: &App, tenant: &TenantState, token: &Token) -> String {
+        let claims = TokenClaims {
+            token_id: token.id.0.as_bytes().to_vec(),
+            tenant_id: token.tenant.0.as_bytes().to_vec(),
+            cvlan_id: token.cvlan.0.as_bytes().to_vec(),
+            key_id: self.key.0.as_bytes().to_vec(),
+            expires_at: token.expires_ms / 1000,
+            max_uses: token.max_uses,
+            tags: token.tags.to_vec(),
+            urls: app.log.head().state.node_urls(),
+            ca_spki_sha256: app.security.ca.now().spki_sha256().to_vec(),
+            tenant_slug: tenant.record.slug.to_string(),
+        };
+        token_sign(&claims, &self.seed)
+    }
+}
+
 /// Creates a token and returns it with its secret.
 pub async fn create(
     app: &App,
@@ -82,19 +125,7 @@ pub async fn create(
         return Err(Problem::invalid("expiry_invalid", detail));
     }
     let cvlan = tenant_state.cvlan_find(&cvlan).ok_or_else(cvlan_unknown)?.record.id;
-    let server_key =
-        tenant_state.record.signing_keys.iter().find_map(|k| Some((k.id, k.seed.as_ref()?)));
-    let (key, sealed) =
-        server_key.ok_or_else(|| Problem::internal("the tenant has no server-held signing key"))?;
-    let seed = app
-        .security
-        .cluster_keys
-        .require()?
-        .cluster
-        .open(purpose::SIGNING_SEED, sealed)
-        .map_err(Problem::internal)?;
-    let seed = seed.try_into().map_err(|_| Problem::internal("a signing seed is not 32 bytes"))?;
-
+    let signer = TokenSigner::of(app, tenant_state)?;
     let (tenant, id) = (tenant_state.record.id, TokenId(uuid()));
     let max_uses = if max_uses == 0 { 1 } else { max_uses };
     tags.sort();
@@ -103,8 +134,8 @@ pub async fn create(
         tenant,
         cvlan,
         id,
-        key,
-        tags: tags.clone(),
+        key: signer.key,
+        tags,
         max_uses,
         life_ms: expires_in_seconds.saturating_mul(1000),
         note,
@@ -119,20 +150,8 @@ pub async fn create(
         .and_then(|t| t.tokens.get(&id))
         .ok_or_else(token_unknown)?;
     let urls = head.state.node_urls();
-    let claims = TokenClaims {
-        token_id: id.0.as_bytes().to_vec(),
-        tenant_id: tenant.0.as_bytes().to_vec(),
-        cvlan_id: cvlan.0.as_bytes().to_vec(),
-        key_id: key.0.as_bytes().to_vec(),
-        expires_at: token.expires_ms / 1000,
-        max_uses,
-        tags,
-        urls: urls.clone(),
-        ca_spki_sha256: app.security.ca.now().spki_sha256().to_vec(),
-        tenant_slug: tenant_state.record.slug.to_string(),
-    };
     let created_by = creator::from_actor(&caller.actor());
-    let secret = token_sign(&claims, &seed);
+    let secret = signer.sign(app, tenant_state, token);
     let body = v1::TokenCreateResponse {
         token: Some(v1::Token { created_by, ..token.to_proto(now_ms()) }),
         install_line: command_for_install(app, &secret, &urls).await,

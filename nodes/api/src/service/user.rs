@@ -5,13 +5,15 @@ use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
 use crate::cluster::bootstrap::remove_if_password_changed;
 use crate::security::auth::Principal;
-use crate::security::auth::jwt::REFRESH_LIFETIME_S;
+use crate::security::auth::jwt::{REFRESH_LIFETIME_S, SESSION_LIFETIME_MAX_S};
 use crate::security::key_files::BOOTSTRAP;
 use crate::service::list::ListRequest;
-use crate::service::{App, Caller, Output};
-use cvlan_core::id::{SessionId, TenantId, UserId};
-use cvlan_core::rules::{EDITS_LEVEL, SESSIONS_LEVEL};
-use cvlan_core::user::{PASSWORD_MAX, REVOCATION_RETENTION_MS, User, UserCommand, password_check};
+use crate::service::{App, Caller, Output, creator};
+use cvlan_core::id::{SessionId, TenantId, TokenId, UserId};
+use cvlan_core::rules::{EDITS_LEVEL, LEVEL_8, SESSIONS_LEVEL};
+use cvlan_core::user::{
+    PASSWORD_MAX, REVOCATION_RETENTION_MS, User, UserCommand, check_local, password_check,
+};
 use cvlan_core::{Command, Rejection, State};
 use cvlan_proto::v1;
 use cvlan_raft::Head;
@@ -24,7 +26,16 @@ pub async fn list(
     list_params: &ListRequest,
 ) -> Result<Output<v1::UserList>, Problem> {
     let query = list_params.query(None)?;
-    let page = app.page(list_params, move |v| v.users(tenant, &query)).await?;
+    let mut page = app.page(list_params, move |v| v.users(tenant, &query)).await?;
+    // The view has neither identities nor the status.
+    let head = list_params.head(app);
+    for item in &mut page.body.items {
+        if let Some(user) = head.state.users.get(&UserId::of(&item.id)) {
+            item.totp = user.totp.is_some().then_some(true);
+            let v1::User { identity, provider, disabled, .. } = user.to_proto_in(&head.state);
+            (item.identity, item.provider, item.disabled) = (identity, provider, disabled);
+        }
+    }
     Ok(page.map(|p| v1::UserList { items: p.items, next_cursor: p.next_cursor }))
 }
 
@@ -48,7 +59,7 @@ pub(super) fn find<'a>(
 /// Gets a user by ID or login name.
 pub fn get(head: &Head<State>, tenant: TenantId, name: &str) -> Result<Output<v1::User>, Problem> {
     let user = find(&head.state, tenant, name)?;
-    Ok(Output::read(head, user.to_proto()).revision(user.revision.0))
+    Ok(Output::read(head, user.to_proto_in(&head.state)).revision(user.revision.0))
 }
 
 pub async fn create(
@@ -62,13 +73,22 @@ pub async fn create(
     let id = UserId(uuid_sorted(now_ms()));
     let command =
         UserCommand::Create { tenant, id, name: body.name, role: body.role, password_hash };
+    read_after_write(app, caller, id, command).await
+}
+
+async fn read_after_write(
+    app: &App,
+    caller: &Caller,
+    id: UserId,
+    command: UserCommand,
+) -> Result<Output<v1::User>, Problem> {
     let response = app.write(caller, Command::User(command)).await?;
     let head = app.log.head();
     let user = head.state.users.get(&id).ok_or_else(user_not_found)?;
-    Ok(app.written(&response, user.to_proto()).revision(user.revision.0))
+    Ok(app.written(&response, user.to_proto_in(&head.state)).revision(user.revision.0))
 }
 
-/// Changes a user's role and revokes all their sessions.
+/// Changes a user's role, or disables or enables the user. Each revokes all their sessions.
 pub async fn update(
     app: &App,
     caller: &Caller,
@@ -78,12 +98,77 @@ pub async fn update(
     body: v1::UserUpdateRequest,
 ) -> Result<Output<v1::User>, Problem> {
     let id = find(&head.state, tenant, name)?.id;
-    let Some(role) = body.role else { return get(head, tenant, name) };
-    app.require_level(EDITS_LEVEL)?;
-    let response = app.write(caller, Command::User(UserCommand::Role { tenant, id, role })).await?;
+    let (level, command) = match (body.role, body.disabled) {
+        (None, None) => return get(head, tenant, name),
+        (Some(role), None) => (EDITS_LEVEL, UserCommand::Role { tenant, id, role }),
+        (None, Some(true)) => return disable(app, caller, tenant, id).await,
+        (None, Some(false)) => (LEVEL_8, UserCommand::Enable { tenant, id }),
+        (Some(_), Some(_)) => {
+            let detail = "a request changes either `role` or `disabled`; send two requests";
+            return Err(Problem::invalid("body_invalid", detail));
+        }
+    };
+    app.require_level(level)?;
+    read_after_write(app, caller, id, command).await
+}
+
+/// The user is disabled even if the audit view fails. The response then is an error, because the
+/// user's tokens may remain.
+async fn disable(
+    app: &App,
+    caller: &Caller,
+    tenant: TenantId,
+    id: UserId,
+) -> Result<Output<v1::User>, Problem> {
+    app.require_level(LEVEL_8)?;
+    let tokens = created_tokens(app, tenant, id).await.unwrap_or_default();
+    let output =
+        read_after_write(app, caller, id, UserCommand::Disable { tenant, id, tokens }).await?;
+    // The user may have created a token between the lookup and the command.
+    let tokens = created_tokens(app, tenant, id).await.map_err(|mut problem| {
+        let detail = format!(
+            "the user is disabled, but the user's registration tokens may remain; disable the user \
+             again: {}",
+            problem.detail
+        );
+        problem.detail = detail.into();
+        problem
+    })?;
+    if tokens.is_empty() {
+        return Ok(output);
+    }
+    let caller = Caller { if_revision: None, idempotency: None, ..caller.clone() };
+    read_after_write(app, &caller, id, UserCommand::Disable { tenant, id, tokens }).await
+}
+
+/// The existing registration tokens that a user of this tenant created, according to the audit view.
+pub(super) async fn created_tokens(
+    app: &App,
+    tenant: TenantId,
+    user: UserId,
+) -> Result<Vec<(TenantId, TokenId)>, Problem> {
     let head = app.log.head();
-    let user = head.state.users.get(&id).ok_or_else(user_not_found)?;
-    Ok(app.written(&response, user.to_proto()).revision(user.revision.0))
+    let tenants = head.state.tenants.iter().filter(|(id, _)| tenant.is_nil() || **id == tenant);
+    let tokens = tenants.flat_map(|(id, it)| it.tokens.keys().map(move |token| (*id, *token)));
+    let mut tokens: Vec<_> = tokens.collect();
+    let ids: Vec<_> = tokens.iter().map(|(_, id)| id.0).collect();
+    let creators = creator::of(app, &head.state, tenant, ids.into_iter()).await?;
+    tokens.retain(|(_, id)| creators.get(&id.0).is_some_and(|it| UserId::of(&it.id) == user));
+    Ok(tokens)
+}
+
+/// Makes a user log in at an identity provider instead of with a password.
+pub async fn link(
+    app: &App,
+    caller: &Caller,
+    head: &Head<State>,
+    tenant: TenantId,
+    name: &str,
+    request: v1::UserLinkRequest,
+) -> Result<Output<v1::User>, Problem> {
+    app.require_level(LEVEL_8)?;
+    let id = find(&head.state, tenant, name)?.id;
+    read_after_write(app, caller, id, UserCommand::Link { tenant, id, request }).await
 }
 
 /// Deletes a user and revokes all their sessions.
@@ -102,7 +187,7 @@ pub async fn delete(
 /// Returns the caller. An API key is represented as a user.
 pub fn me(head: &Head<State>, caller: &Caller) -> Output<v1::User> {
     let (body, revision) = match &caller.session.principal {
-        Principal::User(user) => (user.to_proto(), user.revision),
+        Principal::User(user) => (user.to_proto_in(&head.state), user.revision),
         Principal::ApiKey(key) => (key.to_user(), key.revision),
     };
     Output::read(head, body).revision(revision.0)
@@ -110,6 +195,8 @@ pub fn me(head: &Head<State>, caller: &Caller) -> Output<v1::User> {
 
 // A revoked session must expire before the state drops its revocation.
 const _: () = assert!(REVOCATION_RETENTION_MS > REFRESH_LIFETIME_S * 1000);
+const _: () =
+    assert!(cvlan_core::user::PROVIDER_REVOCATION_RETENTION_MS > SESSION_LIFETIME_MAX_S * 1000);
 
 /// Ends the session on every cluster member. If the feature level lacks this event, only this
 /// member ends it.
@@ -131,15 +218,26 @@ pub async fn password(
     body: v1::PasswordChangeRequest,
 ) -> Result<Output<()>, Problem> {
     let user = caller.session.user()?;
-    let old = Some(user.password_hash.clone()).filter(|_| body.old_password.len() <= PASSWORD_MAX);
-    if !app.security.auth.passwords.verify(body.old_password, old).await? {
-        // 403, not 401: the session is valid, and a typo should not force a new login.
-        let detail = "the old password is incorrect";
-        return Err(Problem::new(http::StatusCode::FORBIDDEN, "password_wrong", detail));
-    }
+    check_local(user)?;
+    confirm_password(app, user, body.old_password).await?;
     // Replace only the password that was just verified.
     let caller = Caller { if_revision: Some(user.revision.0), ..caller.clone() };
     set_password(app, &caller, user.id, body.new_password).await
+}
+
+/// Checks the password of a user who is logged in.
+pub(super) async fn confirm_password(
+    app: &App,
+    user: &User,
+    password: String,
+) -> Result<(), Problem> {
+    let hash = Some(user.password_hash.clone()).filter(|_| password.len() <= PASSWORD_MAX);
+    if app.security.auth.passwords.verify(password, hash).await? {
+        return Ok(());
+    }
+    // 403, not 401: the session is valid, and a typo should not force a new login.
+    let detail = "the current password is incorrect";
+    Err(Problem::new(http::StatusCode::FORBIDDEN, "password_wrong", detail))
 }
 
 /// Resets a user's password, revokes all their sessions, and clears any login lockout.

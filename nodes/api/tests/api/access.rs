@@ -4,19 +4,19 @@
 use crate::common::{Controller, Machine, PASSWORD, Response, Session, send, wg_key};
 use cvlan_api::http::admin::routes::{Access, PermissionScope, ROUTES, Route};
 use cvlan_api::service::api_key::report_uses;
-use cvlan_core::auth::access::{Role, allowed};
+use cvlan_core::auth::access::{Permission, Role, allowed};
 use cvlan_core::id::TenantId;
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 /// A route's path with the tenant filled in; all other placeholders name nonexistent resources.
-fn path(route: &Route, tenant: &str) -> String {
+pub fn path(route: &Route, tenant: &str) -> String {
     let mut path =
         route.path.replace("{t}", tenant).replace("{level}", "0").replace("{*tile}", "000.p/1");
     for name in [
-        "cvlan", "node", "token", "user", "member", "group", "vrouter", "route", "site", "api_key",
-        "rollout", "change",
+        "trust", "cvlan", "node", "token", "user", "member", "group", "vrouter", "route", "site",
+        "api_key", "rollout", "change", "provider",
     ] {
         path = path.replace(&format!("{{{name}}}"), "00000000-0000-4000-8000-000000000000");
     }
@@ -57,10 +57,14 @@ async fn check_every_route(with_api_keys: bool) {
         (Role::Tenantadmin, acme, "acme"),
         (Role::Member, acme, "acme"),
         (Role::Readonly, acme, "acme"),
+        (Role::Basic, acme, "acme"),
         (Role::Auditor, acme, "acme"),
         (Role::Tenantadmin, other, "other"),
         (Role::Auditor, TenantId::default(), ""),
     ] {
+        if with_api_keys && role == Role::Basic {
+            continue;
+        }
         if with_api_keys {
             let key = admin.api_key(slug, role.as_str(), role.as_str()).await;
             key.get("/me").await.expect(200);
@@ -82,6 +86,8 @@ async fn check_every_route(with_api_keys: bool) {
             controller.request(route.method.clone(), &format!("/api/v1{}", path(route, "acme")));
         let response = send(with_invalid_input(route, bare)).await;
         match route.access {
+            Access::Public if route.path == "/auth/providers" => assert_eq!(response.status, 200),
+            Access::Public if route.is_login_page() => assert_eq!(response.status, 400, "{what}"),
             Access::Public => assert_eq!(response.code(), "body_invalid", "{what}"),
             Access::Session | Access::Requires(..) => {
                 assert_eq!(
@@ -93,14 +99,14 @@ async fn check_every_route(with_api_keys: bool) {
             }
         }
         let Access::Requires(permission, whose) = route.access else { continue };
-        for (role, tenant_state, session) in &sessions {
+        let check = async |(role, tenant_state, session): &(Role, TenantId, Session<'_>)| {
             let what = format!("{what} as {} of {tenant_state}", role.as_str());
             // Skip the routes for which an empty POST would write to the log.
             if ["/log/checkpoint", "/cluster/ca", "/cluster/key"].contains(&route.path)
                 && route.method == "POST"
                 && *role == Role::Superadmin
             {
-                continue;
+                return;
             }
             let response = try_as(session, route, "acme").await;
             let tenant = match whose {
@@ -110,7 +116,11 @@ async fn check_every_route(with_api_keys: bool) {
             };
             let is_refused_key =
                 with_api_keys && *role != Role::Superadmin && is_for_users_only(route);
-            if allowed(*role, *tenant_state, permission, tenant) && !is_refused_key {
+            // Only the users of a tenant own nodes.
+            let is_no_owner =
+                permission == Permission::OwnNodes && (with_api_keys || tenant_state.is_nil());
+            if allowed(*role, *tenant_state, permission, tenant) && !is_refused_key && !is_no_owner
+            {
                 // Authorisation passed, so only the invalid request itself can fail.
                 let stopped = match response.status {
                     200 => route.request.is_empty(),
@@ -139,14 +149,18 @@ async fn check_every_route(with_api_keys: bool) {
             } else {
                 assert_eq!(response.status, 403, "{what}: {}", response.text);
             }
-        }
+        };
+        futures_util::future::join_all(sessions.iter().map(check)).await;
     }
     assert_eq!(controller.seq(), seq, "nothing was written");
 }
 
-/// Returns true if the route sets a credential or ends a session. Panics on a write to users or API
+/// Returns true if the route sets a credential, ends a session, or changes the caller's own nodes. Panics on a write to users or API
 /// keys that is in neither list, so that the author of a new route has to decide.
 fn is_for_users_only(route: &Route) -> bool {
+    if matches!(route.access, Access::Requires(Permission::OwnNodes, _)) {
+        return !route.reads();
+    }
     let is_about_accounts = ["user.", "api_key."].iter().any(|noun| route.audit.starts_with(noun))
         || !route.reads()
             && ["/me", "/users", "/api-keys"]
@@ -154,6 +168,9 @@ fn is_for_users_only(route: &Route) -> bool {
                 .any(|part| route.path.ends_with(part) || route.path.contains(&format!("{part}/")));
     match route.audit {
         "api_key.created" | "user.password_changed" | "user.session_ended" => true,
+        "user.linked" | "provider.created" | "provider.updated" | "provider.deleted" => true,
+        "totp.enabled" | "totp.disabled" | "totp.requirement_changed" => true,
+        "" if route.path == "/me/totp/secret" => true,
         // Scripts provision users. The deletion of the key lists those that it created or changed.
         "user.created" | "user.role_changed" | "user.deleted" | "api_key.deleted" => false,
         event => {
@@ -177,7 +194,8 @@ async fn no_route_lets_an_api_key_set_a_credential() {
     // A public route ignores the key: it takes the user's own password or refresh token.
     let routes = ROUTES.iter().filter(|r| is_for_users_only(r) && r.access != Access::Public);
     for route in routes {
-        let path = route.path.replace("{t}", "acme").replace("{user}", "u");
+        let path =
+            route.path.replace("{t}", "acme").replace("{user}", "u").replace("{provider}", "p");
         for headers in [&[][..], &[("idempotency-key", "once")]] {
             let mut request = key.request(route.method.clone(), &path);
             for (name, value) in headers {
@@ -219,6 +237,11 @@ fn sample(method: &Method, path: &str) -> Value {
         ("POST", "/me/password") => {
             json!({"oldPassword": PASSWORD, "newPassword": "a password of other length"})
         }
+        ("POST", "/me/join" | "/me/nodes") => json!({"name": "n", "wgPublicKey": wg_key()}),
+        ("PATCH", "/me/nodes/{node}") | ("POST", "/me/nodes/{node}/renew") => json!({}),
+        ("POST", "/me/totp" | "/me/totp/secret" | "/me/totp/disable") => json!({}),
+        ("PUT", "/tenants/{t}/totp" | "/totp") => json!({"roles": ["auditor"]}),
+        ("POST", "/tenants/{t}/trusts") => crate::trust::trust("job"),
         ("POST", "/tenants") => json!({"slug": "new"}),
         ("PATCH", "/tenants/{t}") => json!({"name": "Acme Inc."}),
         ("POST", "/tenants/{t}/cvlans") => json!({"name": "lab"}),
@@ -237,6 +260,16 @@ fn sample(method: &Method, path: &str) -> Value {
         ("POST", "/tenants/{t}/tokens") => json!({"cvlan": "prod", "expiresInSeconds": "600"}),
         ("POST", "/tenants/{t}/users") => {
             json!({"name": "u", "role": "member", "password": PASSWORD})
+        }
+        ("POST", "/tenants/{t}/providers/{provider}/sync" | "/providers/{provider}/sync") => {
+            json!({"users": [{"externalName": "synced"}], "maxDisabled": 1})
+        }
+        ("POST", "/tenants/{t}/providers" | "/providers") => crate::account::provider("p"),
+        ("PATCH", "/tenants/{t}/providers/{provider}" | "/providers/{provider}") => {
+            json!({"lifetimeDays": 7})
+        }
+        ("POST", "/tenants/{t}/users/{user}/link" | "/users/{user}/link") => {
+            json!({"provider": "corp", "subject": "s"})
         }
         ("POST", "/tenants/{t}/groups") => json!({"name": "g"}),
         ("PATCH", "/tenants/{t}/groups/{group}") => json!({"description": "all"}),
@@ -277,6 +310,13 @@ async fn every_write_emits_its_declared_event() {
         .post("/users", json!({"name": "self", "role": "superadmin", "password": PASSWORD}))
         .await
         .expect(201);
+    for (scope, role) in [("", "auditor"), ("/tenants/acme", "basic")] {
+        let user = json!({"name": "sso", "role": role, "password": PASSWORD});
+        admin.post(&format!("{scope}/users"), user).await.expect(201);
+        let mut provider = crate::account::provider("corp");
+        provider["defaultRole"] = role.into();
+        admin.post(&format!("{scope}/providers"), provider).await.expect(201);
+    }
     crate::site::gateway(&admin, "edge", "hub").await;
     Machine::new("nas").register(&controller, &admin.token(1).await).await;
     let own = controller.session("", "self", PASSWORD).await;
@@ -286,8 +326,14 @@ async fn every_write_emits_its_declared_event() {
     // cluster key, which ends all sessions.
     let elsewhere = ["/log/repair-time", "/cluster/ca", "/cluster/ca/retire", "/cluster/key"];
     let here = ROUTES.iter().filter(|r| !r.audit.is_empty() && !elsewhere.contains(&r.path));
+    // Enrolments need an authenticator: `totp.rs` checks their events.
+    let here = here.filter(|route| !["totp.enabled", "totp.disabled"].contains(&route.audit));
     // `pending_change.rs` checks the events of pending changes.
     let here = here.filter(|route| !route.path.contains("/pending-changes/"));
+    // `own_nodes.rs` checks the events of self-service and approval.
+    let here =
+        here.filter(|route| !matches!(route.access, Access::Requires(Permission::OwnNodes, _)));
+    let here = here.filter(|route| route.audit != "node.approved");
     // Rollouts need packages and connected agents: `rollout.rs` checks their events.
     for route in here.filter(|route| !route.audit.starts_with("rollout.")) {
         let what = format!("{} {}", route.method, route.path);
@@ -299,12 +345,15 @@ async fn every_write_emits_its_declared_event() {
             (false, false) => "lab",
         };
         let mut path = route.path.replace("{cvlan}", cvlan).replace("{vrouter}", "v");
+        path = path.replace("{user}/link", "sso/link").replace("{provider}/sync", "corp/sync");
+        path = path.replace("{provider}", "p");
         path = path.replace("{node}", "n").replace("{user}", "u").replace("{member}", "m2");
         path = path
             .replace("{group}", "g")
             .replace("{route}", "192.168.1.0%2F24")
             .replace("{site}", "berlin")
-            .replace("{api_key}", "k");
+            .replace("{api_key}", "k")
+            .replace("{trust}", "job");
         path = path.replace(
             "{t}",
             if route.path == "/tenants/{t}" && route.method == "DELETE" { "new" } else { "acme" },
@@ -373,7 +422,8 @@ fn every_route_entry_is_complete() {
         );
         // Voters and leadership are Raft state, not events in the log.
         let raft = route.path.ends_with("/promote") || route.path == "/cluster/transfer-leader";
-        let login = ["/auth/login", "/auth/refresh"].contains(&route.path);
+        let login = ["/auth/login", "/auth/redeem", "/auth/refresh"].contains(&route.path)
+            || ["/auth/exchange", "/me/totp/secret"].contains(&route.path);
         let asks = ["/log/verify", "/tenants/{t}/policy/preview"].contains(&route.path)
             || route.path == "/tenants/{t}/plan"
             || route.path.ends_with(":consequences");

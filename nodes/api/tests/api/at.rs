@@ -87,8 +87,10 @@ async fn every_route_shows_its_past_response_after_everything_has_changed() {
     for scope in ["", ACME] {
         let role = if scope.is_empty() { "auditor" } else { "tenantadmin" };
         create(&admin, &format!("{scope}/users"), user("ann", role)).await;
+        create(&admin, &format!("{scope}/providers"), crate::account::provider("corp")).await;
         admin.api_key(scope.trim_start_matches("/tenants/"), "ci", "auditor").await;
     }
+    create(&admin, &format!("{ACME}/trusts"), crate::trust::trust("job")).await;
     let secret = controller.session("acme", "ann", PASSWORD).await.token(2).await;
     let token = admin.get(&format!("{ACME}/tokens")).await.json()["items"][0]["id"].clone();
     let machine = Machine::new("web");
@@ -117,6 +119,8 @@ async fn every_route_shows_its_past_response_after_everything_has_changed() {
             ("token", token.as_str().unwrap()),
             ("user", "ann"),
             ("api_key", "ci"),
+            ("trust", "job"),
+            ("provider", "corp"),
             ("group", "dba"),
             ("route", &route),
             ("site", "berlin"),
@@ -138,9 +142,10 @@ async fn every_route_shows_its_past_response_after_everything_has_changed() {
     for resource in network.split(' ').chain(["users/ann", "api-keys/ci"]) {
         admin.delete(&format!("{ACME}/{resource}")).await.expect(204);
     }
-    for resource in [ACME, "/users/ann", "/api-keys/ci", "/vrouters/edge"] {
+    for resource in [ACME, "/users/ann", "/api-keys/ci", "/providers/corp", "/vrouters/edge"] {
         admin.delete(resource).await.expect(204);
     }
+    admin.put("/totp", json!({"roles": ["auditor"]})).await.expect(204);
     admin.post("/tenants", json!({"slug": "later"})).await.expect(201);
     // This caller exists in none of the past states, and yet sees their users.
     let newcomer = admin.api_key("", "newcomer", "superadmin").await;

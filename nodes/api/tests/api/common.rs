@@ -335,9 +335,11 @@ impl IdleStream {
         Self(stream)
     }
 
+    /// Returns the stream, because dropping it writes a presence event.
     #[track_caller]
-    pub fn assert_no_heartbeat(mut self) {
+    pub fn assert_no_heartbeat(mut self) -> Self {
         let frame = self.0.next().now_or_never();
         assert!(frame.is_none(), "the test had to wait for a timer: {frame:?}");
+        self
     }
 }

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 mod access;
+mod account;
 mod acme;
 mod acme_schedule;
 mod api_key;
@@ -20,11 +21,13 @@ mod http;
 mod idempotency;
 mod install;
 mod nodes;
+mod own_nodes;
 mod pending_change;
 mod policy;
 mod policy_file;
 mod policy_subnets;
 mod process;
+mod provisioning;
 mod proxy;
 mod record;
 mod relay;
@@ -35,6 +38,9 @@ mod route;
 mod settings;
 mod sink;
 mod site;
+mod sso;
 mod step_ca;
 mod sync;
+mod totp;
+mod trust;
 mod warnings;

@@ -119,15 +119,18 @@ async fn earlier_cvlanctl_gets_no_unknown_field_and_keeps_the_subnets() {
     admin.acme().await;
     let subnets = json!({"items": [{"name": "lan", "prefixes": ["192.168.1.0/24"]}]});
     let rule = json!({"name": "a", "allow": ["all"], "from": ["any"], "to": ["subnet:lan"]});
-    let policy = json!({"rules": [rule], "subnets": subnets, "routers": "separate"});
+    let tags = json!({"items": [{"name": "db", "owners": ["any"]}]});
+    let policy =
+        json!({"rules": [rule], "subnets": subnets, "routers": "separate", "tagOwners": tags});
     admin.put(POLICY, policy).await.expect(200);
 
     let earlier = |method| admin.request(method, POLICY).header("user-agent", "cvlanctl/0.2.0");
     let mut shown = send(earlier(Method::GET)).await.expect(200).json();
     assert!(shown.get("subnets").is_none() && shown.get("routers").is_none(), "{shown}");
+    assert!(shown.get("tagOwners").is_none(), "{shown}");
     shown["rules"][0]["name"] = json!("b");
     send(earlier(Method::PUT).json(&json!({"rules": shown["rules"]}))).await.expect(200);
     let kept = send(earlier(Method::GET).header("cvlan-features", "subnets")).await.json();
     assert_eq!((&kept["subnets"], &kept["routers"]), (&subnets, &json!("separate")));
-    assert_eq!(kept["rules"][0]["name"], "b");
+    assert_eq!((&kept["rules"][0]["name"], &kept["tagOwners"]), (&json!("b"), &tags));
 }

@@ -127,6 +127,18 @@ async fn packets_are_relayed_only_within_one_network() {
     };
     timeout(TEST_TIMEOUT, ended).await.expect("a deleted node stays");
     assert!(!RelayClient::connect(&controller).await.unwrap().prove(&node_a, &a.wg).await);
+    // So is the node of a disabled user.
+    let (c, ann) = (
+        Machine::new("c"),
+        json!({"name": "ann", "role": "basic", "password": crate::common::PASSWORD}),
+    );
+    let node_c = c.register(&controller, &token).await.node_id;
+    admin.post("/tenants/acme/users", ann).await.expect(201);
+    admin.patch("/tenants/acme/nodes/c", json!({"owner": "ann"})).await.expect(200);
+    let mut at_c = RelayClient::connect_as(&controller, &node_c, &c).await;
+    admin.patch("/tenants/acme/users/ann", json!({"disabled": true})).await.expect(200);
+    assert_eq!(at_c.next().await, None);
+    assert!(!RelayClient::connect(&controller).await.unwrap().prove(&node_c, &c.wg).await);
     admin.patch("/tenants/acme/nodes/b", json!({"status": "disabled"})).await.expect(200);
     until_true("both are out", || metrics.relay_clients.load(Relaxed) == 0).await;
 }

@@ -187,7 +187,8 @@ async fn certificate_is_renewed_for_the_same_key() {
         let made_ms = now_ms() - days * 24 * 3_600_000;
         secrets.signer.node(first.node_id.parse().unwrap(), &csr, &[0; 32], made_ms, 0).unwrap()
     };
-    let seq = controller.seq();
+    // The streams below write presence events, which do not count.
+    let changes = controller.changes().await;
     let over = of_before(365 + 6);
     assert!(a.sync(&controller, &over).await.is_err(), "over for six days");
     for certificate in [&first.certificate, &over] {
@@ -216,7 +217,7 @@ async fn certificate_is_renewed_for_the_same_key() {
             refused.text
         );
     }
-    assert_eq!(controller.seq(), seq, "nothing of it is in the log");
+    assert_eq!(controller.changes().await, changes, "nothing of it is in the log");
     admin.patch("/tenants/acme/nodes/a", json!({"status": "disabled"})).await.expect(200);
     renew(a.renewal(&first.certificate)).await.problem(403, "node_disabled");
     admin.delete("/tenants/acme/nodes/b").await.expect(204);
@@ -259,7 +260,7 @@ async fn presence_is_logged_but_is_not_configuration() {
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     drop(newer);
     until_true("a is offline", || !controller.online(&given.node_id)).await;
-    idle.assert_no_heartbeat();
+    let _still_online = idle.assert_no_heartbeat();
     let gone = admin.get("/tenants/acme/nodes/a").await.expect(200);
     assert_eq!(gone.json()["online"], false);
     assert!(gone.json()["lastSeenAt"].as_str().is_some());

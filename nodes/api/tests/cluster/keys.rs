@@ -73,7 +73,7 @@ fn assert_no_cluster_keys(founder: &Path, dir: &Path) {
 }
 
 /// Starts one voter and one learner: two voters would tolerate no more failures than one.
-async fn two() -> Cluster {
+pub async fn two() -> Cluster {
     let mut cluster = Cluster::bootstrap(&[]).await;
     let token = cluster.admit(0, "m2").await;
     let m2 = Member::start(cluster.dir("m2"), free_ports(), Some(&token));

@@ -19,5 +19,8 @@ mod proof;
 mod rebuild;
 mod refusals;
 mod revert;
+mod scim;
+mod sso;
+mod totp;
 mod upgrade;
 mod writer;

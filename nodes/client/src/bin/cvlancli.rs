@@ -5,7 +5,7 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 use clap_complete::CompleteEnv;
 use cvlan_client::ctrl::{self, status::DaemonLocation};
 use cvlan_client::tool::{
-    Format, debug, exit, nc, netcheck, peers, ping, settings, status, update,
+    Format, debug, exit, join, nc, netcheck, peers, ping, settings, status, update,
 };
 use cvlan_core::rejection::with_causes;
 use cvlan_core::version;
@@ -54,7 +54,19 @@ struct Common {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Log in with a browser, and enrol this machine as yours or renew its key
+    #[command(after_help = "\
+Examples:
+  sudo cvlancli join vpn.example --tenant acme
+  sudo cvlancli join vpn.example --no-browser   log in on another device
+  sudo cvlancli join                            renew this machine's key
+
+An administrator must first allow users to join the CVLAN. Over SSH and without a display, \
+--no-browser is implied. Servers enrol with `cvlanctl token create --install` instead.")]
+    Join(join::Join),
     /// Show a short summary of this machine's status
+    #[command(after_help = "\
+Exits with 1 if the machine's key has expired, its approval is pending, or its owner is disabled.")]
     Status {
         /// Also show the sync state, and each peer with its path and last handshake
         #[arg(short, long)]
@@ -156,7 +168,7 @@ reboot. Connections through the tunnel stay open.")]
     #[command(after_help = "\
 The node remains on the controller, offline, until an administrator deletes it:
   cvlanctl node delete NAME
-To join a CVLAN again, start cvlan-ctrl with a new token.")]
+To join a CVLAN again, run `cvlancli join`, or start cvlan-ctrl with a new token.")]
     Leave {
         /// Do not ask for confirmation
         #[arg(long)]
@@ -210,8 +222,11 @@ async fn run(cli: Cli) -> Result<bool> {
         Command::Status { verbose, check, ready } => {
             let found = daemon.status().await?;
             status::show(&found, verbose, output)?;
-            return Ok((!check || found.is_healthy()) && (!ready || found.is_ready()));
+            // A startup probe must not restart an agent that is waiting for approval.
+            let is_up = if ready { found.is_ready() } else { !found.is_cut_off() };
+            return Ok(is_up && (!check || found.is_healthy()));
         }
+        Command::Join(options) => return join::run(&daemon, &options, output).await,
         Command::Peers { name } => peers::show(&daemon.status().await?, name.as_deref(), output)?,
         Command::Ping { name, count } => return ping::run(&daemon, &name, count, output).await,
         Command::Nc { host, port } => nc::run(&daemon, &host, port).await?,
@@ -237,8 +252,8 @@ async fn leave(daemon: &DaemonLocation, yes: bool) -> Result<bool> {
         bail!("this machine is not in a CVLAN");
     }
     let message = format!(
-        "This machine has left the CVLAN. Its node is still on the controller; to delete it, \
-         run: cvlanctl node delete {}\n",
+        "This machine has left the CVLAN. Its node is still on the controller; delete it in the \
+         web UI, or run: cvlanctl node delete {}\n",
         status.name
     );
     let _ = std::io::stderr().write_all(message.as_bytes());

@@ -2,6 +2,7 @@
 
 use super::CtrlRequest;
 use super::cvland_client::identify;
+use super::login::remove_web_url;
 use super::names::{HostsFile, HostsUpdater, remove_written_blocks};
 use super::run::down;
 use super::status::DaemonLocation;
@@ -23,6 +24,7 @@ pub async fn leave(daemon: &DaemonLocation) -> anyhow::Result<bool> {
             anyhow::ensure!(Instant::now() < deadline, "cvlan-ctrl did not exit; check its log");
             sleep(Duration::from_millis(50)).await;
         }
+        remove_web_url(&daemon.state_dir);
         return Ok(left);
     }
     if Store::open_read_only(&daemon.state_dir)?.is_none() {
@@ -37,6 +39,7 @@ pub async fn leave(daemon: &DaemonLocation) -> anyhow::Result<bool> {
     let cvland = daemon.cvland_socket()?;
     let (_, info) = identify(&cvland).await.context("start cvland, then try again")?;
     store.leave()?;
+    remove_web_url(&daemon.state_dir);
     remove_written_blocks(&mut store)?;
     // Also remove the hosts block of an older version, which did not record where it wrote.
     down(&cvland, &HostsUpdater::new(&HostsFile::System, &info)).await;

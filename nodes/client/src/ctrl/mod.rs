@@ -15,6 +15,7 @@ mod exit;
 mod gateway_reachability;
 mod health;
 mod leave;
+pub(crate) mod login;
 mod machine_names;
 mod names;
 mod offers;
@@ -22,7 +23,7 @@ mod online;
 mod public_status;
 mod run;
 pub mod status;
-mod token_file;
+pub(crate) mod token_file;
 pub(crate) mod upgrade;
 
 use cvlan_core::id::Checkpoint;

@@ -522,7 +522,10 @@ async fn handle_request(
     let Request::Query(question) = request else { return Reply::unknown() };
     match serde_json::from_str(&question) {
         Ok(CtrlRequest::Status) => match collect_status(status, sources).await {
-            Ok(status) => Reply::json_response(&status),
+            Ok(mut status) => {
+                status.add_login(&settings.state_dir);
+                Reply::json_response(&status)
+            }
             Err(error) => Reply::error("status_unknown", error),
         },
         Ok(CtrlRequest::Settings) => Reply::json_response(&settings.to_pairs()),

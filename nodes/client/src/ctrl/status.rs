@@ -36,7 +36,7 @@ const FIRST_RESPONSE_GRACE_MS: u64 = 5_000;
 /// The default file name of the data daemon's socket.
 const CVLAND_SOCKET: &str = "cvland.sock";
 /// The state directory and the control socket of the service.
-const SERVICE_STATE_DIR: &str = "/var/lib/cvlan";
+pub(crate) const SERVICE_STATE_DIR: &str = "/var/lib/cvlan";
 const SERVICE_SOCKET: &str = "/run/cvlan/ctrl.sock";
 
 /// The user may not connect to the control socket.
@@ -58,8 +58,14 @@ pub struct Status {
     pub tenant: String,
     /// Name of its CVLAN.
     pub cvlan: String,
-    /// `active` or `disabled`; `deleted` if a controller last reported that.
+    /// `active`, `disabled`, `expired`, `pending_approval` or `owner_disabled`; `deleted` if a controller last reported that.
     pub status: String,
+    /// When its key expires, unless its owner renews it. Absent for a key that never expires.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_expires_at: Option<Timestamp>,
+    /// The link at which its owner renews the key. Absent unless the machine used `cvlancli join`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub renewal_url: Option<String>,
     /// Its CVLAN addresses, in CIDR notation.
     pub addresses: Vec<String>,
     /// Subnets that it routes, in CIDR notation.
@@ -206,6 +212,7 @@ pub fn from_store(store: &Store) -> Result<Status, StoreError> {
         tenant: own.tenant,
         cvlan: own.cvlan,
         status: if is_deleted { DELETED.to_owned() } else { own.status },
+        key_expires_at: own.key_expires_at,
         addresses: own.addresses,
         networks: [own.networks, own.networks_plain]
             .into_iter()
@@ -230,6 +237,7 @@ impl Status {
     /// subnets behind this machine.
     pub fn is_healthy(&self) -> bool {
         self.connected
+            && !self.is_cut_off()
             && exit_warning(self).is_none_or(|warning| warning.code == EXIT_OFFLINE)
             && self.data_plane.as_ref().is_some_and(|checkpoint| !checkpoint.is_empty())
             && self.peers.iter().all(|peer| peer.path != UNREACHED)
@@ -462,6 +470,7 @@ impl DaemonLocation {
         };
         let Some(store) = store else { return Ok(Status::default()) };
         let mut status = from_store(&store)?;
+        status.add_login(&self.state_dir);
         if let Err(error) = result {
             let (code, detail) = ("ctrl_refuses".to_owned(), error.to_string());
             status.warnings.push(Warning { code, detail, ..Warning::default() });

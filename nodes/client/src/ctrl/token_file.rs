@@ -10,7 +10,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 /// The token file of the service. It belongs to this machine alone, so it is always removed.
-const SERVICE_FILE: &str = "/etc/cvlan/token";
+pub(crate) const SERVICE_FILE: &str = "/etc/cvlan/token";
 /// Maximum number of bytes read from a token file.
 const FILE_MAX: u64 = 64 << 10;
 

@@ -2,6 +2,7 @@
 
 pub mod debug;
 pub mod exit;
+pub mod join;
 pub mod nc;
 pub mod netcheck;
 pub mod peers;

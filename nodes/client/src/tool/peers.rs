@@ -21,6 +21,11 @@ pub fn show(status: &Status, name: Option<&str>, format: Format) -> anyhow::Resu
 
 /// Finds a peer by short or fully qualified name, by address, or by id.
 pub(crate) fn find<'a>(status: &'a Status, name: &str) -> anyhow::Result<&'a PeerStatus> {
+    anyhow::ensure!(
+        !status.is_cut_off(),
+        "this machine has no peers, because its status is {}; `cvlancli status` shows the remedy",
+        status.status
+    );
     let short = name.strip_suffix(&format!(".{}.internal", status.cvlan)).unwrap_or(name);
     let address = name.parse::<IpAddr>().map(|address| address.to_string()).unwrap_or_default();
     let is_match = |peer: &&PeerStatus| {

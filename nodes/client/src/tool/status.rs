@@ -38,6 +38,9 @@ fn text(status: &Status, verbose: bool) -> String {
     };
     line("controller", &controller);
     line("certificate", &format!("valid until {}", status.certificate_until));
+    if let Some(at) = status.key_expires_at {
+        line("key expiry", &at.to_utc_text());
+    }
     if verbose {
         line("checkpoint", &status.checkpoint);
         line("data plane", status.data_plane.as_deref().unwrap_or("not responding"));

@@ -156,6 +156,14 @@ impl Filter {
         Self { has_rules: false, ..Self::new(Access::default(), None, [], memory) }
     }
 
+    /// Returns true if `member` is the address of a machine, and the rules allow no traffic between it and the machine
+    /// at `other`.
+    pub fn isolates(&self, member: IpAddr, other: IpAddr) -> bool {
+        let Some(member) = self.hosts.remote(member, None) else { return false };
+        let is_open = |from, to| self.access.allowing_rule(from, to).is_some();
+        !self.hosts.remote(other, None).is_some_and(|it| is_open(member, it) || is_open(it, member))
+    }
+
     /// Returns false for [`Filter::without_rules`].
     pub fn has_rules(&self) -> bool {
         self.has_rules

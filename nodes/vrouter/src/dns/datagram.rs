@@ -2,6 +2,7 @@
 
 use crate::icmp::HOP_LIMIT;
 use etherparse::{NetSlice, PacketBuilder, SlicedPacket, TransportSlice};
+use std::net::IpAddr;
 
 const PORT: u16 = 53;
 
@@ -23,6 +24,15 @@ impl<'a> Datagram<'a> {
         let TransportSlice::Udp(udp) = sliced.transport? else { return None };
         let found = Self { net: sliced.net?, port: udp.source_port(), payload: udp.payload() };
         (udp.destination_port() == PORT).then_some(found)
+    }
+
+    /// The device's address.
+    pub fn source(&self) -> Option<IpAddr> {
+        match &self.net {
+            NetSlice::Ipv4(ip) => Some(ip.header().source().into()),
+            NetSlice::Ipv6(ip) => Some(ip.header().source().into()),
+            NetSlice::Arp(_) => None,
+        }
     }
 
     /// Builds the packet that returns this message to the device.

@@ -20,8 +20,23 @@ pub enum Lookup {
     Ptr(String),
 }
 
+/// Like [`find`], but a machine with a hidden address does not exist.
+pub(super) fn find_visible(
+    map: &NetworkMap,
+    name: &str,
+    is_hidden: impl Fn(IpAddr) -> bool,
+) -> Lookup {
+    let found = find(map, name);
+    let address = match &found {
+        Lookup::Addresses(addresses) => addresses.first().copied(),
+        Lookup::Ptr(_) => parse_reverse_name(name).map(|network| network.addr()),
+        Lookup::OtherDomain | Lookup::NxDomain => None,
+    };
+    if address.is_some_and(is_hidden) { Lookup::NxDomain } else { found }
+}
+
 /// Looks up a name, which must be in lower case and have no trailing dot.
-pub(super) fn find(map: &NetworkMap, name: &str) -> Lookup {
+fn find(map: &NetworkMap, name: &str) -> Lookup {
     if let Some(network) = parse_reverse_name(name) {
         return find_reverse(map, network);
     }

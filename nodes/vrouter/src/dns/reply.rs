@@ -1,7 +1,6 @@
 //! Builds a gateway's replies to DNS messages. No I/O.
 
-use super::names::{Lookup, find};
-use cvlan_link::network_map::SharedMap;
+use super::names::Lookup;
 use cvlan_tunnel::MTU;
 use domain::base::iana::{Class, Opcode, OptRcode, Rcode, Rtype};
 use domain::base::message_builder::AnswerBuilder;
@@ -37,7 +36,7 @@ pub(super) enum Reply {
 }
 
 /// Answers queries about the names of a CVLAN.
-pub(super) fn reply(message: &[u8], map: &SharedMap) -> Reply {
+pub(super) fn reply(message: &[u8], find: impl FnOnce(&str) -> Lookup) -> Reply {
     let Ok(query) = Message::from_slice(message) else { return Reply::Ignore };
     if query.header().qr() {
         return Reply::Ignore;
@@ -57,7 +56,7 @@ pub(super) fn reply(message: &[u8], map: &SharedMap) -> Reply {
     if question.qclass() != Class::IN {
         return Reply::Forward;
     }
-    let found = find(&map.read(), &question.qname().to_string().to_ascii_lowercase());
+    let found = find(&question.qname().to_string().to_ascii_lowercase());
     match found {
         Lookup::OtherDomain => Reply::Forward,
         Lookup::NxDomain => local_reply(answer(query, Rcode::NXDOMAIN, &AnswerData::Empty)),

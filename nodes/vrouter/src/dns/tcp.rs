@@ -220,10 +220,11 @@ impl Connection {
         if self.pending.is_none() && self.answer.is_empty() {
             match self.query()? {
                 Some(query) => {
+                    let client = socket.remote_endpoint().ok_or(Broken)?.addr.into();
                     let (sender, receiver) = oneshot::channel();
                     let (dns, answer_ready) = (dns.clone(), Arc::clone(answer_ready));
                     tokio::spawn(async move {
-                        let _ = sender.send(dns.answer(&query).await);
+                        let _ = sender.send(dns.answer(client, &query).await);
                         answer_ready.notify_one();
                     });
                     self.pending = Some(receiver);

@@ -140,6 +140,40 @@ fn gateway_resolves_the_names_of_its_cvlan() {
 }
 
 #[test]
+fn a_device_resolves_only_the_machines_that_the_rules_connect_it_with() {
+    let (switch, phone) = (switch(), [9; 8]);
+    let peer = |n: u8, name: &str| v1::Peer {
+        node_id: uuid::Uuid::from_u128(n.into()).to_string(),
+        name: name.into(),
+        ipv4: format!("10.9.0.{n}"),
+        labels: Some(vec![n; 8]),
+        ..v1::Peer::default()
+    };
+    let end = |label: [u8; 8]| Some(v1::AccessEnd { any_of: vec![label.into()], except: vec![] });
+    let rule = |from, to| v1::AccessRule {
+        ports: vec!["tcp/22".into()],
+        from: end(from),
+        to: end(to),
+        ..Default::default()
+    };
+    let rules = vec![rule(phone, [3; 8]), rule([4; 8], phone)];
+    let map = switch.network_map();
+    let own = map.read().own().cloned().unwrap();
+    let own = v1::Self_ { access: Some(v1::AccessRules { rules, ..Default::default() }), ..own };
+    let peers = [peer(3, "web"), peer(4, "monitor"), peer(9, "phone")];
+    let mut table = cvlan_dataplane::access::AccessTable::of_gateway(map.clone());
+    table.invalidate(&map.apply_delta(Some(&own), &peers, &[]));
+    table.update_filter(|filter| switch.set_filter(filter));
+    for (n, name) in [(1, "gateway"), (2, "db"), (3, "web"), (4, "monitor"), (9, "phone")] {
+        let expected = if name == "db" { Rcode::NXDOMAIN } else { Rcode::NOERROR };
+        for name in [format!("{name}.office.internal"), format!("{n}.0.9.10.in-addr.arpa")] {
+            let packet = resolve(&switch, &query(7, &name, Rtype::ANY));
+            assert_eq!(message(&packet).header().rcode(), expected, "{name}");
+        }
+    }
+}
+
+#[test]
 fn a_query_with_edns_gets_an_answer_with_edns() {
     let mut sent = builder().question();
     sent.push(("db.office.internal".parse::<Name>().unwrap(), Rtype::A)).unwrap();

@@ -16,6 +16,7 @@ mod hub;
 mod load;
 mod machines;
 mod maps;
+mod offboarding;
 mod page;
 mod pairs;
 mod past;
@@ -193,6 +194,7 @@ pub const FIGURES: &[Figure] = &[
     in_process("first_map", "ns/peer", None, None, maps::first_map),
     beside("machines_2000", "registrations/s", None, None, machines::machines::<2_000>),
     beside("machines_10000", "registrations/s", None, None, machines::machines::<10_000>),
+    beside("offboarding", "ms", None, None, offboarding::offboarding),
     in_process("snapshot_p99", "us", None, None, ready::snapshot_p99),
     in_process("backup_p99", "us", None, None, ready::backup_p99),
     beside("start_ready", "s", None, None, ready::start_ready),

@@ -5,7 +5,9 @@ use super::wire::Target;
 use super::{Bench, on_one_thread, on_tokio};
 use anyhow::Context;
 use cvlan_proto::v1;
-use cvlan_testkit::{LISTEN_FLAGS, Process, announced, command, free_ports, poll, start};
+use cvlan_testkit::{
+    AgentListener, LISTEN_FLAGS, Process, announced, command, free_ports, poll, start,
+};
 use rustix::process::Signal;
 use std::ffi::OsStr;
 use std::io::{Read, Write};
@@ -166,6 +168,16 @@ impl Controller {
     }
 }
 
+impl AgentListener for Controller {
+    fn node_address(&self) -> SocketAddr {
+        self.node_address()
+    }
+
+    fn ca_pem(&self) -> String {
+        std::fs::read_to_string(self.ca()).unwrap_or_default()
+    }
+}
+
 /// Sends one POST request to an API route.
 pub(super) async fn post(
     target: &Target,
@@ -182,7 +194,7 @@ pub(super) fn headers(bearer: &str) -> [(&str, &str); 1] {
 
 /// A cluster of voters. The first one bootstrapped the cluster and is its leader.
 pub(super) struct Cluster {
-    members: Vec<Controller>,
+    pub(super) members: Vec<Controller>,
     _dir: tempfile::TempDir,
 }
 

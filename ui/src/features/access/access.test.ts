@@ -139,7 +139,10 @@ describe("the number of machines behind a selector", () => {
       { id: "1", name: "prod", nodeCount: 2 },
       { id: "2", name: "lab", nodeCount: 1 },
     ],
-    groups: [{ name: "ops", nodes: 7 }],
+    groups: [
+      { name: "ops", nodes: 7, users: 0 },
+      { name: "staff", nodes: 1, users: 4 },
+    ],
   };
 
   it.each([
@@ -150,7 +153,8 @@ describe("the number of machines behind a selector", () => {
     ["group:ops", 7],
     ["tag:app+cvlan:prod", 1],
     ["10.0.0.0/28", 1],
-    // No count for a single machine, a relative selector or an unknown name.
+    // No count for a single machine, a group with users, a relative selector or an unknown name.
+    ["group:staff", undefined],
     ["node:db", undefined],
     ["same-cvlan", undefined],
     ["subnet:10.0.0.0/28", undefined],

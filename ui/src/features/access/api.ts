@@ -61,12 +61,19 @@ export const useCheck = (tenantId: string) =>
 /** `from`: outbound access of a machine. `to`: inbound access. */
 export type Direction = "from" | "to";
 
-/** The first machines at the other end, by name. `end` is a machine or external addresses. */
-export const useReach = (tenantId: string, direction: Direction, end: string, most: number) =>
+/**
+ * The first machines at the other end, by name. `end` is a machine or external addresses. `asApproved`
+ * returns the access that a pending machine will have.
+ */
+export const useReach = (tenantId: string, direction: Direction, end: string, most: number, asApproved: boolean) =>
   useQuery({
-    queryKey: ["policy-evaluations", tenantId, "who", direction, end, String(most)],
+    queryKey: ["policy-evaluations", tenantId, "who", direction, end, String(most), String(asApproved)],
     queryFn: ({ signal }) => {
-      const query = new URLSearchParams({ [direction]: end, limit: String(most) });
+      const query = new URLSearchParams({
+        [direction]: end,
+        limit: String(most),
+        ...(asApproved && { asApproved: "true" }),
+      });
       return readSnapshot(`${path(tenantId)}/who?${query}`, REACH, signal);
     },
     placeholderData: keepPreviousData,
@@ -86,8 +93,9 @@ export async function explain(tenantId: string, { from, to, port }: Question, si
 }
 
 /** As `explain`, kept up to date. */
-export const useExplanation = (tenantId: string, from: string, to: string, port = "") =>
+export const useExplanation = (tenantId: string, from: string, to: string, port = "", enabled = true) =>
   useQuery({
+    enabled,
     queryKey: ["policy-evaluations", tenantId, "explain", from, to, port],
     queryFn: ({ signal }) => explain(tenantId, { from, to, port }, signal),
     refetchInterval: usePolling(),

@@ -7,12 +7,12 @@ import { remember } from "../../lib/remember";
 import { conditions } from "./words";
 
 export interface Machines {
-  nodes: readonly Pick<Node, "name" | "cvlanId" | "tags" | "ipv4" | "ipv6">[];
+  nodes: readonly Pick<Node, "name" | "cvlanId" | "tags" | "ipv4" | "ipv6" | "owner">[];
   /** False if a large tenant is only partly loaded. */
   complete: boolean;
   total: number;
   cvlans: readonly Pick<Cvlan, "id" | "name" | "nodeCount">[];
-  groups: readonly Pick<Group, "name" | "nodes">[];
+  groups: readonly Pick<Group, "name" | "nodes" | "users">[];
   deleted?: readonly DeletedName[];
 }
 
@@ -44,7 +44,11 @@ export function machinesNamed(selector: string, machines: Machines): number | un
   const [only = ""] = all;
   if (all.length === 1) {
     if (only === "any") return machines.total;
-    if (only.startsWith("group:")) return machines.groups.find(({ name }) => `group:${name}` === only)?.nodes;
+    if (only.startsWith("group:")) {
+      const group = machines.groups.find(({ name }) => `group:${name}` === only);
+      // The machines of its users count too, and only the controller knows them.
+      return group?.users ? undefined : group?.nodes;
+    }
     if (only.startsWith("cvlan:")) return machines.cvlans.find(({ name }) => `cvlan:${name}` === only)?.nodeCount;
   }
   if (all.length === 1 && only.startsWith("tag:") && machines.complete) {

@@ -36,8 +36,8 @@ export const editIndex = (policy: Policy, { list, before }: Edit): number =>
   before ? itemsOf(policy, list).findIndex((item) => keyOf(item) === keyOf(before)) : -1;
 
 /**
- * The request omits the subnets unless they are edited, so the controller keeps them. It repeats the mode `separate`, which
- * the controller requires. An item that was deleted meanwhile is added again.
+ * The request omits the tag owners, and the subnets unless they are edited, so the controller keeps them. It repeats the
+ * mode `separate`, which the controller requires. An item that was deleted meanwhile is added again.
  */
 export function editApply(policy: Policy, edit: Edit, confirmWithinS = 0): PolicySetRequest {
   const { rules, services, tests } = policy;

@@ -25,6 +25,7 @@ export function useMachinesNamed(tenant: Tenant): Machines {
 /** Suggestions for a selector field. Machines come last, because the field shows only the first matches. */
 export function selectorsKnown({ nodes, cvlans, groups }: Machines, external: readonly string[] = []): string[] {
   const tags = new Set(nodes.flatMap((node) => node.tags));
+  const owners = new Set(nodes.flatMap(({ owner }) => owner ?? []));
   // A name that occurs in several networks must be qualified.
   const names = new Map<string, number>();
   for (const { name } of nodes) names.set(name, (names.get(name) ?? 0) + 1);
@@ -34,9 +35,11 @@ export function selectorsKnown({ nodes, cvlans, groups }: Machines, external: re
   );
   return [
     ...["any", "same-cvlan"],
+    ...(owners.size > 0 ? ["same-user", "is:personal"] : []),
     ...groups.map(({ name }) => `group:${name}`),
     ...[...tags].sort().map((tag) => `tag:${tag}`),
     ...cvlans.map(({ name }) => `cvlan:${name}`),
+    ...[...owners].sort().map((owner) => `user:${owner}`),
     ...external,
     ...nodeNames.map((name) => `node:${name}`),
   ];

@@ -21,15 +21,17 @@ interface AccessProps {
 }
 
 export function NodeAccess({ tenant, node }: AccessProps) {
-  const props = { tenant, end: node.id };
+  const asApproved = node.state === "pending_approval";
+  const props = { tenant, end: node.id, asApproved };
+  const when = asApproved ? " once approved" : "";
   return (
     <div className="border-t">
       <div className="grid max-w-6xl gap-x-12 gap-y-3 px-4 py-3 min-[75rem]:grid-cols-2">
-        <Reach {...props} direction="to" title="Inbound access" none="No machine has access." />
+        <Reach {...props} direction="to" title={`Inbound access${when}`} none="No machine has access." />
         <Reach
           {...props}
           direction="from"
-          title="Outbound access"
+          title={`Outbound access${when}`}
           none="This machine has no access to other machines."
         />
       </div>
@@ -41,6 +43,8 @@ interface EndProps {
   tenant: Tenant;
   end: string;
   direction: Direction;
+  /** For a machine that awaits approval. No rule applies to it yet, so the lines name none. */
+  asApproved?: boolean;
 }
 
 interface ReachProps extends EndProps {
@@ -48,9 +52,9 @@ interface ReachProps extends EndProps {
   none: string;
 }
 
-export function Reach({ tenant, end, direction, title, none }: ReachProps) {
+export function Reach({ tenant, end, direction, asApproved = false, title, none }: ReachProps) {
   const [most, setMost] = useState(FIRST);
-  const { data, error, refetch } = useReach(tenant.id, direction, end, most);
+  const { data, error, refetch } = useReach(tenant.id, direction, end, most, asApproved);
   const list = data?.items[0];
   const external = list?.external?.items ?? [];
   const lines = [...external.slice(0, most), ...(list?.items ?? [])];
@@ -64,7 +68,7 @@ export function Reach({ tenant, end, direction, title, none }: ReachProps) {
         {lines.map((reach) => (
           <Line
             key={`${reach.node?.id} ${reach.node?.name} ${reach.node?.via}`}
-            {...{ tenant, end, direction, reach }}
+            {...{ tenant, end, direction, asApproved, reach }}
             shown={list?.warnings ?? []}
           />
         ))}
@@ -84,10 +88,10 @@ interface LineProps extends EndProps {
   shown: readonly string[];
 }
 
-function Line({ tenant, end, direction, shown, reach: { node: other, open, partly } }: LineProps) {
+function Line({ tenant, end, direction, asApproved, shown, reach: { node: other, open, partly } }: LineProps) {
   const { name = "", external, via = [] } = other ?? {};
   const [from, to] = direction === "to" ? [endOf(other), end] : [end, endOf(other)];
-  const found = useExplanation(tenant.id, from, to).data?.items[0];
+  const found = useExplanation(tenant.id, from, to, "", !asApproved).data?.items[0];
   return (
     <li className="flex items-baseline gap-x-3 py-1 touch:py-0 phone:flex-wrap">
       <span className="min-w-0 flex-1 wrap-anywhere">

@@ -4,6 +4,7 @@ import { Button } from "../../kit/button";
 import { Icon } from "../../kit/icon";
 import { PageHead, Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
+import { SectionTab } from "../../kit/section";
 import { StateMark } from "../../kit/state";
 import { count } from "../../lib/format";
 import { useShortcut } from "../../lib/hooks";
@@ -20,6 +21,7 @@ import { portsKnown } from "./rule-form";
 import { type Open, RuleList } from "./rules";
 import { ServiceList } from "./services";
 import { SubnetList } from "./subnets";
+import { TagOwners } from "./tag-owners";
 import { TestList } from "./tests";
 import { Warnings } from "./warnings";
 import { WhoReaches } from "./who";
@@ -105,18 +107,17 @@ export function AccessView({ user, tenant, route }: ViewProps) {
         className="flex shrink-0 flex-wrap gap-x-5 border-b px-4 phone:gap-x-1.5 phone:px-3"
       >
         {tabs.map((name) => (
-          <a
+          <SectionTab
             key={name}
             href={routeHref(tenant.slug, ROUTE_ACCESS, "", { show: name === "rules" ? "" : name })}
-            aria-current={name === tab || undefined}
-            className={`flex h-9 shrink-0 items-center gap-1.5 border-b-2 px-1 focus-visible:-outline-offset-2 touch:h-11 ${name === tab ? "border-solid font-medium" : "border-transparent text-muted hover:text-text"}`}
+            current={name === tab}
           >
             {TABS[name]}{" "}
             <span className="num text-xs text-muted phone:sr-only">
               {totals[name] !== undefined && count(totals[name])}
             </span>
             {name === "tests" && tests.length > 0 && <Verdict failing={tests.filter(({ holds }) => !holds).length} />}
-          </a>
+          </SectionTab>
         ))}
       </nav>
       <div className="relative min-h-0 flex-1 overflow-auto">
@@ -125,6 +126,7 @@ export function AccessView({ user, tenant, route }: ViewProps) {
         {tab === "groups" && <GroupSection {...{ user, tenant }} />}
         {isPolicyTab && !lists && (policy.error ? <Failed {...policy} /> : <Skeleton rows={6} />)}
         {tab === "rules" && lists && <RuleList {...lists} />}
+        {tab === "rules" && rules && <TagOwners policy={rules} />}
         {tab === "services" && lists && <ServiceList {...lists} />}
         {tab === "subnets" && lists && <WhoReaches {...{ tenant, route }} known={external} />}
         {tab === "subnets" && lists && <SubnetList {...lists} />}

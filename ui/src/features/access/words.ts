@@ -14,6 +14,7 @@ const PLAIN: Readonly<Record<string, string>> = {
   any: "all machines",
   "same-cvlan": "machines of the same network",
   "same-user": "machines of the same user",
+  "is:personal": "machines of users",
   internet: "the internet",
 };
 
@@ -51,6 +52,7 @@ export function termHref(tenant: string, text: string): string | undefined {
   if (isExternal(text)) return whoHref(tenant, text);
   const [kind, name] = split(text);
   if (kind === "tag") return routeHref(tenant, "", "", { q: `tag ${name}` });
+  if (kind === "user") return routeHref(tenant, "", "", { q: `owner ${name}` });
   if (kind === "cvlan") return routeHref(tenant, name);
   if (kind === "node") {
     // web.lab is the machine web of the network lab.

@@ -10,7 +10,7 @@ const API_KEYS_MAX = 1_000;
 
 /** An empty tenant id selects the cluster-wide keys. */
 const keysPath = (tenantId: string) => (tenantId ? `/tenants/${segment(tenantId)}/api-keys` : "/api-keys");
-export const apiKeyPath = ({ tenantId, id }: ApiKey) => `${keysPath(tenantId)}/${segment(id)}`;
+export const apiKeyPath = ({ tenantId, id }: Pick<ApiKey, "tenantId" | "id">) => `${keysPath(tenantId)}/${segment(id)}`;
 
 export const useApiKeys = (tenantId: string) =>
   useQuery({

@@ -47,7 +47,7 @@ export function ApiKeyCreateDialog({ tenant, onClose }: { tenant: Tenant | undef
         maxLength={63}
         required
       />
-      <RoleField tenantId={tenantId} value={role} onChange={setRole} />
+      <RoleField tenantId={tenantId} value={role} onChange={setRole} isForScript />
       <Choice label="Valid for" value={lifetime} options={LIFETIMES} onChange={setLifetime} />
     </FormDialog>
   );

@@ -1,12 +1,14 @@
 import { useState } from "react";
 import type { Tenant, User } from "../../api/types";
 import type { ApiKey } from "../../gen/cvlan/v1/api_key";
-import { Button, IconButton } from "../../kit/button";
+import { IconButton } from "../../kit/button";
 import { dialogOpen } from "../../kit/open";
 import { Empty, PageHead, Pill, Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
-import { count, moment, naturalCompare, timeFull } from "../../lib/format";
+import { SectionHead } from "../../kit/section";
+import { moment, naturalCompare, timeFull } from "../../lib/format";
 import { useMinute } from "../../lib/hooks";
+import { TrustList } from "../trust/list";
 import { mayManageUsers, mayReadUsers } from "../user/model";
 import { useApiKeys } from "./api";
 import { ApiKeyCreateDialog } from "./create";
@@ -35,6 +37,7 @@ export function ApiKeysView({ user, tenant }: ViewProps) {
       <div className="min-h-0 flex-1 overflow-auto">
         <div className="grid max-w-2xl grid-cols-1 gap-7 px-4 py-4">
           {tenant && mayRead && <KeyList {...{ user, tenant }} />}
+          {tenant && mayRead && <TrustList {...{ user, tenant }} />}
           {mayReadUsers(user, "") && <KeyList user={user} />}
         </div>
       </div>
@@ -47,7 +50,8 @@ function KeyList({ user, tenant }: ViewProps) {
   const mayWrite = mayManageUsers(user, tenantId);
   const { data, error, refetch } = useApiKeys(tenantId);
   const [text, setText] = useState("");
-  const all = data?.items ?? [];
+  // Trusts have their own list.
+  const all = data?.items.filter(({ trust }) => !trust) ?? [];
   const found = all
     .filter(({ name, role, createdBy }) =>
       `${name} ${role} ${createdBy?.name ?? ""}`.includes(text.trim().toLowerCase()),
@@ -57,15 +61,7 @@ function KeyList({ user, tenant }: ViewProps) {
   const create = () => dialogOpen((close) => <ApiKeyCreateDialog tenant={tenant} onClose={close} />);
   return (
     <section aria-label={title}>
-      <div className="flex min-h-7.5 items-center gap-2 border-b">
-        <h2 className="label">{title}</h2>
-        <span className="num text-xs text-muted">{all.length > 0 && count(all.length)}</span>
-        {mayWrite && (
-          <Button variant="quiet" icon="plus" className="-mr-1 ml-auto text-xs" onClick={create}>
-            New API key
-          </Button>
-        )}
-      </div>
+      <SectionHead title={title} total={all.length} add={mayWrite && { label: "New API key", onClick: create }} />
       {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Skeleton rows={2} />)}
       {data && all.length === 0 && (
         <p className="py-2 text-muted">

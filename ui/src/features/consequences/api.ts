@@ -64,12 +64,16 @@ async function revokeCreated(path: string, reason: string): Promise<void> {
   throw new Error("New credentials keep appearing. Check the users, API keys and tokens, then try again.");
 }
 
-/** Deletes the user or API key at `path`, which ends with its id, and revokes all that it created. Can be repeated. */
-export async function deleteWithCreated(path: string, reason: string): Promise<void> {
+/** Calls `end`, which deletes or disables the account at `path`, and revokes all that the account created. */
+export async function endWithCreated(path: string, reason: string, end: () => Promise<unknown>): Promise<void> {
   // An unavailable SQL view must not block the revocation of a leaked credential.
   const { isCaller } = await consequencesRead(path).catch(() => EMPTY);
   // A caller can revoke nothing after its own deletion.
   if (isCaller) await revokeCreated(path, reason);
-  await request("DELETE", path, { reason }).catch(ignoreMissing);
+  await end();
   if (!isCaller) await revokeCreated(path, reason);
 }
+
+/** Deletes the user or API key at `path`, which ends with its id, and revokes all that it created. Can be repeated. */
+export const deleteWithCreated = (path: string, reason: string) =>
+  endWithCreated(path, reason, () => request("DELETE", path, { reason }).catch(ignoreMissing));

@@ -1,21 +1,23 @@
 import { ProblemBox } from "../../kit/problem";
 import { plural } from "../../lib/format";
 import { type Subject, useConsequences } from "./api";
-import { consequenceSentences, revocable } from "./model";
+import { consequenceSentences, ofDisabling, revocable } from "./model";
 
 interface Props {
   of: Subject;
+  /** The user is disabled instead of deleted. */
+  isDisabling?: boolean;
   /** For a user or an API key: offers to revoke what it created, with `deleteWithCreated`. */
   revoke?: { checked: boolean; onChange: (checked: boolean) => void };
 }
 
 /** What a deletion affects. An error here does not block the dialog: a lost machine has to be locked out in any case. */
-export function Consequences({ of, revoke }: Props) {
+export function Consequences({ of, isDisabling = false, revoke }: Props) {
   const { data, error, refetch } = useConsequences(of);
   if (error) return <ProblemBox error={error} onRetry={() => void refetch()} />;
   if (!data) return <p className="text-muted">Checking what this affects…</p>;
   const sentences = [
-    ...consequenceSentences(data.items),
+    ...consequenceSentences(isDisabling ? ofDisabling(data.items) : data.items),
     ...(data.omitted > 0 ? [`Not listed: ${plural(data.omitted, "more resource")}.`] : []),
     ...(data.incomplete ? ["The audit record is incomplete, so this account may have created more."] : []),
   ];

@@ -3,7 +3,7 @@ import { Problem } from "../../api/problem";
 import * as session from "../../api/session";
 import type { Consequence } from "../../gen/cvlan/v1/consequence";
 import { deleteWithCreated } from "./api";
-import { consequenceSentences, revocable } from "./model";
+import { consequenceSentences, ofDisabling, revocable } from "./model";
 
 const item = (effect: string, kind: string, name: string, more: Partial<Consequence> = {}): Consequence => ({
   ...{ effect, kind, name, id: "", tenant: "acme", cvlan: "", cause: "", action: "", role: "", usesLeft: 0 },
@@ -22,6 +22,15 @@ it("names rules before routes, and no number of machines hides a user", () => {
   expect(nodes).toMatch(/machine m19, 5 more\.$/);
   expect(users).toContain("user heir (tenantadmin)");
   expect(routes).toBe("Also deleted: the route to 192.168.1.0/24.");
+});
+
+it("disabling a user cuts off machines, and leaves rules and groups alone", () => {
+  const items = [
+    item("cut_off", "node", "laptop"),
+    item("unmatched", "rule", "ssh"),
+    item("loses_member", "group", "it"),
+  ];
+  expect(consequenceSentences(ofDisabling(items))).toEqual(["Machines that lose their peers: laptop."]);
 });
 
 it("revokes only what the account created, and only with a remedy", () => {

@@ -60,6 +60,8 @@ const EFFECTS: Readonly<Record<string, Sentences>> = {
   key_set: joined("This account, or one that it created, replaced the key of"),
   password_set: joined("This account, or one that it created, set the password of"),
   role_set: joined("This account, or one that it created, set the role of"),
+  identity_set: joined("This account, or one that it created, changed the single sign-on of"),
+  cut_off: joined("Machines that lose their peers", ({ name }) => name),
   loses_member: each((item) =>
     item.kind === "group" ? `Group ${item.name} loses ${item.cause}.` : `${rule(item)}, which loses a member.`,
   ),
@@ -76,6 +78,10 @@ export function consequenceSentences(items: readonly Consequence[]): string[] {
     return found.length > 0 ? sentences(found) : [];
   });
 }
+
+/** Rules and groups keep a disabled user, so these effects of a deletion do not apply. */
+export const ofDisabling = (items: readonly Consequence[]): Consequence[] =>
+  items.filter(({ effect }) => !["unmatched", "loses_member"].includes(effect));
 
 /** The items that a client can revoke after the deletion of their creator. */
 export const revocable = (items: readonly Consequence[]): Consequence[] =>

@@ -1,6 +1,7 @@
 import { useQuery } from "@tanstack/react-query";
 import { type Keys, request, requestJson } from "../../api/session";
 import { type Cvlan, type CvlanCreateRequest, filled } from "../../api/types";
+import type { CvlanUpdateRequest } from "../../gen/cvlan/v1/cvlan";
 import { listRead, segment } from "../../live/list";
 import { usePolling } from "../../live/live";
 import { CVLAN } from "./model";
@@ -27,4 +28,8 @@ export async function cvlanCreate(tenantId: string, body: CvlanCreateRequest, ke
 
 export async function cvlanDelete(tenantId: string, id: string, reason: string): Promise<void> {
   await request("DELETE", `/tenants/${segment(tenantId)}/cvlans/${segment(id)}`, { reason });
+}
+
+export async function cvlanUpdate({ tenantId, id }: Cvlan, body: CvlanUpdateRequest, reason: string): Promise<void> {
+  await request("PATCH", `/tenants/${segment(tenantId)}/cvlans/${segment(id)}`, { body, reason });
 }

@@ -27,6 +27,8 @@ export const cvlanFold: Fold<Cvlan> = (items, event, { args: [tenantId] }) => {
     return itemChange(items, updated.cvlanId, (item) => ({
       ...item,
       name: updated.name ?? item.name,
+      selfService: updated.selfService ?? item.selfService,
+      approval: updated.approval ?? item.approval,
       ...stamp(event),
     }));
   }

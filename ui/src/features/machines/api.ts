@@ -4,7 +4,6 @@ import type { Tenant } from "../../api/types";
 import { useMinute } from "../../lib/hooks";
 import { remember } from "../../lib/remember";
 import { useStore } from "../../lib/store";
-import { directoryVersion, nameOf, nounOf } from "../../live/directory";
 import { useCvlans } from "../cvlan/api";
 import { useGateways } from "../gateway";
 import { useNodes } from "../node/api";
@@ -26,10 +25,8 @@ export interface ServerFilter {
 const ALL: ServerFilter = { cvlanId: "", text: "" };
 const NONE: readonly never[] = [];
 
-/** `names` is the directory's version, so that owner names are refreshed. */
-const cachedMachines = remember(
-  ({ nowMs, names: _, ...sources }: Sources & { nowMs: number; names: number }, last: Machine[] | undefined) =>
-    machinesOf(sources, (id) => (nounOf(id) ? nameOf(id) : ""), nowMs, last),
+const cachedMachines = remember(({ nowMs, ...sources }: Sources & { nowMs: number }, last: Machine[] | undefined) =>
+  machinesOf(sources, nowMs, last),
 );
 
 /** The machines of all networks of a tenant. */
@@ -37,7 +34,7 @@ export function useMachines(tenant: Tenant | undefined, { cvlanId, text }: Serve
   const id = tenant?.id ?? "";
   const query = useNodes(id, cvlanId, text);
   const session = useSession();
-  // Loads the owners' names into the directory.
+  // Loads the users into the directory, so that events link to them.
   useUsers(id, id !== "" && session.state === "in" && mayReadUsers(session.user, id));
   const sources = {
     cvlans: useCvlans(id).data?.items ?? NONE,
@@ -45,7 +42,6 @@ export function useMachines(tenant: Tenant | undefined, { cvlanId, text }: Serve
     refusals: useRefusals(id).data ?? NONE,
     routes: useRoutes(id, ROUTES_MS).data?.items ?? NONE,
     gateways: useGateways(id).data?.items ?? NONE,
-    names: useStore(directoryVersion, (version) => version),
     nowMs: useMinute(),
   };
   const nodes = query.data?.items;

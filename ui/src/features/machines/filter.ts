@@ -50,7 +50,10 @@ export interface Filter {
   problem: string;
 }
 
-export const STATES = ["online", "faulty", "offline", "disabled", "device", "refused"] as const;
+export const STATES = [
+  ...["online", "faulty", "offline", "disabled", "device", "refused"],
+  ...["expired", "pending_approval", "owner_disabled"],
+] as const;
 const WAYS = ["direct", "relayed", "gateway"] as const;
 
 const MINUTE_MS = 60_000;

@@ -20,7 +20,14 @@ const refusal = (hostname: string, hours: number): Refusal => ({
 const sources: Sources = {
   nodes: [
     node("web-10", { ipv4: "10.0.0.9", agentVersion: "0.9.0+aa" }),
-    node("web-2", { ipv4: "10.0.0.10", online: false, state: "offline", lastSeenAt: at(-2), ownerId: "u1" }),
+    node("web-2", {
+      ipv4: "10.0.0.10",
+      online: false,
+      state: "offline",
+      lastSeenAt: at(-2),
+      ownerId: "u1",
+      owner: "ada",
+    }),
     node("router", {
       ipv4: "10.0.0.2",
       state: "offline",
@@ -40,7 +47,7 @@ const sources: Sources = {
   routes: [{ viaId: "router", prefix: "192.168.1.0/24", state: "offline" } as Sources["routes"][number]],
   gateways: [],
 };
-const machines = machinesOf(sources, (id) => `name of ${id}`, NOW);
+const machines = machinesOf(sources, NOW);
 const names = (all: readonly { name: string }[]) => all.map(({ name }) => name).join(" ");
 
 describe("the list of machines", () => {
@@ -71,7 +78,7 @@ describe("the list of machines", () => {
   });
 
   it("knows owners, networks and the newest version", () => {
-    expect(machines[2]).toMatchObject({ owner: "name of u1", network: "prod", facts: { offSinceMs: NOW - 7_200_000 } });
+    expect(machines[2]).toMatchObject({ owner: "ada", network: "prod", facts: { offSinceMs: NOW - 7_200_000 } });
     expect([versionNewest(machines, "0.2.0+c0ffee12"), versionNewest(machines, "0.11.0+c0ffee12")]).toEqual([
       "0.10.0",
       "0.11.0",

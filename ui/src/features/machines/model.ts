@@ -60,10 +60,10 @@ function timeMs(time: string): number {
   return lastParsed.ms;
 }
 
-function machineOf(node: Node, network: string, owner: string, losses: readonly Loss[] | undefined): Machine {
+function machineOf(node: Node, network: string, losses: readonly Loss[] | undefined): Machine {
   const { id, name, ipv4, ipv6, endpoints, hostname, os, tags, agentVersion, online, lastSeenAt, createdAt } = node;
   const condition = nodeCondition(node, losses);
-  const { state } = node;
+  const { state, owner = "" } = node;
   const written = `${hostname} ${nodeTextsLine(node)}`.toLowerCase();
   const text = `${name} ${ipv4} ${written}`;
   const since = state === "offline" ? (lastSeenAt ?? createdAt) : undefined;
@@ -127,12 +127,7 @@ function refusalsOpen({ refusals, nodes }: Sources, nowMs: number): Refusal[] {
 }
 
 /** Unchanged machines keep their object from `before`. */
-export function machinesOf(
-  sources: Sources,
-  nameOf: (id: string) => string,
-  nowMs: number,
-  before: readonly Machine[] = [],
-): Machine[] {
+export function machinesOf(sources: Sources, nowMs: number, before: readonly Machine[] = []): Machine[] {
   const networks = new Map(sources.cvlans.map(({ id, name }) => [id, name]));
   const tokens = new Map(sources.tokens.map(({ id, cvlanId }) => [id, cvlanId]));
   const lossesBy = lossesOf(sources);
@@ -142,12 +137,10 @@ export function machinesOf(
   );
   const joined = sources.nodes.map((node) => {
     const network = networks.get(node.cvlanId) ?? "";
-    const owner = node.ownerId && nameOf(node.ownerId);
     const losses = lossesBy.get(node.id);
     const known = old(node.id);
-    const isSame =
-      known?.node === node && known.network === network && known.owner === owner && known.losses === losses;
-    return isSame ? known : machineOf(node, network, owner, losses);
+    const isSame = known?.node === node && known.network === network && known.losses === losses;
+    return isSame ? known : machineOf(node, network, losses);
   });
   return [...refused, ...joined];
 }
@@ -209,6 +202,18 @@ export function machinesSplit(machines: readonly Machine[]): { needs: Machine[];
   return { needs: needs.sort((a, b) => toneCompare(a.condition.tone, b.condition.tone)), others };
 }
 
+/** The keys are user ids. */
+export function machinesByOwner(machines: readonly Machine[]): Map<string, Machine[]> {
+  const owned = new Map<string, Machine[]>();
+  for (const machine of machines) {
+    const ownerId = machine.node?.ownerId;
+    if (!ownerId) continue;
+    if (!owned.has(ownerId)) owned.set(ownerId, []);
+    owned.get(ownerId)?.push(machine);
+  }
+  return owned;
+}
+
 /** Excludes refused machines. */
 export function machinesCount(machines: readonly Machine[]): number {
   let total = 0;
@@ -218,7 +223,7 @@ export function machinesCount(machines: readonly Machine[]): number {
 
 /** Counts the enabled agents, and those of them that pass traffic. */
 export function machinesWorking(machines: readonly Machine[]): { connected: number; working: number } {
-  const connected = machines.filter(({ node }) => node && !isDevice(node) && node.status !== "disabled");
+  const connected = machines.filter(({ node }) => node && !isDevice(node) && node.status === "active");
   const working = connected.filter(({ condition: { tone } }) => tone === "ok" || tone === "warn");
   return { connected: connected.length, working: working.length };
 }

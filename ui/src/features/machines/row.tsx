@@ -124,7 +124,9 @@ function NarrowCells(props: RowProps) {
         <Name {...props} />
         <span className={`block truncate pl-6 text-xs ${TONE_TEXT[tone]}`}>
           {tone === "ok" ? "" : `${words(props)} · `}
-          <span className="text-muted">{[machine.network, machine.address].filter(Boolean).join(" · ")}</span>
+          <span className="text-muted">
+            {[machine.owner, machine.network, machine.address].filter(Boolean).join(" · ")}
+          </span>
         </span>
       </td>
       <td className={`${CELL} num text-right text-xs text-muted`}>

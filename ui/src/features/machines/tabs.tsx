@@ -31,9 +31,12 @@ function useTabs(tenant: string, machines: readonly Machine[]): Tab[] {
     ...{ name, href: shownHref(tenant, { filter }), isOwn: false },
     ...(tone && { tone }),
   });
+  const has = (state: string) => machines.some(({ facts }) => facts.state === state);
   return [
     given("All", ""),
     given("Needs attention", "trouble", machines.some(({ condition: { tone } }) => tone === "bad") ? "bad" : "warn"),
+    ...(has("pending_approval") ? [given("Pending approval", "state pending_approval", "wait")] : []),
+    ...(has("expired") ? [given("Key expired", "state expired", "warn")] : []),
     given("Offline", "off", "off"),
     ...(newest ? [given("Upgrade available", `version below ${newest}`)] : []),
     ...useViews(tenant).map((view) => ({ ...view, isOwn: true })),

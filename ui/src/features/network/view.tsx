@@ -7,6 +7,7 @@ import { PageHead } from "../../kit/panel";
 import { count, ipv4Capacity, plural } from "../../lib/format";
 import { ROUTE_NETWORKS, routeHref } from "../../lib/route";
 import { CvlanDeleteDialog } from "../cvlan/dialogs";
+import { EnrolmentFact } from "../cvlan/enrolment";
 import { GatewayFact } from "../cvlan/gateway";
 import { useMachines } from "../machines/api";
 import { FirstMachine } from "../machines/first";
@@ -95,6 +96,7 @@ function Facts({ user, tenant, cvlan }: ViewProps) {
         NAME.{cvlan.name}.internal
       </span>,
     ],
+    ["Enrolment", <EnrolmentFact key="e" {...{ cvlan, user }} tenant={tenant.slug} />],
     ["Gateway", <GatewayFact key="g" {...{ cvlan, user }} />],
   ];
   return (

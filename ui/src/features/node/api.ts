@@ -103,6 +103,10 @@ export async function nodeConfigIssue({ tenantId, id }: Node, body: NodeConfigRe
   return filled(NODE, (await requestJson<Node>("PUT", `${nodePath(tenantId, id)}/config`, { body, reason })).body);
 }
 
+export async function nodeApprove({ tenantId, id }: Node): Promise<void> {
+  await request("POST", `${nodePath(tenantId, id)}/approve`);
+}
+
 export async function nodeDelete(tenantId: string, id: string, reason: string): Promise<void> {
   await request("DELETE", nodePath(tenantId, id), { reason });
 }

@@ -16,6 +16,8 @@ function shared<T>(column: Wire<SharedTexts> | undefined, read: (text: string) =
 }
 
 const text = (value: string) => value;
+const optional = (value: string) => value || undefined;
+const timeOf = (seconds: string) => (seconds ? new Date(Number(seconds) * 1_000).toISOString() : undefined);
 const words = (value: string) => (value ? value.split(" ") : []);
 
 function configOf(value: string) {
@@ -59,6 +61,10 @@ const isSame = (old: Node, now: Node) =>
   old.revision === now.revision &&
   old.online === now.online &&
   old.state === now.state &&
+  old.status === now.status &&
+  old.ownerId === now.ownerId &&
+  old.owner === now.owner &&
+  old.keyExpiresAt === now.keyExpiresAt &&
   old.attention === now.attention &&
   old.presenceKnown === now.presenceKnown &&
   old.lastSeenAt === now.lastSeenAt &&
@@ -80,6 +86,8 @@ export function nodesOfColumns(tenantId: string, wire: Wire<NodeColumns>, before
     tags: shared(wire.tags, words),
     endpoints: shared(wire.endpoints, words),
     ownerId: shared(wire.ownerIds, text),
+    owner: shared(wire.owners, optional),
+    keyExpiresAt: shared(wire.keyExpiries, timeOf),
     hostname: shared(wire.hostnames, text),
     os: shared(wire.os, text),
     agentVersion: shared(wire.agentVersions, text),
@@ -115,6 +123,8 @@ export function nodesOfColumns(tenantId: string, wire: Wire<NodeColumns>, before
       endpoints: of.endpoints(index),
       tags: of.tags(index),
       ownerId: of.ownerId(index),
+      owner: of.owner(index),
+      keyExpiresAt: of.keyExpiresAt(index),
       status: of.status(index),
       state: of.state(index),
       attention: of.attention(index),

@@ -1,12 +1,12 @@
 import type { ReactNode } from "react";
-import type { Cvlan, Node, Tenant } from "../../api/types";
+import type { Cvlan, Node, Tenant, User } from "../../api/types";
 import { Button, IconButton } from "../../kit/button";
-import { CopyIcon } from "../../kit/copy";
+import { Copyable } from "../../kit/copy";
 import { dialogOpen } from "../../kit/open";
 import { Fact } from "../../kit/panel";
 import { StateMark, type Tone } from "../../kit/state";
 import { Tags } from "../../kit/tags";
-import { age, short, timeFull } from "../../lib/format";
+import { age, timeFull } from "../../lib/format";
 import { useNow } from "../../lib/hooks";
 import { routeHref } from "../../lib/route";
 import { nameOf } from "../../live/directory";
@@ -15,16 +15,10 @@ import { NodeDeleteDialog } from "./delete";
 import { DeviceConfig, DeviceKeyDialog } from "./device";
 import { NodeEditDialog, NodeGatewayDialog, NodeStatusDialog } from "./edit";
 import { NODE_TEXTS } from "./fields";
+import { KeyExpiry, NodeOwner } from "./owner";
 import { type Condition, conditionWords, configWords, nodeCondition } from "./state";
 
 const Text = ({ text }: { text: string }) => <bdi className="wrap-anywhere">{text}</bdi>;
-
-const Copyable = ({ text, what }: { text: string; what: string }) => (
-  <span className="flex min-w-0 items-center gap-1">
-    <span className="mono wrap-anywhere">{text}</span>
-    <CopyIcon text={text} label={`Copy ${what}`} />
-  </span>
-);
 
 const BANDS: Readonly<Record<Tone, string>> = {
   ...{ ok: "", wait: "bg-wash", warn: "bg-warn-wash", bad: "bg-bad-wash", off: "bg-ground", none: "bg-ground" },
@@ -56,7 +50,7 @@ interface FactsProps {
   mayWrite: boolean;
 }
 
-export function NodeFacts({ tenant, cvlan, node, mayWrite }: FactsProps) {
+export function NodeFacts({ user, tenant, cvlan, node, mayWrite }: FactsProps & { user: User }) {
   const now = useNow();
   const host = node.hostname === node.name ? "" : node.hostname;
   const agent = node.agentVersion && `agent ${node.agentVersion}`;
@@ -67,6 +61,15 @@ export function NodeFacts({ tenant, cvlan, node, mayWrite }: FactsProps) {
       label,
       node[key] && <Text key={key} text={node[key]} />,
     ]),
+    ["Owner", !node.gateway && <NodeOwner key="o" {...{ user, tenant, node }} />],
+    [
+      "Key expiry",
+      node.keyExpiresAt && (
+        <span key="k" className="flex flex-wrap items-baseline gap-x-2">
+          {timeFull(node.keyExpiresAt)} <KeyExpiry node={node} />
+        </span>
+      ),
+    ],
     [
       "Network",
       <a key="n" href={routeHref(tenant.slug, cvlan.name)} className="font-medium text-accent hover:underline">
@@ -167,7 +170,6 @@ function Joined({ node, now }: { node: Node; now: number }) {
       {age(node.createdAt, now)} ago
       {node.tokenId ? " with token " : ", added manually"}
       {node.tokenId && <bdi>{nameOf(node.tokenId)}</bdi>}
-      {node.ownerId && `, owned by ${nameOf(node.ownerId) || short(node.ownerId)}`}
     </span>
   );
 }

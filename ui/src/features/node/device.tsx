@@ -248,7 +248,7 @@ function useRecord(node: Node, { dns, ipv6 }: Without, isComplete: boolean) {
   return { send: () => mutate({ dns, ipv6 }), error: (!isUnsupported && error) || undefined, isDone: isSuccess };
 }
 
-function Scan({ config, name, peers }: { config: string; name: string; peers: number }) {
+export function Scan({ config, name, peers }: { config: string; name: string; peers: number }) {
   const drawing = useMemo(() => qrDraw(configBare(config)), [config]);
   if (!drawing) {
     return (

@@ -58,10 +58,19 @@ function affectsConfigs(items: readonly Node[], event: LogEvent, tenantId: strin
   return items.some((item) => (item.id === id && hasRecord(item)) || isAffected(item));
 }
 
+/** Returns true if the event changes an owner, a key expiry or an approval. The controller derives the status from them. */
+function affectsAuthorization(items: readonly Node[], { node, user }: LogEvent): boolean {
+  if (node?.created?.authorization || node?.ownerChanged || node?.approved) return true;
+  if (node?.keyRenewed || node?.keyExpired) return true;
+  const userId = (user?.disabled ?? user?.enabled ?? user?.deleted)?.userId;
+  return userId !== undefined && items.some(({ ownerId }) => ownerId === userId);
+}
+
 /** Scope: [tenant id, CVLAN id, search text]. An empty CVLAN id selects all CVLANs. */
 export const nodeFold: Fold<Node> = (items, event, { args: [tenantId, place, search], complete }) => {
   const { created, updated, deleted, endpointsChanged, tagsChanged, configIssued } = event.node ?? {};
   if (affectsConfigs(items, event, tenantId)) return undefined;
+  if (event.tenantId === tenantId && affectsAuthorization(items, event)) return undefined;
   // The stream sends no state for the former router of a route.
   const mayEndOutage = event.tenantId === tenantId && (event.route?.updated || event.route?.deleted);
   if (mayEndOutage && items.some(({ attention }) => attention === "outage")) return undefined;

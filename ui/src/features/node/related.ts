@@ -20,6 +20,7 @@ export const useNodeGroups = ({ tenantId, id }: Node) =>
 
 /** Scope: [tenant id, node id]. A node is also in the groups of its owner, so the controller has to decide. */
 export const nodeGroupsFold: Fold<Group> = (items, event, { args: [tenantId, nodeId] }) => {
-  const isAffected = event.group || event.user?.deleted || event.node?.updated?.nodeId === nodeId;
+  const { updated, ownerChanged } = event.node ?? {};
+  const isAffected = event.group || event.user?.deleted || (updated ?? ownerChanged)?.nodeId === nodeId;
   return event.tenantId === tenantId && isAffected ? undefined : items;
 };

@@ -55,6 +55,26 @@ function connectionCondition(node: Node, losses: readonly Loss[]): Condition {
   switch (node.state) {
     case "disabled":
       return { tone: "off", text: "Disabled", remedies: [] };
+    case "pending_approval":
+      return {
+        tone: "wait",
+        text: "Pending approval",
+        remedies: ["It has no peers until an administrator approves it."],
+      };
+    case "expired":
+      return {
+        tone: "warn",
+        text: "Key expired",
+        remedies: ["It has no peers until its owner logs in and renews it."],
+      };
+    case "owner_disabled":
+      return node.owner
+        ? {
+            tone: "off",
+            text: "Owner disabled",
+            remedies: [`It has no peers. Enable ${node.owner}, or change its owner.`],
+          }
+        : { tone: "off", text: "Owner deleted", remedies: ["It has no peers. Change its owner, or delete it."] };
     case "device":
       return {
         tone: "none",

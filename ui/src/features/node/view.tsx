@@ -12,6 +12,7 @@ import { useMachines } from "../machines/api";
 import { listHref } from "../machines/views";
 import { mayManageNetworks, mayReadLog } from "../user/model";
 import { useNode } from "./api";
+import { ApprovalBar } from "./approval";
 import { NodeActions, NodeFacts, NodeState } from "./details";
 import { NodeHistory, NodeRoutesAndGroups } from "./sections";
 
@@ -35,17 +36,21 @@ export function NodeView({ user, tenant, cvlan, name }: ViewProps) {
     if (query.isPending || lone.isLoading) return <Skeleton rows={8} />;
     return <NodeGone {...{ parent, name }} error={lone.error ?? query.error} />;
   }
+  const isPending = node.state === "pending_approval";
+  const access = <NodeAccess key={node.id} {...{ tenant, node }} />;
   return (
     <section aria-label={`Machine ${node.name}`} className="flex min-h-0 flex-1 flex-col">
       <PageHead {...{ parent }} title={node.name} actions={mayWrite && <NodeActions node={node} />} />
       <div className="relative min-h-0 flex-1 overflow-auto">
         <NodeState node={node} condition={machine?.condition} />
-        <NodeChain {...{ tenant, cvlan, node }} />
-        <NodeFacts {...{ tenant, cvlan, node, mayWrite }} />
+        {!isPending && <NodeChain {...{ tenant, cvlan, node }} />}
+        <NodeFacts {...{ user, tenant, cvlan, node, mayWrite }} />
+        {isPending && access}
         <NodeRoutesAndGroups {...{ tenant, node, mayWrite }} />
-        <NodeAccess key={node.id} {...{ tenant, node }} />
+        {!isPending && access}
         {mayReadLog(user) && <NodeHistory {...{ user, node }} />}
       </div>
+      {isPending && mayWrite && <ApprovalBar node={node} />}
     </section>
   );
 }

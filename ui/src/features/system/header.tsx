@@ -1,14 +1,11 @@
 import { isPast } from "../../api/past";
-import { logout } from "../../api/session";
 import type { Tenant, User } from "../../api/types";
-import { IconButton } from "../../kit/button";
 import { Icon, Mark } from "../../kit/icon";
-import { dialogOpen } from "../../kit/open";
 import { routeHref } from "../../lib/route";
 import type { Link } from "../../live/events";
+import { AccountButtons } from "../account/menu";
 import { TenantSwitch } from "../tenant/switch";
 import { TimeButton } from "../time/button";
-import { UserDialog } from "../user/dialogs";
 import { mayReadLog } from "../user/model";
 import { useConnection } from "./connection";
 
@@ -78,18 +75,7 @@ export function Header({ user, tenant, onGoTo }: HeaderProps) {
       </button>
       {!isPast() && <LinkState />}
       {mayReadLog(user) && <TimeButton />}
-      <button
-        type="button"
-        title="Change your password"
-        className="flex h-7.5 max-w-60 shrink-0 items-center gap-1.5 rounded-md px-1.5 text-xs whitespace-nowrap hover:bg-raised touch:h-10"
-        onClick={() => dialogOpen((close) => <UserDialog action={{ what: "own-password" }} onClose={close} />)}
-      >
-        <span className="truncate font-medium phone:sr-only">{user.name}</span>
-        <span className="text-muted touch:hidden">{user.role}</span>
-        <Icon name="key" className="text-muted" />
-        <span className="sr-only">Change your password</span>
-      </button>
-      <IconButton icon="out" label="Log out" onClick={() => void logout()} />
+      <AccountButtons user={user} />
     </header>
   );
 }

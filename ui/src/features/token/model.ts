@@ -37,8 +37,9 @@ export const REFUSAL: Refusal = {
 /** Keeps the newest refusal per machine, because agents retry. */
 export function refusalsOf(all: readonly Refusal[], tokenIds?: readonly string[]): Refusal[] {
   const seen = new Set<string>();
-  return all.filter(({ tokenId, source, hostname, code }) => {
-    if (tokenIds && !tokenIds.includes(tokenId)) return false;
+  return all.filter(({ tokenId, source, hostname, code, trust }) => {
+    // A refused token exchange is no machine, and anyone can cause one.
+    if (trust || (tokenIds && !tokenIds.includes(tokenId))) return false;
     const machine = [source, hostname, code].join(" ");
     return !seen.has(machine) && seen.add(machine);
   });

@@ -10,8 +10,8 @@ import { segment } from "../../live/list";
 import { REFUSAL, refusalsOf } from "./model";
 
 const READ_MS = 10_000;
-/** More are read than shown, because duplicates are removed. */
-const READ_MAX = 100;
+/** All that a controller keeps for a tenant, so that refused token exchanges displace no machine. */
+const READ_MAX = 256;
 const SHOWN_MAX = 10;
 
 export const useRefusals = (tenantId: string) =>

@@ -9,6 +9,8 @@ it.each([
   ["#/acme/office/db", undefined, { name: "", tenant: "acme", isGuess: true }],
   ["#/acme/office/db", "", { name: "admin", tenant: "", isGuess: false }],
   ["", "acme", { name: "", tenant: "acme", isGuess: false }],
+  ["#/join?key=x&tenant=acme", "other", { name: "", tenant: "acme", isGuess: false }],
+  ["#/join?key=x", undefined, { name: "", tenant: "", isGuess: false }],
   [loginHref("acme", "ada@example.org"), "", { name: "ada@example.org", tenant: "acme", isGuess: false }],
   [loginHref("", "root"), "acme", { name: "root", tenant: "", isGuess: false }],
 ])("proposes an account at %j after a login to %j", (hash, last, account) => {

@@ -3,7 +3,7 @@
  * reveals no tenants or users before a login.
  */
 import { problemOf } from "../../api/problem";
-import { type Route, routeHref } from "../../lib/route";
+import { type Route, routeHref, taskOf } from "../../lib/route";
 
 const TENANT_KEY = "cvlan.login.tenant";
 const USER_PARAMETER = "user";
@@ -21,13 +21,17 @@ export const loginHref = (tenant: string, name: string) => routeHref(tenant, "",
 
 export const linkedUser = ({ query }: Route) => new URLSearchParams(query).get(USER_PARAMETER) ?? "";
 
+/** Any link can name the tenant for the login, as in #/?tenant=acme. */
+export const linkedTenant = ({ query }: Route) => new URLSearchParams(query).get("tenant") ?? "";
+
 /** `last` is the tenant of the last login in this browser, if there was one. */
 export function accountPropose(route: Route, last: string | undefined): Account {
-  const shown = route.tenant.startsWith("~") ? "" : route.tenant;
+  if (linkedTenant(route)) return { name: linkedUser(route), tenant: linkedTenant(route), isGuess: false };
+  const shown = route.tenant.startsWith("~") || taskOf(route) ? "" : route.tenant;
   const name = linkedUser(route);
   if (name) return { name, tenant: shown, isGuess: false };
   const tenant = last ?? shown;
-  return { name: tenant ? "" : "admin", tenant, isGuess: last === undefined && tenant !== "" };
+  return { name: tenant || taskOf(route) ? "" : "admin", tenant, isGuess: last === undefined && tenant !== "" };
 }
 
 /** Calls `login` with the account's tenant, and after a wrong guess without one. Returns the tenant that was accepted. */

@@ -31,6 +31,14 @@ export async function userRole(user: User, role: string, reason: string): Promis
   await request("PATCH", userPath(user), { body: { role }, reason });
 }
 
+export async function userDisable(user: User, disabled: boolean, reason: string): Promise<void> {
+  await request("PATCH", userPath(user), { body: { disabled }, reason });
+}
+
+export async function userTotpReset(user: User, reason: string): Promise<void> {
+  await request("DELETE", `${userPath(user)}/totp`, { reason });
+}
+
 export async function userPassword(user: User, password: string): Promise<void> {
   await request("POST", `${userPath(user)}/password`, { body: { password } });
 }

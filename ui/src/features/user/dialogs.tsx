@@ -5,11 +5,12 @@ import { CopyIcon } from "../../kit/copy";
 import { Dialog, DialogDone, FormDialog } from "../../kit/dialog";
 import { Field } from "../../kit/field";
 import { Fact } from "../../kit/panel";
-import { deleteWithCreated } from "../consequences/api";
+import { deleteWithCreated, endWithCreated } from "../consequences/api";
 import { Consequences } from "../consequences/list";
+import { useProviders } from "../provider/api";
 import { useTenants } from "../tenant/api";
 import { loginHref } from "./account";
-import { userCreate, userDelete, userPassword, userPath, userRole, useUsers } from "./api";
+import { userCreate, userDelete, userDisable, userPassword, userPath, userRole, userTotpReset, useUsers } from "./api";
 import { PasswordField, PasswordPair, RoleField } from "./fields";
 import { isLastSuperadmin } from "./model";
 import { generatePassword, PASSWORD_NONE, passwordReady, passwordText } from "./password";
@@ -18,8 +19,8 @@ export type UserAction =
   /** Without a tenant, creates a cluster-wide user. */
   | { what: "create"; tenant: Tenant | undefined }
   /** `own`: the user who is logged in. */
-  | { what: "role" | "delete"; user: User; own: boolean }
-  | { what: "password"; user: User }
+  | { what: "role" | "delete" | "disable"; user: User; own: boolean }
+  | { what: "password" | "enable" | "reset-totp"; user: User }
   | { what: "own-password" };
 
 export function UserDialog({ action, onClose }: { action: UserAction; onClose: () => void }) {
@@ -32,6 +33,12 @@ export function UserDialog({ action, onClose }: { action: UserAction; onClose: (
       return <PasswordDialog user={action.user} onClose={onClose} />;
     case "delete":
       return <DeleteDialog user={action.user} own={action.own} onClose={onClose} />;
+    case "disable":
+      return <DisableDialog user={action.user} own={action.own} onClose={onClose} />;
+    case "enable":
+      return <EnableDialog user={action.user} onClose={onClose} />;
+    case "reset-totp":
+      return <TotpResetDialog user={action.user} onClose={onClose} />;
     case "own-password":
       return <OwnPasswordDialog onClose={onClose} />;
   }
@@ -128,13 +135,16 @@ interface UserDialogProps {
 function useRefusal(user: User): string | undefined {
   const users = useUsers("", user.role === "superadmin").data?.items;
   return users && isLastSuperadmin(user, users)
-    ? `${user.name} is the last superadmin. Create another superadmin first.`
+    ? `${user.name} is the last superadmin with a password. Create another superadmin first.`
     : undefined;
 }
 
 function RoleDialog({ user, own, onClose }: UserDialogProps & { own: boolean }) {
   const [role, setRole] = useState(user.role);
-  const refusal = useRefusal(user);
+  const providers = useProviders(user.tenantId, Boolean(user.tenantId && user.identity)).data?.items;
+  const isMapped = providers?.some(({ id, roles }) => id === user.identity?.providerId && roles.length > 0);
+  const mapped = `The provider ${user.provider} sets this role at every login. Change the user's groups there, or the provider's roles.`;
+  const refusal = useRefusal(user) ?? (user.tenantId && isMapped && mapped);
   return (
     <FormDialog
       title={`Role of ${user.name}`}
@@ -204,12 +214,87 @@ function DeleteDialog({ user, own, onClose }: UserDialogProps & { own: boolean }
     >
       {own ? (
         <p className="text-warn">This is your own account. You are logged out everywhere, and cannot log in again.</p>
+      ) : user.identity ? (
+        <p>
+          {user.name} is logged out everywhere. A new login at {user.provider} may create the user again. To keep the
+          user out, disable the user instead.
+        </p>
       ) : (
         <p>
           {user.name}, {user.role}, is logged out everywhere, and cannot log in again.
         </p>
       )}
       <Consequences of={userPath(user)} revoke={{ checked: withCreated, onChange: setWithCreated }} />
+    </FormDialog>
+  );
+}
+
+function DisableDialog({ user, own, onClose }: UserDialogProps & { own: boolean }) {
+  const refusal = useRefusal(user);
+  const [withCreated, setWithCreated] = useState(false);
+  return (
+    <FormDialog
+      title={`Disable ${user.name}?`}
+      refusal={refusal}
+      action="Disable user"
+      danger
+      onClose={onClose}
+      askReason
+      onSubmit={async (reason) => {
+        const disable = () => userDisable(user, true, reason);
+        await (withCreated ? endWithCreated(userPath(user), reason, disable) : disable());
+        onClose();
+      }}
+    >
+      {own ? (
+        <p className="text-warn">This is your own account. Only another administrator can enable it again.</p>
+      ) : (
+        <p>
+          {user.name} is logged out everywhere and cannot log in. The user's machines lose their peers, and the user's
+          registration tokens are deleted.
+        </p>
+      )}
+      <Consequences of={userPath(user)} isDisabling revoke={{ checked: withCreated, onChange: setWithCreated }} />
+    </FormDialog>
+  );
+}
+
+function EnableDialog({ user, onClose }: UserDialogProps) {
+  return (
+    <FormDialog
+      title={`Enable ${user.name}?`}
+      action="Enable user"
+      onClose={onClose}
+      askReason
+      onSubmit={async (reason) => {
+        await userDisable(user, false, reason);
+        onClose();
+      }}
+    >
+      <p>
+        {user.name} can log in again, as {user.role}. The user's machines reconnect unless their keys have expired.
+      </p>
+    </FormDialog>
+  );
+}
+
+function TotpResetDialog({ user, onClose }: UserDialogProps) {
+  return (
+    <FormDialog
+      title={`Reset the second factor of ${user.name}?`}
+      action="Reset second factor"
+      danger
+      onClose={onClose}
+      askReason
+      onSubmit={async (reason) => {
+        await userTotpReset(user, reason);
+        onClose();
+      }}
+    >
+      <p>
+        {user.name} is logged out everywhere. The authenticator and the recovery codes stop working, and the password
+        alone is enough to log in. Verify that the request comes from {user.name}.
+      </p>
     </FormDialog>
   );
 }

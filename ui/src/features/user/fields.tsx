@@ -8,15 +8,18 @@ interface RoleFieldProps {
   tenantId: string;
   value: string;
   onChange: (role: string) => void;
+  /** API keys and trusts own no machines, so they cannot have the role basic. */
+  isForScript?: boolean;
 }
 
-export function RoleField({ tenantId, value, onChange }: RoleFieldProps) {
+export function RoleField({ tenantId, value, onChange, isForScript = false }: RoleFieldProps) {
+  const roles = rolesOf(tenantId).filter(([role]) => !isForScript || role !== "basic");
   const id = useId();
   return (
     <fieldset>
       <legend className="mb-1 font-medium">Role</legend>
       <div className="divide-y overflow-hidden rounded-md border border-edge">
-        {rolesOf(tenantId).map(([role, may]) => (
+        {roles.map(([role, may]) => (
           <label
             key={role}
             className="group relative flex cursor-pointer gap-3 px-2.5 py-1.5 touch:py-2.5 has-checked:bg-wash has-focus-visible:outline-2 has-focus-visible:-outline-offset-2 has-focus-visible:outline-accent"

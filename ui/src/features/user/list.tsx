@@ -1,13 +1,20 @@
-import { useState } from "react";
+import { useMemo, useState } from "react";
 import type { Tenant, User } from "../../api/types";
-import { Button, IconButton } from "../../kit/button";
+import { IconButton } from "../../kit/button";
+import { Icon } from "../../kit/icon";
 import { dialogOpen } from "../../kit/open";
-import { Skeleton } from "../../kit/panel";
+import { Pill, Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
-import { count, timeFull } from "../../lib/format";
+import { SectionHead } from "../../kit/section";
+import { StateMark, TONE_TEXT } from "../../kit/state";
+import { count, plural, timeFull } from "../../lib/format";
+import { routeHref } from "../../lib/route";
+import { useMachines } from "../machines/api";
+import { type Machine, machinesByOwner } from "../machines/model";
+import { KeyExpiry } from "../node/owner";
 import { useUsers } from "./api";
 import { type UserAction, UserDialog } from "./dialogs";
-import { mayManageUsers, mayReadUsers } from "./model";
+import { mayManageUsers, userMatches } from "./model";
 
 /** A longer list has a search field. */
 const FIND_ABOVE = 10;
@@ -22,34 +29,24 @@ interface UserListProps {
   tenant?: Tenant;
 }
 
-/** Renders nothing if the role cannot view users. */
 export function UserList({ me, tenant }: UserListProps) {
   const tenantId = tenant?.id ?? "";
-  const mayRead = mayReadUsers(me, tenantId);
   const mayWrite = mayManageUsers(me, tenantId);
-  const { data, error, refetch } = useUsers(tenantId, mayRead);
+  const { data, error, refetch } = useUsers(tenantId, true);
+  const { machines } = useMachines(tenant);
+  const owned = useMemo(() => machinesByOwner(machines ?? []), [machines]);
   const [text, setText] = useState("");
-  if (!mayRead) return null;
   const all = data?.items ?? [];
   const found = all
-    .filter(({ name, role }) => `${name} ${role}`.includes(text.trim().toLowerCase()))
+    .filter((user) => userMatches(user, text))
     .toSorted((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
   return (
     <section aria-label={tenant ? "Users" : "Cluster-wide users"}>
-      <div className="flex min-h-7.5 items-center gap-2 border-b">
-        <h2 className="label">{tenant ? `Users of ${tenant.slug}` : "Cluster-wide users"}</h2>
-        <span className="num text-xs text-muted">{all.length > 0 && count(all.length)}</span>
-        {mayWrite && (
-          <Button
-            variant="quiet"
-            icon="plus"
-            className="-mr-1 ml-auto text-xs"
-            onClick={() => action({ what: "create", tenant })}
-          >
-            New user
-          </Button>
-        )}
-      </div>
+      <SectionHead
+        title={tenant ? `Users of ${tenant.slug}` : "Cluster-wide users"}
+        total={all.length}
+        add={mayWrite && { label: "New user", onClick: () => action({ what: "create", tenant }) }}
+      />
       {!data && !error && <Skeleton rows={2} />}
       {!data && <ProblemBox error={error} onRetry={() => void refetch()} />}
       {data && all.length === 0 && <p className="py-2 text-muted">No users yet. Superadmins manage this tenant.</p>}
@@ -57,7 +54,7 @@ export function UserList({ me, tenant }: UserListProps) {
         <input
           type="search"
           aria-label="Find a user"
-          placeholder="Find by name or role…"
+          placeholder="Find by name, role, provider or “disabled”…"
           className="input my-1.5 h-7.5"
           value={text}
           onChange={(event) => setText(event.target.value)}
@@ -65,7 +62,14 @@ export function UserList({ me, tenant }: UserListProps) {
       )}
       <ul className="divide-y divide-line/60">
         {found.slice(0, SHOWN).map((user) => (
-          <UserRow key={user.id} user={user} own={user.id === me.id} mayWrite={mayWrite} />
+          <UserRow
+            key={user.id}
+            user={user}
+            own={user.id === me.id}
+            mayWrite={mayWrite}
+            tenant={tenant?.slug ?? ""}
+            machines={owned.get(user.id) ?? []}
+          />
         ))}
       </ul>
       {found.length > SHOWN && (
@@ -80,36 +84,98 @@ interface UserRowProps {
   user: User;
   own: boolean;
   mayWrite: boolean;
+  /** The tenant's slug. */
+  tenant: string;
+  machines: readonly Machine[];
 }
 
-function UserRow({ user, own, mayWrite }: UserRowProps) {
-  const { name, role, createdAt } = user;
+function UserRow({ user, own, mayWrite, tenant, machines }: UserRowProps) {
+  const { name, role, createdAt, provider, identity, disabled, totp } = user;
+  const [isOpen, setOpen] = useState(false);
   return (
-    <li className="flex min-h-8 items-center gap-2.5 touch:min-h-11 phone:py-1">
-      <span className="flex min-w-0 flex-1 items-baseline gap-2.5 phone:flex-wrap phone:gap-y-0">
-        <span className="line min-w-0 flex-1 phone:flex-none phone:basis-full">
-          <span className="font-medium" title={`Since ${timeFull(createdAt)}`}>
-            {name}
+    <li>
+      <div className="flex min-h-8 items-center gap-2.5 touch:min-h-11 phone:py-1">
+        <span className="flex min-w-0 flex-1 items-center gap-2.5 phone:flex-wrap phone:gap-y-0">
+          <span className="flex min-w-0 flex-1 flex-wrap items-baseline gap-x-1.5 phone:flex-none phone:basis-full">
+            <span
+              className={`line mr-0.5 font-medium ${disabled ? "text-muted" : ""}`}
+              title={`Since ${timeFull(createdAt)}`}
+            >
+              {name}
+            </span>
+            {own && <span className="text-2xs text-muted">you</span>}
+            {provider && <Pill tone="quiet">{identity?.subject ? provider : `${provider}, no login yet`}</Pill>}
+            {totp && <Pill tone="ok">TOTP</Pill>}
+            {disabled && <Pill tone="bad">disabled</Pill>}
           </span>
-          {own && <span className="ml-2 text-2xs text-muted">you</span>}
+          {machines.length > 0 && (
+            <button
+              type="button"
+              aria-expanded={isOpen}
+              className="flex min-h-6 shrink-0 items-center gap-1 px-2 text-muted hover:text-text phone:order-last phone:px-0 phone:text-xs"
+              onClick={() => setOpen(!isOpen)}
+            >
+              {plural(machines.length, "machine")}
+              <Icon name="chevron" className={`size-3.5 transition-transform ${isOpen ? "rotate-90" : ""}`} />
+            </button>
+          )}
+          <span className="w-22 shrink-0 text-muted phone:w-auto phone:text-xs">{role}</span>
         </span>
-        <span className="w-22 shrink-0 text-muted phone:w-auto phone:text-xs">{role}</span>
-      </span>
-      {mayWrite && (
-        <span className="flex shrink-0">
-          <IconButton
-            icon="shield"
-            label={`Change the role of ${name}`}
-            onClick={() => action({ what: "role", user, own })}
-          />
-          <IconButton
-            icon="key"
-            label={own ? "Change your password" : `New password for ${name}`}
-            onClick={() => action(own ? { what: "own-password" } : { what: "password", user })}
-          />
-          <IconButton icon="trash" label={`Delete ${name}`} onClick={() => action({ what: "delete", user, own })} />
-        </span>
-      )}
+        {mayWrite && <UserActions {...{ user, own }} />}
+      </div>
+      {isOpen && machines.length > 0 && <OwnedMachines {...{ user, tenant, machines }} />}
     </li>
+  );
+}
+
+/** The user of a provider has neither a password nor a second factor here. */
+function UserActions({ user, own }: Pick<UserRowProps, "user" | "own">) {
+  const { name, identity, disabled, totp } = user;
+  return (
+    <span className="flex shrink-0 justify-end not-phone:min-w-32.5">
+      {totp && !own && (
+        <IconButton
+          icon="lock"
+          label={`Reset the second factor of ${name}`}
+          onClick={() => action({ what: "reset-totp", user })}
+        />
+      )}
+      {!identity && (
+        <IconButton
+          icon="key"
+          label={own ? "Change your password" : `New password for ${name}`}
+          onClick={() => action(own ? { what: "own-password" } : { what: "password", user })}
+        />
+      )}
+      <IconButton
+        icon="shield"
+        label={`Change the role of ${name}`}
+        onClick={() => action({ what: "role", user, own })}
+      />
+      <IconButton
+        icon="power"
+        label={`${disabled ? "Enable" : "Disable"} ${name}`}
+        onClick={() => action(disabled ? { what: "enable", user } : { what: "disable", user, own })}
+      />
+      <IconButton icon="trash" label={`Delete ${name}`} onClick={() => action({ what: "delete", user, own })} />
+    </span>
+  );
+}
+
+function OwnedMachines({ user, tenant, machines }: Pick<UserRowProps, "user" | "tenant" | "machines">) {
+  return (
+    <ul aria-label={`Machines of ${user.name}`} className="mb-2 rounded-lg border bg-ground px-3 py-1">
+      {machines.slice(0, SHOWN).map(({ id, name, network, condition, node }) => (
+        <li key={id} className="flex min-h-7 flex-wrap items-center gap-x-2.5 touch:min-h-11">
+          <StateMark tone={condition.tone} />
+          <a href={routeHref(tenant, network, name)} className="font-medium wrap-anywhere text-accent hover:underline">
+            {name}
+          </a>
+          <span className={`mr-auto text-xs ${TONE_TEXT[condition.tone]}`}>{condition.text}</span>
+          {node && <KeyExpiry node={node} />}
+        </li>
+      ))}
+      {machines.length > SHOWN && <li className="py-1 text-xs text-muted">{count(machines.length - SHOWN)} more.</li>}
+    </ul>
   );
 }

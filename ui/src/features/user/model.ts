@@ -1,12 +1,21 @@
 /** Users: how events change the list and what the page offers to each role. */
 import { isPast } from "../../api/past";
 import { USER, type User } from "../../api/types";
+import { words } from "../../lib/format";
 import { type Fold, itemAdd, itemChange, itemRemove, stamp } from "../../live/fold";
 
 /** Scope: [tenant id], which is empty for cluster-wide users. */
 export const userFold: Fold<User> = (items, event, { args: [tenantId = ""] }) => {
   if ((event.tenantId ?? "") !== tenantId) return items;
-  const { created, passwordChanged, roleChanged, deleted } = event.user ?? {};
+  const { created, passwordChanged, roleChanged, deleted, linked, disabled, enabled } = event.user ?? {};
+  // The list has the name of a user's provider, and events only its id.
+  if (created?.identity || linked || event.user?.provisioned) return undefined;
+  const access = disabled ?? enabled;
+  if (access) {
+    return itemChange(items, access.userId, (item) => ({ ...item, disabled: Boolean(disabled), ...stamp(event) }));
+  }
+  const factor = event.totp?.enabled ?? event.totp?.disabled;
+  if (factor) return itemChange(items, factor.userId, (item) => ({ ...item, totp: Boolean(event.totp?.enabled) }));
   if (created) {
     const { userId: id, name, role } = created;
     return itemAdd(items, { ...USER, id, tenantId, name, role, createdAt: event.time, ...stamp(event) });
@@ -19,15 +28,29 @@ export const userFold: Fold<User> = (items, event, { args: [tenantId = ""] }) =>
   return deleted ? itemRemove(items, deleted.userId) : items;
 };
 
-/** The cluster keeps a superadmin: the last one can neither be deleted nor get another role. */
+/** Scope: [tenant id], which is empty for cluster-wide users. */
+export const totpRequirementFold: Fold<unknown> = (items, { tenantId = "", totp }, { args: [scope] }) =>
+  tenantId === scope && totp?.requirementChanged ? undefined : items;
+
+const isLocalSuperadmin = ({ role, identity, disabled }: User) => role === "superadmin" && !identity && !disabled;
+
+/** The cluster keeps an enabled superadmin with a password: the last one cannot be deleted, disabled or demoted. */
 export const isLastSuperadmin = (user: User, globals: readonly User[]) =>
-  user.role === "superadmin" && globals.every(({ id, role }) => id === user.id || role !== "superadmin");
+  isLocalSuperadmin(user) && globals.every((other) => other.id === user.id || !isLocalSuperadmin(other));
+
+/** A user matches by name, role, provider, or the words `local`, `disabled` and `totp`. */
+export function userMatches({ name, role, provider = "local", identity, disabled, totp }: User, text: string): boolean {
+  const facts = [name, role, provider, identity?.externalName, disabled && "disabled", totp && "totp"];
+  const all = facts.filter(Boolean).join(" ").toLowerCase();
+  return words(text.toLowerCase()).every((word) => all.includes(word));
+}
 
 const TENANT_ROLES = [
   ["tenantadmin", "Full access to this tenant, including its users."],
   ["member", "Manages networks, machines and tokens."],
   ["readonly", "Read-only access to networks, machines and tokens."],
   ["auditor", "Read-only access to this tenant, including users and events."],
+  ["basic", "Adds and manages only their own machines."],
 ] as const;
 const GLOBAL_ROLES = [
   ["superadmin", "Full access to all tenants and the cluster."],

@@ -1,6 +1,7 @@
 import { describe, expect, it } from "vitest";
 import { USER } from "../../api/types";
-import { isLastSuperadmin, mayManageUsers, mayReadUsers, rolesOf } from "./model";
+import { event, TENANT_ID } from "../fixtures";
+import { isLastSuperadmin, mayManageUsers, mayReadUsers, rolesOf, userFold, userMatches } from "./model";
 import {
   generatePassword,
   PASSWORD_MIN,
@@ -9,6 +10,8 @@ import {
   passwordReady,
   passwordText,
 } from "./password";
+
+const IDENTITY = { providerId: "p", subject: "s", externalName: "Lovelace@example.com", externalId: "" };
 
 describe("users", () => {
   // The role and its tenant, then read and write access to the users of t1, t2 and the cluster.
@@ -35,12 +38,35 @@ describe("users", () => {
     expect(isLastSuperadmin(ada, [ada, bob])).toBe(true);
     expect(isLastSuperadmin(bob, [ada, bob])).toBe(false);
     expect(isLastSuperadmin(ada, [ada, { ...bob, role: "superadmin" }])).toBe(false);
+    for (const unusable of [{ disabled: true }, { identity: IDENTITY }]) {
+      expect(isLastSuperadmin(ada, [ada, { ...bob, role: "superadmin", ...unusable }])).toBe(true);
+    }
+  });
+
+  it.each([
+    [{ user: { disabled: { userId: "1" } } }, { disabled: true, revision: "9" }],
+    [{ user: { enabled: { userId: "1" } } }, { disabled: false }],
+    [{ totp: { enabled: { userId: "1" } } }, { totp: true }],
+    [{ totp: { disabled: { userId: "1" } } }, { totp: false }],
+  ])("follow the event %j", (body, changed) => {
+    const scope = { args: [TENANT_ID], complete: true };
+    expect(userFold([{ ...USER, id: "1" }], event(9, body), scope)).toMatchObject([changed]);
+  });
+
+  it.each([
+    ["corp disabled", true],
+    ["LOVELACE@", true],
+    ["local", false],
+    ["ada totp", false],
+  ])("match “%s”: %s", (text, matches) => {
+    const ada = { ...USER, name: "ada", provider: "corp", identity: IDENTITY, disabled: true };
+    expect(userMatches(ada, text)).toBe(matches);
   });
 
   it("have the roles of their scope", () => {
     const names = (tenantId: string) => rolesOf(tenantId).map(([role]) => role);
     expect(names("")).toEqual(["superadmin", "auditor"]);
-    expect(names("t1")).toEqual(["tenantadmin", "member", "readonly", "auditor"]);
+    expect(names("t1")).toEqual(["tenantadmin", "member", "readonly", "auditor", "basic"]);
   });
 });
 

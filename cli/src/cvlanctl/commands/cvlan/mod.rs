@@ -16,6 +16,7 @@ use clap::Subcommand;
 use cvlan_core::name::plural;
 use cvlan_core::net::address::network_parse;
 use cvlan_core::net::scope::AddressScope;
+use cvlan_proto::v1::CvlanUpdateRequest;
 use serde_json::{Value, json};
 
 /// Maximum number of passes that delete a CVLAN's nodes. Machines may enrol during a pass.
@@ -38,6 +39,24 @@ pub enum Verb {
     List(Filter),
     /// Show the details of a CVLAN
     Get(Target),
+    /// Let users add their own nodes to a CVLAN, or require approval of new nodes
+    #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
+    #[command(after_help = "\
+Examples:
+  cvlanctl cvlan update office --self-service on --approval users
+  cvlanctl cvlan update servers --approval all
+
+Neither setting affects existing nodes. Nodes that await approval still need it.")]
+    Update {
+        #[command(flatten)]
+        target: Target,
+        /// Whether users may add their own nodes, with `cvlancli join` or in the web UI
+        #[arg(long, value_name = "on|off", group = "change", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
+        self_service: Option<bool>,
+        /// New nodes that need `cvlanctl node approve`: those of users, or also all that enrol with a token
+        #[arg(long, value_name = "WHICH", group = "change", value_parser = ["off", "users", "all"])]
+        approval: Option<String>,
+    },
     /// Rename a CVLAN
     Rename {
         #[command(flatten)]
@@ -69,6 +88,12 @@ pub const NOUN: Noun = Noun {
         Column { name: "updated", wide: true, value: |i, _| time(i, "updatedAt") },
         Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
         Column { name: "id", wide: true, value: |i, _| text(i, "id") },
+        Column {
+            name: "self-service",
+            wide: true,
+            value: |i, _| if i.get("selfService").is_some() { "on" } else { "" }.to_owned(),
+        },
+        Column { name: "approval", wide: true, value: |i, _| text(i, "approval") },
     ],
 };
 
@@ -238,6 +263,15 @@ impl Verb {
                 &find(&mut client, &NOUN, &tenant_path, &target).await?,
                 &none,
             ),
+            Self::Update { target, self_service, approval } => {
+                let id = text(
+                    &find_exact(&mut client, &NOUN, &tenant_path, &target.target).await?,
+                    "id",
+                );
+                let request = CvlanUpdateRequest { name: None, self_service, approval };
+                let path = format!("{tenant_path}/cvlans/{}", segment(&id)?);
+                NOUN.print_details(global, &client.patch(&path, json!(request)).await?, &none)
+            }
             Self::Rename { target, name } => {
                 let id = text(
                     &find_exact(&mut client, &NOUN, &tenant_path, &target.target).await?,

@@ -77,7 +77,9 @@ pub async fn owner_path(
     match noun.name {
         "tenant" | "member" | "vrouter" => Ok(String::new()),
         "api-key" if is_global => Ok(String::new()),
-        "user" => user::UserScope { global: is_global }.base_path(client, global).await,
+        "user" | "provider" => {
+            user::UserScope { global: is_global }.base_path(client, global).await
+        }
         _ => client.tenant_path(global).await,
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::output::print::{Column, Names, Noun, text, time, with_fault};
 use cvlan_core::fault::Severity;
+use cvlan_core::node::Status;
 use cvlan_core::node::state::set_state;
 use cvlan_proto::v1::Node;
 use serde::Deserialize;
@@ -38,8 +39,32 @@ pub const NOUN: Noun = Noun {
         Column { name: "id", wide: true, value: |i, _| text(i, "id") },
         Column { name: "config", wide: true, value: |i, _| config(i) },
         Column { name: "severity", wide: true, value: |i, _| severity(i) },
+        Column { name: "owner", wide: true, value: |i, _| owner(i) },
+        Column { name: "key-expires", wide: true, value: |i, _| time(i, "keyExpiresAt") },
     ],
 };
+
+/// The default columns of a list of users' nodes: an administrator approves or renews them by owner.
+pub const OWNED: Noun = Noun {
+    columns: &[
+        Column { name: "name", wide: false, value: |i, _| text(i, "name") },
+        Column { name: "cvlan", wide: false, value: |i, n| n.name(&text(i, "cvlanId")) },
+        Column { name: "ipv4", wide: false, value: |i, _| text(i, "ipv4") },
+        Column { name: "status", wide: false, value: |i, _| text(i, "status") },
+        Column { name: "presence", wide: false, value: presence_with_config },
+        Column { name: "tags", wide: false, value: |i, _| text(i, "tags") },
+        Column { name: "owner", wide: false, value: |i, _| owner(i) },
+        Column { name: "key-expires", wide: false, value: |i, _| time(i, "keyExpiresAt") },
+    ],
+    ..NOUN
+};
+
+/// A deleted user has only an id.
+fn owner(item: &Value) -> String {
+    Some(text(item, "owner"))
+        .filter(|name| !name.is_empty())
+        .unwrap_or_else(|| text(item, "ownerId"))
+}
 
 /// Summarises the machine's paths to its peers, if this controller has that data.
 fn paths(item: &Value) -> String {
@@ -91,9 +116,10 @@ pub fn with_state(item: &Value, is_depended_on: bool) -> Cow<'_, Value> {
 fn presence(item: &Value, _: &Names) -> String {
     let fault = item.pointer("/faults/0").unwrap_or(&Value::Null);
     let is = |field| item.get(field).and_then(Value::as_bool).unwrap_or_default();
-    match text(&with_state(item, false), "state").as_str() {
+    let state = text(&with_state(item, false), "state");
+    match if Status::parse(&state).is_some() { "disabled" } else { &state } {
         "online" | "faulty" => with_fault("online", fault),
-        // The column STATUS shows that it is disabled. This one shows whether it is still connected.
+        // The column STATUS shows why it has no peers. This one shows whether it is still connected.
         "disabled" if is("online") => with_fault("online", fault),
         "disabled" if is("presenceKnown") || !text(item, "tokenId").is_empty() => {
             "offline".to_owned()

@@ -56,7 +56,17 @@ enum Term {
 #[derive(Clone, Debug, PartialEq)]
 pub struct NodeFilter(Vec<(bool, Term)>);
 
-const STATES: [&str; 6] = ["online", "faulty", "offline", "disabled", "device", "refused"];
+const STATES: [&str; 9] = [
+    "online",
+    "faulty",
+    "offline",
+    "disabled",
+    "device",
+    "refused",
+    "expired",
+    "pending_approval",
+    "owner_disabled",
+];
 const PATHS: [&str; 3] = ["direct", "relayed", "gateway"];
 /// The fields that take values: name, allowed values (empty for any), and an example.
 const FIELDS: [(&str, &[&str], &str); 7] = [
@@ -181,14 +191,13 @@ impl NodeFilter {
     }
 
     /// Rejects a negated term that excludes none of `nodes`: text that matches no node, such as
-    /// `not online`, and `not owner`, because the node list has no owners.
+    /// `not online`, or an owner who has none.
     pub fn check_negations(&self, nodes: &[Value]) -> Result<(), Failure> {
         for (_, term) in self.0.iter().filter(|(negated, _)| *negated) {
             let is_match = |node: &Value| term.matches(&node_attributes(node), 0);
             match term {
-                Term::Field("owner", _) => {
-                    let detail =
-                        "not owner: cvlanctl cannot filter by owner, so this excludes no node";
+                Term::Field("owner", _) if !nodes.iter().any(is_match) => {
+                    let detail = "not owner: no node has this owner, so it excludes no node";
                     return Err(Failure::usage(detail).hint("select the nodes by name or by tag"));
                 }
                 Term::Text(word) if !nodes.iter().any(is_match) => {
@@ -318,7 +327,7 @@ fn node_attributes(node: &Value) -> NodeAttributes {
         addresses: ["ipv6", "endpoints"].map(lowercase).join(" "),
         tags: list("tags"),
         network: lowercase("cvlanName"),
-        owner: String::new(),
+        owner: lowercase("owner"),
         system: lowercase("os"),
         state: state.clone(),
         ways: ways.into_iter().map(str::to_owned).collect(),
@@ -361,13 +370,15 @@ mod tests {
 
     #[test]
     fn change_rejects_a_negation_that_excludes_no_node() {
-        let nodes = [json!({"name": "web-1", "state": "online"}), json!({"name": "db"})];
+        let nodes =
+            [json!({"name": "web-1", "state": "online"}), json!({"name": "db", "owner": "ben"})];
         for (words, hint) in [
             ("not online", Some("did you mean \"state online\"?")),
             ("db not relayed", Some("did you mean \"path relayed\"?")),
             ("not wbe", Some("correct or remove the term")),
             ("not owner mara", Some("select the nodes by name or by tag")),
             ("not web", None),
+            ("not owner ben", None),
             ("not state online", None),
             ("online", None),
         ] {

@@ -8,6 +8,7 @@ use crate::api::target::{find_exact, find_only};
 use crate::commands::cvlan;
 use crate::commands::node::columns::NOUN;
 use crate::failure::Failure;
+use crate::file::read_input;
 use crate::import::device_file::{self, Device};
 use crate::output::print::{Format, document, print_message, text};
 use clap::Args;
@@ -16,7 +17,6 @@ use cvlan_core::released_text::refuses_field;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::io::Read;
 
 /// Maximum number of devices per request. The controller accepts 1000.
 const BATCH_SIZE: usize = 500;
@@ -277,20 +277,7 @@ fn with_location(failure: Failure, batch: &[Device]) -> Failure {
 }
 
 fn read(file: &str) -> Result<Vec<Device>, Failure> {
-    let unreadable = |error: std::io::Error| Failure::new("file", format!("{file}: {error}"));
-    let mut bytes = Vec::new();
-    let from: Box<dyn Read> = match file {
-        "-" => Box::new(std::io::stdin()),
-        path => Box::new(std::fs::File::open(path).map_err(unreadable)?),
-    };
-    from.take(FILE_MAX + 1).read_to_end(&mut bytes).map_err(unreadable)?;
-    if bytes.len() as u64 > FILE_MAX {
-        return Err(Failure::usage(format!(
-            "{file} is larger than {} MiB; split it",
-            FILE_MAX >> 20
-        )));
-    }
-    let read = device_file::read(&cvlan_link::text::decode(&bytes))
+    let read = device_file::read(&read_input(file, FILE_MAX)?)
         .map_err(|error| Failure::usage(format!("{file}: {error}")))?;
     if !read.unused.is_empty() {
         print_message(&format!("{file}: ignoring these columns: {}", read.unused.join(", ")));

@@ -24,7 +24,7 @@ use crate::commands::tenant::{Filter, limit_range};
 use crate::commands::token::refusal;
 use crate::complete::{cvlans, nodes};
 use crate::failure::Failure;
-use crate::output::print::{Names, number, print_message, text};
+use crate::output::print::{Format, Names, number, print_message, text};
 use crate::output::prompt::confirm;
 use clap::{Subcommand, ValueEnum};
 use serde_json::{Value, json};
@@ -77,7 +77,7 @@ Machines that run cvlan-ctrl enrol with a registration token instead:
     #[command(after_help = "\
 All terms must match; `not` negates the next term:
   tag db  network office  system linux  state offline  path relayed
-  version below 0.9
+  version below 0.9  owner mara
   off 30 days   offline for at least 30 days; also minutes, hours, weeks
   trouble       has a fault, a warning, unreachable peers or an outdated
                 configuration, or is an offline router or gateway in use
@@ -99,8 +99,11 @@ Examples:
         #[arg(long, value_name = "CVLAN", add = cvlans())]
         cvlan: Option<String>,
         /// Show only nodes with this status
-        #[arg(long, value_enum)]
-        status: Option<Status>,
+        #[arg(long, value_name = "STATUS", value_parser = ["active", "disabled", "owner_disabled", "pending_approval", "expired"])]
+        status: Option<String>,
+        /// Show only the nodes of this user
+        #[arg(long, value_name = "USER")]
+        owner: Option<String>,
         /// Show only nodes with this tag; repeat the option to require several tags
         #[arg(long = "tag", value_name = "TAG")]
         tags: Vec<String>,
@@ -161,7 +164,18 @@ confirmation.")]
         /// WireGuard file
         #[arg(long, value_name = "NODE", group = "change", add = nodes())]
         exit: Option<String>,
+        /// The user who owns the node; "" removes the owner, and with it the key expiry
+        #[arg(long, value_name = "USER", group = "change")]
+        owner: Option<String>,
     },
+    /// Admit a node that awaits approval, so that it gets its peers
+    #[command(after_help = "\
+Examples:
+  cvlanctl node list --status pending_approval
+  cvlanctl node approve maras-laptop
+
+`cvlanctl cvlan update --approval` selects the nodes that need approval.")]
+    Approve(Target),
     /// Rename a node
     Rename {
         #[command(flatten)]
@@ -243,8 +257,13 @@ impl Verb {
         let mut client = Client::open(global)?;
         let tenant_path = client.tenant_path(global).await?;
         let item = match self {
-            Self::List { words, mut filter, cvlan, status, tags } => {
+            Self::List { words, mut filter, cvlan, status, owner, tags } => {
                 let node_filter = NodeFilter::parse(&words.join(" ")).map_err(Failure::usage)?;
+                let is_by_owner = owner.is_some()
+                    || status.as_deref().is_some_and(|it| !["active", "disabled"].contains(&it));
+                let has_default_columns =
+                    global.output == Format::Table && global.columns.is_empty();
+                let noun = if is_by_owner && has_default_columns { &columns::OWNED } else { &NOUN };
                 let limit = filter.limit;
                 if !words.is_empty() {
                     filter.limit = LIST_MAX;
@@ -253,19 +272,24 @@ impl Verb {
                 let items = Listing {
                     path: format!("{tenant_path}/nodes"),
                     filter,
-                    params: &[("cvlan", cvlan.as_deref()), ("status", status.map(Status::name))],
+                    params: &[
+                        ("cvlan", cvlan.as_deref()),
+                        ("status", status.as_deref()),
+                        ("owner", owner.as_deref()),
+                    ],
                     client_sort_keys: &[
                         ("ipv4", "ipv4"),
                         ("ipv6", "ipv6"),
                         ("address", "ipv4"),
                         ("seen", "lastSeenAt"),
+                        ("expires", "keyExpiresAt"),
                     ],
                     tags: &tags,
                 };
                 let items = items.fetch(&mut client).await?;
                 if words.is_empty() {
                     let names = cvlan::names(&mut client, global, &tenant_path).await?;
-                    return NOUN.list(global, cvlan::add_names(items, &names), &names);
+                    return noun.list(global, cvlan::add_names(items, &names), &names);
                 }
                 let names = Names::from_items(
                     &client.list(&format!("{tenant_path}/cvlans"), LIST_MAX).await?,
@@ -275,7 +299,7 @@ impl Verb {
                     filter_nodes(&mut client, &tenant_path, items, &node_filter).await?;
                 let hint = node_filter.hint().filter(|_| items.is_empty());
                 items.truncate(limit);
-                NOUN.list(global, items, &names)?;
+                noun.list(global, items, &names)?;
                 if let Some(hint) = hint {
                     print_message(&format!("hint: {hint}"));
                 }
@@ -324,15 +348,17 @@ impl Verb {
                 description,
                 through_gateway,
                 exit,
+                owner,
             } => {
                 let changes_tags = !add_tags.is_empty() || !remove_tags.is_empty();
-                let single_node_flags = [name.is_some(), description.is_some(), exit.is_some()];
+                let single_node_flags =
+                    [name.is_some(), description.is_some(), exit.is_some(), owner.is_some()];
                 let needs_single_node =
                     single_node_flags.contains(&true) || through_gateway.is_some();
                 let status = status.map(|status| status.name().to_owned());
                 let Some(target) = nodes.single().filter(|_| !changes_tags) else {
                     if needs_single_node {
-                        let detail = "--name, --description, --exit and --through-gateway cannot be \
+                        let detail = "--name, --description, --exit, --owner and --through-gateway cannot be \
                              combined with tag changes or multiple nodes";
                         return Err(Failure::usage(detail).hint("use two commands"));
                     }
@@ -349,6 +375,7 @@ impl Verb {
                     ("status", status),
                     ("description", description),
                     ("exit", exit),
+                    ("owner", owner),
                 ];
                 let given = fields
                     .into_iter()
@@ -364,6 +391,10 @@ impl Verb {
                     ));
                 }
                 node
+            }
+            Self::Approve(Target { target }) => {
+                let path = path(&mut client, &tenant_path, &target).await?;
+                client.post(&format!("{path}/approve"), None).await?
             }
             Self::Rename { target, name } => {
                 change(&mut client, &tenant_path, &target.target, json!({"name": name})).await?
@@ -381,7 +412,14 @@ impl Verb {
             }
             Self::Enable(nodes) => {
                 match change_status(&mut client, &tenant_path, &nodes, Status::Active).await? {
-                    Some(node) => node,
+                    Some(node) => {
+                        let name = text(&node, "name");
+                        let status = cvlan_core::node::Status::parse(&text(&node, "status"));
+                        if let Some((cause, remedy)) = status.and_then(|it| it.explain(&name)) {
+                            print_message(&format!("warning: {name} {cause}; {remedy}"));
+                        }
+                        node
+                    }
                     None => return Ok(()),
                 }
             }

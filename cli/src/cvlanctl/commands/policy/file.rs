@@ -4,7 +4,7 @@ use crate::failure::Failure;
 use crate::output::print::{number, text};
 use cvlan_core::policy::size::REQUEST_BYTES_MAX;
 use cvlan_proto::Timestamp;
-use cvlan_proto::v1::ProblemLocation;
+use cvlan_proto::v1::{PolicyTagOwner, ProblemLocation};
 use serde::de::{self, DeserializeOwned, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -197,6 +197,32 @@ fn subnets_present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Subnets>
     from.deserialize_any(ByName).map(Some)
 }
 
+/// `db: [group:dba]`, or `items` with a list as in the API.
+type TagOwners = BTreeMap<String, Spanned<Value>>;
+
+/// An empty `tagOwners` key removes all owners, and an absent one keeps them.
+fn tag_owners_present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<TagOwners>, D::Error> {
+    Ok(Some(Option::<TagOwners>::deserialize(from)?.unwrap_or_default()))
+}
+
+/// Each tag's owners, with their line.
+fn parse_tag_owners(name: &str, section: TagOwners) -> Result<Vec<(u64, PolicyTagOwner)>, Failure> {
+    let mut all = Vec::new();
+    for (tag, entry) in section {
+        let line = entry.referenced.line();
+        match Vec::<PolicyTagOwner>::deserialize(&entry.value) {
+            Ok(items) if tag == "items" => all.extend(items.into_iter().map(|item| (line, item))),
+            _ => {
+                let StringList(owners) = StringList::deserialize(&entry.value).map_err(|_| {
+                    Failure::usage(format!("{name}, line {line}: tag {tag:?} needs a list of owners, such as [group:dba, user:ann]"))
+                })?;
+                all.push((line, PolicyTagOwner { name: tag, owners }));
+            }
+        }
+    }
+    Ok(all)
+}
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a policy with the key `rules`")]
 pub struct RawPolicy {
@@ -206,6 +232,8 @@ pub struct RawPolicy {
     services: Services,
     #[serde(default, deserialize_with = "subnets_present")]
     subnets: Option<Subnets>,
+    #[serde(default, rename = "tagOwners", deserialize_with = "tag_owners_present")]
+    tag_owners: Option<TagOwners>,
     #[serde(default)]
     rules: Option<Vec<Spanned<Rule>>>,
     #[serde(default)]
@@ -253,6 +281,7 @@ pub struct PolicyFile {
     /// Name and line number of each service.
     services: Vec<(String, u64)>,
     subnets: Vec<(String, u64)>,
+    tags: Vec<(String, u64)>,
 }
 
 /// Reads the text of a policy file; `-` is standard input.
@@ -290,6 +319,7 @@ impl PolicyFile {
             tests: test_lines,
             services: Vec::new(),
             subnets: Vec::new(),
+            tags: Vec::new(),
         }
     }
 
@@ -339,6 +369,13 @@ impl PolicyFile {
             let items: Vec<&Subnet> = subnets.iter().map(|(_, subnet)| subnet).collect();
             set("subnets", json!({ "items": items }));
         }
+        let mut tag_lines = Vec::new();
+        if let Some(section) = raw.tag_owners {
+            let tags = parse_tag_owners(name, section)?;
+            tag_lines.extend(tags.iter().map(|(line, tag)| (tag.name.clone(), *line)));
+            let items: Vec<&PolicyTagOwner> = tags.iter().map(|(_, tag)| tag).collect();
+            set("tagOwners", json!({ "items": items }));
+        }
         if let Some(routers) = raw.routers {
             set("routers", routers.into());
         }
@@ -360,6 +397,7 @@ impl PolicyFile {
             tests: test_lines,
             services: service_lines,
             subnets: subnet_lines,
+            tags: tag_lines,
         })
     }
 
@@ -376,9 +414,9 @@ impl PolicyFile {
         self.items("tests").next().is_some()
     }
 
-    /// Returns true if only a controller with subnets can accept the file.
+    /// Returns true if only a controller with subnets and tag owners can accept the file.
     pub fn needs_subnets(&self) -> bool {
-        ["subnets", "routers"].iter().any(|key| self.body.get(key).is_some())
+        ["subnets", "routers", "tagOwners"].iter().any(|key| self.body.get(key).is_some())
             || self.names_addresses()
     }
 
@@ -432,13 +470,17 @@ impl PolicyFile {
         Failure { detail, ..failure }
     }
 
-    /// The line of the rule, test, service or subnet that an error is about.
+    /// The line of the rule, test, service, subnet or tag that an error is about.
     pub fn line(&self, location: &ProblemLocation) -> Option<u64> {
         let lines = match location.kind.as_str() {
             "rule" => &self.rules,
             "test" => &self.tests,
-            kind @ ("service" | "subnet") => {
-                let named = if kind == "service" { &self.services } else { &self.subnets };
+            kind @ ("service" | "subnet" | "tag") => {
+                let named = match kind {
+                    "service" => &self.services,
+                    "subnet" => &self.subnets,
+                    _ => &self.tags,
+                };
                 return named
                     .iter()
                     .find(|(name, _)| **name == location.name)

@@ -1,15 +1,20 @@
 //! `cvlanctl policy import`: converts a Tailscale or Headscale policy file into rules.
 
 use crate::Global;
+use crate::api::client::Client;
 use crate::commands::policy::file::{PolicyFile, read_text};
+use crate::commands::policy::output::items;
 use crate::failure::Failure;
+use crate::import::tailscale::users::TenantUser;
 use crate::import::tailscale::{Converted, Rule, Test, convert};
-use crate::output::print::{Format, document, lines, print_message, sanitize};
+use crate::output::print::{Format, document, lines, print_message, sanitize, text};
 use clap::Args;
 use cvlan_core::policy::subnet::Routers;
-use serde::Serialize;
+use cvlan_proto::v1;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use serde_saphyr::{FlowMap, FlowSeq};
+use std::collections::BTreeSet;
 
 /// A selector that matches no machine.
 pub const NO_MACHINE: &str = "0.0.0.0/32";
@@ -21,15 +26,22 @@ const EXIT_NOTE: &str = "the destination * becomes any, but exit nodes forward n
 #[derive(Args)]
 #[command(after_help = "\
 Reads HuJSON and prints a file for `policy apply`. The import never widens access: rules that \
-would are disabled, and the report on stderr gives the reason. Users and node addresses become \
-groups, to which you add their nodes. Other addresses become subnets.
+would are disabled, and the report on stderr gives the reason. Node addresses become groups, to \
+which you add the nodes. Other addresses become subnets.
+
+With --users, ann@example.com becomes the user with that external name, or else the user ann, \
+which --yes refuses. \
+Without it, users become empty groups, and the import needs no controller.
 
 Examples:
   cvlanctl policy import acl.hujson > policy.yaml
-  cvlanctl policy import acl.hujson --apply")]
+  cvlanctl policy import acl.hujson --users --apply")]
 pub struct Import {
     /// Path of the file; - reads standard input
     file: String,
+    /// Convert users, their groups, autogroup:self and tagOwners, for the users that the tenant has now
+    #[arg(long)]
+    pub users: bool,
     /// Create the groups and apply the rules, after a preview and confirmation
     #[arg(long)]
     pub apply: bool,
@@ -38,11 +50,57 @@ pub struct Import {
     pub yes: bool,
 }
 
+/// All users of the tenant.
+pub async fn list_users(
+    client: &mut Client,
+    tenant_path: &str,
+) -> Result<Vec<TenantUser>, Failure> {
+    let users = client.list(&format!("{tenant_path}/users"), usize::MAX).await?;
+    let users = users.iter().map(TenantUser::deserialize).collect::<Result<_, _>>();
+    users.map_err(|error| Failure::new("answer_broken", format!("cannot read the users: {error}")))
+}
+
 impl Import {
+    /// With `--yes` no administrator reads the report, and a namesake would get another user's access.
+    pub fn check_guesses(&self, converted: &Converted) -> Result<(), Failure> {
+        let Some(login) = converted.guessed_users.first().filter(|_| self.yes) else {
+            return Ok(());
+        };
+        Err(Failure::usage(sanitize(&format!("{login} matches a user by name alone")))
+            .hint("check the report, then omit --yes, or omit --apply and apply the printed file"))
+    }
+
+    /// Compares an existing group with its `users` in the file. The import does not change the group.
+    pub async fn check_members(
+        &self,
+        client: &mut Client,
+        (groups_path, name): (&str, &str),
+        users: &BTreeSet<String>,
+    ) -> Result<(), Failure> {
+        let members = client.get(&format!("{groups_path}/{name}/members")).await?;
+        let members = items(&members, "items");
+        let members = members.iter().filter(|member| text(member, "kind") == "user");
+        let current: BTreeSet<String> = members.map(|member| text(member, "name")).collect();
+        let command = |verb: &str, users: Vec<&String>| {
+            (!users.is_empty()).then(|| members_command(verb, name, users))
+        };
+        if let Some(remove) = command("remove", current.difference(users).collect()) {
+            let fault = format!("group {name} has users that the file does not list");
+            if self.yes {
+                return Err(Failure::usage(fault).hint(format!("omit --yes, or run `{remove}`")));
+            }
+            print_message(&format!("warning: {fault}; to remove them: {remove}"));
+        }
+        if let Some(add) = command("add", users.difference(&current).collect()) {
+            print_message(&format!("group {name} lacks users of the file; to add them: {add}"));
+        }
+        Ok(())
+    }
+
     /// Converts the file, and reports the differences from the original.
-    pub fn read(&self) -> Result<Converted, Failure> {
+    pub fn read(&self, users: Option<&[TenantUser]>) -> Result<Converted, Failure> {
         let file = &self.file;
-        let mut converted = convert(&read_text(file)?)
+        let mut converted = convert(&read_text(file)?, users)
             .map_err(|error| Failure::usage(format!("{file}: {error}")))?;
         for rule in converted.rules.iter().filter(|rule| rule.limited_by.is_none()) {
             if rule.to.iter().any(|selector| selector == "any") {
@@ -62,8 +120,8 @@ impl Import {
     }
 
     /// Prints the rules for `policy apply`, and the commands that create their groups.
-    pub fn print(&self, global: &Global) -> Result<(), Failure> {
-        let converted = self.read()?;
+    pub fn print(&self, global: &Global, users: Option<&[TenantUser]>) -> Result<(), Failure> {
+        let converted = self.read(users)?;
         match global.output {
             Format::Json => document(global.output, &self.policy(&converted, &[]).body)?,
             Format::Name => {
@@ -79,6 +137,9 @@ impl Import {
             // A shell treats everything in single quotes literally.
             let description = description.replace('\'', r"'\''");
             print_message(&format!("  cvlanctl group create {name} --description '{description}'"));
+            if let Some(users) = converted.members.get(name).filter(|users| !users.is_empty()) {
+                print_message(&format!("  {}", members_command("add", name, users)));
+            }
         }
         Ok(())
     }
@@ -86,10 +147,11 @@ impl Import {
     /// Builds the policy for the controller. `new` lists the groups that do not exist yet and so
     /// have no nodes.
     pub fn policy(&self, converted: &Converted, new: &[&str]) -> PolicyFile {
+        let is_new = |selector: &str| {
+            let mut groups = selector.split('+').filter_map(|term| term.strip_prefix("group:"));
+            groups.any(|group| new.contains(&group))
+        };
         let substitute = |selectors: &[String]| -> Vec<String> {
-            let is_new = |selector: &str| {
-                selector.strip_prefix("group:").is_some_and(|group| new.contains(&group))
-            };
             let substitute = |selector: &String| match is_new(selector) {
                 true => NO_MACHINE.to_owned(),
                 false => selector.clone(),
@@ -110,9 +172,26 @@ impl Import {
         if let Some(body) = file.body.as_object_mut() {
             body.insert("routers".to_owned(), Routers::Separate.as_str().into());
             body.insert("subnets".to_owned(), json!({"items": subnets.collect::<Vec<_>>()}));
+            if let Some(tags) = &converted.tag_owners {
+                let item = |(name, owners): (&String, &Vec<String>)| v1::PolicyTagOwner {
+                    name: name.clone(),
+                    owners: owners.iter().filter(|owner| !is_new(owner)).cloned().collect(),
+                };
+                let section = v1::PolicyTagOwners { items: tags.iter().map(item).collect() };
+                body.insert("tagOwners".to_owned(), json!(section));
+            }
         }
         file
     }
+}
+
+fn members_command<'u>(
+    verb: &str,
+    group: &str,
+    users: impl IntoIterator<Item = &'u String>,
+) -> String {
+    let users: Vec<&str> = users.into_iter().map(String::as_str).collect();
+    format!("cvlanctl group {verb} {group} --user {}", users.join(","))
 }
 
 /// The import for a cluster that has neither named subnets nor `routers: separate`.
@@ -125,9 +204,11 @@ pub fn without_mode(mut file: PolicyFile) -> PolicyFile {
 }
 
 /// Returns true if a cluster rejected an import only for its mode: it is too old, and the import
-/// names no address.
+/// names no address and no user.
 pub fn rejects_only_mode(failure: &Failure, file: &PolicyFile) -> bool {
-    (failure.code == "feature_level" || failure.code == "body_invalid") && !file.names_addresses()
+    (failure.code == "feature_level" || failure.code == "body_invalid")
+        && !file.names_addresses()
+        && file.body.get("tagOwners").is_none()
 }
 
 /// Renders YAML for `policy apply -f`, annotated with the line numbers of the original file.
@@ -140,6 +221,12 @@ fn yaml(file: &str, converted: &Converted) -> Result<Vec<String>, Failure> {
     for (name, subnet) in &converted.subnets {
         let (name, prefixes) = (one_line(name)?, one_line(&FlowSeq(&subnet.prefixes))?);
         all.push(format!("  {name}: {prefixes} # line {}", subnet.line));
+    }
+    if let Some(tags) = &converted.tag_owners {
+        all.push(if tags.is_empty() { "tagOwners: {}" } else { "tagOwners:" }.to_owned());
+        for (tag, owners) in tags {
+            all.push(format!("  {}: {}", one_line(tag)?, one_line(&FlowSeq(owners))?));
+        }
     }
     let all_disabled = converted.rules.iter().all(|rule| rule.limited_by.is_some());
     all.push(if all_disabled { "rules: []" } else { "rules:" }.to_owned());
@@ -171,7 +258,7 @@ mod tests {
 
     #[test]
     fn only_an_import_without_addresses_falls_back_for_an_older_cluster() {
-        let import = Import { file: String::new(), apply: true, yes: true };
+        let import = Import { file: String::new(), users: false, apply: true, yes: true };
         for (to, code, falls_back) in [
             ("tag:db", "feature_level", true),
             ("*", "body_invalid", true),
@@ -180,7 +267,7 @@ mod tests {
         ] {
             let acls =
                 json!({"acls": [{"action": "accept", "src": ["*"], "dst": [format!("{to}:22")]}]});
-            let file = import.policy(&convert(&acls.to_string()).unwrap(), &[]);
+            let file = import.policy(&convert(&acls.to_string(), None).unwrap(), &[]);
             let failure = Failure::new(code, String::new());
             assert_eq!(rejects_only_mode(&failure, &file), falls_back, "{to} {code}");
             assert_eq!(without_mode(file).needs_subnets(), to.contains('.'));

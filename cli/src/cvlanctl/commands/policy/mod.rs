@@ -14,9 +14,12 @@ use crate::api::client::{Client, LIST_MAX};
 use crate::api::rollback_timer::several_writes;
 use crate::commands::policy::deleted_names::annotate;
 use crate::commands::policy::file::{PolicyFile, names_external};
-use crate::commands::policy::import::{Import, NO_MACHINE, rejects_only_mode, without_mode};
+use crate::commands::policy::import::{
+    Import, NO_MACHINE, list_users, rejects_only_mode, without_mode,
+};
 use crate::commands::policy::output::{
-    RULE, SUBNET, advise_on_routers, items, print_policy, subnets, warn, warnings,
+    RULE, SUBNET, TAG_OWNERS, advise_on_routers, items, print_policy, subnets, tag_owners, warn,
+    warnings,
 };
 use crate::commands::policy::query::{check, explain, preview, print_preview, who};
 use crate::commands::policy::request::{
@@ -29,6 +32,7 @@ use crate::failure::Failure;
 use crate::output::print::{Format, Names, document, lines, print_message, text};
 use crate::output::prompt::confirm;
 use clap::{Args, Subcommand};
+use cvlan_core::group::REQUEST_MEMBERS_MAX;
 use cvlan_core::name::plural;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -87,11 +91,12 @@ Examples:
     /// Replace the policy with the contents of a file
     #[command(after_help = "\
 A file with `revision`, as `policy show -o yaml` prints it, is rejected if the policy has changed \
-since. A file without `subnets` or `routers` leaves them unchanged. Expired rules are skipped.
+since. A file without `subnets`, `routers` or `tagOwners` leaves them unchanged. Expired rules are skipped.
 
 Example file:
   routers: separate
   subnets: {printer: 192.168.1.77}
+  tagOwners: {db: [group:dba, user:ann]}
   rules:
   - {name: print, allow: tcp/631, from: group:dev, to: subnet:printer}
   - {name: browse, allow: all, from: group:staff, to: internet}")]
@@ -275,8 +280,9 @@ impl Verb {
         // This needs no controller.
         if let Self::Import(import) = &self
             && !import.apply
+            && !import.users
         {
-            return import.print(global);
+            return import.print(global, None);
         }
         let mut client = Client::open(global)?;
         let tenant_path = client.tenant_path(global).await?;
@@ -408,13 +414,16 @@ async fn show(client: &mut Client, global: &Global, path: &str) -> Result<Vec<Va
     let policy = client.get(path).await?;
     print_policy(global, &policy)?;
     if matches!(global.output, Format::Table | Format::Wide) {
-        let rules = annotate(client, path, items(&policy, "rules")).await;
+        let mut rules =
+            annotate(client, path, [tag_owners(&policy), items(&policy, "rules")].concat()).await;
+        let tags: Vec<Value> = rules.drain(..tag_owners(&policy).len()).collect();
         RULE.list(global, rules, &Names::default())?;
-        let subnets = subnets(&policy);
-        // With these options a script expects the rows of one table.
-        if !subnets.is_empty() && global.columns.is_empty() && !global.no_headers {
-            lines([String::new()])?;
-            SUBNET.list(global, subnets, &Names::default())?;
+        for (table, rows) in [(&SUBNET, subnets(&policy)), (&TAG_OWNERS, tags)] {
+            // With these options a script expects the rows of one table.
+            if !rows.is_empty() && global.columns.is_empty() && !global.no_headers {
+                lines([String::new()])?;
+                table.list(global, rows, &Names::default())?;
+            }
         }
         let routers = text(&policy, "routers");
         if !routers.is_empty() {
@@ -466,7 +475,15 @@ async fn import(
     import: &Import,
 ) -> Result<Vec<Value>, Failure> {
     let (path, groups) = (format!("{tenant_path}/policy"), format!("{tenant_path}/groups"));
-    let converted = import.read()?;
+    let users = match import.users {
+        true => Some(list_users(client, tenant_path).await?),
+        false => None,
+    };
+    if !import.apply {
+        return import.print(global, users.as_deref()).map(|()| Vec::new());
+    }
+    let converted = import.read(users.as_deref())?;
+    import.check_guesses(&converted)?;
     let listed = client.list(&groups, LIST_MAX).await?;
     let listed = listed.iter().map(|group| (text(group, "name"), text(group, "description")));
     let listed: BTreeMap<String, String> = listed.collect();
@@ -483,6 +500,9 @@ async fn import(
         print_message(&format!(
             "group {name} already exists; the rules use its nodes for {description}"
         ));
+        if let Some(users) = converted.members.get(name) {
+            import.check_members(client, (&groups, name), users).await?;
+        }
     }
     if global.confirm_within.is_some() && !new.is_empty() {
         return Err(several_writes("this import also creates groups")
@@ -514,6 +534,9 @@ async fn import(
             Format::Json | Format::Yaml => document(global.output, &found)?,
             _ => print_preview(global, &found)?,
         }
+        if new.iter().any(|(name, _)| converted.members.contains_key(*name)) {
+            print_message("the preview omits the access of the users in the new groups");
+        }
         confirm("replace all rules, services and tests of the policy", false)?;
     }
     // The revision given on the command line applies to the policy, not to the groups.
@@ -521,7 +544,17 @@ async fn import(
     for (name, description) in new {
         let group = json!({"name": name, "description": description});
         client.post(&groups, Some(group)).await?;
-        print_message(&format!("created empty group {name}; add the nodes of {description}"));
+        let Some(users) = converted.members.get(name) else {
+            let members = if import.users { "users or nodes" } else { "nodes" };
+            print_message(&format!(
+                "created empty group {name}; add the {members} of {description}"
+            ));
+            continue;
+        };
+        for users in Vec::from_iter(users).chunks(REQUEST_MEMBERS_MAX) {
+            client.patch(&format!("{groups}/{name}"), json!({"addUsers": users})).await?;
+        }
+        print_message(&format!("created group {name} with {}", plural(users.len(), "user")));
     }
     if let Some(revision) = global.if_revision {
         client.expect_revision(revision);

@@ -38,6 +38,15 @@ pub const SUBNET: Noun = Noun {
     ],
 };
 
+/// Table layout of `tagOwners`.
+pub const TAG_OWNERS: Noun = Noun {
+    columns: &[
+        Column { name: "tag", wide: false, value: |i, _| text(i, "name") },
+        Column { name: "owners", wide: false, value: |i, _| text(i, "owners") },
+    ],
+    ..SUBNET
+};
+
 /// Table layout of the rules that decide a connection between two nodes.
 pub const DECIDING_RULE: Noun = Noun {
     columns: &[
@@ -186,6 +195,11 @@ pub fn print_policy(global: &Global, policy: &Value) -> Result<(), Failure> {
 /// The named subnets of a policy.
 pub fn subnets(policy: &Value) -> Vec<Value> {
     items(field(policy, "subnets"), "items")
+}
+
+/// The tags of a policy that have owners.
+pub fn tag_owners(policy: &Value) -> Vec<Value> {
+    items(field(policy, "tagOwners"), "items")
 }
 
 #[cfg(test)]

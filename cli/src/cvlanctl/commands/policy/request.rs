@@ -41,7 +41,7 @@ pub async fn explain_unsupported(client: &mut Client, path: &str, failure: Failu
     match client.post(&format!("{path}/preview"), Some(json!({"routers": ""}))).await {
         Err(probe) if is_unknown_request(&probe) => {
             let detail = format!(
-                "the controller at {} is too old for `subnets`, `routers`, and the selectors subnet: and internet",
+                "the controller at {} is too old for `subnets`, `routers`, `tagOwners`, and the selectors subnet: and internet",
                 client.context.url
             );
             Failure { detail, ..failure }.hint("upgrade all controllers of the cluster")

@@ -5,9 +5,24 @@
 use serde_json::{Map, Value};
 
 /// The order of keys, in the policy and in its items. Other keys follow.
-const KEY_ORDER: [&str; 16] = [
-    "revision", "routers", "services", "subnets", "rules", "tests", "name", "allow", "deny",
-    "from", "except", "to", "toExcept", "ports", "expect", "until",
+const KEY_ORDER: [&str; 17] = [
+    "revision",
+    "routers",
+    "services",
+    "subnets",
+    "tagOwners",
+    "rules",
+    "tests",
+    "name",
+    "allow",
+    "deny",
+    "from",
+    "except",
+    "to",
+    "toExcept",
+    "ports",
+    "expect",
+    "until",
 ];
 /// Findings in a response. They are not part of the policy, and an older cvlanctl rejects a file
 /// that has them.
@@ -23,15 +38,16 @@ pub fn lines(policy: &Value) -> Vec<String> {
         if OMITTED.contains(&key) {
             continue;
         }
-        let subnets = value.get("items").and_then(Value::as_array).filter(|_| key == "subnets");
-        match (subnets, value) {
-            (Some(subnets), _) if subnets.is_empty() => lines.push("subnets: {}".to_owned()),
-            (Some(subnets), _) => {
-                lines.push("subnets:".to_owned());
-                lines.extend(subnets.iter().map(|subnet| {
-                    let [name, prefixes] = ["name", "prefixes"]
-                        .map(|key| subnet.get(key).map(flow).unwrap_or_default());
-                    format!("  {name}: {prefixes}")
+        let list = if key == "subnets" { "prefixes" } else { "owners" };
+        let section = value.get("items").and_then(Value::as_array);
+        match (section.filter(|_| key == "subnets" || key == "tagOwners"), value) {
+            (Some(items), _) if items.is_empty() => lines.push(format!("{key}: {{}}")),
+            (Some(items), _) => {
+                lines.push(format!("{key}:"));
+                lines.extend(items.iter().map(|item| {
+                    let [name, values] =
+                        ["name", list].map(|key| item.get(key).map(flow).unwrap_or_default());
+                    format!("  {name}: {values}")
                 }));
             }
             (None, Value::Array(items)) if !items.is_empty() => {

@@ -1,4 +1,4 @@
-//! The access that outlives a deleted or demoted user, or a deleted API key: lists it, and revokes
+//! The access that outlives a deleted, disabled or demoted user, or a deleted API key: lists it, and revokes
 //! it on request.
 
 pub mod lookup;
@@ -14,7 +14,7 @@ use clap::Args;
 use cvlan_core::name::plural;
 use cvlan_proto::v1::{Consequence, ConsequenceList};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of list-and-revoke rounds. One list has at most 1,000 items of a kind.
 const ROUNDS_MAX: usize = 300;
@@ -85,6 +85,8 @@ pub struct Creator {
     id: String,
     name: String,
     path: String,
+    /// The ids of nodes that lose their peers with their owner, and so need no revocation.
+    cut_off: BTreeSet<String>,
 }
 
 impl Creator {
@@ -92,7 +94,7 @@ impl Creator {
     pub fn new(tenant_path: &str, collection: &str, item: &Value) -> Result<Self, Failure> {
         let (id, name) = (text(item, "id"), text(item, "name"));
         let path = format!("{tenant_path}/{collection}/{}", segment(&id)?);
-        Ok(Self { tenant_path: tenant_path.to_owned(), id, name, path })
+        Ok(Self { tenant_path: tenant_path.to_owned(), id, name, path, cut_off: BTreeSet::new() })
     }
 
     async fn list(&self, client: &mut Client, global: &Global) -> Result<ConsequenceList, Failure> {
@@ -100,14 +102,24 @@ impl Creator {
             Ok(None) => lookup::search(client, global, &self.tenant_path, &self.id).await,
             found => found.map(Option::unwrap_or_default),
         };
-        list.map_err(|f| {
+        let mut list = list.map_err(|f| {
             f.hint(format!("check the users, API keys and tokens that {} created", self.name))
-        })
+        })?;
+        list.items.retain(|item| item.kind != "node" || !self.cut_off.contains(&item.id));
+        Ok(list)
+    }
+
+    /// Omits the user's own nodes from later lists. `--cascade` still disables them, so that they
+    /// stay off when the user is enabled again.
+    fn omit_own_nodes(&mut self, list: Option<&ConsequenceList>, revoke: Revoke) {
+        let items = list.iter().flat_map(|list| &list.items);
+        let own = items.filter(|item| item.effect == "cut_off" && !revoke.cascade);
+        self.cut_off = own.map(|item| item.id.clone()).collect();
     }
 
     /// Confirms `question`, deletes the creator, prints `done`, and handles what it created.
     pub async fn delete(
-        &self,
+        mut self,
         client: &mut Client,
         global: &Global,
         (question, done): (&str, &str),
@@ -121,6 +133,7 @@ impl Creator {
         // last.
         let before = self.list(client, global).await.ok();
         let is_caller = before.as_ref().is_some_and(|list| list.is_caller);
+        self.omit_own_nodes(before.as_ref(), revoke);
         Consequences(ConsequenceList { omitted: 0, ..before.clone().unwrap_or_default() }).warn();
         let revoke = if revoke.cascade && !yes {
             self.confirm_cascade(question, before.as_ref(), Scope::All, revoke)?
@@ -135,6 +148,41 @@ impl Creator {
         }
         client.delete(&self.path).await?;
         print_message(done);
+        if revokes_first {
+            return Ok(());
+        }
+        self.review_and_revoke(client, global, Scope::All, (revoke, !yes)).await
+    }
+
+    /// Disables the user, prints the result, and handles what the user created.
+    pub async fn disable(
+        mut self,
+        client: &mut Client,
+        global: &Global,
+        print: impl FnOnce(&Value) -> Result<(), Failure>,
+        (revoke, yes): (Revoke, bool),
+    ) -> Result<(), Failure> {
+        if client.confirm_within.is_some() {
+            return Err(
+                Failure::usage("a rollback never enables a user").hint("omit --confirm-within")
+            );
+        }
+        let question = format!("disable user {}", self.name);
+        let revoke =
+            self.confirm_demotion(client, global, (&question, Scope::All), (revoke, yes)).await?;
+        let before = self.list(client, global).await.ok();
+        self.omit_own_nodes(before.as_ref(), revoke);
+        let mut before = before.unwrap_or_default();
+        // A disabled caller can revoke nothing.
+        let revokes_first = before.is_caller && global.if_revision.is_none();
+        if revokes_first {
+            self.review_and_revoke(client, global, Scope::All, (revoke, !yes)).await?;
+        }
+        let user = client.patch(&self.path, json!({"disabled": true})).await?;
+        print(&user)?;
+        // The other consequences are those of a deletion.
+        before.items.retain(|item| item.effect == "cut_off");
+        Consequences(ConsequenceList { items: before.items, ..Default::default() }).warn();
         if revokes_first {
             return Ok(());
         }
@@ -343,8 +391,10 @@ impl Creator {
 
 fn select<'l>(list: &'l ConsequenceList, scope: Scope, tiers: &[Tier]) -> Vec<&'l Consequence> {
     let is_wanted = |item: &&Consequence| {
-        ["outlives", "key_set", "password_set", "role_set"].contains(&item.effect.as_str())
-            && (scope == Scope::All || ["api_key", "user"].contains(&item.kind.as_str()))
+        ["outlives", "key_set", "password_set", "role_set", "identity_set"]
+            .contains(&item.effect.as_str())
+            && (scope == Scope::All
+                || ["api_key", "user", "provider"].contains(&item.kind.as_str()))
             && tiers.contains(&Tier::of(item))
     };
     list.items.iter().filter(is_wanted).collect()
@@ -364,6 +414,8 @@ fn describe(item: &Consequence) -> String {
     match (item.effect.as_str(), kind.as_str()) {
         ("password_set", _) => format!("the password of user {name} ({role}) was set"),
         ("role_set", _) => format!("the role of user {name} was set to {role}"),
+        ("identity_set", "user") => format!("user {name} ({role}) was linked to a provider"),
+        ("identity_set", _) => format!("the settings of provider {name} were changed"),
         ("key_set", _) => format!("the key of device {name} in {cvlan} was replaced"),
         (_, "user") => format!("user {name} ({role})"),
         (_, "api_key") => format!("API key {name} ({role}) until {until}"),
@@ -390,6 +442,7 @@ fn command(item: &Consequence) -> String {
     let arguments = match (item.effect.as_str(), kind.as_str()) {
         ("password_set", _) => format!("user passwd {name}{global}"),
         ("role_set", _) => format!("user role {name} ROLE{global}"),
+        ("identity_set", _) | (_, "provider") => format!("{kind} show {name}{global}"),
         (_, "node") => format!("node disable {name}.{cvlan}"),
         (_, "pending_change") => format!("change confirm {name}"),
         (_, "vrouter") => format!("vrouter remove {name} --yes"),

@@ -117,6 +117,7 @@ entry!(NodeEntry => NodeSettings {
     "tags" tags: List,
     "description" description: String,
     "status" status: String,
+    "owner" owner: String,
     "key" key: String,
     "endpoints" endpoints: List,
     "throughGateway" through_gateway: bool,
@@ -144,6 +145,7 @@ entry!(SiteEntry => SiteSettings {
 
 entry!(UserEntry => UserSettings {
     "role" role: String,
+    "subject" subject: String,
 });
 
 #[derive(Default, Deserialize)]

@@ -14,6 +14,7 @@ pub const NOUN: Noun = Noun {
         Column { name: "os", wide: true, value: |i, _| text(i, "os") },
         Column { name: "agent", wide: true, value: |i, _| text(i, "agentVersion") },
         Column { name: "token", wide: true, value: |i, _| text(i, "tokenId") },
+        Column { name: "trust", wide: true, value: |i, _| text(i, "trust") },
         Column { name: "member", wide: true, value: |i, _| text(i, "memberId") },
         Column { name: "code", wide: true, value: |i, _| text(i, "code") },
         Column { name: "why", wide: false, value: |i, _| text(i, "detail") },

@@ -2,9 +2,10 @@
 //! original.
 //!
 //! ```text
-//!  acls, grants ─► rules        users, roles, addresses of nodes ─► groups
-//!  tests        ─► tests        other addresses                  ─► subnets
-//!                               everything else                  ─► the report
+//!  acls, grants ─► rules         users                             ─► the tenant's users, or else groups
+//!  tests        ─► tests         groups, roles, addresses of nodes ─► groups
+//!  tagOwners    ─► tagOwners     other addresses                   ─► subnets
+//!                                everything else                   ─► the report
 //! ```
 //! The result requires `routers: separate`: in Tailscale, a rule for a subnet router does not grant
 //! access to its subnets.
@@ -12,10 +13,12 @@
 pub mod addresses;
 pub mod sections;
 pub mod selectors;
+pub mod users;
 
 use crate::import::hujson::SpannedValue;
 use crate::import::tailscale::sections::{DEFAULT_POSTURE, entries, reason};
-use crate::import::tailscale::selectors::{NAMED_SECTIONS, Selectors, Side, Subnet};
+use crate::import::tailscale::selectors::{NAMED_SECTIONS, SELF, Selectors, Side, Subnet};
+use crate::import::tailscale::users::{PERSONAL, TenantUser};
 use cvlan_core::policy::draft::LIST_MAX;
 use cvlan_core::policy::port::Ports;
 use serde::Serialize;
@@ -70,16 +73,27 @@ pub struct Converted {
     /// Groups referenced by the rules and tests, with the users or addresses that each represents
     /// in the file.
     pub groups: BTreeMap<String, String>,
+    /// The users of each group that the file defines.
+    pub members: BTreeMap<String, BTreeSet<String>>,
+    /// The addresses that matched a user only by their local part.
+    pub guessed_users: BTreeSet<String>,
+    /// By tag; `None` if users are not converted.
+    pub tag_owners: Option<BTreeMap<String, Vec<String>>>,
     /// Subnets referenced by the rules and tests.
     pub subnets: BTreeMap<String, Subnet>,
     /// Differences from the original policy, as line number and message.
     pub notes: BTreeSet<(u64, String)>,
 }
 
-/// Converts the text of a policy file. Errors include the position.
-pub fn convert(text: &str) -> Result<Converted, String> {
+/// Converts the text of a policy file. Errors include the position. Without `users`, each user becomes a group.
+pub fn convert(text: &str, users: Option<&[TenantUser]>) -> Result<Converted, String> {
     let root = SpannedValue::read(text)?;
-    Converter { root: &root, selectors: Selectors::new(&root)?, output: Converted::default() }.all()
+    Converter {
+        root: &root,
+        selectors: Selectors::new(&root, users)?,
+        output: Converted::default(),
+    }
+    .all()
 }
 
 /// A destination and its converted ports.
@@ -106,11 +120,16 @@ impl<'p> Converter<'p> {
         for test in self.items("tests")? {
             self.test(test)?;
         }
+        self.output.tag_owners = self.selectors.tag_owners()?;
         self.selectors.note_unused()?;
         self.other_sections()?;
-        let Selectors { groups, subnets, notes, .. } = self.selectors;
+        let Selectors { groups, members, subnets, notes, users, .. } = self.selectors;
+        if let Some(users) = users {
+            users.conflict.map_or(Ok(()), Err)?;
+            self.output.guessed_users = users.guessed;
+        }
         self.output.notes.extend(notes);
-        Ok(Converted { groups, subnets, ..self.output })
+        Ok(Converted { groups, members, subnets, ..self.output })
     }
 
     /// Returns the entries of a section. A null section counts as absent.
@@ -124,6 +143,9 @@ impl<'p> Converter<'p> {
         let is =
             |name: &str, known: &[&str]| known.iter().any(|one| name.eq_ignore_ascii_case(one));
         for (name, section) in self.root.fields()? {
+            if self.output.tag_owners.is_some() && is(name, &["tagowners"]) {
+                continue;
+            }
             if is(name, &["acls", "grants"]) {
                 // Null is ambiguous: it could mean allow all or deny all.
                 if !has_rules {
@@ -297,19 +319,23 @@ impl<'p> Converter<'p> {
         for part in src.list()? {
             from.extend(self.selectors.convert(part, part.text()?, Side::Source));
         }
-        let mut allowed: Vec<(Vec<String>, Vec<String>)> = Vec::new();
+        let personal: Vec<String> = from.iter().filter_map(|it| personal_part(it)).collect();
+        // The sources, the ports and the destinations of each rule.
+        let mut allowed: Vec<(&[String], Vec<String>, Vec<String>)> = Vec::new();
         for Target { part, selector, ports } in targets {
             let to = self.selectors.convert(part, &selector, Side::Destination);
-            if to.is_empty() || ports.is_empty() {
+            let from = if selector == SELF { personal.as_slice() } else { from.as_slice() };
+            if from.is_empty() || to.is_empty() || ports.is_empty() {
                 continue;
             }
-            match allowed.iter_mut().find(|(known, _)| *known == ports) {
-                Some((_, all)) => all.extend(to),
-                None => allowed.push((ports, to)),
+            match allowed.iter_mut().find(|(sources, known, _)| *sources == from && *known == ports)
+            {
+                Some((_, _, all)) => all.extend(to),
+                None => allowed.push((from, ports, to)),
             }
         }
         let limited_by = self.restricting_field(item.fields()?, converted);
-        if from.is_empty() || allowed.is_empty() {
+        if allowed.is_empty() {
             self.note(
                 item,
                 format!(
@@ -320,11 +346,11 @@ impl<'p> Converter<'p> {
             let why = "has no equivalent, and without it the rule would allow more";
             self.note(item, format!("rule {name} is disabled: {field} {why}"));
         }
-        let port_lists = allowed
-            .iter()
-            .flat_map(|(ports, to)| ports.chunks(LIST_MAX).map(move |ports| (ports, to)));
-        let all = port_lists.flat_map(|(ports, to)| {
-            list_pairs(&from, to).map(move |(from, to)| (ports.to_vec(), from, to))
+        let port_lists = allowed.iter().flat_map(|(from, ports, to)| {
+            ports.chunks(LIST_MAX).map(move |ports| (*from, ports, to))
+        });
+        let all = port_lists.flat_map(|(from, ports, to)| {
+            list_pairs(from, to).map(move |(from, to)| (ports.to_vec(), from, to))
         });
         let rules = all.zip(1..).map(|((allow, from, to), number)| Rule {
             name: if number == 1 { name.to_owned() } else { format!("{name}-{number}") },
@@ -336,6 +362,15 @@ impl<'p> Converter<'p> {
         });
         self.output.rules.extend(rules);
         Ok(())
+    }
+}
+
+/// The machines of a source that have a user's identity in Tailscale; `None` if it has no such machines.
+fn personal_part(selector: &str) -> Option<String> {
+    match selector {
+        "any" => Some(PERSONAL.to_owned()),
+        _ if selector.ends_with(PERSONAL) => Some(selector.to_owned()),
+        _ => selector.starts_with("group:").then(|| format!("{selector}+{PERSONAL}")),
     }
 }
 
@@ -386,6 +421,10 @@ fn convert_ports(protocol: &str, numbers: &str) -> Result<Option<Vec<String>>, S
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn convert(text: &str) -> Result<Converted, String> {
+        super::convert(text, None)
+    }
 
     fn line(from: &[String], ports: &[String], to: &[String]) -> String {
         format!("{} > {} {}", from.join(","), to.join(","), ports.join(","))
@@ -504,15 +543,12 @@ mod tests {
                 &[&off],
                 "disabled: later has no",
             ),
-            (
-                "{\"grants\": [{\"src\": [\"*\"], \"dst\": [\"autogroup:self\"], \"ip\": [\"1\"]}]}",
-                &["grant-1: any > same-user tcp/1,udp/1"],
-                "matches nothing as long as machines have no owners",
-            ),
         ] {
             check(text, expected, note);
         }
-        for (selector, ip) in [("autogroup:shared", "*"), ("svc:web", "*"), ("tag:a", "icmp:*")] {
+        for (selector, ip) in
+            [("autogroup:shared", "*"), (SELF, "*"), ("svc:web", "*"), ("tag:a", "icmp:*")]
+        {
             let grant = format!("{{\"src\": [\"*\"], \"dst\": [{selector:?}], \"ip\": [{ip:?}]}}");
             let output = convert(&format!("{{\"grants\": [{grant}]}}")).unwrap();
             let notes: String = output.notes.iter().map(|(_, note)| note.as_str()).collect();
@@ -520,6 +556,70 @@ mod tests {
             let is_reported = notes.contains("has no equivalent: ") && notes.contains("is skipped");
             assert!(is_reported, "{selector}: {notes}");
         }
+    }
+
+    /// ann is linked to ann@example.com, bob is local, and eve is linked to an address of another domain.
+    fn convert_users(text: &str) -> Result<Converted, String> {
+        let user = |(name, external_name): (&str, &str)| TenantUser {
+            name: name.into(),
+            identity: users::Identity { external_name: external_name.into() },
+        };
+        let users =
+            [("ann-2", "Ann@example.com"), ("ann", ""), ("bob", ""), ("eve", "eve@other.example")];
+        super::convert(text, Some(&users.map(user)))
+    }
+
+    #[test]
+    fn users_match_only_their_untagged_machines() {
+        let text = r#"{
+            "groups": {"group:dba": ["ann@example.com", "bob@example.com", "eve@example.com"]},
+            "tagOwners": {"tag:db": ["group:dba", "ann@example.com", "tag:ci"], "tag:ci": [], "tag:x": null, "tag:lab": ["autogroup:member"]},
+            "grants": [
+                {"src": ["ann@example.com", "eve@example.com", "group:dba"], "dst": ["tag:db"], "ip": ["tcp:1"]},
+                {"src": ["*", "tag:ci"], "dst": ["autogroup:self", "tag:db"], "ip": ["tcp:2"]},
+                {"src": ["autogroup:member"], "dst": ["autogroup:self", "autogroup:admin"], "ip": ["tcp:3"]},
+                {"src": ["tag:ci"], "dst": ["autogroup:self"], "ip": ["tcp:4"]},
+            ]}"#;
+        let output = convert_users(text).unwrap();
+        let rules = [
+            "grant-1: user:ann-2+is:personal,group:dba+is:personal > tag:db tcp/1",
+            "grant-2: is:personal > same-user+is:personal tcp/2",
+            "grant-2-2: any,tag:ci > tag:db tcp/2",
+            "grant-3: is:personal > same-user+is:personal,group:autogroup-admin+is:personal tcp/3",
+        ];
+        assert_eq!(render(&output), rules);
+        assert_eq!(serde_json::json!(output.members), serde_json::json!({"dba": ["ann-2", "bob"]}));
+        assert_eq!(Vec::from_iter(&output.guessed_users), ["bob@example.com"]);
+        let tags = serde_json::json!({"db": ["group:dba", "user:ann-2"], "lab": ["any"]});
+        assert_eq!(serde_json::json!(output.tag_owners), tags);
+        let notes: Vec<_> =
+            output.notes.iter().map(|(line, note)| format!("{line} {note}")).collect();
+        let expected = [
+            "2 bob@example.com becomes user bob",
+            "2 eve@example.com is skipped",
+            "3 tag:ci is skipped as an owner",
+            "5 eve@example.com is skipped",
+            "8 rule grant-4 is skipped",
+        ];
+        assert_eq!(notes.len(), expected.len(), "{notes:?}");
+        assert!(
+            notes.iter().zip(expected).all(|(note, start)| note.starts_with(start)),
+            "{notes:?}"
+        );
+    }
+
+    #[test]
+    fn a_headscale_user_name_is_not_a_guess() {
+        let output =
+            convert_users(r#"{"acls": [{"src": ["Bob@"], "dst": ["tag:a:22"]}]}"#).unwrap();
+        assert_eq!(output.rules[0].from, ["user:bob+is:personal"]);
+        assert!(output.guessed_users.is_empty() && output.notes.is_empty(), "{output:?}");
+    }
+
+    #[test]
+    fn two_addresses_never_become_one_user() {
+        let text = r#"{"acls": [{"src": ["bob@a.example"], "dst": ["bob@b.example:22"]}]}"#;
+        assert!(convert_users(text).unwrap_err().contains("both match user bob"));
     }
 
     #[test]

@@ -22,7 +22,7 @@ const SECTIONS: [(&str, &str); 12] = [
     ("randomizeclientport", CLIENT_SETTING),
     ("derpmap", "the controllers act as relays"),
     ("autoapprovers", "an administrator adds each route with `cvlanctl route add`"),
-    ("tagowners", "any user with the role member may assign any tag to any machine"),
+    ("tagowners", "it names users, so import it with --users"),
 ];
 
 /// Returns why a section has no equivalent, or `None` if Tailscale has no such section.
@@ -67,8 +67,8 @@ mod tests {
         let wanted = [
             (2, "item 1 of ssh has no equivalent: CVLAN has no SSH server"),
             (3, "item 2 of ssh has no equivalent: CVLAN has no SSH server"),
-            (4, "tag:ci in tagOwners has no equivalent: any user"),
-            (4, "tag:db in tagOwners has no equivalent: any user"),
+            (4, "tag:ci in tagOwners has no equivalent: it names users"),
+            (4, "tag:db in tagOwners has no equivalent: it names users"),
             (5, "disableIPv4 has no equivalent: it is a Tailscale client setting"),
         ];
         assert_eq!(all.len(), wanted.len(), "{all:?}");

@@ -5,6 +5,7 @@
 
 use crate::import::hujson::SpannedValue;
 use crate::import::tailscale::addresses::{Addresses, GLOBAL, INTERNET, Resolver};
+use crate::import::tailscale::users::{PERSONAL, TenantUser, Users};
 use cvlan_core::name::{DESCRIPTION_MAX, NAME_MAX, name_check, sanitize_text};
 use cvlan_core::policy::subnet::PREFIXES_MAX;
 use ipnet::IpNet;
@@ -17,6 +18,10 @@ const NO_EQUIVALENT: [(&str, &str); 2] = [
     ("autogroup:shared", "tenants cannot share machines"),
     ("svc:", "list the machines that provide the service"),
 ];
+/// The devices of the user who initiates the connection.
+pub const SELF: &str = "autogroup:self";
+/// All users. The second is the older spelling.
+const MEMBERS: [&str; 2] = ["autogroup:member", "autogroup:members"];
 /// Leaves space for a numeric suffix.
 const PLAIN_NAME_MAX: usize = NAME_MAX - 6;
 /// The subnet that limits `internet` to Tailscale's meaning. Alone, `internet` also matches IPv6 addresses outside 2000::/3.
@@ -75,16 +80,31 @@ pub struct Selectors<'p> {
     subnet_names: Names,
     /// The description of each group: the users or addresses that it represents.
     pub groups: BTreeMap<String, String>,
+    /// The users of each group that the file defines.
+    pub members: BTreeMap<String, BTreeSet<String>>,
+    /// `None` if users become groups of nodes.
+    pub users: Option<Users<'p>>,
     pub subnets: BTreeMap<String, Subnet>,
     /// Lines of the report, each with its line in the file.
     pub notes: BTreeSet<(u64, String)>,
 }
 
 impl<'p> Selectors<'p> {
-    pub fn new(root: &'p SpannedValue) -> Result<Self, String> {
+    pub fn new(root: &'p SpannedValue, users: Option<&'p [TenantUser]>) -> Result<Self, String> {
         let resolver = Resolver::new(section(root, "hosts")?, section(root, "ipsets")?);
-        let (group_names, subnet_names, groups, subnets, notes) = Default::default();
-        let mut new = Self { root, resolver, group_names, subnet_names, groups, subnets, notes };
+        let (group_names, subnet_names, groups, members, subnets, notes) = Default::default();
+        let users = users.map(Users::new);
+        let mut new = Self {
+            root,
+            resolver,
+            group_names,
+            subnet_names,
+            groups,
+            members,
+            users,
+            subnets,
+            notes,
+        };
         // Reserve the names of the file's own groups first, so that generated groups cannot take
         // them.
         for (group, _) in section(root, "groups")? {
@@ -103,15 +123,24 @@ impl<'p> Selectors<'p> {
         match word {
             // As a source, `*` is every node and every approved subnet. No other source reaches a CVLAN.
             "*" | "autogroup:danger-all" => vec!["any".to_owned()],
-            "autogroup:self" => {
-                let why =
-                    "becomes same-user, which matches nothing as long as machines have no owners";
-                self.note(part, format!("{word} {why}"));
-                vec!["same-user".to_owned()]
+            SELF if self.users.is_some() && side == Side::Destination => {
+                vec![format!("same-user+{PERSONAL}")]
+            }
+            SELF => {
+                let why = "it is converted only as a destination, and with --users";
+                self.note(part, format!("{word} has no equivalent: {why}"));
+                Vec::new()
             }
             INTERNET => self.internet(part, side).into_iter().collect(),
             tag if tag.strip_prefix("tag:").is_some_and(is_tag) => vec![tag.to_owned()],
             _ => match self.resolver.resolve(word) {
+                None if self.users.is_some() && names_users(word) => {
+                    let personal = |owner: String| match owner.as_str() {
+                        "any" => PERSONAL.to_owned(),
+                        _ => format!("{owner}+{PERSONAL}"),
+                    };
+                    self.owner(part, word).map(personal).into_iter().collect()
+                }
                 None => vec![self.group(word)],
                 Some(Ok(addresses)) => self.addresses(part, word, side, &addresses),
                 Some(Err(why)) => {
@@ -120,6 +149,62 @@ impl<'p> Selectors<'p> {
                 }
             },
         }
+    }
+
+    /// Converts the section `tagOwners`; `None` if users are not converted.
+    pub fn tag_owners(&mut self) -> Result<Option<BTreeMap<String, Vec<String>>>, String> {
+        if self.users.is_none() {
+            return Ok(None);
+        }
+        let mut all = BTreeMap::new();
+        for (word, list) in section(self.root, "tagOwners")? {
+            let Some(tag) = word.strip_prefix("tag:").filter(|tag| name_check("tag", tag).is_ok())
+            else {
+                self.note(list, format!("{word} in tagOwners is skipped: it is not a valid tag"));
+                continue;
+            };
+            let mut owners = Vec::new();
+            // Tailscale's API writes a tag without owners as null.
+            for part in if list.is_empty() { &[] } else { list.list()? } {
+                match part.text()? {
+                    owner if names_users(owner) => owners.extend(self.owner(part, owner)),
+                    owner => self
+                        .note(part, format!("{owner} is skipped as an owner: only users own tags")),
+                }
+            }
+            if !owners.is_empty() {
+                all.insert(tag.to_owned(), owners);
+            }
+        }
+        Ok(Some(all))
+    }
+
+    /// Converts a word that [`names_users`] to a user, a group of users, or `any` for all users.
+    fn owner(&mut self, part: &SpannedValue, word: &str) -> Option<String> {
+        if MEMBERS.contains(&word) {
+            return Some("any".to_owned());
+        }
+        if !word.starts_with("group:") && !word.starts_with("autogroup:") {
+            return self.user(part, word).map(|name| format!("user:{name}"));
+        }
+        let name = self.group_name(word);
+        let mut groups = section(self.root, "groups").unwrap_or_default().iter();
+        // Roles and synced groups are not defined in the file.
+        if !self.members.contains_key(&name)
+            && let Some((_, list)) = groups.find(|(group, _)| group == word)
+        {
+            let logins = list.list().unwrap_or_default();
+            let users = logins.iter().filter_map(|part| self.user(part, part.text().ok()?));
+            let users = users.collect();
+            self.members.insert(name, users);
+        }
+        Some(self.group(word))
+    }
+
+    fn user(&mut self, part: &SpannedValue, login: &str) -> Option<String> {
+        let (name, note) = self.users.as_mut()?.find(login);
+        self.notes.extend(note.map(|note| (part.position.line, note)));
+        name.map(str::to_owned)
     }
 
     /// Reports the groups, hosts and IP sets that no rule and no test uses.
@@ -233,6 +318,15 @@ impl<'p> Selectors<'p> {
             self.groups.insert(name.clone(), description);
         }
         format!("group:{name}")
+    }
+}
+
+/// Returns true for a login name, a group or a role.
+fn names_users(word: &str) -> bool {
+    match word.split_once(':') {
+        None => word.contains('@'),
+        Some(("autogroup", role)) => !["tagged", "self", "internet", "shared"].contains(&role),
+        Some((kind, _)) => kind == "group",
     }
 }
 

@@ -8,6 +8,7 @@ use crate::http::headers::{BASE, FORWARDED};
 use crate::http::server::Client;
 use crate::security::auth::Session;
 use crate::service::list::{ListRequest, Params};
+use crate::service::node::own::SelfService;
 use crate::service::read_time::ReadTime;
 use crate::service::{App, Caller};
 use axum::extract::RawPathParams;
@@ -113,6 +114,11 @@ impl Call {
     /// The tenant in the path.
     pub fn tenant(&self) -> Result<&TenantState, Problem> {
         Ok(self.tenant.as_deref().ok_or_else(tenant_unknown)?)
+    }
+
+    /// The caller's own nodes. Fails unless the caller is a user of a tenant.
+    pub fn self_service(&self) -> Result<SelfService<'_>, Problem> {
+        SelfService::of(&self.app, &self.head, self.caller()?)
     }
 
     /// Returns the value of a path placeholder.

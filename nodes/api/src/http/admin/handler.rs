@@ -6,6 +6,7 @@ use crate::http::admin::RESPONSE_BYTES;
 use crate::http::admin::at::{self, Moment, at_unsupported};
 use crate::http::admin::call::{Call, PathParams};
 use crate::http::admin::confirm_within::{read_timer, with_timer_headers};
+use crate::http::admin::login;
 use crate::http::admin::replay::{self, read_key};
 use crate::http::admin::request::{
     Credential, credential, parse_query, read_freshness, read_reason, requests_freshness,
@@ -21,9 +22,10 @@ use crate::http::forward::{Forward, validate_via_voter};
 use crate::http::headers::{FORWARDED, IDEMPOTENCY_KEY};
 use crate::http::negotiation::{Condition, etag_of, precondition_failed};
 use crate::http::server::Client;
-use crate::security::auth::{PresentedCredential, Session, session_ended};
+use crate::security::auth::{PresentedCredential, Principal, Session, session_ended};
+use crate::service::list::Params;
 use crate::service::read_time::ReadTime;
-use crate::service::{App, Caller};
+use crate::service::{App, Caller, totp};
 use axum::body::{Body, HttpBody as _, to_bytes};
 use axum::response::Response;
 use bytes::Bytes;
@@ -101,6 +103,33 @@ impl RoutedRequest<'_> {
         self.execute(granted, body).await
     }
 
+    /// Handles a step of a login that a browser navigates to. It needs the cluster key.
+    pub async fn handle_login_page(mut self, body: Body) -> Result<Response, Problem> {
+        // HTTP/2 has the host in the URI.
+        if let Some(host) = self.head.uri.authority().and_then(|host| host.as_str().parse().ok()) {
+            self.head.headers.insert(header::HOST, host);
+        }
+        let (app, headers) = (self.app, self.head.headers.clone());
+        let result = async move {
+            if app.is_keyed_voter() {
+                return self.handle(body).await;
+            }
+            let forward = Forward {
+                is_agent_listener: false,
+                method: &self.head.method,
+                uri: &self.head.uri,
+                headers: &self.head.headers,
+                body: self.body(body).await?.to_vec(),
+                client: self.client,
+                request_id: self.request_id,
+                // A provider's code works only once.
+                idempotent: !self.route.is_login_callback(),
+            };
+            forward.send(app, false).await
+        };
+        result.await.or_else(|problem| login::error_page(&headers, problem))
+    }
+
     fn query(&self) -> &str {
         self.head.uri.query().unwrap_or_default()
     }
@@ -127,6 +156,10 @@ impl RoutedRequest<'_> {
             Some(claims) => claims,
             None => validate_via_voter(app, self.client, headers, token, self.request_id).await?,
         };
+        // A login on another controller has just created or changed the user.
+        if claims.rev.is_some_and(|revision| revision > app.log.head().seq.0) {
+            app.linearize().await?;
+        }
         Ok(PresentedCredential::Token(claims))
     }
 
@@ -222,9 +255,8 @@ impl RoutedRequest<'_> {
         };
         let idempotency_key = if self.writes() { read_key(headers)? } else { None };
         let present_ms = present_ms(head.time_ms, now_ms());
-        let session = |auth_result: AuthResult| {
-            app.security.auth.session_of(&head.state, &auth_result?, present_ms)
-        };
+        let session =
+            |auth_result: AuthResult| self.session_of(&head.state, &auth_result?, present_ms);
         let (session, tenant) = match self.route.access {
             Access::Public => (None, Ok(None)),
             Access::Session => (Some(session(auth_result)?), Ok(None)),
@@ -254,6 +286,9 @@ impl RoutedRequest<'_> {
                 "at applies only to GET, because the past cannot be changed; to restore earlier settings, use revert",
             ));
         }
+        if self.route.access == Access::Public {
+            return Err(at_unsupported("a public route does not show past moments; omit at"));
+        }
         let credential = auth_result?;
         let (Some(Timeline::Past), Access::Requires(permission, scope)) =
             (self.route.timeline, self.route.access)
@@ -264,7 +299,7 @@ impl RoutedRequest<'_> {
         let app = self.app;
         let present = app.head_at_least(read_freshness(&self.head.headers, self.query())?).await?;
         let present_ms = present_ms(present.time_ms, now_ms());
-        let session = app.security.auth.session_of(&present.state, &credential, present_ms)?;
+        let session = self.session_of(&present.state, &credential, present_ms)?;
         let own = session.tenant();
         // A global role applies to every tenant alike, including those that have been deleted.
         let present_scope = if own.is_nil() { PermissionScope::Cluster } else { scope };
@@ -282,6 +317,22 @@ impl RoutedRequest<'_> {
             idempotency_key: None,
             moment: Some(moment),
         })
+    }
+
+    /// Resolves a credential. A user who lacks a required second factor can only enrol.
+    fn session_of(
+        &self,
+        state: &State,
+        credential: &PresentedCredential,
+        now_ms: u64,
+    ) -> Result<Session, Problem> {
+        let session = self.app.security.auth.session_of(state, credential, now_ms)?;
+        if let Principal::User(user) = &session.principal
+            && !self.route.is_open_before_enrolment()
+        {
+            totp::check_enrolled(state, user)?;
+        }
+        Ok(session)
     }
 
     fn permitted(
@@ -318,7 +369,11 @@ impl RoutedRequest<'_> {
         if let (Some(caller), Some(moment)) = (&mut caller, moment) {
             caller.read_time = ReadTime::Past(moment.time_ms);
         }
-        let query = parse_query(self.query(), route.reads(), route.query)?;
+        let query = match route.is_login_callback() {
+            // Providers add parameters of their own (RFC 6749, section 4.1.2).
+            true => Params(form_urlencoded::parse(self.query().as_bytes()).into_owned().collect()),
+            false => parse_query(self.query(), route.reads(), route.query)?,
+        };
         let timer = read_timer(self.query(), route.accepts_rollback_timer())?;
         caller.iter_mut().for_each(|caller| caller.timer = timer.clone());
         let body = self.body(body).await?;

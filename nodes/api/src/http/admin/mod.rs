@@ -16,11 +16,13 @@ mod confirm_within;
 pub mod events;
 pub mod export;
 mod handler;
+mod login;
 pub mod refusals;
 pub mod replay;
 pub mod reply;
 mod request;
 pub mod routes;
+mod scim;
 pub mod support;
 pub mod ui;
 
@@ -35,7 +37,7 @@ use axum::body::{Body, HttpBody as _};
 use axum::extract::rejection::RawPathParamsRejection;
 use axum::extract::{RawPathParams, Request, State};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{MethodFilter, on};
+use axum::routing::{MethodFilter, any, on};
 use axum::{Extension, Router};
 use call::PathParams;
 use cvlan_core::rejection::Unknown;
@@ -76,6 +78,11 @@ pub fn router(
         }
         router = router.route(&route.full_path(), methods);
     }
+    for (path, _) in scim::PATHS {
+        let handler =
+            move |app, client, params, request| respond_scim(path, app, client, params, request);
+        router = router.route(&format!("{BASE}{path}"), any(handler));
+    }
     let no_route = move |app, client, request| no_route(hsts, app, client, request);
     Ok(router.fallback(no_route).with_state(app))
 }
@@ -97,7 +104,11 @@ async fn respond(
             let (head, body) = request.into_parts();
             let (app, client, request_id) = (&app, &*client, request_id.as_str());
             let params = PathParams::from(&params);
-            RoutedRequest { app, route, params, client, request_id, head }.handle(body).await
+            let request = RoutedRequest { app, route, params, client, request_id, head };
+            match route.is_login_page() {
+                true => request.handle_login_page(body).await,
+                false => request.handle(body).await,
+            }
         }
         Err(_) => Err(route_not_found(request.uri().path())),
     };
@@ -107,6 +118,19 @@ async fn respond(
     }
     app.metrics.route(at, response.status().as_u16(), started.elapsed().as_micros() as u64);
     response
+}
+
+async fn respond_scim(
+    path: &'static str,
+    State(app): State<Arc<App>>,
+    Extension(client): Extension<Arc<Client>>,
+    params: Result<RawPathParams, RawPathParamsRejection>,
+    request: Request,
+) -> Response {
+    let (started, request_id) = (Instant::now(), request_id(&app, request.headers()));
+    let params = params.map(|params| PathParams::from(&params)).unwrap_or_default();
+    let response = scim::respond(&app, &client, &request_id, (path, params), request).await;
+    record_metrics(&app, NonApiRoute::None, started, with_common_headers(Ok(response), request_id))
 }
 
 /// Builds the response to HEAD: that of GET, without the body.

@@ -15,7 +15,7 @@ use cvlan_proto::v1::{RefusalList, VoterAnswer};
 /// Lists the newest rejections of a tenant's machines.
 pub async fn list(call: &Call) -> Result<Output<RefusalList>, Problem> {
     let (tenant, limit) = (call.tenant()?, call.query.limit()?);
-    let mut output = refusals::list(&call.app, &call.head, tenant, limit);
+    let mut output = refusals::list(&call.app, &call.head, &call.caller()?.actor(), tenant, limit);
     let path = format!("/tenants/{}/refusals?limit={limit}", tenant.record.id);
     let responses = call.query_other_voters(&path).await?;
     let items = &mut output.body.items;

@@ -16,14 +16,17 @@ use crate::http::admin::routes::Route;
 use crate::http::headers::{BASE, IDEMPOTENCY_KEY, REPLAYED};
 use crate::security::cluster_keys::purpose;
 use crate::service::change::pending::with_outcome;
+use crate::service::node::own::SelfService;
 use crate::service::replay::{PastOutcome, all, find, past_outcome, response_unavailable};
 use crate::service::rollback_timer::StartedTimer;
-use crate::service::{self, App, creator};
+use crate::service::{self, App, Output, creator};
 use axum::response::Response;
-use cvlan_core::Actor;
 use cvlan_core::id::Seq;
 use cvlan_core::idempotency::{Idempotency, validate_key};
-use cvlan_core::rules::Key;
+use cvlan_core::machine::StateMachine as _;
+use cvlan_core::provider::provisioning::sync;
+use cvlan_core::rules::{Key, tenant_of};
+use cvlan_core::{Actor, Rules};
 use cvlan_proto::v1;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use serde::Serialize;
@@ -98,6 +101,13 @@ pub async fn replay_or_reject(
 }
 
 async fn replay(app: &App, route: &Route, actor: &Actor, first: Seq) -> Result<Response, Problem> {
+    if matches!(route.request, "UserSyncRequest" | "UserUpdateRequest") {
+        // The original request may have failed after it disabled a user.
+        let events = all(app, first).await?.body;
+        if let Some(event) = events.iter().find(|event| is_user_disabled(event)) {
+            service::provisioning::delete_tokens(app, actor, tenant_of(event)).await?;
+        }
+    }
     let mut response = if route.response == BULK {
         reply::json(
             StatusCode::CREATED,
@@ -107,8 +117,16 @@ async fn replay(app: &App, route: &Route, actor: &Actor, first: Seq) -> Result<R
         reply::ok(service::replay::checkpoint(app, first).await?)?
     } else if route.response == CHANGE_PLAN {
         reply::ok(service::change::repeat::applied_plan(app, actor, first).await?)?
+    } else if route.response == "UserSyncPlan" {
+        let events = all(app, first).await?;
+        reply::ok(events.map(|events| sync::describe(&app.log.head().state, &events)))?
     } else if route.response.is_empty() {
         reply::no_content(all(app, first).await?.map(drop))?
+    } else if route.path.starts_with("/me/") && route.response.starts_with("Own") {
+        replay_own(app, route, actor, first).await?
+    } else if route.response == "TotpEnableResponse" {
+        let body = v1::TotpEnableResponse { shown_once: true, recovery_codes: Vec::new() };
+        reply::ok(all(app, first).await?.map(|_| body))?
     } else if route.response == "PendingChange" {
         reply::ok(all(app, first).await?.map(|events| with_outcome(Default::default(), &events)))?
     } else {
@@ -123,6 +141,45 @@ async fn replay(app: &App, route: &Route, actor: &Actor, first: Seq) -> Result<R
         response = with_timer_headers(response, timer);
     }
     Ok(response)
+}
+
+fn is_user_disabled(event: &v1::Event) -> bool {
+    use v1::{event::Body, user_event::Kind};
+    matches!(&event.body, Some(Body::User(v1::UserEvent { kind: Some(Kind::Disabled(_)) })))
+}
+
+/// A user's own node is shown as it is now, because it may have another owner. A token works only with its machine's key, so
+/// it is shown again.
+async fn replay_own(
+    app: &App,
+    route: &Route,
+    actor: &Actor,
+    first: Seq,
+) -> Result<Response, Problem> {
+    let (events, head) = (all(app, first).await?, app.log.head());
+    let subject = events.body.first().and_then(|event| Rules::touched(event).first().copied());
+    let Actor::User(user, _) = actor else { return Err(response_unavailable(first)) };
+    let own = SelfService::of_user(app, &head, *user)?;
+    let gone = |_: Problem| response_unavailable(first);
+    match (subject, route.response) {
+        (Some(Key::Token(_, id)), _) => {
+            let body = own.token(id).map_err(gone)?;
+            reply::ok(events.map(|_| body))
+        }
+        (Some(Key::Node(_, id)), "OwnJoinResponse") => {
+            let body = own.renewal(id).map_err(gone)?;
+            reply::ok(events.map(|_| body))
+        }
+        (Some(Key::Node(_, id)), "OwnDeviceResponse") => {
+            let body = own.device(id).map_err(gone)?;
+            reply::created(format!("{BASE}/me/nodes/{id}"), events.map(|_| body))
+        }
+        (Some(Key::Node(_, id)), _) => {
+            let node = own.get(&id.text()).map_err(gone)?;
+            reply::ok(Output { revision: node.revision, ..events.map(|_| node.body) })
+        }
+        _ => Err(response_unavailable(first)),
+    }
 }
 
 /// The policy that a request changed, if it changed one. Its tests run on a blocking thread.
@@ -183,13 +240,24 @@ fn rebuild_response(
             build_response(route, past, format!("/tenants/{t}/tokens/{id}"), revision, body)
         }
         Key::User(t, id) => {
-            let body = state.users.get(id)?.to_proto();
+            let body = state.users.get(id)?.to_proto_in(state);
             let path = if t.is_nil() {
                 format!("/users/{id}")
             } else {
                 format!("/tenants/{t}/users/{id}")
             };
             build_response(route, past, path, body.revision, body)
+        }
+        Key::Provider(t, id) => {
+            let body = state.providers.get(id)?.to_proto(state);
+            let scope = if t.is_nil() { String::new() } else { format!("/tenants/{t}") };
+            build_response(route, past, format!("{scope}/providers/{id}"), body.revision, body)
+        }
+        Key::ApiKey(t, id) if route.response == "Trust" => {
+            // The audience and the CVLAN's name are the current ones.
+            let trust = cvlan_core::trust::trust_to_proto(now, state.api_keys.get(*id)?)?;
+            let body = v1::Trust { created_by: creator::from_actor(actor), ..trust };
+            build_response(route, past, format!("/tenants/{t}/trusts/{id}"), body.revision, body)
         }
         Key::ApiKey(t, id) => {
             let key = state.api_keys.get(*id)?;
@@ -208,7 +276,7 @@ fn rebuild_response(
             build_response(route, past, path, key.revision.0, body)
         }
         Key::Group(t, id) => {
-            let body = tenant(t)?.groups.get(id)?.to_proto();
+            let body = tenant(t)?.groups.get(id)?.to_proto(state);
             build_response(route, past, format!("/tenants/{t}/groups/{id}"), body.revision, body)
         }
         Key::Gateway(t, id) => {
@@ -286,7 +354,7 @@ fn build_response<T: Serialize>(
     body: T,
 ) -> Result<Response, Problem> {
     let output = past.output(body).revision(revision);
-    if route.method == Method::POST {
+    if route.method == Method::POST && route.audit != "node.approved" {
         reply::created(format!("{BASE}{path}"), output)
     } else {
         reply::ok(output)

@@ -89,6 +89,16 @@ impl Route {
         self.path == VERIFY
     }
 
+    /// Returns true if a browser navigates to the route during a login at an identity provider.
+    pub fn is_login_page(&self) -> bool {
+        self.path == "/auth/start" || self.is_login_callback()
+    }
+
+    /// Returns true if the route is a redirect URI of identity providers.
+    pub fn is_login_callback(&self) -> bool {
+        self.path.starts_with("/auth/callback")
+    }
+
     /// Returns true if only the leader can record the caller, so the request is forwarded to it.
     pub fn needs_leader(&self) -> bool {
         self.method == POST && self.path == CHECKPOINT
@@ -96,12 +106,22 @@ impl Route {
 
     /// Returns true if the body may exceed the usual limit.
     pub fn accepts_large_body(&self) -> bool {
-        matches!(self.request, "PolicySetRequest" | "NodeBulkRequest" | "ApplyRequest")
+        matches!(
+            self.request,
+            "PolicySetRequest" | "NodeBulkRequest" | "ApplyRequest" | "UserSyncRequest"
+        )
     }
 
     /// Returns true if the route changes a tenant. The log decides whether the change can be rolled back.
     pub fn accepts_rollback_timer(&self) -> bool {
-        !self.audit.is_empty() && self.path.starts_with("/tenants/{t}")
+        !self.audit.is_empty()
+            && self.path.starts_with("/tenants/{t}")
+            && self.request != "UserSyncRequest"
+    }
+
+    /// Returns true if a user who lacks a required second factor may call the route.
+    pub fn is_open_before_enrolment(&self) -> bool {
+        matches!(self.path, "/me" | "/me/totp" | "/me/totp/secret")
     }
 
     /// Returns true if the route removes a cluster member.
@@ -131,11 +151,15 @@ const PATCH: Method = Method::PATCH;
 const PUT: Method = Method::PUT;
 const DELETE: Method = Method::DELETE;
 
+const LOGIN_START: &[&str] =
+    &["tenant", "provider", "challenge", "return", "utcOffset", "state", "redirected"];
+const LOGIN_CALLBACK: &[&str] = &["code", "state", "iss", "error", "error_description"];
 const LIST: &[&str] = &["limit", "cursor", "q", "sort"];
 /// Parameters of lists without pagination.
 const LIST_UNPAGED: &[&str] = &["limit", "q"];
 const LIST_CVLAN: &[&str] = &["limit", "cursor", "q", "sort", "cvlan"];
 const LIST_STATUS: &[&str] = &["limit", "cursor", "q", "sort", "cvlan", "status"];
+const LIST_NODES: &[&str] = &["limit", "cursor", "q", "sort", "cvlan", "status", "owner"];
 const LIST_EXPIRING: &[&str] = &["limit", "cursor", "q", "sort", "status"];
 const EXPORT: &[&str] = &["tenant", "from", "to", "since", "form"];
 const CHANGES: &[&str] = &["tenant", "q", "kind", "id", "since", "until", "limit", "cursor"];
@@ -171,10 +195,26 @@ macro_rules! routes {
 #[rustfmt::skip]
 pub static ROUTES: &[Route] = routes! {
     POST "/auth/login" Public, &[], "LoginRequest" => "LoginResponse" "" c login(&c).await;
+    GET(Live) "/auth/providers" Public, &["tenant"], "" => "LoginProviderList" "" c super::login::providers(&c);
+    GET(Live) "/auth/start" Public, LOGIN_START, "" => "" "" c super::login::start(&c).await;
+    GET(Live) "/auth/callback/{tenant}/{provider}" Public, LOGIN_CALLBACK, "" => "" "" c super::login::callback(&c).await;
+    POST "/auth/redeem" Public, &[], "RedeemRequest" => "LoginResponse" "" c super::login::redeem(&c).await;
     POST "/auth/refresh" Public, &[], "RefreshRequest" => "LoginResponse" "" c refresh(&c);
     POST "/auth/logout" Public, &[], "RefreshRequest" => "" "user.session_ended" c logout(&c).await;
     GET(Live) "/me" Session, &[], "" => "User" "" c reply::ok(service::user::me(&c.head, c.caller()?));
     POST "/me/password" Session, &[], "PasswordChangeRequest" => "" "user.password_changed" c password(&c).await;
+    GET(Live) "/me/cvlans" Requires(P::OwnNodes, Own), &[], "" => "OwnCvlanList" "" c reply::ok(c.self_service()?.cvlans());
+    POST "/me/join" Requires(P::OwnNodes, Own), &[], "OwnJoinRequest" => "OwnJoinResponse" "token.created" c reply::ok(c.self_service()?.join(c.caller()?, c.json()?).await?);
+    GET(Live) "/me/nodes" Requires(P::OwnNodes, Own), &[], "" => "OwnNodeList" "" c reply::ok(c.self_service()?.list());
+    POST "/me/nodes" Requires(P::OwnNodes, Own), &[], "OwnDeviceRequest" => "OwnDeviceResponse" "node.created" c {
+        let made = c.self_service()?.add_device(c.caller()?, c.json()?).await?;
+        let id = made.body.node.as_ref().map(|node| node.id.clone()).unwrap_or_default();
+        reply::created(format!("{BASE}/me/nodes/{id}"), made)
+    };
+    GET(Live) "/me/nodes/{node}" Requires(P::OwnNodes, Own), &[], "" => "OwnNode" "" c reply::ok(c.self_service()?.get(c.param("node"))?);
+    PATCH "/me/nodes/{node}" Requires(P::OwnNodes, Own), &[], "OwnNodeUpdateRequest" => "OwnNode" "node.updated" c reply::ok(c.self_service()?.update(c.caller()?, c.param("node"), c.json()?).await?);
+    POST "/me/nodes/{node}/renew" Requires(P::OwnNodes, Own), &[], "OwnNodeRenewRequest" => "OwnNode" "node.key_renewed" c reply::ok(c.self_service()?.renew(c.caller()?, c.param("node"), c.json()?).await?);
+    DELETE "/me/nodes/{node}" Requires(P::OwnNodes, Own), &[], "" => "" "node.deleted" c reply::no_content(c.self_service()?.delete(c.caller()?, c.param("node")).await?);
 
     GET(Past) "/tenants" Requires(P::NetworkRead, Own), LIST, "" => "TenantList" "" c reply::ok(service::tenant::list(&c.app, c.caller()?, &c.list_query()).await?);
     POST "/tenants" Requires(P::ClusterWrite, Cluster), &[], "TenantCreateRequest" => "Tenant" "tenant.created" c {
@@ -199,7 +239,7 @@ pub static ROUTES: &[Route] = routes! {
     PUT "/tenants/{t}/cvlans/{cvlan}/gateway" Requires(P::NetworkWrite, Tenant), &[], "GatewaySetRequest" => "Gateway" "gateway.set" c reply::ok(service::gateway::set(&c.app, c.caller()?, c.tenant()?, c.param("cvlan"), c.json()?).await?);
     DELETE "/tenants/{t}/cvlans/{cvlan}/gateway" Requires(P::NetworkWrite, Tenant), &[], "" => "" "gateway.unset" c reply::no_content(service::gateway::unset(&c.app, c.caller()?, c.tenant()?, c.param("cvlan")).await?);
 
-    GET(Past) "/tenants/{t}/nodes" Requires(P::NetworkRead, Tenant), LIST_STATUS, "" => "NodeList" "" c reply::ok(service::node::list(&c.app, c.tenant()?, &c.list_query()).await?);
+    GET(Past) "/tenants/{t}/nodes" Requires(P::NetworkRead, Tenant), LIST_NODES, "" => "NodeList" "" c reply::ok(service::node::list(&c.app, c.tenant()?, &c.list_query()).await?);
     POST "/tenants/{t}/nodes" Requires(P::NetworkWrite, Tenant), &[], "NodeCreateRequest" => "Node" "node.created" c {
         let mut device = c.json()?;
         apply_legacy_device_defaults(&c.headers, [&mut device]);
@@ -216,6 +256,7 @@ pub static ROUTES: &[Route] = routes! {
     GET(Past) "/tenants/{t}/nodes:columns" Requires(P::NetworkRead, Tenant), &[], "" => "NodeColumns" "" c columns::handle_node_columns(&c).await;
     GET(Past) "/tenants/{t}/nodes/{node}" Requires(P::NetworkRead, Tenant), &[], "" => "Node" "" c reply::ok(service::node::get(&c.app, &c.head, c.read_time(), c.tenant()?, c.param("node"))?);
     PATCH "/tenants/{t}/nodes/{node}" Requires(P::NetworkWrite, Tenant), &[], "NodeUpdateRequest" => "Node" "node.updated" c reply::ok(service::node::update(&c.app, c.caller()?, c.tenant()?, c.param("node"), c.json()?).await?);
+    POST "/tenants/{t}/nodes/{node}/approve" Requires(P::NetworkWrite, Tenant), &[], "" => "Node" "node.approved" c reply::ok(service::node::approve(&c.app, c.caller()?, c.tenant()?, c.param("node")).await?);
     PUT "/tenants/{t}/nodes/{node}/tags" Requires(P::NetworkWrite, Tenant), &[], "NodeTagsRequest" => "Node" "node.tags_changed" c reply::ok(service::node::tags(&c.app, c.caller()?, c.tenant()?, c.param("node"), c.json()?).await?);
     PUT "/tenants/{t}/nodes/{node}/endpoints" Requires(P::NetworkWrite, Tenant), &[], "NodeEndpointsRequest" => "Node" "node.endpoints_changed" c reply::ok(service::node::endpoints(&c.app, c.caller()?, c.tenant()?, c.param("node"), c.json()?).await?);
     GET(Past) "/tenants/{t}/nodes/{node}/config" Requires(P::NetworkRead, Tenant), &["noDns", "ipv4Only"], "" => "DeviceFile" "" c reply::ok(service::device_config::render(&c.head, c.tenant()?, c.param("node"), &c.query)?);
@@ -243,6 +284,17 @@ pub static ROUTES: &[Route] = routes! {
     PATCH "/tenants/{t}/users/{user}" Requires(P::UsersWrite, Tenant), &[], "UserUpdateRequest" => "User" "user.role_changed" c reply::ok(service::user::update(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("user"), c.json()?).await?);
     POST "/tenants/{t}/users/{user}/password" Requires(P::UsersWrite, Tenant), &[], "PasswordResetRequest" => "" "user.password_changed" c reply::no_content(service::user::reset(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("user"), c.json()?).await?);
     DELETE "/tenants/{t}/users/{user}" Requires(P::UsersWrite, Tenant), &[], "" => "" "user.deleted" c reply::no_content(service::user::delete(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("user")).await?);
+    POST "/tenants/{t}/users/{user}/link" Requires(P::UsersWrite, Tenant), &[], "UserLinkRequest" => "User" "user.linked" c reply::ok(service::user::link(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("user"), c.json()?).await?);
+
+    GET(Past) "/tenants/{t}/providers" Requires(P::UsersRead, Tenant), LIST_UNPAGED, "" => "ProviderList" "" c reply::ok(service::provider::list(&c.head, c.tenant()?.record.id, &c.query)?);
+    POST "/tenants/{t}/providers" Requires(P::UsersWrite, Tenant), &[], "ProviderRequest" => "Provider" "provider.created" c {
+        let made = service::provider::create(&c.app, c.caller()?, c.tenant()?.record.id, c.json()?).await?;
+        reply::created(tenant_resource_path(&c, "providers", &made.body.id), made)
+    };
+    GET(Past) "/tenants/{t}/providers/{provider}" Requires(P::UsersRead, Tenant), &[], "" => "Provider" "" c reply::ok(service::provider::get(&c.head, c.tenant()?.record.id, c.param("provider"))?);
+    PATCH "/tenants/{t}/providers/{provider}" Requires(P::UsersWrite, Tenant), &[], "ProviderRequest" => "Provider" "provider.updated" c reply::ok(service::provider::update(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("provider"), c.json()?).await?);
+    POST "/tenants/{t}/providers/{provider}/sync" Requires(P::UsersWrite, Tenant), &[], "UserSyncRequest" => "UserSyncPlan" "user.created" c reply::ok(service::provisioning::sync(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("provider"), c.json()?).await?);
+    DELETE "/tenants/{t}/providers/{provider}" Requires(P::UsersWrite, Tenant), &[], "" => "" "provider.deleted" c reply::no_content(service::provider::delete(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("provider")).await?);
 
     GET(Past) "/tenants/{t}/api-keys" Requires(P::UsersRead, Tenant), LIST_EXPIRING, "" => "ApiKeyList" "" c reply::ok(service::api_key::list(&c.app, c.tenant()?.record.id, &c.list_query()).await?);
     POST "/tenants/{t}/api-keys" Requires(P::UsersWrite, Tenant), &[], "ApiKeyCreateRequest" => "ApiKeyCreateResponse" "api_key.created" c {
@@ -276,7 +328,7 @@ pub static ROUTES: &[Route] = routes! {
         let chain = service::policy::query_off_thread(c.caller()?, &c.head, c.tenant()?.record.id, &c.query, move |caller, head, tenant, params| service::chain::get(&app, caller, head, tenant, params));
         reply::ok(chain.await?)
     };
-    GET(Past) "/tenants/{t}/policy/who" Requires(P::NetworkRead, Tenant), &["limit", "cursor", "from", "to", "port"], "" => "PolicyReachList" "" c reply::ok(service::policy::who(c.caller()?, &c.head, c.tenant()?, &c.query).await?);
+    GET(Past) "/tenants/{t}/policy/who" Requires(P::NetworkRead, Tenant), &["limit", "cursor", "from", "to", "port", "asApproved"], "" => "PolicyReachList" "" c reply::ok(service::policy::who(c.caller()?, &c.head, c.tenant()?, &c.query).await?);
     GET(Past) "/tenants/{t}/policy/check" Requires(P::NetworkRead, Tenant), &[], "" => "PolicyCheck" "" c reply::ok(service::policy::report(c.caller()?, &c.head, c.tenant()?.record.id).await?);
     POST "/tenants/{t}/revert" Requires(P::AuditRead, Tenant), &[], "RevertRequest" => "ChangePlan" "change.reverted" c reply::ok(service::change::revert::revert(&c.app, c.caller()?, c.tenant()?.record.id, c.json()?).await?);
 
@@ -321,6 +373,17 @@ pub static ROUTES: &[Route] = routes! {
     PATCH "/users/{user}" Requires(P::UsersWrite, Cluster), &[], "UserUpdateRequest" => "User" "user.role_changed" c reply::ok(service::user::update(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("user"), c.json()?).await?);
     POST "/users/{user}/password" Requires(P::UsersWrite, Cluster), &[], "PasswordResetRequest" => "" "user.password_changed" c reply::no_content(service::user::reset(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("user"), c.json()?).await?);
     DELETE "/users/{user}" Requires(P::UsersWrite, Cluster), &[], "" => "" "user.deleted" c reply::no_content(service::user::delete(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("user")).await?);
+    POST "/users/{user}/link" Requires(P::UsersWrite, Cluster), &[], "UserLinkRequest" => "User" "user.linked" c reply::ok(service::user::link(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("user"), c.json()?).await?);
+
+    GET(Past) "/providers" Requires(P::UsersRead, Cluster), LIST_UNPAGED, "" => "ProviderList" "" c reply::ok(service::provider::list(&c.head, TenantId::default(), &c.query)?);
+    POST "/providers" Requires(P::UsersWrite, Cluster), &[], "ProviderRequest" => "Provider" "provider.created" c {
+        let made = service::provider::create(&c.app, c.caller()?, TenantId::default(), c.json()?).await?;
+        reply::created(format!("{BASE}/providers/{}", made.body.id), made)
+    };
+    GET(Past) "/providers/{provider}" Requires(P::UsersRead, Cluster), &[], "" => "Provider" "" c reply::ok(service::provider::get(&c.head, TenantId::default(), c.param("provider"))?);
+    PATCH "/providers/{provider}" Requires(P::UsersWrite, Cluster), &[], "ProviderRequest" => "Provider" "provider.updated" c reply::ok(service::provider::update(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("provider"), c.json()?).await?);
+    POST "/providers/{provider}/sync" Requires(P::UsersWrite, Cluster), &[], "UserSyncRequest" => "UserSyncPlan" "user.created" c reply::ok(service::provisioning::sync(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("provider"), c.json()?).await?);
+    DELETE "/providers/{provider}" Requires(P::UsersWrite, Cluster), &[], "" => "" "provider.deleted" c reply::no_content(service::provider::delete(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("provider")).await?);
 
     GET(Past) "/api-keys" Requires(P::UsersRead, Cluster), LIST_EXPIRING, "" => "ApiKeyList" "" c reply::ok(service::api_key::list(&c.app, TenantId::default(), &c.list_query()).await?);
     POST "/api-keys" Requires(P::UsersWrite, Cluster), &[], "ApiKeyCreateRequest" => "ApiKeyCreateResponse" "api_key.created" c {
@@ -330,6 +393,32 @@ pub static ROUTES: &[Route] = routes! {
     };
     GET(Past) "/api-keys/{api_key}" Requires(P::UsersRead, Cluster), &[], "" => "ApiKey" "" c reply::ok(service::api_key::get(&c.app, &c.head, c.read_time(), TenantId::default(), c.param("api_key"))?);
     DELETE "/api-keys/{api_key}" Requires(P::UsersWrite, Cluster), &[], "" => "" "api_key.deleted" c reply::no_content(service::api_key::delete(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("api_key")).await?);
+
+    GET(Live) "/me/totp" Session, &[], "" => "TotpStatus" "" c reply::ok(service::totp::status(&c.head, c.caller()?)?);
+    POST "/me/totp/secret" Session, &[], "" => "TotpSecret" "" c reply::ok(service::totp::new_secret(&c.app, &c.head, c.caller()?)?);
+    POST "/me/totp" Session, &[], "TotpEnableRequest" => "TotpEnableResponse" "totp.enabled" c {
+        c.check_rate_limit(&c.app.quotas.rate.login)?;
+        reply::ok(service::totp::enable(&c.app, c.caller()?, c.json()?).await?)
+    };
+    POST "/me/totp/disable" Session, &[], "TotpDisableRequest" => "" "totp.disabled" c {
+        c.check_rate_limit(&c.app.quotas.rate.login)?;
+        reply::no_content(service::totp::disable(&c.app, c.caller()?, c.json()?).await?)
+    };
+    DELETE "/tenants/{t}/users/{user}/totp" Requires(P::UsersWrite, Tenant), &[], "" => "" "totp.disabled" c reply::no_content(service::totp::reset(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("user")).await?);
+    GET(Past) "/tenants/{t}/totp" Requires(P::UsersRead, Tenant), &[], "" => "TotpRequirement" "" c reply::ok(service::totp::requirement(&c.head, c.tenant()?.record.id));
+    PUT "/tenants/{t}/totp" Requires(P::UsersWrite, Tenant), &[], "TotpRequirement" => "" "totp.requirement_changed" c reply::no_content(service::totp::require(&c.app, c.caller()?, c.tenant()?.record.id, c.json()?).await?);
+    DELETE "/users/{user}/totp" Requires(P::UsersWrite, Cluster), &[], "" => "" "totp.disabled" c reply::no_content(service::totp::reset(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("user")).await?);
+    GET(Past) "/totp" Requires(P::UsersRead, Cluster), &[], "" => "TotpRequirement" "" c reply::ok(service::totp::requirement(&c.head, TenantId::default()));
+    PUT "/totp" Requires(P::UsersWrite, Cluster), &[], "TotpRequirement" => "" "totp.requirement_changed" c reply::no_content(service::totp::require(&c.app, c.caller()?, TenantId::default(), c.json()?).await?);
+
+    POST "/auth/exchange" Public, &[], "ExchangeRequest" => "ExchangeResponse" "" c reply::ok(service::trust::exchange(&c.app, c.json()?, |session| c.caller_of(session)).await?);
+    GET(Past) "/tenants/{t}/trusts" Requires(P::UsersRead, Tenant), LIST_UNPAGED, "" => "TrustList" "" c reply::ok(service::trust::list(&c.app, &c.head, c.read_time(), c.tenant()?.record.id, &c.query)?);
+    POST "/tenants/{t}/trusts" Requires(P::UsersWrite, Tenant), &[], "TrustCreateRequest" => "Trust" "api_key.created" c {
+        let made = service::trust::create(&c.app, c.caller()?, c.tenant()?.record.id, c.json()?).await?;
+        reply::created(tenant_resource_path(&c, "trusts", &made.body.id), made)
+    };
+    GET(Past) "/tenants/{t}/trusts/{trust}" Requires(P::UsersRead, Tenant), &[], "" => "Trust" "" c reply::ok(service::trust::get(&c.app, &c.head, c.read_time(), c.tenant()?.record.id, c.param("trust"))?);
+    DELETE "/tenants/{t}/trusts/{trust}" Requires(P::UsersWrite, Tenant), &[], "" => "" "api_key.deleted" c reply::no_content(service::trust::delete(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("trust")).await?);
 
     GET(Past) "/vrouters" Requires(P::ClusterRead, Cluster), LIST_UNPAGED, "" => "VRouterList" "" c reply::ok(service::vrouter::list(&c.app, &c.head, c.read_time(), &c.query).await?);
     POST "/vrouters" Requires(P::ClusterWrite, Cluster), &[], "VRouterAddRequest" => "VRouterAddResponse" "vrouter.admitted" c {
@@ -419,11 +508,8 @@ async fn checkpoint(c: Call) -> Result<Response, Problem> {
 
 async fn login(c: &Call) -> Result<Response, Problem> {
     c.check_rate_limit(&c.app.quotas.rate.login)?;
-    let request: v1::LoginRequest = c.json()?;
-    let log = &c.app.log;
-    let state = || log.head().state.clone();
-    let response = c.app.security.auth.login(state, request, c.source, now_ms()).await?;
-    reply::ok(Output::read(&log.head(), response))
+    let response = service::totp::login(&c.app, c.json()?, c.source).await?;
+    reply::ok(Output::read(&c.app.log.head(), response))
 }
 
 fn refresh(c: &Call) -> Result<Response, Problem> {
@@ -474,6 +560,11 @@ mod tests {
         let described: Vec<_> = Role::ALL.into_iter().filter_map(described).collect();
         match described.split_first() {
             Some(_) if described == Role::ALL.map(Role::as_str) => "all roles".to_owned(),
+            Some(_)
+                if described == ["superadmin", "tenantadmin", "member", "readonly", "auditor"] =>
+            {
+                "all but basic".to_owned()
+            }
             // A superadmin may do everything, as stated above the table.
             Some((first, others)) if first == "superadmin" && !others.is_empty() => {
                 others.join(", ")

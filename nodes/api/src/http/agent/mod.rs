@@ -207,7 +207,7 @@ async fn online(
     let (head, now) = (app.log.head(), now_ms());
     let is_online = |id: &NodeId| {
         let peer = view.tenant.nodes.get(id).is_some_and(|node| node.cvlan == view.node.cvlan);
-        let seen = head.state.presence(*id).filter(|_| peer);
+        let seen = head.state.presence(*id).filter(|_| peer && !view.is_cut_off());
         seen.is_some_and(|seen| seen.online && seen.since_ms + ONLINE_GRACE_MS <= now)
     };
     let query = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());

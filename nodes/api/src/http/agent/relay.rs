@@ -272,8 +272,9 @@ impl Relay {
         let head = app.log.head();
         let clients = self.clients.read();
         for ((cvlan, key), mailbox) in clients.iter() {
-            let is_authorized = node_view(&head.state, mailbox.node)
-                .is_ok_and(|view| view.cvlan.record.id == *cvlan && view.node.wg_key == *key);
+            let is_authorized = node_view(&head.state, mailbox.node).is_ok_and(|view| {
+                !view.is_cut_off() && view.cvlan.record.id == *cvlan && view.node.wg_key == *key
+            });
             if !is_authorized {
                 tracing::info!(node = %mailbox.node, "the node is no longer allowed to use the relay");
                 mailbox.disconnect.notify_one();
@@ -385,6 +386,9 @@ async fn authenticate(
     let head = app.log.head();
     let view =
         node_view(&head.state, node).map_err(|refusal| io::Error::other(refusal.detail()))?;
+    if view.is_cut_off() {
+        return Err(io::Error::other(format!("node {node} is {}", view.node.status.as_str())));
+    }
     let shared = secret.diffie_hellman(&PublicKey::from(view.node.wg_key));
     if !shared.was_contributory() || !verify_proof(&mac, shared.as_bytes(), node, &challenge) {
         return Err(io::Error::other(format!("invalid proof for node {node}")));

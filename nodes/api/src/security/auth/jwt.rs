@@ -16,6 +16,9 @@ pub const ISSUER: &str = "cvlan";
 pub const ACCESS_LIFETIME_S: u64 = 15 * 60;
 /// Lifetime of a session from login, in seconds.
 pub const REFRESH_LIFETIME_S: u64 = 7 * 24 * 3600;
+/// Maximum lifetime of a session that began at an OIDC provider, in seconds.
+pub const SESSION_LIFETIME_MAX_S: u64 =
+    *cvlan_core::provider::request::LIFETIME_DAYS.end() as u64 * 24 * 3600;
 /// Maximum token length, in bytes.
 pub const JWT_MAX: usize = 4096;
 
@@ -35,7 +38,7 @@ pub enum TokenType {
 pub struct Claims {
     /// [`ISSUER`].
     pub iss: String,
-    /// User id.
+    /// The ID of a user or of a trust.
     pub sub: String,
     /// The user's role when the token was issued.
     pub role: String,
@@ -58,6 +61,12 @@ pub struct Claims {
     /// Absent in tokens from an older member during an upgrade.
     #[serde(default)]
     pub rev: Option<u64>,
+    /// Expiry of a session that began at an OIDC provider, in Unix seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub login_exp: Option<u64>,
+    /// The TOTP enrolment that the user had at issue time. A later enrolment ends the session.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub totp: Option<u64>,
 }
 
 struct Key {
@@ -225,6 +234,8 @@ mod tests {
             sid: "s".into(),
             pwv: 1,
             rev: Some(1),
+            login_exp: None,
+            totp: None,
         }
     }
 

@@ -11,12 +11,14 @@
 //! password runs argon2id.
 
 pub mod api_key_uses;
+pub mod external_jwt;
 mod hmac_provider;
 pub mod jwt;
 pub mod lockout;
 pub mod password;
 pub mod principal;
 pub mod session;
+pub mod totp;
 
 pub use principal::Principal;
 pub use session::{Auth, PresentedCredential, Session, session_ended};

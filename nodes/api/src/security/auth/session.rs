@@ -10,9 +10,11 @@ use crate::security::auth::jwt::{
 use crate::security::auth::lockout::{Attempt, Lockout};
 use crate::security::auth::password::Passwords;
 use crate::security::auth::principal::Principal;
+use crate::security::auth::totp::CodeVerifier;
 use crate::security::cluster_keys::ClusterKeyStore;
 use cvlan_core::State;
-use cvlan_core::auth::access::api_key_invalid;
+use cvlan_core::api_key::ApiKey;
+use cvlan_core::auth::access::{api_key_invalid, user_disabled};
 use cvlan_core::id::{ApiKeyId, SessionId, TenantId, UserId};
 use cvlan_core::user::{PASSWORD_MAX, User};
 use cvlan_proto::v1;
@@ -49,12 +51,15 @@ pub struct Session {
     pub sid: String,
     /// When the credential expires, in seconds since 1970.
     pub expires_s: u64,
+    /// When the session ends, if it began at an OIDC provider.
+    pub login_expires_ms: Option<u64>,
 }
 
 impl Session {
     fn new(user: Arc<User>, claims: &Claims) -> Self {
         let (sid, expires_s) = (claims.sid.clone(), claims.exp);
-        Self { principal: Principal::User(user), sid, expires_s }
+        let login_expires_ms = claims.login_exp.map(|seconds| seconds.saturating_mul(1000));
+        Self { principal: Principal::User(user), sid, expires_s, login_expires_ms }
     }
 
     /// The caller's tenant; nil = global.
@@ -94,10 +99,11 @@ pub struct Auth {
     checked: RwLock<HashMap<[u8; 32], Arc<Claims>>>,
     /// When each API key was last used on this controller.
     pub api_key_uses: ApiKeyUses,
+    pub codes: CodeVerifier,
 }
 
 /// A partitioned voter also returns this if the user or the password is newer than its state.
-fn login_failed() -> Problem {
+pub fn login_failed() -> Problem {
     Problem::unauthorized(
         "login_failed",
         "wrong name, password or tenant; a tenant's user must specify the tenant",
@@ -119,19 +125,20 @@ impl Auth {
             revoked: Mutex::default(),
             checked: RwLock::default(),
             api_key_uses: ApiKeyUses::default(),
+            codes: CodeVerifier::default(),
         })
     }
 
-    /// Exchanges a password for tokens. `state` is read again after hashing, because the user may
-    /// have been deleted meanwhile.
-    pub async fn login(
+    /// Returns the user with this name and password, who may still need a second factor. `state` is
+    /// read again after hashing, because the user may have been deleted meanwhile.
+    pub async fn verify_password(
         &self,
         state: impl Fn() -> State,
         request: v1::LoginRequest,
         from: IpAddr,
         now_ms: u64,
-    ) -> Result<v1::LoginResponse, Problem> {
-        let v1::LoginRequest { name, password, tenant } = request;
+    ) -> Result<Arc<User>, Problem> {
+        let v1::LoginRequest { name, password, tenant, code: _ } = request;
         if name.len().max(tenant.len()) > cvlan_core::name::TEXT_MAX
             || password.len() > PASSWORD_MAX
         {
@@ -139,7 +146,8 @@ impl Auth {
         }
         let attempt = Attempt::new(&state(), &tenant, name, from);
         self.check_lockout(&attempt, now_ms)?;
-        let found = user_of(&state(), &attempt);
+        // A provider's user fails like an unknown name, and takes as long.
+        let found = user_of(&state(), &attempt).filter(|user| user.identity.is_none());
         let is_verified = self
             .passwords
             .verify(password, found.as_ref().map(|u| u.password_hash.clone()))
@@ -158,13 +166,7 @@ impl Auth {
             .filter(|u| u.password_hash == user.password_hash)
             .ok_or_else(login_failed)?;
         self.lockout.clear(&attempt);
-        self.issue(
-            &state,
-            user,
-            hex::encode(bytes::<16>()),
-            now_ms / 1000 + REFRESH_LIFETIME_S,
-            now_ms,
-        )
+        Ok(user.clone())
     }
 
     fn check_lockout(&self, attempt: &Attempt, now_ms: u64) -> Result<(), Problem> {
@@ -177,7 +179,8 @@ impl Auth {
         Err(Problem::retry_later(StatusCode::TOO_MANY_REQUESTS, "login_locked", detail, seconds))
     }
 
-    fn issue(
+    /// Signs the tokens of session `sid`, which ends at `expires_s`. The caller has authenticated the user.
+    pub fn issue(
         &self,
         state: &State,
         user: &User,
@@ -185,6 +188,9 @@ impl Auth {
         expires_s: u64,
         now_ms: u64,
     ) -> Result<v1::LoginResponse, Problem> {
+        if user.disabled {
+            return Err(user_disabled().into());
+        }
         let (now_s, secrets) = (now_ms / 1000, self.cluster_keys.require()?);
         let access_expires_s = expires_s.min(now_s + ACCESS_LIFETIME_S);
         let claims = |token_type, exp| Claims {
@@ -199,6 +205,8 @@ impl Auth {
             sid: sid.clone(),
             pwv: user.sessions_valid_from_ms,
             rev: Some(user.revision.0),
+            login_exp: user.identity.is_some().then_some(expires_s),
+            totp: enrolment(user),
         };
         // A lagging cluster member still presents the former CA. A member that is down delays the
         // others only briefly.
@@ -220,8 +228,33 @@ impl Auth {
                 &claims(TokenType::Refresh, expires_s),
             )?,
             expires_in_seconds: access_expires_s.saturating_sub(now_s),
-            user: Some(user.to_proto()),
+            user: Some(user.to_proto_in(state)),
         })
+    }
+
+    /// Signs the access token of a trust's session, which cannot be refreshed.
+    pub fn issue_for_trust(
+        &self,
+        state: &State,
+        trust: &ApiKey,
+        now_ms: u64,
+    ) -> Result<String, Problem> {
+        let claims = Claims {
+            iss: ISSUER.to_owned(),
+            sub: trust.id.to_string(),
+            role: trust.role.as_str().to_owned(),
+            tenant: trust.tenant.to_string(),
+            scopes: Vec::new(),
+            token_type: TokenType::Access,
+            iat: now_ms / 1000,
+            exp: now_ms / 1000 + ACCESS_LIFETIME_S,
+            sid: hex::encode(bytes::<16>()),
+            pwv: trust.created_ms,
+            rev: None,
+            login_exp: None,
+            totp: None,
+        };
+        self.jwt.sign(&self.cluster_keys.require()?.cluster, &state.system, &claims)
     }
 
     /// Exchanges a refresh token for a new token pair. The session's expiry does not move.
@@ -244,11 +277,11 @@ impl Auth {
         let check = |kind| self.jwt.check(&secrets.cluster, &state.system, token, kind);
         let claims = check(TokenType::Access).or_else(|_| check(TokenType::Refresh))?;
         let session = Session::new(token_user(state, &claims)?, &claims);
-        self.revoke(session.sid.clone(), now_ms);
+        self.revoke(&claims, now_ms);
         Ok(session)
     }
 
-    fn revoke(&self, sid: String, now_ms: u64) {
+    fn revoke(&self, claims: &Claims, now_ms: u64) {
         let now_s = now_ms / 1000;
         let mut revoked = self.revoked.lock();
         if revoked.len() >= REVOKED_MAX {
@@ -260,14 +293,14 @@ impl Auth {
         {
             revoked.remove(&first);
         }
-        revoked.insert(sid, now_s + REFRESH_LIFETIME_S);
+        revoked.insert(claims.sid.clone(), claims.login_exp.unwrap_or(now_s + REFRESH_LIFETIME_S));
     }
 
     /// Revokes the session of an access or refresh token locally, after a voter has logged it out.
     pub fn record_logout(&self, token: &str, now_ms: u64) {
         let read = |kind| unverified_claims(token, kind, now_ms / 1000);
         if let Ok(claims) = read(TokenType::Access).or_else(|_| read(TokenType::Refresh)) {
-            self.revoke(claims.sid, now_ms);
+            self.revoke(&claims, now_ms);
         }
     }
 
@@ -326,6 +359,9 @@ impl Auth {
     ) -> Result<Session, Problem> {
         let id = match credential {
             PresentedCredential::Token(claims) => {
+                if let Some(session) = trust_session(state, claims) {
+                    return Ok(session);
+                }
                 return Ok(Session::new(self.session_user(state, claims)?, claims));
             }
             PresentedCredential::ApiKey(id) => *id,
@@ -340,7 +376,7 @@ impl Auth {
         }
         self.api_key_uses.record_use(id, now_ms);
         let (principal, expires_s) = (Principal::ApiKey(key.clone()), key.expires_ms / 1000);
-        Ok(Session { principal, sid: String::new(), expires_s })
+        Ok(Session { principal, sid: String::new(), expires_s, login_expires_ms: None })
     }
 
     /// Returns the token's user, unless the session has ended.
@@ -360,7 +396,10 @@ impl Auth {
     pub fn is_still_valid(&self, state: &State, session: &Session, now_ms: u64) -> bool {
         match &session.principal {
             Principal::User(user) => state.users.get(&user.id).is_some_and(|now| {
-                now.revision == user.revision && !self.has_ended(now, &session.sid)
+                (now.totp.is_some() || !state.requires_totp(now))
+                    && now.revision == user.revision
+                    && has_factor(now, enrolment(user), &session.sid)
+                    && !self.has_ended(now, &session.sid)
             }),
             Principal::ApiKey(key) => {
                 state.api_keys.get(key.id).is_some_and(|key| !key.has_expired(now_ms))
@@ -372,12 +411,34 @@ impl Auth {
 /// Returns the user that a token was issued to, provided the user has not changed since.
 fn token_user(state: &State, claims: &Claims) -> Result<Arc<User>, Problem> {
     let user = state.users.get(&UserId::of(&claims.sub)).ok_or_else(session_ended)?;
-    if user.sessions_valid_from_ms != claims.pwv
+    if user.disabled
+        || user.sessions_valid_from_ms != claims.pwv
+        || !has_factor(user, claims.totp, &claims.sid)
         || claims.rev.is_some_and(|rev| rev != user.revision.0)
     {
         return Err(session_ended());
     }
     Ok(user.clone())
+}
+
+fn enrolment(user: &User) -> Option<u64> {
+    user.totp.as_ref().map(|factor| factor.enabled_seq.0)
+}
+
+/// Returns false for a session that began before the user's enrolment, unless it made that
+/// enrolment. The password of such a session may have been stolen.
+fn has_factor(user: &User, verified: Option<u64>, sid: &str) -> bool {
+    user.totp.as_ref().is_none_or(|factor| {
+        verified >= Some(factor.enabled_seq.0) || factor.session == SessionId::of(sid)
+    })
+}
+
+/// Returns the session of a token that was issued to an existing trust.
+fn trust_session(state: &State, claims: &Claims) -> Option<Session> {
+    let key = state.api_keys.get(ApiKeyId::of(&claims.sub))?;
+    key.trust.as_ref().filter(|terms| terms.cvlan_id.is_empty())?;
+    let (principal, sid) = (Principal::ApiKey(key.clone()), claims.sid.clone());
+    Some(Session { principal, sid, expires_s: claims.exp, login_expires_ms: None })
 }
 
 fn user_of(state: &State, attempt: &Attempt) -> Option<Arc<User>> {

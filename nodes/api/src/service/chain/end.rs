@@ -218,6 +218,9 @@ fn route_link(
             format!("enable it: `cvlanctl node enable {via}`"),
         );
     }
+    if let Some((cause, remedy)) = router.status.explain(&router.name) {
+        return broken(format!("{name} is behind {via}, which {cause}"), remedy);
+    }
     if let Some(site) = tenant.sites.values().find(|it| it.route == route.id && !it.is_connected) {
         return broken(
             format!("{name} is at the site {}, whose IPsec tunnel is down", site.name),

@@ -169,6 +169,9 @@ fn check_node(state: &State, tenant: &TenantState, node: &Node) -> LinkStatus {
             format!("enable it: `cvlanctl node enable {name}`"),
         );
     }
+    if let Some((cause, remedy)) = node.status.explain(name) {
+        return broken(format!("{name} {cause}"), remedy);
+    }
     if node.enrolment.is_none() && node.reached != Reached::AsGateway {
         let device = state.device_presence(tenant, node);
         return match (device.is_known, device.online) {

@@ -75,7 +75,7 @@ impl Target {
             K::Rule => return named(policy.rules.values().any(|rule| *rule.name == *name)),
             K::Service => return named(policy.services.contains_key(name)),
             K::Subnet => return named(policy.subnets.contains_key(name)),
-            K::Policy | K::Test | K::Token | K::ApiKey => return Ok(None),
+            K::Policy | K::TagOwners | K::Test | K::Token | K::ApiKey => return Ok(None),
         };
         match found {
             Err(problem) if problem.status == StatusCode::NOT_FOUND => Ok(None),

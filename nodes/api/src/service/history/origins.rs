@@ -140,8 +140,12 @@ fn policy_causes<'a>(change: &ResourceChange, events: &[&'a Event]) -> Vec<&'a E
         values => values,
     };
     let kind = ResourceKind::parse(&change.kind);
-    let mut previous =
-        before(if kind == Some(ResourceKind::Subnet) { "prefixes" } else { "ports" }).to_vec();
+    let mut previous = before(match kind {
+        Some(ResourceKind::Subnet) => "prefixes",
+        Some(ResourceKind::TagOwners) => "owners",
+        _ => "ports",
+    })
+    .to_vec();
     let mut causes = events.to_vec();
     causes.retain(|event| {
         let Some(Body::Policy(v1::PolicyEvent { kind: Some(policy_event::Kind::Changed(e)) })) =
@@ -156,6 +160,9 @@ fn policy_causes<'a>(change: &ResourceChange, events: &[&'a Event]) -> Vec<&'a E
             }),
             Some(ResourceKind::Subnet) => e.subnets.as_ref().map(|all| {
                 all.items.iter().find(|it| it.name == change.id).map(|it| it.prefixes.clone())
+            }),
+            Some(ResourceKind::TagOwners) => e.tag_owners.as_ref().map(|all| {
+                all.items.iter().find(|it| it.name == change.id).map(|it| it.owners.clone())
             }),
             Some(ResourceKind::Test) => e.tests.as_ref().map(|all| {
                 let is_same = |it: &&v1::PolicyTest| {

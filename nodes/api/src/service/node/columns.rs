@@ -32,12 +32,15 @@ struct Columns {
     time: ReadTime,
     response: v1::NodeColumns,
     has_ipv6: bool,
+    has_owners: bool,
     ipv4: DeltaEncoder,
     revision: DeltaEncoder,
     cvlan_ids: DictionaryColumn,
     tags: DictionaryColumn,
     endpoints: DictionaryColumn,
     owner_ids: DictionaryColumn,
+    owners: DictionaryColumn,
+    key_expiries: DictionaryColumn,
     hostnames: DictionaryColumn,
     os: DictionaryColumn,
     agent_versions: DictionaryColumn,
@@ -87,7 +90,7 @@ impl Columns {
         let health =
             (online && self.time.is_present()).then(|| app.streams.health(node.id)).flatten();
         let facts = NodeFacts {
-            is_disabled: node.status == Status::Disabled,
+            status: node.status,
             is_online: online,
             is_presence_known: is_known,
             is_config_outdated: matches!(config, Some(ConfigState::Outdated(_))),
@@ -116,6 +119,11 @@ impl Columns {
         self.tags.add(&node.tags.join(" "));
         self.endpoints.add(&node.endpoints.join(" "));
         self.owner_ids.add(&node.owner.map(|id| id.text()).unwrap_or_default());
+        self.has_owners |= node.owner.is_some();
+        let owner = node.owner.and_then(|id| state.users.get(&id));
+        self.owners.add(owner.map_or("", |user| &user.name));
+        let expires_ms = node.details.authorization().key_expires_ms;
+        self.key_expiries.add(&expires_ms.map(|ms| seconds(ms).to_string()).unwrap_or_default());
         self.hostnames.add(hostname);
         self.os.add(os);
         self.agent_versions.add(agent_version);
@@ -147,6 +155,8 @@ impl Columns {
             tags: self.tags.finish(),
             endpoints: self.endpoints.finish(),
             owner_ids: self.owner_ids.finish(),
+            owners: self.owners.finish().filter(|_| self.has_owners),
+            key_expiries: self.key_expiries.finish().filter(|_| self.has_owners),
             hostnames: self.hostnames.finish(),
             os: self.os.finish(),
             agent_versions: self.agent_versions.finish(),

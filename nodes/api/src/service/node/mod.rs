@@ -1,6 +1,8 @@
 //! Node operations for administrators. Machines enrol through `register`.
 
 pub mod columns;
+pub mod expiry;
+pub mod own;
 pub mod state;
 
 use crate::base::clock::now_ms;
@@ -9,16 +11,16 @@ use crate::base::random::uuid_sorted;
 use crate::service::list::ListRequest;
 use crate::service::policy::checked_write;
 use crate::service::read_time::ReadTime;
-use crate::service::{App, Caller, Output};
+use crate::service::{App, Caller, Output, user};
 use cvlan_core::device::config::{ConfigState, Configs};
-use cvlan_core::id::{NodeId, TenantId};
+use cvlan_core::id::{NodeId, TenantId, UserId};
 use cvlan_core::node::state::set_state;
 use cvlan_core::node::{
     DEVICES_MAX, DRY_RUN_DEVICES_MAX, NewNode, Node, NodeCommand, Reached, check_bulk_change,
     created_by, node_unknown, wg_key_parse,
 };
 use cvlan_core::rejection::locate_device;
-use cvlan_core::rules::{EDITS_LEVEL, timestamp};
+use cvlan_core::rules::{EDITS_LEVEL, LEVEL_8, timestamp};
 use cvlan_core::state::{TenantState, WgKey};
 use cvlan_core::{Command, State};
 use cvlan_proto::v1;
@@ -30,7 +32,12 @@ pub async fn list(
     tenant: &TenantState,
     wanted: &ListRequest,
 ) -> Result<Output<v1::NodeList>, Problem> {
-    let (tenant, query) = (tenant.record.id, wanted.query(Some(tenant))?);
+    let (tenant, mut query) = (tenant.record.id, wanted.query(Some(tenant))?);
+    if let Some(owner) = wanted.params.get("owner") {
+        // An id also finds the nodes of a deleted user.
+        let by_name = || user::find(&wanted.head(app).state, tenant, owner).map(|user| user.id);
+        query.owner = Some(owner.parse::<UserId>().or_else(|_| by_name())?);
+    }
     let mut page = app.page(wanted, move |v| v.nodes(tenant, &query)).await?;
     let head = wanted.head(app);
     let tenant = head.state.tenants.get(&tenant);
@@ -83,6 +90,9 @@ pub(super) fn complete(
     add_live_state(app, state, time, shown);
     let mut is_depended_on = false;
     if let Some((configs, node)) = record {
+        let owner = node.owner.and_then(|id| state.users.get(&id));
+        shown.owner = owner.map(|user| user.name.to_string());
+        shown.key_expires_at = node.details.authorization().key_expires_ms.map(timestamp);
         if let Some(config) = configs.state_of(node) {
             (shown.config_state, shown.config_changes) =
                 (config.code().to_owned(), config.change_codes());
@@ -243,6 +253,18 @@ pub async fn update(
     let (tenant, id) = (tenant.record.id, find(tenant, name)?.id);
     let level = app.log.head().feature_level;
     write_and_read(app, caller, tenant, id, NodeCommand::change(tenant, level, id, body)?).await
+}
+
+/// Admits a node that awaits approval. Any other node stays as it is.
+pub async fn approve(
+    app: &App,
+    caller: &Caller,
+    tenant: &TenantState,
+    name: &str,
+) -> Result<Output<v1::Node>, Problem> {
+    app.require_level(LEVEL_8)?;
+    let (tenant, id) = (tenant.record.id, find(tenant, name)?.id);
+    write_and_read(app, caller, tenant, id, NodeCommand::Approve { tenant, id }).await
 }
 
 /// Applies the same change to many nodes atomically.

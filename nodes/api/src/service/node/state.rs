@@ -5,6 +5,7 @@ use crate::service::{App, node};
 use cvlan_core::device::config::Configs;
 use cvlan_core::id::{Key, NodeId, TenantId};
 use cvlan_core::machine::StateMachine as _;
+use cvlan_core::node::authorization::switched_nodes;
 use cvlan_core::presence::{devices, fault_changes, transitions};
 use cvlan_core::rules::tenant_of;
 use cvlan_core::state::TenantState;
@@ -32,6 +33,9 @@ pub fn updates(app: &App, head: &Head<State>, events: &[Event]) -> Vec<v1::NodeS
             continue;
         }
         affected.has_config_change = true;
+        if let Some(tenant) = head.state.tenants.get(&tenant_of(event)) {
+            affected.nodes.extend(switched_nodes(tenant, event).map(|node| node.id));
+        }
         for key in Rules::touched(event) {
             if let Key::Node(_, id) = key {
                 affected.nodes.insert(id);

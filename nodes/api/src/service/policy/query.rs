@@ -21,7 +21,7 @@ use cvlan_core::policy::reach::{
     Coverage, Direction, Endpoint, External, ExternalExplanation, OpenPorts, explain_external,
     reach,
 };
-use cvlan_core::policy::rule::has_external;
+use cvlan_core::policy::rule::needs_level_8;
 use cvlan_core::policy::selector::{End, Selector, Term};
 use cvlan_core::policy::subnet::{Routers, parse_prefix};
 use cvlan_core::rejection::level_needed;
@@ -219,7 +219,8 @@ fn node_proto(tenant: &TenantState, node: &Node) -> v1::PolicyNode {
 }
 
 fn disabled_warning(node: &Node) -> String {
-    format!("{} is disabled and has no connections", node.name)
+    let cause = node.status.explain(&node.name).map_or("is disabled", |(cause, _)| cause);
+    format!("{} {cause} and has no connections", node.name)
 }
 
 /// The ports that a query requests; all ports by default.
@@ -445,17 +446,19 @@ pub async fn who(
     let subject = QueryEndpoint::parse(&view, name, direction == Direction::From)?;
     let page = (params.limit()?, parse_cursor(params)?);
     let requested = requested_ports(&view.policy, params)?;
-    let found =
-        view.compute(move |view| Ok(reach_page(view, &subject, direction, &requested, page)));
+    let as_approved = params.flag("asApproved")?;
+    let found = view.compute(move |view| {
+        Ok(reach_page(view, (&subject, as_approved), direction, &requested, page))
+    });
     let found = found.await?;
     let (total, list) = found.body?;
     Ok(Output { total: Some(total), ..Output::read(head, list) })
 }
 
-/// One page, and the number of machines on all pages.
+/// One page, and the number of machines on all pages. With `as_approved`, a subject that awaits approval counts as active.
 fn reach_page(
     view: &View,
-    subject: &QueryEndpoint,
+    (subject, as_approved): (&QueryEndpoint, bool),
     direction: Direction,
     requested: &Ports,
     (limit, cursor): (usize, Option<(String, NodeId)>),
@@ -465,7 +468,9 @@ fn reach_page(
     let is_source = direction == Direction::From;
     let mut warnings = subject.coverage_warnings(tenant, &found.coverage, (is_source, None))?;
     // Rules do not connect CVLANs, nor disabled nodes.
-    let is_enabled = endpoint.node().is_none_or(|node| node.status == Status::Active);
+    let is_enabled = endpoint.node().is_none_or(|node| {
+        node.status == Status::Active || (as_approved && node.status == Status::PendingApproval)
+    });
     let is_peer = |other: &Node| {
         other.status == Status::Active && endpoint.node().is_none_or(|n| n.cvlan == other.cvlan)
     };
@@ -543,7 +548,7 @@ pub async fn preview(
     let found = view.compute(move |view| {
         let draft = Draft::of(&view.names(), &request, view.now_ms)?;
         let change = draft.change(&view.policy).unwrap_or_default();
-        if has_external(&change) {
+        if needs_level_8(&change) {
             level_needed(level, LEVEL_8)?;
         }
         let after = view.policy.with(&change);

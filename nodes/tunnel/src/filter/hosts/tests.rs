@@ -5,7 +5,9 @@ use cvlan_core::cvlan::CvlanCommand;
 use cvlan_core::fault::faults_of_agent;
 use cvlan_core::generator::{Generator, Rng};
 use cvlan_core::group::GroupCommand;
-use cvlan_core::id::{CvlanId, Epoch, GroupId, KeyId, MemberId, RouteId, Seq, TenantId, TokenId};
+use cvlan_core::id::{
+    CvlanId, Epoch, GroupId, KeyId, MemberId, RouteId, Seq, TenantId, TokenId, UserId,
+};
 use cvlan_core::machine::{Context, StateMachine as _};
 use cvlan_core::node::{MachineInfo, NodeCommand, Register, Status};
 use cvlan_core::policy::PolicyCommand;
@@ -22,6 +24,7 @@ use cvlan_core::sync::network_map::{GATEWAYS, INBOUND, LABELS, POLICY, SUBNETS, 
 use cvlan_core::sync::{COALESCE_MS, FRAME_MAX, Output, Session, SharedOutput, SharedPeers, View};
 use cvlan_core::tenant::{SigningKey, TenantCommand};
 use cvlan_core::token::TokenCommand;
+use cvlan_core::user::UserCommand;
 use cvlan_core::{Actor, Command, CommandEnvelope, Meta, Rejection, Rules, State};
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
 use cvlan_proto::{Message, Timestamp};
@@ -48,7 +51,7 @@ fn cvlan() -> CvlanId {
     CvlanId::of(&id(2, 1))
 }
 
-/// A tenant with the machines n0 to n4, all online, and the group g.
+/// A tenant with the machines n0 to n4, all online, the group g, and the users u0 and u1.
 struct World {
     state: State,
     seq: u64,
@@ -74,6 +77,11 @@ impl World {
         let request = v1::GroupCreateRequest { name: "g".into(), ..Default::default() };
         let group = GroupId::of(&id(4, 1));
         world.ok(Command::Group(GroupCommand::Create { tenant, id: group, request }));
+        for n in 0..2 {
+            let (id, name) = (UserId::of(&id(7, n)), format!("u{n}"));
+            let (role, password_hash) = ("basic".to_owned(), "$argon2id$".to_owned());
+            world.ok(Command::User(UserCommand::Create { tenant, id, name, role, password_hash }));
+        }
         for n in 0..MACHINES {
             let node = world.register(n);
             world.nodes.push(node);
@@ -148,6 +156,15 @@ impl World {
         let transitions = vec![Transition { node, session: 1, online }];
         let (tenant, member) = (tenant(), MemberId::FOUNDER);
         self.ok(Command::Presence(PresenceCommand::Report { tenant, member, transitions }));
+    }
+
+    fn set_owner(&mut self, n: usize, owner: u64) {
+        let request = v1::NodeUpdateRequest { owner: Some(id(7, owner)), ..Default::default() };
+        self.ok(Command::Node(NodeCommand::Change {
+            tenant: tenant(),
+            id: self.nodes[n],
+            request,
+        }));
     }
 
     fn add_route(&mut self, prefix: &str, n: usize, inbound: bool) -> Result<(), Rejection> {
@@ -373,6 +390,40 @@ fn a_deny_that_names_one_router_of_a_prefix_holds_with_each_of_them() {
 }
 
 #[test]
+fn same_user_matches_an_own_router_but_nothing_behind_it() {
+    let mut world = World::new();
+    (0..3).for_each(|n| world.set_owner(n, n as u64 / 2));
+    world.add_route(LAN, 1, false).unwrap();
+    world.add_route("0.0.0.0/0", 1, false).unwrap();
+    for is_deny in [false, true] {
+        let rules = ["deny all any same-user", "allow all any any"];
+        world.set_rules(
+            "include-subnets",
+            if is_deny { &rules[..] } else { &["allow all any same-user"][..] },
+        );
+        assert_eq!(world.opens(CURRENT, (0, 1), None, 80), [!is_deny; 2]);
+        assert_eq!(world.opens(CURRENT, (2, 1), None, 80), [is_deny; 2]);
+        for target in [Some(PRINTER), Some("8.8.8.8")] {
+            assert_eq!(world.opens(CURRENT, (0, 1), target, 80), [is_deny; 2], "{target:?}");
+            assert_eq!(world.opens(EARLIER, (0, 1), target, 80), CLOSED, "{target:?}");
+        }
+    }
+}
+
+#[test]
+fn an_owned_peer_brings_the_rules_that_an_earlier_controller_omitted() {
+    let mut world = World::new();
+    world.set_rules("include-subnets", &["allow all any any", "deny tcp/22 user:u0 any"]);
+    let mut agent = world.agent(0, EARLIER);
+    let rules = &mut agent.own.as_mut().unwrap().access.as_mut().unwrap().rules;
+    rules.retain(|rule| !rule.deny);
+    agent.session = None;
+    world.set_owner(1, 0);
+    agent.sync(&world, &SharedPeers::default());
+    assert!(agent.rules().unwrap().rules.iter().any(|rule| rule.deny));
+}
+
+#[test]
 fn an_agent_without_a_filter_does_not_see_the_standby_router_of_a_closed_prefix() {
     let mut world = World::new();
     world.add_route(LAN, 1, false).unwrap();
@@ -549,7 +600,7 @@ fn some(rng: &mut Rng, of: &[&str]) -> Vec<String> {
 }
 
 fn set_random_policy(world: &mut World, rng: &mut Rng) {
-    const SELECTORS: [&str; 17] = [
+    const SELECTORS: [&str; 20] = [
         "any",
         "same-cvlan",
         "cvlan:net",
@@ -559,6 +610,9 @@ fn set_random_policy(world: &mut World, rng: &mut Rng) {
         "node:n0",
         "node:n1",
         "10.0.0.0/30",
+        "same-user",
+        "same-user+is:personal",
+        "user:u0",
         "subnet:lan",
         "subnet:printer",
         "subnet:lan+subnet:192.168.1.0/25",
@@ -569,7 +623,7 @@ fn set_random_policy(world: &mut World, rng: &mut Rng) {
         "internet+subnet:8.8.8.0/24",
     ];
     // A third of the policies names only machines.
-    let (sources, targets) = if rng.one_in(3) { (9, 9) } else { (15, 17) };
+    let (sources, targets) = if rng.one_in(3) { (12, 12) } else { (18, 20) };
     let (sources, targets) = (&SELECTORS[..sources], &SELECTORS[..targets]);
     let until = Timestamp { seconds: (world.now_ms / 1_000) as i64 + 5, nanos: 0 };
     let rules = (0..2 + rng.below(6)).map(|n| {
@@ -604,7 +658,7 @@ fn change_randomly(world: &mut World, rng: &mut Rng) {
     let (tenant, n) = (tenant(), rng.below(MACHINES as u64) as usize);
     let node = world.nodes[n];
     let routes: Vec<RouteId> = world.home().routes.keys().copied().collect();
-    let command = match (rng.below(12), rng.pick(routes.iter()).copied()) {
+    let command = match (rng.below(14), rng.pick(routes.iter()).copied()) {
         (0 | 1, Some(id)) => Command::Route(RouteCommand::Delete { tenant, id }),
         (2, Some(id)) => {
             let (via, inbound) = (rng.one_in(3).then(|| node.text()), Some(rng.one_in(2)));
@@ -637,6 +691,7 @@ fn change_randomly(world: &mut World, rng: &mut Rng) {
             world.nodes[n] = world.register(n);
             return;
         }
+        (9 | 10, _) => return world.set_owner(n, rng.below(2)),
         (8, _) => {
             world.now_ms += 10_000;
             Command::Policy(PolicyCommand::Expire { tenant })
@@ -743,6 +798,7 @@ fn filters_peers_and_explanations_agree_across_failovers_at_scale() {
     let policies = if std::env::var_os("CVLAN_SOAK").is_some() { 1_000 } else { 20 };
     let (mut world, mut rng) = (World::new(), Rng(51));
     let (mut agents, mut shared) = (Vec::<Agent>::new(), SharedPeers::default());
+    (0..4).for_each(|n| world.set_owner(n, n as u64 / 3));
     let (mut counts, mut failovers, mut deltas) = ([0; 3], 0, 0);
     for (seed, step) in (0..policies).flat_map(|seed| (0..5).map(move |step| (seed, step))) {
         world.is_woken = false;
@@ -751,8 +807,8 @@ fn filters_peers_and_explanations_agree_across_failovers_at_scale() {
             2 => failovers += usize::from(fail_over(&mut world)),
             _ => change_randomly(&mut world, &mut rng),
         }
-        if step == 0 && seed % 5 == 0 {
-            for n in [0, 1] {
+        if step == 0 && seed % 2 == 0 {
+            for n in [0, 1, 2] {
                 let _ = world.add_route(LAN, n, false);
             }
         }

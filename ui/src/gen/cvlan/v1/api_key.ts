@@ -2,6 +2,7 @@
 // source: cvlan/v1/api_key.proto
 
 /* eslint-disable */
+import type { TrustTerms } from "./trust";
 import type { Maker } from "./user";
 
 export const protobufPackage = "cvlan.v1";
@@ -35,6 +36,8 @@ export interface ApiKey {
   /** The key's creator. */
   createdBy?: Maker | undefined;
   revision: string;
+  /** Absent unless this is a trust (trust.proto), whose expiry is the end of the year 9999. */
+  trust?: boolean | undefined;
 }
 
 /** ApiKeyCreateRequest is the body of POST tenants/{t}/api-keys and POST api-keys. */
@@ -78,7 +81,11 @@ export interface ApiKeyCreated {
   role: string;
   /** SHA-256 of the key's 32 random bytes, prefixed with "cvlan-api-key-v1\0". */
   secretHash: Uint8Array;
-  expiresAt?: string | undefined;
+  expiresAt?:
+    | string
+    | undefined;
+  /** Set for a trust, which has no secret. Since feature level 8. */
+  trust?: TrustTerms | undefined;
 }
 
 export interface ApiKeyDeleted {

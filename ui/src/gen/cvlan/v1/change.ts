@@ -2,7 +2,7 @@
 // source: cvlan/v1/change.proto
 
 /* eslint-disable */
-import type { DeviceConfig, Enrolment, NodeAbout, NodeRestored } from "./node";
+import type { DeviceConfig, Enrolment, NodeAbout, NodeAuthorization, NodeRestored } from "./node";
 
 export const protobufPackage = "cvlan.v1";
 
@@ -57,6 +57,7 @@ export interface NodeRecord {
     | undefined;
   /** The last WireGuard file that was issued for a device. */
   config?: DeviceConfig | undefined;
+  authorization?: NodeAuthorization | undefined;
 }
 
 /** ChangeNote reports a part of a change that is left out, or that is not restored exactly. */

@@ -41,10 +41,12 @@ export interface Consequence {
    * token, which is still active. outlives: the user or API key created the resource, directly or
    * indirectly, and it still grants access. password_set, role_set: `created_by` was the last to
    * reset the password, or to set the role, of this user. key_set: `created_by` set the current
-   * WireGuard key of this device.
+   * WireGuard key of this device. identity_set: `created_by` linked this user to an identity provider,
+   * or edited this provider.
+   * cut_off: the node loses its peers, because its owner `cause` is deleted or disabled.
    */
   effect: string;
-  /** api_key, gateway, group, member, node, pending_change, route, rule, site, test, token, user, vrouter. */
+  /** api_key, gateway, group, member, node, pending_change, provider, route, rule, site, test, token, user, vrouter. */
   kind: string;
   /** Empty for rules and tests. */
   id: string;

@@ -23,6 +23,15 @@ export interface Cvlan {
   createdAt?: string | undefined;
   updatedAt?: string | undefined;
   revision: string;
+  /** Users may add their own nodes. Absent if they may not. */
+  selfService?:
+    | boolean
+    | undefined;
+  /**
+   * The new nodes that need an administrator's approval: users (those that users add themselves), or all (also machines
+   * that enrol with any token). Absent if none do.
+   */
+  approval?: string | undefined;
 }
 
 /** CvlanCreateRequest is the body of POST tenants/{t}/cvlans. */
@@ -37,6 +46,11 @@ export interface CvlanCreateRequest {
 /** CvlanUpdateRequest is the body of PATCH tenants/{t}/cvlans/{c}. Absent fields are unchanged. */
 export interface CvlanUpdateRequest {
   name?: string | undefined;
+  selfService?:
+    | boolean
+    | undefined;
+  /** off, users, all. Nodes that already await approval still need it. */
+  approval?: string | undefined;
 }
 
 /** CvlanList is the response to GET tenants/{t}/cvlans. */
@@ -61,7 +75,12 @@ export interface CvlanCreated {
 
 export interface CvlanUpdated {
   cvlanId: string;
-  name?: string | undefined;
+  name?:
+    | string
+    | undefined;
+  /** Both were added in feature level 8. */
+  selfService?: boolean | undefined;
+  approval?: string | undefined;
 }
 
 export interface CvlanDeleted {

@@ -23,6 +23,8 @@ export interface Group {
   createdAt?: string | undefined;
   updatedAt?: string | undefined;
   revision: string;
+  /** PROVIDER:GROUP, if an identity provider decides which users are in the group. */
+  source?: string | undefined;
 }
 
 /** GroupCreateRequest is the body of POST tenants/{t}/groups. */
@@ -51,6 +53,11 @@ export interface GroupUpdateRequest {
   removeNodes: string[];
   addUsers: string[];
   removeUsers: string[];
+  /**
+   * PROVIDER:GROUP, such as corp:/it. From then on only the provider changes the group's users, and
+   * users of no or another provider leave it. Empty returns the group to administrators.
+   */
+  source?: string | undefined;
 }
 
 /** GroupList is the response to GET tenants/{t}/groups. */
@@ -98,6 +105,15 @@ export interface GroupUpdated {
   removedNodeIds: string[];
   addedUserIds: string[];
   removedUserIds: string[];
+  /** Since feature level 8. An empty provider_id removes the source. */
+  source?: GroupSource | undefined;
+}
+
+/** GroupSource is the group at an identity provider that a group mirrors. */
+export interface GroupSource {
+  providerId: string;
+  /** A value of the groups claim, or the name of a provisioned group. */
+  value: string;
 }
 
 export interface GroupDeleted {

@@ -10,12 +10,14 @@ import type { MemberEvent } from "./member";
 import type { NodeEvent } from "./node";
 import type { PolicyEvent } from "./policy";
 import type { PresenceEvent } from "./presence";
+import type { ProviderEvent } from "./provider";
 import type { RolloutEvent } from "./rollout";
 import type { RouteEvent } from "./route";
 import type { SiteEvent } from "./site";
 import type { SystemEvent } from "./system";
 import type { TenantEvent } from "./tenant";
 import type { TokenEvent } from "./token";
+import type { TotpEvent } from "./totp";
 import type { UserEvent } from "./user";
 import type { GatewayEvent, VRouterEvent } from "./vrouter";
 
@@ -104,6 +106,8 @@ export interface Event {
   policy?: PolicyEvent | undefined;
   rollout?: RolloutEvent | undefined;
   change?: ChangeEvent | undefined;
+  provider?: ProviderEvent | undefined;
+  totp?: TotpEvent | undefined;
 }
 
 /** EventList is a page of events in the API, oldest first. */

@@ -28,7 +28,10 @@ export interface Node {
   tags: string[];
   /** UUID of the user who owns it; empty = none. */
   ownerId: string;
-  /** active, disabled. */
+  /**
+   * active, or the first reason why the node has no peers: disabled, owner_disabled (its owner is disabled or deleted),
+   * pending_approval, expired.
+   */
   status: string;
   hostname: string;
   os: string;
@@ -83,13 +86,22 @@ export interface Node {
    * interface.
    */
   configChanges: string[];
-  /** online, faulty (connected, but no packet passes), offline, disabled, or device (no gateway reports its presence). */
+  /**
+   * online, faulty (connected, but no packet passes), offline, device (no gateway reports its presence), or any status
+   * other than active.
+   */
   state: string;
   /**
    * Why the node needs attention; empty if it does not. faulty, outage (it is offline, and a subnet or devices depend on
-   * it), degraded (a warning, or a fault that blocks only some packets), config_outdated.
+   * it), degraded (a warning, or a fault that blocks only some packets), config_outdated, pending_approval.
    */
   attention: string;
+  /** The name of the user who owns it. Absent if it has no owner, or if the owner was deleted. */
+  owner?:
+    | string
+    | undefined;
+  /** When the node loses its peers unless its owner renews it. Absent if its key does not expire. */
+  keyExpiresAt?: string | undefined;
 }
 
 /** NodeStateUpdate is the message "state" of GET log/events?follow=true&display=true. */
@@ -239,7 +251,11 @@ export interface NodeUpdateRequest {
    * The desired version, which the machine installs from its controllers once it is connected;
    * empty for none. Each request triggers a new attempt.
    */
-  upgradeTo?: string | undefined;
+  upgradeTo?:
+    | string
+    | undefined;
+  /** Id or name of a user of the tenant. Empty removes the owner, and with it the key expiry. */
+  owner?: string | undefined;
 }
 
 /**
@@ -339,7 +355,15 @@ export interface NodeColumns {
   /** Node.config_state, followed by Node.config_changes, separated by spaces. */
   configs?: SharedTexts | undefined;
   states?: SharedTexts | undefined;
-  attentions?: SharedTexts | undefined;
+  attentions?:
+    | SharedTexts
+    | undefined;
+  /** As Node.owner. This column and the next are absent if no node has an owner. */
+  owners?:
+    | SharedTexts
+    | undefined;
+  /** Seconds since 1970, in decimal; empty if the key does not expire. */
+  keyExpiries?: SharedTexts | undefined;
 }
 
 /** SharedTexts is a dictionary-encoded column of strings. */
@@ -367,6 +391,10 @@ export interface NodeEvent {
   endpointsChanged?: NodeEndpointsChanged | undefined;
   tagsChanged?: NodeTagsChanged | undefined;
   configIssued?: NodeConfigIssued | undefined;
+  ownerChanged?: NodeOwnerChanged | undefined;
+  approved?: NodeApproved | undefined;
+  keyRenewed?: NodeKeyRenewed | undefined;
+  keyExpired?: NodeKeyExpired | undefined;
 }
 
 export interface NodeCreated {
@@ -400,7 +428,22 @@ export interface NodeCreated {
     | string
     | undefined;
   /** Present if a revert restores a deleted node. Its token's use count is unchanged. Added in feature level 8. */
-  restored?: NodeRestored | undefined;
+  restored?:
+    | NodeRestored
+    | undefined;
+  /** Absent for a node that needs no approval and has no owner. Added in feature level 8. */
+  authorization?: NodeAuthorization | undefined;
+}
+
+/** NodeAuthorization has the owner of a node, and the conditions for it to have peers. */
+export interface NodeAuthorization {
+  /** Empty if it has no owner. */
+  ownerId: string;
+  /** Absent if its key does not expire. */
+  keyExpiresAt?: string | undefined;
+  awaitsApproval: boolean;
+  /** True only for a restored node whose key has expired. */
+  expired: boolean;
 }
 
 /** NodeRestored has the times that a restored node keeps. */
@@ -485,6 +528,32 @@ export interface NodeConfigIssued {
     | undefined;
   /** 32 bytes; present if the file has a new key. */
   wgPublicKey?: Uint8Array | undefined;
+}
+
+/**
+ * NodeOwnerChanged sets or removes a node's owner. Without an owner, its key does not expire. This event and the next three
+ * were added in feature level 8.
+ */
+export interface NodeOwnerChanged {
+  nodeId: string;
+  /** Empty: none. */
+  ownerId: string;
+}
+
+/** NodeApproved admits a node that awaited approval. */
+export interface NodeApproved {
+  nodeId: string;
+}
+
+/** NodeKeyRenewed moves a node's key expiry. The key and the addresses stay the same. */
+export interface NodeKeyRenewed {
+  nodeId: string;
+  keyExpiresAt?: string | undefined;
+}
+
+/** NodeKeyExpired cuts a node off until its owner renews it. The leader writes it. */
+export interface NodeKeyExpired {
+  nodeId: string;
 }
 
 /** DiscoverResponse is the response to GET /client/discover?tenant=SLUG. */

@@ -58,12 +58,16 @@ export interface Policy {
     | Array<any>
     | undefined;
   /** The number of tests that fail. Absent if all pass. */
-  failingTests?: number | undefined;
+  failingTests?:
+    | number
+    | undefined;
+  /** Absent if no tag has owners. */
+  tagOwners?: PolicyTagOwners | undefined;
 }
 
 /**
  * PolicyRule allows or denies. Selectors are any, same-cvlan, same-user, cvlan:NAME, group:NAME,
- * tag:NAME, user:NAME, node:NAME, networks in CIDR notation, subnet:NAME, subnet:CIDR and internet.
+ * tag:NAME, user:NAME, is:personal, node:NAME, networks in CIDR notation, subnet:NAME, subnet:CIDR and internet.
  * A + between two selectors requires both; a list matches any of them. Events have ids instead of
  * names, except for subnets.
  */
@@ -97,6 +101,14 @@ export interface PolicySubnet {
   name: string;
   /** In CIDR notation. A request may contain single addresses. */
   prefixes: string[];
+}
+
+/** PolicyTagOwner names the users who may give a tag to their own machines. */
+export interface PolicyTagOwner {
+  /** The tag, without `tag:`. */
+  name: string;
+  /** user:NAME, group:NAME for the users of a group, or any for all users of the tenant. Events have ids instead of names. */
+  owners: string[];
 }
 
 /**
@@ -142,7 +154,11 @@ export interface PolicySetRequest {
    * The policy that this request is an edit of. If the policy has changed since, a request that
    * differs from it is rejected with policy_stale. Absent: the request replaces any revision.
    */
-  base?: PolicyBase | undefined;
+  base?:
+    | PolicyBase
+    | undefined;
+  /** If absent, the tag owners are unchanged. */
+  tagOwners?: PolicyTagOwners | undefined;
 }
 
 /** PolicyBase identifies one revision of a tenant's policy. */
@@ -421,7 +437,11 @@ export interface PolicyChanged {
    * feature level 8.
    */
   subnets?: PolicySubnets | undefined;
-  routers?: string | undefined;
+  routers?:
+    | string
+    | undefined;
+  /** Absent: unchanged. Added in feature level 8. */
+  tagOwners?: PolicyTagOwners | undefined;
 }
 
 export interface PolicyRuleAdded {
@@ -441,6 +461,10 @@ export interface PolicyServices {
 
 export interface PolicyTests {
   items: PolicyTest[];
+}
+
+export interface PolicyTagOwners {
+  items: PolicyTagOwner[];
 }
 
 export interface PolicySubnets {

@@ -30,6 +30,12 @@ export interface Refusal {
   tokenId: string;
   /** The controller that rejected it. */
   memberId: string;
+  /** Set for a refused token exchange: the name of the trust. */
+  trust?:
+    | string
+    | undefined;
+  /** With the code claim_mismatch: the claim that differed. */
+  claim?: string | undefined;
 }
 
 /**

@@ -99,7 +99,14 @@ export interface NodeSettings {
     | undefined;
   /** The addresses of a new device. If absent, they are the next free ones. */
   ipv4?: string | undefined;
-  ipv6?: string | undefined;
+  ipv6?:
+    | string
+    | undefined;
+  /**
+   * The name or id of the node's owner, which apply never changes. An owner can choose any free name, so a document refers
+   * to a node that has an owner only if its entry names that owner.
+   */
+  owner?: string | undefined;
 }
 
 export interface GroupSettings {
@@ -141,7 +148,14 @@ export interface SiteSettings {
 }
 
 export interface UserSettings {
-  role?: string | undefined;
+  role?:
+    | string
+    | undefined;
+  /**
+   * The user's subject at the identity provider, which apply never changes. Required if a login created the user, because
+   * such a user may have chosen the name.
+   */
+  subject?: string | undefined;
 }
 
 /** ApplyRequest is the body of POST tenants/{t}/plan, which changes nothing, and of POST tenants/{t}/apply. */

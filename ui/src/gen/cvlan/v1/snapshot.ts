@@ -4,12 +4,17 @@
 /* eslint-disable */
 import type { CaRecord } from "./ca";
 import type { ResourceChange } from "./change";
+import type { GroupSource } from "./group";
 import type { Actor } from "./log";
 import type { DeviceConfig } from "./node";
-import type { PolicyRuleAdded, PolicyService, PolicySubnets, PolicyTest } from "./policy";
+import type { PolicyRuleAdded, PolicyService, PolicySubnets, PolicyTagOwners, PolicyTest } from "./policy";
+import type { ProviderSettings } from "./provider";
 import type { Fault } from "./sync";
 import type { CheckpointRecord, JwtKey, Sealed } from "./system";
-import type { Maker } from "./user";
+import type { TokenOwner } from "./token";
+import type { SavedTotp } from "./totp";
+import type { TrustTerms } from "./trust";
+import type { Maker, UserIdentity } from "./user";
 
 export const protobufPackage = "cvlan.v1";
 
@@ -23,7 +28,7 @@ export const protobufFileName = "cvlan/v1/snapshot.proto";
 /**
  * SavedRow is one row. Order: system, then for each tenant by id: tenant, its CVLANs, nodes, tokens, nonces, presence,
  * groups, gateways, routes, sites, policy, rollouts and pending changes; then users; then members; then vrouters; then API
- * keys; then used keys by seq.
+ * keys; then providers; then second factors; then used keys by seq.
  */
 export interface SavedRow {
   system?: SavedSystem | undefined;
@@ -45,6 +50,8 @@ export interface SavedRow {
   policy?: SavedPolicy | undefined;
   rollout?: SavedRollout | undefined;
   change?: SavedChange | undefined;
+  provider?: SavedProvider | undefined;
+  totp?: SavedTotp | undefined;
 }
 
 export interface SavedSystem {
@@ -127,6 +134,9 @@ export interface SavedCvlan {
   resting: SavedResting[];
   tombstones: SavedTombstone[];
   floor: string;
+  selfService: boolean;
+  /** Empty = off. */
+  approval: string;
 }
 
 export interface SavedNode {
@@ -171,6 +181,11 @@ export interface SavedNode {
   /** The last WireGuard file of a device, and when it was issued. */
   config?: DeviceConfig | undefined;
   configIssuedMs: string;
+  /** 0 = never. These four and a status of disabled determine the status. */
+  keyExpiresMs: string;
+  expired: boolean;
+  awaitsApproval: boolean;
+  ownerDisabled: boolean;
 }
 
 export interface SavedToken {
@@ -184,6 +199,7 @@ export interface SavedToken {
   note: string;
   createdMs: string;
   revision: string;
+  owner?: TokenOwner | undefined;
 }
 
 export interface SavedNonce {
@@ -205,6 +221,18 @@ export interface SavedUser {
   revision: string;
   /** Sorted by id. */
   ended: SavedSession[];
+  identity?: UserIdentity | undefined;
+  disabled: boolean;
+}
+
+/** SavedProvider is an identity provider. */
+export interface SavedProvider {
+  /** Empty = global. */
+  tenantId: Uint8Array;
+  settings?: ProviderSettings | undefined;
+  createdMs: string;
+  updatedMs: string;
+  revision: string;
 }
 
 /** SavedSession is a session that was logged out. */
@@ -272,6 +300,7 @@ export interface SavedGroup {
   createdMs: string;
   updatedMs: string;
   revision: string;
+  source?: GroupSource | undefined;
 }
 
 /** SavedVRouter is a vrouter, which hosts gateways. */
@@ -377,6 +406,7 @@ export interface SavedApiKey {
   /** The creator, with its name at that time; empty = the cluster itself. */
   makerId: Uint8Array;
   makerName: string;
+  trust?: TrustTerms | undefined;
 }
 
 /** SavedPolicy holds the access rules of a tenant. A tenant that has never changed them has no row. */
@@ -403,6 +433,7 @@ export interface SavedPolicy {
   /** As in Policy. */
   subnets?: PolicySubnets | undefined;
   routers?: string | undefined;
+  tagOwners?: PolicyTagOwners | undefined;
 }
 
 /** SavedRollout has the fields of Rollout. A tenant's rows are in the order of creation. */

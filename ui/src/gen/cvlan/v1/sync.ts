@@ -77,7 +77,7 @@ export interface Self {
   addresses: string[];
   tenant: string;
   cvlan: string;
-  /** active, disabled. */
+  /** active, or why the machine has no peers: owner_disabled, pending_approval, expired. */
   status: string;
   /**
    * Strings: the subnets that this machine routes, in CIDR notation. Packets are source-NATed to
@@ -116,7 +116,14 @@ export interface Self {
    * Strings: the prefixes for which this machine is a standby router. Absent in the same cases as
    * `prefixes`.
    */
-  networksStandby?: Array<any> | undefined;
+  networksStandby?:
+    | Array<any>
+    | undefined;
+  /**
+   * When the machine loses its peers unless its owner renews it. Absent if its key does not expire,
+   * and for agents without the feature "login".
+   */
+  keyExpiresAt?: string | undefined;
 }
 
 /**

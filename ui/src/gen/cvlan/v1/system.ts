@@ -170,12 +170,17 @@ export interface ClusterKeyReplaced {
     | undefined;
   /** The secrets of all tenants. */
   secrets: TenantSecret[];
+  /** The sequence number of the newest TOTP enrolment or change of a provider. Since feature level 8. */
+  newestSecretSeq?: string | undefined;
 }
 
-/** TenantSecret is the private half of a tenant's signing key, or the secret that a site shares with its gateway. */
+/**
+ * TenantSecret is the private half of a tenant's signing key, the secret that a site shares with its gateway,
+ * or the client secret of an identity provider.
+ */
 export interface TenantSecret {
   tenantId: string;
-  /** ID of the signing key or of the site. */
+  /** ID of the signing key, the site or the provider. */
   id: string;
   secret?: Sealed | undefined;
 }

@@ -47,7 +47,11 @@ export interface Token {
   status: string;
   note: string;
   /** The creator; absent if it was not recorded. */
-  createdBy?: Maker | undefined;
+  createdBy?:
+    | Maker
+    | undefined;
+  /** The user who will own the machine. Present only for a token from POST me/join. */
+  ownerId?: string | undefined;
 }
 
 /** TokenCreateRequest is the body of POST tenants/{t}/tokens. */
@@ -97,6 +101,19 @@ export interface TokenCreated {
   expiresAt?: string | undefined;
   tags: string[];
   note: string;
+  /** Present for a token from POST me/join. Added in feature level 8. */
+  owner?: TokenOwner | undefined;
+}
+
+/** TokenOwner binds a token to one machine of one user. */
+export interface TokenOwner {
+  userId: string;
+  /** 32 bytes. */
+  wgPublicKey: Uint8Array;
+  /** Empty: the machine's host name. */
+  nodeName: string;
+  /** When the key of the new node expires. */
+  keyExpiresAt?: string | undefined;
 }
 
 export interface TokenDeleted {

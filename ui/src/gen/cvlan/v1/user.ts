@@ -2,6 +2,7 @@
 // source: cvlan/v1/user.proto
 
 /* eslint-disable */
+import type { UserProvisioned } from "./provisioning";
 
 export const protobufPackage = "cvlan.v1";
 
@@ -16,13 +17,64 @@ export interface User {
   tenantId: string;
   /** Unique in its tenant. */
   name: string;
-  /** superadmin, tenantadmin, member, readonly, auditor. */
+  /** superadmin, tenantadmin, member, readonly, auditor, basic. */
   role: string;
   createdAt?: string | undefined;
   updatedAt?: string | undefined;
   revision: string;
   /** True if this is an API key: GET me returns the calling key. */
-  apiKey?: boolean | undefined;
+  apiKey?:
+    | boolean
+    | undefined;
+  /** Absent for a local user, who logs in with a password. */
+  identity?:
+    | UserIdentity
+    | undefined;
+  /** The name of the identity's provider. */
+  provider?:
+    | string
+    | undefined;
+  /** Absent unless the user is disabled. */
+  disabled?:
+    | boolean
+    | undefined;
+  /** Absent unless the user has a second factor. */
+  totp?: boolean | undefined;
+}
+
+/** UserIdentity is a user's account at an identity provider. Since feature level 8. */
+export interface UserIdentity {
+  providerId: string;
+  /**
+   * The value of the subject claim. If it is empty, the first login whose name claim equals
+   * external_name sets it.
+   */
+  subject: string;
+  /** The user's name at the provider. Empty if a login created the user. */
+  externalName: string;
+  /** The SCIM externalId. */
+  externalId: string;
+  /** A salted SHA-256 of the last name claim, by which provisioning finds a user that a login created. */
+  nameHash?:
+    | string
+    | undefined;
+  /** True if provisioning disabled the user, and may therefore enable the user. */
+  disabledByProvisioning?:
+    | boolean
+    | undefined;
+  /** True after a SCIM DELETE. */
+  deleted?: boolean | undefined;
+}
+
+/**
+ * UserLinkRequest is the body of POST tenants/{t}/users/{user}/link and POST users/{user}/link. It
+ * needs a subject or an external name.
+ */
+export interface UserLinkRequest {
+  /** By id or name. */
+  provider: string;
+  subject: string;
+  externalName: string;
 }
 
 /**
@@ -51,7 +103,11 @@ export interface UserCreateRequest {
  * fields are unchanged.
  */
 export interface UserUpdateRequest {
-  role?: string | undefined;
+  role?:
+    | string
+    | undefined;
+  /** Disabling also deletes the registration tokens that the user created. Not together with a role. */
+  disabled?: boolean | undefined;
 }
 
 /** UserList is the response to GET tenants/{t}/users and GET users. */
@@ -67,14 +123,40 @@ export interface UserEvent {
   deleted?: UserDeleted | undefined;
   sessionEnded?: UserSessionEnded | undefined;
   roleChanged?: UserRoleChanged | undefined;
+  linked?: UserLinked | undefined;
+  disabled?: UserDisabled | undefined;
+  enabled?: UserEnabled | undefined;
+  provisioned?: UserProvisioned | undefined;
 }
 
 export interface UserCreated {
   userId: string;
   name: string;
   role: string;
-  /** PHC string, argon2id. */
+  /** PHC string, argon2id; empty if the user has an identity. */
   passwordHash: string;
+  identity?: UserIdentity | undefined;
+}
+
+/**
+ * UserLinked sets a user's identity and removes the password. The user's sessions end if the provider
+ * or the subject changes. Since feature level 8.
+ */
+export interface UserLinked {
+  userId: string;
+  identity?: UserIdentity | undefined;
+}
+
+/** UserDisabled ends a user's sessions and cuts off the user's nodes. Since feature level 8. */
+export interface UserDisabled {
+  userId: string;
+  /** Absent if an administrator disabled the user; provisioning then cannot enable the user. */
+  byProvisioning?: boolean | undefined;
+}
+
+/** UserEnabled allows a disabled user to log in again. Since feature level 8. */
+export interface UserEnabled {
+  userId: string;
 }
 
 export interface UserPasswordChanged {
@@ -107,6 +189,8 @@ export interface LoginRequest {
   password: string;
   /** Slug; empty for global users. */
   tenant: string;
+  /** A TOTP code or a recovery code; see totp.proto. */
+  code?: string | undefined;
 }
 
 /** RefreshRequest is the body of POST /auth/refresh. */

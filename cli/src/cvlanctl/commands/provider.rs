@@ -1,0 +1,287 @@
+//! `cvlanctl provider …`: the OpenID Connect providers at which users log in.
+
+use crate::Global;
+use crate::api::client::{Client, LIST_MAX, segment};
+use crate::api::target::{DeleteArgs, Target, find, find_exact, find_for_delete};
+use crate::clock::parse_seconds;
+use crate::commands::user::UserScope;
+use crate::failure::Failure;
+use crate::file::read_text;
+use crate::output::print::{Column, Names, Noun, is_interactive, print_message, text, time};
+use crate::output::prompt::{self, confirm};
+use clap::{Args, Subcommand};
+use cvlan_proto::StringList;
+use cvlan_proto::v1::ProviderRequest;
+use std::path::PathBuf;
+
+const DAY_S: u64 = 86_400;
+
+#[derive(Subcommand)]
+#[command(after_help = "\
+Users of the Keycloak realm acme log in, and its group /it administers the tenant:
+  cvlanctl provider create corp --issuer https://id.example.com/realms/acme \\
+    --client-id cvlan --client-secret-file secret.txt \\
+    --web-url https://vpn.example.com --role tenantadmin=/it
+Only the accounts of one Google Workspace domain log in:
+  cvlanctl provider update google --require-claim hd=example.com
+In an update, a list flag replaces the whole list, and an empty value clears it:
+  cvlanctl provider update corp --allow-group ''")]
+pub enum Verb {
+    /// Add an OpenID Connect provider; prints the redirect URI to register there
+    #[command(mut_arg("issuer", |arg| arg.required(true)))]
+    #[command(mut_arg("client_id", |arg| arg.required(true)))]
+    Create {
+        /// Name of the provider, shown on the login button: a-z, 0-9 and -
+        name: String,
+        #[command(flatten)]
+        settings: ProviderFlags,
+        #[command(flatten)]
+        whose: UserScope,
+    },
+    /// List the providers of a tenant, or the global ones
+    List {
+        #[command(flatten)]
+        whose: UserScope,
+    },
+    /// Show all settings of a provider, except its client secret
+    #[command(visible_alias = "get")]
+    Show {
+        #[command(flatten)]
+        target: Target,
+        #[command(flatten)]
+        whose: UserScope,
+    },
+    /// Change a provider's settings; they apply from each user's next login
+    Update {
+        #[command(flatten)]
+        target: Target,
+        #[command(flatten)]
+        settings: ProviderFlags,
+        #[command(flatten)]
+        whose: UserScope,
+    },
+    /// Delete a provider that has no users and is the source of no group
+    Delete {
+        #[command(flatten)]
+        delete: DeleteArgs,
+        #[command(flatten)]
+        whose: UserScope,
+    },
+}
+
+/// The settings that `create` and `update` share.
+#[derive(Args)]
+pub struct ProviderFlags {
+    /// Issuer URL, exactly as in the provider's `iss` claim
+    #[arg(long, value_name = "URL")]
+    issuer: Option<String>,
+    /// Client ID of the application that is registered at the provider
+    #[arg(long, value_name = "ID")]
+    client_id: Option<String>,
+    /// File with the client secret, or - for stdin; without it, a new issuer prompts for the secret
+    #[arg(long, value_name = "FILE")]
+    client_secret_file: Option<PathBuf>,
+    /// Origin at which users open the web UI [default: the URL of this context]
+    #[arg(long, value_name = "URL")]
+    web_url: Option<String>,
+    /// PEM file of the CA that issued the provider's certificate; /dev/null restores the public CAs
+    #[arg(long, value_name = "FILE")]
+    ca_file: Option<PathBuf>,
+    /// Comma-separated list of scopes [default: openid,profile,email]
+    #[arg(long = "scope", value_name = "SCOPE", value_delimiter = ',')]
+    scopes: Vec<String>,
+    /// Claim that identifies a user permanently; use oid for Entra [default: sub]
+    #[arg(long, value_name = "CLAIM")]
+    subject_claim: Option<String>,
+    /// Claim with the user's name [default: preferred_username, or else email]
+    #[arg(long, value_name = "CLAIM")]
+    name_claim: Option<String>,
+    /// Claim with the user's groups; with "", only provisioning changes groups [default: groups]
+    #[arg(long, value_name = "CLAIM")]
+    groups_claim: Option<String>,
+    /// Refuse ID tokens without this claim and value; repeatable
+    #[arg(long = "require-claim", value_name = "CLAIM=VALUE")]
+    required_claims: Vec<String>,
+    /// Refuse users who are in none of these groups at the provider; repeatable
+    #[arg(long = "allow-group", value_name = "GROUP")]
+    allowed_groups: Vec<String>,
+    /// Give a role to the users of a group at the provider; repeatable, and the highest role wins
+    #[arg(long = "role", value_name = "ROLE=GROUP")]
+    roles: Vec<String>,
+    /// Role of all other users; none admits only provisioned and linked users [default: basic; if
+    /// global, none]
+    #[arg(long, value_name = "ROLE")]
+    default_role: Option<String>,
+    /// Lifetime of sessions and node keys, 1d to 180d [default: 30d]
+    #[arg(long, value_name = "DAYS", value_parser = parse_days)]
+    lifetime: Option<u32>,
+    /// Users must have authenticated at the provider within this time, such as 15m; 0 for no limit
+    #[arg(long, value_name = "TIME", value_parser = parse_max_age)]
+    fresh: Option<u32>,
+    /// Allow an issuer at a private or loopback address, and http; needs a superadmin
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true")]
+    allow_private_addresses: Option<bool>,
+}
+
+/// Table columns of a provider.
+pub const NOUN: Noun = Noun {
+    name: "provider",
+    path: "providers",
+    key: "name",
+    columns: &[
+        Column { name: "name", wide: false, value: |i, _| text(i, "name") },
+        Column { name: "issuer", wide: false, value: |i, _| text(i, "issuer") },
+        Column { name: "default-role", wide: false, value: |i, _| text(i, "defaultRole") },
+        Column { name: "users", wide: false, value: |i, _| text(i, "users") },
+        Column { name: "client-id", wide: true, value: |i, _| text(i, "clientId") },
+        Column { name: "redirect-uri", wide: true, value: |i, _| text(i, "redirectUri") },
+        Column { name: "scim-url", wide: true, value: |i, _| text(i, "scimUrl") },
+        Column { name: "scopes", wide: true, value: |i, _| text(i, "scopes") },
+        Column { name: "subject-claim", wide: true, value: |i, _| text(i, "subjectClaim") },
+        Column { name: "name-claim", wide: true, value: |i, _| text(i, "nameClaim") },
+        Column { name: "groups-claim", wide: true, value: |i, _| text(i, "groupsClaim") },
+        Column { name: "required-claims", wide: true, value: |i, _| text(i, "requiredClaims") },
+        Column { name: "allowed-groups", wide: true, value: |i, _| text(i, "allowedGroups") },
+        Column { name: "roles", wide: true, value: |i, _| text(i, "roles") },
+        Column { name: "lifetime", wide: true, value: |i, _| text(i, "lifetimeDays") + "d" },
+        Column { name: "fresh", wide: true, value: |i, _| text(i, "maxAgeSeconds") + "s" },
+        Column {
+            name: "private-addresses",
+            wide: true,
+            value: |i, _| text(i, "allowsPrivateAddresses"),
+        },
+        Column {
+            name: "ca",
+            wide: true,
+            value: |i, _| {
+                String::from(if text(i, "caCertificate").is_empty() { "public" } else { "custom" })
+            },
+        },
+        Column { name: "created", wide: true, value: |i, _| time(i, "createdAt") },
+        Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
+        Column { name: "id", wide: true, value: |i, _| text(i, "id") },
+    ],
+};
+
+fn parse_days(text: &str) -> Result<u32, String> {
+    let seconds = parse_seconds(text).ok().filter(|seconds| seconds.is_multiple_of(DAY_S));
+    let days = seconds.and_then(|seconds| u32::try_from(seconds / DAY_S).ok());
+    days.ok_or_else(|| format!("{text:?} is not a number of days; use a value such as 30d"))
+}
+
+fn parse_max_age(text: &str) -> Result<u32, String> {
+    let seconds = if text == "0" { 0 } else { parse_seconds(text)? };
+    u32::try_from(seconds).map_err(|_| format!("{text:?} is too long; use 0 for no limit"))
+}
+
+/// A flag that is absent leaves its list unchanged.
+fn list_of(mut values: Vec<String>) -> Option<StringList> {
+    let is_given = !values.is_empty();
+    values.retain(|value| !value.is_empty());
+    is_given.then(|| values.into())
+}
+
+impl ProviderFlags {
+    /// `issuer` is the provider's current one; empty for a new provider.
+    async fn into_request(self, issuer: &str) -> Result<ProviderRequest, Failure> {
+        let ca_certificate = self.ca_file.as_deref().map(read_text).transpose()?;
+        let client_secret = match &self.client_secret_file {
+            Some(path) => Some(read_text(path)?),
+            None if self.issuer.as_deref().is_none_or(|new| new == issuer) => None,
+            None if is_interactive() => Some(prompt::password("Client secret").await?),
+            None => {
+                return Err(Failure::usage(
+                    "cannot prompt for the client secret without a terminal",
+                )
+                .hint("pass --client-secret-file FILE, or - for stdin"));
+            }
+        };
+        Ok(ProviderRequest {
+            name: None,
+            issuer: self.issuer,
+            client_id: self.client_id,
+            client_secret,
+            web_url: self.web_url,
+            ca_certificate,
+            scopes: list_of(self.scopes),
+            subject_claim: self.subject_claim,
+            name_claim: self.name_claim,
+            groups_claim: self.groups_claim,
+            required_claims: list_of(self.required_claims),
+            allowed_groups: list_of(self.allowed_groups),
+            roles: list_of(self.roles),
+            default_role: self.default_role,
+            lifetime_days: self.lifetime,
+            max_age_seconds: self.fresh,
+            allows_private_addresses: self.allow_private_addresses,
+        })
+    }
+}
+
+fn to_json(request: &ProviderRequest) -> Result<serde_json::Value, Failure> {
+    serde_json::to_value(request).map_err(|error| Failure::new("json", error.to_string()))
+}
+
+impl Verb {
+    pub async fn run(self, global: &Global) -> Result<(), Failure> {
+        // Validate --columns before making any change.
+        NOUN.selected_columns(global)?;
+        let (mut client, none) = (Client::open(global)?, Names::default());
+        let (Self::Create { whose, .. }
+        | Self::List { whose }
+        | Self::Show { whose, .. }
+        | Self::Update { whose, .. }
+        | Self::Delete { whose, .. }) = &self;
+        let base = whose.base_path(&mut client, global).await?;
+        let providers = format!("{base}/providers");
+        let (provider, has_new_uri) = match self {
+            Self::Create { name, settings, .. } => {
+                let mut request = settings.into_request("").await?;
+                request.name = Some(name);
+                request.web_url.get_or_insert_with(|| client.context.url.clone());
+                (client.post(&providers, Some(to_json(&request)?)).await?, true)
+            }
+            Self::Update { target, settings, .. } => {
+                let found = find_exact(&mut client, &NOUN, &base, &target.target).await?;
+                let request = settings.into_request(&text(&found, "issuer")).await?;
+                if request == ProviderRequest::default() {
+                    return Err(Failure::usage("specify a setting to change")
+                        .hint("`cvlanctl provider update --help` lists them"));
+                }
+                let path = format!("{providers}/{}", segment(&text(&found, "id"))?);
+                (client.patch(&path, to_json(&request)?).await?, request.web_url.is_some())
+            }
+            Self::List { .. } => {
+                return NOUN.list(global, client.list(&providers, LIST_MAX).await?, &none);
+            }
+            Self::Show { target, .. } => {
+                let found = find(&mut client, &NOUN, &base, &target.target).await?;
+                return NOUN.print_details(global, &found, &none);
+            }
+            Self::Delete { delete: DeleteArgs { target, yes }, .. } => {
+                let found = find_for_delete(&mut client, &NOUN, &base, &target, yes).await?;
+                let name = NOUN.name_of(&found);
+                confirm(&format!("delete provider {name}"), yes)?;
+                client.delete(&format!("{providers}/{}", segment(&text(&found, "id"))?)).await?;
+                print_message(&format!("deleted provider {name}"));
+                return Ok(());
+            }
+        };
+        NOUN.row(global, &provider, &none)?;
+        if has_new_uri {
+            let uri = text(&provider, "redirectUri");
+            print_message(&format!("Register this redirect URI at the provider: {uri}"));
+            print_message("Then log in to the web UI: only a login checks these settings.");
+            let host = uri.trim_start_matches("https://");
+            if ["127.", "localhost:", "localhost/", "[::1]"].iter().any(|it| host.starts_with(it)) {
+                print_message(&format!(
+                    "warning: only a browser on the controller reaches this URI; set the address that \
+                     users open with `cvlanctl provider update {} --web-url URL`",
+                    NOUN.name_of(&provider)
+                ));
+            }
+        }
+        Ok(())
+    }
+}

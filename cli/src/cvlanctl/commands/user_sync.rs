@@ -1,0 +1,174 @@
+//! `cvlanctl user sync`: sends a directory's export to the controller, and shows the controller's plan.
+
+use crate::Global;
+use crate::api::client::{Client, segment};
+use crate::failure::Failure;
+use crate::file::read_input;
+use crate::import::user_file;
+use crate::output::print::{Format, document, print_message, sanitize, table};
+use crate::output::prompt::confirm;
+use clap::Args;
+use cvlan_core::name::plural;
+use cvlan_proto::v1::{Provider, UserSyncChange, UserSyncPlan, UserSyncRequest};
+use std::collections::BTreeSet;
+
+/// Maximum file size.
+const FILE_MAX: u64 = 64 << 20;
+
+#[derive(Args)]
+#[command(after_help = "\
+The file is CSV: an export of Google's or Entra's console, or your own:
+  email,suspended,groups
+  ada@example.com,,\"it,ops\"
+  bob@example.com,true,
+
+The provider's users that the file lacks are disabled. Local users never change.
+In the plan, `update` stores a user's name or ID from the file.
+
+Examples:
+  cvlanctl -t acme user sync users.csv --provider corp --dry-run
+  cvlanctl -t acme user sync users.csv --provider corp --yes")]
+pub struct UserSync {
+    /// Path of the file; - reads standard input
+    file: String,
+    /// Identity provider whose users the file lists
+    #[arg(long, value_name = "PROVIDER")]
+    provider: String,
+    /// Header of the column that has the values of the provider's name claim
+    #[arg(long, value_name = "HEADER")]
+    name_column: Option<String>,
+    /// Maximum number of users to disable [default: a fifth of the enabled users]
+    #[arg(long, value_name = "N")]
+    max_disabled: Option<u32>,
+    /// Print the plan, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    yes: bool,
+}
+
+fn invalid_json(error: serde_json::Error) -> Failure {
+    Failure::new("json", error.to_string())
+}
+
+async fn send(
+    client: &mut Client,
+    path: &str,
+    request: &UserSyncRequest,
+) -> Result<UserSyncPlan, Failure> {
+    let body = serde_json::to_value(request).map_err(invalid_json)?;
+    let plan = client.post(&format!("{path}/sync"), Some(body)).await?;
+    serde_json::from_value(plan).map_err(invalid_json)
+}
+
+impl UserSync {
+    /// `base` is the API path of the tenant; empty for a global provider.
+    pub async fn run(
+        self,
+        client: &mut Client,
+        global: &Global,
+        base: &str,
+    ) -> Result<(), Failure> {
+        let file = user_file::read(&read_input(&self.file, FILE_MAX)?, self.name_column.as_deref())
+            .map_err(|error| Failure::usage(format!("{}: {error}", self.file)))?;
+        let (count, columns) = (plural(file.users.len(), "user"), file.columns.join(", "));
+        print_message(&sanitize(&format!("read {count} from these columns: {columns}")));
+        let path = format!("{base}/providers/{}", segment(&self.provider)?);
+        let provider: Provider =
+            serde_json::from_value(client.get(&path).await?).map_err(invalid_json)?;
+        if file.has_groups && !provider.groups_claim.is_empty() {
+            print_message(&format!(
+                "warning: every login also sets a user's groups; to leave them to this file, run \
+                 `cvlanctl provider update {} --groups-claim ''`",
+                provider.name
+            ));
+        }
+        let mut request = UserSyncRequest {
+            users: file.users,
+            sets_groups: file.has_groups,
+            dry_run: true,
+            max_disabled: self.max_disabled,
+        };
+        let plan = send(client, &path, &request).await?;
+        let is_refused = plan.disabled > plan.max_disabled;
+        // Standard output gets one plan: the result with --yes, and else the preview.
+        let prints_result = self.yes && !self.dry_run && !is_refused;
+        if !prints_result {
+            print_plan(global, &plan)?;
+        }
+        if let Some(change) = replaced_user(&plan) {
+            print_message(&sanitize(&format!(
+                "warning: {:?} matches no user, so {} replaces a user of a similar name; the file \
+                 needs the names that the provider sends at login, usually with their domain",
+                change.external_name, change.user
+            )));
+        }
+        if is_refused {
+            let (count, limit) = (plural(plan.disabled as usize, "user"), plan.max_disabled);
+            let detail = format!("this sync would disable {count}, and the limit is {limit}");
+            let hint = format!("check the file; --max-disabled {} allows it", plan.disabled);
+            return Err(Failure::new("too_many_disabled", detail).hint(hint));
+        }
+        if self.dry_run {
+            print_message(&format!("{}; nothing was changed", summary(&plan)));
+            return Ok(());
+        }
+        if !plan.changes.is_empty() {
+            confirm(&format!("Apply {}", summary(&plan)), self.yes)?;
+        }
+        // The users may have changed since the preview.
+        (request.dry_run, request.max_disabled) = (false, Some(plan.disabled));
+        let result = UserSyncPlan {
+            max_disabled: plan.max_disabled,
+            ..send(client, &path, &request).await?
+        };
+        if prints_result {
+            print_plan(global, &result)?;
+        }
+        print_message(&format!("applied {}", summary(&result)));
+        Ok(())
+    }
+}
+
+/// Finds a plan that creates `ada-2` and disables `ada`, as a wrong name column does.
+fn replaced_user(plan: &UserSyncPlan) -> Option<&UserSyncChange> {
+    let changes = |action| plan.changes.iter().filter(move |change| change.action == action);
+    let disabled: BTreeSet<_> = changes("disable").map(|change| change.user.as_str()).collect();
+    changes("create").find(|change| {
+        let parts = change.user.rsplit_once('-');
+        parts.is_some_and(|(name, suffix)| suffix.parse::<u32>().is_ok() && disabled.contains(name))
+    })
+}
+
+fn summary(plan: &UserSyncPlan) -> String {
+    format!(
+        "{} ({} to disable)",
+        plural(plan.changes.len(), "change"),
+        plural(plan.disabled as usize, "user")
+    )
+}
+
+fn print_plan(global: &Global, plan: &UserSyncPlan) -> Result<(), Failure> {
+    if matches!(global.output, Format::Json | Format::Yaml) {
+        return document(global.output, &serde_json::to_value(plan).map_err(invalid_json)?);
+    }
+    if !plan.changes.is_empty() {
+        let headers = ["ACTION", "USER", "EXTERNAL-NAME", "GROUP"].map(str::to_owned);
+        let rows = plan.changes.iter().cloned();
+        let rows = rows.map(|it| vec![it.action, it.user, it.external_name, it.group]);
+        table(Some(headers.into()), rows)?;
+    }
+    for (names, note) in [
+        (&plan.kept_disabled, "an administrator disabled these users, so they stay disabled"),
+        (
+            &plan.ignored_groups,
+            "ignoring these groups, which no group has as its source (`group update --from`)",
+        ),
+    ] {
+        if !names.is_empty() {
+            print_message(&sanitize(&format!("{note}: {}", names.join(", "))));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,345 @@
+//! Parses a directory's export of users: CSV from Google's or Entra's console, or from a spreadsheet.
+//!
+//! A user that is misread is disabled, so ambiguous input is rejected with the line and the fix.
+
+use crate::import::csv_rows::{DELIMITERS, HEADER_ROWS_MAX, Row, read_rows, truncate_value};
+use cvlan_core::id::UserId;
+use cvlan_core::name::text_check;
+use cvlan_proto::v1::DirectoryUser;
+use std::collections::BTreeMap;
+
+// Headers in lower case, without spaces and punctuation. The first that a file has is used.
+const NAME: [&str; 9] = [
+    "userprincipalname",
+    "upn",
+    "username",
+    "emailaddress",
+    "primaryemail",
+    "email",
+    "mail",
+    "login",
+    "user",
+];
+const ID: [&str; 3] = ["externalid", "objectid", "id"];
+const GROUPS: [&str; 3] = ["groups", "group", "memberof"];
+/// Each with true if "yes" means that the user is active.
+const STATES: [(&str, bool); 11] = [
+    ("accountenabled", true),
+    ("enabled", true),
+    ("active", true),
+    ("isactive", true),
+    ("status", true),
+    ("accountstatus", true),
+    ("issuspended", false),
+    ("suspended", false),
+    ("archived", false),
+    ("disabled", false),
+    ("blocksignin", false),
+];
+/// Spreadsheets translate true and false.
+const YES: [&str; 10] =
+    ["true", "yes", "y", "1", "wahr", "ja", "vrai", "verdadero", "vero", "waar"];
+const NO: [&str; 10] =
+    ["false", "no", "n", "0", "falsch", "nein", "faux", "falso", "onwaar", "nee"];
+const INACTIVE: [&str; 5] = ["suspended", "archived", "disabled", "inactive", "deprovisioned"];
+
+#[derive(Debug, PartialEq)]
+pub struct Users {
+    /// In file order.
+    pub users: Vec<DirectoryUser>,
+    pub has_groups: bool,
+    /// The headers of the columns that were read, the name's first.
+    pub columns: Vec<String>,
+}
+
+/// Google appends `[Required]`. Entra's templates have the attribute's name in the first brackets.
+fn keys_of(header: &str) -> impl Iterator<Item = String> {
+    let key = |part: &str| part.replace(|c: char| !c.is_alphanumeric(), "").to_lowercase();
+    header.split(['[', ']']).take(2).map(key).filter(|key| !key.is_empty())
+}
+
+fn column_of(header: &Row, key: &str) -> Result<Option<usize>, String> {
+    let cells = header.cells.iter().enumerate();
+    let mut found = cells.filter(|(_, cell)| keys_of(cell).any(|it| it == key));
+    match (found.next(), found.next()) {
+        (_, Some((_, cell))) => Err(format!(
+            "line {}: the column {:?} appears twice; delete one of the two",
+            header.line,
+            truncate_value(cell)
+        )),
+        (first, None) => Ok(first.map(|(at, _)| at)),
+    }
+}
+
+fn first_column(header: &Row, keys: &[&str]) -> Result<Option<usize>, String> {
+    keys.iter().find_map(|key| column_of(header, key).transpose()).transpose()
+}
+
+/// The positions of the columns that are read.
+struct Columns<'h> {
+    header: &'h Row,
+    name: usize,
+    id: Option<usize>,
+    groups: Option<usize>,
+    states: Vec<(usize, bool)>,
+    /// If so, a name with a space is a footer or a mistake.
+    has_addresses: bool,
+}
+
+/// Parses all users. `name_column` is the header of the column with the name claim's values.
+pub fn read(text: &str, name_column: Option<&str>) -> Result<Users, String> {
+    if text.starts_with("PK\x03\x04") {
+        return Err("this is a spreadsheet or a ZIP archive; save it as \"CSV UTF-8\"".to_owned());
+    }
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    let chosen = name_column.and_then(|header| keys_of(header).next());
+    let names = chosen.as_deref().map_or(NAME.to_vec(), |key| vec![key]);
+    let (mut rows, at, delimiter) = find_table(&text, &names).ok_or_else(|| {
+        let first = text.lines().find(|line| !line.trim().is_empty());
+        let Some(first) = first.map(truncate_value) else { return NO_USERS.to_owned() };
+        format!(
+            "no header row has the column {}; add one, or name the column with --name-column. The \
+             file begins with {first:?}",
+            name_column.unwrap_or("email, userName or userPrincipalName")
+        )
+    })?;
+    let records = rows.split_off(at + 1);
+    let header = rows.pop().unwrap_or_default();
+    header.check(delimiter, 0)?;
+    let mut columns = Columns::new(&header, &names)?;
+    // A column `id` may hold row numbers, which would rename users. Entra's holds UUIDs.
+    let has_uuids = |at: usize| records.iter().any(|row| cell(row, at).parse::<UserId>().is_ok());
+    let is_bare = |at: usize| keys_of(cell(&header, at)).any(|key| key == "id");
+    columns.id = columns.id.filter(|at| !is_bare(*at) || has_uuids(*at));
+    columns.has_addresses = records.iter().any(|row| cell(row, columns.name).contains('@'));
+    let (mut users, mut seen) = (Vec::new(), BTreeMap::new());
+    for row in &records {
+        row.check(delimiter, header.cells.len())?;
+        let user = columns.user(row).map_err(|why| format!("line {}: {why}", row.line))?;
+        let keys =
+            [("name", user.external_name.to_ascii_lowercase()), ("id", user.external_id.clone())];
+        for (what, key) in keys.into_iter().filter(|(_, key)| !key.is_empty()) {
+            if let Some(first) = seen.insert((what, key), row.line) {
+                return Err(format!(
+                    "line {}: {:?} has the same {what} as line {first}; list each user once",
+                    row.line, user.external_name
+                ));
+            }
+        }
+        users.push(user);
+    }
+    if users.is_empty() {
+        return Err(NO_USERS.to_owned());
+    }
+    let headers = columns.used().map(|at| cell(&header, at).to_owned()).collect();
+    Ok(Users { users, has_groups: columns.groups.is_some(), columns: headers })
+}
+
+const NO_USERS: &str = "it contains no users; nothing was changed";
+
+/// Returns the rows, the header's position and the delimiter. The widest header wins, so that neither
+/// a title nor a wrong delimiter is taken for one.
+fn find_table(text: &str, names: &[&str]) -> Option<(Vec<Row>, usize, char)> {
+    let is_header = |row: &Row| {
+        row.cells.iter().flat_map(|cell| keys_of(cell)).any(|key| names.contains(&key.as_str()))
+    };
+    let tables = DELIMITERS.iter().filter_map(|delimiter| {
+        let rows = read_rows(text, *delimiter, has_rows);
+        let at = rows.iter().take(HEADER_ROWS_MAX).position(is_header)?;
+        Some((rows, at, char::from(*delimiter)))
+    });
+    tables.min_by_key(|(rows, at, _)| std::cmp::Reverse(rows.get(*at).map(|row| row.cells.len())))
+}
+
+/// A pair of stray quotation marks leaves a cell that begins with a line break or a delimiter.
+fn has_rows(cell: &str, delimiter: char) -> bool {
+    let has_user = |line: &str| line.contains('@') && line.contains(delimiter);
+    cell.starts_with(['\n', delimiter]) || cell.lines().skip(1).any(has_user)
+}
+
+/// `1.04857E+20` has lost digits, and may be the ID of another user.
+fn is_reformatted_number(id: &str) -> bool {
+    let id = id.replace(',', ".");
+    id.parse::<f64>().is_ok() && (id.contains('+') || id.ends_with(".0"))
+}
+
+fn cell(row: &Row, at: usize) -> &str {
+    row.cells.get(at).map_or("", |cell| cell.trim())
+}
+
+impl<'h> Columns<'h> {
+    fn new(header: &'h Row, names: &[&str]) -> Result<Self, String> {
+        let mut states = Vec::new();
+        for (key, is_active) in STATES {
+            states.extend(column_of(header, key)?.map(|at| (at, is_active)));
+        }
+        let name = first_column(header, names)?.unwrap_or_default();
+        let (id, groups) = (first_column(header, &ID)?, first_column(header, &GROUPS)?);
+        let columns = Self { header, name, id, groups, states, has_addresses: false };
+        // A typo in a header must not enable the suspended users.
+        let known = ["suspended", "accountenabled", "enabled", "active", "status", "groups"];
+        for (at, text) in header.cells.iter().enumerate() {
+            let similar = known
+                .iter()
+                .find(|name| keys_of(text).any(|key| strsim::damerau_levenshtein(&key, name) == 1));
+            if let Some(similar) = similar.filter(|_| !columns.used().any(|used| used == at)) {
+                return Err(format!(
+                    "line {}: unknown column {:?}; rename it to {similar} if you meant that, or \
+                     delete it",
+                    header.line,
+                    truncate_value(text)
+                ));
+            }
+        }
+        Ok(columns)
+    }
+
+    fn used(&self) -> impl Iterator<Item = usize> {
+        let states = self.states.iter().map(|(at, _)| *at);
+        std::iter::once(self.name).chain(self.id).chain(states).chain(self.groups)
+    }
+
+    fn user(&self, row: &Row) -> Result<DirectoryUser, String> {
+        let mut cells = row.cells.iter().enumerate();
+        let is_stray = |(at, text): &(usize, &String)| {
+            !text.is_empty() && *at > 0 && cell(self.header, *at).is_empty()
+        };
+        if let Some((at, text)) = cells.find(is_stray) {
+            return Err(format!(
+                "{:?} is in column {}, which has no name in the header; put quotation marks around \
+                 a cell with several values, as in \"it,ops\"",
+                truncate_value(text),
+                at + 1
+            ));
+        }
+        for at in self.used() {
+            let (what, text) = (cell(self.header, at), cell(row, at));
+            if text.contains('\u{fffd}') {
+                return Err(format!("{what} is not valid UTF-8; save the file as \"CSV UTF-8\""));
+            }
+        }
+        let (what, name) = (cell(self.header, self.name), cell(row, self.name));
+        if name.is_empty() {
+            return Err(format!("{what} is empty; fill it in, or delete the row"));
+        }
+        let has_separator = name.contains([',', ';', '<', '\t']);
+        let is_prose = self.has_addresses && name.contains(char::is_whitespace);
+        if has_separator || is_prose || !name.contains(char::is_alphanumeric) {
+            let name = truncate_value(name);
+            return Err(format!(
+                "{what} {name:?} is not a single name or address; correct or delete the row"
+            ));
+        }
+        let id = self.id.map_or("", |at| cell(row, at));
+        if is_reformatted_number(id) {
+            return Err(format!(
+                "a spreadsheet has rewritten the ID {:?} as a number; format that column as text, \
+                 or use the unedited export",
+                truncate_value(id)
+            ));
+        }
+        let groups = self.groups.map_or("", |at| cell(row, at)).split([',', ';', '|', '\n']);
+        let groups: Vec<_> = groups.map(str::trim).filter(|it| !it.is_empty()).collect();
+        for text in [name, id].iter().chain(&groups) {
+            text_check(&format!("{:?}", truncate_value(text)), text).map_err(|it| it.detail)?;
+        }
+        let mut suspended = false;
+        for (at, yes_is_active) in &self.states {
+            suspended |= !self.is_active(row, *at, *yes_is_active)?;
+        }
+        Ok(DirectoryUser {
+            external_name: name.to_owned(),
+            external_id: id.to_owned(),
+            suspended,
+            groups: groups.into_iter().map(str::to_owned).collect(),
+        })
+    }
+
+    fn is_active(&self, row: &Row, at: usize, yes_is_active: bool) -> Result<bool, String> {
+        match cell(row, at).to_lowercase().as_str() {
+            "active" | "enabled" => Ok(true),
+            "" if !yes_is_active => Ok(true),
+            word if INACTIVE.contains(&word) => Ok(false),
+            word if YES.contains(&word) => Ok(yes_is_active),
+            word if NO.contains(&word) => Ok(!yes_is_active),
+            _ => Err(format!(
+                "{} is {:?}; use true, false, active or suspended",
+                cell(self.header, at),
+                truncate_value(cell(row, at))
+            )),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `name[ id][ suspended][ groups]` for each user.
+    fn summary(text: &str) -> String {
+        let users = read(text, None).unwrap().users.into_iter().map(|user| {
+            let state = if user.suspended { "suspended" } else { "" };
+            let parts = [&user.external_name, &user.external_id, state, &user.groups.join("+")];
+            parts.into_iter().filter(|it| !it.is_empty()).collect::<Vec<_>>().join(" ")
+        });
+        users.collect::<Vec<_>>().join(", ")
+    }
+
+    #[test]
+    fn spreadsheet_dialects_yield_the_same_users() {
+        for text in [
+            "email,suspended,groups\nada@x.org,,\"it,ops\"\nbob@x.org,true,\n",
+            "\u{feff}sep=;\r\nE-Mail;Enabled;Groups\r\nada@x.org;WAHR;it, ops\r\nbob@x.org;FALSCH\r\n;;\r\n",
+            "Staff\n\nid\tGroups\tUser name\tStatus\n1\t\"it\nops\"\t ada@x.org \tActive\n2\t\tbob@x.org\tSuspended",
+        ] {
+            assert_eq!(summary(text), "ada@x.org it+ops, bob@x.org suspended", "{text}");
+        }
+    }
+
+    #[test]
+    fn the_exports_of_google_and_entra_are_read() {
+        let google = "First Name [Required],Email Address [Required],Status [READ ONLY],\
+                      Recovery Email,Employee ID,New Status [UPLOAD ONLY]\n\
+                      Ada,ada@x.org,Active,a@y.org,7,\nBob,bob@x.org,Archived,,8,\n";
+        assert_eq!(summary(google), "ada@x.org, bob@x.org suspended");
+        let id = "0c6e3a52-7d41-4b8e-9f25-3a1d5c7e9b04";
+        let entra = format!(
+            "mail,userPrincipalName,displayName,id,accountEnabled\na@y.org,ada@x.org,\"L, A\",{id},False"
+        );
+        assert_eq!(summary(&entra), format!("ada@x.org {id} suspended"));
+        assert_eq!(read(&entra, Some("Mail")).unwrap().users[0].external_name, "a@y.org");
+    }
+
+    #[test]
+    fn an_error_names_the_line_and_the_cause() {
+        for (text, expected) in [
+            ("", "no users"),
+            ("PK\x03\x04\x14\0", "spreadsheet"),
+            ("email,groups\n,\n", "no users"),
+            ("ada@x.org\nbob@x.org\n", "no header row"),
+            (
+                "email\nada@x.org\n\nADA@x.org\n",
+                "line 4: \"ADA@x.org\" has the same name as line 2",
+            ),
+            ("email,active\nada@x.org,\n", "line 2: active is \"\""),
+            ("email,suspended\nada@x.org,soon\n", "line 2: suspended is \"soon\""),
+            ("email,suspnded\nada@x.org,true\n", "line 1: unknown column \"suspnded\""),
+            ("email,groups\nada@x.org,it,ops\n", "line 2: \"ops\" is in column 3"),
+            ("email,groups\n,it\n", "line 2: email is empty"),
+            ("email,note\nada@x.org,\"\nbob@x.org,\"\n", "line 2: a stray quotation mark"),
+            ("user,note\nada,\"\nbob,\"\ncyd,\n", "line 2: a stray quotation mark"),
+            ("email\nAda <ada@x.org>\n", "line 2: email \"Ada <ada@x.org>\" is not a single"),
+            (
+                "email\nada@x.org\nTotal: 1 user\n",
+                "line 3: email \"Total: 1 user\" is not a single",
+            ),
+            ("user\nada\n```\n", "line 3: user \"```\" is not a single"),
+            ("email;externalId\nada@x.org;1,04857E+20\n", "line 2: a spreadsheet has rewritten"),
+            ("email,externalId\nada@x.org,42.0\n", "line 2: a spreadsheet has rewritten"),
+            ("email\nada\u{200b}@x.org\n", "U+200B"),
+        ] {
+            let error = read(text, None).unwrap_err();
+            assert!(error.contains(expected), "{text:?}: {error}");
+        }
+    }
+}

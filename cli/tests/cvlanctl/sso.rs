@@ -1,0 +1,74 @@
+//! Tests `cvlanctl login --sso` against a real OpenID Connect provider.
+
+use crate::common::{Controller, Shell};
+use cvlan_testkit::{AgentListener as _, Browser, OidcProvider, Process};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::process::Stdio;
+
+/// Runs a login whose link the user `ada-id` opens. Returns the exit status and the messages after the link.
+async fn login(
+    controller: &Controller,
+    shell: &Shell,
+    args: &str,
+    over_ssh: bool,
+) -> (i32, String) {
+    let mut command = shell.command(&args.split(' ').collect::<Vec<_>>());
+    command.env("BROWSER", "true").env("TZ", "IST-5:30").env_remove("SSH_CONNECTION");
+    command.envs(over_ssh.then_some(("SSH_CONNECTION", "127.0.0.1 1 127.0.0.1 22")));
+    let mut process = Process(command.stdin(Stdio::piped()).spawn().unwrap());
+    let mut messages = BufReader::new(process.0.stderr.take().unwrap());
+    let mut lines = messages.by_ref().lines().map(Result::unwrap);
+    let link = lines.find(|line| line.starts_with("https://")).expect("a link");
+    assert!(link.contains("&utcOffset=330&"), "{link}");
+
+    let mut browser = Browser::new(&controller.member.ca_pem());
+    let callback = browser.authorize(&link, "ada-id").await.unwrap();
+    let response = browser.get(&callback).await;
+    if over_ssh {
+        let code = response.text.split_once("<pre>").unwrap().1.split_once("</pre>").unwrap().0;
+        writeln!(process.0.stdin.take().unwrap(), " {code} ").unwrap();
+    } else {
+        let loopback = response.location().unwrap();
+        assert_eq!(browser.get(&loopback.replace("state=", "state=x")).await.status, 400);
+        assert_eq!(browser.get(&loopback).await.status, 200);
+    }
+    let mut rest = String::new();
+    messages.read_to_string(&mut rest).unwrap();
+    (process.0.wait().unwrap().code().unwrap(), rest)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn login_with_a_browser_needs_no_pin() {
+    let (idp, controller) = (OidcProvider::start().await, Controller::start());
+    idp.set_account("ada-id", serde_json::json!({"email": "ada@example.com"})).await;
+    let (admin, url, pin) = (Shell::admin(&controller), &controller.url, &controller.pin);
+    admin.run("tenant create acme").ok();
+    let pinned = format!("login {url} -t acme --sso --ca-pin {pin}");
+    Shell::new().run(&pinned).fails(1, "provider_not_found");
+    let create = format!(
+        "provider create corp -t acme --issuer {} --client-id cvlan --client-secret-file - \
+         --default-role readonly --allow-private-addresses",
+        idp.issuer
+    );
+    let secret = idp.request_body("", "")["clientSecret"].clone();
+    admin.with_stdin(&create.split(' ').collect::<Vec<_>>(), secret.as_str().unwrap()).ok();
+    Shell::new().run(&format!("{pinned} --provider other")).fails(1, "one of: corp");
+
+    let shell = Shell::new();
+    shell.run(&format!("login {url} -t acme")).fails(2, "--ca-pin");
+    let first = format!("login {url} -t acme --sso");
+    // The context remembers the provider, so the second login needs no flag.
+    for (args, over_ssh) in [(first.as_str(), false), ("login", true)] {
+        let (exit, messages) = login(&controller, &shell, args, over_ssh).await;
+        assert!(exit == 0 && messages.contains("as ada (readonly)"), "{messages}");
+        assert_eq!(shell.current("ca_pin"), *pin);
+        shell.run("cvlan list").ok();
+        shell.run("logout").ok();
+    }
+    let wrong = shell.with_stdin(&["login", "--no-browser"], "nonsense\n");
+    assert!(wrong.exit == 2 && wrong.err.contains("not a login code"), "{wrong:?}");
+
+    admin.run("provider update corp -t acme --allow-group /it").ok();
+    let (exit, messages) = login(&controller, &shell, "login", false).await;
+    assert!(exit == 1 && messages.contains("group_not_allowed"), "{messages}");
+}

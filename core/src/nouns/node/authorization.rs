@@ -1,0 +1,243 @@
+//! Owners, approval and key expiry. A node that one of them cuts off keeps its key, name, addresses and sync stream.
+
+use crate::event::{Stamp, timestamp, timestamp_ms};
+use crate::id::{CvlanId, NodeId, ProviderId, Seq, TenantId, UserId};
+use crate::machine::Context;
+use crate::nouns::node::index::{change, index_authorization, unindex_authorization};
+use crate::nouns::route::choice::select_router;
+use crate::rejection::{Rejection, check_limit};
+use crate::state::authorization::Authorization;
+use crate::state::{Node, Reached, State, Status, TenantState};
+use cvlan_proto::v1::{self, event::Body, node_event::Kind, user_event};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use uuid::Uuid;
+
+/// Maximum number of keys that expire in one command.
+pub const EXPIRIES_MAX: usize = 1_000;
+/// Maximum number of nodes that one user owns.
+pub const OWNED_NODES_MAX: usize = 1_000;
+/// The leader records an expiry within this time, or else postpones it.
+const EXPIRY_WINDOW_MS: u64 = 3_600_000;
+/// A whole day, so that a postponed key also expires at night.
+pub const POSTPONEMENT_MS: u64 = 24 * 3_600_000;
+
+impl TenantState {
+    /// The nodes of a user, oldest first. The user may have been deleted.
+    pub fn nodes_owned_by(&self, user: UserId) -> impl Iterator<Item = &Arc<Node>> {
+        let all = (user, NodeId(Uuid::nil()))..=(user, NodeId(Uuid::max()));
+        self.owned_nodes.range(all).filter_map(|(_, id)| self.nodes.get(id))
+    }
+
+    /// The nodes whose expiry is due and not yet recorded, each with its time, earliest first.
+    pub fn keys_due(&self, now_ms: u64) -> impl Iterator<Item = (u64, &Arc<Node>)> {
+        let due = self.key_expiries.iter().take_while(move |(ms, _)| *ms <= now_ms);
+        due.filter_map(|(ms, id)| Some((*ms, self.nodes.get(id)?)))
+    }
+}
+
+/// The providers whose outage would postpone an expiry at this time.
+pub fn providers_to_probe(state: &State, now_ms: u64) -> BTreeSet<ProviderId> {
+    let due = state.tenants.values().flat_map(|tenant| tenant.keys_due(now_ms));
+    let due = due.filter(|(expires_ms, _)| now_ms - expires_ms < EXPIRY_WINDOW_MS);
+    due.filter_map(|(_, node)| owner_provider(state, node)).collect()
+}
+
+fn owner_provider(state: &State, node: &Node) -> Option<ProviderId> {
+    state.users.get(&node.owner?)?.provider()
+}
+
+/// The nodes whose keys expire at this time. An owner cannot renew a key while their provider is unreachable.
+pub fn expiring_nodes(
+    state: &State,
+    tenant: &TenantState,
+    now_ms: u64,
+    unreachable: &BTreeSet<ProviderId>,
+) -> Vec<NodeId> {
+    let expires = |(expires_ms, node): &(u64, &Arc<Node>)| match now_ms - expires_ms {
+        ..EXPIRY_WINDOW_MS => {
+            owner_provider(state, node).is_none_or(|it| !unreachable.contains(&it))
+        }
+        late_ms => late_ms >= POSTPONEMENT_MS,
+    };
+    tenant.keys_due(now_ms).filter(expires).map(|(_, node)| node.id).collect()
+}
+
+/// `owner` is the id or name of a user of the tenant, or empty.
+pub(super) fn change_owner(
+    state: &State,
+    tenant: &TenantState,
+    node: &Node,
+    owner: &str,
+) -> Result<Option<Kind>, Rejection> {
+    let by_id = owner.parse().ok().and_then(|id: UserId| state.users.get(&id));
+    let user = by_id.filter(|user| user.tenant == node.tenant);
+    let user = user.or_else(|| state.user_find(node.tenant, owner));
+    if user.is_none() && !owner.is_empty() {
+        let detail =
+            format!("this tenant has no user {owner:?}; `cvlanctl user list` shows the users");
+        return Err(Rejection::not_found("user_not_found", detail));
+    }
+    if user.map(|user| user.id) == node.owner {
+        return Ok(None);
+    }
+    if node.reached == Reached::AsGateway {
+        let detail = format!("{} is a gateway, which serves all users and has no owner", node.name);
+        return Err(Rejection::conflict("node_is_gateway", detail));
+    }
+    if let Some(user) = user {
+        check_limit("nodes", "user", tenant.nodes_owned_by(user.id).count() + 1, OWNED_NODES_MAX)?;
+    }
+    let owner_id = user.map(|user| user.id.text()).unwrap_or_default();
+    Ok(Some(Kind::OwnerChanged(v1::NodeOwnerChanged { node_id: node.id.text(), owner_id })))
+}
+
+pub(super) fn approve(node: &Node) -> Option<Kind> {
+    let approved = || Kind::Approved(v1::NodeApproved { node_id: node.id.text() });
+    node.details.authorization().awaits_approval.then(approved)
+}
+
+/// A renewal never shortens a key's life, and gives no expiry to a key without one.
+pub(super) fn renew(node: &Node, expires_ms: u64) -> Option<Kind> {
+    let current = node.details.authorization();
+    current.key_expires_ms.filter(|ms| *ms < expires_ms || current.is_expired)?;
+    let (node_id, key_expires_at) = (node.id.text(), Some(timestamp(expires_ms)));
+    Some(Kind::KeyRenewed(v1::NodeKeyRenewed { node_id, key_expires_at }))
+}
+
+pub(super) fn expire(tenant: &TenantState, ctx: &Context, ids: &[NodeId]) -> Vec<Kind> {
+    let is_due = |id: &&NodeId| {
+        tenant.nodes.get(*id).map(|node| node.details.authorization()).is_some_and(|it| {
+            !it.is_expired && it.key_expires_ms.is_some_and(|ms| ms <= ctx.present_ms())
+        })
+    };
+    let due: BTreeSet<&NodeId> = ids.iter().take(EXPIRIES_MAX).filter(is_due).collect();
+    due.into_iter().map(|id| Kind::KeyExpired(v1::NodeKeyExpired { node_id: id.text() })).collect()
+}
+
+fn is_owner_disabled(state: &State, owner: Option<UserId>) -> bool {
+    owner.is_some_and(|id| state.users.get(&id).is_none_or(|user| user.disabled))
+}
+
+fn set_authorization(node: &mut Node, authorization: Authorization) {
+    node.details.set_authorization(authorization);
+    node.status = authorization.status(node.status == Status::Disabled);
+}
+
+/// The owner of a restored node may have been disabled or deleted meanwhile.
+pub(super) fn adopt_owner_status(state: &State, node: &mut Node) {
+    if is_owner_disabled(state, node.owner) {
+        let authorization = node.details.authorization();
+        set_authorization(node, Authorization { is_owner_disabled: true, ..authorization });
+    }
+}
+
+pub(super) fn apply(state: &mut State, stamp: Stamp, tenant: TenantId, kind: &Kind) {
+    match kind {
+        Kind::OwnerChanged(e) => {
+            let owner = (!e.owner_id.is_empty()).then(|| UserId::of(&e.owner_id));
+            let is_disabled = is_owner_disabled(state, owner);
+            update(state, stamp, (tenant, NodeId::of(&e.node_id)), |current, it| {
+                (*current, it.is_owner_disabled) = (owner, is_disabled);
+                // Only an owner can renew a key.
+                if owner.is_none() {
+                    (it.key_expires_ms, it.is_expired) = (None, false);
+                }
+            });
+        }
+        Kind::Approved(e) => update(state, stamp, (tenant, NodeId::of(&e.node_id)), |_, it| {
+            it.awaits_approval = false;
+        }),
+        Kind::KeyRenewed(e) => update(state, stamp, (tenant, NodeId::of(&e.node_id)), |_, it| {
+            (it.key_expires_ms, it.is_expired) =
+                (e.key_expires_at.as_ref().map(timestamp_ms), false);
+        }),
+        Kind::KeyExpired(e) => update(state, stamp, (tenant, NodeId::of(&e.node_id)), |_, it| {
+            it.is_expired = true;
+        }),
+        _ => {}
+    }
+}
+
+/// The user whom an event disables, enables or deletes.
+pub fn switched_user(event: &v1::Event) -> Option<UserId> {
+    let Some(Body::User(v1::UserEvent { kind: Some(kind) })) = &event.body else { return None };
+    match kind {
+        user_event::Kind::Disabled(e) => Some(UserId::of(&e.user_id)),
+        user_event::Kind::Enabled(e) => Some(UserId::of(&e.user_id)),
+        user_event::Kind::Deleted(e) => Some(UserId::of(&e.user_id)),
+        _ => None,
+    }
+}
+
+/// The nodes that follow their owner in this event. The event itself does not name them.
+pub fn switched_nodes<'t>(
+    tenant: &'t TenantState,
+    event: &v1::Event,
+) -> impl Iterator<Item = &'t Arc<Node>> + use<'t> {
+    switched_user(event).into_iter().flat_map(|user| tenant.nodes_owned_by(user))
+}
+
+pub(crate) fn switched_scopes(tenant: &TenantState, event: &v1::Event) -> BTreeSet<CvlanId> {
+    switched_nodes(tenant, event).map(|node| node.cvlan).collect()
+}
+
+pub(super) fn follow_owner(state: &mut State, tenant: TenantId, event: &v1::Event) {
+    let Some(user) = switched_user(event) else { return };
+    let Some(tenant_state) = state.tenants.get(&tenant) else { return };
+    let ids: Vec<NodeId> = tenant_state.nodes_owned_by(user).map(|node| node.id).collect();
+    let is_disabled = is_owner_disabled(state, Some(user));
+    let stamp = Stamp { seq: Seq(event.seq), time_ms: event.time.as_ref().map_or(0, timestamp_ms) };
+    for id in ids {
+        update(state, stamp, (tenant, id), |_, it| it.is_owner_disabled = is_disabled);
+    }
+}
+
+/// Changes a node's owner and authorization, and all that depends on them: status, indexes, deltas and subnet routers.
+fn update(
+    state: &mut State,
+    stamp: Stamp,
+    (tenant, id): (TenantId, NodeId),
+    edit: impl FnOnce(&mut Option<UserId>, &mut Authorization),
+) {
+    let find = |state: &State| state.tenants.get(&tenant)?.nodes.get(&id).cloned();
+    let Some(before) = find(state) else { return };
+    change(state, stamp, tenant, (id, true), |node, _| {
+        let mut authorization = node.details.authorization();
+        let status_before = authorization.status(false);
+        edit(&mut node.owner, &mut authorization);
+        set_authorization(node, authorization);
+        // The agent gains or loses all peers. If it is disabled, this happens when it reconnects.
+        if authorization.status(false) != status_before {
+            node.full_map_before = stamp.seq;
+        }
+    });
+    let Some(after) = find(state) else { return };
+    let Some(tenant) = state.tenant_mut(tenant) else { return };
+    unindex_authorization(tenant, &before);
+    index_authorization(tenant, &after);
+    let routes: Vec<_> =
+        tenant.routes_via(id).map(|(route, _)| (route.cvlan, route.prefix)).collect();
+    for (cvlan, prefix) in routes {
+        select_router(tenant, cvlan, prefix, Some(stamp.seq));
+    }
+}
+
+pub(super) fn check_invariants(state: &State, tenant: &TenantState) -> Result<(), String> {
+    for (owner, id) in &tenant.owned_nodes {
+        let is_consistent = tenant.nodes.get(id).is_some_and(|node| {
+            let authorization = node.details.authorization();
+            let is_indexed = |ms| tenant.key_expiries.contains(&(ms, *id));
+            node.owner == Some(*owner)
+                && authorization.is_owner_disabled == is_owner_disabled(state, node.owner)
+                && node.status == authorization.status(node.status == Status::Disabled)
+                && authorization
+                    .key_expires_ms
+                    .is_none_or(|ms| is_indexed(ms) != authorization.is_expired)
+        });
+        if !is_consistent {
+            return Err(format!("node {id} does not match its owner or its key expiry"));
+        }
+    }
+    Ok(())
+}

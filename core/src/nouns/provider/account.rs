@@ -1,0 +1,242 @@
+//! The rules that logins, provisioning and administrators share when they create, link or disable a
+//! user.
+
+use crate::event::Fact;
+use crate::id::{ProviderId, TenantId, TokenId};
+use crate::name::{NAME_MAX, text_check};
+use crate::rejection::{Rejection, check_limit};
+use crate::state::provider::{Identity, Provider};
+use crate::state::{Group, Role, State, User};
+use cvlan_proto::v1::{self, event::Body, group_event, token_event, user_event::Kind};
+use std::sync::Arc;
+
+/// Maximum number of users per tenant.
+pub const USERS_MAX: usize = 10_000;
+
+impl State {
+    /// The providers of a tenant (nil = the global ones).
+    pub fn providers_of(&self, tenant: TenantId) -> impl Iterator<Item = &Arc<Provider>> {
+        self.providers.values().filter(move |provider| provider.tenant == tenant)
+    }
+
+    /// Finds a provider of a tenant (nil = a global one) by id or exact name.
+    pub fn provider_find(&self, tenant: TenantId, text: &str) -> Option<&Arc<Provider>> {
+        let by_id = text.parse().ok().and_then(|id: ProviderId| self.providers.get(&id));
+        let by_name = || self.providers_of(tenant).find(|provider| *provider.name == *text);
+        by_id.filter(|provider| provider.tenant == tenant).or_else(by_name)
+    }
+
+    /// An empty subject matches no user.
+    pub fn user_by_identity(&self, provider: ProviderId, subject: &str) -> Option<&Arc<User>> {
+        self.users.get(self.identities.get(&(provider, Arc::from(subject)))?)
+    }
+
+    /// The users of a tenant (nil = the global ones), by name.
+    pub fn users_of(&self, tenant: TenantId) -> impl Iterator<Item = &Arc<User>> {
+        let from: (TenantId, Arc<str>) = (tenant, Arc::from(""));
+        let names = self.user_names.range(from..).take_while(move |((of, _), _)| *of == tenant);
+        names.filter_map(move |(_, id)| self.users.get(id))
+    }
+
+    /// The users of a provider, by name.
+    pub fn provider_users<'s>(
+        &'s self,
+        provider: &Provider,
+    ) -> impl Iterator<Item = &'s Arc<User>> + use<'s> {
+        let id = provider.id;
+        self.users_of(provider.tenant).filter(move |user| user.provider() == Some(id))
+    }
+
+    /// The groups whose source is this provider, each with its value at the provider.
+    pub fn provider_groups<'s>(
+        &'s self,
+        provider: &Provider,
+    ) -> impl Iterator<Item = (&'s Arc<Group>, &'s str)> + use<'s> {
+        let (id, tenant) = (provider.id, self.tenants.get(&provider.tenant));
+        tenant.into_iter().flat_map(|tenant| tenant.groups.values()).filter_map(move |group| {
+            let source = group.source.as_ref().filter(|source| source.provider == id)?;
+            Some((group, &*source.value))
+        })
+    }
+
+    /// Only ASCII case is ignored: Unicode case folding would equate different names.
+    pub fn user_by_external_name(&self, provider: &Provider, name: &str) -> Option<&Arc<User>> {
+        let is_named = |identity: &Identity| {
+            identity.is_provisioned() && identity.external_name.eq_ignore_ascii_case(name)
+        };
+        self.provider_users(provider).find(|user| user.identity.as_ref().is_some_and(is_named))
+    }
+}
+
+impl User {
+    /// `None` for a local user.
+    pub fn provider(&self) -> Option<ProviderId> {
+        self.identity.as_ref().map(|identity| identity.provider)
+    }
+
+    /// Returns true for a superadmin who can log in while every provider is down.
+    pub fn is_local_superadmin(&self) -> bool {
+        self.role == Role::Superadmin && self.identity.is_none() && !self.disabled
+    }
+}
+
+pub fn provider_unknown() -> Rejection {
+    let detail = "identity provider not found; `cvlanctl provider list` shows the providers";
+    Rejection::not_found("provider_not_found", detail)
+}
+
+pub(crate) fn user_fact(tenant: TenantId, kind: Kind) -> Fact {
+    Fact { tenant, body: Body::User(v1::UserEvent { kind: Some(kind) }) }
+}
+
+/// The event that adds a user to a group, or removes the user from it.
+pub(crate) fn membership_fact(group: &Group, user_id: String, is_member: bool) -> Fact {
+    let mut updated = v1::GroupUpdated { group_id: group.id.text(), ..Default::default() };
+    match is_member {
+        true => updated.added_user_ids.push(user_id),
+        false => updated.removed_user_ids.push(user_id),
+    }
+    let kind = Some(group_event::Kind::Updated(updated));
+    Fact { tenant: group.tenant, body: Body::Group(v1::GroupEvent { kind }) }
+}
+
+/// Checks that the tenant has capacity for `added` more users.
+pub(crate) fn check_user_limit(
+    state: &State,
+    tenant: TenantId,
+    added: usize,
+) -> Result<(), Rejection> {
+    let from: (TenantId, Arc<str>) = (tenant, Arc::from(""));
+    let count = state.user_names.range(from..).take_while(|((of, _), _)| *of == tenant).count();
+    check_limit("users", "tenant", count + added, USERS_MAX)
+}
+
+/// Replaces the lower-case letters of European Latin alphabets with ASCII, and drops combining marks.
+fn strip_diacritics(text: &str) -> String {
+    const LETTERS: &str = "aàáâãäåāăą aeæ cçćč dðďđ eèéêëēėęě gğģ iìíîïīįı kķ lĺļľł nñńņň \
+                           oòóôõöøő oeœ rŕř sśşšș ssß tţťț thþ uùúûüūůűų yýÿ zźżž";
+    let mut stripped = String::new();
+    for c in text.chars().filter(|c| !('\u{300}'..='\u{36f}').contains(c)) {
+        match LETTERS.split(' ').find(|letters| !c.is_ascii() && letters.contains(c)) {
+            Some(letters) => stripped.extend(letters.chars().filter(char::is_ascii)),
+            None => stripped.push(c),
+        }
+    }
+    stripped
+}
+
+/// Derives a valid login name from a name at a provider. The domain is dropped, so that the log has
+/// no e-mail address. A name that is taken gets a suffix: `ada-2`.
+pub fn new_user_name(external_name: &str, is_taken: impl Fn(&str) -> bool) -> String {
+    const SUFFIX_MAX: usize = "-10001".len();
+    let local = external_name.split('@').next().unwrap_or_default();
+    let local = local.rsplit('\\').next().unwrap_or_default();
+    let local = strip_diacritics(&local.to_lowercase());
+    let words = local.split(|c: char| !c.is_ascii_alphanumeric() && !"._".contains(c));
+    let mut base = words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-");
+    base.truncate(NAME_MAX - SUFFIX_MAX);
+    // Lookups try a UUID as an id first, and `.` or `..` cannot be a segment of a URL.
+    let base = match base.trim_matches(['.', '-']) {
+        name if name.is_empty() || uuid::Uuid::parse_str(name).is_ok() => "user",
+        name => name,
+    };
+    let suffixed = (2..=USERS_MAX + 1).map(|n| format!("{base}-{n}"));
+    let mut candidates = std::iter::once(base.to_owned()).chain(suffixed);
+    candidates.find(|name| !is_taken(name)).unwrap_or_default()
+}
+
+/// One enabled superadmin with a password must remain.
+pub(crate) fn check_not_last_superadmin(state: &State, user: &User) -> Result<(), Rejection> {
+    let mut global_users = state.users_of(TenantId::default());
+    if !user.is_local_superadmin()
+        || global_users.any(|other| other.id != user.id && other.is_local_superadmin())
+    {
+        return Ok(());
+    }
+    Err(Rejection::conflict(
+        "last_superadmin",
+        "this is the last superadmin who can log in with a password; create another one first",
+    ))
+}
+
+/// The tenant's provider that sets this user's role at every login.
+pub(crate) fn role_provider<'s>(state: &'s State, user: &User) -> Option<&'s Arc<Provider>> {
+    let provider = state.providers.get(&user.provider()?)?;
+    (!provider.roles.is_empty() && !provider.tenant.is_nil()).then_some(provider)
+}
+
+/// Gives a user an identity. A user of another provider leaves that provider's groups.
+pub(crate) fn link(
+    state: &State,
+    user: &User,
+    request: &v1::UserLinkRequest,
+) -> Result<Vec<Fact>, Rejection> {
+    let v1::UserLinkRequest { provider, subject, external_name } = request;
+    let provider = state.provider_find(user.tenant, provider).ok_or_else(provider_unknown)?;
+    if subject.is_empty() && external_name.is_empty() {
+        let detail = "a link needs the user's subject or name at the provider";
+        return Err(Rejection::invalid("link_invalid", detail));
+    }
+    text_check("the subject", subject)?;
+    text_check("the external name", external_name)?;
+    let current = user.identity.as_ref().filter(|identity| identity.provider == provider.id);
+    // The external name marks the user as provisioned, so a link always has one.
+    let external_name = match current.filter(|identity| identity.is_provisioned()) {
+        _ if !external_name.is_empty() => external_name.as_str().into(),
+        Some(identity) => identity.external_name.clone(),
+        None => user.name.clone(),
+    };
+    let holders = [
+        state.user_by_identity(provider.id, subject),
+        state.user_by_external_name(provider, &external_name),
+    ];
+    if let Some(other) = holders.into_iter().flatten().find(|other| other.id != user.id) {
+        let detail = format!(
+            "user {} already has this subject or name at provider {}; delete or link that user first",
+            other.name, provider.name
+        );
+        return Err(Rejection::conflict("identity_exists", detail));
+    }
+    let identity = Identity {
+        provider: provider.id,
+        subject: subject.as_str().into(),
+        external_name,
+        external_id: current.map(|identity| identity.external_id.clone()).unwrap_or_default(),
+        ..current.cloned().unwrap_or_default()
+    };
+    if current == Some(&identity) {
+        return Ok(Vec::new());
+    }
+    check_not_last_superadmin(state, user)?;
+    let linked = v1::UserLinked { user_id: user.id.text(), identity: Some(identity.to_proto()) };
+    let mut facts = vec![user_fact(user.tenant, Kind::Linked(linked))];
+    let former = user.provider().filter(|id| *id != provider.id);
+    if let Some(former) = former.and_then(|id| state.providers.get(&id)) {
+        let left = state.provider_groups(former).filter(|(it, _)| it.users.contains(&user.id));
+        facts.extend(left.map(|(group, _)| membership_fact(group, user.id.text(), false)));
+    }
+    Ok(facts)
+}
+
+/// Disables a user, and deletes those of `tokens` that exist in a tenant that the user can access.
+pub(crate) fn disable(
+    state: &State,
+    user: &User,
+    tokens: &[(TenantId, TokenId)],
+) -> Result<Vec<Fact>, Rejection> {
+    check_not_last_superadmin(state, user)?;
+    let disabled =
+        Kind::Disabled(v1::UserDisabled { user_id: user.id.text(), by_provisioning: None });
+    // If provisioning disabled the user, this event stops it from enabling the user again.
+    let changes =
+        !user.disabled || user.identity.as_ref().is_some_and(|it| it.is_disabled_by_provisioning);
+    let mut facts = Vec::from_iter(changes.then(|| user_fact(user.tenant, disabled)));
+    for (tenant, id) in std::collections::BTreeSet::from_iter(tokens.iter().copied()) {
+        let exists = state.tenants.get(&tenant).is_some_and(|it| it.tokens.contains_key(&id));
+        if exists && (user.tenant.is_nil() || user.tenant == tenant) {
+            let kind = Some(token_event::Kind::Deleted(v1::TokenDeleted { token_id: id.text() }));
+            facts.push(Fact { tenant, body: Body::Token(v1::TokenEvent { kind }) });
+        }
+    }
+    Ok(facts)
+}

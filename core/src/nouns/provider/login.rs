@@ -1,0 +1,189 @@
+//! Turns a verified login at a provider into a user, a role and group memberships.
+//!
+//! A login that changes none of them has no event, so a returning user needs no leader.
+
+use crate::auth::access::user_disabled;
+use crate::event::Fact;
+use crate::id::{ProviderId, UserId};
+use crate::name::text_check;
+use crate::nouns::group::MEMBERS_MAX;
+use crate::nouns::provider::account::{
+    check_user_limit, membership_fact, new_user_name, provider_unknown, user_fact,
+};
+use crate::rejection::{Rejection, check_limit};
+use crate::state::provider::{Identity, Provider};
+use crate::state::{Role, State, User};
+use cvlan_proto::v1::{self, user_event::Kind};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// The roles that a claim can give, highest first.
+const CLAIMED_ROLES: [Role; 5] =
+    [Role::Tenantadmin, Role::Member, Role::Auditor, Role::Readonly, Role::Basic];
+
+/// The claims of an ID token whose signature, audience and required claims the listener has checked.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct VerifiedLogin {
+    pub provider: ProviderId,
+    pub subject: String,
+    /// The name claim as sent, with its domain.
+    pub name: String,
+    /// `None` = the provider omitted the claim because the user has too many groups.
+    pub groups: Option<Vec<String>>,
+    /// The name is an e-mail address that the provider has not verified, so it does not prove who the user is.
+    pub is_email_unverified: bool,
+}
+
+impl Provider {
+    /// The values of a groups claim that affect a login.
+    pub fn relevant_groups<'s>(&'s self, state: &'s State) -> BTreeSet<&'s str> {
+        let mut known: BTreeSet<&str> = state.provider_groups(self).map(|(_, it)| it).collect();
+        known.extend(self.allowed_groups.iter().map(String::as_str));
+        known.extend(self.roles.iter().map(|(_, group)| group.as_str()));
+        known
+    }
+
+    fn check_allowed(&self, groups: Option<&[String]>) -> Result<(), Rejection> {
+        match groups {
+            _ if self.allowed_groups.is_empty() => Ok(()),
+            Some(groups) if groups.iter().any(|it| self.allowed_groups.contains(it)) => Ok(()),
+            Some(_) => Err(Rejection::forbidden(
+                "group_not_allowed",
+                "your account is in none of the groups that may log in; ask your administrator",
+            )),
+            None => Err(Rejection::forbidden(
+                "groups_overage",
+                "the identity provider omitted your groups because you have too many; ask your \
+                 administrator to send only the groups that are assigned to this application",
+            )),
+        }
+    }
+
+    /// The user's role after this login; `None` refuses the login.
+    fn role_for(&self, user: Option<&User>, groups: Option<&[String]>) -> Option<Role> {
+        let is_claimed = |role: &Role| {
+            let mut mapped = self.roles.iter().filter(|(mapped, _)| mapped == role);
+            mapped.any(|(_, group)| groups.unwrap_or_default().contains(group))
+        };
+        let granted = CLAIMED_ROLES.into_iter().find(is_claimed).or(self.default_role);
+        let Some(user) = user else { return granted };
+        let is_provisioned = user.identity.as_ref().is_some_and(Identity::is_provisioned);
+        if self.roles.is_empty() || self.tenant.is_nil() {
+            (granted.is_some() || is_provisioned).then_some(user.role)
+        } else if groups.is_none() {
+            Some(user.role)
+        } else {
+            granted.or(is_provisioned.then_some(Role::Basic))
+        }
+    }
+}
+
+pub fn email_unverified() -> Rejection {
+    let detail = "the identity provider has not verified your e-mail address; verify it there, and \
+                  log in again";
+    Rejection::forbidden("email_unverified", detail)
+}
+
+/// The user with this subject, or else the provisioned user with this name who has never logged in.
+fn find_user<'s>(state: &'s State, provider: &Provider, login: &VerifiedLogin) -> Option<&'s User> {
+    let provisioned = || {
+        let user = state.user_by_external_name(provider, &login.name)?;
+        user.identity.as_ref()?.subject.is_empty().then_some(user)
+    };
+    state.user_by_identity(provider.id, &login.subject).or_else(provisioned).map(|user| &**user)
+}
+
+pub(crate) fn decide(
+    state: &State,
+    new_id: UserId,
+    login: &VerifiedLogin,
+) -> Result<Vec<Fact>, Rejection> {
+    let provider = state.providers.get(&login.provider).ok_or_else(provider_unknown)?;
+    if login.subject.is_empty() || text_check("the subject", &login.subject).is_err() {
+        let detail = format!(
+            "the claim {:?} is empty, too long or not plain text; ask your administrator to use \
+             another subject claim",
+            provider.subject_claim
+        );
+        return Err(Rejection::invalid("subject_invalid", detail));
+    }
+    let groups = login.groups.as_deref().filter(|_| !provider.groups_claim.is_empty());
+    let user = find_user(state, provider, login);
+    if user.is_some_and(|user| user.disabled) {
+        return Err(user_disabled());
+    }
+    let is_matched_by_name =
+        user.is_some() && state.user_by_identity(provider.id, &login.subject).is_none();
+    if is_matched_by_name && login.is_email_unverified {
+        return Err(email_unverified());
+    }
+    provider.check_allowed(groups)?;
+    let role = provider.role_for(user, groups).ok_or_else(|| {
+        let detail = "your account has no role here; ask your administrator for access";
+        Rejection::forbidden("role_missing", detail)
+    })?;
+    let kinds = match user {
+        Some(user) => update_user(provider, user, role, login),
+        None => vec![create_user(state, provider, new_id, role, login)?],
+    };
+    let mut facts: Vec<_> = kinds.into_iter().map(|it| user_fact(provider.tenant, it)).collect();
+    let (Some(groups), id) = (groups, user.map_or(new_id, |user| user.id)) else {
+        return Ok(facts);
+    };
+    for (group, value) in state.provider_groups(provider) {
+        let is_member = groups.iter().any(|claimed| claimed == value);
+        if is_member != group.users.contains(&id) {
+            let members = group.nodes.len() + group.users.len() + usize::from(is_member);
+            check_limit("members", "group", members, MEMBERS_MAX)?;
+            facts.push(membership_fact(group, id.text(), is_member));
+        }
+    }
+    Ok(facts)
+}
+
+fn create_user(
+    state: &State,
+    provider: &Provider,
+    id: UserId,
+    role: Role,
+    login: &VerifiedLogin,
+) -> Result<Kind, Rejection> {
+    check_user_limit(state, provider.tenant, 1)?;
+    if state.users.contains_key(&id) {
+        return Err(Rejection::conflict("user_exists", "a user with this id already exists"));
+    }
+    let subject = login.subject.as_str().into();
+    let name_hash = name_hash(provider, login).unwrap_or_default().into();
+    let identity = Identity { provider: provider.id, subject, name_hash, ..Identity::default() };
+    let created = v1::UserCreated {
+        user_id: id.text(),
+        name: new_user_name(&login.name, |name| state.user_find(provider.tenant, name).is_some()),
+        role: role.as_str().to_owned(),
+        password_hash: String::new(),
+        identity: Some(identity.to_proto()),
+    };
+    Ok(Kind::Created(created.into()))
+}
+
+/// Provisioning matches a user by this hash, so an unverified name has none.
+fn name_hash(provider: &Provider, login: &VerifiedLogin) -> Option<String> {
+    (!login.is_email_unverified).then(|| provider.name_hash(&login.name))
+}
+
+fn update_user(provider: &Provider, user: &User, role: Role, login: &VerifiedLogin) -> Vec<Kind> {
+    let linked = user.identity.as_ref().and_then(|current| {
+        let mut identity = Identity { subject: login.subject.as_str().into(), ..current.clone() };
+        if let Some(hash) = name_hash(provider, login) {
+            let is_known = current.external_name.eq_ignore_ascii_case(&login.name);
+            identity.name_hash = if is_known { "".into() } else { hash.into() };
+        }
+        let linked =
+            v1::UserLinked { user_id: user.id.text(), identity: Some(identity.to_proto()) };
+        (identity != *current).then_some(Kind::Linked(linked))
+    });
+    let changed = (role != user.role).then(|| {
+        let role = role.as_str().to_owned();
+        Kind::RoleChanged(v1::UserRoleChanged { user_id: user.id.text(), role })
+    });
+    linked.into_iter().chain(changed).collect()
+}

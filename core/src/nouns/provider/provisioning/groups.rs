@@ -1,0 +1,176 @@
+//! Creates, renames and fills the groups whose source is a provider. Groups with the same source
+//! change together.
+
+use crate::event::Fact;
+use crate::id::{GroupId, UserId};
+use crate::name::NAME_MAX;
+use crate::nouns::group::{GROUPS_MAX, MEMBERS_MAX, group_unknown};
+use crate::nouns::provider::provisioning::users::{external_name_check, find_user};
+use crate::policy::tenant::check_group_unused;
+use crate::rejection::{Rejection, check_limit};
+use crate::state::provider::Provider;
+use crate::state::{Group, State, TenantState};
+use cvlan_proto::v1::{self, event::Body, group_event::Kind};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// Ids that are not users of the provider are ignored, so that a stale id cannot block a removal.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct GroupEdit {
+    /// The group's name at the provider.
+    pub name: Option<String>,
+    /// Removes all users that `added` lacks.
+    pub clears: bool,
+    pub added: BTreeSet<UserId>,
+    pub removed: BTreeSet<UserId>,
+}
+
+/// Finds a group whose source is the provider. Returns it with its name there.
+pub fn find_group<'s>(
+    state: &'s State,
+    provider: &Provider,
+    id: GroupId,
+) -> Result<(&'s Group, &'s str), Rejection> {
+    let found = state.provider_groups(provider).find(|(group, _)| group.id == id);
+    found.map(|(group, value)| (&**group, value)).ok_or_else(group_unknown)
+}
+
+pub(super) fn group_fact(provider: &Provider, kind: Kind) -> Fact {
+    Fact { tenant: provider.tenant, body: Body::Group(v1::GroupEvent { kind: Some(kind) }) }
+}
+
+/// The update that leaves exactly these users in the group; `None` if it has them.
+pub(super) fn set_users(
+    group: &Group,
+    users: &BTreeSet<UserId>,
+) -> Result<Option<v1::GroupUpdated>, Rejection> {
+    let added: Vec<_> = users.iter().filter(|id| !group.users.contains(*id)).collect();
+    let removed: Vec<_> = group.users.iter().filter(|id| !users.contains(*id)).collect();
+    if !added.is_empty() {
+        check_limit("members", "group", group.nodes.len() + users.len(), MEMBERS_MAX)?;
+    }
+    Ok((added.len() + removed.len() > 0).then(|| v1::GroupUpdated {
+        group_id: group.id.text(),
+        added_user_ids: added.into_iter().map(UserId::text).collect(),
+        removed_user_ids: removed.into_iter().map(UserId::text).collect(),
+        ..Default::default()
+    }))
+}
+
+fn source(provider: &Provider, name: &str) -> v1::GroupSource {
+    v1::GroupSource { provider_id: provider.id.text(), value: name.to_owned() }
+}
+
+/// `own` is the present name of a group that is being renamed.
+fn check_new_name(
+    state: &State,
+    provider: &Provider,
+    name: &str,
+    own: &str,
+) -> Result<(), Rejection> {
+    external_name_check("the group's name", name)?;
+    let mut others = state.provider_groups(provider).filter(|(_, value)| *value != own);
+    let Some((other, _)) = others.find(|(_, value)| value.eq_ignore_ascii_case(name)) else {
+        return Ok(());
+    };
+    let detail = format!("{name:?} already is the source of group {}", other.name);
+    Err(Rejection::conflict("group_exists", detail))
+}
+
+/// Derives a valid group name. A name that is taken gets a suffix, so no group is ever taken over.
+fn unused_name(tenant: &TenantState, external_name: &str) -> String {
+    const SUFFIX_MAX: usize = "-1001".len();
+    let words = external_name.split(|c: char| !c.is_ascii_alphanumeric());
+    let mut base = words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-");
+    base.make_ascii_lowercase();
+    base.truncate(NAME_MAX - SUFFIX_MAX);
+    // Lookups try a UUID as an id first.
+    let base = match base.trim_end_matches('-') {
+        name if name.is_empty() || name.parse::<GroupId>().is_ok() => "group",
+        name => name,
+    };
+    let taken: BTreeSet<&str> = tenant.groups.values().map(|group| &*group.name).collect();
+    let suffixed = (2..=GROUPS_MAX + 1).map(|n| format!("{base}-{n}"));
+    let mut candidates = std::iter::once(base.to_owned()).chain(suffixed);
+    candidates.find(|name| !taken.contains(name.as_str())).unwrap_or_default()
+}
+
+fn added_users(state: &State, provider: &Provider, edit: &GroupEdit) -> BTreeSet<UserId> {
+    edit.added.iter().copied().filter(|id| find_user(state, provider, *id).is_ok()).collect()
+}
+
+pub(super) fn create(
+    state: &State,
+    provider: &Provider,
+    id: GroupId,
+    edit: &GroupEdit,
+) -> Result<Vec<Fact>, Rejection> {
+    let tenant = state.tenants.get(&provider.tenant).ok_or_else(|| {
+        let detail = "a global provider has no groups; turn off the provisioning of groups";
+        Rejection::invalid("source_invalid", detail)
+    })?;
+    let name = edit.name.as_deref().unwrap_or_default();
+    check_new_name(state, provider, name, "")?;
+    check_limit("groups", "tenant", tenant.groups.len() + 1, GROUPS_MAX)?;
+    if tenant.groups.contains_key(&id) {
+        return Err(Rejection::conflict("group_exists", "a group with this id already exists"));
+    }
+    let created = v1::GroupCreated {
+        group_id: id.text(),
+        name: unused_name(tenant, name),
+        ..Default::default()
+    };
+    let updated = v1::GroupUpdated {
+        group_id: id.text(),
+        source: Some(source(provider, name)),
+        added_user_ids: added_users(state, provider, edit).iter().map(UserId::text).collect(),
+        ..Default::default()
+    };
+    Ok([Kind::Created(created), Kind::Updated(updated)].map(|it| group_fact(provider, it)).into())
+}
+
+pub(super) fn update(
+    state: &State,
+    provider: &Provider,
+    id: GroupId,
+    edit: &GroupEdit,
+) -> Result<Vec<Fact>, Rejection> {
+    let (_, own) = find_group(state, provider, id)?;
+    let name = edit.name.as_deref().filter(|name| *name != own);
+    if let Some(name) = name {
+        check_new_name(state, provider, name, own)?;
+    }
+    let (added, mut facts) = (added_users(state, provider, edit), Vec::new());
+    for (group, _) in state.provider_groups(provider).filter(|(_, value)| *value == own) {
+        let kept = group.users.iter().filter(|id| !edit.clears && !edit.removed.contains(*id));
+        let mut updated = set_users(group, &kept.chain(&added).copied().collect())?;
+        if let Some(name) = name {
+            let updated = updated.get_or_insert_default();
+            (updated.group_id, updated.source) = (group.id.text(), Some(source(provider, name)));
+        }
+        facts.extend(updated.map(|updated| group_fact(provider, Kind::Updated(updated))));
+    }
+    Ok(facts)
+}
+
+pub(super) fn delete(
+    state: &State,
+    provider: &Provider,
+    id: GroupId,
+) -> Result<Vec<Fact>, Rejection> {
+    let (_, own) = find_group(state, provider, id)?;
+    let tenant = state.tenants.get(&provider.tenant).ok_or_else(group_unknown)?;
+    let groups = state.provider_groups(provider).filter(|(_, value)| *value == own);
+    let kinds = groups.map(|(group, _)| {
+        match group.nodes.is_empty() && check_group_unused(tenant, group).is_ok() {
+            true => Kind::Deleted(v1::GroupDeleted { group_id: group.id.text() }),
+            false => Kind::Updated(v1::GroupUpdated {
+                group_id: group.id.text(),
+                removed_user_ids: group.users.iter().map(UserId::text).collect(),
+                source: Some(v1::GroupSource::default()),
+                ..Default::default()
+            }),
+        }
+    });
+    Ok(kinds.map(|kind| group_fact(provider, kind)).collect())
+}

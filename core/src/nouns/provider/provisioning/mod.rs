@@ -1,0 +1,98 @@
+//! Provisioning: a provider's directory manages the provider's users and the groups whose source it
+//! is. SCIM and `user sync` both send [`Provision`].
+//!
+//! Provisioning never sets a subject, a password or the role of an existing user. It enables only
+//! the users that it disabled.
+
+mod groups;
+pub mod sync;
+#[cfg(test)]
+mod tests;
+mod users;
+
+use crate::auth::access::{Permission, permit};
+use crate::event::Fact;
+use crate::id::{GroupId, ProviderId, TenantId, UserId};
+use crate::meta::Meta;
+use crate::nouns::provider::account::provider_unknown;
+use crate::rejection::Rejection;
+use crate::state::State;
+use cvlan_proto::v1;
+use serde::{Deserialize, Serialize};
+
+pub use groups::{GroupEdit, find_group};
+pub(crate) use users::apply;
+pub use users::{UserEdit, find_user, find_user_by_name};
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Provision {
+    /// Nil = global.
+    pub tenant: TenantId,
+    pub provider: ProviderId,
+    pub action: Action,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Action {
+    /// The id is unused if the user has logged in before, or was deleted by [`Action::DeleteUser`].
+    CreateUser(UserId, UserEdit),
+    UpdateUser(UserId, UserEdit),
+    /// Disables the user and ends all group memberships. The record stays, because the next login
+    /// would create an enabled user otherwise.
+    DeleteUser(UserId),
+    CreateGroup(GroupId, GroupEdit),
+    UpdateGroup(GroupId, GroupEdit),
+    /// A group that rules name or that has nodes only loses its users and its source.
+    DeleteGroup(GroupId),
+    Sync {
+        #[serde(with = "crate::proto_serde")]
+        request: v1::UserSyncRequest,
+        /// One for each user of the request.
+        new_ids: Vec<UserId>,
+    },
+}
+
+impl Provision {
+    pub(crate) fn decide(&self, state: &State, meta: &Meta) -> Result<Vec<Fact>, Rejection> {
+        permit(state, &meta.actor, Permission::UsersWrite, self.tenant)?;
+        let provider = state.providers.get(&self.provider).filter(|it| it.tenant == self.tenant);
+        let provider = provider.ok_or_else(provider_unknown)?;
+        match &self.action {
+            Action::CreateUser(id, edit) => users::create(state, provider, *id, edit),
+            Action::UpdateUser(id, edit) => users::update(state, provider, *id, edit),
+            Action::DeleteUser(id) => users::delete(state, provider, *id),
+            Action::CreateGroup(id, edit) => groups::create(state, provider, *id, edit),
+            Action::UpdateGroup(id, edit) => groups::update(state, provider, *id, edit),
+            Action::DeleteGroup(id) => groups::delete(state, provider, *id),
+            Action::Sync { request, new_ids } => sync::decide(state, provider, request, new_ids),
+        }
+    }
+
+    /// Estimated number of events.
+    pub(crate) fn weight(&self) -> usize {
+        match &self.action {
+            Action::Sync { new_ids, .. } => new_ids.len().max(1),
+            _ => 1,
+        }
+    }
+
+    /// A sync of a few users, for the generator.
+    pub(crate) fn random(
+        rng: &mut crate::rng::Rng,
+        tenant: TenantId,
+        provider: ProviderId,
+    ) -> Self {
+        let first = rng.below(14);
+        let users = (first..first + 3).map(|n| v1::DirectoryUser {
+            external_name: format!("u{n}"),
+            external_id: if rng.one_in(2) { format!("id{n}") } else { String::new() },
+            suspended: rng.one_in(4),
+            groups: vec![format!("g{}", rng.below(2))],
+        });
+        let (users, max_disabled) = (users.collect(), Some(16));
+        let request =
+            v1::UserSyncRequest { users, sets_groups: true, dry_run: false, max_disabled };
+        let new_ids = (0..3).map(|_| UserId(rng.uuid())).collect();
+        Self { tenant, provider, action: Action::Sync { request, new_ids } }
+    }
+}

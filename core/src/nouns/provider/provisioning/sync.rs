@@ -1,0 +1,193 @@
+//! Makes a provider's users equal to a complete export of its directory.
+
+use crate::event::Fact;
+use crate::id::{GroupId, TenantId, UserId};
+use crate::name::plural;
+use crate::nouns::provider::account::USERS_MAX;
+use crate::nouns::provider::provisioning::groups::{group_fact, set_users};
+use crate::nouns::provider::provisioning::users::{Account, Directory, UserEdit, name_taken};
+use crate::rejection::{Rejection, check_limit};
+use crate::state::State;
+use crate::state::provider::Provider;
+use cvlan_proto::v1::{self, Event, event::Body, group_event, user_event::Kind};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A truncated export must not lock out the company, so the default is a fifth of the enabled users.
+pub fn max_disabled(state: &State, provider: &Provider, request: &v1::UserSyncRequest) -> u32 {
+    let enabled = || state.provider_users(provider).filter(|user| !user.disabled).count();
+    request.max_disabled.unwrap_or_else(|| (enabled() / 5) as u32)
+}
+
+/// An entry without an id keeps the stored one.
+fn edit_of(entry: &v1::DirectoryUser) -> UserEdit {
+    UserEdit {
+        external_name: Some(entry.external_name.clone()),
+        external_id: Some(entry.external_id.clone()).filter(|id| !id.is_empty()),
+        active: Some(!entry.suspended),
+    }
+}
+
+fn check_entries(entries: &[v1::DirectoryUser]) -> Result<(), Rejection> {
+    if entries.is_empty() {
+        let detail =
+            "the list has no users, and would disable everyone; export the directory again";
+        return Err(Rejection::invalid("sync_invalid", detail));
+    }
+    check_limit("users", "tenant", entries.len(), USERS_MAX)?;
+    let (mut names, mut ids) = (BTreeSet::new(), BTreeSet::new());
+    for entry in entries {
+        edit_of(entry).check()?;
+        if !names.insert(entry.external_name.to_ascii_lowercase())
+            || (!entry.external_id.is_empty() && !ids.insert(&entry.external_id))
+        {
+            let detail = format!("the name or id of {:?} is listed twice", entry.external_name);
+            return Err(Rejection::invalid("sync_invalid", detail));
+        }
+    }
+    Ok(())
+}
+
+/// Finds each entry's user. Ids match first, so that a name can pass to another user. Name claims match last.
+fn match_entries<'s>(
+    directory: &Directory<'s>,
+    entries: &[v1::DirectoryUser],
+) -> Result<Vec<Option<Account<'s>>>, Rejection> {
+    let with_id = directory.accounts.iter().filter(|(_, it)| !it.external_id.is_empty());
+    let by_id: BTreeMap<&str, Account<'s>> = with_id.map(|it| (&*it.1.external_id, *it)).collect();
+    let (mut matched, mut matches) = (BTreeSet::new(), Vec::new());
+    for entry in entries {
+        let id = entry.external_id.as_str();
+        let found = directory.by_subject(id).or_else(|| by_id.get(id).copied());
+        matches.push(found.filter(|(user, _)| matched.insert(user.id)));
+    }
+    for is_external_name in [true, false] {
+        for (entry, found) in entries.iter().zip(&mut matches) {
+            let name = &entry.external_name;
+            if found.is_none() && directory.holder_of(name).is_some() == is_external_name {
+                let named = directory.by_name(name, &entry.external_id);
+                *found = named.filter(|(user, _)| matched.insert(user.id));
+            }
+        }
+    }
+    for entry in entries {
+        let holder = directory.holder_of(&entry.external_name);
+        if let Some((holder, _)) = holder.filter(|(user, _)| !matched.contains(&user.id)) {
+            return Err(name_taken(&entry.external_name, holder));
+        }
+    }
+    Ok(matches)
+}
+
+pub(super) fn decide(
+    state: &State,
+    provider: &Provider,
+    request: &v1::UserSyncRequest,
+    new_ids: &[UserId],
+) -> Result<Vec<Fact>, Rejection> {
+    check_entries(&request.users)?;
+    if new_ids.len() != request.users.len() {
+        return Err(Rejection::invalid("sync_invalid", "every user of a sync needs a new id"));
+    }
+    let mut directory = Directory::new(state, provider);
+    let matches = match_entries(&directory, &request.users)?;
+    let (mut active, mut listed) = (BTreeSet::new(), BTreeSet::new());
+    let mut members: BTreeMap<String, BTreeSet<UserId>> = BTreeMap::new();
+    for ((entry, found), new_id) in request.users.iter().zip(matches).zip(new_ids) {
+        match found {
+            Some(account) => directory.update(account, &edit_of(entry))?,
+            None => directory.create(*new_id, &edit_of(entry))?,
+        }
+        let id = found.map_or(*new_id, |(user, _)| user.id);
+        listed.insert(id);
+        active.extend((!entry.suspended).then_some(id));
+        for group in &entry.groups {
+            members.entry(group.to_ascii_lowercase()).or_default().insert(id);
+        }
+    }
+    let enabled = directory.accounts.iter().filter(|(user, _)| !user.disabled);
+    let leaving: Vec<_> = enabled.map(|it| it.0.id).filter(|id| !active.contains(id)).collect();
+    let limit = max_disabled(state, provider, request);
+    if leaving.len() > limit as usize {
+        let detail = format!(
+            "this sync would disable {}, and the limit is {limit}; check the list, and allow it \
+             with --max-disabled {}",
+            plural(leaving.len(), "user"),
+            leaving.len()
+        );
+        return Err(Rejection::conflict("too_many_disabled", detail));
+    }
+    leaving.into_iter().filter(|id| !listed.contains(id)).for_each(|id| directory.disable(id));
+    let (mut facts, none) = (directory.finish()?, BTreeSet::new());
+    for (group, value) in state.provider_groups(provider).filter(|_| request.sets_groups) {
+        let updated = set_users(group, members.get(&value.to_ascii_lowercase()).unwrap_or(&none))?;
+        facts.extend(updated.map(|it| group_fact(provider, group_event::Kind::Updated(it))));
+    }
+    Ok(facts)
+}
+
+/// Describes the events of a sync. `after` is a state that includes them.
+pub fn describe(after: &State, events: &[Event]) -> v1::UserSyncPlan {
+    let change = |action: &str, user_id: &str, group: &str| {
+        let user = after.users.get(&UserId::of(user_id));
+        let identity = user.and_then(|user| user.identity.as_ref());
+        v1::UserSyncChange {
+            action: action.to_owned(),
+            user: user.map_or_else(|| user_id.to_owned(), |user| user.name.to_string()),
+            external_name: identity.map(|it| it.external_name.to_string()).unwrap_or_default(),
+            group: group.to_owned(),
+        }
+    };
+    let (mut plan, mut last_created) = (v1::UserSyncPlan::default(), "");
+    for event in events {
+        match &event.body {
+            Some(Body::User(v1::UserEvent { kind: Some(kind) })) => match kind {
+                Kind::Created(e) => {
+                    last_created = &e.user_id;
+                    plan.changes.push(change("create", &e.user_id, ""));
+                }
+                Kind::Disabled(e) if e.user_id == last_created => {
+                    plan.changes.pop();
+                    plan.changes.push(change("create_disabled", &e.user_id, ""));
+                }
+                Kind::Disabled(e) => {
+                    plan.disabled += 1;
+                    plan.changes.push(change("disable", &e.user_id, ""));
+                }
+                Kind::Enabled(e) => plan.changes.push(change("enable", &e.user_id, "")),
+                Kind::Provisioned(e) => plan.changes.push(change("update", &e.user_id, "")),
+                _ => {}
+            },
+            Some(Body::Group(v1::GroupEvent { kind: Some(group_event::Kind::Updated(e)) })) => {
+                let tenant = after.tenants.get(&TenantId::of(&event.tenant_id));
+                let group = tenant.and_then(|it| it.groups.get(&GroupId::of(&e.group_id)));
+                let name = group.map_or(e.group_id.as_str(), |group| &*group.name);
+                for (action, ids) in [("join", &e.added_user_ids), ("leave", &e.removed_user_ids)] {
+                    let mut moved: Vec<_> = ids.iter().map(|id| change(action, id, name)).collect();
+                    moved.sort_by(|a, b| a.user.cmp(&b.user));
+                    plan.changes.extend(moved);
+                }
+            }
+            _ => {}
+        }
+    }
+    plan
+}
+
+/// Adds the parts of the request that had no effect on `after`.
+pub fn add_ignored(
+    plan: &mut v1::UserSyncPlan,
+    after: &State,
+    provider: &Provider,
+    request: &v1::UserSyncRequest,
+) {
+    let directory = Directory::new(after, provider);
+    let active = request.users.iter().filter(|entry| !entry.suspended);
+    let users = active.filter_map(|entry| directory.holder_of(&entry.external_name));
+    let disabled = users.filter(|(user, _)| user.disabled);
+    plan.kept_disabled = disabled.map(|(user, _)| user.name.to_string()).collect();
+    let known: BTreeSet<_> =
+        after.provider_groups(provider).map(|(_, value)| value.to_ascii_lowercase()).collect();
+    let named: BTreeSet<_> = request.users.iter().flat_map(|entry| &entry.groups).collect();
+    let unknown = named.into_iter().filter(|name| !known.contains(&name.to_ascii_lowercase()));
+    plan.ignored_groups = unknown.cloned().collect();
+}

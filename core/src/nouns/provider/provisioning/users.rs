@@ -1,0 +1,352 @@
+//! Matches a directory's entries with a provider's users, and creates, renames and disables those.
+
+use crate::event::{Fact, Stamp};
+use crate::id::UserId;
+use crate::name::text_check;
+use crate::nouns::provider::account::{
+    check_user_limit, membership_fact, new_user_name, user_fact,
+};
+use crate::policy::selector::Term;
+use crate::rejection::Rejection;
+use crate::state::provider::{Identity, Provider};
+use crate::state::{Role, State, TenantState, User};
+use cvlan_proto::v1::{self, user_event::Kind};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// Absent attributes stay unchanged.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct UserEdit {
+    pub external_name: Option<String>,
+    pub external_id: Option<String>,
+    pub active: Option<bool>,
+}
+
+/// A user of the provider, with the user's identity.
+pub(super) type Account<'s> = (&'s User, &'s Identity);
+
+/// Finds a user that the provider's directory may change.
+pub fn find_user<'s>(
+    state: &'s State,
+    provider: &Provider,
+    id: UserId,
+) -> Result<(&'s User, &'s Identity), Rejection> {
+    let found = state.users.get(&id).and_then(|user| Some((&**user, user.identity.as_ref()?)));
+    found.filter(|(_, it)| it.provider == provider.id && !it.is_deleted).ok_or_else(|| {
+        Rejection::not_found("user_not_found", "this provider has no user with this id")
+    })
+}
+
+/// Finds the user with this external name, or else the user who logged in with it.
+pub fn find_user_by_name<'s>(
+    state: &'s State,
+    provider: &'s Provider,
+    name: &str,
+) -> Option<&'s User> {
+    Directory::new(state, provider).by_name(name, "").map(|(user, _)| user)
+}
+
+/// An index of a provider's users, and the facts that a command has produced so far.
+pub(super) struct Directory<'s> {
+    state: &'s State,
+    provider: &'s Provider,
+    pub accounts: Vec<Account<'s>>,
+    /// Provisioned users, by lower-case external name.
+    by_name: BTreeMap<String, Account<'s>>,
+    /// Users by the hash of their name claim. The newest user gets a name that several have sent.
+    by_name_hash: BTreeMap<&'s str, Account<'s>>,
+    created_ids: BTreeSet<UserId>,
+    created_names: BTreeSet<String>,
+    /// The last suffix tried for each login name, so that equal names do not take quadratic time.
+    suffixes: BTreeMap<String, usize>,
+    facts: Vec<Fact>,
+}
+
+impl<'s> Directory<'s> {
+    pub fn new(state: &'s State, provider: &'s Provider) -> Self {
+        let users = state.provider_users(provider);
+        let mut accounts: Vec<Account<'s>> =
+            users.filter_map(|user| Some((&**user, user.identity.as_ref()?))).collect();
+        accounts.sort_by_key(|(user, _)| user.created_ms);
+        let (mut by_name, mut by_name_hash) = (BTreeMap::new(), BTreeMap::new());
+        for &(user, identity) in &accounts {
+            if identity.is_provisioned() {
+                by_name.insert(identity.external_name.to_ascii_lowercase(), (user, identity));
+            }
+            by_name_hash.insert(&*identity.name_hash, (user, identity));
+        }
+        Self {
+            state,
+            provider,
+            accounts,
+            by_name,
+            by_name_hash,
+            created_ids: BTreeSet::new(),
+            created_names: BTreeSet::new(),
+            suffixes: BTreeMap::new(),
+            facts: Vec::new(),
+        }
+    }
+
+    pub fn by_subject(&self, subject: &str) -> Option<Account<'s>> {
+        let user = self.state.user_by_identity(self.provider.id, subject)?;
+        Some((&**user, user.identity.as_ref()?))
+    }
+
+    /// The provisioned user with this external name.
+    pub fn holder_of(&self, name: &str) -> Option<Account<'s>> {
+        self.by_name.get(&name.to_ascii_lowercase()).copied()
+    }
+
+    /// The user who last logged in with this name.
+    fn by_login(&self, name: &str) -> Option<Account<'s>> {
+        self.by_name_hash.get(self.provider.name_hash(name).as_str()).copied()
+    }
+
+    /// A different external id means that the name was given to another employee.
+    pub fn by_name(&self, name: &str, external_id: &str) -> Option<Account<'s>> {
+        let is_same = |(_, identity): &Account<'s>| {
+            identity.external_id.is_empty() || *identity.external_id == *external_id
+        };
+        match self.holder_of(name) {
+            Some(holder) => Some(holder).filter(|it| external_id.is_empty() || is_same(it)),
+            // A name claim must not give a user whom the directory knows by id a second entry.
+            None => self.by_login(name).filter(is_same),
+        }
+    }
+
+    fn initial_role(&self) -> Option<Role> {
+        self.provider.default_role.or((!self.provider.tenant.is_nil()).then_some(Role::Basic))
+    }
+
+    fn push(&mut self, kind: Kind) {
+        self.facts.push(user_fact(self.provider.tenant, kind));
+    }
+
+    fn unused_name(&mut self, external_name: &str) -> String {
+        let base = new_user_name(external_name, |_| false);
+        let suffix = self.suffixes.entry(base.clone()).or_insert(1);
+        let mut name = base.clone();
+        while self.created_names.contains(&name)
+            || self.state.user_find(self.provider.tenant, &name).is_some()
+        {
+            *suffix += 1;
+            name = format!("{base}-{suffix}");
+        }
+        self.created_names.insert(name.clone());
+        name
+    }
+
+    pub fn create(&mut self, id: UserId, edit: &UserEdit) -> Result<(), Rejection> {
+        let role = self.initial_role().ok_or_else(|| {
+            let detail = "a global provider needs a default role to create users; set one with \
+                          `cvlanctl provider update --default-role`";
+            Rejection::conflict("default_role_missing", detail)
+        })?;
+        if self.state.users.contains_key(&id) || !self.created_ids.insert(id) {
+            return Err(Rejection::conflict("user_exists", "a user with this id already exists"));
+        }
+        let external_name = edit.external_name.as_deref().unwrap_or_default();
+        let identity = Identity {
+            provider: self.provider.id,
+            external_name: external_name.into(),
+            external_id: edit.external_id.as_deref().unwrap_or_default().into(),
+            ..Identity::default()
+        };
+        let created = v1::UserCreated {
+            user_id: id.text(),
+            name: self.unused_name(external_name),
+            role: role.as_str().to_owned(),
+            password_hash: String::new(),
+            identity: Some(identity.to_proto()),
+        };
+        self.push(Kind::Created(created.into()));
+        if edit.active == Some(false) {
+            self.disable(id);
+        }
+        Ok(())
+    }
+
+    pub fn disable(&mut self, id: UserId) {
+        let disabled = v1::UserDisabled { user_id: id.text(), by_provisioning: Some(true) };
+        self.push(Kind::Disabled(disabled));
+    }
+
+    /// Also restores a user that the directory deleted.
+    pub fn update(&mut self, account: Account<'s>, edit: &UserEdit) -> Result<(), Rejection> {
+        let (user, identity) = account;
+        let name = edit.external_name.as_deref().unwrap_or(&identity.external_name);
+        let id = edit.external_id.as_deref().unwrap_or(&identity.external_id);
+        if identity.subject.is_empty() && !name.eq_ignore_ascii_case(&identity.external_name) {
+            self.check_nothing_to_inherit(user)?;
+        }
+        if (name, id) != (&*identity.external_name, &*identity.external_id) || identity.is_deleted {
+            self.push(provisioned(user, (name, id), false));
+        }
+        match edit.active {
+            Some(false) if !user.disabled => self.disable(user.id),
+            Some(true) if user.disabled && identity.is_disabled_by_provisioning => {
+                self.push(Kind::Enabled(v1::UserEnabled { user_id: user.id.text() }));
+            }
+            Some(_) | None => {}
+        }
+        Ok(())
+    }
+
+    /// Until the first login, the external name decides who gets the account. A rename must not hand
+    /// out more than a new user has.
+    fn check_nothing_to_inherit(&self, user: &User) -> Result<(), Rejection> {
+        let tenant = self.state.tenants.get(&user.tenant);
+        if Some(user.role) == self.initial_role()
+            && !tenant.is_some_and(|it| has_grants(it, user.id))
+        {
+            return Ok(());
+        }
+        let detail = format!(
+            "user {} has nodes, groups, rules or a role from an administrator, and has not logged in \
+             at this provider yet; change the external name with `cvlanctl user link`",
+            user.name
+        );
+        Err(Rejection::conflict("rename_needs_link", detail))
+    }
+
+    pub fn finish(self) -> Result<Vec<Fact>, Rejection> {
+        if !self.created_ids.is_empty() {
+            check_user_limit(self.state, self.provider.tenant, self.created_ids.len())?;
+        }
+        Ok(self.facts)
+    }
+}
+
+/// Returns true if the user has access that does not come from the directory.
+fn has_grants(tenant: &TenantState, user: UserId) -> bool {
+    let policy = tenant.policy();
+    let in_rules = policy.rules.values().flat_map(|rule| rule.pairs.terms());
+    tenant.nodes_owned_by(user).next().is_some()
+        || tenant.groups.values().any(|it| it.source.is_none() && it.users.contains(&user))
+        || in_rules.chain(policy.tag_owners.values().flatten()).any(|it| *it == Term::User(user))
+}
+
+fn provisioned(user: &User, (name, id): (&str, &str), deleted: bool) -> Kind {
+    let (external_name, external_id) = (name.to_owned(), id.to_owned());
+    let user_id = user.id.text();
+    Kind::Provisioned(v1::UserProvisioned { user_id, external_name, external_id, deleted })
+}
+
+pub(super) fn name_taken(name: &str, holder: &User) -> Rejection {
+    let detail = format!(
+        "{name:?} already belongs to user {0}; if that is a former employee, run `cvlanctl user \
+         delete {0}`",
+        holder.name
+    );
+    Rejection::conflict("identity_exists", detail)
+}
+
+pub(super) fn external_name_check(what: &str, name: &str) -> Result<(), Rejection> {
+    match name.trim().is_empty() {
+        true => Err(Rejection::invalid("name_invalid", format!("{what} is missing or empty"))),
+        false => text_check(what, name),
+    }
+}
+
+impl UserEdit {
+    pub(super) fn check(&self) -> Result<(), Rejection> {
+        if let Some(name) = &self.external_name {
+            external_name_check("the user's name", name)?;
+        }
+        text_check("the external id", self.external_id.as_deref().unwrap_or_default())
+    }
+}
+
+pub(super) fn create(
+    state: &State,
+    provider: &Provider,
+    id: UserId,
+    edit: &UserEdit,
+) -> Result<Vec<Fact>, Rejection> {
+    let name = edit.external_name.as_deref().unwrap_or_default();
+    let external_id = edit.external_id.as_deref().unwrap_or_default();
+    external_name_check("the user's name", name)?;
+    edit.check()?;
+    let mut directory = Directory::new(state, provider);
+    let found = directory.by_subject(external_id).or_else(|| directory.by_name(name, external_id));
+    let found_id = found.map(|(user, _)| user.id);
+    if let Some((holder, identity)) = directory.holder_of(name)
+        && !(identity.is_deleted && Some(holder.id) == found_id)
+    {
+        return Err(name_taken(name, holder));
+    }
+    let edit = UserEdit { active: edit.active.or(Some(true)), ..edit.clone() };
+    match found {
+        Some(account) => directory.update(account, &edit)?,
+        None => directory.create(id, &edit)?,
+    }
+    directory.finish()
+}
+
+/// A deactivation succeeds even if the rest of its request is refused. Entra renames the users that it
+/// deletes.
+pub(super) fn update(
+    state: &State,
+    provider: &Provider,
+    id: UserId,
+    edit: &UserEdit,
+) -> Result<Vec<Fact>, Rejection> {
+    update_all(state, provider, id, edit).or_else(|rejection| match edit.active {
+        Some(false) => {
+            let deactivation = UserEdit { active: Some(false), ..UserEdit::default() };
+            update_all(state, provider, id, &deactivation)
+        }
+        Some(true) | None => Err(rejection),
+    })
+}
+
+fn update_all(
+    state: &State,
+    provider: &Provider,
+    id: UserId,
+    edit: &UserEdit,
+) -> Result<Vec<Fact>, Rejection> {
+    let account = find_user(state, provider, id)?;
+    edit.check()?;
+    let mut directory = Directory::new(state, provider);
+    if let Some(name) = &edit.external_name
+        && let Some((holder, _)) = directory.holder_of(name).filter(|(user, _)| user.id != id)
+    {
+        return Err(name_taken(name, holder));
+    }
+    directory.update(account, edit)?;
+    directory.finish()
+}
+
+pub(super) fn delete(
+    state: &State,
+    provider: &Provider,
+    id: UserId,
+) -> Result<Vec<Fact>, Rejection> {
+    let (user, identity) = find_user(state, provider, id)?;
+    let mut directory = Directory::new(state, provider);
+    if !user.disabled {
+        directory.disable(id);
+    }
+    directory.push(provisioned(user, (&identity.external_name, &identity.external_id), true));
+    let mut facts = directory.finish()?;
+    let groups = state.provider_groups(provider).filter(|(group, _)| group.users.contains(&id));
+    facts.extend(groups.map(|(group, _)| membership_fact(group, id.text(), false)));
+    Ok(facts)
+}
+
+/// The user's revision stays, because a new revision ends the user's sessions.
+pub(crate) fn apply(state: &mut State, stamp: Stamp, event: &v1::UserProvisioned) {
+    let user = state.users.get_mut(&UserId::of(&event.user_id)).map(Arc::make_mut);
+    let Some(User { identity: Some(identity), updated_ms, .. }) = user else { return };
+    // The old name may pass to another user.
+    if *identity.external_name != *event.external_name {
+        identity.name_hash = "".into();
+    }
+    identity.external_name = event.external_name.as_str().into();
+    identity.external_id = event.external_id.as_str().into();
+    identity.is_deleted = event.deleted;
+    *updated_ms = stamp.time_ms;
+}

@@ -1,0 +1,118 @@
+//! Whether a node may have peers. The causes that withhold them are independent, and one status summarises them.
+
+/// A node's effective status. If several causes apply, the first one in this order names it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Status {
+    Active,
+    /// Hidden from its peers, and its sync streams are closed. With the statuses below, the node keeps its stream.
+    Disabled,
+    /// Its owner is disabled or deleted.
+    OwnerDisabled,
+    PendingApproval,
+    /// Its key has expired.
+    Expired,
+}
+
+impl Status {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Active => "active",
+            Self::Disabled => "disabled",
+            Self::OwnerDisabled => "owner_disabled",
+            Self::PendingApproval => "pending_approval",
+            Self::Expired => "expired",
+        }
+    }
+
+    /// Parses a status that an administrator can set.
+    pub fn of(text: &str) -> Option<Self> {
+        [Self::Active, Self::Disabled].into_iter().find(|s| s.as_str() == text)
+    }
+
+    /// Parses any status.
+    pub fn parse(text: &str) -> Option<Self> {
+        let derived = [Self::OwnerDisabled, Self::PendingApproval, Self::Expired];
+        Self::of(text).or_else(|| derived.into_iter().find(|s| s.as_str() == text))
+    }
+
+    /// The administrator's setting: active or disabled.
+    pub fn setting(self) -> Self {
+        if self == Self::Disabled { self } else { Self::Active }
+    }
+
+    /// The cause, which completes "NAME …", and the remedy; `None` for an active node.
+    pub fn explain(self, name: &str) -> Option<(&'static str, String)> {
+        Some(match self {
+            Self::Active => return None,
+            Self::Disabled => {
+                ("is disabled", format!("enable it with `cvlanctl node enable {name}`"))
+            }
+            Self::OwnerDisabled => (
+                "belongs to a disabled or deleted user",
+                format!("enable the user, or run `cvlanctl node update {name} --owner USER`"),
+            ),
+            Self::PendingApproval => {
+                ("awaits approval", format!("approve it with `cvlanctl node approve {name}`"))
+            }
+            Self::Expired => {
+                ("has an expired key", "its owner can renew it in the web UI".to_owned())
+            }
+        })
+    }
+}
+
+/// The causes, other than an administrator's disabling, that can withhold a node's peers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Authorization {
+    /// `None` = the key does not expire.
+    pub key_expires_ms: Option<u64>,
+    /// The leader has recorded the expiry. No member compares the time itself.
+    pub is_expired: bool,
+    pub awaits_approval: bool,
+    pub is_owner_disabled: bool,
+}
+
+impl Authorization {
+    pub fn status(self, is_disabled: bool) -> Status {
+        let causes = [
+            (is_disabled, Status::Disabled),
+            (self.is_owner_disabled, Status::OwnerDisabled),
+            (self.awaits_approval, Status::PendingApproval),
+            (self.is_expired, Status::Expired),
+        ];
+        causes
+            .into_iter()
+            .find(|(applies, _)| *applies)
+            .map_or(Status::Active, |(_, status)| status)
+    }
+}
+
+/// The new nodes of a CVLAN that need an administrator's approval.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Approval {
+    #[default]
+    Off,
+    /// Those that users add themselves.
+    Users,
+    /// Also the machines that enrol with an administrator's token.
+    All,
+}
+
+impl Approval {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Off => "off",
+            Self::Users => "users",
+            Self::All => "all",
+        }
+    }
+
+    pub fn of(text: &str) -> Option<Self> {
+        [Self::Off, Self::Users, Self::All].into_iter().find(|it| it.as_str() == text)
+    }
+
+    /// The name, unless approval is off.
+    pub fn if_on(self) -> Option<String> {
+        (self != Self::Off).then(|| self.as_str().to_owned())
+    }
+}

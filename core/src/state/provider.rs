@@ -1,0 +1,196 @@
+//! The records of identity providers, and the references that users and groups have to them.
+
+use crate::auth::role::Role;
+use crate::id::{ProviderId, Seq, TenantId};
+use cvlan_proto::v1::{self, Sealed};
+use sha2::{Digest as _, Sha256};
+use std::sync::Arc;
+
+/// The default role that refuses a login.
+pub const NO_ROLE: &str = "none";
+
+/// An OpenID Connect issuer at which the users of one tenant log in. `provider.proto` describes the
+/// settings.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Provider {
+    pub id: ProviderId,
+    /// Nil = global.
+    pub tenant: TenantId,
+    /// Unique in its tenant; never changes.
+    pub name: Arc<str>,
+    pub issuer: String,
+    pub client_id: String,
+    pub client_secret: Sealed,
+    /// An https origin, without a trailing slash.
+    pub web_url: String,
+    /// PEM; empty = the public certificate authorities.
+    pub ca_certificate: String,
+    /// Includes `openid`.
+    pub scopes: Vec<String>,
+    pub subject_claim: String,
+    /// Empty = `preferred_username`, or else `email`.
+    pub name_claim: String,
+    /// Empty = logins do not change groups.
+    pub groups_claim: String,
+    /// (claim, value); each claim appears once.
+    pub required_claims: Vec<(String, String)>,
+    /// Empty = no restriction.
+    pub allowed_groups: Vec<String>,
+    /// (role, value of the groups claim); never superadmin.
+    pub roles: Vec<(Role, String)>,
+    /// `None` refuses users who are neither provisioned nor in a group of `roles`.
+    pub default_role: Option<Role>,
+    pub lifetime_days: u32,
+    /// 0 = no limit.
+    pub max_age_s: u32,
+    pub allows_private_addresses: bool,
+    /// Event time.
+    pub created_ms: u64,
+    /// Event time.
+    pub updated_ms: u64,
+    /// Last change. A cluster key rotation does not count.
+    pub revision: Seq,
+}
+
+impl Provider {
+    /// Unique to this provider, so that no provider can obtain the codes of another (RFC 9700, section 4.4.2.2).
+    pub fn redirect_uri(&self) -> String {
+        let scope = if self.tenant.is_nil() { "global".to_owned() } else { self.tenant.text() };
+        format!("{}/api/v1/auth/callback/{scope}/{}", self.web_url, self.name)
+    }
+
+    /// The base URL for the provider's SCIM client.
+    pub fn scim_url(&self) -> String {
+        let scope =
+            if self.tenant.is_nil() { String::new() } else { format!("/tenants/{}", self.tenant) };
+        format!("{}/api/v1{scope}/providers/{}/scim/v2", self.web_url, self.name)
+    }
+
+    /// Identifies a name claim without storing it. ASCII case is ignored.
+    pub fn name_hash(&self, name: &str) -> String {
+        let salted = Sha256::new().chain_update(self.id.0.as_bytes());
+        hex::encode(salted.chain_update(name.to_ascii_lowercase()).finalize())
+    }
+
+    /// Reads validated settings. The times and the revision are zero.
+    pub(crate) fn from_settings(tenant: TenantId, settings: v1::ProviderSettings) -> Self {
+        let claims = settings.required_claims.iter().filter_map(|text| text.split_once('='));
+        let roles = settings.roles.iter().filter_map(|text| text.split_once('='));
+        Self {
+            id: ProviderId::of(&settings.provider_id),
+            tenant,
+            name: settings.name.into(),
+            issuer: settings.issuer,
+            client_id: settings.client_id,
+            client_secret: settings.client_secret.unwrap_or_default(),
+            web_url: settings.web_url,
+            ca_certificate: settings.ca_certificate,
+            scopes: settings.scopes,
+            subject_claim: settings.subject_claim,
+            name_claim: settings.name_claim,
+            groups_claim: settings.groups_claim,
+            required_claims: claims.map(|(claim, value)| (claim.into(), value.into())).collect(),
+            allowed_groups: settings.allowed_groups,
+            roles: roles.filter_map(|(role, of)| Some((Role::of(role)?, of.into()))).collect(),
+            default_role: Role::of(&settings.default_role),
+            lifetime_days: settings.lifetime_days,
+            max_age_s: settings.max_age_seconds,
+            allows_private_addresses: settings.allows_private_addresses,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn to_settings(&self) -> v1::ProviderSettings {
+        let claims = self.required_claims.iter().map(|(claim, value)| format!("{claim}={value}"));
+        let roles = self.roles.iter().map(|(role, group)| format!("{}={group}", role.as_str()));
+        v1::ProviderSettings {
+            provider_id: self.id.text(),
+            name: self.name.to_string(),
+            issuer: self.issuer.clone(),
+            client_id: self.client_id.clone(),
+            client_secret: Some(self.client_secret.clone()),
+            web_url: self.web_url.clone(),
+            ca_certificate: self.ca_certificate.clone(),
+            scopes: self.scopes.clone(),
+            subject_claim: self.subject_claim.clone(),
+            name_claim: self.name_claim.clone(),
+            groups_claim: self.groups_claim.clone(),
+            required_claims: claims.collect(),
+            allowed_groups: self.allowed_groups.clone(),
+            roles: roles.collect(),
+            default_role: self.default_role.map_or(NO_ROLE, Role::as_str).to_owned(),
+            lifetime_days: self.lifetime_days,
+            max_age_seconds: self.max_age_s,
+            allows_private_addresses: self.allows_private_addresses,
+        }
+    }
+}
+
+/// A user's account at a provider. The provider exists, in the user's tenant.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Identity {
+    pub provider: ProviderId,
+    /// Unique at the provider. Empty until the first login of a provisioned user.
+    pub subject: Arc<str>,
+    /// Unique at the provider, ignoring ASCII case. Empty if a login created the user.
+    pub external_name: Arc<str>,
+    /// The SCIM `externalId`.
+    pub external_id: Arc<str>,
+    /// [`Provider::name_hash`] of the last verified name claim, unless that is the external name.
+    pub name_hash: Arc<str>,
+    /// Provisioning may enable only the users that it disabled.
+    pub is_disabled_by_provisioning: bool,
+    /// Set by a SCIM DELETE. The user is disabled, and SCIM no longer shows the user.
+    pub is_deleted: bool,
+}
+
+impl Identity {
+    /// Returns true if provisioning or an administrator admitted the user, and not a login.
+    pub fn is_provisioned(&self) -> bool {
+        !self.external_name.is_empty()
+    }
+
+    pub fn from_proto(identity: &v1::UserIdentity) -> Self {
+        Self {
+            provider: ProviderId::of(&identity.provider_id),
+            subject: identity.subject.as_str().into(),
+            external_name: identity.external_name.as_str().into(),
+            external_id: identity.external_id.as_str().into(),
+            name_hash: identity.name_hash().into(),
+            is_disabled_by_provisioning: identity.disabled_by_provisioning(),
+            is_deleted: identity.deleted(),
+        }
+    }
+
+    pub fn to_proto(&self) -> v1::UserIdentity {
+        v1::UserIdentity {
+            provider_id: self.provider.text(),
+            subject: self.subject.to_string(),
+            external_name: self.external_name.to_string(),
+            external_id: self.external_id.to_string(),
+            name_hash: (!self.name_hash.is_empty()).then(|| self.name_hash.to_string()),
+            disabled_by_provisioning: self.is_disabled_by_provisioning.then_some(true),
+            deleted: self.is_deleted.then_some(true),
+        }
+    }
+}
+
+/// The group at a provider that a group mirrors. The provider exists, in the group's tenant.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupSource {
+    pub provider: ProviderId,
+    /// A value of the groups claim, or the name of a provisioned group.
+    pub value: Arc<str>,
+}
+
+impl GroupSource {
+    /// Returns `None` for the empty message, which removes a source.
+    pub fn from_proto(source: &v1::GroupSource) -> Option<Self> {
+        let provider = ProviderId::of(&source.provider_id);
+        (!provider.is_nil()).then(|| Self { provider, value: source.value.as_str().into() })
+    }
+
+    pub fn to_proto(&self) -> v1::GroupSource {
+        v1::GroupSource { provider_id: self.provider.text(), value: self.value.to_string() }
+    }
+}

@@ -1,0 +1,257 @@
+//! Self-service: a user's own nodes. Responses have nothing about other nodes, users or rules.
+
+use crate::base::clock::now_ms;
+use crate::base::problem::Problem;
+use crate::base::random::{uuid, uuid_sorted};
+use crate::service::policy::checked_write;
+use crate::service::read_time::ReadTime;
+use crate::service::token::TokenSigner;
+use crate::service::{App, Caller, Output, node};
+use cvlan_core::auth::access::Permission;
+use cvlan_core::auth::login_expiry::login_expiry_ms;
+use cvlan_core::device::file::{FileOptions, FileSource};
+use cvlan_core::id::{NodeId, TokenId, UserId};
+use cvlan_core::node::own::{OwnAction, OwnCommand, Owner, not_a_tenant_user, own_node_unknown};
+use cvlan_core::node::state::set_state;
+use cvlan_core::node::{Node, NodeCommand, wg_key_parse};
+use cvlan_core::rules::{LEVEL_8, timestamp};
+use cvlan_core::state::{Approval, TenantState};
+use cvlan_core::token::token_unknown;
+use cvlan_core::{Command, Rules, State};
+use cvlan_proto::v1;
+use cvlan_raft::{CommandResponse, Head};
+use http::StatusCode;
+
+/// Lifetime of the keys of local users, whose sessions do not come from a provider.
+const LOCAL_KEY_LIFETIME_DAYS: u32 = 30;
+
+/// A user of a tenant, in one state.
+pub struct SelfService<'s> {
+    app: &'s App,
+    head: &'s Head<State>,
+    tenant: &'s TenantState,
+    user: UserId,
+    owner: Owner<'s>,
+}
+
+impl<'s> SelfService<'s> {
+    pub fn of(app: &'s App, head: &'s Head<State>, caller: &Caller) -> Result<Self, Problem> {
+        let user = caller.session.user().map_err(|_| not_a_tenant_user())?;
+        Self::of_user(app, head, user.id)
+    }
+
+    pub fn of_user(app: &'s App, head: &'s Head<State>, user: UserId) -> Result<Self, Problem> {
+        let tenant = head.state.users.get(&user).and_then(|it| head.state.tenants.get(&it.tenant));
+        let tenant: &TenantState = tenant.ok_or_else(not_a_tenant_user)?;
+        Ok(Self { app, head, tenant, user, owner: Owner::new(&head.state, tenant, user)? })
+    }
+
+    pub fn cvlans(&self) -> Output<v1::OwnCvlanList> {
+        let items = self.owner.cvlans().map(|cvlan| v1::OwnCvlan {
+            id: cvlan.id.text(),
+            name: cvlan.name.to_string(),
+            needs_approval: cvlan.approval != Approval::Off,
+            accepts_devices: self.tenant.gateways.contains_key(&cvlan.id),
+        });
+        let (tags, any_tag) = (self.owner.granted_tags(), self.owner.may_use_any_tag());
+        Output::read(self.head, v1::OwnCvlanList { items: items.collect(), tags, any_tag })
+    }
+
+    pub fn list(&self) -> Output<v1::OwnNodeList> {
+        let items = self.owner.nodes().map(|node| self.to_proto(node)).collect();
+        Output::read(self.head, v1::OwnNodeList { items })
+    }
+
+    /// Finds a node by id, or by a name that only one of the user's nodes has.
+    fn find(&self, name: &str) -> Result<&'s Node, Problem> {
+        if let Ok(id) = name.parse() {
+            return Ok(self.owner.node(id)?);
+        }
+        let mut named = self.owner.nodes().filter(|node| *node.name == *name);
+        match (named.next(), named.next()) {
+            (Some(node), None) => Ok(node),
+            (None, _) => Err(own_node_unknown().into()),
+            (Some(_), Some(_)) => {
+                let detail = format!("several of your nodes have the name {name:?}; use the id");
+                Err(Problem::new(StatusCode::CONFLICT, "name_ambiguous", detail))
+            }
+        }
+    }
+
+    pub fn get(&self, name: &str) -> Result<Output<v1::OwnNode>, Problem> {
+        let node = self.find(name)?;
+        Ok(Output::read(self.head, self.to_proto(node)).revision(node.revision.0))
+    }
+
+    fn to_proto(&self, node: &Node) -> v1::OwnNode {
+        let mut full = node.to_proto();
+        node::add_live_state(self.app, &self.head.state, ReadTime::Present, &mut full);
+        set_state(&mut full, false);
+        let cvlan = self.tenant.cvlans.get(&node.cvlan);
+        v1::OwnNode {
+            id: full.id,
+            name: full.name,
+            cvlan: cvlan.map(|cvlan| cvlan.record.name.to_string()).unwrap_or_default(),
+            wg_public_key: full.wg_public_key,
+            ipv4: full.ipv4,
+            ipv6: full.ipv6,
+            tags: full.tags,
+            description: full.description,
+            device: node.is_device(),
+            hostname: full.hostname,
+            os: full.os,
+            status: full.status,
+            state: full.state,
+            last_seen_at: full.last_seen_at,
+            key_expires_at: full.key_expires_at,
+            created_at: full.created_at,
+        }
+    }
+
+    /// A device that the user added, with its WireGuard file.
+    pub fn device(&self, id: NodeId) -> Result<v1::OwnDeviceResponse, Problem> {
+        let node = self.owner.node(id)?;
+        let source = FileSource::of(&self.head.state, self.tenant, node)?;
+        // The file of a direct device lists every node.
+        let is_private = source.device.through_gateway;
+        let file = is_private.then(|| source.render(FileOptions::default()));
+        Ok(v1::OwnDeviceResponse { node: Some(self.to_proto(node)), file })
+    }
+
+    /// The response to a join that created this token.
+    pub fn token(&self, id: TokenId) -> Result<v1::OwnJoinResponse, Problem> {
+        let token = self.tenant.tokens.get(&id).ok_or_else(token_unknown)?;
+        Ok(v1::OwnJoinResponse {
+            token: TokenSigner::of(self.app, self.tenant)?.sign(self.app, self.tenant, token),
+            controllers: self.head.state.node_urls(),
+            expires_at: Some(timestamp(token.expires_ms)),
+        })
+    }
+
+    /// The response to a join that renewed this node.
+    pub fn renewal(&self, id: NodeId) -> Result<v1::OwnJoinResponse, Problem> {
+        let expires_ms = self.owner.node(id)?.details.authorization().key_expires_ms;
+        Ok(v1::OwnJoinResponse {
+            token: String::new(),
+            controllers: self.head.state.node_urls(),
+            expires_at: expires_ms.map(timestamp),
+        })
+    }
+
+    fn command(&self, action: OwnAction) -> Result<Command, Problem> {
+        self.app.require_level(LEVEL_8)?;
+        self.app.quotas.rate.self_service.check_user(self.user, &self.app.metrics)?;
+        let own = OwnCommand { tenant: self.tenant.record.id, user: self.user, action };
+        Ok(Command::Node(NodeCommand::Own(Box::new(own))))
+    }
+
+    /// Writes a change that the policy's tests may reject. Their errors name rules and other nodes.
+    async fn write_tested(
+        &self,
+        caller: &Caller,
+        action: OwnAction,
+    ) -> Result<CommandResponse<Rules>, Problem> {
+        let tenant = self.tenant.record.id;
+        let written = checked_write::write(self.app, caller, tenant, self.command(action)?).await;
+        written.map_err(|problem| {
+            if !problem.code.starts_with("policy_")
+                || caller.has_permission(Permission::NetworkRead, tenant)
+            {
+                return problem;
+            }
+            let detail = "the access rules do not allow this change; ask an administrator";
+            Problem::new(problem.status, problem.code, detail)
+        })
+    }
+
+    /// Reads the state after a write.
+    fn respond<T>(
+        &self,
+        response: &CommandResponse<Rules>,
+        read: impl FnOnce(&SelfService<'_>) -> Result<T, Problem>,
+    ) -> Result<Output<T>, Problem> {
+        let head = self.app.log.head();
+        let body = read(&SelfService::of_user(self.app, &head, self.user)?)?;
+        Ok(self.app.written(response, body))
+    }
+
+    fn respond_with_node(
+        &self,
+        response: &CommandResponse<Rules>,
+        id: NodeId,
+    ) -> Result<Output<v1::OwnNode>, Problem> {
+        let written = self.respond(response, |after| after.get(&id.text()))?;
+        Ok(Output { revision: written.body.revision, ..written.map(|node| node.body) })
+    }
+
+    /// Creates a token for the machine with this key, or renews the machine if the user owns it.
+    pub async fn join(
+        &self,
+        caller: &Caller,
+        request: v1::OwnJoinRequest,
+    ) -> Result<Output<v1::OwnJoinResponse>, Problem> {
+        let key_expires_ms = key_expiry_ms(caller, request.utc_offset);
+        let wg_key = wg_key_parse(&request.wg_public_key)?;
+        let existing = self.owner.nodes().find(|node| node.wg_key == wg_key).map(|node| node.id);
+        if let Some(id) = existing {
+            let command = self.command(OwnAction::Renew { id, key_expires_ms })?;
+            return self
+                .respond(&self.app.write(caller, command).await?, |after| after.renewal(id));
+        }
+        let (token, key) = (TokenId(uuid()), TokenSigner::of(self.app, self.tenant)?.key);
+        let command = self.command(OwnAction::Join { token, key, request, key_expires_ms })?;
+        self.respond(&self.app.write(caller, command).await?, |after| after.token(token))
+    }
+
+    pub async fn add_device(
+        &self,
+        caller: &Caller,
+        request: v1::OwnDeviceRequest,
+    ) -> Result<Output<v1::OwnDeviceResponse>, Problem> {
+        let (id, key_expires_ms) =
+            (NodeId(uuid_sorted(now_ms())), key_expiry_ms(caller, request.utc_offset));
+        let response =
+            self.write_tested(caller, OwnAction::AddDevice { id, request, key_expires_ms }).await?;
+        self.respond(&response, |after| after.device(id))
+    }
+
+    pub async fn update(
+        &self,
+        caller: &Caller,
+        name: &str,
+        request: v1::OwnNodeUpdateRequest,
+    ) -> Result<Output<v1::OwnNode>, Problem> {
+        let id = self.find(name)?.id;
+        let response = self.write_tested(caller, OwnAction::Update { id, request }).await?;
+        self.respond_with_node(&response, id)
+    }
+
+    pub async fn renew(
+        &self,
+        caller: &Caller,
+        name: &str,
+        request: v1::OwnNodeRenewRequest,
+    ) -> Result<Output<v1::OwnNode>, Problem> {
+        let (id, key_expires_ms) = (self.find(name)?.id, key_expiry_ms(caller, request.utc_offset));
+        let command = self.command(OwnAction::Renew { id, key_expires_ms })?;
+        self.respond_with_node(&self.app.write(caller, command).await?, id)
+    }
+
+    /// As for administrators, only the deletion of a subnet router is subject to the policy's tests.
+    pub async fn delete(&self, caller: &Caller, name: &str) -> Result<Output<()>, Problem> {
+        let id = self.find(name)?.id;
+        let (action, is_router) =
+            (OwnAction::Delete { id }, self.tenant.routes_via(id).next().is_some());
+        let response = match is_router {
+            true => self.write_tested(caller, action).await?,
+            false => self.app.write(caller, self.command(action)?).await?,
+        };
+        Ok(self.app.written(&response, ()))
+    }
+}
+
+/// A key expires with the provider's session, so only a new login at the provider extends it.
+fn key_expiry_ms(caller: &Caller, utc_offset: i32) -> u64 {
+    let local = || login_expiry_ms(now_ms(), LOCAL_KEY_LIFETIME_DAYS, utc_offset);
+    caller.session.login_expires_ms.unwrap_or_else(local)
+}

@@ -1,0 +1,114 @@
+//! Executes the changes of a provider's directory, which arrive by SCIM or as a complete list.
+
+use crate::base::clock::now_ms;
+use crate::base::problem::Problem;
+use crate::base::random::uuid_sorted;
+use crate::service::{App, Caller, Output, creator};
+use cvlan_core::id::{TenantId, UserId};
+use cvlan_core::provider::provisioning::{Action, Provision, sync};
+use cvlan_core::provider::{Provider, provider_unknown};
+use cvlan_core::rules::LEVEL_8;
+use cvlan_core::token::TokenCommand;
+use cvlan_core::user::{USERS_MAX, UserCommand};
+use cvlan_core::{Actor, Command, Meta, State};
+use cvlan_proto::v1::{self, Event};
+use cvlan_raft::Head;
+use http::StatusCode;
+
+fn command(provider: &Provider, action: Action) -> Command {
+    let provision = Provision { tenant: provider.tenant, provider: provider.id, action };
+    Command::User(UserCommand::Provision(Box::new(provision)))
+}
+
+/// Returns the events. A repeated request also completes the deletion of registration tokens.
+pub async fn write(
+    app: &App,
+    caller: &Caller,
+    provider: &Provider,
+    action: Action,
+) -> Result<Output<Vec<Event>>, Problem> {
+    app.require_level(LEVEL_8)?;
+    let may_disable = match &action {
+        Action::CreateUser(_, edit) | Action::UpdateUser(_, edit) => edit.active == Some(false),
+        Action::DeleteUser(_) | Action::Sync { .. } => true,
+        Action::CreateGroup(..) | Action::UpdateGroup(..) | Action::DeleteGroup(_) => false,
+    };
+    let result = app.write(caller, command(provider, action)).await;
+    // A repeated DELETE finds no user.
+    if may_disable && result.as_ref().err().is_none_or(|it| it.code == "user_not_found") {
+        delete_tokens(app, &caller.actor(), provider.tenant).await?;
+    }
+    let response = result?;
+    Ok(app.written(&response, response.events.to_vec()))
+}
+
+/// Deletes the registration tokens that the disabled users of a tenant (nil = global) created. Only
+/// the audit view knows a token's creator, so the command that disables a user cannot do it.
+pub async fn delete_tokens(app: &App, actor: &Actor, own: TenantId) -> Result<(), Problem> {
+    let incomplete = |problem: Problem| {
+        let detail = format!(
+            "the change is applied, but registration tokens of disabled users may remain; repeat \
+             the request: {}",
+            problem.detail
+        );
+        Problem { detail: detail.into(), ..problem }
+    };
+    let head = app.log.head();
+    let tenants = head.state.tenants.iter().filter(|(id, _)| own.is_nil() || **id == own);
+    let tokens: Vec<_> =
+        tenants.flat_map(|(id, it)| it.tokens.keys().map(move |token| (*id, *token))).collect();
+    let ids: Vec<_> = tokens.iter().map(|(_, id)| id.0).collect();
+    let creators = creator::of(app, &head.state, own, ids.into_iter()).await.map_err(incomplete)?;
+    for (tenant, id) in tokens {
+        let user = creators.get(&id.0).and_then(|it| head.state.users.get(&UserId::of(&it.id)));
+        if !user.is_some_and(|user| user.disabled && user.tenant == own) {
+            continue;
+        }
+        let reason = "its creator is disabled".to_owned();
+        let meta = Meta { actor: actor.clone(), reason, ..Meta::default() };
+        match app.command(meta, Command::Token(TokenCommand::Delete { tenant, id })).await {
+            Err(problem) if problem.status != StatusCode::NOT_FOUND => {
+                return Err(incomplete(problem));
+            }
+            Ok(_) | Err(_) => {}
+        }
+    }
+    Ok(())
+}
+
+/// The usual remedy, to split the request, would disable the users of the other part.
+fn explain_size(problem: Problem) -> Problem {
+    let detail = "this sync makes too many changes for one step; sync with half of the new users \
+                  first, and then with all. Never omit existing users, because they would be disabled";
+    if problem.code == "too_large" { Problem { detail: detail.into(), ..problem } } else { problem }
+}
+
+/// A dry run ignores the limit on disabled users, so that its plan can name them.
+pub async fn sync(
+    app: &App,
+    caller: &Caller,
+    head: &Head<State>,
+    tenant: TenantId,
+    name: &str,
+    request: v1::UserSyncRequest,
+) -> Result<Output<v1::UserSyncPlan>, Problem> {
+    let provider = head.state.provider_find(tenant, name).ok_or_else(provider_unknown)?;
+    let count = request.users.len().min(USERS_MAX);
+    let new_ids = (0..count).map(|_| UserId(uuid_sorted(now_ms()))).collect();
+    let (after, events) = if request.dry_run {
+        let request = v1::UserSyncRequest { max_disabled: Some(u32::MAX), ..request.clone() };
+        let command = command(provider, Action::Sync { request, new_ids });
+        let (after, events) = App::dry_run_events(head, caller, command)?;
+        (after.state, Output::read(head, events))
+    } else {
+        let action = Action::Sync { request: request.clone(), new_ids };
+        let events = write(app, caller, provider, action).await.map_err(explain_size)?;
+        (app.log.head().state.clone(), events)
+    };
+    Ok(events.map(|events| {
+        let mut plan = sync::describe(&after, &events);
+        plan.max_disabled = sync::max_disabled(&head.state, provider, &request);
+        sync::add_ignored(&mut plan, &after, provider, &request);
+        plan
+    }))
+}

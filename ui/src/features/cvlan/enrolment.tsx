@@ -1,0 +1,89 @@
+/** Whether users may add their own machines to a network, and which new machines need approval. */
+import { useState } from "react";
+import type { Cvlan, User } from "../../api/types";
+import { IconButton } from "../../kit/button";
+import { Commands } from "../../kit/copy";
+import { FormDialog } from "../../kit/dialog";
+import { Checkbox, Choice } from "../../kit/field";
+import { dialogOpen } from "../../kit/open";
+import { joinCommand } from "../own/model";
+import { mayManageNetworks } from "../user/model";
+import { cvlanUpdate, useCvlans } from "./api";
+
+const APPROVALS = [
+  ["off", "None"],
+  ["users", "Users' machines"],
+  ["all", "All machines"],
+] as const;
+
+const APPROVAL_TEXTS: Readonly<Record<string, string>> = {
+  users: "Approval of users' machines",
+  all: "Approval of all machines",
+};
+
+interface Props {
+  cvlan: Cvlan;
+  /** The tenant's slug. */
+  tenant: string;
+}
+
+export function EnrolmentFact({ user, ...props }: Props & { user: User }) {
+  const { selfService, approval = "" } = props.cvlan;
+  const edit = () => dialogOpen((close) => <EnrolmentDialog {...props} onClose={close} />);
+  return (
+    <span className="flex items-start gap-1">
+      <span>
+        {selfService ? "Tokens and self-service" : "Tokens only"}
+        <span className="block text-muted">{APPROVAL_TEXTS[approval]}</span>
+      </span>
+      {mayManageNetworks(user) && (
+        <IconButton icon="edit" label="Change self-service and approval" className="-my-1" onClick={edit} />
+      )}
+    </span>
+  );
+}
+
+function EnrolmentDialog({ cvlan, tenant, onClose }: Props & { onClose: () => void }) {
+  const before = { selfService: cvlan.selfService ?? false, approval: cvlan.approval ?? "off" };
+  const [selfService, setSelfService] = useState(before.selfService);
+  const [approval, setApproval] = useState(before.approval);
+  const { refetch } = useCvlans(cvlan.tenantId);
+  // A concurrent change of the other setting stays.
+  const body = {
+    ...(selfService !== before.selfService && { selfService }),
+    ...(approval !== before.approval && { approval }),
+  };
+  return (
+    <FormDialog
+      title={`Enrolment in ${cvlan.name}`}
+      action="Save"
+      ready={Object.keys(body).length > 0}
+      askReason
+      onClose={onClose}
+      onSubmit={async (reason) => {
+        await cvlanUpdate(cvlan, body, reason);
+        await refetch();
+        onClose();
+      }}
+    >
+      <Checkbox
+        label="Self-service"
+        hint="Users add their own machines and phones without a token. Their keys expire unless they log in again."
+        checked={selfService}
+        onChange={setSelfService}
+      />
+      {selfService && (
+        <Commands
+          label="Copy the command for users"
+          lines={[joinCommand(location.origin + location.pathname, tenant)]}
+        />
+      )}
+      <div className="grid gap-1">
+        <Choice label="Require approval of" value={approval} options={APPROVALS} onChange={setApproval} />
+        <p className="text-xs text-muted">
+          A new machine has no peers until an administrator approves it. Existing machines keep their state.
+        </p>
+      </div>
+    </FormDialog>
+  );
+}

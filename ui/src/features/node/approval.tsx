@@ -1,0 +1,35 @@
+/** The approval of a new machine, on its page. */
+import { useMutation } from "@tanstack/react-query";
+import type { Node } from "../../api/types";
+import { Button } from "../../kit/button";
+import { dialogOpen } from "../../kit/open";
+import { ProblemBox } from "../../kit/problem";
+import { nodeApprove, useNodesRefresh } from "./api";
+import { NodeDeleteDialog } from "./delete";
+
+/** Stays in view below the machine's details, which are the basis of the decision. */
+export function ApprovalBar({ node }: { node: Node }) {
+  const refresh = useNodesRefresh();
+  const approval = useMutation({ mutationFn: () => nodeApprove(node), onSuccess: () => refresh(node) });
+  const reject = () => dialogOpen((close) => <NodeDeleteDialog node={node} onClose={close} />);
+  const wide = "justify-center phone:flex-1";
+  return (
+    <div className="grid shrink-0 gap-2 border-t bg-ground px-4 py-3">
+      <ProblemBox error={approval.error} />
+      <div className="flex gap-2">
+        <Button className={wide} onClick={reject}>
+          Reject…
+        </Button>
+        <Button
+          variant="solid"
+          icon="check"
+          className={wide}
+          aria-disabled={approval.isPending}
+          onClick={() => approval.isPending || approval.mutate()}
+        >
+          Approve
+        </Button>
+      </div>
+    </div>
+  );
+}

@@ -1,0 +1,100 @@
+/** A machine's owner and key expiry. */
+import { useId, useState } from "react";
+import type { Node, Tenant, User } from "../../api/types";
+import { FormDialog } from "../../kit/dialog";
+import { Field } from "../../kit/field";
+import { dialogOpen } from "../../kit/open";
+import { Pill } from "../../kit/panel";
+import { expiryOf, timeFull } from "../../lib/format";
+import { useMinute } from "../../lib/hooks";
+import { shownHref } from "../machines/views";
+import { useUsers } from "../user/api";
+import { mayManageNetworks, mayReadUsers } from "../user/model";
+import { nodeUpdate, useNodesRefresh } from "./api";
+
+/** A key with fewer days left is highlighted. `cvlancli status` starts to warn at the same time. */
+const KEY_WARNING_DAYS = 3;
+/** Maximum number of suggestions. */
+const OFFERED = 50;
+
+export function KeyExpiry({ node: { keyExpiresAt, state } }: { node: Node }) {
+  const now = useMinute();
+  if (!keyExpiresAt) return <span className="text-xs text-muted">no key expiry</span>;
+  const { tone, text } = expiryOf(keyExpiresAt, now, KEY_WARNING_DAYS);
+  // The leader postpones an expiry while the provider is unreachable.
+  const isOverdue = tone === "bad" && state !== "expired";
+  return (
+    <span title={`Key expiry: ${timeFull(keyExpiresAt)}`}>
+      <Pill tone={tone}>{isOverdue ? "renewal overdue" : text}</Pill>
+    </span>
+  );
+}
+
+interface OwnerProps {
+  user: User;
+  tenant: Tenant;
+  node: Node;
+}
+
+export function NodeOwner({ user, tenant, node }: OwnerProps) {
+  const change = () => dialogOpen((close) => <OwnerDialog {...{ user, node }} onClose={close} />);
+  const link = "font-medium text-accent hover:underline touch:py-2.5";
+  return (
+    <span className="flex flex-wrap items-baseline gap-x-4">
+      {node.owner ? (
+        <a href={shownHref(tenant.slug, { filter: `owner ${node.owner}` })} className={`${link} wrap-anywhere`}>
+          {node.owner}
+        </a>
+      ) : (
+        <span className="text-muted">{node.ownerId ? "a deleted user" : "none"}</span>
+      )}
+      {mayManageNetworks(user) && (
+        <button type="button" onClick={change} className={link}>
+          {node.ownerId ? "Change owner" : "Set owner"}
+        </button>
+      )}
+    </span>
+  );
+}
+
+function OwnerDialog({ user, node, onClose }: Omit<OwnerProps, "tenant"> & { onClose: () => void }) {
+  const id = useId();
+  const [owner, setOwner] = useState(node.owner ?? "");
+  const users = useUsers(node.tenantId, mayReadUsers(user, node.tenantId)).data?.items ?? [];
+  const refresh = useNodesRefresh();
+  return (
+    <FormDialog
+      title={`Owner of ${node.name}`}
+      action={owner || !node.ownerId ? "Set owner" : "Remove owner"}
+      ready={owner ? owner !== node.owner : node.ownerId !== ""}
+      askReason
+      onClose={onClose}
+      onSubmit={async (reason) => {
+        await nodeUpdate(node, { owner }, { reason });
+        await refresh(node);
+        onClose();
+      }}
+    >
+      <Field
+        label="User"
+        value={owner}
+        onChange={(value) => setOwner(value.trim().toLowerCase())}
+        list={id}
+        autoCapitalize="none"
+        hint="Leave empty for no owner. The key of a machine without an owner does not expire."
+      />
+      <datalist id={id}>
+        {users
+          .filter(({ name, disabled }) => !disabled && name.includes(owner))
+          .slice(0, OFFERED)
+          .map(({ name }) => (
+            <option key={name} value={name} />
+          ))}
+      </datalist>
+      <p className="text-muted">
+        The machine gets the access that rules give to its owner and the owner's groups. Disabling the owner cuts it
+        off.
+      </p>
+    </FormDialog>
+  );
+}

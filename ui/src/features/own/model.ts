@@ -1,0 +1,74 @@
+/** A user's own machines and phones. */
+import type { User } from "../../api/types";
+import type { OwnNode } from "../../gen/cvlan/v1/own_node";
+import type { Tone } from "../../kit/state";
+import { moment, shellWord } from "../../lib/format";
+import { ROUTE_OWN, type Route, taskOf } from "../../lib/route";
+import { lastLoginTenant } from "../user/account";
+
+export const OWN_HREF = `#/${ROUTE_OWN}`;
+/** `cvlancli status` warns equally early. */
+const EXPIRY_WARNING_MS = 3 * 86_400_000;
+
+export const mayOwnNodes = (user: User) => ["basic", "member", "tenantadmin"].includes(user.role);
+
+/** The role `basic` has no other pages. */
+export const isOwnPage = (user: User, route: Route) =>
+  user.role === "basic" || route.tenant === ROUTE_OWN || taskOf(route) !== undefined;
+
+/** The role `basic` cannot read its tenant, so the slug comes from the login. Logins also accept the id. */
+export const tenantOf = (user: User) => lastLoginTenant() || user.tenantId;
+
+export const renewHref = (node: OwnNode, tenant: string) => `#/renew?${new URLSearchParams({ node: node.id, tenant })}`;
+
+export const joinCommand = (url: string, tenant: string) =>
+  `sudo cvlancli join ${shellWord(url.replace(/\/$/, ""))} --tenant ${shellWord(tenant)}`;
+
+export interface OwnCondition {
+  tone: Tone;
+  text: string;
+  remedy?: string;
+}
+
+export function ownCondition({ state, lastSeenAt }: OwnNode, now: number): OwnCondition {
+  switch (state) {
+    case "online":
+      return { tone: "ok", text: "Online" };
+    case "offline":
+      return { tone: "off", text: lastSeenAt ? `Offline since ${moment(lastSeenAt, now)}` : "Never connected" };
+    case "faulty":
+      return {
+        tone: "bad",
+        text: "Online, but no packets pass",
+        remedy: "Run cvlancli status on the machine to see why.",
+      };
+    case "expired":
+      return { tone: "bad", text: "Key expired", remedy: "Renew the key to reconnect." };
+    case "pending_approval":
+      return { tone: "wait", text: "Awaiting approval", remedy: "An administrator has to approve the machine." };
+    case "disabled":
+      return { tone: "off", text: "Disabled", remedy: "Only an administrator can enable the machine." };
+    case "device":
+      return { tone: "none", text: "Connection unknown" };
+    default:
+      return { tone: "none", text: state.replaceAll("_", " ") };
+  }
+}
+
+export const expiresSoon = ({ keyExpiresAt }: OwnNode, now: number) =>
+  keyExpiresAt !== undefined && Date.parse(keyExpiresAt) - now < EXPIRY_WARNING_MS;
+
+const EXPIRY = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", timeStyle: "short" });
+
+export function expiryText({ keyExpiresAt, state }: OwnNode): string {
+  if (!keyExpiresAt) return "Key does not expire";
+  return `${state === "expired" ? "Expired" : "Key expires"} on ${EXPIRY.format(Date.parse(keyExpiresAt))}`;
+}
+
+/** Proposes a machine's name, which is a DNS label. */
+export const nameOfHost = (host: string) =>
+  (host.split(".")[0] ?? "")
+    .toLowerCase()
+    .replace(/[^a-z0-9]+/g, "-")
+    .slice(0, 63)
+    .replace(/^-|-$/g, "");

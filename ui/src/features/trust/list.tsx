@@ -1,0 +1,114 @@
+import { useState } from "react";
+import { request } from "../../api/session";
+import type { Tenant, User } from "../../api/types";
+import type { Trust } from "../../gen/cvlan/v1/trust";
+import { IconButton } from "../../kit/button";
+import { Copyable } from "../../kit/copy";
+import { FormDialog } from "../../kit/dialog";
+import { dialogOpen } from "../../kit/open";
+import { Fact, Skeleton } from "../../kit/panel";
+import { ProblemBox } from "../../kit/problem";
+import { SectionHead } from "../../kit/section";
+import { day, timeFull } from "../../lib/format";
+import { apiKeyPath } from "../api-key/api";
+import { deleteWithCreated } from "../consequences/api";
+import { Consequences } from "../consequences/list";
+import { useRefusals } from "../token/refusals";
+import { mayManageUsers } from "../user/model";
+import { trustPath, useTrusts } from "./api";
+import { TrustCreateDialog } from "./create";
+import { grantText } from "./model";
+
+export function TrustList({ user, tenant }: { user: User; tenant: Tenant }) {
+  const mayWrite = mayManageUsers(user, tenant.id);
+  const { data, error, refetch } = useTrusts(tenant.id);
+  const title = `CI trusts of ${tenant.slug}`;
+  const create = () => dialogOpen((close) => <TrustCreateDialog {...{ user, tenant }} onClose={close} />);
+  return (
+    <section aria-label={title}>
+      <SectionHead
+        title={title}
+        total={data?.items.length ?? 0}
+        add={mayWrite && { label: "New trust", onClick: create }}
+      />
+      {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Skeleton rows={1} />)}
+      {data?.items.length === 0 && (
+        <p className="py-2 text-muted">
+          No trusts yet. With a trust, a CI job authenticates with its own OIDC token and stores no secret.
+        </p>
+      )}
+      <ul className="divide-y divide-line/60">
+        {data?.items.map((trust) => (
+          <TrustLine key={trust.id} {...{ trust, mayWrite }} />
+        ))}
+      </ul>
+    </section>
+  );
+}
+
+function TrustLine({ trust, mayWrite }: { trust: Trust; mayWrite: boolean }) {
+  const { name, issuer, audience, claims, lastUsedAt, createdBy } = trust;
+  const refusal = useRefusals(trust.tenantId).data?.find((each) => each.trust === name);
+  const remove = () => dialogOpen((close) => <TrustDeleteDialog trust={trust} onClose={close} />);
+  return (
+    <li className="py-1.5 wrap-anywhere">
+      <div className="flex items-center gap-2.5">
+        <span className="min-w-0 flex-1">
+          <span className="font-medium">{name}</span> <span className="ml-1 text-muted">{grantText(trust)}</span>
+          <span className="block text-xs text-muted">
+            {lastUsedAt ? `Last used ${day(lastUsedAt)}` : "Never used"}
+            {createdBy && ` · created by ${createdBy.name}${createdBy.deleted ? " (deleted)" : ""}`}
+          </span>
+        </span>
+        {mayWrite && <IconButton icon="trash" label={`Delete trust ${name}`} onClick={remove} />}
+      </div>
+      <dl className="mt-1">
+        <Fact term="Issuer">
+          <span className="mono">{issuer}</span>
+        </Fact>
+        <Fact term="Claims">
+          {Object.entries(claims)
+            .sort()
+            .map(([claim, value]) => (
+              <bdi key={claim} className="mono block text-left">
+                {claim}={value}
+              </bdi>
+            ))}
+        </Fact>
+        <Fact term="Audience">
+          <Copyable text={audience} what={`the audience of ${name}`} />
+        </Fact>
+        {refusal && (
+          <Fact term="Last refusal">
+            <bdi className="text-warn">{refusal.detail}</bdi>{" "}
+            <span className="text-muted">{timeFull(refusal.time)}</span>
+          </Fact>
+        )}
+      </dl>
+    </li>
+  );
+}
+
+function TrustDeleteDialog({ trust, onClose }: { trust: Trust; onClose: () => void }) {
+  const { refetch } = useTrusts(trust.tenantId);
+  const [withCreated, setWithCreated] = useState(false);
+  // The controller stores a trust as an API key, and lists its consequences there.
+  const asKey = apiKeyPath(trust);
+  return (
+    <FormDialog
+      title={`Delete trust ${trust.name}?`}
+      action="Delete trust"
+      danger
+      askReason
+      onClose={onClose}
+      onSubmit={async (reason) => {
+        await (withCreated ? deleteWithCreated(asKey, reason) : request("DELETE", trustPath(trust), { reason }));
+        await refetch();
+        onClose();
+      }}
+    >
+      <p>Its sessions end, and jobs can no longer exchange their tokens.</p>
+      <Consequences of={asKey} revoke={{ checked: withCreated, onChange: setWithCreated }} />
+    </FormDialog>
+  );
+}

@@ -1,0 +1,93 @@
+/** The roles whose local users must have a second factor. */
+import { useQuery } from "@tanstack/react-query";
+import { useState } from "react";
+import { request } from "../../api/session";
+import type { Tenant, User } from "../../api/types";
+import type { TotpRequirement } from "../../gen/cvlan/v1/totp";
+import { IconButton } from "../../kit/button";
+import { FormDialog } from "../../kit/dialog";
+import { Checkbox } from "../../kit/field";
+import { dialogOpen } from "../../kit/open";
+import { Skeleton } from "../../kit/panel";
+import { ProblemBox } from "../../kit/problem";
+import { SectionHead } from "../../kit/section";
+import { segment } from "../../live/list";
+import { usePolling } from "../../live/live";
+import { readSnapshot } from "../access/api";
+import { mayManageUsers, rolesOf } from "./model";
+
+const path = (tenantId: string) => (tenantId ? `/tenants/${segment(tenantId)}/totp` : "/totp");
+
+const useRequirement = (tenantId: string) =>
+  useQuery({
+    queryKey: ["totp-requirements", tenantId],
+    queryFn: ({ signal }) => readSnapshot<TotpRequirement>(path(tenantId), { roles: [] }, signal),
+    refetchInterval: usePolling(),
+  });
+
+/** Without a tenant, shows the requirement for cluster-wide users. */
+export function TotpRequirementSection({ me, tenant }: { me: User; tenant?: Tenant }) {
+  const tenantId = tenant?.id ?? "";
+  const { data, error, refetch } = useRequirement(tenantId);
+  const roles = data?.items[0]?.roles;
+  const title = tenant ? `Second factor in ${tenant.slug}` : "Second factor of cluster-wide users";
+  const edit = (before: readonly string[]) =>
+    dialogOpen((close) => <RequirementDialog {...{ title, tenantId, before }} onClose={close} />);
+  return (
+    <section aria-label={title}>
+      <SectionHead title={title} total={0} add={false} />
+      {!roles && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Skeleton rows={1} />)}
+      {roles && (
+        <p className="flex min-h-9 items-center justify-between gap-2.5">
+          {roles.length > 0
+            ? `Local users with these roles must use TOTP: ${roles.join(", ")}.`
+            : "TOTP is optional for local users."}
+          {mayManageUsers(me, tenantId) && (
+            <IconButton icon="edit" label="Change the roles that need TOTP" onClick={() => edit(roles)} />
+          )}
+        </p>
+      )}
+    </section>
+  );
+}
+
+interface DialogProps {
+  title: string;
+  tenantId: string;
+  before: readonly string[];
+  onClose: () => void;
+}
+
+function RequirementDialog({ title, tenantId, before, onClose }: DialogProps) {
+  const [roles, setRoles] = useState(before);
+  const { refetch } = useRequirement(tenantId);
+  return (
+    <FormDialog
+      title={title}
+      action="Save"
+      askReason
+      onClose={onClose}
+      onSubmit={async (reason) => {
+        await request("PUT", path(tenantId), { body: { roles }, reason });
+        await refetch();
+        onClose();
+      }}
+    >
+      <fieldset className="grid gap-1.5">
+        <legend className="mb-1.5 font-medium">Require TOTP for</legend>
+        {rolesOf(tenantId).map(([role]) => (
+          <Checkbox
+            key={role}
+            label={role}
+            checked={roles.includes(role)}
+            onChange={(checked) => setRoles(checked ? [...roles, role] : roles.filter((other) => other !== role))}
+          />
+        ))}
+      </fieldset>
+      <p className="text-muted">
+        A local user with such a role can do nothing else until TOTP is set up. API keys and the users of identity
+        providers are exempt.
+      </p>
+    </FormDialog>
+  );
+}
