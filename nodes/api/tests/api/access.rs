@@ -99,14 +99,14 @@ async fn check_every_route(with_api_keys: bool) {
             }
         }
         let Access::Requires(permission, whose) = route.access else { continue };
-        let check = async |(role, tenant_state, session): &(Role, TenantId, Session<'_>)| {
+        for (role, tenant_state, session) in &sessions {
             let what = format!("{what} as {} of {tenant_state}", role.as_str());
             // Skip the routes for which an empty POST would write to the log.
             if ["/log/checkpoint", "/cluster/ca", "/cluster/key"].contains(&route.path)
                 && route.method == "POST"
                 && *role == Role::Superadmin
             {
-                return;
+                continue;
             }
             let response = try_as(session, route, "acme").await;
             let tenant = match whose {
@@ -149,8 +149,7 @@ async fn check_every_route(with_api_keys: bool) {
             } else {
                 assert_eq!(response.status, 403, "{what}: {}", response.text);
             }
-        };
-        futures_util::future::join_all(sessions.iter().map(check)).await;
+        }
     }
     assert_eq!(controller.seq(), seq, "nothing was written");
 }

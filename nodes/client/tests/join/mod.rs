@@ -258,7 +258,7 @@ fn a_tunnel_outlasts_a_provider_outage_and_a_renewal_keeps_key_and_address() {
     laptop.wait_for_path("server", "direct");
     server.wait_for_path("laptop", "direct");
 
-    let mut pings = Pings::start(&hosts[0], &address);
+    let pings = Pings::start(&hosts[0], &address);
     provider.control("setDown", &json!([true]));
     controller.process = None;
     controller.start();
