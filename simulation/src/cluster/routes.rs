@@ -12,7 +12,7 @@ use crate::runtime::{now_us, sleep_us};
 use cvlan_core::fault::{TUNNEL_DOWN, faults_due, new_fault};
 use cvlan_core::generator::Rng;
 use cvlan_core::id::{NodeId, RouteId, TokenId};
-use cvlan_core::node::{MachineInfo, NodeCommand, Register};
+use cvlan_core::node::{MachineInfo, NodeCommand, Register, Status};
 use cvlan_core::presence::PresenceCommand;
 use cvlan_core::route::RouteCommand;
 use cvlan_core::token::TokenCommand;
@@ -120,6 +120,14 @@ impl Cluster {
             let register = Command::Node(NodeCommand::Register(Box::new(register)));
             let has_node = |state: &State| state.node_find(node).is_some();
             self.write_until(Some(Actor::Token(token)), register, has_node).await?;
+            // A random command may have made the CVLAN require approval.
+            let is_active = |state: &State| {
+                state.node_find(node).is_some_and(|(_, node)| node.status == Status::Active)
+            };
+            if !self.ledger.head().is_some_and(|head| is_active(&head.state)) {
+                let approve = Command::Node(NodeCommand::Approve { tenant, id: node });
+                self.write_until(None, approve, is_active).await?;
+            }
             let (prefix, via) = (SUBNET.to_owned(), node.text());
             let request = RouteCreateRequest { prefix, via, ..RouteCreateRequest::default() };
             let create = Command::Route(RouteCommand::Create { tenant, id: route, request });
