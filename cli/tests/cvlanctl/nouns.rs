@@ -340,7 +340,8 @@ fn list_longer_than_a_page_is_complete() {
     // The leader's periodic checkpoints are events too, so their number varies.
     let all = shell.run("events --from 1 -o json").json();
     let all = all["items"].as_array().unwrap();
-    assert!(all.iter().zip(1_u64..).all(|(event, seq)| event["seq"] == seq.to_string()), "a gap");
+    let seqs = all.iter().map(|event| event["seq"].as_str().unwrap().parse::<usize>().unwrap());
+    assert!(seqs.eq(1..=all.len()), "a gap");
     assert_eq!(all.iter().filter(|event| event.get("cvlan").is_some()).count(), 110);
 }
 
