@@ -23,7 +23,8 @@ declare -A sources=(
 )
 
 stage_simulation() { renice -n 15 $BASHPID >/dev/null; nextest simulation -p cvlan-sim --test soak; }
-stage_rust() { nextest default --workspace -E 'test(/_at_scale$/)'; }
+# At full size most of these tests are CPU-bound, so more concurrency only makes each one slower.
+stage_rust() { nextest default --workspace --test-threads 4 -E 'test(/_at_scale$/)'; }
 stage_browser() { cd ui && isolated npm run --silent e2e; }
 stage_fleet() { deploy/package/test.sh "$programs"; }
 stage_kubernetes() { deploy/container/kubernetes.sh "$programs"; }
