@@ -40,6 +40,18 @@ install_python() {
   ln -sf "$TOOLS"/python/bin/{check-jsonschema,kubernetes-validate} "$TOOLS/bin"
 }
 
+install_schemathesis() {
+  python3 -m venv --clear "$TOOLS/schemathesis"
+  "$TOOLS/schemathesis/bin/pip" install -q --disable-pip-version-check schemathesis==4.32.5 openapi-spec-validator==0.7.2
+  ln -sf "$TOOLS"/schemathesis/bin/{openapi-spec-validator,schemathesis} "$TOOLS/bin"
+}
+
+install_ansible() {
+  python3 -m venv --clear "$TOOLS/ansible"
+  "$TOOLS/ansible/bin/pip" install -q --disable-pip-version-check ansible-core==2.19.15
+  ln -sf "$TOOLS"/ansible/bin/{ansible-inventory,ansible-playbook,ansible} "$TOOLS/bin"
+}
+
 # Installing Debian's package would also start a Prometheus server, so only the tool is unpacked.
 install_promtool() {
   local sudo=()
@@ -67,6 +79,10 @@ for program in "$@"; do
     helm) from_conda "$program" kubernetes-helm=4 || from_go helm.sh/helm/v4/cmd/helm@v4.0.4 ;;
     step-ca) from_go -tags noazurekms,nomysql,nopgx,nobadgerv1,nobbolt github.com/smallstep/certificates/cmd/step-ca@v0.30.0 ;;
     kubernetes-validate) install_python ;;
+    schemathesis) install_schemathesis ;;
+    ansible) install_ansible ;;
+    # `go install` cannot build OpenTofu, whose go.mod has replace directives.
+    tofu) from_conda "$program" opentofu=1.11 || command -v tofu >/dev/null || { echo "Install OpenTofu, or micromamba" >&2; exit 77; } ;;
     debian) install_debian ;;
     promtool) command -v promtool >/dev/null || (install_promtool) ;;
     *) echo "$0: unknown tool $program" >&2; exit 2 ;;
