@@ -1,6 +1,7 @@
 //! Tests the commands for identity providers, links and disabled users.
 
 use crate::common::{Controller, Shell};
+use crate::user::{log_in_bob, office_with_bob};
 
 const PASSWORD: &str = "correct horse battery";
 
@@ -46,16 +47,7 @@ fn a_provider_is_created_edited_and_used() {
 #[test]
 fn disabling_a_user_lists_and_revokes_the_users_api_keys() {
     let controller = Controller::start();
-    let shell = Shell::admin(&controller);
-    for line in ["tenant create acme", "context tenant acme", "cvlan create office"] {
-        shell.run(line).ok();
-    }
-    let create = ["user", "create", "bob", "--role", "tenantadmin", "--password-stdin"];
-    shell.with_stdin(&create, PASSWORD).ok();
-    let bob = Shell::new();
-    let login = ["login", &controller.url, "--ca-pin", &controller.pin, "-t", "acme"];
-    let login = [&login[..], &["--name", "bob", "--password-stdin"]].concat();
-    bob.with_stdin(&login, PASSWORD).ok();
+    let (shell, bob) = office_with_bob(&controller);
     let key = bob.run("api-key create deploy --role member -o name").ok().out;
     bob.run("token create --expires 1h").ok();
     bob.run("node create phone").ok();
@@ -71,13 +63,13 @@ fn disabling_a_user_lists_and_revokes_the_users_api_keys() {
     assert!(shell.run("node list --status owner_disabled").ok().out.contains("bob"));
     assert!(shell.run("node enable phone").ok().err.contains("warning: phone"));
     assert_eq!(shell.run("token list").ok().err, "no tokens\n");
-    bob.with_stdin(&login, PASSWORD).fails(1, "(user_disabled)");
+    log_in_bob(&controller, &bob).fails(1, "(user_disabled)");
     shell.run("user disable bob --with-tokens").ok();
     bob.with_key(&key, "cvlan list").fails(1, "(api_key_invalid)");
     shell.run("user disable bob --cascade").ok();
     shell.run("user enable bob").ok();
     assert_eq!(shell.run("node list --status disabled -o name").ok().out, "phone\ntv\n");
-    bob.with_stdin(&login, PASSWORD).ok();
+    log_in_bob(&controller, &bob).ok();
     let refused = shell.run("user disable admin --global");
     assert!(refused.exit == 1 && refused.err.contains("(last_superadmin)"), "{refused:?}");
 }

@@ -1,8 +1,26 @@
 //! Tests what happens to the tokens and API keys of a departing user.
 
-use crate::common::{Controller, Shell};
+use crate::common::{CommandOutput, Controller, Shell};
 
 const PASSWORD: &str = "correct horse battery";
+
+/// Returns the shells of the superadmin and of bob, a tenantadmin of acme.
+pub fn office_with_bob(controller: &Controller) -> (Shell, Shell) {
+    let shell = Shell::admin(controller);
+    for line in ["tenant create acme", "context tenant acme", "cvlan create office"] {
+        shell.run(line).ok();
+    }
+    let create = ["user", "create", "bob", "--role", "tenantadmin", "--password-stdin"];
+    shell.with_stdin(&create, PASSWORD).ok();
+    let bob = Shell::new();
+    log_in_bob(controller, &bob).ok();
+    (shell, bob)
+}
+
+pub fn log_in_bob(controller: &Controller, bob: &Shell) -> CommandOutput {
+    let login = ["login", &controller.url, "--ca-pin", &controller.pin, "-t", "acme"];
+    bob.with_stdin(&[&login[..], &["--name", "bob", "--password-stdin"]].concat(), PASSWORD)
+}
 
 #[test]
 fn tokens_of_a_departing_user_are_listed_and_revoked() {
@@ -53,15 +71,7 @@ fn tokens_of_a_departing_user_are_listed_and_revoked() {
 #[test]
 fn api_keys_of_a_departing_user_are_listed_and_revoked() {
     let controller = Controller::start();
-    let shell = Shell::admin(&controller);
-    for line in ["tenant create acme", "context tenant acme", "cvlan create office"] {
-        shell.run(line).ok();
-    }
-    let create = ["user", "create", "bob", "--role", "tenantadmin", "--password-stdin"];
-    shell.with_stdin(&create, PASSWORD).ok();
-    let bob = Shell::new();
-    let login = ["login", &controller.url, "--ca-pin", &controller.pin, "-t", "acme"];
-    bob.with_stdin(&[&login[..], &["--name", "bob", "--password-stdin"]].concat(), PASSWORD).ok();
+    let (shell, bob) = office_with_bob(&controller);
     let key = bob.run("api-key create deploy --role member -o name").ok().out;
     bob.with_key(&key, "token create --expires 1h --max-uses 2").ok();
 
