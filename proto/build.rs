@@ -31,6 +31,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "CvlanEvent.kind.created",
         "NodeEvent.kind.config_issued",
         "NodeEvent.kind.created",
+        "NodeEvent.kind.replaced",
         "ProviderEvent.kind.created",
         "ProviderEvent.kind.updated",
         "PolicyChanged.tag_owners",

@@ -13,6 +13,7 @@ use crate::id::{
 use crate::idempotency::{Idempotency, KEY_LIFETIME_MS};
 use crate::machine::{DedupId, StateMachine as _};
 use crate::member::{MEMBERS_MAX, MemberCommand, URLS_TOTAL_BYTES, URLS_TOTAL_MAX};
+use crate::node::random::lifecycle_command;
 use crate::node::{Device, MachineInfo, NodeCommand, Register};
 use crate::noun::Noun as _;
 use crate::nouns;
@@ -33,7 +34,7 @@ pub use crate::provider::provisioning::Provision;
 pub use crate::rng::Rng;
 
 /// Names of the generators below, one for every kind of command.
-pub const KINDS: [&str; 25] = [
+pub const KINDS: [&str; 26] = [
     "bootstrap",
     "advertise",
     "tenant_create",
@@ -58,6 +59,7 @@ pub const KINDS: [&str; 25] = [
     "presence_report",
     "presence_expire",
     "route",
+    "lifecycle",
     // Commands that the nouns generate themselves.
     "noun",
 ];
@@ -66,7 +68,8 @@ pub const KINDS: [&str; 25] = [
 #[derive(Clone, Debug)]
 pub struct Generator {
     rng: Rng,
-    /// Relative weight of each kind, in the order of [`KINDS`].
+    /// Relative weight of each kind, in the order of [`KINDS`]. `lifecycle` is off by default: it replaces and removes
+    /// machines that a caller may be simulating.
     pub weights: [u64; KINDS.len()],
     /// Earlier registrations, for replay.
     registered: Vec<Register>,
@@ -82,9 +85,15 @@ const KEYED_MAX: usize = 64;
 impl Generator {
     pub fn new(seed: u64) -> Self {
         let weights =
-            [1, 2, 3, 2, 1, 6, 2, 2, 25, 20, 10, 12, 14, 6, 2, 2, 3, 1, 1, 1, 4, 10, 1, 12, 12];
+            [1, 2, 3, 2, 1, 6, 2, 2, 25, 20, 10, 12, 14, 6, 2, 2, 3, 1, 1, 1, 4, 10, 1, 12, 0, 12];
         let keys = Rng(seed.rotate_left(32) ^ 0x6b65_7973);
         Self { rng: Rng(seed), weights, registered: Vec::new(), keyed: Vec::new(), keys }
+    }
+
+    /// Sets the weight of one of the [`KINDS`].
+    pub fn set_weight(&mut self, kind: &str, weight: u64) {
+        let found = KINDS.iter().zip(&mut self.weights).filter(|(name, _)| **name == kind);
+        found.for_each(|(_, current)| *current = weight);
     }
 
     /// The first command of a log.
@@ -196,6 +205,12 @@ impl Generator {
             }),
             "node_create" => self.node_create(id, tenant.as_deref()),
             "node_register" => return self.register(id, tenant.as_deref()),
+            "lifecycle" => {
+                match tenant.as_deref().and_then(|it| lifecycle_command(&mut self.rng, it)) {
+                    Some(command) => command,
+                    None => self.cvlan_create(id),
+                }
+            }
             "node_update" => {
                 let status = ["active", "disabled", "asleep"]
                     .get(self.rng.below(3) as usize)

@@ -173,6 +173,7 @@ macro_rules! nouns {
             match row {
                 $( Row::$Noun(row) => $noun::$Command::load(state, tenant, row), )*
                 Row::Nonce(row) => token::load_nonce(state, tenant, row),
+                Row::Replacement(row) => node::replacement::load(state, tenant, &row),
                 Row::UsedKey(row) => idempotency::load(&mut state.used_keys, row),
             }
         }

@@ -102,8 +102,11 @@ pub(crate) fn saved(state: &State) -> Vec<u8> {
 #[test]
 fn replay_and_snapshot_match_the_live_state_and_invariants_hold() {
     let (mut kinds, mut bodies, mut codes) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-    for seed in 0..60 {
+    for seed in 0..72 {
         let mut run = Run::new(seed);
+        if seed >= 60 {
+            run.grammar.set_weight("lifecycle", 80);
+        }
         if seed % 2 == 0 {
             // Two vrouters sharing one gateway take many steps to arise.
             run.grammar.weights[KINDS.len() - 1] = 120;
@@ -178,6 +181,7 @@ const ALL_EVENTS: &[&str] = &[
     "memberAdmitted",
     "memberJoined",
     "memberRemoved",
+    "nodeAddressChanged",
     "nodeApproved",
     "nodeConfigIssued",
     "nodeCreated",
@@ -186,6 +190,7 @@ const ALL_EVENTS: &[&str] = &[
     "nodeKeyExpired",
     "nodeKeyRenewed",
     "nodeOwnerChanged",
+    "nodeReplaced",
     "nodeTagsChanged",
     "nodeUpdated",
     "policyChanged",
@@ -328,6 +333,9 @@ fn a_delta_from_any_checkpoint_gives_what_a_full_map_gives() {
     let (mut by_delta, mut removed, mut moved) = (0, 0, 0);
     for seed in 0..90 {
         let mut run = Run::new(seed);
+        if seed % 4 == 0 {
+            run.grammar.set_weight("lifecycle", 60);
+        }
         let mut agents: BTreeMap<NodeId, Agent> = BTreeMap::new();
         for step in 0..300 {
             if step == 100 && seed % 2 == 1 {

@@ -8,7 +8,7 @@ use crate::sql::{Sql, SqlReader};
 use crate::table::{Reader, Table, Value, int};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64URL;
-use cvlan_core::id::{Checkpoint, CvlanId, TenantId, UserId};
+use cvlan_core::id::{Checkpoint, CvlanId, TenantId, TokenId, UserId};
 use uuid::Uuid;
 
 /// Default page size.
@@ -25,6 +25,8 @@ pub struct Query {
     pub cvlan: Option<CvlanId>,
     /// Filters by owner (nodes).
     pub owner: Option<UserId>,
+    /// Filters by the token that admitted the current machine (nodes).
+    pub token: Option<TokenId>,
     /// Filters by status (nodes: as `Node.status`; tokens: active, expired, used_up, cvlan_deleted;
     /// API keys: active, expired). Empty matches all.
     pub status: String,
@@ -159,12 +161,14 @@ fn filters(
         sql.push(" AND cvlan = ");
         sql.arg(Value::Bytes(cvlan.0.as_bytes().to_vec()));
     }
-    if let Some(owner) = query.owner {
-        if table.columns.iter().all(|(name, _)| *name != "owner") {
-            return Err(Error::Filter { filter: "owner", value: owner.to_string() });
+    let ids = [("owner", query.owner.map(|id| id.0)), ("token", query.token.map(|id| id.0))];
+    for (column, id) in ids {
+        let Some(id) = id else { continue };
+        if table.columns.iter().all(|(name, _)| *name != column) {
+            return Err(Error::Filter { filter: column, value: id.to_string() });
         }
-        sql.push(" AND owner = ");
-        sql.arg(Value::Bytes(owner.0.as_bytes().to_vec()));
+        sql.push(&format!(" AND {column} = "));
+        sql.arg(Value::Bytes(id.as_bytes().to_vec()));
     }
     if !query.status.is_empty() {
         let unknown = || Error::Filter { filter: "status", value: query.status.clone() };
@@ -454,6 +458,16 @@ pub(crate) mod tests {
                     .collect();
                 let here = state.nodes.values().filter(|node| node.cvlan == cvlan.record.id);
                 assert_eq!(found, here.map(|node| node.id.to_string()).collect());
+            }
+            for id in state.tokens.keys() {
+                let query = Query { token: Some(*id), ..Query::default() };
+                let admitted = |node: &&std::sync::Arc<cvlan_core::node::Node>| {
+                    node.enrolment.as_ref().is_some_and(|it| it.token == *id)
+                };
+                let expected = state.nodes.values().filter(admitted).map(|node| node.id.text());
+                let found = all(3, &query, |q| views.nodes(*tenant, q).unwrap());
+                let found: BTreeSet<_> = found.into_iter().map(|node| node.id).collect();
+                assert_eq!(found, expected.collect());
             }
             for node in state.nodes.values() {
                 let id = node.id.to_string();

@@ -44,10 +44,11 @@ fn with_only_tenant(state: &State, tenant: TenantId) -> State {
 /// Removes the nodes that cannot be on the first page of an unfiltered list by name, and returns their number. Formatting
 /// every node's row would take most of that list's time.
 fn retain_first_nodes(state: &mut State, tenant: TenantId, query: &Query) -> u64 {
-    let Query { cvlan, owner, status, q, sort, limit, cursor, now_ms: _ } = query;
+    let Query { cvlan, owner, token, status, q, sort, limit, cursor, now_ms: _ } = query;
     let is_first_page = *limit > 0
         && cvlan.is_none()
         && owner.is_none()
+        && token.is_none()
         && [status, q, cursor].iter().all(|text| text.is_empty())
         && ["", "name"].contains(&sort.as_str());
     // One more than a page shows that another page follows.
@@ -137,5 +138,13 @@ mod tests {
             };
         }
         for_each_noun!(check_lists);
+        let tokens = world.state.tenants.values().flat_map(|tenant| tenant.tokens.values());
+        let used: Vec<_> = tokens.filter(|token| token.uses > 0).collect();
+        assert!(!used.is_empty());
+        for token in used {
+            check(both, &nouns::node::TABLE, |source, query| {
+                source.nodes(token.tenant, &Query { token: Some(token.id), ..query.clone() })
+            });
+        }
     }
 }

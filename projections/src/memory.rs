@@ -84,10 +84,11 @@ struct Filter<'f> {
 
 impl Filter<'_> {
     fn matches(&self, row: &Row<'_>) -> bool {
-        let Query { cvlan, owner, status, .. } = self.query;
+        let Query { cvlan, owner, token, status, .. } = self.query;
         self.tenant.is_none_or(|tenant| *row.get(row.table.tenant_column) == Cell::Id(tenant.0))
             && cvlan.is_none_or(|cvlan| *row.get("cvlan") == Cell::Id(cvlan.0))
             && owner.is_none_or(|owner| *row.get("owner") == Cell::Id(owner.0))
+            && token.is_none_or(|token| *row.get("token") == Cell::Id(token.0))
             && (status.is_empty() || status == self.status(row))
             && (self.search.is_empty() || self.is_found(row))
     }

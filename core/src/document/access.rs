@@ -189,6 +189,12 @@ impl Members {
                 None => absent.push(name),
             }
         }
+        if self == Self::Nodes {
+            // An export omits ephemeral members, so their absence removes none.
+            let ephemeral = &planner.tenant().ephemeral_nodes;
+            wanted
+                .extend(group.nodes.iter().filter(|id| ephemeral.contains(*id)).map(NodeId::text));
+        }
         for (is_added, ids) in [(false, &current - &wanted), (true, &wanted - &current)] {
             for ids in Vec::from_iter(ids).chunks(REQUEST_MEMBERS_MAX) {
                 let mut request = v1::GroupUpdateRequest::default();

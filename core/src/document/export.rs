@@ -14,7 +14,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_proto::{StringList, v1};
 
-/// Without `shows_users`, the document has no users, and its rules have their ids.
+/// Ephemeral nodes are omitted, with their routes and group memberships. Without `shows_users`, the
+/// document has no users, and its rules have their ids.
 pub fn export(state: &State, tenant: &TenantState, shows_users: bool) -> v1::Settings {
     let cvlans = tenant.cvlans.values().map(|cvlan| {
         let (ipv4, ipv6) = (cvlan.record.ipv4.to_string(), cvlan.record.ipv6);
@@ -22,6 +23,7 @@ pub fn export(state: &State, tenant: &TenantState, shows_users: bool) -> v1::Set
         (cvlan.record.name.to_string(), v1::CvlanSettings { was: None, ipv4: Some(ipv4), ipv6 })
     });
     let nodes = tenant.nodes.values().filter(|node| node.reached != Reached::AsGateway);
+    let nodes = nodes.filter(|node| !node.is_ephemeral());
     let nodes = nodes.map(|node| (node_name(tenant, node), node_settings(state, tenant, node)));
     let groups = tenant
         .groups
@@ -101,6 +103,7 @@ pub(super) fn node_settings(state: &State, tenant: &TenantState, node: &Node) ->
     let has_choice = is_through || tenant.gateways.contains_key(&node.cvlan);
     // A deleted exit node stays assigned, but has no name.
     let exit = match node.details.exit() {
+        Some(id) if tenant.ephemeral_nodes.contains(&id) => None,
         Some(id) => tenant.nodes.get(&id).map(|exit| exit.name.to_string()),
         None => Some(String::new()),
     };
@@ -121,7 +124,8 @@ fn group_settings(
     group: &Group,
     shows_users: bool,
 ) -> v1::GroupSettings {
-    let nodes = group.nodes.iter().filter_map(|id| node_name_by_id(tenant, *id));
+    let nodes = group.nodes.iter().filter(|id| !tenant.ephemeral_nodes.contains(*id));
+    let nodes = nodes.filter_map(|id| node_name_by_id(tenant, *id));
     let users = group.users.iter().filter_map(|id| Some(state.users.get(id)?.name.to_string()));
     v1::GroupSettings {
         was: None,
@@ -132,9 +136,10 @@ fn group_settings(
     }
 }
 
-/// The routes that belong to no site. Those of one prefix are in their order of preference.
+/// The routes that belong to no site and to no ephemeral node. Those of one prefix are in their order of preference.
 pub(super) fn listed_routes(tenant: &TenantState) -> impl Iterator<Item = &Route> {
     let routes = tenant.route_prefixes.values().filter_map(|id| tenant.routes.get(id));
+    let routes = routes.filter(|route| !tenant.ephemeral_nodes.contains(&route.via));
     routes.map(|route| &**route).filter(|route| tenant.sites.values().all(|s| s.route != route.id))
 }
 
@@ -165,7 +170,12 @@ pub(super) fn site_settings(tenant: &TenantState, site: &Site) -> v1::SiteSettin
 }
 
 pub(super) fn policy_settings(names: &Names<'_>) -> v1::PolicySetRequest {
-    let (policy, term) = (names.policy, |term: &Term| names.text(term));
+    let policy = names.policy;
+    let term = |term: &Term| match term {
+        // The id reads the same after the node's removal.
+        Term::Node(id) if names.tenant.ephemeral_nodes.contains(id) => term.to_string(),
+        _ => names.text(term),
+    };
     v1::PolicySetRequest {
         rules: policy.rules.values().map(|rule| rule.to_proto(term)).collect(),
         services: services_proto(&policy.services),

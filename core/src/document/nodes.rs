@@ -6,15 +6,17 @@ use crate::document::planner::Planner;
 use crate::id::{CvlanId, NodeId};
 use crate::name::{name_check, tags_check};
 use crate::net::address::{Pool, ipv4_text, ipv6_text};
+use crate::node::address::{Pools, change_addresses};
 use crate::node::{NewNode, NodeCommand, wg_key_parse};
 use crate::nouns::Command;
+use crate::nouns::device::fact;
 use crate::rejection::Rejection;
 use crate::state::{Node, Reached};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_proto::v1::{self, event::Body, node_event::Kind};
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// Finds the nodes whose entry names their owner.
 pub(super) fn match_owners(planner: &mut Planner, settings: &v1::Settings) {
@@ -80,8 +82,8 @@ pub(super) fn find_absent_machines(
         name_check("node", label).map_err(|rejection| path.locate(rejection))?;
         let tags: Vec<String> = node.tags.clone().unwrap_or_default().into();
         tags_check(&tags).map_err(|rejection| path.field("tags").locate(rejection))?;
-        let is_device = [&node.exit, &node.ipv4, &node.ipv6].iter().any(|field| field.is_some());
-        if is_device || node.endpoints.is_some() || node.through_gateway.is_some() {
+        parse_addresses(path, node)?;
+        if node.exit.is_some() || node.endpoints.is_some() || node.through_gateway.is_some() {
             return Err(path.invalid("a new device needs `key`, its WireGuard public key"));
         }
         planner.absent_machines.insert(name.clone());
@@ -94,6 +96,7 @@ pub(super) fn find_absent_machines(
 }
 
 pub(super) fn plan_nodes(planner: &mut Planner, settings: &v1::Settings) -> Result<(), Rejection> {
+    move_nodes(planner, settings)?;
     let mut pools = AddressPools::default();
     let mut devices = Vec::new();
     for (name, node) in &settings.nodes {
@@ -138,8 +141,9 @@ impl AddressPools {
         let (ipv4, ipv6) = parse_addresses(path, settings)?;
         let device = NewDevice { path, cvlan: id, name, settings, ipv4, ipv6 };
         let Some(cvlan) = planner.tenant().cvlans.get(&id) else { return Ok(device) };
-        let (pool4, pool6) =
-            self.0.entry(id).or_insert_with(|| (cvlan.pool4.clone(), cvlan.pool6.clone()));
+        let unreserved =
+            || Pools::new(planner.tenant(), cvlan, &planner.scratch.context).into_parts();
+        let (pool4, pool6) = self.0.entry(id).or_insert_with(unreserved);
         let now_ms = planner.scratch.context.time_ms;
         let refuse_address = |field, address: String, is_in_range| {
             let cause = if is_in_range { "is in use or reserved in" } else { "is outside" };
@@ -233,20 +237,27 @@ fn create_device(
     Ok(())
 }
 
-fn check_addresses(
-    path: Path<'_>,
-    node: &Node,
-    wanted: &v1::NodeSettings,
-) -> Result<(), Rejection> {
-    let (ipv4, ipv6) = parse_addresses(path, wanted)?;
-    let remedy = "keep that value, or remove the field";
-    if ipv4.is_some_and(|address| address != node.ipv4) {
-        return Err(path.field("ipv4").immutable(&ipv4_text(node.ipv4), remedy));
+/// Changes the addresses of existing nodes. They move together, so that two can swap.
+fn move_nodes(planner: &mut Planner, settings: &v1::Settings) -> Result<(), Rejection> {
+    let (mut paths, mut moves) = (Vec::new(), Vec::new());
+    for (name, wanted) in &settings.nodes {
+        let Some(node) = planner.node_named(name) else { continue };
+        let path = Section::Nodes.entry(name);
+        let (ipv4, ipv6) = parse_addresses(path, wanted)?;
+        let ipv4 = ipv4.filter(|address| *address != node.ipv4).map(IpAddr::V4);
+        let ipv6 = ipv6.filter(|address| Some(*address) != node.ipv6).map(IpAddr::V6);
+        for (field, address) in [("ipv4", ipv4), ("ipv6", ipv6)] {
+            paths.extend(address.map(|_| path.field(field)));
+            moves.extend(address.map(|address| (&**node, address)));
+        }
     }
-    if ipv6.is_some() && ipv6 != node.ipv6 {
-        let current = node.ipv6.map_or_else(|| "empty".to_owned(), ipv6_text);
-        return Err(path.field("ipv6").immutable(&current, remedy));
-    }
+    let kinds = change_addresses(planner.tenant(), &planner.scratch.context, &moves);
+    let kinds = kinds.map_err(|(index, rejection)| match paths.get(index) {
+        Some(path) => path.locate(rejection),
+        None => rejection,
+    })?;
+    let facts = kinds.into_iter().map(|kind| fact(planner.tenant_id, kind)).collect();
+    planner.scratch.record(facts);
     Ok(())
 }
 
@@ -266,7 +277,6 @@ fn update_node(
         let detail = "this node is the CVLAN's gateway; remove it here, and list it in `gateways`";
         return Err(path.invalid(detail));
     }
-    check_addresses(path, node, wanted)?;
     let current = node_settings(&planner.scratch.state, planner.tenant(), node);
     let exit = match changed(&wanted.exit, &current.exit) {
         Some(exit) => resolve_exit(planner, path.field("exit"), node, exit)?,

@@ -83,7 +83,7 @@ fn prune_nodes(planner: &mut Planner, settings: &v1::Settings) -> Result<(), Rej
     let tenant = planner.tenant().clone();
     for node in tenant.nodes.values().filter(|node| node.reached != Reached::AsGateway) {
         let name = node_name(&tenant, node);
-        if settings.nodes.contains_key(&name) {
+        if settings.nodes.contains_key(&name) || node.is_ephemeral() {
             continue;
         }
         let path = Section::Nodes.entry(&name);

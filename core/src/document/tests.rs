@@ -5,6 +5,7 @@ use crate::change::{ChangeCommand, Origin};
 use crate::generator::{Generator, KINDS};
 use crate::id::{Epoch, Seq, TenantId};
 use crate::machine::{Context, StateMachine as _};
+use crate::node::lifecycle_tests::{GROUP, fleet, group_of, leave, route_via};
 use crate::rng::Rng;
 use crate::settings::Plan;
 use crate::testing::{World, given, machine, node_create, tenant, user_create};
@@ -158,7 +159,7 @@ fn an_error_has_the_path_of_its_field() {
         (json!({"nodes": {"tv": {}}}), "settings_invalid", "nodes.tv"),
         (json!({"nodes": {"nte/tv": {}}}), "cvlan_not_found", "nodes.nte/tv"),
         (json!({"nodes": {"net/tv": {"key": key(9)}}}), "settings_immutable", "nodes.net/tv.key"),
-        (json!({"nodes": {"net/tv": {"ipv4": "10.0.0.9"}}}), "settings_immutable", "nodes.net/tv.ipv4"),
+        (json!({"nodes": {"net/tv": {"ipv4": "10.0.0.2"}}}), "address_unavailable", "nodes.net/tv.ipv4"),
         (json!({"nodes": {"net/tv": {"tags": ["A"]}}}), "name_invalid", "nodes.net/tv.tags"),
         (json!({"nodes": {"net/tv": {"exit": "wbe"}}}), "node_not_found", "nodes.net/tv.exit"),
         (json!({"nodes": {"net/tv": {"was": "printer"}}}), "settings_invalid", "nodes.net/tv.was"),
@@ -167,7 +168,7 @@ fn an_error_has_the_path_of_its_field() {
             "settings_invalid",
             "nodes.net/tv.was",
         ),
-        (node(json!({"ipv4": "10.0.0.9"})), "settings_invalid", "nodes.net/new"),
+        (node(json!({"endpoints": []})), "settings_invalid", "nodes.net/new"),
         (node(json!({"key": key(1)})), "wg_key_in_use", "nodes.net/new.key"),
         (node(json!({"key": key(9), "ipv4": "10.0.0.2"})), "address_unavailable", "nodes.net/new.ipv4"),
         (node(json!({"key": key(9), "ipv6": "fd99::9"})), "address_unavailable", "nodes.net/new.ipv6"),
@@ -256,6 +257,7 @@ fn random_history(seed: u64) -> World {
         // Gateways and sites take many steps to arise.
         generator.weights[KINDS.len() - 1] = 120;
     }
+    generator.set_weight("lifecycle", if seed.is_multiple_of(3) { 40 } else { 0 });
     for _ in 0..300 {
         world.now_ms += rng.below(90_000);
         let (_, envelope) = generator.next(&world.state);
@@ -353,4 +355,42 @@ fn a_login_gains_nothing_by_taking_the_name_of_a_listed_user() {
     }
     let meant = listed("bob", json!({"role": "member", "subject": "s-1"}));
     assert_eq!(world.apply_document(&meant), ["update user bob"]);
+}
+
+#[test]
+fn a_document_is_unaffected_by_ephemeral_nodes_that_come_and_go() {
+    let mut world = fleet();
+    world.ok(group_of(&[1, 3]));
+    world.ok(route_via(3, "0.0.0.0/0"));
+    let rules = [rule("no-ssh", "deny", &["node:job", "group:jobs"])];
+    world.apply_document(&request(json!({"policy": {"rules": rules}}), &[]));
+    let settings = world.exported();
+    assert_eq!(settings.nodes.keys().collect::<Vec<_>>(), ["net/web"]);
+    let exported = request(json!(settings), &["nodes", "groups", "routes"]);
+    assert_eq!(world.apply_document(&exported), [""; 0]);
+    assert_eq!(world.state.tenants[&tenant(1)].groups[&GROUP].nodes.len(), 2);
+
+    world.ok(leave(3, 3));
+    world.admit(4, json!({"ephemeral": true}));
+    assert_eq!(world.apply_document(&exported), [""; 0]);
+    assert_eq!(world.exported(), settings);
+}
+
+#[test]
+fn a_document_changes_and_swaps_addresses() {
+    let mut world = office();
+    let nodes = |printer: &str| {
+        let nodes = json!({
+            "net/web": {"ipv4": "10.0.0.3", "ipv6": "fd00::80"},
+            "net/printer": {"ipv4": printer},
+        });
+        request(json!({"nodes": nodes}), &[])
+    };
+    let rejection = world.plan(tenant(1), &nodes("10.0.0.4"), true).unwrap_err();
+    assert!(rejection.detail.contains("net/printer.ipv4: node tv has 10.0.0.4"), "{rejection}");
+    assert_eq!(
+        world.apply_document(&nodes("10.0.0.2")),
+        ["update node printer", "update node web"]
+    );
+    world.restart();
 }

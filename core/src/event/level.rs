@@ -65,7 +65,7 @@ fn later_level(body: &Body) -> u32 {
             LEVEL_8
         }
         Body::Token(v1::TokenEvent { kind: Some(v1::token_event::Kind::Created(e)) })
-            if e.owner.is_some() =>
+            if e.owner.is_some() || e.lifecycle.is_some() =>
         {
             LEVEL_8
         }
@@ -106,9 +106,12 @@ fn is_basic(role: &str) -> bool {
 
 fn node_level_min(event: &v1::NodeEvent) -> u32 {
     match &event.kind {
-        Some(node_event::Kind::Created(e)) if e.restored.is_some() || e.authorization.is_some() => {
+        Some(node_event::Kind::Created(e))
+            if e.restored.is_some() || e.authorization.is_some() || e.ephemeral.is_some() =>
+        {
             LEVEL_8
         }
+        Some(node_event::Kind::Deleted(e)) if e.cause.is_some() => LEVEL_8,
         Some(node_event::Kind::Created(e)) if e.exit_id.is_some() => LEVEL_7,
         Some(node_event::Kind::Updated(e)) if e.exit_id.is_some() || e.upgrade_to.is_some() => {
             LEVEL_7
@@ -133,7 +136,9 @@ fn node_level_min(event: &v1::NodeEvent) -> u32 {
             | node_event::Kind::OwnerChanged(_)
             | node_event::Kind::Approved(_)
             | node_event::Kind::KeyRenewed(_)
-            | node_event::Kind::KeyExpired(_),
+            | node_event::Kind::KeyExpired(_)
+            | node_event::Kind::Replaced(_)
+            | node_event::Kind::AddressChanged(_),
         ) => LEVEL_8,
         Some(node_event::Kind::Deleted(_) | node_event::Kind::EndpointsChanged(_)) | None => {
             FIRST_LEVEL

@@ -276,7 +276,11 @@ impl Noun for PolicyCommand {
                 policy.is_some_and(|policy| policy.tests_addresses())
             }
             Some(Body::Node(v1::NodeEvent { kind })) => match kind {
-                Some(node_event::Kind::TagsChanged(_) | node_event::Kind::OwnerChanged(_)) => true,
+                Some(
+                    node_event::Kind::TagsChanged(_)
+                    | node_event::Kind::OwnerChanged(_)
+                    | node_event::Kind::AddressChanged(_),
+                ) => true,
                 // Its tags come from a user, unless it is enrolling with a token.
                 Some(node_event::Kind::Created(e)) => e.enrolment.is_none() || e.restored.is_some(),
                 _ => false,
@@ -293,7 +297,8 @@ impl Noun for PolicyCommand {
         }
         if let Some(Body::Node(v1::NodeEvent { kind: Some(kind) })) = &event.body
             && let node_event::Kind::TagsChanged(v1::NodeTagsChanged { node_id, .. })
-            | node_event::Kind::OwnerChanged(v1::NodeOwnerChanged { node_id, .. }) = kind
+            | node_event::Kind::OwnerChanged(v1::NodeOwnerChanged { node_id, .. })
+            | node_event::Kind::AddressChanged(v1::NodeAddressChanged { node_id, .. }) = kind
             && let Some(tenant) = state.tenant_mut(tenant)
         {
             relabel(tenant, &[NodeId::of(node_id)], Seq(event.seq));

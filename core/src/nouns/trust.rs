@@ -64,6 +64,7 @@ pub fn trust_to_proto(state: &State, key: &ApiKey) -> Option<v1::Trust> {
         last_used_at: None,
         created_by: None,
         revision: key.revision.0,
+        ephemeral: terms.ephemeral,
     })
 }
 
@@ -84,6 +85,9 @@ pub(crate) fn decide_terms<'r>(
     tags_check(&request.tags)?;
     let (role, cvlan_id) = match (request.role.as_str(), request.cvlan.as_str()) {
         ("", "") => return Err(trust_invalid("a trust needs a role, or a CVLAN to join")),
+        (_, "") if request.ephemeral() => {
+            return Err(trust_invalid("only a trust that joins a CVLAN can be ephemeral"));
+        }
         (role, "") if request.tags.is_empty() => (role, String::new()),
         // The role allows the controller to create the token. The job never gets a session.
         ("", cvlan) => {
@@ -102,6 +106,7 @@ pub(crate) fn decide_terms<'r>(
         jwks: request.jwks.clone(),
         ca_certificate: request.ca_certificate.clone(),
         allows_private_addresses: request.allows_private_addresses,
+        ephemeral: request.ephemeral().then_some(true),
     };
     Ok((role, terms))
 }

@@ -29,7 +29,7 @@ impl Node {
     }
 }
 
-/// Handles changed tags, groups or owners of these machines. Their peers are notified, and they get a full
+/// Handles changed tags, groups, owners or addresses of these machines. Their peers are notified, and they get a full
 /// map because their visibility may have changed.
 pub(crate) fn relabel(tenant: &mut TenantState, nodes: &[NodeId], now: Seq) {
     if tenant.rules().is_none() {

@@ -169,7 +169,8 @@ impl PeerVisibility {
 
 /// The inputs of [`Compiled`]: the log, the CVLAN, and the revisions of its rules and routes.
 type RulesKey = (Epoch, CvlanId, Seq, Seq);
-/// The inputs of a [`PeerVisibility`]: its rules, the last edit of groups, tags and owners, the set of machines, and the viewer.
+/// The inputs of a [`PeerVisibility`]: its rules, the last edit of groups, tags, owners and addresses, the set of machines,
+/// and the viewer.
 type Key = (RulesKey, Seq, (usize, Seq), Viewer);
 
 /// A cache of recent results, shared by all streams of a controller.

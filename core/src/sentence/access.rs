@@ -134,11 +134,24 @@ pub(super) fn token(kind: &token_event::Kind) -> Rendered {
             if e.note.is_empty() { Parts::new() } else { parts![" ", quote(&e.note)] },
             format!(" created for {} in ", count(e.max_uses as usize, "machine")),
             resource("cvlan", &e.cvlan_id),
+            e.lifecycle.as_ref().map(token_lifecycle).unwrap_or_default(),
             ", until ",
             time(e.expires_at),
         ),
         Kind::Deleted(e) => sentence!(Remove, subject(&e.token_id), " revoked"),
     }
+}
+
+fn token_lifecycle(lifecycle: &cvlan_proto::v1::TokenLifecycle) -> Parts {
+    let name = &lifecycle.node_name;
+    let node = match &*lifecycle.replaces_id {
+        "" if name.is_empty() => Parts::new(),
+        "" => parts![format!(" as node {name}")],
+        id => parts![", to replace node ", named("node", id, name)],
+    };
+    let address = if lifecycle.address.is_empty() { "" } else { ", at " };
+    let lifetime = if lifecycle.ephemeral { ", ephemeral" } else { "" };
+    parts![node, address, lifecycle.address.as_str(), lifetime]
 }
 
 pub(super) fn group(kind: &group_event::Kind) -> Rendered {

@@ -4,6 +4,7 @@ use super::parts::{
     Parts, Rendered, clauses, count, described, join, list, named, parts, renamed, resource,
     sentence, time,
 };
+use crate::node::ephemeral::LEFT;
 use cvlan_proto::v1::{
     NodeUpdated, RouteUpdated, cvlan_event, gateway_event, node_event, presence_event, route_event,
     site_event,
@@ -52,10 +53,23 @@ pub(super) fn node(kind: &node_event::Kind) -> Rendered {
             resource("cvlan", &e.cvlan_id),
             " as ",
             list(&[&e.ipv4, &e.ipv6], " and "),
+            if e.ephemeral() { " (ephemeral)" } else { "" },
         ),
         Kind::Updated(e) => sentence!(Change, subject(&e.node_id), " ", node_changes(e)),
         Kind::Deleted(e) => {
-            sentence!(Remove, subject(&e.node_id), " deleted from ", resource("cvlan", &e.cvlan_id))
+            let (verb, cause) = match e.cause() {
+                "" => (" deleted from ", ""),
+                LEFT => (" removed from ", ": it is ephemeral, and its machine left"),
+                _ => (" removed from ", ": it is ephemeral, and its machine stayed offline"),
+            };
+            sentence!(Remove, subject(&e.node_id), verb, resource("cvlan", &e.cvlan_id), cause)
+        }
+        Kind::Replaced(e) => {
+            let approval = if e.awaits_approval { ", awaiting approval" } else { "" };
+            sentence!(Change, subject(&e.node_id), " replaced by a new machine", approval)
+        }
+        Kind::AddressChanged(e) => {
+            sentence!(Change, subject(&e.node_id), " moved to the address ", e.address.as_str())
         }
         Kind::EndpointsChanged(e) if e.endpoints.is_empty() => {
             sentence!(Quiet, subject(&e.node_id), " has no endpoint")

@@ -48,6 +48,14 @@ fn a_sentence_has_the_names_from_before_its_event() {
             "token 11112222 created for 3 machines in office, until 2026-01-02 03:04:05Z",
         ),
         (
+            json!({"token": {"created": {"tokenId": "11112222-0000", "cvlanId": office, "maxUses": 1, "expiresAt": "2026-01-02T03:04:05Z", "lifecycle": {"nodeName": "www", "replacesId": web, "address": "10.0.0.2", "ephemeral": true}}}}),
+            "token 11112222 created for 1 machine in office, to replace node www, at 10.0.0.2, ephemeral, until 2026-01-02 03:04:05Z",
+        ),
+        (
+            json!({"node": {"replaced": {"nodeId": web, "awaitsApproval": true}}}),
+            "node www replaced by a new machine, awaiting approval",
+        ),
+        (
             json!({"route": {"created": {"routeId": route, "cvlanId": office, "nodeId": web, "prefix": "10.1.0.0/16", "offered": true}}}),
             "route 10.1.0.0/16 via www advertised in office, awaiting approval",
         ),

@@ -3,9 +3,10 @@
 //! Steps run in dependency order. Those that fail are retried while others make progress, because a name or an address may
 //! be released later in the set.
 
-use crate::id::TenantId;
+use crate::id::{NodeId, TenantId};
 use crate::rejection::{Kind, Rejection};
 use crate::settings::fields::{Action, ResourceKind};
+use crate::settings::node::move_aside;
 use crate::settings::policy::write_policy;
 use crate::settings::read::{key_of, policy_parts, read};
 use crate::settings::scratch::Scratch;
@@ -19,7 +20,7 @@ use std::net::Ipv4Addr;
 pub const CHANGES_MAX: usize = 12_000;
 /// Maximum number of passes over the failed steps. The longest chain is policy, group, node, gateway, CVLAN, and back.
 const PASSES_MAX: usize = 12;
-/// From this pass on, contested names are moved aside, and a node may get another address.
+/// From this pass on, contested names and addresses are moved aside, and a node may get another address.
 const FALLBACK_PASS: usize = 2;
 
 /// Applies the items to `scratch` in dependency order. After an error, discard `scratch`.
@@ -85,7 +86,8 @@ fn resolve_all<'a>(
         } else {
             read(state, tenant_state, kind, &item.id).map(|resource| resource.fields)
         };
-        let (step, conflicts) = resolve(item, (kind, action), current, on_conflict);
+        let is_gone = |id: &String| !tenant_state.nodes.contains_key(&NodeId::of(id));
+        let (step, conflicts) = resolve(item, (kind, action), current, on_conflict, is_gone);
         let is_overwritten = on_conflict == OnConflict::Overwrite && step.is_some();
         for Conflict { field, what, is_done } in conflicts {
             let revision = state.revision(&key_of(tenant, kind, &item.id));
@@ -176,6 +178,7 @@ fn run_tasks(writer: &mut Writer, tasks: &[Task<'_>]) -> Vec<(usize, Rejection)>
     for pass in 0..PASSES_MAX {
         if pass == FALLBACK_PASS {
             move_contested_names(writer, waiting.iter().map(|(_, task)| *task));
+            move_contested_addresses(writer, waiting.iter().map(|(_, task)| *task));
             writer.allows_fallback = true;
         }
         let count = waiting.len();
@@ -194,13 +197,33 @@ fn run_tasks(writer: &mut Writer, tasks: &[Task<'_>]) -> Vec<(usize, Rejection)>
     failed
 }
 
-/// Gives a temporary name to each resource that is about to release a name that another step needs, as in a swap.
-fn move_contested_names<'t>(writer: &mut Writer, tasks: impl Iterator<Item = &'t Task<'t>>) {
+fn resource_steps<'t>(tasks: impl Iterator<Item = &'t Task<'t>>) -> Vec<&'t Step<'t>> {
     let steps = tasks.filter_map(|task| match task {
         Task::Resource(step) => Some(step),
         Task::Policy(_) => None,
     });
-    let steps: Vec<_> = steps.collect();
+    steps.collect()
+}
+
+/// Gives a temporary address to each node that is about to release an address that another step needs, as in a swap.
+fn move_contested_addresses<'t>(writer: &mut Writer, tasks: impl Iterator<Item = &'t Task<'t>>) {
+    let mut steps = resource_steps(tasks);
+    steps.retain(|step| step.kind == ResourceKind::Node);
+    for field in ["ipv4", "ipv6"] {
+        let wanted: BTreeSet<_> = steps.iter().filter_map(|step| step.new_text(field)).collect();
+        let is_contested = |step: &&&Step<'_>| {
+            step.change(field).is_some() && wanted.contains(step.current.text(field))
+        };
+        for step in steps.iter().filter(is_contested) {
+            // If this fails, the step that needs the address reports the conflict.
+            let _ = move_aside(&mut writer.scratch, writer.tenant, step, field);
+        }
+    }
+}
+
+/// Gives a temporary name to each resource that is about to release a name that another step needs, as in a swap.
+fn move_contested_names<'t>(writer: &mut Writer, tasks: impl Iterator<Item = &'t Task<'t>>) {
+    let steps = resource_steps(tasks);
     let wanted: BTreeSet<_> =
         steps.iter().filter_map(|step| Some((step.kind, step.new_text("name")?))).collect();
     for step in steps {

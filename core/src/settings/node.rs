@@ -1,14 +1,18 @@
 //! Creates, restores and updates the nodes of a change set.
 
 use crate::auth::access::{Permission, permit};
+use crate::cvlan::cvlan_unknown;
 use crate::event::timestamp_ms;
 use crate::id::{CvlanId, NodeId, TenantId};
+use crate::machine::Context;
 use crate::name::description_check;
-use crate::net::address::{Pool, ipv4_of, ipv6_of};
+use crate::net::address::{Pool, ipv4_of, ipv4_text, ipv6_of, ipv6_text};
 use crate::nouns::Command;
 use crate::nouns::device::issue::IssueConfig;
 use crate::nouns::device::{self, Device, exit, fact, wg_key_parse};
-use crate::nouns::node::NodeCommand;
+use crate::nouns::node::address::Pools;
+use crate::nouns::node::replacement::check_restorable;
+use crate::nouns::node::{NodeCommand, node_unknown};
 use crate::rejection::Rejection;
 use crate::settings::fields::Fields;
 use crate::settings::scratch::Scratch;
@@ -27,13 +31,18 @@ pub(super) fn create_node(
     permit(state, &meta.actor, Permission::NetworkWrite, tenant_id)?;
     let (tenant, target) = (scratch.tenant(tenant_id)?, step.target());
     let record = step.item.record.clone().unwrap_or_default();
+    if target.flag("ephemeral") {
+        let detail = "an ephemeral node is not restored; register its machine again";
+        return Err(Rejection::conflict("not_restorable", detail));
+    }
+    check_restorable(tenant, NodeId::of(&step.item.id), record.enrolment.as_ref())?;
     let device = device_of(&step.item.id, &target, &record)?;
     description_check(target.text("description"))?;
     let kinds = device::create(state, context, tenant, std::slice::from_ref(&device))?;
     let Some(Kind::Created(mut created)) = kinds.into_iter().next() else { return Ok(Vec::new()) };
 
     let mut notes = Vec::new();
-    for (field, detail) in claim_addresses(tenant, &target, &mut created, context.time_ms) {
+    for (field, detail) in claim_addresses(tenant, &target, &mut created, context) {
         if !allows_other_address {
             return Err(Rejection::conflict("address_changed", detail));
         }
@@ -101,22 +110,39 @@ fn claim_addresses(
     tenant: &TenantState,
     target: &Fields,
     created: &mut v1::NodeCreated,
-    now_ms: u64,
+    context: &Context,
 ) -> Vec<(&'static str, String)> {
     let Some(cvlan) = tenant.cvlans.get(&CvlanId::of(&created.cvlan_id)) else { return Vec::new() };
     let ipv4 = ipv4_of(target.text("ipv4")).map(|address| u128::from(u32::from(address)));
     let ipv6 = ipv6_of(target.text("ipv6")).map(u128::from);
     let claim = |field, pool: &Pool, wanted: Option<u128>, assigned: &mut String| {
         let text = target.text(field);
-        if *assigned == text || pool.clone().allocate(wanted?, now_ms) {
+        if *assigned == text || pool.clone().allocate(wanted?, context.time_ms) {
             text.clone_into(assigned);
             return None;
         }
         let remedy = if target.text("key").is_empty() { "" } else { " and needs a new file" };
         Some((field, format!("{text} is in use, so the node gets {assigned}{remedy}")))
     };
-    let ipv4 = claim("ipv4", &cvlan.pool4, ipv4, &mut created.ipv4);
-    ipv4.into_iter().chain(claim("ipv6", &cvlan.pool6, ipv6, &mut created.ipv6)).collect()
+    let (pool4, pool6) = Pools::new(tenant, cvlan, context).into_parts();
+    let ipv4 = claim("ipv4", &pool4, ipv4, &mut created.ipv4);
+    ipv4.into_iter().chain(claim("ipv6", &pool6, ipv6, &mut created.ipv6)).collect()
+}
+
+/// Gives the node the next free address of the field's family.
+pub(super) fn move_aside(
+    scratch: &mut Scratch,
+    tenant: TenantId,
+    step: &Step<'_>,
+    field: &str,
+) -> Result<(), Rejection> {
+    let (current, id) = (scratch.tenant(tenant)?, NodeId::of(&step.item.id));
+    let node = current.nodes.get(&id).ok_or_else(node_unknown)?;
+    let cvlan = current.cvlans.get(&node.cvlan).ok_or_else(cvlan_unknown)?;
+    let (ipv4, ipv6) = Pools::new(current, cvlan, &scratch.context).next(&scratch.context, None)?;
+    let address = if field == "ipv4" { Some(ipv4_text(ipv4)) } else { ipv6.map(ipv6_text) };
+    let request = v1::NodeUpdateRequest { address, ..Default::default() };
+    scratch.run(Command::Node(NodeCommand::Change { tenant, id, request }))
 }
 
 pub(super) fn update_node(
@@ -125,8 +151,8 @@ pub(super) fn update_node(
     step: &Step<'_>,
 ) -> Result<(), Rejection> {
     let (id, target) = (NodeId::of(&step.item.id), step.target());
-    if step.change("ipv4").or(step.change("ipv6")).is_some() {
-        let detail = "a node keeps its address for as long as it exists";
+    if step.change("ephemeral").is_some() {
+        let detail = "a permanent node never becomes ephemeral";
         return Err(Rejection::conflict("not_restorable", detail));
     }
     // Another owner could lift a cut-off or an expiry.
@@ -140,6 +166,10 @@ pub(super) fn update_node(
         let issue = IssueConfig { tenant, id, config, wg_key: Some(wg_key_parse(&key)?) };
         scratch.run(Command::Node(NodeCommand::IssueConfig(Box::new(issue))))?;
     }
+    for address in ["ipv4", "ipv6"].map(|field| step.new_text(field)).into_iter().flatten() {
+        let request = v1::NodeUpdateRequest { address: Some(address), ..Default::default() };
+        scratch.run(Command::Node(NodeCommand::Change { tenant, id, request }))?;
+    }
     let new_list = |field| step.change(field).map(|_| target.list(field).to_vec().into());
     let request = v1::NodeUpdateRequest {
         name: step.new_text("name"),
@@ -151,6 +181,7 @@ pub(super) fn update_node(
         exit: step.new_text("exit"),
         upgrade_to: None,
         owner: None,
+        address: None,
     };
     scratch.run(Command::Node(NodeCommand::Change { tenant, id, request }))
 }

@@ -92,6 +92,10 @@ pub(super) fn read(
             let fields = fields.with("cvlan", token.cvlan).with_list("tags", &*token.tags);
             let fields = fields.with("maxUses", token.max_uses).with("note", &token.note);
             let fields = fields.with("expires", time_text(token.expires_ms));
+            let fields = fields
+                .with_list("ephemeral", token.is_ephemeral().then_some(true))
+                .with_list("node", token.node_name())
+                .with_list("address", token.address());
             within(token.cvlan, named(id.get(..8).unwrap_or(id), fields))
         }
         ResourceKind::ApiKey => {
@@ -117,6 +121,7 @@ fn node_fields(node: &Node) -> Fields {
         .with_list("ipv6", node.ipv6)
         .with("status", node.status.setting().as_str())
         .with_list("owner", node.owner)
+        .with_list("ephemeral", node.is_ephemeral().then_some(true))
         .with("description", node.details.description())
         .with_list("tags", &*node.tags);
     // A machine reports its own key and endpoints, and a vrouter those of a gateway.

@@ -26,8 +26,8 @@ pub enum RevertScope {
     Command { force: bool },
     /// One named resource, to a moment. It is deleted only with `prune`.
     Resource { prune: bool },
-    /// The tenant, to a moment. Users, tokens and API keys stay. Newer resources are deleted only with `prune`, and
-    /// machines never.
+    /// The tenant, to a moment. Users, tokens, API keys and ephemeral nodes stay. Newer resources are deleted only with
+    /// `prune`, and machines never.
     Tenant { prune: bool },
 }
 
@@ -39,14 +39,22 @@ fn field<'c>(change: &'c ResourceChange, name: &str) -> Option<&'c FieldChange> 
     change.fields.iter().find(|field| field.field == name)
 }
 
+/// Returns true if the change creates or deletes an ephemeral node.
+fn is_ephemeral_node(change: &ResourceChange) -> bool {
+    matches!(classify(change), Some((ResourceKind::Node, Action::Create | Action::Delete)))
+        && field(change, "ephemeral").is_some()
+}
+
 /// Returns true if a revert can undo this change.
 pub fn is_revertible(change: &ResourceChange) -> bool {
     use ResourceKind as K;
-    !matches!(
-        classify(change),
-        None | Some((K::Tenant, Action::Create | Action::Delete))
-            | Some((K::Site | K::User | K::Token | K::ApiKey, Action::Delete))
-    )
+    let is_removal = change.action == Action::Delete.as_str() && is_ephemeral_node(change);
+    !is_removal
+        && !matches!(
+            classify(change),
+            None | Some((K::Tenant, Action::Create | Action::Delete))
+                | Some((K::Site | K::User | K::Token | K::ApiKey, Action::Delete))
+        )
 }
 
 /// Selects one resource from `diff(now, then)`; the kind `policy` selects all its parts. A deleted node comes with its
@@ -105,6 +113,7 @@ fn judge(change: &ResourceChange, scope: RevertScope) -> Verdict {
         // Rules form one policy. A newer allow rule that stayed would defeat the revert.
         Some((kind, _)) if kind.is_policy() => Verdict::Include,
         Some((K::User | K::Token | K::ApiKey, _)) if is_tenant => Verdict::Ignore,
+        _ if is_tenant && is_ephemeral_node(change) => Verdict::Ignore,
         // Only a superadmin may rename a tenant.
         Some((K::Tenant, _)) if is_tenant => {
             Verdict::Keep("its display name stays; revert the resource `tenant` to restore it")

@@ -74,12 +74,14 @@ fn conflict(field: &str, what: &'static str, is_done: bool) -> Conflict {
     Conflict { field: field.to_owned(), what, is_done }
 }
 
-/// Returns what is left to do, and the conflicts with `current`.
+/// Returns what is left to do, and the conflicts with `current`. `is_gone` recognizes the id of a deleted node. Such a node
+/// has left its groups, which is no conflict: an ephemeral one may do so at any time.
 pub(super) fn resolve<'a>(
     item: &'a ResourceChange,
     (kind, action): (ResourceKind, Action),
     current: Option<Fields>,
     on_conflict: OnConflict,
+    is_gone: impl Fn(&String) -> bool,
 ) -> (Option<Step<'a>>, Vec<Conflict>) {
     let overwrites = on_conflict == OnConflict::Overwrite;
     let step = |action, current, changes| Step { item, kind, action, current, changes };
@@ -95,6 +97,9 @@ pub(super) fn resolve<'a>(
         let mut changed = expected.compare(&current, kind);
         // A new description must not keep a route whose rollback ends a lockout.
         changed.retain(|it| on_conflict == OnConflict::Reject || it.field != "description");
+        changed.retain(|it| {
+            it.field != "nodes" || !it.after.is_empty() || !it.before.iter().all(&is_gone)
+        });
         let conflicts: Vec<_> =
             changed.iter().take(1).map(|it| conflict(&it.field, "was changed", false)).collect();
         let deletes = overwrites || conflicts.is_empty();
@@ -108,7 +113,7 @@ pub(super) fn resolve<'a>(
             let target = if overwrites { target } else { current.clone() };
             (target, vec![conflict("", "was created", is_done)])
         }
-        _ => merge(item, kind, &current, overwrites),
+        _ => merge(item, kind, &current, overwrites, is_gone),
     };
     let changes = current.compare(&target, kind);
     ((!changes.is_empty()).then(|| step(Action::Update, current, changes)), conflicts)
@@ -120,6 +125,7 @@ fn merge(
     kind: ResourceKind,
     current: &Fields,
     overwrites: bool,
+    is_gone: impl Fn(&String) -> bool,
 ) -> (Fields, Vec<Conflict>) {
     let (mut target, mut conflicts) = (current.clone(), Vec::new());
     for change in &item.fields {
@@ -127,7 +133,11 @@ fn merge(
         let value = current.list(field);
         // Members of a set are independent, so one that was changed since is already as requested.
         let (is_expected, is_done) = match is_set {
-            true => (subtract(before, value).is_empty() && subtract(after, value) == *after, true),
+            true => {
+                let has_left = |member: &String| field == "nodes" && is_gone(member);
+                let missing = subtract(before, value);
+                (missing.iter().all(has_left) && subtract(after, value) == *after, true)
+            }
             false => (is_same(field, value, before), is_same(field, value, after)),
         };
         if !is_expected {

@@ -7,6 +7,7 @@ use crate::group::GroupCommand;
 use crate::id::{Epoch, GroupId, RouteId, Seq, TenantId};
 use crate::machine::{Context, StateMachine as _};
 use crate::node::NodeCommand;
+use crate::node::lifecycle_tests::{fleet, group_of, leave, update};
 use crate::policy::PolicyCommand;
 use crate::policy::draft::Draft;
 use crate::policy::names::Names;
@@ -17,6 +18,7 @@ use crate::tests::saved;
 use crate::user::UserCommand;
 use crate::{Actor, Command, Rejection, Rules, State};
 use cvlan_proto::v1;
+use serde_json::json;
 use std::collections::BTreeSet;
 use uuid::Uuid;
 
@@ -314,6 +316,7 @@ fn a_revert_to_a_moment_restores_everything_that_it_does_not_name() {
         };
         let mut generator = Generator::new(seed);
         generator.weights[KINDS.len() - 1] = 60;
+        generator.set_weight("lifecycle", if seed % 3 == 0 { 60 } else { 0 });
         w.ok(generator.bootstrap().command);
         let mut advance = |w: &mut World, steps| {
             for _ in 0..steps {
@@ -351,10 +354,68 @@ fn a_revert_to_a_moment_restores_everything_that_it_does_not_name() {
     }
 }
 
-/// Accounts, and routes that await approval.
+/// Accounts, ephemeral nodes, and routes that await approval.
 fn is_out_of_scope(change: &v1::ResourceChange) -> bool {
     let is_unapproved = |field: &v1::FieldChange| {
         field.field == "approved" && [&field.before[..], &field.after].concat() == ["false"]
     };
-    ["user", "token", "api_key"].contains(&&*change.kind) || change.fields.iter().any(is_unapproved)
+    let is_ephemeral = change.fields.iter().any(|field| field.field == "ephemeral");
+    ["user", "token", "api_key"].contains(&&*change.kind)
+        || is_ephemeral
+        || change.fields.iter().any(is_unapproved)
+}
+
+const TENANT: RevertScope = RevertScope::Tenant { prune: true };
+
+#[test]
+fn a_revert_neither_restores_nor_deletes_an_ephemeral_node() {
+    let mut w = fleet();
+    let then = w.state.clone();
+    let undo = undo_of(&mut w, [leave(3, 3)]);
+    assert!(!diff(&then, &w.state, tenant(1)).iter().any(is_revertible));
+    assert_eq!(revert(&mut w, undo, COMMAND), ["job  not_restorable"]);
+    w.admit(4, json!({"ephemeral": true}));
+    let plan = plan(&w, diff(&w.state, &then, tenant(1)), TENANT);
+    assert_eq!((plan.items, plan.notes), (vec![], vec![]));
+}
+
+#[test]
+fn a_rollback_deletes_a_group_that_an_ephemeral_node_has_left() {
+    let mut w = fleet();
+    let command = Box::new(group_of(&[1, 3]));
+    w.ok(Command::Change(ChangeCommand::Pending { within_s: 60, command }));
+    w.ok(leave(3, 3));
+    w.now_ms += 60_000;
+    w.ok(Command::Change(ChangeCommand::Expire { tenant: tenant(1) }));
+    assert!(w.state.tenants[&tenant(1)].groups.is_empty());
+}
+
+#[test]
+fn a_revert_never_restores_the_keys_of_a_replaced_machine() {
+    let mut w = fleet();
+    let then = w.state.clone();
+    w.admit(4, json!({"node": "web"}));
+    assert_eq!(plan(&w, diff(&w.state, &then, tenant(1)), TENANT).items, []);
+    let undo = undo_of(&mut w, [delete(1)]);
+    w.restart();
+    let wanted = diff(&w.state, &then, tenant(1));
+    assert_eq!(revert(&mut w, wanted, TENANT), ["web  not_restorable"]);
+    assert_eq!(revert(&mut w, undo, COMMAND), ["web  restart_agent"]);
+    assert_eq!(w.stored_node(1).wg_key, [4; 32]);
+}
+
+#[test]
+fn a_revert_swaps_addresses_back() {
+    let mut w = fleet();
+    let before = w.state.clone();
+    let moves = [(1, "10.0.0.9"), (3, "10.0.0.2"), (1, "10.0.0.3"), (1, "fd00::9")];
+    let undo = undo_of(&mut w, moves.map(|(n, address)| update(n, json!({"address": address}))));
+    let expected = [
+        "update node job ipv4: 10.0.0.3 > 10.0.0.2",
+        "update node web ipv4: 10.0.0.2 > 10.0.0.3",
+        "update node web ipv6: fd00::2 > fd00::9",
+    ];
+    assert_eq!(lines(&before, &w.state), expected);
+    assert_eq!(revert(&mut w, undo, COMMAND), [""; 0]);
+    assert_eq!(lines(&before, &w.state), [""; 0]);
 }

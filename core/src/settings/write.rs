@@ -44,7 +44,8 @@ impl Writer {
     pub(super) fn write(&mut self, step: &Step<'_>) -> Result<(), Rejection> {
         // A savepoint makes the next event copy parts of the state, so node steps, the numerous ones, do without it.
         let needs_savepoint = step.kind != ResourceKind::Node
-            || step.change("key").is_some() && step.action == Action::Update;
+            || step.action == Action::Update
+                && ["key", "ipv4", "ipv6"].iter().any(|field| step.change(field).is_some());
         let savepoint = needs_savepoint.then(|| (self.scratch.clone(), self.notes.len()));
         let result = match step.action {
             Action::Delete => self.delete(step),

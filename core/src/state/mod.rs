@@ -53,12 +53,12 @@ use crate::state::provider::{Identity, Provider};
 use crate::state::rollout::Rollout;
 use crate::state::shared_index::SharedIndex;
 use crate::state::site::Site;
-use cvlan_proto::v1::{Sealed, TokenOwner};
+use cvlan_proto::v1::{Sealed, TokenLifecycle, TokenOwner};
 use imbl::{OrdMap, OrdSet};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 pub use crate::auth::role::Role;
@@ -122,6 +122,14 @@ pub struct TenantState {
     pub owned_nodes: OrdSet<(UserId, NodeId)>,
     /// The nodes whose key has yet to expire, by the time of expiry.
     pub key_expiries: OrdSet<(u64, NodeId)>,
+    pub ephemeral_nodes: OrdSet<NodeId>,
+    /// The ephemeral nodes that left or stayed offline, each with its token. An entry ends with that token.
+    pub lapsed_nodes: OrdMap<NodeId, TokenId>,
+    /// The token of the last machine that replaced each permanent node. An entry outlives its node, so that a revert
+    /// cannot restore an earlier machine.
+    pub replacements: OrdMap<NodeId, TokenId>,
+    /// (expiry, token) → the address of an unused token.
+    pub reserved_addresses: OrdMap<(u64, TokenId), IpAddr>,
     pub tokens: OrdMap<TokenId, Arc<Token>>,
     /// Registration nonces, kept while their token exists. A nonce belongs to one (token, key, CSR
     /// key).
@@ -161,6 +169,10 @@ impl TenantState {
             nodes: OrdMap::new(),
             owned_nodes: OrdSet::new(),
             key_expiries: OrdSet::new(),
+            ephemeral_nodes: OrdSet::new(),
+            lapsed_nodes: OrdMap::new(),
+            replacements: OrdMap::new(),
+            reserved_addresses: OrdMap::new(),
             tokens: OrdMap::new(),
             nonces: OrdMap::new(),
             presence: OrdMap::new(),
@@ -483,6 +495,8 @@ pub struct Token {
     pub note: Arc<str>,
     /// Present if a user requested the token for one machine.
     pub owner: Option<Arc<TokenOwner>>,
+    /// Present if the token is ephemeral, or has a node name or an address.
+    pub lifecycle: Option<Arc<TokenLifecycle>>,
     /// Event time.
     pub created_ms: u64,
     /// Last change.

@@ -42,13 +42,16 @@ pub enum Refusal {
     Deleted,
     /// An administrator disabled it.
     Disabled,
+    /// The node belongs to another machine.
+    Replaced,
 }
 
 impl Refusal {
     /// Stable error code.
     pub fn code(self) -> &'static str {
         match self {
-            Self::Deleted => "node_deleted",
+            // Agents of every version drop their peers on this code.
+            Self::Deleted | Self::Replaced => "node_deleted",
             Self::Disabled => "node_disabled",
         }
     }
@@ -58,6 +61,9 @@ impl Refusal {
         match self {
             Self::Deleted => "this node was deleted; register again with a new token to reconnect",
             Self::Disabled => "this node is disabled; an administrator can enable it again",
+            Self::Replaced => {
+                "another machine has replaced this node; register again with a new token to reconnect"
+            }
         }
     }
 }

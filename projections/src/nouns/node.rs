@@ -131,5 +131,6 @@ pub(crate) fn read(r: &mut Reader<'_>, _now_ms: u64) -> Result<v1::Node, Error> 
         exit: String::new(),
         owner: None,
         key_expires_at: None,
+        ephemeral: None,
     })
 }

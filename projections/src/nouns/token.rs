@@ -95,7 +95,6 @@ pub(crate) fn read(r: &mut Reader<'_>, now_ms: u64) -> Result<v1::Token, Error> 
         created_at: r.time()?,
         revision: r.number()?,
         status: status.to_owned(),
-        created_by: None,
-        owner_id: None,
+        ..v1::Token::default()
     })
 }

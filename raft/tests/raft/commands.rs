@@ -22,6 +22,7 @@ fn every_command_and_rejection_round_trips() {
     let (mut kinds, mut refusals) = (BTreeSet::new(), 0);
     for seed in 0..20 {
         let mut grammar = Generator::new(seed);
+        grammar.set_weight("lifecycle", 12);
         let mut state = State::default();
         let mut seq = 0;
         let mut next = grammar.bootstrap();

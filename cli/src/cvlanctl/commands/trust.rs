@@ -165,6 +165,7 @@ impl Create {
             jwks: read(self.jwks_file)?,
             ca_certificate: read(self.ca_file)?,
             allows_private_addresses: self.allow_private_addresses,
+            ephemeral: None,
         })
     }
 }

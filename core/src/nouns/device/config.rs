@@ -128,7 +128,15 @@ fn peer_digest(node: &Node, ipv4_only: bool) -> u64 {
         return 0;
     }
     let endpoint = endpoint_of(node, ipv4_only).map(|at| at.to_string()).unwrap_or_default();
-    digest(&[&node.wg_key, &node.ipv4.octets(), endpoint.as_bytes()])
+    // The digests of earlier versions omit the IPv6 address, so only a changed one counts.
+    let is_changed = !ipv4_only && node.details.lifecycle().first_ipv6.is_some();
+    let ipv6 = node.ipv6.filter(|_| is_changed).map(|address| address.octets());
+    digest(&[
+        &node.wg_key,
+        &node.ipv4.octets(),
+        endpoint.as_bytes(),
+        ipv6.as_slice().as_flattened(),
+    ])
 }
 
 /// Compares the files of a tenant's devices. It caches what the devices of a CVLAN share, so a list takes linear time.

@@ -8,7 +8,6 @@ use crate::nouns::device::config::{Configs, IssuedConfig};
 use crate::nouns::device::key_in_use;
 use crate::rejection::Rejection;
 use crate::rng::Rng;
-use crate::state::shared_index::SharedIndex;
 use crate::state::{Node, Reached, State, TenantState, WgKey};
 use cvlan_proto::v1::{self, node_event::Kind};
 use serde::{Deserialize, Serialize};
@@ -107,16 +106,5 @@ pub(crate) fn record(
     let id = NodeId::of(&event.node_id);
     if let Some(node) = state.tenant_mut(tenant).and_then(|tenant| tenant.nodes.get_mut(&id)) {
         apply(Arc::make_mut(node), stamp, event);
-    }
-}
-
-/// Replaces the device's old key in the index of WireGuard keys.
-pub(crate) fn index_new_key(state: &mut State, event: &v1::NodeConfigIssued) {
-    let id = NodeId::of(&event.node_id);
-    let Some(key) = new_key_of(event).filter(|_| state.node_find(id).is_some()) else { return };
-    state.wg_keys.remove();
-    state.wg_keys.insert(&key, id);
-    if state.wg_keys.needs_rebuild() {
-        state.wg_keys = SharedIndex::of(state.nodes().map(|node| (node.wg_key, node.id)));
     }
 }

@@ -12,7 +12,8 @@ use crate::event::Fact;
 use crate::id::{CvlanId, NodeId, TenantId};
 use crate::machine::Context;
 use crate::name::{endpoints_check, name_check, tags_check, text_check};
-use crate::net::address::{Pool, ipv4_text, ipv6_text};
+use crate::net::address::{ipv4_text, ipv6_text};
+use crate::nouns::node::address::{Addresses, Pools};
 use crate::nouns::node::details::NodeDetails;
 
 use crate::crypto::public_key::{check_wg_key, masked, other_encoding};
@@ -23,7 +24,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_proto::v1::{self, event::Body, node_event::Kind};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashSet};
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
 /// Information that a machine reports about itself.
 #[derive(Clone, Debug, PartialEq, Default, Serialize, Deserialize)]
@@ -78,12 +79,22 @@ struct Claimed<'d> {
     ids: HashSet<NodeId>,
     names: HashSet<(CvlanId, &'d str)>,
     keys: HashSet<WgKey>,
-    pools: BTreeMap<CvlanId, (Pool, Pool)>,
+    pools: BTreeMap<CvlanId, Pools<'d>>,
     /// True if one bulk lookup showed that no device conflicts with the state.
     all_new: bool,
 }
 
-impl Claimed<'_> {
+impl<'d> Claimed<'d> {
+    fn pools(
+        &mut self,
+        ctx: &Context,
+        tenant: &'d TenantState,
+        id: CvlanId,
+    ) -> Result<&mut Pools<'d>, Rejection> {
+        let cvlan = tenant.cvlans.get(&id).ok_or_else(cvlan_unknown)?;
+        Ok(self.pools.entry(id).or_insert_with(|| Pools::new(tenant, cvlan, ctx)))
+    }
+
     fn with_capacity(devices: usize) -> Self {
         let (ids, names, keys) = (
             HashSet::with_capacity(devices),
@@ -117,6 +128,17 @@ pub(crate) fn create(
     tenant: &TenantState,
     devices: &[Device],
 ) -> Result<Vec<Kind>, Rejection> {
+    create_at(state, ctx, tenant, devices, &[])
+}
+
+/// `addresses` has the chosen address of each device, by position.
+fn create_at(
+    state: &State,
+    ctx: &Context,
+    tenant: &TenantState,
+    devices: &[Device],
+    addresses: &[Option<&str>],
+) -> Result<Vec<Kind>, Rejection> {
     check_count(devices.len())?;
     check_limit("nodes", "tenant", tenant.nodes.len() + devices.len(), TENANT_NODES_MAX)?;
     let is_bulk = devices.len() > 1;
@@ -124,7 +146,14 @@ pub(crate) fn create(
         if is_bulk { Claimed::with_capacity(devices.len()) } else { Claimed::default() };
     claimed.all_new = is_bulk && all_new(state, tenant, devices);
     let mut kinds = Vec::with_capacity(devices.len());
+    // Chosen addresses leave the pools first, so that no earlier device gets one of them.
+    let mut chosen = Vec::with_capacity(addresses.len());
+    for ((device, text), n) in devices.iter().zip(addresses).zip(1..) {
+        let claim = |text| claimed.pools(ctx, tenant, device.cvlan)?.claim(ctx, text);
+        chosen.push(text.map(claim).transpose().map_err(with_position(n, devices.len()))?);
+    }
     for (device, n) in devices.iter().zip(1..) {
+        let device = (device, chosen.get(n - 1).copied().flatten());
         let event = device_created(state, ctx, tenant, device, &mut claimed, is_bulk);
         kinds.push(Kind::Created(event.map_err(with_position(n, devices.len()))?.into()));
     }
@@ -138,7 +167,8 @@ pub(crate) fn add(
     tenant: &TenantState,
     items: &[NewNode],
 ) -> Result<Vec<Kind>, Rejection> {
-    let mut kinds = create(state, ctx, tenant, &devices_of(tenant, items)?)?;
+    let addresses: Vec<_> = items.iter().map(|item| item.request.address.as_deref()).collect();
+    let mut kinds = create_at(state, ctx, tenant, &devices_of(tenant, items)?, &addresses)?;
     for ((kind, item), n) in kinds.iter_mut().zip(items).zip(1..) {
         if let Kind::Created(event) = kind {
             if item.request.through_gateway == Some(false) {
@@ -209,8 +239,8 @@ fn with_position(n: usize, all: usize) -> impl Fn(Rejection) -> Rejection {
 fn device_created<'d>(
     state: &State,
     ctx: &Context,
-    tenant: &TenantState,
-    device: &'d Device,
+    tenant: &'d TenantState,
+    (device, chosen): (&'d Device, Option<IpAddr>),
     claimed: &mut Claimed<'d>,
     is_bulk: bool,
 ) -> Result<v1::NodeCreated, Rejection> {
@@ -232,21 +262,11 @@ fn device_created<'d>(
     let machine = MachineInfo { endpoints: endpoints.clone(), ..MachineInfo::default() };
     // Its configuration file then has a single peer, which does not change as machines are added.
     let through_gateway = tenant.gateways.contains_key(cvlan_id).then_some(true);
-    if !is_bulk {
-        let pools = (&cvlan.pool4, &cvlan.pool6);
-        let event = node_created(ctx, cvlan, pools, *id, name.clone(), wg_key, tags, machine)?;
-        let event = v1::NodeCreated { through_gateway, ..event };
-        return if key_exists { Err(key_in_use()) } else { Ok(event) };
-    }
-    let pools = claimed.pools.entry(*cvlan_id);
-    let (pool4, pool6) = pools.or_insert_with(|| (cvlan.pool4.clone(), cvlan.pool6.clone()));
-    let event = node_created(ctx, cvlan, (pool4, pool6), *id, name.clone(), wg_key, tags, machine)?;
+    let pools = claimed.pools(ctx, tenant, *cvlan_id)?;
+    let addresses = || if is_bulk { pools.allocate(ctx, chosen) } else { pools.next(ctx, chosen) };
+    let event = node_created(cvlan, addresses, (*id, name.clone()), wg_key, tags, machine)?;
     if key_exists {
         return Err(key_in_use());
-    }
-    pool4.allocate_tentative(ctx.time_ms);
-    if !event.ipv6.is_empty() {
-        pool6.allocate_tentative(ctx.time_ms);
     }
     Ok(v1::NodeCreated { through_gateway, ..event })
 }
@@ -264,18 +284,7 @@ pub(crate) fn key_in_use() -> Rejection {
     Rejection::conflict("wg_key_in_use", detail)
 }
 
-#[allow(clippy::too_many_arguments)] // The event has this many fields.
-pub(crate) fn node_created(
-    ctx: &Context,
-    cvlan: &CvlanState,
-    (pool4, pool6): (&Pool, &Pool),
-    id: NodeId,
-    name: String,
-    wg_key: &WgKey,
-    tags: &[String],
-    machine: MachineInfo,
-) -> Result<v1::NodeCreated, Rejection> {
-    tags_check(tags)?;
+pub(crate) fn check_machine(machine: &MachineInfo, wg_key: &WgKey) -> Result<(), Rejection> {
     endpoints_check(&machine.endpoints)?;
     for (what, text) in [
         ("hostname", &machine.hostname),
@@ -284,25 +293,28 @@ pub(crate) fn node_created(
     ] {
         text_check(what, text)?;
     }
-    check_wg_key(wg_key)?;
-    let full = |cidr: String| {
-        Rejection::conflict(
-            "addresses_exhausted",
-            format!("all addresses of {cidr} are in use; delete nodes or use another CVLAN"),
-        )
-    };
-    let ipv4 = pool4.next(ctx.time_ms).ok_or_else(|| full(cvlan.record.ipv4.to_string()))?;
-    let ipv6 = match cvlan.record.ipv6 {
-        Some(net) => Some(pool6.next(ctx.time_ms).ok_or_else(|| full(net.to_string()))?),
-        None => None,
-    };
+    check_wg_key(wg_key)
+}
+
+/// `addresses` runs last, so that invalid input is reported before a full CVLAN.
+pub(crate) fn node_created(
+    cvlan: &CvlanState,
+    addresses: impl FnOnce() -> Result<Addresses, Rejection>,
+    (id, name): (NodeId, String),
+    wg_key: &WgKey,
+    tags: &[String],
+    machine: MachineInfo,
+) -> Result<v1::NodeCreated, Rejection> {
+    tags_check(tags)?;
+    check_machine(&machine, wg_key)?;
+    let (ipv4, ipv6) = addresses()?;
     Ok(v1::NodeCreated {
         node_id: id.text(),
         cvlan_id: cvlan.record.id.text(),
         name,
         wg_public_key: wg_key.to_vec(),
-        ipv4: ipv4_text(Ipv4Addr::from(ipv4 as u32)),
-        ipv6: ipv6.map(|a| ipv6_text(Ipv6Addr::from(a))).unwrap_or_default(),
+        ipv4: ipv4_text(ipv4),
+        ipv6: ipv6.map(ipv6_text).unwrap_or_default(),
         tags: normalize_tags(tags.to_vec()),
         endpoints: machine.endpoints,
         hostname: machine.hostname,

@@ -119,7 +119,7 @@ fn is_owner_disabled(state: &State, owner: Option<UserId>) -> bool {
     owner.is_some_and(|id| state.users.get(&id).is_none_or(|user| user.disabled))
 }
 
-fn set_authorization(node: &mut Node, authorization: Authorization) {
+pub(super) fn set_authorization(node: &mut Node, authorization: Authorization) {
     node.details.set_authorization(authorization);
     node.status = authorization.status(node.status == Status::Disabled);
 }

@@ -7,6 +7,7 @@ use crate::name::{endpoints_check, name_check, tags_check};
 use crate::nouns::device::exit;
 use crate::nouns::device::normalize_tags;
 use crate::nouns::gateway::no_gateway;
+use crate::nouns::node::address::change_address;
 use crate::nouns::node::authorization::change_owner;
 use crate::rejection::{Rejection, level_needed};
 use crate::state::pending_change::check_not_provisional;
@@ -35,6 +36,7 @@ pub(crate) fn decide_update(
         exit,
         upgrade_to,
         owner,
+        address,
         description: _,
     } = request;
     let (node_id, mut kinds) = (node.id.text(), Vec::new());
@@ -70,6 +72,9 @@ pub(crate) fn decide_update(
     if let Some(owner) = owner {
         kinds.extend(change_owner(state, tenant, node, owner)?);
     }
+    if let Some(address) = address {
+        kinds.extend(change_address(tenant, ctx, node, address)?);
+    }
     if let Some(tags) = tags {
         let tags: Vec<String> = tags.clone().into();
         tags_check(&tags)?;
@@ -100,7 +105,12 @@ pub fn node_unknown() -> Rejection {
 
 /// Builds the event that deletes a node.
 pub(crate) fn deleted(node: &Node) -> Kind {
-    Kind::Deleted(v1::NodeDeleted { node_id: node.id.text(), cvlan_id: node.cvlan.text() })
+    deleted_for(node, None)
+}
+
+pub(super) fn deleted_for(node: &Node, cause: Option<&str>) -> Kind {
+    let (node_id, cvlan_id) = (node.id.text(), node.cvlan.text());
+    Kind::Deleted(v1::NodeDeleted { node_id, cvlan_id, cause: cause.map(str::to_owned) })
 }
 
 pub(super) fn decide_delete(

@@ -1,5 +1,5 @@
-//! Optional node attributes: a description, a device's exit node, a machine's desired version, and its authorization.
-//! This file maps each from events to the state, snapshots and responses. `nouns/device/exit.rs`
+//! Optional node attributes: a description, a device's exit node, a machine's desired version, its authorization, and its
+//! lifecycle. This file maps each from events to the state, snapshots and responses. `nouns/device/exit.rs`
 //! has the rules for exit nodes, and `nouns/node/change.rs` those for versions.
 
 use crate::event::{DETAILS_LEVEL, timestamp, timestamp_ms};
@@ -10,6 +10,7 @@ use crate::rejection::{Rejection, level_needed};
 use crate::rng::Rng;
 use crate::state::authorization::Authorization;
 use cvlan_proto::v1;
+use std::net::Ipv6Addr;
 use std::sync::Arc;
 
 /// A node's optional attributes. Most nodes have none, and then nothing is allocated.
@@ -23,6 +24,16 @@ struct Fields {
     upgrade: Option<Upgrade>,
     config: Option<Arc<IssuedConfig>>,
     authorization: Authorization,
+    lifecycle: Lifecycle,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct Lifecycle {
+    pub is_ephemeral: bool,
+    /// Event time of the last replacement; 0 = never.
+    pub replaced_ms: u64,
+    /// `None` while it is the current address.
+    pub first_ipv6: Option<Ipv6Addr>,
 }
 
 /// A desired version that a machine does not run yet.
@@ -81,6 +92,14 @@ impl NodeDetails {
         *self = Self::new(Fields { authorization, ..self.fields() });
     }
 
+    pub(crate) fn lifecycle(&self) -> Lifecycle {
+        self.0.as_ref().map(|fields| fields.lifecycle).unwrap_or_default()
+    }
+
+    pub(super) fn set_lifecycle(&mut self, lifecycle: Lifecycle) {
+        *self = Self::new(Fields { lifecycle, ..self.fields() });
+    }
+
     pub(crate) fn set_config(&mut self, config: IssuedConfig) {
         *self = Self::new(Fields { config: Some(Arc::new(config)), ..self.fields() });
     }
@@ -135,7 +154,15 @@ impl NodeDetails {
             is_owner_disabled: false,
         });
         let authorization = authorization.unwrap_or_default();
-        Self::new(Fields { description, exit, upgrade: None, config: None, authorization })
+        let lifecycle = Lifecycle { is_ephemeral: event.ephemeral(), ..Lifecycle::default() };
+        Self::new(Fields {
+            description,
+            exit,
+            upgrade: None,
+            config: None,
+            authorization,
+            lifecycle,
+        })
     }
 
     /// Applies an update event.
@@ -177,6 +204,9 @@ impl NodeDetails {
         row.expired = authorization.is_expired;
         row.awaits_approval = authorization.awaits_approval;
         row.owner_disabled = authorization.is_owner_disabled;
+        let Lifecycle { is_ephemeral, replaced_ms, first_ipv6 } = self.lifecycle();
+        (row.ephemeral, row.replaced_ms) = (is_ephemeral, replaced_ms);
+        row.first_ipv6 = first_ipv6.map(|address| address.octets().to_vec()).unwrap_or_default();
     }
 
     /// Loads the details from a snapshot row and its parsed exit node.
@@ -191,7 +221,12 @@ impl NodeDetails {
             awaits_approval: row.awaits_approval,
             is_owner_disabled: row.owner_disabled,
         };
-        Self::new(Fields { description, exit, upgrade, config, authorization })
+        let lifecycle = Lifecycle {
+            is_ephemeral: row.ephemeral,
+            replaced_ms: row.replaced_ms,
+            first_ipv6: <[u8; 16]>::try_from(row.first_ipv6.as_slice()).ok().map(Ipv6Addr::from),
+        };
+        Self::new(Fields { description, exit, upgrade, config, authorization, lifecycle })
     }
 
     /// Copies the details into an API response.
@@ -200,6 +235,7 @@ impl NodeDetails {
         proto.exit_id = self.exit().map(|exit| exit.text()).unwrap_or_default();
         proto.upgrade_to = self.upgrade().map_or("", |upgrade| &upgrade.version).to_owned();
         proto.key_expires_at = self.authorization().key_expires_ms.map(timestamp);
+        proto.ephemeral = self.lifecycle().is_ephemeral.then_some(true);
     }
 
     /// Picks a description for random requests. One of the three is invalid.

@@ -17,16 +17,22 @@ pub(crate) fn list(list: impl AsRef<[String]> + Into<Arc<[String]>>) -> Arc<[Str
     if list.as_ref().is_empty() { Arc::default() } else { list.into() }
 }
 
+pub(super) fn enrolment_of(event: &v1::Enrolment, about: [&str; 3]) -> Enrolment {
+    let [hostname, os, agent_version] = about.map(Box::from);
+    Enrolment {
+        token: TokenId::of(&event.token_id),
+        csr_key_hash: event.csr_key_hash.as_slice().try_into().unwrap_or_default(),
+        device_binding: event.device_binding.as_slice().try_into().unwrap_or_default(),
+        hostname,
+        os,
+        agent_version,
+    }
+}
+
 /// The node as its event describes it, without regard to the state of its owner.
 pub(super) fn node_of(stamp: Stamp, tenant: TenantId, e: &v1::NodeCreated) -> Node {
-    let enrolment = e.enrolment.as_ref().map(|x| Enrolment {
-        token: TokenId::of(&x.token_id),
-        csr_key_hash: x.csr_key_hash.as_slice().try_into().unwrap_or_default(),
-        device_binding: x.device_binding.as_slice().try_into().unwrap_or_default(),
-        hostname: e.hostname.as_str().into(),
-        os: e.os.as_str().into(),
-        agent_version: e.agent_version.as_str().into(),
-    });
+    let about = [&*e.hostname, &e.os, &e.agent_version];
+    let enrolment = e.enrolment.as_ref().map(|enrolment| enrolment_of(enrolment, about));
     let restored = e.restored.unwrap_or_default();
     let details = NodeDetails::from_event(e);
     let owner = e.authorization.as_ref().map(|it| &it.owner_id).filter(|id| !id.is_empty());
@@ -69,6 +75,7 @@ pub(crate) fn insert(state: &mut State, node: Node, now_ms: u64) {
         cvlan.scope.change(None, node.peer_revision, ChangedResource::Node(node.id));
     }
     index_authorization(tenant, &node);
+    tenant.ephemeral_nodes.extend(node.is_ephemeral().then_some(node.id));
     tenant.nodes.insert(node.id, Arc::new(node));
 }
 
@@ -111,6 +118,16 @@ pub(super) fn change(
     rebuild_name_index(tenant, id);
 }
 
+/// Replaces a node's previous key in the index of WireGuard keys. The node already has the new one.
+pub(crate) fn reindex_wg_key(state: &mut State, id: NodeId) {
+    let Some(key) = state.node_find(id).map(|(_, node)| node.wg_key) else { return };
+    state.wg_keys.remove();
+    state.wg_keys.insert(&key, id);
+    if state.wg_keys.needs_rebuild() {
+        state.wg_keys = SharedIndex::of(state.nodes().map(|node| (node.wg_key, node.id)));
+    }
+}
+
 /// Rebuilds the name index if it is due.
 fn rebuild_name_index(tenant: &mut TenantState, id: CvlanId) {
     let Some(cvlan) = tenant.cvlans.get_mut(&id).filter(|cvlan| cvlan.names.needs_rebuild()) else {
@@ -126,6 +143,7 @@ pub(super) fn apply_deleted(state: &mut State, stamp: Stamp, tenant: TenantId, i
     let Some(tenant) = state.tenant_mut(tenant) else { return };
     let Some(node) = tenant.nodes.remove(&id) else { return };
     unindex_authorization(tenant, &node);
+    tenant.ephemeral_nodes.remove(&id);
     if let Some(cvlan) = tenant.cvlan_mut(node.cvlan) {
         // The gateway's addresses are reserved: no other node gets them.
         if node.reached != Reached::AsGateway {

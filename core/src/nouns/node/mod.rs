@@ -1,14 +1,17 @@
 //! Nodes: the machines and devices of a CVLAN. Only the controller decides a node's CVLAN and
 //! address.
 
+pub(crate) mod address;
 pub mod authorization;
 pub(crate) mod bulk_change;
 pub(crate) mod change;
 pub(crate) mod details;
+pub(crate) mod ephemeral;
 pub(crate) mod index;
 pub mod own;
-mod random;
+pub(crate) mod random;
 pub(crate) mod registration;
+pub(crate) mod replacement;
 pub(crate) mod row;
 pub mod state;
 
@@ -28,10 +31,11 @@ use crate::nouns::device::issue;
 use crate::nouns::device::{self, fact};
 use crate::nouns::node::bulk_change::{facts_of_all, update_for_node};
 use crate::nouns::node::change::{decide_delete, decide_update, is_about_only};
-use crate::nouns::node::index::{apply_deleted, change, insert, list, node_of};
+use crate::nouns::node::index::{apply_deleted, change, insert, list, node_of, reindex_wg_key};
 use crate::nouns::node::own::OwnCommand;
 use crate::nouns::node::registration::register;
 use crate::nouns::node::row::{fill_row, node_from_row};
+use crate::nouns::token::record_use;
 use crate::rejection::{Rejection, level_needed};
 use crate::rng::Rng;
 use crate::state::saved_row::Rows;
@@ -51,6 +55,7 @@ pub use crate::nouns::node::bulk_change::{NODES_CHANGED_MAX, check_bulk_change};
 pub(crate) use crate::nouns::node::change::deleted;
 pub use crate::nouns::node::change::node_unknown;
 pub use crate::nouns::node::details::NodeDetails;
+pub use crate::nouns::node::ephemeral::{OfflineNode, REMOVALS_MAX};
 pub use crate::nouns::node::registration::Register;
 pub use crate::state::{Enrolment, Node, Reached, Status};
 
@@ -131,6 +136,19 @@ pub enum NodeCommand {
     },
     /// A user manages their own nodes.
     Own(Box<OwnCommand>),
+    /// The leader removes ephemeral nodes that have stayed offline. This variant and the next require feature level 8.
+    RemoveEphemeral {
+        tenant: TenantId,
+        /// At most [`REMOVALS_MAX`].
+        nodes: Vec<OfflineNode>,
+    },
+    /// A machine removes its own node, if that is ephemeral.
+    Leave {
+        tenant: TenantId,
+        id: NodeId,
+        /// Identifies the machine, because another may have replaced it.
+        csr_key_hash: [u8; 32],
+    },
 }
 
 impl NodeCommand {
@@ -146,6 +164,8 @@ impl NodeCommand {
             | Self::BulkChange { tenant, .. }
             | Self::Approve { tenant, .. }
             | Self::Expire { tenant, .. }
+            | Self::RemoveEphemeral { tenant, .. }
+            | Self::Leave { tenant, .. }
             | Self::Delete { tenant, .. } => *tenant,
             Self::Register(r) => r.tenant,
             Self::IssueConfig(issue) => issue.tenant,
@@ -157,6 +177,9 @@ impl NodeCommand {
     /// members support only [`Self::Create`], which has no description.
     pub fn add(tenant: &TenantState, level: u32, items: Vec<NewNode>) -> Result<Self, Rejection> {
         let id = tenant.record.id;
+        if items.iter().any(|item| item.request.address.is_some()) {
+            level_needed(level, LEVEL_8)?;
+        }
         if items.iter().any(|item| !item.request.exit().is_empty()) {
             level_needed(level, LEVEL_7)?;
         }
@@ -177,7 +200,7 @@ impl NodeCommand {
         id: NodeId,
         request: v1::NodeUpdateRequest,
     ) -> Result<Self, Rejection> {
-        if request.owner.is_some() {
+        if request.owner.is_some() || request.address.is_some() {
             level_needed(level, LEVEL_8)?;
         }
         if request.through_gateway.is_some() {
@@ -259,10 +282,7 @@ impl Noun for NodeCommand {
         let kinds = match self {
             Self::Create { devices, .. } => device::create(state, ctx, tenant_state, devices)?,
             Self::Add { items, .. } => device::add(state, ctx, tenant_state, items)?,
-            Self::Register(r) => register(state, ctx, tenant_state, r)?
-                .into_iter()
-                .map(|created| Kind::Created(created.into()))
-                .collect(),
+            Self::Register(r) => return register(state, ctx, tenant_state, r),
             Self::Update { id, name, status, .. } => {
                 let (name, status) = (name.clone(), status.clone());
                 change(id, &v1::NodeUpdateRequest { name, status, ..Default::default() })?
@@ -300,6 +320,10 @@ impl Noun for NodeCommand {
                 authorization::approve(node).into_iter().collect()
             }
             Self::Expire { ids, .. } => authorization::expire(tenant_state, ctx, ids),
+            Self::RemoveEphemeral { nodes, .. } => ephemeral::remove_offline(tenant_state, nodes),
+            Self::Leave { id, csr_key_hash, .. } => {
+                ephemeral::leave(tenant_state, *id, csr_key_hash).into_iter().collect()
+            }
             Self::Own(own) => return own.decide(state, tenant_state, ctx, meta),
             Self::Delete { id, .. } => decide_delete(
                 tenant_state,
@@ -315,6 +339,7 @@ impl Noun for NodeCommand {
             Self::Create { devices, .. } => devices.len(),
             Self::Add { items, .. } => items.len(),
             Self::BulkChange { ids, .. } | Self::Expire { ids, .. } => ids.len(),
+            Self::RemoveEphemeral { nodes, .. } => nodes.len(),
             _ => 1,
         }
     }
@@ -346,6 +371,8 @@ impl Noun for NodeCommand {
             Self::Approve { .. } => (TrustedSender::User, "node.approve"),
             Self::Expire { .. } => (TrustedSender::None, "node.expire"),
             Self::Own(_) => (TrustedSender::User, "node.own"),
+            Self::RemoveEphemeral { .. } => (TrustedSender::None, "node.remove_ephemeral"),
+            Self::Leave { .. } => (TrustedSender::MachineOrUser, "node.leave"),
         }
     }
 
@@ -392,9 +419,17 @@ impl Noun for NodeCommand {
             Some(Kind::ConfigIssued(e)) => {
                 let target = (NodeId::of(&e.node_id), true);
                 change(state, stamp, tenant, target, |node, _| issue::apply(node, stamp, e));
-                issue::index_new_key(state, e);
+                reindex_wg_key(state, target.0);
             }
-            Some(Kind::Deleted(e)) => apply_deleted(state, stamp, tenant, NodeId::of(&e.node_id)),
+            Some(Kind::Replaced(e)) => replacement::apply(state, stamp, tenant, e),
+            Some(Kind::AddressChanged(e)) => address::apply(state, stamp, tenant, e),
+            Some(Kind::Deleted(e)) => {
+                let id = NodeId::of(&e.node_id);
+                if e.cause.is_some() {
+                    ephemeral::record_lapse(state, tenant, id);
+                }
+                apply_deleted(state, stamp, tenant, id);
+            }
             Some(kind) => authorization::apply(state, stamp, tenant, kind),
             None => {}
         }
@@ -405,7 +440,9 @@ impl Noun for NodeCommand {
     }
 
     fn check(state: &State, tenant: &TenantState) -> Result<(), String> {
-        authorization::check_invariants(state, tenant)
+        authorization::check_invariants(state, tenant)?;
+        ephemeral::check_invariants(tenant)?;
+        address::check_invariants(tenant)
     }
 
     fn touched(tenant: TenantId, event: &v1::NodeEvent) -> Vec<Key> {
@@ -428,6 +465,11 @@ impl Noun for NodeCommand {
                 Key::Cvlan(tenant, CvlanId::of(&e.cvlan_id)),
                 Key::Tenant(tenant),
             ],
+            Some(Kind::Replaced(e)) => {
+                let token = e.enrolment.iter().map(|it| TokenId::of(&it.token_id));
+                let node = Key::Node(tenant, NodeId::of(&e.node_id));
+                [node].into_iter().chain(token.map(|id| Key::Token(tenant, id))).collect()
+            }
             Some(kind) => vec![Key::Node(tenant, NodeId::of(subject_of(kind)))],
             None => Vec::new(),
         }
@@ -446,6 +488,7 @@ impl Noun for NodeCommand {
             }
             rows.put_saved(&saved);
         }
+        replacement::save(tenant, rows);
     }
 
     fn load(state: &mut State, tenant: TenantId, row: v1::SavedNode) -> Result<(), Unreadable> {
@@ -504,6 +547,8 @@ pub(crate) fn subject_of(kind: &Kind) -> &String {
         Kind::Approved(e) => &e.node_id,
         Kind::KeyRenewed(e) => &e.node_id,
         Kind::KeyExpired(e) => &e.node_id,
+        Kind::Replaced(e) => &e.node_id,
+        Kind::AddressChanged(e) => &e.node_id,
     }
 }
 
@@ -542,13 +587,15 @@ fn apply_about(state: &mut State, stamp: Stamp, tenant: TenantId, event: &v1::No
 }
 
 /// Users are authorized by role. A token may register, and a machine may report its own endpoints
-/// and host information.
+/// and host information, and leave.
 fn authorize(state: &State, meta: &Meta, command: &NodeCommand) -> Result<(), Rejection> {
     match (&meta.actor, command) {
         (Actor::Token(token), NodeCommand::Register(r)) if *token == r.token => Ok(()),
         (
             Actor::Node(node, _),
-            NodeCommand::Endpoints { id, .. } | NodeCommand::About { id, .. },
+            NodeCommand::Endpoints { id, .. }
+            | NodeCommand::About { id, .. }
+            | NodeCommand::Leave { id, .. },
         ) if node == id => Ok(()),
         (actor, NodeCommand::Own(own)) => own.authorize(state, actor),
         _ => permit(state, &meta.actor, Permission::NetworkWrite, command.tenant()),
@@ -576,12 +623,7 @@ fn apply_created(state: &mut State, stamp: Stamp, tenant: TenantId, e: &v1::Node
     if let (Some(x), None) = (&e.enrolment, &e.restored)
         && let Some(tenant) = state.tenant_mut(tenant)
     {
-        let token = TokenId::of(&x.token_id);
-        if let Some(token) = tenant.tokens.get_mut(&token).map(Arc::make_mut) {
-            token.uses += 1;
-            token.revision = stamp.seq;
-        }
-        tenant.nonces.insert((token, x.nonce.as_slice().try_into().unwrap_or_default()), node.id);
+        record_use(tenant, stamp, x, node.id);
     }
     insert(state, node, stamp.time_ms);
 }
@@ -593,6 +635,8 @@ fn indexes_text_changes(state: &State) -> bool {
     state.system.feature_level < LEVEL_7
 }
 
+#[cfg(test)]
+pub(crate) mod lifecycle_tests;
 #[cfg(test)]
 mod own_tests;
 

@@ -213,6 +213,7 @@ impl<'s> Owner<'s> {
             expires_at: Some(timestamp(ctx.present_ms() + OWN_TOKEN_LIFETIME_MS)),
             tags: normalize_tags(request.tags.clone()),
             note: String::new(),
+            lifecycle: None,
             owner: Some(v1::TokenOwner {
                 user_id,
                 wg_public_key: wg_key.to_vec(),

@@ -1,10 +1,12 @@
-//! Random commands about owners, approval and key expiry, for generated histories.
+//! Random commands about owners, approval, key expiry and the lifecycle of nodes, for generated histories.
 
 use crate::id::{NodeId, TokenId};
+use crate::nouns::Command;
 use crate::nouns::node::own::{OwnAction, OwnCommand};
 use crate::nouns::node::{MachineInfo, NodeCommand, Register};
+use crate::nouns::token::TokenCommand;
 use crate::rng::Rng;
-use crate::state::{State, TenantState};
+use crate::state::{CvlanState, State, TenantState, Token, WgKey};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_proto::v1;
@@ -15,17 +17,7 @@ pub(super) fn command(rng: &mut Rng, state: &State, tenant: &TenantState) -> Opt
     let open = tenant.tokens.values().filter(|token| token.uses == 0);
     let open = open.filter_map(|token| Some((token, token.owner.as_ref()?))).next_back();
     if let Some((token, owner)) = open.filter(|_| !rng.one_in(4)) {
-        return Some(NodeCommand::Register(Box::new(Register {
-            id: NodeId(rng.uuid()),
-            tenant: tenant_id,
-            token: token.id,
-            key: token.key,
-            wg_key: owner.wg_public_key.as_slice().try_into().ok()?,
-            csr_key_hash: rng.bytes(),
-            nonce: rng.bytes(),
-            device_binding: rng.bytes(),
-            machine: MachineInfo::default(),
-        })));
+        return Some(register(rng, token, owner.wg_public_key.as_slice().try_into().ok()?));
     }
     let own =
         |user, action| NodeCommand::Own(Box::new(OwnCommand { tenant: tenant_id, user, action }));
@@ -56,4 +48,72 @@ pub(super) fn command(rng: &mut Rng, state: &State, tenant: &TenantState) -> Opt
     let (token, key) = (TokenId(rng.uuid()), tenant.record.signing_keys.first()?.id);
     let key_expires_ms = cvlan.updated_ms + rng.below(60_000);
     Some(own(user, OwnAction::Join { token, key, request, key_expires_ms }))
+}
+
+fn register(rng: &mut Rng, token: &Token, wg_key: WgKey) -> NodeCommand {
+    NodeCommand::Register(Box::new(Register {
+        id: NodeId(rng.uuid()),
+        tenant: token.tenant,
+        token: token.id,
+        key: token.key,
+        wg_key,
+        csr_key_hash: rng.bytes(),
+        nonce: rng.bytes(),
+        device_binding: rng.bytes(),
+        machine: MachineInfo::default(),
+    }))
+}
+
+/// One of the CVLAN's first addresses, which are often in use or reserved.
+fn address(rng: &mut Rng, cvlan: &CvlanState) -> Option<String> {
+    let offset = rng.below(24) as usize;
+    match cvlan.record.ipv6.filter(|_| rng.one_in(3)) {
+        Some(range) => range.hosts().nth(offset).map(|address| address.to_string()),
+        None => cvlan.record.ipv4.hosts().nth(offset).map(|address| address.to_string()),
+    }
+}
+
+/// A command about an ephemeral node, a replacement or a chosen address.
+pub(crate) fn lifecycle_command(rng: &mut Rng, current: &TenantState) -> Option<Command> {
+    let tenant = current.record.id;
+    let open = current.tokens.values().filter(|it| it.lifecycle.is_some() && it.uses == 0);
+    if let Some(token) = open.max_by_key(|it| it.revision).filter(|_| rng.one_in(2)) {
+        let wg_key = rng.bytes();
+        return Some(Command::Node(register(rng, token, wg_key)));
+    }
+    let nodes: Vec<_> = current.nodes.values().collect();
+    let node = rng.pick(nodes.iter()).copied();
+    let cvlan = match node {
+        Some(node) => current.cvlans.get(&node.cvlan)?,
+        None => current.cvlans.values().next()?,
+    };
+    Some(Command::Node(match (rng.below(8), node) {
+        (0, _) => {
+            let nodes = current.offline_ephemeral_nodes().filter(|_| rng.one_in(2)).collect();
+            NodeCommand::RemoveEphemeral { tenant, nodes }
+        }
+        (1, Some(node)) => {
+            let csr_key_hash = node.enrolment.as_ref()?.csr_key_hash;
+            NodeCommand::Leave { tenant, id: node.id, csr_key_hash }
+        }
+        (2 | 3, Some(node)) => {
+            let address = address(rng, cvlan);
+            let request = v1::NodeUpdateRequest { address, ..Default::default() };
+            NodeCommand::Change { tenant, id: node.id, request }
+        }
+        _ => {
+            let name = node.filter(|_| !rng.one_in(4)).map_or("web", |node| &node.name);
+            let request = v1::TokenCreateRequest {
+                cvlan: cvlan.record.id.text(),
+                max_uses: 1,
+                expires_in_seconds: 60 + rng.below(7_200),
+                ephemeral: rng.one_in(2).then_some(true),
+                node: (!rng.one_in(3)).then(|| name.to_owned()),
+                address: address(rng, cvlan).filter(|_| rng.one_in(4)),
+                ..Default::default()
+            };
+            let (id, key) = (TokenId(rng.uuid()), current.record.signing_keys.first()?.id);
+            return Some(Command::Token(TokenCommand::Add { tenant, id, key, request }));
+        }
+    }))
 }

@@ -1,15 +1,19 @@
 //! Registers a machine as a node with a registration token, once per machine.
 
-use crate::event::timestamp_ms;
+use crate::event::{Fact, timestamp_ms};
 use crate::id::{KeyId, NodeId, TenantId, TokenId, UserId};
 use crate::machine::Context;
 use crate::name::{NAME_MAX, name_from_hostname, plural};
-use crate::nouns::device::{MachineInfo, NODES_MAX, TENANT_NODES_MAX, key_in_use, node_created};
+use crate::nouns::device::{
+    MachineInfo, NODES_MAX, TENANT_NODES_MAX, fact, key_in_use, node_created,
+};
+use crate::nouns::node::address::Pools;
 use crate::nouns::node::own::Owner;
+use crate::nouns::node::replacement;
 use crate::nouns::token;
 use crate::rejection::{Rejection, check_limit};
-use crate::state::{Approval, Cvlan, State, TenantState, Token, WgKey};
-use cvlan_proto::v1;
+use crate::state::{Approval, Cvlan, CvlanState, State, TenantState, Token, WgKey};
+use cvlan_proto::v1::{self, node_event::Kind};
 use serde::{Deserialize, Serialize};
 
 /// A registration whose token signature, CSR and key proof the listener has verified.
@@ -35,13 +39,24 @@ pub struct Register {
     pub machine: MachineInfo,
 }
 
-/// Returns the new node; `None` if the machine is already a node.
+impl Register {
+    pub(super) fn enrolment(&self) -> v1::Enrolment {
+        v1::Enrolment {
+            token_id: self.token.text(),
+            csr_key_hash: self.csr_key_hash.to_vec(),
+            nonce: self.nonce.to_vec(),
+            device_binding: self.device_binding.to_vec(),
+        }
+    }
+}
+
+/// Creates or replaces a node. Returns no fact if the machine is already a node.
 pub(crate) fn register(
     state: &State,
     ctx: &Context,
     tenant: &TenantState,
     r: &Register,
-) -> Result<Option<v1::NodeCreated>, Rejection> {
+) -> Result<Vec<Fact>, Rejection> {
     let token = token::usable_token(tenant, ctx, r.token, r.key)?;
     let cvlan = tenant.cvlans.get(&token.cvlan).ok_or_else(|| {
         Rejection::conflict(
@@ -62,9 +77,12 @@ pub(crate) fn register(
         ));
     }
     if same.is_some() {
-        return Ok(None);
+        return Ok(Vec::new());
     }
-    if state.has_wg_key(&r.wg_key) {
+    let replaced = replacement::find_replaced(tenant, cvlan, token);
+    // A rebuilt machine may have kept its WireGuard key.
+    let keeps_key = matches!(replaced, Ok(Some(node)) if node.wg_key == r.wg_key);
+    if !keeps_key && state.has_wg_key(&r.wg_key) {
         return Err(key_in_use());
     }
     if token.uses >= token.max_uses {
@@ -76,10 +94,32 @@ pub(crate) fn register(
             ),
         ));
     }
+    if let Some(node) = replaced? {
+        return replacement::replace(tenant, &cvlan.record, (token, node), r);
+    }
     check_limit("nodes", "tenant", tenant.nodes.len() + 1, TENANT_NODES_MAX)?;
     check_limit("nodes", "CVLAN", cvlan.names.len() + 1, NODES_MAX)?;
     let authorization = authorization_of(state, ctx, (tenant, &cvlan.record), token, &r.wg_key)?;
-    let chosen = token.owner.as_ref().map(|it| it.node_name.clone()).filter(|it| !it.is_empty());
+    let name = choose_name(tenant, cvlan, token, r)?;
+    let pools = Pools::for_token(tenant, cvlan, ctx, token)?;
+    let addresses = || pools.next(ctx, token.address());
+    let created = v1::NodeCreated {
+        authorization,
+        enrolment: Some(r.enrolment()),
+        ephemeral: token.is_ephemeral().then_some(true),
+        ..node_created(cvlan, addresses, (r.id, name), &r.wg_key, &token.tags, r.machine.clone())?
+    };
+    Ok(vec![fact(r.tenant, Kind::Created(created.into()))])
+}
+
+fn choose_name(
+    tenant: &TenantState,
+    cvlan: &CvlanState,
+    token: &Token,
+    r: &Register,
+) -> Result<String, Rejection> {
+    let by_owner = token.owner.as_ref().map(|it| &*it.node_name).filter(|it| !it.is_empty());
+    let chosen = token.node_name().or(by_owner).map(str::to_owned);
     let host = chosen.unwrap_or_else(|| name_from_hostname(&r.machine.hostname));
     let taken = |name: &str| tenant.node_named(cvlan, name).is_some();
     // The suffix is short and deterministic. Among tens of thousands of machines with one host
@@ -91,23 +131,12 @@ pub(crate) fn register(
         format!("{host}-{}", suffix(length))
     };
     let mut names = std::iter::once(host.clone()).chain([8, 14].map(with_suffix));
-    let name = names.find(|name| !taken(name)).ok_or_else(|| {
+    names.find(|name| !taken(name)).ok_or_else(|| {
         Rejection::conflict(
             "node_exists",
             format!("nodes with names like {host:?} already exist in this CVLAN"),
         )
-    })?;
-    let pools = (&cvlan.pool4, &cvlan.pool6);
-    let mut created =
-        node_created(ctx, cvlan, pools, r.id, name, &r.wg_key, &token.tags, r.machine.clone())?;
-    created.authorization = authorization;
-    created.enrolment = Some(v1::Enrolment {
-        token_id: r.token.text(),
-        csr_key_hash: r.csr_key_hash.to_vec(),
-        nonce: r.nonce.to_vec(),
-        device_binding: r.device_binding.to_vec(),
-    });
-    Ok(Some(created))
+    })
 }
 
 /// A user's token is judged again, because the user, the CVLAN or the tag owners may have changed since it was created.

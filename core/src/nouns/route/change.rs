@@ -52,6 +52,19 @@ pub(crate) fn machine<'a>(tenant: &'a TenantState, via: &str) -> Result<&'a Arc<
     Ok(node)
 }
 
+/// A subnet has the rules of its routers. The unattended removal of one could open the subnet through another route.
+fn check_permanent(router: &Node, prefix: &IpNet) -> Result<(), Rejection> {
+    if !router.is_ephemeral() || is_internet(prefix) {
+        return Ok(());
+    }
+    let name = &router.name;
+    let detail = format!(
+        "{name} is ephemeral, and a subnet router must be permanent; register the machine with a \
+         token from `cvlanctl token create --node {name}`"
+    );
+    Err(Rejection::conflict("node_is_ephemeral", detail))
+}
+
 impl RouteContext<'_> {
     /// Checks that the actor may make this node the subnet router for the prefix.
     fn router_check(&self, node: &Arc<Node>, prefix: IpNet) -> Result<(), Rejection> {
@@ -59,6 +72,7 @@ impl RouteContext<'_> {
             check_network(self.state, self.tenant, self.actor, node, prefix)?;
         } else {
             machine(self.tenant, &node.id.text())?;
+            check_permanent(node, &prefix)?;
         }
         self.check_duplicate(prefix, node)
     }
@@ -137,6 +151,8 @@ pub(crate) fn update(
     let approved = approved.filter(|_| route.awaits_approval);
     if approved.is_some() {
         prefix_check(context.state, context.tenant, route.prefix)?;
+        let router = context.tenant.nodes.get(&route.via).ok_or_else(node_unknown)?;
+        check_permanent(router, &route.prefix)?;
     }
     let node = via.as_deref().map(|via| node_find(context.tenant, via)).transpose()?;
     let node = node.filter(|node| node.id != route.via);

@@ -304,6 +304,9 @@ impl Noun for RouteCommand {
             {
                 (vec![NodeId::of(&e.node_id)], false)
             }
+            Some(Body::Node(v1::NodeEvent { kind: Some(node_event::Kind::Replaced(e)) })) => {
+                (vec![NodeId::of(&e.node_id)], false)
+            }
             Some(Body::Presence(e)) => (affected_nodes(e), false),
             _ => return,
         };

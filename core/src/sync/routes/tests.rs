@@ -5,6 +5,7 @@ use super::*;
 use crate::Command;
 use crate::id::Epoch;
 use crate::node::NodeCommand;
+use crate::node::lifecycle_tests::update;
 use crate::nouns::policy::PolicyCommand;
 use crate::policy::draft::Draft;
 use crate::policy::testing::{names, request};
@@ -155,6 +156,25 @@ fn prefixes_follow_every_change_of_routes_whatever_the_rules_hide() {
             assert_eq!((agent.prefixes(), agent.sink()), (expected.to_owned(), String::new()));
             assert!(agent.own.as_ref().unwrap().access.is_some());
             assert_eq!(agent.sync(&w), 0, "{expected}");
+        }
+    }
+}
+
+#[test]
+fn a_new_address_changes_the_peers_that_a_rule_selects_by_address() {
+    let mut w = world();
+    w.ok(allow(&w, "10.0.0.64/26"));
+    let agents = |n| [false, true].map(|reconnects| Agent::new(n, &SUPPORTED_FEATURES, reconnects));
+    let (mut guests, mut moved) = (agents(GUEST), agents(NAS));
+    for (address, is_visible) in [("10.0.0.2", false), ("10.0.0.70", true), ("10.0.0.9", false)] {
+        w.ok(update(NAS, serde_json::json!({"address": address})));
+        for (guest, nas) in guests.iter_mut().zip(&mut moved) {
+            guest.sync(&w);
+            nas.sync(&w);
+            let seen = guest.peers.get(&node(NAS).text()).map(|peer| &*peer.ipv4);
+            assert_eq!(seen, is_visible.then_some(address));
+            assert_eq!(nas.peers.contains_key(&node(GUEST).text()), is_visible, "{address}");
+            assert_eq!(nas.own.as_ref().unwrap().addresses[0], format!("{address}/24"));
         }
     }
 }

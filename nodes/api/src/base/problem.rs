@@ -128,7 +128,7 @@ impl From<Rejection> for Problem {
 impl From<Refusal> for Problem {
     fn from(r: Refusal) -> Self {
         let status = match r {
-            Refusal::Deleted => StatusCode::UNAUTHORIZED,
+            Refusal::Deleted | Refusal::Replaced => StatusCode::UNAUTHORIZED,
             Refusal::Disabled => StatusCode::FORBIDDEN,
         };
         Self::new(status, r.code(), r.detail())

@@ -83,6 +83,7 @@ impl ListRequest {
         Ok(Query {
             cvlan,
             owner: None,
+            token: None,
             status: text("status"),
             q: text("q"),
             sort: text("sort"),

@@ -8,7 +8,6 @@ use crate::security::cluster_keys::purpose;
 use crate::service::list::ListRequest;
 use crate::service::read_time::ReadTime;
 use crate::service::{App, Caller, Output, creator};
-use cvlan_core::cvlan::cvlan_unknown;
 use cvlan_core::id::{KeyId, TokenId};
 use cvlan_core::install_command::{SCRIPT, install_command};
 use cvlan_core::state::TenantState;
@@ -118,28 +117,15 @@ pub async fn create(
     tenant_state: &TenantState,
     body: v1::TokenCreateRequest,
 ) -> Result<Output<v1::TokenCreateResponse>, Problem> {
-    let v1::TokenCreateRequest { cvlan, max_uses, expires_in_seconds, mut tags, note } = body;
-    if expires_in_seconds == 0 {
+    if body.expires_in_seconds == 0 {
         let detail =
             "every token must expire; set expiresInSeconds to between 60 and 31622400 (one year)";
         return Err(Problem::invalid("expiry_invalid", detail));
     }
-    let cvlan = tenant_state.cvlan_find(&cvlan).ok_or_else(cvlan_unknown)?.record.id;
     let signer = TokenSigner::of(app, tenant_state)?;
     let (tenant, id) = (tenant_state.record.id, TokenId(uuid()));
-    let max_uses = if max_uses == 0 { 1 } else { max_uses };
-    tags.sort();
-    tags.dedup();
-    let command = TokenCommand::Create {
-        tenant,
-        cvlan,
-        id,
-        key: signer.key,
-        tags,
-        max_uses,
-        life_ms: expires_in_seconds.saturating_mul(1000),
-        note,
-    };
+    let level = app.log.head().feature_level;
+    let command = TokenCommand::create(tenant_state, level, (id, signer.key), body)?;
     let response = app.write(caller, Command::Token(command)).await?;
 
     let head = app.log.head();

@@ -248,6 +248,8 @@ async fn issue(
             expires_in_seconds: ACCESS_LIFETIME_S,
             tags: terms.tags.clone(),
             note: subject.clone(),
+            ephemeral: terms.ephemeral,
+            ..v1::TokenCreateRequest::default()
         };
         let created = token::create(app, caller, tenant, request).await?;
         (created.map(|created| created.secret), REGISTRATION_TOKEN_TYPE, "N_A")

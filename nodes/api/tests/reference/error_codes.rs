@@ -3,8 +3,8 @@
 #[rustfmt::skip]
 pub const ERROR_CODES: &[(&str, &[u16], &str)] = &[
     ("address_changed", &[409], "The address that a plan gave a node is in use. Plan again."),
-    ("address_invalid", &[400], "A cluster member's address is not a reachable HOST:PORT."),
-    ("address_unavailable", &[409], "A new device's address is in use, reserved or outside its CVLAN."),
+    ("address_invalid", &[400], "A node's address is malformed, outside its CVLAN or not assignable. Or a cluster member's is not a reachable HOST:PORT."),
+    ("address_unavailable", &[409], "Another node has the address, or a token reserves it. In a settings file, it may also be outside its CVLAN."),
     ("addresses_exhausted", &[409], "The CVLAN's range has no free address."),
     ("already_bootstrapped", &[409], "The cluster is already initialised."),
     ("api_key_exists", &[409], "An API key with this name exists."),
@@ -153,10 +153,12 @@ pub const ERROR_CODES: &[(&str, &[u16], &str)] = &[
     ("node_disabled", &[403], "The calling node is disabled, or its owner tried to change or delete a disabled node."),
     ("node_elsewhere", &[409], "The node is not in the route's CVLAN."),
     ("node_exists", &[409], "The CVLAN has a node with this name."),
+    ("node_is_ephemeral", &[409], "An ephemeral node cannot be a subnet router."),
     ("node_is_gateway", &[409], "The operation does not apply to a gateway."),
     ("node_missing", &[400], "A vrouter's request lacks the `Cvlan-Node` header."),
     ("node_no_exit", &[409], "The node has no route to the internet, so it is not an exit node."),
     ("node_not_found", &[404], "The node does not exist."),
+    ("node_not_replaceable", &[409], "The node is disabled or has an owner, or the token would change its tags, address or permanence."),
     ("node_runs_agent", &[409], "The operation applies only to devices, and this node is a machine."),
     ("node_same", &[400], "Source and destination are the same node."),
     ("node_unknown", &[401], "The cluster was restored from a backup that predates the calling node."),

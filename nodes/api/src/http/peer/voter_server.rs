@@ -156,7 +156,7 @@ impl RequestHandler<'_> {
                 Ok(VoterAnswer { body: vec![holder as u8], ..VoterAnswer::default() })
             }
             Some(Kind::WebCertificate(requested)) => Ok(self.web_certificate(peer, &requested)?),
-            None => Err(Problem::invalid(
+            Some(Kind::WebhookPosition(_)) | None => Err(Problem::invalid(
                 "question_unknown",
                 "this cluster member does not support the request",
             )

@@ -221,7 +221,11 @@ export interface VoterQuestion {
     | WebCertificateRequest
     | undefined;
   /** From any member to the member at which a node is online: is that node's stream alive? */
-  identityProbe?: IdentityProbe | undefined;
+  identityProbe?:
+    | IdentityProbe
+    | undefined;
+  /** Between members, from feature level 8: stores or reads a webhook's position. This and the response body are JSON. */
+  webhookPosition?: Uint8Array | undefined;
 }
 
 /**

@@ -101,7 +101,11 @@ export interface Node {
     | string
     | undefined;
   /** When the node loses its peers unless its owner renews it. Absent if its key does not expire. */
-  keyExpiresAt?: string | undefined;
+  keyExpiresAt?:
+    | string
+    | undefined;
+  /** True or absent. The node is removed when its machine leaves, or stays offline. */
+  ephemeral?: boolean | undefined;
 }
 
 /** NodeStateUpdate is the message "state" of GET log/events?follow=true&display=true. */
@@ -197,7 +201,11 @@ export interface NodeCreateRequest {
    * Id or name of its exit node: a machine in its CVLAN with a route to the internet. Absent if
    * none.
    */
-  exit?: string | undefined;
+  exit?:
+    | string
+    | undefined;
+  /** An IPv4 or IPv6 address inside the CVLAN. The address of the other family is the next free one. */
+  address?: string | undefined;
 }
 
 /**
@@ -255,7 +263,11 @@ export interface NodeUpdateRequest {
     | string
     | undefined;
   /** Id or name of a user of the tenant. Empty removes the owner, and with it the key expiry. */
-  owner?: string | undefined;
+  owner?:
+    | string
+    | undefined;
+  /** An IPv4 or IPv6 address inside the CVLAN. It replaces the node's address of that family. */
+  address?: string | undefined;
 }
 
 /**
@@ -363,7 +375,11 @@ export interface NodeColumns {
     | SharedTexts
     | undefined;
   /** Seconds since 1970, in decimal; empty if the key does not expire. */
-  keyExpiries?: SharedTexts | undefined;
+  keyExpiries?:
+    | SharedTexts
+    | undefined;
+  /** 1 or 0 for each node. Absent if no node is ephemeral. */
+  ephemeral?: string | undefined;
 }
 
 /** SharedTexts is a dictionary-encoded column of strings. */
@@ -395,6 +411,8 @@ export interface NodeEvent {
   approved?: NodeApproved | undefined;
   keyRenewed?: NodeKeyRenewed | undefined;
   keyExpired?: NodeKeyExpired | undefined;
+  replaced?: NodeReplaced | undefined;
+  addressChanged?: NodeAddressChanged | undefined;
 }
 
 export interface NodeCreated {
@@ -432,7 +450,11 @@ export interface NodeCreated {
     | NodeRestored
     | undefined;
   /** Absent for a node that needs no approval and has no owner. Added in feature level 8. */
-  authorization?: NodeAuthorization | undefined;
+  authorization?:
+    | NodeAuthorization
+    | undefined;
+  /** True or absent. Added in feature level 8. */
+  ephemeral?: boolean | undefined;
 }
 
 /** NodeAuthorization has the owner of a node, and the conditions for it to have peers. */
@@ -506,6 +528,8 @@ export interface NodeDeleted {
   nodeId: string;
   /** The CVLAN that the node was in. */
   cvlanId: string;
+  /** Why an ephemeral node was removed: left or offline. Absent if a caller deleted the node. Added in feature level 8. */
+  cause?: string | undefined;
 }
 
 export interface NodeEndpointsChanged {
@@ -554,6 +578,28 @@ export interface NodeKeyRenewed {
 /** NodeKeyExpired cuts a node off until its owner renews it. The leader writes it. */
 export interface NodeKeyExpired {
   nodeId: string;
+}
+
+/**
+ * NodeReplaced gives a node to another machine, and ends the keys of the previous one. The node keeps its id, name,
+ * addresses and tags. Added in feature level 8.
+ */
+export interface NodeReplaced {
+  nodeId: string;
+  /** 32 bytes. */
+  wgPublicKey: Uint8Array;
+  enrolment?: Enrolment | undefined;
+  about?: NodeAbout | undefined;
+  endpoints: string[];
+  awaitsApproval: boolean;
+  /** False makes an ephemeral node permanent. */
+  ephemeral: boolean;
+}
+
+/** NodeAddressChanged replaces a node's address of one family. Added in feature level 8. */
+export interface NodeAddressChanged {
+  nodeId: string;
+  address: string;
 }
 
 /** DiscoverResponse is the response to GET /client/discover?tenant=SLUG. */

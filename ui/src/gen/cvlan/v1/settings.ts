@@ -84,7 +84,7 @@ export interface NodeSettings {
   status?:
     | string
     | undefined;
-  /** This field and the following ones are for plain devices. A node without a key is a machine, which has to enrol. */
+  /** This field and the next three are for plain devices. A node without a key is a machine, which has to enrol. */
   key?:
     | string
     | undefined;
@@ -97,7 +97,7 @@ export interface NodeSettings {
   exit?:
     | string
     | undefined;
-  /** The addresses of a new device. If absent, they are the next free ones. */
+  /** The addresses of a device or an enrolled machine. If absent, a new device gets the next free ones. */
   ipv4?: string | undefined;
   ipv6?:
     | string

@@ -11,7 +11,7 @@ import type { PolicyRuleAdded, PolicyService, PolicySubnets, PolicyTagOwners, Po
 import type { ProviderSettings } from "./provider";
 import type { Fault } from "./sync";
 import type { CheckpointRecord, JwtKey, Sealed } from "./system";
-import type { TokenOwner } from "./token";
+import type { TokenLifecycle, TokenOwner } from "./token";
 import type { SavedTotp } from "./totp";
 import type { TrustTerms } from "./trust";
 import type { Maker, UserIdentity } from "./user";
@@ -51,6 +51,7 @@ export interface SavedRow {
   rollout?: SavedRollout | undefined;
   change?: SavedChange | undefined;
   provider?: SavedProvider | undefined;
+  replacement?: SavedReplacement | undefined;
   totp?: SavedTotp | undefined;
 }
 
@@ -186,6 +187,11 @@ export interface SavedNode {
   expired: boolean;
   awaitsApproval: boolean;
   ownerDisabled: boolean;
+  ephemeral: boolean;
+  /** When another machine last replaced the node; 0 = never. */
+  replacedMs: string;
+  /** The first IPv6 address; empty while it is the current one. */
+  firstIpv6: Uint8Array;
 }
 
 export interface SavedToken {
@@ -200,12 +206,21 @@ export interface SavedToken {
   createdMs: string;
   revision: string;
   owner?: TokenOwner | undefined;
+  lifecycle?: TokenLifecycle | undefined;
+}
+
+/** SavedReplacement has the token of the last machine that replaced a permanent node. It outlives the node. */
+export interface SavedReplacement {
+  nodeId: Uint8Array;
+  tokenId: Uint8Array;
 }
 
 export interface SavedNonce {
   tokenId: Uint8Array;
   nonce: Uint8Array;
   nodeId: Uint8Array;
+  /** The node was ephemeral, and was removed because it left or stayed offline. */
+  lapsed: boolean;
 }
 
 export interface SavedUser {

@@ -51,7 +51,21 @@ export interface Token {
     | Maker
     | undefined;
   /** The user who will own the machine. Present only for a token from POST me/join. */
-  ownerId?: string | undefined;
+  ownerId?:
+    | string
+    | undefined;
+  /** As in TokenCreateRequest. `ephemeral` is true or absent. */
+  ephemeral?: boolean | undefined;
+  node?: string | undefined;
+  address?:
+    | string
+    | undefined;
+  /** The node that a single-use token admitted. That node may have been deleted. */
+  nodeId?:
+    | string
+    | undefined;
+  /** The node that had the name `node` when the token was created. */
+  replacesId?: string | undefined;
 }
 
 /** TokenCreateRequest is the body of POST tenants/{t}/tokens. */
@@ -64,6 +78,16 @@ export interface TokenCreateRequest {
   expiresInSeconds: string;
   tags: string[];
   note: string;
+  /** Its nodes are removed when their machines leave, or stay offline. */
+  ephemeral?:
+    | boolean
+    | undefined;
+  /** The name of the machine's node; needs a single use. If the CVLAN has a node of this name, the machine replaces it. */
+  node?:
+    | string
+    | undefined;
+  /** The node's IPv4 or IPv6 address inside the CVLAN; needs a single use. It is reserved while the token is active. */
+  address?: string | undefined;
 }
 
 /** TokenCreateResponse is the only place where the token's text is ever shown. */
@@ -102,7 +126,23 @@ export interface TokenCreated {
   tags: string[];
   note: string;
   /** Present for a token from POST me/join. Added in feature level 8. */
-  owner?: TokenOwner | undefined;
+  owner?:
+    | TokenOwner
+    | undefined;
+  /** Absent if the request had none of these fields. Added in feature level 8. */
+  lifecycle?: TokenLifecycle | undefined;
+}
+
+/** TokenLifecycle determines the name, address and lifetime of a token's nodes. */
+export interface TokenLifecycle {
+  ephemeral: boolean;
+  /** Empty: the machine's host name. */
+  nodeName: string;
+  /** Empty: the next free one. */
+  address: string;
+  /** The node to replace, and the token that admitted its current machine. Both are empty if the name was free. */
+  replacesId: string;
+  replacesTokenId: string;
 }
 
 /** TokenOwner binds a token to one machine of one user. */

@@ -42,6 +42,8 @@ export interface Trust {
   lastUsedAt?: string | undefined;
   createdBy?: Maker | undefined;
   revision: string;
+  /** True or absent. Its registration tokens are ephemeral. */
+  ephemeral?: boolean | undefined;
 }
 
 export interface Trust_ClaimsEntry {
@@ -67,6 +69,8 @@ export interface TrustCreateRequest {
   caCertificate: string;
   /** Only a superadmin may set it. */
   allowsPrivateAddresses: boolean;
+  /** Only with a CVLAN. The nodes of its jobs are removed when they leave, or stay offline. */
+  ephemeral?: boolean | undefined;
 }
 
 export interface TrustCreateRequest_ClaimsEntry {
@@ -89,6 +93,8 @@ export interface TrustTerms {
   jwks: string;
   caCertificate: string;
   allowsPrivateAddresses: boolean;
+  /** True or absent. */
+  ephemeral?: boolean | undefined;
 }
 
 export interface TrustTerms_ClaimsEntry {

@@ -6,17 +6,20 @@
 //! cvj_ + base64url( claims (protobuf TokenClaims) ‖ 64-byte Ed25519 signature over "cvlan-token-v1\0" ‖ claims )
 //! ```
 
+mod lifecycle;
+
 use crate::auth::access::{Permission, permit, tenant_unknown};
 use crate::auth::forward_policy::TrustedSender;
 use crate::crypto::key_proof::mac;
 use crate::cvlan::cvlan_unknown;
-use crate::event::{Fact, Stamp, check_revision, timestamp, timestamp_ms};
+use crate::event::{Fact, LEVEL_8, Stamp, check_revision, timestamp, timestamp_ms};
 use crate::id::{CvlanId, Key, KeyId, NodeId, Seq, TenantId, TokenId};
 use crate::machine::{Context, Unreadable};
 use crate::meta::Meta;
 use crate::name::{clean_pasted_secret, tags_check, text_check};
 use crate::noun::Noun;
-use crate::rejection::{Rejection, check_limit};
+use crate::nouns::device::normalize_tags;
+use crate::rejection::{Rejection, check_limit, level_needed};
 use crate::state::saved_row::{self, Rows, array, id, raw};
 use crate::state::{State, TenantState};
 use base64::Engine as _;
@@ -65,6 +68,38 @@ pub enum TokenCommand {
     },
     /// Revokes a token. Nodes that enrolled with it are not affected.
     Delete { tenant: TenantId, id: TokenId },
+    /// Creates a token from an API request. Requires feature level 8.
+    Add {
+        tenant: TenantId,
+        id: TokenId,
+        /// The signing key.
+        key: KeyId,
+        /// Its `max_uses` has no default.
+        #[serde(with = "crate::proto_serde")]
+        request: v1::TokenCreateRequest,
+    },
+}
+
+impl TokenCommand {
+    /// Builds the command that creates a token at this feature level.
+    pub fn create(
+        tenant_state: &TenantState,
+        level: u32,
+        (id, key): (TokenId, KeyId),
+        mut request: v1::TokenCreateRequest,
+    ) -> Result<Self, Rejection> {
+        let tenant = tenant_state.record.id;
+        let cvlan = tenant_state.cvlan_find(&request.cvlan).ok_or_else(cvlan_unknown)?.record.id;
+        (request.cvlan, request.max_uses) = (cvlan.text(), request.max_uses.max(1));
+        request.tags = normalize_tags(request.tags);
+        if lifecycle::is_requested(&request) {
+            level_needed(level, LEVEL_8)?;
+            return Ok(Self::Add { tenant, id, key, request });
+        }
+        let v1::TokenCreateRequest { max_uses, expires_in_seconds, tags, note, .. } = request;
+        let life_ms = expires_in_seconds.saturating_mul(1000);
+        Ok(Self::Create { tenant, cvlan, id, key, tags, max_uses, life_ms, note })
+    }
 }
 
 impl Token {
@@ -93,6 +128,11 @@ impl Token {
             // The audit log has it, not the state.
             created_by: None,
             owner_id: self.owner.as_ref().map(|owner| owner.user_id.clone()),
+            ephemeral: self.is_ephemeral().then_some(true),
+            node: self.node_name().map(str::to_owned),
+            address: self.address().map(|address| address.to_string()),
+            node_id: None,
+            replaces_id: self.replaced_machine().map(|(node, _)| node.text()),
         }
     }
 }
@@ -103,6 +143,10 @@ impl TenantState {
         let mut proto = token.to_proto(now_ms);
         if proto.status == "active" && !self.cvlans.contains_key(&token.cvlan) {
             "cvlan_deleted".clone_into(&mut proto.status);
+        }
+        if token.max_uses == 1 {
+            let mut admitted = self.nonces.range((token.id, [0; 16])..=(token.id, [0xff; 16]));
+            proto.node_id = admitted.next().map(|(_, node)| node.text());
         }
         proto
     }
@@ -283,50 +327,28 @@ impl Noun for TokenCommand {
     type Row = v1::SavedToken;
 
     fn decide(&self, state: &State, ctx: &Context, meta: &Meta) -> Result<Vec<Fact>, Rejection> {
-        let (Self::Create { tenant, .. } | Self::Delete { tenant, .. }) = self;
+        let (Self::Create { tenant, .. } | Self::Add { tenant, .. } | Self::Delete { tenant, .. }) =
+            self;
         permit(state, &meta.actor, Permission::NetworkWrite, *tenant)?;
         let tenant_state = state.tenants.get(tenant).ok_or_else(tenant_unknown)?;
         let kind = match self {
             Self::Create { cvlan, id, key, tags, max_uses, life_ms, note, .. } => {
-                tenant_state.cvlans.get(cvlan).ok_or_else(cvlan_unknown)?;
-                tags_check(tags)?;
-                text_check("note", note)?;
-                if !(1..=USES_MAX).contains(max_uses) {
-                    return Err(Rejection::invalid(
-                        "max_uses_invalid",
-                        format!("max_uses must be between 1 and {USES_MAX}"),
-                    ));
-                }
-                if !LIFETIME_MS.contains(life_ms) {
-                    let (min, max) = (LIFETIME_MS.start() / 1000, LIFETIME_MS.end() / 1000);
-                    let detail = format!(
-                        "a token's lifetime must be between {min} s and {max} s (one \
-                             minute to one year)"
-                    );
-                    return Err(Rejection::invalid("expiry_invalid", detail));
-                }
-                if tenant_state.tokens.contains_key(id)
-                    || !tenant_state.record.signing_keys.iter().any(|k| k.id == *key)
-                {
-                    return Err(Rejection::conflict(
-                        "token_exists",
-                        "a token with this id already exists, or the signing key was not found",
-                    ));
-                }
-                check_limit("tokens", "tenant", tenant_state.tokens.len() + 1, TOKENS_MAX)?;
-                let mut tags = tags.clone();
-                tags.sort();
-                tags.dedup();
-                Kind::Created(Box::new(v1::TokenCreated {
-                    token_id: id.to_string(),
-                    cvlan_id: cvlan.to_string(),
-                    key_id: key.to_string(),
-                    max_uses: *max_uses,
-                    expires_at: Some(timestamp(ctx.present_ms() + life_ms)),
-                    tags,
-                    note: note.clone(),
-                    owner: None,
-                }))
+                let terms =
+                    Terms { cvlan: *cvlan, tags, max_uses: *max_uses, life_ms: *life_ms, note };
+                Kind::Created(Box::new(decide_create(tenant_state, ctx, (*id, *key), terms)?))
+            }
+            Self::Add { id, key, request, .. } => {
+                let cvlan = tenant_state.cvlan_find(&request.cvlan).ok_or_else(cvlan_unknown)?;
+                let terms = Terms {
+                    cvlan: cvlan.record.id,
+                    tags: &request.tags,
+                    max_uses: request.max_uses,
+                    life_ms: request.expires_in_seconds.saturating_mul(1000),
+                    note: &request.note,
+                };
+                let created = decide_create(tenant_state, ctx, (*id, *key), terms)?;
+                let lifecycle = lifecycle::decide(tenant_state, cvlan, ctx, request)?;
+                Kind::Created(Box::new(v1::TokenCreated { lifecycle, ..created }))
             }
             Self::Delete { id, .. } => {
                 let token = tenant_state.tokens.get(id).ok_or_else(token_unknown)?;
@@ -340,6 +362,7 @@ impl Noun for TokenCommand {
     fn forward_policy(&self) -> (TrustedSender, &'static str) {
         match self {
             Self::Create { .. } => (TrustedSender::User, "token.create"),
+            Self::Add { .. } => (TrustedSender::User, "token.add"),
             Self::Delete { .. } => (TrustedSender::User, "token.delete"),
         }
     }
@@ -360,21 +383,27 @@ impl Noun for TokenCommand {
                     expires_ms: e.expires_at.as_ref().map(timestamp_ms).unwrap_or_default(),
                     note: e.note.as_str().into(),
                     owner: e.owner.clone().map(Arc::new),
+                    lifecycle: e.lifecycle.clone().map(Arc::new),
                     created_ms: stamp.time_ms,
                     revision: stamp.seq,
                 };
-                tenant_state.tokens.insert(id, Arc::new(token));
+                insert(tenant_state, token);
             }
             Some(Kind::Deleted(e)) => {
                 let id = TokenId::of(&e.token_id);
-                tenant_state.tokens.remove(&id);
+                if let Some(token) = tenant_state.tokens.remove(&id) {
+                    tenant_state.reserved_addresses.remove(&(token.expires_ms, id));
+                }
                 let nonces: Vec<_> = tenant_state
                     .nonces
                     .range((id, [0; 16])..=(id, [0xff; 16]))
                     .map(|(k, _)| *k)
                     .collect();
                 for nonce in nonces {
-                    tenant_state.nonces.remove(&nonce);
+                    let node = tenant_state.nonces.remove(&nonce).unwrap_or_default();
+                    if tenant_state.lapsed_nodes.get(&node) == Some(&id) {
+                        tenant_state.lapsed_nodes.remove(&node);
+                    }
                 }
             }
             None => {}
@@ -398,15 +427,91 @@ impl Noun for TokenCommand {
         tenant.tokens.values().for_each(|token| rows.put(Row::Token(token_row(token))));
         for ((token, nonce), node) in &tenant.nonces {
             let (token_id, nonce, node_id) = (raw(token.0), nonce.to_vec(), raw(node.0));
-            rows.put(Row::Nonce(v1::SavedNonce { token_id, nonce, node_id }));
+            let lapsed = tenant.lapsed_nodes.get(node) == Some(token);
+            rows.put(Row::Nonce(v1::SavedNonce { token_id, nonce, node_id, lapsed }));
         }
     }
 
     fn load(state: &mut State, tenant: TenantId, row: v1::SavedToken) -> Result<(), Unreadable> {
         let token = token_of(tenant, row)?;
-        saved_row::tenant(state, tenant)?.tokens.insert(token.id, Arc::new(token));
+        insert(saved_row::tenant(state, tenant)?, token);
         Ok(())
     }
+}
+
+/// The fields that both commands for a new token have.
+struct Terms<'c> {
+    cvlan: CvlanId,
+    tags: &'c [String],
+    max_uses: u32,
+    life_ms: u64,
+    note: &'c str,
+}
+
+fn decide_create(
+    tenant_state: &TenantState,
+    ctx: &Context,
+    (id, key): (TokenId, KeyId),
+    Terms { cvlan, tags, max_uses, life_ms, note }: Terms<'_>,
+) -> Result<v1::TokenCreated, Rejection> {
+    tenant_state.cvlans.get(&cvlan).ok_or_else(cvlan_unknown)?;
+    tags_check(tags)?;
+    text_check("note", note)?;
+    if !(1..=USES_MAX).contains(&max_uses) {
+        return Err(Rejection::invalid(
+            "max_uses_invalid",
+            format!("max_uses must be between 1 and {USES_MAX}"),
+        ));
+    }
+    if !LIFETIME_MS.contains(&life_ms) {
+        let (min, max) = (LIFETIME_MS.start() / 1000, LIFETIME_MS.end() / 1000);
+        let detail = format!(
+            "a token's lifetime must be between {min} s and {max} s (one minute to one year)"
+        );
+        return Err(Rejection::invalid("expiry_invalid", detail));
+    }
+    if tenant_state.tokens.contains_key(&id)
+        || !tenant_state.record.signing_keys.iter().any(|k| k.id == key)
+    {
+        return Err(Rejection::conflict(
+            "token_exists",
+            "a token with this id already exists, or the signing key was not found",
+        ));
+    }
+    check_limit("tokens", "tenant", tenant_state.tokens.len() + 1, TOKENS_MAX)?;
+    Ok(v1::TokenCreated {
+        token_id: id.to_string(),
+        cvlan_id: cvlan.to_string(),
+        key_id: key.to_string(),
+        max_uses,
+        expires_at: Some(timestamp(ctx.present_ms() + life_ms)),
+        tags: normalize_tags(tags.to_vec()),
+        note: note.to_owned(),
+        owner: None,
+        lifecycle: None,
+    })
+}
+
+fn insert(tenant: &mut TenantState, token: Token) {
+    let reserved = token.address().filter(|_| token.uses == 0);
+    tenant.reserved_addresses.extend(reserved.map(|it| ((token.expires_ms, token.id), it)));
+    tenant.tokens.insert(token.id, Arc::new(token));
+}
+
+/// Counts a registration against its token, and records its nonce.
+pub(crate) fn record_use(
+    tenant: &mut TenantState,
+    stamp: Stamp,
+    enrolment: &v1::Enrolment,
+    node: NodeId,
+) {
+    let id = TokenId::of(&enrolment.token_id);
+    if let Some(token) = tenant.tokens.get_mut(&id).map(Arc::make_mut) {
+        token.uses += 1;
+        token.revision = stamp.seq;
+        tenant.reserved_addresses.remove(&(token.expires_ms, id));
+    }
+    tenant.nonces.insert((id, enrolment.nonce.as_slice().try_into().unwrap_or_default()), node);
 }
 
 /// Loads the row that maps a nonce to its registration.
@@ -417,7 +522,9 @@ pub(crate) fn load_nonce(
 ) -> Result<(), Unreadable> {
     let key = (TokenId(id(&row.token_id)?), array(&row.nonce)?);
     let node = NodeId(id(&row.node_id)?);
-    saved_row::tenant(state, tenant)?.nonces.insert(key, node);
+    let tenant = saved_row::tenant(state, tenant)?;
+    tenant.nonces.insert(key, node);
+    tenant.lapsed_nodes.extend(row.lapsed.then_some((node, key.0)));
     Ok(())
 }
 
@@ -432,6 +539,7 @@ fn token_row(t: &Token) -> v1::SavedToken {
         expires_ms: t.expires_ms,
         note: t.note.to_string(),
         owner: t.owner.as_deref().cloned(),
+        lifecycle: t.lifecycle.as_deref().cloned(),
         created_ms: t.created_ms,
         revision: t.revision.0,
     }
@@ -449,6 +557,7 @@ fn token_of(tenant: TenantId, r: v1::SavedToken) -> Result<Token, Unreadable> {
         expires_ms: r.expires_ms,
         note: r.note.into(),
         owner: r.owner.map(Arc::new),
+        lifecycle: r.lifecycle.map(Arc::new),
         created_ms: r.created_ms,
         revision: Seq(r.revision),
     })

@@ -1,0 +1,302 @@
+//! Chosen addresses: validates them, reserves those of active tokens, and moves a node to another address.
+
+use crate::cvlan::cvlan_unknown;
+use crate::event::Stamp;
+use crate::id::{CvlanId, NodeId, TenantId, TokenId};
+use crate::machine::Context;
+use crate::net::address::{Pool, dns_ipv4, gateway_ipv4, gateway_ipv6};
+use crate::nouns::node::details::Lifecycle;
+use crate::nouns::node::index::change;
+use crate::rejection::Rejection;
+use crate::state::{Cvlan, CvlanState, Node, Reached, State, TenantState, Token};
+use cvlan_proto::v1::{self, node_event::Kind};
+use ipnet::IpNet;
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+/// Maximum number of a tenant's active tokens that have an address. Every allocation skips them all.
+pub(crate) const RESERVATIONS_MAX: usize = 1_000;
+
+/// The addresses of one node.
+pub(crate) type Addresses = (Ipv4Addr, Option<Ipv6Addr>);
+
+impl Node {
+    pub(crate) fn has_address(&self, address: IpAddr) -> bool {
+        address == self.ipv4 || self.ipv6.is_some_and(|own| address == own)
+    }
+
+    fn address_in_family_of(&self, other: IpAddr) -> Option<IpAddr> {
+        if other.is_ipv4() { Some(self.ipv4.into()) } else { self.ipv6.map(IpAddr::V6) }
+    }
+}
+
+impl TenantState {
+    /// The addresses of the unused tokens that have not expired.
+    pub(crate) fn reservations(
+        &self,
+        ctx: &Context,
+    ) -> impl Iterator<Item = (TokenId, IpAddr)> + use<'_> {
+        let first = (ctx.present_ms().saturating_add(1), TokenId::default());
+        self.reserved_addresses.range(first..).map(|((_, token), address)| (*token, *address))
+    }
+}
+
+fn to_number(address: IpAddr) -> u128 {
+    match address {
+        IpAddr::V4(address) => u32::from(address).into(),
+        IpAddr::V6(address) => address.into(),
+    }
+}
+
+pub(crate) fn parse_address(text: &str) -> Result<IpAddr, Rejection> {
+    text.parse().map_err(|_| {
+        let detail =
+            format!("{text:?} is not an IPv4 or IPv6 address; write it without a prefix length");
+        Rejection::invalid("address_invalid", detail)
+    })
+}
+
+/// Rejects an address that the CVLAN never gives to a node.
+fn check_assignable(cvlan: &Cvlan, address: IpAddr) -> Result<(), Rejection> {
+    let ranges = [Some(IpNet::V4(cvlan.ipv4)), cvlan.ipv6.map(IpNet::V6)];
+    let range = ranges.into_iter().flatten().find(|range| range.contains(&address));
+    let is_gateway = address == gateway_ipv4(cvlan.ipv4)
+        || cvlan.ipv6.is_some_and(|range| address == gateway_ipv6(range));
+    let cause = match range {
+        None => "is outside",
+        Some(range) if address == range.network() => "is the network address of",
+        Some(IpNet::V4(range)) if address == range.broadcast() => "is the broadcast address of",
+        Some(_) if is_gateway => "is reserved for the gateway of",
+        Some(IpNet::V4(range)) if address == dns_ipv4(range) => "is reserved for the DNS server of",
+        Some(range) if to_number(range.broadcast()) - to_number(address) < 2 => "is reserved in",
+        Some(_) => return Ok(()),
+    };
+    let (name, ranges) = (&cvlan.name, cvlan.ranges().join(", "));
+    let detail = format!("{address} {cause} CVLAN {name} ({ranges}); choose another address");
+    Err(Rejection::invalid("address_invalid", detail))
+}
+
+/// The addresses of a CVLAN that one command may assign.
+pub(crate) struct Pools<'t> {
+    tenant: &'t TenantState,
+    cvlan: &'t CvlanState,
+    pool4: Cow<'t, Pool>,
+    pool6: Cow<'t, Pool>,
+}
+
+impl<'t> Pools<'t> {
+    pub(crate) fn new(tenant: &'t TenantState, cvlan: &'t CvlanState, ctx: &Context) -> Self {
+        Self::with_reservation(tenant, cvlan, ctx, None)
+    }
+
+    /// The pools for the token's machine. Fails if the token's address is in use.
+    pub(super) fn for_token(
+        tenant: &'t TenantState,
+        cvlan: &'t CvlanState,
+        ctx: &Context,
+        token: &Token,
+    ) -> Result<Self, Rejection> {
+        let mut pools = Self::with_reservation(tenant, cvlan, ctx, token.address());
+        // The token's holder may not learn which node has the address.
+        if let Some(address) = token.address().filter(|it| !pools.remove(ctx, *it)) {
+            let detail =
+                format!("another node has this token's address, {address}; ask for a new token");
+            return Err(Rejection::conflict("address_unavailable", detail));
+        }
+        Ok(pools)
+    }
+
+    /// Omits the reserved addresses, except `own`.
+    fn with_reservation(
+        tenant: &'t TenantState,
+        cvlan: &'t CvlanState,
+        ctx: &Context,
+        own: Option<IpAddr>,
+    ) -> Self {
+        let (pool4, pool6) = (Cow::Borrowed(&cvlan.pool4), Cow::Borrowed(&cvlan.pool6));
+        let mut pools = Self { tenant, cvlan, pool4, pool6 };
+        for (_, address) in tenant.reservations(ctx).filter(|(_, address)| Some(*address) != own) {
+            pools.remove(ctx, address);
+        }
+        pools
+    }
+
+    /// The IPv4 and the IPv6 pool.
+    pub(crate) fn into_parts(self) -> (Pool, Pool) {
+        (self.pool4.into_owned(), self.pool6.into_owned())
+    }
+
+    fn pool_mut(&mut self, address: IpAddr) -> &mut Pool {
+        if address.is_ipv4() { self.pool4.to_mut() } else { self.pool6.to_mut() }
+    }
+
+    /// Returns false if the address is not available.
+    fn remove(&mut self, ctx: &Context, address: IpAddr) -> bool {
+        self.pool_mut(address).allocate(to_number(address), ctx.time_ms)
+    }
+
+    pub(crate) fn claim(&mut self, ctx: &Context, text: &str) -> Result<IpAddr, Rejection> {
+        let address = parse_address(text)?;
+        self.claim_address(ctx, address).map(|()| address)
+    }
+
+    /// Removes a chosen address from its pool. Quarantine does not apply to it.
+    pub(crate) fn claim_address(
+        &mut self,
+        ctx: &Context,
+        address: IpAddr,
+    ) -> Result<(), Rejection> {
+        check_assignable(&self.cvlan.record, address)?;
+        if self.remove(ctx, address) {
+            return Ok(());
+        }
+        let node = self.tenant.nodes.values().find(|node| node.has_address(address));
+        let token = self.tenant.reservations(ctx).find(|(_, reserved)| *reserved == address);
+        let detail = match (node, token) {
+            (Some(node), _) => format!("node {} has {address}; choose another address", node.name),
+            (None, Some((token, _))) => {
+                format!(
+                    "token {token} reserves {address}; delete that token, or choose another address"
+                )
+            }
+            (None, None) => format!("{address} is given to two nodes; choose another address"),
+        };
+        Err(Rejection::conflict("address_unavailable", detail))
+    }
+
+    /// The addresses of the next node. `chosen` has been claimed, and replaces the next address of its family.
+    pub(crate) fn next(
+        &self,
+        ctx: &Context,
+        chosen: Option<IpAddr>,
+    ) -> Result<Addresses, Rejection> {
+        let (pool4, pool6, now_ms) = (&self.pool4, &self.pool6, ctx.time_ms);
+        complete(&self.cvlan.record, chosen, || pool4.next(now_ms), || pool6.next(now_ms))
+    }
+
+    /// Like [`Self::next`], but removes the addresses from the pools.
+    pub(crate) fn allocate(
+        &mut self,
+        ctx: &Context,
+        chosen: Option<IpAddr>,
+    ) -> Result<Addresses, Rejection> {
+        let (pool4, pool6, now_ms) = (self.pool4.to_mut(), self.pool6.to_mut(), ctx.time_ms);
+        let next4 = || pool4.allocate_tentative(now_ms);
+        complete(&self.cvlan.record, chosen, next4, || pool6.allocate_tentative(now_ms))
+    }
+}
+
+/// Adds an address of each family that the CVLAN has and `chosen` lacks.
+fn complete(
+    cvlan: &Cvlan,
+    chosen: Option<IpAddr>,
+    next4: impl FnOnce() -> Option<u128>,
+    next6: impl FnOnce() -> Option<u128>,
+) -> Result<Addresses, Rejection> {
+    let exhausted = |range: IpNet| {
+        let detail =
+            format!("all addresses of {range} are in use; delete nodes or use another CVLAN");
+        Rejection::conflict("addresses_exhausted", detail)
+    };
+    let ipv4 = match chosen {
+        Some(IpAddr::V4(address)) => address,
+        _ => (next4().ok_or_else(|| exhausted(cvlan.ipv4.into()))? as u32).into(),
+    };
+    let ipv6 = match (chosen, cvlan.ipv6) {
+        (Some(IpAddr::V6(address)), _) => Some(address),
+        (_, Some(range)) => Some(next6().ok_or_else(|| exhausted(range.into()))?.into()),
+        (_, None) => None,
+    };
+    Ok((ipv4, ipv6))
+}
+
+/// Returns no event if the node already has the address.
+pub(super) fn change_address(
+    tenant: &TenantState,
+    ctx: &Context,
+    node: &Node,
+    text: &str,
+) -> Result<Option<Kind>, Rejection> {
+    let address = parse_address(text)?;
+    if node.has_address(address) {
+        return Ok(None);
+    }
+    let cvlan = tenant.cvlans.get(&node.cvlan).ok_or_else(cvlan_unknown)?;
+    move_node(&mut Pools::new(tenant, cvlan, ctx), ctx, node, address).map(Some)
+}
+
+/// Moves several nodes, each to an address that is free or that another of them releases. An error has the index of its move.
+/// Two nodes may share an address between the events, so apply them only to a copy of the state.
+pub(crate) fn change_addresses(
+    tenant: &TenantState,
+    ctx: &Context,
+    moves: &[(&Node, IpAddr)],
+) -> Result<Vec<Kind>, (usize, Rejection)> {
+    let mut pools = BTreeMap::<CvlanId, Pools<'_>>::new();
+    for (node, address) in moves {
+        if let Some(cvlan) = tenant.cvlans.get(&node.cvlan)
+            && let Some(released) = node.address_in_family_of(*address)
+        {
+            let pools = pools.entry(node.cvlan).or_insert_with(|| Pools::new(tenant, cvlan, ctx));
+            pools.pool_mut(released).release(to_number(released), ctx.time_ms);
+        }
+    }
+    let decide = |(index, (node, address)): (usize, &(&Node, IpAddr))| {
+        let cvlan = tenant.cvlans.get(&node.cvlan).ok_or_else(|| (index, cvlan_unknown()))?;
+        let pools = pools.entry(node.cvlan).or_insert_with(|| Pools::new(tenant, cvlan, ctx));
+        move_node(pools, ctx, node, *address).map_err(|rejection| (index, rejection))
+    };
+    moves.iter().enumerate().map(decide).collect()
+}
+
+fn move_node(
+    pools: &mut Pools<'_>,
+    ctx: &Context,
+    node: &Node,
+    address: IpAddr,
+) -> Result<Kind, Rejection> {
+    if node.reached == Reached::AsGateway {
+        let detail =
+            format!("{} is the gateway, which has the first address of its CVLAN", node.name);
+        return Err(Rejection::conflict("node_is_gateway", detail));
+    }
+    pools.claim_address(ctx, address)?;
+    let (node_id, address) = (node.id.text(), address.to_string());
+    Ok(Kind::AddressChanged(v1::NodeAddressChanged { node_id, address }))
+}
+
+pub(super) fn apply(
+    state: &mut State,
+    stamp: Stamp,
+    tenant: TenantId,
+    event: &v1::NodeAddressChanged,
+) {
+    let Ok(address) = event.address.parse::<IpAddr>() else { return };
+    change(state, stamp, tenant, (NodeId::of(&event.node_id), true), |node, cvlan| {
+        let pool = if address.is_ipv4() { &mut cvlan.pool4 } else { &mut cvlan.pool6 };
+        pool.allocate(to_number(address), stamp.time_ms);
+        if let Some(released) = node.address_in_family_of(address) {
+            pool.release(to_number(released), stamp.time_ms);
+        }
+        match address {
+            IpAddr::V4(address) => node.ipv4 = address,
+            IpAddr::V6(address) => {
+                let lifecycle = node.details.lifecycle();
+                let first = lifecycle.first_ipv6.or(node.ipv6.replace(address));
+                let first_ipv6 = first.filter(|first| *first != address);
+                node.details.set_lifecycle(Lifecycle { first_ipv6, ..lifecycle });
+            }
+        }
+    });
+}
+
+pub(super) fn check_invariants(tenant: &TenantState) -> Result<(), String> {
+    let unused = tenant.tokens.values().filter(|token| token.uses == 0);
+    let reserved =
+        unused.filter_map(|token| Some(((token.expires_ms, token.id), token.address()?)));
+    if tenant.reserved_addresses != reserved.collect() {
+        return Err(format!("the reserved addresses are {:?}", tenant.reserved_addresses));
+    }
+    Ok(())
+}
