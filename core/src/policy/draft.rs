@@ -181,6 +181,13 @@ impl Draft {
                 None => rules.push(Arc::new(rule)),
             }
         }
+        check_count("rules", request.add_rules.len(), RULES_MAX)?;
+        for request in &request.add_rules {
+            let mut rule =
+                parser.rule(request).map_err(|error| error.named("rule", &request.name))?;
+            rule.until_ms = rule.until_ms.or(expires_ms);
+            add_rule(&mut rules, rule, now_ms)?;
+        }
         check_count("rules", rules.len(), RULES_MAX)?;
         let (services, tests) = (policy.services.clone(), policy.tests.clone());
         let (routers, tag_owners) = (policy.routers, policy.tag_owners.clone());
@@ -284,6 +291,19 @@ impl Draft {
             ..defaults
         })
     }
+}
+
+/// Adds a rule unless its name is in use. An expired rule that awaits removal frees its name.
+fn add_rule(rules: &mut Vec<Arc<Rule>>, rule: Rule, now_ms: u64) -> Result<(), Rejection> {
+    match rules.iter_mut().find(|existing| existing.name == rule.name) {
+        Some(existing) if existing.is_live(now_ms) => {
+            let detail = format!("rule {:?} exists in this tenant; choose another name", rule.name);
+            return Err(Rejection::conflict("rule_exists", detail));
+        }
+        Some(expired) => *expired = Arc::new(rule),
+        None => rules.push(Arc::new(rule)),
+    }
+    Ok(())
 }
 
 /// Generates an unused rule name such as `rule-7`.
@@ -659,6 +679,40 @@ mod tests {
         let until = Some(crate::event::timestamp(1000));
         let expired = v1::PolicyRule { until, ..rule("a allow all from any to any") };
         assert!(update(vec![expired], &[]).unwrap_err().contains("until is in the past"));
+    }
+
+    #[test]
+    fn an_added_rule_never_replaces_a_live_one() {
+        let w = world();
+        let mut first = request(&["a allow all from any to any", "b allow all from any to any"]);
+        first.rules[1].until = Some(crate::event::timestamp(1000));
+        let policy = Policy::default();
+        let draft = Draft::of(&names(&w, &policy), &first, 0).unwrap();
+        let policy = Policy { revision: Seq(1), ..policy.with(&draft.change(&policy).unwrap()) };
+        let ssh = |name: &&str| v1::PolicyRule {
+            name: (*name).to_owned(),
+            ..rule("- allow tcp/22 from any to any")
+        };
+        let check = |add: &[&str], set: &[&str], remove: &[&str], now_ms| {
+            let request = v1::PolicyUpdateRequest {
+                add_rules: add.iter().map(ssh).collect(),
+                set_rules: set.iter().map(ssh).collect(),
+                remove_rules: remove.iter().map(|name| (*name).to_owned()).collect(),
+                ..Default::default()
+            };
+            match Draft::updated(&names(&w, &policy), &request, now_ms) {
+                Ok(draft) => summarize(&draft.change(&policy).unwrap()).0.join(", "),
+                Err(rejection) => rejection.code.to_string(),
+            }
+        };
+        assert_eq!(check(&["c", "d"], &[], &[], 0), "4 c, 5 d");
+        assert_eq!(check(&["c", "a"], &[], &[], 0), "rule_exists");
+        assert_eq!(check(&["c", "c"], &[], &[], 0), "rule_exists");
+        assert_eq!(check(&["c"], &["c"], &[], 0), "rule_exists");
+        assert_eq!(check(&["a"], &[], &["a"], 0), "4 a");
+        assert_eq!(check(&["b"], &[], &[], 999), "rule_exists");
+        assert_eq!(check(&["b"], &[], &[], 1000), "4 b");
+        assert_eq!(check(&[""], &[], &[], 0), "policy_invalid");
     }
 
     #[test]

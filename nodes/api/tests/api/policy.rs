@@ -375,3 +375,27 @@ async fn users_are_named_only_by_those_who_may_list_them() {
     let shown = admin.get(POLICY).await.json();
     assert_eq!(shown["rules"][0]["from"], json!(["user:ann"]));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_of_concurrent_requests_adds_a_rule() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    admin.acme().await;
+    let add = |port: usize| {
+        let allow = [format!("tcp/{port}")];
+        let rule = json!({"name": "ssh", "allow": allow, "from": ["any"], "to": ["any"]});
+        let request = admin.request(Method::PATCH, POLICY).header("idempotency-key", port);
+        send(request.json(&json!({"addRules": [rule]})))
+    };
+    let responses = futures_util::future::join_all((1..=8).map(add)).await;
+    let (added, refused): (Vec<_>, Vec<_>) =
+        (1..).zip(responses).partition(|(_, response)| response.status == 200);
+    assert_eq!(added.len(), 1);
+    for (_, response) in refused {
+        response.problem(409, "rule_exists");
+    }
+    let port = added[0].0;
+    let policy = admin.get(POLICY).await.json();
+    assert_eq!(policy["rules"][1]["allow"], json!([format!("tcp/{port}")]));
+    assert_eq!(add(port).await.expect(200).header("idempotency-replayed"), "true");
+}

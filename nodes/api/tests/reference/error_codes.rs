@@ -225,6 +225,7 @@ pub const ERROR_CODES: &[(&str, &[u16], &str)] = &[
     ("route_not_found", &[404], "The route does not exist. With the cause `unknown_path`, the API has no such path."),
     ("route_of_site", &[409], "The route belongs to a site. Change or delete the site."),
     ("route_offered", &[409], "A route that a machine advertises cannot move to another node."),
+    ("rule_exists", &[409], "An access rule with this name exists."),
     ("rule_not_found", &[404], "The access rule does not exist."),
     ("scim_unsupported", &[501], "The SCIM server has no `.search`, `Bulk` or `Me`."),
     ("sealed_key_invalid", &[400], "The sealed gateway key is malformed."),

@@ -186,7 +186,14 @@ export interface PolicyUpdateRequest {
     | PolicySubnets
     | undefined;
   /** Strings: the names of subnets to delete. */
-  removeSubnets?: Array<any> | undefined;
+  removeSubnets?:
+    | Array<any>
+    | undefined;
+  /**
+   * Rules to add, each with a name. They are added after `remove_rules` and `set_rules` are applied. A name that is
+   * in use then is rejected with rule_exists.
+   */
+  addRules: PolicyRule[];
 }
 
 /** PolicySeparateRoutersRequest is the body of POST tenants/{t}/policy/separate-routers. */
