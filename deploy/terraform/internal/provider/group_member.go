@@ -1,0 +1,125 @@
+package provider
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/hashicorp/terraform-plugin-framework-validators/stringvalidator"
+	"github.com/hashicorp/terraform-plugin-framework/path"
+	"github.com/hashicorp/terraform-plugin-framework/resource"
+	"github.com/hashicorp/terraform-plugin-framework/resource/schema"
+	"github.com/hashicorp/terraform-plugin-framework/resource/schema/planmodifier"
+	"github.com/hashicorp/terraform-plugin-framework/schema/validator"
+	"github.com/hashicorp/terraform-plugin-framework/types"
+
+	"cvlan.invalid/terraform-provider-cvlan/internal/api"
+)
+
+type groupMember struct {
+	GroupID types.String `tfsdk:"group_id"`
+	NodeID  types.String `tfsdk:"node_id"`
+	User    types.String `tfsdk:"user"`
+}
+
+func newGroupMember() resource.Resource {
+	return &managed[groupMember, *groupMember]{name: "group_member", noun: "group", resolve: resolveGroupMember, schema: schema.Schema{
+		Description: "One node or user in a group. Import it as GROUP/node:NAME or GROUP/user:NAME.",
+		Attributes: map[string]schema.Attribute{
+			"group_id": schema.StringAttribute{
+				Description: "The ID of the group. A change replaces the resource.",
+				Required:    true, Validators: validID, PlanModifiers: []planmodifier.String{replace},
+			},
+			// This ID is unknown in the plan that rebuilds a server. A replacement would take the node
+			// out of its group until the new server has enrolled.
+			"node_id": schema.StringAttribute{
+				Description: "The ID of the node. Set either this or user.",
+				Optional:    true, Validators: []validator.String{idSpelling, stringvalidator.ExactlyOneOf(path.MatchRoot("user"))},
+			},
+			"user": schema.StringAttribute{
+				Description: "The name or ID of the user. It needs the role tenantadmin.",
+				Optional:    true, Validators: []validator.String{stringvalidator.LengthAtLeast(1)},
+			},
+		},
+	}}
+}
+
+func resolveGroupMember(op operation, id string) (map[string]string, error) {
+	groupName, member, _ := strings.Cut(id, "/")
+	kind, name, _ := strings.Cut(member, ":")
+	if groupName == "" || name == "" || kind != "node" && kind != "user" {
+		return nil, fmt.Errorf("%q: expected GROUP/node:NAME or GROUP/user:NAME", id)
+	}
+	group, err := api.Get[api.Group](op, op.client, api.Path("groups", groupName))
+	if err != nil || kind == "user" {
+		return map[string]string{"group_id": group.ID, "user": name}, err
+	}
+	node, err := api.Get[api.Node](op, op.client, api.Path("nodes", name))
+	return map[string]string{"group_id": group.ID, "node_id": node.ID}, err
+}
+
+func (m *groupMember) path() string { return api.Path("groups", m.GroupID.ValueString()) }
+
+// find returns the member as the group lists it, or errGone.
+func (m *groupMember) find(op operation) (api.GroupMember, error) {
+	members, err := api.Get[api.Page[api.GroupMember]](op, op.client, m.path()+"/members")
+	if err != nil {
+		return api.GroupMember{}, err
+	}
+	for _, member := range members.Items {
+		isNode := member.Kind == "node" && member.ID == m.NodeID.ValueString()
+		isUser := member.Kind == "user" && isSet(m.User) &&
+			(member.ID == m.User.ValueString() || member.Name == m.User.ValueString())
+		if isNode || isUser {
+			return member, nil
+		}
+	}
+	return api.GroupMember{}, errGone
+}
+
+func (m *groupMember) addition() api.Fields {
+	if isSet(m.User) {
+		return api.Fields{"addUsers": []string{m.User.ValueString()}}
+	}
+	return api.Fields{"addNodes": []string{m.NodeID.ValueString()}}
+}
+
+func addRemoval(fields api.Fields, member api.GroupMember) api.Fields {
+	field := map[string]string{"node": "removeNodes", "user": "removeUsers"}[member.Kind]
+	fields[field] = []string{member.ID}
+	return fields
+}
+
+func (m *groupMember) change(op operation, fields api.Fields) error {
+	_, err := api.Patch[api.Group](op, op.client, m.path(), fields)
+	return err
+}
+
+func (m *groupMember) create(op operation) error { return m.change(op, m.addition()) }
+
+func (m *groupMember) read(op operation) error {
+	_, err := m.find(op)
+	return err
+}
+
+// update exchanges the two members in one write.
+func (m *groupMember) update(op operation, prior *groupMember) error {
+	former, err := prior.find(op)
+	if err == errGone {
+		return m.create(op)
+	} else if err != nil {
+		return err
+	}
+	// A user's name may have been replaced by the same user's ID.
+	if current, err := m.find(op); err != errGone && (err != nil || current == former) {
+		return err
+	}
+	return m.change(op, addRemoval(m.addition(), former))
+}
+
+func (m *groupMember) delete(op operation) error {
+	member, err := m.find(op)
+	if err != nil {
+		return err
+	}
+	return m.change(op, addRemoval(api.Fields{}, member))
+}

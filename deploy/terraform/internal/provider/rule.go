@@ -1,0 +1,133 @@
+package provider
+
+import (
+	"time"
+
+	"github.com/hashicorp/terraform-plugin-framework-validators/setvalidator"
+	"github.com/hashicorp/terraform-plugin-framework/path"
+	"github.com/hashicorp/terraform-plugin-framework/resource"
+	"github.com/hashicorp/terraform-plugin-framework/resource/schema"
+	"github.com/hashicorp/terraform-plugin-framework/resource/schema/planmodifier"
+	"github.com/hashicorp/terraform-plugin-framework/schema/validator"
+	"github.com/hashicorp/terraform-plugin-framework/types"
+
+	"cvlan.invalid/terraform-provider-cvlan/internal/api"
+)
+
+type rule struct {
+	Name     types.String `tfsdk:"name"`
+	Allow    types.Set    `tfsdk:"allow"`
+	Deny     types.Set    `tfsdk:"deny"`
+	From     types.Set    `tfsdk:"from"`
+	Except   types.Set    `tfsdk:"except"`
+	To       types.Set    `tfsdk:"to"`
+	ToExcept types.Set    `tfsdk:"to_except"`
+	Until    types.String `tfsdk:"until"`
+}
+
+func newRule() resource.Resource {
+	selectors := []validator.String{selectorSpelling}
+	end := func(description string) schema.SetAttribute {
+		return schema.SetAttribute{
+			Description: description, Required: true, ElementType: types.StringType,
+			Validators: []validator.Set{setvalidator.SizeAtLeast(1), setvalidator.NoNullValues(), setvalidator.ValueStringsAre(selectors...)},
+		}
+	}
+	allow := setAttribute("The ports and services to open, such as tcp/443, udp/1000-1010 or all. Set either this or deny.", nil)
+	allow.Validators = append(allow.Validators, setvalidator.ExactlyOneOf(path.MatchRoot("deny")))
+	resolve := func(_ operation, name string) (map[string]string, error) { return map[string]string{"name": name}, nil }
+	return &managed[rule, *rule]{name: "rule", noun: "rule", resolve: resolve, schema: schema.Schema{
+		Description: "One access rule. Rules have no order: a deny overrides every allow. Import it by name.",
+		Attributes: map[string]schema.Attribute{
+			"name":      nameAttribute("The name, unique in the policy."),
+			"allow":     allow,
+			"deny":      setAttribute("The ports and services to close.", nil),
+			"from":      end("Selectors for the initiators of connections, such as group:ID or tag:web."),
+			"except":    setAttribute("Selectors for the exceptions to from.", selectors),
+			"to":        end("Selectors for the destinations."),
+			"to_except": setAttribute("Selectors for the exceptions to to.", selectors),
+			"until": schema.StringAttribute{
+				Description: "When the rule expires, as an RFC 3339 time. An expired rule stays in the state.",
+				Optional:    true, Validators: []validator.String{timeSpelling}, PlanModifiers: []planmodifier.String{timeSpelling},
+			},
+		},
+	}}
+}
+
+// adoptSpelling takes each list from other, if that has the same meaning.
+func (r *rule) adoptSpelling(op operation, other *rule) error {
+	for _, ports := range [][2]*types.Set{{&r.Allow, &other.Allow}, {&r.Deny, &other.Deny}} {
+		if isKnownSet(*ports[0]) && isKnownSet(*ports[1]) && isSamePorts(stringsOf(ports[0]), stringsOf(ports[1])) {
+			*ports[0] = *ports[1]
+		}
+	}
+	ends := [][2]*types.Set{{&r.From, &other.From}, {&r.Except, &other.Except}, {&r.To, &other.To}, {&r.ToExcept, &other.ToExcept}}
+	for _, end := range ends {
+		if !isKnownSet(*end[0]) || !isKnownSet(*end[1]) {
+			continue
+		}
+		if isSame, err := isSameSelectors(stringsOf(end[0]), stringsOf(end[1]), op.lookUpID); err != nil {
+			return err
+		} else if isSame {
+			*end[0] = *end[1]
+		}
+	}
+	return nil
+}
+
+func isKnownSet(set types.Set) bool {
+	for _, element := range set.Elements() {
+		if element.IsUnknown() {
+			return false
+		}
+	}
+	return isSet(set)
+}
+
+func (r *rule) plan(op operation, prior *rule) (path.Paths, error) {
+	return nil, r.adoptSpelling(op, prior)
+}
+
+// write sends the rule in the given field of the request.
+func (r *rule) write(op operation, field string, fields api.Fields) error {
+	fields[field] = []api.Rule{{
+		Name: r.Name.ValueString(), Allow: stringsOf(r.Allow), Deny: stringsOf(r.Deny), Until: r.Until.ValueString(),
+		From: stringsOf(r.From), Except: stringsOf(r.Except), To: stringsOf(r.To), ToExcept: stringsOf(r.ToExcept),
+	}}
+	policy, err := op.client.ChangePolicy(op, fields)
+	op.warn(policy.Warnings)
+	return err
+}
+
+func (r *rule) create(op operation) error { return r.write(op, "addRules", api.Fields{}) }
+
+func (r *rule) read(op operation) error {
+	actual, exists, err := op.client.FindRule(op, r.Name.ValueString())
+	switch {
+	case err != nil:
+		return err
+	case !exists && isPast(r.Until, time.Now()):
+		// The controller removed the rule as configured, and would refuse to add it again.
+		return nil
+	case !exists:
+		return errGone
+	}
+	written := *r
+	r.Allow, r.Deny, r.Until = setOf(actual.Allow), setOf(actual.Deny), timeSpelling.keep(r.Until, actual.Until)
+	r.From, r.Except, r.To, r.ToExcept = setOf(actual.From), setOf(actual.Except), setOf(actual.To), setOf(actual.ToExcept)
+	return r.adoptSpelling(op, &written)
+}
+
+// update renames a rule in one write, so that no packet meets a policy without it.
+func (r *rule) update(op operation, prior *rule) error {
+	err := r.write(op, "addRules", api.Fields{"removeRules": []string{prior.Name.ValueString()}})
+	if api.IsNotFound(err, "rule") {
+		return r.create(op)
+	}
+	return err
+}
+
+func (r *rule) delete(op operation) error {
+	_, err := op.client.ChangePolicy(op, api.Fields{"removeRules": []string{r.Name.ValueString()}})
+	return err
+}
