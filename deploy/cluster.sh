@@ -9,6 +9,7 @@ api_port=${CLUSTER_API_PORT:-8443} node_port=${CLUSTER_NODE_PORT:-8444}
 cluster_port=${CLUSTER_PORT:-8445} metrics_port=${CLUSTER_METRICS_PORT:-9443}
 work=$(mktemp -d "${TMPDIR:-/tmp}/cvlan-cluster.XXXXXX")
 export CVLAN_CONTEXT_DIR=$work/context
+unset CVLAN_URL CVLAN_TENANT CVLAN_API_KEY # they may belong to a real cluster
 
 bold=$(tput bold 2>/dev/null || true) plain=$(tput sgr0 2>/dev/null || true)
 ok() { printf '  ✓ %s\n' "$1"; }

@@ -34,6 +34,7 @@ fi
 
 work=$(mktemp -d "${TMPDIR:-/tmp}/cvlan-demo.XXXXXX")
 export CVLAN_CONTEXT_DIR=$work/context
+unset CVLAN_URL CVLAN_TENANT CVLAN_API_KEY # they may belong to a real cluster
 
 # ---- Output and helpers
 bold='' dim='' plain=''

@@ -25,7 +25,7 @@ pub enum Format {
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Everywhere")]
 pub struct Global {
-    /// Tenant, by name or id [default: the context's, or the only one]
+    /// Tenant, by name or id [default: CVLAN_TENANT, the context's, or the only one]
     #[arg(short, long, global = true, value_name = "TENANT", add = tenants())]
     pub tenant: Option<String>,
     /// Use this context instead of the current one

@@ -49,6 +49,7 @@ Start here:
 Refer to resources by name, id or address. Read-only commands also accept a unique name prefix.
 The tenant and the CVLAN are optional if there is only one. Results go to stdout, messages to \
 stderr.
+Scripts need no login: set CVLAN_URL, CVLAN_CA_PIN, CVLAN_API_KEY and CVLAN_TENANT.
 Exit status: 0 success, 1 failure, 2 usage error.";
 
 const VERSION: &str = cvlan_version::version!();

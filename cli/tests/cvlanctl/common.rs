@@ -128,6 +128,9 @@ impl Shell {
             .env_remove("CVLAN_API_KEY")
             .env_remove("CVLAN_CONTEXT")
             .env_remove("CVLAN_PROXY")
+            .env_remove("CVLAN_URL")
+            .env_remove("CVLAN_CA_PIN")
+            .env_remove("CVLAN_TENANT")
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
@@ -148,8 +151,13 @@ impl Shell {
 
     /// Like `run`, with an API key in the environment.
     pub fn with_key(&self, key: &str, line: &str) -> CommandOutput {
+        self.with_variables(&[("CVLAN_API_KEY", key)], line)
+    }
+
+    /// Like `run`, with these environment variables. Of two with the same name, the last counts.
+    pub fn with_variables(&self, variables: &[(&str, &str)], line: &str) -> CommandOutput {
         let args: Vec<_> = line.split_whitespace().collect();
-        command_output(self.command(&args).env("CVLAN_API_KEY", key).output().unwrap())
+        command_output(self.command(&args).envs(variables.iter().copied()).output().unwrap())
     }
 
     pub fn args(&self, args: &[&str]) -> CommandOutput {

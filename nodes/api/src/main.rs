@@ -34,8 +34,11 @@ mod setup_settings;
 const EXIT_USAGE: u8 = 2;
 
 /// Environment variables of the other CVLAN programs.
-const OTHER_VARIABLES: [&str; 16] = [
+const OTHER_VARIABLES: [&str; 19] = [
     "CVLAN_API_KEY",
+    "CVLAN_URL",
+    "CVLAN_CA_PIN",
+    "CVLAN_TENANT",
     "CVLAN_CONTEXT",
     "CVLAN_CONTEXT_DIR",
     "CVLAN_PASSWORD",

@@ -233,9 +233,16 @@ fn succeeds(args: &[&str]) -> bool {
 /// `cvlanctl` for the user who typed the command: with sudo, the user who called sudo and not root.
 fn cvlanctl() -> Command {
     let program = std::env::current_exe().unwrap_or_default().with_file_name("cvlanctl");
-    let Some((user, home)) = sudo_user() else { return Command::new(program) };
-    let mut command = Command::new("runuser");
+    let Some((user, home)) = sudo_user() else { return local_command(program) };
+    let mut command = local_command("runuser");
     command.args(["-u", &user, "--"]).arg(program).env("HOME", home).env_remove("XDG_CONFIG_HOME");
+    command
+}
+
+/// A command without the variables that would point `cvlanctl` at another cluster or tenant.
+fn local_command(program: impl AsRef<std::ffi::OsStr>) -> Command {
+    let mut command = Command::new(program);
+    command.env_remove("CVLAN_URL").env_remove("CVLAN_TENANT");
     command
 }
 
@@ -247,7 +254,7 @@ fn run_for_root(args: &[&str], password: Option<&str>) {
     }
     let Some(home) = home_dir_of("root") else { return };
     let program = std::env::current_exe().unwrap_or_default().with_file_name("cvlanctl");
-    let mut command = Command::new(program);
+    let mut command = local_command(program);
     command.args(args).env("HOME", home).env_remove("XDG_CONFIG_HOME");
     command.envs(password.map(|password| ("CVLAN_PASSWORD", password)));
     if run(command.stdout(Stdio::null()).stderr(Stdio::null())).is_err() {

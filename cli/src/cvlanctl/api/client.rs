@@ -6,22 +6,22 @@
 //!                       ▲                                        │
 //!                       └──────────── context ◄── the response's checkpoint, new tokens
 //! ```
-//! Invariants: nothing is sent to a server whose chain does not lead to the pinned CA. Each write
+//! Invariants: nothing is sent to a server whose chain does not lead to a trusted CA. Each write
 //! has its own `Idempotency-Key`, so retries take effect only once. A request is retried after
 //! `Retry-After`, and after a refused or broken connection. A context's reads reflect everything it
 //! has read or written before.
 
 use crate::Global;
-use crate::api::context_store::{Context, Store};
+use crate::api::context_store::Context;
+use crate::api::environment::{Origin, api_key_from_env, select_context, tenant_from_env};
 use crate::api::older_controller::{self, is_unknown_request};
 use crate::api::past::{Moment, at_refused, explain_unresolved};
 use crate::api::rollback_timer::{path_with_timer, record_timer};
 use crate::api::session::Session;
+use crate::api::tls::{pinned_config, system_config};
 use crate::clock::now_s;
 use crate::failure::Failure;
 use crate::output::print::print_message;
-use cvlan_core::api_key::api_key_parse;
-use cvlan_core::name::clean_pasted_secret;
 use cvlan_link::https::{HttpsClient, HttpsOptions, RequestError, read_body};
 use cvlan_link::proxy::Proxy;
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -77,25 +77,12 @@ pub struct ApiResponse {
     position: (String, String),
 }
 
-/// Returns the key in `CVLAN_API_KEY`, or an empty string if it is unset.
-pub fn api_key_from_env() -> Result<String, Failure> {
-    let text = std::env::var_os("CVLAN_API_KEY").unwrap_or_default();
-    let key = clean_pasted_secret(&text.to_string_lossy());
-    if !key.is_empty() {
-        api_key_parse(&key).map_err(|refused| {
-            Failure::usage(format!("CVLAN_API_KEY: {refused}")).hint(
-                "create a key with `cvlanctl api-key create`, or unset the variable to use \
-                     your session",
-            )
-        })?;
-    }
-    Ok(key)
-}
-
 /// An authenticated client for a controller.
 pub struct Client {
     https: HttpsClient,
-    store: Option<(Store, String)>,
+    origin: Origin,
+    /// Whether the next request has to fetch a checkpoint first.
+    needs_checkpoint: bool,
     pub context: Context,
     /// Takes precedence over the context's session; empty if unset.
     api_key: String,
@@ -111,22 +98,28 @@ pub struct Client {
 }
 
 impl Client {
-    /// Opens a client for the context that the command names, or for the current one.
+    /// Opens a client for the controller that flags, variables or the current context select.
     pub fn open(global: &Global) -> Result<Self, Failure> {
-        let store = Store::from_env()?;
-        let contexts = store.read()?;
-        let name = global.context.clone().unwrap_or_else(|| contexts.current.clone());
-        let Some(context) = contexts.contexts.get(&name).cloned() else {
-            let log_in = "log in first: cvlanctl login URL --ca-pin sha256:… (cvlan-api prints this \
-                 command at startup)";
-            return Err(match name.as_str() {
-                "" => Failure::new("not_logged_in", "no context exists yet").hint(log_in),
-                _ => contexts.not_found(&name),
-            });
-        };
+        let (mut context, origin) = select_context(global)?;
+        context.tenant = tenant_from_env().unwrap_or(context.tenant);
+        Self::open_context(context, origin, global)
+    }
+
+    /// Like `open`, for a command that changes the saved context.
+    pub fn open_saved(global: &Global) -> Result<Self, Failure> {
+        match select_context(global)? {
+            (_, Origin::Variables) => {
+                Err(Failure::usage("this command changes a saved context, but CVLAN_URL is set")
+                    .hint("unset CVLAN_URL, or name the context with --context"))
+            }
+            (context, origin) => Self::open_context(context, origin, global),
+        }
+    }
+
+    fn open_context(context: Context, origin: Origin, global: &Global) -> Result<Self, Failure> {
         let (reason, if_revision) = (global.reason.clone().unwrap_or_default(), global.if_revision);
-        let client = Self::for_context(context, global)?.with_api_key(api_key_from_env()?);
-        Ok(Self { store: Some((store, name)), reason, if_revision, ..client })
+        let client = Self::new(context, origin, global)?.with_api_key(api_key_from_env()?);
+        Ok(Self { reason, if_revision, ..client })
     }
 
     /// Authenticates requests with this API key, unless it is empty.
@@ -136,8 +129,15 @@ impl Client {
 
     /// Creates a client for a context that is not saved yet.
     pub fn for_context(context: Context, global: &Global) -> Result<Self, Failure> {
-        let tls = cvlan_link::tls::client_config(parse_pin(&context.ca_pin)?, None);
-        let tls = tls.map_err(|e| Failure::new("tls", e.to_string()))?;
+        Self::new(context, Origin::Arguments, global)
+    }
+
+    fn new(context: Context, origin: Origin, global: &Global) -> Result<Self, Failure> {
+        let is_from_variables = matches!(origin, Origin::Variables);
+        let tls = match context.ca_pin.as_str() {
+            "" if is_from_variables => system_config()?,
+            pin => pinned_config(pin)?,
+        };
         let connect_timeout =
             if context.urls.is_empty() { CONNECT_TIMEOUT } else { FAILOVER_CONNECT_TIMEOUT };
         let options = HttpsOptions {
@@ -152,7 +152,8 @@ impl Client {
             .map_err(|e| Failure::from_request_error(&context.url, &e))?;
         Ok(Self {
             https,
-            store: None,
+            origin,
+            needs_checkpoint: is_from_variables,
             context,
             api_key: String::new(),
             at: global.at.clone(),
@@ -272,6 +273,7 @@ impl Client {
             return Err(at_refused());
         }
         self.ensure_access_token().await?;
+        self.ensure_checkpoint().await;
         let mut key =
             if method == Method::GET { String::new() } else { generate_idempotency_key()? };
         let path = &path_with_timer(self.confirm_within, &method, path)?;
@@ -310,6 +312,19 @@ impl Client {
                 _ => return Err(self.explain_failure(failure).await),
             }
             renewed = true;
+        }
+    }
+
+    /// Without a saved checkpoint, one linearizable read makes this command see the writes of
+    /// earlier commands, also at a follower. Reads still work without a leader.
+    async fn ensure_checkpoint(&mut self) {
+        if !std::mem::take(&mut self.needs_checkpoint) {
+            return;
+        }
+        let result = self.send_once(&Method::GET, "/me?consistency=linearizable", None, "").await;
+        // The command's own request reports every other error.
+        if result.is_err_and(|failure| failure.code == "no_leader") {
+            print_message("warning: the cluster has no leader, so results may be out of date");
         }
     }
 
@@ -375,7 +390,8 @@ impl Client {
                 _ => false,
             };
             if others == 0 || !next {
-                return Err(Failure::from_request_error(&self.context.url, &error));
+                let failure = Failure::from_request_error(&self.context.url, &error);
+                return Err(self.origin.explain_connection_failure(&self.context, failure));
             }
             others -= 1;
             let failed_url = self.context.url.clone();
@@ -487,9 +503,7 @@ impl Client {
             if !self.context.access_token.is_empty() && self.context.access_expires_s > now_s() {
                 return Ok(());
             }
-            let name = self.store.as_ref().map_or("", |(_, name)| name.as_str());
-            return Err(Failure::new("not_logged_in", format!("context {name:?} is logged out"))
-                .hint("cvlanctl login"));
+            return Err(self.origin.credentials_missing());
         }
         if self.context.access_expires_s > now_s() + ACCESS_MARGIN_S {
             return Ok(());
@@ -573,7 +587,7 @@ impl Client {
     pub fn update_context(&mut self, change: impl Fn(&mut Context)) -> Result<(), Failure> {
         let before = self.context.clone();
         change(&mut self.context);
-        let Some((store, name)) = self.store.as_ref().filter(|_| before != self.context) else {
+        let (Origin::Saved(store, name), true) = (&self.origin, before != self.context) else {
             return Ok(());
         };
         store.change(|contexts| {
@@ -613,6 +627,7 @@ impl Client {
             return Err(at_refused());
         }
         self.ensure_access_token().await?;
+        self.ensure_checkpoint().await;
         let build_request = |client: &Self| {
             let request =
                 client.https.request(Method::GET, format!("{}{BASE}{path}", client.context.url));
@@ -673,17 +688,6 @@ pub fn segment(name: &str) -> Result<String, Failure> {
     }
 }
 
-/// Parses a pin of the form `sha256:HEX`.
-pub fn parse_pin(text: &str) -> Result<[u8; 32], Failure> {
-    let (mut pin, text) = ([0; 32], clean_pasted_secret(text));
-    let hex = text.strip_prefix("sha256:").unwrap_or_default();
-    hex::decode_to_slice(hex, &mut pin).map_err(|_| {
-        Failure::usage(format!("{text:?} is not a valid pin: expected sha256: and 64 hex digits"))
-            .hint("cvlan-api prints the pin at startup, in the line `log in with`")
-    })?;
-    Ok(pin)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -699,23 +703,6 @@ mod tests {
             ("?x", Some("%3Fx")),
         ] {
             assert_eq!(segment(name).ok().as_deref(), wanted, "{name}");
-        }
-    }
-
-    #[test]
-    fn a_pin_is_sha256_and_64_hex_digits() {
-        let good = format!("sha256:{}", "0a".repeat(32));
-        assert_eq!(parse_pin(&good).unwrap(), [10; 32]);
-        for bad in [
-            "",
-            "sha256:",
-            "0a",
-            &good[7..],
-            &good[..70],
-            &format!("{good}00"),
-            &good.replace('0', "g"),
-        ] {
-            assert_eq!(parse_pin(bad).unwrap_err().exit, crate::failure::USAGE, "{bad}");
         }
     }
 }

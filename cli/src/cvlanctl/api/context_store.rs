@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 const FILE_MAX: u64 = 1 << 20;
 
 /// Maximum number of fallback controller URLs in a context.
-const URLS_MAX: usize = 64;
+pub const URLS_MAX: usize = 64;
 
 /// A cluster and a user's session with it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

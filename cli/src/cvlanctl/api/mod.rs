@@ -2,9 +2,11 @@
 
 pub mod client;
 pub mod context_store;
+pub mod environment;
 pub mod older_controller;
 pub mod past;
 pub mod rollback_timer;
 mod session;
 pub mod sso;
 pub mod target;
+pub mod tls;

@@ -4,8 +4,9 @@
 //! CA's fingerprint comes with the grant.
 
 use crate::Global;
-use crate::api::client::{Client, encoded, parse_pin};
+use crate::api::client::{Client, encoded};
 use crate::api::context_store::Context;
+use crate::api::tls::parse_pin;
 use crate::failure::Failure;
 use crate::output::print::{print_message, text};
 use base64::Engine as _;

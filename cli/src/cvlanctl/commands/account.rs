@@ -1,9 +1,11 @@
 //! Commands for the caller's own account: `login`, `logout` and `passwd`.
 
 use crate::Global;
-use crate::api::client::{Client, api_key_from_env, parse_pin};
+use crate::api::client::Client;
 use crate::api::context_store::{Context, Store, validate_url};
+use crate::api::environment::{self, api_key_from_env};
 use crate::api::sso;
+use crate::api::tls::parse_pin;
 use crate::commands::totp::TotpCode;
 use crate::commands::trust;
 use crate::failure::Failure;
@@ -25,8 +27,8 @@ Examples:
   cvlanctl login https://vpn.example -t acme --sso         with a browser
   cvlanctl login URL --ca-pin … -t acme --trust deploy --oidc-token-file job.jwt
 
-Scripts need no password: if CVLAN_API_KEY is set, commands use that API key, and login only \
-saves the controller.
+Scripts need no login: set CVLAN_URL, CVLAN_CA_PIN and CVLAN_API_KEY. If CVLAN_API_KEY is set, \
+commands use that API key, and login only saves the controller.
 The pin is the SHA-256 of the CA's key. It is verified on every connection; this cannot be disabled.
 With --sso the browser supplies the pin, so --ca-pin is optional.")]
 pub struct Login {
@@ -162,6 +164,7 @@ impl Login {
         let noun = if self.trust.is_some() { "trust" } else { "API key" };
         let who = if is_user { user } else { format!("{noun} {}", text(&me, "name")) };
         let (role, url) = (text(&me, "role"), context.url.clone());
+        let is_overridden = global.context.is_none() && environment::overrides(&context);
         store.change(|contexts| {
             contexts.contexts.insert(requested_name.clone(), context);
             contexts.current.clone_from(&requested_name);
@@ -170,6 +173,12 @@ impl Login {
         print_message(&format!(
             "logged in to {url} as {who} ({role}); current context is {requested_name:?}"
         ));
+        if is_overridden {
+            print_message(
+                "warning: CVLAN_URL or CVLAN_CA_PIN differs from this context, so commands do not \
+                 use it; unset them",
+            );
+        }
         if role == "basic" {
             print_message(
                 "the role basic manages its own machines in the web UI and with `cvlancli join`; \
@@ -222,7 +231,7 @@ fn context_name(url: &str, tenant: &str) -> String {
 
 /// `cvlanctl logout`
 pub async fn logout(global: &Global) -> Result<(), Failure> {
-    let mut client = Client::open(global)?;
+    let mut client = Client::open_saved(global)?;
     client.logout().await?;
     print_message(&format!(
         "logged out of {}; {}",

@@ -100,7 +100,7 @@ impl Verb {
 }
 
 async fn set_default_tenant(global: &Global, slug: Option<String>) -> Result<(), Failure> {
-    let mut client = Client::open(global)?;
+    let mut client = Client::open_saved(global)?;
     let slug = match slug {
         Some(slug) => text(&find_exact(&mut client, &tenant::NOUN, "", &slug).await?, "slug"),
         None => String::new(),
