@@ -36,7 +36,7 @@ failed() {
     tail -n 3 "$dir"/*.log
     kubectl get pods -o wide
     kubectl get events --sort-by=.lastTimestamp | tail -20
-    for pod in cvlan-0 cvlan-1 cvlan-2 web-0 web-1; do kubectl logs "$pod" --all-containers --prefix --tail=20; done
+    for pod in $(kubectl get pods -o name); do kubectl logs "$pod" --all-containers --prefix --tail=20; done
   } >&2 || true
   exit 1
 }
@@ -56,7 +56,7 @@ for device in node0 other0; do ip link set $device up; done
 ip route add default via 10.90.0.254
 echo 1 >/proc/sys/net/ipv4/ip_forward
 
-mkdir -p "$dir"/{cni,volumes/{0,1,2,3,4}}
+mkdir -p "$dir"/{cni,volumes/{0,1,2}}
 chmod 777 "$dir"/volumes/*
 cat >"$dir/cni/pods.conflist" <<END
 {"cniVersion": "0.4.0", "name": "pods", "plugins": [{"type": "bridge", "bridge": "pods0", "isGateway": true, "ipMasq": true,
@@ -154,7 +154,7 @@ kind: StorageClass
 metadata: {name: test, annotations: {storageclass.kubernetes.io/is-default-class: "true"}}
 provisioner: kubernetes.io/no-provisioner
 END
-for at in 0 1 2 3 4; do
+for at in 0 1 2; do
   kubectl apply -f - >/dev/null <<END
 apiVersion: v1
 kind: PersistentVolume
@@ -196,21 +196,28 @@ wait_for "three controllers are voters" all_are_voters
 check_no_warning "while the cluster formed"
 echo "three controllers are voters"
 
-# A machine in a pod keeps its node after a restart. It resolves its peers, although the kubelet manages the hosts file.
+# Each pod is an ephemeral node. It resolves its peers, although the kubelet manages the hosts file.
 cvlanctl tenant create acme >/dev/null
 cvlanctl cvlan create office >/dev/null
-cvlanctl token create --cvlan office --expires 1h --max-uses 2 -o name >"$dir/token"
-kubectl create secret generic web-cvlan --from-file="$dir/token" >/dev/null
+helm get notes cvlan | sed -n '/^  cvlanctl token create/,/kubectl create/p' >"$dir/create-token"
+# shellcheck source=/dev/null
+(cd "$dir" && . ./create-token) >/dev/null
 sed 's#image: cvlan-machine:latest#image: localhost/cvlan-machine:test#; s#image: docker.io/.*#image: localhost/pause:test#' \
   deploy/container/sidecar.yaml | kubectl apply -f - >/dev/null
-kubectl scale statefulset web --replicas 2 >/dev/null
-for pod in web-0 web-1; do wait_for "$pod is ready" is_ready pod/$pod; done
-reach() { kubectl exec "$1" -c web -- busybox ping -c 1 -W 1 "$2.office.internal"; }
-wait_for "a machine in a pod reaches another" reach web-1 web-0
-kubectl delete pod web-0 >/dev/null
-wait_for "a machine in a new pod reaches another" reach web-0 web-1
-[ "$(cvlanctl node list -o name | sort | xargs)" = "web-0 web-1" ] || failed "there are nodes other than web-0 and web-1"
-echo "machines in pods reach each other"
+pods() { kubectl get pods -l app=web -o name | sed 's#^pod/##' | sort | xargs; }
+nodes_are_pods() { [ "$(cvlanctl node list -o name | sort | xargs)" = "$(pods)" ]; }
+pods_reach_each_other() {
+  read -r first second < <(pods)
+  kubectl exec "$first" -c web -- busybox ping -c 1 -W 1 "$second.office.internal"
+}
+wait_for "a machine in a pod reaches another" pods_reach_each_other
+kubectl delete pod "$first" >/dev/null
+wait_for "a machine in a new pod reaches another" pods_reach_each_other
+# These waits are shorter than the controller's timeout for ephemeral nodes, so only a pod that leaves satisfies them.
+wait_for "the deleted pod has left" nodes_are_pods
+kubectl delete deployment web --cascade=foreground >/dev/null
+wait_for "all pods have left" nodes_are_pods
+echo "machines in pods reach each other, and leave when they stop"
 
 # The first controller loses its volume, and must not found a second cluster.
 node=$(kubectl get pvc data-cvlan-0 -o jsonpath='{.spec.volumeName}')

@@ -1,14 +1,13 @@
-# A web server whose pod is a machine in a CVLAN, reachable at web-0.office.internal. The agent runs in sidecar containers
-# (Kubernetes 1.29); docs/containers.md lists their requirements. First create a token for one machine:
-#   cvlanctl token create --cvlan office --expires 1h -o name >token && kubectl create secret generic web-cvlan --from-file=token
-# This is a StatefulSet, because each new pod of a Deployment would register as a new machine.
+# A web server whose pods are ephemeral nodes of a CVLAN: each joins when it starts, and leaves when it stops. The agent runs
+# in sidecar containers (Kubernetes 1.29); docs/containers.md lists their requirements. First create a token:
+#   cvlanctl token create --cvlan office --ephemeral --tag web --max-uses 1000 --expires 90d -o name >token &&
+#   kubectl create secret generic web-cvlan --from-file=token
 apiVersion: apps/v1
-kind: StatefulSet
+kind: Deployment
 metadata:
   name: web
 spec:
-  serviceName: web
-  replicas: 1
+  replicas: 2
   selector:
     matchLabels: {app: web}
   template:
@@ -33,6 +32,7 @@ spec:
           restartPolicy: Always
           env:
             - {name: CVLAN_TOKEN_FILE, value: /run/token/token}
+            - {name: CVLAN_LEAVE_ON_EXIT, value: "1"}
           securityContext:
             runAsUser: 0
             capabilities: {drop: [ALL]}
@@ -55,11 +55,8 @@ spec:
           hostPath: {path: /dev/net/tun, type: CharDevice}
         - name: run
           emptyDir: {}
+        # The pod keeps its node if a container crashes.
+        - name: machine
+          emptyDir: {}
         - name: token
           secret: {secretName: web-cvlan}
-  # The volume preserves the node's identity across restarts.
-  volumeClaimTemplates:
-    - metadata: {name: machine}
-      spec:
-        accessModes: [ReadWriteOnce]
-        resources: {requests: {storage: 100Mi}}

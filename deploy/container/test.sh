@@ -18,6 +18,11 @@ for more in replicas=1 replicas=3 replicas=5,founded=true,spread=preferred; do
   helm template cvlan helm "${values[@]}" --set "$more" | kubernetes -
 done
 
+# kubernetes.sh runs the token command of the chart's notes. The sidecar's comment must give the same one.
+token_command() { grep -A1 'cvlanctl token create .*--ephemeral' "$1" | sed 's/^[# ]*//'; }
+printed=$(token_command helm/templates/NOTES.txt) || { echo "the chart's notes create no ephemeral token" >&2; exit 1; }
+[ "$printed" = "$(token_command sidecar.yaml)" ] || { echo "the chart and the sidecar create different tokens" >&2; exit 1; }
+
 # Port 80 of the Service must target the controller's listener for ACME challenges.
 check_acme() { # VALUES PORT
   local chart part
