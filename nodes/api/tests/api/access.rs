@@ -80,13 +80,15 @@ async fn check_every_route(with_api_keys: bool) {
     // The first use of a key is an event, which a timer would otherwise write during the test.
     report_uses(controller.running.app()).await.unwrap();
     let seq = controller.seq();
-    for route in ROUTES {
+    for route in ROUTES.iter() {
         let what = format!("{} {}", route.method, route.path);
         let bare =
             controller.request(route.method.clone(), &format!("/api/v1{}", path(route, "acme")));
         let response = send(with_invalid_input(route, bare)).await;
         match route.access {
-            Access::Public if route.path == "/auth/providers" => assert_eq!(response.status, 200),
+            Access::Public if route.reads() && !route.is_login_page() => {
+                assert_eq!(response.status, 200)
+            }
             Access::Public if route.is_login_page() => assert_eq!(response.status, 400, "{what}"),
             Access::Public => assert_eq!(response.code(), "body_invalid", "{what}"),
             Access::Session | Access::Requires(..) => {
@@ -405,7 +407,7 @@ fn every_route_entry_is_complete() {
         let name = [&[0x0a, name.len() as u8], name.as_bytes()].concat();
         cvlan_proto::DESCRIPTORS.windows(name.len()).any(|w| w == name)
     };
-    for route in ROUTES {
+    for route in ROUTES.iter() {
         let what = format!("{} {}", route.method, route.path);
         assert!(seen.insert(what.clone()), "{what} twice");
         assert!(route.request.is_empty() || declared(route.request), "{what}: {}", route.request);

@@ -181,7 +181,11 @@ async fn a_basic_user_is_refused_on_every_route_that_is_not_listed_here() {
     // A rollback would restore the node later, without the checks of self-service.
     bob.delete("/me/nodes/phone?confirmWithin=60").await.problem(400, "rollback_impossible");
     let public = ROUTES.iter().filter(|route| route.access == Access::Public);
-    assert!(public.map(|route| route.path).all(|path| path.starts_with("/auth/")));
+    assert!(
+        public
+            .map(|route| route.path)
+            .all(|path| path.starts_with("/auth/") || path == "/openapi.json")
+    );
     let metrics = send(controller.request(Method::GET, "/metrics").bearer_auth(&ann.token)).await;
     assert!(!metrics.text.contains("cvlan_"), "metrics have their own listener");
     assert_eq!(ann.get("/me/nodes").await.expect(200).json()["items"], json!([]));

@@ -1,10 +1,12 @@
-//! Compares the pages in docs/reference with the code. `make docs` rewrites them.
+//! Compares docs/reference and docs/openapi.json with the code. `make docs` rewrites them.
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing)]
 
 mod error_codes;
 mod errors;
 mod faults;
 mod metrics;
+mod openapi;
+mod routes;
 mod settings;
 
 use std::path::{Path, PathBuf};
@@ -13,16 +15,23 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// Fails unless the page has this content. With `CVLAN_WRITE_DOCS` it writes the page instead.
 fn check_page(name: &str, source: &str, content: &str) {
     let page = format!("<!-- `make docs` generates this page from {source}. -->\n{content}");
-    let path = root().join("docs/reference").join(name);
-    if std::env::var_os("CVLAN_WRITE_DOCS").is_some() {
-        std::fs::write(&path, &page).unwrap();
-    }
+    check_file(&format!("docs/reference/{name}"), &page);
+}
+
+/// Fails unless the file has this content. With `CVLAN_WRITE_DOCS` it writes the file instead.
+fn check_file(name: &str, content: &str) {
+    let path = root().join(name);
     let stored = std::fs::read_to_string(&path).unwrap_or_default();
-    let changed = page.lines().zip(stored.lines()).find(|(new, old)| new != old);
-    assert!(stored == page, "docs/reference/{name} is outdated; run `make docs`: {changed:?}");
+    // Writing an unchanged OpenAPI document would rebuild the controller, which embeds it.
+    if stored == content {
+        return;
+    }
+    let changed = content.lines().zip(stored.lines()).find(|(new, old)| new != old);
+    let may_write = std::env::var_os("CVLAN_WRITE_DOCS").is_some();
+    assert!(may_write, "{name} is outdated; run `make docs`: {changed:?}");
+    std::fs::write(&path, content).unwrap();
 }
 
 fn table<const N: usize>(heads: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {

@@ -9,7 +9,7 @@
 
 use crate::base::clock::{now_ms, rfc3339};
 use crate::base::problem::Problem;
-use crate::http::admin::request::{AT, CONSISTENCY};
+use crate::http::admin::query::{AT, CONSISTENCY};
 use crate::http::headers::{CHECKPOINT, TIME};
 use crate::security::auth::Session;
 use crate::service::App;
@@ -32,13 +32,13 @@ pub(super) fn at_unsupported(detail: &'static str) -> Problem {
 /// Returns the value of `at`, if the query has one.
 pub(super) fn requested_moment(query: &str) -> Option<String> {
     let mut params = form_urlencoded::parse(query.as_bytes());
-    params.find(|(name, _)| name == AT).map(|(_, value)| value.into_owned())
+    params.find(|(name, _)| name == AT.name).map(|(_, value)| value.into_owned())
 }
 
 /// Rejects a query that asks for more than one point in time.
 pub(super) fn check_single_moment(query: &str) -> Result<(), Problem> {
     let params = form_urlencoded::parse(query.as_bytes());
-    if params.filter(|(name, _)| name == AT || name == CONSISTENCY).count() == 1 {
+    if params.filter(|(name, _)| name == AT.name || name == CONSISTENCY.name).count() == 1 {
         return Ok(());
     }
     let detail = "at selects one past moment; send it once, and without consistency";
@@ -74,7 +74,8 @@ impl Moment {
         text: &str,
     ) -> Result<(Self, Arc<Head<State>>), Problem> {
         let (position, time_ms) = split_moment(text, now_ms())?;
-        let head = head_at(app, reader, resolve_moment(app, reader, AT, position).await?).await?;
+        let head =
+            head_at(app, reader, resolve_moment(app, reader, AT.name, position).await?).await?;
         let latest_ms = present_ms(app.log.head().time_ms, now_ms());
         let time_ms = time_ms.unwrap_or_default().min(latest_ms).max(head.time_ms);
         Ok((Self { checkpoint: head.checkpoint(), time_ms }, head))

@@ -2,7 +2,7 @@
 
 use crate::base::clock::rfc3339;
 use crate::base::problem::Problem;
-use crate::http::admin::request::CONFIRM_WITHIN;
+use crate::http::admin::query::CONFIRM_WITHIN;
 use crate::http::headers::{CONFIRM_BY, PENDING_CHANGE};
 use crate::service::rollback_timer::{RollbackTimer, StartedTimer};
 use axum::response::Response;
@@ -11,7 +11,8 @@ use http::HeaderValue;
 
 /// `is_accepted` is false for a route that changes no tenant.
 pub(super) fn read_timer(query: &str, is_accepted: bool) -> Result<RollbackTimer, Problem> {
-    let mut given = form_urlencoded::parse(query.as_bytes()).filter(|it| it.0 == CONFIRM_WITHIN);
+    let mut given =
+        form_urlencoded::parse(query.as_bytes()).filter(|it| it.0 == CONFIRM_WITHIN.name);
     let Some((_, text)) = given.next() else { return Ok(RollbackTimer::default()) };
     if !is_accepted {
         return Err(

@@ -20,6 +20,7 @@ use crate::base::problem::Problem;
 use crate::http::admin::at::at_unsupported;
 use crate::http::admin::call::Call;
 use crate::http::admin::reply;
+use crate::http::admin::success::{EVENT_STREAM, JSON, NDJSON};
 use crate::http::drained;
 use crate::http::headers::{COMPLETE_FROM, NEXT};
 use crate::http::negotiation::preferred;
@@ -58,9 +59,6 @@ pub const KEEP_ALIVE: Duration = Duration::from_secs(15);
 /// Maximum number of events per write.
 const BATCH: usize = 256;
 
-const STREAM: &str = "text/event-stream";
-const JSON: &str = "application/json";
-const LINES: &str = "application/x-ndjson";
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 const UNBUFFERED: HeaderName = HeaderName::from_static("x-accel-buffering");
 
@@ -83,9 +81,9 @@ async fn shown(app: &App, describer: Option<&mut Describer>, event: Event) -> Sh
 /// GET /log/events.
 pub async fn handle_events(c: Call) -> Result<Response, Problem> {
     let mut query = EventQuery::read(&c.query)?;
-    let media_type = preferred(&c.headers, &[STREAM, JSON, LINES]);
+    let media_type = preferred(&c.headers, &[EVENT_STREAM, JSON, NDJSON]);
     let follow = match c.query.get("follow") {
-        None => media_type == Some(STREAM),
+        None => media_type == Some(EVENT_STREAM),
         Some(_) => c.query.flag("follow")?,
     };
     if let Some(last) = c.past_seq() {
@@ -133,7 +131,7 @@ pub async fn handle_events(c: Call) -> Result<Response, Problem> {
             lines.push(b'\n');
         }
         let mut response = reply::bare(StatusCode::OK, &found, Body::from(lines))?;
-        response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(LINES));
+        response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(NDJSON));
         response
     };
     response.headers_mut().insert(header::VARY, HeaderValue::from_static("accept"));
@@ -213,7 +211,7 @@ fn stream_events(
     });
     let mut response = reply::bare(StatusCode::OK, &Output::read(&c.head, ()), body)?;
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(STREAM));
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(EVENT_STREAM));
     headers.insert(header::VARY, HeaderValue::from_static("accept"));
     // Otherwise nginx would buffer the events.
     headers.insert(UNBUFFERED, HeaderValue::from_static("no"));

@@ -11,6 +11,7 @@
 use crate::base::problem::Problem;
 use crate::http::admin::call::Call;
 use crate::http::admin::reply;
+use crate::http::admin::success::{BINARY_BACKUP, BINARY_EXPORT, NDJSON};
 use crate::http::body::CHUNK_BYTES;
 use crate::http::headers::UNSIGNED;
 use crate::http::negotiation::event_level_max;
@@ -127,8 +128,8 @@ pub async fn handle_export(c: Call) -> Result<Response, Problem> {
     });
     let mut response = reply::bare(StatusCode::OK, &Output::read(&head, ()), body)?;
     let kind = match form {
-        ExportFormat::Ndjson => "application/x-ndjson",
-        ExportFormat::Binary => "application/vnd.cvlan.export",
+        ExportFormat::Ndjson => NDJSON,
+        ExportFormat::Binary => BINARY_EXPORT,
     };
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
     Ok(if signed.valid { response } else { mark_unsigned(response) })
@@ -182,9 +183,7 @@ pub async fn backup(c: Call) -> Result<Response, Problem> {
         }
     });
     let mut response = reply::bare(StatusCode::OK, &Output::read(&head, ()), body)?;
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/vnd.cvlan.backup"));
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(BINARY_BACKUP));
     Ok(if signed { response } else { mark_unsigned(response) })
 }
 

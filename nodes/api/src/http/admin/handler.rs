@@ -11,9 +11,8 @@ use crate::http::admin::replay::{self, read_key};
 use crate::http::admin::request::{
     Credential, credential, parse_query, read_freshness, read_reason, requests_freshness,
 };
-use crate::http::admin::routes::{
-    Access, LOGOUT, PermissionScope, REFRESH, ROUTES, Route, Timeline,
-};
+use crate::http::admin::route::{Access, LOGOUT, PermissionScope, REFRESH, Route, Timeline};
+use crate::http::admin::routes::ROUTES;
 use crate::http::body::{
     BODY_LARGE_MAX, BODY_MAX, BODY_UNAUTHENTICATED_MAX, CHUNK_BYTES, RESPONSE_READ_TIMEOUT,
     body_with_permit, check_object_count, parse_json, read_body, require_json,

@@ -17,12 +17,16 @@ pub mod events;
 pub mod export;
 mod handler;
 mod login;
+mod openapi;
+pub mod query;
 pub mod refusals;
 pub mod replay;
 pub mod reply;
 mod request;
+mod route;
 pub mod routes;
 mod scim;
+pub mod success;
 pub mod support;
 pub mod ui;
 

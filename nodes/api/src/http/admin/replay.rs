@@ -12,7 +12,7 @@ use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::http::admin::confirm_within::with_timer_headers;
 use crate::http::admin::reply;
-use crate::http::admin::routes::Route;
+use crate::http::admin::route::Route;
 use crate::http::headers::{BASE, IDEMPOTENCY_KEY, REPLAYED};
 use crate::security::cluster_keys::purpose;
 use crate::service::change::pending::with_outcome;

@@ -1,6 +1,7 @@
 //! Parses the headers and the query of admin API requests.
 
 use crate::base::problem::Problem;
+use crate::http::admin::query::{AT, CONFIRM_WITHIN, CONSISTENCY, Parameter};
 use crate::http::headers::{API_KEY, CHECKPOINT, REASON};
 use crate::service::list::Params;
 use crate::service::read_consistency::Freshness;
@@ -10,15 +11,6 @@ use cvlan_core::rejection::Unknown;
 use cvlan_core::released_text::UNKNOWN_PARAMETER;
 use http::{HeaderMap, header};
 use percent_encoding::percent_decode_str;
-
-/// Query parameter of every GET: `local` (this controller's state) or `linearizable` (the leader's
-/// state).
-pub(super) const CONSISTENCY: &str = "consistency";
-/// Query parameter that selects a past moment.
-pub(super) const AT: &str = "at";
-
-/// Query parameter of a write: the seconds after which it is rolled back unless it is confirmed.
-pub(super) const CONFIRM_WITHIN: &str = "confirmWithin";
 
 /// A credential presented by a caller, not yet verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +53,7 @@ pub(super) fn read_reason(headers: &HeaderMap) -> Result<String, Problem> {
 }
 
 pub(super) fn requests_freshness(headers: &HeaderMap, query: &str) -> bool {
-    headers.contains_key(CHECKPOINT) || query.contains(CONSISTENCY)
+    headers.contains_key(CHECKPOINT) || query.contains(CONSISTENCY.name)
 }
 
 /// Reads the consistency that a read requires, from `Cvlan-Checkpoint` and
@@ -80,7 +72,7 @@ pub(super) fn read_freshness(headers: &HeaderMap, query: &str) -> Result<Freshne
         required.at_least = Some(at_least);
     }
     for (_, value) in
-        form_urlencoded::parse(query.as_bytes()).filter(|(name, _)| name == CONSISTENCY)
+        form_urlencoded::parse(query.as_bytes()).filter(|(name, _)| name == CONSISTENCY.name)
     {
         required.linearizable = match value.as_ref() {
             "linearizable" => true,
@@ -100,18 +92,19 @@ pub(super) fn read_freshness(headers: &HeaderMap, query: &str) -> Result<Freshne
 pub(super) fn parse_query(
     query: &str,
     reads: bool,
-    allowed: &'static [&'static str],
+    allowed: &[Parameter],
 ) -> Result<Params, Problem> {
     let mut params = Vec::new();
     for (name, value) in form_urlencoded::parse(query.as_bytes()) {
-        if reads && (name == CONSISTENCY || name == AT) {
+        if reads && (name == CONSISTENCY.name || name == AT.name) {
             continue;
         }
-        if !reads && name == CONFIRM_WITHIN {
+        if !reads && name == CONFIRM_WITHIN.name {
             continue;
         }
-        if !allowed.contains(&name.as_ref()) {
-            let detail = match allowed {
+        if !allowed.iter().any(|parameter| parameter.name == name) {
+            let allowed: Vec<_> = allowed.iter().map(|parameter| parameter.name).collect();
+            let detail = match allowed.as_slice() {
                 [] => format!("this route {UNKNOWN_PARAMETER} {name:?}"),
                 _ => {
                     format!(

@@ -17,7 +17,7 @@ use cvlan_proto::v1;
 use cvlan_raft::{Head, HistoryError};
 
 const BUCKETS_DEFAULT: u64 = 60;
-const BUCKETS_MAX: u64 = 1000;
+pub const BUCKETS_MAX: u64 = 1000;
 
 /// GET /tenants/{t}/activity. The default range is the tenant's whole retained history.
 pub async fn get(

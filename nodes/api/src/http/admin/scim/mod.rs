@@ -10,8 +10,8 @@ mod resources;
 use crate::base::problem::Problem;
 use crate::http::admin::call::PathParams;
 use crate::http::admin::handler::RoutedRequest;
-use crate::http::admin::request::CONSISTENCY;
-use crate::http::admin::routes::{Access, PermissionScope, Route, Timeline};
+use crate::http::admin::query::{CONSISTENCY, Parameter, text};
+use crate::http::admin::route::{Access, PermissionScope, Route, Timeline};
 use crate::http::headers::IDEMPOTENCY_KEY;
 use crate::http::server::Client;
 use crate::service::App;
@@ -31,13 +31,22 @@ pub(super) const PATHS: [(&str, PermissionScope); 2] = [
     ("/providers/{provider}/scim/v2/{*resource}", PermissionScope::Cluster),
 ];
 /// The query parameters that have an effect. Clients add others, which are ignored.
-const QUERY: &[&str] = &["filter", "startIndex", "count", "attributes", "excludedAttributes"];
+const QUERY: &[Parameter] = &[
+    text("filter", "Selects resources."),
+    text("startIndex", "The position of the first result, from 1."),
+    text("count", "Maximum number of results."),
+    text("attributes", "The attributes to return."),
+    text("excludedAttributes", "The attributes to omit."),
+];
 
 static SCIM_ROUTES: LazyLock<Vec<Route>> =
     LazyLock::new(|| PATHS.into_iter().flat_map(|(path, scope)| routes_at(path, scope)).collect());
 
 fn routes_at(path: &'static str, scope: PermissionScope) -> [Route; 5] {
     let write = |method, request, run| Route {
+        name: "scim",
+        summary: "RFC 7644 describes this route, so the OpenAPI document omits it.",
+        success: &[],
         method,
         path,
         access: Access::Requires(Permission::UsersWrite, scope),
@@ -94,12 +103,12 @@ fn normalise(mut head: Parts) -> Result<Parts, Problem> {
     }
     let mut query = form_urlencoded::Serializer::new(String::new());
     for (name, value) in form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes()) {
-        if let Some(name) = QUERY.iter().find(|known| known.eq_ignore_ascii_case(&name)) {
-            query.append_pair(name, &value);
+        if let Some(known) = QUERY.iter().find(|known| known.name.eq_ignore_ascii_case(&name)) {
+            query.append_pair(known.name, &value);
         }
     }
     if head.method == Method::GET {
-        query.append_pair(CONSISTENCY, "linearizable");
+        query.append_pair(CONSISTENCY.name, "linearizable");
     }
     let uri = format!("{}?{}", head.uri.path(), query.finish()).parse();
     head.uri = uri.map_err(|_| Problem::invalid("query_invalid", "the query is too long"))?;
