@@ -13,6 +13,7 @@ mod environment;
 mod factor;
 mod gateway;
 mod import;
+mod lifecycle;
 mod nouns;
 mod pending_change;
 mod policy;

@@ -267,6 +267,8 @@ impl Controller {
                     hyper::Response::builder().status(101).header("connection", "upgrade");
                 Ok(switching.header("upgrade", "cvlan-sync/1").body(Full::default()).unwrap())
             }
+            // Released controllers lack these routes.
+            "/client/leave" | "/client/removal" => Ok(problem(404, "route_not_found")),
             path => panic!("{path}"),
         }
     }

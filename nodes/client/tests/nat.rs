@@ -13,6 +13,7 @@ mod clones;
 mod connect_proxy;
 mod ipv6_off;
 mod join;
+mod lifecycle;
 mod namespaces;
 mod pairs;
 mod routes;
@@ -128,11 +129,15 @@ impl<'a> Controller<'a> {
     }
 
     fn start(&mut self) {
+        self.start_with(&[]);
+    }
+
+    fn start_with(&mut self, flags: &[&str]) {
         let file = |name: &str| {
             File::options().create(true).append(true).open(self.dir.join(name)).unwrap()
         };
         let mut command = self.net.command(program("cvlan-api").to_str().unwrap());
-        command.arg("--data-dir").arg(self.dir.join("data"));
+        command.arg("--data-dir").arg(self.dir.join("data")).args(flags);
         let port = self.port;
         command.args(["--listen", "127.0.0.1:8443", "--node-listen", &format!("0.0.0.0:{port}")]);
         command.args(["--advertise-node", &format!("https://192.0.2.1:{port}")]);
@@ -165,12 +170,15 @@ impl<'a> Controller<'a> {
     }
 
     fn ctl(&self, args: &str) -> String {
+        self.try_ctl(args).unwrap_or_else(|error| panic!("cvlanctl {args}: {error}"))
+    }
+
+    fn try_ctl(&self, args: &str) -> Result<String, String> {
         let mut command = self.net.command(program("cvlanctl").to_str().unwrap());
         command.env("CVLAN_CONTEXT_DIR", self.dir).args(args.split_whitespace());
         let output = command.output().unwrap();
-        let error = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "cvlanctl {args}: {error}");
-        String::from_utf8(output.stdout).unwrap().trim().to_owned()
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
+        if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
     }
 
     fn wait_for_nodes(&self, count: usize) {

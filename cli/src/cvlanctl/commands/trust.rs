@@ -65,7 +65,7 @@ Examples:
   cvlanctl -t acme trust create deploy --role member \\
     --issuer https://token.actions.githubusercontent.com \\
     --claim repository_id=123 --claim ref=refs/heads/main
-  cvlanctl -t acme trust create runners --join office --tag ci \\
+  cvlanctl -t acme trust create runners --join office --tag ci --ephemeral \\
     --issuer https://gitlab.com --claim project_id=456
 
 Prefer IDs to names in claims: another account can take over a released name.")]
@@ -87,6 +87,9 @@ pub struct Create {
     /// A tag of the machines that join; repeatable
     #[arg(long = "tag", value_name = "TAG", value_delimiter = ',')]
     tags: Vec<String>,
+    /// Make the machines that join ephemeral: their nodes are removed when the job ends
+    #[arg(long, conflicts_with = "role")]
+    ephemeral: bool,
     /// Verify tokens with this JWK Set, and never contact the issuer
     #[arg(long, value_name = "FILE")]
     jwks_file: Option<PathBuf>,
@@ -133,6 +136,7 @@ pub const NOUN: Noun = Noun {
         Column { name: "created", wide: true, value: |i, _| time(i, "createdAt") },
         Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
         Column { name: "id", wide: true, value: |i, _| text(i, "id") },
+        Column { name: "ephemeral", wide: true, value: |i, _| text(i, "ephemeral") },
     ],
 };
 
@@ -162,10 +166,10 @@ impl Create {
             role: self.role.map(|role| role.name().to_owned()).unwrap_or_default(),
             cvlan: self.join.unwrap_or_default(),
             tags: self.tags,
+            ephemeral: self.ephemeral.then_some(true),
             jwks: read(self.jwks_file)?,
             ca_certificate: read(self.ca_file)?,
             allows_private_addresses: self.allow_private_addresses,
-            ephemeral: None,
         })
     }
 }

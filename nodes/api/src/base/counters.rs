@@ -42,6 +42,10 @@ pub enum NonApiRoute {
     Online,
     /// POST /client/offers
     Offers,
+    /// POST /client/leave
+    Leave,
+    /// GET /client/removal
+    Removal,
     /// Requests of vrouters.
     Vrouter,
     /// The web UI and its assets.
@@ -51,7 +55,7 @@ pub enum NonApiRoute {
 }
 
 /// The method and path of each kind.
-pub const NON_API_ROUTES: [(NonApiRoute, &str, &str); 11] = [
+pub const NON_API_ROUTES: [(NonApiRoute, &str, &str); 13] = [
     (NonApiRoute::Discover, "GET", "/client/discover"),
     (NonApiRoute::Register, "POST", "/client/register"),
     (NonApiRoute::Renew, "POST", "/client/renew"),
@@ -60,6 +64,8 @@ pub const NON_API_ROUTES: [(NonApiRoute, &str, &str); 11] = [
     (NonApiRoute::Relay, "GET", "/client/relay"),
     (NonApiRoute::Online, "GET", "/client/online"),
     (NonApiRoute::Offers, "POST", "/client/offers"),
+    (NonApiRoute::Leave, "POST", "/client/leave"),
+    (NonApiRoute::Removal, "GET", "/client/removal"),
     (NonApiRoute::Vrouter, "", "/vrouter"),
     (NonApiRoute::Ui, "GET", "/"),
     (NonApiRoute::None, "", "none"),

@@ -16,8 +16,8 @@ use crate::security::acme::AcmeSettings;
 use crate::security::ca::{CertificateFiles, certificates_read, server_read};
 use crate::service::backup::Schedule;
 use crate::service::certificates::step_ca::StepCaSettings;
-use crate::service::presence;
 use crate::service::sinks::{SINKS_MAX, Target};
+use crate::service::{ephemeral, presence};
 use cvlan_core::name::path_mistake;
 use cvlan_projections::PostgresUrl;
 use cvlan_raft::LogStore;
@@ -164,6 +164,8 @@ settings! {
     /// Mark a cluster member's machines offline once that member has been unreachable for this many
     /// seconds [default: 60]
     presence_expiry: NonZeroU64, "CVLAN_PRESENCE_EXPIRY", "SECONDS" [value_parser = trimmed::<NonZeroU64>];
+    /// Remove an ephemeral node once it has been offline for this many seconds [default: 600]
+    ephemeral_timeout: NonZeroU64, "CVLAN_EPHEMERAL_TIMEOUT", "SECONDS" [value_parser = trimmed::<NonZeroU64>];
     /// Addresses and networks of your reverse proxies and load balancers. Only they may supply the
     /// client's address, through Forwarded, X-Forwarded-For or the PROXY protocol
     trusted_proxies: Vec<String>, "CVLAN_TRUSTED_PROXIES", "CIDR" [value_delimiter = ','] yaml "one_or_many";
@@ -290,6 +292,8 @@ pub struct Options {
     pub log_limits: cvlan_raft::Limits,
     /// A member's machines are marked offline once it has been unreachable for this long.
     pub presence_expiry: Duration,
+    /// An ephemeral node is removed once it has been offline for this long.
+    pub ephemeral_timeout: Duration,
     /// Proxies that may supply a client's address.
     pub trusted_proxies: TrustedProxies,
     /// The HSTS max-age; `None` disables HSTS.
@@ -327,6 +331,7 @@ impl Settings {
             history_days: Some(90),
             views: Some("sqlite".to_owned()),
             presence_expiry: NonZeroU64::new(presence::EXPIRY.as_secs()),
+            ephemeral_timeout: NonZeroU64::new(ephemeral::TIMEOUT.as_secs()),
             relay: Some(Switch::On),
             ..Self::default()
         }
@@ -466,6 +471,7 @@ impl Settings {
             history_export: set.history_export,
             log_limits,
             presence_expiry: seconds(set.presence_expiry).unwrap_or(presence::EXPIRY),
+            ephemeral_timeout: seconds(set.ephemeral_timeout).unwrap_or(ephemeral::TIMEOUT),
             trusted_proxies: parse_proxies(&set.trusted_proxies.unwrap_or_default())?,
             hsts_max_age: seconds(set.hsts_max_age),
             relay: set.relay != Some(Switch::Off),

@@ -11,8 +11,8 @@ use crate::service::change::pending;
 use crate::service::gateway::failover;
 use crate::service::node::expiry;
 use crate::service::{
-    App, api_key, archive, backup, disk, partition, policy, presence, rollout, sinks, token,
-    warnings,
+    App, api_key, archive, backup, disk, ephemeral, partition, policy, presence, rollout, sinks,
+    token, warnings,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,6 +53,7 @@ pub fn start(app: &Arc<App>, options: &Options, certs: Certificates) -> Vec<Join
         tokio::spawn(step_ca::run_refresh(app.clone())),
         tokio::spawn(presence::report(app.clone())),
         tokio::spawn(presence::expire(app.clone(), options.presence_expiry)),
+        tokio::spawn(ephemeral::run_removal(app.clone(), options.ephemeral_timeout)),
         tokio::spawn(failover::run_failover(app.clone())),
         tokio::spawn(policy::run_expiry(app.clone())),
         tokio::spawn(pending::run_timers(app.clone())),

@@ -21,6 +21,7 @@ pub mod deleted_names;
 pub mod device_config;
 pub mod disk;
 pub mod duplicate_identity;
+pub mod ephemeral;
 pub mod event;
 pub mod gateway;
 pub mod group;

@@ -14,6 +14,7 @@ use crate::security::ca::Csr;
 use crate::security::cluster_keys::{Secrets, purpose};
 use crate::service::App;
 use crate::service::certificates::ca;
+use crate::service::certificates::node::enrolled_key;
 use crate::service::certificates::step_ca::{Holder, issue};
 use crate::service::node::wg_key;
 use base64::Engine as _;
@@ -25,7 +26,7 @@ use cvlan_core::rejection::Rejection;
 use cvlan_core::rules::timestamp;
 use cvlan_core::state::WgKey;
 use cvlan_core::state::change_index::FIRST_ROW;
-use cvlan_core::sync::network_map::{NodeView, node_view};
+use cvlan_core::sync::network_map::{NodeView, Refusal, node_view};
 use cvlan_core::token::{ParsedToken, token_parse, token_verify, verify_proof};
 use cvlan_core::{Actor, Command, Meta, State};
 use cvlan_proto::{Message, v1};
@@ -159,9 +160,13 @@ async fn enroll(
     app.command(meta, Command::Node(command)).await?;
 
     let head = app.log.head();
-    let deleted = || Problem::from(cvlan_core::sync::network_map::Refusal::Deleted);
+    let deleted = || Problem::from(Refusal::Deleted);
     let id = head.state.node_by_key(&wg_key).map(|(_, n)| n.id).ok_or_else(deleted)?;
     let view = node_view(&head.state, id)?;
+    // A later machine with the same WireGuard key may have replaced this one.
+    if enrolled_key(&view.node) != Some(csr.key_sha256) {
+        return Err(Refusal::Replaced.into());
+    }
     ca::record_trust_on_join(app, &secrets, CaLearner::Node(id), &pin).await?;
     let from_ms = view.node.certs_valid_from_ms;
     let issued =

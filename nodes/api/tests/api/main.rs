@@ -20,6 +20,7 @@ mod history;
 mod http;
 mod idempotency;
 mod install;
+mod lifecycle;
 mod nodes;
 mod own_nodes;
 mod pending_change;

@@ -14,20 +14,20 @@ use tokio::time::timeout;
 use tokio_rustls::client::TlsStream;
 use x25519_dalek::{PublicKey, StaticSecret};
 
-struct RelayClient {
+pub struct RelayClient {
     io: TlsStream<TcpStream>,
     buffer: BytesMut,
 }
 
 impl RelayClient {
-    async fn connect(controller: &Controller) -> Result<Self, String> {
+    pub async fn connect(controller: &Controller) -> Result<Self, String> {
         let io = tls_connect(controller, None).await?;
         let (io, buffer) = Sync::upgrade_to(io, PATH, PROTOCOL).await?;
         Ok(Self { io, buffer })
     }
 
     /// Proves possession of `key` for `node`. Returns true if the relay admits it.
-    async fn prove(&mut self, node: &str, key: &StaticSecret) -> bool {
+    pub async fn prove(&mut self, node: &str, key: &StaticSecret) -> bool {
         let Some(Frame::Challenge(challenge)) = self.next().await else { panic!("no challenge") };
         let (node, shared) = (NodeId::of(node), key.diffie_hellman(&PublicKey::from(challenge)));
         let mac = compute_proof(shared.as_bytes(), node, &challenge);
@@ -35,7 +35,7 @@ impl RelayClient {
         self.next().await == Some(Frame::Welcome)
     }
 
-    async fn connect_as(controller: &Controller, node: &str, machine: &Machine) -> Self {
+    pub async fn connect_as(controller: &Controller, node: &str, machine: &Machine) -> Self {
         let mut client = Self::connect(controller).await.unwrap();
         assert!(client.prove(node, &machine.wg).await);
         client
@@ -49,7 +49,7 @@ impl RelayClient {
     }
 
     /// Returns `None` if the relay has closed the connection.
-    async fn next(&mut self) -> Option<Frame> {
+    pub async fn next(&mut self) -> Option<Frame> {
         let next = async {
             loop {
                 if let Some(frame) = Frame::decode(&mut self.buffer).unwrap() {

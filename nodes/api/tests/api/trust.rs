@@ -131,7 +131,8 @@ async fn a_trust_to_join_gives_a_single_use_token_and_no_session() {
     let (controller, issuer) = (Controller::new().await, OfflineIssuer::new(1));
     let admin = controller.admin().await;
     admin.acme().await;
-    let request = with(trust("runners"), json!({"role": "", "cvlan": "prod", "tags": ["ci"]}));
+    let join = json!({"role": "", "cvlan": "prod", "tags": ["ci"], "ephemeral": true});
+    let request = with(trust("runners"), join);
     let post = || admin.request(Method::POST, TRUSTS).header("idempotency-key", "k").json(&request);
     let created = send(post()).await.expect(201).json();
     assert_eq!(send(post()).await.expect(201).json(), created);
@@ -141,7 +142,8 @@ async fn a_trust_to_join_gives_a_single_use_token_and_no_session() {
     let granted = exchange(&controller, "acme", "runners", &jwt).await.expect(200).json();
     let token = granted["accessToken"].as_str().unwrap().to_owned();
     Machine::new("runner").register(&controller, &token).await;
-    assert_eq!(admin.get("/tenants/acme/nodes/runner").await.json()["tags"], json!(["ci"]));
+    let runner = admin.get("/tenants/acme/nodes/runner").await.json();
+    assert_eq!((&runner["tags"], &runner["ephemeral"]), (&json!(["ci"]), &json!(true)));
     let second = Machine::new("second").request(&controller, &token).await;
     controller.register(&second).await.problem(409, "token_used_up");
     let job = Session { controller: &controller, token, refresh: String::new() };

@@ -8,7 +8,7 @@ use cvlan_testkit::{Sync, until};
 use rustix::process::Signal;
 
 /// Acknowledges every checkpoint, as agents do. Returns the frame that ends the stream, or the first map if `until_map`.
-async fn follow(stream: &mut Sync, until_map: bool) -> Option<Frame> {
+pub async fn follow(stream: &mut Sync, until_map: bool) -> Option<Frame> {
     loop {
         let frame = stream.next().await?;
         let checkpoint = match &frame {

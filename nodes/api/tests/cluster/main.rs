@@ -11,6 +11,7 @@ mod deposed;
 mod duplicate_identity;
 mod keys;
 mod life;
+mod lifecycle;
 mod pending_change;
 mod policy;
 mod postgres;

@@ -16,10 +16,10 @@ pub struct Agent {
 }
 
 /// A controller's agent listener. It does not borrow the cluster.
-struct Listener(SocketAddr, String);
+pub struct Listener(SocketAddr, String);
 
 impl Listener {
-    fn of(cluster: &Cluster, at: usize) -> Self {
+    pub fn of(cluster: &Cluster, at: usize) -> Self {
         Self(cluster.members[at].node_address(), cluster.members[at].ca_pem())
     }
 }

@@ -1,6 +1,7 @@
 //! `cvlan-ctrl`: the control daemon of a machine.
 
 use anyhow::{Context, Result};
+use clap::builder::FalseyValueParser;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use cvlan_client::ctrl::{self, Exit, HostsFile, Settings, status};
 use cvlan_core::net::address::prefix_parse;
@@ -42,7 +43,7 @@ Files in the state directory: state.db (identity, peers, checkpoint; mode 0600) 
 (the last known addresses of the controllers).
 Log: stderr; CVLAN_LOG=debug shows more.
 Exit: 0 stopped by a signal, 1 failure, 2 usage error, 3 registration rejected, 4 the node was \
-deleted (systemd: RestartPreventExitStatus=2 3 4)."
+deleted or replaced (systemd: RestartPreventExitStatus=2 3 4)."
 )]
 struct Cli {
     #[command(subcommand)]
@@ -72,6 +73,11 @@ struct Run {
     /// Remove the token file after enrolment. /etc/cvlan/token is always removed.
     #[arg(long)]
     remove_token_file: bool,
+    /// Remove this machine's node on SIGTERM or SIGINT, if the node is ephemeral: for pods and CI
+    /// jobs. The next start enrols again with the same token. Without this option, a restart keeps
+    /// the node
+    #[arg(long, env = "CVLAN_LEAVE_ON_EXIT", value_parser = FalseyValueParser::new())]
+    leave_on_exit: bool,
     /// Directory that holds state.db.
     #[arg(long, env = "CVLAN_STATE_DIR", default_value = "/var/lib/cvlan")]
     state_dir: PathBuf,
@@ -181,6 +187,7 @@ fn settings(run: Run) -> Settings {
         token: run.token,
         token_file: run.token_file,
         remove_token_file: run.remove_token_file,
+        leave_on_exit: run.leave_on_exit,
         state_dir: run.state_dir,
         ctrl_socket: run.ctrl_socket.unwrap_or_else(default_socket),
         cvland_socket: run.cvland_socket,

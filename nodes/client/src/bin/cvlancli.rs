@@ -166,7 +166,8 @@ reboot. Connections through the tunnel stay open.")]
     },
     /// Remove this machine from its CVLAN, deleting its tunnel, host names and certificate
     #[command(after_help = "\
-The node remains on the controller, offline, until an administrator deletes it:
+An ephemeral node is removed at once. Any other node remains on the controller, offline, until an \
+administrator deletes it:
   cvlanctl node delete NAME
 To join a CVLAN again, run `cvlancli join`, or start cvlan-ctrl with a new token.")]
     Leave {
@@ -251,11 +252,14 @@ async fn leave(daemon: &DaemonLocation, yes: bool) -> Result<bool> {
     if !ctrl::leave(daemon).await? {
         bail!("this machine is not in a CVLAN");
     }
-    let message = format!(
-        "This machine has left the CVLAN. Its node is still on the controller; delete it in the \
-         web UI, or run: cvlanctl node delete {}\n",
-        status.name
-    );
+    let message = match ctrl::is_node_removed(daemon, &status.node_id) {
+        true => "This machine has left the CVLAN, and its ephemeral node is removed.\n".to_owned(),
+        false => format!(
+            "This machine has left the CVLAN. Its node is still on the controller; delete it in \
+             the web UI, or run: cvlanctl node delete {}\n",
+            status.name
+        ),
+    };
     let _ = std::io::stderr().write_all(message.as_bytes());
     Ok(true)
 }

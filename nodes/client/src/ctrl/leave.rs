@@ -4,7 +4,8 @@ use super::CtrlRequest;
 use super::cvland_client::identify;
 use super::login::remove_web_url;
 use super::names::{HostsFile, HostsUpdater, remove_written_blocks};
-use super::run::down;
+use super::removal::{LEAVE_TIMEOUT, RemovalClient};
+use super::run::{Settings, down, take_tunnel_down};
 use super::status::DaemonLocation;
 use anyhow::Context;
 use cvlan_link::local::Client;
@@ -13,7 +14,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// Maximum time to wait for the daemon to exit.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10).saturating_add(LEAVE_TIMEOUT);
 
 /// Returns false if the machine is not enrolled.
 pub async fn leave(daemon: &DaemonLocation) -> anyhow::Result<bool> {
@@ -32,9 +33,7 @@ pub async fn leave(daemon: &DaemonLocation) -> anyhow::Result<bool> {
     }
     // This fails while an unresponsive daemon is still running.
     let mut store = Store::open(&daemon.state_dir)?;
-    if store.identity()?.is_none() {
-        return Ok(false);
-    }
+    let Some(removal) = RemovalClient::new(&store)? else { return Ok(false) };
     // cvland must be running, or it would bring the tunnel up again at its next start.
     let cvland = daemon.cvland_socket()?;
     let (_, info) = identify(&cvland).await.context("start cvland, then try again")?;
@@ -43,5 +42,30 @@ pub async fn leave(daemon: &DaemonLocation) -> anyhow::Result<bool> {
     remove_written_blocks(&mut store)?;
     // Also remove the hosts block of an older version, which did not record where it wrote.
     down(&cvland, &HostsUpdater::new(&HostsFile::System, &info)).await;
+    if removal.request_removal().await {
+        store.record_removal(removal.node)?;
+    }
     Ok(true)
+}
+
+/// Returns true if a controller removed this node when the machine left.
+pub fn is_node_removed(daemon: &DaemonLocation, node_id: &str) -> bool {
+    let store = Store::open_read_only(&daemon.state_dir).ok().flatten();
+    let stored = store.zip(node_id.parse().ok());
+    stored.is_some_and(|(store, node)| store.is_removed(node).unwrap_or(false))
+}
+
+/// Implements `--leave-on-exit`. Unlike after [`leave`], the next start enrols with the same token.
+pub(super) async fn leave_on_exit(settings: &Settings) -> anyhow::Result<()> {
+    let mut store = Store::open(&settings.state_dir)?;
+    let Some(removal) = RemovalClient::new(&store)? else { return Ok(()) };
+    if !removal.request_removal().await {
+        tracing::info!("this machine keeps its node, which is permanent or could not be removed");
+        return Ok(());
+    }
+    tracing::info!("removed this machine's ephemeral node");
+    store.delete_identity()?;
+    remove_written_blocks(&mut store)?;
+    take_tunnel_down(&settings.cvland_socket).await;
+    Ok(())
 }

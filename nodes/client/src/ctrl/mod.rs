@@ -21,6 +21,7 @@ mod names;
 mod offers;
 mod online;
 mod public_status;
+mod removal;
 mod run;
 pub mod status;
 pub(crate) mod token_file;
@@ -41,7 +42,7 @@ use upgrade::UpgradeRequest;
 use uuid::Uuid;
 
 pub use exit::request_exit_node;
-pub use leave::leave;
+pub use leave::{is_node_removed, leave};
 pub use names::{HostsFile, remove_names};
 pub use run::{Exit, Settings, run};
 

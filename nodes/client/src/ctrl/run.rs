@@ -1,7 +1,9 @@
 //! The control daemon's lifecycle: startup, enrolment, sync and shutdown.
 
 use super::cvland_client::{CvlandClient, CvlandInfo, connect, watch_signing_authority};
+use super::leave::leave_on_exit;
 use super::names::{HostsFile, HostsUpdater};
+use super::removal::{RemovalCause, RemovalClient};
 use super::status::{self, Status};
 use super::{
     CtrlRequest, Shared, controllers, exit, health, offers, online, public_status, token_file,
@@ -71,6 +73,8 @@ pub struct Settings {
     pub hosts_file: HostsFile,
     /// Subnets that this machine advertises routes to.
     pub offers: Vec<IpNet>,
+    /// Remove an ephemeral node at shutdown.
+    pub leave_on_exit: bool,
 }
 
 impl Settings {
@@ -92,6 +96,7 @@ impl Settings {
             ("endpoint", endpoints.join(",")),
             ("hosts-file", hosts_file),
             ("offer-route", offers.join(",")),
+            ("leave-on-exit", self.leave_on_exit.to_string()),
             ("proxy", proxy::process_proxy().map_or("none".to_owned(), ToString::to_string)),
         ];
         all.map(|(name, value)| (name.to_owned(), value)).into()
@@ -160,6 +165,9 @@ pub async fn run(settings: &Settings) -> Result<Exit> {
     };
     let _ = std::fs::remove_file(public_status::socket_path(&settings.ctrl_socket));
     let _ = std::fs::remove_file(&settings.ctrl_socket);
+    if settings.leave_on_exit && matches!(result, Ok(Exit::Shutdown)) {
+        leave_on_exit(settings).await?;
+    }
     result
 }
 
@@ -200,7 +208,7 @@ fn discard_used_token(
 }
 
 /// Enrols if necessary, then follows the sync stream. A deleted node enrols again if the machine
-/// was started with a token it has not used.
+/// was started with a token it has not used. An ephemeral node that timed out reuses its token.
 async fn enrol_and_sync(
     mut store: Store,
     token: Option<String>,
@@ -227,15 +235,31 @@ async fn enrol_and_sync(
             return Ok(Exit::Deleted);
         };
         store = Store::open(&settings.state_dir)?;
-        if new_token(&store)?.is_none() {
-            tracing::error!("this node was deleted; {DELETED_REMEDY}");
-            // Saved for status queries after the daemon has exited.
-            store.set_refusal(Some(DELETED_REMEDY))?;
-            return Ok(Exit::Deleted);
+        if new_token(&store)?.is_some() {
+            tracing::warn!("this node was deleted; enrolling again with the new token");
+        } else {
+            let removal = RemovalClient::new(&store)?.context("the identity is missing")?;
+            let cause = removal.cause().await;
+            if !cause.lapsed || token.is_none() {
+                let explanation = explain_removal(cause);
+                tracing::error!("this node was deleted; {explanation}");
+                // Saved for status queries after the daemon has exited.
+                store.set_refusal(Some(&explanation))?;
+                return Ok(Exit::Deleted);
+            }
+            tracing::warn!("this ephemeral node was removed while offline; enrolling again");
         }
-        tracing::warn!("this node was deleted; enrolling again with the new token");
         store.delete_identity()?;
     }
+}
+
+fn explain_removal(cause: RemovalCause) -> String {
+    let cause = match cause {
+        RemovalCause { replaced: true, .. } => "another machine has replaced this one; ",
+        RemovalCause { lapsed: true, .. } => "the node was ephemeral, and offline for too long; ",
+        RemovalCause { .. } => "",
+    };
+    format!("{cause}{DELETED_REMEDY}")
 }
 
 /// Enrols the machine, serving local tools meanwhile. Returns the exit reason if the daemon must
@@ -392,8 +416,15 @@ async fn sync_until_removed(
             handle_request(request, settings, status, Some(sources))
         }) => match never {},
         () = shared.leaving.notified() => {
+            let removal = RemovalClient::new(&shared.store.borrow())?;
             shared.store.borrow_mut().leave()?;
             down(socket, &names).await;
+            if let Some(mut removal) = removal {
+                removal.prefer(&shared.live.borrow().url);
+                if removal.request_removal().await {
+                    shared.store.borrow_mut().record_removal(removal.node)?;
+                }
+            }
             return Ok(FollowEnd::Left);
         }
     };
@@ -409,6 +440,10 @@ async fn sync_until_removed(
 /// Removes the hosts entries and brings the tunnel down.
 pub(crate) async fn down(socket: &Path, names: &HostsUpdater) {
     names.remove();
+    take_tunnel_down(socket).await;
+}
+
+pub(super) async fn take_tunnel_down(socket: &Path) {
     let down = async { Client::connect(socket).await?.call(Request::Down(())).await };
     if let Err(error) = timeout(DOWN_TIMEOUT, down).await.unwrap_or(Err(LocalError::Timeout)) {
         tracing::warn!("cannot ask cvland to bring the tunnel down: {error}");

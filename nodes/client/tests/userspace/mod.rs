@@ -314,3 +314,21 @@ fn a_full_table_is_a_fault_and_connections_end_with_their_peer() {
         });
     });
 }
+
+#[test]
+fn userspace_machine_follows_changes_of_its_own_and_its_peers_addresses() {
+    check(|controller, ci, db| {
+        wait_for_peer(ci);
+        for (node, address) in [("ci", "10.30.0.77"), ("ci", "fd30::77"), ("db", "10.30.0.88")] {
+            controller.ctl(&format!("-t acme node update {node} --address {address}"));
+        }
+        for address in ["10.30.0.77", "fd30::77"] {
+            db.netns.wait_until_reachable(address);
+        }
+        wait_for("ci has the peer's address", || ci.cli(&["peers"]).contains("10.30.0.88"));
+        wait_for_peer(ci);
+        for url in ["http://10.30.0.77/", "http://[fd30::77]/"] {
+            wait_for_page(db.netns, &[], url);
+        }
+    });
+}

@@ -15,6 +15,7 @@ mod gateway;
 mod hosts;
 mod offers;
 mod refusal;
+mod removal;
 #[cfg(test)]
 mod statements;
 
@@ -228,6 +229,7 @@ impl Store {
         hosts::prepare(&sql)?;
         offers::prepare(&sql)?;
         refusal::prepare(&sql)?;
+        removal::prepare(&sql)?;
         let learns = features::needs_resync(&sql)?;
         let authorities_changed = watch::Sender::default();
         Ok(Self { sql, behind: None, learns, authorities_changed, _lock: Some(lock) })

@@ -92,6 +92,13 @@ impl Routing for DeviceRouting {
     }
 }
 
+/// If the IPv4 address changes within its subnet, returns the old address, and the new one as a /32.
+fn renumbered_ipv4(before: &[IpNet], after: &[IpNet]) -> Option<(IpNet, IpNet)> {
+    let ipv4 = |all: &[IpNet]| all.iter().copied().find(|address| address.addr().is_ipv4());
+    let (old, new) = (ipv4(before)?, ipv4(after)?);
+    (old != new && old.trunc() == new.trunc()).then(|| (old, IpNet::from(new.addr())))
+}
+
 impl DeviceRouting {
     fn addresses_set(&mut self, before: &RoutingPlan) -> Result<(), AddressRefused> {
         let mut ipv6 = true;
@@ -111,6 +118,13 @@ impl DeviceRouting {
         for address in before.addresses.iter().filter(|address| needs_readd(address)) {
             remove(address)?;
         }
+        // A second IPv4 address in a subnet is a secondary one, which the kernel deletes with the primary one. So the old
+        // address goes first. Meanwhile a host address keeps the routes, which the kernel deletes with the last address.
+        let renumbered = renumbered_ipv4(&before.addresses, &self.plan.addresses);
+        if let Some((old, host)) = &renumbered {
+            self.netlink.address_add(self.device, host).map_err(|error| refused(host, error))?;
+            remove(old)?;
+        }
         for address in &self.plan.addresses {
             match (self.netlink.address_add(self.device, address), address) {
                 (Ok(()), _) => {}
@@ -128,6 +142,7 @@ impl DeviceRouting {
         let stale =
             before.addresses.iter().filter(|address| !self.plan.addresses.contains(address));
         stale.filter(|address| !needs_readd(address)).try_for_each(remove)?;
+        renumbered.iter().try_for_each(|(_, host)| remove(host))?;
         self.ipv6 = ipv6;
         Ok(())
     }

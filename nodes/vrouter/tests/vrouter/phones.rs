@@ -351,6 +351,14 @@ fn run_scenario(vpp: Option<OsString>) {
     // VPP clamps the MSS, so that no packet is fragmented.
     assert!(vpp.is_none() || segment <= 1380, "{segment}");
 
+    // The gateway follows a change of the machine's address, also for its name and its subnet.
+    let node = "10.20.0.77".to_owned();
+    controller.ctl(&format!("-t acme node update late --address {node}"));
+    for to in [node.as_str(), "late"] {
+        one.wait_until_reachable(to);
+    }
+    third.wait_until_reachable("192.168.7.9");
+
     // Tools see all of it, on both data planes.
     let connected = || {
         let stats = vrouterctl_json(dir, "show stats");

@@ -41,6 +41,7 @@ pub const NOUN: Noun = Noun {
         Column { name: "severity", wide: true, value: |i, _| severity(i) },
         Column { name: "owner", wide: true, value: |i, _| owner(i) },
         Column { name: "key-expires", wide: true, value: |i, _| time(i, "keyExpiresAt") },
+        Column { name: "ephemeral", wide: true, value: |i, _| text(i, "ephemeral") },
     ],
 };
 

@@ -21,7 +21,7 @@ use crate::commands::node::import::Import;
 use crate::commands::node::selection::{Selection, change_all, describe_nodes, filter_nodes};
 use crate::commands::node::upgrade::Upgrade;
 use crate::commands::tenant::{Filter, limit_range};
-use crate::commands::token::refusal;
+use crate::commands::token::{self, refusal};
 use crate::complete::{cvlans, nodes};
 use crate::failure::Failure;
 use crate::output::print::{Format, Names, number, print_message, text};
@@ -29,6 +29,7 @@ use crate::output::prompt::confirm;
 use clap::{Subcommand, ValueEnum};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 #[derive(Subcommand)]
@@ -39,6 +40,7 @@ Examples:
   cvlanctl node create phone --cvlan office      configuration and QR code
   cvlanctl node create tv --config-file tv.conf  configuration in a file
   cvlanctl node create phone --exit gw           gw as the exit node
+  cvlanctl node create nas --address 10.64.0.9   a chosen address
   cvlanctl node create printer --wg-public-key \"$(wg pubkey < key)\" --tag iot
 
 Machines that run cvlan-ctrl enrol with a registration token instead:
@@ -70,6 +72,9 @@ Machines that run cvlan-ctrl enrol with a registration token instead:
         /// Exit node for the device's internet traffic; it must have a default route
         #[arg(long, value_name = "NODE", add = nodes())]
         exit: Option<String>,
+        /// An unused IPv4 or IPv6 address in the CVLAN [default: the next free one]
+        #[arg(long, value_name = "IP")]
+        address: Option<IpAddr>,
     },
     /// Add plain WireGuard devices in bulk from a CSV or JSON file
     Import(Import),
@@ -88,7 +93,8 @@ For rejected enrolments, see `cvlanctl node refusals`.
 Examples:
   cvlanctl node list trouble
   cvlanctl node list network office not tag lab
-  cvlanctl node list off 30 days -o name")]
+  cvlanctl node list off 30 days -o name
+  cvlanctl node list --token ID    the nodes that a token admitted")]
     List {
         /// Filter terms, for example: not tag lab
         #[arg(value_name = "TERM")]
@@ -104,6 +110,9 @@ Examples:
         /// Show only the nodes of this user
         #[arg(long, value_name = "USER")]
         owner: Option<String>,
+        /// Show only the nodes that enrolled with the token of this id
+        #[arg(long, value_name = "ID")]
+        token: Option<String>,
         /// Show only nodes with this tag; repeat the option to require several tags
         #[arg(long = "tag", value_name = "TAG")]
         tags: Vec<String>,
@@ -133,6 +142,7 @@ Examples:
     #[command(after_help = "\
 Examples:
   cvlanctl node update printer --description \"second floor\"
+  cvlanctl node update web --address 10.64.0.9
   cvlanctl node update web-1 web-2 --add-tag eu --remove-tag lab
   cvlanctl node update --where 'network office off 30 days' --status disabled
 
@@ -167,6 +177,10 @@ confirmation.")]
         /// The user who owns the node; "" removes the owner, and with it the key expiry
         #[arg(long, value_name = "USER", group = "change")]
         owner: Option<String>,
+        /// New IPv4 or IPv6 address, unused and in the node's CVLAN. A machine follows without a
+        /// restart, but loses its open connections. A device needs a new WireGuard file
+        #[arg(long, value_name = "IP", group = "change")]
+        address: Option<IpAddr>,
     },
     /// Admit a node that awaits approval, so that it gets its peers
     #[command(after_help = "\
@@ -257,7 +271,7 @@ impl Verb {
         let mut client = Client::open(global)?;
         let tenant_path = client.tenant_path(global).await?;
         let item = match self {
-            Self::List { words, mut filter, cvlan, status, owner, tags } => {
+            Self::List { words, mut filter, cvlan, status, owner, token, tags } => {
                 let node_filter = NodeFilter::parse(&words.join(" ")).map_err(Failure::usage)?;
                 let is_by_owner = owner.is_some()
                     || status.as_deref().is_some_and(|it| !["active", "disabled"].contains(&it));
@@ -269,6 +283,7 @@ impl Verb {
                     filter.limit = LIST_MAX;
                 }
                 let cvlan = cvlan::id(&mut client, &tenant_path, cvlan).await?;
+                let token = token::id(&mut client, &tenant_path, token).await?;
                 let items = Listing {
                     path: format!("{tenant_path}/nodes"),
                     filter,
@@ -276,6 +291,7 @@ impl Verb {
                         ("cvlan", cvlan.as_deref()),
                         ("status", status.as_deref()),
                         ("owner", owner.as_deref()),
+                        ("token", token.as_deref()),
                     ],
                     client_sort_keys: &[
                         ("ipv4", "ipv4"),
@@ -328,11 +344,14 @@ impl Verb {
                 endpoints,
                 description,
                 exit,
+                address,
             } => {
                 let key = wg_public_key.map_or(Key::New(config_file), Key::Existing);
                 let mut body = json!({"name": name, "tags": tags, "endpoints": endpoints});
                 // Older controllers reject these fields.
-                for (field, text) in [("description", description), ("exit", exit)] {
+                let address = address.map(|address| address.to_string());
+                let optional = [("description", description), ("exit", exit), ("address", address)];
+                for (field, text) in optional {
                     if let (Some(text), Some(fields)) = (text, body.as_object_mut()) {
                         fields.insert(field.to_owned(), text.into());
                     }
@@ -349,17 +368,19 @@ impl Verb {
                 through_gateway,
                 exit,
                 owner,
+                address,
             } => {
                 let changes_tags = !add_tags.is_empty() || !remove_tags.is_empty();
                 let single_node_flags =
                     [name.is_some(), description.is_some(), exit.is_some(), owner.is_some()];
-                let needs_single_node =
-                    single_node_flags.contains(&true) || through_gateway.is_some();
+                let needs_single_node = single_node_flags.contains(&true)
+                    || through_gateway.is_some()
+                    || address.is_some();
                 let status = status.map(|status| status.name().to_owned());
                 let Some(target) = nodes.single().filter(|_| !changes_tags) else {
                     if needs_single_node {
-                        let detail = "--name, --description, --exit, --owner and --through-gateway cannot be \
-                             combined with tag changes or multiple nodes";
+                        let detail = "--name, --address, --description, --exit, --owner and --through-gateway \
+                             cannot be combined with tag changes or multiple nodes";
                         return Err(Failure::usage(detail).hint("use two commands"));
                     }
                     let change =
@@ -376,6 +397,7 @@ impl Verb {
                     ("description", description),
                     ("exit", exit),
                     ("owner", owner),
+                    ("address", address.map(|address| address.to_string())),
                 ];
                 let given = fields
                     .into_iter()
@@ -384,7 +406,8 @@ impl Verb {
                     through_gateway.map(|through| ("throughGateway", Value::from(through)));
                 let body = Value::from_iter(given.chain(through));
                 let node = change(&mut client, &tenant_path, target, body).await?;
-                if needs_file {
+                let is_device = !text(&node, "configState").is_empty();
+                if needs_file || (address.is_some() && is_device) {
                     let name = NOUN.name_of(&node);
                     print_message(&format!(
                         "{name} needs a new file: `cvlanctl node config {name} --new-key`"

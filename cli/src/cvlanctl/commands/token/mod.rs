@@ -1,5 +1,6 @@
 //! `cvlanctl token …`
 
+mod admitted;
 pub mod install;
 pub mod refusal;
 
@@ -7,7 +8,7 @@ use crate::Global;
 use crate::api::client::{Client, segment};
 pub use crate::clock::parse_seconds;
 use crate::commands::cvlan;
-use crate::complete::cvlans;
+use crate::complete::{cvlans, nodes};
 use crate::failure::{Failure, secret_lost};
 
 use crate::api::target::{DeleteArgs, Target, find, find_for_delete, find_only};
@@ -17,8 +18,11 @@ use crate::output::print::{
 };
 use crate::output::prompt::confirm;
 use clap::{Args, Subcommand, ValueEnum};
+use cvlan_core::id::TokenId;
 use cvlan_core::name::plural;
+use cvlan_core::token::token_parse;
 use serde_json::{Value, json};
+use std::net::IpAddr;
 
 /// Default lifetime of the token in an install command.
 const INSTALL_EXPIRES_S: u64 = 24 * 3600;
@@ -38,7 +42,8 @@ pub enum Verb {
         #[arg(long, value_enum)]
         status: Option<Status>,
     },
-    /// Show the details of a token, except its secret
+    /// Show the details of a token, except its secret, and the node that it admitted
+    #[command(visible_alias = "show")]
     Get(Target),
     /// Delete a token, so that no more machines can enrol with it; enrolled nodes are not affected
     Delete(DeleteArgs),
@@ -49,6 +54,13 @@ pub enum Verb {
 #[command(after_help = "\
 Examples:
   cvlanctl token create --install --expires 24h  print the install command
+  cvlanctl token create --expires 30d --max-uses 1000 --ephemeral --tag ci
+                                                 for CI jobs and pods
+  cvlanctl token create --expires 1h --node web  rebuild the server web
+  cvlanctl token create --expires 1h --node dns --address 10.64.0.53
+
+With --node, the machine gets that name. If the node exists, the machine replaces it on enrolment, \
+and keeps its addresses, tags, groups, routes and rules. The old machine is disconnected for good.
 
 The secret is shown only once. -o name prints just the secret:
   cvlanctl token create --cvlan office --expires 1h -o name |
@@ -66,6 +78,16 @@ pub struct Create {
     /// Tag to apply to the enrolled machines; repeat the option for more
     #[arg(long = "tag", value_name = "TAG")]
     tags: Vec<String>,
+    /// Remove each node when its machine leaves, or after 10 minutes offline (the controller's
+    /// --ephemeral-timeout)
+    #[arg(long)]
+    ephemeral: bool,
+    /// Name of the machine's node; an existing node of this name is replaced. For a single use
+    #[arg(long, value_name = "NAME", add = nodes())]
+    node: Option<String>,
+    /// An unused IPv4 or IPv6 address in the CVLAN, reserved for the machine. For a single use
+    #[arg(long, value_name = "IP")]
+    address: Option<IpAddr>,
     /// Print a command that installs CVLAN on a machine and enrols it
     #[arg(long)]
     install: bool,
@@ -120,6 +142,11 @@ pub const NOUN: Noun = Noun {
         Column { name: "note", wide: false, value: |i, _| text(i, "note") },
         Column { name: "created", wide: true, value: |i, _| time(i, "createdAt") },
         Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
+        Column { name: "ephemeral", wide: true, value: |i, _| text(i, "ephemeral") },
+        Column { name: "node", wide: true, value: |i, _| text(i, "node") },
+        Column { name: "address", wide: true, value: |i, _| text(i, "address") },
+        Column { name: "replaces", wide: true, value: |i, n| n.name(&text(i, "replacesId")) },
+        Column { name: "admitted", wide: true, value: |i, n| n.name(&text(i, "nodeId")) },
     ],
 };
 
@@ -130,6 +157,25 @@ pub fn creator(resource: &Value) -> String {
     let name = name.unwrap_or_else(|| text(creator, "id"));
     let name = if creator["kind"] == "api_key" { format!("API key {name}") } else { name };
     if creator["deleted"] == true { format!("{name} (deleted)") } else { name }
+}
+
+/// Resolves the token of a filter to its id. A full id also stands for a deleted token.
+pub async fn id(
+    client: &mut Client,
+    tenant_path: &str,
+    token: Option<String>,
+) -> Result<Option<String>, Failure> {
+    match token {
+        // A secret must not reach a URL, which proxies log.
+        Some(token) if token_parse(&token).is_ok() => {
+            Err(Failure::usage("--token takes the id of a token, not its secret")
+                .hint("`cvlanctl token list` shows the ids"))
+        }
+        Some(prefix) if prefix.parse::<TokenId>().is_err() => {
+            Ok(Some(text(&find(client, &NOUN, tenant_path, &prefix).await?, "id")))
+        }
+        token => Ok(token),
+    }
 }
 
 impl Verb {
@@ -151,7 +197,7 @@ impl Verb {
             }
             Self::Get(Target { target }) => {
                 let item = find(&mut client, &NOUN, &tenant_path, &target).await?;
-                let names = cvlan::names(&mut client, global, &tenant_path).await?;
+                let names = admitted::names(&mut client, &tenant_path, &item).await?;
                 NOUN.print_details(global, &cvlan::add_name(item, &names), &names)
             }
             Self::Delete(DeleteArgs { target, yes }) => {
@@ -187,10 +233,21 @@ impl Create {
             false => None,
         };
         let expires = self.expires.unwrap_or(INSTALL_EXPIRES_S);
-        let body = json!({
+        let mut body = json!({
             "cvlan": cvlan, "maxUses": self.max_uses, "expiresInSeconds": expires.to_string(),
             "tags": self.tags, "note": self.note.unwrap_or_default(),
         });
+        let optional = [
+            ("ephemeral", self.ephemeral.then_some(Value::from(true))),
+            ("node", self.node.map(Value::from)),
+            ("address", self.address.map(|address| address.to_string().into())),
+        ];
+        // Older controllers reject these fields.
+        for (field, value) in optional {
+            if let (Some(value), Some(fields)) = (value, body.as_object_mut()) {
+                fields.insert(field.to_owned(), value);
+            }
+        }
         let created = match client.post(&format!("{tenant_path}/tokens"), Some(body)).await {
             Ok(created) => created,
             Err(failure) => {
@@ -199,6 +256,10 @@ impl Create {
         };
         for warning in created.get("warnings").and_then(Value::as_array).into_iter().flatten() {
             print_message(&format!("warning: {}", warning.as_str().unwrap_or_default()));
+        }
+        let token = created.get("token").unwrap_or(&Value::Null);
+        if let Some(notice) = admitted::notice(token, global.output) {
+            print_message(&notice);
         }
         let secret = text(&created, "secret");
         if secret.is_empty() {

@@ -4,6 +4,7 @@
 use crate::base::clock::now_ms;
 use crate::cluster::agent_streams::Stream;
 use crate::service::App;
+use crate::service::certificates::node::enrolled_key;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_core::fault::{errno_strip, faults_read};
@@ -70,6 +71,8 @@ fn sanitize(health: v1::Health) -> v1::Health {
 
 /// Writes an event if the details have changed, at most once per [`ENDPOINTS_INTERVAL_MS`] for each machine.
 async fn record_details(app: Arc<App>, node: NodeId, source: IpAddr, about: v1::NodeAbout) {
+    let current_key = || app.log.head().state.node_find(node).map(|(_, node)| enrolled_key(node));
+    let key = current_key();
     loop {
         let head = app.log.head();
         let Some((tenant, record)) = head.state.node_find(node) else { return };
@@ -99,6 +102,10 @@ async fn record_details(app: Arc<App>, node: NodeId, source: IpAddr, about: v1::
             if app.streams.session(node).is_none() {
                 return;
             }
+        }
+        // Another machine has replaced this one in the meantime.
+        if current_key() != key {
+            return;
         }
         let actor = Actor::Node(node, name);
         let meta = Meta { actor, source: source.to_string(), ..Meta::default() };

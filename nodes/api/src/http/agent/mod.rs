@@ -10,6 +10,8 @@
 //!  POST /client/poll                   a node's certificate, 50/s per address: sync as one JSON response
 //!  GET  /client/online?node=ID&node=…  a node's certificate, 50/s per address: which of these peers are connected?
 //!  POST /client/offers                 a node's certificate, 50/s per address: the subnets that the machine advertises
+//!  POST /client/leave                  a node's certificate, 50/s per address: removes the node if it is ephemeral
+//!  GET  /client/removal                a former node's certificate, 50/s per address: why the node is gone
 //!  GET  /client/sync                   a node's certificate, Upgrade: cvlan-sync/1 ─► 101 ─► sync: a bare framed stream
 //!  GET  /client/relay                  anyone, 50/s per address, Upgrade: cvlan-relay/1 ─► 101 ─► proves a node's WireGuard key
 //! ```
@@ -19,6 +21,7 @@ mod about;
 pub mod poll;
 pub mod relay;
 pub mod relay_links;
+mod removal;
 pub mod stream;
 pub mod stun;
 mod vrouter;
@@ -94,6 +97,8 @@ pub fn router(app: Arc<App>, relay: Option<Arc<Relay>>) -> Router {
         .route("/client/poll", allow_only("POST, OPTIONS").post(poll::poll))
         .route("/client/online", allow_only("GET, HEAD, OPTIONS").get(online))
         .route("/client/offers", allow_only("POST, OPTIONS").post(offers))
+        .route("/client/leave", allow_only("POST, OPTIONS").post(removal::leave))
+        .route("/client/removal", allow_only("GET, HEAD, OPTIONS").get(removal::cause))
         .route("/client/sync", allow_only("GET, HEAD, OPTIONS").get(stream::upgrade))
         .route("/install/{name}", allow_only("GET, HEAD, OPTIONS").get(install))
         .merge(vrouter::routes())
@@ -122,6 +127,8 @@ async fn record_metrics(State(app): State<Arc<App>>, request: Request, next: Nex
         "/client/poll" => NonApiRoute::Poll,
         "/client/online" => NonApiRoute::Online,
         "/client/offers" => NonApiRoute::Offers,
+        "/client/leave" => NonApiRoute::Leave,
+        "/client/removal" => NonApiRoute::Removal,
         "/client/sync" => NonApiRoute::Sync,
         cvlan_core::net::relay::PATH => NonApiRoute::Relay,
         path if path.starts_with("/vrouter/") => NonApiRoute::Vrouter,

@@ -14,7 +14,7 @@ use crate::base::clock::now_ms;
 use crate::base::counters::Sent;
 use crate::base::problem::Problem;
 use crate::cluster::agent_streams::StreamGuard;
-use crate::http::agent::stream::{authenticate_node, commit_endpoints, redirect};
+use crate::http::agent::stream::{authenticate_node, bye_if_replaced, commit_endpoints, redirect};
 use crate::http::agent::vrouter::{is_primary_stream, vrouter_of};
 use crate::http::agent::{SUPERSEDED, about, json_body};
 use crate::http::body::{BODY_MAX, CHUNK_BYTES, parse_json, read_body, require_json};
@@ -22,6 +22,7 @@ use crate::http::drained;
 use crate::http::server::Client;
 use crate::http::streamed::finite;
 use crate::service::App;
+use crate::service::certificates::node::enrolled_key;
 use crate::service::duplicate_identity::{self, Admission, Newcomer};
 use axum::Extension;
 use axum::body::Body;
@@ -80,10 +81,12 @@ pub async fn poll(
     }
     let stream =
         app.streams.open_as((view.node.tenant, view.cvlan.record.id), node, represents_node);
+    let key = enrolled_key(&view.node);
     // That snapshot was only for the checks; the session reads the latest state.
     drop(view);
     let mut poll = Poll {
         session: Session::new(node, 0),
+        key,
         started: Instant::now(),
         wait: Duration::from_secs(poll_request.wait.into()),
         checkpoint: poll_request.checkpoint.clone(),
@@ -140,6 +143,8 @@ pub(super) fn features(headers: &HeaderMap) -> Vec<String> {
 
 struct Poll {
     session: Session,
+    /// The key that authenticated the poll; `None` for a gateway.
+    key: Option<[u8; 32]>,
     started: Instant,
     wait: Duration,
     /// The agent's checkpoint.
@@ -170,7 +175,8 @@ impl Poll {
                 continue;
             }
             let is_expired = self.started.elapsed() >= self.wait;
-            let output = match self.session.poll(self.now(), view) {
+            let bye = bye_if_replaced(&head.state, stream.node(), self.key);
+            let output = match bye.or_else(|| self.session.poll(self.now(), view)) {
                 None if is_expired => Some(Output::Send(self.session.keepalive(view))),
                 output => output,
             };
@@ -275,8 +281,11 @@ fn bye_to_problem(frame: SyncFrame) -> Problem {
         return Problem::internal("a stream was closed without a reason");
     };
     let refusal = [Refusal::Deleted, Refusal::Disabled].into_iter().find(|r| r.code() == bye.code);
-    refusal
-        .map_or_else(|| Problem::internal(format!("{}: {}", bye.code, bye.detail)), Problem::from)
+    match refusal {
+        // A replaced machine gets the code of a deleted one, with another detail.
+        Some(refusal) => Problem { detail: bye.detail.into(), ..refusal.into() },
+        None => Problem::internal(format!("{}: {}", bye.code, bye.detail)),
+    }
 }
 
 /// Builds the response body. The node's presence outlives it, until the next poll supersedes it.

@@ -19,7 +19,7 @@ use crate::http::drained;
 use crate::http::server::Client;
 use crate::security::ca::{peer_read, vrouter_read};
 use crate::service::App;
-use crate::service::certificates::node::certificate_holder;
+use crate::service::certificates::node::{certificate_holder, enrolled_key};
 use crate::service::duplicate_identity::{self, Admission, Newcomer};
 use axum::Extension;
 use axum::body::Body;
@@ -73,7 +73,7 @@ pub async fn upgrade(
     let (source, upgraded_at) = (client.address, Instant::now());
     tokio::spawn(async move {
         let Ok(upgraded) = upgrading.await else { return };
-        let node = view.node.id;
+        let (node, key) = (view.node.id, enrolled_key(&view.node));
         let scope = (view.node.tenant, view.cvlan.record.id);
         let vrouter = vrouter_of(&client);
         let is_primary = is_primary_stream(&app.log.head().state, vrouter, node);
@@ -89,6 +89,7 @@ pub async fn upgrade(
             vrouter,
             is_primary,
             node,
+            key,
             source,
             io: TokioIo::new(upgraded),
             read: BytesMut::new(),
@@ -169,6 +170,8 @@ struct Stream<T> {
     /// True for the node's own stream, false for that of a standby vrouter.
     is_primary: bool,
     node: NodeId,
+    /// The key that authenticated the stream; `None` for a gateway.
+    key: Option<[u8; 32]>,
     source: IpAddr,
     io: T,
     read: BytesMut,
@@ -316,7 +319,10 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
                     // Do not hold the state while writing to a slow agent.
                     let head = self.app.log.head();
                     let view = View { epoch: head.epoch, seq: head.seq, state: &head.state };
-                    session.poll_shared(now(), view, &self.app.streams.peers)
+                    match bye_if_replaced(&head.state, self.node, self.key) {
+                        Some(bye) => Some(SharedOutput::Other(bye)),
+                        None => session.poll_shared(now(), view, &self.app.streams.peers),
+                    }
                 };
                 match output {
                     Some(SharedOutput::Map(part)) => {
@@ -452,6 +458,17 @@ pub(super) fn commit_endpoints(
             }
         }
     });
+}
+
+/// Ends a session if its node is enrolled with another key than the one that authenticated it.
+pub(super) fn bye_if_replaced(
+    state: &cvlan_core::State,
+    node: NodeId,
+    key: Option<[u8; 32]>,
+) -> Option<Output> {
+    state.node_find(node).filter(|(_, node)| enrolled_key(node) != key)?;
+    let (code, detail) = (Refusal::Replaced.code().into(), Refusal::Replaced.detail().into());
+    Some(Output::Close(SyncFrame { frame: Some(Frame::Bye(v1::Bye { code, detail })) }))
 }
 
 fn malformed(what: String) -> io::Error {

@@ -15,8 +15,11 @@ use crate::service::App;
 use crate::service::certificates::ca;
 use crate::service::certificates::restored_ca::may_have_lost_issuer;
 use crate::service::certificates::step_ca::{Holder, issue};
+use cvlan_core::State;
 use cvlan_core::crypto::ca::CaLearner;
-use cvlan_core::sync::network_map::{NodeView, node_view};
+use cvlan_core::id::NodeId;
+use cvlan_core::node::Node;
+use cvlan_core::sync::network_map::{NodeView, Refusal, node_view};
 use cvlan_proto::v1;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -46,25 +49,40 @@ pub async fn certificate_holder(app: &App, der: &[u8], grace_ms: u64) -> Result<
     if now >= peer.not_after_ms.saturating_add(grace_ms) {
         return Err(invalid("has expired"));
     }
-    let view = match node_view(&app.log.head().state, peer.node) {
+    let view = match holder_view(&app.log.head().state, peer.node, der) {
         Ok(view) => view,
         // This error makes a machine drop its peers, so never return it based on possibly stale
         // state.
         Err(_) => {
             app.linearize().await?;
-            node_view(&app.log.head().state, peer.node)?
+            holder_view(&app.log.head().state, peer.node, der)?
         }
     };
     if peer.not_before_ms < view.node.certs_valid_from_ms {
         return Err(invalid("was revoked"));
     }
-    let registered = view.node.enrolment.as_ref().map(|enrolment| enrolment.csr_key_hash);
-    if (registered.is_none() || registered != key_sha256_of(der))
-        && app.security.machine_cas.needs_registered_key(der)
-    {
+    if view.node.enrolment.is_none() && app.security.machine_cas.needs_registered_key(der) {
         return Err(invalid("does not match the key that this machine registered with"));
     }
     Ok(view)
+}
+
+/// A replaced machine is refused as such, even while the node is disabled.
+fn holder_view(state: &State, id: NodeId, der: &[u8]) -> Result<NodeView, Refusal> {
+    match state.node_find(id) {
+        Some((_, node)) if is_replaced(node, der) => Err(Refusal::Replaced),
+        Some(_) | None => node_view(state, id),
+    }
+}
+
+/// Returns true if the node is enrolled with another key than that of this DER certificate.
+pub fn is_replaced(node: &Node, der: &[u8]) -> bool {
+    enrolled_key(node).is_some_and(|key| Some(key) != key_sha256_of(der))
+}
+
+/// The SHA-256 of the certificate key of the machine that is this node.
+pub fn enrolled_key(node: &Node) -> Option<[u8; 32]> {
+    node.enrolment.as_ref().map(|enrolment| enrolment.csr_key_hash)
 }
 
 /// Returns true if a restore may have lost the issuer of this certificate, and the CSR proves the node's registered key.
@@ -76,7 +94,7 @@ fn is_from_before_restore(app: &App, der: &[u8], csr: &str) -> bool {
     let presence = head.state.presence(node.id);
     let offline_since_ms =
         presence.map_or(Some(node.created_ms), |last| (!last.online).then_some(last.since_ms));
-    let registered = node.enrolment.as_ref().map(|enrolment| enrolment.csr_key_hash);
+    let registered = enrolled_key(node);
     may_have_lost_issuer(app, NODE_LIFETIME_MS + GRACE_MS, offline_since_ms)
         && Csr::read(csr).is_ok_and(|csr| Some(csr.key_sha256) == registered)
 }

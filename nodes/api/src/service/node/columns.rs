@@ -33,6 +33,7 @@ struct Columns {
     response: v1::NodeColumns,
     has_ipv6: bool,
     has_owners: bool,
+    ephemeral: String,
     ipv4: DeltaEncoder,
     revision: DeltaEncoder,
     cvlan_ids: DictionaryColumn,
@@ -86,6 +87,7 @@ impl Columns {
         response.presence_known.push(flag(is_known));
         response.through_gateway.push(flag(node.reached == Reached::ThroughGateway));
         response.gateway.push(flag(node.reached == Reached::AsGateway));
+        self.ephemeral.push(flag(node.is_ephemeral()));
         let faults = tenant.visible_faults(node.id);
         let health =
             (online && self.time.is_present()).then(|| app.streams.health(node.id)).flatten();
@@ -168,6 +170,7 @@ impl Columns {
             configs: self.configs.finish(),
             states: self.states.finish(),
             attentions: self.attentions.finish(),
+            ephemeral: Some(self.ephemeral).filter(|flags| flags.contains('1')),
             ..response
         }
     }

@@ -38,6 +38,11 @@ pub async fn list(
         let by_name = || user::find(&wanted.head(app).state, tenant, owner).map(|user| user.id);
         query.owner = Some(owner.parse::<UserId>().or_else(|_| by_name())?);
     }
+    if let Some(token) = wanted.params.get("token") {
+        // The token itself may be deleted. The error omits the value, which may be a secret.
+        let detail = "token must be the id of a registration token, not its secret";
+        query.token = Some(token.parse().map_err(|_| Problem::invalid("query_invalid", detail))?);
+    }
     let mut page = app.page(wanted, move |v| v.nodes(tenant, &query)).await?;
     let head = wanted.head(app);
     let tenant = head.state.tenants.get(&tenant);
@@ -92,6 +97,7 @@ pub(super) fn complete(
     if let Some((configs, node)) = record {
         let owner = node.owner.and_then(|id| state.users.get(&id));
         shown.owner = owner.map(|user| user.name.to_string());
+        shown.ephemeral = node.is_ephemeral().then_some(true);
         shown.key_expires_at = node.details.authorization().key_expires_ms.map(timestamp);
         if let Some(config) = configs.state_of(node) {
             (shown.config_state, shown.config_changes) =
