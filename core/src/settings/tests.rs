@@ -391,6 +391,17 @@ fn a_rollback_deletes_a_group_that_an_ephemeral_node_has_left() {
 }
 
 #[test]
+fn a_rollback_restores_an_address_although_nodes_joined_after_its_quarantine() {
+    let mut w = fleet();
+    let command = Box::new(update(1, json!({"address": "10.0.0.9"})));
+    w.ok(Command::Change(ChangeCommand::Pending { within_s: 3_000, command }));
+    w.now_ms += 3_000_000;
+    w.admit(4, json!({"ephemeral": true}));
+    w.ok(Command::Change(ChangeCommand::Expire { tenant: tenant(1) }));
+    assert_eq!([1, 4].map(|n| w.stored_node(n).ipv4.to_string()), ["10.0.0.2", "10.0.0.4"]);
+}
+
+#[test]
 fn a_revert_never_restores_the_keys_of_a_replaced_machine() {
     let mut w = fleet();
     let then = w.state.clone();

@@ -40,6 +40,14 @@ impl TenantState {
         let first = (ctx.present_ms().saturating_add(1), TokenId::default());
         self.reserved_addresses.range(first..).map(|((_, token), address)| (*token, *address))
     }
+
+    /// The addresses to which pending changes would return their nodes. A timer can outlast their quarantine.
+    fn rollback_addresses(&self) -> impl Iterator<Item = IpAddr> + '_ {
+        let items = self.pending_changes.iter().flat_map(|change| change.items());
+        let fields = items.filter(|item| item.action == "update").flat_map(|item| &item.fields);
+        let addresses = fields.filter(|it| matches!(&*it.field, "ipv4" | "ipv6"));
+        addresses.filter_map(|field| field.after.first()?.parse().ok())
+    }
 }
 
 fn to_number(address: IpAddr) -> u128 {
@@ -83,6 +91,8 @@ pub(crate) struct Pools<'t> {
     cvlan: &'t CvlanState,
     pool4: Cow<'t, Pool>,
     pool6: Cow<'t, Pool>,
+    /// The addresses that a rollback needs. They are not in the pools, but a caller may still choose one.
+    held: Vec<IpAddr>,
 }
 
 impl<'t> Pools<'t> {
@@ -115,10 +125,11 @@ impl<'t> Pools<'t> {
         own: Option<IpAddr>,
     ) -> Self {
         let (pool4, pool6) = (Cow::Borrowed(&cvlan.pool4), Cow::Borrowed(&cvlan.pool6));
-        let mut pools = Self { tenant, cvlan, pool4, pool6 };
+        let mut pools = Self { tenant, cvlan, pool4, pool6, held: Vec::new() };
         for (_, address) in tenant.reservations(ctx).filter(|(_, address)| Some(*address) != own) {
             pools.remove(ctx, address);
         }
+        pools.held = tenant.rollback_addresses().filter(|it| pools.remove(ctx, *it)).collect();
         pools
     }
 
@@ -133,7 +144,8 @@ impl<'t> Pools<'t> {
 
     /// Returns false if the address is not available.
     fn remove(&mut self, ctx: &Context, address: IpAddr) -> bool {
-        self.pool_mut(address).allocate(to_number(address), ctx.time_ms)
+        self.held.extract_if(.., |held| *held == address).count() > 0
+            || self.pool_mut(address).allocate(to_number(address), ctx.time_ms)
     }
 
     pub(crate) fn claim(&mut self, ctx: &Context, text: &str) -> Result<IpAddr, Rejection> {

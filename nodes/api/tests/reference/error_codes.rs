@@ -237,7 +237,7 @@ pub const ERROR_CODES: &[(&str, &[u16], &str)] = &[
     ("session_invalid", &[401], "The session has ended, or its token is invalid. Log in again."),
     ("session_missing", &[401], "The request has neither a session nor an API key."),
     ("set_by_provider", &[409], "An identity provider sets this role, or this group's users. Change them there."),
-    ("settings_immutable", &[409], "A settings document changes a range, a device's key or address, or a site."),
+    ("settings_immutable", &[409], "A settings document changes a range, a device's key, or a site."),
     ("settings_invalid", &[400], "A [settings document](../configuration-as-code.md) is malformed or contradicts itself."),
     ("site_exists", &[409], "A site with this name exists."),
     ("site_not_found", &[404], "The site does not exist."),
