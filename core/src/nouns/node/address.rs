@@ -1,14 +1,11 @@
 //! Chosen addresses: validates them, reserves those of active tokens, and moves a node to another address.
 
 use crate::cvlan::cvlan_unknown;
-use crate::event::Stamp;
-use crate::id::{CvlanId, NodeId, TenantId, TokenId};
+use crate::id::{CvlanId, TokenId};
 use crate::machine::Context;
 use crate::net::address::{Pool, dns_ipv4, gateway_ipv4, gateway_ipv6};
-use crate::nouns::node::details::Lifecycle;
-use crate::nouns::node::index::change;
 use crate::rejection::Rejection;
-use crate::state::{Cvlan, CvlanState, Node, Reached, State, TenantState, Token};
+use crate::state::{Cvlan, CvlanState, Node, Reached, TenantState, Token};
 use cvlan_proto::v1::{self, node_event::Kind};
 use ipnet::IpNet;
 use std::borrow::Cow;
@@ -26,7 +23,7 @@ impl Node {
         address == self.ipv4 || self.ipv6.is_some_and(|own| address == own)
     }
 
-    fn address_in_family_of(&self, other: IpAddr) -> Option<IpAddr> {
+    pub(super) fn address_in_family_of(&self, other: IpAddr) -> Option<IpAddr> {
         if other.is_ipv4() { Some(self.ipv4.into()) } else { self.ipv6.map(IpAddr::V6) }
     }
 }
@@ -50,7 +47,7 @@ impl TenantState {
     }
 }
 
-fn to_number(address: IpAddr) -> u128 {
+pub(super) fn to_number(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(address) => u32::from(address).into(),
         IpAddr::V6(address) => address.into(),
@@ -276,31 +273,6 @@ fn move_node(
     pools.claim_address(ctx, address)?;
     let (node_id, address) = (node.id.text(), address.to_string());
     Ok(Kind::AddressChanged(v1::NodeAddressChanged { node_id, address }))
-}
-
-pub(super) fn apply(
-    state: &mut State,
-    stamp: Stamp,
-    tenant: TenantId,
-    event: &v1::NodeAddressChanged,
-) {
-    let Ok(address) = event.address.parse::<IpAddr>() else { return };
-    change(state, stamp, tenant, (NodeId::of(&event.node_id), true), |node, cvlan| {
-        let pool = if address.is_ipv4() { &mut cvlan.pool4 } else { &mut cvlan.pool6 };
-        pool.allocate(to_number(address), stamp.time_ms);
-        if let Some(released) = node.address_in_family_of(address) {
-            pool.release(to_number(released), stamp.time_ms);
-        }
-        match address {
-            IpAddr::V4(address) => node.ipv4 = address,
-            IpAddr::V6(address) => {
-                let lifecycle = node.details.lifecycle();
-                let first = lifecycle.first_ipv6.or(node.ipv6.replace(address));
-                let first_ipv6 = first.filter(|first| *first != address);
-                node.details.set_lifecycle(Lifecycle { first_ipv6, ..lifecycle });
-            }
-        }
-    });
 }
 
 pub(super) fn check_invariants(tenant: &TenantState) -> Result<(), String> {

@@ -3,13 +3,14 @@
 use crate::event::{Stamp, timestamp_ms};
 use crate::id::{CvlanId, NodeId, TenantId, TokenId, UserId};
 use crate::net::address::{ipv4_of, ipv6_of};
-use crate::nouns::node::details::NodeDetails;
+use crate::nouns::node::address::to_number;
+use crate::nouns::node::details::{Lifecycle, NodeDetails};
 use crate::presence;
 use crate::state::change_index::ChangedResource;
 use crate::state::shared_index::SharedIndex;
 use crate::state::{CvlanState, Enrolment, Node, Reached, State, TenantState};
 use cvlan_proto::v1;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 /// Most nodes have no tags, so all empty lists share one allocation.
@@ -136,6 +137,31 @@ fn rebuild_name_index(tenant: &mut TenantState, id: CvlanId) {
     let nodes = cvlan.scope.nodes().filter_map(|node| tenant.nodes.get(&node));
     let names = SharedIndex::of(nodes.map(|node| (&*node.name, node.id)));
     Arc::make_mut(cvlan).names = names;
+}
+
+pub(super) fn apply_address_changed(
+    state: &mut State,
+    stamp: Stamp,
+    tenant: TenantId,
+    event: &v1::NodeAddressChanged,
+) {
+    let Ok(address) = event.address.parse::<IpAddr>() else { return };
+    change(state, stamp, tenant, (NodeId::of(&event.node_id), true), |node, cvlan| {
+        let pool = if address.is_ipv4() { &mut cvlan.pool4 } else { &mut cvlan.pool6 };
+        pool.allocate(to_number(address), stamp.time_ms);
+        if let Some(released) = node.address_in_family_of(address) {
+            pool.release(to_number(released), stamp.time_ms);
+        }
+        match address {
+            IpAddr::V4(address) => node.ipv4 = address,
+            IpAddr::V6(address) => {
+                let lifecycle = node.details.lifecycle();
+                let first = lifecycle.first_ipv6.or(node.ipv6.replace(address));
+                let first_ipv6 = first.filter(|first| *first != address);
+                node.details.set_lifecycle(Lifecycle { first_ipv6, ..lifecycle });
+            }
+        }
+    });
 }
 
 pub(super) fn apply_deleted(state: &mut State, stamp: Stamp, tenant: TenantId, id: NodeId) {

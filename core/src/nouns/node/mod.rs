@@ -422,7 +422,7 @@ impl Noun for NodeCommand {
                 reindex_wg_key(state, target.0);
             }
             Some(Kind::Replaced(e)) => replacement::apply(state, stamp, tenant, e),
-            Some(Kind::AddressChanged(e)) => address::apply(state, stamp, tenant, e),
+            Some(Kind::AddressChanged(e)) => index::apply_address_changed(state, stamp, tenant, e),
             Some(Kind::Deleted(e)) => {
                 let id = NodeId::of(&e.node_id);
                 if e.cause.is_some() {
