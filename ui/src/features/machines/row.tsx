@@ -1,5 +1,6 @@
 import type { MouseEvent, ReactNode } from "react";
 import { Ends } from "../../kit/ends";
+import { Pill } from "../../kit/panel";
 import { StateMark, TONE_TEXT } from "../../kit/state";
 import { Tags } from "../../kit/tags";
 import { age, timeFull } from "../../lib/format";
@@ -103,6 +104,7 @@ function Name({ machine: { name, node, condition, network }, context, index, foc
           {name}
         </bdi>
       )}
+      {node?.ephemeral && <Pill tone="quiet">ephemeral</Pill>}
     </span>
   );
 }

@@ -16,6 +16,7 @@ const WIRE = {
   statuses: { texts: ["active", "disabled"], places: [0, 1, 0] },
   exitIds: { texts: ["", "n1"], places: [0, 0, 1] },
   online: "100",
+  ephemeral: "010",
   faults: [{ nodeId: "n1", faults: [{ code: "tunnel_down", detail: "start it", networks: [] }] }],
   health: [{ nodeId: "n1", health: { direct: 2 } as Node["health"] }],
 };
@@ -27,7 +28,12 @@ it("columns become nodes", () => {
     ...{ ...shared, id: "n1", name: "web", ipv4: "10.0.0.2", revision: "7", hostname: "web.example", online: true },
     ...{ createdAt: "1970-01-01T00:00:01.000Z", faults: WIRE.faults[0]?.faults, health: { direct: 2 } },
   });
-  expect(db).toMatchObject({ tags: ["eu", "lab"], status: "disabled", lastSeenAt: "1970-01-01T00:01:00.000Z" });
+  expect(db).toMatchObject({
+    ephemeral: true,
+    tags: ["eu", "lab"],
+    status: "disabled",
+    lastSeenAt: "1970-01-01T00:01:00.000Z",
+  });
   expect(phone).toMatchObject({ hostname: "", tags: [], exitId: "n1", exit: "web", online: false });
   expect(nodesOfColumns("t1", {})).toEqual([]);
 });

@@ -77,11 +77,8 @@ const isSame = (old: Node, now: Node) =>
   (old.faults === now.faults || JSON.stringify(old.faults) === JSON.stringify(now.faults)) &&
   (old.health === now.health || JSON.stringify(old.health) === JSON.stringify(now.health));
 
-/** `before` is the cached list. The response has no public keys. */
-export function nodesOfColumns(tenantId: string, wire: Wire<NodeColumns>, before: readonly Node[] = []): Node[] {
-  const { ids = [], names = [], ipv6 = [] } = wire;
-  const [ipv4, revisions] = [sums(wire.ipv4Steps), sums(wire.revisionSteps)];
-  const of = {
+function columnReaders(wire: Wire<NodeColumns>) {
+  return {
     cvlanId: shared(wire.cvlanIds, text),
     tags: shared(wire.tags, words),
     endpoints: shared(wire.endpoints, words),
@@ -105,7 +102,15 @@ export function nodesOfColumns(tenantId: string, wire: Wire<NodeColumns>, before
     presenceKnown: yes(wire.presenceKnown),
     throughGateway: yes(wire.throughGateway),
     gateway: yes(wire.gateway),
+    ephemeral: yes(wire.ephemeral),
   };
+}
+
+/** `before` is the cached list. The response has no public keys. */
+export function nodesOfColumns(tenantId: string, wire: Wire<NodeColumns>, before: readonly Node[] = []): Node[] {
+  const { ids = [], names = [], ipv6 = [] } = wire;
+  const [ipv4, revisions] = [sums(wire.ipv4Steps), sums(wire.revisionSteps)];
+  const of = columnReaders(wire);
   const [faults, health] = [byNode(wire.faults), byNode(wire.health)];
   const exits = new Map((wire.exitIds?.texts ?? []).map((id) => [id, names[ids.indexOf(id)] ?? ""]));
   const old = inOrder(before);
@@ -142,6 +147,7 @@ export function nodesOfColumns(tenantId: string, wire: Wire<NodeColumns>, before
       health: health.get(id)?.health,
       throughGateway: of.throughGateway(index),
       gateway: of.gateway(index),
+      ephemeral: of.ephemeral(index) || undefined,
       faults: faults.get(id)?.faults ?? NODE.faults,
       exitId,
       exit: exits.get(exitId) ?? "",

@@ -10,6 +10,7 @@ import { age, timeFull } from "../../lib/format";
 import { useNow } from "../../lib/hooks";
 import { routeHref } from "../../lib/route";
 import { nameOf } from "../../live/directory";
+import { ReplaceDialog } from "../token/replace";
 import { useNode } from "./api";
 import { NodeDeleteDialog } from "./delete";
 import { DeviceConfig, DeviceKeyDialog } from "./device";
@@ -19,6 +20,8 @@ import { KeyExpiry, NodeOwner } from "./owner";
 import { type Condition, conditionWords, configWords, nodeCondition } from "./state";
 
 const Text = ({ text }: { text: string }) => <bdi className="wrap-anywhere">{text}</bdi>;
+
+const LINK_BUTTON = "font-medium text-accent hover:underline touch:py-2.5";
 
 const BANDS: Readonly<Record<Tone, string>> = {
   ...{ ok: "", wait: "bg-wash", warn: "bg-warn-wash", bad: "bg-bad-wash", off: "bg-ground", none: "bg-ground" },
@@ -82,8 +85,12 @@ export function NodeFacts({ user, tenant, cvlan, node, mayWrite }: FactsProps & 
     ["Endpoints", copyable(node.endpoints.join(", "), "the endpoints")],
     ["Tags", node.tags.length > 0 && <Tags key="t" tags={node.tags} />],
     node.tokenId || node.gateway
-      ? ["System", <Text key="m" text={node.gateway ? `The gateway of ${cvlan.name}` : about} />]
+      ? [
+          "System",
+          <System key="m" text={node.gateway ? `The gateway of ${cvlan.name}` : about} {...{ node, mayWrite }} />,
+        ]
       : ["Configuration", <Settings key="s" {...{ tenant, cvlan, node, mayWrite }} />],
+    ["Lifetime", node.ephemeral && "Ephemeral: removed when it leaves or stays offline"],
     ["Exit node", node.exitId && <Text key="x" text={node.exit || "deleted"} />],
     ["Paths", node.tokenId && node.state === "online" && <Paths key="p" node={node} />],
     ["Public key", copyable(node.wgPublicKey, "the WireGuard public key")],
@@ -136,6 +143,20 @@ export function NodeActions({ node }: { node: Node }) {
   );
 }
 
+function System({ text, node, mayWrite }: { text: string; node: Node; mayWrite: boolean }) {
+  const replace = () => dialogOpen((close) => <ReplaceDialog node={node} onClose={close} />);
+  return (
+    <span className="flex flex-wrap items-baseline gap-x-4">
+      <Text text={text} />
+      {mayWrite && !node.gateway && (
+        <button type="button" onClick={replace} className={LINK_BUTTON}>
+          Replace this machine
+        </button>
+      )}
+    </span>
+  );
+}
+
 /** A device without an agent is configured manually. */
 function Settings({ mayWrite, ...props }: FactsProps) {
   const { cvlan, node } = props;
@@ -143,20 +164,19 @@ function Settings({ mayWrite, ...props }: FactsProps) {
     dialogOpen((close) => <DeviceConfig {...props} mayWrite={mayWrite} privateKey={undefined} onClose={close} />);
   const rotate = () => dialogOpen((close) => <DeviceKeyDialog {...props} onClose={close} />);
   const change = () => dialogOpen((close) => <NodeGatewayDialog cvlan={cvlan} node={node} onClose={close} />);
-  const classes = "font-medium text-accent hover:underline touch:py-2.5";
   return (
     <span className="flex flex-wrap gap-x-4">
       <span className="touch:py-2.5">{configWords(node)}</span>
-      <button type="button" onClick={show} className={classes}>
+      <button type="button" onClick={show} className={LINK_BUTTON}>
         Show configuration
       </button>
       {mayWrite && (
-        <button type="button" onClick={rotate} className={classes}>
+        <button type="button" onClick={rotate} className={LINK_BUTTON}>
           New key
         </button>
       )}
       {mayWrite && (
-        <button type="button" onClick={change} className={classes}>
+        <button type="button" onClick={change} className={LINK_BUTTON}>
           {node.throughGateway ? "Connect directly" : "Use the gateway"}
         </button>
       )}

@@ -56,9 +56,9 @@ export function DeviceAddDialog({ tenant, cvlans, onClose }: AddProps) {
       onClose={onClose}
       onSubmit={async () => {
         const wgPublicKey = mine?.publicKey ?? publicKey.trim();
-        const typed = nodeTidy(draft);
+        const { address, ...typed } = nodeTidy(draft);
         const [tags, endpoints] = [words(typed.tags), words(typed.endpoints)];
-        const body = { ...typed, cvlan: cvlan.id, wgPublicKey, tags, endpoints };
+        const body = { ...typed, cvlan: cvlan.id, wgPublicKey, tags, endpoints, ...(address && { address }) };
         try {
           setCreated({ node: await nodeCreate(tenant.id, body, keys), privateKey: mine?.privateKey });
         } catch (error) {

@@ -32,6 +32,14 @@ export function NodeFields({ draft, set, withEndpoints }: FieldsProps) {
         <Field key={key} dir="auto" {...{ label, placeholder, maxLength }} value={draft[key]} onChange={set(key)} />
       ))}
       <Field
+        label={NODE_LABELS.address}
+        className="mono"
+        value={draft.address}
+        onChange={set("address")}
+        placeholder="automatic"
+        hint="An IPv4 or IPv6 address inside the network. A change breaks open connections."
+      />
+      <Field
         label={NODE_LABELS.tags}
         value={draft.tags}
         onChange={(value) => set("tags")(value.toLowerCase())}

@@ -71,6 +71,8 @@ export const nodeFold: Fold<Node> = (items, event, { args: [tenantId, place, sea
   const { created, updated, deleted, endpointsChanged, tagsChanged, configIssued } = event.node ?? {};
   if (affectsConfigs(items, event, tenantId)) return undefined;
   if (event.tenantId === tenantId && affectsAuthorization(items, event)) return undefined;
+  // Both events also change the node's revision, its state, and the files of devices.
+  if (event.tenantId === tenantId && (event.node?.replaced || event.node?.addressChanged)) return undefined;
   // The stream sends no state for the former router of a route.
   const mayEndOutage = event.tenantId === tenantId && (event.route?.updated || event.route?.deleted);
   if (mayEndOutage && items.some(({ attention }) => attention === "outage")) return undefined;
@@ -97,6 +99,7 @@ export const nodeFold: Fold<Node> = (items, event, { args: [tenantId, place, sea
       tokenId: created.enrolment?.tokenId ?? "",
       throughGateway: created.throughGateway ?? false,
       gateway: created.gateway ?? false,
+      ...(created.ephemeral && { ephemeral: true }),
       configState: created.enrolment || created.gateway ? "" : "unknown",
       ...exitOf(items, created.exitId),
       createdAt: event.time,

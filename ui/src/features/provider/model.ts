@@ -103,7 +103,7 @@ export const PRESETS = {
 
 export type PresetName = keyof typeof PRESETS;
 
-/** A cluster-wide provider admits nobody by default. */
+/** A cluster-wide provider admits no user by default. */
 export const providerDraftNew = (tenantId: string, webUrl: string): ProviderDraft => ({
   ...providerDraft({ ...PROVIDER, webUrl, scopes: ["openid", "profile", "email"], lifetimeDays: 30 }),
   ...PRESETS.keycloak.fields,

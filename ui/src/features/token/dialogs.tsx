@@ -3,18 +3,12 @@ import { keysCreate } from "../../api/session";
 import type { Tenant, Token, TokenCreateResponse, Wire } from "../../api/types";
 import { Commands } from "../../kit/copy";
 import { Dialog, DialogDone, FormDialog, SecretLost } from "../../kit/dialog";
-import { Choice, Field, Select } from "../../kit/field";
-import { isolate, plural, short, timeFull, words } from "../../lib/format";
+import { Checkbox, Choice, Field, Select } from "../../kit/field";
+import { isolate, plural, short, timeFull } from "../../lib/format";
 import { useCvlans } from "../cvlan/api";
 import { tokenCreate, tokenDelete } from "./api";
+import { LIFETIMES, type Lifetime, tokenRequest } from "./form";
 import { enrolCommands } from "./model";
-
-const LIFETIMES = [
-  ["3600", "1 hour"],
-  ["86400", "1 day"],
-  ["604800", "1 week"],
-  ["2592000", "30 days"],
-] as const;
 
 const USES_MAX = 100_000;
 
@@ -30,15 +24,20 @@ export function TokenCreateDialog({ tenant, cvlanId, onClose }: CreateProps) {
   const cvlans = useCvlans(tenant.id).data?.items ?? [];
   const [cvlan, setCvlan] = useState(cvlanId);
   const [uses, setUses] = useState("1");
-  const [lifetime, setLifetime] = useState<(typeof LIFETIMES)[number][0]>("86400");
+  const [lifetime, setLifetime] = useState<Lifetime>("86400");
   const [tags, setTags] = useState("");
   const [note, setNote] = useState("");
+  const [ephemeral, setEphemeral] = useState(false);
+  const [address, setAddress] = useState("");
   const [created, setCreated] = useState<Wire<TokenCreateResponse>>();
   const [keys] = useState(keysCreate);
   const maxUses = Number(uses);
   const name = cvlans.find(({ id }) => id === cvlan)?.name ?? "";
 
-  if (created) return <TokenSecret created={created} cvlan={name} onClose={onClose} />;
+  if (created) {
+    const outcome = "The machine appears on the Machines page when it joins.";
+    return <TokenSecret title={`Add a machine to ${name}`} {...{ created, outcome, onClose }} />;
+  }
   return (
     <FormDialog
       title="New registration token"
@@ -46,7 +45,7 @@ export function TokenCreateDialog({ tenant, cvlanId, onClose }: CreateProps) {
       ready={cvlan !== "" && Number.isInteger(maxUses) && maxUses >= 1 && maxUses <= USES_MAX}
       onClose={onClose}
       onSubmit={async () => {
-        const body = { cvlan, maxUses, expiresInSeconds: lifetime, tags: words(tags), note };
+        const body = tokenRequest({ cvlan, maxUses, lifetime, tags, note, ephemeral, address });
         setCreated(await tokenCreate(tenant.id, body, keys));
       }}
     >
@@ -75,26 +74,40 @@ export function TokenCreateDialog({ tenant, cvlanId, onClose }: CreateProps) {
         />
       </div>
       <Field label="Note" dir="auto" value={note} onChange={setNote} placeholder="Laptops of the Paris office" />
+      <Field
+        label="Address"
+        className="mono"
+        value={address}
+        onChange={setAddress}
+        placeholder="next free"
+        hint="An IPv4 or IPv6 address inside the network. Only for a token with one use."
+      />
+      <Checkbox
+        label="Ephemeral"
+        hint="For CI jobs and containers: a machine is removed when it leaves or stays offline."
+        checked={ephemeral}
+        onChange={setEphemeral}
+      />
     </FormDialog>
   );
 }
 
-function TokenSecret({
-  created,
-  cvlan,
-  onClose,
-}: {
+interface SecretProps {
+  title: string;
   created: Wire<TokenCreateResponse>;
-  cvlan: string;
+  /** What happens when the machine joins. */
+  outcome: string;
   onClose: () => void;
-}) {
+}
+
+export function TokenSecret({ title, created, outcome, onClose }: SecretProps) {
   const { token, secret = "", warnings = [], installLine } = created;
   if (created.shownOnce) {
     const name = token?.note ? isolate(token.note) : short(token?.id ?? "");
-    return <SecretLost title={`Add a machine to ${cvlan}`} todo={`Revoke token ${name}`} onClose={onClose} />;
+    return <SecretLost title={title} todo={`Revoke token ${name}`} onClose={onClose} />;
   }
   return (
-    <Dialog title={`Add a machine to ${cvlan}`} wide once onClose={onClose}>
+    <Dialog title={title} wide once onClose={onClose}>
       <div className="grid gap-4 px-5 py-4">
         {warnings.map((warning) => (
           <p
@@ -116,10 +129,7 @@ function TokenSecret({
             : "This controller serves no packages. Install the cvlan package on the machine first, then run:"}
         </p>
         <Commands label="Copy the commands" tall lines={enrolCommands(secret)} />
-        <p className="text-muted">
-          The machine appears on the Machines page when it joins. Its private keys are generated locally and never leave
-          it.
-        </p>
+        <p className="text-muted">{outcome} Its private keys are generated locally and never leave it.</p>
       </div>
       <DialogDone onClose={onClose} />
     </Dialog>

@@ -5,9 +5,10 @@ import { Pill } from "../../kit/panel";
 import { Tags } from "../../kit/tags";
 import { count, isolate, remaining, short, timeFull } from "../../lib/format";
 import { useNow } from "../../lib/hooks";
+import { nameOf } from "../../live/directory";
 import { TOKENS_MAX } from "./api";
 import { TokenDeleteDialog } from "./dialogs";
-import { tokenState } from "./model";
+import { tokenDetails, tokenState } from "./model";
 
 /** Maximum number of tags in a row. */
 const TAGS_SHOWN = 1;
@@ -32,6 +33,7 @@ export function TokenList({ tokens, cvlanName, mayDelete }: ListProps) {
     <ul className="divide-y divide-line/60">
       {sorted.map((token) => {
         const state = tokenState(token, now);
+        const details = tokenDetails(token, nameOf);
         return (
           <li
             key={token.id}
@@ -43,6 +45,7 @@ export function TokenList({ tokens, cvlanName, mayDelete }: ListProps) {
             >
               {token.note ? <bdi>{token.note}</bdi> : <span className="mono">{short(token.id)}</span>}
               {cvlanName && <span className="text-muted"> for {cvlanName(token.cvlanId)}</span>}
+              {details && <span className="block truncate pb-1 text-xs text-muted">{details}</span>}
             </span>
             <span className="max-w-40 min-w-0">
               <Tags tags={token.tags} most={TAGS_SHOWN} />

@@ -54,10 +54,23 @@ export function tokenState(token: Token, now: number): TokenState {
   return token.status === "cvlan_deleted" ? "unusable" : "active";
 }
 
+/** The token's options and the node that it admitted, such as "ephemeral · admitted web". Empty if it has neither. */
+export function tokenDetails(
+  { ephemeral, address, node, nodeId, replacesId }: Token,
+  nameOf: (id: string) => string,
+): string {
+  const isReplacement = replacesId !== undefined;
+  const pending = node && `${isReplacement ? "replaces" : "named"} ${node}`;
+  const admitted = nodeId && `${nodeId === replacesId ? "replaced" : "admitted"} ${nameOf(nodeId)}`;
+  return [ephemeral && "ephemeral", address, admitted || pending].filter(Boolean).join(" · ");
+}
+
 /** Scope: [tenant id]. Each node that joins with a token counts as a use, and a restored node does not. */
 export const tokenFold: Fold<Token> = (items, event, { args: [tenantId] }) => {
   if (event.tenantId !== tenantId) return items;
   const { created, deleted } = event.token ?? {};
+  // Only the controller knows the status of tokens that name a node or an address.
+  if (created?.lifecycle || event.node?.replaced) return undefined;
   if (created) {
     const { tokenId: id, cvlanId, maxUses = 1, expiresAt, tags = [], note = "" } = created;
     return itemAdd(items, {
@@ -73,5 +86,10 @@ export const tokenFold: Fold<Token> = (items, event, { args: [tenantId] }) => {
   if (items.some((item) => item.cvlanId === event.cvlan?.created?.cvlanId)) return undefined;
   const node = event.node?.created;
   const tokenId = node?.restored ? undefined : node?.enrolment?.tokenId;
-  return tokenId ? itemChange(items, tokenId, (item) => ({ ...item, uses: item.uses + 1 })) : items;
+  if (!tokenId) return items;
+  return itemChange(items, tokenId, (item) => ({
+    ...item,
+    uses: item.uses + 1,
+    ...(item.maxUses === 1 && { nodeId: node?.nodeId }),
+  }));
 };
