@@ -174,6 +174,14 @@ groups:
           remedy: >-
             They were removed from the log before the sink received them. If you keep exports (--history-export) or backups, recover
             the events from there.
+      - alert: CvlanWebhookRefused
+        expr: increase(cvlan_webhook_messages_total{outcome="refused"}[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: 'The receiver of {{ $labels.sink }} has refused messages, which {{ $labels.instance }} has skipped'
+          remedy: >-
+            `cvlanctl log stats` at that controller shows the HTTP status, and its log has the message ids. Fix the receiver, and
+            check it with `cvlan-api test-webhooks`.
       - alert: CvlanPostgresLate
         expr: max by (job) (cvlan_postgres_writer) == 0
         for: 1m

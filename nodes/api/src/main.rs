@@ -29,6 +29,7 @@ mod service_user;
 mod setup;
 mod setup_gateway;
 mod setup_settings;
+mod test_webhooks;
 
 /// The same exit code as clap's.
 const EXIT_USAGE: u8 = 2;
@@ -154,6 +155,8 @@ procedure.")]
     /// Check whether the controller with these settings is ready: exit status 0, or 1 with the
     /// reason. For container health checks
     Ready,
+    /// Send a test message to each webhook in --sink. Exit status 1 if a receiver does not accept it
+    TestWebhooks,
     /// Recover administrator access while the controller is stopped
     Admin {
         #[command(subcommand)]
@@ -331,6 +334,7 @@ fn run(cli: Cli, options: Options) -> anyhow::Result<ExitCode> {
             None => controller(options).await.map_err(with_hint),
             Some(Sub::Config { what: ConfigSub::Check }) => check_config(&options),
             Some(Sub::Ready) => ready::check(options.metrics_listen).await,
+            Some(Sub::TestWebhooks) => test_webhooks::run(&options.sinks).await,
             Some(Sub::Restore { from, keys, voters }) => {
                 offline::restore(&options, &from, &keys, voters.as_deref()).await
             }

@@ -17,6 +17,7 @@ mod process;
 mod step_ca;
 mod vrouter;
 mod wait;
+mod webhook;
 
 pub use machine::{
     AgentListener, Machine, Sync, crypto_provider, http_client, install_tls_provider, is_transient,
@@ -30,6 +31,7 @@ pub use process::{Process, free_ports, program};
 pub use step_ca::{StepCa, web_certificate};
 pub use vrouter::{VRouter, request_as, vrouter_join_body};
 pub use wait::{TEST_TIMEOUT, poll, until, until_blocking, until_true};
+pub use webhook::{WEBHOOK_PATH, WebhookReceiver, WebhookRequest};
 
 use std::io::Write;
 

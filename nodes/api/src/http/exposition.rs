@@ -27,6 +27,7 @@ struct SinkMetrics {
     seq: u64,
     failing: bool,
     skipped: u64,
+    messages: Option<crate::service::sinks::MessageCounts>,
 }
 
 /// A snapshot of all metrics.
@@ -63,6 +64,7 @@ impl Snapshot {
                 seq: sink.seq(),
                 failing: sink.last_error().is_some(),
                 skipped: sink.skipped(),
+                messages: sink.messages(),
             }
         };
         Self {
@@ -280,6 +282,14 @@ fn sinks(out: &mut String, sinks: &[SinkMetrics]) {
     each("cvlan_sink_seq", |sink| sink.seq);
     each("cvlan_sink_failing", |sink| u64::from(sink.failing));
     each("cvlan_sink_skipped_events_total", |sink| sink.skipped);
+    let name = "cvlan_webhook_messages_total";
+    header(out, name);
+    for SinkMetrics { labels, messages, .. } in sinks {
+        let Some(counts) = messages else { continue };
+        for (outcome, count) in [("delivered", counts.delivered), ("refused", counts.refused)] {
+            let _ = writeln!(out, "{name}{{{labels},outcome=\"{outcome}\"}} {count}");
+        }
+    }
 }
 
 /// Writes the metrics of the optional PostgreSQL view.

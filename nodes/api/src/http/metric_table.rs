@@ -163,6 +163,8 @@ metrics! {
         "Bytes per group commit of the write-ahead log.";
     histogram "cvlan_wal_sync_seconds" []
         "Time to write and sync a group commit on the local disk.";
+    counter "cvlan_webhook_messages_total" ["number" "sink" "outcome"]
+        "Webhook messages that this controller sent: `delivered`, or `refused` by the receiver and skipped.";
     gauge "cvlan_writable" []
         "1 if this controller accepts writes.";
     gauge "cvlan_write_queue" []

@@ -16,7 +16,7 @@ use crate::security::acme::AcmeSettings;
 use crate::security::ca::{CertificateFiles, certificates_read, server_read};
 use crate::service::backup::Schedule;
 use crate::service::certificates::step_ca::StepCaSettings;
-use crate::service::sinks::{SINKS_MAX, Target};
+use crate::service::sinks::{SINKS_MAX, Target, webhook};
 use crate::service::{ephemeral, presence};
 use cvlan_core::name::path_mistake;
 use cvlan_projections::PostgresUrl;
@@ -150,9 +150,10 @@ settings! {
     /// Emulate an older version with this maximum feature level, to test an upgrade
     play_level: u32, "CVLAN_PLAY_LEVEL", "LEVEL" [hide = true, value_parser = trimmed::<u32>];
     /// Stream the audit log to a sink: file:/PATH[?rotate=BYTES&keep=N], https://URL, http://URL,
-    /// syslog+tls://HOST:PORT, syslog+tcp://HOST:PORT; may be repeated
+    /// syslog+tls://HOST:PORT, syslog+tcp://HOST:PORT, or webhook+https://URL[#OPTIONS] for single
+    /// messages (docs/webhooks.md); may be repeated
     sink: Vec<String>, "CVLAN_SINK", "SINK" [value_delimiter = ' ', hide_env_values = true] yaml "one_or_many";
-    /// CA certificates for verifying TLS sinks, in PEM
+    /// CA certificates for verifying TLS sinks other than webhooks, in PEM
     sink_ca: PathBuf, "CVLAN_SINK_CA", "FILE";
     /// Client certificate for sinks that request one: PEM, with its chain
     sink_cert: PathBuf, "CVLAN_SINK_CERT", "FILE";
@@ -530,6 +531,8 @@ impl Options {
             }
             warnings.extend(missing);
         }
+        let webhooks = self.sinks.iter().filter_map(Target::webhook);
+        warnings.extend(webhooks.filter_map(|settings| webhook::check_files(settings).err()));
         Ok(warnings)
     }
 }
@@ -621,7 +624,7 @@ fn parse_sinks(given: Vec<String>, has_ca: bool) -> Result<Vec<Target>, ConfigEr
     let mut sinks: Vec<Target> = Vec::new();
     for text in &given {
         let sink = Target::parse(text)?;
-        if sink.is_tls() && !has_ca {
+        if sink.needs_ca() && !has_ca {
             return Err(ConfigError::NoSinkCa(sink.redacted()));
         }
         if let Some(other) = sinks.iter().find(|other| other.clashes(&sink)) {

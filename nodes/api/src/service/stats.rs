@@ -40,7 +40,7 @@ pub async fn stats(app: &App, head: &Head<State>) -> Result<Output<LogStats>, Pr
         sink: sink.name().to_owned(),
         seq: sink.seq(),
         skipped: sink.skipped(),
-        problem: sink.last_error().unwrap_or_default(),
+        problem: sink.problem().unwrap_or_default(),
     });
     let body = LogStats {
         member_id: raft.member,

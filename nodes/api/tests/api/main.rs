@@ -45,3 +45,4 @@ mod sync;
 mod totp;
 mod trust;
 mod warnings;
+mod webhook;

@@ -24,4 +24,5 @@ mod scim;
 mod sso;
 mod totp;
 mod upgrade;
+mod webhook;
 mod writer;

@@ -55,7 +55,7 @@ impl Agent {
 
     /// Stays connected during `scenario`. With a short presence expiry a slow election redirects the
     /// agent, which then comes back.
-    async fn connected_during(&self, listener: Listener, scenario: impl Future<Output = ()>) {
+    pub async fn connected_during(&self, listener: Listener, scenario: impl Future<Output = ()>) {
         let reconnect = async {
             loop {
                 let mut stream = self.connect_to(&listener).await;

@@ -9,6 +9,7 @@
 //!  TreeHeadRequest        this member votes? ─► the root of its own log at that size, signed
 //!  VRouterAlive           from a voter? ─► this member leads? ─► its VRouterMemory
 //!  IdentityProbe          from any member ─► is the node's stream here alive?
+//!  WebhookPosition        read by any member; written by a voter of the current term
 //!  WebCertificateRequest  from a voter? ─► the same ACME settings? ─► the certificate with its key
 //! ```
 //! A forwarded request is authorised only by the caller's own credentials, never by the forwarding
@@ -32,6 +33,7 @@ use crate::security::cluster_keys::{cluster_key_of, keys_missing};
 use crate::security::identity::certified;
 use crate::service::App;
 use crate::service::duplicate_identity::{Holder, probe_here};
+use crate::service::sinks::webhook;
 use axum::Router;
 use axum::body::Body;
 use cvlan_core::State;
@@ -155,8 +157,11 @@ impl RequestHandler<'_> {
                 };
                 Ok(VoterAnswer { body: vec![holder as u8], ..VoterAnswer::default() })
             }
+            Some(Kind::WebhookPosition(request)) => {
+                Ok(self.webhook_position(peer, &request).await?)
+            }
             Some(Kind::WebCertificate(requested)) => Ok(self.web_certificate(peer, &requested)?),
-            Some(Kind::WebhookPosition(_)) | None => Err(Problem::invalid(
+            None => Err(Problem::invalid(
                 "question_unknown",
                 "this cluster member does not support the request",
             )
@@ -243,6 +248,19 @@ impl RequestHandler<'_> {
         let body =
             shared.as_ref().map(serde_json::to_vec).transpose().map_err(Problem::internal)?;
         Ok(VoterAnswer { body: body.unwrap_or_default(), ..VoterAnswer::default() })
+    }
+
+    /// The body is empty while this controller is starting.
+    async fn webhook_position(
+        &self,
+        peer: &MemberPeer,
+        request: &[u8],
+    ) -> Result<VoterAnswer, Problem> {
+        let app = self.routers.borrow().as_ref().map(|routers| routers.app.clone());
+        let Some(app) = app else { return Ok(VoterAnswer::default()) };
+        let from_voter = check_voter(&app.log.head(), peer).is_ok();
+        let body = webhook::respond(&app, from_voter, request).await?;
+        Ok(VoterAnswer { body, ..VoterAnswer::default() })
     }
 
     /// Handles a vrouter heartbeat that a voter has authenticated.

@@ -15,7 +15,7 @@ use super::http_client::{Http, TlsFiles};
 use super::syslog::Syslog;
 use super::syslog_message;
 use super::target::Target;
-use super::{Sink, SinkCursor};
+use super::{Sink, SinkCursor, webhook};
 use crate::base::blocking::blocking;
 use crate::service::App;
 use cvlan_core::Rules;
@@ -43,6 +43,9 @@ const BACKOFF: std::ops::RangeInclusive<Duration> =
 
 /// Feeds a sink for as long as the controller runs.
 pub async fn feed(app: Arc<App>, sink: Arc<Sink>, data: PathBuf, tls: TlsFiles) {
+    if let Some(settings) = sink.target.webhook() {
+        match webhook::run(&app, &sink, settings).await {}
+    }
     let cursor = Arc::new(SinkCursor::new(&data, &sink.target));
     let reader = cursor.clone();
     let acked = blocking(move || Ok(reader.read())).await.ok().flatten().unwrap_or_default();
@@ -194,7 +197,7 @@ impl Feed {
             prepare_for_output(&mut event);
             let json = serde_json::to_string(&event).map_err(|e| e.to_string())?;
             let encoded = match &self.sink.target {
-                Target::File { .. } | Target::Http(_) => json + "\n",
+                Target::File { .. } | Target::Http(_) | Target::Webhook(_) => json + "\n",
                 Target::Syslog { .. } => {
                     syslog_message::frames(&event, &json, Checkpoint { seq, ..at }, &host)
                 }
@@ -235,6 +238,7 @@ impl SinkOutput {
                     .await
                     .map(Self::File)
             }
+            Target::Webhook(_) => Err("a webhook receives no batches".to_owned()),
             Target::Http(url) => Http::open(url, tls).map(Self::Http),
             Target::Syslog { host, port, tls: is_encrypted } => {
                 let config = if *is_encrypted { Some(tls.config()?) } else { None };

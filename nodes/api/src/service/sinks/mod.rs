@@ -6,6 +6,7 @@
 //! | `file:PATH[?rotate=BYTES&keep=N]` | NDJSON is synced; PATH.1 is the previous file |
 //! | `https://…`, `http://…` | POST of NDJSON returns 2xx; `Idempotency-Key` identifies the log and the events |
 //! | `syslog+tls://HOST:PORT`, `syslog+tcp://HOST:PORT` | the collector has read the whole connection |
+//! | `webhook+https://…`, `webhook+http://…` | see `webhook/`, to which the next paragraph does not apply |
 //!
 //! A sink belongs to one controller: with a sink on several cluster members, each of them delivers
 //! every event. Sequence numbers identify duplicates. A new epoch starts from the beginning. Start
@@ -17,6 +18,7 @@ mod http_client;
 mod syslog;
 mod syslog_message;
 mod target;
+pub mod webhook;
 
 pub use feed::feed;
 pub use http_client::TlsFiles;
@@ -24,6 +26,7 @@ pub use target::{SinkError, Target};
 
 use crate::security::key_files::file_write;
 use cvlan_core::id::{Checkpoint, Seq};
+use cvlan_core::name::plural;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -48,6 +51,16 @@ pub struct Sink {
     skipped: AtomicU64,
     /// Why the last attempt failed, if it did.
     last_error: Mutex<Option<String>>,
+    messages: Mutex<MessageCounts>,
+}
+
+/// A webhook's messages since this process started.
+#[derive(Clone, Debug, Default)]
+pub struct MessageCounts {
+    pub delivered: u64,
+    /// Skipped, because the receiver refused them.
+    pub refused: u64,
+    last_refusal: String,
 }
 
 impl Sink {
@@ -55,7 +68,8 @@ impl Sink {
     /// display name.
     pub fn new(number: usize, target: Target) -> Self {
         let (seq, skipped, last_error) = (AtomicU64::new(0), AtomicU64::new(0), Mutex::new(None));
-        Self { display_name: target.redacted(), target, number, seq, skipped, last_error }
+        let (display_name, messages) = (target.redacted(), Mutex::default());
+        Self { display_name, target, number, seq, skipped, last_error, messages }
     }
 
     /// The display name, with secrets redacted.
@@ -83,6 +97,34 @@ impl Sink {
         self.last_error.lock().clone()
     }
 
+    /// `None` unless the sink is a webhook.
+    pub fn messages(&self) -> Option<MessageCounts> {
+        self.target.webhook().map(|_| self.messages.lock().clone())
+    }
+
+    /// The current failure or, without one, the messages that a webhook's receiver has refused.
+    pub fn problem(&self) -> Option<String> {
+        let refusals = self.messages().filter(|counts| counts.refused > 0).map(|counts| {
+            let refused = plural(counts.refused as usize, "refused message");
+            format!("skipped {refused}; for the last one {}", counts.last_refusal)
+        });
+        self.last_error().or(refusals)
+    }
+
+    fn record_delivery(&self) {
+        self.messages.lock().delivered += 1;
+        self.clear_failure();
+    }
+
+    fn record_refusal(&self, id: &str, why: &str) {
+        let (sink, number) = (self.name(), self.number);
+        tracing::warn!(sink, number, id, why, "skipping a message that the receiver has refused");
+        *self.last_error.lock() = None;
+        let mut counts = self.messages.lock();
+        counts.refused += 1;
+        counts.last_refusal = why.to_owned();
+    }
+
     /// Records a failure. Logs once per distinct error, not once per attempt.
     fn record_failure(&self, last_error: &str) {
         let mut last = self.last_error.lock();
@@ -99,7 +141,15 @@ impl Sink {
     }
 
     fn record_ack(&self, seq: Seq) {
+        self.set_seq(seq);
+        self.clear_failure();
+    }
+
+    fn set_seq(&self, seq: Seq) {
         self.seq.store(seq.0, Relaxed);
+    }
+
+    fn clear_failure(&self) {
         if self.last_error.lock().take().is_some() {
             tracing::info!(
                 sink = self.name(),
@@ -151,18 +201,29 @@ impl SinkCursor {
     /// An unreadable position restarts the sink from the beginning, which keeps delivery at least
     /// once.
     fn read(&self) -> Option<Checkpoint> {
-        read_position(&self.data.join(DIR).join(&self.name)).map(|(_, at)| at)
+        read_position(&self.path()).map(|(_, at)| at)
+    }
+
+    fn path(&self) -> PathBuf {
+        self.data.join(DIR).join(&self.name)
+    }
+
+    fn summary(&self, at: Checkpoint) -> StoredPosition {
+        StoredPosition { sink: self.sink.clone(), checkpoint: at.to_string() }
     }
 
     fn write(&self, at: Checkpoint) -> io::Result<()> {
+        self.write_json(&self.summary(at))
+    }
+
+    fn write_json(&self, stored: &impl Serialize) -> io::Result<()> {
         let dir = self.data.join(DIR);
         if !dir.is_dir() {
             // Another sink may be doing the same concurrently.
             std::fs::create_dir_all(&dir)?;
             File::open(&self.data)?.sync_all()?;
         }
-        let stored = StoredPosition { sink: self.sink.clone(), checkpoint: at.to_string() };
-        file_write(&dir, &self.name, &serde_json::to_vec(&stored)?, 0o600)
+        file_write(&dir, &self.name, &serde_json::to_vec(stored)?, 0o600)
     }
 }
 

@@ -1,5 +1,6 @@
 //! Parses `--sink` targets, redacts them for display, and detects two that share a destination.
 
+use super::webhook::settings::WebhookSettings;
 use cvlan_core::name::path_mistake;
 use reqwest::Url;
 use std::fmt::{Debug, Formatter};
@@ -37,6 +38,8 @@ pub enum Target {
         /// RFC 5425.
         tls: bool,
     },
+    /// A URL that accepts one message per request.
+    Webhook(Box<WebhookSettings>),
 }
 
 /// An invalid `--sink`.
@@ -44,22 +47,24 @@ pub enum Target {
 #[error("--sink {redacted}: {what}")]
 pub struct SinkError {
     redacted: String,
-    what: &'static str,
+    what: String,
 }
 
 impl Target {
     pub fn parse(text: &str) -> Result<Self, SinkError> {
-        let invalid = |what| SinkError { redacted: redact_invalid(text), what };
+        let invalid = |what: &str| SinkError { redacted: redact_invalid(text), what: what.into() };
         let (scheme, rest) = text.split_once(':').unwrap_or_default();
         match scheme.to_ascii_lowercase().as_str() {
             "file" => file(rest).map_err(invalid),
             "http" | "https" => {
-                let mut url = Url::parse(text).map_err(|_| invalid("not a valid URL"))?;
-                if !rest.starts_with("//") || url.host_str().is_none_or(str::is_empty) {
-                    return Err(invalid("not a valid URL"));
-                }
+                let mut url = parse_url(text).map_err(invalid)?;
                 url.set_fragment(None);
                 Ok(Self::Http(url))
+            }
+            "webhook+http" | "webhook+https" => {
+                let (_, url) = text.split_once('+').unwrap_or_default();
+                let settings = WebhookSettings::parse(parse_url(url).map_err(invalid)?);
+                Ok(Self::Webhook(Box::new(settings.map_err(|what| invalid(&what))?)))
             }
             scheme @ ("syslog+tcp" | "syslog+tls") => {
                 let (host, port) = host_port(rest)
@@ -67,16 +72,23 @@ impl Target {
                 Ok(Self::Syslog { host, port, tls: scheme == "syslog+tls" })
             }
             _ => Err(invalid(
-                "a sink must be file:/PATH, https://URL, http://URL, syslog+tls://HOST:PORT or \
-                 syslog+tcp://HOST:PORT",
+                "a sink must be file:/PATH, https://URL, http://URL, syslog+tls://HOST:PORT, \
+                 syslog+tcp://HOST:PORT, webhook+https://URL or webhook+http://URL",
             )),
         }
     }
 
-    /// Returns true if the target needs a CA to verify its certificate.
-    pub fn is_tls(&self) -> bool {
+    pub fn webhook(&self) -> Option<&WebhookSettings> {
         match self {
-            Self::File { .. } => false,
+            Self::Webhook(settings) => Some(settings),
+            Self::File { .. } | Self::Http(_) | Self::Syslog { .. } => None,
+        }
+    }
+
+    /// Returns true if the target needs `--sink-ca` to verify its certificate.
+    pub fn needs_ca(&self) -> bool {
+        match self {
+            Self::File { .. } | Self::Webhook(_) => false,
             Self::Http(url) => url.scheme() == "https",
             Self::Syslog { tls, .. } => *tls,
         }
@@ -115,16 +127,18 @@ impl Target {
             Self::Syslog { tls, .. } => {
                 format!("syslog+{}://{}", if *tls { "tls" } else { "tcp" }, self.address())
             }
+            Self::Webhook(settings) => settings.redacted(),
         }
     }
 
-    /// Identifies the destination in DATA/sinks. It ignores rotation and TLS settings, so that they
-    /// may change.
+    /// Identifies the destination in DATA/sinks. It ignores rotation, TLS settings and a webhook's
+    /// options, so that they may change.
     pub(super) fn destination(&self) -> String {
         match self {
             Self::File { path, .. } => format!("file:{}", path.display()),
             Self::Http(url) => url.to_string(),
             Self::Syslog { .. } => format!("syslog://{}", self.address()),
+            Self::Webhook(settings) => format!("webhook+{}", settings.url),
         }
     }
 
@@ -133,7 +147,7 @@ impl Target {
         match self {
             Self::Syslog { host, port, .. } if host.contains(':') => format!("[{host}]:{port}"),
             Self::Syslog { host, port, .. } => format!("{host}:{port}"),
-            Self::File { .. } | Self::Http(_) => String::new(),
+            Self::File { .. } | Self::Http(_) | Self::Webhook(_) => String::new(),
         }
     }
 
@@ -166,6 +180,12 @@ fn redact_invalid(text: &str) -> String {
         Some(("file", _)) | None => format!("{text:?}"),
         Some((scheme, _)) => format!("\"{}:{REDACTED}\"", scheme.escape_debug()),
     }
+}
+
+fn parse_url(text: &str) -> Result<Url, &'static str> {
+    let has_authority = text.split_once(':').is_some_and(|(_, rest)| rest.starts_with("//"));
+    let has_host = |url: &Url| has_authority && url.host_str().is_some_and(|it| !it.is_empty());
+    Url::parse(text).ok().filter(has_host).ok_or("not a valid URL")
 }
 
 fn file(rest: &str) -> Result<Target, &'static str> {
@@ -278,6 +298,9 @@ mod tests {
             "https://",
             "http://",
             "https:x",
+            "webhook+https:x",
+            "webhook+ftp://x.example",
+            "webhook+https://x.example#x",
             "https:/x.example/in",
         ] {
             assert!(Target::parse(bad).is_err(), "{bad:?}");
@@ -334,6 +357,8 @@ mod tests {
             ("https://x.example/in", "http://x.example/in", false),
             ("syslog+tcp://h:6514", "syslog+tls://H:6514", true),
             ("syslog+tcp://h:6514", "syslog+tls://h:6515", false),
+            ("webhook+https://x.example/a#tag=a", "WEBHOOK+https://x.example/a#tag=b", true),
+            ("webhook+https://x.example/a", "webhook+https://x.example/b", false),
             ("file:/a?keep=1", "file:/a?keep=2", true),
             ("file:/a?keep=1", "file:/a.1", true),
             ("file:/a.2", "file:/a?keep=1", false),

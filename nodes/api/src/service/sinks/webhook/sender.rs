@@ -1,0 +1,216 @@
+//! Runs one webhook: sends while this cluster member is the leader, and otherwise follows the leader's position.
+
+use super::composer::Composer;
+use super::message::Message;
+use super::position::PositionFile;
+use super::receiver::{Receiver, check_files};
+use super::replication;
+use super::settings::WebhookSettings;
+use crate::base::blocking::blocking;
+use crate::base::clock::now_ms;
+use crate::service::App;
+use crate::service::sinks::Sink;
+use cvlan_core::Rules;
+use cvlan_core::id::Seq;
+use cvlan_core::machine::{StateMachine as _, present_ms};
+use cvlan_raft::PastError;
+use cvlan_raft::liveness::is_effective_leader;
+use std::convert::Infallible;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// Interval for checking leadership and timers.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A longer gap between two checks means that the process was suspended or the clock has jumped.
+const SUSPENSION_MS: u64 = 10_000;
+/// Interval at which other members read the position. The leader does not send it to learners.
+const FOLLOW_INTERVAL: Duration = Duration::from_secs(30);
+/// Interval for saving a position that has only passed events without a message.
+const IDLE_SAVE_INTERVAL_MS: u64 = 5_000;
+const BACKOFF: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(60);
+/// Delay after a failure of the cluster, as opposed to the receiver.
+const RESTART_DELAY: Duration = Duration::from_secs(2);
+/// Number of events per read.
+const PAGE: usize = 256;
+/// The webhooks' share of the queue for past states. No tenant has this id.
+const REPLAY_READER: u128 = u128::MAX;
+
+/// Runs until dropped.
+pub async fn run(app: &App, sink: &Sink, settings: &WebhookSettings) -> Infallible {
+    let file = PositionFile::new(&app.site.data, &sink.target);
+    loop {
+        let term = leading_term(app);
+        let work = async {
+            let Some(term) = term else { return follow(app, sink, settings, &file).await };
+            loop {
+                let Err(why) = lead(app, sink, settings, &file, term).await;
+                sink.record_failure(&why);
+                sleep(RESTART_DELAY).await;
+            }
+        };
+        tokio::select! {
+            // After a suspension, no timer may expire before the outage is recorded.
+            biased;
+            () = wait_for_interruption(app, term) => {}
+            never = work => match never {},
+        }
+    }
+}
+
+fn leading_term(app: &App) -> Option<u64> {
+    let status = app.log.status();
+    is_effective_leader(&status, &app.log.head().members).then_some(status.term)
+}
+
+/// Returns once leadership has changed, or the process was suspended.
+async fn wait_for_interruption(app: &App, term: Option<u64>) {
+    let mut checked_ms = now_ms();
+    while leading_term(app) == term && now_ms().abs_diff(checked_ms) < SUSPENSION_MS {
+        checked_ms = now_ms();
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Also checks the files, so that a missing secret is noticed before a failover.
+async fn follow(
+    app: &App,
+    sink: &Sink,
+    settings: &WebhookSettings,
+    file: &PositionFile,
+) -> Infallible {
+    loop {
+        let settings = settings.clone();
+        match blocking(move || Ok(check_files(&settings))).await.flatten() {
+            Ok(()) => sink.clear_failure(),
+            Err(why) => sink.record_failure(&why),
+        }
+        let loaded = replication::load(app, file).await;
+        loaded.iter().for_each(|position| sink.set_seq(position.delivered));
+        sleep(if loaded.is_ok() { FOLLOW_INTERVAL } else { RESTART_DELAY }).await;
+    }
+}
+
+/// Sends messages until the log or the position is unavailable.
+async fn lead(
+    app: &App,
+    sink: &Sink,
+    settings: &WebhookSettings,
+    file: &PositionFile,
+    term: u64,
+) -> Result<Infallible, String> {
+    let mut position = replication::load(app, file).await?;
+    let state = loop {
+        match app.log.state_at(REPLAY_READER, position.read.seq).await {
+            Ok(head) => break head.state.clone(),
+            Err(PastError::Trimmed { first }) if first > position.read.seq => {
+                position.read = sink.skip_trimmed(position.read, Seq(first.0 + 1));
+            }
+            Err(error) => return Err(format!("cannot read the log: {error}")),
+        }
+    };
+    position.watch.add_outage(position.saved_ms..log_now_ms(app));
+    position.version.0 = term;
+    let (composer, receiver) = (Composer::new(settings, state, position), Receiver::new(settings));
+    Sender { app, sink, file, composer, receiver }.run().await
+}
+
+/// The present, in the time of the log's events.
+fn log_now_ms(app: &App) -> u64 {
+    present_ms(app.log.head().time_ms, now_ms())
+}
+
+struct Sender<'a> {
+    app: &'a App,
+    sink: &'a Sink,
+    file: &'a PositionFile,
+    composer: Composer<'a>,
+    receiver: Receiver<'a>,
+}
+
+impl Sender<'_> {
+    async fn run(mut self) -> Result<Infallible, String> {
+        let mut applied = self.app.applied.subscribe();
+        self.save().await?;
+        loop {
+            let has_sent = !self.composer.position.outbox.is_empty();
+            while let Some(message) = self.composer.position.outbox.front().cloned() {
+                self.deliver(&message).await?;
+                self.composer.position.outbox.pop_front();
+            }
+            self.composer.position.delivered = self.composer.position.read.seq;
+            applied.mark_unchanged();
+            self.compose().await?;
+            let position = &self.composer.position;
+            let is_stale = position.read.seq.0 != self.sink.seq()
+                && position.saved_ms.abs_diff(log_now_ms(self.app)) >= IDLE_SAVE_INTERVAL_MS;
+            if has_sent || is_stale || !position.outbox.is_empty() {
+                self.save().await?;
+            } else if position.read.seq == self.app.log.head().seq {
+                self.sink.clear_failure();
+                // A timeout checks the timers.
+                let _ = timeout(POLL_INTERVAL, applied.changed()).await;
+            }
+        }
+    }
+
+    /// Fills the outbox from one page of events or, at the end of the log, from the timers.
+    async fn compose(&mut self) -> Result<(), String> {
+        let (log, now_ms) = (&self.app.log, log_now_ms(self.app));
+        let has_due_timer = self.composer.has_due_timer(now_ms);
+        if has_due_timer {
+            // A deposed leader would miss that a machine has reconnected.
+            log.linearize().await.map_err(|error| error.to_string())?;
+        }
+        let (head, read) = (log.head(), self.composer.position.read.seq);
+        if read == head.seq {
+            // Sharing the head's memory frees the replayed copy.
+            self.composer.state = head.state.clone();
+            self.composer.advance_to(now_ms);
+            return Ok(());
+        }
+        let page = log.history(Seq(read.0 + 1), PAGE).await.map_err(|error| error.to_string())?;
+        if page.is_empty() {
+            return Err(format!("event {} not found on this controller", read.0 + 1));
+        }
+        for (_, bytes) in page {
+            let event = Rules::decode(&bytes).map_err(|error| error.to_string())?;
+            if !self.composer.read_event(&event) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns once the receiver has accepted the message, or has refused it for good.
+    async fn deliver(&mut self, message: &Message) -> Result<(), String> {
+        let (mut backoff, mut refused_since) = (*BACKOFF.start(), None);
+        while let Err(failure) = self.receiver.send(message).await {
+            refused_since =
+                failure.is_refusal().then(|| refused_since.unwrap_or_else(Instant::now));
+            if failure.is_final(refused_since.map(|since| since.elapsed()).unwrap_or_default()) {
+                self.sink.record_refusal(&message.id, &failure.why);
+                return Ok(());
+            }
+            self.sink.record_failure(&failure.why);
+            // The next leader then repeats no earlier message, and knows that this one was alive.
+            self.save().await?;
+            sleep(backoff.max(failure.retry_after)).await;
+            backoff = (backoff * 2).min(*BACKOFF.end());
+        }
+        self.sink.record_delivery();
+        Ok(())
+    }
+
+    async fn save(&mut self) -> Result<(), String> {
+        let position = &mut self.composer.position;
+        if position.outbox.is_empty() {
+            position.delivered = position.read.seq;
+        }
+        position.version.1 += 1;
+        position.saved_ms = log_now_ms(self.app);
+        replication::save(self.app, self.file, position).await?;
+        self.sink.set_seq(position.delivered);
+        Ok(())
+    }
+}
