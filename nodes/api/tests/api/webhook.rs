@@ -72,6 +72,7 @@ async fn messages_start_at_the_present_match_the_filter_and_have_names() {
     admin.patch("/tenants/acme/nodes/db", description).await.expect(200);
     admin.delete("/tenants/acme/nodes/db").await.expect(204);
     let token = admin.token(1).await;
+    Agent::register(&controller, "laptop", &token).await;
     let key = admin.api_key("acme", "ci", "readonly").await.token;
     let user = json!({"name": "ada", "password": PASSWORD, "role": "readonly"});
     admin.post("/tenants/acme/users", user).await.expect(201);
@@ -81,8 +82,7 @@ async fn messages_start_at_the_present_match_the_filter_and_have_names() {
     assert!(!types(&messages).contains(&"cvlan.created"), "{messages:#?}");
     assert!(types(&messages).contains(&"user.created"), "{messages:#?}");
     let bodies = String::from_iter(messages.iter().map(|it| it.body.to_string()));
-    let redacted = [r#"Hash":"""#, r#"Hash":"redacted""#, r#""ciphertext":"""#];
-    let bodies = redacted.iter().fold(bodies, |bodies, field| bodies.replace(field, ""));
+    let bodies = bodies.replace(r#""ciphertext":"""#, "");
     for secret in [&token, &key, PASSWORD, "argon2", "Hash\"", "ciphertext"] {
         assert!(!bodies.contains(secret), "{secret}: {bodies}");
     }

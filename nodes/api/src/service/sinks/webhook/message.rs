@@ -161,7 +161,10 @@ fn redacted_details(event: &Event) -> Option<Value> {
     prepare_for_output(&mut event);
     let json = serde_json::to_value(&event).ok()?;
     let noun = json.as_object()?.values().find_map(Value::as_object)?;
-    noun.values().next().filter(|it| it.to_string().len() <= DETAILS_BYTES_MAX).cloned()
+    let mut fields = noun.values().next()?.as_object()?.clone();
+    // The audit log shows these hashes and nonces, but a third party has no use for them.
+    fields.retain(|name, _| name != "enrolment" && !name.ends_with("Hash"));
+    Some(Value::Object(fields)).filter(|it| it.to_string().len() <= DETAILS_BYTES_MAX)
 }
 
 /// Replaces markup with fullwidth characters, because chat services have no escape syntax in common.
