@@ -50,7 +50,7 @@ demo-ready: cc
 test: ui cc ## test every feature once; ONLY=rust,browser selects stages
 	@deploy/test/test.sh
 
-soak: ui cc ## the long campaigns: simulation, updates under systemd, Kubernetes, torture; ONLY=fleet selects
+soak: ui cc ## the long campaigns: simulation, updates under systemd, Kubernetes, OpenTofu, torture; ONLY=fleet selects
 	@deploy/test/soak.sh
 
 t: cc ## the Rust tests of one crate: make t P=core T=part_of_a_name
@@ -125,7 +125,7 @@ sim: ## one simulated history: make sim SEED=42
 gen: ui/node_modules/.stamp ## generate TypeScript from the .proto files
 	@cd ui && $(NPM) run --silent gen
 
-docs: build ## regenerate the tables in docs/reference from the code
+docs: build ## regenerate docs/openapi.json and the tables in docs/reference from the code
 	@CVLAN_WRITE_DOCS=1 $(CARGO) test -q -p cvlan-api --test reference
 
 sqlx: cc ## regenerate projections/.sqlx after a change of a PostgreSQL query or of its table

@@ -18,6 +18,7 @@ declare -A sources=(
   [browser]="ui"
   [fleet]="$controller $machine nodes/vrouter/src cli/src deploy/package deploy/systemd deploy/release.sh"
   [kubernetes]="$controller $machine cli/src deploy/container"
+  [terraform]="nodes/api/src docs/openapi.json docs/terraform.md deploy/terraform"
   [cuts]="raft simulation/lab"
   [torture]="$controller simulation/lab"
 )
@@ -28,13 +29,15 @@ stage_rust() { nextest default --workspace --test-threads 4 -E 'test(/_at_scale$
 stage_browser() { cd ui && isolated npm run --silent e2e; }
 stage_fleet() { deploy/package/test.sh "$programs"; }
 stage_kubernetes() { deploy/container/kubernetes.sh "$programs"; }
+# Without OpenTofu the script still checks the provider, and reports its scenarios as skipped.
+stage_terraform() { deploy/test/install.sh tofu || [ $? = 77 ]; deploy/terraform/test.sh "$programs"; }
 stage_cuts() { "$programs/cvlan-lab" cut --seed "${SEED:-1}" --times 5; }
 stage_torture() { "$programs/cvlan-lab" torture --seed "${SEED:-1}" --seconds 75; }
 
 # shellcheck disable=SC2086 # lists of paths
 digest() { git ls-tree -r HEAD -- $common ${sources[$1]} | sha256sum; }
 
-stages_select simulation rust browser fleet kubernetes cuts torture
+stages_select simulation rust browser fleet kubernetes terraform cuts torture
 if [ -n "${RECORD-}" ]; then
   git rev-parse -q --verify HEAD >/dev/null || { echo "RECORD needs a Git checkout" >&2; exit 2; }
   mkdir -p "$RECORD"
@@ -53,7 +56,7 @@ fi
 stages_begin
 stages_prepare
 lane simulation
-lane fleet kubernetes torture cuts rust browser
+lane fleet kubernetes terraform torture cuts rust browser
 wait
 if [ -n "${RECORD-}" ]; then
   for name in $selected; do
