@@ -1,8 +1,10 @@
 //! The parameters, headers and errors that operations share, and the routes to which each applies.
 
+use crate::openapi::has_media_type;
 use crate::openapi::schemas::reference;
 use cvlan_api::http::admin::query::{self, Kind, Parameter};
 use cvlan_api::http::admin::routes::{Access, Route, Timeline};
+use cvlan_api::http::admin::success::JSON;
 use http::StatusCode;
 use serde_json::{Map, Value, json};
 
@@ -49,8 +51,8 @@ const RESPONSE_HEADERS: [(&str, &str, Applies); 13] = [
     ("Cvlan-Time", "The time of the log at that state.", |route| !route.is_login_page()),
     ("Cvlan-Version", "The version of the responding controller.", |route| !route.is_login_page()),
     ("X-Request-Id", "The request's id.", |_| true),
-    ("ETag", "The resource's last change, if it has a revision.", |route| route.access != Access::Public && !route.response.is_empty() && !route.response.ends_with("List")),
-    ("X-Total-Count", "The number of items on all pages, if the list counts them.", |route| route.response.ends_with("List")),
+    ("ETag", "The resource's last change, if it has a revision.", |route| route.access != Access::Public && has_media_type(route, JSON) && !route.response.ends_with("List")),
+    ("X-Total-Count", "The number of items on all pages, if the list counts them.", |route| route.response.ends_with("List") || route.response == "NodeColumns"),
     ("Location", "The path of the new resource, or the target of a redirect.", |route| route.success.iter().any(|it| [StatusCode::CREATED, StatusCode::SEE_OTHER].contains(&it.status))),
     ("Idempotency-Replayed", "`true` if an earlier request with this `Idempotency-Key` made the change.", is_audited_write),
     ("Cvlan-Pending-Change", "The id of the change, if it has a rollback timer.", Route::accepts_rollback_timer),
