@@ -5,7 +5,7 @@ use super::cvland_client::identify;
 use super::login::remove_web_url;
 use super::names::{HostsFile, HostsUpdater, remove_written_blocks};
 use super::removal::{LEAVE_TIMEOUT, RemovalClient};
-use super::run::{Settings, down, take_tunnel_down};
+use super::run::down;
 use super::status::DaemonLocation;
 use anyhow::Context;
 use cvlan_link::local::Client;
@@ -53,19 +53,4 @@ pub fn is_node_removed(daemon: &DaemonLocation, node_id: &str) -> bool {
     let store = Store::open_read_only(&daemon.state_dir).ok().flatten();
     let stored = store.zip(node_id.parse().ok());
     stored.is_some_and(|(store, node)| store.is_removed(node).unwrap_or(false))
-}
-
-/// Implements `--leave-on-exit`. Unlike after [`leave`], the next start enrols with the same token.
-pub(super) async fn leave_on_exit(settings: &Settings) -> anyhow::Result<()> {
-    let mut store = Store::open(&settings.state_dir)?;
-    let Some(removal) = RemovalClient::new(&store)? else { return Ok(()) };
-    if !removal.request_removal().await {
-        tracing::info!("this machine keeps its node, which is permanent or could not be removed");
-        return Ok(());
-    }
-    tracing::info!("removed this machine's ephemeral node");
-    store.delete_identity()?;
-    remove_written_blocks(&mut store)?;
-    take_tunnel_down(&settings.cvland_socket).await;
-    Ok(())
 }

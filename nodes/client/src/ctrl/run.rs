@@ -1,8 +1,7 @@
 //! The control daemon's lifecycle: startup, enrolment, sync and shutdown.
 
 use super::cvland_client::{CvlandClient, CvlandInfo, connect, watch_signing_authority};
-use super::leave::leave_on_exit;
-use super::names::{HostsFile, HostsUpdater};
+use super::names::{HostsFile, HostsUpdater, remove_written_blocks};
 use super::removal::{RemovalCause, RemovalClient};
 use super::status::{self, Status};
 use super::{
@@ -169,6 +168,21 @@ pub async fn run(settings: &Settings) -> Result<Exit> {
         leave_on_exit(settings).await?;
     }
     result
+}
+
+/// Implements `--leave-on-exit`. Unlike after `cvlancli leave`, the next start enrols with the same token.
+async fn leave_on_exit(settings: &Settings) -> Result<()> {
+    let mut store = Store::open(&settings.state_dir)?;
+    let Some(removal) = RemovalClient::new(&store)? else { return Ok(()) };
+    if !removal.request_removal().await {
+        tracing::info!("this machine keeps its node, which is permanent or could not be removed");
+        return Ok(());
+    }
+    tracing::info!("removed this machine's ephemeral node");
+    store.delete_identity()?;
+    remove_written_blocks(&mut store)?;
+    take_tunnel_down(&settings.cvland_socket).await;
+    Ok(())
 }
 
 fn is_new(store: &Store, token: Option<&str>) -> Result<bool, StoreError> {
@@ -443,7 +457,7 @@ pub(crate) async fn down(socket: &Path, names: &HostsUpdater) {
     take_tunnel_down(socket).await;
 }
 
-pub(super) async fn take_tunnel_down(socket: &Path) {
+async fn take_tunnel_down(socket: &Path) {
     let down = async { Client::connect(socket).await?.call(Request::Down(())).await };
     if let Err(error) = timeout(DOWN_TIMEOUT, down).await.unwrap_or(Err(LocalError::Timeout)) {
         tracing::warn!("cannot ask cvland to bring the tunnel down: {error}");

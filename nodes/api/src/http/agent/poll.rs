@@ -109,7 +109,7 @@ pub async fn poll(
     poll.session.handle(0, hello).map_err(|error| invalid(error.to_string()))?;
     let endpoints = poll.session.endpoints_due(0, &app.log.head().state);
     if let Some(endpoints) = endpoints {
-        commit_endpoints(&app, node, client.address, endpoints);
+        commit_endpoints(&app, (node, key), client.address, endpoints);
     }
     let mut response = poll.run(&app, &stream).await?;
     let offloads_off = app.site.offloads_off.clone();

@@ -295,7 +295,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
             endpoints = session.endpoints_due(now(), &self.app.log.head().state).or(endpoints);
             // A standby vrouter's endpoints take effect once it becomes active.
             if let Some(endpoints) = endpoints.take_if(|_| self.is_primary) {
-                commit_endpoints(&self.app, self.node, self.source, endpoints);
+                commit_endpoints(&self.app, (self.node, self.key), self.source, endpoints);
             }
             if session.uses_relays()
                 && let Some(loss) = self.app.streams.relay_loss(self.node)
@@ -418,7 +418,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
 /// machine that moves to another member may report sooner.
 pub(super) fn commit_endpoints(
     app: &Arc<App>,
-    node: NodeId,
+    (node, key): (NodeId, Option<[u8; 32]>),
     source: IpAddr,
     endpoints: Vec<String>,
 ) {
@@ -430,7 +430,8 @@ pub(super) fn commit_endpoints(
         loop {
             let head = app.log.head();
             let Some((tenant, view)) = head.state.node_find(node) else { return };
-            if *view.endpoints == *endpoints {
+            // A retry must not overwrite the endpoints of a machine that has replaced this one.
+            if *view.endpoints == *endpoints || enrolled_key(view) != key {
                 return;
             }
             if !std::mem::replace(&mut recorded, true) {
