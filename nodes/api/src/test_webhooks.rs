@@ -11,10 +11,11 @@ pub async fn run(sinks: &[Target]) -> anyhow::Result<ExitCode> {
     let mut code = ExitCode::SUCCESS;
     for (sink, number) in sinks.iter().zip(1..) {
         let Some(settings) = sink.webhook() else { continue };
+        let note = if settings.secret_file.is_some() { "" } else { " (unsigned)" };
         match webhook::send_test(settings).await {
-            Ok(()) => println!("sink {number} {}: delivered", sink.redacted()),
+            Ok(()) => println!("sink {number} {}: delivered{note}", sink.redacted()),
             Err(why) => {
-                eprintln!("sink {number} {}: {why}", sink.redacted());
+                eprintln!("sink {number} {}: {why}{note}", sink.redacted());
                 code = ExitCode::FAILURE;
             }
         }

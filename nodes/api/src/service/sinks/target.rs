@@ -58,6 +58,9 @@ impl Target {
             "file" => file(rest).map_err(invalid),
             "http" | "https" => {
                 let mut url = parse_url(text).map_err(invalid)?;
+                if WebhookSettings::has_options(&url) {
+                    return Err(invalid("options after # need the prefix webhook+"));
+                }
                 url.set_fragment(None);
                 Ok(Self::Http(url))
             }
@@ -73,7 +76,8 @@ impl Target {
             }
             _ => Err(invalid(
                 "a sink must be file:/PATH, https://URL, http://URL, syslog+tls://HOST:PORT, \
-                 syslog+tcp://HOST:PORT, webhook+https://URL or webhook+http://URL",
+                 syslog+tcp://HOST:PORT, webhook+https://URL or webhook+http://URL; spaces \
+                 separate sinks, so write %20 in a URL",
             )),
         }
     }
@@ -299,6 +303,8 @@ mod tests {
             "http://",
             "https:x",
             "webhook+https:x",
+            "webhook+https://x.example?secret-file=/a",
+            "https://x.example#type=node.offline",
             "webhook+ftp://x.example",
             "webhook+https://x.example#x",
             "https:/x.example/in",

@@ -55,6 +55,8 @@ pub(super) struct NodeWatch {
     reported_ms: Range<u64>,
     /// Whether a node was reported, for nodes that changed while they were offline.
     exceptions: BTreeMap<NodeId, bool>,
+    /// When the delay began, for nodes that became watched while they were offline.
+    watched_since_ms: BTreeMap<NodeId, u64>,
     /// Periods in which machines may have had no controller to connect to, oldest first.
     outages_ms: Vec<Range<u64>>,
     /// The changes of the open window, other than `Offline`, oldest first.
@@ -70,6 +72,7 @@ impl NodeWatch {
         Self {
             reported_ms: start_ms..start_ms,
             exceptions: BTreeMap::new(),
+            watched_since_ms: BTreeMap::new(),
             outages_ms: Vec::new(),
             gathered: Vec::new(),
             timers: BTreeSet::new(),
@@ -79,7 +82,11 @@ impl NodeWatch {
     /// Rebuilds the timers from all nodes.
     pub fn resume(&mut self, nodes: impl IntoIterator<Item = (NodeId, NodeStatus)>) {
         let exceptions = std::mem::take(&mut self.exceptions);
+        let watched_since_ms = std::mem::take(&mut self.watched_since_ms);
         for (node, status) in nodes {
+            if let Some(since_ms) = watched_since_ms.get(&node).filter(|_| !status.is_online) {
+                self.watched_since_ms.insert(node, *since_ms);
+            }
             if let Some(is_reported) = exceptions.get(&node).filter(|_| !status.is_online) {
                 self.exceptions.insert(node, *is_reported);
             }
@@ -105,8 +112,11 @@ impl NodeWatch {
         time_ms: u64,
     ) {
         let was_reported = self.is_reported(node, before);
-        if let Some(since_ms) = before.offline_since_ms {
+        if let Some(since_ms) = self.delay_start_ms(node, before) {
             self.timers.remove(&(since_ms, node));
+        }
+        if after.is_none_or(|after| after.offline_since_ms.is_none()) {
+            self.watched_since_ms.remove(&node);
         }
         let Some(after) = after else {
             self.exceptions.remove(&node);
@@ -124,7 +134,10 @@ impl NodeWatch {
         } else {
             let is_newly_watched =
                 after.is_watched && !before.is_watched && after.offline_since_ms.is_some();
-            let is_exception = is_newly_watched || was_reported != self.is_reported(node, after);
+            if is_newly_watched && !was_reported && self.watched_since_ms.len() < EXCEPTIONS_MAX {
+                self.watched_since_ms.insert(node, time_ms);
+            }
+            let is_exception = was_reported != self.is_reported(node, after);
             if is_exception && self.exceptions.len() < EXCEPTIONS_MAX {
                 self.exceptions.insert(node, was_reported);
             }
@@ -171,13 +184,19 @@ impl NodeWatch {
         Some(self.outages_ms.iter().fold(since_ms + wait_ms, postpone))
     }
 
+    fn delay_start_ms(&self, node: NodeId, status: NodeStatus) -> Option<u64> {
+        let since_ms = status.offline_since_ms?;
+        Some(self.watched_since_ms.get(&node).map_or(since_ms, |it| since_ms.max(*it)))
+    }
+
     fn is_reported(&self, node: NodeId, status: NodeStatus) -> bool {
-        let is_in_range = status.offline_since_ms.is_some_and(|it| self.reported_ms.contains(&it));
+        let is_in_range =
+            self.delay_start_ms(node, status).is_some_and(|it| self.reported_ms.contains(&it));
         self.exceptions.get(&node).copied().unwrap_or(status.is_watched && is_in_range)
     }
 
     fn start_timer(&mut self, node: NodeId, status: NodeStatus) {
-        let since_ms = status.offline_since_ms.filter(|it| *it >= self.reported_ms.end);
+        let since_ms = self.delay_start_ms(node, status).filter(|it| *it >= self.reported_ms.end);
         if status.is_watched && !self.exceptions.contains_key(&node) {
             self.timers.extend(since_ms.map(|since_ms| (since_ms, node)));
         }
@@ -300,6 +319,9 @@ mod tests {
         check("10 down 1, 50 unwatch 1, 500 up 1", "");
         check("5 unwatch 1, 10 down 1, 500 watch 1, 505 up 1", "");
         check("5 unwatch 1, 10 down 1, 11 down 2, 500 watch 1, 505 up 1", "141 Offline 2");
+        check("5 unwatch 1, 10 down 1, 500 watch 1, 900 up 1", "630 Offline 1, 910 Online 1");
+        check("5 unwatch 1, 10 down 1, 11 down 2, 500 watch 1", "141 Offline 2, 630 Offline 1");
+        check("10 down 1, 200 unwatch 1, 300 watch 1", "140 Offline 1");
         check("10 down 1, 200 unwatch 1, 500 up 1", "140 Offline 1, 510 Online 1");
         check("10 down 1, 200 replace 1, 500 up 1", "140 Offline 1, 510 Online 1");
     }

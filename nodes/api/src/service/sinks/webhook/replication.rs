@@ -16,10 +16,12 @@ use futures_util::stream::FuturesUnordered;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 /// How long the other voters may take once a majority has responded.
 const MINORITY_TIMEOUT: Duration = Duration::from_millis(100);
+/// The limit if no voter of that majority has a position.
+const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Serialize, Deserialize)]
 struct Request {
@@ -89,6 +91,7 @@ async fn request_majority(
     if app.log.head().feature_level < LEVEL_8 {
         return Ok(positions);
     }
+    let is_read = position.is_none();
     let request = Request { key: file.key().to_owned(), position };
     let request = serde_json::to_vec(&request).map_err(|error| error.to_string())?;
     let mut others: BTreeSet<u64> = members.voters.iter().flatten().copied().collect();
@@ -105,8 +108,13 @@ async fn request_majority(
             positions.extend(reply.position);
         }
     }
-    // The others catch up with the next position if they miss this one.
-    let _ = timeout(MINORITY_TIMEOUT, pending.count()).await;
+    // The others catch up with the next position if they miss this one. But while the setting is being rolled out, only a
+    // minority may have a position.
+    let wait = if is_read && positions.is_empty() { FIRST_READ_TIMEOUT } else { MINORITY_TIMEOUT };
+    let deadline = Instant::now() + wait;
+    while let Ok(Some(reply)) = timeout_at(deadline, pending.next()).await {
+        positions.extend(reply.and_then(|(_, reply)| reply.position));
+    }
     Ok(positions)
 }
 

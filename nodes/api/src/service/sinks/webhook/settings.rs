@@ -14,6 +14,8 @@ pub(super) const ONLINE: &str = "node.online";
 pub(super) const FAULTY: &str = "node.faulty";
 pub(super) const RECOVERED: &str = "node.recovered";
 
+const OWN_OPTIONS: [&str; 3] = ["secret-file", "ca-file", "offline-after"];
+const FILTER_OPTIONS: [&str; 3] = ["type", "tenant", "tag"];
 const OFFLINE_AFTER_DEFAULT_S: u64 = 120;
 const OFFLINE_AFTER_RANGE_S: RangeInclusive<u64> = 1..=7 * 24 * 3600;
 
@@ -44,6 +46,10 @@ impl WebhookSettings {
     pub fn parse(mut url: Url) -> Result<Self, String> {
         let options = url.fragment().unwrap_or_default().to_owned();
         url.set_fragment(None);
+        // A receiver may have parameters of its own with the names of the filters.
+        if url.query_pairs().any(|(name, _)| OWN_OPTIONS.contains(&&*name)) {
+            return Err("a webhook's options follow #, not ?".to_owned());
+        }
         let mut settings = Self {
             url,
             secret_file: None,
@@ -54,7 +60,18 @@ impl WebhookSettings {
         for (name, value) in form_urlencoded::parse(options.as_bytes()) {
             settings.set_option(&name, &value)?;
         }
+        let Filter { types, tags, .. } = &settings.filter;
+        if !tags.is_empty() && !types.is_empty() && !types.iter().any(|it| it.starts_with("node."))
+        {
+            return Err("tag passes only node.* messages, but type has none of them".to_owned());
+        }
         Ok(settings)
+    }
+
+    /// Returns true if the URL's fragment has an option of a webhook.
+    pub fn has_options(url: &Url) -> bool {
+        let mut options = form_urlencoded::parse(url.fragment().unwrap_or_default().as_bytes());
+        options.any(|(name, _)| OWN_OPTIONS.contains(&&*name) || FILTER_OPTIONS.contains(&&*name))
     }
 
     fn set_option(&mut self, name: &str, value: &str) -> Result<(), String> {
@@ -174,6 +191,7 @@ mod tests {
             ("type=presence.changed", "is not"),
             ("type=node.", "is not"),
             ("type=", "is not"),
+            ("type=user.*&tag=db", "only node.* messages"),
             ("tenant=", "tenant"),
             ("tag=tag:db", "tag"),
         ] {

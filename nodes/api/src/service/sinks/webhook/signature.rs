@@ -35,11 +35,12 @@ impl Secrets {
             let bytes = secret.strip_prefix(SECRET_PREFIX).and_then(|it| STANDARD.decode(it).ok());
             let bytes = bytes.filter(|bytes| SECRET_BYTES.contains(&bytes.len()));
             bytes.map(|bytes| hmac::Key::new(hmac::HMAC_SHA256, &bytes)).ok_or_else(|| {
-                format!("secret {number} must be {SECRET_PREFIX} and 24 to 64 bytes in base64")
+                format!("line {number} must be {SECRET_PREFIX} and 24 to 64 bytes in base64")
             })
         };
-        let keys: Vec<_> =
-            text.split_whitespace().zip(1..).map(parse_key).collect::<Result<_, _>>()?;
+        let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim).zip(1..);
+        let lines = lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
+        let keys: Vec<_> = lines.map(parse_key).collect::<Result<_, _>>()?;
         match keys.len() {
             1..=SECRETS_MAX => Ok(Self(keys)),
             count => Err(format!("the file has {count} secrets, but needs 1 to {SECRETS_MAX}")),
@@ -65,7 +66,9 @@ mod tests {
     /// The expected values are from the Python library `standardwebhooks`.
     #[test]
     fn each_secret_gives_one_signature() {
-        let secrets = Secrets::parse(&(secret(0..32) + &secret(100..124))).unwrap();
+        let secrets =
+            Secrets::parse(&format!("\u{feff}{}\n# old\n{}", secret(0..32), secret(100..124)))
+                .unwrap();
         assert_eq!(
             secrets.sign("00ff_7", 1_800_000_000, r#"{"text":"café"}"#),
             "v1,6fCAZOfeCSyJFOQro6RXx/vAUfhCd1m3F16y89bnrTE= \
@@ -78,10 +81,10 @@ mod tests {
         for (text, cause) in [
             (String::new(), "has 0 secrets"),
             (secret(0..32).repeat(5), "has 5 secrets"),
-            (secret(0..23), "secret 1 must be"),
-            (secret(0..65), "secret 1 must be"),
-            (secret(0..32) + "whsec_hush!", "secret 2 must be"),
-            ("hush".repeat(8), "secret 1 must be"),
+            (secret(0..23), "line 1 must be"),
+            (secret(0..65), "line 1 must be"),
+            (secret(0..32) + "whsec_hush!", "line 2 must be"),
+            ("hush".repeat(8), "line 1 must be"),
         ] {
             let error = Secrets::parse(&text).err().unwrap_or_default();
             assert!(error.contains(cause) && !error.contains("hush"), "{text}: {error}");
