@@ -60,7 +60,11 @@ pub(super) fn read(
         }
         ResourceKind::Node => {
             let node = tenant.nodes.get(&NodeId::of(id))?;
-            within(node.cvlan, named(&node.name, node_fields(node)))
+            let token = tenant.replacements.get(&node.id);
+            within(
+                node.cvlan,
+                named(&node.name, node_fields(node).with_list("replacedByToken", token)),
+            )
         }
         ResourceKind::Group => {
             let group = tenant.groups.get(&GroupId::of(id))?;

@@ -406,7 +406,8 @@ fn a_revert_never_restores_the_keys_of_a_replaced_machine() {
     let mut w = fleet();
     let then = w.state.clone();
     w.admit(4, json!({"node": "web"}));
-    assert_eq!(plan(&w, diff(&w.state, &then, tenant(1)), TENANT).items, []);
+    let wanted = diff(&w.state, &then, tenant(1));
+    assert_eq!(revert(&mut w, wanted, TENANT), ["web replacedByToken not_restorable"]);
     let undo = undo_of(&mut w, [delete(1)]);
     w.restart();
     let wanted = diff(&w.state, &then, tenant(1));

@@ -246,6 +246,16 @@ fn a_replacement_may_keep_its_own_wireguard_key_but_not_take_another() {
 }
 
 #[test]
+fn a_disabled_node_gets_new_keys_and_stays_disabled() {
+    let mut w = fleet();
+    w.ok(update(1, json!({"status": "disabled"})));
+    w.admit(4, json!({"node": "web"}));
+    assert_eq!((w.stored_node(1).wg_key, w.stored_node(1).status), ([4; 32], Status::Disabled));
+    w.ok(update(1, json!({"status": "active"})));
+    assert_eq!(w.register(machine_with_token(4)), Ok(0), "the retry gets the certificate");
+}
+
+#[test]
 fn a_replacement_awaits_approval_like_any_machine() {
     let mut w = fleet();
     let request = v1::CvlanUpdateRequest { approval: Some("all".into()), ..Default::default() };
@@ -260,16 +270,11 @@ fn a_token_is_refused_if_it_would_change_or_take_what_it_may_not() {
     let mut w = fleet();
     w.ok(node_create(1, 1, 2, "printer"));
     w.ok(user_create(Some(1), 1, "ann", "member"));
-    for (n, name, fields) in
-        [(5, "laptop", json!({"owner": "ann"})), (6, "stolen", json!({"status": "disabled"}))]
-    {
-        w.admit(n, json!({"node": name}));
-        w.ok(update(n, fields));
-    }
+    w.admit(5, json!({"node": "laptop"}));
+    w.ok(update(5, json!({"owner": "ann"})));
     for (fields, code) in [
         (json!({"node": "printer"}), "node_without_agent"),
         (json!({"node": "laptop"}), "node_not_replaceable"),
-        (json!({"node": "stolen"}), "node_not_replaceable"),
         (json!({"node": "web", "ephemeral": true}), "node_not_replaceable"),
         (json!({"node": "web", "tags": ["admin"]}), "node_not_replaceable"),
         (json!({"node": "web", "address": "10.0.0.99"}), "node_not_replaceable"),
@@ -301,7 +306,6 @@ fn a_token_replaces_only_the_machine_that_it_was_created_for() {
         ("db", vec![node_create(1, 1, 5, "db")], Err("node_exists")),
         ("web", by_name(5, "web"), Err("node_exists")),
         ("web", vec![renamed(), update(3, json!({"name": "web"}))], Err("node_exists")),
-        ("web", vec![update(1, json!({"status": "disabled"}))], Err("node_not_replaceable")),
         ("web", vec![update(1, json!({"owner": "ann"}))], Err("node_not_replaceable")),
     ] {
         let (mut w, case) = (fleet(), format!("{name} {between:?}"));

@@ -22,7 +22,7 @@ use crate::rejection::{Rejection, check_limit};
 use crate::state::authorization::Authorization;
 use crate::state::saved_row::{self, Rows, id, raw};
 use crate::state::{
-    Approval, Cvlan, CvlanState, Enrolment, Node, Reached, State, Status, TenantState, Token,
+    Approval, Cvlan, CvlanState, Enrolment, Node, Reached, State, TenantState, Token,
 };
 use cvlan_proto::v1::{self, event::Body, node_event::Kind, saved_row::Row};
 use std::sync::Arc;
@@ -34,7 +34,8 @@ pub(crate) fn not_replaceable(node: &Node, cause: &str) -> Rejection {
     )
 }
 
-/// Returns the enrolment of the node's current machine.
+/// Returns the enrolment of the node's current machine. A disabled node may be replaced and stays disabled, so that a
+/// stolen machine never regains its access.
 pub(crate) fn check_replaceable(node: &Node, as_ephemeral: bool) -> Result<&Enrolment, Rejection> {
     let name = &node.name;
     if node.reached == Reached::AsGateway {
@@ -50,8 +51,6 @@ pub(crate) fn check_replaceable(node: &Node, as_ephemeral: bool) -> Result<&Enro
     // A user can choose any free name, and the new machine would get that user's access.
     let cause = if node.owner.is_some() {
         "it belongs to a user; remove its owner, or choose another name"
-    } else if node.status == Status::Disabled {
-        "it is disabled; an administrator can enable or delete it"
     } else if as_ephemeral && !node.is_ephemeral() {
         "it is permanent, and the token is ephemeral; create a token that is not, or delete the node"
     } else {

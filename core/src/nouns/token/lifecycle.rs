@@ -43,7 +43,7 @@ pub(super) fn decide(
 ) -> Result<Option<TokenLifecycle>, Rejection> {
     if (request.node.is_some() || request.address.is_some()) && request.max_uses != 1 {
         let detail = format!(
-            "a token with a node name or an address admits one machine, not {}; omit max_uses",
+            "a token with a node name or an address admits one machine, not {}; allow a single use",
             request.max_uses
         );
         return Err(Rejection::invalid("max_uses_invalid", detail));

@@ -158,7 +158,7 @@ pub const ERROR_CODES: &[(&str, &[u16], &str)] = &[
     ("node_missing", &[400], "A vrouter's request lacks the `Cvlan-Node` header."),
     ("node_no_exit", &[409], "The node has no route to the internet, so it is not an exit node."),
     ("node_not_found", &[404], "The node does not exist."),
-    ("node_not_replaceable", &[409], "The node is disabled or has an owner, or the token would change its tags, address or permanence."),
+    ("node_not_replaceable", &[409], "The node has an owner, or the token would change its tags, address or permanence."),
     ("node_runs_agent", &[409], "The operation applies only to devices, and this node is a machine."),
     ("node_same", &[400], "Source and destination are the same node."),
     ("node_unknown", &[401], "The cluster was restored from a backup that predates the calling node."),
