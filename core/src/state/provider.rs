@@ -140,7 +140,7 @@ pub struct Identity {
     pub name_hash: Arc<str>,
     /// Provisioning may enable only the users that it disabled.
     pub is_disabled_by_provisioning: bool,
-    /// Set by a SCIM DELETE. The user is disabled, and SCIM no longer shows the user.
+    /// Set by a SCIM DELETE. The user is disabled, and SCIM hides the user.
     pub is_deleted: bool,
 }
 

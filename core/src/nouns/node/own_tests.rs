@@ -364,6 +364,18 @@ fn a_node_that_is_cut_off_keeps_its_stream_and_is_in_no_map() {
 }
 
 #[test]
+fn a_node_that_is_cut_off_receives_the_first_access_rules() {
+    let mut w = office("users");
+    join(&mut w, ANN, LAPTOP);
+    let mut own = Agent::connect(LAPTOP, &[crate::sync::network_map::POLICY]);
+    assert!(own.sync(&w) && own.own.access.is_none());
+    let rule = json!({"name": "open", "allow": ["all"], "from": ["any"], "to": ["any"]});
+    w.ok(set_policy(json!({"added": [{"number": 2, "rule": rule}]})));
+    assert!(own.sync(&w));
+    assert_eq!(own.own.access, Some(v1::AccessRules::default()));
+}
+
+#[test]
 fn a_router_that_is_cut_off_fails_over_and_leaves_device_files() {
     let mut w = office("off");
     join(&mut w, ANN, LAPTOP);
