@@ -64,7 +64,9 @@ fn errors_name_the_variable() {
     let fixture = Fixture::start();
     let other_pin = format!("sha256:{}", "0a".repeat(32));
     let too_many = vec![fixture.controller.url.as_str(); 65].join(",");
+    let agent_url = format!("https://127.0.0.1:{}", fixture.controller.ports[1]);
     for (name, value, exit, words) in [
+        ("CVLAN_URL", agent_url.as_str(), 1, "use the URL of the controller's API"),
         ("CVLAN_URL", " ", 1, "CVLAN_API_KEY is set, but CVLAN_URL is not"),
         ("CVLAN_URL", "http://127.0.0.1", 2, "CVLAN_URL: \"http://127.0.0.1\" is not a valid"),
         ("CVLAN_URL", &too_many, 2, "CVLAN_URL has 65 URLs; the limit is 64"),
@@ -86,6 +88,8 @@ fn errors_name_the_variable() {
 fn a_saved_session_is_used_only_for_its_own_controller() {
     let Fixture { controller, admin, .. } = &Fixture::start();
     admin.with_variables(&[("CVLAN_TENANT", "beta")], "context tenant beta").ok();
+    let hidden = admin.with_variables(&[("CVLAN_TENANT", "acme")], "context tenant beta").ok();
+    assert!(hidden.err.contains("warning: while CVLAN_TENANT is set"), "{}", hidden.err);
     let name = admin.contexts()["current"].as_str().unwrap().to_owned();
     let (url, pin) = (("CVLAN_URL", controller.url.as_str()), ("CVLAN_CA_PIN", &*controller.pin));
     // This URL leads to the same controller, which would accept the session.

@@ -334,6 +334,10 @@ impl Client {
             return failure;
         }
         let status = self.send_once(&Method::GET, "/cluster", None, "").await;
+        // Every version has this route, so its absence means another listener.
+        if status.as_ref().is_err_and(is_unknown_request) {
+            return failure.hint("use the URL of the controller's API, by default on port 8443");
+        }
         // Not every user may read the cluster status.
         let status = status.map_or(Value::Null, |status_response| status_response.body);
         older_controller::explain_failure(failure, &self.context, &status)

@@ -12,6 +12,7 @@ use crate::Global;
 use crate::api::context_store::{Context, Store, URLS_MAX, validate_url};
 use crate::api::tls::parse_pin;
 use crate::failure::Failure;
+use crate::output::print::print_message;
 use cvlan_core::api_key::api_key_parse;
 use cvlan_core::name::clean_pasted_secret;
 use cvlan_link::tls::format_pin;
@@ -53,6 +54,15 @@ pub fn api_key_from_env() -> Result<String, Failure> {
 /// Returns `CVLAN_TENANT`, which takes the place of a context's default tenant.
 pub fn tenant_from_env() -> Option<String> {
     variable("CVLAN_TENANT")
+}
+
+/// Warns if `CVLAN_TENANT` hides the default tenant that a command has just saved.
+pub fn warn_if_tenant_overridden(saved: &str) {
+    if let Some(tenant) = tenant_from_env().filter(|tenant| tenant != saved) {
+        print_message(&format!(
+            "warning: while CVLAN_TENANT is set, commands use the tenant {tenant:?}"
+        ));
+    }
 }
 
 /// Returns the controllers in `CVLAN_URL` as a context without a session. Its pin may be empty.
@@ -143,9 +153,9 @@ impl Origin {
             (Self::Variables, "ca_pin_mismatch") => failure.hint(
                 "compare CVLAN_CA_PIN with the pin that cvlan-api prints at startup, and check CVLAN_URL",
             ),
-            (Self::Variables, "unreachable") => {
-                failure.hint("check CVLAN_URL, and that cvlan-api is running there")
-            }
+            (Self::Variables, "unreachable" | "tls") => failure.hint(
+                "check that cvlan-api is running, and that CVLAN_URL has its API port, by default 8443",
+            ),
             _ => failure,
         }
     }

@@ -165,6 +165,7 @@ impl Login {
         let who = if is_user { user } else { format!("{noun} {}", text(&me, "name")) };
         let (role, url) = (text(&me, "role"), context.url.clone());
         let is_overridden = global.context.is_none() && environment::overrides(&context);
+        environment::warn_if_tenant_overridden(&context.tenant);
         store.change(|contexts| {
             contexts.contexts.insert(requested_name.clone(), context);
             contexts.current.clone_from(&requested_name);

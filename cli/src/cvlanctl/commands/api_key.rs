@@ -190,7 +190,11 @@ impl Create {
                 lines([
                     format!("export CVLAN_API_KEY={secret}"),
                     format!("cvlanctl login {url} --ca-pin {pin}"),
-                ])
+                ])?;
+                print_message(&format!(
+                    "\nInstead of the login:\nexport CVLAN_URL={url} CVLAN_CA_PIN={pin}"
+                ));
+                Ok(())
             }
         }
     }

@@ -3,6 +3,7 @@
 use crate::Global;
 use crate::api::client::Client;
 use crate::api::context_store::Store;
+use crate::api::environment::warn_if_tenant_overridden;
 use crate::api::target::find_exact;
 use crate::commands::tenant;
 use crate::failure::Failure;
@@ -110,5 +111,6 @@ async fn set_default_tenant(global: &Global, slug: Option<String>) -> Result<(),
         "" => "cleared the default tenant".to_owned(),
         slug => format!("the default tenant is now {slug}; -t overrides it"),
     });
+    warn_if_tenant_overridden(&slug);
     Ok(())
 }

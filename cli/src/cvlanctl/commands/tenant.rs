@@ -92,7 +92,7 @@ impl Client {
         if self.tenant(global).is_empty() {
             let found = find_only(self, &NOUN, "", "-t TENANT").await.map_err(|failure| {
                 match failure.hint.as_str() {
-                    "" => failure.hint(
+                    "" if failure.code == "usage" => failure.hint(
                         "set a default with `cvlanctl context tenant TENANT`, or with CVLAN_TENANT",
                     ),
                     _ => failure,
