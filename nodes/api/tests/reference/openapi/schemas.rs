@@ -62,7 +62,9 @@ fn definitions() -> BTreeMap<String, Definition> {
 fn comment(file: &FileDescriptorProto, path: &[i32]) -> String {
     let locations = &file.source_code_info.as_ref().unwrap().location;
     let location = locations.iter().find(|location| location.path == path).unwrap();
-    location.leading_comments().split_whitespace().collect::<Vec<_>>().join(" ")
+    let words: Vec<_> = location.leading_comments().split_whitespace().collect();
+    // As in the document's paths.
+    words.join(" ").replace("{t}", "{tenant}")
 }
 
 fn reachable<'a>(

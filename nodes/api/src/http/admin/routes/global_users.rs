@@ -28,9 +28,6 @@ pub(super) const AREA: Area = area! {
     /// Changes a global user's role, or disables or enables the user.
     globalUserUpdate: PATCH "/users/{user}" Requires(P::UsersWrite, Cluster), &[], "UserUpdateRequest" => OK "User" "user.role_changed"
         c reply::ok(service::user::update(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("user"), c.json()?).await?);
-    /// Deletes a global user.
-    globalUserDelete: DELETE "/users/{user}" Requires(P::UsersWrite, Cluster), &[], "" => NO_CONTENT "" "user.deleted"
-        c reply::no_content(service::user::delete(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("user")).await?);
     /// Sets a global user's password.
     globalUserPasswordReset: POST "/users/{user}/password" Requires(P::UsersWrite, Cluster), &[], "PasswordResetRequest" => NO_CONTENT "" "user.password_changed"
         c reply::no_content(service::user::reset(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("user"), c.json()?).await?);
@@ -40,6 +37,9 @@ pub(super) const AREA: Area = area! {
     /// Removes a global user's second factor.
     globalUserTotpReset: DELETE "/users/{user}/totp" Requires(P::UsersWrite, Cluster), &[], "" => NO_CONTENT "" "totp.disabled"
         c reply::no_content(service::totp::reset(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("user")).await?);
+    /// Deletes a global user.
+    globalUserDelete: DELETE "/users/{user}" Requires(P::UsersWrite, Cluster), &[], "" => NO_CONTENT "" "user.deleted"
+        c reply::no_content(service::user::delete(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("user")).await?);
     /// Lists what deleting a global user would affect.
     globalUserConsequenceList: GET(Live) "/users/{user}/consequences" Requires(P::UsersRead, Cluster), &[], "" => OK "ConsequenceList" ""
         c reply::ok(service::consequence::of_user(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("user")).await?);
@@ -64,12 +64,12 @@ pub(super) const AREA: Area = area! {
     /// Changes a global identity provider.
     globalProviderUpdate: PATCH "/providers/{provider}" Requires(P::UsersWrite, Cluster), &[], "ProviderRequest" => OK "Provider" "provider.updated"
         c reply::ok(service::provider::update(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("provider"), c.json()?).await?);
-    /// Deletes a global identity provider.
-    globalProviderDelete: DELETE "/providers/{provider}" Requires(P::UsersWrite, Cluster), &[], "" => NO_CONTENT "" "provider.deleted"
-        c reply::no_content(service::provider::delete(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("provider")).await?);
     /// Synchronises a global identity provider's users with a directory export.
     globalProviderSync: POST "/providers/{provider}/sync" Requires(P::UsersWrite, Cluster), &[], "UserSyncRequest" => OK "UserSyncPlan" "user.created"
         c reply::ok(service::provisioning::sync(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("provider"), c.json()?).await?);
+    /// Deletes a global identity provider.
+    globalProviderDelete: DELETE "/providers/{provider}" Requires(P::UsersWrite, Cluster), &[], "" => NO_CONTENT "" "provider.deleted"
+        c reply::no_content(service::provider::delete(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("provider")).await?);
     /// Lists the global API keys.
     globalApiKeyList: GET(Past) "/api-keys" Requires(P::UsersRead, Cluster), query::LIST_API_KEYS, "" => OK "ApiKeyList" ""
         c reply::ok(service::api_key::list(&c.app, TenantId::default(), &c.list_query()).await?);

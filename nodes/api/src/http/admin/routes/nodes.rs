@@ -48,9 +48,6 @@ pub(super) const AREA: Area = area! {
     /// Changes a node.
     nodeUpdate: PATCH "/tenants/{t}/nodes/{node}" Requires(P::NetworkWrite, Tenant), &[], "NodeUpdateRequest" => OK "Node" "node.updated"
         c reply::ok(service::node::update(&c.app, c.caller()?, c.tenant()?, c.param("node"), c.json()?).await?);
-    /// Deletes a node.
-    nodeDelete: DELETE "/tenants/{t}/nodes/{node}" Requires(P::NetworkWrite, Tenant), &[], "" => NO_CONTENT "" "node.deleted"
-        c reply::no_content(service::node::delete(&c.app, c.caller()?, c.tenant()?, c.param("node")).await?);
     /// Approves a node that awaits approval.
     nodeApprove: POST "/tenants/{t}/nodes/{node}/approve" Requires(P::NetworkWrite, Tenant), &[], "" => OK "Node" "node.approved"
         c reply::ok(service::node::approve(&c.app, c.caller()?, c.tenant()?, c.param("node")).await?);
@@ -69,6 +66,9 @@ pub(super) const AREA: Area = area! {
     /// Lists the groups of a node.
     nodeGroupList: GET(Past) "/tenants/{t}/nodes/{node}/groups" Requires(P::NetworkRead, Tenant), &[], "" => OK "GroupList" ""
         c reply::ok(service::group::of_node(&c.head, c.tenant()?, c.param("node"))?);
+    /// Deletes a node.
+    nodeDelete: DELETE "/tenants/{t}/nodes/{node}" Requires(P::NetworkWrite, Tenant), &[], "" => NO_CONTENT "" "node.deleted"
+        c reply::no_content(service::node::delete(&c.app, c.caller()?, c.tenant()?, c.param("node")).await?);
     /// Lists a tenant's registration tokens.
     tokenList: GET(Past) "/tenants/{t}/tokens" Requires(P::NetworkRead, Tenant), query::LIST_TOKENS, "" => OK "TokenList" ""
         c reply::ok(service::token::list(&c.app, c.tenant()?, &c.list_query()).await?);

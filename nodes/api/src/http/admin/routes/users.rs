@@ -26,9 +26,6 @@ pub(super) const AREA: Area = area! {
     /// Changes a user's role, or disables or enables the user.
     userUpdate: PATCH "/tenants/{t}/users/{user}" Requires(P::UsersWrite, Tenant), &[], "UserUpdateRequest" => OK "User" "user.role_changed"
         c reply::ok(service::user::update(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("user"), c.json()?).await?);
-    /// Deletes a user.
-    userDelete: DELETE "/tenants/{t}/users/{user}" Requires(P::UsersWrite, Tenant), &[], "" => NO_CONTENT "" "user.deleted"
-        c reply::no_content(service::user::delete(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("user")).await?);
     /// Sets a user's password.
     userPasswordReset: POST "/tenants/{t}/users/{user}/password" Requires(P::UsersWrite, Tenant), &[], "PasswordResetRequest" => NO_CONTENT "" "user.password_changed"
         c reply::no_content(service::user::reset(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("user"), c.json()?).await?);
@@ -38,6 +35,9 @@ pub(super) const AREA: Area = area! {
     /// Removes a user's second factor.
     userTotpReset: DELETE "/tenants/{t}/users/{user}/totp" Requires(P::UsersWrite, Tenant), &[], "" => NO_CONTENT "" "totp.disabled"
         c reply::no_content(service::totp::reset(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("user")).await?);
+    /// Deletes a user.
+    userDelete: DELETE "/tenants/{t}/users/{user}" Requires(P::UsersWrite, Tenant), &[], "" => NO_CONTENT "" "user.deleted"
+        c reply::no_content(service::user::delete(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("user")).await?);
     /// Lists what deleting a user would affect.
     userConsequenceList: GET(Live) "/tenants/{t}/users/{user}/consequences" Requires(P::UsersRead, Tenant), &[], "" => OK "ConsequenceList" ""
         c reply::ok(service::consequence::of_user(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("user")).await?);
@@ -62,12 +62,12 @@ pub(super) const AREA: Area = area! {
     /// Changes an identity provider.
     providerUpdate: PATCH "/tenants/{t}/providers/{provider}" Requires(P::UsersWrite, Tenant), &[], "ProviderRequest" => OK "Provider" "provider.updated"
         c reply::ok(service::provider::update(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("provider"), c.json()?).await?);
-    /// Deletes an identity provider.
-    providerDelete: DELETE "/tenants/{t}/providers/{provider}" Requires(P::UsersWrite, Tenant), &[], "" => NO_CONTENT "" "provider.deleted"
-        c reply::no_content(service::provider::delete(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("provider")).await?);
     /// Synchronises an identity provider's users with a directory export.
     providerSync: POST "/tenants/{t}/providers/{provider}/sync" Requires(P::UsersWrite, Tenant), &[], "UserSyncRequest" => OK "UserSyncPlan" "user.created"
         c reply::ok(service::provisioning::sync(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("provider"), c.json()?).await?);
+    /// Deletes an identity provider.
+    providerDelete: DELETE "/tenants/{t}/providers/{provider}" Requires(P::UsersWrite, Tenant), &[], "" => NO_CONTENT "" "provider.deleted"
+        c reply::no_content(service::provider::delete(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("provider")).await?);
     /// Lists a tenant's API keys.
     apiKeyList: GET(Past) "/tenants/{t}/api-keys" Requires(P::UsersRead, Tenant), query::LIST_API_KEYS, "" => OK "ApiKeyList" ""
         c reply::ok(service::api_key::list(&c.app, c.tenant()?.record.id, &c.list_query()).await?);
