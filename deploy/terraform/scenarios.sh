@@ -51,6 +51,7 @@ expect() { [ "$2" = "$3" ] || fail "$1 is '$2', not '$3'"; } # what, actual, exp
 state() { jq -r --arg name "$2" ".resources[] | select(.type == \"$1\" and .name == \$name) | .instances[0].attributes.$3" terraform.tfstate; }
 output() { jq -r ".outputs.$1.value" terraform.tfstate; }
 web_is_online() { [ "$(get /nodes/web .online)" = true ]; }
+web_has_token() { [ "$(get /nodes/web .tokenId)" = "$1" ]; } # id
 find_leader() { victim=$(leader); [ -n "$victim" ]; }
 use_role() { key=$(ctl -t "$tenant" api-key create "$1" --role "$1" -o name 2>/dev/null) || fail "api-key create"; }
 # Starts a configuration with the example's first block.
@@ -68,6 +69,17 @@ the_example_runs_as_printed() {
   expect "the rule" "$(get /policy '.rules[1] | [.from, .to]')" '[["cvlan:office"],["group:servers"]]'
   expect "the group" "$(get /groups/servers/members '[.items[].name]')" '["web"]'
   until_true "web is online" web_is_online
+}
+
+# The state has no node ID yet, because no apply has refreshed it.
+a_machine_follows_its_node_and_not_its_name() {
+  api PATCH /nodes/web '{"name": "renamed"}'
+  api POST /nodes "$(jq -nc '{cvlan: "office", name: "web", wgPublicKey: ("other---" * 4 | @base64)}')"
+  tofu_ok plan -destroy
+  printed "node_id = \"$(get /nodes/renamed .id)\" -> null - tags"
+  api DELETE /nodes/web
+  apply "0 added, 1 changed, 0 destroyed"
+  expect "the node's token" "$(get /nodes/web .tokenId)" "$(state cvlan_token web id)"
 }
 
 every_resource_is_created() {
@@ -155,10 +167,10 @@ an_expired_rule_is_added_only_for_a_later_time() {
 }
 
 a_plan_warns_of_a_token_that_would_be_refused() {
-  echo 'resource "cvlan_token" "web" { address = "10.64.0.200" }' >web_override.tf
-  tofu_ok plan
-  printed 'node "web" has another address'
-  rm web_override.tf
+  api PATCH /nodes/web '{"status": "disabled"}'
+  TF_VAR_image=other tofu_ok plan
+  printed 'node "web" is disabled'
+  api PATCH /nodes/web '{"status": "active"}'
 }
 
 a_rebuilt_server_keeps_its_node() {
@@ -176,6 +188,16 @@ a_rebuilt_server_keeps_its_node() {
   expect "the node's token" "$(get /nodes/web .tokenId)" "$(state cvlan_token web id)"
   [ "$(get /nodes/web .wgPublicKey)" != "$old_key" ] || fail "web has its old key"
   until_true "the new server is online" web_is_online
+}
+
+a_rebuild_by_hand_plans_no_change() {
+  api POST /tokens '{"cvlan": "office", "node": "web", "expiresInSeconds": 3600}'
+  local token
+  token=$(jq -r .token.id "$work/response")
+  PROGRAMS=$bin IMAGE=manual TOKEN=$(jq -r .secret "$work/response") ./create-server || fail "create-server"
+  until_true "the new server has enrolled" web_has_token "$token"
+  plan_is_empty
+  api DELETE "/tokens/$token"
 }
 
 an_apply_survives_the_loss_of_the_leader() {
@@ -251,6 +273,7 @@ echo "provider \"cvlan\" { timeout = \"${WAIT_TIMEOUT}s\" }" >timeout.tf
 export TF_VAR_image=debian-13
 scenarios=(
   the_example_runs_as_printed
+  a_machine_follows_its_node_and_not_its_name
   every_resource_is_created
   an_import_plans_no_change
   drift_is_repaired
@@ -260,6 +283,7 @@ scenarios=(
   an_expired_rule_is_added_only_for_a_later_time
   a_plan_warns_of_a_token_that_would_be_refused
   a_rebuilt_server_keeps_its_node
+  a_rebuild_by_hand_plans_no_change
   an_apply_survives_the_loss_of_the_leader
   mistakes_are_refused
   destroy_leaves_nothing

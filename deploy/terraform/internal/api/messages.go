@@ -53,11 +53,11 @@ type Route struct {
 
 // Token is a registration token without its secret.
 type Token struct {
-	ID, CvlanID, Status, Note, Node, Address string
-	Tags                                     []string
-	MaxUses, Uses                            int64
-	Ephemeral                                bool
-	CreatedAt, ExpiresAt                     time.Time
+	ID, CvlanID, Status, Note, Node, NodeID, Address string
+	Tags                                             []string
+	MaxUses, Uses                                    int64
+	Ephemeral                                        bool
+	CreatedAt, ExpiresAt                             time.Time
 }
 
 // CreatedToken is a TokenCreateResponse.
@@ -69,10 +69,10 @@ type CreatedToken struct {
 
 // Node is a machine, a device or a gateway.
 type Node struct {
-	ID, CvlanID, TokenID, ExitID                      string
-	Name, Description, WgPublicKey, IPv4, IPv6, State string
-	Tags, Endpoints                                   []string
-	Online, Ephemeral, Gateway, ThroughGateway        bool
+	ID, CvlanID, TokenID, ExitID, OwnerID                     string
+	Name, Description, WgPublicKey, IPv4, IPv6, State, Status string
+	Tags, Endpoints                                           []string
+	Online, Ephemeral, Gateway, ThroughGateway                bool
 }
 
 // IsMachine returns true if the node runs the agent.

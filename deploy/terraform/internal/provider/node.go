@@ -96,12 +96,25 @@ func (q *nodeQuery) find(op operation) (api.Node, error) {
 	case err != nil:
 		return api.Node{}, err
 	case len(nodes) == 0:
-		return api.Node{}, errNotEnrolled
+		return q.findReplaced(op)
 	case len(nodes) > 1:
 		return api.Node{}, fmt.Errorf("%d nodes have enrolled with this token; use cvlan_nodes", len(nodes))
 	default:
 		return nodes[0], nil
 	}
+}
+
+// findReplaced returns the token's node after a machine with another token has taken its place.
+func (q *nodeQuery) findReplaced(op operation) (node api.Node, err error) {
+	token, err := api.Get[api.Token](op, op.client, api.Path("tokens", q.TokenID.ValueString()))
+	if err == nil {
+		node, err = admittedNode(op, token)
+	}
+	if err == errGone || api.IsNotFound(err, "token") || err == nil && isSet(q.NetworkID) && node.CvlanID != q.NetworkID.ValueString() {
+		return api.Node{}, errNotEnrolled
+	}
+	node.TokenID = token.ID
+	return node, err
 }
 
 func (q *nodeQuery) read(op operation) error {

@@ -3,10 +3,12 @@ package provider
 import (
 	"context"
 	"fmt"
+	"reflect"
 	"slices"
 	"time"
 
 	"github.com/hashicorp/terraform-plugin-framework-validators/int64validator"
+	"github.com/hashicorp/terraform-plugin-framework-validators/stringvalidator"
 	"github.com/hashicorp/terraform-plugin-framework/path"
 	"github.com/hashicorp/terraform-plugin-framework/resource"
 	"github.com/hashicorp/terraform-plugin-framework/resource/schema"
@@ -72,8 +74,9 @@ func newToken() resource.Resource {
 				Optional:    true, Validators: validName, PlanModifiers: []planmodifier.String{replace},
 			},
 			"address": schema.StringAttribute{
-				Description: "The node's IPv4 or IPv6 address in the network. It needs max_uses = 1.",
-				Optional:    true, Validators: []validator.String{addressSpelling},
+				Description: "The node's IPv4 or IPv6 address in the network. It needs node.",
+				// Without a name, a rebuilt server would find its address taken by its old node.
+				Optional: true, Validators: []validator.String{addressSpelling, stringvalidator.AlsoRequires(path.MatchRoot("node"))},
 				PlanModifiers: []planmodifier.String{addressSpelling, replace},
 			},
 			"ephemeral": boolAttribute("Whether the controller deletes the token's nodes after they go offline. Default: false.",
@@ -141,8 +144,7 @@ func (t *token) plan(op operation, prior *token) (replace path.Paths, err error)
 	if t.isDue(time.Now()) {
 		t.ExpiresAt, replace = types.StringUnknown(), path.Paths{path.Root("expires_at")}
 	}
-	isChanged := !t.Tags.Equal(prior.Tags) || !t.Address.Equal(prior.Address) || !t.Ephemeral.Equal(prior.Ephemeral)
-	if isChanged && isSet(t.Node) && isSet(t.NetworkID) {
+	if !reflect.DeepEqual(t, prior) && isSet(t.Node) && isSet(t.NetworkID) {
 		err = t.warnOfConflict(op)
 	}
 	return replace, err
@@ -161,6 +163,10 @@ func (t *token) warnOfConflict(op operation) error {
 	hasAddress := func(address string) bool { return addressSpelling.isSame(t.Address, types.StringValue(address)) }
 	var conflict string
 	switch {
+	case node.Status == "disabled":
+		conflict = "is disabled"
+	case node.OwnerID != "":
+		conflict = "belongs to a user"
 	case isSet(t.Address) && !hasAddress(node.IPv4) && !hasAddress(node.IPv6):
 		conflict = "has another address"
 	case t.Ephemeral.ValueBool() && !node.Ephemeral:
