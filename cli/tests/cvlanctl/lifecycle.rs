@@ -30,7 +30,7 @@ async fn a_token_names_the_node_that_it_replaces_and_the_node_that_it_admitted()
 
     let warning = create("--node web -o name").ok().err;
     assert!(warning.contains(&format!("replaces the node web ({node})")), "{warning}");
-    let notice = create("--node wbe").ok().err;
+    let notice = create("--node wbe -o name").ok().err;
     assert!(notice.contains("has no node wbe"), "{notice}");
     create("--node web --max-uses 2").fails(1, "(max_uses_invalid)");
     create("--address 10.64.0.7").fails(1, "(address_unavailable)");

@@ -36,10 +36,10 @@ use uuid::Uuid;
 /// Maximum number of new nonces to try if a controller has seen the nonce with another key.
 const NONCES_MAX: usize = 3;
 
-/// Rejections that clear when an administrator deletes unused nodes. The machine then enrols
-/// automatically.
-const RETRYABLE_REJECTIONS: [&str; 4] =
-    ["addresses_exhausted", "limit_reached", "node_exists", "wg_key_in_use"];
+/// Rejections that clear when an administrator deletes unused nodes, or enables the node that this
+/// machine replaces. The machine then enrols automatically.
+const RETRYABLE_REJECTIONS: [&str; 5] =
+    ["addresses_exhausted", "limit_reached", "node_disabled", "node_exists", "wg_key_in_use"];
 /// The initial and maximum delay after such a rejection. The delay doubles each time.
 const REJECTED_BACKOFF: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));
 const REJECTED_DOUBLINGS_MAX: u32 = 6;

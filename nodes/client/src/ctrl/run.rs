@@ -175,7 +175,10 @@ async fn leave_on_exit(settings: &Settings) -> Result<()> {
     let mut store = Store::open(&settings.state_dir)?;
     let Some(removal) = RemovalClient::new(&store)? else { return Ok(()) };
     if !removal.request_removal().await {
-        tracing::info!("this machine keeps its node, which is permanent or could not be removed");
+        tracing::warn!(
+            "this machine keeps its node; --leave-on-exit needs a reachable controller, and a token \
+             created with --ephemeral"
+        );
         return Ok(());
     }
     tracing::info!("removed this machine's ephemeral node");
@@ -256,7 +259,12 @@ async fn enrol_and_sync(
             let cause = removal.cause().await;
             if !cause.lapsed || token.is_none() {
                 let explanation = explain_removal(cause);
-                tracing::error!("this node was deleted; {explanation}");
+                let what = if cause.replaced {
+                    "this machine has lost its node"
+                } else {
+                    "this node was deleted"
+                };
+                tracing::error!("{what}; {explanation}");
                 // Saved for status queries after the daemon has exited.
                 store.set_refusal(Some(&explanation))?;
                 return Ok(Exit::Deleted);

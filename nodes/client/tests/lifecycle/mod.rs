@@ -84,6 +84,22 @@ fn a_rebuilt_server_keeps_its_name_and_address_and_is_then_renumbered() {
 }
 
 #[test]
+fn the_replacement_of_a_disabled_machine_connects_once_the_node_is_enabled() {
+    let Some(net) = net() else { return };
+    let [old, new] = hosts(&net, ["old", "new"]);
+    let dir = tempfile::tempdir().unwrap();
+    let (controller, first) = Controller::new(&net, dir.path(), 8444);
+    let _old = Machine::start(&old, "web", &first);
+    wait_until_online(&controller, 1);
+    controller.ctl("-t acme node disable web");
+    let web = Machine::start(&new, "rebuilt", &token(&controller, "--node web"));
+    wait_for("the new machine is refused", || web.cli(&["status"]).contains("node_disabled"));
+    controller.ctl("-t acme node enable web");
+    // An address replies to its own machine once the tunnel is up.
+    new.wait_until_reachable(&controller.address("web"));
+}
+
+#[test]
 fn an_ephemeral_node_ends_with_leave_and_survives_a_restart() {
     let Some(net) = net() else { return };
     let [job, server] = hosts(&net, ["job", "server"]);

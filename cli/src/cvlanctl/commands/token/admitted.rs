@@ -2,11 +2,11 @@
 
 use crate::api::client::{Client, LIST_MAX, segment};
 use crate::failure::Failure;
-use crate::output::print::{Format, Names, text};
+use crate::output::print::{Names, text};
 use serde_json::Value;
 
-/// Describes what a new token will do. A replacement is announced in every output format.
-pub fn notice(token: &Value, format: Format) -> Option<String> {
+/// Describes what a new token will do. It is shown in every output format, because a mistyped name is no error.
+pub fn notice(token: &Value) -> Option<String> {
     let (node, replaces) = (text(token, "node"), text(token, "replacesId"));
     if !replaces.is_empty() {
         return Some(format!(
@@ -15,7 +15,7 @@ pub fn notice(token: &Value, format: Format) -> Option<String> {
              the current machine is disconnected."
         ));
     }
-    let is_named = !node.is_empty() && matches!(format, Format::Table | Format::Wide);
+    let is_named = !node.is_empty();
     is_named.then(|| format!("The CVLAN has no node {node}, so the machine becomes a new node."))
 }
 

@@ -258,7 +258,7 @@ impl Create {
             print_message(&format!("warning: {}", warning.as_str().unwrap_or_default()));
         }
         let token = created.get("token").unwrap_or(&Value::Null);
-        if let Some(notice) = admitted::notice(token, global.output) {
+        if let Some(notice) = admitted::notice(token) {
             print_message(&notice);
         }
         let secret = text(&created, "secret");
