@@ -53,6 +53,7 @@ step("another machine replaces it, and gets another address", async () => {
   await shot("the edit form");
   await button("Save", dialog()).click();
   await live(page.getByRole("definition").filter({ hasText: "10.77.0.20" }));
+  await shot("the replaced machine");
 });
 
 step("an ephemeral machine that is offline needs no attention", async () => {
@@ -64,10 +65,12 @@ step("an ephemeral machine that is offline needs no attention", async () => {
     .waitFor();
   assert.match(await row("web").textContent(), /ephemeral/);
   assert.equal(await page.getByRole("table").getByText("Needs attention").count(), 0);
+  await shot("an ephemeral machine");
 });
 
 step("the token list shows each token's kind and node", async () => {
   await menu("Networks").click();
   await tokens().getByText("ephemeral · 10.77.0.9 · admitted web").waitFor();
   await tokens().getByText("ephemeral · replaced web").waitFor();
+  await shot("the token list");
 });

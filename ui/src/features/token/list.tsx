@@ -41,11 +41,11 @@ export function TokenList({ tokens, cvlanName, mayDelete }: ListProps) {
           >
             <span
               title={token.note}
-              className={`line min-w-0 flex-1 phone:basis-full ${state === "active" ? "" : "text-muted"}`}
+              className={`line min-w-0 flex-1 phone:basis-full ${details && "py-1"} ${state === "active" ? "" : "text-muted"}`}
             >
               {token.note ? <bdi>{token.note}</bdi> : <span className="mono">{short(token.id)}</span>}
               {cvlanName && <span className="text-muted"> for {cvlanName(token.cvlanId)}</span>}
-              {details && <span className="block truncate pb-1 text-xs text-muted">{details}</span>}
+              {details && <span className="block truncate text-xs text-muted">{details}</span>}
             </span>
             <span className="max-w-40 min-w-0">
               <Tags tags={token.tags} most={TAGS_SHOWN} />
