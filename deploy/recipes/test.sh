@@ -60,17 +60,21 @@ done
 status=0
 ./with-cvlan sh -c 'exit 7' 2>>recipes.log || status=$?
 { [ $status = 7 ] && job_nodes_are 0; } || fail "a failing job exited with $status, or left its node"
-# A CI system cancels a job by signalling its process group.
-setsid ./with-cvlan sh -c "touch started; sleep $WAIT_TIMEOUT" 2>>recipes.log &
-until_true "the job runs" test -e started
-job_nodes_are 1 || fail "a running job has no node"
-kill -- -$!
-wait $! && fail "a cancelled job succeeded"
-job_nodes_are 0 || fail "a cancelled job left its node"
+[ "$(echo input | ./with-cvlan cat 2>>recipes.log)" = input ] || fail "a job lost its standard input"
+# A CI system cancels a job by signalling the script, or its process group.
+for group in '' -; do
+  rm -f started
+  setsid ./with-cvlan sh -c 'touch started; exec sleep 3600' 2>>recipes.log &
+  until_true "the job runs" test -e started
+  job_nodes_are 1 || fail "a running job has no node"
+  kill -- "$group$!"
+  until_true "a cancelled job leaves" job_nodes_are 0
+  wait $! && fail "a cancelled job succeeded"
+done
 CVLAN_TOKEN=invalid ./with-cvlan touch ran-anyway 2>>recipes.log && fail "a job with an invalid token succeeded"
 [ ! -e ran-anyway ] || fail "a job ran without a tunnel"
 [ -z "$(ls tmp)" ] || fail "jobs left files: $(ls tmp)"
-echo "${JOBS:-3} CI jobs reached web; they, a failing job and a cancelled job left no node"
+echo "${JOBS:-3} CI jobs reached web; they, a failing job and cancelled jobs left no node"
 
 if ! command -v ansible-inventory >/dev/null; then skip "the Ansible recipe: ansible-core is not installed"; exit; fi
 # A page holds 1,000 nodes. These devices sort between the two machines, so web is on the second page.
