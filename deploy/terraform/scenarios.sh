@@ -166,7 +166,7 @@ an_expired_rule_is_added_only_for_a_later_time() {
   apply "0 added, 1 changed, 0 destroyed"
 }
 
-a_plan_warns_of_a_token_that_would_be_refused() {
+a_plan_warns_before_it_rebuilds_a_disabled_node() {
   api PATCH /nodes/web '{"status": "disabled"}'
   TF_VAR_image=other tofu_ok plan
   printed 'node "web" is disabled'
@@ -281,7 +281,7 @@ scenarios=(
   a_used_token_stays_after_its_deletion
   a_token_is_renewed_before_it_expires
   an_expired_rule_is_added_only_for_a_later_time
-  a_plan_warns_of_a_token_that_would_be_refused
+  a_plan_warns_before_it_rebuilds_a_disabled_node
   a_rebuilt_server_keeps_its_node
   a_rebuild_by_hand_plans_no_change
   an_apply_survives_the_loss_of_the_leader

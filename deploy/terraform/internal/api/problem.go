@@ -35,7 +35,9 @@ func parseProblem(response *http.Response, body []byte) *Problem {
 func (p *Problem) Error() string {
 	text := fmt.Sprintf("%s (%s)", p.Detail, p.Code)
 	if p.Cause != "" {
-		text += "; the controller may be older than this provider"
+		text += "; the URL is wrong, or the controller is older than this provider"
+	} else if p.Code == "tenant_not_found" {
+		text += "; check tenant or CVLAN_TENANT"
 	}
 	return text
 }

@@ -17,6 +17,7 @@ func TestSpellingsAreComparedByMeaning(t *testing.T) {
 		{addressSpelling, "fd00::9", "fd00:0::09", "fd00::90", []string{"10.0.0.9/32"}},
 		{timeSpelling, "2030-01-01T00:00:00Z", "2030-01-01T02:00:00.0004+02:00", "2030-01-01T00:00:00.001Z", []string{"2030-01-01"}},
 		{durationSpelling, "2d", "48h0m0s", "2h", []string{"-1h", "-1d", "1", "1.5d", "999999d"}},
+		{lifetimeSpelling, "366d", "8784h", "1m", []string{"59s", "367d"}},
 		{selectorSpelling, "any+10.0.0.7/32", "any + 10.0.0.7", "any", []string{"web", "tag:a+web", ""}},
 	} {
 		written := types.StringValue(test.same)

@@ -32,6 +32,12 @@ const (
 	statusDeleted = "deleted"
 )
 
+// The controller has the same limits, but applies them after Terraform has destroyed the old server.
+var lifetimeSpelling = spelling{"a duration from 1m to 366d", func(text string) (string, bool) {
+	duration, err := parseDuration(text)
+	return duration.String(), err == nil && duration >= time.Minute && duration <= 366*24*time.Hour
+}}
+
 type token struct {
 	ID             types.String `tfsdk:"id"`
 	NetworkID      types.String `tfsdk:"network_id"`
@@ -91,7 +97,7 @@ func newToken() resource.Resource {
 			"note": textAttribute("Free text, at most 1024 bytes.", replace),
 			"expires_in": schema.StringAttribute{
 				Description: "The lifetime, from 1m to 366d. Default: 1h.",
-				Optional:    true, Computed: true, Default: stringdefault.StaticString(defaultLifetime), Validators: validDuration,
+				Optional:    true, Computed: true, Default: stringdefault.StaticString(defaultLifetime), Validators: []validator.String{lifetimeSpelling},
 				PlanModifiers: []planmodifier.String{durationSpelling, replace},
 			},
 			"renew_before": schema.StringAttribute{
@@ -159,12 +165,14 @@ func (t *token) warnOfConflict(op operation) error {
 	} else if err != nil {
 		return err
 	}
+	if node.Status == "disabled" {
+		op.diagnostics.AddWarning("The new server will have no peers", fmt.Sprintf(
+			"node %s is disabled, and stays so until `cvlanctl node enable`.", t.Node))
+	}
 	isMissing := func(tag string) bool { return !slices.Contains(node.Tags, tag) }
 	hasAddress := func(address string) bool { return addressSpelling.isSame(t.Address, types.StringValue(address)) }
 	var conflict string
 	switch {
-	case node.Status == "disabled":
-		conflict = "is disabled"
 	case node.OwnerID != "":
 		conflict = "belongs to a user"
 	case isSet(t.Address) && !hasAddress(node.IPv4) && !hasAddress(node.IPv6):
