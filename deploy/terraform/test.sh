@@ -6,7 +6,8 @@ cd "$(dirname "$0")/../.."
 # shellcheck source=deploy/test/lib.sh
 . deploy/test/lib.sh
 
-command -v go >/dev/null || { skip "the Terraform provider needs Go"; exit; }
+# Go 1.21 and later fetch the toolchain that go.mod asks for.
+[ -n "$(go env GOTOOLCHAIN 2>/dev/null)" ] || { skip "the Terraform provider needs Go 1.21 or later"; exit; }
 work=$(mktemp -d "${TMPDIR:-/tmp}/cvlan-tf.XXXXXX")
 trap 'rm -rf "$work"' EXIT
 # Prints the manual's only code block of a language.
