@@ -209,6 +209,12 @@ impl ExternalSides {
         self.behind(address, peer, Path::Remote)
     }
 
+    /// The parts of the internet behind an exit node that the rules distinguish.
+    pub fn internet(&self, exit: NodeId) -> impl Iterator<Item = &Sides> {
+        let parts = self.exits.get(&exit).and_then(|index| self.internet.get(*index));
+        parts.into_iter().flat_map(BTreeMap::values)
+    }
+
     fn behind(&self, address: IpAddr, carrier: NodeId, wanted: Path) -> Option<&Sides> {
         match self.table.find(address)? {
             (index, Path::Internet) => self.internet.get(*self.exits.get(&carrier)?)?.get(&index),
