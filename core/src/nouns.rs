@@ -95,7 +95,7 @@ macro_rules! nouns {
 
         /// The feature level that introduced this event's noun.
         pub(crate) fn noun_level(body: &Body) -> u32 {
-            match body {$( Body::$Noun(_) => $level, )*}
+            match body {$( Body::$Noun(_) => $level, )* Body::Name(_) => LEVEL_8 }
         }
 
         pub(crate) fn apply(state: &mut State, stamp: Stamp, event: &Event) {
@@ -103,7 +103,7 @@ macro_rules! nouns {
                 $( Some(Body::$Noun(e)) => {
                     $noun::$Command::apply(state, stamp, tenant_of(event), e)
                 } )*
-                None => {}
+                Some(Body::Name(_)) | None => {}
             }
             $( $noun::$Command::follow(state, tenant_of(event), event); )*
         }
@@ -111,7 +111,7 @@ macro_rules! nouns {
         pub(crate) fn touched(event: &Event) -> Vec<Key> {
             match &event.body {
                 $( Some(Body::$Noun(e)) => $noun::$Command::touched(tenant_of(event), e), )*
-                None => Vec::new(),
+                Some(Body::Name(_)) | None => Vec::new(),
             }
         }
 
@@ -119,7 +119,7 @@ macro_rules! nouns {
         pub fn kind_of(event: &Event) -> (&'static str, &'static str) {
             match &event.body {
                 $( Some(Body::$Noun(e)) => (stringify!($noun), e.verb()), )*
-                None => ("", ""),
+                Some(Body::Name(_)) | None => ("", ""),
             }
         }
 
@@ -127,20 +127,21 @@ macro_rules! nouns {
         pub(crate) fn is_known(event: &Event) -> bool {
             match &event.body {
                 $( Some(Body::$Noun(e)) => e.kind.is_some(), )*
-                None => false,
+                Some(Body::Name(_)) | None => false,
             }
         }
 
         pub(crate) fn redact(event: &mut Event) -> bool {
             match &mut event.body {
                 $( Some(Body::$Noun(e)) => $noun::$Command::redact(e), )*
-                None => false,
+                Some(Body::Name(_)) | None => false,
             }
         }
 
         pub(crate) fn scope(tenant: Option<&TenantState>, event: &Event) -> Option<CvlanId> {
             match event.body.as_ref()? {
                 $( Body::$Noun(e) => $noun::$Command::scope(tenant, e), )*
+                Body::Name(_) => None,
             }
         }
 
@@ -172,6 +173,7 @@ macro_rules! nouns {
         pub(crate) fn load(state: &mut State, tenant: TenantId, row: Row) -> Result<(), Unreadable> {
             match row {
                 $( Row::$Noun(row) => $noun::$Command::load(state, tenant, row), )*
+                Row::Name(_) => Ok(()),
                 Row::Nonce(row) => token::load_nonce(state, tenant, row),
                 Row::Replacement(row) => node::replacement::load(state, tenant, &row),
                 Row::UsedKey(row) => idempotency::load(&mut state.used_keys, row),

@@ -49,6 +49,8 @@ pub fn export(state: &State, tenant: &TenantState, shows_users: bool) -> v1::Set
         gateways: gateways.collect(),
         routes: routes(tenant),
         sites: sites.collect(),
+        names: Default::default(),
+        domains: Default::default(),
         users: users.collect(),
         policy: Some(policy_settings(&Names { state, tenant, policy: &policy, shows_users })),
     }

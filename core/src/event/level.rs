@@ -78,9 +78,11 @@ fn later_level(body: &Body) -> u32 {
             Some(
                 presence_event::Kind::FaultsChanged(_) | presence_event::Kind::DevicesHeard(_),
             ) => LEVEL_7,
+            Some(presence_event::Kind::DnsChanged(_)) => LEVEL_8,
             _ => FIRST_LEVEL,
         },
         Body::Gateway(e) => match &e.kind {
+            Some(gateway_event::Kind::BackupDnsReported(_)) => LEVEL_8,
             Some(gateway_event::Kind::StandbyChanged(_)) => LEVEL_7,
             _ => FIRST_LEVEL,
         },

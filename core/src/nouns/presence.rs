@@ -125,7 +125,9 @@ pub fn transitions(event: &v1::Event) -> Option<&[v1::PresenceTransition]> {
     match &event.body {
         Some(Body::Presence(e)) => Some(match &e.kind {
             Some(Kind::Changed(changed)) => &changed.transitions,
-            Some(Kind::FaultsChanged(_) | Kind::DevicesHeard(_)) | None => &[],
+            Some(Kind::FaultsChanged(_) | Kind::DevicesHeard(_) | Kind::DnsChanged(_)) | None => {
+                &[]
+            }
         }),
         _ => None,
     }
@@ -281,7 +283,7 @@ impl Noun for PresenceCommand {
                 }
             }
             Some(Kind::DevicesHeard(e)) => presence::apply(state, tenant, e),
-            None => {}
+            Some(Kind::DnsChanged(_)) | None => {}
         }
     }
 
@@ -375,7 +377,7 @@ fn presence_row(node: NodeId, p: &Presence) -> v1::SavedPresence {
         member_id: p.member.0,
         session: p.session,
         since_ms: p.since_ms,
-        faults: Vec::new(),
+        ..v1::SavedPresence::default()
     }
 }
 

@@ -65,6 +65,7 @@ fn render_body(body: &Body, rules: &EarlierRules) -> Option<Rendered> {
         Body::Gateway(e) => network::gateway(e.kind.as_ref()?),
         Body::Route(e) => network::route(e.kind.as_ref()?),
         Body::Site(e) => network::site(e.kind.as_ref()?),
+        Body::Name(_) => return None,
         Body::Change(e) => change::change(e.kind.as_ref()?),
         Body::Rollout(e) => rollout::rollout(e.kind.as_ref()?),
     })

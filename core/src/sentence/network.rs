@@ -138,6 +138,10 @@ pub(super) fn presence(kind: &presence_event::Kind) -> Rendered {
             let online = e.transitions.iter().filter(|it| it.online).count();
             sentence!(Quiet, totals("node", online, e.transitions.len()))
         }
+        Kind::DnsChanged(e) => {
+            let verb = if e.answers_dns { " answers" } else { " does not answer" };
+            sentence!(Quiet, "exit node ", resource("node", &e.node_id), verb, " DNS queries")
+        }
         Kind::DevicesHeard(e) => {
             let online = e.devices.iter().filter(|it| it.online).count();
             sentence!(Quiet, totals("device", online, e.devices.len()))
@@ -160,6 +164,14 @@ pub(super) fn gateway(kind: &gateway_event::Kind) -> Rendered {
         Kind::Keyed(e) => sentence!(Add, subject(&e.cvlan_id), " is ready"),
         Kind::Sealed(e) => {
             sentence!(Add, vrouter(&e.vrouter_id), " can take over ", subject(&e.cvlan_id))
+        }
+        Kind::BackupDnsReported(e) => {
+            sentence!(
+                Quiet,
+                vrouter(&e.vrouter_id),
+                " reported the backup DNS server of ",
+                subject(&e.cvlan_id)
+            )
         }
         Kind::StandbyChanged(e) => {
             let verb = if e.fault.is_empty() { "can" } else { "cannot" };

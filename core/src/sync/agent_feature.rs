@@ -20,3 +20,5 @@ pub const LABELS: &str = "labels";
 pub const PREFIXES: &str = "prefixes";
 /// The agent is sent its key expiry.
 pub const LOGIN: &str = "login";
+/// The agent receives custom DNS records and split DNS domains. As an exit node it answers DNS queries for its users.
+pub const NAMES: &str = "names";

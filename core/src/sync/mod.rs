@@ -41,8 +41,8 @@ use crate::policy::visibility::{PeerVisibility, Viewer, VisibilityCache};
 use crate::state::State;
 use crate::state::change_index::{FIRST_ROW, Row};
 use crate::sync::network_map::{
-    AgentFeatures, Changes, EXITS, GATEWAYS, INBOUND, LABELS, LOGIN, NodeView, POLICY, PREFIXES,
-    SUBNETS, node_view,
+    AgentFeatures, Changes, EXITS, GATEWAYS, INBOUND, LABELS, LOGIN, NAMES, NodeView, POLICY,
+    PREFIXES, SUBNETS, node_view,
 };
 use cvlan_proto::Message;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
@@ -76,8 +76,10 @@ pub const HEALTH_HEADER: &str = "cvlan-health";
 /// The feature of agents that install the desired version set by an administrator.
 pub const UPGRADE: &str = "upgrade";
 /// The optional features that agents of this version support.
-pub const SUPPORTED_FEATURES: [&str; 11] =
-    [FEATURE, GATEWAYS, INBOUND, HEALTH, EXITS, POLICY, UPGRADE, LABELS, SUBNETS, PREFIXES, LOGIN];
+pub const SUPPORTED_FEATURES: [&str; 12] = [
+    FEATURE, GATEWAYS, INBOUND, HEALTH, EXITS, POLICY, UPGRADE, LABELS, SUBNETS, PREFIXES, LOGIN,
+    NAMES,
+];
 /// An agent advertises this while it holds peers received by an older version of itself, which may
 /// lack newer fields.
 pub const LEARNS: &str = "learns";
@@ -576,12 +578,20 @@ impl Session {
         let has_known = !transfer.removed.is_empty() || !transfer.relabelled.is_empty();
         let more = has_rules || transfer.has_upserts() || has_known;
         let frame = if transfer.full {
-            Frame::Map(v1::Map { checkpoint, self_: own, peers, more })
+            Frame::Map(v1::Map { checkpoint, self_: own, peers, more, names: None })
         } else {
             let relabelled =
                 (!relabelled.is_empty()).then_some(v1::RelabelledPeers { peers: relabelled });
             let upserts = peers;
-            Frame::Delta(v1::Delta { checkpoint, self_: own, upserts, removed, more, relabelled })
+            Frame::Delta(v1::Delta {
+                checkpoint,
+                self_: own,
+                upserts,
+                removed,
+                more,
+                relabelled,
+                names: None,
+            })
         };
         if !more {
             self.sent = Some(transfer.to);
@@ -613,7 +623,7 @@ impl Session {
             self.sent = Some(transfer.to);
             self.transfer = None;
         }
-        let map = v1::Map { checkpoint, self_: own, peers: sink, more };
+        let map = v1::Map { checkpoint, self_: own, peers: sink, more, names: None };
         let peers = blocks.iter();
         let peers =
             peers.flat_map(|(block, visible)| visible.iter().map(move |at| block.peers(at)));

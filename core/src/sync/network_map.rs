@@ -25,7 +25,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
 pub use crate::sync::agent_feature::{
-    EXITS, GATEWAYS, INBOUND, LABELS, LOGIN, POLICY, PREFIXES, SUBNETS,
+    EXITS, GATEWAYS, INBOUND, LABELS, LOGIN, NAMES, POLICY, PREFIXES, SUBNETS,
 };
 
 /// Whether an agent supports the features [`GATEWAYS`], [`EXITS`] and [`POLICY`], which add fields

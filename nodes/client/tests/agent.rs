@@ -320,6 +320,7 @@ impl Controller {
             self_: Some(own()),
             peers: vec![peer(1)],
             more: false,
+            ..Default::default()
         });
         Ok(json(
             200,
@@ -622,6 +623,7 @@ fn machine_enrols_syncs_and_resumes_after_every_restart() {
                 self_: None,
                 peers: vec![peer(9)],
                 more: true,
+                ..Default::default()
             }))
             .await;
         listener.abort();
@@ -647,6 +649,7 @@ fn machine_enrols_syncs_and_resumes_after_every_restart() {
             self_: Some(own()),
             peers: vec![peer(4)],
             more: false,
+            ..Default::default()
         };
         stream.send(Frame::Map(map)).await;
         let config = next_config(&mut requests).await;
@@ -917,7 +920,13 @@ fn disabled_node_keeps_retrying_with_tunnel_down() {
         assert_eq!(next_request(&mut requests).await, Request::Down(()));
         let mut stream = next_stream(&mut streams).await;
         assert_eq!(stream.hello().await.checkpoint, "", "back with nothing: a full map");
-        let map = v1::Map { checkpoint: at(20), self_: Some(own()), peers: vec![], more: false };
+        let map = v1::Map {
+            checkpoint: at(20),
+            self_: Some(own()),
+            peers: vec![],
+            more: false,
+            ..Default::default()
+        };
         stream.send(Frame::Map(map)).await;
         next_config(&mut requests).await;
         stream.acked(&at(20)).await;

@@ -131,6 +131,8 @@ impl Gateway {
         let networks = tenant.map(|tenant| tenant.networks_of(self.cvlan)).unwrap_or_default();
         let routes = cvlan.map(Cvlan::ranges).unwrap_or_default();
         v1::Gateway {
+            backup_dns: None,
+            no_backup_dns_reason: None,
             cvlan_id: self.cvlan.text(),
             cvlan: cvlan.map(|cvlan| cvlan.name.to_string()).unwrap_or_default(),
             node_id: self.node.map(|id| id.text()).unwrap_or_default(),
@@ -205,6 +207,7 @@ impl Gateway {
             self.vrouters.iter().find(needs_key).filter(|_| self.keys.contains_key(&vrouter));
         let seal_to = seal_to.and_then(|id| state.vrouters.get(id)?.box_key);
         v1::VRouterGateway {
+            backup_dns: None,
             cvlan_id: self.cvlan.text(),
             cvlan: cvlan.unwrap_or_default(),
             tenant: tenant.record.slug.to_string(),
@@ -385,7 +388,11 @@ impl Noun for GatewayCommand {
         match event.kind.as_ref()? {
             Kind::Set(e) => Some(CvlanId::of(&e.cvlan_id)),
             Kind::Moved(e) => Some(CvlanId::of(&e.cvlan_id)),
-            Kind::Keyed(_) | Kind::Unset(_) | Kind::Sealed(_) | Kind::StandbyChanged(_) => None,
+            Kind::Keyed(_)
+            | Kind::Unset(_)
+            | Kind::Sealed(_)
+            | Kind::StandbyChanged(_)
+            | Kind::BackupDnsReported(_) => None,
         }
     }
 
@@ -440,6 +447,7 @@ impl Noun for GatewayCommand {
                 gateway.vrouters = std::iter::once(to).chain(others).collect();
                 gateway.standby_fault = Box::default();
             }),
+            Some(Kind::BackupDnsReported(_)) => {}
             Some(Kind::StandbyChanged(e)) => {
                 let tenant = state.tenant_mut(tenant);
                 let gateway =
@@ -469,6 +477,7 @@ impl Noun for GatewayCommand {
             Some(Kind::Unset(e)) => &e.cvlan_id,
             Some(Kind::Sealed(e)) => &e.cvlan_id,
             Some(Kind::Moved(e)) => &e.cvlan_id,
+            Some(Kind::BackupDnsReported(e)) => &e.cvlan_id,
             Some(Kind::StandbyChanged(e)) => &e.cvlan_id,
             None => return Vec::new(),
         };
@@ -488,6 +497,7 @@ impl Noun for GatewayCommand {
     fn save_tenant(tenant: &TenantState, rows: &mut Rows<'_>) {
         for gateway in tenant.gateways.values() {
             rows.put(Row::Gateway(v1::SavedGateway {
+                backup_dns: Vec::new(),
                 cvlan_id: raw(gateway.cvlan.0),
                 vrouter_ids: gateway.vrouters.iter().map(|id| raw(id.0)).collect(),
                 number: gateway.number,

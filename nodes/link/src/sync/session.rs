@@ -297,7 +297,13 @@ mod tests {
 
     fn map(at: Checkpoint, peers: &[u8], more: bool) -> SyncFrame {
         let peers = peers.iter().map(|n| peer(*n)).collect();
-        frame(Frame::Map(v1::Map { checkpoint: at.to_string(), self_: own("me"), peers, more }))
+        frame(Frame::Map(v1::Map {
+            checkpoint: at.to_string(),
+            self_: own("me"),
+            peers,
+            more,
+            ..Default::default()
+        }))
     }
 
     fn delta(at: Checkpoint, upserts: &[u8], removed: &[u8], more: bool) -> SyncFrame {
@@ -308,6 +314,7 @@ mod tests {
             removed: removed.iter().map(|n| Uuid::from_bytes([*n; 16]).to_string()).collect(),
             more,
             relabelled: None,
+            ..Default::default()
         }))
     }
 
@@ -480,6 +487,7 @@ mod tests {
             self_: own("me"),
             peers: vec![nonsense, nameless, peer(3)],
             more: false,
+            ..Default::default()
         };
         check("nonsense", None, vec![(frame(Frame::Map(bad)), Ok(Some(replace(cp(A, 1), &[3]))))]);
 

@@ -119,6 +119,7 @@ async fn vrouter_joins_hosts_gateway_and_recovers_without_controller() {
         self_: Some(own),
         peers: vec![peer(2), peer(3)],
         more: false,
+        ..Default::default()
     };
     stream.send(Frame::Map(map)).await;
     stream.acked(&at(10)).await;

@@ -156,7 +156,8 @@ async fn gateway_with(
         addresses: vec![format!("{GATEWAY}/24")],
         ..v1::Self_::default()
     };
-    let map = v1::Map { checkpoint: at(10), self_: Some(own), peers, more: false };
+    let map =
+        v1::Map { checkpoint: at(10), self_: Some(own), peers, more: false, ..Default::default() };
     stream.send(Frame::Map(map)).await;
     (vrouterd, controller, stream, listener)
 }

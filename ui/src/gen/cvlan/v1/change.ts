@@ -17,7 +17,7 @@ export interface ChangeSet {
 
 /** ResourceChange is the difference in one resource. In events and snapshots its values are ids. In responses they are names. */
 export interface ResourceChange {
-  /** tenant, cvlan, node, group, gateway, route, site, rule, service, subnet, test, policy, user, token, api_key. */
+  /** tenant, cvlan, node, group, gateway, route, site, name, domain, rule, service, subnet, test, policy, user, token, api_key. */
   kind: string;
   /** A gateway has the id of its CVLAN. A rule, service or subnet has its name, and a test its text. */
   id: string;

@@ -5,6 +5,7 @@
 import type { ApiKeyEvent } from "./api_key";
 import type { ChangeEvent } from "./change";
 import type { CvlanEvent } from "./cvlan";
+import type { NameEvent } from "./dns";
 import type { GroupEvent } from "./group";
 import type { MemberEvent } from "./member";
 import type { NodeEvent } from "./node";
@@ -107,6 +108,7 @@ export interface Event {
   rollout?: RolloutEvent | undefined;
   change?: ChangeEvent | undefined;
   provider?: ProviderEvent | undefined;
+  name?: NameEvent | undefined;
   totp?: TotpEvent | undefined;
 }
 

@@ -166,6 +166,9 @@ export interface DeviceConfig {
   exitId: string;
   peersDigest: string;
   routersDigest: string;
+  /** The peer of the backup DNS server, if the file has one. Since feature level 8. */
+  backupDnsKey?: string | undefined;
+  backupDnsEndpoint?: string | undefined;
 }
 
 /**

@@ -19,6 +19,7 @@ export interface PresenceEvent {
   changed?: PresenceChanged | undefined;
   faultsChanged?: PresenceFaultsChanged | undefined;
   devicesHeard?: PresenceDevicesHeard | undefined;
+  dnsChanged?: PresenceDnsChanged | undefined;
 }
 
 /**
@@ -69,4 +70,10 @@ export interface DeviceHeard {
   online: boolean;
   /** When the device was last seen, in milliseconds since 1970. */
   heardMs: string;
+}
+
+/** PresenceDnsChanged records whether the agent of an exit node answers DNS queries for its users. Added in feature level 8. */
+export interface PresenceDnsChanged {
+  nodeId: string;
+  answersDns: boolean;
 }

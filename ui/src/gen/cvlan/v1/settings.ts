@@ -30,7 +30,13 @@ export interface Settings {
   /** By name. apply changes roles, and never creates or deletes a user. */
   users: { [key: string]: UserSettings };
   /** Replaces the whole policy. */
-  policy?: PolicySetRequest | undefined;
+  policy?:
+    | PolicySetRequest
+    | undefined;
+  /** Custom DNS records, by CVLAN/NAME. */
+  names: { [key: string]: NameSettings };
+  /** Split DNS domains, by CVLAN/NAME. */
+  domains: { [key: string]: DomainSettings };
 }
 
 export interface Settings_CvlansEntry {
@@ -61,6 +67,16 @@ export interface Settings_SitesEntry {
 export interface Settings_UsersEntry {
   key: string;
   value?: UserSettings | undefined;
+}
+
+export interface Settings_NamesEntry {
+  key: string;
+  value?: NameSettings | undefined;
+}
+
+export interface Settings_DomainsEntry {
+  key: string;
+  value?: DomainSettings | undefined;
 }
 
 export interface CvlanSettings {
@@ -147,6 +163,18 @@ export interface SiteSettings {
   network?: string | undefined;
 }
 
+export interface NameSettings {
+  /** Strings: IP addresses, and names of nodes in the record's CVLAN. */
+  to?: Array<any> | undefined;
+  description?: string | undefined;
+}
+
+export interface DomainSettings {
+  /** Strings: IP addresses. */
+  servers?: Array<any> | undefined;
+  description?: string | undefined;
+}
+
 export interface UserSettings {
   role?:
     | string
@@ -164,8 +192,8 @@ export interface ApplyRequest {
     | Settings
     | undefined;
   /**
-   * The sections in which resources that `settings` lacks are deleted: cvlans, nodes, groups, gateways, routes, sites.
-   * Enrolled machines are never deleted.
+   * The sections in which resources that `settings` lacks are deleted: cvlans, nodes, groups, gateways, routes, sites,
+   * names, domains. Enrolled machines are never deleted.
    */
   prune: string[];
   /** ChangePlan.planned_at of an earlier plan. Exactly that plan is applied, or it is rejected with change_conflict. */

@@ -27,8 +27,8 @@ export const protobufFileName = "cvlan/v1/snapshot.proto";
 
 /**
  * SavedRow is one row. Order: system, then for each tenant by id: tenant, its CVLANs, nodes, tokens, nonces, presence,
- * groups, gateways, routes, sites, policy, rollouts and pending changes; then users; then members; then vrouters; then API
- * keys; then providers; then second factors; then used keys by seq.
+ * groups, gateways, routes, sites, policy, rollouts, pending changes and DNS names; then users; then members; then vrouters;
+ * then API keys; then providers; then second factors; then used keys by seq.
  */
 export interface SavedRow {
   system?: SavedSystem | undefined;
@@ -52,6 +52,7 @@ export interface SavedRow {
   change?: SavedChange | undefined;
   provider?: SavedProvider | undefined;
   replacement?: SavedReplacement | undefined;
+  name?: SavedName | undefined;
   totp?: SavedTotp | undefined;
 }
 
@@ -302,6 +303,8 @@ export interface SavedPresence {
   sinceMs: string;
   /** The faults that block the node's traffic. */
   faults: Fault[];
+  /** As in PresenceDnsChanged. */
+  answersDns: boolean;
 }
 
 /** SavedGroup is a named set of nodes and users. */
@@ -354,6 +357,16 @@ export interface SavedGateway {
   keys: SavedGatewayKey[];
   /** As in GatewayStandbyChanged. */
   standbyFault: string;
+  backupDns: SavedBackupDns[];
+}
+
+/** SavedBackupDns is as in GatewayBackupDnsReported. */
+export interface SavedBackupDns {
+  vrouterId: Uint8Array;
+  wgPublicKey: string;
+  endpoint: string;
+  error: string;
+  version: string;
 }
 
 /** SavedGatewayKey records how a vrouter got the private key of a gateway. */
@@ -486,4 +499,24 @@ export interface SavedChange {
   actor?: Actor | undefined;
   reason: string;
   rollback: ResourceChange[];
+}
+
+/**
+ * SavedName is a custom DNS record or a split DNS domain, with the fields of NameSet. A tombstone has only `id`, `cvlan_id`
+ * and `row_revision`.
+ */
+export interface SavedName {
+  id: Uint8Array;
+  cvlanId: Uint8Array;
+  name: string;
+  relative: boolean;
+  nodeIds: Uint8Array[];
+  addresses: string[];
+  servers: string[];
+  description: string;
+  createdMs: string;
+  updatedMs: string;
+  revision: string;
+  /** The last change that agents are notified of. */
+  rowRevision: string;
 }

@@ -66,7 +66,14 @@ export interface Peer {
    * The labels that access rules match: 8 bytes for each tag and each group. Absent if it has none,
    * while the tenant has no rules of its own, and for agents without the feature "policy".
    */
-  labels?: Uint8Array | undefined;
+  labels?:
+    | Uint8Array
+    | undefined;
+  /**
+   * It is an exit node whose agent answers DNS queries for its users. Absent if false, and for agents without the
+   * feature "names".
+   */
+  answersDns?: boolean | undefined;
 }
 
 /** Self is the machine's own configuration. */
@@ -223,6 +230,8 @@ export interface Map {
   self?: Self | undefined;
   peers: Peer[];
   more: boolean;
+  /** Each part may carry some rows. Absent if empty, and for agents without the feature "names". */
+  names?: Names | undefined;
 }
 
 /** Delta brings the agent from its checkpoint to this one. It is split into parts like Map. */
@@ -234,7 +243,39 @@ export interface Delta {
   removed: string[];
   more: boolean;
   /** Absent if empty, and for agents without the feature "labels". */
-  relabelled?: RelabelledPeers | undefined;
+  relabelled?:
+    | RelabelledPeers
+    | undefined;
+  /** As in Map. */
+  names?: Names | undefined;
+}
+
+/** Names are the changes to the custom records and split DNS domains of the CVLAN. */
+export interface Names {
+  upserts: Name[];
+  /** Values of Name.id. A removal precedes an upsert that reuses its name. */
+  removed: string[];
+}
+
+/** Name is a custom record or a split DNS domain. */
+export interface Name {
+  id: string;
+  /**
+   * Absolute, in lower case, without a trailing dot: "*.apps.office.internal". A name in CVLAN.internal also resolves in
+   * CVLAN.TENANT.internal. "." is the root, which only a domain can have.
+   */
+  name: string;
+  /** Node ids. The agent uses those that are in its map, and its own. */
+  nodes: string[];
+  /** IP addresses. */
+  addresses: string[];
+  /** The IP addresses of a domain's servers, on port 53. A row with servers has no targets. */
+  servers: string[];
+  /**
+   * Those of `nodes` that are offline. They are used only if no visible target is online, so the list is empty for a
+   * record with one target.
+   */
+  offline: string[];
 }
 
 /** RelabelledPeers are known peers of which only the labels have changed. */
@@ -358,7 +399,7 @@ export interface Hello {
   endpoints: string[];
   /**
    * The features that the agent supports beyond the first version: relay, gateways, inbound,
-   * health, exits, policy, upgrade, ca, labels, subnets, prefixes. Polls send them in the header
+   * health, exits, policy, upgrade, ca, labels, subnets, prefixes, login, names. Polls send them in the header
    * Cvlan-Features, separated by commas. An agent gets no data of a feature that it has not listed.
    * An agent that has stored Self.prefixes adds "prefixes=" and their checksum, and gets them again
    * if they differ.

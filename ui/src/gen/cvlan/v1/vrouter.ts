@@ -195,6 +195,8 @@ export interface VRouterGateway {
   sealedBy: string;
   /** The sites that this gateway connects. */
   sites: VRouterSite[];
+  /** Absent unless the gateway has two vrouters and the cluster is at feature level 8. */
+  backupDns?: VRouterBackupDns | undefined;
 }
 
 /** VRouterSite is the configuration of a site for a vrouter. */
@@ -367,6 +369,12 @@ export interface Gateway {
    * that address.
    */
   activeEndpoint: string;
+  /** The second DNS server of devices. Absent if there is none. */
+  backupDns?:
+    | BackupDns
+    | undefined;
+  /** Why `backup_dns` is absent, for display. */
+  noBackupDnsReason?: string | undefined;
 }
 
 /**
@@ -447,6 +455,7 @@ export interface GatewayEvent {
   sealed?: GatewaySealed | undefined;
   moved?: GatewayMoved | undefined;
   standbyChanged?: GatewayStandbyChanged | undefined;
+  backupDnsReported?: GatewayBackupDnsReported | undefined;
 }
 
 /** GatewaySet: these vrouters host the gateway. An existing gateway keeps its node and its key. */
@@ -505,4 +514,53 @@ export interface GatewayStandbyChanged {
    * not host the gateway. Empty: it is able to take over.
    */
   fault: string;
+}
+
+/**
+ * BackupDns is a second WireGuard peer of devices that only answers DNS queries. It runs on the
+ * vrouter whose endpoint is not in the devices' configuration files.
+ */
+export interface BackupDns {
+  /** The vrouter's name. */
+  vrouter: string;
+  /** The CVLAN's second-last usable IPv4 address. */
+  address: string;
+  /** HOST:PORT. */
+  endpoint: string;
+  /** X25519, base64. */
+  wgPublicKey: string;
+  /** Why it does not answer. This never causes a failover. */
+  fault?: Fault | undefined;
+}
+
+/** VRouterBackupDns is a vrouter's part in the backup DNS server of a gateway. */
+export interface VRouterBackupDns {
+  /** The address at which this vrouter answers; empty if it does not run the server. */
+  address: string;
+  /** This vrouter's report on record. If it is absent or outdated, the vrouter sends another. */
+  report?: BackupDnsReport | undefined;
+}
+
+/**
+ * BackupDnsReport is the body of POST /vrouter/gateways/{cvlan_id}/backup-dns. Both vrouters of a
+ * gateway send it. The response is a GatewayKeyResponse.
+ */
+export interface BackupDnsReport {
+  /** X25519, base64. The private key is derived from the gateway's. */
+  wgPublicKey: string;
+  /** HOST:PORT. Empty if this vrouter has no endpoint for the server. */
+  endpoint: string;
+  /** Why the server is not running, 300 bytes at most. */
+  error: string;
+}
+
+/** GatewayBackupDnsReported records a vrouter's BackupDnsReport. Since feature level 8. */
+export interface GatewayBackupDnsReported {
+  cvlanId: string;
+  vrouterId: string;
+  report?:
+    | BackupDnsReport
+    | undefined;
+  /** The report holds while the vrouter runs this version. */
+  version: string;
 }
