@@ -114,6 +114,7 @@ impl From<Item> for (Uuid, VRouterGateway) {
             sealed_key: item.sealed_key,
             sealed_by: item.sealed_by,
             sites: item.sites.into_iter().map(VRouterSite::from).collect(),
+            backup_dns: None,
         };
         (item.cvlan_id, gateway)
     }
