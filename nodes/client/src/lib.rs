@@ -26,6 +26,7 @@
 
 pub mod ctrl;
 pub mod cvland;
+pub mod names_mode;
 pub mod tool;
 pub mod update;
 pub mod userspace;

@@ -15,8 +15,8 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 pub use crate::platform::{
-    has_carrier, has_default_route, host_addresses, interface_exists, is_ipv6_off, name_servers,
-    packets_of,
+    NameServerWatch, first_name_server, has_carrier, has_default_route, host_addresses,
+    interface_exists, is_ipv6_off, name_servers, packets_of,
 };
 
 /// Maximum number of reported endpoints, matching the controller's limit.
@@ -123,6 +123,12 @@ impl Interfaces {
             names.extend(through.map(|(interface, _)| interface.clone()));
         }
         names
+    }
+
+    /// The networks of this host's containers and virtual machines, each with its interface.
+    pub fn container_networks(&self) -> BTreeSet<(String, IpNet)> {
+        let inside = self.reachable("").filter(|found| found.kind == InterfaceKind::Host);
+        inside.map(|found| (found.interface.clone(), found.net.trunc())).collect()
     }
 
     /// Returns true if an interface has this address.

@@ -3,6 +3,7 @@
 //! ```text
 //!  tun_device     packets of this machine go through this process
 //!  routing        which packets these are
+//!  dns_capture    DNS queries that go there too
 //!  interfaces     networks that this machine is on
 //!  network_watch  when they change
 //!  packet_filter  packets that this machine forwards for others
@@ -24,6 +25,7 @@
     allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)
 )]
 
+pub mod dns_capture;
 pub mod interfaces;
 pub mod name_table;
 pub mod network_watch;

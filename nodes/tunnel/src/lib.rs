@@ -92,8 +92,9 @@ pub use filter::{
     SAVED_TABLE_BYTES_MAX, SavedTableError,
 };
 pub use hub::{Hub, Outlet, Switch};
+pub use packet::DnsFlow;
 pub use peer_transport::{RelayInbox, RelayPort};
-pub use plane::{PacketPort, UserStack, Verdict};
+pub use plane::{DevicePort, DnsHook, PacketPort, UserStack, Verdict};
 pub use prefix_table::{PrefixAction, PrefixTable};
 pub use source_address::HubEndpoints;
 pub use wireguard::WireGuard;
@@ -373,6 +374,11 @@ pub trait Tunnel: Send {
     /// Sets the packet filter, starting with the next packet. `None` allows everything.
     fn filter_set(&mut self, filter: Option<Arc<Filter>>) {
         let _ = filter;
+    }
+
+    /// Sets the server for this machine's DNS queries. Call it before the tunnel comes up.
+    fn dns_hook_set(&mut self, hook: Arc<dyn DnsHook>) {
+        let _ = hook;
     }
 
     /// Sets all prefixes of the CVLAN. Call this before the peers change; the system's routes follow with that change.

@@ -7,7 +7,7 @@ use crate::lost_peers::LostPeers;
 use crate::peer_transport::{PeerTransport, RelayPort};
 use crate::plain_peer::{EndpointSearches, PeerMove, PeerSample};
 use crate::plane::{
-    Output, PacketPort, PeerState, PeerView, Plane, RunningPlane, Socket, Start, UserStack,
+    DnsHook, Output, PacketPort, PeerState, PeerView, Plane, RunningPlane, Socket, Start, UserStack,
 };
 use crate::reachability::Reachability;
 use crate::{
@@ -60,6 +60,7 @@ pub struct WireGuard {
     /// As configured by the controller.
     offloads: Offloads,
     filter: Option<Arc<Filter>>,
+    dns_hook: Option<Arc<dyn DnsHook>>,
     prefixes: PrefixTable,
 }
 
@@ -118,6 +119,7 @@ impl WireGuard {
             host_network,
             offloads,
             filter,
+            dns_hook: None,
             prefixes,
         }
     }
@@ -157,6 +159,9 @@ impl WireGuard {
             })?;
             // The plane has no peers yet, so no packet passes before the filter is set.
             plane.plane.filter_set(self.filter.clone());
+            if let Some(hook) = &self.dns_hook {
+                plane.plane.dns_hook_set(hook.clone());
+            }
             let routing = host.connect(&plane.plane, ifname, port).map_err(failed)?;
             let (mut searches, host_network) =
                 (EndpointSearches::default(), self.host_network.clone());
@@ -286,6 +291,10 @@ impl Tunnel for WireGuard {
             running.plane.plane.filter_set(filter.clone());
         }
         self.filter = filter;
+    }
+
+    fn dns_hook_set(&mut self, hook: Arc<dyn DnsHook>) {
+        self.dns_hook = Some(hook);
     }
 
     fn prefixes_set(&mut self, prefixes: PrefixTable) {

@@ -126,6 +126,9 @@ pub struct Status {
     /// Connection tracking counts; absent if the data daemon does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connections: Option<ConnectionCounts>,
+    /// How names are resolved; absent if the data daemon does not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dns: Option<local::DnsStatus>,
 }
 
 /// The status of a peer.
@@ -335,6 +338,7 @@ impl Status {
         (self.data_plane, self.relay) = (Some(plane.checkpoint), plane.relay);
         (self.dropped, self.rules, self.proxy) = (plane.dropped, plane.rules, plane.proxy);
         (self.drop_counters, self.connections) = (plane.drop_counters, plane.connections);
+        self.dns = plane.dns;
         let mut by_id: BTreeMap<String, PeerState> =
             plane.peers.into_iter().map(|peer| (peer.node_id.clone(), peer)).collect();
         for peer in &mut self.peers {

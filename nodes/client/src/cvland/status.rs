@@ -45,6 +45,7 @@ impl<T: Tunnel> Daemon<T> {
             rules: filter.rules.iter().map(rule_count).collect(),
             connections: (!question.without_peers).then(|| connection_counts(&filter)),
             enforces_rules: true,
+            dns: None,
             drop_counters: match question.without_peers {
                 true => Vec::new(),
                 false => drop_counters(&self.tunnel.drops()),

@@ -2,7 +2,7 @@
 
 use super::{Format, print, print_json};
 use crate::ctrl::status::{AWAY, DELETED, Status, UNREACHED};
-use cvlan_link::local::{DropCounter, Dropped};
+use cvlan_link::local::{DnsStatus, DropCounter, Dropped};
 use std::fmt::Write;
 
 /// Prints it. `verbose` adds the sync state, and a line for each peer.
@@ -56,6 +56,12 @@ fn text(status: &Status, verbose: bool) -> String {
     if let Some(exit) = &status.exit {
         line("internet", &format!("through {exit}"));
     }
+    if let Some(dns) = &status.dns {
+        line("names", &names_summary(dns));
+        if verbose || dns.dropped > 0 {
+            line("dns packets", &format!("{} received, {} dropped", dns.queries, dns.dropped));
+        }
+    }
     if let Some(blocked) = status.blocked_summary() {
         line("blocked", &blocked);
     }
@@ -91,6 +97,18 @@ fn text(status: &Status, verbose: bool) -> String {
         let _ = status.write_peers(&mut text);
     }
     text
+}
+
+fn names_summary(dns: &DnsStatus) -> String {
+    let address = Some(&dns.address).filter(|it| !it.is_empty() && !dns.servers.contains(it));
+    let servers: Vec<&str> = dns.servers.iter().chain(address).map(String::as_str).collect();
+    match dns.method.as_str() {
+        DnsStatus::CAPTURE => format!("cvland answers DNS queries to {}", servers.join(", ")),
+        DnsStatus::LOCAL_RESOLVER => "cvland answers the queries of the local resolver".to_owned(),
+        DnsStatus::HOSTS => "hosts file only".to_owned(),
+        DnsStatus::NONE => "disabled by CVLAN_NAMES=none".to_owned(),
+        newer => newer.to_owned(),
+    }
 }
 
 #[cfg(test)]

@@ -240,6 +240,43 @@ pub struct Status {
     /// The connection tracking table. Omitted with the peers, and by older daemons.
     #[prost(message, optional, tag = "21")]
     pub connections: Option<ConnectionCounts>,
+    /// Absent while the tunnel is down, in userspace mode, and from older daemons.
+    #[prost(message, optional, tag = "22")]
+    pub dns: Option<DnsStatus>,
+}
+
+/// How programs of this machine resolve names. Tools print it as JSON.
+#[derive(Clone, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
+pub struct DnsStatus {
+    /// [`Self::CAPTURE`], [`Self::LOCAL_RESOLVER`], [`Self::HOSTS`] or [`Self::NONE`].
+    #[prost(string, tag = "1")]
+    pub method: String,
+    /// The CVLAN address at which the daemon answers; empty if there is none.
+    #[prost(string, tag = "2")]
+    pub address: String,
+    /// The name servers whose queries are captured.
+    #[prost(string, repeated, tag = "3")]
+    pub servers: Vec<String>,
+    /// Programs ask only captured servers, so they need no hosts file.
+    #[prost(bool, tag = "4")]
+    pub is_complete: bool,
+    /// DNS packets received since the daemon started.
+    #[prost(uint64, tag = "5")]
+    pub queries: u64,
+    /// Those that were dropped because the daemon was overloaded.
+    #[prost(uint64, tag = "6")]
+    pub dropped: u64,
+}
+
+impl DnsStatus {
+    /// Queries to the machine's name servers are routed to the daemon.
+    pub const CAPTURE: &str = "capture";
+    /// The machine runs its own resolver, whose outgoing queries are routed to the daemon.
+    pub const LOCAL_RESOLVER: &str = "local_resolver";
+    /// No query is captured.
+    pub const HOSTS: &str = "hosts";
+    /// Names are disabled.
+    pub const NONE: &str = "none";
 }
 
 /// The size of a connection table. Tools print it as JSON.

@@ -5,6 +5,7 @@ use std::os::fd::OwnedFd;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
+mod dns_rules;
 mod file_watch;
 mod forwarding;
 mod hosts;
@@ -19,6 +20,7 @@ mod tun;
 mod upstream;
 mod watch;
 
+pub use dns_rules::{CaptureRouting, UNCAPTURED_MARK};
 pub use file_watch::FileWatch;
 pub use forwarding::{forwarding_set, is_forwarding, is_forwarding_from};
 pub use hosts::{NameBlock, entries, system_hosts_file};
@@ -30,7 +32,7 @@ pub use nft::{FilterError, FilterTable};
 pub use routing::{DeviceRouting, MARK, release_rules};
 pub use tcp_sockets::tcp_connections;
 pub use tun::Tun;
-pub use upstream::{has_default_route, name_servers};
+pub use upstream::{NameServerWatch, first_name_server, has_default_route, name_servers};
 pub use watch::Watch;
 
 /// Registers a file descriptor for read readiness.

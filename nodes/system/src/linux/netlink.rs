@@ -1,6 +1,7 @@
 //! Changes addresses, routes and rules through rtnetlink(7). Each call blocks until the kernel
 //! responds, which takes microseconds.
 
+use crate::dns_capture::QuerySource;
 use crate::routing::RouteTarget;
 use ipnet::IpNet;
 use netlink_packet_core::{
@@ -27,8 +28,14 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 /// The kernel's built-in routing tables.
 pub(crate) const MAIN: u32 = 254;
 pub(crate) const LOCAL: u32 = 255;
-/// IP protocol number.
+/// IP protocol numbers.
+const TCP: i32 = 6;
 const UDP: i32 = 17;
+const DNS_PORT: RulePortRange = RulePortRange { start: 53, end: 53 };
+/// The bits that the tunnel's own marks have in common. A packet with one of them is not captured.
+const DNS_MARK_MASK: u32 = 0x1074;
+/// The input interface of packets from local programs.
+const LOOPBACK: &str = "lo";
 /// Metric that the kernel gives the route of an IPv6 address (`IP6_RT_PRIO_ADDRCONF`).
 const IPV6_METRIC: u32 = 256;
 
@@ -77,6 +84,14 @@ pub(crate) enum RuleSelector {
     ReversePath(u16),
     /// The same, excluding forwarded packets.
     LocalReversePath(u16),
+    Dns(DnsSelector),
+}
+
+/// Packets for port 53, except those with a mark of the tunnel.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct DnsSelector {
+    pub source: QuerySource,
+    pub is_tcp: bool,
 }
 
 /// The interface through which packets with this source and mark leave.
@@ -167,16 +182,28 @@ impl Netlink {
 
     /// Lists the routes in a table that belongs to the tunnel.
     pub fn routes(&self, table: u32, ipv6: bool) -> io::Result<BTreeMap<IpNet, RouteTarget>> {
+        let routes = self.dump_routes(table, ipv6)?;
+        Ok(routes.iter().filter_map(|route| route_read(route, table)).collect())
+    }
+
+    /// The device that the routes of such a table lead into; `None` if it is gone.
+    pub fn table_device(&self, table: u32, ipv6: bool) -> io::Result<Option<u32>> {
+        let mut routes = self.dump_routes(table, ipv6)?;
+        routes.retain(|route| matches!(route_read(route, table), Some((_, RouteTarget::Tunnel))));
+        Ok(routes.iter().flat_map(|route| &route.attributes).find_map(output_interface))
+    }
+
+    fn dump_routes(&self, table: u32, ipv6: bool) -> io::Result<Vec<RouteMessage>> {
         let mut message = RouteMessage::default();
         message.header.address_family = family(ipv6);
         message.attributes.push(RouteAttribute::Table(table));
         let read_replies = match self.dump(Message::GetRoute(message)) {
             // No table yet.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             read_replies => read_replies?,
         };
-        let routes = read_replies.iter().filter_map(|response| match response {
-            Message::NewRoute(route) => route_read(route, table),
+        let routes = read_replies.into_iter().filter_map(|response| match response {
+            Message::NewRoute(route) => Some(route),
             _ => None,
         });
         Ok(routes.collect())
@@ -198,11 +225,7 @@ impl Netlink {
             Message::NewRoute(route) => Some(&route.attributes),
             _ => None,
         });
-        let interface = |attribute: &RouteAttribute| match attribute {
-            RouteAttribute::Oif(interface) => Some(*interface),
-            _ => None,
-        };
-        Ok(routes.flatten().find_map(interface))
+        Ok(routes.flatten().find_map(output_interface))
     }
 
     fn source_to(&self, to: IpAddr, mark: u32) -> io::Result<Option<IpAddr>> {
@@ -247,15 +270,26 @@ impl Netlink {
         has_changed(removed, io::ErrorKind::NotFound)
     }
 
-    /// The source address of each rule that selects this table.
-    pub fn rule_sources(&self, table: u32, ipv6: bool) -> io::Result<Vec<IpAddr>> {
+    fn dump_rules(&self, ipv6: bool) -> io::Result<Vec<RuleMessage>> {
         let mut message = RuleMessage::default();
         message.header.family = family(ipv6);
         let read_replies = self.dump(Message::GetRule(message))?;
-        let rules = read_replies.iter().filter_map(|response| match response {
-            Message::NewRule(rule) if rule.header.family == family(ipv6) => Some(&rule.attributes),
+        let rules = read_replies.into_iter().filter_map(|response| match response {
+            Message::NewRule(rule) if rule.header.family == family(ipv6) => Some(rule),
             _ => None,
         });
+        Ok(rules.collect())
+    }
+
+    /// The rules with a [`DnsSelector`].
+    pub fn dns_rules(&self, ipv6: bool) -> io::Result<Vec<Rule>> {
+        Ok(self.dump_rules(ipv6)?.iter().filter_map(|rule| dns_rule_read(rule, ipv6)).collect())
+    }
+
+    /// The source address of each rule that selects this table.
+    pub fn rule_sources(&self, table: u32, ipv6: bool) -> io::Result<Vec<IpAddr>> {
+        let rules = self.dump_rules(ipv6)?;
+        let rules = rules.iter().map(|rule| &rule.attributes);
         let source = |attribute: &RuleAttribute| match attribute {
             RuleAttribute::Source(address) => Some(*address),
             _ => None,
@@ -311,6 +345,13 @@ impl Netlink {
                 rest = rest.get(length..).unwrap_or_default();
             }
         }
+    }
+}
+
+fn output_interface(attribute: &RouteAttribute) -> Option<u32> {
+    match attribute {
+        RouteAttribute::Oif(interface) => Some(*interface),
+        _ => None,
     }
 }
 
@@ -405,6 +446,32 @@ fn route_read(route: &RouteMessage, wanted: u32) -> Option<(IpNet, RouteTarget)>
     (table == wanted).then_some((range, target))
 }
 
+fn dns_rule_read(rule: &RuleMessage, ipv6: bool) -> Option<Rule> {
+    let required =
+        [RuleAttribute::DestinationPortRange(DNS_PORT), RuleAttribute::FwMask(DNS_MARK_MASK)];
+    if !required.iter().all(|attribute| rule.attributes.contains(attribute)) {
+        return None;
+    }
+    let (mut table, mut priority, mut interface, mut port) = (None, None, None, None);
+    let mut address: IpAddr =
+        if ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
+    for attribute in &rule.attributes {
+        match attribute {
+            RuleAttribute::Table(id) => table = Some(*id),
+            RuleAttribute::Priority(number) => priority = Some(*number),
+            RuleAttribute::Iifname(name) if name != LOOPBACK => interface = Some(name.clone()),
+            RuleAttribute::Source(source) => address = *source,
+            RuleAttribute::SourcePortRange(range) => port = Some(range.start),
+            _ => {}
+        }
+    }
+    let network = IpNet::new(address, rule.header.src_len).ok()?;
+    let is_tcp = rule.attributes.contains(&RuleAttribute::IpProtocol(TCP.into()));
+    let source = QuerySource { interface, network, port };
+    let selector = RuleSelector::Dns(DnsSelector { source, is_tcp });
+    Some(Rule { table: table?, priority: priority?, selector, suppress_length: None })
+}
+
 fn rule_message(rule: &Rule, ipv6: bool) -> RuleMessage {
     let mut message = RuleMessage::default();
     (message.header.family, message.header.action) = (family(ipv6), RuleAction::ToTable);
@@ -434,13 +501,29 @@ fn rule_message(rule: &Rule, ipv6: bool) -> RuleMessage {
         }
         RuleSelector::ReversePath(port) | RuleSelector::LocalReversePath(port) => {
             if matches!(rule.selector, RuleSelector::LocalReversePath(_)) {
-                message.attributes.push(RuleAttribute::Iifname("lo".to_owned()));
+                message.attributes.push(RuleAttribute::Iifname(LOOPBACK.to_owned()));
             }
             message.attributes.push(RuleAttribute::FwMark(0));
             message.attributes.push(RuleAttribute::FwMask(u32::MAX));
             message.attributes.push(RuleAttribute::IpProtocol(UDP.into()));
             let range = RulePortRange { start: *port, end: *port };
             message.attributes.push(RuleAttribute::SourcePortRange(range));
+        }
+        RuleSelector::Dns(DnsSelector { source, is_tcp }) => {
+            let QuerySource { interface, network, port } = source;
+            message.header.src_len = network.prefix_len();
+            message.attributes.extend([
+                RuleAttribute::Iifname(interface.as_deref().unwrap_or(LOOPBACK).to_owned()),
+                RuleAttribute::FwMark(0),
+                RuleAttribute::FwMask(DNS_MARK_MASK),
+                RuleAttribute::IpProtocol(if *is_tcp { TCP } else { UDP }.into()),
+                RuleAttribute::DestinationPortRange(DNS_PORT),
+            ]);
+            if network.prefix_len() > 0 {
+                message.attributes.push(RuleAttribute::Source(network.network()));
+            }
+            let range = port.map(|port| RulePortRange { start: port, end: port });
+            message.attributes.extend(range.map(RuleAttribute::SourcePortRange));
         }
     }
     if let Some(length) = rule.suppress_length {

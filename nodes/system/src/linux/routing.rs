@@ -2,6 +2,7 @@
 //! program removes them.
 //!
 //! ```text
+//!  rule 5170  DNS queries               ─► see `dns_rules.rs`
 //!  rule 5179  packets out of the device ─► TABLE_INSIDE: own addresses that also exist elsewhere
 //!             replies to the tunnel     ─► main, for the reverse-path check of peers inside a routed subnet
 //!  rule 5180  all packets               ─► TABLE: the plan's routes
@@ -19,6 +20,7 @@
 //! Rules 5181 to 5183 outlive the device. Their packets are rejected until the device is back, or until
 //! [`release_rules`]. Older versions empty both tables when they start, so a rollback leaves no stale route.
 
+use super::dns_rules::CaptureRouting;
 use super::netlink::{KernelRoute, LOCAL, MAIN, Netlink, RouteKind, Rule, RuleSelector};
 use super::source_rules;
 use super::sysctls::{Sysctls, sysctl_path};
@@ -210,35 +212,13 @@ impl DeviceRouting {
         })
     }
 
-    /// Reconciles a table with the desired routes. Returns true if it had or has any routes.
     fn table_set(
         &self,
         table: u32,
         desired: &BTreeMap<IpNet, RouteTarget>,
         ipv6: bool,
     ) -> io::Result<bool> {
-        let desired = desired.iter().filter(|(range, _)| range.addr().is_ipv6() == ipv6);
-        let desired: BTreeMap<&IpNet, RouteTarget> =
-            desired.map(|(to, target)| (to, *target)).collect();
-        let existing = self.netlink.routes(table, ipv6)?;
-        let route = |range: &IpNet, target| {
-            let kind = RouteKind::To(target);
-            KernelRoute { table, range: *range, kind }
-        };
-        // A prefix sorts before those that it contains. Set these first: otherwise a peer's packets would briefly
-        // follow the wider route, onto an overlapping local network.
-        for (range, target) in desired.iter().rev() {
-            match existing.get(range) {
-                Some(current) if current == target => continue,
-                Some(current) => self.netlink.route_remove(self.device, &route(range, *current))?,
-                None => {}
-            }
-            self.netlink.route_add(self.device, &route(range, *target), None)?;
-        }
-        for (range, target) in existing.iter().filter(|(range, _)| !desired.contains_key(range)) {
-            self.netlink.route_remove(self.device, &route(range, *target))?;
-        }
-        Ok(!desired.is_empty() || !existing.is_empty())
+        table_set(&self.netlink, self.device, table, desired, ipv6)
     }
 
     /// Updates the main table, which users and other programs inspect.
@@ -314,6 +294,38 @@ impl DeviceRouting {
     }
 }
 
+/// Reconciles a table with the desired routes. Returns true if it had or has any routes.
+pub(super) fn table_set(
+    netlink: &Netlink,
+    device: u32,
+    table: u32,
+    desired: &BTreeMap<IpNet, RouteTarget>,
+    ipv6: bool,
+) -> io::Result<bool> {
+    let desired = desired.iter().filter(|(range, _)| range.addr().is_ipv6() == ipv6);
+    let desired: BTreeMap<&IpNet, RouteTarget> =
+        desired.map(|(to, target)| (to, *target)).collect();
+    let existing = netlink.routes(table, ipv6)?;
+    let route = |range: &IpNet, target| {
+        let kind = RouteKind::To(target);
+        KernelRoute { table, range: *range, kind }
+    };
+    // A prefix sorts before those that it contains. Set these first: otherwise a peer's packets would briefly
+    // follow the wider route, onto an overlapping local network.
+    for (range, target) in desired.iter().rev() {
+        match existing.get(range) {
+            Some(current) if current == target => continue,
+            Some(current) => netlink.route_remove(device, &route(range, *current))?,
+            None => {}
+        }
+        netlink.route_add(device, &route(range, *target), None)?;
+    }
+    for (range, target) in existing.iter().filter(|(range, _)| !desired.contains_key(range)) {
+        netlink.route_remove(device, &route(range, *target))?;
+    }
+    Ok(!desired.is_empty() || !existing.is_empty())
+}
+
 /// The machine's local networks take precedence over the exit node, including those only in the
 /// main table.
 fn exit_rules(ifname: &str, port: u16) -> [Rule; 3] {
@@ -341,7 +353,7 @@ fn endpoint_rule(port: u16) -> Rule {
 }
 
 /// Kernels before 4.17 ignore the port of a rule, which then matches all packets.
-fn has_port_rules() -> bool {
+pub(super) fn has_port_rules() -> bool {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let mut numbers = release.split(['.', '-']).map_while(|number| number.parse::<u32>().ok());
     numbers.next().zip(numbers.next()).is_some_and(|version| version >= (4, 17))
@@ -372,11 +384,12 @@ pub fn release_rules(ifname: &str, port: u16) -> io::Result<()> {
             }
         }
         Ok(())
-    })
+    })?;
+    CaptureRouting::new(ifname, port).release()
 }
 
 /// Runs the action for IPv4, and for IPv6 if the kernel supports it.
-fn for_families(mut act: impl FnMut(bool) -> io::Result<()>) -> io::Result<()> {
+pub(super) fn for_families(mut act: impl FnMut(bool) -> io::Result<()>) -> io::Result<()> {
     act(false)?;
     act(true).or_else(|error| match Errno::from_io_error(&error) {
         Some(Errno::AFNOSUPPORT) => Ok(()),

@@ -1,9 +1,13 @@
 //! Reads the routers and name servers that this machine depends on. The sources are system text
 //! files, which differ between network namespaces.
 
+use super::FileWatch;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::path::Path;
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
 
 /// Maximum number of routes that are read. The default route, which names the router, comes first.
 const ROUTES_MAX: usize = 4_096;
@@ -23,6 +27,9 @@ const RESOLV_CONF: [&str; 4] = [
     "/run/NetworkManager/no-stub-resolv.conf",
     "/run/resolvconf/resolv.conf",
 ];
+
+/// Time for a program to fill a file that it has truncated.
+const REWRITE_DELAY: Duration = Duration::from_millis(50);
 
 const ROUTES_IPV4: &str = "/proc/net/route";
 const ROUTES_IPV6: &str = "/proc/net/ipv6_route";
@@ -64,25 +71,61 @@ fn default_ipv6(line: &str) -> Option<&str> {
     (number(flags)? & RTF_REJECT == 0 && number(length)? <= 1).then_some(interface)
 }
 
-/// The name servers of this machine's networks.
+/// The name servers of this machine's networks, in the order of their use.
 pub fn name_servers() -> Vec<IpAddr> {
     let mut servers = Vec::new();
     for path in RESOLV_CONF {
-        let mut text = String::new();
-        let read = File::open(path).and_then(|file| file.take(FILE_MAX).read_to_string(&mut text));
-        if read.is_err() {
-            continue;
-        }
-        let found = servers_read(&text);
+        let found = servers_in(path);
         let is_remote = !found.is_empty() && found.iter().all(|server| !server.is_loopback());
         servers.extend(found.into_iter().filter(|server| !server.is_loopback()));
         if is_remote {
             break;
         }
     }
-    servers.sort();
-    servers.dedup();
+    let mut seen = std::collections::BTreeSet::new();
+    servers.retain(|server| seen.insert(*server));
     servers
+}
+
+/// The server that programs ask first, which may be a loopback address.
+pub fn first_name_server() -> Option<IpAddr> {
+    servers_in(RESOLV_CONF.first()?).first().copied()
+}
+
+fn servers_in(path: &str) -> Vec<IpAddr> {
+    let mut bytes = Vec::new();
+    let _ = File::open(path).and_then(|file| file.take(FILE_MAX).read_to_end(&mut bytes));
+    servers_read(&String::from_utf8_lossy(&bytes))
+}
+
+/// Detects changes of the files behind [`name_servers`]. It misses a file that appears later.
+pub struct NameServerWatch {
+    files: [FileWatch; 2],
+    /// When the pending change is reported.
+    due: Option<Instant>,
+}
+
+impl Default for NameServerWatch {
+    fn default() -> Self {
+        // The other files change together with the network.
+        let [programs, resolved, ..] = RESOLV_CONF;
+        Self { files: [programs, resolved].map(|path| FileWatch::new(Path::new(path))), due: None }
+    }
+}
+
+impl NameServerWatch {
+    /// Returns after a change has settled. Cancel-safe.
+    pub async fn changed(&mut self) {
+        if self.due.is_none() {
+            let [programs, resolved] = &self.files;
+            tokio::select! {
+                () = programs.changed() => {}
+                () = resolved.changed() => {}
+            }
+        }
+        sleep_until(*self.due.get_or_insert_with(|| Instant::now() + REWRITE_DELAY)).await;
+        *self = Self::default();
+    }
 }
 
 fn servers_read(text: &str) -> Vec<IpAddr> {

@@ -8,12 +8,14 @@
 //! access to a packet is fallible and none panics.
 
 mod content;
+mod dns;
 mod gro;
 mod gso;
 mod mss;
 mod reject;
 
 pub(crate) use content::{Content, Segment, content, flow, later_fragments, quoted};
+pub use dns::DnsFlow;
 pub(crate) use gro::{GroBatch, GroProtocols, PACKETS_MAX};
 pub(crate) use gso::{GsoPacket, write_vnet_header};
 pub(crate) use mss::clamp_mss;

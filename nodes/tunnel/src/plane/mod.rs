@@ -15,6 +15,7 @@
 
 mod batch;
 mod control;
+mod dns_hook;
 mod incoming;
 mod outgoing;
 mod peers;
@@ -25,6 +26,7 @@ mod uapi;
 mod user_stack;
 mod wait;
 
+pub use dns_hook::{DevicePort, DnsHook};
 pub(crate) use peers::PeerState;
 pub(crate) use socket::Socket;
 pub use user_stack::{PacketPort, UserStack};
@@ -47,9 +49,9 @@ use peers::PeerTable;
 use socket::{Arrival, is_gso_error};
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
+use std::sync::{Arc, OnceLock};
 use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
@@ -93,6 +95,7 @@ pub(crate) struct Plane {
     pub socket: Socket,
     pub drops: DropCounters,
     output: Output,
+    dns_hook: OnceLock<Arc<dyn DnsHook>>,
     /// `None` for a hub, which follows its peers' source addresses.
     transport: Option<Arc<PeerTransport>>,
     commands: Sender<Command>,
@@ -173,6 +176,7 @@ impl Plane {
             socket,
             drops: DropCounters::default(),
             output,
+            dns_hook: OnceLock::new(),
             transport: transport.clone(),
             commands,
             messages: AtomicUsize::new(0),

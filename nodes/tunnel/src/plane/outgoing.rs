@@ -25,8 +25,13 @@ impl Plane {
         loop {
             match device.recv(&mut frame) {
                 Ok(length) => {
-                    self.seal(frame.in_bounds_mut(..length), &mut batch);
-                    if length > SHORT_BYTES {
+                    let frame = frame.in_bounds_mut(..length);
+                    let is_dns = self.divert_dns(frame);
+                    if !is_dns {
+                        self.seal(frame, &mut batch);
+                    }
+                    // A flood of queries keeps the device readable, and must not hold back a batch.
+                    if is_dns || length > SHORT_BYTES {
                         self.flush(&mut batch);
                     }
                 }
@@ -94,7 +99,7 @@ impl Plane {
         Some(())
     }
 
-    fn reply(&self, reply: Option<Vec<u8>>) {
+    pub(super) fn reply(&self, reply: Option<Vec<u8>>) {
         match (&self.output, reply) {
             (Output::Device(device), Some(reply)) => {
                 // A device with a full queue drops it, like any other packet.
