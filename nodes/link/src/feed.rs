@@ -49,6 +49,8 @@ pub struct Change {
     pub upserts: Vec<v1::Peer>,
     /// Removed peers.
     pub removed: Vec<Uuid>,
+    /// New, changed and removed records and domains.
+    pub names: v1::Names,
 }
 
 /// Why a data plane is not running the desired state.
@@ -84,6 +86,7 @@ pub trait DataPlane {
         &mut self,
         position: &Position,
         peers: Vec<v1::Peer>,
+        names: v1::Names,
     ) -> impl Future<Output = Result<(), FeedError>>;
 
     /// Applies a delta to the running state.
@@ -107,11 +110,13 @@ impl Queue {
     pub fn add(&self, effect: Effect) {
         let mut pending = self.pending.borrow_mut();
         match (&mut *pending, effect) {
-            (Pending::Changes(changes), Effect::Patch { checkpoint, own, upserts, removed })
-                if changes.len() < CHANGES_MAX =>
-            {
-                if own.is_some() || !upserts.is_empty() || !removed.is_empty() {
-                    changes.push(Change { checkpoint, own, upserts, removed });
+            (
+                Pending::Changes(changes),
+                Effect::Patch { checkpoint, own, upserts, removed, names },
+            ) if changes.len() < CHANGES_MAX => {
+                let has_names = names != v1::Names::default();
+                if own.is_some() || !upserts.is_empty() || !removed.is_empty() || has_names {
+                    changes.push(Change { checkpoint, own, upserts, removed, names });
                 }
             }
             (_, Effect::Patch { .. } | Effect::Replace { .. }) => *pending = Pending::Full,
@@ -192,8 +197,8 @@ async fn apply(
             plane.down().await?;
         }
         Pending::Full => {
-            let peers = store.borrow().peers()?;
-            plane.configure(&position, peers).await?;
+            let (peers, names) = (store.borrow().peers()?, store.borrow().names()?);
+            plane.configure(&position, peers, names).await?;
         }
         Pending::Changes(changes) => {
             for change in changes {
@@ -234,7 +239,12 @@ mod tests {
     impl DataPlane for Fake {
         type Event = Infallible;
 
-        async fn configure(&mut self, _: &Position, peers: Vec<v1::Peer>) -> Result<(), FeedError> {
+        async fn configure(
+            &mut self,
+            _: &Position,
+            peers: Vec<v1::Peer>,
+            _: v1::Names,
+        ) -> Result<(), FeedError> {
             // The failure is only temporary.
             self.record_call("all", &peers).or(Ok(()))
         }
@@ -282,10 +292,16 @@ mod tests {
             own: None,
             upserts: peers(names),
             removed: vec![],
+            names: v1::Names::default(),
         };
         let steps = async {
             assert_eq!(calls.recv().await.unwrap(), "down", "there is nothing yet");
-            let all = Effect::Replace { checkpoint: cp(5), own: None, peers: peers(&["a"]) };
+            let all = Effect::Replace {
+                checkpoint: cp(5),
+                own: None,
+                peers: peers(&["a"]),
+                names: v1::Names::default(),
+            };
             for (effects, runs, expected) in [
                 (vec![all], 5, vec!["all a"]),
                 (vec![patch(6, &["bb"]), patch(7, &["ccc"])], 7, vec!["change bb", "change ccc"]),

@@ -50,5 +50,7 @@ pub mod tls;
 /// Maximum number of peers that an agent stores, or that one response removes. Removals may reach
 /// twice the size of the largest CVLAN.
 pub const PEERS_MAX: usize = 1 << 18;
+/// Maximum number of custom records and split DNS domains that an agent stores.
+pub const NAMES_MAX: usize = 1 << 13;
 /// Maximum number of controller URLs that an agent stores.
 pub const URLS_MAX: usize = 16;

@@ -7,6 +7,7 @@
 //! A data daemon has one map, and derives its other tables from it. The content of a map does not depend on the order
 //! of the updates that built it. A delta costs `O(log n)` for each peer that it names.
 
+pub(crate) mod names;
 #[cfg(test)]
 mod tests;
 
@@ -18,6 +19,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use tokio::sync::watch;
 use uuid::Uuid;
+
+pub use names::MapName;
+use names::NameRows;
 
 /// A parsed [`v1::Peer`]. It omits values that do not parse, such as an endpoint with a host name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,6 +46,8 @@ pub struct MapPeer {
     pub exit_node: Option<Uuid>,
     /// Its tags and groups, in the encoding of access rules.
     pub labels: Vec<u8>,
+    /// It is an exit node whose agent answers DNS queries for its users.
+    pub answers_dns: bool,
 }
 
 /// How a machine reaches a peer.
@@ -75,6 +81,7 @@ impl From<&v1::Peer> for MapPeer {
             kind,
             exit_node: peer.exit_id.as_ref().and_then(|id| id.parse().ok()),
             labels: peer.labels.clone().unwrap_or_default(),
+            answers_dns: peer.answers_dns(),
         }
     }
 }
@@ -89,6 +96,7 @@ pub struct NetworkMap {
     by_kind: Index<PeerKind>,
     subnet_routers: BTreeSet<Uuid>,
     exit_users: BTreeSet<Uuid>,
+    names: NameRows,
 }
 
 /// Two peers share a key for a moment when they swap names or addresses. The lower id wins.
@@ -188,6 +196,26 @@ impl NetworkMap {
             return self.own().map(|own| own.name.as_str());
         }
         self.peer_at(address).map(|peer| peer.name.as_str())
+    }
+
+    /// All custom records and split DNS domains.
+    pub fn names(&self) -> impl Iterator<Item = &MapName> {
+        self.names.iter()
+    }
+
+    /// The custom record with exactly this name. `*.apps.example` finds the wildcard itself.
+    pub fn record(&self, name: &str) -> Option<&MapName> {
+        self.names.record(name)
+    }
+
+    /// The split DNS domain with exactly this name. The root is `.`.
+    pub fn domain(&self, name: &str) -> Option<&MapName> {
+        self.names.domain(name)
+    }
+
+    /// Returns true if a custom record, which may be a wildcard, is a descendant of this name.
+    pub fn has_records_below(&self, name: &str) -> bool {
+        self.names.has_records_below(name)
     }
 
     fn apply_delta(
@@ -300,9 +328,19 @@ impl SharedMap {
         self.0.subscribe()
     }
 
-    /// Replaces the map. Readers are blocked only for the swap.
+    /// Replaces the map with one that has no records or domains.
     pub fn apply_full(&self, own: Option<&v1::Self_>, peers: &[v1::Peer]) -> MapDiff {
-        let next = NetworkMap::new(own, peers);
+        self.apply_full_with_names(own, peers, &v1::Names::default())
+    }
+
+    /// Replaces the peers and the names in one step. Readers are blocked only for the swap.
+    pub fn apply_full_with_names(
+        &self,
+        own: Option<&v1::Self_>,
+        peers: &[v1::Peer],
+        names: &v1::Names,
+    ) -> MapDiff {
+        let next = NetworkMap { names: NameRows::new(names), ..NetworkMap::new(own, peers) };
         let diff = self.read().diff_to(&next);
         self.0.send_replace(next);
         diff
@@ -315,8 +353,30 @@ impl SharedMap {
         upserts: &[v1::Peer],
         removed: &[Uuid],
     ) -> MapDiff {
+        self.apply_delta_with_names(own, upserts, removed, &v1::Names::default())
+    }
+
+    /// Applies a delta of the peers and of the names in one step.
+    pub fn apply_delta_with_names(
+        &self,
+        own: Option<&v1::Self_>,
+        upserts: &[v1::Peer],
+        removed: &[Uuid],
+        names: &v1::Names,
+    ) -> MapDiff {
         let mut diff = MapDiff::default();
-        self.0.send_modify(|map| diff = map.apply_delta(own, upserts, removed));
+        self.0.send_modify(|map| {
+            diff = map.apply_delta(own, upserts, removed);
+            map.names.apply_delta(names);
+        });
         diff
+    }
+
+    /// Replaces the records and domains, or applies a delta to them. The peers stay.
+    pub fn apply_names(&self, is_full: bool, names: &v1::Names) {
+        self.0.send_modify(|map| match is_full {
+            true => map.names = NameRows::new(names),
+            false => map.names.apply_delta(names),
+        });
     }
 }

@@ -90,6 +90,7 @@ impl<G: GatewayPlane> DataPlane for Feeder<'_, G> {
         &mut self,
         position: &Position,
         peers: Vec<v1::Peer>,
+        names: v1::Names,
     ) -> Result<(), FeedError> {
         self.gateway.set_active(true);
         if !self.is_up {
@@ -103,7 +104,7 @@ impl<G: GatewayPlane> DataPlane for Feeder<'_, G> {
         self.plane.set_prefixes(
             prefixes.into_iter().map(|prefix| (prefix, PrefixAction::Route)).collect(),
         );
-        let diff = self.map.apply_full(position.own.as_ref(), &peers);
+        let diff = self.map.apply_full_with_names(position.own.as_ref(), &peers, &names);
         self.access.invalidate(&diff);
         self.update_filter();
         if self.exits_unsupported() {
@@ -124,7 +125,8 @@ impl<G: GatewayPlane> DataPlane for Feeder<'_, G> {
         if change.own.is_some() {
             return Err(FeedError::OutOfStep);
         }
-        let diff = self.map.apply_delta(None, &change.upserts, &change.removed);
+        let Change { upserts, removed, names, .. } = change;
+        let diff = self.map.apply_delta_with_names(None, &upserts, &removed, &names);
         self.access.invalidate(&diff);
         self.update_filter();
         let upserts = diff.upserts().map(|peer| self.peer(peer)).collect();

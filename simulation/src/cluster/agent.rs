@@ -62,11 +62,11 @@ impl AgentMap {
             }
         }
         match effect {
-            Effect::Replace { checkpoint, own, peers } => {
+            Effect::Replace { checkpoint, own, peers, .. } => {
                 (self.have, self.own) = (Some(checkpoint), own);
                 self.peers = peers.into_iter().map(|peer| (peer.node_id.clone(), peer)).collect();
             }
-            Effect::Patch { checkpoint, own, upserts, removed } => {
+            Effect::Patch { checkpoint, own, upserts, removed, .. } => {
                 self.have = Some(checkpoint);
                 self.own = own.or(self.own.take());
                 removed.iter().for_each(|id| drop(self.peers.remove(&id.to_string())));

@@ -187,18 +187,19 @@ impl DataPlane for CvlandClient<'_> {
         &mut self,
         position: &Position,
         peers: Vec<v1::Peer>,
+        names: v1::Names,
     ) -> Result<(), FeedError> {
         let checkpoint = position.checkpoint.map(|at| at.to_string()).unwrap_or_default();
         let config = self.config(checkpoint)?;
-        self.send(Config { own: position.own.clone(), peers, ..config }).await
+        self.send(Config { own: position.own.clone(), peers, names: Some(names), ..config }).await
     }
 
     async fn patch(&mut self, change: Change) -> Result<(), FeedError> {
-        let Change { checkpoint, own, upserts: peers, removed } = change;
+        let Change { checkpoint, own, upserts: peers, removed, names } = change;
         let removed = removed.iter().map(ToString::to_string).collect();
         let (base, config) =
             (self.applied_checkpoint.clone(), self.config(checkpoint.to_string())?);
-        self.send(Config { base, own, peers, removed, ..config }).await
+        self.send(Config { base, own, peers, removed, names: Some(names), ..config }).await
     }
 
     async fn down(&mut self) -> Result<(), FeedError> {

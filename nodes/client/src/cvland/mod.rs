@@ -224,8 +224,17 @@ impl<T: Tunnel> Daemon<T> {
         config: local::Config,
         now: Instant,
     ) -> Result<(), ConfigError> {
-        let local::Config { base, checkpoint, own, peers, removed, exit, relays, controllers } =
-            config;
+        let local::Config {
+            base,
+            checkpoint,
+            own,
+            peers,
+            removed,
+            exit,
+            relays,
+            controllers,
+            names,
+        } = config;
         // The first configuration after startup must be a full one, because the saved state lacks
         // some peer data.
         if base.as_ref().is_some_and(|base| !self.was_configured || !self.is_running(base)) {
@@ -237,9 +246,10 @@ impl<T: Tunnel> Daemon<T> {
         }
         let exit = exit.and_then(|exit| exit.parse().ok());
         let removed: Vec<Uuid> = removed.iter().filter_map(|id| id.parse().ok()).collect();
+        let names = names.unwrap_or_default();
         let diff = match base {
-            Some(_) => self.map.apply_delta(own.as_ref(), &peers, &removed),
-            None => self.map.apply_full(own.as_ref(), &peers),
+            Some(_) => self.map.apply_delta_with_names(own.as_ref(), &peers, &removed, &names),
+            None => self.map.apply_full_with_names(own.as_ref(), &peers, &names),
         };
         self.needs_save |= self.access.invalidate(&diff);
         self.update_filter();

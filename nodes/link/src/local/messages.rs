@@ -175,6 +175,10 @@ pub struct Config {
     /// Addresses of the controllers, which no CVLAN range may shadow; empty if unchanged.
     #[prost(string, repeated, tag = "8")]
     pub controllers: Vec<String>,
+    /// Custom records and split DNS domains; in a delta, only the changes. Older daemons neither
+    /// send nor read them.
+    #[prost(message, optional, tag = "9")]
+    pub names: Option<v1::Names>,
 }
 
 /// Controllers that relay packets.

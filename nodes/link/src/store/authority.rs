@@ -233,7 +233,12 @@ mod tests {
         assert_eq!(store.unreported_authority().unwrap(), None);
         let other = "ff0102030405060708090a0b0c0d0e0f.3".parse().unwrap();
         store
-            .apply_effect(&Effect::Replace { checkpoint: other, own: None, peers: vec![] })
+            .apply_effect(&Effect::Replace {
+                checkpoint: other,
+                own: None,
+                peers: vec![],
+                names: Default::default(),
+            })
             .unwrap();
         assert_eq!(store.unreported_authority().unwrap(), Some([2; 32]));
     }

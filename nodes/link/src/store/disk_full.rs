@@ -118,7 +118,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut store = Store::open(dir.path()).unwrap();
         let peers = (1..=9).map(|n| peer(n, "p")).collect();
-        store.apply_effect(&Effect::Replace { checkpoint: cp(5), own: own("me"), peers }).unwrap();
+        store
+            .apply_effect(&Effect::Replace {
+                checkpoint: cp(5),
+                own: own("me"),
+                peers,
+                names: Default::default(),
+            })
+            .unwrap();
         let pages = |sql: &Connection| -> i64 {
             sql.pragma_query_value(None, "page_count", |row| row.get(0)).unwrap()
         };
@@ -129,6 +136,7 @@ mod tests {
             own: None,
             upserts: vec![peer(1, name)],
             removed: vec![Uuid::from_bytes([seq as u8; 16])],
+            names: Default::default(),
         };
         let long = "n".repeat(50_000);
         store.apply_effect(&change(6, &long)).unwrap();

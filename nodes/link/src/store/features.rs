@@ -10,9 +10,19 @@ use rusqlite::{Connection, OptionalExtension, Transaction};
 /// Returns true if another version synced the peers. An older version leaves this table unchanged.
 pub(super) fn needs_resync(sql: &Connection) -> Result<bool, StoreError> {
     sql.execute_batch("CREATE TABLE IF NOT EXISTS knows (features TEXT NOT NULL) STRICT")?;
-    let read = sql.query_row("SELECT features FROM knows", [], |row| row.get::<_, String>(0));
+    Ok(synced_features(sql)? != Some(SUPPORTED_FEATURES.join(",")))
+}
+
+/// Returns true if a version with this feature synced up to the stored checkpoint.
+pub(super) fn is_synced_with(sql: &Connection, feature: &str) -> Result<bool, StoreError> {
+    Ok(synced_features(sql)?.is_some_and(|list| list.split(',').any(|it| it == feature)))
+}
+
+/// The features of the version that wrote the checkpoint, if it recorded them.
+fn synced_features(sql: &Connection) -> Result<Option<String>, StoreError> {
+    let stamp = sql.query_row("SELECT features FROM knows", [], |row| row.get::<_, String>(0));
     let at = sql.query_row("SELECT checkpoint FROM position", [], |row| row.get::<_, String>(0))?;
-    Ok(read.optional()? != Some(feature_stamp(&at)))
+    Ok(stamp.optional()?.and_then(|stamp| Some(stamp.strip_suffix(&format!(" {at}"))?.to_owned())))
 }
 
 /// Records that this version is fully synced up to this checkpoint.

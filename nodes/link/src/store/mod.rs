@@ -3,7 +3,7 @@
 //! If the disk fills up, a running agent continues in memory; see `room.rs`. It does not start
 //! without free space.
 //!
-//! It holds one identity row, the controller URLs, the peers and their sync position. Peers and
+//! It holds one identity row, the controller URLs, the network map and its sync position. Map and
 //! position change in one durable transaction, so a crash leaves either the old pair or the new
 //! one.
 
@@ -13,6 +13,7 @@ mod exit;
 mod features;
 mod gateway;
 mod hosts;
+mod names;
 mod offers;
 mod refusal;
 mod removal;
@@ -231,6 +232,7 @@ impl Store {
         refusal::prepare(&sql)?;
         removal::prepare(&sql)?;
         let learns = features::needs_resync(&sql)?;
+        names::prepare(&sql)?;
         let authorities_changed = watch::Sender::default();
         Ok(Self { sql, behind: None, learns, authorities_changed, _lock: Some(lock) })
     }
@@ -380,7 +382,7 @@ impl Store {
         )?;
         tx.execute("DELETE FROM exit", [])?;
         tx.execute("DELETE FROM offer", [])?;
-        tx.execute("DELETE FROM peer", [])?;
+        clear_map(&tx)?;
         tx.execute("DELETE FROM refusal", [])?;
         tx.execute("INSERT INTO refusal VALUES (?)", [has_left_message()])?;
         tx.execute("UPDATE position SET checkpoint = '', own = NULL", [])?;
@@ -399,7 +401,7 @@ impl Store {
         authority::clear(&tx)?;
         tx.execute("DELETE FROM exit", [])?;
         tx.execute("DELETE FROM offer", [])?;
-        tx.execute("DELETE FROM peer", [])?;
+        clear_map(&tx)?;
         tx.execute("UPDATE position SET checkpoint = '', own = NULL", [])?;
         Ok(tx.commit()?)
     }
@@ -477,7 +479,7 @@ impl Store {
     /// its CVLAN.
     pub fn wipe(&mut self) -> Result<(), StoreError> {
         self.change(|tx| {
-            tx.execute("DELETE FROM peer", [])?;
+            clear_map(tx)?;
             tx.execute("UPDATE position SET checkpoint = '', own = NULL", []).map(drop)
         })
     }
@@ -540,25 +542,33 @@ impl rusqlite::types::FromSql for Uuid16 {
     }
 }
 
+/// Deletes the peers and the names.
+fn clear_map(tx: &Transaction<'_>) -> rusqlite::Result<()> {
+    tx.execute("DELETE FROM peer", [])?;
+    names::clear(tx)
+}
+
 fn write_effect(tx: &Transaction<'_>, effect: &Effect) -> rusqlite::Result<()> {
     match effect {
-        Effect::Replace { checkpoint, own, peers } => {
+        Effect::Replace { checkpoint, own, peers, names } => {
             // A controller has accepted this machine.
             tx.execute("DELETE FROM refusal", [])?;
-            tx.execute("DELETE FROM peer", [])?;
+            clear_map(tx)?;
             write_peers(tx, peers)?;
+            names::write(tx, names)?;
             tx.execute(
                 "UPDATE position SET checkpoint = ?, own = NULL, full_maps = full_maps + 1",
                 [checkpoint.to_string()],
             )?;
             write_own(tx, own.as_ref())
         }
-        Effect::Patch { checkpoint, own, upserts, removed } => {
+        Effect::Patch { checkpoint, own, upserts, removed, names } => {
             let mut delete = tx.prepare_cached("DELETE FROM peer WHERE node_id = ?")?;
             for id in removed {
                 delete.execute([id.as_bytes()])?;
             }
             write_peers(tx, upserts)?;
+            names::write(tx, names)?;
             tx.execute(
                 "UPDATE position SET checkpoint = ?, deltas = deltas + 1",
                 [checkpoint.to_string()],
@@ -634,6 +644,7 @@ mod tests {
                     checkpoint: cp(5),
                     own: own("me"),
                     peers: vec![peer(1, "a"), peer(2, "b")],
+                    names: v1::Names::default(),
                 },
                 5,
                 vec!["a", "b"],
@@ -644,6 +655,7 @@ mod tests {
                     own: None,
                     upserts: vec![peer(2, "B"), peer(3, "c")],
                     removed: vec![Uuid::from_bytes([1; 16])],
+                    names: v1::Names::default(),
                 },
                 7,
                 vec!["B", "c"],
@@ -655,12 +667,18 @@ mod tests {
                     own: own("you"),
                     upserts: vec![],
                     removed: vec![],
+                    names: v1::Names::default(),
                 },
                 10,
                 vec!["B", "c"],
             ),
             (
-                Effect::Replace { checkpoint: cp(11), own: None, peers: vec![peer(4, "d")] },
+                Effect::Replace {
+                    checkpoint: cp(11),
+                    own: None,
+                    peers: vec![peer(4, "d")],
+                    names: v1::Names::default(),
+                },
                 11,
                 vec!["d"],
             ),
@@ -696,6 +714,7 @@ mod tests {
                 checkpoint: cp(5),
                 own: own("me"),
                 peers: vec![peer(1, "a")],
+                names: v1::Names::default(),
             })
             .unwrap();
         // The state that a kill would leave: everything written, nothing committed.

@@ -51,7 +51,12 @@ mod tests {
         store.apply_effect(&Effect::Advance(cp(4))).unwrap();
         assert!(reader.refusal().unwrap().is_some());
         store
-            .apply_effect(&Effect::Replace { checkpoint: cp(5), own: own("me"), peers: vec![] })
+            .apply_effect(&Effect::Replace {
+                checkpoint: cp(5),
+                own: own("me"),
+                peers: vec![],
+                names: Default::default(),
+            })
             .unwrap();
         assert_eq!(reader.refusal().unwrap(), None);
         // A database of an older version, before its daemon is upgraded.

@@ -517,7 +517,7 @@ pub(super) fn handle_frame(
             let after = Duration::from_millis(after_ms.into()).min(REDIRECT_DELAY_MAX);
             return Ok(Some(StreamEnd::Redirect { urls, after }));
         }
-        Ok(Some(Effect::Patch { checkpoint, own, mut upserts, removed })) => {
+        Ok(Some(Effect::Patch { checkpoint, own, mut upserts, removed, names })) => {
             for relabelled in std::mem::take(&mut session.relabelled) {
                 let id = Uuid::from_slice(&relabelled.node_id).unwrap_or_default();
                 let Some(peer) = sink.peer(&id)? else {
@@ -528,7 +528,7 @@ pub(super) fn handle_frame(
                 let labels = Some(relabelled.labels).filter(|labels| !labels.is_empty());
                 upserts.push(v1::Peer { labels, ..peer });
             }
-            sink.apply_effect(Effect::Patch { checkpoint, own, upserts, removed })?;
+            sink.apply_effect(Effect::Patch { checkpoint, own, upserts, removed, names })?;
         }
         Ok(Some(effect @ (Effect::Replace { .. } | Effect::Advance(_)))) => {
             sink.apply_effect(effect)?;

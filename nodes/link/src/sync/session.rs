@@ -9,9 +9,10 @@
 //! - A delta must be in the agent's epoch. A new epoch only arrives as a full map.
 //! - Parts are buffered and take effect together with the last one. A stream that ends between
 //!   parts changes nothing.
-//! - An invalid peer is skipped and logged; the other peers are unaffected.
+//! - An invalid peer or name is skipped and logged; the others are unaffected.
 
-use crate::PEERS_MAX;
+use crate::network_map::MapName;
+use crate::{NAMES_MAX, PEERS_MAX};
 use cvlan_core::id::Checkpoint;
 use cvlan_core::policy::access::merge_self_entries;
 use cvlan_core::sync::SUPPORTED_FEATURES;
@@ -30,6 +31,8 @@ pub enum Effect {
         own: Option<v1::Self_>,
         /// All peers.
         peers: Vec<v1::Peer>,
+        /// All records and domains.
+        names: v1::Names,
     },
     /// Apply a delta.
     Patch {
@@ -41,6 +44,8 @@ pub enum Effect {
         upserts: Vec<v1::Peer>,
         /// Removed peers.
         removed: Vec<Uuid>,
+        /// New, changed and removed records and domains.
+        names: v1::Names,
     },
     /// Advance the checkpoint; nothing else changed.
     Advance(Checkpoint),
@@ -82,6 +87,9 @@ pub enum SessionError {
     /// The peer limit was exceeded.
     #[error("more than {PEERS_MAX} peers")]
     TooManyPeers,
+    /// The limit of records and domains was exceeded.
+    #[error("more than {NAMES_MAX} DNS records and domains")]
+    TooManyNames,
     /// A frame that only an agent sends.
     #[error("received a frame that only agents send")]
     Direction,
@@ -96,6 +104,7 @@ impl SessionError {
             SessionError::NoBase(_) => "delta_without_base",
             SessionError::PartsMixed => "parts_mixed",
             SessionError::TooManyPeers => "too_many_peers",
+            SessionError::TooManyNames => "too_many_names",
             SessionError::Direction => "frame_direction",
         }
     }
@@ -108,6 +117,7 @@ struct Parts {
     peers: Vec<v1::Peer>,
     removed: Vec<Uuid>,
     relabelled: Vec<v1::RelabelledPeer>,
+    names: v1::Names,
 }
 
 /// The protocol state of one stream.
@@ -157,6 +167,7 @@ impl Session {
                     peers: map.peers,
                     removed: Vec::new(),
                     relabelled: Vec::new(),
+                    names: map.names.unwrap_or_default(),
                 };
                 self.add_part(part, map.more)
             }
@@ -175,6 +186,7 @@ impl Session {
                     peers: delta.upserts,
                     removed,
                     relabelled: delta.relabelled.unwrap_or_default().peers,
+                    names: delta.names.unwrap_or_default(),
                 };
                 self.add_part(part, delta.more)
             }
@@ -220,6 +232,7 @@ impl Session {
 
     fn add_part(&mut self, mut part: Parts, more: bool) -> Result<Option<Effect>, SessionError> {
         part.peers.retain(is_valid_peer);
+        discard_invalid_names(&mut part.names);
         let parts = match self.parts.take() {
             Some(mut parts) => {
                 if parts.checkpoint != part.checkpoint || parts.full != part.full {
@@ -229,6 +242,8 @@ impl Session {
                 parts.peers.append(&mut part.peers);
                 parts.removed.append(&mut part.removed);
                 parts.relabelled.append(&mut part.relabelled);
+                parts.names.upserts.append(&mut part.names.upserts);
+                parts.names.removed.append(&mut part.names.removed);
                 parts
             }
             None => part,
@@ -237,17 +252,21 @@ impl Session {
         if counts.iter().any(|count| *count > PEERS_MAX) {
             return Err(SessionError::TooManyPeers);
         }
+        // A long absence can remove more rows than ever existed at once.
+        if parts.names.upserts.len() > NAMES_MAX || parts.names.removed.len() > PEERS_MAX {
+            return Err(SessionError::TooManyNames);
+        }
         if more {
             self.parts = Some(parts);
             return Ok(None);
         }
-        let Parts { checkpoint, full, own, peers, removed, relabelled } = parts;
+        let Parts { checkpoint, full, own, peers, removed, relabelled, names } = parts;
         self.relabelled = relabelled;
         self.have = Some(checkpoint);
         Ok(Some(if full {
-            Effect::Replace { checkpoint, own, peers }
+            Effect::Replace { checkpoint, own, peers, names }
         } else {
-            Effect::Patch { checkpoint, own, upserts: peers, removed }
+            Effect::Patch { checkpoint, own, upserts: peers, removed, names }
         }))
     }
 }
@@ -264,9 +283,19 @@ fn is_valid_peer(peer: &v1::Peer) -> bool {
     is_valid
 }
 
+/// An invalid upsert becomes a removal, so that the earlier version of its row does not stay.
+fn discard_invalid_names(v1::Names { upserts, removed }: &mut v1::Names) {
+    for row in upserts.extract_if(.., |row| MapName::parse(row).is_none()) {
+        tracing::warn!(id = ?row.id, "skipping an invalid DNS record or domain");
+        removed.push(row.id);
+    }
+    removed.retain(|id| Uuid::parse_str(id).is_ok());
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::network_map::names::tests::{delta as names, record};
 
     const A: &str = "000102030405060708090a0b0c0d0e0f";
     const B: &str = "ff0102030405060708090a0b0c0d0e0f";
@@ -327,6 +356,7 @@ mod tests {
             checkpoint: at,
             own: own("me"),
             peers: peers.iter().map(|n| peer(*n)).collect(),
+            names: v1::Names::default(),
         }
     }
 
@@ -336,6 +366,7 @@ mod tests {
             own: None,
             upserts: upserts.iter().map(|n| peer(*n)).collect(),
             removed: removed.iter().map(|n| Uuid::from_bytes([*n; 16])).collect(),
+            names: v1::Names::default(),
         }
     }
 
@@ -461,6 +492,25 @@ mod tests {
         };
         let rules = own.access.unwrap().rules;
         assert_eq!(rules.iter().map(|rule| &*rule.name).collect::<Vec<_>>(), ["a", "b"]);
+    }
+
+    #[test]
+    fn names_come_in_parts_and_invalid_ones_become_removals() {
+        let part = |names: v1::Names, more: bool| {
+            let (checkpoint, names) = (cp(A, 7).to_string(), Some(names));
+            frame(Frame::Delta(v1::Delta { checkpoint, names, more, ..Default::default() }))
+        };
+        let (a, b) = (record(1, "a.test"), record(2, "b.test"));
+        let all = names(&[a.clone(), b.clone()], &[8, 9, 3]);
+        let (checkpoint, own, upserts, removed) = (cp(A, 7), None, vec![], vec![]);
+        let effect = Effect::Patch { checkpoint, own, upserts, removed, names: all };
+        let steps = vec![
+            (part(names(&[a], &[8]), true), Ok(None)),
+            (part(names(&[record(3, "not a name"), b.clone()], &[9]), false), Ok(Some(effect))),
+            (part(names(&vec![b.clone(); NAMES_MAX], &[]), true), Ok(None)),
+            (part(names(&[b], &[]), true), Err("too_many_names")),
+        ];
+        check("names", Some(cp(A, 5)), steps);
     }
 
     #[test]
