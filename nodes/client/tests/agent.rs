@@ -843,6 +843,45 @@ fn hosts_file_has_peer_names_until_machine_leaves() {
 }
 
 #[test]
+fn records_reach_cvland_and_the_hosts_file_also_after_a_restart_without_a_controller() {
+    run(async {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("hosts"), "").unwrap();
+        let (controller, mut streams) = Controller::new(&[]);
+        let (port, listener) = controller.open(0).await;
+        let mut requests = fake_data_daemon(dir.path().join("cvland.sock"));
+        let agent = Agent::start(dir.path(), Some(&controller.token(port)));
+        let mut stream = next_stream(&mut streams).await;
+        stream.hello().await;
+        next_config(&mut requests).await;
+        let record = |n: u8, name: &str| v1::Name {
+            id: peer(n).node_id,
+            name: name.into(),
+            nodes: vec![peer(1).node_id],
+            ..v1::Name::default()
+        };
+        let (wiki, git) = (record(7, "wiki.corp.test"), record(8, "git.prod.internal"));
+        let added = v1::Names { upserts: vec![wiki.clone(), git.clone()], removed: vec![] };
+        let removed = v1::Names { upserts: vec![], removed: vec![git.id] };
+        let (wiki_line, git_line) = ("10.0.0.101 wiki.corp.test ", "10.0.0.101 git.prod.internal ");
+        for (seq, names, present, absent) in [
+            (12, added, &[wiki_line, git_line][..], &[][..]),
+            (13, removed, &[wiki_line], &[git_line]),
+        ] {
+            let (checkpoint, names) = (at(seq), Some(names));
+            let delta = v1::Delta { checkpoint, names: names.clone(), ..v1::Delta::default() };
+            stream.send(Frame::Delta(delta)).await;
+            assert_eq!(next_patch(&mut requests).await.1.names, names);
+            until_hosts_file_has(dir.path(), present, absent).await;
+        }
+        drop(agent);
+        listener.abort();
+        let _agent = Agent::start(dir.path(), None);
+        assert_eq!(next_config(&mut requests).await.names.unwrap().upserts, [wiki]);
+    });
+}
+
+#[test]
 fn a_support_bundle_has_the_status_and_no_secret() {
     run(async {
         let dir = tempfile::tempdir().unwrap();

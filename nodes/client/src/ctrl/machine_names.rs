@@ -14,10 +14,7 @@ pub(crate) const MACHINES_MAX: usize = 20_000;
 /// CVLAN of the same name has entries there, all names are qualified with the tenant. If a single
 /// name conflicts, only that one is qualified.
 pub(crate) fn name_lines(own: &v1::Self_, peers: &[v1::Peer], others: &[u8]) -> Vec<String> {
-    let is_name = |name: &str| name_check("name", name).is_ok();
-    if !is_name(&own.cvlan) || !is_name(&own.tenant) {
-        return Vec::new();
-    }
+    let Some(Zones { short, long, foreign }) = Zones::new(own, others) else { return Vec::new() };
     let own_addresses = own.addresses.iter().filter_map(|text| text.split('/').next());
     let own_entries = own_addresses.map(|address| (own.name.as_str(), address));
     let peer_entries = peers.iter().take(MACHINES_MAX).flat_map(|peer| {
@@ -29,9 +26,6 @@ pub(crate) fn name_lines(own: &v1::Self_, peers: &[v1::Peer], others: &[u8]) -> 
             machines.entry(name).or_default().insert(address);
         }
     }
-    let short = format!(".{}.{DOMAIN}", own.cvlan);
-    let long = format!(".{}.{}.{DOMAIN}", own.cvlan, own.tenant);
-    let foreign = ForeignNames::read(others, &short);
     let of_machine = |(name, addresses): (&str, BTreeSet<IpAddr>)| {
         let domain =
             if foreign.conflicts(&format!("{name}{short}"), &addresses) { &long } else { &short };
@@ -39,6 +33,33 @@ pub(crate) fn name_lines(own: &v1::Self_, peers: &[v1::Peer], others: &[u8]) -> 
         lines.collect::<Vec<_>>()
     };
     machines.into_iter().flat_map(of_machine).collect()
+}
+
+fn is_name(name: &str) -> bool {
+    name_check("name", name).is_ok()
+}
+
+/// The two suffixes of the CVLAN's names, each with a leading dot.
+pub(super) struct Zones {
+    pub short: String,
+    /// Includes the tenant.
+    pub long: String,
+    foreign: ForeignNames,
+}
+
+impl Zones {
+    /// Returns `None` if the name of the CVLAN or of the tenant is malformed.
+    pub fn new(own: &v1::Self_, others: &[u8]) -> Option<Self> {
+        let short = format!(".{}.{DOMAIN}", own.cvlan);
+        let long = format!(".{}.{}.{DOMAIN}", own.cvlan, own.tenant);
+        let foreign = ForeignNames::read(others, &short);
+        (is_name(&own.cvlan) && is_name(&own.tenant)).then_some(Self { short, long, foreign })
+    }
+
+    /// Returns true if the block of another CVLAN uses the short suffix.
+    pub fn is_shared(&self) -> bool {
+        self.foreign.all
+    }
 }
 
 /// Names in a domain that other writers already use.

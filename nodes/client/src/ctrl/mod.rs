@@ -8,7 +8,8 @@
 //! It is single-threaded: its tasks are futures that are polled together, and [`Shared`] is never
 //! borrowed across an await.
 
-pub(crate) mod controller_udp;
+pub(crate) mod abandoned_blocks;
+mod controller_udp;
 mod controllers;
 mod cvland_client;
 mod exit;
@@ -21,6 +22,7 @@ mod names;
 mod offers;
 mod online;
 mod public_status;
+mod record_lines;
 mod removal;
 mod run;
 pub mod status;

@@ -1,16 +1,21 @@
-//! Keeps the CVLAN's machine names in the hosts file, based on the local store. They resolve while
-//! no controller is reachable, and are removed with the node.
+//! Keeps the CVLAN's machine names and records in the hosts file, based on the local store. They
+//! resolve while no controller is reachable, and are removed with the node.
 
 use super::Shared;
+use super::abandoned_blocks::AbandonedBlocks;
 use super::cvland_client::CvlandInfo;
 use super::machine_names::{MACHINES_MAX, name_lines};
-use cvlan_link::daemon;
+use super::record_lines::Records;
+use cvlan_link::controller::ControllerUrl;
 use cvlan_link::local::Warning;
 use cvlan_link::settings::check_path;
 use cvlan_link::store::{HostsBlock, Store, StoreError};
+use cvlan_link::{daemon, proxy};
 use cvlan_proto::v1;
 use cvlan_system::interfaces::interface_exists;
-use cvlan_system::name_table::{FileWatch, NameBlock, NameTable, system_hosts_file};
+use cvlan_system::name_table::{
+    FileWatch, NameBlock, NameTable, record_section, system_hosts_file,
+};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -99,7 +104,9 @@ impl HostsUpdater {
         let mut worked = false;
         let mut replaced = None::<Instant>;
         let mut rechecks = false;
+        let mut abandoned = AbandonedBlocks::default();
         loop {
+            self.remove_abandoned(&mut abandoned);
             let is_recheck = std::mem::take(&mut rechecks);
             let during_write = FileWatch::new(&self.block.path);
             let written = self.write(shared);
@@ -150,6 +157,16 @@ impl HostsUpdater {
         }
     }
 
+    /// Another file may serve another network namespace, whose devices are not visible here.
+    fn remove_abandoned(&self, abandoned: &mut AbandonedBlocks) {
+        let path = &self.block.path;
+        if self.setting == HostsFile::System
+            && let Err(error) = abandoned.remove_expired(path, interface_exists, Instant::now())
+        {
+            tracing::debug!("cannot remove abandoned names from {}: {error}", path.display());
+        }
+    }
+
     fn write(&self, shared: &Shared) -> Result<io::Result<WriteOutcome>, StoreError> {
         let mut store = shared.store.borrow_mut();
         let own = store.position()?.own.filter(|_| self.setting != HostsFile::None);
@@ -169,7 +186,13 @@ impl HostsUpdater {
                 && !interface_exists(device)
                 && contains_own_address(lines, &own)
         };
-        let lines = |others: &[u8]| name_lines(&own, &peers, others);
+        let (rows, control_names) = (store.names()?.upserts, control_names(&store, shared)?);
+        let records =
+            Records { own: &own, peers: &peers, rows: &rows, control_names: &control_names };
+        // Machines come first, because a reverse lookup returns the first name of an address.
+        let lines = |others: &[u8]| {
+            [name_lines(&own, &peers, others), record_section(records.lines(others))].concat()
+        };
         let written = table.set_exclusive(lines, is_old);
         Ok(written.and_then(|()| match peers.len() {
             ..=MACHINES_MAX => Ok(WriteOutcome::Done),
@@ -199,6 +222,14 @@ impl HostsUpdater {
             tracing::warn!("{}", warning.detail);
         }
     }
+}
+
+/// The host names of the controllers, the relays and the proxy.
+fn control_names(store: &Store, shared: &Shared) -> Result<Vec<String>, StoreError> {
+    let urls = [store.urls()?, shared.relays.borrow().urls.clone()].concat();
+    let urls = urls.iter().filter_map(|url| url.parse::<ControllerUrl>().ok());
+    let proxy = proxy::process_proxy().map(|proxy| proxy.host().0.to_owned());
+    Ok(urls.map(|url| url.host().0.to_owned()).chain(proxy).collect())
 }
 
 /// Removes all names that this machine has written.

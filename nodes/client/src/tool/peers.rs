@@ -19,6 +19,16 @@ pub fn show(status: &Status, name: Option<&str>, format: Format) -> anyhow::Resu
     }
 }
 
+/// Like [`find`], but also accepts a name that resolves to a peer, such as a custom record.
+pub(crate) async fn resolve<'a>(status: &'a Status, name: &str) -> anyhow::Result<&'a PeerStatus> {
+    let not_found = match find(status, name) {
+        Ok(peer) => return Ok(peer),
+        Err(error) => error,
+    };
+    let mut resolved = tokio::net::lookup_host((name, 0)).await.into_iter().flatten();
+    resolved.find_map(|at| find(status, &at.ip().to_string()).ok()).ok_or(not_found)
+}
+
 /// Finds a peer by short or fully qualified name, by address, or by id.
 pub(crate) fn find<'a>(status: &'a Status, name: &str) -> anyhow::Result<&'a PeerStatus> {
     anyhow::ensure!(

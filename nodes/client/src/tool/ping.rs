@@ -49,7 +49,8 @@ pub async fn run(
              test a port instead: cvlancli nc {name} PORT"
         );
     }
-    let address = address_of(peers::find(&status, name)?)?;
+    let peer = peers::resolve(&status, name).await?;
+    let (address, node_id) = (address_of(peer)?, peer.node_id.clone());
     let mut results = Vec::new();
     for n in 0..count {
         if n > 0 {
@@ -58,7 +59,7 @@ pub async fn run(
         let rtt = ping(address)?;
         // Read the status after the reply: the first packet may have changed the path.
         let status = daemon.status().await?;
-        let result = PingResult::new(&status, peers::find(&status, name)?, address, rtt);
+        let result = PingResult::new(&status, peers::find(&status, &node_id)?, address, rtt);
         if format == Format::Table {
             print(&format!("{}\n", result.text(name)));
         }

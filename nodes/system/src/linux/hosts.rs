@@ -3,6 +3,8 @@
 //! ```text
 //! # BEGIN cvlan0 - names of a CVLAN, kept by cvlan-ctrl
 //! 10.20.0.3 db.office.internal
+//! # custom records
+//! 10.20.0.3 wiki.corp.example # record
 //! # END cvlan0
 //! ```
 //! Every resolver reads this file, even while no controller is reachable. Other content is
@@ -25,6 +27,10 @@ const NAMESPACES_MAX: usize = 4_096;
 /// The text before and after the device name in a block's markers.
 const BEGIN: [&str; 2] = ["# BEGIN ", " - names of a CVLAN, kept by cvlan-ctrl"];
 const END: &str = "# END ";
+/// The line before a block's records, and the end of each. A record may have any name, so only
+/// these tell it from another program's line if the END marker is missing.
+const RECORDS_HEADING: &str = "# custom records";
+const RECORD_SUFFIX: &str = " # record";
 
 /// The hosts file that programs on this machine use. A named network namespace has its own
 /// (ip-netns(8)).
@@ -49,6 +55,12 @@ pub fn entries(text: &[u8]) -> impl Iterator<Item = NameEntry> {
         let entry = |name: &str| NameEntry { name: name.to_lowercase(), address, in_block };
         words.map(entry).collect::<Vec<_>>()
     })
+}
+
+/// Marks the lines of custom records. The result must be the last part of a block.
+pub fn record_section(lines: Vec<String>) -> Vec<String> {
+    let heading = (!lines.is_empty()).then(|| RECORDS_HEADING.to_owned());
+    heading.into_iter().chain(lines.into_iter().map(|line| line + RECORD_SUFFIX)).collect()
 }
 
 /// The device whose block begins with this line.
@@ -99,14 +111,20 @@ impl NameBlock {
         Self { path, device: device.to_owned() }
     }
 
-    /// Removes the blocks of all devices from the file `path`.
-    pub fn remove_all(path: &Path) -> io::Result<()> {
+    /// The devices that have a block in the file `path`.
+    pub fn devices(path: &Path) -> io::Result<Vec<String>> {
         let any = Self::new(path.to_owned(), "");
         let text =
             any.open(false)?.map(|mut file| read(&mut file)).transpose()?.unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
-        let mut devices = text.lines().filter_map(device_of);
-        devices.try_for_each(|device| Self::new(path.to_owned(), device).remove())
+        Ok(text.lines().filter_map(device_of).map(str::to_owned).collect())
+    }
+
+    /// Removes the blocks of all devices from the file `path`.
+    pub fn remove_all(path: &Path) -> io::Result<()> {
+        Self::devices(path)?
+            .iter()
+            .try_for_each(|device| Self::new(path.to_owned(), device).remove())
     }
 
     /// Replaces the block with the result of `lines`, which receives the rest of the file.
@@ -184,15 +202,22 @@ impl NameBlock {
     }
 
     /// Returns how many of the lines after the BEGIN marker belong to a block whose END marker is
-    /// missing. These are consecutive entries of one CVLAN. A crash may have truncated the last
-    /// line of the file.
+    /// missing. These are consecutive machines of one CVLAN, and then its records. A crash may have
+    /// truncated the last line of the file.
     fn count_unterminated(&self, lines: &[&[u8]]) -> usize {
         let end = format!("{END}{}", self.device);
         let suffix = format!(".{DOMAIN}");
-        let mut first_cvlan = None;
+        let (mut first_cvlan, mut in_records) = (None, false);
         let is_own = |line: &&&[u8]| {
             let text = String::from_utf8_lossy(line);
             let is_complete = line.ends_with(b"\n");
+            if in_records {
+                return !is_complete || text.trim_end().ends_with(RECORD_SUFFIX);
+            }
+            in_records = text.trim_end() == RECORDS_HEADING;
+            if in_records || RECORDS_HEADING.starts_with(&*text) {
+                return true;
+            }
             let (address, name) = text.trim_end().split_once(' ').unwrap_or((text.trim_end(), ""));
             if name.is_empty() || address == "#" {
                 let is_address = address.chars().all(|c| c.is_ascii_hexdigit() || ".:".contains(c));
@@ -335,6 +360,25 @@ mod tests {
             NameBlock::remove_all(&path).unwrap();
             let expected = format!("{SYSTEM}\n{}", kept.unwrap_or(after));
             assert_eq!(fs::read_to_string(&path).unwrap(), expected, "{after:?}");
+        }
+    }
+
+    #[test]
+    fn block_with_records_is_removed_wherever_a_crash_cut_it() {
+        let block = NameBlock::new(PathBuf::new(), "cvlan0");
+        let records = ["10.20.0.3 wiki.corp.example", "fd00::3 a.b.office.internal"];
+        let records = record_section(records.map(str::to_owned).into());
+        let machine = "10.20.0.3 db.office.internal\n";
+        let whole = block.with(b"", &[vec![machine.trim_end().to_owned()], records].concat());
+        assert_eq!(entries(&whole).count(), 3);
+        let first = String::from_utf8_lossy(&whole).find(machine).unwrap() + machine.len();
+        let foreign = b"192.0.2.7 ldap.corp.example\n";
+        for cut in first..whole.len() {
+            let torn = &whole[..cut];
+            assert_eq!(block.without(torn), b"", "{}", String::from_utf8_lossy(torn));
+            if torn.ends_with(b"\n") {
+                assert_eq!(block.without(&[torn, foreign].concat()), foreign);
+            }
         }
     }
 

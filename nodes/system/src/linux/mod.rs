@@ -23,7 +23,7 @@ mod watch;
 pub use dns_rules::{CaptureRouting, UNCAPTURED_MARK};
 pub use file_watch::FileWatch;
 pub use forwarding::{forwarding_set, is_forwarding, is_forwarding_from};
-pub use hosts::{NameBlock, entries, system_hosts_file};
+pub use hosts::{NameBlock, entries, record_section, system_hosts_file};
 pub use interfaces::{
     has_carrier, host_addresses, interface_exists, interfaces_read, is_ipv6_off, packets_of,
 };
