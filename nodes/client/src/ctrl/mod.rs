@@ -8,8 +8,8 @@
 //! It is single-threaded: its tasks are futures that are polled together, and [`Shared`] is never
 //! borrowed across an await.
 
-pub(crate) mod abandoned_blocks;
-mod controller_udp;
+mod abandoned_blocks;
+pub(crate) mod controller_udp;
 mod controllers;
 mod cvland_client;
 mod exit;
