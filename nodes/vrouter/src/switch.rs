@@ -124,26 +124,6 @@ impl CvlanSwitch {
         self.errors.lock()
     }
 
-    /// Returns true if the filter allows forwarding the packet to a peer.
-    fn allows(&self, table: &Table, packet: &[u8]) -> bool {
-        let Some(filter) = &table.filter else { return true };
-        let addresses = source(packet).into_iter().chain(destination(packet));
-        // An internet host is attributed to the exit node of the device that it communicates with.
-        let exit = |ip| {
-            addresses.clone().find_map(|device| exit_for(&self.network_map().read(), device, ip))
-        };
-        // A router beyond an exit node may report an error from a private address.
-        let hop = || {
-            let device = destination(packet).filter(|_| is_icmp_error(packet))?;
-            self.network_map().read().exit_node_of(device).map(|exit| exit.public_key)
-        };
-        let peer = |ip: IpAddr| {
-            let owner = table.owners.get(&ip).copied();
-            owner.or_else(|| table.router_of(ip)).or_else(|| exit(ip)).or_else(hop)
-        };
-        filter.allows_forward(packet, peer, uptime_ms())
-    }
-
     /// Drops the packet, and sends an ICMP unreachable error if the rate limit allows.
     fn reject(&self, table: &Table, packet: &[u8], reason: Unreachable) -> Verdict {
         let is_denied = matches!(reason, Unreachable::Prohibited);
@@ -170,12 +150,15 @@ impl Switch for CvlanSwitch {
     fn pass(&self, packet: &[u8]) -> Verdict {
         let Some(to) = destination(packet) else { return Verdict::Drop };
         let table = self.read();
-        let filtered = |verdict: Verdict| match self.allows(&table, packet) {
+        let filtered = |verdict: Verdict| match table.allows(self.network_map(), packet) {
             true => verdict,
             false => self.reject(&table, packet, Unreachable::Prohibited),
         };
         if table.owners.contains_key(&to) {
-            return filtered(Verdict::Forward);
+            return match filtered(Verdict::Forward) {
+                Verdict::Forward if self.dns.receive_response(packet) => Verdict::Drop,
+                verdict => verdict,
+            };
         }
         let is_own = table.own.iter().any(|own| own.addr() == to);
         if is_own && let Some(reply) = echo_reply(packet) {
@@ -209,7 +192,12 @@ impl Switch for CvlanSwitch {
     }
 
     fn connect(&self, outlet: Outlet) {
-        self.dns.connect(outlet);
+        let (table, map) = (self.table.clone(), self.network_map().clone());
+        self.dns.connect(outlet, move |packet| {
+            let table = table.read();
+            destination(packet).is_some_and(|to| table.has_peer_for(to))
+                && table.allows(&map, packet)
+        });
     }
 }
 
@@ -234,6 +222,29 @@ impl Table {
                 self.owners.remove(&address);
             }
         }
+    }
+
+    /// Returns true if the filter allows forwarding the packet to a peer.
+    fn allows(&self, map: &SharedMap, packet: &[u8]) -> bool {
+        let Some(filter) = &self.filter else { return true };
+        let addresses = source(packet).into_iter().chain(destination(packet));
+        // An internet host is attributed to the exit node of the device that it communicates with.
+        let exit = |ip| addresses.clone().find_map(|device| exit_for(&map.read(), device, ip));
+        // A router beyond an exit node may report an error from a private address.
+        let hop = || {
+            let device = destination(packet).filter(|_| is_icmp_error(packet))?;
+            map.read().exit_node_of(device).map(|exit| exit.public_key)
+        };
+        let peer = |ip: IpAddr| {
+            let owner = self.owners.get(&ip).copied();
+            owner.or_else(|| self.router_of(ip)).or_else(|| exit(ip)).or_else(hop)
+        };
+        filter.allows_forward(packet, peer, uptime_ms())
+    }
+
+    /// Returns true if a peer has this address or routes it.
+    fn has_peer_for(&self, to: IpAddr) -> bool {
+        self.owners.contains_key(&to) || (!self.is_rejected(to) && self.is_behind_peer(to))
     }
 
     /// The CVLAN's own ranges are never routed through a peer, even if a subnet covers them.

@@ -5,7 +5,7 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The crates that each crate may import, besides proto and version.
-const MAY_IMPORT: [(&str, &[&str]); 20] = [
+const MAY_IMPORT: [(&str, &[&str]); 21] = [
     ("cvlan-features", &[]),
     ("cvlan-proto", &[]),
     ("cvlan-version", &[]),
@@ -18,9 +18,17 @@ const MAY_IMPORT: [(&str, &[&str]); 20] = [
     ("cvlan-system", &["cvlan-core"]),
     ("cvlan-tunnel", &["cvlan-core", "cvlan-system"]),
     ("cvlan-dataplane", &["cvlan-core", "cvlan-link", "cvlan-system", "cvlan-tunnel"]),
+    ("cvlan-dns", &["cvlan-core", "cvlan-link", "cvlan-tunnel"]),
     (
         "cvlan-client",
-        &["cvlan-core", "cvlan-link", "cvlan-tunnel", "cvlan-dataplane", "cvlan-system"],
+        &[
+            "cvlan-core",
+            "cvlan-dns",
+            "cvlan-link",
+            "cvlan-tunnel",
+            "cvlan-dataplane",
+            "cvlan-system",
+        ],
     ),
     ("cvlan-cli", &["cvlan-core", "cvlan-link"]),
     ("cvlan-testkit", &["cvlan-core"]),
@@ -32,6 +40,7 @@ const MAY_IMPORT: [(&str, &[&str]); 20] = [
             "cvlan-system",
             "cvlan-tunnel",
             "cvlan-dataplane",
+            "cvlan-dns",
             "cvlan-vpp-plan",
         ],
     ),
@@ -60,6 +69,7 @@ const RESTRICTED_LIBRARIES: [(&str, &[&str]); 7] = [
             "cvlan-link",
             "cvlan-system",
             "cvlan-tunnel",
+            "cvlan-dns",
             "cvlan-client",
             "cvlan-cli",
             "cvlan-testkit",

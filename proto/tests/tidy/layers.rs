@@ -13,7 +13,7 @@ struct Layers {
     cycle_max: usize,
 }
 
-const CRATES: [Layers; 9] = [
+const CRATES: [Layers; 10] = [
     Layers {
         sources: "nodes/api/src",
         layers: &[&["base"], &["security"], &["cluster"], &["service"], &["http"], &["process"]],
@@ -72,6 +72,20 @@ const CRATES: [Layers; 9] = [
             &["fuzz", "lab"],
         ],
         cycle_max: 2,
+    },
+    Layers {
+        sources: "nodes/dns/src",
+        layers: &[
+            &["admission", "names", "stack", "transport"],
+            &["packet", "reply"],
+            &["packet_client", "resolvers", "sockets", "tcp"],
+            &["forward"],
+            &["policy"],
+            &["server"],
+            &["host"],
+            &["fuzz"],
+        ],
+        cycle_max: 1,
     },
     Layers {
         sources: "nodes/client/src",

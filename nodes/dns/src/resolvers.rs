@@ -1,16 +1,11 @@
-//! Forwards queries to upstream resolvers: those of this host, or the one given with `--dns`.
+//! The host's upstream resolvers.
 
-use super::tcp::framed;
-use domain::base::Message;
+use crate::packet::PORT;
 use parking_lot::Mutex;
-use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpStream, UdpSocket};
-use tokio::time::timeout;
 
 /// The host's resolver configuration (resolv.conf(5)).
 const RESOLV_CONF: &str = "/etc/resolv.conf";
@@ -18,11 +13,6 @@ const RESOLV_CONF: &str = "/etc/resolv.conf";
 const CACHE_LIFETIME: Duration = Duration::from_secs(1);
 /// Maximum number of resolvers tried per query, as in the system's resolver.
 const RESOLVERS_MAX: usize = 3;
-/// Timeout before the next resolver is tried.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-const PORT: u16 = 53;
-/// Maximum size of a UDP answer.
-const ANSWER_MAX: usize = 65_535;
 
 /// The source of the upstream resolvers.
 #[derive(Clone, Debug)]
@@ -31,9 +21,11 @@ pub enum Source {
     File(PathBuf),
     /// A single fixed address.
     At(SocketAddr),
+    /// Fixed addresses, in order of preference.
+    List(Vec<SocketAddr>),
 }
 
-/// The resolvers of a vrouter. Clones share them.
+/// The resolvers for names that no other server is responsible for. Clones share them.
 #[derive(Clone, Debug)]
 pub struct Resolvers {
     source: Source,
@@ -58,24 +50,10 @@ impl Resolvers {
         Self { source, cache: Arc::default() }
     }
 
-    /// Returns the first answer from a resolver. If `tcp_fallback` is set, a truncated answer is
-    /// retried over TCP.
-    pub async fn resolve(&self, query: &[u8], tcp_fallback: bool) -> Option<Vec<u8>> {
-        for resolver in self.list() {
-            match timeout(QUERY_TIMEOUT, resolve(resolver, query, tcp_fallback)).await {
-                Ok(Ok(answer)) => return Some(answer),
-                Ok(Err(error)) => tracing::debug!(%resolver, "upstream DNS query failed: {error}"),
-                Err(_) => {
-                    tracing::debug!(%resolver, "upstream DNS query timed out after {QUERY_TIMEOUT:?}")
-                }
-            }
-        }
-        None
-    }
-
-    fn list(&self) -> Vec<SocketAddr> {
+    pub(crate) fn list(&self) -> Vec<SocketAddr> {
         let file = match &self.source {
             Source::At(resolver) => return vec![*resolver],
+            Source::List(list) => return list.iter().copied().take(RESOLVERS_MAX).collect(),
             Source::File(file) => file,
         };
         let mut cache = self.cache.lock();
@@ -98,47 +76,6 @@ fn parse_resolv_conf(text: &str) -> Vec<SocketAddr> {
     let found: Vec<IpAddr> = text.lines().filter_map(address).take(RESOLVERS_MAX).collect();
     let found = if found.is_empty() { vec![Ipv4Addr::LOCALHOST.into()] } else { found };
     found.into_iter().map(|ip| SocketAddr::new(ip, PORT)).collect()
-}
-
-async fn resolve(resolver: SocketAddr, query: &[u8], tcp_fallback: bool) -> io::Result<Vec<u8>> {
-    let answer = query_udp(resolver, query).await?;
-    let is_truncated = Message::from_slice(&answer).is_ok_and(|answer| answer.header().tc());
-    if tcp_fallback && is_truncated { query_tcp(resolver, query).await } else { Ok(answer) }
-}
-
-/// Each query uses its own socket with a random port, connected to this resolver.
-async fn query_udp(resolver: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
-    let any: IpAddr = match resolver {
-        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-    };
-    let socket = UdpSocket::bind((any, 0)).await?;
-    socket.connect(resolver).await?;
-    socket.send(query).await?;
-    let mut buffer = vec![0; ANSWER_MAX];
-    loop {
-        let length = socket.recv(&mut buffer).await?;
-        let answer = buffer.get(..length).unwrap_or_default();
-        if is_answer(answer, query) {
-            return Ok(answer.to_vec());
-        }
-    }
-}
-
-async fn query_tcp(resolver: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect(resolver).await?;
-    stream.write_all(&framed(query).unwrap_or_default()).await?;
-    let mut answer = vec![0; stream.read_u16().await?.into()];
-    stream.read_exact(&mut answer).await?;
-    if is_answer(&answer, query) {
-        return Ok(answer);
-    }
-    Err(io::Error::new(io::ErrorKind::InvalidData, "the answer does not match the query"))
-}
-
-fn is_answer(answer: &[u8], query: &[u8]) -> bool {
-    let (answer, query) = (Message::from_slice(answer), Message::from_slice(query));
-    matches!((answer, query), (Ok(answer), Ok(query)) if answer.is_answer(query))
 }
 
 #[cfg(test)]

@@ -1,0 +1,276 @@
+//! Decides who answers a query: this server, a split DNS server, the exit node, the server that
+//! the client asked, or the host's resolvers.
+
+use crate::forward::{Attempt, Kind, Path, Plan};
+use crate::names::{Lookup, ROOT, View};
+use crate::packet::PORT;
+use crate::reply::{Query, Unsupported, error};
+use crate::resolvers::Resolvers;
+use crate::sockets::is_this_host;
+use crate::transport::Transport;
+use cvlan_core::net::internet::non_internet_ranges;
+use cvlan_link::network_map::SharedMap;
+use cvlan_tunnel::Filter;
+use domain::base::iana::OptRcode;
+use ipnet::IpNet;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, LazyLock};
+use std::time::{Duration, Instant};
+
+/// Maximum number of servers that are tried for a split DNS domain.
+const SERVERS_MAX: usize = 3;
+/// The kernel is asked again after this time whether a server is this host.
+const HOST_CHECK_LIFETIME: Duration = Duration::from_secs(5);
+
+static NON_INTERNET: LazyLock<Vec<IpNet>> = LazyLock::new(non_internet_ranges);
+
+/// Whose queries a server handles.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// Those of a machine and its containers. Foreign names go to the server that was asked.
+    Machine,
+    /// Those of devices. Foreign names go to the host's resolvers.
+    Gateway,
+    /// Those of an exit node's users. It only forwards, and reveals nothing of its own map.
+    Exit,
+}
+
+/// The settings that a server starts with.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    pub role: Role,
+    pub resolvers: Resolvers,
+    /// The firewall mark that keeps a socket's packets out of the tunnel.
+    pub mark: Option<u32>,
+}
+
+/// The DNS server of an exit node.
+#[derive(Clone)]
+pub struct Remote {
+    pub server: SocketAddr,
+    pub transport: Arc<dyn Transport>,
+}
+
+/// Where a query comes from.
+#[derive(Clone, Copy)]
+pub(crate) struct Origin {
+    pub client: IpAddr,
+    /// The destination of its packet.
+    pub asked: Option<SocketAddr>,
+}
+
+/// How a server handles a message.
+pub(crate) enum Decision {
+    Answer(Vec<u8>),
+    Forward(Plan),
+    /// Send nothing: the message is not a query.
+    Ignore,
+}
+
+/// The configuration of a server. A change replaces it, so a query holds no lock on it.
+#[derive(Clone)]
+pub(crate) struct Policy {
+    pub map: SharedMap,
+    pub settings: Settings,
+    pub filter: Option<Arc<Filter>>,
+    pub local_names: Arc<BTreeSet<String>>,
+    pub exit: Option<Remote>,
+    pub tunnel_routes: Option<Arc<dyn Fn(IpAddr) -> bool + Send + Sync>>,
+    pub tunnel_transport: Option<Arc<dyn Transport>>,
+    /// Whether each split DNS server is this host, and when that was checked.
+    host_checks: Arc<Mutex<BTreeMap<IpAddr, (bool, Instant)>>>,
+}
+
+impl Policy {
+    pub fn new(map: SharedMap, settings: Settings) -> Self {
+        let (filter, local_names, exit, tunnel_routes, tunnel_transport, host_checks) =
+            Default::default();
+        Self {
+            map,
+            settings,
+            filter,
+            local_names,
+            exit,
+            tunnel_routes,
+            tunnel_transport,
+            host_checks,
+        }
+    }
+
+    pub fn decide(&self, origin: Origin, message: &[u8]) -> Decision {
+        let is_machine = self.settings.role == Role::Machine;
+        let asked = origin.asked.filter(|at| is_machine && !self.is_virtual(at.ip()));
+        let origin = Origin { asked, ..origin };
+        let is_guest =
+            self.settings.role == Role::Exit || (is_machine && self.is_peer(origin.client));
+        let respond =
+            |response: Option<Vec<u8>>| response.map_or(Decision::Ignore, Decision::Answer);
+        let query = match Query::parse(message) {
+            Err(Unsupported::NotAQuery) => return Decision::Ignore,
+            Err(Unsupported::Rejected(rcode)) if asked.is_none() => {
+                return respond(error(message, rcode));
+            }
+            Ok(query) if is_guest && asked.is_none() && self.is_private(&query) => {
+                return respond(error(message, OptRcode::NXDOMAIN));
+            }
+            _ if is_guest => return Decision::Forward(Plan(self.network_servers(origin))),
+            Err(_) => return Decision::Forward(Plan(self.default_servers(origin))),
+            Ok(query) => query,
+        };
+        if self.local_names.contains(&query.name) {
+            return Decision::Forward(Plan(self.network_servers(origin)));
+        }
+        let attempts = match self.find(origin.client, &query.name, query.may_be_for_host()) {
+            Lookup::OtherDomain => self.default_servers(origin),
+            // A recursive resolver on this machine follows delegations itself.
+            Lookup::Split { domain, .. }
+                if domain == ROOT && asked.is_some() && !query.desires_recursion() =>
+            {
+                self.default_servers(origin)
+            }
+            Lookup::Split { domain, servers } => {
+                self.split_servers(origin, domain == ROOT, &servers)
+            }
+            found => return respond(query.answer(&found)),
+        };
+        Decision::Forward(Plan(attempts))
+    }
+
+    /// Looks a name up as the client sees it. Only a gateway's map has nodes that it must hide.
+    pub fn find(&self, client: IpAddr, name: &str, may_be_short: bool) -> Lookup {
+        let map = self.map.read();
+        let is_hidden = |address| {
+            self.filter.as_ref().is_some_and(|filter| filter.isolates(client, address))
+                && map.peer_at(address).is_some_and(|peer| !peer.addresses.contains(&client))
+        };
+        let view = View::new(&map, &is_hidden);
+        may_be_short.then(|| view.find_short(name)).flatten().unwrap_or_else(|| view.find(name))
+    }
+
+    /// Returns true if the host's resolvers might answer the query from this machine's map.
+    fn is_private(&self, query: &Query) -> bool {
+        let is_short =
+            query.may_be_for_host() && !query.name.is_empty() && !query.name.contains('.');
+        is_short
+            || match View::new(&self.map.read(), &|_| false).find(&query.name) {
+                Lookup::OtherDomain => false,
+                Lookup::Split { domain, .. } => domain != ROOT,
+                Lookup::NxDomain | Lookup::Addresses(_) | Lookup::Ptr(_) => true,
+            }
+    }
+
+    /// The servers for a name that is in no split DNS domain.
+    fn default_servers(&self, origin: Origin) -> Vec<Attempt> {
+        let Some(Remote { server, transport }) = &self.exit else {
+            return self.network_servers(origin);
+        };
+        let path = Path::Transport(transport.clone(), self.source(origin.client, server.ip()));
+        vec![Attempt { server: *server, path, kind: Kind::Exit }]
+    }
+
+    /// The server that the client asked, or else the host's resolvers.
+    fn network_servers(&self, origin: Origin) -> Vec<Attempt> {
+        // A gateway's host is not in the CVLAN, even if their addresses overlap.
+        let is_in_cvlan = self.settings.role != Role::Gateway;
+        let attempt = |server: SocketAddr, kind| {
+            let is_tunneled = is_in_cvlan && self.is_tunneled(server.ip());
+            Attempt { server, path: self.path(origin, server, is_tunneled), kind }
+        };
+        if let Some(asked) = origin.asked {
+            return vec![attempt(asked, Kind::Asked)];
+        }
+        let mut resolvers = self.settings.resolvers.list();
+        resolvers.retain(|server| !(is_in_cvlan && self.is_virtual(server.ip())));
+        let kind = |server: SocketAddr| match self.settings.role {
+            Role::Machine if self.is_this_host(server) => Kind::LocalResolver,
+            _ => Kind::Listed,
+        };
+        resolvers.into_iter().map(|server| attempt(server, kind(server))).collect()
+    }
+
+    /// The servers of a split DNS domain. Only the root falls back to the default servers.
+    fn split_servers(&self, origin: Origin, is_root: bool, servers: &[IpAddr]) -> Vec<Attempt> {
+        let is_gateway = self.settings.role == Role::Gateway;
+        let servers: Vec<SocketAddr> =
+            servers.iter().take(SERVERS_MAX).map(|ip| (ip.to_canonical(), PORT).into()).collect();
+        // The server is forwarding a name that it does not have. Sending it back would be a loop.
+        let local = servers.iter().find(|server| !is_gateway && self.is_this_host(**server));
+        if local.is_none() && servers.iter().any(|server| server.ip() == origin.client) {
+            return self.default_servers(origin);
+        }
+        if let Some(&server) = local {
+            let first = Attempt { server, path: Path::Socket(None), kind: Kind::LocalSplit };
+            let first = (!is_root).then_some(first);
+            return first.into_iter().chain(self.default_servers(origin)).collect();
+        }
+        let attempt = |server: SocketAddr| {
+            let is_public = !NON_INTERNET.iter().any(|range| range.contains(&server.ip()));
+            let is_tunneled = self.is_tunneled(server.ip()) || (is_public && self.exit.is_some());
+            // A tenant's devices must not reach the network of the gateway's host.
+            let is_allowed =
+                !is_gateway || is_tunneled || (is_public && !self.is_this_host(server));
+            let path = self.path(origin, server, is_tunneled);
+            let has_path = !(is_gateway && is_tunneled && self.tunnel_transport.is_none());
+            (is_allowed && has_path && !self.is_virtual(server.ip())).then_some(Attempt {
+                server,
+                path,
+                kind: Kind::Listed,
+            })
+        };
+        let fallback = if is_root { self.default_servers(origin) } else { Vec::new() };
+        servers.iter().copied().filter_map(attempt).chain(fallback).collect()
+    }
+
+    fn path(&self, origin: Origin, server: SocketAddr, is_tunneled: bool) -> Path {
+        match &self.tunnel_transport {
+            _ if !is_tunneled => Path::Socket(self.settings.mark),
+            Some(tunnel) => {
+                Path::Transport(tunnel.clone(), self.source(origin.client, server.ip()))
+            }
+            None => Path::Socket(None),
+        }
+    }
+
+    /// The source address of a query through the tunnel. A gateway uses the device's address, so
+    /// that the device's access rules apply.
+    fn source(&self, client: IpAddr, server: IpAddr) -> Option<IpAddr> {
+        let map = self.map.read();
+        let addresses = match self.settings.role {
+            Role::Gateway => map.peer_at(client)?.addresses.clone(),
+            Role::Machine | Role::Exit => map.own_addresses().iter().map(IpNet::addr).collect(),
+        };
+        addresses.into_iter().find(|address| address.is_ipv4() == server.is_ipv4())
+    }
+
+    /// Returns true for an address of the CVLAN that no known node has, such as the DNS address.
+    fn is_virtual(&self, address: IpAddr) -> bool {
+        let map = self.map.read();
+        map.own_addresses().iter().any(|range| range.contains(&address))
+            && map.resolve_address(address).is_none()
+    }
+
+    fn is_peer(&self, address: IpAddr) -> bool {
+        self.map.read().peer_at(address).is_some()
+    }
+
+    fn is_tunneled(&self, address: IpAddr) -> bool {
+        if let Some(routes) = &self.tunnel_routes {
+            return routes(address);
+        }
+        let map = self.map.read();
+        let mut subnets = map.subnet_routers().flat_map(|router| &router.subnets);
+        map.peer_at(address).is_some() || subnets.any(|subnet| subnet.contains(&address))
+    }
+
+    fn is_this_host(&self, server: SocketAddr) -> bool {
+        let mut checks = self.host_checks.lock();
+        let is_fresh = |at: &Instant| at.elapsed() < HOST_CHECK_LIFETIME;
+        if let Some((is_local, _)) = checks.get(&server.ip()).filter(|(_, at)| is_fresh(at)) {
+            return *is_local;
+        }
+        checks.retain(|_, (_, at)| is_fresh(at));
+        checks.entry(server.ip()).or_insert((is_this_host(server), Instant::now())).0
+    }
+}
