@@ -1,7 +1,7 @@
 //! Sends a query to the servers of its [`Plan`], one after another.
 
 use crate::admission::{Admission, Permit};
-use crate::sockets::{SentQuery, SentStream, Sockets};
+use crate::sockets::{SentQuery, SentStream, SocketOptions, Sockets};
 use crate::transport::{Protocol, Request, Transport, is_response};
 use domain::base::iana::Rcode;
 use domain::base::{Header, Message};
@@ -29,8 +29,8 @@ const LOOP_DEPTH_MAX: usize = 16;
 /// How a query reaches a server.
 #[derive(Clone)]
 pub(crate) enum Path {
-    /// A socket with this mark.
-    Socket(Option<u32>),
+    /// A socket of the kernel.
+    Socket(SocketOptions),
     /// A transport, with the source address.
     Transport(Arc<dyn Transport>, Option<IpAddr>),
 }
@@ -66,11 +66,11 @@ impl Plan {
         matches!(self.0.as_slice(), [Attempt { kind: Kind::Asked, .. }])
     }
 
-    /// The server and the socket's mark, if the plan is transparent and needs only a socket.
-    fn direct(&self) -> Option<(SocketAddr, Option<u32>)> {
+    /// The server and the socket's options, if the plan is transparent and needs only a socket.
+    fn direct(&self) -> Option<(SocketAddr, &SocketOptions)> {
         match self.0.as_slice() {
-            [Attempt { server, path: Path::Socket(mark), kind: Kind::Asked }] => {
-                Some((*server, *mark))
+            [Attempt { server, path: Path::Socket(options), kind: Kind::Asked }] => {
+                Some((*server, options))
             }
             _ => None,
         }
@@ -112,7 +112,7 @@ impl Forwarder {
 
     /// Sends a transparent query over UDP from the calling thread, which saves a thread switch.
     pub fn send_early(&self, pending: &mut Pending, query: &[u8]) {
-        let send = |(server, mark)| self.sockets.send_udp(server, mark, query);
+        let send = |(server, options)| self.sockets.send_udp(server, options, query);
         pending.sent = pending.plan.direct().map(send);
     }
 
@@ -122,9 +122,9 @@ impl Forwarder {
         plan: &Plan,
         query: &[u8],
     ) -> Option<io::Result<SentStream>> {
-        let (server, mark) = plan.direct()?;
+        let (server, options) = plan.direct()?;
         Message::from_slice(query).ok().filter(|query| query.is_xfr())?;
-        Some(within(ASKED_TIMEOUT, self.sockets.send_tcp(server, mark, query)).await)
+        Some(within(ASKED_TIMEOUT, self.sockets.send_tcp(server, options, query)).await)
     }
 
     /// Returns the first response other than REFUSED, or else the last result. `protocol` is the
@@ -214,11 +214,11 @@ impl Forwarder {
     ) -> io::Result<Vec<u8>> {
         let server = attempt.server;
         let response = match (&attempt.path, protocol) {
-            (Path::Socket(mark), Protocol::Udp) => {
-                self.sockets.send_udp(server, *mark, message)?.response(message).await?
+            (Path::Socket(options), Protocol::Udp) => {
+                self.sockets.send_udp(server, options, message)?.response(message).await?
             }
-            (Path::Socket(mark), Protocol::Tcp) => {
-                self.sockets.send_tcp(server, *mark, message).await?.next_message().await?
+            (Path::Socket(options), Protocol::Tcp) => {
+                self.sockets.send_tcp(server, options, message).await?.next_message().await?
             }
             (Path::Transport(transport, source), _) => {
                 transport.exchange(Request { source: *source, server, protocol, message }).await?

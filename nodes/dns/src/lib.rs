@@ -36,4 +36,5 @@ pub use packet_client::PacketClient;
 pub use policy::{Remote, Role, Settings};
 pub use resolvers::{Resolvers, Source};
 pub use server::{Handled, Server};
+pub use sockets::SocketOptions;
 pub use transport::{Exchange, Protocol, Request, Transport};

@@ -44,6 +44,7 @@ pub(crate) struct Flow {
 }
 
 /// A UDP datagram or a TCP segment.
+#[derive(Clone, Copy)]
 pub(crate) struct Segment<'a> {
     pub flow: Flow,
     /// It is the first segment of a TCP connection.

@@ -6,7 +6,7 @@ use crate::names::{Lookup, ROOT, View};
 use crate::packet::PORT;
 use crate::reply::{Query, Unsupported, error};
 use crate::resolvers::Resolvers;
-use crate::sockets::is_this_host;
+use crate::sockets::{SocketOptions, is_this_host};
 use crate::transport::Transport;
 use cvlan_core::net::internet::non_internet_ranges;
 use cvlan_link::network_map::SharedMap;
@@ -78,6 +78,7 @@ pub(crate) struct Policy {
     pub local_names: Arc<BTreeSet<String>>,
     pub exit: Option<Remote>,
     pub tunnel_routes: Option<Arc<dyn Fn(IpAddr) -> bool + Send + Sync>>,
+    pub socket_options: Option<Arc<dyn Fn(IpAddr) -> SocketOptions + Send + Sync>>,
     pub tunnel_transport: Option<Arc<dyn Transport>>,
     /// Whether each split DNS server is this host, and when that was checked.
     host_checks: Arc<Mutex<BTreeMap<IpAddr, (bool, Instant)>>>,
@@ -85,8 +86,15 @@ pub(crate) struct Policy {
 
 impl Policy {
     pub fn new(map: SharedMap, settings: Settings) -> Self {
-        let (filter, local_names, exit, tunnel_routes, tunnel_transport, host_checks) =
-            Default::default();
+        let (
+            filter,
+            local_names,
+            exit,
+            tunnel_routes,
+            socket_options,
+            tunnel_transport,
+            host_checks,
+        ) = Default::default();
         Self {
             map,
             settings,
@@ -94,6 +102,7 @@ impl Policy {
             local_names,
             exit,
             tunnel_routes,
+            socket_options,
             tunnel_transport,
             host_checks,
         }
@@ -201,7 +210,11 @@ impl Policy {
             return self.default_servers(origin);
         }
         if let Some(&server) = local {
-            let first = Attempt { server, path: Path::Socket(None), kind: Kind::LocalSplit };
+            let first = Attempt {
+                server,
+                path: Path::Socket(SocketOptions::default()),
+                kind: Kind::LocalSplit,
+            };
             let first = (!is_root).then_some(first);
             return first.into_iter().chain(self.default_servers(origin)).collect();
         }
@@ -224,13 +237,15 @@ impl Policy {
     }
 
     fn path(&self, origin: Origin, server: SocketAddr, is_tunneled: bool) -> Path {
-        match &self.tunnel_transport {
-            _ if !is_tunneled => Path::Socket(self.settings.mark),
-            Some(tunnel) => {
-                Path::Transport(tunnel.clone(), self.source(origin.client, server.ip()))
-            }
-            None => Path::Socket(None),
+        if let Some(tunnel) = self.tunnel_transport.as_ref().filter(|_| is_tunneled) {
+            return Path::Transport(tunnel.clone(), self.source(origin.client, server.ip()));
         }
+        Path::Socket(match &self.socket_options {
+            Some(options) => options(server.ip()),
+            None => {
+                SocketOptions { mark: self.settings.mark.filter(|_| !is_tunneled), device: None }
+            }
+        })
     }
 
     /// The source address of a query through the tunnel. A gateway uses the device's address, so

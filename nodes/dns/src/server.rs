@@ -5,6 +5,7 @@ use crate::packet::{Flow, Segment, is_query};
 use crate::policy::{Decision, Origin, Policy, Remote, Role, Settings};
 use crate::reply::{MESSAGE_MAX, advertised_size, error, truncate_to_fit};
 use crate::resolvers::Resolvers;
+use crate::sockets::SocketOptions;
 use crate::tcp::{Listener, Responses, Service, Sink};
 use crate::transport::{Protocol, Transport};
 use cvlan_link::network_map::SharedMap;
@@ -114,6 +115,14 @@ impl Server {
         self.update(|policy| policy.tunnel_routes = Some(Arc::new(is_tunneled)));
     }
 
+    /// Selects the options of the socket for each upstream server, in place of [`Settings::mark`].
+    pub fn set_socket_options(
+        &self,
+        options: impl Fn(IpAddr) -> SocketOptions + Send + Sync + 'static,
+    ) {
+        self.update(|policy| policy.socket_options = Some(Arc::new(options)));
+    }
+
     /// Sets the transport to servers behind the tunnel, for a host that has no route to them.
     pub fn set_tunnel_transport(&self, transport: Arc<dyn Transport>) {
         self.update(|policy| policy.tunnel_transport = Some(transport));
@@ -127,8 +136,8 @@ impl Server {
     /// Handles an IP packet with any destination address. It never waits, and any thread may call it.
     pub fn handle_packet(&self, packet: &[u8]) -> Handled {
         let segment = is_query(packet).then(|| Segment::parse(packet)).flatten();
-        let Some(Segment { flow, payload, .. }) = segment else { return Handled::Pass };
-        if self.0.role == Role::Machine && self.0.forwarder.sockets.has_sent(&flow) {
+        let Some(segment @ Segment { flow, payload, .. }) = segment else { return Handled::Pass };
+        if self.0.role == Role::Machine && self.0.forwarder.sockets.has_sent(&segment) {
             return Handled::Pass;
         }
         let reply = match flow.protocol {

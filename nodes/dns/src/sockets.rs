@@ -1,7 +1,7 @@
 //! Queries upstream servers through the kernel. Each query has its own connected socket, and thus a
 //! random source port (RFC 5452, section 9.2).
 
-use crate::packet::Flow;
+use crate::packet::{Flow, Segment};
 use crate::reply::truncated;
 use crate::transport::{Protocol, framed, is_response};
 use parking_lot::Mutex;
@@ -18,52 +18,65 @@ const DATAGRAM_MAX: usize = 4_096;
 /// Number of closed TCP connections that are still recognised, for their last segments.
 const CLOSED_MAX: usize = 64;
 
-/// The protocol, local port and server of a socket.
-type SocketKey = (Protocol, u16, SocketAddr);
-
-/// Opens sockets, and recognises the packets of unmarked ones when they enter the tunnel.
-#[derive(Clone, Default)]
-pub(crate) struct Sockets(Arc<Mutex<Unmarked>>);
-
-#[derive(Default)]
-struct Unmarked {
-    open: BTreeSet<SocketKey>,
-    closed: VecDeque<SocketKey>,
+/// The options of a socket for an upstream server.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SocketOptions {
+    /// The firewall mark (`SO_MARK`).
+    pub mark: Option<u32>,
+    /// The network interface to bind to (`SO_BINDTODEVICE`).
+    pub device: Option<String>,
 }
 
-/// Keeps a socket in [`Unmarked::open`].
-struct Registration(Sockets, SocketKey);
+/// Opens sockets, and recognises their packets when those enter the tunnel.
+#[derive(Clone, Default)]
+pub(crate) struct Sockets(Arc<Mutex<Flows>>);
+
+/// The source address of a TCP flow is unspecified: the kernel selects it with the SYN.
+#[derive(Default)]
+struct Flows {
+    open: BTreeSet<Flow>,
+    closed: VecDeque<Flow>,
+}
+
+/// Keeps a socket in [`Flows::open`].
+struct Registration(Sockets, Flow);
 
 /// A UDP query that awaits its response.
 pub(crate) struct SentQuery {
     socket: Socket,
-    _registration: Option<Registration>,
+    _registration: Registration,
 }
 
 /// A TCP connection that has sent a query.
 pub(crate) struct SentStream {
     stream: TcpStream,
-    _registration: Option<Registration>,
+    _registration: Registration,
 }
 
 impl Sockets {
-    /// Returns true if one of these sockets sent the packet. Capturing it would be a loop.
-    pub fn has_sent(&self, flow: &Flow) -> bool {
-        let (key, unmarked) =
-            ((flow.protocol, flow.source.port(), flow.destination), self.0.lock());
-        unmarked.open.contains(&key) || unmarked.closed.contains(&key)
+    /// Returns true if one of these sockets sent the segment. Capturing it would be a loop.
+    pub fn has_sent(&self, segment: &Segment) -> bool {
+        let (mut flow, mut flows) = (segment.flow, self.0.lock());
+        if flow.protocol == Protocol::Udp {
+            return flows.open.contains(&flow);
+        }
+        flow.source.set_ip(unspecified(flow.source));
+        if segment.is_syn {
+            flows.closed.retain(|closed| *closed != flow);
+        }
+        flows.open.contains(&flow) || flows.closed.contains(&flow)
     }
 
     /// Sends a query over UDP. It does not block, and needs no runtime.
     pub fn send_udp(
         &self,
         server: SocketAddr,
-        mark: Option<u32>,
+        options: &SocketOptions,
         query: &[u8],
     ) -> io::Result<SentQuery> {
-        let socket = open(server, Type::DGRAM, mark)?;
+        let socket = open(server, Type::DGRAM, options)?;
         socket.connect(&server.into())?;
-        let registration = self.register(&socket, Protocol::Udp, server, mark)?;
+        let registration = self.register(&socket, Protocol::Udp, server)?;
         socket.send(query)?;
         Ok(SentQuery { socket, _registration: registration })
     }
@@ -71,19 +84,13 @@ impl Sockets {
     pub async fn send_tcp(
         &self,
         server: SocketAddr,
-        mark: Option<u32>,
+        options: &SocketOptions,
         query: &[u8],
     ) -> io::Result<SentStream> {
-        let socket = open(server, Type::STREAM, mark)?;
-        if mark.is_none() {
-            // The port must be registered before the SYN leaves.
-            let any: IpAddr = match server {
-                SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-                SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-            };
-            socket.bind(&SocketAddr::new(any, 0).into())?;
-        }
-        let registration = self.register(&socket, Protocol::Tcp, server, mark)?;
+        let socket = open(server, Type::STREAM, options)?;
+        // The port must be registered before the SYN leaves.
+        socket.bind(&SocketAddr::new(unspecified(server), 0).into())?;
+        let registration = self.register(&socket, Protocol::Tcp, server)?;
         let mut stream = TcpSocket::from_std_stream(socket.into()).connect(server).await?;
         stream.write_all(&framed(query)?).await?;
         Ok(SentStream { stream, _registration: registration })
@@ -93,26 +100,22 @@ impl Sockets {
         &self,
         socket: &Socket,
         protocol: Protocol,
-        server: SocketAddr,
-        mark: Option<u32>,
-    ) -> io::Result<Option<Registration>> {
-        if mark.is_some() {
-            return Ok(None);
-        }
-        let key = (protocol, local_address(socket)?.port(), server);
-        self.0.lock().open.insert(key);
-        Ok(Some(Registration(self.clone(), key)))
+        destination: SocketAddr,
+    ) -> io::Result<Registration> {
+        let flow = Flow { protocol, source: local_address(socket)?, destination };
+        self.0.lock().open.insert(flow);
+        Ok(Registration(self.clone(), flow))
     }
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        let Self(sockets, key) = self;
-        let mut unmarked = sockets.0.lock();
-        unmarked.open.remove(key);
-        if key.0 == Protocol::Tcp {
-            unmarked.closed.push_front(*key);
-            unmarked.closed.truncate(CLOSED_MAX);
+        let Self(sockets, flow) = self;
+        let mut flows = sockets.0.lock();
+        flows.open.remove(flow);
+        if flow.protocol == Protocol::Tcp {
+            flows.closed.push_front(*flow);
+            flows.closed.truncate(CLOSED_MAX);
         }
     }
 }
@@ -153,7 +156,7 @@ impl SentStream {
 /// Returns true if the server is this host. It asks the kernel's routes, and sends nothing.
 pub(crate) fn is_this_host(server: SocketAddr) -> bool {
     let source = || {
-        let socket = open(server, Type::DGRAM, None)?;
+        let socket = open(server, Type::DGRAM, &SocketOptions::default())?;
         socket.connect(&server.into())?;
         local_address(&socket)
     };
@@ -161,16 +164,22 @@ pub(crate) fn is_this_host(server: SocketAddr) -> bool {
     ip.is_loopback() || ip.is_unspecified() || source().is_ok_and(|source| source.ip() == ip)
 }
 
-fn open(server: SocketAddr, kind: Type, mark: Option<u32>) -> io::Result<Socket> {
+fn open(server: SocketAddr, kind: Type, options: &SocketOptions) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(server), kind, None)?;
     socket.set_nonblocking(true)?;
-    #[cfg(target_os = "linux")]
-    if let Some(mark) = mark {
+    if let Some(mark) = options.mark {
         socket.set_mark(mark)?;
+    }
+    if let Some(device) = &options.device {
+        socket.bind_device(Some(device.as_bytes()))?;
     }
     Ok(socket)
 }
 
 fn local_address(socket: &Socket) -> io::Result<SocketAddr> {
     socket.local_addr()?.as_socket().ok_or(io::ErrorKind::AddrNotAvailable.into())
+}
+
+fn unspecified(like: SocketAddr) -> IpAddr {
+    if like.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() }
 }
