@@ -11,7 +11,7 @@ export CVLAN_SOAK=1
 
 common='Cargo.toml Cargo.lock rust-toolchain.toml proto/build.rs proto/cvlan proto/src core'
 controller='raft projections nodes/api/src'
-machine='nodes/client/src nodes/dataplane nodes/link nodes/notify nodes/system nodes/tunnel'
+machine='nodes/client/src nodes/dataplane nodes/dns nodes/link nodes/notify nodes/system nodes/tunnel'
 declare -A sources=(
   [simulation]="raft projections nodes/link simulation/src simulation/tests"
   [rust]="raft projections nodes cli simulation/lab"

@@ -46,8 +46,9 @@ pub(crate) struct Service {
 
 /// Takes the responses to one query. Only a zone transfer has more than one.
 pub(crate) struct Responses {
-    queue: Sender<Vec<u8>>,
-    ready: Arc<Notify>,
+    pub queue: Sender<Vec<u8>>,
+    /// Wakes the task.
+    pub ready: Arc<Notify>,
 }
 
 impl Responses {

@@ -68,6 +68,11 @@ impl CvlanSwitch {
         self.dns.network_map()
     }
 
+    /// Sends split DNS queries from this address. A switch that is a peer of the real gateway needs that.
+    pub fn set_dns_source(&self, address: Option<IpAddr>) {
+        self.dns.set_source(address);
+    }
+
     /// Replaces the addresses and peers.
     pub fn configure(&self, config: &Config) {
         let mut table = Table { own: own(&config.addresses), ..Table::default() };

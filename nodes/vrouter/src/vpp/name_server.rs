@@ -70,6 +70,7 @@ impl NameServer {
 
     /// Sets the gateway's addresses.
     pub fn set_addresses(&self, own: &[IpNet]) {
+        self.switch.set_dns_source(address(own).map(|net| net.addr()));
         let addresses = address(own).into_iter().collect();
         self.switch.configure(&Config { addresses, peers: Vec::new() });
     }

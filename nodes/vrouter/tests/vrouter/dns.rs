@@ -29,12 +29,12 @@ const WAITING_MAX: u16 = 128;
 pub type Buffer = Array<4_096>;
 type Name = domain::base::Name<Array<255>>;
 
-fn addresses() -> Vec<ipnet::IpNet> {
+pub fn addresses() -> Vec<ipnet::IpNet> {
     ["10.9.0.1/24", "fd09::1/64"].map(|text| text.parse().unwrap()).to_vec()
 }
 
 /// The CVLAN `office` of `acme`: the gateway and `db`.
-fn fill(map: &SharedMap) {
+pub fn fill(map: &SharedMap) {
     let own = v1::Self_ {
         node_id: uuid::Uuid::from_u128(1).to_string(),
         name: "gateway".into(),
@@ -66,7 +66,7 @@ pub fn query(id: u16, name: &str, rtype: Rtype) -> Vec<u8> {
     query.finish().to_vec()
 }
 
-fn packet(from: IpAddr, to: &str, message: &[u8]) -> Vec<u8> {
+pub fn packet(from: IpAddr, to: &str, message: &[u8]) -> Vec<u8> {
     let mut packet = Vec::new();
     match (from, to.parse().unwrap()) {
         (IpAddr::V4(from), IpAddr::V4(to)) => PacketBuilder::ipv4(from.octets(), to.octets(), 64)
@@ -82,7 +82,7 @@ fn packet(from: IpAddr, to: &str, message: &[u8]) -> Vec<u8> {
 }
 
 /// The DNS message in a packet that a device gets.
-fn message(packet: &[u8]) -> &Message<[u8]> {
+pub fn message(packet: &[u8]) -> &Message<[u8]> {
     let Some(TransportSlice::Udp(udp)) = SlicedPacket::from_ip(packet).unwrap().transport else {
         panic!("{packet:?} is no datagram")
     };
@@ -91,7 +91,7 @@ fn message(packet: &[u8]) -> &Message<[u8]> {
 }
 
 /// All addresses in an answer.
-fn answer_addresses(message: &Message<[u8]>) -> Vec<IpAddr> {
+pub fn answer_addresses(message: &Message<[u8]>) -> Vec<IpAddr> {
     let records = || message.answer().unwrap();
     let ipv4 = records().limit_to::<A>().map(|record| record.unwrap().data().addr().into());
     let ipv6 = records().limit_to::<Aaaa>().map(|record| record.unwrap().data().addr().into());
@@ -275,7 +275,7 @@ async fn set_up() -> (impl GatewayPlane, Device, UdpSocket) {
 }
 
 /// Stops tokio's clock until the result is dropped, so that no query times out.
-fn hold_clock() -> mpsc::Sender<()> {
+pub fn hold_clock() -> mpsc::Sender<()> {
     tokio::time::pause();
     // A paused clock does not advance by itself while a blocking task runs.
     let (hold, held) = mpsc::channel();

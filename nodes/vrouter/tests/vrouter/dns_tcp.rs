@@ -77,7 +77,7 @@ pub fn check(phone: &Netns, gateway: &str) {
         let answer = Message::from_slice(&answer).unwrap();
         assert_eq!(answer.header_counts().ancount(), 1, "{name}");
     }
-    // The idle timer gives the same reset. The unit test in `dns/tcp.rs` tells the two apart.
+    // The idle timer gives the same reset. The unit test in `nodes/dns/src/tcp.rs` tells the two apart.
     write(&mut stream, &[0; 9_000]);
     let ended = stream.read(&mut [0]).map_err(|error| error.kind());
     assert_eq!(ended, Err(ErrorKind::ConnectionReset), "the gateway ends the connection");

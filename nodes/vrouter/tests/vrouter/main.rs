@@ -4,6 +4,7 @@
 mod controller;
 mod devices;
 mod dns;
+mod dns_split;
 mod dns_tcp;
 mod hub;
 #[path = "../../../client/tests/namespaces/mod.rs"]
