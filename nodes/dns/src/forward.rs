@@ -177,7 +177,10 @@ impl Forwarder {
     }
 
     fn record_result(&self, attempt: &Attempt, limit: Duration, result: &io::Result<Vec<u8>>) {
-        let Err(error) = result else { return drop(self.silent.lock().remove(&attempt.server)) };
+        let Err(error) = result else {
+            self.silent.lock().remove(&attempt.server);
+            return;
+        };
         tracing::debug!(server = %attempt.server, "upstream DNS query failed: {error}");
         if error.kind() == ErrorKind::TimedOut && limit == SERVER_TIMEOUT {
             let mut silent = self.silent.lock();

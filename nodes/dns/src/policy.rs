@@ -280,6 +280,9 @@ impl Policy {
     }
 
     fn is_this_host(&self, server: SocketAddr) -> bool {
+        if self.map.read().own_addresses().iter().any(|own| own.addr() == server.ip()) {
+            return true;
+        }
         let mut checks = self.host_checks.lock();
         let is_fresh = |at: &Instant| at.elapsed() < HOST_CHECK_LIFETIME;
         if let Some((is_local, _)) = checks.get(&server.ip()).filter(|(_, at)| is_fresh(at)) {
