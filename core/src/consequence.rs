@@ -8,6 +8,7 @@ use crate::gateway::hosted_gateways;
 use crate::id::{CvlanId, GroupId, Key, NodeId, TokenId, VRouterId};
 use crate::policy::names::Names;
 use crate::policy::selector::{Pairs, Term};
+use crate::state::name_table::NameKind;
 use crate::state::{
     Admission, Cvlan, Gateway, Group, Node, Reached, Route, State, Status, TenantState, User,
 };
@@ -276,6 +277,24 @@ impl<'s> Consequences<'s> {
         self.add("deleted", Consequence { cvlan, ..found });
     }
 
+    /// The records and domains of a deleted CVLAN, or the records that lose a target.
+    fn dns_names(&mut self, tenant: &TenantState, ids: &BTreeSet<NodeId>, deleted: Option<&Cvlan>) {
+        for entry in tenant.names.iter() {
+            let Some(cvlan) = tenant.cvlans.get(&entry.cvlan).map(|it| &it.record) else {
+                continue;
+            };
+            let kind = if entry.kind() == NameKind::Record { "name" } else { "domain" };
+            let found = item(Some(tenant), kind, entry.id.text(), &entry.name.absolute(cvlan));
+            let found = Consequence { cvlan: cvlan.name.to_string(), ..found };
+            let lost = entry.data.nodes().iter().find(|id| ids.contains(id));
+            if deleted.is_some_and(|deleted| deleted.id == cvlan.id) {
+                self.add("deleted", found);
+            } else if let Some(node) = lost.and_then(|id| tenant.nodes.get(id)) {
+                self.add("loses_target", Consequence { cause: node.name.to_string(), ..found });
+            }
+        }
+    }
+
     /// `cvlan` is deleted with the nodes.
     fn remove_nodes(
         &mut self,
@@ -284,6 +303,7 @@ impl<'s> Consequences<'s> {
         cvlan: Option<&Cvlan>,
     ) {
         self.routes(tenant, ids, "deleted");
+        self.dns_names(tenant, ids, cvlan);
         self.devices(tenant, ids);
         let member = |group: &Group| {
             let id = group.nodes.iter().find(|id| ids.contains(id))?;

@@ -6,6 +6,7 @@
 
 use crate::Rules;
 use crate::cvlan::CvlanCommand;
+use crate::dns::random::name_command;
 use crate::id::{
     ABSENT, CommandId, CvlanId, Epoch, KeyId, MemberId, NodeId, RouteId, SessionId, TenantId,
     TokenId, UserId,
@@ -34,7 +35,7 @@ pub use crate::provider::provisioning::Provision;
 pub use crate::rng::Rng;
 
 /// Names of the generators below, one for every kind of command.
-pub const KINDS: [&str; 26] = [
+pub const KINDS: [&str; 27] = [
     "bootstrap",
     "advertise",
     "tenant_create",
@@ -60,6 +61,7 @@ pub const KINDS: [&str; 26] = [
     "presence_expire",
     "route",
     "lifecycle",
+    "dns",
     // Commands that the nouns generate themselves.
     "noun",
 ];
@@ -69,7 +71,7 @@ pub const KINDS: [&str; 26] = [
 pub struct Generator {
     rng: Rng,
     /// Relative weight of each kind, in the order of [`KINDS`]. `lifecycle` is off by default: it replaces and removes
-    /// machines that a caller may be simulating.
+    /// machines that a caller may be simulating. `dns` is off too, so that recorded seeds keep their histories.
     pub weights: [u64; KINDS.len()],
     /// Earlier registrations, for replay.
     registered: Vec<Register>,
@@ -84,8 +86,9 @@ const KEYED_MAX: usize = 64;
 
 impl Generator {
     pub fn new(seed: u64) -> Self {
-        let weights =
-            [1, 2, 3, 2, 1, 6, 2, 2, 25, 20, 10, 12, 14, 6, 2, 2, 3, 1, 1, 1, 4, 10, 1, 12, 0, 12];
+        let weights = [
+            1, 2, 3, 2, 1, 6, 2, 2, 25, 20, 10, 12, 14, 6, 2, 2, 3, 1, 1, 1, 4, 10, 1, 12, 0, 0, 12,
+        ];
         let keys = Rng(seed.rotate_left(32) ^ 0x6b65_7973);
         Self { rng: Rng(seed), weights, registered: Vec::new(), keyed: Vec::new(), keys }
     }
@@ -211,6 +214,10 @@ impl Generator {
                     None => self.cvlan_create(id),
                 }
             }
+            "dns" => match tenant.as_deref().and_then(|it| name_command(&mut self.rng, it)) {
+                Some(command) => Command::Name(command),
+                None => self.cvlan_create(id),
+            },
             "node_update" => {
                 let status = ["active", "disabled", "asleep"]
                     .get(self.rng.below(3) as usize)

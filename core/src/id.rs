@@ -78,6 +78,8 @@ uuid_id! {
     ApiKeyId,
     /// A staged update of a tenant's machines.
     RolloutId,
+    /// A custom DNS record or a split DNS domain.
+    NameId,
     /// A command. The listener chooses the ID at random, and a retry keeps it.
     CommandId,
 }
@@ -135,6 +137,8 @@ pub enum Key {
     Policy(TenantId),
     /// A rollout of a tenant.
     Rollout(TenantId, RolloutId),
+    /// A custom DNS record or a split DNS domain.
+    Name(TenantId, NameId),
 }
 
 impl Key {
@@ -156,6 +160,7 @@ impl Key {
             Self::ApiKey(..) => "api_key",
             Self::Policy(_) => "policy",
             Self::Rollout(..) => "rollout",
+            Self::Name(..) => "name",
         }
     }
 
@@ -176,6 +181,7 @@ impl Key {
             Self::Site(_, id) => id.0,
             Self::ApiKey(_, id) => id.0,
             Self::Rollout(_, id) => id.0,
+            Self::Name(_, id) => id.0,
         }
     }
 
@@ -194,6 +200,7 @@ impl Key {
             | Self::Route(tenant, _)
             | Self::Site(tenant, _)
             | Self::Rollout(tenant, _)
+            | Self::Name(tenant, _)
             | Self::ApiKey(tenant, _) => *tenant,
             Self::Member(_) | Self::Vrouter(_) => TenantId::default(),
         }

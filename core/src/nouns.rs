@@ -12,6 +12,8 @@ pub mod api_key;
 pub mod change;
 pub mod cvlan;
 pub mod device;
+pub mod dns;
+mod dns_exit;
 pub mod gateway;
 pub mod group;
 pub mod member;
@@ -30,6 +32,8 @@ pub mod trust;
 pub mod user;
 pub mod vrouter;
 
+// `crate::name` has the checks of all names, so the module of the noun `name` is `dns`.
+use self::dns as name;
 use crate::auth::forward_policy::TrustedSender;
 use crate::event::{
     DETAILS_LEVEL, FIRST_LEVEL, Fact, GATEWAYS_LEVEL, LEVEL_7, LEVEL_8, Stamp, tenant_of,
@@ -95,7 +99,7 @@ macro_rules! nouns {
 
         /// The feature level that introduced this event's noun.
         pub(crate) fn noun_level(body: &Body) -> u32 {
-            match body {$( Body::$Noun(_) => $level, )* Body::Name(_) => LEVEL_8 }
+            match body {$( Body::$Noun(_) => $level, )*}
         }
 
         pub(crate) fn apply(state: &mut State, stamp: Stamp, event: &Event) {
@@ -103,7 +107,7 @@ macro_rules! nouns {
                 $( Some(Body::$Noun(e)) => {
                     $noun::$Command::apply(state, stamp, tenant_of(event), e)
                 } )*
-                Some(Body::Name(_)) | None => {}
+                None => {}
             }
             $( $noun::$Command::follow(state, tenant_of(event), event); )*
         }
@@ -111,7 +115,7 @@ macro_rules! nouns {
         pub(crate) fn touched(event: &Event) -> Vec<Key> {
             match &event.body {
                 $( Some(Body::$Noun(e)) => $noun::$Command::touched(tenant_of(event), e), )*
-                Some(Body::Name(_)) | None => Vec::new(),
+                None => Vec::new(),
             }
         }
 
@@ -119,7 +123,7 @@ macro_rules! nouns {
         pub fn kind_of(event: &Event) -> (&'static str, &'static str) {
             match &event.body {
                 $( Some(Body::$Noun(e)) => (stringify!($noun), e.verb()), )*
-                Some(Body::Name(_)) | None => ("", ""),
+                None => ("", ""),
             }
         }
 
@@ -127,21 +131,20 @@ macro_rules! nouns {
         pub(crate) fn is_known(event: &Event) -> bool {
             match &event.body {
                 $( Some(Body::$Noun(e)) => e.kind.is_some(), )*
-                Some(Body::Name(_)) | None => false,
+                None => false,
             }
         }
 
         pub(crate) fn redact(event: &mut Event) -> bool {
             match &mut event.body {
                 $( Some(Body::$Noun(e)) => $noun::$Command::redact(e), )*
-                Some(Body::Name(_)) | None => false,
+                None => false,
             }
         }
 
         pub(crate) fn scope(tenant: Option<&TenantState>, event: &Event) -> Option<CvlanId> {
             match event.body.as_ref()? {
                 $( Body::$Noun(e) => $noun::$Command::scope(tenant, e), )*
-                Body::Name(_) => None,
             }
         }
 
@@ -173,7 +176,6 @@ macro_rules! nouns {
         pub(crate) fn load(state: &mut State, tenant: TenantId, row: Row) -> Result<(), Unreadable> {
             match row {
                 $( Row::$Noun(row) => $noun::$Command::load(state, tenant, row), )*
-                Row::Name(_) => Ok(()),
                 Row::Nonce(row) => token::load_nonce(state, tenant, row),
                 Row::Replacement(row) => node::replacement::load(state, tenant, &row),
                 Row::UsedKey(row) => idempotency::load(&mut state.used_keys, row),
@@ -221,4 +223,6 @@ nouns! {
     Provider: provider::ProviderCommand from LEVEL_8,
     /// Second factors.
     Totp: totp::TotpCommand from LEVEL_8,
+    /// Custom DNS records and split DNS domains.
+    Name: name::NameCommand from LEVEL_8,
 }

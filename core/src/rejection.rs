@@ -51,6 +51,13 @@ impl Rejection {
     pub fn new(kind: Kind, code: &'static str, detail: impl Into<String>) -> Self {
         Self { kind, code, detail: detail.into(), location: None }
     }
+
+    /// Names the field of the request that is at fault.
+    pub fn at_field(self, field: &str) -> Self {
+        let (field, message) = (field.to_owned(), self.detail.clone());
+        let location = v1::ProblemLocation { field, message, ..Default::default() };
+        Self { location: Some(Box::new(location)), ..self }
+    }
 }
 
 /// Returns the detail and the location of an error about one of several devices.

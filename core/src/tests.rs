@@ -102,10 +102,13 @@ pub(crate) fn saved(state: &State) -> Vec<u8> {
 #[test]
 fn replay_and_snapshot_match_the_live_state_and_invariants_hold() {
     let (mut kinds, mut bodies, mut codes) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-    for seed in 0..72 {
+    for seed in 0..78 {
         let mut run = Run::new(seed);
         if seed >= 60 {
             run.grammar.set_weight("lifecycle", 80);
+        }
+        if seed >= 72 {
+            run.grammar.set_weight("dns", 80);
         }
         if seed % 2 == 0 {
             // Two vrouters sharing one gateway take many steps to arise.
@@ -181,6 +184,8 @@ const ALL_EVENTS: &[&str] = &[
     "memberAdmitted",
     "memberJoined",
     "memberRemoved",
+    "nameDeleted",
+    "nameSet",
     "nodeAddressChanged",
     "nodeApproved",
     "nodeConfigIssued",

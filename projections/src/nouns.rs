@@ -84,6 +84,7 @@ macro_rules! tables {
                 | Key::Gateway(..)
                 | Key::Site(..)
                 | Key::Rollout(..)
+                | Key::Name(..)
                 | Key::Policy(_) => Ok(()),
             }
         }

@@ -270,6 +270,7 @@ fn decide_update(
     let name = request.name.clone().filter(|name| **name != *cvlan.name);
     if let Some(name) = &name {
         name_check("CVLAN", name)?;
+        tenant.check_zone_free(id, name)?;
         if tenant.cvlan_names.contains_key(name.as_str()) {
             return Err(Rejection::conflict(
                 "cvlan_exists",

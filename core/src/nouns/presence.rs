@@ -1,6 +1,6 @@
 //! Presence: which nodes are connected, and to which cluster member. It is in the log, so all
 //! members agree on it and it survives restarts. It is not configuration and does not change a
-//! node's revision. Agents see it only when it causes a subnet router failover; see `route.rs`.
+//! node's revision. Agents see it only in a subnet router failover, and in the targets of DNS records.
 //!
 //! ```text
 //!  stream opens or closes ─► pending_transition ─► Report ─► PresenceChanged ─► the node's Presence
@@ -88,6 +88,14 @@ pub enum PresenceCommand {
         /// Only the first [`DEVICES_MAX`](crate::nouns::device::presence::DEVICES_MAX) are used.
         #[serde(with = "crate::proto_serde")]
         said: v1::DevicesHeardRequest,
+    },
+    /// Reports whether an exit node's agent answers DNS queries. Added in [`LEVEL_8`](crate::rules::LEVEL_8).
+    Dns {
+        tenant: TenantId,
+        /// The reporting cluster member.
+        member: MemberId,
+        node: NodeId,
+        answers_dns: bool,
     },
 }
 
@@ -249,6 +257,12 @@ impl Noun for PresenceCommand {
                 let kind = changed.map(Kind::FaultsChanged);
                 Ok(kind.map(|kind| fact_of(*tenant, kind)).into_iter().collect())
             }
+            Self::Dns { tenant, member, node, answers_dns } => {
+                let tenant_state = state.tenants.get(tenant);
+                let changed =
+                    tenant_state.and_then(|it| it.dns_change_due(*member, *node, *answers_dns));
+                Ok(changed.map(|e| fact_of(*tenant, Kind::DnsChanged(e))).into_iter().collect())
+            }
             // Reported by a vrouter and handled above.
             Self::Devices { .. } => Ok(Vec::new()),
         }
@@ -260,6 +274,7 @@ impl Noun for PresenceCommand {
             Self::Expire { .. } => (TrustedSender::None, "presence.expire"),
             Self::Faults { member, .. } => (TrustedSender::Own(member.0), "presence.faults"),
             Self::Devices { .. } => (TrustedSender::VRouter, "presence.devices"),
+            Self::Dns { member, .. } => (TrustedSender::Own(member.0), "presence.dns"),
         }
     }
 
@@ -283,7 +298,12 @@ impl Noun for PresenceCommand {
                 }
             }
             Some(Kind::DevicesHeard(e)) => presence::apply(state, tenant, e),
-            Some(Kind::DnsChanged(_)) | None => {}
+            Some(Kind::DnsChanged(e)) => {
+                if let Some(tenant) = state.tenant_mut(tenant) {
+                    super::dns_exit::apply(tenant, stamp.seq, e);
+                }
+            }
+            None => {}
         }
     }
 
@@ -299,7 +319,8 @@ impl Noun for PresenceCommand {
     fn save_tenant(tenant: &TenantState, rows: &mut Rows<'_>) {
         let rows_of = tenant.presence.iter().map(|(node, last)| {
             let faults = tenant.faults(*node).iter().map(Fault::to_proto).collect();
-            v1::SavedPresence { faults, ..presence_row(*node, last) }
+            let answers_dns = tenant.dns_exits.contains(node);
+            v1::SavedPresence { faults, answers_dns, ..presence_row(*node, last) }
         });
         let devices = tenant.devices.iter().map(|(node, last)| v1::SavedPresence {
             node_id: raw(node.0),
@@ -318,7 +339,9 @@ impl Noun for PresenceCommand {
             return Ok(());
         }
         insert(state, tenant, node, presence);
-        fault::insert(saved_row::tenant(state, tenant)?, node, &row.faults);
+        let tenant = saved_row::tenant(state, tenant)?;
+        fault::insert(tenant, node, &row.faults);
+        tenant.dns_exits.extend(row.answers_dns.then_some(node));
         Ok(())
     }
 
@@ -447,6 +470,7 @@ pub(crate) fn remove(state: &mut State, tenant: TenantId, node: NodeId) {
     let Some(tenant) = state.tenant_mut(tenant) else { return };
     tenant.faults.remove(&node);
     tenant.devices.remove(&node);
+    tenant.dns_exits.remove(&node);
     let Some(last) = tenant.presence.remove(&node) else { return };
     state.online.remove(&(last.member, node));
 }

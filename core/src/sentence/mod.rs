@@ -7,6 +7,7 @@ mod access;
 mod change;
 mod cluster;
 mod command;
+mod dns;
 mod names;
 mod network;
 mod parts;
@@ -65,7 +66,7 @@ fn render_body(body: &Body, rules: &EarlierRules) -> Option<Rendered> {
         Body::Gateway(e) => network::gateway(e.kind.as_ref()?),
         Body::Route(e) => network::route(e.kind.as_ref()?),
         Body::Site(e) => network::site(e.kind.as_ref()?),
-        Body::Name(_) => return None,
+        Body::Name(e) => dns::name(e.kind.as_ref()?),
         Body::Change(e) => change::change(e.kind.as_ref()?),
         Body::Rollout(e) => rollout::rollout(e.kind.as_ref()?),
     })

@@ -8,8 +8,8 @@ use super::policy::{EarlierRules, ended_rules_shown};
 use super::{render, render_with};
 use crate::event::tenant_of;
 use crate::id::{
-    ApiKeyId, CvlanId, GroupId, MemberId, NodeId, ProviderId, RouteId, Seq, SiteId, TenantId,
-    UserId, VRouterId,
+    ApiKeyId, CvlanId, GroupId, MemberId, NameId, NodeId, ProviderId, RouteId, Seq, SiteId,
+    TenantId, UserId, VRouterId,
 };
 use crate::state::State;
 use cvlan_proto::v1::{self, Event, Sentence, SentencePart, event::Body};
@@ -84,6 +84,9 @@ pub fn name_in(event: &Event) -> Option<(Uuid, &str)> {
         Body::Site(v1::SiteEvent { kind: Some(site_event::Kind::Created(e)) }) => {
             (&e.site_id, &e.name)
         }
+        Body::Name(v1::NameEvent { kind: Some(v1::name_event::Kind::Set(e)) }) => {
+            (&e.name_id, &e.name)
+        }
         Body::Vrouter(v1::VRouterEvent { kind: Some(v_router_event::Kind::Admitted(e)) }) => {
             (&e.vrouter_id, &e.name)
         }
@@ -119,6 +122,9 @@ fn find(state: &State, tenant: TenantId, id: Uuid) -> Option<(Entry, Option<Seq>
                 route.map(|it| found(tenant, &it.prefix.to_string().into(), Some(it.revision)))
             })
             .or_else(|| it.sites.get(&SiteId(id)).map(|it| found(tenant, &it.name, None)))
+            .or_else(|| {
+                it.names.get(NameId(id)).map(|it| found(tenant, &it.name.labels().into(), None))
+            })
     });
     let node = state.node_find(NodeId(id)).map(|(_, node)| node);
     let member = u64::try_from(id.as_u128()).ok().and_then(|id| state.members.get(&MemberId(id)));

@@ -9,6 +9,7 @@
 //!       │                        ├ gateways ─► Gateway
 //!       │                        ├ routes ─► Route
 //!       │                        ├ sites ─► Site
+//!       │                        ├ names ─► NameEntry
 //!       │                        └ policy ─► Policy
 //!       ├ users, providers
 //!       ├ members
@@ -25,6 +26,7 @@ pub(crate) mod authorization;
 pub mod change_index;
 pub(crate) mod fault;
 pub(crate) mod group;
+pub(crate) mod name_table;
 pub(crate) mod pending_change;
 pub(crate) mod provider;
 pub(crate) mod rollout;
@@ -48,6 +50,7 @@ use crate::policy::rule::Policy;
 use crate::state::api_key::ApiKeys;
 use crate::state::change_index::ChangeIndex;
 use crate::state::fault::Fault;
+use crate::state::name_table::NameTable;
 use crate::state::pending_change::PendingChange;
 use crate::state::provider::{Identity, Provider};
 use crate::state::rollout::Rollout;
@@ -149,6 +152,10 @@ pub struct TenantState {
     /// (machine, route) → whether this machine is the active subnet router.
     pub route_machines: OrdMap<(NodeId, RouteId), bool>,
     pub sites: OrdMap<SiteId, Arc<Site>>,
+    /// Custom DNS records and split DNS domains.
+    pub names: NameTable,
+    /// The current and former exit nodes whose agents answer DNS queries. Each has an entry in `presence`.
+    pub dns_exits: OrdSet<NodeId>,
     /// The access rules; `None` = the default rules.
     pub policy: Option<Arc<Policy>>,
     /// Oldest first; at most [`crate::rollout::ROLLOUTS_RETAINED_MAX`].
@@ -184,6 +191,8 @@ impl TenantState {
             route_prefixes: OrdMap::new(),
             route_machines: OrdMap::new(),
             sites: OrdMap::new(),
+            names: NameTable::default(),
+            dns_exits: OrdSet::new(),
             policy: None,
             rollouts: Vec::new(),
             pending_changes: Vec::new(),
@@ -288,6 +297,7 @@ impl State {
             Key::Site(_, id) => tenant?.sites.get(id).map(|site| site.revision),
             Key::ApiKey(_, id) => self.api_keys.get(*id).map(|key| key.revision),
             Key::Rollout(_, id) => tenant?.rollout(*id).map(|rollout| rollout.revision),
+            Key::Name(_, id) => tenant?.names.get(*id).map(|entry| entry.revision),
             Key::Policy(_) => tenant.map(|tenant| tenant.policy().revision),
         }
     }

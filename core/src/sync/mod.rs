@@ -19,6 +19,7 @@
 pub(crate) mod agent_feature;
 mod error;
 pub(crate) mod ipv6_off;
+mod names;
 pub mod network_map;
 mod own_parts;
 mod routes;
@@ -46,6 +47,7 @@ use crate::sync::network_map::{
 };
 use cvlan_proto::Message;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
+use names::NameParts;
 use own_parts::OwnParts;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use routes::RouteSync;
@@ -142,6 +144,7 @@ struct Transfer {
     to: Checkpoint,
     full: bool,
     own: OwnParts,
+    names: NameParts,
     upserts: VecDeque<Arc<Node>>,
     /// The row at which the peers of a full map continue.
     rest: Option<Row>,
@@ -211,6 +214,8 @@ pub struct Session {
     labels: bool,
     /// The agent supports [`LOGIN`].
     login: bool,
+    /// The agent supports [`NAMES`].
+    names: bool,
     /// The node was cut off when the state was last checked.
     was_cut_off: bool,
     /// The peer visibility at the time the agent's peers were sent. `None` in the same cases as
@@ -253,6 +258,7 @@ impl Session {
             ca: false,
             labels: false,
             login: false,
+            names: false,
             was_cut_off: false,
             visibility: None,
             rules: None,
@@ -304,6 +310,7 @@ impl Session {
                 self.ca = supports(ca::FEATURE);
                 self.labels = supports(LABELS);
                 self.login = supports(LOGIN);
+                self.names = supports(NAMES);
                 self.has_legacy_peers = supports(LEARNS);
                 // A poll sends no version. If it counted as resumed, every poll would return
                 // immediately.
@@ -482,7 +489,8 @@ impl Session {
         let rules = current.rules().cloned();
         // All other data is sent to every agent version.
         self.needs_map |= std::mem::take(&mut self.has_legacy_peers)
-            && (current.has_routers() || rules.is_some());
+            && (current.has_routers() || rules.is_some() || current.uses_names());
+        self.needs_map |= self.has_missed_names(&current, sent.seq);
         let revision = rules.as_ref().map(|rules| rules.revision);
         let viewer = self.viewer();
         let is_rerouted = current.is_rerouted(sent.seq)
@@ -504,10 +512,11 @@ impl Session {
             let own = Some(current.self_entry(self.gateways));
             let mut transfer =
                 self.new_transfer(current, to, Changes { self_entry: own, ..Changes::default() });
+            transfer.names = self.name_parts(&transfer.node, None);
             (transfer.full, transfer.rest) = (true, Some(FIRST_ROW));
             return Some(transfer);
         }
-        if !is_rerouted && !current.has_changed(sent.seq) {
+        if !is_rerouted && !self.has_changed(&current, sent.seq) {
             return None;
         }
         current.share_visibility(view.epoch, visibilities, viewer);
@@ -536,6 +545,7 @@ impl Session {
         let relabelled =
             previous.map(|previous| current.take_relabelled(&previous, sent.seq, &mut changes));
         let mut transfer = self.new_transfer(current, to, changes);
+        transfer.names = self.name_parts(&transfer.node, Some(sent.seq));
         transfer.relabelled = relabelled.unwrap_or_default().into();
         Some(transfer)
     }
@@ -545,7 +555,7 @@ impl Session {
     }
 
     fn features(&self) -> AgentFeatures {
-        (self.gateways, self.exits, self.policy)
+        (self.gateways, self.exits, self.policy, self.names)
     }
 
     fn next_part(&mut self) -> Option<SyncFrame> {
@@ -553,6 +563,7 @@ impl Session {
         let transfer = self.transfer.as_mut()?;
         let checkpoint = transfer.to.to_string();
         let (own, mut bytes) = transfer.own.next_part();
+        let names = transfer.names.next_part(&transfer.node, &mut bytes);
         let (mut peers, mut removed, mut relabelled) = (Vec::new(), Vec::new(), Vec::new());
         peers.extend(transfer.sink.take());
         while bytes < PART_BYTES {
@@ -576,9 +587,9 @@ impl Session {
         }
         let has_rules = transfer.own.has_more();
         let has_known = !transfer.removed.is_empty() || !transfer.relabelled.is_empty();
-        let more = has_rules || transfer.has_upserts() || has_known;
+        let more = has_rules || transfer.names.has_more() || transfer.has_upserts() || has_known;
         let frame = if transfer.full {
-            Frame::Map(v1::Map { checkpoint, self_: own, peers, more, names: None })
+            Frame::Map(v1::Map { checkpoint, self_: own, peers, more, names })
         } else {
             let relabelled =
                 (!relabelled.is_empty()).then_some(v1::RelabelledPeers { peers: relabelled });
@@ -590,7 +601,7 @@ impl Session {
                 removed,
                 more,
                 relabelled,
-                names: None,
+                names,
             })
         };
         if !more {
@@ -604,7 +615,8 @@ impl Session {
     fn next_map_part(&mut self, peers: &SharedPeers) -> Option<Vec<u8>> {
         let features = self.features();
         let transfer = self.transfer.as_mut()?;
-        let (own, own_bytes) = transfer.own.next_part();
+        let (own, mut own_bytes) = transfer.own.next_part();
+        let names = transfer.names.next_part(&transfer.node, &mut own_bytes);
         let sink = Vec::from_iter(transfer.sink.take());
         let shared = transfer.blocks.get_or_insert_with(|| peers.blocks());
         let (mut blocks, mut bytes) = (Vec::new(), 0);
@@ -617,13 +629,13 @@ impl Session {
             blocks.push((block, visible));
             transfer.rest = rest;
         }
-        let more = transfer.rest.is_some() || transfer.own.has_more();
+        let more = transfer.rest.is_some() || transfer.own.has_more() || transfer.names.has_more();
         let checkpoint = transfer.to.to_string();
         if !more {
             self.sent = Some(transfer.to);
             self.transfer = None;
         }
-        let map = v1::Map { checkpoint, self_: own, peers: sink, more, names: None };
+        let map = v1::Map { checkpoint, self_: own, peers: sink, more, names };
         let peers = blocks.iter();
         let peers =
             peers.flat_map(|(block, visible)| visible.iter().map(move |at| block.peers(at)));
@@ -655,8 +667,8 @@ impl Session {
     /// it back.
     fn heartbeat(&mut self, sent: Checkpoint, view: View<'_>) -> SyncFrame {
         let caught_up = self.due_ms.is_none() && sent.epoch == view.epoch && sent.seq <= view.seq;
-        let is_unchanged =
-            caught_up && node_view(view.state, self.node).is_ok_and(|p| !p.has_changed(sent.seq));
+        let is_unchanged = caught_up
+            && node_view(view.state, self.node).is_ok_and(|p| !self.has_changed(&p, sent.seq));
         let to = if is_unchanged { Checkpoint { epoch: view.epoch, seq: view.seq } } else { sent };
         self.sent = Some(to);
         let pins = view.state.system.ca.pins().filter(|_| self.ca);

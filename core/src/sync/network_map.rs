@@ -20,6 +20,7 @@ use crate::route;
 use crate::state::change_index::{ChangedResource, Row};
 use crate::state::{CvlanState, State, TenantState};
 use crate::sync::ipv6_off::scopes_switched;
+use cvlan_proto::v1::{event::Body, presence_event};
 use cvlan_proto::{StringList, v1};
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
@@ -28,9 +29,9 @@ pub use crate::sync::agent_feature::{
     EXITS, GATEWAYS, INBOUND, LABELS, LOGIN, NAMES, POLICY, PREFIXES, SUBNETS,
 };
 
-/// Whether an agent supports the features [`GATEWAYS`], [`EXITS`] and [`POLICY`], which add fields
-/// to its peers.
-pub(crate) type AgentFeatures = (bool, bool, bool);
+/// Whether an agent supports the features [`GATEWAYS`], [`EXITS`], [`POLICY`] and [`NAMES`], which add
+/// fields to its peers.
+pub(crate) type AgentFeatures = (bool, bool, bool, bool);
 
 /// Maximum number of nodes that [`NodeView::peers_from`] returns.
 const PEER_BATCH_MAX: usize = 256;
@@ -258,9 +259,10 @@ impl NodeView {
     pub(crate) fn peer_for_features(
         &self,
         node: &Node,
-        (gateways, exits, policy): AgentFeatures,
+        (gateways, exits, policy, names): AgentFeatures,
     ) -> v1::Peer {
         let mut peer = self.peer(node, gateways, exits);
+        peer.answers_dns = (names && self.tenant.answers_dns(node.id)).then_some(true);
         if policy && self.rules().is_some() {
             peer.labels = Some(labels(&self.tenant, node)).filter(|labels| !labels.is_empty());
         }
@@ -395,11 +397,24 @@ pub fn scopes(state: &State, event: &v1::Event) -> impl Iterator<Item = (TenantI
         tenant_state.map(|tenant| scopes_affected_by_rules(tenant, event)).unwrap_or_default();
     let switched = tenant_state.map(|tenant| scopes_switched(tenant, event)).unwrap_or_default();
     let owned = tenant_state.map(|tenant| switched_scopes(tenant, event)).unwrap_or_default();
+    let named = tenant_state.map(|tenant| scopes_with_names(tenant, event)).unwrap_or_default();
     let scopes = nouns::scope(tenant_state, event)
         .into_iter()
         .chain(moved)
         .chain(ruled)
         .chain(switched)
-        .chain(owned);
+        .chain(owned)
+        .chain(named);
     scopes.map(move |cvlan| (tenant, cvlan))
+}
+
+/// The CVLANs in which this event changes a DNS record, a domain or an exit node's DNS service.
+fn scopes_with_names(tenant: &TenantState, event: &v1::Event) -> Vec<CvlanId> {
+    if let Some(Body::Presence(v1::PresenceEvent {
+        kind: Some(presence_event::Kind::DnsChanged(e)),
+    })) = &event.body
+    {
+        return Vec::from_iter(tenant.nodes.get(&NodeId::of(&e.node_id)).map(|node| node.cvlan));
+    }
+    tenant.names.changed_at(Seq(event.seq)).collect()
 }

@@ -167,7 +167,7 @@ mod tests {
     fn blocks(w: &World, blocks: &Blocks) -> Vec<Arc<Block>> {
         let (view, mut next) = (node_view(&w.state, node(200)).unwrap(), Some(FIRST_ROW));
         let more = || {
-            let (block, rest) = blocks.get(&view, next?, (false, false, false));
+            let (block, rest) = blocks.get(&view, next?, AgentFeatures::default());
             next = rest;
             Some(block)
         };

@@ -1,5 +1,6 @@
 //! Prepares a map or delta, with the fields of the machine's own entry that depend on its agent's features.
 
+use super::names::NameParts;
 use super::own_parts::OwnParts;
 use super::{Session, Transfer};
 use crate::event::timestamp;
@@ -23,6 +24,7 @@ impl Session {
             to,
             full: false,
             own,
+            names: NameParts::default(),
             upserts: upserts.into(),
             rest: None,
             removed: removed.into(),

@@ -23,6 +23,7 @@ fn every_command_and_rejection_round_trips() {
     for seed in 0..20 {
         let mut grammar = Generator::new(seed);
         grammar.set_weight("lifecycle", 12);
+        grammar.set_weight("dns", 12);
         let mut state = State::default();
         let mut seq = 0;
         let mut next = grammar.bootstrap();

@@ -120,6 +120,11 @@ impl Consequences {
             names(self.with_effect("loses_exit")),
             ". `cvlanctl node update NAME --exit NODE` selects another one",
         );
+        add(
+            "these DNS records lose a target:",
+            names(self.with_effect("loses_target")),
+            ". `cvlanctl name update NAME --to NODE` sets another one",
+        );
         for effect in ["unmatched", "loses_member", "enrols_again"] {
             lines.extend(self.with_effect(effect).take(NAMED_MAX).map(sentence));
             let more = self.with_effect(effect).count().saturating_sub(NAMED_MAX);

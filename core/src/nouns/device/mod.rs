@@ -246,6 +246,7 @@ fn device_created<'d>(
 ) -> Result<v1::NodeCreated, Rejection> {
     let Device { id, cvlan: cvlan_id, name, wg_key, tags, endpoints } = device;
     name_check("node", name)?;
+    tenant.check_no_record(*cvlan_id, name)?;
     let cvlan = tenant.cvlans.get(cvlan_id).ok_or_else(cvlan_unknown)?;
     check_limit("nodes", "CVLAN", cvlan.names.len() + 1, NODES_MAX)?;
     let is_duplicate =

@@ -337,9 +337,9 @@ fn key(
 }
 
 fn free_name(tenant: &TenantState, cvlan: &CvlanState, id: NodeId) -> String {
-    match tenant.node_named(cvlan, NAME) {
-        None => NAME.to_owned(),
-        Some(_) => format!("{NAME}-{}", id.0.simple()),
+    match tenant.is_name_taken(cvlan, NAME) {
+        false => NAME.to_owned(),
+        true => format!("{NAME}-{}", id.0.simple()),
     }
 }
 

@@ -146,6 +146,7 @@ fn new_name(tenant: &TenantState, node: &Node, name: &str) -> Result<Option<Stri
         return Ok(None);
     }
     name_check("node", name)?;
+    tenant.check_no_record(node.cvlan, name)?;
     let cvlan = tenant.cvlans.get(&node.cvlan);
     if cvlan.is_some_and(|cvlan| tenant.node_named(cvlan, name).is_some()) {
         return Err(Rejection::conflict(

@@ -118,10 +118,11 @@ fn choose_name(
     token: &Token,
     r: &Register,
 ) -> Result<String, Rejection> {
+    token.node_name().map(|name| tenant.check_no_record(token.cvlan, name)).transpose()?;
     let by_owner = token.owner.as_ref().map(|it| &*it.node_name).filter(|it| !it.is_empty());
     let chosen = token.node_name().or(by_owner).map(str::to_owned);
     let host = chosen.unwrap_or_else(|| name_from_hostname(&r.machine.hostname));
-    let taken = |name: &str| tenant.node_named(cvlan, name).is_some();
+    let taken = |name: &str| tenant.is_name_taken(cvlan, name);
     // The suffix is short and deterministic. Among tens of thousands of machines with one host
     // name, two suffixes may collide.
     let suffix =

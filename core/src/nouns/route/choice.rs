@@ -88,8 +88,7 @@ pub(crate) fn affected_nodes(event: &v1::PresenceEvent) -> Vec<NodeId> {
     }
 }
 
-/// The CVLANs in which this event may cause a subnet router failover. This is the only way that
-/// presence reaches agents.
+/// The CVLANs in which this event may cause a subnet router failover.
 pub(crate) fn failover_scopes(tenant: &TenantState, event: &Event) -> Vec<CvlanId> {
     match &event.body {
         Some(Body::Presence(e)) if !tenant.routes.is_empty() => {

@@ -48,7 +48,10 @@ pub(super) fn decide(
         );
         return Err(Rejection::invalid("max_uses_invalid", detail));
     }
-    request.node.as_deref().map(|name| name_check("node", name)).transpose()?;
+    if let Some(name) = &request.node {
+        name_check("node", name)?;
+        tenant.check_no_record(cvlan.record.id, name)?;
+    }
     let address = request.address.as_deref().map(parse_address).transpose()?;
     let mut lifecycle = TokenLifecycle {
         ephemeral: request.ephemeral(),

@@ -2,6 +2,7 @@
 //! `service/presence.rs`); the rest stays in memory.
 
 use cvlan_core::fault::{AGENT_OLD, HEALTH, faults_of_agent, ipv6_off};
+use cvlan_core::sync::network_map::NAMES;
 use cvlan_proto::v1::{Fault, Health};
 use std::time::{Duration, Instant};
 
@@ -28,6 +29,8 @@ pub struct AgentHealth {
     paths: Option<Box<Health>>,
     /// Faults for the features that its agent is too old to support.
     version_faults: Vec<Fault>,
+    /// The agent supports [`NAMES`]; `None` until it has listed its features.
+    answers_dns: Option<bool>,
     /// `None` until the agent has reported them.
     faults: Option<Vec<Fault>>,
     /// When a change of the faults was last committed to the log.
@@ -39,8 +42,14 @@ impl AgentHealth {
     /// Records the agent's features. An agent that cannot report faults is treated as having none.
     pub fn set_features(&mut self, features: &[String]) {
         self.version_faults = faults_of_agent(features);
+        self.answers_dns = Some(features.iter().any(|feature| feature == NAMES));
         let reports = features.iter().any(|feature| feature == HEALTH);
         self.faults = self.faults.take().or_else(|| (!reports).then(Vec::new));
+    }
+
+    /// Returns true if the agent would answer DNS queries as an exit node; `None` until that is known.
+    pub fn answers_dns(&self) -> Option<bool> {
+        self.answers_dns
     }
 
     /// Records a health report.

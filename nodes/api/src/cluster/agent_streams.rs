@@ -242,7 +242,13 @@ impl Streams {
             return;
         }
         let mut inner = self.inner();
-        for node in transitioned {
+        // A route can make its router an exit node, whose DNS service is then recorded.
+        let routes = events.iter().filter(|event| matches!(event.body, Some(Body::Route(_))));
+        let routers = routes.flat_map(Rules::touched).filter_map(|key| match key {
+            Key::Route(tenant, id) => Some(state.tenants.get(&tenant)?.routes.get(&id)?.via),
+            _ => None,
+        });
+        for node in transitioned.into_iter().chain(routers) {
             if inner.by_node.contains_key(&node) {
                 inner.dirty.insert(node);
                 self.dirty.notify_one();
@@ -385,6 +391,11 @@ impl Streams {
         let stream = self.stream(node)?;
         let health = stream.health();
         Some((health.faults()?, health.commit_delay()))
+    }
+
+    /// As [`AgentHealth::answers_dns`]; `None` if the node is not connected here.
+    pub fn answers_dns(&self, node: NodeId) -> Option<bool> {
+        self.stream(node)?.health().answers_dns()
     }
 
     /// Returns true if the node is connected here with an outdated agent.

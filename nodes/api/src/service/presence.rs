@@ -75,7 +75,9 @@ async fn reconcile(app: &App, nodes: &[NodeId]) -> Vec<NodeId> {
     let head = app.log.head();
     let mut all: BTreeMap<TenantId, Vec<Transition>> = BTreeMap::new();
     let mut faulty: BTreeMap<TenantId, Vec<v1::NodeFaults>> = BTreeMap::new();
+    let mut dns_reports = Vec::new();
     for node in nodes {
+        dns_reports.extend(dns_changed(app, &head, *node).map(|it| report_dns(app, *node, it)));
         if let Some((tenant, changed)) = faults_changed(app, &head, *node) {
             faulty.entry(tenant).or_default().push(changed);
         }
@@ -104,7 +106,27 @@ async fn reconcile(app: &App, nodes: &[NodeId]) -> Vec<NodeId> {
         reports.extend(fault_batches.map(|batch| report_faults(app, tenant, batch.to_vec())));
     }
     pending.extend(stream::iter(reports).buffer_unordered(IN_FLIGHT_MAX).concat().await);
+    pending.extend(stream::iter(dns_reports).buffer_unordered(IN_FLIGHT_MAX).concat().await);
     pending
+}
+
+/// Returns the command that records a change of an exit node's DNS service.
+fn dns_changed(app: &App, head: &Head<State>, node: NodeId) -> Option<PresenceCommand> {
+    let answers_dns = app.streams.answers_dns(node).filter(|_| head.feature_level >= LEVEL_8)?;
+    let (tenant, _) = head.state.node_find(node)?;
+    tenant.dns_change_due(app.member, node, answers_dns)?;
+    Some(PresenceCommand::Dns { tenant: tenant.record.id, member: app.member, node, answers_dns })
+}
+
+/// Returns the node if its report may have failed.
+async fn report_dns(app: &App, node: NodeId, report: PresenceCommand) -> Vec<NodeId> {
+    match app.command(Meta::default(), Command::Presence(report)).await {
+        Ok(_) => Vec::new(),
+        Err(problem) => {
+            tracing::debug!(code = problem.code, detail = %problem.detail, "failed to report an exit node's DNS service; will retry");
+            vec![node]
+        }
+    }
 }
 
 /// Returns the fault changes to record for a node now. A node whose faults flap is delayed.

@@ -171,9 +171,9 @@ async fn enroll(
     let from_ms = view.node.certs_valid_from_ms;
     let issued =
         issue(app, &secrets, Holder::Node { id, binding: &binding, from_ms }, &csr).await?;
-    // Access rules and the key expiry arrive over the sync stream, for agents that support them.
+    // Access rules, DNS records and the key expiry arrive over the sync stream, for agents that support them.
     let is_small = view.cvlan.names.len() <= FIRST_MAP_PEERS && view.tenant.rules().is_none();
-    let map = if is_small && view.node.owner.is_none() {
+    let map = if is_small && view.node.owner.is_none() && !view.uses_names() {
         first_map(&head, &view, gateways)
     } else {
         None

@@ -296,6 +296,21 @@ fn rebuild_response(
             let (revision, body) = (record.revision.0, record.to_proto(now));
             build_response(route, past, format!("/tenants/{t}/sites/{id}"), revision, body)
         }
+        Key::Name(t, id) => {
+            let (tenant, entry) = (tenant(t)?, tenant(t)?.names.get(*id)?);
+            let (revision, path) = (entry.revision.0, |kind| format!("/tenants/{t}/{kind}/{id}"));
+            if entry.data.servers().is_empty() {
+                build_response(route, past, path("names"), revision, entry.to_record_proto(tenant))
+            } else {
+                build_response(
+                    route,
+                    past,
+                    path("domains"),
+                    revision,
+                    entry.to_domain_proto(tenant),
+                )
+            }
+        }
         Key::Rollout(t, id) => {
             // Node names are the current ones.
             let body = tenant(t)?.rollout(*id)?.to_proto(now, now.tenants.get(t)?);

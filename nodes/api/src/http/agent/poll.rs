@@ -232,6 +232,7 @@ impl Poll {
                 map.checkpoint = part.checkpoint;
                 map.self_ = merge_self_entries(map.self_.take(), part.self_);
                 map.peers.extend(part.peers);
+                append_names(&mut map.names, part.names);
                 if more { None } else { self.response.take() }
             }
             Frame::Delta(part) => {
@@ -249,6 +250,7 @@ impl Poll {
                 delta.self_ = merge_self_entries(delta.self_.take(), part.self_);
                 delta.upserts.extend(part.upserts);
                 delta.removed.extend(part.removed);
+                append_names(&mut delta.names, part.names);
                 if more { None } else { self.response.take() }
             }
             Frame::Heartbeat(beat) => {
@@ -272,6 +274,14 @@ impl Poll {
             | Frame::Ack(_)
             | Frame::Endpoints(_) => None,
         }
+    }
+}
+
+fn append_names(all: &mut Option<v1::Names>, part: Option<v1::Names>) {
+    if let Some(part) = part {
+        let all = all.get_or_insert_default();
+        all.upserts.extend(part.upserts);
+        all.removed.extend(part.removed);
     }
 }
 

@@ -1,0 +1,95 @@
+//! Keeps records and domains apart from the names of nodes, of controllers and of the CVLAN's zone.
+
+use super::syntax::{reserved, strip_zone, zones};
+use crate::id::CvlanId;
+use crate::rejection::Rejection;
+use crate::state::name_table::{DnsName, NameKind};
+use crate::state::{CvlanState, State, TenantState};
+
+fn taken(detail: String) -> Rejection {
+    Rejection::conflict("dns_name_taken", detail).at_field("name")
+}
+
+impl TenantState {
+    fn has_record(&self, cvlan: CvlanId, label: &str) -> bool {
+        !self.names.is_empty()
+            && self.names.find(cvlan, NameKind::Record, &DnsName::Relative(label.into())).is_some()
+    }
+
+    /// Returns true if a node or a record of the CVLAN has this label.
+    pub fn is_name_taken(&self, cvlan: &CvlanState, label: &str) -> bool {
+        self.node_named(cvlan, label).is_some() || self.has_record(cvlan.record.id, label)
+    }
+
+    /// Rejects a node name that a record has.
+    pub(crate) fn check_no_record(&self, cvlan: CvlanId, label: &str) -> Result<(), Rejection> {
+        if !self.has_record(cvlan, label) {
+            return Ok(());
+        }
+        Err(taken(format!(
+            "the DNS record {label:?} already exists in this CVLAN; choose another name, or delete the record"
+        )))
+    }
+
+    /// Rejects a new name of a CVLAN whose zone would contain one of its absolute names.
+    pub(crate) fn check_zone_free(&self, cvlan: CvlanId, name: &str) -> Result<(), Rejection> {
+        let zones = zones(self, name);
+        let outside = self.names.in_cvlan(cvlan).filter(|entry| !entry.name.is_relative());
+        let mut names = outside.map(|entry| entry.name.labels());
+        match names.find(|name| zones.iter().any(|zone| strip_zone(name, zone).is_some())) {
+            Some(inside) => Err(taken(format!(
+                "the DNS name {inside} would be in the zone of CVLAN {name}; delete it first"
+            ))),
+            None => Ok(()),
+        }
+    }
+}
+
+/// The host of a URL, in lower case and without a trailing dot.
+fn host_of(url: &str) -> Option<String> {
+    let host = url.split_once("://")?.1.split([':', '/']).next()?;
+    Some(host.trim_end_matches('.').to_ascii_lowercase())
+}
+
+/// Agents resolve these names locally, but a browser or `cvlanctl` behind a gateway would be redirected.
+fn check_no_controller(
+    state: &State,
+    (tenant, cvlan): (&TenantState, &CvlanState),
+    name: &DnsName,
+) -> Result<(), Rejection> {
+    let mut forms = vec![name.labels().to_owned()];
+    if let DnsName::Relative(labels) = name {
+        forms.retain(|form| !form.contains('.'));
+        forms.extend(zones(tenant, &cvlan.record.name).map(|zone| format!("{labels}.{zone}")));
+    }
+    let covers = |form: &String, host: &String| {
+        form.strip_prefix('*').map_or(form == host, |parent| host.ends_with(parent))
+    };
+    let urls = [state.node_urls(), state.api_urls()].concat();
+    let mut hosts = urls.iter().filter_map(|url| host_of(url));
+    match hosts.find(|host| forms.iter().any(|form| covers(form, host))) {
+        Some(host) => Err(reserved(format!(
+            "{} would redirect {host}, the name of a controller; choose another name",
+            name.absolute(&cvlan.record)
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Checks the name of a new record or domain.
+pub(super) fn check_available(
+    state: &State,
+    (tenant, cvlan): (&TenantState, &CvlanState),
+    kind: NameKind,
+    name: &DnsName,
+) -> Result<(), Rejection> {
+    check_no_controller(state, (tenant, cvlan), name)?;
+    let absolute = name.absolute(&cvlan.record);
+    if tenant.names.find(cvlan.record.id, kind, name).is_some() {
+        return Err(taken(format!("{absolute} already exists in this CVLAN; update it instead")));
+    }
+    if name.is_relative() && tenant.node_named(cvlan, name.labels()).is_some() {
+        return Err(taken(format!("{absolute} is the name of a node; choose another name")));
+    }
+    Ok(())
+}

@@ -1,0 +1,402 @@
+//! Custom DNS records and split DNS domains. Their noun in the log is `name`.
+//!
+//! ```text
+//! CreateRecord, UpdateRecord, CreateDomain, UpdateDomain, Set ─► Decision::set ─► NameSet
+//! Delete ─► NameDeleted
+//! ```
+//! The role `member` manages records in the CVLAN's own zone. Any other name redirects the internet traffic of every
+//! machine, so it needs `tenantadmin`. Deleting a CVLAN deletes its entries without separate events.
+
+mod conflict;
+mod data;
+pub(crate) mod random;
+mod syntax;
+mod targets;
+#[cfg(test)]
+pub(crate) mod tests;
+mod view;
+
+pub use crate::state::name_table::{DnsName, NameData, NameEntry, NameKind, NameTable};
+pub use data::{SERVERS_MAX, TARGETS_MAX, parse_servers, parse_targets};
+pub use view::name_unknown;
+
+use crate::auth::access::{Permission, permit, tenant_unknown};
+use crate::auth::forward_policy::TrustedSender;
+use crate::cvlan::cvlan_unknown;
+use crate::event::{Fact, Stamp, check_revision};
+use crate::id::{CvlanId, Key, NameId, NodeId, Seq, TenantId};
+use crate::machine::{Context, Unreadable};
+use crate::meta::Meta;
+use crate::name::description_check;
+use crate::noun::Noun;
+use crate::rejection::{Rejection, check_limit};
+use crate::state::saved_row::{self, Rows, id, raw};
+use crate::state::{CvlanState, State, TenantState};
+use cvlan_proto::v1::{self, Event, event::Body, name_event::Kind, saved_row::Row};
+use serde::{Deserialize, Serialize};
+use targets::live_targets;
+use view::texts;
+
+/// Maximum number of records per tenant.
+pub const RECORDS_MAX: usize = 1_000;
+/// Maximum number of domains per tenant.
+pub const DOMAINS_MAX: usize = 100;
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum NameCommand {
+    CreateRecord {
+        tenant: TenantId,
+        id: NameId,
+        #[serde(with = "crate::proto_serde")]
+        request: v1::DnsNameCreateRequest,
+    },
+    UpdateRecord {
+        tenant: TenantId,
+        id: NameId,
+        #[serde(with = "crate::proto_serde")]
+        request: v1::DnsNameUpdateRequest,
+    },
+    CreateDomain {
+        tenant: TenantId,
+        id: NameId,
+        #[serde(with = "crate::proto_serde")]
+        request: v1::DnsDomainCreateRequest,
+    },
+    UpdateDomain {
+        tenant: TenantId,
+        id: NameId,
+        #[serde(with = "crate::proto_serde")]
+        request: v1::DnsDomainUpdateRequest,
+    },
+    /// Deletes a record or a domain.
+    Delete { tenant: TenantId, id: NameId },
+    /// Creates or replaces an entry for `apply` and `revert`. A record may have no targets, or deleted ones.
+    Set {
+        tenant: TenantId,
+        id: NameId,
+        cvlan: CvlanId,
+        name: DnsName,
+        data: NameData,
+        description: String,
+    },
+}
+
+/// The inputs that every step of one decision needs.
+struct Decision<'d> {
+    state: &'d State,
+    tenant: &'d TenantState,
+    meta: &'d Meta,
+    id: NameId,
+}
+
+impl Decision<'_> {
+    fn cvlan(&self, id: CvlanId) -> Result<&CvlanState, Rejection> {
+        Ok(self.tenant.cvlans.get(&id).ok_or_else(cvlan_unknown)?)
+    }
+
+    /// The CVLAN of a new entry.
+    fn cvlan_for_new(&self, text: &str) -> Result<&CvlanState, Rejection> {
+        if self.tenant.names.get(self.id).is_some() {
+            return Err(id_in_use());
+        }
+        Ok(self.tenant.cvlan_find(text).ok_or_else(cvlan_unknown)?)
+    }
+
+    fn permit_name(&self, name: &DnsName) -> Result<(), Rejection> {
+        let tenant = self.tenant.record.id;
+        if name.is_relative()
+            || permit(self.state, &self.meta.actor, Permission::UsersWrite, tenant).is_ok()
+        {
+            return Ok(());
+        }
+        let detail = format!(
+            "{:?} is outside the CVLAN's own zone, so it needs the role tenantadmin",
+            name.labels()
+        );
+        Err(Rejection::forbidden("forbidden", detail).at_field("name"))
+    }
+
+    fn check_new(
+        &self,
+        cvlan: &CvlanState,
+        kind: NameKind,
+        name: &DnsName,
+    ) -> Result<(), Rejection> {
+        let (tenant, names, text) = (self.tenant, &self.tenant.names, name.absolute(&cvlan.record));
+        // The trailing dot keeps a single label absolute.
+        let text = if text == "." { text } else { format!("{text}.") };
+        let parsed = match kind {
+            NameKind::Record => DnsName::parse_record(&text, tenant, &cvlan.record)?,
+            NameKind::Domain => DnsName::parse_domain(&text, tenant, &cvlan.record)?,
+        };
+        // A revert may restore an absolute name after the CVLAN was renamed to its zone.
+        if parsed != *name {
+            return Err(syntax::reserved(format!(
+                "{text} is in the CVLAN's own zone; add it again"
+            )));
+        }
+        conflict::check_available(self.state, (tenant, cvlan), kind, name)?;
+        match kind {
+            NameKind::Record => {
+                check_limit("DNS records", "tenant", names.records().count() + 1, RECORDS_MAX)
+            }
+            NameKind::Domain => {
+                check_limit("DNS domains", "tenant", names.domains().count() + 1, DOMAINS_MAX)
+            }
+        }
+    }
+
+    /// Every creation and change ends here, so all routes have the same rules.
+    fn set(
+        &self,
+        cvlan: &CvlanState,
+        name: &DnsName,
+        data: &NameData,
+        description: &str,
+    ) -> Result<Option<Kind>, Rejection> {
+        self.permit_name(name)?;
+        let (data, current) = (data::canonical(data), self.tenant.names.get(self.id));
+        if let Some(current) = current {
+            if (current.cvlan, &current.name, current.kind())
+                != (cvlan.record.id, name, data.kind())
+            {
+                return Err(id_in_use());
+            }
+            check_revision(self.meta, current.revision)?;
+            if current.data == data && *current.description == *description {
+                return Ok(None);
+            }
+        } else {
+            self.check_new(cvlan, data.kind(), name)?;
+        }
+        if current.is_none_or(|current| current.data != data) {
+            data::check(self.tenant, cvlan, &data)?;
+        }
+        description_check(description).map_err(|error| error.at_field("description"))?;
+        Ok(Some(Kind::Set(Box::new(v1::NameSet {
+            name_id: self.id.text(),
+            cvlan_id: cvlan.record.id.text(),
+            name: name.labels().to_owned(),
+            relative: name.is_relative(),
+            node_ids: texts(data.nodes()),
+            addresses: texts(data.addresses()),
+            servers: texts(data.servers()),
+            description: description.to_owned(),
+            created: current.is_none(),
+        }))))
+    }
+
+    /// `texts` are the new targets or servers; empty = unchanged.
+    fn update(
+        &self,
+        kind: NameKind,
+        texts: &[String],
+        description: Option<&str>,
+    ) -> Result<Option<Kind>, Rejection> {
+        let current = self.tenant.names.get(self.id).filter(|entry| entry.kind() == kind);
+        let current = current.ok_or_else(|| name_unknown(kind))?;
+        let cvlan = self.cvlan(current.cvlan)?;
+        let data = match kind {
+            _ if texts.is_empty() => current.data.clone(),
+            NameKind::Record => parse_targets(self.tenant, cvlan, texts)?,
+            NameKind::Domain => parse_servers(texts)?,
+        };
+        self.set(cvlan, &current.name, &data, description.unwrap_or(&current.description))
+    }
+
+    fn delete(&self) -> Result<Option<Kind>, Rejection> {
+        let entry = self.tenant.names.get(self.id).ok_or_else(|| name_unknown(NameKind::Record))?;
+        self.permit_name(&entry.name)?;
+        check_revision(self.meta, entry.revision)?;
+        Ok(Some(Kind::Deleted(v1::NameDeleted {
+            name_id: self.id.text(),
+            cvlan_id: entry.cvlan.text(),
+            name: entry.name.labels().to_owned(),
+            domain: entry.kind() == NameKind::Domain,
+        })))
+    }
+}
+
+fn id_in_use() -> Rejection {
+    Rejection::conflict("dns_name_taken", "another DNS record or domain has this id")
+}
+
+/// Builds the data of an event or a snapshot row.
+fn data_of(nodes: Vec<NodeId>, addresses: &[String], servers: &[String]) -> NameData {
+    let parse = |texts: &[String]| texts.iter().filter_map(|text| text.parse().ok()).collect();
+    if servers.is_empty() {
+        NameData::Record { nodes, addresses: parse(addresses) }
+    } else {
+        NameData::Domain { servers: parse(servers) }
+    }
+}
+
+fn apply_set(tenant: &mut TenantState, stamp: Stamp, e: &v1::NameSet) {
+    let (id, cvlan) = (NameId::of(&e.name_id), CvlanId::of(&e.cvlan_id));
+    let nodes = e.node_ids.iter().map(|node| NodeId::of(node)).collect();
+    let data = data_of(nodes, &e.addresses, &e.servers);
+    let before = tenant.names.get(id);
+    let entry = NameEntry {
+        id,
+        tenant: tenant.record.id,
+        cvlan,
+        name: DnsName::new(&e.name, e.relative),
+        description: e.description.as_str().into(),
+        created_ms: before.map_or(stamp.time_ms, |before| before.created_ms),
+        updated_ms: stamp.time_ms,
+        revision: stamp.seq,
+        row_revision: before.filter(|it| it.data == data).map_or(stamp.seq, |it| it.row_revision),
+        live: live_targets(tenant, cvlan, &data),
+        data,
+    };
+    tenant.names.insert(entry);
+}
+
+impl Noun for NameCommand {
+    type Event = v1::NameEvent;
+    type Row = v1::SavedName;
+
+    fn decide(&self, state: &State, _: &Context, meta: &Meta) -> Result<Vec<Fact>, Rejection> {
+        let (Self::CreateRecord { tenant: tenant_id, id, .. }
+        | Self::UpdateRecord { tenant: tenant_id, id, .. }
+        | Self::CreateDomain { tenant: tenant_id, id, .. }
+        | Self::UpdateDomain { tenant: tenant_id, id, .. }
+        | Self::Delete { tenant: tenant_id, id }
+        | Self::Set { tenant: tenant_id, id, .. }) = self;
+        permit(state, &meta.actor, Permission::NetworkWrite, *tenant_id)?;
+        let tenant = state.tenants.get(tenant_id).ok_or_else(tenant_unknown)?;
+        let decision = Decision { state, tenant, meta, id: *id };
+        let kind = match self {
+            Self::CreateRecord { request, .. } => {
+                let cvlan = decision.cvlan_for_new(&request.cvlan)?;
+                let name = DnsName::parse_record(&request.name, tenant, &cvlan.record)?;
+                let data = parse_targets(tenant, cvlan, &request.to)?;
+                decision.set(cvlan, &name, &data, &request.description)
+            }
+            Self::CreateDomain { request, .. } => {
+                let cvlan = decision.cvlan_for_new(&request.cvlan)?;
+                let name = DnsName::parse_domain(&request.name, tenant, &cvlan.record)?;
+                decision.set(cvlan, &name, &parse_servers(&request.servers)?, &request.description)
+            }
+            Self::UpdateRecord { request, .. } => {
+                decision.update(NameKind::Record, &request.to, request.description.as_deref())
+            }
+            Self::UpdateDomain { request, .. } => {
+                decision.update(NameKind::Domain, &request.servers, request.description.as_deref())
+            }
+            Self::Delete { .. } => decision.delete(),
+            Self::Set { cvlan, name, data, description, .. } => {
+                decision.set(decision.cvlan(*cvlan)?, name, data, description)
+            }
+        }?;
+        let body = kind.map(|kind| Body::Name(v1::NameEvent { kind: Some(kind) }));
+        Ok(body.map(|body| Fact { tenant: *tenant_id, body }).into_iter().collect())
+    }
+
+    fn forward_policy(&self) -> (TrustedSender, &'static str) {
+        let name = match self {
+            Self::CreateRecord { .. } => "name.create_record",
+            Self::UpdateRecord { .. } => "name.update_record",
+            Self::CreateDomain { .. } => "name.create_domain",
+            Self::UpdateDomain { .. } => "name.update_domain",
+            Self::Delete { .. } => "name.delete",
+            Self::Set { .. } => "name.set",
+        };
+        (TrustedSender::User, name)
+    }
+
+    fn apply(state: &mut State, stamp: Stamp, tenant: TenantId, event: &v1::NameEvent) {
+        let Some(tenant) = state.tenant_mut(tenant) else { return };
+        match &event.kind {
+            Some(Kind::Set(e)) => apply_set(tenant, stamp, e),
+            Some(Kind::Deleted(e)) => tenant.names.remove(NameId::of(&e.name_id), stamp.seq),
+            None => {}
+        }
+    }
+
+    fn follow(state: &mut State, tenant: TenantId, event: &Event) {
+        if let Some(tenant) = state.tenant_mut(tenant).filter(|tenant| !tenant.names.is_empty()) {
+            targets::follow(tenant, event);
+        }
+    }
+
+    fn touched(tenant: TenantId, event: &v1::NameEvent) -> Vec<Key> {
+        let id = match &event.kind {
+            Some(Kind::Set(e)) => &e.name_id,
+            Some(Kind::Deleted(e)) => &e.name_id,
+            None => return Vec::new(),
+        };
+        vec![Key::Name(tenant, NameId::of(id))]
+    }
+
+    fn redact(_: &mut v1::NameEvent) -> bool {
+        false
+    }
+
+    fn save_tenant(tenant: &TenantState, rows: &mut Rows<'_>) {
+        for entry in tenant.names.iter() {
+            rows.put(Row::Name(v1::SavedName {
+                id: raw(entry.id.0),
+                cvlan_id: raw(entry.cvlan.0),
+                name: entry.name.labels().to_owned(),
+                relative: entry.name.is_relative(),
+                node_ids: entry.data.nodes().iter().map(|node| raw(node.0)).collect(),
+                addresses: texts(entry.data.addresses()),
+                servers: texts(entry.data.servers()),
+                description: entry.description.to_string(),
+                created_ms: entry.created_ms,
+                updated_ms: entry.updated_ms,
+                revision: entry.revision.0,
+                row_revision: entry.row_revision.0,
+            }));
+        }
+        for (seq, cvlan, id) in tenant.names.tombstones() {
+            let (id, cvlan_id, row_revision) = (raw(id.0), raw(cvlan.0), seq.0);
+            rows.put(Row::Name(v1::SavedName { id, cvlan_id, row_revision, ..Default::default() }));
+        }
+    }
+
+    fn load(state: &mut State, tenant: TenantId, row: v1::SavedName) -> Result<(), Unreadable> {
+        let tenant = saved_row::tenant(state, tenant)?;
+        let (name_id, cvlan) = (NameId(id(&row.id)?), CvlanId(id(&row.cvlan_id)?));
+        if row.name.is_empty() {
+            tenant.names.add_tombstone((Seq(row.row_revision), cvlan, name_id));
+            return Ok(());
+        }
+        let nodes = row.node_ids.iter().map(|node| id(node).map(NodeId));
+        let data = data_of(nodes.collect::<Result<_, _>>()?, &row.addresses, &row.servers);
+        let entry = NameEntry {
+            id: name_id,
+            tenant: tenant.record.id,
+            cvlan,
+            name: DnsName::new(&row.name, row.relative),
+            description: row.description.into(),
+            created_ms: row.created_ms,
+            updated_ms: row.updated_ms,
+            revision: Seq(row.revision),
+            row_revision: Seq(row.row_revision),
+            live: live_targets(tenant, cvlan, &data),
+            data,
+        };
+        tenant.names.insert(entry);
+        Ok(())
+    }
+
+    fn check(_: &State, tenant: &TenantState) -> Result<(), String> {
+        for entry in tenant.names.iter() {
+            let is_unique =
+                tenant.names.find(entry.cvlan, entry.kind(), &entry.name) == Some(entry);
+            let is_free = tenant.cvlans.get(&entry.cvlan).is_some_and(|cvlan| {
+                let node = tenant.node_named(cvlan, entry.name.labels());
+                node.is_none() || !entry.name.is_relative()
+            });
+            if !is_unique
+                || !is_free
+                || entry.live != live_targets(tenant, entry.cvlan, &entry.data)
+            {
+                return Err(format!("DNS name is duplicated, orphaned or outdated: {entry:?}"));
+            }
+        }
+        Ok(())
+    }
+}
