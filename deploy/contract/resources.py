@@ -104,6 +104,8 @@ def create_resources(admin: Client, programs: Programs, name: str) -> Resources:
         token=token["token"]["id"],
         group=api.call("groupCreate", {"name": "printers", "nodes": [node], "users": ["ann"]})["id"],
         route=api.call("routeCreate", {"prefix": "192.168.7.0/24", "via": machine})["id"],
+        name=api.call("nameCreate", {"cvlan": "office", "name": "print", "to": [node]})["id"],
+        domain=api.call("domainCreate", {"cvlan": "office", "name": "corp.example", "servers": ["192.168.7.53"]})["id"],
         rollout=api.call("rolloutCreate", {"nodes": [machine]})["id"],
         trust=api.call("trustCreate", trust)["id"],
         vrouter=api.call("vrouterCreate", {"name": name})["vrouter"]["id"],

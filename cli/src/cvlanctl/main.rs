@@ -130,6 +130,12 @@ enum Command {
     /// Manage routes to subnets and exit nodes
     #[command(subcommand)]
     Route(commands::route::Verb),
+    /// Manage custom DNS records and wildcards
+    #[command(subcommand)]
+    Name(commands::dns::name::Verb),
+    /// Manage split DNS: domains whose queries go to your own DNS servers
+    #[command(subcommand)]
+    Domain(commands::dns::domain::Verb),
     /// Manage sites, remote networks connected to a CVLAN through IPsec tunnels
     #[command(subcommand)]
     Site(commands::site::Verb),
@@ -166,6 +172,7 @@ impl Command {
     /// Returns true if the command accepts `--at`. The others refuse it before they prompt or write
     /// a file.
     fn shows_past(&self) -> bool {
+        use commands::dns::{domain, name};
         use commands::policy::subnet::SubnetVerb;
         use commands::{
             api_key, cvlan, gateway, group, node, pending_change, policy, provider, rollout, route,
@@ -187,6 +194,8 @@ impl Command {
             | Self::Policy(policy::Verb::Explain { .. } | policy::Verb::Who { .. })
             | Self::Policy(policy::Verb::Subnet(SubnetVerb::List))
             | Self::Route(route::Verb::List { .. } | route::Verb::Get(_))
+            | Self::Name(name::Verb::List(_) | name::Verb::Get(_))
+            | Self::Domain(domain::Verb::List(_) | domain::Verb::Get(_))
             | Self::Site(site::Verb::List | site::Verb::Get(_) | site::Verb::Config { .. })
             | Self::Gateway(gateway::Verb::List | gateway::Verb::Get(_))
             | Self::Vrouter(vrouter::Verb::List | vrouter::Verb::Get(_))
@@ -300,6 +309,8 @@ async fn run(global: &Global, command: Command) -> Result<(), Failure> {
         Command::Apply(args) => args.run(global).await,
         Command::Why(args) => args.run(global).await,
         Command::Route(verb) => verb.run(global).await,
+        Command::Name(verb) => verb.run(global).await,
+        Command::Domain(verb) => verb.run(global).await,
         Command::Site(verb) => verb.run(global).await,
         Command::Gateway(verb) => verb.run(global).await,
         Command::Vrouter(verb) => verb.run(global).await,

@@ -2,12 +2,12 @@
 
 use crate::commands::cluster::member;
 use crate::commands::{
-    api_key, cvlan, group, node, provider, route, site, tenant, token, user, vrouter,
+    api_key, cvlan, dns, group, node, provider, route, site, tenant, token, user, vrouter,
 };
 use crate::output::print::Noun;
 
 /// Resource types that have names, events and a history.
-pub const NOUNS: [&Noun; 12] = [
+pub const NOUNS: [&Noun; 14] = [
     &tenant::NOUN,
     &cvlan::NOUN,
     &node::NOUN,
@@ -20,4 +20,6 @@ pub const NOUNS: [&Noun; 12] = [
     &vrouter::NOUN,
     &route::NOUN,
     &site::NOUN,
+    &dns::name::NOUN,
+    &dns::domain::NOUN,
 ];

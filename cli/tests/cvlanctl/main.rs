@@ -9,6 +9,7 @@ mod cluster;
 mod common;
 mod consequences;
 mod devices;
+mod dns;
 mod environment;
 mod factor;
 mod gateway;

@@ -8,6 +8,7 @@ pub mod consequences;
 pub mod context;
 pub mod cvlan;
 pub mod diff;
+pub mod dns;
 pub mod event;
 pub mod gateway;
 pub mod group;

@@ -20,6 +20,7 @@ pub mod cvlan;
 pub mod deleted_names;
 pub mod device_config;
 pub mod disk;
+pub mod dns;
 pub mod duplicate_identity;
 pub mod ephemeral;
 pub mod event;

@@ -16,7 +16,7 @@ pub fn path(route: &Route, tenant: &str) -> String {
         route.path.replace("{t}", tenant).replace("{level}", "0").replace("{*tile}", "000.p/1");
     for name in [
         "trust", "cvlan", "node", "token", "user", "member", "group", "vrouter", "route", "site",
-        "api_key", "rollout", "change", "provider",
+        "api_key", "rollout", "change", "provider", "name", "domain",
     ] {
         path = path.replace(&format!("{{{name}}}"), "00000000-0000-4000-8000-000000000000");
     }
@@ -284,6 +284,13 @@ fn sample(method: &Method, path: &str) -> Value {
         ("POST", "/tenants/{t}/apply") => json!({"settings": {"groups": {"applied": {}}}}),
         ("POST", "/tenants/{t}/routes") => json!({"prefix": "192.168.1.0/24", "via": "nas"}),
         ("PATCH", "/tenants/{t}/routes/{route}") => json!({"masquerade": false}),
+        ("POST", "/tenants/{t}/names") => json!({"cvlan": "prod", "name": "wiki", "to": ["nas"]}),
+        ("POST", "/tenants/{t}/domains") => {
+            json!({"cvlan": "prod", "name": "corp.example", "servers": ["192.0.2.53"]})
+        }
+        ("PATCH", "/tenants/{t}/names/{name}" | "/tenants/{t}/domains/{domain}") => {
+            json!({"description": "office"})
+        }
         ("POST", "/tenants/{t}/sites") => crate::site::berlin("hub"),
         ("PATCH", "/tenants/{t}/users/{user}") => json!({"role": "readonly"}),
         ("PATCH", "/users/{user}") => json!({"role": "superadmin"}),
@@ -352,6 +359,8 @@ async fn every_write_emits_its_declared_event() {
         path = path
             .replace("{group}", "g")
             .replace("{route}", "192.168.1.0%2F24")
+            .replace("{name}", "wiki")
+            .replace("{domain}", "corp.example")
             .replace("{site}", "berlin")
             .replace("{api_key}", "k")
             .replace("{trust}", "job");

@@ -103,6 +103,10 @@ async fn every_route_shows_its_past_response_after_everything_has_changed() {
     }
     let route = json!({"prefix": "192.168.7.0/24", "via": "web"});
     let route = create(&admin, &format!("{ACME}/routes"), route).await;
+    let record = json!({"cvlan": "prod", "name": "wiki", "to": ["web"]});
+    create(&admin, &format!("{ACME}/names"), record).await;
+    let domain = json!({"cvlan": "prod", "name": "corp.example", "servers": ["192.168.7.53"]});
+    create(&admin, &format!("{ACME}/domains"), domain).await;
     let rollout = create(&admin, &format!("{ACME}/rollouts"), json!({"nodes": ["web"]})).await;
     let group = json!({"name": "dba", "nodes": ["db"], "users": ["ann"]});
     create(&admin, &format!("{ACME}/groups"), group).await;
@@ -123,6 +127,8 @@ async fn every_route_shows_its_past_response_after_everything_has_changed() {
             ("provider", "corp"),
             ("group", "dba"),
             ("route", &route),
+            ("name", "wiki"),
+            ("domain", "corp.example"),
             ("site", "berlin"),
             ("rollout", &rollout),
             ("vrouter", "edge"),

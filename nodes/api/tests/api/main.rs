@@ -15,6 +15,7 @@ mod chain;
 mod cluster;
 mod common;
 mod consequences;
+mod dns;
 mod gateway;
 mod history;
 mod http;

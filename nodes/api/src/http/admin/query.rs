@@ -88,6 +88,13 @@ const CVLAN: Parameter = text("cvlan", "Selects one CVLAN, by name or id.");
 pub(super) const LIST: &[Parameter] = &[LIMIT, CURSOR, SEARCH, SORT];
 pub(super) const LIST_UNPAGED: &[Parameter] = &[LIMIT, SEARCH];
 pub(super) const LIST_ROUTES: &[Parameter] = &[LIMIT, CURSOR, SEARCH, SORT, CVLAN];
+pub(super) const LIST_DNS: &[Parameter] = &[
+    LIMIT,
+    CURSOR,
+    SEARCH,
+    CVLAN,
+    text("name", "Selects the items with this id, or with this absolute or relative name."),
+];
 pub(super) const LIST_API_KEYS: &[Parameter] =
     &[LIMIT, CURSOR, SEARCH, SORT, text("status", "`active` or `expired`.")];
 pub(super) const LIST_TOKENS: &[Parameter] = &[

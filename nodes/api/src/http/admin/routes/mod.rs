@@ -5,6 +5,7 @@ mod account;
 mod auth;
 mod changes;
 mod cluster;
+mod dns;
 mod global_users;
 mod log;
 mod network;
@@ -21,6 +22,7 @@ pub static AREAS: &[Area] = &[
     account::AREA,
     network::AREA,
     nodes::AREA,
+    dns::AREA,
     policy::AREA,
     changes::AREA,
     users::AREA,
