@@ -160,7 +160,7 @@ async fn step_ca_issues_machine_and_gateway_certificates() {
     let tls = tls_connect(&controller, Some((&forged, &stranger.key))).await;
     assert!(tls.is_ok(), "TLS alone cannot tell");
     let refused = stranger.sync(&controller, &forged).await.err().unwrap();
-    assert!(refused.starts_with("HTTP/1.1 401") && refused.contains("node_deleted"), "{refused}");
+    assert!(refused.contains("certificate_invalid"), "{refused}");
 
     // Only voters may request certificates from step-ca. A gateway may not, although the cluster's
     // CA signed its certificate.

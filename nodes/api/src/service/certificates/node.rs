@@ -28,6 +28,8 @@ use rustls::pki_types::pem::PemObject;
 /// was no leader.
 pub const GRACE_MS: u64 = 7 * 24 * 3_600_000;
 
+const OTHER_KEY: &str = "does not match the key that this machine registered with";
+
 fn invalid(why: &str) -> Problem {
     let remedy = "delete the node, remove the machine's state directory (/var/lib/cvlan), and register \
          with a new token";
@@ -55,14 +57,20 @@ pub async fn certificate_holder(app: &App, der: &[u8], grace_ms: u64) -> Result<
         // state.
         Err(_) => {
             app.linearize().await?;
-            holder_view(&app.log.head().state, peer.node, der)?
+            let state = &app.log.head().state;
+            if app.security.machine_cas.needs_registered_key(der)
+                && has_foreign_key(state, peer.node, der)
+            {
+                return Err(invalid(OTHER_KEY));
+            }
+            holder_view(state, peer.node, der)?
         }
     };
     if peer.not_before_ms < view.node.certs_valid_from_ms {
         return Err(invalid("was revoked"));
     }
     if view.node.enrolment.is_none() && app.security.machine_cas.needs_registered_key(der) {
-        return Err(invalid("does not match the key that this machine registered with"));
+        return Err(invalid(OTHER_KEY));
     }
     Ok(view)
 }
@@ -73,6 +81,14 @@ fn holder_view(state: &State, id: NodeId, der: &[u8]) -> Result<NodeView, Refusa
         Some((_, node)) if is_replaced(node, der) => Err(Refusal::Replaced),
         Some(_) | None => node_view(state, id),
     }
+}
+
+/// Returns true if no machine of this node ever had the certificate's key. The state does not record
+/// the replacements of an ephemeral node.
+fn has_foreign_key(state: &State, id: NodeId, der: &[u8]) -> bool {
+    state.node_find(id).is_some_and(|(tenant, node)| {
+        is_replaced(node, der) && !node.is_ephemeral() && !tenant.replacements.contains_key(&id)
+    })
 }
 
 /// Returns true if the node is enrolled with another key than that of this DER certificate.
