@@ -143,6 +143,25 @@ pub(super) fn veth_pair() -> anyhow::Result<[Namespace; 2]> {
     Ok(pair)
 }
 
+/// How `cvland` is started.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Launch<'a> {
+    /// Extra arguments.
+    pub options: &'a [&'a str],
+    /// Replaces `/etc/resolv.conf`, in a mount namespace of its own.
+    pub resolv_conf: Option<&'a Path>,
+}
+
+impl Launch<'_> {
+    fn command(self, program: &Path) -> Command {
+        let Some(file) = self.resolv_conf else { return Command::new(program) };
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-c", r#"mount --bind "$0" /etc/resolv.conf && exec "$@""#]);
+        command.args([file, program]);
+        command
+    }
+}
+
 /// Both daemons of a machine, in their own directory.
 pub(super) struct Machine {
     pub(super) cvland: Process,
@@ -152,15 +171,14 @@ pub(super) struct Machine {
 
 impl Machine {
     pub(super) fn start(bench: &Bench, at: &Namespace, token: &str) -> anyhow::Result<Self> {
-        Self::start_with(bench, at, token, &[])
+        Self::start_with(bench, at, token, Launch::default())
     }
 
-    /// `options` are extra arguments for `cvland`.
     pub(super) fn start_with(
         bench: &Bench,
         at: &Namespace,
         token: &str,
-        options: &[&str],
+        launch: Launch,
     ) -> anyhow::Result<Self> {
         let dir = bench.dir()?;
         let file = |name: &str| dir.path().join(name);
@@ -168,9 +186,9 @@ impl Machine {
         std::fs::create_dir(file("bin"))?;
         std::fs::copy(program("cvlan-machine")?, file(CVLAND))?;
         std::fs::hard_link(file(CVLAND), file(CTRL))?;
-        let mut cvland = Command::new(file(CVLAND));
+        let mut cvland = launch.command(&file(CVLAND));
         cvland.env("CVLAN_LOG", "error").arg("--socket").arg(file("cvland.sock"));
-        cvland.arg("--state-dir").arg(file("cvland")).args(options);
+        cvland.arg("--state-dir").arg(file("cvland")).args(launch.options);
         let mut ctrl = Self::ctrl(dir.path(), &[]);
         ctrl.arg("--cvland-socket").arg(file("cvland.sock")).args(["--token", token]);
         let cvland = at.run_inside(|| Process::start(&mut cvland))?;

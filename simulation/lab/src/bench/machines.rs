@@ -13,7 +13,7 @@ use super::process::{Controller, headers, post};
 use super::{Bench, Sample, on_tokio};
 use crate::https::{Connection, connector};
 use anyhow::{Context, anyhow, ensure};
-use cvlan_core::sync::network_map::{LABELS, POLICY};
+use cvlan_core::sync::network_map::{LABELS, NAMES, POLICY};
 use cvlan_core::token::token_parse;
 use cvlan_proto::Message;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
@@ -36,8 +36,8 @@ use tokio_rustls::client::TlsStream;
 const CONCURRENT_REGISTRATIONS: usize = 64;
 /// Deadline for all machines to connect or to receive a change.
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// Names of the devices created before and after the crash, and of an access rule.
-const CHANGES: [&str; 3] = ["change-before", "change-after", "change-of-rules"];
+/// Names of the devices created before and after the crash, of an access rule and of a DNS record.
+const CHANGES: [&str; 4] = ["change-before", "change-after", "change-of-rules", "change-of-names"];
 /// The default rule of every tenant, plus one that names a tag. Without the latter, machines would
 /// not be sent the tag's holders.
 const RULES: &str = r#"{"rules":[
@@ -95,7 +95,7 @@ pub(super) fn rules<const COUNT: usize>(bench: &Bench) -> anyhow::Result<Sample>
             target.once("PATCH", &path, &headers(&connected.bearer), body.as_bytes()).await
         };
 
-        let [device, _, name] = CHANGES;
+        let [device, _, name, _] = CHANGES;
         let rule = format!(
             r#"{{"setRules":[{{"name":"{name}","allow":["tcp/22"],"from":["any"],"to":["any"]}}]}}"#
         );
@@ -113,6 +113,26 @@ pub(super) fn rules<const COUNT: usize>(bench: &Bench) -> anyhow::Result<Sample>
             ("cpu_ms", cpu.as_millis().to_string()),
             ("tag_bytes", bytes.to_string()),
         ];
+        Ok(Sample::new(elapsed.as_secs_f64() * 1000.0, keys))
+    })
+}
+
+/// `dns_streams`: milliseconds until all `COUNT` machines have received a new DNS record.
+pub(super) fn record<const COUNT: usize>(bench: &Bench) -> anyhow::Result<Sample> {
+    let dir = bench.dir()?;
+    let controller = Controller::start(dir.path(), "127.0.0.1")?;
+    on_tokio(async {
+        let connected = ConnectedFleet::connect(&controller, COUNT, Some(RULES)).await?;
+        let (fleet, target) = (&connected.fleet, controller.target()?);
+        connected.create_device(&controller, 0).await?;
+        let [device, .., name] = CHANGES;
+        let record = format!(r#"{{"cvlan":"net","name":"{name}","to":["{device}"]}}"#);
+        let (before, started) = (fleet.bytes.load(Relaxed), Instant::now());
+        post(&target, "/tenants/acme/names", &connected.bearer, &record).await?;
+        fleet.wait_for_count(&fleet.received[3], COUNT).await?;
+        let elapsed = started.elapsed();
+        let bytes = (fleet.bytes.load(Relaxed) - before) / COUNT;
+        let keys = vec![("machines", COUNT.to_string()), ("bytes", bytes.to_string())];
         Ok(Sample::new(elapsed.as_secs_f64() * 1000.0, keys))
     })
 }
@@ -139,7 +159,7 @@ impl ConnectedFleet {
             address: controller.node_address(),
             tls: connector(&controller.ca(), None, b"http/1.1")?,
             ca: CertificateDer::from_pem_file(controller.ca())?,
-            features: rules.iter().flat_map(|_| [POLICY, LABELS]).map(str::to_owned).collect(),
+            features: rules.iter().flat_map(|_| [POLICY, LABELS, NAMES]).map(str::to_owned).collect(),
             opened: AtomicUsize::new(0),
             resumed: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),

@@ -10,6 +10,7 @@
 
 mod agents;
 mod cluster;
+mod dns;
 mod etcd;
 mod https;
 mod hub;
@@ -222,6 +223,8 @@ pub const FIGURES: &[Figure] = &[
     beside("tunnel_narrow", "Mbit/s", None, None, tunnel::low_mtu),
     beside("tunnel_small", "packets/s", None, None, tunnel::small),
     beside("tunnel_rules", "%", None, None, tunnel::rules),
+    beside("dns", "us", None, None, dns::latency),
+    beside("dns_streams", "ms", None, None, machines::record::<10_000>),
     beside("userspace", "Mbit/s", None, None, userspace::one_stream),
 ];
 

@@ -6,7 +6,7 @@
 //!               198.18.0.1 ────────────────────── veth ────────────────────── 198.18.0.2
 //! ```
 
-use super::agents::{ADDRESSES, Machine, Namespace, token, veth_pair};
+use super::agents::{ADDRESSES, Launch, Machine, Namespace, token, veth_pair};
 use super::hub::measure_throughput;
 use super::process::{Controller, START_TIMEOUT};
 use super::{Bench, Sample, on_one_thread};
@@ -25,7 +25,8 @@ pub(super) fn one_stream(bench: &Bench) -> anyhow::Result<Sample> {
     let (dir, [a, b]) = (bench.dir()?, veth_pair()?);
     let controller = a.run_inside(|| Controller::start(dir.path(), ADDRESSES[0]))?;
     let token = a.run_inside(|| token(&controller, 2))?;
-    let program = Machine::start_with(bench, &a, &token, &["--userspace"])?;
+    let launch = Launch { options: &["--userspace"], ..Launch::default() };
+    let program = Machine::start_with(bench, &a, &token, launch)?;
     let _server = Machine::start(bench, &b, &token)?;
     let other = program
         .until("the peer in its network map", |status| status.pointer("/peers/0/ipv4").is_some())?;
