@@ -159,7 +159,11 @@ impl ConnectedFleet {
             address: controller.node_address(),
             tls: connector(&controller.ca(), None, b"http/1.1")?,
             ca: CertificateDer::from_pem_file(controller.ca())?,
-            features: rules.iter().flat_map(|_| [POLICY, LABELS, NAMES]).map(str::to_owned).collect(),
+            features: rules
+                .iter()
+                .flat_map(|_| [POLICY, LABELS, NAMES])
+                .map(str::to_owned)
+                .collect(),
             opened: AtomicUsize::new(0),
             resumed: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),

@@ -84,7 +84,7 @@ impl<'a> Collection<'a> {
         if let Some(item) = found.pop() {
             return Ok(item);
         }
-        let failure = Failure::new(format!("{}_not_found", self.noun.code()), "");
+        let failure = Failure::new(&format!("{}_not_found", self.noun.code()), "");
         let (client, tenant_path) = (&mut self.client, &self.tenant_path);
         Err(unknown_name_error(client, self.noun, tenant_path, &target, failure).await)
     }
