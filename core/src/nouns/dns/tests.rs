@@ -6,8 +6,7 @@ use crate::cvlan::CvlanCommand;
 use crate::generator::check_invariants;
 use crate::id::MemberId;
 use crate::node::NodeCommand;
-use crate::node::lifecycle_tests::update;
-use crate::route::RouteCommand;
+use crate::node::lifecycle_tests::{machine_with_token, route_via, token_with, update};
 use crate::system::SystemCommand;
 use crate::testing::{
     World, cvlan, cvlan_create, given, machine, node, node_create, tenant, user, user_create,
@@ -56,12 +55,6 @@ pub(crate) fn rename_cvlan(name: &str) -> Command {
 
 pub(crate) fn delete_node(n: u128) -> Command {
     Command::Node(NodeCommand::Delete { tenant: tenant(1), id: node(n) })
-}
-
-pub(crate) fn route(prefix: &str, via: u128) -> Command {
-    let (prefix, id, via) = (prefix.to_owned(), crate::id::RouteId(node(via).0), node(via).text());
-    let request = v1::RouteCreateRequest { prefix, via, ..Default::default() };
-    Command::Route(RouteCommand::Create { tenant: tenant(1), id, request })
 }
 
 fn set(n: u128, stored: &str, nodes: &[NodeId]) -> Command {
@@ -230,6 +223,7 @@ fn no_node_takes_the_name_of_a_record() {
         record(1, "other", "db"),
         node_create(1, 1, 4, "wiki"),
         update(2, json!({"name": "wiki"})),
+        token_with(7, json!({"node": "wiki"})),
         rename_cvlan("office"),
     ] {
         assert_eq!(w.code(command), "dns_name_taken");
@@ -241,6 +235,17 @@ fn no_node_takes_the_name_of_a_record() {
     newcomer.machine.hostname = "wiki".into();
     w.register(newcomer).unwrap();
     assert!(w.state.node_find(node(5)).unwrap().1.name.starts_with("wiki-"));
+    check_invariants(&w.state).unwrap();
+}
+
+#[test]
+fn a_token_with_a_node_name_keeps_records_and_takes_none() {
+    let mut w = world();
+    w.ok(token_with(7, json!({"node": "wiki"})));
+    w.ok(record(1, "wiki", "web"));
+    assert_eq!(w.register(machine_with_token(7)), Err("dns_name_taken"));
+    w.admit(8, json!({"node": "web"}));
+    assert_eq!(shown(&w, 1).node_ids, [node(1).text()]);
     check_invariants(&w.state).unwrap();
 }
 
@@ -303,7 +308,7 @@ fn a_domain_warns_of_private_servers_without_a_route() {
     };
     let before = warnings(&w);
     assert!(before.len() == 2 && before[0].contains("leads to 192.168.1.53"), "{before:?}");
-    w.ok(route("192.168.1.0/24", 1));
+    w.ok(route_via(1, "192.168.1.0/24"));
     assert_eq!(warnings(&w), ["no node of CVLAN net has the address 10.0.0.99"]);
 }
 

@@ -1,11 +1,12 @@
 //! Tests with an agent that follows records and domains, over one stream or with a new session for each change.
 
 use super::*;
-use crate::dns::tests::{delete, delete_node, domain, edit, record, rename_cvlan, route};
+use crate::dns::tests::{delete, delete_node, domain, edit, record, rename_cvlan};
 use crate::generator::{Generator, check_invariants};
 use crate::id::{Epoch, MemberId, NodeId};
 use crate::machine::StateMachine as _;
 use crate::node::Status;
+use crate::node::lifecycle_tests::route_via;
 use crate::presence::{PresenceCommand, Transition};
 use crate::state::name_table::NAME_TOMBSTONES_MAX;
 use crate::sync::network_map::{GATEWAYS, NAMES, scopes};
@@ -179,7 +180,7 @@ fn an_exit_node_answers_dns_only_while_its_agent_has_the_feature() {
     w.ok(presence(1, true));
     for (command, is_woken, expected) in [
         (report(1, true), false, 0),
-        (route("0.0.0.0/0", 1), true, 0),
+        (route_via(1, "0.0.0.0/0"), true, 0),
         (report(2, true), false, 0),
         (report(1, true), true, 1),
         (report(1, true), false, 1),

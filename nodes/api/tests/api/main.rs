@@ -16,6 +16,7 @@ mod cluster;
 mod common;
 mod consequences;
 mod dns;
+mod dns_sync;
 mod gateway;
 mod history;
 mod http;
