@@ -172,6 +172,7 @@ const ALL_EVENTS: &[&str] = &[
     "cvlanCreated",
     "cvlanDeleted",
     "cvlanUpdated",
+    "gatewayBackupDnsReported",
     "gatewayKeyed",
     "gatewayMoved",
     "gatewaySealed",

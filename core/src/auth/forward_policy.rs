@@ -302,7 +302,7 @@ mod tests {
         Command::System(SystemCommand::CaLearn { learner })
     }
 
-    fn vrouters() -> [Command; 5] {
+    fn vrouters() -> [Command; 6] {
         let (tenant, cvlan, vrouter) = (tenant(1), CvlanId::default(), VRouterId::default());
         let (secret_hash, key_sha256) = ([1; 32], [2; 32]);
         let (id, endpoint, version) = (vrouter, String::new(), String::new());
@@ -317,6 +317,12 @@ mod tests {
                 cvlan,
                 vrouter,
                 request: Default::default(),
+            }),
+            Command::Gateway(GatewayCommand::ReportBackupDns {
+                tenant,
+                cvlan,
+                vrouter,
+                report: Default::default(),
             }),
             Command::Site(SiteCommand::Report {
                 tenant,
@@ -447,6 +453,7 @@ mod tests {
         "10.2 gateway.unset",
         "10.3 gateway.seal",
         "10.4 gateway.move",
+        "10.6 gateway.backup_dns",
         "11.0 route.create",
         "11.1 route.update",
         "11.2 route.delete",

@@ -1,6 +1,7 @@
 //! Every fault that this version knows. `make docs` generates docs/reference/faults.md from the table.
 
 pub const AGENT_OLD: &str = "agent_old";
+pub const BACKUP_DNS_DOWN: &str = "backup_dns_down";
 pub const CONNECTIONS_EXHAUSTED: &str = "connections_exhausted";
 pub const DUPLICATE_IDENTITY: &str = "duplicate_identity";
 pub const FORWARDING_BLOCKED: &str = "forwarding_blocked";
@@ -190,6 +191,14 @@ pub const FAULT_KINDS: &[FaultKind] = &[
         title: "IPv6 disabled",
         meaning: "IPv6 is disabled on the machine, so its name resolves to IPv4 only.",
         remedy: "Enable IPv6 on the machine if you need it.",
+    },
+    FaultKind {
+        code: BACKUP_DNS_DOWN,
+        severity: Severity::Warning,
+        listed: Listed::Never,
+        title: "Backup DNS down",
+        meaning: "A gateway's backup DNS server is not running, so devices depend on the gateway for DNS.",
+        remedy: "Run `vrouterctl status` on its vrouter. Free the UDP port, or change `vrouterd --backup-dns-endpoint`.",
     },
     FaultKind {
         code: VROUTER_OFFLINE,

@@ -20,6 +20,8 @@ pub const IPV6_PREFIX_MAX: u8 = 120;
 pub const IPV6_PREFIX_MIN: u8 = 32;
 /// Longest IPv4 prefix of a CVLAN: six usable addresses, four assignable.
 pub const IPV4_PREFIX_MAX: u8 = 29;
+/// Longest IPv4 prefix that has an address for a backup DNS server.
+const BACKUP_DNS_PREFIX_MAX: u8 = 27;
 /// Shortest IPv4 prefix of a CVLAN.
 pub const IPV4_PREFIX_MIN: u8 = 8;
 
@@ -92,6 +94,12 @@ impl Pool {
         }
         let quarantined = self.quarantined.iter().find(|(_, a)| *a == address).copied();
         quarantined.is_some_and(|entry| self.quarantined.remove(&entry).is_some())
+    }
+
+    /// Returns true if the address is free or quarantined.
+    pub fn is_available(&self, address: u128) -> bool {
+        self.free.get_next(&address).is_some_and(|(_, low)| *low <= address)
+            || self.quarantined.iter().any(|(_, quarantined)| *quarantined == address)
     }
 
     fn allocate_free(&mut self, address: u128) -> bool {
@@ -189,6 +197,13 @@ pub fn gateway_ipv4(net: Ipv4Net) -> Ipv4Addr {
 /// The address that a CVLAN reserves for its gateway's DNS server: the last usable one.
 pub fn dns_ipv4(net: Ipv4Net) -> Ipv4Addr {
     Ipv4Addr::from(u32::from(net.broadcast()).saturating_sub(1))
+}
+
+/// The address of a gateway's backup DNS server: the second-last usable one. `None` if the range is
+/// too small to spare it.
+pub fn backup_dns_ipv4(net: Ipv4Net) -> Option<Ipv4Addr> {
+    let address = Ipv4Addr::from(u32::from(net.broadcast()).saturating_sub(2));
+    (net.prefix_len() <= BACKUP_DNS_PREFIX_MAX).then_some(address)
 }
 
 /// The IPv6 equivalent of [`gateway_ipv4`].

@@ -44,6 +44,7 @@ use crate::id::{
 use crate::idempotency::UsedKeys;
 use crate::name::DOMAIN;
 use crate::net::address::Pool;
+use crate::nouns::gateway::backup_dns_record::BackupDnsRecord;
 use crate::nouns::gateway::key::GatewayKey;
 use crate::nouns::node::details::NodeDetails;
 use crate::policy::rule::Policy;
@@ -661,6 +662,8 @@ pub struct Gateway {
     pub node: Option<NodeId>,
     /// The vrouters that have its private key.
     pub keys: BTreeMap<VRouterId, GatewayKey>,
+    /// What its vrouters have reported about the backup DNS server.
+    pub backup_dns: BTreeMap<VRouterId, BackupDnsRecord>,
     /// Why the standby vrouter could not take over; empty if it could.
     pub standby_fault: Box<str>,
     /// Event time.

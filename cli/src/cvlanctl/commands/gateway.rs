@@ -89,6 +89,7 @@ const SHEET: Noun = Noun {
         Column { name: "old-machines", wide: false, value: |i, _| text(i, "oldMachines") },
         Column { name: "endpoint", wide: false, value: |i, _| text(i, "endpoint") },
         Column { name: "routes", wide: false, value: |i, _| text(i, "routes") },
+        Column { name: "backup-dns", wide: false, value: |i, _| backup_dns(i) },
         Column { name: "devices", wide: false, value: |i, _| devices(i) },
         Column { name: "created", wide: false, value: |i, _| time(i, "createdAt") },
     ],
@@ -104,15 +105,29 @@ fn state(gateway: &Value) -> String {
         (_, Some(fault), _) => with_fault("offline", fault),
         _ if vrouters > 1 && !standby_ready => "second vrouter waits for the key".to_owned(),
         (_, None, Some(fault)) => format!("ready, second vrouter {}", fault_label(fault)),
+        _ if gateway.pointer("/backupDns/fault/code").is_some() => {
+            "ready, backup DNS down".to_owned()
+        }
         (_, None, None) => "ready".to_owned(),
     }
 }
 
 /// Joins the details of the gateway's faults.
 fn faults(gateway: &Value) -> String {
-    let detail = |field| gateway.get(field).map(|fault| text(fault, "detail"));
-    let details = ["fault", "standbyFault"].into_iter().filter_map(detail);
+    let detail = |path| gateway.pointer(path).map(|fault| text(fault, "detail"));
+    let details = ["/fault", "/standbyFault", "/backupDns/fault"].into_iter().filter_map(detail);
     details.filter(|detail| !detail.is_empty()).collect::<Vec<_>>().join("; ")
+}
+
+/// The backup DNS server, or why there is none.
+fn backup_dns(gateway: &Value) -> String {
+    let Some(server) = gateway.get("backupDns") else {
+        let reason = text(gateway, "noBackupDnsReason");
+        return if reason.is_empty() { reason } else { format!("none: {reason}") };
+    };
+    let [address, vrouter, endpoint] =
+        ["address", "vrouter", "endpoint"].map(|it| text(server, it));
+    format!("{address} on {vrouter}, at {endpoint}")
 }
 
 /// Lists the devices behind a gateway, up to `NAMED_MAX` names.
@@ -203,7 +218,8 @@ fn failover_advice(gateway: &Value) -> String {
          failover to work for them, that address must move with the gateway: start both vrouters \
          with the same CVLAN_ENDPOINT, and move the address with VRRP or `vrouterd --on-active`. \
          Otherwise devices behind NAT stay offline until the gateway fails back to the vrouter \
-         with that address, once it has been stable for a minute",
+         with that address, once it has been stable for a minute. Their DNS queries go to the \
+         other vrouter meanwhile: open the backup DNS port that `cvlanctl gateway get` shows",
         text(gateway, "endpoint")
     )
 }

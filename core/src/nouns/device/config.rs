@@ -36,7 +36,7 @@ pub enum Change {
     Routes,
     /// The exit node was set, removed or replaced.
     Exit,
-    /// The DNS server or the search domain has changed.
+    /// A DNS server or the search domain has changed.
     Dns,
     /// Peers have joined or left, or their key or endpoint has changed.
     Peers,
@@ -249,9 +249,18 @@ fn add_gateway(
     config.networks =
         if has_exit { INTERNET.map(str::to_owned).into() } else { gateway.routes.clone() };
     if !config.no_dns {
-        config.dns.clone_from(&gateway.dns);
+        let backup = gateway.backup_dns.as_ref();
+        config.dns = dns_setting(gateway);
+        config.backup_dns_key = backup.map(|backup| backup.wg_public_key.clone());
+        config.backup_dns_endpoint = backup.map(|backup| backup.endpoint.clone());
     }
     Ok(())
+}
+
+/// The `DNS` setting of a file: the gateway's server, the backup server, and the search domain.
+pub(crate) fn dns_setting(gateway: &v1::Gateway) -> Vec<String> {
+    let backup = gateway.backup_dns.iter().map(|backup| &backup.address);
+    gateway.dns.iter().take(1).chain(backup).chain(gateway.dns.iter().skip(1)).cloned().collect()
 }
 
 fn is_default_route(network: &str) -> bool {
@@ -274,12 +283,15 @@ fn differences(issued: &v1::DeviceConfig, desired: &v1::DeviceConfig) -> Vec<Cha
     let has_other_subnets = before.1 != now.1 && (is_direct || !has_other_exit);
     let has_other_interface =
         issued.addresses != desired.addresses || issued.listen_port != desired.listen_port;
+    let has_other_dns = issued.dns != desired.dns
+        || issued.backup_dns_key != desired.backup_dns_key
+        || issued.backup_dns_endpoint != desired.backup_dns_endpoint;
     let parts = [
         (Change::GatewayKey, issued.gateway_key != desired.gateway_key),
         (Change::GatewayEndpoint, issued.gateway_endpoint != desired.gateway_endpoint),
         (Change::Routes, has_other_subnets || issued.routers_digest != desired.routers_digest),
         (Change::Exit, has_other_exit),
-        (Change::Dns, issued.dns != desired.dns),
+        (Change::Dns, has_other_dns),
         (Change::Peers, issued.peers_digest != desired.peers_digest),
         (Change::Interface, has_other_interface),
     ];

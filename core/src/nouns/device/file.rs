@@ -4,7 +4,7 @@
 //! `cvlanctl` can render the file for a controller that cannot.
 
 use crate::name::sanitize_text;
-use crate::nouns::device::config::{Configs, INTERNET, preferred_endpoint};
+use crate::nouns::device::config::{Configs, INTERNET, dns_setting, preferred_endpoint};
 use crate::rejection::Rejection;
 use crate::state::{Node, State, Status, TenantState};
 use cvlan_proto::v1;
@@ -23,7 +23,7 @@ pub struct FileOptions {
 }
 
 pub enum Peers {
-    /// The gateway is the only peer.
+    /// The gateway is the only peer that forwards packets.
     Gateway(Box<v1::Gateway>),
     /// The active nodes of the CVLAN, sorted by name, and its routes, sorted by prefix.
     Direct { nodes: Vec<v1::Node>, routes: Vec<v1::Route> },
@@ -83,7 +83,7 @@ impl FileSource {
         if let Peers::Gateway(gateway) = peers
             && !options.no_dns
         {
-            file.list("DNS", gateway.dns.iter().cloned());
+            file.list("DNS", dns_setting(gateway));
         }
         if let Some(endpoint) = endpoint_of(device, false) {
             file.line(&format!("ListenPort = {}", endpoint.port()));
@@ -113,6 +113,12 @@ impl FileSource {
             false => INTERNET.map(str::to_owned).into(),
         };
         file.peer(&title, &gateway.wg_public_key, allowed, Some(endpoint.clone()));
+        // Without a keepalive: the device always sends first, and an idle peer costs no battery.
+        if let Some(backup) = gateway.backup_dns.as_ref().filter(|_| !file.options.no_dns) {
+            let title = format!("{}, backup DNS only", backup.vrouter);
+            let allowed = vec![with_length(&backup.address, "32")];
+            file.idle_peer(&title, &backup.wg_public_key, allowed, Some(backup.endpoint.clone()));
+        }
     }
 
     fn write_peers(&self, file: &mut Writer, nodes: &[v1::Node], routes: &[v1::Route]) {
@@ -161,6 +167,17 @@ impl Writer {
     }
 
     fn peer(&mut self, title: &str, key: &str, allowed: Vec<String>, endpoint: Option<String>) {
+        self.idle_peer(title, key, allowed, endpoint);
+        self.line(&format!("PersistentKeepalive = {KEEPALIVE_S}"));
+    }
+
+    fn idle_peer(
+        &mut self,
+        title: &str,
+        key: &str,
+        allowed: Vec<String>,
+        endpoint: Option<String>,
+    ) {
         self.peer_count += 1;
         self.line("");
         self.line(&format!("# {title}"));
@@ -170,7 +187,6 @@ impl Writer {
         if let Some(endpoint) = endpoint {
             self.line(&format!("Endpoint = {endpoint}"));
         }
-        self.line(&format!("PersistentKeepalive = {KEEPALIVE_S}"));
     }
 }
 

@@ -10,9 +10,12 @@
 //! Plain devices created while the CVLAN has a gateway connect through it. If the gateway is
 //! removed, they are unreachable until they get a new configuration file.
 
+pub(crate) mod backup_dns;
+pub(crate) mod backup_dns_record;
 pub(crate) mod failover;
 pub(crate) mod flap_damping;
 pub(crate) mod key;
+mod saved_key;
 pub(crate) mod standby;
 pub(crate) mod vpp;
 
@@ -26,7 +29,10 @@ use crate::meta::Meta;
 use crate::name::DOMAIN;
 use crate::net::address::{dns_ipv4, gateway_ipv4, gateway_ipv6, ipv4_text, ipv6_text};
 use crate::noun::Noun;
-use crate::nouns::device::{NODES_MAX, TENANT_NODES_MAX, fact as node_fact, key_in_use};
+use crate::nouns::device::{
+    NODES_MAX, TENANT_NODES_MAX, fact as node_fact, key_in_use, wg_key_parse,
+};
+use crate::nouns::gateway::saved_key::{key_of, key_row};
 use crate::nouns::gateway::standby::standby_changed;
 use crate::nouns::node::deleted;
 
@@ -34,7 +40,7 @@ use crate::crypto::public_key::check_wg_key;
 use crate::nouns::vrouter::require_same_vrouter;
 use crate::rejection::{Rejection, check_limit};
 use crate::rng::Rng;
-use crate::state::saved_row::{self, Rows, array, id, raw};
+use crate::state::saved_row::{self, Rows, id, raw};
 use crate::state::{Cvlan, CvlanState, Node, Reached, State, TenantState, VRouter, WgKey};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -44,6 +50,8 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
+pub use crate::nouns::gateway::backup_dns::clean_error;
+pub use crate::nouns::gateway::backup_dns_record::BackupDnsRecord;
 pub use crate::nouns::gateway::failover::{
     CONNECTED_MS, FAILOVER_TIMEOUT_MS, GATEWAYS_MAX, GatewayMove, MoveReason, VRouterHealth,
     due_moves,
@@ -101,6 +109,14 @@ pub enum GatewayCommand {
     /// Records whether the standby vrouter is ready to take over. Issued only by the leader.
     /// Requires [`LEVEL_7`](crate::rules::HEALTH_LEVEL).
     Standby(StandbyChange),
+    /// Records a vrouter's part in the backup DNS server. Requires feature level 8.
+    ReportBackupDns {
+        tenant: TenantId,
+        cvlan: CvlanId,
+        vrouter: VRouterId,
+        #[serde(with = "crate::proto_serde")]
+        report: v1::BackupDnsReport,
+    },
 }
 
 impl Cvlan {
@@ -130,9 +146,10 @@ impl Gateway {
         let endpoint = |vrouter: &Arc<VRouter>| vrouter.endpoint(self.number);
         let networks = tenant.map(|tenant| tenant.networks_of(self.cvlan)).unwrap_or_default();
         let routes = cvlan.map(Cvlan::ranges).unwrap_or_default();
+        let backup_dns = self.describe_backup_dns(state);
         v1::Gateway {
-            backup_dns: None,
-            no_backup_dns_reason: None,
+            no_backup_dns_reason: backup_dns.as_ref().err().cloned(),
+            backup_dns: backup_dns.ok(),
             cvlan_id: self.cvlan.text(),
             cvlan: cvlan.map(|cvlan| cvlan.name.to_string()).unwrap_or_default(),
             node_id: self.node.map(|id| id.text()).unwrap_or_default(),
@@ -207,6 +224,7 @@ impl Gateway {
             self.vrouters.iter().find(needs_key).filter(|_| self.keys.contains_key(&vrouter));
         let seal_to = seal_to.and_then(|id| state.vrouters.get(id)?.box_key);
         v1::VRouterGateway {
+            // The listener adds it, because it knows the feature level.
             backup_dns: None,
             cvlan_id: self.cvlan.text(),
             cvlan: cvlan.unwrap_or_default(),
@@ -352,12 +370,13 @@ impl Noun for GatewayCommand {
         | Self::Key { tenant, cvlan, .. }
         | Self::Unset { tenant, cvlan }
         | Self::Seal { tenant, cvlan, .. }
+        | Self::ReportBackupDns { tenant, cvlan, .. }
         | Self::Move { due: GatewayMove { tenant, cvlan, .. }, .. }
         | Self::Standby(StandbyChange { tenant, cvlan, .. })) = self;
         match self {
-            Self::Key { vrouter, .. } | Self::Seal { vrouter, .. } => {
-                require_same_vrouter(meta, *vrouter)?
-            }
+            Self::Key { vrouter, .. }
+            | Self::Seal { vrouter, .. }
+            | Self::ReportBackupDns { vrouter, .. } => require_same_vrouter(meta, *vrouter)?,
             Self::Move { .. } | Self::Standby(_) => failover::require_leader(meta)?,
             Self::Set { .. } | Self::Unset { .. } => {
                 permit(state, &meta.actor, Permission::NetworkWrite, *tenant)?;
@@ -370,6 +389,11 @@ impl Noun for GatewayCommand {
                 failover::seal(state, tenant, (*cvlan, *vrouter), request)
             }
             Self::Move { due, endpoints } => Ok(failover::decide_move(tenant, due, endpoints)),
+            Self::ReportBackupDns { vrouter, report, .. } => {
+                check_wg_key(&wg_key_parse(&report.wg_public_key)?)?;
+                let kind = backup_dns::record_report(state, tenant, (*cvlan, *vrouter), report)?;
+                Ok(kind.map(|kind| fact(tenant.record.id, kind)).into_iter().collect())
+            }
             Self::Standby(change) => Ok(standby_changed(tenant, change)),
             Self::Key { vrouter, node, wg_key, .. } => {
                 key(state, tenant, (*cvlan, *vrouter), *node, wg_key)
@@ -404,6 +428,7 @@ impl Noun for GatewayCommand {
             Self::Seal { .. } => (TrustedSender::VRouter, "gateway.seal"),
             Self::Move { .. } => (TrustedSender::None, "gateway.move"),
             Self::Standby(_) => (TrustedSender::None, "gateway.standby"),
+            Self::ReportBackupDns { .. } => (TrustedSender::VRouter, "gateway.backup_dns"),
         }
     }
 
@@ -416,6 +441,9 @@ impl Noun for GatewayCommand {
                 let mut keys =
                     before.as_ref().map(|before| before.keys.clone()).unwrap_or_default();
                 keys.retain(|vrouter, _| vrouters.contains(vrouter));
+                let mut backup_dns =
+                    before.as_ref().map(|before| before.backup_dns.clone()).unwrap_or_default();
+                backup_dns.retain(|vrouter, _| vrouters.contains(vrouter));
                 let gateway = Gateway {
                     tenant,
                     cvlan,
@@ -423,6 +451,7 @@ impl Noun for GatewayCommand {
                     number: e.number,
                     node: before.as_ref().and_then(|before| before.node),
                     keys,
+                    backup_dns,
                     standby_fault: Box::default(),
                     created_ms: before.map_or(stamp.time_ms, |before| before.created_ms),
                     revision: stamp.seq,
@@ -447,13 +476,14 @@ impl Noun for GatewayCommand {
                 gateway.vrouters = std::iter::once(to).chain(others).collect();
                 gateway.standby_fault = Box::default();
             }),
-            Some(Kind::BackupDnsReported(_)) => {}
+            Some(Kind::BackupDnsReported(e)) => {
+                if let Some(gateway) = gateway_mut(state, tenant, &e.cvlan_id) {
+                    gateway.backup_dns.insert(VRouterId::of(&e.vrouter_id), BackupDnsRecord::of(e));
+                }
+            }
+            // These two keep the revision, so that they cannot conflict with an edit.
             Some(Kind::StandbyChanged(e)) => {
-                let tenant = state.tenant_mut(tenant);
-                let gateway =
-                    tenant.and_then(|tenant| tenant.gateways.get_mut(&CvlanId::of(&e.cvlan_id)));
-                // Keep the revision, so that this change cannot conflict with an edit.
-                if let Some(gateway) = gateway.map(Arc::make_mut) {
+                if let Some(gateway) = gateway_mut(state, tenant, &e.cvlan_id) {
                     gateway.standby_fault = e.fault.as_str().into();
                 }
             }
@@ -497,7 +527,7 @@ impl Noun for GatewayCommand {
     fn save_tenant(tenant: &TenantState, rows: &mut Rows<'_>) {
         for gateway in tenant.gateways.values() {
             rows.put(Row::Gateway(v1::SavedGateway {
-                backup_dns: Vec::new(),
+                backup_dns: gateway.backup_dns.iter().map(BackupDnsRecord::to_row).collect(),
                 cvlan_id: raw(gateway.cvlan.0),
                 vrouter_ids: gateway.vrouters.iter().map(|id| raw(id.0)).collect(),
                 number: gateway.number,
@@ -514,6 +544,7 @@ impl Noun for GatewayCommand {
         saved_row::tenant(state, tenant)?;
         let vrouters = r.vrouter_ids.iter().map(|vrouter| Ok(VRouterId(id(vrouter)?)));
         let keys = r.keys.iter().map(key_of);
+        let backup_dns = r.backup_dns.into_iter().map(BackupDnsRecord::from_row);
         let gateway = Gateway {
             tenant,
             cvlan: CvlanId(id(&r.cvlan_id)?),
@@ -521,6 +552,7 @@ impl Noun for GatewayCommand {
             number: r.number,
             node: if r.node_id.is_empty() { None } else { Some(NodeId(id(&r.node_id)?)) },
             keys: keys.collect::<Result<_, Unreadable>>()?,
+            backup_dns: backup_dns.collect::<Result<_, Unreadable>>()?,
             standby_fault: r.standby_fault.into(),
             created_ms: r.created_ms,
             revision: Seq(r.revision),
@@ -541,8 +573,12 @@ impl Noun for GatewayCommand {
                         if rng.one_in(2) { "vrouter_offline".to_owned() } else { String::new() };
                     Self::Standby(StandbyChange { tenant, cvlan, vrouter, fault })
                 }
+                (3, Some(vrouter)) => {
+                    let report = backup_dns::random_report(rng);
+                    Self::ReportBackupDns { tenant, cvlan, vrouter, report }
+                }
                 (0, None) => Self::Unset { tenant, cvlan },
-                (1..4, Some(to)) => {
+                (1..3, Some(to)) => {
                     let reason =
                         if rng.one_in(2) { MoveReason::Silent } else { MoveReason::Draining };
                     let due = GatewayMove { tenant, cvlan, from: vrouter, to, reason };
@@ -586,8 +622,11 @@ impl Noun for GatewayCommand {
                 return Err(at("number"));
             }
             let has_key = gateway.active().is_some_and(|id| gateway.keys.contains_key(&id));
-            let are_keys_of_own_vrouters =
-                gateway.keys.keys().all(|id| gateway.vrouters.contains(id));
+            let are_keys_of_own_vrouters = gateway
+                .keys
+                .keys()
+                .chain(gateway.backup_dns.keys())
+                .all(|id| gateway.vrouters.contains(id));
             if has_key != gateway.node.is_some() || !are_keys_of_own_vrouters {
                 return Err(at("keys"));
             }
@@ -631,6 +670,10 @@ fn remove(state: &mut State, tenant: TenantId, cvlan: CvlanId) -> Option<Arc<Gat
     Some(gateway)
 }
 
+fn gateway_mut<'s>(state: &'s mut State, tenant: TenantId, cvlan: &str) -> Option<&'s mut Gateway> {
+    state.tenant_mut(tenant)?.gateways.get_mut(&CvlanId::of(cvlan)).map(Arc::make_mut)
+}
+
 fn change(
     state: &mut State,
     stamp: Stamp,
@@ -638,28 +681,10 @@ fn change(
     cvlan: &str,
     change: impl FnOnce(&mut Gateway),
 ) {
-    let tenant = state.tenant_mut(tenant);
-    let gateway = tenant.and_then(|tenant| tenant.gateways.get_mut(&CvlanId::of(cvlan)));
-    if let Some(gateway) = gateway.map(Arc::make_mut) {
+    if let Some(gateway) = gateway_mut(state, tenant, cvlan) {
         change(gateway);
         gateway.revision = stamp.seq;
     }
-}
-
-fn key_row((vrouter, key): (&VRouterId, &GatewayKey)) -> v1::SavedGatewayKey {
-    let (sealed_key, sender_box_key) = match key {
-        GatewayKey::Generated => Default::default(),
-        GatewayKey::Sealed { ciphertext: text, sender } => (text.to_vec(), sender.to_vec()),
-    };
-    v1::SavedGatewayKey { vrouter_id: raw(vrouter.0), sealed_key, sender_box_key }
-}
-
-fn key_of(row: &v1::SavedGatewayKey) -> Result<(VRouterId, GatewayKey), Unreadable> {
-    let key = match row.sealed_key.as_slice() {
-        [] => GatewayKey::Generated,
-        text => GatewayKey::Sealed { ciphertext: text.into(), sender: array(&row.sender_box_key)? },
-    };
-    Ok((VRouterId(id(&row.vrouter_id)?), key))
 }
 
 #[cfg(test)]

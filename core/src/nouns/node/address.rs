@@ -127,7 +127,14 @@ impl<'t> Pools<'t> {
             pools.remove(ctx, address);
         }
         pools.held = tenant.rollback_addresses().filter(|it| pools.remove(ctx, *it)).collect();
+        if let Some(address) = pools.backup_dns_address().filter(|it| Some(*it) != own) {
+            pools.pool_mut(address).allocate(to_number(address), ctx.time_ms);
+        }
         pools
+    }
+
+    fn backup_dns_address(&self) -> Option<IpAddr> {
+        self.tenant.backup_dns_reservation(self.cvlan).map(IpAddr::V4)
     }
 
     /// The IPv4 and the IPv6 pool.
@@ -169,6 +176,9 @@ impl<'t> Pools<'t> {
                     "token {token} reserves {address}; delete that token, or choose another address"
                 )
             }
+            (None, None) if self.backup_dns_address() == Some(address) => format!(
+                "{address} is reserved for the gateway's backup DNS server; choose another address"
+            ),
             (None, None) => format!("{address} is given to two nodes; choose another address"),
         };
         Err(Rejection::conflict("address_unavailable", detail))

@@ -50,6 +50,8 @@ pub enum OwnAction {
         id: NodeId,
         #[serde(with = "crate::proto_serde")]
         request: v1::OwnDeviceRequest,
+        /// The file omits the DNS servers.
+        no_dns: bool,
         key_expires_ms: u64,
     },
     Update {
@@ -232,6 +234,7 @@ impl<'s> Owner<'s> {
         ctx: &Context,
         id: NodeId,
         request: &v1::OwnDeviceRequest,
+        no_dns: bool,
         key_expires_ms: u64,
     ) -> Result<Vec<Kind>, Rejection> {
         let (cvlan, authorization) =
@@ -258,7 +261,7 @@ impl<'s> Owner<'s> {
         created.authorization = Some(authorization);
         let node =
             node_of(Stamp { seq: ctx.next_seq, time_ms: ctx.time_ms }, cvlan.tenant, &created);
-        let config = Configs::new(self.state, self.tenant).desired(&node, false, false);
+        let config = Configs::new(self.state, self.tenant).desired(&node, no_dns, false);
         let config = Some(config.map_err(|_| no_gateway())?);
         let issued = v1::NodeConfigIssued { node_id: id.text(), config, wg_public_key: None };
         Ok(vec![Kind::Created(created), Kind::ConfigIssued(issued.into())])
@@ -311,8 +314,8 @@ impl OwnCommand {
                     kinds.into_iter().map(|kind| Body::Token(v1::TokenEvent { kind: Some(kind) }));
                 return Ok(bodies.map(|body| Fact { tenant: self.tenant, body }).collect());
             }
-            OwnAction::AddDevice { id, request, key_expires_ms } => {
-                owner.add_device(ctx, *id, request, *key_expires_ms)?
+            OwnAction::AddDevice { id, request, no_dns, key_expires_ms } => {
+                owner.add_device(ctx, *id, request, *no_dns, *key_expires_ms)?
             }
             OwnAction::Update { id, request } => owner.update(ctx, meta, *id, request)?,
             OwnAction::Renew { id, key_expires_ms } => {

@@ -138,7 +138,7 @@ fn add_phone(w: &mut World, n: u128, name: &str) -> Result<usize, &'static str> 
     let (name, wg_public_key) = (name.to_owned(), BASE64.encode([n as u8; 32]));
     let request = v1::OwnDeviceRequest { name, wg_public_key, ..Default::default() };
     let key_expires_ms = w.now_ms + DAY_MS;
-    run_as(w, ANN, OwnAction::AddDevice { id: node(n), request, key_expires_ms })
+    run_as(w, ANN, OwnAction::AddDevice { id: node(n), request, no_dns: false, key_expires_ms })
 }
 
 /// An agent that applies the frames of its stream.

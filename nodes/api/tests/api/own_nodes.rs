@@ -193,6 +193,20 @@ async fn a_basic_user_is_refused_on_every_route_that_is_not_listed_here() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_owner_can_leave_a_phone_its_own_dns() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    add_hub(&admin).await;
+    let ann = add_basic_user(&admin, "ann").await;
+    for (name, no_dns) in [("phone", false), ("tablet", true)] {
+        let body = json!({"name": name, "wgPublicKey": wg_key()});
+        let made = ann.post(&format!("/me/nodes?noDns={no_dns}"), body).await.expect(201);
+        assert_eq!(made.text.contains("DNS = "), !no_dns, "{}", made.text);
+        assert_eq!(admin.get(&format!("{NODES}/{name}")).await.json()["configState"], "current");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_owner_edits_a_phone_within_the_policy_tests_and_learns_nothing_from_them() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
@@ -280,7 +294,8 @@ async fn expiry_waits_for_an_unreachable_provider_and_a_login_renews_the_key() {
         let request =
             serde_json::from_value(json!({"name": name, "wgPublicKey": wg_key()})).unwrap();
         expires_ms = now_ms() + 1_000;
-        let action = OwnAction::AddDevice { id, request, key_expires_ms: expires_ms };
+        let action =
+            OwnAction::AddDevice { id, request, no_dns: false, key_expires_ms: expires_ms };
         let command = NodeCommand::Own(Box::new(OwnCommand { tenant, user, action }));
         app.command(Meta::default(), Command::Node(command)).await.unwrap();
         ids.push(id);

@@ -22,7 +22,7 @@ pub fn berlin(cvlan: &str) -> Value {
 pub async fn gateway(admin: &Session<'_>, vrouter: &str, cvlan: &str) -> (VRouter, String) {
     let controller = admin.controller;
     let edge = admin.vrouter(vrouter).await;
-    let about = r#"{"version": "1", "connectsSites": true}"#;
+    let about = r#"{"version": "1", "connectsSites": true, "answersNames": true}"#;
     assert_eq!(edge.request(controller, "POST /vrouter/about HTTP/1.1", about).await.0, 200);
     let made = admin.post("/tenants/acme/cvlans", json!({ "name": cvlan })).await.expect(201);
     let id = made.json()["id"].as_str().unwrap().to_owned();

@@ -35,7 +35,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Options for rendering a device's configuration.
 #[derive(Args, Clone, Default)]
 pub struct ConfigOptions {
-    /// Omit the DNS server, for which wg-quick requires resolvconf
+    /// Omit the DNS servers: the device keeps its own, and does not resolve the CVLAN's names.
+    /// wg-quick then needs no resolvconf
     #[arg(long)]
     no_dns: bool,
     /// Omit IPv6 addresses, for a device with IPv6 disabled

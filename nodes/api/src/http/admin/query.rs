@@ -115,8 +115,9 @@ pub(super) const LIST_NODES: &[Parameter] = &[
     text("owner", "Selects the nodes of a user, by name or id."),
     text("token", "Selects the nodes that a registration token admitted, by the token's id."),
 ];
-pub(super) const DEVICE_FILE: &[Parameter] =
-    &[flag("noDns", "Omits the DNS server."), flag("ipv4Only", "Omits IPv6.")];
+const NO_DNS: Parameter = flag("noDns", "Omits the DNS servers.");
+pub(super) const DEVICE_FILE: &[Parameter] = &[NO_DNS, flag("ipv4Only", "Omits IPv6.")];
+pub(super) const OWN_DEVICE: &[Parameter] = &[NO_DNS];
 
 pub(super) const LOGIN_TENANT: Parameter = text("tenant", "The tenant; absent for global users.");
 pub(super) const LOGIN_START: &[Parameter] = &[

@@ -8,6 +8,7 @@
 //!  GET  /vrouter/gateways?after=…&wait=…        a vrouter's certificate: long poll for the gateways that it hosts
 //!  POST /vrouter/gateways/{cvlan}/key           a vrouter's certificate: the gateway has this key
 //!  POST /vrouter/gateways/{cvlan}/sealed-key    a vrouter's certificate: the private key, sealed for the standby
+//!  POST /vrouter/gateways/{cvlan}/backup-dns    a vrouter's certificate: the backup DNS server's key and endpoint
 //!  POST /vrouter/gateways/{cvlan}/devices       a vrouter's certificate: devices that went online or offline
 //!  POST /vrouter/gateways/{cvlan}/sites         a vrouter's certificate: the sites that are connected
 //! ```
@@ -54,6 +55,7 @@ pub fn routes() -> Router<Arc<App>> {
         .route("/vrouter/gateways", allow_only("GET, HEAD, OPTIONS").get(gateways))
         .route("/vrouter/gateways/{cvlan}/key", allow_only("POST, OPTIONS").post(key))
         .route("/vrouter/gateways/{cvlan}/sealed-key", allow_only("POST, OPTIONS").post(sealed_key))
+        .route("/vrouter/gateways/{cvlan}/backup-dns", allow_only("POST, OPTIONS").post(backup_dns))
         .route("/vrouter/gateways/{cvlan}/devices", allow_only("POST, OPTIONS").post(devices))
         .route("/vrouter/gateways/{cvlan}/sites", allow_only("POST, OPTIONS").post(sites))
 }
@@ -171,6 +173,17 @@ async fn sealed_key(
     let (id, body) = read_request(&app, &client, request).await?;
     let from = (client.address, app.request_ids.next());
     json(&gateway::sealed_key(&app, id, &cvlan, from, body).await?)
+}
+
+async fn backup_dns(
+    State(app): State<Arc<App>>,
+    Extension(client): Extension<Arc<Client>>,
+    Path(cvlan): Path<String>,
+    request: Request,
+) -> Result<Response, Problem> {
+    let (id, body) = read_request(&app, &client, request).await?;
+    let from = (client.address, app.request_ids.next());
+    json(&gateway::backup_dns(&app, id, &cvlan, from, body).await?)
 }
 
 async fn devices(

@@ -16,7 +16,7 @@ use cvlan_core::device::presence::DEVICES_MAX;
 use cvlan_core::gateway::{Gateway, GatewayCommand, hosted_gateways, no_gateway};
 use cvlan_core::id::{Checkpoint, CvlanId, NodeId, VRouterId};
 use cvlan_core::presence::PresenceCommand;
-use cvlan_core::rules::{GATEWAYS_LEVEL, LEVEL_7};
+use cvlan_core::rules::{GATEWAYS_LEVEL, LEVEL_7, LEVEL_8};
 use cvlan_core::state::{CvlanState, TenantState};
 use cvlan_core::vrouter::{key_proof_check, vrouter_unknown};
 use cvlan_core::{Command, State};
@@ -173,7 +173,9 @@ pub fn gateway_list(
 ) -> Result<v1::VRouterGateways, Problem> {
     let items = hosted_gateways(&head.state, id).map(|(tenant, gateway)| {
         let sites = site::vrouter_sites(app, &head.state, tenant, gateway.cvlan)?;
-        Ok(v1::VRouterGateway { sites, ..gateway.to_vrouter(&head.state, tenant, id) })
+        let backup_dns =
+            gateway.backup_dns_for(&head.state, id).filter(|_| head.feature_level >= LEVEL_8);
+        Ok(v1::VRouterGateway { sites, backup_dns, ..gateway.to_vrouter(&head.state, tenant, id) })
     });
     let items = items.collect::<Result<_, Problem>>()?;
     let list = v1::VRouterGateways { revision: String::new(), items };
@@ -230,6 +232,22 @@ pub async fn sealed_key(
     let tenant = hosted_gateway(&app.newest_head().await?.state, id, cvlan)?.tenant;
     let seal = GatewayCommand::Seal { tenant, cvlan, vrouter: id, request };
     vrouter::command(app, id, source, request_id, Command::Gateway(seal)).await?;
+    key_response(app, id, cvlan)
+}
+
+/// Records a vrouter's part in the gateway's backup DNS server.
+pub async fn backup_dns(
+    app: &App,
+    id: VRouterId,
+    cvlan: &str,
+    (source, request_id): (IpAddr, String),
+    report: v1::BackupDnsReport,
+) -> Result<v1::GatewayKeyResponse, Problem> {
+    app.require_level(LEVEL_8)?;
+    let cvlan = CvlanId::of(cvlan);
+    let tenant = hosted_gateway(&app.newest_head().await?.state, id, cvlan)?.tenant;
+    let report = GatewayCommand::ReportBackupDns { tenant, cvlan, vrouter: id, report };
+    vrouter::command(app, id, source, request_id, Command::Gateway(report)).await?;
     key_response(app, id, cvlan)
 }
 

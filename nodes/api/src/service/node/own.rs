@@ -114,7 +114,8 @@ impl<'s> SelfService<'s> {
         let source = FileSource::of(&self.head.state, self.tenant, node)?;
         // The file of a direct device lists every node.
         let is_private = source.device.through_gateway;
-        let file = is_private.then(|| source.render(FileOptions::default()));
+        let no_dns = node.details.config().is_some_and(|issued| issued.config.no_dns);
+        let file = is_private.then(|| source.render(FileOptions { no_dns, ipv4_only: false }));
         Ok(v1::OwnDeviceResponse { node: Some(self.to_proto(node)), file })
     }
 
@@ -207,11 +208,13 @@ impl<'s> SelfService<'s> {
         &self,
         caller: &Caller,
         request: v1::OwnDeviceRequest,
+        no_dns: bool,
     ) -> Result<Output<v1::OwnDeviceResponse>, Problem> {
         let (id, key_expires_ms) =
             (NodeId(uuid_sorted(now_ms())), key_expiry_ms(caller, request.utc_offset));
-        let response =
-            self.write_tested(caller, OwnAction::AddDevice { id, request, key_expires_ms }).await?;
+        let response = self
+            .write_tested(caller, OwnAction::AddDevice { id, request, no_dns, key_expires_ms })
+            .await?;
         self.respond(&response, |after| after.device(id))
     }
 

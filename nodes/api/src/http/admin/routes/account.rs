@@ -2,10 +2,10 @@
 
 use crate::base::problem::Problem;
 use crate::http::admin::call::Call;
-use crate::http::admin::reply;
 use crate::http::admin::route::Access::{Requires, Session};
 use crate::http::admin::route::PermissionScope::Own;
 use crate::http::admin::route::{Area, area};
+use crate::http::admin::{query, reply};
 use crate::http::headers::BASE;
 use crate::service;
 use axum::response::Response;
@@ -49,9 +49,10 @@ pub(super) const AREA: Area = area! {
     ownNodeList: GET(Live) "/me/nodes" Requires(P::OwnNodes, Own), &[], "" => OK "OwnNodeList" ""
         c reply::ok(c.self_service()?.list());
     /// Adds a device that belongs to the caller.
-    ownNodeCreate: POST "/me/nodes" Requires(P::OwnNodes, Own), &[], "OwnDeviceRequest" => CREATED "OwnDeviceResponse" "node.created"
+    ownNodeCreate: POST "/me/nodes" Requires(P::OwnNodes, Own), query::OWN_DEVICE, "OwnDeviceRequest" => CREATED "OwnDeviceResponse" "node.created"
         c {
-            let made = c.self_service()?.add_device(c.caller()?, c.json()?).await?;
+            let no_dns = c.query.flag("noDns")?;
+            let made = c.self_service()?.add_device(c.caller()?, c.json()?, no_dns).await?;
             let id = made.body.node.as_ref().map(|node| node.id.clone()).unwrap_or_default();
             reply::created(format!("{BASE}/me/nodes/{id}"), made)
         };
