@@ -23,7 +23,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const ASKED_TIMEOUT: Duration = Duration::from_secs(8);
 /// A server that has timed out gets [`SHORT_TIMEOUT`] for this long, or until it responds.
 const SILENCE_LIFETIME: Duration = Duration::from_secs(10);
-/// Maximum number of equal questions pending at a resolver on this host. More indicate a loop.
+/// Maximum number of equal questions pending at servers on this machine. More indicate a loop.
 const LOOP_DEPTH_MAX: usize = 16;
 
 /// How a query reaches a server.
@@ -139,7 +139,7 @@ impl Forwarder {
         for (attempt, number) in pending.plan.0.iter().zip(1..) {
             let _question = match attempt.kind {
                 Kind::LocalResolver | Kind::LocalSplit => {
-                    let Some(permit) = self.admit_question(attempt.kind, query) else { continue };
+                    let Some(permit) = self.admit_question(query) else { continue };
                     Some(permit)
                 }
                 Kind::Asked | Kind::Listed | Kind::Exit => None,
@@ -155,11 +155,12 @@ impl Forwarder {
     }
 
     /// Returns `None` if the query has probably come back from the server on this machine.
-    fn admit_question(&self, kind: Kind, query: &[u8]) -> Option<Permit<String>> {
+    fn admit_question(&self, query: &[u8]) -> Option<Permit<String>> {
         let question = Message::from_slice(query).ok()?.first_question();
-        let question = question.map(|it| format!("{kind:?} {} {}", it.qname(), it.qtype()));
-        let count_max = if kind == Kind::LocalSplit { 1 } else { LOOP_DEPTH_MAX };
-        self.local_questions.admit_up_to(question.unwrap_or_default().to_lowercase(), count_max)
+        let question = question.map(|it| format!("{} {}", it.qname(), it.qtype()));
+
+        self.local_questions
+            .admit_up_to(question.unwrap_or_default().to_lowercase(), LOOP_DEPTH_MAX)
     }
 
     fn time_limit(&self, attempt: &Attempt, is_last: bool) -> Duration {

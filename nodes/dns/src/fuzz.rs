@@ -123,14 +123,15 @@ mod tests {
     }
 
     #[test]
-    fn no_target_panics_at_damaged_input() {
+    fn no_target_panics_at_damaged_input_at_scale() {
         let mut state = 5_u64;
         let mut random = move |below: usize| {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             (state >> 33) as usize % below
         };
         let seeds = seeds();
-        for _ in 0..4_000 {
+        let rounds = if std::env::var_os("CVLAN_SOAK").is_some() { 300_000 } else { 4_000 };
+        for _ in 0..rounds {
             let mut bytes = seeds[random(seeds.len())].clone();
             for _ in 0..random(5) {
                 let at = random(bytes.len());

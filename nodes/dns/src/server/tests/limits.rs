@@ -82,10 +82,10 @@ impl Transport for Echo {
 
 #[tokio::test(start_paused = true)]
 async fn a_loop_through_a_server_on_this_machine_ends() {
-    for (kind, wanted) in [(Kind::LocalSplit, 1), (Kind::LocalResolver, 16)] {
+    for kind in [Kind::LocalSplit, Kind::LocalResolver] {
         let (forwarder, network, rounds) = Default::default();
         let echo = Echo { forwarder, network, kind, rounds };
         let response = echo.resolve(&query("a.corp.example", Rtype::A)).await.unwrap();
-        assert_eq!((describe(&response), *echo.rounds.lock()), (ASKED.into(), wanted));
+        assert_eq!((describe(&response), *echo.rounds.lock()), (ASKED.into(), 16));
     }
 }
