@@ -11,6 +11,8 @@
 
 mod clones;
 mod connect_proxy;
+mod dns_capture;
+mod dns_kit;
 mod ipv6_off;
 mod join;
 mod lifecycle;

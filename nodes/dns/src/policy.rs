@@ -53,6 +53,8 @@ pub struct Remote {
     pub transport: Arc<dyn Transport>,
 }
 
+type ChooseSocket = dyn Fn(IpAddr, bool) -> SocketOptions + Send + Sync;
+
 /// Where a query comes from.
 #[derive(Clone, Copy)]
 pub(crate) struct Origin {
@@ -78,7 +80,7 @@ pub(crate) struct Policy {
     pub local_names: Arc<BTreeSet<String>>,
     pub exit: Option<Remote>,
     pub tunnel_routes: Option<Arc<dyn Fn(IpAddr) -> bool + Send + Sync>>,
-    pub socket_options: Option<Arc<dyn Fn(IpAddr) -> SocketOptions + Send + Sync>>,
+    pub socket_options: Option<Arc<ChooseSocket>>,
     pub tunnel_transport: Option<Arc<dyn Transport>>,
     /// Whether each split DNS server is this host, and when that was checked.
     host_checks: Arc<Mutex<BTreeMap<IpAddr, (bool, Instant)>>>,
@@ -241,7 +243,7 @@ impl Policy {
             return Path::Transport(tunnel.clone(), self.source(origin.client, server.ip()));
         }
         Path::Socket(match &self.socket_options {
-            Some(options) => options(server.ip()),
+            Some(options) => options(server.ip(), is_tunneled),
             None => {
                 SocketOptions { mark: self.settings.mark.filter(|_| !is_tunneled), device: None }
             }
@@ -261,6 +263,10 @@ impl Policy {
 
     /// Returns true for an address of the CVLAN that no known node has, such as the DNS address.
     fn is_virtual(&self, address: IpAddr) -> bool {
+        // A local network that overlaps the CVLAN may have a real server at this address.
+        if self.tunnel_routes.as_ref().is_some_and(|is_tunneled| !is_tunneled(address)) {
+            return false;
+        }
         let map = self.map.read();
         map.own_addresses().iter().any(|range| range.contains(&address))
             && map.resolve_address(address).is_none()

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use tokio::runtime::Handle;
 
 /// While at most this many queries are pending, the caller's thread sends the next one itself. A
@@ -62,6 +63,7 @@ struct Shared {
     /// Paired with a runtime, because packets arrive on threads without one.
     sink: Mutex<Option<(Sink, Handle)>>,
     listener: Listener,
+    dropped: AtomicU64,
 }
 
 impl Server {
@@ -69,8 +71,8 @@ impl Server {
     pub fn new(map: SharedMap, settings: Settings) -> Self {
         let role = settings.role;
         let policy = Mutex::new(Arc::new(Policy::new(map.clone(), settings)));
-        let (forwarder, sink, listener) = Default::default();
-        Self(Arc::new(Shared { map, role, policy, forwarder, sink, listener }))
+        let (forwarder, sink, listener, dropped) = Default::default();
+        Self(Arc::new(Shared { map, role, policy, forwarder, sink, listener, dropped }))
     }
 
     /// The source of its answers about the CVLAN.
@@ -116,9 +118,10 @@ impl Server {
     }
 
     /// Selects the options of the socket for each upstream server, in place of [`Settings::mark`].
+    /// The second argument is true if the query must go through the tunnel.
     pub fn set_socket_options(
         &self,
-        options: impl Fn(IpAddr) -> SocketOptions + Send + Sync + 'static,
+        options: impl Fn(IpAddr, bool) -> SocketOptions + Send + Sync + 'static,
     ) {
         self.update(|policy| policy.socket_options = Some(Arc::new(options)));
     }
@@ -131,6 +134,11 @@ impl Server {
     /// The number of queries that wait for an upstream server.
     pub fn pending_count(&self) -> usize {
         self.0.forwarder.pending_count()
+    }
+
+    /// The number of queries that were not forwarded because too many were pending.
+    pub fn dropped_count(&self) -> u64 {
+        self.0.dropped.load(Relaxed)
     }
 
     /// Handles an IP packet with any destination address. It never waits, and any thread may call it.
@@ -177,7 +185,9 @@ impl Server {
     }
 
     fn admit(&self, client: IpAddr, plan: Plan) -> Option<Pending> {
-        self.0.forwarder.admit(client, plan, self.0.role.pending_max())
+        let pending = self.0.forwarder.admit(client, plan, self.0.role.pending_max());
+        self.0.dropped.fetch_add(pending.is_none().into(), Relaxed);
+        pending
     }
 
     /// Returns the reply if it needs no upstream server.

@@ -4,11 +4,13 @@ use anyhow::{Context, Result, bail};
 use clap::Parser;
 use clap::builder::FalseyValueParser;
 use cvlan_client::cvland::{Daemon, RunMark, serve};
+use cvlan_client::names_mode::NamesMode;
 use cvlan_client::userspace::{Dialer, Proxy, Publish, Publisher, Stack};
 use cvlan_core::version;
 use cvlan_link::settings::List;
 use cvlan_link::{address_book, daemon, local, proxy, store};
 use cvlan_system::network_watch::{NETWORK_GONE, container_network_gone};
+use cvlan_system::routing::release_rules;
 use cvlan_tunnel::{Device, MTU, MTU_MAX, MTU_MIN, Offloads, WireGuard};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::net::SocketAddr;
@@ -17,6 +19,7 @@ use std::pin::Pin;
 use std::process::ExitCode;
 use std::sync::Arc;
 use tokio::runtime::Builder;
+use tokio::task::JoinSet;
 
 const USAGE: u8 = 2;
 /// Placeholder for the interface name in userspace mode.
@@ -79,6 +82,15 @@ struct Args {
     /// and drivers corrupt offloaded packets; disabling offloads makes the tunnel slower
     #[arg(long, env = "CVLAN_OFFLOADS_OFF", value_name = "NAMES", default_value = "", hide_default_value = true, value_parser = parse_offloads)]
     offloads_off: Offloads,
+    /// How programs resolve names such as db.office.internal. With `auto`, routing rules lead the
+    /// DNS queries of this machine and its containers to cvland, which answers for the CVLAN and
+    /// forwards the rest. /etc/resolv.conf is never changed. Give cvlan-ctrl the same value
+    #[arg(long, env = "CVLAN_NAMES", value_name = "MODE", value_enum, default_value_t)]
+    names: NamesMode,
+    /// Remove the routing rules that a killed cvland with this --ifname and --listen-port has
+    /// left, and exit
+    #[arg(long)]
+    clean_up: bool,
     /// Run in userspace mode, unprivileged and without a TUN device. Local programs reach the CVLAN
     /// through the proxy at --proxy-listen, and peers reach the ports given with --publish. The
     /// machine still replies to pings
@@ -147,6 +159,10 @@ async fn run(args: &Args) -> Result<ExitCode> {
     // Read before this process writes to the state directory.
     let run_mark = RunMark::read(&args.state_dir);
     let _lock = store::lock_dir(&args.state_dir).context("--state-dir")?;
+    if args.clean_up {
+        release_rules(&args.ifname, args.listen_port).context("cannot remove the routing rules")?;
+        return Ok(ExitCode::SUCCESS);
+    }
     address_book::open(&args.state_dir);
     let mut port = None;
     let published = || args.publish.iter().flat_map(|list| list.0.clone()).collect();
@@ -164,6 +180,10 @@ async fn run(args: &Args) -> Result<ExitCode> {
     if let Some(port) = port {
         tokio::spawn(cvland.connector(port).run());
     }
+    let dns_tasks = match args.userspace {
+        true => JoinSet::new(),
+        false => cvland.start_dns(args.names).context("cannot start the DNS server")?,
+    };
     let forwarder: Pin<Box<dyn Future<Output = ()> + Send>> = match userspace {
         Some((stack, publisher)) => {
             start_proxy(&mut cvland, args.proxy_listen, published(), stack, publisher).await?;
@@ -194,6 +214,7 @@ async fn run(args: &Args) -> Result<ExitCode> {
     serve::serve(cvland, listener, ifname, run_mark, shutdown).await;
     // The forwarder removes its nft rules on shutdown.
     let _ = forwarder.await;
+    dns_tasks.join_all().await;
     let _ = std::fs::remove_file(&args.socket);
     anyhow::ensure!(!is_network_lost, "{NETWORK_GONE}");
     tracing::info!("ended");

@@ -8,6 +8,7 @@
 
 mod config;
 mod devices;
+mod dns;
 mod files;
 mod forward;
 mod networks;
@@ -41,6 +42,7 @@ pub use relay::Connector;
 pub use run_mark::RunMark;
 
 use config::{Config, Patch, Peer, Routes};
+use dns::Dns;
 use files::{ConfigFile, SavedState};
 use forward::{CounterRequests, Forwarding};
 use relay::Relays;
@@ -78,6 +80,7 @@ pub struct Daemon<T> {
     map: SharedMap,
     access: AccessTable,
     connections: ConnectionFile,
+    dns: Dns,
     /// The subnets that the [`Forwarder`] must forward to.
     forwarding: watch::Sender<Forwarding>,
     /// Warnings from the [`Forwarder`].
@@ -139,6 +142,7 @@ impl<T: Tunnel> Daemon<T> {
         let connections = ConnectionFile::load(state_dir, access.memory());
         let own = config.iter().flat_map(|config| &config.addresses).map(IpNet::addr);
         connections.adopt_sockets(&own.collect::<Vec<_>>());
+        let dns = Dns::new(access.network_map().clone());
         access.update_filter(|filter| tunnel.filter_set(filter));
         Ok(Self {
             key,
@@ -157,6 +161,7 @@ impl<T: Tunnel> Daemon<T> {
             map: access.network_map().clone(),
             access,
             connections,
+            dns,
             forwarding: watch::Sender::default(),
             forwarding_warnings: watch::channel(Vec::new()).1,
             counters: None,
@@ -325,6 +330,7 @@ impl<T: Tunnel> Daemon<T> {
     fn update_host_network(&mut self) {
         let mut host_network = self.host_network.clone();
         host_network.required.extend(&self.controllers);
+        self.remove_own_name_server(&mut host_network);
         host_network.exit = self.routes.exit.is_some();
         self.tunnel.host_network_set(host_network);
     }
@@ -374,6 +380,7 @@ impl<T: Tunnel> Daemon<T> {
                 }
             }
         }
+        self.update_dns();
         let until_rule_expiry = self.update_filter();
         self.tunnel.tick(now).await.min(until_rule_expiry)
     }
@@ -409,6 +416,7 @@ impl<T: Tunnel> Daemon<T> {
         self.remember_endpoints().await;
         self.save_endpoints(Instant::now());
         self.up = false;
+        self.update_dns();
     }
 
     fn public_key(&self) -> [u8; 32] {

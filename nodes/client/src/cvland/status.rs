@@ -39,13 +39,14 @@ impl<T: Tunnel> Daemon<T> {
                 .map(warning)
                 .chain(faults)
                 .chain(self.ipv6_off())
+                .chain(self.dns.warnings())
                 .chain(self.stack.as_ref().and_then(|stack| stack.exhaustion_warning()))
                 .collect(),
             dropped: filter.dropped.iter().map(dropped).collect(),
             rules: filter.rules.iter().map(rule_count).collect(),
             connections: (!question.without_peers).then(|| connection_counts(&filter)),
             enforces_rules: true,
-            dns: None,
+            dns: self.dns_status(),
             drop_counters: match question.without_peers {
                 true => Vec::new(),
                 false => drop_counters(&self.tunnel.drops()),

@@ -1,0 +1,230 @@
+//! Keeps the kernel's capture rules in step with the CVLAN, the network and resolv.conf.
+//!
+//! An address family is captured only while its [`Probe`] succeeds. Until then its rules match the probe's
+//! socket alone, so a capture that cannot work never takes a program's query.
+
+use super::plan::{CapturePlan, Host, is_link_local};
+use super::probe::Probe;
+use super::responder::Responder;
+use super::state::DnsState;
+use cvlan_dns::{Resolvers, Server, SocketOptions, Source};
+use cvlan_link::local::Warning;
+use cvlan_system::dns_capture::{CaptureRoutes, CaptureRouting, QuerySource, UNCAPTURED_MARK};
+use cvlan_system::interfaces::{
+    Interfaces, NameServerWatch, first_name_server, host_addresses, name_servers,
+};
+use cvlan_system::network_watch::{NetworkWatch, Watch};
+use cvlan_system::routing::MARK;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+const PORT: u16 = 53;
+/// Minimum time between probes of an unchanged target. It is below the poll interval of [`Watch`].
+const PROBE_INTERVAL: Duration = Duration::from_secs(20);
+
+/// The result of the last reconciliation.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct CaptureReport {
+    /// The rules of at least one address family are in force.
+    pub is_active: bool,
+    pub has_local_resolver: bool,
+    /// See `DnsStatus::is_complete`.
+    pub is_complete: bool,
+    /// The name servers whose queries are captured.
+    pub servers: Vec<IpAddr>,
+    /// The servers of the machine's networks, for queries to the CVLAN's DNS address.
+    pub upstream: Vec<SocketAddr>,
+    pub warnings: Vec<Warning>,
+}
+
+/// The task that maintains the capture.
+pub(super) struct Capture {
+    pub routing: CaptureRouting,
+    pub server: Server,
+    pub responder: Arc<Responder>,
+    pub report: watch::Sender<CaptureReport>,
+    /// For IPv4 and IPv6.
+    pub probes: [Option<ProbeResult>; 2],
+}
+
+pub(super) struct ProbeResult {
+    at: Instant,
+    target: IpAddr,
+    error: Option<String>,
+}
+
+impl Capture {
+    /// Runs until the sender of `desired` is dropped, and then removes the rules.
+    pub async fn run(mut self, mut desired: watch::Receiver<Option<DnsState>>) {
+        let (mut network, mut files) = (Watch::with_routes(), NameServerWatch::default());
+        loop {
+            let state = desired.borrow_and_update().clone();
+            let step = async {
+                let Some(state) = state else {
+                    self.release();
+                    return std::future::pending().await;
+                };
+                self.reconcile(&state).await;
+                tokio::select! {
+                    () = network.changed() => {}
+                    () = files.changed() => {}
+                }
+            };
+            tokio::select! {
+                () = step => {}
+                changed = desired.changed() => if changed.is_err() { break },
+            }
+        }
+        self.release();
+    }
+
+    fn release(&mut self) {
+        if let Err(error) = self.routing.release() {
+            tracing::debug!("cannot remove the routing rules for DNS: {error}");
+        }
+        *self.responder.plan.write() = CapturePlan::default();
+        self.probes = Default::default();
+        self.report.send_replace(CaptureReport::default());
+    }
+
+    /// Cancel-safe: the next call repairs whatever this one has left.
+    async fn reconcile(&mut self, state: &DnsState) {
+        let host = read_host(&state.ifname);
+        let plan = CapturePlan::new(state, &host);
+        let upstream = host.name_servers.iter().filter(|server| !is_link_local(server));
+        let upstream: Vec<_> = upstream.map(|server| SocketAddr::new(*server, PORT)).collect();
+        self.server.set_resolvers(Resolvers::new(Source::List(upstream.clone())));
+        self.set_socket_options(&plan);
+        let routes = plan.clone();
+        self.server.set_tunnel_routes(move |server| routes.is_inside(server));
+        *self.responder.plan.write() = plan.clone();
+
+        let mut report = CaptureReport {
+            has_local_resolver: plan.has_local_resolver,
+            upstream,
+            ..CaptureReport::default()
+        };
+        let mut failure = None;
+        for ipv6 in [false, true] {
+            let servers = plan.servers.iter().filter(|server| server.is_ipv6() == ipv6);
+            match self.reconcile_family(&plan, ipv6).await {
+                Ok(is_active) => {
+                    report.is_active |= is_active;
+                    report.servers.extend(servers);
+                }
+                // Many machines have no IPv6.
+                Err(_) if ipv6 && servers.count() == 0 => {}
+                Err(error) => failure = failure.or(Some(error)),
+            }
+        }
+        // The order of the tunnels is known only once the rules exist.
+        self.set_socket_options(&plan);
+        let first = first_name_server();
+        report.is_complete = failure.is_none()
+            && first.is_some_and(|first| report.servers.contains(&first))
+            && !host.name_servers.iter().any(is_link_local);
+        report.warnings.extend(failure.map(|error| failure_warning(&state.ifname, &error)));
+        report.warnings.extend(first.filter(is_link_local).map(link_local_warning));
+        self.publish(report);
+    }
+
+    /// Returns true if the family is captured, and false if it has no server.
+    async fn reconcile_family(&mut self, plan: &CapturePlan, ipv6: bool) -> Result<bool, String> {
+        let Some(last) = self.probes.get_mut(usize::from(ipv6)) else { return Ok(false) };
+        let Some(target) = plan.probe_target(ipv6) else {
+            *last = None;
+            let _ = self.routing.set(&CaptureRoutes::default(), ipv6);
+            return Ok(false);
+        };
+        let is_due =
+            |last: &ProbeResult| last.target != target || last.at.elapsed() >= PROBE_INTERVAL;
+        if last.as_ref().is_none_or(is_due) {
+            let is_verified = last.as_ref().is_some_and(|last| last.error.is_none());
+            let result = run_probe(&self.routing, &plan.routes, target, is_verified).await;
+            let error = result.err().map(|error| error.to_string());
+            *last = Some(ProbeResult { at: Instant::now(), target, error });
+        }
+        let result = match last.as_ref().and_then(|last| last.error.clone()) {
+            Some(error) => Err(error),
+            None => self.routing.set(&plan.routes, ipv6).map_err(|error| error.to_string()),
+        };
+        if result.is_err() {
+            let _ = self.routing.set(&CaptureRoutes::default(), ipv6);
+        }
+        result.map(|()| true)
+    }
+
+    /// A query for one of the machine's own servers goes to the next tunnel that captures it, or else bypasses all
+    /// tunnels. Any other follows the machine's routes, which include the CVLAN's.
+    fn set_socket_options(&self, plan: &CapturePlan) {
+        let (plan, next) = (plan.clone(), self.routing.next_device().unwrap_or_default());
+        self.server.set_socket_options(move |server, is_tunneled| {
+            match (!is_tunneled && plan.is_host_server(server), &next) {
+                (true, Some(next)) => SocketOptions { mark: None, device: Some(next.clone()) },
+                (true, None) => SocketOptions { mark: Some(MARK), device: None },
+                (false, _) => SocketOptions { mark: Some(UNCAPTURED_MARK), device: None },
+            }
+        });
+    }
+
+    fn publish(&self, report: CaptureReport) {
+        self.report.send_if_modified(|known| {
+            for warning in report.warnings.iter().filter(|it| !known.warnings.contains(it)) {
+                tracing::warn!("{}", warning.detail);
+            }
+            if report.is_active && (!known.is_active || known.servers != report.servers) {
+                tracing::info!(servers = ?report.servers, "capturing DNS queries");
+            }
+            std::mem::replace(known, report.clone()) != report
+        });
+    }
+}
+
+/// Installs the rules, for all programs if `is_verified` and otherwise for the probe alone, and tests them.
+async fn run_probe(
+    routing: &CaptureRouting,
+    routes: &CaptureRoutes,
+    target: IpAddr,
+    is_verified: bool,
+) -> io::Result<()> {
+    let (probe, mut routes) = (Probe::open(target).await?, routes.clone());
+    if !is_verified {
+        let port = Some(probe.port()?);
+        let programs = routes.sources.into_iter().filter(|source| source.interface.is_none());
+        routes.sources = programs.map(|source| QuerySource { port, ..source }).collect();
+    }
+    routing.set(&routes, target.is_ipv6())?;
+    probe.run().await
+}
+
+fn read_host(ifname: &str) -> Host {
+    let interfaces = Interfaces::read().unwrap_or_default();
+    Host {
+        name_servers: name_servers(),
+        addresses: host_addresses().unwrap_or_default(),
+        networks: interfaces.networks(ifname),
+        tunnels: interfaces.tunnels(ifname),
+        containers: interfaces.container_networks(),
+    }
+}
+
+fn failure_warning(ifname: &str, error: &str) -> Warning {
+    let detail = format!(
+        "cannot route DNS queries to cvland ({error}), so only the names in the hosts file resolve; \
+         allow port 53 on {ifname} in this machine's firewall, or set CVLAN_NAMES=hosts"
+    );
+    Warning { code: "dns_capture_failed".to_owned(), detail, ..Warning::default() }
+}
+
+fn link_local_warning(server: IpAddr) -> Warning {
+    let detail = format!(
+        "the first name server, {server}, is link-local and its queries bypass cvland, so only the \
+         names in the hosts file resolve; list another server first in /etc/resolv.conf, or set \
+         CVLAN_NAMES=hosts"
+    );
+    Warning { code: "dns_server_link_local".to_owned(), detail, ..Warning::default() }
+}

@@ -1,0 +1,145 @@
+//! Answers this machine's DNS queries inside the TUN device. It holds no port and changes no file.
+//!
+//! ```text
+//!  program, container ─► routing rule ─► TUN device ─► Responder ─► cvlan-dns ─► answer, or upstream server
+//!                             ▲                            ▲
+//!  DnsState, resolv.conf ─► Capture ───── CapturePlan ─────┘
+//! ```
+
+mod capture;
+mod plan;
+mod probe;
+mod responder;
+mod state;
+
+pub(super) use capture::CaptureReport;
+pub(super) use state::DnsState;
+
+use super::Daemon;
+use crate::names_mode::NamesMode;
+use capture::Capture;
+use cvlan_dns::{Resolvers, Role, Server, Settings};
+use cvlan_link::local::{DnsStatus, Warning};
+use cvlan_link::network_map::SharedMap;
+use cvlan_system::dns_capture::CaptureRouting;
+use cvlan_tunnel::{HostNetwork, Tunnel};
+use responder::Responder;
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+/// The daemon's side of the DNS server and its tasks.
+pub(super) struct Dns {
+    pub server: Server,
+    pub state: watch::Sender<Option<DnsState>>,
+    pub report: watch::Sender<CaptureReport>,
+    /// `None` in userspace mode.
+    pub running: Option<RunningDns>,
+}
+
+pub(super) struct RunningDns {
+    pub mode: NamesMode,
+    /// The runtime of the DNS thread.
+    #[allow(dead_code)]
+    pub runtime: Handle,
+    responder: Arc<Responder>,
+}
+
+impl Dns {
+    pub fn new(map: SharedMap) -> Self {
+        let settings =
+            Settings { role: Role::Machine, resolvers: Resolvers::default(), mark: None };
+        let (state, report, running) = <_>::default();
+        Self { server: Server::new(map, settings), state, report, running }
+    }
+
+    /// Returns true while the rules lead queries to this daemon.
+    pub fn is_capturing(&self) -> bool {
+        self.report.borrow().is_active
+    }
+
+    pub fn warnings(&self) -> Vec<Warning> {
+        self.report.borrow().warnings.clone()
+    }
+}
+
+impl<T: Tunnel> Daemon<T> {
+    /// Starts the DNS server of a machine with a TUN device. Call it before the first tick. The tasks clean up and
+    /// end after the daemon is dropped.
+    pub fn start_dns(&mut self, mode: NamesMode) -> io::Result<JoinSet<()>> {
+        let (responder, runtime) = Responder::start(self.dns.server.clone())?;
+        let responder = Arc::new(responder);
+        self.tunnel.dns_hook_set(responder.clone());
+        let capture = Capture {
+            routing: CaptureRouting::new(&self.ifname, self.listen_port),
+            server: self.dns.server.clone(),
+            responder: responder.clone(),
+            report: self.dns.report.clone(),
+            probes: Default::default(),
+        };
+        let mut tasks = JoinSet::new();
+        tasks.spawn(capture.run(self.dns.state.subscribe()));
+        self.dns.running = Some(RunningDns { mode, runtime, responder });
+        Ok(tasks)
+    }
+
+    /// The CVLAN address at which this daemon answers.
+    pub(super) fn dns_address(&self) -> Option<IpAddr> {
+        self.dns.running.as_ref().filter(|running| running.mode == NamesMode::Auto)?;
+        state::server_address(&self.config.as_ref()?.addresses, &self.map.read())
+    }
+
+    /// Removes the daemon's own address from the name servers that must stay outside the tunnel. systemd-resolved
+    /// lists it beside the real ones. If it is the only one, or on a local network, it may be a real server.
+    pub(super) fn remove_own_name_server(&self, host: &mut HostNetwork) {
+        let is_local = |address: &IpAddr| host.networks.iter().any(|net| net.contains(address));
+        if let Some(own) = self.dns_address().filter(|own| !is_local(own))
+            && host.name_servers.len() > 1
+        {
+            host.name_servers.retain(|server| *server != own);
+        }
+    }
+
+    /// Publishes the state for the DNS tasks.
+    pub(super) fn update_dns(&self) {
+        let is_enabled = self.dns.running.as_ref().is_some_and(|it| it.mode == NamesMode::Auto);
+        // The saved state has no names. With an exit node, waiting for them would expose queries to the local network.
+        let is_ready = self.was_configured || self.routes.exit.is_some();
+        let config = self.config.as_ref().filter(|_| is_enabled && is_ready && self.up);
+        let desired = config.map(|config| DnsState {
+            ifname: self.ifname.clone(),
+            addresses: config.addresses.clone(),
+            address: self.dns_address(),
+            routes: self.routes.clone(),
+        });
+        self.dns.state.send_if_modified(|known| {
+            let is_changed = *known != desired;
+            *known = desired;
+            is_changed
+        });
+    }
+
+    pub(super) fn dns_status(&self) -> Option<DnsStatus> {
+        let RunningDns { mode, responder, .. } = self.dns.running.as_ref().filter(|_| self.up)?;
+        let (address, is_capturing) = (self.dns_address(), self.dns.is_capturing());
+        let report = self.dns.report.borrow();
+        let method = match mode {
+            NamesMode::None => DnsStatus::NONE,
+            _ if !report.servers.is_empty() => DnsStatus::CAPTURE,
+            _ if is_capturing && report.has_local_resolver => DnsStatus::LOCAL_RESOLVER,
+            _ => DnsStatus::HOSTS,
+        };
+        Some(DnsStatus {
+            method: method.to_owned(),
+            address: address.filter(|_| is_capturing).map(|it| it.to_string()).unwrap_or_default(),
+            servers: report.servers.iter().map(IpAddr::to_string).collect(),
+            is_complete: report.is_complete,
+            queries: responder.received.load(Relaxed),
+            dropped: responder.dropped.load(Relaxed) + self.dns.server.dropped_count(),
+        })
+    }
+}
