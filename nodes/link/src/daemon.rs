@@ -14,7 +14,7 @@ use tracing::Level;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
 
-pub use cvlan_notify::{is_service, ready};
+pub use cvlan_notify::{feed_watchdog, is_service, ready, start_watchdog};
 
 /// Starts logging to stderr, filtered by `CVLAN_LOG` (`info`, `debug`, `cvlan_link=debug,info`, …).
 pub fn init_logging() {

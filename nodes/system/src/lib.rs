@@ -26,6 +26,7 @@
 )]
 
 pub mod dns_capture;
+pub mod heartbeat;
 pub mod interfaces;
 pub mod name_table;
 pub mod network_watch;

@@ -19,6 +19,7 @@ mod run_mark;
 mod save;
 pub mod serve;
 mod status;
+pub mod watchdog;
 
 use crate::userspace::{MachineNames, Stack};
 use cvlan_dataplane::access::AccessTable;
