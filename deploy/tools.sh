@@ -15,6 +15,9 @@ for tool in "$@"; do
     ping) packages+=(iputils-ping) ;;
     cc) packages+=(build-essential) ;;
     nft) packages+=(nftables) ;;
+    dig) packages+=(bind9-dnsutils) ;;
+    dnsmasq) packages+=(dnsmasq-base) ;;
+    musl-gcc) packages+=(musl-tools) ;;
     go) packages+=(golang-go) ;;
     mkfs.ext4) packages+=(e2fsprogs) ;;
     wg) packages+=(wireguard-tools) ;;

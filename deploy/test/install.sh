@@ -52,14 +52,30 @@ install_ansible() {
   ln -sf "$TOOLS"/ansible/bin/{ansible-inventory,ansible-playbook,ansible} "$TOOLS/bin"
 }
 
-# Installing Debian's package would also start a Prometheus server, so only the tool is unpacked.
-install_promtool() {
+download_debs() { # PACKAGE…
   local sudo=()
   [ "$(id -u)" = 0 ] || sudo=(sudo -n)
+  apt-get download -qq "$@" 2>/dev/null || { "${sudo[@]}" apt-get update -qq && apt-get download -qq "$@"; }
+}
+
+# Installing Debian's package would also start a Prometheus server, so only the tool is unpacked.
+install_promtool() {
   cd "$TOOLS"
-  apt-get download -qq prometheus 2>/dev/null || { "${sudo[@]}" apt-get update -qq && apt-get download -qq prometheus; }
+  download_debs prometheus
   dpkg-deb --fsys-tarfile prometheus_*.deb | tar -C bin --strip-components=3 -x ./usr/bin/promtool
   rm prometheus_*.deb
+}
+
+# Installing the package would replace this host's resolver, so it is only unpacked. It needs systemd's library in its own version.
+install_resolved() {
+  local root=$TOOLS/resolved file libraries
+  rm -rf "$root" && mkdir "$root" && cd "$root"
+  download_debs systemd-resolved libsystemd-shared
+  for file in *.deb; do dpkg-deb -x "$file" .; done
+  libraries=$(find "$root" -name 'libsystemd-shared-*.so' -printf %h)
+  for file in "$root/usr/bin/resolvectl" "$(find "$root" -type f -path '*/lib/systemd/systemd-resolved')"; do
+    printf '#!/bin/sh\nLD_LIBRARY_PATH=%q exec %q "$@"\n' "$libraries" "$file" | install /dev/stdin "$TOOLS/bin/${file##*/}"
+  done
 }
 
 # The root file system of the containers in which the packages run under systemd.
@@ -84,6 +100,7 @@ for program in "$@"; do
     # `go install` cannot build OpenTofu, whose go.mod has replace directives.
     tofu) from_conda "$program" opentofu=1.11 || command -v tofu >/dev/null || { echo "Install OpenTofu, or micromamba" >&2; exit 77; } ;;
     debian) install_debian ;;
+    systemd-resolved) (install_resolved) ;;
     promtool) command -v promtool >/dev/null || (install_promtool) ;;
     *) echo "$0: unknown tool $program" >&2; exit 2 ;;
   esac

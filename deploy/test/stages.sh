@@ -75,9 +75,9 @@ stages_report() {
 
 stage_tools() {
   deploy/tools.sh ip nft mkfs.ext4 ping chromium-headless-shell go wg wireguard-go curl dpkg-deb rpmbuild help2man postgres python3-venv \
-    systemd-nspawn mmdebstrap jq
+    systemd-nspawn mmdebstrap jq dig dnsmasq musl-gcc dbus-daemon
   make --no-print-directory ui/node_modules/.stamp
-  deploy/test/install.sh cargo-nextest kubernetes-validate helm promtool step-ca schemathesis ansible
+  deploy/test/install.sh cargo-nextest kubernetes-validate helm promtool step-ca schemathesis ansible systemd-resolved
   [ "$(id -u)" != 0 ] || deploy/test/install.sh debian
   # The tests cannot reach the network, so the Go program that checks proofs gets its modules here.
   (cd nodes/api/tests/cluster/go && go build -o /dev/null .)

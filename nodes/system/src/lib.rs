@@ -18,6 +18,8 @@
 //!
 //! Routes, rules and names are decided elsewhere, without I/O: `cvlan-tunnel`, `cvlan-client`.
 //!
+//! `heartbeat` needs no platform, and `resolved` (systemd-resolved) exists only on Linux.
+//!
 //! Deliberately absent: the service manager. `cvlan-notify` signals readiness, which the controller
 //! needs without the rest of this crate.
 #![cfg_attr(
@@ -38,3 +40,6 @@ pub mod tun_device;
 #[cfg(target_os = "linux")]
 #[path = "linux/mod.rs"]
 mod platform;
+
+#[cfg(target_os = "linux")]
+pub use platform::resolved;

@@ -12,6 +12,7 @@ mod hosts;
 mod interfaces;
 mod netlink;
 mod nft;
+pub mod resolved;
 mod routing;
 mod source_rules;
 mod sysctls;

@@ -1,0 +1,180 @@
+//! Per-link DNS settings of systemd-resolved, through `resolvectl`. resolved discards them when the
+//! link disappears, so a killed process leaves nothing behind.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::IpAddr;
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::process::Command;
+use tokio::time::timeout;
+
+/// Maximum number of domains that resolved accepts for a link.
+pub const DOMAINS_MAX: usize = 256;
+/// The routing domain that matches every name.
+pub const ROOT: &str = "~.";
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// resolved listens here from systemd 247 on.
+const VARLINK_SOCKET: &str = " /run/systemd/resolve/io.systemd.Resolve";
+
+/// The settings of one link.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LinkDns {
+    pub server: IpAddr,
+    /// A domain that starts with `~` only routes queries. Any other is also a search domain.
+    pub domains: BTreeSet<String>,
+}
+
+/// resolved's current settings, divided into those of one link and all others.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Settings {
+    servers: Values,
+    domains: Values,
+    /// resolved has only its fallback servers, which it stops using when any link has a server.
+    pub needs_fallback: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Values {
+    link: BTreeSet<String>,
+    others: BTreeSet<String>,
+}
+
+/// Why a call of `resolvectl` failed.
+#[derive(Debug, thiserror::Error)]
+#[error("resolvectl {command}: {reason}")]
+pub struct ResolvedError {
+    command: &'static str,
+    reason: String,
+}
+
+impl Settings {
+    /// Returns true if the link has exactly this server and these domains.
+    pub fn matches(&self, link: &LinkDns) -> bool {
+        self.servers.link.iter().eq([&link.server.to_string()]) && self.domains.link == link.domains
+    }
+
+    /// Returns true if the link has a server.
+    pub fn is_configured(&self) -> bool {
+        !self.servers.link.is_empty()
+    }
+
+    /// Returns true if another link or the global configuration has a search domain.
+    pub fn has_other_search_domain(&self) -> bool {
+        self.domains.others.iter().any(|domain| !domain.starts_with('~') && domain != ".")
+    }
+}
+
+/// Returns true if resolved runs in this network namespace. A container that shares `/run` can
+/// reach the host's resolved, where this namespace's interface index names another link.
+pub fn is_running() -> bool {
+    // The file lists only this namespace's sockets.
+    let sockets = std::fs::read("/proc/net/unix").unwrap_or_default();
+    sockets.split(|byte| *byte == b'\n').any(|line| line.ends_with(VARLINK_SOCKET.as_bytes()))
+}
+
+/// Reads the servers and domains of all links.
+pub async fn read_settings(ifname: &str) -> Result<Settings, ResolvedError> {
+    let servers = parse_values(&resolvectl("dns", &[]).await?, ifname);
+    let domains = parse_values(&resolvectl("domain", &[]).await?, ifname);
+    let needs_fallback =
+        servers.others.is_empty() && resolvectl("status", &[]).await?.contains("Fallback DNS");
+    Ok(Settings { servers, domains, needs_fallback })
+}
+
+/// Replaces the link's settings.
+pub async fn configure_link(ifname: &str, link: &LinkDns) -> Result<(), ResolvedError> {
+    // A link inherits these from the global configuration. The server is local, and its zones are
+    // unsigned.
+    for setting in ["dnssec", "dnsovertls", "llmnr", "mdns"] {
+        resolvectl(setting, &[ifname, "no"]).await?;
+    }
+    let is_default_route = if link.domains.contains(ROOT) { "yes" } else { "no" };
+    resolvectl("default-route", &[ifname, is_default_route]).await?;
+    let domains = [ifname].into_iter().chain(link.domains.iter().map(String::as_str));
+    resolvectl("domain", &domains.collect::<Vec<_>>()).await?;
+    // Last, because a server without domains would receive every query.
+    resolvectl("dns", &[ifname, &link.server.to_string()]).await.map(drop)
+}
+
+/// Removes the link's settings.
+pub async fn revert_link(ifname: &str) -> Result<(), ResolvedError> {
+    resolvectl("revert", &[ifname]).await.map(drop)
+}
+
+/// Empties the caches of all links. resolved has no such call for a single link.
+pub async fn flush_caches() -> Result<(), ResolvedError> {
+    resolvectl("flush-caches", &[]).await.map(drop)
+}
+
+async fn resolvectl(command: &'static str, arguments: &[&str]) -> Result<String, ResolvedError> {
+    let failed = |reason: String| ResolvedError { command, reason };
+    let mut call = Command::new("resolvectl");
+    // The environment may contain a proxy password, and has the service's notification socket.
+    call.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+    call.args([command, "--"]).args(arguments).stdin(Stdio::null()).kill_on_drop(true);
+    let output = match timeout(CALL_TIMEOUT, call.output()).await {
+        Ok(Ok(output)) => output,
+        Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => {
+            return Err(failed("the program is not installed".to_owned()));
+        }
+        Ok(Err(error)) => return Err(failed(error.to_string())),
+        Err(_) => return Err(failed(format!("no response in {} s", CALL_TIMEOUT.as_secs()))),
+    };
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    }
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let line = stderr.lines().next().map(|line| line.trim_end_matches('.').to_owned());
+    Err(failed(line.unwrap_or_else(|| output.status.to_string())))
+}
+
+/// Parses `Global: VALUE…` and `Link 2 (eth0): VALUE…`. Long lists continue on indented lines.
+fn parse_values(text: &str, ifname: &str) -> Values {
+    let (mut values, mut is_link) = (Values::default(), false);
+    for mut line in text.lines() {
+        // An interface name cannot contain a colon.
+        if let Some((heading, rest)) = line.split_once(':').filter(|_| !line.starts_with(' ')) {
+            (is_link, line) = (heading.ends_with(&format!(" ({ifname})")), rest);
+        }
+        let set = if is_link { &mut values.link } else { &mut values.others };
+        set.extend(line.split_whitespace().map(str::to_owned));
+    }
+    values
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn set(words: &str) -> BTreeSet<String> {
+        words.split_whitespace().map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn values_are_divided_between_the_link_and_the_others() {
+        for (text, link, others) in [
+            ("", "", ""),
+            ("Global:\nLink 2 (eth0): fe80::1\nLink 3 (cvlan0):\n", "", "fe80::1"),
+            (
+                "Global: a\nLink 3 (cvlan0): b\n     fd00::1 c\nLink 4 (x): d\n",
+                "b fd00::1 c",
+                "a d",
+            ),
+            ("Link 3 (xcvlan0): a\nLink 4 (cvlan01): b\n", "", "a b"),
+        ] {
+            let expected = Values { link: set(link), others: set(others) };
+            assert_eq!(parse_values(text, "cvlan0"), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn routing_domains_of_other_links_are_not_search_domains() {
+        for (others, expected) in [("", false), ("~. ~corp.example", false), ("~. lan", true)] {
+            let domains = Values { link: set("office.internal"), others: set(others) };
+            let settings = Settings { domains, ..Settings::default() };
+            assert_eq!(settings.has_other_search_domain(), expected, "{others}");
+        }
+    }
+}
