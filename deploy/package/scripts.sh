@@ -126,6 +126,11 @@ case $units in *cvlan-ctrl*)
   cat >>"$out/prerm" <<'END'
 # Removes the peers from /etc/hosts, because they become unreachable.
 cvlan-ctrl remove-names || true
+# Removes the routing rules of a cvland that was killed. In a chroot, the rules would be those of the host's cvland.
+if [ -d /run/systemd/system ]; then
+  settings=$(grep -sE '^CVLAN_(IFNAME|LISTEN_PORT|CVLAND_STATE_DIR)=[^ ]*$' /etc/cvlan/machine.env | tr -d "\"'")
+  env $settings cvland --clean-up || true
+fi
 update=/var/lib/cvlan-update
 # An interrupted rollback may have deleted the live state, and a removal keeps the machine's identity.
 if grep -qs '^back:' $update/trial && [ -d $update/state/cvlan ] && [ -d $update/state/cvland ]; then

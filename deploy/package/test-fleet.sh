@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests installation, updates and rollbacks in containers with systemd: deploy/package/test-fleet.sh PACKAGES
 # PACKAGES is the directory in which test.sh has built the .deb files of version 1.0.
-# By default it tests one rollback, one update, a gateway, a restore and the controller's user.
+# By default it tests one rollback, one update, DNS, a gateway, a restore and the controller's user.
 # With CVLAN_SOAK it tests updates under faults, updates from and to the released updater, a rollout and a cluster.
 # RELEASED_MACHINE=FILE names a real released machine package, instead of today's programs with the released updater.
 # shellcheck disable=SC2016 # the containers' shells expand the quoted commands
@@ -15,7 +15,8 @@ work=$(mktemp -d)
 internet=203.0.113.9
 # shellcheck source=deploy/package/containers.sh
 . deploy/package/containers.sh
-trap 'trap "" INT TERM; containers_remove; rm -rf --one-file-system "$work"' EXIT
+dns_server=
+trap 'trap "" INT TERM; [ -z "$dns_server" ] || kill "$dns_server" || true; containers_remove; rm -rf --one-file-system "$work"' EXIT
 
 skipped() { skip "the packages were not tested under systemd: $1"; exit 0; }
 failed() { # MACHINE WHAT
@@ -154,6 +155,62 @@ case_phone() {
   # case_gateway gives this CVLAN another gateway.
   must ctl 'cvlanctl gateway unset --yes'
   echo "setup starts a gateway for phones"
+}
+# The machine's name server is in ctl's network namespace. The machine has no block in /etc/hosts, so only DNS resolves a name.
+case_dns() {
+  local pid='$(systemctl show -p MainPID --value cvland)' stopped
+  local internet_name='getent hosts bank.example' cvlan_name='getent hosts anchor.office.internal'
+  if ! command -v dnsmasq >/dev/null; then skip "DNS was not tested under systemd: dnsmasq is not installed"; return; fi
+  ip netns exec "$lan-ctl" dnsmasq --no-daemon --conf-file=/dev/null --no-resolv --no-hosts --local=/#/ \
+    --host-record=bank.example,$internet --listen-address=10.99.0.1 --bind-interfaces 2>/dev/null &
+  dns_server=$!
+  container_add names 10.99.0.98/24
+  must names 'mkdir /etc/cvlan && echo CVLAN_LISTEN_PORT=51821 >/etc/cvlan/machine.env'
+  must names 'printf "nameserver 10.99.0.1\noptions timeout:1 attempts:1\n" >/etc/resolv.conf && ip rule >rules && ip -6 rule >rules6 &&
+    mkdir /etc/systemd/system/cvlan-ctrl.service.d &&
+    printf "[Service]\nEnvironment=CVLAN_NAMES=none\n" >/etc/systemd/system/cvlan-ctrl.service.d/names.conf'
+  must names "$(on ctl 'cvlanctl token create --install 2>/dev/null')"
+  until_on names "$cvlan_name && $internet_name"
+
+  # A reload must not end the watchdog.
+  must names 'systemctl daemon-reload'
+  stopped=$(date +%s%3N)
+  must names "kill -STOP $pid"
+  until_on names "$internet_name"
+  echo "a stopped cvland: internet names resolve after $(($(date +%s%3N) - stopped)) ms"
+  until_on names "$cvlan_name"
+  echo "a stopped cvland: the CVLAN's names resolve after $(($(date +%s%3N) - stopped)) ms"
+  must names 'journalctl -u cvland | grep "Watchdog timeout"'
+
+  # After a rollback, this unit runs a program that does not feed the watchdog.
+  must names 'mkdir /etc/systemd/system/cvland.service.d && cd /etc/systemd/system/cvland.service.d &&
+    printf "[Service]\nType=exec\nExecStart=\nExecStart=sleep infinity\n" >old.conf && systemctl daemon-reload &&
+    [ "$(systemctl show -p WatchdogUSec --value cvland)" = 7s ] && systemctl restart cvland &&
+    [ "$(systemctl show -p WatchdogUSec --value cvland)" = 0 ] && rm old.conf && systemctl daemon-reload && systemctl restart cvland'
+  until_on names "$cvlan_name"
+
+  check_resolved_under_systemd
+
+  must names 'printf "[Service]\nRestart=no\n" >/etc/systemd/system/cvland.service.d/once.conf && systemctl daemon-reload'
+  must names "kill -KILL $pid"
+  until_on names '! ip link show cvlan0'
+  must names "$internet_name && ! $cvlan_name && ! ip rule | cmp -s rules"
+  must names "dpkg -P cvlan && ip rule | diff rules - && ip -6 rule | diff rules6 - && $internet_name"
+  container_remove names
+  kill "$dns_server" && dns_server=
+  echo "names resolve as before after kill -9, and a purge removes the remaining rules"
+}
+# The sandbox of cvland's unit must allow the configuration of systemd-resolved.
+check_resolved_under_systemd() {
+  if ! { cp "$TOOLS"/resolved/systemd-resolved_*.deb "$work/shared" &&
+    on names 'dpkg-deb -x /shared/systemd-resolved_*.deb /tmp/resolved && /tmp/resolved/usr/bin/resolvectl --version'; } >/dev/null 2>&1; then
+    skip "systemd-resolved was not tested under systemd: this host has no package of it that runs on Debian 12"
+    return
+  fi
+  must names 'dpkg --force-depends-version -i /shared/systemd-resolved_*.deb && systemctl reload dbus &&
+    systemctl restart systemd-resolved && resolvectl dns eth0 10.99.0.1 && systemctl restart cvland'
+  until_on names 'resolvectl query anchor.office.internal | grep "link: cvlan0" && getent hosts anchor && getent hosts bank.example'
+  echo "cvland configures systemd-resolved from its unit"
 }
 case_dead() {
   local own
@@ -333,6 +390,7 @@ if [ -z "${CVLAN_SOAK-}" ]; then
   assert_rolled_back good "cvlan-ctrl does not start"
   until_on good 'cvlan-ctrl status --check'
   case_good
+  case_dns
   case_phone
   case_gateway
   case_restore

@@ -18,15 +18,16 @@ stage_packages() { deploy/package/test.sh "$programs"; }
 stage_cuts() { "$programs/cvlan-lab" cut --seed "${SEED:-1}" --times 1; }
 stage_torture() { "$programs/cvlan-lab" torture --seed "${SEED:-1}" --seconds 20; }
 stage_recipes() { deploy/recipes/test.sh "$programs"; }
+stage_resolvers() { deploy/test/resolvers/test.sh "$programs"; }
 stage_contract() { deploy/contract/test.sh "$programs"; }
 stage_demo() { ONCE=1 isolated deploy/demo.sh; }
 
-stages_select rust simulation doctests vitest browser manifests packages cuts torture demo recipes contract
+stages_select rust simulation doctests vitest browser manifests packages cuts torture demo recipes contract resolvers
 stages_begin
 stages_prepare
 lane rust
 lane simulation
-lane vitest browser recipes contract
+lane vitest browser recipes contract resolvers
 lane packages manifests doctests demo cuts torture
 wait
 stages_report
