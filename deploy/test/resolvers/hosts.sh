@@ -25,7 +25,7 @@ host_add() { # NAME GATEWAY BRIDGE NETWORK NUMBER NAME-SERVER
   until_true "$1 has its namespaces" grep -qx sleep "/proc/${holder[$1]}/comm"
   on "$2" ip link add "to-$1" master "$3" up type veth peer name eth0 netns "${holder[$1]}"
   on "$1" sh -ec "mount -t overlay overlay -o lowerdir=/etc,upperdir=$etc/changes,workdir=$etc/overlay /etc
-    mount -t tmpfs tmpfs /run; ip link set lo up; ip link set eth0 up
+    mount -t tmpfs tmpfs /run; mount -t sysfs sysfs /sys; ip link set lo up; ip link set eth0 up
     ip address add $4.$5/24 dev eth0; ip route add default via $4.1"
 }
 

@@ -10,6 +10,7 @@ use crate::noise::{HEADER_BYTES, Session, TAG_BYTES};
 use crate::packet::{
     GsoPacket, VNET_BYTES, addresses, deny_reply, reject_route_reply, too_big_reply,
 };
+use cvlan_system::heartbeat::Heartbeat;
 use rustix::event::PollFlags;
 use std::io::{ErrorKind, IoSlice};
 
@@ -22,7 +23,9 @@ const FRAME_BYTES: usize = VNET_BYTES + (1 << 16);
 impl Plane {
     pub(super) fn outgoing(&self, device: &SyncDevice) {
         let (mut frame, mut batch) = (vec![0; FRAME_BYTES], Batch::default());
+        let heartbeat = Heartbeat::new("transmit");
         loop {
+            heartbeat.busy();
             match device.recv(&mut frame) {
                 Ok(length) => {
                     let frame = frame.in_bounds_mut(..length);
@@ -38,6 +41,7 @@ impl Plane {
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
                     self.flush(&mut batch);
+                    heartbeat.idle();
                     if wait(device, PollFlags::IN, Some(&self.stop), None) == WaitResult::Stopped {
                         return;
                     }
