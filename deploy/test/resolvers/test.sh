@@ -23,6 +23,7 @@ if [ -z "${work-}" ] || [ $$ != 1 ]; then
   work=$(mktemp -d)
   trap 'rm -rf "$work"' EXIT
   cc -o "$work/glibc" $here/lookup.c
+  cc -o "$work/stall" $here/stall.c
   musl-gcc -static -o "$work/musl" $here/lookup.c
   CGO_ENABLED=0 go build -o "$work/go" $here/lookup.go
   proxies_unset
@@ -158,6 +159,19 @@ $internet_answers"
   echo "$1: short names resolve after the search domains, also with ndots:5"
 }
 
+check_stalled_thread() {
+  local thread started_ms
+  thread=$(grep -lx dns "/proc/${cvland_pid[server]}"/task/*/comm | cut -d/ -f5)
+  started_ms=$(date +%s%3N)
+  timeout $WAIT_TIMEOUT "$work/stall" "$thread" || fail "cvland has not exited with a stalled DNS thread"
+  await server "$internet_answers"
+  echo "server: without systemd, internet names resolve $(($(date +%s%3N) - started_ms)) ms after the DNS thread stalls"
+  expect box "$internet_answers"
+  grep -q 'the DNS thread has made no progress' "$work/server.log"
+  cvland_start server
+  await box "$cvlan_answers"
+}
+
 check_link() {
   local setting
   link_has dns ": $cvland_address\$"
@@ -256,6 +270,7 @@ kill -KILL "$resolved_pid"
 until_true "resolved has exited" test ! -e "/proc/$resolved_pid"
 resolved_start laptop $lan_server
 for host in server box pod; do check_transports $host $lan_server; check_search $host; done
+check_stalled_thread
 await laptop "$cvlan_answers"
 check_link
 echo "laptop: resolved gets its settings back after a restart, and none from guest"
