@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, bail};
 use clap::Parser;
 use clap::builder::FalseyValueParser;
-use cvlan_client::cvland::{Daemon, RunMark, serve};
+use cvlan_client::cvland::{Daemon, RunMark, SearchMode, serve, watchdog};
 use cvlan_client::names_mode::NamesMode;
 use cvlan_client::userspace::{Dialer, Proxy, Publish, Publisher, Stack};
 use cvlan_core::version;
@@ -87,6 +87,10 @@ struct Args {
     /// forwards the rest. /etc/resolv.conf is never changed. Give cvlan-ctrl the same value
     #[arg(long, env = "CVLAN_NAMES", value_name = "MODE", value_enum, default_value_t)]
     names: NamesMode,
+    /// Whether systemd-resolved gets the CVLAN's zone as a search domain. It resolves short names
+    /// such as `db` only with one
+    #[arg(long, env = "CVLAN_SEARCH", value_name = "WHEN", value_enum, default_value_t)]
+    search: SearchMode,
     /// Remove the routing rules that a killed cvland with this --ifname and --listen-port has
     /// left, and exit
     #[arg(long)]
@@ -199,6 +203,10 @@ async fn run(args: &Args) -> Result<ExitCode> {
         "started"
     );
     daemon::ready();
+    if !args.userspace && args.names == NamesMode::Auto {
+        cvland.start_resolved(args.search);
+        watchdog::start().context("cannot start the watchdog")?;
+    }
     let forwarder = tokio::spawn(forwarder);
     let mut is_network_lost = false;
     let shutdown = async {

@@ -38,6 +38,7 @@ use tokio::sync::watch;
 use uuid::Uuid;
 use x25519_dalek::{PublicKey, StaticSecret};
 
+pub use dns::SearchMode;
 pub use forward::{Forwarder, ForwardingRefusal};
 pub use relay::Connector;
 pub use run_mark::RunMark;

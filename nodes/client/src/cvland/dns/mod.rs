@@ -9,10 +9,12 @@
 mod capture;
 mod plan;
 mod probe;
+mod resolved;
 mod responder;
 mod state;
 
 pub(super) use capture::CaptureReport;
+pub use resolved::SearchMode;
 pub(super) use state::DnsState;
 
 use super::Daemon;
@@ -22,6 +24,7 @@ use cvlan_dns::{Resolvers, Role, Server, Settings};
 use cvlan_link::local::{DnsStatus, Warning};
 use cvlan_link::network_map::SharedMap;
 use cvlan_system::dns_capture::CaptureRouting;
+use cvlan_system::heartbeat::monitor_runtime;
 use cvlan_tunnel::{HostNetwork, Tunnel};
 use responder::Responder;
 use std::io;
@@ -37,6 +40,7 @@ pub(super) struct Dns {
     pub server: Server,
     pub state: watch::Sender<Option<DnsState>>,
     pub report: watch::Sender<CaptureReport>,
+    resolved_warnings: watch::Sender<Vec<Warning>>,
     /// `None` in userspace mode.
     pub running: Option<RunningDns>,
 }
@@ -53,8 +57,8 @@ impl Dns {
     pub fn new(map: SharedMap) -> Self {
         let settings =
             Settings { role: Role::Machine, resolvers: Resolvers::default(), mark: None };
-        let (state, report, running) = <_>::default();
-        Self { server: Server::new(map, settings), state, report, running }
+        let (state, report, resolved_warnings, running) = <_>::default();
+        Self { server: Server::new(map, settings), state, report, resolved_warnings, running }
     }
 
     /// Returns true while the rules lead queries to this daemon.
@@ -63,7 +67,7 @@ impl Dns {
     }
 
     pub fn warnings(&self) -> Vec<Warning> {
-        self.report.borrow().warnings.clone()
+        [self.report.borrow().warnings.as_slice(), &self.resolved_warnings.borrow()].concat()
     }
 }
 
@@ -72,6 +76,7 @@ impl<T: Tunnel> Daemon<T> {
     /// end after the daemon is dropped.
     pub fn start_dns(&mut self, mode: NamesMode) -> io::Result<JoinSet<()>> {
         let (responder, runtime) = Responder::start(self.dns.server.clone())?;
+        runtime.spawn(monitor_runtime("DNS"));
         let responder = Arc::new(responder);
         self.tunnel.dns_hook_set(responder.clone());
         let capture = Capture {

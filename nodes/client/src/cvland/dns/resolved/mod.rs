@@ -1,0 +1,212 @@
+//! Keeps systemd-resolved's settings for the tunnel's link current. resolved binds its queries to
+//! an interface, so they bypass the routing rules that capture other queries.
+
+mod domains;
+
+use super::state::DnsState;
+use crate::cvland::Daemon;
+use cvlan_link::local::Warning;
+use cvlan_link::network_map::{MapName, NetworkMap};
+use cvlan_proto::v1;
+use cvlan_system::network_watch::{NetworkWatch, Watch};
+use cvlan_system::resolved::{self, LinkDns, ResolvedError};
+use cvlan_tunnel::Tunnel;
+use domains::{link_domains, reverse_zones};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::net::IpAddr;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until};
+
+/// Interval between checks of resolved's settings. A network manager may reset them at any time.
+const CHECK_INTERVAL: Duration = Duration::from_secs(15);
+/// Delay before the first retry after a failure. It doubles up to [`CHECK_INTERVAL`].
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Combines changes, which limits the rate of cache flushes.
+const DEBOUNCE: Duration = Duration::from_millis(250);
+
+const WARNING_CODE: &str = "dns_resolved_failed";
+
+/// Whether systemd-resolved gets the CVLAN's zone as a search domain.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum SearchMode {
+    /// Only if the machine has no other search domain
+    #[default]
+    Auto,
+    /// Always; a node's short name may then hide a host in another search domain
+    Yes,
+    /// Never
+    No,
+}
+
+/// Everything that determines the link's settings, or an answer that resolved may have cached.
+#[derive(PartialEq)]
+struct Inputs {
+    ifname: String,
+    server: IpAddr,
+    search: Option<String>,
+    routed: Vec<String>,
+    own: Option<v1::Self_>,
+    names: Vec<MapName>,
+    peers_hash: u64,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum SyncError {
+    #[error("{0}; check `resolvectl status`")]
+    Call(#[from] ResolvedError),
+    #[error(
+        "it has only fallback servers, and would stop using them; set DNS= in \
+         /etc/systemd/resolved.conf"
+    )]
+    NeedsFallback,
+}
+
+struct Link {
+    search_mode: SearchMode,
+    /// The inputs of the last successful update.
+    applied: Option<Inputs>,
+}
+
+impl Inputs {
+    fn new(state: &DnsState, map: &NetworkMap) -> Option<Self> {
+        let server = state.address?;
+        // The map that is saved for the next start has no names.
+        let has_names = map.own().is_some_and(|own| !own.cvlan.is_empty());
+        let zones = if has_names { map.zones() } else { Vec::new() };
+        let is_in_zones = |name: &str| {
+            let mut prefixes = zones.iter().filter_map(|zone| name.strip_suffix(zone));
+            prefixes.any(|prefix| prefix.ends_with('.'))
+        };
+        let mut routed = zones.clone();
+        routed.extend(state.addresses.iter().copied().flat_map(reverse_zones));
+        routed.extend(map.names().map(|row| row.name.clone()).filter(|name| !is_in_zones(name)));
+        if state.routes.exit.is_some() {
+            routed.push(".".to_owned());
+        }
+        let mut hasher = DefaultHasher::new();
+        map.peers().for_each(|peer| (&peer.name, &peer.addresses, &peer.labels).hash(&mut hasher));
+        Some(Self {
+            ifname: state.ifname.clone(),
+            server,
+            search: zones.first().cloned(),
+            routed,
+            own: map.own().cloned(),
+            names: map.names().cloned().collect(),
+            peers_hash: hasher.finish(),
+        })
+    }
+}
+
+impl SearchMode {
+    fn adds_domain(self, has_other: bool) -> bool {
+        match self {
+            Self::Auto => !has_other,
+            Self::Yes => true,
+            Self::No => false,
+        }
+    }
+}
+
+impl Link {
+    /// Brings resolved in line with `inputs`. Unchanged inputs cost no call unless `is_check` is set.
+    async fn sync(&mut self, inputs: Option<Inputs>, is_check: bool) -> Result<(), SyncError> {
+        let is_changed = self.applied != inputs;
+        if !is_changed && !is_check {
+            return Ok(());
+        }
+        let previous = self.applied.take();
+        let Some(inputs) = inputs else {
+            if let Some(previous) = previous {
+                // This fails if the device is gone, and its settings with it.
+                let _ = resolved::revert_link(&previous.ifname).await;
+            }
+            return Ok(());
+        };
+        let settings = resolved::read_settings(&inputs.ifname).await?;
+        if settings.needs_fallback {
+            if settings.is_configured() {
+                resolved::revert_link(&inputs.ifname).await?;
+            }
+            return Err(SyncError::NeedsFallback);
+        }
+        let has_search = self.search_mode.adds_domain(settings.has_other_search_domain());
+        let domains = link_domains(inputs.search.as_deref().filter(|_| has_search), &inputs.routed);
+        let link = LinkDns { server: inputs.server, domains };
+        let is_stale = !settings.matches(&link);
+        if is_stale {
+            resolved::configure_link(&inputs.ifname, &link).await?;
+            tracing::info!(server = %link.server, domains = link.domains.len(), "configured systemd-resolved");
+        }
+        if is_stale || is_changed {
+            resolved::flush_caches().await?;
+        }
+        self.applied = Some(inputs);
+        Ok(())
+    }
+}
+
+impl<T: Tunnel> Daemon<T> {
+    /// Starts the task that configures systemd-resolved. It needs no shutdown, because the settings
+    /// disappear with the device.
+    pub fn start_resolved(&self, search_mode: SearchMode) {
+        let link = Link { search_mode, applied: None };
+        let warnings = self.dns.resolved_warnings.clone();
+        tokio::spawn(follow(link, self.dns.state.subscribe(), self.map.subscribe(), warnings));
+    }
+}
+
+async fn follow(
+    mut link: Link,
+    mut state: watch::Receiver<Option<DnsState>>,
+    mut map: watch::Receiver<NetworkMap>,
+    warnings: watch::Sender<Vec<Warning>>,
+) {
+    let (mut network, mut check_at, mut retry_delay) = (Watch::new(), Instant::now(), RETRY_DELAY);
+    let mut is_running = false;
+    loop {
+        let is_check = tokio::select! {
+            biased;
+            () = sleep_until(check_at) => true,
+            () = network.changed() => true,
+            Ok(()) = state.changed() => true,
+            Ok(()) = map.changed(), if is_running => false,
+        };
+        sleep(DEBOUNCE).await;
+        let current = state.borrow_and_update().clone();
+        if is_check {
+            check_at = Instant::now() + CHECK_INTERVAL;
+            // A host with many sockets has a long list, so it is not read on every change of the map.
+            is_running = resolved::is_running();
+        }
+        let result = if is_running {
+            let inputs = current.and_then(|state| Inputs::new(&state, &map.borrow_and_update()));
+            link.sync(inputs, is_check).await
+        } else {
+            link.applied = None;
+            Ok(())
+        };
+        if result.is_err() {
+            check_at = Instant::now() + retry_delay;
+            retry_delay = CHECK_INTERVAL.min(retry_delay * 2);
+        } else {
+            retry_delay = RETRY_DELAY;
+        }
+        report(&warnings, result.err());
+    }
+}
+
+fn report(warnings: &watch::Sender<Vec<Warning>>, error: Option<SyncError>) {
+    let warning = error.map(|error| Warning {
+        code: WARNING_CODE.to_owned(),
+        detail: format!(
+            "systemd-resolved is not configured for the CVLAN, so only names in /etc/hosts \
+             resolve: {error}"
+        ),
+        ..Warning::default()
+    });
+    let previous = warnings.send_replace(warning.iter().cloned().collect());
+    if let Some(warning) = warning.filter(|warning| !previous.contains(warning)) {
+        tracing::warn!("{}", warning.detail);
+    }
+}
