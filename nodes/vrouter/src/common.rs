@@ -1,5 +1,6 @@
 //! State shared by all gateways of a vrouter.
 
+use crate::dns::Resolvers;
 use crate::endpoint::Endpoint;
 use crate::status::{GatewayStatus, Status};
 use crate::vpp::Vpp;
@@ -29,6 +30,10 @@ pub(crate) struct Common {
     pub id: Uuid,
     /// Where machines and devices reach its first gateway.
     pub endpoint: Endpoint,
+    /// Where devices reach the backup DNS server of its first gateway.
+    pub backup_dns_endpoint: Option<Endpoint>,
+    /// The upstream resolvers of the backup DNS servers.
+    pub resolvers: Resolvers,
     /// Its gateways serve DNS.
     pub serves_dns: Cell<bool>,
     /// Its gateways connect sites.

@@ -14,6 +14,14 @@ pub struct Endpoint {
     pub port: u16,
 }
 
+impl Endpoint {
+    /// The endpoint of the gateway with this number; `None` if there is no such port.
+    pub(crate) fn offset(&self, number: u32) -> Option<Self> {
+        let port = self.port.checked_add(number.try_into().ok()?)?;
+        Some(Self { host: self.host.clone(), port })
+    }
+}
+
 impl FromStr for Endpoint {
     type Err = anyhow::Error;
 

@@ -67,15 +67,17 @@ pub(crate) async fn run_gateway(
     stopped: oneshot::Receiver<()>,
 ) {
     let mut feeder = Feeder::new(&gateway, plane);
+    let mut backup_dns = gateway.backup_dns_server();
     let connections = ConnectionFile::load(&directory, feeder.access.memory());
     tokio::select! {
-        never = gateway.run(&mut feeder) => match never {},
+        never = gateway.run(&mut feeder, &mut backup_dns) => match never {},
         _ = stopped => {}
     }
     if let Err(error) = feeder.poll_data_plane().await {
         tracing::warn!(cvlan = %gateway.name(), "cannot store peer endpoints: {error}");
     }
     feeder.stop().await;
+    backup_dns.stop().await;
     connections.save();
 }
 

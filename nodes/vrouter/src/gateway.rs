@@ -7,9 +7,11 @@
 //! ```
 //! A standby vrouter does the same without a data plane.
 
+mod backup_dns;
 mod devices;
 mod sites;
 
+use crate::backup_dns::{BackupDns, BackupDnsServer};
 use crate::common::{Common, reachable};
 use crate::on_active;
 use crate::shared_key;
@@ -30,7 +32,7 @@ use cvlan_link::sync::{Effect, End, Follow, Host, Sink, SyncStatus, follow};
 use cvlan_proto::v1::{self, Fault, GatewayKeyRequest, Health, VRouterGateway};
 use cvlan_tunnel::{HubEndpoints, TunnelError};
 use devices::Devices;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use sites::Tunnels;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -74,6 +76,7 @@ pub(crate) struct Gateway {
     pub ignores_rules: Cell<bool>,
     tunnels: Tunnels,
     devices: Devices,
+    backup_dns: BackupDns,
     /// Peers whose new endpoints the other vrouter does not know yet.
     pub moved: RefCell<BTreeMap<WgKey, SocketAddr>>,
     pub common: Rc<Common>,
@@ -118,6 +121,7 @@ impl Gateway {
         Self {
             cvlan,
             port,
+            backup_dns: BackupDns::new(&key, common.backup_dns_endpoint.as_ref(), &listed),
             public_key: BASE64.encode(PublicKey::from(&key)),
             key,
             listed: RefCell::new(listed),
@@ -153,6 +157,7 @@ impl Gateway {
         let (is_active, is_shared) = (listed.active, listed.shared);
         let has_other_sites = before.sites != listed.sites;
         self.set_listed(VRouterGateway { node_id: before.node_id, ..listed })?;
+        self.backup_dns.update_entry(&self.listed.borrow());
         if (before.active, before.shared) != (is_active, is_shared) {
             let role = if is_active { "is active for the gateway" } else { "is on standby" };
             tracing::info!(cvlan = %self.name(), "this vrouter {role}");
@@ -225,6 +230,7 @@ impl Gateway {
             active,
             error,
             on_active_error: self.on_active_error.borrow().clone(),
+            backup_dns: self.backup_dns.status(),
             checkpoint: checkpoint.map(|at| at.to_string()).unwrap_or_default(),
             ..status
         };
@@ -233,11 +239,16 @@ impl Gateway {
 
     /// Keeps `plane` in sync with the controller. While the local state fails, for example on a
     /// full disk, forwarding continues unchanged.
-    pub async fn run(&self, plane: &mut impl DataPlane) -> Infallible {
+    pub async fn run(
+        &self,
+        plane: &mut impl DataPlane,
+        backup_dns: &mut BackupDnsServer<'_>,
+    ) -> Infallible {
         loop {
             let (running_tx, running) = watch::channel(None);
             let error = tokio::select! {
                 error = feed(&self.store, &self.queue, plane, &running_tx) => error,
+                error = self.run_backup_dns(backup_dns) => error,
                 error = self.follow(running) => error,
                 never = self.share_key() => match never {},
                 never = self.run_role_commands() => match never {},
@@ -411,8 +422,13 @@ impl Gateway {
 
     async fn send_sealed_key(&self, to: &str) -> Result<(), String> {
         let request = shared_key::seal(&self.common.box_key, self.cvlan, &self.key, to)?;
-        let body = serde_json::to_vec(&request).map_err(|error| error.to_string())?;
-        let path = format!("/vrouter/gateways/{}/sealed-key", self.cvlan);
+        self.post("sealed-key", &request).await
+    }
+
+    /// Sends a request about this gateway to the first controller that accepts it.
+    async fn post(&self, resource: &str, request: &impl Serialize) -> Result<(), String> {
+        let body = serde_json::to_vec(request).map_err(|error| error.to_string())?;
+        let path = format!("/vrouter/gateways/{}/{resource}", self.cvlan);
         let mut last_error = "no controller URL".to_owned();
         for url in self.common.urls().map_err(|error| error.to_string())? {
             match self.common.controller.post::<KeyResponse>(&url, &path, body.clone()).await {
@@ -514,6 +530,9 @@ impl Sink for Gateway {
 
     fn apply_effect(&self, effect: Effect) -> Result<(), StoreError> {
         self.store.borrow_mut().apply_effect(&effect)?;
+        if self.backup_dns.is_assigned() {
+            self.backup_dns.queue.add(effect.clone());
+        }
         self.queue.add(effect);
         Ok(())
     }
@@ -531,6 +550,7 @@ impl Sink for Gateway {
 
     fn wipe(&self) -> Result<(), StoreError> {
         self.store.borrow_mut().wipe()?;
+        self.backup_dns.queue.request_full_resync();
         self.queue.request_full_resync();
         Ok(())
     }

@@ -14,7 +14,9 @@ use cvlan_core::version;
 use cvlan_link::backoff::Backoff;
 use cvlan_link::controller::{ControllerError, ControllerUrl};
 use cvlan_link::store::StoreError;
-use cvlan_proto::v1::{VRouterAboutRequest, VRouterGateway, VRouterSite};
+use cvlan_proto::v1::{
+    BackupDnsReport, VRouterAboutRequest, VRouterBackupDns, VRouterGateway, VRouterSite,
+};
 use serde::Deserialize;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -77,6 +79,22 @@ struct Item {
     sealed_by: String,
     #[serde(default)]
     sites: Vec<Site>,
+    backup_dns: Option<BackupDns>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct BackupDns {
+    address: String,
+    report: Option<Report>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Report {
+    wg_public_key: String,
+    endpoint: String,
+    error: String,
 }
 
 #[derive(Default, Deserialize)]
@@ -114,9 +132,20 @@ impl From<Item> for (Uuid, VRouterGateway) {
             sealed_key: item.sealed_key,
             sealed_by: item.sealed_by,
             sites: item.sites.into_iter().map(VRouterSite::from).collect(),
-            backup_dns: None,
+            backup_dns: item.backup_dns.map(VRouterBackupDns::from),
         };
         (item.cvlan_id, gateway)
+    }
+}
+
+impl From<BackupDns> for VRouterBackupDns {
+    fn from(BackupDns { address, report }: BackupDns) -> Self {
+        let report = report.map(|Report { wg_public_key, endpoint, error }| BackupDnsReport {
+            wg_public_key,
+            endpoint,
+            error,
+        });
+        Self { address, report }
     }
 }
 
@@ -188,7 +217,10 @@ async fn run<P: VRouterPlane>(
                 let items = response.items.into_iter().take(GATEWAYS_MAX);
                 let list = items.map(<(Uuid, VRouterGateway)>::from).collect();
                 let is_new = response.revision != revision;
-                let applied = if is_new { gateways.apply_list(list).await } else { Ok(()) };
+                // An earlier version stored this list without the fields that it did not know.
+                let is_first = common.list_at.get().is_none();
+                let applied =
+                    if is_new || is_first { gateways.apply_list(list).await } else { Ok(()) };
                 match applied {
                     // After a crash, unfinished changes are applied with the next response.
                     Ok(()) => {

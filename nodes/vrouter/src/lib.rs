@@ -23,6 +23,7 @@
     allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)
 )]
 
+mod backup_dns;
 mod common;
 pub mod data_plane;
 pub mod dns;

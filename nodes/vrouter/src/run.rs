@@ -139,6 +139,8 @@ async fn run_gateways(
         store: RefCell::new(store),
         id: identity.node_id,
         endpoint: settings.endpoint.clone(),
+        backup_dns_endpoint: settings.backup_dns_endpoint.clone(),
+        resolvers: settings.resolvers(),
         serves_dns: Cell::new(true),
         connects_sites: plane.vpp().is_some(),
         addresses: watch::Sender::default(),

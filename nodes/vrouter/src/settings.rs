@@ -8,7 +8,8 @@
 use crate::dns::{Resolvers, Source};
 use crate::endpoint::Endpoint;
 use crate::vpp::VppSettings;
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, ensure};
+use cvlan_core::gateway::GATEWAYS_MAX;
 use cvlan_link::settings::check_path;
 use serde::Deserialize;
 use std::net::{IpAddr, SocketAddr};
@@ -44,6 +45,10 @@ pub struct RawSettings {
     /// /etc/resolv.conf]
     #[arg(long, env = "CVLAN_DNS", value_name = "ADDRESS")]
     pub dns: Option<String>,
+    /// UDP endpoint of the first CVLAN's backup DNS server, or `none`. Each further CVLAN uses the
+    /// next port [default: --endpoint with its port plus 10000; with --vpp, none]
+    #[arg(long, env = "CVLAN_BACKUP_DNS_ENDPOINT", value_name = "HOST:PORT")]
+    pub backup_dns_endpoint: Option<String>,
     /// API socket of a VPP 24.10 to use as the data plane, such as /run/vpp/api.sock. Without it,
     /// vrouterd forwards packets itself
     #[arg(long, env = "CVLAN_VPP", value_name = "FILE")]
@@ -56,6 +61,11 @@ pub struct RawSettings {
 /// Default path of the `vrouterd` socket.
 pub const SOCKET: &str = "/run/cvlan-vrouter/vrouterd.sock";
 const STATE_DIR: &str = "/var/lib/cvlan-vrouter";
+
+/// Distance between the default ports of a gateway and of its backup DNS server.
+const BACKUP_DNS_PORT_OFFSET: u16 = 10_000;
+/// The highest gateway number that controllers assign.
+const NUMBER_MAX: u16 = 2 * GATEWAYS_MAX as u16;
 
 /// The effective settings of a vrouter.
 #[derive(Clone, Debug)]
@@ -73,6 +83,8 @@ pub struct Settings {
     pub on_standby: Option<String>,
     /// Upstream resolver for names outside the CVLANs; `None` uses the host's resolvers.
     pub dns: Option<SocketAddr>,
+    /// Endpoint of the first gateway's backup DNS server; `None` runs no such server.
+    pub backup_dns_endpoint: Option<Endpoint>,
     /// The VPP data plane; `None` selects the software data plane.
     pub vpp: Option<VppSettings>,
 }
@@ -90,6 +102,12 @@ impl RawSettings {
         let address = self.vpp_address.or(file.vpp_address);
         let vpp = self.vpp.or(file.vpp);
         let vpp = vpp.map(|socket| VppSettings { socket, address, endpoint: endpoint.clone() });
+        let backup_dns_endpoint = match self.backup_dns_endpoint.or(file.backup_dns_endpoint) {
+            Some(text) => parse_backup_dns_endpoint(&text, &endpoint)?,
+            // The address of --endpoint is VPP's, and this process cannot listen on it.
+            None if vpp.is_some() => None,
+            None => Some(default_backup_dns_endpoint(&endpoint)),
+        };
         let state_dir = self.state_dir.or(file.state_dir).unwrap_or_else(|| STATE_DIR.into());
         let socket = self.socket.or(file.socket).unwrap_or_else(|| SOCKET.into());
         let vpp_socket = vpp.as_ref().map(|vpp| &vpp.socket);
@@ -106,6 +124,7 @@ impl RawSettings {
             on_active: self.on_active.or(file.on_active),
             on_standby: self.on_standby.or(file.on_standby),
             dns,
+            backup_dns_endpoint,
             vpp,
         })
     }
@@ -116,6 +135,34 @@ impl Settings {
     pub fn resolvers(&self) -> Resolvers {
         self.dns.map_or_else(Resolvers::default, |at| Resolvers::new(Source::At(at)))
     }
+}
+
+/// Its ports are below those of the gateways if they do not fit above.
+fn default_backup_dns_endpoint(endpoint: &Endpoint) -> Endpoint {
+    let port = match endpoint.port.checked_add(BACKUP_DNS_PORT_OFFSET + NUMBER_MAX) {
+        Some(_) => endpoint.port + BACKUP_DNS_PORT_OFFSET,
+        None => endpoint.port - BACKUP_DNS_PORT_OFFSET,
+    };
+    Endpoint { host: endpoint.host.clone(), port }
+}
+
+fn parse_backup_dns_endpoint(text: &str, endpoint: &Endpoint) -> Result<Option<Endpoint>> {
+    if text == "none" {
+        return Ok(None);
+    }
+    let backup: Endpoint = text.parse().map_err(|_| {
+        anyhow!(
+            "--backup-dns-endpoint {text:?} is neither `none` nor a valid HOST:PORT, such as \
+             gw2.example.net:61820"
+        )
+    })?;
+    let port = endpoint.port;
+    ensure!(
+        backup.port.abs_diff(port) > NUMBER_MAX,
+        "--backup-dns-endpoint {text} could collide with the ports of gateways; choose a port \
+         that differs from {port} by more than {NUMBER_MAX}"
+    );
+    Ok(Some(backup))
 }
 
 /// Parses an IP address with an optional port, which defaults to 53.
@@ -156,6 +203,33 @@ mod tests {
         check("2001:db8::53", Some("[2001:db8::53]:53"));
         check("[2001:db8::53]:5353", Some("[2001:db8::53]:5353"));
         check("resolver.example", None);
+    }
+
+    #[test]
+    fn backup_dns_ports_never_overlap_those_of_gateways() {
+        for (port, given, has_vpp, wanted) in [
+            (51820, None, false, "a.example:61820"),
+            (53535, None, false, "a.example:63535"),
+            (53536, None, false, "a.example:43536"),
+            (51820, None, true, "off"),
+            (51820, Some("none"), false, "off"),
+            (51820, Some("b.example:53821"), true, "b.example:53821"),
+            (51820, Some("b.example:53820"), false, "could collide"),
+            (51820, Some("b.example:49820"), false, "could collide"),
+            (51820, Some("61820"), false, "neither `none` nor a valid HOST:PORT"),
+        ] {
+            let flags = RawSettings {
+                endpoint: Some(format!("a.example:{port}")),
+                backup_dns_endpoint: given.map(str::to_owned),
+                vpp: has_vpp.then(|| "/run/vpp/api.sock".into()),
+                ..RawSettings::default()
+            };
+            let found = match flags.settings(None).map(|settings| settings.backup_dns_endpoint) {
+                Ok(endpoint) => endpoint.map_or("off".to_owned(), |at| at.to_string()),
+                Err(error) => error.to_string(),
+            };
+            assert!(found.contains(wanted), "{port} {given:?}: {found}");
+        }
     }
 
     #[test]

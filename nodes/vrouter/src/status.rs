@@ -3,6 +3,7 @@
 use crate::show::List;
 use anyhow::Result;
 use comfy_table::{Table, presets};
+use cvlan_core::name::plural;
 use cvlan_link::controller::ControllerUrl;
 use cvlan_link::local::{Client, ConnectionCounts, DropCounter, Dropped};
 use cvlan_proto::v1::VRouterGateway;
@@ -104,6 +105,32 @@ pub struct GatewayStatus {
     /// The connection table of the software data plane.
     #[serde(default)]
     pub connections: ConnectionCounts,
+    /// Absent unless this vrouter runs the gateway's backup DNS server.
+    pub backup_dns: Option<BackupDnsStatus>,
+}
+
+/// The backup DNS server of one gateway.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct BackupDnsStatus {
+    /// Its address in the CVLAN.
+    pub address: String,
+    /// HOST:PORT of its WireGuard socket.
+    pub endpoint: String,
+    /// Number of devices with a session.
+    pub devices_connected: usize,
+    /// Why it is not running; empty if it is.
+    pub error: String,
+}
+
+impl fmt::Display for BackupDnsStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} at {}, ", self.address, self.endpoint)?;
+        match self.error.as_str() {
+            "" => write!(f, "{} connected", plural(self.devices_connected, "device")),
+            error => write!(f, "down: {error}"),
+        }
+    }
 }
 
 impl fmt::Display for Status {
@@ -143,6 +170,9 @@ impl fmt::Display for Status {
         }
         writeln!(f, "\n{}", table.trim_fmt())?;
         for gateway in &self.gateways {
+            if let Some(backup) = &gateway.backup_dns {
+                writeln!(f, "backup DNS  in {}: {backup}", gateway.cvlan)?;
+            }
             for dropped in Dropped::recent(&gateway.dropped) {
                 writeln!(f, "dropped     in {}: {dropped}", gateway.cvlan)?;
             }

@@ -303,7 +303,7 @@ fn source(packet: &[u8]) -> Option<IpAddr> {
 }
 
 /// The destination address of an IP packet.
-fn destination(packet: &[u8]) -> Option<IpAddr> {
+pub(crate) fn destination(packet: &[u8]) -> Option<IpAddr> {
     address(packet, 16, 24)
 }
 

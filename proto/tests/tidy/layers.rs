@@ -98,7 +98,7 @@ const CRATES: [Layers; 10] = [
             &["endpoint", "exits", "hpke", "icmp", "join", "on_active", "show"],
             &["dns", "shared_key", "status"],
             &["gateway_plane", "switch"],
-            &["software", "vpp"],
+            &["backup_dns", "software", "vpp"],
             &["common", "data_plane", "settings"],
             &["gateway"],
             &["feed"],

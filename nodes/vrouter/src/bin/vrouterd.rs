@@ -44,6 +44,9 @@ A standby vrouter takes over if this one fails:
 privileges of vrouterd, for at most 30 seconds. Its environment has CVLAN_GATEWAY (TENANT/CVLAN), \
 CVLAN_GATEWAY_NUMBER (counting from 0) and CVLAN_GATEWAY_PORT (counting from the port of --endpoint).
 
+If the two vrouters have different endpoints, the second also answers the DNS queries of phones \
+while the first is down. Open one more port per CVLAN, counting up from --backup-dns-endpoint.
+
 Settings are flags, environment variables, or keys of the YAML file --config, as in `endpoint: \
 gw.example.net:51820`; they take precedence in that order.
 Files in the state directory: state.db (identity), gateways/CVLAN/ (wg.key, state.db); 0600.

@@ -212,8 +212,9 @@ impl Phone {
             ip(&format!("-n {} addr add {address} dev {device} {nodad}", netns.0));
         }
         ip(&format!("-n {} link set {device} mtu 1420 up", netns.0));
-        if let Some((server, domain)) = dns(settings) {
-            netns.etc("resolv.conf", &format!("nameserver {server}\nsearch {domain}\n"));
+        if let Some((servers, domain)) = dns(settings) {
+            let servers = servers.replace(", ", "\nnameserver ");
+            netns.etc("resolv.conf", &format!("nameserver {servers}\nsearch {domain}\n"));
         }
         let allowed = settings.lines().filter_map(|line| line.strip_prefix("AllowedIPs = "));
         for network in allowed.flat_map(|list| list.split(", ")) {
@@ -228,7 +229,7 @@ impl Phone {
 
 /// The DNS settings that wg-quick passes to the system's resolver.
 fn dns(settings: &str) -> Option<(&str, &str)> {
-    settings.lines().find_map(|line| line.strip_prefix("DNS = "))?.split_once(", ")
+    settings.lines().find_map(|line| line.strip_prefix("DNS = "))?.rsplit_once(", ")
 }
 
 #[test]
