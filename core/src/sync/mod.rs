@@ -49,9 +49,8 @@ use cvlan_proto::Message;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
 use names::NameParts;
 use own_parts::OwnParts;
-use prost::encoding::{WireType, encode_key, encode_varint};
 use routes::RouteSync;
-use shared_peers::Blocks;
+use shared_peers::{Blocks, map_frame};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -89,8 +88,6 @@ pub const LEARNS: &str = "learns";
 pub const ONLINE_MAX: usize = 64;
 /// Minimum interval between events for an agent's endpoints.
 pub const ENDPOINTS_INTERVAL_MS: u64 = 10_000;
-/// Number of the field `map` in `SyncFrame`.
-const MAP_FIELD: u32 = 1;
 
 /// The state that a session reads from.
 #[derive(Clone, Copy)]
@@ -680,20 +677,6 @@ impl Session {
         };
         SyncFrame { frame: Some(Frame::Heartbeat(heartbeat)) }
     }
-}
-
-/// Encodes a length-prefixed frame from a map plus already encoded peers, which total `bytes`
-/// bytes.
-fn map_frame<'a>(map: &v1::Map, bytes: usize, peers: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
-    let mut field = Vec::new();
-    encode_key(MAP_FIELD, WireType::LengthDelimited, &mut field);
-    encode_varint((map.encoded_len() + bytes) as u64, &mut field);
-    map.encode_raw(&mut field);
-    let mut frame = Vec::with_capacity(10 + field.len() + bytes);
-    encode_varint((field.len() + bytes) as u64, &mut frame);
-    frame.extend(field);
-    peers.for_each(|peers| frame.extend_from_slice(peers));
-    frame
 }
 
 fn parse(text: &str) -> Result<Checkpoint, SyncError> {

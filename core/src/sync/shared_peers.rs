@@ -17,6 +17,7 @@ use crate::state::change_index::{ChangedResource, Row};
 use crate::sync::network_map::{AgentFeatures, NodeView};
 use cvlan_proto::{Message, v1};
 use parking_lot::Mutex;
+use prost::encoding::{WireType, encode_key, encode_varint};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Weak};
@@ -27,6 +28,8 @@ const BLOCK_NODES: u8 = 64;
 const BLOCK_BYTES: usize = 32 << 10;
 /// Maximum total size of all blocks. Beyond it the cache is cleared.
 const BYTES_MAX: usize = 64 << 20;
+/// Number of the field `map` in `SyncFrame`.
+const MAP_FIELD: u32 = 1;
 
 /// Shared by all streams of a controller.
 #[derive(Debug, Default)]
@@ -150,6 +153,24 @@ impl Block {
     pub(super) fn peers(&self, range: &Range<usize>) -> &[u8] {
         self.bytes.get(range.clone()).unwrap_or_default()
     }
+}
+
+/// Encodes a length-prefixed frame from a map plus already encoded peers, which total `bytes`
+/// bytes.
+pub(super) fn map_frame<'a>(
+    map: &v1::Map,
+    bytes: usize,
+    peers: impl Iterator<Item = &'a [u8]>,
+) -> Vec<u8> {
+    let mut field = Vec::new();
+    encode_key(MAP_FIELD, WireType::LengthDelimited, &mut field);
+    encode_varint((map.encoded_len() + bytes) as u64, &mut field);
+    map.encode_raw(&mut field);
+    let mut frame = Vec::with_capacity(10 + field.len() + bytes);
+    encode_varint((field.len() + bytes) as u64, &mut frame);
+    frame.extend(field);
+    peers.for_each(|peers| frame.extend_from_slice(peers));
+    frame
 }
 
 #[cfg(test)]
