@@ -395,7 +395,9 @@ fn externally_removed_device_settings_are_restored() {
         };
         // The kernel assigns the link-local address only once, and nothing needs it.
         let lines = both("-4") + &both("-6");
-        lines.lines().filter(|line| !line.contains("fe80::")).collect::<Vec<_>>().join("\n")
+        // The rules for DNS appear later, and have their own tests.
+        let is_compared = |line: &&str| !line.contains("fe80::") && !line.contains("dport 53");
+        lines.lines().filter(is_compared).collect::<Vec<_>>().join("\n")
     };
     let before = shown();
     for part in ["10.77.0.0/24", "10.77.0.1/24", "fd77::/64", "fd77::1/64"] {

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 /// Commands that provide further diagnostics, if they are installed.
-const COMMANDS: [(&str, &str); 11] = [
+const COMMANDS: [(&str, &str); 12] = [
     ("system", "uname -srm"),
     ("distribution", "cat /etc/os-release"),
     ("interfaces", "ip -brief link"),
@@ -20,6 +20,7 @@ const COMMANDS: [(&str, &str); 11] = [
     ("rules-ipv4", "ip rule"),
     ("rules-ipv6", "ip -6 rule"),
     ("routes", "ip route show table all"),
+    ("name-servers", "cat /etc/resolv.conf"),
     ("services", "systemctl --no-pager status cvland cvlan-ctrl"),
     ("log", "journalctl --no-pager --lines 200 --unit cvland --unit cvlan-ctrl"),
     (

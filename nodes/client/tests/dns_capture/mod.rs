@@ -320,6 +320,13 @@ fn split_dns_reaches_a_server_behind_a_subnet_router_whose_lan_gets_no_names() {
     }
     assert!(company.queried_names().iter().all(|name| name == "wiki.corp.example"));
 
+    // The subnet of db's containers is routed too, without NAT for their packets.
+    let container = container(&site.db, SERVER);
+    filter(&site.db, "delete table ip docker\n");
+    office.controller.ctl("-t acme route add 172.17.0.0/16 --via db");
+    site.web.wait_until_reachable("172.17.0.2");
+    wait_for_address(&container, "wiki.corp.example", PRIVATE);
+
     // db forwards these queries, and must not answer them.
     assert_eq!(dig(&lan, &format!("@{SERVER} wiki.corp.example")), PUBLIC);
     for server in [SERVER, DNS_ADDRESS] {

@@ -15,16 +15,19 @@ use cvlan_system::interfaces::{
 };
 use cvlan_system::network_watch::{NetworkWatch, Watch};
 use cvlan_system::routing::MARK;
+use ipnet::IpNet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 const PORT: u16 = 53;
-/// Minimum time between probes of an unchanged target. It is below the poll interval of [`Watch`].
-const PROBE_INTERVAL: Duration = Duration::from_secs(20);
+/// Time between probes of an unchanged target.
+const PROBE_INTERVAL: Duration = Duration::from_secs(30);
+/// Delay after a failed probe. It doubles with each failure, up to [`PROBE_INTERVAL`].
+const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 
 /// The result of the last reconciliation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -38,6 +41,8 @@ pub(crate) struct CaptureReport {
     pub servers: Vec<IpAddr>,
     /// The servers of the machine's networks, for queries to the CVLAN's DNS address.
     pub upstream: Vec<SocketAddr>,
+    /// The container networks whose queries are captured.
+    pub containers: Vec<IpNet>,
     pub warnings: Vec<Warning>,
 }
 
@@ -52,7 +57,9 @@ pub(super) struct Capture {
 }
 
 pub(super) struct ProbeResult {
-    at: Instant,
+    /// When the next probe is due, and the delay that led to that time.
+    due: Instant,
+    delay: Duration,
     target: IpAddr,
     error: Option<String>,
 }
@@ -69,7 +76,9 @@ impl Capture {
                     return std::future::pending().await;
                 };
                 self.reconcile(&state).await;
+                let due = self.probes.iter().flatten().map(|probe| probe.due).min();
                 tokio::select! {
+                    () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
                     () = network.changed() => {}
                     () = files.changed() => {}
                 }
@@ -106,6 +115,7 @@ impl Capture {
         let mut report = CaptureReport {
             has_local_resolver: plan.has_local_resolver,
             upstream,
+            containers: host.containers.iter().map(|(_, network)| *network).collect(),
             ..CaptureReport::default()
         };
         let mut failure = None;
@@ -140,13 +150,17 @@ impl Capture {
             let _ = self.routing.set(&CaptureRoutes::default(), ipv6);
             return Ok(false);
         };
-        let is_due =
-            |last: &ProbeResult| last.target != target || last.at.elapsed() >= PROBE_INTERVAL;
+        let is_due = |last: &ProbeResult| last.target != target || last.due <= Instant::now();
         if last.as_ref().is_none_or(is_due) {
             let is_verified = last.as_ref().is_some_and(|last| last.error.is_none());
             let result = run_probe(&self.routing, &plan.routes, target, is_verified).await;
             let error = result.err().map(|error| error.to_string());
-            *last = Some(ProbeResult { at: Instant::now(), target, error });
+            let delay = match (&error, last.as_ref().filter(|last| last.error.is_some())) {
+                (None, _) => PROBE_INTERVAL,
+                (Some(_), None) => RETRY_DELAY_MIN,
+                (Some(_), Some(failed)) => (failed.delay * 2).min(PROBE_INTERVAL),
+            };
+            *last = Some(ProbeResult { due: Instant::now() + delay, delay, target, error });
         }
         let result = match last.as_ref().and_then(|last| last.error.clone()) {
             Some(error) => Err(error),

@@ -26,6 +26,7 @@ use cvlan_link::network_map::SharedMap;
 use cvlan_system::dns_capture::CaptureRouting;
 use cvlan_system::heartbeat::monitor_runtime;
 use cvlan_tunnel::{HostNetwork, Tunnel};
+use ipnet::IpNet;
 use responder::Responder;
 use std::io;
 use std::net::IpAddr;
@@ -107,6 +108,14 @@ impl<T: Tunnel> Daemon<T> {
         {
             host.name_servers.retain(|server| *server != own);
         }
+    }
+
+    /// Pairs each container network with each captured address of its family.
+    pub(super) fn container_dns_flows(&self) -> Vec<(IpNet, IpAddr)> {
+        let (address, report) = (self.dns_address(), self.dns.report.borrow());
+        let servers = report.servers.iter().chain(&address);
+        let pairs = servers.flat_map(|server| report.containers.iter().map(|net| (*net, *server)));
+        pairs.filter(|(network, server)| network.addr().is_ipv6() == server.is_ipv6()).collect()
     }
 
     /// Publishes the state for the DNS tasks.

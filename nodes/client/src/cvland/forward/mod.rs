@@ -68,6 +68,8 @@ pub(super) struct Forwarding {
     /// Hosts in these subnets that are also CVLAN nodes. They would reply to a machine's CVLAN
     /// address through their own tunnel, but the machine expects the reply from the router.
     pub members: BTreeSet<IpAddr>,
+    /// Pairs of a container network and a captured name server. Such queries enter the device, but not the CVLAN.
+    pub dns_flows: Vec<(IpNet, IpAddr)>,
 }
 
 impl Forwarding {

@@ -167,6 +167,12 @@ pub(super) fn rules(
     switched_on: &BTreeSet<String>,
 ) -> String {
     let mut lines = Lines::default();
+    for (containers, server) in &desired.dns_flows {
+        let family = if server.is_ipv6() { "ip6" } else { "ip" };
+        let ends = format!("{family} saddr {containers} {family} daddr {server}");
+        let _ =
+            writeln!(lines.entering, "    {ends} meta l4proto {{ tcp, udp }} th dport 53 accept");
+    }
     for forwarded in ordered(desired).into_iter().enumerate() {
         lines.add(ifname, desired, forwarded);
     }
@@ -247,6 +253,7 @@ mod tests {
             excluded: Vec::new(),
             tunnels: vec!["198.18.5.0/24".parse().unwrap(), "10.21.0.0/24".parse().unwrap()],
             members: ["192.168.1.9", "192.168.2.9"].map(|text| text.parse().unwrap()).into(),
+            dns_flows: Vec::new(),
         }
     }
 
