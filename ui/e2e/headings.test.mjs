@@ -6,6 +6,7 @@ const [full, empty, bare] = ["full", "empty", "bare"].map((name) => `${name}-${r
 const PAGES = [
   "",
   "/~networks",
+  "/~dns",
   "/~access",
   "/~access?show=groups",
   "/~access?show=subnets",

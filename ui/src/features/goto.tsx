@@ -6,6 +6,7 @@ import { count } from "../lib/format";
 import { ROUTE_CLUSTER, ROUTE_VROUTERS, routeGo, routeHref } from "../lib/route";
 import { useQuestionResult } from "./access/question-result";
 import { cvlansOf } from "./cvlan/api";
+import { useDnsTargets } from "./dns/links";
 import {
   findEverywhere,
   type Progress,
@@ -63,7 +64,7 @@ interface GoToProps {
   onClose: () => void;
 }
 
-/** The Ctrl+K dialog. It searches tenants, networks and machines, and checks connectivity. */
+/** The Ctrl+K dialog. It searches tenants, networks, machines and the open tenant's DNS names, and checks connectivity. */
 export function GoTo({ user, tenant, onClose }: GoToProps) {
   const tenants = useTenants().data?.items;
   const [text, setText] = useState("");
@@ -73,7 +74,9 @@ export function GoTo({ user, tenant, onClose }: GoToProps) {
   const progress = useFound(answer ? "" : text, tenants);
   const parts = partsOf(text);
   const places = [...(mayReadCluster(user) ? clusterPages() : []), ...(tenants ?? []).map(tenantTarget)];
-  const found = [...places.filter((place) => targetMatches(place, parts)), ...(progress?.targets ?? [])];
+  const matching = (all: readonly Target[]) => all.filter((target) => targetMatches(target, parts));
+  const dns = useDnsTargets(tenant);
+  const found = [...matching(places), ...(progress?.targets ?? []), ...(progress ? matching(dns) : [])];
   const targets = answer?.targets ?? found;
   const shown = targets.slice(0, TARGETS_MAX);
 

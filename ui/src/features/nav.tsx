@@ -9,6 +9,7 @@ import {
   ROUTE_ACCESS,
   ROUTE_API_KEYS,
   ROUTE_CLUSTER,
+  ROUTE_DNS,
   ROUTE_EVENTS,
   ROUTE_NETWORKS,
   ROUTE_ROLLOUTS,
@@ -31,6 +32,7 @@ import { useVrouters } from "./vrouter/api";
 export type PageName =
   | "machines"
   | "networks"
+  | "dns"
   | "access"
   | "rollouts"
   | "users"
@@ -44,6 +46,7 @@ export function pageOf({ tenant, cvlan, node }: Route): PageName {
   const named: Readonly<Record<string, PageName>> = {
     ...{ [ROUTE_CLUSTER]: "controllers", [ROUTE_VROUTERS]: "vrouters", [ROUTE_USERS]: "users" },
     ...{ [ROUTE_EVENTS]: "events", [ROUTE_NETWORKS]: "networks", [ROUTE_ACCESS]: "access" },
+    [ROUTE_DNS]: "dns",
     [ROUTE_API_KEYS]: "api-keys",
     [ROUTE_ROLLOUTS]: "rollouts",
   };
@@ -102,6 +105,7 @@ function usePages(user: User, tenant: Tenant | undefined): Item[] {
       ...figure(tenant?.cvlanCount ?? 0),
       mark: worst && attentionMark(worst.tone, `${worst.name || worst.target}: ${worst.text}`),
     },
+    { name: "dns", title: "DNS", icon: "signpost", href: routeHref(slug, ROUTE_DNS) },
     {
       ...{
         name: "access",

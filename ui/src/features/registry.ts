@@ -6,6 +6,7 @@ import { apiKeyFold } from "./api-key/model";
 import { pendingFold } from "./change/model";
 import { cvlanFold } from "./cvlan/model";
 import { CvlanSection } from "./cvlan/section";
+import { domainFold, recordFold } from "./dns/model";
 import { gatewayFold, gatewaysFold } from "./gateway";
 import { GROUP_NOUN } from "./group";
 import { nodeFold } from "./node/model";
@@ -32,6 +33,7 @@ const NOUNS = {
   },
   route: ROUTE_NOUN,
   site: SITE_NOUN,
+  name: { folds: { names: recordFold, domains: domainFold } },
   token: { folds: { tokens: tokenFold }, section: TokenSection },
   rollout: { folds: { rollouts: rolloutsFold, rollout: rolloutFold } },
   group: GROUP_NOUN,

@@ -10,6 +10,7 @@ import {
   ROUTE_ANY,
   ROUTE_API_KEYS,
   ROUTE_CLUSTER,
+  ROUTE_DNS,
   ROUTE_EVENTS,
   ROUTE_NETWORKS,
   ROUTE_ROLLOUTS,
@@ -22,6 +23,7 @@ import {
 import { AccessView } from "./access/view";
 import { ApiKeysView } from "./api-key/view";
 import { useCvlans } from "./cvlan/api";
+import { DnsView } from "./dns/view";
 import { EventsView } from "./log/view";
 import { MachinesView } from "./machines/view";
 import { ClusterView } from "./member/view";
@@ -41,6 +43,7 @@ const TITLES: Readonly<Record<string, string>> = {
   [ROUTE_CLUSTER]: "Controllers",
   [ROUTE_VROUTERS]: "Vrouters",
   [ROUTE_NETWORKS]: "Networks",
+  [ROUTE_DNS]: "DNS",
   [ROUTE_ACCESS]: "Access rules",
   [ROUTE_ROLLOUTS]: "Rollouts",
   [ROUTE_USERS]: "Users",
@@ -91,6 +94,8 @@ function TenantRouter({ user, tenant, route }: RouterProps & { tenant: Tenant })
       return <MachinesView {...{ user, tenant, route }} />;
     case ROUTE_NETWORKS:
       return <SectionsView {...{ user, tenant }} />;
+    case ROUTE_DNS:
+      return <DnsView {...{ user, tenant, route }} />;
     case ROUTE_ACCESS:
       return <AccessView {...{ user, tenant, route }} />;
     case ROUTE_ROLLOUTS:

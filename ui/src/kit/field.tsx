@@ -1,14 +1,20 @@
-import { type ComponentProps, type ReactNode, useId } from "react";
+import { type ComponentProps, type ReactNode, useEffect, useId, useRef } from "react";
 import { Icon } from "./icon";
 
 interface FieldProps extends Omit<ComponentProps<"input">, "onChange"> {
   label: string;
   hint?: ReactNode;
+  /** Why the controller rejected the value. It replaces the hint, and the input takes the focus. */
+  error?: string | undefined;
   onChange: (value: string) => void;
 }
 
-export function Field({ label, hint, onChange, className = "", ...rest }: FieldProps) {
+export function Field({ label, hint, error, onChange, className = "", ...rest }: FieldProps) {
   const id = useId();
+  const input = useRef<HTMLInputElement>(null);
+  useEffect(() => {
+    if (error) input.current?.focus();
+  }, [error]);
   return (
     <div className="grid content-start gap-1">
       <label htmlFor={id} className="font-medium">
@@ -16,14 +22,21 @@ export function Field({ label, hint, onChange, className = "", ...rest }: FieldP
       </label>
       <input
         id={id}
-        className={`input ${className}`}
-        aria-describedby={hint ? `${id}-hint` : undefined}
+        ref={input}
+        className={`input aria-invalid:border-bad ${className}`}
+        aria-describedby={hint || error ? `${id}-hint` : undefined}
+        aria-invalid={error ? true : undefined}
         autoComplete="off"
         spellCheck={false}
         onChange={(event) => onChange(event.target.value)}
         {...rest}
       />
-      {hint && (
+      {error && (
+        <p id={`${id}-hint`} role="alert" className="text-xs wrap-anywhere text-bad first-letter:uppercase">
+          {error}
+        </p>
+      )}
+      {hint && !error && (
         <p id={`${id}-hint`} className="text-xs text-muted">
           {hint}
         </p>

@@ -20,6 +20,7 @@ export const ROUTE_OWN = "~my-machines";
 
 /** These replace the CVLAN segment. The last three can also replace the tenant, for cluster-wide pages. */
 export const ROUTE_NETWORKS = "~networks";
+export const ROUTE_DNS = "~dns";
 export const ROUTE_ACCESS = "~access";
 export const ROUTE_ROLLOUTS = "~rollouts";
 export const ROUTE_USERS = "~users";

@@ -11,6 +11,8 @@ const KINDS: Readonly<Record<string, string>> = {
   node: "machine",
   cvlan: "network",
   gateway: "gateway of",
+  name: "DNS record",
+  domain: "split DNS domain",
   api_key: "API key",
   policy: "access rules",
 };

@@ -8,6 +8,8 @@ const NAMED_MAX = 20;
 const KINDS: Readonly<Record<string, string>> = {
   api_key: "API key",
   node: "machine",
+  name: "DNS record",
+  domain: "split DNS domain",
   member: "controller",
   pending_change: "pending change",
 };

@@ -53,6 +53,7 @@ export function GatewayFact({ cvlan, user }: GatewayProps) {
         <span className="block text-muted">
           {nodeId ? `${plural(deviceCount, "device")} behind it` : "waiting for its vrouter"}
         </span>
+        <BackupDns gateway={gateway} />
       </span>
       {mayWrite && (
         <span className="flex shrink-0">
@@ -60,6 +61,19 @@ export function GatewayFact({ cvlan, user }: GatewayProps) {
           <IconButton icon="trash" label="Remove gateway" onClick={unset} />
         </span>
       )}
+    </span>
+  );
+}
+
+/** Earlier controllers report neither the server nor a reason. */
+function BackupDns({ gateway: { backupDns, noBackupDnsReason } }: { gateway: Gateway }) {
+  if (!backupDns)
+    return noBackupDnsReason && <span className="block text-muted">No backup DNS: {noBackupDnsReason}</span>;
+  const { address, vrouter, endpoint, fault } = backupDns;
+  return (
+    <span className="block wrap-anywhere text-muted">
+      Backup DNS: {address} on {vrouter}, UDP {endpoint}
+      {fault && <span className="block text-warn first-letter:uppercase">{fault.detail}</span>}
     </span>
   );
 }

@@ -50,9 +50,16 @@ export function useNodes(tenantId: string, cvlanId = "", search = "") {
 }
 
 /** Searches names, addresses and descriptions on the controller. */
-export const nodesFind = async (tenantId: string, text: string, most: number, signal: AbortSignal): Promise<Node[]> => {
+export const nodesFind = async (
+  tenantId: string,
+  text: string,
+  most: number,
+  signal: AbortSignal,
+  cvlanId = "",
+): Promise<Node[]> => {
   const path = `/tenants/${segment(tenantId)}/nodes`;
-  return (await listRead(path, text ? { q: text } : {}, NODE, most, signal)).items;
+  const params = { ...(cvlanId && { cvlan: cvlanId }), ...(text && { q: text }) };
+  return (await listRead(path, params, NODE, most, signal)).items;
 };
 
 const nodePath = (tenantId: string, name: string) => `/tenants/${segment(tenantId)}/nodes/${segment(name)}`;

@@ -10,6 +10,8 @@ import { age, timeFull } from "../../lib/format";
 import { useNow } from "../../lib/hooks";
 import { routeHref } from "../../lib/route";
 import { nameOf } from "../../live/directory";
+import { useRecords } from "../dns/api";
+import { RecordLinks } from "../dns/links";
 import { ReplaceDialog } from "../token/replace";
 import { useNode } from "./api";
 import { NodeDeleteDialog } from "./delete";
@@ -58,6 +60,7 @@ export function NodeFacts({ user, tenant, cvlan, node, mayWrite }: FactsProps & 
   const host = node.hostname === node.name ? "" : node.hostname;
   const agent = node.agentVersion && `agent ${node.agentVersion}`;
   const about = [host, node.os, agent, node.upgradeTo && `upgrading to ${node.upgradeTo}`].filter(Boolean).join(" · ");
+  const records = useRecords(tenant.id).data?.items.filter(({ nodeIds }) => nodeIds.includes(node.id)) ?? [];
   const copyable = (text: string, what: string) => text && <Copyable key={what} {...{ text, what }} />;
   const facts: [string, ReactNode][] = [
     ...NODE_TEXTS.map(({ key, label }): [string, ReactNode] => [
@@ -80,6 +83,7 @@ export function NodeFacts({ user, tenant, cvlan, node, mayWrite }: FactsProps & 
       </a>,
     ],
     ["DNS name", copyable(`${node.name}.${cvlan.name}.internal`, "the DNS name")],
+    ["DNS records", records.length > 0 && <RecordLinks key="r" {...{ tenant, records }} />],
     ["IPv4", copyable(node.ipv4, "the IPv4 address")],
     ["IPv6", copyable(node.ipv6, "the IPv6 address")],
     ["Endpoints", copyable(node.endpoints.join(", "), "the endpoints")],

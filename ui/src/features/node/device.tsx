@@ -14,6 +14,7 @@ import { count, ipv4Capacity, plural, words } from "../../lib/format";
 import { qrDraw } from "../../lib/qr";
 import { textSave } from "../../lib/save";
 import { CVLAN } from "../cvlan/model";
+import { useGateway } from "../gateway";
 import { nodeConfigIssue, nodeCreate, useDeviceFile, useNodesRefresh } from "./api";
 import { configBare, configText, type Without } from "./config";
 import { NodeFields } from "./edit";
@@ -194,6 +195,7 @@ export function DeviceConfig({ cvlan, node, privateKey, mayWrite, onClose }: Con
             ["both", "Both"],
           ]}
         />
+        {node.throughGateway && <DnsNote cvlan={cvlan} omitsDns={without.dns} />}
         {query.isPending && !config && <Skeleton />}
         {config && !query.data && (
           <p role="status" className="text-warn">
@@ -231,6 +233,22 @@ export function DeviceConfig({ cvlan, node, privateKey, mayWrite, onClose }: Con
   );
 }
 
+function DnsNote({ cvlan, omitsDns }: { cvlan: Cvlan; omitsDns: boolean }) {
+  const gateway = useGateway(cvlan).data?.items[0];
+  if (omitsDns) {
+    return (
+      <p className="text-muted">The device keeps its own DNS servers, and does not resolve the network's names.</p>
+    );
+  }
+  return (
+    gateway?.vrouters.length === 1 && (
+      <p className="text-muted">
+        While the gateway is down, the device may not resolve any names. Add a second vrouter, or omit DNS.
+      </p>
+    )
+  );
+}
+
 /** Records the file. A complete file is recorded when it is shown; one without the private key only on request. */
 function useRecord(node: Node, { dns, ipv6 }: Without, isComplete: boolean) {
   const refresh = useNodesRefresh();
@@ -254,7 +272,7 @@ export function Scan({ config, name, peers }: { config: string; name: string; pe
     return (
       <p>
         With {plural(peers, "other machine")}, the configuration is too long for a QR code. Download the file instead.
-        With a gateway, the configuration has a single peer and fits.
+        With a gateway, the configuration lists no machines and fits.
       </p>
     );
   }

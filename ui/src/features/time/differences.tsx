@@ -25,6 +25,7 @@ const SHOWN_STEP = 50;
 const KINDS: Partial<Record<PageName, readonly string[]>> = {
   machines: ["node"],
   networks: ["tenant", "cvlan", "gateway", "route", "site", "token"],
+  dns: ["name", "domain"],
   access: [...POLICY_KINDS, "group"],
   users: ["user"],
   "api-keys": ["api_key"],

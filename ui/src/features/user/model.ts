@@ -70,6 +70,8 @@ export const mayManageTenants = (user: User) => !isPast() && user.role === "supe
 export const mayManageCluster = (user: User) => user.tenantId === "" && mayManageTenants(user);
 export const mayReadCluster = (user: User) => user.tenantId === "" && ["superadmin", "auditor"].includes(user.role);
 export const mayManageNetworks = (user: User) => !isPast() && WRITERS.includes(user.role);
+/** Split DNS, and records outside a network's zone, affect names on the internet. */
+export const mayRedirectDns = (user: User) => !isPast() && USER_WRITERS.includes(user.role);
 /** Reverts and confirmations change the present, also from a page of the past. */
 export const mayRevert = (user: User) => WRITERS.includes(user.role);
 
