@@ -74,3 +74,47 @@ fn files_are_planned_applied_and_exported() {
     }
     run(&shell, "plan ./a.yaml ./acme").fails(1, "cvlans.office is also in ");
 }
+
+#[test]
+fn dns_names_are_applied_exported_and_reverted() {
+    const NAMES: &str = "\
+names:
+  \"office/*.apps\": {to: [printer, \"192.168.1.40\"]}
+  office/print: {to: []}
+
+domains:
+  \"office/.\": {servers: [\"fd00::53\", \"9.9.9.9\"]}
+";
+    let controller = Controller::start();
+    let shell = Shell::admin(&controller);
+    shell.run("tenant create acme").ok();
+    shell.run("context tenant acme").ok();
+    save(&shell, "a.yaml", settings());
+    save(&shell, "names.yaml", NAMES);
+    let applied = run(&shell, "apply ./a.yaml ./names.yaml --yes").ok().out;
+    assert!(
+        applied
+            .contains("+ name *.apps.office.internal in office\n    to: printer, 192.168.1.40\n"),
+        "{applied}"
+    );
+    let exported = shell.run("export").ok().out;
+    assert!(exported.contains(NAMES), "{exported}");
+    // Files without these sections prune nothing in them.
+    run(&shell, "plan ./a.yaml --prune").ok();
+
+    save(&shell, "names.yaml", NAMES.replace("[printer", "[printr"));
+    run(&shell, "plan ./names.yaml").fails(1, "names.yaml, line 2: names.office/*.apps.to: ");
+
+    save(&shell, "names.yaml", "names: {}\ndomains: {}\n");
+    run(&shell, "apply ./names.yaml --prune --yes").ok();
+    let pruned: u64 = shell.run("history --limit 1 -o name").ok().out.trim().parse().unwrap();
+    let moment = pruned - 1;
+    let diff = shell.run(&format!("diff --from {moment} domain")).ok().out;
+    assert!(diff.contains("- domain . in office") && !diff.contains("print"), "{diff}");
+    let history = shell.run("history domain . --diff").ok().out;
+    assert!(history.contains("+ domain .") && history.contains("- domain ."), "{history}");
+    for resource in ["name print", "name *.apps.office.internal", "domain office/."] {
+        shell.run(&format!("revert {resource} --to {moment} --yes")).ok();
+    }
+    assert_eq!(shell.run("export").ok().out, exported);
+}

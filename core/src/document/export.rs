@@ -1,5 +1,6 @@
 //! Builds the document of a tenant's current settings.
 
+use crate::dns::NameEntry;
 use crate::document::access::required_subject;
 use crate::id::{CvlanId, NodeId};
 use crate::net::address::{ipv4_text, ipv6_text};
@@ -13,8 +14,9 @@ use crate::state::{Gateway, Group, Node, Reached, Route, State, TenantState};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_proto::{StringList, v1};
+use std::net::IpAddr;
 
-/// Ephemeral nodes are omitted, with their routes and group memberships. Without `shows_users`, the
+/// Ephemeral nodes are omitted, also from routes, groups and DNS records. Without `shows_users`, the
 /// document has no users, and its rules have their ids.
 pub fn export(state: &State, tenant: &TenantState, shows_users: bool) -> v1::Settings {
     let cvlans = tenant.cvlans.values().map(|cvlan| {
@@ -49,8 +51,16 @@ pub fn export(state: &State, tenant: &TenantState, shows_users: bool) -> v1::Set
         gateways: gateways.collect(),
         routes: routes(tenant),
         sites: sites.collect(),
-        names: Default::default(),
-        domains: Default::default(),
+        names: tenant
+            .names
+            .records()
+            .map(|it| (name_key(tenant, it), record_settings(tenant, it)))
+            .collect(),
+        domains: tenant
+            .names
+            .domains()
+            .map(|it| (name_key(tenant, it), domain_settings(it)))
+            .collect(),
         users: users.collect(),
         policy: Some(policy_settings(&Names { state, tenant, policy: &policy, shows_users })),
     }
@@ -169,6 +179,26 @@ pub(super) fn site_settings(tenant: &TenantState, site: &Site) -> v1::SiteSettin
         remote: Some(site.remote.to_string()),
         network: tenant.routes.get(&site.route).map(|route| route.prefix.to_string()),
     }
+}
+
+/// `CVLAN/NAME`, with the shortest form of the name.
+pub(super) fn name_key(tenant: &TenantState, entry: &NameEntry) -> String {
+    let cvlan = tenant.cvlans.get(&entry.cvlan).map(|cvlan| &cvlan.record);
+    cvlan.map(|cvlan| format!("{}/{}", cvlan.name, entry.name.short(cvlan))).unwrap_or_default()
+}
+
+fn record_settings(tenant: &TenantState, record: &NameEntry) -> v1::NameSettings {
+    let nodes = record.data.nodes().iter().filter_map(|id| tenant.nodes.get(id));
+    let nodes = nodes.filter(|node| !node.is_ephemeral()).map(|node| node.name.to_string());
+    let mut to = Vec::from(sorted(nodes));
+    to.extend(record.data.addresses().iter().map(IpAddr::to_string));
+    v1::NameSettings { to: Some(to.into()), description: Some(record.description.to_string()) }
+}
+
+fn domain_settings(domain: &NameEntry) -> v1::DomainSettings {
+    let servers: Vec<_> = domain.data.servers().iter().map(IpAddr::to_string).collect();
+    let description = Some(domain.description.to_string());
+    v1::DomainSettings { servers: Some(servers.into()), description }
 }
 
 pub(super) fn policy_settings(names: &Names<'_>) -> v1::PolicySetRequest {

@@ -6,6 +6,9 @@
 //! The plan of a tenant's own export is always empty.
 
 mod access;
+mod dns;
+#[cfg(test)]
+mod dns_tests;
 mod export;
 mod network;
 mod nodes;
@@ -46,7 +49,10 @@ pub fn plan(
     let pruned = prune::parse_sections(&request.prune)?;
     let mut planner = Planner::new(state, context, tenant, shows_users, first_id)?;
 
-    rename::rename_all(&mut planner, settings)?;
+    rename::rename_cvlans(&mut planner, settings)?;
+    // A node may take the name of a pruned record.
+    dns::prune_names(&mut planner, settings, &pruned)?;
+    rename::rename_nodes_and_groups(&mut planner, settings)?;
     nodes::match_owners(&mut planner, settings);
     nodes::check_keys(&planner, settings)?;
     // Deletions come first, because they release ranges, addresses and keys.
@@ -58,6 +64,7 @@ pub fn plan(
     // An exit node needs its route.
     network::plan_routes(&mut planner, settings)?;
     nodes::plan_nodes(&mut planner, settings)?;
+    dns::plan_names(&mut planner, settings)?;
     access::plan_users(&mut planner, settings)?;
     let omitted = access::plan_groups(&mut planner, settings)?;
     if let Some(policy) = &settings.policy {

@@ -14,13 +14,23 @@ pub enum Section {
     Groups,
     Routes,
     Sites,
+    Names,
+    Domains,
     Users,
 }
 
 impl Section {
     /// The sections that `ApplyRequest.prune` accepts.
-    pub const PRUNABLE: [Self; 6] =
-        [Self::Cvlans, Self::Gateways, Self::Nodes, Self::Groups, Self::Routes, Self::Sites];
+    pub const PRUNABLE: [Self; 8] = [
+        Self::Cvlans,
+        Self::Gateways,
+        Self::Nodes,
+        Self::Groups,
+        Self::Routes,
+        Self::Sites,
+        Self::Names,
+        Self::Domains,
+    ];
 
     /// The key, which is also the `kind` of an error's location.
     pub fn as_str(self) -> &'static str {
@@ -31,6 +41,8 @@ impl Section {
             Self::Groups => "groups",
             Self::Routes => "routes",
             Self::Sites => "sites",
+            Self::Names => "names",
+            Self::Domains => "domains",
             Self::Users => "users",
         }
     }
@@ -43,6 +55,8 @@ impl Section {
             Self::Groups => ResourceKind::Group,
             Self::Routes => ResourceKind::Route,
             Self::Sites => ResourceKind::Site,
+            Self::Names => ResourceKind::Name,
+            Self::Domains => ResourceKind::Domain,
             Self::Users => ResourceKind::User,
         }
     }

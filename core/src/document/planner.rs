@@ -80,7 +80,15 @@ impl Planner {
     }
 
     pub fn require_cvlan(&self, path: Path<'_>, name: &str) -> Result<CvlanId, Rejection> {
-        self.cvlan_named(name).map(|cvlan| cvlan.record.id).ok_or_else(|| {
+        Ok(self.require_cvlan_state(path, name)?.record.id)
+    }
+
+    pub fn require_cvlan_state(
+        &self,
+        path: Path<'_>,
+        name: &str,
+    ) -> Result<&Arc<CvlanState>, Rejection> {
+        self.cvlan_named(name).ok_or_else(|| {
             let detail =
                 format!("CVLAN {name:?} not found; correct the name, or add it to `cvlans`");
             path.locate(Rejection::not_found("cvlan_not_found", detail))

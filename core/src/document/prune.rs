@@ -129,6 +129,8 @@ fn prune_cvlans(planner: &mut Planner, settings: &v1::Settings) -> Result<(), Re
             planner.note(path, KEPT, "it still has a gateway");
         } else if !cvlan.names.is_empty() {
             planner.note(path, KEPT, format!("it still has {}", plural(cvlan.names.len(), "node")));
+        } else if tenant.names.in_cvlan(*id).next().is_some() {
+            planner.note(path, KEPT, "it still has DNS records or split DNS domains");
         } else if with_tokens.contains(id) {
             planner.note(path, KEPT, "it still has registration tokens");
         } else {

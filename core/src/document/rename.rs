@@ -13,10 +13,20 @@ use std::collections::BTreeMap;
 /// The old name of each entry with `was`, by its new name.
 type Renames<'d> = BTreeMap<&'d str, String>;
 
-pub(super) fn rename_all(planner: &mut Planner, settings: &v1::Settings) -> Result<(), Rejection> {
-    let v1::Settings { cvlans, nodes, groups, .. } = settings;
+pub(super) fn rename_cvlans(
+    planner: &mut Planner,
+    settings: &v1::Settings,
+) -> Result<(), Rejection> {
+    let cvlans = &settings.cvlans;
     let renames = cvlans.iter().filter_map(|(name, it)| Some((name.as_str(), it.was.clone()?)));
-    rename_section(planner, Section::Cvlans, renames.collect(), |name| cvlans.contains_key(name))?;
+    rename_section(planner, Section::Cvlans, renames.collect(), |name| cvlans.contains_key(name))
+}
+
+pub(super) fn rename_nodes_and_groups(
+    planner: &mut Planner,
+    settings: &v1::Settings,
+) -> Result<(), Rejection> {
+    let v1::Settings { nodes, groups, .. } = settings;
     let renames = node_renames(settings)?;
     rename_section(planner, Section::Nodes, renames, |name| nodes.contains_key(name))?;
     let renames = groups.iter().filter_map(|(name, it)| Some((name.as_str(), it.was.clone()?)));
@@ -113,6 +123,11 @@ fn command(planner: &Planner, section: Section, old: &str, new: &str) -> Option<
             let request = v1::GroupUpdateRequest { name, ..Default::default() };
             Some(Command::Group(GroupCommand::Update { tenant, id, request }))
         }
-        Section::Gateways | Section::Routes | Section::Sites | Section::Users => None,
+        Section::Gateways
+        | Section::Routes
+        | Section::Sites
+        | Section::Names
+        | Section::Domains
+        | Section::Users => None,
     }
 }

@@ -15,12 +15,12 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_proto::v1;
 use serde_json::{Value, json};
 
-fn key(n: u8) -> String {
+pub(super) fn key(n: u8) -> String {
     BASE64.encode([n; 32])
 }
 
 /// CVLAN `net` has the machine `web` (10.0.0.2) and the devices `printer` and `tv`. `ann` is a member.
-fn office() -> World {
+pub(super) fn office() -> World {
     let mut world = given();
     world.register(machine(1)).unwrap();
     world.ok(node_create(1, 1, 2, "printer"));
@@ -30,7 +30,7 @@ fn office() -> World {
 }
 
 impl World {
-    fn plan(
+    pub(super) fn plan(
         &self,
         tenant: TenantId,
         request: &v1::ApplyRequest,
@@ -49,7 +49,7 @@ impl World {
 
     /// Applies a document to tenant 1, and checks that a second plan is empty. Returns the changes and the notes, sorted.
     #[track_caller]
-    fn apply_document(&mut self, request: &v1::ApplyRequest) -> Vec<String> {
+    pub(super) fn apply_document(&mut self, request: &v1::ApplyRequest) -> Vec<String> {
         let Plan { items, notes } = self.plan(tenant(1), request, true).unwrap();
         let changes = items.iter().map(|it| format!("{} {} {}", it.action, it.kind, it.name));
         let notes = notes.iter().map(|it| format!("{} {} {}", it.code, it.kind, it.name));
@@ -61,12 +61,20 @@ impl World {
         lines
     }
 
-    fn exported(&self) -> v1::Settings {
+    #[track_caller]
+    pub(super) fn assert_rejected_at(&self, settings: Value, code: &str, path: &str) {
+        let rejection = self.plan(tenant(1), &request(settings.clone(), &[]), true).unwrap_err();
+        let found = (rejection.code, rejection.detail.split(": ").next().unwrap());
+        assert_eq!(found, (code, path), "{settings}");
+        assert!(rejection.location.is_some(), "{settings}");
+    }
+
+    pub(super) fn exported(&self) -> v1::Settings {
         export(&self.state, &self.state.tenants[&tenant(1)], true)
     }
 }
 
-fn request(settings: Value, prune: &[&str]) -> v1::ApplyRequest {
+pub(super) fn request(settings: Value, prune: &[&str]) -> v1::ApplyRequest {
     serde_json::from_value(json!({"settings": settings, "prune": prune})).unwrap()
 }
 
@@ -181,10 +189,7 @@ fn an_error_has_the_path_of_its_field() {
     ];
     let world = office();
     for (settings, code, path) in rows {
-        let rejection = world.plan(tenant(1), &request(settings.clone(), &[]), true).unwrap_err();
-        let found = (rejection.code, rejection.detail.split(": ").next().unwrap());
-        assert_eq!(found, (code, path), "{settings}");
-        assert!(rejection.location.is_some(), "{settings}");
+        world.assert_rejected_at(settings, code, path);
     }
     let rules = [rule("omitted", "allow", &["node:db"]), rule("r", "allow", &["node:typo"])];
     let rejection = world.plan(tenant(1), &request(absent(json!({"rules": rules})), &[]), true);
@@ -258,6 +263,7 @@ fn random_history(seed: u64) -> World {
         generator.weights[KINDS.len() - 1] = 120;
     }
     generator.set_weight("lifecycle", if seed.is_multiple_of(3) { 40 } else { 0 });
+    generator.set_weight("dns", if seed % 4 == 1 { 60 } else { 0 });
     for _ in 0..300 {
         world.now_ms += rng.below(90_000);
         let (_, envelope) = generator.next(&world.state);
@@ -273,14 +279,22 @@ fn random_history(seed: u64) -> World {
 fn the_plan_of_an_export_is_empty_at_scale() {
     let histories = if std::env::var_os("CVLAN_SOAK").is_some() { 1_000 } else { 20 };
     let prune = super::Section::PRUNABLE.map(|section| section.as_str().to_owned()).to_vec();
-    let mut counts = [0; 4];
+    let mut counts = [0; 6];
     for seed in 0..histories {
         let world = random_history(seed);
         for (id, tenant) in &world.state.tenants {
             for (shows_users, is_edited) in [(true, false), (false, false), (false, true)] {
                 let mut settings = export(&world.state, tenant, shows_users);
-                let v1::Settings { nodes, groups, gateways, routes, .. } = &settings;
-                let found = [nodes.len(), groups.len(), gateways.len(), routes.len()];
+                let v1::Settings { nodes, groups, gateways, routes, names, domains, .. } =
+                    &settings;
+                let found = [
+                    nodes.len(),
+                    groups.len(),
+                    gateways.len(),
+                    routes.len(),
+                    names.len(),
+                    domains.len(),
+                ];
                 counts.iter_mut().zip(found).for_each(|(count, found)| *count += found);
                 if is_edited {
                     // An equivalent policy, which has to be parsed before it is compared.

@@ -100,6 +100,7 @@ impl<'a> Sides<'a> {
         let mut routes = self.differing(|tenant| &tenant.routes, PartialEq::eq);
         routes.retain(|id| !site_routes.contains(id));
         let [users, api_keys] = self.accounts();
+        let names = self.differing(|tenant| tenant.names.by_id(), |a, b| a.revision == b.revision);
         let candidates = [
             (K::Tenant, vec![self.tenant.text()]),
             (K::Cvlan, self.differing(|tenant| &tenant.cvlans, |a, b| a.record == b.record)),
@@ -108,6 +109,8 @@ impl<'a> Sides<'a> {
             // A deleted node leaves its groups without changing their revision.
             (K::Group, self.differing(|tenant| &tenant.groups, PartialEq::eq)),
             (K::Route, routes),
+            (K::Name, names.clone()),
+            (K::Domain, names),
             // Sites and tokens cannot be edited.
             (K::Site, self.differing(|tenant| &tenant.sites, |_, _| true)),
             (K::Token, self.differing(|tenant| &tenant.tokens, |_, _| true)),

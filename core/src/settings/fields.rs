@@ -33,6 +33,8 @@ named_enum! {
         Group = "group",
         Route = "route",
         Site = "site",
+        Name = "name",
+        Domain = "domain",
         Policy = "policy",
         Service = "service",
         Subnet = "subnet",
@@ -55,6 +57,16 @@ named_enum! {
 }
 
 impl ResourceKind {
+    /// Returns true for custom DNS records and split DNS domains.
+    pub fn is_dns(self) -> bool {
+        matches!(self, Self::Name | Self::Domain)
+    }
+
+    /// The noun of the kind's events. Records and domains share theirs.
+    pub fn event_noun(self) -> &'static str {
+        if self.is_dns() { Self::Name } else { self }.as_str()
+    }
+
     /// Returns true for the parts of the access rules, which change together.
     pub fn is_policy(self) -> bool {
         matches!(

@@ -6,6 +6,9 @@
 //! ```
 
 mod diff;
+mod dns;
+#[cfg(test)]
+mod dns_tests;
 mod execute;
 mod fields;
 mod names;
@@ -20,6 +23,7 @@ mod tests;
 mod write;
 
 pub use diff::{diff, diff_events};
+pub(crate) use dns::is_outside_zone;
 pub use execute::{CHANGES_MAX, execute};
 pub use fields::{Action, ResourceKind};
 pub use names::SettingNames;

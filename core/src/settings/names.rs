@@ -1,6 +1,6 @@
 //! Replaces the ids in a change set with names.
 
-use crate::id::{TenantId, VRouterId};
+use crate::id::{NodeId, TenantId, VRouterId};
 use crate::policy::names::Names;
 use crate::policy::selector::Term;
 use crate::settings::fields::{Fields, ResourceKind};
@@ -22,8 +22,17 @@ impl SettingNames<'_> {
     pub fn display(&self, change: &ResourceChange) -> ResourceChange {
         let mut shown = ResourceChange { record: None, ..change.clone() };
         shown.fields.retain(|field| self.shows_users || field.field != "users");
-        shown.fields.iter_mut().for_each(|field| self.name_values(field));
-        match ResourceKind::parse(&change.kind) {
+        let kind = ResourceKind::parse(&change.kind);
+        let is_dns = kind.is_some_and(ResourceKind::is_dns);
+        for field in &mut shown.fields {
+            let values = field.before.iter_mut().chain(&mut field.after);
+            match field.field.as_str() {
+                "name" if is_dns => values.for_each(|name| name.clone_from(&change.name)),
+                "to" if is_dns => values.for_each(|target| self.name_target(target)),
+                _ => self.name_values(field),
+            }
+        }
+        match kind {
             Some(ResourceKind::User | ResourceKind::ApiKey) if !self.shows_users => {
                 (shown.name, shown.fields) = (change.id.clone(), Vec::new());
             }
@@ -37,6 +46,15 @@ impl SettingNames<'_> {
             _ => {}
         }
         shown
+    }
+
+    /// A record's target is an IP address or the id of a node.
+    fn name_target(&self, target: &mut String) {
+        let Ok(id) = target.parse::<NodeId>() else { return };
+        let mut tenants = self.states.iter().filter_map(|state| state.tenants.get(&self.tenant));
+        if let Some(node) = tenants.find_map(|tenant| tenant.nodes.get(&id)) {
+            *target = node.name.to_string();
+        }
     }
 
     fn name_values(&self, change: &mut FieldChange) {

@@ -2,10 +2,11 @@
 
 use crate::event::timestamp;
 use crate::id::{
-    ApiKeyId, CvlanId, GroupId, Key, NodeId, RouteId, SiteId, TenantId, TokenId, UserId,
+    ApiKeyId, CvlanId, GroupId, Key, NameId, NodeId, RouteId, SiteId, TenantId, TokenId, UserId,
 };
 use crate::policy::rule::{Policy, Rule, Test};
 use crate::policy::selector::Term;
+use crate::settings::dns::name_fields;
 use crate::settings::fields::{Fields, ResourceKind};
 use crate::state::{Node, Reached, Route, State, TenantState};
 use base64::Engine as _;
@@ -82,6 +83,11 @@ pub(super) fn read(
             let fields = fields.with("name", &site.name).with("cvlan", site.cvlan);
             let fields = fields.with("remote", site.remote).with_list("network", network);
             within(site.cvlan, named(&site.name, fields))
+        }
+        ResourceKind::Name | ResourceKind::Domain => {
+            let entry = tenant.names.get(NameId::of(id)).filter(|it| kind == it.kind().into())?;
+            let name = entry.name.absolute(&tenant.cvlans.get(&entry.cvlan)?.record);
+            within(entry.cvlan, named(name, name_fields(entry)))
         }
         ResourceKind::User => {
             let user = state.users.get(&UserId::of(id));
@@ -216,6 +222,7 @@ pub(super) fn key_of(tenant: TenantId, kind: ResourceKind, id: &str) -> Key {
         ResourceKind::Group => Key::Group(tenant, GroupId::of(id)),
         ResourceKind::Route => Key::Route(tenant, RouteId::of(id)),
         ResourceKind::Site => Key::Site(tenant, SiteId::of(id)),
+        ResourceKind::Name | ResourceKind::Domain => Key::Name(tenant, NameId::of(id)),
         ResourceKind::User => Key::User(tenant, UserId::of(id)),
         ResourceKind::Token => Key::Token(tenant, TokenId::of(id)),
         ResourceKind::ApiKey => Key::ApiKey(tenant, ApiKeyId::of(id)),

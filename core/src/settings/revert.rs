@@ -58,7 +58,8 @@ pub fn is_revertible(change: &ResourceChange) -> bool {
 }
 
 /// Selects one resource from `diff(now, then)`; the kind `policy` selects all its parts. A deleted node comes with its
-/// CVLAN, its routes and its group memberships: without them, deny rules would miss it.
+/// CVLAN, its routes and its group memberships: without them, deny rules would miss it. A deleted CVLAN
+/// comes with its DNS records and domains.
 pub fn select_resource(
     mut changes: Vec<ResourceChange>,
     kind: ResourceKind,
@@ -73,14 +74,19 @@ pub fn select_resource(
     };
     let cvlan = changes.iter().find(restores_node).and_then(|node| field(node, "cvlan"));
     let cvlan = cvlan.and_then(|cvlan| cvlan.after.first().cloned());
-    let names_node = |field: &FieldChange| field.after.iter().any(|value| value == id);
+    let has_id = |field: &FieldChange| field.after.iter().any(|value| value == id);
+    let restores_cvlan = kind == ResourceKind::Cvlan
+        && changes.iter().any(|it| is_selected(it) && it.action == Action::Create.as_str());
     changes.retain_mut(|change| match classify(change) {
         _ if is_selected(change) => true,
+        Some((other, Action::Create)) if restores_cvlan && other.is_dns() => {
+            field(change, "cvlan").is_some_and(has_id)
+        }
         _ if cvlan.is_none() => false,
         Some((ResourceKind::Cvlan, Action::Create)) => Some(&change.id) == cvlan.as_ref(),
-        Some((ResourceKind::Route, Action::Create)) => field(change, "via").is_some_and(names_node),
+        Some((ResourceKind::Route, Action::Create)) => field(change, "via").is_some_and(has_id),
         Some((ResourceKind::Group, Action::Update)) => {
-            change.fields.retain(|field| field.field == "nodes" && names_node(field));
+            change.fields.retain(|field| field.field == "nodes" && has_id(field));
             for members in &mut change.fields {
                 (members.before, members.after) = (Vec::new(), vec![id.to_owned()]);
             }

@@ -23,7 +23,7 @@ use std::collections::BTreeSet;
 use uuid::Uuid;
 
 const GROUP: GroupId = GroupId(Uuid::from_u128(0x8001));
-const COMMAND: RevertScope = RevertScope::Command { force: false };
+pub(super) const COMMAND: RevertScope = RevertScope::Command { force: false };
 
 fn context(w: &World) -> Context {
     let (next_seq, time_ms, level) = (Seq(w.seq + 1), w.now_ms, Rules::LEVEL);
@@ -31,17 +31,26 @@ fn context(w: &World) -> Context {
     Context { epoch, next_seq, time_ms, clock_ms: time_ms, level, supported_level: level }
 }
 
-fn apply_as(w: &mut World, actor: Actor, tenant: TenantId, plan: &Plan) -> Result<(), Rejection> {
+pub(super) fn apply_as(
+    w: &mut World,
+    actor: Actor,
+    tenant: TenantId,
+    plan: &Plan,
+) -> Result<(), Rejection> {
     let (origin, set) = (Origin::RevertTo(Seq(1)), v1::ChangeSet { items: plan.items.clone() });
     w.when(actor, Command::Change(ChangeCommand::Apply { tenant, origin, set })).map(drop)
 }
 
-fn plan(w: &World, wanted: Vec<v1::ResourceChange>, scope: RevertScope) -> Plan {
+pub(super) fn plan(w: &World, wanted: Vec<v1::ResourceChange>, scope: RevertScope) -> Plan {
     plan_revert(&w.state, &context(w), tenant(1), wanted, scope).unwrap()
 }
 
 /// Executes the revert, and returns its notes as `name field code`.
-fn revert(w: &mut World, wanted: Vec<v1::ResourceChange>, scope: RevertScope) -> Vec<String> {
+pub(super) fn revert(
+    w: &mut World,
+    wanted: Vec<v1::ResourceChange>,
+    scope: RevertScope,
+) -> Vec<String> {
     let plan = plan(w, wanted, scope);
     apply_as(w, Actor::System, tenant(1), &plan).unwrap();
     check_invariants(&w.state).unwrap();
@@ -50,7 +59,10 @@ fn revert(w: &mut World, wanted: Vec<v1::ResourceChange>, scope: RevertScope) ->
 }
 
 /// Executes the commands, and returns the change set that undoes them.
-fn undo_of(w: &mut World, commands: impl IntoIterator<Item = Command>) -> Vec<v1::ResourceChange> {
+pub(super) fn undo_of(
+    w: &mut World,
+    commands: impl IntoIterator<Item = Command>,
+) -> Vec<v1::ResourceChange> {
     let before = w.state.clone();
     let events: Vec<_> = commands.into_iter().flat_map(|command| w.ok(command)).collect();
     let undo = diff(&w.state, &before, tenant(1));
@@ -59,7 +71,7 @@ fn undo_of(w: &mut World, commands: impl IntoIterator<Item = Command>) -> Vec<v1
 }
 
 /// The difference between the states, one line for each field.
-fn lines(before: &State, after: &State) -> Vec<String> {
+pub(super) fn lines(before: &State, after: &State) -> Vec<String> {
     let names = SettingNames { states: &[after, before], tenant: tenant(1), shows_users: true };
     let mut lines = Vec::new();
     for change in diff(before, after, tenant(1)).iter().map(|change| names.display(change)) {
@@ -72,13 +84,13 @@ fn lines(before: &State, after: &State) -> Vec<String> {
     lines
 }
 
-fn edit(n: u128, name: Option<&str>, tags: Option<&[&str]>) -> Command {
+pub(super) fn edit(n: u128, name: Option<&str>, tags: Option<&[&str]>) -> Command {
     let tags = tags.map(|tags| tags.iter().map(|tag| (*tag).to_owned()).collect::<Vec<_>>().into());
     let request = v1::NodeUpdateRequest { name: name.map(Into::into), tags, ..Default::default() };
     Command::Node(NodeCommand::Change { tenant: tenant(1), id: node(n), request })
 }
 
-fn delete(n: u128) -> Command {
+pub(super) fn delete(n: u128) -> Command {
     Command::Node(NodeCommand::Delete { tenant: tenant(1), id: node(n) })
 }
 
@@ -103,7 +115,7 @@ fn set_named_rule(w: &World, name: &str, ports: &str, from: &str) -> Command {
 }
 
 /// The machine `web` (1), which is in the group `dev` and routes a subnet; the device `db` (2); and the rule `app`.
-fn network() -> World {
+pub(super) fn network() -> World {
     let mut w = given();
     w.register(machine(1)).unwrap();
     w.ok(node_create(1, 1, 2, "db"));
@@ -317,6 +329,7 @@ fn a_revert_to_a_moment_restores_everything_that_it_does_not_name() {
         let mut generator = Generator::new(seed);
         generator.weights[KINDS.len() - 1] = 60;
         generator.set_weight("lifecycle", if seed % 3 == 0 { 60 } else { 0 });
+        generator.set_weight("dns", if seed % 4 == 1 { 80 } else { 0 });
         w.ok(generator.bootstrap().command);
         let mut advance = |w: &mut World, steps| {
             for _ in 0..steps {
@@ -346,7 +359,7 @@ fn a_revert_to_a_moment_restores_everything_that_it_does_not_name() {
         check_invariants(&w.state).unwrap_or_else(|fault| panic!("{seed}: {fault}"));
         assert_eq!(saved(&Rules::load(&saved(&w.state)).unwrap()), saved(&w.state), "{seed}");
     }
-    for kind in ["cvlan", "node", "group", "route", "rule"] {
+    for kind in ["cvlan", "node", "group", "route", "rule", "name"] {
         for action in ["update", "delete"].into_iter().chain((kind != "cvlan").then_some("create"))
         {
             assert!(restored.contains(&format!("{action} {kind}")), "only {restored:?}");

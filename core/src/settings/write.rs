@@ -1,8 +1,11 @@
 //! Turns a step of a change set into the commands of its noun.
 
 use crate::auth::access::{Permission, permit};
+use crate::dns::NameCommand;
 use crate::event::Fact;
-use crate::id::{ApiKeyId, CvlanId, GroupId, NodeId, RouteId, SiteId, TenantId, TokenId, UserId};
+use crate::id::{
+    ApiKeyId, CvlanId, GroupId, NameId, NodeId, RouteId, SiteId, TenantId, TokenId, UserId,
+};
 use crate::nouns::Command;
 use crate::nouns::api_key::ApiKeyCommand;
 use crate::nouns::cvlan::CvlanCommand;
@@ -16,6 +19,7 @@ use crate::nouns::tenant::TenantCommand;
 use crate::nouns::token::TokenCommand;
 use crate::nouns::user::UserCommand;
 use crate::rejection::{Rejection, check_limit};
+use crate::settings::dns::set_name;
 use crate::settings::fields::{Action, Fields, ResourceKind};
 use crate::settings::node::{create_node, update_node};
 use crate::settings::read::read;
@@ -82,6 +86,11 @@ impl Writer {
             let detail = "routes or sites still use this gateway; delete them first";
             return Err(Rejection::conflict("change_conflict", detail));
         }
+        // So would a CVLAN with its DNS names.
+        if step.kind == K::Cvlan && current.names.in_cvlan(CvlanId::of(id)).next().is_some() {
+            let detail = "this CVLAN still has DNS records or split DNS domains; delete them first";
+            return Err(Rejection::conflict("change_conflict", detail));
+        }
         self.scratch.run(match step.kind {
             K::Cvlan => Command::Cvlan(CvlanCommand::Delete { tenant, id: CvlanId::of(id) }),
             K::Gateway => {
@@ -91,6 +100,9 @@ impl Writer {
             K::Group => Command::Group(GroupCommand::Delete { tenant, id: GroupId::of(id) }),
             K::Route => Command::Route(RouteCommand::Delete { tenant, id: RouteId::of(id) }),
             K::Site => Command::Site(SiteCommand::Delete { tenant, id: SiteId::of(id) }),
+            K::Name | K::Domain => {
+                Command::Name(NameCommand::Delete { tenant, id: NameId::of(id) })
+            }
             K::User => Command::User(UserCommand::Delete { tenant, id: UserId::of(id) }),
             K::Token => Command::Token(TokenCommand::Delete { tenant, id: TokenId::of(id) }),
             K::ApiKey => Command::ApiKey(ApiKeyCommand::Delete { tenant, id: ApiKeyId::of(id) }),
@@ -157,6 +169,7 @@ impl Writer {
             (ResourceKind::Node, _) => return update_node(&mut self.scratch, tenant, step),
             (ResourceKind::Group, _) => return self.write_group(step, &target),
             (ResourceKind::Route, _) => return self.write_route(step, &target),
+            (ResourceKind::Name | ResourceKind::Domain, _) => set_name(tenant, step),
             (ResourceKind::User, Action::Update) => {
                 if step.changes.iter().any(|change| change.field != "role") {
                     let detail = "only a user's role is restored; use `cvlanctl user enable`, \

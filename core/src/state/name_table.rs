@@ -132,6 +132,10 @@ impl NameTable {
         self.entries.get(&id)
     }
 
+    pub(crate) fn by_id(&self) -> &OrdMap<NameId, Arc<NameEntry>> {
+        &self.entries
+    }
+
     /// All entries, in id order.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<NameEntry>> {
         self.entries.values()

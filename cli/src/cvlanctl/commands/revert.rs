@@ -11,8 +11,10 @@ use clap::Args;
 use cvlan_proto::{Timestamp, v1};
 
 /// The resource types that are followed by a name.
-const NOUNS: [&str; 10] =
-    ["node", "cvlan", "group", "route", "gateway", "site", "user", "rule", "service", "subnet"];
+const NOUNS: [&str; 12] = [
+    "node", "cvlan", "group", "route", "gateway", "site", "name", "domain", "user", "rule",
+    "service", "subnet",
+];
 
 /// `cvlanctl revert`
 #[derive(Args)]
@@ -33,8 +35,8 @@ A revert is a new change, which can be reverted too. Lines that start with ! nam
 exactly. Tokens, API keys, passwords, deleted users and the secrets of sites are never restored."
 )]
 pub struct Revert {
-    /// Any event number of the change; or policy; or node, cvlan, group, route, gateway, site, user,
-    /// rule, service or subnet
+    /// Any event number of the change; or policy; or node, cvlan, group, route, gateway, site, name,
+    /// domain, user, rule, service or subnet
     #[arg(value_name = "EVENT|NOUN")]
     subject: Option<String>,
     /// Name or id of the resource, at that moment or today

@@ -12,10 +12,12 @@ pub fn diff_lines(change: &ResourceChange) -> Vec<String> {
         Action::Update => '~',
         Action::Delete => '-',
     };
+    let has_cvlan_in_heading = ResourceKind::parse(&change.kind)
+        .is_some_and(|kind| kind == ResourceKind::Node || kind.is_dns());
     // The heading of a creation or deletion already shows the name.
     let is_in_heading = |field: &FieldChange| match field.field.as_str() {
         "name" => field.before.iter().chain(&field.after).eq([&change.name]),
-        "cvlan" => change.kind == ResourceKind::Node.as_str() && !change.cvlan.is_empty(),
+        "cvlan" => has_cvlan_in_heading && !change.cvlan.is_empty(),
         _ => false,
     };
     let fields: Vec<_> =

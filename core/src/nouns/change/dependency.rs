@@ -33,6 +33,8 @@ impl<'c> Footprint<'c> {
                     found.fields.insert((kind, &item.id, name, member));
                     found.ids.entry(value).or_default();
                     if UNIQUE_FIELDS.contains(&name) {
+                        // A DNS record and a node cannot have the same name.
+                        let kind = if kind == "name" { "node" } else { kind };
                         found.unique_values.insert((kind, name, value));
                     }
                 }

@@ -143,6 +143,16 @@ entry!(SiteEntry => SiteSettings {
     "network" network: String,
 });
 
+entry!(NameEntry => NameSettings {
+    "to" to: List,
+    "description" description: String,
+});
+
+entry!(DomainEntry => DomainSettings {
+    "servers" servers: List,
+    "description" description: String,
+});
+
 entry!(UserEntry => UserSettings {
     "role" role: String,
     "subject" subject: String,

@@ -20,8 +20,10 @@ Examples:
 The export has no secrets. `cvlanctl plan` and `cvlanctl apply` read it.";
 
 /// The order of the sections in a file.
-const SECTIONS: [&str; 8] =
-    ["cvlans", "gateways", "nodes", "groups", "routes", "sites", "users", "policy"];
+const SECTIONS: [&str; 10] = [
+    "cvlans", "gateways", "nodes", "groups", "routes", "sites", "names", "domains", "users",
+    "policy",
+];
 
 /// Fields that are omitted if they are empty. Empty tags and members stay, so that a plan detects additions.
 const OMITTED_IF_EMPTY: [&str; 9] = [

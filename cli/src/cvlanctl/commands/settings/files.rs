@@ -2,8 +2,8 @@
 
 use crate::commands::policy::file::{PolicyFile, RawPolicy, parse_error, read_text};
 use crate::commands::settings::entry::{
-    CvlanEntry, EmptyField, Entry, Field, FieldLines, GatewayEntry, GroupEntry, NodeEntry,
-    RouteEntry, SiteEntry, UserEntry,
+    CvlanEntry, DomainEntry, EmptyField, Entry, Field, FieldLines, GatewayEntry, GroupEntry,
+    NameEntry, NodeEntry, RouteEntry, SiteEntry, UserEntry,
 };
 use crate::failure::{FAILED, Failure};
 use crate::file::io;
@@ -40,6 +40,8 @@ struct RawDocument {
     groups: Entries<GroupEntry>,
     routes: Field<Vec<Spanned<RouteEntry>>>,
     sites: Entries<SiteEntry>,
+    names: Entries<NameEntry>,
+    domains: Entries<DomainEntry>,
     users: Entries<UserEntry>,
     policy: Field<RawPolicy>,
     /// Holds values that exist only to be aliased.
@@ -137,6 +139,8 @@ pub fn parse(sources: &[Source]) -> Result<(v1::Settings, SourceMap), Failure> {
             map.add_entries(file, Section::Nodes, raw.nodes, &mut settings.nodes)?;
             map.add_entries(file, Section::Groups, raw.groups, &mut settings.groups)?;
             map.add_entries(file, Section::Sites, raw.sites, &mut settings.sites)?;
+            map.add_entries(file, Section::Names, raw.names, &mut settings.names)?;
+            map.add_entries(file, Section::Domains, raw.domains, &mut settings.domains)?;
             map.add_entries(file, Section::Users, raw.users, &mut settings.users)?;
             for route in map.open_section(file, Section::Routes, raw.routes) {
                 let key = (settings.routes.len() + 1).to_string();
@@ -322,6 +326,8 @@ mod tests {
             ("nodes:\n  a/b: {description: Ger\u{fffd}t}\n", 2),
             ("nodes:\n\ta/b: {}\n", 2),
             ("cvlans: {}\nnodes:\ngroups: {}\n", 2),
+            ("names:\n  a/b:\n    to:\n", 3),
+            ("names: {}\ndomains:\n", 2),
             ("cvlans: {}\npolicy:\n", 2),
             ("cvlans: {}\nnode: {}\n", 2),
         ] {

@@ -86,7 +86,7 @@ fn event_filters(tenant: TenantId, change: &ResourceChange) -> Vec<ChangeFilter>
         let id = Some(Uuid::parse_str(id).ok()?);
         Some(ChangeFilter { tenant: Some(tenant), id, ..ChangeFilter::default() })
     };
-    let own = of(&change.id).map(|filter| ChangeFilter { noun: Some(kind.as_str()), ..filter });
+    let own = of(&change.id).map(|filter| ChangeFilter { noun: Some(kind.event_noun()), ..filter });
     // A CVLAN can be deleted only after its nodes, so its deletion is not the cause of theirs.
     let is_deleted_node =
         kind == ResourceKind::Node && Action::parse(&change.action) == Some(Action::Delete);

@@ -22,7 +22,8 @@ pub(super) struct ResourceFilter {
     /// Selects the resource's events.
     pub events: ChangeFilter,
     /// A rule, service, subnet or test, with its name. These share their events with the whole policy.
-    policy_part: Option<(ResourceKind, Option<String>)>,
+    /// Or a DNS record or domain, with its id: those two kinds share their events.
+    part: Option<(ResourceKind, Option<String>)>,
 }
 
 impl ResourceFilter {
@@ -32,13 +33,16 @@ impl ResourceFilter {
         let events = ChangeFilter { tenant, ..ChangeFilter::default() };
         if let Some(kind) = kind.and_then(ResourceKind::parse).filter(|kind| kind.is_policy()) {
             let events = ChangeFilter { noun: Some(POLICY), id: tenant.map(|it| it.0), ..events };
-            let policy_part = (kind != ResourceKind::Policy).then(|| (kind, id.map(str::to_owned)));
-            return Ok(Some(Self { events, policy_part }));
+            let part = (kind != ResourceKind::Policy).then(|| (kind, id.map(str::to_owned)));
+            return Ok(Some(Self { events, part }));
         }
-        let noun = kind.map(|kind| {
+        let dns_kind = kind.and_then(ResourceKind::parse).filter(|kind| kind.is_dns());
+        let noun = dns_kind.map(ResourceKind::event_noun).or(kind).map(|kind| {
             NOUNS.iter().copied().find(|noun| *noun == kind).ok_or_else(|| {
                 let nouns = NOUNS.join(", ");
-                query_invalid(format!("kind must be one of {nouns}, rule, service, subnet, test"))
+                query_invalid(format!(
+                    "kind must be one of {nouns}, domain, rule, service, subnet, test"
+                ))
             })
         });
         let id = id.map(|id| {
@@ -49,7 +53,8 @@ impl ResourceFilter {
         });
         let events = ChangeFilter { noun: noun.transpose()?, id: id.transpose()?, ..events };
         let is_given = events.noun.is_some() || events.id.is_some();
-        Ok(is_given.then_some(Self { events, policy_part: None }))
+        let part = dns_kind.map(|kind| (kind, events.id.map(|id| id.to_string())));
+        Ok(is_given.then_some(Self { events, part }))
     }
 
     pub fn matches_event(&self, event: &Event) -> bool {
@@ -60,7 +65,7 @@ impl ResourceFilter {
 
     pub fn matches_change(&self, change: &ResourceChange) -> bool {
         let kind = ResourceKind::parse(&change.kind);
-        match &self.policy_part {
+        match &self.part {
             Some((part, name)) => {
                 kind == Some(*part) && name.as_ref().is_none_or(|name| *name == change.id)
             }
@@ -74,7 +79,7 @@ impl ResourceFilter {
 
     /// Returns true if only the settings before and after reveal whether an event concerns the resource.
     pub fn needs_changes(&self) -> bool {
-        self.policy_part.is_some()
+        self.part.is_some()
     }
 }
 
