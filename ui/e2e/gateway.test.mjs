@@ -65,6 +65,7 @@ step("it hosts the gateway of a CVLAN", async () => {
   await dialog("Gateway of office").getByRole("button", { name: "Set gateway" }).click();
   await live(about().getByText(endpoint).first());
   await about().getByText("0 devices behind it").waitFor();
+  await about().getByText("No backup DNS: ").waitFor();
 });
 
 step("a phone has the gateway as its only peer, and is counted immediately", async () => {
@@ -74,6 +75,7 @@ step("a phone has the gateway as its only peer, and is counted immediately", asy
   const text = await dialog("Configuration of phone").locator("code").textContent();
   assert.deepEqual(text.match(/^Endpoint = .*$/gm), [`Endpoint = ${endpoint}`]);
   assert.match(text, /^DNS = 10\.77\.0\.254, office\.internal$/m);
+  await dialog("Configuration of phone").getByText("Add a second vrouter, or omit DNS.").waitFor();
   await dialog("Configuration of phone").getByRole("button", { name: "Done" }).click();
   await live(about().getByText("1 device behind it"));
   await live(about().getByRole("region", { name: "Gateway" }).getByText("serves 1 device"));

@@ -168,6 +168,7 @@ step("a phone gets a QR code, and its private key stays in the browser", async (
   await page.getByText(`cvlancli join ${origin} --tenant ${slug}`).waitFor();
   await button("Add a phone").click();
   await page.getByLabel("Name").fill("phone");
+  await page.getByLabel("Omit DNS").check();
   await button("Add phone").click();
   await page.getByRole("img", { name: "QR code with the configuration of phone" }).waitFor();
   await shot("sso-phone");
@@ -175,6 +176,7 @@ step("a phone gets a QR code, and its private key stays in the browser", async (
   const config = Buffer.concat(await (await download.createReadStream()).toArray()).toString();
   const [, privateKey] = /^PrivateKey = (\S{44})$/m.exec(config);
   assert(!requests.some(({ body }) => body.includes(privateKey)));
+  assert.doesNotMatch(config, /^DNS/m);
   await button("Done").click();
   await row("phone").getByText("Awaiting approval").waitFor();
   await axeCheck(page, "sso-machines", shot);

@@ -67,6 +67,7 @@ const EFFECTS: Readonly<Record<string, Sentences>> = {
   loses_member: each((item) =>
     item.kind === "group" ? `Group ${item.name} loses ${item.cause}.` : `${rule(item)}, which loses a member.`,
   ),
+  loses_target: joined("DNS records that lose a target", ({ name }) => name),
   deleted: joined("Also deleted"),
   suspended: joined("Suspended"),
   loses_gateway: joined("Devices that lose their only path into the network", ({ name }) => name),

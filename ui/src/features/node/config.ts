@@ -13,3 +13,5 @@ export interface Without {
   dns: boolean;
   ipv6: boolean;
 }
+
+export const WITHOUT_DNS = "The device keeps its own DNS servers, and does not resolve this network's machines.";

@@ -16,7 +16,7 @@ import { textSave } from "../../lib/save";
 import { CVLAN } from "../cvlan/model";
 import { useGateway } from "../gateway";
 import { nodeConfigIssue, nodeCreate, useDeviceFile, useNodesRefresh } from "./api";
-import { configBare, configText, type Without } from "./config";
+import { configBare, configText, WITHOUT_DNS, type Without } from "./config";
 import { NodeFields } from "./edit";
 import { type NodeDraft, nodeDraft, nodeTidy } from "./form";
 import { type KeyPair, keyPairMake } from "./keys";
@@ -235,11 +235,7 @@ export function DeviceConfig({ cvlan, node, privateKey, mayWrite, onClose }: Con
 
 function DnsNote({ cvlan, omitsDns }: { cvlan: Cvlan; omitsDns: boolean }) {
   const gateway = useGateway(cvlan).data?.items[0];
-  if (omitsDns) {
-    return (
-      <p className="text-muted">The device keeps its own DNS servers, and does not resolve the network's names.</p>
-    );
-  }
+  if (omitsDns) return <p className="text-muted">{WITHOUT_DNS}</p>;
   return (
     gateway?.vrouters.length === 1 && (
       <p className="text-muted">

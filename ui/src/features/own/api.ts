@@ -59,9 +59,11 @@ export async function ownNodeRenew(node: OwnNode): Promise<void> {
   await request("POST", `${nodePath(node)}/renew`, { body: { utcOffset: utcOffset() } });
 }
 
-export async function ownDeviceAdd(device: Omit<OwnDeviceRequest, "utcOffset">, keys: Keys) {
+export async function ownDeviceAdd(device: Omit<OwnDeviceRequest, "utcOffset">, omitsDns: boolean, keys: Keys) {
   const body = { ...device, utcOffset: utcOffset() };
-  return (await requestJson<OwnDeviceResponse>("POST", "/me/nodes", { body, keys })).body;
+  // Earlier controllers reject the parameter.
+  const path = omitsDns ? "/me/nodes?noDns=true" : "/me/nodes";
+  return (await requestJson<OwnDeviceResponse>("POST", path, { body, keys })).body;
 }
 
 export const ownJoin = async (machine: Omit<OwnJoinRequest, "utcOffset">) =>

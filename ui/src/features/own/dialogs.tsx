@@ -3,8 +3,9 @@ import { keysCreate } from "../../api/session";
 import type { OwnCvlanList, OwnDeviceResponse, OwnNode } from "../../gen/cvlan/v1/own_node";
 import { Button } from "../../kit/button";
 import { Dialog, FormDialog } from "../../kit/dialog";
+import { Checkbox } from "../../kit/field";
 import { textSave } from "../../lib/save";
-import { configText } from "../node/config";
+import { configText, WITHOUT_DNS } from "../node/config";
 import { Scan } from "../node/device";
 import { type KeyPair, keyPairMake } from "../node/keys";
 import { ownDeviceAdd, ownNodeDelete, useOwnNodesRefresh } from "./api";
@@ -14,6 +15,7 @@ import { type OwnDraft, OwnFields, requestOf } from "./fields";
 export function PhoneAddDialog({ options, onClose }: { options: OwnCvlanList; onClose: () => void }) {
   const refresh = useOwnNodesRefresh();
   const [draft, setDraft] = useState<OwnDraft>({ name: "", cvlan: "", tags: "" });
+  const [omitsDns, setOmitsDns] = useState(false);
   const [keys] = useState(keysCreate);
   // The pair is stable, so that a retry is the same request. Null if this browser cannot generate keys.
   const [pair, setPair] = useState<KeyPair | null>();
@@ -50,7 +52,7 @@ export function PhoneAddDialog({ options, onClose }: { options: OwnCvlanList; on
       onClose={onClose}
       onSubmit={async () => {
         if (!pair) return;
-        setCreated(await ownDeviceAdd({ ...requestOf(draft, options), wgPublicKey: pair.publicKey }, keys));
+        setCreated(await ownDeviceAdd({ ...requestOf(draft, options), wgPublicKey: pair.publicKey }, omitsDns, keys));
         void refresh();
       }}
     >
@@ -58,6 +60,7 @@ export function PhoneAddDialog({ options, onClose }: { options: OwnCvlanList; on
         Install the WireGuard app on the phone or tablet. The next step shows a QR code for it.
       </p>
       <OwnFields {...{ draft, options }} onChange={setDraft} />
+      <Checkbox label="Omit DNS" hint={WITHOUT_DNS} checked={omitsDns} onChange={setOmitsDns} />
     </FormDialog>
   );
 }
