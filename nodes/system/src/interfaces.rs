@@ -16,7 +16,7 @@ use std::net::{IpAddr, SocketAddr};
 
 pub use crate::platform::{
     NameServerWatch, first_name_server, has_carrier, has_default_route, host_addresses,
-    interface_exists, is_ipv6_off, name_servers, packets_of,
+    interface_exists, is_ipv6_off, name_servers, packets_of, search_domains,
 };
 
 /// Maximum number of reported endpoints, matching the controller's limit.

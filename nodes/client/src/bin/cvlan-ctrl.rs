@@ -4,6 +4,7 @@ use anyhow::{Context, Result};
 use clap::builder::FalseyValueParser;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use cvlan_client::ctrl::{self, Exit, HostsFile, Settings, status};
+use cvlan_client::names_mode::NamesMode;
 use cvlan_core::net::address::prefix_parse;
 use cvlan_core::version;
 use cvlan_link::settings::List;
@@ -98,6 +99,10 @@ struct Run {
     /// no names [default: /etc/hosts, in a network namespace /etc/netns/NAME/hosts]
     #[arg(long, env = "CVLAN_HOSTS_FILE", value_name = "FILE")]
     hosts_file: Option<HostsFile>,
+    /// How programs resolve names. With `auto`, a CVLAN of more than 1,000 machines has no block in
+    /// /etc/hosts while cvland receives all DNS queries. Give cvland the same value
+    #[arg(long, env = "CVLAN_NAMES", value_name = "MODE", value_enum, default_value_t)]
+    names: NamesMode,
     /// Advertise this machine as a subnet router for these comma-separated prefixes, such as
     /// 192.168.1.0/24. 0.0.0.0/0 advertises it as an exit node. A route is used only after an
     /// administrator runs `cvlanctl route approve PREFIX --via NODE`, and is withdrawn when the
@@ -193,7 +198,11 @@ fn settings(run: Run) -> Settings {
         cvland_socket: run.cvland_socket,
         hostname: run.hostname,
         endpoints: run.endpoint.into_iter().flat_map(|list| list.0).collect(),
-        hosts_file: run.hosts_file.unwrap_or_default(),
+        hosts_file: match run.names {
+            NamesMode::None => HostsFile::None,
+            NamesMode::Auto | NamesMode::Hosts => run.hosts_file.unwrap_or_default(),
+        },
+        names: run.names,
         offers: run.offer_route.into_iter().flat_map(|list| list.0).collect(),
     }
 }

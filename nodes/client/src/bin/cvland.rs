@@ -242,7 +242,7 @@ async fn start_proxy(
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
         tracing::warn!("cannot raise the limit for open files: {error}");
     }
-    let dialer = Dialer::new(stack.clone(), cvland.machine_names(), published);
+    let dialer = Dialer::new(stack.clone(), cvland.dns_server(), published);
     let proxy = Proxy::listen(listen, dialer).await?;
     let address = proxy.address()?;
     tracing::info!(%address, "SOCKS5 and HTTP proxy listening");

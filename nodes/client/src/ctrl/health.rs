@@ -73,6 +73,10 @@ pub(crate) async fn watch(
             if shared.is_ipv6_off.replace(is_ipv6_off) != is_ipv6_off {
                 shared.map_changed.send_replace(());
             }
+            let is_dns_complete = status.dns.as_ref().is_some_and(|dns| dns.is_complete);
+            if shared.is_dns_complete.replace(is_dns_complete) != is_dns_complete {
+                shared.map_changed.send_replace(());
+            }
             if polls >= POLLS_PER_SUMMARY {
                 polls = 0;
                 report = match summary(shared, status) {

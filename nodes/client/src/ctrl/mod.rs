@@ -83,6 +83,8 @@ pub(crate) struct Shared {
     map_changed: watch::Sender<()>,
     /// IPv6 is disabled on the tunnel interface.
     is_ipv6_off: Cell<bool>,
+    /// The data daemon receives all DNS queries of this machine.
+    is_dns_complete: Cell<bool>,
     /// Why the hosts file cannot be updated.
     hosts_warning: RefCell<Option<Warning>>,
     /// Why the advertised routes could not be reported to a controller.

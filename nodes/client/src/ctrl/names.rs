@@ -6,6 +6,7 @@ use super::abandoned_blocks::AbandonedBlocks;
 use super::cvland_client::CvlandInfo;
 use super::machine_names::{MACHINES_MAX, name_lines};
 use super::record_lines::Records;
+use crate::names_mode::NamesMode;
 use cvlan_link::controller::ControllerUrl;
 use cvlan_link::local::Warning;
 use cvlan_link::settings::check_path;
@@ -31,6 +32,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// Interval for checking whether the tunnel is up.
 const TUNNEL_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Above this number of machines, DNS replaces the system's hosts file where it can. Resolvers read
+/// the whole file for every lookup, also for internet names.
+const MACHINES_WITH_DNS_MAX: usize = 1_000;
+
 /// Where names are written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum HostsFile {
@@ -41,6 +46,16 @@ pub enum HostsFile {
     At(PathBuf),
     /// Names are not written.
     None,
+}
+
+impl HostsFile {
+    /// Returns true if the block is redundant and too slow. Another file may have readers that do
+    /// not use this machine's DNS.
+    fn yields_to_dns(&self, mode: NamesMode, is_dns_complete: bool, machines: usize) -> bool {
+        (self, mode) == (&Self::System, NamesMode::Auto)
+            && is_dns_complete
+            && machines > MACHINES_WITH_DNS_MAX
+    }
 }
 
 impl FromStr for HostsFile {
@@ -96,7 +111,7 @@ impl HostsUpdater {
 
     /// Rewrites the names whenever they change, and reports failures as warnings. Returns an error
     /// only if a restart would help.
-    pub async fn update_hosts_file(&self, shared: &Shared) -> StoreError {
+    pub async fn update_hosts_file(&self, shared: &Shared, mode: NamesMode) -> StoreError {
         if let Err(error) = self.remove_stale_blocks(&mut shared.store.borrow_mut()) {
             return error;
         }
@@ -109,7 +124,7 @@ impl HostsUpdater {
             self.remove_abandoned(&mut abandoned);
             let is_recheck = std::mem::take(&mut rechecks);
             let during_write = FileWatch::new(&self.block.path);
-            let written = self.write(shared);
+            let written = self.write(shared, mode);
             let is_done = matches!(written, Ok(Ok(WriteOutcome::Done)));
             let poll_interval = match written {
                 Ok(Ok(WriteOutcome::Done)) => {
@@ -167,7 +182,11 @@ impl HostsUpdater {
         }
     }
 
-    fn write(&self, shared: &Shared) -> Result<io::Result<WriteOutcome>, StoreError> {
+    fn write(
+        &self,
+        shared: &Shared,
+        mode: NamesMode,
+    ) -> Result<io::Result<WriteOutcome>, StoreError> {
         let mut store = shared.store.borrow_mut();
         let own = store.position()?.own.filter(|_| self.setting != HostsFile::None);
         let table = table(&self.block);
@@ -178,8 +197,11 @@ impl HostsUpdater {
         if self.setting == HostsFile::System && !interface_exists(&self.block.device) {
             return Ok(Ok(WriteOutcome::TunnelDown));
         }
-        store.add_hosts_block(&self.block)?;
         let peers = store.peers()?;
+        if self.setting.yields_to_dns(mode, shared.is_dns_complete.get(), peers.len() + 1) {
+            return Ok(table.remove().map(|()| WriteOutcome::Done));
+        }
+        store.add_hosts_block(&self.block)?;
         // Older versions did not record where they wrote.
         let is_old = |device: &str, lines: &[u8]| {
             self.setting == HostsFile::System
@@ -272,4 +294,23 @@ fn contains_own_address(lines: &[u8], own: &v1::Self_) -> bool {
     let is_own =
         |address: &str| own.addresses.iter().any(|own| own.split('/').next() == Some(address));
     addresses.any(is_own)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_large_block_in_the_systems_file_yields_to_working_dns() {
+        for (file, mode, is_dns_complete, machines, expected) in [
+            (HostsFile::System, NamesMode::Auto, true, 1_001, true),
+            (HostsFile::System, NamesMode::Auto, true, 1_000, false),
+            (HostsFile::System, NamesMode::Auto, false, 1_001, false),
+            (HostsFile::System, NamesMode::Hosts, true, 1_001, false),
+            (HostsFile::At("/srv/hosts".into()), NamesMode::Auto, true, 1_001, false),
+        ] {
+            let yields = file.yields_to_dns(mode, is_dns_complete, machines);
+            assert_eq!(yields, expected, "{file:?} {mode:?} {is_dns_complete} {machines}");
+        }
+    }
 }

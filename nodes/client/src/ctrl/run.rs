@@ -8,6 +8,7 @@ use super::{
     CtrlRequest, Shared, controllers, exit, health, offers, online, public_status, token_file,
 };
 use crate::ctrl::upgrade::UpgradeRequest;
+use crate::names_mode::NamesMode;
 use anyhow::{Context, Result, bail};
 use cvlan_core::name::{TEXT_MAX, clean_pasted_secret, sanitize_text};
 use cvlan_link::controller::ControllerClient;
@@ -70,6 +71,7 @@ pub struct Settings {
     pub endpoints: Vec<SocketAddr>,
     /// Where the names of the CVLAN's machines are written.
     pub hosts_file: HostsFile,
+    pub names: NamesMode,
     /// Subnets that this machine advertises routes to.
     pub offers: Vec<IpNet>,
     /// Remove an ephemeral node at shutdown.
@@ -399,6 +401,7 @@ async fn sync_until_removed(
         cvland_fault: RefCell::default(),
         map_changed: watch::Sender::new(()),
         is_ipv6_off: Cell::new(ipv6_off.is_some()),
+        is_dns_complete: Cell::default(),
         hosts_warning: RefCell::default(),
         offers_warning: RefCell::default(),
         upgrade: UpgradeRequest::new(&settings.state_dir),
@@ -430,7 +433,7 @@ async fn sync_until_removed(
         error = watch_signing_authority(&shared) => End::Store(error),
         error = mark_token_used(&shared, settings, token) => End::Store(error),
         error = controllers::watch(&shared) => End::Store(error),
-        error = names.update_hosts_file(&shared) => End::Store(error),
+        error = names.update_hosts_file(&shared, settings.names) => End::Store(error),
         error = offers::report_offers(&shared, &controller, &settings.offers) => End::Store(error),
         error = health::watch(&shared, &controller, &health_tx) => End::Store(error),
         never = watch_endpoints(settings, &endpoints_tx, infos) => match never {},

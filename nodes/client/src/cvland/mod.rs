@@ -21,7 +21,7 @@ pub mod serve;
 mod status;
 pub mod watchdog;
 
-use crate::userspace::{MachineNames, Stack};
+use crate::userspace::Stack;
 use cvlan_dataplane::access::AccessTable;
 use cvlan_dataplane::connections::ConnectionFile;
 use cvlan_dataplane::files::{FileError, key_load};
@@ -203,9 +203,9 @@ impl<T: Tunnel> Daemon<T> {
         ForwardingRefusal::new(self.forwarding.subscribe(), warnings_tx)
     }
 
-    /// The resolver of the proxy. It follows the network map.
-    pub fn machine_names(&self) -> MachineNames {
-        MachineNames::new(self.map.clone())
+    /// The DNS server, with which the proxy resolves names.
+    pub fn dns_server(&self) -> cvlan_dns::Server {
+        self.dns.server.clone()
     }
 
     /// Programs of this machine reach the CVLAN by a proxy at `address`.

@@ -2,22 +2,23 @@
 //! everything else.
 
 use super::connection::{Connection, DIAL_TIMEOUT};
-use super::machine_names::MachineNames;
 use super::publish::Publish;
+use super::resolver::{Libc, Resolver};
 use super::stack::Stack;
-use super::stream;
+use super::{dns_stream, stream};
+use cvlan_dns::Server;
 use cvlan_system::routing::RouteTarget;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout};
 
 /// Resolves names and routes connections.
 pub struct Dialer {
     pub(super) stack: Arc<Stack>,
-    names: MachineNames,
+    resolver: Resolver,
     published: Vec<Publish>,
 }
 
@@ -30,8 +31,8 @@ pub(super) struct Client {
 
 impl Dialer {
     /// `published` are this machine's services, which it can also reach at its own CVLAN address.
-    pub fn new(stack: Arc<Stack>, names: MachineNames, published: Vec<Publish>) -> Self {
-        Self { stack, names, published }
+    pub fn new(stack: Arc<Stack>, dns: Server, published: Vec<Publish>) -> Self {
+        Self { resolver: Resolver::new(dns, stack.clone()), stack, published }
     }
 
     /// Connects to the first address of `host` that responds. On failure, returns the last error.
@@ -60,13 +61,9 @@ impl Dialer {
         if let Ok(address) = host.parse::<IpAddr>() {
             return Ok(vec![address.to_canonical()]);
         }
-        if let Some(addresses) = self.names.find(host).await {
-            return Ok(addresses);
-        }
-        let found = lookup_host((host, 0)).await.map_err(|error| {
+        self.resolver.resolve(host, &Libc).await.map_err(|error| {
             io::Error::new(ErrorKind::HostUnreachable, format!("cannot resolve {host}: {error}"))
-        })?;
-        Ok(found.map(|at| at.ip().to_canonical()).collect())
+        })
     }
 
     async fn connect(&self, to: SocketAddr) -> io::Result<Box<dyn Connection>> {
@@ -75,6 +72,11 @@ impl Dialer {
             true => RouteTarget::Outside,
             false => self.stack.target(to.ip()).await?,
         };
+        if target == RouteTarget::Tunnel
+            && let Some(stream) = dns_stream::connect(&self.resolver.server, to)
+        {
+            return Ok(Box::new(stream));
+        }
         match target {
             RouteTarget::Tunnel if self.stack.has_address(to.ip()) => {
                 let published = self.published.iter().find(|own| own.port == to.port());

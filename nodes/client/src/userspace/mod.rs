@@ -11,20 +11,21 @@
 //! - smoltcp holds the state of each connection. `sender.rs` adds congestion control and loss
 //!   recovery.
 //! - Access rules are enforced, because the tunnel filters packets before they reach the stack.
-//! - [`MachineNames`] resolves the names of the CVLAN's machines.
+//! - `resolver.rs` resolves host names with the daemon's DNS server.
 //!
 //! Deliberately unsupported: UDP through the proxy, and acting as a subnet router.
 
 mod congestion;
 mod connection;
 mod dial;
+mod dns_stream;
 mod http;
 mod link;
-mod machine_names;
 mod owners;
 mod pages;
 mod proxy;
 mod publish;
+mod resolver;
 mod segment;
 mod sender;
 mod socket_table;
@@ -33,7 +34,6 @@ mod stack;
 mod stream;
 
 pub use dial::Dialer;
-pub use machine_names::MachineNames;
 pub use proxy::Proxy;
 pub use publish::{Publish, Publisher};
 pub use stack::Stack;

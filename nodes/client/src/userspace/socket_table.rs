@@ -111,6 +111,13 @@ impl SocketTable {
         self.egress.sink = Some(sink);
     }
 
+    /// Sends a packet that belongs to none of these connections.
+    pub fn send_packet(&mut self, packet: &[u8]) -> io::Result<()> {
+        let sink = self.egress.sink.as_mut().ok_or(io::ErrorKind::NetworkDown)?;
+        sink.send_packet(packet.len(), None, &mut |frame| frame.copy_from_slice(packet));
+        Ok(())
+    }
+
     pub fn socket(&mut self, handle: SocketHandle) -> &mut Socket<'static> {
         self.sockets.get_mut(handle)
     }

@@ -5,6 +5,7 @@
 
 use super::socket_table::{CONNECTIONS_MAX, InboundConnection, SocketTable};
 use cvlan_core::fault::CONNECTIONS_EXHAUSTED;
+use cvlan_dns::PacketClient;
 use cvlan_link::local::Warning;
 use cvlan_link::network_map::{MapDiff, NetworkMap};
 use cvlan_system::routing::{RouteTarget, RoutingPlan};
@@ -16,8 +17,8 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::timeout;
@@ -40,6 +41,8 @@ pub struct Stack {
     due_earlier: Notify,
     /// The proxy is at its client limit.
     is_proxy_full: AtomicBool,
+    /// Queries the DNS servers behind the tunnel.
+    pub(super) dns_client: PacketClient,
 }
 
 #[derive(Default)]
@@ -53,15 +56,36 @@ impl Stack {
     /// connections.
     pub(super) fn new(published: BTreeSet<u16>) -> (Arc<Self>, mpsc::Receiver<InboundConnection>) {
         let (table, accept_queue) = SocketTable::new(published);
-        let stack = Self {
+        let stack = Arc::new_cyclic(|stack: &Weak<Self>| Self {
             started: Instant::now(),
             connections: Mutex::new(table),
             refused: Mutex::default(),
             routes: watch::Sender::default(),
             due_earlier: Notify::new(),
             is_proxy_full: AtomicBool::new(false),
-        };
-        (Arc::new(stack), accept_queue)
+            dns_client: Self::dns_client(stack.clone()),
+        });
+        (stack, accept_queue)
+    }
+
+    fn dns_client(stack: Weak<Self>) -> PacketClient {
+        PacketClient::new(move |packet| {
+            let stack = stack.upgrade().ok_or(io::ErrorKind::NetworkDown)?;
+            let mut connections = stack.lock();
+            connections.send_packet(packet)?;
+            stack.flush(&mut connections);
+            Ok(())
+        })
+    }
+
+    pub(super) fn has_joined(&self) -> bool {
+        !self.routes.borrow().plan.addresses.is_empty()
+    }
+
+    /// Returns true if packets to `address` must not leave through the kernel.
+    pub(super) fn is_tunneled(&self, address: IpAddr) -> bool {
+        let routes = self.routes.borrow();
+        routes.plan.target(address, &routes.networks) != RouteTarget::Outside
     }
 
     /// Returns the route for `address`, waiting first if the machine has not joined its CVLAN yet.
@@ -158,7 +182,8 @@ impl Stack {
 impl UserStack for Stack {
     fn receive(&self, packets: &[&[u8]]) {
         let (mut connections, now) = (self.lock(), self.now());
-        packets.iter().for_each(|packet| connections.receive(packet, now));
+        let others = packets.iter().filter(|packet| !self.dns_client.receive(packet));
+        others.for_each(|packet| connections.receive(packet, now));
         self.flush(&mut connections);
     }
 

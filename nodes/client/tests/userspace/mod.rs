@@ -5,6 +5,8 @@
 //!                  db 192.0.2.60 ──────┘
 //! ```
 
+mod dns;
+
 use crate::namespaces::{Netns, tool, wait_for};
 use crate::{Controller, Machine, Running, net, program, web_page, wire};
 use cvlan_testkit::{TEST_TIMEOUT, skip, until_blocking};
@@ -128,8 +130,12 @@ fn wait_for_page(netns: &Netns, proxy_args: &[&str], url: &str) {
 
 /// Waits until the machine has the other one as a peer.
 fn wait_for_peer(machine: &Machine<'_>) {
-    until_blocking("the page comes", || {
-        let page = curl(machine.netns, &SOCKS, "http://db.lab.internal/");
+    until_page(machine, "http://db.lab.internal/");
+}
+
+fn until_page(machine: &Machine<'_>, url: &str) {
+    until_blocking(&format!("{url} loads"), || {
+        let page = curl(machine.netns, &SOCKS, url);
         if page == format!("{PAGE}\n") { Ok(()) } else { Err(page) }
     });
 }
@@ -168,6 +174,8 @@ fn check(test: impl FnOnce(&Controller<'_>, &mut Machine<'_>, &Machine<'_>)) {
     let [ci, db] = ["ci", "db"].map(|name| Netns::new(name).unwrap());
     wire(&net, &ci, "192.0.2.50/24");
     wire(&net, &db, "192.0.2.60/24");
+    ci.etc("resolv.conf", "nameserver 192.0.2.1\nsearch .\n");
+    db.etc("resolv.conf", "nameserver 127.0.0.1\n");
     serve(&net, WEB, page);
     for (port, handler) in [(WEB, page as fn(_) -> _), (ECHO, echo), (COUNT, count)] {
         serve(&db, port, handler);

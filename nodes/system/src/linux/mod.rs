@@ -14,6 +14,7 @@ mod netlink;
 mod nft;
 pub mod resolved;
 mod routing;
+mod search_list;
 mod source_rules;
 mod sysctls;
 mod tcp_sockets;
@@ -31,6 +32,7 @@ pub use interfaces::{
 pub use netlink::{interface_to, source_to};
 pub use nft::{FilterError, FilterTable};
 pub use routing::{DeviceRouting, MARK, release_rules};
+pub use search_list::search_domains;
 pub use tcp_sockets::tcp_connections;
 pub use tun::Tun;
 pub use upstream::{NameServerWatch, first_name_server, has_default_route, name_servers};

@@ -1,7 +1,8 @@
 //! Tests the proxy between a client and a server that both write raw HTTP on loopback.
 
 use super::*;
-use crate::userspace::{Dialer, MachineNames, Proxy, Stack};
+use crate::userspace::resolver::tests::server;
+use crate::userspace::{Dialer, Proxy, Stack};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 
@@ -47,8 +48,7 @@ struct Exchange {
 
 /// The client closes its sending half after `request`. The server responds once it has read `last`, and closes.
 async fn exchange(request: &str, last: &str, response: &str) -> Exchange {
-    let dialer =
-        Dialer::new(Stack::with_published_ports(Vec::new()).0, MachineNames::default(), Vec::new());
+    let dialer = Dialer::new(Stack::with_published_ports(Vec::new()).0, server(), Vec::new());
     let proxy = Proxy::listen(([127, 0, 0, 1], 0).into(), dialer).await.unwrap();
     let mut client = TcpStream::connect(proxy.address().unwrap()).await.unwrap();
     let proxy = tokio::spawn(proxy.run());
