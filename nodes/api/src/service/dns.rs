@@ -84,7 +84,8 @@ impl Resource for v1::DnsDomain {
     }
 }
 
-/// Returns true if the text is the entry's id, or its name in any form that a request may use.
+/// Returns true if the text is the entry's id, or its name in any form that a request may use. `CVLAN/` may
+/// precede the name.
 fn is_named(entry: &NameEntry, tenant: &TenantState, text: &str) -> bool {
     let parse = match entry.kind() {
         NameKind::Record => DnsName::parse_record,
@@ -92,7 +93,8 @@ fn is_named(entry: &NameEntry, tenant: &TenantState, text: &str) -> bool {
     };
     entry.id == NameId::of(text)
         || tenant.cvlans.get(&entry.cvlan).is_some_and(|cvlan| {
-            parse(text, tenant, &cvlan.record).is_ok_and(|name| name == entry.name)
+            let name = text.strip_prefix(&format!("{}/", cvlan.record.name)).unwrap_or(text);
+            parse(name, tenant, &cvlan.record).is_ok_and(|name| name == entry.name)
         })
 }
 

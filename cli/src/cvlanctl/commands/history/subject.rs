@@ -91,6 +91,13 @@ pub async fn resolve_id(
     tenant_path: &str,
     target: &str,
 ) -> Result<String, Failure> {
+    // The root domain cannot be a path segment.
+    if (noun.name, target) == ("domain", ".") {
+        let id = resolve_name(client, noun, tenant_path, target).await?;
+        return id.ok_or_else(|| {
+            Failure::new("domain_not_found", "this tenant has never had the domain .")
+        });
+    }
     match client.get(&format!("{tenant_path}/{}/{}", noun.path, segment(target)?)).await {
         Ok(item) => Ok(text(&item, "id")),
         // An exact match on a deleted resource takes precedence over a prefix match on an
@@ -117,7 +124,9 @@ async fn resolve_name(
         tenant_path => text(&client.get(tenant_path).await?, "id"),
     };
     let in_tenant = |event: &Value| noun.name == "tenant" || text(event, "tenantId") == tenant;
-    let path = format!("/log/events?noun={}", noun.code());
+    let code = noun.code();
+    let event_noun = ResourceKind::parse(&code).map_or(code.as_str(), |kind| kind.event_noun());
+    let path = format!("/log/events?noun={event_noun}");
     let (events, _) = fetch_pages(client, &path, LIST_MAX, false, in_tenant).await?;
     let mut names: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for event in events.iter().filter_map(|event| Event::deserialize(event).ok()) {

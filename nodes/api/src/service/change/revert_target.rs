@@ -1,12 +1,11 @@
 //! The resource that a revert to a moment is limited to.
 
 use crate::base::problem::Problem;
-use crate::service::{cvlan, group, node, route, user};
+use crate::service::{cvlan, dns, group, node, route, user};
 use cvlan_core::State;
-use cvlan_core::dns::{NameEntry, NameKind};
+use cvlan_core::dns::NameKind;
 use cvlan_core::id::TenantId;
 use cvlan_core::settings::{ResourceKind, select_resource};
-use cvlan_core::state::TenantState;
 use cvlan_proto::v1::ResourceChange;
 use http::StatusCode;
 
@@ -74,8 +73,8 @@ impl Target {
             K::Route => route::find(tenant, name).map(|route| route.id.text()),
             K::User => user::find(state, id, name).map(|user| user.id.text()),
             K::Site => return Ok(tenant.site_find(name).map(|site| site.id.text())),
-            K::Name => return find_dns_name(tenant, NameKind::Record, name),
-            K::Domain => return find_dns_name(tenant, NameKind::Domain, name),
+            K::Name => dns::find(tenant, NameKind::Record, name).map(|it| it.id.text()),
+            K::Domain => dns::find(tenant, NameKind::Domain, name).map(|it| it.id.text()),
             K::Rule => return named(policy.rules.values().any(|rule| *rule.name == *name)),
             K::Service => return named(policy.services.contains_key(name)),
             K::Subnet => return named(policy.subnets.contains_key(name)),
@@ -84,32 +83,6 @@ impl Target {
         match found {
             Err(problem) if problem.status == StatusCode::NOT_FOUND => Ok(None),
             found => found.map(Some),
-        }
-    }
-}
-
-/// Finds a record or a domain by id, `NAME` or `CVLAN/NAME`.
-fn find_dns_name(
-    tenant: &TenantState,
-    kind: NameKind,
-    text: &str,
-) -> Result<Option<String>, Problem> {
-    let (cvlan_name, name) = text.split_once('/').unwrap_or(("", text));
-    let cvlans = tenant.cvlans.values().map(|cvlan| &cvlan.record);
-    let cvlans = cvlans.filter(|cvlan| cvlan_name.is_empty() || *cvlan.name == *cvlan_name);
-    let found = cvlans.flat_map(|cvlan| {
-        let is_match = move |entry: &NameEntry| {
-            let forms = [entry.id.text(), entry.name.short(cvlan), entry.name.absolute(cvlan)];
-            entry.kind() == kind && forms.iter().any(|form| form == name)
-        };
-        tenant.names.in_cvlan(cvlan.id).filter(move |entry| is_match(entry))
-    });
-    let mut ids = found.map(|entry| entry.id.text());
-    match (ids.next(), ids.next()) {
-        (id, None) => Ok(id),
-        (_, Some(_)) => {
-            let detail = format!("several CVLANs have {name}; write CVLAN/{name}");
-            Err(Problem::new(StatusCode::CONFLICT, "name_ambiguous", detail))
         }
     }
 }
