@@ -1,8 +1,8 @@
 //! The rules and routes that lead DNS queries into a tunnel's device.
 //!
 //! ```text
-//!  rule 5170  iif lo, or a container bridge; unmarked; UDP to port 53 ─► TABLE_UDP: the name servers
-//!             the same for TCP                                        ─► TABLE_TCP
+//!  rule 5170  from programs or containers; unmarked; UDP to port 53  ─► TABLE_UDP: the name servers
+//!             the same for TCP                                       ─► TABLE_TCP
 //! ```
 //! A rule without routes has no effect. So a killed process, or an older version that creates the same
 //! device, leaves name resolution intact. Each tunnel of a machine takes its own priority.

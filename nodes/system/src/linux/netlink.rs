@@ -513,12 +513,15 @@ fn rule_message(rule: &Rule, ipv6: bool) -> RuleMessage {
             let QuerySource { interface, network, port } = source;
             message.header.src_len = network.prefix_len();
             message.attributes.extend([
-                RuleAttribute::Iifname(interface.as_deref().unwrap_or(LOOPBACK).to_owned()),
                 RuleAttribute::FwMark(0),
                 RuleAttribute::FwMask(DNS_MARK_MASK),
                 RuleAttribute::IpProtocol(if *is_tcp { TCP } else { UDP }.into()),
                 RuleAttribute::DestinationPortRange(DNS_PORT),
             ]);
+            // A source address identifies local programs too. It is preferred, because the kernel's reverse-path
+            // check reads no ports for rules with `iif lo`.
+            let any_source = (network.prefix_len() == 0).then(|| LOOPBACK.to_owned());
+            message.attributes.extend(interface.clone().or(any_source).map(RuleAttribute::Iifname));
             if network.prefix_len() > 0 {
                 message.attributes.push(RuleAttribute::Source(network.network()));
             }
