@@ -13,6 +13,7 @@ mod clones;
 mod connect_proxy;
 mod dns_capture;
 mod dns_kit;
+mod exit_dns;
 mod ipv6_off;
 mod join;
 mod lifecycle;
@@ -112,7 +113,8 @@ fn wire(net: &Netns, netns: &Netns, address: &str) {
 struct Controller<'a> {
     net: &'a Netns,
     dir: &'a Path,
-    /// The port of the agent listener.
+    /// The host and port of the agent listener.
+    host: &'a str,
     port: u16,
     process: Option<Running>,
 }
@@ -120,7 +122,11 @@ struct Controller<'a> {
 impl<'a> Controller<'a> {
     /// Starts a controller with a CVLAN, and returns a registration token for it.
     fn new(net: &'a Netns, dir: &'a Path, port: u16) -> (Self, String) {
-        let mut controller = Self { net, dir, port, process: None };
+        Self::at(net, dir, "192.0.2.1", port)
+    }
+
+    fn at(net: &'a Netns, dir: &'a Path, host: &'a str, port: u16) -> (Self, String) {
+        let mut controller = Self { net, dir, host, port, process: None };
         controller.start();
         controller.login();
         controller.ctl("tenant create acme");
@@ -140,9 +146,9 @@ impl<'a> Controller<'a> {
         };
         let mut command = self.net.command(program("cvlan-api").to_str().unwrap());
         command.arg("--data-dir").arg(self.dir.join("data")).args(flags);
-        let port = self.port;
+        let (host, port) = (self.host, self.port);
         command.args(["--listen", "127.0.0.1:8443", "--node-listen", &format!("0.0.0.0:{port}")]);
-        command.args(["--advertise-node", &format!("https://192.0.2.1:{port}")]);
+        command.args(["--advertise-node", &format!("https://{host}:{port}")]);
         command.stdin(Stdio::null()).stdout(file("api.out")).stderr(file("api.log"));
         self.process = Some(Running(command.spawn().unwrap()));
         wait_for("the controller is ready", || {

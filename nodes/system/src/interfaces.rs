@@ -131,6 +131,12 @@ impl Interfaces {
         inside.map(|found| (found.interface.clone(), found.net.trunc())).collect()
     }
 
+    /// The interfaces that lead to no physical network: tunnels, and the bridges of containers.
+    pub fn internal_names(&self) -> BTreeSet<String> {
+        let internal = self.addresses.iter().filter(|found| found.kind != InterfaceKind::Network);
+        internal.map(|found| found.interface.clone()).collect()
+    }
+
     /// Returns true if an interface has this address.
     pub fn has_address(&self, address: IpAddr) -> bool {
         self.addresses.iter().any(|found| found.net.addr() == address)

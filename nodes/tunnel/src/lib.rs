@@ -94,7 +94,9 @@ pub use filter::{
 pub use hub::{Hub, Outlet, Switch};
 pub use packet::DnsFlow;
 pub use peer_transport::{RelayInbox, RelayPort};
-pub use plane::{DevicePort, DnsHook, PacketPort, UserStack, Verdict};
+pub use plane::{
+    DevicePort, DnsHook, EXIT_RESOLVER, ExitDns, ExitDnsPort, PacketPort, UserStack, Verdict,
+};
 pub use prefix_table::{PrefixAction, PrefixTable};
 pub use source_address::HubEndpoints;
 pub use wireguard::WireGuard;
@@ -384,6 +386,11 @@ pub trait Tunnel: Send {
     /// Sets all prefixes of the CVLAN. Call this before the peers change; the system's routes follow with that change.
     fn prefixes_set(&mut self, prefixes: PrefixTable) {
         let _ = prefixes;
+    }
+
+    /// Sets the receiver of the DNS packets between exit nodes and their users. Call this before the tunnel comes up.
+    fn exit_dns_set(&mut self, handler: Arc<dyn ExitDns>) {
+        let _ = handler;
     }
 
     /// The filter's statistics.

@@ -1,5 +1,6 @@
 //! Implements [`Tunnel`] with the userspace WireGuard data plane of `plane`.
 
+use crate::ExitDns;
 use crate::address_plan::AddressPlan;
 use crate::clock::clock;
 use crate::datagram::Destination;
@@ -62,6 +63,7 @@ pub struct WireGuard {
     filter: Option<Arc<Filter>>,
     dns_hook: Option<Arc<dyn DnsHook>>,
     prefixes: PrefixTable,
+    exit_dns: Option<Arc<dyn ExitDns>>,
 }
 
 struct LostDevice {
@@ -121,6 +123,7 @@ impl WireGuard {
             filter,
             dns_hook: None,
             prefixes,
+            exit_dns: None,
         }
     }
 
@@ -161,6 +164,9 @@ impl WireGuard {
             plane.plane.filter_set(self.filter.clone());
             if let Some(hook) = &self.dns_hook {
                 plane.plane.dns_hook_set(hook.clone());
+            }
+            if let Some(handler) = &self.exit_dns {
+                plane.plane.exit_dns_set(handler.clone());
             }
             let routing = host.connect(&plane.plane, ifname, port).map_err(failed)?;
             let (mut searches, host_network) =
@@ -303,6 +309,10 @@ impl Tunnel for WireGuard {
             running.share_prefixes();
         }
         self.prefixes = prefixes;
+    }
+
+    fn exit_dns_set(&mut self, handler: Arc<dyn ExitDns>) {
+        self.exit_dns = Some(handler);
     }
 
     fn filter_report(&self) -> FilterReport {

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, bail};
 use clap::Parser;
 use clap::builder::FalseyValueParser;
-use cvlan_client::cvland::{Daemon, RunMark, SearchMode, serve, watchdog};
+use cvlan_client::cvland::{Daemon, RunMark, SearchMode, remove_dns_guard, serve, watchdog};
 use cvlan_client::names_mode::NamesMode;
 use cvlan_client::userspace::{Dialer, Proxy, Publish, Publisher, Stack};
 use cvlan_core::version;
@@ -164,6 +164,7 @@ async fn run(args: &Args) -> Result<ExitCode> {
     let run_mark = RunMark::read(&args.state_dir);
     let _lock = store::lock_dir(&args.state_dir).context("--state-dir")?;
     if args.clean_up {
+        remove_dns_guard(args.listen_port).await;
         release_rules(&args.ifname, args.listen_port).context("cannot remove the routing rules")?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -184,10 +185,11 @@ async fn run(args: &Args) -> Result<ExitCode> {
     if let Some(port) = port {
         tokio::spawn(cvland.connector(port).run());
     }
-    let dns_tasks = match args.userspace {
+    let mut dns_tasks = match args.userspace {
         true => JoinSet::new(),
         false => cvland.start_dns(args.names).context("cannot start the DNS server")?,
     };
+    dns_tasks.spawn(cvland.start_exit_dns());
     let forwarder: Pin<Box<dyn Future<Output = ()> + Send>> = match userspace {
         Some((stack, publisher)) => {
             start_proxy(&mut cvland, args.proxy_listen, published(), stack, publisher).await?;

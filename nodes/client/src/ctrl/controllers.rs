@@ -47,6 +47,14 @@ pub(crate) async fn watch(shared: &Shared) -> StoreError {
     }
 }
 
+/// The hosts of the controllers and of the proxy, as names or addresses.
+pub(crate) fn hosts(shared: &Shared) -> Result<Vec<String>, StoreError> {
+    let urls = shared.store.borrow().urls()?;
+    let urls = urls.iter().filter_map(|url| url.parse::<ControllerUrl>().ok());
+    let proxy = proxy::process_proxy().map(|proxy| proxy.host().0.to_owned());
+    Ok(proxy.into_iter().chain(urls.map(|url| url.host().0.to_owned())).collect())
+}
+
 /// Resolves a host. Adds its cached addresses if resolution fails or the controller is
 /// disconnected.
 async fn resolve(host: (&str, u16), connected: bool) -> Vec<IpAddr> {

@@ -1,7 +1,7 @@
 //! The control daemon's client for the data daemon. It uses a single connection, so requests stay
 //! in order.
 
-use super::Shared;
+use super::{Shared, controllers};
 use cvlan_core::fault::{PORT_TAKEN, TUNNEL_DOWN, new_fault};
 use cvlan_link::URLS_MAX;
 use cvlan_link::feed::{Change, DataPlane, FeedError};
@@ -131,6 +131,7 @@ impl CvlandClient<'_> {
             exit: exit.map(|exit| exit.node_id.to_string()),
             relays,
             controllers: self.shared.controllers.borrow().clone(),
+            control_hosts: controllers::hosts(self.shared)?,
             ..Config::default()
         })
     }

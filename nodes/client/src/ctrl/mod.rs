@@ -135,8 +135,11 @@ impl Sink for Shared {
 
     fn controllers(&self, urls: &[String]) -> Result<(), StoreError> {
         let mut store = self.store.borrow_mut();
-        let mut all = urls.to_vec();
-        for stored in store.urls()? {
+        let (mut all, stored) = (urls.to_vec(), store.urls()?);
+        if urls.iter().any(|url| !stored.contains(url)) {
+            self.settings_changed.notify_one();
+        }
+        for stored in stored {
             if !all.contains(&stored) {
                 all.push(stored);
             }

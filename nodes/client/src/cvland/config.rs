@@ -68,6 +68,9 @@ pub(crate) struct Exit {
     /// The default routes that it forwards: 0.0.0.0/0, ::/0. Traffic of the other address family is
     /// rejected.
     pub internet: Vec<IpNet>,
+    /// It resolves this machine's DNS queries. Older agents do not.
+    #[serde(default)]
+    pub answers_dns: bool,
 }
 
 /// A subnet routed through another machine.

@@ -24,6 +24,8 @@ pub(crate) struct SavedState {
     pub config: Option<Config>,
     /// Addresses of the controllers.
     pub controllers: Vec<IpAddr>,
+    /// DNS names of the controllers and of the proxy.
+    pub control_names: Vec<String>,
     /// Subnet routes and the exit node.
     pub routes: Routes,
     /// A serialised [`AccessTable`]; empty if there are no access rules.
@@ -42,6 +44,8 @@ struct SavedConfig {
     peers: Vec<SavedPeer>,
     #[serde(default)]
     controllers: Vec<IpAddr>,
+    #[serde(default)]
+    control_names: Vec<String>,
     #[serde(default)]
     routes: Routes,
     /// Base64.
@@ -76,11 +80,12 @@ impl ConfigFile {
             peers.push(Peer { node_id, public_key, addresses, endpoints });
         }
         let config = Config { checkpoint: saved.checkpoint, addresses: saved.addresses, peers };
-        let (controllers, routes) = (saved.controllers, saved.routes);
+        let (controllers, control_names, routes) =
+            (saved.controllers, saved.control_names, saved.routes);
         let access = BASE64.decode(&saved.access).ok();
         let access = access.filter(|access| AccessTable::from_bytes(access).is_some());
         let access = access.ok_or_else(|| damaged("invalid access rules".to_owned()))?;
-        Ok(Some(SavedState { config: Some(config), controllers, routes, access }))
+        Ok(Some(SavedState { config: Some(config), controllers, control_names, routes, access }))
     }
 
     /// Does nothing if there is no configuration.
@@ -95,7 +100,16 @@ impl ConfigFile {
         let (checkpoint, addresses) = (config.checkpoint.clone(), config.addresses.clone());
         let (controllers, routes) = (state.controllers.clone(), state.routes.clone());
         let (peers, access) = (peers.collect(), BASE64.encode(&state.access));
-        let saved = SavedConfig { checkpoint, addresses, peers, controllers, routes, access };
+        let control_names = state.control_names.clone();
+        let saved = SavedConfig {
+            checkpoint,
+            addresses,
+            peers,
+            controllers,
+            control_names,
+            routes,
+            access,
+        };
         let text = serde_json::to_vec(&saved).map_err(|error| FileError::Config {
             path: self.path.display().to_string(),
             what: error.to_string(),
@@ -152,20 +166,21 @@ mod tests {
         let forwarded = vec![Forwarded { network, masquerade: true, inbound: true }];
         let behind = vec![RemoteSubnet { network, router: Uuid::from_bytes([7; 16]) }];
         let internet = vec!["0.0.0.0/0".parse().unwrap()];
-        let exit = Some(Exit { router: Uuid::from_bytes([7; 16]), internet });
+        let exit = Some(Exit { router: Uuid::from_bytes([7; 16]), internet, answers_dns: true });
         let [rejected, standby, excluded] = ["10.1.0.0/16", "10.2.0.0/16", "192.168.1.0/25"]
             .map(|text| vec![text.parse().unwrap()]);
         let routes = Routes { behind, forwarded, exit, rejected, standby, excluded };
         // A field of a network map.
         let access = vec![10, 1, b'a'];
-        let state = SavedState { config: Some(config), controllers, routes, access };
+        let control_names = vec!["ctl.example".to_owned()];
+        let state = SavedState { config: Some(config), controllers, control_names, routes, access };
         file.save(&state).unwrap();
         assert_eq!(file.load().unwrap(), Some(state));
         let text = fs::read_to_string(&file.path).unwrap();
         fs::write(&file.path, text.replacen('{', r#"{"later": 1,"#, 1)).unwrap();
         assert!(file.load().unwrap().is_some());
-        // An older version wrote none of the three lists.
-        let older = ["rejected", "standby", "excluded"]
+        // An older version wrote none of these fields.
+        let older = ["rejected", "standby", "excluded", "control_names", "answers_dns"]
             .iter()
             .fold(text.clone(), |text, name| text.replace(name, "other"));
         fs::write(&file.path, older).unwrap();

@@ -9,6 +9,7 @@
 mod config;
 mod devices;
 mod dns;
+mod exit_dns;
 mod files;
 mod forward;
 mod networks;
@@ -39,12 +40,14 @@ use uuid::Uuid;
 use x25519_dalek::{PublicKey, StaticSecret};
 
 pub use dns::SearchMode;
+pub use exit_dns::remove_dns_guard;
 pub use forward::{Forwarder, ForwardingRefusal};
 pub use relay::Connector;
 pub use run_mark::RunMark;
 
 use config::{Config, Patch, Peer, Routes};
 use dns::Dns;
+use exit_dns::ExitDnsState;
 use files::{ConfigFile, SavedState};
 use forward::{CounterRequests, Forwarding};
 use relay::Relays;
@@ -92,6 +95,9 @@ pub struct Daemon<T> {
     /// The host's network, not including the controllers' addresses.
     host_network: HostNetwork,
     controllers: Vec<IpAddr>,
+    /// The DNS names of the controllers and of the control daemon's proxy.
+    control_names: Vec<String>,
+    exit_dns: Option<ExitDnsState>,
     /// Replaces the TUN device in userspace mode.
     proxy: Option<SocketAddr>,
     stack: Option<Arc<Stack>>,
@@ -129,7 +135,8 @@ impl<T: Tunnel> Daemon<T> {
             }
             error => Err(error),
         })?;
-        let SavedState { config, controllers, routes, access } = loaded.unwrap_or_default();
+        let SavedState { config, controllers, control_names, routes, access } =
+            loaded.unwrap_or_default();
         let device = tunnel::Device {
             ifname: ifname.to_owned(),
             private_key: key.to_bytes(),
@@ -169,6 +176,8 @@ impl<T: Tunnel> Daemon<T> {
             counters: None,
             host_network: HostNetwork::default(),
             controllers,
+            control_names,
+            exit_dns: None,
             proxy: None,
             stack: None,
             tunnel,
@@ -241,12 +250,14 @@ impl<T: Tunnel> Daemon<T> {
             relays,
             controllers,
             names,
+            control_hosts,
         } = config;
         // The first configuration after startup must be a full one, because the saved state lacks
         // some peer data.
         if base.as_ref().is_some_and(|base| !self.was_configured || !self.is_running(base)) {
             return Err(ConfigError::OutOfSync);
         }
+        self.set_control_hosts(&control_hosts);
         let known = self.set_controllers(&controllers);
         if let Some(relays) = relays {
             self.set_relays(&relays);
@@ -260,7 +271,8 @@ impl<T: Tunnel> Daemon<T> {
         };
         self.needs_save |= self.access.invalidate(&diff);
         self.update_filter();
-        let routes = networks::routes(&self.map.read(), exit);
+        let mut routes = networks::routes(&self.map.read(), exit);
+        networks::keep_exit_dns(&mut routes, &self.routes);
         self.update_stack(&diff, &routes);
         let addresses = self.map.read().own_addresses();
         if base.is_none() {
@@ -360,6 +372,7 @@ impl<T: Tunnel> Daemon<T> {
     /// Runs the tunnel's periodic work. Returns the delay until the next call.
     pub async fn tick(&mut self, now: Instant) -> Duration {
         self.update_forwarding();
+        self.update_exit_dns();
         self.save_endpoints_if_due(now);
         let backoff = self
             .retry_at
@@ -399,6 +412,7 @@ impl<T: Tunnel> Daemon<T> {
 
     /// Takes the tunnel down, keeping the saved state for the next start.
     pub async fn stop(&mut self) {
+        self.release_exit_dns();
         self.prepare_stop().await;
         self.tunnel.down().await;
         match self.config {

@@ -26,14 +26,26 @@ pub(super) fn routes(map: &NetworkMap, chosen: Option<Uuid>) -> Routes {
     let behind = routers.into_iter().map(|(network, router)| RemoteSubnet { network, router });
     // The selection persists if the machine stops being an exit node, so that traffic is never
     // rerouted without the user's decision.
-    let internet = |id| map.peer(&id).map(|peer| peer.default_routes.clone()).unwrap_or_default();
+    let exit = |router| {
+        let peer = map.peer(&router);
+        let internet = peer.map(|peer| peer.default_routes.clone()).unwrap_or_default();
+        Exit { router, internet, answers_dns: peer.is_some_and(|peer| peer.answers_dns) }
+    };
     Routes {
         behind: behind.collect(),
-        exit: chosen.map(|router| Exit { router, internet: internet(router) }),
+        exit: chosen.map(exit),
         rejected: rejected(own, &routed),
         standby: parse(own.networks_standby.as_ref()),
         excluded: excluded(own, &forwarded, routed),
         forwarded,
+    }
+}
+
+/// Keeps DNS with a selected machine that is deleted, hidden or not an exit node any more. Lookups then fail as its traffic does.
+pub(super) fn keep_exit_dns(routes: &mut Routes, previous: &Routes) {
+    if let Some(exit) = routes.exit.as_mut().filter(|exit| exit.internet.is_empty()) {
+        let previous = previous.exit.as_ref().filter(|previous| previous.router == exit.router);
+        exit.answers_dns |= previous.is_none_or(|previous| previous.answers_dns);
     }
 }
 
@@ -127,6 +139,27 @@ mod tests {
         check(&networks, "10.2.5.0/24");
         networks.apply_delta(None, &[peer(2, "10.2.5.0/24")], &[Uuid::from_bytes([1; 16])]);
         check(&networks, "10.2.0.0/16");
+    }
+
+    #[test]
+    fn dns_stays_with_an_exit_node_that_disappears() {
+        let (map, id) = (SharedMap::default(), Uuid::from_bytes([1; 16]));
+        let answering = v1::Peer { answers_dns: Some(true), ..peer(1, "0.0.0.0/0") };
+        let mut previous = Routes::default();
+        for (peers, expected) in [
+            (vec![answering], true),
+            (vec![peer(1, "")], true),
+            (vec![], true),
+            // Its agent was rolled back.
+            (vec![peer(1, "0.0.0.0/0")], false),
+            (vec![], false),
+        ] {
+            map.apply_full(None, &peers);
+            let mut routes = routes(&map.read(), Some(id));
+            keep_exit_dns(&mut routes, &previous);
+            assert_eq!(routes.exit.as_ref().unwrap().answers_dns, expected, "{peers:?}");
+            previous = routes;
+        }
     }
 
     #[test]

@@ -48,7 +48,14 @@ impl<T: Tunnel> Daemon<T> {
         self.needs_save = true;
         let (controllers, routes) = (self.controllers.clone(), self.routes.clone());
         let (config, access) = (Some(config.to_config()), self.access.to_bytes());
-        self.config_file.save(&SavedState { config, controllers, routes, access })?;
+        let control_names = self.control_names.clone();
+        self.config_file.save(&SavedState {
+            config,
+            controllers,
+            control_names,
+            routes,
+            access,
+        })?;
         (self.unsaved, self.needs_save) = (None, false);
         Ok(())
     }

@@ -40,6 +40,7 @@ impl<T: Tunnel> Daemon<T> {
                 .chain(faults)
                 .chain(self.ipv6_off())
                 .chain(self.dns.warnings())
+                .chain(self.exit_dns_warning())
                 .chain(self.stack.as_ref().and_then(|stack| stack.exhaustion_warning()))
                 .collect(),
             dropped: filter.dropped.iter().map(dropped).collect(),

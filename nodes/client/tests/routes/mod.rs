@@ -25,7 +25,7 @@ fn join_lan(lan: &Netns, machine: &Netns, n: u8) {
     ip(&format!("-n {} link set lan up", machine.0));
 }
 
-fn has_rules(machine: &Netns) -> bool {
+pub fn has_rules(machine: &Netns) -> bool {
     let list = ["list", "table", "inet", "cvlan-51820"];
     machine.command("nft").args(list).output().unwrap().status.success()
 }

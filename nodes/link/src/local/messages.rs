@@ -179,6 +179,9 @@ pub struct Config {
     /// send nor read them.
     #[prost(message, optional, tag = "9")]
     pub names: Option<v1::Names>,
+    /// Hosts of the controllers and of the proxy, which are never resolved through an exit node; empty if unchanged.
+    #[prost(string, repeated, tag = "12")]
+    pub control_hosts: Vec<String>,
 }
 
 /// Controllers that relay packets.

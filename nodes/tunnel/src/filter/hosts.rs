@@ -71,6 +71,18 @@ impl Hosts {
         }
     }
 
+    /// Returns true if the machine at `member` may open some port of some internet address behind this machine.
+    pub fn reaches_internet(&self, access: &Access, member: IpAddr) -> bool {
+        let (Some((own, sides)), Some(from)) = (&self.own, self.remote(member, None)) else {
+            return false;
+        };
+        let is_open = |to| access.allowing_rule(from, to).is_some();
+        match &self.externals {
+            Some(externals) => externals.internet(own.node).any(is_open),
+            None => is_open(sides),
+        }
+    }
+
     /// An address on the other side: a machine, or a host behind `peer`.
     pub fn remote(&self, ip: IpAddr, peer: Option<&PublicKey>) -> Option<&Sides> {
         if let Some(index) = self.addresses.get(&ip) {

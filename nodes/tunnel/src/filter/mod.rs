@@ -164,6 +164,11 @@ impl Filter {
         !self.hosts.remote(other, None).is_some_and(|it| is_open(member, it) || is_open(it, member))
     }
 
+    /// Returns true if the rules allow the machine at `member` some traffic to the internet through this machine.
+    pub fn allows_internet(&self, member: IpAddr) -> bool {
+        !self.has_rules || self.hosts.reaches_internet(&self.access, member)
+    }
+
     /// Returns false for [`Filter::without_rules`].
     pub fn has_rules(&self) -> bool {
         self.has_rules

@@ -172,7 +172,7 @@ impl Plane {
         decrypted
     }
 
-    /// Decrypts a transport message. Returns the inner packet's length without padding, which is 0 for a keepalive.
+    /// Decrypts a transport message. Returns the inner packet's length without padding, or 0 if there is nothing to deliver.
     fn open_one(&self, datagram: &mut [u8], series: &mut Series) -> Result<usize, DropReason> {
         let padded = series.session.open(datagram)?;
         series.bytes += datagram.len();
@@ -183,10 +183,14 @@ impl Plane {
         series.has_data = true;
         let plaintext = datagram.get_mut(HEADER_BYTES..HEADER_BYTES + padded);
         let plaintext = plaintext.ok_or(DropReason::Internal)?;
-        let (source, _, length) = addresses(plaintext).ok_or(DropReason::InvalidPacket)?;
+        let (source, to, length) = addresses(plaintext).ok_or(DropReason::InvalidPacket)?;
         // The length has to cover the header that the addresses came from.
         let packet = plaintext.get_mut(..length).filter(|packet| addresses(packet).is_some());
         let packet = packet.ok_or(DropReason::InvalidPacket)?;
+        if [source, to].contains(&EXIT_RESOLVER.ip()) && self.receive_exit_dns(&series.peer, packet)
+        {
+            return Ok(0);
+        }
         if series.source.is_none_or(|(cached, _)| cached != source) {
             series.source = Some((source, self.peers().is_source_of(source, &series.peer)));
         }

@@ -16,6 +16,7 @@
 mod batch;
 mod control;
 mod dns_hook;
+mod exit_dns;
 mod incoming;
 mod outgoing;
 mod peers;
@@ -27,6 +28,7 @@ mod user_stack;
 mod wait;
 
 pub use dns_hook::{DevicePort, DnsHook};
+pub use exit_dns::{EXIT_RESOLVER, ExitDns, ExitDnsPort};
 pub(crate) use peers::PeerState;
 pub(crate) use socket::Socket;
 pub use user_stack::{PacketPort, UserStack};

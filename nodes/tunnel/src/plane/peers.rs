@@ -4,7 +4,7 @@
 use crate::datagram::Destination;
 use crate::noise::{Channel, Demand, PeerId, REKEY_ATTEMPT_TIME};
 use crate::packet::network;
-use crate::{Filter, PrefixAction, PrefixTable, PublicKey};
+use crate::{ExitDns, Filter, PrefixAction, PrefixTable, PublicKey};
 use foldhash::fast::RandomState;
 use ipnet::IpNet;
 use parking_lot::{Mutex, MutexGuard, RwLock};
@@ -137,6 +137,7 @@ pub(crate) struct PeerTable {
     pub prefixes: PrefixTable,
     /// The packet filter; `None` allows everything.
     pub filter: Option<Arc<Filter>>,
+    pub exit_dns: Option<Arc<dyn ExitDns>>,
 }
 
 impl PeerTable {

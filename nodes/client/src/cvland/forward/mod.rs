@@ -34,7 +34,7 @@ use cvlan_system::packet_filter::{
 use firewall_drops::FirewallDrops;
 use ipnet::IpNet;
 use lost_networks::LostNetwork;
-use rules::{SWITCHED_ON, delete_table_script, ordered, rules};
+use rules::{SWITCHED_ON, ordered, rules};
 use silent_networks::{ATTEMPT_TTL_S, SilentNetworks};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -45,6 +45,7 @@ use tokio::time::sleep;
 
 pub(super) use counter_request::CounterRequests;
 pub use refusal::ForwardingRefusal;
+pub(super) use rules::delete_table_script;
 
 /// Interval between rule checks. A firewall restart removes the rules of other programs.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);

@@ -234,7 +234,7 @@ pub(super) fn rules(
 }
 
 /// Renders a script that removes the table, whether or not it exists.
-pub(super) fn delete_table_script(table: &str) -> String {
+pub(crate) fn delete_table_script(table: &str) -> String {
     format!("add table inet {table}\ndelete table inet {table}\n")
 }
 

@@ -411,6 +411,29 @@ fn same_user_matches_an_own_router_but_nothing_behind_it() {
 }
 
 #[test]
+fn a_peer_uses_an_exit_node_if_any_port_of_the_internet_is_open_to_it() {
+    let mut world = World::new();
+    world.add_route("0.0.0.0/0", 1, false).unwrap();
+    world.add_route(LAN, 1, false).unwrap();
+    let (https, exit_node) = ("allow tcp/443 node:n0 internet", "allow all node:n0 node:n1");
+    for (mode, rules, expected) in [
+        ("separate", &[https][..], true),
+        ("separate", &[https, "deny udp/53 any internet"], true),
+        ("separate", &["allow tcp/443 node:n0 subnet:203.0.113.0/24"], true),
+        ("separate", &[https, exit_node, "deny all node:n0 internet"], false),
+        ("separate", &[exit_node, "allow all node:n2 internet"], false),
+        ("separate", &["allow all node:n0 subnet:lan"], false),
+        ("include-subnets", &[exit_node], true),
+        ("include-subnets", &["allow all node:n1 node:n0"], false),
+    ] {
+        world.set_rules(mode, rules);
+        let [user, exit] = [0, 1].map(|n| world.agent(n, CURRENT).filter(&[]));
+        let reaches = exit.hosts.reaches_internet(&exit.access, user.own.addresses[0]);
+        assert_eq!(reaches, expected, "{mode} {rules:?}");
+    }
+}
+
+#[test]
 fn an_owned_peer_brings_the_rules_that_an_earlier_controller_omitted() {
     let mut world = World::new();
     world.set_rules("include-subnets", &["allow all any any", "deny tcp/22 user:u0 any"]);

@@ -1,0 +1,173 @@
+//! Rejects DNS queries that would reach the local network while the exit node answers DNS. The routing rules cannot capture
+//! queries to link-local servers, or those from sockets bound to a device or a LAN address.
+//!
+//! Invariants:
+//! - The rules apply only while the set `lease` has elements. The kernel expires them, so the rules cover a restart of
+//!   `cvland`, but stop blocking after a crash, a purge or a rollback.
+//! - UDP queries for the control plane's names always pass, also without `cvland`.
+
+use crate::cvland::forward::delete_table_script;
+use cvlan_link::local::Warning;
+use cvlan_system::interfaces::Interfaces;
+use cvlan_system::network_watch::{NetworkWatch, Watch};
+use cvlan_system::packet_filter::{FilterError, FilterTable, PacketFilter};
+use cvlan_system::routing::MARK;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+const LEASE_S: u64 = 15;
+/// Each renewal also restores the rules after a firewall restart.
+const RENEW_INTERVAL: Duration = Duration::from_secs(5);
+/// Offset of QNAME from the start of the UDP header (RFC 1035, 4.1).
+const QNAME_OFFSET: usize = 8 + 12;
+/// Limits of nftables' raw payload expression: its width, and its offset on older kernels.
+const MATCH_BYTES_MAX: usize = 16;
+const MATCH_OFFSET_MAX: usize = 255;
+
+/// The control plane's names while the guard is on, and `None` while it is off.
+pub(super) type Guarded = Option<Vec<String>>;
+
+pub(super) struct Guard {
+    ifname: String,
+    table: FilterTable,
+    warning: watch::Sender<Option<Warning>>,
+}
+
+impl Guard {
+    pub fn new(ifname: &str, port: u16, warning: watch::Sender<Option<Warning>>) -> Self {
+        Self { ifname: ifname.to_owned(), table: table(port), warning }
+    }
+
+    /// Runs until the sender of `desired` is dropped. Its last value stays in force for one lease.
+    pub async fn run(self, mut desired: watch::Receiver<Guarded>) {
+        let (mut network, mut is_running) = (Watch::new(), true);
+        loop {
+            let names = desired.borrow_and_update().clone();
+            if let Some(names) = &names {
+                self.report(self.renew(names).await.err());
+            } else {
+                remove(&self.table).await;
+                self.report(None);
+            }
+            if !is_running {
+                return;
+            }
+            tokio::select! {
+                changed = desired.changed() => is_running = changed.is_ok(),
+                () = network.changed(), if names.is_some() => {}
+                () = sleep(RENEW_INTERVAL), if names.is_some() => {}
+            }
+        }
+    }
+
+    async fn renew(&self, names: &[String]) -> Result<(), FilterError> {
+        let mut exempt = Interfaces::read().unwrap_or_default().internal_names();
+        exempt.extend(["lo".to_owned(), self.ifname.clone()]);
+        let exempt: Vec<&str> = exempt.iter().map(String::as_str).collect();
+        self.table.apply(&script(self.table.name(), &self.ifname, &exempt, names)).await
+    }
+
+    fn report(&self, error: Option<FilterError>) {
+        let warning = error.map(|error| Warning {
+            code: "dns_exit_unguarded".to_owned(),
+            detail: format!(
+                "DNS queries to link-local servers, and from sockets bound to an interface, can \
+                 bypass the exit node: {error}"
+            ),
+            ..Warning::default()
+        });
+        let previous = self.warning.send_replace(warning.clone());
+        if let Some(new) = warning.filter(|new| previous.as_ref() != Some(new)) {
+            tracing::warn!("{}", new.detail);
+        }
+    }
+}
+
+/// Removes the table that a killed daemon with this UDP port has left.
+pub async fn remove_dns_guard(port: u16) {
+    remove(&table(port)).await;
+}
+
+fn table(port: u16) -> FilterTable {
+    FilterTable::new(format!("cvlan-dns-{port}"))
+}
+
+async fn remove(table: &FilterTable) {
+    if table.rules().await.is_ok()
+        && let Err(error) = table.apply(&delete_table_script(table.name())).await
+    {
+        tracing::warn!("cannot remove the table {}: {error}", table.name());
+    }
+}
+
+/// Renders a script that replaces the rules atomically. It keeps the chains, because removing a hook drops queued packets.
+fn script(table: &str, ifname: &str, exempt: &[&str], names: &[String]) -> String {
+    // nft has no escape for these characters.
+    let exempt = exempt.iter().filter(|name| !name.contains(['"', '\\', '*']));
+    let exempt = exempt.map(|name| format!("\"{name}\"")).collect::<Vec<_>>().join(", ");
+    let names = names.iter().filter_map(|name| qname_match(name));
+    let names: String = names.map(|name| format!("    meta l4proto udp {name} accept\n")).collect();
+    let queries = "meta l4proto { tcp, udp } th dport 53";
+    format!(
+        "add table inet {table}
+add set inet {table} lease {{ type nf_proto; flags timeout; }}
+flush table inet {table}
+flush set inet {table} lease
+add element inet {table} lease {{ ipv4 timeout {LEASE_S}s, ipv6 timeout {LEASE_S}s }}
+table inet {table} {{
+  chain queries {{
+    meta mark & {MARK:#x} != 0 accept
+    oifname {{ {exempt} }} accept
+{names}    meta l4proto tcp reject with tcp reset
+    reject
+  }}
+  chain output {{
+    type filter hook output priority 0; policy accept;
+    {queries} meta nfproto @lease jump queries
+  }}
+  chain forward {{
+    type filter hook forward priority 0; policy accept;
+    {queries} iifname != \"{ifname}\" meta nfproto @lease jump queries
+  }}
+}}
+"
+    )
+}
+
+/// Matches a UDP query for exactly this name, in any case. Returns `None` if the name is too long for nftables.
+fn qname_match(name: &str) -> Option<String> {
+    let mut wire = Vec::new();
+    for label in name.split('.').chain([""]) {
+        wire.push((u8::try_from(label.len()).ok()?, u8::MAX));
+        let mask = |byte: u8| if byte.is_ascii_alphabetic() { !0x20 } else { u8::MAX };
+        wire.extend(label.bytes().map(|byte| (byte & mask(byte), mask(byte))));
+    }
+    let parts = wire.chunks(MATCH_BYTES_MAX).enumerate().map(|(index, chunk)| {
+        let (offset, bits) = ((QNAME_OFFSET + index * MATCH_BYTES_MAX) * 8, chunk.len() * 8);
+        let append = |number: u128, byte: &u8| number << 8 | u128::from(*byte);
+        let value = chunk.iter().map(|(value, _)| value).fold(0, append);
+        let mask = chunk.iter().map(|(_, mask)| mask).fold(0, append);
+        format!("@th,{offset},{bits} & {mask:#x} == {value:#x}")
+    });
+    (QNAME_OFFSET + wire.len() <= MATCH_OFFSET_MAX).then(|| parts.collect::<Vec<_>>().join(" "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_is_matched_up_to_its_root_label_in_any_case() {
+        assert_eq!(qname_match("c1.x").unwrap(), "@th,160,48 & 0xffdfffffdfff == 0x24331015800");
+        let two_parts = qname_match("controller.example").unwrap();
+        assert!(two_parts.ends_with(" @th,288,32 & 0xdfdfdfff == 0x504c4500"), "{two_parts}");
+        assert_eq!(qname_match(&vec!["a".repeat(60); 4].join(".")), None);
+    }
+
+    #[test]
+    fn an_interface_name_cannot_break_the_script() {
+        let script = script("t", "cvlan0", &["lo", "br\"0", "br*", "docker0"], &[]);
+        assert!(script.contains("oifname { \"lo\", \"docker0\" } accept"), "{script}");
+    }
+}
