@@ -15,18 +15,22 @@ fn packet(from: u8, to: u8, length: u8) -> [u8; 20] {
     [0x45, 0, 0, length, 0, 0, 0, 0, 64, 253, 0, 0, 10, 0, 0, from, 10, 0, 0, to]
 }
 
-#[test]
-fn every_dropped_datagram_is_counted_under_its_reason() {
-    let running = Plane::start(Start {
+fn start_plane(name: &str) -> RunningPlane {
+    Plane::start(Start {
         private_key: [2; 32],
         mtu: 1_420,
         socket: Socket::bind(0, None, SourceAddresses::default()).unwrap(),
         output: Output::Switch(Box::new(|_| Verdict::Forward)),
         transport: None,
         offloads: Offloads::default(),
-        name: format!("cvd{}", std::process::id()),
+        name: format!("{name}{}", std::process::id()),
     })
-    .unwrap();
+    .unwrap()
+}
+
+#[test]
+fn every_dropped_datagram_is_counted_under_its_reason() {
+    let running = start_plane("cvd");
     let plane = &running.plane;
     plane.patch(&[], [(key(1), vec!["10.0.0.1/32".parse().unwrap()])].into_iter());
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -145,4 +149,48 @@ fn every_dropped_datagram_is_counted_under_its_reason() {
     // The first two need the simulated clock of `noise/tests.rs`. No input causes the third.
     expected.extend([DropReason::RateLimited, DropReason::HandshakeTimeout, DropReason::Internal]);
     assert_eq!(Vec::from_iter(expected), DropReason::ALL);
+}
+
+/// Records the last byte of the source address of each query, and of the peer's key of each response.
+#[derive(Default)]
+struct ExitDnsLog(Mutex<Vec<u8>>);
+
+impl ExitDns for ExitDnsLog {
+    fn connect(&self, _: ExitDnsPort) {}
+
+    fn answer_query(&self, packet: &[u8]) -> Option<Vec<u8>> {
+        self.0.lock().push(packet[15]);
+        None
+    }
+
+    fn receive_response(&self, peer: &PublicKey, _: &[u8]) {
+        self.0.lock().push(peer[31]);
+    }
+}
+
+#[test]
+fn an_exit_node_accepts_dns_queries_only_from_the_address_of_the_peer() {
+    let (running, log) = (start_plane("cve"), Arc::<ExitDnsLog>::default());
+    let plane = &running.plane;
+    plane.exit_dns_set(log.clone());
+    let nets = |text: &str| text.split(' ').map(|net| net.parse().unwrap()).collect();
+    let router = ([1; 32], nets("10.0.0.11/32 fd00::11/128 192.168.1.7/32 192.168.2.0/24"));
+    plane.patch(&[], [router, ([3; 32], nets("10.0.0.3/32"))].into_iter());
+    let peer = plane.peer(&[1; 32]).unwrap();
+    for (from, to, is_consumed, logged) in [
+        ("10.0.0.11:4000", "192.0.0.8:53", true, Some(11)),
+        ("10.0.0.3:4000", "192.0.0.8:53", true, None),
+        ("192.168.1.7:4000", "192.0.0.8:53", true, None),
+        ("192.168.2.7:4000", "192.0.0.8:53", true, None),
+        ("10.0.0.11:4000", "192.0.0.8:54", false, None),
+        ("192.0.0.8:53", "10.0.0.2:4000", true, Some(1)),
+    ] {
+        let ends = [from, to].map(|end| end.parse::<std::net::SocketAddrV4>().unwrap());
+        let mut datagram = vec![0x45, 0, 0, 28, 0, 0, 0, 0, 64, 17, 0, 0];
+        datagram.extend(ends.iter().flat_map(|end| end.ip().octets()));
+        datagram.extend(ends.iter().flat_map(|end| end.port().to_be_bytes()));
+        datagram.extend([0, 8, 0, 0]);
+        assert_eq!(plane.receive_exit_dns(&peer, &datagram), is_consumed, "{from} {to}");
+        assert_eq!(log.0.lock().pop(), logged, "{from} {to}");
+    }
 }
