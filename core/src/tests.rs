@@ -1,5 +1,6 @@
 //! Property tests over random histories: invariants that hold for every possible log.
 
+use crate::gateway::{GatewayCommand, GatewayMove, MoveReason, StandbyChange};
 use crate::generator::{Generator, KINDS, Rng, check_invariants, check_keys, check_timers};
 use crate::id::{Checkpoint, Epoch, MemberId, NodeId, Seq};
 use crate::machine::{Context, StateMachine};
@@ -69,6 +70,31 @@ impl Run {
         }
     }
 
+    /// The generator rarely keeps a gateway on two vrouters for long enough to fail over.
+    fn fail_over_gateways(&mut self) {
+        let joined = self.state.vrouters.values().filter(|vrouter| vrouter.joined.is_some());
+        let pair: Vec<_> =
+            joined.take(2).map(|vrouter| (vrouter.id, vrouter.name.clone())).collect();
+        let [(from, _), (to, _)] = pair[..] else { return };
+        let vrouters = pair.iter().map(|(_, name)| name.to_string()).collect();
+        let request = cvlan_proto::v1::GatewaySetRequest { vrouters };
+        let cvlans = self.state.tenants.values().flat_map(|tenant| tenant.cvlans.values());
+        let cvlans: Vec<_> = cvlans.map(|cvlan| (cvlan.record.tenant, cvlan.record.id)).collect();
+        for (tenant, cvlan) in cvlans {
+            let fault = crate::fault::VROUTER_FAILING.to_owned();
+            let due = GatewayMove { tenant, cvlan, from, to, reason: MoveReason::Silent };
+            for command in [
+                GatewayCommand::Set { tenant, cvlan, request: request.clone() },
+                GatewayCommand::Standby(StandbyChange { tenant, cvlan, vrouter: to, fault }),
+                GatewayCommand::Move { due, endpoints: Vec::new() },
+            ] {
+                let (meta, command) = (Meta::default(), Command::Gateway(command));
+                // A CVLAN may have a gateway on other vrouters.
+                let _ = self.execute(&crate::CommandEnvelope { meta, command });
+            }
+        }
+    }
+
     fn execute(&mut self, command: &crate::CommandEnvelope) -> Result<(), &'static str> {
         let (next_seq, level) = (Seq(self.seq + 1), Rules::LEVEL);
         let (time_ms, clock_ms) = (self.now_ms, self.now_ms);
@@ -121,6 +147,7 @@ fn replay_and_snapshot_match_the_live_state_and_invariants_hold() {
                 check_invariants(&run.state).unwrap();
             }
         }
+        run.fail_over_gateways();
         check_invariants(&run.state).unwrap();
         let live = saved(&run.state);
         let mut replayed = State::default();
