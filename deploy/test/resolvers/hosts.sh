@@ -29,6 +29,14 @@ host_add() { # NAME GATEWAY BRIDGE NETWORK NUMBER NAME-SERVER
     ip address add $4.$5/24 dev eth0; ip route add default via $4.1"
 }
 
+# Defines NAME as the files of one host, with an /etc of its own, in the network namespace of another.
+view_add() { # NAME FILES-HOST NETWORK-HOST NAME-SERVER
+  start "$2" "$1" nsenter --target "${holder[$3]}" --net unshare --mount sh -c \
+    "mount -t tmpfs tmpfs /etc && echo nameserver $4 >/etc/resolv.conf && exec sleep infinity"
+  holder[$1]=$started
+  until_true "$1 has its namespaces" grep -qx sleep "/proc/$started/comm"
+}
+
 bridge_add() { # HOST BRIDGE NETWORK
   on "$1" sh -ec "ip link add $2 up type bridge; ip address add $3.1/24 dev $2; echo 1 >/proc/sys/net/ipv4/ip_forward"
 }

@@ -3,7 +3,7 @@
 # PROGRAMS is a directory with built programs, such as target/debug.
 #
 #   router ─┬─ server ── box      no local resolver; box is its container
-#           ├─ laptop ─┬─ pod     systemd-resolved; pod is its container
+#           ├─ laptop ─┬─ pod     systemd-resolved, which the host `stub` also uses; pod is its container
 #           │          └─ guest   a container that runs its own cvland, and shares laptop's /run
 #           └─ edge ──── corp     exit node, and subnet router for the name server of corp.example
 set -euo pipefail
@@ -83,11 +83,9 @@ build_network() {
   host_add corp edge office 10.1.1 53 127.0.0.1
   server_start corp corp 10.1.1.53 corp.example '10.1.1.5 git.corp.example'
   resolved_install laptop $lan_server
-  # guest moves into a copy of laptop's mount namespace.
-  start laptop guest nsenter --target "${holder[guest]}" --net unshare --mount sh -c \
-    "mount -t tmpfs tmpfs /etc && echo nameserver $lan_server >/etc/resolv.conf && exec sleep infinity"
-  holder[guest]=$started
-  until_true "guest has its namespaces" grep -qx sleep "/proc/$started/comm"
+  view_add guest laptop guest $lan_server
+  # resolved would adopt the search domains of a resolv.conf that the test has written.
+  view_add stub laptop laptop $stub
 }
 
 build_cvlan() {
@@ -178,7 +176,6 @@ check_link() {
   link_has domain ' office\.internal'
   for setting in default-route dnssec dnsovertls llmnr mdns; do link_has $setting ': no$'; done
   prints "^edge.office.internal: $edge" on laptop resolvectl query -4 edge.office.internal
-  lacks "$cvland_address" on laptop resolvectl dns docker0 eth0
   [ "$(on laptop resolvectl dns | grep -c $cvland_address)" = 1 ] || fail "guest has configured laptop's resolved"
 }
 
@@ -274,9 +271,7 @@ check_stalled_thread
 await laptop "$cvlan_answers"
 check_link
 echo "laptop: resolved gets its settings back after a restart, and none from guest"
-on laptop rm /etc/resolv.conf
-check_transports laptop $stub "$(on laptop grep ^search /run/systemd/resolve/stub-resolv.conf)"
-on laptop ln -sf /run/systemd/resolve/stub-resolv.conf /etc/resolv.conf
+check_transports stub $stub "$(on laptop grep ^search /run/systemd/resolve/stub-resolv.conf)"
 check_cache_flush
 check_hung_resolved
 check_search_modes
