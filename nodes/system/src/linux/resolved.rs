@@ -9,11 +9,13 @@ use std::time::Duration;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-/// Maximum number of domains that resolved accepts for a link.
-pub const DOMAINS_MAX: usize = 256;
+/// Maximum number of a link's domains. resolved accepts 256, including the placeholder.
+pub const DOMAINS_MAX: usize = 255;
 /// The routing domain that matches every name.
 pub const ROOT: &str = "~.";
 
+/// A routing domain that matches no real name (RFC 6761).
+const PLACEHOLDER: &str = "~cvlan.invalid";
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// resolved listens here from systemd 247 on.
 const VARLINK_SOCKET: &str = " /run/systemd/resolve/io.systemd.Resolve";
@@ -93,6 +95,9 @@ pub async fn configure_link(ifname: &str, link: &LinkDns) -> Result<(), Resolved
     let is_default_route = if link.domains.contains(ROOT) { "yes" } else { "no" };
     resolvectl("default-route", &[ifname, is_default_route]).await?;
     let domains = [ifname].into_iter().chain(link.domains.iter().map(String::as_str));
+    // resolved rewrites its resolv.conf files only if a domain is added or removed, and not if a
+    // search domain becomes a routing domain, or the reverse.
+    resolvectl("domain", &domains.clone().chain([PLACEHOLDER]).collect::<Vec<_>>()).await?;
     resolvectl("domain", &domains.collect::<Vec<_>>()).await?;
     // Last, because a server without domains would receive every query.
     resolvectl("dns", &[ifname, &link.server.to_string()]).await.map(drop)

@@ -35,7 +35,7 @@ pub enum SearchMode {
     Auto,
     /// Always; a node's short name may then hide a host in another search domain
     Yes,
-    /// Never
+    /// Never; programs must use full names
     No,
 }
 
@@ -81,7 +81,7 @@ impl Inputs {
         let mut routed = zones.clone();
         routed.extend(state.addresses.iter().copied().flat_map(reverse_zones));
         routed.extend(map.names().map(|row| row.name.clone()).filter(|name| !is_in_zones(name)));
-        if state.routes.exit.is_some() {
+        if state.routes.exit.as_ref().is_some_and(|exit| exit.answers_dns) {
             routed.push(".".to_owned());
         }
         let mut hasher = DefaultHasher::new();
