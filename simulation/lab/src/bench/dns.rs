@@ -22,8 +22,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 const NODES: u32 = 10_000;
-/// Maximum number of nodes in one request.
-const BATCH: u32 = 1_000;
+/// Nodes per request.
+const BATCH: u32 = 100;
 const INTERNET_NAME: &str = "bank.example";
 const UPSTREAM: &str = ADDRESSES[0];
 const LOCAL_DNSMASQ: &str = "127.0.0.1";
