@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 
-pub use crate::platform::{DeviceRouting, MARK, interface_to, release_rules, source_to};
+pub use crate::platform::{
+    DeviceRouting, MARK, interface_to, purge_rules, release_rules, source_to,
+};
 
 /// Where packets for a range go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

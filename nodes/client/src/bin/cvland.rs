@@ -10,7 +10,7 @@ use cvlan_core::version;
 use cvlan_link::settings::List;
 use cvlan_link::{address_book, daemon, local, proxy, store};
 use cvlan_system::network_watch::{NETWORK_GONE, container_network_gone};
-use cvlan_system::routing::release_rules;
+use cvlan_system::routing::purge_rules;
 use cvlan_tunnel::{Device, MTU, MTU_MAX, MTU_MIN, Offloads, WireGuard};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::net::SocketAddr;
@@ -165,7 +165,7 @@ async fn run(args: &Args) -> Result<ExitCode> {
     let _lock = store::lock_dir(&args.state_dir).context("--state-dir")?;
     if args.clean_up {
         remove_dns_guard(args.listen_port).await;
-        release_rules(&args.ifname, args.listen_port).context("cannot remove the routing rules")?;
+        purge_rules(&args.ifname, args.listen_port).context("cannot remove the routing rules")?;
         return Ok(ExitCode::SUCCESS);
     }
     address_book::open(&args.state_dir);

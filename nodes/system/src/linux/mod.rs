@@ -31,7 +31,7 @@ pub use interfaces::{
 };
 pub use netlink::{interface_to, source_to};
 pub use nft::{FilterError, FilterTable};
-pub use routing::{DeviceRouting, MARK, release_rules};
+pub use routing::{DeviceRouting, MARK, purge_rules, release_rules};
 pub use search_list::search_domains;
 pub use tcp_sockets::tcp_connections;
 pub use tun::Tun;

@@ -375,17 +375,27 @@ pub fn release_rules(ifname: &str, port: u16) -> io::Result<()> {
         netlink.rule_remove(&internet_rule(port), ipv6)?;
         exit_rules_remove(&netlink, ifname, port, ipv6)?;
         source_rules::set(&netlink, source, &BTreeSet::new(), ipv6)?;
-        for table in [internet, source] {
-            // Routes into the tunnel are removed with the device.
-            let routes = netlink.routes(table, ipv6)?.into_iter();
-            for (range, target) in routes.filter(|(_, target)| *target != RouteTarget::Tunnel) {
-                netlink
-                    .route_remove(0, &KernelRoute { table, range, kind: RouteKind::To(target) })?;
-            }
-        }
-        Ok(())
+        flush_table(&netlink, internet, ipv6)?;
+        flush_table(&netlink, source, ipv6)
     })?;
     CaptureRouting::new(ifname, port).release()
+}
+
+/// Removes everything that a killed process has left, including the rules that a successor would reuse.
+pub fn purge_rules(ifname: &str, port: u16) -> io::Result<()> {
+    release_rules(ifname, port)?;
+    // Dropping it removes the device's own rules.
+    let routing = DeviceRouting::open(ifname, 0, port)?;
+    for_families(|ipv6| flush_table(&routing.netlink, TABLE + u32::from(port), ipv6))
+}
+
+fn flush_table(netlink: &Netlink, table: u32, ipv6: bool) -> io::Result<()> {
+    // Routes into the tunnel are removed with the device.
+    let routes = netlink.routes(table, ipv6)?.into_iter();
+    for (range, target) in routes.filter(|(_, target)| *target != RouteTarget::Tunnel) {
+        netlink.route_remove(0, &KernelRoute { table, range, kind: RouteKind::To(target) })?;
+    }
+    Ok(())
 }
 
 /// Runs the action for IPv4, and for IPv6 if the kernel supports it.
