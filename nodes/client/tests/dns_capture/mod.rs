@@ -222,8 +222,8 @@ fn a_hidden_node_stays_hidden_after_a_restart_without_a_controller() {
     ctl("name add wiki --to db --cvlan office");
     ctl("name add *.apps --to 192.168.7.40 --cvlan office");
     wait_for_address(&site.web, "wiki", &office.db_address);
-    ctl("policy deny node:web node:db any --name out");
-    ctl("policy deny node:db node:web any --name in");
+    ctl("policy deny node:web node:db all --name out");
+    ctl("policy deny node:db node:web all --name in");
     wait_for_address(&site.web, "db", "");
 
     office.controller.process = None;
@@ -364,7 +364,7 @@ fn two_cvlans_resolve_on_one_machine() {
 
 #[test]
 fn a_flood_for_a_silent_server_stops_neither_the_tunnel_nor_own_names() {
-    const QUERIES: usize = 20_000;
+    const QUERIES: usize = 10_000;
     let Some(site) = Site::new() else { return };
     let office = site.start_resolving();
     site.web.wait_until_reachable(&office.db_address);

@@ -101,7 +101,7 @@ impl CapturePlan {
         let real_servers = servers.iter().filter(|server| Some(**server) != state.address);
         let outside = real_servers.map(|server| IpNet::from(*server));
         let outside = outside.chain(host.networks.iter().copied()).collect();
-        // systemd-resolved lists it after the real servers.
+        // A real server at this address is the first one. systemd-resolved also lists the address, among others.
         let own_address = state.address.filter(|own| servers.first() != Some(own));
         Self { routes, servers, has_local_resolver, clients, tunneled, outside, own_address }
     }
