@@ -49,7 +49,6 @@ pub(super) struct Dns {
 pub(super) struct RunningDns {
     pub mode: NamesMode,
     /// The runtime of the DNS thread.
-    #[allow(dead_code)]
     pub runtime: Handle,
     responder: Arc<Responder>,
 }
