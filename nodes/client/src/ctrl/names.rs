@@ -1,17 +1,17 @@
 //! Keeps the CVLAN's machine names and records in the hosts file, based on the local store. They
 //! resolve while no controller is reachable, and are removed with the node.
 
-use super::Shared;
 use super::abandoned_blocks::AbandonedBlocks;
 use super::cvland_client::CvlandInfo;
 use super::machine_names::{MACHINES_MAX, name_lines};
 use super::record_lines::Records;
+use super::{Shared, controllers};
 use crate::names_mode::NamesMode;
 use cvlan_link::controller::ControllerUrl;
+use cvlan_link::daemon;
 use cvlan_link::local::Warning;
 use cvlan_link::settings::check_path;
 use cvlan_link::store::{HostsBlock, Store, StoreError};
-use cvlan_link::{daemon, proxy};
 use cvlan_proto::v1;
 use cvlan_system::interfaces::interface_exists;
 use cvlan_system::name_table::{
@@ -187,6 +187,7 @@ impl HostsUpdater {
         shared: &Shared,
         mode: NamesMode,
     ) -> Result<io::Result<WriteOutcome>, StoreError> {
+        let control_names = control_names(shared)?;
         let mut store = shared.store.borrow_mut();
         let own = store.position()?.own.filter(|_| self.setting != HostsFile::None);
         let table = table(&self.block);
@@ -208,7 +209,7 @@ impl HostsUpdater {
                 && !interface_exists(device)
                 && contains_own_address(lines, &own)
         };
-        let (rows, control_names) = (store.names()?.upserts, control_names(&store, shared)?);
+        let rows = store.names()?.upserts;
         let records =
             Records { own: &own, peers: &peers, rows: &rows, control_names: &control_names };
         // Machines come first, because a reverse lookup returns the first name of an address.
@@ -247,11 +248,12 @@ impl HostsUpdater {
 }
 
 /// The host names of the controllers, the relays and the proxy.
-fn control_names(store: &Store, shared: &Shared) -> Result<Vec<String>, StoreError> {
-    let urls = [store.urls()?, shared.relays.borrow().urls.clone()].concat();
-    let urls = urls.iter().filter_map(|url| url.parse::<ControllerUrl>().ok());
-    let proxy = proxy::process_proxy().map(|proxy| proxy.host().0.to_owned());
-    Ok(urls.map(|url| url.host().0.to_owned()).chain(proxy).collect())
+fn control_names(shared: &Shared) -> Result<Vec<String>, StoreError> {
+    let mut names = controllers::hosts(shared)?;
+    let relays = shared.relays.borrow();
+    let relays = relays.urls.iter().filter_map(|url| url.parse::<ControllerUrl>().ok());
+    names.extend(relays.map(|url| url.host().0.to_owned()));
+    Ok(names)
 }
 
 /// Removes all names that this machine has written.
