@@ -1,6 +1,6 @@
 //! Resolves host names for this machine's own use, as the proxy of userspace mode does.
 
-use crate::names::{Lookup, ROOT};
+use crate::names::{LOCALHOST, Lookup, ROOT};
 use crate::reply::build_query;
 use crate::server::{Server, normalize};
 use domain::base::Message;
@@ -34,8 +34,8 @@ impl Server {
     /// responsible for it.
     pub async fn resolve_host(&self, name: &str) -> Result<Option<Vec<IpAddr>>, ResolveError> {
         let (policy, name) = (self.policy(), normalize(name));
-        // RFC 6761, section 6.3.
-        if policy.local_names.contains(&name) || name.rsplit('.').next() == Some("localhost") {
+
+        if policy.local_names.contains(&name) || name.rsplit('.').next() == Some(LOCALHOST) {
             return Ok(None);
         }
         let has_exit = policy.exit.is_some();

@@ -16,6 +16,12 @@ pub(crate) const ROOT: &str = ".";
 /// Firefox does not enable DNS over HTTPS by default if this name does not exist.
 const DOH_CANARY: &str = "use-application-dns.net";
 
+/// Names that hosts look up on their own and then trust. Users name their machines, so a node with
+/// such a name does not resolve.
+const RESERVED_LABELS: [&str; 3] = ["isatap", LOCALHOST, "wpad"];
+/// RFC 6761, section 6.3.
+pub(crate) const LOCALHOST: &str = "localhost";
+
 /// The result of a lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Lookup {
@@ -46,7 +52,7 @@ impl<'a> View<'a> {
 
     /// Looks up a single label as a node or an exact record of the zone.
     pub fn find_short(&self, label: &str) -> Option<Lookup> {
-        let zone = self.zones.first().filter(|_| !label.contains('.'))?;
+        let zone = self.zones.first().filter(|_| !label.contains('.') && label != LOCALHOST)?;
         let record = || Some(self.targets(self.map.record(&format!("{label}.{zone}"))?));
         let addresses = self.node(label).or_else(record)?;
         (!addresses.is_empty()).then_some(Lookup::Addresses(addresses))
@@ -87,7 +93,6 @@ impl<'a> View<'a> {
         }
         let is_non_terminal = || self.is_apex(name) || self.map.has_records_below(name);
         match self.map.record(name).map(|record| self.find_record(record)) {
-            // NXDOMAIN would deny the names below it (RFC 8020).
             None | Some(Lookup::NxDomain) if is_non_terminal() => {
                 Some(Lookup::Addresses(Vec::new()))
             }
@@ -119,7 +124,9 @@ impl<'a> View<'a> {
 
     fn find_record(&self, record: &MapName) -> Lookup {
         let addresses = self.targets(record);
-        if addresses.is_empty() { Lookup::NxDomain } else { Lookup::Addresses(addresses) }
+        // NXDOMAIN would deny the names below it (RFC 8020).
+        let exists = !addresses.is_empty() || self.map.has_records_below(&record.name);
+        if exists { Lookup::Addresses(addresses) } else { Lookup::NxDomain }
     }
 
     /// The addresses of a record's visible targets. Offline nodes count only if it has no others.
@@ -143,7 +150,8 @@ impl<'a> View<'a> {
     }
 
     fn node(&self, label: &str) -> Option<Vec<IpAddr>> {
-        self.map.resolve_name(label).filter(|addresses| self.is_visible(addresses))
+        let addresses = self.map.resolve_name(label).filter(|_| !RESERVED_LABELS.contains(&label));
+        addresses.filter(|addresses| self.is_visible(addresses))
     }
 
     fn node_with_id(&self, id: &Uuid) -> Option<Vec<IpAddr>> {

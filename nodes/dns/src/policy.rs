@@ -133,13 +133,17 @@ impl Policy {
         if self.local_names.contains(&query.name) {
             return Decision::Forward(Plan(self.network_servers(origin)));
         }
-        let attempts = match self.find(origin.client, &query.name, query.may_be_for_host()) {
-            Lookup::OtherDomain => self.default_servers(origin),
-            // A recursive resolver on this machine follows delegations itself.
-            Lookup::Split { domain, .. }
-                if domain == ROOT && asked.is_some() && !query.desires_recursion() =>
-            {
-                self.default_servers(origin)
+        let found = self.find(origin.client, &query.name, query.may_be_for_host());
+        // A server that runs beside another `cvland` could resolve a short name in that one's map.
+        let is_foreign = matches!(found, Lookup::OtherDomain | Lookup::Split { .. });
+        if is_foreign && query.is_short() && !is_machine {
+            return respond(query.answer(&Lookup::NxDomain));
+        }
+        let skips_root = query.is_short() || (asked.is_some() && !query.desires_recursion());
+        let attempts = match found {
+            Lookup::OtherDomain => self.foreign_servers(origin, &query),
+            Lookup::Split { domain, .. } if domain == ROOT && skips_root => {
+                self.foreign_servers(origin, &query)
             }
             Lookup::Split { domain, servers } => {
                 self.split_servers(origin, domain == ROOT, &servers)
@@ -152,9 +156,12 @@ impl Policy {
     /// Looks a name up as the client sees it. Only a gateway's map has nodes that it must hide.
     pub fn find(&self, client: IpAddr, name: &str, may_be_short: bool) -> Lookup {
         let map = self.map.read();
+        // A host behind a subnet router has no rules of a node.
+        let is_stranger = self.settings.role == Role::Gateway && map.peer_at(client).is_none();
         let is_hidden = |address| {
-            self.filter.as_ref().is_some_and(|filter| filter.isolates(client, address))
-                && map.peer_at(address).is_some_and(|peer| !peer.addresses.contains(&client))
+            self.filter.as_ref().is_some_and(|filter| {
+                filter.isolates(client, address) || (filter.has_rules() && is_stranger)
+            }) && map.peer_at(address).is_some_and(|peer| !peer.addresses.contains(&client))
         };
         let view = View::new(&map, &is_hidden);
         may_be_short.then(|| view.find_short(name)).flatten().unwrap_or_else(|| view.find(name))
@@ -162,14 +169,25 @@ impl Policy {
 
     /// Returns true if the host's resolvers might answer the query from this machine's map.
     fn is_private(&self, query: &Query) -> bool {
-        let is_short =
-            query.may_be_for_host() && !query.name.is_empty() && !query.name.contains('.');
-        is_short
+        query.is_short()
             || match View::new(&self.map.read(), &|_| false).find(&query.name) {
                 Lookup::OtherDomain => false,
                 Lookup::Split { domain, .. } => domain != ROOT,
                 Lookup::NxDomain | Lookup::Addresses(_) | Lookup::Ptr(_) => true,
             }
+    }
+
+    /// The default servers, except for a recursive resolver on this machine. That one needs the
+    /// referrals of the server that it asked, which it reaches through the exit node's route.
+    fn foreign_servers(&self, origin: Origin, query: &Query) -> Vec<Attempt> {
+        match origin.asked {
+            Some(server)
+                if self.exit.is_some() && !query.desires_recursion() && is_public(server) =>
+            {
+                vec![Attempt { server, path: self.path(origin, server, true), kind: Kind::Asked }]
+            }
+            _ => self.default_servers(origin),
+        }
     }
 
     /// The servers for a name that is in no split DNS domain.
@@ -221,11 +239,15 @@ impl Policy {
             return first.into_iter().chain(self.default_servers(origin)).collect();
         }
         let attempt = |server: SocketAddr| {
-            let is_public = !NON_INTERNET.iter().any(|range| range.contains(&server.ip()));
+            let is_public = is_public(server);
             let is_tunneled = self.is_tunneled(server.ip()) || (is_public && self.exit.is_some());
             // A tenant's devices must not reach the network of the gateway's host.
-            let is_allowed =
-                !is_gateway || is_tunneled || (is_public && !self.is_this_host(server));
+            // With an exit node, the local network must not see every name.
+            let is_allowed = match is_gateway {
+                _ if is_tunneled => true,
+                true => is_public && !self.is_this_host(server),
+                false => !(is_root && self.exit.is_some()),
+            };
             let path = self.path(origin, server, is_tunneled);
             let has_path = !(is_gateway && is_tunneled && self.tunnel_transport.is_none());
             (is_allowed && has_path && !self.is_virtual(server.ip())).then_some(Attempt {
@@ -297,4 +319,8 @@ impl Policy {
         checks.retain(|_, (_, at)| is_fresh(at));
         checks.entry(server.ip()).or_insert((is_this_host(server), Instant::now())).0
     }
+}
+
+fn is_public(server: SocketAddr) -> bool {
+    !NON_INTERNET.iter().any(|range| range.contains(&server.ip()))
 }

@@ -86,6 +86,11 @@ impl<'a> Query<'a> {
         self.desires_recursion() && !of_zones.contains(&self.qtype)
     }
 
+    /// Returns true for a host name of a single label.
+    pub fn is_short(&self) -> bool {
+        self.may_be_for_host() && !self.name.is_empty() && !self.name.contains('.')
+    }
+
     /// Builds the authoritative response. Returns `None` if another server has the name.
     pub fn answer(&self, found: &Lookup) -> Option<Vec<u8>> {
         let rcode = match found {

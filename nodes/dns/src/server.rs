@@ -71,7 +71,8 @@ impl Server {
     pub fn new(map: SharedMap, settings: Settings) -> Self {
         let role = settings.role;
         let policy = Mutex::new(Arc::new(Policy::new(map.clone(), settings)));
-        let (forwarder, sink, listener, dropped) = Default::default();
+        let (mut forwarder, sink, listener, dropped): (Forwarder, _, _, _) = Default::default();
+        forwarder.sockets.binds_source = role == Role::Gateway;
         Self(Arc::new(Shared { map, role, policy, forwarder, sink, listener, dropped }))
     }
 

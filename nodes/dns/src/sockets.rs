@@ -17,6 +17,8 @@ use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 const DATAGRAM_MAX: usize = 4_096;
 /// Number of closed TCP connections that are still recognised, for their last segments.
 const CLOSED_MAX: usize = 64;
+/// A port that no routing rule for DNS matches.
+const DISCARD_PORT: u16 = 9;
 
 /// The options of a socket for an upstream server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,7 +31,12 @@ pub struct SocketOptions {
 
 /// Opens sockets, and recognises their packets when those enter the tunnel.
 #[derive(Clone, Default)]
-pub(crate) struct Sockets(Arc<Mutex<Flows>>);
+pub(crate) struct Sockets {
+    flows: Arc<Mutex<Flows>>,
+    /// Sockets select their source address before their route. A `cvland` on the same host then
+    /// does not capture their IPv4 queries, and so does not answer them from its own map.
+    pub binds_source: bool,
+}
 
 /// The source address of a TCP flow is unspecified: the kernel selects it with the SYN.
 #[derive(Default)]
@@ -56,7 +63,7 @@ pub(crate) struct SentStream {
 impl Sockets {
     /// Returns true if one of these sockets sent the segment. Capturing it would be a loop.
     pub fn has_sent(&self, segment: &Segment) -> bool {
-        let (mut flow, mut flows) = (segment.flow, self.0.lock());
+        let (mut flow, mut flows) = (segment.flow, self.flows.lock());
         if flow.protocol == Protocol::Udp {
             return flows.open.contains(&flow);
         }
@@ -75,6 +82,9 @@ impl Sockets {
         query: &[u8],
     ) -> io::Result<SentQuery> {
         let socket = open(server, Type::DGRAM, options)?;
+        if self.binds_source {
+            socket.bind(&SocketAddr::new(source_for(server)?, 0).into())?;
+        }
         socket.connect(&server.into())?;
         let registration = self.register(&socket, Protocol::Udp, server)?;
         socket.send(query)?;
@@ -89,7 +99,8 @@ impl Sockets {
     ) -> io::Result<SentStream> {
         let socket = open(server, Type::STREAM, options)?;
         // The port must be registered before the SYN leaves.
-        socket.bind(&SocketAddr::new(unspecified(server), 0).into())?;
+        let source = if self.binds_source { source_for(server)? } else { unspecified(server) };
+        socket.bind(&SocketAddr::new(source, 0).into())?;
         let registration = self.register(&socket, Protocol::Tcp, server)?;
         let mut stream = TcpSocket::from_std_stream(socket.into()).connect(server).await?;
         stream.write_all(&framed(query)?).await?;
@@ -103,7 +114,7 @@ impl Sockets {
         destination: SocketAddr,
     ) -> io::Result<Registration> {
         let flow = Flow { protocol, source: local_address(socket)?, destination };
-        self.0.lock().open.insert(flow);
+        self.flows.lock().open.insert(flow);
         Ok(Registration(self.clone(), flow))
     }
 }
@@ -111,7 +122,7 @@ impl Sockets {
 impl Drop for Registration {
     fn drop(&mut self) {
         let Self(sockets, flow) = self;
-        let mut flows = sockets.0.lock();
+        let mut flows = sockets.flows.lock();
         flows.open.remove(flow);
         if flow.protocol == Protocol::Tcp {
             flows.closed.push_front(*flow);
@@ -155,13 +166,25 @@ impl SentStream {
 
 /// Returns true if the server is this host. It asks the kernel's routes, and sends nothing.
 pub(crate) fn is_this_host(server: SocketAddr) -> bool {
-    let source = || {
-        let socket = open(server, Type::DGRAM, &SocketOptions::default())?;
-        socket.connect(&server.into())?;
-        local_address(&socket)
-    };
     let ip = server.ip();
-    ip.is_loopback() || ip.is_unspecified() || source().is_ok_and(|source| source.ip() == ip)
+    // The route to a secondary IPv4 address has the primary one as its source.
+    let routes_from_itself = || {
+        let socket = open(server, Type::DGRAM, &SocketOptions::default())?;
+        socket.bind(&SocketAddr::new(ip, 0).into())?;
+        socket.connect(&server.into())
+    };
+    ip.is_loopback()
+        || ip.is_unspecified()
+        || source_for(server).is_ok_and(|source| source == ip)
+        || (ip.is_ipv4() && routes_from_itself().is_ok())
+}
+
+/// The source address of the ordinary route to a server. It sends nothing.
+fn source_for(mut server: SocketAddr) -> io::Result<IpAddr> {
+    server.set_port(DISCARD_PORT);
+    let socket = open(server, Type::DGRAM, &SocketOptions::default())?;
+    socket.connect(&server.into())?;
+    Ok(local_address(&socket)?.ip())
 }
 
 fn open(server: SocketAddr, kind: Type, options: &SocketOptions) -> io::Result<Socket> {

@@ -1,6 +1,7 @@
 //! The choice of the upstream server, and its failures.
 
 use super::*;
+use crate::forward::Path;
 
 const EXIT: &str = "192.0.2.8";
 
@@ -80,6 +81,7 @@ async fn the_root_domain_falls_back_to_the_default_server() {
     let mut fixture = Fixture::new(Role::Machine, &[". at 192.0.2.53"]);
     assert_eq!(fixture.ask(ASKED, "www.example.com").await, "192.0.2.53");
     assert_eq!(fixture.ask(ASKED, "db").await, "10.9.0.2");
+    assert_eq!(fixture.ask(ASKED, "nas").await, ASKED);
     // The server's own queries, and those of a recursive resolver, go where they were sent.
     let mut message = query("www.example.com", Rtype::A);
     assert_eq!(fixture.exchange("192.0.2.53", ASKED, &message).await, ASKED);
@@ -153,5 +155,20 @@ async fn a_gateway_asks_no_split_server_in_the_network_of_its_host() {
         let (flow, message) = (udp_flow("10.9.0.3", port_53(DNS)), query("corp.example", Rtype::A));
         let Decision::Forward(plan) = fixture.server.decide(flow, &message) else { panic!() };
         assert_eq!(plan.0.len(), usize::from(is_asked), "{server}");
+    }
+}
+
+#[tokio::test]
+async fn an_exit_node_replaces_a_local_root_server_but_not_an_authoritative_one() {
+    let fixture = Fixture::new(Role::Machine, &[". at 192.168.1.1"]);
+    fixture.server.set_tunnel_routes(|_| false);
+    set_exit(&fixture, EXIT);
+    for (asked, flags, wanted) in [(ASKED, 1, EXIT), (ASKED, 0, ASKED), ("192.168.1.1", 0, EXIT)] {
+        let mut message = query("www.example.com", Rtype::A);
+        message[2] = flags;
+        let decision = fixture.server.decide(udp_flow(OWN, port_53(asked)), &message);
+        let Decision::Forward(Plan(attempts)) = decision else { panic!() };
+        let [attempt] = attempts.as_slice() else { panic!("{asked} {flags}") };
+        assert!(attempt.server == port_53(wanted) && matches!(attempt.path, Path::Transport(..)));
     }
 }

@@ -4,7 +4,7 @@ use super::*;
 use crate::ResolveError;
 use crate::names::{Lookup, View};
 
-const ROWS: [&str; 14] = [
+const ROWS: [&str; 16] = [
     "wiki.office.internal to 2",
     "db.office.internal to 3",
     "me.office.internal to 1",
@@ -16,6 +16,8 @@ const ROWS: [&str; 14] = [
     "lost.office.internal to 9",
     "spare.office.internal to 9 4-",
     "wiki.corp.example to 2",
+    "lost.example to 9",
+    "a.lost.example to 2",
     "*.dev.corp.example to 3",
     "corp.example at 192.0.2.53",
     "lab.corp.example at 192.0.2.54",
@@ -54,6 +56,7 @@ async fn names_resolve_in_order() {
         ("dev.corp.example", "192.0.2.53"),
         ("corp.example", "192.0.2.53"),
         ("x.lab.corp.example", "192.0.2.54"),
+        ("lost.example", "NODATA"),
         ("xcorp.example", ASKED),
         ("example", ASKED),
         ("db\\.office.internal", ASKED),
@@ -131,4 +134,27 @@ async fn hosts_resolve_for_the_proxy() {
     ] {
         assert_eq!(server.resolve_host(name).await, wanted, "{name}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_cannot_take_a_name_that_hosts_trust() {
+    let mut fixture = Fixture::new(Role::Machine, &[]);
+    for name in ["wpad", "isatap", "localhost"] {
+        let ipv4 = "10.9.0.3".into();
+        let peer = v1::Peer { node_id: id(3), name: name.into(), ipv4, ..v1::Peer::default() };
+        fixture.server.network_map().apply_delta(None, &[peer], &[]);
+        assert_eq!(fixture.ask(ASKED, name).await, ASKED);
+        assert_eq!(fixture.ask(ASKED, &format!("{name}.office.internal")).await, "NXDOMAIN");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_gateway_forwards_no_short_name_and_hides_nodes_from_other_hosts() {
+    let mut fixture = Fixture::new(Role::Gateway, &[". at 192.0.2.53"]);
+    let (unknown, db) = (query("nas", Rtype::A), query("db.office.internal", Rtype::A));
+    assert_eq!(fixture.exchange("10.9.0.3", DNS, &unknown).await, "NXDOMAIN");
+    assert_eq!(fixture.exchange("192.168.9.9", DNS, &db).await, "10.9.0.2");
+    let filter = Filter::new(Default::default(), None, [], Arc::default());
+    fixture.server.set_filter(Some(Arc::new(filter)));
+    assert_eq!(fixture.exchange("192.168.9.9", DNS, &db).await, "NXDOMAIN");
 }
