@@ -152,6 +152,9 @@ fn the_local_network_sees_only_the_name_of_the_controller() {
         assert_eq!(resolve(netns, "gw.office.internal"), cvlan.controller.address("gw"));
     }
 
+    dig(&lab.laptop, "ctl.example.lan");
+    assert!(lab.cafe_dns.queried_names().contains(&"ctl.example.lan".to_owned()));
+
     // Routing rules capture none of these.
     for server in [CAFE, "fe80::1"] {
         for name in ["bound.example", "ctl.example.bank.example"] {
