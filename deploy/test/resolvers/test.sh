@@ -253,7 +253,7 @@ check_root_domain() {
   ctl domain add . --servers 198.51.100.53 >/dev/null 2>&1
   for host in laptop server; do await $host "bank.example 203.0.113.77"$'\n''git.corp.example 10.1.1.5'; done
   link_has default-route ': yes$'
-  cli laptop leave --yes >/dev/null
+  cli laptop leave --yes >/dev/null 2>&1
   await laptop "$internet_answers"$'\n''edge.office.internal NXDOMAIN'
   lacks "$cvland_address|internal" on laptop resolvectl status
   echo "laptop: the root domain takes every name, and leaving restores the LAN's server"
