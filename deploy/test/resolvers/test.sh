@@ -69,7 +69,8 @@ build_network() {
   ip address add 198.51.100.53 dev lo
   bridge_add router lan 192.168.7
   server_start router lan $lan_server example "$node_listen $node_host" '203.0.113.9 bank.example' \
-    '203.0.113.10 mail.lan.example' '203.0.113.11 edge.lan.example' '203.0.113.12 www.shop.example'
+    '203.0.113.10 mail.lan.example' '203.0.113.11 edge.lan.example' '203.0.113.12 www.shop.example' \
+    '203.0.113.13 use-application-dns.net'
   server_start router isp 198.51.100.53 example "$node_listen $node_host" '203.0.113.77 bank.example'
   host_add server router lan 192.168.7 10 $lan_server
   host_add laptop router lan 192.168.7 11 $lan_server
@@ -108,6 +109,7 @@ edge.office.acme.internal $edge
 edge $edge
 a.b.apps.office.internal $edge
 missing.office.internal NXDOMAIN
+use-application-dns.net NXDOMAIN
 shop.example 10.1.1.80
 git.corp.example 10.1.1.5
 missing.corp.example NXDOMAIN"
@@ -253,10 +255,17 @@ check_root_domain() {
   ctl domain add . --servers 198.51.100.53 >/dev/null 2>&1
   for host in laptop server; do await $host "bank.example 203.0.113.77"$'\n''git.corp.example 10.1.1.5'; done
   link_has default-route ': yes$'
+  on laptop nft 'table ip block { chain out { type filter hook output priority 0; oifname cvlan0 th dport 53 drop; }; }'
+  cvland_kill laptop TERM
+  cvland_start laptop
+  until_true "the self-test fails" prints dns_capture_failed cli laptop status -o json
+  expect laptop "$internet_answers"
+  on laptop nft delete table ip block
+  await laptop 'bank.example 203.0.113.77'
   cli laptop leave --yes >/dev/null 2>&1
   await laptop "$internet_answers"$'\n''edge.office.internal NXDOMAIN'
   lacks "$cvland_address|internal" on laptop resolvectl status
-  echo "laptop: the root domain takes every name, and leaving restores the LAN's server"
+  echo "laptop: the root domain takes every name unless a firewall blocks cvland, and leaving restores the LAN's server"
 }
 
 build_network

@@ -14,7 +14,7 @@ use uuid::Uuid;
 /// The split DNS domain that covers all names.
 pub(crate) const ROOT: &str = ".";
 /// Firefox does not enable DNS over HTTPS by default if this name does not exist.
-const DOH_CANARY: &str = "use-application-dns.net";
+pub const DOH_CANARY: &str = "use-application-dns.net";
 
 /// Names that hosts look up on their own and then trust. Users name their machines, so a node with
 /// such a name does not resolve.

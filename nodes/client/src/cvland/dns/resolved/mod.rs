@@ -3,8 +3,10 @@
 
 mod domains;
 
+use super::capture::CaptureReport;
 use super::state::DnsState;
 use crate::cvland::Daemon;
+use cvlan_dns::DOH_CANARY;
 use cvlan_link::local::Warning;
 use cvlan_link::network_map::{MapName, NetworkMap};
 use cvlan_proto::v1;
@@ -79,6 +81,7 @@ impl Inputs {
             prefixes.any(|prefix| prefix.ends_with('.'))
         };
         let mut routed = zones.clone();
+        routed.push(DOH_CANARY.to_owned());
         routed.extend(state.addresses.iter().copied().flat_map(reverse_zones));
         routed.extend(map.names().map(|row| row.name.clone()).filter(|name| !is_in_zones(name)));
         if state.routes.exit.as_ref().is_some_and(|exit| exit.answers_dns) {
@@ -152,13 +155,15 @@ impl<T: Tunnel> Daemon<T> {
     pub fn start_resolved(&self, search_mode: SearchMode) {
         let link = Link { search_mode, applied: None };
         let warnings = self.dns.resolved_warnings.clone();
-        tokio::spawn(follow(link, self.dns.state.subscribe(), self.map.subscribe(), warnings));
+        let (state, capture) = (self.dns.state.subscribe(), self.dns.report.subscribe());
+        tokio::spawn(follow(link, state, capture, self.map.subscribe(), warnings));
     }
 }
 
 async fn follow(
     mut link: Link,
     mut state: watch::Receiver<Option<DnsState>>,
+    mut capture: watch::Receiver<CaptureReport>,
     mut map: watch::Receiver<NetworkMap>,
     warnings: watch::Sender<Vec<Warning>>,
 ) {
@@ -170,10 +175,13 @@ async fn follow(
             () = sleep_until(check_at) => true,
             () = network.changed() => true,
             Ok(()) = state.changed() => true,
+            Ok(()) = capture.changed() => true,
             Ok(()) = map.changed(), if is_running => false,
         };
         sleep(DEBOUNCE).await;
-        let current = state.borrow_and_update().clone();
+        // A firewall that fails the capture's self-test would also drop resolved's queries.
+        let is_reachable = capture.borrow_and_update().is_active;
+        let current = state.borrow_and_update().clone().filter(|_| is_reachable);
         if is_check {
             check_at = Instant::now() + CHECK_INTERVAL;
             // A host with many sockets has a long list, so it is not read on every change of the map.
