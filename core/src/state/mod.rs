@@ -32,6 +32,7 @@ pub(crate) mod provider;
 pub(crate) mod rollout;
 pub(crate) mod saved_row;
 pub mod shared_index;
+pub(crate) mod signing_key;
 pub(crate) mod site;
 pub(crate) mod snapshot;
 pub(crate) mod system;
@@ -57,10 +58,9 @@ use crate::state::provider::{Identity, Provider};
 use crate::state::rollout::Rollout;
 use crate::state::shared_index::SharedIndex;
 use crate::state::site::Site;
-use cvlan_proto::v1::{Sealed, TokenLifecycle, TokenOwner};
+use cvlan_proto::v1::{TokenLifecycle, TokenOwner};
 use imbl::{OrdMap, OrdSet};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
@@ -68,6 +68,7 @@ use std::sync::Arc;
 pub use crate::auth::role::Role;
 pub use crate::state::authorization::{Approval, Status};
 pub use crate::state::group::Group;
+pub use crate::state::signing_key::SigningKey;
 pub use crate::state::system::SystemState;
 
 /// An X25519 public key.
@@ -350,18 +351,6 @@ impl TenantState {
 /// The name matches in several of the tenant's CVLANs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ambiguous;
-
-/// A key that may sign registration tokens.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct SigningKey {
-    /// The key id in tokens.
-    pub id: KeyId,
-    /// Ed25519 (RFC 8032).
-    pub public_key: [u8; 32],
-    /// The sealed private key, if the controller owns it.
-    #[serde(with = "crate::proto_serde::option")]
-    pub seed: Option<Sealed>,
-}
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Tenant {
