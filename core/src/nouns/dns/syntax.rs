@@ -93,13 +93,14 @@ fn relative(text: &str, labels: &str, cvlan: &Cvlan) -> Result<DnsName, Rejectio
     }
 }
 
-fn absolute(text: &str, name: String) -> Result<DnsName, Rejection> {
+/// A domain may have a single label: private ones such as `consul` and `lan` are common.
+fn absolute(text: &str, name: String, kind: NameKind) -> Result<DnsName, Rejection> {
     let top_level = name.rsplit('.').next().unwrap_or_default();
     if top_level.bytes().all(|byte| byte.is_ascii_digit()) {
         Err(invalid(text, "its last label is a number"))
     } else if top_level == "localhost" {
         Err(reserved(format!("{name} is reserved for the loopback address (RFC 6761)")))
-    } else if is_short(&name) {
+    } else if kind == NameKind::Record && is_short(&name) {
         let detail =
             format!("{name} is a top-level domain or covers one; use a name such as corp.example");
         Err(reserved(detail))
@@ -121,7 +122,7 @@ impl DnsName {
         }
         match zones(tenant, &cvlan.name).iter().find_map(|zone| strip_zone(&name, zone)) {
             Some(labels) => relative(text, labels, cvlan),
-            None => absolute(text, name),
+            None => absolute(text, name, NameKind::Record),
         }
     }
 
@@ -140,7 +141,7 @@ impl DnsName {
                 "{name} is in the CVLAN's own zone, which is never forwarded; add records there with `cvlanctl name add`"
             )));
         }
-        absolute(text, name)
+        absolute(text, name, NameKind::Domain)
     }
 
     pub(super) fn new(text: &str, is_relative: bool) -> Self {

@@ -99,7 +99,7 @@ fn names_are_parsed_or_rejected() {
     let long = |labels: usize| vec!["a".repeat(60); labels].join(".");
     let (invalid, reserved) = ("dns_name_invalid", "dns_name_reserved");
     for (text, as_record, as_domain) in [
-        ("Wiki", "wiki.net.internal", reserved),
+        ("Wiki", "wiki.net.internal", "wiki"),
         ("*.apps", "*.apps.net.internal", invalid),
         ("a.b.net.internal.", "a.b.net.internal", reserved),
         ("wiki.net.tenant1.internal", "wiki.net.internal", reserved),
@@ -119,7 +119,7 @@ fn names_are_parsed_or_rejected() {
         (&format!("{}.example", "a".repeat(64)), invalid, invalid),
         (&long(5), invalid, invalid),
         (&format!("{}.net.internal", long(2)), invalid, reserved),
-        ("com.", reserved, reserved),
+        ("consul.", reserved, "consul"),
         ("*.com.", reserved, invalid),
         ("*.", reserved, invalid),
         ("*", reserved, invalid),
@@ -130,7 +130,7 @@ fn names_are_parsed_or_rejected() {
         ("*.vpn.example", reserved, invalid),
         ("vpn.example", "vpn.example", "vpn.example"),
         ("ctl", reserved, reserved),
-        ("web", "dns_name_taken", reserved),
+        ("web", "dns_name_taken", "web"),
         ("*.web", "*.web.net.internal", invalid),
     ] {
         let found = [record(1, text, "web"), domain(1, text, "192.0.2.53")].map(outcome);
