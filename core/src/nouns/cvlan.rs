@@ -136,10 +136,10 @@ impl Noun for CvlanCommand {
             }
             Self::Update { id, name, .. } => {
                 let request = v1::CvlanUpdateRequest { name: name.clone(), ..Default::default() };
-                return decide_update(tenant_state, meta, *id, &request);
+                return decide_update(state, tenant_state, meta, *id, &request);
             }
             Self::Change { id, request, .. } => {
-                return decide_update(tenant_state, meta, *id, request);
+                return decide_update(state, tenant_state, meta, *id, request);
             }
             Self::Delete { id, .. } => {
                 let cvlan = tenant_state.cvlans.get(id).ok_or_else(cvlan_unknown)?;
@@ -260,6 +260,7 @@ impl Noun for CvlanCommand {
 }
 
 fn decide_update(
+    state: &State,
     tenant: &TenantState,
     meta: &Meta,
     id: CvlanId,
@@ -270,7 +271,7 @@ fn decide_update(
     let name = request.name.clone().filter(|name| **name != *cvlan.name);
     if let Some(name) = &name {
         name_check("CVLAN", name)?;
-        tenant.check_zone_free(id, name)?;
+        tenant.check_zone_free(state, id, name)?;
         if tenant.cvlan_names.contains_key(name.as_str()) {
             return Err(Rejection::conflict(
                 "cvlan_exists",

@@ -31,8 +31,17 @@ impl TenantState {
         )))
     }
 
-    /// Rejects a new name of a CVLAN whose zone would contain one of its absolute names.
-    pub(crate) fn check_zone_free(&self, cvlan: CvlanId, name: &str) -> Result<(), Rejection> {
+    /// Rejects a new name of a CVLAN whose zone would contain one of its absolute names, or would move a record onto
+    /// the name of a controller.
+    pub(crate) fn check_zone_free(
+        &self,
+        state: &State,
+        cvlan: CvlanId,
+        name: &str,
+    ) -> Result<(), Rejection> {
+        for entry in self.names.in_cvlan(cvlan).filter(|entry| entry.name.is_relative()) {
+            check_no_controller(state, (self, name), &entry.name)?;
+        }
         let zones = zones(self, name);
         let outside = self.names.in_cvlan(cvlan).filter(|entry| !entry.name.is_relative());
         let mut names = outside.map(|entry| entry.name.labels());
@@ -54,13 +63,13 @@ fn host_of(url: &str) -> Option<String> {
 /// Agents resolve these names locally, but a browser or `cvlanctl` behind a gateway would be redirected.
 fn check_no_controller(
     state: &State,
-    (tenant, cvlan): (&TenantState, &CvlanState),
+    (tenant, cvlan): (&TenantState, &str),
     name: &DnsName,
 ) -> Result<(), Rejection> {
     let mut forms = vec![name.labels().to_owned()];
     if let DnsName::Relative(labels) = name {
         forms.retain(|form| !form.contains('.'));
-        forms.extend(zones(tenant, &cvlan.record.name).map(|zone| format!("{labels}.{zone}")));
+        forms.extend(zones(tenant, cvlan).map(|zone| format!("{labels}.{zone}")));
     }
     let covers = |form: &String, host: &String| {
         form.strip_prefix('*').map_or(form == host, |parent| host.ends_with(parent))
@@ -69,8 +78,8 @@ fn check_no_controller(
     let mut hosts = urls.iter().filter_map(|url| host_of(url));
     match hosts.find(|host| forms.iter().any(|form| covers(form, host))) {
         Some(host) => Err(reserved(format!(
-            "{} would redirect {host}, the name of a controller; choose another name",
-            name.absolute(&cvlan.record)
+            "{:?} in CVLAN {cvlan} would redirect {host}, the name of a controller; choose another name",
+            name.labels()
         ))),
         None => Ok(()),
     }
@@ -83,7 +92,7 @@ pub(super) fn check_available(
     kind: NameKind,
     name: &DnsName,
 ) -> Result<(), Rejection> {
-    check_no_controller(state, (tenant, cvlan), name)?;
+    check_no_controller(state, (tenant, &*cvlan.record.name), name)?;
     let absolute = name.absolute(&cvlan.record);
     if tenant.names.find(cvlan.record.id, kind, name).is_some() {
         return Err(taken(format!("{absolute} already exists in this CVLAN; update it instead")));

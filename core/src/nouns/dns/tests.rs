@@ -214,6 +214,14 @@ fn set_has_the_rules_of_the_other_commands() {
 }
 
 #[test]
+fn a_rename_moves_no_record_onto_a_controller() {
+    let mut w = world();
+    w.ok(rename_cvlan("office"));
+    w.ok(record(1, "ctl", "web"));
+    assert_eq!(w.code(rename_cvlan("net")), "dns_name_reserved");
+}
+
+#[test]
 fn no_node_takes_the_name_of_a_record() {
     let mut w = world();
     w.ok(record(1, "wiki", "web"));
