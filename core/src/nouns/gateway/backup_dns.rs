@@ -6,7 +6,7 @@
 //! ```
 //! A report holds for one version of its vrouter, so a rollback withdraws the server from new files.
 
-use crate::fault::{BACKUP_DNS_DOWN, VROUTER_OFFLINE, new_fault};
+use crate::fault::table::{BACKUP_DNS_DOWN, VROUTER_OFFLINE};
 use crate::id::{CvlanId, VRouterId};
 use crate::machine::Unreadable;
 use crate::member::address_check;
@@ -15,7 +15,7 @@ use crate::net::address::backup_dns_ipv4;
 use crate::nouns::gateway::backup_dns_record::BackupDnsRecord;
 use crate::rejection::Rejection;
 use crate::rng::Rng;
-use crate::state::fault::describe;
+use crate::state::fault::{describe, new_fault};
 use crate::state::saved_row::{id, raw};
 use crate::state::{CvlanState, Gateway, State, TenantState, VRouter};
 use base64::Engine as _;
