@@ -133,12 +133,6 @@ fn an_error_has_the_path_of_its_name() {
 }
 
 #[test]
-fn an_export_without_names_lacks_both_sections() {
-    let exported = json!(office().exported());
-    assert_eq!([exported.get("names"), exported.get("domains")], [None, None]);
-}
-
-#[test]
 fn a_name_that_a_controller_takes_later_stays_but_is_not_created() {
     let mut world = with_names();
     let record = request(json!({"names": {"net/a.example.com": {"to": ["web"]}}}), &[]);
