@@ -13,7 +13,10 @@ fn records_and_domains_are_managed() {
     let table = cells(&shell.run("name add wiki --to web,192.168.1.40").ok().out);
     assert_eq!(table[0], ["NAME", "CVLAN", "TO", "STATE", "DESCRIPTION"]);
     assert_eq!(table[1][..4], ["wiki.office.internal", "office", "web,192.168.1.40", "active"]);
-    shell.run("name add *.apps --to web").ok();
+    assert_eq!(shell.run("name add *.apps --to web").ok().err, "");
+    let note = shell.run("name add api.staging --to web").ok().err;
+    assert!(note.starts_with("note: api.staging is outside office.internal"), "{note}");
+    shell.run("name delete api.staging --yes").ok();
     shell.run("name add mail --to wbe").fails(1, "wbe");
     shell.run("name update wiki --description docs").ok();
     shell.run("node delete web --yes").ok();

@@ -25,6 +25,8 @@ pub(crate) const ASKED_TIMEOUT: Duration = Duration::from_secs(8);
 const SILENCE_LIFETIME: Duration = Duration::from_secs(10);
 /// Maximum number of equal questions pending at servers on this machine. More indicate a loop.
 const LOOP_DEPTH_MAX: usize = 16;
+/// After these responses the next server is tried, as in glibc.
+const FAILURES: [Rcode; 3] = [Rcode::SERVFAIL, Rcode::NOTIMP, Rcode::REFUSED];
 
 /// How a query reaches a server.
 #[derive(Clone)]
@@ -127,8 +129,8 @@ impl Forwarder {
         Some(within(ASKED_TIMEOUT, self.sockets.send_tcp(server, options, query)).await)
     }
 
-    /// Returns the first response other than REFUSED, or else the last result. `protocol` is the
-    /// client's: only over TCP does it get the full response after a truncated one.
+    /// Returns the first response that is not one of [`FAILURES`], or else the last result.
+    /// `protocol` is the client's: only over TCP does it get the full response after a truncated one.
     pub async fn resolve(
         &self,
         mut pending: Pending,
@@ -147,7 +149,7 @@ impl Forwarder {
             let limit = self.time_limit(attempt, number == pending.plan.0.len());
             result = within(limit, self.query(attempt, pending.sent.take(), query, protocol)).await;
             self.record_result(attempt, limit, &result);
-            if result.as_ref().is_ok_and(|response| header(response).rcode() != Rcode::REFUSED) {
+            if result.as_ref().is_ok_and(|response| !FAILURES.contains(&header(response).rcode())) {
                 break;
             }
         }

@@ -18,7 +18,7 @@ pub const DOH_CANARY: &str = "use-application-dns.net";
 
 /// Names that hosts look up on their own and then trust. Users name their machines, so a node with
 /// such a name does not resolve.
-const RESERVED_LABELS: [&str; 3] = ["isatap", LOCALHOST, "wpad"];
+pub const RESERVED_LABELS: [&str; 3] = ["isatap", LOCALHOST, "wpad"];
 /// RFC 6761, section 6.3.
 pub(crate) const LOCALHOST: &str = "localhost";
 

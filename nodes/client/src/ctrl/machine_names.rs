@@ -1,6 +1,7 @@
 //! Generates hosts file lines for a CVLAN's machines. No I/O.
 
 use cvlan_core::name::{DOMAIN, name_check};
+use cvlan_dns::RESERVED_LABELS;
 use cvlan_proto::v1;
 use cvlan_system::name_table::entries;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +22,8 @@ pub(crate) fn name_lines(own: &v1::Self_, peers: &[v1::Peer], others: &[u8]) -> 
         [&peer.ipv4, &peer.ipv6].map(|address| (peer.name.as_str(), address.as_str()))
     });
     let mut machines = BTreeMap::<&str, BTreeSet<IpAddr>>::new();
-    for (name, address) in own_entries.chain(peer_entries).filter(|(name, _)| is_name(name)) {
+    let is_listed = |name: &str| is_name(name) && !RESERVED_LABELS.contains(&name);
+    for (name, address) in own_entries.chain(peer_entries).filter(|(name, _)| is_listed(name)) {
         if let Ok(address) = address.parse() {
             machines.entry(name).or_default().insert(address);
         }
@@ -112,6 +114,7 @@ mod tests {
             peer("db", "10.20.0.3"),
             peer("a b\n1.1.1.1 bank.example", "10.20.0.4"),
             peer("x", "no address"),
+            peer("wpad", "10.20.0.5"),
         ];
         let another = b"# BEGIN cvlan1 - names of a CVLAN, kept by cvlan-ctrl\n\
                         10.9.0.1 mail.office.internal\n# END cvlan1\n";

@@ -210,6 +210,9 @@ fn a_local_resolver_gets_the_names() {
     let _dnsmasq = Running(dnsmasq.arg(format!("--server={SERVER}")).spawn().unwrap());
     let office = site.start_resolving();
     assert_eq!(resolve(&site.web, "bank.example"), PUBLIC);
+    assert_eq!(dig(&site.web, "+tcp db.office.internal"), office.db_address);
+    let own = dns_status(&office.web).unwrap().address;
+    assert_eq!(dig(&site.web, &format!("@{own} bank.example")), PUBLIC);
     wait_for_status_line(&office.web, "the queries of the local resolver");
     assert!(!dns_status(&office.web).unwrap().is_complete);
 }

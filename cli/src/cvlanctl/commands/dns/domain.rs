@@ -86,7 +86,7 @@ impl Verb {
             Self::Add { name, servers, cvlan, description } => {
                 let description = description.unwrap_or_default();
                 let body = json!({"name": name, "servers": servers, "description": description});
-                domains.add(cvlan, body).await
+                domains.add(cvlan, body).await.map(drop)
             }
             Self::List(filter) => domains.list(filter).await,
             Self::Get(selector) => domains.get(selector).await,

@@ -89,7 +89,7 @@ impl<'a> Collection<'a> {
         Err(unknown_name_error(client, self.noun, tenant_path, &target, failure).await)
     }
 
-    async fn add(&mut self, cvlan: Option<String>, mut body: Value) -> Result<(), Failure> {
+    async fn add(&mut self, cvlan: Option<String>, mut body: Value) -> Result<Value, Failure> {
         let (client, tenant_path) = (&mut self.client, &self.tenant_path);
         let cvlan = match cvlan {
             Some(cvlan) => find_exact(client, &cvlan::NOUN, tenant_path, &cvlan).await?,
@@ -99,7 +99,8 @@ impl<'a> Collection<'a> {
             fields.insert("cvlan".to_owned(), json!(text(&cvlan, "id")));
         }
         let added = self.client.post(&self.path(), Some(body)).await?;
-        self.print_written(&added)
+        self.print_written(&added)?;
+        Ok(added)
     }
 
     async fn list(&mut self, ListFilter { q, cvlan }: ListFilter) -> Result<(), Failure> {

@@ -4,8 +4,9 @@ use super::{Collection, ListFilter, Selector};
 use crate::Global;
 use crate::complete::{cvlans, nodes};
 use crate::failure::Failure;
-use crate::output::print::{Column, Noun, text, time};
+use crate::output::print::{Column, Noun, print_message, text, time};
 use clap::Subcommand;
+use cvlan_core::name::DOMAIN;
 use serde_json::{Value, json};
 
 /// Record subcommands.
@@ -83,13 +84,26 @@ fn targets(record: &Value) -> String {
     both.trim_matches(',').to_owned()
 }
 
+/// `api.staging` and a mistyped zone are valid absolute names, but rarely intended.
+fn note_if_outside_zone(record: &Value) {
+    let (name, zone) = (text(record, "name"), format!("{}.{DOMAIN}", text(record, "cvlan")));
+    if !name.ends_with(&format!(".{zone}")) {
+        print_message(&format!(
+            "note: {name} is outside {zone}, and overrides that name in every other DNS server; \
+             a name in the zone must end with .{zone}, or have no dot"
+        ));
+    }
+}
+
 impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         let mut names = Collection::open(&NOUN, global).await?;
         match self {
             Self::Add { name, to, cvlan, description } => {
                 let description = description.unwrap_or_default();
-                names.add(cvlan, json!({"name": name, "to": to, "description": description})).await
+                let body = json!({"name": name, "to": to, "description": description});
+                note_if_outside_zone(&names.add(cvlan, body).await?);
+                Ok(())
             }
             Self::List(filter) => names.list(filter).await,
             Self::Get(selector) => names.get(selector).await,

@@ -106,7 +106,9 @@ impl Capture {
         let plan = CapturePlan::new(state, &host);
         let upstream = host.name_servers.iter().filter(|server| !is_link_local(server));
         let upstream: Vec<_> = upstream.map(|server| SocketAddr::new(*server, PORT)).collect();
-        self.server.set_resolvers(Resolvers::new(Source::List(upstream.clone())));
+        // The default reads resolv.conf with its loopback addresses.
+        let listed = (!upstream.is_empty()).then(|| Resolvers::new(Source::List(upstream.clone())));
+        self.server.set_resolvers(listed.unwrap_or_default());
         self.set_socket_options(&plan);
         let routes = plan.clone();
         self.server.set_tunnel_routes(move |server| routes.is_inside(server));
@@ -133,11 +135,12 @@ impl Capture {
         }
         // The order of the tunnels is known only once the rules exist.
         self.set_socket_options(&plan);
-        let first = first_name_server();
+        let first = host.first_name_server;
         report.is_complete = failure.is_none()
             && first.is_some_and(|first| report.servers.contains(&first))
             && !host.name_servers.iter().any(is_link_local);
-        report.warnings.extend(failure.map(|error| failure_warning(&state.ifname, &error)));
+        let is_partial = report.is_active;
+        report.warnings.extend(failure.map(|it| failure_warning(&state.ifname, &it, is_partial)));
         report.warnings.extend(first.filter(is_link_local).map(link_local_warning));
         self.publish(report);
     }
@@ -219,6 +222,7 @@ fn read_host(ifname: &str) -> Host {
     let interfaces = Interfaces::read().unwrap_or_default();
     Host {
         name_servers: name_servers(),
+        first_name_server: first_name_server(),
         addresses: host_addresses().unwrap_or_default(),
         networks: interfaces.networks(ifname),
         tunnels: interfaces.tunnels(ifname),
@@ -226,10 +230,16 @@ fn read_host(ifname: &str) -> Host {
     }
 }
 
-fn failure_warning(ifname: &str, error: &str) -> Warning {
+/// `is_partial`: the other address family is captured.
+fn failure_warning(ifname: &str, error: &str, is_partial: bool) -> Warning {
+    let effect = if is_partial {
+        "queries over one address family bypass it"
+    } else {
+        "only the names in the hosts file resolve"
+    };
     let detail = format!(
-        "cannot route DNS queries to cvland ({error}), so only the names in the hosts file resolve; \
-         allow port 53 on {ifname} in this machine's firewall, or set CVLAN_NAMES=hosts"
+        "cannot route DNS queries to cvland ({error}), so {effect}; allow port 53 on {ifname} in \
+         the firewall and its reverse-path filter, or set CVLAN_NAMES=hosts"
     );
     Warning { code: "dns_capture_failed".to_owned(), detail, ..Warning::default() }
 }

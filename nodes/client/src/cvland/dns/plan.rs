@@ -1,11 +1,10 @@
 //! Decides whose queries are captured, and to which servers. No I/O.
 //!
 //! ```text
-//!  resolv.conf names remote servers   UDP and TCP to those servers
-//!  it names only this machine         UDP to every server outside the tunnels
-//!  always                             UDP and TCP to the CVLAN's DNS address
+//!  resolv.conf names remote servers   queries to those servers
+//!  it names this machine first        queries to every server outside the tunnels
+//!  always                             queries to the CVLAN's DNS address
 //! ```
-//! The second case leaves TCP alone, because the local server may need it for zone transfers.
 
 use super::state::DnsState;
 use cvlan_system::dns_capture::{CaptureRoutes, QuerySource};
@@ -22,12 +21,17 @@ const ANY_SERVER: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::new(203, 0, 113, 53)),
     IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0x53, 0, 0, 0, 0, 0x53)),
 ];
+/// systemd-resolved's stub listeners. resolved is configured instead of captured.
+const RESOLVED_STUBS: [IpAddr; 2] =
+    [IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53)), IpAddr::V4(Ipv4Addr::new(127, 0, 0, 54))];
 
 /// What the capture depends on outside the CVLAN.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Host {
     /// In the order of their use, without loopback addresses.
     pub name_servers: Vec<IpAddr>,
+    /// The server that programs ask first, which may be a loopback address.
+    pub first_name_server: Option<IpAddr>,
     /// The addresses of all interfaces.
     pub addresses: BTreeSet<IpAddr>,
     pub networks: Vec<IpNet>,
@@ -67,7 +71,11 @@ impl CapturePlan {
             ranges.chain(subnets).chain(state.routes.rejected.iter().copied()).collect();
         let mut servers = host.name_servers.clone();
         servers.retain(|server| !host.addresses.contains(server));
-        let has_local_resolver = servers.is_empty();
+        let has_local_resolver = servers.is_empty()
+            || host.first_name_server.is_some_and(|first| {
+                (first.is_loopback() || host.addresses.contains(&first))
+                    && !RESOLVED_STUBS.contains(&first)
+            });
         servers.retain(|server| !is_link_local(server));
 
         let mut routes = CaptureRoutes::default();
@@ -81,8 +89,9 @@ impl CapturePlan {
         }
         for server in servers.iter().chain(&state.address) {
             routes.udp.insert(IpNet::from(*server), RouteTarget::Tunnel);
-            routes.tcp.insert(IpNet::from(*server), RouteTarget::Tunnel);
         }
+        // The retry after a truncated response must reach the same server.
+        routes.tcp.clone_from(&routes.udp);
 
         // The kernel's reverse-path check looks up a reply from the address that received it. A rule for every
         // source would expect the replies of the real servers on the tunnel, and strict rp_filter would drop them.
@@ -156,8 +165,10 @@ mod tests {
         };
         let network = "192.168.0.0/16".parse().unwrap();
         state.routes.behind.push(RemoteSubnet { network, router: uuid::Uuid::nil() });
+        let listed: Vec<IpAddr> = all(name_servers);
         let host = Host {
-            name_servers: all(name_servers),
+            name_servers: listed.iter().copied().filter(|it| !it.is_loopback()).collect(),
+            first_name_server: listed.first().copied(),
             addresses: all("192.168.7.10 172.17.0.1 2001:db8::10"),
             networks: all("192.168.7.10/24 172.17.0.1/16"),
             tunnels: all("10.65.0.2/24"),
@@ -181,9 +192,11 @@ mod tests {
             ("2001:db8::1", "2001:db8::10 2001:db8::1", [true, true]),
             ("fe80::1", "fd64::3 fe80::1", [false, false]),
             ("fe80::1", "10.64.0.3 9.9.9.9", [false, false]),
-            ("", "10.64.0.3 9.9.9.9", [true, false]),
-            ("192.168.7.10", "10.64.0.3 9.9.9.9", [true, false]),
-            ("", "10.64.0.3 192.168.7.1", [true, false]),
+            ("", "10.64.0.3 9.9.9.9", [true, true]),
+            ("192.168.7.10", "10.64.0.3 9.9.9.9", [true, true]),
+            ("127.0.0.1 192.168.7.1", "10.64.0.3 9.9.9.9", [true, true]),
+            ("127.0.0.53 192.168.7.1", "10.64.0.3 9.9.9.9", [false, false]),
+            ("", "10.64.0.3 192.168.7.1", [true, true]),
             ("", "10.64.0.3 10.64.0.254", [true, true]),
             ("", "10.64.0.3 10.64.0.9", [false, false]),
             ("", "10.64.0.3 192.168.9.53", [false, false]),

@@ -56,6 +56,7 @@ async fn the_dns_address_forwards_to_resolvers_other_than_itself() {
 async fn split_servers_fail_over_and_only_their_domain_fails() {
     let rows = [
         format!("slow.example at {SILENT} 192.0.2.53"),
+        format!("stale.example at {FAILING} 192.0.2.53"),
         format!("picky.example at {REFUSING} {CONFUSED} 192.0.2.53"),
         format!("down.example at 192.0.2.101 {CLOSED}"),
         format!("loop.example at {DNS}"),
@@ -64,6 +65,7 @@ async fn split_servers_fail_over_and_only_their_domain_fails() {
     for (name, wanted, duration_ms) in [
         ("a.slow.example", "192.0.2.53", 2_000),
         ("b.slow.example", "192.0.2.53", 250),
+        ("a.stale.example", "192.0.2.53", 0),
         ("a.picky.example", "192.0.2.53", 0),
         ("a.down.example", "SERVFAIL", 2_000),
         ("a.loop.example", "SERVFAIL", 0),
