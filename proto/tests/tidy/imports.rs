@@ -8,9 +8,12 @@ pub type Imports = BTreeMap<String, BTreeSet<String>>;
 /// Maximum number of re-exports that one path is followed through.
 const HOPS_MAX: usize = 8;
 
+/// In an inline module this line imports from its own file.
+const INLINE_GLOB: &str = "    use super::*;";
+
 /// Source text without comments and tests.
 fn code(text: &str) -> String {
-    let lines = crate::source::without_tests(text);
+    let lines = crate::source::without_tests(text).filter(|line| *line != INLINE_GLOB);
     lines.map(|line| line.split("//").next().unwrap()).collect::<Vec<_>>().join("\n")
 }
 
@@ -141,6 +144,8 @@ fn every_form_of_import_leads_to_the_defining_module() {
         ("use crate::{\n    http::{self, body::Body as B},\n};", &["http", "http/body"]),
         ("use super::clock::now;", &["base/clock"]),
         ("fn f() { super::super::http::body::read() }", &["http/body"]),
+        ("use super::*;", &["base"]),
+        ("mod inline {\n    use super::*;\n}", &[]),
         ("use crate::Body;", &["http/body"]),
         ("use crate::http::Body;", &["http/body"]),
         ("use crate::clock::now;", &["base/clock"]),
