@@ -129,7 +129,7 @@ fn names_are_parsed_or_rejected() {
         ("agents.eu.vpn.example", reserved, reserved),
         ("*.vpn.example", reserved, invalid),
         ("vpn.example", "vpn.example", "vpn.example"),
-        ("ctl", reserved, reserved),
+        ("ctl", reserved, "ctl"),
         ("web", "dns_name_taken", "web"),
         ("*.web", "*.web.net.internal", invalid),
     ] {

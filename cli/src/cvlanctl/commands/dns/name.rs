@@ -13,10 +13,10 @@ use serde_json::{Value, json};
 #[derive(Subcommand)]
 #[command(after_help = "\
 Examples for the CVLAN office:
-  cvlanctl name add wiki --to web                 wiki.office.internal; follows the node
-  cvlanctl name add '*.apps' --to k1,k2           every name under apps.office.internal
-  cvlanctl name add printer --to 192.168.1.40     a host behind a subnet router
-  cvlanctl name add wiki.corp.example --to web    outside office.internal; needs tenantadmin
+  cvlanctl name add wiki --to web                wiki.office.internal
+  cvlanctl name add '*.apps' --to k1,k2          NAME.apps.office.internal
+  cvlanctl name add printer --to 192.168.1.40    a host behind a subnet router
+  cvlanctl name add wiki.corp.example --to web   needs the role tenantadmin
 
 A name has the A and AAAA records of its targets. Offline nodes are left out while another one is \
 online. For other record types, forward a domain to your own server with `cvlanctl domain add`.")]
