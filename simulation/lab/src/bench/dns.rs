@@ -25,8 +25,8 @@ const NODES: u32 = 10_000;
 /// Nodes per request.
 const BATCH: u32 = 100;
 const INTERNET_NAME: &str = "bank.example";
-const UPSTREAM: &str = ADDRESSES[0];
-const LOCAL_DNSMASQ: &str = "127.0.0.1";
+pub(super) const UPSTREAM: &str = ADDRESSES[0];
+pub(super) const LOCAL_DNSMASQ: &str = "127.0.0.1";
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The value is the median latency for a node's name. `added_us`: what a forwarder adds to a query
@@ -93,7 +93,7 @@ fn node_name(n: u32) -> String {
     format!("m{n}.net.internal")
 }
 
-fn start_dnsmasq(address: &str, options: &[String]) -> anyhow::Result<Process> {
+pub(super) fn start_dnsmasq(address: &str, options: &[String]) -> anyhow::Result<Process> {
     let mut command = Command::new("dnsmasq");
     command.args(["--keep-in-foreground", "--conf-file=/dev/null", "--pid-file=", "--user=root"]);
     command.args(["--no-resolv", "--no-hosts", "--cache-size=0", "--bind-interfaces"]);
@@ -102,18 +102,23 @@ fn start_dnsmasq(address: &str, options: &[String]) -> anyhow::Result<Process> {
     Ok(Process(command.spawn().map_err(missing)?))
 }
 
-/// Returns the latency of one query. Fails unless the response has an address.
-fn resolve(server: &str, name: &str) -> anyhow::Result<Duration> {
+pub(super) fn build_query(name: &str) -> anyhow::Result<Vec<u8>> {
     let builder = MessageBuilder::from_target(Array::<512>::new());
     let mut query = builder.ok().context("no space for a header")?.question();
     query.header_mut().set_rd(true);
     let qname: Name<Array<255>> = name.parse().ok().context("invalid name")?;
     query.push((qname, Rtype::A)).ok().context("no space for a question")?;
+    Ok(query.as_slice().to_vec())
+}
+
+/// Returns the latency of one query. Fails unless the response has an address.
+fn resolve(server: &str, name: &str) -> anyhow::Result<Duration> {
+    let query = build_query(name)?;
     let socket = UdpSocket::bind("0.0.0.0:0")?;
     socket.set_read_timeout(Some(QUERY_TIMEOUT))?;
     socket.connect((server, 53))?;
     let (mut buffer, sent) = ([0; 512], Instant::now());
-    socket.send(query.as_slice())?;
+    socket.send(&query)?;
     let length = socket.recv(&mut buffer).with_context(|| format!("no response for {name}"))?;
     let latency = sent.elapsed();
     let response = buffer.get(..length).and_then(|bytes| Message::from_slice(bytes).ok());
@@ -121,7 +126,7 @@ fn resolve(server: &str, name: &str) -> anyhow::Result<Duration> {
     Ok(latency)
 }
 
-fn wait_for_name(server: &str, name: &str) -> anyhow::Result<()> {
+pub(super) fn wait_for_name(server: &str, name: &str) -> anyhow::Result<()> {
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
         match resolve(server, name) {

@@ -11,6 +11,7 @@
 mod agents;
 mod cluster;
 mod dns;
+mod dns_flood;
 mod etcd;
 mod https;
 mod hub;
@@ -224,6 +225,7 @@ pub const FIGURES: &[Figure] = &[
     beside("tunnel_small", "packets/s", None, None, tunnel::small),
     beside("tunnel_rules", "%", None, None, tunnel::rules),
     beside("dns", "us", None, None, dns::latency),
+    beside("dns_flood", "us", None, None, dns_flood::flood),
     beside("dns_streams", "ms", None, None, machines::record::<10_000>),
     beside("userspace", "Mbit/s", None, None, userspace::one_stream),
 ];
