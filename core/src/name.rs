@@ -6,6 +6,9 @@ use crate::rejection::Rejection;
 pub const NAME_MAX: usize = 63;
 /// The top-level domain of all machine names. It is reserved for private use.
 pub const DOMAIN: &str = "internal";
+/// Names that hosts look up on their own and then trust. Users name their machines, so a node with
+/// such a name does not resolve. A record with such a name needs the role `tenantadmin`.
+pub const RESERVED_LABELS: [&str; 3] = ["isatap", "localhost", "wpad"];
 /// Maximum length of free text (a display name, a note, a reason).
 pub const TEXT_MAX: usize = 256;
 /// Maximum length of a description in bytes.

@@ -252,13 +252,20 @@ $(grep -v '^edge ' <<<"$cvlan_answers")"
 }
 
 check_root_domain() {
+  captures_only_ipv6() { # HOST
+    cli "$1" status -o json |
+      jq -e '.dns.servers == ["fd99::1"] and (.dns.address // "") == "" and any(.warnings[]; .code == "dns_capture_failed")'
+  }
   ctl domain add . --servers 198.51.100.53 >/dev/null 2>&1
   for host in laptop server; do await $host "bank.example 203.0.113.77"$'\n''git.corp.example 10.1.1.5'; done
   link_has default-route ': yes$'
   on laptop nft 'table ip block { chain out { type filter hook output priority 0; oifname cvlan0 th dport 53 drop; }; }'
+  # IPv6 queries are still captured, but resolved would send its queries to an IPv4 address.
+  on laptop sh -ec "ip address add fd99::11/64 dev eth0 nodad; resolvectl dns eth0 $lan_server fd99::1"
   cvland_kill laptop TERM
   cvland_start laptop
-  until_true "the self-test fails" prints dns_capture_failed cli laptop status -o json
+  until_true "only the IPv4 self-test fails" captures_only_ipv6 laptop
+  lacks "$cvland_address" on laptop resolvectl dns
   expect laptop "$internet_answers"
   on laptop nft delete table ip block
   await laptop 'bank.example 203.0.113.77'

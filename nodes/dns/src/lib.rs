@@ -30,7 +30,7 @@ mod tcp;
 mod transport;
 
 pub use host::ResolveError;
-pub use names::{DOH_CANARY, Lookup, RESERVED_LABELS};
+pub use names::{DOH_CANARY, Lookup};
 pub use packet::is_query;
 pub use packet_client::PacketClient;
 pub use policy::{Remote, Role, Settings};

@@ -4,6 +4,7 @@
 //! the CVLAN's zones, the longest split DNS domain. Reverse lookups in the CVLAN's ranges are
 //! answered too, because no other server knows private addresses (RFC 6303).
 
+use cvlan_core::name::RESERVED_LABELS;
 use cvlan_core::net::address::dns_ipv4;
 use cvlan_link::network_map::{MapName, NetworkMap};
 use ipnet::IpNet;
@@ -16,9 +17,6 @@ pub(crate) const ROOT: &str = ".";
 /// Firefox does not enable DNS over HTTPS by default if this name does not exist.
 pub const DOH_CANARY: &str = "use-application-dns.net";
 
-/// Names that hosts look up on their own and then trust. Users name their machines, so a node with
-/// such a name does not resolve.
-pub const RESERVED_LABELS: [&str; 3] = ["isatap", LOCALHOST, "wpad"];
 /// RFC 6761, section 6.3.
 pub(crate) const LOCALHOST: &str = "localhost";
 

@@ -10,6 +10,9 @@ use std::net::{IpAddr, SocketAddr};
 
 pub(crate) const PORT: u16 = 53;
 const HOP_LIMIT: u8 = 64;
+/// Tags a query that is relayed for another host. A `cvland` on the same host forwards it, and does not answer from its
+/// own map. A firewall mark would need `CAP_NET_ADMIN`, which `vrouterd` lacks.
+pub(crate) const RELAYED_HOP_LIMIT: u8 = 153;
 /// Number of bytes of a query that an ICMP error quotes. They include its ports.
 const QUOTE_BYTES: usize = 128;
 
@@ -49,6 +52,8 @@ pub(crate) struct Segment<'a> {
     pub flow: Flow,
     /// It is the first segment of a TCP connection.
     pub is_syn: bool,
+    /// It has [`RELAYED_HOP_LIMIT`].
+    pub is_relayed: bool,
     pub payload: &'a [u8],
 }
 
@@ -56,9 +61,15 @@ impl<'a> Segment<'a> {
     /// Does not verify checksums, which a TUN device with offloads leaves incomplete.
     pub fn parse(packet: &'a [u8]) -> Option<Self> {
         let sliced = SlicedPacket::from_ip(packet).ok()?;
-        let (from, to): (IpAddr, IpAddr) = match sliced.net? {
-            NetSlice::Ipv4(ip) => (ip.header().source().into(), ip.header().destination().into()),
-            NetSlice::Ipv6(ip) => (ip.header().source().into(), ip.header().destination().into()),
+        let (from, to, hop_limit): (IpAddr, IpAddr, _) = match sliced.net? {
+            NetSlice::Ipv4(ip) => {
+                let header = ip.header();
+                (header.source().into(), header.destination().into(), header.ttl())
+            }
+            NetSlice::Ipv6(ip) => {
+                let header = ip.header();
+                (header.source().into(), header.destination().into(), header.hop_limit())
+            }
             NetSlice::Arp(_) => return None,
         };
         let (protocol, ports, is_syn, payload) = match sliced.transport? {
@@ -72,7 +83,25 @@ impl<'a> Segment<'a> {
             _ => return None,
         };
         let (source, destination) = ((from, ports.0).into(), (to, ports.1).into());
-        Some(Self { flow: Flow { protocol, source, destination }, is_syn, payload })
+        let (flow, is_relayed) =
+            (Flow { protocol, source, destination }, hop_limit == RELAYED_HOP_LIMIT);
+        Some(Self { flow, is_syn, is_relayed, payload })
+    }
+}
+
+/// Where a query comes from.
+#[derive(Clone, Copy)]
+pub(crate) struct Origin {
+    pub client: IpAddr,
+    /// The destination of its packet.
+    pub asked: Option<SocketAddr>,
+    /// The query is not the host's own, so it must not get the host's view of names.
+    pub is_relayed: bool,
+}
+
+impl Origin {
+    pub fn of(Segment { flow, is_relayed, .. }: &Segment<'_>) -> Self {
+        Self { client: flow.source.ip(), asked: Some(flow.destination), is_relayed: *is_relayed }
     }
 }
 

@@ -3,10 +3,10 @@
 
 use crate::forward::{Attempt, Kind, Path, Plan};
 use crate::names::{Lookup, ROOT, View};
-use crate::packet::PORT;
+use crate::packet::{Origin, PORT};
 use crate::reply::{Query, Unsupported, error};
 use crate::resolvers::Resolvers;
-use crate::sockets::{SocketOptions, is_this_host};
+use crate::sockets::{SocketOptions, is_this_host, source_for};
 use crate::transport::Transport;
 use cvlan_core::net::internet::non_internet_ranges;
 use cvlan_link::network_map::SharedMap;
@@ -54,14 +54,6 @@ pub struct Remote {
 }
 
 type ChooseSocket = dyn Fn(IpAddr, bool) -> SocketOptions + Send + Sync;
-
-/// Where a query comes from.
-#[derive(Clone, Copy)]
-pub(crate) struct Origin {
-    pub client: IpAddr,
-    /// The destination of its packet.
-    pub asked: Option<SocketAddr>,
-}
 
 /// How a server handles a message.
 pub(crate) enum Decision {
@@ -113,9 +105,9 @@ impl Policy {
     pub fn decide(&self, origin: Origin, message: &[u8]) -> Decision {
         let is_machine = self.settings.role == Role::Machine;
         let asked = origin.asked.filter(|at| is_machine && !self.is_virtual(at.ip()));
-        let origin = Origin { asked, ..origin };
-        let is_guest =
-            self.settings.role == Role::Exit || (is_machine && self.is_peer(origin.client));
+        let is_relayed = !is_machine || origin.is_relayed || self.is_peer(origin.client);
+        let origin = Origin { asked, is_relayed, ..origin };
+        let is_guest = is_relayed && self.settings.role != Role::Gateway;
         let respond =
             |response: Option<Vec<u8>>| response.map_or(Decision::Ignore, Decision::Answer);
         let query = match Query::parse(message) {
@@ -181,9 +173,7 @@ impl Policy {
     /// referrals of the server that it asked, which it reaches through the exit node's route.
     fn foreign_servers(&self, origin: Origin, query: &Query) -> Vec<Attempt> {
         match origin.asked {
-            Some(server)
-                if self.exit.is_some() && !query.desires_recursion() && is_public(server) =>
-            {
+            Some(server) if !query.desires_recursion() && self.is_behind_exit(server) => {
                 vec![Attempt { server, path: self.path(origin, server, true), kind: Kind::Asked }]
             }
             _ => self.default_servers(origin),
@@ -239,13 +229,12 @@ impl Policy {
             return first.into_iter().chain(self.default_servers(origin)).collect();
         }
         let attempt = |server: SocketAddr| {
-            let is_public = is_public(server);
-            let is_tunneled = self.is_tunneled(server.ip()) || (is_public && self.exit.is_some());
+            let is_tunneled = self.is_tunneled(server.ip()) || self.is_behind_exit(server);
             // A tenant's devices must not reach the network of the gateway's host.
             // With an exit node, the local network must not see every name.
             let is_allowed = match is_gateway {
                 _ if is_tunneled => true,
-                true => is_public && !self.is_this_host(server),
+                true => is_public(server) && !self.is_this_host(server),
                 false => !(is_root && self.exit.is_some()),
             };
             let path = self.path(origin, server, is_tunneled);
@@ -264,12 +253,23 @@ impl Policy {
         if let Some(tunnel) = self.tunnel_transport.as_ref().filter(|_| is_tunneled) {
             return Path::Transport(tunnel.clone(), self.source(origin.client, server.ip()));
         }
-        Path::Socket(match &self.socket_options {
+        let options = match &self.socket_options {
             Some(options) => options(server.ip(), is_tunneled),
             None => {
-                SocketOptions { mark: self.settings.mark.filter(|_| !is_tunneled), device: None }
+                let mark = self.settings.mark.filter(|_| !is_tunneled);
+                SocketOptions { mark, ..SocketOptions::default() }
             }
-        })
+        };
+        Path::Socket(SocketOptions { is_relayed: origin.is_relayed, ..options })
+    }
+
+    /// Returns true if packets to this server pass through an exit node. A public address may also be on the local
+    /// network, as a home router's IPv6 address is, so the kernel's route decides.
+    fn is_behind_exit(&self, server: SocketAddr) -> bool {
+        let is_own = |source| self.map.read().own_addresses().iter().any(|it| it.addr() == source);
+        self.exit.is_some()
+            && is_public(server)
+            && (self.tunnel_transport.is_some() || source_for(server).is_ok_and(is_own))
     }
 
     /// The source address of a query through the tunnel. A gateway uses the device's address, so

@@ -1,8 +1,8 @@
 //! Connects packets, the policy and the forwarder.
 
 use crate::forward::{ASKED_TIMEOUT, Forwarder, Pending, Plan, within};
-use crate::packet::{Flow, Segment, is_query};
-use crate::policy::{Decision, Origin, Policy, Remote, Role, Settings};
+use crate::packet::{Flow, Origin, Segment, is_query};
+use crate::policy::{Decision, Policy, Remote, Role, Settings};
 use crate::reply::{MESSAGE_MAX, advertised_size, error, truncate_to_fit};
 use crate::resolvers::Resolvers;
 use crate::sockets::SocketOptions;
@@ -71,8 +71,7 @@ impl Server {
     pub fn new(map: SharedMap, settings: Settings) -> Self {
         let role = settings.role;
         let policy = Mutex::new(Arc::new(Policy::new(map.clone(), settings)));
-        let (mut forwarder, sink, listener, dropped): (Forwarder, _, _, _) = Default::default();
-        forwarder.sockets.binds_source = role == Role::Gateway;
+        let (forwarder, sink, listener, dropped) = Default::default();
         Self(Arc::new(Shared { map, role, policy, forwarder, sink, listener, dropped }))
     }
 
@@ -145,12 +144,12 @@ impl Server {
     /// Handles an IP packet with any destination address. It never waits, and any thread may call it.
     pub fn handle_packet(&self, packet: &[u8]) -> Handled {
         let segment = is_query(packet).then(|| Segment::parse(packet)).flatten();
-        let Some(segment @ Segment { flow, payload, .. }) = segment else { return Handled::Pass };
+        let Some(segment) = segment else { return Handled::Pass };
         if self.0.role == Role::Machine && self.0.forwarder.sockets.has_sent(&segment) {
             return Handled::Pass;
         }
-        let reply = match flow.protocol {
-            Protocol::Udp => self.handle_datagram(flow, payload),
+        let reply = match segment.flow.protocol {
+            Protocol::Udp => self.handle_datagram(&segment),
             Protocol::Tcp => self.sink().and_then(|(sink, runtime)| {
                 self.0.listener.receive(packet, &runtime, || self.tcp_service(sink));
                 None
@@ -161,7 +160,7 @@ impl Server {
 
     /// Returns the untruncated response to a message, or `None` if it is not a query.
     pub async fn answer(&self, client: IpAddr, message: &[u8]) -> Option<Vec<u8>> {
-        match self.policy().decide(Origin { client, asked: None }, message) {
+        match self.policy().decide(Origin { client, asked: None, is_relayed: false }, message) {
             Decision::Answer(response) => Some(response),
             Decision::Forward(plan) => self.forward_whole(client, plan, message).await,
             Decision::Ignore => None,
@@ -180,11 +179,6 @@ impl Server {
         self.0.sink.lock().clone()
     }
 
-    fn decide(&self, flow: Flow, message: &[u8]) -> Decision {
-        let origin = Origin { client: flow.source.ip(), asked: Some(flow.destination) };
-        self.policy().decide(origin, message)
-    }
-
     fn admit(&self, client: IpAddr, plan: Plan) -> Option<Pending> {
         let pending = self.0.forwarder.admit(client, plan, self.0.role.pending_max());
         self.0.dropped.fetch_add(pending.is_none().into(), Relaxed);
@@ -192,8 +186,9 @@ impl Server {
     }
 
     /// Returns the reply if it needs no upstream server.
-    fn handle_datagram(&self, flow: Flow, query: &[u8]) -> Option<Vec<u8>> {
-        let response = match self.decide(flow, query) {
+    fn handle_datagram(&self, segment: &Segment<'_>) -> Option<Vec<u8>> {
+        let Segment { flow, payload: query, .. } = *segment;
+        let response = match self.policy().decide(Origin::of(segment), query) {
             Decision::Answer(response) => response,
             Decision::Forward(plan) if plan.0.is_empty() => error(query, OptRcode::SERVFAIL)?,
             Decision::Forward(plan) => {
@@ -248,18 +243,18 @@ impl Server {
         let server = self.clone();
         Service {
             sink,
-            respond: Box::new(move |flow, query, responses| {
-                Box::pin(server.clone().respond_over_tcp(flow, query, responses))
+            respond: Box::new(move |origin, query, responses| {
+                Box::pin(server.clone().respond_over_tcp(origin, query, responses))
             }),
             query_max: self.0.role.tcp_query_max(),
         }
     }
 
-    async fn respond_over_tcp(self, flow: Flow, query: Vec<u8>, responses: Responses) {
-        let response = match self.decide(flow, &query) {
+    async fn respond_over_tcp(self, origin: Origin, query: Vec<u8>, responses: Responses) {
+        let response = match self.policy().decide(origin, &query) {
             Decision::Answer(response) => Some(response),
             Decision::Forward(plan) => match self.0.forwarder.start_transfer(&plan, &query).await {
-                None => self.forward_whole(flow.source.ip(), plan, &query).await,
+                None => self.forward_whole(origin.client, plan, &query).await,
                 Some(Ok(mut stream)) => {
                     while let Ok(message) = within(ASKED_TIMEOUT, stream.next_message()).await {
                         responses.send(message).await;

@@ -1,7 +1,7 @@
 //! Queries upstream servers through the kernel. Each query has its own connected socket, and thus a
 //! random source port (RFC 5452, section 9.2).
 
-use crate::packet::{Flow, Segment};
+use crate::packet::{Flow, RELAYED_HOP_LIMIT, Segment};
 use crate::reply::truncated;
 use crate::transport::{Protocol, framed, is_response};
 use parking_lot::Mutex;
@@ -27,15 +27,14 @@ pub struct SocketOptions {
     pub mark: Option<u32>,
     /// The network interface to bind to (`SO_BINDTODEVICE`).
     pub device: Option<String>,
+    /// The packets are tagged by their hop limit, so that a `cvland` on this host only forwards them.
+    pub is_relayed: bool,
 }
 
 /// Opens sockets, and recognises their packets when those enter the tunnel.
 #[derive(Clone, Default)]
 pub(crate) struct Sockets {
     flows: Arc<Mutex<Flows>>,
-    /// Sockets select their source address before their route. A `cvland` on the same host then
-    /// does not capture their IPv4 queries, and so does not answer them from its own map.
-    pub binds_source: bool,
 }
 
 /// The source address of a TCP flow is unspecified: the kernel selects it with the SYN.
@@ -82,9 +81,6 @@ impl Sockets {
         query: &[u8],
     ) -> io::Result<SentQuery> {
         let socket = open(server, Type::DGRAM, options)?;
-        if self.binds_source {
-            socket.bind(&SocketAddr::new(source_for(server)?, 0).into())?;
-        }
         socket.connect(&server.into())?;
         let registration = self.register(&socket, Protocol::Udp, server)?;
         socket.send(query)?;
@@ -99,8 +95,7 @@ impl Sockets {
     ) -> io::Result<SentStream> {
         let socket = open(server, Type::STREAM, options)?;
         // The port must be registered before the SYN leaves.
-        let source = if self.binds_source { source_for(server)? } else { unspecified(server) };
-        socket.bind(&SocketAddr::new(source, 0).into())?;
+        socket.bind(&SocketAddr::new(unspecified(server), 0).into())?;
         let registration = self.register(&socket, Protocol::Tcp, server)?;
         let mut stream = TcpSocket::from_std_stream(socket.into()).connect(server).await?;
         stream.write_all(&framed(query)?).await?;
@@ -180,7 +175,7 @@ pub(crate) fn is_this_host(server: SocketAddr) -> bool {
 }
 
 /// The source address of the ordinary route to a server. It sends nothing.
-fn source_for(mut server: SocketAddr) -> io::Result<IpAddr> {
+pub(crate) fn source_for(mut server: SocketAddr) -> io::Result<IpAddr> {
     server.set_port(DISCARD_PORT);
     let socket = open(server, Type::DGRAM, &SocketOptions::default())?;
     socket.connect(&server.into())?;
@@ -195,6 +190,11 @@ fn open(server: SocketAddr, kind: Type, options: &SocketOptions) -> io::Result<S
     }
     if let Some(device) = &options.device {
         socket.bind_device(Some(device.as_bytes()))?;
+    }
+    match server {
+        _ if !options.is_relayed => {}
+        SocketAddr::V4(_) => socket.set_ttl_v4(RELAYED_HOP_LIMIT.into())?,
+        SocketAddr::V6(_) => socket.set_unicast_hops_v6(RELAYED_HOP_LIMIT.into())?,
     }
     Ok(socket)
 }

@@ -5,7 +5,7 @@
 //! ```
 //! The task runs only while clients have connections. A connection handles one query at a time.
 
-use crate::packet::{Flow, PORT, Segment};
+use crate::packet::{Flow, Origin, PORT, Segment};
 use crate::stack::Stack;
 use crate::transport::{frame_length, framed, pop_frame};
 use parking_lot::Mutex;
@@ -32,9 +32,9 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// Receives IP packets for clients.
 pub(crate) type Sink = Arc<dyn Fn(&[u8]) + Send + Sync>;
 
-/// Handles a query of this flow. The connection is reset unless the future sends a response.
+/// Handles a query. The connection is reset unless the future sends a response.
 pub(crate) type Respond =
-    Box<dyn Fn(Flow, Vec<u8>, Responses) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send>;
+    Box<dyn Fn(Origin, Vec<u8>, Responses) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send>;
 
 /// What the task needs of its server.
 pub(crate) struct Service {
@@ -125,7 +125,7 @@ impl Connections {
     }
 
     pub fn receive(&mut self, packet: Vec<u8>) {
-        let Some(Segment { flow, is_syn, .. }) = Segment::parse(&packet) else { return };
+        let Some(segment @ Segment { flow, is_syn, .. }) = Segment::parse(&packet) else { return };
         if is_syn && !self.by_flow.contains_key(&flow) {
             let idlest = self.by_flow.iter().min_by_key(|(_, connection)| connection.last_active);
             if let Some((flow, _)) = idlest.filter(|_| self.by_flow.len() >= CONNECTIONS_MAX) {
@@ -133,7 +133,7 @@ impl Connections {
             }
             let handle = self.stack.add_socket();
             let _ = self.stack.socket(handle).listen(PORT);
-            self.by_flow.insert(flow, Connection::new(handle));
+            self.by_flow.insert(flow, Connection::new(handle, Origin::of(&segment)));
         }
         self.flush(Some(packet));
     }
@@ -142,7 +142,8 @@ impl Connections {
     pub fn poll(&mut self) -> Duration {
         let mut ended = Vec::new();
         for (flow, connection) in &mut self.by_flow {
-            let start = |query| start_query(&self.service, &self.ready, *flow, query);
+            let origin = connection.origin;
+            let start = |query| start_query(&self.service, &self.ready, origin, query);
             let socket = self.stack.socket(connection.handle);
             if connection.poll(socket, self.service.query_max, start).is_none() {
                 ended.push(*flow);
@@ -170,12 +171,12 @@ impl Connections {
 fn start_query(
     service: &Service,
     ready: &Arc<Notify>,
-    flow: Flow,
+    origin: Origin,
     query: Vec<u8>,
 ) -> Receiver<Vec<u8>> {
     let ((queue, receiver), ready) = (mpsc::channel(1), ready.clone());
     let responses = Responses { queue: queue.clone(), ready: ready.clone() };
-    let respond = (service.respond)(flow, query, responses);
+    let respond = (service.respond)(origin, query, responses);
     tokio::spawn(async move {
         tokio::select! {
             () = respond => {}
@@ -189,6 +190,7 @@ fn start_query(
 
 struct Connection {
     handle: SocketHandle,
+    origin: Origin,
     /// When it last sent or received data.
     last_active: Instant,
     received: Vec<u8>,
@@ -200,9 +202,17 @@ struct Connection {
 }
 
 impl Connection {
-    fn new(handle: SocketHandle) -> Self {
+    fn new(handle: SocketHandle, origin: Origin) -> Self {
         let (received, responses, is_answered, unsent) = Default::default();
-        Self { handle, last_active: Instant::now(), received, responses, is_answered, unsent }
+        Self {
+            handle,
+            origin,
+            last_active: Instant::now(),
+            received,
+            responses,
+            is_answered,
+            unsent,
+        }
     }
 
     /// Returns `None` if the connection has ended or must be reset.
@@ -291,7 +301,8 @@ mod tests {
 
         // An activity time in the future keeps the idle timer from firing.
         let last_active = Instant::now() + Duration::from_secs(86_400);
-        let mut connection = Connection { last_active, ..Connection::new(server) };
+        let origin = Origin { client: [10, 9, 0, 1].into(), asked: None, is_relayed: false };
+        let mut connection = Connection { last_active, ..Connection::new(server, origin) };
         let worked = connection.poll(sockets.get_mut(server), QUERY_MAX, |_| mpsc::channel(1).1);
         assert_eq!(connection.received, prefix);
         worked.is_none()

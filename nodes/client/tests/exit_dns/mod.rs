@@ -11,12 +11,14 @@ use crate::dns_kit::{
 use crate::namespaces::{Netns, ip, wait_for};
 use crate::{Controller, Machine, filter, net, web_page, wire};
 use cvlan_client::ctrl::status::Status;
+use cvlan_dns::{Resolvers, Role, Server, Settings, Source};
 use cvlan_link::local::{self, Reply, Request, StatusQuery};
+use cvlan_link::network_map::SharedMap;
 use cvlan_testkit::until_blocking;
 use socket2::{Domain, Socket, Type};
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::PermissionsExt;
 use tempfile::TempDir;
 
@@ -104,11 +106,12 @@ impl Lab {
     }
 
     /// Sends a query from a socket that is bound to the laptop's uplink.
-    fn send_bound(&self, server: &str, name: &str) -> Result<(), ErrorKind> {
+    fn send_bound(&self, server: &str, name: &str, mark: u32) -> Result<(), ErrorKind> {
         let (server, query) = (SocketAddr::new(server.parse().unwrap(), 53), query(name));
         let send = move || {
             let socket = Socket::new(Domain::for_address(server), Type::DGRAM, None).unwrap();
             socket.bind_device(Some(b"wan")).unwrap();
+            socket.set_mark(mark).unwrap();
             socket.send_to(&query, &server.into()).map(drop).map_err(|error| error.kind())
         };
         web_page::run(&self.laptop, send).join().unwrap()
@@ -157,10 +160,17 @@ fn the_local_network_sees_only_the_name_of_the_controller() {
 
     // Routing rules capture none of these.
     for server in [CAFE, "fe80::1"] {
-        for name in ["bound.example", "ctl.example.bank.example"] {
-            assert_eq!(lab.send_bound(server, name), Err(ErrorKind::PermissionDenied), "{server}");
+        // The last mark is that of wg-quick, which shares bits with cvland's.
+        for (name, mark) in
+            [("bound.example", 0), ("ctl.example.bank.example", 0), ("marked.example", 0xca6c)]
+        {
+            assert_eq!(
+                lab.send_bound(server, name, mark),
+                Err(ErrorKind::PermissionDenied),
+                "{name}"
+            );
         }
-        assert_eq!(lab.send_bound(server, "Ctl.Example"), Ok(()), "{server}");
+        assert_eq!(lab.send_bound(server, "Ctl.Example", 0), Ok(()), "{server}");
     }
     ip(&format!("-n {} addr add 192.0.2.2/24 dev br0", lab.cafe.0));
     let other_dns = NameServer::start(&lab.cafe, "192.0.2.2", CAFE);
@@ -188,6 +198,50 @@ fn the_local_network_sees_only_the_name_of_the_controller() {
     assert_eq!(cvlan.laptop.cli(&["exit", "off"]), "");
     wait_for("the table is gone", || lab.nft(&format!("list table {GUARD}")).is_empty());
     wait_for_address(&lab.laptop, "bank.example", CAFE);
+}
+
+#[test]
+fn a_local_server_with_a_public_address_gets_no_query() {
+    const PUBLIC: &str = "11.0.0.53";
+    let Some(lab) = Lab::new() else { return };
+    ip(&format!("-n {} addr add {PUBLIC}/24 dev br0", lab.cafe.0));
+    ip(&format!("-n {} addr add 11.0.0.50/24 dev wan", lab.laptop.0));
+    let server = NameServer::start(&lab.cafe, PUBLIC, CAFE);
+    set_name_servers(&lab.laptop, &[PUBLIC]);
+    let Cvlan { controller, .. } = &lab.start(&[]);
+    assert_eq!(dig(&lab.laptop, "+norecurse secret.example"), FAR);
+    controller.ctl(&format!("-t acme domain add . --servers {PUBLIC}"));
+    // This record arrives after the domain.
+    controller.ctl("-t acme name add marker --to 192.0.2.99");
+    wait_for_address(&lab.laptop, "marker.office.internal", "192.0.2.99");
+    assert_eq!(resolve(&lab.laptop, "secret.example"), FAR);
+    assert!(!server.queried_names().contains(&"secret.example".to_owned()));
+}
+
+#[test]
+fn a_gateway_on_the_host_reaches_its_server_and_gets_none_of_its_names() {
+    let Some(lab) = Lab::new() else { return };
+    let _cvlan = lab.start(&[]);
+    // The DNS server of vrouterd, without its tunnel.
+    let ask = |name: &'static str| {
+        let settings = Settings {
+            role: Role::Gateway,
+            resolvers: Resolvers::new(Source::List(vec![
+                (CAFE.parse::<IpAddr>().unwrap(), 53).into(),
+            ])),
+            mark: None,
+        };
+        let resolve = move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            let (server, phone) =
+                (Server::new(SharedMap::default(), settings), [10, 9, 0, 2].into());
+            runtime.unwrap().block_on(server.answer(phone, &query(name))).unwrap()
+        };
+        web_page::run(&lab.laptop, resolve).join().unwrap()
+    };
+    assert!(ask("phone.example").ends_with(&[192, 0, 2, 1]));
+    let rcode = ask("gw.office.internal")[3] & 0xf;
+    assert_eq!(rcode, 3, "NXDOMAIN");
 }
 
 #[test]

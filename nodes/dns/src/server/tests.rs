@@ -156,6 +156,10 @@ impl Fixture {
         self.server.handle_packet(&udp_flow(from, port_53(to)).datagram(message).unwrap())
     }
 
+    fn decide(&self, flow: Flow, message: &[u8]) -> Decision {
+        self.server.policy().decide(Origin::of(&segment(flow, message)), message)
+    }
+
     /// Describes the reply to a UDP query; `silence` and `ICMP` if it is no DNS message.
     async fn exchange(&mut self, from: &str, to: &str, message: &[u8]) -> String {
         let reply = match self.send(from, to, message) {
@@ -188,6 +192,10 @@ impl Fixture {
 
 fn udp_flow(from: &str, destination: SocketAddr) -> Flow {
     Flow { protocol: Protocol::Udp, source: (ip(from), 40_000).into(), destination }
+}
+
+fn segment(flow: Flow, payload: &[u8]) -> Segment<'_> {
+    Segment { flow, is_syn: false, is_relayed: false, payload }
 }
 
 fn parse_row(n: u8, text: &str) -> v1::Name {

@@ -34,6 +34,8 @@ const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 pub(crate) struct CaptureReport {
     /// The rules of at least one address family are in force.
     pub is_active: bool,
+    /// The IPv4 rules are in force, so the CVLAN's DNS address is reachable.
+    pub has_ipv4: bool,
     pub has_local_resolver: bool,
     /// See `DnsStatus::is_complete`.
     pub is_complete: bool,
@@ -126,6 +128,7 @@ impl Capture {
             match self.reconcile_family(&plan, ipv6).await {
                 Ok(is_active) => {
                     report.is_active |= is_active;
+                    report.has_ipv4 |= is_active && !ipv6;
                     report.servers.extend(servers);
                 }
                 // Many machines have no IPv6.
@@ -180,11 +183,12 @@ impl Capture {
     fn set_socket_options(&self, plan: &CapturePlan) {
         let (plan, next) = (plan.clone(), self.routing.next_device().unwrap_or_default());
         self.server.set_socket_options(move |server, is_tunneled| {
-            match (!is_tunneled && plan.is_host_server(server), &next) {
-                (true, Some(next)) => SocketOptions { mark: None, device: Some(next.clone()) },
-                (true, None) => SocketOptions { mark: Some(MARK), device: None },
-                (false, _) => SocketOptions { mark: Some(UNCAPTURED_MARK), device: None },
-            }
+            let (mark, device) = match (!is_tunneled && plan.is_host_server(server), &next) {
+                (true, Some(next)) => (None, Some(next.clone())),
+                (true, None) => (Some(MARK), None),
+                (false, _) => (Some(UNCAPTURED_MARK), None),
+            };
+            SocketOptions { mark, device, ..SocketOptions::default() }
         });
     }
 

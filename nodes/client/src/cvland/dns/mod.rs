@@ -148,7 +148,10 @@ impl<T: Tunnel> Daemon<T> {
         };
         Some(DnsStatus {
             method: method.to_owned(),
-            address: address.filter(|_| is_capturing).map(|it| it.to_string()).unwrap_or_default(),
+            address: address
+                .filter(|_| report.has_ipv4)
+                .map(|it| it.to_string())
+                .unwrap_or_default(),
             servers: report.servers.iter().map(IpAddr::to_string).collect(),
             is_complete: report.is_complete,
             queries: responder.received.load(Relaxed),

@@ -8,10 +8,10 @@
 
 use crate::cvland::forward::delete_table_script;
 use cvlan_link::local::Warning;
+use cvlan_system::dns_capture::UNCAPTURED_MARK;
 use cvlan_system::interfaces::Interfaces;
 use cvlan_system::network_watch::{NetworkWatch, Watch};
 use cvlan_system::packet_filter::{FilterError, FilterTable, PacketFilter};
-use cvlan_system::routing::MARK;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -117,7 +117,7 @@ flush set inet {table} lease
 add element inet {table} lease {{ ipv4 timeout {LEASE_S}s, ipv6 timeout {LEASE_S}s }}
 table inet {table} {{
   chain queries {{
-    meta mark & {MARK:#x} != 0 accept
+    meta mark & {UNCAPTURED_MARK:#x} == {UNCAPTURED_MARK:#x} accept
     oifname {{ {exempt} }} accept
 {names}    meta l4proto tcp reject with tcp reset
     reject

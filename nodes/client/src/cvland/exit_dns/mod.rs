@@ -105,7 +105,9 @@ impl<T: Tunnel> Daemon<T> {
         } else {
             return exit_dns.guard_warning.borrow().clone();
         };
-        let detail = format!("DNS queries go to the local network, because {cause}");
+        let detail = format!(
+            "DNS queries go to the name servers that the local network configures, because {cause}"
+        );
         Some(Warning { code: "dns_exit_local".to_owned(), detail, ..Warning::default() })
     }
 

@@ -155,7 +155,7 @@ async fn a_gateway_asks_no_split_server_in_the_network_of_its_host() {
         fixture.server.set_tunnel_routes(|server| server == ip("10.9.0.2"));
         // Only the plan is built: no query is sent.
         let (flow, message) = (udp_flow("10.9.0.3", port_53(DNS)), query("corp.example", Rtype::A));
-        let Decision::Forward(plan) = fixture.server.decide(flow, &message) else { panic!() };
+        let Decision::Forward(plan) = fixture.decide(flow, &message) else { panic!() };
         assert_eq!(plan.0.len(), usize::from(is_asked), "{server}");
     }
 }
@@ -168,7 +168,7 @@ async fn an_exit_node_replaces_a_local_root_server_but_not_an_authoritative_one(
     for (asked, flags, wanted) in [(ASKED, 1, EXIT), (ASKED, 0, ASKED), ("192.168.1.1", 0, EXIT)] {
         let mut message = query("www.example.com", Rtype::A);
         message[2] = flags;
-        let decision = fixture.server.decide(udp_flow(OWN, port_53(asked)), &message);
+        let decision = fixture.decide(udp_flow(OWN, port_53(asked)), &message);
         let Decision::Forward(Plan(attempts)) = decision else { panic!() };
         let [attempt] = attempts.as_slice() else { panic!("{asked} {flags}") };
         assert!(attempt.server == port_53(wanted) && matches!(attempt.path, Path::Transport(..)));

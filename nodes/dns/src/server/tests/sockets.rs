@@ -27,19 +27,13 @@ async fn only_the_matching_response_of_the_asked_server_is_accepted() {
     let (upstream, other) = (bind().await, bind().await);
     let server = upstream.local_addr().unwrap();
     for (count, wanted) in [(1, RESOLVER), (300, "TC")] {
-        assert_eq!(fixture.server.handle_datagram(udp_flow(OWN, server), &sent), None);
+        assert_eq!(fixture.server.handle_datagram(&segment(udp_flow(OWN, server), &sent)), None);
         let mut buffer = [0; 512];
         let (length, source) = upstream.recv_from(&mut buffer).await.unwrap();
         assert_eq!(buffer[..length], sent);
 
         // The server recognises its own query, should it come through the tunnel device.
-        let is_own = |flow| {
-            fixture.server.0.forwarder.sockets.has_sent(&Segment {
-                flow,
-                is_syn: false,
-                payload: &[],
-            })
-        };
+        let is_own = |flow| fixture.server.0.forwarder.sockets.has_sent(&segment(flow, &[]));
         assert!(is_own(Flow { source, ..udp_flow(OWN, server) }) && !is_own(udp_flow(OWN, server)));
 
         let wrong = |query: &[u8]| response(query, ip(CONFUSED), 1);
@@ -63,7 +57,7 @@ async fn a_closed_port_is_reported_to_the_client() {
     let closed = UdpSocket::bind((LOOPBACK, 0)).await.unwrap();
     closed.connect(closed.local_addr().unwrap()).await.unwrap();
     let (flow, sent) = (udp_flow(OWN, closed.local_addr().unwrap()), query("a.example", Rtype::A));
-    fixture.server.handle_datagram(flow, &sent);
+    fixture.server.handle_datagram(&segment(flow, &sent));
     let reply = next_packet(&mut fixture).await;
     let Some(TransportSlice::Icmpv4(icmp)) = SlicedPacket::from_ip(&reply).unwrap().transport
     else {
@@ -80,12 +74,36 @@ async fn all_messages_of_a_zone_transfer_are_relayed() {
     let flow = Flow { protocol: Protocol::Tcp, ..udp_flow(OWN, upstream.local_addr().unwrap()) };
     let (queue, mut relayed) = mpsc::channel(1);
     let responses = Responses { queue, ready: Arc::default() };
-    tokio::spawn(fixture.server.clone().respond_over_tcp(flow, sent.clone(), responses));
+    let origin = Origin::of(&segment(flow, &[]));
+    tokio::spawn(fixture.server.clone().respond_over_tcp(origin, sent.clone(), responses));
     let (mut stream, _) = upstream.accept().await.unwrap();
     stream.read_exact(&mut vec![0; 2 + sent.len()]).await.unwrap();
     for count in 1..4 {
         let message = response(&sent, ip(RESOLVER), count);
         stream.write_all(&framed(&message).unwrap()).await.unwrap();
         assert_eq!(relayed.recv().await, Some(message));
+    }
+}
+
+#[test]
+fn only_queries_for_other_hosts_are_tagged_as_relayed() {
+    let resolvers = || Resolvers::new(Source::List(vec![port_53(RESOLVER)]));
+    for (role, is_relayed, expected) in [
+        (Role::Machine, false, false),
+        // The next tunnel of the same host must not answer it either.
+        (Role::Machine, true, true),
+        (Role::Gateway, false, true),
+        (Role::Exit, false, true),
+    ] {
+        let server = Fixture::new(role, &[]).server;
+        server.set_tunnel_routes(|_| false);
+        server.set_resolvers(resolvers());
+        let origin = Origin { client: ip(OWN), asked: None, is_relayed };
+        let Decision::Forward(plan) = server.policy().decide(origin, &query("a.example", Rtype::A))
+        else {
+            panic!("{role:?} did not forward the query")
+        };
+        let crate::forward::Path::Socket(options) = &plan.0[0].path else { panic!("{role:?}") };
+        assert_eq!(options.is_relayed, expected, "{role:?}");
     }
 }

@@ -180,7 +180,7 @@ async fn follow(
         };
         sleep(DEBOUNCE).await;
         // A firewall that fails the capture's self-test would also drop resolved's queries.
-        let is_reachable = capture.borrow_and_update().is_active;
+        let is_reachable = capture.borrow_and_update().has_ipv4;
         let current = state.borrow_and_update().clone().filter(|_| is_reachable);
         if is_check {
             check_at = Instant::now() + CHECK_INTERVAL;
