@@ -277,8 +277,13 @@ impl<'s> Consequences<'s> {
         self.add("deleted", Consequence { cvlan, ..found });
     }
 
-    /// The records and domains of a deleted CVLAN, or the records that lose a target.
+    /// The records and domains of a deleted CVLAN, or those that lose a target or a server.
     fn dns_names(&mut self, tenant: &TenantState, ids: &BTreeSet<NodeId>, deleted: Option<&Cvlan>) {
+        let mut by_address = BTreeMap::<IpAddr, NodeId>::new();
+        for node in ids.iter().filter_map(|id| tenant.nodes.get(id)) {
+            by_address.insert(node.ipv4.into(), node.id);
+            by_address.extend(node.ipv6.map(|address| (address.into(), node.id)));
+        }
         for entry in tenant.names.iter() {
             let Some(cvlan) = tenant.cvlans.get(&entry.cvlan).map(|it| &it.record) else {
                 continue;
@@ -286,11 +291,14 @@ impl<'s> Consequences<'s> {
             let kind = if entry.kind() == NameKind::Record { "name" } else { "domain" };
             let found = item(Some(tenant), kind, entry.id.text(), &entry.name.absolute(cvlan));
             let found = Consequence { cvlan: cvlan.name.to_string(), ..found };
+            let mut addresses = entry.data.addresses().iter().chain(entry.data.servers());
             let lost = entry.data.nodes().iter().find(|id| ids.contains(id));
+            let lost = lost.or_else(|| addresses.find_map(|address| by_address.get(address)));
             if deleted.is_some_and(|deleted| deleted.id == cvlan.id) {
                 self.add("deleted", found);
             } else if let Some(node) = lost.and_then(|id| tenant.nodes.get(id)) {
-                self.add("loses_target", Consequence { cause: node.name.to_string(), ..found });
+                let effect = if kind == "name" { "loses_target" } else { "loses_server" };
+                self.add(effect, Consequence { cause: node.name.to_string(), ..found });
             }
         }
     }

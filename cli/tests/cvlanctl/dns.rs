@@ -39,4 +39,7 @@ fn records_and_domains_are_managed() {
     shell.run("name get wiki.ofice.internal").fails(1, "did you mean wiki.office.internal?");
     let history = shell.run("history name wiki --columns what --no-headers").ok().out;
     assert_eq!(history.lines().count(), 2, "{history}");
+    shell.run("name add docs --to 10.30.0.7 --cvlan lab").ok();
+    shell.run("name delete docs --yes").ok();
+    shell.run("history name docs.lab.internal").ok();
 }

@@ -122,3 +122,35 @@ fn nodes_get_an_owner_and_follow_it() {
     shell.run("node update phone --owner ann").ok();
     assert_eq!([list("--owner ann --status active"), list("not owner ann")], ["phone\n", "tv\n"]);
 }
+
+#[test]
+fn a_users_node_is_granted_nothing_by_name() {
+    let controller = Controller::start();
+    let shell = Shell::admin(&controller);
+    shell.run("tenant create acme").ok();
+    shell.run("context tenant acme").ok();
+    for command in ["cvlan create office", "node create web", "group create servers"] {
+        shell.run(command).ok();
+    }
+    shell
+        .with_stdin(&["user", "create", "ann", "--role", "basic", "--password-stdin"], PASSWORD)
+        .ok();
+    let node = shell.run("node update web --owner ann -o json").json();
+    let id = node["id"].as_str().unwrap();
+    shell.run("route add 10.1.1.0/24 --via web").fails(1, id);
+    for command in [
+        "name add wiki --to NODE",
+        "group add servers --node NODE",
+        "group create others --node NODE",
+        "node tag NODE db",
+        "node update NODE --add-tag eu",
+        "policy allow node:NODE any tcp/22",
+    ] {
+        for name in ["web", "web.office.internal"] {
+            shell.run(&command.replace("NODE", name)).fails(1, id);
+        }
+        shell.run(&command.replace("NODE", id)).ok();
+    }
+    shell.run("node tag web db-").ok();
+    shell.run("group remove servers --node web").ok();
+}

@@ -188,9 +188,9 @@ fn resolve_targets(
     let (tenant, addresses) = (planner.tenant(), Vec::from_iter(addresses));
     if let Some(NameEntry { data, .. }) = current {
         let old = data.nodes();
-        // An export omits ephemeral and deleted targets, so their absence changes nothing.
-        nodes.extend(old.iter().filter(|id| tenant.ephemeral_nodes.contains(*id)));
-        let existing = old.iter().filter(|id| tenant.nodes.contains_key(*id));
+        // An export omits ephemeral and deleted targets, so their absence alone changes nothing.
+        let is_listed = |id: &&_| nodes.contains(*id) || !tenant.ephemeral_nodes.contains(*id);
+        let existing = old.iter().filter(|id| tenant.nodes.contains_key(*id)).filter(is_listed);
         if existing.eq(&nodes) && data.addresses() == addresses {
             return Ok(Some(data.clone()));
         }

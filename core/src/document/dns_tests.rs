@@ -183,6 +183,16 @@ fn a_document_keeps_ephemeral_targets() {
 }
 
 #[test]
+fn other_targets_replace_an_ephemeral_one() {
+    let mut world = fleet();
+    let record = |to: &str| request(json!({"names": {"net/ci": {"to": [to]}}}), &[]);
+    world.apply_document(&record("job"));
+    world.apply_document(&record("web"));
+    let entry = world.state.tenants[&crate::testing::tenant(1)].names.iter().next().unwrap();
+    assert_eq!(entry.data.nodes(), [crate::testing::node(1)]);
+}
+
+#[test]
 fn a_user_gains_no_record_by_taking_the_name_of_its_target() {
     let mut world = office();
     world.ok(update(1, json!({"owner": "ann"})));

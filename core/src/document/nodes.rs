@@ -141,8 +141,7 @@ impl AddressPools {
         let (ipv4, ipv6) = parse_addresses(path, settings)?;
         let device = NewDevice { path, cvlan: id, name, settings, ipv4, ipv6 };
         let Some(cvlan) = planner.tenant().cvlans.get(&id) else { return Ok(device) };
-        let unreserved =
-            || Pools::new(planner.tenant(), cvlan, &planner.scratch.context).into_parts();
+        let unreserved = || Pools::parts(planner.tenant(), cvlan, &planner.scratch.context);
         let (pool4, pool6) = self.0.entry(id).or_insert_with(unreserved);
         let now_ms = planner.scratch.context.time_ms;
         let refuse_address = |field, address: String, is_in_range| {

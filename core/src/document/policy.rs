@@ -10,7 +10,6 @@ use crate::policy::draft::Draft;
 use crate::policy::names::Names;
 use crate::policy::replace::{Replacement, is_expired};
 use crate::policy::rule::Policy;
-use crate::policy::selector::Term;
 use crate::rejection::Rejection;
 use crate::settings::ResourceKind;
 use cvlan_proto::v1;
@@ -56,18 +55,14 @@ fn check_node_names(
     names: &Names<'_>,
     request: &v1::PolicySetRequest,
 ) -> Result<(), Rejection> {
+    let mut owned = request.rules.iter().flat_map(|rule| names.owned_nodes(rule));
+    if let Some(detail) = owned.find_map(|(_, node)| planner.owner_mismatch(node)) {
+        return Err(invalid(detail));
+    }
     let absent: BTreeSet<&str> =
         planner.absent_machines.iter().filter_map(|it| Some(it.split_once('/')?.1)).collect();
     let lists = request.rules.iter().flat_map(|it| [&it.from, &it.except, &it.to, &it.to_except]);
     for term in lists.flatten().flat_map(|selector| selector.split('+')).map(str::trim) {
-        let by_name = term.strip_prefix("node:").filter(|name| name.parse::<Uuid>().is_err());
-        if let Some(selector) = by_name.and_then(|_| names.selector(term).ok())
-            && let [Term::Node(id)] = selector.0.as_slice()
-            && let Some(node) = names.tenant.nodes.get(id)
-            && let Some(detail) = planner.owner_mismatch(node)
-        {
-            return Err(invalid(detail));
-        }
         let is_absent = term.strip_prefix("node:").is_some_and(|name| absent.contains(name));
         if is_absent && names.selector(term).is_ok() {
             let detail =

@@ -342,6 +342,7 @@ fn a_user_gains_nothing_by_taking_the_name_of_a_listed_machine() {
     for (settings, code) in [
         (json!({"groups": {"servers": {"nodes": ["net/web"]}}}), "node_not_found"),
         (json!({"policy": policy("node:web")}), "settings_invalid"),
+        (json!({"policy": policy("web")}), "settings_invalid"),
         (json!({"nodes": {"net/web": {}}, "policy": policy("node:web.net")}), "settings_invalid"),
         (json!({"nodes": {"net/new": {"key": key(9), "owner": "ann"}}}), "settings_invalid"),
     ] {

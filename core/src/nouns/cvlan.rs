@@ -144,6 +144,7 @@ impl Noun for CvlanCommand {
             Self::Delete { id, .. } => {
                 let cvlan = tenant_state.cvlans.get(id).ok_or_else(cvlan_unknown)?;
                 check_revision(meta, cvlan.record.revision)?;
+                crate::dns::permit_cvlan_delete(state, meta, tenant_state, *id)?;
                 if !cvlan.names.is_empty() {
                     return Err(Rejection::conflict(
                         "cvlan_not_empty",

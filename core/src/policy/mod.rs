@@ -31,6 +31,7 @@ mod fallback;
 mod invalid;
 mod memo;
 pub mod names;
+mod owned_names;
 pub mod port;
 pub mod preview;
 pub mod reach;

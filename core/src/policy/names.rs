@@ -96,7 +96,7 @@ impl Names<'_> {
     }
 
     /// `web`, or `web.office` if several CVLANs have a node of this name.
-    fn node(&self, name: &str) -> Result<Option<&Node>, String> {
+    pub(super) fn node(&self, name: &str) -> Result<Option<&Node>, String> {
         if name.contains('.') {
             return Ok(self.tenant.node_in_dns(name).map(|node| &**node));
         }

@@ -11,7 +11,7 @@ use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
 /// Selectors without a name. They take precedence over resources with the same name.
-const KEYWORDS: [&str; 4] = ["any", "same-cvlan", "same-user", "internet"];
+pub(super) const KEYWORDS: [&str; 4] = ["any", "same-cvlan", "same-user", "internet"];
 
 /// Resolves the bare names of one request.
 pub(crate) struct Shorthand<'s> {

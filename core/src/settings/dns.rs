@@ -2,7 +2,7 @@
 
 use crate::dns::{DnsName, NameCommand, NameData, NameEntry, NameKind};
 use crate::id::{CvlanId, NameId, NodeId, TenantId};
-use crate::name::DOMAIN;
+use crate::name::{DOMAIN, RESERVED_LABELS};
 use crate::nouns::Command;
 use crate::settings::fields::{Fields, ResourceKind};
 use crate::settings::step::Step;
@@ -30,11 +30,11 @@ pub(super) fn name_fields(entry: &NameEntry) -> Fields {
         .with("description", &entry.description)
 }
 
-/// Returns true for a change of a domain, or of a record outside its CVLAN's zone.
-pub(crate) fn is_outside_zone(change: &ResourceChange) -> bool {
+/// Returns true for a change of a domain, of a record outside its CVLAN's zone, or of a record such as `wpad`.
+pub(crate) fn redirects_traffic(change: &ResourceChange) -> bool {
     let zone = format!(".{}.{DOMAIN}", change.cvlan);
     ResourceKind::parse(&change.kind).is_some_and(ResourceKind::is_dns)
-        && !change.name.ends_with(&zone)
+        && change.name.strip_suffix(&zone).is_none_or(|label| RESERVED_LABELS.contains(&label))
 }
 
 /// The command that gives a record or a domain the step's settings.

@@ -100,6 +100,23 @@ fn diff_shows_absolute_names_and_the_names_of_targets() {
 }
 
 #[test]
+fn a_member_deletes_no_domain_with_its_cvlan() {
+    let mut w = with_names();
+    assert_eq!(w.when(actor(1), delete_lab()).unwrap_err().code, "forbidden");
+    w.ok(delete_name(5));
+    w.when(actor(1), delete_lab()).unwrap();
+}
+
+#[test]
+fn no_node_takes_the_name_of_a_record_that_a_rollback_needs() {
+    let mut w = with_names();
+    w.ok(timed(delete_name(1)));
+    for command in [edit(2, Some("sql"), None), node_create(1, 1, 40, "sql")] {
+        assert_eq!(w.when(Actor::System, command).unwrap_err().code, "dns_name_taken");
+    }
+}
+
+#[test]
 fn a_revert_restores_names_exactly_and_needs_their_role() {
     let rows = [
         (vec![record(6, "net", "wiki", &["web"])], true),
@@ -198,13 +215,4 @@ fn ending_a_pending_change_of_a_name_needs_its_role() {
         assert!(is_open_to_members || w.when(actor(2), rollback).is_ok());
         assert_eq!(lines(&before, &w.state), [""; 0]);
     }
-}
-
-#[test]
-fn a_record_is_not_rolled_back_before_the_node_that_took_its_name() {
-    let mut w = with_names();
-    let (tenant, id) = (tenant(1), w.ok(timed(delete_name(1)))[0].seq);
-    w.ok(timed(edit(1, Some("sql"), None)));
-    let rollback = w.when(actor(2), Command::Change(ChangeCommand::Rollback { tenant, id }));
-    assert_eq!(rollback.unwrap_err().code, "pending_change_blocked");
 }

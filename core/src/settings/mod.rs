@@ -23,7 +23,7 @@ mod tests;
 mod write;
 
 pub use diff::{diff, diff_events};
-pub(crate) use dns::is_outside_zone;
+pub(crate) use dns::redirects_traffic;
 pub use execute::{CHANGES_MAX, execute};
 pub use fields::{Action, ResourceKind};
 pub use names::SettingNames;

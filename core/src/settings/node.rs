@@ -124,7 +124,7 @@ fn claim_addresses(
         let remedy = if target.text("key").is_empty() { "" } else { " and needs a new file" };
         Some((field, format!("{text} is in use, so the node gets {assigned}{remedy}")))
     };
-    let (pool4, pool6) = Pools::new(tenant, cvlan, context).into_parts();
+    let (pool4, pool6) = Pools::parts(tenant, cvlan, context);
     let ipv4 = claim("ipv4", &pool4, ipv4, &mut created.ipv4);
     ipv4.into_iter().chain(claim("ipv6", &pool6, ipv6, &mut created.ipv6)).collect()
 }

@@ -330,10 +330,12 @@ impl TenantState {
         }
     }
 
-    /// Finds a node by DNS name, such as `web.office.internal`. The last label is optional.
+    /// Finds a node by DNS name, such as `web.office.internal` or `web.office.acme.internal`. The last label is optional.
     pub fn node_in_dns(&self, text: &str) -> Option<&Arc<Node>> {
         let (name, cvlan) = text.strip_suffix(DOMAIN).unwrap_or(text).split_once('.')?;
-        self.node_named(self.cvlan_find(cvlan.trim_end_matches('.'))?, name)
+        let cvlan = cvlan.trim_end_matches('.');
+        let own_zone = cvlan.split_once('.').filter(|(_, tenant)| *tenant == &*self.record.slug);
+        self.node_named(self.cvlan_find(own_zone.map_or(cvlan, |(cvlan, _)| cvlan))?, name)
     }
 
     /// Finds a node by name in one of this tenant's CVLANs.

@@ -25,7 +25,7 @@ import { type Fold, itemAdd, itemChange, itemRemove, type Snapshot, stamp } from
 import { listRead, segment } from "../live/list";
 import { usePolling } from "../live/live";
 import { Consequences } from "./consequences/list";
-import { nodesFind } from "./node/api";
+import { nodeHint, nodesFind } from "./node/api";
 import type { Noun, SectionProps } from "./noun";
 import { useProviders } from "./provider/api";
 import { usersFind } from "./user/api";
@@ -131,7 +131,11 @@ interface FieldsProps extends SectionProps {
 
 function GroupFields({ user, tenant, draft, set, picked, onPick, withUsers = true }: FieldsProps) {
   const findNodes = async (text: string, signal: AbortSignal) =>
-    (await nodesFind(tenant.id, text, PICKED_FROM, signal)).map(({ id, name, ipv4 }) => ({ id, name, more: ipv4 }));
+    (await nodesFind(tenant.id, text, PICKED_FROM, signal)).map((node) => ({
+      id: node.id,
+      name: node.name,
+      more: nodeHint(node),
+    }));
   const findUsers = async (text: string, signal: AbortSignal) =>
     (await usersFind(tenant.id, text, PICKED_FROM, signal)).map(({ id, name, role }) => ({ id, name, more: role }));
   return (

@@ -18,7 +18,7 @@ import { listRead, segment } from "../live/list";
 import { prefixSelector, whoHref } from "./access/external";
 import { WhoLink } from "./access/rule-links";
 import { Consequences } from "./consequences/list";
-import { nodesFind } from "./node/api";
+import { nodeHint, nodesFind } from "./node/api";
 import { faultWords } from "./node/state";
 import type { Noun, SectionProps } from "./noun";
 import { mayManageNetworks } from "./user/model";
@@ -82,7 +82,7 @@ export function RouteAddDialog({ tenant, onClose }: DialogProps) {
   const find = async (text: string, signal: AbortSignal) =>
     (await nodesFind(tenant.id, text, PICKED_FROM, signal))
       .filter(({ tokenId }) => tokenId !== "")
-      .map(({ id, name, ipv4 }) => ({ id, name, more: ipv4 }));
+      .map((node) => ({ id: node.id, name: node.name, more: nodeHint(node) }));
   return (
     <FormDialog
       title={`New route in ${tenant.slug}`}

@@ -68,6 +68,12 @@ pub async fn find_exact(
     resolve(client, noun, tenant_path, wanted, false).await
 }
 
+/// How a request that grants something refers to a node. The controller refuses the name of a user's node, so it
+/// needs the text as typed.
+pub fn grant_target(node: &Value, typed: &str) -> String {
+    if text(node, "ownerId").is_empty() { text(node, "id") } else { typed.to_owned() }
+}
+
 /// Finds a resource to delete. A prefix is accepted only with interactive confirmation; otherwise a
 /// script that deletes web-1 twice would delete web-10.
 pub async fn find_for_delete(

@@ -125,6 +125,11 @@ impl Consequences {
             names(self.with_effect("loses_target")),
             ". `cvlanctl name update NAME --to NODE` sets another one",
         );
+        add(
+            "these split DNS domains lose a server:",
+            names(self.with_effect("loses_server")),
+            ". `cvlanctl domain update DOMAIN --servers ADDRESS` sets another one",
+        );
         for effect in ["unmatched", "loses_member", "enrols_again"] {
             lines.extend(self.with_effect(effect).take(NAMED_MAX).map(sentence));
             let more = self.with_effect(effect).count().saturating_sub(NAMED_MAX);

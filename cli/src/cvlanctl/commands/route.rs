@@ -2,7 +2,7 @@
 
 use crate::Global;
 use crate::api::client::{Client, LIST_MAX, encoded, segment};
-use crate::api::target::{find, find_exact};
+use crate::api::target::{find, find_exact, grant_target};
 use crate::commands::consequences::Consequences;
 use crate::commands::node::device_config::warn_after_route_change;
 use crate::commands::tenant::Filter;
@@ -193,7 +193,7 @@ impl Verb {
                 let machine = find_exact(&mut client, &node::NOUN, &tenant_path, &via).await?;
                 let mut body = how.fields();
                 body.insert("prefix".to_owned(), prefix.into());
-                body.insert("via".to_owned(), text(&machine, "id").into());
+                body.insert("via".to_owned(), grant_target(&machine, &via).into());
                 let path = format!("{tenant_path}/routes");
                 let route = client.post(&path, Some(Value::Object(body))).await?;
                 let detail = text(fault(&route), "detail");
@@ -220,7 +220,7 @@ impl Verb {
                 let mut body = how.fields();
                 if let Some(via) = new_via {
                     let machine = find_exact(&mut client, &node::NOUN, &tenant_path, &via).await?;
-                    body.insert("via".to_owned(), text(&machine, "id").into());
+                    body.insert("via".to_owned(), grant_target(&machine, &via).into());
                 }
                 NOUN.row(global, &client.patch(&path, json!(body)).await?, &none)
             }

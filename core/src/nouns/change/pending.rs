@@ -21,7 +21,7 @@ use crate::policy::selector::{Pairs, Term};
 use crate::rejection::Rejection;
 use crate::rules::envelopes;
 use crate::settings::{
-    Action, OnConflict, ResourceKind, Scratch, diff_events, execute, is_outside_zone,
+    Action, OnConflict, ResourceKind, Scratch, diff_events, execute, redirects_traffic,
 };
 use crate::state::pending_change::{CONFIRM_WITHIN_MAX_S, PendingChange, rules_marker};
 use crate::state::{Reached, State, TenantState};
@@ -504,7 +504,7 @@ fn check_permissions(
             Some(ResourceKind::Tenant) => Permission::ClusterWrite,
             Some(ResourceKind::Route) if routes_via_gateway() => Permission::ClusterWrite,
             Some(ResourceKind::User | ResourceKind::ApiKey) => Permission::UsersWrite,
-            _ if is_outside_zone(item) => Permission::UsersWrite,
+            _ if redirects_traffic(item) => Permission::UsersWrite,
             Some(ResourceKind::Group) if edits_users => Permission::UsersRead,
             Some(kind) if kind.is_policy() => Permission::PolicyWrite,
             _ => Permission::NetworkWrite,

@@ -16,19 +16,35 @@ impl TenantState {
             && self.names.find(cvlan, NameKind::Record, &DnsName::Relative(label.into())).is_some()
     }
 
+    /// Returns true if the rollback of a pending change would create this record again.
+    fn would_restore_record(&self, cvlan: CvlanId, label: &str) -> bool {
+        let items = self.pending_changes.iter().flat_map(|change| change.items());
+        items.filter(|item| item.kind == "name" && item.action == "create").any(|item| {
+            let has = |field, value: &str| {
+                item.fields.iter().any(|it| it.field == field && it.after == [value])
+            };
+            has("name", label) && has("cvlan", &cvlan.text())
+        })
+    }
+
     /// Returns true if a node or a record of the CVLAN has this label.
     pub fn is_name_taken(&self, cvlan: &CvlanState, label: &str) -> bool {
-        self.node_named(cvlan, label).is_some() || self.has_record(cvlan.record.id, label)
+        let id = cvlan.record.id;
+        self.node_named(cvlan, label).is_some()
+            || self.has_record(id, label)
+            || self.would_restore_record(id, label)
     }
 
     /// Rejects a node name that a record has.
     pub(crate) fn check_no_record(&self, cvlan: CvlanId, label: &str) -> Result<(), Rejection> {
-        if !self.has_record(cvlan, label) {
+        let cause = if self.has_record(cvlan, label) {
+            "already exists in this CVLAN; choose another name, or delete the record"
+        } else if self.would_restore_record(cvlan, label) {
+            "returns if its deletion is rolled back; choose another name, or confirm that change"
+        } else {
             return Ok(());
-        }
-        Err(taken(format!(
-            "the DNS record {label:?} already exists in this CVLAN; choose another name, or delete the record"
-        )))
+        };
+        Err(taken(format!("the DNS record {label:?} {cause}")))
     }
 
     /// Rejects a new name of a CVLAN whose zone would contain one of its absolute names, or would move a record onto
@@ -80,6 +96,24 @@ fn check_no_controller(
         Some(host) => Err(reserved(format!(
             "{:?} in CVLAN {cvlan} would redirect {host}, the name of a controller; choose another name",
             name.labels()
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Rejects a record with the name under which a token is about to enrol a machine.
+pub(super) fn check_no_token(
+    tenant: &TenantState,
+    cvlan: &CvlanState,
+    name: &DnsName,
+    now_ms: u64,
+) -> Result<(), Rejection> {
+    let DnsName::Relative(label) = name else { return Ok(()) };
+    let mut tokens = tenant.tokens.values().filter(|it| it.node_name() == Some(label));
+    match tokens.find(|it| it.cvlan == cvlan.record.id && it.uses == 0 && it.expires_ms > now_ms) {
+        Some(token) => Err(taken(format!(
+            "token {} enrols a machine named {label}; choose another name, or delete that token",
+            token.id
         ))),
         None => Ok(()),
     }

@@ -4,7 +4,7 @@ use crate::id::NodeId;
 use crate::name::NAME_MAX;
 use crate::rejection::Rejection;
 use crate::state::name_table::NameData;
-use crate::state::{CvlanState, TenantState};
+use crate::state::{CvlanState, State, TenantState};
 use std::net::IpAddr;
 
 /// Maximum number of targets per record.
@@ -45,7 +45,8 @@ fn check_server_count(count: usize) -> Result<(), Rejection> {
 }
 
 /// Parses IP addresses, and nodes of the CVLAN by id or name.
-pub fn parse_targets(
+pub(super) fn parse_targets(
+    state: &State,
     tenant: &TenantState,
     cvlan: &CvlanState,
     to: &[String],
@@ -61,7 +62,9 @@ pub fn parse_targets(
         let node =
             by_id.or_else(|| tenant.node_named(cvlan, text)).or_else(|| tenant.node_in_dns(text));
         let node = node.filter(|node| node.cvlan == cvlan.record.id);
-        nodes.push(node.ok_or_else(|| target_unknown(text, cvlan))?.id);
+        let node = node.ok_or_else(|| target_unknown(text, cvlan))?;
+        node.check_grant_target(state, text).map_err(|error| error.at_field("to"))?;
+        nodes.push(node.id);
     }
     Ok(canonical(&NameData::Record { nodes, addresses }))
 }

@@ -17,7 +17,7 @@ pub(crate) mod tests;
 mod view;
 
 pub use crate::state::name_table::{DnsName, NameData, NameEntry, NameKind, NameTable};
-pub use data::{SERVERS_MAX, TARGETS_MAX, parse_servers, parse_targets};
+pub use data::{SERVERS_MAX, TARGETS_MAX, parse_servers};
 pub use view::name_unknown;
 
 use crate::auth::access::{Permission, permit, tenant_unknown};
@@ -27,12 +27,13 @@ use crate::event::{Fact, Stamp, check_revision};
 use crate::id::{CvlanId, Key, NameId, NodeId, Seq, TenantId};
 use crate::machine::{Context, Unreadable};
 use crate::meta::Meta;
-use crate::name::description_check;
+use crate::name::{RESERVED_LABELS, description_check};
 use crate::noun::Noun;
 use crate::rejection::{Rejection, check_limit};
 use crate::state::saved_row::{self, Rows, id, raw};
 use crate::state::{CvlanState, State, TenantState};
 use cvlan_proto::v1::{self, Event, event::Body, name_event::Kind, saved_row::Row};
+use data::parse_targets;
 use serde::{Deserialize, Serialize};
 use targets::live_targets;
 use view::texts;
@@ -86,6 +87,7 @@ struct Decision<'d> {
     state: &'d State,
     tenant: &'d TenantState,
     meta: &'d Meta,
+    now_ms: u64,
     id: NameId,
 }
 
@@ -103,17 +105,7 @@ impl Decision<'_> {
     }
 
     fn permit_name(&self, name: &DnsName) -> Result<(), Rejection> {
-        let tenant = self.tenant.record.id;
-        if name.is_relative()
-            || permit(self.state, &self.meta.actor, Permission::UsersWrite, tenant).is_ok()
-        {
-            return Ok(());
-        }
-        let detail = format!(
-            "{:?} is outside the CVLAN's own zone, so it needs the role tenantadmin",
-            name.labels()
-        );
-        Err(Rejection::forbidden("forbidden", detail).at_field("name"))
+        permit_name(self.state, self.meta, self.tenant, name).map_err(|it| it.at_field("name"))
     }
 
     fn check_new(
@@ -136,6 +128,7 @@ impl Decision<'_> {
             )));
         }
         conflict::check_available(self.state, (tenant, cvlan), kind, name)?;
+        conflict::check_no_token(tenant, cvlan, name, self.now_ms)?;
         match kind {
             NameKind::Record => {
                 check_limit("DNS records", "tenant", names.records().count() + 1, RECORDS_MAX)
@@ -198,7 +191,7 @@ impl Decision<'_> {
         let cvlan = self.cvlan(current.cvlan)?;
         let data = match kind {
             _ if texts.is_empty() => current.data.clone(),
-            NameKind::Record => parse_targets(self.tenant, cvlan, texts)?,
+            NameKind::Record => parse_targets(self.state, self.tenant, cvlan, texts)?,
             NameKind::Domain => parse_servers(texts)?,
         };
         self.set(cvlan, &current.name, &data, description.unwrap_or(&current.description))
@@ -215,6 +208,36 @@ impl Decision<'_> {
             domain: entry.kind() == NameKind::Domain,
         })))
     }
+}
+
+fn permit_name(
+    state: &State,
+    meta: &Meta,
+    tenant: &TenantState,
+    name: &DnsName,
+) -> Result<(), Rejection> {
+    let cause = match name {
+        DnsName::Absolute(_) => "is outside the CVLAN's own zone",
+        DnsName::Relative(label) if RESERVED_LABELS.contains(&&**label) => {
+            "is a name that hosts trust to configure themselves"
+        }
+        DnsName::Relative(_) => return Ok(()),
+    };
+    permit(state, &meta.actor, Permission::UsersWrite, tenant.record.id).map_err(|_| {
+        let detail =
+            format!("DNS name {:?} {cause}, so it needs the role tenantadmin", name.labels());
+        Rejection::forbidden("forbidden", detail)
+    })
+}
+
+/// Deleting a CVLAN needs the role that deleting its entries needs.
+pub(crate) fn permit_cvlan_delete(
+    state: &State,
+    meta: &Meta,
+    tenant: &TenantState,
+    cvlan: CvlanId,
+) -> Result<(), Rejection> {
+    tenant.names.in_cvlan(cvlan).try_for_each(|it| permit_name(state, meta, tenant, &it.name))
 }
 
 fn id_in_use() -> Rejection {
@@ -256,7 +279,7 @@ impl Noun for NameCommand {
     type Event = v1::NameEvent;
     type Row = v1::SavedName;
 
-    fn decide(&self, state: &State, _: &Context, meta: &Meta) -> Result<Vec<Fact>, Rejection> {
+    fn decide(&self, state: &State, ctx: &Context, meta: &Meta) -> Result<Vec<Fact>, Rejection> {
         let (Self::CreateRecord { tenant: tenant_id, id, .. }
         | Self::UpdateRecord { tenant: tenant_id, id, .. }
         | Self::CreateDomain { tenant: tenant_id, id, .. }
@@ -265,12 +288,12 @@ impl Noun for NameCommand {
         | Self::Set { tenant: tenant_id, id, .. }) = self;
         permit(state, &meta.actor, Permission::NetworkWrite, *tenant_id)?;
         let tenant = state.tenants.get(tenant_id).ok_or_else(tenant_unknown)?;
-        let decision = Decision { state, tenant, meta, id: *id };
+        let decision = Decision { state, tenant, meta, now_ms: ctx.present_ms(), id: *id };
         let kind = match self {
             Self::CreateRecord { request, .. } => {
                 let cvlan = decision.cvlan_for_new(&request.cvlan)?;
                 let name = DnsName::parse_record(&request.name, tenant, &cvlan.record)?;
-                let data = parse_targets(tenant, cvlan, &request.to)?;
+                let data = parse_targets(state, tenant, cvlan, &request.to)?;
                 decision.set(cvlan, &name, &data, &request.description)
             }
             Self::CreateDomain { request, .. } => {

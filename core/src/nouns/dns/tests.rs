@@ -144,7 +144,8 @@ fn targets_and_servers_are_checked() {
     let nine = (1..=9).map(|n| format!("192.0.2.{n} ")).collect::<String>();
     for (list, as_targets, as_servers) in [
         ("192.0.2.1 2001:db8::1", "a.example", "a.example"),
-        ("web db.net.internal", "a.example", server),
+        ("web db.net.internal db.net.tenant1.internal", "a.example", server),
+        ("db.net.tenant2.internal", "node_not_found", server),
         ("scope", "node_not_found", server),
         (&node(3).text(), "node_not_found", server),
         ("192.0.2.1:53", "node_not_found", server),
@@ -172,6 +173,8 @@ fn only_a_tenantadmin_changes_names_outside_the_zone() {
         (edit(1, "db", None), 2),
         (delete(1), 2),
         (record(9, "a.example", "web"), 1),
+        (record(9, "wpad", "web"), 1),
+        (set(9, "isatap", &[]), 1),
         // The response is the same whether or not another zone exists.
         (record(9, "scope.lab.internal", "web"), 1),
         (record(9, "scope.none.internal", "web"), 1),
@@ -249,9 +252,9 @@ fn no_node_takes_the_name_of_a_record() {
 #[test]
 fn a_token_with_a_node_name_keeps_records_and_takes_none() {
     let mut w = world();
-    w.ok(token_with(7, json!({"node": "wiki"})));
     w.ok(record(1, "wiki", "web"));
-    assert_eq!(w.register(machine_with_token(7)), Err("dns_name_taken"));
+    let refused = w.when(Actor::System, token_with(7, json!({"node": "wiki"}))).unwrap_err();
+    assert_eq!(refused.code, "dns_name_taken");
     w.admit(8, json!({"node": "web"}));
     assert_eq!(shown(&w, 1).node_ids, [node(1).text()]);
     check_invariants(&w.state).unwrap();
@@ -304,6 +307,36 @@ fn a_deletion_lists_the_names_that_it_affects() {
         &|list| list.delete_cvlan(tenant, &tenant.cvlans[&cvlan(1)].record),
         &["deleted domain corp.example", "deleted name wiki.net.internal"],
     );
+}
+
+#[test]
+fn no_new_node_gets_the_address_of_a_deleted_server_unasked() {
+    let mut w = world();
+    let address = w.stored_node(2).ipv4;
+    let next = std::net::Ipv4Addr::from_bits(address.to_bits() + 1);
+    w.ok(domain(1, ".", &address.to_string()));
+    w.ok(record(2, "printer", &next.to_string()));
+    let mut list = Consequences::new(&w.state, w.now_ms);
+    list.delete_nodes(&w.state.tenants[&tenant(1)], &[node(2)].into());
+    assert!(list.finish().items.iter().any(|it| it.effect == "loses_server" && it.name == "."));
+    w.ok(delete_node(2));
+    // Beyond the quarantine.
+    w.now_ms += 1_800_000;
+    w.ok(node_create(1, 1, 4, "laptop"));
+    w.ok(token_with(5, json!({})));
+    w.register(machine_with_token(5)).unwrap();
+    assert!([4, 5].iter().all(|n| w.stored_node(*n).ipv4 > next));
+    w.ok(update(4, json!({"address": address})));
+}
+
+#[test]
+fn a_record_leaves_a_tokens_name_to_its_machine() {
+    let mut w = world();
+    w.ok(token_with(4, json!({"node": "mail"})));
+    let refused = w.when(Actor::System, record(1, "mail", "web")).unwrap_err();
+    assert_eq!(refused.code, "dns_name_taken");
+    w.now_ms += 3_600_001;
+    w.ok(record(1, "mail", "web"));
 }
 
 #[test]

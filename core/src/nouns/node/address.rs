@@ -88,13 +88,23 @@ pub(crate) struct Pools<'t> {
     cvlan: &'t CvlanState,
     pool4: Cow<'t, Pool>,
     pool6: Cow<'t, Pool>,
-    /// The addresses that a rollback needs. They are not in the pools, but a caller may still choose one.
+    /// The addresses that a rollback needs, or that DNS points to. They are not in the pools, but a caller may still choose one.
     held: Vec<IpAddr>,
 }
 
 impl<'t> Pools<'t> {
     pub(crate) fn new(tenant: &'t TenantState, cvlan: &'t CvlanState, ctx: &Context) -> Self {
-        Self::with_reservation(tenant, cvlan, ctx, None)
+        Self::with_reservation(tenant, cvlan, ctx, None).hold_dns_addresses(ctx)
+    }
+
+    /// The IPv4 and the IPv6 pool, for a caller that has chosen its addresses.
+    pub(crate) fn parts(
+        tenant: &'t TenantState,
+        cvlan: &'t CvlanState,
+        ctx: &Context,
+    ) -> (Pool, Pool) {
+        let Self { pool4, pool6, .. } = Self::with_reservation(tenant, cvlan, ctx, None);
+        (pool4.into_owned(), pool6.into_owned())
     }
 
     /// The pools for the token's machine. Fails if the token's address is in use.
@@ -111,7 +121,23 @@ impl<'t> Pools<'t> {
                 format!("another node has this token's address, {address}; ask for a new token");
             return Err(Rejection::conflict("address_unavailable", detail));
         }
-        Ok(pools)
+        Ok(pools.hold_dns_addresses(ctx))
+    }
+
+    /// Otherwise the next node would become the split DNS server, or the record's target, that a deleted node was.
+    fn hold_dns_addresses(mut self, ctx: &Context) -> Self {
+        let cvlan = &self.cvlan.record;
+        let entries = self.tenant.names.in_cvlan(cvlan.id);
+        for address in entries.flat_map(|it| it.data.addresses().iter().chain(it.data.servers())) {
+            let is_in_range = match address {
+                IpAddr::V4(address) => cvlan.ipv4.contains(address),
+                IpAddr::V6(address) => cvlan.ipv6.is_some_and(|range| range.contains(address)),
+            };
+            if is_in_range && self.remove(ctx, *address) {
+                self.held.push(*address);
+            }
+        }
+        self
     }
 
     /// Omits the reserved addresses, except `own`.
@@ -135,11 +161,6 @@ impl<'t> Pools<'t> {
 
     fn backup_dns_address(&self) -> Option<IpAddr> {
         self.tenant.backup_dns_reservation(self.cvlan).map(IpAddr::V4)
-    }
-
-    /// The IPv4 and the IPv6 pool.
-    pub(crate) fn into_parts(self) -> (Pool, Pool) {
-        (self.pool4.into_owned(), self.pool6.into_owned())
     }
 
     fn pool_mut(&mut self, address: IpAddr) -> &mut Pool {

@@ -9,6 +9,7 @@ pub(crate) mod details;
 pub(crate) mod ephemeral;
 pub(crate) mod index;
 pub mod own;
+mod owned_name;
 pub(crate) mod random;
 pub(crate) mod registration;
 pub(crate) mod replacement;

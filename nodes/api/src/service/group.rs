@@ -86,7 +86,7 @@ pub async fn create(
 ) -> Result<Output<v1::Group>, Problem> {
     app.require_level(DETAILS_LEVEL)?;
     let (tenant, id) = (tenant_state.record.id, GroupId(uuid_sorted(now_ms())));
-    resolve_nodes(tenant_state, &mut request.nodes)?;
+    resolve(&mut request.nodes, |text| node::find_for_grant(app, tenant_state, text))?;
     resolve_users(caller, head, tenant, &mut request.users)?;
     read_after_write(app, caller, tenant, id, GroupCommand::Create { tenant, id, request }).await
 }
@@ -102,17 +102,12 @@ pub async fn update(
 ) -> Result<Output<v1::Group>, Problem> {
     app.require_level(if request.source.is_some() { LEVEL_8 } else { DETAILS_LEVEL })?;
     let (tenant, id) = (tenant_state.record.id, find(tenant_state, name)?.id);
-    for nodes in [&mut request.add_nodes, &mut request.remove_nodes] {
-        resolve_nodes(tenant_state, nodes)?;
-    }
+    resolve(&mut request.add_nodes, |text| node::find_for_grant(app, tenant_state, text))?;
+    resolve(&mut request.remove_nodes, |text| node::find(tenant_state, text).map(|it| it.id))?;
     for users in [&mut request.add_users, &mut request.remove_users] {
         resolve_users(caller, head, tenant, users)?;
     }
     read_after_write(app, caller, tenant, id, GroupCommand::Update { tenant, id, request }).await
-}
-
-fn resolve_nodes(tenant: &TenantState, texts: &mut [String]) -> Result<(), Problem> {
-    resolve(texts, |text| Ok::<_, Problem>(node::find(tenant, text)?.id))
 }
 
 /// Fails if the caller may not see the tenant's users.

@@ -72,7 +72,7 @@ pub async fn create(
     mut request: v1::RouteCreateRequest,
 ) -> Result<Output<v1::Route>, Problem> {
     app.require_level(GATEWAYS_LEVEL)?;
-    request.via = node::find(tenant_state, &request.via)?.id.text();
+    request.via = node::find_for_grant(app, tenant_state, &request.via)?.text();
     let (tenant, id) = (tenant_state.record.id, RouteId(uuid_sorted(now_ms())));
     let is_new = !tenant_state.needs_routes(NodeId::of(&request.via));
     let via = Some(NodeId::of(&request.via)).filter(|_| is_new);
@@ -114,7 +114,7 @@ pub async fn update(
     app.require_level(GATEWAYS_LEVEL)?;
     let (tenant, id) = (tenant_state.record.id, find(tenant_state, name)?.id);
     if let Some(via) = &mut request.via {
-        *via = node::find(tenant_state, via)?.id.text();
+        *via = node::find_for_grant(app, tenant_state, via)?.text();
     }
     read_after_write(app, caller, tenant, id, RouteCommand::Update { tenant, id, request }).await
 }

@@ -11,8 +11,13 @@ export const DOMAIN: DnsDomain = { ...COMMON, servers: [], warnings: [] };
 
 export const zoneOf = (cvlan: string) => `${cvlan}.internal`;
 
-export const mayChangeRecord = (user: User, { name, cvlan }: DnsName) =>
-  name.endsWith(`.${zoneOf(cvlan)}`) ? mayManageNetworks(user) : mayRedirectDns(user);
+const RESERVED_LABELS = ["isatap", "localhost", "wpad"];
+
+export function mayChangeRecord(user: User, { name, cvlan }: DnsName): boolean {
+  const suffix = `.${zoneOf(cvlan)}`;
+  const isOrdinary = name.endsWith(suffix) && !RESERVED_LABELS.includes(name.slice(0, -suffix.length));
+  return isOrdinary ? mayManageNetworks(user) : mayRedirectDns(user);
+}
 
 /** Scope: [tenant id]. Events have ids and the list has names, so it is read again. */
 export const recordFold: Fold<DnsName> = (items, { tenantId, name, cvlan, node }, { args: [own] }) => {

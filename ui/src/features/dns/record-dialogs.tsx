@@ -8,7 +8,7 @@ import { useDraft } from "../../kit/draft";
 import { Field } from "../../kit/field";
 import { Picker } from "../../kit/picker";
 import { words } from "../../lib/format";
-import { nodesFind } from "../node/api";
+import { nodeHint, nodesFind } from "../node/api";
 import { mayRedirectDns } from "../user/model";
 import { entryPath, listPath, recordRead } from "./api";
 import { DescriptionField, type ErrorAt, NetworkSelect, useSave } from "./form";
@@ -55,7 +55,7 @@ function RecordFields({ tenantId, cvlanId, ids, draft, set, errorAt }: FieldsPro
   const find = async (text: string, signal: AbortSignal) => {
     const nodes = await nodesFind(tenantId, text, SUGGESTIONS_MAX, signal, cvlanId);
     for (const { id, name } of nodes) if (!ids.has(name)) ids.set(name, id);
-    return nodes.map(({ name, ipv4 }) => ({ id: name, name, more: ipv4 }));
+    return nodes.map((node) => ({ id: node.name, name: node.name, more: nodeHint(node) }));
   };
   return (
     <>

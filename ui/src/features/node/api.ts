@@ -62,6 +62,9 @@ export const nodesFind = async (
   return (await listRead(path, params, NODE, most, signal)).items;
 };
 
+/** A node's detail in a picker. It names the owner, who could have given the node a server's name. */
+export const nodeHint = ({ ipv4, owner }: Node) => (owner ? `${ipv4}, owned by ${owner}` : ipv4);
+
 const nodePath = (tenantId: string, name: string) => `/tenants/${segment(tenantId)}/nodes/${segment(name)}`;
 
 /** By id, or by a name that only a single CVLAN of the tenant has. */

@@ -147,6 +147,13 @@ async fn resolve_name(
             .collect()
     };
     let mut found = pick(&|name| name == wanted);
+    // Events have a record's name without its zone.
+    if let Some((labels, _)) = wanted.strip_suffix(".internal").and_then(|it| it.rsplit_once('.'))
+        && found.is_empty()
+        && noun.name == "name"
+    {
+        found = pick(&|name| name == labels);
+    }
     if found.is_empty() {
         found = pick(&|name| name.starts_with(wanted));
     }

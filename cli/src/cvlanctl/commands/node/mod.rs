@@ -10,7 +10,7 @@ pub mod upgrade;
 
 use crate::Global;
 use crate::api::client::{Client, LIST_MAX, segment};
-use crate::api::target::{Target, find, find_exact, find_for_delete};
+use crate::api::target::{Target, find, find_exact, find_for_delete, grant_target};
 use crate::commands::consequences::Consequences;
 use crate::commands::cvlan;
 use crate::commands::listing::Listing;
@@ -510,7 +510,7 @@ async fn tag(
     client.expect_revision(number(&item, "revision"));
     client
         .put(
-            &format!("{tenant_path}/nodes/{}/tags", segment(&text(&item, "id"))?),
+            &format!("{tenant_path}/nodes/{}/tags", segment(&grant_target(&item, &target.target))?),
             json!({"tags": tags}),
         )
         .await
@@ -533,7 +533,8 @@ async fn delete(mut client: Client, tenant_path: &str, nodes: Selection) -> Resu
         let consequences = Consequences::of_nodes(&mut client, tenant_path, &found, false).await?;
         consequences.warn();
         confirm(&format!("delete {}", describe_nodes(&found)), nodes.yes)?;
-        change_all(&mut client, tenant_path, &found, json!({"delete": true})).await?;
+        let ids: Vec<_> = found.iter().map(|node| text(node, "id")).collect();
+        change_all(&mut client, tenant_path, &ids, json!({"delete": true})).await?;
         print_message(&format!(
             "deleted {}{}",
             describe_nodes(&found),

@@ -3,7 +3,7 @@
 
 use crate::api::client::{Client, LIST_MAX, segment};
 use crate::api::past::viewed_time_s;
-use crate::api::target::find_exact;
+use crate::api::target::{find_exact, grant_target};
 use crate::commands::consequences::Consequences;
 use crate::commands::cvlan;
 use crate::commands::node::columns::{NOUN, with_state};
@@ -102,7 +102,12 @@ impl Selection {
             Consequences::of_nodes(client, tenant_path, &found, true).await?.warn();
         }
         confirm(&format!("change {}", describe_nodes(&found)), !needs_prompt)?;
-        change_all(client, tenant_path, &found, change).await?;
+        let mut targets: Vec<_> = found.iter().map(|node| text(node, "id")).collect();
+        if self.wanted.is_none() {
+            targets =
+                found.iter().zip(&self.nodes).map(|(it, typed)| grant_target(it, typed)).collect();
+        }
+        change_all(client, tenant_path, &targets, change).await?;
         if self.single().is_none() {
             print_message(&format!("updated {}", describe_nodes(&found)));
             return Ok(None);
@@ -159,12 +164,11 @@ pub fn describe_nodes(nodes: &[Value]) -> String {
 pub async fn change_all(
     client: &mut Client,
     tenant_path: &str,
-    nodes: &[Value],
+    nodes: &[String],
     mut change: Value,
 ) -> Result<(), Failure> {
-    let ids: Vec<_> = nodes.iter().map(|node| text(node, "id")).collect();
     if let Some(fields) = change.as_object_mut() {
-        fields.insert("nodes".to_owned(), json!(ids));
+        fields.insert("nodes".to_owned(), json!(nodes));
     }
     client.patch(&format!("{tenant_path}/nodes"), change).await?;
     Ok(())

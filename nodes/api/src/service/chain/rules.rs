@@ -126,6 +126,8 @@ impl Connection<'_> {
     fn allow_command(&self) -> String {
         let (names, View { tenant, policy, .. }) = (self.view.names(), self.view);
         let [from, to] = self.ends.map(|end| match end {
+            // A new rule must specify a user's node by id.
+            QueryEndpoint::Machine(node) if node.owner.is_some() => Term::Node(node.id).to_string(),
             QueryEndpoint::Machine(node) => names.text(&Term::Node(node.id)),
             QueryEndpoint::External { selector, .. } => selector.text(|term| names.text(term)),
         });

@@ -143,6 +143,30 @@ pub(super) fn find<'a>(tenant: &'a TenantState, name: &str) -> Result<&'a Node, 
     Ok(found.ok_or_else(node_unknown)?)
 }
 
+/// Like [`find`], for a node that gets a route or a group.
+pub(super) fn find_for_grant(
+    app: &App,
+    tenant: &TenantState,
+    name: &str,
+) -> Result<NodeId, Problem> {
+    let node = find(tenant, name)?;
+    node.check_grant_target(&app.log.head().state, name)?;
+    Ok(node.id)
+}
+
+/// Like [`find`], for a node that will have these tags.
+fn find_for_tags(
+    app: &App,
+    tenant: &TenantState,
+    name: &str,
+    tags: &[String],
+) -> Result<NodeId, Problem> {
+    match find(tenant, name)? {
+        node if tags.iter().all(|tag| node.tags.contains(tag)) => Ok(node.id),
+        _ => find_for_grant(app, tenant, name),
+    }
+}
+
 /// Gets a node by ID or by a name that is unique among the tenant's CVLANs.
 pub fn get(
     app: &App,
@@ -256,7 +280,8 @@ pub async fn update(
     name: &str,
     body: v1::NodeUpdateRequest,
 ) -> Result<Output<v1::Node>, Problem> {
-    let (tenant, id) = (tenant.record.id, find(tenant, name)?.id);
+    let tags = body.tags.clone().map(Vec::from).unwrap_or_default();
+    let (tenant, id) = (tenant.record.id, find_for_tags(app, tenant, name, &tags)?);
     let level = app.log.head().feature_level;
     write_and_read(app, caller, tenant, id, NodeCommand::change(tenant, level, id, body)?).await
 }
@@ -281,7 +306,11 @@ pub async fn bulk_change(
     mut request: v1::NodeBulkChangeRequest,
 ) -> Result<Output<()>, Problem> {
     check_bulk_change(app.log.head().feature_level, &request)?;
-    let ids = find_ids(tenant, &std::mem::take(&mut request.nodes))?;
+    let names = std::mem::take(&mut request.nodes);
+    let ids = find_ids(tenant, &names)?;
+    for name in &names {
+        find_for_tags(app, tenant, name, &request.add_tags)?;
+    }
     let tenant = tenant.record.id;
     let command = Command::Node(NodeCommand::BulkChange { tenant, ids, request });
     let response = checked_write::write(app, caller, tenant, command).await?;
@@ -308,7 +337,7 @@ pub async fn tags(
     body: v1::NodeTagsRequest,
 ) -> Result<Output<v1::Node>, Problem> {
     app.require_level(EDITS_LEVEL)?;
-    let (tenant, id) = (tenant.record.id, find(tenant, name)?.id);
+    let (tenant, id) = (tenant.record.id, find_for_tags(app, tenant, name, &body.tags)?);
     write_and_read(app, caller, tenant, id, NodeCommand::Tags { tenant, id, tags: body.tags }).await
 }
 

@@ -165,10 +165,18 @@ pub enum PolicyRequest {
 
 impl PolicyRequest {
     fn draft(&self, view: &View) -> Result<Draft, Rejection> {
-        match self {
-            Self::Whole(request) => Draft::of(&view.names(), request, view.now_ms),
-            Self::Part(request) => Draft::updated(&view.names(), request, view.now_ms),
-        }
+        let names = view.names();
+        let (draft, rules): (_, [&[v1::PolicyRule]; 2]) = match self {
+            Self::Whole(request) => {
+                (Draft::of(&names, request, view.now_ms)?, [&request.rules, &[]])
+            }
+            Self::Part(request) => {
+                let rules = [&request.set_rules[..], &request.add_rules];
+                (Draft::updated(&names, request, view.now_ms)?, rules)
+            }
+        };
+        names.check_owned_names(rules.into_iter().flatten())?;
+        Ok(draft)
     }
 
     /// The rollback deadline, milliseconds since 1970; `None` if the change needs no confirmation.

@@ -547,6 +547,7 @@ pub async fn preview(
     let level = head.feature_level;
     let found = view.compute(move |view| {
         let draft = Draft::of(&view.names(), &request, view.now_ms)?;
+        view.names().check_owned_names(&request.rules)?;
         let change = draft.change(&view.policy).unwrap_or_default();
         if needs_level_8(&change) {
             level_needed(level, LEVEL_8)?;

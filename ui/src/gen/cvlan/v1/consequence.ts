@@ -44,9 +44,13 @@ export interface Consequence {
    * WireGuard key of this device. identity_set: `created_by` linked this user to an identity provider,
    * or edited this provider.
    * cut_off: the node loses its peers, because its owner `cause` is deleted or disabled.
+   * loses_target: the custom DNS record loses its target `cause`. loses_server: the split DNS domain loses its server `cause`.
    */
   effect: string;
-  /** api_key, gateway, group, member, node, pending_change, provider, route, rule, site, test, token, user, vrouter. */
+  /**
+   * api_key, domain, gateway, group, member, name, node, pending_change, provider, route, rule, site, test, token, user,
+   * vrouter.
+   */
   kind: string;
   /** Empty for rules and tests. */
   id: string;
