@@ -25,7 +25,7 @@ declare -A sources=(
 
 stage_simulation() { renice -n 15 $BASHPID >/dev/null; nextest simulation -p cvlan-sim --test soak; }
 # At full size most of these tests are CPU-bound, so more concurrency only makes each one slower.
-stage_rust() { nextest default --workspace --test-threads 4 -E 'test(/_at_scale$/)'; }
+stage_rust() { nextest default --workspace --test-threads num-cpus -E 'test(/_at_scale$/)'; }
 stage_browser() { cd ui && isolated npm run --silent e2e; }
 stage_fleet() { deploy/package/test.sh "$programs"; }
 stage_kubernetes() { deploy/container/kubernetes.sh "$programs"; }
