@@ -817,20 +817,39 @@ fn restart(world: &mut World) {
 }
 
 #[test]
-fn filters_peers_and_explanations_agree_across_failovers_at_scale() {
-    let policies = if std::env::var_os("CVLAN_SOAK").is_some() { 1_000 } else { 20 };
-    let (mut world, mut rng) = (World::new(), Rng(51));
+fn filters_peers_and_explanations_agree_across_failovers_seed_51_at_scale() {
+    check_random_history(51);
+}
+
+#[test]
+fn filters_peers_and_explanations_agree_across_failovers_seed_52_at_scale() {
+    check_random_history(52);
+}
+
+#[test]
+fn filters_peers_and_explanations_agree_across_failovers_seed_53_at_scale() {
+    check_random_history(53);
+}
+
+#[test]
+fn filters_peers_and_explanations_agree_across_failovers_seed_54_at_scale() {
+    check_random_history(54);
+}
+
+fn check_random_history(seed: u64) {
+    let policies = if std::env::var_os("CVLAN_SOAK").is_some() { 250 } else { 10 };
+    let (mut world, mut rng) = (World::new(), Rng(seed));
     let (mut agents, mut shared) = (Vec::<Agent>::new(), SharedPeers::default());
     (0..4).for_each(|n| world.set_owner(n, n as u64 / 3));
     let (mut counts, mut failovers, mut deltas) = ([0; 3], 0, 0);
-    for (seed, step) in (0..policies).flat_map(|seed| (0..5).map(move |step| (seed, step))) {
+    for (policy, step) in (0..policies).flat_map(|n| (0..5).map(move |step| (n, step))) {
         world.is_woken = false;
         match step {
             0 => set_random_policy(&mut world, &mut rng),
             2 => failovers += usize::from(fail_over(&mut world)),
             _ => change_randomly(&mut world, &mut rng),
         }
-        if step == 0 && seed % 2 == 0 {
+        if step == 0 && policy % 2 == 0 {
             for n in [0, 1, 2] {
                 let _ = world.add_route(LAN, n, false);
             }
@@ -851,7 +870,7 @@ fn filters_peers_and_explanations_agree_across_failovers_at_scale() {
                 agents.extend([CURRENT, EARLIER, UNFILTERED].map(|it| Agent::new(*node, it)));
             }
         }
-        let (context, unshared) = (format!("seed {seed}, step {step}"), SharedPeers::default());
+        let (context, unshared) = (format!("policy {policy}, step {step}"), SharedPeers::default());
         for agent in &mut agents {
             agent.session.take_if(|_| rng.one_in(8));
             deltas += agent.sync(&world, &shared).deltas;
