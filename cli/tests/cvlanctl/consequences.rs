@@ -172,3 +172,15 @@ fn resources_created_by_a_key_are_listed_and_revoked_on_request() {
     assert!(output.contains("the key of device unrelated in office was replaced"), "{output}");
     assert_eq!(left(), "heir3\nm1\n");
 }
+
+#[test]
+fn a_refused_cvlan_delete_keeps_the_nodes() {
+    let controller = Controller::start();
+    let shell = office(&controller, &["web"]);
+    shell.run("name add wiki.corp.example --to web").ok();
+    let created = shell.run("api-key create ci --role member").ok().out;
+    let key = created.lines().next().unwrap().strip_prefix("export CVLAN_API_KEY=").unwrap();
+    let output = shell.with_key(key, "cvlan delete office --with-nodes --yes");
+    assert!(output.exit == 1 && output.err.contains("(forbidden)"), "{output:?}");
+    shell.run("node get web").ok();
+}

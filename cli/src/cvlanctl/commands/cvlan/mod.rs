@@ -197,8 +197,9 @@ async fn delete(
     consequences.warn();
     confirm(&format!("delete CVLAN {name} ({}){nodes_suffix}", text(&item, "ipv4Cidr")), yes)?;
     let mut deleted = 0;
-    for round in 1.. {
-        for node in &nodes {
+    // Round 0 deletes no node, so that none is lost if the controller refuses to delete the CVLAN.
+    for round in 0.. {
+        for node in nodes.iter().filter(|_| round > 0) {
             let is_gateway = node.get("gateway").and_then(Value::as_bool).unwrap_or_default();
             let path = match is_gateway {
                 true => format!("{tenant_path}/cvlans/{id}/gateway"),
@@ -222,6 +223,7 @@ async fn delete(
             Err(failure) if !with_nodes => {
                 return Err(failure.hint("add --with-nodes to delete them as well"));
             }
+            Err(_) if round == 0 && !nodes.is_empty() => {}
             Err(failure) if round == ROUNDS_MAX => return Err(failure),
             Err(_) => nodes = client.list(&nodes_path, LIST_MAX).await?,
         }
