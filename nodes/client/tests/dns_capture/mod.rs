@@ -5,13 +5,14 @@
 //!   lan 192.168.7.9 ─────── db 192.0.2.60 ──┘
 //! ```
 
+mod flood;
+
 use crate::dns_kit::*;
-use crate::namespaces::{Netns, Pings, ip, tool, wait_for};
-use crate::{Controller, Machine, Running, filter, net, web_page, wire};
+use crate::namespaces::{Netns, ip, tool, wait_for};
+use crate::{Controller, Machine, Running, filter, net, wire};
 use cvlan_client::ctrl::status::Status;
 use cvlan_link::local::{DnsStatus, Reply, Request, StatusQuery};
 use cvlan_testkit::{skip, until_blocking};
-use std::net::UdpSocket;
 use std::process::Stdio;
 use tempfile::TempDir;
 
@@ -363,29 +364,4 @@ fn two_cvlans_resolve_on_one_machine() {
     office.web.daemons.clear();
     assert_eq!(resolve(&site.web, "bench"), bench);
     assert_eq!(resolve(&site.web, "bank.example"), PUBLIC);
-}
-
-#[test]
-fn a_flood_for_a_silent_server_stops_neither_the_tunnel_nor_own_names() {
-    const QUERIES: usize = 10_000;
-    let Some(site) = Site::new() else { return };
-    let office = site.start_resolving();
-    site.web.wait_until_reachable(&office.db_address);
-    // The kernel's queue would drop pings whenever the test host pauses cvland.
-    ip(&format!("-n {} link set cvlan0 txqueuelen {}", site.web.0, 2 * QUERIES));
-    let pings = Pings::start(&site.web, &office.db_address);
-    let flood = web_page::run(&site.web, || {
-        let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
-        for n in 0..QUERIES {
-            let _ = socket.send_to(&query(&format!("n{n}.silent.example")), (SERVER, 53));
-        }
-    });
-    flood.join().unwrap();
-    pings.assert_no_loss(5);
-    wait_for_address(&site.web, "db", &office.db_address);
-    let status = dns_status(&office.web).unwrap();
-    assert!(status.queries >= QUERIES as u64 && status.dropped > 0, "{status:?}");
-    let descriptors = std::fs::read_dir(format!("/proc/{}/fd", office.web.daemons[0].0.id()));
-    assert!(descriptors.unwrap().count() < 1_000);
-    wait_for_address(&site.web, "bank.example", PUBLIC);
 }

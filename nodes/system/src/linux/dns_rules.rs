@@ -7,6 +7,7 @@
 //! A rule without routes has no effect. So a killed process, or an older version that creates the same
 //! device, leaves name resolution intact. Each tunnel of a machine takes its own priority.
 
+use super::dns_device::QueryDevice;
 use super::netlink::{DnsSelector, Netlink, Rule, RuleSelector};
 use super::routing::{for_families, has_port_rules, table_set};
 use crate::dns_capture::CaptureRoutes;
@@ -69,6 +70,7 @@ impl CaptureRouting {
     /// Removes all rules and routes, also after the device is gone.
     pub fn release(&self) -> io::Result<()> {
         let netlink = Netlink::open()?;
+        QueryDevice::clean_up(&self.ifname);
         for rule in self.read_rules(&netlink)?.0 {
             netlink.rule_remove(&rule, is_ipv6(&rule))?;
         }

@@ -5,6 +5,7 @@ use std::os::fd::OwnedFd;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
+mod dns_device;
 mod dns_rules;
 mod file_watch;
 mod forwarding;
@@ -22,6 +23,7 @@ mod tun;
 mod upstream;
 mod watch;
 
+pub use dns_device::QueryDevice;
 pub use dns_rules::{CaptureRouting, UNCAPTURED_MARK};
 pub use file_watch::FileWatch;
 pub use forwarding::{forwarding_set, is_forwarding, is_forwarding_from};

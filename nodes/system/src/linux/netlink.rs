@@ -308,7 +308,7 @@ impl Netlink {
         self.0.send(&bytes, 0).map(drop)
     }
 
-    fn change(&self, message: Message, flags: u16) -> io::Result<()> {
+    pub fn change(&self, message: Message, flags: u16) -> io::Result<()> {
         self.send(message, NLM_F_ACK | flags)?;
         self.read_replies().map(drop)
     }
@@ -361,7 +361,7 @@ fn is_last(message: &[u8]) -> bool {
 }
 
 /// Treats an error of this kind as success.
-fn ignore_error(result: io::Result<()>, kind: io::ErrorKind) -> io::Result<()> {
+pub(super) fn ignore_error(result: io::Result<()>, kind: io::ErrorKind) -> io::Result<()> {
     has_changed(result, kind).map(drop)
 }
 

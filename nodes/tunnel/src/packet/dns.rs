@@ -14,7 +14,7 @@ pub struct DnsFlow {
 
 impl DnsFlow {
     /// Returns `None` for any other packet, for a fragment, and behind IPv6 extension headers.
-    pub(crate) fn of(packet: &[u8]) -> Option<Self> {
+    pub fn of(packet: &[u8]) -> Option<Self> {
         let (transport, protocol) = match *packet.first()? {
             first @ 0x45..=0x4f if u16_at(packet, 6)? & 0x3fff == 0 => {
                 (usize::from(first & 0x0f) * 4, *packet.get(9)?)

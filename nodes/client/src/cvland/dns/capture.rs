@@ -159,8 +159,13 @@ impl Capture {
         let is_due = |last: &ProbeResult| last.target != target || last.due <= Instant::now();
         if last.as_ref().is_none_or(is_due) {
             let is_verified = last.as_ref().is_some_and(|last| last.error.is_none());
+            let bursts = self.responder.flood.bursts();
             let result = run_probe(&self.routing, &plan.routes, target, is_verified).await;
-            let error = result.err().map(|error| error.to_string());
+            // A flood can displace every attempt from the kernel's queue. The earlier result then stands.
+            let is_flooded = is_verified && self.responder.flood.bursts() != bursts;
+            let is_displaced =
+                |error: &io::Error| is_flooded && error.kind() == io::ErrorKind::TimedOut;
+            let error = result.err().filter(|it| !is_displaced(it)).map(|error| error.to_string());
             let delay = match (&error, last.as_ref().filter(|last| last.error.is_some())) {
                 (None, _) => PROBE_INTERVAL,
                 (Some(_), None) => RETRY_DELAY_MIN,

@@ -7,6 +7,7 @@
 //! ```
 
 mod capture;
+mod flood;
 mod plan;
 mod probe;
 mod resolved;
@@ -67,7 +68,9 @@ impl Dns {
     }
 
     pub fn warnings(&self) -> Vec<Warning> {
-        [self.report.borrow().warnings.as_slice(), &self.resolved_warnings.borrow()].concat()
+        let flood = self.running.as_ref().and_then(|it| it.responder.flood.warning.lock().clone());
+        let (capture, resolved) = (self.report.borrow(), self.resolved_warnings.borrow());
+        [capture.warnings.as_slice(), &resolved, flood.as_slice()].concat()
     }
 }
 
@@ -87,7 +90,17 @@ impl<T: Tunnel> Daemon<T> {
             probes: Default::default(),
         };
         let mut tasks = JoinSet::new();
-        tasks.spawn(capture.run(self.dns.state.subscribe()));
+        let capturing = capture.run(self.dns.state.subscribe());
+        let (detector, receiver) = (responder.flood.clone(), responder.clone());
+        let dispatch = move |packet: &[u8]| receiver.dispatch(packet);
+        let isolating =
+            flood::isolate_floods(detector, self.ifname.clone(), self.listen_port, dispatch);
+        tasks.spawn(async {
+            tokio::select! {
+                () = capturing => {}
+                () = isolating => {}
+            }
+        });
         self.dns.running = Some(RunningDns { mode, runtime, responder });
         Ok(tasks)
     }

@@ -1,6 +1,7 @@
 //! Hands captured packets from the transmit thread to the DNS server, which has a thread of its own.
-//! A flood of queries fills a bounded queue, and costs the tunnel only a copy of each.
+//! The queue between them is bounded.
 
+use super::flood::FloodDetector;
 use super::plan::CapturePlan;
 use super::probe;
 use cvlan_dns::{Handled, Server};
@@ -20,6 +21,7 @@ pub(super) struct Responder {
     pub plan: RwLock<CapturePlan>,
     pub received: AtomicU64,
     pub dropped: AtomicU64,
+    pub flood: Arc<FloodDetector>,
     port: Arc<RwLock<DevicePort>>,
     packets: Sender<Vec<u8>>,
 }
@@ -30,13 +32,22 @@ impl Responder {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
         let (packets, queue) = channel(PACKETS_MAX);
-        let (plan, received, dropped, port) = <_>::default();
-        let responder = Self { plan, received, dropped, port, packets };
+        let (plan, received, dropped, flood, port) = <_>::default();
+        let responder = Self { plan, received, dropped, flood, port, packets };
         let answering = answer_packets(server, queue, responder.port.clone());
         std::thread::Builder::new()
             .name("dns".to_owned())
             .spawn(move || runtime.block_on(answering))?;
         Ok((responder, handle))
+    }
+
+    /// Handles a packet from the flood's device as the transmit thread would have.
+    pub fn dispatch(&self, packet: &[u8]) {
+        match DnsFlow::of(packet) {
+            Some(flow) if self.claims(flow) => self.receive(packet.to_vec()),
+            Some(_) => self.port.read().transmit(packet),
+            None => {}
+        }
     }
 }
 
@@ -59,11 +70,14 @@ async fn answer_packets(
 
 impl DnsHook for Responder {
     fn claims(&self, flow: DnsFlow) -> bool {
+        if !flow.is_tcp {
+            self.flood.record();
+        }
         self.plan.read().claims(flow)
     }
 
     fn receive(&self, packet: Vec<u8>) {
-        // Before the queue, so that a flood cannot fail the self-test.
+        // Before the queue, where a flood would displace it.
         if let Some(echo) = probe::echo(&packet) {
             return self.port.read().deliver(echo);
         }
