@@ -78,9 +78,9 @@ async fn previous_ca_is_kept_until_it_is_unused() {
     assert!(a.sync(&controller, &of_a).await.is_ok());
     assert_eq!(renewed["ca"]["trusted"], json!([second["fingerprint"], first["fingerprint"]]));
     assert_eq!(renewed["caChain"].as_array().unwrap().len(), 2);
-    let seq = controller.seq();
+    let changes = controller.changes().await;
     renew(&controller, &a, &of_a, &second["fingerprint"]).await;
-    assert_eq!(controller.seq(), seq, "it is known already");
+    assert_eq!(controller.changes().await, changes, "it is known already");
     // A released agent also renews, but does not learn of the new CA.
     let plain = b.renew(&controller, &of_b.certificate).await;
     assert!(b.sync(&controller, &plain.certificate).await.is_ok());
