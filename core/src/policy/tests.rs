@@ -31,7 +31,7 @@ use uuid::Uuid;
 const NODES: u128 = 9;
 
 /// Nodes n1 to n9 in two CVLANs, users u1 to u3.
-fn empty_world() -> World {
+pub(super) fn empty_world() -> World {
     let mut w = given();
     w.ok(cvlan_create(1, 11, "lab", "10.1.0.0/24", ""));
     for n in 1..=NODES {
@@ -44,7 +44,7 @@ fn empty_world() -> World {
 }
 
 /// Randomizes tags, owners and groups.
-fn shuffle(state: &mut State, rng: &mut Rng) {
+pub(super) fn shuffle(state: &mut State, rng: &mut Rng) {
     let tenant_state = state.tenant_mut(tenant(1)).unwrap();
     let ids: Vec<_> = tenant_state.nodes.keys().copied().collect();
     for id in &ids {
@@ -254,18 +254,34 @@ const PROBE_PORTS: [Port; 12] = [
     Port::Other,
 ];
 
-#[test]
-fn agents_evaluate_a_thousand_random_policies_like_explain() {
-    let (base, mut rng) = (empty_world().state, Rng(11));
+pub(super) fn random_policy(state: &State, rng: &mut Rng) -> Policy {
+    let (tenant, policy) = (&state.tenants[&tenant(1)], Policy::default());
+    let names = Names { state, tenant, policy: &policy, shows_users: true };
+    let change = Draft::of(&names, &request(rng), 0).unwrap().change(&policy);
+    change.map_or(policy.clone(), |change| policy.with(&change))
+}
+
+/// Defines one test for each argument, so that they run in parallel.
+macro_rules! parallel_tests {
+    ($check:ident: $($name:ident = $argument:literal),+) => {
+        mod $check {
+            $(#[test]
+            fn $name() {
+                super::$check($argument);
+            })+
+        }
+    };
+}
+
+parallel_tests!(agents_evaluate_random_policies_like_explain: a = 11, b = 111, c = 211, d = 311);
+
+fn agents_evaluate_random_policies_like_explain(rng_seed: u64) {
+    let (base, mut rng) = (empty_world().state, Rng(rng_seed));
     let (mut opened, mut closed) = (0, 0);
-    for seed in 0..1000 {
+    for seed in 0..250 {
         let mut state = base.clone();
         shuffle(&mut state, &mut rng);
-        let tenant = &state.tenants[&tenant(1)];
-        let policy = Policy::default();
-        let names = Names { state: &state, tenant, policy: &policy, shows_users: true };
-        let change = Draft::of(&names, &request(&mut rng), 0).unwrap().change(&policy);
-        let policy = change.map_or(policy.clone(), |change| policy.with(&change));
+        let (tenant, policy) = (&state.tenants[&tenant(1)], random_policy(&state, &mut rng));
         let now_ms = [500, 1000][seed % 2];
         for cvlan in tenant.cvlans.values() {
             let compiled = Arc::new(Compiled::of(tenant, cvlan, &policy));
@@ -376,8 +392,10 @@ pub(super) fn stream(id: NodeId, now_ms: u64) -> Session {
     session
 }
 
-#[test]
-fn deltas_match_the_full_map_after_rule_group_tag_and_owner_changes() {
+parallel_tests!(deltas_match_the_full_map_after_rule_group_tag_and_owner_changes: a = 0, b = 1, c = 2);
+
+/// Every call runs the same history, and checks one third of the agents.
+fn deltas_match_the_full_map_after_rule_group_tag_and_owner_changes(third: usize) {
     let (mut w, mut rng) = (empty_world(), Rng(13));
     let group = |n: u64| GroupId(Uuid::from_u128(0x8000 + u128::from(n)));
     for n in 0..3 {
@@ -438,9 +456,9 @@ fn deltas_match_the_full_map_after_rule_group_tag_and_owner_changes() {
         };
         w.ok(command);
         let now_ms = step * 2 * COALESCE_MS;
-        for (id, session, agent) in &mut agents {
+        for (at, (id, session, agent)) in agents.iter_mut().enumerate() {
             // Some agents receive several changes at once.
-            if rng.one_in(3) {
+            if rng.one_in(3) || at / 3 != third {
                 continue;
             }
             session.wake(now_ms, 1);
@@ -452,6 +470,6 @@ fn deltas_match_the_full_map_after_rule_group_tag_and_owner_changes() {
             seen[usize::from(agent.peers.is_empty())] += 1;
         }
     }
-    assert!(relabelled > 30, "{relabelled}: hardly tried");
-    assert!(deltas > 500 && seen.iter().all(|count| *count > 100), "{deltas} {seen:?}");
+    assert!(relabelled > 10, "{relabelled}: hardly tried");
+    assert!(deltas > 167 && seen.iter().all(|count| *count > 33), "{deltas} {seen:?}");
 }

@@ -7,12 +7,15 @@
 //! ```
 //! A router also represents the addresses behind it, in both directions.
 
+mod difference;
+
 use crate::id::{CvlanId, Epoch, NodeId, Seq, UserId};
 use crate::policy::access::{Access, Class, Sides};
 use crate::policy::classes::Bits;
 use crate::policy::compiled::{Compiled, RuleSet};
 use crate::policy::rule::Policy;
 use crate::state::{CvlanState, TenantState};
+use difference::PartitionCache;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -89,6 +92,7 @@ pub struct PeerVisibility {
     members: Vec<Member>,
     /// If the rules compare owners: each machine's owner, and the index that applies towards that owner's other machines.
     owned: BTreeMap<NodeId, (UserId, usize)>,
+    partition: PartitionCache,
 }
 
 impl PeerVisibility {
@@ -122,7 +126,7 @@ impl PeerVisibility {
             })
             .collect();
         nodes.sort_unstable();
-        Self { compiled, viewer, nodes, members, owned }
+        Self { compiled, viewer, nodes, members, owned, partition: PartitionCache::default() }
     }
 
     fn member(&self, node: NodeId) -> Option<&Member> {
@@ -132,9 +136,13 @@ impl PeerVisibility {
 
     /// Whether two machines of one owner see each other; `None` for all other pairs.
     fn sees_own(&self, one: NodeId, other: NodeId) -> Option<bool> {
-        let (owner, one) = self.owned.get(&one)?;
-        let (_, other) = self.owned.get(&other).filter(|(other, _)| other == owner)?;
-        Some(self.members.get(*one)?.sees(self.members.get(*other)?, self))
+        self.sees_owned(self.owned.get(&one)?, self.owned.get(&other)?)
+    }
+
+    /// Like [`Self::sees_own`], for two entries of `owned`.
+    fn sees_owned(&self, one: &(UserId, usize), other: &(UserId, usize)) -> Option<bool> {
+        let other = (one.0 == other.0).then_some(other.1)?;
+        Some(self.members.get(one.1)?.sees(self.members.get(other)?, self))
     }
 
     /// Returns true if any traffic is allowed between the two.
@@ -143,27 +151,6 @@ impl PeerVisibility {
             let both = self.member(one).zip(self.member(other));
             both.is_some_and(|(one, other)| one.sees(other, self))
         })
-    }
-
-    /// The machines that are visible to `node` in only one of the two; true if that is `self`.
-    /// Skips machines that exist in only one.
-    pub(crate) fn difference(&self, previous: &Self, node: NodeId) -> Vec<(NodeId, bool)> {
-        let seen = |visibility: &Self| -> Vec<bool> {
-            let own = visibility.member(node);
-            let sees = |other| own.is_some_and(|own| own.sees(other, visibility));
-            visibility.members.iter().map(sees).collect()
-        };
-        let (seen_now, seen_before) = (seen(self), seen(previous));
-        let mut others = previous.nodes.iter().peekable();
-        let differs = self.nodes.iter().filter(|(id, _)| *id != node).filter_map(|(id, index)| {
-            while others.next_if(|(other, _)| other < id).is_some() {}
-            let (_, earlier) = others.next_if(|(other, _)| other == id)?;
-            let is_visible = self.sees_own(node, *id).or(seen_now.get(*index).copied());
-            let was_visible = previous.sees_own(node, *id).or(seen_before.get(*earlier).copied());
-            let (is_visible, was_visible) = (is_visible == Some(true), was_visible == Some(true));
-            (is_visible != was_visible).then_some((*id, is_visible))
-        });
-        differs.collect()
     }
 }
 

@@ -150,7 +150,7 @@ impl NodeView {
         self.node.reached == Reached::AsGateway
     }
 
-    fn visibility(&self) -> Option<&PeerVisibility> {
+    fn visibility(&self) -> Option<&Arc<PeerVisibility>> {
         let rules = self.rules()?;
         let compute = || {
             let compiled = Arc::new(Compiled::of(&self.tenant, &self.cvlan, rules));

@@ -118,6 +118,7 @@ pub(super) fn rules<const COUNT: usize>(bench: &Bench) -> anyhow::Result<Sample>
 }
 
 /// `dns_streams`: milliseconds until all `COUNT` machines have received a new DNS record.
+/// `cpu_ms`: as in [`rules`].
 pub(super) fn record<const COUNT: usize>(bench: &Bench) -> anyhow::Result<Sample> {
     let dir = bench.dir()?;
     let controller = Controller::start(dir.path(), "127.0.0.1")?;
@@ -127,12 +128,17 @@ pub(super) fn record<const COUNT: usize>(bench: &Bench) -> anyhow::Result<Sample
         connected.create_device(&controller, 0).await?;
         let [device, .., name] = CHANGES;
         let record = format!(r#"{{"cvlan":"net","name":"{name}","to":["{device}"]}}"#);
-        let (before, started) = (fleet.bytes.load(Relaxed), Instant::now());
+        let before = fleet.bytes.load(Relaxed);
+        let (cpu, started) = (controller.process.cpu()?, Instant::now());
         post(&target, "/tenants/acme/names", &connected.bearer, &record).await?;
         fleet.wait_for_count(&fleet.received[3], COUNT).await?;
-        let elapsed = started.elapsed();
+        let (elapsed, cpu) = (started.elapsed(), controller.process.cpu()? - cpu);
         let bytes = (fleet.bytes.load(Relaxed) - before) / COUNT;
-        let keys = vec![("machines", COUNT.to_string()), ("bytes", bytes.to_string())];
+        let keys = vec![
+            ("machines", COUNT.to_string()),
+            ("cpu_ms", cpu.as_millis().to_string()),
+            ("bytes", bytes.to_string()),
+        ];
         Ok(Sample::new(elapsed.as_secs_f64() * 1000.0, keys))
     })
 }
