@@ -113,6 +113,21 @@ fn during_a_flood_queries_to_a_peer_follow_the_rules_and_the_device_is_restored(
 }
 
 #[test]
+fn names_resolve_while_the_tunnel_goes_down_and_up_during_a_flood() {
+    let Some(site) = Site::new() else { return };
+    let office = site.start_resolving();
+    flood_until_isolated(&site.web);
+    office.controller.ctl("-t acme node disable web");
+    wait_for("the rules are gone", || site.rules().is_empty());
+    site.assert_resolves_without_cvland();
+
+    office.controller.ctl("-t acme node enable web");
+    wait_for_address(&site.web, "db", &office.db_address);
+    flood_until_isolated(&site.web);
+    wait_for_address(&site.web, "db", &office.db_address);
+}
+
+#[test]
 fn a_flood_leaves_the_ingress_qdisc_of_an_operator_alone() {
     let Some(site) = Site::new() else { return };
     let office = site.start_resolving();
