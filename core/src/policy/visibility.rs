@@ -136,13 +136,9 @@ impl PeerVisibility {
 
     /// Whether two machines of one owner see each other; `None` for all other pairs.
     fn sees_own(&self, one: NodeId, other: NodeId) -> Option<bool> {
-        self.sees_owned(self.owned.get(&one)?, self.owned.get(&other)?)
-    }
-
-    /// Like [`Self::sees_own`], for two entries of `owned`.
-    fn sees_owned(&self, one: &(UserId, usize), other: &(UserId, usize)) -> Option<bool> {
-        let other = (one.0 == other.0).then_some(other.1)?;
-        Some(self.members.get(one.1)?.sees(self.members.get(other)?, self))
+        let (owner, one) = self.owned.get(&one)?;
+        let (_, other) = self.owned.get(&other).filter(|(other, _)| other == owner)?;
+        Some(self.members.get(*one)?.sees(self.members.get(*other)?, self))
     }
 
     /// Returns true if any traffic is allowed between the two.

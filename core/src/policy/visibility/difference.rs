@@ -1,18 +1,23 @@
 //! Finds the peers that a machine gains or loses between two visibilities.
 //!
 //! Every stream of a CVLAN asks after a change of the rules, so visiting each machine would take
-//! quadratic time. The machines are partitioned once, and each stream visits only the parts.
+//! quadratic time. The machines are partitioned once. A stream then visits only the parts and, if
+//! the rules compare owners, the machines of its own owner.
 
 use super::PeerVisibility;
 use crate::id::{NodeId, UserId};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
-/// Everything that decides who sees a machine: its index in `members`, and its entry in `owned`.
-type Position = (usize, Option<(UserId, usize)>);
-/// The machines of both visibilities, by their later and their earlier position.
-type Partition = Vec<((Position, Position), Vec<NodeId>)>;
+/// The machines that exist in both visibilities.
+#[derive(Debug, Default)]
+struct Partition {
+    /// By their later and their earlier index in `members`.
+    parts: BTreeMap<(usize, usize), Vec<NodeId>>,
+    /// By their owner in either.
+    by_owner: BTreeMap<UserId, Vec<NodeId>>,
+}
 
 /// The partition for the visibility that this one was last compared with.
 #[derive(Debug, Default)]
@@ -26,47 +31,60 @@ impl PeerVisibility {
         previous: &Self,
         node: NodeId,
     ) -> Vec<(NodeId, bool)> {
-        let (sees_now, saw_before) = (self.seen_by(node), previous.seen_by(node));
-        let mut differs = Vec::new();
-        for ((now, before), nodes) in &*previous.partition(self) {
-            let is_visible = sees_now(now);
-            if is_visible != saw_before(before) {
-                differs.extend(nodes.iter().filter(|id| **id != node).map(|id| (*id, is_visible)));
+        let partition = previous.partition(self);
+        let same_owner: BTreeSet<NodeId> = owners([self, previous], node)
+            .filter_map(|owner| partition.by_owner.get(&owner))
+            .flatten()
+            .copied()
+            .collect();
+        let mut differs: Vec<(NodeId, bool)> = same_owner
+            .iter()
+            .map(|id| (*id, self.sees(node, *id)))
+            .filter(|(id, is_visible)| *is_visible != previous.sees(node, *id))
+            .collect();
+        let (seen_now, seen_before) = (self.members_seen_by(node), previous.members_seen_by(node));
+        for ((now, before), nodes) in &partition.parts {
+            let is_visible = seen_now.get(*now) == Some(&true);
+            if is_visible != (seen_before.get(*before) == Some(&true)) {
+                let others = nodes.iter().filter(|id| !same_owner.contains(id));
+                differs.extend(others.map(|id| (*id, is_visible)));
             }
         }
+        differs.retain(|(id, _)| *id != node);
         differs.sort_unstable();
         differs
     }
 
-    /// Returns a test of whether `node` sees the machines at a position.
-    fn seen_by(&self, node: NodeId) -> impl Fn(&Position) -> bool + '_ {
-        let (own, own_entry) = (self.member(node), self.owned.get(&node));
-        let sees = |other| own.is_some_and(|own| own.sees(other, self));
-        let seen: Vec<bool> = self.members.iter().map(sees).collect();
-        move |(index, entry)| {
-            let as_own = own_entry.zip(entry.as_ref()).and_then(|(a, b)| self.sees_owned(a, b));
-            as_own.or(seen.get(*index).copied()) == Some(true)
-        }
+    fn members_seen_by(&self, node: NodeId) -> Vec<bool> {
+        let own = self.member(node);
+        self.members.iter().map(|other| own.is_some_and(|own| own.sees(other, self))).collect()
     }
 
     fn partition(&self, later: &Arc<Self>) -> Arc<Partition> {
         // The lock is held while computing, so that concurrent callers share the result.
         let mut cache = self.partition.0.lock();
         if cache.0.as_ptr() != Arc::as_ptr(later) {
-            let mut parts = BTreeMap::<_, Vec<NodeId>>::new();
+            let mut partition = Partition::default();
             let mut earlier = self.nodes.iter().peekable();
             for (id, index) in &later.nodes {
                 while earlier.next_if(|(other, _)| other < id).is_some() {}
                 if let Some((_, before)) = earlier.next_if(|(other, _)| other == id) {
-                    let now = (*index, later.owned.get(id).copied());
-                    let before = (*before, self.owned.get(id).copied());
-                    parts.entry((now, before)).or_default().push(*id);
+                    partition.parts.entry((*index, *before)).or_default().push(*id);
+                    for owner in owners([later, self], *id) {
+                        partition.by_owner.entry(owner).or_default().push(*id);
+                    }
                 }
             }
-            *cache = (Arc::downgrade(later), Arc::new(parts.into_iter().collect()));
+            *cache = (Arc::downgrade(later), Arc::new(partition));
         }
         cache.1.clone()
     }
+}
+
+/// The distinct owners of a machine, in those visibilities whose rules compare owners.
+fn owners(both: [&PeerVisibility; 2], node: NodeId) -> impl Iterator<Item = UserId> {
+    let [one, other] = both.map(|visibility| visibility.owned.get(&node).map(|(owner, _)| *owner));
+    one.into_iter().chain(other.filter(|_| other != one))
 }
 
 #[cfg(test)]

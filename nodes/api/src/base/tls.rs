@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 pub(crate) static SIGNATURE_ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
     LazyLock::new(|| crypto_provider().signature_verification_algorithms);
 
-/// The crypto provider of every TLS connection.
+/// The crypto provider of every TLS connection, except to PostgreSQL: sqlx builds its own.
 #[expect(
     deprecated,
     reason = "ring has no post-quantum key exchange, but aws-lc would be a second crypto library"
