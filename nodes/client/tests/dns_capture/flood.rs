@@ -9,7 +9,8 @@ const DEVICE: &str = "cvlan-dns51820";
 /// Several times the length of a TUN device's queue.
 const QUERIES: usize = 3_000;
 
-fn bind(netns: &Netns, address: &'static str) -> UdpSocket {
+fn bind(netns: &Netns, address: &str) -> UdpSocket {
+    let address = address.to_owned();
     web_page::run(netns, move || UdpSocket::bind((address, 0)).unwrap()).join().unwrap()
 }
 
@@ -80,7 +81,7 @@ fn during_a_flood_queries_to_a_peer_follow_the_rules_and_the_device_is_restored(
     let ask_peer = |name: &str| dig(web, &format!("+time=1 +tries=1 @{db} {name}"));
     flood_until_isolated(web);
     // It would bypass the host firewall's rules for cvlan0.
-    let bound = bind(web, "0.0.0.0");
+    let bound = bind(web, &office.controller.address("web"));
     SockRef::from(&bound).bind_device(Some(DEVICE.as_bytes())).unwrap();
     wait_for("the peer answers", || ask_peer("bank.example") == PRIVATE);
     bound.send_to(&query("bound.example"), (db.as_str(), 53)).unwrap();
@@ -113,7 +114,7 @@ fn during_a_flood_queries_to_a_peer_follow_the_rules_and_the_device_is_restored(
 }
 
 #[test]
-fn names_resolve_while_the_tunnel_goes_down_and_up_during_a_flood() {
+fn names_resolve_while_the_tunnel_goes_down_and_up_just_after_a_flood() {
     let Some(site) = Site::new() else { return };
     let office = site.start_resolving();
     flood_until_isolated(&site.web);
@@ -125,6 +126,24 @@ fn names_resolve_while_the_tunnel_goes_down_and_up_during_a_flood() {
     wait_for_address(&site.web, "db", &office.db_address);
     flood_until_isolated(&site.web);
     wait_for_address(&site.web, "db", &office.db_address);
+}
+
+#[test]
+fn bursts_of_queries_do_not_hide_a_firewall_that_drops_the_replies() {
+    let Some(site) = Site::new() else { return };
+    let office = site.start_resolving();
+    flood_until_isolated(&site.web);
+    filter(
+        &site.web,
+        "table inet guard { chain input { type filter hook input priority 0; \
+         iifname \"cvlan0\" udp sport 53 drop; }; }\n",
+    );
+    let (socket, query) = (bind(&site.web, "0.0.0.0"), query("db"));
+    wait_for("the next self-test fails", || {
+        (0..300).for_each(|_| _ = socket.send_to(&query, (SERVER, 53)).unwrap());
+        dns_status(&office.web).unwrap().method == DnsStatus::HOSTS
+    });
+    wait_for_address(&site.web, "bank.example", PUBLIC);
 }
 
 #[test]

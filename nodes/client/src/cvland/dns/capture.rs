@@ -4,7 +4,7 @@
 //! socket alone, so a capture that cannot work never takes a program's query.
 
 use super::plan::{CapturePlan, Host, is_link_local};
-use super::probe::Probe;
+use super::probe::{Outcome, Probe, ProbeResult};
 use super::responder::Responder;
 use super::state::DnsState;
 use cvlan_dns::{Resolvers, Server, SocketOptions, Source};
@@ -19,15 +19,11 @@ use ipnet::IpNet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::Ordering::Relaxed;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 const PORT: u16 = 53;
-/// Time between probes of an unchanged target.
-const PROBE_INTERVAL: Duration = Duration::from_secs(30);
-/// Delay after a failed probe. It doubles with each failure, up to [`PROBE_INTERVAL`].
-const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 
 /// The result of the last reconciliation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -56,14 +52,6 @@ pub(super) struct Capture {
     pub report: watch::Sender<CaptureReport>,
     /// For IPv4 and IPv6.
     pub probes: [Option<ProbeResult>; 2],
-}
-
-pub(super) struct ProbeResult {
-    /// When the next probe is due, and the delay that led to that time.
-    due: Instant,
-    delay: Duration,
-    target: IpAddr,
-    error: Option<String>,
 }
 
 impl Capture {
@@ -159,19 +147,19 @@ impl Capture {
         let is_due = |last: &ProbeResult| last.target != target || last.due <= Instant::now();
         if last.as_ref().is_none_or(is_due) {
             let is_verified = last.as_ref().is_some_and(|last| last.error.is_none());
-            let bursts = self.responder.flood.bursts();
+            let responder = &self.responder;
+            let (bursts, echoes) = (responder.flood.bursts(), responder.echoes.load(Relaxed));
             let result = run_probe(&self.routing, &plan.routes, target, is_verified).await;
-            // A flood can displace every attempt from the kernel's queue. The earlier result then stands.
-            let is_flooded = is_verified && self.responder.flood.bursts() != bursts;
             let is_displaced =
-                |error: &io::Error| is_flooded && error.kind() == io::ErrorKind::TimedOut;
-            let error = result.err().filter(|it| !is_displaced(it)).map(|error| error.to_string());
-            let delay = match (&error, last.as_ref().filter(|last| last.error.is_some())) {
-                (None, _) => PROBE_INTERVAL,
-                (Some(_), None) => RETRY_DELAY_MIN,
-                (Some(_), Some(failed)) => (failed.delay * 2).min(PROBE_INTERVAL),
+                responder.flood.bursts() != bursts && responder.echoes.load(Relaxed) == echoes;
+            let outcome = match result {
+                Ok(()) => Outcome::Passed,
+                Err(error) if is_displaced && error.kind() == io::ErrorKind::TimedOut => {
+                    Outcome::Displaced
+                }
+                Err(error) => Outcome::Failed(error.to_string()),
             };
-            *last = Some(ProbeResult { due: Instant::now() + delay, delay, target, error });
+            *last = Some(ProbeResult::new(last.take(), target, outcome));
         }
         let result = match last.as_ref().and_then(|last| last.error.clone()) {
             Some(error) => Err(error),

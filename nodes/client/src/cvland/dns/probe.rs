@@ -6,7 +6,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 use tokio::net::UdpSocket;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 /// Shorter than a DNS header, so a real server ignores it.
 const PAYLOAD: &[u8] = b"cvlan-probe";
@@ -14,6 +14,46 @@ const PORT: u16 = 53;
 const ATTEMPTS: usize = 5;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 const UDP_BYTES: usize = 8;
+/// Time between probes of an unchanged target.
+const PROBE_INTERVAL: Duration = Duration::from_secs(30);
+/// Delay after a failed probe. It doubles with each failure, up to [`PROBE_INTERVAL`].
+const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
+
+pub(super) enum Outcome {
+    Passed,
+    Failed(String),
+    /// No attempt reached `cvland` during a flood, which may have filled the kernel's queue.
+    Displaced,
+}
+
+pub(super) struct ProbeResult {
+    /// When the next probe is due, and the delay that led to that time.
+    pub due: Instant,
+    delay: Duration,
+    pub target: IpAddr,
+    pub error: Option<String>,
+}
+
+impl ProbeResult {
+    /// A displaced probe proves nothing: the last result for its target stands, and it is repeated soon.
+    pub fn new(last: Option<Self>, target: IpAddr, outcome: Outcome) -> Self {
+        let (error, delay) = match outcome {
+            Outcome::Passed => (None, PROBE_INTERVAL),
+            Outcome::Failed(error) => {
+                let backoff = last.filter(|last| last.error.is_some()).map(|last| last.delay * 2);
+                (Some(error), backoff.unwrap_or(RETRY_DELAY_MIN).min(PROBE_INTERVAL))
+            }
+            Outcome::Displaced => match last.filter(|last| last.target == target) {
+                Some(last) => (last.error, RETRY_DELAY_MIN),
+                None => {
+                    let error = format!("a test query to {target} was lost during a flood");
+                    (Some(error), RETRY_DELAY_MIN)
+                }
+            },
+        };
+        Self { due: Instant::now() + delay, delay, target, error }
+    }
+}
 
 /// An ordinary socket, routed like that of any program.
 pub(super) struct Probe {
@@ -70,4 +110,31 @@ pub(super) fn echo(packet: &[u8]) -> Option<Vec<u8>> {
         reply.get_mut(pair)?.rotate_left(half);
     }
     Some(reply)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_displaced_probe_keeps_the_result_of_its_target_and_is_repeated_soon() {
+        let failed = || Outcome::Failed("no reply".to_owned());
+        let steps = [
+            (1, Outcome::Displaced, false, 1),
+            (1, Outcome::Passed, true, 30),
+            (1, Outcome::Displaced, true, 1),
+            (1, failed(), false, 1),
+            (1, failed(), false, 2),
+            (1, Outcome::Displaced, false, 1),
+            (1, Outcome::Passed, true, 30),
+            (2, Outcome::Displaced, false, 1),
+        ];
+        let mut last = None;
+        for (step, (host, outcome, is_verified, delay_s)) in steps.into_iter().enumerate() {
+            let result = ProbeResult::new(last, [192, 0, 2, host].into(), outcome);
+            let found = (result.error.is_none(), result.delay.as_secs());
+            assert_eq!(found, (is_verified, delay_s), "step {step}");
+            last = Some(result);
+        }
+    }
 }

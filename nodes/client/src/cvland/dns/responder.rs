@@ -21,6 +21,8 @@ pub(super) struct Responder {
     pub plan: RwLock<CapturePlan>,
     pub received: AtomicU64,
     pub dropped: AtomicU64,
+    /// Number of self-test datagrams answered.
+    pub echoes: AtomicU64,
     pub flood: Arc<FloodDetector>,
     port: Arc<RwLock<DevicePort>>,
     packets: Sender<Vec<u8>>,
@@ -32,8 +34,8 @@ impl Responder {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
         let (packets, queue) = channel(PACKETS_MAX);
-        let (plan, received, dropped, flood, port) = <_>::default();
-        let responder = Self { plan, received, dropped, flood, port, packets };
+        let (plan, received, dropped, echoes, flood, port) = <_>::default();
+        let responder = Self { plan, received, dropped, echoes, flood, port, packets };
         let answering = answer_packets(server, queue, responder.port.clone());
         std::thread::Builder::new()
             .name("dns".to_owned())
@@ -79,6 +81,7 @@ impl DnsHook for Responder {
     fn receive(&self, packet: Vec<u8>) {
         // Before the queue, where a flood would displace it.
         if let Some(echo) = probe::echo(&packet) {
+            self.echoes.fetch_add(1, Relaxed);
             return self.port.read().deliver(echo);
         }
         self.received.fetch_add(1, Relaxed);
