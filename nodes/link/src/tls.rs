@@ -72,10 +72,7 @@ pub fn client_config(
     reason = "ring has no post-quantum key exchange, but aws-lc would be a second crypto library"
 )]
 pub fn crypto_provider() -> rustls::crypto::CryptoProvider {
-    use rustls::crypto::ring::{default_provider, kx_group};
-    // The default prefers P-384, which doubles the cost of a handshake.
-    let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
-    rustls::crypto::CryptoProvider { kx_groups, ..default_provider() }
+    rustls::crypto::ring::default_provider()
 }
 
 /// [`client_config`] for any of several CAs.
@@ -202,18 +199,6 @@ pub(crate) mod tests {
 
     fn leaf(ca: &Ca, name: &str) -> CertificateDer<'static> {
         issued(ca, name).0
-    }
-
-    #[test]
-    fn a_controller_is_offered_x25519_first() {
-        let (config, name) = (client_config([0; 32], None).unwrap(), "c.example");
-        let mut client = rustls::ClientConnection::new(config, name.try_into().unwrap()).unwrap();
-        let (mut sent, mut acceptor) = (Vec::new(), rustls::server::Acceptor::default());
-        client.write_tls(&mut sent).unwrap();
-        acceptor.read_tls(&mut sent.as_slice()).unwrap();
-        let accepted = acceptor.accept().ok().flatten().unwrap();
-        let preferred = accepted.client_hello().named_groups().and_then(<[_]>::first).copied();
-        assert_eq!(preferred, Some(rustls::NamedGroup::X25519));
     }
 
     #[test]

@@ -197,10 +197,7 @@ pub fn install_tls_provider() {
     reason = "ring has no post-quantum key exchange, but aws-lc would be a second crypto library"
 )]
 pub fn crypto_provider() -> rustls::crypto::CryptoProvider {
-    use rustls::crypto::ring::{default_provider, kx_group};
-    // The default prefers P-384, which doubles the cost of a handshake.
-    let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
-    rustls::crypto::CryptoProvider { kx_groups, ..default_provider() }
+    rustls::crypto::ring::default_provider()
 }
 
 pub fn http_client(ca_pem: &str) -> Client {

@@ -6,16 +6,13 @@ use std::sync::LazyLock;
 pub(crate) static SIGNATURE_ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
     LazyLock::new(|| crypto_provider().signature_verification_algorithms);
 
-/// The crypto provider of every TLS connection, except to PostgreSQL: sqlx builds its own.
+/// The crypto provider of every TLS connection.
 #[expect(
     deprecated,
     reason = "ring has no post-quantum key exchange, but aws-lc would be a second crypto library"
 )]
 pub fn crypto_provider() -> rustls::crypto::CryptoProvider {
-    use rustls::crypto::ring::{default_provider, kx_group};
-    // The default prefers P-384, which doubles the cost of a handshake.
-    let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
-    rustls::crypto::CryptoProvider { kx_groups, ..default_provider() }
+    rustls::crypto::ring::default_provider()
 }
 
 /// The signature methods of a certificate verifier. They check as the WebPKI verifiers of rustls do, whichever CA is trusted.
