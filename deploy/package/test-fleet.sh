@@ -73,6 +73,14 @@ raise_version() {
 }
 # Simulates an upgrade of the controller to this version.
 offer() { must ctl "cd /usr/share/cvlan/install; cp /shared/$1.deb cvlan.$(uname -m).deb; echo $new >version; systemctl restart cvlan-api"; }
+# A rollout skips a machine that the log shows as offline. The log has a reconnection later than the machine itself.
+await_fleet() {
+  local machine
+  for machine in fleet1 fleet2 fleet3; do
+    until_on $machine 'cvlan-ctrl status --check'
+    until_on ctl "cvlanctl node get $machine -o json | grep -q '\"online\": true'"
+  done
+}
 
 # Two commands on the controller, and one on each machine.
 begun=$SECONDS
@@ -295,6 +303,7 @@ case_revert() {
   echo "this version installs the released one"
 }
 case_fleet() {
+  await_fleet
   ! on ctl 'cvlanctl node upgrade fleet1 fleet2 fleet3' >"$work/ctl.out" 2>&1 || failed ctl "a broken version was rolled out"
   for machine in fleet1 fleet2; do must $machine 'grep -x "code: rolled_back" /var/lib/cvlan-update/failed'; done
   assert_rolled_back fleet2 "a rollout stops after two machines"
@@ -433,7 +442,7 @@ for pid in "${cases[@]}"; do wait "$pid" || result=1; done
 [ $result = 0 ] || exit 1
 
 offer good
-for machine in fleet1 fleet2 fleet3; do until_on $machine 'cvlan-ctrl status --check'; done
+await_fleet
 must ctl "cvlanctl node upgrade --to $new --again fleet1 fleet2 fleet3"
 for machine in fleet1 fleet2 fleet3; do must $machine "cvlan-ctrl --version | grep -F $new"; done
 # A rollout ends only after the last health check.
