@@ -5,12 +5,10 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
-use std::time::Duration;
+use tokio::sync::Notify;
 
 /// The lowest bit of a counter is set while its thread works.
 const BUSY: u64 = 1;
-/// Interval of a runtime's heartbeat. It must be shorter than the interval between checks.
-const RUNTIME_INTERVAL: Duration = Duration::from_millis(500);
 
 static PROCESS: Registry = Registry::new();
 
@@ -25,7 +23,11 @@ pub struct Stall {
     pub checks: u32,
 }
 
-struct Registry(Mutex<Vec<Entry>>);
+struct Registry {
+    entries: Mutex<Vec<Entry>>,
+    /// Wakes the monitored runtimes after each check. A timer would depend on a second clock.
+    checked: Notify,
+}
 
 struct Entry {
     counter: Weak<AtomicU64>,
@@ -65,11 +67,7 @@ impl Drop for Heartbeat {
 
 /// Reports progress while the current Tokio runtime runs its tasks. Never returns.
 pub async fn monitor_runtime(thread: &'static str) {
-    let heartbeat = Heartbeat::new(thread);
-    loop {
-        heartbeat.busy();
-        tokio::time::sleep(RUNTIME_INTERVAL).await;
-    }
+    PROCESS.monitor_runtime(thread).await;
 }
 
 /// Checks all heartbeats of this process, and returns the longest stall.
@@ -79,21 +77,32 @@ pub fn check() -> Option<Stall> {
 
 impl Registry {
     const fn new() -> Self {
-        Self(Mutex::new(Vec::new()))
+        Self { entries: Mutex::new(Vec::new()), checked: Notify::const_new() }
     }
 
     fn register(&self, thread: &'static str) -> Heartbeat {
         let counter = Arc::new(AtomicU64::new(0));
-        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         entries.retain(|entry| entry.counter.strong_count() > 0);
         let stall = Stall { thread, checks: 0 };
         entries.push(Entry { counter: Arc::downgrade(&counter), last_value: 0, stall });
         Heartbeat(counter)
     }
 
+    async fn monitor_runtime(&self, thread: &'static str) {
+        let heartbeat = self.register(thread);
+        loop {
+            let checked = self.checked.notified();
+            heartbeat.busy();
+            checked.await;
+        }
+    }
+
     fn check(&self) -> Option<Stall> {
-        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        entries.iter_mut().filter_map(Entry::check).max_by_key(|stall| stall.checks)
+        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let longest = entries.iter_mut().filter_map(Entry::check).max_by_key(|stall| stall.checks);
+        self.checked.notify_waiters();
+        longest
     }
 }
 
@@ -135,6 +144,23 @@ mod tests {
         }
         drop(heartbeat);
         assert_eq!(registry.check(), None);
+    }
+
+    #[tokio::test]
+    async fn runtime_is_stalled_only_while_it_runs_no_tasks() {
+        static REGISTRY: Registry = Registry::new();
+        tokio::spawn(REGISTRY.monitor_runtime("runtime"));
+        // No timer expires between these checks, as when the process's clock stands still.
+        for _ in 0..10 {
+            tokio::task::yield_now().await;
+            assert_eq!(REGISTRY.check(), None);
+        }
+        // The test blocks the runtime's only thread.
+        for checks in 1..=3 {
+            assert_eq!(REGISTRY.check(), Some(Stall { thread: "runtime", checks }));
+        }
+        tokio::task::yield_now().await;
+        assert_eq!(REGISTRY.check(), None);
     }
 
     #[test]
