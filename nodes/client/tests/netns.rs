@@ -1024,8 +1024,12 @@ fn machine_with_clock_in_the_past_connects_once_corrected() {
     // would answer the first, `a` would wait for an answer to the second, and the frozen clocks never retransmit.
     b.netns.wait_for_handshake_initiation();
     assert!(!a.netns.pings("10.77.0.2"), "b takes a handshake from before the last one");
-    clocks_a.add(86_401, 1);
-    daemon_a.status();
-    // From b: a packet from a would make `a` retransmit its handshake anyway.
-    b.netns.wait_until_reachable("10.77.0.1");
+    clocks_a.add(86_400, 0);
+    // The new initiation leaves with a later timer tick. Less than REKEY_TIMEOUT passes, so it is not a regular retry.
+    let mut seconds = 0..3;
+    wait_for("b reaches a", || {
+        clocks_a.run(&daemon_a, seconds.next().map_or(0, |_| 1));
+        // From b: a packet from a would make `a` retransmit its handshake anyway.
+        b.netns.pings("10.77.0.1")
+    });
 }
