@@ -379,8 +379,15 @@ impl<T: Target> WriterThread<T> {
     }
 
     fn rebuild(&mut self, state: &State, to: Checkpoint) -> Result<(), Error> {
-        self.audit_done = false;
-        self.target.rebuild(state, to)
+        (self.audit_done, self.idle_due) = (false, Instant::now());
+        self.target.rebuild(state, to)?;
+        // Readers resume after the rebuild, and most of them want recent events.
+        if self.target.is_local()
+            && let Err(error) = self.backfill()
+        {
+            log_error(&error, "failed to backfill the audit table; retrying");
+        }
+        Ok(())
     }
 
     /// Between folds, repairs corruption that a reader detected, and backfills the audit table.
@@ -499,6 +506,18 @@ mod tests {
         complete(&views, 1);
         drop(writer);
         assert_eq!(dump(&path), expected_view(&world, dir.path()));
+    }
+
+    #[test]
+    fn rebuilt_view_has_recent_audit_rows_when_readers_resume() {
+        let world = World::new(1, 20);
+        let dir = tempfile::tempdir().unwrap();
+        let views = Arc::new(Views::open(dir.path().join("views.db")).unwrap());
+        let (reader, (sender, audit_from)) = (views.clone(), std::sync::mpsc::channel());
+        let advanced = Box::new(move |_| sender.send(reader.audit_from().unwrap()).unwrap());
+        let writer = Writer::start(views, log(&world, 1), advanced).unwrap();
+        writer.push(world.state.clone(), world.checkpoint(), Vec::new());
+        assert_eq!(audit_from.recv_timeout(TEST_TIMEOUT), Ok(Seq(1)));
     }
 
     #[test]

@@ -131,6 +131,8 @@ fn is_last_superadmin(state: &State, id: Uuid) -> bool {
 
 /// Breadth first, so that the limit cuts off the most distant grants.
 fn walk(views: &Views, state: &State, first: Uuid, caller: Uuid) -> Result<Lineage, Error> {
+    // Before the walk: a backfill that ends during it must not make a partial list look complete.
+    let begins_later = views.audit_from()?.0 > 1 && views.creations(&[first])?.is_empty();
     let mut known_keys = api_keys_by_creator(state);
     let (mut grants, mut creators) = (Vec::new(), BTreeSet::from([first]));
     let mut queue = VecDeque::from([(first, false)]);
@@ -150,7 +152,6 @@ fn walk(views: &Views, state: &State, first: Uuid, caller: Uuid) -> Result<Linea
             grants.push((grant, through_user));
         }
     }
-    let begins_later = views.audit_from()?.0 > 1 && views.creations(&[first])?.is_empty();
     Ok(Lineage { incomplete: begins_later || grants.len() >= GRANTS_MAX, grants, creators })
 }
 
