@@ -15,7 +15,7 @@ DENY = deploy/test/install.sh cargo-deny && . deploy/test/lib.sh && $(CARGO) den
 BINS := -p cvlan-api -p cvlan-client -p cvlan-vrouter -p cvlan-cli
 
 .DEFAULT_GOAL := help
-.PHONY: help build release dist demo demo-ready cluster test soak t stress cc test-tools test-rust test-deploy test-release test-ui torture torture-short same check fix bench sim gen docs sqlx released ui audit clean
+.PHONY: help build release dist demo demo-ready cluster test changed soak t stress cc test-tools test-rust test-deploy test-release test-ui torture torture-short same lint check check-tidy check-rest fix bench sim gen docs sqlx released ui audit clean
 
 # Each target works in a fresh clone: its prerequisites list everything that it needs.
 
@@ -50,14 +50,17 @@ demo-ready: cc
 test: ui cc ## test every feature once; ONLY=rust,browser selects stages
 	@deploy/test/test.sh
 
-soak: ui cc ## the long campaigns: simulation, updates under systemd, Kubernetes, OpenTofu, torture; ONLY=fleet selects
+changed: ui cc ## test what the difference from a commit can affect; BASE=HEAD~1 names it, DRY_RUN=1 only prints the selection
+	@deploy/test/changed.sh "$(BASE)"
+
+soak: ui cc ## the long campaigns: simulation, updates under systemd, API contract, resolvers, Kubernetes, OpenTofu, torture; ONLY=fleet selects
 	@deploy/test/soak.sh
 
 t: cc ## the Rust tests of one crate: make t P=core T=part_of_a_name
 	@deploy/test/crate.sh "$(P)" $(T)
 
 stress: ui cc ## repeat tests under CPU load and pauses: those of changed crates, or P=api T=name, P=ui, P=all; TIMES=10
-	@deploy/test/changed.sh "$(TIMES)" "$(P)" $(T)
+	@deploy/test/stress-crates.sh "$(TIMES)" "$(P)" $(T)
 
 cc:
 	@command -v $(CARGO) >/dev/null || { echo 'cargo is not on PATH. Install Rust with rustup. Under sudo, run: sudo env PATH="$$PATH" HOME="$$HOME" make $(MAKECMDGOALS)' >&2; exit 1; }
@@ -89,11 +92,18 @@ test-release:
 torture-short:
 	@$(MAKE) --no-print-directory soak ONLY=cuts,torture
 
-check: ui/node_modules/.stamp ## read-only: formatting, lints, licences, generated files, protocol compatibility
+lint: cc ## the first part of `make check`: rustfmt, clippy, and whether ui/dist is current
 	@$(CARGO) fmt --all --check
 	@$(UI_IS_CURRENT) || { echo 'ui/dist is older than its sources: run `make ui`, and commit it'; exit 1; }
 	@$(CARGO) clippy --workspace --all-targets --test soak -- -D warnings
+
+check: lint check-tidy check-rest ## read-only: formatting, lints, licences, generated files, protocol compatibility
+
+# `make test` includes these tests, so .ci/run omits this target.
+check-tidy: cc
 	@$(CARGO) test -q -p cvlan-proto --test tidy
+
+check-rest: cc ui/node_modules/.stamp
 	@deploy/test/features.sh
 	@deploy/tools.sh shellcheck
 	@deploy/test/shellcheck.sh

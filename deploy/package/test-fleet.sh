@@ -1,13 +1,17 @@
 #!/usr/bin/env bash
-# Tests installation, updates and rollbacks in containers with systemd: deploy/package/test-fleet.sh PACKAGES
+# Tests installation, updates and rollbacks in containers with systemd: deploy/package/test-fleet.sh PACKAGES [SUITE]
 # PACKAGES is the directory in which test.sh has built the .deb files of version 1.0.
-# By default it tests one rollback, one update, DNS, a gateway, a restore and the controller's user.
-# With CVLAN_SOAK it tests updates under faults, updates from and to the released updater, a rollout and a cluster.
+# Every suite begins with `setup`, the install command and a ping. SUITE selects what follows:
+#   install    nothing
+#   lifecycle  (default) one rollback, one update, DNS, a gateway, a restore and the controller's user.
+#   fleet      updates under faults, updates from and to the released updater, a rollout and a cluster.
 # RELEASED_MACHINE=FILE names a real released machine package, instead of today's programs with the released updater.
 # shellcheck disable=SC2016 # the containers' shells expand the quoted commands
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 packages=$(realpath "$1") repository=$PWD
+suite=${2:-lifecycle}
+[[ $suite =~ ^(install|lifecycle|fleet)$ ]] || { echo "There is no suite $suite. Choose from: install lifecycle fleet" >&2; exit 2; }
 . deploy/test/lib.sh
 debian=$TOOLS/debian
 work=$(mktemp -d)
@@ -109,6 +113,7 @@ on good 'systemctl stop busy'
 wait $! || failed good "the install command with sudo"
 until_on good 'ping -c 1 -W 1 anchor.office.internal'
 echo "from installation to the first ping: $((SECONDS - begun)) s"
+[ "$suite" != install ] || exit 0
 
 must good 'runuser -u ann -- cvlancli peers anchor && ! runuser -u ann -- cvlancli leave --yes'
 
@@ -387,7 +392,7 @@ case_restore() {
   echo "a restored controller runs after setup"
 }
 
-if [ -z "${CVLAN_SOAK-}" ]; then
+if [ "$suite" = lifecycle ]; then
   # The broken version also fails a short health check.
   must good 'systemctl set-environment CVLAN_TEST_HEALTH_SECONDS=10'
   until_on good 'cvlan-ctrl status --check'

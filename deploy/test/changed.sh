@@ -1,33 +1,34 @@
 #!/usr/bin/env bash
-# `make stress`: deploy/test/changed.sh TIMES CRATE [PART OF A TEST'S NAME]…
-# CRATE may also be `ui` for the browser tests, or `all`. If it is empty, the crates are those with changed files:
-# the uncommitted changes, or else those of the last commit.
+# `make changed`: tests what the difference from a commit can affect: deploy/test/changed.sh [BASE]
+# BASE defaults to the merge base with the upstream branch, or else to HEAD. DRY_RUN=1 only prints the selection.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-times=$1 crates=$2
-shift 2
+. deploy/test/selection.sh
 
-if [ -z "$crates" ]; then
-  files=$(git diff --name-only HEAD; git ls-files --others --exclude-standard)
-  [ -n "$files" ] || files=$(git diff --name-only HEAD~1)
-  crates=$(
-    grep -E '\.(rs|ts|tsx|mjs)$' <<<"$files" | while read -r path; do
-      while [ "$path" != . ] && [ "$path" != ui ] && [ ! -e "$path/Cargo.toml" ]; do path=$(dirname "$path"); done
-      if [ "$path" = ui ]; then echo ui; else sed -n '0,/^name = "\(.*\)"$/s//\1/p' "$path/Cargo.toml"; fi
-    done | sort -u
-  ) || true
-  [ -n "$crates" ] || { echo "No source has changed. Name the tests: make stress P=api T=part_of_a_name" >&2; exit 2; }
-fi
+base=${1:-$(git merge-base HEAD '@{upstream}' 2>/dev/null || echo HEAD)}
+commit=$(git rev-parse -q --verify --short "$base^{commit}") || { echo "BASE=$base is not a commit. Try BASE=HEAD~1." >&2; exit 2; }
+# A renamed file affects its old directory too.
+files=$(git diff --name-only --no-renames "$commit" -- && git ls-files --others --exclude-standard)
+[ -n "$files" ] || { echo "Nothing differs from $commit. To test the last commit, run: make changed BASE=HEAD~1"; exit; }
 
-# Installs and compiles before the busy loops start.
-ONLY=compile deploy/test/test.sh
-status=0
-for crate in $crates; do
-  case $crate in
-    all) command=(env "ONLY=rust,vitest,browser" deploy/test/test.sh) ;;
-    ui) command=(env "ONLY=vitest,browser" deploy/test/test.sh) ;;
-    *) command=(deploy/test/crate.sh "$crate" "$@") ;;
-  esac
-  deploy/test/stress.sh "$times" "${command[@]}" || status=1
-done
-exit $status
+# The tests of cvlan-proto check the whole tree.
+selection=$'stage rust\ntests package(=cvlan-proto)'
+echo "Changes since $commit:"
+while read -r file; do
+  lines=$(select_for_file "$file")
+  selection+=$'\n'$lines
+  [[ $lines != 'stage default'* ]] || lines='everything, because no narrower rule applies'
+  echo "  $file: ${lines//$'\n'/, }"
+done <<<"$files"
+# The filterset decides whether this stage has any tests.
+[[ $selection != *'tests rdeps('* ]] || selection+=$'\nstage simulation'
+
+join_selected() { sed -n "s/^$1 //p" <<<"$selection" | LC_ALL=C sort -u | paste -sd "$2"; } # KIND SEPARATOR
+stages=$(join_selected stage ,)
+filter=$(join_selected tests '|')
+campaigns=$(join_selected campaign ,)
+echo "Stages: $stages"
+echo "Rust tests: $filter"
+[ -z "$campaigns" ] || echo "Affected, but not run: make soak ONLY=$campaigns"
+
+[ -n "${DRY_RUN-}" ] || ONLY=$stages RUST_FILTER=$filter exec deploy/test/test.sh

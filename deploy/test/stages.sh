@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # Runs the stages of `make test` and `make soak`, and reports on them. Each stage has its own log.
-# The caller sets `logs`, and defines a function stage_NAME for each stage.
+# The caller sets `logs` and `programs`, and defines a function stage_NAME for each stage.
 
 stages_begin() {
   # Some stages change their directory.
@@ -73,15 +73,27 @@ stages_report() {
   [ ${#failed[@]} = 0 ]
 }
 
+is_selected() { [[ " ${selected-} " = *" $1 "* ]]; } # STAGE
+
 stage_tools() {
   deploy/tools.sh ip nft mkfs.ext4 ping chromium-headless-shell go wg wireguard-go curl dpkg-deb rpmbuild help2man postgres python3-venv \
-    systemd-nspawn mmdebstrap jq dig dnsmasq musl-gcc dbus-daemon
+    systemd-nspawn mmdebstrap jq dig dnsmasq
   make --no-print-directory ui/node_modules/.stamp
-  deploy/test/install.sh cargo-nextest kubernetes-validate helm promtool step-ca schemathesis ansible systemd-resolved
+  deploy/test/install.sh cargo-nextest kubernetes-validate helm promtool step-ca
   [ "$(id -u)" != 0 ] || deploy/test/install.sh debian
   # The tests cannot reach the network, so the Go program that checks proofs gets its modules here.
   (cd nodes/api/tests/cluster/go && go build -o /dev/null .)
+
+  if is_selected contract; then deploy/test/install.sh schemathesis; fi
+  if is_selected recipes; then deploy/test/install.sh ansible; fi
+  if is_selected resolvers; then deploy/tools.sh musl-gcc dbus-daemon; fi
+  if is_selected resolvers || { is_selected packages && [ -n "${CVLAN_SOAK-}" ]; }; then deploy/test/install.sh systemd-resolved; fi
 }
+
+# Campaigns of `make soak` that `make test` also runs if ONLY names them.
+stage_recipes() { deploy/recipes/test.sh "${programs:?}"; }
+stage_resolvers() { deploy/test/resolvers/test.sh "$programs"; }
+stage_contract() { deploy/contract/test.sh "$programs"; }
 
 stage_compile() { cargo build --workspace --bins --tests --examples; }
 
@@ -98,16 +110,20 @@ stages_prepare() {
 # Runs the script's stages in lanes. The stages of one lane run sequentially, and the lanes in parallel.
 lane() { # STAGE…
   local name
-  for name in "$@"; do [[ " ${selected:?} " != *" $name "* ]] || stage "$name"; done &
+  for name in "$@"; do ! is_selected "$name" || stage "$name"; done &
 }
 
-# Sets `selected` to the stages that ONLY names, or to all. The stages `tools` and `compile` always run.
+# Sets `selected` to the stages that ONLY names. Its default is `default`, which stands for all arguments.
+# ONLY may also name the caller's `optional_stages`. The stages `tools` and `compile` always run.
 stages_select() { # STAGE…
   local name
-  selected=${ONLY:-$*}
+  local known="$*${optional_stages:+ $optional_stages}"
+  selected=${ONLY:-default}
   selected=${selected//,/ }
-  [[ $selected = *[a-z]* ]] || { echo "ONLY=$ONLY names no stage. Choose from: $*" >&2; exit 2; }
+  selected=${selected//default/$*}
+  [[ $selected = *[a-z]* ]] || { echo "ONLY=$ONLY names no stage. Choose from: $known" >&2; exit 2; }
   for name in $selected; do
-    [[ " tools compile $* " = *" $name "* ]] || { echo "ONLY=$ONLY: there is no stage $name. Choose from: $*" >&2; exit 2; }
+    [[ " tools compile $known " = *" $name "* ]] || { echo "ONLY=$ONLY: there is no stage $name. Choose from: $known" >&2; exit 2; }
   done
+  selected=$(xargs -n 1 <<<"$selected" | sort -u | xargs)
 }

@@ -1,33 +1,34 @@
 #!/usr/bin/env bash
 # `make test`: tests every feature once. ONLY=rust,browser selects stages.
+# RUST_FILTER is a nextest filterset that narrows the stages `rust` and `simulation`.
 set -uo pipefail
 cd "$(dirname "$0")/../.." || exit
 . deploy/test/lib.sh
 . deploy/test/stages.sh
 programs=${CARGO_TARGET_DIR:-target}/debug
 logs=${CARGO_TARGET_DIR:-target}/test-logs
+filter=${RUST_FILTER:-all()}
 
-stage_rust() { nextest default --workspace -E 'not package(cvlan-sim)'; }
+stage_rust() { nextest default --workspace -E "not package(cvlan-sim) & ($filter)"; }
 # The simulation is CPU-bound, so it uses the time that the other stages leave idle.
-stage_simulation() { renice -n 15 $BASHPID >/dev/null; nextest simulation -p cvlan-sim; }
+stage_simulation() { renice -n 15 $BASHPID >/dev/null; nextest simulation -p cvlan-sim -E "$filter" ${RUST_FILTER:+--no-tests=pass}; }
 stage_doctests() { cargo test -q --workspace --doc; }
 stage_vitest() { cd ui && npm run --silent test; }
 stage_browser() { cd ui && isolated npm run --silent e2e; }
 stage_manifests() { deploy/monitoring/test.sh; deploy/container/test.sh; }
-stage_packages() { deploy/package/test.sh "$programs"; }
+stage_packages() { deploy/package/test.sh "$programs" install; }
 stage_cuts() { "$programs/cvlan-lab" cut --seed "${SEED:-1}" --times 1; }
 stage_torture() { "$programs/cvlan-lab" torture --seed "${SEED:-1}" --seconds 20; }
-stage_recipes() { deploy/recipes/test.sh "$programs"; }
-stage_resolvers() { deploy/test/resolvers/test.sh "$programs"; }
-stage_contract() { deploy/contract/test.sh "$programs"; }
 stage_demo() { ONCE=1 isolated deploy/demo.sh; }
+stage_selection() { deploy/test/selection-test.sh; }
 
-stages_select rust simulation doctests vitest browser manifests packages cuts torture demo recipes contract resolvers
+optional_stages="recipes contract resolvers"
+stages_select rust simulation doctests vitest browser manifests packages cuts torture demo selection
 stages_begin
 stages_prepare
 lane rust
 lane simulation
 lane vitest browser recipes contract resolvers
-lane packages manifests doctests demo cuts torture
+lane packages manifests selection doctests demo cuts torture
 wait
 stages_report

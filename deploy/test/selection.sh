@@ -1,0 +1,86 @@
+# shellcheck shell=bash
+# The rules of `make changed`. Paths are relative to the repository's root, which is the current directory.
+
+# Prints the name of the innermost crate that contains a path, or nothing. The path may have been deleted.
+find_crate() { # PATH
+  local directory=$1
+  while [[ $directory = */* ]]; do
+    directory=${directory%/*}
+    # A fuzzing crate is outside the workspace.
+    if [[ -e $directory/Cargo.toml && $directory != */fuzz ]]; then
+      sed -n '0,/^name = "\(.*\)"$/s//\1/p' "$directory/Cargo.toml"
+      return
+    fi
+  done
+}
+
+# Prints what a changed file selects. Each line is `stage NAME`, `campaign NAME` or `tests FILTERSET`.
+select_for_file() { # PATH
+  case $1 in
+    docs/* | *.md) select_for_manual "$1" ;;
+    # Rust tests and Make targets use these too.
+    ui/package*.json | ui/e2e/provider.mjs) select_everything ;;
+    ui/*) printf 'stage %s\n' vitest browser ;;
+    deploy/*) select_for_deploy "$1" ;;
+    */Cargo.toml | proto/cvlan/*) select_everything ;;
+    *) select_for_crate "$1" ;;
+  esac
+  select_readers "$1"
+}
+
+select_everything() { printf '%s\n' 'stage default' 'tests all()'; }
+
+select_for_manual() { # PATH
+  echo 'tests binary_id(=cvlan-api::reference)'
+  case $1 in
+    docs/automation.md) echo 'stage recipes' ;;
+    docs/openapi.json) echo 'stage contract' ;;
+    docs/terraform.md) echo 'campaign terraform' ;;
+  esac
+}
+
+select_for_deploy() { # PATH
+  case ${1#deploy/} in
+    monitoring/*) echo 'stage manifests' ;;
+    container/*) printf '%s\n' 'stage manifests' 'campaign kubernetes' ;;
+    package/* | systemd/* | release.sh) printf '%s\n' 'stage packages' 'campaign packages' 'campaign fleet' ;;
+    contract/*) echo 'stage contract' ;;
+    recipes/*) echo 'stage recipes' ;;
+    terraform/*) echo 'campaign terraform' ;;
+    test/resolvers/*) echo 'stage resolvers' ;;
+    test/changed.sh | test/selection*.sh) echo 'stage selection' ;;
+    demo.sh) echo 'stage demo' ;;
+    *) select_everything ;;
+  esac
+  [ "$1" != deploy/package/machine.sh ] || echo 'stage browser'
+}
+
+select_for_crate() { # PATH
+  local crate
+  crate=$(find_crate "$1")
+  [ -n "$crate" ] || { select_everything; return; }
+  printf '%s\n' "tests rdeps(=$crate)" 'stage demo'
+
+  # Cargo does not know which tests start a program, or include a module by its path.
+  case $1 in
+    nodes/api/src/*) printf 'tests package(=%s)\n' cvlan-cli cvlan-client cvlan-vrouter ;;
+    nodes/client/src/*) printf 'tests package(=%s)\n' cvlan-api cvlan-cli cvlan-vrouter ;;
+    nodes/client/tests/namespaces/*) echo 'tests package(=cvlan-vrouter)' ;;
+    raft/* | simulation/lab/*) printf 'stage %s\n' cuts torture ;;
+    simulation/tests/soak.rs | simulation/tests/corpus/*) echo 'campaign simulation' ;;
+  esac
+}
+
+# Selects the Rust modules that name the file by a relative path, as `include_str!` does.
+select_readers() { # PATH
+  local reader
+  local filter
+  while read -r reader; do
+    filter="package(=$(find_crate "$reader"))"
+    # The name of a test does not contain the root file of its program.
+    if [[ ! $reader =~ /(main|lib|mod|build|tests/[^/]*)\.rs$ ]]; then
+      filter+=" & test($(basename "$reader" .rs)::)"
+    fi
+    echo "tests $filter"
+  done < <(git grep --untracked -lF "../$1\"" -- '*.rs')
+}
