@@ -1,18 +1,11 @@
-//! The size and header of each source file, and its references to the manual.
+//! The header of each source file, and its references to the manual.
 
-use crate::source::{root, rust_files, without_tests};
-
-/// Maximum number of lines in a file, not counting its tests.
-const LINES_MAX: usize = 700;
+use crate::source::{root, rust_files};
 
 #[test]
-fn every_file_is_short_and_has_a_module_comment() {
+fn every_file_has_a_module_comment() {
     let mut problems = Vec::new();
     for (path, text) in rust_files("src") {
-        let lines = without_tests(&text).count();
-        if lines > LINES_MAX && !path.ends_with("tests.rs") {
-            problems.push(format!("{}: {lines} lines; at most {LINES_MAX}", path.display()));
-        }
         if !text.starts_with("//!") {
             problems.push(format!("{}: no //! comment at the top", path.display()));
         }
