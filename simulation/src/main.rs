@@ -8,7 +8,7 @@ use cvlan_sim::cluster::run;
 use cvlan_sim::progress::Progress;
 use cvlan_sim::report::Report;
 use cvlan_sim::runner::{Summary, seeds};
-use cvlan_sim::setup::{INJECTABLE_BUGS, Setup, reproduce};
+use cvlan_sim::setup::{INJECTABLE_BUGS, Script, Setup, reproduce};
 use cvlan_sim::{ledger::short, picture, shrink};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,6 +67,9 @@ struct SimOptions {
     /// End each seed with voters that restart from older copies of their disks.
     #[arg(long, conflicts_with = "alone")]
     rollback: bool,
+    /// Inject a scripted fault instead of the random schedule.
+    #[arg(long, conflicts_with_all = ["alone", "plain", "faults"])]
+    script: Option<Script>,
     /// Inject only these faults, given by their index in the schedule.
     #[arg(long, value_delimiter = ',')]
     faults: Option<Vec<usize>>,
@@ -83,6 +86,7 @@ impl SimOptions {
             minutes: self.minutes.unwrap_or(base.minutes).max(2),
             plain: self.plain || base.plain,
             rollback: self.rollback,
+            script: self.script,
             only: self.faults.as_ref().map(|faults| BTreeSet::from_iter(faults.iter().copied())),
             ..base
         };

@@ -1,5 +1,6 @@
 //! The settings of a seed, and the command line that reproduces it.
 
+use clap::ValueEnum;
 use cvlan_raft::FaultInjection;
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -58,6 +59,19 @@ pub struct GatewayFaults {
     pub untold_fault: bool,
 }
 
+/// A scripted fault. It reaches in every seed a situation that random faults rarely reach.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Script {
+    /// A leader loses an uncommitted entry in a partition, and then leads again.
+    LostHead,
+    /// All machines lose power just after a write to slow disks was acknowledged.
+    Blackout,
+    /// The only upgraded cluster member becomes the leader.
+    NewerLeader,
+    /// The leader and an active vrouter are partitioned from the other cluster members.
+    IsolatedLeader,
+}
+
 /// The settings of a seed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setup {
@@ -72,6 +86,8 @@ pub struct Setup {
     pub plain: bool,
     /// The seed ends with voters that restart from older copies of their disks. It keeps all history.
     pub rollback: bool,
+    /// Replaces the random schedule of faults.
+    pub script: Option<Script>,
     /// Injects only these faults, given by their index in the schedule.
     pub only: Option<BTreeSet<usize>>,
     /// Bugs injected into raft/.
@@ -105,6 +121,7 @@ impl Setup {
             minutes: 10,
             plain: false,
             rollback: false,
+            script: None,
             only: None,
             faults: FaultInjection::default(),
             two_sessions: false,
@@ -114,6 +131,11 @@ impl Setup {
             text: false,
             schedule: false,
         }
+    }
+
+    /// Returns a short setup for a cluster with one scripted fault.
+    pub fn scripted(script: Script) -> Self {
+        Self { script: Some(script), minutes: 2, commands: 100, ..Self::cluster() }
     }
 
     /// Returns the setup with the named bug injected, or `None` if the name is unknown.
@@ -141,6 +163,10 @@ impl Setup {
         }
         if self.rollback {
             line.push_str(" --rollback");
+        }
+        if let Some(script) = self.script.and_then(|script| script.to_possible_value()) {
+            line.push_str(" --script ");
+            line.push_str(script.get_name());
         }
         for name in self.injected_bugs() {
             // Writing into a String cannot fail.

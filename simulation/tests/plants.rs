@@ -2,22 +2,26 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 use cvlan_sim::runner::seeds;
-use cvlan_sim::setup::{GatewayFaults, INJECTABLE_BUGS, Setup};
+use cvlan_sim::setup::{GatewayFaults, INJECTABLE_BUGS, Script, Setup};
 
 /// Maximum number of seeds in which a bug must be found in a cluster.
 const MAX_SEEDS: u64 = 40;
 
-/// The search for a bug starts at the seed that found it last, or else at seed 1.
-const FOUND_LAST: [(&str, u64); 4] =
-    [("early_ack", 4), ("wrong_root", 18), ("level_early", 4), ("cut_off_leader", 20)];
+/// Random faults rarely expose these bugs, so each has a script.
+const SCRIPTED_BUGS: [(&str, Script); 4] = [
+    ("early_ack", Script::Blackout),
+    ("wrong_root", Script::LostHead),
+    ("level_early", Script::NewerLeader),
+    ("cut_off_leader", Script::IsolatedLeader),
+];
 
 /// `wrong_root` needs this bug, because otherwise no entry with the right number and the wrong root
 /// reaches a log. Alone it breaks nothing, because such entries are skipped.
 const NO_FENCE: &str = "no_fence";
 
-fn with_injected_bugs(names: &[&str]) -> Setup {
+fn with_injected_bug(name: &str) -> Setup {
     let setup = Setup { minutes: 4, commands: 800, ..Setup::cluster() };
-    let setup = names.iter().fold(setup, |setup, name| setup.with_injected_bug(name).unwrap());
+    let setup = setup.with_injected_bug(name).unwrap();
     // Gateway bugs show up in short seeds, because vrouter behaviour is repetitive.
     let is_of_gateways = setup.gateways != GatewayFaults::default();
     if is_of_gateways { Setup { minutes: 2, commands: 200, ..setup } } else { setup }
@@ -26,23 +30,31 @@ fn with_injected_bugs(names: &[&str]) -> Setup {
 #[test]
 fn every_bug_is_found_in_a_cluster() {
     let mut missed = Vec::new();
-    for (name, _) in INJECTABLE_BUGS.iter().filter(|(name, _)| *name != NO_FENCE) {
-        let first = FOUND_LAST.iter().find(|(known, _)| known == name).map_or(1, |(_, seed)| *seed);
-        let setup = if *name == "wrong_root" {
-            with_injected_bugs(&[name, NO_FENCE])
-        } else {
-            with_injected_bugs(&[name])
-        };
-        let summary = seeds(first..=first + MAX_SEEDS - 1, 1, &setup, true, &|_| {});
+    for (name, _) in &INJECTABLE_BUGS {
+        if *name == NO_FENCE || SCRIPTED_BUGS.iter().any(|(scripted, _)| scripted == name) {
+            continue;
+        }
+        let summary = seeds(1..=MAX_SEEDS, 1, &with_injected_bug(name), true, &|_| {});
         match summary.failed.first_key_value() {
-            Some((seed, violation)) if *seed == first => eprintln!("{name}: {violation}"),
-            Some((seed, violation)) => {
-                eprintln!("FOUND_LAST needs ({name:?}, {seed}): {violation}")
-            }
+            Some((seed, violation)) => eprintln!("{name}, seed {seed}: {violation}"),
             None => missed.push(*name),
         }
     }
     assert!(missed.is_empty(), "not found in {MAX_SEEDS} seeds: {missed:?}");
+}
+
+#[test]
+fn a_script_exposes_its_bug_in_every_seed_and_passes_without_it() {
+    for (name, script) in SCRIPTED_BUGS {
+        let mut setup = Setup::scripted(script);
+        setup.faults.no_fence = name == "wrong_root";
+        let summary = seeds(1..=3, 1, &setup, false, &|_| {});
+        assert_eq!(summary.failed.first_key_value(), None, "{script:?}");
+
+        let setup = setup.with_injected_bug(name).unwrap();
+        let summary = seeds(1..=3, 1, &setup, false, &|_| {});
+        assert_eq!(summary.failed.len(), 3, "{name} was found only in {:?}", summary.failed);
+    }
 }
 
 #[test]

@@ -5,7 +5,7 @@ mod common;
 
 use common::{check_coverage, cluster, run_seeds};
 use cvlan_sim::runner::seeds;
-use cvlan_sim::setup::Setup;
+use cvlan_sim::setup::{Script, Setup};
 
 #[test]
 fn single_member_upholds_invariants() {
@@ -25,12 +25,12 @@ fn clusters_uphold_invariants() {
 /// Without the fence, entries with the right index and the wrong root reach the log.
 #[test]
 fn entries_decided_on_a_lost_head_are_skipped() {
-    // Few seeds lose a head, and every change of the generator moves them. This one did last.
-    const FIRST: u64 = 26;
-    let setup = cluster().with_injected_bug("no_fence").unwrap();
-    let skips = |&seed: &u64| run_seeds(seed..=seed, &setup).get("skipped") > 0;
-    let seed = (FIRST..FIRST + 40).find(skips).expect("no entry was skipped in 40 seeds");
-    eprintln!("seed {seed} skipped an entry");
+    let setup = Setup::scripted(Script::LostHead).with_injected_bug("no_fence").unwrap();
+    for seed in 1..=3 {
+        let summary = seeds(seed..=seed, 1, &setup, false, &|_| {});
+        assert_eq!(summary.failed.first_key_value(), None);
+        check_coverage(&summary.counts, &[("skipped", 1)]);
+    }
 }
 
 #[test]

@@ -12,6 +12,7 @@ use super::schedule::{Direction, FORMED_MS, ROUND_MS};
 use super::vrouter::Vrouter;
 use crate::lock;
 use crate::runtime::{NodeRt, now_us, sleep_us};
+use crate::setup::Script;
 use cvlan_core::cvlan::CvlanCommand;
 use cvlan_core::gateway::{Gateway, GatewayCommand};
 use cvlan_core::generator::Rng;
@@ -63,7 +64,9 @@ impl Cluster {
         }
         self.vrouters.all.iter().for_each(|vrouter| self.start_vrouter(vrouter));
         let _operator = NodeRt::spawn(self.clone().run_gateway_operator());
-        let _faults = NodeRt::spawn(self.clone().vrouter_faults());
+        if self.setup.script.is_none() {
+            let _faults = NodeRt::spawn(self.clone().vrouter_faults());
+        }
         let _overlaps = NodeRt::spawn(self.clone().watch_overlaps());
     }
 
@@ -97,7 +100,9 @@ impl Cluster {
             let (id, is_draining) = (draining.id, false);
             return Some(Command::Vrouter(VRouterCommand::Drain { id, is_draining }));
         }
-        let Some(tenant_state) = state.tenant_find(TENANT) else { return Some(tenant_create(rng)) };
+        let Some(tenant_state) = state.tenant_find(TENANT) else {
+            return Some(tenant_create(TENANT, rng));
+        };
         let tenant = tenant_state.record.id;
         for name in CVLANS {
             let Some(cvlan) = tenant_state.cvlan_find(name) else {
@@ -179,6 +184,10 @@ impl Cluster {
         let (at, name) = (leader.at, &vrouter.name);
         self.trace
             .line(format_args!("s{at} is isolated with {name}, the active vrouter of {cvlan}"));
+        if self.setup.script.is_some() {
+            // The gateway fails over only if its standby vrouter reports to the new leader.
+            self.vrouters.all.iter().for_each(|other| other.cut_off(1 << at, ISOLATION_US));
+        }
         vrouter.cut_off_with(at, ISOLATION_US);
         self.partition(BTreeSet::from([at]), Direction::Both, ISOLATION_US).await;
     }
@@ -227,15 +236,10 @@ impl Cluster {
         true
     }
 
-    /// Checks failover: the active vrouter stops responding, another takes over, and the first
-    /// becomes standby when it returns.
-    pub(super) async fn check_gateway_failover(&self) -> Result<(), String> {
-        if !self.vrouters.present {
-            return Ok(());
-        }
-        self.vrouters.all.iter().for_each(|vrouter| vrouter.heal());
+    /// Waits until a gateway can fail over. Returns its CVLAN and its active vrouter.
+    async fn await_gateway_ready(&self) -> Result<(CvlanId, Arc<Vrouter>), String> {
         let until = now_us() + READY_MS * 1000;
-        let (cvlan, silent) = loop {
+        let ready = loop {
             if now_us() > until {
                 return Err(format!(
                     "no gateway had two vrouters with its key for {READY_MS} ms although all \
@@ -251,6 +255,22 @@ impl Cluster {
             }
         };
         sleep_us(DISCOVERY_US).await;
+        Ok(ready)
+    }
+
+    /// Checks failover: the active vrouter stops responding, another takes over, and the first
+    /// becomes standby when it returns.
+    pub(super) async fn check_gateway_failover(&self) -> Result<(), String> {
+        if !self.vrouters.present {
+            return Ok(());
+        }
+        self.vrouters.all.iter().for_each(|vrouter| vrouter.heal());
+        if self.setup.script == Some(Script::IsolatedLeader) {
+            self.await_gateway_ready().await?;
+            self.isolate_leader_with_vrouter().await;
+        }
+
+        let (cvlan, silent) = self.await_gateway_ready().await?;
         let (name, id) = (&silent.name, silent.id());
         silent.pause(u64::MAX);
         let has_moved = |state: &State| {
@@ -295,11 +315,11 @@ fn pick_pair(
     Some([&first.name, &other.name].map(|name| name.to_string()).into())
 }
 
-fn tenant_create(rng: &mut Rng) -> Command {
+pub(super) fn tenant_create(slug: &str, rng: &mut Rng) -> Command {
     let seed = Sealed { key_id: "k1".into(), nonce: vec![3; 24], ciphertext: vec![4; 48] };
     Command::Tenant(TenantCommand::Create {
         id: TenantId(rng.uuid()),
-        slug: TENANT.to_owned(),
+        slug: slug.to_owned(),
         name: String::new(),
         key: SigningKey { id: KeyId(rng.uuid()), public_key: rng.bytes(), seed: Some(seed) },
     })

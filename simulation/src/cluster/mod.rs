@@ -25,6 +25,7 @@ mod retention;
 mod rollback;
 mod routes;
 pub mod schedule;
+mod script;
 mod takeover;
 mod versions;
 mod vrouter;
@@ -111,6 +112,7 @@ pub fn run(seed: u64, setup: &Setup) -> Report {
 }
 
 pub(crate) struct Cluster {
+    seed: u64,
     setup: Setup,
     trace: Trace,
     ledger: Arc<Ledger>,
@@ -166,7 +168,10 @@ impl Cluster {
         let versions = Versions::draw(stream(6), setup);
         // With stream 8, no seed of the corpus has vrouters, so those seeds are unaffected.
         let vrouters = Vrouters::draw(stream(8), setup);
-        let faults = schedule::draw(stream(3), setup.minutes, setup.alone);
+        let faults = match setup.script {
+            Some(_) => Vec::new(),
+            None => schedule::draw(stream(3), setup.minutes, setup.alone),
+        };
         trace.line(format_args!("seed {seed} {shape:?} {limits:?}"));
         let seats = if setup.alone { 1 } else { SEATS };
         let machines: Vec<_> = (0..seats)
@@ -174,6 +179,7 @@ impl Cluster {
             .collect();
         machines.iter().for_each(|machine| machine.state().older = versions.mixed);
         Self {
+            seed,
             setup: setup.clone(),
             ledger: Arc::new(Ledger::new(trace.clone())),
             net: Net::new(stream(4), trace.clone()),
@@ -266,6 +272,7 @@ impl Cluster {
 
     async fn scenario(self: Arc<Self>) -> Result<(), String> {
         self.form_cluster().await?;
+        self.run_script().await?;
         let clients = (1..=CLIENTS).map(|session| NodeRt::spawn(self.clone().client(session)));
         let clients: Vec<_> = clients.collect();
         let readers: Vec<_> = (0..READERS).map(|_| NodeRt::spawn(self.clone().reader())).collect();

@@ -59,7 +59,8 @@ impl Cluster {
         }
         power_on(absent);
         writes.push(self.write_checkpoint().await?);
-        if self.one_in(2) {
+        // Any two consecutive seeds cover both cases.
+        if self.seed.is_multiple_of(2) {
             self.purge_log().await?;
         }
         sleep_us(COMMIT_SYNC_US).await;

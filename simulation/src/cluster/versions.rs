@@ -12,7 +12,7 @@ use super::machine::Machine;
 use super::schedule::FORMED_MS;
 use crate::lock;
 use crate::runtime::{now_us, sleep_us};
-use crate::setup::Setup;
+use crate::setup::{Script, Setup};
 use cvlan_core::generator::Rng;
 use cvlan_core::machine::StateMachine as _;
 use cvlan_core::rules::{event_level_min, kind_of};
@@ -32,7 +32,7 @@ const SWITCH_ONE_IN: u64 = 6;
 const RAISE_TIMEOUT_MS: u64 = 30_000;
 
 /// The time after which the leader must know that a member runs the older version, in µs.
-const VERSION_KNOWN_US: u64 = 30_000_000;
+pub(super) const VERSION_KNOWN_US: u64 = 30_000_000;
 
 /// Which versions a seed has.
 pub(super) struct Versions {
@@ -59,8 +59,12 @@ pub(super) struct Levels {
 impl Versions {
     /// One seed in three has both versions.
     pub(super) fn draw(mut rng: Rng, setup: &Setup) -> Self {
-        let mixed = rng.one_in(3) && !setup.plain;
-        let rollout_ms = FORMED_MS + rng.below(setup.minutes * 30_000);
+        let mixed = match setup.script {
+            Some(script) => script == Script::NewerLeader,
+            None => rng.one_in(3) && !setup.plain,
+        };
+        let delay_ms = if setup.script.is_some() { 0 } else { rng.below(setup.minutes * 30_000) };
+        let rollout_ms = FORMED_MS + delay_ms;
         Self { mixed, rollout_ms, levels: Arc::default(), rng: Mutex::new(rng) }
     }
 
@@ -174,7 +178,7 @@ impl Cluster {
             .cloned()
     }
 
-    async fn upgrade(&self, machine: &Machine) {
+    pub(super) async fn upgrade(&self, machine: &Machine) {
         machine.state().older = false;
         self.stop(machine, false, 100 + self.versions.below(1_000)).await;
         self.count(|c| c.increment("upgrades"));

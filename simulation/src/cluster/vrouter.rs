@@ -14,7 +14,7 @@ use super::machine::{CallOutcome, RunningMember};
 use super::vrouter_folder::VrouterStore;
 use crate::lock;
 use crate::runtime::{NodeRt, now_us, sleep_us};
-use crate::setup::{GatewayFaults, Setup};
+use crate::setup::{GatewayFaults, Script, Setup};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_core::gateway::{FAILOVER_TIMEOUT_MS, GatewayCommand, hosted_gateways};
@@ -110,7 +110,8 @@ type ListedGateway = (CvlanId, VRouterGateway, bool);
 impl Vrouters {
     /// One seed in three has vrouters, and each seed with an injected bug that concerns them.
     pub(super) fn draw(mut rng: Rng, setup: &Setup) -> Self {
-        let is_needed = setup.gateways != GatewayFaults::default();
+        let is_needed = setup.gateways != GatewayFaults::default()
+            || setup.script == Some(Script::IsolatedLeader);
         let present = (rng.one_in(3) || is_needed) && !setup.plain;
         // An address that moves with the gateway, or one for each vrouter.
         let (connects_sites, is_shared) = (rng.one_in(2), rng.one_in(2));

@@ -128,8 +128,9 @@ fn names_resolve_while_the_tunnel_goes_down_and_up_just_after_a_flood() {
     wait_for_address(&site.web, "db", &office.db_address);
 }
 
+/// Waits 30 s for the next self-test.
 #[test]
-fn bursts_of_queries_do_not_hide_a_firewall_that_drops_the_replies() {
+fn bursts_of_queries_do_not_hide_a_firewall_that_drops_the_replies_in_soak() {
     let Some(site) = Site::new() else { return };
     let office = site.start_resolving();
     flood_until_isolated(&site.web);
